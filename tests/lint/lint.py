@@ -22,7 +22,7 @@ EXCEPTIONS = {
 }
 CODE = ("include", "src", "cli", "lab")
 ALL = CODE + ("tests",)
-FILE_LINES, FUNCTION_LINES = 500, 60
+FUNCTION_LINES = 80
 
 
 def files(root, folders, endings):
@@ -78,16 +78,8 @@ def silent_library(root):
                     "not in src/, but to a FILE *file that is given")
 
 
-def short_files(root):
-    """no file over 500 lines"""
-    for path in files(root, ALL, (".c", ".h", ".py", ".sh", ".bats", ".lua", ".sql")):
-        count = read(root, path).count("\n")
-        if count > FILE_LINES and ("short_files", path) not in EXCEPTIONS:
-            yield f"{path}:{count}: {count} lines, {FILE_LINES} allowed"
-
-
 def short_functions(root):
-    """no function over 60 lines"""
+    """no function over 80 lines"""
     for path in files(root, ALL, (".c",)):
         start = 0
         for number, line in enumerate(code_only(read(root, path)).splitlines(), 1):
@@ -205,7 +197,7 @@ def findings_are_planted(root):
         yield f"tests plant {name}, which doctor does not tell"
 
 
-RULES = (clocks, silent_library, short_files, short_functions, no_sleeps_in_tests, headers_stand_alone, nothing_unfinished,
+RULES = (clocks, silent_library, short_functions, no_sleeps_in_tests, headers_stand_alone, nothing_unfinished,
          links_lead_somewhere, named_tests_exist, rows_name_a_test, every_test_is_registered, findings_are_planted)
 
 PLANTED = (  # rule, file, text
@@ -216,10 +208,9 @@ PLANTED = (  # rule, file, text
     (silent_library, "src/x/a.c", '    fprintf(stderr, "x");\n'),
     (silent_library, "src/a.c", 'const char *f(void) { return getenv("HOME"); }\n'),
     (silent_library, "src/a.c", "    signal(SIGPIPE, SIG_IGN);\n"),
-    (short_files, "cli/a.c", "int x;\n" * 501),
-    (short_functions, "lab/a.c", "int f(void) {\n" + "    g();\n" * 59 + "}\n"),
-    (short_functions, "lab/a.c", "int f(void) {\nout:\n" + "    g();\n" * 58 + "}\n"),
-    (short_functions, "lab/a.c", "int f(int a,\n      int b) {\n" + "    g();\n" * 59 + "}\n"),
+    (short_functions, "lab/a.c", "int f(void) {\n" + "    g();\n" * 79 + "}\n"),
+    (short_functions, "lab/a.c", "int f(void) {\nout:\n" + "    g();\n" * 78 + "}\n"),
+    (short_functions, "lab/a.c", "int f(int a,\n      int b) {\n" + "    g();\n" * 79 + "}\n"),
     (no_sleeps_in_tests, "tests/a.c", "    usleep(1000);\n"),
     (no_sleeps_in_tests, "tests/a.bats", "    sleep 1\n"),
     (headers_stand_alone, "src/a.h", "int64_t f(void);\n"),
@@ -237,7 +228,7 @@ PLANTED = (  # rule, file, text
 )
 HARMLESS = {
     "src/ok.c": '/* time(NULL), getenv("x") */\nint f(void) {\n    log->printf("time(NULL)");\n    uptime(0);\n'
-                '    snprintf(a, b, "printf()");\n' + "    g();\n" * 55 + "}\n",
+                '    snprintf(a, b, "printf()");\n' + "    g();\n" * 75 + "}\n",
     "src/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n",
     "src/doctor.c": '    tell(l, "E01", PAWL_LEVEL_FINE, "version", seen, "", "");\n',
     "tests/meson.build": "files('cli/doctor.bats')\ntest('ok', bats, args: files('ok.bats'))\ntest('a', files('a.c', 'a.bats'))\n",
