@@ -4,7 +4,7 @@
 build_packages="gcc libc6-dev meson ninja-build pkg-config libhiredis-dev libjansson-dev libnghttp2-dev libpq-dev libprotobuf-c-dev libssl-dev libsqlite3-dev protobuf-c-compiler python3"
 test_packages="$build_packages g++ mandoc libcmocka-dev bats python3 python3-redis jq procps util-linux spin strace sqlite3
  zsh fish curl openssl iproute2 prometheus prometheus-node-exporter redis-server redis-sentinel redis-tools postgresql pgbouncer etcd-server etcd-client"
-fuzz_packages="clang libclang-rt-14-dev"
+fuzz_packages="clang libclang-rt-dev"
 
 say() { printf '%s\n' "$*" >&2; }
 
@@ -53,6 +53,24 @@ need_packages() { # PACKAGE...: installs what is missing; asks first on a termin
     fi
     apt_install $missing
 }
+
+# NAME SPEC...: installs conda-forge packages into build-conda/NAME once, and prints that directory.
+# Returns 77 if micromamba is not installed, and 1 if the installation fails.
+conda_packages() (
+    root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)/build-conda
+    prefix=$root/$1
+    shift
+    mkdir -p "$root" && exec 9>"$root/lock" && flock 9 || exit 1
+
+    if [ "$(cat "$prefix/specs" 2>/dev/null)" != "$*" ]; then
+        command -v micromamba >/dev/null || exit 77
+        rm -rf "$prefix"
+        micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "$@" \
+            </dev/null >&2 || exit 1
+        printf '%s' "$*" >"$prefix/specs"
+    fi
+    printf '%s\n' "$prefix"
+)
 
 # BUILD_DIR MESON_OPTION...: sets up (anew if damaged or if the options changed) and builds; silent unless it fails.
 build() (
