@@ -1,9 +1,10 @@
-cmocka = dependency('cmocka')
+test_inc = include_directories('lib')
+cmocka = declare_dependency(dependencies: dependency('cmocka'), include_directories: test_inc)
+add_test_setup('default', exe_wrapper: find_program('../tools/tap.sh'), is_default: true)
 # What a build without a module cannot be asked.
 with_redis = 'redis' in get_option('backends')
 with_sqlite = sqlite.found()
 have_redis = with_redis and find_program('redis-server', required: false).found()
-test_inc = include_directories('lib')
 if get_option('fuzz') # the targets alone: other programs need not link with a fuzzer's instrumentation
   subdir('fuzz')
   subdir_done()

@@ -73,7 +73,7 @@ def main():
         seconds += test["duration"]
         if got[1]:
             show(test)
-        if got[2] and not got[0] and not got[1] and "PAWL_TEST_FULL" not in (test.get("stdout") or ""):
+        if got[2] and not got[0] and not got[1] and not re.search("PAWL_TEST_(FULL|BENCH)", test.get("stdout") or ""):
             whole.append(test["name"])
         explained += test["result"] == "FAIL" and not got[1]
     passed, failed, skipped = total

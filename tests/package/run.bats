@@ -151,9 +151,9 @@ entry() { # NAME RESULT STDOUT
     [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 1 failed, 1 skipped" ]
 }
 
-@test "summary: a program that wants PAWL_TEST_FULL may be skipped in CI too" {
+@test "summary: a program that wants PAWL_TEST_BENCH may be skipped in CI too" {
     export CI=true
-    summary "$(entry a OK '1..1\nok 1\n'; echo; entry slow SKIP '1..0 # SKIP PAWL_TEST_FULL=1\n')" 0
+    summary "$(entry a OK '1..1\nok 1\n'; echo; entry slow SKIP '1..0 # SKIP PAWL_TEST_BENCH=1\n')" 0
     [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 0 failed, 1 skipped" ]
 }
 

@@ -1,4 +1,4 @@
-/* bench_bars.c: the speed that is promised (docs/BENCHMARKS.md), as a test: only with PAWL_TEST_FULL=1, since it needs
+/* bench_bars.c: the speed that is promised (docs/BENCHMARKS.md), as a test: only with PAWL_TEST_BENCH=1, since it needs
  * a machine that is ours. Each bar is the median of three tries within one run, after a short run that nobody looks at,
  * so that files are made, pages are there and the clock rate of the cores is up. A bar that is missed is measured
  * again, with more tries, since others may have been busy. Where other programs take the cores, a time says nothing
@@ -119,8 +119,8 @@ static void run_costs_flock_and_little_more(void **state) {
 }
 
 int main(void) {
-    if (!getenv("PAWL_TEST_FULL")) {
-        puts("1..0 # SKIP PAWL_TEST_FULL=1");
+    if (!getenv("PAWL_TEST_BENCH")) {
+        puts("1..0 # SKIP PAWL_TEST_BENCH=1");
         return 0;
     }
     const struct CMUnitTest tests[] = {

@@ -128,8 +128,8 @@ static void test_cost(void **unused) {
 
 int main(int argc, char **argv) {
     if (argc > 1) kind = argv[1];
-    if (!getenv("PAWL_TEST_FULL")) { /* other tests run beside the short form */
-        puts("1..0 # SKIP PAWL_TEST_FULL=1");
+    if (!getenv("PAWL_TEST_BENCH")) { /* other tests run beside the short form */
+        puts("1..0 # SKIP PAWL_TEST_BENCH=1");
         return 0;
     }
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_cost)};

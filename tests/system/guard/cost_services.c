@@ -4,7 +4,7 @@
  *   cost_services postgresql     a conditional UPDATE against the bare one: at most 1.1 (p50 of pairs, in memory); a
  * protected table, 8 writers on different rows: 0.6 of the throughput without in memory, 0.75 with fsync
  *
- * The bars are for a quiet machine, or one that is told so: chrt -f 10. Only with PAWL_TEST_FULL=1. */
+ * The bars are for a quiet machine, or one that is told so: chrt -f 10. Only with PAWL_TEST_BENCH=1. */
 #include "clock.h"
 #include "pawl_postgres.h"
 #include "server.h"
@@ -226,8 +226,8 @@ static void test_protected_table(void **state) {
 
 int main(int argc, char **argv) {
     if (argc > 1) kind = argv[1];
-    if (!getenv("PAWL_TEST_FULL")) { /* other tests run beside the short form */
-        puts("1..0 # SKIP PAWL_TEST_FULL=1");
+    if (!getenv("PAWL_TEST_BENCH")) { /* other tests run beside the short form */
+        puts("1..0 # SKIP PAWL_TEST_BENCH=1");
         return 0;
     }
     const struct CMUnitTest of_redis[] = {cmocka_unit_test(test_redis)},

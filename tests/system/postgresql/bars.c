@@ -1,4 +1,4 @@
-/* bars.c: the speed that is promised beside libpq (docs/BENCHMARKS.md), as a test: only with PAWL_TEST_FULL=1. Each bar
+/* bars.c: the speed that is promised beside libpq (docs/BENCHMARKS.md), as a test: only with PAWL_TEST_BENCH=1. Each bar
  * is the median of the tries of one run, floor and pawl in turns. What a process must wait for a core says nothing
  * about pawl: where less than 80 % of the cores are ours there is no verdict. `chrt -f 1` before the test makes them
  * ours. */
@@ -64,8 +64,8 @@ static void test_holds_longer_than_a_slice(void **state) {
 }
 
 int main(void) {
-    if (!getenv("PAWL_TEST_FULL")) {
-        puts("1..0 # SKIP PAWL_TEST_FULL=1");
+    if (!getenv("PAWL_TEST_BENCH")) {
+        puts("1..0 # SKIP PAWL_TEST_BENCH=1");
         return 0;
     }
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_cycle), cmocka_unit_test(test_relay),
