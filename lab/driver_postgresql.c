@@ -3,6 +3,7 @@
  * to the wait, no look at what answers. */
 #include "driver.h"
 #include "error.h"
+#include "server.h"
 #include <inttypes.h>
 #include <libpq-fe.h>
 #include <stdio.h>
@@ -16,13 +17,6 @@ struct client {
 
 static int failed(const struct client *c, const char *what, pawl_error *error) {
     return error_set(error, PAWL_EUNREACHABLE, NULL, "raw %s: %s", what, PQerrorMessage(c->conn));
-}
-
-/* Our own parameters are not libpq's. */
-static PGconn *dial(const char *url) {
-    char bare[512];
-    snprintf(bare, sizeof bare, "%.*s", (int)strcspn(url, "?"), url);
-    return PQconnectdb(bare);
 }
 
 static void close_client(void *of, bool sweep) {
@@ -43,7 +37,7 @@ static int open_client(const char *url, const char *key, bool contended, void **
     struct client *c = calloc(1, sizeof *c);
     if (!c) abort();
     snprintf(c->key, sizeof c->key, "raw:%s", key);
-    c->conn = dial(url);
+    c->conn = server_connect_postgres(url);
     if (PQstatus(c->conn) == CONNECTION_OK &&
         prepare(c, "acquire",
                 contended ? "SELECT pg_advisory_lock(hashtextextended($1, 0)), true"
@@ -96,7 +90,7 @@ const struct driver driver_postgresql = {.name = "raw",
 
 /* Requests are counted in transactions, which a session reports when it ends. */
 void driver_postgresql_about(const char *url, char *ret_version, size_t size, uint64_t *ret_requests) {
-    PGconn *conn = dial(url);
+    PGconn *conn = server_connect_postgres(url);
     PGresult *result = PQexec(conn, "SELECT 'postgresql ' || split_part(current_setting('server_version'), ' ', 1), "
                                     "xact_commit + xact_rollback FROM pg_stat_database WHERE datname = "
                                     "current_database()");

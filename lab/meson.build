@@ -13,6 +13,7 @@ libpq = dependency('libpq')
 skew_module = shared_module('skew', 'skew.c', name_prefix: '', dependencies: dl, install: true, install_dir: modules_dir,
     override_options: 'b_sanitize=none') # it goes into servers that were not built so
 servers = static_library('servers', 'server.c', 'server_redis.c', 'server_postgres.c', 'server_etcd.c', 'proxy.c', 'socket_of.c',
+    '../src/postgresql/conninfo.c',
     dependencies: [base_dep, hiredis, libpq],
     c_args: ['-DSKEW_BUILT="' + meson.current_build_dir() / 'skew.so"',
              '-DSKEW_INSTALLED="' + get_option('prefix') / modules_dir / 'skew.so"'])

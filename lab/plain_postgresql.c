@@ -2,6 +2,7 @@
 #include "clock.h"
 #include "error.h"
 #include "plain.h"
+#include "server.h"
 #include <libpq-fe.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -13,10 +14,8 @@ struct client {
 };
 
 static int open_client(const char *url, int64_t ttl_ms, void **ret, pawl_error *error) {
-    char bare[512];
     (void)ttl_ms;
-    snprintf(bare, sizeof bare, "%.*s", (int)strcspn(url, "?"), url);
-    PGconn *conn = PQconnectdb(bare);
+    PGconn *conn = server_connect_postgres(url);
     if (PQstatus(conn) != CONNECTION_OK) {
         int code = error_set(error, PAWL_EUNREACHABLE, NULL, "%.300s", PQerrorMessage(conn));
         PQfinish(conn);

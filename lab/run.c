@@ -175,10 +175,13 @@ static const char *missing_program(const char *needs) {
     static char name[64];
     for (const char *at = needs; *at;) {
         size_t n = strcspn(at, " ");
-        char command[160];
+        char path[256];
+        char command[512];
         snprintf(name, sizeof name, "%.*s", (int)n, at);
-        snprintf(command, sizeof command,
-                 "PATH=\"$PATH:/usr/sbin:/usr/lib/postgresql/15/bin\" command -v %s >/dev/null", name);
+        if (strcmp(name, "initdb") == 0) server_postgres_program(name, path);
+        else snprintf(path, sizeof path, "%s", name);
+        snprintf(command, sizeof command, "PATH=\"$PATH:/usr/sbin\" command -v '%s' >/dev/null",
+                 path);
         if (system(command)) return name;
         at += n + strspn(at + n, " ");
     }

@@ -59,6 +59,10 @@ int64_t server_redis_int(int port, const char *format, ...) __attribute__((forma
 /* settings: lines for postgresql.conf, or "". Trusts everybody on the loopback; user and database are "postgres". As
  * root it runs as the user postgres. Restarts immediately after a kill. */
 void server_start_postgres(struct server *s, const char *settings);
+/* Locates a PostgreSQL program: in $PAWL_LAB_PG_BINDIR, in Debian's newest version, or in PATH. */
+void server_postgres_program(const char *name, char ret[256]);
+/* Calls PQconnectdb with a pawl URL, without the parameters that only pawl knows. */
+struct pg_conn *server_connect_postgres(const char *url);
 /* A standby of `primary`, streaming. */
 void server_start_standby(struct server *s, const struct server *primary, const char *settings);
 /* PgBouncer before `postgres`. mode: "session", "transaction", "statement"; settings: more lines, or "". Needs

@@ -1,6 +1,8 @@
 /* server_postgres.c: starts PostgreSQL, which refuses to run as root, and asks it things beside the code under test. */
+#include "postgresql/conninfo.h"
 #include "server.h"
 #include <glob.h>
+#include <libgen.h>
 #include <libpq-fe.h>
 #include <pwd.h>
 #include <signal.h>
@@ -11,14 +13,25 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* The folder of the newest installed version. */
-static void program(const char *name, char ret[256]) {
+void server_postgres_program(const char *name, char ret[256]) {
+    const char *chosen = getenv("PAWL_LAB_PG_BINDIR");
     glob_t found;
-    snprintf(ret, 256, "%s", name);
-    if (glob("/usr/lib/postgresql/*/bin", 0, NULL, &found) == 0) {
-        snprintf(ret, 256, "%s/%s", found.gl_pathv[found.gl_pathc - 1], name);
+    if (chosen && *chosen) {
+        snprintf(ret, 256, "%s/%s", chosen, name);
+    } else if (glob("/usr/lib/postgresql/*/bin/initdb", 0, NULL, &found) == 0) {
+        snprintf(ret, 256, "%s/%s", dirname(found.gl_pathv[found.gl_pathc - 1]), name);
         globfree(&found);
+    } else {
+        snprintf(ret, 256, "%s", name);
     }
+}
+
+/* libpq's variables describe the user's server. PGHOSTADDR would even redirect the lab to it. */
+static void clear_libpq_environment(void) {
+    PQconninfoOption *options = PQconninfoParse("", NULL);
+    for (const PQconninfoOption *option = options; option && option->keyword; option++)
+        if (option->envvar) unsetenv(option->envvar);
+    PQconninfoFree(options);
 }
 
 static void fail(const struct server *s, const char *what) {
@@ -39,6 +52,7 @@ static void run(const struct server *s, const char *what, const char *command) {
 
 static void prepare(struct server *s, const char *name) {
     struct passwd *postgres = geteuid() == 0 ? getpwnam("postgres") : NULL;
+    clear_libpq_environment();
     server_make_dir(s, name);
     s->port = server_free_port();
     if (geteuid() == 0 && !postgres) fail(s, "looking for the user postgres");
@@ -61,6 +75,14 @@ static void configure(const struct server *s, const char *settings) {
                 s->port, s->dir, settings) < 0 ||
         fclose(file))
         fail(s, "writing its configuration");
+}
+
+PGconn *server_connect_postgres(const char *url) {
+    const char *colon = strchr(url, ':');
+    char *text = conninfo_from_url(colon ? colon + 1 : url);
+    PGconn *conn = text ? PQconnectdb(text) : NULL;
+    free(text);
+    return conn;
 }
 
 char *server_sql(int port, const char *format, ...) {
@@ -96,7 +118,7 @@ static bool answers(const struct server *s) {
 
 static void start(struct server *s) {
     char path[256];
-    program("postgres", path);
+    server_postgres_program("postgres", path);
     s->ready = answers;
     s->quit = SIGQUIT; /* killed, it leaves its shared memory behind */
     server_arg(s, "%s", path);
@@ -108,7 +130,7 @@ static void start(struct server *s) {
 void server_start_postgres(struct server *s, const char *settings) {
     char path[256], command[512];
     prepare(s, "postgres");
-    program("initdb", path);
+    server_postgres_program("initdb", path);
     snprintf(command, sizeof command, "%s -D %s/data -U postgres -A trust -E UTF8 --locale=C --no-sync", path, s->dir);
     run(s, "initdb", command);
     configure(s, settings);
@@ -118,7 +140,7 @@ void server_start_postgres(struct server *s, const char *settings) {
 void server_start_standby(struct server *s, const struct server *primary, const char *settings) {
     char path[256], command[512];
     prepare(s, "standby");
-    program("pg_basebackup", path);
+    server_postgres_program("pg_basebackup", path);
     snprintf(command, sizeof command, "%s -D %s/data -h 127.0.0.1 -p %d -U postgres -R -X stream --no-sync -c fast",
              path, s->dir, primary->port);
     run(s, "pg_basebackup", command);

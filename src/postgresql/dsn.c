@@ -6,39 +6,12 @@
  *   selftest=on       before the first use, see with two connections that a lock excludes
  *   max_waiters=N     connections of one client that wait at the same time (8); more waiters ask from time to time */
 #include "about.h"
+#include "conninfo.h"
 #include "postgresql.h"
 #include "refusal.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-
-static bool ours(const char *key, size_t length) {
-    static const char *const names[] = {"key", "pooler", "token", "flush", "max_waiters", "selftest"};
-    for (size_t i = 0; i < sizeof names / sizeof *names; i++)
-        if (strlen(names[i]) == length && strncmp(names[i], key, length) == 0) return true;
-    return false;
-}
-
-/* The text for libpq: "postgresql:" and the rest without our parameters. */
-static char *without_ours(const char *rest) {
-    const char *at = strchr(rest, '?'), *end;
-    char *text = malloc(strlen(rest) + 16), *to = text;
-    bool first = true;
-    if (!text) return NULL;
-    to += sprintf(to, "%s%.*s", strncmp(rest, "//", 2) == 0 ? "postgresql:" : "",
-                  (int)(at ? at - rest : (long)strlen(rest)), rest);
-    for (at = at ? at + 1 : NULL; at && *at; at = *end ? end + 1 : NULL) {
-        end = strchrnul(at, '&');
-        if (ours(at, strcspn(at, "=&"))) {
-            if (!*end) break;
-            continue;
-        }
-        to += sprintf(to, "%c%.*s", first ? '?' : '&', (int)(end - at), at);
-        first = false;
-        if (!*end) break;
-    }
-    return text;
-}
 
 static bool yes_or(const struct url *url, const char *key, const char *word, bool *ret, pawl_error *error) {
     const char *value = url_param(url, key);
@@ -71,35 +44,85 @@ static bool parameters(const struct url *url, struct bk *bk, pawl_error *error) 
     return true;
 }
 
-/* What a service file says, for what the URL does not. libpq reads it while it connects only, and then resolves the
- * names in it, for as long as it takes: so it is told something impossible, and asked what it knows by then. */
-static bool take_service(struct bk *bk, pawl_error *error) {
-    const char *keys[] = {"service", "gssencmode", NULL}, *values[] = {NULL, "none of these", NULL};
-    PQconninfoOption *service = bk->dsn;
-    while (service->keyword && strcmp(service->keyword, "service") != 0) service++;
-    values[0] = service->val;
-    if (!values[0] || !*values[0]) return true;
-    PGconn *conn = PQconnectStartParams(keys, values, 0);
-    PQconninfoOption *known = conn && strstr(PQerrorMessage(conn), keys[1]) ? PQconninfo(conn) : NULL;
-    char why[200] = "out of memory";
-    if (conn) refusal_text(conn, why, sizeof why);
-    if (!known) error_set(error, PAWL_EINVALID, NULL, "service file: %s", why);
-    for (PQconninfoOption *o = bk->dsn, *k = known; known && o->keyword && k->keyword; o++, k++) { /* the same list */
-        bool ours = strcmp(o->keyword, k->keyword) != 0 || strcmp(o->keyword, keys[1]) == 0;
-        if (ours || (o->val && *o->val) || !k->val) continue;
-        o->val = k->val;
-        k->val = NULL;
+const char *dsn_value(const struct bk *bk, const char *keyword) {
+    for (const PQconninfoOption *option = bk->dsn; option->keyword; option++)
+        if (option->val && strcmp(option->keyword, keyword) == 0) return option->val;
+    return "";
+}
+
+static void write_option(FILE *file, const char *keyword, const char *value) {
+    fprintf(file, " %s='", keyword);
+    for (; *value; value++) {
+        if (*value == '\'' || *value == '\\') fputc('\\', file);
+        fputc(*value, file);
     }
-    PQconninfoFree(known);
+    fputc('\'', file);
+}
+
+/* Uses a connection string, because PQconnectStartParams treats an empty value as unset. */
+PGconn *dsn_start_connection(const struct bk *bk, const struct setting overrides[]) {
+    char *text = NULL;
+    size_t length = 0;
+    FILE *file = open_memstream(&text, &length);
+    if (!file) return NULL;
+
+    for (const PQconninfoOption *option = bk->dsn; option->keyword; option++)
+        if (option->val) write_option(file, option->keyword, option->val);
+    for (; overrides->name; overrides++) write_option(file, overrides->name, overrides->value);
+
+    PGconn *conn = fclose(file) == 0 && text ? PQconnectStart(text) : NULL;
+    if (text) explicit_bzero(text, length);
+    free(text);
+    return conn;
+}
+
+/* Completes the URL from the service file and the environment, so that connect.c knows the hosts.
+ * libpq merges these sources only when it starts a connection. An invalid option stops it after the
+ * merge and before any network access. That option stays unset, so libpq looks it up later. */
+static bool apply_defaults(struct bk *bk, pawl_error *error) {
+    static const struct setting invalid[] = {{"gssencmode", "pawl-dry-run"}, {NULL, NULL}};
+    PGconn *conn = dsn_start_connection(bk, invalid);
+    if (conn && !strstr(PQerrorMessage(conn), invalid->value)) {
+        char reason[300];
+        refusal_text(conn, reason, sizeof reason);
+        PQfinish(conn);
+        error_set(error, PAWL_EINVALID, NULL,
+                  "PostgreSQL: %s; check the URL, the service file and the PG* variables", reason);
+        return false;
+    }
+
+    PQconninfoOption *merged = PQconninfo(conn);
     PQfinish(conn);
-    free(service->val);
-    service->val = NULL;
-    return known != NULL;
+    if (!merged) {
+        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+        return false;
+    }
+
+    for (size_t i = 0; merged[i].keyword; i++) { /* both arrays list the same keywords */
+        if (bk->dsn[i].val || strcmp(merged[i].keyword, invalid->name) == 0) continue;
+        bk->dsn[i].val = merged[i].val;
+        merged[i].val = NULL;
+    }
+    PQconninfoFree(merged);
+    return true;
+}
+
+static bool parse_connect_timeout(struct bk *bk, pawl_error *error) {
+    const char *text = dsn_value(bk, "connect_timeout");
+    char *end;
+    long long seconds = strtoll(text, &end, 10);
+    if (end[strspn(end, " \t")] || seconds < INT32_MIN || seconds > INT32_MAX) {
+        error_set(error, PAWL_EINVALID, NULL,
+                  "connect_timeout (PGCONNECT_TIMEOUT) must be whole seconds, not '%s'", text);
+        return false;
+    }
+    bk->connect_timeout_ms = seconds * 1000;
+    return true;
 }
 
 enum bk_says dsn_open(const struct url *url, struct bk **ret, pawl_error *error) {
     struct bk *bk = calloc(1, sizeof *bk);
-    char *text = without_ours(url->rest), *why = NULL;
+    char *text = conninfo_from_url(url->rest), *why = NULL;
     bool good = bk && text;
     if (!good) error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     if (good && !(bk->dsn = PQconninfoParse(text, &why))) {
@@ -107,7 +130,8 @@ enum bk_says dsn_open(const struct url *url, struct bk **ret, pawl_error *error)
         error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->shown, why ? why : "libpq does not understand it");
         good = false;
     }
-    good = good && parameters(url, bk, error) && take_service(bk, error);
+    good = good && parameters(url, bk, error) && apply_defaults(bk, error) &&
+           parse_connect_timeout(bk, error);
     if (good && !statements_make(bk)) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         good = false;

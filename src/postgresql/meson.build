@@ -3,7 +3,7 @@ libpq = dependency('libpq')
 pawl_sql = custom_target('pawl-sql', output: ['pawl.sql', 'pawl_sql.c'],
     command: [find_program('python3'), files('embed.py'), '@OUTPUT0@', '@OUTPUT1@', '@INPUT@'],
     input: files('sql/begin.sql', 'sql/token.sql', 'sql/session.sql', 'sql/lock.sql', 'sql/guard.sql', 'sql/end.sql'))
-postgresql_module = shared_module('pawl-postgresql', 'doctor.c', 'dsn.c', 'guard.c', 'key.c', 'look.c', 'postgresql.c', 'question.c', 'refusal.c', 'session.c', 'statement.c', guard_shared, pawl_sql[1], name_prefix: '',
+postgresql_module = shared_module('pawl-postgresql', 'connect.c', 'conninfo.c', 'doctor.c', 'dsn.c', 'guard.c', 'key.c', 'look.c', 'postgresql.c', 'question.c', 'refusal.c', 'session.c', 'statement.c', guard_shared, pawl_sql[1], name_prefix: '',
     dependencies: [base_dep, libpq], install: true, install_dir: modules_dir)
 
 # pawl_postgres.h: a library of its own, because it works on the program's connection.

@@ -18,12 +18,14 @@ enum key_mode { KEY_HASHTEXTEXTENDED, KEY_HASHTEXT, KEY_FNV1A63, KEY_JAVA31, KEY
 enum statement { TRY_X, TRY_S, UNLOCK_X, UNLOCK_S, WAIT, HELD, HOLDER, N_STATEMENTS };
 
 struct bk {
-    PQconninfoOption *dsn; /* as given, without our own parameters */
+    PQconninfoOption *dsn;      /* libpq's options from the URL, service file and environment */
+    int64_t connect_timeout_ms; /* for each address; no limit unless positive */
     enum key_mode key;
     bool pooler;        /* ?pooler=session: the user says that a pooler keeps sessions whole */
     bool tokens, flush; /* ?token=off, ?flush=off */
     bool selftest;      /* ?selftest=on */
     atomic_bool tested;
+    atomic_bool pool_mode_checked;
     int max_waiters;
     int64_t ttl_ms;
     char application[64];
@@ -45,6 +47,7 @@ struct bk_session {
     PGconn *conn;
     struct held *held;
     char node[128];
+    char *restore_sql; /* behind a pooler: restores the settings that pawl changed */
     bool gone;         /* its state is not known any more: to be dropped */
     char goodbye[300]; /* why the server ended it, "" unknown */
     unsigned prepared; /* bits of statements that the server knows */
@@ -54,9 +57,21 @@ struct bk_session {
     char owed_key[2][KEY_TEXT_SIZE];
 };
 
+struct setting {
+    const char *name; /* NULL ends a list */
+    const char *value;
+};
+
 /* dsn.c */
 enum bk_says dsn_open(const struct url *url, struct bk **ret, pawl_error *error);
 void dsn_close(struct bk *bk, bool forked);
+/* Returns the value of a libpq option, or "" if it is not set. */
+const char *dsn_value(const struct bk *bk, const char *keyword);
+/* Calls PQconnectStart with some options replaced. Returns NULL if out of memory. */
+PGconn *dsn_start_connection(const struct bk *bk, const struct setting overrides[]);
+
+/* connect.c: sets s->conn and s->node. Sends no SQL. On failure the caller drops the session. */
+enum bk_says connect_to_server(struct bk_session *s, struct bk_until until, pawl_error *error);
 
 /* key.c: the arguments of an advisory lock function for a name. */
 struct key {

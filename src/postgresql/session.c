@@ -1,259 +1,215 @@
-/* session.c: one connection: a primary, direct (a pooler would give our session to others between two statements), with
- * settings of our own, and with time limits on both ends that follow from the ttl: a client that is cut off notices it
- * before the server gives its lock away. */
+/* session.c: prepares a connection for session locks.
+ *
+ * Behind a pooler, other clients use the same server session. So the server is checked first, with
+ * queries that change nothing. Settings are changed only in a session that belongs to pawl. */
 #include "clock.h"
 #include "postgresql.h"
 #include "random.h"
 #include "refusal.h"
-#include "resolve.h"
-#include <arpa/inet.h>
-#include <errno.h>
 #include <fcntl.h>
-#include <netdb.h>
-#include <poll.h>
-#include <pwd.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
-#define MOST_PARAMETERS 64
+#define POOLER_WAIT_MS 200 /* for replies that pawl can do without */
 #define LAYOUT 2 /* sql/begin.sql */
-#define SOCKET_FOLDERS "/var/run/postgresql,/tmp"
-
-struct targets { /* parallel lists, as libpq wants them */
-    char host[1024], address[1024], port[256];
-};
-
-static const char *given(const struct bk *bk, const char *keyword) {
-    for (const PQconninfoOption *o = bk->dsn; o->keyword; o++)
-        if (strcmp(o->keyword, keyword) == 0) return o->val && *o->val ? o->val : NULL;
-    return NULL;
-}
-
-/* The i-th piece of a comma list; the only one serves for all. */
-static void piece(const char *list, int i, char *ret, size_t size) {
-    const char *at = list ? list : "";
-    for (const char *comma; i > 0 && (comma = strchr(at, ',')); i--) at = comma + 1;
-    snprintf(ret, size, "%.*s", (int)strcspn(at, ","), at);
-}
-
-static void add_target(struct targets *t, bool first, const char *host, const char *address, const char *port) {
-    if (!first) {
-        strncat(t->host, ",", sizeof t->host - strlen(t->host) - 1);
-        strncat(t->address, ",", sizeof t->address - strlen(t->address) - 1);
-        strncat(t->port, ",", sizeof t->port - strlen(t->port) - 1);
-    }
-    strncat(t->host, host, sizeof t->host - strlen(t->host) - 1);
-    strncat(t->address, address, sizeof t->address - strlen(t->address) - 1);
-    strncat(t->port, port, sizeof t->port - strlen(t->port) - 1);
-}
-
-/* libpq would look names up itself, and hang with a silent name server: it gets addresses. */
-static enum bk_says find_targets(const struct bk *bk, struct bk_until until, struct targets *t, pawl_error *error) {
-    const char *hosts = given(bk, "host"), *ports = given(bk, "port");
-    bool first = true;
-    if (!hosts) hosts = SOCKET_FOLDERS;
-    int n = 1;
-    for (const char *c = hosts; *c; c++) n += *c == ',';
-    enum bk_says says = BK_FAULT;
-    for (int i = 0; i < n; i++) {
-        char host[256], port[16], address[INET6_ADDRSTRLEN + 16];
-        struct resolved found;
-        piece(hosts, i, host, sizeof host);
-        piece(ports, i, port, sizeof port);
-        if (!*port) strcpy(port, "5432");
-        if (*host == '/' || *host == '@' || !*host) {
-            add_target(t, first, host, "", port);
-            first = false;
-            continue;
-        }
-        struct bk_until share = until;
-        int64_t now = clock_now_ns();
-        if (n - i > 1 && until.at_ns != INT64_MAX) share.at_ns = now + (until.at_ns - now) / (n - i + 1);
-        says = resolve(host, atoi(port), share, &found, error);
-        for (int k = 0; says == BK_YES && k < found.n; k++) {
-            if (getnameinfo((struct sockaddr *)&found.address[k], found.length[k], address, sizeof address, NULL, 0,
-                            NI_NUMERICHOST))
-                continue;
-            add_target(t, first, host, address, port);
-            first = false;
-        }
-    }
-    return first ? says : BK_YES;
-}
-
-static long long most(int64_t a, int64_t b) { return a > b ? a : b; }
-
-/* Of a host that vanished, this end must know first: we probe from ttl/3 on and give up at 2/3, the server (greeting)
- * from ttl/2 on until the ttl, both each second; a probe more where a ttl below 3 s leaves no second between the two.
- *
- * libpq looks into the environment for what is not given: each parameter is, if only as empty, which an array cannot
- * say but a connection string in the place of the database's name can. */
-static int parameters(const struct bk *bk, const struct targets *t, const char *keys[], const char *values[],
-                      char numbers[2][24], char empty[1024]) {
-    int n = 0;
-    *empty = 0;
-    for (const PQconninfoOption *o = bk->dsn; o->keyword; o++)
-        if (strcmp(o->keyword, "service") != 0) {
-            size_t length = strlen(empty);
-            snprintf(empty + length, 1024 - length, "%s='' ", o->keyword);
-        }
-    keys[n] = "dbname";
-    values[n++] = empty;
-    snprintf(numbers[0], 24, "%lld", most(bk->ttl_ms / 3000, 1));
-    snprintf(numbers[1], 24, "%lld", most(bk->ttl_ms * 2 / 3, 1000));
-    static _Thread_local char user[64];
-    struct passwd entry, *found = NULL;
-    char buffer[1024];
-    if (getpwuid_r(geteuid(), &entry, buffer, sizeof buffer, &found) == 0 && found)
-        snprintf(user, sizeof user, "%s", found->pw_name);
-    const char *const own[][2] = {{"host", t->host},
-                                  {"hostaddr", t->address},
-                                  {"port", t->port},
-                                  {"client_encoding", "UTF8"},
-                                  {"fallback_application_name", "pawl"},
-                                  {"keepalives", "1"},
-                                  {"keepalives_idle", numbers[0]},
-                                  {"keepalives_interval", "1"},
-                                  {"keepalives_count", "9"},
-                                  {"tcp_user_timeout", numbers[1]}};
-    for (size_t i = 0; i < sizeof own / sizeof *own; i++) {
-        if (strcmp(own[i][0], "hostaddr") == 0 && given(bk, "hostaddr")) continue;
-        keys[n] = own[i][0];
-        values[n++] = own[i][1];
-    }
-    for (const PQconninfoOption *o = bk->dsn; o->keyword && n < MOST_PARAMETERS - 2; o++) {
-        bool done = strcmp(o->keyword, "connect_timeout") == 0;
-        for (size_t i = 0; i < sizeof own / sizeof *own; i++) done = done || strcmp(o->keyword, own[i][0]) == 0;
-        if (done && strcmp(o->keyword, "hostaddr") != 0) continue;
-        const char *value = o->val && *o->val ? o->val : strcmp(o->keyword, "user") == 0 ? user : o->compiled;
-        if (!value || !*value) continue;
-        keys[n] = o->keyword;
-        values[n++] = value;
-    }
-    keys[n] = NULL;
-    values[n] = NULL;
-    return n;
-}
-
-/* "FATAL:  28P01: password ...\nLOCATION: ...", of a server (PQERRORS_VERBOSE), or libpq's own words. */
-static const char *state_in(const char *text) {
-    for (const char *at = text; (at = strstr(at, ":  ")); at += 3)
-        if (strspn(at + 3, "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ") == 5 && at[8] == ':') return at + 3;
-    return "";
-}
-
-static enum bk_says refused(struct bk_session *s, pawl_error *error) {
-    static const char *const denials[] = {"authentication failed", "password", "certificate", "does not exist",
-                                          "no such"};
-    char text[360];
-    refusal_text(s->conn, text, sizeof text);
-    char *location = strstr(text, " LOCATION:");
-    if (location) *location = 0;
-    const char *state = state_in(text), *advice = "";
-    bool denied = strncmp(state, "28", 2) == 0 || strncmp(state, "3D", 2) == 0 || strncmp(state, "42", 2) == 0;
-    for (size_t i = 0; i < sizeof denials / sizeof *denials && (!*state || strncmp(state, "08", 2) == 0); i++)
-        denied = denied || strstr(text, denials[i]);
-    if (strncmp(state, "53300", 5) == 0)
-        advice = "; raise max_connections (or the limit of the role or database), or lower max_waiters: a client has a "
-                 "connection for each 256 locks that it holds, and one for each that waits";
-    bool strange = !*state && (strstr(text, "closed the connection") || strstr(text, "invalid response") ||
-                               strstr(text, "expected authentication"));
-    char *guess = strange ? strstr(text, "  This probably means") : NULL;
-    if (guess) *guess = 0;
-    if (strange) advice = ": is it PostgreSQL that listens there?";
-    error_set(error, denied ? PAWL_EDENIED : PAWL_EUNREACHABLE, s->node, "cannot connect to PostgreSQL: %s%s", text,
-              advice);
-    return BK_FAULT;
-}
-
-static enum bk_says wait_connected(struct bk_session *s, struct bk_until until, pawl_error *error) {
-    PostgresPollingStatusType status = PGRES_POLLING_WRITING;
-    for (;;) {
-        if (status == PGRES_POLLING_OK) return BK_YES;
-        if (status == PGRES_POLLING_FAILED || PQsocket(s->conn) < 0) return refused(s, error);
-        int ready = clock_wait_fd(PQsocket(s->conn), status == PGRES_POLLING_READING ? POLLIN : POLLOUT, until.at_ns,
-                                  until.cancel_fd);
-        if (ready == -1) error_set(error, PAWL_ECANCELLED, s->node, "cancelled while connecting to PostgreSQL");
-        else if (ready != 1)
-            error_set(error, PAWL_EUNREACHABLE, s->node,
-                      "PostgreSQL does not answer at %s:%s (no connection in time%s)",
-                      PQhost(s->conn) ? PQhost(s->conn) : "its address", PQport(s->conn) ? PQport(s->conn) : "",
-                      PQstatus(s->conn) == CONNECTION_STARTED ? "" : "; is it PostgreSQL that listens there?");
-        if (ready != 1) return BK_FAULT;
-        status = PQconnectPoll(s->conn);
-    }
-}
-
-/* Ours, whatever the role or the database say; and what we must know. */
-static char *greeting(struct bk_session *s) {
-    char *text = NULL, *application = PQescapeLiteral(s->conn, s->bk->application, strlen(s->bk->application));
-    int version = PQserverVersion(s->conn);
-    const char *newer = version >= 170000 ? "SET transaction_timeout = 0;" : version >= 140000 ? "" : NULL;
-    if (!application ||
-        asprintf(
-            &text,
-            "SET application_name = %s; SET client_min_messages = error; SET statement_timeout = 0; SET lock_timeout = "
-            "0;"
-            "SET idle_in_transaction_session_timeout = 0; SET default_transaction_isolation = 'read committed';"
-            "SET default_transaction_read_only = off; SET search_path = pg_catalog, pg_temp;"
-            "SET plan_cache_mode = force_generic_plan;"
-            "SET tcp_keepalives_idle = %lld; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 9;"
-            "SET tcp_user_timeout = %lld; %s%s"
-            "SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off';"
-            "SELECT pg_backend_pid(), pg_is_in_recovery()",
-            application, most(s->bk->ttl_ms / 2000, 2), most(s->bk->ttl_ms, 2000),
-            newer ? "SET idle_session_timeout = 0; SET client_connection_check_interval = '1s';" : "",
-            newer ? newer : "") < 0)
-        text = NULL;
-    PQfreemem(application);
-    return text;
-}
 
 enum how { BARE, GREETED, INSTALLS, ADMITTED };
 
-static enum bk_says check_server(struct bk_session *s, const PGresult *result, enum how how, pawl_error *error) {
-    if (strcmp(PQgetvalue(result, 0, 1), "t") == 0) {
-        error_set(
-            error, PAWL_EUNREACHABLE, s->node,
-            "%s is a standby: its advisory locks are not those of the primary; name the primary, or several hosts with "
-            "target_session_attrs=read-write",
-            s->node);
+static struct bk_until within_ms(struct bk_until until, int64_t ms) {
+    int64_t limit_ns = clock_after_ms(clock_now_ns(), ms);
+    until.at_ns = MIN(until.at_ns, limit_ns);
+    return until;
+}
+
+static int backend_pid(const PGresult *result) {
+    return PQntuples(result) == 1 ? atoi(PQgetvalue(result, 0, 0)) : 0;
+}
+
+/* Checks ?pooler=session. In session mode, this connection keeps its server process and a second
+ * connection never gets that process. A full pool leaves the second one waiting, which is fine. */
+static enum bk_says check_pool_mode(struct bk_session *s, int pid, struct bk_until until,
+                                    pawl_error *error) {
+    static const char query[] = "SELECT pg_catalog.pg_backend_pid()";
+    struct bk_session *other = NULL;
+    AUTO_RESULT other_result = NULL;
+    int64_t half_ms = (until.at_ns - clock_now_ns()) / NS_PER_MS / 2;
+    if (session_bare(s->bk, within_ms(until, MIN(half_ms, 5000)), &other, NULL) == BK_YES)
+        question_script(other, query, within_ms(until, MIN(half_ms / 2, POOLER_WAIT_MS)),
+                        &other_result, NULL);
+
+    /* Repeat, because a pooler that rotates its connections can return to the same one. */
+    enum bk_says status = BK_YES;
+    bool shared = false;
+    for (int i = 0; i < 4 && status == BK_YES && !shared; i++) {
+        AUTO_RESULT result = NULL;
+        status = question_script(s, query, until, &result, error);
+        shared = status == BK_YES && backend_pid(result) != pid;
+    }
+
+    if (other && other->owes && PQconsumeInput(other->conn))
+        question_answer(other, within_ms(until, 0), &other_result, NULL);
+    if (other) session_drop(other, false);
+    if (shared || backend_pid(other_result) == pid) {
+        error_set(error, PAWL_EUNSAFE, s->node, "%s: " REFUSAL_POOLER, s->node);
         return BK_FAULT;
     }
-    bool pooled = !s->bk->pooler && atoi(PQgetvalue(result, 0, 0)) != PQbackendPID(s->conn);
-    if (pooled && how == INSTALLS) {
-        error_set(
-            error, PAWL_EUNSAFE, s->node,
-            "%s is a pooler: what follows could be another session. Connect to the server itself; or, through the "
-            "pooler: pawl init --print URL | psql -1 URL",
-            s->node);
+
+    if (status == BK_YES) atomic_store(&s->bk->pool_mode_checked, true);
+    return status;
+}
+
+static enum bk_says check_server(struct bk_session *s, enum how how, struct bk_until until,
+                                 pawl_error *error) {
+    static const char query[] =
+        "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_is_in_recovery(), "
+        "pg_catalog.current_setting('default_transaction_read_only')";
+    AUTO_RESULT result = NULL;
+    enum bk_says status = question_script(s, query, until, &result, error);
+    if (status != BK_YES) return status;
+
+    bool standby = strcmp(PQgetvalue(result, 0, 1), "t") == 0;
+    if (standby || strcmp(PQgetvalue(result, 0, 2), "on") == 0) {
+        error_set(error, PAWL_EUNREACHABLE, s->node,
+                  "%s is %s; name the primary, or several hosts with "
+                  "target_session_attrs=read-write",
+                  s->node,
+                  standby ? "a standby: its advisory locks are not those of the primary"
+                          : "read-only: default_transaction_read_only is on");
         return BK_FAULT;
     }
-    if (pooled) {
-        error_set(error, PAWL_EUNSAFE, s->node,
-                  "%s is a pooler: it may give our session, and the locks in it, to others. Connect to the server "
-                  "itself; or take "
-                  "the lock inside a transaction, in SQL: pawl.lock(name); or, if it pools whole sessions, say "
-                  "?pooler=session",
-                  s->node);
-        return BK_FAULT;
+
+    /* A pooler invents the process ID that it reports at login. */
+    int pid = backend_pid(result);
+    if (pid == PQbackendPID(s->conn) || atomic_load(&s->bk->pool_mode_checked)) return BK_YES;
+    if (s->bk->pooler) return check_pool_mode(s, pid, until, error);
+
+    error_set(error, PAWL_EUNSAFE, s->node,
+              "%s is a pooler: it may give the session and its locks to another client. "
+              "Connect to the server itself; or %s; or, in session mode, add ?pooler=session",
+              s->node,
+              how == INSTALLS ? "run pawl init --print URL | psql -1 URL"
+                              : "lock inside a transaction with pawl.lock(name)");
+    return BK_FAULT;
+}
+
+/* Writes a query that returns the SQL to restore `settings` and synchronous_commit. */
+static void write_restore_query(FILE *file, const struct setting settings[]) {
+    fputs("SELECT pg_catalog.string_agg(pg_catalog.format("
+          "CASE WHEN source OPERATOR(pg_catalog.=) 'session' "
+          "THEN 'SELECT pg_catalog.set_config(%L, %L, false)' ELSE 'RESET %I' END, "
+          "name, setting), ';') "
+          "FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) ANY ('{synchronous_commit",
+          file);
+    for (; settings->name; settings++) fprintf(file, ",%s", settings->name);
+    fputs("}')", file);
+}
+
+static void write_set_commands(FILE *file, const struct setting settings[]) {
+    for (; settings->name; settings++)
+        if (settings->value) fprintf(file, "SET %s = %s;", settings->name, settings->value);
+    fputs("SELECT set_config('synchronous_commit', 'on', false) "
+          "WHERE current_setting('synchronous_commit') = 'off'",
+          file);
+}
+
+static enum bk_says run_generated(struct bk_session *s,
+                                  void (*write_sql)(FILE *, const struct setting[]),
+                                  const struct setting settings[], struct bk_until until,
+                                  PGresult **ret, pawl_error *error) {
+    char *sql = NULL;
+    size_t length;
+    FILE *file = open_memstream(&sql, &length);
+    if (file) write_sql(file, settings);
+
+    enum bk_says status = BK_FAULT;
+    if (file && fclose(file) == 0 && sql) status = question_script(s, sql, until, ret, error);
+    else error_set(error, PAWL_EINTERNAL, s->node, "out of memory");
+    free(sql);
+    return status;
+}
+
+/* Overrides the defaults that would end a lock early or change the meaning of a statement. The
+ * keepalive times are longer than the client's (connect.c). */
+static enum bk_says apply_settings(struct bk_session *s, struct bk_until until, pawl_error *error) {
+    char escaped[2 * sizeof s->bk->application];
+    char application[sizeof escaped + 2];
+    char idle_s[24];
+    char timeout_ms[24];
+    PQescapeStringConn(s->conn, escaped, s->bk->application, strlen(s->bk->application), NULL);
+    snprintf(application, sizeof application, "'%s'", escaped);
+    snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(s->bk->ttl_ms / 2000, 2));
+    snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(s->bk->ttl_ms, 2000));
+
+    int version = PQserverVersion(s->conn);
+    const struct setting settings[] = {
+        {"application_name", application},
+        {"client_min_messages", "error"},
+        {"statement_timeout", "0"},
+        {"lock_timeout", "0"},
+        {"idle_in_transaction_session_timeout", "0"},
+        {"default_transaction_isolation", "'read committed'"},
+        {"search_path", "pg_catalog, pg_temp"},
+        {"plan_cache_mode", "force_generic_plan"},
+        {"tcp_keepalives_idle", idle_s},
+        {"tcp_keepalives_interval", "1"},
+        {"tcp_keepalives_count", "9"},
+        {"tcp_user_timeout", timeout_ms},
+        {"idle_session_timeout", version >= 140000 ? "0" : NULL},
+        {"client_connection_check_interval", version >= 140000 ? "'1s'" : NULL},
+        {"transaction_timeout", version >= 170000 ? "0" : NULL},
+        {NULL, NULL},
+    };
+
+    if (s->bk->pooler) {
+        AUTO_RESULT saved = NULL;
+        enum bk_says status = run_generated(s, write_restore_query, settings, until, &saved, error);
+        if (status != BK_YES) return status;
+        if (!(s->restore_sql = strdup(PQgetvalue(saved, 0, 0)))) {
+            error_set(error, PAWL_EINTERNAL, s->node, "out of memory");
+            return BK_FAULT;
+        }
     }
-    return BK_YES;
+
+    AUTO_RESULT result = NULL;
+    return run_generated(s, write_set_commands, settings, until, &result, error);
+}
+
+/* Cleans up for a session pooler that has no reset query. A pooler closes the server connection if
+ * its client disconnects during a query or a transaction. That covers a late reply, and a session
+ * whose state is unknown. */
+static void restore_session(struct bk_session *s) {
+    if (s->held || s->gone || s->owes) {
+        PQconsumeInput(s->conn);
+        for (PGresult *unread; !PQisBusy(s->conn) && (unread = PQgetResult(s->conn));)
+            PQclear(unread);
+        PQsendQuery(s->conn, "BEGIN");
+        return;
+    }
+
+    char *sql = NULL;
+    size_t length;
+    FILE *file = open_memstream(&sql, &length);
+    if (!file) return;
+
+    fputs("RESET pawl.admitted; RESET pawl.wait;", file);
+    for (int i = 0; i < N_STATEMENTS; i++)
+        if (s->prepared & 1u << i) fprintf(file, "DEALLOCATE pawl%d;", i);
+    fputs(s->restore_sql, file);
+
+    AUTO_RESULT result = NULL;
+    struct bk_until until = {clock_after_ms(clock_now_ns(), POOLER_WAIT_MS), -1};
+    if (fclose(file) == 0 && sql) question_script(s, sql, until, &result, NULL);
+    free(sql);
 }
 
 static enum bk_says greet(struct bk_session *s, enum how how, struct bk_until until, pawl_error *error) {
-    char *text = greeting(s), clock[32];
-    AUTO_RESULT result = NULL;
+    char clock[32];
     AUTO_RESULT admitted = NULL;
-    if (!text) {
-        error_set(error, PAWL_EINTERNAL, s->node, "out of memory");
-        return BK_FAULT;
-    }
-    enum bk_says says = question_script(s, text, until, &result, error);
-    free(text);
-    if (says == BK_YES) says = check_server(s, result, how, error);
+    enum bk_says says = check_server(s, how, until, error);
+    if (says == BK_YES) says = apply_settings(s, until, error);
     if (says != BK_YES || how != ADMITTED) return says;
     const char *values[] = {clock};
     snprintf(clock, sizeof clock, "%lld", (long long)clock_wall_us());
@@ -271,44 +227,23 @@ static enum bk_says greet(struct bk_session *s, enum how how, struct bk_until un
     return BK_FAULT;
 }
 
-/* What is said unasked: nothing of interest, or a goodbye, which is kept. libpq would print it. */
-static void hear(void *session, const PGresult *said) {
-    struct bk_session *s = session;
-    const char *severity = PQresultErrorField(said, PG_DIAG_SEVERITY_NONLOCALIZED);
-    if (!severity || (strcmp(severity, "FATAL") != 0 && strcmp(severity, "PANIC") != 0)) return;
-    s->gone = true;
-    refusal_goodbye(said, s->goodbye, sizeof s->goodbye);
-}
-
-static enum bk_says connect_and_greet(struct bk *bk, enum how how, struct bk_until until, struct bk_session **ret,
-                                      pawl_error *error) {
-    struct targets targets = {"", "", ""};
-    const char *keys[MOST_PARAMETERS], *values[MOST_PARAMETERS];
-    char numbers[2][24], empty[1024];
-    enum bk_says says = find_targets(bk, until, &targets, error);
-    if (says != BK_YES) return says;
-    parameters(bk, &targets, keys, values, numbers, empty);
+static enum bk_says connect_and_greet(struct bk *bk, enum how how, struct bk_until until,
+                                      struct bk_session **ret, pawl_error *error) {
     struct bk_session *s = calloc(1, sizeof *s);
-    if (s) *s = (struct bk_session){.bk = bk, .conn = PQconnectStartParams(keys, values, 1)};
-    if (!s || !s->conn) {
-        free(s);
+    if (!s) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return BK_FAULT;
     }
-    PQsetNoticeReceiver(s->conn, hear, s);
-    snprintf(s->node, sizeof s->node, "%.100s", targets.host);
-    PQsetErrorVerbosity(s->conn,
-                        PQERRORS_VERBOSE); /* until it stands: a connection that fails tells its code in no other way */
-    says = PQstatus(s->conn) == CONNECTION_BAD ? refused(s, error) : wait_connected(s, until, error);
-    if (says == BK_YES) {
-        snprintf(s->node, sizeof s->node, "%.100s:%.20s", PQhost(s->conn), PQport(s->conn));
-        PQsetnonblocking(s->conn, 1);
-        PQsetErrorVerbosity(s->conn, PQERRORS_DEFAULT);
-        if (how != BARE) says = greet(s, how, until, error);
+    s->bk = bk;
+
+    enum bk_says status = connect_to_server(s, until, error);
+    if (status == BK_YES && how != BARE) status = greet(s, how, until, error);
+    if (status != BK_YES) {
+        session_drop(s, false);
+        return BK_FAULT;
     }
-    if (says == BK_YES) *ret = s;
-    else session_drop(s, false);
-    return says == BK_UNKNOWN ? BK_FAULT : says;
+    *ret = s;
+    return BK_YES;
 }
 
 /* One question about one value, one short answer. false: none, see *error. */
@@ -319,21 +254,6 @@ static bool ask(struct bk_session *s, const char *sql, const char *value, struct
     if (question_once(s, sql, 1, values, until, &result, error) != BK_YES) return false;
     snprintf(ret, 32, "%s", PQgetvalue(result, 0, 0));
     return true;
-}
-
-#define MARK(session, mark) ask(session, "SELECT set_config('pawl.session', $1, false)", mark, until, answer, error)
-
-/* A pooler that gives one session to two clients shows one of them what the other set. Asked before anything is locked:
- * what is locked in a session that changes hands stays locked. */
-static enum bk_says wholeness(struct bk_session *a, struct bk_session *b, const char *key, struct bk_until until,
-                              pawl_error *error) {
-    char answer[32];
-    if (!MARK(a, key) || !MARK(b, "another") ||
-        !ask(a, "SELECT coalesce(current_setting($1, true), '')", "pawl.session", until, answer, error))
-        return BK_FAULT;
-    if (strcmp(answer, key) == 0) return BK_YES;
-    error_set(error, PAWL_EUNSAFE, a->node, "%s: " REFUSAL_POOLER " (one client sees what another one set)", a->node);
-    return BK_FAULT;
 }
 
 static enum bk_says lock_by_turns(struct bk_session *a, struct bk_session *b, const char *key, struct bk_until until,
@@ -367,8 +287,7 @@ enum bk_says session_exclusion(struct bk_session *a, struct bk_until until, pawl
     snprintf(key, sizeof key, "%lld", (long long)number);
     enum bk_says says = connect_and_greet(a->bk, GREETED, until, &b, error);
     if (says != BK_YES) return says;
-    says = wholeness(a, b, key, until, error);
-    if (says == BK_YES) says = lock_by_turns(a, b, key, until, error);
+    says = lock_by_turns(a, b, key, until, error);
     session_drop(b, false);
     return says;
 }
@@ -408,6 +327,8 @@ void session_drop(struct bk_session *s, bool forked) {
         if (PQsocket(s->conn) >= 0) dup2(null, PQsocket(s->conn));
         close(null);
     }
+    if (!forked && s->restore_sql && PQstatus(s->conn) == CONNECTION_OK) restore_session(s);
+    free(s->restore_sql);
     PQfinish(s->conn);
     for (struct held *h = s->held, *next; h; h = next) {
         next = h->next;

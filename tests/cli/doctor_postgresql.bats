@@ -67,7 +67,7 @@ reload() { # SETTING VALUE
     planted "postgresql: transactions of the role are serializable" "P06 warning"
     sql "ALTER ROLE app RESET ALL"
     sql "ALTER ROLE app SET default_transaction_read_only = on"
-    planted "postgresql: transactions of the role are read-only" "P06 warning"
+    refused 120 "postgresql: transactions of the role are read-only" "is read-only"
     sql "ALTER ROLE app RESET ALL"
     sql "ALTER ROLE app SET idle_session_timeout = '10s'" # not inside a transaction; and pawl run puts it aside
     planted "postgresql: (nothing: the role ends sessions that rest)" ""

@@ -40,7 +40,7 @@ static void add(struct CMUnitTest *all, size_t *n, const struct contract_case *s
                                               .setup_func = case_setup,
                                               .teardown_func = case_teardown,
                                               .initial_state = suite};
-        else printf("# not owed: %s\n", some->name);
+        else fprintf(stderr, "# not owed: %s\n", some->name);
 }
 
 int main(int argc, char **argv) {

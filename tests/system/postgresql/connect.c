@@ -74,27 +74,6 @@ static void locks(const char *url) {
     pawl_close(client);
 }
 
-static int pooled_findings(const pawl_finding *finding, void *data) {
-    if (strcmp(finding->id, "P09") == 0) *(int *)data = finding->level;
-    return 0;
-}
-
-/* One session for all clients: what the first one prepared is there, and is not ours. Nothing is left in it. */
-static void test_a_pooler_that_is_not_what_was_said(void) {
-    pawl_client *client[2];
-    pawl_lock *lock;
-    int level = -1;
-    for (int i = 0; i < 2; i++) client[i] = client_of(with(pooler.url, "pooler=session"), 0);
-    let_go(hold(client[0], "first"));
-    assert_int_equal(take(client[1], "second", 0, &lock), PAWL_EUNSAFE);
-    if (!strstr(holding_error.text, "does not keep sessions whole")) fail_msg("%s", holding_error.text);
-    assert_null(strstr(holding_error.text, "not installed"));
-    must(pawl_doctor(client[0], 20000, pooled_findings, &level, &holding_error));
-    assert_int_equal(level, PAWL_LEVEL_UNSAFE);
-    for (int i = 0; i < 2; i++) pawl_close(client[i]);
-    assert_int_equal(advisory(server.port, true), 0);
-}
-
 static void test_poolers(void **state) {
     (void)state;
     static const char *const modes[] = {"session", "transaction", "statement"};
@@ -115,9 +94,9 @@ static void test_poolers(void **state) {
             assert_int_equal(advisory(server.port, true), 1);
             let_go(lock);
             pawl_close(client);
-        } else if (i == 1) { /* where it is not, the test finds two clients in one session */
-            is_refused(with(pooler.url, "pooler=session&selftest=on"), PAWL_EUNSAFE, "does not keep sessions whole");
-            test_a_pooler_that_is_not_what_was_said();
+        } else {
+            is_refused(with(pooler.url, "pooler=session"), PAWL_EUNSAFE,
+                       "does not keep sessions whole");
         }
         server_stop(&pooler);
     }
@@ -244,7 +223,6 @@ static void test_settings_of_the_role(void **state) {
                                            "idle_session_timeout = '1s'", /* it counts from the connection on, and a
                                                                              loaded machine needs time until our SET */
                                            "idle_in_transaction_session_timeout = '300ms'",
-                                           "default_transaction_read_only = on",
                                            "default_transaction_isolation = "
                                            "serializable",
                                            "search_path = nowhere",

@@ -19,8 +19,10 @@
 /* What a planner may be told to do. */
 static const char *const planners[] = {
     "RESET ALL",
-    "SET force_parallel_mode = on; SET parallel_setup_cost = 0; SET parallel_tuple_cost = 0; SET "
-    "min_parallel_table_scan_size = 0; "
+    "SELECT set_config(name, 'on', false) FROM pg_settings " /* renamed in PostgreSQL 16 */
+    "WHERE name IN ('force_parallel_mode', 'debug_parallel_query'); "
+    "SET parallel_setup_cost = 0; SET parallel_tuple_cost = 0; "
+    "SET min_parallel_table_scan_size = 0; "
     "SET max_parallel_workers_per_gather = 4",
     "SET jit = on; SET jit_above_cost = 0; SET jit_inline_above_cost = 0; SET jit_optimize_above_cost = 0",
     "SET from_collapse_limit = 1; SET join_collapse_limit = 1; SET geqo_threshold = 2",
