@@ -210,42 +210,82 @@ static int guard_run(int argc, char **argv) {
     return code;
 }
 
+#define INSTALL_QUOTE "$pawl_guard_install$"
+
+/* The options of guard install; NULL if not given. */
+struct installation {
+    const char *rule;
+    const char *table;
+    const char *expression;
+    const char *grant;
+    const char *revoke;
+};
+
+/* An escape string means the same whatever standard_conforming_strings is, and can hide a dollar
+ * sign from the quoting around it. */
 static void print_literal(const char *text) {
-    putchar('\'');
+    fputs(strpbrk(text, "\\$") ? "E'" : "'", stdout);
     for (; *text; text++) {
-        if (*text == '\'') putchar('\'');
-        putchar(*text);
+        if (*text == '\'' || *text == '\\') putchar(*text);
+        if (*text == '$') fputs("\\044", stdout);
+        else putchar(*text);
     }
     putchar('\'');
 }
 
-static int print_install(pawl_guard *guard, const char *rule, const char *table, const char *expression) {
-    const char *text = pawl_guard_install_text(guard);
-    if (!text) return complain(EXIT_FAILED, NULL, "guard install --print: only postgresql: is prepared by SQL");
-    fputs(text, stdout);
-    printf("INSERT INTO pawl.guard_set (rule) VALUES ('%s') ON CONFLICT DO NOTHING;\n", rule);
-    if (!table) return 0;
-    fputs("SELECT pawl.protect(", stdout);
-    print_literal(table);
-    if (expression) {
+/* Prints nothing if `first` is NULL. */
+static void print_call(const char *function, const char *first, const char *second) {
+    if (!first) return;
+
+    printf("PERFORM pawl.%s(", function);
+    print_literal(first);
+    if (second) {
         fputs(", ", stdout);
-        print_literal(expression);
+        print_literal(second);
     }
     puts(");");
+}
+
+/* Prints a single statement, so that psql cannot continue after a refused installation. */
+static int print_install(pawl_guard *guard, const struct installation *wanted) {
+    const char *text = pawl_guard_install_text(guard);
+    if (!text) return complain(EXIT_FAILED, NULL, "guard install --print: only postgresql: is prepared by SQL");
+
+    printf("DO " INSTALL_QUOTE " BEGIN\n%s", text);
+    if (wanted->rule)
+        printf("INSERT INTO pawl.guard_set (rule) VALUES ('%s') ON CONFLICT DO NOTHING;\n",
+               wanted->rule);
+    print_call("protect", wanted->table, wanted->expression);
+    print_call("grant_guard", wanted->grant, NULL);
+    print_call("revoke_guard", wanted->revoke, NULL);
+    puts("END " INSTALL_QUOTE ";");
     return 0;
 }
 
+static int run_install(pawl_guard *guard, const struct installation *wanted, int rule) {
+    pawl_error error = PAWL_ERROR_INIT;
+    int result = wanted->rule ? pawl_guard_install(guard, rule, &error) : PAWL_OK;
+    if (!result && wanted->table)
+        result = pawl_guard_protect(guard, wanted->table, wanted->expression, &error);
+    if (!result && wanted->grant) result = pawl_guard_set_access(guard, wanted->grant, 1, &error);
+    if (!result && wanted->revoke) result = pawl_guard_set_access(guard, wanted->revoke, 0, &error);
+    return answer(result, NULL, &error);
+}
+
 static int guard_install(int argc, char **argv) {
-    const char *rule = "ge", *table = NULL, *expression = NULL;
+    struct installation wanted = {0};
     bool print = false;
-    const struct option_row rows[] = {{"rule", OPT_TEXT, &rule},
-                                      {"protect", OPT_TEXT, &table},
-                                      {"resource", OPT_TEXT, &expression},
+    const struct option_row rows[] = {{"rule", OPT_TEXT, &wanted.rule},
+                                      {"protect", OPT_ONCE, &wanted.table},
+                                      {"resource", OPT_TEXT, &wanted.expression},
+                                      {"grant", OPT_ONCE, &wanted.grant},
+                                      {"revoke", OPT_ONCE, &wanted.revoke},
                                       {"print", OPT_ON, &print, 1},
                                       {0}};
     const struct verb verb = {
         .name = "guard install",
-        .usage = "pawl guard install URL [--rule ge|gt|seq] [--protect TABLE [--resource EXPR]] [--print]\n\n"
+        .usage = "pawl guard install URL [--rule ge|gt|seq] [--protect TABLE [--resource EXPR]]\n"
+                 "                       [--grant ROLE] [--revoke ROLE] [--print]\n\n"
                  "Prepares the place of a guard, and sets the rule for new resources. Only postgresql: needs it\n"
                  "(or pawl init); elsewhere the first write does it, with the rule ge.\n\n"
                  "  --protect TABLE   postgresql: refuse each INSERT, UPDATE and DELETE without a current token\n"
@@ -253,8 +293,11 @@ static int guard_install(int argc, char **argv) {
                  "                    token, not a role that invents one.\n"
                  "  --resource EXPR   SQL over the columns of a row that gives the name of its resource\n"
                  "                    (default: TABLE:PRIMARY KEY)\n"
+                 "  --grant ROLE      postgresql: let ROLE read, write and seal all guarded resources\n"
+                 "  --revoke ROLE     postgresql: undo --grant; ROLE can still use locks\n"
                  "  --print           print the SQL instead of running it\n\n"
-                 "Exit: 0 ready; 120 unreachable or denied; 125 failed, or installed before with another rule.\n",
+                 "Exit: 0 ready; 119 another role owns the schema; 120 unreachable or denied;\n"
+                 "125 failed, or installed before with another rule.\n",
         .rows = rows,
         .mixed = true,
         .least = 1,
@@ -263,19 +306,19 @@ static int guard_install(int argc, char **argv) {
     struct common common = COMMON_INIT;
     int n, code = parse_options(&verb, argc, argv, &common, &n), number = PAWL_RULE_DEFAULT;
     if (code >= 0) return code;
-    for (int i = PAWL_RULE_GE; i <= PAWL_RULE_SEQ; i++)
-        if (strcmp(pawl_guard_rule_name(i), rule) == 0) number = i;
-    if (!number) return complain(EXIT_FAILED, NULL, "--rule %s: ge, gt or seq", rule);
-    if (expression && !table) return complain(EXIT_FAILED, NULL, "--resource needs --protect TABLE");
-    pawl_error error = PAWL_ERROR_INIT;
+
+    bool changes_only_access = (wanted.grant || wanted.revoke) && !wanted.table;
+    if (!wanted.rule && !changes_only_access) wanted.rule = "ge";
+    for (int i = PAWL_RULE_GE; wanted.rule && i <= PAWL_RULE_SEQ; i++)
+        if (strcmp(pawl_guard_rule_name(i), wanted.rule) == 0) number = i;
+    if (wanted.rule && !number)
+        return complain(EXIT_FAILED, NULL, "--rule %s: ge, gt or seq", wanted.rule);
+    if (wanted.expression && !wanted.table)
+        return complain(EXIT_FAILED, NULL, "--resource needs --protect TABLE");
+
     pawl_guard *guard;
     if ((code = open_guard(argv[1], NULL, &guard))) return code;
-    if (print) code = print_install(guard, rule, table, expression);
-    else {
-        int result = pawl_guard_install(guard, number, &error);
-        if (!result && table) result = pawl_guard_protect(guard, table, expression, &error);
-        code = answer(result, NULL, &error);
-    }
+    code = print ? print_install(guard, &wanted) : run_install(guard, &wanted, number);
     pawl_guard_close(guard);
     return code;
 }

@@ -109,6 +109,11 @@ static int store(const struct verb *verb, const struct option_row *row, const ch
     case OPT_ON: *(bool *)row->to = true; break;
     case OPT_OFF: *(bool *)row->to = false; break;
     case OPT_TEXT: *(const char **)row->to = value; break;
+    case OPT_ONCE:
+        if (*(const char **)row->to)
+            return complain(EXIT_FAILED, NULL, "%s: %s can be given only once", verb->name, name);
+        *(const char **)row->to = value;
+        break;
     case OPT_DURATION: return store_duration(verb, row, name, value);
     case OPT_NUMBER: return store_number(verb, row, name, value);
     case OPT_EXIT_CODE:

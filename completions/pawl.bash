@@ -34,7 +34,7 @@ _pawl_takes() { # OPTION: whether a value follows it
     case $1 in
     -u | --url | --log | --for | --on-lost | --rule | --receipt | --metrics-dir | -t | --ttl | -w | --wait | --timeout | -E | \
         --conflict-exit-code | --label | --grace | --hold-at-least | --max-hold | --every | --seal | --to | --floor | --lock | \
-        --token | --by | --seq | --why | --rounds | --resource) return 0 ;;
+        --token | --by | --seq | --why | --rounds | --resource | --grant | --revoke) return 0 ;;
     esac
     return 1
 }
@@ -122,7 +122,7 @@ _pawl() {
             _pawl_offer "put get seal exec audit install reset test --help"
             return
         fi
-        options="$every --json --lock --token --by --rule --accept-jump --seq --to --why --exec --rounds --print --protect --resource"
+        options="$every --json --lock --token --by --rule --accept-jump --seq --to --why --exec --rounds --print --protect --resource --grant --revoke"
         ;;
     demo) options="zombie partition stale-release redis-failover pooler-leak $every $place" ;;
     help) options=$verbs ;;

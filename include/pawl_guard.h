@@ -88,6 +88,11 @@ const char *pawl_guard_install_text(pawl_guard *guard);
  * the name of its resource; NULL: "TABLE:" and the primary key. A repeated call replaces the expression.
  * This stops programs that forget the token, not a role that invents one. */
 int pawl_guard_protect(pawl_guard *guard, const char *table, const char *expression, pawl_error *error);
+/* Grants (allow != 0) or revokes a PostgreSQL role's access to all guarded resources of the
+ * database. `role` is the unquoted name. Installs or upgrades the schema first, as pawl_init does.
+ * Errors: PAWL_EUNSAFE if the caller does not own the schema, PAWL_EINVALID for an unknown role,
+ * PAWL_EUNSUPPORTED for other stores. */
+int pawl_guard_set_access(pawl_guard *guard, const char *role, int allow, pawl_error *error);
 /* Replaces the data, if the token is new enough. The text of a refusal names both workers and both tokens. */
 int pawl_guard_put(pawl_guard *guard, const pawl_guard_write *write, const void *data, size_t length,
                    pawl_error *error);

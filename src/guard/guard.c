@@ -415,4 +415,18 @@ PAWL_EXPORT int pawl_guard_protect(pawl_guard *guard, const char *table, const c
     return guard->kind->protect(guard->store, table, expression, clock_after_ms(clock_now_ns(), guard->wait_ms), error);
 }
 
+PAWL_EXPORT int pawl_guard_set_access(pawl_guard *guard, const char *role, int allow,
+                                      pawl_error *error) {
+    if (!guard->kind->set_access)
+        return error_set(error, PAWL_EUNSUPPORTED, guard->shown,
+                         "guard access can be granted and revoked only on postgresql:");
+    if (!role || !*role) return error_set(error, PAWL_EINVALID, guard->shown, "the role is empty");
+
+    int code = check_process(guard, error);
+    if (code) return code;
+
+    int64_t deadline_ns = clock_after_ms(clock_now_ns(), guard->wait_ms);
+    return guard->kind->set_access(guard->store, role, allow != 0, deadline_ns, error);
+}
+
 PAWL_EXPORT const char *pawl_guard_install_text(pawl_guard *guard) { return guard->kind->install_text; }

@@ -79,6 +79,8 @@ struct guard_kind {
     int (*install)(struct guard_store *, int rule, int64_t until_ns, pawl_error *); /* rule ge, gt or seq; durable */
     /* NULL but for databases: see pawl_guard_protect and pawl_guard_install_text. */
     int (*protect)(struct guard_store *, const char *table, const char *expression, int64_t until_ns, pawl_error *);
+    int (*set_access)(struct guard_store *, const char *role, bool allow, int64_t deadline_ns,
+                      pawl_error *);
     const char *install_text;
 };
 

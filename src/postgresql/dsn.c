@@ -1,5 +1,6 @@
 /* dsn.c: the URL: everything that libpq knows, and our own parameters:
  *   key=MODE          how a name becomes numbers (key.c)
+ *   owner=ROLE        the schema must be owned by this role, whose functions are then trusted
  *   pooler=session    what stands between keeps a session whole: do not refuse it
  *   token=off         no tokens and nothing written: efficiency only, and pawl need not be installed
  *   flush=off         a token may be handed out before it is on disk: a crash of the server may repeat it
@@ -30,6 +31,15 @@ static bool parameters(const struct url *url, struct bk *bk, pawl_error *error) 
                   key);
         return false;
     }
+
+    const char *owner = url_param(url, "owner");
+    if (owner && (!*owner || strlen(owner) >= sizeof bk->owner)) {
+        error_set(error, PAWL_EINVALID, NULL, "url %s: owner must be a role name of 1 to 63 bytes",
+                  url->shown);
+        return false;
+    }
+    if (owner) strcpy(bk->owner, owner);
+
     bk->max_waiters = 8;
     if (waiters && ((bk->max_waiters = atoi(waiters)) < 1 || bk->max_waiters > 1000)) {
         error_set(error, PAWL_EINVALID, NULL, "url %s: max_waiters is from 1 to 1000, not '%s'", url->shown, waiters);

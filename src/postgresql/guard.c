@@ -40,6 +40,14 @@ static void disconnect(struct guard_store *store) {
     store->session = NULL;
 }
 
+static bool connect_checked(struct guard_store *store, struct bk_until deadline, pawl_error *error) {
+    if (session_bare(store->bk, deadline, &store->session, error) != BK_YES) return false;
+    if (schema_check(store->session, false, deadline, error) == BK_YES) return true;
+
+    disconnect(store);
+    return false;
+}
+
 static void postgresql_guard_close(struct guard_store *store) {
     disconnect(store);
     pawl_backend->close(store->bk, false);
@@ -69,8 +77,7 @@ static int ask_sql(struct guard_store *store, const char *sql, int n, const char
     for (;;) {
         pawl_error own = PAWL_ERROR_INIT;
         if (store->session && is_spoilt(store)) disconnect(store);
-        if (!store->session && session_bare(store->bk, until, &store->session, &own) != BK_YES) {
-            store->session = NULL;
+        if (!store->session && !connect_checked(store, until, &own)) {
             error_copy(error, &own);
             return own.code;
         }
@@ -272,6 +279,20 @@ static int postgresql_guard_protect(struct guard_store *store, const char *table
     return code;
 }
 
+static int postgresql_guard_set_access(struct guard_store *store, const char *role, bool allow,
+                                       int64_t deadline_ns, pawl_error *error) {
+    struct bk_until deadline = {deadline_ns, -1};
+    pawl_error init_error = PAWL_ERROR_INIT;
+    if (pawl_backend->init(store->bk, deadline, &init_error) != BK_YES) {
+        error_copy(error, &init_error);
+        return init_error.code;
+    }
+
+    AUTO_RESULT result = NULL;
+    const char *sql = allow ? "SELECT pawl.grant_guard($1)" : "SELECT pawl.revoke_guard($1)";
+    return ask_sql(store, sql, 1, &role, "guards", deadline, &result, error);
+}
+
 static const struct guard_kind guard_postgresql = {.scheme = "postgresql",
                                                    .open = postgresql_guard_open,
                                                    .close = postgresql_guard_close,
@@ -279,6 +300,7 @@ static const struct guard_kind guard_postgresql = {.scheme = "postgresql",
                                                    .read = postgresql_guard_read,
                                                    .install = postgresql_guard_install,
                                                    .protect = postgresql_guard_protect,
+                                                   .set_access = postgresql_guard_set_access,
                                                    .install_text = pawl_sql};
 
 __attribute__((visibility("default"))) extern const struct guard_kind *const pawl_guard_kind;

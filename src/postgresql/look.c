@@ -215,8 +215,10 @@ enum bk_says look_tokens(struct bk_session *s, bool advance, uint64_t to, struct
     char number[32];
     const char *values[] = {number};
     snprintf(number, sizeof number, "%llu", (unsigned long long)to);
-    enum bk_says says = BK_YES;
-    if (advance) says = question_once(s, "SELECT pawl.advance($1)", 1, values, until, &advanced, error);
+    /* With token=off, connecting did not check the schema. */
+    enum bk_says says = s->bk->tokens ? BK_YES : schema_check(s, false, until, error);
+    if (says == BK_YES && advance)
+        says = question_once(s, "SELECT pawl.advance($1)", 1, values, until, &advanced, error);
     if (says == BK_YES)
         says = question_once(s,
                              "SELECT t.last_value, b.last_value, s.last_value, hashtextextended(pawl.identity(), 0) & "

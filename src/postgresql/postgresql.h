@@ -24,6 +24,7 @@ struct bk {
     bool pooler;        /* ?pooler=session: the user says that a pooler keeps sessions whole */
     bool tokens, flush; /* ?token=off, ?flush=off */
     bool selftest;      /* ?selftest=on */
+    char owner[64];     /* ?owner=ROLE, or "" */
     atomic_bool tested;
     atomic_bool pool_mode_checked;
     int max_waiters;
@@ -110,6 +111,12 @@ enum bk_says session_bare(struct bk *bk, struct bk_until until, struct bk_sessio
 enum bk_says session_init(struct bk *bk, struct bk_until until, pawl_error *error);
 void session_drop(struct bk_session *session, bool forked);
 int session_fds(struct bk_session *session, const struct bk_grant *grant, int *ret, int max);
+
+/* schema.c: must succeed on a connection before it uses anything in the schema. Fails with
+ * PAWL_EUNSAFE if the schema is missing, has another layout, or is not trusted. With `admit`, also
+ * prepares the connection for issuing tokens; without, it leaves no session state behind. */
+enum bk_says schema_check(struct bk_session *session, bool admit, struct bk_until deadline,
+                          pawl_error *error);
 
 /* question.c: one statement and its answer. */
 /* Sends it; FAULT: surely not executed. */

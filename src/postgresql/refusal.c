@@ -12,7 +12,9 @@ static const struct {
     {"PW006", PAWL_EUNSAFE, NULL},
     {"PW007", PAWL_EINVALID, NULL},
     {"PW008", PAWL_EUNSAFE, NULL},
+    {"PW009", PAWL_EUNSAFE, NULL},
     {"42501", PAWL_EDENIED, NULL}, /* insufficient_privilege */
+    {"42704", PAWL_EINVALID, NULL}, /* undefined_object, such as a role */
     {"42P05", PAWL_EINVALID, "it is prepared on this connection already"},
     {"42", PAWL_EUNSAFE,
      "pawl is not installed there, or another version: pawl init URL"}, /* undefined function, table */
@@ -32,6 +34,19 @@ static const struct {
     {"08", PAWL_EUNREACHABLE, NULL},
 };
 
+/* The server names the object only in its message, which may be translated. */
+static const char *permission_advice(const char *message) {
+    if (strstr(message, "advance") || strstr(message, "guard_reset") || strstr(message, "protect"))
+        return "connect as the owner of schema pawl";
+    if (strstr(message, "guard") || strstr(message, "seal") || strstr(message, "mark"))
+        return "guards need a grant; as the owner of schema pawl, run "
+               "pawl guard install URL --grant ROLE, or SELECT pawl.grant_guard('ROLE')";
+    if (strstr(message, "pawl") || strstr(message, "meta") || strstr(message, "admit"))
+        return "locks need GRANT USAGE ON SCHEMA pawl (see pawl doctor --acl), and guards "
+               "pawl guard install URL --grant ROLE; after a restore, run pawl init URL";
+    return NULL;
+}
+
 int refusal(const PGresult *result, const char *node, pawl_error *error) {
     const char *state = PQresultErrorField(result, PG_DIAG_SQLSTATE),
                *text = PQresultErrorField(result, PG_DIAG_MESSAGE_PRIMARY), *advice = NULL;
@@ -43,6 +58,13 @@ int refusal(const PGresult *result, const char *node, pawl_error *error) {
             advice = rows[i].advice;
             break;
         }
+
+    /* pawl's own errors carry their advice as a hint. */
+    if (!advice && text && strncmp(text, "pawl: ", 6) == 0)
+        advice = PQresultErrorField(result, PG_DIAG_MESSAGE_HINT);
+    if (!advice && text && code == PAWL_EDENIED) advice = permission_advice(text);
+    if (text && strncmp(text, "pawl: ", 6) == 0) text += 6;
+
     bool prepared = strcmp(state, "42P05") == 0 || strcmp(state, "26000") == 0;
     if (prepared && text &&
         strstr(text, "\"pawl")) { /* one of ours: there already, or not there, in another's session */

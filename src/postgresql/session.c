@@ -14,7 +14,6 @@
 #include <unistd.h>
 
 #define POOLER_WAIT_MS 200 /* for replies that pawl can do without */
-#define LAYOUT 2 /* sql/begin.sql */
 
 enum how { BARE, GREETED, INSTALLS, ADMITTED };
 
@@ -206,25 +205,10 @@ static void restore_session(struct bk_session *s) {
 }
 
 static enum bk_says greet(struct bk_session *s, enum how how, struct bk_until until, pawl_error *error) {
-    char clock[32];
-    AUTO_RESULT admitted = NULL;
     enum bk_says says = check_server(s, how, until, error);
     if (says == BK_YES) says = apply_settings(s, until, error);
     if (says != BK_YES || how != ADMITTED) return says;
-    const char *values[] = {clock};
-    snprintf(clock, sizeof clock, "%lld", (long long)clock_wall_us());
-    says = question_once(s, "SELECT m.layout, pawl.admit($1) FROM pawl.meta m", 1, values, until, &admitted, error);
-    int layout = says == BK_YES && PQntuples(admitted) == 1 ? atoi(PQgetvalue(admitted, 0, 0)) : 0;
-    if (says != BK_YES || layout == LAYOUT) return says;
-    if (layout > LAYOUT)
-        error_set(
-            error, PAWL_EUNSAFE, s->node,
-            "%s: layout %d of pawl is installed there, which is newer than this one (%d): use the pawl that made it",
-            s->node, layout, LAYOUT);
-    else
-        error_set(error, PAWL_EUNSAFE, s->node, "%s: an older layout of pawl is installed there: pawl init URL",
-                  s->node);
-    return BK_FAULT;
+    return schema_check(s, true, until, error);
 }
 
 static enum bk_says connect_and_greet(struct bk *bk, enum how how, struct bk_until until,

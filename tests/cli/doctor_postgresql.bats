@@ -19,8 +19,8 @@ reload() { # SETTING VALUE
     sql "CREATE ROLE app LOGIN"
     run --separate-stderr pawl doctor
     [ "$status" = 119 ] || [ "$status" = 120 ]
-    in_stderr "pawl is not installed there"
-    row "postgresql: no schema" "exit $status: pawl is not installed there"
+    in_stderr "is not initialised for pawl"
+    row "postgresql: no schema" "exit $status: is not initialised for pawl"
     pawl init "$PAWL_TEST_POSTGRESQL"
     sql "REVOKE CONNECT ON DATABASE postgres FROM PUBLIC"
     refused 120 "postgresql: no right to connect" "42501"

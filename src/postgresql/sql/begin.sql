@@ -1,26 +1,94 @@
--- What pawl keeps in a PostgreSQL database (12 or newer; no extension): made by `pawl init`, printed by `pawl init --print`.
--- Run it in one transaction (psql -1), as the role that is to own the schema; again changes nothing, two at once wait for
--- each other, and an older layout is brought up to this one. The owner installs and resets; applications only use.
-DO $$
-DECLARE installed integer;
+-- Installs or upgrades the schema pawl (PostgreSQL 12 or newer, no extensions).
+-- Run it as the role that owns the schema, or is to own it. It is safe to repeat.
+--
+-- The script is a single statement, so nothing runs after a failed check, even in a client that
+-- continues after errors.
+DO $pawl_install$
+DECLARE
+  caller_search_path pg_catalog.text := pg_catalog.current_setting('search_path');
+  current_layout CONSTANT integer := 3;
+  installed_layout integer;
+  schema_id pg_catalog.oid;
+  schema_owner pg_catalog.regrole;
+  schema_is_new boolean;
+  existing_objects pg_catalog.oid[];
 BEGIN
-  PERFORM pg_catalog.set_config('pawl.path', pg_catalog.current_setting('search_path'), true),
-    pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true), -- what others made is not to be found, until the end
-    pg_catalog.set_config('client_min_messages', 'warning', true);
-  PERFORM pg_advisory_xact_lock(1885435756, 1);
-  -- Everybody may use it, unless somebody took that away: only USAGE on the schema decides.
-  IF to_regnamespace('pawl') IS NULL THEN
-    CREATE SCHEMA pawl;
-    GRANT USAGE ON SCHEMA pawl TO PUBLIC;
-  END IF;
-  IF to_regclass('pawl.meta') IS NOT NULL THEN SELECT m.layout INTO installed FROM pawl.meta m; END IF;
-  IF installed > 2 THEN
-    RAISE EXCEPTION 'pawl: layout % is installed here, which is newer than this one (2): use the pawl that made it', installed
-      USING ERRCODE = 'PW008', HINT = 'Nothing was changed.';
-  END IF;
-  IF installed = 1 THEN ALTER TABLE pawl.meta DROP COLUMN IF EXISTS id, DROP COLUMN IF EXISTS since; END IF; -- now sequences
-END $$;
 
--- Which layout is installed. What an older pawl would misread gets another number, and an older pawl refuses it.
-CREATE TABLE IF NOT EXISTS pawl.meta (one boolean PRIMARY KEY DEFAULT true CHECK (one), layout integer NOT NULL);
-GRANT SELECT ON pawl.meta TO PUBLIC;
+PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
+PERFORM set_config('client_min_messages', 'warning', true);
+PERFORM pg_advisory_xact_lock(1885435756, 1); -- one installation at a time
+
+DECLARE
+  installer name := current_user;
+  own_table regclass;
+BEGIN
+  SELECT oid, nspowner INTO schema_id, schema_owner FROM pg_namespace WHERE nspname = 'pawl';
+  schema_is_new := NOT FOUND;
+
+  -- SET ROLE shows that the caller trusts that role, unless the database's owner imposed it.
+  IF EXISTS (SELECT FROM pg_db_role_setting s JOIN pg_database d ON d.oid = s.setdatabase,
+                         unnest(s.setconfig) setting
+             WHERE d.datname = current_database() AND s.setrole = 0 AND setting ILIKE 'role=%') THEN
+    installer := session_user;
+  END IF;
+
+  IF schema_is_new THEN
+    CREATE SCHEMA pawl; -- fails if another role has created it since the query above
+    SELECT oid, nspowner INTO schema_id, schema_owner FROM pg_namespace WHERE nspname = 'pawl';
+  ELSIF NOT EXISTS (SELECT FROM pg_roles caller, pg_roles owner
+                    WHERE caller.rolname = installer AND owner.oid = schema_owner
+                      AND (caller.oid = owner.oid OR caller.rolsuper AND owner.rolsuper)) THEN
+    RAISE EXCEPTION 'pawl: schema pawl is owned by role %, not by %', schema_owner, installer
+      USING ERRCODE = 'PW009',
+        HINT = 'Connect as its owner. If you do not trust that role, drop or rename the schema.';
+  END IF;
+
+  -- Blocks CREATE TRIGGER between the following checks and the commit. It does not block writers.
+  FOR own_table IN SELECT oid FROM pg_class
+                   WHERE relnamespace = schema_id AND relkind = 'r' AND relowner = schema_owner LOOP
+    EXECUTE format('LOCK TABLE ONLY %s IN ROW EXCLUSIVE MODE', own_table);
+  END LOOP;
+END;
+
+IF NOT schema_is_new THEN
+  -- include ownership.sql
+END IF;
+
+existing_objects := ARRAY(SELECT objid FROM pg_depend
+                          WHERE refclassid = 'pg_namespace'::regclass AND refobjid = schema_id);
+
+-- The layout number changes whenever an older client would misread the schema.
+CREATE TABLE IF NOT EXISTS pawl.meta (
+  one boolean PRIMARY KEY DEFAULT true CHECK (one),
+  layout integer NOT NULL,
+  installation text -- see privileges.sql
+);
+
+SELECT layout INTO installed_layout FROM pawl.meta;
+IF installed_layout > current_layout THEN
+  RAISE EXCEPTION 'pawl: schema pawl has layout %, which is newer than this version supports (%)',
+    installed_layout, current_layout
+    USING ERRCODE = 'PW008', HINT = 'Upgrade pawl on this machine.';
+END IF;
+
+IF installed_layout IS DISTINCT FROM current_layout THEN
+  ALTER TABLE pawl.meta
+    DROP COLUMN IF EXISTS id,
+    DROP COLUMN IF EXISTS since,
+    ADD COLUMN IF NOT EXISTS installation text;
+END IF;
+
+-- Gives a function that was generated after the installation to the schema's owner alone.
+CREATE OR REPLACE FUNCTION pawl.make_private(target regprocedure) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  owner regrole := (SELECT nspowner FROM pg_namespace WHERE nspname = 'pawl');
+  other regrole;
+BEGIN
+  EXECUTE format('ALTER FUNCTION %s OWNER TO %s', target, owner);
+  EXECUTE format('REVOKE ALL ON FUNCTION %s FROM PUBLIC', target);
+  FOR other IN SELECT a.grantee FROM pg_proc p, aclexplode(p.proacl) a
+               WHERE p.oid = target AND a.grantee <> p.proowner LOOP
+    EXECUTE format('REVOKE ALL ON FUNCTION %s FROM %s CASCADE', target, other);
+  END LOOP;
+END $$;

@@ -8,7 +8,6 @@ CREATE TABLE IF NOT EXISTS pawl.guard_reset (id bigserial PRIMARY KEY, resource 
 CREATE TABLE IF NOT EXISTS pawl.guard_set (one boolean PRIMARY KEY DEFAULT true CHECK (one), rule text NOT NULL);
 CREATE TABLE IF NOT EXISTS pawl.refusal (at timestamptz NOT NULL DEFAULT clock_timestamp(), answer text NOT NULL,
   resource text NOT NULL, lock text, attempted bigint, worker text, current bigint, writer text);
-GRANT SELECT ON pawl.guarded, pawl.guard_reset, pawl.guard_set, pawl.refusal TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION pawl.worker() RETURNS text LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS
 $$ SELECT left(coalesce(nullif(current_setting('pawl.writer', true), ''),
@@ -171,7 +170,6 @@ BEGIN
     VALUES (guard_reset.resource, now_us, was, guard_reset.to_token, me, guard_reset.why);
   RETURN true;
 END $$;
-REVOKE ALL ON FUNCTION pawl.guard_reset(text, bigint, text, text) FROM PUBLIC;
 
 -- Protected tables: every INSERT, UPDATE and DELETE wants a current token. Stops programs that forgot; a role that may write
 -- the table can also make up a token, and its owner can drop the trigger.

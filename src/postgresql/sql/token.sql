@@ -4,8 +4,6 @@
 CREATE SEQUENCE IF NOT EXISTS pawl.token MAXVALUE 9007199254740991;
 CREATE SEQUENCE IF NOT EXISTS pawl.since MINVALUE 0 START 0;
 CREATE SEQUENCE IF NOT EXISTS pawl.server MINVALUE 0 START 0;
-GRANT USAGE, SELECT ON SEQUENCE pawl.token TO PUBLIC;
-GRANT SELECT ON SEQUENCE pawl.since, pawl.server TO PUBLIC;
 
 CREATE OR REPLACE FUNCTION pawl.clock_us() RETURNS bigint LANGUAGE sql VOLATILE AS
   'SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) OPERATOR(pg_catalog.*) 1000000)::bigint';
@@ -40,7 +38,8 @@ BEGIN
         USING ERRCODE = '2200H', HINT = 'As the owner, while nobody holds a lock: setval(''pawl.token'', N), with N above every number that a guard has seen.';
     END IF;
     BEGIN
-      PERFORM pg_advisory_xact_lock(1885435756, 2);
+      -- Unlike an advisory lock, this one cannot be held by an unprivileged role.
+      LOCK TABLE pawl.meta IN SHARE UPDATE EXCLUSIVE MODE;
       IF (SELECT s.last_value FROM pawl.server s) <> me THEN
         lifted := setval('pawl.token', greatest(nextval('pawl.token') + 1048576, pawl.clock_us()));
         PERFORM setval('pawl.since', lifted);
@@ -91,4 +90,3 @@ BEGIN
   PERFORM setval('pawl.since', lifted);
   RETURN lifted;
 END $$;
-REVOKE ALL ON FUNCTION pawl.advance(bigint) FROM PUBLIC;

@@ -79,7 +79,7 @@ static void test_several_at_once(void **state) {
         PGconn *c = database(name, url);
         for (int i = 0; i < 4; i++) assert_int_equal(pthread_create(&threads[i], NULL, install, url), 0);
         for (int i = 0; i < 4; i++) pthread_join(threads[i], NULL);
-        assert_int_equal(sql_number(c, "SELECT layout FROM pawl.meta"), 2);
+        assert_int_equal(sql_number(c, "SELECT layout FROM pawl.meta"), 3);
         PQfinish(c);
     }
 }
@@ -124,10 +124,10 @@ static void test_layouts(void **state) {
     assert_non_null(strstr(error.text, "older layout"));
     if (pawl_init(client, 20000, &error)) fail_msg("%s", error.text);
     if (pawl_connect(client, 5000, &error)) fail_msg("%s", error.text);
-    assert_int_equal(sql_number(c, "SELECT layout FROM pawl.meta"), 2);
+    assert_int_equal(sql_number(c, "SELECT layout FROM pawl.meta"), 3);
     sql_does(c, "BEGIN");
     assert_true(sql_number(c, "SELECT pawl.lock('n')") > INT64_C(4000000000000000)); /* the numbers went on */
-    sql_does(c, "COMMIT; UPDATE pawl.meta SET layout = 3");
+    sql_does(c, "COMMIT; UPDATE pawl.meta SET layout = 4");
     char *before = everything(c);
     assert_int_equal(pawl_init(client, 20000, &error), PAWL_EUNSAFE);
     assert_non_null(strstr(error.text, "newer"));
@@ -187,7 +187,7 @@ static void test_who_uses_cannot_change(void **state) {
     pawl_client *client;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     assert_int_equal(pawl_open(app, NULL, &client, NULL), PAWL_OK);
-    assert_int_equal(pawl_init(client, 5000, &error), PAWL_EDENIED);
+    assert_int_equal(pawl_init(client, 5000, &error), PAWL_EUNSAFE);
     assert_int_equal(pawl_tokens_advance(client, 0, 5000, &tokens, &error), PAWL_EDENIED);
     pawl_close(client);
     PGconn *o = sql_dial(primary.port, "dbname=roles user=owner");
@@ -256,6 +256,7 @@ static void test_nobody_gets_the_rights_of_the_owner(void **state) {
     sql_install(url);
     sql_does(c, "CREATE ROLE eve LOGIN; CREATE TABLE public.kept (id int PRIMARY KEY, n int); SELECT "
                 "pawl.protect('public.kept'); GRANT ALL ON public.kept TO eve; CREATE SCHEMA evil AUTHORIZATION eve");
+    sql_does(c, "SELECT pawl.grant_guard('eve')");
     static const char *const places[] = {"pg_temp", "evil"}, *const types[] = {"text", "oid",    "regclass", "bytea",
                                                                                "name", "float8", "int8"};
     for (size_t place = 0; place < 2; place++)
@@ -302,7 +303,7 @@ static void test_search_paths(void **state) {
     free(loose);
     loose = sql_ask(c, "SELECT string_agg(regexp_replace(proname, '_[0-9]+$', ''), ' ' ORDER BY proname) FROM pg_proc "
                        "WHERE pronamespace = 'pawl'::regnamespace AND proconfig IS NULL");
-    assert_string_equal(loose, "clock_us guard guard_row lock lock_shared next_token protect take try_lock "
+    assert_string_equal(loose, "check_privileges clock_us guard guard_row lock lock_shared next_token protect take try_lock "
                                "try_lock_shared try_xact_lock xact_lock");
     free(loose);
     /* A cast, a collation, or an operator in bodies with the owner's rights. */

@@ -1,0 +1,54 @@
+-- Runs on each new connection before it uses the schema (schema.c). The schema's owner can replace
+-- any function at any time, so an administrator must not call those of a less privileged role.
+-- Input: expected_owner, the URL's owner parameter, or ''.
+DECLARE
+  current_layout CONSTANT integer := 3;
+  installed_layout integer;
+  schema_id oid;
+  schema_owner regrole;
+BEGIN
+  SELECT oid, nspowner INTO schema_id, schema_owner FROM pg_namespace WHERE nspname = 'pawl';
+  IF NOT FOUND THEN
+    RAISE EXCEPTION 'pawl: database "%" is not initialised for pawl', current_database()
+      USING ERRCODE = 'PW008', HINT = 'Run: pawl init URL';
+  END IF;
+
+  IF expected_owner NOT IN ('', pg_get_userbyid(schema_owner)::text) THEN
+    RAISE EXCEPTION 'pawl: schema pawl is owned by role %, not by %', schema_owner, expected_owner
+      USING ERRCODE = 'PW009', HINT = 'Check the owner parameter of the URL.';
+  END IF;
+
+  -- session_user, because any function can undo SET ROLE.
+  IF expected_owner <> '' OR EXISTS (
+    SELECT FROM pg_roles
+    WHERE (rolsuper OR rolcreaterole OR rolreplication OR rolbypassrls OR rolname IN (
+            'pg_execute_server_program', 'pg_read_server_files', 'pg_write_server_files'))
+      AND pg_has_role(session_user, oid, 'MEMBER'))
+  THEN
+    IF expected_owner = '' AND NOT pg_has_role(schema_owner::oid, session_user, 'MEMBER') THEN
+      RAISE EXCEPTION 'pawl: schema pawl is owned by role %, whose code would run as administrator %',
+        schema_owner, session_user
+        USING ERRCODE = 'PW009', HINT = format(
+          'Connect as an ordinary role or, if you trust the owner, add ?owner=%s to the URL.',
+          pg_get_userbyid(schema_owner));
+    END IF;
+
+    -- include ownership.sql
+  END IF;
+
+  IF to_regclass('pawl.meta') IS NOT NULL THEN
+    SELECT layout INTO installed_layout FROM pawl.meta;
+  END IF;
+
+  IF installed_layout IS NULL THEN
+    RAISE EXCEPTION 'pawl: database "%" is not initialised for pawl', current_database()
+      USING ERRCODE = 'PW008', HINT = 'Run: pawl init URL';
+  ELSIF installed_layout < current_layout THEN
+    RAISE EXCEPTION 'pawl: schema pawl has an older layout (%)', installed_layout
+      USING ERRCODE = 'PW008', HINT = format('Upgrade it as role %s: pawl init URL', schema_owner);
+  ELSIF installed_layout > current_layout THEN
+    RAISE EXCEPTION 'pawl: schema pawl has layout %, which is newer than this version supports (%)',
+      installed_layout, current_layout
+      USING ERRCODE = 'PW008', HINT = 'Upgrade pawl on this machine.';
+  END IF;
+END;

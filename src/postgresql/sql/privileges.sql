@@ -1,0 +1,135 @@
+-- Privileges. Every object has one of three access levels:
+--   lock   every role that has USAGE on the schema
+--   guard  the roles that were named in pawl.grant_guard()
+--   owner  only the schema's owner; this is the level of every object that is not listed here
+-- `privileges` is what the roles of that level get. `kind` is as in pg_default_acl.
+CREATE OR REPLACE FUNCTION pawl.objects()
+RETURNS TABLE (id oid, object text, kind text, owner oid, acl aclitem[], level text,
+               privileges text[])
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT oid, 'FUNCTION ' || oid::regprocedure, 'f', proowner, proacl,
+    CASE
+      WHEN proname IN ('admit', 'busy', 'check_at_commit', 'check_transaction', 'clock_us',
+                       'holders', 'identity', 'key', 'lock', 'lock_shared', 'next_token',
+                       'take', 'try_lock', 'try_lock_shared', 'try_xact_lock', 'wait', 'xact_lock')
+        THEN 'lock'
+      WHEN proname IN ('guard', 'guard_step')
+        THEN 'guard'
+      ELSE 'owner'
+    END,
+    ARRAY['EXECUTE']
+  FROM pg_proc WHERE pronamespace = 'pawl'::regnamespace AND prokind = 'f'
+  UNION ALL
+  SELECT oid, CASE relkind WHEN 'S' THEN 'SEQUENCE ' ELSE 'TABLE ' END || oid::regclass,
+    CASE relkind WHEN 'S' THEN 'S' ELSE 'r' END, relowner, relacl,
+    CASE
+      WHEN relname IN ('meta', 'server', 'since', 'token')
+        THEN 'lock'
+      WHEN relname IN ('guard_reset', 'guard_set', 'guarded', 'refusal')
+        THEN 'guard'
+      ELSE 'owner'
+    END,
+    CASE relname WHEN 'token' THEN ARRAY['SELECT', 'USAGE'] ELSE ARRAY['SELECT'] END
+  FROM pg_class WHERE relnamespace = 'pawl'::regnamespace AND relkind IN ('r', 'S', 'v')
+$$;
+
+-- Lets a role and its members read, write and seal every guarded resource of this database.
+CREATE OR REPLACE FUNCTION pawl.grant_guard(role name) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  item record;
+BEGIN
+  EXECUTE format('GRANT USAGE ON SCHEMA pawl TO %I', role);
+  FOR item IN SELECT * FROM pawl.objects() WHERE level = 'guard' LOOP
+    EXECUTE format('GRANT %s ON %s TO %I', array_to_string(item.privileges, ', '), item.object, role);
+  END LOOP;
+END $$;
+
+-- Undoes pawl.grant_guard(). The role can still use locks.
+CREATE OR REPLACE FUNCTION pawl.revoke_guard(role name) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  item record;
+BEGIN
+  FOR item IN SELECT * FROM pawl.objects() WHERE level = 'guard' LOOP
+    IF pg_get_userbyid(item.owner) = role THEN
+      RAISE EXCEPTION 'pawl: cannot revoke guard access from %, which owns schema pawl', role
+        USING ERRCODE = 'invalid_parameter_value';
+    END IF;
+    EXECUTE format('REVOKE ALL ON %s FROM %I CASCADE', item.object, role);
+  END LOOP;
+END $$;
+
+-- A restore without privileges makes every function executable by PUBLIC. SECURITY DEFINER guard
+-- functions call this first, so that they stay closed until `pawl init` has run again.
+CREATE OR REPLACE FUNCTION pawl.check_privileges() RETURNS void LANGUAGE plpgsql STABLE AS $$
+BEGIN
+  IF pg_catalog.has_function_privilege('public'::pg_catalog.name,
+       'pawl.check_privileges()'::pg_catalog.regprocedure::pg_catalog.oid, 'EXECUTE')
+     AND NOT pg_catalog.pg_has_role(session_user, current_user, 'MEMBER') THEN
+    RAISE EXCEPTION 'pawl: guards are disabled because PUBLIC may execute internal functions'
+      USING ERRCODE = 'insufficient_privilege',
+        HINT = 'This follows a restore without privileges. As the schema''s owner: pawl init URL';
+  END IF;
+END $$;
+
+-- Sets the privileges of new objects. Existing objects are only changed after an upgrade or a
+-- restore, and then keep every grant that does not come from ALTER DEFAULT PRIVILEGES.
+DECLARE
+  -- A restored dump carries the value of the database that it was made from.
+  this_installation text := concat_ws(' ', current_layout,
+    (SELECT system_identifier FROM pg_control_system()), 'pawl.meta'::regclass::oid);
+  is_configured boolean := EXISTS (SELECT FROM pawl.meta WHERE installation = this_installation);
+  item record;
+  unwanted record;
+  defaults aclitem[];
+BEGIN
+  IF schema_is_new THEN
+    FOR unwanted IN SELECT DISTINCT a.grantee::regrole FROM pg_namespace n, aclexplode(n.nspacl) a
+                    WHERE n.oid = schema_id AND a.grantee NOT IN (0, n.nspowner) LOOP
+      EXECUTE format('REVOKE ALL ON SCHEMA pawl FROM %s', unwanted.grantee);
+    END LOOP;
+    REVOKE ALL ON SCHEMA pawl FROM PUBLIC;
+    GRANT ALL ON SCHEMA pawl TO CURRENT_USER;
+  END IF;
+
+  -- A schema that was closed to all roles also has no ACL after a restore, but pawl.token has one.
+  IF schema_is_new OR (SELECT nspacl IS NULL FROM pg_namespace WHERE oid = schema_id)
+                      AND NOT has_sequence_privilege('public', 'pawl.token', 'USAGE') THEN
+    GRANT USAGE ON SCHEMA pawl TO PUBLIC;
+  END IF;
+
+  FOR item IN SELECT * FROM pawl.objects() LOOP
+    IF item.level = 'owner' THEN
+      EXECUTE format('REVOKE ALL ON %s FROM PUBLIC', item.object);
+    END IF;
+    CONTINUE WHEN is_configured AND item.id = ANY (existing_objects) AND item.acl IS NOT NULL;
+
+    defaults := (SELECT array_agg(entry) FROM pg_default_acl, unnest(defaclacl) entry
+                 WHERE defaclrole = item.owner AND defaclobjtype::text = item.kind
+                   AND defaclnamespace IN (0, schema_id));
+    FOR unwanted IN SELECT grantee::regrole, privilege_type FROM aclexplode(defaults)
+                    WHERE grantee NOT IN (0, item.owner) LOOP
+      EXECUTE format('REVOKE %s ON %s FROM %s CASCADE',
+                     unwanted.privilege_type, item.object, unwanted.grantee);
+    END LOOP;
+    EXECUTE format('REVOKE ALL ON %s FROM PUBLIC', item.object);
+    EXECUTE format('GRANT ALL ON %s TO %s', item.object, item.owner::regrole);
+
+    -- If none of these holds, an operator has revoked the privilege from PUBLIC.
+    IF item.level = 'lock' AND (
+      item.id <> ALL (existing_objects)
+      OR item.acl IS NULL
+      OR 0 IN (SELECT grantee FROM aclexplode(item.acl))
+      OR defaults IS NOT NULL
+         AND item.acl <@ (defaults || acldefault(lower(item.kind)::"char", item.owner))
+    ) THEN
+      EXECUTE format('GRANT %s ON %s TO PUBLIC', array_to_string(item.privileges, ', '), item.object);
+    END IF;
+  END LOOP;
+
+  IF NOT is_configured OR installed_layout <> current_layout THEN
+    INSERT INTO pawl.meta (layout, installation) VALUES (current_layout, this_installation)
+      ON CONFLICT (one) DO UPDATE SET layout = excluded.layout, installation = excluded.installation;
+  END IF;
+END;
