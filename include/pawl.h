@@ -115,7 +115,7 @@ void pawl_forget(pawl_client *client);
  * itself. If the reply of the service is lost, the attempt is undone in the background, or expires. */
 int pawl_acquire(pawl_client *client, const char *name, const pawl_acquire_options *options, pawl_lock **ret_lock,
                  pawl_error *error);
-/* Releases a held lock or cancels a pending one, and always frees the handle. With wait_ms 0 it returns PAWL_OK at once, and the
+/* Releases a held lock or cancels a pending one, and always frees the handle. With wait_ms 0 it returns at once, and the
  * client's thread does the rest. PAWL_ELOST: it was no longer ours. PAWL_EUNREACHABLE: no answer; it is free within the ttl. */
 int pawl_release(pawl_lock *lock, int64_t wait_ms, pawl_error *error);
 
@@ -139,7 +139,8 @@ int64_t pawl_remaining_ms(const pawl_lock *lock); /* until that deadline; 0 or l
                                                      kernel holds the lock */
 int pawl_lost_fd(pawl_lock *lock); /* becomes readable when the lock is lost, and stays so, even if all threads of pawl hang;
                                       belongs to the lock; negative: out of descriptors, or after fork */
-/* Asks the service whether the lock is still ours. This is no guard: the answer is already old when it arrives. */
+/* Asks the service whether the lock is still ours. This is no guard: the reply is already old when it arrives.
+ * A loss is final: after any call has returned PAWL_ELOST for a granted lock, every call and descriptor reports it. */
 int pawl_verify(pawl_lock *lock, int64_t wait_ms, pawl_error *error);
 const char *pawl_name(const pawl_lock *lock); /* belongs to the lock */
 /* Stores at most `max` descriptors, and returns how many. A process that has duplicates of them keeps the lock held even after

@@ -162,6 +162,7 @@ static bool begin_release(pawl_lock *l, int64_t wait_ms, enum lock_state *ret_wa
     while ((l->state == LOCK_HELD || l->state == LOCK_LOST) && l->in_keeper && /* it is being proved */
            client_wait_locked(c, &c->proved, until_ns)) {
     }
+    lock_expire_locked(l);
     enum lock_state was = *ret_was = l->state;
     bool ours = !l->in_keeper && (was == LOCK_HELD || was == LOCK_LOST);
     l->state = LOCK_ENDING;
@@ -189,9 +190,6 @@ PAWL_EXPORT int pawl_release(pawl_lock *l, int64_t wait_ms, pawl_error *error) {
     int code = client_enter(c, error);
     if (code || !begin_release(l, wait_ms, &was, &code, error)) return code;
     bool over = !l->granted;
-    int64_t safe_until = lock_safe_until(l);
-    if (was == LOCK_HELD && safe_until != LIFE_ENDLESS && safe_until <= client_now(c))
-        observe(l, PAWL_LOST, PAWL_ELOST, "released after its deadline");
     if (l->granted && (wait_ms > 0 || client_needs_no_service(c))) {
         code = release_now(l, wait_ms, error);
         over = (code == PAWL_OK || code == PAWL_ELOST) &&
@@ -213,42 +211,65 @@ PAWL_EXPORT int pawl_release(pawl_lock *l, int64_t wait_ms, pawl_error *error) {
 PAWL_EXPORT int64_t pawl_token(const pawl_lock *l) { return l->told ? (int64_t)l->grant.token : 0; }
 PAWL_EXPORT const char *pawl_name(const pawl_lock *l) { return l->name; }
 
-PAWL_EXPORT int pawl_check(const pawl_lock *l) {
-    if (l->client->pid != process_id()) return PAWL_ELOST;
-    int64_t until = lock_safe_until(l);
-    return until == LIFE_ENDLESS || client_now(l->client) < until ? PAWL_OK : PAWL_ELOST;
+/* Returns the time until the deadline, LIFE_ENDLESS, or 0 if the lock is not held. Lock-free. */
+static int64_t remaining_ns(const pawl_lock *l) {
+    if (l->client->pid != process_id() || l->expiry_reported) return 0;
+    if (lock_safe_until(l) == LIFE_ENDLESS) return LIFE_ENDLESS;
+
+    /* Read the clock first. In the other order, a pause would make a renewed lock look expired. */
+    int64_t now = client_now(l->client);
+    int64_t deadline = lock_safe_until(l);
+    if (deadline == INT64_MIN) return 0;
+    if (now < deadline) return deadline - now;
+
+    /* A renewal may be about to publish a later deadline, which must not revive the lock. */
+    ((pawl_lock *)l)->expiry_reported = true;
+    return 0;
 }
 
+PAWL_EXPORT int pawl_check(const pawl_lock *l) { return remaining_ns(l) > 0 ? PAWL_OK : PAWL_ELOST; }
+
 PAWL_EXPORT int64_t pawl_remaining_ms(const pawl_lock *l) {
-    if (l->client->pid != process_id()) return 0;
-    int64_t until = lock_safe_until(l);
-    if (until == LIFE_ENDLESS) return PAWL_FOREVER;
-    if (until == INT64_MIN) return 0;
-    return (until - client_now(l->client)) / NS_PER_MS;
+    int64_t remaining = remaining_ns(l);
+    if (remaining == LIFE_ENDLESS) return PAWL_FOREVER;
+    return remaining > 0 ? greater(remaining / NS_PER_MS, 1) : 0; /* 0 means lost */
+}
+
+static enum bk_says send_verify(pawl_lock *l, struct bk_until deadline, pawl_error *error) {
+    pawl_client *c = l->client;
+    struct session *conn = l->session;
+    enum bk_says result;
+    int tries = 0;
+
+    do {
+        *error = (pawl_error)PAWL_ERROR_INIT;
+        int code = l->session ? session_borrow_this(c, conn, deadline, error)
+                              : session_borrow(c, SESSION_ANY, deadline, &conn, error);
+        if (code) return BK_FAULT;
+        result = c->be->prove(conn->bk, &l->grant, deadline, error);
+    } while (session_try_another(c, conn, result, error, deadline, &tries) && !l->session);
+    return result;
 }
 
 PAWL_EXPORT int pawl_verify(pawl_lock *l, int64_t wait_ms, pawl_error *error) {
     pawl_client *c = l->client;
-    struct session *s;
-    pawl_error own = PAWL_ERROR_INIT;
     int code = client_enter(c, error);
     if (code) return code;
     if (!l->told) return error_set(error, PAWL_ELOST, NULL, "the lock is not held");
-    const struct bk_until until = client_until(c, wait_ms);
-    enum bk_says says;
-    int tries = 0;
-    do {
-        own = (pawl_error)PAWL_ERROR_INIT;
-        code = l->session ? session_borrow_this(c, s = l->session, until, error)
-                          : session_borrow(c, SESSION_ANY, until, &s, error);
-        if (code) return code;
-        says = c->be->prove(s->bk, &l->grant, until, &own);
-    } while (session_try_another(c, s, says, &own, until, &tries) && !l->session);
-    if (says == BK_YES)
-        return pawl_check(l) ? error_set(error, PAWL_ELOST, NULL, "the lock passed its deadline") : PAWL_OK;
-    if (says == BK_NO) return error_set(error, PAWL_ELOST, NULL, "the service says that the lock is not ours any more");
-    error_copy(error, &own);
-    return own.code ? own.code : PAWL_EUNREACHABLE;
+
+    pawl_error failure = PAWL_ERROR_INIT;
+    enum bk_says result = BK_FAULT;
+    if (pawl_check(l) == PAWL_OK) result = send_verify(l, client_until(c, wait_ms), &failure);
+
+    pthread_mutex_lock(&c->mutex);
+    if (result == BK_NO) lock_lose_locked(l, PAWL_LOST_GONE, "the service says that it is not ours any more");
+    lock_expire_locked(l);
+    if (l->state == LOCK_LOST) code = lost(l->end_text, error);
+    pthread_mutex_unlock(&c->mutex);
+    if (code || result == BK_YES) return code;
+
+    error_copy(error, &failure);
+    return failure.code ? failure.code : PAWL_EUNREACHABLE;
 }
 
 PAWL_EXPORT int pawl_holding_fds(pawl_lock *l, int *ret_fds, int max) {

@@ -7,6 +7,19 @@
 #include <stdio.h>
 #include <string.h>
 
+/* A grant of this client that preceded the break request has certainly ended. */
+static void lose_own_locks(pawl_client *c, const char *name, int64_t sent_ns) {
+    pthread_mutex_lock(&c->mutex);
+    for (pawl_lock *l = c->locks; l; l = l->next) {
+        if (l->state != LOCK_HELD || l->seen.granted_ns >= sent_ns) continue;
+        if (strcmp(l->name, name) != 0) continue;
+
+        if (l->session) session_died_locked(c, l->session, "this client broke a lock on it");
+        else lock_lose_locked(l, PAWL_LOST_GONE, "this client broke the lock");
+    }
+    pthread_mutex_unlock(&c->mutex);
+}
+
 PAWL_EXPORT int pawl_break(pawl_client *c, const char *name, unsigned flags, int64_t wait_ms, pawl_broken *ret,
                            pawl_error *error) {
     struct session *s;
@@ -24,8 +37,10 @@ PAWL_EXPORT int pawl_break(pawl_client *c, const char *name, unsigned flags, int
     const struct bk_until until = client_until(c, wait_ms);
     struct bk_claim claim = {.name = name, .name_len = strlen(name), .about = c->about, .ttl_ms = c->options.ttl_ms};
     random_bytes(claim.owner, sizeof claim.owner);
+    int64_t sent_ns = client_now(c);
     do {
-        code = session_borrow(c, SESSION_ANY, until, &s, error);
+        /* The request must not travel on a connection that it terminates. */
+        code = session_borrow(c, SESSION_EMPTY, until, &s, error);
         if (code) return code;
         says = c->be->evict(s->bk, &claim, flags & PAWL_BREAK_AT_ONCE, until, &evicted, &own);
     } while (session_try_another(c, s, says, &own, until, &tries) &&
@@ -34,6 +49,7 @@ PAWL_EXPORT int pawl_break(pawl_client *c, const char *name, unsigned flags, int
         error_copy(error, &own);
         return own.code ? own.code : PAWL_EUNREACHABLE;
     }
+    lose_own_locks(c, name, sent_ns);
     pawl_broken broken = {.size = sizeof broken, .was_held = says == BK_YES};
     if (says == BK_YES) {
         about_describe(evicted.holder, broken.holder, sizeof broken.holder);

@@ -62,6 +62,7 @@ struct pawl_lock { /* a program may hold many: ordered so that nothing is padded
     bool given_back;      /* grant was released: ended with the lock, for a renewal under way may read it */
     atomic_bool admitted; /* it is its turn among the locks of this process (names.c) */
     atomic_bool woken;
+    atomic_bool expiry_reported; /* a call saw the deadline pass; see remaining_ns in acquire.c */
     void *user;
     pawl_lock *next, *previous; /* all locks of the client */
 
@@ -208,6 +209,7 @@ void names_take_place_locked(pawl_lock *lock); /* the attempt is over; harmless 
 
 /* lock.c, for everybody (the rest in lock.h) */
 void lock_lose_locked(pawl_lock *lock, int reason, const char *text); /* PAWL_LOST_... */
+void lock_expire_locked(pawl_lock *lock); /* marks a held lock lost if its deadline has passed */
 void lock_wake_locked(pawl_lock *lock);
 void lock_unref_locked(pawl_lock *lock);
 void lock_free(pawl_lock *lock, bool forked);

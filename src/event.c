@@ -5,12 +5,15 @@
 #include "clock.h"
 #include "export.h"
 #include "sized.h"
+#include <poll.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/epoll.h>
 #include <sys/eventfd.h>
 #include <sys/timerfd.h>
 #include <unistd.h>
+
+#define TIMER_INTERRUPT_MS 100 /* upper bound; the interrupt takes microseconds */
 
 static void enqueue_locked(pawl_lock *l) {
     pawl_client *c = l->client;
@@ -75,7 +78,17 @@ int64_t event_earliest_locked(pawl_client *c) {
 }
 
 void event_lost_fd_locked(pawl_lock *l) {
-    if (l->lost_fd >= 0) clock_arm(l->lost_fd, l->state == LOCK_PENDING ? LIFE_ENDLESS : lock_safe_until(l));
+    if (l->lost_fd < 0) return;
+    if (l->state != LOCK_LOST) {
+        clock_arm(l->lost_fd, l->state == LOCK_PENDING ? LIFE_ENDLESS : lock_safe_until(l));
+        return;
+    }
+
+    /* Arming a timer clears its readiness, and even a timer in the past fires asynchronously. */
+    struct pollfd timer = {.fd = l->lost_fd, .events = POLLIN};
+    if (poll(&timer, 1, 0) == 1) return;
+    clock_arm(l->lost_fd, INT64_MIN);
+    poll(&timer, 1, TIMER_INTERRUPT_MS);
 }
 
 static bool make_event_fd_locked(pawl_client *c) {
@@ -117,8 +130,7 @@ static void notice_losses_locked(pawl_client *c) {
         next = l->next;
         if (l->state != LOCK_HELD || lock_safe_until(l) > now) continue;
         if (most-- == 0) return;
-        if (l->max_until_ns <= now) lock_lose_locked(l, PAWL_LOST_MAX_HOLD, "held for the longest time allowed");
-        else lock_lose_locked(l, PAWL_LOST_UNPROVEN, "no renewal was confirmed before the deadline");
+        lock_expire_locked(l);
     }
     event_deadlines_moved_locked(c);
 }

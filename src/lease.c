@@ -292,21 +292,36 @@ static void ask(pawl_client *c, struct batch *b, int64_t earliest_ns, pawl_error
         for (int i = 0; i < b->n; i++) b->says[i] = BK_UNKNOWN;
 }
 
+static bool is_expired(const pawl_client *c, const struct life *validity) {
+    return life_due(validity, client_now(c)) == LIFE_LOSE;
+}
+
+static void extend_locked(pawl_client *c, struct lease *lease, int64_t sent_ns, int64_t left_ms) {
+    const struct life previous = lease->life;
+
+    if (life_confirm(&lease->life, sent_ns, left_ms)) tell_locked(lease, PAWL_DOUBT_OVER, PAWL_OK, NULL);
+    tell_locked(lease, PAWL_RENEWED, PAWL_OK, NULL);
+    heap_set(&c->leases, &lease->timer, lease->life.next_ns);
+
+    /* This thread may have been paused before it published the new deadline. Other threads have
+     * then seen the previous deadline pass, and a reported loss is final. */
+    if (is_expired(c, &previous) && !unsure_locked(lease))
+        lose_locked(lease, PAWL_LOST_UNPROVEN, "no renewal was confirmed before the deadline");
+}
+
 static void apply_locked(pawl_client *c, struct lease *lease, enum bk_says says, int64_t sent_ns, int64_t left_ms,
                          const pawl_error *error) {
     bool wanted = lease->state == LEASE_ALIVE && (!lease->own || lease->own->state == LOCK_HELD);
     if (lease->own) lease->own->last_sent_ns = greater(lease->own->last_sent_ns, sent_ns);
     if (wanted && says == BK_NO) {
         lose_locked(lease, PAWL_LOST_GONE, "the service says that it is not ours any more");
-    } else if (wanted && life_due(&lease->life, client_now(c)) == LIFE_LOSE) {
+    } else if (wanted && is_expired(c, &lease->life)) {
         if (!unsure_locked(lease))
             lose_locked(lease, PAWL_LOST_UNPROVEN, /* whoever asked meanwhile was told so */
                         says == BK_YES ? "a renewal was confirmed only behind the deadline"
                                        : "no renewal was confirmed before the deadline");
     } else if (wanted && says == BK_YES) {
-        if (life_confirm(&lease->life, sent_ns, left_ms)) tell_locked(lease, PAWL_DOUBT_OVER, PAWL_OK, NULL);
-        tell_locked(lease, PAWL_RENEWED, PAWL_OK, NULL);
-        heap_set(&c->leases, &lease->timer, lease->life.next_ns);
+        extend_locked(c, lease, sent_ns, left_ms);
     } else if (wanted) {
         if (life_doubt(&lease->life, client_now(c))) tell_locked(lease, PAWL_DOUBT, PAWL_EUNREACHABLE, error->text);
         heap_set(&c->leases, &lease->timer, lease->life.next_ns);

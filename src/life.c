@@ -36,7 +36,7 @@ bool life_confirm(struct life *life, int64_t sent_ns, int64_t left_ms) {
     }
     if (left_ms < 0) left_ms = 0; /* -1 alone is without end */
     int64_t end = clock_after_ms(sent_ns, left_ms) - life->margin_ns;
-    atomic_store_explicit(&life->safe_until_ns, end, memory_order_release);
+    atomic_store(&life->safe_until_ns, end); /* ordered before the caller's next clock reading */
     /* A third of the ttl is used up before the first renewal, two thirds are left for trying. */
     life->next_ns = lesser(greater(end + life->margin_ns - life->ttl_ns / 3 * 2, sent_ns), end);
     assert(life->next_ns <= safe_until(life)); /* I3 */

@@ -161,6 +161,17 @@ void lock_lose_locked(pawl_lock *l, int reason, const char *text) {
     event_loss_locked(l);
 }
 
+void lock_expire_locked(pawl_lock *l) {
+    int64_t deadline = lock_safe_until(l);
+    if (l->state != LOCK_HELD || deadline == LIFE_ENDLESS) return;
+
+    int64_t now = client_now(l->client);
+    if (l->max_until_ns <= now)
+        lock_lose_locked(l, PAWL_LOST_MAX_HOLD, "held for the longest time allowed");
+    else if (deadline <= now || l->expiry_reported)
+        lock_lose_locked(l, PAWL_LOST_UNPROVEN, "no renewal was confirmed before the deadline");
+}
+
 void lock_held_locked(pawl_lock *l) {
     pawl_client *c = l->client;
     l->state = LOCK_HELD;

@@ -87,11 +87,12 @@ static int too_busy(pawl_error *error) {
 static int connect_new(pawl_client *c, struct bk_until until, struct session **ret, pawl_error *error) {
     struct session *s = calloc(1, sizeof *s);
     enum bk_says says = BK_FAULT;
-    if (!s) error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    else says = c->be->connect(c->bk, until, &s->bk, error);
+    pawl_error failure = PAWL_ERROR_INIT; /* the caller's may be NULL, and the result needs the code */
+    if (!s) error_set(&failure, PAWL_EINTERNAL, NULL, "out of memory");
+    else says = c->be->connect(c->bk, until, &s->bk, &failure);
     pthread_mutex_lock(&c->mutex);
     if (says == BK_YES && !watch_locked(c, s)) {
-        error_errno(error, PAWL_EINTERNAL, NULL, "cannot watch a connection");
+        error_errno(&failure, PAWL_EINTERNAL, NULL, "cannot watch a connection");
         c->be->drop(s->bk, false);
         says = BK_FAULT;
     }
@@ -107,7 +108,10 @@ static int connect_new(pawl_client *c, struct bk_until until, struct session **r
         free(s);
     }
     pthread_mutex_unlock(&c->mutex);
-    if (says != BK_YES) return error && error->code ? error->code : PAWL_EUNREACHABLE;
+    if (says != BK_YES) {
+        error_copy(error, &failure);
+        return failure.code ? failure.code : PAWL_EUNREACHABLE;
+    }
     *ret = s;
     return PAWL_OK;
 }
@@ -176,6 +180,8 @@ void session_unsay(const pawl_client *c, const struct session *s) {
     for (int i = 0; i < n; i++) setsockopt(fds[i], SOL_SOCKET, SO_LINGER, &none, sizeof none);
 }
 
+static void beat_locked(pawl_client *c, struct session *s, int64_t now);
+
 void session_return(pawl_client *c, struct session *s, bool broken) {
     pthread_mutex_lock(&c->mutex);
     if (!s->waits) c->n_asking--;
@@ -186,6 +192,8 @@ void session_return(pawl_client *c, struct session *s, bool broken) {
     if (broken && !s->doubt) s->dead = true;
     if (!s->doubt) answered(c, s, s->idle_since_ns);
     else if (!s->asked_ns) s->asked_ns = s->beat_ns = s->idle_since_ns;
+    /* If the request found the connection closed, its locks are lost before the call returns. */
+    if (s->doubt && !s->dead) beat_locked(c, s, s->idle_since_ns);
     if (s->holds > 0 && !s->dead) {
         c->lease_planned = true;
         keeper_want_locked(c, s->beat_ns);

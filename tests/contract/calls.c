@@ -109,7 +109,7 @@ void contract_prepare(struct suite *suite, const char *module) {
 }
 
 const struct contract_case *const contract_lists[] = {call_cases,    argument_cases, event_cases,
-                                                      process_cases, away_cases,     NULL};
+                                                      process_cases, away_cases, loss_cases,     NULL};
 
 /* --- the blocking calls --- */
 

@@ -82,7 +82,8 @@ enum {
     FIFO = 32,
     HUB = 64,
     DESCRIPTORS = 128, /* a grant is kept by descriptors */
-    SERVERS = 256      /* it is reached over a network */
+    SERVERS = 256,     /* it is reached over a network */
+    BREAKABLE = 512    /* supports pawl_break */
 };
 struct contract_case {
     const char *name;
@@ -97,6 +98,7 @@ int case_setup(void **state);
 int case_teardown(void **state);
 extern const struct contract_case basic_cases[], wait_cases[], limit_cases[];
 extern const struct contract_case call_cases[], argument_cases[], event_cases[], process_cases[], away_cases[];
+extern const struct contract_case loss_cases[];
 /* What this program runs: lists.c, or calls.c. */
 extern const struct contract_case *const contract_lists[];
 void contract_prepare(struct suite *, const char *module);

@@ -24,17 +24,18 @@ static const struct backend *load(const struct fixture *fixture, const char *pat
     return table ? *table : NULL;
 }
 
-static unsigned offers(const struct bk_caps *caps) {
+static unsigned offers(const struct backend *backend) {
+    const struct bk_caps *caps = &backend->caps;
     bool owners = caps->life != BK_LIFE_NONE && !caps->session_bound;
     return (owners ? OWNERS | TTL : 0u) | (caps->life == BK_LIFE_LOCK ? LOCK_LIFE : 0u) |
            (caps->shared ? SHARED : NOT_SHARED) | (caps->fifo ? FIFO : 0u) | (caps->hub ? HUB : 0u) |
-           (caps->life == BK_LIFE_NONE ? DESCRIPTORS : 0u) |
+           (caps->life == BK_LIFE_NONE ? DESCRIPTORS : 0u) | (backend->evict ? BREAKABLE : 0u) |
            (strcmp(caps->scheme, "file") != 0 && strcmp(caps->scheme, "mem") != 0 ? SERVERS : 0u);
 }
 
 static void add(struct CMUnitTest *all, size_t *n, const struct contract_case *some, struct suite *suite) {
     for (; some->name; some++)
-        if ((some->needs & ~offers(&suite->backend->caps)) == 0)
+        if ((some->needs & ~offers(suite->backend)) == 0)
             all[(*n)++] = (struct CMUnitTest){.name = some->name,
                                               .test_func = some->function,
                                               .setup_func = case_setup,

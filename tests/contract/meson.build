@@ -5,7 +5,7 @@ contract_common = static_library('contractcommon', 'main.c', 'fixtures.c', 'part
 contract_deps = [internal_dep, server_dep, ran_dep, cmocka]
 contract = executable('contract', 'lists.c', 'basic.c', 'wait.c', 'limits.c', include_directories: test_inc,
                       link_whole: contract_common, dependencies: contract_deps)
-calls = executable('calls', 'calls.c', 'calls_arguments.c', 'calls_event.c', 'calls_process.c', 'calls_away.c', include_directories: test_inc,
+calls = executable('calls', 'calls.c', 'calls_arguments.c', 'calls_event.c', 'calls_process.c', 'calls_away.c', 'calls_loss.c', include_directories: test_inc,
                    link_whole: contract_common, dependencies: contract_deps)
 contract_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
 

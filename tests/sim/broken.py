@@ -41,7 +41,7 @@ CORES = {
     "joined": ("lock.c", "loss is told", "rule 7: a lock that joins a lease does not bring its deadline",
                "    event_deadline_locked(c, lock_safe_until(l));\n", ""),
     "late_yes": ("lease.c", "lost for good", "rule 7: a renewal that comes behind the deadline makes a lost lock held again",
-                 "} else if (wanted && life_due(&lease->life, client_now(c)) == LIFE_LOSE) {", "} else if (0) {"),
+                 "return life_due(validity, client_now(c)) == LIFE_LOSE;", "return !c && !validity;"),
     "no_local_queue": ("names.c", "local order", "rule 8: all threads of a client go to the service",
                        "return n->active == 0 || (l->claim.shared && !n->exclusive);", "return n && l;"),
     "local_wake": ("names.c", "calls end", "rule 8: the next of the local queue is not woken",

@@ -109,7 +109,8 @@ static bool at_service(const struct attempt *a) {
 static void check_told(struct attempt *a) {
     bool held = pawl_check(a->lock) == PAWL_OK;
     int64_t safe = lock_safe_until(a->lock), now = virtual_read_ns(&a->client->host.clock);
-    if (held && a->lost) broken(LAW_LOST_FOR_GOOD, "client %d, token %lld", a->client->number, (long long)a->token);
+    if ((held || safe > now) && a->lost) /* the descriptors follow the deadline, not pawl_check */
+        broken(LAW_LOST_FOR_GOOD, "client %d, token %lld", a->client->number, (long long)a->token);
     if (held && !at_service(a))
         broken(LAW_HELD_IS_HELD, "client %d, token %lld, %lld ms left", a->client->number, (long long)a->token,
                (long long)pawl_remaining_ms(a->lock));

@@ -11,6 +11,7 @@ unit_tests = {
   'file_name': {'dependencies': internal_dep},
   'heap_map': {'dependencies': internal_dep},
   'life': {'dependencies': internal_dep},
+  'loss': {'dependencies': internal_dep},
   'metrics': {'dependencies': internal_dep},
   'module': {'dependencies': internal_dep},
   'process': {},

@@ -1,0 +1,96 @@
+/* A loss that one call discovers is visible to every other call as soon as that call returns. */
+#include "calls.h"
+#include "server.h"
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#define NAME "revoked"
+
+/* The TTL is so long that no renewal can discover the loss first. */
+static pawl_lock *acquire_async(pawl_client *client) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_event event = PAWL_EVENT_INIT;
+    pawl_lock *lock;
+
+    options.ttl_ms = TTL_MS;
+    options.wait_ms = AWAIT_MS;
+    assert_int_equal(pawl_acquire_start(client, NAME, &options, NULL, &lock, NULL), PAWL_OK);
+    while (!pawl_next_event(client, &event))
+        assert_true(call_readable(pawl_event_fd(client), 2 * AWAIT_MS));
+    assert_int_equal(event.type, PAWL_GRANTED);
+
+    assert_true(pawl_event_fd(client) >= 0);
+    assert_false(call_readable(pawl_lost_fd(lock), 0));
+    return lock;
+}
+
+static void assert_loss_is_reported(pawl_client *client, pawl_lock *lock) {
+    pawl_event event = PAWL_EVENT_INIT;
+
+    assert_int_equal(pawl_check(lock), PAWL_ELOST);
+    assert_true(pawl_remaining_ms(lock) <= 0);
+    assert_true(call_readable(pawl_lost_fd(lock), 0));
+    assert_true(call_readable(pawl_event_fd(client), 0));
+    assert_int_equal(pawl_verify(lock, AWAIT_MS, NULL), PAWL_ELOST);
+
+    assert_int_equal(pawl_next_event(client, &event), 1);
+    assert_int_equal(event.type, PAWL_LOST);
+    assert_int_equal(pawl_next_event(client, &event), 0);
+
+    assert_int_equal(pawl_release(lock, 0, NULL), PAWL_ELOST);
+}
+
+static void break_lock(pawl_client *client) {
+    pawl_broken result = PAWL_BROKEN_INIT;
+
+    assert_int_equal(pawl_break(client, NAME, PAWL_BREAK_AT_ONCE, AWAIT_MS, &result, NULL), 0);
+    assert_true(result.was_held);
+}
+
+/* Removes the lock without involving its holder's client. */
+static void revoke_lock(struct suite *suite) {
+    static const char host[] = "127.0.0.1:";
+    const char *url = suite->fixture->url();
+
+    if (suite->backend->evict) {
+        pawl_client *other = call_open(suite);
+        break_lock(other);
+        pawl_close(other);
+    } else if (strcmp(suite->fixture->scheme, "file") == 0) {
+        char path[256];
+        snprintf(path, sizeof path, "%s/" NAME, url + strlen("file:"));
+        assert_int_equal(unlink(path), 0);
+    } else {
+        for (const char *at = strstr(url, host); at; at = strstr(at + 1, host))
+            free(server_redis(atoi(at + strlen(host)), "FLUSHALL"));
+    }
+}
+
+static void loss_found_by_verify_is_reported_everywhere(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_lock *lock = acquire_async(client);
+
+    revoke_lock(*state);
+    assert_int_equal(pawl_verify(lock, AWAIT_MS, NULL), PAWL_ELOST);
+
+    assert_loss_is_reported(client, lock);
+    pawl_close(client);
+}
+
+static void breaking_an_own_lock_is_reported_everywhere(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_lock *lock = acquire_async(client);
+
+    break_lock(client);
+
+    assert_loss_is_reported(client, lock);
+    pawl_close(client);
+}
+
+const struct contract_case loss_cases[] = {
+    CASE(loss_found_by_verify_is_reported_everywhere, ALWAYS),
+    CASE(breaking_an_own_lock_is_reported_everywhere, BREAKABLE),
+    {0},
+};
