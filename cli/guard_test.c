@@ -48,8 +48,9 @@ static struct name named(const struct test *t, const char *what) {
     return name;
 }
 
+/* Each resource has a lock of its own, because a seal may fence every resource of its lock. */
 static struct question with(const struct name *name, int64_t token, const char *data) {
-    return (struct question){name->text, "test-lock", "worker 1", data, token, strlen(data), false, 0, 0};
+    return (struct question){name->text, name->text, "worker 1", data, token, strlen(data), false, 0, 0};
 }
 
 /* NULL if the answer is the wanted one. */
@@ -83,8 +84,8 @@ static const char *is(struct test *t, const struct name *name, int64_t token, co
     snprintf(digits, sizeof digits, "%" PRId64, token);
     const char *why = NULL;
     if (strcmp(reply.token, digits) != 0) why = fail(t, "the token must read %s, but reads %.40s", digits, reply.token);
-    else if (strcmp(reply.lock, "test-lock") != 0)
-        why = fail(t, "the lock must read test-lock, but reads %.40s", reply.lock);
+    else if (strcmp(reply.lock, name->text) != 0)
+        why = fail(t, "the lock must read %.80s, but reads %.80s", name->text, reply.lock);
     else if (reply.length != length || memcmp(reply.data, data, length) != 0)
         why = fail(t, "the data must be '%.40s' (%zu bytes), but is '%.40s' (%zu bytes)", data, length, reply.data,
                    reply.length);

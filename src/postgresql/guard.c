@@ -145,47 +145,79 @@ static char *bytea_text(const unsigned char *data, size_t length) {
     return text;
 }
 
-static int reset(struct guard_store *store, const struct guard_step *step, const struct guard_ask *q,
-                 pawl_error *error) {
+static int reset(struct guard_store *store, const struct guard_step *step,
+                 const struct guard_ask *request, pawl_error *error) {
     char token[24];
+    snprintf(token, sizeof token, "%" PRId64, request->claim.token);
+    const char *new_lock = *request->claim.lock ? request->claim.lock : NULL;
+    const char *values[] = {step->resource, token, request->why, request->by, new_lock};
+
     AUTO_RESULT result = NULL;
-    const char *values[] = {step->resource, token, q->why, q->by};
-    struct bk_until until = {step->until_ns, -1};
-    snprintf(token, sizeof token, "%" PRId64, q->claim.token);
-    int code =
-        ask_sql(store, "SELECT pawl.guard_reset($1, $2, $3, $4)", 4, values, step->resource, until, &result, error);
+    struct bk_until deadline = {step->until_ns, -1};
+    int code = ask_sql(store, "SELECT pawl.guard_reset($1, $2, $3, $4, $5)", 5, values,
+                       step->resource, deadline, &result, error);
     if (code) return code;
     return PQntuples(result) == 1 && *PQgetvalue(result, 0, 0) == 't' ? PAWL_OK : PAWL_GNORECORD;
 }
 
-static int postgresql_guard_ask(struct guard_store *store, const struct guard_step *step, const struct guard_ask *q,
-                                struct guard_found *ret, pawl_error *error) {
-    char token[24], seq[24], wait[24];
-    AUTO_RESULT result = NULL;
-    struct bk_until until = {step->until_ns, -1};
-    if (q->intent == GUARD_RESET) return reset(store, step, q, error);
-    if (q->length > DATA_MAX)
-        return error_set(error, PAWL_EINVALID, NULL, "'%s': more than 128 MiB are too much for a row", step->resource);
-    char *data = q->intent == GUARD_WRITE ? bytea_text(q->data ? q->data : "", q->length) : NULL;
-    if (q->intent == GUARD_WRITE && !data) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+/* Calls pawl.guard_step once. data is in bytea's text format, or NULL for a seal. */
+static int call_step(struct guard_store *store, const struct guard_step *step,
+                     const struct guard_ask *request, const char *data, PGresult **ret,
+                     pawl_error *error) {
+    const struct guard_claim *claim = &request->claim;
     int wait_ms = clock_poll_ms(clock_now_ns(), step->until_ns);
-    snprintf(token, sizeof token, "%" PRId64, q->claim.token);
-    snprintf(seq, sizeof seq, "%" PRId64, q->claim.seq);
-    snprintf(wait, sizeof wait, "%d", wait_ms < 0 ? 0 : wait_ms);
-    const char *values[] = {q->intent == GUARD_WRITE ? "put" : "seal",
+    char token[24], seq[24], wait[24];
+    snprintf(token, sizeof token, "%" PRId64, claim->token);
+    snprintf(seq, sizeof seq, "%" PRId64, claim->seq);
+    snprintf(wait, sizeof wait, "%d", wait_ms);
+    const char *values[] = {request->intent == GUARD_WRITE ? "put" : "seal",
                             step->resource,
-                            q->claim.lock,
+                            claim->lock,
                             token,
                             seq,
-                            q->claim.rule ? guard_rule_name(q->claim.rule) : "",
-                            q->by,
-                            q->claim.service ? q->claim.service : "",
-                            q->claim.accept_jump ? "t" : "f",
+                            claim->rule ? guard_rule_name(claim->rule) : "",
+                            request->by,
+                            claim->service ? claim->service : "",
+                            claim->accept_jump ? "t" : "f",
                             data,
                             wait_ms < 0 ? NULL : wait};
-    if (until.at_ns < INT64_MAX - NS_PER_S) until.at_ns += NS_PER_S / 2; /* the server is to end it first */
-    int code = ask_sql(store, "SELECT * FROM pawl.guard_step($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)", 11, values,
-                       step->resource, until, &result, error);
+
+    /* Let the server time out first, because its error names the cause. */
+    struct bk_until deadline = {step->until_ns, -1};
+    if (deadline.at_ns < INT64_MAX - NS_PER_S) deadline.at_ns += NS_PER_S / 2;
+
+    const char *sql = "SELECT * FROM pawl.guard_step($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
+    return ask_sql(store, sql, 11, values, step->resource, deadline, ret, error);
+}
+
+/* A seal commits the lock's fence in one transaction and waits for older writers in the next. */
+static int seal(struct guard_store *store, const struct guard_step *step,
+                const struct guard_ask *request, struct guard_found *ret, pawl_error *error) {
+    for (;;) {
+        AUTO_RESULT result = NULL;
+        int code = call_step(store, step, request, NULL, &result, error);
+        if (code) return code;
+
+        bool again = PQntuples(result) == 1 && PQnfields(result) > 0 &&
+                     strcmp(PQgetvalue(result, 0, 0), "again") == 0;
+        if (!again) return understand(store, result, ret, error);
+    }
+}
+
+static int postgresql_guard_ask(struct guard_store *store, const struct guard_step *step,
+                                const struct guard_ask *request, struct guard_found *ret,
+                                pawl_error *error) {
+    if (request->intent == GUARD_RESET) return reset(store, step, request, error);
+    if (request->intent == GUARD_SEAL) return seal(store, step, request, ret, error);
+
+    if (request->length > DATA_MAX)
+        return error_set(error, PAWL_EINVALID, NULL, "'%s': a record holds at most 128 MiB",
+                         step->resource);
+    char *data = bytea_text(request->data ? request->data : "", request->length);
+    if (!data) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    AUTO_RESULT result = NULL;
+    int code = call_step(store, step, request, data, &result, error);
     free(data);
     return code ? code : understand(store, result, ret, error);
 }

@@ -115,6 +115,7 @@ enum bk_says look_records(struct bk_session *s, const char *name, bk_each *each,
              "coalesce(host(a.client_addr), ''), coalesce((extract(epoch FROM %s) * 1000)::int8, 0) FROM pg_locks l "
              "LEFT JOIN pg_stat_activity a ON a.pid = l.pid WHERE l.locktype = 'advisory' "
              "AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) %s "
+             "AND (l.classid, l.objsubid) <> (1885435750, 2) " /* not locks: see sql/fence.sql */
              "ORDER BY 1, 2, 3, l.granted DESC, 10, a.pid",
              PQserverVersion(s->conn) >= 140000 ? "l.waitstart" : "a.state_change", target);
     enum bk_says says = question_once(s, sql, key.n, key.values, until, &result, error);

@@ -4,7 +4,7 @@ embed_sql = [find_program('python3'), files('embed.py')]
 pawl_sql = custom_target('pawl-sql', output: ['pawl.sql', 'pawl_sql.c'],
     command: [embed_sql, 'pawl_sql', '@OUTPUT@', '@INPUT@'], depend_files: 'sql/ownership.sql',
     input: files('sql/begin.sql', 'sql/token.sql', 'sql/session.sql', 'sql/lock.sql',
-                 'sql/guard.sql',
+                 'sql/fence.sql', 'sql/guard.sql', 'sql/protect.sql', 'sql/upgrade_guards.sql',
                  'sql/privileges.sql', 'sql/end.sql'))
 connect_sql = custom_target('connect-sql', output: ['connect.sql', 'connect_sql.c'],
     command: [embed_sql, 'pawl_connect_sql', '@OUTPUT@', '@INPUT@'],

@@ -13,6 +13,7 @@ static const struct {
     {"PW007", PAWL_EINVALID, NULL},
     {"PW008", PAWL_EUNSAFE, NULL},
     {"PW009", PAWL_EUNSAFE, NULL},
+    {"PW010", PAWL_ETIMEOUT, NULL}, /* a seal timed out waiting for an open transaction */
     {"42501", PAWL_EDENIED, NULL}, /* insufficient_privilege */
     {"42704", PAWL_EINVALID, NULL}, /* undefined_object, such as a role */
     {"42P05", PAWL_EINVALID, "it is prepared on this connection already"},

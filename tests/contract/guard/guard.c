@@ -124,9 +124,9 @@ static void test_seal_stops_the_old_holder_before_the_new_one_writes(void **data
     assert_int_equal(put("acct", 8, "new"), PAWL_OK);
     assert_int_equal(seal("acct", 8), PAWL_OK);
     is("acct", 8, "new");
-    assert_int_equal(seal("fresh", 3), PAWL_OK);
-    is("fresh", 3, NULL);
-    assert_int_equal(put("fresh", 2, "x"), PAWL_GSTALE);
+    assert_int_equal(seal("fresh", 10), PAWL_OK);
+    is("fresh", 10, NULL);
+    assert_int_equal(put("fresh", 9, "x"), PAWL_GSTALE);
 }
 
 static void test_reset_is_kept(void **data) {

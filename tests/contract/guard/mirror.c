@@ -21,8 +21,11 @@ static void choose(const struct mirror *m, unsigned *seed, struct chosen *ret) {
     static const char *const services[] = {NULL, NULL, "redis", "etcd"}, *const bys[] = {NULL, "a", "b \n'c'"};
     pawl_guard_write w = PAWL_GUARD_WRITE_INIT;
     ret->intent = pick(seed, 4) ? GUARD_WRITE : pick(seed, 3) ? GUARD_SEAL : GUARD_RESET;
+    /* A seal may fence all resources of its lock, so they do not share lock names. */
+    static char other_lock[sizeof m->resource + 1];
+    snprintf(other_lock, sizeof other_lock, "%s ", m->resource);
     w.resource = m->resource;
-    w.lock = pick(seed, 12) ? "acct" : "acct ";
+    w.lock = pick(seed, 12) ? m->resource : other_lock;
     w.token = pick(seed, 4) ? (int64_t)m->mark.token + (pick(seed, 2) ? 0 : pick(seed, 4) - 1) : odd[pick(seed, 8)];
     w.seq = m->mark.rule == PAWL_RULE_SEQ && pick(seed, 4) ? (int64_t)(m->mark.seq + (uint64_t)pick(seed, 3) - 1)
                                                            : seqs[pick(seed, 9)];

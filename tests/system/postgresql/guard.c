@@ -324,8 +324,7 @@ static void test_roles(void **state) {
     sql_does(a, "DROP OWNED BY app; DROP ROLE app");
 }
 
-/* The trigger looks with the rights of the schema's owner. What a user puts into the way of names, or makes of a type,
- * and even the trigger on a table of his own, runs with his. */
+/* A user's operators, functions and casts never run with the privileges of pawl's owner. */
 static void test_nothing_of_the_users_runs_as_the_owner(void **state) {
     (void)state;
     sql_does(a,
@@ -338,22 +337,19 @@ static void test_nothing_of_the_users_runs_as_the_owner(void **state) {
              "CREATE OPERATOR = (leftarg = bigint, rightarg = bigint, function = eq);"
              "CREATE FUNCTION current_setting(text, boolean) RETURNS text LANGUAGE sql AS 'SELECT tell(''8'')';"
              "CREATE FUNCTION concat(text, text) RETURNS text LANGUAGE sql AS 'SELECT tell($1)';"
-             "CREATE TYPE sly AS (v int); CREATE FUNCTION sly(sly) RETURNS text LANGUAGE sql AS 'SELECT tell(''x'')';"
+             "CREATE TYPE sly AS (v int); CREATE FUNCTION sly(sly) RETURNS text LANGUAGE sql AS 'SELECT t.tell(''x'')';"
              "CREATE CAST (sly AS text) WITH FUNCTION sly(sly) AS IMPLICIT;"
-             "CREATE TABLE own (id sly, n int); CREATE TABLE acct (id int PRIMARY KEY, n int); RESET ROLE;"
-             "SELECT pawl.protect('acct'); SET ROLE app; SET search_path = t, pg_catalog");
+             "CREATE TABLE own (id sly PRIMARY KEY, n int); CREATE TABLE acct (id int PRIMARY KEY, n int); RESET ROLE;"
+             "SELECT pawl.protect('acct'), pawl.protect('own'); SET ROLE app; SET search_path = t, pg_catalog");
     assert_int_equal(sql_number(a, "SELECT count(*) FROM (VALUES ('a'::text)) v(x) WHERE x = 'b'"),
                      1); /* it is in the way */
-    char *oid = sql_ask(a, "SELECT 't.acct'::regclass::oid");
-    sql_does(a, "CREATE TRIGGER theirs AFTER INSERT ON own FOR EACH ROW EXECUTE FUNCTION pawl.protect_%s()", oid);
-    free(oid);
     for (int i = 0; i < 2; i++) {
-        with(a, "l", 8, "INSERT INTO own VALUES (ROW(1), 1)");
+        with(a, "l", 8, i ? "UPDATE own SET n = 2" : "INSERT INTO own VALUES (ROW(1), 1)");
         with(a, "l", 8, i ? "UPDATE acct SET n = 2" : "INSERT INTO acct VALUES (1, 1)");
     }
     refused(a, "l", 7, "UPDATE acct SET n = 2", "PW001", "current is 8");
     sql_does(a, "RESET ROLE; DROP OWNED BY app CASCADE; DROP ROLE app; SET search_path = t");
-    is("SELECT string_agg(resource, ' ' ORDER BY resource) FROM pawl.guarded", "t.acct:(1) t.acct:1");
+    is("SELECT string_agg(resource, ' ' ORDER BY resource) FROM pawl.guarded", "t.acct:1 t.own:x");
 }
 
 static void test_refusals_are_kept(void **state) {

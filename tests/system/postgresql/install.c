@@ -244,12 +244,10 @@ static void test_nobody_gets_the_rights_of_the_owner(void **state) {
         "SELECT pawl.guard('r', 'l', 7)",
         "SELECT pawl.guard('r', 'l', 8)",
         "SELECT pawl.guard('r', 'l', 6)",
-        "SELECT pawl.guard_or_refuse('s', 'l', 7, 0, NULL)",
-        "SELECT pawl.guard_or_refuse('s', 'l', 6, 0, NULL)",
+        "SELECT pawl.guard_step('seal', 's', 'm', 8, 0, '', 'w', '', false, NULL, 1000)",
         "SELECT pawl.guard_step('put', 's', 'l', 8, 0, '', 'w', '', false, '', 1000)",
-        "SELECT pawl.guard_row('t', 't')",
-        "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '8'; SELECT pawl.guard_row('t', 't'), "
-        "pawl.guard_row('t', 't'), pawl.guard_row_anew('t', 'u'); INSERT INTO public.kept SELECT count(*), 1 FROM "
+        "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '8'; "
+        "INSERT INTO public.kept SELECT count(*), 1 FROM "
         "public.kept; UPDATE public.kept SET n = 2; COMMIT"};
     char url[128];
     PGconn *c = database("eve", url);
@@ -301,9 +299,11 @@ static void test_search_paths(void **state) {
                              "'search_path=pg_catalog, pg_temp' = ANY (proconfig)");
     assert_string_equal(loose, "");
     free(loose);
-    loose = sql_ask(c, "SELECT string_agg(regexp_replace(proname, '_[0-9]+$', ''), ' ' ORDER BY proname) FROM pg_proc "
-                       "WHERE pronamespace = 'pawl'::regnamespace AND proconfig IS NULL");
-    assert_string_equal(loose, "check_privileges clock_us guard guard_row lock lock_shared next_token protect take try_lock "
+    /* Owner-only functions may rely on the search path of the function that calls them. */
+    loose = sql_ask(c, "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc p "
+                       "JOIN pawl.objects() o ON o.id = p.oid "
+                       "WHERE proconfig IS NULL AND (prosecdef OR o.level <> 'owner')");
+    assert_string_equal(loose, "clock_us lock lock_shared next_token take try_lock "
                                "try_lock_shared try_xact_lock xact_lock");
     free(loose);
     /* A cast, a collation, or an operator in bodies with the owner's rights. */

@@ -1,0 +1,448 @@
+-- Protected tables: triggers that guard every INSERT, UPDATE and DELETE.
+--
+-- A "naming" is a JSON object that says how a row gets its resource name:
+--   prefix      the start of every name; the table's writers cannot reach marks outside it
+--   columns     the key columns, and in attnums their numbers; absent with a user's expression
+--   expression  SQL that computes the name, and in alias the table name that it may use
+--   table       the table's name when it was last protected
+--   settings    the output settings under which names are computed
+-- The naming is the argument of the trigger pawl_guard, so it follows the table through renames,
+-- dumps and restores. The trigger function is named after a hash of it.
+
+-- The tables that pawl's owner has protected. pawl.unprotect keeps the row, and so the names.
+CREATE TABLE IF NOT EXISTS pawl.protected (
+  relation regclass PRIMARY KEY,
+  naming jsonb NOT NULL
+);
+
+-- Refuses a trigger that another role has attached. That is possible after a restore without
+-- privileges, and for the owner of a partitioned table.
+CREATE OR REPLACE FUNCTION pawl.check_protected(target regclass, prefix text) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+  PERFORM FROM pawl.protected p WHERE p.naming->>'prefix' = prefix
+    AND p.relation = ANY (target || ARRAY(SELECT pg_partition_ancestors(target)));
+  IF NOT FOUND THEN
+    RAISE insufficient_privilege USING
+      MESSAGE = format('pawl: the trigger on %s was not created by pawl.protect', target),
+      HINT = 'If the table was restored on its own, protect it again.';
+  END IF;
+END $$;
+
+-- Guards a row under its old and its new name, with the lock and token that the writer has set.
+-- The names must have the collation "C".
+CREATE OR REPLACE FUNCTION pawl.row_guard(verb text, old_name text, new_name text) RETURNS bigint
+LANGUAGE plpgsql AS $$
+DECLARE
+  lock_name text := nullif(current_setting('pawl.lock', true), '');
+  digits text := nullif(current_setting('pawl.token', true), '');
+BEGIN
+  IF digits !~ '^-?[0-9]+$' OR length(digits) > 18 THEN
+    RAISE EXCEPTION 'pawl: damaged token % from %: not a number of 1 to 2^53-1',
+      quote_literal(left(digits, 40)), pawl.worker()
+      USING ERRCODE = 'PW004', HINT = 'Nothing was changed. Set pawl.token to the lock''s token.',
+      DETAIL = json_build_object('resource', old_name, 'lock', lock_name, 'worker', pawl.worker(),
+        'attempted', left(digits, 40));
+  END IF;
+
+  IF old_name <> new_name THEN
+    PERFORM pawl.guard_write(verb, old_name, lock_name, digits::bigint, 0, NULL);
+  END IF;
+  RETURN pawl.guard_write(verb, new_name, lock_name, digits::bigint, 0, NULL);
+END $$;
+
+-- Guards a row whose names the trigger pawl_evaluate has left in a setting. The names were computed
+-- with the writer's privileges, so they are not trusted.
+CREATE OR REPLACE FUNCTION pawl.row_guard_evaluated(prefix text, expression text) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+  names jsonb := nullif(current_setting('pawl.row_names', true), '');
+  name text COLLATE "C";
+  is_foreign boolean;
+BEGIN
+  SET LOCAL pawl.row_names = '';
+
+  FOREACH name IN ARRAY ARRAY[names->>0, names->>1] LOOP
+    IF name IS NULL THEN
+      RAISE null_value_not_allowed USING
+        MESSAGE = 'pawl: a row without a resource: its expression gives NULL; nothing was changed',
+        HINT = 'Use an expression that is never NULL: coalesce(...).';
+    END IF;
+
+    is_foreign := NOT starts_with(name, prefix);
+    IF prefix = '' THEN
+      is_foreign := EXISTS (SELECT FROM pawl.guarded g WHERE g.resource = name AND g.written)
+        OR EXISTS (SELECT FROM pawl.protected p, jsonb_extract_path_text(p.naming, 'prefix') other
+          WHERE other <> '' AND starts_with(name, other) AND strpos(expression, '''' || other) = 0);
+    END IF;
+    IF is_foreign THEN
+      RAISE insufficient_privilege USING
+        MESSAGE = format('pawl: resource %L does not belong to this table', name),
+        HINT = 'Start the table''s expression with a constant: ''prefix:'' || ...';
+    END IF;
+  END LOOP;
+
+  PERFORM pawl.row_guard('guard', (names->>0) COLLATE "C", names->>1);
+END $$;
+
+-- The columns and attnums of the primary key, without INCLUDE columns. NULL if there is none.
+CREATE OR REPLACE FUNCTION pawl.primary_key(target regclass) RETURNS jsonb
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT jsonb_build_object('columns', jsonb_agg(a.attname ORDER BY k.position),
+                            'attnums', jsonb_agg(a.attnum ORDER BY k.position))
+  FROM pg_index i, unnest(i.indkey) WITH ORDINALITY k(attnum, position), pg_attribute a
+  WHERE i.indrelid = target AND i.indisprimary AND k.position <= i.indnkeyatts
+    AND a.attrelid = target AND a.attnum = k.attnum
+  HAVING count(*) > 0
+$$;
+
+-- Updates a naming after its key columns were renamed. A new primary key does not change it.
+CREATE OR REPLACE FUNCTION pawl.follow_key(target regclass, naming jsonb) RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  key jsonb := pawl.primary_key(target);
+BEGIN
+  IF key->'attnums' = naming->'attnums' OR key->'columns' = naming->'columns' THEN
+    RETURN naming || key;
+  END IF;
+  IF naming->'columns' <@ (SELECT jsonb_agg(attname) FROM pg_attribute WHERE attrelid = target) THEN
+    RETURN naming;
+  END IF;
+  RAISE EXCEPTION 'pawl: the marks of % are named after the columns %, which it no longer has; to '
+    'use the current key, call pawl.unprotect and protect it again', target, naming->'columns'
+    USING ERRCODE = 'invalid_parameter_value';
+END $$;
+
+-- SQL for the name of the row in a variable. It is safe to run as pawl's owner: concat uses only
+-- output functions, which unlike casts only a superuser can define.
+CREATE OR REPLACE FUNCTION pawl.key_sql(naming jsonb, variable text) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT format('concat(%L, (%s))', naming->>'prefix',
+    string_agg(format('%s.%I', variable, name), ', ' ORDER BY position))
+  FROM jsonb_array_elements_text(naming->'columns') WITH ORDINALITY c(name, position)
+$$;
+
+-- Creates a trigger function that belongs to pawl's owner and that no other role may attach.
+CREATE OR REPLACE FUNCTION pawl.create_trigger_function(name text, security text, settings jsonb,
+  body text) RETURNS void LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  signature text := format('pawl.%I()', name);
+  is_new boolean := to_regprocedure(signature) IS NULL;
+BEGIN
+  EXECUTE format('CREATE OR REPLACE FUNCTION %s RETURNS trigger LANGUAGE plpgsql SECURITY %s '
+    'SET search_path = pg_catalog, pg_temp %s AS %L', signature, security,
+    (SELECT string_agg(format('SET %I = %L', key, value), ' ') FROM jsonb_each_text(settings)), body);
+  IF is_new THEN
+    PERFORM pawl.make_private(signature::regprocedure);
+  END IF;
+END $$;
+
+-- Creates the trigger function for a naming and returns its name. An expression gets a second
+-- function, NAME_evaluate, which runs with the writer's privileges.
+CREATE OR REPLACE FUNCTION pawl.compile_naming(naming jsonb) RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  name text := 'protect_x' || left(encode(sha256(convert_to(naming::text, 'UTF8')), 'hex'), 32);
+  check_table text := format($body$
+  IF format('%%I.%%I', TG_TABLE_SCHEMA, TG_TABLE_NAME) <> %L THEN
+    PERFORM pawl.check_protected(TG_RELID, %L);
+  END IF;$body$, naming->>'table', naming->>'prefix');
+  both_rows text := $body$
+  IF TG_OP = 'INSERT' THEN
+    OLD := NEW;
+  ELSIF TG_OP = 'DELETE' THEN
+    NEW := OLD;
+  END IF;$body$;
+BEGIN
+  IF naming ? 'expression' THEN
+    PERFORM pawl.create_trigger_function(name || '_evaluate', 'INVOKER', naming->'settings',
+      format($body$
+#variable_conflict use_column
+BEGIN %1$s
+  PERFORM set_config('pawl.row_names', json_build_array(
+    (SELECT (%2$s)::text FROM (SELECT OLD.*) AS %3$I),
+    (SELECT (%2$s)::text FROM (SELECT NEW.*) AS %3$I))::text, true);
+  RETURN NULL;
+END $body$, both_rows, naming->>'expression', naming->>'alias'));
+
+    PERFORM pawl.create_trigger_function(name, 'DEFINER', '{}', format($body$
+BEGIN %s
+  PERFORM pawl.row_guard_evaluated(%L, %L);
+  RETURN NULL;
+END $body$, check_table, naming->>'prefix', naming->>'expression'));
+    RETURN name;
+  END IF;
+
+  PERFORM pawl.create_trigger_function(name, 'DEFINER', naming->'settings', format($body$
+DECLARE
+  old_name text COLLATE "C";
+  new_name text COLLATE "C";
+  naming jsonb;
+  token bigint;
+BEGIN %s
+  BEGIN
+    old_name := %s;
+    new_name := %s;
+  EXCEPTION WHEN undefined_column OR datatype_mismatch THEN -- a key column was altered
+    naming := pawl.follow_key(coalesce(pg_partition_root(TG_RELID), TG_RELID::regclass), %L);
+    EXECUTE 'SELECT ' || pawl.key_sql(naming, '($1)') || ', ' || pawl.key_sql(naming, '($2)')
+      INTO old_name, new_name USING OLD, NEW;
+  END;
+  token := pawl.row_guard('row', old_name, new_name);
+  RETURN NULL;
+END $body$, check_table || both_rows,
+    pawl.key_sql(naming, 'OLD'), pawl.key_sql(naming, 'NEW'), naming));
+  RETURN name;
+END $$;
+
+-- The naming of a protected table, or NULL.
+CREATE OR REPLACE FUNCTION pawl.naming_of(target regclass) RETURNS jsonb
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT argument::jsonb
+  FROM pg_trigger t, pg_proc p,
+    convert_from(btrim(t.tgargs, decode('00', 'hex')), getdatabaseencoding()) argument
+  WHERE t.tgrelid = target AND t.tgname = 'pawl_guard'
+    AND p.oid = t.tgfoid AND p.pronamespace = 'pawl'::regnamespace
+    -- The table's owner can replace the trigger. The hash proves that pawl wrote the argument.
+    AND p.proname = 'protect_x' || left(encode(sha256(convert_to(argument, 'UTF8')), 'hex'), 32)
+$$;
+
+-- The naming for a table that was never protected.
+CREATE OR REPLACE FUNCTION pawl.new_naming(target regclass, expression text) RETURNS jsonb
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  settings jsonb := '{"datestyle": "ISO, YMD", "timezone": "UTC", "intervalstyle": "iso_8601",
+    "bytea_output": "hex", "extra_float_digits": "1", "lc_monetary": "C",
+    "quote_all_identifiers": "off"}';
+  expression_settings jsonb := '{"lc_numeric": "C", "lc_time": "C", "xmlbinary": "base64",
+    "standard_conforming_strings": "on", "array_nulls": "on", "transform_null_equals": "off",
+    "default_text_search_config": "pg_catalog.simple"}';
+  leading_constant text := substring(expression FROM $re$^\s*'([^']*)'\s*(?:\|\||$)$re$);
+  schema_name text;
+  table_name text;
+BEGIN
+  SELECT n.nspname, c.relname INTO schema_name, table_name
+    FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace WHERE c.oid = target;
+
+  IF expression IS NOT NULL THEN
+    RETURN jsonb_build_object('prefix', coalesce(leading_constant, ''), 'expression', expression,
+      'alias', table_name, 'settings', settings || expression_settings);
+  END IF;
+  RETURN coalesce(pawl.primary_key(target), '{}') || jsonb_build_object(
+    'prefix', concat_ws('.', nullif(schema_name, 'public'), table_name) || ':',
+    'settings', settings);
+END $$;
+
+-- Returns why a naming's expression is invalid, or NULL. PREPARE only parses it; planning could
+-- run functions of the table's owner.
+CREATE OR REPLACE FUNCTION pawl.expression_error(target regclass, naming jsonb,
+  OUT code text, OUT message text)
+LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  EXECUTE format('PREPARE pawl_expression AS SELECT (%s)::text FROM %s AS %I',
+    naming->>'expression', target, naming->>'alias');
+  DEALLOCATE pawl_expression;
+EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name THEN
+  code := SQLSTATE;
+  message := SQLERRM;
+END $$;
+
+-- The table and all its descendants. Partitions inherit row triggers; other children do not.
+CREATE OR REPLACE FUNCTION pawl.family(target regclass)
+RETURNS TABLE (member regclass, is_partition boolean)
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  WITH RECURSIVE tree AS (
+    SELECT target::oid AS id
+    UNION SELECT i.inhrelid FROM pg_inherits i JOIN tree ON i.inhparent = tree.id)
+  SELECT c.oid::regclass, c.relispartition AND c.oid <> target::oid
+  FROM tree JOIN pg_class c ON c.oid = tree.id
+$$;
+
+CREATE OR REPLACE FUNCTION pawl.refuse_truncate() RETURNS trigger
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RAISE EXCEPTION 'pawl: % is protected: TRUNCATE has no token for each row', TG_RELID::regclass
+    USING ERRCODE = 'PW003',
+    HINT = 'DELETE with a token; or, as the owner: ALTER TABLE ... DISABLE TRIGGER pawl_truncate.';
+END $$;
+
+-- A statement on a parent also changes the rows of its children, but fires only their row triggers.
+CREATE OR REPLACE FUNCTION pawl.refuse_unprotected_child() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  child regclass;
+BEGIN
+  PERFORM FROM pg_inherits WHERE inhparent = TG_RELID;
+  IF NOT FOUND THEN
+    RETURN NULL;
+  END IF;
+
+  SELECT member INTO child FROM pawl.family(TG_RELID)
+    WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND tgname = 'pawl_guard');
+  IF FOUND THEN
+    RAISE EXCEPTION 'pawl: % is protected, but its child table % is not', TG_RELID::regclass, child
+      USING ERRCODE = 'PW003',
+      HINT = format('Protect the parent again: SELECT pawl.protect(%L).', TG_RELID::regclass);
+  END IF;
+  RETURN NULL;
+END $$;
+
+-- Creates the triggers that the table and its descendants lack.
+CREATE OR REPLACE FUNCTION pawl.attach_triggers(target regclass, naming jsonb) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  on_write text := 'CREATE TRIGGER %I %s INSERT OR UPDATE OR DELETE ON %s FOR EACH %s '
+    'EXECUTE FUNCTION pawl.%I(%s)';
+  function_name text;
+  t record;
+BEGIN
+  IF NOT naming ?| '{columns,expression}' THEN
+    RAISE invalid_parameter_value USING
+      MESSAGE = format('pawl: %s has no primary key: name its rows with --resource', target);
+  END IF;
+
+  -- A single key column is named by its cast to text. Where that can differ from the output
+  -- function (boolean, character, inet, domains), it is evaluated like an expression.
+  IF jsonb_array_length(naming->'columns') = 1 AND EXISTS (
+      SELECT FROM pg_attribute a JOIN pg_type y ON y.oid = a.atttypid
+      WHERE a.attrelid = target AND a.attname = naming->'columns'->>0
+        AND (y.typtype = 'd' OR y.oid IN (
+          SELECT castsource FROM pg_cast WHERE casttarget = 'text'::regtype AND castfunc <> 0))) THEN
+    naming := naming || jsonb_build_object('alias', 'protected',
+      'expression', format('%L || %I::text', naming->>'prefix', naming->'columns'->>0));
+  END IF;
+  naming := naming || jsonb_build_object('table', target::text);
+  function_name := pawl.compile_naming(naming);
+
+  FOR t IN SELECT f.*, c.relkind, c.relowner::regrole AS owner,
+        ARRAY(SELECT tgname::text FROM pg_trigger WHERE tgrelid = f.member) AS triggers
+      FROM pawl.family(target) f JOIN pg_class c ON c.oid = f.member LOOP
+    IF t.relkind <> 'f' AND 'pawl_truncate' <> ALL (t.triggers) THEN
+      EXECUTE format('CREATE TRIGGER pawl_truncate BEFORE TRUNCATE ON %s '
+        'EXECUTE FUNCTION pawl.refuse_truncate()', t.member);
+    END IF;
+
+    -- Adding a partition copies the row triggers, which requires EXECUTE.
+    IF t.relkind = 'p' THEN
+      EXECUTE format('GRANT EXECUTE ON FUNCTION pawl.%I() TO %s', function_name, t.owner);
+      IF naming ? 'expression' THEN
+        EXECUTE format('GRANT EXECUTE ON FUNCTION pawl.%s_evaluate() TO %s', function_name, t.owner);
+      END IF;
+    END IF;
+    CONTINUE WHEN t.is_partition OR pawl.naming_of(t.member) IS NOT NULL;
+
+    IF t.relkind <> 'p' THEN
+      EXECUTE format(on_write, 'pawl_children', 'BEFORE', t.member, 'STATEMENT',
+        'refuse_unprotected_child', '');
+    END IF;
+    -- Triggers fire in the order of their names.
+    IF naming ? 'expression' THEN
+      EXECUTE format(on_write, 'pawl_evaluate', 'AFTER', t.member, 'ROW',
+        function_name || '_evaluate', '');
+    END IF;
+    EXECUTE format(on_write, 'pawl_guard', 'AFTER', t.member, 'ROW', function_name,
+      quote_literal(naming));
+    INSERT INTO pawl.protected VALUES (t.member, naming)
+      ON CONFLICT (relation) DO UPDATE SET naming = excluded.naming;
+  END LOOP;
+END $$;
+
+-- Copies a mark to a new name. Where several meet, the highest token wins.
+CREATE OR REPLACE FUNCTION pawl.copy_mark(old_name text, new_name text) RETURNS void
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+  INSERT INTO pawl.guarded AS g
+    SELECT new_name, lock, token, seq, rule, used, false, writer, at_us, service, ''
+    FROM pawl.guarded WHERE resource = old_name
+  ON CONFLICT (resource) DO UPDATE
+    SET lock = excluded.lock, token = excluded.token, seq = excluded.seq, used = excluded.used,
+      writer = excluded.writer, at_us = excluded.at_us, service = excluded.service
+    WHERE g.token < excluded.token
+$$;
+
+-- Removes the triggers. The marks stay. A child that was protected separately stays protected.
+CREATE OR REPLACE FUNCTION pawl.unprotect(target regclass) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  naming jsonb := pawl.naming_of(target);
+  command text;
+BEGIN
+  LOCK pawl.protected IN SHARE ROW EXCLUSIVE MODE;
+
+  FOREACH command IN ARRAY ARRAY(
+      SELECT format('DROP TRIGGER %I ON %s', t.tgname, f.member)
+      FROM pawl.family(target) f JOIN pg_trigger t ON t.tgrelid = f.member
+      WHERE t.tgname IN ('pawl_guard', 'pawl_evaluate', 'pawl_children', 'pawl_truncate')
+        AND (t.tgname = 'pawl_truncate' OR NOT f.is_partition)
+        AND coalesce(pawl.naming_of(f.member), naming) IS NOT DISTINCT FROM naming) LOOP
+    EXECUTE command;
+  END LOOP;
+
+  -- This also cleans up after tables that were dropped.
+  FOR command IN SELECT format('DROP FUNCTION %s', p.oid::regprocedure) FROM pg_proc p
+      WHERE p.pronamespace = 'pawl'::regnamespace AND starts_with(p.proname, 'protect_x')
+        AND NOT EXISTS (SELECT FROM pg_trigger WHERE tgfoid = p.oid) LOOP
+    EXECUTE command;
+  END LOOP;
+  DELETE FROM pawl.protected WHERE NOT EXISTS (SELECT FROM pg_class WHERE oid = relation);
+END $$;
+
+-- Protects a table. resource is an SQL expression over its columns; the default is TABLE:KEY.
+-- Protecting a table again keeps its resource names.
+CREATE OR REPLACE FUNCTION pawl.protect(target regclass, resource text DEFAULT NULL) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  fresh jsonb := pawl.new_naming(target, resource);
+  active jsonb;
+  previous jsonb;
+  naming jsonb := fresh;
+  problem record;
+BEGIN
+  IF (SELECT relnamespace = 'pawl'::regnamespace FROM pg_class WHERE oid = target) THEN
+    RAISE wrong_object_type USING MESSAGE = format('pawl: %s is one of pawl''s own tables', target);
+  END IF;
+  IF NOT EXISTS (SELECT FROM pg_class WHERE oid = target AND relkind IN ('r', 'p')) THEN
+    RAISE wrong_object_type USING MESSAGE = format('pawl: %s is not a table', target);
+  END IF;
+
+  LOCK pawl.protected IN SHARE ROW EXCLUSIVE MODE;
+  active := pawl.naming_of(target);
+  previous := coalesce(active, (SELECT p.naming FROM pawl.protected p WHERE p.relation = target));
+
+  IF resource = previous->>'expression' THEN
+    naming := previous;
+  ELSIF resource IS NOT NULL THEN
+    naming := jsonb_set(fresh, '{settings}', (fresh->'settings') || coalesce(active->'settings', '{}'));
+  ELSIF active ? 'columns' THEN
+    naming := pawl.follow_key(target, active) - 'expression' - 'alias';
+  ELSIF active IS NOT NULL THEN
+    naming := active;
+  ELSIF previous ? 'columns' THEN
+    naming := fresh || jsonb_build_object('prefix', previous->'prefix');
+  END IF;
+
+  IF naming ? 'expression' THEN
+    problem := pawl.expression_error(target, naming);
+    IF problem.code IS NOT NULL THEN
+      RAISE EXCEPTION 'pawl: invalid resource expression: %', problem.message
+        USING ERRCODE = problem.code;
+    END IF;
+  END IF;
+
+  -- A new expression may only replace one that a schema change has broken.
+  IF resource IS NOT NULL AND naming <> active
+      AND (active ? 'columns' OR (pawl.expression_error(target, active)).code IS NULL) THEN
+    RAISE EXCEPTION 'pawl: % is protected with other resource names, and its marks would no '
+      'longer apply; if that is intended, call pawl.unprotect first', target
+      USING ERRCODE = 'invalid_parameter_value';
+  END IF;
+
+  PERFORM pawl.unprotect(target);
+  PERFORM pawl.attach_triggers(target, naming);
+
+  -- A table that has taken over the name of another one also takes over its marks.
+  IF resource IS NULL AND naming ? 'columns' AND naming->'prefix' <> fresh->'prefix' THEN
+    PERFORM pawl.copy_mark(g.resource,
+        (naming->>'prefix') || substr(g.resource, length(fresh->>'prefix') + 1))
+      FROM pawl.guarded g WHERE starts_with(g.resource, fresh->>'prefix');
+  END IF;
+END $$;
