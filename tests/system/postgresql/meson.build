@@ -4,6 +4,8 @@ if 'postgresql' in get_option('backends')
   postgresql_tests = {'postgresql': ['postgresql.c', 'sql.c'], 'postgresql_transaction': ['transaction.c', 'sql.c'],
       'postgresql_install': ['install.c', 'sql.c'], 'postgresql_crash': ['crash.c', 'sql.c'], 'postgresql_names': ['names.c', 'sql.c'],
       'postgresql_guard': ['guard.c', 'sql.c'],
+      'postgresql_fence': ['fence.c', 'fenced.c', 'sql.c'],
+      'postgresql_protect': ['protect.c', 'fenced.c', 'sql.c'],
       'postgresql_tokens': ['tokens.c', 'sql.c', files('../../../src/postgresql/key.c', '../../../src/postgresql/statement.c')]}
   # Session scope.
   postgresql_tests += {'postgresql_queue': ['queue.c', 'holding.c', 'sql.c'], 'postgresql_scale': ['scale.c', 'holding.c', 'sql.c'],

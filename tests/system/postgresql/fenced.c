@@ -1,0 +1,61 @@
+#include "fenced.h"
+
+PGconn *admin, *writer;
+pawl_error seal_error;
+
+int fenced_setup(void **state) {
+    (void)state;
+    admin = sql_dial(primary.port, "options=-cclient_min_messages=error");
+    writer = sql_dial(primary.port, "options=-cstatement_timeout=60s");
+    sql_does(admin, "DROP SCHEMA IF EXISTS pawl, public, moved CASCADE;"
+                    "CREATE SCHEMA public; GRANT ALL ON SCHEMA public TO PUBLIC;"
+                    "DROP ROLE IF EXISTS app; CREATE ROLE app LOGIN");
+    sql_install(primary.url);
+    sql_does(admin, "CREATE TABLE a (id int PRIMARY KEY, v int);"
+                    "INSERT INTO a VALUES (1, 0), (2, 0); SELECT pawl.protect('a')");
+    return 0;
+}
+
+int fenced_teardown(void **state) {
+    (void)state;
+    PQfinish(admin);
+    PQfinish(writer);
+    return 0;
+}
+
+void begin_with(PGconn *conn, int token) {
+    sql_does(conn, "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '%d'", token);
+}
+
+void assert_accepted(int token, const char *sql) {
+    begin_with(writer, token);
+    sql_does(writer, "%s; COMMIT", sql);
+}
+
+void assert_refused(int token, const char *sql, const char *sqlstate) {
+    begin_with(writer, token);
+    sql_refuses(writer, sql, sqlstate, "");
+    sql_does(writer, "ROLLBACK");
+}
+
+void assert_stale(int token, const char *sql) { assert_refused(token, sql, "PW001"); }
+
+int seal_within(const char *resource, const char *lock, int token, int wait_ms) {
+    pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
+    options.wait_ms = wait_ms;
+    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
+    write.resource = resource;
+    write.lock = lock;
+    write.token = token;
+
+    pawl_guard *guard = NULL;
+    seal_error = (pawl_error)PAWL_ERROR_INIT;
+    int code = pawl_guard_open(primary.url, &options, &guard, &seal_error);
+    if (!code) code = pawl_guard_seal(guard, &write, &seal_error);
+    pawl_guard_close(guard);
+    return code;
+}
+
+void seal(int token) {
+    if (seal_within("l", "l", token, 30000)) fail_msg("%s", seal_error.text);
+}
