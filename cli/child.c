@@ -1,6 +1,7 @@
 /* child.c: the future CMD. It is forked first, from a small process without threads or sockets, and waits for "go": so
  * it never has anything of the lock, and its start costs no fork of a grown process. Everything is as pawl found it. */
 #include "run.h"
+#include "secrets.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -56,7 +57,7 @@ static _Noreturn void child_main(struct run *run, pid_t holder, int go, int exec
     int error = set_environment(run, holder, token);
     if (!error) {
         sigprocmask(SIG_SETMASK, &run->mask, NULL);
-        execvp(run->options.command[0], run->options.command);
+        secrets_execvp(run->options.command);
         error = errno;
     }
     if (write(exec, &error, sizeof error) < 0) _exit(1);

@@ -2,6 +2,7 @@
  * later word wins, but what belongs to a connection (url, password, TLS files) is replaced as a whole. */
 #include "config.h"
 #include "cli.h"
+#include "redact.h"
 #include "url.h"
 #include <errno.h>
 #include <limits.h>
@@ -77,11 +78,15 @@ static int read_pair(struct section *into, char *text, int line, bool *secret) {
     const char *key = trim(text), *value = trim(equals + 1);
     int i = 0;
     while (i < N_KEYS && strcmp(key, key_names[i]) != 0) i++;
+    /* A stray URL or password may contain '=' too, and must not be quoted as a key. */
+    bool plausible_key = *value && *value != '=' && !key[strspn(key, "abcdefghijklmnopqrstuvwxyz-_")];
+    if (i == N_KEYS && !plausible_key)
+        return complain(EXIT_FAILED, NULL, "%s line %d: unknown key; see pawl.conf(5)", into->file, line);
     if (i == N_KEYS) return unknown_key(into->file, line, key);
     if (!*value) return complain(EXIT_FAILED, NULL, "%s line %d: %s has no value", into->file, line, key);
     if (i == KEY_PASSWORD) *secret = true;
     if (i == KEY_URL) {
-        char *shown = url_shown(value);
+        char *shown = redact_url(value);
         if (shown && strcmp(shown, value) != 0) *secret = true;
         free(shown);
     }

@@ -28,25 +28,26 @@ void describe_process(pid_t pid, const char *command, char *ret, size_t size) {
     snprintf(ret, size, "%s (pid %d, %s%s%s)", name, (int)pid, user ? user->pw_name : "", user ? "@" : "", host);
 }
 
+int resolve_guard_url(const char *argument, struct config *config, const char **ret) {
+    if (*argument != '@') return reveal_url(argument, ret);
+
+    int code = config_read(argument + 1, config);
+    *ret = config->url;
+    return code;
+}
+
 int open_guard(const char *url, const char *name, pawl_guard **ret) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     struct config config = CONFIG_INIT;
-    char by[256], *secret = NULL;
-    int code = *url == '@' ? config_read(url + 1, &config) : 0;
+    char by[256];
+    int code = refuse_secret("the resource", name);
+    if (!code) code = resolve_guard_url(url, &config, &url);
     if (code) return code;
-    if (config.url) url = config.url;
-    else if ((secret = hide((char *)(uintptr_t)url))) {
-        advise(name,
-               "a password in a URL can be seen in ps for a moment: put it into a profile of pawl.conf(5), and use "
-               "@profile");
-        url = secret;
-    }
+
     describe_process(getppid(), NULL, by, sizeof by);
     options.by = by;
     code = pawl_guard_open(url, &options, ret, &error) ? complain_error(name, &error) : 0;
-    if (secret) explicit_bzero(secret, strlen(secret));
-    free(secret);
     config_free(&config);
     return code;
 }

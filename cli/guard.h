@@ -2,6 +2,7 @@
 #ifndef PAWL_CLI_GUARD_H
 #define PAWL_CLI_GUARD_H
 #include "cli.h"
+#include "config.h"
 #include "pawl_guard.h"
 #include <sys/types.h>
 
@@ -20,4 +21,7 @@ int cmd_guard_audit(int argc, char **argv);
 
 /* guard_test.c: pawl guard test. */
 int cmd_guard_test(int argc, char **argv);
+/* Sets *ret to the URL that an argument (URL or @profile) stands for. It may point into *config,
+ * which the caller frees. Returns 0, or prints an error and returns the exit code. */
+int resolve_guard_url(const char *argument, struct config *config, const char **ret);
 #endif

@@ -1,6 +1,7 @@
 /* guard_exec.c: a command under a guard's own lock. The lock lasts as long as the command: the command keeps it where
  * it can (pawl_guard_fd), and is killed with us where it cannot. */
 #include "guard.h"
+#include "secrets.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <signal.h>
@@ -13,7 +14,7 @@ static _Noreturn void child(char **command, pid_t parent, int lock_fd, const sig
     if (lock_fd >= 0) fcntl(lock_fd, F_SETFD, 0);
     else if (prctl(PR_SET_PDEATHSIG, SIGKILL) < 0 || getppid() != parent) _exit(EXIT_FAILED);
     sigprocmask(SIG_SETMASK, mask, NULL);
-    execvp(command[0], command);
+    secrets_execvp(command);
     int number = errno;
     if (write(report, &number, sizeof number) != (ssize_t)sizeof number) _exit(EXIT_FAILED);
     _exit(EXIT_CANNOT_EXEC);

@@ -1,6 +1,7 @@
 #include "guard_subject.h"
 #include "cli.h"
 #include "clock.h"
+#include "secrets.h"
 #include "url.h"
 #include <dirent.h>
 #include <errno.h>
@@ -70,7 +71,7 @@ static bool launch(struct subject *subject, const char *const *arguments, struct
         dup2(in[0], 0);
         dup2(out[1], 1);
         signal(SIGPIPE, SIG_DFL);
-        execvp(argv[0], argv);
+        secrets_execvp(argv);
         _exit(127);
     }
     close(in[0]);

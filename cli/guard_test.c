@@ -457,9 +457,12 @@ int cmd_guard_test(int argc, char **argv) {
     pawl_guard *guard = NULL;
     if (!exec && (code = open_guard(argv[1], NULL, &guard))) return code; /* a bad URL is no broken promise */
     pawl_guard_close(guard);
-    code = exec ? 0 : scratch_make(argv[1], &scratch);
+    struct config config = CONFIG_INIT;
+    code = exec ? 0 : resolve_guard_url(argv[1], &config, &t.subject.url);
+    if (!exec && !code) code = scratch_make(t.subject.url, &scratch);
     if (scratch.url) t.subject.url = scratch.url;
     if (!code) code = run_checks(&t);
     scratch_remove(&scratch);
+    config_free(&config);
     return code;
 }

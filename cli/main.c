@@ -1,5 +1,6 @@
 /* main.c: the table of verbs. A verb is one row here, one file, and one line in meson.build. */
 #include "cli.h"
+#include "secrets.h"
 #include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
@@ -85,6 +86,7 @@ static void open_standard_descriptors(void) {
 
 int main(int argc, char **argv) {
     open_standard_descriptors();
+    if (!secrets_hide(argc, argv)) return complain(EXIT_FAILED, NULL, "out of memory");
     if (argc < 2) return complain(EXIT_FAILED, NULL, "a verb is missing (try: pawl --help)");
     const char *name = argv[1];
     if (strcmp(name, "--help") == 0 || strcmp(name, "-h") == 0) name = "help";

@@ -12,7 +12,7 @@ void common_options(const struct common *common, pawl_options *ret) {
 }
 
 int refuse_url(const char *name) {
-    if (!strstr(name, "://") || !*setup_scheme(name)) return 0;
+    if (!strstr(name, "://") || !*setup_scheme(name)) return refuse_secret("the name", name);
     return complain(EXIT_FAILED, NULL, "a URL stands in the place of the name: write -u URL NAME"); /* no password */
 }
 

@@ -1,6 +1,8 @@
 /* options.c: the parser, and what follows from the common options: configuration, URL, secrets out of sight. */
 #include "options.h"
 #include "config.h"
+#include "redact.h"
+#include "secrets.h"
 #include "url.h"
 #include <inttypes.h>
 #include <pwd.h>
@@ -104,7 +106,26 @@ static int store_number(const struct verb *verb, const struct option_row *row, c
     return -1;
 }
 
+int refuse_secret(const char *what, const char *argument) {
+    if (!secrets_hidden_in(argument)) return 0;
+    return complain(EXIT_FAILED, NULL,
+                    "%s '%s' looks like a connection string with a password; check the order of "
+                    "the arguments",
+                    what, argument);
+}
+
+/* URLs are revealed where they are used, and descriptions stay redacted. Any other
+ * value names something, and its redacted form would name something else. */
+static bool may_contain_secret(const struct option_row *row) {
+    static const char *const names[] = {"url", "seal", "label", "by", "why"};
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++)
+        if (has_name(row->names, names[i], strlen(names[i]))) return true;
+    return false;
+}
+
 static int store(const struct verb *verb, const struct option_row *row, const char *name, const char *value) {
+    if (value && !may_contain_secret(row) && refuse_secret(name, value)) return EXIT_FAILED;
+
     switch (row->kind) {
     case OPT_ON: *(bool *)row->to = true; break;
     case OPT_OFF: *(bool *)row->to = false; break;
@@ -193,66 +214,36 @@ static char *shown_default(void) {
     return asprintf(&shown, "file:%s/.local/state/pawl", entry->pw_dir) < 0 ? NULL : shown;
 }
 
-char *shown_url(const char *url) { return strcmp(url, "file:") == 0 ? shown_default() : url_shown(url); }
+char *shown_url(const char *url) { return strcmp(url, "file:") == 0 ? shown_default() : redact_url(url); }
 
-char *hide(char *text) {
-    char *shown = shown_url(text), *copy = NULL;
-    if (shown && strstr(shown, "***") && strcmp(shown, text) != 0 && (copy = strdup(text))) {
-        size_t length = strlen(text);
-        explicit_bzero(text, length);
-        strncpy(text, shown, length);
-    }
-    free(shown);
-    return copy;
-}
+int reveal_url(const char *url, const char **ret) {
+    *ret = secrets_reveal(url);
 
-/* A password in the URL: out of argv and out of the environment, which children would inherit. A child that needs the
- * service must not fall back on another one in silence, so it finds the URL with *** instead. */
-static int hide_secret(struct common *common, const char *name) {
-    static char *copy; /* until the process ends */
-    copy = hide((char *)common->url);
-    if (!copy) return -1;
-    if (strcmp(common->from, "PAWL_URL") == 0 && setenv("PAWL_URL", common->url, 1))
-        return complain(EXIT_FAILED, NULL, "%s: out of memory", name);
-    if (strcmp(common->from, "-u") == 0)
-        advise(NULL, "a password in -u can be seen in ps for a moment: put it into a profile of pawl.conf(5), and use "
-                     "-u @profile");
-    common->url = copy;
-    return -1;
-}
+    /* An outer pawl passes PAWL_URL on in redacted form. */
+    char *redacted = redact_url(*ret);
+    bool already_redacted = redacted && strcmp(redacted, *ret) == 0 && redact_finds_secret(*ret);
+    free(redacted);
+    if (already_redacted)
+        return complain(EXIT_FAILED, NULL,
+                        "url %s: its password was kept from this process; use a profile of "
+                        "pawl.conf(5)",
+                        url);
 
-/* What hide left of a URL in the environment. */
-static bool is_hidden(const char *url) {
-    char *shown = shown_url(url);
-    bool hidden = shown && strstr(url, "***") && strcmp(shown, url) == 0;
-    free(shown);
-    return hidden;
+    if (*ret != url && url != getenv("PAWL_URL"))
+        advise(NULL, "a password in an argument is briefly visible in ps: put it into a profile "
+                     "of pawl.conf(5), and use -u @profile");
+    return 0;
 }
 
 static int settle_url(const struct verb *verb, struct common *common, const char *option, struct config *config) {
     const char *environment = getenv("PAWL_URL");
     if (!(environment && *environment)) environment = NULL;
-    if (option && environment && *environment != '@') { /* not for us, nor for the command */
-        char *copy = hide((char *)environment);
-        if (copy && setenv("PAWL_URL", environment, 1))
-            return complain(EXIT_FAILED, NULL, "%s: out of memory", verb->name);
-        if (copy) explicit_bzero(copy, strlen(copy));
-        free(copy);
-    }
     common->url = option ? option : environment;
     common->from = option ? "-u" : "PAWL_URL";
     const char *profile = common->url && *common->url == '@' ? common->url + 1 : NULL;
     if (profile && !*profile) return bad(verb, "a profile is @NAME");
-    if (common->url && !profile) { /* at once: reading files takes time */
-        if (strcmp(common->from, "PAWL_URL") == 0 && is_hidden(common->url))
-            return complain(EXIT_FAILED, NULL,
-                            "PAWL_URL is %s: its password was kept from this process; use a profile of "
-                            "pawl.conf(5)",
-                            common->url);
-        int code = hide_secret(common, verb->name);
-        if (code >= 0) return code;
-    }
-    int code = config_read(profile, config);
+    int code = common->url && !profile ? reveal_url(common->url, &common->url) : 0;
+    if (!code) code = config_read(profile, config);
     if (code) return code;
     if (common->url && !profile) return -1;
     common->url = config->url ? config->url : "file:";

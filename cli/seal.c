@@ -2,6 +2,7 @@
 #include "clock.h"
 #include "guard.h"
 #include "options.h"
+#include "redact.h"
 #include "url.h"
 #include <errno.h>
 #include <libgen.h>
@@ -18,6 +19,7 @@ struct seal {
     char *name, *resource;
     char *path;       /* of a guard in a file or a directory; NULL: a service's */
     char service[32]; /* scheme of the lock's service */
+    bool secret_resource; /* "password=a#b": keep the resource out of messages */
 };
 
 static char *path_of(const char *text) {
@@ -28,24 +30,60 @@ static char *path_of(const char *text) {
     return path;
 }
 
+/* In "redis://user:a#b@host", the '#' belongs to the password. A resource may contain '@' only
+ * after a complete URL that has a path and no user. */
+static bool splits_userinfo(const char *text, const char *mark) {
+    if (!strchr(mark, '@')) return false;
+
+    const char *hosts = strstr(text, "://");
+    if (!hosts || hosts > mark) return !strchr(text, '=') && *text != '@';
+
+    hosts += 3;
+    bool has_path = hosts + strcspn(hosts, "/") < mark;
+    return !has_path || *hosts == ':' || strchr(hosts, '@') < mark || redact_invalid_host(hosts);
+}
+
+/* Finds the '#' of GUARD#RESOURCE (NULL if absent). *ret_secret tells whether the resource could
+ * also be the end of a password. Returns 0, or prints an error and returns the exit code. */
+static int find_resource(const char *text, const char *name, const char **ret_mark, bool *ret_secret) {
+    const char *mark = *ret_mark = strrchr(text, '#');
+    if (!mark) return 0;
+
+    char *shown = redact_url(text);
+    if (!shown) return complain(EXIT_FAILED, name, "out of memory");
+
+    int code = 0;
+    *ret_secret = !strstr(shown, mark);
+    if (!mark[1])
+        code = complain(EXIT_FAILED, name, "--seal %s: no resource behind '#'", shown);
+    else if (redact_finds_secret(mark + 1) || (*ret_secret && splits_userinfo(text, mark)))
+        code = complain(EXIT_FAILED, name,
+                        "--seal %s: cannot tell the resource from a password; write '#' in a "
+                        "password as %%23, or use @PROFILE#RESOURCE",
+                        shown);
+    free(shown);
+    return code;
+}
+
 int seal_open(const char *text, const char *name, const char *lock_url, struct seal **ret) {
+    const char *mark;
+    bool secret_resource = false;
+    if (*text == '@' ? refuse_secret("--seal", text) : reveal_url(text, &text)) return EXIT_FAILED;
+    if (find_resource(text, name, &mark, &secret_resource)) return EXIT_FAILED;
+
     struct seal *seal = calloc(1, sizeof *seal);
-    char *secret = hide((char *)(uintptr_t)text);
-    if (secret) text = secret;
-    const char *mark = strrchr(text, '#');
     char *url = mark ? strndup(text, (size_t)(mark - text)) : strdup(text);
     int code = 0;
     if (seal) {
         snprintf(seal->service, sizeof seal->service, "%.*s", (int)strcspn(lock_url, ":"), lock_url);
+        seal->secret_resource = secret_resource;
         seal->name = strdup(name);
         seal->resource = strdup(mark ? mark + 1 : name);
         seal->path = url ? path_of(url) : NULL;
     }
     if (!seal || !url || !seal->name || !seal->resource) code = complain(EXIT_FAILED, name, "out of memory");
-    else if (!*seal->resource) code = complain(EXIT_FAILED, name, "--seal %s: no resource behind '#'", text);
     else code = open_guard(url, name, &seal->guard);
     free(url);
-    free(secret);
     if (code) seal_close(seal);
     else *ret = seal;
     return code;
@@ -129,6 +167,7 @@ int seal_raise(struct seal *seal, int64_t token, pid_t worker, const char *comma
         int room = (int)(sizeof error->text - sizeof "cannot seal '': " - strnlen(seal->resource, 160));
         snprintf(error->text, sizeof error->text, "cannot seal '%.160s': %.*s", seal->resource, room,
                  raising->said.text);
+        if (seal->secret_resource) redact_echo(error->text, seal->resource);
     }
     close(raising->done_fd);
     free(raising);

@@ -4,9 +4,10 @@
 #include "bench_report.h"
 #include "error.h"
 #include "folder.h"
+#include "../cli/secrets.h"
 #include "lab.h"
+#include "pawl.h"
 #include "random.h"
-#include "url.h"
 #include <errno.h>
 #include <getopt.h>
 #include <inttypes.h>
@@ -93,7 +94,7 @@ static int parse_option(struct request *q, int c, const char *given) {
     case SCENARIO: return pick_scenario(q, optarg);
     case 'u':
         if (q->n_urls == URLS_MOST) return lab_complain("more than %d URLs", URLS_MOST);
-        q->urls[q->n_urls++] = optarg;
+        q->urls[q->n_urls++] = secrets_reveal(optarg);
         break;
     case RAW: q->plan.raw = true; break;
     case JSON: q->json = true; break;
@@ -242,12 +243,7 @@ static char *command_of(const struct request *q, int argc, char **argv) {
     FILE *to = open_memstream(&text, &size);
     if (!to) abort();
     fputs("pawl-lab", to);
-    for (int i = 0; i < argc; i++) {
-        struct url *url = NULL; /* without its password */
-        bool is_url = strchr(argv[i], ':') && url_parse(argv[i], &url, NULL) == PAWL_OK;
-        fprintf(to, " %s", is_url ? url->shown : argv[i]);
-        url_free(url);
-    }
+    for (int i = 0; i < argc; i++) fprintf(to, " %s", argv[i]);
     for (int i = 0; i < argc; i++) seeded |= strcmp(argv[i], "--seed") == 0 || strncmp(argv[i], "--seed=", 7) == 0;
     if (!seeded) fprintf(to, " --seed %" PRIu64, q->seed);
     fclose(to);
@@ -267,8 +263,21 @@ static void finish(struct request *q) {
     free(q->entries);
 }
 
+/* The raw drivers pass a URL straight to a client library, whose errors may quote it. */
+static int check_urls(const struct request *request) {
+    for (int i = 0; i < request->n_urls; i++) {
+        pawl_error error = PAWL_ERROR_INIT;
+        pawl_client *client;
+        if (strcmp(request->urls[i], "file:") == 0) continue;
+        if (pawl_open(request->urls[i], NULL, &client, &error)) return lab_complain("%s", error.text);
+        pawl_close(client);
+    }
+    return LAB_OK;
+}
+
 static int bench(const void *request) {
     struct request q = *(const struct request *)request;
+    if (check_urls(&q)) return LAB_FAILED;
     snprintf(q.directory, sizeof q.directory, "%.100s/locks", getenv("TMPDIR"));
     if (mkdir(q.directory, 0700)) return lab_complain("cannot make %s: %s", q.directory, strerror(errno));
     q.noise = noise_probe();

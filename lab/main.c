@@ -1,5 +1,6 @@
 /* main.c: pawl-lab, the workbench beside pawl: makes the known failures of locks happen on real servers, judges what
  * lock users did, and measures. Not needed to use locks. */
+#include "../cli/secrets.h"
 #include "lab.h"
 #include "pawl.h"
 #include <errno.h>
@@ -81,6 +82,7 @@ static int told(int code) {
 }
 
 int main(int argc, char **argv) {
+    if (!secrets_hide(argc, argv)) return lab_complain("out of memory");
     if (argc > 1 && (strcmp(argv[1], "--help") == 0 || strcmp(argv[1], "-h") == 0)) {
         usage(stdout);
         return told(LAB_OK);

@@ -1,11 +1,11 @@
 /* url.c: one pass from left to right; every piece is copied decoded, and the shown text is made beside it. */
 #include "url.h"
+#include "redact.h"
 #include <ctype.h>
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <strings.h>
 
 static int hex(char c) {
     if (c >= '0' && c <= '9') return c - '0';
@@ -46,13 +46,9 @@ static const char *find(const char *from, const char *to, char c) {
     return at ? at : to;
 }
 
-static bool is_secret(const char *key) {
-    return strstr(key, "passw") || strstr(key, "secret") || strcmp(key, "pass") == 0 || strcmp(key, "pwd") == 0;
-}
-
 void url_free_params(struct url_param *params, size_t n) {
     for (size_t i = 0; i < n; i++) {
-        if (is_secret(params[i].key)) explicit_bzero(params[i].value, strlen(params[i].value));
+        if (redact_is_secret_key(params[i].key)) explicit_bzero(params[i].value, strlen(params[i].value));
         free(params[i].key);
         free(params[i].value);
     }
@@ -148,8 +144,9 @@ static int check_userinfo(const struct url *url, const char *text, const char *f
             url->shown, (int)(last - text) + 2);
     if (raw >= at_sign) return PAWL_OK;
     return error_set(error, PAWL_EINVALID, NULL,
-                     "url %s: character %d of it, a raw '%c' in the user or password: write it as %%%02X", url->shown,
-                     (int)(raw - text) + 1, *raw, (unsigned)*raw);
+                     "url %s: character %d of it, a raw '%c' in the user or password: write it as %%%02X%s",
+                     url->shown, (int)(raw - text) + 1, *raw, (unsigned)*raw,
+                     find(from, at_sign, '/') < at_sign ? " (or write an '@' after the host as %40)" : "");
 }
 
 static int parse_authority(struct url *url, const char *from, const char *to, pawl_error *error) {
@@ -175,115 +172,31 @@ static int parse_authority(struct url *url, const char *from, const char *to, pa
     return PAWL_OK;
 }
 
-/* Of the raw key [from, to), which may be escaped. */
-static bool is_secret_key(const char *from, const char *to) {
-    char *key = decoded(from, to);
-    bool secret = !key || is_secret(key);
-    free(key);
-    return secret;
+/* A parameter name that was redacted may be the rest of a password with an unescaped '&'. */
+static const char *shown_key(const struct url *url, const char *key) {
+    return strstr(url->shown, key) ? key : "***";
 }
 
-/* Each is a host or host:port. */
-static bool are_hosts(const char *from, const char *end) {
-    for (;; from++) {
-        const char *stop = from < end && *from == '[' ? find(from, end, ']') : from;
-        stop += strcspn(stop, ":,/?");
-        if (*stop == ':' && !isdigit((unsigned char)*++stop)) return false;
-        stop += strspn(stop, "0123456789");
-        if (stop < end && !strchr(",/?", *stop)) return false;
-        if (stop >= end || *stop != ',') return true;
-        from = stop;
+/* Fields other than the password are sent to resolvers and servers, and appear in messages. */
+static bool has_misplaced_secret(const struct url *url) {
+    if (url->user && redact_finds_secret(url->user)) return true;
+    for (size_t i = 0; i < url->n_hosts; i++)
+        if (redact_finds_secret(url->hosts[i].host)) return true;
+
+    /* libpq's keyword form has other fields, which the PostgreSQL backend checks. */
+    if (!url->authority && strncmp(url->scheme, "postgres", 8) == 0) return false;
+
+    for (size_t i = 0; i < url->n_params; i++) {
+        const struct url_param *param = &url->params[i];
+        if (!redact_is_secret_key(param->key) && redact_finds_secret(param->value)) return true;
     }
+    return redact_finds_secret(url->path);
 }
 
-/* The '@' that ends user:password; NULL: there is none. A password with a raw '?' is wrong, and yet must not be shown.
- */
-static const char *end_of_userinfo(const char *start, const char *question, const char *end) {
-    const char *at_sign = memrchr(start, '@', (size_t)(question - start));
-    if (at_sign || find(start, question, ':') == question) return at_sign;
-    if (are_hosts(start, question) && question[strcspn(question, "=&@")] != '@') return NULL; /* no key has an '@' */
-    return memrchr(question, '@', (size_t)(end - question));
-}
-
-/* Behind it a part of user:password is not shown: the ':', or what a password may stand behind all the same; NULL. */
-static const char *before_secret(const char *start, const char *at_sign) {
-    for (const char *at = start; at < at_sign; at++) {
-        if (*at == ':' || *at == ',') return at;
-        if (strncasecmp(at, "%3a", 3) == 0) return at + 2;
-    }
-    return NULL;
-}
-
-/* In a libpq keyword string the value of "password = 'a \\' b'" or "password=a\\ b" becomes ***. In place: room for 3
- * more each.
- */
-static void mask_keywords(char *text) {
-    static const char space[] = " \t\r\n\f\v";
-    for (char *at = text; (at = strcasestr(at, "password"));) {
-        at += strlen("password");
-        char *value = at + strspn(at, space);
-        if (*value != '=') continue;
-        value += 1 + strspn(value + 1, space);
-        char quote = *value == '\'' ? '\'' : 0, *end = value + (quote != 0);
-        while (*end && (quote ? *end != quote : !strchr(space, *end))) end += *end == '\\' && end[1] ? 2 : 1;
-        end += quote && *end;
-        memmove(value + 3, end, strlen(end) + 1);
-        memcpy(value, "***", 3);
-        at = value + 3;
-    }
-}
-
-/* Where what may be shown goes on: at the '@', or behind the secret parameter that it is a part of. */
-static const char *past_secret(const char *question, const char *at_sign, const char *end) {
-    if (at_sign < question) return at_sign;
-    const char *before = memrchr(question, '&', (size_t)(at_sign - question)), *key = (before ? before : question) + 1;
-    const char *equals = find(key, at_sign, '=');
-    return equals < at_sign && is_secret_key(key, equals) ? find(at_sign, end, '&') : at_sign;
-}
-
-/* *** for the password between ':' and the last '@' of the authority, for secret parameters, and for keywords. */
-char *url_shown(const char *text) {
-    const char *end = text + strlen(text), *colon = find(text, end, ':'), *question = find(text, end, '?');
-    char *copy = malloc(4 * (size_t)(end - text) + 16), *to = copy;
-    if (!copy) return NULL;
-    const char *from = text;
-    const char *at_sign = NULL, *secret = NULL;
-    bool is_url = colon < question && strncmp(colon, "://", 3) == 0;
-    if (is_url) {
-        at_sign = end_of_userinfo(colon + 3, question, end);
-        secret = at_sign ? before_secret(colon + 3, at_sign) : NULL;
-    } else if (colon < question && strncmp(text, "file:", 5) != 0) {
-        /* not of the form, perhaps mistyped: what stands before an @ may be a password all the same */
-        at_sign = memrchr(colon, '@', (size_t)(end - colon));
-        secret = at_sign ? memrchr(colon, ':', (size_t)(at_sign - colon)) : NULL;
-    }
-    if (secret && secret < at_sign) {
-        to += sprintf(to, "%.*s***", (int)(secret - text) + 1, text);
-        from = past_secret(question, at_sign, end);
-        question = find(from, end, '?');
-    }
-    while (from < end) {
-        const char *stop = find(from, end, from < question ? '?' : '&');
-        if (stop < end) stop++;
-        const char *equals = find(from, stop, '=');
-        if (from > question && equals < stop && is_secret_key(from, equals)) {
-            to += sprintf(to, "%.*s=***%s", (int)(equals - from), from, stop[-1] == '&' ? "&" : "");
-            from = stop;
-            continue;
-        }
-        to += sprintf(to, "%.*s", (int)(stop - from), from);
-        from = stop;
-    }
-    *to = 0;
-    if (!is_url) mask_keywords(copy);
-    return copy;
-}
-
-/* The '@' that was meant to end user:password; NULL: there is none. */
-static const char *userinfo_end(const char *from, const char *slash, const char *question, const char *end) {
-    const char *at_sign = memrchr(from, '@', (size_t)(slash - from));
-    if (at_sign || find(from, slash, ':') == slash) return at_sign;
-    return slash < question && are_hosts(from, slash) ? NULL : end_of_userinfo(from, question, end);
+int url_refuse_misplaced_secret(const struct url *url, pawl_error *error) {
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "url %s: a password is inside another field; write %s://USER:PASSWORD@HOST",
+                     url->shown, url->scheme);
 }
 
 static int parse(struct url *url, const char *text, pawl_error *error) {
@@ -299,11 +212,15 @@ static int parse(struct url *url, const char *text, pawl_error *error) {
     if (!url->scheme || !url->rest) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     if (strncmp(from, "//", 2) == 0) {
         const char *slash = find(from + 2, question, '/');
-        const char *at_sign = userinfo_end(from + 2, slash, question, end);
+        const char *at_sign = redact_userinfo_end(text, from + 2);
         url->authority = true;
         int code = at_sign ? check_userinfo(url, text, from + 2, at_sign, error) : PAWL_OK;
         if (code == PAWL_OK) code = parse_authority(url, from + 2, slash, error);
         if (code) return code;
+        if (redact_invalid_host(at_sign ? at_sign + 1 : from + 2))
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "url %s: invalid host name; write %s://USER:PASSWORD@HOST:PORT?KEY=VALUE",
+                             url->shown, url->scheme);
         from = slash < question ? slash + 1 : question;
     }
     url->path = decoded(from, question);
@@ -315,13 +232,13 @@ static int parse(struct url *url, const char *text, pawl_error *error) {
         for (size_t j = 0; j < i; j++)
             if (strcmp(url->params[i].key, url->params[j].key) == 0)
                 return error_set(error, PAWL_EINVALID, NULL, "url %s: parameter '%s' is given twice", url->shown,
-                                 url->params[i].key);
-    return PAWL_OK;
+                                 shown_key(url, url->params[i].key));
+    return has_misplaced_secret(url) ? url_refuse_misplaced_secret(url, error) : PAWL_OK;
 }
 
 int url_parse(const char *text, struct url **ret, pawl_error *error) {
     struct url *url = calloc(1, sizeof *url);
-    if (url) url->shown = url_shown(text);
+    if (url) url->shown = redact_url(text);
     if (!url || !url->shown) {
         free(url);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -367,7 +284,7 @@ int url_params_known(const struct url *url, pawl_error *error) {
     for (size_t i = 0; i < url->n_params; i++)
         if (!url->params[i].read)
             return error_set(error, PAWL_EINVALID, NULL, "url %s: %s: has no parameter '%s'", url->shown, url->scheme,
-                             url->params[i].key);
+                             shown_key(url, url->params[i].key));
     return PAWL_OK;
 }
 

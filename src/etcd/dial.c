@@ -1,6 +1,7 @@
 /* dial.c: connections and calls: endpoints in turn, TLS, login; what the server's words mean for a question. */
 #include "clock.h"
 #include "etcd.h"
+#include "redact.h"
 #include "resolve.h"
 #include <stdio.h>
 #include <stdlib.h>
@@ -98,7 +99,10 @@ static enum bk_says login(const struct place *place, struct http2 *h, struct bk_
     explicit_bzero(packed, sizeof packed);
     if (says != BK_YES) return BK_UNKNOWN;
     if (reply.status == GRPC_PRECONDITION) return BK_YES; /* authentication is not enabled there */
-    if (reply.status != GRPC_OK) return verdict(place, h, &reply, error);
+    if (reply.status != GRPC_OK) {
+        redact_echo(reply.message, place->password);
+        return verdict(place, h, &reply, error);
+    }
     Pb__AuthenticateResponse *answer = pb__authenticate_response__unpack(NULL, reply.size, reply.body);
     bool fits = answer && strlen(answer->token) < LOGIN_MAX;
     if (fits) strcpy(ret, answer->token);

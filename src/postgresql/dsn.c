@@ -9,6 +9,7 @@
 #include "about.h"
 #include "conninfo.h"
 #include "postgresql.h"
+#include "redact.h"
 #include "refusal.h"
 #include <stdio.h>
 #include <stdlib.h>
@@ -130,14 +131,41 @@ static bool parse_connect_timeout(struct bk *bk, pawl_error *error) {
     return true;
 }
 
+/* libpq quotes its input in syntax errors, so the message comes from parsing the redacted URL. */
+static void report_syntax_error(const struct url *url, pawl_error *error) {
+    char *redacted = conninfo_from_url(url->shown + strlen(url->scheme) + 1);
+    char *message = NULL;
+    if (redacted) PQconninfoFree(PQconninfoParse(redacted, &message));
+    if (message) message[strcspn(message, "\n")] = 0;
+
+    error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->shown,
+              message ? message
+                      : "libpq cannot parse the part shown as ***; quote or escape the password, "
+                        "and check the names of the parameters after it");
+    PQfreemem(message);
+    free(redacted);
+}
+
+/* For example, libpq reads "host=h;password=p" as one host name. */
+static bool has_misplaced_secret(const PQconninfoOption *option) {
+    for (; option->keyword; option++) {
+        if (!option->val || redact_is_secret_key(option->keyword)) continue;
+        if (redact_finds_secret(option->val)) return true;
+    }
+    return false;
+}
+
 enum bk_says dsn_open(const struct url *url, struct bk **ret, pawl_error *error) {
     struct bk *bk = calloc(1, sizeof *bk);
-    char *text = conninfo_from_url(url->rest), *why = NULL;
+    char *text = conninfo_from_url(url->rest);
     bool good = bk && text;
     if (!good) error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    if (good && !(bk->dsn = PQconninfoParse(text, &why))) {
-        if (why) why[strcspn(why, "\n")] = 0;
-        error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->shown, why ? why : "libpq does not understand it");
+    if (good && !(bk->dsn = PQconninfoParse(text, NULL))) {
+        report_syntax_error(url, error);
+        good = false;
+    }
+    if (good && has_misplaced_secret(bk->dsn)) {
+        url_refuse_misplaced_secret(url, error);
         good = false;
     }
     good = good && parameters(url, bk, error) && apply_defaults(bk, error) &&
@@ -146,7 +174,6 @@ enum bk_says dsn_open(const struct url *url, struct bk **ret, pawl_error *error)
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         good = false;
     }
-    PQfreemem(why);
     if (text) explicit_bzero(text, strlen(text));
     free(text);
     if (!good) {

@@ -1,4 +1,5 @@
 #include "greet.h"
+#include "redact.h"
 #include "verdict.h"
 #include <stdio.h>
 #include <stdlib.h>
@@ -36,6 +37,15 @@ enum bk_says greet_reply(struct wire *w, struct bk_until until, redisReply **ret
                          pawl_error *error) {
     if (wire_reply(w, until, ret, error) != BK_YES) return BK_FAULT;
     return (*ret)->type == REDIS_REPLY_ERROR ? refused(w, *ret, code, what, error) : BK_YES;
+}
+
+enum bk_says greet_sentinel_auth_reply(const struct place *p, struct wire *w, struct bk_until until,
+                                       redisReply **ret, pawl_error *error) {
+    if (wire_reply(w, until, ret, error) != BK_YES) return BK_FAULT;
+    if ((*ret)->type != REDIS_REPLY_ERROR) return BK_YES;
+
+    redact_echo((*ret)->str, p->sentinel_password);
+    return refused(w, *ret, PAWL_EDENIED, "the sentinel does not accept sentinel-password", error);
 }
 
 static enum bk_says check_server(const struct wire *w, const char *text, struct greeting *g, pawl_error *error) {
@@ -96,7 +106,10 @@ enum bk_says greet_hear(const struct place *p, const struct wire *w, const redis
     if (g->next == 0 && !p->password) g->next = 1;
     if (g->next == 1 && !p->db) g->next = 2;
     int step = g->next++;
-    if (reply->type == REDIS_REPLY_ERROR) return refused(w, reply, steps[step].code, steps[step].what, error);
+    if (reply->type == REDIS_REPLY_ERROR) {
+        redact_echo(reply->str, p->password);
+        return refused(w, reply, steps[step].code, steps[step].what, error);
+    }
     if (step < 2) return BK_NO;
     if (reply->type == REDIS_REPLY_STRING)
         return step == 2 ? check_server(w, reply->str, g, error) : check_role(w, reply->str, g, error);

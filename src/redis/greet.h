@@ -24,4 +24,7 @@ enum bk_says greet_hear(const struct place *p, const struct wire *w, const redis
 /* All of it. channel: NULL, or it is subscribed to in the same breath, and the answer to that is still to be read. */
 enum bk_says greet_server(const struct place *p, struct wire *w, const char *channel, struct bk_until until,
                           char ret_run_id[41], pawl_error *error);
+/* Like greet_reply, for a sentinel's reply to AUTH, which may quote the password. */
+enum bk_says greet_sentinel_auth_reply(const struct place *p, struct wire *w, struct bk_until until,
+                                       redisReply **ret, pawl_error *error);
 #endif

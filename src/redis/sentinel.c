@@ -49,7 +49,7 @@ static enum bk_says hear(const struct place *p, struct watch *w, struct bk_until
     add_address(p, wire);
     enum bk_says says = wire_flush(wire, until, error);
     if (says == BK_YES && p->sentinel_password)
-        says = greet_reply(wire, until, &auth, PAWL_EDENIED, "the sentinel does not accept sentinel-password", error);
+        says = greet_sentinel_auth_reply(p, wire, until, &auth, error);
     if (says == BK_YES) says = greet_reply(wire, until, &before, PAWL_EINVALID, "is it a sentinel?", error);
     if (says == BK_YES && before->type == REDIS_REPLY_NIL) {
         error_set(error, PAWL_EINVALID, wire->node, "sentinel %s knows no master '%s'", wire->node, p->master);

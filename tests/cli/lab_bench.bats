@@ -87,6 +87,6 @@ END
     run --separate-stderr -125 lab bench stray
     in_stderr "stray"
     run --separate-stderr -125 lab bench --seconds 0.02 --scenario cycle -u gopher://x
-    in_output "failed: "
+    in_stderr "gopher"
     run --separate-stderr -125 lab bench --seconds
 }

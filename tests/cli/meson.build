@@ -2,7 +2,7 @@
 test('cli', executable('test_cli', 'test_cli.c', files('../../cli/cli.c'), include_directories: include_directories('../../cli'),
                        dependencies: [internal_dep, cmocka]),
      suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)
-test('cli_nested', executable('test_nested', 'test_nested.c', files('../../cli/nested.c', '../../cli/options.c', '../../cli/config.c', '../../cli/tree.c', '../../cli/cli.c'),
+test('cli_nested', executable('test_nested', 'test_nested.c', files('../../cli/nested.c', '../../cli/options.c', '../../cli/secrets.c', '../../cli/config.c', '../../cli/tree.c', '../../cli/cli.c'),
                               include_directories: include_directories('../../cli'), dependencies: [internal_dep, cmocka]),
      suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)
 test('cli_tokens', executable('test_tokens', 'test_tokens.c', dependencies: [libpawl_dep, cmocka]),
@@ -33,6 +33,11 @@ foreach shell : ['bash', 'zsh', 'fish']
   test('cli_completions_' + shell, find_program('python3'), args: [files('completions.py'), shell], suite: 'cli', protocol: 'tap',
        depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 300)
 endforeach
+if have_redis
+  test('cli_secrets', with_server, args: ['redis', '--', bats.full_path(), '--tap', files('secrets.bats')],
+       suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], timeout: 600,
+       env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()])
+endif
 wrong_guard = executable('wrong_guard', 'wrong_guard.c', dependencies: base_dep)
 test('cli_guard_test', bats, args: ['--tap', files('guard_test.bats')], suite: 'cli', protocol: 'tap', depends: [pawl, wrong_guard],
      env: ['PAWL_BIN=' + pawl.full_path(), 'WRONG_GUARD=' + wrong_guard.full_path()], timeout: 600)

@@ -1,8 +1,60 @@
 /* Any text as a URL: parsed or refused with a reason, and never is a password shown. */
 #include "fuzz.h"
+#include "redact.h"
 #include "url.h"
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+
+#define MARKER "S3CRET"
+
+static void must_hide_marker(const char *text) {
+    char *as_url = redact_url(text);
+    char *as_text = redact_text(text);
+    MUST(as_url && !strstr(as_url, MARKER));
+    MUST(as_text && !strstr(as_text, MARKER));
+    free(as_url);
+    free(as_text);
+
+    struct url *url = NULL;
+    pawl_error error = PAWL_ERROR_INIT;
+    if (url_parse(text, &url, &error) == PAWL_OK) {
+        for (size_t i = 0; i < url->n_hosts; i++) MUST(!strstr(url->hosts[i].host, MARKER));
+        url_params_known(url, &error);
+    }
+    MUST(!strstr(error.text, MARKER));
+    url_free(url);
+}
+
+/* Builds an unescaped password from the input. Its alphabet cannot spell a real parameter such as
+ * "&host=", which no parser could tell from the end of the password. */
+static void check_as_password(const uint8_t *data, size_t size) {
+    static const char alphabet[] = "@/#?,:;&=%[]'\"\\ \n*+-.a14";
+    static const char *const forms[][2] = {
+        {"redis://:", "@h"},
+        {"redis://", "@h:1/0"},
+        {"redlock://u:", "@a,b,c?prefix=x@y"},
+        {"postgresql://u:", "@[::1]/d"},
+        {"etcd:/u:", "@h"},
+        {"redis://h:1,password=", ",ssl=true"},
+        {"postgresql://h/d?password=", "&user=u"},
+        {"postgresql:host=h password=", " port=1"},
+    };
+    char password[16 * sizeof MARKER + 1] = "";
+    char *end = password;
+    for (size_t i = size > 16 ? size - 16 : 0; i < size; i++) {
+        if (data[i] % 4 == 0) end = stpcpy(end, MARKER);
+        else *end++ = alphabet[data[i] % (sizeof alphabet - 1)];
+    }
+
+    for (size_t i = 0; i < sizeof forms / sizeof *forms; i++) {
+        char text[256];
+        /* In "redis://a:b@h", "a" is a user name. */
+        if (strcmp(forms[i][0], "redis://") == 0 && strchr(password, ':')) continue;
+        snprintf(text, sizeof text, "%s%s%s", forms[i][0], password, forms[i][1]);
+        must_hide_marker(text);
+    }
+}
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     char *text = malloc(size + 1);
@@ -13,7 +65,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     text[size] = 0;
     if (url_parse(text, &url, &error) == PAWL_OK) {
         MUST(url->scheme && *url->scheme && url->rest && url->path && url->shown);
-        if (url->password && *url->password) MUST(strstr(url->shown, ":***@"));
+        if (url->password && *url->password) MUST(strstr(url->shown, "***"));
         for (size_t i = 0; i < url->n_hosts; i++) MUST(url->hosts[i].port >= 0 && url->hosts[i].port < 65536);
         if (url_params_known(url, &error) != PAWL_OK) MUST(url->n_params > 0 && error.text[0]);
         const char *password = url_param(url, "password");
@@ -26,5 +78,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     }
     url_free(url);
     free(text);
+    check_as_password(data, size);
     return 0;
 }

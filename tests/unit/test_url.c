@@ -264,13 +264,16 @@ static void test_shown_keeps_the_rest(void **data) {
     (void)data;
     static const char *const pairs[][2] = {
         {"redis://ana:x@h:1/0?a=b", "redis://ana:***@h:1/0?a=b"},
-        {"redis://h?a=b&password=x&c=d", "redis://h?a=b&password=***&c=d"},
+        {"redis://h?a=b&password=x&db=1", "redis://h?a=b&password=***&db=1"},
         {"redis://h?password=x", "redis://h?password=***"},
-        {"redis://ana@h/0", "redis://ana@h/0"},
+        {"redis://ana@h/0", "redis://***@h/0"},
+        {"postgresql://ana@h/d", "postgresql://ana@h/d"},
+        {"postgresql:host=h user=ana@web", "postgresql:host=h user=ana@web"},
+        {"redis+unix:///run/redis@a/s", "redis+unix:///run/redis@a/s"},
         {"postgresql:host=h password = 'a b' sslpassword=c\\ d port=1",
          "postgresql:host=h password = *** sslpassword=*** port=1"},
-        {"redis://h:6379/0?label=ana@web", "redis://h:6379/0?label=ana@web"},
-        {"redlock://h:1,[::1]:2,i?label=ana@web", "redlock://h:1,[::1]:2,i?label=ana@web"},
+        {"redis://h:6379/0?prefix=ana@web", "redis://h:6379/0?prefix=ana@web"},
+        {"redlock://h:1,[::1]:2,i?prefix=ana@web", "redlock://h:1,[::1]:2,i?prefix=ana@web"},
         {"file:/a:b@c", "file:/a:b@c"},
         {"file:", "file:"},
     };

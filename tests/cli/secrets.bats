@@ -1,0 +1,100 @@
+# Passwords reach the service and the user's command line, and nothing else.
+load helper
+
+setup() {
+    pawl_setup
+    mkdir "$BATS_TEST_TMPDIR"/{bin,work,locks}
+    ln -s "$PAWL_BIN" "$PAWL_LAB" "$BATS_TEST_TMPDIR/bin"
+    PATH=$BATS_TEST_TMPDIR/bin:$PATH
+    cd "$BATS_TEST_TMPDIR/work"
+
+    redis-cli -p "$PAWL_TEST_REDIS_PORT" ACL SETUSER app on '>S3CRET@#' '~*' '&*' +@all
+    url=redis://app:S3CRET%40%23@127.0.0.1:$PAWL_TEST_REDIS_PORT
+    shown="redis://app:***@127.0.0.1:$PAWL_TEST_REDIS_PORT"
+}
+
+teardown() {
+    [ -z "${pids-}" ] || kill "${pids[@]}"
+}
+
+@test "no spelling of a URL leaks its password" {
+    python3 "$BATS_TEST_DIRNAME/secrets_matrix.py" used
+}
+
+@test "a misplaced URL does not leak its password" {
+    python3 "$BATS_TEST_DIRNAME/secrets_matrix.py" misplaced
+}
+
+@test "the service receives the password from every position" {
+    pawl run -u "$url" --seal "$url#r" n true
+    pawl run "-u$url" "--seal=$url" n true
+    PAWL_URL=$url pawl run n true
+    pawl token show "$url"
+    pawl guard get "$url" r
+    pawl guard test --rounds 1 "$url"
+
+    printf '[p]\nurl = %s\n' "$url" >"$PAWL_CONFIG"
+    chmod 600 "$PAWL_CONFIG"
+    pawl guard test --rounds 1 @p
+    pawl run --seal @p#ana@example.com n true
+}
+
+@test "every child gets its arguments unchanged and a redacted environment" {
+    export PAWL_URL=$url
+    printf '#!/bin/sh\necho "$1" >argument; env >seen; cat /proc/$PPID/cmdline >>seen\n' >child
+    chmod +x child
+
+    for parent in "run n" "guard exec dir:set r --lock n --token 1 --" "guard test --rounds 1 --exec"; do
+        rm -f argument seen
+        run pawl $parent ./child "$url"
+        [ "$(cat argument)" = "$url" ]
+        grep -aFx "PAWL_URL=$shown" seen
+        run -1 grep -a S3CRET seen
+    done
+    run -0 pawl run n -c "echo $url"
+    [ "$output" = "$url" ]
+}
+
+@test "a label is redacted before the server stores it" {
+    run -0 pawl run -u "$url" --label "$url" n redis-cli -p "$PAWL_TEST_REDIS_PORT" GET pawl:n
+    in_output label=redis
+    [[ $output != *S3CRET* ]]
+}
+
+@test "a password in a server's reply is redacted" {
+    slow_way "$PAWL_TEST_REDIS_PORT" 0 "invalid username" "S3CRET is a wrong username"
+    run -120 pawl who -u "redis://app:S3CRET@127.0.0.1:$slow" n
+    in_output "*** is a wrong username"
+}
+
+@test "a malformed configuration line is not quoted" {
+    for line in 'redis://:S3CRET@h?db=1' 'password: S3CRET==' 'url redis://:S3CRET@h'; do
+        echo "$line" >"$PAWL_CONFIG"
+        run -125 pawl who n
+        in_output "line 1"
+        [[ $output != *S3CRET* ]]
+    done
+}
+
+@test "names that only resemble a URL with a password are kept" {
+    for name in user:ana@example.com redis:cache@prod https://example.com:8080/@ana reset-password=7; do
+        run -0 pawl run -u "$url" --seal "dir:set#$name" "$name" printenv PAWL_NAME
+        [ "$output" = "$name" ]
+    done
+}
+
+@test "TLS settings that cannot be applied are refused" {
+    local h=127.0.0.1
+    for plain in redis://$h:1 redis+unix:///s redis+sentinel://$h:1/m redlock://$h:1,$h:2,$h:3 etcd://$h:1; do
+        for setting in cacert=f cert=f key=f server-name=n ssl=true sslmode=require tls=true; do
+            run -125 pawl who -u "$plain?$setting" n
+            in_output "url $plain?$setting: "
+        done
+    done
+
+    for secure in rediss://$h:1? "redis+sentinel://$h:1/m?tls=yes&" redlocks://$h:1,$h:2,$h:3? etcds://$h:1?; do
+        for setting in key=f insecure=true ssl_cert_reqs=none; do
+            run -125 pawl who -u "$secure$setting" n
+        done
+    done
+}
