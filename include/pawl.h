@@ -137,6 +137,11 @@ int64_t pawl_token(const pawl_lock *lock);        /* 1 .. 2^53-1; rises with eve
 int pawl_check(const pawl_lock *lock);            /* PAWL_OK or PAWL_ELOST, by the local deadline; no I/O, async-signal-safe */
 int64_t pawl_remaining_ms(const pawl_lock *lock); /* until that deadline; 0 or less: lost; PAWL_FOREVER: a session or the
                                                      kernel holds the lock */
+/* Milliseconds for which the lock would stay held if the network failed now. Equals
+ * pawl_remaining_ms, except on PostgreSQL, where it counts down from the last confirmed ping.
+ * There, 0 or less does not mean that the lock is lost (after a wait or a pause, for example), and
+ * a successful pawl_verify restarts the count. No I/O; thread-safe. */
+int64_t pawl_assured_ms(const pawl_lock *lock);
 int pawl_lost_fd(pawl_lock *lock); /* becomes readable when the lock is lost, and stays so, even if all threads of pawl hang;
                                       belongs to the lock; negative: out of descriptors, or after fork */
 /* Asks the service whether the lock is still ours. This is no guard: the reply is already old when it arrives.

@@ -246,7 +246,9 @@ static enum bk_says send_verify(pawl_lock *l, struct bk_until deadline, pawl_err
         int code = l->session ? session_borrow_this(c, conn, deadline, error)
                               : session_borrow(c, SESSION_ANY, deadline, &conn, error);
         if (code) return BK_FAULT;
+        int64_t sent_ns = client_now(c);
         result = c->be->prove(conn->bk, &l->grant, deadline, error);
+        if (result == BK_YES) conn->confirmed_ns = sent_ns;
     } while (session_try_another(c, conn, result, error, deadline, &tries) && !l->session);
     return result;
 }
@@ -270,6 +272,19 @@ PAWL_EXPORT int pawl_verify(pawl_lock *l, int64_t wait_ms, pawl_error *error) {
 
     error_copy(error, &failure);
     return failure.code ? failure.code : PAWL_EUNREACHABLE;
+}
+
+PAWL_EXPORT int64_t pawl_assured_ms(const pawl_lock *l) {
+    const pawl_client *c = l->client;
+    int64_t remaining_ms = pawl_remaining_ms(l);
+    if (remaining_ms <= 0 || !l->session || !c->be->beat) return remaining_ms;
+
+    int64_t confirmed_ns = l->session->confirmed_ns;
+    if (!confirmed_ns) return 0;
+
+    /* The server keeps a silent session for at least the client's ttl. */
+    int64_t until_ns = clock_after_ms(confirmed_ns, c->options.ttl_ms) - l->lease->life.margin_ns;
+    return lesser(remaining_ms, (until_ns - client_now(c)) / NS_PER_MS);
 }
 
 PAWL_EXPORT int pawl_holding_fds(pawl_lock *l, int *ret_fds, int max) {

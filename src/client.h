@@ -37,6 +37,7 @@ struct session {
     int holds;  /* session-bound grants on it */
     int64_t idle_since_ns;
     int64_t beat_ns, asked_ns; /* when to ask whether it still answers; since when the answer is due, 0: it is not */
+    _Atomic int64_t confirmed_ns; /* send time of a request that got a reply; 0: none yet */
     struct session *next;
 };
 

@@ -410,6 +410,8 @@ static int ask(pawl_lock *l, int64_t now, int64_t question_ms, int cancel_fd, pa
     if (says == BK_YES) {
         l->granted = l->dirty = true;
         l->grant.claim = &l->claim;
+        /* The reply to a waiting request may have been in transit or unread for any time. */
+        if (!l->keeps_session) s->confirmed_ns = l->last_sent_ns;
     }
     give_back(l, s, says == BK_NO && l->claim.pin, says == BK_YES && c->be->caps.session_bound, broken);
     if (says <= BK_NO && own.code == PAWL_OK && *own.text) observe(l, PAWL_REMARK, PAWL_OK, own.text);

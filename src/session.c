@@ -235,7 +235,10 @@ static void beat_locked(pawl_client *c, struct session *s, int64_t now) {
     int64_t third_ms = c->options.ttl_ms / 3;
     enum bk_says says = c->be->beat(s->bk, &error);
     if (says == BK_YES) {
-        answered(c, s, now);
+        /* In doubt, the reply belongs to an earlier request whose send time is unknown. */
+        int64_t sent_ns = s->asked_ns ? s->asked_ns : now;
+        if (!s->doubt) s->confirmed_ns = sent_ns;
+        answered(c, s, sent_ns);
     } else if (says == BK_NO && (!s->asked_ns || now < clock_after_ms(s->asked_ns, third_ms))) {
         if (!s->asked_ns) s->asked_ns = now;
         s->beat_ns = clock_after_ms(now, third_ms / 16 + 1);
