@@ -8,7 +8,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/pidfd.h>
 #include <sys/prctl.h>
+#include <sys/stat.h>
 #include <unistd.h>
 
 static int by_number(const void *a, const void *b) { return *(const int *)a - *(const int *)b; }
@@ -30,6 +32,40 @@ void drop_stdio(void) {
     dup2(null, 0);
     dup2(null, 1);
     if (null > 2) close(null);
+}
+
+/* Sets the variable to `to` if its value is `from`. Returns false if out of memory. */
+static bool replace_number(const char *name, uintmax_t from, uintmax_t to) {
+    char text[24];
+    const char *value = getenv(name);
+    snprintf(text, sizeof text, "%ju", from);
+    if (!value || strcmp(value, text) != 0) return true;
+
+    snprintf(text, sizeof text, "%ju", to);
+    return setenv(name, text, 1) == 0;
+}
+
+static ino_t pidfd_inode(pid_t pid) {
+    struct stat st;
+    int fd = pidfd_open(pid, 0);
+    if (fd < 0) return 0;
+
+    ino_t inode = fstat(fd, &st) == 0 ? st.st_ino : 0;
+    close(fd);
+    return inode;
+}
+
+/* A service manager addresses sockets and watchdog settings to the process that it started.
+ * The command ignores them unless the variables name the command. Returns 0 or an errno. */
+static int readdress_environment(pid_t frontend) {
+    static const char *const names[] = {"LISTEN_PID", "WATCHDOG_PID", "SYSTEMD_EXEC_PID"};
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++)
+        if (!replace_number(names[i], (uintmax_t)frontend, (uintmax_t)getpid())) return ENOMEM;
+
+    if (getenv("LISTEN_PIDFDID") &&
+        !replace_number("LISTEN_PIDFDID", pidfd_inode(frontend), pidfd_inode(getpid())))
+        return ENOMEM;
+    return 0;
 }
 
 /* Last, so that ours win over what was inherited. */
@@ -54,7 +90,8 @@ static _Noreturn void child_main(struct run *run, pid_t holder, int go, int exec
     do n = read(go, &token, sizeof token);
     while (n < 0 && errno == EINTR);
     if (n != sizeof token) _exit(0); /* not granted */
-    int error = set_environment(run, holder, token);
+    int error = readdress_environment(run->front);
+    if (!error && !run->guard_only) error = set_environment(run, holder, token);
     if (!error) {
         sigprocmask(SIG_SETMASK, &run->mask, NULL);
         secrets_execvp(run->options.command);
@@ -83,6 +120,7 @@ int child_fork(struct run *run, struct child *ret) {
     close(go[0]);
     close(exec[1]);
     *ret = (struct child){.pid = pid, .go = go[1], .exec = exec[0]};
+    ret->group = run->terminal ? getpgrp() : pid;
     return pid < 0 ? error : 0;
 }
 

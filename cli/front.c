@@ -10,6 +10,7 @@
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
+#include <sched.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,11 +19,15 @@
 #include <sys/prctl.h>
 #include <sys/signalfd.h>
 #include <sys/socket.h>
+#include <sys/syscall.h>
 #include <sys/timerfd.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 enum { LINE_AFTER_MS = 2000, TEXT_MS = 100, MOST_FDS = 16, PAUSE_MS = 1000 };
+
+/* How long the supervisor may take to react to a closed connection before the frontend does. */
+enum { REACTION_MS = 250 };
 
 struct front {
     struct run *run;
@@ -33,7 +38,8 @@ struct front {
     size_t n_fds;
     int64_t began_ns, line_ns; /* line_ns: when to draw the waiting line; INT64_MAX: never */
     unsigned line_version;     /* of the text that it had last */
-    bool told;                 /* the tree got TERM from us, the holder being silent */
+    int64_t closed_ns;         /* when the lock's connection closed; INT64_MAX: it has not */
+    int64_t resume_ns;         /* when to continue a stopped supervisor; INT64_MAX: never */
     bool stop;                 /* --repeat: the user has had enough */
 };
 
@@ -49,12 +55,43 @@ static void send_cancel(const struct front *f, int sig) {
 static bool ends(int sig) { return sig == SIGINT || sig == SIGTERM || sig == SIGHUP || sig == SIGQUIT; }
 static bool stops(int sig) { return sig == SIGTSTP || sig == SIGTTIN || sig == SIGTTOU; }
 
-/* To CMD itself, once. Its pid is its own until cmd_gone, which is set before it is reaped. */
-static void forward(struct front *f, int sig) {
+static bool fatal_by_default(int sig) {
+    return !stops(sig) && sig != SIGCONT && sig != SIGCHLD && sig != SIGURG && sig != SIGWINCH;
+}
+
+/* Whether the signal ends pawl while no command is running. Application-defined signals do not:
+ * a reload request must not remove a standby from the queue. */
+static bool cancels(const struct front *f, int sig) {
+    bool application_defined = sig == SIGUSR1 || sig == SIGUSR2 || sig >= SIGRTMIN;
+    return fatal_by_default(sig) && !application_defined && sig != SIGPIPE &&
+           !sigismember(&f->run->ignored, sig);
+}
+
+/* Whether the terminal sent this signal to a process group that contains the command. */
+static bool reached_command(const struct front *f, const struct signalfd_siginfo *info) {
+    int sig = (int)info->ssi_signo;
+    if (info->ssi_code != SI_KERNEL) return false;
+
+    pid_t group = getpgid(atomic_load(&f->shared->cmd));
+    if (group > 0 && group != getpgrp()) return false;
+
+    /* On a hangup the kernel signals only the session leader. */
+    if (sig == SIGHUP || sig == SIGCONT) return getsid(0) != getpid();
+    return sig == SIGINT || sig == SIGQUIT || sig == SIGWINCH || stops(sig);
+}
+
+/* The command's pid is valid until cmd_gone, which is set before the command is reaped. */
+static void forward(struct front *f, const struct signalfd_siginfo *info) {
     int fd = pidfd_open(atomic_load(&f->shared->cmd), 0);
     if (fd < 0) return;
-    if (ends(sig)) atomic_store(&f->shared->forwarded, sig);
-    if (!atomic_load(&f->shared->cmd_gone)) pidfd_send_signal(fd, sig, NULL, 0);
+
+    siginfo_t queued = {.si_signo = (int)info->ssi_signo, .si_code = SI_QUEUE};
+    queued.si_pid = (pid_t)info->ssi_pid;
+    queued.si_uid = info->ssi_uid;
+    queued.si_ptr = (void *)(uintptr_t)info->ssi_ptr;
+
+    if (!atomic_load(&f->shared->cmd_gone))
+        pidfd_send_signal(fd, queued.si_signo, info->ssi_code == SI_QUEUE ? &queued : NULL, 0);
     close(fd);
 }
 
@@ -68,7 +105,7 @@ static void take_continue(struct front *f) {
     sigaddset(&set, SIGCONT);
     while (sigtimedwait(&set, &info, &(struct timespec){0}) == SIGCONT) ours = ours || info.si_pid != f->holder;
     if (ours && phase(f) == PHASE_HELD && process_state(atomic_load(&f->shared->cmd), NULL, NULL, NULL, NULL) == 'T')
-        forward(f, SIGCONT);
+        forward(f, &(struct signalfd_siginfo){.ssi_signo = SIGCONT});
 }
 
 /* Stops this process the way CMD was stopped, so that the shell says the same. */
@@ -94,27 +131,45 @@ static void command_stopped(struct front *f) {
     atomic_store(&f->shared->front_stops, 0);
 }
 
+/* Without a deadline nothing takes over from a stopped supervisor, so a removed lock file or
+ * --max-hold would go unnoticed. Such a supervisor is continued when a renewal would be due. */
+static void plan_resume(struct front *f) {
+    siginfo_t info = {0};
+    if (waitid(P_PID, (id_t)f->holder, &info, WSTOPPED | WNOHANG) || !info.si_pid) return;
+
+    if (atomic_load(&f->shared->safe_ns) == INT64_MAX)
+        f->resume_ns = clock_after_ms(clock_now_ns(), f->run->options.common.ttl_ms / 3);
+}
+
 static void handle_signal(struct front *f, const struct signalfd_siginfo *info) {
     int sig = (int)info->ssi_signo;
-    bool from_kernel = info->ssi_code == SI_KERNEL, ignored = sigismember(&f->run->ignored, sig);
-    if (sig == SIGCHLD || (info->ssi_code <= 0 && (pid_t)info->ssi_pid == getpid())) return;
-    if (info->ssi_code <= 0 && (pid_t)info->ssi_pid == f->holder) return; /* CONT, sent to wake us */
+    pid_t sender = (pid_t)info->ssi_pid;
+    bool from_process = info->ssi_code <= 0;
+    if (from_process && (sender == getpid() || sender == f->holder)) return;
+    if (sig == SIGCHLD && !from_process) {
+        plan_resume(f);
+        return;
+    }
+
+    /* Record the signal before the command can react to it. */
+    bool ignored = sigismember(&f->run->ignored, sig);
+    bool delivered = reached_command(f, info);
     if (ends(sig) && !ignored) {
         f->stop = true;
+        atomic_store(&f->shared->group_signalled, delivered);
         atomic_store(&f->shared->asked_to_end, sig);
     }
-    switch (phase(f)) {
-    case PHASE_WAITING:
-        if (ends(sig) && !ignored) send_cancel(f, sig);
-        if (stops(sig) && !ignored) stop_self(f, sig);
-        return;
-    case PHASE_HELD:
-    case PHASE_STOPPING:
-        if (sig == SIGCONT && f->run->terminal) return; /* see take_continue */
-        if (!from_kernel) forward(f, sig);
-        return;
-    default:
-        if (ends(sig) && !ignored) send_cancel(f, sig); /* --hold-at-least */
+
+    int current = phase(f);
+    if (current == PHASE_HELD) {
+        if (fatal_by_default(sig)) atomic_store(&f->shared->signalled_ns, clock_now_ns());
+        if (sig == SIGCONT && from_process && f->run->terminal) return; /* see take_continue */
+        if (!delivered) forward(f, info);
+    } else if (cancels(f, sig)) {
+        f->stop = true;
+        send_cancel(f, sig);
+    } else if (current == PHASE_WAITING && stops(sig) && !ignored) {
+        stop_self(f, sig);
     }
 }
 
@@ -167,6 +222,11 @@ static bool read_message(struct front *f) {
     keep_fds(f, &msg);
     if (message == MESSAGE_HELD) clear_line(f);
     if (message == MESSAGE_STOPPED) command_stopped(f);
+    if (message == MESSAGE_FLUSH) {
+        read_signals(f);
+        atomic_store(&f->shared->signals_flushed, 1);
+        send(f->sock, &message, 1, MSG_NOSIGNAL | MSG_DONTWAIT);
+    }
     return true;
 }
 
@@ -179,17 +239,26 @@ static int64_t tell_at(const struct front *f, int64_t safe) {
     return safe - (f->run->kill_ms + f->run->grace_ms - late) * NS_PER_MS;
 }
 
+/* Returns whether the job has a deadline. A closed connection leaves it only the grace. */
 static bool guarded(const struct front *f, int64_t *ret_safe) {
-    int now = phase(f);
+    if (phase(f) != PHASE_HELD) return false;
+
     *ret_safe = atomic_load(&f->shared->safe_ns);
-    return (now == PHASE_HELD || now == PHASE_STOPPING) && *ret_safe != INT64_MAX;
+    if (f->closed_ns != INT64_MAX) {
+        int64_t grace_ms = f->run->options.kill_at_once ? 0 : f->run->grace_ms;
+        int64_t limit = clock_after_ms(f->closed_ns, REACTION_MS + grace_ms + f->run->kill_ms);
+        *ret_safe = lesser(*ret_safe, limit);
+    }
+    return *ret_safe != INT64_MAX;
 }
 
-/* The holder has not told the tree to end, and neither have we. */
-static bool tells(const struct front *f) { return !f->told && !f->run->options.kill_at_once && phase(f) == PHASE_HELD; }
+/* Whether the tree is still owed a SIGTERM before it is killed. */
+static bool tells(const struct front *f) {
+    return !f->run->options.kill_at_once && !atomic_load(&f->shared->terminated);
+}
 
 static void arm(struct front *f) {
-    int64_t safe, at = f->line_ns;
+    int64_t safe, at = lesser(f->line_ns, f->resume_ns);
     if (guarded(f, &safe)) {
         at = lesser(at, kill_at(f, safe));
         if (tells(f)) at = lesser(at, tell_at(f, safe));
@@ -219,34 +288,60 @@ static bool look_at_clock(struct front *f) {
     int64_t safe, now = clock_now_ns();
     if (phase(f) != PHASE_WAITING) f->line_ns = INT64_MAX;
     else if (now >= f->line_ns) draw_line(f, now);
+    if (now >= f->resume_ns) {
+        f->resume_ns = INT64_MAX;
+        kill(f->holder, SIGCONT);
+    }
     if (!guarded(f, &safe)) return false;
     if (now >= kill_at(f, safe)) return true;
-    if (tells(f) && now >= tell_at(f, safe)) {
-        f->told = true;
+    if (tells(f) && now >= tell_at(f, safe) && !atomic_exchange(&f->shared->terminated, 1)) {
         f->shared->result.told_wall_ms = clock_wall_us() / 1000;
-        tree_signal(f->holder, SIGTERM, 0, 1);
+        tree_terminate(f->holder);
     }
     return false;
 }
 
 /* --- one round: one holder, one command --- */
 
-/* The holder is dead, or is killed now; what it leaves comes up to us. */
+/* Kills the tree. If `outwait` is set, also waits for processes that we may not kill. */
+static void kill_tree(struct front *f, bool outwait) {
+    struct run_result *result = &f->shared->result;
+    bool reported = false;
+    sigset_t chld;
+    sigemptyset(&chld);
+    sigaddset(&chld, SIGCHLD);
+
+    for (;;) {
+        struct tree_death death;
+        bool dead = tree_kill(atomic_load(&f->shared->cmd), &death);
+        if (result->status < 0) result->status = death.leader_status;
+        result->spared_pid = death.spared_pid;
+        if (dead || (death.spared_pid && !outwait)) return;
+
+        if (death.spared_pid && !reported) {
+            report_survivor(f->run, death.spared_pid);
+            reported = true;
+        }
+        sigtimedwait(&chld, NULL, &(struct timespec){.tv_nsec = KILL_RETRY_MS * NS_PER_MS});
+    }
+}
+
+/* Ends the job in place of a supervisor that is dead or unresponsive. */
 static void take_over(struct front *f, const char *reason) {
-    struct tree_death death;
     struct run_result *result = &f->shared->result;
     int was = phase(f);
-    tree_kill(atomic_load(&f->shared->cmd), &death);
-    result->status = death.leader_status;
-    result->spared = death.spared;
-    result->spared_pid = death.spared_pid;
-    snprintf(result->text, sizeof result->text, "%s", reason);
+    bool holds_lock = f->run->guard_only || (f->n_fds > 0 && f->closed_ns == INT64_MAX);
+    kill_tree(f, holds_lock);
+
+    if (result->outcome != OUTCOME_LOST) { /* otherwise the supervisor recorded the first cause */
+        snprintf(result->text, sizeof result->text, "%s", reason);
+        result->lost_reason = METRICS_LOST_WATCHER;
+    }
     if (was == PHASE_WAITING) {
         result->outcome = OUTCOME_NONE;
         return;
     }
     result->outcome = OUTCOME_LOST;
-    result->lost_reason = METRICS_LOST_WATCHER;
     result->code = PAWL_ELOST;
     result->held_ms = (clock_now_ns() - f->began_ns) / NS_PER_MS - result->waited_ms;
     result->gone_wall_ms = clock_wall_us() / 1000;
@@ -258,11 +353,19 @@ static void watch(struct front *f) {
     char reason[120];
     for (;;) {
         arm(f);
-        struct pollfd p[N] = {[SIGNAL] = {.fd = f->signal_fd, .events = POLLIN},
-                              [SOCK] = {.fd = open ? f->sock : -1, .events = POLLIN},
-                              [HOLDER] = {.fd = f->holder_fd, .events = POLLIN},
-                              [TIMER] = {.fd = f->timer_fd, .events = POLLIN}};
-        if (poll(p, N, -1) < 0 && errno != EINTR) return;
+        struct pollfd p[N + MOST_FDS] = {
+            [SIGNAL] = {.fd = f->signal_fd, .events = POLLIN},
+            [SOCK] = {.fd = open ? f->sock : -1, .events = POLLIN},
+            [HOLDER] = {.fd = f->holder_fd, .events = POLLIN},
+            [TIMER] = {.fd = f->timer_fd, .events = POLLIN},
+        };
+        size_t watched = f->closed_ns == INT64_MAX ? f->n_fds : 0;
+        for (size_t i = 0; i < watched; i++)
+            p[N + i] = (struct pollfd){.fd = f->fds[i], .events = POLLRDHUP};
+        if (poll(p, N + watched, -1) < 0) continue;
+
+        for (size_t i = 0; i < watched; i++)
+            if (p[N + i].revents) f->closed_ns = clock_now_ns();
         if (p[SOCK].revents) open = read_message(f);
         if (p[SIGNAL].revents) read_signals(f);
         if (p[HOLDER].revents) break;
@@ -280,18 +383,29 @@ static void watch(struct front *f) {
     take_over(f, reason);
 }
 
+/* Like fork, but both processes share one descriptor table. SQLite's record locks belong to that
+ * table and cannot be passed on with a descriptor. This way they last until both have exited. */
+static pid_t fork_sharing_descriptors(void) {
+#ifdef __s390__
+    return (pid_t)syscall(SYS_clone, NULL, (long)(CLONE_FILES | SIGCHLD), NULL, NULL, NULL);
+#else
+    return (pid_t)syscall(SYS_clone, (long)(CLONE_FILES | SIGCHLD), NULL, NULL, NULL, NULL);
+#endif
+}
+
 static int start_holder(struct front *f) {
     int pair[2];
     *f->shared = (struct run_shared){0};
     f->shared->result.status = -1;
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair)) return errno;
-    f->holder = fork();
+    bool shared_table = f->run->guard_only;
+    f->holder = shared_table ? fork_sharing_descriptors() : fork();
     if (f->holder == 0) {
-        close(pair[0]); /* or front's death would not be seen */
+        if (!shared_table) close(pair[0]); /* or front's death would not be seen */
         holder_main(f->run, pair[1]);
     }
     int error = errno;
-    close(pair[1]);
+    if (!shared_table) close(pair[1]);
     f->sock = pair[0];
     if (f->holder > 0 && (f->holder_fd = pidfd_open(f->holder, 0)) >= 0) return 0;
     if (f->holder > 0) {
@@ -307,13 +421,14 @@ static int round_of(struct front *f, struct run_result *ret) {
     struct run *run = f->run;
     f->began_ns = clock_now_ns();
     f->line_ns = waiting_each_ms(run) ? clock_after_ms(f->began_ns, LINE_AFTER_MS) : INT64_MAX;
-    f->told = false;
+    f->closed_ns = INT64_MAX;
+    f->resume_ns = INT64_MAX;
     f->n_fds = 0;
     f->line_version = 0;
     atomic_store(&f->shared->waiting_version, 0);
     int error = start_holder(f);
     if (error) return complain(EXIT_FAILED, run->options.name, "cannot start: %s", strerror(error));
-    if (!run->options.repeat) {
+    if (!run->options.repeat && !run->guard_only) {
         int kept[] = {f->sock, f->holder_fd, f->signal_fd, f->timer_fd, run->receipt_fd};
         drop_stdio();
         keep_only(kept, sizeof kept / sizeof *kept);
@@ -333,7 +448,6 @@ static int round_of(struct front *f, struct run_result *ret) {
 
 static int set_up(struct front *f) {
     sigset_t all;
-    const int fatal[] = {SIGSEGV, SIGBUS, SIGFPE, SIGILL, SIGABRT, SIGTRAP, SIGSYS};
     f->run->front = getpid();
     signal(SIGCHLD, SIG_DFL); /* ignored, it would hide how the command ended */
     sigemptyset(&f->run->ignored);
@@ -341,10 +455,8 @@ static int set_up(struct front *f) {
         struct sigaction action;
         if (sigaction(sig, NULL, &action) == 0 && action.sa_handler == SIG_IGN) sigaddset(&f->run->ignored, sig);
     }
-    sigfillset(&all);
-    for (size_t i = 0; i < sizeof fatal / sizeof *fatal; i++) sigdelset(&all, fatal[i]);
+    sigfillset(&all); /* a real fault or abort() is fatal even while its signal is blocked */
     sigprocmask(SIG_SETMASK, &all, &f->run->mask);
-    sigdelset(&f->run->mask, SIGCHLD);
     prctl(PR_SET_CHILD_SUBREAPER, 1);
     int terminal = open("/dev/tty", O_RDONLY | O_CLOEXEC | O_NOCTTY | O_NONBLOCK);
     f->run->terminal = terminal >= 0;
@@ -367,7 +479,7 @@ static void pause_before_next(struct front *f) {
     while (!f->stop && clock_wait_fd(f->signal_fd, POLLIN, until, -1) == 1) {
         struct signalfd_siginfo info;
         while (read(f->signal_fd, &info, sizeof info) == sizeof info)
-            if (ends((int)info.ssi_signo) && !sigismember(&f->run->ignored, (int)info.ssi_signo)) f->stop = true;
+            if (cancels(f, (int)info.ssi_signo)) f->stop = true;
         reap_left(f);
     }
 }
@@ -404,6 +516,7 @@ int front_run(struct run *run) {
     for (;;) {
         code = round_of(&f, &result);
         if (!again(&f, &result)) break;
+        if (result.spared_pid) kill_tree(&f, true); /* two rounds must not overlap */
         pause_before_next(&f);
         if (f.stop) break;
     }

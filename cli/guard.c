@@ -57,6 +57,7 @@ int open_guard(const char *url, const char *name, pawl_guard **ret) {
 struct writing {
     const char *lock, *token, *by, *rule;
     int64_t seq;
+    int64_t grace_ms; /* exec only; -1: the default */
     bool accept_jump;
     pawl_guard_write write; /* as it was asked for */
     pawl_guard *guard;
@@ -112,12 +113,14 @@ static int answer(int code, const char *resource, const pawl_error *error) {
 static int begin(const char *name, const char *usage, bool has_seq, int most, int argc, char **argv,
                  struct writing *w) {
     const struct option_row seq = {"seq", OPT_NUMBER, &w->seq, 1, INT64_MAX};
+    const struct option_row grace = {"grace", OPT_DURATION, &w->grace_ms};
     const struct option_row rows[] = {{"lock", OPT_TEXT, &w->lock},
                                       {"token", OPT_TEXT, &w->token},
                                       {"by", OPT_TEXT, &w->by},
                                       {"rule", OPT_TEXT, &w->rule},
                                       {"accept-jump", OPT_ON, &w->accept_jump},
                                       has_seq ? seq : (struct option_row){0},
+                                      most < 0 ? grace : (struct option_row){0},
                                       {0}};
     const struct verb verb = {.name = name,
                               .usage = usage,
@@ -200,13 +203,15 @@ static int guard_run(int argc, char **argv) {
         "pawl guard exec URL RESOURCE [options] -- CMD [ARG...]\n\n"
         "Checks the token, then runs CMD while every other writer of RESOURCE waits. Use it for data that is\n"
         "kept elsewhere. Only for dir: and sqlite:; with sqlite:FILE, CMD must not write to FILE.\n\n" WRITING_HELP
-            WRITING_SEQ "\nExit: the status of CMD (126, 127: it cannot be run), or\n" WRITING_EXIT;
-    struct writing w = {0};
+            WRITING_SEQ
+        "  --grace 2s      time between SIGTERM and SIGKILL for descendants of a signalled CMD\n"
+        "\nExit: the status of CMD (126, 127: it cannot be run), or\n" WRITING_EXIT;
+    struct writing w = {.grace_ms = -1};
     pawl_error error = PAWL_ERROR_INIT;
     int code = begin("guard exec", usage, true, -1, argc, argv, &w);
     if (code >= 0) return code;
     if ((code = answer(pawl_guard_enter(w.guard, &w.write, &error), argv[2], &error)) == 0)
-        code = guard_exec(w.guard, argv[2], argv + 3);
+        code = guard_exec(w.guard, argv[2], w.grace_ms, argv + 3);
     pawl_guard_close(w.guard);
     return code;
 }

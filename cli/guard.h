@@ -13,7 +13,7 @@ void describe_process(pid_t pid, const char *command, char *ret, size_t size);
 int open_guard(const char *url, const char *name, pawl_guard **ret);
 
 /* guard_exec.c: runs command (ended by NULL) inside a guard that was entered; the exit code. */
-int guard_exec(pawl_guard *guard, const char *resource, char **command);
+int guard_exec(pawl_guard *guard, const char *resource, int64_t grace_ms, char **command);
 
 /* guard_show.c */
 int cmd_guard_get(int argc, char **argv);

@@ -18,6 +18,7 @@
 #include <string.h>
 #include <sys/signalfd.h>
 #include <sys/socket.h>
+#include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -25,6 +26,7 @@ static const char usage[] =
     "pawl hold [options] NAME\n"
     "\n"
     "Takes the lock NAME and keeps it until stdin ends, or SIGINT or SIGTERM comes.\n"
+    "If stdin is /dev/null or a file, as in a background job, only a signal releases the lock.\n"
     "Prints each event as a line of JSON: waiting, held, doubt, lost, released, ...\n"
     "\n"
     "  -d, --detach           keep the lock in the background; print a handle for `pawl release`\n"
@@ -60,7 +62,7 @@ struct hold {
     int starter_fd, listener, requester; /* detached: -1 where there is none (any more) */
     char handle[HANDLE_SIZE];
     struct hold_result result; /* of the last event */
-    int64_t input_from_ns;     /* stdin counts from here on, or from the first answer: "</dev/null" is no race */
+    int64_t input_from_ns;     /* stdin counts from here on, or from the first answer: a closed pipe is no race */
     bool over, output_failed;
     char metrics_dir[PATH_MAX]; /* "": none */
     struct run_result seen;     /* the same for the metrics */
@@ -283,6 +285,14 @@ static void loop(struct hold *h) {
 
 /* --- start --- */
 
+/* End of input requests a release only if the caller controls when it comes. A shell gives its
+ * background jobs /dev/null, which ends at once. */
+static bool caller_controls_input(void) {
+    struct stat st;
+    if (fstat(STDIN_FILENO, &st)) return false;
+    return S_ISFIFO(st.st_mode) || S_ISSOCK(st.st_mode) || isatty(STDIN_FILENO);
+}
+
 static int prepare(struct hold *h) {
     static const int stops[] = {SIGINT, SIGTERM, SIGHUP, SIGQUIT};
     sigset_t set;
@@ -396,6 +406,7 @@ int cmd_hold(int argc, char **argv) {
     int n, code = parse_options(&verb, argc, argv, &h.common, &n);
     if (code >= 0) return code;
     h.name = argv[1];
+    h.input_fd = caller_controls_input() ? STDIN_FILENO : -1;
     h.acquire.shared = shared;
     if (nonblock) h.acquire.wait_ms = 0;
     struct run_options counted = {.common = h.common, .name = h.name, .shared = shared, .metrics_dir = metrics_dir};

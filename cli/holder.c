@@ -23,7 +23,6 @@
 enum {
     RELEASE_MS = 2000,     /* for the last question to the service */
     LOST_MS = 200,         /* the same when there is little to hope for */
-    PASS_ON_MS = 200,      /* for helpers of a command that a signal ended */
     CLEAR_MS = 300,        /* for front to erase the waiting line */
     LOOK_MS = 100,         /* whether front continues */
     KILL_EACH_NS = 100000, /* what a large tree needs on top of the kill time, for each process */
@@ -62,10 +61,16 @@ static int read_front(const struct holder *h) {
 
 /* --- the lock --- */
 
-/* Brings the safe deadline up to date. A lock that is lost keeps the last one: nobody else had it before. */
+/* A guard (guard exec) cannot be lost. */
+static bool still_held(const struct holder *h) {
+    return h->run->guard_only || pawl_check(h->lock) == PAWL_OK;
+}
+
+/* Publishes the safe deadline. A lost lock keeps its last deadline. */
 static bool look_at_lock(struct holder *h) {
-    int64_t now = clock_now_ns(), left = pawl_remaining_ms(h->lock);
-    bool held = pawl_check(h->lock) == PAWL_OK;
+    int64_t now = clock_now_ns();
+    int64_t left = h->lock ? pawl_assured_ms(h->lock) : PAWL_FOREVER;
+    bool held = still_held(h);
     if (held) atomic_store(&h->shared->safe_ns, clock_after_ms(now, left));
     if (held && left != PAWL_FOREVER) h->shared->result.least_left_ms = lesser(h->shared->result.least_left_ms, left);
     return held;
@@ -73,7 +78,7 @@ static bool look_at_lock(struct holder *h) {
 
 static void open_timers(struct holder *h) {
     h->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-    h->lost_fd = pawl_lost_fd(h->lock); /* without a lease as well: a session may end */
+    if (h->lock) h->lost_fd = pawl_lost_fd(h->lock); /* without a lease as well: a session may end */
 }
 
 static void arm(struct holder *h, int64_t at_ns) {
@@ -114,6 +119,14 @@ static int acquire(struct holder *h, pawl_acquire_options *how, pawl_error *erro
     }
 }
 
+/* A session lock that was granted after a wait has no usable deadline until it is verified. */
+static int confirm_session(const struct holder *h, pawl_error *error) {
+    int64_t fresh_ms = h->run->options.common.ttl_ms * 9 / 10 - h->run->margin_ms;
+    if (pawl_remaining_ms(h->lock) != PAWL_FOREVER || pawl_assured_ms(h->lock) >= fresh_ms)
+        return PAWL_OK;
+    return pawl_verify(h->lock, 0, error);
+}
+
 static bool take(struct holder *h) {
     pawl_options options;
     pawl_acquire_options how = PAWL_ACQUIRE_INIT;
@@ -134,6 +147,7 @@ static bool take(struct holder *h) {
         code = acquire(h, &how, &error);
         watch_stop(watcher);
     }
+    if (!code) code = confirm_session(h, &error);
     h->granted_ns = clock_now_ns();
     h->shared->result.waited_ms = (h->granted_ns - began) / NS_PER_MS;
     if (code) not_taken(h, code, &error);
@@ -178,7 +192,7 @@ static bool in_time(struct holder *h) {
     snprintf(error.text, sizeof error.text,
              "granted too late: %lld ms are left of a ttl of %lld ms, no more than the command may need to end; "
              "use a larger ttl",
-             (long long)pawl_remaining_ms(h->lock), (long long)h->run->options.common.ttl_ms);
+             (long long)pawl_assured_ms(h->lock), (long long)h->run->options.common.ttl_ms);
     not_taken(h, PAWL_EUNREACHABLE, &error);
     return false;
 }
@@ -187,8 +201,8 @@ static bool in_time(struct holder *h) {
 static bool start_command(struct holder *h) {
     int fds[MOST_FDS];
     struct run_result *result = &h->shared->result;
-    int n = pawl_holding_fds(h->lock, fds, MOST_FDS);
-    result->token = pawl_token(h->lock);
+    int n = h->lock ? pawl_holding_fds(h->lock, fds, MOST_FDS) : 0;
+    if (h->lock) result->token = pawl_token(h->lock);
     result->cmd = h->child.pid;
     if (!look_at_lock(h)) { /* --seal took too long */
         set_lost(h, holder_lost_reason(PAWL_LOST_UNPROVEN), "the lock was lost before the command was started");
@@ -206,67 +220,128 @@ static bool start_command(struct holder *h) {
         result->status = sig;
         return false;
     }
-    report_progress(h->run, "held, token %lld, after %lld ms", (long long)result->token, (long long)result->waited_ms);
+    if (h->lock)
+        report_progress(h->run, "held, token %lld, after %lld ms", (long long)result->token,
+                        (long long)result->waited_ms);
     child_go(&h->child, result->token); /* a failure shows as the end of CMD */
     return true;
 }
 
-/* --- losing it --- */
+/* --- shutting the job down --- */
 
-/* Tells the tree to end, and fixes when it is killed. */
-static void stop_tree(struct holder *h, int reason, const char *text, bool at_once) {
-    int64_t now = clock_now_ns(), safe = atomic_load(&h->shared->safe_ns);
-    int64_t latest = safe == INT64_MAX ? safe : safe - h->run->kill_ms * NS_PER_MS;
-    set_lost(h, reason, text);
-    h->stopping = true;
-    atomic_store(&h->shared->phase, PHASE_STOPPING);
-    h->kill_ns = at_once ? now : lesser(latest, clock_after_ms(now, h->run->grace_ms));
-    if (at_once) return;
-    h->shared->result.told_wall_ms = clock_wall_us() / 1000;
-    size_t n = tree_signal(getpid(), SIGTERM, 0, 1);
-    if (latest != INT64_MAX) h->kill_ns = lesser(h->kill_ns, latest - (int64_t)n * KILL_EACH_NS);
+static bool shutting_down(const struct holder *h) { return h->kill_ns != INT64_MAX; }
+
+/* The time of the SIGKILL only ever moves closer. */
+static void kill_within(struct holder *h, int64_t ms) {
+    h->kill_ns = lesser(h->kill_ns, clock_after_ms(clock_now_ns(), ms));
 }
 
+/* Sends SIGTERM to the tree, at most once. Returns the number of processes signalled. */
+static size_t terminate_tree(struct holder *h) {
+    if (atomic_exchange(&h->shared->terminated, 1)) return 0;
+
+    h->shared->result.told_wall_ms = clock_wall_us() / 1000;
+    return tree_terminate(getpid());
+}
+
+/* Shuts the job down so that it is dead by the safe deadline. */
+static void handle_loss(struct holder *h, int reason, const char *text) {
+    set_lost(h, reason, text);
+    h->losing = true;
+    if (h->run->options.kill_at_once) {
+        kill_within(h, 0);
+        return;
+    }
+
+    kill_within(h, h->run->grace_ms);
+    int64_t processes = (int64_t)terminate_tree(h);
+    int64_t needed_ns = h->run->kill_ms * NS_PER_MS + processes * KILL_EACH_NS;
+    h->kill_ns = lesser(h->kill_ns, atomic_load(&h->shared->safe_ns) - needed_ns);
+}
+
+/* One attempt. The main loop retries, so that renewals are published while a process survives. */
 static void kill_tree(struct holder *h) {
     struct tree_death death;
     struct run_result *result = &h->shared->result;
+
     atomic_store(&h->shared->cmd_gone, 1);
-    tree_kill(h->child.pid, &death);
-    if (death.leader_status >= 0 && result->status < 0) result->status = death.leader_status;
-    result->spared = death.spared;
+    h->killing = true;
+    h->tree_dead = tree_kill(h->child.pid, &death);
+    if (result->status < 0) result->status = death.leader_status;
+
+    if (death.spared_pid && !result->spared_pid && still_held(h))
+        report_survivor(h->run, death.spared_pid);
     result->spared_pid = death.spared_pid;
-    h->tree_dead = true;
 }
 
 static void check_lease(struct holder *h) {
-    bool at_once = h->run->options.kill_at_once, held = look_at_lock(h);
-    int64_t now = clock_now_ns(), safe = atomic_load(&h->shared->safe_ns);
+    bool held = look_at_lock(h);
+    if (h->losing) return;
+
     char text[560];
-    if (h->stopping) return;
     holder_tell_doubt(h);
-    if (!held) {
-        int reason = h->shared->result.stopped_ms ? METRICS_LOST_WATCHER : holder_lost_reason(PAWL_LOST_GONE);
-        holder_doubt(text, sizeof text);
-        if (h->shared->result.stopped_ms)
-            snprintf(text, sizeof text, "the process that renews (pid %d) was stopped", (int)getpid());
-        stop_tree(h, reason, *text ? text : "the lock is not ours any more", at_once);
-    } else if (h->max_hold_ns <= now) {
-        stop_tree(h, PAWL_LOST_MAX_HOLD, "held for as long as --max-hold allows", false);
-    } else if (now >= told_at(h->run, safe)) {
-        holder_doubt(text, sizeof text);
-        stop_tree(h, PAWL_LOST_UNPROVEN, *text ? text : "no renewal was confirmed in time", at_once);
+    holder_doubt(text, sizeof text);
+
+    int64_t now = clock_now_ns();
+    bool expiring = now >= told_at(h->run, atomic_load(&h->shared->safe_ns));
+    bool frontend_gave_up = !shutting_down(h) && atomic_load(&h->shared->terminated);
+    if (!held && h->shared->result.stopped_ms) {
+        snprintf(text, sizeof text, "the process that renews (pid %d) was stopped", (int)getpid());
+        handle_loss(h, METRICS_LOST_WATCHER, text);
+    } else if (!held) {
+        handle_loss(h, holder_lost_reason(PAWL_LOST_GONE),
+                    *text ? text : "the lock is not ours any more");
+    } else if (expiring || frontend_gave_up) {
+        handle_loss(h, PAWL_LOST_UNPROVEN, *text ? text : "no renewal was confirmed in time");
+    } else if (now >= h->max_hold_ns && !shutting_down(h)) {
+        set_lost(h, PAWL_LOST_MAX_HOLD, "held for as long as --max-hold allows");
+        kill_within(h, h->run->shutdown_ms);
+        terminate_tree(h);
     }
 }
 
-/* When to look again. */
-static int64_t next_look(const struct holder *h) {
-    int64_t safe = atomic_load(&h->shared->safe_ns), now = clock_now_ns();
-    if (h->stopping) return h->kill_ns;
-    int64_t at = h->max_hold_ns;
-    if (safe != INT64_MAX) {
-        at = lesser(at, told_at(h->run, safe));
-        at = lesser(at, clock_after_ms(now, look_each_ms(h->run, safe - now))); /* publish renewals */
+/* Whether the command's end counts as caused by a signal. Signals such as SIGUSR1 usually request
+ * a reload, so they count only if the command exits soon afterwards. */
+static bool ended_by_signal(const struct holder *h) {
+    if (WIFSIGNALED(h->shared->result.status) || atomic_load(&h->shared->asked_to_end)) return true;
+
+    int64_t signalled_ns = atomic_load(&h->shared->signalled_ns);
+    int64_t window_ms = greater(h->run->shutdown_ms, DEFAULT_GRACE_MS);
+    return signalled_ns && clock_now_ns() < clock_after_ms(signalled_ns, window_ms);
+}
+
+/* The command has ended but descendants remain. Returns true if they may be left running. */
+static bool settle_descendants(struct holder *h) {
+    /* The command can react to Ctrl-C before the frontend has seen the same signal. */
+    if (!h->flush_requested) {
+        h->flush_requested = true;
+        send_fds(h->sock, MESSAGE_FLUSH, NULL, 0);
+        kill(h->run->front, SIGCONT);
     }
+    if (!atomic_load(&h->shared->signals_flushed)) return false;
+    if (!ended_by_signal(h)) return true;
+
+    struct job_signal job = {
+        .number = atomic_load(&h->shared->asked_to_end),
+        .group = h->child.group,
+        .delivered = atomic_load(&h->shared->group_signalled),
+    };
+    kill_within(h, h->run->shutdown_ms);
+    tree_pass_signal(getpid(), job);
+    return false;
+}
+
+static int64_t next_wakeup(const struct holder *h) {
+    int64_t now = clock_now_ns();
+    int64_t at = shutting_down(h) ? h->kill_ns : h->max_hold_ns;
+    if (h->killing) at = clock_after_ms(now, KILL_RETRY_MS);
+
+    int64_t safe = atomic_load(&h->shared->safe_ns);
+    if (safe != INT64_MAX) {
+        if (!h->losing) at = lesser(at, told_at(h->run, safe));
+        at = lesser(at, clock_after_ms(now, look_each_ms(h->run, safe - now)));
+    }
+
     if (atomic_load(&h->shared->front_stops)) at = lesser(at, clock_after_ms(now, 10));
     return at;
 }
@@ -286,7 +361,7 @@ static void command_stopped(struct holder *h, const siginfo_t *info) {
         send_fds(h->sock, MESSAGE_STOPPED, NULL, 0);
     } else if (info->si_code == CLD_CONTINUED) {
         atomic_store(&h->shared->stop_signal, 0);
-        kill(h->run->front, SIGCONT);
+        if (!h->front_dead) kill(h->run->front, SIGCONT);
     }
 }
 
@@ -314,13 +389,14 @@ static void wake_front(const struct holder *h) {
 static void front_died(struct holder *h) {
     set_lost(h, METRICS_LOST_WATCHER, "the process that you started was killed");
     h->front_dead = true;
-    kill_tree(h);
+    atomic_store(&h->shared->front_stops, 0);
+    kill_within(h, 0);
 }
 
 static void read_socket(struct holder *h) {
     int sig = read_front(h);
     if (sig < 0) h->sock_closed = true; /* the pidfd follows */
-    if (sig > 0 && !h->command_ended) kill(h->child.pid, sig);
+    if (sig > 0 && !atomic_load(&h->shared->cmd_gone)) kill(h->child.pid, sig);
 }
 
 static void drain(int fd) {
@@ -328,57 +404,52 @@ static void drain(int fd) {
     while (read(fd, buffer, sizeof buffer) > 0) continue;
 }
 
-static bool over(const struct holder *h) { return h->tree_dead || (h->command_ended && !h->stopping); }
-
-/* Until CMD has ended, or, when the lock is lost, until the tree is dead. */
-static void keep(struct holder *h) {
+static void wait_for_event(struct holder *h) {
     enum { CHLD, SOCK, FRONT, TIMER, EXEC, LOST, N };
-    while (!over(h)) {
-        struct pollfd p[N] = {[CHLD] = {.fd = h->signal_fd, .events = POLLIN},
-                              [SOCK] = {.fd = h->sock_closed ? -1 : h->sock, .events = POLLIN},
-                              [FRONT] = {.fd = h->front_fd, .events = POLLIN},
-                              [TIMER] = {.fd = h->timer_fd, .events = POLLIN},
-                              [EXEC] = {.fd = h->child.exec, .events = POLLIN},
-                              [LOST] = {.fd = h->stopping ? -1 : h->lost_fd, .events = POLLIN}};
-        arm(h, next_look(h));
-        if (poll(p, N, -1) < 0 && errno != EINTR) break;
-        if (p[FRONT].revents) {
-            front_died(h);
-            return;
-        }
-        if (p[TIMER].revents) {
-            holder_note_lateness(h);
-            drain(h->timer_fd);
-        }
-        wake_front(h);
-        if (p[EXEC].revents) h->shared->result.exec_errno = child_exec_errno(&h->child);
-        if (p[SOCK].revents) read_socket(h);
-        if (p[CHLD].revents) {
-            drain(h->signal_fd);
-            reap(h);
-        }
-        if (over(h)) break;
-        check_lease(h);
-        if (h->stopping && clock_now_ns() >= h->kill_ns) kill_tree(h);
+    struct pollfd p[N] = {
+        [CHLD] = {.fd = h->signal_fd, .events = POLLIN},
+        [SOCK] = {.fd = h->sock_closed ? -1 : h->sock, .events = POLLIN},
+        [FRONT] = {.fd = h->front_dead ? -1 : h->front_fd, .events = POLLIN},
+        [TIMER] = {.fd = h->timer_fd, .events = POLLIN},
+        [EXEC] = {.fd = h->child.exec, .events = POLLIN},
+        [LOST] = {.fd = h->losing ? -1 : h->lost_fd, .events = POLLIN},
+    };
+    arm(h, next_wakeup(h));
+    if (poll(p, N, -1) < 0) return;
+
+    if (p[FRONT].revents) front_died(h);
+    if (p[TIMER].revents) {
+        holder_note_lateness(h);
+        drain(h->timer_fd);
     }
-    if (h->child.exec >= 0) h->shared->result.exec_errno = child_exec_errno(&h->child);
-}
-
-/* --- the end --- */
-
-/* A command that was ended by a signal to pawl may leave helpers in its group, which would have got the signal if it
- * had been sent to the group, as timeout(1) and a terminal do: they get it now, and a moment to end while the lock is
- * held. */
-static void pass_on(struct holder *h, int status) {
-    int sig = atomic_load(&h->shared->forwarded);
-    int64_t until = clock_after_ms(clock_now_ns(), PASS_ON_MS);
-    if (!sig || !WIFSIGNALED(status) || WTERMSIG(status) != sig) return;
-    if (!tree_signal(getpid(), sig, h->run->terminal ? getpgid(h->run->front) : h->child.pid, 0)) return;
-    while (!h->tree_dead && clock_wait_fd(h->signal_fd, POLLIN, until, -1) == 1) {
+    wake_front(h);
+    if (p[EXEC].revents) h->shared->result.exec_errno = child_exec_errno(&h->child);
+    if (p[SOCK].revents) read_socket(h);
+    if (p[CHLD].revents) {
         drain(h->signal_fd);
         reap(h);
     }
 }
+
+/* Returns when the tree is dead, when the command has exited by itself, or when the lock is lost
+ * and only processes that we may not kill remain. */
+static void supervise(struct holder *h) {
+    struct run_result *result = &h->shared->result;
+    while (!h->tree_dead) {
+        wait_for_event(h);
+        if (h->tree_dead) break;
+
+        check_lease(h);
+        if (h->command_ended && !shutting_down(h) && settle_descendants(h)) break;
+        if (clock_now_ns() >= h->kill_ns) kill_tree(h);
+        if (result->spared_pid && h->losing && !still_held(h)) break;
+    }
+
+    if (h->tree_dead) result->spared_pid = 0;
+    if (h->child.exec >= 0) result->exec_errno = child_exec_errno(&h->child);
+}
+
+/* --- the end --- */
 
 /* --hold-at-least: until then, until the lock is lost, or until front says that the user has had enough. */
 static void hold_on(struct holder *h) {
@@ -399,8 +470,9 @@ static void let_go(struct holder *h) {
     struct run_result *result = &h->shared->result;
     pawl_error error = PAWL_ERROR_INIT;
     int code = PAWL_OK;
-    if (h->lock) {
+    if (h->lock || h->run->guard_only)
         result->held_ms = (clock_now_ns() - h->granted_ns) / NS_PER_MS;
+    if (h->lock) {
         code = pawl_release(h->lock, result->outcome == OUTCOME_LOST ? LOST_MS : RELEASE_MS, &error);
         if (code && result->outcome == OUTCOME_RAN) {
             result->code = code;
@@ -414,25 +486,26 @@ static void let_go(struct holder *h) {
 
 static void conclude(struct holder *h) {
     struct run_result *result = &h->shared->result;
-    bool told = result->told_wall_ms && !h->stopping; /* by front, because we were stopped */
-    if (!h->stopping && !h->front_dead && result->exec_errno) {
-        result->outcome = OUTCOME_CANNOT_EXEC;
-    } else if (h->stopping || h->front_dead || told || pawl_check(h->lock) != PAWL_OK) {
-        if (told) set_lost(h, PAWL_LOST_UNPROVEN, "no renewal was confirmed in time");
-        else if (!h->stopping && !h->front_dead) /* all of us were stopped, or the machine slept */
-            set_lost(h, PAWL_LOST_UNPROVEN, "the command ran past the time for which the lock was proven");
-        if (!h->tree_dead) kill_tree(h);
+    bool interrupted = result->outcome == OUTCOME_LOST;
+    atomic_store(&h->shared->phase, PHASE_ENDED);
+
+    if (interrupted) {
         result->gone_wall_ms = clock_wall_us() / 1000;
-        if (h->stopping || h->front_dead) watch_name_successor(h->client, h->run);
+        if (h->client) watch_name_successor(h->client, h->run);
+    } else if (result->exec_errno) {
+        result->outcome = OUTCOME_CANNOT_EXEC;
+    } else if (atomic_load(&h->shared->terminated)) { /* by the frontend, while we were stopped */
+        set_lost(h, PAWL_LOST_UNPROVEN, "no renewal was confirmed in time");
+    } else if (!still_held(h)) { /* both processes were stopped, or the machine slept */
+        set_lost(h, PAWL_LOST_UNPROVEN,
+                 "the command ran past the time for which the lock was proven");
     } else {
         result->outcome = OUTCOME_RAN;
-        if (!h->tree_dead) {
-            pass_on(h, result->status);
-            tree_names(getpid(), h->shared->result.left_behind, sizeof h->shared->result.left_behind);
-        }
+        if (h->killing)
+            report_remark(h->run, "killed descendants that did not end in time; see --grace");
+        if (!h->tree_dead) tree_names(getpid(), result->left_behind, sizeof result->left_behind);
+        if (h->run->options.hold_at_least_ms) hold_on(h);
     }
-    atomic_store(&h->shared->phase, PHASE_ENDED);
-    if (result->outcome == OUTCOME_RAN && h->run->options.hold_at_least_ms) hold_on(h);
 }
 
 static _Noreturn void finish(struct holder *h) {
@@ -465,7 +538,7 @@ static void set_up(struct holder *h) {
     }
     drop_stdio();
     int kept[] = {h->sock, h->front_fd, h->child.go, h->child.exec, h->run->receipt_fd};
-    keep_only(kept, sizeof kept / sizeof *kept);
+    if (!h->run->guard_only) keep_only(kept, sizeof kept / sizeof *kept);
     sigemptyset(&chld);
     sigaddset(&chld, SIGCHLD);
     h->signal_fd = signalfd(-1, &chld, SFD_CLOEXEC | SFD_NONBLOCK);
@@ -475,15 +548,26 @@ static void set_up(struct holder *h) {
 
 _Noreturn void holder_main(struct run *run, int sock) {
     struct holder h = {
-        .run = run, .shared = run->shared, .sock = sock, .lost_fd = -1, .timer_fd = -1, .max_hold_ns = INT64_MAX};
+        .run = run,
+        .shared = run->shared,
+        .sock = sock,
+        .lost_fd = -1,
+        .timer_fd = -1,
+        .max_hold_ns = INT64_MAX,
+        .kill_ns = INT64_MAX,
+        .granted_ns = clock_now_ns(),
+    };
     h.shared->result.status = -1;
     h.shared->result.least_left_ms = INT64_MAX;
     set_up(&h);
-    if (!take(&h) || !seal(&h)) drop_command(&h), finish(&h);
+    if (!run->guard_only && !(take(&h) && seal(&h))) {
+        drop_command(&h);
+        finish(&h);
+    }
     if (run->options.max_hold_ms) h.max_hold_ns = clock_after_ms(h.granted_ns, run->options.max_hold_ms);
     if (start_command(&h)) {
         open_timers(&h);
-        keep(&h);
+        supervise(&h);
         conclude(&h);
     } else {
         drop_command(&h);

@@ -13,8 +13,15 @@ struct holder {
     int sock, front_fd, signal_fd, timer_fd, lost_fd;
     int64_t granted_ns, armed_ns;
     int64_t max_hold_ns; /* INT64_MAX: none */
-    int64_t kill_ns;     /* while stopping */
-    bool stopping, command_ended, tree_dead, front_dead, sock_closed, told_doubt;
+    int64_t kill_ns;     /* when the tree gets SIGKILL; INT64_MAX until a shutdown begins */
+    bool losing;         /* the lock is lost or about to expire */
+    bool killing;        /* SIGKILL has been sent at least once */
+    bool flush_requested;
+    bool command_ended;
+    bool tree_dead;
+    bool front_dead;
+    bool sock_closed;
+    bool told_doubt;
 };
 
 /* hear.c */

@@ -8,18 +8,19 @@
 #include "run.h"
 #include <string.h>
 
-enum { GRACE_MS = 2000 };
-
 int settle_times(struct run *run) {
     const struct run_options *options = &run->options;
     int64_t ttl = options->common.ttl_ms, margin = greater(ttl / 100 + 2, 20);
     run->margin_ms = margin;
     run->kill_ms = greater(10, lesser(ttl / 20, 100));
-    bool no_lease = strncmp(options->common.url, "file:", 5) == 0 || strncmp(options->common.url, "postgres", 8) == 0;
-    int64_t room =
-        ttl / 2 - margin - run->kill_ms; /* a renewal at ttl/3, and as long again as half of that for retries */
-    if (no_lease) run->grace_ms = options->grace_ms < 0 ? GRACE_MS : options->grace_ms;
-    else if (options->grace_ms < 0) run->grace_ms = greater(0, lesser(GRACE_MS, lesser(ttl / 3, room)));
+    run->shutdown_ms = options->grace_ms < 0 ? DEFAULT_GRACE_MS : options->grace_ms;
+
+    /* The first half of the ttl is reserved for the renewal at ttl/3 and its retries. */
+    int64_t room = ttl / 2 - margin - run->kill_ms;
+    bool expires = !run->guard_only && strncmp(options->common.url, "file:", 5) != 0;
+    if (!expires) run->grace_ms = run->shutdown_ms;
+    else if (options->grace_ms < 0)
+        run->grace_ms = greater(0, lesser(DEFAULT_GRACE_MS, lesser(ttl / 3, room)));
     else if (options->kill_at_once || options->grace_ms <= room) run->grace_ms = options->grace_ms;
     else {
         char grace[32], ttl_text[32], room_text[32], longer[32];

@@ -34,6 +34,12 @@ void report_remark(const struct run *run, const char *text) {
     if (can_write()) warn(run->options.name, "%s", text);
 }
 
+void report_survivor(const struct run *run, pid_t pid) {
+    if (!can_write()) return;
+    warn(run->options.name, "cannot kill pid %d, which belongs to another user; waiting for it",
+         (int)pid);
+}
+
 bool waiting_draws(const struct run *run) { return run->stderr_terminal && !messages.json; }
 
 int waiting_each_ms(const struct run *run) {
@@ -115,7 +121,7 @@ static int report_lost(const struct run *run, const struct run_result *result) {
     if (result->late_ms >= run->margin_ms && !result->stopped_ms)
         warn(run->options.name, "timers of this machine came %lld ms late: use a longer ttl",
              (long long)result->late_ms);
-    if (result->spared)
+    if (result->spared_pid)
         complain(EXIT_LOST, run->options.name, "pid %d could not be killed (another user's?) and still runs",
                  (int)result->spared_pid);
     return EXIT_LOST;
@@ -153,6 +159,7 @@ static int report_ran(const struct run *run, const struct run_result *result) {
 }
 
 int report_end(const struct run *run, const struct run_result *result) {
+    bool misplaced_option = !run->guard_only && *run->options.command[0] == '-';
     switch (result->outcome) {
     case OUTCOME_RAN: return report_ran(run, result);
     case OUTCOME_LOST: return report_lost(run, result);
@@ -160,7 +167,7 @@ int report_end(const struct run *run, const struct run_result *result) {
     case OUTCOME_CANNOT_EXEC:
         return complain(result->exec_errno == ENOENT ? EXIT_NOT_FOUND : EXIT_CANNOT_EXEC, run->options.name,
                         "cannot run %s: %s%s", run->options.command[0], strerror(result->exec_errno),
-                        *run->options.command[0] == '-' ? " (options of pawl run stand before NAME)" : "");
+                        misplaced_option ? " (options of pawl run stand before NAME)" : "");
     case OUTCOME_CANCELLED: return 128 + result->status;
     case OUTCOME_NONE: break;
     }

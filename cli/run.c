@@ -20,10 +20,11 @@ static const char usage[] =
     "  -s, --shared              share the lock with other shared holders\n"
     "  -x, -e, --exclusive       hold it alone (default)\n"
     "  -E, --conflict-exit-code N  exit with N instead of 123 (busy) and 124 (waited too long)\n"
+    "  -o, --close               CMD does not inherit the lock (always so; as in flock)\n"
     "  -t, --ttl 15s             how long the lock stays taken after its holder died (not for file:)\n"
     "      --max-hold DUR        end CMD after this long\n"
     "      --hold-at-least DUR   keep the lock this long even if CMD ends earlier\n"
-    "      --grace 2s            time between SIGTERM and SIGKILL when the lock is lost\n"
+    "      --grace 2s            time between SIGTERM and SIGKILL when pawl ends the job\n"
     "      --on-lost term|kill   kill: send no SIGTERM first\n"
     "      --repeat              start again whenever CMD has ended or the lock was lost\n"
     "      --seal GUARD#RESOURCE give the token to the resource before CMD starts; see pawl guard --help\n"
@@ -40,13 +41,27 @@ static const char usage[] =
 
 /* What options leave behind before they are settled. */
 struct raw {
-    bool no_wait, exclusive;
+    bool no_wait;
+    bool close; /* always in effect */
+    bool no_fork;
+    bool unlock;
     const char *on_lost;
 };
 
 static int settle_mode(struct run_options *options, const struct raw *raw) {
-    if (options->shared && raw->exclusive)
-        return complain(EXIT_FAILED, NULL, "run: --shared and --exclusive exclude each other");
+    if (raw->no_fork)
+        return complain(EXIT_FAILED, NULL,
+                        "run: --no-fork is not supported: unlike flock, pawl keeps running to "
+                        "supervise the command; omit the option, signals are forwarded");
+    if (raw->unlock)
+        return complain(EXIT_FAILED, NULL,
+                        "run: --unlock is not supported: unlike flock, pawl does not lock "
+                        "descriptors; use pawl hold -d and pawl release");
+    if (options->shared && options->seal)
+        return complain(EXIT_FAILED, NULL,
+                        "run: --seal needs an exclusive lock, because shared holders would fence "
+                        "each other out; omit --shared or --seal");
+
     if (raw->no_wait) options->wait_ms = 0;
     if (raw->on_lost && strcmp(raw->on_lost, "kill") == 0) options->kill_at_once = true;
     else if (raw->on_lost && strcmp(raw->on_lost, "term") != 0)
@@ -66,6 +81,8 @@ static int settle_command(struct run_options *options, int n, char **words) {
         if (n < 3) return complain(EXIT_FAILED, options->name, "%s needs a command string", words[1]);
         if (n > 3)
             return complain(EXIT_FAILED, options->name, "%s takes one string; '%s' is too much", words[1], words[3]);
+        char *preferred = getenv("SHELL");
+        if (preferred && *preferred) shell[0] = preferred;
         shell[2] = words[2];
         options->command = shell;
         return 0;
@@ -84,7 +101,10 @@ static int parse(int argc, char **argv, struct run_options *options) {
     const struct option_row rows[] = {{"w wait timeout", OPT_DURATION, &options->wait_ms, 0, 0},
                                       {"n nb nonblock nonblocking nowait", OPT_ON, &raw.no_wait, 0, 0},
                                       {"s shared", OPT_ON, &options->shared, 0, 0},
-                                      {"x e exclusive", OPT_ON, &raw.exclusive, 0, 0},
+                                      {"x e exclusive", OPT_OFF, &options->shared, 0, 0},
+                                      {"o close", OPT_ON, &raw.close, 0, 0},
+                                      {"F no-fork", OPT_ON, &raw.no_fork, 0, 0},
+                                      {"unlock", OPT_ON, &raw.unlock, 0, 0},
                                       {"E conflict-exit-code", OPT_EXIT_CODE, &options->conflict_code, 0, 0},
                                       {"grace", OPT_DURATION, &options->grace_ms, 0, 0},
                                       {"on-lost", OPT_TEXT, &raw.on_lost, 0, 0},
@@ -136,7 +156,7 @@ static int refuse_memory(const struct run_options *options) {
 }
 
 /* A command that could not be ended would go on without the lock. */
-static int refuse_unseen(const struct run_options *options) {
+int refuse_unseen(const struct run_options *options) {
     if (tree_visible()) return 0;
     return complain(EXIT_REFUSED, options->name,
                     "/proc does not show the processes that a command starts, so they could not be ended when the lock "

@@ -5,7 +5,9 @@
  *         CMD    forked before the holder has any thread or connection, waits for "go", then execs
  *
  * Front and holder are both subreapers and watch each other: whoever is left kills the tree. Both keep the lock's
- * descriptors until the tree is dead. They talk through one shared page (facts) and one socket pair (wake-ups). */
+ * descriptors until the tree is dead. They talk through one shared page (facts) and one socket pair (wake-ups).
+ *
+ * `pawl guard exec` uses the same processes, with a guard in place of the lock (guard_exec.c). */
 #ifndef PAWL_CLI_RUN_H
 #define PAWL_CLI_RUN_H
 #include "options.h"
@@ -13,6 +15,11 @@
 #include <signal.h>
 #include <stdatomic.h>
 #include <sys/types.h>
+
+enum {
+    DEFAULT_GRACE_MS = 2000,
+    KILL_RETRY_MS = 100 /* between attempts to kill processes that survived SIGKILL */
+};
 
 struct run_options {
     struct common common;
@@ -26,10 +33,9 @@ struct run_options {
 
 enum run_phase {
     PHASE_WAITING,
-    PHASE_HELD,     /* CMD was told to go */
-    PHASE_STOPPING, /* the tree was told to end: the lock is lost or cannot be proven, or was held too long */
-    PHASE_ENDED,    /* CMD has ended; the lock is being released */
-    PHASE_DONE      /* the result is complete */
+    PHASE_HELD,  /* the job is running or shutting down */
+    PHASE_ENDED, /* the job has ended; the lock is being released */
+    PHASE_DONE   /* the result is complete */
 };
 
 enum run_outcome {
@@ -54,8 +60,7 @@ struct run_result {
     int64_t least_left_ms; /* of the lease, when it was at its shortest and still ours; INT64_MAX: there is none */
     int64_t late_ms;       /* the latest timer */
     int64_t stopped_ms;    /* the same when it came late because the holder had been stopped */
-    size_t spared;
-    pid_t spared_pid;
+    pid_t spared_pid;      /* a process that could not be killed and still runs; 0: none */
     int lost_reason; /* PAWL_LOST_..., METRICS_LOST_WATCHER */
     char text[640];  /* why: for a loss, or what the library said */
     char left_behind[256];
@@ -71,7 +76,10 @@ struct run_shared {
     _Atomic int stop_signal;          /* that stopped CMD; 0: it runs */
     _Atomic int front_stops;          /* front is stopping itself as CMD did */
     _Atomic int asked_to_end;         /* the last signal that asks a program to end, wherever it came from */
-    _Atomic int forwarded;            /* the last of these signals that front passed on to CMD */
+    _Atomic int group_signalled;      /* the terminal sent that signal to CMD's whole group */
+    _Atomic int64_t signalled_ns;     /* arrival of the last signal that is fatal by default */
+    _Atomic int signals_flushed;      /* the frontend has handled MESSAGE_FLUSH */
+    _Atomic int terminated;           /* one of the two processes has sent SIGTERM to the tree */
     _Atomic int line_shown;           /* the waiting line stands on the terminal */
     _Atomic unsigned waiting_version; /* odd: being written */
     char waiting[256];                /* what is waited for */
@@ -83,6 +91,8 @@ struct run {
     struct run_shared *shared;
     int64_t margin_ms;         /* that the library keeps free before a lease ends */
     int64_t grace_ms, kill_ms; /* kill_ms: what killing the tree may take */
+    int64_t shutdown_ms;       /* the grace while the lock is still held; not limited by the ttl */
+    bool guard_only;           /* guard exec: there is no lock, and the frontend is in a guard */
     bool terminal;             /* there is a controlling terminal: CMD stays in front's process group */
     bool stderr_terminal;
     sigset_t mask;    /* as found */
@@ -93,7 +103,16 @@ struct run {
 };
 
 /* Messages between front and holder: one byte, and SCM_RIGHTS with HELD. */
-enum { MESSAGE_HELD = 'H', MESSAGE_STOPPED = 'S', MESSAGE_CLEARED = 'L', MESSAGE_CANCEL = 'C' };
+enum {
+    MESSAGE_HELD = 'H',
+    MESSAGE_STOPPED = 'S',
+    MESSAGE_CLEARED = 'L',
+    MESSAGE_CANCEL = 'C',
+    MESSAGE_FLUSH = 'F' /* the frontend handles its pending signals, then echoes the message */
+};
+
+/* run.c: returns 0, or prints an error and returns 119 if /proc does not show our descendants. */
+int refuse_unseen(const struct run_options *options);
 
 /* front.c: runs it all; the exit code. Does not return if the command died of SIGINT: then so do we. */
 int front_run(struct run *run);
@@ -103,6 +122,7 @@ _Noreturn void holder_main(struct run *run, int sock);
 /* child.c */
 struct child {
     pid_t pid;
+    pid_t group;
     int go;   /* write the token here */
     int exec; /* readable: an errno (int), or EOF when exec worked */
 };
@@ -136,6 +156,8 @@ int64_t look_each_ms(const struct run *run, int64_t left_ns);
 
 /* report.c: everything that is printed, and the exit code. None of these blocks while the lock is held. */
 int report_end(const struct run *run, const struct run_result *result);
+/* Warns that pawl is waiting for a process that it cannot kill. */
+void report_survivor(const struct run *run, pid_t pid);
 /* One event with -v; skipped when stderr cannot take it at once. */
 void report_remark(const struct run *run, const char *text);
 void report_progress(const struct run *run, const char *format, ...) __attribute__((format(printf, 2, 3)));

@@ -15,7 +15,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { WALK_EACH = 8 };
+enum { KILL_ROUNDS = 8 };
 
 static ssize_t read_file(const char *path, char *buffer, size_t size) {
     int fd = open(path, O_RDONLY | O_CLOEXEC);
@@ -127,29 +127,51 @@ size_t tree_list(pid_t root, struct tree_entry **ret) {
 /* --- signalling --- */
 
 /* A pidfd of an entry that is still where it was seen, or came up to root or to us since; -1: it is gone. */
-static int open_entry(const struct tree_entry *entry, pid_t root, pid_t group) {
-    pid_t parent, its_group;
+static int open_entry(const struct tree_entry *entry, pid_t root) {
+    pid_t parent;
     int fd = pidfd_open(entry->pid, 0);
     if (fd < 0) return -1;
-    if (process_state(entry->pid, &parent, &its_group, NULL, NULL) &&
-        (parent == entry->parent || parent == root || parent == getpid()) && (group <= 0 || its_group == group))
+    if (process_state(entry->pid, &parent, NULL, NULL, NULL) &&
+        (parent == entry->parent || parent == root || parent == getpid()))
         return fd;
     close(fd);
     return -1;
 }
 
-size_t tree_signal(pid_t root, int sig, pid_t group, int wake) {
+static bool ignores_signal(pid_t pid, int sig) {
+    static const char key[] = "\nSigIgn:";
+    char path[40], text[4096];
+    snprintf(path, sizeof path, "/proc/%d/status", (int)pid);
+    if (read_file(path, text, sizeof text) <= 0) return false;
+
+    const char *line = strstr(text, key);
+    return line && (strtoull(line + strlen(key), NULL, 16) >> (sig - 1) & 1);
+}
+
+static size_t signal_all(pid_t root, int sig, struct job_signal job) {
     struct tree_entry *entries;
-    size_t n = tree_list(root, &entries), reached = 0;
+    size_t n = tree_list(root, &entries);
+
     for (size_t i = 0; i < n; i++) {
-        int fd = open_entry(&entries[i], root, group);
+        pid_t pid = entries[i].pid;
+        int fd = open_entry(&entries[i], root);
         if (fd < 0) continue;
-        if (pidfd_send_signal(fd, sig, NULL, 0) == 0) reached++;
-        if (wake) pidfd_send_signal(fd, SIGCONT, NULL, 0);
+
+        bool in_job = job.number && getpgid(pid) == job.group && !ignores_signal(pid, job.number);
+        if (!in_job) pidfd_send_signal(fd, sig, NULL, 0);
+        else if (!job.delivered) pidfd_send_signal(fd, job.number, NULL, 0);
+        if (sig != SIGKILL) pidfd_send_signal(fd, SIGCONT, NULL, 0);
         close(fd);
     }
+
     free(entries);
-    return reached;
+    return n;
+}
+
+size_t tree_terminate(pid_t root) { return signal_all(root, SIGTERM, (struct job_signal){0}); }
+
+size_t tree_pass_signal(pid_t root, struct job_signal job) {
+    return signal_all(root, SIGTERM, job);
 }
 
 /* --- killing --- */
@@ -162,43 +184,39 @@ static bool reap(pid_t leader, struct tree_death *ret) {
         if (pid < 0) return errno == ECHILD;
         if (pid == 0) return false;
         if (pid == leader) ret->leader_status = status;
-        ret->killed++;
     }
 }
 
-static void kill_children(struct tree_death *ret) {
+/* Returns the pid of a child if none of the children could be signalled, else 0. */
+static pid_t kill_children(void) {
     struct list list = {0};
     add_children(&list, getpid());
-    ret->spared = 0;
+    pid_t spared = list.n ? list.at[0].pid : 0;
+
     /* A direct child keeps its pid until we reap it: no pidfd is needed. */
     for (size_t i = 0; i < list.n; i++)
-        if (kill(list.at[i].pid, SIGKILL) != 0 && errno == EPERM) {
-            ret->spared++;
-            ret->spared_pid = list.at[i].pid;
-        }
+        if (kill(list.at[i].pid, SIGKILL) == 0) spared = 0;
+
     free(list.at);
+    return spared;
 }
 
-static bool only_spared_left(const struct tree_death *death) {
-    struct list list = {0};
-    add_children(&list, getpid());
-    bool only = death->spared && list.n == death->spared;
-    free(list.at);
-    return only;
-}
-
-void tree_kill(pid_t leader, struct tree_death *ret) {
+bool tree_kill(pid_t leader, struct tree_death *ret) {
     sigset_t chld;
     sigemptyset(&chld);
     sigaddset(&chld, SIGCHLD);
     *ret = (struct tree_death){.leader_status = -1};
-    for (int round = 0;; round++) {
-        kill_children(ret);
-        if (round % WALK_EACH == WALK_EACH - 1) tree_signal(getpid(), SIGKILL, 0, 0);
-        if (reap(leader, ret)) return;
-        if (only_spared_left(ret)) return;
-        sigtimedwait(&chld, NULL, &(struct timespec){.tv_nsec = round < 100 ? 1000000 : 10000000});
+
+    pid_t spared = 0;
+    for (int round = 0; round < KILL_ROUNDS; round++) {
+        if (round > 0) sigtimedwait(&chld, NULL, &(struct timespec){.tv_nsec = 1000000});
+        spared = kill_children();
+        if (reap(leader, ret)) return true;
     }
+
+    signal_all(getpid(), SIGKILL, (struct job_signal){0});
+    ret->spared_pid = spared;
+    return false;
 }
 
 void tree_names(pid_t root, char *ret, size_t size) {

@@ -22,18 +22,28 @@ bool tree_visible(void);
 size_t tree_list(pid_t root, struct tree_entry **ret);
 /* "sleep (pid 4711), sh (pid 4712)": what runs below root, as far as there is room. ret is untouched if nothing does. */
 void tree_names(pid_t root, char *ret, size_t size);
-/* Sends sig to everything below root (group > 0: only to members of that process group), and SIGCONT after it if
- * `wake`, so that a stopped process acts on it. Returns the number of processes reached. */
-size_t tree_signal(pid_t root, int sig, pid_t group, int wake);
+/* Sends SIGTERM to everything below root, then SIGCONT so that a stopped process acts on it.
+ * Returns the number of processes found. */
+size_t tree_terminate(pid_t root);
+
+/* A termination signal that was addressed to a job. */
+struct job_signal {
+    int number;     /* 0: none */
+    pid_t group;    /* the job's process group */
+    bool delivered; /* the terminal has already sent it to the whole group */
+};
+/* Like tree_terminate, but members of the job's group that do not ignore the job's signal get that
+ * signal, once. An additional SIGTERM would interrupt their cleanup. */
+size_t tree_pass_signal(pid_t root, struct job_signal job);
 
 struct tree_death {
-    size_t killed, spared; /* spared: not ours to kill (another user's), still running */
-    pid_t spared_pid;
+    pid_t spared_pid;  /* if only children that we may not signal remain: one of them; else 0 */
     int leader_status; /* wait status of `leader` if it was reaped here, else -1 */
 };
-/* SIGKILLs and reaps everything below the calling process until nothing is left, or only what cannot be killed. SIGCHLD
- * must be blocked. leader: the process whose status is wanted; 0: none. */
-void tree_kill(pid_t leader, struct tree_death *ret);
+/* Kills and reaps everything below the calling process. Returns false if processes remain after a
+ * few rounds, because they belong to another user or are blocked in the kernel; call it again then.
+ * SIGCHLD must be blocked. leader: the process whose status is wanted, or 0. */
+bool tree_kill(pid_t leader, struct tree_death *ret);
 
 /* The one-letter state of a process ('R', 'S', 'T', ...), 0 if there is none; parent, group and start time (clock ticks
  * since boot) where not NULL; name: at least 16 bytes, or NULL. */

@@ -105,7 +105,7 @@ _pawl() {
     local lock="-t --ttl --label --for" wait="-w --wait --timeout"
     local take="-n --nb --nonblock --nonblocking --nowait $wait -s --shared -x -e --exclusive -E --conflict-exit-code --max-hold"
     case $verb in
-    run) options="$every $place $lock --json $take --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal" ;;
+    run) options="$every $place $lock --json $take -o --close --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal" ;;
     hold) options="$every $place $lock --json $take -d --detach --metrics-dir" ;;
     release | version) options="$every --json" ;;
     who | ls) options="$every $place --json $wait" ;;
@@ -122,7 +122,7 @@ _pawl() {
             _pawl_offer "put get seal exec audit install reset test --help"
             return
         fi
-        options="$every --json --lock --token --by --rule --accept-jump --seq --to --why --exec --rounds --print --protect --resource --grant --revoke"
+        options="$every --json --lock --token --by --rule --accept-jump --seq --grace --to --why --exec --rounds --print --protect --resource --grant --revoke"
         ;;
     demo) options="zombie partition stale-release redis-failover pooler-leak $every $place" ;;
     help) options=$verbs ;;

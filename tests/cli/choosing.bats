@@ -82,7 +82,7 @@ cell() { awk -F ' *[|] *' -v n="$(($1 + 1))" '{ print $n }'; }
         run --separate-stderr -119 pawl run -u "$url" --for correctness strict -- touch ran
         in_stderr "for correctness the resource must check tokens: name a guard"
         [ ! -e ran ]
-        run --separate-stderr -119 pawl hold -u "$url" --for correctness strict </dev/null
+        run --separate-stderr -119 pawl hold -u "$url" --for correctness strict < <(:)
         run -0 --separate-stderr pawl run -u "$url" --for correctness --seal "dir:data#${url%%:*}" strict -- echo sealed
         [ "$output" = sealed ]
         run -0 pawl run -u "$url" --for efficiency strict -- echo quick

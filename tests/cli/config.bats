@@ -79,17 +79,17 @@ END
     handle=$(pawl hold -d --label mine n)
     [ "$(pawl who --json n | jq -r '.holders[0].label')" = mine ]
     pawl release "$handle"
-    run --separate-stderr -0 pawl hold -v n </dev/null
+    run --separate-stderr -0 pawl hold -v n < <(:)
     jq -e '.level == "info"' <<<"${stderr_lines[0]}"
-    run --separate-stderr -0 pawl hold -v --log text n </dev/null
+    run --separate-stderr -0 pawl hold -v --log text n < <(:)
     in_stderr "pawl: n: url"
 }
 
 @test "ttl comes from the file, and -t wins" {
     printf 'url = mem:\nttl = 40s\n' | configure
-    run -0 pawl hold n </dev/null
+    run -0 pawl hold n < <(:)
     jq -es '.[0].remaining_ms | . > 30000 and . <= 40000' <<<"$output"
-    run -0 pawl hold -t 2m n </dev/null
+    run -0 pawl hold -t 2m n < <(:)
     jq -es '.[0].remaining_ms | . > 100000 and . <= 120000' <<<"$output"
 }
 

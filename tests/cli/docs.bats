@@ -242,7 +242,7 @@ tested() {
         pawl guard reset "$seal" x --to 1 --why test >&2
         pawl guard get --json "$seal" x
         pawl run -u "$url" -v --log json n -- true 2>&1
-        pawl hold -u "$url" n </dev/null
+        pawl hold -u "$url" n < <(:)
         for verb in "token show" version doctor "doctor --guarantees"; do PAWL_URL=$url pawl $verb --json || true; done
         cat receipts
     } >objects

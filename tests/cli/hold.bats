@@ -36,16 +36,31 @@ close_stdin() { exec {in}>&-; }
 }
 
 @test "stdout has nothing but one JSON object a line" {
-    run --separate-stderr -0 pawl hold -v n </dev/null
+    run --separate-stderr -0 pawl hold -v n < <(:)
     [ "${#lines[@]}" = 2 ]
     [ "$(jq -r .event <<<"$output" | tr '\n' ' ')" = "held released " ]
     in_stderr "pawl: n: url file:$BATS_TEST_TMPDIR/locks (from PAWL_URL)"
 }
 
+@test "with /dev/null, a file or no stdin, the lock is held until a signal" {
+    cd "$BATS_TEST_TMPDIR"
+    touch empty
+    for input in '</dev/null' '<empty' '<&-'; do
+        rm -f events
+        eval "\"\$PAWL_BIN\" hold n $input >events 3>&- &"
+        pid=$! HOLD_PID=$!
+        until_ok 20 grep -q held events
+        run -124 pawl run -w 0.3 n true
+        kill "$pid"
+        ends 0
+        jq -e 'select(.event == "released").text == "SIGTERM"' events
+    done
+}
+
 @test "tokens rise" {
     last=0
     for _ in 1 2 3 4 5; do
-        token=$(pawl hold n </dev/null | jq -r 'select(.event == "held").token')
+        token=$(pawl hold n < <(:) | jq -r 'select(.event == "held").token')
         [ "$token" -gt "$last" ]
         last=$token
     done
@@ -63,13 +78,13 @@ close_stdin() { exec {in}>&-; }
 @test "busy is 123 with -n, and -E replaces it; waited too long is 124" {
     start_hold n --label 'deep sea'
     next_event held
-    run --separate-stderr -123 pawl hold -n n </dev/null
+    run --separate-stderr -123 pawl hold -n n < <(:)
     jq -e '.event == "failed" and .code == "busy" and (.text | test("held by pawl \\(pid [0-9]+, "))' <<<"$output"
     [ -z "$stderr" ]
-    run --separate-stderr -123 pawl hold --nb -v n </dev/null
+    run --separate-stderr -123 pawl hold --nb -v n < <(:)
     in_stderr "pawl: n: busy, held by pawl (pid $pid"
-    run -123 pawl hold -w 0 n </dev/null
-    run -7 pawl hold -n -E 7 n </dev/null
+    run -123 pawl hold -w 0 n < <(:)
+    run -7 pawl hold -n -E 7 n < <(:)
     run --separate-stderr -124 bash -c 'exec "$0" hold -w 0.2 n < <(sleep 5)' "${PAWL_BIN:-pawl}"
     [ "$(jq -r .event <<<"$output" | tr '\n' ' ')" = "waiting failed " ]
     jq -es '.[1].code == "timeout"' <<<"$output"
@@ -132,7 +147,7 @@ close_stdin() { exec {in}>&-; }
 @test "stdin that ends while waiting leaves the queue: 125" {
     start_hold n
     next_event held
-    run --separate-stderr -125 pawl hold n </dev/null
+    run --separate-stderr -125 pawl hold n < <(:)
     [ "$(jq -r .event <<<"$output" | tr '\n' ' ')" = "waiting cancelled " ]
     kill -TERM "$pid"
     ends 0
@@ -157,7 +172,7 @@ close_stdin() { exec {in}>&-; }
     next_event held
     kill -KILL "$pid"
     ends 137
-    run -0 pawl hold -n n </dev/null
+    run -0 pawl hold -n n < <(:)
 }
 
 @test "stdout that cannot be written ends the hold: 125, and it is free" {
@@ -167,7 +182,7 @@ close_stdin() { exec {in}>&-; }
 
 @test "a reader of stdout that went away ends the hold at the next event: 125" {
     mkfifo "$BATS_TEST_TMPDIR/fifo"
-    "${PAWL_BIN:-pawl}" hold n 3>&- < <(exec sleep 20) > >(read -r line; echo "$line" >"$BATS_TEST_TMPDIR/fifo") &
+    "${PAWL_BIN:-pawl}" hold n 3>&- < <(exec sleep 20) > >(read -r line; exec <&-; echo "$line" >"$BATS_TEST_TMPDIR/fifo") &
     pid=$!
     read -rt 20 line <"$BATS_TEST_TMPDIR/fifo"
     [ "$(jq -r .event <<<"$line")" = held ]
@@ -191,40 +206,40 @@ close_stdin() { exec {in}>&-; }
     start_hold -s n
     next_event held
     jq -e '.shared == true' <<<"$line"
-    run -0 pawl hold -n -s n </dev/null
-    run -123 pawl hold -n n </dev/null
-    run -123 pawl hold -n -s -x n </dev/null
+    run -0 pawl hold -n -s n < <(:)
+    run -123 pawl hold -n n < <(:)
+    run -123 pawl hold -n -s -x n < <(:)
     kill -TERM "$pid"
     ends 0
 }
 
 @test "a name may begin with a dash, after --" {
-    run -0 pawl hold -- -v- </dev/null
+    run -0 pawl hold -- -v- < <(:)
     jq -es '.[0].name == "-v-"' <<<"$output"
 }
 
 @test "bad values are named, and nothing is created" {
     for bad in --ttl=0 --ttl=-1 --ttl=1ms '--ttl=1 fortnight' --ttl=25h --ttl=inf --ttl=9223372036854775807 --ttl= \
         --wait=soon --max-hold=1ms -E=x -E300 --for=fun; do
-        run --separate-stderr -125 pawl hold "$bad" n </dev/null
+        run --separate-stderr -125 pawl hold "$bad" n < <(:)
         in_stderr "pawl: hold: ${bad:0:2}"
         in_stderr "must be "
     done
-    run --separate-stderr -125 pawl hold </dev/null
+    run --separate-stderr -125 pawl hold < <(:)
     in_stderr "hold: NAME is missing"
-    run --separate-stderr -125 pawl hold a b </dev/null
+    run --separate-stderr -125 pawl hold a b < <(:)
     in_stderr "one operand too many: 'b'"
     [ -z "$(ls -A "$BATS_TEST_TMPDIR/locks")" ]
 }
 
 @test "impossible names are refused: 125" {
     for name in '' $'a\xff' "$(printf 'x%.0s' {1..513})"; do
-        run --separate-stderr -125 pawl hold "$name" </dev/null
+        run --separate-stderr -125 pawl hold "$name" < <(:)
         jq -e '.event == "failed" and .code == "invalid"' <<<"$output"
     done
     [ -z "$(ls -A "$BATS_TEST_TMPDIR/locks")" ]
     for name in / .. . $'new\nline' "$(printf 'x%.0s' {1..512})" 'ä€😀'; do
-        run -0 pawl hold "$name" </dev/null
+        run -0 pawl hold "$name" < <(:)
         [ "$(jq -rs '.[0].name' <<<"$output")" = "$name" ]
     done
     [ "$(ls "$BATS_TEST_TMPDIR" | grep -v '^separate-stderr')" = "$(printf 'home\nlocks\nno-config')" ]
@@ -233,14 +248,14 @@ close_stdin() { exec {in}>&-; }
 @test "a file that is not a lock file is refused, 119, and stays as it is" {
     echo precious >"$BATS_TEST_TMPDIR/locks/report.txt"
     before=$(stat -c '%i %s %Y %a' "$BATS_TEST_TMPDIR/locks/report.txt")
-    run --separate-stderr -119 pawl hold report.txt </dev/null
+    run --separate-stderr -119 pawl hold report.txt < <(:)
     in_stderr "report.txt"
     [ "$(cat "$BATS_TEST_TMPDIR/locks/report.txt")" = precious ]
     [ "$(stat -c '%i %s %Y %a' "$BATS_TEST_TMPDIR/locks/report.txt")" = "$before" ]
 }
 
 @test "a directory that cannot be used is 120" {
-    run --separate-stderr -120 pawl hold -u "file:$BATS_TEST_TMPDIR/nowhere" n </dev/null
+    run --separate-stderr -120 pawl hold -u "file:$BATS_TEST_TMPDIR/nowhere" n < <(:)
     in_stderr "$BATS_TEST_TMPDIR/nowhere"
     jq -e '.code == "denied"' <<<"$output"
 }

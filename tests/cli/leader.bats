@@ -99,7 +99,7 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done' # no <(...), during wh
     skewed() { env LD_PRELOAD="$skew" PAWL_TEST_SKEW="$PWD/offset" "$@"; }
     for hours in 1 -1; do
         hour $hours
-        seen=$(skewed "$PAWL" hold sees </dev/null | jq -r 'select(.event == "held").time | sub("[.].*"; "Z") | fromdate')
+        seen=$(skewed "$PAWL" hold sees < <(:) | jq -r 'select(.event == "held").time | sub("[.].*"; "Z") | fromdate')
         ahead=$(((seen - $(date +%s)) * hours))
         [ "$ahead" -gt 3500 ] # else nothing is proven here
     done

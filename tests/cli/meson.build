@@ -60,6 +60,9 @@ all_servers = guard_servers + (have_redis and 'redlock' in get_option('backends'
 test('cli_demo', all_servers.length() > 0 ? with_server : bats,
      args: (all_servers.length() > 0 ? all_servers + [bats.full_path()] : []) + ['--tap', files('demo.bats')],
      suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
+test('cli_shutdown', all_servers.length() > 0 ? with_server : bats,
+     args: (all_servers.length() > 0 ? all_servers + [bats.full_path()] : []) + ['--tap', files('shutdown.bats')],
+     suite: 'cli', protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
 if guard_servers.length() > 0
   five = have_redis and 'redlock' in get_option('backends') ? [with_server.full_path(), 'redlock', '--'] : []
   foreach name : ['choosing', 'everywhere', 'guard_services', 'leader', 'protocol', 'without', 'wrong_service']

@@ -52,7 +52,7 @@ holder() { # NAME: until the test is over
     run -122 pawl hold --metrics-dir metrics --max-hold 100ms slow <> <(:)
     [ "$(of pawl_lost_total slow 'reason="max_hold"')" = 1 ]
     handle=$(pawl hold -d --metrics-dir metrics job:2 3>&-)
-    run -123 pawl hold -n --metrics-dir metrics job:2 </dev/null
+    run -123 pawl hold -n --metrics-dir metrics job:2 < <(:)
     [ "$(of pawl_acquire_total job 'result="busy"')" = 1 ]
     pawl release "$handle"
     granted_twice() { [ "$(of pawl_acquire_total job 'result="granted"')" = 2 ]; }

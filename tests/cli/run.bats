@@ -64,8 +64,12 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     in_stderr "options of pawl run stand before NAME"
 }
 
-@test "-c takes one string, for /bin/sh" {
-    SHELL=/bin/false run -3 pawl run n -c 'echo "$0 a  b"; exit 3'
+@test "-c takes one string, for SHELL or else /bin/sh" {
+    SHELL=$BASH run -0 pawl run n -c '[[ a == a ]] && echo "$0"'
+    [ "$output" = "$BASH" ]
+    run -0 env -u SHELL "$PAWL" run n -c 'echo "$0"'
+    [ "$output" = /bin/sh ]
+    SHELL= run -3 pawl run n -c 'echo "$0 a  b"; exit 3'
     [[ $output == *"a  b" ]]
     run --separate-stderr -125 pawl run n -c
     in_stderr "-c needs a command string"
@@ -78,12 +82,12 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
 }
 
 @test "mistakes name the culprit and run nothing" {
-    for options in --no-such -Z "--ttl=1 fortnight" "--on-lost never" "-s -x" "--grace -1" "-E 256" "--hold-at-least x" \
+    for options in --no-such -Z "--ttl=1 fortnight" "--on-lost never" "--seal dir:guard -s" "--grace -1" "-E 256" "--hold-at-least x" \
         "--max-hold 0" "--ttl 0" "--ttl -1" "--ttl inf" "--ttl 292y" "--ttl 9223372036854775807" "--ttl 1ms" "--ttl 25h" \
         "--hold-at-least 2s --max-hold 1s"; do
         if [[ $options == *=* ]]; then words=("$options"); else read -ra words <<<"$options"; fi
         run --separate-stderr -125 pawl run "${words[@]}" n touch ran
-        case $options in "-s -x") in_stderr "--exclusive" ;; *=*) in_stderr "1 fortnight" ;; *) in_stderr "${words[0]#-}" ;; esac
+        case $options in *=*) in_stderr "1 fortnight" ;; *) in_stderr "${words[0]#-}" ;; esac
         [ ! -e ran ]
     done
     run --separate-stderr -125 pawl run
@@ -126,8 +130,8 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
         run --separate-stderr -125 timeout 20 "$PAWL" run n "$PAWL" hold $how n </dev/zero
         in_stderr "pawl: n: this process already runs under this lock"
     done
-    run -0 timeout 20 "$PAWL" run n "$PAWL" hold m </dev/null
-    run -0 timeout 20 "$PAWL" run -s n "$PAWL" hold -s n </dev/null
+    run -0 timeout 20 "$PAWL" run n "$PAWL" hold m < <(:)
+    run -0 timeout 20 "$PAWL" run -s n "$PAWL" hold -s n < <(:)
 }
 
 @test "a run of the same directory by another spelling is nested as well" {
@@ -207,8 +211,33 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     run -123 pawl run -n --shared n echo no
 }
 
+@test "flock's options are accepted, or the difference is explained" {
+    run -0 pawl run -o --close n true
+    for option in -F --no-fork --unlock; do
+        run --separate-stderr -125 pawl run "$option" n true
+        in_stderr "unlike flock"
+    done
+
+    hold n -s
+    run -0 pawl run -n -x -s n true
+    run -123 pawl run -n -s -x n true
+}
+
+@test "variables that name pawl's pid name the command's" {
+    for name in LISTEN_PID WATCHDOG_PID SYSTEMD_EXEC_PID; do
+        for verb in "run n" "guard exec dir:guard r --lock n --token 1 --"; do
+            run -0 sh -c "$name=\$\$ exec \"\$@\"" - "$PAWL" $verb sh -c "[ \$$name = \$\$ ]"
+            run -0 env "$name=1" "$PAWL" $verb sh -c "[ \$$name = 1 ]"
+        done
+    done
+}
+
+@test "an alarm that was set before pawl started ends the command" {
+    run -142 perl -e 'alarm 1; exec @ARGV' "$PAWL" run n sleep 20
+}
+
 @test "each signal reaches the child once" {
-    for sig in TERM INT HUP QUIT USR1 USR2 WINCH ALRM CONT; do
+    for sig in TERM INT HUP QUIT USR1 USR2 WINCH ALRM CONT ABRT SEGV BUS FPE ILL TRAP SYS PIPE RTMIN; do
         rm -f ready got
         # a shell starts its background jobs with INT and QUIT ignored
         env --default-signal setsid --fork --wait "$PAWL" run n bash -c '
@@ -304,8 +333,9 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
 @test "timeout(1) ends what the command started as well" {
     for _ in 1 2 3 4; do
         rm -f pids
-        run --separate-stderr -124 timeout 2 "$PAWL" run n bash -c \
-            'for s in 31 32; do sleep $s >/dev/null 2>&1 3>&- & echo $! >>pids; done; wait'
+        # SIGALRM makes timeout(1) expire once the workers are running.
+        run --separate-stderr -124 sh -c 'TIMER=$$ exec timeout 60 "$@"' - "$PAWL" run --grace 60 n sh -c \
+            'for s in 31 32; do sleep $s >/dev/null 2>&1 3>&- & echo $! >>pids; done; kill -ALRM $TIMER; wait'
         [ -z "$stderr" ]
         while read -r p; do gone "$p"; done <pids
         run -0 pawl run -n n true

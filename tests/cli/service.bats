@@ -55,7 +55,7 @@ ends() { # CODE
     in_output "held by   another program"
     ! grep -n ' $' <<<"$output" || return 1
     [[ $(pawl ls) =~ ^"n  -  -  -  "[0-9.]+"s  0"$ ]]
-    run --separate-stderr -123 pawl hold -n n </dev/null
+    run --separate-stderr -123 pawl hold -n n < <(:)
     [[ $(jq -r .text <<<"$output") == *"another program"* ]]
 }
 
@@ -124,7 +124,7 @@ ends() { # CODE
 }
 
 @test "--for correctness is refused: 119" {
-    run --separate-stderr -119 pawl hold --for correctness n </dev/null
+    run --separate-stderr -119 pawl hold --for correctness n < <(:)
     [ -n "$stderr" ]
 }
 
@@ -151,8 +151,8 @@ ends() { # CODE
     mkdir "$BATS_TEST_TMPDIR/locks"
     files=file:$BATS_TEST_TMPDIR/locks
     pawl token advance --to 1900000000000000 "$files"
-    old=$(pawl hold -u "$files" n </dev/null | jq -r 'select(.event == "held").token')
+    old=$(pawl hold -u "$files" n < <(:) | jq -r 'select(.event == "held").token')
     run -0 pawl token advance --to "$(pawl token show --json "$files" | jq -r .last)"
-    new=$(pawl hold n </dev/null | jq -r 'select(.event == "held").token')
+    new=$(pawl hold n < <(:) | jq -r 'select(.event == "held").token')
     [ "$new" -gt "$old" ]
 }

@@ -1,7 +1,7 @@
 # pawl token: where the numbers of a service stand, and lifting them.
 load helper
 setup() { pawl_setup; mkdir "$BATS_TEST_TMPDIR/locks"; }
-grant() { pawl hold n </dev/null | jq -r 'select(.event == "held").token'; }
+grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
 
 @test "show gives the last token, as text and as JSON" {
     token=$(grant)

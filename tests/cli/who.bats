@@ -169,7 +169,7 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     for _ in {1..20}; do pawl who -q n; done
     pawl release "${handles[0]}"
     handles=()
-    run -0 pawl hold -n n </dev/null
+    run -0 pawl hold -n n < <(:)
 }
 
 @test "mistakes are named" {

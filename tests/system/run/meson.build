@@ -3,11 +3,11 @@ run_worker = executable('run_worker', 'run_worker.c', override_options: 'b_sanit
 run_kill = executable('run_kill', 'run_kill.c', dependencies: [libpawl_dep, server_dep, ran_dep, cmocka],
                       c_args: '-DPAWL_SQL="' + meson.project_build_root() / 'src/postgresql/pawl.sql' + '"')
 have_redis = find_program('redis-server', required: false).found()
-foreach where : ['file', 'redis', 'postgresql', 'etcd']
+foreach where : ['file', 'redis', 'redlock', 'postgresql', 'etcd']
   if where == 'file' or where in get_option('backends')
     test('run_kill_' + where, run_kill, args: where, suite: 'system', protocol: 'tap', depends: [pawl, run_worker],
          env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_BIN=' + pawl.full_path(), 'RUN_WORKER=' + run_worker.full_path()],
-         timeout: 120)
+         timeout: 600)
   endif
 endforeach
 

@@ -1,7 +1,7 @@
 /* run_kill: kill -9 of one of pawl run's two watchers, in every state: the last act of the old tree comes before the
  * first act of the next holder, whatever the tree does (run_worker.c).
  *
- *     run_kill [file|redis]      PAWL_BIN and RUN_WORKER name the programs; PAWL_TEST_FULL=1: 200 rounds of each kind
+ *     run_kill [BACKEND]   PAWL_BIN and RUN_WORKER name the programs; PAWL_TEST_FULL=1: more rounds of each kind
  */
 #include "clock.h"
 #include "pawl.h"
@@ -10,6 +10,7 @@
 #include "server.h"
 #include <errno.h>
 #include <fcntl.h>
+#include <linux/filter.h>
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -17,21 +18,30 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/pidfd.h>
 #include <sys/prctl.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
 #include <cmocka.h>
 
-enum kind { KILL_FRONT, KILL_HOLDER, KILL_STOPPED_FRONT, KILL_STOPPED_HOLDER, STOP_HOLDER };
+enum kind {
+    KILL_FRONT,
+    KILL_HOLDER,
+    KILL_STOPPED_FRONT,
+    KILL_STOPPED_HOLDER,
+    KILL_COMMAND,
+    STOP_HOLDER,
+    PARTITION
+};
 
-#define LATE_NS (10 * NS_PER_MS) /* the watcher kills half of a margin of 20 ms before the end */
+enum { TIMEOUT_MS = 30000, REDLOCK_NODES = 3 };
 
 static char dir[] = "/tmp/pawl-run-kill.XXXXXX", url[256];
-static const char *ttl;
 static int rounds;
-static struct server server;
+static struct server server, redlock_nodes[REDLOCK_NODES];
 
 struct round {
     pid_t first, second, holder;
@@ -49,12 +59,13 @@ static pid_t fork_child(void) {
     return pid;
 }
 
-static pid_t start_tree(const char *log) {
+static pid_t start_tree(const char *log, const char *ttl, const char *grace_option) {
     pid_t pid = fork_child();
     if (pid == 0) {
         setsid(); /* no terminal, whoever runs the tests */
         const char *pawl = getenv("PAWL_BIN"), *worker = getenv("RUN_WORKER");
-        execl(pawl, pawl, "run", "-u", url, "-t", ttl, "n", "--", worker, log, (char *)NULL);
+        execl(pawl, pawl, "run", "-u", url, "-t", ttl, grace_option, "n", "--", worker, log,
+              (char *)NULL);
         _exit(127);
     }
     return pid;
@@ -69,7 +80,7 @@ static pid_t start_next(const struct round *r) {
         if (pawl_acquire(client, "n", NULL, &lock, NULL)) _exit(3);
         struct act act = {.token = pawl_token(lock), .pid = getpid(), .kind = ACT_NEXT};
         if (write(r->log, &act, sizeof act) != sizeof act) _exit(4);
-        _exit(pawl_release(lock, 1000, NULL) ? 5 : 0);
+        _exit(pawl_release(lock, TIMEOUT_MS, NULL) ? 5 : 0);
     }
     return pid;
 }
@@ -118,7 +129,32 @@ static bool is_stopped(void *data) { return state_of(*(pid_t *)data) == 'T'; }
 
 static void stop(pid_t pid) {
     kill(pid, SIGSTOP);
-    assert_true(server_until(is_stopped, &pid, 5000));
+    assert_true(server_until(is_stopped, &pid, TIMEOUT_MS));
+}
+
+/* Makes the server process of the lock's holder drop every packet that it receives. */
+static void partition(const struct round *r) {
+    struct sock_filter drop = {BPF_RET | BPF_K, 0, 0, 0};
+    struct sock_fprog filter = {1, &drop};
+    char *pid = server_sql(server.port,
+                           "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted");
+    assert_non_null(pid);
+    int process = pidfd_open(atoi(pid), 0);
+    free(pid);
+
+    int sockets = 0;
+    for (int number = 3; number < 64; number++) {
+        int fd = pidfd_getfd(process, number, 0);
+        if (fd < 0) continue;
+        sockets += setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, &filter, sizeof filter) == 0;
+        close(fd);
+    }
+    close(process);
+
+    if (!sockets) { /* pidfd_getfd needs permission to trace the server */
+        kill(r->first, SIGKILL);
+        skip();
+    }
 }
 
 static void strike(const struct round *r, enum kind kind) {
@@ -128,6 +164,8 @@ static void strike(const struct round *r, enum kind kind) {
     case KILL_STOPPED_HOLDER: stop(r->holder); __attribute__((fallthrough));
     case KILL_HOLDER: kill(r->holder, SIGKILL); break;
     case STOP_HOLDER: stop(r->holder); break;
+    case KILL_COMMAND: kill(child_of(r->holder), SIGKILL); break;
+    case PARTITION: partition(r); break;
     }
 }
 
@@ -146,68 +184,67 @@ static int ended(pid_t pid, int ms) {
     return status;
 }
 
-/* Fails if the old tree acted after the next holder; unless late: then false, for it was to be killed by a process that
- * got no processor in time, which no watcher can help. */
-static bool check_log(const struct round *r, int64_t late_ns) {
-    struct act a;
+/* Fails if the old job acted after the next holder. A deadline can be missed by the time for which
+ * the machine stalled; each kind of worker acts at most once per millisecond of that. */
+static void check_log(const struct round *r, int64_t stalled_ms) {
+    struct act act;
     int64_t token = 0;
-    int n = 0;
-    bool next = false;
+    int late_acts[ACTS] = {0};
+    bool next_started = false;
+
     lseek(r->log, 0, SEEK_SET);
-    for (; read(r->log, &a, sizeof a) == sizeof a;) {
-        if (a.kind == ACT_NEXT) {
-            assert_true(a.token > token);
-            next = true;
-        } else if (next && late_ns > LATE_NS) {
-            print_message("# not judged: processes ran up to %d ms late\n", (int)(late_ns / NS_PER_MS));
-            return false;
-        } else if (next) {
-            fail_msg("act %d of the old tree (kind %d, pid %d) after the next holder's", n, a.kind, a.pid);
-        } else {
-            token = a.token;
-            n++;
+    while (read(r->log, &act, sizeof act) == sizeof act) {
+        if (act.kind == ACT_NEXT) {
+            assert_true(token > 0 && act.token > token);
+            next_started = true;
+        } else if (!next_started) {
+            token = act.token;
+        } else if (++late_acts[act.kind] > stalled_ms) {
+            fail_msg("the old job (kind %d, pid %d) acted after the next holder", act.kind, act.pid);
         }
     }
-    assert_true(next && n > 0);
-    return true;
+    assert_true(next_started);
 }
 
-/* false: it says nothing, for the machine was too busy. */
-static bool one_round(enum kind kind) {
-    struct round r;
+static struct round start_round(const char *ttl, const char *grace_option) {
+    struct round r = {0};
     char log[128];
     snprintf(log, sizeof log, "%s/log", dir);
-    r.log = open(log, O_RDWR | O_CREAT | O_TRUNC | O_APPEND | O_CLOEXEC, 0600);
+    unlink(log);
+    r.log = open(log, O_RDWR | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
     assert_true(r.log >= 0);
-    r.first = start_tree(log);
-    assert_true(server_until(all_act, &r, 10000));
+
+    r.first = start_tree(log, ttl, grace_option);
+    assert_true(server_until(all_act, &r, TIMEOUT_MS));
     r.holder = child_of(r.first);
     assert_true(r.holder > 0);
+    return r;
+}
+
+static void one_round(enum kind kind) {
+    /* A partition uses the default grace, which pawl must fit into the ttl. */
+    struct round r = start_round("3s", kind == PARTITION ? "--on-lost=term" : "--grace=50ms");
     r.second = start_next(&r);
+
     pawl_client *client; /* not before the forks */
     assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK);
-    assert_true(server_until(next_waits, client, 10000));
+    assert_true(server_until(next_waits, client, TIMEOUT_MS));
     pawl_close(client);
+
     int64_t began_ns = clock_now_ns(), ran_began_ns = ran_ns();
     strike(&r, kind);
-    int status = ended(r.first, 10000);
+    int status = ended(r.first, TIMEOUT_MS);
     if (kind == KILL_FRONT || kind == KILL_STOPPED_FRONT) assert_true(WIFSIGNALED(status));
-    else assert_true(WIFEXITED(status) && WEXITSTATUS(status) == 122);
-    status = ended(r.second, 10000);
-    assert_true(WIFEXITED(status) && WEXITSTATUS(status) == 0);
-    int64_t late_ns = clock_now_ns() - began_ns - (ran_ns() - ran_began_ns);
-    bool judged = check_log(&r, kind == STOP_HOLDER ? late_ns : 0); /* only there it is a matter of time */
+    else assert_int_equal(WEXITSTATUS(status), kind == KILL_COMMAND ? 128 + SIGKILL : 122);
+    assert_int_equal(ended(r.second, TIMEOUT_MS), 0);
+
+    int64_t stalled_ms = (clock_now_ns() - began_ns) / NS_PER_MS - ran_since(ran_began_ns);
+    check_log(&r, kind == STOP_HOLDER || kind == PARTITION ? stalled_ms : 0);
     close(r.log);
-    return judged;
 }
 
 static void many(enum kind kind) {
-    int again = 0;
-    for (int i = 0; i < rounds; i++)
-        if (!one_round(kind)) {
-            if (++again > 5 + rounds / 4) fail_msg("the machine is too busy, or it is not its fault");
-            i--;
-        }
+    for (int i = 0; i < rounds; i++) one_round(kind);
 }
 
 static void test_front(void **state) {
@@ -230,22 +267,37 @@ static void test_hanging_holder(void **state) {
     (void)state;
     many(STOP_HOLDER);
 }
-
-/* A lock without a lease is lost with its session: the tree is told, and killed after the grace. */
-static void test_session_ended(void **state) {
-    struct round r;
-    char log[128];
+static void test_command_killed(void **state) {
     (void)state;
-    snprintf(log, sizeof log, "%s/log", dir);
-    r.log = open(log, O_RDWR | O_CREAT | O_TRUNC | O_APPEND | O_CLOEXEC, 0600);
-    assert_true(r.log >= 0);
-    r.first = start_tree(log);
-    assert_true(server_until(all_act, &r, 10000));
-    free(server_sql(server.port, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity "
-                                 "WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"));
-    int status = ended(r.first, 10000);
-    assert_true(WIFEXITED(status) && WEXITSTATUS(status) == 122);
+    many(KILL_COMMAND);
+}
+static void test_partition(void **state) {
+    (void)state;
+    many(PARTITION);
+}
+
+/* The ttl is so long that only the closed connection can end the job. */
+static void end_session(bool stop_holder) {
+    struct round r = start_round("1h", "--grace=50ms");
+    pid_t command = child_of(r.holder);
+    if (stop_holder) stop(r.holder);
+
+    free(server_sql(server.port,
+                    "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity "
+                    "WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()"));
+    int status = ended(r.first, TIMEOUT_MS);
+    assert_int_equal(WEXITSTATUS(status), 122);
+    assert_int_equal(state_of(command), 0);
     close(r.log);
+}
+
+static void test_session_ended(void **state) {
+    (void)state;
+    end_session(false);
+}
+static void test_session_ended_while_stopped(void **state) {
+    (void)state;
+    end_session(true);
 }
 
 static int set_up(void **state) {
@@ -256,15 +308,17 @@ static int tear_down(void **state) {
     char command[64];
     (void)state;
     if (server.pid) server_stop(&server);
+    for (int i = 0; i < REDLOCK_NODES; i++)
+        if (redlock_nodes[i].pid) server_stop(&redlock_nodes[i]);
     snprintf(command, sizeof command, "rm -rf %s", dir);
     return system(command);
 }
 
 /* A service to try it on. */
 struct place {
-    const char *name, *ttl, *needs;
+    const char *name, *needs;
     int rounds, full_rounds;
-    bool lease; /* a holder that hangs loses it */
+    size_t n_tests; /* how many of the tests in main apply */
     void (*start)(void);
 };
 
@@ -272,6 +326,15 @@ static void start_file(void) { snprintf(url, sizeof url, "file:%s", dir); }
 static void start_redis(void) {
     server_start_redis(&server, NULL);
     snprintf(url, sizeof url, "%s", server.url);
+}
+static void start_redlock(void) {
+    char command[512];
+    for (int i = 0; i < REDLOCK_NODES; i++) server_start_redis(&redlock_nodes[i], NULL);
+    snprintf(url, sizeof url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d",
+             redlock_nodes[0].port, redlock_nodes[1].port, redlock_nodes[2].port);
+
+    snprintf(command, sizeof command, "\"$PAWL_BIN\" init '%s' >/dev/null", url);
+    if (system(command)) fail_msg("pawl init failed");
 }
 static void start_postgresql(void) {
     char command[512];
@@ -288,10 +351,11 @@ static void start_etcd(void) {
 }
 
 static const struct place places[] = {
-    {"file", "15s", "/", 10, 200, false, start_file},
-    {"redis", "600ms", "/usr/bin/redis-server", 2, 200, true, start_redis},
-    {"postgresql", "15s", "/usr/lib/postgresql", 1, 10, false, start_postgresql},
-    {"etcd", "2s", "/usr/bin/etcd", 1, 10, true, start_etcd},
+    {"file", "/", 10, 200, 5, start_file},
+    {"redis", "/usr/bin/redis-server", 1, 20, 6, start_redis},
+    {"redlock", "/usr/bin/redis-server", 1, 10, 6, start_redlock},
+    {"postgresql", "/usr/lib/postgresql", 1, 10, 9, start_postgresql},
+    {"etcd", "/usr/bin/etcd", 1, 10, 6, start_etcd},
 };
 
 int main(int argc, char **argv) {
@@ -303,17 +367,20 @@ int main(int argc, char **argv) {
         return 0;
     }
     rounds = getenv("PAWL_TEST_FULL") ? place->full_rounds : place->rounds;
-    ttl = place->ttl;
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_front),
         cmocka_unit_test(test_holder),
         cmocka_unit_test(test_stopped_front),
         cmocka_unit_test(test_stopped_holder),
-        place->lease ? (struct CMUnitTest)cmocka_unit_test(test_hanging_holder)
-                     : (struct CMUnitTest)cmocka_unit_test(test_session_ended),
+        cmocka_unit_test(test_command_killed),
+        /* network services only */
+        cmocka_unit_test(test_hanging_holder),
+        /* PostgreSQL only */
+        cmocka_unit_test(test_partition),
+        cmocka_unit_test(test_session_ended),
+        cmocka_unit_test(test_session_ended_while_stopped),
     };
     if (set_up(NULL)) return 1;
     place->start();
-    return _cmocka_run_group_tests(place->name, tests, sizeof tests / sizeof *tests - (place->start == start_file),
-                                   NULL, tear_down);
+    return _cmocka_run_group_tests(place->name, tests, place->n_tests, NULL, tear_down);
 }

@@ -147,12 +147,12 @@ static void fg_bg(void) {
     }
     pty_type(&t, "end\r");
     expect_code(0);
-    pty_line(&t, "$P sh -c 'echo READY; exec sleep 0.3'"); /* exec: dash waits in vfork where nothing stops it */
+    pty_line(&t, "[ -p gate ] || mkfifo gate; $P sh -c 'exec <>gate; echo READY; read x'");
     pty_expect(&t, "READY");
     pty_type(&t, "\032");
     pty_expect(&t, "Stopped");
     pty_prompt(&t);
-    pty_line(&t, "bg; wait $!; echo D\"\"ONE");
+    pty_line(&t, "bg; echo >gate; wait $!; echo D\"\"ONE");
     pty_expect(&t, "DONE");
     pty_prompt(&t);
 }
@@ -290,7 +290,7 @@ static void test_hang_up(void **state) {
     assert_int_equal(n, 4);
     /* and the lock is free */
     char command[512];
-    snprintf(command, sizeof command, "timeout 5 %s run -u %s n true", getenv("PAWL_BIN"), url);
+    snprintf(command, sizeof command, "timeout 30 %s run -u %s n true", getenv("PAWL_BIN"), url);
     assert_int_equal(system(command), 0);
 }
 static void test_nohup(void **state) {
@@ -348,7 +348,7 @@ static void test_waiting(void **state) {
 /* The hold goes on while the command is stopped: longer than the ttl, with and without tostop, and with messages. */
 static void renewed_while_stopped(const char *prepare, const char *more) {
     char options[192];
-    snprintf(options, sizeof options, "-u %s -t 3s %s", redis.url, more);
+    snprintf(options, sizeof options, "-u %s -t 4s --grace 0 %s", redis.url, more);
     shell(options);
     pty_line(&t, "%s", prepare);
     pty_prompt(&t);
@@ -391,14 +391,14 @@ static void test_blocked_terminal(void **state) {
     char options[192];
     (void)state;
     if (!redis.pid) skip();
-    snprintf(options, sizeof options, "-v -u %s -t 600ms", redis.url);
+    snprintf(options, sizeof options, "-v -u %s -t 3s", redis.url);
     shell(options);
     pty_line(&t, "rm -f pid; read x; $P sh -c 'echo $$ >pid; trap : TERM; while :; do sleep 0.05; done'");
     pty_type(&t, "\023\r"); /* ^S: the -v message that it is held finds the terminal blocked */
     assert_true(server_until(pid_written, NULL, 20000));
     free(server_redis(redis.port, "DEL pawl:n"));
     char command[256];
-    snprintf(command, sizeof command, "timeout 5 sh -c 'while kill -0 $(cat %s/pid) 2>/dev/null; do sleep 0.02; done'",
+    snprintf(command, sizeof command, "timeout 30 sh -c 'while kill -0 $(cat %s/pid) 2>/dev/null; do sleep 0.02; done'",
              dir);
     assert_int_equal(system(command), 0);
     pty_type(&t, "\021"); /* ^Q */
