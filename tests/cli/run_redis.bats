@@ -209,10 +209,11 @@ falls_silent() {
 }
 
 @test "a holder that was stopped is named, and the machine is not blamed" {
-    start -t 6s n sh -c 'echo $PPID >holder; touch up; until [ -e go ]; do sleep 0.02; done'
+    start -t 6s --grace 0 n sh -c 'echo $PPID >holder; touch up; until [ -e go ]; do sleep 0.02; done'
     read -r holder <holder
+    until_ok 20 grep -q '^State:.S' "/proc/$holder/status" # its timer is armed
     kill -STOP "$holder"
-    until_ok 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -lt 3700 ]' # it would have been renewed at 4000
+    until_ok 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -lt 3000 ]' # it would have been renewed at 4000
     kill -CONT "$holder"
     until_ok 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 4000 ]'
     touch go
