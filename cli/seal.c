@@ -115,7 +115,12 @@ int seal_look(struct seal *seal, pawl_error *error) {
     if (code && code != PAWL_GNORECORD) return code;
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     write.resource = write.lock = seal->name;
-    write.token = clock_wall_us();
+    /* Repeat the stored token: a lower one would be refused before anything is written. */
+    write.token = 1;
+    if (pawl_guard_get(seal->guard, seal->name, &record, NULL) == PAWL_OK) {
+        write.token = greater(record->token, 1);
+        pawl_guard_free(record);
+    }
     pawl_error own = PAWL_ERROR_INIT;
     code = pawl_guard_seal(seal->guard, &write, &own);
     if (code == PAWL_OK || code >= PAWL_GSTALE) return PAWL_OK; /* whatever it judged: it could */
