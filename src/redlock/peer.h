@@ -31,6 +31,7 @@ struct peer {
     uint64_t floor;              /* no number was given there above it, when it last told; 0: not known */
     bool lost;                   /* it does not vote: it has no memory, or not its own */
     bool empty;                  /* and nothing is left of it */
+    bool clock_differs;          /* by more than a day from ours, so we cannot seed it */
     int64_t ready_ns;            /* its memory is new: it does not vote before; 0: it does, as far as is known */
     bool refused;                /* not to be asked: a replica, a wrong password, ... */
     unsigned known;              /* the bits of the scripts that it has got */

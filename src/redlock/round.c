@@ -190,7 +190,11 @@ const char *peer_ready_text(const struct peer *p, char ret[48]) {
     return ret;
 }
 
-void peer_is_lost(struct peer *p) { error_set(&p->why, PAWL_EUNSAFE, p->node, "%s: %s", p->node, peer_lost_text(p)); }
+void peer_is_lost(struct peer *p) {
+    const char *cause = "";
+    if (p->clock_differs) cause = " (its clock and ours are over a day apart: correct that first)";
+    error_set(&p->why, PAWL_EUNSAFE, p->node, "%s: %s%s", p->node, peer_lost_text(p), cause);
+}
 
 void peer_waits(struct peer *p) {
     char when[48];

@@ -60,6 +60,7 @@ static void hear(struct step *step, int i, const redisReply *r) {
     p->lost = !a->knows;
     p->ready_ns = state == 'W' ? clock_after_ms(clock_now_ns(), strtoll(r->element[2]->str + 1, NULL, 10)) : 0;
     p->empty = !whole;
+    p->clock_differs = llabs(a->clock_us - a->heard_us) > TOKEN_DAY_US;
 }
 
 /* Asks those; returns how many did it. */
@@ -91,6 +92,22 @@ static int ask(struct step *step, peers whom, struct bk_until until) {
     return done;
 }
 
+/* The lower median of the clocks of this client and of the instances that replied. One wrong clock
+ * cannot push the tokens ahead. */
+static int64_t median_time_us(const struct step *step) {
+    int64_t sorted[PEERS_MAX + 1] = {clock_wall_us()};
+    int n = 1;
+
+    for (int i = 0; i < step->s->bk->n; i++) {
+        const struct answer *answer = &step->answers[i];
+        if (!answer->came) continue;
+        int at = n++;
+        for (; at > 0 && sorted[at - 1] > answer->clock_us; at--) sorted[at] = sorted[at - 1];
+        sorted[at] = answer->clock_us;
+    }
+    return sorted[(n - 1) / 2];
+}
+
 static void name_epoch(struct bk_session *s, uint64_t count) {
     unsigned char run[8];
     random_bytes(run, sizeof run);
@@ -120,7 +137,7 @@ static void begin(struct bk_session *s, struct bk_until until) {
     s->epoch[15] = '1';
     s->epoch[16] = '.';
     if (ask(&prepare, everybody(s), until) == s->bk->n &&
-        seed_marked(s, &prepare, token_lifted(0, clock_wall_us(), 0), 0, until))
+        seed_marked(s, &prepare, token_lifted(0, median_time_us(&prepare), 0), 0, until))
         snprintf(s->remark, sizeof s->remark, "nothing was ever kept on these instances: tokens begin at the clock");
 }
 
@@ -158,7 +175,7 @@ static void seed_again(struct bk_session *s, const struct standing *st, struct b
     if (lost && ask(&prepare, lost, round_share(until, 4)) == 0) lost = 0;
     if (!lost && !st->split) return;
     if (bump(s, st->knowing, until, &floor, &ttl_ms) < s->bk->quorum || !lost) return;
-    if (!seed_marked(s, &prepare, token_lifted(floor, clock_wall_us(), 0), ttl_ms, until)) return;
+    if (!seed_marked(s, &prepare, token_lifted(floor, median_time_us(&prepare), 0), ttl_ms, until)) return;
     char which[160] = "";
     int n = 0;
     for (int i = 0; i < s->bk->n; i++)
@@ -359,7 +376,7 @@ static enum bk_says go_on_above(struct bk_session *s, uint64_t floor, struct bk_
     if (known < needed) return too_few(s, known, error);
     name_epoch(s, st.count + 1);
     if (bump(s, st.knowing, until, &known_floor, &ttl_ms) < needed) return too_few(s, known, error);
-    end.floor = token_lifted(known_floor, clock_wall_us(), floor);
+    end.floor = token_lifted(known_floor, median_time_us(&prepare), floor);
     if (marked) seed_marked(s, &prepare, end.floor, 0, until);
     ask(&end, everybody(s), until);
     known = count(&end, true, &t);
@@ -393,7 +410,7 @@ enum bk_says redlock_tokens(struct bk_session *s, bool advance, uint64_t to, str
         int known = count(&step, i == 1, &t);
         if (known < s->bk->quorum) return too_few(s, known, error);
         step.what = "A";
-        step.floor = token_lifted(t.last, clock_wall_us(), to);
+        step.floor = token_lifted(t.last, median_time_us(&step), to);
     }
     snprintf(t.stored, sizeof t.stored, "epoch %.*s", EPOCH_CHARS, s->epoch);
     memcpy(t.answering, t.stored, sizeof t.answering);
