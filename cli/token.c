@@ -18,7 +18,7 @@ static const char usage[] =
     "  -w, --wait 5s     how long to wait for the service to answer\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 0 done; 119 this service cannot do it; 120 unreachable or denied; 123 an open transaction took a token\n"
+    "Exit: 0 done; 119 unsupported, or a wrong clock; 120 unreachable or denied; 123 an open transaction took a token\n"
     "(PostgreSQL; try again); 125 failed.\n";
 
 static void print_json(const char *url, const pawl_tokens *tokens) {

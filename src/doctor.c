@@ -105,8 +105,12 @@ static void look_at_clocks(pawl_client *c, int64_t wait_ms, struct report *repor
         ahead ? PAWL_LEVEL_WARNING : PAWL_LEVEL_FINE,
         "tokens",
         seen,
-        ahead ? "a clock was set back; numbers that are lost now would begin below those that were given out" : "",
-        ahead ? "set the clock; after a loss of data: pawl token advance URL --to N" : ""};
+        ahead ? "a clock was set back or was ahead; tokens would fall after a loss of data, and "
+                "guards refuse tokens that are more than a day ahead"
+              : "",
+        ahead ? "correct the clock; after a loss of data: pawl token advance URL --to N; if guards "
+                "refuse the tokens, see RECOVERY in pawl-token(1)"
+              : ""};
     tell(&t, report);
 }
 

@@ -12,7 +12,10 @@ void token_advance(struct token_state *state, int64_t now_us, uint64_t to) {
 }
 
 uint64_t token_lifted(uint64_t last, int64_t now_us, uint64_t to) {
-    return higher(higher(last + TOKEN_LEAP, positive(now_us)), to);
+    /* A clock that is behind the counter says nothing about lost grants, so skip a million. Always
+     * skipping would put the counter ahead of the clock, and the next data loss would lower it. */
+    uint64_t now = positive(now_us);
+    return higher(last > now ? last + TOKEN_LEAP : now, to);
 }
 
 int token_may_lift(int64_t to, int64_t now_us, pawl_error *error) {
@@ -28,10 +31,28 @@ int token_may_lift(int64_t to, int64_t now_us, pawl_error *error) {
 }
 
 uint64_t token_grant(struct token_state *state, int64_t now_us) {
-    uint64_t elapsed = positive(now_us - (int64_t)state->since);
-    uint64_t next = higher(state->last + 1, state->since + elapsed / 8);
+    uint64_t next = higher(state->last + 1, positive(now_us));
     if (next > TOKEN_MAX) return 0;
     return state->last = next;
+}
+
+bool token_clocks_agree(int64_t a_us, int64_t b_us) {
+    return a_us - b_us <= TOKEN_SKEW_US && b_us - a_us <= TOKEN_SKEW_US;
+}
+
+bool token_choose_time(uint64_t last, int64_t service_us, int64_t client_us, int64_t *ret_us) {
+    int64_t earlier_us = service_us < client_us ? service_us : client_us;
+    int64_t later_us = service_us < client_us ? client_us : service_us;
+
+    if (token_clocks_agree(service_us, client_us)) *ret_us = service_us;
+    else if (later_us <= (int64_t)last + TOKEN_SKEW_US) *ret_us = later_us;
+    else if (token_clocks_agree(earlier_us, (int64_t)last)) *ret_us = earlier_us;
+    else return false;
+    return true;
+}
+
+int64_t token_limit_time(int64_t wall_us, int64_t steady_us) {
+    return wall_us - steady_us > TOKEN_SKEW_US ? steady_us : wall_us;
 }
 
 bool token_parse(const char *text, uint64_t *ret) {

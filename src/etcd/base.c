@@ -1,7 +1,9 @@
-/* base.c: token = base + create revision. Revisions rise in one cluster, but a restored or rebuilt one begins lower,
- * under the same cluster id; so the base is looked at on each connection: what the clock says has passed since the last
- * discontinuity, at an eighth of its speed, is the least that base + revision may be (token.h; the rule's simulation is
- * in tests/sim). */
+/* base.c: token = base + create revision.
+ *
+ * Restoring a snapshot lowers the revision, and may leave the cluster ID and the term unchanged.
+ * It always breaks connections, though. So each new connection raises the base until base +
+ * revision equals the current time, which is above all earlier tokens (token.h). The time is the
+ * member's, checked against the client's. */
 #include "clock.h"
 #include "etcd.h"
 #include "token.h"
@@ -10,8 +12,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define LAG_MAX (1 << 17) /* a base that lags its clock by less, a second's worth, is left as it is */
-#define TRIES 20          /* others may change it at the same time; each change lifts it, so this ends soon */
+#define LAG_MAX_US 100000    /* a smaller lag is not worth a write */
+#define DATE_TIMEOUT_MS 2000 /* then another member is tried */
+#define TRIES 20             /* concurrent updates only raise the base, so conflicts end soon */
 
 void base_key(const struct place *place, char ret[PREFIX_MAX + 16]) { sprintf(ret, "%s%%token", place->prefix); }
 
@@ -82,20 +85,60 @@ static enum bk_says write_base(struct bk_session *s, const struct base *base, in
     return answer->succeeded ? BK_YES : BK_NO;
 }
 
-static int64_t higher(int64_t a, int64_t b) { return a > b ? a : b; }
+/* The member reports whole seconds. If the client's clock is consistent with that, it supplies the
+ * fraction. NO: the member reports no time, and *ret_us is the client's. */
+static enum bk_says read_member_time(struct bk_session *s, struct bk_until until, int64_t *ret_us,
+                                     pawl_error *error) {
+    int64_t started_ns = clock_now_ns();
+    int64_t date_us;
 
-/* What the base must become; false: it is right as it is. */
-static bool lift(struct base *base, const Pb__Header *header, int64_t now) {
-    int64_t last = base->base + header->revision;
-    bool discontinuity =
-        base->mod_revision == 0 || base->cluster != header->cluster_id || header->raft_term < base->term;
-    int64_t want = base->since + higher(0, now - base->since) / 8;
-    if (discontinuity) base->since = want = higher(base->mod_revision ? last + (int64_t)TOKEN_LEAP : 0, now);
-    else if (last + LAG_MAX >= want) return false;
-    base->base = want - header->revision;
-    base->term = header->raft_term;
-    base->cluster = header->cluster_id;
-    return true;
+    until.at_ns = lesser(until.at_ns, clock_after_ms(started_ns, DATE_TIMEOUT_MS));
+    enum bk_says says = date_read(s, until, &date_us, error);
+    if (says == BK_UNKNOWN) pass_over(s->bk, s->at);
+    *ret_us = clock_wall_us();
+    if (says != BK_YES) return says;
+
+    int64_t latest_us = date_us + 1000000 + (clock_now_ns() - started_ns) / 1000;
+    if (*ret_us < date_us || *ret_us > latest_us) *ret_us = date_us;
+    return BK_YES;
+}
+
+static enum bk_says refuse_clocks(struct bk_session *s, int64_t skew_us, pawl_error *error) {
+    error_set(error, PAWL_EUNSAFE, http2_node(s->h),
+              "%s: the clock of this client is %lld hours %s the server's, and tokens depend on "
+              "the time; correct the wrong clock (nothing was changed)",
+              http2_at(s->h), (llabs(skew_us) + TOKEN_HOUR_US / 2) / TOKEN_HOUR_US,
+              skew_us > 0 ? "ahead of" : "behind");
+    pass_over(s->bk, s->at);
+    return BK_FAULT;
+}
+
+/* The time to raise the counter to. With `restart`, `last` is no evidence of the time, so the
+ * client and the member must agree. */
+static enum bk_says choose_time(struct bk_session *s, int64_t last, bool restart,
+                                struct bk_until until, int64_t *ret_us, pawl_error *error) {
+    int64_t member_us;
+
+    *ret_us = clock_wall_us();
+    if (!restart && llabs(*ret_us - last) <= LAG_MAX_US) return BK_YES;
+
+    enum bk_says says = read_member_time(s, until, &member_us, error);
+    int64_t client_us = clock_wall_us();
+    if (says == BK_NO) {
+        /* The member's start time is enough to cover a restore, which restarts all members. It
+         * also exposes a client that is behind, but not one that is ahead. */
+        says = lease_member_start(s, restart ? client_us : last, until, &member_us, error);
+        if (says == BK_YES && member_us <= client_us) {
+            *ret_us = restart ? client_us : member_us;
+            return BK_YES;
+        }
+    }
+    if (says != BK_YES) return says;
+
+    *ret_us = member_us;
+    bool trusted = restart ? token_clocks_agree(member_us, client_us)
+                           : token_choose_time((uint64_t)last, member_us, client_us, ret_us);
+    return trusted ? BK_YES : refuse_clocks(s, client_us - member_us, error);
 }
 
 static enum bk_says damaged(const struct bk_session *s, pawl_error *error) {
@@ -159,43 +202,46 @@ enum bk_says base_one_cluster(struct bk_session *s, struct bk_until until, pawl_
     return says == BK_YES ? one_cluster(s, header.cluster_id, until, error) : says;
 }
 
-enum bk_says base_admit(struct bk_session *s, struct bk_until until, pawl_error *error) {
-    if (s->bk->place.bare) return base_one_cluster(s, until, error);
-    for (int i = 0; i < TRIES; i++) {
+/* Raises the counter to the current time, and with `advance` at least to `to`. */
+static enum bk_says raise_base(struct bk_session *s, bool advance, uint64_t to,
+                               struct bk_until until, pawl_error *error) {
+    int64_t now_us = 0;
+
+    for (int attempt = 0; attempt < TRIES; attempt++) {
         struct base base;
         Pb__Header header;
-        bool bad;
-        enum bk_says says = read_base(s, until, &base, &header, &bad, error);
-        if (says == BK_YES && i == 0) says = one_cluster(s, header.cluster_id, until, error);
+        bool is_damaged;
+        enum bk_says says = read_base(s, until, &base, &header, &is_damaged, error);
+        if (says == BK_YES && attempt == 0) says = one_cluster(s, header.cluster_id, until, error);
         if (says != BK_YES) return says;
-        if (bad) return damaged(s, error);
-        int64_t seen = base.mod_revision;
-        if (!lift(&base, &header, clock_wall_us())) return BK_YES;
-        says = write_base(s, &base, seen, until, error);
+        if (is_damaged) return damaged(s, error);
+
+        int64_t last = base.base + header.revision;
+        bool restart = advance || base.mod_revision == 0 || base.cluster != header.cluster_id ||
+                       header.raft_term < base.term;
+        /* After a conflict, the winner has usually reached the time of the first attempt. */
+        if (attempt == 0 || restart) says = choose_time(s, last, restart, until, &now_us, error);
+        if (says != BK_YES) return says;
+        if (!restart && last + LAG_MAX_US >= now_us) return BK_YES;
+
+        int64_t raised = (int64_t)token_lifted((uint64_t)last, now_us, to);
+        if (restart) base.since = raised;
+        /* A waiter has an older revision, and its token must be above `to` as well. */
+        base.base = greater(raised - header.revision, (int64_t)to);
+        base.term = header.raft_term;
+        base.cluster = header.cluster_id;
+        says = write_base(s, &base, base.mod_revision, until, error);
         if (says != BK_NO) return says;
     }
-    error_set(error, PAWL_EUNREACHABLE, http2_node(s->h), "%s: the token base changes all the time", http2_at(s->h));
+
+    error_set(error, PAWL_EUNREACHABLE, http2_node(s->h),
+              "%s: too many concurrent updates of the token base; try again", http2_at(s->h));
     return BK_FAULT;
 }
 
-static enum bk_says advance_base(struct bk_session *s, uint64_t to, struct bk_until until, pawl_error *error) {
-    for (int i = 0; i < TRIES; i++) {
-        struct base base;
-        Pb__Header header;
-        bool bad;
-        enum bk_says says = read_base(s, until, &base, &header, &bad, error);
-        if (says != BK_YES) return says;
-        if (bad) return damaged(s, error);
-        int64_t seen = base.mod_revision, last = base.base + header.revision;
-        base.since = (int64_t)token_lifted((uint64_t)last, clock_wall_us(), to);
-        base.base = base.since - header.revision;
-        base.term = header.raft_term;
-        base.cluster = header.cluster_id;
-        says = write_base(s, &base, seen, until, error);
-        if (says != BK_NO) return says;
-    }
-    error_set(error, PAWL_EUNREACHABLE, http2_node(s->h), "%s: the token base changes all the time", http2_at(s->h));
-    return BK_FAULT;
+enum bk_says base_admit(struct bk_session *s, struct bk_until until, pawl_error *error) {
+    if (s->bk->place.bare) return base_one_cluster(s, until, error);
+    return raise_base(s, false, 0, until, error);
 }
 
 enum bk_says base_tokens(struct bk_session *s, bool advance, uint64_t to, struct bk_until until, struct bk_tokens *ret,
@@ -208,12 +254,16 @@ enum bk_says base_tokens(struct bk_session *s, bool advance, uint64_t to, struct
         return BK_FAULT;
     }
     http2_doing(s->h, advance ? "advancing the tokens" : "reading the tokens", NULL);
-    enum bk_says says = advance ? advance_base(s, to, until, error) : BK_YES;
+    enum bk_says says = advance ? raise_base(s, true, to, until, error) : BK_YES;
     if (says == BK_YES) says = read_base(s, until, &base, &header, &bad, error);
     if (says != BK_YES) return says;
     if (bad) return damaged(s, error);
+
+    int64_t clock_us;
+    says = read_member_time(s, until, &clock_us, error);
+    if (says != BK_YES && says != BK_NO) return says;
     *ret = (struct bk_tokens){
-        .since = (uint64_t)base.since, .last = (uint64_t)(base.base + header.revision), .clock_us = clock_wall_us()};
+        .since = (uint64_t)base.since, .last = (uint64_t)(base.base + header.revision), .clock_us = clock_us};
     snprintf(ret->stored, sizeof ret->stored, "cluster %" PRIx64 " term %" PRIu64, base.cluster, base.term);
     snprintf(ret->answering, sizeof ret->answering, "cluster %" PRIx64 " term %" PRIu64, header.cluster_id,
              header.raft_term);

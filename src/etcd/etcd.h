@@ -41,9 +41,9 @@ struct bk_session {
     char token[LOGIN_MAX]; /* of authentication; "" none */
 };
 
-/* dial.c: a connection to the first endpoint that answers. log_in: at once; else when a call wants it. A renewal does
- * not, and must not wait for it: a login costs the server a tenth of a second of computing, and when a member is gone
- * all its clients come to the next one together. */
+/* dial.c: connects to the first endpoint that answers. Without log_in, the session logs in only
+ * when the server demands it. A login costs the server about 0.1 s of CPU, and etcd before 3.5.28
+ * renews leases without one. */
 enum bk_says dial(struct bk *bk, bool log_in, struct bk_until until, struct bk_session *ret, pawl_error *error);
 /* The same to the i-th endpoint and to no other. */
 enum bk_says dial_one(struct bk *bk, size_t i, bool log_in, struct bk_until until, struct bk_session *ret,
@@ -66,7 +66,14 @@ const Pb__RangeResponse *range_at(const Pb__TxnResponse *t, size_t i);
 /* The answer does not fit the question: UNKNOWN, and the connection goes. */
 enum bk_says nonsense(const struct bk_session *s, pawl_error *error);
 
+/* date.c: the member's wall clock, rounded down to a second. NO: the endpoint serves only gRPC. */
+enum bk_says date_read(struct bk_session *s, struct bk_until until, int64_t *ret_us,
+                       pawl_error *error);
+
 /* lease.c */
+/* When the member's process started, by its own clock. near_us: any time within 17 years of it. */
+enum bk_says lease_member_start(struct bk_session *s, int64_t near_us, struct bk_until until,
+                                int64_t *ret_us, pawl_error *error);
 enum bk_says lease_begin(struct bk_session *s, struct bk_life *life, struct bk_until until, int64_t *ret_left_ms,
                          pawl_error *error);
 enum bk_says lease_end(struct bk_session *s, struct bk_life *life, struct bk_until until, pawl_error *error);

@@ -101,6 +101,28 @@ enum bk_says lease_end(struct bk_session *s, struct bk_life *life, struct bk_unt
     return status == GRPC_NOT_FOUND ? BK_YES : says;
 }
 
+/* Bits 8 to 47 of a lease ID that etcd chooses hold the member's start time in milliseconds, plus
+ * one for every 256 requests since. The lease has no keys and expires by itself. */
+enum bk_says lease_member_start(struct bk_session *s, int64_t near_us, struct bk_until until,
+                                int64_t *ret_us, pawl_error *error) {
+    const int64_t period_ms = INT64_C(1) << 40;
+    Pb__LeaseGrantRequest request = PB__LEASE_GRANT_REQUEST__INIT;
+    struct grpc_reply reply;
+
+    request.ttl = 1;
+    enum bk_says says =
+        call(s, "/etcdserverpb.Lease/LeaseGrant", &request.base, until, &reply, NULL, error);
+    if (says != BK_YES) return says;
+    Pb__LeaseGrantResponse *lease = pb__lease_grant_response__unpack(NULL, reply.size, reply.body);
+    free(reply.body);
+    if (!lease) return nonsense(s, error);
+
+    int64_t earliest_ms = near_us / 1000 - period_ms / 2;
+    *ret_us = (earliest_ms + (((lease->id >> 8) - earliest_ms) & (period_ms - 1))) * 1000;
+    pb__lease_grant_response__free_unpacked(lease, NULL);
+    return BK_YES;
+}
+
 void lease_free(struct bk_life *life) {
     free(life->of);
     life->of = NULL;

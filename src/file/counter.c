@@ -14,11 +14,7 @@
 #include <sys/file.h>
 #include <unistd.h>
 
-struct counter_io counter_io = {pwrite, fdatasync, clock_wall_us};
-
-#define CLOCK_SANE_US                                                                                                  \
-    INT64_C(1577836800000000) /* 2020-01-01: no clock of a machine that runs this was right before                     \
-                               */
+struct counter_io counter_io = {pwrite, fdatasync, clock_wall_us, clock_now_ns, counter_kernel_us};
 
 #define HEAD "pawl tokens 1\nlast "
 enum { SUMMED = 200, TOKEN_DIGITS = 16 };
@@ -234,7 +230,7 @@ static int reserve(struct place *place, struct counter_state *state, pawl_error 
 }
 
 static int need_clock(const struct place *place, int64_t now_us, pawl_error *error) {
-    if (now_us >= CLOCK_SANE_US) return PAWL_OK;
+    if (now_us >= COUNTER_EARLIEST_US) return PAWL_OK;
     return error_set(
         error, PAWL_EUNSAFE, place->counter_file,
         "the token counter %s/%s is new, or was restored, and must start at the clock, but the clock of this "
@@ -242,9 +238,14 @@ static int need_clock(const struct place *place, int64_t now_us, pawl_error *err
         place->dir, place->counter_file);
 }
 
+/* False for a new counter, and for one that was copied from a backup. */
+static bool is_same_file(const struct place *place, const struct counter_state *state) {
+    return state->ino == place->counter.ino && state->birth_ns == place->counter.birth_ns;
+}
+
 /* Whether the file is the one that its content says, and of this boot; if not, the state starts anew. */
 static int identify(const struct place *place, struct counter_state *state, int64_t now_us, pawl_error *error) {
-    bool same_file = state->ino == place->counter.ino && state->birth_ns == place->counter.birth_ns;
+    bool same_file = is_same_file(place, state);
     bool same_boot = memcmp(state->boot, place->boot, 36) == 0;
     if (same_file && same_boot) return PAWL_OK;
     struct token_state t = {.since = state->since, .last = same_boot ? state->last : state->bound};
@@ -269,9 +270,10 @@ static int exhausted(const struct place *place, pawl_error *error) {
 
 enum bk_says counter_draw(struct place *place, struct bk_until until, uint64_t *ret, pawl_error *error) {
     struct counter_state state;
-    int64_t now = counter_io.wall_us();
+    int64_t now;
     if (enter(place, until, &state, error)) return BK_FAULT;
-    int code = identify(place, &state, now, error);
+    int code = counter_time(place, state.last, !is_same_file(place, &state), 0, &now, error);
+    if (code == PAWL_OK) code = identify(place, &state, now, error);
     struct token_state t = {.since = state.since, .last = state.last};
     if (code == PAWL_OK && token_grant(&t, now) == 0) code = exhausted(place, error);
     if (code == PAWL_OK) {
@@ -284,8 +286,10 @@ enum bk_says counter_draw(struct place *place, struct bk_until until, uint64_t *
     return BK_YES;
 }
 
-static int advance_to(struct place *place, struct counter_state *state, int64_t now, uint64_t to, pawl_error *error) {
-    int code = need_clock(place, now, error);
+static int advance_to(struct place *place, struct counter_state *state, uint64_t to, pawl_error *error) {
+    int64_t now;
+    int code = counter_time(place, state->last, true, to, &now, error);
+    if (code == PAWL_OK) code = need_clock(place, now, error);
     if (code == PAWL_OK) code = identify(place, state, now, error);
     struct token_state t = {.since = state->since, .last = state->last};
     if (code) return code;
@@ -299,12 +303,11 @@ static int advance_to(struct place *place, struct counter_state *state, int64_t 
 enum bk_says counter_stand(struct place *place, bool advance, uint64_t to, struct bk_until until, struct bk_tokens *ret,
                            pawl_error *error) {
     struct counter_state state;
-    int64_t now = counter_io.wall_us();
     if (enter(place, until, &state, error)) return BK_FAULT;
-    int code = advance ? advance_to(place, &state, now, to, error) : PAWL_OK;
+    int code = advance ? advance_to(place, &state, to, error) : PAWL_OK;
     unlock(place);
     if (code) return BK_FAULT;
-    *ret = (struct bk_tokens){.since = state.since, .last = state.last, .clock_us = now};
+    *ret = (struct bk_tokens){.since = state.since, .last = state.last, .clock_us = counter_io.wall_us()};
     if (state.ino)
         snprintf(ret->stored, sizeof ret->stored, "%s %" PRIu64 " %" PRIu64, state.boot, state.ino, state.birth_ns);
     snprintf(ret->answering, sizeof ret->answering, "%s %" PRIu64 " %" PRIu64, place->boot,

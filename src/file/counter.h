@@ -6,8 +6,8 @@
  * cache. With another inode or birth time (copied back from a backup), or new, it is ADMIT: at the clock.
  *
  * `bound` may be in the page cache only (its writer was killed before the disk had it), so nobody believes it: `synced`
- * says what is on the disk. A damaged file is refused, never written. Not survived: the file put back in place with its
- * inode (the eighth of the clock covers that while clocks are right), and a lost disk with a clock that went back. */
+ * says what is on the disk. A damaged file is refused, never written. A file that is restored in place
+ * cannot be detected. Tokens still rise then, because they follow the clock. */
 #ifndef PAWL_FILE_COUNTER_H
 #define PAWL_FILE_COUNTER_H
 #include "backend.h"
@@ -15,6 +15,7 @@
 
 #define COUNTER_FILE ".pawl.tokens" /* where anybody makes files, each user has one of his own, .UID behind it */
 #define COUNTER_AHEAD (UINT64_C(1) << 22)
+#define COUNTER_EARLIEST_US INT64_C(1577836800000000) /* 2020-01-01: an earlier clock is unset */
 /* Opens it, made if need be: where strangers make files, before a lock file is made, or who gets no token here would
  * leave one behind that nobody else may use. */
 int counter_ready(struct place *place, pawl_error *error);
@@ -24,11 +25,21 @@ enum bk_says counter_draw(struct place *place, struct bk_until until, uint64_t *
 enum bk_says counter_stand(struct place *place, bool advance, uint64_t to, struct bk_until until, struct bk_tokens *ret,
                            pawl_error *error);
 
+/* Returns the time that the locked counter may follow. If the wall clock is implausible, a second
+ * clock replaces it; with `exact`, the call fails with PAWL_EUNSAFE instead. An operator confirms
+ * the wall clock by advancing to a number near it: `confirmed`, otherwise 0. */
+int counter_time(struct place *place, uint64_t last, bool exact, uint64_t confirmed,
+                 int64_t *ret_us, pawl_error *error);
+/* Touches the file and returns its new timestamp. */
+int64_t counter_kernel_us(int fd);
+
 /* How it meets the world: replaced in tests that cut the power and turn clocks. */
 struct counter_io {
     ssize_t (*write)(int fd, const void *data, size_t size, off_t at);
     int (*sync)(int fd);
     int64_t (*wall_us)(void);
+    int64_t (*uptime_ns)(void);
+    int64_t (*kernel_us)(int fd);
 };
 extern struct counter_io counter_io;
 #endif

@@ -209,17 +209,33 @@ enum bk_says look_evict(struct bk_session *s, const struct bk_claim *claim, bool
 
 /* --- numbers --- */
 
+/* The counter cannot be lowered again, so the client's clock must confirm the server's. */
+static enum bk_says advance_tokens(struct bk_session *s, uint64_t to, struct bk_until until,
+                                   pawl_error *error) {
+    const char *sql = "SELECT pawl.advance($1) WHERE abs(pawl.clock_us() - $2) <= 86400000000";
+    AUTO_RESULT result = NULL;
+    char to_text[32];
+    char clock_text[32];
+    const char *values[] = {to_text, clock_text};
+
+    snprintf(to_text, sizeof to_text, "%llu", (unsigned long long)to);
+    snprintf(clock_text, sizeof clock_text, "%lld", (long long)clock_wall_us());
+    enum bk_says says = question_once(s, sql, 2, values, until, &result, error);
+    if (says != BK_YES || PQntuples(result) == 1) return says;
+
+    error_set(error, PAWL_EUNSAFE, s->node,
+              "%s: cannot advance the tokens: the clocks of the server and of this client are more "
+              "than a day apart; correct the wrong clock",
+              s->node);
+    return BK_FAULT;
+}
+
 enum bk_says look_tokens(struct bk_session *s, bool advance, uint64_t to, struct bk_until until, struct bk_tokens *ret,
                          pawl_error *error) {
-    AUTO_RESULT advanced = NULL;
     AUTO_RESULT result = NULL;
-    char number[32];
-    const char *values[] = {number};
-    snprintf(number, sizeof number, "%llu", (unsigned long long)to);
     /* With token=off, connecting did not check the schema. */
     enum bk_says says = s->bk->tokens ? BK_YES : schema_check(s, false, until, error);
-    if (says == BK_YES && advance)
-        says = question_once(s, "SELECT pawl.advance($1)", 1, values, until, &advanced, error);
+    if (says == BK_YES && advance) says = advance_tokens(s, to, until, error);
     if (says == BK_YES)
         says = question_once(s,
                              "SELECT t.last_value, b.last_value, s.last_value, hashtextextended(pawl.identity(), 0) & "

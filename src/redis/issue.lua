@@ -27,7 +27,8 @@ local function issue(old) -- old: a number from count(), which is kept if it is 
     local t = redis.call('TIME')
     local now = t[1] * 1000000 + t[2]
     if math.abs(now / 1000 - CLIENT_MS) > 86400000 then error('PAWLCLOCK') end
-    last = math.max(math.max(last, since or 0) + 1048576, now)
+    last = math.max(last, since or 0)
+    if last > now then last = last + 1048576 else last = now end
     if last + 1 >= 9007199254740992 then error('PAWLEXHAUSTED') end
     redis.call('SET', C, RUN .. ' ' .. id .. ' ' .. string.format('%016d', last) .. ' ' .. offset)
     if run and run ~= RUN then redis.call('DEL', C .. ':' .. run) end

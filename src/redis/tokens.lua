@@ -1,4 +1,4 @@
--- Rule: show where the numbers stand; with advance, since = last = max(last + 2^20, now, to) first (token.h, ADVANCE).
+-- Rule: report the token counter. If `to` is given, first apply ADVANCE (token.h).
 -- KEYS count   ARGV client-ms [to]          (issue.lua tells what is kept where)
 -- Returns {last, since, stored identity, answering identity, clock in microseconds}.
 local N, CLIENT_MS, TO = KEYS[1], ARGV[1], ARGV[2]
@@ -15,7 +15,9 @@ end
 local now = t[1] * 1000000 + t[2]
 if TO then
   if math.abs(now / 1000 - CLIENT_MS) > 86400000 then return redis.error_reply('PAWLCLOCK') end
-  local n = math.max(math.max(last, since) + 1048576, now, tonumber(TO))
+  local n = math.max(last, since)
+  if n > now then n = n + 1048576 end
+  n = math.max(n, now, tonumber(TO))
   if n >= 9007199254740991 then return redis.error_reply('PAWLEXHAUSTED') end
   last = string.format('%016d', n)
   if run ~= '' and run ~= RUN then redis.call('DEL', C .. ':' .. run) end

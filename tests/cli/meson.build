@@ -86,6 +86,12 @@ if 'etcd' in get_option('backends')
   test('cli_doctor_etcd', bats, args: ['--tap', files('doctor_etcd.bats')], suite: 'cli', protocol: 'tap', depends: [pawl, etcd_module],
        env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
 endif
+if 'redlock' in all_servers and 'etcd' in all_servers and 'postgresql' in all_servers
+  test('cli_token_clocks', with_server,
+       args: all_servers + [bats.full_path(), '--tap', files('token_clocks.bats')],
+       suite: 'cli', protocol: 'tap', depends: [pawl, skew_module], timeout: 600,
+       env: ['PAWL_BIN=' + pawl.full_path(), 'SKEW_LIBRARY=' + skew_module.full_path()])
+endif
 lab_tests = ['lab_check', 'lab_end', 'lab_run']
 if with_redis
   lab_tests += 'lab_bench'

@@ -216,7 +216,7 @@ static void tokens_advance(void **state) {
     assert_int_equal(suite->backend->tokens(a->session, false, 0, soon(), &before, &error), BK_YES);
     assert_true(before.last >= token);
     assert_true(before.clock_us > INT64_C(1700000000000000));
-    uint64_t to = before.last + 5000000;
+    uint64_t to = before.last + 600000000; /* ahead of the clock until the test ends */
     assert_int_equal(suite->backend->tokens(a->session, true, to, soon(), &after, &error), BK_YES);
     assert_true(after.last >= to);
     party_new_owner(a);

@@ -30,6 +30,13 @@ enum bk_says http2_pump(struct http2 *h, bool would_wait, struct bk_until until,
     return BK_NO;
 }
 
+enum bk_says date_read(struct bk_session *s, struct bk_until until, int64_t *ret_us,
+                       pawl_error *error) {
+    (void)s, (void)until, (void)error;
+    *ret_us = clock_wall_us();
+    return input_size % 2 ? BK_YES : BK_NO;
+}
+
 static bool next_answer(int *ret_status, unsigned char **ret, size_t *ret_size) {
     if (input_size < 3) return false;
     size_t length = (size_t)input[1] << 8 | input[2];

@@ -1,7 +1,8 @@
 # Fuzz targets. In ./check each runs its corpus and some changed copies of it by driver.c; with -Dfuzz=true (clang) each is
 # a libFuzzer program (./check --fuzz SECONDS). A target is one file fuzz_NAME.c and one folder corpus/NAME.
 fuzz_folders = include_directories('../../cli', '../../src/redis', '../../src/etcd')
-fuzz_lockfile = files('../../src/file/lockfile.c', '../../src/file/name.c', '../../src/file/place.c')
+fuzz_lockfile = files('../../src/file/counter_clock.c',
+                      '../../src/file/lockfile.c', '../../src/file/name.c', '../../src/file/place.c')
 fuzz_targets = {
   'about': [[], base_dep],
   'guard': [[], internal_dep],

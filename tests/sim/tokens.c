@@ -31,7 +31,8 @@ enum kind {
     REVERT,
     STORM,
     STEP,
-    LEAP,
+    WRONG_CLOCK, /* one grant while one of the two clocks is wrong */
+    ADVANCE,
     ZRESTART,
     KINDS
 };
@@ -43,6 +44,8 @@ struct rule {
     void (*admit)(struct token_state *, int64_t now_us);
     uint64_t (*grant)(struct token_state *, int64_t now_us);
     int64_t bound_us;
+    /* Chooses between two clocks, or refuses the grant. NULL: the client's clock is trusted. */
+    bool (*choose_time)(uint64_t last, int64_t service_us, int64_t client_us, int64_t *ret_us);
 };
 
 static uint64_t count_grant(struct token_state *s, int64_t now_us) {
@@ -60,12 +63,33 @@ static void ahead_admit(struct token_state *s, int64_t now_us) {
     s->last += UINT64_C(1) << 41;
 }
 
-enum { FILE_RULE, COUNT_RULE, CLOCK_RULE, AHEAD_RULE };
+/* The rules of version 0.1. */
+static void leap_admit(struct token_state *s, int64_t now_us) {
+    s->last += TOKEN_LEAP;
+    clock_admit(s, now_us);
+    s->since = s->last;
+}
+static uint64_t eighth_grant(struct token_state *s, int64_t now_us) {
+    int64_t elapsed_us = now_us - (int64_t)s->since;
+    return clock_grant(s, (int64_t)s->since + elapsed_us / 8);
+}
+
+/* For files, the boot clock takes the place of the service's clock. */
+static bool limit_time(uint64_t last, int64_t steady_us, int64_t wall_us, int64_t *ret_us) {
+    (void)last;
+    *ret_us = token_limit_time(wall_us, steady_us);
+    return true;
+}
+
+enum { FILE_RULE, ETCD_RULE, COUNT_RULE, CLOCK_RULE, AHEAD_RULE, EIGHTH_RULE, LEAP_RULE };
 static const struct rule rules[] = {
-    {"file, etcd: an eighth of the clock", token_admit, token_grant, DAY},
-    {"redis, postgresql: count", token_admit, count_grant, DAY},
-    {"wrong: the clock alone", clock_admit, clock_grant, DAY},
-    {"wrong: 2^41 ahead of the clock", ahead_admit, clock_grant, INT64_C(1) << 43},
+    {"file: the clock, limited by uptime", token_admit, token_grant, DAY, limit_time},
+    {"etcd: the clock, cross-checked", token_admit, token_grant, DAY, token_choose_time},
+    {"redis, postgresql: count", token_admit, count_grant, DAY, NULL},
+    {"wrong: the clock alone", clock_admit, clock_grant, DAY, NULL},
+    {"wrong: 2^41 ahead of the clock", ahead_admit, clock_grant, INT64_C(1) << 43, NULL},
+    {"wrong: an eighth of the clock", leap_admit, eighth_grant, DAY, NULL},
+    {"wrong: count, always adding 2^20", leap_admit, count_grant, DAY, NULL},
 };
 
 /* --- histories --- */
@@ -74,8 +98,10 @@ struct family {
     const char *name;
     int weight[KINDS];
     int64_t gap_low, gap_high, skew, step;
+    bool any_clock_error; /* either clock, in either direction; otherwise the client is ahead */
 };
 #define BASE [GRANT] = 6, [ZGRANT] = 3, [WAIT] = 3
+#define REVERTING [GRANT] = 6, [WAIT] = 4, [REVERT] = 2, [ADVANCE] = 2
 static const struct family families[] = {
     {"lost tail", {BASE, [FAILOVER] = 2, [RESTART] = 1}, 5 * US, 30 * DAY, 50000, 0},
     {"siblings", {BASE, [FAILOVER] = 2, [SIBLING] = 2, [RESTART] = 1}, 5 * US, 30 * DAY, 50000, 0},
@@ -96,8 +122,32 @@ static const struct family families[] = {
     {"restart storm", {BASE, [STORM] = 2, [FAILOVER] = 1, [WIPE] = 1}, 5 * US, 30 * DAY, 50000, 0},
     {"clock steps back", {BASE, [FAILOVER] = 1, [STEP] = 2}, 3 * HOUR, 30 * DAY, 50000, -HOUR},
     {"restarted zombie", {BASE, [FAILOVER] = 2, [ZRESTART] = 1}, 5 * US, 30 * DAY, 50000, 0},
+    {"unseen revert across an advance", {REVERTING}, 5 * US, 30 * DAY, 50000, 0},
+    {"losses within a second", {[GRANT] = 6, [ADVANCE] = 2, [RESTART] = 1, [WIPE] = 2}, 1000, US},
+    {"reverts, a client ahead", {REVERTING, [WRONG_CLOCK] = 3}, 5 * US, 30 * DAY, 50000, 0},
+    {"reverts and restores, either clock wrong",
+     {REVERTING, [WRONG_CLOCK] = 3, [RESTORE] = 1, [WIPE] = 1},
+     5 * US,
+     30 * DAY,
+     50000,
+     0,
+     true},
 };
-enum { TAIL, SIBLINGS, RESTORES, REVERTS, REVERTS_ACROSS, SKEWED, STORMS, STEPS_BACK, ZOMBIE_RESTARTS, FAMILIES };
+enum {
+    TAIL,
+    SIBLINGS,
+    RESTORES,
+    REVERTS,
+    REVERTS_ACROSS,
+    SKEWED,
+    STORMS,
+    STEPS_BACK,
+    ZOMBIE_RESTARTS,
+    ADVANCES,
+    QUICK_LOSSES,
+    CLIENT_AHEAD,
+    ANY_CLOCK_WRONG
+};
 
 static uint64_t random_state;
 
@@ -119,6 +169,8 @@ static int64_t magnitude(int64_t low, int64_t high) {
 struct event {
     enum kind kind;
     int64_t a, lost, life, skew;
+    int64_t client_error_us;
+    int64_t service_error_us;
 };
 #define EVENTS_MAX 1200
 struct history {
@@ -136,6 +188,16 @@ static enum kind draw_kind(const struct family *f) {
     int64_t point = between(0, sum - 1);
     for (int k = 0;; k++)
         if ((point -= f->weight[k]) < 0) return (enum kind)k;
+}
+
+static void add_wrong_clock(struct history *h, const struct family *f) {
+    struct event e = {.kind = WRONG_CLOCK};
+    int64_t error_us = magnitude(13 * HOUR, 3650 * DAY);
+
+    if (f->any_clock_error && between(0, 1)) error_us = -error_us;
+    if (f->any_clock_error && between(0, 1)) e.service_error_us = error_us;
+    else e.client_error_us = error_us;
+    add(h, e);
 }
 
 static void draw_event(struct history *h, const struct family *f, enum kind k) {
@@ -159,6 +221,7 @@ static void draw_event(struct history *h, const struct family *f, enum kind k) {
     case REVERT: e.lost = magnitude(US, 30 * DAY); break;
     case STEP: e.a = between(f->step, 0); break;
     case ZRESTART: e.lost = between(0, 3); break;
+    case WRONG_CLOCK: add_wrong_clock(h, f); return;
     case STORM:
         for (int64_t i = between(2, 12); i > 0; i--) {
             add(h, (struct event){.kind = WAIT, .a = magnitude(2 * US, 15 * US)});
@@ -169,6 +232,7 @@ static void draw_event(struct history *h, const struct family *f, enum kind k) {
     default: break;
     }
     add(h, e);
+    if (f->weight[WRONG_CLOCK] && between(0, 2) == 0) add_wrong_clock(h, f);
     if (k != WAIT && k != STEP) add(h, (struct event){.kind = GRANT, .a = 1});
 }
 
@@ -270,6 +334,30 @@ static void rightful_grant(int64_t count) {
     w.t += 10 * count;
 }
 
+static void wrong_clock_grant(const struct event *e) {
+    struct node *n = w.primary;
+    uint64_t last = n->now.tokens.last;
+    int64_t true_us = w.t + n->offset;
+    int64_t service_us = true_us + e->service_error_us;
+    int64_t client_us = true_us + e->client_error_us;
+    int64_t chosen_us = client_us;
+
+    if (w.rule->choose_time) {
+        if (n->now.id != n->id && !token_clocks_agree(service_us, client_us)) return;
+        if (!w.rule->choose_time(last, service_us, client_us, &chosen_us)) return;
+    }
+
+    /* The documented limit: an old snapshot and a clock that shows its time outvote the truth. */
+    int64_t wrong_us = true_us + e->client_error_us + e->service_error_us;
+    if (last < w.highest && wrong_us < true_us && token_clocks_agree(wrong_us, (int64_t)last) &&
+        !token_clocks_agree(true_us, (int64_t)last))
+        return;
+
+    n->offset += chosen_us - true_us;
+    rightful_grant(1);
+    n->offset -= chosen_us - true_us;
+}
+
 static void zombie_grant(const struct event *e) {
     uint64_t first, last;
     if (w.n_zombies == 0) return;
@@ -328,6 +416,8 @@ static unsigned play(const struct history *h, const struct rule *rule) {
         switch (e->kind) {
         case WAIT: w.t += e->a; break;
         case GRANT: rightful_grant(e->a); break;
+        case WRONG_CLOCK: wrong_clock_grant(e); break;
+        case ADVANCE: w.rule->admit(&w.primary->now.tokens, w.t + w.primary->offset); break;
         case ZGRANT: zombie_grant(e); break;
         case FAILOVER:
         case SIBLING: take_over(e); break;
@@ -362,7 +452,18 @@ static const struct expectation {
     {FILE_RULE, STORMS, RISES | BOUND | HONEST, 0},
     {FILE_RULE, REVERTS, ALL, 0},
     {FILE_RULE, STEPS_BACK, RISES | BOUND | HONEST, 0},
-    {FILE_RULE, REVERTS_ACROSS, BOUND, RISES},
+    {FILE_RULE, REVERTS_ACROSS, ALL, 0},
+    {FILE_RULE, ADVANCES, ALL, 0},
+    {FILE_RULE, QUICK_LOSSES, ALL, 0},
+    {FILE_RULE, CLIENT_AHEAD, ALL, 0},
+    {ETCD_RULE, ADVANCES, ALL, 0},
+    {ETCD_RULE, CLIENT_AHEAD, ALL, 0},
+    {ETCD_RULE, ANY_CLOCK_WRONG, ALL, 0},
+    {COUNT_RULE, QUICK_LOSSES, ALL, 0},
+    {LEAP_RULE, QUICK_LOSSES, 0, RISES},
+    {EIGHTH_RULE, ADVANCES, 0, RISES},
+    {EIGHTH_RULE, CLIENT_AHEAD, 0, RISES | BOUND},
+    {CLOCK_RULE, CLIENT_AHEAD, 0, RISES | BOUND},
     {CLOCK_RULE, TAIL, 0, ZOMBIE | UNIQUE},
     {AHEAD_RULE, TAIL, 0, BOUND},
     {AHEAD_RULE, SIBLINGS, 0, RISES | UNIQUE | HONEST},

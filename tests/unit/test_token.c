@@ -28,7 +28,7 @@ static void test_admit_leaps_when_the_clock_is_behind(void **data) {
     assert_int_equal(s.last, 7 + TOKEN_LEAP);
 }
 
-static void test_grant_rises_and_lags(void **data) {
+static void test_grant_follows_the_clock(void **data) {
     (void)data;
     struct token_state s = {.since = NOW, .last = NOW};
     uint64_t before = NOW;
@@ -39,9 +39,9 @@ static void test_grant_rises_and_lags(void **data) {
         before = token;
     }
     s = (struct token_state){.since = NOW, .last = NOW};
-    assert_int_equal(token_grant(&s, NOW + 8000), NOW + 1000); /* an eighth of the time */
-    assert_int_equal(token_grant(&s, NOW + 8000), NOW + 1001);
-    assert_int_equal(token_grant(&s, NOW - 3600000000), NOW + 1002); /* the clock was set back */
+    assert_int_equal(token_grant(&s, NOW + 8000), NOW + 8000);
+    assert_int_equal(token_grant(&s, NOW + 8000), NOW + 8001);
+    assert_int_equal(token_grant(&s, NOW - 3600000000), NOW + 8002); /* the clock was set back */
     assert_int_equal(s.since, NOW);
 }
 
@@ -50,7 +50,7 @@ static void test_grant_never_passes_the_clock(void **data) {
     struct token_state s = {.since = NOW, .last = NOW};
     for (int64_t hours = 1; hours < 100000; hours *= 3) {
         int64_t now = NOW + hours * 3600000000;
-        assert_true(token_grant(&s, now) < (uint64_t)now);
+        assert_true(token_grant(&s, now) <= (uint64_t)now);
     }
 }
 
@@ -95,7 +95,8 @@ static void test_who_may_lift(void **data) {
         assert_int_equal(token_may_lift(rows[i].to, NOW, &error), rows[i].why ? PAWL_EINVALID : PAWL_OK);
         if (rows[i].why) assert_non_null(strstr(error.text, rows[i].why));
     }
-    assert_int_equal(token_lifted(NOW, NOW, 0), NOW + TOKEN_LEAP);
+    assert_int_equal(token_lifted(NOW, NOW, 0), NOW);
+    assert_int_equal(token_lifted(NOW, NOW - 1, 0), NOW + TOKEN_LEAP);
     assert_int_equal(token_lifted(5, NOW, 0), NOW);
     assert_int_equal(token_lifted(5, NOW, NOW + 1), NOW + 1);
     assert_int_equal(token_lifted(5, -NOW, 0), 5 + TOKEN_LEAP); /* a clock before 1970 */
@@ -134,7 +135,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_admit_starts_at_now),
         cmocka_unit_test(test_admit_leaps_when_the_clock_is_behind),
-        cmocka_unit_test(test_grant_rises_and_lags),
+        cmocka_unit_test(test_grant_follows_the_clock),
         cmocka_unit_test(test_grant_never_passes_the_clock),
         cmocka_unit_test(test_grant_ends_at_2_to_53),
         cmocka_unit_test(test_advance),

@@ -41,7 +41,9 @@ BEGIN
       -- Unlike an advisory lock, this one cannot be held by an unprivileged role.
       LOCK TABLE pawl.meta IN SHARE UPDATE EXCLUSIVE MODE;
       IF (SELECT s.last_value FROM pawl.server s) <> me THEN
-        lifted := setval('pawl.token', greatest(nextval('pawl.token') + 1048576, pawl.clock_us()));
+        lifted := nextval('pawl.token');
+        IF lifted > pawl.clock_us() THEN lifted := lifted + 1048576; END IF;
+        lifted := setval('pawl.token', greatest(lifted, pawl.clock_us()));
         PERFORM setval('pawl.since', lifted);
         PERFORM setval('pawl.server', me);
       END IF;
@@ -68,7 +70,7 @@ BEGIN
   RETURN n;
 END $$;
 
--- ADVANCE: since = last = max(last + 2^20, now, to). setval could go below what others draw meanwhile, so they are shut out
+-- ADVANCE (token.h). setval could go below what others draw meanwhile, so they are shut out
 -- until this is committed. It waits for every open transaction that has drawn, but not for long, since all others wait too.
 CREATE OR REPLACE FUNCTION pawl.advance(to_token bigint DEFAULT 0) RETURNS bigint LANGUAGE plpgsql VOLATILE
 SET lock_timeout = '1s' SET search_path = pg_catalog, pg_temp AS $$
@@ -85,7 +87,9 @@ BEGIN
     RAISE EXCEPTION 'pawl: transactions that took a token are still open: try again, or end them first'
       USING ERRCODE = 'lock_not_available';
   END;
-  lifted := greatest(nextval('pawl.token') + 1048576, pawl.clock_us(), to_token);
+  lifted := nextval('pawl.token');
+  IF lifted > pawl.clock_us() THEN lifted := lifted + 1048576; END IF;
+  lifted := greatest(lifted, pawl.clock_us(), to_token);
   PERFORM setval('pawl.token', lifted);
   PERFORM setval('pawl.since', lifted);
   RETURN lifted;

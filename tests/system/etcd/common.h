@@ -17,6 +17,7 @@
 #include <cmocka.h>
 
 #define TTL_MS 6000
+#define LONG_TTL_MS 120000 /* longer than any wait of a test */
 extern struct server members[3];
 extern char url[512];             /* of the member or members, prefix /locks/ */
 extern const char *const quick[]; /* options: an election within half a second */

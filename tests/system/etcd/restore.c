@@ -2,7 +2,7 @@
 #include "common.h"
 #include <poll.h>
 
-#define HELD_MS 9000
+#define HELD_MS 18000 /* a lease must outlast a restore */
 
 static void test_tokens_rise_over_an_emptied_cluster(void **state) {
     (void)state;
@@ -11,7 +11,7 @@ static void test_tokens_rise_over_an_emptied_cluster(void **state) {
     int64_t before = pawl_token(lock);
     pawl_release(lock, 5000, NULL);
     lock = take(c, "n", 0);
-    assert_in_range(pawl_token(lock) - before, 1, 100); /* nothing happened: it counts */
+    assert_true(pawl_token(lock) > before);
     before = pawl_token(lock);
     pawl_release(lock, 5000, NULL);
     server_kill(&members[0], SIGKILL);
@@ -38,6 +38,9 @@ static void restored(const char *cluster_token) {
     pawl_client *a = client(url, HELD_MS), *b = client(url, HELD_MS);
     pawl_lock *kept = take(a, "kept", 0);
     etcdctl("snapshot save %s/snapshot 2>/dev/null", d);
+    pawl_tokens tokens = PAWL_TOKENS_INIT;
+    for (int i = 0; i < 3; i++) /* the restore undoes these as well */
+        assert_int_equal(pawl_tokens_advance(a, 0, 20000, &tokens, NULL), PAWL_OK);
     pawl_lock *later = take(a, "later", 0), *gone = take(b, "gone", 0);
     int64_t token = pawl_token(gone);
     assert_true(token > pawl_token(kept));
@@ -69,6 +72,38 @@ static void test_restored_under_the_same_cluster_token(void **state) {
 static void test_restored_under_a_new_cluster_token(void **state) {
     (void)state;
     restored("--initial-cluster-token new");
+}
+
+static void granted(pawl_client *c) {
+    pawl_event event = PAWL_EVENT_INIT;
+    struct pollfd p = {.fd = pawl_event_fd(c), .events = POLLIN};
+    assert_int_equal(poll(&p, 1, 20000), 1);
+    assert_int_equal(pawl_next_event(c, &event), 1);
+    assert_int_equal(event.type, PAWL_GRANTED);
+}
+
+static bool is_queued(void *data) { return locks_keys(data) == 2; }
+
+static void test_advance_applies_to_a_queued_waiter(void **state) {
+    (void)state;
+    pawl_client *holder = client(url, LONG_TTL_MS);
+    pawl_client *waiter = client(url, LONG_TTL_MS);
+    pawl_tokens tokens = PAWL_TOKENS_INIT;
+    pawl_lock *lock = take(holder, "n", 20000);
+    pawl_lock *next;
+    int64_t to = pawl_token(lock) + INT64_C(3600000000);
+
+    assert_int_equal(pawl_acquire_start(waiter, "n", NULL, NULL, &next, NULL), PAWL_OK);
+    assert_true(server_until(is_queued, (char *)"/locks/n/", 30000));
+    etcdctl("put elsewhere 1");
+    assert_int_equal(pawl_tokens_advance(holder, to, 20000, &tokens, NULL), PAWL_OK);
+    pawl_release(lock, 20000, NULL);
+
+    granted(waiter);
+    assert_true(pawl_token(next) > to);
+    pawl_release(next, 20000, NULL);
+    pawl_close(holder);
+    pawl_close(waiter);
 }
 
 /* Locks of one do not exclude those of the other: a client that saw one of them takes none in the other. */
@@ -104,14 +139,6 @@ static void write_and_compact(void) {
 static bool two_wait(void *data) {
     (void)data;
     return locks_keys("/locks/n/") == 3;
-}
-
-static void granted(pawl_client *c) {
-    pawl_event event = PAWL_EVENT_INIT;
-    struct pollfd p = {.fd = pawl_event_fd(c), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 20000), 1);
-    assert_int_equal(pawl_next_event(c, &event), 1);
-    assert_int_equal(event.type, PAWL_GRANTED);
 }
 
 static void test_compaction_disturbs_no_waiter(void **state) {
@@ -193,6 +220,7 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_tokens_rise_over_an_emptied_cluster, one, teardown),
         cmocka_unit_test_setup_teardown(test_restored_under_the_same_cluster_token, one, teardown),
         cmocka_unit_test_setup_teardown(test_restored_under_a_new_cluster_token, one, teardown),
+        cmocka_unit_test_setup_teardown(test_advance_applies_to_a_queued_waiter, one, teardown),
         cmocka_unit_test_setup_teardown(test_two_clusters_in_one_url, one, teardown),
         cmocka_unit_test_setup_teardown(test_compaction_disturbs_no_waiter, one, teardown),
         cmocka_unit_test_setup_teardown(test_a_watch_of_ones_own_key_survives_compaction, one, teardown),

@@ -30,6 +30,7 @@ static struct {
     char pending[PENDING][COUNTER_SIZE]; /* written since, oldest first */
     int n_pending;
     int64_t wall_us;
+    int64_t uptime_us;
     bool sync_lies, sync_fails;
     int write_errno;
     uint64_t random;
@@ -63,7 +64,22 @@ static int note_sync(int fd) {
 
 static int64_t virtual_wall(void) { return world.wall_us; }
 
-static const struct counter_io layer = {note_write, note_sync, virtual_wall};
+static int64_t virtual_uptime(void) { return world.uptime_us * 1000; }
+
+static int64_t virtual_kernel(int fd) {
+    (void)fd;
+    return world.wall_us;
+}
+
+static void pass_time(int64_t us) {
+    world.wall_us += us;
+    world.uptime_us += us;
+}
+
+static const struct counter_io layer = {note_write, note_sync, virtual_wall, virtual_uptime,
+                                        virtual_kernel};
+static const struct counter_io virtual_clocks = {pwrite, fdatasync, virtual_wall, virtual_uptime,
+                                                 virtual_kernel};
 static struct counter_io real_io;
 
 #define START_US INT64_C(1790000000000000)
@@ -210,7 +226,7 @@ static void bound_is_synced_before_it_is_used(void **state) {
 
 static void clock_steps_back(void **state) {
     (void)state;
-    counter_io.wall_us = virtual_wall;
+    counter_io = virtual_clocks;
     struct place *place = open_place(0);
     uint64_t first = draw(place), second;
     world.wall_us -= INT64_C(86400) * 365 * 1000000;
@@ -222,7 +238,7 @@ static void clock_steps_back(void **state) {
 
 static void an_absurd_clock_is_refused_at_the_start(void **state) {
     (void)state;
-    counter_io.wall_us = virtual_wall;
+    counter_io = virtual_clocks;
     world.wall_us = INT64_C(946684800000000); /* 2000-01-01 */
     struct place *place = open_place(0);
     pawl_error error = PAWL_ERROR_INIT;
@@ -251,11 +267,65 @@ static void tokens_are_never_far_ahead_of_the_clock(void **state) {
     place_close(place);
 }
 
+static int advance(struct place *place, uint64_t to) {
+    pawl_error error = PAWL_ERROR_INIT;
+    struct bk_tokens tokens;
+    return counter_stand(place, true, to, soon(), &tokens, &error) == BK_YES ? PAWL_OK : error.code;
+}
+
+static void a_clock_excursion_is_not_followed(void **state) {
+    (void)state;
+    counter_io = virtual_clocks;
+    struct place *place = open_place(1);
+    draw(place);
+
+    pass_time(365 * TOKEN_DAY_US);
+    int64_t true_us = world.wall_us;
+    world.wall_us += 30 * TOKEN_DAY_US;
+    assert_in_range(draw(place), true_us, true_us + 1);
+    assert_int_equal(advance(place, 0), PAWL_EUNSAFE);
+
+    world.wall_us = true_us;
+    pass_time(365 * TOKEN_DAY_US);
+    assert_int_equal(draw(place), world.wall_us);
+    place_close(place);
+}
+
+static void an_operator_can_confirm_a_clock_jump(void **state) {
+    (void)state;
+    counter_io = virtual_clocks;
+    struct place *place = open_place(1);
+    draw(place);
+
+    world.wall_us += 30 * TOKEN_DAY_US;
+    assert_int_equal(advance(place, (uint64_t)world.wall_us), PAWL_OK);
+    pass_time(TOKEN_DAY_US);
+    assert_int_equal(draw(place), world.wall_us);
+    place_close(place);
+}
+
+/* Version 0.1 wrote no boot time, and may have left the counter ahead of the clock. */
+static void a_counter_of_the_previous_version_is_continued(void **state) {
+    (void)state;
+    char path[100];
+    counter_io = virtual_clocks;
+    struct place *place = open_place(1);
+    assert_int_equal(advance(place, START_US + 4 * TOKEN_DAY_US), PAWL_OK);
+    uint64_t last = draw(place);
+    place_close(place);
+
+    counter_path(path);
+    assert_int_equal(truncate(path, COUNTER_SIZE), 0);
+    place = open_place(1);
+    assert_int_equal(draw(place), last + 1);
+    place_close(place);
+}
+
 /* --- restores --- */
 
 static void copied_back_from_a_backup(void **state) {
     (void)state;
-    counter_io.wall_us = virtual_wall;
+    counter_io = virtual_clocks;
     struct place *place = open_place(0);
     draw(place);
     assert_int_equal(shell("cp -a %s %s.backup", dir, dir), 0);
@@ -293,14 +363,15 @@ static void put_back_in_place(void **state) {
     (void)state;
     char path[100];
     size_t size;
-    counter_io.wall_us = virtual_wall;
+    counter_io = virtual_clocks;
     struct place *place = open_place(0);
     draw(place);
     counter_path(path);
     char *backup = read_file(path, &size);
     uint64_t last = 0;
     for (int i = 0; i < 1000; i++) {
-        world.wall_us += 20; /* under an eighth of a token a microsecond */
+        pass_time(20);
+        if (i == 500) assert_int_equal(advance(place, 0), PAWL_OK);
         last = draw(place);
     }
     write_file(path, backup, size);
@@ -336,7 +407,8 @@ static void a_damaged_file_is_refused(void **state) {
     draw(place);
     counter_path(path);
     char *good = read_file(path, &size);
-    assert_int_equal(size, COUNTER_SIZE);
+    assert_true(size >= COUNTER_SIZE);
+    size = COUNTER_SIZE; /* the part that the checksum covers */
     for (size_t i = 0; i < size; i++) {
         char bad[COUNTER_SIZE];
         memcpy(bad, good, size);
@@ -435,6 +507,9 @@ int main(void) {
         TEST(clock_steps_back),
         TEST(an_absurd_clock_is_refused_at_the_start),
         TEST(tokens_are_never_far_ahead_of_the_clock),
+        TEST(a_clock_excursion_is_not_followed),
+        TEST(an_operator_can_confirm_a_clock_jump),
+        TEST(a_counter_of_the_previous_version_is_continued),
         TEST(copied_back_from_a_backup),
         TEST(put_back_in_place),
         TEST(a_damaged_file_is_refused),

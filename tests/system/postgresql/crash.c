@@ -66,13 +66,6 @@ static void up_again(struct server *s) {
     if (!server_until(answers, s, 60000)) shell("tail -20 %s/log >&2; false", s->dir);
 }
 
-/* Numbers that run ahead of the clock, as they do after restarts in quick succession, begin there: not at the clock,
- * which alone tells two losses apart. */
-static bool caught_up(void *data) {
-    return number(data, "SELECT count(*) FROM pawl.token WHERE last_value + 1048576 < pawl.clock_us()") == 1;
-}
-static void await_clock(struct server *s) { assert_true(server_until(caught_up, s, 60000)); }
-
 /* A backend is killed: the server ends all others and recovers what is on disk. It is the same server still: nothing is
  * admitted anew, so only what was flushed keeps a number from being given twice. */
 static int64_t rises_over_a_killed_backend(const char *parameters) {
@@ -129,13 +122,11 @@ static void copy(const char *from, const char *to) {
 static void test_restored_snapshot(void **state) {
     (void)state;
     token(&primary, "");
-    await_clock(&primary);
     server_kill(&primary, SIGINT);
     copy("data", "copy");
     server_run(&primary);
     int64_t last = 0;
     for (int i = 0; i < 50; i++) last = token(&primary, "");
-    await_clock(&primary);
     server_kill(&primary, SIGINT);
     copy("copy", "data");
     server_run(&primary);
@@ -155,8 +146,6 @@ static void test_restored_dump(void **state) {
     int64_t last = sql_number(c, "SELECT pawl.next_token()");
     shell("pg_dump %s dumped > '%s/dump'", where, primary.dir);
     for (int i = 0; i < 50; i++) last = sql_number(c, "SELECT pawl.next_token()");
-    while (!sql_number(c, "SELECT (pawl.clock_us() > %lld)::int", (long long)last + 1048576)) {
-    }
     sql_does(c, "SET client_min_messages = warning; DROP SCHEMA pawl CASCADE");
     shell("psql -q -v ON_ERROR_STOP=1 %s -d dumped -f '%s/dump' >/dev/null", where, primary.dir);
     assert_true(sql_number(c, "SELECT last_value FROM pawl.token") < last);
@@ -164,8 +153,6 @@ static void test_restored_dump(void **state) {
     int64_t first = sql_number(fresh, "SELECT pawl.next_token()"), second = sql_number(c, "SELECT pawl.next_token()");
     assert_true(first > last);
     assert_true(second > first); /* a session that was there before, too */
-    while (!sql_number(c, "SELECT (pawl.clock_us() > %lld)::int", (long long)second + 1048576)) {
-    }
     PQfinish(c);
     PQfinish(fresh);
     free(server_sql(primary.port, "DROP DATABASE dumped WITH (FORCE)"));
@@ -221,7 +208,6 @@ static void test_two_siblings_promoted_in_turn(void **state) {
     int64_t old = 0, first, second;
     for (int i = 0; i < 100; i++) old = token(&primary, "");
     assert_true(number(&siblings[0], "SELECT last_value FROM pawl.token") < old); /* missed */
-    await_clock(&primary);
     promote(&siblings[0]);
     first = token(&siblings[0], "");
     assert_true(first > old);

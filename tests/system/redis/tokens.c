@@ -89,9 +89,11 @@ static void counts_on(struct probe *p) {
     assert_int_equal(grant(p), before + 1);
 }
 
+/* A discontinuity was detected: the counter restarted at the clock. */
 static void leaps(struct probe *p) {
-    uint64_t before = last;
-    assert_true(grant(p) > before + TOKEN_LEAP / 2);
+    int64_t before_us = clock_wall_us();
+    uint64_t token = grant(p);
+    assert_in_range(token, before_us, clock_wall_us());
 }
 
 static void again(struct probe *p) {
@@ -199,10 +201,10 @@ static void test_counted_without_a_look(void **state) {
         flip();
         proxy_delay(proxy, PROXY_TO_SERVER, 50); /* it comes too late to be believed */
         command(&a, "CONFIG RESETSTAT");
-        uint64_t before = last;
+        uint64_t promoted_us = (uint64_t)clock_wall_us();
         probe_name(&p, "n");
         assert_int_equal(probe_take(&p, false), BK_YES);
-        assert_true(p.grant.token > before + TOKEN_LEAP / 2);
+        assert_true(p.grant.token > promoted_us);
         last = p.grant.token;
         char *info = server_redis(a.port, "INFO commandstats"), *calls = strstr(info, "cmdstat_evalsha:calls=");
         takes = calls ? atoll(calls + strlen("cmdstat_evalsha:calls=")) : 0;
@@ -225,9 +227,10 @@ static void test_handed_over_without_a_look(void **state) {
     probe_name(&waiter, "n");
     assert_int_equal(probe_take(&waiter, true), BK_NO);
     flip();
+    uint64_t promoted_us = (uint64_t)clock_wall_us();
     assert_int_equal(probe_release(&at_a), BK_YES);
     assert_int_equal(probe_take(&waiter, true), BK_YES);
-    assert_true(waiter.grant.token > at_a.grant.token + TOKEN_LEAP / 2);
+    assert_true(waiter.grant.token > promoted_us);
     last = waiter.grant.token;
     assert_int_equal(probe_take(&waiter, true), BK_YES); /* a repeat is told the same */
     assert_int_equal(waiter.grant.token, last);
@@ -278,13 +281,6 @@ static void test_backlog_forgotten(void **state) {
     probe_close(&p);
 }
 
-/* The rule needs the clock to have passed the last number: a second for two events, since each adds 2^20 microseconds.
- */
-static bool clock_passed_last(void *data) {
-    (void)data;
-    return clock_wall_us() > (int64_t)last;
-}
-
 static void test_chained_failover(void **state) {
     (void)state;
     struct probe at_b, at_c;
@@ -304,7 +300,6 @@ static void test_chained_failover(void **state) {
     leaps(&at_b);
     grants(&at_b, 50);
     server_kill(&b, SIGKILL);
-    assert_true(server_until(clock_passed_last, NULL, 10000));
     probe_ready(&at_c, "%s", c.url);
     grant(&at_c);
     counts_on(&at_c);
