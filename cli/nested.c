@@ -106,11 +106,38 @@ static char *where_it_lives(const char *url) {
     return spelled;
 }
 
+/* Appends the variables with which libpq completes a PostgreSQL URL: they select the database. */
+static bool append_libpq_variables(const char *text, char *ret, size_t size) {
+    struct url *url;
+    if (strncmp(text, "postgres", 8) != 0 || url_parse(text, &url, NULL)) return true;
+
+    bool has_host = url->n_hosts > 0;
+    bool has_port = has_host && url->hosts[0].port;
+    bool has_database = url->authority && *url->path;
+    const char *values[] = {
+        has_host ? NULL : getenv("PGHOST"),
+        has_port ? NULL : getenv("PGPORT"),
+        has_database ? NULL : getenv("PGDATABASE"),
+        has_database || getenv("PGDATABASE") ? NULL : getenv("PGUSER"),
+        has_port && has_database ? NULL : getenv("PGSERVICE"),
+        getenv("PGHOSTADDR"),
+    };
+    url_free(url);
+
+    bool fits = true;
+    for (size_t i = 0; i < sizeof values / sizeof *values && fits; i++)
+        if (values[i])
+            fits = url_escape(ret, size, "+", 1, "+") &&
+                   url_escape(ret, size, values[i], strlen(values[i]), "/._-");
+    return fits;
+}
+
 /* "URL,NAME", escaped; both are kept apart by the comma, which escaping removes from them. */
 static bool lock_identity(const struct run_options *options, char *ret, size_t size) {
     char *shown = where_it_lives(options->common.url);
     *ret = 0;
-    bool fits = shown && url_escape(ret, size, shown, strlen(shown), ":/._-@") && strlen(ret) + 2 < size;
+    bool fits = shown && url_escape(ret, size, shown, strlen(shown), ":/._-@") &&
+                append_libpq_variables(options->common.url, ret, size) && strlen(ret) + 2 < size;
     if (fits) {
         strcat(ret, ",");
         fits = url_escape(ret, size, options->name, strlen(options->name), ":/._-@");

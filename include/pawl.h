@@ -12,7 +12,7 @@
  * Threads      Any thread may call any function at any time, but nobody may use a lock once its pawl_release has begun, nor a
  *              client or its locks once pawl_close or pawl_forget has begun.
  * NULL         pawl_close, pawl_forget and pawl_release accept it and do nothing. A NULL url or name is PAWL_EINVALID.
- * Side effects None: no output, no signal handler, no environment variables (but OpenSSL and the resolver read theirs). */
+ * Side effects None: no output, no signal handler, no environment variables (but libpq, OpenSSL and the resolver read theirs). */
 #ifndef PAWL_H
 #define PAWL_H
 #include <stddef.h>

@@ -142,12 +142,12 @@ static PGconn *start_connection(const struct bk *bk, const struct target *target
     snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(bk->ttl_ms / 3000, 1));
     snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(bk->ttl_ms * 2 / 3, 1000));
 
+    /* No application name: PgBouncer would pass it on to later clients that set none. */
     const struct setting overrides[] = {
         {"host", target->host},
         {"hostaddr", target->address},
         {"port", target->port},
         {"client_encoding", "UTF8"},
-        {"fallback_application_name", "pawl"},
         {"keepalives", "1"},
         {"keepalives_idle", idle_s},
         {"keepalives_interval", "1"},

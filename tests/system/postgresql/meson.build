@@ -15,6 +15,10 @@ if 'postgresql' in get_option('backends')
     test(name, executable(name == 'postgresql' ? 'postgresql_system' : name, sources, dependencies: postgresql_test_deps),
          depends: postgresql_module, suite: 'system', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 480)
   endforeach
+  test('postgresql_pooler',
+       executable('postgresql_pooler', 'pooler.c', 'sql.c', dependencies: postgresql_test_deps),
+       depends: [postgresql_module, pawl], suite: 'system', protocol: 'tap', timeout: 480,
+       env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_BIN=' + pawl.full_path()])
   test('postgresql_bars', executable('postgresql_bars', 'bars.c', 'sql.c', bars, dependencies: postgresql_test_deps + [jansson]),
        depends: [postgresql_module, pawl_lab], suite: 'system', protocol: 'tap', is_parallel: false, timeout: 240,
        env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_LAB=' + pawl_lab.full_path()])
