@@ -65,7 +65,7 @@ conda_packages() (
     if [ "$(cat "$prefix/specs" 2>/dev/null)" != "$*" ]; then
         command -v micromamba >/dev/null || exit 77
         rm -rf "$prefix"
-        micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "$@" \
+        timeout 300 micromamba create -q -y -p "$prefix" --override-channels -c conda-forge "$@" \
             </dev/null >&2 || exit 1
         printf '%s' "$*" >"$prefix/specs"
     fi
