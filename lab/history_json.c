@@ -61,7 +61,8 @@ static const char *outcome_name(int i) { return history_outcome_name((enum histo
 static int read_event(const struct place *p, json_t *o, struct history_event *e) {
     const char *key;
     json_t *value;
-    int what, outcome;
+    int what = 0;
+    int outcome = 0;
     if (!json_is_object(o)) return BAD(p, "%s:%" PRIu64 ": not a JSON object", p->file, p->line);
     json_object_foreach(o, key, value) {
         size_t i = 0;

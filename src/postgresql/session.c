@@ -96,12 +96,13 @@ static enum bk_says check_server(struct bk_session *s, enum how how, struct bk_u
 
 /* Writes a query that returns the SQL to restore `settings` and synchronous_commit. */
 static void write_restore_query(FILE *file, const struct setting settings[]) {
-    fputs("SELECT pg_catalog.string_agg(pg_catalog.format("
-          "CASE WHEN source OPERATOR(pg_catalog.=) 'session' "
-          "THEN 'SELECT pg_catalog.set_config(%L, %L, false)' ELSE 'RESET %I' END, "
-          "name, setting), ';') "
-          "FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) ANY ('{synchronous_commit",
-          file);
+    static const char start[] =
+        "SELECT pg_catalog.string_agg(pg_catalog.format("
+        "CASE WHEN source OPERATOR(pg_catalog.=) 'session' "
+        "THEN 'SELECT pg_catalog.set_config(%L, %L, false)' ELSE 'RESET %I' END, "
+        "name, setting), ';') "
+        "FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) ANY ('{synchronous_commit";
+    fputs(start, file);
     for (; settings->name; settings++) fprintf(file, ",%s", settings->name);
     fputs("}')", file);
 }
@@ -109,9 +110,8 @@ static void write_restore_query(FILE *file, const struct setting settings[]) {
 static void write_set_commands(FILE *file, const struct setting settings[]) {
     for (; settings->name; settings++)
         if (settings->value) fprintf(file, "SET %s = %s;", settings->name, settings->value);
-    fputs("SELECT set_config('synchronous_commit', 'on', false) "
-          "WHERE current_setting('synchronous_commit') = 'off'",
-          file);
+    fprintf(file, "SELECT set_config('synchronous_commit', 'on', false) "
+                  "WHERE current_setting('synchronous_commit') = 'off'");
 }
 
 static enum bk_says run_generated(struct bk_session *s,
