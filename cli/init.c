@@ -9,7 +9,7 @@ static const char usage[] =
     "\n"
     "Prepares a service for locks. It is safe to repeat. Only two services need it:\n"
     "\n"
-    "  postgresql:  installs the schema `pawl`\n"
+    "  postgresql:  installs or upgrades the schema `pawl`, and sets its privileges\n"
     "  redlock:     gives a vote to instances that are new or have lost their data\n"
     "\n"
     "      --print       print the SQL instead of running it, for psql or a migration tool\n"
@@ -18,7 +18,8 @@ static const char usage[] =
     "  -w, --wait 30s    how long to wait for the service to answer\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 0 done, or nothing to do; 119 refused (redlock: a majority lost its data); 120 unreachable or denied\n"
+    "Exit: 0 done, or nothing to do; 119 refused (postgresql: another role owns the schema;\n"
+    "redlock: a majority lost its data); 120 unreachable or denied\n"
     "(redlock: or done, but there is no quorum yet); 125 failed.\n";
 
 int cmd_init(int argc, char **argv) {

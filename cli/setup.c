@@ -267,7 +267,8 @@ static void postgresql_rights(const struct url *url, char ret[SETUP_TEXT]) {
              "CREATE ROLE %s LOGIN PASSWORD 'PASSWORD';\n"
              "GRANT CONNECT ON DATABASE %s TO %s;\n"
              "REVOKE USAGE ON SCHEMA pawl FROM PUBLIC;\n"
-             "GRANT USAGE ON SCHEMA pawl TO %s;",
+             "GRANT USAGE ON SCHEMA pawl TO %s;\n"
+             "-- Only if the role uses guards: pawl guard install OWNER_URL --grant ROLE",
              role, base, role, role);
 }
 

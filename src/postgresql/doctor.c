@@ -19,10 +19,21 @@ enum column {
     SSL,
     LOCAL,
     MIGHTY,
-    SEQUENCE
+    SEQUENCE,
+    SUBSCRIPTIONS,
+    EXCESS_PRIVILEGES,
+    GUARD_ROLES
 };
 
 static const char question_text[] =
+    /* Catalogs only: with token=off the schema may be missing, or untrusted. */
+    "WITH grants AS (SELECT coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC') AS role, "
+    "privilege_type AS privilege, object FROM pg_namespace n, LATERAL ("
+    "SELECT 'the schema' AS object, nspacl AS acl "
+    "UNION ALL SELECT relname, relacl FROM pg_class WHERE relnamespace = n.oid "
+    "UNION ALL SELECT proname, coalesce(proacl, acldefault('f', proowner)) FROM pg_proc "
+    "WHERE pronamespace = n.oid) objects, aclexplode(acl) "
+    "WHERE nspname = 'pawl' AND grantee NOT IN (nspowner, grantor)) "
     "SELECT current_setting('server_version'), "
     "(SELECT count(*) FROM pg_stat_replication), current_setting('synchronous_standby_names'), "
     "used, most, "
@@ -40,7 +51,14 @@ static const char question_text[] =
     "rolname = session_user), "
     "(SELECT 'INCREMENT ' || seqincrement || ' CACHE ' || seqcache || CASE WHEN seqcycle THEN ' CYCLE' ELSE '' END "
     "FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace n ON n.oid = relnamespace "
-    "WHERE nspname = 'pawl' AND relname = 'token') "
+    "WHERE nspname = 'pawl' AND relname = 'token'), "
+    "(SELECT string_agg(quote_ident(subname), ', ') FROM pg_subscription "
+    "WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())), "
+    "(SELECT string_agg(format('%s has %s on %s', role, privilege, object), ', ') FROM grants "
+    "WHERE privilege IN ('CREATE', 'TRIGGER') "
+    "OR privilege IN ('INSERT', 'UPDATE', 'DELETE', 'TRUNCATE') AND object <> 'refusal' "
+    "OR role = 'PUBLIC' AND object IN ('guard', 'guard_step', 'guarded', 'refusal')), "
+    "(SELECT string_agg(DISTINCT role, ', ') FROM grants WHERE object = 'guard_step') "
     /* of the server, the database and the role: the one with the least room; all roles may see these counts */
     "FROM (SELECT used, most FROM (SELECT (SELECT sum(numbackends) FROM pg_stat_database) AS used, "
     "current_setting('max_connections')::int8 - current_setting('superuser_reserved_connections')::int8 - "
@@ -110,6 +128,31 @@ static void numbers(const struct looking *l, const struct bk *bk) {
          "ALTER SEQUENCE pawl.token INCREMENT 1 CACHE 1 NO CYCLE");
 }
 
+static void check_subscriptions(const struct looking *l, const struct bk *bk) {
+    const char *names = text(l, SUBSCRIPTIONS);
+    tell(l, "P12", bad(bk->tokens && *names, PAWL_LEVEL_WARNING), "subscriptions",
+         *names ? names : "none",
+         "logical replication does not keep the token counter up to date, so tokens can fall when "
+         "clients move to this database",
+         "at cutover, stop the clients, read the last token with pawl token show OLD_URL, "
+         "and run pawl token advance NEW_URL --to TOKEN");
+}
+
+static void check_privileges(const struct looking *l) {
+    char observed[288];
+    const char *excess = text(l, EXCESS_PRIVILEGES);
+    snprintf(observed, sizeof observed, "%.200s%s", *excess ? excess : "no more than needed",
+             strlen(excess) > 200 ? "..." : "");
+    tell(l, "P13", bad(*excess, PAWL_LEVEL_WARNING), "privileges", observed,
+         "these roles can read or change guarded data, or lower tokens",
+         "as the owner of schema pawl, run pawl init URL, then REVOKE what is still listed");
+
+    const char *roles = text(l, GUARD_ROLES);
+    snprintf(observed, sizeof observed, "the schema's owner%s%.200s",
+             *roles ? " and " : " only; add a role with pawl guard install URL --grant ROLE", roles);
+    tell(l, "P14", PAWL_LEVEL_FINE, "guard access", observed, "", "");
+}
+
 /* What the URL gives up. */
 static void choices(const struct looking *l, const struct bk *bk) {
     bool gives_up = !bk->tokens || !bk->flush || bk->pooler;
@@ -159,6 +202,8 @@ enum bk_says look_doctor(struct bk_session *s, bk_find *find, void *data, struct
          "ALTER ROLE ... SET ... for the role that locks; limits may stay if its locks are shorter");
     way_there(&l);
     choices(&l, s->bk);
+    check_subscriptions(&l, s->bk);
+    check_privileges(&l);
     pawl_error own = PAWL_ERROR_INIT;
     says = session_exclusion(s, until, &own);
     bool pretends = own.code == PAWL_EUNSAFE, seen_it = says == BK_YES || pretends;

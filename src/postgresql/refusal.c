@@ -35,14 +35,26 @@ static const struct {
     {"08", PAWL_EUNREACHABLE, NULL},
 };
 
+/* Whether a word of `message` is in `names`, which has a space before and after each name. */
+static bool mentions(const char *message, const char *names) {
+    while (*message) {
+        char word[80];
+        int length = (int)strspn(message, "abcdefghijklmnopqrstuvwxyz0123456789_");
+        snprintf(word, sizeof word, " %.*s ", length, message);
+        if (strstr(names, word)) return true;
+        message += length ? length : 1;
+    }
+    return false;
+}
+
 /* The server names the object only in its message, which may be translated. */
 static const char *permission_advice(const char *message) {
-    if (strstr(message, "advance") || strstr(message, "guard_reset") || strstr(message, "protect"))
+    if (mentions(message, " advance guard_reset protect "))
         return "connect as the owner of schema pawl";
-    if (strstr(message, "guard") || strstr(message, "seal") || strstr(message, "mark"))
+    if (mentions(message, " fence guard guard_step guarded "))
         return "guards need a grant; as the owner of schema pawl, run "
                "pawl guard install URL --grant ROLE, or SELECT pawl.grant_guard('ROLE')";
-    if (strstr(message, "pawl") || strstr(message, "meta") || strstr(message, "admit"))
+    if (mentions(message, " admit meta pawl take token "))
         return "locks need GRANT USAGE ON SCHEMA pawl (see pawl doctor --acl), and guards "
                "pawl guard install URL --grant ROLE; after a restore, run pawl init URL";
     return NULL;

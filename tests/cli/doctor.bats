@@ -278,7 +278,7 @@ start_redis() { # OPTION...: another one, on $port, in the directory own
     [ "${lines[1]}" = 'GRANT CONNECT ON DATABASE "d"";--" TO "a""b";' ]
     [ "${lines[2]}" = 'REVOKE USAGE ON SCHEMA pawl FROM PUBLIC;' ]
     [ "${lines[3]}" = 'GRANT USAGE ON SCHEMA pawl TO "a""b";' ]
-    [ "$(pawl doctor --acl postgresql://postgres@h/ | tail -1)" = 'GRANT USAGE ON SCHEMA pawl TO "app";' ]
+    [ "$(pawl doctor --acl postgresql://postgres@h/ | sed -n 4p)" = 'GRANT USAGE ON SCHEMA pawl TO "app";' ]
 }
 
 @test "--acl: prefixes, users and directories are quoted for the shell, or escaped for a pattern of Redis" {

@@ -72,6 +72,12 @@ reload() { # SETTING VALUE
     sql "ALTER ROLE app SET idle_session_timeout = '10s'" # not inside a transaction; and pawl run puts it aside
     planted "postgresql: (nothing: the role ends sessions that rest)" ""
     sql "ALTER ROLE app RESET ALL"
+    sql "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = false, slot_name = NONE)"
+    planted "postgresql: a logical replica" "P12 warning"
+    sql "DROP SUBSCRIPTION s"
+    sql "SELECT pawl.grant_guard('public')"
+    planted "postgresql: every role may use guards" "P13 warning"
+    sql "SELECT pawl.revoke_guard('public')"
     planted "postgresql: token=off" "+P08 warning" "$PAWL_URL?token=off"
     planted "postgresql: flush=off" "P08 warning" "$PAWL_URL?flush=off"
     planted "postgresql: pooler=session" "P08 warning" "$PAWL_URL?pooler=session"

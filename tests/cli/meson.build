@@ -75,6 +75,10 @@ if guard_servers.length() > 0
        env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()], timeout: 600)
 endif
 if 'postgresql' in get_option('backends')
+  test('cli_postgresql_schema', with_server,
+       args: ['postgresql', 'wal_level', 'logical', '--', bats.full_path(), '--tap', files('postgresql_schema.bats')],
+       suite: 'cli', protocol: 'tap', depends: [pawl, postgresql_module],
+       env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
   test('cli_doctor_postgresql', with_server, args: ['postgresql', 'fsync', 'on', '--', bats.full_path(), '--tap', files('doctor_postgresql.bats')],
        suite: 'cli', protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
 endif

@@ -33,7 +33,12 @@ BEGIN
   END IF;
 
   IF schema_is_new THEN
-    CREATE SCHEMA pawl; -- fails if another role has created it since the query above
+    BEGIN
+      CREATE SCHEMA pawl;
+    EXCEPTION WHEN duplicate_schema OR unique_violation THEN
+      RAISE EXCEPTION 'pawl: another session has just created schema pawl'
+        USING ERRCODE = 'PW009', HINT = 'Check who owns it, then try again.';
+    END;
     SELECT oid, nspowner INTO schema_id, schema_owner FROM pg_namespace WHERE nspname = 'pawl';
   ELSIF NOT EXISTS (SELECT FROM pg_roles caller, pg_roles owner
                     WHERE caller.rolname = installer AND owner.oid = schema_owner

@@ -87,20 +87,59 @@ $$ SELECT string_agg(DISTINCT CASE WHEN l.pid IS NULL THEN format('the prepared 
      AND l.objsubid = CASE WHEN id IS NULL THEN 2 ELSE 1 END
      AND l.classid::bigint = coalesce(id >> 32, class) & 4294967295 AND l.objid::bigint = coalesce(id, obj) & 4294967295 $$;
 
--- What makes a lock of the transaction worthless is refused: a snapshot that is older than the lock, and a transaction that
--- ends with this very statement (autocommit, or a pooler in statement mode: then it began when the statement did, and the
--- statement is the whole query; in the extended protocol it began with an earlier message, and this is not seen).
+-- A lock is useless if its transaction ends with the statement that acquired it (autocommit).
+-- With the extended protocol, a function cannot tell whether BEGIN came first. A deferred trigger
+-- can: COMMIT is a statement of its own, while autocommit happens outside of any statement.
+-- This table exists only to queue that trigger, and is always empty.
+CREATE UNLOGGED TABLE IF NOT EXISTS pawl.commit_check (statement_start timestamptz NOT NULL)
+  WITH (vacuum_truncate = false);
+
+CREATE OR REPLACE FUNCTION pawl.refuse_autocommit() RETURNS trigger LANGUAGE plpgsql
+SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  IF current_query() IS NULL AND statement_timestamp() = NEW.statement_start THEN
+    RAISE EXCEPTION 'pawl: no transaction is open here: the lock would end with this statement'
+      USING ERRCODE = 'PW007', HINT = 'Turn autocommit off, or run BEGIN first.';
+  END IF;
+  RETURN NULL;
+END $$;
+
+IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = 'pawl.commit_check'::regclass) THEN
+  CREATE CONSTRAINT TRIGGER refuse_autocommit AFTER INSERT ON pawl.commit_check
+    INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION pawl.refuse_autocommit();
+END IF;
+
+CREATE OR REPLACE FUNCTION pawl.check_at_commit() RETURNS void LANGUAGE plpgsql SECURITY DEFINER
+SET search_path = pg_catalog, pg_temp SET enable_seqscan = off AS $$
+DECLARE
+  inserted tid;
+BEGIN
+  INSERT INTO pawl.commit_check VALUES (statement_timestamp()) RETURNING ctid INTO inserted;
+  DELETE FROM pawl.commit_check WHERE ctid = inserted;
+END $$;
+
+-- Whether the client's query is a single statement that calls a lock function itself. A script or
+-- a function of the application can do its work under the lock without BEGIN.
+CREATE OR REPLACE FUNCTION pawl.is_direct_call() RETURNS boolean LANGUAGE plpgsql
+SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  literal_or_comment CONSTANT text :=
+    $r$\m[eE]'([^'\\]|\\.|'')*'|'[^']*'|--[^\n]*|/\*([^*]|\*+[^*/])*\*+/$r$;
+  code text := regexp_replace(current_query(), literal_or_comment, '', 'g');
+BEGIN
+  RETURN code !~ ';\s*\S' AND code ~* 'pawl"?\s*\.\s*"?(try_)?lock(_shared)?"?\s*\(';
+END $$;
+
+-- Refuses a snapshot that may be older than the lock, and autocommit with the simple protocol,
+-- where the transaction and the statement start at the same time.
 CREATE OR REPLACE FUNCTION pawl.check_transaction() RETURNS void LANGUAGE plpgsql VOLATILE
 SET search_path = pg_catalog, pg_temp AS $$
-DECLARE -- without texts and comments, in which a ; ends no statement
-  q text := regexp_replace(current_query(), $r$\m[eE]'([^'\\]|\\.|'')*'|'[^']*'|--[^\n]*|/\*([^*]|\*+[^*/])*\*+/$r$, '', 'g');
 BEGIN
   IF current_setting('transaction_isolation') NOT LIKE 'read%' THEN
     RAISE EXCEPTION 'pawl: take the lock in READ COMMITTED: the snapshot of this transaction may be older than the lock'
       USING ERRCODE = 'PW005', HINT = 'BEGIN ISOLATION LEVEL READ COMMITTED; or lock outside of the transaction: pawl run, pawl_acquire.';
   END IF;
-  IF transaction_timestamp() = statement_timestamp() AND q !~ ';\s*\S'
-     AND q ~* 'pawl"?\s*\.\s*"?(try_)?lock(_shared)?"?\s*\(' THEN
+  IF transaction_timestamp() = statement_timestamp() AND pawl.is_direct_call() THEN
     RAISE EXCEPTION 'pawl: no transaction is open here: the lock would end with this statement' USING ERRCODE = 'PW007',
       HINT = 'BEGIN first; if a pooler stands between, it must be in transaction mode.';
   END IF;
@@ -111,6 +150,7 @@ END $$;
 CREATE OR REPLACE FUNCTION pawl.take(name text, wait interval, key text, shared boolean) RETURNS bigint
 LANGUAGE plpgsql VOLATILE AS $$
 DECLARE id bigint; class integer; obj integer; before pg_catalog.text; ms double precision;
+  token bigint;
 BEGIN
   IF pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.<>) 'read committed' OR pg_catalog.transaction_timestamp() OPERATOR(pg_catalog.=) pg_catalog.statement_timestamp() THEN
     PERFORM pawl.check_transaction();
@@ -130,7 +170,15 @@ BEGIN
       END;
     END IF;
   END IF;
-  RETURN pawl.next_token();
+  token := pawl.next_token();
+
+  -- pg_cursors lists the running statement only if it came through the extended protocol.
+  IF pg_catalog.current_query() OPERATOR(pg_catalog.~~*) '%lock%'::pg_catalog.text THEN
+    IF EXISTS (SELECT FROM pg_catalog.pg_cursors) AND pawl.is_direct_call() THEN
+      PERFORM pawl.check_at_commit();
+    END IF;
+  END IF;
+  RETURN token;
 END $$;
 
 CREATE OR REPLACE FUNCTION pawl.busy(name text, key text) RETURNS bigint LANGUAGE plpgsql VOLATILE

@@ -10,8 +10,9 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT oid, 'FUNCTION ' || oid::regprocedure, 'f', proowner, proacl,
     CASE
       WHEN proname IN ('admit', 'busy', 'check_at_commit', 'check_transaction', 'clock_us',
-                       'holders', 'identity', 'key', 'lock', 'lock_shared', 'next_token',
-                       'take', 'try_lock', 'try_lock_shared', 'try_xact_lock', 'wait', 'xact_lock')
+                       'holders', 'identity', 'is_direct_call', 'key', 'lock', 'lock_shared',
+                       'next_token', 'take', 'try_lock', 'try_lock_shared', 'try_xact_lock', 'wait',
+                       'xact_lock')
         THEN 'lock'
       WHEN proname IN ('guard', 'guard_step')
         THEN 'guard'
