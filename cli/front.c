@@ -331,6 +331,7 @@ static void take_over(struct front *f, const char *reason) {
     struct run_result *result = &f->shared->result;
     int was = phase(f);
     bool holds_lock = f->run->guard_only || (f->n_fds > 0 && f->closed_ns == INT64_MAX);
+    kill(f->holder, SIGKILL);
     kill_tree(f, holds_lock);
 
     if (result->outcome != OUTCOME_LOST) { /* otherwise the supervisor recorded the first cause */

@@ -526,7 +526,7 @@ static void drop_command(const struct holder *h) {
 static void set_up(struct holder *h) {
     sigset_t chld;
     prctl(PR_SET_CHILD_SUBREAPER, 1);
-    prctl(PR_SET_NAME, "pawl-holder"); /* killall of one name should not hit both watchers */
+    prctl(PR_SET_NAME, SUPERVISOR_NAME); /* killall of one name should not hit both watchers */
     h->front_fd = pidfd_open(h->run->front, 0);
     if (h->front_fd < 0 || getppid() != h->run->front) _exit(0);
     int error = child_fork(h->run, &h->child);

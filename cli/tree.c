@@ -148,6 +148,19 @@ static bool ignores_signal(pid_t pid, int sig) {
     return line && (strtoull(line + strlen(key), NULL, 16) >> (sig - 1) & 1);
 }
 
+/* The supervisor of a nested pawl must outlive its job, or the inner lock would be free too early.
+ * It kills that job itself once its frontend is dead, so it only needs to be running. */
+static int kill_signal_for(pid_t pid) {
+    char name[16];
+    if (!process_state(pid, NULL, NULL, NULL, name) || strcmp(name, SUPERVISOR_NAME) != 0)
+        return SIGKILL;
+
+    struct list children = {0};
+    add_children(&children, pid);
+    free(children.at);
+    return children.n ? SIGCONT : SIGKILL;
+}
+
 static size_t signal_all(pid_t root, int sig, struct job_signal job) {
     struct tree_entry *entries;
     size_t n = tree_list(root, &entries);
@@ -158,7 +171,8 @@ static size_t signal_all(pid_t root, int sig, struct job_signal job) {
         if (fd < 0) continue;
 
         bool in_job = job.number && getpgid(pid) == job.group && !ignores_signal(pid, job.number);
-        if (!in_job) pidfd_send_signal(fd, sig, NULL, 0);
+        if (sig == SIGKILL) pidfd_send_signal(fd, kill_signal_for(pid), NULL, 0);
+        else if (!in_job) pidfd_send_signal(fd, sig, NULL, 0);
         else if (!job.delivered) pidfd_send_signal(fd, job.number, NULL, 0);
         if (sig != SIGKILL) pidfd_send_signal(fd, SIGCONT, NULL, 0);
         close(fd);
@@ -195,7 +209,7 @@ static pid_t kill_children(void) {
 
     /* A direct child keeps its pid until we reap it: no pidfd is needed. */
     for (size_t i = 0; i < list.n; i++)
-        if (kill(list.at[i].pid, SIGKILL) == 0) spared = 0;
+        if (kill(list.at[i].pid, kill_signal_for(list.at[i].pid)) == 0) spared = 0;
 
     free(list.at);
     return spared;

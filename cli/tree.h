@@ -10,6 +10,8 @@
 #include <stdint.h>
 #include <sys/types.h>
 
+#define SUPERVISOR_NAME "pawl-holder"
+
 struct tree_entry {
     pid_t pid, parent;
 };

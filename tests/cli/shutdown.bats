@@ -187,6 +187,21 @@ EOF
     done
 }
 
+@test "an inner lock outlasts its job when an outer pawl run is killed" {
+    without_kill=(setpriv --bounding-set -kill --inh-caps -kill)
+    "${without_kill[@]}" setpriv --reuid 65534 true || skip "needs root"
+    chmod 777 .
+    chmod 644 worker
+
+    # A worker that cannot be killed makes the order observable.
+    for inner in "run n" "guard exec sqlite:guard.db r --lock n --token 1 --"; do
+        start "${without_kill[@]}" "$PAWL" run outer "$PAWL" $inner \
+            sh -c 'setpriv --reuid 65534 perl worker; true'
+        kill -KILL "$job"
+        runs_after_worker $inner
+    done
+}
+
 @test "guard exec keeps writers out until the workers have finished" {
     for store in dir:guard sqlite:guard.db; do
         guard=(guard exec "$store" r --lock n --token 1)
