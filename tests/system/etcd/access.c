@@ -147,6 +147,10 @@ static void test_client_certificates(void **state) {
     int port = members[0].port;
     works("etcds://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key", port, dir, dir, dir);
     fails(PAWL_EDENIED, "bad certificate", "etcds://127.0.0.1:%d?cacert=%s/ca.crt", port, dir);
+    shell("cd %s && openssl req -x509 -key client.key -out self.crt -subj /CN=client", dir);
+    fails(PAWL_EDENIED, "refuses the TLS connection",
+          "etcds://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/self.crt&key=%s/client.key", port, dir, dir,
+          dir);
     fails(PAWL_EINVALID, "/none.key: No such file",
           "etcds://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/none.key", port, dir, dir, dir);
     fails(PAWL_EINVALID, "/none.crt: No such file", "etcds://127.0.0.1:%d?cacert=%s/none.crt", port, dir);
@@ -159,19 +163,19 @@ static void test_a_lock_over_tls_is_kept(void **state) {
     char at[256];
     start_tls(&members[0], "server", false);
     snprintf(at, sizeof at, "etcds://127.0.0.1:%d?cacert=%s/ca.crt", members[0].port, dir);
-    pawl_client *c = client(at, 3000), *d = client(at, 3000);
+    pawl_client *c = client(at, 6000), *d = client(at, 6000);
     pawl_lock *lock = take(c, "n", 0), *next;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_event event = PAWL_EVENT_INIT;
-    assert_true(stays_held(lock, 3500));
+    assert_true(stays_held(lock, 6500));
     assert_int_equal(pawl_acquire_start(d, "n", NULL, NULL, &next, &error), PAWL_OK);
     poll(NULL, 0, 300);
-    assert_int_equal(pawl_release(lock, 5000, &error), PAWL_OK);
+    assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);
     struct pollfd p = {.fd = pawl_event_fd(d), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 8000), 1);
+    assert_int_equal(poll(&p, 1, 20000), 1);
     assert_int_equal(pawl_next_event(d, &event), 1);
     assert_int_equal(event.type, PAWL_GRANTED);
-    pawl_release(next, 5000, NULL);
+    pawl_release(next, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
 }
@@ -180,7 +184,8 @@ static void test_a_lock_over_tls_is_kept(void **state) {
 
 static void start_users(const char *token, const char *more) {
     server_start_etcd(&members[0],
-                      (const char *const[]){"--heartbeat-interval=50", "--election-timeout=500", token, more, NULL});
+                      (const char *const[]){"--heartbeat-interval=50", "--election-timeout=500",
+                                            "--bcrypt-cost=4", token, more, NULL});
     etcdctl("user add root:rootpw");
     etcdctl("user add 'app:p@:/#%%+= é'");
     etcdctl("user add poor:poor");
@@ -201,13 +206,13 @@ static void granted_after_release(pawl_client *d, pawl_lock *held) {
     pawl_event event = PAWL_EVENT_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(pawl_acquire_start(d, "n", NULL, NULL, &next, &error), PAWL_OK);
-    assert_true(stays_held(held, 2500)); /* so long it waits: its token ran out meanwhile */
-    if (pawl_release(held, 5000, &error)) fail_msg("%s", error.text);
+    assert_true(stays_held(held, 3500)); /* so long it waits: its token ran out meanwhile */
+    if (pawl_release(held, 20000, &error)) fail_msg("%s", error.text);
     struct pollfd p = {.fd = pawl_event_fd(d), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 8000), 1);
+    assert_int_equal(poll(&p, 1, 20000), 1);
     assert_int_equal(pawl_next_event(d, &event), 1);
     assert_int_equal(event.type, PAWL_GRANTED);
-    if (pawl_release(next, 5000, &error)) fail_msg("%s", error.text);
+    if (pawl_release(next, 20000, &error)) fail_msg("%s", error.text);
 }
 
 static void hold_over_expiries(void) {
@@ -215,7 +220,7 @@ static void hold_over_expiries(void) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock = take(c, "n", 0);
     assert_true(stays_held(lock, HELD_MS / 2));
-    if (pawl_verify(lock, 5000, &error)) fail_msg("%s", error.text);
+    if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.text);
     granted_after_release(d, lock);
     granted_after_release(d, take(c, "n", 0)); /* the stream is an old one now: its token ran out */
     pawl_close(c);
@@ -224,7 +229,7 @@ static void hold_over_expiries(void) {
 
 static void test_a_login_that_runs_out_is_renewed(void **state) {
     (void)state;
-    start_auth("--auth-token-ttl=1", NULL);
+    start_auth("--auth-token-ttl=2", NULL);
     hold_over_expiries();
     int port = members[0].port;
     fails(PAWL_EDENIED, "authentication failed", "etcd://app:wrong@127.0.0.1:%d/locks/", port);
@@ -239,16 +244,16 @@ static void test_signed_tokens_and_changed_users(void **state) {
     char token[400];
     shell("cd %s && exec 2>/dev/null && openssl genrsa -out jwt.key %s && openssl rsa -in jwt.key -pubout -out jwt.pub",
           dir, getenv("PAWL_TEST_FULL") ? "4096" : "2048");
-    snprintf(token, sizeof token, "--auth-token=jwt,pub-key=%s/jwt.pub,priv-key=%s/jwt.key,sign-method=RS256,ttl=2s",
+    snprintf(token, sizeof token, "--auth-token=jwt,pub-key=%s/jwt.pub,priv-key=%s/jwt.key,sign-method=RS256,ttl=3s",
              dir, dir);
     start_auth(token, NULL);
     pawl_client *c = client(url, HELD_MS);
     pawl_lock *lock = take(c, "n", 0);
     pawl_error error = PAWL_ERROR_INIT;
     etcdctl("--user root:rootpw user add another:x"); /* each token of before is of an old revision now */
-    if (pawl_verify(lock, 5000, &error)) fail_msg("%s", error.text);
+    if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.text);
     assert_true(stays_held(lock, HELD_MS + 1000));
-    assert_int_equal(pawl_release(lock, 5000, &error), PAWL_OK);
+    assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);
     pawl_close(c);
     if (getenv("PAWL_TEST_FULL")) hold_over_expiries();
 }
@@ -262,7 +267,7 @@ static void test_logins_are_asked_for_from_now_on(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(try_it(d, "m", &error), PAWL_OK);
     etcdctl("auth enable");
-    if (pawl_verify(lock, 5000, &error)) fail_msg("%s", error.text);
+    if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.text);
     assert_int_equal(try_it(d, "n", &error), PAWL_EBUSY);
     granted_after_release(d, lock);
     pawl_close(c);
@@ -274,7 +279,9 @@ static void test_logins_are_asked_for_from_now_on(void **state) {
 static void test_a_renewal_waits_for_no_login(void **state) {
     (void)state;
     char at[128];
-    start_auth("--auth-token-ttl=60", NULL);
+    start_users("--auth-token-ttl=60", NULL);
+    skip_unless(etcd_version() < 30528, "this etcd requires a login to renew a lease");
+    etcdctl("auth enable");
     struct proxy *p = proxy_start(members[0].port);
     snprintf(at, sizeof at, "etcd://" APP "@127.0.0.1:%d/locks/", proxy_port(p));
     pawl_client *c = client(at, HELD_MS);
@@ -282,7 +289,7 @@ static void test_a_renewal_waits_for_no_login(void **state) {
     etcdctl("--user root:rootpw user delete app");
     proxy_cut(p, false);
     assert_true(stays_held(lock, HELD_MS + 1000));
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
     proxy_stop(p);
 }
@@ -328,15 +335,15 @@ static void test_errors_say_what_was_attempted(void **state) {
     if (pawl_open(url, &o, &c, &e)) fail_msg("%s", e.text);
     pawl_lock *lock = take(c, "n", 0), *other = take(c, "k", 0);
     etcdctl("--user root:rootpw role revoke-permission locks --prefix=true /locks/");
-    said(PAWL_EDENIED, "proving 'n': etcd says: ", pawl_verify(lock, 5000, &e), &e);
-    said(PAWL_EDENIED, "releasing 'k': etcd says: ", pawl_release(other, 5000, &e), &e);
+    said(PAWL_EDENIED, "proving 'n': etcd says: ", pawl_verify(lock, 20000, &e), &e);
+    said(PAWL_EDENIED, "releasing 'k': etcd says: ", pawl_release(other, 20000, &e), &e);
     said(PAWL_EDENIED, "taking 'm': etcd says: ", try_it(c, "m", &e), &e);
     said(PAWL_EDENIED, "looking at 'n': etcd says: ", pawl_inspect(c, "n", 5000, entry, NULL, &e), &e);
     said(PAWL_EDENIED, "listing the locks: etcd says: ", pawl_inspect(c, NULL, 5000, entry, NULL, &e), &e);
     said(PAWL_EDENIED, "breaking 'n': etcd says: ", pawl_break(c, "n", 0, 5000, &broken, &e), &e);
     said(PAWL_EDENIED, "reading the tokens: etcd says: ", pawl_tokens_show(c, 5000, &tokens, &e), &e);
     said(PAWL_EDENIED, "advancing the tokens: etcd says: ", pawl_tokens_advance(c, 0, 5000, &tokens, &e), &e);
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
 }
 
@@ -345,29 +352,26 @@ static void meet_silence(pawl_error *ret) {
     pawl_options o = PAWL_OPTIONS_INIT;
     pawl_error e = PAWL_ERROR_INIT;
     pawl_client *c;
-    o.ttl_ms = HELD_MS;
+    o.ttl_ms = 18000;
     o.observe = hear_doubts;
     doubted = false;
     if (pawl_open(url, &o, &c, &e)) fail_msg("%s", e.text);
     pawl_lock *lock = take(c, "n", 30000);
     server_kill(&members[0], SIGSTOP);
     assert_true(server_until(does_doubt, NULL, 60000));
-    pawl_release(lock, 1500, ret);
+    pawl_release(lock, 900, ret);
     server_kill(&members[0], SIGCONT);
     pawl_close(c);
 }
 
-/* Unless time ran out before anything was sent, as it may where this process stood still. */
 static void test_silence_says_what_was_attempted(void **state) {
     (void)state;
-    pawl_error e = PAWL_ERROR_INIT;
-    bool renewing = false, releasing = false;
-    for (int i = 0; i < 5 && !(renewing && releasing); i++) {
-        meet_silence(&e);
-        renewing |= strstr(doubts, ": renewing the lease: the server did not answer in time (") != NULL;
-        releasing |= strstr(e.text, ": releasing 'n': the server did not answer in time (") != NULL;
-    }
-    if (!renewing || !releasing) fail_msg("%s; %s", doubts, e.text);
+    pawl_error error = PAWL_ERROR_INIT;
+    meet_silence(&error);
+    if (!strstr(doubts, ": renewing the lease: the server did not answer in time ("))
+        fail_msg("%s", doubts);
+    if (!strstr(error.text, ": releasing 'n': the server did not answer in time ("))
+        fail_msg("%s", error.text);
 }
 
 int main(void) {

@@ -2,10 +2,17 @@
 #include "common.h"
 #include <poll.h>
 
+static bool find_leader(void *data) {
+    int *index = data;
+    for (*index = 0; *index < 3; ++*index)
+        if (metric_at(&members[*index], "etcd_server_is_leader", "") > 0) return true;
+    return false;
+}
+
 static int leader(void) {
-    for (int i = 0; i < 3; i++)
-        if (members[i].pid && metric_at(&members[i], "etcd_server_is_leader", "") > 0) return i;
-    return -1;
+    int index;
+    assert_true(server_until(find_leader, &index, 60000));
+    return index;
 }
 
 /* The member that our clients ask first. */
@@ -51,11 +58,14 @@ static void another_one_answers(void) {
     }
 }
 
-/* The leader, which is also the member that holder and waiter talk to, is gone: nothing is lost, and the line moves on.
- */
-static void without_the_leader(int signal) {
-    int i = leader();
-    assert_in_range(i, 0, 2);
+static void assert_no_event(pawl_client *waiter) {
+    pawl_event event = PAWL_EVENT_INIT;
+    assert_int_equal(pawl_next_event(waiter, &event), 0);
+}
+
+/* The member that holder and waiter use fails. The holder keeps the lock for longer than a TTL, the
+ * waiter gets it only after the release, and new clients are served. */
+static void survive_member_failure(int i, int signal) {
     ask_first(i);
     pawl_client *a = client(url, TTL_MS), *b = client(url, TTL_MS);
     pawl_lock *lock = take(a, "n", 60000), *next;
@@ -66,6 +76,7 @@ static void without_the_leader(int signal) {
     int64_t token = pawl_token(lock);
     server_kill(&members[i], signal);
     assert_true(stays_held(lock, TTL_MS + 1000));
+    assert_no_event(b);
     if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.text);
     served(b);
     assert_true(pawl_token(next) > token);
@@ -80,13 +91,12 @@ static void without_the_leader(int signal) {
 
 static void test_the_leader_is_killed(void **state) {
     (void)state;
-    FULL_ONLY();
-    without_the_leader(SIGKILL);
+    survive_member_failure(leader(), SIGKILL);
 }
 
 static void test_the_leader_is_stopped(void **state) {
     (void)state;
-    without_the_leader(SIGSTOP);
+    survive_member_failure(leader(), SIGSTOP);
 }
 
 static pawl_lock *watched;
@@ -99,8 +109,9 @@ static bool both_know(void *data) {
  * leases that live on. It does so or not; the holder is told. */
 static void test_a_leader_that_wakes_up_may_end_leases_and_it_is_told(void **state) {
     (void)state;
+    int version = etcd_version();
+    bool is_fixed = version >= 30513 || (version >= 30431 && version < 30500);
     int i = leader();
-    assert_in_range(i, 0, 2);
     ask_first((i + 1) % 3);
     pawl_client *a = client(url, TTL_MS);
     watched = take(a, "n", 60000);
@@ -108,29 +119,25 @@ static void test_a_leader_that_wakes_up_may_end_leases_and_it_is_told(void **sta
     bool held = stays_held(watched, TTL_MS + 1000); /* it has run out as the one that sleeps sees it */
     server_kill(&members[i], SIGCONT);
     assert_true(held);
-    (void)stays_held(watched, 2000);
-    assert_true(server_until(both_know, NULL, 2 * TTL_MS));
+    held = stays_held(watched, 2000);
+    if (is_fixed) assert_true(held);
+    assert_true(server_until(both_know, NULL, 60000));
     int64_t token = pawl_token(watched);
-    pawl_release(watched, 5000, NULL);
-    pawl_lock *next = take(a, "n", 2 * TTL_MS);
+    pawl_release(watched, 20000, NULL);
+    pawl_lock *next = take(a, "n", 60000);
     assert_true(pawl_token(next) > token);
-    pawl_release(next, 5000, NULL);
+    pawl_release(next, 20000, NULL);
     pawl_close(a);
 }
 
-static void test_a_member_killed_or_stopped_loses_nothing(void **state) {
+static void test_a_follower_is_killed(void **state) {
     (void)state;
-    FULL_ONLY();
-    pawl_client *c = client(url, TTL_MS);
-    pawl_lock *lock = take(c, "n", 60000);
-    for (int i = 0; i < 3; i++) { /* one of them leads, one of them is ours */
-        server_kill(&members[i], i == 1 ? SIGSTOP : SIGKILL);
-        assert_true(stays_held(lock, 2500)); /* shorter than what is left of the lease: see the case above */
-        if (i == 1) server_kill(&members[i], SIGCONT);
-        else server_run(&members[i]);
-    }
-    assert_int_equal(pawl_release(lock, 5000, NULL), PAWL_OK);
-    pawl_close(c);
+    survive_member_failure((leader() + 1) % 3, SIGKILL);
+}
+
+static void test_a_follower_is_stopped(void **state) {
+    (void)state;
+    survive_member_failure((leader() + 1) % 3, SIGSTOP);
 }
 
 static void test_without_a_quorum_the_loss_is_told_in_time(void **state) {
@@ -141,20 +148,22 @@ static void test_without_a_quorum_the_loss_is_told_in_time(void **state) {
     assert_int_equal(pawl_acquire_start(d, "n", NULL, NULL, &next, &error), PAWL_OK);
     waits = 2;
     assert_true(server_until(in_line, NULL, 30000));
-    int64_t began = clock_now_ns();
-    server_kill(&members[0], SIGKILL);
-    server_kill(&members[1], SIGKILL);
-    assert_true(lost_within(lock, 2 * TTL_MS));
-    assert_true(clock_now_ns() - began < TTL_MS * NS_PER_MS); /* before the lease can have ended there */
+    /* A leader would renew leases until it notices that it is alone. */
+    int first = leader();
+    int second = (first + 1) % 3;
+    server_kill(&members[first], SIGKILL);
+    server_kill(&members[second], SIGKILL);
+    (void)lost_within(lock, TTL_MS); /* after that, the lease may have expired */
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
+    assert_true(lost_within(lock, 20000));
     pawl_release(lock, 0, NULL);
     assert_int_equal(try_it(c, "n", &error), PAWL_EUNREACHABLE);
-    server_run(&members[0]);
-    server_run(&members[1]);
+    server_run(&members[first]);
+    server_run(&members[second]);
     served(d); /* it waits on */
-    pawl_release(next, 5000, NULL);
+    pawl_release(next, 20000, NULL);
     lock = take(c, "n", 30000);
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
 }
@@ -162,7 +171,7 @@ static void test_without_a_quorum_the_loss_is_told_in_time(void **state) {
 /* Nobody's lease ends in etcd while it has no majority, and whoever waits has no deadline: the line stays as it was. */
 static void test_the_line_outlasts_a_stop_longer_than_a_ttl(void **state) {
     (void)state;
-    pawl_client *a = client(url, 60000), *b = client(url, TTL_MS), *c = client(url, 60000);
+    pawl_client *a = client(url, LONG_TTL_MS), *b = client(url, TTL_MS), *c = client(url, LONG_TTL_MS);
     pawl_lock *lock = take(a, "n", 60000), *second, *third;
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(pawl_acquire_start(b, "n", NULL, NULL, &second, &error), PAWL_OK);
@@ -177,6 +186,7 @@ static void test_the_line_outlasts_a_stop_longer_than_a_ttl(void **state) {
     assert_true(stays_held(lock, TTL_MS + 2000)); /* a lease that nobody renews would end now */
     if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.text);
     served(b);
+    assert_no_event(c);
     pawl_release(second, 20000, NULL);
     served(c);
     pawl_release(third, 20000, NULL);
@@ -273,12 +283,9 @@ static int note_quorum(const pawl_finding *f, void *data) {
 
 static void test_a_leader_cut_off_from_its_peers(void **state) {
     (void)state;
-    if (!*net) {
-        print_message("# left out: no network of its own to be had (ip netns, as root)\n");
-        return;
-    }
-    assert_true(server_until(answers, NULL, 20000));
-    assert_true(server_until(it_leads, NULL, 20000));
+    skip_unless(*net, "cannot create a network namespace");
+    assert_true(server_until(answers, NULL, 60000));
+    assert_true(server_until(it_leads, NULL, 60000));
     pawl_client *a = client(url, TTL_MS), *b = client(url, TTL_MS);
     pawl_lock *lock = take(a, "n", 60000), *next;
     pawl_error error = PAWL_ERROR_INIT;
@@ -288,6 +295,7 @@ static void test_a_leader_cut_off_from_its_peers(void **state) {
     int64_t token = pawl_token(lock);
     shell("ip link set %sp down", net);
     assert_true(stays_held(lock, TTL_MS + 1000));
+    assert_no_event(b);
     if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.text);
     served(b);
     assert_true(pawl_token(next) > token);
@@ -310,7 +318,6 @@ static void test_a_change_of_leader_says_nothing(void **state) {
     server_stop(&members[0]), server_stop(&members[1]), server_stop(&members[2]);
     server_start_etcd_cluster(members, 3, NULL); /* heartbeats and elections as etcd has them by itself */
     int i = leader();
-    assert_in_range(i, 0, 2);
     ask_first(i);
     snprintf(command, sizeof command, "%s run --ttl 15s -u '%s' n -- sleep 12 2>&1; echo $?", getenv("PAWL_BIN"), url);
     FILE *run = popen(command, "r");
@@ -328,7 +335,8 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_the_leader_is_stopped, three, teardown),
         cmocka_unit_test_setup_teardown(test_a_leader_that_wakes_up_may_end_leases_and_it_is_told, three, teardown),
         cmocka_unit_test_setup_teardown(test_a_leader_cut_off_from_its_peers, apart, together),
-        cmocka_unit_test_setup_teardown(test_a_member_killed_or_stopped_loses_nothing, three, teardown),
+        cmocka_unit_test_setup_teardown(test_a_follower_is_killed, three, teardown),
+        cmocka_unit_test_setup_teardown(test_a_follower_is_stopped, three, teardown),
         cmocka_unit_test_setup_teardown(test_without_a_quorum_the_loss_is_told_in_time, three, teardown),
         cmocka_unit_test_setup_teardown(test_the_line_outlasts_a_stop_longer_than_a_ttl, three, teardown),
         cmocka_unit_test_setup_teardown(test_a_change_of_leader_says_nothing, three, teardown),

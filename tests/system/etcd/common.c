@@ -108,6 +108,14 @@ double metric_at(const struct server *s, const char *name, const char *words) {
 
 double metric(const char *name, const char *words) { return metric_at(&members[0], name, words); }
 
+int etcd_version(void) {
+    int major, minor, patch;
+    const char *field = strstr(etcdctl("endpoint status -w json"), "\"version\":");
+    assert_non_null(field);
+    assert_int_equal(sscanf(field, "\"version\":\"%d.%d.%d", &major, &minor, &patch), 3);
+    return major * 10000 + minor * 100 + patch;
+}
+
 int run_group(const char *name, const struct CMUnitTest tests[], size_t n) {
     if (access("/usr/bin/etcd", X_OK)) {
         printf("1..0 # SKIP no etcd here\n");

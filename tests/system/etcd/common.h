@@ -5,6 +5,7 @@
 #include "pawl.h"
 #include "proxy.h"
 #include "server.h"
+#include "timing.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -16,7 +17,7 @@
 
 #include <cmocka.h>
 
-#define TTL_MS 6000
+#define TTL_MS 9000 /* a renewal may be six seconds late */
 #define LONG_TTL_MS 120000 /* longer than any wait of a test */
 extern struct server members[3];
 extern char url[512];             /* of the member or members, prefix /locks/ */
@@ -41,9 +42,9 @@ int locks_keys(const char *prefix); /* how many keys there are under it, without
 /* A counter of the first member's /metrics page, summed over its lines; words: text that a line must contain. */
 double metric(const char *name, const char *words);
 double metric_at(const struct server *s, const char *name, const char *words);
-/* Leaves a long case out, unless all is wanted. */
-#define FULL_ONLY()                                                                                                    \
-    if (!getenv("PAWL_TEST_FULL")) return
+/* The version of the first member: 30423 for 3.4.23. */
+int etcd_version(void);
+#define FULL_ONLY() skip_unless(getenv("PAWL_TEST_FULL"), "runs only with PAWL_TEST_FULL=1")
 int run_group(const char *name, const struct CMUnitTest tests[], size_t n);
 #define RUN(name, tests) run_group(name, tests, sizeof(tests) / sizeof *(tests))
 #endif

@@ -74,6 +74,7 @@ static void test_a_wait_cancelled_as_it_is_served_says_what_is(void **state) {
         struct waiter w = {.client = d, .cancel_fd = eventfd(0, EFD_CLOEXEC)};
         pthread_t thread;
         pawl_lock *lock = take(c, "n", 20000); /* a cancelled one left nothing that stands before */
+        if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.text);
         assert_int_equal(pthread_create(&thread, NULL, wait_in_line, &w), 0);
         moment_us(i % 5 == 0 ? 0 : 3000); /* it stands in line, or is about to */
         pawl_release(lock, 0, NULL);
@@ -98,34 +99,37 @@ static void test_a_wait_cancelled_as_it_is_served_says_what_is(void **state) {
 
 static int leases(void) { return atoi(etcdctl("lease list") + strlen("found ")); }
 
-/* Whoever asked for a lease, and left before he heard of it, gives it back all the same. One may slip through: what was
- * asked for first may be done last. */
-static void test_a_wait_cancelled_as_it_begins_leaves_no_lease(void **state) {
-    (void)state;
-    const int n = 60;
-    pawl_client *c = client(url, 120000);
-    pawl_lock *lock = take(c, "n", 20000);
-    for (int i = 0; i < n; i++) {
-        struct waiter w = {.client = client(url, 120000), .cancel_fd = eventfd(0, EFD_CLOEXEC)};
-        pthread_t thread;
-        assert_int_equal(pthread_create(&thread, NULL, wait_in_line, &w), 0);
-        moment_us(i % 30 * 100);
-        assert_int_equal(eventfd_write(w.cancel_fd, 1), 0);
-        pthread_join(thread, NULL);
-        assert_int_equal(w.code, PAWL_ECANCELLED);
-        close(w.cancel_fd);
-        pawl_close(w.client);
-    }
-    int left = leases() - 1;
-    print_message("# of %d cancelled waits %d left a lease\n", n, left);
-    assert_in_range(left, 0, 3);
-    pawl_release(lock, 20000, NULL);
-    pawl_close(c);
-}
-
 static bool no_lease(void *data) {
     (void)data;
     return strcmp(etcdctl("lease list"), "found 0 leases\n") == 0;
+}
+
+static bool has_lease(void *data) {
+    (void)data;
+    return leases() > 0;
+}
+
+/* The server has granted the lease, but the client cancels before it gets the reply. */
+static void test_a_wait_cancelled_as_it_begins_leaves_no_lease(void **state) {
+    (void)state;
+    char at[64];
+    pthread_t thread;
+    struct proxy *proxy = proxy_start(members[0].port);
+    snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(proxy));
+    struct waiter waiter = {.client = client(at, LONG_TTL_MS), .cancel_fd = eventfd(0, EFD_CLOEXEC)};
+
+    proxy_drop(proxy, PROXY_TO_CLIENT, true);
+    assert_int_equal(pthread_create(&thread, NULL, wait_in_line, &waiter), 0);
+    assert_true(server_until(has_lease, NULL, 30000));
+    assert_int_equal(eventfd_write(waiter.cancel_fd, 1), 0);
+    pthread_join(thread, NULL);
+    assert_null(waiter.lock); /* cancelled, or timed out first on a slow machine */
+
+    proxy_drop(proxy, PROXY_TO_CLIENT, false);
+    pawl_close(waiter.client);
+    assert_true(server_until(no_lease, NULL, 30000));
+    close(waiter.cancel_fd);
+    proxy_stop(proxy);
 }
 
 /* Keys under the prefix that no lease would take away; pawl's own base is one of them, and not counted. */

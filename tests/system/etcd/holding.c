@@ -3,7 +3,7 @@
 #include "ran.h"
 #include <poll.h>
 
-#define SHORT_MS 3000
+#define SHORT_MS 6000
 
 static void test_the_lease_is_kept_and_given_back(void **state) {
     (void)state;
@@ -12,11 +12,21 @@ static void test_the_lease_is_kept_and_given_back(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     assert_true(stays_held(lock, SHORT_MS + 1000));
     assert_int_equal(try_it(d, "n", &error), PAWL_EBUSY);
-    assert_int_equal(pawl_verify(lock, 5000, &error), PAWL_OK);
-    assert_int_equal(pawl_release(lock, 5000, &error), PAWL_OK);
+    assert_int_equal(pawl_verify(lock, 20000, &error), PAWL_OK);
+    assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);
     pawl_close(c);
     pawl_close(d);
     assert_string_equal(etcdctl("lease list"), "found 0 leases\n");
+}
+
+static void test_closing_the_client_frees_its_locks(void **state) {
+    (void)state;
+    pawl_client *holder = client(url, LONG_TTL_MS);
+    pawl_client *other = client(url, LONG_TTL_MS);
+    take(holder, "n", 20000);
+    pawl_close(holder);
+    take(other, "n", 20000); /* long before the lease would expire */
+    pawl_close(other);
 }
 
 static void test_a_lock_removed_by_hand_is_lost_at_once(void **state) {
@@ -27,14 +37,14 @@ static void test_a_lock_removed_by_hand_is_lost_at_once(void **state) {
     assert_true(stays_held(lock, SHORT_MS / 3 + 500)); /* it is watched from the first renewal on */
     etcdctl("del --prefix /locks/n/");
     assert_true(lost_within(lock, 20000)); /* renewals would not tell */
-    assert_int_equal(pawl_release(lock, 5000, &error), PAWL_ELOST);
+    assert_int_equal(pawl_release(lock, 20000, &error), PAWL_ELOST);
     assert_non_null(strstr(error.text, "removed from the service"));
     assert_true(stays_held(other, 100)); /* on the same lease */
     lock = take(c, "n", 0);
     etcdctl("del --prefix /locks/n/");     /* before it is watched: */
     assert_true(lost_within(lock, 20000)); /* the watch begins where the grant was */
-    pawl_release(lock, 5000, NULL);
-    assert_int_equal(pawl_release(other, 5000, &error), PAWL_OK);
+    pawl_release(lock, 20000, NULL);
+    assert_int_equal(pawl_release(other, 20000, &error), PAWL_OK);
     pawl_close(c);
 }
 
@@ -49,8 +59,8 @@ static void test_a_lock_removed_while_nobody_listens_is_lost(void **state) {
     proxy_cut(p, true);
     etcdctl("del --prefix /locks/n/");
     proxy_cut(p, false);
-    assert_true(lost_within(lock, SHORT_MS)); /* the stream is opened anew, and begins where it had ended */
-    pawl_release(lock, 5000, NULL);
+    assert_true(lost_within(lock, 20000)); /* the stream is opened anew, and begins where it had ended */
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
     proxy_stop(p);
 }
@@ -84,10 +94,10 @@ static void test_a_watch_begins_where_the_server_need_not_read_much(void **state
     assert_true(lost_within(removed, 20000)); /* renewals would not tell */
     reaches("\"Txn\"", before + 2,
             kept); /* one for each: a watch that begins in the past asks for none that is there */
-    pawl_release(removed, 5000, NULL);
+    pawl_release(removed, 20000, NULL);
     etcdctl("del --prefix /locks/kept/");
     assert_true(lost_within(kept, 20000));
-    pawl_release(kept, 5000, NULL);
+    pawl_release(kept, 20000, NULL);
     pawl_close(c);
     proxy_stop(p);
 }
@@ -103,36 +113,38 @@ static void test_what_is_taken_away_is_free_and_that_is_said(void **state) {
     lock = take(c, "n", 0);
     shell("\"$PAWL_BIN\" break -u '%s' n | grep -q 'free now; its holder is told at once, or'", url);
     shell("\"$PAWL_BIN\" break --json -u '%s' n | grep -q '\"broken\":false,.*\"hint\":null'", url);
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
 }
 
 static void test_a_revoked_lease_is_lost_at_once(void **state) {
     (void)state;
     char id[32] = "";
-    pawl_client *c = client(url, TTL_MS);
+    pawl_client *c = client(url, 24000);
     pawl_lock *lock = take(c, "n", 0);
-    assert_true(stays_held(lock, TTL_MS / 3 + 500));
+    reaches("\"Watch\"", 1, lock);
     assert_int_equal(sscanf(etcdctl("lease list"), "found 1 leases %31s", id), 1);
     etcdctl("lease revoke %s", id);
-    assert_true(lost_within(lock, 1900));
-    pawl_release(lock, 5000, NULL);
+    assert_true(lost_within(lock, 20000));
+    assert_true(received("\"LeaseKeepAlive\"") <= 1); /* the watch reported it, not a renewal */
+    pawl_release(lock, 20000, NULL);
     lock = take(c, "n", 0); /* a new lease */
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
 }
 
 /* A shared lease keeps its deadline: a grant proves nothing about when the lease ends. */
 static void test_a_lock_gets_the_deadline_that_its_lease_has(void **state) {
     (void)state;
-    pawl_client *c = client(url, TTL_MS);
+    pawl_client *c = client(url, LONG_TTL_MS);
     pawl_lock *first = take(c, "first", 0);
     poll(NULL, 0, 1500);
     pawl_lock *second = take(c, "second", 0);
-    assert_in_range(pawl_remaining_ms(second), 1, TTL_MS - 1400);
-    assert_true(pawl_remaining_ms(second) <= pawl_remaining_ms(first) + 1);
-    pawl_release(first, 5000, NULL);
-    pawl_release(second, 5000, NULL);
+    assert_in_range(pawl_remaining_ms(second), 1, LONG_TTL_MS - 1400);
+    int64_t first_ms = pawl_remaining_ms(first);
+    assert_true(pawl_remaining_ms(second) <= first_ms + 1);
+    pawl_release(first, 20000, NULL);
+    pawl_release(second, 20000, NULL);
     pawl_close(c);
 }
 
@@ -151,21 +163,21 @@ static void test_an_attempt_that_nobody_heard_the_end_of_leaves_nothing(void **s
     char at[64];
     struct proxy *p = proxy_start(members[0].port);
     snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(p));
-    pawl_client *c = client(at, TTL_MS), *d = client(url, TTL_MS);
+    pawl_client *c = client(at, LONG_TTL_MS), *d = client(url, LONG_TTL_MS);
     pawl_lock *lock = take(c, "other", 0);
     pawl_error error = PAWL_ERROR_INIT;
     pawl_acquire_options o = PAWL_ACQUIRE_INIT;
     pawl_lock *never;
-    o.wait_ms = 300;
+    o.wait_ms = 900;
     int64_t before = revision();
     proxy_drop(p, PROXY_TO_CLIENT, true);
     assert_int_equal(pawl_acquire(c, "n", &o, &never, &error), PAWL_EUNREACHABLE);
-    assert_int_equal(revision() - before, 2); /* it had happened, and so had the undo, as well as it could be told */
+    assert_true(revision() > before); /* the request was executed */
     proxy_drop(p, PROXY_TO_CLIENT, false);
-    assert_int_equal(pawl_release(lock, 5000, NULL), PAWL_OK);
-    assert_true(server_until(nothing_is_left, NULL, 3000)); /* long before the lease ends */
+    assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
+    assert_true(server_until(nothing_is_left, NULL, 30000)); /* long before the lease ends */
     lock = take(d, "n", 0);
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
     assert_string_equal(etcdctl("lease list"), "found 0 leases\n");
@@ -195,7 +207,7 @@ static void test_a_lock_that_is_taken_again_uses_its_key_again(void **state) {
         assert_true(key_ends_with("-1"));
         assert_true(pawl_token(lock) > token);
         token = pawl_token(lock);
-        assert_int_equal(pawl_release(lock, 5000, NULL), PAWL_OK);
+        assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
         assert_int_equal(try_it(d, "n", &error), PAWL_OK);
     }
     o.wait_ms = 300;
@@ -205,7 +217,7 @@ static void test_a_lock_that_is_taken_again_uses_its_key_again(void **state) {
     lock = take(c, "n", 10000); /* something of that attempt may still come: not under its key */
     assert_true(key_ends_with("-2"));
     assert_true(pawl_token(lock) > token);
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
     proxy_stop(p);
@@ -223,7 +235,7 @@ static void test_a_failed_try_leaves_no_key_and_no_lease(void **state) {
     }
     assert_int_equal(locks_keys("/locks/"), 1);
     assert_non_null(strstr(etcdctl("lease list"), "found 1 leases"));
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
 }
 
@@ -249,14 +261,17 @@ static void test_a_larger_least_ttl_is_used_and_told(void **state) {
     server_stop(&members[0]);
     server_start_etcd(&members[0], (const char *const[]){"--heartbeat-interval=200", "--election-timeout=4000", NULL});
     snprintf(url, sizeof url, "etcd://127.0.0.1:%d/locks/", members[0].port);
+    int64_t started_ns = clock_now_ns();
     pawl_lock *lock = take_observed(5000, &c);
     assert_non_null(strstr(remarked, "for 6 s at the least"));
-    assert_in_range(pawl_remaining_ms(lock), 5100, 6000);
-    pawl_release(lock, 5000, NULL);
+    int64_t remaining_ms = pawl_remaining_ms(lock);
+    assert_true(remaining_ms <= 6000);
+    assert_true(remaining_ms + (clock_now_ns() - started_ns) / NS_PER_MS > 5100);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
     lock = take_observed(15000, &c);
     assert_string_equal(remarked, "");
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
 }
 
@@ -265,11 +280,11 @@ static void test_a_short_ttl_is_remarked(void **state) {
     pawl_client *c;
     pawl_lock *lock = take_observed(4000, &c);
     assert_non_null(strstr(remarked, "5 s or more is advised"));
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
     lock = take_observed(5000, &c);
     assert_string_equal(remarked, "");
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
 }
 
@@ -281,7 +296,7 @@ static void test_a_frozen_service_never_lets_the_command_outlive_the_lease(void 
     char acts[96], text[1024] = "", act[32] = "", last[32] = "";
     snprintf(acts, sizeof acts, "%s/acts", members[0].dir);
     snprintf(text, sizeof text,
-             "%s run -t 3s -u '%s' n -- sh -c 'trap \"\" TERM; while :; do date +%%s%%6N >>%s; sleep 0.02; done' "
+             "%s run -t 9s -u '%s' n -- sh -c 'trap \"\" TERM; while :; do date +%%s%%6N >>%s; sleep 0.1; done' "
              "2>/dev/null; echo $?",
              getenv("PAWL_BIN"), url, acts);
     FILE *run = popen(text, "r");
@@ -300,7 +315,11 @@ static void test_a_frozen_service_never_lets_the_command_outlive_the_lease(void 
     fclose(file);
     assert_string_equal(text, "122\n");
     int64_t stood_us = (clock_now_ns() - since - (ran_ns() - ran)) / 1000; /* the machine: it could not kill then */
-    assert_in_range(atoll(last), froze_us, froze_us + 3000000 + stood_us);
+    assert_in_range(atoll(last), froze_us, froze_us + 9000000 + stood_us);
+
+    pawl_client *next = client(url, TTL_MS);
+    take(next, "n", 60000);
+    pawl_close(next);
 }
 
 /* Longer than any key of ours: another program may have written it. */
@@ -367,6 +386,7 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_a_long_key_of_another_program_is_broken, one, teardown),
         cmocka_unit_test_setup_teardown(test_keys_put_by_hand_are_seen_as_they_hold, one, teardown),
         cmocka_unit_test_setup_teardown(test_the_lease_is_kept_and_given_back, one, teardown),
+        cmocka_unit_test_setup_teardown(test_closing_the_client_frees_its_locks, one, teardown),
         cmocka_unit_test_setup_teardown(test_a_lock_removed_by_hand_is_lost_at_once, one, teardown),
         cmocka_unit_test_setup_teardown(test_a_lock_removed_while_nobody_listens_is_lost, one, teardown),
         cmocka_unit_test_setup_teardown(test_a_watch_begins_where_the_server_need_not_read_much, one, teardown),

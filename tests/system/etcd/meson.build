@@ -1,6 +1,6 @@
 # etcd: real servers for each test, through pawl.h; one test runs pawl.
 if 'etcd' in get_option('backends')
-  foreach name, timeout : {'access': 600, 'cluster': 600, 'ends': 300, 'holding': 240, 'queue': 240, 'restore': 240, 'scale': 240}
+  foreach name, timeout : {'access': 600, 'cluster': 600, 'ends': 300, 'holding': 600, 'queue': 600, 'restore': 600, 'scale': 600}
     exe = executable('etcd_' + name, name + '.c', 'common.c', dependencies: [libpawl_dep, base_dep, server_dep, ran_dep, cmocka])
     test('etcd-' + name, exe, depends: [etcd_module, pawl], suite: 'system', protocol: 'tap', timeout: timeout,
          env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_BIN=' + pawl.full_path()])

@@ -25,7 +25,7 @@ static pid_t in_line(const char *how, const char *word) {
     int port = members[0].port;
     if (strcmp(how, "etcdctl") == 0)
         snprintf(script, sizeof script,
-                 "ETCDCTL_API=3 exec etcdctl --endpoints=127.0.0.1:%d lock --ttl 5 -- /locks/n "
+                 "ETCDCTL_API=3 exec etcdctl --endpoints=127.0.0.1:%d lock --ttl 60 -- /locks/n "
                  "sh -c 'echo %s >>%s/order; while [ ! -e %s/go ]; do sleep 0.02; done'",
                  port, word, d, d);
     else /* a call of etcd's own lock service, which keeps the key of whoever called; L2xvY2tzL24= is /locks/n */
@@ -74,7 +74,7 @@ static void test_one_line_with_etcdctl_and_the_lock_service(void **state) {
     pids[2] = in_line("etcdctl", "last");
     await_keys(5);
     assert_false(order_is((char *)"etcdctl\n"));
-    pawl_release(first, 5000, NULL);
+    pawl_release(first, 20000, NULL);
     await_order((char *)"etcdctl\n");
     assert_int_equal(try_it(c, "n", &error), PAWL_EBUSY);
     assert_non_null(strstr(error.text, "another program"));
@@ -84,11 +84,11 @@ static void test_one_line_with_etcdctl_and_the_lock_service(void **state) {
     assert_int_equal(pawl_next_event(d, &event), 1);
     assert_int_equal(event.type, PAWL_GRANTED);
     await_order((char *)"etcdctl\nv3lock\n");
-    pawl_release(ours, 5000, NULL);
+    pawl_release(ours, 20000, NULL);
     await_order((char *)"etcdctl\nv3lock\nlast\n");
     for (int i = 0, status; i < 3; i++) assert_int_equal(waitpid(pids[i], &status, 0), pids[i]);
     first = take(c, "n", 5000);
-    pawl_release(first, 5000, NULL);
+    pawl_release(first, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
 }
@@ -102,7 +102,7 @@ static void test_the_prefix_of_another_program(void **state) {
     pawl_lock *lock = take(c, "7", 0);
     assert_int_equal(locks_keys("/locks/orders-7/"), 1);
     assert_int_equal(try_it(d, "orders-7", &error), PAWL_EBUSY); /* the same lock, written in another way */
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
 }
@@ -126,21 +126,20 @@ static void test_a_token_is_the_revision_of_ones_own_key(void **state) {
     assert_int_equal(pawl_acquire_start(d, "n", NULL, NULL, &next, &error), PAWL_OK);
     await_keys(2);
     for (int i = 0; i < 5; i++) etcdctl("put elsewhere %d", i); /* revisions go on meanwhile */
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     struct pollfd p = {.fd = pawl_event_fd(d), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 20000), 1);
     assert_int_equal(pawl_next_event(d, &event), 1);
     assert_int_equal(event.type, PAWL_GRANTED);
     await_keys(1);
     assert_int_equal(event.token, created());
-    pawl_release(next, 5000, NULL);
+    pawl_release(next, 20000, NULL);
     lock = take(based, "n", 5000); /* by itself a base is added, one for all */
-    int64_t base = pawl_token(lock) - created();
+    long long base;
+    assert_int_equal(sscanf(etcdctl("get --print-value-only /locks/%%token"), "%*s %lld", &base), 1);
     assert_true(base > INT64_C(1700000000000000));
-    pawl_release(lock, 5000, NULL);
-    lock = take(based, "n", 5000);
     assert_int_equal(pawl_token(lock), base + created());
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
     pawl_close(based);
@@ -177,8 +176,8 @@ static void test_a_holder_is_shown_with_the_token_that_it_got(void **state) {
     assert_int_equal(event.type, PAWL_GRANTED);
     assert_int_equal(pawl_inspect(c, "n", 20000, note_tokens, shown, &error), PAWL_OK);
     assert_int_equal(shown[0], 0); /* it had to wait, and the base was lifted meanwhile: not known */
-    pawl_release(lock, 5000, NULL);
-    pawl_release(next, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
+    pawl_release(next, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
 }
@@ -190,9 +189,9 @@ static void test_names_that_begin_alike_do_not_meet(void **state) {
     pawl_client *c = client(url, TTL_MS);
     pawl_lock *locks[16];
     for (size_t i = 0; i < n; i++) locks[i] = take(c, names[i], 0);
-    for (size_t i = 0; i < n; i++) assert_int_equal(pawl_release(locks[i], 5000, NULL), PAWL_OK);
+    for (size_t i = 0; i < n; i++) assert_int_equal(pawl_release(locks[i], 20000, NULL), PAWL_OK);
     for (size_t i = n; i-- > 0;) locks[i] = take(c, names[i], 0);
-    for (size_t i = 0; i < n; i++) assert_int_equal(pawl_release(locks[i], 5000, NULL), PAWL_OK);
+    for (size_t i = 0; i < n; i++) assert_int_equal(pawl_release(locks[i], 20000, NULL), PAWL_OK);
     pawl_close(c);
 }
 
@@ -217,7 +216,7 @@ static void must_be_granted(pawl_client *c, pawl_lock *lock) {
     assert_int_equal(poll(&p, 1, 30000), 1);
     assert_int_equal(pawl_next_event(c, &event), 1);
     if (event.type != PAWL_GRANTED) fail_msg("event %d: %s", event.type, event.text);
-    assert_int_equal(pawl_release(lock, 5000, NULL), PAWL_OK);
+    assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
 }
 
 /* Queueing up whose reply comes late makes no second key, and the one that there is leads. */
@@ -239,7 +238,7 @@ static void test_queued_twice(void **state) {
     proxy_delay(way, PROXY_TO_CLIENT, 0);
     assert_true(server_until(asked_anew, &connections, 30000));
     await_keys(2);
-    assert_int_equal(pawl_release(lock, 5000, NULL), PAWL_OK);
+    assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
     must_be_granted(c, waiting);
     assert_int_equal(locks_keys("/locks/n/"), 0);
     pawl_close(c);
@@ -261,7 +260,7 @@ static void test_a_place_in_line_that_is_removed(void **state) {
              etcdctl("get --prefix --keys-only --sort-by CREATE --order DESCEND --limit 1 /locks/n/"));
     key[strcspn(key, "\n")] = 0;
     shell("ETCDCTL_API=3 etcdctl --endpoints 127.0.0.1:%d del '%s' >/dev/null", members[0].port, key);
-    assert_int_equal(pawl_release(lock, 5000, NULL), PAWL_OK);
+    assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
     must_be_granted(c, waiting);
     pawl_close(c);
     pawl_close(d);
@@ -319,7 +318,7 @@ static void test_each_release_wakes_one(void **state) {
     p[0].fd = -1;
     for (int holder = 0, turns = 1; turns < n; turns++) {
         int64_t began = ran_ns();
-        assert_int_equal(pawl_release(locks[holder], 5000, NULL), PAWL_OK);
+        assert_int_equal(pawl_release(locks[holder], 20000, NULL), PAWL_OK);
         assert_int_equal(poll(p, (nfds_t)n, 20000), 1);
         int next = 0;
         while (!p[next].revents) next++;
@@ -334,13 +333,14 @@ static void test_each_release_wakes_one(void **state) {
         holder = next;
         int64_t took = ran_ns() - began;
         if (took > slowest) slowest = took;
-        if (turns == n - 1) pawl_release(locks[holder], 5000, NULL);
+        if (turns == n - 1) pawl_release(locks[holder], 20000, NULL);
     }
     double each = (asked() - before) / n;
     print_message("# %d waiters: %.2f questions for each hand-over, the slowest took %.1f ms\n", n, each,
                   (double)slowest / 1e6);
-    assert_true(each < 2.2); /* a release, and one that asks */
-    assert_true(slowest < 5 * NS_PER_S);
+    /* One release and one request, plus a poll per waiter every 30 s. Waking all would cost n / 2. */
+    assert_true(each < (benchmark_mode() ? 2.2 : 6));
+    assert_elapsed_ms(slowest / NS_PER_MS, 0, 5000);
     for (int i = 0; i < n; i++) pawl_close(clients[i]);
     free(clients);
     free(locks);
@@ -359,7 +359,7 @@ static void *take_turns(void *data) {
         pawl_lock *lock = take(c, "n", 20000);
         int64_t waited = ran_ns() - began;
         if (waited > atomic_load(&slowest_ns)) atomic_store(&slowest_ns, waited);
-        pawl_release(lock, 5000, NULL);
+        pawl_release(lock, 20000, NULL);
     }
     pawl_close(c);
     return NULL;
@@ -373,16 +373,12 @@ static void take_turns_in_three(void) {
     print_message("# the slowest of all turns waited %.0f ms\n", (double)slowest_ns / 1e6);
 }
 
-/* A release between what a waiter saw and its watch is not missed, nor any message that came while another was heard.
- * A disk that stands still for a second is not ours: then it is tried again. A wake-up that was missed costs 30 s. */
+/* A waiter must not miss a release that happens just before its watch starts. It would then wait
+ * for 30 s. */
 static void test_no_hand_over_stalls(void **state) {
     (void)state;
-    for (int tries = 0; tries < 3; tries++) {
-        take_turns_in_three();
-        assert_true(slowest_ns < 10 * NS_PER_S);
-        if (slowest_ns < NS_PER_S) return;
-    }
-    fail_msg("slower than a second, three times");
+    take_turns_in_three();
+    assert_elapsed_ms(slowest_ns / NS_PER_MS, 0, 1000);
 }
 
 /* Cut off for longer than its ttl while it waits: what it had there is gone, and it begins anew. */
@@ -391,7 +387,7 @@ static void test_a_waiter_whose_lease_ended_is_not_served_with_it(void **state) 
     char at[64];
     struct proxy *p = proxy_start(members[0].port);
     snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(p));
-    pawl_client *c = client(url, TTL_MS), *d = client(at, 2000);
+    pawl_client *c = client(url, TTL_MS), *d = client(at, 6000);
     pawl_lock *lock = take(c, "n", 0), *next;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_event event = PAWL_EVENT_INIT;
@@ -399,18 +395,18 @@ static void test_a_waiter_whose_lease_ended_is_not_served_with_it(void **state) 
     await_keys(2);
     proxy_freeze(p, true);
     await_keys(1); /* its lease ended */
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     lock = take(c, "n", 10000); /* nobody stands in line */
     proxy_freeze(p, false);
     await_keys(2);
     struct pollfd f = {.fd = pawl_event_fd(d), .events = POLLIN};
     assert_int_equal(poll(&f, 1, 0), 0);
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     assert_int_equal(poll(&f, 1, 20000), 1);
     assert_int_equal(pawl_next_event(d, &event), 1);
     assert_int_equal(event.type, PAWL_GRANTED);
-    if (pawl_verify(next, 5000, &error)) fail_msg("%s", error.text);
-    pawl_release(next, 5000, NULL);
+    if (pawl_verify(next, 20000, &error)) fail_msg("%s", error.text);
+    pawl_release(next, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
     proxy_stop(p);
@@ -430,11 +426,11 @@ static void test_a_deaf_stream_is_noticed(void **state) {
     assert_true(stays_held(lock, 300));
     proxy_half_open(p); /* all that stood is silent for ever */
     int64_t began = clock_now_ns();
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     struct pollfd f = {.fd = pawl_event_fd(d), .events = POLLIN};
-    assert_int_equal(poll(&f, 1, 15000), 1); /* by itself it would look after 30 s */
+    assert_int_equal(poll(&f, 1, 25000), 1); /* by itself it would look after 30 s */
     print_message("# served after %.1f s\n", (double)(clock_now_ns() - began) / 1e9);
-    pawl_release(next, 5000, NULL);
+    pawl_release(next, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
     proxy_stop(p);

@@ -9,17 +9,17 @@ static void test_tokens_rise_over_an_emptied_cluster(void **state) {
     pawl_client *c = client(url, TTL_MS);
     pawl_lock *lock = take(c, "n", 0);
     int64_t before = pawl_token(lock);
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     lock = take(c, "n", 0);
     assert_true(pawl_token(lock) > before);
     before = pawl_token(lock);
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     server_kill(&members[0], SIGKILL);
     shell("rm -rf '%s/data'", members[0].dir);
     server_run(&members[0]);   /* empty: revisions begin again, under the same cluster id */
     lock = take(c, "n", 5000); /* by the same client: its lease is gone, too */
     assert_true(pawl_token(lock) > before);
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
 }
 
@@ -51,15 +51,15 @@ static void restored(const char *cluster_token) {
     server_run(&members[0]);
     assert_true(lost_within(later, HELD_MS));
     assert_true(lost_within(gone, HELD_MS));
-    pawl_release(later, 5000, NULL);
-    pawl_release(gone, 5000, NULL);
+    pawl_release(later, 20000, NULL);
+    pawl_release(gone, 20000, NULL);
     assert_true(stays_held(kept, 100));
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(try_it(b, "kept", &error), PAWL_EBUSY);
     pawl_lock *after = take(b, "later", 0);
     assert_true(pawl_token(after) > token);
-    pawl_release(after, 5000, NULL);
-    if (pawl_release(kept, 5000, &error)) fail_msg("%s", error.text);
+    pawl_release(after, 20000, NULL);
+    if (pawl_release(kept, 20000, &error)) fail_msg("%s", error.text);
     pawl_close(a);
     pawl_close(b);
 }
@@ -146,7 +146,7 @@ static void test_compaction_disturbs_no_waiter(void **state) {
     char at[64];
     struct proxy *p = proxy_start(members[0].port);
     snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(p));
-    pawl_client *a = client(url, TTL_MS), *b = client(at, TTL_MS), *c = client(url, TTL_MS);
+    pawl_client *a = client(url, LONG_TTL_MS), *b = client(at, LONG_TTL_MS), *c = client(url, LONG_TTL_MS);
     pawl_lock *lock = take(a, "n", 0), *second, *third;
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(pawl_acquire_start(b, "n", NULL, NULL, &second, &error), PAWL_OK);
@@ -157,10 +157,10 @@ static void test_compaction_disturbs_no_waiter(void **state) {
     write_and_compact();
     proxy_cut(p, false);
     write_and_compact();
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     for (int i = 0; i < 2; i++) { /* whoever came first */
         struct pollfd both[] = {{.fd = pawl_event_fd(b), .events = POLLIN}, {.fd = pawl_event_fd(c), .events = POLLIN}};
-        assert_in_range(poll(both, 2, 5000), 1, 2);
+        assert_int_equal(poll(both, 2, 20000), 1);
         granted(both[0].revents ? b : c);
         pawl_release(both[0].revents ? second : third, 5000, NULL);
     }
@@ -178,7 +178,7 @@ static void test_a_watch_of_ones_own_key_survives_compaction(void **state) {
     assert_true(stays_held(lock, TTL_MS / 3 + 500));
     etcdctl("del --prefix /locks/n/");
     assert_true(lost_within(lock, 20000));
-    pawl_release(lock, 5000, NULL);
+    pawl_release(lock, 20000, NULL);
     pawl_close(c);
 }
 
@@ -209,7 +209,7 @@ static void test_a_full_store_takes_no_lock_and_keeps_what_is_held(void **state)
         fail_msg("%s", error.text);
     proxy_cut(p, false); /* also on a new connection */
     assert_true(stays_held(lock, TTL_MS + 500));
-    if (pawl_release(lock, 5000, &error)) fail_msg("%s", error.text);
+    if (pawl_release(lock, 20000, &error)) fail_msg("%s", error.text);
     pawl_close(c);
     pawl_close(d);
     proxy_stop(p);

@@ -121,7 +121,7 @@ static void hold_many(int n, int64_t ttl_ms, int64_t held_ms) {
 
 static void test_thousands_hang_on_one_lease(void **state) {
     (void)state;
-    hold_many(getenv("PAWL_TEST_FULL") ? 10000 : 2000, TTL_MS, 2 * TTL_MS);
+    hold_many(getenv("PAWL_TEST_FULL") ? 10000 : 2000, 15000, 16000);
 }
 
 static void test_none_of_very_many_is_lost(void **state) {
