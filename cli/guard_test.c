@@ -338,6 +338,46 @@ static const char *check_race(struct test *t) {
     return why;
 }
 
+/* Puts twice with the old token. The data never changes, so a guard that detects conflicts by a
+ * hash of the data (an S3 ETag) sees none. The number of puts is bounded, so the seal can finish. */
+static enum answer put_as_old_holder(struct test *t, const struct name *resource, int64_t token) {
+    struct question request = with(resource, token, "same");
+    enum answer answer = subject_put(&t->subject, &request);
+    return answer == ACCEPTED ? subject_put(&t->subject, &request) : answer;
+}
+
+/* Seals with the next token while RACERS processes put with the old one. */
+static const char *seal_race_round(struct test *t, const struct name *resource, int64_t old_token) {
+    pid_t writers[RACERS];
+    for (int i = 0; i < RACERS; i++) {
+        writers[i] = fork();
+        if (writers[i] == 0) _exit((int)put_as_old_holder(t, resource, old_token));
+    }
+
+    /* In every other round, one put delays the seal until the writers are all active. */
+    const char *failure = old_token % 2 ? put(t, ACCEPTED, resource, old_token, "same") : NULL;
+    if (!failure) failure = seal(t, ACCEPTED, resource, old_token + 1);
+
+    for (int i = 0; i < RACERS; i++) {
+        int status;
+        bool exited = writers[i] > 0 && waitpid(writers[i], &status, 0) > 0 && WIFEXITED(status);
+        enum answer answer = exited ? (enum answer)WEXITSTATUS(status) : BROKEN;
+        if (failure || answer == ACCEPTED || answer == STALE) continue;
+
+        failure = fail(t, "a concurrent put was answered '%s'", answer_name(answer));
+        t->subject.away = answer == AWAY;
+        snprintf(t->subject.broken, sizeof t->subject.broken, "%.200s", failure);
+    }
+    return failure ? failure : is_text(t, resource, old_token + 1, "same");
+}
+
+static const char *check_seal_race(struct test *t) {
+    struct name resource = named(t, "seal-race");
+    TRY(put(t, ACCEPTED, &resource, t->now, "same"));
+    for (int i = 0; i < t->rounds; i++) TRY(seal_race_round(t, &resource, t->now + i));
+    return NULL;
+}
+
 /* --- rules, of a URL --- */
 
 static const char *check_gt(struct test *t) {
@@ -389,6 +429,7 @@ static const struct {
     {"names stay apart", check_names, false},
     {"empty, binary and large data", check_data, false},
     {"writers at the same time: the highest token stays", check_race, false},
+    {"a concurrent put of the old holder cannot undo a seal", check_seal_race, false},
     {"rule gt: one write a grant", check_gt, true},
     {"rule seq: a repeated request is refused", check_seq, true},
 };

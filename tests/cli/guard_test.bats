@@ -15,14 +15,14 @@ caught() {
     run --separate-stderr -1 pawl guard test --rounds "$rounds" --exec "$wrong" "$mode" "$BATS_TEST_TMPDIR/set"
     echo "$output"
     [ "$(grep '^FAIL' <<<"$output")" = "$(printf 'FAIL  %s\n' "$@")" ]
-    in_output "$# of 13 promises are broken"
+    in_output "$# of 14 promises are broken"
 }
 
 @test "dir and sqlite keep all promises" {
     for url in "dir:$BATS_TEST_TMPDIR/set" "sqlite:$BATS_TEST_TMPDIR/set.db"; do
         pawl guard audit "$url" x 2>&1 | grep -q "no module" && continue # a build without SQLite
         run --separate-stderr -0 pawl guard test --rounds 10 "$url"
-        in_output "all 15 promises are kept"
+        in_output "all 16 promises are kept"
         [ -z "$stderr" ]
     done
     [ -z "$(ls -A "$BATS_TEST_TMPDIR/set")" ] # the records of a test in a directory go with it
@@ -34,7 +34,7 @@ caught() {
 
 @test "a right guard behind a program keeps all promises" {
     run --separate-stderr -0 pawl guard test --rounds 30 --exec "$wrong" right "$BATS_TEST_TMPDIR/set"
-    in_output "all 13 promises are kept"
+    in_output "all 14 promises are kept"
 }
 
 @test "pawl itself, behind a program of a few lines" {
@@ -53,12 +53,17 @@ exit \$code
 EOF
     chmod +x "$BATS_TEST_TMPDIR/adapter"
     run --separate-stderr -0 pawl guard test --rounds 3 --exec "$BATS_TEST_TMPDIR/adapter"
-    in_output "all 13 promises are kept"
+    in_output "all 14 promises are kept"
 }
 
 @test "caught: read, compare, write" {
-    caught read-then-write 1000 "writers at the same time: the highest token stays"
+    caught read-then-write 1000 "writers at the same time: the highest token stays" \
+        "a concurrent put of the old holder cannot undo a seal"
     in_output "writers: "
+}
+
+@test "caught: a conditional write that compares the data but not the token" {
+    caught data-etag 30 "a concurrent put of the old holder cannot undo a seal"
 }
 
 @test "caught: <= refuses the same holder" {
@@ -80,7 +85,7 @@ EOF
 
 @test "a program that does not speak the protocol is not taken for a guard" {
     run --separate-stderr -1 pawl guard test --rounds 1 --exec /bin/true
-    in_output "13 of 13 promises are broken"
+    in_output "14 of 14 promises are broken"
     run --separate-stderr -1 pawl guard test --rounds 1 --exec /nonesuch
     in_output "exit code 127"
     run --separate-stderr -125 pawl guard test redis:x

@@ -1,9 +1,10 @@
 /* Guards as people write them, for `pawl guard test --exec`: right, or wrong in one way each. One file a resource.
  *
- *   wrong_guard right|read-then-write|once|float|reset-deletes DIRECTORY VERB...
+ *   wrong_guard right|read-then-write|once|float|reset-deletes|data-etag DIRECTORY VERB...
  *
  * read-then-write: reads, compares, writes, without a lock. once: token <= last is stale, for the same holder too.
- * float: keeps the token in a float. reset-deletes: a reset removes the record. */
+ * float: keeps the token in a float. reset-deletes: a reset removes the record.
+ * data-etag: writes if the data is unchanged since it was read, like S3 with the token in metadata. */
 #include "clock.h"
 #include "token.h"
 #include "url.h"
@@ -16,6 +17,7 @@
 #include <unistd.h>
 
 static const char *mode;
+static int lock_fd;
 static char path[4096], fresh[4200], locked[4200];
 
 struct record {
@@ -25,14 +27,8 @@ struct record {
     size_t length;
 };
 
-static char *slurp(FILE *file, size_t *ret_length) {
-    static char buffers[2][1 << 22]; /* stdin, and the record */
-    static int used;
-    char *data = buffers[used++];
-    size_t size = sizeof buffers[0];
-    *ret_length = fread(data, 1, size, file);
-    return data;
-}
+enum { DATA_SIZE = 1 << 22, RETRY = -1 };
+static char input[DATA_SIZE], stored[DATA_SIZE];
 
 static int read_record(struct record *ret) {
     FILE *file = fopen(path, "r");
@@ -45,7 +41,8 @@ static int read_record(struct record *ret) {
     ret->lock[strcspn(ret->lock, "\n")] = ret->by[strcspn(ret->by, "\n")] = 0;
     while (fgets(line, sizeof line, file) && *line != '\n')
         if (strlen(ret->resets) + strlen(line) < sizeof ret->resets) strcat(ret->resets, line);
-    ret->data = slurp(file, &ret->length);
+    ret->data = stored;
+    ret->length = fread(stored, 1, sizeof stored, file);
     fclose(file);
     return 1;
 }
@@ -65,12 +62,24 @@ static int refuse(const char *word) {
     return 119;
 }
 
-static int write_verb(int argc, char **argv, int seal) {
+/* Lets other writers in for one network round trip, then compares the data alone. */
+static bool data_changes_meanwhile(const struct record *before) {
+    static char copy[DATA_SIZE];
+    struct record after;
+    memcpy(copy, stored, before->length);
+
+    flock(lock_fd, LOCK_UN);
+    usleep(10000);
+    flock(lock_fd, LOCK_EX);
+
+    read_record(&after);
+    return after.length != before->length || memcmp(copy, stored, after.length) != 0;
+}
+
+static int try_write(int argc, char **argv, int seal, size_t length) {
     struct record record;
     uint64_t token = 0, top = (uint64_t)clock_wall_us();
     if (argc < 5) return 125;
-    size_t length = 0;
-    char *data = seal ? NULL : slurp(stdin, &length);
     int there = read_record(&record);
     if (!*argv[3]) return refuse("no-token");
     if (!token_parse(argv[3], &token)) return refuse("damaged");
@@ -80,12 +89,21 @@ static int write_verb(int argc, char **argv, int seal) {
     if (strcmp(mode, "float") == 0) token = (uint64_t)(float)token;
     if (strcmp(mode, "once") == 0 && there && !seal && token <= record.token) return 121;
     if (there && token < record.token) return 121;
+    if (strcmp(mode, "data-etag") == 0 && data_changes_meanwhile(&record)) return RETRY;
+    if (strcmp(mode, "read-then-write") == 0) usleep(10000); /* a network round trip */
     record.token = token;
     snprintf(record.lock, sizeof record.lock, "%s", argv[2]);
     snprintf(record.by, sizeof record.by, "%s", argv[4]);
-    if (!seal) record.data = data, record.length = length;
+    if (!seal) record.data = input, record.length = length;
     write_record(&record);
     return 0;
+}
+
+static int write_verb(int argc, char **argv, int seal) {
+    size_t length = seal ? 0 : fread(input, 1, sizeof input, stdin);
+    int code = RETRY;
+    while (code == RETRY) code = try_write(argc, argv, seal, length);
+    return code;
 }
 
 static int reset_verb(char **argv) {
@@ -108,8 +126,8 @@ int main(int argc, char **argv) {
     url_escape(path, sizeof path, argv[4], strlen(argv[4]), "_-");
     snprintf(fresh, sizeof fresh, "%s.%d", path, (int)getpid());
     snprintf(locked, sizeof locked, "%s.lock", path);
-    int fd = open(locked, O_RDWR | O_CREAT, 0666);
-    if (fd < 0 || (strcmp(mode, "read-then-write") != 0 && flock(fd, LOCK_EX) < 0)) return 125;
+    lock_fd = open(locked, O_RDWR | O_CREAT, 0666);
+    if (lock_fd < 0 || (strcmp(mode, "read-then-write") != 0 && flock(lock_fd, LOCK_EX) < 0)) return 125;
     const char *verb = argv[3];
     if (strcmp(verb, "put") == 0 || strcmp(verb, "seal") == 0) return write_verb(argc - 3, argv + 3, *verb == 's');
     if (strcmp(verb, "reset") == 0 && argc == 8) return reset_verb(argv + 3);
