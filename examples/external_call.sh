@@ -7,16 +7,25 @@
 set -eu
 : "${PAWL:=pawl}"
 export PAWL
-if [ -z "${PAWL_TOKEN-}" ]; then exec "$PAWL" run -u "$1" accounts:42 -- sh "$0" "$@"; fi
+# Compare the name: a token inherited from another lock proves nothing.
+if [ "${PAWL_NAME-}" != accounts:42 ]; then exec "$PAWL" run -u "$1" accounts:42 -- sh "$0" "$@"; fi
 
 sql() { psql -qAtX -v ON_ERROR_STOP=1 -v token="$PAWL_TOKEN" "$1"; }
-sql "$1" <<'SQL'
+state=$(sql "$1" <<'SQL'
 BEGIN;
-SELECT pawl.guard('transfer:42', 'accounts:42', :token);
+SELECT pawl.guard('transfer:42', 'accounts:42', :token) \gset
 CREATE TABLE IF NOT EXISTS transfers (id bigint PRIMARY KEY, state text NOT NULL);
-INSERT INTO transfers VALUES (42, 'begun') ON CONFLICT (id) DO UPDATE SET state = 'begun';
+INSERT INTO transfers VALUES (42, 'begun') ON CONFLICT (id) DO NOTHING;
+SELECT state FROM transfers WHERE id = 42;
 COMMIT;
 SQL
+)
+if [ "$state" = done ]; then
+    echo "already done"
+    exit 0
+fi
+
+# A crash repeats this call, so send the transfer's id as an idempotency key.
 echo "calling the bank, which takes its time"
 sleep "${CALL_SECONDS:-1}"
 sql "$1" <<'SQL'

@@ -33,6 +33,11 @@ int main(int argc, char **argv) try {
         std::cout << text_of(read(bank));
         return 0;
     }
+    for (const std::string account : {argv[3], argv[4]}) {
+        if (!account.empty() && account.find_first_of(" \t\n\v\f\r") == std::string::npos) continue;
+        std::cerr << "an account name must be one word\n"; // otherwise the next read stops there
+        return 2;
+    }
     pawl::client client(argv[1]);
     pawl::lock lock(client, "ledger");
     bank.seal("ledger", lock); // before it is read: nothing of an earlier holder can come behind it

@@ -70,8 +70,16 @@ func run(locks, url string, from, to int) error {
 	if _, err = guard("", "seal", url, name, "--lock", name, "--token", token, "--rule", "seq"); err != nil {
 		return err
 	}
-	if text, err := guard("", "get", url, name); err == nil && text != "" {
-		if last, err := strconv.Atoi(text); err == nil && last >= from {
+	progress, err := guard("", "get", url, name)
+	if err != nil {
+		return fmt.Errorf("cannot read the progress: %w", err)
+	}
+	if progress != "" {
+		last, err := strconv.Atoi(progress)
+		if err != nil {
+			return fmt.Errorf("invalid progress record: %w", err)
+		}
+		if last >= from {
 			from = last + 1
 		}
 	}
@@ -79,7 +87,7 @@ func run(locks, url string, from, to int) error {
 		fmt.Println("row", row) // the work, which may be repeated for the one row that was under way when a worker died
 		number := strconv.Itoa(row)
 		if _, err = guard(number, "put", url, name, "--lock", name, "--token", token, "--seq", number); err != nil {
-			return fmt.Errorf("row %d: the lock was lost, somebody else goes on: %w", row, err)
+			return fmt.Errorf("row %d: cannot record the progress: %w", row, err)
 		}
 	}
 	return nil
@@ -90,8 +98,12 @@ func main() {
 		fmt.Fprintln(os.Stderr, "usage: migration LOCKS GUARD FROM TO")
 		os.Exit(2)
 	}
-	from, _ := strconv.Atoi(os.Args[3])
-	to, _ := strconv.Atoi(os.Args[4])
+	from, fromErr := strconv.Atoi(os.Args[3])
+	to, toErr := strconv.Atoi(os.Args[4])
+	if fromErr != nil || toErr != nil || from < 1 {
+		fmt.Fprintln(os.Stderr, "FROM and TO are row numbers, starting at 1")
+		os.Exit(2)
+	}
 	if err := run(os.Args[1], os.Args[2], from, to); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)

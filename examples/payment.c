@@ -29,8 +29,8 @@ int main(int argc, char **argv) {
     char name[128];
     if (argc != 5) return fputs("usage: payment LOCKS GUARD ID CENTS\n", stderr), 2;
     snprintf(name, sizeof name, "payment:%s", argv[3]);
-    must(pawl_open(argv[1], NULL, &client, &error), &error, argv[1]);
-    must(pawl_guard_open(argv[2], NULL, &guard, &error), &error, argv[2]);
+    must(pawl_open(argv[1], NULL, &client, &error), &error, "opening the lock service");
+    must(pawl_guard_open(argv[2], NULL, &guard, &error), &error, "opening the guard");
     must(pawl_acquire(client, name, NULL, &lock, &error), &error, name);
 
     write.resource = name;
@@ -46,7 +46,7 @@ int main(int argc, char **argv) {
     }
     pawl_guard_free(record);
     pawl_guard_close(guard);
-    pawl_release(lock, 2000, &error);
+    pawl_release(lock, 2000, NULL); /* the guard has recorded the payment, so a loss is harmless now */
     pawl_close(client);
     return 0;
 }

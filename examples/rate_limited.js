@@ -31,7 +31,8 @@ async function main([url, n]) {
         const lock = await hold(url, "api.example.com");
         console.log(`${Date.now()} call ${i} of ${process.pid}`);
         await rest(100);
-        await lock.release();
+        const status = await lock.release();
+        if (status !== 0) throw new Error(`pawl hold ended with ${status} during call ${i}`);
     }
 }
 

@@ -29,27 +29,29 @@ class Lock:
     def __exit__(self, *_):
         self.process.stdin.close()
         self.process.stdout.read()
-        self.process.wait()
+        if self.process.wait():  # the lock was lost
+            raise SystemExit(self.process.returncode)
 
 
 def guard(verb, url, resource, lock=None, data=None):
     words = [PAWL, "guard", verb, url, resource]
     if lock:
         words += ["--lock", lock.name, "--token", lock.token, "--by", "scheduled_job.py"]
-    return subprocess.run(words, input=data, stdout=subprocess.PIPE, text=True)
+    result = subprocess.run(words, input=data, stdout=subprocess.PIPE, text=True)
+    if result.returncode:  # pawl has printed the reason; a failed read is not an empty record
+        raise SystemExit(result.returncode)
+    return result.stdout
 
 
 def main(locks, url, day):
     with Lock(locks, "daily-report") as lock:
-        if guard("seal", url, "daily-report", lock).returncode:
-            raise SystemExit("somebody later has taken over")
-        last = guard("get", url, "daily-report").stdout.strip()
+        guard("seal", url, "daily-report", lock)
+        last = guard("get", url, "daily-report").strip()
         if last >= day:  # ISO days sort as texts
             print("done already for", last)
             return
         print("the report of", day)
-        if guard("put", url, "daily-report", lock, day).returncode:
-            raise SystemExit("the lock was lost meanwhile: the record is not ours to write")
+        guard("put", url, "daily-report", lock, day)
 
 
 if __name__ == "__main__":

@@ -6,5 +6,10 @@
 set -eu
 : "${PAWL:=pawl}"
 export PAWL LINE="$3" GUARD="dir:$2"
-exec "$PAWL" run -u "$1" --seal "$GUARD#list" list -- sh -c '
-    { "$PAWL" guard get "$GUARD" list; printf "%s\n" "$LINE"; } | "$PAWL" guard put "$GUARD" list'
+exec "$PAWL" run -u "$1" --seal "$GUARD#list" list -- sh -ec '
+    # A pipe would store the new line alone if the read failed.
+    draft=$(mktemp)
+    trap "rm -f \"\$draft\"" EXIT
+    "$PAWL" guard get "$GUARD" list >"$draft"
+    printf "%s\n" "$LINE" >>"$draft"
+    "$PAWL" guard put "$GUARD" list <"$draft"'

@@ -1,5 +1,6 @@
 -- transaction.sql: a lock, a guard and a write in one transaction, with nothing but SQL; through any driver and pooler.
--- Once before: pawl init postgresql://...    Then: psql -v ON_ERROR_STOP=1 -f transaction.sql
+-- Once before: pawl init postgresql://...    Then: psql -f transaction.sql
+\set ON_ERROR_STOP on
 CREATE TABLE IF NOT EXISTS accounts (id bigint PRIMARY KEY, balance bigint NOT NULL);
 INSERT INTO accounts VALUES (42, 1000), (43, 1000) ON CONFLICT DO NOTHING;
 

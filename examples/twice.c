@@ -27,8 +27,8 @@ int main(int argc, char **argv) {
     int hold_ms = argc > 3 ? atoi(argv[3]) : 2000;
     options.ttl_ms = 5000; /* renewed as long as it is held, and this program lives */
     once.wait_ms = 0;
-    must(pawl_open(argv[1], &options, &one, &error), &error, argv[1]);
-    must(pawl_open(argv[1], &options, &two, &error), &error, argv[1]);
+    must(pawl_open(argv[1], &options, &one, &error), &error, "opening the lock service");
+    must(pawl_open(argv[1], &options, &two, &error), &error, "opening the lock service");
 
     must(pawl_acquire(one, name, NULL, &lock, &error), &error, name);
     printf("one has '%s'\n", name);

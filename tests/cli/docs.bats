@@ -166,6 +166,15 @@ print('exit', p.wait())"
     [[ $(pawl token show --json | jq .last) == '"'* ]]
 }
 
+@test "the examples of pawl-hold(1) fail if the lock was lost" {
+    printf '#!/bin/sh\n[ "$2" = -d ] || exit 122\n' >"$BATS_TEST_TMPDIR/pawl"
+    chmod +x "$BATS_TEST_TMPDIR/pawl"
+    PATH=$BATS_TEST_TMPDIR:$PATH
+    run -122 sh -c "$(example 'a shell')"
+    run -122 python3 -c "import json, subprocess
+$(example Python)"
+}
+
 complete_bash() { # WORD...: what bash offers for the last
     COMP_WORDS=("$@") COMP_CWORD=$(($# - 1)) COMP_LINE="$*"
     COMPREPLY=()

@@ -20,6 +20,13 @@ block() {
     cat "$BATS_TEST_TMPDIR/block"
 }
 
+# From now on, `pawl guard get` fails as if the service were unreachable.
+break_reads() {
+    rm bin/pawl
+    printf '#!/bin/sh\n[ "$2" != get ] || exit 120\nexec "%s" "$@"\n' "$bin" >bin/pawl
+    chmod +x bin/pawl
+}
+
 @test "a shared file" {
     printf '#!/bin/sh\necho "report of today"\n' >bin/make-report
     chmod +x bin/make-report
@@ -27,6 +34,10 @@ block() {
     block "A shared file" sh | sed "s|/srv/reports|$PWD/srv/reports|" >recipe
     run -0 sh -e recipe
     [ "$output" = "report of today" ]
+
+    printf '#!/bin/sh\necho half; exit 7\n' >bin/make-report
+    run -7 sh -e recipe
+    [ "$(pawl guard get dir:srv/reports daily)" = "report of today" ]
 }
 
 @test "your own table" {
@@ -49,16 +60,35 @@ block() {
 
 @test "a queue consumer" {
     block "A queue consumer" sh >recipe
-    . ./recipe
-    export PAWL_NAME=partition-7 PAWL_TOKEN=100
-    consume 41 "state after 41"
-    consume 42 "state after 42"
-    run --separate-stderr -121 consume 42 "state after 42 twice"
-    [ "$(pawl guard get dir:state partition-7)" = "state after 42" ]
-    run -0 pawl run --seal dir:state#partition-7 partition-7 -- sh -c '. ./recipe; pawl guard get dir:state partition-7; consume 43 "state after 43"'
-    [ "$output" = "state after 42" ]
-    run --separate-stderr -121 consume 44 "zombie"
-    [ "$(pawl guard get dir:state partition-7)" = "state after 43" ]
+    as_new_holder() { pawl run --seal dir:state partition-7 -- sh -ec ". ./recipe; $1"; }
+    as_new_holder 'consume 0 first; consume 0 repeated'
+    as_new_holder 'consume 0 redelivered'
+    [ "$(pawl guard get dir:state partition-7)" = "0 first" ]
+
+    as_new_holder 'consume 1 second'
+    run -121 as_new_holder 'PAWL_TOKEN=100; consume 2 stale'
+    break_reads
+    run -120 as_new_holder 'consume 0 redelivered'
+    [ "$("$bin" guard get dir:state partition-7)" = "1 second" ]
+}
+
+@test "the daily job runs once per day, and not when its record is unreadable" {
+    sed -n '/^## Once a day/,/^```$/s/^\$ //p' "${page%/*}/RECIPES.md" | head -n 2 >recipe
+    printf '#!/bin/sh\ncat today; cp tomorrow today\n' >bin/date
+    chmod +x bin/date
+    start_on() { echo "$1" >today; echo "${2:-$1}" >tomorrow; bash recipe; }
+
+    # Midnight passes during the first run.
+    [ "$(start_on 2030-01-01 2030-01-02)" = "the job runs" ]
+    [ "$(start_on 2030-01-02)" = "the job runs" ]
+    for day in 2030-01-01 2030-01-02; do
+        run -0 start_on "$day"
+        [ -z "$output" ]
+    done
+
+    break_reads
+    run -120 start_on 2030-01-02
+    [ -z "$output" ]
 }
 
 @test "a queue as the resource" {
@@ -69,9 +99,10 @@ block() {
     redis-cli() { command redis-cli -p "$PAWL_TEST_REDIS_PORT" "$@"; }
     [[ $(produce 100 order 1) == *-0 ]]
     [[ $(produce 100 order 2) == *-* ]]
-    [[ $(produce 99 order 3) == stale* ]]
+    run -121 produce 99 order 3
     [[ $(produce 101 order 4) == *-* ]]
-    [[ $(produce 100 order 5) == stale* ]]
+    run -121 produce 100 order 5
+    run -125 produce "" order 6
     [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" XLEN orders)" = 3 ]
 }
 

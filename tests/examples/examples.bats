@@ -8,6 +8,21 @@ setup() {
     export PAWL_CONFIG=/dev/null
 }
 
+# Runs an example while `pawl guard get` fails as if the service were unreachable.
+with_failing_reads() {
+    printf '#!/bin/sh\n[ "$2" != get ] || exit 120\nexec "%s" "$@"\n' "$PAWL" >failing-pawl
+    chmod +x failing-pawl
+    PAWL=$PWD/failing-pawl "$@"
+}
+
+@test "c: errors do not repeat the password of a URL" {
+    for example in payment twice; do
+        run "$EXAMPLES_BUILT/example_$example" 'redis://:S3CRET@127.0.0.1:1?typo=1' dir:set 1 1
+        [ "$status" = 1 ]
+        [[ $output != *S3CRET* ]]
+    done
+}
+
 @test "c: a payment is charged once" {
     payment() { "$EXAMPLES_BUILT/example_payment" "$LOCKS" "dir:$PWD/payments" "$@"; }
     for i in 1 2 3 4 5 6; do payment 4711 995 >"out$i" 3>&- & done
@@ -63,6 +78,8 @@ setup() {
     ledger() { "$EXAMPLES_BUILT/example_ledger" "$LOCKS" "dir:$PWD/bank" "$@"; }
     for i in 1 2 3 4 5 6 7 8; do ledger ana bob 25 3>&- & done
     wait
+    run ledger "a b" bob 1
+    [ "$status" = 2 ]
     run ledger
     [ "${lines[*]}" = "ana -200 bob 200" ]
     "$PAWL" guard seal "dir:$PWD/bank" ledger --lock ledger --token $(($(date +%s) * 1000000 + 3600000000))
@@ -82,6 +99,9 @@ setup() {
     run env CALL_SECONDS=0 "$examples/external_call.sh" "$PAWL_TEST_POSTGRESQL"
     [ "$status" = 0 ]
     [[ ${lines[*]} == *done ]]
+    # A finished transfer is not repeated, and the token of another lock is not used.
+    PAWL_NAME=other PAWL_TOKEN=1 run "$examples/external_call.sh" "$PAWL_TEST_POSTGRESQL"
+    [ "${lines[-1]}" = "already done" ]
     # whoever has lost the lock during the call does not finish it
     psql -qAtX "$PAWL_TEST_POSTGRESQL" -c "SELECT pawl.guard('transfer:42', 'accounts:42', $(($(date +%s) * 1000000 + 3600000000)))" >/dev/null
     run env CALL_SECONDS=0 "$examples/external_call.sh" "$PAWL_TEST_POSTGRESQL"
@@ -98,6 +118,9 @@ setup() {
     [ "$(cat out? | grep -c '^done already')" = 2 ]
     [ "$(job 2026-12-01)" = "the report of 2026-12-01" ]
     [ "$(job 2026-11-30)" = "done already for 2026-12-01" ]
+    run with_failing_reads job 2026-12-01
+    [ "$status" = 120 ]
+    [ -z "$output" ]
 }
 
 @test "node: one caller at a time, at its pace" {
@@ -116,6 +139,9 @@ setup() {
     [ "$(cat out? | sort | uniq -d)" = "" ]
     [ "$(cat out? | wc -l)" = 20 ]
     [ "$(./migration "$LOCKS" "dir:$PWD/rows" 1 21)" = "row 21" ]
+    run with_failing_reads ./migration "$LOCKS" "dir:$PWD/rows" 1 21
+    [ "$status" = 1 ]
+    [[ $output == "cannot read the progress"* ]]
     "$PAWL" guard seal "dir:$PWD/rows" migration:accounts --lock migration:accounts --token $(($(date +%s) * 1000000 + 3600000000))
     run ./migration "$LOCKS" "dir:$PWD/rows" 1 22
     [ "$status" = 1 ]
@@ -124,5 +150,7 @@ setup() {
 @test "shell: lines of a shared file" {
     for i in 1 2 3 4 5 6; do "$examples/shared_file.sh" "$LOCKS" "$PWD/shared" "line $i" 3>&- & done
     wait
+    run with_failing_reads "$examples/shared_file.sh" "$LOCKS" "$PWD/shared" "line 7"
+    [ "$status" = 120 ]
     [ "$("$PAWL" guard get "dir:$PWD/shared" list | sort | tr '\n' ,)" = "line 1,line 2,line 3,line 4,line 5,line 6," ]
 }

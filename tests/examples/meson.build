@@ -12,3 +12,5 @@ test('examples', guard_servers.length() > 0 ? with_server : bats, args: example_
      suite: 'cli', protocol: 'tap', depends: example_programs + [pawl],
      env: ['PAWL=' + pawl.full_path(), 'EXAMPLES_BUILT=' + meson.current_build_dir(), 'WITH_SERVER=' + with_server.full_path()],
      timeout: 180)
+test('examples_s3', bats, args: ['--tap', files('s3.bats')], suite: 'cli', protocol: 'tap',
+     depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
