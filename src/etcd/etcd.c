@@ -189,6 +189,7 @@ static enum bk_says take(struct bk_session *s, struct bk_claim *claim, bool queu
         error_set(error, PAWL_EINTERNAL, NULL, "etcd: no lease was begun for this claim");
         return BK_FAULT;
     }
+    if (place_check_name(&s->bk->place, claim->name, error)) return BK_FAULT;
     http2_doing(s->h, "taking", claim->name);
     enum bk_says says = s->admitted ? BK_YES : base_admit(s, until, error);
     if (says != BK_YES) return says;

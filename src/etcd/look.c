@@ -119,6 +119,7 @@ enum bk_says look_records(struct bk_session *s, const char *name, bk_each *each,
     struct lefts lefts = {.n = 0};
     size_t prefix = strlen(s->bk->place.prefix);
     AUTO_TXN answer = NULL;
+    if (place_check_name(&s->bk->place, name, error)) return BK_FAULT;
     if (name) place_lock(&s->bk->place, name, strlen(name), from);
     else strcpy(from, s->bk->place.prefix);
     strcpy(to, from);
@@ -160,6 +161,7 @@ enum bk_says look_evict(struct bk_session *s, const struct bk_claim *claim, bool
     struct base base = {0};
     int pasts = 0;
     (void)at_once;
+    if (place_check_name(&s->bk->place, claim->name, error)) return BK_FAULT;
     http2_doing(s->h, "breaking", claim->name);
     place_lock(&s->bk->place, claim->name, claim->name_len, lock);
     strcpy(end, lock);

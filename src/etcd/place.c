@@ -12,6 +12,11 @@ static enum bk_says invalid(const struct url *url, pawl_error *error, const char
 
 static bool copy(const char *from, char **ret) { return !from || (*ret = strdup(from)); }
 
+static bool has_path_separator(const struct url *url) {
+    const char *after_hosts = url->authority ? strpbrk(url->rest + 2, "/?") : NULL;
+    return after_hosts && *after_hosts == '/';
+}
+
 static enum bk_says prefix_of(const struct url *url, struct place *place, pawl_error *error) {
     const char *given = url_param(url, "prefix");
     int n = given        ? snprintf(place->prefix, sizeof place->prefix, "%s", given)
@@ -19,7 +24,10 @@ static enum bk_says prefix_of(const struct url *url, struct place *place, pawl_e
                          : snprintf(place->prefix, sizeof place->prefix, "/pawl/");
     if (given && *url->path) return invalid(url, error, "a path and prefix= say the same twice");
     if (n >= (int)sizeof place->prefix - 1) return invalid(url, error, "the prefix is longer than 255 bytes");
-    if (n == 0) return invalid(url, error, "an empty prefix would take all keys for locks");
+    if (!given && !*url->path && has_path_separator(url))
+        return invalid(url, error,
+                       "the path is empty: remove the '/' for the default prefix /pawl/, or write "
+                       "?prefix= to share locks with etcdctl lock NAME");
     if (!given && place->prefix[n - 1] != '/') strcat(place->prefix, "/");
     return BK_YES;
 }
@@ -88,6 +96,21 @@ void place_lock(const struct place *place, const char *name, size_t length, char
         *to++ = digits[c & 15];
     }
     strcpy(to, "/");
+}
+
+int place_check_name(const struct place *place, const char *name, pawl_error *error) {
+    char key[LOCK_SIZE];
+    if (*place->prefix) return PAWL_OK;
+    if (!name)
+        return error_set(error, PAWL_EUNSUPPORTED, NULL,
+                         "cannot list locks with an empty prefix, because that would read every key "
+                         "in etcd; use pawl who NAME");
+
+    place_lock(place, name, strlen(name), key);
+    if (!strchr(key, '%')) return PAWL_OK;
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "pawl encodes '/', '%%' and spaces in a name, so this is not the lock of etcdctl; "
+                     "move that part into the prefix: for a/b, write ?prefix=a/ and the name b");
 }
 
 static int hex(unsigned char c) { return c >= '0' && c <= '9' ? c - '0' : c >= 'A' && c <= 'F' ? c - 'A' + 10 : -1; }

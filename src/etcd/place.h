@@ -26,6 +26,9 @@ struct place {
 /* FAULT: the culprit is named. place_free is needed after FAULT too. */
 enum bk_says place_parse(const struct url *url, struct place *place, pawl_error *error);
 void place_free(struct place *place);
+/* The empty prefix exists to share locks with etcdctl. With it, this refuses a name that needs
+ * encoding, and a listing of all locks (`name` is NULL). */
+int place_check_name(const struct place *place, const char *name, pawl_error *error);
 /* prefix enc(name) '/'. */
 void place_lock(const struct place *place, const char *name, size_t length, char ret[LOCK_SIZE]);
 /* The name of a lock's key, decoded, or false: it is none, as what pawl keeps beside the locks (%guard/..., %token). */

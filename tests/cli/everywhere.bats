@@ -61,3 +61,23 @@ all_of() { # all_of BACKEND URL [EVICTS]
 @test "postgresql" { all_of postgresql "${PAWL_TEST_POSTGRESQL-}" evicts; }
 @test "etcd" { all_of etcd "${PAWL_TEST_ETCD-}" evicts; }
 @test "redlock" { all_of redlock "${PAWL_TEST_REDLOCK:+$PAWL_TEST_REDLOCK?timeout=10000}"; } # the machine may be busy
+
+@test "etcd: an empty prefix shares the lock of etcdctl lock NAME" {
+    [ -n "${PAWL_TEST_ETCD-}" ] || skip "no etcd here"
+    export PAWL_URL="$PAWL_TEST_ETCD?prefix="
+    ETCDCTL_API=3 etcdctl --endpoints "${PAWL_TEST_ETCD#etcd://}" lock bare >key 3>&- &
+    waiter=$!
+    until_ok 60 test -s key
+
+    run -123 pawl run -n bare true
+    run -0 pawl who bare
+    run -119 pawl ls
+    run -125 pawl run -n a/b true
+    in_output "?prefix=a/"
+    run -125 pawl run -n -u "$PAWL_TEST_ETCD/" bare true
+    in_output "?prefix="
+
+    kill "$waiter"
+    waiter=''
+    pawl run -w 90 bare true
+}
