@@ -314,7 +314,7 @@ int scratch_make(const char *url, struct scratch *ret) {
     if (right) ret->parent = strdup(parsed->path);
     url_free(parsed);
     if (!right) return 0;
-    ret->made_parent = ret->parent && mkdir(ret->parent, 0777) == 0;
+    ret->made_parent = ret->parent && mkdir(ret->parent, 0775) == 0;
     if (!ret->parent || asprintf(&ret->folder, "%s/.pawl-test-XXXXXX", ret->parent) < 0) ret->folder = NULL;
     if (!ret->folder || !mkdtemp(ret->folder)) {
         int code = complain(EXIT_UNREACHABLE, NULL, "cannot make a folder in %s: %s", url, strerror(errno));

@@ -1,9 +1,10 @@
 /* metrics.c: pawl run --metrics-dir DIR: what became of the run, for the textfile collector of Prometheus' node
  * exporter: one file a class of locks, DIR/pawl_CLASS.prom, whose counters go on from run to run. The file is replaced
- * in one step and readable by everybody, whatever the umask: the exporter is another user. What fails here never fails
- * a run. */
+ * in one step and keeps its mode. A new file is world-readable, because the exporter is another user. What fails here
+ * never fails a run. */
 #include "metrics.h"
 #include "clock.h"
+#include "fs.h"
 #include "pawl_guard.h"
 #include "run.h"
 #include "url.h"
@@ -70,9 +71,31 @@ static void choose_file(int dir, const char *lock, struct page *page) {
     name_file(page);
 }
 
+/* Returns -1 if there is no previous file, or if its content and mode cannot be trusted. */
+static int open_previous(int dir, const char *name) {
+    struct stat dir_status, status;
+    int fd = openat(dir, name, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    if (fd < 0) return -1;
+
+    if (fstat(dir, &dir_status) == 0 && fstat(fd, &status) == 0 &&
+        fs_check_file("metrics file", ".", name, &dir_status, &status, NULL) == PAWL_OK)
+        return fd;
+    close(fd);
+    return -1;
+}
+
+static bool set_access(int dir, const char *name, int fd) {
+    int previous = open_previous(dir, name);
+    if (previous < 0) return fchmod(fd, 0644) == 0;
+
+    bool copied = fs_copy_access(previous, fd);
+    close(previous);
+    return copied;
+}
+
 static void read_page(int dir, struct page *page) {
     char line[512], *value;
-    int fd = openat(dir, page->file, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
+    int fd = open_previous(dir, page->file);
     FILE *file = fd < 0 ? NULL : fdopen(fd, "r");
     while (file && fgets(line, sizeof line, file)) {
         if (metrics_read(&page->counters, line) || !(value = strstr(line, "\"} "))) continue;
@@ -127,10 +150,9 @@ static void write_gauges(const struct page *page, FILE *file) {
 
 /* 0 or errno. */
 static int write_page(int dir, struct page *page) {
-    char draft[48];
+    char draft[48] = ".pawl";
     int number = 0;
-    snprintf(draft, sizeof draft, ".pawl-%d", (int)getpid()); /* we have the directory's lock */
-    unlinkat(dir, draft, 0);
+    fs_append_random(draft, sizeof draft);
     int fd = openat(dir, draft, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0600);
     FILE *file = fd < 0 ? NULL : fdopen(fd, "w");
     if (!file) {
@@ -143,7 +165,7 @@ static int write_page(int dir, struct page *page) {
     }
     metrics_write(&page->counters, false, file);
     write_gauges(page, file);
-    if (fflush(file) || ferror(file) || fchmod(fd, 0644)) number = errno;
+    if (fflush(file) || ferror(file) || !set_access(dir, page->file, fd)) number = errno;
     if (fclose(file) && !number) number = errno;
     if (!number && renameat(dir, draft, dir, page->file)) number = errno;
     if (number) unlinkat(dir, draft, 0);

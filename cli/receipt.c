@@ -1,6 +1,7 @@
 /* receipt.c: --receipt FILE: one JSON line appended for every outcome, whatever it is. The file is opened before
  * anything else happens, so that a command never runs without the receipt that was asked for; the line is one write. */
 #include "clock.h"
+#include "fs.h"
 #include "pawl_guard.h"
 #include "run.h"
 #include <errno.h>
@@ -12,14 +13,40 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
+/* A receipt may be a link, a FIFO or a device such as /dev/stderr, except in a public directory,
+ * where another user could have planted it. */
+static int open_for_append(const char *path, int *ret_fd, pawl_error *error) {
+    char parent[PATH_MAX];
+    struct stat dir, file;
+    int flags = O_WRONLY | O_APPEND | O_CREAT | O_NOCTTY;
+
+    if (!fs_parent(path, parent, &dir))
+        return error_errno(error, PAWL_EINVALID, NULL, "cannot open the receipt %s", path);
+    if (fs_is_public(&dir)) flags |= O_NOFOLLOW | O_NONBLOCK;
+
+    int fd = open(path, flags | O_EXCL | O_CLOEXEC, 0664);
+    bool created = fd >= 0;
+    if (!created) fd = open(path, flags | O_CLOEXEC, 0664);
+    if (fd < 0 && fs_is_public(&dir) && (errno == ELOOP || errno == ENXIO))
+        return error_set(error, PAWL_EUNSAFE, NULL,
+                         "the receipt %s must be a regular file in a world-writable directory", path);
+
+    int code = PAWL_OK;
+    if (fd < 0 || fstat(fd, &file) != 0 || (created && !fs_share_with_group(fd, &dir)))
+        code = error_errno(error, PAWL_EINVALID, NULL, "cannot open the receipt %s", path);
+    else if (fs_is_public(&dir))
+        code = fs_check_file("receipt", parent, basename(path), &dir, &file, error);
+
+    if (code == PAWL_OK) *ret_fd = fd;
+    else if (fd >= 0) close(fd);
+    return code;
+}
+
 int receipt_open(struct run *run) {
+    pawl_error error = PAWL_ERROR_INIT;
     run->receipt_fd = -1;
-    if (!run->options.receipt) return 0;
-    int fd = open(run->options.receipt, O_WRONLY | O_APPEND | O_CREAT | O_CLOEXEC | O_NOCTTY, 0666);
-    if (fd < 0)
-        return complain(EXIT_FAILED, run->options.name, "cannot open the receipt %s: %s", run->options.receipt,
-                        strerror(errno));
-    run->receipt_fd = fd;
+    if (run->options.receipt && open_for_append(run->options.receipt, &run->receipt_fd, &error))
+        return complain_error(run->options.name, &error);
     return 0;
 }
 

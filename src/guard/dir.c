@@ -1,13 +1,14 @@
 /* dir.c: guard in a directory: one file a resource, mark and data together, replaced by rename.
  *
  *   NAME.record   the record, described in record_file.h; never changed in place
- *   NAME.new      the next record, until it is renamed over the old one
+ *   NAME.new      the next record, until it is renamed over the old one; with a random suffix in a sticky directory
  *   NAME.lock     locked (open file description lock) during a step; empty, never removed by pawl
  *   .pawl-guard   the rule of the set
  *
  * NAME is the resource with everything but [A-Za-z0-9._-] as %XX, a leading dot too, so no name leaves the directory. A
  * step is durable when commit returns: the file is flushed before the rename, the directory after it. */
 #include "clock.h"
+#include "fs.h"
 #include "guard.h"
 #include "random.h"
 #include "record_file.h"
@@ -22,10 +23,12 @@
 
 #define NAME_LONGEST 200 /* bytes of an encoded name; what is longer ends in a digest instead */
 #define SET_FILE ".pawl-guard"
+#define SHARE_WAIT_MS 1000 /* for the creator of a lock file to share it with the group */
 
 struct guard_store {
     char *path;
     int dir_fd;  /* -1: not opened yet */
+    struct stat dir_status;
     int lock_fd; /* -1: no step */
     char resource[GUARD_NAME_MAX + 1];
     char encoded[NAME_LONGEST + 1];
@@ -64,24 +67,36 @@ static int system_error(const struct guard_store *store, pawl_error *error, cons
     return error_errno(error, code, store->path, "cannot %s %s/%s", what, store->path, name);
 }
 
-/* With make, an absent directory is created; without, PAWL_GNORECORD. */
-static int enter_directory(struct guard_store *store, bool make, pawl_error *error) {
-    if (store->dir_fd >= 0) return PAWL_OK;
-    int fd = open(store->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    if (fd < 0 && errno == ENOENT && !make) return PAWL_GNORECORD;
-    if (fd < 0 && errno == ENOENT) {
-        if (mkdir(store->path, 0777) < 0 && errno != EEXIST) return system_error(store, error, "make", "");
-        fd = open(store->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-        /* The new directory's own entry must last as long as what will be written in it. */
-        AUTO_CLOSE int parent = fd < 0 ? -1 : openat(fd, "..", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-        if (fd >= 0 && (parent < 0 || fsync(parent) < 0)) {
-            close(fd);
-            return system_error(store, error, "flush the parent of", "");
-        }
-    }
+static int create_directory(struct guard_store *store, pawl_error *error) {
+    struct stat parent_status;
+    bool created = mkdir(store->path, 0775) == 0;
+    if (!created && errno != EEXIST) return system_error(store, error, "make", "");
+
+    AUTO_CLOSE int fd = open(store->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0) return system_error(store, error, "open", "");
-    store->dir_fd = fd;
-    return PAWL_OK;
+
+    /* The directory's own entry must be as durable as the records in it. */
+    AUTO_CLOSE int parent = openat(fd, "..", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    if (parent < 0 || fstat(parent, &parent_status) < 0)
+        return system_error(store, error, "open the parent of", "");
+    if (created && !fs_share_with_group(fd, &parent_status))
+        return system_error(store, error, "set the mode of", "");
+    return fsync(parent) < 0 ? system_error(store, error, "flush the parent of", "") : PAWL_OK;
+}
+
+/* Opens and checks the directory. If it is missing, creates it or returns PAWL_GNORECORD. */
+static int enter_directory(struct guard_store *store, bool create, pawl_error *error) {
+    if (store->dir_fd < 0) {
+        int code = fs_check_symlink(store->path, error);
+        if (code == PAWL_OK && access(store->path, F_OK) < 0 && errno == ENOENT)
+            code = create ? create_directory(store, error) : PAWL_GNORECORD;
+        if (code) return code;
+        store->dir_fd = open(store->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    }
+
+    if (store->dir_fd < 0 || fstat(store->dir_fd, &store->dir_status) < 0)
+        return system_error(store, error, "open", "");
+    return fs_check_directory(store->path, &store->dir_status, error);
 }
 
 /* The file name without its ending; different for different resources. */
@@ -106,31 +121,73 @@ static void with_ending(const char *encoded, const char *ending, char ret[NAME_L
     snprintf(ret, NAME_LONGEST + 16, "%s%s", encoded, ending);
 }
 
-/* *ret_fd -1: there is no such file. */
-static int open_file(struct guard_store *store, const char *name, int *ret_fd, pawl_error *error) {
-    struct stat st;
-    int fd = openat(store->dir_fd, name, O_RDONLY | O_NOFOLLOW | O_CLOEXEC | O_NONBLOCK);
-    if (fd < 0 && errno != ENOENT) return system_error(store, error, "open", name);
-    if (fd >= 0 && (fstat(fd, &st) < 0 || !S_ISREG(st.st_mode))) {
-        close(fd);
-        return error_set(error, PAWL_EUNSAFE, store->path, "%s/%s is not a plain file", store->path, name);
-    }
-    *ret_fd = fd;
-    return PAWL_OK;
+/* Opens and checks an existing file. Sets *ret_fd to -1 if there is none. */
+static int open_file(struct guard_store *store, const char *name, int flags, int *ret_fd,
+                     pawl_error *error) {
+    struct stat status;
+    int fd = openat(store->dir_fd, name, flags | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+    *ret_fd = -1;
+    if (fd < 0 && errno == ENOENT) return PAWL_OK;
+    if (fd < 0 && (errno == ELOOP || errno == EISDIR || errno == ENXIO))
+        return error_set(error, PAWL_EUNSAFE, store->path,
+                         "the guard file %s/%s is not a regular file; refused", store->path, name);
+    if (fd < 0) return system_error(store, error, "open", name);
+
+    int code;
+    if (fstat(fd, &status) < 0) code = system_error(store, error, "inspect", name);
+    else code = fs_check_file("guard file", store->path, name, &store->dir_status, &status, error);
+
+    if (code) close(fd);
+    else *ret_fd = fd;
+    return code;
 }
 
-/* Replaces `name` by head and data (data_fd: what is left to read there comes behind), durably. */
-static int replace(struct guard_store *store, const char *name, const char *fresh, const char *head, size_t head_length,
-                   const void *data, size_t length, int data_fd, pawl_error *error) {
-    AUTO_CLOSE int fd = openat(store->dir_fd, fresh, O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, 0666);
-    if (fd < 0) return system_error(store, error, "make", fresh);
-    if (!write_all(fd, head, head_length) || !write_all(fd, data, length) ||
-        (data_fd >= 0 && !copy_rest(data_fd, fd)) || fsync(fd) < 0) {
-        int code = system_error(store, error, "write", fresh);
-        unlinkat(store->dir_fd, fresh, 0);
+/* Creates a file that must not exist. Returns its descriptor, or -1 with errno set. */
+static int create_file(const struct guard_store *store, const char *name, mode_t mode) {
+    return openat(store->dir_fd, name, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, mode);
+}
+
+struct content {
+    const char *head;
+    size_t head_length;
+    const void *data; /* NULL: keep the data of the old file */
+    size_t data_length;
+    int old_fd; /* the file being replaced, positioned at its data; -1: none */
+};
+
+static bool write_content(const struct guard_store *store, int fd, const struct content *content) {
+    bool is_new = content->old_fd < 0;
+    if (is_new && !fs_share_with_group(fd, &store->dir_status)) return false;
+    if (!is_new && !fs_copy_access(content->old_fd, fd)) return false;
+
+    if (!write_all(fd, content->head, content->head_length)) return false;
+    if (content->data) return write_all(fd, content->data, content->data_length);
+    return is_new || copy_rest(content->old_fd, fd);
+}
+
+/* Replaces `name` atomically and durably, through the temporary file STEM.new. */
+static int replace(struct guard_store *store, const char *name, const char *stem,
+                   const struct content *content, pawl_error *error) {
+    char temporary[NAME_LONGEST + 16 + FS_RANDOM_SUFFIX_SIZE];
+    with_ending(stem, ".new", temporary);
+
+    /* A crashed writer may have left the file. In a sticky directory only its owner can remove it. */
+    if (store->dir_status.st_mode & S_ISVTX) fs_append_random(temporary, sizeof temporary);
+    else unlinkat(store->dir_fd, temporary, 0);
+
+    AUTO_CLOSE int fd = create_file(store, temporary, content->old_fd < 0 ? 0664 : 0600);
+    if (fd < 0) return system_error(store, error, "make", temporary);
+
+    int code = PAWL_OK;
+    if (!write_content(store, fd, content) || fsync(fd) < 0)
+        code = system_error(store, error, "write", temporary);
+    else if (renameat(store->dir_fd, temporary, store->dir_fd, name) < 0)
+        code = system_error(store, error, "rename", temporary);
+    if (code) {
+        unlinkat(store->dir_fd, temporary, 0);
         return code;
     }
-    if (renameat(store->dir_fd, fresh, store->dir_fd, name) < 0) return system_error(store, error, "rename", fresh);
+
     if (fsync(store->dir_fd) < 0) return system_error(store, error, "flush the directory of", name);
     return PAWL_OK;
 }
@@ -144,19 +201,42 @@ static bool still_there(const struct guard_store *store, int fd, const char *nam
            ours.st_dev == there.st_dev && ours.st_ino == there.st_ino;
 }
 
+/* Only writers get access to a lock file, because a read lock would block them. */
+static int open_lock_file(struct guard_store *store, const char *name, int *ret_fd,
+                          pawl_error *error) {
+    bool group_writes = (store->dir_status.st_mode & S_IWGRP) && !fs_is_public(&store->dir_status);
+    int64_t deadline_ns = clock_after_ms(clock_now_ns(), SHARE_WAIT_MS);
+
+    for (;;) {
+        pawl_error failure = PAWL_ERROR_INIT;
+        int code = open_file(store, name, O_RDWR, ret_fd, &failure);
+        if (code == PAWL_EDENIED && fs_is_group(&store->dir_status) && clock_now_ns() < deadline_ns) {
+            clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), 10), -1);
+            continue;
+        }
+        if (code) error_copy(error, &failure);
+        if (code || *ret_fd >= 0) return code;
+
+        AUTO_CLOSE int fd = create_file(store, name, group_writes ? 0660 : 0600);
+        if (fd < 0 && errno == EEXIST) continue;
+        if (fd < 0 || !fs_share_with_group(fd, &store->dir_status))
+            return system_error(store, error, "make", name);
+    }
+}
+
 /* The kernel has no timed wait for such a lock, so this asks again, at most 16 ms apart. */
 static int lock_file(struct guard_store *store, const char *name, int64_t until_ns, pawl_error *error) {
     struct flock whole = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
     for (int64_t pause_ns = NS_PER_MS;;) {
-        int fd = openat(store->dir_fd, name, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC | O_NONBLOCK, 0666);
-        if (fd < 0) return system_error(store, error, "open", name);
+        int fd, code = open_lock_file(store, name, &fd, error);
+        if (code) return code;
         bool locked = fcntl(fd, F_OFD_SETLK, &whole) == 0;
         if (locked && still_there(store, fd, name)) {
             store->lock_fd = fd;
             return PAWL_OK;
         }
         if (!locked && errno != EAGAIN && errno != EACCES && errno != EINTR) {
-            int code = system_error(store, error, "lock", name);
+            code = system_error(store, error, "lock", name);
             close(fd);
             return code;
         }
@@ -183,7 +263,7 @@ static int read_head(struct guard_store *store, const char *resource, const char
     char name[NAME_LONGEST + 16];
     with_ending(encoded, ".record", name);
     AUTO_CLOSE int fd = -1;
-    int code = open_file(store, name, &fd, error);
+    int code = open_file(store, name, O_RDONLY, &fd, error);
     if (code || fd < 0) {
         *ret_fd = -1;
         return code;
@@ -209,7 +289,7 @@ static int read_head(struct guard_store *store, const char *resource, const char
 static int read_set(struct guard_store *store, int *ret_rule, pawl_error *error) {
     AUTO_CLOSE int fd = -1;
     char text[64] = "", name[16];
-    int code = open_file(store, SET_FILE, &fd, error);
+    int code = open_file(store, SET_FILE, O_RDONLY, &fd, error);
     if (code) return code;
     *ret_rule = PAWL_RULE_DEFAULT;
     if (fd < 0) return PAWL_OK;
@@ -250,7 +330,7 @@ static int dir_begin(struct guard_store *store, const struct guard_step *step, s
 }
 
 static int dir_commit(struct guard_store *store, const struct guard_change *change, pawl_error *error) {
-    char name[NAME_LONGEST + 16], fresh[NAME_LONGEST + 16];
+    char name[NAME_LONGEST + 16];
     struct record_head head = {0};
     AUTO_FREE char *text = NULL, *lines = NULL;
     AUTO_CLOSE int fd = -1;
@@ -261,9 +341,12 @@ static int dir_commit(struct guard_store *store, const struct guard_change *chan
     record_head_free(&head);
     if (!lines) return error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
     with_ending(store->encoded, ".record", name);
-    with_ending(store->encoded, ".new", fresh);
-    return replace(store, name, fresh, lines, lines_length, change->data ? change->data : "",
-                   change->data ? change->length : 0, change->data ? -1 : fd, error);
+    struct content content = {.head = lines,
+                              .head_length = lines_length,
+                              .data = change->data,
+                              .data_length = change->length,
+                              .old_fd = fd};
+    return replace(store, name, store->encoded, &content, error);
 }
 
 static int dir_fd(struct guard_store *store) { return store->lock_fd; }
@@ -301,7 +384,8 @@ static int dir_install(struct guard_store *store, int rule, int64_t until_ns, pa
     code = read_set(store, &there, error);
     if (!code && there == PAWL_RULE_DEFAULT) {
         int n = snprintf(text, sizeof text, "pawl guard set 1\nrule %s\n", guard_rule_name(rule));
-        code = replace(store, SET_FILE, SET_FILE ".new", text, (size_t)n, "", 0, -1, error);
+        struct content content = {.head = text, .head_length = (size_t)n, .old_fd = -1};
+        code = replace(store, SET_FILE, SET_FILE, &content, error);
     } else if (!code && there != rule)
         code = error_set(error, PAWL_EINVALID, store->path, "%s was installed with rule %s, not %s", store->path,
                          guard_rule_name(there), guard_rule_name(rule));

@@ -4,9 +4,11 @@
  * The journal mode of the file is left as it is. synchronous=EXTRA, not FULL: in the default journal mode FULL returns
  * before the removal of the journal is durable, and a power cut would roll back a write that was already accepted. */
 #include "clock.h"
+#include "fs.h"
 #include "guard.h"
 #include "module.h"
 #include <errno.h>
+#include <fcntl.h>
 #include <limits.h>
 #include <sqlite3.h>
 #include <stdio.h>
@@ -103,20 +105,51 @@ static int db_error(struct guard_store *store, const char *what, pawl_error *err
                      store->db ? sqlite3_errmsg(store->db) : "out of memory");
 }
 
+/* Checks the database and its journals: SQLite would play back a planted journal. Nothing is opened
+ * here, because closing a descriptor drops all POSIX locks that this process has on the file. */
+static int check_files(const char *given, bool create, pawl_error *error) {
+    static const char *const suffixes[] = {"", "-journal", "-wal", "-shm"};
+    char path[PATH_MAX], parent[PATH_MAX], name[PATH_MAX + 16];
+    struct stat dir, file;
+
+    int code = fs_check_symlink(given, error);
+    if (code) return code;
+    if (!fs_resolve(given, path) || !fs_parent(path, parent, &dir))
+        return error_errno(error, PAWL_EDENIED, given, "cannot open %s", given);
+    code = fs_check_directory(parent, &dir, error);
+    if (code) return code;
+
+    /* SQLite creates a database without O_EXCL and without write access for the group. */
+    bool shared = fs_is_public(&dir) || fs_is_group(&dir);
+    bool created = create && shared && mknod(path, S_IFREG | 0644, 0) == 0;
+    if (created && fs_is_group(&dir) && fchmodat(AT_FDCWD, path, 0660, AT_SYMLINK_NOFOLLOW) < 0)
+        return error_errno(error, PAWL_EDENIED, given, "cannot set the mode of %s", given);
+
+    for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes && code == PAWL_OK; i++) {
+        snprintf(name, sizeof name, "%s%s", path, suffixes[i]);
+        if (lstat(name, &file) == 0)
+            code = fs_check_file("database file", parent, basename(name), &dir, &file, error);
+    }
+    return code;
+}
+
 /* With make, an absent file is created; without, PAWL_GNORECORD. Busy waits end at until_ns. */
 static int connect_to(struct guard_store *store, bool make, int64_t until_ns, pawl_error *error) {
     int wait_ms = clock_poll_ms(clock_now_ns(), until_ns);
     if (wait_ms < 0) wait_ms = INT_MAX;
     if (store->db) {
         sqlite3_busy_timeout(store->db, wait_ms);
-        return PAWL_OK;
+        const char *path = sqlite3_db_filename(store->db, "main");
+        return path && *path ? check_files(path, false, error) : PAWL_OK;
     }
     if (!make && access(store->path, F_OK) < 0 && errno == ENOENT) return PAWL_GNORECORD;
+    int code = check_files(store->path, make, error);
+    if (code) return code;
     int flags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_NOMUTEX | (make ? SQLITE_OPEN_CREATE : 0);
     if (sqlite3_open_v2(store->path, &store->db, flags, NULL) != SQLITE_OK ||
         sqlite3_busy_timeout(store->db, wait_ms) != SQLITE_OK || /* the next one reads the file already */
         sqlite3_exec(store->db, "PRAGMA synchronous = EXTRA", NULL, NULL, NULL) != SQLITE_OK) {
-        int code = db_error(store, "open", error);
+        code = db_error(store, "open", error);
         disconnect(store);
         return code;
     }
