@@ -1,5 +1,6 @@
 /* child.c: the future CMD. It is forked first, from a small process without threads or sockets, and waits for "go": so
  * it never has anything of the lock, and its start costs no fork of a grown process. Everything is as pawl found it. */
+#include "lock_name.h"
 #include "run.h"
 #include "secrets.h"
 #include <errno.h>
@@ -75,7 +76,9 @@ static int set_environment(const struct run *run, pid_t holder, int64_t token) {
     snprintf(number, sizeof number, "%" PRId64, token);
     snprintf(service, sizeof service, "%.*s", (int)strcspn(url, ":"), url);
     char *chain = nested_chain(&run->options, holder, token);
-    int failed = !chain || setenv("PAWL_NAME", run->options.name, 1) || setenv("PAWL_TOKEN", number, 1) ||
+    char path[PATH_MAX];
+    const char *name = lock_name_canonical(&run->options.common, run->options.name, path);
+    int failed = !chain || setenv("PAWL_NAME", name, 1) || setenv("PAWL_TOKEN", number, 1) ||
                  setenv("PAWL_SERVICE", service, 1) || setenv("PAWL_LOCK", chain, 1);
     free(chain);
     return failed ? ENOMEM : 0;

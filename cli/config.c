@@ -269,7 +269,10 @@ static void user_file(char ret[PATH_MAX]) {
 int config_read(const char *profile, struct config *ret) {
     const char *only = getenv("PAWL_CONFIG"), *files[2] = {"/etc/pawl/config", NULL};
     char user[PATH_MAX];
-    bool must = only && *only, found = false;
+    if (only && !*only)
+        return complain(EXIT_FAILED, NULL,
+                        "PAWL_CONFIG is set but empty: set it to a file or /dev/null, or unset it");
+    bool must = only != NULL, found = false;
     if (must) files[0] = only;
     else user_file(user), files[1] = user;
     struct config config = CONFIG_INIT;

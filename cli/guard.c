@@ -1,5 +1,6 @@
 /* guard.c: pawl guard: the resource side, for shells and for whoever has no binding. */
 #include "guard.h"
+#include "fs.h"
 #include "config.h"
 #include "options.h"
 #include "token.h"
@@ -75,19 +76,27 @@ struct writing {
     "121 stale: a later holder has written or sealed; 124 other writers kept the resource busy\n"                      \
     "for 10 s; 125 failed.\n"
 
+/* Whether --lock means PAWL_NAME, which is the canonical spelling if the lock is a path. */
+static bool is_same_lock(const char *given, const char *held) {
+    char resolved[PATH_MAX];
+    if (strcmp(given, held) == 0) return true;
+    return fs_is_path(given) && fs_resolve(given, resolved) && strcmp(resolved, held) == 0;
+}
+
 /* 0, or the exit code after a complaint. */
 static int fill(const struct writing *w, const char *resource, pawl_guard_write *ret) {
     static const char *const rules[] = {"ge", "gt", "seq"};
     const char *name = getenv("PAWL_NAME"), *token = w->token, *service = NULL;
     /* PAWL_TOKEN is of the lock PAWL_NAME: for another one it says nothing. */
-    if (!token && !(w->lock && name && strcmp(w->lock, name) != 0)) {
+    bool other_lock = w->lock && name && !is_same_lock(w->lock, name);
+    if (!token && !other_lock) {
         token = getenv("PAWL_TOKEN");
         service = getenv("PAWL_SERVICE");
     }
     uint64_t number = 0;
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     write.resource = resource;
-    write.lock = w->lock ? w->lock : name;
+    write.lock = other_lock || !name ? w->lock : name;
     write.by = w->by;
     write.seq = w->seq;
     write.service = service && *service ? service : NULL;

@@ -4,6 +4,7 @@
  *
  * It names them and cannot release them. Who waits for a lock that an ancestor holds would wait for ever; an entry
  * whose holder is gone (a daemon left behind by an earlier run) is not believed. */
+#include "lock_name.h"
 #include "run.h"
 #include "tree.h"
 #include "url.h"
@@ -134,19 +135,48 @@ static bool append_libpq_variables(const char *text, char *ret, size_t size) {
 
 /* "URL,NAME", escaped; both are kept apart by the comma, which escaping removes from them. */
 static bool lock_identity(const struct run_options *options, char *ret, size_t size) {
-    char *shown = where_it_lives(options->common.url);
+    char path[PATH_MAX];
+    const char *name = lock_name_canonical(&options->common, options->name, path);
+    bool by_path = lock_name_is_file(&options->common, options->name);
+    char *shown = by_path ? strdup("file:") : where_it_lives(options->common.url);
     *ret = 0;
     bool fits = shown && url_escape(ret, size, shown, strlen(shown), ":/._-@") &&
                 append_libpq_variables(options->common.url, ret, size) && strlen(ret) + 2 < size;
     if (fits) {
         strcat(ret, ",");
-        fits = url_escape(ret, size, options->name, strlen(options->name), ":/._-@");
+        fits = url_escape(ret, size, name, strlen(name), ":/._-@");
     }
     free(shown);
     return fits;
 }
 
 enum { IDENTITY_SIZE = 8192 };
+
+/* Finds the file behind the identity "file:DIR,NAME" or "file:,PATH". */
+static bool stat_lock_file(const char *identity, size_t length, struct stat *ret) {
+    char text[IDENTITY_SIZE];
+    struct url *url;
+    snprintf(text, sizeof text, "%.*s", (int)length, identity);
+    char *comma = strchr(text, ',');
+    if (strncmp(text, "file:", 5) != 0 || !comma) return false;
+
+    if (comma == text + 5) memmove(comma, comma + 1, strlen(comma));
+    else if (strpbrk(comma, "/%")) return false; /* the file has an encoded name */
+    else *comma = '/';
+
+    if (url_parse(text, &url, NULL)) return false;
+    bool found = stat(url->path, ret) == 0;
+    url_free(url);
+    return found;
+}
+
+static bool is_same_lock(const char *held, size_t length, const char *wanted) {
+    struct stat a, b;
+    if (length == strlen(wanted) && strncmp(held, wanted, length) == 0) return true;
+
+    return stat_lock_file(held, length, &a) && stat_lock_file(wanted, strlen(wanted), &b) &&
+           a.st_dev == b.st_dev && a.st_ino == b.st_ino;
+}
 
 static bool conflicts(const char *entry, size_t length, const char *identity, bool shared, int64_t *ret_token) {
     int64_t token;
@@ -155,7 +185,7 @@ static bool conflicts(const char *entry, size_t length, const char *identity, bo
     uint64_t start, now_start;
     if (sscanf(entry, "%" SCNd64 ",%c,%d,%" SCNu64 ",%n", &token, &mode, &pid, &start, &used) != 4 || !used)
         return false;
-    if (length - (size_t)used != strlen(identity) || strncmp(entry + used, identity, length - (size_t)used) != 0)
+    if ((size_t)used > length || !is_same_lock(entry + used, length - (size_t)used, identity))
         return false;
     if (mode == 's' && shared) return false;
     if (!process_state(pid, NULL, NULL, &now_start, NULL) || now_start != start) return false;

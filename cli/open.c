@@ -1,6 +1,6 @@
 /* open.c: from the common options to a client of the library. */
 #include "doctor.h"
-#include "options.h"
+#include "lock_name.h"
 #include <stdlib.h>
 #include <string.h>
 
@@ -19,6 +19,7 @@ int refuse_url(const char *name) {
 int open_client_with(const struct common *common, const pawl_options *options, const char *name, pawl_client **ret) {
     pawl_error error = PAWL_ERROR_INIT;
     int code = name ? refuse_url(name) : 0;
+    if (name && !code) code = lock_name_check(common, name);
     if (code) return code;
     if (pawl_open(common->url, options, ret, &error)) return complain_error(name, &error);
     if (messages.verbose) {

@@ -237,7 +237,9 @@ int reveal_url(const char *url, const char **ret) {
 
 static int settle_url(const struct verb *verb, struct common *common, const char *option, struct config *config) {
     const char *environment = getenv("PAWL_URL");
-    if (!(environment && *environment)) environment = NULL;
+    if (!option && environment && !*environment)
+        return complain(EXIT_FAILED, NULL, "PAWL_URL is set but empty: set it to a URL, or unset it");
+    common->url_is_explicit = option != NULL;
     common->url = option ? option : environment;
     common->from = option ? "-u" : "PAWL_URL";
     const char *profile = common->url && *common->url == '@' ? common->url + 1 : NULL;

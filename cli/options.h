@@ -34,6 +34,7 @@ struct common {
     const char *url;   /* settled: never NULL after parse_options with COMMON_URL */
     const char *label; /* NULL: none */
     const char *from;  /* where the URL came from: "-u", "PAWL_URL", a configuration file, "default" */
+    bool url_is_explicit; /* the URL or profile was given on the command line */
     int64_t ttl_ms;
     bool for_correctness, for_efficiency, json; /* for_...: what was said; neither: nothing */
 };

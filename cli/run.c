@@ -1,11 +1,11 @@
 /* run.c: pawl run: options, and the checks before anything is started. run.h tells how the rest works. */
 #include "run.h"
+#include "lock_name.h"
 #include "tree.h"
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/stat.h>
 #include <unistd.h>
 
 static const char usage[] =
@@ -13,6 +13,7 @@ static const char usage[] =
     "       pawl run [options] NAME -c STRING\n"
     "\n"
     "Holds the lock NAME while CMD runs. Options come before NAME; what follows belongs to CMD.\n"
+    "With the default URL, a NAME that starts with /, ./ or ../ is that file, as in flock(1).\n"
     "\n"
     "  -u, --url URL             where the lock lives (default: PAWL_URL, the configuration, file:)\n"
     "  -n, --nb                  do not wait, even with -w (also --nonblock, --nowait)\n"
@@ -135,17 +136,6 @@ static void tell_url(const struct run *run) {
     free(shown);
 }
 
-/* People who know flock(1) give the path of its lock file. That is a name like any other. Nothing for the mail of cron.
- */
-static void hint_at_path(const struct run *run) {
-    struct stat st;
-    const char *name = run->options.name, *slash = strrchr(name, '/');
-    if (*name != '/' || !slash[1] || strncmp(run->options.common.url, "file:", 5) != 0) return;
-    if (!(run->stderr_terminal || messages.verbose) || lstat(name, &st) || !S_ISREG(st.st_mode) || st.st_size) return;
-    warn(name, "taken as a name, not as a file; to exclude flock(1) on that file: -u file:%.*s %s",
-         slash == name ? 1 : (int)(slash - name), name, slash + 1);
-}
-
 /* A lock in the memory of one process, for a command in another. */
 static int refuse_memory(const struct run_options *options) {
     if (strncmp(options->common.url, "mem:", 4) != 0) return 0;
@@ -180,16 +170,19 @@ int cmd_run(int argc, char **argv) {
     messages.json = messages.json || run.options.common.json;
     run.stderr_terminal = isatty(2);
     if (messages.verbose) tell_url(&run);
-    hint_at_path(&run);
     code = refuse_memory(&run.options);
+    if (!code) code = lock_name_check(&run.options.common, run.options.name);
     if (!code) code = refuse_nested(&run.options);
     if (!code) code = receipt_open(&run);
     if (code) return code;
     metrics_check_dir(&run.options);
     code = refuse_unseen(&run.options);
     if (!code) code = settle_times(&run);
-    if (!code && run.options.seal)
-        code = seal_open(run.options.seal, run.options.name, run.options.common.url, &run.seal);
+    if (!code && run.options.seal) {
+        char path[PATH_MAX];
+        const char *name = lock_name_canonical(&run.options.common, run.options.name, path);
+        code = seal_open(run.options.seal, name, run.options.common.url, &run.seal);
+    }
     if (code) receipt_refused(&run, code);
     else code = front_run(&run);
     seal_close(run.seal);

@@ -150,7 +150,7 @@ void setup_cost(const char *scheme, int64_t ttl_ms, char ret[SETUP_TEXT]) {
     static const struct {
         const char *scheme, *text;
     } costs[] = {
-        {"file", "a lock: 1 small file, which stays; no request, no connection; a thread for each that waits"},
+        {"file", "a lock: 1 small file, which stays; no request, no connection; 1 thread, and 1 for each waiter"},
         {"redis", "a lock: 1 key of some 180 bytes, 2 requests, and while it is held 1 more each %s; a client: 1 "
                   "connection, 2 while it waits"},
         {"redlock", "at each instance: a lock 2 keys, 2 requests, and while it is held 1 more each %s; a client 1 "

@@ -112,7 +112,9 @@ void pawl_forget(pawl_client *client);
 /* --- blocking --- */
 
 /* Takes the lock `name` (1 to 512 bytes of UTF-8). It is not re-entrant: a process that takes the same lock twice waits for
- * itself. If the reply of the service is lost, the attempt is undone in the background, or expires. */
+ * itself. If the reply of the service is lost, the attempt is undone in the background, or expires.
+ * With the URL "file:", a name that starts with "/", "./" or "../" locks that file, as in flock(1).
+ * Use "file:DIR" for untrusted names. */
 int pawl_acquire(pawl_client *client, const char *name, const pawl_acquire_options *options, pawl_lock **ret_lock,
                  pawl_error *error);
 /* Releases a held lock or cancels a pending one, and always frees the handle. With wait_ms 0 it returns at once, and the

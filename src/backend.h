@@ -151,6 +151,9 @@ struct backend {
                           int64_t ret_left_ms[], pawl_error *);
     /* The same grant, now? Changes nothing. */
     enum bk_says (*prove)(struct bk_session *, const struct bk_grant *, struct bk_until, pawl_error *);
+    /* Optional, for local backends: false if the lock file is gone. The core polls this for each
+     * held lock under the client's mutex, so it must not block. */
+    bool (*intact)(const struct bk_grant *);
     void (*end)(struct bk_grant *, bool forked); /* frees grant->of; once for every YES of take; no I/O but close */
     /* NULL unless BK_LIFE_TTL. begin_life: grants the lease before the first claim hangs on it; repeating is safe. With YES
      * it may leave a remark in *error (code 0): what the user should know about this ttl.

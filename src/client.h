@@ -148,6 +148,9 @@ struct pawl_client {
     int64_t keeper_sleeps_until_ns; /* INT64_MIN: awake */
     bool lease_planned;             /* since the keeper fell asleep: or a session got its first grant */
 
+    int64_t poll_at_ns;     /* next call of backend.intact; 0: not scheduled */
+    pawl_lock *poll_cursor; /* the next lock to poll; NULL: the first */
+
     bool hub_wanted, hub_ready, hub_refused;
     int64_t hub_retry_ns, hub_backoff_ms;
     size_t keeper_hears;           /* so many in waiters */
@@ -223,6 +226,7 @@ int64_t keeper_run(pawl_client *client);                     /* does what is due
 void keeper_want_locked(pawl_client *client, int64_t at_ns); /* pokes the keeper if it would sleep beyond that */
 int64_t keeper_question_ms_locked(pawl_client *client);      /* how long a question may take that is no renewal */
 void keeper_work_locked(pawl_lock *lock, int64_t at_ns);     /* the keeper is to step this lock */
+void keeper_schedule_poll_locked(pawl_client *client);       /* see backend.intact */
 
 /* hub.c: the channel through which the service wakes waiters */
 void hub_enter_locked(pawl_lock *lock); /* the hub may name it; room was made in waiters */

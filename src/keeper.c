@@ -118,6 +118,39 @@ static bool work_locked(pawl_client *c) {
     return true;
 }
 
+/* --- polling held file locks ---
+ *
+ * inotify is not used: a user has only 128 instances by default, closing one takes milliseconds,
+ * and a watch misses a renamed ancestor or a redirected symbolic link. */
+
+#define POLL_INTERVAL_MS 50
+#define POLL_BATCH 256 /* bounds the CPU time, and the time under the mutex */
+
+void keeper_schedule_poll_locked(pawl_client *c) {
+    if (!c->be->intact || c->poll_at_ns) return;
+    c->poll_at_ns = clock_after_ms(client_now(c), POLL_INTERVAL_MS);
+    keeper_want_locked(c, c->poll_at_ns);
+}
+
+/* Returns the time of the next poll. */
+static int64_t poll_held_locked(pawl_client *c) {
+    if (!c->poll_at_ns) return LIFE_ENDLESS;
+    if (client_now(c) < c->poll_at_ns) return c->poll_at_ns;
+
+    if (!c->poll_cursor) c->poll_cursor = c->locks;
+    for (int i = 0; i < POLL_BATCH && c->poll_cursor; i++) {
+        pawl_lock *l = c->poll_cursor;
+        c->poll_cursor = l->next;
+        if (l->state == LOCK_HELD && !c->be->intact(&l->grant))
+            lock_lose_locked(l, PAWL_LOST_GONE, "the lock file was removed, renamed or replaced");
+    }
+
+    c->poll_at_ns = 0;
+    if (!c->locks) return LIFE_ENDLESS;
+    keeper_schedule_poll_locked(c);
+    return c->poll_at_ns;
+}
+
 /* --- the run, and the thread --- */
 
 int64_t keeper_run(pawl_client *c) {
@@ -129,6 +162,7 @@ int64_t keeper_run(pawl_client *c) {
         if (c->be->caps.hub) hub = hub_keeper_locked(c);
     } while (!c->stop && work_locked(c)); /* pawl_close does the rest, within its time */
     int64_t next = lesser(hub, session_beats_locked(c));
+    next = lesser(next, poll_held_locked(c));
     const struct heap_node *lease = heap_first(&c->leases), *work = heap_first(&c->work);
     if (lease) next = lesser(next, lease->at_ns);
     if (work) next = lesser(next, work->at_ns);

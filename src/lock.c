@@ -127,6 +127,7 @@ void lock_unref_locked(pawl_lock *l) {
     event_forget_locked(l);
     lock_let_go_locked(l);
     if (l->linked) {
+        if (c->poll_cursor == l) c->poll_cursor = l->next;
         if (l->previous) l->previous->next = l->next;
         else c->locks = l->next;
         if (l->next) l->next->previous = l->previous;
@@ -185,6 +186,7 @@ void lock_held_locked(pawl_lock *l) {
         lock_lose_locked(l, PAWL_LOST_SESSION, "the connection that held the lock ended");
         return;
     }
+    keeper_schedule_poll_locked(c);
     if (l->max_until_ns < INT64_MAX) keeper_work_locked(l, l->max_until_ns);
     event_deadline_locked(c, lock_safe_until(l));
 }

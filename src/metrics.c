@@ -1,4 +1,5 @@
 #include "metrics.h"
+#include "fs.h"
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,6 +14,7 @@ static const char *const reasons[METRICS_REASONS] = {"unproven", "gone", "sessio
 /* --- classes --- */
 
 void metrics_class_name(const char *lock, char ret[METRICS_CLASS_NAME]) {
+    if (fs_is_path(lock)) lock = strrchr(lock, '/') + 1;
     size_t n = strcspn(lock, ":/");
     if (n == 0) lock = METRICS_OTHER, n = strlen(lock);
     if (n >= METRICS_CLASS_NAME) n = METRICS_CLASS_NAME - 1;

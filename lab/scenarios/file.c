@@ -38,7 +38,7 @@ static void play_removed(struct stage *s) {
     worker_must_take(s, b, 5000);
     worker_write(s, b);
     stage_wait(s, 300);
-    worker_write(s, a);
+    worker_write_late(s, a); /* A checked its lock before the removal */
     worker_release(s, a);
 }
 
@@ -134,8 +134,8 @@ const struct scenario scenario_file_removed = {
     .happens = "A has locked a file. Something tidies up old files, or a script ends with rm of its lock. B makes the "
                "file anew and locks it: another file, of the same name.",
     .believed = "A lock file that nobody uses may be removed, and flock is safe.",
-    .truth = "The kernel locks the file, not its name. pawl tells the holder at its release that the lock was lost, "
-             "which is too late; its tokens live in another file and go on rising, so a guard refuses A.",
+    .truth = "The kernel locks the file, not its name. pawl notifies A within about 50 ms, but a write may already be "
+             "in progress. Tokens live in another file and go on rising, so a guard refuses A.",
     FILES,
     .plain = &plain_flock,
     .pawl_breaks = true,

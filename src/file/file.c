@@ -1,5 +1,5 @@
 /* file.c: the backend "file:": locks that the kernel keeps. See lockfile.h for the locks, counter.h for the tokens,
- * wait.h for waiting, records.h for who, place.h for the directory.
+ * wait.h for waiting, records.h for who, place.h for the directory, path.h for names that are paths.
  *
  * The one thing to know: a grant is an open file description. It ends when the last copy of it is closed (a holder that
  * died), or by an explicit unlock, copies or not. Nothing here expires. */
@@ -7,6 +7,7 @@
 #include "clock.h"
 #include "counter.h"
 #include "doctor.h"
+#include "path.h"
 #include "records.h"
 #include "wait.h"
 #include <errno.h>
@@ -28,7 +29,7 @@ struct bk {
 };
 struct bk_session {
     struct bk *bk;
-    struct place *place;
+    struct place *place; /* NULL until the default directory has been opened */
     /* The file released last, open but unlocked: opening it again would be a third of a lock's cost. */
     struct lockfile spare; /* fd -1: none */
     unsigned spare_forks;
@@ -63,7 +64,12 @@ static enum bk_says open_url(const struct url *url, struct bk **ret, pawl_error 
         error_set(error, PAWL_EINVALID, NULL, "url %s: file: has no host; write file:/DIR or file:///DIR", url->shown);
         return BK_FAULT;
     }
-    bool named = *url->path || url->authority;
+    bool named = *url->rest != 0;
+    if (named && !*url->path) {
+        error_set(error, PAWL_EINVALID, NULL, "url %s: the directory is empty; write file:DIR or file:",
+                  url->shown);
+        return BK_FAULT;
+    }
     if (named && absolute(url->path, url->authority, path, error)) return BK_FAULT;
     struct bk *bk = calloc(1, sizeof *bk);
     if (bk && named) bk->dir = strdup(path);
@@ -85,8 +91,6 @@ static void close_bk(struct bk *bk, bool forked) {
 
 static enum bk_says connect_place(struct bk *bk, struct bk_until until, struct bk_session **ret, pawl_error *error) {
     (void)until;
-    char home[PATH_MAX];
-    if (!bk->dir && place_default(home, sizeof home, error)) return BK_FAULT;
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     pthread_once(&once, watch_forks);
     struct bk_session *session = calloc(1, sizeof *session);
@@ -94,7 +98,7 @@ static enum bk_says connect_place(struct bk *bk, struct bk_until until, struct b
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return BK_FAULT;
     }
-    if (place_open(bk->dir ? bk->dir : home, !bk->dir, &session->place, error)) {
+    if (bk->dir && place_open(bk->dir, false, &session->place, error)) {
         free(session);
         return BK_FAULT;
     }
@@ -104,10 +108,29 @@ static enum bk_says connect_place(struct bk *bk, struct bk_until until, struct b
     return BK_YES;
 }
 
+static bool is_path_lock(const struct bk_session *session, const char *name) {
+    return name && !session->bk->dir && fs_is_path(name);
+}
+
+/* Opens the default directory on first use. A path lock also works if that directory is unusable.
+ * `name` is NULL for requests that concern no single lock. */
+static int open_directory(struct bk_session *session, const char *name, pawl_error *error) {
+    if (session->place) return PAWL_OK;
+
+    char dir[PATH_MAX];
+    pawl_error failure = PAWL_ERROR_INIT;
+    int code = place_default(dir, sizeof dir, &failure);
+    if (code == PAWL_OK) code = place_open(dir, true, &session->place, &failure);
+    if (code == PAWL_OK || (code != PAWL_EINTERNAL && is_path_lock(session, name))) return PAWL_OK;
+
+    error_copy(error, &failure);
+    return code;
+}
+
 static void drop(struct bk_session *session, bool forked) {
     (void)forked;
     if (session->spare.fd >= 0) lockfile_close(&session->spare);
-    place_close(session->place);
+    if (session->place) place_close(session->place);
     free(session);
 }
 
@@ -116,7 +139,7 @@ static int fds(struct bk_session *session, const struct bk_grant *grant, int *re
     if (!grant || max < 1) return 0;
     struct lockfile *file = grant->of;
     file->lent = true;
-    *ret = file->fd;
+    *ret = file->lock_fd;
     return 1;
 }
 
@@ -142,7 +165,7 @@ static void put_aside(struct bk_session *session, struct lockfile *file) {
     memcpy(&session->spare, file, lockfile_size(file)); /* it may be no longer than that */
     session->spare.seen = false;                        /* others may write into it until it is taken again */
     session->spare_forks = atomic_load(&forks);
-    file->fd = -1;
+    file->fd = file->lock_fd = -1;
 }
 
 static bool take_spare(struct bk_session *session, const struct bk_claim *claim, struct lockfile *ret) {
@@ -155,6 +178,22 @@ static bool take_spare(struct bk_session *session, const struct bk_claim *claim,
     return true;
 }
 
+static int open_lock_file(struct bk_session *session, const struct bk_claim *claim,
+                          struct lockfile *ret, pawl_error *error) {
+    if (take_spare(session, claim, ret)) return PAWL_OK;
+
+    if (is_path_lock(session, claim->name)) return path_open(session->place, claim->name, ret, error);
+
+    int code = lockfile_check_name(session->place, claim->name, error);
+    return code ? code : lockfile_open(session->place, claim->name, claim->name_len, ret, error);
+}
+
+static bool issue_token(struct bk_session *session, const struct lockfile *file,
+                        struct bk_until deadline, uint64_t *ret, pawl_error *error) {
+    if (file->by_path) return path_issue_token(session->place, deadline, ret, error) == BK_YES;
+    return counter_draw(session->place, deadline, ret, error) == BK_YES;
+}
+
 /* *file is locked: it becomes a grant, or is given back. */
 static enum bk_says grant(struct bk_session *session, struct bk_claim *claim, struct lockfile *file,
                           struct bk_until until, struct bk_grant *ret, pawl_error *error) {
@@ -162,7 +201,7 @@ static enum bk_says grant(struct bk_session *session, struct bk_claim *claim, st
     struct lockfile *held = malloc(lockfile_size(file));
     if (!held) error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     if (!held || (!file->seen && lockfile_recheck(session->place, file, error)) ||
-        counter_draw(session->place, until, &token, error) != BK_YES) {
+        !issue_token(session, file, until, &token, error)) {
         give_back(file);
         free(held);
         return BK_FAULT;
@@ -183,9 +222,9 @@ static void tell_holder(int fd, struct bk_busy *busy) {
     if (!busy->foreign) snprintf(busy->holder, sizeof busy->holder, "%s", slot.about);
 }
 
-static enum bk_says failed(const struct bk_session *session, struct lockfile *file, int number, pawl_error *error) {
+static enum bk_says failed(struct lockfile *file, int number, pawl_error *error) {
     errno = number;
-    place_errno(session->place, file->file, "lock", error);
+    place_errno(NULL, file->path, "lock", error);
     give_back(file);
     return BK_FAULT;
 }
@@ -199,7 +238,7 @@ static enum bk_says queue_up(const struct bk_session *session, struct bk_claim *
     tell_holder(file->fd, &busy);
     if (queue && !wait) {
         int number = lockfile_queue(file);
-        if (number) return failed(session, file, number, error);
+        if (number) return failed(file, number, error);
         record(file, claim, 0);
         if (wait_start(&session->bk->waits, file, claim->shared, &wait, error)) return BK_FAULT;
         claim->of = wait;
@@ -214,22 +253,19 @@ static enum bk_says begin(struct bk_session *session, struct bk_claim *claim, bo
                           struct bk_grant *ret, struct bk_busy *ret_busy, pawl_error *error) {
     struct lockfile file;
     for (int tries = 0; tries < 100; tries++) {
-        if (!take_spare(session, claim, &file) &&
-            lockfile_open(session->place, claim->name, claim->name_len, &file, error))
-            return BK_FAULT;
+        if (open_lock_file(session, claim, &file, error)) return BK_FAULT;
         int64_t size = file.size;
         int busy = lockfile_try(&file, claim->shared);
-        if (busy < 0) return failed(session, &file, errno, error);
-        bool current = lockfile_current(session->place, &file);
+        if (busy < 0) return failed(&file, errno, error);
+        bool current = lockfile_current(&file);
         if (file.headed && file.size == size) file.seen = true; /* whoever copies over a file changes its size */
         if (current)
             return busy ? queue_up(session, claim, &file, queue, ret_busy, error)
                         : grant(session, claim, &file, until, ret, error);
         give_back(&file);
-        if (place_refresh(session->place, error)) return BK_FAULT;
+        if (!file.by_path && place_refresh(session->place, error)) return BK_FAULT;
     }
-    error_set(error, PAWL_EUNREACHABLE, file.file, "the lock file %s/%s is replaced all the time", session->place->dir,
-              file.file);
+    error_set(error, PAWL_EUNREACHABLE, NULL, "the lock file of %s is replaced all the time", claim->name);
     return BK_FAULT;
 }
 
@@ -238,17 +274,18 @@ static enum bk_says take(struct bk_session *session, struct bk_claim *claim, boo
     struct wait *wait = claim->of;
     struct lockfile file;
     int number;
+    if (open_directory(session, claim->name, error)) return BK_FAULT;
     if (!wait) return begin(session, claim, queue, until, ret, ret_busy, error);
     if (!wait_collect(wait, &file, &number)) {
-        if (lockfile_current(session->place, wait_file(wait)))
+        if (lockfile_current(wait_file(wait)))
             return queue_up(session, claim, wait_file(wait), true, ret_busy, error);
         wait_cancel(wait); /* removed or replaced: whoever comes now locks another file */
         claim->of = NULL;
         return begin(session, claim, queue, until, ret, ret_busy, error);
     }
     claim->of = NULL;
-    if (number) return failed(session, &file, number, error);
-    if (lockfile_current(session->place, &file)) return grant(session, claim, &file, until, ret, error);
+    if (number) return failed(&file, number, error);
+    if (lockfile_current(&file)) return grant(session, claim, &file, until, ret, error);
     give_back(&file);
     return begin(session, claim, queue, until, ret, ret_busy, error);
 }
@@ -268,47 +305,55 @@ static enum bk_says release(struct bk_session *session, struct bk_grant *const g
     (void)until, (void)error;
     for (int i = 0; i < n; i++) {
         struct lockfile *file = grants[i]->of;
-        if (file->fd < 0) { /* released before */
+        if (file->lock_fd < 0) { /* released before */
             ret[i] = BK_NO;
             continue;
         }
         /* removed, replaced or moved while we held it: others may have held the lock beside us */
-        ret[i] = lockfile_still(session->place, file) ? BK_YES : BK_NO;
+        ret[i] = lockfile_still(file) ? BK_YES : BK_NO;
         lockfile_unlock(file);
-        if (ret[i] == BK_YES && !file->lent) put_aside(session, file);
+        if (ret[i] == BK_YES && !file->lent && !file->by_path) put_aside(session, file);
     }
     return BK_YES;
 }
 
+static bool intact(const struct bk_grant *held) {
+    const struct lockfile *file = held->of;
+    return file->lock_fd >= 0 && lockfile_intact(file);
+}
+
 static enum bk_says prove(struct bk_session *session, const struct bk_grant *held, struct bk_until until,
                           pawl_error *error) {
-    (void)until, (void)error;
-    struct lockfile *file = held->of;
-    return file->fd >= 0 && lockfile_current(session->place, file) ? BK_YES : BK_NO;
+    (void)session, (void)until, (void)error;
+    return intact(held) ? BK_YES : BK_NO;
 }
 
 /* Closing alone frees nothing while a copy is open elsewhere: so in a forked child the parent keeps its lock. */
 static void end(struct bk_grant *held, bool forked) {
     (void)forked;
     struct lockfile *file = held->of;
-    if (file->fd >= 0) lockfile_close(file);
+    if (file->lock_fd >= 0) lockfile_close(file);
     free(file);
     held->of = NULL;
 }
 
 static enum bk_says records(struct bk_session *session, const char *name, bk_each *each, void *data,
                             struct bk_until until, pawl_error *error) {
+    if (open_directory(session, name, error)) return BK_FAULT;
+    if (is_path_lock(session, name)) return records_of_path(session->place, name, each, data, error);
     return records_of(session->place, name, each, data, until, error);
 }
 
 static enum bk_says doctor(struct bk_session *session, bk_find *find, void *data, struct bk_until until,
                            pawl_error *error) {
     (void)until;
+    if (open_directory(session, NULL, error)) return BK_FAULT;
     return doctor_of(session->place, find, data, error);
 }
 
 static enum bk_says tokens(struct bk_session *session, bool advance, uint64_t to, struct bk_until until,
                            struct bk_tokens *ret, pawl_error *error) {
+    if (open_directory(session, NULL, error)) return BK_FAULT;
     return counter_stand(session->place, advance, to, until, ret, error);
 }
 
@@ -329,6 +374,7 @@ const struct backend file_backend = {
     .forget = forget,
     .release = release,
     .prove = prove,
+    .intact = intact,
     .end = end,
     .records = records,
     .doctor = doctor,

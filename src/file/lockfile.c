@@ -41,8 +41,9 @@ int lockfile_headed(int fd) {
 
 static int foreign(const struct place *place, const char *file, pawl_error *error) {
     return error_set(error, PAWL_EUNSAFE, file,
-                     "%s/%s is not a lock file: it has content that pawl did not write; nothing was changed",
-                     place->dir, file);
+                     "%s/%s is not a lock file: it has content that pawl did not write; nothing was changed. "
+                     "To lock it as flock(1) does, write -u file: %s/%s",
+                     place->dir, file, place->dir, file);
 }
 
 static void head_of(const char *name, size_t length, char ret[HEAD_SIZE]) {
@@ -67,6 +68,22 @@ static int inspect(const struct place *place, struct lockfile *file, pawl_error 
     return PAWL_OK;
 }
 
+int lockfile_check_name(const struct place *place, const char *name, pawl_error *error) {
+    char decoded[NAME_MAX_LOCK + 1];
+    struct stat status;
+
+    /* These names are outside the directory, or match files that pawl creates itself. */
+    if (fs_is_path(name) || strcmp(name, ".") == 0 || strcmp(name, "..") == 0) return PAWL_OK;
+    if (strncmp(name, ".pawl.", 6) == 0 || name_is_short(name) || name_decode(name, decoded))
+        return PAWL_OK;
+
+    if (fstatat(place->fd, name, &status, AT_SYMLINK_NOFOLLOW) != 0) return PAWL_OK;
+    return error_set(error, PAWL_EUNSAFE, place->dir,
+                     "%s/%s exists, but pawl encodes this name and would lock a different file. "
+                     "To lock the existing file, write -u file: %s/%s",
+                     place->dir, name, place->dir, name);
+}
+
 int lockfile_open(struct place *place, const char *name, size_t length, struct lockfile *ret, pawl_error *error) {
     struct lockfile file = {0};
     if (!name_encode(name, length, file.file))
@@ -78,11 +95,14 @@ int lockfile_open(struct place *place, const char *name, size_t length, struct l
         char head[HEAD_SIZE];
         head_of(name, length, head);
         int code = place_refresh(place, error);
-        if (code == PAWL_OK && place->anybody) code = counter_ready(place, error);
+        if (code == PAWL_OK && fs_is_public(&place->status)) code = counter_ready(place, error);
         if (code == PAWL_OK) code = place_create(place, file.file, head, sizeof head, false, error);
         if (code) return code;
     }
+    file.lock_fd = file.fd;
     int code = inspect(place, &file, error);
+    if (code == PAWL_OK && asprintf(&file.path, "%s/%s", place->dir, file.file) < 0)
+        code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     if (code) {
         close(file.fd);
         return code;
@@ -92,35 +112,49 @@ int lockfile_open(struct place *place, const char *name, size_t length, struct l
 }
 
 void lockfile_unlock(struct lockfile *file) {
-    flock(file->fd, LOCK_UN); /* first, because somebody is waiting for this one only */
+    flock(file->lock_fd, LOCK_UN); /* first, because somebody is waiting for this one only */
     byte_lock(file->fd, F_OFD_SETLK, F_UNLCK, 0, 0);
     file->slot = 0;
     file->arrival = 0;
 }
 
 void lockfile_close(struct lockfile *file) {
-    close(file->fd);
-    file->fd = -1;
+    if (file->by_path && file->lock_fd >= 0) close(file->lock_fd);
+    if (file->fd >= 0) close(file->fd);
+    free(file->path);
+    file->path = NULL;
+    file->fd = file->lock_fd = -1;
 }
 
-bool lockfile_current(const struct place *place, struct lockfile *file) {
-    char path[PATH_MAX]; /* place_open saw to it that it fits */
+bool lockfile_intact(const struct lockfile *file) {
+    struct stat found;
+    int64_t size;
+    if (fstatat(AT_FDCWD, file->path, &found, file->by_path ? 0 : AT_SYMLINK_NOFOLLOW) == 0)
+        return found.st_dev == file->dev && found.st_ino == file->ino;
+    if (errno == ENOENT || errno == ENOTDIR || errno == ELOOP) return false;
+
+    /* A process that has dropped its privileges cannot see the path, but still holds the lock. */
+    return place_linked(file->lock_fd, &size);
+}
+
+bool lockfile_current(struct lockfile *file) {
     dev_t dev;
     ino_t ino;
-    memcpy(path, place->dir, place->dir_length);
-    path[place->dir_length] = '/';
-    strcpy(path + place->dir_length + 1, file->file);
-    bool current = place_inode(AT_FDCWD, path, &dev, &ino, &file->size) && dev == file->dev && ino == file->ino;
+    if (file->by_path) return lockfile_intact(file);
+
+    bool current = place_inode(AT_FDCWD, file->path, &dev, &ino, &file->size) &&
+                   dev == file->dev && ino == file->ino;
     file->looked_ns = current ? clock_now_ns() : 0;
     return current;
 }
 
-bool lockfile_still(const struct place *place, struct lockfile *file) {
+bool lockfile_still(struct lockfile *file) {
     if (clock_now_ns() - file->looked_ns < NS_PER_MS) return place_linked(file->fd, &file->size);
-    return lockfile_current(place, file);
+    return lockfile_current(file) || lockfile_intact(file);
 }
 
 int lockfile_recheck(const struct place *place, struct lockfile *file, pawl_error *error) {
+    if (file->by_path) return PAWL_OK;
     if (file->headed && lockfile_headed(file->fd)) return PAWL_OK; /* the same file, so trusted as before */
     return inspect(place, file, error);
 }
@@ -130,9 +164,10 @@ int lockfile_recheck(const struct place *place, struct lockfile *file, pawl_erro
 int lockfile_try(struct lockfile *file, bool shared) {
     struct flock queue = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = QUEUE, .l_len = QUEUE_END - QUEUE};
     bool alone = file->headed && file->size <= HEAD_SIZE + SLOT_SIZE; /* nobody has ever waited for it */
+    if (file->by_path) alone = file->fd < 0;
     if (!alone && fcntl(file->fd, F_OFD_GETLK, &queue) != 0) return -1;
     if (!alone && queue.l_type != F_UNLCK) return 1;
-    if (flock(file->fd, (shared ? LOCK_SH : LOCK_EX) | LOCK_NB) == 0) return 0;
+    if (flock(file->lock_fd, (shared ? LOCK_SH : LOCK_EX) | LOCK_NB) == 0) return 0;
     return errno == EWOULDBLOCK ? 1 : -1;
 }
 
@@ -156,6 +191,7 @@ static bool write_tail(const struct lockfile *file, const struct tail *tail) {
 }
 
 int lockfile_queue(struct lockfile *file) {
+    if (file->fd < 0) return 0;
     struct tail tail = read_tail(file);
     int64_t arrival = clock_now_ns();
     /* two that arrive in the same nanosecond: one stands behind the other */
@@ -178,6 +214,7 @@ static int await_byte(int fd, int64_t at) {
 }
 
 int lockfile_turn(struct lockfile *file) {
+    if (file->fd < 0) return 0;
     int number = file->before ? await_byte(file->fd, PLACE(file->before)) : 0;
     while (number == 0) {
         struct flock earlier = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = QUEUE};
@@ -190,7 +227,7 @@ int lockfile_turn(struct lockfile *file) {
 }
 
 int lockfile_wait(struct lockfile *file, bool shared) {
-    int fd = file->fd, result, before;
+    int fd = file->lock_fd, result, before;
     do {
         /* flock is no cancellation point; nothing but the call itself stands between the two lines */
         pthread_setcanceltype(PTHREAD_CANCEL_ASYNCHRONOUS, &before);

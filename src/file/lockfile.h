@@ -24,12 +24,15 @@
 #include <string.h>
 
 struct lockfile {
-    int fd;
+    int fd;            /* holds the queue and the records; -1 for a path lock without a companion */
+    int lock_fd;       /* holds the flock; equal to fd unless by_path; -1 when closed */
+    char *path;        /* absolute path of the locked file; freed by lockfile_close */
     dev_t dev;
     ino_t ino;
     int64_t size;      /* when it was looked at last */
     int64_t looked_ns; /* when its path led to it */
     bool headed;       /* has pawl's head; otherwise it is empty */
+    bool by_path;      /* see path.h */
     int slot;          /* ours in the ring; 0: none */
     bool seen;         /* to have pawl's head, a moment ago */
     bool lent;         /* copies of the descriptor may be kept elsewhere */
@@ -48,6 +51,8 @@ struct slot {
 
 /* Opens the file of that lock, made if need be. PAWL_EUNSAFE if it is somebody else's content, or not to be trusted. */
 int lockfile_open(struct place *place, const char *name, size_t length, struct lockfile *ret, pawl_error *error);
+/* Refuses a name that needs encoding if the directory has a file with the unencoded name. */
+int lockfile_check_name(const struct place *place, const char *name, pawl_error *error);
 /* What of it is in use: most names are short, and a program may hold many locks. */
 static inline size_t lockfile_size(const struct lockfile *file) {
     return offsetof(struct lockfile, file) + strlen(file->file) + 1;
@@ -67,9 +72,11 @@ int lockfile_wait(struct lockfile *file, bool shared);
 void lockfile_leave(struct lockfile *file); /* leaves the queue */
 
 /* Still the file that its path leads to? */
-bool lockfile_current(const struct place *place, struct lockfile *file); /* looks at its size, too */
+bool lockfile_current(struct lockfile *file); /* looks at its size, too */
 /* The same at the end of a hold: a file that is moved away within a millisecond is not seen. */
-bool lockfile_still(const struct place *place, struct lockfile *file);
+bool lockfile_still(struct lockfile *file);
+/* False if the file was removed, renamed or replaced. Safe to call from any thread. */
+bool lockfile_intact(const struct lockfile *file);
 /* After locking: the file may have been written, or given away, since it was opened. */
 int lockfile_recheck(const struct place *place, struct lockfile *file, pawl_error *error);
 

@@ -3,7 +3,7 @@
  */
 #include "place.h"
 #include "counter.h"
-#include "random.h"
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
@@ -113,11 +113,11 @@ static char *slurp(const char *path) {
     return text;
 }
 
-dev_t place_kernel_dev(const struct place *place) {
+dev_t place_kernel_dev(int fd) {
     char path[64];
     unsigned mount = 0, id, major, minor;
     dev_t found = 0;
-    snprintf(path, sizeof path, "/proc/self/fdinfo/%d", place->fd);
+    snprintf(path, sizeof path, "/proc/self/fdinfo/%d", fd);
     char *info = slurp(path), *table = slurp("/proc/self/mountinfo");
     const char *at = info ? strstr(info, "mnt_id:") : NULL;
     if (table && at && sscanf(at, "mnt_id: %u", &mount) == 1)
@@ -136,13 +136,23 @@ static int refuse_mount(const char *dir, const char *type, const char *mount, pa
         dir, type, *mount ? " at " : "", mount);
 }
 
-static int check_mounts(const char *dir, pawl_error *error) {
+int place_check_mount(const char *dir, pawl_error *error) {
     char mount[PATH_MAX] = "";
     char *table = slurp("/proc/self/mountinfo");
     if (!table) return PAWL_OK; /* no /proc: the magic number decides, after opening */
     const char *type = place_bad_mount(table, dir, mount, sizeof mount);
     free(table);
     return type ? refuse_mount(dir, type, mount, error) : PAWL_OK;
+}
+
+int place_check_filesystem(int fd, const char *path, pawl_error *error) {
+    struct statfs fs;
+    if (fstatfs(fd, &fs) != 0) return place_errno(NULL, path, "inspect", error);
+
+    for (size_t i = 0; i < sizeof bad_magic / sizeof *bad_magic; i++)
+        if ((unsigned long)fs.f_type == bad_magic[i].magic)
+            return refuse_mount(path, bad_magic[i].type, "", error);
+    return PAWL_OK;
 }
 
 /* --- opening --- */
@@ -155,12 +165,15 @@ int place_errno(const struct place *place, const char *file, const char *attempt
     case EACCES:
     case EPERM:
         code = PAWL_EDENIED;
-        advice = place->group ? "" : "; users share locks in a directory of their group with mode 2770";
+        if (place && !fs_is_group(&place->status))
+            advice = "; users share locks in a directory of their group with mode 2770";
         break;
     case EROFS:
     case ENOSPC:
     case EDQUOT:
     case EFBIG:
+    case ELOOP:
+    case ENXIO:
     case ENOENT:
     case ENOTDIR: code = PAWL_EDENIED; break;
     case ENOMEM:
@@ -171,7 +184,8 @@ int place_errno(const struct place *place, const char *file, const char *attempt
     default: break;
     }
     char path[PATH_MAX], why[128];
-    snprintf(path, sizeof path, "%s%s%s", place->dir, file ? "/" : "", file ? file : "");
+    if (!place) snprintf(path, sizeof path, "%s", file);
+    else snprintf(path, sizeof path, "%s%s%s", place->dir, file ? "/" : "", file ? file : "");
     return error_set(error, code, path, "cannot %s %s: %s%s", attempted, path, strerror_r(errno, why, sizeof why),
                      advice);
 }
@@ -199,25 +213,44 @@ static int open_dir(struct place *place, int *ret_fd, struct stat *ret_st, pawl_
                              place->dir);
         return place_errno(place, NULL, "open the directory", error);
     }
-    struct statfs fs;
-    if (fstat(fd, ret_st) != 0 || fstatfs(fd, &fs) != 0) {
-        int code = place_errno(place, NULL, "look at the directory", error);
+
+    int code = place_check_filesystem(fd, place->dir, error);
+    if (code == PAWL_OK && fstat(fd, ret_st) != 0) code = place_errno(place, NULL, "inspect", error);
+    if (code == PAWL_OK) code = fs_check_directory(place->dir, ret_st, error);
+    if (code) {
         close(fd);
         return code;
     }
-    for (size_t i = 0; i < sizeof bad_magic / sizeof *bad_magic; i++)
-        if ((unsigned long)fs.f_type == bad_magic[i].magic) {
-            close(fd);
-            return refuse_mount(place->dir, bad_magic[i].type, "", error);
-        }
-    if ((ret_st->st_mode & S_IWOTH) && !(ret_st->st_mode & S_ISVTX)) {
-        close(fd);
-        return error_set(error, PAWL_EUNSAFE, place->dir,
-                         "anybody may remove files in %s (mode %04o), and with them the locks; chmod o-w or +t it",
-                         place->dir, (unsigned)ret_st->st_mode & 07777);
-    }
     *ret_fd = fd;
     return PAWL_OK;
+}
+
+static bool is_own_file(const struct place *place, const char *name) {
+    struct stat file;
+    return fstatat(place->fd, name, &file, AT_SYMLINK_NOFOLLOW) == 0 && S_ISREG(file.st_mode) &&
+           file.st_uid == geteuid() && file.st_nlink == 1;
+}
+
+/* Users of a public directory cannot trust a common counter, so each user has one. The clock orders
+ * their tokens. If another user has occupied the usual name, the counter gets a random suffix. */
+static void choose_user_counter(struct place *place) {
+    char *name = place->counter_file;
+    size_t size = sizeof place->counter_file;
+    size_t length = (size_t)snprintf(name, size, COUNTER_FILE ".%u", geteuid());
+    struct stat existing;
+    if (fstatat(place->fd, name, &existing, AT_SYMLINK_NOFOLLOW) != 0) return;
+    if (is_own_file(place, name)) return;
+
+    fs_append_random(name, size);
+    DIR *listing = opendir(place->dir);
+    if (!listing) return;
+
+    for (const struct dirent *entry; (entry = readdir(listing));) {
+        const char *found = entry->d_name;
+        bool matches = strlen(found) == strlen(name) && strncmp(found, name, length + 1) == 0;
+        if (matches && is_own_file(place, found)) memcpy(name, found, strlen(name));
+    }
+    closedir(listing);
 }
 
 static void adopt(struct place *place, int fd, const struct stat *st) {
@@ -225,12 +258,8 @@ static void adopt(struct place *place, int fd, const struct stat *st) {
     if (place->counter.fd >= 0) close(place->counter.fd);
     place->counter.fd = -1;
     place->fd = fd;
-    place->dev = st->st_dev;
-    place->ino = st->st_ino;
-    place->group = (st->st_mode & S_ISGID) && (st->st_mode & S_IWGRP);
-    place->anybody = st->st_mode & S_IWOTH;
-    /* There nobody can lock a file of another, so the numbers of one user are all that a lock ever has. */
-    if (place->anybody) snprintf(place->counter_file, sizeof place->counter_file, COUNTER_FILE ".%u", geteuid());
+    place->status = *st;
+    if (fs_is_public(st)) choose_user_counter(place);
     else strcpy(place->counter_file, COUNTER_FILE);
 }
 
@@ -246,7 +275,7 @@ static int check_limit(const char *dir, pawl_error *error) {
 
 static int fill(struct place *place, bool make, pawl_error *error) {
     struct stat st;
-    int fd, code = check_mounts(place->dir, error);
+    int fd, code = place_check_mount(place->dir, error);
     if (code == PAWL_OK) code = check_limit(place->dir, error);
     if (code == PAWL_OK && make) code = make_parents(place->dir, error);
     if (code == PAWL_OK) code = open_dir(place, &fd, &st, error);
@@ -275,7 +304,6 @@ int place_open(const char *dir, bool make, struct place **ret, pawl_error *error
         free(place);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
-    place->dir_length = strlen(dir);
     place->fd = place->counter.fd = -1;
     int code = fill(place, make, error);
     if (code) {
@@ -295,7 +323,9 @@ void place_close(struct place *place) {
 
 int place_refresh(struct place *place, pawl_error *error) {
     struct stat st;
-    if (stat(place->dir, &st) == 0 && st.st_dev == place->dev && st.st_ino == place->ino) return PAWL_OK;
+    if (stat(place->dir, &st) == 0 && st.st_dev == place->status.st_dev &&
+        st.st_ino == place->status.st_ino)
+        return PAWL_OK;
     int fd, code = open_dir(place, &fd, &st, error);
     if (code) return code;
     adopt(place, fd, &st);
@@ -347,22 +377,16 @@ bool place_linked(int fd, int64_t *ret_size) {
 
 int place_trusts(const struct place *place, const char *file, const char *what, const struct stat *st,
                  pawl_error *error) {
-    const char *why = NULL;
-    if (!S_ISREG(st->st_mode)) why = "is not a regular file";
-    else if (st->st_nlink > 1) why = "has more than one link";
-    if (why) return error_set(error, PAWL_EUNSAFE, file, "the %s %s/%s %s; refused", what, place->dir, file, why);
-    if (place->anybody && st->st_uid != geteuid())
-        return error_set(
-            error, PAWL_EUNSAFE, file,
-            "the %s %s/%s was made by user %d, and anybody may make files there; refused (users share locks in "
-            "a directory of their group with mode 2770)",
-            what, place->dir, file, (int)st->st_uid);
-    return PAWL_OK;
+    /* These files are written in place, so a hard link is unsafe in any directory. */
+    if (S_ISREG(st->st_mode) && st->st_nlink > 1)
+        return error_set(error, PAWL_EUNSAFE, file, "the %s %s/%s has more than one link; refused",
+                         what, place->dir, file);
+    return fs_check_file(what, place->dir, file, &place->status, st, error);
 }
 
 static int fill_new(const struct place *place, int fd, const void *content, size_t size, bool sync) {
     /* fchmod, because the umask may have taken away what the group needs */
-    if (fchmod(fd, place->group ? 0660 : 0600) != 0) return -1;
+    if (fchmod(fd, fs_is_group(&place->status) ? 0660 : 0600) != 0) return -1;
     ssize_t n = pwrite(fd, content, size, 0);
     if (n >= 0 && (size_t)n < size) errno = ENOSPC;
     if (n < 0 || (size_t)n < size) return -1;
@@ -371,11 +395,8 @@ static int fill_new(const struct place *place, int fd, const void *content, size
 
 int place_create(struct place *place, const char *file, const void *content, size_t size, bool sync,
                  pawl_error *error) {
-    unsigned char bytes[8];
-    char digits[17], draft[32];
-    random_bytes(bytes, sizeof bytes);
-    random_hex(bytes, sizeof bytes, digits);
-    snprintf(draft, sizeof draft, ".pawl.new.%s", digits);
+    char draft[32] = ".pawl.new";
+    fs_append_random(draft, sizeof draft);
     int fd = place_openat(place, draft, O_CREAT | O_EXCL);
     if (fd < 0) return place_errno(place, file, "create", error);
     int made = fill_new(place, fd, content, size, sync);

@@ -3,6 +3,7 @@
 #ifndef PAWL_FILE_PLACE_H
 #define PAWL_FILE_PLACE_H
 #include "error.h"
+#include "fs.h"
 #include "name.h"
 #include <stdbool.h>
 #include <sys/stat.h>
@@ -29,14 +30,10 @@ struct counter {
 
 struct place {
     char *dir; /* absolute */
-    size_t dir_length;
     int fd;
-    dev_t dev;
-    ino_t ino;
-    bool group;    /* setgid and group-writable: files are made for the group */
-    bool anybody;  /* world-writable and sticky: strangers make files here */
+    struct stat status; /* when the directory was opened */
     char boot[37]; /* boot id of the kernel */
-    char counter_file[24];
+    char counter_file[24 + FS_RANDOM_SUFFIX_SIZE];
     struct counter counter;
 };
 
@@ -68,11 +65,15 @@ int place_trusts(const struct place *place, const char *file, const char *what, 
 /* Makes `file` with this content, complete or not at all; one that is there already is left alone and is PAWL_OK.
  * sync: file and directory are on disk when this returns. */
 int place_create(struct place *place, const char *file, const void *content, size_t size, bool sync, pawl_error *error);
-/* Fills *error from errno: which PAWL_E... it is follows from errno. */
+/* Fills *error from errno: which PAWL_E... it is follows from errno. Without a place, `file` is a path. */
 int place_errno(const struct place *place, const char *file, const char *attempted, pawl_error *error);
 
 /* The device as the kernel's own tables name it, which is not that of stat on btrfs; 0: not known. */
-dev_t place_kernel_dev(const struct place *place);
+dev_t place_kernel_dev(int fd);
+/* Both refuse network and FUSE file systems. The first does not access the absolute path, so it
+ * cannot hang. The second also detects a mount behind a symbolic link. */
+int place_check_mount(const char *path, pawl_error *error);
+int place_check_filesystem(int fd, const char *path, pawl_error *error);
 /* The type of a mount that keeps no locks we could trust, or NULL. For the tests: the text of mountinfo is given. On
  * refusal *ret_mount is where it is mounted. */
 const char *place_bad_mount(const char *mountinfo, const char *dir, char *ret_mount, size_t size);

@@ -2,7 +2,7 @@
  * table of locks shows for a file came by flock(2): there only the pid is known, and without /proc nothing. */
 #include "records.h"
 #include "clock.h"
-#include "lockfile.h"
+#include "path.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -192,11 +192,18 @@ static bool show(const char *name, struct found *found, bk_each *each, void *dat
     return true;
 }
 
+/* Adds the live holders and waiters that are recorded in a lock file. */
+static void add_recorded(int fd, int64_t size, struct found *found) {
+    struct slot slot;
+    for (int i = 0; i < lockfile_slots(size); i++)
+        if (lockfile_read(fd, i, &slot) && lockfile_living(fd, &slot)) add(found, &slot);
+    drop_former(found);
+}
+
 /* name NULL: to be found out from the file. */
 static bool look(struct place *place, const char *file, const char *name, const struct kernel_locks *locks,
                  bk_each *each, void *data) {
     struct stat st;
-    struct slot slot;
     struct found found = {NULL, 0};
     char own_name[NAME_MAX_LOCK + 1] = "";
     bool go_on = true;
@@ -212,10 +219,7 @@ static bool look(struct place *place, const char *file, const char *name, const 
         bool headed = lockfile_headed(fd) > 0; /* else only the kernel knows who locks it */
         if (!name && headed && name_is_short(file) && lockfile_name(fd, own_name)) name = own_name;
         if (!name && name_decode(file, own_name)) name = own_name;
-        int slots = headed ? lockfile_slots(st.st_size) : 0;
-        for (int i = 0; i < slots; i++)
-            if (lockfile_read(fd, i, &slot) && lockfile_living(fd, &slot)) add(&found, &slot);
-        drop_former(&found);
+        if (headed) add_recorded(fd, st.st_size, &found);
         add_foreign(locks, &st, &found);
         if (name) go_on = show(name, &found, each, data);
     }
@@ -256,11 +260,49 @@ enum bk_says records_of(struct place *place, const char *name, bk_each *each, vo
         return BK_FAULT;
     }
     if (place_refresh(place, error)) return BK_FAULT;
-    struct kernel_locks locks = {.dev = place_kernel_dev(place)};
+    if (name && lockfile_check_name(place, name, error)) return BK_FAULT;
+    struct kernel_locks locks = {.dev = place_kernel_dev(place->fd)};
     enum bk_says says = BK_YES;
     read_kernel_locks(&locks);
     if (name) look(place, file, name, &locks, each, data);
     else says = look_at_all(place, &locks, each, data, until, error);
     free(locks.all);
     return says;
+}
+
+static void add_from_companion(const struct place *place, const char *path, struct found *found) {
+    char file[NAME_FILE_SIZE];
+    struct stat status;
+    int fd = name_encode(path, strlen(path), file) ? place_openat(place, file, 0) : -1;
+    if (fd < 0) return;
+
+    if (fstat(fd, &status) == 0) add_recorded(fd, status.st_size, found);
+    close(fd);
+}
+
+enum bk_says records_of_path(struct place *place, const char *name, bk_each *each, void *data,
+                             pawl_error *error) {
+    char resolved[PATH_MAX];
+    struct stat status;
+    if (path_resolve(name, resolved, error)) return BK_FAULT;
+
+    int fd = open(resolved, O_PATH | O_CLOEXEC);
+    if (fd < 0 && errno == ENOENT) return BK_YES;
+    if (fd < 0 || fstat(fd, &status) != 0) {
+        place_errno(NULL, name, "inspect", error);
+        if (fd >= 0) close(fd);
+        return BK_FAULT;
+    }
+    struct kernel_locks locks = {.dev = place_kernel_dev(fd)};
+    close(fd);
+
+    struct found found = {0};
+    read_kernel_locks(&locks);
+    if (place) add_from_companion(place, resolved, &found);
+    add_foreign(&locks, &status, &found);
+    show(name, &found, each, data);
+
+    free(found.all);
+    free(locks.all);
+    return BK_YES;
 }

@@ -19,7 +19,7 @@
 enum { STACK = 64 * 1024, RESTING_MOST = 8 };
 
 struct wait {
-    struct lockfile file; /* fd -1: none, it rests */
+    struct lockfile file; /* lock_fd -1: none, it rests */
     bool shared;
     int fd;           /* eventfd; drained when the next wait begins */
     int error;        /* written before over */
@@ -141,7 +141,7 @@ int wait_start(struct waits *all, const struct lockfile *file, bool shared, stru
     errno = wait ? 0 : make(&wait);
     if (!wait) {
         int code =
-            error_errno(error, PAWL_EINTERNAL, copy.file, "cannot start to wait for the lock file %s", copy.file);
+            error_errno(error, PAWL_EINTERNAL, copy.file, "cannot start to wait for the lock file %s", copy.path);
         lockfile_unlock(&copy);
         lockfile_close(&copy);
         return code;
@@ -172,7 +172,7 @@ bool wait_collect(struct wait *wait, struct lockfile *ret, int *ret_errno) {
     if (!atomic_load(&wait->over)) return false;
     *ret = wait->file;
     *ret_errno = wait->error;
-    wait->file.fd = -1;
+    wait->file.lock_fd = -1;
     pthread_mutex_lock(&lists);
     delist_locked(wait);
     bool rests = all->n_resting < RESTING_MOST;
@@ -211,7 +211,7 @@ void wait_forget_all(struct waits *all) {
     for (int i = 0; i < 2; i++)
         for (struct wait *wait = *lists_of[i], *next; wait; wait = next) {
             next = wait->next;
-            if (wait->file.fd >= 0) lockfile_close(&wait->file);
+            if (wait->file.lock_fd >= 0) lockfile_close(&wait->file);
             close(wait->fd);
             free(wait);
         }

@@ -26,10 +26,10 @@ url_is() { # WANTED FROM [OPTION...]
     url_is "file:$BATS_TEST_TMPDIR/c" -u "--url=file:$BATS_TEST_TMPDIR/c"
 }
 
-@test "an empty PAWL_URL is none" {
+@test "an empty PAWL_URL does not fall back to the configuration" {
     echo "url = file:$BATS_TEST_TMPDIR/a" | configure
-    export PAWL_URL=
-    url_is "file:$BATS_TEST_TMPDIR/a" "$config"
+    PAWL_URL='' run --separate-stderr -125 pawl who n
+    in_stderr "PAWL_URL is set but empty"
 }
 
 @test "profiles: -u @name, also from PAWL_URL" {

@@ -238,7 +238,7 @@ close_stdin() { exec {in}>&-; }
         jq -e '.event == "failed" and .code == "invalid"' <<<"$output"
     done
     [ -z "$(ls -A "$BATS_TEST_TMPDIR/locks")" ]
-    for name in / .. . $'new\nline' "$(printf 'x%.0s' {1..512})" 'ä€😀'; do
+    for name in /no/such/file .. . $'new\nline' "$(printf 'x%.0s' {1..512})" 'ä€😀'; do
         run -0 pawl hold "$name" < <(:)
         [ "$(jq -rs '.[0].name' <<<"$output")" = "$name" ]
     done

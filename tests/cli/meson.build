@@ -2,7 +2,7 @@
 test('cli', executable('test_cli', 'test_cli.c', files('../../cli/cli.c'), include_directories: include_directories('../../cli'),
                        dependencies: [internal_dep, cmocka]),
      suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)
-test('cli_nested', executable('test_nested', 'test_nested.c', files('../../cli/nested.c', '../../cli/options.c', '../../cli/secrets.c', '../../cli/config.c', '../../cli/tree.c', '../../cli/cli.c'),
+test('cli_nested', executable('test_nested', 'test_nested.c', files('../../cli/nested.c', '../../cli/lock_name.c', '../../cli/options.c', '../../cli/secrets.c', '../../cli/config.c', '../../cli/tree.c', '../../cli/cli.c'),
                               include_directories: include_directories('../../cli'), dependencies: [internal_dep, cmocka]),
      suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)
 test('cli_tokens', executable('test_tokens', 'test_tokens.c', dependencies: [libpawl_dep, cmocka]),
@@ -12,7 +12,9 @@ bats = find_program('bats')
 cli_tests = [
   'detach',
   'docs',
+  'file_safety',
   'hold',
+  'lock_names',
   'metrics',
   'place',
   'service',

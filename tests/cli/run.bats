@@ -281,15 +281,6 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     [ -e stopped ]
 }
 
-@test "the path of a lock file of flock is taken for a name, and that is said, but not to cron" {
-    : >"$PWD/f.lock"
-    run -0 script -qec "$PAWL run $PWD/f.lock true; $PAWL run $PWD/no.lock true; $PAWL run f.lock true" /dev/null
-    [ "${#lines[@]}" = 1 ]
-    in_output "$PWD/f.lock: taken as a name, not as a file; to exclude flock(1) on that file: -u file:$PWD f.lock"
-    run --separate-stderr -0 pawl run "$PWD/f.lock" true
-    [ -z "$stderr" ]
-}
-
 @test "who waits without a terminal is told with -v who holds the lock, and is silent without" {
     hold n
     "$PAWL" run -v n touch told 2>stderr 3>&- &

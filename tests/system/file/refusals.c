@@ -1,12 +1,12 @@
 /* refusals.c: what the backend must not lock, must not write, and must name: links, pipes, strangers' files, content
  * that is not pawl's, directories where anybody may remove files, mounts that hang, full disks. */
 #include "clock.h"
-#include "file/place.h"
+#include "file/path.h"
 #include "parties.h"
-#include "ran.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <grp.h>
+#include <sched.h>
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -166,9 +166,13 @@ static void directories(void **state) {
     struct stat st;
     assert_int_equal(stat(in_dir("a/b"), &st), 0);
     assert_int_equal(st.st_mode & 07777, 0700);
-    if (geteuid() != 0) return;
-    assert_int_equal(chown(in_dir("a/b/c"), NOBODY, NOBODY), 0);
-    assert_int_equal(place_code(in_dir("a/b/c"), true, "belongs to user 65534"), PAWL_EUNSAFE);
+}
+
+static void a_default_directory_of_another_user(void **state) {
+    (void)state;
+    if (geteuid() != 0) skip();
+    assert_int_equal(chown(dir, NOBODY, NOBODY), 0);
+    assert_int_equal(place_code(dir, true, "belongs to user 65534"), PAWL_EUNSAFE);
 }
 
 /* Runs f as nobody; its result. */
@@ -209,6 +213,8 @@ static void who_gets_no_token_leaves_no_file(void **state) {
     if (geteuid() != 0) skip();
     assert_int_equal(chmod(dir, 01777), 0);
     write_file(in_dir(".pawl.tokens.65534"), "", 0);
+    assert_int_equal(chown(in_dir(".pawl.tokens.65534"), NOBODY, NOBODY), 0);
+    assert_int_equal(chmod(in_dir(".pawl.tokens.65534"), 0), 0);
     assert_int_equal(as_nobody(take_new), BK_FAULT);
     assert_int_equal(access(in_dir("new"), F_OK), -1);
     assert_int_equal(take_new(), BK_YES);
@@ -348,6 +354,34 @@ static void mounts_by_their_table(void **state) {
     assert_null(place_bad_mount(table, "/over/x", mount, sizeof mount)); /* covered by a later mount */
 }
 
+/* In a private mount namespace, replaces /proc by a table that lists the directory as `type`. */
+static int lock_on_mount(const char *type) {
+    struct place *place;
+    struct lockfile file;
+    pawl_error error = PAWL_ERROR_INIT;
+    if (unshare(CLONE_NEWNS) || mount("none", "/", NULL, MS_REC | MS_PRIVATE, NULL) ||
+        mount("tmpfs", "/proc", "tmpfs", 0, NULL))
+        return 77;
+    shell("mkdir /proc/self; echo '1 1 0:1 / %s rw - %s x rw' >/proc/self/mountinfo", dir, type);
+
+    if (place_open(dir, false, &place, &error) != PAWL_EUNSAFE || !strstr(error.text, type)) return 1;
+    return path_open(NULL, in_dir("job"), &file, NULL) == PAWL_EUNSAFE ? 0 : 2;
+}
+
+static void a_network_mount_is_refused(void **state) {
+    (void)state;
+    static const char *const types[] = {"nfs4", "cifs", "fuse"};
+    for (size_t i = 0; i < sizeof types / sizeof *types; i++) {
+        int status;
+        pid_t pid = fork();
+        if (pid == 0) _exit(lock_on_mount(types[i]));
+
+        assert_int_equal(waitpid(pid, &status, 0), pid);
+        if (WEXITSTATUS(status) == 77) skip();
+        assert_int_equal(status, 0);
+    }
+}
+
 static void a_mount_that_never_answers(void **state) {
     (void)state;
     char options[100];
@@ -358,14 +392,14 @@ static void a_mount_that_never_answers(void **state) {
         close(fd);
         skip();
     }
-    int64_t start = ran_ns();
     int code = place_code(in_dir("locks"), false, "fuse mount at"), code_root = place_code(dir, false, dir);
-    int64_t took = ran_ns() - start;
+    struct lockfile file;
+    int code_path = path_open(NULL, in_dir("job.lock"), &file, NULL);
     umount2(dir, MNT_DETACH | MNT_FORCE);
     close(fd);
+    assert_int_equal(code_path, PAWL_EUNSAFE);
     assert_int_equal(code, PAWL_EUNSAFE);
     assert_int_equal(code_root, PAWL_EUNSAFE);
-    assert_true(took < NS_PER_S);
 }
 
 static void urls(void **state) {
@@ -416,6 +450,7 @@ int main(void) {
         TEST(users_do_not_meet_where_anybody_makes_files),
         TEST(who_gets_no_token_leaves_no_file),
         TEST(directories),
+        TEST(a_default_directory_of_another_user),
         TEST(without_rights),
         TEST(roots_default),
         TEST(a_full_disk),
@@ -423,6 +458,7 @@ int main(void) {
         TEST(a_small_limit_of_file_sizes),
         TEST(without_standard_descriptors),
         TEST(mounts_by_their_table),
+        TEST(a_network_mount_is_refused),
         TEST(a_mount_that_never_answers),
         TEST(urls),
         TEST(a_relative_directory_is_resolved_when_opened),

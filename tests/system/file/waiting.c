@@ -25,6 +25,8 @@
 
 #include <cmocka.h>
 
+#include "timing.h"
+
 enum { PROCESSES = 200, GAPS = 100000 };
 
 static bool full(void) { return getenv("PAWL_TEST_FULL") != NULL; }
@@ -197,7 +199,12 @@ static void a_crowd_is_served_in_turn(void **state) {
     struct result r = contend_until(pawl_way, PROCESSES, full() ? 20000 : 2500, enough);
     assert_true(r.handovers > enough);
     assert_true(r.least > 0 && r.most < 3 * r.least);
-    if (!full()) return;
+}
+
+static void handover_is_cheap(void **state) {
+    (void)state;
+    skip_unless(benchmark_mode(), "needs an idle machine");
+    struct result r = contend_until(pawl_way, PROCESSES, 5000, 1000);
     struct result kernel = contend(flock_way, PROCESSES, 5000);
     struct result others = contend(inotify_way, PROCESSES / 2, 5000);
     /* 100 us on a machine that has nothing else to do; on a busy one each of the two wake-ups takes its time */
@@ -444,6 +451,7 @@ int main(void) {
 #define TEST(f) cmocka_unit_test_setup_teardown(f, dir_setup, dir_teardown)
     const struct CMUnitTest tests[] = {
         TEST(a_crowd_is_served_in_turn),
+        TEST(handover_is_cheap),
         TEST(the_library_too),
         TEST(giving_up_never_keeps_the_lock),
         TEST(giving_up_frees_despite_copies),

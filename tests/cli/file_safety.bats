@@ -1,0 +1,103 @@
+# Files that pawl creates in directories that it shares with other users.
+load helper
+load users
+setup() {
+    users_setup
+    mkdir -m 1777 public
+    install -d -m 2770 -g 4000 group
+    echo precious >victim
+}
+teardown() { users_teardown; }
+
+put() { as-user "$1" timeout 30 pawl guard put --lock job --token 7 "$2" r <<<data; }
+
+# plant KIND PATH: what another user can leave in a public directory.
+plant() {
+    rm -f "$2"
+    case $1 in
+    file) as-user 4001 touch "$2" ;;
+    fifo) as-user 4001 mkfifo "$2" ;;
+    symlink) as-user 4001 ln -s "$PWD/victim" "$2" ;;
+    hardlink) ln victim "$2" ;;
+    esac
+}
+
+@test "a record keeps its mode and owner" {
+    put 0 dir:guard
+    chown 4001:4000 guard/r.record
+    chmod 640 guard/r.record
+    put 0 dir:guard
+    pawl guard seal --lock job --token 8 dir:guard r
+    [ "$(stat -c '%a %u %g' guard/r.record)" = "640 4001 4000" ]
+    [ "$(stat -c %a guard/r.lock)" = 600 ]
+}
+
+@test "a guard never writes through a planted temporary file" {
+    for dir in public group; do
+        for kind in file fifo symlink hardlink; do
+            plant $kind $dir/r.new
+            put 0 dir:$dir
+            [ "$(stat -c '%u %h' $dir/r.record)" = "0 1" ]
+        done
+    done
+    [ "$(<victim)" = precious ]
+}
+
+@test "guards and receipts refuse files that another user planted" {
+    for kind in file fifo symlink hardlink; do
+        for target in r.lock=dir:public r.record=dir:public db{,-journal}=sqlite:public/db; do
+            plant $kind "public/${target%=*}"
+            run -119 put 0 "${target#*=}"
+            rm public/*
+        done
+        plant $kind public/receipt
+        run -119 as-user 0 timeout 30 pawl run --receipt public/receipt job true
+    done
+    [ "$(<victim)" = precious ]
+}
+
+@test "guards refuse a directory in which anyone can remove files" {
+    mkdir -m 777 open
+    run -119 put 0 dir:open
+    run -119 put 0 sqlite:open/db
+    [ -z "$(ls -A open)" ]
+}
+
+@test "members of a group share guards and receipts, whatever the umask" {
+    umask 077
+    for uid in 4001 4002 4001; do
+        for guard in dir:group dir:group/new sqlite:group/db; do put $uid $guard; done
+        as-user $uid pawl run --receipt group/receipt job true
+    done
+    [ -z "$(find group -perm /007)" ]
+}
+
+@test "a metrics file keeps its mode, and a planted one is not trusted" {
+    pawl run --metrics-dir public job true
+    chmod 640 public/pawl_job.prom
+    pawl run --metrics-dir public job true
+    [ "$(stat -c %a public/pawl_job.prom)" = 640 ]
+
+    chown 4001 public/pawl_job.prom
+    pawl run --metrics-dir public job true
+    [ "$(stat -c '%a %u' public/pawl_job.prom)" = "644 0" ]
+    grep 'held.*_count.* 1$' public/pawl_job.prom
+}
+
+@test "tokens rise across the users of a public directory" {
+    for uid in 4001 4002 4001 0 4002; do
+        as-user $uid pawl run -u file:public job printenv PAWL_TOKEN
+        rm public/job
+    done >tokens
+    sort -cnu tokens
+}
+
+@test "occupying another user's counter name blocks no lock" {
+    for kind in file fifo symlink hardlink; do
+        plant $kind public/.pawl.tokens.0
+        pawl run -u file:public job printenv PAWL_TOKEN
+    done >tokens
+    sort -cnu tokens
+    [ "$(ls public/.pawl.tokens.0.* | wc -l)" = 1 ]
+    [ "$(<victim)" = precious ]
+}

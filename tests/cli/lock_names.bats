@@ -1,0 +1,170 @@
+# Two jobs that mean the same lock exclude each other, or get an error.
+load helper
+load users
+setup() { users_setup; }
+teardown() { users_teardown; }
+
+@test "a path locks the same file as flock, in both directions" {
+    mkdir -m 1777 public
+    mkdir directory
+    echo 4711 >data
+    ln data hard-link
+    ln -s data link
+    ln -s missing dangling
+    for path in "$PWD/public/job.lock" ./directory/ ./hard-link ./link ./dangling \
+        "../${PWD##*/}/.a b@1:%41?é"; do
+        start_holder as-user 0 pawl run "$path"
+        run -1 flock -n -s "$path" true
+        finish_holder
+
+        start_holder flock "$path"
+        run -123 pawl run -n "$path" true
+        run -123 pawl hold -n "$path" </dev/null
+        finish_holder
+    done
+}
+
+@test "a shared path lock admits readers only" {
+    start_holder as-user 0 pawl run -s ./job
+    flock -n -s job true
+    pawl run -n -s ./job true
+    run -1 flock -n job true
+    run -123 pawl run -n ./job true
+    finish_holder
+}
+
+@test "a path lock leaves its file and directory unchanged" {
+    mkdir files
+    printf '#!/bin/sh\necho ran\n' >files/script
+    chmod 555 files/script
+    touch files/empty
+    before=$(stat -c '%n %i %s %a %y %z' files files/*)
+
+    for uid in 0 4001; do
+        run -0 as-user $uid pawl run ./files/script ./files/script
+        [ "$output" = ran ]
+    done
+    pawl run ./files/empty python3 -c \
+        'import fcntl; fcntl.lockf(open("files/empty", "a"), fcntl.LOCK_EX | fcntl.LOCK_NB)'
+    [ "$(stat -c '%n %i %s %a %y %z' files files/*)" = "$before" ]
+}
+
+@test "users share a path lock, and its tokens rise" {
+    mkdir -m 1777 public
+    start_holder as-user 4001 pawl run ./public/job
+    for uid in 0 4002 4003; do
+        run -124 as-user $uid pawl run -w 100ms ./public/job true
+        until_ok 30 as-user $uid pawl who ./public/job
+    done
+    finish_holder
+
+    for uid in 0 4001 4003 4002 0 4003 4001; do
+        as-user $uid pawl run ./public/job printenv PAWL_TOKEN
+    done >tokens
+    sort -cnu tokens
+}
+
+has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
+
+@test "who and ls show a path lock, and its waiters run in order" {
+    run -1 pawl who ./job
+    [ ! -e job ]
+    start_holder as-user 0 pawl run --label first ./job
+    for i in 1 2 3; do
+        as-user 0 pawl run "$PWD/job" echo $i >>order 3>&- &
+        pids+=($!)
+        until_ok 30 has_waiters $i
+    done
+
+    run -0 pawl who "$PWD//job"
+    in_output first
+    run -0 pawl ls --json
+    in_output "\"$PWD/job\""
+    run -119 pawl break --yes ./job
+    finish_holder
+    [ "$(xargs <order)" = "1 2 3" ]
+}
+
+@test "guards and the nesting check see one lock behind all spellings of a path" {
+    mkdir locks
+    ln -s locks alias
+    old=$(pawl run --seal dir:guard#r ./alias/job printenv PAWL_TOKEN)
+    pawl run "$PWD/locks/job" pawl guard put dir:guard r <<<one
+    pawl run ./alias/../locks/job pawl guard put --lock ./alias/job dir:guard r <<<two
+    run -121 pawl guard put --lock "$PWD/locks/job" --token "$old" dir:guard r <<<stale
+
+    run -125 pawl run ./locks/job pawl run -n ./alias/job true
+    in_output "already runs under this lock"
+    run -125 pawl run ./locks/job pawl hold -n -u file:alias job
+    in_output "already runs under this lock"
+    pawl run ./locks/job pawl run -n ./locks/other true
+}
+
+@test "a path lock refuses a FIFO, a missing directory and a planted link" {
+    mkfifo fifo
+    run -119 pawl run ./fifo true
+    run -120 pawl run ./missing/job true
+
+    mkdir -m 1777 public
+    as-user 4001 ln -s ../victim public/job
+    run -119 pawl run ./public/job true
+    ln -s public/job indirect
+    run -119 pawl run ./indirect true
+    [ ! -e victim ]
+}
+
+@test "a name that may mean a file is refused with the right spelling" {
+    mkdir sub
+    touch job.lock lockfile
+    echo data >backup
+    for name in job.lock lockfile sub/new.lock; do
+        run -125 pawl run $name true
+        in_output "write ./$name"
+    done
+    for subcommand in hold who watch break; do
+        run -125 pawl $subcommand job.lock </dev/null
+        in_output "write ./job.lock"
+    done
+    for name in backup sub sub/42 new.lock; do pawl run $name true; done
+
+    run -125 pawl run -u file:sub "$PWD/job.lock" true
+    in_output "write -u file: $PWD/job.lock"
+    PAWL_URL=redis://127.0.0.1:1 run -125 pawl run ./job.lock true
+    in_output "write -u file: ./job.lock"
+
+    for name in .lock job@1.lock a:b.lock; do
+        touch sub/$name
+        run -119 pawl run -u file:sub $name true
+        in_output "write -u file: $PWD/sub/$name"
+        run -119 pawl who -u file:sub $name
+    done
+}
+
+@test "an empty setting never selects a default lock" {
+    PAWL_URL='' run -125 pawl run job true
+    in_output "PAWL_URL is set but empty"
+    PAWL_CONFIG='' run -125 pawl run job true
+    in_output "PAWL_CONFIG is set but empty"
+    for url in '' @ file://; do run -125 pawl who -u "$url" job; done
+    PAWL_URL='' pawl run -u file: job true
+}
+
+@test "run stops the command, and hold ends, when the lock file is removed" {
+    mkdir locks
+    for lock in "-u file:locks job" ./locks/job; do
+        start_holder as-user 0 pawl run $lock
+        rm locks/job
+        until_ok 30 test ! -e "/proc/$(<started)"
+        code=0
+        wait "$holder" || code=$?
+        [ "$code" = 122 ]
+        grep "removed, renamed or replaced" holder.err
+    done
+
+    mkfifo input
+    as-user 0 pawl hold ./locks/job <>input >events 3>&- &
+    pids=($!)
+    until_ok 30 grep '"held"' events
+    mv locks moved
+    until_ok 30 grep '"lost"' events
+}

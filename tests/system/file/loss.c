@@ -1,0 +1,76 @@
+/* loss.c: a holder learns that its lock file is gone without having to verify or release. */
+#include "parties.h"
+#include "pawl.h"
+#include <poll.h>
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdio.h>
+
+#include <cmocka.h>
+
+static pawl_client *open_client(void) {
+    char url[128];
+    pawl_client *client;
+    assert_int_equal(shell("cd %s && rm -rf ./* && mkdir -p parent/locks", dir), 0);
+    snprintf(url, sizeof url, "file:%s/parent/locks", dir);
+    assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK);
+    return client;
+}
+
+static void await_readable(int fd) {
+    assert_int_equal(poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, 30000), 1);
+}
+
+static pawl_event await_event(pawl_client *client) {
+    pawl_event event = PAWL_EVENT_INIT;
+    while (!pawl_next_event(client, &event)) await_readable(pawl_event_fd(client));
+    return event;
+}
+
+static void every_interface_reports_a_missing_lock_file(void **state) {
+    (void)state;
+    static const char *const changes[] = {
+        "rm locks/job", "mv locks/job locks/old",      "touch new && mv new locks/job",
+        "rm -r locks",  "mv locks old && mkdir locks", "mv ../parent ../old",
+    };
+    for (size_t i = 0; i < sizeof changes / sizeof *changes; i++) {
+        pawl_client *client = open_client();
+        pawl_lock *lock;
+        assert_int_equal(pawl_acquire_start(client, "job", NULL, NULL, &lock, NULL), PAWL_OK);
+        assert_int_equal(await_event(client).type, PAWL_GRANTED);
+
+        assert_int_equal(shell("cd %s/parent && %s", dir, changes[i]), 0);
+        await_readable(pawl_lost_fd(lock));
+        assert_int_equal(await_event(client).reason, PAWL_LOST_GONE);
+        assert_int_equal(pawl_check(lock), PAWL_ELOST);
+        assert_int_equal(pawl_release(lock, 30000, NULL), PAWL_ELOST);
+        pawl_close(client);
+    }
+}
+
+static void only_the_affected_lock_of_many_is_lost(void **state) {
+    (void)state;
+    enum { LOCKS = 600 }; /* several polling batches */
+    pawl_client *client = open_client();
+    pawl_lock *locks[LOCKS];
+    for (int i = 0; i < LOCKS; i++) {
+        char name[16];
+        snprintf(name, sizeof name, "%d", i);
+        assert_int_equal(pawl_acquire(client, name, NULL, &locks[i], NULL), PAWL_OK);
+    }
+
+    assert_int_equal(shell("cd %s/parent/locks && touch 1 && chmod 400 2 && rm 0", dir), 0);
+    await_readable(pawl_lost_fd(locks[0]));
+    for (int i = 0; i < LOCKS; i++)
+        assert_int_equal(pawl_release(locks[i], 30000, NULL), i == 0 ? PAWL_ELOST : PAWL_OK);
+    pawl_close(client);
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(every_interface_reports_a_missing_lock_file),
+        cmocka_unit_test(only_the_affected_lock_of_many_is_lost),
+    };
+    return cmocka_run_group_tests_name("file_loss", tests, dir_setup, dir_teardown);
+}
