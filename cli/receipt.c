@@ -27,9 +27,9 @@ static int open_for_append(const char *path, int *ret_fd, pawl_error *error) {
     int fd = open(path, flags | O_EXCL | O_CLOEXEC, 0664);
     bool created = fd >= 0;
     if (!created) fd = open(path, flags | O_CLOEXEC, 0664);
-    if (fd < 0 && fs_is_public(&dir) && (errno == ELOOP || errno == ENXIO))
-        return error_set(error, PAWL_EUNSAFE, NULL,
-                         "the receipt %s must be a regular file in a world-writable directory", path);
+    if (fd < 0 && fs_is_public(&dir) && lstat(path, &file) == 0 &&
+        fs_check_file("receipt", parent, basename(path), &dir, &file, error))
+        return PAWL_EUNSAFE;
 
     int code = PAWL_OK;
     if (fd < 0 || fstat(fd, &file) != 0 || (created && !fs_share_with_group(fd, &dir)))

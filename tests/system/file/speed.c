@@ -16,8 +16,6 @@
 
 #include <cmocka.h>
 
-#include "timing.h"
-
 enum { BATCH = 50, BATCHES = 400, TRIES = 3 }; /* a batch is shorter than what a busy machine gives at once */
 
 static void bare(void) {
