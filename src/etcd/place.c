@@ -33,13 +33,12 @@ static enum bk_says prefix_of(const struct url *url, struct place *place, pawl_e
 }
 
 static bool hosts_of(const struct url *url, struct place *place) {
-    place->n_hosts = url->n_hosts ? url->n_hosts : 1;
+    place->n_hosts = url->n_hosts;
     place->hosts = calloc(place->n_hosts, sizeof *place->hosts);
     if (!place->hosts) return false;
     for (size_t i = 0; i < place->n_hosts; i++) {
-        const char *host = url->n_hosts && *url->hosts[i].host ? url->hosts[i].host : "127.0.0.1";
-        place->hosts[i].port = url->n_hosts && url->hosts[i].port ? url->hosts[i].port : DEFAULT_PORT;
-        if (!(place->hosts[i].host = strdup(host))) return false;
+        place->hosts[i].port = url->hosts[i].port ? url->hosts[i].port : DEFAULT_PORT;
+        if (!(place->hosts[i].host = strdup(url->hosts[i].host))) return false;
     }
     return true;
 }
@@ -49,6 +48,8 @@ enum bk_says place_parse(const struct url *url, struct place *place, pawl_error 
     struct tls_options *o = &place->tls_options;
     place->tls = strcmp(url->scheme, "etcds") == 0;
     if (!url->authority) return invalid(url, error, "write etcd://HOST");
+    if (url->n_hosts == 0 || !*url->hosts[0].host)
+        return invalid(url, error, "the host is empty; write localhost for this machine");
     if (token && strcmp(token, "revision") != 0) return invalid(url, error, "token can only be 'revision'");
     place->bare = token != NULL;
     if (!hosts_of(url, place) || !copy(url->user, &place->user) || !copy(url->password, &place->password) ||

@@ -30,9 +30,9 @@ static bool parse_db(const char *text, int *ret) {
 }
 
 static bool copy_hosts(const struct url *url, int port, struct place *place) {
-    static const struct url_host here = {.host = (char *)"127.0.0.1"};
-    const struct url_host *from = url->n_hosts ? url->hosts : &here;
-    size_t n = url->n_hosts ? url->n_hosts : 1;
+    const struct url_host *from = url->hosts;
+    size_t n = url->n_hosts;
+    if (n == 0) return true;
     place->hosts = calloc(n, sizeof *place->hosts);
     if (!place->hosts) return false;
     for (; place->n_hosts < n; place->n_hosts++) {
@@ -114,6 +114,8 @@ static bool map_is_valid(const char *map) {
 
 static enum bk_says check(const struct url *url, const struct place *place, pawl_error *error) {
     const struct tls_options *o = &place->tls_options;
+    if (!place->socket_path && (url->n_hosts == 0 || !*url->hosts[0].host))
+        return invalid(url, "the host is empty; write localhost for this machine", error);
     if (!place->tls && (o->cacert || o->cert || o->key || o->server_name))
         return invalid(url, "cacert, cert, key and server-name need TLS: write rediss://, or tls=yes for sentinels",
                        error);

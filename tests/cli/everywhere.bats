@@ -81,3 +81,11 @@ all_of() { # all_of BACKEND URL [EVICTS]
     waiter=''
     pawl run -w 90 bare true
 }
+
+@test "an empty host does not select the server on this machine" {
+    [[ -n ${PAWL_TEST_ETCD-} && -n ${PAWL_TEST_REDIS-} ]] || skip "needs Redis and etcd"
+    for url in redis:// redis:///1 redis://:1 etcd:// etcd://:1/locks; do
+        run -125 pawl who -u $url job
+        in_output "the host is empty"
+    done
+}

@@ -80,6 +80,8 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     in_output first
     run -0 pawl ls --json
     in_output "\"$PWD/job\""
+    run -119 pawl break ./job
+    in_output "kill $holder"
     finish_holder
     [ "$(xargs <order)" = "1 2 3" ]
 }
