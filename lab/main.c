@@ -1,5 +1,6 @@
 /* main.c: pawl-lab, the workbench beside pawl: makes the known failures of locks happen on real servers, judges what
  * lock users did, and measures. Not needed to use locks. */
+#include "bank.h"
 #include "../cli/secrets.h"
 #include "lab.h"
 #include "pawl.h"
@@ -91,6 +92,7 @@ int main(int argc, char **argv) {
         printf("pawl-lab %s\n", pawl_version());
         return told(LAB_OK);
     }
+    if (argc > 1 && strcmp(argv[1], "bank-job") == 0) return bank_job_main(argc - 1, argv + 1);
     for (size_t i = 0; argc > 1 && i < sizeof verbs / sizeof *verbs; i++)
         if (strcmp(argv[1], verbs[i].name) == 0) return told(verbs[i].run(argc - 1, argv + 1));
     if (argc > 1) lab_complain("unknown verb: %s", argv[1]);

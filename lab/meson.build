@@ -29,7 +29,7 @@ lab_etcd = [[], [], []] # sources, arguments, dependencies: its floor speaks by 
 if 'etcd' in get_option('backends')
   lab_etcd = [['driver_etcd.c', etcd_wire, etcd_messages[0]], '-DLAB_ETCD', [nghttp2, protobuf_c, tls_dep, etcd_codec_dep]]
 endif
-pawl_lab = executable('pawl-lab', 'main.c', '../cli/secrets.c', 'check.c', 'bench.c', 'bench_print.c', 'bench_report.c', 'measure.c', 'driver.c',
+pawl_lab = executable('pawl-lab', 'main.c', 'bank.c', 'bank_job.c', '../cli/secrets.c', 'check.c', 'bench.c', 'bench_print.c', 'bench_report.c', 'measure.c', 'driver.c',
     'folder.c', 'histogram.c', 'list.c', 'picture.c', 'report.c', 'run.c', 'scenarios.c', 'stage.c', 'story.c', 'story_json.c', 'torture.c', 'torture_verdict.c', 'torture_wrong.c', 'up.c', 'worker.c',
     'plain.c', 'plain_etcd.c', 'plain_file.c', 'plain_postgresql.c', 'plain_redis.c',
     'driver_file.c', 'driver_postgresql.c', 'driver_redis.c', 'driver_redlock.c', 'scenario_cycle.c', 'scenario_turns.c', 'scenario_many.c', scenario_files, lab_etcd[0],

@@ -40,7 +40,7 @@ static int lock_file(void *of, const char *name, int64_t *ret_token, pawl_error 
     *ret_token = 0;
     snprintf(c->path, sizeof c->path, "%s/%.60s", c->dir, name);
     c->fd = open(c->path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-    if (c->fd < 0) return error_errno(error, PAWL_EDENIED, NULL, c->path);
+    if (c->fd < 0) return error_errno(error, PAWL_EDENIED, NULL, "%s", c->path);
     if (flock(c->fd, LOCK_EX | LOCK_NB) == 0) return PAWL_OK;
     close(c->fd);
     c->fd = -1;
@@ -108,7 +108,7 @@ static int make_file(void *of, const char *name, int64_t *ret_token, pawl_error 
     if (is_dead(c->path)) unlink(c->path);
     int fd = open(c->path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0 && errno == EEXIST) return error_set(error, PAWL_EBUSY, NULL, "%s is there, and its pid lives", c->path);
-    if (fd < 0) return error_errno(error, PAWL_EDENIED, NULL, c->path);
+    if (fd < 0) return error_errno(error, PAWL_EDENIED, NULL, "%s", c->path);
     dprintf(fd, "%d\n", (int)getpid());
     close(fd);
     return PAWL_OK;

@@ -1,5 +1,6 @@
 /* torture.c: pawl-lab torture: workers that take locks and write, while processes, networks and servers go wrong by a
  * schedule; then the history is judged against what docs/GUARANTEES.md promises. One thread drives all. */
+#include "bank.h"
 #include "clock.h"
 #include "folder.h"
 #include "lab.h"
@@ -20,10 +21,12 @@
 static const char help[] =
     "usage: pawl-lab torture --backend NAME [options]\n"
     "  --backend NAME   file, redis, redlock, postgresql, etcd\n"
+    "  --workload NAME  locks (default): library clients; bank: transfers under pawl run --seal\n"
     "  --minutes N      how long, 0.3 to 10000; 1 if not said\n"
     "  --seed S         decides what goes wrong when; 0 to 9223372036854775807, drawn if not said\n"
     "  --schedule       print that, and do nothing\n"
     "  --guard WHERE    dir: in a directory, if not said; service: where the locks are, too\n"
+    "                   for the bank workload: table (default) or none\n"
     "  --save FILE      the history, for pawl-lab check\n"
     "  --json           the verdict as one JSON object\n"
     "exit: 0 every promise was kept, 1 one was not, 125 nothing can be said, 130 interrupted, 143 "
@@ -407,12 +410,24 @@ static int torture(const void *options) {
     return code;
 }
 
+static int check_bank_options(struct torture *o, const char *guard) {
+    o->unguarded = strcmp(guard, "none") == 0;
+    if (!o->unguarded && strcmp(guard, "table") != 0)
+        return lab_complain("--guard must be table or none for the bank workload, not %s", guard);
+    if (o->schedule || o->save)
+        return lab_complain("the bank workload does not support --schedule or --save");
+    if (o->victim->servers == 0)
+        return lab_complain("the bank workload needs a network backend: a file lock cannot expire");
+    return LAB_OK;
+}
+
 static int parse(int argc, char **argv, struct torture *o) {
-    enum { BACKEND = 256, MINUTES, SEED, SCHEDULE, GUARD, SAVE, JSON };
+    enum { BACKEND = 256, WORKLOAD, MINUTES, SEED, SCHEDULE, GUARD, SAVE, JSON };
     static const struct option longs[] = {
         {"backend", 1, NULL, BACKEND},   {"minutes", 1, NULL, MINUTES}, {"seed", 1, NULL, SEED},
         {"schedule", 0, NULL, SCHEDULE}, {"guard", 1, NULL, GUARD},     {"save", 1, NULL, SAVE},
-        {"json", 0, NULL, JSON},         {"help", 0, NULL, 'h'},        {0}};
+        {"json", 0, NULL, JSON},         {"help", 0, NULL, 'h'},        {"workload", 1, NULL, WORKLOAD}, {0}};
+    const char *guard = NULL;
     int c;
     char *end;
     opterr = 0;
@@ -434,10 +449,11 @@ static int parse(int argc, char **argv, struct torture *o) {
                                     optarg);
             break;
         case SCHEDULE: o->schedule = true; break;
-        case GUARD:
-            o->own_guard = strcmp(optarg, "service") == 0;
-            if (!o->own_guard && strcmp(optarg, "dir") != 0)
-                return lab_complain("--guard wants dir or service, not %s", optarg);
+        case GUARD: guard = optarg; break;
+        case WORKLOAD:
+            o->bank = strcmp(optarg, "bank") == 0;
+            if (!o->bank && strcmp(optarg, "locks") != 0)
+                return lab_complain("--workload must be locks or bank, not %s", optarg);
             break;
         case SAVE: o->save = optarg; break;
         case JSON: o->json = true; break;
@@ -446,6 +462,11 @@ static int parse(int argc, char **argv, struct torture *o) {
         default: return lab_complain("unknown option: %s", argv[optind - 1]);
         }
     if (optind != argc || !o->victim) return lab_complain("torture wants --backend\n%s", help);
+    if (o->bank) return check_bank_options(o, guard ? guard : "table");
+
+    o->own_guard = guard && strcmp(guard, "service") == 0;
+    if (guard && !o->own_guard && strcmp(guard, "dir") != 0)
+        return lab_complain("--guard wants dir or service, not %s", guard);
     return LAB_OK;
 }
 
@@ -453,5 +474,5 @@ int lab_torture(int argc, char **argv) {
     struct torture o = {.minutes = 1, .seed = clock_wall_us() % 1000000};
     int code = parse(argc, argv, &o);
     if (code || o.schedule) return code ? code : print_schedule(&o);
-    return lab_in_folder(torture, &o, true);
+    return lab_in_folder(o.bank ? bank_run : torture, &o, true);
 }

@@ -10,6 +10,8 @@ struct torture {
     double minutes;
     int64_t seed;
     bool schedule, json, own_guard;
+    bool bank;      /* --workload bank */
+    bool unguarded; /* --guard none */
     const char *save;
 };
 

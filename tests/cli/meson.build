@@ -102,6 +102,9 @@ lab_tests = ['lab_check', 'lab_end', 'lab_run']
 if with_redis
   lab_tests += 'lab_bench'
 endif
+if 'postgresql' in get_option('backends')
+  lab_tests += 'lab_bank'
+endif
 foreach name : lab_tests
   test('cli_' + name, bats, args: ['--tap', files(name + '.bats')], suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab],
        env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()], timeout: 600)
