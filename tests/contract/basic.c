@@ -97,7 +97,13 @@ static void older_grant_changes_nothing(void **state) {
     assert_true(party_take(suite, new, false));
     assert_false(party_release(suite, old));
     assert_false(party_prove(suite, old));
-    if (caps_of(suite)->life == BK_LIFE_LOCK) assert_false(party_renew(suite, old));
+    if (caps_of(suite)->life == BK_LIFE_LOCK) {
+        struct bk_record record;
+        party_ttl(old, 10 * TTL_MS);
+        assert_false(party_renew(suite, old));
+        assert_int_equal(party_records(suite, new, "older", &record), 1);
+        assert_in_range(record.left_ms, 1, TTL_MS); /* the new lease was not extended */
+    }
     assert_true(party_prove(suite, new));
     assert_true(party_release(suite, new));
 }

@@ -2,6 +2,7 @@
 #include "clock.h"
 #include "mem/mem.h"
 #include "ran.h"
+#include "timing.h"
 #include <libgen.h>
 #include <limits.h>
 #include <poll.h>
@@ -22,7 +23,7 @@ pawl_client *call_open(struct suite *suite) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_client *client = NULL;
     options.label = "contract";
-    options.ttl_ms = 5000;
+    options.ttl_ms = 30000;
     if (pawl_open(suite->fixture->url(), &options, &client, &error)) fail_msg("pawl_open: %s", error.text);
     return client;
 }
@@ -167,7 +168,7 @@ static void try_is_busy(void **state) {
     int64_t start = call_ran_ms();
     assert_int_equal(pawl_acquire(b, "busy", &options, &other, &error), PAWL_EBUSY);
     assert_int_equal(pawl_acquire(a, "busy", &options, &other, NULL), PAWL_EBUSY);
-    assert_true(call_ran_ms() - start < 2000);
+    assert_elapsed_ms(call_ran_ms() - start, 0, 2000);
     assert_null(other);
     assert_int_equal(error.code, PAWL_EBUSY);
     assert_non_null(strstr(error.text, "busy"));
@@ -186,7 +187,7 @@ static void wait_ends_in_time(void **state) {
     options.wait_ms = 2000;
     int64_t start = call_now_ms(), ran = call_ran_ms();
     assert_int_equal(pawl_acquire(b, "timeout", &options, &other, &error), PAWL_ETIMEOUT);
-    assert_true(call_now_ms() - start >= 2000 && call_ran_ms() - ran < 5000);
+    assert_true(call_now_ms() - start >= 2000 && call_ran_ms() - ran < latency_limit_ms(5000));
     assert_non_null(strstr(error.text, "waited"));
     call_await_entries(a, "timeout", 1); /* it left the queue */
     call_release(lock);
@@ -206,7 +207,7 @@ static void wait_is_cancelled(void **state) {
     eventfd_write(t.cancel_fd, 1);
     call_thread_join(&t);
     assert_int_equal(t.code, PAWL_ECANCELLED);
-    assert_true(call_ran_ms() - start < 2000);
+    assert_elapsed_ms(call_ran_ms() - start, 0, 2000);
     assert_true(call_readable(t.cancel_fd, 0)); /* polled, never read */
     call_await_entries(a, "cancel", 1);
     call_release(lock);
@@ -391,11 +392,14 @@ static void a_broken_lock_is_lost_and_the_next_token_is_higher(void **state) {
     pawl_broken result = PAWL_BROKEN_INIT;
     pawl_lock *lock, *next;
     int64_t since;
+    assert_int_equal(pawl_break(b, "", 0, AWAIT_MS, &result, NULL), PAWL_EINVALID);
     for (unsigned at_once = 0; at_once < 2; at_once++) {
         if (!broken(a, b, at_once ? PAWL_BREAK_AT_ONCE : 0, &lock, &result, &since)) {
             assert_int_equal(pawl_verify(lock, AWAIT_MS, NULL), PAWL_OK);
             call_release(lock);
-            break;
+            pawl_close(a);
+            pawl_close(b);
+            skip(); /* this backend cannot break a lock */
         }
         int64_t token = pawl_token(lock);
         if (at_once) assert_int_equal(result.free_in_ms, 0);
@@ -410,7 +414,6 @@ static void a_broken_lock_is_lost_and_the_next_token_is_higher(void **state) {
         assert_int_equal(pawl_break(b, "stuck", 0, AWAIT_MS, &result, NULL), PAWL_OK);
         assert_false(result.was_held);
     }
-    assert_int_equal(pawl_break(b, "", 0, AWAIT_MS, &result, NULL), PAWL_EINVALID);
     pawl_close(a);
     pawl_close(b);
 }

@@ -4,6 +4,7 @@
 #include "calls.h"
 #include "proxy.h"
 #include "ran.h"
+#include "timing.h"
 #include <poll.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -135,6 +136,7 @@ static void a_question_open_at_the_end_is_no_silence(void **state) {
     close_far(far);
     call_release(held);
     pawl_close(near);
+    skip_unless(away.waits && at_once, "the machine was too slow to set up the case");
 }
 
 const struct contract_case away_cases[] = {

@@ -5,6 +5,7 @@
 #include "leased.h"
 #include "mem/mem.h"
 #include "server.h"
+#include "skew.h"
 #include "virtual_clock.h"
 #include <dirent.h>
 #include <fcntl.h>
@@ -41,7 +42,7 @@ static struct fault *fault;
 static const char *fault_start(void) {
     enum fault_op twice[] = {FAULT_TAKE, FAULT_RENEW};
     fault = fault_new(1);
-    if (!fault) return "out of memory";
+    assert_non_null(fault);
     for (int i = 0; i < 2; i++) fault_odds(fault, twice[i], FAULT_TWICE, 1000);
     return mem_start();
 }
@@ -100,7 +101,10 @@ static void empty_directory(const char *path) {
     if (dir) closedir(dir);
     rmdir(path);
 }
-static const char *file_start(void) { return mkdtemp(file_dir) ? NULL : "cannot make a temporary directory"; }
+static const char *file_start(void) {
+    assert_non_null(mkdtemp(file_dir));
+    return NULL;
+}
 static void file_stop(void) {
     for (int i = 0; i <= contract_case_number; i++) {
         snprintf(url, sizeof url, "%s/%d", file_dir, i);
@@ -121,11 +125,13 @@ static struct server postgres;
 static const char *postgres_start(void) {
     char command[512];
     if (access("/usr/lib/postgresql", X_OK)) return "no PostgreSQL server here";
+    postgres.shim = skew_library();
     server_start_postgres(&postgres, "");
     snprintf(command, sizeof command,
              "psql -q -v ON_ERROR_STOP=1 -h 127.0.0.1 -p %d -U postgres -d template1 -f '%s' >/dev/null 2>&1",
              postgres.port, PAWL_SQL);
-    return system(command) ? "pawl.sql failed" : NULL;
+    if (system(command)) fail_msg("cannot install %s", PAWL_SQL);
+    return NULL;
 }
 static void postgres_stop(void) { server_stop(&postgres); }
 static const char *postgres_url(void) {
@@ -143,8 +149,14 @@ static bool all_wait(void *data) {
     free(n);
     return over;
 }
+
+/* A waiter loses its position when its statement times out, first after 1 s. Setting the server's
+ * clock back postpones that timeout, so tests of the order do not have to finish in a second. */
 static void postgres_settle(int waiting) {
-    (void)server_until(all_wait, &waiting, 500); /* some may be granted already */
+    static int64_t offset_ms;
+    assert_true(server_until(all_wait, &waiting, 10000));
+    offset_ms -= 10000;
+    skew_set(&postgres, offset_ms);
 }
 
 /* --- etcd --- */

@@ -2,6 +2,7 @@
 #include "clock.h"
 #include "contract.h"
 #include "ran.h"
+#include "timing.h"
 #include <dirent.h>
 #include <stdio.h>
 #include <string.h>
@@ -111,7 +112,7 @@ static void past_deadline_ends_at_once(void **state) {
     struct bk_until past = {clock_now_ns() - NS_PER_S, -1};
     enum bk_says says = suite->backend->take(b->session, &b->claim, true, past, &grant, &b->busy, &error);
     assert_int_not_equal(says, BK_YES);
-    assert_true(ran_ns() - start < NS_PER_S);
+    assert_elapsed_ms(ran_since(start), 0, 1000);
     if (says == BK_FAULT || says == BK_UNKNOWN) {
         assert_int_not_equal(error.code, PAWL_OK);
         suite->backend->drop(b->session, false);

@@ -33,15 +33,24 @@ static unsigned offers(const struct backend *backend) {
            (strcmp(caps->scheme, "file") != 0 && strcmp(caps->scheme, "mem") != 0 ? SERVERS : 0u);
 }
 
-static void add(struct CMUnitTest *all, size_t *n, const struct contract_case *some, struct suite *suite) {
-    for (; some->name; some++)
-        if ((some->needs & ~offers(suite->backend)) == 0)
-            all[(*n)++] = (struct CMUnitTest){.name = some->name,
-                                              .test_func = some->function,
-                                              .setup_func = case_setup,
-                                              .teardown_func = case_teardown,
-                                              .initial_state = suite};
-        else fprintf(stderr, "# not owed: %s\n", some->name);
+static void unsupported(void **state) {
+    (void)state;
+    skip();
+}
+
+/* Appends the cases to `tests`. A case that needs a feature the backend lacks reports a skip. */
+static void add(struct CMUnitTest *tests, size_t *count, const struct contract_case *cases,
+                struct suite *suite) {
+    for (; cases->name; cases++) {
+        bool supported = (cases->needs & ~offers(suite->backend)) == 0;
+        tests[(*count)++] = (struct CMUnitTest){
+            .name = cases->name,
+            .test_func = supported ? cases->function : unsupported,
+            .setup_func = case_setup,
+            .teardown_func = case_teardown,
+            .initial_state = suite,
+        };
+    }
 }
 
 int main(int argc, char **argv) {

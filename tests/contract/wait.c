@@ -2,6 +2,7 @@
 #include "clock.h"
 #include "contract.h"
 #include "ran.h"
+#include "timing.h"
 #include <stdio.h>
 #include <string.h>
 
@@ -37,6 +38,7 @@ static void in_order(void **state) {
         for (int j = 5; j > i + 1; j--) assert_false(party_take(suite, line[j], true));
         assert_false(party_take(suite, barger, false));
         assert_true(party_await(suite, line[i + 1]));
+        assert_true(line[i + 1]->grant.token > line[i]->grant.token);
     }
     assert_true(party_release(suite, line[5]));
     assert_true(party_take(suite, barger, false));
@@ -92,9 +94,10 @@ static void forget_hands_on(void **state) {
     party_forget(suite, c); /* leaves from the middle */
     assert_true(party_release(suite, a));
     party_forget(suite, b); /* perhaps it was just handed to b */
+    assert_true(party_records(suite, a, "hands-on", NULL) <= 1); /* only d remains */
     int64_t sent = ran_ns();
     assert_true(party_await(suite, d));
-    if (caps_of(suite)->hub) assert_true(ran_ns() - sent < 400 * NS_PER_MS);
+    if (caps_of(suite)->hub) assert_elapsed_ms(ran_since(sent), 0, 400);
     assert_true(party_release(suite, d));
     assert_int_equal(party_records(suite, d, "hands-on", NULL), 0);
 }
@@ -118,10 +121,13 @@ static void expiry_frees(void **state) {
     struct suite *suite = *state;
     struct party *a = party_new(suite, "expiry"), *b = party_new(suite, "expiry");
     party_ttl(a, short_ttl(suite));
+    int64_t earliest_expiry_ns = clock_after_ms(clock_now_ns(), short_ttl(suite) - 1);
     assert_true(party_take(suite, a, false));
     if (a->grant.left_ms >= 0) assert_in_range(a->grant.left_ms, 1, short_ttl(suite));
-    assert_false(party_take(suite, b, false));
-    suite->fixture->pass_ms(short_ttl(suite) + 50);
+    for (int quarter = 0; quarter < 4; quarter++) {
+        if (party_take(suite, b, false)) assert_true(clock_now_ns() >= earliest_expiry_ns);
+        suite->fixture->pass_ms(short_ttl(suite) / 4 + 15);
+    }
     assert_true(party_await(suite, b));
     assert_true(b->grant.token > a->grant.token);
     assert_false(party_prove(suite, a));
@@ -150,8 +156,8 @@ static void renew_holds_on(void **state) {
     int64_t ttl = 2 * short_ttl(suite);
     party_ttl(a, ttl);
     assert_true(party_take(suite, a, false));
-    for (int i = 0; i < 2; i++) {
-        suite->fixture->pass_ms(ttl * 6 / 10);
+    for (int i = 0; i < 12; i++) {
+        suite->fixture->pass_ms(ttl / 10);
         assert_true(party_renew(suite, a));
     }
     assert_false(party_take(suite, b, false));
@@ -193,10 +199,10 @@ static void shared_is_refused_where_it_is_not(void **state) {
     if (says == BK_YES) { /* the core refuses it before; if it comes here, it is at least exclusive */
         assert_false(party_take(suite, other, false));
         suite->backend->end(&grant, false);
-        return;
+    } else {
+        assert_int_equal(says, BK_FAULT);
+        assert_int_equal(error.code, PAWL_EUNSUPPORTED);
     }
-    assert_int_equal(says, BK_FAULT);
-    assert_int_equal(error.code, PAWL_EUNSUPPORTED);
 }
 
 static void readers_go_together(void **state) {

@@ -35,7 +35,7 @@ def check(name, ok, detail=""):
         print("# " + str(detail).replace("\n", "\n# "))
 
 
-def until(condition, seconds=5):
+def until(condition, seconds=30):
     end = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > end:
@@ -121,18 +121,24 @@ def section():
         inside -= 1
 
 
+def contending(stop):
+    """Runs until `stop`, and longer on a slow machine, until both kinds of client had turns."""
+    enough = turns > 20 and mine > 0 and theirs > 0
+    return time.monotonic() < (stop if enough else stop + 60)
+
+
 def python_worker(stop):
     global theirs
     client = redis.Redis(port=PORT)
-    while time.monotonic() < stop:
-        with client.lock("c", timeout=5, sleep=0.003):
+    while contending(stop):
+        with client.lock("c", timeout=60, sleep=0.003):
             section()
             theirs += 1
 
 
 def pawl_worker(stop):
     global mine
-    while time.monotonic() < stop:
+    while contending(stop):
         held = Holding("c")
         section()
         mine += 1
@@ -151,7 +157,7 @@ check("both kinds got turns", mine > 0 and theirs > 0, (mine, theirs))
 
 # --- redis-cli, as the shell scripts do it ---
 cli = ["redis-cli", "-p", str(PORT)]
-answer = subprocess.run(cli + ["SET", "s", "token", "NX", "PX", "2000"], capture_output=True, text=True).stdout.strip()
+answer = subprocess.run(cli + ["SET", "s", "token", "NX", "PX", "60000"], capture_output=True, text=True).stdout.strip()
 check("redis-cli SET NX", answer == "OK")
 check("pawl is busy then", pawl("-n", "s", "--", "true").returncode == 123)
 result = subprocess.run([PAWL, "who", "-u", URL, "s"], capture_output=True, text=True)

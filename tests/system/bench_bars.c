@@ -44,12 +44,13 @@ static void handoff_takes_less_than_100_us(void **state) {
         assert_true(number(row, "faults") == 0);
         json_decref(row);
     }
-    if (gap < 100) return;
-    if (ours < BARS_QUIET) {
-        print_message("# %.0f us with %.0f %% of the cores ours: no verdict\n", gap, ours);
-        skip();
+    if (gap >= 100) {
+        if (ours < BARS_QUIET) {
+            print_message("# %.0f us with %.0f %% of the cores ours: no verdict\n", gap, ours);
+            skip();
+        }
+        fail_msg("file: hand-off p50 %.0f us, promised 100", gap);
     }
-    fail_msg("file: hand-off p50 %.0f us, promised 100", gap);
 }
 
 static void lock_costs_less_than_a_kilobyte(void **state) {
@@ -108,14 +109,15 @@ static void run_costs_flock_and_little_more(void **state) {
     assert_int_equal(system(remove), 0);
     qsort(more, 3, sizeof *more, compare);
     qsort(least, 3, sizeof *least, compare);
-    if (more[1] <= 3 * NS_PER_MS / 2) return;
-    json_t *row = bench("--raw --tries 3 --scenario cycle -u file: --seconds 0.1");
-    double ours = number(row, "ours_percent");
-    json_decref(row);
-    if (ours >= BARS_QUIET) fail_msg("pawl run costs %.2f ms more than flock, promised 1.5", (double)more[1] / 1e6);
-    print_message("# %.0f %% of the cores ours: judged by the least times\n", ours);
-    if (least[1] > 3 * NS_PER_MS / 2)
-        fail_msg("pawl run costs %.2f ms more than flock at the least, promised 1.5", (double)least[1] / 1e6);
+    if (more[1] > 3 * NS_PER_MS / 2) {
+        json_t *row = bench("--raw --tries 3 --scenario cycle -u file: --seconds 0.1");
+        double ours = number(row, "ours_percent");
+        json_decref(row);
+        if (ours >= BARS_QUIET) fail_msg("pawl run costs %.2f ms more than flock, promised 1.5", (double)more[1] / 1e6);
+        print_message("# %.0f %% of the cores ours: judged by the least times\n", ours);
+        if (least[1] > 3 * NS_PER_MS / 2)
+            fail_msg("pawl run costs %.2f ms more than flock at the least, promised 1.5", (double)least[1] / 1e6);
+    }
 }
 
 int main(void) {

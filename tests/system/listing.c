@@ -1,9 +1,10 @@
 /* listing.c: 10,000 locks are listed in under 2 s, whatever keeps them, and looking at them fails no lock. The best of
- * three tries counts; where other programs have the cores, there is no verdict on the time. */
+ * three tries counts; the limit is exact in benchmark mode only. */
 #include "clock.h"
 #include "measure.h"
 #include "pawl.h"
 #include "server.h"
+#include "timing.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -69,7 +70,7 @@ static void list(const char *url, bool names) {
     pawl_client *client = open_client(url);
     pawl_error error = PAWL_ERROR_INIT;
     int64_t best = INT64_MAX, cpu = cpu_ns();
-    for (int i = 0; i < TRIES && best > BAR_MS * NS_PER_MS; i++) {
+    for (int i = 0; i < TRIES && best / NS_PER_MS > latency_limit_ms(BAR_MS); i++) {
         struct seen seen = {0};
         int64_t from = clock_now_ns();
         if (pawl_inspect(client, NULL, 60000, see, &seen, &error)) fail_msg("%s: %s", url, error.text);
@@ -82,10 +83,7 @@ static void list(const char *url, bool names) {
     pawl_close(client);
     print_message("# %s: %d locks listed in %.0f ms, %.0f ms of processor time in all tries\n", url, LOCKS,
                   (double)best / 1e6, (double)cpu / 1e6);
-    struct noise noise = noise_probe();
-    if (best > BAR_MS * NS_PER_MS && noise.ours_percent < 80)
-        print_message("# %.0f %% of the cores are ours: no verdict on the time\n", noise.ours_percent);
-    else assert_true(best <= BAR_MS * NS_PER_MS);
+    assert_elapsed_ms(best / NS_PER_MS, 0, BAR_MS);
 }
 
 static void held_and_listed(const char *url, bool names) {

@@ -82,7 +82,7 @@ static void a_pending_lock_has_no_token(void **state) {
     bent = mem_backend;
     bent.take = take_too_late;
     bent.release = look_and_release;
-    pawl_client *client = open_client(&bent, 100);
+    pawl_client *client = open_client(&bent, 1000);
     client->manual = true; /* the keeper is this thread */
     late = 2;
     assert_int_equal(pawl_acquire_start(client, "late", NULL, NULL, &pending, &error), PAWL_OK);
@@ -110,7 +110,7 @@ static bool one_lock_is_left(void *data) {
 static void nobody_joins_the_lease_of_an_unheard_question(void **state) {
     (void)state;
     struct fault *fault = fault_new(1);
-    pawl_client *client = open_client(fault_backend(fault, leased_backend()), 300);
+    pawl_client *client = open_client(fault_backend(fault, leased_backend()), 2000);
     pawl_lock *held = acquire(client, "held");
     fault_script(fault, FAULT_TAKE, FAULT_REPLY_LOST);
     pawl_lock *unheard = acquire(client, "unheard");
@@ -216,7 +216,7 @@ static void an_unheard_question_is_not_sent_any_more(void **state) {
     bent.take = take_unheard_once;
     bent.drop = drop_near_end;
     connect_ends();
-    pawl_client *client = open_client(&bent, 300);
+    pawl_client *client = open_client(&bent, 2000);
     assert_int_equal(pawl_release(acquire(client, "unsent"), 1000, &error), PAWL_OK);
     assert_int_equal(near, -1);
     assert_int_equal(recv(far, &byte, 1, 0), -1); /* 0: it ended when all was sent */

@@ -1,6 +1,7 @@
 /* Deadlines: no overflow, rounding up (a wait never ends early), and the three ways in which a wait ends. */
 #include "clock.h"
 #include "pawl.h"
+#include "timing.h"
 #include <errno.h>
 #include <limits.h>
 #include <poll.h>
@@ -116,7 +117,7 @@ static void test_signals_do_not_shorten_or_stretch_a_wait(void **data) {
     close(fd);
     assert_int_equal(result, 0);
     assert_true(alarms > 0);
-    assert_true(took >= 40 * NS_PER_MS && took < 2000 * NS_PER_MS);
+    assert_elapsed_ms(took / NS_PER_MS, 40, 2000);
 }
 
 int main(void) {

@@ -1,6 +1,7 @@
 /* Names and connections that hang: getaddrinfo(3) is replaced (--wrap) by one that a test can hold up. */
 #include "clock.h"
 #include "resolve.h"
+#include "timing.h"
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -260,7 +261,7 @@ static void test_connect_to_silence(void **data) {
     int64_t from = clock_now_ns();
     assert_int_equal(resolve_connect("127.0.0.1", port, within(50, -1), &fd, &error), BK_FAULT);
     int64_t took = clock_now_ns() - from;
-    assert_true(took >= 50 * NS_PER_MS && took < 150 * NS_PER_MS);
+    assert_elapsed_ms(took / NS_PER_MS, 50, 150);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
     assert_non_null(strstr(error.text, "does not answer"));
     assert_int_equal(resolve_connect("127.0.0.1", port, within(60000, cancel), &fd, &error), BK_FAULT);
@@ -303,7 +304,7 @@ static void peer_is(int family, const char *address, const char *to, const char 
     inet_pton(family, address, family == AF_INET ? (void *)&four.sin_addr : (void *)&six.sin6_addr);
     if (listener < 0 || bind(listener, at, size) != 0) {
         if (listener >= 0) close(listener);
-        return; /* this machine has no such address */
+        skip(); /* this machine has no such address */
     }
     assert_int_equal(listen(listener, 1), 0);
     assert_int_equal(getsockname(listener, at, &size), 0);
@@ -319,10 +320,14 @@ static void test_who_is_at_the_other_end(void **data) {
     (void)data;
     char name[64] = "x";
     peer_is(AF_INET, "127.0.0.1", "127.0.0.1", THIS_MACHINE);
-    peer_is(AF_INET6, "::1", "::1", THIS_MACHINE);
     peer_is(AF_INET, "127.0.0.2", "127.0.0.2", "127.0.0.2"); /* as if it were another host */
     resolve_peer(-1, name);
     assert_string_equal(name, "");
+}
+
+static void test_ipv6_loopback_is_this_machine(void **data) {
+    (void)data;
+    peer_is(AF_INET6, "::1", "::1", THIS_MACHINE);
 }
 
 int main(void) {
@@ -330,6 +335,7 @@ int main(void) {
         cmocka_unit_test_setup(test_literals_need_no_thread, setup),
         cmocka_unit_test_setup(test_a_silent_name_server_costs_the_deadline, setup),
         cmocka_unit_test_setup(test_cancel, setup),
+        cmocka_unit_test_setup(test_ipv6_loopback_is_this_machine, setup),
         cmocka_unit_test_setup(test_many_at_once, setup),
         cmocka_unit_test_setup(test_unknown_name, setup),
         cmocka_unit_test_setup(test_more_addresses_than_room, setup),

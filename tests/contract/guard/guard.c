@@ -81,7 +81,11 @@ static void test_life_of_a_resource(void **data) {
 static void test_refusals_differ_and_change_nothing(void **data) {
     (void)data;
     assert_int_equal(put("r", 7, "data"), PAWL_OK);
+    pawl_guard_record *before, *after;
+    assert_int_equal(pawl_guard_get(guard, "r", &before, &error), PAWL_OK);
+
     pawl_guard_write write = of("r", 9);
+    write.by = "intruder";
     write.lock = "other";
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_GWRONGLOCK);
     says("belongs to lock 'acct', not 'other'");
@@ -94,7 +98,22 @@ static void test_refusals_differ_and_change_nothing(void **data) {
     assert_int_equal(seal("r", TOP), PAWL_GDAMAGED);
     assert_int_equal(put("r", 6, "x"), PAWL_GSTALE);
     assert_int_equal(seal("r", 6), PAWL_GSTALE);
+    assert_int_equal(seal("r", 0), PAWL_GNOTOKEN);
+    assert_int_equal(seal("r", -1), PAWL_GDAMAGED);
+
     is("r", 7, "data");
+    assert_int_equal(pawl_guard_get(guard, "r", &after, &error), PAWL_OK);
+    assert_string_equal(after->lock, before->lock);
+    assert_string_equal(after->by, before->by);
+    assert_int_equal(after->at_ms, before->at_ms);
+    pawl_guard_free(before);
+    pawl_guard_free(after);
+
+    /* A refused first write creates no record. */
+    assert_int_equal(put("new", 0, "x"), PAWL_GNOTOKEN);
+    assert_int_equal(put("new", TOP, "x"), PAWL_GDAMAGED);
+    assert_int_equal(pawl_guard_get(guard, "new", &after, &error), PAWL_GNORECORD);
+
     assert_int_equal(put("r", (int64_t)time(NULL) * 1000000 + DAY - 60000000, "y"), PAWL_OK);
 }
 
@@ -269,7 +288,7 @@ static void test_enter_keeps_others_out(void **data) {
         pawl_guard_leave(guard);
         is("r", 7, "a");
         pawl_guard_close(second);
-        return;
+        skip(); /* the rest needs a guard that can be entered */
     }
     assert_int_equal(pawl_guard_enter(guard, &write, &error), PAWL_GSTALE);
     write.token = 8;

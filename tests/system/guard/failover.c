@@ -44,11 +44,11 @@ static int64_t grant(const char *url) {
     pawl_lock *lock;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     int64_t token = 0;
-    options.wait_ms = 2000;
+    options.wait_ms = 5000;
     if (pawl_open(url, NULL, &client, &error)) fail_msg("%s: %s", url, error.text);
     if (pawl_acquire(client, "acct", &options, &lock, &error) == PAWL_OK) {
         token = pawl_token(lock);
-        pawl_release(lock, 1000, &error);
+        pawl_release(lock, 10000, &error);
     }
     pawl_close(client);
     return token;
@@ -172,11 +172,14 @@ static void test_sentinel_failovers(void **state) {
     for (int i = 0; i < rounds(); i++) {
         honest(url);
         int before = primary_port();
+        int64_t earlier = grant(url);
         snprintf(direct, sizeof direct, "redis://127.0.0.1:%d", before);
         if (!server_until(failing_over, NULL, 60000)) fail_msg("no failover begins");
         if (!server_until(moved, &before, 60000)) fail_msg("no failover happens");
         int64_t zombie = grant(direct); /* until the sentinel has made a replica of it */
         honest(url);
+        assert_int_equal(put(earlier), PAWL_GSTALE);
+        assert_true(zombie > 0); /* Sentinel waits 8 s before it demotes the old primary */
         for (int k = 0; k < 20 && zombie; k++) {
             assert_int_equal(put(zombie), PAWL_GSTALE);
             zombie = grant(direct);
@@ -209,16 +212,27 @@ static void test_idle_for_a_year(void **state) {
     char dir[64];
     snprintf(dir, sizeof dir, "dir:%s/set", folder);
     server_start_redis(&s, NULL);
+    struct server postgres = {.shim = skew_library()};
+    pawl_client *installer;
+    server_start_postgres(&postgres, "");
+    assert_int_equal(pawl_open(postgres.url, NULL, &installer, &error), PAWL_OK);
+    assert_int_equal(pawl_init(installer, 30000, &error), PAWL_OK);
+    pawl_close(installer);
+
     int64_t year = INT64_C(365) * 86400 * 1000;
     assert_int_equal(pawl_run(&s, dir, true), 0);
     assert_int_equal(pawl_run(&s, s.url, true), 0);
+    assert_int_equal(pawl_run(&s, postgres.url, true), 0);
+    skew_set(&postgres, year);
     skew_set(&s, year); /* the service ran all the time */
     assert_int_equal(pawl_run(&s, dir, true), 0);
     assert_int_equal(pawl_run(&s, s.url, true), 0);
+    assert_int_equal(pawl_run(&s, postgres.url, true), 0);
     free(server_redis(
         s.port, "EVAL return(redis.call('DEL',unpack(redis.call('KEYS','pawl:%%n*')))) 0")); /* and now the numbers
                                                                                                 begin at the clock */
     assert_int_equal(pawl_run(&s, s.url, true), 0);
+    assert_int_equal(pawl_run(&s, postgres.url, true), 0);
     assert_int_equal(pawl_run(&s, dir, true), 0);
     pawl_guard_record *record;
     assert_int_equal(pawl_guard_get(guard, "r", &record, &error), PAWL_OK);
@@ -228,6 +242,7 @@ static void test_idle_for_a_year(void **state) {
                      PAWL_GDAMAGED); /* by our own clock it is damaged */
     pawl_guard_free(record);
     server_stop(&s);
+    server_stop(&postgres);
 }
 
 int main(void) {

@@ -4,6 +4,7 @@
  * ours. */
 #include "bars.h"
 #include "sql.h"
+#include "timing.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -45,9 +46,9 @@ static void test_relay(void **state) {
     bool said = at_least("relay of 32, turns", row, .85);
     json_decref(row);
     print_message("# grants max/min %.0f/%.0f, promised below 1.5\n", most, least);
-    if (said && most < 1.5 * least) return;
-    if (ours >= BARS_QUIET) fail_msg("grants max/min %.0f/%.0f, promised below 1.5", most, least);
-    skip();
+    bool met = said && most < 1.5 * least;
+    skip_unless(met || ours >= BARS_QUIET, "the machine is busy");
+    assert_true(met);
 }
 
 /* Each hold is longer than a slice: whoever waits is put at the end of the server's queue again and again, and is not

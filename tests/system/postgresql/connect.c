@@ -38,7 +38,7 @@ static void configure(void) {
 
 static int group_setup(void **state) {
     (void)state;
-    server_start_postgres(&server, "");
+    server_start_postgres(&server, "autovacuum = off\n");
     sql_install(server.url);
     snprintf(base, sizeof base, "127.0.0.1:%d", server.port);
     configure();
@@ -216,8 +216,7 @@ static void test_several_hosts(void **state) {
 }
 
 /* Whatever a role or a database sets to end sessions and statements early, or to change what they mean. */
-static void test_settings_of_the_role(void **state) {
-    (void)state;
+static void settings_are_overridden(const char *target, const char *url) {
     static const char *const settings[] = {"statement_timeout = '300ms'",
                                            "lock_timeout = '300ms'",
                                            "idle_session_timeout = '1s'", /* it counts from the connection on, and a
@@ -228,13 +227,11 @@ static void test_settings_of_the_role(void **state) {
                                            "search_path = nowhere",
                                            "synchronous_commit = off",
                                            "client_min_messages = debug1"};
-    char url[128], line[160];
-    sql("CREATE ROLE hurried LOGIN");
+    char line[160];
     for (size_t i = 0; i < sizeof settings / sizeof *settings; i++) {
-        snprintf(line, sizeof line, "ALTER ROLE hurried SET %s", settings[i]);
+        snprintf(line, sizeof line, "ALTER %s SET %s", target, settings[i]);
         sql(line);
     }
-    snprintf(url, sizeof url, "postgresql://hurried@%s/postgres", base);
     pawl_client *a = client_of(url, 0), *b = client_of(url, 0);
     pawl_lock *held = hold(a, "hurried"), *lock;
     assert_int_equal(take(b, "hurried", 1500, &lock), PAWL_ETIMEOUT);
@@ -244,6 +241,23 @@ static void test_settings_of_the_role(void **state) {
     let_go(lock);
     pawl_close(a);
     pawl_close(b);
+}
+
+static void test_settings_of_the_role(void **state) {
+    (void)state;
+    char url[128];
+    sql("CREATE ROLE hurried LOGIN");
+    snprintf(url, sizeof url, "postgresql://hurried@%s/postgres", base);
+    settings_are_overridden("ROLE hurried", url);
+}
+
+static void test_settings_of_the_database(void **state) {
+    (void)state;
+    char url[128];
+    sql("CREATE DATABASE hurried");
+    snprintf(url, sizeof url, "postgresql://postgres@%s/hurried", base);
+    sql_install(url);
+    settings_are_overridden("DATABASE hurried", url);
 }
 
 /* An efficiency lock: no schema, nothing written, nothing in the log, and waiting all the same. */
@@ -387,6 +401,7 @@ int main(void) {
         cmocka_unit_test(test_certificates),
         cmocka_unit_test(test_several_hosts),
         cmocka_unit_test(test_settings_of_the_role),
+        cmocka_unit_test(test_settings_of_the_database),
         cmocka_unit_test(test_without_tokens),
         cmocka_unit_test(test_numbers_are_shown_as_what_they_are),
         cmocka_unit_test(test_what_others_see),

@@ -61,7 +61,7 @@ static int64_t planted(const char *parameters, pid_t *ret_open) {
 }
 
 static bool answers(void *data) { return number(data, "SELECT 1") == 1; }
-static bool down(void *data) { return !answers(data); }
+static bool is_reaped(void *pid) { return kill(*(pid_t *)pid, 0) != 0; }
 static void up_again(struct server *s) {
     if (!server_until(answers, s, 60000)) shell("tail -20 %s/log >&2; false", s->dir);
 }
@@ -73,7 +73,7 @@ static int64_t rises_over_a_killed_backend(const char *parameters) {
     char *before = server_sql(primary.port, "SELECT pawl.identity()");
     int64_t given = planted(parameters, &victim);
     assert_int_equal(kill(victim, SIGKILL), 0);
-    server_until(down, &primary, 1000); /* or it was quicker than we can see */
+    assert_true(server_until(is_reaped, &victim, 30000)); /* crash recovery has begun */
     up_again(&primary);
     char *after = server_sql(primary.port, "SELECT pawl.identity()");
     assert_string_equal(before, after);

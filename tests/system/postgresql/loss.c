@@ -147,7 +147,7 @@ static void test_a_paused_holder_keeps_it(void **state) {
     assert_int_equal(pipe(to) | pipe(from), 0);
     pid_t holder = fork();
     if (holder == 0) {
-        pawl_lock *lock = hold(client_of(server.url, 1000), "paused");
+        pawl_lock *lock = hold(client_of(server.url, 3000), "paused");
         bool good = write(from[1], "x", 1) == 1 && read(to[0], &byte, 1) == 1 && pawl_check(lock) == PAWL_OK &&
                     pawl_verify(lock, 5000, NULL) == PAWL_OK;
         _exit(good ? 0 : 1);
@@ -156,7 +156,7 @@ static void test_a_paused_holder_keeps_it(void **state) {
     kill(holder, SIGSTOP);
     pawl_client *b = client_of(server.url, 0);
     pawl_lock *lock;
-    assert_int_equal(take(b, "paused", 2500, &lock), PAWL_ETIMEOUT); /* two ttls and a half */
+    assert_int_equal(take(b, "paused", 6000, &lock), PAWL_ETIMEOUT); /* more than TTL + 2 s */
     kill(holder, SIGCONT);
     assert_int_equal(write(to[1], "x", 1), 1);
     assert_int_equal(waitpid(holder, &status, 0), holder);
@@ -221,14 +221,14 @@ static void test_a_grant_that_ended_unread(void **state) {
 /* Something between the two keeps our side open, while the server's side ended. */
 static void test_half_open(void **state) {
     (void)state;
-    pawl_client *a = client_of(far, 3000), *b = client_of(server.url, 0);
+    pawl_client *a = client_of(far, 6000), *b = client_of(server.url, 0);
     pawl_lock *held = hold(a, "half"), *lock;
     int64_t start = clock_now_ns(), ran = ran_ns();
     proxy_half_open(proxy);
     must(take(b, "half", 10000, &lock));
     assert_true(lost_within(held, 10000));
     print_message("# told after %lld ms\n", (long long)ms_since(start));
-    assert_true(ran_since(ran) <= 3000); /* within the ttl */
+    assert_true(ran_since(ran) <= 6000); /* within the ttl */
     assert_int_equal(pawl_release(held, 10000, NULL), PAWL_ELOST);
     let_go(lock);
     pawl_close(a);
@@ -238,13 +238,13 @@ static void test_half_open(void **state) {
 /* Requests and replies vanish, and the connection stands: it is still held there, and told as lost within the ttl. */
 static void test_a_silent_network(void **state) {
     (void)state;
-    pawl_client *a = client_of(far, 3000), *b = client_of(server.url, 0);
+    pawl_client *a = client_of(far, 6000), *b = client_of(server.url, 0);
     pawl_lock *held = hold(a, "silent"), *lock;
     int64_t start = ran_ns();
     proxy_drop(proxy, PROXY_TO_SERVER, true);
     proxy_drop(proxy, PROXY_TO_CLIENT, true);
     assert_true(lost_within(held, 10000));
-    assert_true(ran_since(start) <= 3000);
+    assert_true(ran_since(start) <= 6000);
     is_busy(b, "silent");
     pawl_release(held, 0, NULL);
     pawl_close(a);
@@ -266,6 +266,10 @@ static void test_no_silent_reconnect(void **state) {
     must(take(a, "other", 10000, &other)); /* the client has a connection again */
     assert_int_equal(pawl_check(held), PAWL_ELOST);
     assert_int_equal(pawl_verify(held, 10000, NULL), PAWL_ELOST);
+    pawl_client *b = client_of(server.url, 0);
+    pawl_lock *next;
+    must(take(b, "reconnect", 10000, &next)); /* the new connection does not hold it */
+    pawl_close(b);
     assert_int_equal(pawl_release(held, 10000, NULL), PAWL_ELOST);
     let_go(other);
     pawl_close(a);

@@ -71,7 +71,7 @@ static void test_keys_meet_each_other(void **state) {
         sql_does(a, "BEGIN"); /* the session holds it */
         if (sql_number(a, "%s", theirs) != 0) fail_msg("%s %s: %s", mode, name, theirs);
         if (sql_number(a, "SELECT pawl.try_lock('%s', key => '%s')", name, mode) != 0) fail_msg("%s %s", mode, name);
-        assert_int_equal(pawl_release(lock, 2000, NULL), PAWL_OK);
+        assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
         assert_int_equal(sql_number(a, "%s", theirs), 1); /* somebody else holds it */
         assert_int_equal(try(c, name, &lock, &error), PAWL_EBUSY);
         sql_does(b, "BEGIN");
@@ -130,10 +130,10 @@ static void test_two_names_with_one_number(void **state) {
             assert_int_equal(take_for(c, one, shared, 0, &first), PAWL_OK);
             assert_int_equal(take_for(c, two, 0, 0, &second), PAWL_EBUSY);
             assert_int_equal(take_for(c, two, 1, 0, &second), shared ? PAWL_OK : PAWL_EBUSY);
-            if (shared) assert_int_equal(pawl_release(second, 2000, NULL), PAWL_OK);
-            assert_int_equal(take_for(c, two, 0, 50, &second), PAWL_ETIMEOUT);
+            if (shared) assert_int_equal(pawl_release(second, 10000, NULL), PAWL_OK);
+            assert_int_equal(take_for(c, two, 0, 1000, &second), PAWL_ETIMEOUT);
             until_there_are(a, 1, 0);
-            assert_int_equal(pawl_release(first, 2000, NULL), PAWL_OK);
+            assert_int_equal(pawl_release(first, 10000, NULL), PAWL_OK);
             until_there_are(a, 0, 0);
         }
         /* the same where the first one was waited for */
@@ -147,7 +147,7 @@ static void test_two_names_with_one_number(void **state) {
         assert_int_equal(pawl_next_event(c, &event), 1);
         assert_int_equal(event.type, PAWL_GRANTED);
         for (int k = 0; k < 4; k++) assert_int_equal(take_for(c, two, k % 2, 0, &second), PAWL_EBUSY);
-        assert_int_equal(pawl_release(first, 2000, NULL), PAWL_OK);
+        assert_int_equal(pawl_release(first, 10000, NULL), PAWL_OK);
         assert_int_equal(take_for(c, two, 0, 0, &second), PAWL_OK);
         pawl_close(c);
         until_there_are(a, 0, 0);
@@ -197,7 +197,7 @@ static void test_collation_and_search_path(void **state) {
     sql_does(a, "COMMIT");
     sql_does(a,
              "BEGIN; SELECT pawl.try_lock(name, key => 'int4x2') FROM (SELECT 'Name/7' COLLATE ci AS name) n; COMMIT");
-    pawl_release(lock, 2000, NULL);
+    pawl_release(lock, 10000, NULL);
     pawl_close(c);
     PQfinish(a);
 }
@@ -221,7 +221,7 @@ static void test_encodings(void **state) {
         sql_does(a, "BEGIN");
         assert_int_equal(sql_number(a, "SELECT pawl.try_lock('%s')", name), 0);
         assert_int_equal(sql_number(a, "SELECT pg_try_advisory_xact_lock(hashtextextended('%s', 0))::int", name), 0);
-        assert_int_equal(pawl_release(lock, 2000, NULL), PAWL_OK);
+        assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
         pawl_postgres_options o = PAWL_POSTGRES_INIT;
         int64_t token;
         o.wait_ms = 0;
@@ -235,8 +235,8 @@ static void test_encodings(void **state) {
         int code = try(c, "😀", &lock, &error); /* that LATIN1 and EUC_JP lack: said, and no lock instead */
         assert_int_equal(code, i == 1 ? PAWL_OK : PAWL_EINVALID);
         if (code) assert_non_null(strstr(error.text, "no equivalent"));
-        else pawl_release(lock, 2000, NULL);
-        assert_int_equal(pawl_release(plain, 2000, NULL), PAWL_OK); /* nor does it cost another one */
+        else pawl_release(lock, 10000, NULL);
+        assert_int_equal(pawl_release(plain, 10000, NULL), PAWL_OK); /* nor does it cost another one */
         pawl_close(c);
         PQfinish(a);
     }
@@ -263,14 +263,14 @@ static void test_environment(void **state) {
         int code = try(c, "é", &lock, &error);
         if (code != PAWL_EBUSY) fail_msg("%s: %s", variables[i][0], error.text);
         lock = take(c, "other");
-        assert_int_equal(pawl_release(lock, 2000, NULL), PAWL_OK);
+        assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
         pawl_close(c);
     }
     pawl_client *c = client(primary.url); /* all together */
     assert_int_equal(try(c, "é", &lock, &error), PAWL_EBUSY);
     pawl_close(c);
     for (size_t i = 0; i < sizeof variables / sizeof *variables; i++) unsetenv(variables[i][0]);
-    pawl_release(held, 2000, NULL);
+    pawl_release(held, 10000, NULL);
     pawl_close(before);
 }
 

@@ -5,6 +5,7 @@
 #include "ran.h"
 #include "server.h"
 #include "sql.h"
+#include "timing.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -40,7 +41,7 @@ static int64_t token(const char *url) {
     pawl_client *c = client(url);
     pawl_lock *lock = take(c, "n", 10000);
     int64_t n = pawl_token(lock);
-    assert_int_equal(pawl_release(lock, 2000, NULL), PAWL_OK);
+    assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
     pawl_close(c);
     return n;
 }
@@ -99,21 +100,24 @@ static bool lost_within(pawl_lock *lock, int ms) {
 
 static void test_loss_is_noticed_at_once(void **state) {
     (void)state;
-    pawl_client *c = client(primary.url);
+    pawl_options options = PAWL_OPTIONS_INIT;
+    pawl_client *c;
+    options.ttl_ms = 600000; /* no heartbeat is due during the test */
+    assert_int_equal(pawl_open(primary.url, &options, &c, NULL), PAWL_OK);
     pawl_lock *lock = take(c, "n", 0);
     assert_int_equal(pawl_remaining_ms(lock), PAWL_FOREVER);
-    int64_t start = ran_ns(); /* it would ask by itself after 5 s */
+    int64_t start = ran_ns();
     assert_int_equal(
         number(&primary, "SELECT count(pg_terminate_backend(pid)) FROM pg_locks WHERE locktype = 'advisory'"), 1);
     assert_true(lost_within(lock, 10000));
-    assert_true(ran_ns() - start < 3000 * NS_PER_MS);
+    assert_elapsed_ms(ran_since(start), 0, 3000);
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(pawl_release(lock, 10000, &error), PAWL_ELOST);
     lock = take(c, "n", 10000); /* the client lives on */
     start = ran_ns();
     server_kill(&primary, SIGQUIT);
     assert_true(lost_within(lock, 10000));
-    assert_true(ran_ns() - start < 3000 * NS_PER_MS);
+    assert_elapsed_ms(ran_since(start), 0, 3000);
     pawl_release(lock, 0, NULL);
     pawl_close(c);
     server_run(&primary);
@@ -129,10 +133,10 @@ static void test_a_cancelled_wait_leaves_no_trace(void **state) {
     pawl_lock *held = take(a, "n", 0), *lock;
     pawl_acquire_options o = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    o.wait_ms = 1000;
+    o.wait_ms = 2000;
     int64_t began = ran_ns();
     assert_int_equal(pawl_acquire(b, "n", &o, &lock, &error), PAWL_ETIMEOUT);
-    assert_true(ran_ns() - began < 2000 * NS_PER_MS);
+    assert_elapsed_ms(ran_since(began), 0, 3000);
     assert_true(server_until(nobody_waits, &primary, 20000));
     assert_int_equal(pawl_release(held, 10000, NULL), PAWL_OK);
     lock = take(b, "n", 0);
@@ -153,8 +157,9 @@ static void test_waiting_writes_nothing_into_the_log(void **state) {
     int lines = -1, after_lines = -2;
     assert_int_equal(fscanf(before, "%d", &lines), 1);
     pclose(before);
-    o.wait_ms = 3500; /* slices of 1 and 2 s end in it */
+    o.wait_ms = 4500; /* slices of 1 and 2 s end in it */
     assert_int_equal(pawl_acquire(b, "n", &o, &lock, NULL), PAWL_ETIMEOUT);
+    assert_true(server_until(nobody_waits, &primary, 20000)); /* the cancellation has arrived */
     FILE *after = popen(command, "r");
     assert_int_equal(fscanf(after, "%d", &after_lines), 1);
     pclose(after);

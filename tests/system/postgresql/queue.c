@@ -1,6 +1,7 @@
 /* queue.c: waiters: what they leave behind when they are killed, and what they do not stand in the way of. */
 #include "holding.h"
 #include "ran.h"
+#include "timing.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -49,6 +50,13 @@ static void kill_all(const pid_t pids[], int n) {
     for (int i = 0; i < n; i++) waitpid(pids[i], NULL, 0);
 }
 
+/* Only a waiter's third and later statements run for more than 2 s. They time out after 5 s. */
+static bool in_long_statement(void *conn) {
+    return sql_number(conn, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'advisory' "
+                            "AND query_start > backend_start + '3s' "
+                            "AND query_start > clock_timestamp() - interval '500ms'") > 0;
+}
+
 static void test_a_killed_waiter_leaves_the_queue(void **state) {
     (void)state;
     pawl_client *client = client_of(server.url, 0);
@@ -56,11 +64,15 @@ static void test_a_killed_waiter_leaves_the_queue(void **state) {
     pid_t pids[3];
     int none = 0;
     start_waiters(pids, 3, "killed");
+    PGconn *conn = sql_dial(server.port, "");
+    assert_true(server_until(in_long_statement, conn, 60000));
+    PQfinish(conn);
     int64_t start = ran_ns();
     kill_all(pids, 3);
     assert_true(server_until(waiting, &none, 20000));
     print_message("# gone after %lld ms\n", (long long)ran_since(start));
-    assert_true(ran_since(start) <= 2000);
+    /* Either limit is too short for the timeout of the statement to have removed them. */
+    assert_in_range(ran_since(start), 0, benchmark_mode() ? 2000 : 4000);
     let_go(held);
     let_go(hold(client, "killed"));
     pawl_close(client);
@@ -77,9 +89,10 @@ static void test_an_index_is_made_under_the_lock(void **state) {
     sql_does(conn, "CREATE TABLE big AS SELECT i FROM generate_series(1, 1000) i");
     sql_does(conn, "SET statement_timeout = '60s'");
     start_waiters(pids, 3, "migration");
+    assert_true(server_until(in_long_statement, conn, 60000));
     int64_t start = clock_now_ns();
     sql_does(conn, "CREATE INDEX CONCURRENTLY big_i ON big (i)");
-    print_message("# made after %lld ms\n", (long long)ms_since(start));
+    assert_elapsed_ms(ms_since(start), 0, 5500);
     assert_int_equal(
         sql_number(conn, "SELECT count(*) FROM pg_index WHERE indexrelid = 'big_i'::regclass AND indisvalid"), 1);
     must(pawl_verify(held, 5000, &holding_error));
@@ -88,6 +101,25 @@ static void test_an_index_is_made_under_the_lock(void **state) {
     let_go(held);
     PQfinish(conn);
     pawl_close(client);
+}
+
+static bool has_token(void *lock) { return pawl_token(lock) > 0; }
+
+static void test_a_waiter_takes_its_token_after_the_lock(void **state) {
+    (void)state;
+    int one = 1;
+    pawl_client *holder = client_of(server.url, 0), *waiter = client_of(server.url, 0);
+    pawl_lock *held = hold(holder, "token"), *next;
+    int64_t first = pawl_token(held);
+    must(pawl_acquire_start(waiter, "token", NULL, NULL, &next, &holding_error));
+    assert_true(server_until(waiting, &one, 20000));
+    assert_int_equal(pawl_token(hold(holder, "meanwhile")), first + 1);
+
+    let_go(held);
+    assert_true(server_until(has_token, next, 20000));
+    assert_int_equal(pawl_token(next), first + 2);
+    pawl_close(waiter);
+    pawl_close(holder);
 }
 
 /* An open transaction of the holder would hold up others in the same way. */
@@ -157,6 +189,7 @@ int main(void) {
         cmocka_unit_test(test_a_killed_waiter_leaves_the_queue),
         cmocka_unit_test(test_an_index_is_made_under_the_lock),
         cmocka_unit_test(test_a_held_lock_keeps_no_transaction_open),
+        cmocka_unit_test(test_a_waiter_takes_its_token_after_the_lock),
         cmocka_unit_test(test_what_was_refused_behind_the_lock_is_given_back),
     };
     return cmocka_run_group_tests_name("postgresql queue", tests, group_setup, group_teardown);

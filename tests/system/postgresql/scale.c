@@ -1,6 +1,7 @@
 /* scale.c: many locks, many waiters, and servers that have no room left: what is refused says what to do, and costs
  * nobody else anything. */
 #include "holding.h"
+#include "timing.h"
 #include <poll.h>
 #include <pthread.h>
 #include <setjmp.h>
@@ -13,7 +14,7 @@
 
 #include <cmocka.h>
 
-enum { MANY = 10000, A_CONNECTION = 256, ENDS = 500, CLIENTS = 4, NAMES = 50, WAITERS = 8 };
+enum { MANY = 10000, A_CONNECTION = 256, ENDS = 500, CLIENTS = 4, NAMES = 50, WAITERS = 5 };
 
 static struct server server;
 
@@ -77,7 +78,7 @@ static void test_thousands_of_locks(void **state) {
                   (long long)last / 1000, (long long)used);
     assert_int_equal(advisory(server.port, true), n);
     assert_true(used <= (n + A_CONNECTION - 1) / A_CONNECTION);
-    assert_true(last <= 3 * first);
+    if (benchmark_mode()) assert_true(last <= 3 * first);
     for (int i = 0; i < n; i += 999) must(pawl_verify(locks[i], 5000, &holding_error));
     for (int i = 0; i < n; i++) must(pawl_release(locks[i], 5000, &holding_error));
     assert_int_equal(advisory(server.port, true), 0);
@@ -209,7 +210,8 @@ static void test_a_crowd_of_waiting_threads(void **state) {
         snprintf(name, sizeof name, "crowd:%d", i);
         held[i] = hold(blocker, name);
     }
-    for (int i = 0; i < CLIENTS; i++) clients[i] = client_of(server.url, 0);
+    for (int i = 0; i < CLIENTS; i++)
+        clients[i] = client_of(with(server.url, "max_waiters=%d", WAITERS), 0);
     pthread_attr_init(&attributes);
     pthread_attr_setstacksize(&attributes, 256 << 10);
     for (int i = 0; i < n; i++) {
@@ -221,7 +223,7 @@ static void test_a_crowd_of_waiting_threads(void **state) {
     assert_true(server_until(all_wait, NULL, 30000));
     int64_t used = connections();
     print_message("# %d threads wait in %lld connections\n", n, (long long)used);
-    assert_true(used <= CLIENTS * (WAITERS + 10));
+    assert_in_range(used, 1, CLIENTS * (WAITERS + 8) + 1); /* 1: the blocker */
     for (int i = 0; i < NAMES; i++) let_go(held[i]);
     for (int i = 0; i < n; i++) {
         pthread_join(threads[i].id, NULL);

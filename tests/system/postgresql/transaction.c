@@ -5,6 +5,7 @@
 #include "pawl_postgres.h"
 #include "server.h"
 #include "sql.h"
+#include "timing.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -250,7 +251,13 @@ static void test_c_neither_begins_nor_ends(void **state) {
     assert_int_equal(PQtransactionStatus(a), PQTRANS_INTRANS);
     sql_does(b, "BEGIN");
     assert_int_equal(c_lock(b, "zażółć", 0, &later, &error), PAWL_EBUSY); /* whatever the encodings */
+    sql_does(b, "SET LOCAL lock_timeout = '77s'");
+    int64_t start_ns = clock_now_ns();
     assert_int_equal(c_lock(b, "zażółć", 1000, &later, &error), PAWL_ETIMEOUT);
+    assert_elapsed_ms((clock_now_ns() - start_ns) / NS_PER_MS, 990, 2000);
+    assert_int_equal(sql_number(b, "SHOW lock_timeout"), 77);
+    assert_int_equal(sql_number(b, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' "
+                                   "AND pid = pg_backend_pid()"), 0);
     assert_int_equal(PQtransactionStatus(b), PQTRANS_INTRANS); /* it goes on */
     assert_int_equal(later, 0);
     sql_does(a, "COMMIT");
@@ -290,6 +297,8 @@ static void test_c_refusals(void **state) {
     sql_does(c, "ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ");
     assert_int_equal(c_lock(c, "n", 0, &token, &error), PAWL_EUNSAFE);
     assert_non_null(strstr(error.text, "PW005"));
+    sql_does(c, "ROLLBACK; BEGIN ISOLATION LEVEL SERIALIZABLE");
+    assert_int_equal(c_lock(c, "n", 0, &token, &error), PAWL_EUNSAFE);
     sql_does(c, "ROLLBACK; BEGIN");
     assert_int_equal(c_lock(c, "bad \xff", 0, &token, &error), PAWL_EINVALID);
     sql_does(c, "ROLLBACK; BEGIN");
@@ -319,10 +328,7 @@ static void test_c_refusals(void **state) {
 /* A server that hangs: the call ends some time after the wait that it was told. */
 static void test_c_a_silent_server(void **state) {
     (void)state;
-    if (!getenv("PAWL_TEST_FULL")) {
-        print_message("# a silent server: only with PAWL_TEST_FULL=1, since it takes 10 s\n");
-        return;
-    }
+    skip_unless(getenv("PAWL_TEST_FULL"), "takes 10 s; set PAWL_TEST_FULL=1");
     PGconn *c = sql_dial(primary.port, "");
     pawl_error error = PAWL_ERROR_INIT;
     int64_t token = 0;

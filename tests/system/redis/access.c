@@ -131,10 +131,9 @@ static void test_ipv6(void **state) {
     (void)state;
     const char *options[] = {"--bind", "127.0.0.1 -::1", NULL};
     server_start_redis(&other, options);
-    struct probe p;
-    probe_open(&p, "redis://[::1]:%d", other.port);
-    bool no_ipv6 = probe_connect(&p) != BK_YES;
-    probe_close(&p);
+    char ping[80];
+    snprintf(ping, sizeof ping, "redis-cli -h ::1 -p %d PING >/dev/null 2>&1", other.port);
+    bool no_ipv6 = system(ping) != 0;
     if (!no_ipv6) works(URL("redis://[::1]:%d", other.port));
     server_stop(&other);
     if (no_ipv6) skip();
@@ -296,11 +295,9 @@ static void waits_without(const char *right, const char *words) {
     assert_int_equal(pawl_open(app, &options, &client, &error), PAWL_OK);
     probe_ready(&holder, "%s", server.url);
     assert_int_equal(probe_take(&holder, false), BK_YES);
-    /* A machine that stands still at the end of a wait leaves its last question open. */
-    for (int i = 0, stalls = 0; i < 2; i++) {
+    for (int i = 0; i < 2; i++) {
         int code = pawl_acquire(client, "probe", &acquire, &lock, &error);
-        if (code == PAWL_EUNREACHABLE && stalls++ < 5) i--;
-        else if (code != PAWL_ETIMEOUT) fail_msg("without %s: %d %s", right, code, error.text);
+        if (code != PAWL_ETIMEOUT) fail_msg("without %s: %d %s", right, code, error.text);
     }
     assert_int_equal(probe_release(&holder), BK_YES);
     acquire.wait_ms = 10000;

@@ -5,6 +5,7 @@
 #include "ran.h"
 #include "server.h"
 #include "skew.h"
+#include "timing.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -84,7 +85,7 @@ static void test_the_reply_is_lost(void **state) {
     proxy_drop(proxy, PROXY_TO_CLIENT, true);
     int64_t start = ran_ns();
     assert_int_equal(take(far, "n", 1500, &lock), PAWL_EUNREACHABLE);
-    assert_true(ran_since(start) < 4000);
+    assert_elapsed_ms(ran_since(start), 0, 4000);
     assert_int_equal(server_redis_int(server.port, "EXISTS pawl:n"), 1); /* it was taken */
     proxy_drop(proxy, PROXY_TO_CLIENT, false);
     must(take(near, "n", 10000, &lock)); /* well before the ttl of 30 s: undone in the background */
@@ -99,14 +100,14 @@ static void test_a_silent_server(void **state) {
     pawl_lock *lock;
     reopen(2000);
     must(take(far, "held", 10000, &lock));
-    int64_t safe_ns = clock_now_ns() + pawl_remaining_ms(lock) * NS_PER_MS;
     server_kill(&server, SIGSTOP);
+    int64_t expiry_ns = clock_after_ms(clock_now_ns(), 2000);
     pawl_lock *other;
     int64_t start = ran_ns();
     assert_int_equal(take(near, "n", 500, &other), PAWL_EUNREACHABLE);
-    if (ran_since(start) > 2000) fail_msg("took %lld ms", (long long)ran_since(start));
+    assert_elapsed_ms(ran_since(start), 0, 2000);
     assert_non_null(strstr(error.text, "127.0.0.1"));
-    until(safe_ns + 700 * NS_PER_MS); /* renewed at a third of the ttl at the latest before the stop */
+    until(expiry_ns);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     server_kill(&server, SIGCONT);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
@@ -159,7 +160,7 @@ static void test_all_connections_break(void **state) {
         must(pawl_check(lock));
     }
     free(server_redis(server.port, "CLIENT KILL TYPE normal"));
-    must(pawl_release(lock, 2000, &error));
+    must(pawl_release(lock, 10000, &error));
 }
 
 /* On a Unix socket the first write after the server closed it fails with EPIPE; the disposition of SIGPIPE is the
@@ -205,7 +206,7 @@ static void test_gone_while_it_waits(void **state) {
     must(take(near, "n", 10000, &lock));
     int64_t start = clock_now_ns(), ran = ran_ns();
     assert_int_equal(take(waits, "n", 1500, &other), PAWL_EUNREACHABLE);
-    assert_true(clock_now_ns() - start >= 1400 * NS_PER_MS && ran_since(ran) <= 4000);
+    assert_true(clock_now_ns() - start >= 1400 * NS_PER_MS && ran_since(ran) <= latency_limit_ms(4000));
     assert_non_null(strstr(error.text, "127.0.0.1"));
     proxy_cut(proxy, false);
     pawl_close(waits);
@@ -259,7 +260,7 @@ static void test_a_slow_network(void **state) {
     if (left > 3000 - 200 || left < 500) fail_msg("%lld ms left", (long long)left); /* counted from the sending */
     until(clock_now_ns() + 4000 * NS_PER_MS);
     must(pawl_check(lock));
-    must(pawl_release(lock, 2000, &error));
+    must(pawl_release(lock, 10000, &error));
     proxy_delay(proxy, PROXY_TO_SERVER, 700);
     proxy_delay(proxy, PROXY_TO_CLIENT, 700);
     reopen(1000);
@@ -268,13 +269,23 @@ static void test_a_slow_network(void **state) {
     assert_true(code == PAWL_ETIMEOUT || code == PAWL_EUNREACHABLE);
 }
 
+static bool script_was_run(void *unused) {
+    (void)unused;
+    char *stats = server_redis(server.port, "INFO commandstats");
+    bool found = stats && strstr(stats, "cmdstat_eval");
+    free(stats);
+    return found;
+}
+
 static void test_a_late_duplicate(void **state) {
     (void)state;
     pawl_lock *lock, *next;
     must(take(far, "n", 10000, &lock));
     must(pawl_release(lock, 10000, &error));
     must(take(near, "n", 10000, &next));
+    free(server_redis(server.port, "CONFIG RESETSTAT"));
     assert_true(proxy_replay(proxy)); /* the release, once more */
+    assert_true(server_until(script_was_run, NULL, 30000));
     must(pawl_verify(next, 10000, &error));
     must(pawl_release(next, 10000, &error));
 }
@@ -354,7 +365,7 @@ static void test_the_servers_clock_steps(void **state) {
     must(take(far, "n", 10000, &next));
     assert_true(pawl_token(next) > pawl_token(lock));
     struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
-    assert_int_equal(poll(&lost, 1, 3500), 1); /* told at its next renewal */
+    assert_int_equal(poll(&lost, 1, (int)latency_limit_ms(3500)), 1); /* told at its next renewal */
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     must(pawl_verify(next, 10000, &error));
     pawl_release(lock, 1000, &error);
@@ -374,7 +385,7 @@ static void test_a_release_that_failed_is_the_end(void **state) {
     proxy_cut(proxy, false);
     int64_t start = ran_ns();
     must(take(near, "n", 30000, &next));
-    if (ran_since(start) > 2 * 3000) fail_msg("free after %lld ms", (long long)ran_since(start));
+    assert_elapsed_ms(ran_since(start), 0, 2 * 3000);
     until(clock_now_ns() + 3500 * NS_PER_MS);
     must(pawl_verify(next, 10000, &error)); /* what comes late ends no other lock */
     must(pawl_release(next, 10000, &error));
@@ -390,7 +401,7 @@ static void test_connected_again_to_silence(void **state) {
     for (int i = 0; i < 3; i++) {
         int64_t start = ran_ns();
         assert_int_equal(pawl_verify(lock, 500, &error), PAWL_EUNREACHABLE);
-        if (ran_since(start) > 2000) fail_msg("took %lld ms", (long long)ran_since(start));
+        assert_elapsed_ms(ran_since(start), 0, 2000);
     }
     proxy_freeze(proxy, false);
     must(pawl_verify(lock, 10000, &error));
@@ -437,11 +448,13 @@ static void test_no_lock_is_without_an_end(void **state) {
     free(server_redis(server.port, "DEL pawl:mark"));
     for (int i = 0; i < 40; i++) {
         pid_t pids[2];
+        free(server_redis(server.port, "CONFIG RESETSTAT"));
         for (int j = 0; j < 2; j++) {
             pids[j] = fork();
             assert_true(pids[j] >= 0);
             if (pids[j] == 0) take_until_killed();
         }
+        assert_true(server_until(script_was_run, NULL, 30000));
         until(clock_now_ns() + (20 + i % 10) * NS_PER_MS + i * 70000);
         for (int j = 0; j < 2; j++) kill(pids[j], SIGKILL);
         for (int j = 0; j < 2; j++) assert_int_equal(waitpid(pids[j], NULL, 0), pids[j]);
@@ -461,7 +474,7 @@ static void test_the_server_has_no_ear(void **state) {
     must(pawl_open(url, NULL, &client, &error));
     int64_t start = ran_ns();
     assert_int_equal(take(client, "n", 500, &lock), PAWL_EUNREACHABLE);
-    if (ran_since(start) > 2000) fail_msg("took %lld ms", (long long)ran_since(start));
+    assert_elapsed_ms(ran_since(start), 0, 2000);
     assert_non_null(strstr(error.text, "did not answer in time ("));
     pawl_close(client);
     proxy_freeze(proxy, false);

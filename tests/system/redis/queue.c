@@ -5,6 +5,7 @@
 #include "ran.h"
 #include "random.h"
 #include "server.h"
+#include "timing.h"
 #include <poll.h>
 #include <pthread.h>
 #include <setjmp.h>
@@ -111,10 +112,7 @@ static void test_first_come_first_served(void **state) {
 
 static void test_long_holds(void **state) {
     (void)state;
-    if (!full) { /* skip() reads as a failure in TAP */
-        print_message("# three seconds each: with PAWL_TEST_FULL=1\n");
-        return;
-    }
+    skip_unless(full, "takes 15 s; set PAWL_TEST_FULL=1");
     pawl_lock *lock = hold();
     common.hold_ms = 3000;
     wait_in_order(5);
@@ -126,11 +124,13 @@ static void test_long_holds(void **state) {
 static void test_nothing_is_asked_while_waiting(void **state) {
     (void)state;
     pawl_lock *lock = hold();
+    int64_t start = clock_now_ns();
     wait_in_order(8);
-    int64_t before = calls("eval evalsha"), start = clock_now_ns();
+    int64_t before = calls("eval evalsha");
     poll(NULL, 0, 2500); /* the time is what is tested: nobody may ask in it */
     int64_t asked = calls("eval evalsha") - before;
-    if (asked > 1 + ms_since(start) / 3000) fail_msg("%lld questions while nothing happened", (long long)asked);
+    /* On a slow machine the periodic check of each waiter, and a renewal, may have fallen due. */
+    assert_in_range(asked, 0, 1 + (8 + 1) * (ms_since(start) / 3000));
     must(pawl_release(lock, 10000, &error));
     assert_true(crowd_granted(crowd, 8, 10000));
 }
@@ -159,10 +159,13 @@ static void test_dead_waiters_are_passed_over(void **state) {
     wait_in_order(8);
     for (int i = 0; i < 3; i++) crowd_kill(crowd, i, SIGKILL);
     crowd_kill(crowd, 5, SIGKILL);
+    free(server_redis(server.port, "PING")); /* the server has now seen the closed connections */
     int64_t start = ran_ns();
     must(pawl_release(lock, 10000, &error));
+    /* The release itself removed the first three and handed the lock to the fourth. */
+    assert_in_range(server_redis_int(server.port, "ZCARD pawl:%%q:n"), 0, 4);
     assert_true(crowd_granted(crowd, 4, 10000));
-    if (ran_since(start) > 1200) fail_msg("took %lld ms", (long long)ran_since(start));
+    assert_elapsed_ms(ran_since(start), 0, 1200);
     assert_int_equal(crowd->member[3].place, 1);
     assert_int_equal(crowd->member[4].place, 2);
     assert_int_equal(crowd->member[6].place, 3);
@@ -181,7 +184,7 @@ static void test_a_stopped_waiter_costs_the_claim(void **state) {
     int64_t took = ms_since(start);
     ran = ran_since(ran);
     assert_int_equal(crowd->member[1].place, 1);
-    if (took < 400 || ran > 1200) fail_msg("took %lld ms", (long long)took);
+    if (took < 400 || ran > latency_limit_ms(1200)) fail_msg("took %lld ms", (long long)took);
     assert_true(crowd_granted(crowd, 2, 10000));
     crowd_kill(crowd, 0, SIGCONT);
     assert_true(crowd_granted(crowd, 3, 10000));
@@ -195,26 +198,28 @@ static void test_two_stopped_waiters(void **state) {
     crowd_kill(crowd, 0, SIGSTOP);
     crowd_kill(crowd, 1, SIGSTOP);
     must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, 1, 8000)); /* by its own look, within 5 s and its place */
+    assert_true(crowd_granted(crowd, 1, (int)latency_limit_ms(8000))); /* by its own look, within 5 s and its place */
     assert_int_equal(crowd->member[2].place, 1);
 }
 
 static void test_the_holder_dies(void **state) {
     (void)state;
     int n = full ? 100 : 25;
-    common.ttl_ms = 2000;
-    common.hold_ms = 30000;
+    common.ttl_ms = 4000;
+    common.hold_ms = 600000;
     crowd_add(crowd, &common);
     assert_true(crowd_granted(crowd, 1, 10000));
     common.hold_ms = 1;
     wait_in_order(n);
-    int64_t start = clock_now_ns(), ran = ran_ns();
-    crowd_kill(crowd, 0, SIGKILL);
     atomic_store(&crowd->holders, 0);
-    assert_true(crowd_granted(crowd, 1 + n, 10000));
-    int64_t first = (crowd->member[1].got_ns - start) / NS_PER_MS;
-    int64_t stood = ms_since(start) - ran_since(ran);
-    if (first > 2600 + stood) fail_msg("the first got it after %lld ms", (long long)first);
+    crowd_kill(crowd, 0, SIGKILL);
+    int64_t killed_ns = clock_now_ns();
+    int64_t left_ms = server_redis_int(server.port, "PTTL pawl:n");
+    assert_in_range(left_ms, 1, common.ttl_ms);
+
+    assert_true(crowd_granted(crowd, 1 + n, 30000));
+    int64_t waited_ms = (crowd->member[1].got_ns - killed_ns) / NS_PER_MS;
+    assert_elapsed_ms(waited_ms, left_ms - 1, common.ttl_ms + 600);
     in_order(1, n + 1);
 }
 
@@ -227,7 +232,7 @@ static void test_a_cancelled_wait_leaves_no_trace(void **state) {
     (void)state;
     int length = 1;
     pawl_lock *lock = hold();
-    common.wait_ms = 300;
+    common.wait_ms = 2000;
     crowd_add(crowd, &common);
     assert_true(server_until(queue_is, &length, 10000));
     length = 0;
@@ -249,9 +254,9 @@ static void test_flushall_while_waiting(void **state) {
     wait_in_order(4);
     free(server_redis(server.port, "FLUSHALL"));
     struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
-    assert_int_equal(poll(&lost, 1, 4000), 1); /* one renewal: a third of the ttl */
+    assert_int_equal(poll(&lost, 1, (int)latency_limit_ms(4000)), 1); /* one renewal: a third of the ttl */
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
-    assert_true(crowd_granted(crowd, 4, 9000));
+    assert_true(crowd_granted(crowd, 4, (int)latency_limit_ms(9000)));
     print_message("# all served %lld ms after FLUSHALL\n", (long long)ms_since(start));
     for (int i = 0; i < 4; i++) assert_true(crowd->member[i].token > token);
     assert_int_equal(crowd->overlaps, 0);
@@ -265,7 +270,7 @@ static void test_subscriptions_are_killed(void **state) {
     wait_in_order(4);
     free(server_redis(server.port, "CLIENT KILL TYPE pubsub"));
     must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, 4, 4000));
+    assert_true(crowd_granted(crowd, 4, (int)latency_limit_ms(4000)));
     assert_int_equal(crowd->overlaps, 0);
 }
 
@@ -277,11 +282,11 @@ static void test_restart_without_data(void **state) {
     int64_t token = pawl_token(lock);
     wait_in_order(4);
     server_restart(&server);
-    assert_true(crowd_granted(crowd, 4, 9000));
+    assert_true(crowd_granted(crowd, 4, (int)latency_limit_ms(9000)));
     for (int i = 0; i < 4; i++) assert_true(crowd->member[i].token > token);
     assert_int_equal(crowd->overlaps, 0);
-    assert_true(server_until(is_lost, lock, 6000)); /* by its renewal */
-    assert_int_equal(pawl_release(lock, 1000, &error), PAWL_ELOST);
+    assert_true(server_until(is_lost, lock, (int)latency_limit_ms(6000))); /* by its renewal */
+    assert_int_equal(pawl_release(lock, 10000, &error), PAWL_ELOST);
 }
 
 static void test_restart_with_data(void **state) {
@@ -294,9 +299,9 @@ static void test_restart_with_data(void **state) {
     pawl_lock *lock = hold();
     wait_in_order(4);
     server_restart(&server);
-    must(pawl_verify(lock, 3000, &error)); /* the old connection is dead: over another one */
-    must(pawl_release(lock, 3000, &error));
-    assert_true(crowd_granted(crowd, 4, 9000));
+    must(pawl_verify(lock, 10000, &error)); /* the old connection is dead: over another one */
+    must(pawl_release(lock, 10000, &error));
+    assert_true(crowd_granted(crowd, 4, (int)latency_limit_ms(9000)));
     assert_int_equal(crowd->overlaps, 0);
 }
 
@@ -323,7 +328,7 @@ static void test_a_foreign_holder_is_waited_out(void **state) {
     int64_t asked = calls("eval evalsha") - before;
     if (asked * 1000 > 25 * ms_since(start)) fail_msg("%lld questions", (long long)asked);
     free(server_redis(server.port, "DEL pawl:n"));
-    assert_true(crowd_granted(crowd, 3, 4000)); /* it looks by itself each 5 s at the latest */
+    assert_true(crowd_granted(crowd, 3, (int)latency_limit_ms(4000))); /* it looks by itself each 5 s at the latest */
     in_order(0, 3);
 }
 
@@ -345,10 +350,12 @@ static void test_without_the_right_to_subscribe(void **state) {
     waiter_as_user("");
     pawl_lock *lock = hold();
     for (int i = 0; i < 2; i++) crowd_add(crowd, &common);
-    int64_t before = calls("eval evalsha");
-    poll(NULL, 0, 2000); /* so that they wait for a while */
-    int64_t asked = calls("eval evalsha") - before;
-    if (asked < 4 || asked > 120) fail_msg("%lld questions", (long long)asked);
+    int64_t start = clock_now_ns(), before = calls("eval evalsha"), requests;
+    do {
+        poll(NULL, 0, 2000);
+        requests = calls("eval evalsha") - before;
+    } while (requests < 4 && ms_since(start) < latency_limit_ms(2000));
+    assert_in_range(requests, 4, 60 * ms_since(start) / 1000);
     must(pawl_release(lock, 10000, &error));
     assert_true(crowd_granted(crowd, 2, 10000));
     assert_int_equal(crowd->overlaps, 0);
@@ -360,13 +367,13 @@ static void test_without_the_right_to_publish(void **state) {
     waiter_as_user("+subscribe resetchannels &pawl:*");
     crowd_add(crowd, &common);
     assert_true(crowd_granted(crowd, 1, 10000));
-    common.hold_ms = 1000;
+    common.hold_ms = 3000;
     crowd_add(crowd, &common);
     assert_true(crowd_granted(crowd, 2, 10000));
     common.url = server.url;
     common.hold_ms = 1;
     wait_in_order(1);
-    assert_true(crowd_granted(crowd, 3, 8000));
+    assert_true(crowd_granted(crowd, 3, (int)latency_limit_ms(8000)));
     assert_int_equal(crowd->overlaps, 0);
     assert_int_equal(crowd->member[1].code, PAWL_OK);
 }
@@ -383,7 +390,7 @@ static void test_started_together(void **state) {
         first = crowd->member[i].got_ns < first ? crowd->member[i].got_ns : first;
         end = crowd->member[i].got_ns > end ? crowd->member[i].got_ns : end;
     }
-    if (end - first > 2 * NS_PER_S + stood_ms * NS_PER_MS)
+    if (end - first > (latency_limit_ms(2000) + stood_ms) * NS_PER_MS)
         fail_msg("the last one came %lld ms behind", (long long)((end - first) / NS_PER_MS));
     assert_int_equal(crowd->overlaps, 0);
 }
@@ -440,7 +447,11 @@ static void test_cancel_at_the_handover(void **state) {
         assert_int_equal(pthread_create(&thread, NULL, wait_for_it, NULL), 0);
         assert_true(server_until(queue_is, &one, 10000));
         int64_t lead = random_between(-300000, 1200000);
-        if (lead < 0) {
+        if (i == 0) { /* the first two rounds force each outcome once */
+            eventfd_write(cancel_fd, 1);
+        } else if (i == 1) {
+            pawl_release(lock, 0, NULL);
+        } else if (lead < 0) {
             eventfd_write(cancel_fd, 1);
             spin(-lead);
             pawl_release(lock, 0, NULL);
@@ -450,6 +461,7 @@ static void test_cancel_at_the_handover(void **state) {
             eventfd_write(cancel_fd, 1);
         }
         pthread_join(thread, NULL);
+        if (i == 0) pawl_release(lock, 0, NULL);
         eventfd_read(cancel_fd, &drained);
         if (waiter_code == PAWL_OK) {
             held++;

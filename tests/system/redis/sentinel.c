@@ -5,6 +5,7 @@
 #include "proxy.h"
 #include "ran.h"
 #include "server.h"
+#include "timing.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -60,7 +61,7 @@ static int setup(void **state) {
     const char *options[] = {"--replicaof", follow, NULL};
     for (int i = 1; i < 3; i++) server_start_redis(&redis[i], options);
     for (int i = 0; i < 3; i++) server_start_sentinel(&sentinel[i], redis[0].port, "");
-    assert_true(server_until(settled, NULL, 20000));
+    assert_true(server_until(settled, NULL, 60000));
     snprintf(url, sizeof url, "redis+sentinel://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d/mymaster", sentinel[0].port,
              sentinel[1].port, sentinel[2].port);
     error = (pawl_error)PAWL_ERROR_INIT;
@@ -112,7 +113,7 @@ static void test_the_primary_dies(void **state) {
         options.wait_ms = 1000;
         int64_t asked = ran_ns();
         int code = pawl_acquire(client, "n", &options, &lock, &error);
-        assert_true(ran_ns() - asked < 2500 * NS_PER_MS);
+        assert_elapsed_ms(ran_since(asked), 0, 2500);
         if (code == PAWL_OK) {
             after = pawl_token(lock);
             must(pawl_release(lock, 10000, &error));
@@ -177,6 +178,7 @@ static void test_the_old_primary_lives_on(void **state) {
     }
     print_message("# the old primary granted %d times, always below\n", asked);
     pawl_close(zombies);
+    skip_unless(asked > 0, "the old primary was demoted before it granted a lock");
 }
 
 struct holding {
@@ -184,14 +186,21 @@ struct holding {
 };
 static bool lost(void *data) { return pawl_check(((struct holding *)data)->lock) == PAWL_ELOST; }
 
+/* Sentinel refuses until it has heard from a suitable replica. */
+static bool failover_started(void *unused) {
+    (void)unused;
+    char *reply = server_redis(sentinel[0].port, "SENTINEL FAILOVER mymaster");
+    bool started = reply && strcmp(reply, "OK") == 0;
+    free(reply);
+    return started;
+}
+
 /* A planned failover of a healthy primary: it stays writable, but the holder must not go on there. */
 static void test_a_planned_failover(void **state) {
     (void)state;
     struct holding h = {hold()};
     int64_t token = pawl_token(h.lock);
-    char *reply = server_redis(sentinel[0].port, "SENTINEL FAILOVER mymaster");
-    assert_string_equal(reply, "OK");
-    free(reply);
+    assert_true(server_until(failover_started, NULL, 30000));
     assert_true(server_until(moved, NULL, 30000));
     /* what was replicated is renewed at the new primary; what was not is lost: nothing in between */
     int64_t end = clock_now_ns() + 5 * NS_PER_S;

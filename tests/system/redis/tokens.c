@@ -4,6 +4,7 @@
 #include "proxy.h"
 #include "skew.h"
 #include "token.h"
+#include "timing.h"
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -105,7 +106,7 @@ static void test_starts_at_the_clock(void **state) {
     (void)state;
     int64_t now = clock_wall_us();
     grants(&at_a, 5);
-    assert_true((int64_t)last - now < 2 * 1000000 && now - (int64_t)last < 2 * 1000000);
+    assert_in_range(last, now, clock_wall_us() + 2 * 1000000);
     struct bk_tokens t = show(&at_a);
     assert_int_equal(t.last, last);
     assert_int_equal(t.since, last - 5);
@@ -163,7 +164,7 @@ static void test_snapshot_of_a_held_lock(void **state) {
     again(&at_a);
     probe_name(&at_a, "n");
     assert_int_equal(probe_take(&at_a, false), BK_NO);
-    assert_true(server_until(is_free, NULL, 7500));
+    assert_true(server_until(is_free, NULL, (int)latency_limit_ms(7500)));
     assert_true(at_a.grant.token > last);
 }
 
@@ -195,7 +196,7 @@ static void test_counted_without_a_look(void **state) {
     struct probe p;
     int64_t takes = 0;
     probe_ready(&p, "redis://127.0.0.1:%d", proxy_port(proxy));
-    for (int i = 0; i < 50 && takes != 2; i++) { /* one look may be saved only within 10 ms, and not always is */
+    for (int i = 0; i < 500 && takes != 2; i++) { /* one look may be saved only within 10 ms, and not always is */
         proxy_delay(proxy, PROXY_TO_SERVER, 0);
         grants(&p, 2);
         flip();
@@ -328,6 +329,26 @@ static void test_zombie(void **state) {
     probe_close(&at_b);
 }
 
+static void test_failover_can_grant_a_held_lock(void **state) {
+    (void)state;
+    struct probe at_b;
+    server_start_redis(&b, NULL);
+    grant(&at_a);
+    follow(&b, &a);
+    catch_up(&b, &a);
+    command(&b, "REPLICAOF NO ONE"); /* it misses the next grant */
+
+    probe_name(&at_a, "n");
+    assert_int_equal(probe_take(&at_a, false), BK_YES);
+    probe_ready(&at_b, "%s", b.url);
+    probe_name(&at_b, "n");
+    assert_int_equal(probe_take(&at_b, false), BK_YES);
+
+    assert_int_equal(probe_renew(&at_a), BK_YES);
+    assert_true(at_b.grant.token > at_a.grant.token);
+    probe_close(&at_b);
+}
+
 static int64_t clock_of(const struct server *s) {
     return server_redis_int(s->port, "EVAL return(redis.call('TIME')[1]+0) 0");
 }
@@ -397,6 +418,7 @@ int main(void) {
         CASE(backlog_forgotten),
         CASE(chained_failover),
         CASE(zombie),
+        CASE(failover_can_grant_a_held_lock),
         CASE(clock_steps),
         CASE(advance),
     };

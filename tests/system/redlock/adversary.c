@@ -57,6 +57,8 @@ static void hold(uint64_t token, int64_t until_ns) {
     pthread_mutex_unlock(&mutex);
 }
 
+static bool faults_injected(void) { return replayed > 0 && cut > 0 && stopped > 0 && wiped > 1; }
+
 /* `above`: the highest that had succeeded before this attempt began. */
 static void judge(uint64_t token, uint64_t above, int64_t until_ns) {
     pthread_mutex_lock(&mutex);
@@ -72,7 +74,8 @@ static void judge(uint64_t token, uint64_t above, int64_t until_ns) {
     if (token <= above) atomic_fetch_add(&fell, 1);
     if (token > highest) highest = token;
     bool enough = broken && doubled + fell + both >= (alone ? 1 : 5); /* seen is seen */
-    if (atomic_fetch_add(&acquired, 1) + 1 >= goal || enough) atomic_store(&over, true);
+    bool done = atomic_fetch_add(&acquired, 1) + 1 >= goal && (broken || faults_injected());
+    if (done || enough) atomic_store(&over, true);
     pthread_mutex_unlock(&mutex);
 }
 
@@ -271,12 +274,10 @@ int main(int argc, char **argv) {
            "emptied %d, renewals %d\n",
            acquired, rounds, dropped, replayed, cut, stopped, wiped, renewed);
     printf("# tokens given twice %d, tokens that fell %d, two holders %d\n", doubled, fell, both);
-    bool violated = doubled + fell + both > 0, reached = acquired >= goal,
-         fine = broken ? violated : reached && !violated;
-    if (!broken)
-        printf("%s 1 - %d acquisitions, none with a token twice or lower%s\n", fine ? "ok" : "not ok", goal,
-               alone ? ", nor while another one held" : "");
-    else printf("%s 1 - without the %s the same finds a violation\n", fine ? "ok" : "not ok", alone ? "wait" : "seal");
+    bool violated = doubled + fell + both > 0;
+    bool exercised = acquired >= goal && faults_injected();
+    bool fine = broken ? violated : exercised && !violated;
+    printf("%s 1 - %s\n", fine ? "ok" : "not ok", argv[1]);
     puts("1..1");
     free(given);
     return !fine;

@@ -3,6 +3,7 @@
 #include "ran.h"
 #include "skew.h"
 #include "three.h"
+#include "timing.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -138,7 +139,7 @@ static void test_row(void **state) {
     int64_t start = ran_ns();
     if (pawl_doctor(client, row->wait_ms ? row->wait_ms : 20000, note, &found, &error))
         fail_msg("%s: %s", row->what, error.text);
-    if (row->plant == stop_third) assert_true(ran_since(start) < 4000); /* who is silent is waited for once */
+    if (row->plant == stop_third) assert_elapsed_ms(ran_since(start), 0, 4000); /* who is silent is waited for once */
     pawl_close(client);
     int others = 0;
     for (const char *at = found.all; (at = strchr(at, 'L')); at++) others++;

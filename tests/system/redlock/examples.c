@@ -212,23 +212,23 @@ static void s2_what_was_given_before_is_below(void **state) {
 /* The holder counts on I1 and I2, and I1 forgets it: seeded and voting at once, it gave B a second quorum with I3. */
 static void h1_who_forgot_a_holder_does_not_vote_yet(void **state) {
     (void)state;
-    steps_ttl = 400;
+    steps_ttl = 1500;
+    int64_t held_ns = clock_now_ns();
     assert_int_equal(lock_at(I1, 'A', 0), 1);
     assert_int_equal(lock_at(I2, 'A', 0), 1); /* A: token 1 */
-    int64_t held_ns = clock_now_ns();
     wipe_at(I1);
     assert_true(reseed_first());
     strcpy(steps_epoch, EPOCH2);
     int64_t n = lock_at(I1, 'B', 0);
     int64_t at_ns = clock_now_ns();
-    if (at_ns < held_ns + 400 * NS_PER_MS) {
+    if (at_ns < held_ns + 1500 * NS_PER_MS) {
         assert_int_equal(n, ABSTAINS);
         assert_int_equal(steps_said, 'W');
     }
     assert_true(lock_at(I3, 'B', 0) > 0); /* one is none */
-    assert_true(renew_at(I2, 'A', 1) || clock_now_ns() >= held_ns + 400 * NS_PER_MS);
+    assert_true(renew_at(I2, 'A', 1) || clock_now_ns() >= held_ns + 1500 * NS_PER_MS);
     assert_true(lock_when_it_votes(I1, 'B') > 1);
-    assert_true(clock_now_ns() >= held_ns + 400 * NS_PER_MS);
+    assert_true(clock_now_ns() >= held_ns + 1500 * NS_PER_MS);
 }
 
 /* Two who forget one after the other: what the first waits for is told to the second by whoever knows it. */

@@ -2,6 +2,7 @@
 #include "clock.h"
 #include "ran.h"
 #include "three.h"
+#include "timing.h"
 #include <poll.h>
 #include <pthread.h>
 #include <setjmp.h>
@@ -38,19 +39,21 @@ static void test_refused_setups(void **state) {
     must_refuse(PAWL_EUNSAFE, "even number", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:1", a, b, c);
     must_refuse(PAWL_EUNSAFE, "more than half", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?quorum=1", a, b, c);
     must_refuse(PAWL_EUNSAFE, "named twice", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", a, b, a);
-    must_refuse(PAWL_EUNSAFE, "same Redis instance", "redlock://127.0.0.1:%d,127.0.0.1:%d,localhost:%d", a, b, a);
+    must_refuse(PAWL_EUNSAFE, "same Redis instance",
+                "redlock://127.0.0.1:%d,127.0.0.1:%d,localhost:%d?timeout=4000", a, b, a);
     must_refuse(PAWL_EINVALID, "timeout", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?timeout=0", a, b, c);
     must_refuse(PAWL_EINVALID, "write it as redlock://HOST,HOST,HOST", "redlock:redlock://127.0.0.1:%d", a);
     must_refuse(PAWL_EINVALID, "nonsense", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?nonsense=1", a, b, c);
     must_refuse(PAWL_OK, "", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:1?quorum=3", a, b, c);
     free(server_redis(c, "REPLICAOF 127.0.0.1 %d", a));
-    must_refuse(PAWL_EUNSAFE, "is a replica", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", a, b, c);
+    must_refuse(PAWL_EUNSAFE, "is a replica",
+                "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?timeout=4000", a, b, c);
 }
 
 /* B59, and B11: no quorum is not "busy", and busy is not "no quorum". */
 static void test_quorum_down(void **state) {
     (void)state;
-    pawl_client *a = client_new(), *b = client_new();
+    pawl_client *a = patient_client(60000, NULL, NULL), *b = patient_client(60000, NULL, NULL);
     pawl_lock *lock = must_take(a, "busy"), *other = NULL;
     assert_int_equal(take(b, "busy", 1500, &other), PAWL_ETIMEOUT);
     says("busy, held by");
@@ -64,7 +67,7 @@ static void test_quorum_down(void **state) {
         pawl_client *fresh = client_new();
         int64_t start = ran_ns();
         assert_int_equal(take(wait_ms ? b : fresh, "busy", wait_ms, &other), PAWL_EUNREACHABLE);
-        assert_true(ran_since(start) < 5000 + wait_ms);
+        assert_elapsed_ms(ran_since(start), 0, 5000 + wait_ms);
         says("no quorum: 1 of 3");
         char node[32];
         for (int i = 1; i < N; i++) {
@@ -80,6 +83,23 @@ static void test_quorum_down(void **state) {
     says("pawl init --floor");
     pawl_close(a);
     pawl_close(b);
+}
+
+static void test_no_quorum_gives_a_reason_for_each_instance(void **state) {
+    (void)state;
+    char text[128];
+    pawl_lock *lock;
+    server_kill(&three[1], SIGSTOP);
+    snprintf(text, sizeof text, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:1", three[0].port,
+             three[1].port);
+    pawl_client *client = client_of(text, 10000, NULL, NULL);
+
+    assert_int_equal(take(client, "n", 1500, &lock), PAWL_EUNREACHABLE);
+    snprintf(text, sizeof text, "127.0.0.1:%d: does not answer", three[1].port);
+    says(text);
+    says("127.0.0.1:1: ");
+    says("refused");
+    pawl_close(client);
 }
 
 /* An instance that gave numbers without the others is ahead of them. The next lock can count on it all the same: another
@@ -101,8 +121,10 @@ static void test_who_is_ahead_counts(void **state) {
     if (pawl_verify(held, 5000, &error)) fail_msg("%s", error.text);
     must_release(held);
     int64_t start = clock_now_ns();
-    while (server_redis_int(three[2].port, "EXISTS pawl:ahead") && ms_since(start) < 3000) poll(NULL, 0, 10);
-    assert_true(ms_since(start) < 3000); /* and it is free there at once */
+    while (server_redis_int(three[2].port, "EXISTS pawl:ahead")) {
+        assert_elapsed_ms(ms_since(start), 0, 3000); /* released, not expired */
+        poll(NULL, 0, 10);
+    }
     pawl_close(b);
     pawl_close(a);
 }
@@ -110,21 +132,21 @@ static void test_who_is_ahead_counts(void **state) {
 /* B58: what a lost vote got is given back everywhere, also where the answer came too late. */
 static void test_nothing_is_left_behind(void **state) {
     (void)state;
-    pawl_client *a = client_new();
+    pawl_client *a = client_of(url, 600000, NULL, NULL); /* expiry cannot do the cleanup */
     pawl_lock *lock = NULL;
     must_release(must_take(a, "left"));
     for (int i = 1; i < N; i++) free(server_redis(three[i].port, "SET pawl:left foreign"));
-    proxy_delay(ways[0], PROXY_TO_CLIENT, 300);
+    proxy_delay(ways[0], PROXY_TO_CLIENT, 3000);
     for (int held = 2; held >= 1; held--) { /* by somebody else at so many */
         assert_int_equal(take(a, "left", 0, &lock), PAWL_EBUSY);
-        int64_t end = clock_after_ms(clock_now_ns(), 5000), start = ran_ns();
+        int64_t end = clock_after_ms(clock_now_ns(), 30000), start = ran_ns();
         int64_t there = 1;
         while (there && clock_now_ns() < end) {
             there = 0;
             for (int i = 0; i < N - held; i++) there += server_redis_int(three[i].port, "EXISTS pawl:left");
         }
         assert_int_equal(there, 0);
-        assert_true(ran_since(start) <= 1000);
+        assert_elapsed_ms(ran_since(start), 0, 1000);
         for (int i = N - held; i < N; i++) assert_int_equal(server_redis_int(three[i].port, "EXISTS pawl:left"), 1);
         free(server_redis(three[1].port, "DEL pawl:left"));
     }
@@ -155,7 +177,7 @@ static void test_too_late(void **state) {
     (void)state;
     pawl_client *a = client_of(url, 1000, NULL, NULL);
     pawl_lock *lock = NULL;
-    must_release(must_take(a, "late"));
+    pawl_release(must_take(a, "late"), 10000, NULL); /* warm-up; it may expire */
     for (int i = 0; i < N; i++) proxy_delay(ways[i], PROXY_TO_CLIENT, 1020);
     assert_int_equal(take(a, "late", 0, &lock), PAWL_EUNREACHABLE);
     says("ttl of 1000 ms");
@@ -197,7 +219,7 @@ static void test_too_late_and_no_word_of_the_undo(void **state) {
     (void)state;
     pawl_client *a = client_of(url, 300, NULL, NULL);
     pawl_lock *lock = NULL;
-    must_release(must_take(a, "late"));
+    pawl_release(must_take(a, "late"), 10000, NULL); /* warm-up; it may expire */
     for (int i = 0; i < N; i++) proxy_delay(ways[i], PROXY_TO_CLIENT, 500);
     assert_int_equal(take(a, "late", 4000, &lock), PAWL_EUNREACHABLE);
     says("granted too late");
@@ -229,27 +251,31 @@ static int64_t hundred_rounds(pawl_client *a) {
     return ran_since(start);
 }
 
-/* A minority that is stopped costs one time limit (50 ms here) once, and a down one nothing. */
+/* A stopped or dead minority costs at most one timeout (2 s here), not one for each request. */
 static void test_hung_minority(void **state) {
     (void)state;
-    pawl_client *a = client_new(), *b = client_new();
-    pawl_lock *lock = NULL;
-    must_release(must_take(a, "hung"));
+    static const int signals[] = {SIGSTOP, SIGKILL};
+    pawl_client *a = patient_client(60000, NULL, NULL), *b = patient_client(60000, NULL, NULL);
+    pawl_lock *held = must_take(a, "held"), *other = NULL;
+    await_key_everywhere("pawl:held");
     must_release(must_take(b, "hung"));
-    int64_t usual = hundred_rounds(a);
-    server_kill(&three[1], SIGSTOP);
-    lock = must_take(a, "hung");
+    int64_t usual_ms = hundred_rounds(a);
+
     for (int i = 0; i < 2; i++) {
-        pawl_lock *other = NULL;
+        server_kill(&three[1], signals[i]);
+        pawl_lock *later = must_take(a, "later");
         int64_t start = ran_ns();
-        assert_int_equal(take(b, "hung", 0, &other), PAWL_EBUSY);
-        assert_true(ran_since(start) < 2000);
+        for (int attempt = 0; attempt < 10; attempt++) {
+            assert_int_equal(take(b, "held", 0, &other), PAWL_EBUSY);
+            assert_int_equal(take(b, "later", 0, &other), PAWL_EBUSY);
+        }
+        assert_elapsed_ms(ran_since(start), 0, 2500);
+        must_release(later);
+
+        assert_elapsed_ms(hundred_rounds(a), 0, 2 * usual_ms + 2500);
+        assert_int_equal(pawl_verify(held, 10000, &error), PAWL_OK);
     }
-    must_release(lock);
-    int64_t took = hundred_rounds(a);
-    if (took > 2 * usual + 100 * 25)
-        fail_msg("100 rounds took %lld ms, beside a hung instance %lld", (long long)usual, (long long)took);
-    server_kill(&three[1], SIGCONT);
+    must_release(held);
     pawl_close(a);
     pawl_close(b);
 }
@@ -291,7 +317,7 @@ static int64_t scripts_run(void) {
 static void test_one_round_trip(void **state) {
     (void)state;
     enum { TURNS = 500 };
-    pawl_client *a[2] = {client_new(), client_new()};
+    pawl_client *a[2] = {patient_client(60000, NULL, NULL), patient_client(60000, NULL, NULL)};
     for (int i = 0; i < 2; i++) must_release(must_take(a[i], "trip"));
     for (int clients = 1; clients <= 2; clients++) {
         int64_t before = scripts_run();
@@ -380,17 +406,23 @@ static void test_example(void **state) {
 /* The holder hears of a lost quorum before its lock can end. */
 static void test_quorum_loss_is_told_in_time(void **state) {
     (void)state;
-    struct seen seen = {0};
-    pawl_client *a = client_of(url, 1500, observe, &seen);
+    pawl_options options = PAWL_OPTIONS_INIT;
+    pawl_client *a;
+    options.ttl_ms = 5000;
+    options.margin_ms = 2500; /* leaves the test time to inspect the instances */
+    assert_int_equal(pawl_open(url, &options, &a, &error), PAWL_OK);
     pawl_lock *lock = must_take(a, "told");
-    int64_t start = ran_ns();
-    server_kill(&three[0], SIGSTOP);
-    server_kill(&three[1], SIGKILL);
-    struct pollfd p = {.fd = pawl_lost_fd(lock), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 10000), 1);
-    assert_true(ran_since(start) <= 1500 + 200);
+    await_key_everywhere("pawl:told");
+
+    proxy_freeze(ways[0], true);
+    proxy_cut(ways[1], true);
+    struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
+    assert_int_equal(poll(&lost, 1, 30000), 1);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
-    server_kill(&three[0], SIGCONT);
+    for (int i = 0; i < 2; i++)
+        assert_int_equal(server_redis_int(three[i].port, "EXISTS pawl:told"), 1);
+
+    proxy_freeze(ways[0], false);
     pawl_release(lock, 0, NULL);
     pawl_close(a);
 }
@@ -409,6 +441,7 @@ static void test_released_and_no_word_of_it(void **state) {
     void *code;
     pawl_client *a = client_of(url, 600000, NULL, NULL);
     pawl_lock *lock = must_take(a, "unheard");
+    await_key_everywhere("pawl:unheard");
     for (int i = 0; i < N; i++) proxy_drop(ways[i], PROXY_TO_CLIENT, true);
     assert_int_equal(pthread_create(&thread, NULL, release_it, lock), 0);
     int64_t start = clock_now_ns();
@@ -455,7 +488,7 @@ static void test_rights(void **state) {
     while (pawl_next_event(b, &event) == 1 && event.type != PAWL_GRANTED) {
     }
     assert_int_equal(event.type, PAWL_GRANTED);
-    assert_true(ran_since(start) < 2000); /* told, not found out */
+    assert_elapsed_ms(ran_since(start), 0, 2000); /* told, not found out */
     must_release(next);
     server_restart(&three[2]);
     free(server_redis(three[2].port, "%s", rights));
@@ -471,6 +504,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_refused_setups),
         TEST(test_quorum_down),
+        TEST(test_no_quorum_gives_a_reason_for_each_instance),
         TEST(test_who_is_ahead_counts),
         TEST(test_nothing_is_left_behind),
         TEST(test_a_slow_first_start),

@@ -10,7 +10,8 @@ if 'redlock' in get_option('backends')
        depends: [redlock_module, redlock_example, pawl], suite: 'system', protocol: 'tap',
        env: redlock_env + ['PAWL_BIN=' + pawl.full_path()], timeout: 300)
   test('redlock-seeded', executable('redlock_seeded', 'seeded.c', 'three.c', dependencies: [libpawl_dep, base_dep, server_dep, cmocka]),
-       depends: redlock_module, suite: 'system', protocol: 'tap', env: redlock_env, timeout: 300)
+       depends: [redlock_module, pawl], suite: 'system', protocol: 'tap',
+       env: redlock_env + ['PAWL_BIN=' + pawl.full_path()], timeout: 300)
   test('redlock-doctor', executable('redlock_doctor', 'doctor.c', 'three.c', dependencies: [libpawl_dep, base_dep, server_dep, ran_dep, cmocka]),
        depends: redlock_module, suite: 'system', protocol: 'tap', env: redlock_env, timeout: 180)
   test('redlock-words', executable('redlock_words', 'words.c', 'three.c', dependencies: [libpawl_dep, base_dep, server_dep, cmocka]),

@@ -1,6 +1,7 @@
 /* seeded.c: instances that lost their memory, and how they come to vote again. */
 #include "clock.h"
 #include "three.h"
+#include "timing.h"
 #include <poll.h>
 #include <pthread.h>
 #include <setjmp.h>
@@ -25,14 +26,14 @@ static void await_seeded(int i, pawl_client *client) {
 static void test_wiped_instance_is_seeded(void **state) {
     (void)state;
     struct seen seen = {0};
-    pawl_client *a = client_of(url, 5000, observe, &seen), *b = client_of(url, 5000, NULL, NULL);
+    pawl_client *a = client_of(url, 5000, observe, &seen), *b = client_of(url, 3000, observe, &seen);
     pawl_lock *lock = must_take(a, "wiped"), *other = NULL;
     assert_non_null(strstr(seen.remark, "tokens begin at the clock"));
     int64_t token = pawl_token(lock);
     must_release(lock);
     int64_t start = clock_now_ns();
     server_restart(&three[1]);
-    await_seeded(1, a);
+    await_seeded(1, b); /* the delay is the longest TTL, not that of this client */
     assert_non_null(strstr(seen.remark, "had lost its memory, and votes again in 5 s"));
     server_kill(&three[0], SIGSTOP); /* one votes, one waits, one is away */
     int said = take(b, "wiped", 0, &other);
@@ -56,8 +57,9 @@ static void test_wiped_instance_is_seeded(void **state) {
 static void test_hold_outlives_a_seeding(void **state) {
     (void)state;
     struct seen seen = {0};
-    pawl_client *a = client_of(url, 8000, observe, &seen), *b = client_of(url, 8000, NULL, NULL);
+    pawl_client *a = patient_client(8000, observe, &seen), *b = client_of(url, 8000, NULL, NULL);
     pawl_lock *held = must_take(a, "held"), *other = NULL;
+    await_key_everywhere("pawl:held");
     server_restart(&three[1]);
     await_seeded(1, b);
     int64_t start = clock_now_ns();
@@ -89,7 +91,7 @@ static void test_majority_lost(void **state) {
     must_release(lock);
     pawl_close(a);
     for (int i = 0; i < 2; i++) server_restart(&three[i]);
-    a = client_new();
+    a = patient_client(10000, NULL, NULL);
     assert_int_equal(take(a, "many", 0, &lock), PAWL_EUNSAFE);
     assert_int_equal(pawl_init(a, 5000, &error), PAWL_EUNSAFE);
     assert_int_equal(pawl_tokens_advance(a, token + 1000, 5000, &tokens, &error), PAWL_EUNSAFE);
@@ -107,12 +109,14 @@ static void test_majority_lost(void **state) {
         free(server_redis(three[i].port, "SAVE"));
         server_restart(&three[i]);
     }
-    a = client_new();
+    a = patient_client(10000, NULL, NULL);
     assert_int_equal(take(a, "many", 0, &lock), PAWL_EUNSAFE);
     says("was restarted");
     pawl_close(a);
-    snprintf(durable, sizeof durable, "%s?durable=yes", url);
+    snprintf(durable, sizeof durable, "%s?durable=yes&timeout=2000", url);
     a = client_of(durable, 10000, NULL, NULL);
+    assert_int_equal(take(a, "restarted", 0, &lock), PAWL_OK); /* without any delay */
+    must_release(lock);
     lock = must_take(a, "many");
     assert_true(pawl_token(lock) > token);
     must_release(lock);
@@ -128,7 +132,7 @@ static void test_promoted_in_place(void **state) {
     must_release(must_take(a, "place"));
     free(server_redis(three[2].port, "REPLICAOF 127.0.0.1 1"));
     free(server_redis(three[2].port, "REPLICAOF NO ONE"));
-    b = client_of(url, 5000, observe, &seen);
+    b = patient_client(5000, observe, &seen);
     must_release(must_take(b, "place"));
     assert_non_null(strstr(seen.remark, "had lost its memory, and votes again in 5 s"));
     pawl_close(b);
@@ -165,8 +169,9 @@ static void test_far_one_is_seeded(void **state) {
     proxy_delay(ways[2], PROXY_TO_CLIENT, 120);
     for (int i = 0; i < 100; i++) must_release(must_take(a, "far")); /* it is known to be slow */
     free(server_redis(three[2].port, "FLUSHALL"));
-    for (int64_t start = clock_now_ns(); !is_seeded(2) && ms_since(start) < 15000;) must_release(must_take(a, "far"));
-    if (!is_seeded(2)) fail_msg("not within 15 s");
+    for (int64_t start = clock_now_ns(); !is_seeded(2) && ms_since(start) < latency_limit_ms(15000);)
+        must_release(must_take(a, "far"));
+    assert_true(is_seeded(2));
     pawl_close(a);
 }
 
@@ -183,7 +188,7 @@ static void test_lost_one_hangs(void **state) {
         must_release(must_take(b, "hangs"));
         poll(NULL, 0, 50);
     }
-    assert_true(ms_since(start) < 4000);
+    assert_elapsed_ms(ms_since(start), 0, 4000);
     server_kill(&three[1], SIGCONT);
     pawl_close(b);
     pawl_close(a);
@@ -196,7 +201,7 @@ static void test_promoted_is_not_durable(void **state) {
     pawl_lock *held, *other = NULL;
     char with[300], *stand = NULL;
     server_start_redis(&fourth, NULL);
-    pawl_client *a = client_of(url, 20000, NULL, NULL);
+    pawl_client *a = client_of(url, 600000, NULL, NULL);
     must_release(must_take(a, "acct"));
     free(server_redis(fourth.port, "REPLICAOF 127.0.0.1 %d", three[2].port));
     int64_t end_ns = clock_after_ms(clock_now_ns(), 30000);
@@ -204,19 +209,17 @@ static void test_promoted_is_not_durable(void **state) {
         free(stand);
         stand = server_redis(fourth.port, "INFO replication");
     } while (stand && !strstr(stand, "master_link_status:up") && clock_now_ns() < end_ns);
+    assert_true(stand && strstr(stand, "master_link_status:up"));
     free(stand);
     free(server_redis(fourth.port, "REPLICAOF NO ONE")); /* what comes now it lacks */
     proxy_cut(ways[1], true);
     held = must_take(a, "acct");
-    int64_t token = pawl_token(held), start = clock_now_ns();
     server_kill(&three[2], SIGKILL);
     snprintf(with, sizeof with, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?durable=yes", three[0].port,
              three[1].port, fourth.port);
-    pawl_client *b = client_of(with, 20000, NULL, NULL);
-    int said = take(b, "acct", 5000, &other);
-    if (ms_since(start) < 20000 && said == PAWL_OK)
-        fail_msg("two holders, with %lld and %lld", (long long)token, (long long)pawl_token(other));
-    if (!said) must_release(other);
+    pawl_client *b = client_of(with, 600000, NULL, NULL);
+    assert_int_not_equal(take(b, "acct", 3000, &other), PAWL_OK);
+    assert_int_equal(pawl_check(held), PAWL_OK);
     pawl_close(b);
     pawl_close(a);
     server_stop(&fourth);
@@ -232,11 +235,16 @@ static void test_all_empty(void **state) {
     must_release(lock);
     pawl_close(a);
     for (int i = 0; i < N; i++) free(server_redis(three[i].port, "FLUSHALL"));
+    int64_t clock_us = clock_wall_us();
     b = client_of(url, 2000, observe, &seen);
     lock = must_take(b, "all");
     assert_true(pawl_token(lock) > token); /* the clock has gone on */
+    assert_in_range(pawl_token(lock), clock_us, clock_wall_us() + 2000000);
     must_release(lock);
     assert_non_null(strstr(seen.remark, "tokens begin at the clock"));
+    seen.remark[0] = 0;
+    must_release(must_take(b, "all"));
+    assert_null(strstr(seen.remark, "tokens begin at the clock")); /* reported once */
     pawl_close(b);
 }
 
@@ -310,6 +318,9 @@ static void test_floor_ends_the_wait(void **state) {
     }
     assert_int_equal(take(a, "day", 0, &lock), PAWL_EUNREACHABLE);
     says("pawl init --floor");
+    pawl_tokens tokens = PAWL_TOKENS_INIT;
+    pawl_tokens_advance(a, token + 1000, 5000, &tokens, &error);
+    assert_int_equal(take(a, "day", 0, &lock), PAWL_EUNREACHABLE); /* advancing does not end it */
     must_go_on_above(a, token);
     lock = must_take(a, "day");
     assert_true(pawl_token(lock) > token);
@@ -360,6 +371,11 @@ static void must_not_know(pawl_client *client, const char *name) {
     int n = 0, said = pawl_inspect(client, name, 5000, count_entry, &n, &error);
     if (said != PAWL_EUNREACHABLE) fail_msg("%s: said %d, and %d records", name ? name : "all", said, n);
     assert_int_equal(n, 0);
+
+    char command[400];
+    snprintf(command, sizeof command, "\"$PAWL_BIN\" %s -u '%s' %s >/dev/null 2>&1",
+             name ? "who" : "ls", url, name ? name : "");
+    assert_int_equal(system(command), 120 << 8);
 }
 
 /* Held at two; one of them is emptied: it may be called held or not known, but never free. */

@@ -45,6 +45,22 @@ pawl_client *client_of(const char *text, int64_t ttl_ms, pawl_observer *observer
 
 pawl_client *client_new(void) { return client_of(url, 10000, NULL, NULL); }
 
+pawl_client *patient_client(int64_t ttl_ms, pawl_observer *observer, void *data) {
+    char patient_url[300];
+    snprintf(patient_url, sizeof patient_url, "%s?timeout=2000", url);
+    return client_of(patient_url, ttl_ms, observer, data);
+}
+
+void await_key_everywhere(const char *key) {
+    int64_t start_ns = clock_now_ns();
+    for (int i = 0; i < N; i++) {
+        while (server_redis_int(three[i].port, "EXISTS %s", key) != 1) {
+            if (ms_since(start_ns) > 30000) fail_msg("%s did not reach instance %d", key, i);
+            poll(NULL, 0, 5);
+        }
+    }
+}
+
 int take(pawl_client *client, const char *name, int64_t wait_ms, pawl_lock **ret) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     options.wait_ms = wait_ms;

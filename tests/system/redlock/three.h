@@ -17,6 +17,9 @@ int three_start(void **state);
 int three_stop(void **state);
 pawl_client *client_of(const char *text, int64_t ttl_ms, pawl_observer *observer, void *data);
 pawl_client *client_new(void); /* a ttl of 10 s */
+/* Waits 2 s for a slow instance, so that its locks reach all instances on a busy machine too. */
+pawl_client *patient_client(int64_t ttl_ms, pawl_observer *observer, void *data);
+void await_key_everywhere(const char *key);
 int take(pawl_client *client, const char *name, int64_t wait_ms, pawl_lock **ret);
 pawl_lock *must_take(pawl_client *client, const char *name);
 void must_release(pawl_lock *lock);

@@ -4,6 +4,7 @@
 #include "clock.h"
 #include "ran.h"
 #include "three.h"
+#include "timing.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -89,9 +90,9 @@ static void test_hung_handshake(void **state) {
         proxy_freeze(way[hung], true);
         pawl_client *c = client_with("127.0.0.1", true, true, "");
         int64_t start_ns = ran_ns();
-        if (pawl_connect(c, 10000, &error)) fail_msg("%s", error.text);
+        if (pawl_connect(c, 60000, &error)) fail_msg("%s", error.text);
         int64_t ms = (ran_ns() - start_ns) / NS_PER_MS;
-        if (ms >= 1000) fail_msg("instance %d hung: %lld ms to connect", hung, (long long)ms);
+        assert_elapsed_ms(ms, 0, 1000);
         must_release(must_take(c, "hung"));
         proxy_freeze(way[hung], false);
         int64_t end_ns = clock_after_ms(clock_now_ns(), 30000); /* and it takes part again */

@@ -20,8 +20,10 @@ static pawl_guard *guard;
 static pawl_error error = PAWL_ERROR_INIT;
 
 static void url_of(char ret[300], const int ports[N]) {
-    snprintf(ret, 300, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", ports[A], ports[B],
-             ports[C], ports[D], ports[E]);
+    snprintf(ret, 300,
+             "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d"
+             "?timeout=2000",
+             ports[A], ports[B], ports[C], ports[D], ports[E]);
 }
 
 static int start(void **state) {
@@ -161,13 +163,15 @@ static void test_one_clock_ahead(void **state) {
     skew_set(&servers[C], 0);
 }
 
+static bool has_parted_key(void *instance) { return !gone(*(int *)instance, "pawl:parted"); }
+
 /* The holder keeps A, B and C; D and E are cut off until its lock has ended there, and come back. */
 static void test_partition_heals(void **state) {
     (void)state;
-    pawl_client *holder = client_new(far, 1000), *other = client_new(straight, 1000);
+    pawl_client *holder = client_new(far, 4000), *other = client_new(straight, 4000);
     pawl_lock *lock, *next = NULL;
     assert_int_equal(try_it(holder, "parted", &lock), PAWL_OK);
-    for (int i = A; i < N; i++) assert_false(gone(i, "pawl:parted"));
+    for (int i = A; i < N; i++) assert_true(server_until(has_parted_key, &i, 10000));
     refuse(D, E, true);
     await_gone(D, "pawl:parted");
     await_gone(E, "pawl:parted");
@@ -195,7 +199,7 @@ static void test_paused_holder(void **state) {
     probe_ready(&two, "%s", straight);
     probe_name(&one, "paused");
     probe_name(&two, "paused");
-    one.claim.ttl_ms = 300;
+    one.claim.ttl_ms = 1500;
     assert_int_equal(probe_take(&one, false), BK_YES);
     for (int i = A; i < N; i++) await_gone(i, "pawl:paused");
     assert_int_equal(probe_take(&two, false), BK_YES);
