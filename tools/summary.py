@@ -1,11 +1,14 @@
 #!/usr/bin/python3
-"""summary.py LOG STATUS OUT LABEL: counts the test cases of one `meson test` run.
+"""summary.py LOG STATUS OUT LABEL [GUARANTEES]: counts the test cases of one `meson test` run.
 
 LOG is meson's testlog.json, STATUS what meson returned. Prints the output of every test that failed, then one line; writes
 "N passed, N failed[, N skipped]" to OUT. A test program that speaks TAP counts by its cases, any other one as one case; a
 program that died, timed out or ran fewer cases than planned counts one failure more. Fails if something failed, nothing
 ran, or, under CI=true, a whole program was skipped (its server was missing: CI must have it), unless it says that it
-wants PAWL_TEST_FULL. What skip() of cmocka 1.1 prints, "not ok 1 # SKIP", is a skip, whatever meson makes of it.
+wants PAWL_TEST_FULL or PAWL_TEST_BENCH.
+
+GUARANTEES is given after a complete run. Every test that it cites must have passed; under CI=true
+a cited test that did not is a failure.
 """
 import json
 import os
@@ -14,6 +17,7 @@ import sys
 
 CASE = re.compile(r"^(not )?ok\b(.*)$")
 PLAN = re.compile(r"^1\.\.(\d+)")
+CITATION = re.compile(r"\[`([^`]+)`\]\(([^)]*tests/[^)]+)\)")
 LINES = 300
 
 
@@ -34,8 +38,6 @@ def count(test):
         else:
             passed += 1
     result = test["result"]
-    if result == "FAIL" and skipped and not failed and test.get("returncode") == 0:
-        result = "OK"
     if planned is None:
         passed = failed = skipped = 0
     if result == "SKIP" and not failed and not passed:
@@ -57,6 +59,50 @@ def show(test):
         print("\n".join(lines))
 
 
+def sources_by_executable(log):
+    """Maps each built file to its sources, using meson's description of the build directory."""
+    path = os.path.join(os.path.dirname(log), "..", "meson-info", "intro-targets.json")
+    if not os.path.exists(path):
+        return {}
+    with open(path, encoding="utf-8") as file:
+        targets = json.load(file)
+    return {
+        os.path.realpath(target["filename"][0]):
+            [source for part in target["target_sources"] for source in part.get("sources", [])]
+        for target in targets
+    }
+
+
+def programs_by_source(tests, log):
+    """Maps each source file or script to the test programs that ran it."""
+    build_dir = os.path.dirname(os.path.dirname(log))
+    sources = sources_by_executable(log)
+    programs = {}
+    for test in tests:
+        for argument in test.get("command") or []:
+            path = os.path.realpath(os.path.join(build_dir, argument))
+            for source in sources.get(path, [path]):
+                programs.setdefault(os.path.realpath(source), []).append(test)
+    return programs
+
+
+def unproven_citations(guarantees, programs):
+    """Yields the tests that the document cites and that did not pass."""
+    with open(guarantees, encoding="utf-8") as file:
+        sections = file.read().split("\n## ")
+    for section in sections:
+        heading = section.partition("\n")[0].rstrip(":")
+        for name, target in sorted(set(CITATION.findall(section))):
+            source = os.path.realpath(os.path.join(os.path.dirname(guarantees), target))
+            candidates = programs.get(source, [])
+            # A contract test runs once per backend. Only the backend of this section counts.
+            for_backend = [test for test in candidates if test["name"].endswith(f"-{heading}")]
+            passed = re.compile(rf"^ok \d+ (- )?{re.escape(name)}$", re.M)
+            outputs = [test.get("stdout") or "" for test in for_backend or candidates]
+            if not any(map(passed.search, outputs)):
+                yield f"{heading}: {name} ({target})"
+
+
 def main():
     log, status, out, label = sys.argv[1], int(sys.argv[2]), sys.argv[3], sys.argv[4]
     tests = []
@@ -65,7 +111,6 @@ def main():
             tests = [json.loads(line) for line in file if line.strip()]
     total = [0, 0, 0]
     whole = []
-    explained = 0  # programs that failed for meson, and not for us
     seconds = 0.0
     for test in tests:
         got = count(test)
@@ -75,11 +120,10 @@ def main():
             show(test)
         if got[2] and not got[0] and not got[1] and not re.search("PAWL_TEST_(FULL|BENCH)", test.get("stdout") or ""):
             whole.append(test["name"])
-        explained += test["result"] == "FAIL" and not got[1]
     passed, failed, skipped = total
     if status in (124, 137):
         print(f"\n{label}: stopped, the run took too long")
-    if status and not failed and status != explained:
+    if status and not failed:
         failed += 1
         print(f"\n{label}: meson test returned {status} without a failing test")
     if whole:
@@ -87,6 +131,10 @@ def main():
         if os.environ.get("CI") == "true":
             failed += len(whole)
             print(f"{label}: under CI=true that is a failure")
+    for guarantees in sys.argv[5:]:
+        for citation in unproven_citations(guarantees, programs_by_source(tests, log)):
+            print(f"{label}: cited in {guarantees}, but did not pass: {citation}")
+            failed += os.environ.get("CI") == "true"
     if not passed and not failed:
         failed = 1
         print(f"\n{label}: nothing ran")

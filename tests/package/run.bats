@@ -109,9 +109,9 @@ stubs() { # UID
 
 # --- the count that CI reads ---
 
-summary() { # TESTLOG STATUS
+summary() { # TESTLOG STATUS [GUARANTEES]
     printf '%s' "$1" >"$BATS_TEST_TMPDIR/log"
-    python3 "$SOURCE/tools/summary.py" "$BATS_TEST_TMPDIR/log" "$2" "$BATS_TEST_TMPDIR/line" label >"$BATS_TEST_TMPDIR/shown"
+    python3 "$SOURCE/tools/summary.py" "$BATS_TEST_TMPDIR/log" "$2" "$BATS_TEST_TMPDIR/line" label "${@:3}" >"$BATS_TEST_TMPDIR/shown"
 }
 entry() { # NAME RESULT STDOUT
     printf '{"name": "%s", "stdout": "%s", "result": "%s", "duration": 1.0, "returncode": 0}\n' "$1" "$3" "$2"
@@ -157,8 +157,23 @@ entry() { # NAME RESULT STDOUT
     [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 0 failed, 1 skipped" ]
 }
 
-@test "summary: skip() of cmocka is a skip, not a failure" {
-    summary "$(entry a FAIL '1..2\nok 1\nnot ok 2 # SKIP x\n')" 1
-    [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 0 failed, 1 skipped" ]
-    run -1 summary "$(entry a FAIL '1..2\nok 1\nnot ok 2 # SKIP x\n')" 2
+@test "tap.sh: a cmocka skip becomes a TAP skip; failures and the exit status are kept" {
+    run -3 "$SOURCE/tools/tap.sh" sh -c 'echo "not ok 1 # SKIP x"; echo "not ok 2 - y"; exit 3'
+    [ "$output" = $'ok 1 - x # SKIP\nnot ok 2 - y' ]
+}
+
+@test "summary: in CI a cited test must pass, in the cited file and on the cited backend" {
+    export CI=true
+    cd "$BATS_TEST_TMPDIR"
+    log=$({ entry contract-redis OK '1..1\nok 1 - x\n'; entry contract-etcd OK '1..2\nok 1 - x # SKIP\nok 2 - y\n'; } |
+        jq -c --arg script "$PWD/tests/a.py" '.command = [$script]')
+    cite() { printf '\n## %s:\n[`%s`](tests/%s)\n' "$@" >guarantees.md; }
+
+    cite redis x a.py
+    run -0 summary "$log" 0 guarantees.md
+    for unproven in "etcd x a.py" "redis y a.py" "redis x b.py"; do
+        cite $unproven
+        run -1 summary "$log" 0 guarantees.md
+        grep -q 'did not pass' shown
+    done
 }
