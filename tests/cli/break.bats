@@ -75,7 +75,8 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
 }
 
 @test "break on etcd and PostgreSQL: free at once, the holder ends, the next token is higher" {
-    for url in ${PAWL_TEST_ETCD:+"$PAWL_TEST_ETCD"} ${PAWL_TEST_POSTGRESQL:+"$PAWL_TEST_POSTGRESQL"}; do
+    for url in "${PAWL_TEST_ETCD:-}" "${PAWL_TEST_POSTGRESQL:-}"; do
+        [ -n "$url" ] || skip "needs etcd and PostgreSQL"
         [[ $url != postgresql* ]] || pawl init -q "$url"
         rm -f up
         start -u "$url" stuck sh -c 'echo $PAWL_TOKEN >token; touch up; exec sleep 600'

@@ -84,5 +84,5 @@ shift_clock() { perl -e 'print pack("q", $ARGV[0])' "$1" | dd of=offset conv=not
     [ ! -e ran ]
     touch go
     wait "${holders[@]}"
-    ! grep LOST said?
+    ! grep LOST said? || return 1
 }

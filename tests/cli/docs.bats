@@ -21,6 +21,7 @@ verbs() { pawl --help | sed -n 's/^  pawl \([a-z]*\).*/\1/p'; }
 
 @test "every option that --help names is in the man page of the verb, or in pawl(1)" {
     for verb in run hold release who ls watch break doctor init token version; do
+        [ -n "$(helped $verb)" ]
         while IFS= read -r option; do
             { documented "$(pages $verb)"; documented pawl.1; } | grep -qxe "$option" ||
                 { echo "$verb: $option is in no page" && return 1; }
@@ -76,7 +77,9 @@ EOF
 
 @test "every verb is in pawl(1)" {
     n=0
-    for verb in $(verbs); do
+    verbs=$(verbs)
+    [ -n "$verbs" ]
+    for verb in $verbs; do
         grep -qE "(^\.It Ic |, )$verb\>" "$top/man/pawl.1" || { echo "$verb is not in pawl(1)" && return 1; }
         n=$((n + 1))
     done
@@ -121,7 +124,9 @@ codes_in() { grep -oE '\<1[12][0-9]\>(\+|\\)?' | grep -v '128' | sort -u | tr '\
 
 @test "pawl.conf(5) has each key, and no other" {
     sed -n '/^\.Sh KEYS/,/^\.Sh EX/s/^\.It Cm //p' "$top/man/pawl.conf.5" | tr -d ' ' | tr ',' '\n' | sort >"$BATS_TEST_TMPDIR/documented"
-    for key in $(cat "$BATS_TEST_TMPDIR/documented"); do
+    keys=$(cat "$BATS_TEST_TMPDIR/documented")
+    [ -n "$keys" ]
+    for key in $keys; do
         printf '[p]\n%s = x\n' "$key" >"$PAWL_CONFIG"
         chmod 600 "$PAWL_CONFIG"
         run --separate-stderr pawl who -u "file:$BATS_TEST_TMPDIR" n
@@ -188,7 +193,9 @@ complete_bash() { # WORD...: what bash offers for the last
     for verb in run hold release who ls watch break doctor init token version; do
         diff <(helped $verb | grep -v '^-c$') <(complete_bash pawl $verb - | grep -xFf <(helped $verb)) ||
             { echo "$verb: not offered" && return 1; }
-        for option in $(complete_bash pawl $verb -); do
+        options=$(complete_bash pawl $verb -)
+        [ -n "$options" ]
+        for option in $options; do
             run --separate-stderr pawl $verb "$option"
             [[ $stderr != *"unknown option"* ]] || { echo "$verb: $stderr" && return 1; }
         done
@@ -203,16 +210,22 @@ complete_bash() { # WORD...: what bash offers for the last
 
 @test "zsh and fish offer the same options" {
     for verb in run hold release who ls watch break doctor init token version; do
-        for option in $(helped $verb | sed -n 's/^--//p'); do
+        options=$(helped $verb | sed -n 's/^--//p')
+        [ -n "$options" ]
+        for option in $options; do
             grep -q -- "--$option\>" "$top/completions/_pawl" || { echo "zsh: --$option" && return 1; }
             grep -qE -- "-l $option( |$)" "$top/completions/pawl.fish" || { echo "fish: --$option" && return 1; }
         done
     done
-    for verb in $(verbs); do
+    verbs=$(verbs)
+    [ -n "$verbs" ]
+    for verb in $verbs; do
         grep -q "^        '$verb:" "$top/completions/_pawl"
         grep -q -- "-a $verb -d" "$top/completions/pawl.fish"
     done
-    for option in $(grep ^complete "$top/completions/pawl.fish" | grep -o -- '-l [a-z-]*' | cut -c4- | sort -u); do
+    options=$(grep ^complete "$top/completions/pawl.fish" | grep -o -- '-l [a-z-]*' | cut -c4- | sort -u)
+    [ -n "$options" ]
+    for option in $options; do
         grep -q -- "--$option\>" "$top/completions/_pawl" || { echo "fish alone: --$option" && return 1; }
     done
 }

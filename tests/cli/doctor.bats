@@ -141,7 +141,8 @@ EOF
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: yes" ]]
     # What the first write would make is not made by doctor.
     for seal in dir:later sqlite:later.db#r; do run -0 pawl doctor --for correctness --seal "$seal"; done
-    [ ! -e later ] && [ ! -e later.db ]
+    [ ! -e later ]
+    [ ! -e later.db ]
     run --separate-stderr -125 pawl doctor --acl --guarantees
     in_stderr "not both"
     slow_way "$PAWL_TEST_REDIS_PORT" 400

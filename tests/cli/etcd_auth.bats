@@ -64,7 +64,7 @@ has() { [ "$(count "$1" "$2")" -ge "$3" ]; } # TEXT FILE TIMES
         handle=
         until_ok 60 has free changes "$((i + 1))"
     done
-    ! grep 'etcd says' changes
+    ! grep 'etcd says' changes || return 1
 }
 
 @test "what the role does not have is refused by name" {

@@ -251,7 +251,9 @@ put() {
     sed -n '/^\.Sh SYN/,/^\.Sh DESC/s/^\.Fn \(pawl_guard_[a-z_]*\).*/\1/p' "$top/man/libpawl-guard.3" | sort -u >documented
     [ "$(wc -l <declared)" -gt 10 ]
     diff declared documented
-    for code in $(grep -o 'PAWL_G[A-Z]*,\|PAWL_GNOTOKEN\|PAWL_RULE_[A-Z]*' "$top/include/pawl_guard.h" | tr -d , | sort -u); do
+    codes=$(grep -o 'PAWL_G[A-Z]*,\|PAWL_GNOTOKEN\|PAWL_RULE_[A-Z]*' "$top/include/pawl_guard.h" | tr -d , | sort -u)
+    [ -n "$codes" ]
+    for code in $codes; do
         grep -q "$code" "$top/man/libpawl-guard.3" || [ "$code" = PAWL_RULE_DEFAULT ] || { echo "$code" && return 1; }
     done
 }

@@ -159,7 +159,8 @@ setup() {
     page=$BATS_TEST_DIRNAME/../../docs/redis.md
     rights=$(sed -n 's/^    ACL SETUSER app on >PASSWORD //p' "$page")
     more=$(sed -n 's/^Guards need `\([^`]*\)`.*/\1/p' "$page")
-    [ -n "$rights" ] && [ -n "$more" ]
+    [ -n "$rights" ]
+    [ -n "$more" ]
     # shellcheck disable=SC2086
     redis-cli -p "$PAWL_TEST_REDIS_PORT" ACL SETUSER guardian on ">pw" $rights $more
     url=redis://guardian:pw@127.0.0.1:$PAWL_TEST_REDIS_PORT

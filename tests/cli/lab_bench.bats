@@ -58,7 +58,8 @@ END
     run --separate-stderr -125 lab bench --seconds 0.02 --tries 1 --scenario 1000 --report /nowhere/page.html
     in_stderr "/nowhere/page.html"
     run --separate-stderr -125 lab bench --seconds 0.02 --tries 1 --scenario 1000 --report "$page" -u "redis://app:secret@127.0.0.1:1"
-    [[ $output != *secret* ]] && ! grep secret "$page"
+    [[ $output != *secret* ]]
+    ! grep secret "$page" || return 1
 }
 
 @test "many: every lock is held, and costs less than a kilobyte" {

@@ -17,7 +17,7 @@ judge() {
     command -v redis-server >/dev/null || skip "no redis-server"
     SECONDS=0
     run --separate-stderr -0 lab run --quick --json --save story --report page.html
-    [ -z "${PAWL_TEST_FULL:-}" ] || [ "$SECONDS" -lt 60 ]
+    [ -z "${PAWL_TEST_BENCH:-}" ] || [ "$SECONDS" -lt 60 ]
     judge "$output"
     [ "$(jq -s 'map(select(.variant == "plain" and .verdict == "broke")) | length' <<<"$output")" = 7 ]
     [ "$(jq -s 'map(select(.variant == "guarded" and .verdict == "held")) | length' <<<"$output")" = 7 ]
@@ -35,11 +35,13 @@ judge() {
 
 @test "all scenarios" {
     [ -n "${PAWL_TEST_FULL:-}" ] || skip "PAWL_TEST_FULL=1"
-    for name in $(lab list | awk '{ print $1 }'); do
+    names=$(lab list | awk '{ print $1 }')
+    [ -n "$names" ]
+    for name in $names; do
         SECONDS=0
         run --separate-stderr lab run --json "$name"
         [ "$status" = 0 ] || jq -se 'all(.verdict == "skipped")' <<<"$output"
-        [ "$SECONDS" -lt 40 ]
+        [ -z "${PAWL_TEST_BENCH:-}" ] || [ "$SECONDS" -lt 40 ]
         judge "$output"
     done
 }
@@ -119,7 +121,9 @@ interrupted() {
 @test "the man page has every option" {
     page=$BATS_TEST_DIRNAME/../../man/pawl-lab.1
     for verb in list run report torture up; do
-        for option in $(lab $verb --help | grep -oE '^  --?[a-z-]*|, --[a-z-]*' | tr -d ' ,'); do
+        options=$(lab $verb --help | grep -oE '^  --?[a-z-]*|, --[a-z-]*' | tr -d ' ,')
+        [ -n "$options" ]
+        for option in $options; do
             grep -qE "^\.It Fl (. , )?${option#-}\b|^\.It Fl ${option#-} ,| , ${option#-} " "$page" || { echo "$verb: $option is not in the page" && return 1; }
         done
     done
@@ -138,7 +142,7 @@ interrupted() {
     lab torture --backend etcd --minutes 5 --seed 5 --schedule >three
     [ "$(wc -l <one)" -gt 100 ]
     cmp one two
-    ! cmp -s one three
+    ! cmp -s one three || return 1
 }
 
 @test "torture: promises are kept, and what is planted is caught" {
@@ -184,7 +188,9 @@ interrupted() {
     docs=$BATS_TEST_DIRNAME/../../docs
     lab list --markdown >words
     diff words <(sed -n '/^## /,$p' "$docs/FAILURES.md" | sed '1i\\')
-    for name in $(lab list | awk '{ print $1 }'); do
+    names=$(lab list | awk '{ print $1 }')
+    [ -n "$names" ]
+    for name in $names; do
         python3 -c 'import sys, xml.dom.minidom as m; m.parse(sys.argv[1])' "$docs/failures/$name.svg"
     done
 }

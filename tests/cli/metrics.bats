@@ -33,7 +33,7 @@ holder() { # NAME: until the test is over
     now=$(date +%s) end=$(of pawl_run_last_end_timestamp_seconds job) success=$(of pawl_run_last_success_timestamp_seconds job)
     [ $((now - ${end%.*})) -lt 60 ]
     [[ "$success" < "$end" ]]
-    ! grep -F 'job:1' metrics/*
+    ! grep -F 'job:1' metrics/* || return 1
 }
 
 @test "a loss and a stale write are counted" {
@@ -129,7 +129,7 @@ need_promtool() { command -v promtool >/dev/null || skip "no promtool here"; }
     run comm -23 asked known
     echo "$output"
     [ -z "$output" ]
-    command -v promtool >/dev/null || return 0
+    need_promtool
     jq '{groups: [{name: "d", rules: [.panels[].targets[].expr | gsub("[$]__rate_interval"; "5m") | {record: "x", expr: .}] |
         to_entries | map(.value.record = "x\(.key)" | .value)}]}' "$ops/grafana.json" >dashboard.yml
     promtool check rules dashboard.yml

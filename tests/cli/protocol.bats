@@ -23,6 +23,7 @@ vectors() {
         in_output "$file"
         [[ $'\n'$output$'\n' == *$'\n'"$file"$'\n'* ]]
     done < <(vectors names)
+    [ -s block ]
     printf -v long '%0300d' 0
     pawl run "$long" -- true
     [ -f "${PAWL_URL#file:}/${long:0:128}%-$(printf %s "$long" | sha256sum | cut -d' ' -f1)" ]
@@ -34,6 +35,7 @@ vectors() {
         run -0 pawl run -u "$PAWL_TEST_REDIS" "$name" -- redis-cli -p "$PAWL_TEST_REDIS_PORT" GET "$key"
         [[ $output =~ ^[0-9]{16}:[0-9a-f]{48}[0-9]{13}host=.*pid=[0-9]+ ]]
     done < <(vectors names)
+    [ -s block ]
     last=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" GET pawl:%n)
     [[ $last =~ ^[0-9a-f]{40}\ [0-9a-f]{40}\ [0-9]{16}\ -?[0-9]+$ ]]
     [[ $(redis-cli -p "$PAWL_TEST_REDIS_PORT" GET "pawl:%n:${last%% *}") =~ ^[0-9]{16}$ ]]
@@ -62,7 +64,10 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
         at_quorum '^86[0-9]{6}$' PTTL "pawl:%c:${key#pawl:}"
         pawl release "$handle"
     done < <(vectors names)
-    for port in $(ports); do
+    [ -s block ]
+    ports=$(ports)
+    [ -n "$ports" ]
+    for port in $ports; do
         meta=$(five "$port" GET pawl:%r)
         [[ $meta =~ ^[0-9]{16}\ [0-9]{16}\ [0-9]{16}\.[0-9a-f]{16}\ [0-9a-f]{40}\ [0-9a-f]{40}\ [0-9]{16}\ [0-9]{8}\ [0-9]{8}\ [0-9]{13}\ 0{13}$ ]]
         [ "${#meta}" = 212 ]
@@ -77,7 +82,9 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
     at_quorum '^[0-9]{5,6}$' PTTL pawl:%l:line
     at_quorum '^[0-9]{16}:[0-9a-f]{48}' GET pawl:line
     value=${said:17:48}
-    for port in $(ports); do
+    ports=$(ports)
+    [ -n "$ports" ]
+    for port in $ports; do
         redis-cli -p "$port" PSUBSCRIBE 'pawl:%w:*' >"heard-$port" 3>&- &
         listeners+=($!)
         until_ok 60 grep -q psubscribe "heard-$port"
@@ -118,6 +125,7 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
         want=${want//$n:$V1/$n:$V1*($wall)}
         [[ $reply == $want ]] || { echo "$arguments: $reply, not $answer ($want)" && return 1; }
     done < <(vectors redlock)
+    [ -s block ]
 }
 
 @test "names: etcd" {
@@ -127,6 +135,7 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
         run -0 pawl run -u "$PAWL_TEST_ETCD" "$name" -- etcdctl --endpoints "127.0.0.1:$PAWL_TEST_ETCD_PORT" get --prefix --keys-only "$prefix"
         [[ ${lines[0]} == "$prefix"* && ${lines[0]#"$prefix"} =~ ^[0-9a-f]+-[0-9a-f]+$ ]]
     done < <(vectors names)
+    [ -s block ]
     [[ $(etcdctl --endpoints "127.0.0.1:$PAWL_TEST_ETCD_PORT" get --print-value-only /pawl/%token) =~ ^[0-9]+\ [0-9]+\ [0-9]+\ [0-9]+$ ]]
 }
 
@@ -141,6 +150,7 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
             FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1"
         [ "$output" = "$wide" ]
     done < <(vectors postgresql)
+    [ -s block ]
 }
 
 @test "guards: Redis' script" {
@@ -151,6 +161,7 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
         reply=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/redis/guard.lua" pawl:%g:v pawl:%g , "${words[@]}" </dev/null | head -1)
         [ "$reply" = "$answer" ] || { echo "$arguments: $reply, not $answer" && return 1; }
     done < <(vectors guard.lua)
+    [ -s block ]
 }
 
 @test "guards: pawl.guard in SQL" {
@@ -160,6 +171,7 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
         reply=$(psql -qAtX -v VERBOSITY=sqlstate "$PAWL_TEST_POSTGRESQL" -c "SELECT pawl.guard($arguments)" 2>&1) || true
         [[ $reply == "$answer" || $reply == *" $answer" ]] || { echo "$arguments: $reply, not $answer" && return 1; }
     done < <(vectors pawl.guard)
+    [ -s block ]
 }
 
 @test "guards: the record as a file" {

@@ -288,7 +288,8 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     until_ok 20 grep -q 'n: waiting 2 s, .*held by .* (pid [0-9]*' stderr
     let_go
     wait
-    [ -e told ] && [ ! -s silent ]
+    [ -e told ]
+    [ ! -s silent ]
 }
 
 @test "a holder that is killed while it waits: 125, and nothing runs" {

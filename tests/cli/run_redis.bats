@@ -29,16 +29,13 @@ ends() { # CODE
 }
 LOOP='while :; do read -rt 0.02 <> <(:); done'
 
-deleted() {
-    rm -f up told r
-    start -t 6s --receipt r n bash -c "trap 'date +%s%N >told; exit 0' TERM; touch up; $LOOP" || return # the grace is 2 s
+@test "a deleted key: TERM within a renewal interval, 122, and one line that says so" {
+    start -t 12s --receipt r n bash -c "trap 'date +%s%N >told; exit 0' TERM; touch up; $LOOP"
     redis DEL pawl:n
     began=$(now_ms)
-    ends 122 || return
-    [ $(($(cat told) / 1000000 - began)) -lt 4000 ]
-}
-@test "a deleted key: TERM within a renewal interval, 122, and one line that says so" {
-    deleted || deleted || deleted # where nothing stands still meanwhile
+    ends 122
+    # The next renewal is due within 4 s. Expiry alone would send TERM after almost 10 s.
+    [ $(($(cat told) / 1000000 - began)) -lt 8000 ]
     [ "$(grep -vc 'timers of this machine' stderr)" = 1 ] # which may be said of a slow one
     grep -q 'pawl: n: LOST after .*got TERM at' stderr
     jq -e '.outcome == "lost" and .exit == 122 and (.reason | length > 0) and (.token | length > 0)' r
@@ -61,25 +58,25 @@ deleted() {
     [ "$(redis GET pawl:n)" = somebody ]
 }
 
-# Times between processes, as they are where nothing stands still between two of them.
-falls_silent() {
+@test "a service that falls silent: TERM at grace before the end, dead before anybody else could have it" {
     server=$(server_pid)
-    rm -f up told last
-    start -t 2s --grace 300ms n bash -c "trap 'date +%s%N >told' TERM; touch up; while :; do date +%s%N >>last; read -rt 0.02 <> <(:); done"
+    start -t 6s --grace 2s n bash -c "trap 'date +%s%N >told' TERM; touch up
+        while :; do date +%s%N >>last; read -rt 0.02 <> <(:); done"
     kill -STOP "$server"
     stopped=$(now_ms)
-    ends 122 || return
+    ends 122 || { kill -CONT "$server" && return 1; }
     ended=$(now_ms)
     kill -CONT "$server"
-    grep -q 'LOST after' stderr || return
-    # the command ignored TERM, and was killed some grace later
-    told=$(($(grep -E '^[0-9]{19}$' told) / 1000000)) last=$(($(grep -E '^[0-9]{19}$' last | tail -1) / 1000000))
-    echo "after the stop: last act $((last - stopped)) ms, end $((ended - stopped)) ms; the last act $((last - told)) ms after TERM"
-    [ $((ended - stopped)) -le 4000 ] && [ $((last - stopped)) -lt 2000 ] && # the last renewal came before the stop
-        [ $((last - told)) -ge 150 ] && [ $((last - told)) -le 450 ]
-}
-@test "a service that falls silent: TERM at grace before the end, dead before anybody else could have it" {
-    falls_silent || falls_silent || falls_silent
+    grep -q 'LOST after' stderr
+
+    # The command ignores TERM. It gets its grace period and is killed before the lease can expire.
+    told=$(($(grep -E '^[0-9]{19}$' told) / 1000000))
+    last=$(($(grep -E '^[0-9]{19}$' last | tail -1) / 1000000))
+    echo "after the stop: TERM at $((told - stopped)) ms, last write at $((last - stopped)) ms"
+    [ $((last - stopped)) -lt 6000 ]
+    [ $((last - told)) -ge 500 ]
+    [ $((last - told)) -le 3000 ]
+    [ -z "${PAWL_TEST_BENCH:-}" ] || [ $((ended - stopped)) -le 8000 ]
 }
 
 @test "--on-lost kill: no TERM" {
@@ -219,7 +216,7 @@ falls_silent() {
     touch go
     ends 0
     grep -q 'the process that renews was stopped for .* ms, with a ttl of 6000 ms' stderr
-    ! grep 'timers of this machine' stderr
+    ! grep 'timers of this machine' stderr || return 1
 }
 
 @test "renewals that come late are warned of" {

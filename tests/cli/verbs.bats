@@ -127,7 +127,9 @@ setup() { pawl_setup; }
     man=${BATS_TEST_DIRNAME}/../../man/pawl.1
     [[ $(grep -A1 -- '^\.It Fl -json$' "$man" | tail -1) =~ ^".Pq Ic "(.*)$ ]]
     named=$(tr -d ' ' <<<"${BASH_REMATCH[1]}" | tr , '\n' | sort)
-    for verb in $(pawl --help | sed -n 's/^  pawl \([a-z]*\).*/\1/p' | sort -u); do
+    verbs=$(pawl --help | sed -n 's/^  pawl \([a-z]*\).*/\1/p' | sort -u)
+    [ -n "$verbs" ]
+    for verb in $verbs; do
         [ "$verb" != guard ] || { echo guard; continue; } # it has verbs of its own
         pawl "$verb" --json --zebra 2>&1 | grep -q 'unknown option --json' || echo "$verb"
     done | grep -v '^help$' | sort -u >"$BATS_TEST_TMPDIR/have"

@@ -49,7 +49,7 @@ at_once() { # N COMMAND...: each with its number as the last word, into out1 ...
     at_once 6 pay
     [ "$(cat out?)" = charged ]
     [ "$(sql -c 'SELECT count(*) FROM payment')" = 1 ]
-    [ -n "${PAWL_TEST_REDIS:-}" ] || return 0
+    [ -n "${PAWL_TEST_REDIS:-}" ] || skip "the rest needs Redis"
     # both hold "the" lock: it was removed under the first
     export -f sql
     both() {

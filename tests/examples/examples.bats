@@ -133,7 +133,7 @@ with_failing_reads() {
 
 @test "go: each row is migrated once" {
     command -v go >/dev/null || skip "no go"
-    GOCACHE=$BATS_TEST_TMPDIR/cache GOFLAGS=-mod=mod GO111MODULE=off go build -o migration "$examples/migration.go" || skip "go does not build"
+    GOCACHE=$BATS_TEST_TMPDIR/cache GOFLAGS=-mod=mod GO111MODULE=off go build -o migration "$examples/migration.go"
     for i in 1 2 3; do ./migration "$LOCKS" "dir:$PWD/rows" 1 20 >"out$i" 3>&- & done
     wait
     [ "$(cat out? | sort | uniq -d)" = "" ]

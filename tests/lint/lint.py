@@ -197,8 +197,54 @@ def findings_are_planted(root):
         yield f"tests plant {name}, which doctor does not tell"
 
 
+def c_tests_do_not_return(root):
+    """a cmocka test that stops early calls skip(); a return would report success"""
+    for path in files(root, ("tests",), (".c", ".h")):
+        text = code_only(read(root, path))
+        test = r"^static void \w+\(void \*\*\w+\) \{\n.*?^\}"
+        macro = r"^#define(?:[^\n]*\\\n)*[^\n]*"
+        for body in re.finditer(f"{test}|{macro}", text, flags=re.M | re.S):
+            for found in re.finditer(r"\breturn(;|$)", body.group(0)):
+                number = text.count("\n", 0, body.start() + found.start()) + 1
+                yield f"{path}:{number}: return in a test: use skip() or skip_unless()"
+
+
+def bats_statements(text):
+    """Yields (line number, statement) for the @test blocks, without quoted text and comments."""
+    opaque = (r"(?<!<)<<-?'?(\w+)'?.*?^\s*\1$|(?<!\S)#[^\n]*|\\.|'[^']*'|\[\[ .*? \]\]"
+              r'|"(?:\\.|\$\([^()]*\)|[^"\\])*"')
+    for test in re.finditer(r"^@test [^\n]*[^}\n]\n(.*?)^\}$", text, flags=re.M | re.S):
+        # A carriage return stands for a line break inside a statement.
+        body = re.sub(opaque, lambda found: "_" + "\r" * found.group(0).count("\n"), test.group(1),
+                      flags=re.M | re.S)
+        body = re.sub(r"(&&|\|)( _)?\n(?=        )", "\\1\r", body)
+        number = text.count("\n", 0, test.start(1)) + 1
+        for line in body.split("\n"):
+            for statement in line.split(";"):
+                yield number, re.sub(r"^\s*((do|then|else) )?", "", statement)
+            number += 1 + line.count("\r")
+
+
+def bats_checks_can_fail(root):
+    """every check in a bats test can fail the test"""
+    mistakes = (
+        (r"! (?!.*\|\|)", "bash ignores the status of `! cmd`: add `|| return 1`"),
+        (r"(\[|_|test|grep|jq|cmp|diff) (?!.*\|\|).*&& (?!return|break|continue|skip)",
+         "bash ignores a failure before &&: write one check per line"),
+        (r".*\breturn 0", "an early return reports success: use skip"),
+        (r"for \w+ in \$\((?!seq)", "the list may be empty: assign it and check it first"),
+        (r"(\w+) \|\| \1\b", "a failed check must not be retried"),
+    )
+    for path in files(root, ("tests",), (".bats",)):
+        for number, statement in bats_statements(read(root, path)):
+            for pattern, advice in mistakes:
+                if re.match(pattern, statement):
+                    yield f"{path}:{number}: {advice}"
+
+
 RULES = (clocks, silent_library, short_functions, no_sleeps_in_tests, headers_stand_alone, nothing_unfinished,
-         links_lead_somewhere, named_tests_exist, rows_name_a_test, every_test_is_registered, findings_are_planted)
+         links_lead_somewhere, named_tests_exist, rows_name_a_test, every_test_is_registered, findings_are_planted,
+         c_tests_do_not_return, bats_checks_can_fail)
 
 PLANTED = (  # rule, file, text
     (clocks, "src/a.c", "int64_t f(void) { return time(NULL); }\n"),
@@ -213,6 +259,13 @@ PLANTED = (  # rule, file, text
     (short_functions, "lab/a.c", "int f(int a,\n      int b) {\n" + "    g();\n" * 79 + "}\n"),
     (no_sleeps_in_tests, "tests/a.c", "    usleep(1000);\n"),
     (no_sleeps_in_tests, "tests/a.bats", "    sleep 1\n"),
+    (c_tests_do_not_return, "tests/a.c", "static void t(void **state) {\n    if (x) return;\n}\n"),
+    (c_tests_do_not_return, "tests/a.c", "#define FULL_ONLY() \\\n    if (!full) return\n"),
+    (bats_checks_can_fail, "tests/a.bats", "@test x {\n    ! grep a b\n}\n"),
+    (bats_checks_can_fail, "tests/a.bats", "@test x {\n    [ -e a ] && [ -e b ]\n}\n"),
+    (bats_checks_can_fail, "tests/a.bats", "@test x {\n    command -v a || return 0\n}\n"),
+    (bats_checks_can_fail, "tests/a.bats", "@test x {\n    for a in $(b); do c; done\n}\n"),
+    (bats_checks_can_fail, "tests/a.bats", "@test x {\n    check || check\n}\n"),
     (headers_stand_alone, "src/a.h", "int64_t f(void);\n"),
     (headers_stand_alone, "include/a.h", "struct a { int class; };\nint f(struct a *new);\n"),
     (nothing_unfinished, "src/a.c", "/* TODO: the rest */\n"),

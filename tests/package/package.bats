@@ -22,14 +22,14 @@ setup_file() {
 
 @test "install: modules lie in pawl/ beside the library, and the installed library finds them" {
     for module in "$BUILD"/src/*/pawl-*.so; do
-        [ -e "$module" ] || continue
+        [ -e "$module" ] || skip "this build has no modules"
         [ -f "$LIB/pawl/$(basename "$module")" ]
     done
     run "$PREFIX/bin/pawl" version
     echo "$output"
     [ "$status" = 0 ]
     for module in "$LIB"/pawl/pawl-*.so; do
-        [ -e "$module" ] || continue
+        [ -e "$module" ] || skip "this build has no modules"
         name=${module##*/pawl-}
         case $name in guard*) continue ;; esac
         [[ " $output " == *" ${name%.so}"[\ \;,]* ]]
@@ -55,7 +55,7 @@ EOF
     run bash -c 'nm -D --defined-only "$LIB/libpawl.so.0" | awk "\$2 != \"A\" { print \$3 }"'
     echo "$output"
     [ -n "$output" ]
-    ! grep -v '^pawl_[a-z_]*@@LIBPAWL_0$' <<<"$output"
+    ! grep -v '^pawl_[a-z_]*@@LIBPAWL_0$' <<<"$output" || return 1
 }
 
 # Usage: symbols LIBRARY HEADER...
@@ -89,7 +89,7 @@ EOF
     cc ${CFLAGS:-} -std=c11 -Wall -Wextra -Wpedantic -Werror -o "$BATS_TEST_TMPDIR/p" "$BATS_TEST_TMPDIR/p.c" \
         $(pkg-config --cflags --libs libpawl-postgres) $(env -u PKG_CONFIG_SYSROOT_DIR pkg-config --cflags --libs libpq)
     "$BATS_TEST_TMPDIR/p"
-    command -v c++ || return 0
+    command -v c++ || skip "the rest needs a C++ compiler"
     # shellcheck disable=SC2046
     c++ ${CFLAGS:-} -Wall -Wextra -Werror -x c++ -o "$BATS_TEST_TMPDIR/pp" "$BATS_TEST_TMPDIR/p.c" -x none \
         $(pkg-config --cflags --libs libpawl-postgres) $(env -u PKG_CONFIG_SYSROOT_DIR pkg-config --cflags --libs libpq)
@@ -98,7 +98,7 @@ EOF
 
 @test "symbols: a module exports its table and its contract number only" {
     for module in "$LIB"/pawl/pawl-*.so; do
-        [ -e "$module" ] || continue
+        [ -e "$module" ] || skip "this build has no modules"
         run bash -c "nm -D --defined-only '$module' | awk '{ print \$3 }' | grep -v '^\(__odr_asan\.\)\?pawl_[a-z_]*$'"
         echo "$module: $output"
         [ -z "$output" ]
@@ -109,7 +109,7 @@ EOF
     run ldd "$PREFIX/bin/pawl"
     echo "$output"
     [[ "$output" == *libpawl.so.0* ]]
-    ! grep -E 'libpq|hiredis|libssl|libcrypto|nghttp2|protobuf|sqlite|jansson|not found' <<<"$output"
+    ! grep -E 'libpq|hiredis|libssl|libcrypto|nghttp2|protobuf|sqlite|jansson|not found' <<<"$output" || return 1
 }
 
 @test "soname: libpawl.so.0" {
