@@ -69,7 +69,7 @@ interrupted() {
     wait $pid && status=0 || status=$?
     [ "$status" = 130 ]
     [ ! -e "$dir" ]
-    ! kill -0 "$server" 2>/dev/null
+    ! kill -0 "$server" 2>/dev/null || return 1
     [ -z "$(grep -la "$dir" /proc/[0-9]*/cmdline 2>/dev/null || true)" ]
 }
 
