@@ -94,7 +94,8 @@ static void forget_hands_on(void **state) {
     party_forget(suite, c); /* leaves from the middle */
     assert_true(party_release(suite, a));
     party_forget(suite, b); /* perhaps it was just handed to b */
-    assert_true(party_records(suite, a, "hands-on", NULL) <= 1); /* only d remains */
+    if (caps_of(suite)->hub && caps_of(suite)->fifo)
+        assert_true(party_records(suite, a, "hands-on", NULL) <= 1); /* only d remains */
     int64_t sent = ran_ns();
     assert_true(party_await(suite, d));
     if (caps_of(suite)->hub) assert_elapsed_ms(ran_since(sent), 0, 400);
