@@ -15,7 +15,7 @@ documented() { # PAGE: its options, one a line: -u --url ...
         sed 's/^\.Fl //; s/^\.Pq //' | tr ',' '\n' | sed -n 's/^ *\(Fl \)\{0,1\}\(-[a-z][a-z-]*\|[a-zA-Z]\)\( .*\)\{0,1\}$/-\2/p' | sort -u
 }
 helped() { # VERB: the options that its --help names
-    pawl "$1" --help | grep '^ *-' | grep -oE -- '(^|[ ,])--?[a-zA-Z][a-z-]*' | tr -d ' ,' | sort -u
+    pawl "$1" --help | sed -n '/^ *-/p; 1s/[][]/ /gp' | grep -oE -- '(^|[ ,])--?[a-zA-Z][a-z-]*' | tr -d ' ,' | sort -u
 }
 verbs() { pawl --help | sed -n 's/^  pawl \([a-z]*\).*/\1/p'; }
 

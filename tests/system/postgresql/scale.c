@@ -198,6 +198,12 @@ static bool all_wait(void *data) {
     return advisory(server.port, false) == CLIENTS * WAITERS;
 }
 
+/* The server can list a closed connection for a moment, so this is polled. */
+static bool within_connection_limit(void *unused) {
+    (void)unused;
+    return connections() <= CLIENTS * (WAITERS + 8) + 1; /* 1: the blocker */
+}
+
 static void test_a_crowd_of_waiting_threads(void **state) {
     (void)state;
     pawl_client *blocker = client_of(server.url, 0), *clients[CLIENTS];
@@ -223,7 +229,7 @@ static void test_a_crowd_of_waiting_threads(void **state) {
     assert_true(server_until(all_wait, NULL, 30000));
     int64_t used = connections();
     print_message("# %d threads wait in %lld connections\n", n, (long long)used);
-    assert_in_range(used, 1, CLIENTS * (WAITERS + 8) + 1); /* 1: the blocker */
+    assert_true(server_until(within_connection_limit, NULL, 10000));
     for (int i = 0; i < NAMES; i++) let_go(held[i]);
     for (int i = 0; i < n; i++) {
         pthread_join(threads[i].id, NULL);
