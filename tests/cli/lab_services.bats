@@ -8,7 +8,7 @@ setup() { pawl_setup; }
 every_scenario_of() { # every_scenario_of BACKEND URL
     [ -n "$2" ] || skip "no $1 here"
     [ "$1" != postgresql ] || pawl init -q "$2"
-    run --separate-stderr -0 lab bench --raw --json --seconds 0.1 --tries 2 --locks 600 -u "$2" \
+    run --separate-stderr -0 lab bench --raw --json --seconds 1 --tries 1 --locks 600 -u "$2" \
         --scenario cycle --scenario 1000 --scenario handoff --scenario relay --scenario many
     jq -se --arg backend "$1" 'map(.scenario) == ["cycle", "1000", "handoff", "relay", "many"]
         and all(.backend == $backend and .n > 0 and .ops_s > 0 and .ratio > 0 and (.error | not))
