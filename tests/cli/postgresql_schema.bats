@@ -293,7 +293,9 @@ refuses() { # TEXT ARGUMENT...
         pawl init "$owner"
         pawl guard seal "$owner" r --lock l --token 2
         run -121 pawl guard seal "$owner" r --lock l --token 1
-        for table in $(sql "$owner" "SELECT tablename FROM pg_tables WHERE schemaname = 'pawl'"); do
+        tables=$(sql "$owner" "SELECT tablename FROM pg_tables WHERE schemaname = 'pawl'")
+        [ -n "$tables" ]
+        for table in $tables; do
             sql "$owner" "DELETE FROM pawl.$table"
         done
     done
