@@ -339,13 +339,18 @@ static int guard_install(int argc, char **argv) {
 }
 
 static int guard_reset(int argc, char **argv) {
-    const char *to = NULL, *why = NULL, *by = NULL;
-    const struct option_row rows[] = {{"to", OPT_TEXT, &to}, {"why", OPT_TEXT, &why}, {"by", OPT_TEXT, &by}, {0}};
+    const char *to = NULL, *why = NULL, *by = NULL, *lock = NULL;
+    const struct option_row rows[] = {{"to", OPT_TEXT, &to},
+                                      {"why", OPT_TEXT, &why},
+                                      {"by", OPT_TEXT, &by},
+                                      {"lock", OPT_TEXT, &lock},
+                                      {0}};
     const struct verb verb = {
         .name = "guard reset",
-        .usage = "pawl guard reset URL RESOURCE --to N --why TEXT [--by WHO]\n\n"
-                 "Sets the stored token to N, after the tokens of a service were lost for good. Data, lock and\n"
+        .usage = "pawl guard reset URL RESOURCE --to N --why TEXT [--lock NAME] [--by WHO]\n\n"
+                 "Sets the stored token to N, after the tokens of a service were lost for good. Data and\n"
                  "rule stay. The record keeps the reset and its reason; pawl guard audit lists them.\n\n"
+                 "  --lock NAME   also bind the resource to this lock (default: keep its lock)\n\n"
                  "Exit: 0 done; 1 no such record; 120 unreachable or denied; 124 other writers kept it busy;\n"
                  "125 failed.\n",
         .rows = rows,
@@ -363,7 +368,7 @@ static int guard_reset(int argc, char **argv) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_guard *guard;
     if ((code = open_guard(argv[1], argv[2], &guard))) return code;
-    code = pawl_guard_reset(guard, argv[2], (int64_t)number, by, why, &error);
+    code = pawl_guard_rebind(guard, argv[2], lock, (int64_t)number, by, why, &error);
     code = code == PAWL_GNORECORD ? complain(1, argv[2], "%s", error.text) : answer(code, argv[2], &error);
     pawl_guard_close(guard);
     return code;

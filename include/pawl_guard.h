@@ -114,6 +114,10 @@ void pawl_guard_free(pawl_guard_record *record); /* NULL is allowed */
  * The record keeps the reset with `by` and `why`, 1 to 255 bytes each. */
 int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_t to, const char *by, const char *why,
                      pawl_error *error);
+/* Like pawl_guard_reset, and in the same step binds the resource to `lock` (1 to 512 bytes of
+ * UTF-8; NULL keeps the current lock). Returns PAWL_GNORECORD if the resource does not exist. */
+int pawl_guard_rebind(pawl_guard *guard, const char *resource, const char *lock, int64_t to,
+                      const char *by, const char *why, pawl_error *error);
 
 const char *pawl_guard_rule_name(int rule); /* "ge"; NULL: no such rule */
 void pawl_guard_options_init(pawl_guard_options *options, size_t size);

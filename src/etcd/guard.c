@@ -219,7 +219,7 @@ static int decide(const struct seen *seen, const struct guard_ask *q, struct gua
     *ret = (struct guard_found){.mark = seen->head.mark, .set_rule = seen->set_rule, .now_us = clock_wall_us()};
     if (q->intent == GUARD_RESET) {
         if (!seen->mod_revision) return PAWL_GNORECORD;
-        guard_reset_mark(ret, q->claim.token, q->by, q->why, mark, entry);
+        guard_reset_mark(ret, q, mark, entry);
         return PAWL_OK;
     }
     int code = guard_judge(ret, &q->claim, q->intent, mark);

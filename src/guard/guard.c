@@ -329,16 +329,19 @@ static void no_record(const pawl_guard *guard, const char *resource, pawl_error 
               resource);
 }
 
-static int do_reset(pawl_guard *guard, const struct guard_step *step, int64_t to, const char *by, const char *why,
-                    pawl_error *error) {
+static int apply_reset(pawl_guard *guard, const struct guard_step *step,
+                       const struct guard_ask *request, pawl_error *error) {
     struct guard_found found = {0};
-    struct guard_mark mark;
-    pawl_guard_reset_entry entry;
+    if (guard->kind->ask) return guard->kind->ask(guard->store, step, request, &found, error);
+
     int code = guard->kind->begin(guard->store, step, &found, error);
     if (code) return code;
+
     if (found.mark.rule == PAWL_RULE_DEFAULT) code = PAWL_GNORECORD;
     else {
-        guard_reset_mark(&found, to, by, why, &mark, &entry);
+        struct guard_mark mark;
+        pawl_guard_reset_entry entry;
+        guard_reset_mark(&found, request, &mark, &entry);
         struct guard_change change = {&mark, NULL, 0, &entry};
         code = guard->kind->commit(guard->store, &change, error);
     }
@@ -346,16 +349,15 @@ static int do_reset(pawl_guard *guard, const struct guard_step *step, int64_t to
     return code;
 }
 
-static int ask_reset(pawl_guard *guard, const struct guard_step *step, int64_t to, const char *by, const char *why,
-                     pawl_error *error) {
-    struct guard_ask question = {.intent = GUARD_RESET, .claim = {.lock = "", .token = to}, .by = by, .why = why};
-    struct guard_found found = {0};
-    return guard->kind->ask(guard->store, step, &question, &found, error);
+PAWL_EXPORT int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_t to,
+                                 const char *by, const char *why, pawl_error *error) {
+    return pawl_guard_rebind(guard, resource, NULL, to, by, why, error);
 }
 
-PAWL_EXPORT int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_t to, const char *by, const char *why,
-                                 pawl_error *error) {
+PAWL_EXPORT int pawl_guard_rebind(pawl_guard *guard, const char *resource, const char *lock,
+                                  int64_t to, const char *by, const char *why, pawl_error *error) {
     int code = check_name(guard, "resource", resource, error);
+    if (!code && lock) code = check_name(guard, "lock", lock, error);
     if (code) return code;
     if (to < 1 || (uint64_t)to > TOKEN_MAX)
         return error_set(error, PAWL_EINVALID, guard->shown, "a token is 1 to %" PRIu64 ", not %" PRId64, TOKEN_MAX,
@@ -366,8 +368,11 @@ PAWL_EXPORT int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_
                          GUARD_BY_MAX);
     if ((code = check_process(guard, error))) return code;
     struct guard_step step = step_of(guard, resource);
-    code = guard->kind->ask ? ask_reset(guard, &step, to, by ? by : guard->by, why, error)
-                            : do_reset(guard, &step, to, by ? by : guard->by, why, error);
+    struct guard_ask request = {.intent = GUARD_RESET,
+                                .claim = {.lock = lock ? lock : "", .token = to},
+                                .by = by ? by : guard->by,
+                                .why = why};
+    code = apply_reset(guard, &step, &request, error);
     if (code == PAWL_GNORECORD) no_record(guard, resource, error);
     return code;
 }

@@ -56,7 +56,7 @@ struct guard_claim {
 };
 struct guard_ask {
     enum guard_intent intent;
-    struct guard_claim claim; /* of a reset: the token only */
+    struct guard_claim claim; /* of a reset: the token, and the new lock or "" */
     const char *by, *why;     /* why: of a reset */
     const void *data;         /* of a write */
     size_t length;
@@ -100,7 +100,7 @@ int guard_rule_by_name(const char *name);
  * seq does not go with it. */
 int guard_judge(const struct guard_found *found, const struct guard_claim *claim, enum guard_intent intent,
                 struct guard_mark *ret);
-/* What a mark becomes by a reset, and the entry to keep, which refers to by and why. */
-void guard_reset_mark(const struct guard_found *found, int64_t to, const char *by, const char *why,
+/* Computes the mark after a reset, and the audit entry, which points into the request. */
+void guard_reset_mark(const struct guard_found *found, const struct guard_ask *request,
                       struct guard_mark *ret, pawl_guard_reset_entry *ret_entry);
 #endif

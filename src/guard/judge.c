@@ -46,14 +46,18 @@ int guard_judge(const struct guard_found *found, const struct guard_claim *claim
     return PAWL_OK;
 }
 
-void guard_reset_mark(const struct guard_found *found, int64_t to, const char *by, const char *why,
+void guard_reset_mark(const struct guard_found *found, const struct guard_ask *request,
                       struct guard_mark *ret, pawl_guard_reset_entry *ret_entry) {
-    *ret_entry = (pawl_guard_reset_entry){by, why, (int64_t)found->mark.token, to, found->now_us / 1000};
+    const struct guard_claim *claim = &request->claim;
+    *ret_entry = (pawl_guard_reset_entry){request->by, request->why, (int64_t)found->mark.token,
+                                          claim->token, found->now_us / 1000};
+
     *ret = found->mark;
-    ret->token = (uint64_t)to;
+    if (*claim->lock) snprintf(ret->lock, sizeof ret->lock, "%s", claim->lock);
+    ret->token = (uint64_t)claim->token;
     ret->seq = 0;
     ret->used = false;
     ret->at_us = found->now_us;
     *ret->service = 0;
-    snprintf(ret->by, sizeof ret->by, "%s", by);
+    snprintf(ret->by, sizeof ret->by, "%s", request->by);
 }

@@ -1,6 +1,6 @@
 -- Rule: one step of a guard (docs/FENCING.md): judges as guard_judge (src/guard/judge.c) does, and writes if it is in order.
 -- KEYS record set [data]   ARGV verb lock token seq rule by service jump, then of a put the data, or, with KEYS data of any
--- type, a command and its arguments without the key; of a reset (token: to) the reason.
+-- type, a command and its arguments without the key; of a reset (token: to; lock: the new one, or '') the reason.
 -- verb: put seal reset. rule: '' whatever the resource has. seq: 0 none. service: '' unknown. jump: 1 accept it.
 -- Numbers are decimal texts and compared as such, so no digit is lost. Returns OK (or what the command answered); else
 -- {word, now, lock, token, seq, rule, used, written, by, at, service}: word is stale wrong-lock damaged no-token rule seq
@@ -30,7 +30,8 @@ end
 local function above(a, b) return #a > #b or (#a == #b and a > b) end
 if VERB == 'reset' then
   if not token then return no('no-record') end
-  redis.call('HSET', R, 'token', TOKEN, 'seq', '0', 'used', '0', 'by', BY, 'at', now, 'service', '',
+  local lock = LOCK ~= '' and LOCK or m[1]
+  redis.call('HSET', R, 'lock', lock, 'token', TOKEN, 'seq', '0', 'used', '0', 'by', BY, 'at', now, 'service', '',
     'reset:' .. redis.call('HINCRBY', R, 'resets', 1), now .. ' ' .. token .. ' ' .. TOKEN .. '\n' .. ARGV[9] .. '\n' .. BY)
   return redis.status_reply('OK')
 end
@@ -38,6 +39,7 @@ if TOKEN == '' or TOKEN == '0' then return no('no-token') end
 if token and m[1] ~= LOCK then return no('wrong-lock') end
 if token and RULE ~= '' and RULE ~= rule then return no('rule') end
 if not token then rule = RULE ~= '' and RULE or redis.call('GET', KEYS[2]) or 'ge' end
+if not token and rule ~= 'ge' and rule ~= 'gt' and rule ~= 'seq' then return no('rule') end
 local counts = rule == 'seq' and VERB == 'put'
 if counts == (SEQ == '0') or not string.find(SEQ, '^%d+$') then return no('seq') end
 if not string.find(TOKEN, '^[1-9]%d*$') or above(TOKEN, '9007199254740991') then return no('damaged') end

@@ -176,6 +176,20 @@ static void test_reset_is_kept(void **data) {
     assert_int_equal(pawl_guard_reset(guard, "r", 5, NULL, "", &error), PAWL_EINVALID);
 }
 
+static void test_rebind_moves_a_resource_to_another_lock(void **data) {
+    (void)data;
+    pawl_guard_write wrong = of("r", 100);
+    wrong.lock = "other";
+    assert_int_equal(pawl_guard_put(guard, &wrong, "data", 4, &error), PAWL_OK);
+    assert_int_equal(pawl_guard_rebind(guard, "r", "", 50, NULL, "typo", &error), PAWL_EINVALID);
+    assert_int_equal(pawl_guard_rebind(guard, "r", "acct", 50, NULL, "typo", &error), PAWL_OK);
+
+    is("r", 50, "data");
+    assert_int_equal(pawl_guard_put(guard, &wrong, "x", 1, &error), PAWL_GWRONGLOCK);
+    assert_int_equal(put("r", 49, "x"), PAWL_GSTALE);
+    assert_int_equal(put("r", 50, "new"), PAWL_OK);
+}
+
 static void test_rules(void **data) {
     (void)data;
     pawl_guard_write write = of("once", 7);
@@ -478,6 +492,7 @@ int main(int argc, char **argv) {
                                  T(test_last_digit),
                                  T(test_seal_stops_the_old_holder_before_the_new_one_writes),
                                  T(test_reset_is_kept),
+                                 T(test_rebind_moves_a_resource_to_another_lock),
                                  T(test_rules),
                                  T(test_install),
                                  T(test_names_and_data),

@@ -48,7 +48,8 @@ static int reference(struct mirror *m, const struct chosen *c) {
     if (c->intent == GUARD_RESET) {
         if (w->token < 1 || w->token > INT64_C(9007199254740991)) return PAWL_EINVALID;
         if (!m->mark.rule) return PAWL_GNORECORD;
-        guard_reset_mark(&found, w->token, w->by ? w->by : "me", "why", &m->mark, &entry);
+        struct guard_ask request = {.claim = {"", w->token}, .by = w->by ? w->by : "me", .why = "why"};
+        guard_reset_mark(&found, &request, &m->mark, &entry);
         m->resets++;
         return PAWL_OK;
     }
