@@ -122,6 +122,20 @@ setup() {
     [[ $stderr == *"while is KEY@REVISION"* ]]
 }
 
+@test "postgresql: run --seal fences a protected table, and reset --lock repairs a row" {
+    local url=$PAWL_TEST_POSTGRESQL
+    local holder="SET pawl.lock = 'ledger'; SET pawl.token = 7"
+    psql -qX "$url" -c "CREATE TABLE ledger (id int PRIMARY KEY)"
+    pawl guard install "$url" --protect ledger
+
+    pawl guard seal "$url" ledger:1 --lock mistake --token 900
+    pawl guard reset "$url" ledger:1 --lock ledger --to 1 --why "wrong lock"
+    psql -qX "$url" -c "$holder; INSERT INTO ledger VALUES (1)"
+
+    run -1 pawl run -u "$url" --seal "$url" ledger -- psql -qX "$url" -c "$holder; DELETE FROM ledger"
+    [[ $output == *"stale token 7"* ]]
+}
+
 @test "postgresql: a protected table" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     sql() { psql -qAtX -v ON_ERROR_STOP=1 -h 127.0.0.1 -p "$PAWL_TEST_POSTGRESQL_PORT" -U postgres postgres "$@"; }

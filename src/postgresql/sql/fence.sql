@@ -25,14 +25,13 @@ CREATE TABLE IF NOT EXISTS pawl.fence_secret (
 INSERT INTO pawl.fence_secret (secret) VALUES (concat(random(), random(), clock_timestamp()))
   ON CONFLICT DO NOTHING;
 
--- The second half of a registration's key; the first is 1885435750. Token 0 stands for any token,
--- and the empty name for any lock.
-CREATE OR REPLACE FUNCTION pawl.fence_key(secret text, xid bigint, lock text, token bigint)
-RETURNS integer LANGUAGE plpgsql STABLE AS $$
-BEGIN
-  RETURN hashtext(encode(sha256(convert_to(
-    concat_ws(' ', secret, xid & 4294967295, token, lock), getdatabaseencoding())), 'hex'));
-END $$;
+-- Identifies a transaction's writes under a lock; the empty name stands for all locks. The advisory
+-- keys are (1885435750, hashtext(tag)) and (1885435750, hashtext(tag || token)).
+CREATE OR REPLACE FUNCTION pawl.fence_tag(secret text, xid bigint, lock text) RETURNS text
+LANGUAGE sql STABLE AS $$
+  SELECT encode(sha256(convert_to(
+    concat_ws(' ', secret, xid & 4294967295, lock), getdatabaseencoding())), 'hex')
+$$;
 
 -- Returns whether the lock has a fence. Fails with 40001 if the transaction's snapshot is too old
 -- to show it: ON CONFLICT finds rows outside the snapshot. The inserts are always rolled back.
@@ -56,23 +55,25 @@ LANGUAGE plpgsql AS $$
 DECLARE
   admitted text := current_setting('pawl.admitted', true);
   entry text := format('(%s %s %L)', txid_current(), claimed, lock_name);
-  is_bulk boolean;
+  secret text;
+  tag text;
+  ignored text; -- an assignment is much cheaper than PERFORM
 BEGIN
   IF strpos(admitted, entry) > 0 THEN
     RETURN true;
   END IF;
 
   -- The server's lock table is small. A transaction that writes under dozens of locks registers
-  -- once for all locks.
-  is_bulk := octet_length(admitted) > 600;
-  IF is_bulk THEN
-    PERFORM pg_advisory_xact_lock_shared(1885435750,
-      pawl.fence_key((SELECT s.secret FROM pawl.fence_secret s), txid_current(), '', 0));
+  -- once for all locks, and is no longer cached.
+  SELECT s.secret INTO secret FROM pawl.fence_secret s;
+  IF octet_length(admitted) > 1200 THEN
+    entry := '';
+    tag := pawl.fence_tag(secret, txid_current(), '');
   ELSE
-    PERFORM pg_advisory_xact_lock_shared(1885435750,
-      pawl.fence_key((SELECT s.secret FROM pawl.fence_secret s), txid_current(), lock_name, token))
-      FROM (VALUES (claimed), (0)) registration(token);
+    tag := pawl.fence_tag(secret, txid_current(), lock_name);
+    ignored := pg_advisory_xact_lock_shared(1885435750, hashtext(concat(tag, claimed)));
   END IF;
+  ignored := pg_advisory_xact_lock_shared(1885435750, hashtext(tag));
 
   IF current_setting('transaction_isolation') = 'read committed' OR pawl.fence_probe(lock_name) THEN
     PERFORM FROM pawl.fence f WHERE f.lock = lock_name AND f.token > claimed;
@@ -81,9 +82,7 @@ BEGIN
     END IF;
   END IF;
 
-  IF is_bulk IS NOT TRUE THEN
-    admitted := set_config('pawl.admitted', concat(admitted, entry), true);
-  END IF;
+  ignored := set_config('pawl.admitted', concat(admitted, entry), true);
   RETURN true;
 END $$;
 
@@ -100,10 +99,10 @@ RETURNS TABLE (xid bigint, pid integer) LANGUAGE sql AS $$
        OR (l.locktype = 'advisory' AND l.classid = 1885435750 AND l.objsubid = 2)
     GROUP BY l.virtualtransaction)
   SELECT id, t.pid
-  FROM open_transaction t, unnest(t.xids) id
+  FROM open_transaction t, unnest(t.xids) id, pawl.fence_tag(secret, id, lock_name) tag
   WHERE t.pid IS DISTINCT FROM pg_backend_pid()
-    AND t.keys && ARRAY[pawl.fence_key(secret, id, lock_name, 0), pawl.fence_key(secret, id, '', 0)]
-    AND pawl.fence_key(secret, id, lock_name, own_token) <> ALL (t.keys)
+    AND t.keys && ARRAY[hashtext(tag), hashtext(pawl.fence_tag(secret, id, ''))]
+    AND hashtext(concat(tag, own_token)) <> ALL (t.keys)
 $$;
 
 -- Waits for the transactions of other holders that are open now. The fence must be committed.

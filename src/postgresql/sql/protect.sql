@@ -10,9 +10,14 @@
 -- dumps and restores. The trigger function is named after a hash of it.
 
 -- The tables that pawl's owner has protected. pawl.unprotect keeps the row, and so the names.
+-- The row of a dropped table is dumped as a bare OID, which another cluster may give to another
+-- table. So relation is not unique, and kept names are only reused in the same cluster.
 CREATE TABLE IF NOT EXISTS pawl.protected (
-  relation regclass PRIMARY KEY,
-  naming jsonb NOT NULL
+  relation regclass,
+  naming jsonb NOT NULL,
+  protected_at timestamptz DEFAULT clock_timestamp(),
+  unprotected_in bigint, -- the cluster's system identifier
+  PRIMARY KEY (relation, protected_at)
 );
 
 -- Refuses a trigger that another role has attached. That is possible after a restore without
@@ -342,8 +347,9 @@ BEGIN
     END IF;
     EXECUTE format(on_write, 'pawl_guard', 'AFTER', t.member, 'ROW', function_name,
       quote_literal(naming));
-    INSERT INTO pawl.protected VALUES (t.member, naming)
-      ON CONFLICT (relation) DO UPDATE SET naming = excluded.naming;
+
+    DELETE FROM pawl.protected WHERE relation = t.member;
+    INSERT INTO pawl.protected VALUES (t.member, naming);
   END LOOP;
 END $$;
 
@@ -363,7 +369,7 @@ $$;
 CREATE OR REPLACE FUNCTION pawl.unprotect(target regclass) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  naming jsonb := pawl.naming_of(target);
+  active jsonb := pawl.naming_of(target);
   command text;
 BEGIN
   LOCK pawl.protected IN SHARE ROW EXCLUSIVE MODE;
@@ -373,9 +379,12 @@ BEGIN
       FROM pawl.family(target) f JOIN pg_trigger t ON t.tgrelid = f.member
       WHERE t.tgname IN ('pawl_guard', 'pawl_evaluate', 'pawl_children', 'pawl_truncate')
         AND (t.tgname = 'pawl_truncate' OR NOT f.is_partition)
-        AND coalesce(pawl.naming_of(f.member), naming) IS NOT DISTINCT FROM naming) LOOP
+        AND coalesce(pawl.naming_of(f.member), active) IS NOT DISTINCT FROM active) LOOP
     EXECUTE command;
   END LOOP;
+
+  UPDATE pawl.protected p SET unprotected_in = (pg_control_system()).system_identifier
+    WHERE p.relation = target AND p.naming = active;
 
   -- This also cleans up after tables that were dropped.
   FOR command IN SELECT format('DROP FUNCTION %s', p.oid::regprocedure) FROM pg_proc p
@@ -406,7 +415,8 @@ BEGIN
 
   LOCK pawl.protected IN SHARE ROW EXCLUSIVE MODE;
   active := pawl.naming_of(target);
-  previous := coalesce(active, (SELECT p.naming FROM pawl.protected p WHERE p.relation = target));
+  previous := coalesce(active, (SELECT p.naming FROM pawl.protected p
+    WHERE p.relation = target AND p.unprotected_in = (pg_control_system()).system_identifier));
 
   IF resource = previous->>'expression' THEN
     naming := previous;

@@ -132,7 +132,7 @@ static void test_bulk_writes_use_few_server_locks(void **state) {
     begin_with(writer, 7);
     sql_does(writer, "INSERT INTO a SELECT generate_series(3, 500);"
                      "SELECT pawl.guard('r' || id, 'l' || id, 7) FROM a");
-    assert_in_range(sql_number(admin, "SELECT count(*) FROM pg_locks"), 1, 200);
+    assert_in_range(sql_number(admin, "SELECT count(*) FROM pg_locks"), 1, 300);
     assert_seal_times_out("l500", 8, "open transaction");
 }
 

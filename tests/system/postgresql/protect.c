@@ -44,6 +44,20 @@ static void test_a_replacement_table_takes_over_the_marks(void **state) {
     assert_stale(100, "INSERT INTO a VALUES (1)");
 }
 
+/* A restore into another cluster gives the OIDs of old tables to new ones. */
+static void test_a_reused_oid_does_not_mix_up_tables(void **state) {
+    (void)state;
+    assert_accepted(200, "UPDATE a SET v = 1");
+    sql_does(admin, "CREATE TABLE c (id int PRIMARY KEY);"
+                    "INSERT INTO pawl.protected SELECT 'c', naming FROM pawl.protected;"
+                    "SELECT pawl.protect('c')");
+    assert_accepted(100, "INSERT INTO c VALUES (1)");
+    assert_stale(100, "UPDATE a SET v = 0");
+    assert_int_equal(sql_number(admin, "SELECT count(*) FROM pg_trigger WHERE tgname = 'pawl_guard' "
+                                       "AND tgfoid::regproc::text LIKE '%%\\_' || tgrelid"),
+                     0);
+}
+
 static void test_protecting_again_keeps_the_expression(void **state) {
     (void)state;
     sql_does(admin, "CREATE TABLE e (id int PRIMARY KEY, owner text);"
@@ -174,6 +188,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         FENCED_TEST(test_marks_survive_schema_changes),
         FENCED_TEST(test_a_replacement_table_takes_over_the_marks),
+        FENCED_TEST(test_a_reused_oid_does_not_mix_up_tables),
         FENCED_TEST(test_protecting_again_keeps_the_expression),
         FENCED_TEST(test_names_do_not_depend_on_session_settings),
         FENCED_TEST(test_included_columns_are_not_part_of_the_name),
