@@ -216,7 +216,7 @@ $$;
 CREATE OR REPLACE FUNCTION pawl.new_naming(target regclass, expression text) RETURNS jsonb
 LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  settings jsonb := '{"datestyle": "ISO, YMD", "timezone": "UTC", "intervalstyle": "iso_8601",
+  settings jsonb := '{"datestyle": "ISO, YMD", "timezone": "UTC0", "intervalstyle": "iso_8601",
     "bytea_output": "hex", "extra_float_digits": "1", "lc_monetary": "C",
     "quote_all_identifiers": "off"}';
   expression_settings jsonb := '{"lc_numeric": "C", "lc_time": "C", "xmlbinary": "base64",

@@ -234,7 +234,7 @@ static void test_resource_expression_and_composite_keys(void **state) {
     sql_does(a, "TRUNCATE pawl.guarded; CREATE TABLE pair (a text, b timestamptz, n int, PRIMARY KEY (a, b)); SELECT "
                 "pawl.protect('pair')");
     with(a, "l", 7, "INSERT INTO pair VALUES ('x,y', '2026-01-02 03:04:05+00')");
-    sql_does(a, "SET timezone = 'Asia/Tokyo'; SET datestyle = 'German'");
+    sql_does(a, "SET timezone = 'JST-9'; SET datestyle = 'German'");
     with(a, "l", 7, "UPDATE pair SET n = 1");
     is("SELECT string_agg(resource, ' ' ORDER BY resource) FROM pawl.guarded",
        "t.pair:(\"x,y\",\"2026-01-02 03:04:05+00\")");

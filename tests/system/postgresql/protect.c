@@ -82,7 +82,7 @@ static void test_names_do_not_depend_on_session_settings(void **state) {
                     "SELECT pawl.protect('k'), pawl.protect('e', $$'e:' || e::text$$)");
     assert_accepted(200, "UPDATE e SET at = at; UPDATE k SET at = at");
 
-    sql_does(writer, "SET timezone = 'Asia/Tokyo'; SET datestyle = German; SET search_path = '';"
+    sql_does(writer, "SET timezone = 'JST-9'; SET datestyle = German; SET search_path = '';"
                      "SET intervalstyle = sql_standard; SET extra_float_digits = -5;"
                      "SET bytea_output = escape; SET quote_all_identifiers = on");
     assert_stale(100, "DELETE FROM public.e");
