@@ -79,7 +79,7 @@ setup() {
     [[ $stderr != *secret7* && $stderr == *profile* ]]
     printf '[bank]\nurl = %s\n' "$PAWL_TEST_REDIS" >config
     export PAWL_CONFIG=$PWD/config
-    echo 1 | pawl guard put @bank r --token 1000
+    echo 1 | pawl guard put @bank r --lock audited --token 1000
     [ "$(pawl guard get @bank r)" = 1 ]
 }
 

@@ -306,7 +306,8 @@ BEGIN
     RAISE EXCEPTION 'pawl: % is guarded, and % brought no token: nothing was changed',
       quote_literal(name), writer
       USING ERRCODE = 'PW003', DETAIL = json_build_object('resource', name, 'worker', writer),
-      HINT = 'In the same transaction: SET LOCAL pawl.lock = ''NAME''; SET LOCAL pawl.token = ''N''.';
+      HINT = 'In the same transaction: '
+        'SET LOCAL pawl.lock = ''NAME''; SET LOCAL pawl.token = ''N''.';
   END IF;
   IF current_setting('synchronous_commit') = 'off' THEN
     SET LOCAL synchronous_commit = on;

@@ -136,7 +136,8 @@ DECLARE
 BEGIN
   EXECUTE format('CREATE OR REPLACE FUNCTION %s RETURNS trigger LANGUAGE plpgsql SECURITY %s '
     'SET search_path = pg_catalog, pg_temp %s AS %L', signature, security,
-    (SELECT string_agg(format('SET %I = %L', key, value), ' ') FROM jsonb_each_text(settings)), body);
+    (SELECT string_agg(format('SET %I = %L', key, value), ' ') FROM jsonb_each_text(settings)),
+    body);
   IF is_new THEN
     PERFORM pawl.make_private(signature::regprocedure);
   END IF;
@@ -312,7 +313,8 @@ BEGIN
       SELECT FROM pg_attribute a JOIN pg_type y ON y.oid = a.atttypid
       WHERE a.attrelid = target AND a.attname = naming->'columns'->>0
         AND (y.typtype = 'd' OR y.oid IN (
-          SELECT castsource FROM pg_cast WHERE casttarget = 'text'::regtype AND castfunc <> 0))) THEN
+          SELECT castsource FROM pg_cast
+          WHERE casttarget = 'text'::regtype AND castfunc <> 0))) THEN
     naming := naming || jsonb_build_object('alias', 'protected',
       'expression', format('%L || %I::text', naming->>'prefix', naming->'columns'->>0));
   END IF;
@@ -331,7 +333,8 @@ BEGIN
     IF t.relkind = 'p' THEN
       EXECUTE format('GRANT EXECUTE ON FUNCTION pawl.%I() TO %s', function_name, t.owner);
       IF naming ? 'expression' THEN
-        EXECUTE format('GRANT EXECUTE ON FUNCTION pawl.%s_evaluate() TO %s', function_name, t.owner);
+        EXECUTE format('GRANT EXECUTE ON FUNCTION pawl.%s_evaluate() TO %s',
+          function_name, t.owner);
       END IF;
     END IF;
     CONTINUE WHEN t.is_partition OR pawl.naming_of(t.member) IS NOT NULL;
@@ -421,7 +424,8 @@ BEGIN
   IF resource = previous->>'expression' THEN
     naming := previous;
   ELSIF resource IS NOT NULL THEN
-    naming := jsonb_set(fresh, '{settings}', (fresh->'settings') || coalesce(active->'settings', '{}'));
+    naming := jsonb_set(fresh, '{settings}',
+      (fresh->'settings') || coalesce(active->'settings', '{}'));
   ELSIF active ? 'columns' THEN
     naming := pawl.follow_key(target, active) - 'expression' - 'alias';
   ELSIF active IS NOT NULL THEN

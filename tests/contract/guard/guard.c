@@ -503,7 +503,8 @@ int main(int argc, char **argv) {
                                  T(test_arguments),
                                  T(test_same_answers),
                                  T(test_failed_write_leaves_the_old_record)};
-    if (is_service()) tests[14] = (struct CMUnitTest)T(test_service_away);
+    size_t last = sizeof tests / sizeof *tests - 1;
+    if (is_service()) tests[last] = (struct CMUnitTest)T(test_service_away);
     int failures = cmocka_run_group_tests_name(kind, tests, NULL, NULL);
     end_kind();
     return failures;
