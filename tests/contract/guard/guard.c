@@ -458,7 +458,7 @@ static void test_arguments(void **data) {
     write.rule = 9;
     assert_int_equal(pawl_guard_put(guard, &write, "", 0, NULL), PAWL_EINVALID);
     char unreachable[128];
-    snprintf(unreachable, sizeof unreachable, is_service() ? "%s://127.0.0.1:1/" : "%s:%s/no/such/place", kind, folder);
+    snprintf(unreachable, sizeof unreachable, is_service() ? "%s://127.0.0.1:1" : "%s:%s/no/such/place", kind, folder);
     assert_int_equal(pawl_guard_open(unreachable, NULL, &none, &error), PAWL_OK);
     write = of("r", 1);
     int code = pawl_guard_put(none, &write, "", 0, &error);
