@@ -321,3 +321,32 @@ refuses() { # TEXT ARGUMENT...
     pawl init "$owner"
     /usr/bin/python3 "$BATS_TEST_DIRNAME/fixtures/autocommit.py" "$app"
 }
+
+@test "drawing tokens between guarded writes does not fill the server's lock table" {
+    pawl init "$owner"
+    run -0 sql "$owner" "BEGIN;
+        SELECT count(pawl.guard('r' || i, 'l' || i, pawl.next_token())) FROM generate_series(1, 200) i;
+        SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()"
+    [ "${lines[-1]}" -lt 200 ]
+}
+
+@test "a partitioned table stays protected and writable after a schema-only restore" {
+    pawl init "$owner"
+    sql "$owner" "CREATE TABLE parent (id int PRIMARY KEY) PARTITION BY RANGE (id);
+        CREATE TABLE part PARTITION OF parent DEFAULT; SELECT pawl.protect('parent')"
+    sql "$owner" "TRUNCATE pawl.protected, pawl.meta, pawl.fence_secret" # as after that restore
+    pawl init "$owner"
+
+    sql "$owner" "$(token 200) INSERT INTO parent VALUES (1)"
+    fails_with "stale token" "$owner" "$(token 199) DELETE FROM parent"
+    [[ $output =~ \ [0-9.]+\ s\ ago ]]
+}
+
+@test "a reset works after logical replication has copied the audit log" {
+    pawl init "$owner"
+    pawl guard seal "$owner" r --lock l --token 5
+    sql "$owner" "INSERT INTO pawl.guard_reset VALUES (1, 'r', 1, 9, 5, 'publisher', 'first')"
+
+    pawl guard reset "$owner" r --to 2 --why second
+    [ "$(sql "$owner" "SELECT why FROM pawl.guard_reset ORDER BY id")" = $'first\nsecond' ]
+}

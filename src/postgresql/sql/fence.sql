@@ -48,12 +48,12 @@ EXCEPTION WHEN SQLSTATE 'PW000' THEN
 END $$;
 
 -- Registers the transaction as a writer and returns whether the token passes the lock's fence.
--- The setting pawl.admitted caches the result. A rollback to a savepoint undoes it together with
--- the registration.
+-- The setting pawl.fences_passed caches the result. A rollback to a savepoint undoes it together
+-- with the registration.
 CREATE OR REPLACE FUNCTION pawl.fence_admit(lock_name text, claimed bigint) RETURNS boolean
 LANGUAGE plpgsql AS $$
 DECLARE
-  admitted text := current_setting('pawl.admitted', true);
+  admitted text := current_setting('pawl.fences_passed', true);
   entry text := format('(%s %s %L)', txid_current(), claimed, lock_name);
   secret text;
   tag text;
@@ -82,7 +82,7 @@ BEGIN
     END IF;
   END IF;
 
-  ignored := set_config('pawl.admitted', concat(admitted, entry), true);
+  ignored := set_config('pawl.fences_passed', concat(admitted, entry), true);
   RETURN true;
 END $$;
 

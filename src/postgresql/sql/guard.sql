@@ -15,7 +15,7 @@ CREATE TABLE IF NOT EXISTS pawl.guarded (
 ) WITH (fillfactor = 70);
 
 CREATE TABLE IF NOT EXISTS pawl.guard_reset (
-  id bigserial PRIMARY KEY,
+  id bigint PRIMARY KEY, -- not a sequence, which logical replication would leave behind
   resource text NOT NULL,
   at_us bigint NOT NULL,
   from_token bigint NOT NULL,
@@ -277,9 +277,9 @@ BEGIN
       token, writer, mark.rule);
     hint := 'This rule refuses repeated writes.';
   ELSE
-    message := format('stale token %s from %s; current is %s, %s by %s %s ago',
+    message := format('stale token %s from %s; current is %s, %s by %s %s s ago',
       token, writer, mark.token, CASE WHEN mark.used THEN 'written' ELSE 'sealed' END,
-      mark.writer, round((pawl.clock_us() - mark.at_us) / 1e6, 1) * interval '1 second');
+      mark.writer, round((pawl.clock_us() - mark.at_us) / 1e6, 1));
     IF service <> nullif(mark.service, '') THEN
       hint := format('Moved from another service (%s: to %s:). Run pawl token advance URL --to %s.',
         mark.service, service, mark.token);
@@ -392,7 +392,10 @@ BEGIN
   UPDATE pawl.fence f SET token = to_token, writer = author, at_us = now_us, service = ''
     WHERE f.lock = coalesce(to_lock, old_lock, name) AND name IN (f.resource, f.lock)
       AND f.token > to_token;
-  INSERT INTO pawl.guard_reset (resource, at_us, from_token, to_token, writer, why)
-    VALUES (name, now_us, old_token, to_token, author, why);
+
+  LOCK pawl.guard_reset IN SHARE ROW EXCLUSIVE MODE;
+  INSERT INTO pawl.guard_reset (id, resource, at_us, from_token, to_token, writer, why)
+    VALUES ((SELECT coalesce(max(id), 0) + 1 FROM pawl.guard_reset),
+      name, now_us, old_token, to_token, author, why);
   RETURN true;
 END $$;

@@ -22,9 +22,14 @@ CREATE TABLE IF NOT EXISTS pawl.protected (
 
 -- Refuses a trigger that another role has attached. That is possible after a restore without
 -- privileges, and for the owner of a partitioned table.
-CREATE OR REPLACE FUNCTION pawl.check_protected(target regclass, prefix text) RETURNS void
-LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION pawl.check_protected(target regclass, table_name text, prefix text)
+RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+  -- Partitions must not depend on pawl.protected, which a schema-only restore leaves empty.
+  IF pg_partition_root(target)::text = table_name THEN
+    RETURN;
+  END IF;
+
   PERFORM FROM pawl.protected p WHERE p.naming->>'prefix' = prefix
     AND p.relation = ANY (target || ARRAY(SELECT pg_partition_ancestors(target)));
   IF NOT FOUND THEN
@@ -150,8 +155,8 @@ LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
   name text := 'protect_x' || left(encode(sha256(convert_to(naming::text, 'UTF8')), 'hex'), 32);
   check_table text := format($body$
-  IF format('%%I.%%I', TG_TABLE_SCHEMA, TG_TABLE_NAME) <> %L THEN
-    PERFORM pawl.check_protected(TG_RELID, %L);
+  IF format('%%I.%%I', TG_TABLE_SCHEMA, TG_TABLE_NAME) <> %1$L THEN
+    PERFORM pawl.check_protected(TG_RELID, %1$L, %2$L);
   END IF;$body$, naming->>'table', naming->>'prefix');
   both_rows text := $body$
   IF TG_OP = 'INSERT' THEN
