@@ -350,3 +350,16 @@ refuses() { # TEXT ARGUMENT...
     pawl guard reset "$owner" r --to 2 --why second
     [ "$(sql "$owner" "SELECT why FROM pawl.guard_reset ORDER BY id")" = $'first\nsecond' ]
 }
+
+@test "an upgrade does not adopt a trigger that another role has attached" {
+    install_old_version
+    sql "$owner" "CREATE TABLE accounts (id int); GRANT CREATE ON SCHEMA public TO stranger;
+        SELECT pawl.protect('accounts', '''acct:'' || id')"
+    oid=$(sql "$owner" "SELECT 'accounts'::regclass::oid")
+    sql "$stranger" "CREATE TABLE acct (id int PRIMARY KEY); GRANT TRIGGER ON acct TO owner;
+        CREATE TRIGGER pawl_guard AFTER INSERT ON acct EXECUTE FUNCTION pawl.protect_$oid()"
+    refuses "DROP TRIGGER pawl_guard ON public.acct" init "$owner"
+
+    sql "$super" "DROP TRIGGER pawl_guard ON public.acct"
+    pawl init "$owner"
+}

@@ -90,6 +90,7 @@ DO $$
 DECLARE
   tables jsonb;
   old_function regprocedure;
+  planted regclass;
   t record;
 BEGIN
   IF to_regprocedure('pawl.guard_row(text, text)') IS NULL THEN
@@ -100,14 +101,25 @@ BEGIN
   -- role could attach it. Only the table for which it was written keeps its names.
   SELECT jsonb_agg(root) INTO tables FROM (
     SELECT g.tgrelid AS id, p.prosrc AS source,
-      rank() OVER (PARTITION BY p.oid ORDER BY p.proname = 'protect_' || g.tgrelid DESC,
-        strpos(p.prosrc, quote_literal(pawl.new_naming(g.tgrelid, NULL)->>'prefix')) > 0 DESC,
-        g.oid) = 1 AS is_original
+      rank() OVER sharing = 1 AS is_original,
+      c.relowner IN (p.proowner, first_value(c.relowner) OVER sharing) AS is_trusted
     FROM pg_trigger g JOIN pg_proc p ON p.oid = g.tgfoid JOIN pg_class c ON c.oid = g.tgrelid
     WHERE g.tgname = 'pawl_guard' AND c.relpersistence <> 't'
       AND p.pronamespace = 'pawl'::regnamespace AND p.proname ~ '^protect_[0-9]+$'
       AND NOT EXISTS (SELECT FROM pg_inherits i JOIN pg_trigger up ON up.tgrelid = i.inhparent
-        WHERE i.inhrelid = g.tgrelid AND up.tgfoid = g.tgfoid)) root;
+        WHERE i.inhrelid = g.tgrelid AND up.tgfoid = g.tgfoid)
+    WINDOW sharing AS (PARTITION BY p.oid ORDER BY p.proname = 'protect_' || g.tgrelid DESC,
+      strpos(p.prosrc, quote_literal(pawl.new_naming(g.tgrelid, NULL)->>'prefix')) > 0 DESC,
+      g.oid)) root;
+
+  -- Protecting such a table would let its owner keep access to marks of its choice.
+  SELECT id INTO planted FROM jsonb_to_recordset(tables) AS root(id oid, is_trusted boolean)
+    WHERE NOT is_trusted;
+  IF FOUND THEN
+    RAISE EXCEPTION 'pawl: % uses the trigger function of another role''s table', planted
+      USING ERRCODE = 'PW009', HINT = format('Run DROP TRIGGER pawl_guard ON %s and upgrade again. '
+        'Then protect the table, if it should be protected.', planted);
+  END IF;
 
   FOR old_function IN SELECT oid FROM pg_proc
       WHERE pronamespace = 'pawl'::regnamespace AND proname ~ '^protect_[0-9]+$' LOOP
