@@ -50,6 +50,9 @@ static bool looks_like_lock_file(const char *name) {
     struct stat file;
     if (stat(name, &file) != 0) return has_lock_suffix(name) && has_existing_directory(name);
 
+    bool is_dots = strcmp(name, ".") == 0 || strcmp(name, "..") == 0;
+    if (is_dots || name[strlen(name) - 1] == '/') return true;
+
     bool empty = S_ISREG(file.st_mode) && file.st_size == 0;
     return has_lock_suffix(name) || (empty && strcasestr(name, "lock")) || is_flocked(&file);
 }

@@ -125,6 +125,9 @@ static int release_now(pawl_lock *l, int64_t wait_ms, pawl_error *error) {
     for (;;) {
         enum bk_says says = lock_undo(l, (struct bk_until){.at_ns = end, .cancel_fd = -1}, &own);
         if (says == BK_YES || (says == BK_NO && asked && in_time)) return PAWL_OK;
+        if (says == BK_NO && c->be->intact)
+            return error_set(error, PAWL_ELOST, NULL,
+                             "the lock file was removed, renamed or replaced while it was locked");
         if (says == BK_NO)
             return error_set(error, PAWL_ELOST, NULL, "the lock was not ours any more when it was to be released");
         if (says == BK_UNKNOWN) asked = true;

@@ -14,7 +14,8 @@
 #include <sys/file.h>
 #include <unistd.h>
 
-struct counter_io counter_io = {pwrite, fdatasync, clock_wall_us, clock_now_ns, counter_kernel_us};
+struct counter_io counter_io = {pwrite, fdatasync, clock_wall_us, clock_now_ns,
+                                counter_corrected_us};
 
 #define HEAD "pawl tokens 1\nlast "
 enum { SUMMED = 200, TOKEN_DIGITS = 16 };

@@ -30,8 +30,9 @@ enum bk_says counter_stand(struct place *place, bool advance, uint64_t to, struc
  * the wall clock by advancing to a number near it: `confirmed`, otherwise 0. */
 int counter_time(struct place *place, uint64_t last, bool exact, uint64_t confirmed,
                  int64_t *ret_us, pawl_error *error);
-/* Touches the file and returns its new timestamp. */
-int64_t counter_kernel_us(int fd);
+/* Returns the system time if this process's clock is over a second off, otherwise 0. A preloaded
+ * library such as libfaketime shifts the clocks of one process, but not the kernel's timestamps. */
+int64_t counter_corrected_us(void);
 
 /* How it meets the world: replaced in tests that cut the power and turn clocks. */
 struct counter_io {
@@ -39,7 +40,7 @@ struct counter_io {
     int (*sync)(int fd);
     int64_t (*wall_us)(void);
     int64_t (*uptime_ns)(void);
-    int64_t (*kernel_us)(int fd);
+    int64_t (*corrected_us)(void);
 };
 extern struct counter_io counter_io;
 #endif

@@ -18,12 +18,29 @@
 #include <unistd.h>
 
 #define UNCHECKED_STEP_US 1000000 /* a busy counter makes no extra system calls */
+#define STAMP_LAG_MS 20           /* file timestamps lag by up to two timer ticks */
 
-int64_t counter_kernel_us(int fd) {
+/* The creation time of a new pipe, or 0. A file system might round timestamps to seconds. */
+static int64_t kernel_stamp_us(void) {
     struct statx status;
-    if (futimens(fd, NULL) != 0 || statx(fd, "", AT_EMPTY_PATH, STATX_CTIME, &status) != 0)
-        return clock_wall_us();
-    return status.stx_ctime.tv_sec * 1000000 + status.stx_ctime.tv_nsec / 1000;
+    int fds[2];
+    if (pipe2(fds, O_CLOEXEC) != 0) return 0;
+
+    bool known = statx(fds[0], "", AT_EMPTY_PATH, STATX_CTIME, &status) == 0;
+    close(fds[0]);
+    close(fds[1]);
+    return known ? status.stx_ctime.tv_sec * 1000000 + status.stx_ctime.tv_nsec / 1000 : 0;
+}
+
+int64_t counter_corrected_us(void) {
+    int64_t earliest_us = clock_wall_us() - UNCHECKED_STEP_US;
+    int64_t stamp_us = kernel_stamp_us();
+    int64_t latest_us = clock_wall_us() + UNCHECKED_STEP_US;
+    if (stamp_us == 0 || (stamp_us >= earliest_us && stamp_us <= latest_us)) return 0;
+
+    /* The result must not be below a token that another user has just been given. */
+    clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), STAMP_LAG_MS), -1);
+    return kernel_stamp_us();
 }
 
 /* Returns 0 if no time was recorded in this boot. */
@@ -48,22 +65,20 @@ int counter_time(struct place *place, uint64_t last, bool exact, uint64_t confir
                  int64_t *ret_us, pawl_error *error) {
     int64_t now_us = counter_io.wall_us();
     *ret_us = now_us;
-    if (now_us < COUNTER_EARLIEST_US) return PAWL_OK; /* too low to raise any counter */
     if (!exact && llabs(now_us - (int64_t)last) < UNCHECKED_STEP_US) return PAWL_OK;
 
-    /* A preloaded library such as libfaketime shifts all clocks of one process, including its
-     * uptime, but not the timestamps that the kernel gives to files. */
-    if (!token_clocks_agree(now_us, (int64_t)last)) {
-        int64_t kernel_us = counter_io.kernel_us(place->counter.fd);
-        if (!token_clocks_agree(now_us, kernel_us)) {
-            if (!exact && token_choose_time(last, kernel_us, now_us, ret_us)) return PAWL_OK;
-            return error_set(error, PAWL_EUNSAFE, place->counter_file,
-                             "cannot update the token counter %s/%s: the clocks of this process "
-                             "and of the file system are more than 12 hours apart; correct the "
-                             "wrong clock",
-                             place->dir, place->counter_file);
-        }
+    /* The uptime of a process with a shifted clock may be shifted too, so it is not recorded. */
+    int64_t system_us = counter_io.corrected_us();
+    if (system_us != 0) {
+        *ret_us = system_us;
+        if (token_clocks_agree(now_us, system_us)) return PAWL_OK;
+        if (!exact && token_choose_time(last, system_us, now_us, ret_us)) return PAWL_OK;
+        return error_set(error, PAWL_EUNSAFE, place->counter_file,
+                         "cannot update the token counter %s/%s: the clocks of this process and "
+                         "of the system are more than 12 hours apart; correct the wrong clock",
+                         place->dir, place->counter_file);
     }
+    if (now_us < COUNTER_EARLIEST_US) return PAWL_OK; /* too low to raise any counter */
 
     int64_t uptime_us = counter_io.uptime_ns() / 1000;
     int64_t boot_us = read_boot_time(place);

@@ -12,7 +12,12 @@ int path_resolve(const char *name, char ret[PATH_MAX], pawl_error *error) {
     int code = place_check_mount(ret, error);
     if (code) return code;
 
-    return fs_resolve(name, ret) ? PAWL_OK : place_errno(NULL, name, "open the lock file", error);
+    if (fs_resolve(name, ret)) return PAWL_OK;
+    if (errno != ENOENT) return place_errno(NULL, name, "open the lock file", error);
+    return error_set(error, PAWL_EDENIED, name,
+                     "the directory of the lock file %s does not exist; create it, or use a lock "
+                     "name that does not start with /, ./ or ../",
+                     name);
 }
 
 /* O_CREAT comes second: it fails on directories, and on other users' files in /tmp if
@@ -81,6 +86,8 @@ enum bk_says path_issue_token(struct place *place, struct bk_until deadline, uin
         error_copy(error, &failure);
         return BK_FAULT;
     }
-    *ret = (uint64_t)clock_wall_us();
+
+    int64_t corrected_us = counter_corrected_us();
+    *ret = (uint64_t)(corrected_us ? corrected_us : clock_wall_us());
     return BK_YES;
 }

@@ -206,6 +206,9 @@ static int make_parents(const char *dir, pawl_error *error) {
 }
 
 static int open_dir(struct place *place, int *ret_fd, struct stat *ret_st, pawl_error *error) {
+    int code = fs_check_symlink(place->dir, error);
+    if (code) return code;
+
     int fd = place_above_two(open(place->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC));
     if (fd < 0) {
         if (errno == ENOENT)
@@ -214,7 +217,7 @@ static int open_dir(struct place *place, int *ret_fd, struct stat *ret_st, pawl_
         return place_errno(place, NULL, "open the directory", error);
     }
 
-    int code = place_check_filesystem(fd, place->dir, error);
+    code = place_check_filesystem(fd, place->dir, error);
     if (code == PAWL_OK && fstat(fd, ret_st) != 0) code = place_errno(place, NULL, "inspect", error);
     if (code == PAWL_OK) code = fs_check_directory(place->dir, ret_st, error);
     if (code) {

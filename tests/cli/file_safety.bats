@@ -63,6 +63,14 @@ plant() {
     [ -z "$(ls -A open)" ]
 }
 
+@test "a planted link is refused as a lock or guard directory" {
+    mkdir private
+    as-user 4001 ln -s ../private public/link
+    run -119 pawl run -u file:public/link job true
+    run -119 put 0 dir:public/link
+    [ -z "$(ls -A private)" ]
+}
+
 @test "members of a group share guards and receipts, whatever the umask" {
     umask 077
     for uid in 4001 4002 4001; do

@@ -64,6 +64,22 @@ teardown() { users_teardown; }
     sort -cnu tokens
 }
 
+@test "one process with a wrong clock does not disturb the tokens of other users" {
+    if ldd "$PAWL_BIN" | grep -q 'lib[at]san'; then skip "a sanitizer must be loaded first"; fi
+    install -m 755 "$SKEW_LIBRARY" skew.so
+    pawl run ./job true
+    for hours in 10 720 -10 -720 -200000; do
+        perl -e 'print pack("q", 3600000 * $ARGV[0])' -- $hours >offset
+        for uid in 4001 4003; do
+            earliest=$(($(date +%s%6N) - 1000000)) # kernel timestamps are coarse
+            shifted=$(as-user $uid env LD_PRELOAD="$PWD/skew.so" PAWL_TEST_SKEW="$PWD/offset" \
+                pawl run ./job printenv PAWL_TOKEN)
+            [ "$shifted" -gt "$earliest" ]
+            [ "$(pawl run ./job printenv PAWL_TOKEN)" -gt "$shifted" ]
+        done
+    done
+}
+
 has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
 
 @test "who and ls show a path lock, and its waiters run in order" {
@@ -105,6 +121,7 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     mkfifo fifo
     run -119 pawl run ./fifo true
     run -120 pawl run ./missing/job true
+    in_output "does not start with /"
 
     mkdir -m 1777 public
     as-user 4001 ln -s ../victim public/job
@@ -118,7 +135,7 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     mkdir sub
     touch job.lock lockfile
     echo data >backup
-    for name in job.lock lockfile sub/new.lock; do
+    for name in job.lock lockfile sub/new.lock . .. sub/; do
         run -125 pawl run $name true
         in_output "write ./$name"
     done
@@ -161,6 +178,9 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
         [ "$code" = 122 ]
         grep "removed, renamed or replaced" holder.err
     done
+
+    run -122 pawl run ./locks/job rm locks/job
+    in_output "removed, renamed or replaced"
 
     mkfifo input
     as-user 0 pawl hold ./locks/job <>input >events 3>&- &

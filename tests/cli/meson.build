@@ -14,7 +14,6 @@ cli_tests = [
   'docs',
   'file_safety',
   'hold',
-  'lock_names',
   'metrics',
   'place',
   'service',
@@ -98,6 +97,9 @@ if 'redlock' in all_servers and 'etcd' in all_servers and 'postgresql' in all_se
        suite: 'cli', protocol: 'tap', depends: [pawl, skew_module], timeout: 600,
        env: ['PAWL_BIN=' + pawl.full_path(), 'SKEW_LIBRARY=' + skew_module.full_path()])
 endif
+test('cli_lock_names', bats, args: ['--tap', files('lock_names.bats')],
+     suite: 'cli', protocol: 'tap', depends: [pawl, skew_module], timeout: 600,
+     env: ['PAWL_BIN=' + pawl.full_path(), 'SKEW_LIBRARY=' + skew_module.full_path()])
 lab_tests = ['lab_check', 'lab_end', 'lab_run']
 if with_redis
   lab_tests += 'lab_bench'

@@ -66,10 +66,7 @@ static int64_t virtual_wall(void) { return world.wall_us; }
 
 static int64_t virtual_uptime(void) { return world.uptime_us * 1000; }
 
-static int64_t virtual_kernel(int fd) {
-    (void)fd;
-    return world.wall_us;
-}
+static int64_t no_correction(void) { return 0; }
 
 static void pass_time(int64_t us) {
     world.wall_us += us;
@@ -77,9 +74,9 @@ static void pass_time(int64_t us) {
 }
 
 static const struct counter_io layer = {note_write, note_sync, virtual_wall, virtual_uptime,
-                                        virtual_kernel};
+                                        no_correction};
 static const struct counter_io virtual_clocks = {pwrite, fdatasync, virtual_wall, virtual_uptime,
-                                                 virtual_kernel};
+                                                 no_correction};
 static struct counter_io real_io;
 
 #define START_US INT64_C(1790000000000000)
