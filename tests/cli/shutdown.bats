@@ -171,7 +171,7 @@ EOF
 @test "the lock is kept until a process that cannot be killed has ended" {
     without_kill=(setpriv --bounding-set -kill --inh-caps -kill)
     "${without_kill[@]}" setpriv --reuid 65534 true || skip "needs root"
-    chmod 777 .
+    chmod 1777 .
     chmod 644 worker
 
     for victim in frontend supervisor command; do
@@ -190,7 +190,7 @@ EOF
 @test "an inner lock outlasts its job when an outer pawl run is killed" {
     without_kill=(setpriv --bounding-set -kill --inh-caps -kill)
     "${without_kill[@]}" setpriv --reuid 65534 true || skip "needs root"
-    chmod 777 .
+    chmod 1777 .
     chmod 644 worker
 
     # A worker that cannot be killed makes the order observable.

@@ -173,7 +173,10 @@ static const char *look(const char *folder) {
         write.token = record->token - 1;
         if (pawl_guard_put(guard, &write, "x", 1, NULL) != PAWL_GSTALE)
             snprintf(why, sizeof why, "a stale write came through");
-        write.token = record->token + 1;
+
+        /* On PostgreSQL an interrupted seal can raise the lock's fence above the record. */
+        bool has_fence = strcmp(kind, "postgresql") == 0;
+        write.token = (has_fence ? atomic_load(&shared->tried) : record->token) + 1;
         if (pawl_guard_put(guard, &write, "x", 1, &error))
             snprintf(why, sizeof why, "no write is possible: %s", error.text);
     }
