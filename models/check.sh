@@ -1,14 +1,14 @@
 #!/bin/bash
 # check.sh [--large]: the small instances of the models, about a minute: each that is sound must have no error in its whole
 # state space, each that is broken on purpose must be caught. --large: some minutes and 3 GB more. Needs spin, gcc and python3.
-# As a test (check.sh --test) it takes a few of them, all with PAWL_TEST_FULL=1, the large ones too with PAWL_TEST_SOAK=1.
+# With --test it runs only under ./check --full, and includes the large instances under --soak.
 set -eu
-few='' large=''
+large=''
 case ${1:-} in
 --large) large=1 ;;
 --test)
-    if ! command -v spin >/dev/null; then echo "no spin here"; exit 77; fi
-    [ -n "${PAWL_TEST_FULL:-}" ] || few=1
+    [ -n "${PAWL_TEST_FULL:-}" ] || { echo "# SKIP needs ./check --full" && exit 77; }
+    command -v spin >/dev/null || { echo "# SKIP spin is not installed" && exit 77; }
     large=${PAWL_TEST_SOAK:-}
     ;;
 esac
@@ -41,25 +41,23 @@ want sound h2-hold reseed.pml "-DMODE=2 -DHOLD=1 -DCMAX=2" "-DHC4"
 want broken t1-trusts-promoted reseed.pml "-DMODE=2 -DHOLD=1 -DKEPT=1 -DZEROS=0 -DCMAX=2" "-DCOLLAPSE -DBFS"
 want sound t4-kept reseed.pml "-DMODE=2 -DHOLD=1 -DKEPT=1 -DCMAX=2" "-DHC4"
 want broken f1-ends-any-wait reseed.pml "-DMODE=2 -DHOLD=1 -DOP=1 -DOWN=0 -DCMAX=2" "-DHC4"
-if [ -z "$few" ]; then
-    want broken b2-seal-unchecked redlock.pml "-DA=2 -DCMAX=3 -DSEAL=0 -DDUP=0" "-DCOLLAPSE -DBFS"
-    want broken b5-badhint redlock.pml "-DA=2 -DCMAX=3 -DFAST=1 -DHMAX=3 -DBADHINT=1 -DDUP=0" "-DCOLLAPSE -DBFS"
-    want broken b8-renew-recreate redlock.pml "-DA=2 -DCMAX=4 -DRENEW=3 -DDUP=0" "-DCOLLAPSE -DBFS"
-    want broken b9-lose1-N3 redlock.pml "-DA=2 -DCMAX=3 -DLOSE=1" "-DCOLLAPSE -DBFS"
-    want broken r1-reach2 redlock.pml "-DA=2 -DCMAX=4 -DREACH=2" "-DCOLLAPSE -DBFS"
-    want sound g4-owner-masked-nodup redlock.pml "-DA=2 -DCMAX=4 -DSEAL=2 -DDUP=0"
-    want sound h3-hold-roll reseed.pml "-DMODE=2 -DHOLD=1 -DROLL=1 -DCMAX=2" "-DHC4"
-    want broken h4-noborn reseed.pml "-DMODE=2 -DHOLD=1 -DROLL=1 -DCLOCK=0 -DWAIT=0 -DNOBORN=1 -DCMAX=2" "-DHC4"
-    want broken h0-reach2 reseed.pml "-DMODE=2 -DHOLD=1 -DCMAX=2 -DREACH=2" "-DCOLLAPSE -DBFS"
-    want broken t0-reach2 reseed.pml "-DMODE=2 -DHOLD=1 -DKEPT=1 -DCMAX=2 -DREACH=2" "-DHC4"
-    want broken t2-run-id-alone reseed.pml "-DMODE=2 -DHOLD=1 -DKEPT=1 -DRUNID=1 -DCMAX=2" "-DCOLLAPSE -DBFS"
-    want broken t3-an-hour-later reseed.pml "-DMODE=2 -DHOLD=1 -DKEPT=1 -DHOUR=1 -DCMAX=2" "-DCOLLAPSE -DBFS"
-    want broken f0-reach2 reseed.pml "-DMODE=2 -DHOLD=1 -DOP=1 -DCMAX=2 -DREACH=2" "-DHC4"
-    want broken f2-somebody-holds reseed.pml "-DMODE=2 -DHOLD=1 -DOP=1 -DVOUCH=0 -DCMAX=2" "-DHC4"
-    want sound f3-floor reseed.pml "-DMODE=2 -DHOLD=1 -DOP=1 -DCMAX=2" "-DHC4"
-    want broken s0-mode0 reseed.pml "-DMODE=0" "-DCOLLAPSE -DBFS"
-    want sound s5c-member-5to3-c1 reseed.pml "-DMODE=5 -DN=5 -DOLDM=31 -DOLDQ=3 -DNEWM=7 -DNEWQ=2 -DCMAX=1" "-DHC4"
-fi
+want broken b2-seal-unchecked redlock.pml "-DA=2 -DCMAX=3 -DSEAL=0 -DDUP=0" "-DCOLLAPSE -DBFS"
+want broken b5-badhint redlock.pml "-DA=2 -DCMAX=3 -DFAST=1 -DHMAX=3 -DBADHINT=1 -DDUP=0" "-DCOLLAPSE -DBFS"
+want broken b8-renew-recreate redlock.pml "-DA=2 -DCMAX=4 -DRENEW=3 -DDUP=0" "-DCOLLAPSE -DBFS"
+want broken b9-lose1-N3 redlock.pml "-DA=2 -DCMAX=3 -DLOSE=1" "-DCOLLAPSE -DBFS"
+want broken r1-reach2 redlock.pml "-DA=2 -DCMAX=4 -DREACH=2" "-DCOLLAPSE -DBFS"
+want sound g4-owner-masked-nodup redlock.pml "-DA=2 -DCMAX=4 -DSEAL=2 -DDUP=0"
+want sound h3-hold-roll reseed.pml "-DMODE=2 -DHOLD=1 -DROLL=1 -DCMAX=2" "-DHC4"
+want broken h4-noborn reseed.pml "-DMODE=2 -DHOLD=1 -DROLL=1 -DCLOCK=0 -DWAIT=0 -DNOBORN=1 -DCMAX=2" "-DHC4"
+want broken h0-reach2 reseed.pml "-DMODE=2 -DHOLD=1 -DCMAX=2 -DREACH=2" "-DCOLLAPSE -DBFS"
+want broken t0-reach2 reseed.pml "-DMODE=2 -DHOLD=1 -DKEPT=1 -DCMAX=2 -DREACH=2" "-DHC4"
+want broken t2-run-id-alone reseed.pml "-DMODE=2 -DHOLD=1 -DKEPT=1 -DRUNID=1 -DCMAX=2" "-DCOLLAPSE -DBFS"
+want broken t3-an-hour-later reseed.pml "-DMODE=2 -DHOLD=1 -DKEPT=1 -DHOUR=1 -DCMAX=2" "-DCOLLAPSE -DBFS"
+want broken f0-reach2 reseed.pml "-DMODE=2 -DHOLD=1 -DOP=1 -DCMAX=2 -DREACH=2" "-DHC4"
+want broken f2-somebody-holds reseed.pml "-DMODE=2 -DHOLD=1 -DOP=1 -DVOUCH=0 -DCMAX=2" "-DHC4"
+want sound f3-floor reseed.pml "-DMODE=2 -DHOLD=1 -DOP=1 -DCMAX=2" "-DHC4"
+want broken s0-mode0 reseed.pml "-DMODE=0" "-DCOLLAPSE -DBFS"
+want sound s5c-member-5to3-c1 reseed.pml "-DMODE=5 -DN=5 -DOLDM=31 -DOLDQ=3 -DNEWM=7 -DNEWQ=2 -DCMAX=1" "-DHC4"
 if [ -n "$large" ]; then
     want broken b4-owner-masked-dup redlock.pml "-DA=2 -DCMAX=4 -DSEAL=2 -DDUP=1" "-DCOLLAPSE -DBFS"
     want broken b7-renew-owner-only redlock.pml "-DA=2 -DCMAX=4 -DRENEW=1" "-DCOLLAPSE -DBFS"

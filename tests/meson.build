@@ -1,7 +1,8 @@
 test_inc = include_directories('lib')
 cmocka = declare_dependency(dependencies: dependency('cmocka'), include_directories: test_inc)
 add_test_setup('default', exe_wrapper: find_program('../tools/tap.sh'), is_default: true)
-# What a build without a module cannot be asked.
+# The backends whose contract tests run against a server.
+server_backends = get_option('tests') == 'all' ? get_option('backends') : []
 with_redis = 'redis' in get_option('backends')
 with_sqlite = sqlite.found()
 have_redis = with_redis and find_program('redis-server', required: false).found()
@@ -16,11 +17,14 @@ endif
 subdir('lib')
 subdir('contract')
 subdir('sim')
+subdir('fuzz')
+subdir('lint')
+if get_option('tests') == 'quick'
+  subdir_done()
+endif
 subdir('system')
 subdir('interop')
 subdir('cli')
 subdir('libpq')
 subdir('examples')
-subdir('fuzz')
-subdir('lint')
 subdir('package')

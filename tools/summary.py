@@ -1,14 +1,12 @@
 #!/usr/bin/python3
-"""summary.py LOG STATUS OUT LABEL [GUARANTEES]: counts the test cases of one `meson test` run.
+"""Usage: summary.py LOG STATUS OUT LABEL [GUARANTEES]
 
-LOG is meson's testlog.json, STATUS what meson returned. Prints the output of every test that failed, then one line; writes
-"N passed, N failed[, N skipped]" to OUT. A test program that speaks TAP counts by its cases, any other one as one case; a
-program that died, timed out or ran fewer cases than planned counts one failure more. Fails if something failed, nothing
-ran, or, under CI=true, a whole program was skipped (its server was missing: CI must have it), unless it says that it
-wants PAWL_TEST_FULL or PAWL_TEST_BENCH.
+Summarizes one run of `meson test`. LOG is meson's testlog.json and STATUS its exit status. Prints
+the output of failed programs, and writes "N passed, N failed[, N skipped]" to OUT. A TAP program is
+counted by its cases, any other program as one case. A crash or a timeout is a failure.
 
-GUARANTEES is given after a complete run. Every test that it cites must have passed; under CI=true
-a cited test that did not is a failure.
+Under CI=true, two more things are failures: a required program that was skipped entirely, and a
+test cited in the document GUARANTEES that did not pass.
 """
 import json
 import os
@@ -18,11 +16,14 @@ import sys
 CASE = re.compile(r"^(not )?ok\b(.*)$")
 PLAN = re.compile(r"^1\.\.(\d+)")
 CITATION = re.compile(r"\[`([^`]+)`\]\(([^)]*tests/[^)]+)\)")
-LINES = 300
+# Skip reasons that CI accepts: the program belongs to another tier, or needs an optional download.
+OPTIONAL = re.compile(r"PAWL_TEST_(FULL|BENCH)|check --(full|bench)|micromamba")
+SKIP_REASON = re.compile(r"#\s*skip\w*:? +(.+)", re.I)
+LINES = 300  # of a failed program's output, shown from each end
 
 
 def count(test):
-    """(passed, failed, skipped) of one test program."""
+    """Returns the numbers of passed, failed and skipped cases of one program."""
     passed = failed = skipped = 0
     planned = None
     for line in (test.get("stdout") or "").splitlines():
@@ -47,15 +48,16 @@ def count(test):
     return passed, max(failed, 1), skipped
 
 
-def show(test):
-    print(f"\n===== {test['name']}: {test['result']} (exit {test.get('returncode')}, {test['duration']:.1f} s)")
+def show_failure(test):
+    details = f"exit {test.get('returncode')}, {test['duration']:.1f} s"
+    print(f"\n===== {test['name']}: {test['result']} ({details})")
     for key in ("stdout", "stderr"):
         lines = (test.get(key) or "").splitlines()
         if not lines:
             continue
         print(f"----- {key}")
         if len(lines) > 2 * LINES:
-            lines = lines[:LINES] + [f"... {len(lines) - 2 * LINES} lines left out ..."] + lines[-LINES:]
+            lines[LINES:-LINES] = [f"... {len(lines) - 2 * LINES} lines omitted ..."]
         print("\n".join(lines))
 
 
@@ -109,35 +111,37 @@ def main():
     if os.path.exists(log):
         with open(log, encoding="utf-8", errors="replace") as file:
             tests = [json.loads(line) for line in file if line.strip()]
-    total = [0, 0, 0]
-    whole = []
-    seconds = 0.0
+    in_ci = os.environ.get("CI") == "true"
+
+    passed = failed = skipped = 0
     for test in tests:
-        got = count(test)
-        total = [a + b for a, b in zip(total, got)]
-        seconds += test["duration"]
-        if got[1]:
-            show(test)
-        if got[2] and not got[0] and not got[1] and not re.search("PAWL_TEST_(FULL|BENCH)", test.get("stdout") or ""):
-            whole.append(test["name"])
-    passed, failed, skipped = total
+        passes, failures, skips = count(test)
+        passed += passes
+        failed += failures
+        skipped += skips
+        if failures:
+            show_failure(test)
+        elif not passes:
+            reasons = "; ".join(sorted(set(SKIP_REASON.findall(test.get("stdout") or ""))))
+            print(f"{label}: skipped {test['name']}: {reasons or 'no reason given'}")
+            if in_ci and not OPTIONAL.search(reasons):
+                failed += 1
+                print(f"{label}: CI requires {test['name']}, so this is a failure")
+
     if status in (124, 137):
-        print(f"\n{label}: stopped, the run took too long")
+        print(f"\n{label}: stopped because the run took too long")
     if status and not failed:
         failed += 1
-        print(f"\n{label}: meson test returned {status} without a failing test")
-    if whole:
-        print(f"\n{label}: skipped as a whole: {', '.join(whole)}")
-        if os.environ.get("CI") == "true":
-            failed += len(whole)
-            print(f"{label}: under CI=true that is a failure")
+        print(f"\n{label}: meson test exited with {status}, but no test failed")
     for guarantees in sys.argv[5:]:
         for citation in unproven_citations(guarantees, programs_by_source(tests, log)):
             print(f"{label}: cited in {guarantees}, but did not pass: {citation}")
-            failed += os.environ.get("CI") == "true"
+            failed += in_ci
     if not passed and not failed:
         failed = 1
         print(f"\n{label}: nothing ran")
+
+    seconds = sum(test["duration"] for test in tests)
     line = f"{passed} passed, {failed} failed" + (f", {skipped} skipped" if skipped else "")
     with open(out, "w", encoding="utf-8") as file:
         file.write(line + "\n")

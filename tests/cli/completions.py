@@ -118,6 +118,9 @@ def prepare(folder):
 
 def main():
     name = sys.argv[1]
+    if name != "bash" and not os.environ.get("PAWL_TEST_FULL"):
+        print("1..0 # SKIP needs ./check --full")
+        return 0
     if not shutil.which(name):
         print(f"1..0 # SKIP no {name} here")
         return 0

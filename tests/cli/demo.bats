@@ -14,16 +14,13 @@ masked() {
 }
 
 @test "the story, in memory" {
-    for _ in 1 2 3; do # how long it takes is told by the one that nothing held up
-        began=$EPOCHREALTIME
-        run --separate-stderr -0 pawl demo
-        ended=$EPOCHREALTIME
-        [ $((${ended/./} - ${began/./})) -ge 5000000 ] || break
-    done
+    began=$EPOCHREALTIME
+    run --separate-stderr -0 pawl demo
+    ended=$EPOCHREALTIME
     [ -z "$stderr" ]
     masked "$output" | diff "$BATS_TEST_DIRNAME/demo.golden" -
     awk '/worker 2  has the lock/ && $1 < 350 { exit 1 } /wakes up/ && $1 < 500 { exit 1 }' <<<"$output"
-    [ $((${ended/./} - ${began/./})) -lt 5000000 ]
+    bench_assert $((${ended/./} - ${began/./})) -lt 5000000
     left=$(ls -d /tmp/pawl-demo-* 2>/dev/null | xargs -rI{} find {} -maxdepth 0 -newermt "@${began%.*}" -user "$(id -un)")
     until_ok 20 sh -c 'for folder; do [ ! -e "$folder" ] || exit 1; done' - $left # those of others, at the same time, go as well
 }

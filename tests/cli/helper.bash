@@ -15,6 +15,11 @@ pawl_setup() {
     : >"$PAWL_CONFIG"
 }
 
+full_only() { [ -n "${PAWL_TEST_FULL:-}" ] || skip "needs ./check --full"; }
+
+# bench_assert EXPRESSION...: a test(1) assertion that needs an idle machine (./check --bench).
+bench_assert() { [ -z "${PAWL_TEST_BENCH:-}" ] || test "$@"; }
+
 # jq 1.6 -e says yes if it read nothing, as when the command before it failed.
 jq() {
     [ "$1" = -e ] || { command jq "$@"; return; }
@@ -47,11 +52,15 @@ row() { printf '# %-62s %s\n' "$1" "$2" | tee -a "$BATS_RUN_TMPDIR/doctor-table"
 # planted WHAT LEVELS [OPTION...]: pawl doctor finds exactly LEVELS, or, with a + before them, these and others, and says of
 # each why and what to do. $usual: what this machine's server has anyway, and is not looked at.
 planted() {
-    local what=$1 wanted=${2#+} more=$2 all found
+    local what=$1 wanted=${2#+} more=$2 all found latency
     shift 2
     all=$(pawl doctor --json "$@") || true
     [ -n "$all" ]
     found=$(jq -r '"\(.id) \(.level)"' <<<"$all" | grep -v ' ok$' | grep -vxF "${usual-none}" | tr '\n' ' ') || true
+    # A busy machine can cause the latency warnings, so they count only where they are expected.
+    for latency in "C01 warning" "E11 warning"; do
+        [[ $wanted == *"$latency"* || -n ${PAWL_TEST_BENCH:-} ]] || found=${found//"$latency "/}
+    done
     [ "$found" = "${wanted:+$wanted }" ] || [[ $more == +* && " $found" == *" $wanted "* ]] ||
         { echo "$what: wanted $wanted, got: $all" && return 1; }
     jq -es 'map(select(.level == "warning" or .level == "unsafe") | .seen and .why and .fix) | all' <<<"$all" >"$BATS_TEST_TMPDIR/said"

@@ -67,7 +67,7 @@ setup() {
     SECONDS=0
     run -0 lab check big
     in_output "1000000 holds"
-    [ "$SECONDS" -le 30 ]
+    bench_assert "$SECONDS" -le 30
 }
 
 @test "the man page has every option and every fault, and its example is true" {

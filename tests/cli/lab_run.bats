@@ -173,17 +173,6 @@ interrupted() {
     jq -e '.token_regressions > 0 and .overlaps == 0' old-token
 }
 
-@test "torture of every backend" {
-    [ -n "${PAWL_TEST_FULL:-}" ] || skip "PAWL_TEST_FULL=1"
-    for backend in file redis redlock postgresql etcd; do
-        for guard in dir service; do
-            run --separate-stderr -0 lab torture --backend $backend --minutes "${PAWL_TORTURE_MINUTES:-2}" \
-                --seed "${PAWL_TEST_SEED:-1}" --guard $guard --json
-            echo "$output"
-        done
-    done
-}
-
 @test "docs/FAILURES.md has each scenario, in the words of the program, and its picture" {
     docs=$BATS_TEST_DIRNAME/../../docs
     lab list --markdown >words

@@ -69,11 +69,13 @@ if guard_servers.length() > 0
   foreach name : ['choosing', 'everywhere', 'guard_services', 'leader', 'protocol', 'without', 'wrong_service']
     test('cli_' + name, with_server, args: guard_servers + (name in ['everywhere', 'protocol'] ? five : []) +
          [bats.full_path(), '--tap', files(name + '.bats')],
-         suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
+         suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600,
+         priority: 1)
   endforeach
   test('cli_lab_services', with_server, args: guard_servers + five +
        [bats.full_path(), '--tap', files('lab_services.bats')], suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab],
-       env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()], timeout: 600)
+       env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()], timeout: 600,
+       priority: 1)
 endif
 if 'postgresql' in get_option('backends')
   test('cli_postgresql_schema', with_server,
@@ -89,7 +91,7 @@ if 'etcd' in get_option('backends')
          suite: 'cli', protocol: 'tap', depends: [pawl, etcd_module], env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
   endif
   test('cli_doctor_etcd', bats, args: ['--tap', files('doctor_etcd.bats')], suite: 'cli', protocol: 'tap', depends: [pawl, etcd_module],
-       env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
+       env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600, priority: 2)
 endif
 if 'redlock' in all_servers and 'etcd' in all_servers and 'postgresql' in all_servers
   test('cli_token_clocks', with_server,
@@ -100,6 +102,12 @@ endif
 test('cli_lock_names', bats, args: ['--tap', files('lock_names.bats')],
      suite: 'cli', protocol: 'tap', depends: [pawl, skew_module], timeout: 600,
      env: ['PAWL_BIN=' + pawl.full_path(), 'SKEW_LIBRARY=' + skew_module.full_path()])
+foreach backend : ['file'] + get_option('backends')
+  test('cli_lab_torture_' + backend, bats, args: ['--tap', files('lab_torture.bats')],
+       suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], timeout: 600,
+       env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path(),
+             'TORTURE_BACKEND=' + backend], priority: 2)
+endforeach
 lab_tests = ['lab_check', 'lab_end', 'lab_run']
 if with_redis
   lab_tests += 'lab_bench'
@@ -109,7 +117,8 @@ if 'postgresql' in get_option('backends')
 endif
 foreach name : lab_tests
   test('cli_' + name, bats, args: ['--tap', files(name + '.bats')], suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab],
-       env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()], timeout: 600)
+       env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()], timeout: 600,
+       priority: 2)
 endforeach
 if have_redis and 'redlock' in get_option('backends')
   test('cli_doctor_redlock', with_server, args: ['redlock', '--', bats.full_path(), '--tap', files('doctor_redlock.bats')],
@@ -117,11 +126,13 @@ if have_redis and 'redlock' in get_option('backends')
 endif
 if have_redis
   test('cli_doctor', with_server, args: ['redis', '--', bats.full_path(), '--tap', files('doctor.bats')], suite: 'cli',
-       protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 180)
+       protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 180,
+       priority: 1)
   test('cli_break', with_server, args: all_servers + [bats.full_path(), '--tap', files('break.bats')], suite: 'cli',
        protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
   test('cli_cases', with_server, args: ['redis', '--', bats.full_path(), '--tap', files('cases.bats')], suite: 'cli',
        protocol: 'tap', depends: [pawl, skew_module], env: ['PAWL_BIN=' + pawl.full_path()], timeout: 180)
   test('cli_run_redis', with_server, args: ['redis', '--', bats.full_path(), '--tap', files('run_redis.bats')], suite: 'cli',
-       protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 180)
+       protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 180,
+       priority: 2)
 endif

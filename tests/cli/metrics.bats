@@ -107,7 +107,10 @@ holder() { # NAME: until the test is over
     [ "$(of pawl_acquire_total other 'result="granted"')" = 3 ]
 }
 
-need_promtool() { command -v promtool >/dev/null || skip "no promtool here"; }
+need_promtool() {
+    full_only
+    command -v promtool >/dev/null || skip "promtool is not installed"
+}
 
 @test "promtool finds nothing wrong with the metrics, the rules and the alerts" {
     need_promtool

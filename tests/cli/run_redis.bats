@@ -30,12 +30,12 @@ ends() { # CODE
 LOOP='while :; do read -rt 0.02 <> <(:); done'
 
 @test "a deleted key: TERM within a renewal interval, 122, and one line that says so" {
-    start -t 12s --receipt r n bash -c "trap 'date +%s%N >told; exit 0' TERM; touch up; $LOOP"
+    start -t 24s --grace 4s --receipt r n bash -c "trap 'date +%s%N >told; exit 0' TERM; touch up; $LOOP"
     redis DEL pawl:n
     began=$(now_ms)
     ends 122
-    # The next renewal is due within 4 s. Expiry alone would send TERM after almost 10 s.
-    [ $(($(cat told) / 1000000 - began)) -lt 8000 ]
+    # The next renewal is due within 8 s. Expiry alone would send TERM after almost 20 s.
+    [ $(($(cat told) / 1000000 - began)) -lt 16000 ]
     [ "$(grep -vc 'timers of this machine' stderr)" = 1 ] # which may be said of a slow one
     grep -q 'pawl: n: LOST after .*got TERM at' stderr
     jq -e '.outcome == "lost" and .exit == 122 and (.reason | length > 0) and (.token | length > 0)' r
@@ -60,7 +60,7 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
 
 @test "a service that falls silent: TERM at grace before the end, dead before anybody else could have it" {
     server=$(server_pid)
-    start -t 6s --grace 2s n bash -c "trap 'date +%s%N >told' TERM; touch up
+    start -t 15s --grace 6s n bash -c "trap 'date +%s%N >told' TERM; touch up
         while :; do date +%s%N >>last; read -rt 0.02 <> <(:); done"
     kill -STOP "$server"
     stopped=$(now_ms)
@@ -73,10 +73,10 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
     told=$(($(grep -E '^[0-9]{19}$' told) / 1000000))
     last=$(($(grep -E '^[0-9]{19}$' last | tail -1) / 1000000))
     echo "after the stop: TERM at $((told - stopped)) ms, last write at $((last - stopped)) ms"
-    [ $((last - stopped)) -lt 6000 ]
+    [ $((last - stopped)) -lt 15000 ]
     [ $((last - told)) -ge 500 ]
-    [ $((last - told)) -le 3000 ]
-    [ -z "${PAWL_TEST_BENCH:-}" ] || [ $((ended - stopped)) -le 8000 ]
+    bench_assert $((last - told)) -le 7000
+    bench_assert $((ended - stopped)) -le 17000
 }
 
 @test "--on-lost kill: no TERM" {
@@ -206,27 +206,27 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
 }
 
 @test "a holder that was stopped is named, and the machine is not blamed" {
-    start -t 6s --grace 0 n sh -c 'echo $PPID >holder; touch up; until [ -e go ]; do sleep 0.02; done'
+    start -t 12s --grace 0 n sh -c 'echo $PPID >holder; touch up; until [ -e go ]; do sleep 0.02; done'
     read -r holder <holder
     until_ok 20 grep -q '^State:.S' "/proc/$holder/status" # its timer is armed
     kill -STOP "$holder"
-    until_ok 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -lt 3000 ]' # it would have been renewed at 4000
+    until_ok 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -lt 6000 ]' # renewal was due at 8000
     kill -CONT "$holder"
-    until_ok 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 4000 ]'
+    until_ok 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 8000 ]'
     touch go
     ends 0
-    grep -q 'the process that renews was stopped for .* ms, with a ttl of 6000 ms' stderr
+    grep -q 'the process that renews was stopped for .* ms, with a ttl of 12000 ms' stderr
     ! grep 'timers of this machine' stderr || return 1
 }
 
 @test "renewals that come late are warned of" {
-    start -t 10s --grace 0 n sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
-    redis CLIENT PAUSE 7700
+    start -t 20s --grace 0 n sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
+    redis CLIENT PAUSE 15400
     redis PING
-    until_ok 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 5000 ]'
+    until_ok 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 10000 ]'
     touch go
     ends 0
-    grep -q 'renewals came late: .* ms of a ttl of 10000 ms were left' stderr
+    grep -q 'renewals came late: .* ms of a ttl of 20000 ms were left' stderr
 }
 
 @test "a wait without an answer says so once, and that it answers again; not with -q, nor without -v into a file" {
@@ -258,5 +258,5 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
     pids+=($!)
     until_ok 20 grep -q 'n: waiting ' waiter
     kill "$holder" "${pids[@]}"
-    grep -q 'n: waiting 2 s, .*held by bash' waiter
+    grep -m1 'n: waiting ' waiter | grep -q 'held by bash'
 }

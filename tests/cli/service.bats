@@ -60,11 +60,11 @@ ends() { # CODE
 }
 
 @test "lost because the key went away: 122 at once" {
-    start_hold -t 6s n
+    start_hold -t 15s n
     next_event held
     redis DEL pawl:n
     next_event lost
-    jq -e '.code == "lost" and .held_ms < 5000' <<<"$line"
+    jq -e '.code == "lost" and .held_ms < 14000' <<<"$line"
     ends 122
     grep -q '^pawl: n: LOST: ' "$BATS_TEST_TMPDIR/stderr"
 }

@@ -10,16 +10,16 @@ calls = executable('calls', 'calls.c', 'calls_arguments.c', 'calls_event.c', 'ca
 contract_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
 
 contract_modules = {'file': [], 'mem': [], 'fault': [], 'leased': []}
-if 'redis' in get_option('backends')
+if 'redis' in server_backends
   contract_modules += {'redis': [redis_module]}
 endif
-if 'redlock' in get_option('backends')
+if 'redlock' in server_backends
   contract_modules += {'redlock': [redlock_module]}
 endif
-if 'postgresql' in get_option('backends')
+if 'postgresql' in server_backends
   contract_modules += {'postgresql': [postgresql_module]}
 endif
-if 'etcd' in get_option('backends')
+if 'etcd' in server_backends
   contract_modules += {'etcd': [etcd_module]}
 endif
 foreach name, module : contract_modules

@@ -11,6 +11,6 @@ example_servers = guard_servers.length() > 0 ? guard_servers + [bats.full_path()
 test('examples', guard_servers.length() > 0 ? with_server : bats, args: example_servers + ['--tap', files('examples.bats')],
      suite: 'cli', protocol: 'tap', depends: example_programs + [pawl],
      env: ['PAWL=' + pawl.full_path(), 'EXAMPLES_BUILT=' + meson.current_build_dir(), 'WITH_SERVER=' + with_server.full_path()],
-     timeout: 180)
+     timeout: 180, priority: 1)
 test('examples_s3', bats, args: ['--tap', files('s3.bats')], suite: 'cli', protocol: 'tap',
      depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)

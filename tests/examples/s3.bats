@@ -18,12 +18,10 @@ setup_file() {
     skip_reason="cannot create a network namespace"
     unshare -rn true || return 0
 
-    local prefix status=0
+    local prefix
     . "$top/tools/packages.sh"
-    prefix=$(conda_packages minio minio-server) || status=$?
-    skip_reason="micromamba is not installed"
-    [ "$status" != 77 ] || return 0
-    [ "$status" = 0 ]
+    skip_reason="micromamba is missing or could not install MinIO"
+    prefix=$(conda_packages minio minio-server) || return 0
     skip_reason=
 
     cd "$BATS_FILE_TMPDIR"

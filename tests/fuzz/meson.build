@@ -14,9 +14,9 @@ fuzz_targets = {
 }
 if 'redis' in get_option('backends')
   fuzz_redis = [redis_scripts]
-  foreach source : redis_sources[0]
-    if not '@0@'.format(source).contains('hub.c') # included by the target
-      fuzz_redis += source
+  foreach redis_source : redis_sources[0]
+    if not '@0@'.format(redis_source).contains('hub.c') # included by the target
+      fuzz_redis += redis_source
     endif
   endforeach
   fuzz_targets += {'redis': [fuzz_redis, [internal_dep, resp_dep]]}

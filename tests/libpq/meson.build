@@ -7,6 +7,7 @@ libpq_test = {
   'suite': 'interop',
   'protocol': 'tap',
   'timeout': 600,
+  'priority': 1,
   'depends': [pawl, pawl_lab, postgresql_module],
   'env': ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_BIN=' + pawl.full_path(),
           'PAWL_LAB=' + pawl_lab.full_path()],

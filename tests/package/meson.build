@@ -5,7 +5,8 @@ if get_option('b_sanitize') != 'none'
   package_env.set('CFLAGS', '-fsanitize=' + get_option('b_sanitize')) # its runtime must be the program's
 endif
 test('package', bats, args: ['--tap', files('package.bats')], suite: 'cli', protocol: 'tap', timeout: 120, env: package_env)
-test('run', bats, args: ['--tap', files('run.bats')], suite: 'cli', protocol: 'tap', timeout: 900, env: package_env) # builds all
+test('run', bats, args: ['--tap', files('run.bats')], suite: 'cli', protocol: 'tap', timeout: 900, env: package_env,
+     priority: 3) # builds all
 
 package_env.prepend('PATH', meson.project_build_root() / 'cli')
 if with_redis and with_sqlite

@@ -24,7 +24,16 @@ bats_require_minimum_version 1.5.0
     [ -e "$BATS_TEST_TMPDIR/root/usr/local/share/man/man1/pawl.1" ]
 }
 
-@test "run: nothing to do costs less than a third of a second more than pawl" {
+@test "run: a second call builds nothing" {
+    "$SOURCE/run" version
+    before=$(cksum <"$SOURCE/build-run/.ninja_log")
+    run --separate-stderr -0 "$SOURCE/run" version
+    [ -z "$stderr" ]
+    [ "$(cksum <"$SOURCE/build-run/.ninja_log")" = "$before" ]
+}
+
+@test "run: a second call takes less than a third of a second" {
+    [ -n "${PAWL_TEST_BENCH:-}" ] || skip "needs ./check --bench"
     "$SOURCE/run" version >"$BATS_TEST_TMPDIR/out"
     best=99999
     for _ in {1..20}; do # until one of them is not held up by others
@@ -155,6 +164,13 @@ entry() { # NAME RESULT STDOUT
     export CI=true
     summary "$(entry a OK '1..1\nok 1\n'; echo; entry slow SKIP '1..0 # SKIP PAWL_TEST_BENCH=1\n')" 0
     [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 0 failed, 1 skipped" ]
+}
+
+@test "summary: a failed optional download is a visible skip in CI" {
+    export CI=true
+    summary "$(entry a OK ''; entry libpq SKIP '1..0 # SKIP micromamba could not install it')" 0
+    [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 0 failed, 1 skipped" ]
+    grep -q 'skipped libpq: micromamba could not install it' "$BATS_TEST_TMPDIR/shown"
 }
 
 @test "tap.sh: a cmocka skip becomes a TAP skip; failures and the exit status are kept" {

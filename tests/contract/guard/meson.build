@@ -2,7 +2,7 @@
 guard_contract = executable('guard_contract', 'fixture.c', 'guard.c', 'mirror.c', guard_shared, dependencies: [libpawl_dep, server_dep, cmocka])
 guard_services = {}
 foreach name : ['redis', 'etcd', 'postgresql']
-  if name in get_option('backends')
+  if name in server_backends
     guard_services += {name: contract_modules[name]}
   endif
 endforeach

@@ -3,7 +3,7 @@ if 'etcd' in get_option('backends')
   foreach name, timeout : {'access': 600, 'cluster': 600, 'ends': 300, 'holding': 600, 'queue': 600, 'restore': 600, 'scale': 600}
     exe = executable('etcd_' + name, name + '.c', 'common.c', dependencies: [libpawl_dep, base_dep, server_dep, ran_dep, cmocka])
     test('etcd-' + name, exe, depends: [etcd_module, pawl], suite: 'system', protocol: 'tap', timeout: timeout,
-         env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_BIN=' + pawl.full_path()])
+         env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_BIN=' + pawl.full_path()], priority: 2)
   endforeach
   etcd_wire_test = executable('etcd_wire_test', 'wire.c', '../../../src/etcd/grpc.c', include_directories: '../../../src/etcd',
       dependencies: [base_dep, nghttp2, tls_dep, cmocka, threads])

@@ -20,6 +20,6 @@ if 'postgresql' in get_option('backends')
        depends: [postgresql_module, pawl], suite: 'system', protocol: 'tap', timeout: 480,
        env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_BIN=' + pawl.full_path()])
   test('postgresql_bars', executable('postgresql_bars', 'bars.c', 'sql.c', bars, dependencies: postgresql_test_deps + [jansson]),
-       depends: [postgresql_module, pawl_lab], suite: 'system', protocol: 'tap', is_parallel: false, timeout: 240,
+       depends: [postgresql_module, pawl_lab], suite: 'system', protocol: 'tap', is_parallel: false, priority: -1, timeout: 240,
        env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_LAB=' + pawl_lab.full_path()])
 endif

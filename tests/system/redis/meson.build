@@ -4,6 +4,6 @@ if 'redis' in get_option('backends')
     exe = executable('redis_' + name, name + '.c', 'probe.c', 'crowd.c',
         dependencies: [libpawl_dep, server_dep, ran_dep, cmocka, dl], c_args: '-DREDIS_MODULE="' + redis_module.full_path() + '"')
     test('redis-' + name, exe, depends: redis_module, suite: 'system', protocol: 'tap',
-         env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: timeout)
+         env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: timeout, priority: 1)
   endforeach
 endif

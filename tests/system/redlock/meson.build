@@ -38,6 +38,7 @@ if 'redlock' in get_option('backends')
   adversary = executable('redlock_adversary', 'adversary.c', dependencies: [base_dep, server_dep, threads, dl])
   foreach how, module : {'sealed': redlock_module, 'unsealed': broken_modules['unsealed'], 'alone': redlock_module,
       'hasty': broken_modules['hasty']}
-    test('redlock-' + how, adversary, args: [how, module], suite: 'system', protocol: 'tap', timeout: 1800)
+    test('redlock-' + how, adversary, args: [how, module], suite: 'system', protocol: 'tap', timeout: 1800,
+         priority: 2)
   endforeach
 endif

@@ -1,0 +1,21 @@
+# Long torture runs. Meson runs this file once per backend, named in TORTURE_BACKEND.
+load helper
+
+setup() {
+    full_only
+    pawl_setup
+    cd "$BATS_TEST_TMPDIR"
+}
+
+torture() {
+    "$PAWL_LAB" torture --backend "$TORTURE_BACKEND" --minutes "${PAWL_TORTURE_MINUTES:-2}" \
+        --seed "${PAWL_TEST_SEED:-1}" --json "$@" 3>&-
+}
+
+@test "torture finds no violation with a directory guard" {
+    torture --guard dir
+}
+
+@test "torture finds no violation with a guard on the service" {
+    torture --guard service
+}
