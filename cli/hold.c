@@ -106,6 +106,15 @@ static void emit(struct hold *h, const char *event, int code, const char *text) 
     fputc('}', out);
     fclose(out);
     if (h->detach) return;
+
+    /* After "held" the caller is at work and may have stopped reading. A failed write must not
+     * release the lock then; the exit status still reports a loss. */
+    if (h->token && strcmp(event, "held") != 0) {
+        if (dprintf(STDOUT_FILENO, "%s\n", h->result.json) < 0 && errno != EPIPE)
+            warn(h->name, "cannot write the event '%s' to stdout: %s", event, strerror(errno));
+        return;
+    }
+
     puts(h->result.json);
     h->output_failed = !flush_stdout(h->name);
 }

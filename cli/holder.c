@@ -303,7 +303,11 @@ static void check_lease(struct holder *h) {
 /* Whether the command's end counts as caused by a signal. Signals such as SIGUSR1 usually request
  * a reload, so they count only if the command exits soon afterwards. */
 static bool ended_by_signal(const struct holder *h) {
-    if (WIFSIGNALED(h->shared->result.status) || atomic_load(&h->shared->asked_to_end)) return true;
+    int status = h->shared->result.status;
+    if (WIFSIGNALED(status) || atomic_load(&h->shared->asked_to_end)) return true;
+
+    /* A wrapper, such as the shell of -c, exits with 128+n when signal n kills the real job. */
+    if (WEXITSTATUS(status) > 128 && WEXITSTATUS(status) <= 128 + SIGRTMAX) return true;
 
     int64_t signalled_ns = atomic_load(&h->shared->signalled_ns);
     int64_t window_ms = greater(h->run->shutdown_ms, DEFAULT_GRACE_MS);

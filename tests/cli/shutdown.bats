@@ -88,6 +88,35 @@ WINCH 137 trap 'kill -KILL $$' WINCH; perl worker & wait
 EOF
 }
 
+@test "workers finish first when the job is killed behind a wrapper shell" {
+    echo 'echo $$ >leader; perl worker & wait' >script
+    start "$PAWL" run --grace 60 n -c 'sh script; exit $?'
+    kill -KILL "$(cat leader)"
+    runs_after_worker run n
+    exits_with 137
+}
+
+@test "hold keeps the lock when an event follows after its reader has left" {
+    [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
+    redis=(redis-cli -p "$PAWL_TEST_REDIS_PORT")
+    "${redis[@]}" acl setuser unread on '>secret' '~*' '&*' +@all
+    mkfifo events
+    "$PAWL" hold -v -t 12 -u "${PAWL_TEST_REDIS/\/\////unread:secret@}" unread \
+        </dev/null >events 2>stderr 3>&- &
+    job=$!
+    pids+=("$job")
+    grep -q '"held"' events
+
+    "${redis[@]}" acl setuser unread -@scripting
+    until_ok 20 grep -q doubt: stderr
+    "${redis[@]}" acl setuser unread +@scripting
+    until_ok 20 grep -q doubt_over: stderr
+
+    run -123 pawl run -n -u "$PAWL_TEST_REDIS" unread true
+    kill "$job"
+    exits_with 0
+}
+
 @test "a worker that does not finish is killed after the grace" {
     start "$PAWL" run --repeat --grace 0.2 n sh -c 'perl worker; true'
     kill "$job"
