@@ -238,6 +238,7 @@ static void take_events(struct hold *h) {
     pawl_event event = PAWL_EVENT_INIT;
     while (!h->over && pawl_next_event(h->client, &event)) {
         if (event.type == PAWL_GRANTED) {
+            if (pawl_check(h->lock) != PAWL_OK) continue; /* PAWL_LOST follows */
             if (granted(h)) stop(h, 0, "nobody took the handle");
         } else if (event.type == PAWL_FAILED) {
             failed(h, event.code, *event.text ? event.text : pawl_strerror(event.code));

@@ -130,7 +130,9 @@ int pawl_acquire_start(pawl_client *client, const char *name, const pawl_acquire
 /* Readable while an event waits (level-triggered). Only poll it; do not read or close it. Negative: out of descriptors, or
  * after fork. */
 int pawl_event_fd(pawl_client *client);
-/* Returns 1 for an event, 0 for none. Only locks of pawl_acquire_start have events, and none comes after their release. */
+/* Returns 1 for an event, 0 for none. Only locks of pawl_acquire_start have events, and none comes after their release.
+ * A lock that was lost before its PAWL_GRANTED was read still gets that event, then PAWL_LOST.
+ * Call pawl_check before starting work. */
 int pawl_next_event(pawl_client *client, pawl_event *ret_event);
 
 /* --- a held lock --- */

@@ -124,7 +124,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
 }
 
 @test "lost: a later release is 122 and says why" {
-    handle=$(pawl hold -d --max-hold 100ms n)
+    handle=$(pawl hold -d --max-hold 2s n)
     until_ok 10 gone "${handle%-*}"
     run --separate-stderr -122 pawl release "$handle"
     in_stderr "pawl: n: LOST: "

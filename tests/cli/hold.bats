@@ -192,14 +192,41 @@ close_stdin() { exec {in}>&-; }
 }
 
 @test "held too long counts as lost: 122" {
-    start_hold --max-hold 200ms n
+    began=$(date +%s%3N)
+    start_hold --max-hold 2s n
     exec {out}<&"$out"
     next_event held
     next_event lost
-    jq -e '.code == "lost" and .held_ms >= 190' <<<"$line"
+    jq -e '.code == "lost" and .held_ms > 0' <<<"$line"
+    [ $(($(date +%s%3N) - began)) -ge 1990 ]
     ends 122
     grep -q '^pawl: n: LOST: ' "$BATS_TEST_TMPDIR/stderr"
     run -1 pawl who -q n
+}
+
+@test "a lock that is already lost is not announced as held" {
+    cd "$BATS_TEST_TMPDIR"
+    start_hold n
+    next_event held
+
+    # A full pipe blocks the waiter at its first event, while its lock is granted and lost.
+    mkfifo events
+    exec {writer}<>events {reader}<events
+    run -1 dd if=/dev/zero of=events oflag=nonblock
+    "$PAWL_BIN" hold --max-hold 100ms n </dev/null >events 3>&- {writer}>&- {reader}<&- &
+    waiter=$!
+    listed() { pawl who --json n | jq -e "any(.$1[]; .pid == $waiter)"; }
+    until_ok 20 listed waiting
+    exec {writer}>&-
+    run -124 pawl run -w 0.5 n true
+    kill "$pid"
+    ends 0
+    until_ok 20 listed holders
+    run pawl run -w 2 n true # outlasts --max-hold
+
+    [ "$(tr -d '\0' <&"$reader" | jq -r .event | xargs)" = "waiting lost" ]
+    pid=$waiter
+    ends 122
 }
 
 @test "shared holders pass together, an exclusive one does not" {

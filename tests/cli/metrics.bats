@@ -49,7 +49,7 @@ holder() { # NAME: until the test is over
     grep -q '"released"' events
     [ "$(of pawl_acquire_total job 'result="granted"')" = 1 ]
     [ "$(of pawl_run_last_exit_code job)" = 0.000 ]
-    run -122 pawl hold --metrics-dir metrics --max-hold 100ms slow <> <(:)
+    run -122 pawl hold --metrics-dir metrics --max-hold 2s slow <> <(:)
     [ "$(of pawl_lost_total slow 'reason="max_hold"')" = 1 ]
     handle=$(pawl hold -d --metrics-dir metrics job:2 3>&-)
     run -123 pawl hold -n --metrics-dir metrics job:2 < <(:)

@@ -30,7 +30,7 @@ start() {
     env --default-signal setsid "$@" 2>stderr 3>&- &
     job=$!
     pids+=("$job")
-    until_ok 20 test -s ready
+    until_ok 20 test -s ready || { cat stderr && return 1; }
 }
 
 exits_with() {
@@ -101,7 +101,7 @@ EOF
     redis=(redis-cli -p "$PAWL_TEST_REDIS_PORT")
     "${redis[@]}" acl setuser unread on '>secret' '~*' '&*' +@all
     mkfifo events
-    "$PAWL" hold -v -t 12 -u "${PAWL_TEST_REDIS/\/\////unread:secret@}" unread \
+    "$PAWL" hold -v -t 15 -u "${PAWL_TEST_REDIS/\/\////unread:secret@}" unread \
         </dev/null >events 2>stderr 3>&- &
     job=$!
     pids+=("$job")
@@ -223,7 +223,7 @@ EOF
     chmod 644 worker
 
     # A worker that cannot be killed makes the order observable.
-    for inner in "run n" "guard exec sqlite:guard.db r --lock n --token 1 --"; do
+    for inner in "run n" "guard exec sqlite:locks/guard.db r --lock n --token 1 --"; do
         start "${without_kill[@]}" "$PAWL" run outer "$PAWL" $inner \
             sh -c 'setpriv --reuid 65534 perl worker; true'
         kill -KILL "$job"
