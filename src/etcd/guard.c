@@ -1,6 +1,7 @@
 /* guard.c: guard in etcd: one key a resource, changed by a transaction that wants it as it was read.
  *
  *   prefix "%guard/" enc(resource)   the record, in the form of record_file.h
+ *   the same key + "pending"         the mark of a new holder that lost a race; see announce()
  *   prefix "%guard"                  the set's rule
  *   ?while=KEY@REVISION              and only while KEY has that create revision: a lock key of the same etcd, of
  * whatever client, so that a holder whose lock was lost is refused though nobody has it yet */
@@ -100,6 +101,7 @@ static ProtobufCBinaryData text_bytes(const char *text) {
 
 struct guard_keys {
     char record[LOCK_SIZE + 16], set[PREFIX_MAX + 16];
+    char pending[LOCK_SIZE + 32];
 };
 
 static void keys_for(const struct guard_store *store, const char *resource, struct guard_keys *ret) {
@@ -108,6 +110,7 @@ static void keys_for(const struct guard_store *store, const char *resource, stru
     place_lock(place, resource, strlen(resource), lock);
     snprintf(ret->set, sizeof ret->set, "%s%%guard", place->prefix);
     snprintf(ret->record, sizeof ret->record, "%s/%s", ret->set, lock + strlen(place->prefix));
+    snprintf(ret->pending, sizeof ret->pending, "%spending", ret->record);
 }
 
 /* What was read: the record's text, cut up by its head. */
@@ -117,6 +120,8 @@ struct seen {
     const char *data;
     size_t length;
     int64_t mod_revision; /* 0: there is none */
+    struct guard_mark pending;
+    int64_t pending_revision; /* 0: there is none */
     int set_rule;
     bool held; /* or nobody asked */
 };
@@ -127,7 +132,7 @@ static void seen_free(struct seen *seen) {
 }
 #define AUTO_SEEN __attribute__((cleanup(seen_free))) struct seen
 
-static int parse(struct guard_store *store, const struct guard_keys *keys, const char *resource, const Pb__KeyValue *kv,
+static int parse(struct guard_store *store, const char *key, const char *resource, const Pb__KeyValue *kv,
                  struct seen *ret, pawl_error *error) {
     size_t at = 0;
     ret->mod_revision = kv->mod_revision;
@@ -141,7 +146,7 @@ static int parse(struct guard_store *store, const struct guard_keys *keys, const
     if (why)
         return error_set(error, PAWL_EUNSAFE, http2_node(store->session->h),
                          "%s: the key %s is not a record of this guard (%s); it is left alone: look at it",
-                         http2_at(store->session->h), keys->record, why);
+                         http2_at(store->session->h), key, why);
     ret->data = ret->text + at;
     ret->length = ret->head.length;
     return PAWL_OK;
@@ -150,11 +155,11 @@ static int parse(struct guard_store *store, const struct guard_keys *keys, const
 static int look(struct guard_store *store, const struct guard_keys *keys, const char *resource, struct bk_until until,
                 struct seen *ret, pawl_error *error) {
     AUTO_TXN answer = NULL;
-    const char *const names[] = {keys->record, keys->set, store->held};
-    Pb__RangeRequest ranges[3];
-    Pb__RequestOp ops[3], *list[3];
+    const char *const names[] = {keys->record, keys->set, keys->pending, store->held};
+    Pb__RangeRequest ranges[4];
+    Pb__RequestOp ops[4], *list[4];
     Pb__TxnRequest request = PB__TXN_REQUEST__INIT;
-    size_t n = store->held ? 3 : 2;
+    size_t n = store->held ? 4 : 3;
     for (size_t i = 0; i < n; i++) {
         ranges[i] = (Pb__RangeRequest)PB__RANGE_REQUEST__INIT;
         ranges[i].key = text_bytes(names[i]);
@@ -167,45 +172,92 @@ static int look(struct guard_store *store, const struct guard_keys *keys, const 
     request.n_success = n;
     int code = ask_txn(store, &request, until, true, &answer, error);
     if (code) return code;
-    const Pb__RangeResponse *found[3] = {range_at(answer, 0), range_at(answer, 1), n > 2 ? range_at(answer, 2) : NULL};
-    if (!found[0] || !found[1] || (n > 2 && !found[2]))
-        return error_set(error, PAWL_EUNREACHABLE, http2_node(store->session->h), "%s: the answer is not etcd's",
-                         http2_at(store->session->h));
-    ret->held = n < 3 || (found[2]->n_kvs == 1 && found[2]->kvs[0]->create_revision == store->held_revision);
+
+    const Pb__RangeResponse *found[4] = {NULL};
+    for (size_t i = 0; i < n; i++) {
+        found[i] = range_at(answer, i);
+        if (!found[i])
+            return error_set(error, PAWL_EUNREACHABLE, http2_node(store->session->h),
+                             "%s: the answer is not etcd's", http2_at(store->session->h));
+    }
+
+    ret->held = !found[3] ||
+                (found[3]->n_kvs == 1 && found[3]->kvs[0]->create_revision == store->held_revision);
+    if (found[2]->n_kvs == 1) {
+        AUTO_SEEN pending = {0};
+        code = parse(store, keys->pending, resource, found[2]->kvs[0], &pending, error);
+        if (code) return code;
+        ret->pending = pending.head.mark;
+        ret->pending_revision = pending.mod_revision;
+    }
     if (found[1]->n_kvs == 1) {
         char rule[8] = "";
         size_t length = found[1]->kvs[0]->value.len;
         memcpy(rule, found[1]->kvs[0]->value.data, length < 7 ? length : 7);
         ret->set_rule = guard_rule_by_name(rule);
     }
-    return found[0]->n_kvs == 1 ? parse(store, keys, resource, found[0]->kvs[0], ret, error) : PAWL_OK;
+    return found[0]->n_kvs == 1 ? parse(store, keys->record, resource, found[0]->kvs[0], ret, error) : PAWL_OK;
 }
 
-/* Puts value if key is as it was seen, and the lock is held if that was asked for. */
-static int swap(struct guard_store *store, const char *key, int64_t mod_revision, bool held, const char *value,
-                size_t length, struct bk_until until, bool *ret_done, pawl_error *error) {
-    AUTO_TXN answer = NULL;
-    Pb__Compare compares[2] = {PB__COMPARE__INIT, PB__COMPARE__INIT}, *list[2] = {&compares[0], &compares[1]};
-    Pb__PutRequest put = PB__PUT_REQUEST__INIT;
-    Pb__RequestOp op = PB__REQUEST_OP__INIT, *ops[1] = {&op};
+struct swap {
+    const char *key;
+    int64_t revision; /* expected mod revision; 0: the key must not exist */
+    const char *value;
+    size_t length;
+    bool check_lock;         /* apply ?while */
+    const char *pending_key; /* deleted in the same transaction; NULL: none */
+    int64_t pending_revision;
+};
+
+static Pb__Compare is_unchanged(const char *key, int64_t mod_revision) {
+    Pb__Compare compare = PB__COMPARE__INIT;
+    compare.target = PB__COMPARE__TARGET__MOD;
+    compare.key = text_bytes(key);
+    compare.target_union_case = PB__COMPARE__TARGET_UNION_MOD_REVISION;
+    compare.mod_revision = mod_revision;
+    return compare;
+}
+
+static Pb__Compare is_lock_held(const struct guard_store *store) {
+    Pb__Compare compare = PB__COMPARE__INIT;
+    compare.target = PB__COMPARE__TARGET__CREATE;
+    compare.key = text_bytes(store->held);
+    compare.target_union_case = PB__COMPARE__TARGET_UNION_CREATE_REVISION;
+    compare.create_revision = store->held_revision;
+    return compare;
+}
+
+/* Sets *ret_done to false if a key has changed since it was read. */
+static int compare_and_swap(struct guard_store *store, const struct swap *swap,
+                            struct bk_until until, bool *ret_done, pawl_error *error) {
+    Pb__Compare compares[3];
+    Pb__RequestOp ops[2] = {PB__REQUEST_OP__INIT, PB__REQUEST_OP__INIT};
     Pb__TxnRequest request = PB__TXN_REQUEST__INIT;
-    compares[0].target = PB__COMPARE__TARGET__MOD;
-    compares[0].key = put.key = text_bytes(key);
-    compares[0].target_union_case = PB__COMPARE__TARGET_UNION_MOD_REVISION;
-    compares[0].mod_revision = mod_revision;
-    if (held) {
-        compares[1].target = PB__COMPARE__TARGET__CREATE;
-        compares[1].key = text_bytes(store->held);
-        compares[1].target_union_case = PB__COMPARE__TARGET_UNION_CREATE_REVISION;
-        compares[1].create_revision = store->held_revision;
-    }
-    put.value = (ProtobufCBinaryData){.data = (uint8_t *)(uintptr_t)value, .len = length};
-    op.request_case = PB__REQUEST_OP__REQUEST_REQUEST_PUT;
-    op.request_put = &put;
-    request.compare = list;
-    request.n_compare = held ? 2 : 1;
-    request.success = ops;
+    request.compare = (Pb__Compare *[]){&compares[0], &compares[1], &compares[2]};
+    request.success = (Pb__RequestOp *[]){&ops[0], &ops[1]};
+
+    compares[request.n_compare++] = is_unchanged(swap->key, swap->revision);
+    if (swap->pending_key)
+        compares[request.n_compare++] = is_unchanged(swap->pending_key, swap->pending_revision);
+    if (swap->check_lock && store->held) compares[request.n_compare++] = is_lock_held(store);
+
+    Pb__PutRequest put = PB__PUT_REQUEST__INIT;
+    put.key = text_bytes(swap->key);
+    put.value.data = (uint8_t *)(uintptr_t)swap->value;
+    put.value.len = swap->length;
+    ops[0].request_case = PB__REQUEST_OP__REQUEST_REQUEST_PUT;
+    ops[0].request_put = &put;
     request.n_success = 1;
+
+    Pb__DeleteRangeRequest deletion = PB__DELETE_RANGE_REQUEST__INIT;
+    if (swap->pending_key && swap->pending_revision) {
+        deletion.key = text_bytes(swap->pending_key);
+        ops[1].request_case = PB__REQUEST_OP__REQUEST_REQUEST_DELETE_RANGE;
+        ops[1].request_delete_range = &deletion;
+        request.n_success = 2;
+    }
+
+    AUTO_TXN answer = NULL;
     int code = ask_txn(store, &request, until, false, &answer, error);
     if (code == PAWL_OK) *ret_done = answer->succeeded;
     return code;
@@ -213,10 +265,43 @@ static int swap(struct guard_store *store, const char *key, int64_t mod_revision
 
 /* --- the contract --- */
 
+/* A pending mark counts as a seal that has already been applied. */
+static struct guard_mark current_mark(const struct seen *seen) {
+    const struct guard_mark *stored = &seen->head.mark;
+    if (seen->pending.token <= stored->token || strcmp(seen->pending.lock, stored->lock) != 0)
+        return *stored;
+
+    struct guard_mark mark = seen->pending;
+    mark.written = stored->written;
+    return mark;
+}
+
+/* A busy old holder could win every compare-and-swap on the record. So a new holder that has lost
+ * once stores its mark in the pending key, which the old holder only reads. That stops the old
+ * holder. The next successful write merges the mark into the record and deletes the key. */
+static int announce(struct guard_store *store, const struct guard_step *step,
+                    const struct guard_keys *keys, const struct seen *seen, struct guard_mark mark,
+                    pawl_error *error) {
+    if (!seen->mod_revision || mark.token <= current_mark(seen).token) return PAWL_OK;
+    mark.used = false;
+    mark.seq = 0;
+
+    const struct record_head no_resets = {0};
+    struct swap swap = {.key = keys->pending, .revision = seen->pending_revision, .check_lock = true};
+    char *text = record_head_lines(step->resource, &mark, &no_resets, NULL, 0, &swap.length);
+    if (!text) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    bool stored; /* if not, the next attempt announces again */
+    swap.value = text;
+    int code = compare_and_swap(store, &swap, (struct bk_until){step->until_ns, -1}, &stored, error);
+    free(text);
+    return code;
+}
+
 /* What becomes of what was seen; as guard_judge, with the entry of a reset. */
 static int decide(const struct seen *seen, const struct guard_ask *q, struct guard_found *ret, struct guard_mark *mark,
                   pawl_guard_reset_entry *entry) {
-    *ret = (struct guard_found){.mark = seen->head.mark, .set_rule = seen->set_rule, .now_us = clock_wall_us()};
+    *ret = (struct guard_found){.mark = current_mark(seen), .set_rule = seen->set_rule, .now_us = clock_wall_us()};
     if (q->intent == GUARD_RESET) {
         if (!seen->mod_revision) return PAWL_GNORECORD;
         guard_reset_mark(ret, q, mark, entry);
@@ -256,10 +341,21 @@ static int try_once(struct guard_store *store, const struct guard_step *step, co
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
     if (length) memcpy(whole + size, data, length);
-    code = swap(store, keys->record, seen.mod_revision, store->held && q->intent != GUARD_RESET, whole, size + length,
-                until, ret_done, error);
+
+    struct swap swap = {
+        .key = keys->record,
+        .revision = seen.mod_revision,
+        .value = whole,
+        .length = size + length,
+        .check_lock = q->intent != GUARD_RESET,
+        .pending_key = keys->pending,
+        .pending_revision = seen.pending_revision,
+    };
+    code = compare_and_swap(store, &swap, until, ret_done, error);
     free(whole);
-    return code;
+
+    if (code || *ret_done || q->intent == GUARD_RESET) return code;
+    return announce(store, step, keys, &seen, mark, error);
 }
 
 static int etcd_guard_ask(struct guard_store *store, const struct guard_step *step, const struct guard_ask *q,
@@ -290,7 +386,8 @@ static int etcd_guard_read(struct guard_store *store, const struct guard_step *s
     int code = look(store, &keys, step->resource, until, &seen, error);
     if (code) return code;
     if (!seen.mod_revision) return PAWL_GNORECORD;
-    *ret = guard_record_make(step->resource, &seen.head.mark, seen.data, seen.length, seen.head.resets,
+    struct guard_mark mark = current_mark(&seen);
+    *ret = guard_record_make(step->resource, &mark, seen.data, seen.length, seen.head.resets,
                              seen.head.n_resets);
     return *ret ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 }
@@ -303,7 +400,8 @@ static int etcd_guard_install(struct guard_store *store, int rule, int64_t until
     store->verb = "preparing";
     store->about = "guards";
     bool done = false;
-    int code = swap(store, keys.set, 0, false, name, strlen(name), until, &done, error);
+    struct swap swap = {.key = keys.set, .value = name, .length = strlen(name)};
+    int code = compare_and_swap(store, &swap, until, &done, error);
     if (code || done) return code;
     AUTO_SEEN seen = {0};
     if ((code = look(store, &keys, "-", until, &seen, error)) || seen.set_rule == rule) return code;

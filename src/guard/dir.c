@@ -13,6 +13,7 @@
 #include "random.h"
 #include "record_file.h"
 #include "sha256.h"
+#include "wait_queue.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -224,29 +225,38 @@ static int open_lock_file(struct guard_store *store, const char *name, int *ret_
     }
 }
 
-/* The kernel has no timed wait for such a lock, so this asks again, at most 16 ms apart. */
-static int lock_file(struct guard_store *store, const char *name, int64_t until_ns, pawl_error *error) {
-    struct flock whole = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
-    for (int64_t pause_ns = NS_PER_MS;;) {
-        int fd, code = open_lock_file(store, name, &fd, error);
+static int lock_timeout(const struct guard_store *store, const char *name, pawl_error *error) {
+    return error_set(error, PAWL_ETIMEOUT, store->path,
+                     "another writer kept '%s' locked all the time (%s/%s)", store->resource,
+                     store->path, name);
+}
+
+/* Locks byte 0; the other bytes carry the wait queue. The kernel has no timed wait, so it polls. */
+static int lock_file(struct guard_store *store, const char *name, const struct guard_step *step,
+                     pawl_error *error) {
+    struct flock first_byte = {.l_type = F_WRLCK, .l_len = 1};
+    struct waiter waiter = wait_queue_arrive(step);
+
+    do {
+        AUTO_CLOSE int fd = -1;
+        int code = open_lock_file(store, name, &fd, error);
         if (code) return code;
-        bool locked = fcntl(fd, F_OFD_SETLK, &whole) == 0;
-        if (locked && still_there(store, fd, name)) {
+
+        for (bool first = wait_queue_is_first(&waiter, fd);; first = true) {
+            if (first && fcntl(fd, F_OFD_SETLK, &first_byte) == 0) break;
+            if (first && errno != EAGAIN && errno != EACCES && errno != EINTR)
+                return system_error(store, error, "lock", name);
+            if (!wait_queue_wait(&waiter, fd)) return lock_timeout(store, name, error);
+        }
+        wait_queue_leave(&waiter, fd);
+
+        if (still_there(store, fd, name)) {
             store->lock_fd = fd;
+            fd = -1;
             return PAWL_OK;
         }
-        if (!locked && errno != EAGAIN && errno != EACCES && errno != EINTR) {
-            code = system_error(store, error, "lock", name);
-            close(fd);
-            return code;
-        }
-        close(fd);
-        if (clock_now_ns() >= until_ns)
-            return error_set(error, PAWL_ETIMEOUT, store->path, "another writer kept '%s' locked all the time (%s/%s)",
-                             store->resource, store->path, name);
-        clock_wait_fd(-1, 0, clock_now_ns() + random_between(pause_ns / 2, pause_ns), -1);
-        if (pause_ns < 16 * NS_PER_MS) pause_ns *= 2;
-    }
+    } while (clock_now_ns() < step->until_ns);
+    return lock_timeout(store, name, error);
 }
 
 /* --- reading --- */
@@ -313,7 +323,7 @@ static int dir_begin(struct guard_store *store, const struct guard_step *step, s
     snprintf(store->resource, sizeof store->resource, "%s", step->resource);
     encode(step->resource, store->encoded);
     with_ending(store->encoded, ".lock", name);
-    if ((code = lock_file(store, name, step->until_ns, error))) return code;
+    if ((code = lock_file(store, name, step, error))) return code;
     struct guard_found found = {.now_us = clock_wall_us()};
     struct record_head head = {0};
     AUTO_FREE char *text = NULL;
@@ -380,7 +390,8 @@ static int dir_install(struct guard_store *store, int rule, int64_t until_ns, pa
     int code = enter_directory(store, true, error), there = PAWL_RULE_DEFAULT;
     if (code) return code;
     snprintf(store->resource, sizeof store->resource, "%s", SET_FILE);
-    if ((code = lock_file(store, SET_FILE ".lock", until_ns, error))) return code;
+    struct guard_step step = {.until_ns = until_ns};
+    if ((code = lock_file(store, SET_FILE ".lock", &step, error))) return code;
     code = read_set(store, &there, error);
     if (!code && there == PAWL_RULE_DEFAULT) {
         int n = snprintf(text, sizeof text, "pawl guard set 1\nrule %s\n", guard_rule_name(rule));

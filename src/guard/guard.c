@@ -143,7 +143,8 @@ static int check_process(pawl_guard *guard, pawl_error *error) {
 }
 
 static struct guard_step step_of(const pawl_guard *guard, const char *resource) {
-    return (struct guard_step){resource, clock_after_ms(clock_now_ns(), guard->wait_ms)};
+    return (struct guard_step){.resource = resource,
+                               .until_ns = clock_after_ms(clock_now_ns(), guard->wait_ms)};
 }
 
 /* --- words --- */
@@ -274,6 +275,7 @@ static int change(pawl_guard *guard, const pawl_guard_write *given, enum guard_i
     if (!code) code = check_process(guard, error);
     if (code) return code;
     struct guard_step step = step_of(guard, write.resource);
+    step.is_seal = intent == GUARD_SEAL;
     if (guard->kind->ask) return ask(guard, &write, &step, intent, data, length, error);
     struct guard_mark mark;
     if ((code = begin(guard, &write, &step, intent, &mark, error))) return code;

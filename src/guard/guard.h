@@ -31,6 +31,7 @@ struct guard_store; /* one URL, opened */
 struct guard_step {
     const char *resource;
     int64_t until_ns; /* CLOCK_BOOTTIME */
+    bool is_seal;     /* goes ahead of other waiting writers */
 };
 struct guard_found {
     struct guard_mark mark;

@@ -7,6 +7,7 @@
 #include "fs.h"
 #include "guard.h"
 #include "module.h"
+#include "wait_queue.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
@@ -83,12 +84,21 @@ static void sqlite_close(struct guard_store *store) {
     free(store);
 }
 
+static int busy_timeout_ms(int64_t deadline_ns) {
+    int ms = clock_poll_ms(clock_now_ns(), deadline_ns);
+    return ms < 0 ? INT_MAX : ms;
+}
+
+static int busy_error(const struct guard_store *store, pawl_error *error) {
+    return error_set(error, PAWL_ETIMEOUT, store->path,
+                     "another writer kept %s locked all the time", store->path);
+}
+
 static int db_error(struct guard_store *store, const char *what, pawl_error *error) {
     int code;
     switch (store->db ? sqlite3_errcode(store->db) & 0xff : SQLITE_NOMEM) {
     case SQLITE_BUSY:
-    case SQLITE_LOCKED:
-        return error_set(error, PAWL_ETIMEOUT, store->path, "another writer kept %s locked all the time", store->path);
+    case SQLITE_LOCKED: return busy_error(store, error);
     case SQLITE_PERM:
     case SQLITE_AUTH:
     case SQLITE_READONLY:
@@ -135,8 +145,7 @@ static int check_files(const char *given, bool create, pawl_error *error) {
 
 /* With make, an absent file is created; without, PAWL_GNORECORD. Busy waits end at until_ns. */
 static int connect_to(struct guard_store *store, bool make, int64_t until_ns, pawl_error *error) {
-    int wait_ms = clock_poll_ms(clock_now_ns(), until_ns);
-    if (wait_ms < 0) wait_ms = INT_MAX;
+    int wait_ms = busy_timeout_ms(until_ns);
     if (store->db) {
         sqlite3_busy_timeout(store->db, wait_ms);
         const char *path = sqlite3_db_filename(store->db, "main");
@@ -209,12 +218,68 @@ static void sqlite_end(struct guard_store *store) {
     store->made = false;
 }
 
-/* An open transaction with the tables in it. */
-static int start(struct guard_store *store, int64_t until_ns, pawl_error *error) {
-    int code = connect_to(store, true, until_ns, error);
+/* Opens FILE-queue, which carries the wait queue, or returns -1. The database itself cannot be
+ * used, because closing a descriptor of it would drop SQLite's locks. Whoever can open the queue
+ * can delay writers, so only those who can write to the database get access. */
+static int open_queue(const struct guard_store *store, bool create) {
+    char path[PATH_MAX + sizeof "-queue"];
+    struct stat database, queue;
+    if (!realpath(store->path, path) || stat(path, &database) < 0) return -1;
+    strcat(path, "-queue");
+
+    const int flags = O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC;
+    bool group_writes = database.st_mode & S_IWGRP;
+    int fd = create ? open(path, flags | O_CREAT | O_EXCL, 0600) : -1;
+    if (fd >= 0) {
+        uid_t owner = geteuid() == 0 ? database.st_uid : geteuid();
+        if (fchown(fd, owner, database.st_gid) == 0 && group_writes) fchmod(fd, 0660);
+        return fd;
+    }
+
+    fd = open(path, flags);
+    if (fd < 0) return -1;
+    if (fstat(fd, &queue) == 0 && S_ISREG(queue.st_mode) && queue.st_nlink == 1 &&
+        (queue.st_uid == database.st_uid || (group_writes && queue.st_gid == database.st_gid)))
+        return fd;
+    close(fd);
+    return -1;
+}
+
+/* Returns PAWL_ETIMEOUT at once, without setting *error, if the database is locked. */
+static int try_begin(struct guard_store *store, pawl_error *error) {
+    pawl_error failure = PAWL_ERROR_INIT;
+    int code = connect_to(store, true, clock_now_ns(), &failure);
+    if (!code && sqlite3_exec(store->db, "BEGIN IMMEDIATE", NULL, NULL, NULL) != SQLITE_OK)
+        code = db_error(store, "lock", &failure);
+
+    if (code && code != PAWL_ETIMEOUT) error_copy(error, &failure);
+    return code;
+}
+
+/* SQLite's own busy handler polls without a queue, so a busy writer could starve a seal. */
+static int begin_in_order(struct guard_store *store, const struct guard_step *step,
+                          pawl_error *error) {
+    struct waiter waiter = wait_queue_arrive(step);
+    int queue = open_queue(store, false);
+    int code = wait_queue_is_first(&waiter, queue) ? try_begin(store, error) : PAWL_ETIMEOUT;
+
+    while (code == PAWL_ETIMEOUT) {
+        if (queue < 0) queue = open_queue(store, true);
+        if (!wait_queue_wait(&waiter, queue)) break;
+        code = try_begin(store, error);
+    }
+    wait_queue_leave(&waiter, queue);
+    if (queue >= 0) close(queue);
+
+    return code == PAWL_ETIMEOUT ? busy_error(store, error) : code;
+}
+
+/* Begins a write transaction, and creates the tables if they are missing. */
+static int start(struct guard_store *store, const struct guard_step *step, pawl_error *error) {
+    int code = begin_in_order(store, step, error);
     if (code) return code;
-    if (sqlite3_exec(store->db, "BEGIN IMMEDIATE", NULL, NULL, NULL) != SQLITE_OK)
-        return db_error(store, "lock", error);
+
+    sqlite3_busy_timeout(store->db, busy_timeout_ms(step->until_ns)); /* COMMIT waits for readers */
     if (statement(store, SELECT_MARK, NULL)) return PAWL_OK;
     store->made = true;
     if (sqlite3_exec(store->db, schema, NULL, NULL, NULL) != SQLITE_OK) {
@@ -226,7 +291,7 @@ static int start(struct guard_store *store, int64_t until_ns, pawl_error *error)
 
 static int sqlite_begin(struct guard_store *store, const struct guard_step *step, struct guard_found *ret,
                         pawl_error *error) {
-    int code = start(store, step->until_ns, error);
+    int code = start(store, step, error);
     if (code) return code;
     struct guard_found found = {.now_us = clock_wall_us()};
     snprintf(store->resource, sizeof store->resource, "%s", step->resource);
@@ -345,7 +410,8 @@ static int sqlite_read(struct guard_store *store, const struct guard_step *step,
 }
 
 static int sqlite_install(struct guard_store *store, int rule, int64_t until_ns, pawl_error *error) {
-    int code = start(store, until_ns, error), there = PAWL_RULE_DEFAULT;
+    struct guard_step step = {.until_ns = until_ns};
+    int code = start(store, &step, error), there = PAWL_RULE_DEFAULT;
     if (code) return code;
     if ((code = select_set(store, &there, error)) == PAWL_OK && there && there != rule)
         code = error_set(error, PAWL_EINVALID, store->path, "%s was installed with rule %s, not %s", store->path,

@@ -257,3 +257,23 @@ put() {
         grep -q "$code" "$top/man/libpawl-guard.3" || [ "$code" = PAWL_RULE_DEFAULT ] || { echo "$code" && return 1; }
     done
 }
+
+@test "a stopped waiter does not block a seal" {
+    cd "$BATS_TEST_TMPDIR"
+    "$PAWL_BIN" guard exec dir:set r --lock n --token 1 -- \
+        sh -c 'touch inside; while [ -e inside ]; do sleep 0.05; done' 3>&- &
+    local holder=$!
+    until_ok 30 test -e inside
+
+    "$PAWL_BIN" guard seal dir:set r --lock n --token 2 3>&- &
+    local waiter=$!
+    until_ok 30 sh -c "cat /proc/$waiter/fdinfo/* | grep 'OFDLCK.*READ'"
+    kill -STOP "$waiter"
+    until_ok 30 grep '^State:.T' "/proc/$waiter/status"
+    rm inside
+    wait "$holder"
+
+    run pawl guard seal dir:set r --lock n --token 3
+    kill -KILL "$waiter"
+    [ "$status" = 0 ]
+}

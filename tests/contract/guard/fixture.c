@@ -44,6 +44,7 @@ void end_kind(void) {
     if (is_service()) server_stop(&server);
 }
 
+int service_port(void) { return server.port; }
 void service_signal(int signal) { server_kill(&server, signal); }
 void service_restart(void) { server_restart(&server); }
 

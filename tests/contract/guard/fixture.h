@@ -15,6 +15,7 @@ int set_up(void **data);
 int tear_down(void **data);
 
 bool is_service(void);
+int service_port(void);
 void service_signal(int signal);
 void service_restart(void); /* with its data */
 int entries_of(const char *path);
@@ -33,4 +34,7 @@ struct mirror {
 };
 /* One random step on the guard and on the mirror. NULL, or where they differ. */
 const char *mirror_step(struct mirror *mirror, unsigned *seed);
+
+/* starvation.c */
+void test_busy_old_holder_cannot_starve_a_seal(void **state);
 #endif

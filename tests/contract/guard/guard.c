@@ -502,6 +502,7 @@ int main(int argc, char **argv) {
                                  T(test_fork),
                                  T(test_arguments),
                                  T(test_same_answers),
+                                 T(test_busy_old_holder_cannot_starve_a_seal),
                                  T(test_failed_write_leaves_the_old_record)};
     size_t last = sizeof tests / sizeof *tests - 1;
     if (is_service()) tests[last] = (struct CMUnitTest)T(test_service_away);

@@ -1,5 +1,5 @@
 # One suite, run for every kind of guard, through the public header and libpawl.so.
-guard_contract = executable('guard_contract', 'fixture.c', 'guard.c', 'mirror.c', guard_shared, dependencies: [libpawl_dep, server_dep, cmocka])
+guard_contract = executable('guard_contract', 'fixture.c', 'guard.c', 'mirror.c', 'starvation.c', guard_shared, dependencies: [libpawl_dep, server_dep, cmocka])
 guard_services = {}
 foreach name : ['redis', 'etcd', 'postgresql']
   if name in server_backends

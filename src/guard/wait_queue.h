@@ -1,0 +1,29 @@
+/* wait_queue.h: orders the writers that poll for a file lock.
+ *
+ * Polling alone is unfair: a busy writer locks again microseconds after it unlocks. So a waiter
+ * publishes a ticket, and nobody tries the lock while an earlier ticket exists. Seals go first.
+ *
+ * A ticket is a shared lock on one byte after byte 0, so it disappears with its process. It must be
+ * renewed, so a stopped waiter delays the others for one second at most. The queue affects only
+ * the order of writers. Mutual exclusion never depends on it, and its errors are ignored. */
+#ifndef PAWL_GUARD_WAIT_QUEUE_H
+#define PAWL_GUARD_WAIT_QUEUE_H
+#include "guard.h"
+
+struct waiter {
+    int64_t ticket; /* lower goes first */
+    int64_t deadline_ns;
+    int64_t offset; /* the byte that is locked; 0 if the ticket is not published */
+};
+
+struct waiter wait_queue_arrive(const struct guard_step *step);
+
+/* `fd` is the file that carries the tickets, or -1 if there is none. */
+bool wait_queue_is_first(const struct waiter *waiter, int fd);
+
+/* Publishes the ticket, and sleeps until the caller should try the lock again. Returns false if
+ * the deadline has passed. */
+bool wait_queue_wait(struct waiter *waiter, int fd);
+
+void wait_queue_leave(struct waiter *waiter, int fd);
+#endif
