@@ -81,8 +81,8 @@ bool redact_is_secret_key(const char *key) {
 static bool starts_with_parameter(const char *at) {
     static const char *const prefixes[] = {
         "application_name", "cacert", "cert", "connect_timeout", "db", "host", "key", "oauth_",
-        "options", "passfile", "pooler", "port", "prefix", "sentinel-", "server-name", "service",
-        "ssl", "tls", "token", "user", "while",
+        "options", "owner", "passfile", "pooler", "port", "prefix", "sentinel-", "server-name",
+        "service", "ssl", "tls", "token", "user", "while",
     };
     char key[KEY_SIZE];
     if (!read_key(at, key)) return false;

@@ -193,7 +193,7 @@ static bool has_misplaced_secret(const struct url *url) {
     return redact_finds_secret(url->path);
 }
 
-int url_refuse_misplaced_secret(const struct url *url, pawl_error *error) {
+static int refuse_misplaced_secret(const struct url *url, pawl_error *error) {
     return error_set(error, PAWL_EINVALID, NULL,
                      "url %s: a password is inside another field; write %s://USER:PASSWORD@HOST",
                      url->shown, url->scheme);
@@ -233,7 +233,7 @@ static int parse(struct url *url, const char *text, pawl_error *error) {
             if (strcmp(url->params[i].key, url->params[j].key) == 0)
                 return error_set(error, PAWL_EINVALID, NULL, "url %s: parameter '%s' is given twice", url->shown,
                                  shown_key(url, url->params[i].key));
-    return has_misplaced_secret(url) ? url_refuse_misplaced_secret(url, error) : PAWL_OK;
+    return has_misplaced_secret(url) ? refuse_misplaced_secret(url, error) : PAWL_OK;
 }
 
 int url_parse(const char *text, struct url **ret, pawl_error *error) {

@@ -33,8 +33,6 @@ void url_free(struct url *url); /* NULL allowed; overwrites the password */
 const char *url_param(const struct url *url, const char *key);
 /* Names the first parameter that nobody asked for. */
 int url_params_known(const struct url *url, pawl_error *error);
-/* Reports that a field other than the password contains one. Returns PAWL_EINVALID. */
-int url_refuse_misplaced_secret(const struct url *url, pawl_error *error);
 /* Parses "key=value&key=value" into params (percent-decoded); used for about as well. */
 int url_parse_params(const char *text, struct url_param **ret, size_t *ret_n);
 void url_free_params(struct url_param *params, size_t n);

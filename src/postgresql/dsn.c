@@ -146,13 +146,20 @@ static void report_syntax_error(const struct url *url, pawl_error *error) {
     free(redacted);
 }
 
-/* For example, libpq reads "host=h;password=p" as one host name. */
-static bool has_misplaced_secret(const PQconninfoOption *option) {
-    for (; option->keyword; option++) {
+/* For example, libpq reads "host=h;password=p" as one host name, and a URL in PGDATABASE as the
+ * name of a database. */
+static bool check_misplaced_secrets(const struct url *url, const struct bk *bk, pawl_error *error) {
+    for (const PQconninfoOption *option = bk->dsn; option->keyword; option++) {
         if (!option->val || redact_is_secret_key(option->keyword)) continue;
-        if (redact_finds_secret(option->val)) return true;
+        if (!redact_finds_secret(option->val)) continue;
+
+        error_set(error, PAWL_EINVALID, NULL,
+                  "url %s: the value of '%s' contains a password; check the separators in the URL, "
+                  "and the PG* variables",
+                  url->shown, option->keyword);
+        return false;
     }
-    return false;
+    return true;
 }
 
 enum bk_says dsn_open(const struct url *url, struct bk **ret, pawl_error *error) {
@@ -164,11 +171,9 @@ enum bk_says dsn_open(const struct url *url, struct bk **ret, pawl_error *error)
         report_syntax_error(url, error);
         good = false;
     }
-    if (good && has_misplaced_secret(bk->dsn)) {
-        url_refuse_misplaced_secret(url, error);
-        good = false;
-    }
-    good = good && parameters(url, bk, error) && apply_defaults(bk, error) &&
+    /* Checked twice: apply_defaults quotes invalid values, and it adds values. */
+    good = good && check_misplaced_secrets(url, bk, error) && parameters(url, bk, error) &&
+           apply_defaults(bk, error) && check_misplaced_secrets(url, bk, error) &&
            parse_connect_timeout(bk, error);
     if (good && !statements_make(bk)) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");

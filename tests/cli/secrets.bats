@@ -67,6 +67,13 @@ teardown() {
     in_output "*** is a wrong username"
 }
 
+@test "a URL in a libpq variable is neither resolved nor quoted" {
+    for variable in PGHOST PGDATABASE; do
+        run -125 env "$variable=postgres://u:S3CRET@127.0.0.1" pawl who -u postgresql:port=1 n
+        [[ $output != *S3CRET* ]]
+    done
+}
+
 @test "a malformed configuration line is not quoted" {
     for line in 'redis://:S3CRET@h?db=1' 'password: S3CRET==' 'url redis://:S3CRET@h'; do
         echo "$line" >"$PAWL_CONFIG"
