@@ -62,6 +62,9 @@ static int refuse(const char *word) {
     return 119;
 }
 
+/* Injected latency; nothing waits for a result here. */
+static void simulate_round_trip(void) { clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), 10), -1); }
+
 /* Lets other writers in for one network round trip, then compares the data alone. */
 static bool data_changes_meanwhile(const struct record *before) {
     static char copy[DATA_SIZE];
@@ -69,7 +72,7 @@ static bool data_changes_meanwhile(const struct record *before) {
     memcpy(copy, stored, before->length);
 
     flock(lock_fd, LOCK_UN);
-    usleep(10000);
+    simulate_round_trip();
     flock(lock_fd, LOCK_EX);
 
     read_record(&after);
@@ -90,7 +93,7 @@ static int try_write(int argc, char **argv, int seal, size_t length) {
     if (strcmp(mode, "once") == 0 && there && !seal && token <= record.token) return 121;
     if (there && token < record.token) return 121;
     if (strcmp(mode, "data-etag") == 0 && data_changes_meanwhile(&record)) return RETRY;
-    if (strcmp(mode, "read-then-write") == 0) usleep(10000); /* a network round trip */
+    if (strcmp(mode, "read-then-write") == 0) simulate_round_trip();
     record.token = token;
     snprintf(record.lock, sizeof record.lock, "%s", argv[2]);
     snprintf(record.by, sizeof record.by, "%s", argv[4]);
