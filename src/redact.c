@@ -117,8 +117,8 @@ static void hide_parameters(struct scan *scan, bool is_url) {
         const char *value = read_key(at, key);
         if (!value || !(is_url ? redact_is_secret_key(key) : is_password_key(key))) continue;
 
-        value += strspn(value, SPACES);
         bool in_query = is_one_of(before, "?&");
+        if (!in_query) value += strspn(value, SPACES);
         hide(scan, value, in_query ? query_value_end(value) : keyword_value_end(value));
     }
 }
