@@ -2,7 +2,7 @@
 #include "cli.h"
 #include "clock.h"
 #include "pawl_guard.h"
-#include "text.h"
+#include "utf8.h"
 #include <ctype.h>
 #include <errno.h>
 #include <inttypes.h>
@@ -39,15 +39,15 @@ int exit_code(int pawl_code) {
 
 void print_plain(void *file, const char *text) {
     for (uint32_t code; *text;) {
-        size_t n = text_next(text, &code);
-        for (bool plain = text_plain(code); n > 0; n--, text++)
+        size_t n = utf8_next(text, &code);
+        for (bool plain = utf8_is_printable(code); n > 0; n--, text++)
             fprintf(file, plain ? "%c" : "\\x%02X", (unsigned char)*text);
     }
 }
 
 static size_t columns_of(const char *text, size_t n) {
     size_t columns = 0;
-    for (size_t i = 0; i < n; i++) columns += (text[i] & 0xc0) != 0x80;
+    for (size_t i = 0; i < n; i++) columns += !utf8_is_continuation(text[i]);
     return columns;
 }
 
@@ -245,12 +245,12 @@ void print_json_string(void *file, const char *text) {
     }
     fputc('"', file);
     for (uint32_t code; *text;) {
-        size_t n = text_next(text, &code);
-        if (code == TEXT_NOT_UTF8) fputs("\\ufffd", file);
+        size_t n = utf8_next(text, &code);
+        if (code == UTF8_INVALID) fputs("\\ufffd", file);
         else if (code == '"' || code == '\\') fprintf(file, "\\%c", *text);
         else if (code == '\n') fputs("\\n", file);
         else if (code == '\t') fputs("\\t", file);
-        else if (!text_plain(code)) fprintf(file, "\\u%04" PRIx32, code);
+        else if (!utf8_is_printable(code)) fprintf(file, "\\u%04" PRIx32, code);
         else fwrite(text, 1, n, file);
         text += n;
     }

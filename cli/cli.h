@@ -69,10 +69,10 @@ void format_duration(int64_t ms, char *ret, size_t size);
 void format_time(int64_t wall_ms, char *ret, size_t size);
 /* The same for people: "14:01:07" local time, with the date in front when it is another day. */
 void format_clock(int64_t wall_ms, char *ret, size_t size);
-/* text as a JSON string, with quotes; invalid UTF-8 becomes U+FFFD, what text_plain denies \uNNNN; NULL is null. file
+/* text as a JSON string, with quotes; invalid UTF-8 becomes U+FFFD, what utf8_is_printable denies \uNNNN; NULL is null. file
  * is a FILE *. */
 void print_json_string(void *file, const char *text);
-/* Text from elsewhere for a terminal: what text_plain (text.h) denies as \xNN. file is a FILE *. */
+/* Text from elsewhere for a terminal: what utf8_is_printable (utf8.h) denies as \xNN. file is a FILE *. */
 void print_plain(void *file, const char *text);
 /* A line of stdout: head, and text in pieces with `gap` between them. On a terminal a piece that has no room begins a
  * line of its own, below the text; else the line stays whole, for grep. */

@@ -1,27 +1,10 @@
 /* guard_show.c: pawl guard get and audit: what a record says. */
 #include "guard.h"
 #include "options.h"
+#include "utf8.h"
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
-
-/* Could a JSON string hold it unchanged? */
-static bool is_text(const unsigned char *at, size_t length) {
-    for (const unsigned char *end = at + length; at < end;) {
-        int more = *at < 0x80                  ? 0
-                   : *at >= 0xC2 && *at < 0xE0 ? 1
-                   : *at >= 0xE0 && *at < 0xF0 ? 2
-                   : *at < 0xF5 && *at >= 0xF0 ? 3
-                                               : -1;
-        if (*at == 0 || more < 0 || end - at <= more) return false;
-        if ((*at == 0xE0 && at[1] < 0xA0) || (*at == 0xED && at[1] > 0x9F) || (*at == 0xF0 && at[1] < 0x90) ||
-            (*at == 0xF4 && at[1] > 0x8F))
-            return false;
-        for (at++; more > 0; more--, at++)
-            if ((*at & 0xC0) != 0x80) return false;
-    }
-    return true;
-}
 
 static void print_base64(const unsigned char *data, size_t length) {
     static const char digits[] = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
@@ -67,7 +50,7 @@ static void print_record_json(const pawl_guard_record *record) {
     print_time("at", record->at_ms);
     printf(",\"written\":%s,\"length\":%zu", record->written ? "true" : "false", record->length);
     if (!record->written) fputs(",\"data\":null", stdout);
-    else if (is_text(record->data, record->length)) {
+    else if (utf8_is_valid((const char *)record->data, record->length)) {
         fputs(",\"data\":", stdout);
         print_json_string(stdout, record->data);
     } else {

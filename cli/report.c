@@ -4,7 +4,7 @@
  * written while the lock is held unless stderr can take it at once. The last words come when the tree is dead. */
 #include "clock.h"
 #include "run.h"
-#include "text.h"
+#include "utf8.h"
 #include <errno.h>
 #include <limits.h>
 #include <poll.h>
@@ -54,8 +54,8 @@ static int tame_line(char *line, int columns) {
     char *to = line;
     int n = 0;
     for (uint32_t code; *line && n < columns; n++) {
-        size_t bytes = text_next(line, &code);
-        if (text_plain(code)) memmove(to, line, bytes), to += bytes;
+        size_t bytes = utf8_next(line, &code);
+        if (utf8_is_printable(code)) memmove(to, line, bytes), to += bytes;
         else *to++ = '?';
         line += bytes;
     }

@@ -1,4 +1,5 @@
 #include "secrets.h"
+#include "list.h"
 #include "redact.h"
 #include <stdint.h>
 #include <stdlib.h>
@@ -6,11 +7,13 @@
 #include <unistd.h>
 
 /* Entries live until the process exits. */
-static struct secret {
-    struct secret *next;
+struct secret {
+    LIST_LINK(secret) link;
     const char *redacted;
     char original[];
-} *secrets;
+};
+
+static LIST_OF(secret) secrets;
 
 /* Saves `text` as the original of `redacted`, then overwrites it. */
 static bool save_and_overwrite(char *text, const char *redacted) {
@@ -20,8 +23,7 @@ static bool save_and_overwrite(char *text, const char *redacted) {
 
     memcpy(secret->original, text, length + 1);
     secret->redacted = redacted;
-    secret->next = secrets;
-    secrets = secret;
+    list_prepend(&secrets, secret, link);
 
     memset(text, 0, length);
     memcpy(text, redacted, strnlen(redacted, length));
@@ -54,7 +56,7 @@ bool secrets_hide(int argc, char **argv) {
 }
 
 const char *secrets_reveal(const char *text) {
-    for (const struct secret *secret = secrets; secret; secret = secret->next) {
+    list_for_each(secret, &secrets, link) {
         /* A prefix such as "--url=" is the same in both versions. */
         size_t offset = (uintptr_t)text - (uintptr_t)secret->redacted;
         if (offset < strlen(secret->redacted) && !strncmp(secret->redacted, secret->original, offset))

@@ -2,7 +2,8 @@
  * lock name, and printed; what is unknown is "-" or null, never a guess. Looking never blocks a lock. */
 #include "clock.h"
 #include "people.h"
-#include "text.h"
+#include "percent.h"
+#include "utf8.h"
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -85,14 +86,14 @@ static void print_lock(const char *name, const char *url, const struct people *p
 
 enum { COLUMNS = 6 };
 
-/* Text as one word: blanks and what text_plain denies as %XX, which is also how % is written; NULL is "-". */
+/* Text as one word: blanks and what utf8_is_printable denies as %XX, which is also how % is written; NULL is "-". */
 static void word(const char *text, char *ret, size_t size) {
     size_t used = 0;
     for (uint32_t code; text && *text && used + 13 < size;) { /* 12: four bytes, each as %XX */
-        size_t n = text_next(text, &code);
-        for (bool plain = text_plain(code) && code != ' ' && code != '%'; n > 0; n--, text++) {
+        size_t n = utf8_next(text, &code);
+        for (bool plain = utf8_is_printable(code) && code != ' ' && code != '%'; n > 0; n--, text++) {
             if (plain) ret[used++] = *text;
-            else used += (size_t)snprintf(ret + used, size - used, "%%%02X", (unsigned char)*text);
+            else used += percent_encode_byte(ret + used, (unsigned char)*text);
         }
     }
     ret[used] = 0;

@@ -1,5 +1,6 @@
 #include "proxy.h"
 #include "clock.h"
+#include "list.h"
 #include "server.h"
 #include "socket_of.h"
 #include <arpa/inet.h>
@@ -20,14 +21,14 @@
 #define REQUEST 8192
 
 struct chunk {
-    struct chunk *next;
+    LIST_LINK(chunk) link;
     int64_t due_ns;
     size_t size, sent;
     char data[];
 };
 struct stream { /* one direction of one connection */
     int from, to;
-    struct chunk *first, *last;
+    LIST_OF(chunk) chunks;
     bool ended; /* `from` will send no more */
 };
 struct pair {
@@ -64,11 +65,8 @@ static int dial(const struct proxy *p) {
 }
 
 static void free_chunks(struct stream *s) {
-    for (struct chunk *c = s->first, *next; c; c = next) {
-        next = c->next;
-        free(c);
-    }
-    s->first = s->last = NULL;
+    list_for_each_safe(c, &s->chunks, link) free(c);
+    list_reset(&s->chunks);
 }
 
 static void reset(int fd) {
@@ -134,24 +132,20 @@ static bool take_in(struct proxy *p, struct stream *s, enum proxy_way way) {
     if (!c) fail("out of memory");
     *c = (struct chunk){.due_ns = clock_after_ms(clock_now_ns(), p->delay_ms[way]), .size = (size_t)n};
     memcpy(c->data, data, (size_t)n);
-    if (s->last) s->last->next = c;
-    else s->first = c;
-    s->last = c;
+    list_append(&s->chunks, c, link);
     return true;
 }
 
 static bool give_out(struct stream *s, int64_t now) {
-    while (s->first && s->first->due_ns <= now) {
-        struct chunk *c = s->first;
+    for (struct chunk *c; (c = list_first(&s->chunks)) && c->due_ns <= now;) {
         ssize_t n = send(s->to, c->data + c->sent, c->size - c->sent, MSG_NOSIGNAL);
         if (n < 0) return errno == EAGAIN || errno == EINTR;
         c->sent += (size_t)n;
         if (c->sent < c->size) return true;
-        s->first = c->next;
-        if (!s->first) s->last = NULL;
+        list_remove(&s->chunks, c, link);
         free(c);
     }
-    return !s->ended || s->first;
+    return !s->ended || !list_is_empty(&s->chunks);
 }
 
 static void serve(struct proxy *p, struct pair *pair, short client_events, short server_events) {
@@ -184,8 +178,10 @@ static int64_t prepare(struct proxy *p, struct pollfd *fds) {
         fds[2 + 2 * i] = (struct pollfd){.fd = pair->way[0].ended ? -1 : pair->client, .events = POLLIN};
         if (pair->server < 0) continue;
         fds[3 + 2 * i] = (struct pollfd){.fd = pair->way[1].ended ? -1 : pair->server, .events = POLLIN};
-        for (int way = 0; way < 2; way++)
-            if (pair->way[way].first && pair->way[way].first->due_ns < due) due = pair->way[way].first->due_ns;
+        for (int way = 0; way < 2; way++) {
+            const struct chunk *first = list_first(&pair->way[way].chunks);
+            if (first && first->due_ns < due) due = first->due_ns;
+        }
     }
     return due;
 }

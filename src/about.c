@@ -1,5 +1,5 @@
 #include "about.h"
-#include "text.h"
+#include "utf8.h"
 #include "url.h"
 #include <errno.h>
 #include <pwd.h>
@@ -13,7 +13,7 @@ static void add(char *text, const char *key, const char *value, size_t most) {
     size_t used = strlen(text), length = value ? strnlen(value, most) : 0;
     if (snprintf(text + used, ABOUT_SIZE - used, "%s%s=", used ? "&" : "", key) < (int)(ABOUT_SIZE - used)) {
         for (; length > 0; length--) {
-            if (((unsigned char)value[length] & 0xC0) == 0x80) continue;
+            if (utf8_is_continuation(value[length])) continue;
             if (url_escape(text, ABOUT_SIZE, value, length, "-_.")) return;
         }
     }
@@ -52,8 +52,8 @@ void about_free(struct about *about) { url_free_params(about->params, about->n);
 /* Others wrote it, and it goes to a terminal. */
 static void tame(char *text) {
     for (uint32_t code; *text;) {
-        size_t n = text_next(text, &code);
-        if (!text_plain(code)) memset(text, '?', n);
+        size_t n = utf8_next(text, &code);
+        if (!utf8_is_printable(code)) memset(text, '?', n);
         text += n;
     }
 }

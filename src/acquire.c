@@ -1,15 +1,18 @@
 /* acquire.c: the calls of pawl.h that take, keep and give back a lock. */
 #include "clock.h"
+#include "backoff.h"
 #include "export.h"
 #include "lock.h"
 #include "process.h"
-#include "random.h"
 #include <errno.h>
 #include <poll.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
 #include <unistd.h>
+
+#define BACKOFF_FIRST_MS 10
+#define BACKOFF_LAST_MS 640
 
 #define UNDO_INLINE_MS 50 /* a caller that gives up waits so long for the undo; then the keeper goes on with it */
 
@@ -119,7 +122,7 @@ PAWL_EXPORT int pawl_acquire_start(pawl_client *c, const char *name, const pawl_
 /* Asks until it is over or time is up. Twice asked and nothing found is "released", as far as anybody can know. */
 static int release_now(pawl_lock *l, int64_t wait_ms, pawl_error *error) {
     pawl_client *c = l->client;
-    int64_t now = client_now(c), end = clock_after_ms(now, wait_ms), pause_ms = 10;
+    int64_t now = client_now(c), end = clock_after_ms(now, wait_ms), pause_ms = BACKOFF_FIRST_MS;
     bool in_time = now < lock_safe_until(l), asked = false;
     pawl_error own = PAWL_ERROR_INIT;
     for (;;) {
@@ -133,8 +136,8 @@ static int release_now(pawl_lock *l, int64_t wait_ms, pawl_error *error) {
         if (says == BK_UNKNOWN) asked = true;
         now = client_now(c);
         if (own.code != PAWL_EUNREACHABLE || clock_after_ms(now, pause_ms) >= end) break;
-        poll(NULL, 0, (int)random_between(pause_ms / 2, pause_ms));
-        pause_ms = pause_ms < 500 ? 2 * pause_ms : pause_ms;
+        poll(NULL, 0, (int)backoff_jitter(pause_ms));
+        pause_ms = backoff_next(pause_ms, BACKOFF_FIRST_MS, BACKOFF_LAST_MS);
     }
     return error_set(error, own.code ? own.code : PAWL_EUNREACHABLE, own.node,
                      "not released for certain: %.300s; it ends by itself within %lld ms", own.text,

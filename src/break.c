@@ -10,7 +10,7 @@
 /* A grant of this client that preceded the break request has certainly ended. */
 static void lose_own_locks(pawl_client *c, const char *name, int64_t sent_ns) {
     pthread_mutex_lock(&c->mutex);
-    for (pawl_lock *l = c->locks; l; l = l->next) {
+    list_for_each(l, &c->locks, link) {
         if (l->state != LOCK_HELD || l->seen.granted_ns >= sent_ns) continue;
         if (strcmp(l->name, name) != 0) continue;
 

@@ -7,6 +7,7 @@
 #include "pawl_guard.h"
 #include "process.h"
 #include "sized.h"
+#include "utf8.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -131,16 +132,14 @@ int client_enter(pawl_client *c, pawl_error *error) {
 /* The thread is gone: whatever is still held or may be there is given back here, as far as time allows. */
 static void end_all(pawl_client *c) {
     int64_t end = clock_after_ms(client_now(c), CLOSE_MS);
-    for (pawl_lock *l = c->locks, *next; l; l = next) {
-        next = l->next;
+    list_for_each_safe(l, &c->locks, link) {
         int64_t left_ms = (end - client_now(c)) / NS_PER_MS;
         if ((left_ms > 0 || client_needs_no_service(c)) && (l->granted || l->dirty)) lock_end_step(l, left_ms, NULL);
     }
 }
 
 static void free_client(pawl_client *c, bool forked) {
-    for (pawl_lock *l = c->locks, *next; l; l = next) {
-        next = l->next;
+    list_for_each_safe(l, &c->locks, link) {
         if (!forked) {
             names_leave_locked(l);
             lease_detach_locked(l);
@@ -223,28 +222,10 @@ static bool show(const struct bk_record *r, void *data) {
     return go_on;
 }
 
-static bool valid_utf8(const unsigned char *s, size_t n) {
-    for (size_t i = 0; i < n;) {
-        unsigned more = s[i] < 0x80                   ? 0
-                        : s[i] >= 0xC2 && s[i] < 0xE0 ? 1
-                        : s[i] >= 0xE0 && s[i] < 0xF0 ? 2
-                        : s[i] >= 0xF0 && s[i] < 0xF5 ? 3
-                                                      : 9;
-        if (more == 9 || n - i <= more) return false;
-        if ((s[i] == 0xE0 && s[i + 1] < 0xA0) || (s[i] == 0xED && s[i + 1] > 0x9F) ||
-            (s[i] == 0xF0 && s[i + 1] < 0x90) || (s[i] == 0xF4 && s[i + 1] > 0x8F))
-            return false;
-        for (unsigned k = 1; k <= more; k++)
-            if ((s[i + k] & 0xC0) != 0x80) return false;
-        i += more + 1;
-    }
-    return true;
-}
-
 int client_check_name(const char *name, pawl_error *error) {
     size_t n = name ? strnlen(name, NAME_MAX_BYTES + 1) : 0;
     if (n > 0 && n <= NAME_MAX_BYTES)
-        return valid_utf8((const unsigned char *)name, n)
+        return utf8_is_valid(name, n)
                    ? PAWL_OK
                    : error_set(error, PAWL_EINVALID, NULL, "the lock name is not UTF-8");
     return error_set(error, PAWL_EINVALID, NULL, "a lock name has 1 to %d bytes, this one has %s", NAME_MAX_BYTES,

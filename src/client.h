@@ -9,6 +9,7 @@
 #include "backend.h"
 #include "heap.h"
 #include "lease.h"
+#include "list.h"
 #include "map.h"
 #include <pthread.h>
 #include <stdatomic.h>
@@ -38,7 +39,7 @@ struct session {
     int64_t idle_since_ns;
     int64_t beat_ns, asked_ns; /* when to ask whether it still answers; since when the answer is due, 0: it is not */
     _Atomic int64_t confirmed_ns; /* send time of a request that got a reply; 0: none yet */
-    struct session *next;
+    LIST_LINK(session) link;
 };
 
 enum lock_state {
@@ -65,7 +66,7 @@ struct pawl_lock { /* a program may hold many: ordered so that nothing is padded
     atomic_bool woken;
     atomic_bool expiry_reported; /* a call saw the deadline pass; see remaining_ns in acquire.c */
     void *user;
-    pawl_lock *next, *previous; /* all locks of the client */
+    LIST_LINK(pawl_lock) link; /* all locks of the client */
 
     struct bk_claim claim;
     struct bk_grant grant;
@@ -97,10 +98,10 @@ struct pawl_lock { /* a program may hold many: ordered so that nothing is padded
     bool in_events, result_waits, loss_waits; /* event.c */
 
     struct name *name_entry; /* names.c */
-    pawl_lock *name_next, *name_previous;
+    LIST_LINK(pawl_lock) name_link;
     struct map_node by_owner; /* hub.c */
-    pawl_lock *rest_next, *rest_previous;
-    pawl_lock *event_next;  /* event.c */
+    LIST_LINK(pawl_lock) rest_link;
+    LIST_LINK(pawl_lock) event_link;  /* event.c */
     struct heap_node timer; /* in client->work: when the keeper has to do something about this lock itself */
     int lost_fd;
     int end_code; /* why it failed, or PAWL_ELOST */
@@ -131,15 +132,15 @@ struct pawl_client {
 
     pthread_mutex_t mutex;
     pthread_cond_t session_free, proved; /* proved: the keeper is done with a held lock */
-    struct session *sessions;
+    LIST_OF(session) sessions;
     uint64_t last_session;     /* its number */
     int n_sessions, n_asking;  /* n_asking: those that are busy with a question, or being connected */
     struct map names, waiters; /* waiters: whom the hub may name */
     uint64_t places[PLACES];   /* names.c: taken, a bit each, by hash of the name */
     struct heap leases, work;
-    struct lease *shared_leases;
+    LIST_OF(lease) shared_leases;
     size_t n_shared_leases;
-    pawl_lock *locks;
+    LIST_OF(pawl_lock) locks;
     size_t n_locks;
 
     bool started, stop;
@@ -154,10 +155,11 @@ struct pawl_client {
     bool hub_wanted, hub_ready, hub_refused;
     int64_t hub_retry_ns, hub_backoff_ms;
     size_t keeper_hears;           /* so many in waiters */
-    pawl_lock *resting, *listener; /* of the blocking form; listener: one of them */
+    LIST_OF(pawl_lock) resting; /* of the blocking form */
+    pawl_lock *listener;        /* one of them */
     int spare_wake_fd;             /* of a lock that waited; -1: none */
 
-    pawl_lock *event_first, *event_last;
+    LIST_OF(pawl_lock) events;
     int event_fd, queue_fd, deadline_fd;
     int64_t earliest_ns; /* no deadline is earlier; LIFE_ENDLESS: none */
 };

@@ -18,22 +18,17 @@
 static void enqueue_locked(pawl_lock *l) {
     pawl_client *c = l->client;
     if (l->in_events) return;
-    bool was_empty = !c->event_first;
+    bool was_empty = list_is_empty(&c->events);
     l->in_events = true;
-    l->event_next = NULL;
-    if (c->event_last) c->event_last->event_next = l;
-    else c->event_first = l;
-    c->event_last = l;
+    list_append(&c->events, l, event_link);
     if (was_empty && c->queue_fd >= 0) eventfd_write(c->queue_fd, 1);
 }
 
-static void dequeue_locked(pawl_client *c, pawl_lock *l, pawl_lock *before) {
-    if (before) before->event_next = l->event_next;
-    else c->event_first = l->event_next;
-    if (c->event_last == l) c->event_last = before;
+static void dequeue_locked(pawl_client *c, pawl_lock *l) {
+    list_remove(&c->events, l, event_link);
     l->in_events = false;
     eventfd_t drained;
-    if (!c->event_first && c->queue_fd >= 0) eventfd_read(c->queue_fd, &drained);
+    if (list_is_empty(&c->events) && c->queue_fd >= 0) eventfd_read(c->queue_fd, &drained);
 }
 
 void event_result_locked(pawl_lock *l) {
@@ -53,9 +48,7 @@ void event_forget_locked(pawl_lock *l) {
     pawl_client *c = l->client;
     l->result_waits = l->loss_waits = false;
     if (!l->in_events) return;
-    pawl_lock *before = NULL;
-    for (pawl_lock *at = c->event_first; at != l; at = at->event_next) before = at;
-    dequeue_locked(c, l, before);
+    dequeue_locked(c, l);
 }
 
 void event_deadline_locked(pawl_client *c, int64_t safe_until_ns) {
@@ -66,7 +59,7 @@ void event_deadline_locked(pawl_client *c, int64_t safe_until_ns) {
 
 void event_deadlines_moved_locked(pawl_client *c) {
     int64_t earliest = LIFE_ENDLESS;
-    for (const pawl_lock *l = c->locks; l; l = l->next) /* not the heap: what is being renewed is not in it */
+    list_for_each(l, &c->locks, link) /* not the heap: what is being renewed is not in it */
         if (l->state == LOCK_HELD) earliest = lesser(earliest, lock_safe_until(l));
     c->earliest_ns = earliest;
     if (c->deadline_fd >= 0) clock_arm(c->deadline_fd, earliest);
@@ -113,7 +106,7 @@ PAWL_EXPORT int pawl_event_fd(pawl_client *c) {
     pthread_mutex_lock(&c->mutex);
     if (c->event_fd < 0 && make_event_fd_locked(c)) {
         event_deadlines_moved_locked(c);
-        if (c->event_first) eventfd_write(c->queue_fd, 1);
+        if (!list_is_empty(&c->events)) eventfd_write(c->queue_fd, 1);
     }
     int fd = c->event_fd;
     pthread_mutex_unlock(&c->mutex);
@@ -126,8 +119,7 @@ static void notice_losses_locked(pawl_client *c) {
     int64_t now = client_now(c);
     if (now < c->earliest_ns) return;
     int most = LOSSES_AT_ONCE;
-    for (pawl_lock *l = c->locks, *next; l; l = next) {
-        next = l->next;
+    list_for_each_safe(l, &c->locks, link) {
         if (l->state != LOCK_HELD || lock_safe_until(l) > now) continue;
         if (most-- == 0) return;
         lock_expire_locked(l);
@@ -139,12 +131,12 @@ PAWL_EXPORT int pawl_next_event(pawl_client *c, pawl_event *ret_event) {
     if (client_enter(c, NULL)) return 0;
     pthread_mutex_lock(&c->mutex);
     notice_losses_locked(c);
-    pawl_lock *l = c->event_first;
+    pawl_lock *l = list_first(&c->events);
     if (!l) {
         pthread_mutex_unlock(&c->mutex);
         return 0;
     }
-    dequeue_locked(c, l, NULL);
+    dequeue_locked(c, l);
     pawl_event event = PAWL_EVENT_INIT;
     event.lock = l;
     event.user = l->user;

@@ -3,8 +3,8 @@
  * event form the keeper listens. Whoever reads a message has the mutex, and wakes the waiter it is for; the keeper
  * opens the hub. */
 #include "client.h"
+#include "backoff.h"
 #include "clock.h"
-#include "random.h"
 #include <stdio.h>
 #include <string.h>
 #include <sys/eventfd.h>
@@ -16,7 +16,7 @@ static bool wake(const unsigned char owner[16], void *data) {
     pawl_client *c = data;
     bool any = false;
     if (!owner) {
-        for (pawl_lock *l = c->locks; l; l = l->next)
+        list_for_each(l, &c->locks, link)
             if (l->in_waiters && l->state == LOCK_PENDING) lock_wake_locked(l);
         return true;
     }
@@ -55,10 +55,9 @@ void hub_watch_locked(pawl_lock *l) {
 }
 
 static void closed_locked(pawl_client *c) {
-    int64_t most = 2 * c->hub_backoff_ms < BACKOFF_LAST_MS ? 2 * c->hub_backoff_ms : BACKOFF_LAST_MS;
     c->hub_ready = false;
-    c->hub_backoff_ms = c->hub_backoff_ms ? most : BACKOFF_FIRST_MS;
-    c->hub_retry_ns = clock_after_ms(client_now(c), random_between(c->hub_backoff_ms / 2, c->hub_backoff_ms));
+    c->hub_backoff_ms = backoff_next(c->hub_backoff_ms, BACKOFF_FIRST_MS, BACKOFF_LAST_MS);
+    c->hub_retry_ns = clock_after_ms(client_now(c), backoff_jitter(c->hub_backoff_ms));
 }
 
 static void read_locked(pawl_client *c) {
@@ -70,9 +69,9 @@ static void read_locked(pawl_client *c) {
 
 /* Said once a client, to one of those who wait. */
 static void remark_locked(pawl_client *c, const char *why) {
-    pawl_lock *l = c->locks;
+    pawl_lock *l = list_first(&c->locks);
     char text[sizeof((pawl_error *)0)->text];
-    while (l && !(l->in_waiters && l->state == LOCK_PENDING)) l = l->next;
+    while (l && !(l->in_waiters && l->state == LOCK_PENDING)) l = list_next(l, link);
     if (!l || c->hub_refused) return;
     c->hub_refused = true;
     snprintf(text, sizeof text, "who waits asks again and again, since it may not be told: %.420s", why);
@@ -98,7 +97,7 @@ int64_t hub_keeper_locked(pawl_client *c) {
     c->hub_ready = true;
     c->hub_backoff_ms = 0;
     wake(NULL, c);
-    for (pawl_lock *l = c->locks; l; l = l->next)
+    list_for_each(l, &c->locks, link)
         if (l->in_waiters) hub_watch_locked(l);
     if (hub_keeper_listens_locked(c)) read_locked(c);
     return LIFE_ENDLESS;
@@ -109,10 +108,7 @@ int hub_listen(pawl_lock *l, bool readable) {
     pthread_mutex_lock(&c->mutex);
     if (!l->rests) {
         l->rests = true;
-        l->rest_next = c->resting;
-        l->rest_previous = NULL;
-        if (c->resting) c->resting->rest_previous = l;
-        c->resting = l;
+        list_prepend(&c->resting, l, rest_link);
     }
     if (!c->listener) c->listener = l;
     l->hears = true;
@@ -131,11 +127,9 @@ void hub_go_on(pawl_lock *l) {
     if (!l->rests) return;
     pthread_mutex_lock(&c->mutex);
     l->rests = false;
-    if (l->rest_previous) l->rest_previous->rest_next = l->rest_next;
-    else c->resting = l->rest_next;
-    if (l->rest_next) l->rest_next->rest_previous = l->rest_previous;
+    list_remove(&c->resting, l, rest_link);
     if (c->listener == l) {
-        c->listener = c->resting;
+        c->listener = list_first(&c->resting);
         if (c->listener) eventfd_write(c->listener->wake_fd, 1); /* it is not to ask, only to listen */
     }
     pthread_mutex_unlock(&c->mutex);

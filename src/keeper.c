@@ -137,16 +137,16 @@ static int64_t poll_held_locked(pawl_client *c) {
     if (!c->poll_at_ns) return LIFE_ENDLESS;
     if (client_now(c) < c->poll_at_ns) return c->poll_at_ns;
 
-    if (!c->poll_cursor) c->poll_cursor = c->locks;
+    if (!c->poll_cursor) c->poll_cursor = list_first(&c->locks);
     for (int i = 0; i < POLL_BATCH && c->poll_cursor; i++) {
         pawl_lock *l = c->poll_cursor;
-        c->poll_cursor = l->next;
+        c->poll_cursor = list_next(l, link);
         if (l->state == LOCK_HELD && !c->be->intact(&l->grant))
             lock_lose_locked(l, PAWL_LOST_GONE, "the lock file was removed, renamed or replaced");
     }
 
     c->poll_at_ns = 0;
-    if (!c->locks) return LIFE_ENDLESS;
+    if (list_is_empty(&c->locks)) return LIFE_ENDLESS;
     keeper_schedule_poll_locked(c);
     return c->poll_at_ns;
 }

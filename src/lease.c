@@ -14,9 +14,9 @@ static void init(struct lease *lease, pawl_client *c, int64_t ttl_ms, pawl_lock 
 }
 
 static void forget_shared_locked(pawl_client *c, struct lease *lease) {
-    for (struct lease **at = &c->shared_leases; *at; at = &(*at)->next)
-        if (*at == lease) {
-            *at = lease->next;
+    list_for_each(at, &c->shared_leases, link)
+        if (at == lease) {
+            list_remove(&c->shared_leases, lease, link);
             c->n_shared_leases--;
             return;
         }
@@ -42,14 +42,13 @@ bool lease_attach_locked(pawl_lock *l) {
         if (before) heap_remove(&c->leases, &before->timer);
         init(lease, c, l->claim.ttl_ms, l);
     } else {
-        lease = c->shared_leases;
-        while (lease && (lease->closed || lease->bk.ttl_ms != l->claim.ttl_ms)) lease = lease->next;
+        lease = list_first(&c->shared_leases);
+        while (lease && (lease->closed || lease->bk.ttl_ms != l->claim.ttl_ms)) lease = list_next(lease, link);
         if (!lease) {
             if (!heap_reserve(&c->leases, c->n_locks + ++c->n_shared_leases) || !(lease = malloc(sizeof *lease)))
                 return false;
             init(lease, c, l->claim.ttl_ms, NULL);
-            lease->next = c->shared_leases;
-            c->shared_leases = lease;
+            list_prepend(&c->shared_leases, lease, link);
         }
         lease->users++;
     }
@@ -70,7 +69,7 @@ void lease_detach_locked(pawl_lock *l) {
 }
 
 static void wake_pending_locked(pawl_client *c, const struct lease *lease) {
-    for (pawl_lock *l = c->locks; l; l = l->next)
+    list_for_each(l, &c->locks, link)
         if (l->lease == lease && l->state == LOCK_PENDING) lock_wake_locked(l);
 }
 
@@ -97,8 +96,7 @@ static void lose_locked(struct lease *lease, int reason, const char *why) {
     }
     lease->users++; /* so that it is freed here if nobody uses it */
     forget_shared_locked(c, lease);
-    for (pawl_lock *l = c->locks, *next; l; l = next) {
-        next = l->next;
+    list_for_each_safe(l, &c->locks, link) {
         if (l->lease != lease) continue;
         if (l->state == LOCK_PENDING) lock_wake_locked(l);
         else lock_lose_locked(l, reason, why);
@@ -113,7 +111,7 @@ static void lose_locked(struct lease *lease, int reason, const char *why) {
 static bool unsure_locked(struct lease *lease) {
     pawl_client *c = lease->client;
     bool waits = false;
-    for (const pawl_lock *l = c->locks; l; l = l->next) {
+    list_for_each(l, &c->locks, link) {
         if (l->lease != lease) continue;
         if (l->granted) return false;
         waits = waits || l->state == LOCK_PENDING;
@@ -237,7 +235,7 @@ static void tell_locked(struct lease *lease, int type, int code, const char *tex
         if (type == PAWL_RENEWED) event_lost_fd_locked(lease->own);
         return;
     }
-    for (pawl_lock *l = c->locks; l; l = l->next) {
+    list_for_each(l, &c->locks, link) {
         if (l->lease != lease || l->state != LOCK_HELD) continue;
         observe(l, type, code, text);
         if (type != PAWL_RENEWED) continue;
@@ -347,8 +345,7 @@ void lease_renew_due_locked(pawl_client *c) {
 void lease_close(pawl_client *c, int64_t until_ns, bool forked) {
     struct bk_until until = {.at_ns = until_ns, .cancel_fd = -1};
     struct session *s;
-    for (struct lease *lease = c->shared_leases, *next; lease; lease = next) {
-        next = lease->next;
+    list_for_each_safe(lease, &c->shared_leases, link) {
         /* also one that was asked for, and nobody heard the answer */
         if (!forked && lease->bk.of && client_now(c) < until_ns &&
             session_borrow(c, SESSION_ANY, until, &s, NULL) == PAWL_OK)
@@ -356,5 +353,5 @@ void lease_close(pawl_client *c, int64_t until_ns, bool forked) {
         c->be->free_life(&lease->bk);
         free(lease);
     }
-    c->shared_leases = NULL;
+    list_reset(&c->shared_leases);
 }

@@ -5,6 +5,7 @@
 #include "backend.h"
 #include "heap.h"
 #include "life.h"
+#include "list.h"
 
 enum lease_state {
     LEASE_NEW,
@@ -23,7 +24,7 @@ struct lease {
     struct heap_node timer; /* in client->leases while alive */
     pawl_client *client;
     pawl_lock *own;     /* NULL: shared */
-    struct lease *next; /* shared: of the client */
+    LIST_LINK(lease) link; /* shared: of the client */
 };
 
 /* The lock's own lease, or the shared one of its ttl, made if there is none. false: out of memory. */

@@ -12,6 +12,7 @@
  *  I3  next <= safe_until: nobody sleeps through the deadline.
  *  I4  a doubt moves neither state nor deadline, only the time of the next question. */
 #include "life.h"
+#include "backoff.h"
 #include "clock.h"
 #include <assert.h>
 #include <stdatomic.h>
@@ -47,8 +48,8 @@ bool life_doubt(struct life *life, int64_t now_ns) {
     int64_t end = safe_until(life);
     bool begins = life->backoff_ns == 0;
     if (end == INT64_MIN) return false; /* I2 */
-    life->backoff_ns = begins ? greater(life->ttl_ns / 60, 10 * NS_PER_MS)
-                              : lesser(2 * life->backoff_ns, greater(life->ttl_ns / 12, 10 * NS_PER_MS));
+    life->backoff_ns = backoff_next(life->backoff_ns, greater(life->ttl_ns / 60, 10 * NS_PER_MS),
+                                    greater(life->ttl_ns / 12, 10 * NS_PER_MS));
     life->next_ns = lesser(now_ns + life->backoff_ns, end);
     assert(safe_until(life) == end && life->next_ns <= end); /* I3, I4 */
     return begins;

@@ -4,6 +4,7 @@
  * An attempt is one owner value from its first send to grant, refusal or finished undo. A question that ended unknown
  * is repeated with the same owner value, which tells whether it had happened; what cannot be told is undone. */
 #include "lock.h"
+#include "backoff.h"
 #include "clock.h"
 #include "random.h"
 #include "sized.h"
@@ -87,8 +88,7 @@ int lock_enter_locked(pawl_lock *l, pawl_error *error) {
     if (code) return error_set(error, code, NULL, "out of memory");
     names_give_place_locked(l);
     if (c->be->caps.hub && !l->is_try) hub_enter_locked(l);
-    if ((l->next = c->locks)) l->next->previous = l;
-    c->locks = l;
+    list_prepend(&c->locks, l, link);
     c->n_locks++;
     l->linked = true;
     return lease_attach_locked(l) ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -127,10 +127,8 @@ void lock_unref_locked(pawl_lock *l) {
     event_forget_locked(l);
     lock_let_go_locked(l);
     if (l->linked) {
-        if (c->poll_cursor == l) c->poll_cursor = l->next;
-        if (l->previous) l->previous->next = l->next;
-        else c->locks = l->next;
-        if (l->next) l->next->previous = l->previous;
+        if (c->poll_cursor == l) c->poll_cursor = list_next(l, link);
+        list_remove(&c->locks, l, link);
         c->n_locks--;
     }
     lock_free(l, false);
@@ -228,9 +226,9 @@ static int trouble(pawl_lock *l, bool fresh, bool unknown, pawl_error *error) {
     if (!l->contact && (l->is_try || l->give_up_ns == INT64_MAX) &&
         (!unknown || l->fruitless >= TRIES || now - l->began_ns >= QUESTION_MS * NS_PER_MS))
         return code;
-    l->backoff_ms = l->backoff_ms ? lesser(2 * l->backoff_ms, BACKOFF_LAST_MS) : BACKOFF_FIRST_MS;
+    l->backoff_ms = backoff_next(l->backoff_ms, BACKOFF_FIRST_MS, BACKOFF_LAST_MS);
     /* The last question is asked when time is up: without an answer there is no other word than its trouble. */
-    l->ask_at_ns = lesser(clock_after_ms(now, random_between(l->backoff_ms / 2, l->backoff_ms)), l->give_up_ns);
+    l->ask_at_ns = lesser(clock_after_ms(now, backoff_jitter(l->backoff_ms)), l->give_up_ns);
     observe(l, PAWL_DOUBT, code, error->text);
     return STEP_WAIT;
 }
@@ -503,7 +501,7 @@ bool lock_end_step(pawl_lock *l, int64_t question_ms, pawl_error *error) {
                 (l->lease->own ? now >= clock_after_ms(since, l->claim.ttl_ms) : l->lease->state == LEASE_ENDED);
     pthread_mutex_unlock(&c->mutex);
     if (over) return true;
-    l->backoff_ms = l->backoff_ms ? lesser(2 * l->backoff_ms, BACKOFF_LAST_MS) : BACKOFF_FIRST_MS;
-    l->ask_at_ns = clock_after_ms(now, random_between(l->backoff_ms / 2, l->backoff_ms));
+    l->backoff_ms = backoff_next(l->backoff_ms, BACKOFF_FIRST_MS, BACKOFF_LAST_MS);
+    l->ask_at_ns = clock_after_ms(now, backoff_jitter(l->backoff_ms));
     return false;
 }

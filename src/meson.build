@@ -1,5 +1,5 @@
 # base: leaf helpers without state, linked into the library and into each module.
-base = static_library('base', 'about.c', 'clock.c', 'error.c', 'fs.c', 'map.c', 'metrics.c', 'process.c', 'random.c', 'redact.c', 'resolve.c', 'sha256.c', 'sized.c', 'text.c', 'token.c', 'url.c',
+base = static_library('base', 'about.c', 'backoff.c', 'clock.c', 'error.c', 'fs.c', 'map.c', 'metrics.c', 'percent.c', 'process.c', 'random.c', 'redact.c', 'resolve.c', 'sha256.c', 'sized.c', 'token.c', 'url.c', 'utf8.c',
     include_directories: include, dependencies: threads, pic: true)
 base_dep = declare_dependency(link_with: base, include_directories: [include, source], dependencies: threads)
 

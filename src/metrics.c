@@ -1,5 +1,6 @@
 #include "metrics.h"
 #include "fs.h"
+#include "utf8.h"
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
@@ -18,7 +19,7 @@ void metrics_class_name(const char *lock, char ret[METRICS_CLASS_NAME]) {
     size_t n = strcspn(lock, ":/");
     if (n == 0) lock = METRICS_OTHER, n = strlen(lock);
     if (n >= METRICS_CLASS_NAME) n = METRICS_CLASS_NAME - 1;
-    while (n > 0 && ((unsigned char)lock[n] & 0xC0) == 0x80) n--;
+    while (n > 0 && utf8_is_continuation(lock[n])) n--;
     memcpy(ret, lock, n);
     ret[n] = 0;
 }

@@ -2,12 +2,13 @@
  * service; shared ones pass together. So a process does not compete with itself, and its order is kept whatever the
  * service does. */
 #include "client.h"
+#include "list.h"
 #include <stdlib.h>
 #include <string.h>
 
 struct name {
     struct map_node node;
-    pawl_lock *first, *last; /* waiting */
+    LIST_OF(pawl_lock) waiters;
     int active;
     bool exclusive; /* the one active lock is exclusive */
     size_t length;
@@ -47,27 +48,15 @@ static void admit(struct name *n, pawl_lock *l) {
 int names_enter_locked(pawl_lock *l) {
     struct name *n = find_or_make_locked(l->client, &l->claim);
     if (!n) return PAWL_EINTERNAL;
-    if (!n->first && fits(n, l)) {
+    if (list_is_empty(&n->waiters) && fits(n, l)) {
         l->name_entry = n;
         admit(n, l);
         return PAWL_OK;
     }
     if (l->is_try && !l->event_form) return PAWL_EBUSY; /* else its first step says so, as an event */
     l->name_entry = n;
-    l->name_previous = n->last;
-    l->name_next = NULL;
-    if (n->last) n->last->name_next = l;
-    else n->first = l;
-    n->last = l;
+    list_append(&n->waiters, l, name_link);
     return PAWL_OK;
-}
-
-static void unlink_waiter(struct name *n, pawl_lock *l) {
-    if (l->name_previous) l->name_previous->name_next = l->name_next;
-    else n->first = l->name_next;
-    if (l->name_next) l->name_next->name_previous = l->name_previous;
-    else n->last = l->name_previous;
-    l->name_next = l->name_previous = NULL;
 }
 
 void names_leave_locked(pawl_lock *l) {
@@ -75,10 +64,10 @@ void names_leave_locked(pawl_lock *l) {
     if (!n) return;
     l->name_entry = NULL;
     if (atomic_load(&l->admitted)) n->active--;
-    else unlink_waiter(n, l);
-    while (n->first && fits(n, n->first)) {
-        pawl_lock *next = n->first;
-        unlink_waiter(n, next);
+    else list_remove(&n->waiters, l, name_link);
+    list_for_each_safe(next, &n->waiters, name_link) {
+        if (!fits(n, next)) break;
+        list_remove(&n->waiters, next, name_link);
         admit(n, next);
         lock_wake_locked(next);
     }

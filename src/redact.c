@@ -3,6 +3,7 @@
  * Users paste passwords without escaping them, so a delimiter does not prove that a password has
  * ended. When in doubt, the rules hide too much. */
 #include "redact.h"
+#include "percent.h"
 #include <ctype.h>
 #include <stdlib.h>
 #include <string.h>
@@ -46,9 +47,10 @@ enum { KEY_SIZE = 64 };
 static const char *read_key(const char *at, char key[KEY_SIZE]) {
     size_t length = 0;
     while (is_word_char(*at)) {
+        int escaped = percent_decode_byte(at, strnlen(at, 3), PERCENT_ANY_CASE);
         char c = *at++;
-        if (c == '%' && isxdigit((unsigned char)at[0]) && isxdigit((unsigned char)at[1])) {
-            c = (char)strtol((char[]){at[0], at[1], 0}, NULL, 16);
+        if (escaped >= 0) {
+            c = (char)escaped;
             at += 2;
         }
         if (length < KEY_SIZE - 1) key[length++] = c;

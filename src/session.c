@@ -39,11 +39,7 @@ static bool watch_locked(pawl_client *c, struct session *s) {
 }
 
 static void drop_locked(pawl_client *c, struct session *s) {
-    for (struct session **at = &c->sessions; *at; at = &(*at)->next)
-        if (*at == s) {
-            *at = s->next;
-            break;
-        }
+    list_remove(&c->sessions, s, link);
     c->n_sessions--;
     c->be->drop(s->bk, false);
     free(s);
@@ -52,8 +48,7 @@ static void drop_locked(pawl_client *c, struct session *s) {
 
 static struct session *idle_locked(pawl_client *c, enum session_want want) {
     int64_t now = connected(c) ? client_now(c) : 0;
-    for (struct session *s = c->sessions, *next; s; s = next) {
-        next = s->next;
+    list_for_each_safe(s, &c->sessions, link) {
         if (s->busy || s->dead || s->doubt || s->wanted || (want == SESSION_EMPTY && s->holds > 0)) continue;
         if (c->be->caps.session_bound && s->holds >= c->be->caps.per_session) continue;
         if (connected(c) && s->holds == 0 && now - s->idle_since_ns > IDLE_CHECK_NS && hung_up(c, s)) {
@@ -99,8 +94,7 @@ static int connect_new(pawl_client *c, struct bk_until until, struct session **r
     if (says == BK_YES) {
         s->busy = true;
         s->fresh = true;
-        s->next = c->sessions;
-        c->sessions = s;
+        list_prepend(&c->sessions, s, link);
     } else {
         c->n_sessions--;
         c->n_asking--;
@@ -223,8 +217,8 @@ void session_hang_ups_locked(pawl_client *c) {
     struct epoll_event events[16];
     for (int n; c->hang_up_fd >= 0 && (n = epoll_wait(c->hang_up_fd, events, 16, 0)) > 0;)
         for (int i = 0; i < n; i++) {
-            struct session *s = c->sessions;
-            while (s && s->number != events[i].data.u64) s = s->next;
+            struct session *s = list_first(&c->sessions);
+            while (s && s->number != events[i].data.u64) s = list_next(s, link);
             if (s) hung_up_locked(c, s);
         }
 }
@@ -249,8 +243,9 @@ static void beat_locked(pawl_client *c, struct session *s, int64_t now) {
 
 int64_t session_beats_locked(pawl_client *c) {
     int64_t now = client_now(c), next = LIFE_ENDLESS;
-    for (struct session *s = c->be->beat ? c->sessions : NULL, *after; s; s = after) {
-        after = s->next;
+    if (!c->be->beat) return next;
+
+    list_for_each_safe(s, &c->sessions, link) {
         if (s->busy || s->dead || s->holds == 0) continue;
         if (now >= s->beat_ns) beat_locked(c, s, now);
         if (!s->dead && s->beat_ns < next) next = s->beat_ns;
@@ -262,8 +257,8 @@ void session_died_locked(pawl_client *c, struct session *s, const char *why) {
     char text[600];
     snprintf(text, sizeof text, "the connection that held the lock ended%s%s", *why ? ": " : "", why);
     s->dead = true;
-    for (pawl_lock *l = s->holds > 0 ? c->locks : NULL, *next; l; l = next) {
-        next = l->next;
+    for (pawl_lock *l = s->holds > 0 ? list_first(&c->locks) : NULL, *next; l; l = next) {
+        next = list_next(l, link);
         if (l->session == s && l->state == LOCK_HELD) lock_lose_locked(l, PAWL_LOST_SESSION, text);
     }
     if (!s->busy && s->holds == 0) drop_locked(c, s);
@@ -275,11 +270,10 @@ void session_let_go_locked(pawl_client *c, struct session *s) {
 }
 
 void session_drop_all(pawl_client *c, bool forked) {
-    for (struct session *s = c->sessions, *next; s; s = next) {
-        next = s->next;
+    list_for_each_safe(s, &c->sessions, link) {
         c->be->drop(s->bk, forked);
         free(s);
     }
-    c->sessions = NULL;
+    list_reset(&c->sessions);
     c->n_sessions = 0;
 }

@@ -1,5 +1,6 @@
 /* url.c: one pass from left to right; every piece is copied decoded, and the shown text is made beside it. */
 #include "url.h"
+#include "percent.h"
 #include "redact.h"
 #include <ctype.h>
 #include <errno.h>
@@ -7,32 +8,16 @@
 #include <stdlib.h>
 #include <string.h>
 
-static int hex(char c) {
-    if (c >= '0' && c <= '9') return c - '0';
-    if (c >= 'a' && c <= 'f') return c - 'a' + 10;
-    if (c >= 'A' && c <= 'F') return c - 'A' + 10;
-    return -1;
-}
-
 /* A decoded copy of [from, to); NULL: a bad escape or a %00 (errno EINVAL), or out of memory (ENOMEM). */
 static char *decoded(const char *from, const char *to) {
-    char *copy = malloc((size_t)(to - from) + 1), *at = copy;
+    size_t length = (size_t)(to - from);
+    char *copy = malloc(length + 1);
     if (!copy) return NULL;
-    while (from < to) {
-        if (*from != '%') {
-            *at++ = *from++;
-            continue;
-        }
-        if (to - from < 3 || hex(from[1]) < 0 || hex(from[2]) < 0 || (hex(from[1]) == 0 && hex(from[2]) == 0)) {
-            free(copy);
-            errno = EINVAL;
-            return NULL;
-        }
-        *at++ = (char)(hex(from[1]) * 16 + hex(from[2]));
-        from += 3;
-    }
-    *at = 0;
-    return copy;
+    if (percent_decode(copy, length + 1, from, length, PERCENT_ANY_CASE)) return copy;
+
+    free(copy);
+    errno = EINVAL;
+    return NULL;
 }
 
 /* Says why decoded gave nothing. */
@@ -298,7 +283,7 @@ bool url_escape(char *buffer, size_t size, const char *text, size_t length, cons
             return false;
         }
         if (plain) buffer[at++] = (char)c;
-        else at += (size_t)sprintf(buffer + at, "%%%02X", c);
+        else at += percent_encode_byte(buffer + at, c);
     }
     buffer[at] = 0;
     return true;

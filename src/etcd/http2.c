@@ -1,5 +1,7 @@
 #include "http2.h"
 #include "clock.h"
+#include "list.h"
+#include "percent.h"
 #include <errno.h>
 #include <nghttp2/nghttp2.h>
 #include <poll.h>
@@ -21,7 +23,7 @@ struct http2 {
     int fd;
     struct tls *tls;
     nghttp2_session *session;
-    struct http2_call *calls;
+    LIST_OF(http2_call) calls;
     char authority[160], node[128], at[512];
     const char *verb, *name;             /* what is being attempted; name NULL: it has none */
     bool secure, broken, leaving, heard; /* leaving: GOAWAY came; heard: anything at all */
@@ -36,8 +38,8 @@ struct http2 {
 };
 
 static struct http2_call *find(const struct http2 *h, int32_t id) {
-    struct http2_call *call = h->calls;
-    while (call && call->id != id) call = call->next;
+    struct http2_call *call = list_first(&h->calls);
+    while (call && call->id != id) call = list_next(call, link);
     return call;
 }
 
@@ -53,16 +55,13 @@ static bool room(unsigned char **bytes, size_t used, size_t *size, size_t more) 
 
 /* --- what nghttp2 calls --- */
 
-static int hex(char c) {
-    return c >= '0' && c <= '9' ? c - '0' : (c | 32) >= 'a' && (c | 32) <= 'f' ? (c | 32) - 'a' + 10 : -1;
-}
-
 static void decode(const char *from, size_t n, char *to, size_t size) {
     size_t used = 0;
     for (size_t i = 0; i < n && used + 1 < size; i++) {
         char c = from[i];
-        if (c == '%' && i + 2 < n && hex(from[i + 1]) >= 0 && hex(from[i + 2]) >= 0) {
-            c = (char)(hex(from[i + 1]) * 16 + hex(from[i + 2]));
+        int escaped = percent_decode_byte(from + i, n - i, PERCENT_ANY_CASE);
+        if (escaped >= 0) {
+            c = (char)escaped;
             i += 2;
         }
         to[used++] = (unsigned char)c < 32 ? ' ' : c;
@@ -231,7 +230,7 @@ static enum bk_says broke(struct http2 *h, const char *what, pawl_error *error) 
     else if (errno) error_errno(error, PAWL_EUNREACHABLE, h->node, "%s: %s", http2_at(h), what);
     else error_set(error, PAWL_EUNREACHABLE, h->node, "%s: %s", http2_at(h), what);
     h->broken = true;
-    for (struct http2_call *call = h->calls; call; call = call->next) call->closed = true;
+    list_for_each(call, &h->calls, link) call->closed = true;
     return BK_FAULT;
 }
 
@@ -361,8 +360,7 @@ bool http2_start(struct http2 *h, struct http2_call *call, const char *path, con
     if (http2_worn(h)) return false;
     call->id = nghttp2_submit_request(h->session, NULL, all, (size_t)(n_fixed + n), &provider, NULL);
     if (call->id < 0) return false;
-    call->next = h->calls;
-    h->calls = call;
+    list_prepend(&h->calls, call, link);
     return true;
 }
 
@@ -376,9 +374,9 @@ bool http2_write(struct http2 *h, struct http2_call *call, const void *data, siz
 }
 
 void http2_done(struct http2 *h, struct http2_call *call) {
-    for (struct http2_call **at = &h->calls; *at; at = &(*at)->next)
-        if (*at == call) {
-            *at = call->next;
+    list_for_each(at, &h->calls, link)
+        if (at == call) {
+            list_remove(&h->calls, call, link);
             if (!call->closed && !h->broken) {
                 nghttp2_submit_rst_stream(h->session, NGHTTP2_FLAG_NONE, call->id, NGHTTP2_CANCEL);
                 bool moved;

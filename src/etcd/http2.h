@@ -3,6 +3,7 @@
 #ifndef ETCD_HTTP2_H
 #define ETCD_HTTP2_H
 #include "backend.h"
+#include "list.h"
 #include "tls.h"
 #include <stdint.h>
 
@@ -15,7 +16,7 @@ struct http2_header {
 /* One request and what came for it. Zeroed by the caller before http2_start; http2_done afterwards. */
 struct http2_call {
     int32_t id;
-    struct http2_call *next;
+    LIST_LINK(http2_call) link;
     unsigned char *in; /* body bytes not yet taken */
     size_t in_used, in_size;
     unsigned char *out; /* body bytes not yet handed to the connection */

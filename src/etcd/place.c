@@ -1,4 +1,5 @@
 #include "place.h"
+#include "percent.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -84,18 +85,8 @@ void place_free(struct place *place) {
 }
 
 void place_lock(const struct place *place, const char *name, size_t length, char ret[LOCK_SIZE]) {
-    static const char digits[] = "0123456789ABCDEF";
     char *to = ret + sprintf(ret, "%s", place->prefix);
-    for (size_t i = 0; i < length; i++) {
-        unsigned char c = (unsigned char)name[i];
-        if (c > 32 && c != 127 && c != '/' && c != '%') {
-            *to++ = (char)c;
-            continue;
-        }
-        *to++ = '%';
-        *to++ = digits[c >> 4];
-        *to++ = digits[c & 15];
-    }
+    to += percent_encode(to, name, length, " /");
     strcpy(to, "/");
 }
 
@@ -114,12 +105,10 @@ int place_check_name(const struct place *place, const char *name, pawl_error *er
                      "move that part into the prefix: for a/b, write ?prefix=a/ and the name b");
 }
 
-static int hex(unsigned char c) { return c >= '0' && c <= '9' ? c - '0' : c >= 'A' && c <= 'F' ? c - 'A' + 10 : -1; }
-
 bool place_name(const struct place *place, const unsigned char *key, size_t length, char ret[NAME_BYTES + 1]) {
     size_t skip = strlen(place->prefix), used = 0;
     if (length <= skip || memcmp(key, place->prefix, skip) != 0) return false;
-    bool coded = skip + 2 < length && hex(key[skip + 1]) >= 0 && hex(key[skip + 2]) >= 0;
+    bool coded = percent_decode_byte((const char *)key + skip, length - skip, PERCENT_UPPER_CASE) >= 0;
     if (key[skip] == '%' && !coded) return false; /* %guard/..., %token: pawl's own; a lock's name has %25 there */
     for (size_t i = skip; i < length; i++) {
         if (key[i] == '/') {
@@ -127,8 +116,9 @@ bool place_name(const struct place *place, const unsigned char *key, size_t leng
             return used > 0; /* also if nothing follows: another program's, which holds as any other does */
         }
         if (used == NAME_BYTES) return false;
-        if (key[i] == '%' && i + 2 < length && hex(key[i + 1]) >= 0 && hex(key[i + 2]) >= 0) {
-            ret[used++] = (char)(hex(key[i + 1]) * 16 + hex(key[i + 2]));
+        int escaped = percent_decode_byte((const char *)key + i, length - i, PERCENT_UPPER_CASE);
+        if (escaped >= 0) {
+            ret[used++] = (char)escaped;
             i += 2;
         } else {
             ret[used++] = (char)key[i];

@@ -1,4 +1,5 @@
 #include "name.h"
+#include "percent.h"
 #include "random.h"
 #include "sha256.h"
 #include "url.h"
@@ -30,26 +31,12 @@ bool name_is_short(const char *file) {
     return length == SHORT_KEEP + 2 + 64 && memcmp(file + SHORT_KEEP, "%-", 2) == 0;
 }
 
-static int hex(char c) {
-    const char *digits = "0123456789ABCDEF", *at = c ? strchr(digits, c) : NULL;
-    return at ? (int)(at - digits) : -1;
-}
-
 bool name_decode(const char *file, char ret[NAME_MAX_LOCK + 1]) {
     char name[NAME_FILE_SIZE], again[NAME_FILE_SIZE];
-    size_t n = 0;
     if (!*file || strlen(file) >= NAME_FILE_SIZE) return false;
-    for (const char *p = file; *p; p++) {
-        if (*p != '%') {
-            name[n++] = *p;
-            continue;
-        }
-        int high = hex(p[1]), low = high < 0 ? -1 : hex(p[2]);
-        if (low < 0) return false;
-        name[n++] = (char)(high * 16 + low);
-        p += 2;
-    }
-    name[n] = 0;
+    if (!percent_decode(name, sizeof name, file, strlen(file), PERCENT_UPPER_CASE)) return false;
+
+    size_t n = strlen(name);
     if (!name_encode(name, n, again) || strcmp(again, file) != 0) return false; /* "a b", "%41": not as we write it */
     memcpy(ret, name, n + 1);
     return true;

@@ -6,6 +6,7 @@
  *
  * Only a signal ends a blocked flock, and a library installs no handlers; pthread_cancel uses glibc's own. */
 #include "wait.h"
+#include "list.h"
 #include <dlfcn.h>
 #include <errno.h>
 #include <pthread.h>
@@ -28,19 +29,13 @@ struct wait {
     bool quit;
     pthread_t thread;
     struct waits *all;
-    struct wait *next;
+    LIST_LINK(wait) link;
 };
 
 static pthread_mutex_t lists = PTHREAD_MUTEX_INITIALIZER; /* of the links only */
 
 void wait_fork_begins(void) { pthread_mutex_lock(&lists); }
 void wait_fork_ends(void) { pthread_mutex_unlock(&lists); }
-
-static void delist_locked(struct wait *wait) {
-    struct wait **at = &wait->all->first;
-    while (*at != wait) at = &(*at)->next;
-    *at = wait->next;
-}
 
 /* --- the thread --- */
 
@@ -128,8 +123,11 @@ static void end(struct wait *wait, bool cancel) {
 
 static struct wait *wake_one(struct waits *all) {
     pthread_mutex_lock(&lists);
-    struct wait *wait = all->resting;
-    if (wait) all->resting = wait->next, all->n_resting--;
+    struct wait *wait = list_first(&all->resting);
+    if (wait) {
+        list_remove(&all->resting, wait, link);
+        all->n_resting--;
+    }
     pthread_mutex_unlock(&lists);
     return wait;
 }
@@ -153,8 +151,7 @@ int wait_start(struct waits *all, const struct lockfile *file, bool shared, stru
     wait->shared = shared;
     wait->all = all;
     pthread_mutex_lock(&lists);
-    wait->next = all->first;
-    all->first = wait;
+    list_prepend(&all->active, wait, link);
     pthread_mutex_unlock(&lists);
     sem_post(&wait->begin);
     *ret = wait;
@@ -174,11 +171,10 @@ bool wait_collect(struct wait *wait, struct lockfile *ret, int *ret_errno) {
     *ret_errno = wait->error;
     wait->file.lock_fd = -1;
     pthread_mutex_lock(&lists);
-    delist_locked(wait);
+    list_remove(&wait->all->active, wait, link);
     bool rests = all->n_resting < RESTING_MOST;
     if (rests) {
-        wait->next = all->resting;
-        all->resting = wait;
+        list_prepend(&all->resting, wait, link);
         all->n_resting++;
     }
     pthread_mutex_unlock(&lists);
@@ -194,7 +190,7 @@ void wait_cancel(struct wait *wait) {
     lockfile_unlock(&wait->file);
     lockfile_close(&wait->file);
     pthread_mutex_lock(&lists);
-    delist_locked(wait);
+    list_remove(&wait->all->active, wait, link);
     pthread_mutex_unlock(&lists);
     free_wait(wait);
 }
@@ -206,14 +202,14 @@ void wait_end_resting(struct waits *all) {
     }
 }
 
+static void forget(struct wait *wait) {
+    if (wait->file.lock_fd >= 0) lockfile_close(&wait->file);
+    close(wait->fd);
+    free(wait);
+}
+
 void wait_forget_all(struct waits *all) {
-    struct wait **lists_of[] = {&all->first, &all->resting};
-    for (int i = 0; i < 2; i++)
-        for (struct wait *wait = *lists_of[i], *next; wait; wait = next) {
-            next = wait->next;
-            if (wait->file.lock_fd >= 0) lockfile_close(&wait->file);
-            close(wait->fd);
-            free(wait);
-        }
+    list_for_each_safe(wait, &all->active, link) forget(wait);
+    list_for_each_safe(wait, &all->resting, link) forget(wait);
     *all = (struct waits){0};
 }

@@ -1,11 +1,13 @@
 /* wait.h: a waiter: a thread that blocks in the kernel for one claim, which is in the queue already (lockfile.h). */
 #ifndef PAWL_FILE_WAIT_H
 #define PAWL_FILE_WAIT_H
+#include "list.h"
 #include "lockfile.h"
 
 struct wait;
 struct waits { /* those of one client */
-    struct wait *first, *resting; /* resting: threads without a wait */
+    LIST_OF(wait) active;
+    LIST_OF(wait) resting; /* threads without a wait */
     int n_resting;
 };
 

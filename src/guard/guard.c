@@ -6,7 +6,7 @@
 #include "metrics.h"
 #include "module.h"
 #include "sized.h"
-#include "text.h"
+#include "utf8.h"
 #include "token.h"
 #include <inttypes.h>
 #include <stdio.h>
@@ -109,7 +109,9 @@ PAWL_EXPORT void pawl_guard_close(pawl_guard *guard) {
 /* --- arguments --- */
 
 /* Well-formed UTF-8 without NUL, 1 to GUARD_NAME_MAX bytes. */
-static bool is_name(const char *text) { return text && *text && strlen(text) <= GUARD_NAME_MAX && text_valid(text); }
+static bool is_name(const char *text) {
+    return text && *text && strlen(text) <= GUARD_NAME_MAX && utf8_is_valid(text, strlen(text));
+}
 
 static int check_name(const pawl_guard *guard, const char *what, const char *name, pawl_error *error) {
     if (is_name(name)) return PAWL_OK;

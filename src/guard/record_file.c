@@ -1,4 +1,5 @@
 #include "record_file.h"
+#include "percent.h"
 #include "token.h"
 #include <errno.h>
 #include <inttypes.h>
@@ -59,18 +60,8 @@ static char *cut(char **at, char stop) {
 
 /* Decodes %XX in place. */
 static bool unescape(char *text) {
-    char *to = text;
-    for (const char *from = text; *from; from++) {
-        unsigned value = (unsigned char)*from;
-        if (*from == '%') {
-            int used = 0;
-            if (sscanf(from, "%%%2x%n", &value, &used) != 1 || used != 3 || value == 0) return false;
-            from += 2;
-        }
-        *to++ = (char)value;
-    }
-    *to = 0;
-    return true;
+    size_t length = strlen(text);
+    return percent_decode(text, length + 1, text, length, PERCENT_ANY_CASE);
 }
 
 static bool number(const char *text, int64_t *ret) {

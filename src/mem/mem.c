@@ -5,6 +5,7 @@
  * process, so that their tokens never fall; a forked child begins without any. */
 #include "mem.h"
 #include "clock.h"
+#include "list.h"
 #include "store.h"
 #include <errno.h>
 #include <pthread.h>
@@ -31,7 +32,7 @@ struct bk_session {
 };
 
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
-static struct store *stores;
+static LIST_OF(store) stores;
 
 static void unlock(pthread_mutex_t **held) { pthread_mutex_unlock(*held); }
 #define LOCKED                                                                                                         \
@@ -40,7 +41,7 @@ static void unlock(pthread_mutex_t **held) { pthread_mutex_unlock(*held); }
 
 static void after_fork_in_child(void) {
     pthread_mutex_init(&mutex, NULL);
-    stores = NULL;
+    list_reset(&stores);
 }
 
 static void watch_forks(void) { pthread_atfork(NULL, NULL, after_fork_in_child); }
@@ -48,11 +49,11 @@ static void watch_forks(void) { pthread_atfork(NULL, NULL, after_fork_in_child);
 /* --- open --- */
 
 static struct store *find_store(const char *name) {
-    struct store *store = stores;
-    while (store && strcmp(store->name, name) != 0) store = store->next;
+    struct store *store = list_first(&stores);
+    while (store && strcmp(store->name, name) != 0) store = list_next(store, link);
     if (store || !(store = store_new(name, clock_wall_us()))) return store;
-    store->next = stores;
-    return stores = store;
+    list_prepend(&stores, store, link);
+    return store;
 }
 
 static enum bk_says mem_open(const struct url *url, struct bk **ret, pawl_error *error) {

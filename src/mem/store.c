@@ -1,12 +1,13 @@
 #include "store.h"
 #include "about.h"
 #include "clock.h"
+#include "list.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 struct entry {
-    struct entry *next;
+    LIST_LINK(entry) link;
     unsigned char owner[16];
     char about[ABOUT_SIZE];
     bool shared;
@@ -16,9 +17,12 @@ struct entry {
     void *listener;   /* waiter */
 };
 
+typedef LIST_OF(entry) entry_list;
+
 struct named {
-    struct named *next;
-    struct entry *holders, *waiters; /* in order */
+    LIST_LINK(named) link;
+    entry_list holders;
+    entry_list waiters; /* in order */
     size_t length;
     char name[];
 };
@@ -37,80 +41,73 @@ struct store *store_new(const char *name, int64_t wall_us) {
 
 /* --- names --- */
 
-static struct named **bucket(struct store *store, const char *name, size_t length) {
+static named_list *bucket(struct store *store, const char *name, size_t length) {
     uint32_t hash = 2166136261u; /* FNV-1a */
     for (size_t i = 0; i < length; i++) hash = (hash ^ (unsigned char)name[i]) * 16777619u;
     return &store->buckets[hash % STORE_BUCKETS];
 }
 
 static struct named *find(struct store *store, const char *name, size_t length) {
-    struct named *at = *bucket(store, name, length);
-    while (at && (at->length != length || memcmp(at->name, name, length) != 0)) at = at->next;
+    struct named *at = list_first(bucket(store, name, length));
+    while (at && (at->length != length || memcmp(at->name, name, length) != 0)) at = list_next(at, link);
     return at;
 }
 
 static struct named *find_or_add(struct store *store, const char *name, size_t length) {
-    struct named *named = find(store, name, length), **head = bucket(store, name, length);
+    struct named *named = find(store, name, length);
+    named_list *head = bucket(store, name, length);
     if (named) return named;
     named = calloc(1, sizeof *named + length + 1);
     if (!named) return NULL;
     named->length = length;
     memcpy(named->name, name, length);
-    named->next = *head;
-    return *head = named;
+    list_prepend(head, named, link);
+    return named;
 }
 
 static void drop_if_unused(struct store *store, struct named *named) {
-    if (!named || named->holders || named->waiters) return;
-    struct named **at = bucket(store, named->name, named->length);
-    while (*at != named) at = &(*at)->next;
-    *at = named->next;
+    if (!named || !list_is_empty(&named->holders) || !list_is_empty(&named->waiters)) return;
+    list_remove(bucket(store, named->name, named->length), named, link);
     free(named);
 }
 
 /* --- entries --- */
 
-static struct entry **by_owner(struct entry **at, const unsigned char owner[16]) {
-    while (*at && memcmp((*at)->owner, owner, 16) != 0) at = &(*at)->next;
-    return at;
+static struct entry *by_owner(const entry_list *list, const unsigned char owner[16]) {
+    list_for_each(entry, list, link)
+        if (memcmp(entry->owner, owner, 16) == 0) return entry;
+    return NULL;
 }
 
-static struct entry **tail(struct entry **at) {
-    while (*at) at = &(*at)->next;
-    return at;
+static void cut(entry_list *list, struct entry *entry) {
+    list_remove(list, entry, link);
+    free(entry);
 }
 
-static void cut(struct entry **at) {
-    struct entry *gone = *at;
-    *at = gone->next;
-    free(gone);
-}
-
-/* The place of the holder that is exactly this grant, NULL if none. */
-static struct entry **by_grant(struct named *named, const struct bk_grant *grant) {
+/* The holder that is exactly this grant, NULL if none. */
+static struct entry *by_grant(struct named *named, const struct bk_grant *grant) {
     if (!named) return NULL;
-    struct entry **at = by_owner(&named->holders, grant->claim->owner);
-    return *at && (*at)->token == grant->token ? at : NULL;
+    struct entry *at = by_owner(&named->holders, grant->claim->owner);
+    return at && at->token == grant->token ? at : NULL;
 }
 
 /* May it be granted beside the holders and the `ahead` waiters that have a turn, of which `shared` tells the mode? */
 static bool fits(const struct named *named, bool ahead, bool ahead_shared, bool shared) {
-    if (named->holders && !(shared && named->holders->shared)) return false;
+    const struct entry *holder = list_first(&named->holders);
+    if (holder && !(shared && holder->shared)) return false;
     return !ahead || (shared && ahead_shared);
 }
 
 /* Rule at the head of store.h. The asker is here, so its turn is not over. Returns whether a newcomer of that mode may
  * be granted behind those who have a turn. */
 static bool settle(struct named *named, const unsigned char *asker, bool shared, store_wake *wake, int64_t now) {
-    for (struct entry **at = &named->holders; *at;)
-        if ((*at)->ends_ns <= now) cut(at);
-        else at = &(*at)->next;
+    list_for_each_safe(holder, &named->holders, link)
+        if (holder->ends_ns <= now) cut(&named->holders, holder);
     bool ahead = false, ahead_shared = false;
-    for (struct entry **at = &named->waiters; *at;) {
-        struct entry *waiter = *at;
+    list_for_each_safe(waiter, &named->waiters, link) {
         if (!fits(named, ahead, ahead_shared, waiter->shared)) return false;
         if (waiter->ends_ns && waiter->ends_ns <= now && !(asker && memcmp(asker, waiter->owner, 16) == 0)) {
-            cut(at);
+            cut(&named->waiters, waiter);
             continue;
         }
         if (!waiter->ends_ns) {
@@ -119,7 +116,6 @@ static bool settle(struct named *named, const unsigned char *asker, bool shared,
         }
         ahead = true;
         ahead_shared = waiter->shared;
-        at = &waiter->next;
     }
     return fits(named, ahead, ahead_shared, shared);
 }
@@ -132,9 +128,10 @@ static int64_t ms_up(int64_t ns) { return ns <= 0 ? 1 : (ns + NS_PER_MS - 1) / N
 static int64_t look_again_ms(const struct named *named, const struct entry *me, int64_t now) {
     int64_t turn = 0, over = now;
     int behind = 0;
-    for (const struct entry *at = named->holders; at; at = at->next)
+    list_for_each(at, &named->holders, link)
         if (at->ends_ns > over) over = at->ends_ns;
-    for (const struct entry *at = named->waiters; at && at != me; at = at->next) {
+    list_for_each(at, &named->waiters, link) {
+        if (at == me) break;
         if (!at->ends_ns) behind++;
         else if (!turn || at->ends_ns < turn) turn = at->ends_ns;
     }
@@ -160,20 +157,19 @@ static struct entry *new_entry(const struct bk_claim *claim, int64_t wall_us) {
 static enum bk_says grant(struct store *store, struct named *named, const struct bk_claim *claim, int64_t now,
                           struct bk_grant *ret, pawl_error *error) {
     int64_t wall_us = clock_wall_us();
-    struct entry **place = by_owner(&named->waiters, claim->owner), *entry = *place;
+    struct entry *waiter = by_owner(&named->waiters, claim->owner), *entry = waiter;
     if (!entry && !(entry = new_entry(claim, wall_us))) {
         error_set(error, PAWL_EINTERNAL, "mem", "out of memory");
         return BK_FAULT;
     }
     uint64_t token = token_grant(&store->tokens, wall_us);
     if (!token) {
-        if (!*place) free(entry);
+        if (!waiter) free(entry);
         error_set(error, PAWL_EUNSAFE, "mem", "the numbers for tokens are used up");
         return BK_FAULT;
     }
-    if (*place) *place = entry->next;
-    *tail(&named->holders) = entry;
-    entry->next = NULL;
+    if (waiter) list_remove(&named->waiters, entry, link);
+    list_append(&named->holders, entry, link);
     entry->token = token;
     entry->ends_ns = now + claim->ttl_ms * NS_PER_MS;
     entry->since_us = wall_us;
@@ -184,15 +180,20 @@ static enum bk_says grant(struct store *store, struct named *named, const struct
 
 static enum bk_says busy(struct named *named, const struct bk_claim *claim, bool queue, void *listener, int64_t now,
                          struct bk_busy *ret, pawl_error *error) {
-    struct entry **place = by_owner(&named->waiters, claim->owner);
-    if (!*place && queue && !(*place = new_entry(claim, clock_wall_us()))) {
-        error_set(error, PAWL_EINTERNAL, "mem", "out of memory");
-        return BK_FAULT;
+    struct entry *waiter = by_owner(&named->waiters, claim->owner);
+    if (!waiter && queue) {
+        waiter = new_entry(claim, clock_wall_us());
+        if (!waiter) {
+            error_set(error, PAWL_EINTERNAL, "mem", "out of memory");
+            return BK_FAULT;
+        }
+        list_append(&named->waiters, waiter, link);
     }
-    if (*place) (*place)->listener = listener;
-    *ret = (struct bk_busy){.wake_fd = -1, .queued = *place != NULL, .ask_again_ms = look_again_ms(named, *place, now)};
-    const struct entry *holder = named->holders ? named->holders : named->waiters;
-    snprintf(ret->holder, sizeof ret->holder, "%s", holder && holder != *place ? holder->about : "");
+    if (waiter) waiter->listener = listener;
+    *ret = (struct bk_busy){.wake_fd = -1, .queued = waiter != NULL, .ask_again_ms = look_again_ms(named, waiter, now)};
+    const struct entry *holder = list_first(&named->holders);
+    if (!holder) holder = list_first(&named->waiters);
+    snprintf(ret->holder, sizeof ret->holder, "%s", holder && holder != waiter ? holder->about : "");
     return BK_NO;
 }
 
@@ -200,12 +201,12 @@ static enum bk_says take(struct store *store, struct named *named, const struct 
                          void *listener, store_wake *wake, int64_t now, struct bk_grant *ret, struct bk_busy *ret_busy,
                          pawl_error *error) {
     bool room = settle(named, claim->owner, claim->shared, wake, now);
-    const struct entry *mine = *by_owner(&named->holders, claim->owner);
+    const struct entry *mine = by_owner(&named->holders, claim->owner);
     if (mine) {
         *ret = (struct bk_grant){.token = mine->token, .left_ms = (mine->ends_ns - now) / NS_PER_MS};
         return BK_YES;
     }
-    const struct entry *waiting = *by_owner(&named->waiters, claim->owner);
+    const struct entry *waiting = by_owner(&named->waiters, claim->owner);
     if (waiting ? waiting->ends_ns != 0 : room) return grant(store, named, claim, now, ret, error);
     return busy(named, claim, queue, listener, now, ret_busy, error);
 }
@@ -226,11 +227,11 @@ bool store_forget(struct store *store, const struct bk_claim *claim, store_wake 
     struct named *named = find(store, claim->name, claim->name_len);
     if (!named) return false;
     settle(named, claim->owner, false, wake, now_ns);
-    struct entry **held = by_owner(&named->holders, claim->owner);
-    struct entry **waits = by_owner(&named->waiters, claim->owner);
-    bool was_there = *held || *waits;
-    if (*held) cut(held);
-    if (*waits) cut(waits);
+    struct entry *held = by_owner(&named->holders, claim->owner);
+    struct entry *waits = by_owner(&named->waiters, claim->owner);
+    bool was_there = held || waits;
+    if (held) cut(&named->holders, held);
+    if (waits) cut(&named->waiters, waits);
     settle(named, NULL, false, wake, now_ns);
     drop_if_unused(store, named);
     return was_there;
@@ -240,9 +241,9 @@ bool store_release(struct store *store, const struct bk_grant *ours, store_wake 
     struct named *named = find(store, ours->claim->name, ours->claim->name_len);
     if (!named) return false;
     settle(named, NULL, false, wake, now_ns);
-    struct entry **held = by_grant(named, ours);
+    struct entry *held = by_grant(named, ours);
     if (held) {
-        cut(held);
+        cut(&named->holders, held);
         settle(named, NULL, false, wake, now_ns);
     }
     drop_if_unused(store, named);
@@ -255,10 +256,10 @@ int64_t store_renew(struct store *store, const struct bk_grant *ours, int64_t tt
     if (!named) return -1;
     settle(named, NULL, false, wake, now_ns);
     int64_t left = -1;
-    struct entry **held = by_grant(named, ours);
+    struct entry *held = by_grant(named, ours);
     if (held) {
-        if (ttl_ms) (*held)->ends_ns = now_ns + ttl_ms * NS_PER_MS;
-        left = ((*held)->ends_ns - now_ns) / NS_PER_MS;
+        if (ttl_ms) held->ends_ns = now_ns + ttl_ms * NS_PER_MS;
+        left = (held->ends_ns - now_ns) / NS_PER_MS;
     }
     drop_if_unused(store, named);
     return left;
@@ -272,14 +273,14 @@ enum bk_says store_evict(struct store *store, const struct bk_claim *claim, bool
     struct bk_grant unused;
     if (!named) return BK_NO;
     settle(named, NULL, false, wake, now_ns);
-    struct entry *holder = named->holders;
+    struct entry *holder = list_first(&named->holders);
     if (!holder) {
         drop_if_unused(store, named);
         return BK_NO;
     }
     snprintf(evicted.holder, sizeof evicted.holder, "%s", holder->about);
     evicted.token = holder->token;
-    for (const struct entry *at = holder; at; at = at->next)
+    list_for_each(at, &named->holders, link)
         if ((at->ends_ns - now_ns) / NS_PER_MS > evicted.free_in_ms)
             evicted.free_in_ms = (at->ends_ns - now_ns) / NS_PER_MS;
     if (at_once) evicted.free_in_ms = 0;
@@ -288,7 +289,10 @@ enum bk_says store_evict(struct store *store, const struct bk_claim *claim, bool
         ours.ttl_ms = evicted.free_in_ms;
         if (grant(store, named, &ours, now_ns, &unused, error) != BK_YES) return BK_FAULT; /* all is as it was */
     }
-    while (named->holders && memcmp(named->holders->owner, claim->owner, 16) != 0) cut(&named->holders);
+    list_for_each_safe(at, &named->holders, link) {
+        if (memcmp(at->owner, claim->owner, 16) == 0) break;
+        cut(&named->holders, at);
+    }
     settle(named, NULL, false, wake, now_ns);
     drop_if_unused(store, named);
     *ret = evicted;
@@ -297,8 +301,8 @@ enum bk_says store_evict(struct store *store, const struct bk_claim *claim, bool
 
 void store_deafen(struct store *store, const void *listener) {
     for (size_t i = 0; i < STORE_BUCKETS; i++)
-        for (struct named *named = store->buckets[i]; named; named = named->next)
-            for (struct entry *at = named->waiters; at; at = at->next)
+        list_for_each(named, &store->buckets[i], link)
+            list_for_each(at, &named->waiters, link)
                 if (at->listener == listener) at->listener = NULL;
 }
 
@@ -329,9 +333,9 @@ static bool add_record(struct bk_record **list, int *n, const struct named *name
 
 static bool add_named(struct bk_record **list, int *n, const struct named *named, int64_t now) {
     int place = 0;
-    for (const struct entry *at = named->holders; at; at = at->next)
+    list_for_each(at, &named->holders, link)
         if (!add_record(list, n, named, at, 0, now)) return false;
-    for (const struct entry *at = named->waiters; at; at = at->next)
+    list_for_each(at, &named->waiters, link)
         if (!add_record(list, n, named, at, ++place, now)) return false;
     return true;
 }
@@ -342,8 +346,8 @@ struct bk_record *store_records(struct store *store, const char *name, store_wak
     int n = 0;
     size_t length = name ? strlen(name) : 0;
     for (size_t i = 0; i < STORE_BUCKETS; i++) {
-        for (struct named *named = store->buckets[i], *next; named && enough; named = next) {
-            next = named->next;
+        list_for_each_safe(named, &store->buckets[i], link) {
+            if (!enough) break;
             if (name && (named->length != length || memcmp(named->name, name, length) != 0)) continue;
             settle(named, NULL, false, wake, now_ns);
             enough = add_named(&list, &n, named, now_ns);

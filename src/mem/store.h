@@ -9,6 +9,7 @@
 #ifndef PAWL_MEM_STORE_H
 #define PAWL_MEM_STORE_H
 #include "backend.h"
+#include "list.h"
 #include "token.h"
 
 #define STORE_CLAIM_MS 500
@@ -16,12 +17,14 @@
 struct entry; /* a holder or a waiter */
 struct named; /* a name that somebody holds or waits for */
 
+typedef LIST_OF(named) named_list;
+
 #define STORE_BUCKETS 1024
 struct store {
-    struct store *next;
+    LIST_LINK(store) link;
     char *name;
     struct token_state tokens;
-    struct named *buckets[STORE_BUCKETS];
+    named_list buckets[STORE_BUCKETS];
 };
 
 /* Tells the listener of a waiter that `owner` should ask again. */

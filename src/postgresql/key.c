@@ -9,6 +9,7 @@
  *   int8              the name is the number
  *   int4x2            "CLASS/ID": each is a number, or a word, of which the server's hashtext is taken */
 #include "postgresql.h"
+#include "utf8.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -50,10 +51,8 @@ static int64_t fnv1a63(const unsigned char *s, size_t n) {
 static int64_t java31(const unsigned char *s, size_t n) {
     uint32_t hash = 0;
     for (size_t i = 0; i < n;) {
-        unsigned more = s[i] < 0x80 ? 0 : s[i] < 0xE0 ? 1 : s[i] < 0xF0 ? 2 : 3;
-        uint32_t c = more == 0 ? s[i] : s[i] & (0x3Fu >> more);
-        for (unsigned k = 1; k <= more && i + k < n; k++) c = c << 6 | (s[i + k] & 0x3Fu);
-        i += more + 1;
+        uint32_t c;
+        i += utf8_decode((const char *)s + i, n - i, &c);
         if (c >= 0x10000) {
             hash = 31 * hash + (0xD800 + ((c - 0x10000) >> 10));
             c = 0xDC00 + ((c - 0x10000) & 0x3FF);

@@ -99,7 +99,7 @@ static bool has_ended(struct bk_session *s) {
  * gave it once more: another name with the same number. One name is kept apart by the core. */
 static bool meets_another(const struct bk_session *s, const struct bk_claim *claim, const PGresult *result) {
     int64_t number = strtoll(PQgetvalue(result, 0, 1), NULL, 10);
-    for (const struct held *h = s->held; h; h = h->next)
+    list_for_each(h, &s->held, link)
         if (h->number == number && !(h->shared && claim->shared) && strcmp(h->name, claim->name) != 0) return true;
     return false;
 }
@@ -107,15 +107,14 @@ static bool meets_another(const struct bk_session *s, const struct bk_claim *cla
 static struct held *hold(struct bk_session *s, const struct bk_claim *claim, const PGresult *result) {
     struct held *h = malloc(sizeof *h + claim->name_len + 1);
     if (!h) return NULL;
-    *h = (struct held){.next = s->held, .number = strtoll(PQgetvalue(result, 0, 1), NULL, 10), .shared = claim->shared};
+    *h = (struct held){.number = strtoll(PQgetvalue(result, 0, 1), NULL, 10), .shared = claim->shared};
     memcpy(h->name, claim->name, claim->name_len + 1);
-    return s->held = h;
+    list_prepend(&s->held, h, link);
+    return h;
 }
 
 static void let_go(struct bk_session *s, struct held *held) {
-    struct held **at = &s->held;
-    while (*at != held) at = &(*at)->next;
-    *at = held->next;
+    list_remove(&s->held, held, link);
     free(held);
 }
 

@@ -7,6 +7,7 @@
 #ifndef POSTGRESQL_POSTGRESQL_H
 #define POSTGRESQL_POSTGRESQL_H
 #include "backend.h"
+#include "list.h"
 #include <libpq-fe.h>
 #include <stdatomic.h>
 
@@ -37,7 +38,7 @@ struct bk {
 /* One lock that a session has. The server gives a session again what it has already, so it is seen here when two names
  * have one number (?key=). */
 struct held {
-    struct held *next;
+    LIST_LINK(held) link;
     int64_t number;
     bool shared, asked; /* asked: to give it back; the answer is still to come */
     char name[];
@@ -46,7 +47,7 @@ struct held {
 struct bk_session {
     struct bk *bk;
     PGconn *conn;
-    struct held *held;
+    LIST_OF(held) held;
     char node[128];
     char *restore_sql; /* behind a pooler: restores the settings that pawl changed */
     bool gone;         /* its state is not known any more: to be dropped */

@@ -180,7 +180,7 @@ static enum bk_says apply_settings(struct bk_session *s, struct bk_until until, 
  * its client disconnects during a query or a transaction. That covers a late reply, and a session
  * whose state is unknown. */
 static void restore_session(struct bk_session *s) {
-    if (s->held || s->gone || s->owes) {
+    if (!list_is_empty(&s->held) || s->gone || s->owes) {
         PQconsumeInput(s->conn);
         for (PGresult *unread; !PQisBusy(s->conn) && (unread = PQgetResult(s->conn));)
             PQclear(unread);
@@ -314,10 +314,7 @@ void session_drop(struct bk_session *s, bool forked) {
     if (!forked && s->restore_sql && PQstatus(s->conn) == CONNECTION_OK) restore_session(s);
     free(s->restore_sql);
     PQfinish(s->conn);
-    for (struct held *h = s->held, *next; h; h = next) {
-        next = h->next;
-        free(h);
-    }
+    list_for_each_safe(h, &s->held, link) free(h);
     free(s);
 }
 

@@ -1,4 +1,5 @@
 #include "place.h"
+#include "percent.h"
 #include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -186,19 +187,10 @@ void place_free(struct place *place) {
 }
 
 void place_keys(const struct place *place, const char *name, size_t length, struct keys *ret) {
-    static const char digits[] = "0123456789ABCDEF";
     size_t n = place->prefix_length;
     memcpy(ret->lock, place->prefix, n);
-    for (size_t i = 0; i < length && i < NAME_MAX_BYTES; i++) {
-        unsigned char c = (unsigned char)name[i];
-        if (c >= 32 && c != '%' && c != '{' && c != '}' && c != 127) {
-            ret->lock[n++] = (char)c;
-            continue;
-        }
-        ret->lock[n++] = '%';
-        ret->lock[n++] = digits[c >> 4];
-        ret->lock[n++] = digits[c & 15];
-    }
+    if (length > NAME_MAX_BYTES) length = NAME_MAX_BYTES;
+    n += percent_encode(ret->lock + n, name, length, "{}");
     ret->lock_length = n;
     memcpy(ret->queue, place->prefix, place->prefix_length);
     memcpy(ret->queue + place->prefix_length, "%q:", 3);
@@ -206,26 +198,10 @@ void place_keys(const struct place *place, const char *name, size_t length, stru
     ret->queue_length = n + 3;
 }
 
-static int hex(char c) {
-    if (c >= '0' && c <= '9') return c - '0';
-    return c >= 'A' && c <= 'F' ? c - 'A' + 10 : -1;
-}
-
 bool place_name(const struct place *place, const char *key, size_t length, char ret[NAME_MAX_BYTES + 1]) {
-    size_t n = 0;
-    if (length <= place->prefix_length || memcmp(key, place->prefix, place->prefix_length) != 0) return false;
-    for (size_t i = place->prefix_length; i < length; i++) {
-        char c = key[i];
-        if (c == '%') {
-            if (i + 2 >= length || hex(key[i + 1]) < 0 || hex(key[i + 2]) < 0) return false;
-            c = (char)(hex(key[i + 1]) * 16 + hex(key[i + 2]));
-            i += 2;
-        }
-        if (n == NAME_MAX_BYTES || !c) return false;
-        ret[n++] = c;
-    }
-    ret[n] = 0;
-    return true;
+    size_t skip = place->prefix_length;
+    if (length <= skip || memcmp(key, place->prefix, skip) != 0) return false;
+    return percent_decode(ret, NAME_MAX_BYTES + 1, key + skip, length - skip, PERCENT_UPPER_CASE);
 }
 
 bool value_is_ours(const char *value, size_t length) {

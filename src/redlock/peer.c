@@ -1,6 +1,6 @@
 #include "peer.h"
+#include "backoff.h"
 #include "clock.h"
-#include "random.h"
 #include "redis/verdict.h"
 #include <errno.h>
 #include <netinet/in.h>
@@ -37,9 +37,8 @@ void peer_close(struct peer *p, bool quiet) {
     p->known = 0;
     p->retry_ns = 0;
     if (was_well) return; /* a connection that had gone stale says nothing of the instance */
-    p->backoff_ms = p->backoff_ms ? 2 * p->backoff_ms : BACKOFF_FIRST_MS;
-    if (p->backoff_ms > BACKOFF_LAST_MS) p->backoff_ms = BACKOFF_LAST_MS;
-    p->retry_ns = clock_after_ms(clock_now_ns(), random_between(p->backoff_ms / 2, p->backoff_ms));
+    p->backoff_ms = backoff_next(p->backoff_ms, BACKOFF_FIRST_MS, BACKOFF_LAST_MS);
+    p->retry_ns = clock_after_ms(clock_now_ns(), backoff_jitter(p->backoff_ms));
 }
 
 /* --- dialling --- */

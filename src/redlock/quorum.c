@@ -3,6 +3,7 @@
  * counted. */
 #include "clock.h"
 #include "redlock.h"
+#include "utf8.h"
 #include <ctype.h>
 #include <stdio.h>
 #include <string.h>
@@ -44,8 +45,6 @@ static void fault_of(const struct bk_session *s, int i, struct faults *ret) {
 
 /* --- what fits --- */
 
-static bool inside_character(char c) { return ((unsigned char)c & 0xc0) == 0x80; }
-
 /* The middle is left out. */
 static void shorten(const char *text, size_t most, char *ret) {
     size_t length = strlen(text), head = (most - 3) / 2, tail = length - (most - 3 - head);
@@ -53,8 +52,8 @@ static void shorten(const char *text, size_t most, char *ret) {
         strcpy(ret, text);
         return;
     }
-    while (head > 0 && inside_character(text[head])) head--;
-    while (inside_character(text[tail])) tail++;
+    while (head > 0 && utf8_is_continuation(text[head])) head--;
+    while (utf8_is_continuation(text[tail])) tail++;
     sprintf(ret, "%.*s...%s", (int)head, text, text + tail);
 }
 

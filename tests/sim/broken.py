@@ -30,7 +30,7 @@ CORES = {
                       "    int64_t left = -1;\n",
                       "    int64_t left = -1;\n    struct entry *made = NULL;\n"
                       "    if (ttl_ms && !by_grant(named, ours) && (made = new_entry(ours->claim, 0))) {\n"
-                      "        made->token = ours->token;\n        *tail(&named->holders) = made;\n    }\n"),
+                      "        made->token = ours->token;\n        list_append(&named->holders, made, link);\n    }\n"),
     "owner_reused": ("lock.c", "held is held", "rule 6: each attempt of a client has the same owner value",
                      "random_bytes(l->claim.owner, sizeof l->claim.owner);\n    *ret = l;",
                      "memcpy(l->claim.owner, &l->client, sizeof l->client);\n    *ret = l;"),

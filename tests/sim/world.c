@@ -226,7 +226,7 @@ static void take_events(struct client *c) {
 static bool event_waits(void *data) {
     struct attempt *a = data;
     const pawl_client *c = a->client->pawl;
-    return c->event_first || !a->pending || client_now(c) >= c->earliest_ns;
+    return !list_is_empty(&c->events) || !a->pending || client_now(c) >= c->earliest_ns;
 }
 
 /* --- users --- */

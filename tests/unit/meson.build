@@ -5,20 +5,24 @@ subdir('guard')
 
 unit_tests = {
   'about': {},
+  'backoff': {},
   'client': {'dependencies': internal_dep, 'sources': files('../lib/bound.c', '../lib/fault.c', '../lib/leased.c')},
   'clock': {},
   'error': {'dependencies': internal_dep},
   'file_name': {'dependencies': internal_dep},
   'heap_map': {'dependencies': internal_dep},
   'life': {'dependencies': internal_dep},
+  'list': {},
   'loss': {'dependencies': internal_dep},
   'metrics': {'dependencies': internal_dep},
   'module': {'dependencies': internal_dep},
+  'percent': {},
   'process': {},
   'random': {},
   'resolve': {'link_args': ['-Wl,--wrap=getaddrinfo', '-Wl,--wrap=freeaddrinfo']},
   'token': {},
   'url': {},
+  'utf8': {},
 }
 foreach name, needs : unit_tests
   exe = executable('test_' + name, 'test_' + name + '.c', needs.get('sources', []), include_directories: test_inc, link_args: needs.get('link_args', []),
