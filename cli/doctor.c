@@ -269,7 +269,7 @@ int cmd_doctor(int argc, char **argv) {
     const struct option_row rows[] = {{"w wait timeout", OPT_DURATION, &wait_ms, 1},
                                       {"guarantees", OPT_ON, &guarantees},
                                       {"acl", OPT_ON, &acl},
-                                      {"seal", OPT_TEXT, &guard},
+                                      {"seal", OPT_ONCE, &guard},
                                       {NULL}};
     const struct verb verb = {.name = "doctor",
                               .usage = usage,

@@ -292,7 +292,7 @@ static int guard_install(int argc, char **argv) {
     bool print = false;
     const struct option_row rows[] = {{"rule", OPT_TEXT, &wanted.rule},
                                       {"protect", OPT_ONCE, &wanted.table},
-                                      {"resource", OPT_TEXT, &wanted.expression},
+                                      {"resource", OPT_ONCE, &wanted.expression},
                                       {"grant", OPT_ONCE, &wanted.grant},
                                       {"revoke", OPT_ONCE, &wanted.revoke},
                                       {"print", OPT_ON, &print, 1},

@@ -133,7 +133,8 @@ static bool take(struct holder *h) {
     pawl_error error = PAWL_ERROR_INIT;
     int64_t began = clock_now_ns();
     common_options(&h->run->options.common, &options);
-    if (h->run->seal) options.for_correctness = 0; /* the guard stands in for what the service cannot promise */
+    /* A guard provides the safety that the service cannot guarantee. */
+    if (h->run->options.seals.count) options.for_correctness = 0;
     options.observe = holder_observe;
     options.pid = h->run->front; /* whoever is told to kill it must reach the one that passes signals on */
     options.observe_data = h;
@@ -158,8 +159,11 @@ static bool take(struct holder *h) {
 static bool seal(struct holder *h) {
     pawl_error error = PAWL_ERROR_INIT;
     const struct run_options *options = &h->run->options;
-    if (!h->run->seal) return true;
-    int code = seal_raise(h->run->seal, pawl_token(h->lock), h->child.pid, options->command[0], h->sock, &error);
+    int code = PAWL_OK;
+
+    for (int i = 0; code == PAWL_OK && i < options->seals.count; i++)
+        code = seal_raise(h->run->seals[i], pawl_token(h->lock), h->child.pid, options->command[0],
+                          h->sock, &error);
     if (code) not_taken(h, code, &error);
     return code == PAWL_OK;
 }

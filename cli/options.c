@@ -106,6 +106,15 @@ static int store_number(const struct verb *verb, const struct option_row *row, c
     return -1;
 }
 
+static int store_in_list(const struct verb *verb, struct option_list *list, const char *name,
+                         const char *value) {
+    if (list->count == OPTION_LIST_MAX)
+        return complain(EXIT_FAILED, NULL, "%s: %s can be given at most %d times", verb->name, name,
+                        OPTION_LIST_MAX);
+    list->values[list->count++] = value;
+    return -1;
+}
+
 int refuse_secret(const char *what, const char *argument) {
     if (!secrets_hidden_in(argument)) return 0;
     return complain(EXIT_FAILED, NULL,
@@ -135,6 +144,7 @@ static int store(const struct verb *verb, const struct option_row *row, const ch
             return complain(EXIT_FAILED, NULL, "%s: %s can be given only once", verb->name, name);
         *(const char **)row->to = value;
         break;
+    case OPT_LIST: return store_in_list(verb, row->to, name, value);
     case OPT_DURATION: return store_duration(verb, row, name, value);
     case OPT_NUMBER: return store_number(verb, row, name, value);
     case OPT_EXIT_CODE:

@@ -11,9 +11,17 @@ enum option_kind {
     OPT_OFF,      /* *(bool *)to = false */
     OPT_TEXT,     /* *(const char **)to: points into argv */
     OPT_ONCE,     /* like OPT_TEXT, but starts as NULL and must not be repeated */
+    OPT_LIST,     /* *(struct option_list *)to: each occurrence adds a value */
     OPT_DURATION, /* *(int64_t *)to in ms, from min to max (0: 10 years) */
     OPT_NUMBER,   /* *(int64_t *)to, from min to max */
     OPT_EXIT_CODE /* *(int *)to, 0 .. 255 */
+};
+
+enum { OPTION_LIST_MAX = 32 };
+
+struct option_list {
+    const char *values[OPTION_LIST_MAX];
+    int count;
 };
 
 struct option_row {

@@ -28,7 +28,7 @@ static const char usage[] =
     "      --grace 2s            time between SIGTERM and SIGKILL when pawl ends the job\n"
     "      --on-lost term|kill   kill: send no SIGTERM first\n"
     "      --repeat              start again whenever CMD has ended or the lock was lost\n"
-    "      --seal GUARD#RESOURCE give the token to the resource before CMD starts; see pawl guard --help\n"
+    "      --seal GUARD#RESOURCE give the token to the resource before CMD starts; can be repeated\n"
     "      --for correctness     refuse a service that may grant a lock twice; ask it again at the end\n"
     "      --receipt FILE        append one line of JSON for each outcome; ask the service again at the end\n"
     "      --metrics-dir DIR     write counters for Prometheus' textfile collector\n"
@@ -58,7 +58,7 @@ static int settle_mode(struct run_options *options, const struct raw *raw) {
         return complain(EXIT_FAILED, NULL,
                         "run: --unlock is not supported: unlike flock, pawl does not lock "
                         "descriptors; use pawl hold -d and pawl release");
-    if (options->shared && options->seal)
+    if (options->shared && options->seals.count)
         return complain(EXIT_FAILED, NULL,
                         "run: --seal needs an exclusive lock, because shared holders would fence "
                         "each other out; omit --shared or --seal");
@@ -113,7 +113,7 @@ static int parse(int argc, char **argv, struct run_options *options) {
                                       {"max-hold", OPT_DURATION, &options->max_hold_ms, 1, 0},
                                       {"repeat", OPT_ON, &options->repeat, 0, 0},
                                       {"receipt", OPT_TEXT, &options->receipt, 0, 0},
-                                      {"seal", OPT_TEXT, &options->seal, 0, 0},
+                                      {"seal", OPT_LIST, &options->seals, 0, 0},
                                       {"metrics-dir", OPT_TEXT, &options->metrics_dir, 0, 0},
                                       {0}};
     const struct verb verb = {.name = "run",
@@ -178,13 +178,13 @@ int cmd_run(int argc, char **argv) {
     metrics_check_dir(&run.options);
     code = refuse_unseen(&run.options);
     if (!code) code = settle_times(&run);
-    if (!code && run.options.seal) {
+    for (int i = 0; !code && i < run.options.seals.count; i++) {
         char path[PATH_MAX];
         const char *name = lock_name_canonical(&run.options.common, run.options.name, path);
-        code = seal_open(run.options.seal, name, run.options.common.url, &run.seal);
+        code = seal_open(run.options.seals.values[i], name, run.options.common.url, &run.seals[i]);
     }
     if (code) receipt_refused(&run, code);
     else code = front_run(&run);
-    seal_close(run.seal);
+    for (int i = 0; i < run.options.seals.count; i++) seal_close(run.seals[i]);
     return code;
 }

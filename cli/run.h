@@ -28,7 +28,8 @@ struct run_options {
     int64_t wait_ms, grace_ms, hold_at_least_ms, max_hold_ms; /* grace_ms -1: not said; max_hold_ms 0: none */
     int conflict_code;                                        /* -1: not said */
     bool shared, kill_at_once, repeat;
-    const char *receipt, *seal, *metrics_dir; /* NULL: none */
+    const char *receipt, *metrics_dir; /* NULL: none */
+    struct option_list seals;
 };
 
 enum run_phase {
@@ -99,7 +100,7 @@ struct run {
     sigset_t ignored; /* as found */
     pid_t front;
     int receipt_fd;    /* -1: none */
-    struct seal *seal; /* NULL: none */
+    struct seal *seals[OPTION_LIST_MAX]; /* one for each of options.seals */
 };
 
 /* Messages between front and holder: one byte, and SCM_RIGHTS with HELD. */

@@ -201,6 +201,21 @@ put() {
     done
 }
 
+@test "run --seal: every given resource is sealed, or the command does not start" {
+    for url in "${kinds[@]}"; do
+        pawl run --seal "$url#first" --seal "$url#second" acct true
+        run -121 pawl guard put "$url" first --token 7 <<<stale
+        run -121 pawl guard put "$url" second --token 7 <<<stale
+
+        run -119 pawl run --seal "$url#first" --seal "$url#new" other touch ran
+        run -119 pawl run --seal "$url#new" --seal "$url#first" other touch ran
+        [ ! -e ran ]
+    done
+
+    run -125 pawl run "--seal=$url#"{1..33} acct true
+    run -125 pawl doctor --seal "$url#first" --seal "$url#second"
+}
+
 @test "run --seal: a refusal gives the lock back and starts nothing; the resource is named after the lock" {
     for url in "${kinds[@]}"; do
         printf x | pawl guard put "$url" acct --token 9007199254740000 --accept-jump
