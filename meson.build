@@ -1,11 +1,23 @@
 project('pawl', 'c', version: '0.1.0', license: 'Apache-2.0', meson_version: '>= 1.0.0',
-        default_options: ['c_std=gnu11', 'warning_level=3', 'buildtype=debugoptimized', 'b_ndebug=if-release'])
+        default_options: ['c_std=gnu11', 'warning_level=3', 'buildtype=debugoptimized', 'b_ndebug=if-release', 'b_pie=true'])
 
 cc = meson.get_compiler('c')
 add_project_arguments('-D_GNU_SOURCE', '-DPAWL_VERSION_TEXT="' + meson.project_version() + '"', language: 'c')
 add_project_arguments(cc.get_supported_arguments(
     '-Wshadow', '-Wconversion', '-Wstrict-prototypes', '-Wmissing-prototypes', '-Wvla', '-Wno-missing-field-initializers',
     '-fvisibility=hidden'), language: 'c')
+
+# Hardening. _FORTIFY_SOURCE needs optimization and conflicts with the sanitizers. A level that the
+# compiler or the packager has chosen is kept.
+add_project_arguments(cc.get_supported_arguments(
+    '-fstack-protector-strong', '-fstack-clash-protection', '-fcf-protection',
+    '-mbranch-protection=standard'), '-Wformat', '-Werror=format-security', language: 'c')
+add_project_link_arguments(cc.get_supported_link_arguments(
+    '-Wl,-z,relro', '-Wl,-z,now', '-Wl,-z,noexecstack'), language: 'c')
+if (get_option('optimization') not in ['0', 'plain'] and get_option('b_sanitize') == 'none'
+    and cc.get_define('_FORTIFY_SOURCE', args: '-O2') == '')
+  add_project_arguments('-D_FORTIFY_SOURCE=2', language: 'c')
+endif
 
 threads = dependency('threads')
 dl = cc.find_library('dl', required: false)

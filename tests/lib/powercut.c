@@ -111,7 +111,7 @@ static void keep(int dir_fd, const char *path) {
     int fd = openat(dir_fd, path, O_PATH | O_NOFOLLOW | O_CLOEXEC);
     if (fd >= 0 && inside(fd)) {
         shadow_name(to, "keep", st.st_ino);
-        linkat(dir_fd, path, AT_FDCWD, to, 0);
+        (void)!linkat(dir_fd, path, AT_FDCWD, to, 0); /* EEXIST: it is already kept */
     }
     if (fd >= 0) close(fd);
     errno = number;

@@ -116,3 +116,18 @@ EOF
     run readelf -d "$LIB/libpawl.so"
     [[ "$output" == *"soname: [libpawl.so.0]"* ]]
 }
+
+@test "installed binaries are hardened" {
+    for binary in "$PREFIX/bin/pawl" "$LIB/libpawl.so" "$LIB"/pawl/pawl-*.so; do
+        echo "$binary"
+        run readelf --wide --file-header --segments --dynamic --dyn-syms "$binary"
+        grep -q 'Type: *DYN' <<<"$output"
+        grep -q 'GNU_RELRO' <<<"$output"
+        grep -q 'BIND_NOW' <<<"$output"
+        grep -q 'GNU_STACK.* RW ' <<<"$output"
+        grep -q '__stack_chk_fail' <<<"$output"
+        if grep -q -e '-O[23s]' "$BUILD/build.ninja" && ! grep -q -e '-fsanitize' "$BUILD/build.ninja"; then
+            grep -q 'printf_chk' <<<"$output"
+        fi
+    done
+}
