@@ -2,6 +2,7 @@
 #include "clock.h"
 #include <dirent.h>
 #include <pthread.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -106,14 +107,18 @@ struct noise noise_probe(void) {
     return noise;
 }
 
-long resident_bytes(void) {
-    long size, pages;
+static long memory_bytes(bool with_files) {
+    long size, pages, file_pages;
     FILE *f = fopen("/proc/self/statm", "re");
     if (!f) return 0;
-    if (fscanf(f, "%ld %ld", &size, &pages) != 2) pages = 0;
+    if (fscanf(f, "%ld %ld %ld", &size, &pages, &file_pages) != 3) pages = file_pages = 0;
     fclose(f);
-    return pages * sysconf(_SC_PAGESIZE);
+    return (with_files ? pages : pages - file_pages) * sysconf(_SC_PAGESIZE);
 }
+
+long resident_bytes(void) { return memory_bytes(true); }
+
+long anonymous_bytes(void) { return memory_bytes(false); }
 
 int count_sockets(void) {
     DIR *d = opendir("/proc/self/fd");

@@ -75,12 +75,12 @@ static int try_pawl(struct plan *plan, const char *url, struct row *row, pawl_er
     int sockets = count_sockets();
     int r = pawl_open(url, &options, &c.client, error);
     if (r == PAWL_OK) r = pawl_connect(c.client, 5000, error);
-    long before = resident_bytes();
+    long before = anonymous_bytes();
     int64_t begin = clock_now_ns();
     if (r == PAWL_OK) r = take_all(&c, error);
     double took = (double)(clock_now_ns() - begin) / 1e9;
     if (r == PAWL_OK) {
-        long bytes = (resident_bytes() - before) / plan->locks;
+        long bytes = (anonymous_bytes() - before) / plan->locks;
         row->pawl[row->tries] = (struct side){.n = (uint64_t)plan->locks, .ops_s = (double)plan->locks / took};
         if (row->tries == 0) row->bytes_per_lock = bytes; /* later tries use memory that the first one left */
         row->sockets = count_sockets() - sockets;

@@ -223,8 +223,9 @@ static void tell_holder(int fd, struct bk_busy *busy) {
 }
 
 static enum bk_says failed(struct lockfile *file, int number, pawl_error *error) {
+    char buffer[PATH_MAX];
     errno = number;
-    place_errno(NULL, file->path, "lock", error);
+    place_errno(NULL, lockfile_path(file, buffer), "lock", error);
     give_back(file);
     return BK_FAULT;
 }

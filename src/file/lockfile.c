@@ -101,8 +101,7 @@ int lockfile_open(struct place *place, const char *name, size_t length, struct l
     }
     file.lock_fd = file.fd;
     int code = inspect(place, &file, error);
-    if (code == PAWL_OK && asprintf(&file.path, "%s/%s", place->dir, file.file) < 0)
-        code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    if (code == PAWL_OK) file.parent = place_ref(place);
     if (code) {
         close(file.fd);
         return code;
@@ -121,15 +120,29 @@ void lockfile_unlock(struct lockfile *file) {
 void lockfile_close(struct lockfile *file) {
     if (file->by_path && file->lock_fd >= 0) close(file->lock_fd);
     if (file->fd >= 0) close(file->fd);
+    if (file->parent) place_unref(file->parent);
     free(file->path);
+    file->parent = NULL;
     file->path = NULL;
     file->fd = file->lock_fd = -1;
 }
 
+const char *lockfile_path(const struct lockfile *file, char buffer[PATH_MAX]) {
+    if (file->by_path) return file->path;
+
+    /* place_open has checked that every file name fits. */
+    char *end = stpcpy(buffer, file->parent->dir);
+    *end++ = '/';
+    strcpy(end, file->file);
+    return buffer;
+}
+
 bool lockfile_intact(const struct lockfile *file) {
+    char buffer[PATH_MAX];
+    const char *path = lockfile_path(file, buffer);
     struct stat found;
     int64_t size;
-    if (fstatat(AT_FDCWD, file->path, &found, file->by_path ? 0 : AT_SYMLINK_NOFOLLOW) == 0)
+    if (fstatat(AT_FDCWD, path, &found, file->by_path ? 0 : AT_SYMLINK_NOFOLLOW) == 0)
         return found.st_dev == file->dev && found.st_ino == file->ino;
     if (errno == ENOENT || errno == ENOTDIR || errno == ELOOP) return false;
 
@@ -142,7 +155,8 @@ bool lockfile_current(struct lockfile *file) {
     ino_t ino;
     if (file->by_path) return lockfile_intact(file);
 
-    bool current = place_inode(AT_FDCWD, file->path, &dev, &ino, &file->size) &&
+    char buffer[PATH_MAX];
+    bool current = place_inode(AT_FDCWD, lockfile_path(file, buffer), &dev, &ino, &file->size) &&
                    dev == file->dev && ino == file->ino;
     file->looked_ns = current ? clock_now_ns() : 0;
     return current;

@@ -26,7 +26,8 @@
 struct lockfile {
     int fd;            /* holds the queue and the records; -1 for a path lock without a companion */
     int lock_fd;       /* holds the flock; equal to fd unless by_path; -1 when closed */
-    char *path;        /* absolute path of the locked file; freed by lockfile_close */
+    char *path;        /* absolute path if by_path, otherwise NULL; freed by lockfile_close */
+    struct place *parent; /* a reference to the lock directory; NULL if by_path */
     dev_t dev;
     ino_t ino;
     int64_t size;      /* when it was looked at last */
@@ -57,6 +58,8 @@ int lockfile_check_name(const struct place *place, const char *name, pawl_error 
 static inline size_t lockfile_size(const struct lockfile *file) {
     return offsetof(struct lockfile, file) + strlen(file->file) + 1;
 }
+/* Returns the absolute path of the locked file, which may be stored in `buffer`. */
+const char *lockfile_path(const struct lockfile *file, char buffer[PATH_MAX]);
 /* Releases whatever is locked, also for copies of the descriptor in other processes. */
 void lockfile_unlock(struct lockfile *file);
 void lockfile_close(struct lockfile *file); /* does not unlock while copies of the descriptor are open elsewhere */

@@ -307,6 +307,7 @@ int place_open(const char *dir, bool make, struct place **ret, pawl_error *error
         free(place);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
+    place->references = 1;
     place->fd = place->counter.fd = -1;
     int code = fill(place, make, error);
     if (code) {
@@ -320,6 +321,16 @@ int place_open(const char *dir, bool make, struct place **ret, pawl_error *error
 void place_close(struct place *place) {
     if (place->fd >= 0) close(place->fd);
     if (place->counter.fd >= 0) close(place->counter.fd);
+    place_unref(place);
+}
+
+struct place *place_ref(struct place *place) {
+    place->references++;
+    return place;
+}
+
+void place_unref(struct place *place) {
+    if (--place->references > 0) return;
     free(place->dir);
     free(place);
 }

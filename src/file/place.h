@@ -30,6 +30,7 @@ struct counter {
 
 struct place {
     char *dir; /* absolute */
+    _Atomic unsigned references;
     int fd;
     struct stat status; /* when the directory was opened */
     char boot[37]; /* boot id of the kernel */
@@ -42,6 +43,9 @@ int place_default(char *ret, size_t size, pawl_error *error);
 /* dir: absolute; make: create it and its parents, 0700, and insist that it is ours. */
 int place_open(const char *dir, bool make, struct place **ret, pawl_error *error);
 void place_close(struct place *place);
+/* A reference keeps `dir` valid after place_close. Both functions are thread-safe. */
+struct place *place_ref(struct place *place);
+void place_unref(struct place *place);
 /* Opens the directory again if its path leads to another one now. */
 int place_refresh(struct place *place, pawl_error *error);
 

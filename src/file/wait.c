@@ -138,8 +138,10 @@ int wait_start(struct waits *all, const struct lockfile *file, bool shared, stru
     struct wait *wait = wake_one(all);
     errno = wait ? 0 : make(&wait);
     if (!wait) {
-        int code =
-            error_errno(error, PAWL_EINTERNAL, copy.file, "cannot start to wait for the lock file %s", copy.path);
+        char buffer[PATH_MAX];
+        int code = error_errno(error, PAWL_EINTERNAL, copy.file,
+                               "cannot start to wait for the lock file %s",
+                               lockfile_path(&copy, buffer));
         lockfile_unlock(&copy);
         lockfile_close(&copy);
         return code;
