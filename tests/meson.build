@@ -10,6 +10,11 @@ if get_option('fuzz') # the targets alone: other programs need not link with a f
   subdir('fuzz')
   subdir_done()
 endif
+
+# For tests that identify a flock(1) holder through /proc/locks. The kernel can omit entries while
+# other programs release many locks, so these tests run alone, at the end.
+run_alone = {'is_parallel': false, 'priority': -1}
+
 subdir('unit')
 if get_option('tests') == 'unit'
   subdir_done()

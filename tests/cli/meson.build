@@ -28,7 +28,7 @@ if with_redis
 endif
 foreach name : cli_tests
   test('cli_' + name, bats, args: ['--tap', files(name + '.bats')], suite: 'cli', protocol: 'tap', depends: pawl,
-       env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
+       env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600, kwargs: name == 'who' ? run_alone : {})
 endforeach
 foreach shell : ['bash', 'zsh', 'fish']
   test('cli_completions_' + shell, find_program('python3'), args: [files('completions.py'), shell], suite: 'cli', protocol: 'tap',
@@ -99,7 +99,7 @@ if 'redlock' in all_servers and 'etcd' in all_servers and 'postgresql' in all_se
        suite: 'cli', protocol: 'tap', depends: [pawl, skew_module], timeout: 600,
        env: ['PAWL_BIN=' + pawl.full_path(), 'SKEW_LIBRARY=' + skew_module.full_path()])
 endif
-test('cli_lock_names', bats, args: ['--tap', files('lock_names.bats')],
+test('cli_lock_names', bats, args: ['--tap', files('lock_names.bats')], kwargs: run_alone,
      suite: 'cli', protocol: 'tap', depends: [pawl, skew_module], timeout: 600,
      env: ['PAWL_BIN=' + pawl.full_path(), 'SKEW_LIBRARY=' + skew_module.full_path()])
 foreach backend : ['file'] + get_option('backends')

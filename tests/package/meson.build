@@ -13,6 +13,7 @@ if with_redis and with_sqlite
   foreach page : ['README', 'docs/TUTORIAL', 'docs/RECIPES', 'docs/MIGRATING']
     test(page.to_lower().replace('docs/', 'page-'), with_server,
        args: ['redis', '--', 'python3', files('pages.py', '../..' / page + '.md')],
+       kwargs: page in ['README', 'docs/MIGRATING'] ? run_alone : {},
        suite: 'cli', protocol: 'tap', timeout: 300, depends: pawl, env: package_env)
   endforeach
   if 'redlock' in get_option('backends')

@@ -1,4 +1,4 @@
 exe = executable('interop_flock', 'flock.c', link_with: file_parties, include_directories: file_parties_inc,
                  dependencies: [internal_dep, cmocka])
-test('interop_flock', exe, suite: 'interop', protocol: 'tap',
+test('interop_flock', exe, suite: 'interop', protocol: 'tap', kwargs: run_alone,
      env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'COLLECT_LOCKS=' + meson.project_source_root() / 'examples/collect-locks.sh'], timeout: 60)
