@@ -1,10 +1,58 @@
-# A verb is one file here and one row in main.c.
-pawl_sources = files(
-  'cli.c', 'config.c', 'lock_name.c', 'main.c', 'open.c', 'options.c', 'secrets.c',
-  'run.c', 'front.c', 'holder.c', 'hear.c', 'child.c', 'tree.c', 'loss.c', 'nested.c', 'report.c', 'receipt.c', 'metrics.c', 'watch.c',
-  'hold.c', 'handle.c', 'release.c',
-  'demo.c', 'guard.c', 'guard_exec.c', 'guard_show.c', 'guard_subject.c', 'guard_test.c', 'seal.c',
-  'who.c', 'people.c', 'follow.c', 'break.c', 'doctor.c', 'setup.c', 'init.c', 'token.c', 'version.c',
+# To add a subcommand, add a file to cmd/ and a row to the table in main.c.
+cli_commands = files(
+  'cmd/break.c',
+  'cmd/demo.c',
+  'cmd/doctor.c',
+  'cmd/doctor_report.c',
+  'cmd/guard.c',
+  'cmd/guard_adapter.c',
+  'cmd/guard_exec.c',
+  'cmd/guard_show.c',
+  'cmd/guard_test.c',
+  'cmd/hold.c',
+  'cmd/init.c',
+  'cmd/release.c',
+  'cmd/run.c',
+  'cmd/token.c',
+  'cmd/version.c',
+  'cmd/watch.c',
+  'cmd/who.c',
 )
-pawl = executable('pawl', pawl_sources, dependencies: [base_dep, libpawl_dep], install: true,
-    install_rpath: get_option('prefix') / get_option('libdir'))
+
+# The processes that run a command under a lock.
+cli_supervisor = files(
+  'supervisor/child.c',
+  'supervisor/deadlines.c',
+  'supervisor/events.c',
+  'supervisor/frontend.c',
+  'supervisor/metrics.c',
+  'supervisor/nested.c',
+  'supervisor/process_tree.c',
+  'supervisor/progress.c',
+  'supervisor/receipt.c',
+  'supervisor/report.c',
+  'supervisor/seal.c',
+  'supervisor/supervisor.c',
+)
+
+cli_common = files(
+  'common/config.c',
+  'common/hold_socket.c',
+  'common/listing.c',
+  'common/lock_name.c',
+  'common/open.c',
+  'common/options.c',
+  'common/output.c',
+  'common/secrets.c',
+)
+
+pawl = executable(
+  'pawl',
+  'main.c',
+  cli_commands,
+  cli_supervisor,
+  cli_common,
+  dependencies: [base_dep, libpawl_dep],
+  install: true,
+  install_rpath: get_option('prefix') / get_option('libdir'),
+)

@@ -3,7 +3,7 @@
  * A guard stores the highest token beside the data of a resource, and refuses a write with a lower one. So a holder
  * that lost its lock without noticing does no harm.
  *
- * It knows resources and tokens, but no locks. docs/FENCING.md says what a guard can do and what it cannot.
+ * It knows resources and tokens, but no locks. docs/concepts.md says what a guard can do and what it cannot.
  *
  * Atomic   Each call is one atomic, durable step. After a crash the record is either the old one or the new one.
  * Results  PAWL_OK; a refusal (PAWL_G...), after which nothing was changed; or an error (PAWL_E... of pawl.h), after
@@ -16,7 +16,7 @@
 extern "C" {
 #endif
 
-typedef struct pawl_guard pawl_guard; /* the place of a set of resources, by its URL (docs/FENCING.md) */
+typedef struct pawl_guard pawl_guard; /* the place of a set of resources, by its URL (docs/concepts.md) */
 
 enum {                    /* refusals; the numbers never change */
        PAWL_GSTALE = 101, /* a later holder has written or sealed: the writer has lost the lock */

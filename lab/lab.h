@@ -1,6 +1,6 @@
 /* lab.h: what the verbs of pawl-lab share. A verb is one file with one lab_ function; main.c has the table. */
-#ifndef LAB_LAB_H
-#define LAB_LAB_H
+#ifndef PAWL_LAB_LAB_H
+#define PAWL_LAB_LAB_H
 #include <stdbool.h>
 #include <stdint.h>
 

@@ -1,8 +1,8 @@
 /* main.c: pawl-lab, the workbench beside pawl: makes the known failures of locks happen on real servers, judges what
  * lock users did, and measures. Not needed to use locks. */
-#include "bank.h"
-#include "../cli/secrets.h"
-#include "lab.h"
+#include "lab/torture/bank.h"
+#include "cli/common/secrets.h"
+#include "lab/lab.h"
 #include "pawl.h"
 #include <errno.h>
 #include <fcntl.h>

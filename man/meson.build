@@ -1,3 +1,25 @@
-install_man('pawl.1', 'pawl-run.1', 'pawl-hold.1', 'pawl-release.1', 'pawl-who.1', 'pawl-ls.1', 'pawl-watch.1', 'pawl-break.1', 'pawl-doctor.1', 'pawl-init.1', 'pawl-token.1',
-    'pawl-guard.1', 'pawl-demo.1',
-    'pawl-lab.1', 'libpawl.3', 'libpawl-guard.3', 'libpawl-postgres.3', 'pawl.conf.5', 'pawl-json.5', 'pawl-url.7')
+install_man('libpawl.3', 'libpawl-guard.3', 'libpawl-postgres.3', 'pawl-url.7')
+
+if get_option('cli')
+  install_man(
+    'pawl-break.1',
+    'pawl-demo.1',
+    'pawl-doctor.1',
+    'pawl-guard.1',
+    'pawl-hold.1',
+    'pawl-init.1',
+    'pawl-ls.1',
+    'pawl-release.1',
+    'pawl-run.1',
+    'pawl-token.1',
+    'pawl-watch.1',
+    'pawl-who.1',
+    'pawl.1',
+    'pawl-json.5',
+    'pawl.conf.5',
+  )
+endif
+
+if get_option('lab')
+  install_man('pawl-lab.1')
+endif

@@ -6,12 +6,12 @@
  * both.
  *
  * Every question ends at `until`, or when its cancel descriptor is readable. A session that answered UNKNOWN, or FAULT
- * with PAWL_EUNREACHABLE, is dropped by the core and never used again (but see beat). docs/BACKEND.md tells what a new backend owes.
+ * with PAWL_EUNREACHABLE, is dropped by the core and never used again (but see beat). docs/internals/backend.md tells what a new backend owes.
  */
 #ifndef PAWL_BACKEND_H
 #define PAWL_BACKEND_H
-#include "error.h"
-#include "url.h"
+#include "base/error.h"
+#include "base/url.h"
 #include <stdbool.h>
 #include <stdint.h>
 
@@ -35,7 +35,7 @@ struct bk_claim {
     bool patient; /* it will wait if it is busy: who holds it may be told later */
     int place; /* 1 ..: small, and that of no other attempt on this name which hangs on this life; 0: none */
     int64_t ttl_ms;
-    const char *about;      /* for who: "host=web1&pid=4711&user=ana&command=backup&label=nightly%20run" (about.h) */
+    const char *about;      /* for who: "host=web1&pid=4711&user=ana&command=backup&label=nightly%20run" (holder_info.h) */
     struct bk_life *life;   /* the life that the grant will hang on; NULL where caps.life is BK_LIFE_NONE */
     struct bk_session *pin; /* set by the backend while the claim waits in that very session; NULL: any session */
     void *of;               /* the backend's while the claim waits; nothing to free after YES, or after forget said YES */
@@ -81,7 +81,7 @@ struct bk_evicted {
     int64_t free_in_ms; /* for so long the lock stays taken, so that the old holder has stopped by itself before another begins */
 };
 
-/* Where the numbers of a service stand (docs/ARCHITECTURE.md, tokens). */
+/* Where the numbers of a service stand (docs/internals/architecture.md, tokens). */
 struct bk_tokens {
     uint64_t since, last;
     int64_t clock_us;               /* the service's */

@@ -1,37 +1,94 @@
-# base: leaf helpers without state, linked into the library and into each module.
-base = static_library('base', 'about.c', 'backoff.c', 'clock.c', 'error.c', 'fs.c', 'map.c', 'metrics.c', 'percent.c', 'process.c', 'random.c', 'redact.c', 'resolve.c', 'sha256.c', 'sized.c', 'token.c', 'url.c', 'utf8.c',
-    include_directories: include, dependencies: threads, pic: true)
-base_dep = declare_dependency(link_with: base, include_directories: [include, source], dependencies: threads)
+backends = get_option('backends')
 
-core_sources = files('acquire.c', 'break.c', 'doctor.c', 'client.c', 'event.c', 'heap.c', 'hub.c', 'init.c', 'keeper.c', 'lease.c', 'life.c', 'lock.c', 'module.c',
-    'names.c', 'observer.c', 'session.c', 'tokens.c')
-subdir('mem')
-subdir('file')
+# Helpers that are linked into the library and into each module. They need only libc.
+base = static_library(
+  'base',
+  'base/abi_struct.c',
+  'base/backoff.c',
+  'base/error.c',
+  'base/heap.c',
+  'base/holder_info.c',
+  'base/map.c',
+  'base/metrics.c',
+  'base/percent.c',
+  'base/redact.c',
+  'base/sha256.c',
+  'base/token.c',
+  'base/url.c',
+  'base/utf8.c',
+  'net/resolve.c',
+  'os/clock.c',
+  'os/fs.c',
+  'os/process.c',
+  'os/random.c',
+  include_directories: [include, source],
+  dependencies: threads,
+  pic: true,
+)
+base_dep = declare_dependency(
+  link_with: base,
+  include_directories: [include, source],
+  dependencies: threads,
+)
+
+subdir('net')
 subdir('guard')
-core = static_library('core', core_sources, mem_sources, file_sources, guard_sources,
-    dependencies: [base_dep, dl], pic: true)
-libpawl = library('pawl', link_whole: [base, core], include_directories: include,
-    link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'libpawl.map', link_depends: 'libpawl.map',
-    dependencies: [threads, dl], version: meson.project_version(), soversion: 0, install: true)
+
+# These two backends are part of the library.
+subdir('backends/file')
+subdir('backends/mem')
+
+core = static_library(
+  'core',
+  'api/break.c',
+  'api/client.c',
+  'api/doctor.c',
+  'api/guard.c',
+  'api/init.c',
+  'api/lock.c',
+  'api/registry.c',
+  'api/tokens.c',
+  'core/event_queue.c',
+  'core/lease.c',
+  'core/local_queue.c',
+  'core/lock.c',
+  'core/notifier.c',
+  'core/observer.c',
+  'core/pool.c',
+  'core/validity.c',
+  'core/worker.c',
+  guard_sources,
+  file_sources,
+  mem_sources,
+  dependencies: [base_dep, dl],
+  pic: true,
+)
+libpawl = library(
+  'pawl',
+  link_whole: [base, core],
+  link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'libpawl.map',
+  link_depends: 'libpawl.map',
+  dependencies: [threads, dl],
+  version: meson.project_version(),
+  soversion: 0,
+  install: true,
+)
 libpawl_dep = declare_dependency(link_with: libpawl, include_directories: include)
-# For the tests: everything, with its insides visible.
-internal_dep = declare_dependency(link_whole: [base, core], include_directories: [include, source],
-    dependencies: [threads, dl])
 
-# Shared by the modules that speak TLS themselves.
-openssl = dependency('openssl')
-tls_dep = declare_dependency(link_with: static_library('tls', 'tls.c', dependencies: [base_dep, openssl], pic: true),
-    dependencies: openssl)
+# The whole library with its internal symbols, for tests.
+internal_dep = declare_dependency(
+  link_whole: [base, core],
+  include_directories: [include, source],
+  dependencies: [threads, dl],
+)
 
-# One connection to a Redis server, shared by the modules that have such.
-if 'redis' in get_option('backends') or 'redlock' in get_option('backends')
-  hiredis = dependency('hiredis')
-  resp_dep = declare_dependency(dependencies: [hiredis, tls_dep], include_directories: include_directories('redis'),
-      link_with: static_library('resp', 'redis/greet.c', 'redis/place.c', 'redis/rights.c', 'redis/verdict.c', 'redis/wire.c', pic: true,
-                                dependencies: [base_dep, hiredis, tls_dep]))
-endif
-
-# One folder a backend; each defines a module pawl-<name>.so.
-foreach name : get_option('backends')
-  subdir(name)
+# Every other backend is a module, pawl-NAME.so, which is loaded on first use.
+module_options = {'name_prefix': '', 'install': true, 'install_dir': modules_dir}
+foreach name : backends
+  subdir('backends' / name)
 endforeach
+
+sqlite = dependency('sqlite3', required: get_option('sqlite'))
+if sqlite.found()
+  subdir('backends/sqlite')
+endif

@@ -1,4 +1,8 @@
-test_inc = include_directories('lib')
+if get_option('tests') == 'all' and not (get_option('cli') and get_option('lab'))
+  error('-Dtests=all needs -Dcli=true and -Dlab=true')
+endif
+
+test_inc = source
 cmocka = declare_dependency(dependencies: dependency('cmocka'), include_directories: test_inc)
 add_test_setup('default', exe_wrapper: find_program('../tools/tap.sh'), is_default: true)
 # The backends whose contract tests run against a server.

@@ -1,5 +1,5 @@
 /* Failures around etcd: the service stays right, its clients do not. */
-#include "../stage.h"
+#include "lab/scenarios/fixture.h"
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,5 +1,5 @@
 /* Three failures of locks in files, on one machine. */
-#include "../stage.h"
+#include "lab/scenarios/fixture.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/sched.h>

@@ -1,7 +1,7 @@
 /* A thousand wait for one lock: what does each hand-over cost? Four processes with 250 waiters each. */
-#include "../measure.h"
-#include "../stage.h"
-#include "clock.h"
+#include "lab/harness/measure.h"
+#include "lab/scenarios/fixture.h"
+#include "os/clock.h"
 #include <hiredis/hiredis.h>
 #include <inttypes.h>
 #include <poll.h>

@@ -1,4 +1,4 @@
-#include "../stage.h"
+#include "lab/scenarios/fixture.h"
 
 static bool taken(void *data) { return server_redis_int(*(int *)data, "EXISTS lock pawl:lock") == 1; }
 

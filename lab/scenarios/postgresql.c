@@ -1,5 +1,5 @@
 /* Three failures of session locks in PostgreSQL. */
-#include "../stage.h"
+#include "lab/scenarios/fixture.h"
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,4 +1,4 @@
-#include "../stage.h"
+#include "lab/scenarios/fixture.h"
 
 static void play(struct stage *s) {
     struct server *redis = stage_server(s);

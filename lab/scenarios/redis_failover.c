@@ -1,4 +1,4 @@
-#include "../stage.h"
+#include "lab/scenarios/fixture.h"
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,5 +1,5 @@
 /* Three failures of Redlock: A has three of five instances, and one or two of them forget it. */
-#include "../stage.h"
+#include "lab/scenarios/fixture.h"
 #include <signal.h>
 #include <string.h>
 

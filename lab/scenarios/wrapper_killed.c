@@ -1,7 +1,7 @@
 /* The program that holds the lock for a command is killed; what becomes of the command? Here with the real wrappers:
  * etcdctl lock, and pawl run. */
-#include "../stage.h"
-#include "clock.h"
+#include "lab/scenarios/fixture.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <inttypes.h>
 #include <signal.h>

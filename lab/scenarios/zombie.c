@@ -1,5 +1,5 @@
 /* A holder is stopped for longer than its lease, and does not know: the failure that every lock with a ttl has. */
-#include "../stage.h"
+#include "lab/scenarios/fixture.h"
 
 static void play(struct stage *s, int64_t ttl_ms, int64_t pause_ms) {
     struct server *redis = stage_server(s);

@@ -1,5 +1,5 @@
 /* record.c: what kinds share: a record for the caller in one block of memory, and the names of rules. */
-#include "guard.h"
+#include "guard/store.h"
 #include <stdlib.h>
 #include <string.h>
 

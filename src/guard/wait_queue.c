@@ -1,7 +1,7 @@
 /* wait_queue.c: each half-second period has its own range of bytes, with one byte per ticket.
  * Waiters move their lock into the current range. The wall clock is used because hosts share it. */
-#include "wait_queue.h"
-#include "clock.h"
+#include "guard/wait_queue.h"
+#include "os/clock.h"
 #include <fcntl.h>
 
 enum {

@@ -8,7 +8,7 @@
  * the order of writers. Mutual exclusion never depends on it, and its errors are ignored. */
 #ifndef PAWL_GUARD_WAIT_QUEUE_H
 #define PAWL_GUARD_WAIT_QUEUE_H
-#include "guard.h"
+#include "guard/store.h"
 
 struct waiter {
     int64_t ticket; /* lower goes first */

@@ -1,10 +1,10 @@
-# docs/CHOOSING.md, leaf by leaf, on real servers: what to start with works, the line that checks it looks at what it says,
+# docs/choosing.md, leaf by leaf, on real servers: what to start with works, the line that checks it looks at what it says,
 # and for correctness nothing is to be had without a guard where the page asks for one.
 load helper
 setup() {
     pawl_setup
     cd "$BATS_TEST_TMPDIR"
-    page=$BATS_TEST_DIRNAME/../../docs/CHOOSING.md
+    page=$BATS_TEST_DIRNAME/../../docs/choosing.md
     mkdir -m 700 locks data
     for server in REDIS POSTGRESQL ETCD; do
         at=PAWL_TEST_$server

@@ -192,7 +192,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     pages=$BATS_TEST_DIRNAME/../..
     cd "$BATS_TEST_TMPDIR"
     PATH=$(dirname "$(realpath "${PAWL_BIN:-$pages/build/cli/pawl}")"):$PATH
-    sed -n '/^    h=$(pawl hold -d report)/,/^$/p' "$pages/docs/MIGRATING.md" >script
+    sed -n '/^    h=$(pawl hold -d report)/,/^$/p' "$pages/docs/migrating.md" >script
     [ "$(wc -l <script)" = 3 ]
     echo 'touch held; [ "$1" = none ] || sleep 20 & wait' >>script
     for shell in sh bash; do

@@ -87,7 +87,7 @@ EOF
 }
 
 @test "every exit code is in pawl(1)" {
-    codes=$(sed -n 's/^    EXIT_[A-Z_]* = \([0-9]*\).*/\1/p' "$top/cli/cli.h")
+    codes=$(sed -n 's/^    EXIT_[A-Z_]* = \([0-9]*\).*/\1/p' "$top/cli/common/output.h")
     [ "$(wc -w <<<"$codes")" -ge 7 ]
     for code in $codes 126 127; do grep -qE "^\.It .*\<$code\>" "$top/man/pawl.1" || { echo "$code" && return 1; }; done
 }
@@ -132,7 +132,7 @@ codes_in() { grep -oE '\<1[12][0-9]\>(\+|\\)?' | grep -v '128' | sort -u | tr '\
         run --separate-stderr pawl who -u "file:$BATS_TEST_TMPDIR" n
         [[ $stderr != *"unknown key"* ]] || { echo "$stderr" && return 1; }
     done
-    grep -oE '\[KEY_[A-Z_]*\] = "[a-z-]*"|"[a-z-]*"' <(sed -n '/key_names\[N_KEYS\]/,/;/p' "$top/cli/config.c") |
+    grep -oE '\[KEY_[A-Z_]*\] = "[a-z-]*"|"[a-z-]*"' <(sed -n '/key_names\[N_KEYS\]/,/;/p' "$top/cli/common/config.c") |
         tr -d '"' | sort | diff - "$BATS_TEST_TMPDIR/documented"
 }
 
@@ -232,7 +232,7 @@ complete_bash() { # WORD...: what bash offers for the last
 
 # tested PAGE VERSION: the page says that it was tested on that one.
 tested() {
-    said=$(sed -n 's/.*Tested on \([0-9.]*[0-9]\).*/\1/p' "$top/docs/$1.md")
+    said=$(sed -n 's/.*Tested on \([0-9.]*[0-9]\).*/\1/p' "$top/docs/backends/$1.md")
     [[ $said =~ ^[0-9]+(\.[0-9]+)?$ ]] || { echo "$1.md names no version" && return 1; }
     [ "$said" = "$2" ] || [ -z "${CI:-}" ] || { echo "tested on $2 here, $1.md says $said" && return 1; }
 }
@@ -247,7 +247,7 @@ tested() {
 }
 
 @test "the bibliography has both sides of the debate, and what the services themselves say" {
-    page=$(tr '\n' ' ' <"$top/docs/BIBLIOGRAPHY.md" | tr -s ' ')
+    page=$(tr '\n' ' ' <"$top/docs/internals/bibliography.md" | tr -s ' ')
     for source in 'Kleppmann, \*How to do distributed locking\*, 8 February 2016' 'Sanfilippo, \*Is Redlock safe?\*, 9 February 2016' \
         'Ongaro and John Ousterhout, .*ATC 2014 (Raft)' 'PostgreSQL documentation: ' 'etcd documentation: ' 'Redis documentation: '; do
         grep -q "$source" <<<"$page" || { echo "not there: $source" && return 1; }

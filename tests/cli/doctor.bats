@@ -301,8 +301,8 @@ start_redis() { # OPTION...: another one, on $port, in the directory own
     redis CONFIG SET appendonly yes appendfsync always
     run -0 pawl doctor --acl redis://few@127.0.0.1
     rights=${output#"ACL SETUSER few on >PASSWORD "}
-    [ "    ACL SETUSER app on >PASSWORD $rights" = "$(grep '^    ACL SETUSER' "$BATS_TEST_DIRNAME/../../docs/redis.md")" ]
-    [ "    $(pawl doctor --acl redlock://a,b,c)" = "$(grep '^    ACL SETUSER' "$BATS_TEST_DIRNAME/../../docs/redlock.md")" ]
+    [ "    ACL SETUSER app on >PASSWORD $rights" = "$(grep '^    ACL SETUSER' "$BATS_TEST_DIRNAME/../../docs/backends/redis.md")" ]
+    [ "    $(pawl doctor --acl redlock://a,b,c)" = "$(grep '^    ACL SETUSER' "$BATS_TEST_DIRNAME/../../docs/backends/redlock.md")" ]
     # shellcheck disable=SC2086
     redis ACL SETUSER few on '>secret' $rights
     few=redis://few:secret@127.0.0.1:$PAWL_TEST_REDIS_PORT
@@ -384,11 +384,11 @@ start_redis() { # OPTION...: another one, on $port, in the directory own
 
 @test "each finding that the documents name is one that doctor tells, and each has its place in the man page" {
     root=$BATS_TEST_DIRNAME/../..
-    named=$(grep -ohE '\b[CFRLPE][0-9]{2}\b' "$root/docs/CHOOSING.md" | sort -u)
+    named=$(grep -ohE '\b[CFRLPE][0-9]{2}\b' "$root/docs/choosing.md" | sort -u)
     [ "$(wc -l <<<"$named")" -gt 15 ]
-    for id in $named; do grep -rqF "\"$id\"" "$root"/src/doctor.c "$root"/src/*/doctor.c "$root"/cli/doctor.c || { echo "no $id" && return 1; }; done
+    for id in $named; do grep -rqF "\"$id\"" "$root"/src/api/doctor.c "$root"/src/backends/*/doctor.c "$root"/cli/cmd/doctor.c || { echo "no $id" && return 1; }; done
     for letter in C F R L P E; do
-        last=$(cat "$root"/src/doctor.c "$root"/src/*/doctor.c "$root"/cli/doctor.c | grep -oE "\"$letter[0-9]{2}\"" | sort -u | tail -1 | tr -d '"')
+        last=$(cat "$root"/src/api/doctor.c "$root"/src/backends/*/doctor.c "$root"/cli/cmd/doctor.c | grep -oE "\"$letter[0-9]{2}\"" | sort -u | tail -1 | tr -d '"')
         grep -q "^.It Li ${letter}01-$last" "$root/man/pawl-doctor.1" || { echo "not in the man page: $last" && return 1; }
     done
 }

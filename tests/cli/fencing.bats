@@ -1,10 +1,10 @@
-# The recipes of docs/FENCING.md, as they stand there. PAWL_TEST_REDIS is a Redis of the test's own.
+# The recipes of docs/concepts.md, as they stand there. PAWL_TEST_REDIS is a Redis of the test's own.
 load helper
 
 setup() {
     pawl_setup
     bin=${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}
-    page=$BATS_TEST_DIRNAME/../../docs/FENCING.md
+    page=$BATS_TEST_DIRNAME/../../docs/concepts.md
     mkdir -p "${PAWL_URL#file:}" "$BATS_TEST_TMPDIR/bin"
     ln -s "$(readlink -f "$bin")" "$BATS_TEST_TMPDIR/bin/pawl"
     unset -f pawl
@@ -73,7 +73,7 @@ break_reads() {
 }
 
 @test "the daily job runs once per day, and not when its record is unreadable" {
-    sed -n '/^## Once a day/,/^```$/s/^\$ //p' "${page%/*}/RECIPES.md" | head -n 2 >recipe
+    sed -n '/^## Once a day/,/^```$/s/^\$ //p' "${page%/*}/recipes.md" | head -n 2 >recipe
     printf '#!/bin/sh\ncat today; cp tomorrow today\n' >bin/date
     chmod +x bin/date
     start_on() { echo "$1" >today; echo "${2:-$1}" >tomorrow; bash recipe; }
@@ -95,7 +95,7 @@ break_reads() {
     [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
     block "A queue as the resource" sh >recipe
     . ./recipe
-    cp "$BATS_TEST_DIRNAME/../../src/redis/guard.lua" .
+    cp "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" .
     redis-cli() { command redis-cli -p "$PAWL_TEST_REDIS_PORT" "$@"; }
     [[ $(produce 100 order 1) == *-0 ]]
     [[ $(produce 100 order 2) == *-* ]]

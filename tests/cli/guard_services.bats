@@ -85,7 +85,7 @@ setup() {
 
 @test "redis: the script with data of any type, by any client" {
     [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
-    script=$BATS_TEST_DIRNAME/../../src/redis/guard.lua
+    script=$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua
     redis() { redis-cli -p "$PAWL_TEST_REDIS_PORT" "$@"; }
     step() { # KEY TOKEN COMMAND ARG...
         local key=$1 token=$2
@@ -203,9 +203,9 @@ SQL
     [[ $stderr == *"'o''ana' is guarded"* ]]
 }
 
-@test "redis: the rights that docs/redis.md lists suffice for guards" {
+@test "redis: the rights that docs/backends/redis.md lists suffice for guards" {
     [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
-    page=$BATS_TEST_DIRNAME/../../docs/redis.md
+    page=$BATS_TEST_DIRNAME/../../docs/backends/redis.md
     rights=$(sed -n 's/^    ACL SETUSER app on >PASSWORD //p' "$page")
     more=$(sed -n 's/^Guards need `\([^`]*\)`.*/\1/p' "$page")
     [ -n "$rights" ]

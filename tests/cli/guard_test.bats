@@ -1,10 +1,10 @@
 # pawl guard test: right guards pass, and each wrong one fails the check of the promise that it breaks.
-# WRONG_GUARD is tests/cli/wrong_guard.c.
+# WRONG_GUARD is tests/cli/faulty_guard.c.
 load helper
 
 setup() {
     pawl_setup
-    wrong=${WRONG_GUARD:-$BATS_TEST_DIRNAME/../../build/tests/cli/wrong_guard}
+    wrong=${WRONG_GUARD:-$BATS_TEST_DIRNAME/../../build/tests/cli/faulty_guard}
     mkdir "$BATS_TEST_TMPDIR/set"
 }
 

@@ -173,10 +173,10 @@ interrupted() {
     jq -e '.token_regressions > 0 and .overlaps == 0' old-token
 }
 
-@test "docs/FAILURES.md has each scenario, in the words of the program, and its picture" {
+@test "docs/failures.md has each scenario, in the words of the program, and its picture" {
     docs=$BATS_TEST_DIRNAME/../../docs
     lab list --markdown >words
-    diff words <(sed -n '/^## /,$p' "$docs/FAILURES.md" | sed '1i\\')
+    diff words <(sed -n '/^## /,$p' "$docs/failures.md" | sed '1i\\')
     names=$(lab list | awk '{ print $1 }')
     [ -n "$names" ]
     for name in $names; do

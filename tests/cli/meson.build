@@ -1,9 +1,12 @@
 # The command, driven from outside by bats; one file is one test.
-test('cli', executable('test_cli', 'test_cli.c', files('../../cli/cli.c'), include_directories: include_directories('../../cli'),
-                       dependencies: [internal_dep, cmocka]),
+test('cli', executable('test_cli', 'test_output.c', files('../../cli/common/output.c'),
+    dependencies: [internal_dep, cmocka]),
      suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)
-test('cli_nested', executable('test_nested', 'test_nested.c', files('../../cli/nested.c', '../../cli/lock_name.c', '../../cli/options.c', '../../cli/secrets.c', '../../cli/config.c', '../../cli/tree.c', '../../cli/cli.c'),
-                              include_directories: include_directories('../../cli'), dependencies: [internal_dep, cmocka]),
+test('cli_nested', executable('test_nested', 'test_nested.c',
+    files('../../cli/supervisor/nested.c', '../../cli/common/lock_name.c',
+    '../../cli/common/options.c', '../../cli/common/secrets.c', '../../cli/common/config.c',
+    '../../cli/supervisor/process_tree.c', '../../cli/common/output.c'),
+                              dependencies: [internal_dep, cmocka]),
      suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)
 test('cli_tokens', executable('test_tokens', 'test_tokens.c', dependencies: [libpawl_dep, cmocka]),
      suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)
@@ -15,10 +18,10 @@ cli_tests = [
   'file_safety',
   'hold',
   'metrics',
-  'place',
-  'service',
+  'lock_directory',
+  'commands_redis',
   'token',
-  'verbs',
+  'usage',
   'who',
   'run',
   'guard',
@@ -27,70 +30,94 @@ if with_redis
   cli_tests += 'config'
 endif
 foreach name : cli_tests
-  test('cli_' + name, bats, args: ['--tap', files(name + '.bats')], suite: 'cli', protocol: 'tap', depends: pawl,
+  test('cli_' + name, bats, args: ['--tap', files(name + '.bats')], suite: 'cli', protocol: 'tap',
+      depends: pawl,
        env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600, kwargs: name == 'who' ? run_alone : {})
 endforeach
 foreach shell : ['bash', 'zsh', 'fish']
-  test('cli_completions_' + shell, find_program('python3'), args: [files('completions.py'), shell], suite: 'cli', protocol: 'tap',
+  test('cli_completions_' + shell, find_program('python3'), args: [files('completions.py'), shell],
+      suite: 'cli', protocol: 'tap',
        depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 300)
 endforeach
 if have_redis
-  test('cli_secrets', with_server, args: ['redis', '--', bats.full_path(), '--tap', files('secrets.bats')],
+  test('cli_secrets', with_server,
+      args: ['redis', '--', bats.full_path(), '--tap', files('secrets.bats')],
        suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], timeout: 600,
        env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()])
 endif
-wrong_guard = executable('wrong_guard', 'wrong_guard.c', dependencies: base_dep)
-test('cli_guard_test', bats, args: ['--tap', files('guard_test.bats')], suite: 'cli', protocol: 'tap', depends: [pawl, wrong_guard],
-     env: ['PAWL_BIN=' + pawl.full_path(), 'WRONG_GUARD=' + wrong_guard.full_path()], timeout: 600)
+faulty_guard = executable('faulty_guard', 'faulty_guard.c', dependencies: base_dep)
+test('cli_guard_test', bats, args: ['--tap', files('guard_test.bats')], suite: 'cli',
+    protocol: 'tap', depends: [pawl, faulty_guard],
+     env: ['PAWL_BIN=' + pawl.full_path(), 'WRONG_GUARD=' + faulty_guard.full_path()], timeout: 600)
 # With a Redis of their own, if there is one; else what needs it is skipped.
 foreach name : ['fencing', 'guard_zombie']
   args = ['--tap', files(name + '.bats')]
   test('cli_' + name, have_redis ? with_server : bats,
-       args: have_redis ? ['redis', '--', bats.full_path()] + args : args, suite: 'cli', protocol: 'tap', depends: pawl,
+       args: have_redis ? ['redis', '--', bats.full_path()] + args : args, suite: 'cli',
+       protocol: 'tap', depends: pawl,
        env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
 endforeach
 # The same with etcd beside it, as far as they are there.
 guard_servers = []
-foreach name, there : {'redis': have_redis, 'etcd': 'etcd' in get_option('backends') and find_program('etcd', required: false).found(),
+foreach name, there : {'redis': have_redis,
+    'etcd': 'etcd' in get_option('backends') and find_program('etcd', required: false).found(),
                        'postgresql': 'postgresql' in get_option('backends')}
   if there
-    guard_servers += guard_servers.length() == 0 ? [name, '--'] : [with_server.full_path(), name, '--']
+    guard_servers += guard_servers.length() == 0 ? [name, '--'] : [with_server.full_path(), name,
+        '--']
   endif
 endforeach
 all_servers = guard_servers + (have_redis and 'redlock' in get_option('backends') ? [with_server.full_path(), 'redlock', '--'] : [])
 test('cli_demo', all_servers.length() > 0 ? with_server : bats,
-     args: (all_servers.length() > 0 ? all_servers + [bats.full_path()] : []) + ['--tap', files('demo.bats')],
-     suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
+     args: (all_servers.length() > 0 ? all_servers + [bats.full_path()] : []) + ['--tap',
+     files('demo.bats')],
+     suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab],
+     env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
 test('cli_shutdown', all_servers.length() > 0 ? with_server : bats,
-     args: (all_servers.length() > 0 ? all_servers + [bats.full_path()] : []) + ['--tap', files('shutdown.bats')],
-     suite: 'cli', protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
+     args: (all_servers.length() > 0 ? all_servers + [bats.full_path()] : []) + ['--tap',
+     files('shutdown.bats')],
+     suite: 'cli', protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()],
+     timeout: 600)
 if guard_servers.length() > 0
-  five = have_redis and 'redlock' in get_option('backends') ? [with_server.full_path(), 'redlock', '--'] : []
-  foreach name : ['choosing', 'everywhere', 'guard_services', 'leader', 'protocol', 'without', 'wrong_service']
-    test('cli_' + name, with_server, args: guard_servers + (name in ['everywhere', 'protocol'] ? five : []) +
+  five = have_redis and 'redlock' in get_option('backends') ? [with_server.full_path(), 'redlock',
+      '--'] : []
+  foreach name : ['choosing', 'admin_commands', 'guard_services', 'leader', 'protocol',
+      'without_a_lock', 'wrong_service']
+    test('cli_' + name, with_server,
+        args: guard_servers + (name in ['admin_commands', 'protocol'] ? five : []) +
          [bats.full_path(), '--tap', files(name + '.bats')],
-         suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600,
+         suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab],
+         env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600,
          priority: 1)
   endforeach
   test('cli_lab_services', with_server, args: guard_servers + five +
-       [bats.full_path(), '--tap', files('lab_services.bats')], suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab],
+       [bats.full_path(), '--tap', files('lab_services.bats')], suite: 'cli', protocol: 'tap',
+       depends: [pawl, pawl_lab],
        env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()], timeout: 600,
        priority: 1)
 endif
 if 'postgresql' in get_option('backends')
   test('cli_postgresql_schema', with_server,
-       args: ['postgresql', 'wal_level', 'logical', '--', bats.full_path(), '--tap', files('postgresql_schema.bats')],
+       args: ['postgresql', 'wal_level', 'logical', '--', bats.full_path(), '--tap',
+       files('postgresql_schema.bats')],
        suite: 'cli', protocol: 'tap', depends: [pawl, postgresql_module],
        env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
-  test('cli_doctor_postgresql', with_server, args: ['postgresql', 'fsync', 'on', '--', bats.full_path(), '--tap', files('doctor_postgresql.bats')],
-       suite: 'cli', protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
+  test('cli_doctor_postgresql', with_server,
+      args: ['postgresql', 'fsync', 'on', '--', bats.full_path(), '--tap',
+      files('doctor_postgresql.bats')],
+       suite: 'cli', protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()],
+       timeout: 600)
 endif
 if 'etcd' in get_option('backends')
   if find_program('etcd', required: false).found()
-    test('cli_etcd_auth', with_server, args: ['etcd', '--auth-token-ttl=1', '--bcrypt-cost=4', '--', bats.full_path(), '--tap', files('etcd_auth.bats')],
-         suite: 'cli', protocol: 'tap', depends: [pawl, etcd_module], env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
+    test('cli_etcd_auth', with_server,
+        args: ['etcd', '--auth-token-ttl=1', '--bcrypt-cost=4', '--', bats.full_path(), '--tap',
+        files('etcd_auth.bats')],
+         suite: 'cli', protocol: 'tap', depends: [pawl, etcd_module],
+         env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
   endif
-  test('cli_doctor_etcd', bats, args: ['--tap', files('doctor_etcd.bats')], suite: 'cli', protocol: 'tap', depends: [pawl, etcd_module],
+  test('cli_doctor_etcd', bats, args: ['--tap', files('doctor_etcd.bats')], suite: 'cli',
+      protocol: 'tap', depends: [pawl, etcd_module],
        env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600, priority: 2)
 endif
 if 'redlock' in all_servers and 'etcd' in all_servers and 'postgresql' in all_servers
@@ -108,7 +135,7 @@ foreach backend : ['file'] + get_option('backends')
        env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path(),
              'TORTURE_BACKEND=' + backend], priority: 2)
 endforeach
-lab_tests = ['lab_check', 'lab_end', 'lab_run']
+lab_tests = ['lab_check', 'lab_cleanup', 'lab_run']
 if with_redis
   lab_tests += 'lab_bench'
 endif
@@ -116,23 +143,31 @@ if 'postgresql' in get_option('backends')
   lab_tests += 'lab_bank'
 endif
 foreach name : lab_tests
-  test('cli_' + name, bats, args: ['--tap', files(name + '.bats')], suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab],
+  test('cli_' + name, bats, args: ['--tap', files(name + '.bats')], suite: 'cli', protocol: 'tap',
+      depends: [pawl, pawl_lab],
        env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()], timeout: 600,
        priority: 2)
 endforeach
 if have_redis and 'redlock' in get_option('backends')
-  test('cli_doctor_redlock', with_server, args: ['redlock', '--', bats.full_path(), '--tap', files('doctor_redlock.bats')],
-       suite: 'cli', protocol: 'tap', depends: [pawl, redlock_module], env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
+  test('cli_doctor_redlock', with_server,
+      args: ['redlock', '--', bats.full_path(), '--tap', files('doctor_redlock.bats')],
+       suite: 'cli', protocol: 'tap', depends: [pawl, redlock_module],
+       env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
 endif
 if have_redis
-  test('cli_doctor', with_server, args: ['redis', '--', bats.full_path(), '--tap', files('doctor.bats')], suite: 'cli',
+  test('cli_doctor', with_server,
+      args: ['redis', '--', bats.full_path(), '--tap', files('doctor.bats')], suite: 'cli',
        protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 180,
        priority: 1)
-  test('cli_break', with_server, args: all_servers + [bats.full_path(), '--tap', files('break.bats')], suite: 'cli',
+  test('cli_break', with_server,
+      args: all_servers + [bats.full_path(), '--tap', files('break.bats')], suite: 'cli',
        protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
-  test('cli_cases', with_server, args: ['redis', '--', bats.full_path(), '--tap', files('cases.bats')], suite: 'cli',
-       protocol: 'tap', depends: [pawl, skew_module], env: ['PAWL_BIN=' + pawl.full_path()], timeout: 180)
-  test('cli_run_redis', with_server, args: ['redis', '--', bats.full_path(), '--tap', files('run_redis.bats')], suite: 'cli',
+  test('cli_known_pitfalls', with_server,
+      args: ['redis', '--', bats.full_path(), '--tap', files('known_pitfalls.bats')], suite: 'cli',
+       protocol: 'tap', depends: [pawl, skew_module], env: ['PAWL_BIN=' + pawl.full_path()],
+       timeout: 180)
+  test('cli_run_redis', with_server,
+      args: ['redis', '--', bats.full_path(), '--tap', files('run_redis.bats')], suite: 'cli',
        protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 180,
        priority: 2)
 endif

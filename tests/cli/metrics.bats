@@ -124,7 +124,7 @@ need_promtool() {
 @test "the dashboard and the rules ask for metrics that there are" {
     pawl run --metrics-dir metrics n true
     { sed -n 's/^# TYPE \([a-z_]*\) .*/\1/p' metrics/*.prom
-      grep -o '"pawl_[a-z_]*", "gauge"' "$BATS_TEST_DIRNAME/../../src/metrics.c" | cut -d'"' -f2; } | sort -u >known
+      grep -o '"pawl_[a-z_]*", "gauge"' "$BATS_TEST_DIRNAME/../../src/base/metrics.c" | cut -d'"' -f2; } | sort -u >known
     [ "$(wc -l <known)" -ge 12 ]
     jq -r '.panels[].targets[].expr' "$ops/grafana.json" >expressions
     [ "$(wc -l <expressions)" -gt 12 ]

@@ -1,4 +1,4 @@
-# The vectors of docs/PROTOCOL.md, against this build and real servers; one that is missing is skipped.
+# The vectors of docs/internals/protocol.md, against this build and real servers; one that is missing is skipped.
 load helper
 
 setup() {
@@ -12,7 +12,7 @@ teardown() { [ ${#listeners[@]} = 0 ] || kill "${listeners[@]}"; }
 
 # Lines of the block "vectors NAME", without the heading of a table.
 vectors() {
-    awk -v open="\`\`\`vectors $1" '$0 == open { on = 1; next } on && /^```$/ { exit } on' "$BATS_TEST_DIRNAME/../../docs/PROTOCOL.md" >block
+    awk -v open="\`\`\`vectors $1" '$0 == open { on = 1; next } on && /^```$/ { exit } on' "$BATS_TEST_DIRNAME/../../docs/internals/protocol.md" >block
     [ -s block ]
     if grep -q '^name|' block; then tail -n +2 block; else cat block; fi
 }
@@ -99,15 +99,15 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
 @test "Redlock's scripts" {
     [ -n "${PAWL_TEST_REDLOCK-}" ] || skip "no Redlock"
     until_ok 60 pawl run -u "$PAWL_TEST_REDLOCK?prefix=v:&timeout=10000" other -- true
-    lua=$BATS_TEST_DIRNAME/../../src/redlock port=$PAWL_TEST_REDLOCK_PORT
-    for script in lock seal prove release look; do
-        sed -e '/--@include admit.lua/{' -e "r $lua/admit.lua" -e d -e '}' "$lua/$script.lua" >"$script.lua"
+    lua=$BATS_TEST_DIRNAME/../../src/backends/redlock/lua port=$PAWL_TEST_REDLOCK_PORT
+    for script in acquire commit verify release list; do
+        sed -e '/--@include check_voter.lua/{' -e "r $lua/check_voter.lua" -e d -e '}' "$lua/$script.lua" >"$script.lua"
     done
     printf -v V1 '%048d' 1 # of two that have not the first 44 characters in common
     printf -v V2 'a%047d' 2
     printf -v wall '%013d' 0
-    declare -A keys=([lock]='v:n v:%c:n v:%r v:%l:n v:%t:n' [seal]='v:%r v:n v:%c:n' [prove]='v:%r v:n'
-        [release]='v:n v:%l:n v:%t:n' [look]='v:n v:%l:n')
+    declare -A keys=([acquire]='v:n v:%c:n v:%r v:%l:n v:%t:n' [commit]='v:%r v:n v:%c:n' [verify]='v:%r v:n'
+        [release]='v:n v:%l:n v:%t:n' [list]='v:n v:%l:n')
     shopt -s extglob
     epoch=$(five "$port" GETRANGE v:%r 34 66) n=
     while IFS='|' read -r arguments answer; do
@@ -116,7 +116,7 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
         for i in "${!words[@]}"; do
             case ${words[i]} in -) words[i]= ;; N) words[i]=$n ;; V1) words[i]=$V1 ;; V2) words[i]=$V2 ;; esac
         done
-        [ "$script" != lock ] || words[0]+=$wall
+        [ "$script" != acquire ] || words[0]+=$wall
         [ "$script" != release ] || words=("${words[@]:0:2}" v:%w: "${words[@]:2}")
         reply=$(redis-cli -p "$port" --eval "$script.lua" ${keys[$script]} , ${words[@]+"${words[@]}"} </dev/null | paste -sd' ')
         [[ $answer != GN || $reply != G* ]] || n=${reply:1}
@@ -158,7 +158,7 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
     while IFS='|' read -r arguments answer; do
         read -ra words <<<"$arguments"
         for i in "${!words[@]}"; do [ "${words[i]}" != - ] || words[i]=; done
-        reply=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/redis/guard.lua" pawl:%g:v pawl:%g , "${words[@]}" </dev/null | head -1)
+        reply=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" pawl:%g:v pawl:%g , "${words[@]}" </dev/null | head -1)
         [ "$reply" = "$answer" ] || { echo "$arguments: $reply, not $answer" && return 1; }
     done < <(vectors guard.lua)
     [ -s block ]

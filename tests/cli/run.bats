@@ -305,7 +305,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     [ ! -e never ]
 }
 
-# The limit that docs/GUARANTEES.md names.
+# The limit that docs/guarantees.md names.
 @test "both watchers killed at once: the command dies, what it started lives on, and the lock is free" {
     "$PAWL" run n bash -c 'setsid sleep 300 >/dev/null 2>&1 3>&- & echo $! >left; echo $$ $PPID >ours
         touch up; while :; do read -rt 0.05 <> <(:); done' 3>&- &

@@ -1,5 +1,5 @@
 /* Two URLs that mean the same names of the same service are one place for "already runs under this lock". */
-#include "run.h"
+#include "cli/supervisor/state.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdlib.h>

@@ -14,10 +14,10 @@ users_setup() {
 
     # Other users may have no access to the build directory.
     local build=${PAWL_BIN%/cli/pawl} uid
-    mkdir -p bin build/cli build/src/guard var-lib
+    mkdir -p bin build/cli build/src/backends/sqlite var-lib
     cp "$PAWL_BIN" build/cli
     cp "$build/src/libpawl.so.0" build/src
-    cp "$build"/src/guard/*.so build/src/guard
+    cp "$build"/src/backends/sqlite/*.so build/src/backends/sqlite
     chmod -R a+rX build
 
     echo "root:x:0:0::/root:/bin/sh" >passwd

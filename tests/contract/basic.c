@@ -1,6 +1,6 @@
 /* basic.c: what a grant is: taken once, proved, renewed, given back, forgotten; and its token. */
-#include "contract.h"
-#include "token.h"
+#include "tests/contract/contract.h"
+#include "base/token.h"
 #include <stdio.h>
 #include <string.h>
 

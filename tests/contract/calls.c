@@ -1,8 +1,8 @@
-#include "calls.h"
-#include "clock.h"
-#include "mem/mem.h"
-#include "ran.h"
-#include "timing.h"
+#include "tests/contract/calls.h"
+#include "os/clock.h"
+#include "backends/mem/mem.h"
+#include "tests/lib/active_clock.h"
+#include "tests/lib/timing.h"
 #include <libgen.h>
 #include <limits.h>
 #include <poll.h>
@@ -103,7 +103,7 @@ void contract_prepare(struct suite *suite, const char *module) {
     (void)suite;
     mem_clock = clock_now_ns;
     if (!module || !realpath(module, target) || readlink("/proc/self/exe", self, sizeof self - 1) < 0) return;
-    snprintf(path, sizeof path, "%s/%s", dirname(self), suite->fixture->name);
+    snprintf(path, sizeof path, "%s/pawl", dirname(self));
     mkdir(path, 0755);
     snprintf(path + strlen(path), sizeof path - strlen(path), "/pawl-%s.so", suite->fixture->name);
     (void)!symlink(target, path);

@@ -1,7 +1,7 @@
 /* calls.h: the suite above the core: the calls of pawl.h, over each backend. Times are real. */
-#ifndef PAWL_TEST_CALLS_H
-#define PAWL_TEST_CALLS_H
-#include "contract.h"
+#ifndef PAWL_TESTS_CONTRACT_CALLS_H
+#define PAWL_TESTS_CONTRACT_CALLS_H
+#include "tests/contract/contract.h"
 #include "pawl.h"
 #include <pthread.h>
 
@@ -17,7 +17,7 @@ int call_entries(pawl_client *, const char *name); /* holders and waiters */
 void call_await_entries(pawl_client *, const char *name, int n);
 bool call_readable(int fd, int64_t ms); /* soon */
 int64_t call_now_ms(void);
-int64_t call_ran_ms(void); /* for upper bounds: ran.h */
+int64_t call_ran_ms(void); /* for upper bounds: active_clock.h */
 
 /* A thread that acquires, and waits for it. */
 struct call_thread {

@@ -1,5 +1,5 @@
 /* calls_arguments.c: what a program may ask for, and in what form. */
-#include "calls.h"
+#include "tests/contract/calls.h"
 #include <string.h>
 
 static void arguments_are_checked(void **state) {

@@ -1,5 +1,5 @@
 /* calls_process.c: fork, and what keeps a lock when its process is gone. */
-#include "calls.h"
+#include "tests/contract/calls.h"
 #include <fcntl.h>
 #include <poll.h>
 #include <signal.h>

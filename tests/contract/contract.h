@@ -2,8 +2,8 @@
  *
  * A fixture says where a service is and how its time passes. A party is one client of it with one attempt: a backend
  * opened from the URL, a session, a claim, and perhaps a grant. Everything that a test made is taken down behind it. */
-#ifndef PAWL_TEST_CONTRACT_H
-#define PAWL_TEST_CONTRACT_H
+#ifndef PAWL_TESTS_CONTRACT_CONTRACT_H
+#define PAWL_TESTS_CONTRACT_CONTRACT_H
 #include "backend.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -99,7 +99,7 @@ int case_teardown(void **state);
 extern const struct contract_case basic_cases[], wait_cases[], limit_cases[];
 extern const struct contract_case call_cases[], argument_cases[], event_cases[], process_cases[], away_cases[];
 extern const struct contract_case loss_cases[];
-/* What this program runs: lists.c, or calls.c. */
+/* What this program runs: backend_suite.c, or calls.c. */
 extern const struct contract_case *const contract_lists[];
 void contract_prepare(struct suite *, const char *module);
 #endif

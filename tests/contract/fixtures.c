@@ -1,12 +1,12 @@
 /* fixtures.c: one row a backend. To plug one in: add its row here and its name in meson.build. */
-#include "clock.h"
-#include "contract.h"
-#include "fault.h"
-#include "leased.h"
-#include "mem/mem.h"
-#include "server.h"
-#include "skew.h"
-#include "virtual_clock.h"
+#include "os/clock.h"
+#include "tests/contract/contract.h"
+#include "tests/lib/fault.h"
+#include "tests/lib/lease_backend.h"
+#include "backends/mem/mem.h"
+#include "lab/harness/server.h"
+#include "lab/harness/skew.h"
+#include "tests/lib/virtual_clock.h"
 #include <dirent.h>
 #include <fcntl.h>
 #include <poll.h>

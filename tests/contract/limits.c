@@ -1,8 +1,8 @@
 /* limits.c: names, parameters, deadlines, descriptors. */
-#include "clock.h"
-#include "contract.h"
-#include "ran.h"
-#include "timing.h"
+#include "os/clock.h"
+#include "tests/contract/contract.h"
+#include "tests/lib/active_clock.h"
+#include "tests/lib/timing.h"
 #include <dirent.h>
 #include <stdio.h>
 #include <string.h>

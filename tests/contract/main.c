@@ -1,6 +1,6 @@
 /* main.c: contract NAME [MODULE]: runs the suite for one backend, built in or from a module file. */
-#include "contract.h"
-#include "module.h"
+#include "tests/contract/contract.h"
+#include "api/registry.h"
 #include <dlfcn.h>
 #include <stdio.h>
 #include <stdlib.h>

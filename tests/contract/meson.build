@@ -1,11 +1,14 @@
 # Two suites, run for every backend: through struct backend (contract), and through pawl.h (calls).
-contract_common = static_library('contractcommon', 'main.c', 'fixtures.c', 'party.c', '../lib/virtual_clock.c', '../lib/fault.c', '../lib/leased.c',
-    c_args: '-DPAWL_SQL="' + meson.project_build_root() / 'src/postgresql/pawl.sql' + '"',
+contract_common = static_library('contractcommon', 'main.c', 'fixtures.c', 'contender.c',
+    '../lib/virtual_clock.c', '../lib/fault.c', '../lib/lease_backend.c',
+    c_args: '-DPAWL_SQL="' + meson.project_build_root() / 'src/backends/postgresql/pawl.sql' + '"',
     include_directories: test_inc, dependencies: [base_dep, server_dep, cmocka])
-contract_deps = [internal_dep, server_dep, ran_dep, cmocka]
-contract = executable('contract', 'lists.c', 'basic.c', 'wait.c', 'limits.c', include_directories: test_inc,
+contract_deps = [internal_dep, server_dep, test_support_dep, cmocka]
+contract = executable('contract', 'backend_suite.c', 'basic.c', 'wait.c', 'limits.c',
+    include_directories: test_inc,
                       link_whole: contract_common, dependencies: contract_deps)
-calls = executable('calls', 'calls.c', 'calls_arguments.c', 'calls_event.c', 'calls_process.c', 'calls_away.c', 'calls_loss.c', include_directories: test_inc,
+calls = executable('calls', 'calls.c', 'calls_arguments.c', 'calls_async.c', 'calls_process.c',
+    'calls_outage.c', 'calls_loss.c', include_directories: test_inc,
                    link_whole: contract_common, dependencies: contract_deps)
 contract_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
 
@@ -23,16 +26,19 @@ if 'etcd' in server_backends
   contract_modules += {'etcd': [etcd_module]}
 endif
 foreach name, module : contract_modules
-  test('contract-' + name, contract, args: [name] + module, suite: 'contract', protocol: 'tap', env: contract_env,
+  test('contract-' + name, contract, args: [name] + module, suite: 'contract', protocol: 'tap',
+      env: contract_env,
        timeout: 300)
   if name not in ['fault', 'leased'] # which no URL opens
-    test('calls-' + name, calls, args: [name] + module, suite: 'contract', protocol: 'tap', env: contract_env, timeout: 300)
+    test('calls-' + name, calls, args: [name] + module, suite: 'contract', protocol: 'tap',
+        env: contract_env, timeout: 300)
   endif
 endforeach
 oom_wraps = []
 foreach name : ['malloc', 'calloc', 'realloc', 'strdup', 'strndup']
   oom_wraps += '-Wl,--wrap=' + name
 endforeach
-test('oom', executable('oom', 'oom.c', dependencies: [internal_dep, cmocka], link_args: oom_wraps), suite: 'contract',
+test('oom', executable('oom', 'oom.c', dependencies: [internal_dep, cmocka], link_args: oom_wraps),
+    suite: 'contract',
      protocol: 'tap', env: contract_env, timeout: 60)
 subdir('guard')

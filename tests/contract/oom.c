@@ -1,7 +1,7 @@
 /* oom.c: the calls of pawl.h over mem: while memory runs out: the n-th allocation fails, for every n, once or from then
  * on. Nothing crashes, every failure has a code and a text, and behind it nothing is left. The linker hands the
  * library's allocations to this file (--wrap). */
-#include "clock.h"
+#include "os/clock.h"
 #include "pawl.h"
 #include <errno.h>
 #include <poll.h>

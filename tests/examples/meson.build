@@ -1,16 +1,21 @@
 # The programs of examples/, built, run, and raced.
 example_programs = []
 foreach name : ['payment', 'twice']
-  example_programs += executable('example_' + name, '../../examples/' + name + '.c', dependencies: libpawl_dep)
+  example_programs += executable('example_' + name, '../../examples/' + name + '.c',
+      dependencies: libpawl_dep)
 endforeach
 if add_languages('cpp', native: false, required: false)
-  example_programs += executable('example_ledger', '../../examples/ledger.cpp', dependencies: libpawl_dep)
-  test('after-release', executable('after_release', 'after_release.cpp', dependencies: libpawl_dep), suite: 'cli')
+  example_programs += executable('example_ledger', '../../examples/ledger.cpp',
+      dependencies: libpawl_dep)
+  test('after-release', executable('after_release', 'after_release.cpp', dependencies: libpawl_dep),
+      suite: 'cli')
 endif
 example_servers = guard_servers.length() > 0 ? guard_servers + [bats.full_path()] : []
-test('examples', guard_servers.length() > 0 ? with_server : bats, args: example_servers + ['--tap', files('examples.bats')],
+test('examples', guard_servers.length() > 0 ? with_server : bats,
+    args: example_servers + ['--tap', files('examples.bats')],
      suite: 'cli', protocol: 'tap', depends: example_programs + [pawl],
-     env: ['PAWL=' + pawl.full_path(), 'EXAMPLES_BUILT=' + meson.current_build_dir(), 'WITH_SERVER=' + with_server.full_path()],
+     env: ['PAWL=' + pawl.full_path(), 'EXAMPLES_BUILT=' + meson.current_build_dir(),
+     'WITH_SERVER=' + with_server.full_path()],
      timeout: 180, priority: 1)
 test('examples_s3', bats, args: ['--tap', files('s3.bats')], suite: 'cli', protocol: 'tap',
      depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)

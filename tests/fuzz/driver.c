@@ -1,6 +1,6 @@
 /* driver.c: main of a fuzz target without libFuzzer, for ./check: each file of the corpus, then changed copies of them
  * from a fixed seed. TAP with one case. Under libFuzzer (./check --fuzz SECONDS) this file is not linked. */
-#include "fuzz.h"
+#include "tests/fuzz/fuzz.h"
 #include <dirent.h>
 #include <stdio.h>
 #include <stdlib.h>

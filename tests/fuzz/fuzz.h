@@ -1,6 +1,6 @@
 /* fuzz.h: what a fuzz target is: a function that must survive any input, and abort if a promise is broken. */
-#ifndef PAWL_FUZZ_H
-#define PAWL_FUZZ_H
+#ifndef PAWL_TESTS_FUZZ_FUZZ_H
+#define PAWL_TESTS_FUZZ_FUZZ_H
 #include <stddef.h>
 #include <stdint.h>
 

@@ -1,7 +1,7 @@
 /* Any text as a configuration file: read, or refused with 125. */
-#include "cli.h"
-#include "config.h"
-#include "fuzz.h"
+#include "cli/common/output.h"
+#include "cli/common/config.h"
+#include "tests/fuzz/fuzz.h"
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,7 +1,7 @@
 /* Any bytes as the bodies of etcd's answers, or as messages of its watch stream. The first byte chooses the question;
  * then each answer is a status byte, two bytes of length, and the body. Below the recipe everything is a double. */
-#include "../../src/etcd/hub.c" /* whose insides are needed: a hub without a server */
-#include "fuzz.h"
+#include "backends/etcd/notify.c" /* whose insides are needed: a hub without a server */
+#include "tests/fuzz/fuzz.h"
 #include "module.h"
 
 extern const struct backend *const pawl_backend;

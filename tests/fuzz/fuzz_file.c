@@ -2,10 +2,10 @@
  * written. The first byte chooses: the counter of tokens; a lock file as it is; or the slots of a good one, one a
  * line. */
 #include "backend.h"
-#include "clock.h"
-#include "file/counter.h"
-#include "file/lockfile.h"
-#include "fuzz.h"
+#include "os/clock.h"
+#include "backends/file/token.h"
+#include "backends/file/lockfile.h"
+#include "tests/fuzz/fuzz.h"
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,6 +1,6 @@
 /* Any bytes as a record file of a dir guard: refused, or written again and read back as the same. */
-#include "fuzz.h"
-#include "guard/record_file.h"
+#include "tests/fuzz/fuzz.h"
+#include "guard/record_codec.h"
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,8 +1,8 @@
 /* Any bytes as what an etcd server sends on its HTTP/2 connection. The first byte chooses: one call, two calls, or a
  * stream. */
-#include "clock.h"
-#include "fuzz.h"
-#include "grpc.h"
+#include "os/clock.h"
+#include "tests/fuzz/fuzz.h"
+#include "net/grpc.h"
 #include <stdlib.h>
 #include <sys/socket.h>
 #include <unistd.h>

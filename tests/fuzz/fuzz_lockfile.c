@@ -1,9 +1,9 @@
 /* Any content of a lock file, which another user of the directory may have written: what comes out of it is printable
  * and bounded, a name comes back as the file name that it has, and nothing is read beyond the end. And any content of
  * the token counter: it is believed only if it is, byte for byte, what we would have written. */
-#include "file/counter.c"
-#include "file/lockfile.h"
-#include "fuzz.h"
+#include "backends/file/token.c"
+#include "backends/file/lockfile.h"
+#include "tests/fuzz/fuzz.h"
 #include <stdlib.h>
 #include <sys/mman.h>
 

@@ -1,6 +1,6 @@
 /* Any bytes as the answers of a Redis server, or as its messages to the hub. The first byte chooses the question. */
-#include "../../src/redis/hub.c" /* whose insides are needed: a hub without a server */
-#include "fuzz.h"
+#include "backends/redis/notify.c" /* whose insides are needed: a hub without a server */
+#include "tests/fuzz/fuzz.h"
 #include "module.h"
 #include <sys/socket.h>
 

@@ -1,7 +1,7 @@
 /* Any bytes as the answers of all three instances. The first byte chooses the question. */
-#include "../../src/redlock/redlock.h"
-#include "clock.h"
-#include "fuzz.h"
+#include "backends/redlock/redlock.h"
+#include "os/clock.h"
+#include "tests/fuzz/fuzz.h"
 #include "module.h"
 #include <stdlib.h>
 #include <string.h>

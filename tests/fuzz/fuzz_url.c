@@ -1,7 +1,7 @@
 /* Any text as a URL: parsed or refused with a reason, and never is a password shown. */
-#include "fuzz.h"
-#include "redact.h"
-#include "url.h"
+#include "tests/fuzz/fuzz.h"
+#include "base/redact.h"
+#include "base/url.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -1,4 +1,4 @@
-#include "certificates.h"
+#include "tests/lib/certificates.h"
 #include <stdio.h>
 #include <stdlib.h>
 

@@ -1,5 +1,5 @@
-#include "fault.h"
-#include "clock.h"
+#include "tests/lib/fault.h"
+#include "os/clock.h"
 #include <stdlib.h>
 #include <string.h>
 

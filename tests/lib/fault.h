@@ -4,8 +4,8 @@
  * One struct fault stands for the network between one client and the service: fault_backend gives the table through
  * which that client, and it alone, opens. What happens is told beforehand (fault_script), or drawn (fault_odds). Time
  * passes only in `pass`. Not for backends that pin grants or claims to a session. */
-#ifndef PAWL_TEST_FAULT_H
-#define PAWL_TEST_FAULT_H
+#ifndef PAWL_TESTS_LIB_FAULT_H
+#define PAWL_TESTS_LIB_FAULT_H
 #include "backend.h"
 
 enum fault_op {

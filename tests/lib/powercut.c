@@ -2,7 +2,7 @@
  * flushed entries ("<inode> <d|f> <name>" and a newline each), keep/<inode> a second link of a removed file, so that
  * its number is not given to another one, and `lock`, held while one flush is copied, so that an older one never
  * replaces a newer. */
-#include "powercut.h"
+#include "tests/lib/powercut.h"
 #include <dirent.h>
 #include <dlfcn.h>
 #include <errno.h>

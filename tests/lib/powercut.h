@@ -8,8 +8,8 @@
  *
  * Not modelled: O_SYNC, sync_file_range, writes through mmap that are made during a flush, directories moved by rename.
  */
-#ifndef PAWL_TEST_POWERCUT_H
-#define PAWL_TEST_POWERCUT_H
+#ifndef PAWL_TESTS_LIB_POWERCUT_H
+#define PAWL_TESTS_LIB_POWERCUT_H
 #include <stdbool.h>
 #include <stdint.h>
 

@@ -5,8 +5,8 @@
  * (./check --bench, or PAWL_TEST_BENCH=1). Otherwise they are extended by TIMING_SLACK_MS, and
  * still detect a hang. To tell a fast path from a slow one, make the slow one (a TTL, a timeout)
  * longer than the slack. */
-#ifndef PAWL_TEST_TIMING_H
-#define PAWL_TEST_TIMING_H
+#ifndef PAWL_TESTS_LIB_TIMING_H
+#define PAWL_TESTS_LIB_TIMING_H
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdlib.h>

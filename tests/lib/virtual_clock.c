@@ -1,4 +1,4 @@
-#include "virtual_clock.h"
+#include "tests/lib/virtual_clock.h"
 
 static int64_t now_ns = INT64_C(1000000000000);
 

@@ -1,7 +1,7 @@
 /* virtual_clock.h: time that a test turns by hand. One true time for the whole test; each clock reads it with a rate
  * and an offset of its own, as the clocks of several machines would. */
-#ifndef PAWL_TEST_VIRTUAL_CLOCK_H
-#define PAWL_TEST_VIRTUAL_CLOCK_H
+#ifndef PAWL_TESTS_LIB_VIRTUAL_CLOCK_H
+#define PAWL_TESTS_LIB_VIRTUAL_CLOCK_H
 #include <stdint.h>
 
 struct virtual_clock {

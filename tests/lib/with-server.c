@@ -2,7 +2,7 @@
  * PAWL_TEST_REDIS_PORT, runs CMD, ends the server, and returns CMD's status. `with-server postgresql [SETTING
  * VALUE...]` exports PAWL_TEST_POSTGRESQL and PAWL_TEST_POSTGRESQL_PORT, `with-server etcd [OPTION...]` the same for
  * etcd, `with-server redlock` starts five of redis. For bats and for work by hand. */
-#include "server.h"
+#include "lab/harness/server.h"
 #include <ctype.h>
 #include <signal.h>
 #include <stdio.h>

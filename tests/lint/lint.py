@@ -12,12 +12,12 @@ import tempfile
 
 EXCEPTIONS = {
     # (rule, file): why
-    ("clocks", "src/clock.c"): "the one place that reads a clock",
-    ("clocks", "lab/skew.c"): "it is a clock: what a server with a wrong one sees",
-    ("clocks", "lab/peer_worker.c"): "the contract of the peer bench counts in CLOCK_MONOTONIC",
-    ("clocks", "src/session.c"): "a condition variable knows no CLOCK_BOOTTIME: naps of a second, the deadline is looked at after each",
-    ("headers_stand_alone", "src/etcd/etcd.h"): "includes what protoc-c makes in the build folder",
-    ("headers_stand_alone", "src/etcd/ask.h"): "the same",
+    ("clocks", "src/os/clock.c"): "the one place that reads a clock",
+    ("clocks", "lab/harness/skew.c"): "it is a clock: what a server with a wrong one sees",
+    ("clocks", "lab/bench/peer_worker.c"): "the contract of the peer bench counts in CLOCK_MONOTONIC",
+    ("clocks", "src/core/pool.c"): "a condition variable knows no CLOCK_BOOTTIME: naps of a second, the deadline is looked at after each",
+    ("headers_stand_alone", "src/backends/etcd/etcd.h"): "includes what protoc-c makes in the build folder",
+    ("headers_stand_alone", "src/backends/etcd/txn.h"): "the same",
     ("no_sleeps_in_tests", "tests/system/run/run_worker.c"): "the pace of a load; nothing is decided by it",
 }
 CODE = ("include", "src", "cli", "lab")
@@ -62,7 +62,7 @@ def grep(root, rule, folders, pattern, why, endings=(".c", ".h")):
 
 
 def clocks(root):
-    """wall clocks stay out of deadlines: clocks are read in src/clock.c only"""
+    """wall clocks stay out of deadlines: clocks are read in src/os/clock.c only"""
     yield from grep(root, "clocks", CODE,
                     r"\b(CLOCK_REALTIME\w*|gettimeofday|clock_gettime|pthread_cond_(timed|clock)wait|sem_timedwait|ftime"
                     r"|(?<![\w.>])time\s*\(\s*(NULL|0|&))",
@@ -99,7 +99,7 @@ def no_sleeps_in_tests(root):
 
 def headers_stand_alone(root):
     """each header compiles by itself; pawl.h as C++ too"""
-    include = [f"-I{os.path.join(root, folder)}" for folder in ("include", "src", "cli", "lab", "tests/lib")]
+    include = [f"-I{os.path.join(root, folder)}" for folder in ("include", "src", ".")]
     libpq = subprocess.run(["pkg-config", "--cflags", "libpq"], capture_output=True, text=True)
     include += libpq.stdout.split()
     compilers = (("cc", "c", "-std=gnu11", ALL), ("g++", "c++", "-std=c++11", ("include",)))
@@ -151,7 +151,7 @@ def named_tests_exist(root):
 
 def rows_name_a_test(root):
     """each requirement and each case names a test, or says that it is not built"""
-    for path in ("docs/REQUIREMENTS.md", "docs/CASES.md"):
+    for path in ("docs/requirements.md", "docs/cases.md"):
         if not os.path.exists(os.path.join(root, path)):
             continue
         for number, line in enumerate(read(root, path).splitlines(), 1):
@@ -273,20 +273,20 @@ PLANTED = (  # rule, file, text
     (links_lead_somewhere, "docs/a.md", "# one\nsee [b](#two)\n"),
     (every_test_is_registered, "tests/cli/a.bats", "@test x {\n}\n"),
     (findings_are_planted, "src/x/doctor.c", '    tell(l, "E99", bad(old, PAWL_LEVEL_WARNING), "version", seen, "", "");\n'),
-    (findings_are_planted, "src/doctor.c", '    pawl_finding f = {sizeof f, PAWL_LEVEL_UNSAFE, "C99", "a", seen, "", ""};\n'),
+    (findings_are_planted, "src/api/doctor.c", '    pawl_finding f = {sizeof f, PAWL_LEVEL_UNSAFE, "C99", "a", seen, "", ""};\n'),
     (findings_are_planted, "tests/cli/doctor.bats", '    planted "a fault" "E99 warning"\n'),
     (named_tests_exist, "docs/a.md", "[`nothing`](../tests/ok.bats)\n"),
-    (rows_name_a_test, "docs/CASES.md", "| B01 | it breaks | [ok.bats](../tests/ok.bats) |\n"),
-    (rows_name_a_test, "docs/REQUIREMENTS.md", "| S01 | it holds |  |\n"),
+    (rows_name_a_test, "docs/cases.md", "| B01 | it breaks | [ok.bats](../tests/ok.bats) |\n"),
+    (rows_name_a_test, "docs/requirements.md", "| S01 | it holds |  |\n"),
 )
 HARMLESS = {
     "src/ok.c": '/* time(NULL), getenv("x") */\nint f(void) {\n    log->printf("time(NULL)");\n    uptime(0);\n'
                 '    snprintf(a, b, "printf()");\n' + "    g();\n" * 75 + "}\n",
-    "src/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n",
-    "src/doctor.c": '    tell(l, "E01", PAWL_LEVEL_FINE, "version", seen, "", "");\n',
+    "src/os/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n",
+    "src/api/doctor.c": '    tell(l, "E01", PAWL_LEVEL_FINE, "version", seen, "", "");\n',
     "tests/meson.build": "files('cli/doctor.bats')\ntest('ok', bats, args: files('ok.bats'))\ntest('a', files('a.c', 'a.bats'))\n",
     "tests/ok.bats": '    pawl run n -- sleep 60 &\n',
-    "docs/CASES.md": "| B01 | it breaks | [`sleep`](../tests/ok.bats) |\n| B02 | it leaks | not built: any |\n",
+    "docs/cases.md": "| B01 | it breaks | [`sleep`](../tests/ok.bats) |\n| B02 | it leaks | not built: any |\n",
     "docs/ok.md": "# A heading: with `code`\n[x](#a-heading-with-code) [y](ok.md) [z](https://example.org/#q) [`sleep`](../tests/ok.bats)\n",
 }
 

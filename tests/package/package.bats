@@ -21,7 +21,7 @@ setup_file() {
 }
 
 @test "install: modules lie in pawl/ beside the library, and the installed library finds them" {
-    for module in "$BUILD"/src/*/pawl-*.so; do
+    for module in "$BUILD"/src/backends/*/pawl-*.so; do
         [ -e "$module" ] || skip "this build has no modules"
         [ -f "$LIB/pawl/$(basename "$module")" ]
     done

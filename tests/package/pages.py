@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""pages.py PAGE: runs every console block of a page (README, docs/TUTORIAL.md) in one shell on a terminal and compares what it prints, numbers,
+"""pages.py PAGE: runs every console block of a page (README, docs/tutorial.md) in one shell on a terminal and compares what it prints, numbers,
 times and names of people and machines masked; then compiles and runs the C program. TAP, one case a block.
 
 Needs PATH with pawl in it, PAWL_TEST_REDIS (with-server redis) or PAWL_TEST_REDLOCK (the ports 7001 to 7005 of the page), BUILD and SOURCE

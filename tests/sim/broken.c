@@ -1,6 +1,6 @@
 /* broken.c: broken LAW RULE: the simulation of a core in which one rule is broken (broken.py): that law must be seen to
  * break. Other laws may break before. */
-#include "world.h"
+#include "tests/sim/world.h"
 #include <stdio.h>
 #include <string.h>
 

@@ -1,5 +1,5 @@
-#include "scheduler.h"
-#include "clock.h"
+#include "tests/sim/scheduler.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <poll.h>
 #include <stdlib.h>

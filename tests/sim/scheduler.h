@@ -3,9 +3,9 @@
  * The core under test runs unchanged: the linker hands its poll, eventfds and random numbers to this scheduler (--wrap,
  * see meson.build). Coroutines change places only where a thread would block: in a poll, or while a question travels.
  * So no mutex is ever found taken, and none has to be simulated. */
-#ifndef PAWL_SIM_SCHED_H
-#define PAWL_SIM_SCHED_H
-#include "virtual_clock.h"
+#ifndef PAWL_TESTS_SIM_SCHEDULER_H
+#define PAWL_TESTS_SIM_SCHEDULER_H
+#include "tests/lib/virtual_clock.h"
 #include <stdbool.h>
 #include <stdint.h>
 

@@ -1,6 +1,6 @@
 /* sim.c: many seeds of world.h. Says how many of them reached what is worth testing.
  * sim [SEED]: PAWL_TEST_SEED is the first seed; a SEED runs that one alone, and tells what happens in it. */
-#include "world.h"
+#include "tests/sim/world.h"
 #include <stdio.h>
 #include <stdlib.h>
 

@@ -6,7 +6,7 @@
  * Laws: RISES rightful grants strictly rise; ZOMBIE no zombie has a token as high as one that the guard accepted from
  * the side that replaced it; UNIQUE no token twice; BOUND no honest holder looks like a runaway to a guard whose
  * resource was idle (a day above its clock); HONEST the guard never calls an honest new holder stale. */
-#include "token.h"
+#include "base/token.h"
 #include <math.h>
 #include <stddef.h>
 #include <stdio.h>

@@ -1,11 +1,11 @@
-#include "world.h"
-#include "client.h"
-#include "clock.h"
-#include "fault.h"
-#include "leased.h"
-#include "mem/mem.h"
+#include "tests/sim/world.h"
+#include "core/client.h"
+#include "os/clock.h"
+#include "tests/lib/fault.h"
+#include "tests/lib/lease_backend.h"
+#include "backends/mem/mem.h"
 #include "pawl.h"
-#include "scheduler.h"
+#include "tests/sim/scheduler.h"
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -429,7 +429,7 @@ static bool excused(const char *about) {
 static bool see_record(const struct bk_record *record, void *data) {
     (void)data;
     if (excused(record->about)) return true;
-    if (world.leased && record->place) return true; /* leased.c leaves a place in the queue when its lease ends */
+    if (world.leased && record->place) return true; /* lease_backend.c leaves a place in the queue when its lease ends */
     if (record->place) broken(LAW_NOTHING_LEFT, "a waiter is left in the queue of %s", record->name);
     else if (record->left_ms > 450) /* an undo may end by time, which goes from when the question left */
         broken(LAW_NOTHING_LEFT, "%s is held by nobody for %lld ms more", record->name, (long long)record->left_ms);

@@ -1,7 +1,7 @@
 /* world.h: one seed: some clients of one service in virtual time, with clocks that run apart, a network that loses
  * things, and pauses; and what must hold all the while. */
-#ifndef PAWL_SIM_WORLD_H
-#define PAWL_SIM_WORLD_H
+#ifndef PAWL_TESTS_SIM_WORLD_H
+#define PAWL_TESTS_SIM_WORLD_H
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>

@@ -1,10 +1,10 @@
 /* listing.c: 10,000 locks are listed in under 2 s, whatever keeps them, and looking at them fails no lock. The best of
  * three tries counts; the limit is exact in benchmark mode only. */
-#include "clock.h"
-#include "measure.h"
+#include "os/clock.h"
+#include "lab/harness/measure.h"
 #include "pawl.h"
-#include "server.h"
-#include "timing.h"
+#include "lab/harness/server.h"
+#include "tests/lib/timing.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,7 +1,7 @@
 /* lab_history.c: the history checker finds each planted violation, and only it; clean histories stay clean. A judge
  * that never finds anything would make every contention test pass, so each test names exactly the faults that it
  * expects. */
-#include "history.h"
+#include "lab/history/history.h"
 #include <inttypes.h>
 #include <setjmp.h>
 #include <stdarg.h>

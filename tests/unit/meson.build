@@ -1,21 +1,23 @@
-# No root, no network, no server. The leaf helpers come with base_dep, what is inside the core with internal_dep.
+# No root, no network, no server. The leaf helpers come with base_dep, what is inside the core with
+# internal_dep.
 unit_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
 subdir('pawl')
 subdir('guard')
 
 unit_tests = {
-  'about': {},
+  'holder_info': {},
   'backoff': {},
-  'client': {'dependencies': internal_dep, 'sources': files('../lib/bound.c', '../lib/fault.c', '../lib/leased.c')},
+  'client': {'dependencies': internal_dep,
+      'sources': files('../lib/session_backend.c', '../lib/fault.c', '../lib/lease_backend.c')},
   'clock': {},
   'error': {'dependencies': internal_dep},
   'file_name': {'dependencies': internal_dep},
   'heap_map': {'dependencies': internal_dep},
-  'life': {'dependencies': internal_dep},
+  'validity': {'dependencies': internal_dep},
   'list': {},
   'loss': {'dependencies': internal_dep},
   'metrics': {'dependencies': internal_dep},
-  'module': {'dependencies': internal_dep},
+  'registry': {'dependencies': internal_dep},
   'percent': {},
   'process': {},
   'random': {},
@@ -25,9 +27,13 @@ unit_tests = {
   'utf8': {},
 }
 foreach name, needs : unit_tests
-  exe = executable('test_' + name, 'test_' + name + '.c', needs.get('sources', []), include_directories: test_inc, link_args: needs.get('link_args', []),
+  exe = executable('test_' + name, 'test_' + name + '.c', needs.get('sources', []),
+      include_directories: test_inc, link_args: needs.get('link_args', []),
                    dependencies: [needs.get('dependencies', base_dep), cmocka])
   test(name, exe, suite: 'unit', protocol: 'tap', env: unit_env, timeout: 30)
 endforeach
-test('lab_history', executable('lab_history', 'lab_history.c', dependencies: [history_json_dep, cmocka]),
-     suite: 'unit', protocol: 'tap', env: unit_env, timeout: 30)
+if get_option('lab')
+  test('lab_history', executable('lab_history', 'lab_history.c',
+      dependencies: [history_json_dep, cmocka]),
+       suite: 'unit', protocol: 'tap', env: unit_env, timeout: 30)
+endif

@@ -1,12 +1,12 @@
 /* The inside of the core where a service misbehaves at one certain moment, through tables of backends that are bent for
  * it.
  */
-#include "bound.h"
-#include "client.h"
-#include "clock.h"
-#include "fault.h"
-#include "leased.h"
-#include "random.h"
+#include "tests/lib/session_backend.h"
+#include "core/client.h"
+#include "os/clock.h"
+#include "tests/lib/fault.h"
+#include "tests/lib/lease_backend.h"
+#include "os/random.h"
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>

@@ -1,7 +1,7 @@
 /* Deadlines: no overflow, rounding up (a wait never ends early), and the three ways in which a wait ends. */
-#include "clock.h"
+#include "os/clock.h"
 #include "pawl.h"
-#include "timing.h"
+#include "tests/lib/timing.h"
 #include <errno.h>
 #include <limits.h>
 #include <poll.h>

@@ -1,6 +1,6 @@
 /* Error texts: bounded by what the caller has room for, errno kept, and copied between builds whose structs differ in
  * size. */
-#include "error.h"
+#include "base/error.h"
 #include "pawl_guard.h"
 #include <errno.h>
 #include <setjmp.h>

@@ -1,5 +1,5 @@
 /* Names of locks as names of files: none leaves the directory, none meets another, and all come back. */
-#include "file/name.h"
+#include "backends/file/name.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

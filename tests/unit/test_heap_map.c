@@ -1,7 +1,7 @@
 /* The two containers of the core against plain models of themselves. */
-#include "heap.h"
-#include "map.h"
-#include "random.h"
+#include "base/heap.h"
+#include "base/map.h"
+#include "os/random.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

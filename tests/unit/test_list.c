@@ -1,4 +1,4 @@
-#include "list.h"
+#include "base/list.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

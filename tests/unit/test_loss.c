@@ -1,7 +1,7 @@
 /* Once one call has learned that a lock is lost, every call and descriptor reports the loss.
  * The tests run the worker by hand and control the client's clock. */
-#include "client.h"
-#include "clock.h"
+#include "core/client.h"
+#include "os/clock.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <stdarg.h>

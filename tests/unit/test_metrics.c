@@ -1,5 +1,5 @@
 /* Counters by class: what is written is read back, classes are bounded, and the library counts what happens. */
-#include "metrics.h"
+#include "base/metrics.h"
 #include "pawl.h"
 #include <locale.h>
 #include <semaphore.h>

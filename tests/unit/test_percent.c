@@ -1,4 +1,4 @@
-#include "percent.h"
+#include "base/percent.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -1,6 +1,6 @@
 /* A forked child is another process, however it is asked. */
-#include "process.h"
-#include "random.h"
+#include "os/process.h"
+#include "os/random.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdbool.h>

@@ -1,5 +1,5 @@
 /* Owner values differ, also across fork; jitter keeps its bounds and reaches both of them. */
-#include "random.h"
+#include "os/random.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdbool.h>

@@ -1,7 +1,7 @@
 /* Names and connections that hang: getaddrinfo(3) is replaced (--wrap) by one that a test can hold up. */
-#include "clock.h"
-#include "resolve.h"
-#include "timing.h"
+#include "os/clock.h"
+#include "net/resolve.h"
+#include "tests/lib/timing.h"
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>

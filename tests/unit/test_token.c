@@ -1,5 +1,5 @@
 /* The token rule at its bounds: 2^53 is never passed, a clock that stands or runs back never lowers a token. */
-#include "token.h"
+#include "base/token.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -1,5 +1,5 @@
 /* URLs: every form of the table in README, what is refused and by which words, and that no text ever shows a secret. */
-#include "url.h"
+#include "base/url.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

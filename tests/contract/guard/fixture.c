@@ -1,5 +1,5 @@
-#include "fixture.h"
-#include "server.h"
+#include "tests/contract/guard/fixture.h"
+#include "lab/harness/server.h"
 #include <dirent.h>
 #include <limits.h>
 #include <setjmp.h>

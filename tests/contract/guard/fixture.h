@@ -1,7 +1,7 @@
 /* fixture.h: the set of resources that a test works on: a folder, or a prefix in a service of our own. */
-#ifndef TESTS_GUARD_FIXTURE_H
-#define TESTS_GUARD_FIXTURE_H
-#include "guard/guard.h"
+#ifndef PAWL_TESTS_CONTRACT_GUARD_FIXTURE_H
+#define PAWL_TESTS_CONTRACT_GUARD_FIXTURE_H
+#include "guard/store.h"
 #include <stdbool.h>
 
 extern const char *kind; /* dir, sqlite, redis, etcd */

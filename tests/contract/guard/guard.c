@@ -1,6 +1,6 @@
-/* What each kind of guard owes (docs/FENCING.md), through the public header: every answer, and that a refusal changes
+/* What each kind of guard owes (docs/concepts.md), through the public header: every answer, and that a refusal changes
  * nothing. */
-#include "fixture.h"
+#include "tests/contract/guard/fixture.h"
 #include <fcntl.h>
 #include <setjmp.h>
 #include <signal.h>

@@ -1,5 +1,5 @@
-#include "clock.h"
-#include "fixture.h"
+#include "os/clock.h"
+#include "tests/contract/guard/fixture.h"
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>

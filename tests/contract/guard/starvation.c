@@ -1,6 +1,6 @@
 /* A seal completes however often the old holder writes. */
-#include "fixture.h"
-#include "proxy.h"
+#include "tests/contract/guard/fixture.h"
+#include "lab/harness/proxy.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>

@@ -1,7 +1,7 @@
 /* flock.c: pawl and util-linux flock on the same file exclude each other, wait for each other, and share with each
  * other. */
-#include "clock.h"
-#include "parties.h"
+#include "os/clock.h"
+#include "tests/system/file/contenders.h"
 #include <fcntl.h>
 #include <poll.h>
 #include <setjmp.h>

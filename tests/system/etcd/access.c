@@ -1,5 +1,5 @@
 /* access.c: who may: TLS with client certificates, users and passwords, tokens that run out. */
-#include "common.h"
+#include "tests/system/etcd/common.h"
 #include <poll.h>
 #include <stdatomic.h>
 

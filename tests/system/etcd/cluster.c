@@ -1,5 +1,5 @@
 /* cluster.c: three members, some of them killed, stopped, cut off, or too few. */
-#include "common.h"
+#include "tests/system/etcd/common.h"
 #include <poll.h>
 
 static bool find_leader(void *data) {

@@ -1,4 +1,4 @@
-#include "common.h"
+#include "tests/system/etcd/common.h"
 #include <poll.h>
 
 struct server members[3];

@@ -1,11 +1,11 @@
 /* common.h: what the tests of etcd share: servers, clients, etcdctl. */
-#ifndef TESTS_ETCD_COMMON_H
-#define TESTS_ETCD_COMMON_H
-#include "clock.h"
+#ifndef PAWL_TESTS_SYSTEM_ETCD_COMMON_H
+#define PAWL_TESTS_SYSTEM_ETCD_COMMON_H
+#include "os/clock.h"
 #include "pawl.h"
-#include "proxy.h"
-#include "server.h"
-#include "timing.h"
+#include "lab/harness/proxy.h"
+#include "lab/harness/server.h"
+#include "tests/lib/timing.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>

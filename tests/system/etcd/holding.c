@@ -1,6 +1,6 @@
 /* holding.c: one member: what is held is kept, its loss is noticed, and nothing is left behind. */
-#include "common.h"
-#include "ran.h"
+#include "tests/system/etcd/common.h"
+#include "tests/lib/active_clock.h"
 #include <poll.h>
 
 #define SHORT_MS 6000

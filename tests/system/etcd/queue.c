@@ -1,6 +1,6 @@
 /* queue.c: the line of waiters: with etcdctl and etcd's own lock service in it, long, and next to other names. */
-#include "common.h"
-#include "ran.h"
+#include "tests/system/etcd/common.h"
+#include "tests/lib/active_clock.h"
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>

@@ -1,5 +1,5 @@
 /* restore.c: what happens to the store: emptied, restored from a snapshot, compacted, full. */
-#include "common.h"
+#include "tests/system/etcd/common.h"
 #include <poll.h>
 
 #define HELD_MS 18000 /* a lease must outlast a restore */

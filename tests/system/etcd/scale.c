@@ -1,7 +1,7 @@
 /* scale.c: thousands of locks in one process: one lease, two connections, a keepalive every third of the ttl, less than
  * a kilobyte each, none lost, and each of them watched in its turn. */
-#include "clock.h"
-#include "common.h"
+#include "os/clock.h"
+#include "tests/system/etcd/common.h"
 #include <poll.h>
 #include <sys/stat.h>
 

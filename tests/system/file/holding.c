@@ -1,8 +1,8 @@
 /* holding.c: who holds what: copies of descriptors in other processes, dead holders, files that are removed or replaced
  * meanwhile, users who share a directory, and what who is told. */
-#include "clock.h"
-#include "file/counter.h"
-#include "parties.h"
+#include "os/clock.h"
+#include "backends/file/token.h"
+#include "tests/system/file/contenders.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <grp.h>

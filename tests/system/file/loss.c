@@ -1,5 +1,5 @@
 /* loss.c: a holder learns that its lock file is gone without having to verify or release. */
-#include "parties.h"
+#include "tests/system/file/contenders.h"
 #include "pawl.h"
 #include <poll.h>
 #include <setjmp.h>

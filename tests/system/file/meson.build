@@ -1,8 +1,10 @@
 # file: in one process, against power cuts and restores, and with many.
-file_parties = static_library('file_parties', 'parties.c', dependencies: internal_dep)
-file_parties_inc = include_directories('.')
-foreach name : ['holding', 'loss', 'refusals', 'speed', 'tokens', 'waiting']
-  exe = executable('file_' + name, name + '.c', link_with: file_parties, dependencies: [internal_dep, ran_dep, cmocka])
-  test('file_' + name, exe, suite: 'system', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 120,
-       kwargs: name in ['holding', 'refusals', 'speed'] ? run_alone : {})
+file_contenders = static_library('file_contenders', 'contenders.c', dependencies: internal_dep)
+file_contenders_inc = include_directories('.')
+foreach name : ['holding', 'loss', 'errors', 'speed', 'tokens', 'waiting']
+  exe = executable('file_' + name, name + '.c', link_with: file_contenders,
+      dependencies: [internal_dep, test_support_dep, cmocka])
+  test('file_' + name, exe, suite: 'system', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'],
+      timeout: 120,
+       kwargs: name in ['holding', 'errors', 'speed'] ? run_alone : {})
 endforeach

@@ -1,9 +1,9 @@
 /* speed.c: an uncontended acquire and release reaches a quarter of open + flock + close, or more, through the backend
  * and through pawl.h: the median ratio of three tries, in one thread, both in the same directory, by turns. What a
  * system call costs beside the rest differs from machine to machine: this runs in benchmark mode only. */
-#include "clock.h"
-#include "parties.h"
-#include "timing.h"
+#include "os/clock.h"
+#include "tests/system/file/contenders.h"
+#include "tests/lib/timing.h"
 #include <fcntl.h>
 #include <setjmp.h>
 #include <stdarg.h>

@@ -3,10 +3,10 @@
  * Power cuts: counter_io is replaced by a layer that knows what the disk has. At a cut the file becomes what the disk
  * may have at that time: any state from the last sync on, since the kernel writes pages back when it likes. That the
  * layer finds a missing sync is a test of its own. */
-#include "clock.h"
-#include "file/counter.h"
-#include "parties.h"
-#include "token.h"
+#include "os/clock.h"
+#include "backends/file/token.h"
+#include "tests/system/file/contenders.h"
+#include "base/token.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <setjmp.h>

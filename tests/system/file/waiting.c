@@ -1,8 +1,8 @@
 /* waiting.c: many processes that want one lock; waiters that give up in the very moment of the grant, or die; readers
  * and writers. PAWL_TEST_FULL: 20 s of contention, and compared with processes that wait by inotify. */
-#include "clock.h"
-#include "parties.h"
-#include "random.h"
+#include "os/clock.h"
+#include "tests/system/file/contenders.h"
+#include "os/random.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -25,7 +25,7 @@
 
 #include <cmocka.h>
 
-#include "timing.h"
+#include "tests/lib/timing.h"
 
 enum { PROCESSES = 200, GAPS = 100000 };
 

@@ -1,6 +1,6 @@
 /* What a guard costs: a put, against the same durable write without a guard, interleaved in one run. The bar is the
  * median ratio of three tries: 1.3. Regime: one writer, 100 bytes, one resource, the handle stays open. */
-#include "clock.h"
+#include "os/clock.h"
 #include "pawl_guard.h"
 #include <fcntl.h>
 #include <setjmp.h>

@@ -5,9 +5,9 @@
  * protected table, 8 writers on different rows: 0.35 of the throughput without in memory, 0.45 with fsync
  *
  * The bars are for a quiet machine, or one that is told so: chrt -f 10. Only with PAWL_TEST_BENCH=1. */
-#include "clock.h"
+#include "os/clock.h"
 #include "pawl_postgres.h"
-#include "server.h"
+#include "lab/harness/server.h"
 #include <hiredis/hiredis.h>
 #include <libpq-fe.h>
 #include <pthread.h>

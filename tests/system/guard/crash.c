@@ -9,8 +9,8 @@
  * Each writer notes in shared memory what it tries before, and what was accepted after each step, so the killed ones
  * are known too. Default: 50 writers, 2 rounds; PAWL_TEST_FULL=1: 20 rounds. */
 #include "pawl_guard.h"
-#include "powercut.h"
-#include "server.h"
+#include "tests/lib/powercut.h"
+#include "lab/harness/server.h"
 #include <fcntl.h>
 #include <poll.h>
 #include <setjmp.h>

@@ -1,8 +1,8 @@
 /* A guard with default settings after everything that may happen to the numbers: promotions of PostgreSQL, failovers of
  * Redis, a year in which nobody wrote. The honest writer is accepted; an old primary that lives on is refused. */
 #include "pawl_guard.h"
-#include "server.h"
-#include "skew.h"
+#include "lab/harness/server.h"
+#include "lab/harness/skew.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>

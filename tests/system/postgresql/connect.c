@@ -1,6 +1,6 @@
 /* connect.c: what a connection is refused for, what it is given by the URL, by files and by the settings of the role,
  * and what others see of it. */
-#include "holding.h"
+#include "tests/system/postgresql/holding.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

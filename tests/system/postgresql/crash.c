@@ -1,9 +1,9 @@
 /* crash.c: what becomes of the numbers when a server loses the last of what it wrote, all it wrote since a copy, or the
  * lead: tokens rise over it. */
-#include "clock.h"
+#include "os/clock.h"
 #include "pawl.h"
-#include "server.h"
-#include "sql.h"
+#include "lab/harness/server.h"
+#include "tests/system/postgresql/sql.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>

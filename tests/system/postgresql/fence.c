@@ -1,5 +1,5 @@
 /* fence.c: after a seal, no earlier holder writes anything under that lock. */
-#include "fenced.h"
+#include "tests/system/postgresql/fenced.h"
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>

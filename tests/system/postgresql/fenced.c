@@ -1,4 +1,4 @@
-#include "fenced.h"
+#include "tests/system/postgresql/fenced.h"
 
 PGconn *admin, *writer;
 pawl_error seal_error;

@@ -1,8 +1,8 @@
 /* fenced.h: the fixture of fence.c and protect.c. */
-#ifndef TESTS_POSTGRESQL_FENCED_H
-#define TESTS_POSTGRESQL_FENCED_H
+#ifndef PAWL_TESTS_SYSTEM_POSTGRESQL_FENCED_H
+#define PAWL_TESTS_SYSTEM_POSTGRESQL_FENCED_H
 #include "pawl_guard.h"
-#include "sql.h"
+#include "tests/system/postgresql/sql.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -1,8 +1,8 @@
 /* guard.c: pawl.guard, protected tables, and pawl_postgres.h's guards, on a real server. */
-#include "clock.h"
+#include "os/clock.h"
 #include "pawl_postgres.h"
-#include "server.h"
-#include "sql.h"
+#include "lab/harness/server.h"
+#include "tests/system/postgresql/sql.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,4 +1,4 @@
-#include "holding.h"
+#include "tests/system/postgresql/holding.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <stdarg.h>

@@ -1,11 +1,11 @@
 /* holding.h: what the tests of session scope share: clients, locks, and one server with pawl installed for the program.
  */
-#ifndef TESTS_POSTGRESQL_HOLDING_H
-#define TESTS_POSTGRESQL_HOLDING_H
-#include "clock.h"
+#ifndef PAWL_TESTS_SYSTEM_POSTGRESQL_HOLDING_H
+#define PAWL_TESTS_SYSTEM_POSTGRESQL_HOLDING_H
+#include "os/clock.h"
 #include "pawl.h"
-#include "server.h"
-#include "sql.h"
+#include "lab/harness/server.h"
+#include "tests/system/postgresql/sql.h"
 #include <stdbool.h>
 #include <stdint.h>
 

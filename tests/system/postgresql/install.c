@@ -1,11 +1,11 @@
 /* install.c: `pawl init`: again, twice at once, over an older layout and under a newer one; and that whoever uses locks
  * needs no right to change them. */
-#include "clock.h"
+#include "os/clock.h"
 #include "pawl.h"
 #include "pawl_postgres.h"
-#include "ran.h"
-#include "server.h"
-#include "sql.h"
+#include "tests/lib/active_clock.h"
+#include "lab/harness/server.h"
+#include "tests/system/postgresql/sql.h"
 #include <pthread.h>
 #include <setjmp.h>
 #include <signal.h>

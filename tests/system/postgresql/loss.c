@@ -1,9 +1,9 @@
 /* loss.c: connections that break, hosts that vanish, networks that fall silent, clocks that step: a loss is told, at
  * once or within the ttl, before or as soon as anybody else can have the lock; and nothing else is taken for a loss. */
-#include "holding.h"
-#include "proxy.h"
-#include "ran.h"
-#include "skew.h"
+#include "tests/system/postgresql/holding.h"
+#include "lab/harness/proxy.h"
+#include "tests/lib/active_clock.h"
+#include "lab/harness/skew.h"
 #include <arpa/inet.h>
 #include <dirent.h>
 #include <linux/filter.h>

@@ -2,8 +2,8 @@
  * in databases of any encoding; and whatever the environment says to libpq. */
 #include "pawl.h"
 #include "pawl_postgres.h"
-#include "server.h"
-#include "sql.h"
+#include "lab/harness/server.h"
+#include "tests/system/postgresql/sql.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <stdarg.h>

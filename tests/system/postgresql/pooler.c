@@ -1,6 +1,6 @@
 /* pooler.c: pawl leaves PgBouncer's server connections as it found them, in every pool mode. */
 #include "pawl_postgres.h"
-#include "sql.h"
+#include "tests/system/postgresql/sql.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -1,11 +1,11 @@
 /* postgresql.c: advisory locks on real servers: what is refused, what is lost and how soon, and that tokens rise over a
  * restart and over the promotion of a standby that had missed the last of them. */
-#include "clock.h"
+#include "os/clock.h"
 #include "pawl.h"
-#include "ran.h"
-#include "server.h"
-#include "sql.h"
-#include "timing.h"
+#include "tests/lib/active_clock.h"
+#include "lab/harness/server.h"
+#include "tests/system/postgresql/sql.h"
+#include "tests/lib/timing.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>

@@ -1,5 +1,5 @@
 /* protect.c: protected tables keep their marks, and their writers gain no other access. */
-#include "fenced.h"
+#include "tests/system/postgresql/fenced.h"
 #include <stdio.h>
 #include <stdlib.h>
 

@@ -1,7 +1,7 @@
 /* queue.c: waiters: what they leave behind when they are killed, and what they do not stand in the way of. */
-#include "holding.h"
-#include "ran.h"
-#include "timing.h"
+#include "tests/system/postgresql/holding.h"
+#include "tests/lib/active_clock.h"
+#include "tests/lib/timing.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>

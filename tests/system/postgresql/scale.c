@@ -1,7 +1,7 @@
 /* scale.c: many locks, many waiters, and servers that have no room left: what is refused says what to do, and costs
  * nobody else anything. */
-#include "holding.h"
-#include "timing.h"
+#include "tests/system/postgresql/holding.h"
+#include "tests/lib/timing.h"
 #include <poll.h>
 #include <pthread.h>
 #include <setjmp.h>

@@ -1,4 +1,4 @@
-#include "sql.h"
+#include "tests/system/postgresql/sql.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

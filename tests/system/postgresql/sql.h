@@ -1,8 +1,8 @@
 /* sql.h: SQL beside the code under test, on connections of the test's own. */
-#ifndef TESTS_POSTGRESQL_SQL_H
-#define TESTS_POSTGRESQL_SQL_H
+#ifndef PAWL_TESTS_SYSTEM_POSTGRESQL_SQL_H
+#define PAWL_TESTS_SYSTEM_POSTGRESQL_SQL_H
 #include "pawl.h"
-#include "server.h"
+#include "lab/harness/server.h"
 #include <libpq-fe.h>
 #include <stdint.h>
 

@@ -1,10 +1,10 @@
 /* tokens.c: how a number is drawn: after the lock, once, on disk before it is used, at no cost on an idle server; and
  * how a server that was started anew is admitted without keeping anybody waiting. */
-#include "clock.h"
+#include "os/clock.h"
 #include "pawl.h"
-#include "postgresql/postgresql.h"
-#include "server.h"
-#include "sql.h"
+#include "backends/postgresql/postgresql.h"
+#include "lab/harness/server.h"
+#include "tests/system/postgresql/sql.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>

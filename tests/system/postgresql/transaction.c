@@ -1,11 +1,11 @@
 /* transaction.c: locks that end with the caller's transaction, in SQL and through pawl_postgres.h, also behind
  * PgBouncer; and what is refused because the lock would be worth nothing. */
-#include "clock.h"
+#include "os/clock.h"
 #include "pawl.h"
 #include "pawl_postgres.h"
-#include "server.h"
-#include "sql.h"
-#include "timing.h"
+#include "lab/harness/server.h"
+#include "tests/system/postgresql/sql.h"
+#include "tests/lib/timing.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>

@@ -1,7 +1,7 @@
 /* redis_access.c: every way to a Redis that a URL can name (TLS, sockets, users, databases, several addresses), and the
  * rights that are needed there: the documented line suffices, and one right less is said. */
-#include "certificates.h"
-#include "probe.h"
+#include "tests/lib/certificates.h"
+#include "tests/system/redis/probe.h"
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>

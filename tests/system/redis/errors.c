@@ -1,6 +1,6 @@
 /* redis_errors.c: each way in which a Redis refuses, brought about on a real server: what take, renew and release
  * conclude from it, and that the text says which it was. */
-#include "probe.h"
+#include "tests/system/redis/probe.h"
 #include <netinet/in.h>
 #include <pthread.h>
 #include <signal.h>

@@ -1,8 +1,10 @@
-# Redis: a real server for each test; see probe.h and crowd.h.
+# Redis: a real server for each test; see probe.h and contenders.h.
 if 'redis' in get_option('backends')
-  foreach name, timeout : {'access': 180, 'errors': 180, 'network': 300, 'queue': 300, 'sentinel': 360, 'tokens': 180}
-    exe = executable('redis_' + name, name + '.c', 'probe.c', 'crowd.c',
-        dependencies: [libpawl_dep, server_dep, ran_dep, cmocka, dl], c_args: '-DREDIS_MODULE="' + redis_module.full_path() + '"')
+  foreach name, timeout : {'access': 180, 'errors': 180, 'network': 300, 'queue': 300,
+      'sentinel': 360, 'tokens': 180}
+    exe = executable('redis_' + name, name + '.c', 'probe.c', 'contenders.c',
+        dependencies: [libpawl_dep, server_dep, test_support_dep, cmocka, dl],
+        c_args: '-DREDIS_MODULE="' + redis_module.full_path() + '"')
     test('redis-' + name, exe, depends: redis_module, suite: 'system', protocol: 'tap',
          env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: timeout, priority: 1)
   endforeach

@@ -1,11 +1,11 @@
 /* network.c: replies that never come, hosts that fall silent, connections that break, clocks that step: no false
  * "held", no false "lost", and no call that takes longer than it was given. */
-#include "clock.h"
-#include "proxy.h"
-#include "ran.h"
-#include "server.h"
-#include "skew.h"
-#include "timing.h"
+#include "os/clock.h"
+#include "lab/harness/proxy.h"
+#include "tests/lib/active_clock.h"
+#include "lab/harness/server.h"
+#include "lab/harness/skew.h"
+#include "tests/lib/timing.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>

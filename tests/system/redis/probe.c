@@ -1,7 +1,7 @@
-#include "probe.h"
-#include "clock.h"
+#include "tests/system/redis/probe.h"
+#include "os/clock.h"
 #include "module.h"
-#include "random.h"
+#include "os/random.h"
 #include <dlfcn.h>
 #include <stdio.h>
 #include <string.h>

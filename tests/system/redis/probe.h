@@ -1,9 +1,9 @@
 /* probe.h: one holder that drives the Redis backend directly, so that a test sees each answer as the core would.
  */
-#ifndef TESTS_PROBE_H
-#define TESTS_PROBE_H
+#ifndef PAWL_TESTS_SYSTEM_REDIS_PROBE_H
+#define PAWL_TESTS_SYSTEM_REDIS_PROBE_H
 #include "backend.h"
-#include "server.h"
+#include "lab/harness/server.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

@@ -1,11 +1,11 @@
 /* queue.c: who waits is served in order, is told instead of asking, and nothing that dies or vanishes stops the others.
  */
-#include "clock.h"
-#include "crowd.h"
-#include "ran.h"
-#include "random.h"
-#include "server.h"
-#include "timing.h"
+#include "os/clock.h"
+#include "tests/system/redis/contenders.h"
+#include "tests/lib/active_clock.h"
+#include "os/random.h"
+#include "lab/harness/server.h"
+#include "tests/lib/timing.h"
 #include <poll.h>
 #include <pthread.h>
 #include <setjmp.h>

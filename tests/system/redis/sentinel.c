@@ -1,11 +1,11 @@
 /* sentinel.c: one primary, two replicas, three sentinels: locks through failovers, planned and not, with the old
  * primary alive, and the texts when something is wrong with the sentinels. */
-#include "clock.h"
-#include "crowd.h"
-#include "proxy.h"
-#include "ran.h"
-#include "server.h"
-#include "timing.h"
+#include "os/clock.h"
+#include "tests/system/redis/contenders.h"
+#include "lab/harness/proxy.h"
+#include "tests/lib/active_clock.h"
+#include "lab/harness/server.h"
+#include "tests/lib/timing.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>

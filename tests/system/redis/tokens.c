@@ -1,10 +1,10 @@
 /* tokens.c: whatever happens to the data of a Redis, the tokens rise; and where nothing happened, they do not leap. */
-#include "clock.h"
-#include "probe.h"
-#include "proxy.h"
-#include "skew.h"
-#include "token.h"
-#include "timing.h"
+#include "os/clock.h"
+#include "tests/system/redis/probe.h"
+#include "lab/harness/proxy.h"
+#include "lab/harness/skew.h"
+#include "base/token.h"
+#include "tests/lib/timing.h"
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -5,11 +5,11 @@
  * the holder. With a module whose seal does nothing (unsealed), or whose emptied instances vote at once (hasty), it has
  * to find something. */
 #include "backend.h"
-#include "clock.h"
+#include "os/clock.h"
 #include "module.h"
-#include "proxy.h"
-#include "random.h"
-#include "server.h"
+#include "lab/harness/proxy.h"
+#include "os/random.h"
+#include "lab/harness/server.h"
 #include <dlfcn.h>
 #include <poll.h>
 #include <pthread.h>

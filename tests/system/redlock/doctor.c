@@ -1,9 +1,9 @@
 /* doctor.c: each fault that is planted at an instance is found under its id, at that instance, and nothing else is. */
-#include "clock.h"
-#include "ran.h"
-#include "skew.h"
-#include "three.h"
-#include "timing.h"
+#include "os/clock.h"
+#include "tests/lib/active_clock.h"
+#include "lab/harness/skew.h"
+#include "tests/system/redlock/cluster.h"
+#include "tests/lib/timing.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>

@@ -1,8 +1,8 @@
 /* faults.c: instances that are down, hung, empty, too few or of the wrong kind, and what is said about it. */
-#include "clock.h"
-#include "ran.h"
-#include "three.h"
-#include "timing.h"
+#include "os/clock.h"
+#include "tests/lib/active_clock.h"
+#include "tests/system/redlock/cluster.h"
+#include "tests/lib/timing.h"
 #include <poll.h>
 #include <pthread.h>
 #include <setjmp.h>
@@ -459,7 +459,7 @@ static void test_released_and_no_word_of_it(void **state) {
     pawl_close(a);
 }
 
-/* The rights that docs/redlock.md names are enough: first start, waiting, handing over, looking, seeding. */
+/* The rights that docs/backends/redlock.md names are enough: first start, waiting, handing over, looking, seeding. */
 static void test_rights(void **state) {
     (void)state;
     static const char rights[] = "ACL SETUSER app on >secret ~pawl:* &pawl:* +info +evalsha +eval +time +get +mget "

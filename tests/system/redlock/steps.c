@@ -1,6 +1,6 @@
-#include "steps.h"
-#include "clock.h"
-#include "redis/script.h"
+#include "tests/system/redlock/steps.h"
+#include "os/clock.h"
+#include "net/resp/script.h"
 #include <hiredis/hiredis.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -12,7 +12,7 @@
 
 #include <cmocka.h>
 
-extern const struct script script_lock, script_seal, script_seed;
+extern const struct script script_acquire, script_commit, script_recover;
 
 #define FLOOR INT64_C(1000000000000000)
 #define KEYS "s:a", "s:%c:a", "s:%r", "s:%l:a", "s:%t:a"
@@ -55,7 +55,7 @@ int64_t lock_at(int i, char owner, int64_t hint) {
     char value[80], ttl[24], at[24];
     const char *words[] = {
         "5", KEYS, value_of(owner, value), number(steps_ttl, ttl), number(hint ? FLOOR + hint : 0, at), steps_epoch};
-    redisReply *r = eval(i, &script_lock, sizeof words / sizeof *words, words);
+    redisReply *r = eval(i, &script_acquire, sizeof words / sizeof *words, words);
     int64_t n = steps_said == 'G' ? strtoll(r->str + 1, NULL, 10) - FLOOR : steps_said == 'B' ? BUSY : ABSTAINS;
     freeReplyObject(r);
     return n;
@@ -66,7 +66,7 @@ static bool seal_in(int i, char owner, int64_t m, const char *epoch) {
     const char *words[] = {
         "3", "s:%r", "s:a", "s:%c:a", epoch, value_of(owner, value), number(steps_ttl, ttl), number(FLOOR + m, most)};
     value[48] = 0;
-    redisReply *r = eval(i, &script_seal, sizeof words / sizeof *words, words);
+    redisReply *r = eval(i, &script_commit, sizeof words / sizeof *words, words);
     bool sealed = steps_said == 'S' && strcmp(r->str, "S1") == 0;
     freeReplyObject(r);
     return sealed;
@@ -106,8 +106,8 @@ bool seed_at(int i, const char *what, const char *epoch, const char *mark, int64
                            mark ? mark : "",
                            number(FLOOR + floor, least),
                            number(steps_longest, longest)};
-    redisReply *r = eval(i, &script_seed, sizeof words / sizeof *words, words);
-    if (r->type != REDIS_REPLY_ARRAY) fail_msg("seed.lua: %s", r->str);
+    redisReply *r = eval(i, &script_recover, sizeof words / sizeof *words, words);
+    if (r->type != REDIS_REPLY_ARRAY) fail_msg("recover.lua: %s", r->str);
     bool done = r->element[0]->integer == 1;
     steps_floor = strtoll(r->element[1]->str, NULL, 10) - FLOOR;
     if (r->element[1]->len > 175) steps_longest = strtoll(r->element[1]->str + 167, NULL, 10);

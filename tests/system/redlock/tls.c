@@ -1,10 +1,10 @@
 /* tls.c: redlocks: with real certificates: who is accepted, who is not, and that one instance which never finishes its
  * handshake holds nobody up. */
-#include "certificates.h"
-#include "clock.h"
-#include "ran.h"
-#include "three.h"
-#include "timing.h"
+#include "tests/lib/certificates.h"
+#include "os/clock.h"
+#include "tests/lib/active_clock.h"
+#include "tests/system/redlock/cluster.h"
+#include "tests/lib/timing.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>

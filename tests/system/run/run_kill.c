@@ -3,11 +3,11 @@
  *
  *     run_kill [BACKEND]   PAWL_BIN and RUN_WORKER name the programs; PAWL_TEST_FULL=1: more rounds of each kind
  */
-#include "clock.h"
+#include "os/clock.h"
 #include "pawl.h"
-#include "ran.h"
-#include "run_worker.h"
-#include "server.h"
+#include "tests/lib/active_clock.h"
+#include "tests/system/run/run_worker.h"
+#include "lab/harness/server.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/filter.h>

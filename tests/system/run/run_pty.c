@@ -2,8 +2,8 @@
  * with the very same expectations.
  *
  * PAWL_BIN and RUN_EDITOR name the programs. */
-#include "server.h"
-#include "terminal.h"
+#include "lab/harness/server.h"
+#include "tests/system/run/terminal.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>

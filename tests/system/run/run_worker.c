@@ -5,7 +5,7 @@
  *
  * A record is one write to a file opened for appending, so the order in the file is the order of the acts, whatever the
  * clocks say. */
-#include "run_worker.h"
+#include "tests/system/run/run_worker.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <signal.h>

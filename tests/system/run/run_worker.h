@@ -1,6 +1,6 @@
 /* run_worker.h: the records of run_worker. */
-#ifndef TESTS_RUN_WORKER_H
-#define TESTS_RUN_WORKER_H
+#ifndef PAWL_TESTS_SYSTEM_RUN_RUN_WORKER_H
+#define PAWL_TESTS_SYSTEM_RUN_RUN_WORKER_H
 #include <stdint.h>
 
 enum { ACT_LEADER, ACT_SESSION, ACT_ORPHAN, ACT_HOPPER, ACT_NEXT, ACTS };

@@ -1,5 +1,5 @@
-#include "terminal.h"
-#include "clock.h"
+#include "tests/system/run/terminal.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <poll.h>
 #include <pty.h>

@@ -1,8 +1,8 @@
 /* terminal.h: an interactive bash on a pseudo terminal, driven like a person: type, and wait for text. Nothing here
  * sleeps.
  */
-#ifndef TESTS_TERMINAL_H
-#define TESTS_TERMINAL_H
+#ifndef PAWL_TESTS_SYSTEM_RUN_TERMINAL_H
+#define PAWL_TESTS_SYSTEM_RUN_TERMINAL_H
 #include <stdbool.h>
 #include <stddef.h>
 #include <sys/types.h>

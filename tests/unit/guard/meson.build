@@ -1,2 +1,3 @@
-test('guard_judge', executable('guard_judge', 'judge.c', dependencies: [internal_dep, cmocka]), suite: 'unit',
+test('guard_rule', executable('guard_rule', 'rule.c', dependencies: [internal_dep, cmocka]),
+    suite: 'unit',
      protocol: 'tap', env: unit_env, timeout: 30)

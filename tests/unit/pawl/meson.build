@@ -1,5 +1,6 @@
 # Modules for test_module, in the place where it looks for them: pawl/ beside itself.
 foreach name, kind : {'fake': '1', 'old': '2', 'bare': '3'}
-  shared_module('pawl-' + name, 'fake.c', name_prefix: '', c_args: '-DKIND=' + kind, dependencies: base_dep)
+  shared_module('pawl-' + name, 'fake.c', name_prefix: '', c_args: '-DKIND=' + kind,
+      dependencies: base_dep)
 endforeach
 import('fs').copyfile('meson.build', 'pawl-broken.so')

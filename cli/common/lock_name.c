@@ -1,0 +1,86 @@
+/* lock_name.c: see lock_name.h. */
+#include "cli/common/lock_name.h"
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/sysmacros.h>
+#include <unistd.h>
+
+bool lock_name_is_file(const struct common *common, const char *name) {
+    return strcmp(common->url, "file:") == 0 && fs_is_path(name);
+}
+
+const char *lock_name_canonical(const struct common *common, const char *name,
+                                char buffer[PATH_MAX]) {
+    return lock_name_is_file(common, name) && fs_resolve(name, buffer) ? buffer : name;
+}
+
+static bool has_lock_suffix(const char *name) {
+    const char *suffix = strrchr(name, '.');
+    if (!suffix) return false;
+    return strcmp(suffix, ".lock") == 0 || strcmp(suffix, ".lck") == 0 ||
+           strcmp(suffix, ".pid") == 0;
+}
+
+/* Reads the kernel's table, because a trial lock could make another job's `flock -n` fail. */
+static bool is_flocked(const struct stat *file) {
+    char id[64], line[256];
+    bool found = false;
+    FILE *locks = fopen("/proc/locks", "re");
+    if (!locks) return false;
+
+    snprintf(id, sizeof id, " %02x:%02x:%llu ", major(file->st_dev), minor(file->st_dev),
+             (unsigned long long)file->st_ino);
+    while (!found && fgets(line, sizeof line, locks))
+        found = strstr(line, "FLOCK") && strstr(line, id);
+    fclose(locks);
+    return found;
+}
+
+/* Whether `name` starts with a directory that exists, other than the root directory. */
+static bool has_existing_directory(const char *name) {
+    char parent[PATH_MAX];
+    struct stat status;
+    return strchr(name, '/') && fs_parent(name, parent, &status) && S_ISDIR(status.st_mode) &&
+           strcmp(parent, "/") != 0;
+}
+
+/* That a file exists is not enough: `pawl run backup ./backup` must keep working. */
+static bool looks_like_lock_file(const char *name) {
+    struct stat file;
+    if (stat(name, &file) != 0) return has_lock_suffix(name) && has_existing_directory(name);
+
+    bool is_dots = strcmp(name, ".") == 0 || strcmp(name, "..") == 0;
+    if (is_dots || name[strlen(name) - 1] == '/') return true;
+
+    bool empty = S_ISREG(file.st_mode) && file.st_size == 0;
+    return has_lock_suffix(name) || (empty && strcasestr(name, "lock")) || is_flocked(&file);
+}
+
+static int check_default_url(const char *name) {
+    if (fs_is_path(name) || !looks_like_lock_file(name)) return 0;
+
+    char *url = shown_url("file:");
+    complain(EXIT_FAILED, name,
+             "ambiguous name: write ./%s to lock that file as flock(1) does, or add -u %s for a "
+             "named lock",
+             name, url ? url : "file:DIR");
+    free(url);
+    return EXIT_FAILED;
+}
+
+int lock_name_check(const struct common *common, const char *name) {
+    if (strcmp(common->url, "file:") == 0) return check_default_url(name);
+    if (!fs_is_path(name)) return 0;
+
+    /* A server that is named on the same command line leaves no doubt. */
+    bool server = strncmp(common->url, "file:", 5) != 0;
+    if (server && common->url_is_explicit) return 0;
+    if (!has_existing_directory(name) && access(name, F_OK) != 0) return 0;
+
+    return complain(EXIT_FAILED, name,
+                    "the URL from %s would make this path a plain name, which does not lock the "
+                    "file: write -u file: %s to lock the file, or %s",
+                    common->from, name,
+                    server ? "name the server with -u" : "use a name that is not a path");
+}

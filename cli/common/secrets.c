@@ -1,0 +1,73 @@
+#include "cli/common/secrets.h"
+#include "base/list.h"
+#include "base/redact.h"
+#include <stdint.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+/* Entries live until the process exits. */
+struct secret {
+    LIST_LINK(secret) link;
+    const char *redacted;
+    char original[];
+};
+
+static LIST_OF(secret) secrets;
+
+/* Saves `text` as the original of `redacted`, then overwrites it. */
+static bool save_and_overwrite(char *text, const char *redacted) {
+    size_t length = strlen(text);
+    struct secret *secret = malloc(sizeof *secret + length + 1);
+    if (!secret) return false;
+
+    memcpy(secret->original, text, length + 1);
+    secret->redacted = redacted;
+    list_prepend(&secrets, secret, link);
+
+    memset(text, 0, length);
+    memcpy(text, redacted, strnlen(redacted, length));
+    return true;
+}
+
+static bool hide_environment(void) {
+    char *url = getenv("PAWL_URL");
+    if (!url) return true;
+
+    char *redacted = redact_url(url);
+    bool ok = redacted != NULL;
+
+    /* The variable stays set. Otherwise a nested pawl would silently use another service. */
+    if (ok && strcmp(redacted, url) != 0)
+        ok = setenv("PAWL_URL", redacted, 1) == 0 && save_and_overwrite(url, getenv("PAWL_URL"));
+    free(redacted);
+    return ok;
+}
+
+bool secrets_hide(int argc, char **argv) {
+    for (int i = 1; i < argc; i++) {
+        if (!redact_finds_secret(argv[i])) continue;
+
+        char *original = argv[i];
+        argv[i] = redact_text(original);
+        if (!argv[i] || !save_and_overwrite(original, argv[i])) return false;
+    }
+    return hide_environment();
+}
+
+const char *secrets_reveal(const char *text) {
+    list_for_each(secret, &secrets, link) {
+        /* A prefix such as "--url=" is the same in both versions. */
+        size_t offset = (uintptr_t)text - (uintptr_t)secret->redacted;
+        if (offset < strlen(secret->redacted) && !strncmp(secret->redacted, secret->original, offset))
+            return secret->original + offset;
+    }
+    return text;
+}
+
+bool secrets_hidden_in(const char *text) { return secrets_reveal(text) != text; }
+
+void secrets_execvp(char **command) {
+    for (char **word = command; *word; word++) *word = (char *)secrets_reveal(*word);
+    execvp(command[0], command);
+}

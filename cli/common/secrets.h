@@ -1,0 +1,23 @@
+/* secrets.h: removes secrets from the arguments and from PAWL_URL before anything else runs.
+ *
+ * The rest of the program sees only redacted text. It therefore cannot leak a password into a
+ * message, a file, a server or a child's environment, wherever the user put the URL. Code that
+ * opens a connection or starts a command asks for the original. */
+#ifndef PAWL_CLI_COMMON_SECRETS_H
+#define PAWL_CLI_COMMON_SECRETS_H
+#include <stdbool.h>
+
+/* Replaces arguments and PAWL_URL with redacted copies, and overwrites the memory that ps reads.
+ * Call it first in main. Returns false if memory is exhausted. */
+bool secrets_hide(int argc, char **argv);
+
+/* Returns the original of an argument, of an option value inside one, or of getenv("PAWL_URL").
+ * The lookup is by address, so a copy does not work. Any other pointer is returned unchanged. */
+const char *secrets_reveal(const char *text);
+
+/* Returns true if secrets_hide removed something from this text. */
+bool secrets_hidden_in(const char *text);
+
+/* Calls execvp with the original arguments. It modifies `command`, so call it after fork. */
+void secrets_execvp(char **command);
+#endif

@@ -1,0 +1,144 @@
+/* child.c: the future CMD. It is forked first, from a small process without threads or sockets, and waits for "go": so
+ * it never has anything of the lock, and its start costs no fork of a grown process. Everything is as pawl found it. */
+#include "cli/common/lock_name.h"
+#include "cli/supervisor/state.h"
+#include "cli/common/secrets.h"
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/pidfd.h>
+#include <sys/prctl.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+static int by_number(const void *a, const void *b) { return *(const int *)a - *(const int *)b; }
+
+void keep_only(int *keep, size_t n) {
+    int next = 3;
+    qsort(keep, n, sizeof *keep, by_number);
+    for (size_t i = 0; i < n; i++) {
+        if (keep[i] < next) continue;
+        if (keep[i] > next) close_range((unsigned)next, (unsigned)keep[i] - 1, 0);
+        next = keep[i] + 1;
+    }
+    close_range((unsigned)next, ~0U, 0);
+}
+
+void drop_stdio(void) {
+    int null = open("/dev/null", O_RDWR | O_CLOEXEC);
+    if (null < 0) return;
+    dup2(null, 0);
+    dup2(null, 1);
+    if (null > 2) close(null);
+}
+
+/* Sets the variable to `to` if its value is `from`. Returns false if out of memory. */
+static bool replace_number(const char *name, uintmax_t from, uintmax_t to) {
+    char text[24];
+    const char *value = getenv(name);
+    snprintf(text, sizeof text, "%ju", from);
+    if (!value || strcmp(value, text) != 0) return true;
+
+    snprintf(text, sizeof text, "%ju", to);
+    return setenv(name, text, 1) == 0;
+}
+
+static ino_t pidfd_inode(pid_t pid) {
+    struct stat st;
+    int fd = pidfd_open(pid, 0);
+    if (fd < 0) return 0;
+
+    ino_t inode = fstat(fd, &st) == 0 ? st.st_ino : 0;
+    close(fd);
+    return inode;
+}
+
+/* A service manager addresses sockets and watchdog settings to the process that it started.
+ * The command ignores them unless the variables name the command. Returns 0 or an errno. */
+static int readdress_environment(pid_t frontend) {
+    static const char *const names[] = {"LISTEN_PID", "WATCHDOG_PID", "SYSTEMD_EXEC_PID"};
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++)
+        if (!replace_number(names[i], (uintmax_t)frontend, (uintmax_t)getpid())) return ENOMEM;
+
+    if (getenv("LISTEN_PIDFDID") &&
+        !replace_number("LISTEN_PIDFDID", pidfd_inode(frontend), pidfd_inode(getpid())))
+        return ENOMEM;
+    return 0;
+}
+
+/* Last, so that ours win over what was inherited. */
+static int set_environment(const struct run *run, pid_t holder, int64_t token) {
+    char number[24], service[32];
+    const char *url = run->options.common.url;
+    snprintf(number, sizeof number, "%" PRId64, token);
+    snprintf(service, sizeof service, "%.*s", (int)strcspn(url, ":"), url);
+    char *chain = nested_chain(&run->options, holder, token);
+    char path[PATH_MAX];
+    const char *name = lock_name_canonical(&run->options.common, run->options.name, path);
+    int failed = !chain || setenv("PAWL_NAME", name, 1) || setenv("PAWL_TOKEN", number, 1) ||
+                 setenv("PAWL_SERVICE", service, 1) || setenv("PAWL_LOCK", chain, 1);
+    free(chain);
+    return failed ? ENOMEM : 0;
+}
+
+static _Noreturn void child_main(struct run *run, pid_t holder, int go, int exec) {
+    int64_t token;
+    prctl(PR_SET_PDEATHSIG, SIGKILL);
+    if (getppid() != holder) _exit(0); /* it died before that took effect */
+    if (!run->terminal) setpgid(0, 0);
+    ssize_t n;
+    do n = read(go, &token, sizeof token);
+    while (n < 0 && errno == EINTR);
+    if (n != sizeof token) _exit(0); /* not granted */
+    int error = readdress_environment(run->front);
+    if (!error && !run->guard_only) error = set_environment(run, holder, token);
+    if (!error) {
+        sigprocmask(SIG_SETMASK, &run->mask, NULL);
+        secrets_execvp(run->options.command);
+        error = errno;
+    }
+    if (write(exec, &error, sizeof error) < 0) _exit(1);
+    _exit(error == ENOENT ? EXIT_NOT_FOUND : EXIT_CANNOT_EXEC);
+}
+
+int child_fork(struct run *run, struct child *ret) {
+    int go[2], exec[2];
+    pid_t holder = getpid();
+    if (pipe2(go, O_CLOEXEC)) return errno;
+    if (pipe2(exec, O_CLOEXEC)) {
+        int error = errno;
+        close(go[0]);
+        close(go[1]);
+        return error;
+    }
+    pid_t pid = fork();
+    if (pid == 0) {
+        close(go[1]); /* or the end of the holder would not be seen */
+        child_main(run, holder, go[0], exec[1]);
+    }
+    int error = errno;
+    close(go[0]);
+    close(exec[1]);
+    *ret = (struct child){.pid = pid, .go = go[1], .exec = exec[0]};
+    ret->group = run->terminal ? getpgrp() : pid;
+    return pid < 0 ? error : 0;
+}
+
+int child_go(struct child *child, int64_t token) {
+    ssize_t n = write(child->go, &token, sizeof token);
+    int error = n == sizeof token ? 0 : n < 0 ? errno : EIO;
+    close(child->go);
+    child->go = -1;
+    return error;
+}
+
+int child_exec_errno(struct child *child) {
+    int error = 0;
+    ssize_t n = read(child->exec, &error, sizeof error);
+    close(child->exec);
+    child->exec = -1;
+    return n == sizeof error ? error : 0;
+}

@@ -1,0 +1,8 @@
+/* socket_owner.h: which process is at the other end of a connection on the loopback, by /proc. */
+#ifndef PAWL_LAB_HARNESS_SOCKET_OWNER_H
+#define PAWL_LAB_HARNESS_SOCKET_OWNER_H
+#include <stdbool.h>
+#include <sys/types.h>
+
+bool socket_is_of(int fd, pid_t pid);
+#endif

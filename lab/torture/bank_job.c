@@ -1,0 +1,124 @@
+/* The job of the bank workload. It is careless on purpose: it continues after a rejected write, and
+ * for a moment after SIGTERM. */
+#include "lab/torture/bank.h"
+#include "lab/lab.h"
+#include <errno.h>
+#include <fcntl.h>
+#include <inttypes.h>
+#include <libpq-fe.h>
+#include <poll.h>
+#include <signal.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/mman.h>
+#include <unistd.h>
+
+#define SQLSTATE_STALE_TOKEN "PW001"
+
+enum { TRANSFERS_AFTER_SIGTERM = 20, TRANSFER_INTERVAL_MS = 1, MAX_AMOUNT = 100 };
+
+struct job {
+    struct bank_shared *shared;
+    struct bank_job_status *status;
+    PGconn *conn;
+    int64_t token;
+    uint64_t random;
+    int64_t balances[BANK_MERCHANTS];
+};
+
+static volatile sig_atomic_t terminating;
+
+static void on_sigterm(int signal) { terminating = signal; }
+
+struct bank_shared *bank_map(const char *path) {
+    struct bank_shared *shared = MAP_FAILED;
+    int fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+
+    if (fd >= 0 && posix_fallocate(fd, 0, sizeof *shared) == 0)
+        shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+    if (shared == MAP_FAILED) exit(lab_complain("cannot map %s: %s", path, strerror(errno)));
+
+    close(fd);
+    return shared;
+}
+
+static bool connect_and_load(struct job *job) {
+    char url[96];
+    snprintf(url, sizeof url, "postgresql://teller@127.0.0.1:%d/postgres", job->shared->database_port);
+    PQfinish(job->conn);
+    job->conn = PQconnectdb(url);
+
+    PGresult *rows = PQexec(job->conn, "SELECT balance FROM account ORDER BY id");
+    bool loaded = PQntuples(rows) == BANK_ACCOUNTS;
+    for (int i = 0; loaded && i < BANK_MERCHANTS; i++)
+        job->balances[i] = strtoll(PQgetvalue(rows, i, 0), NULL, 10);
+    PQclear(rows);
+    return loaded;
+}
+
+static int draw_below(struct job *job, int limit) {
+    return (int)(torture_random(&job->random) % (uint64_t)limit);
+}
+
+/* Returns false if the outcome is unknown; the cached balances are then invalid. */
+static bool transfer(struct job *job) {
+    int merchant = draw_below(job, BANK_MERCHANTS);
+    int customer = BANK_MERCHANTS + draw_below(job, BANK_ACCOUNTS - BANK_MERCHANTS);
+    int amount = 1 + draw_below(job, MAX_AMOUNT);
+    bool stale = job->token < job->shared->newest_token;
+
+    /* One query string is one transaction. */
+    char sql[320];
+    snprintf(sql, sizeof sql,
+             "SET LOCAL pawl.lock = 'bank'; SET LOCAL pawl.token = '%" PRId64 "';"
+             "UPDATE account SET balance = balance - %d WHERE id = %d;"
+             "UPDATE account SET balance = %" PRId64 " WHERE id = %d",
+             job->token, amount, customer, job->balances[merchant] + amount, merchant);
+    PGresult *result = PQexec(job->conn, sql);
+    const char *sqlstate = PQresultErrorField(result, PG_DIAG_SQLSTATE);
+    bool committed = PQresultStatus(result) == PGRES_COMMAND_OK;
+    bool rejected = sqlstate && strcmp(sqlstate, SQLSTATE_STALE_TOKEN) == 0;
+    PQclear(result);
+
+    if (committed) {
+        job->balances[merchant] += amount;
+        job->shared->committed++;
+        job->shared->stale_accepted += stale;
+    } else if (rejected) {
+        job->shared->stale_rejected++;
+    } else {
+        lab_complain("transfer failed: %s", PQerrorMessage(job->conn));
+        return false;
+    }
+    job->status->attempts++;
+    return true;
+}
+
+int bank_job_main(int argc, char **argv) {
+    struct job job = {0};
+    const char *token = getenv("PAWL_TOKEN");
+    int64_t host;
+    if (argc != 3 || !lab_number(argv[2], 0, BANK_HOSTS - 1, &host) || !token ||
+        !lab_number(token, 1, INT64_MAX, &job.token))
+        return lab_complain("bank-job is internal; use pawl-lab torture --workload bank");
+
+    job.random = (uint64_t)job.token;
+    job.shared = bank_map(argv[1]);
+    job.status = &job.shared->jobs[host];
+    signal(SIGTERM, on_sigterm);
+
+    /* The controller starts the next job only after this one runs, so there is no race here. */
+    if (job.token > job.shared->newest_token) job.shared->newest_token = job.token;
+    else job.shared->token_regressions++;
+    job.status->supervisor_pid = getppid();
+    job.status->pid = getpid();
+
+    bool loaded = false;
+    for (int remaining = TRANSFERS_AFTER_SIGTERM; remaining > 0;) {
+        loaded = loaded ? transfer(&job) : connect_and_load(&job);
+        poll(NULL, 0, TRANSFER_INTERVAL_MS);
+        if (terminating) remaining--;
+    }
+    PQfinish(job.conn);
+    return LAB_OK;
+}

@@ -1,0 +1,12 @@
+/* registry.h: which backend serves a scheme. file and mem are part of the library; the others are modules beside it,
+ * loaded when first needed, so that nobody pays for a client library that he does not use. */
+#ifndef PAWL_API_REGISTRY_H
+#define PAWL_API_REGISTRY_H
+#include "module.h"
+
+int module_backend(const char *scheme, const struct backend **ret, pawl_error *error);
+/* Opens any module file "pawl-<name>.so" of this build and returns the address of `symbol` (guards use it too). */
+int module_symbol(const char *name, const char *symbol, void **ret, pawl_error *error);
+/* "file mem redis": what this build has. */
+void module_list(char *ret, size_t size);
+#endif

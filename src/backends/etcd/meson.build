@@ -1,0 +1,41 @@
+# Locks on etcd, over gRPC.
+protobuf_c = dependency('libprotobuf-c')
+protoc = find_program('protoc-c')
+etcd_messages = custom_target(
+  'etcd-messages',
+  command: [protoc, '--proto_path=@CURRENT_SOURCE_DIR@', '--c_out=@OUTDIR@', '@INPUT@'],
+  input: 'etcd.proto',
+  output: ['etcd.pb-c.h', 'etcd.pb-c.c'],
+)
+etcd_codec = static_library(
+  'etcdcodec',
+  etcd_messages,
+  c_args: '-w',
+  dependencies: protobuf_c,
+  pic: true,
+)
+etcd_codec_dep = declare_dependency(link_with: etcd_codec)
+
+# Tests link these files directly.
+etcd_lock_sources = files(
+  'admin.c',
+  'backend.c',
+  'config.c',
+  'conn.c',
+  'doctor.c',
+  'lease.c',
+  'token.c',
+  'txn.c',
+)
+etcd_module = shared_module(
+  'pawl-etcd',
+  'guard.c',
+  'notify.c',
+  'server_clock.c',
+  etcd_lock_sources,
+  etcd_messages[0],
+  grpc_sources,
+  guard_shared,
+  dependencies: [base_dep, etcd_codec_dep, nghttp2, protobuf_c, tls_dep],
+  kwargs: module_options,
+)

@@ -1,0 +1,94 @@
+/* token_clock.c: the time that the token counter follows.
+ *
+ * The counter cannot be lowered, so it must not follow a wall clock that jumped far ahead. The
+ * first use in each boot therefore records the boot time in an extra line of the counter file:
+ *
+ *     booted BOOT-ID MICROSECONDS
+ *
+ * Boot time plus uptime is a second clock that nobody can set. The line lies outside the checksum,
+ * where version 0.1 ignores it. It needs no sync, because it is useless after a reboot. */
+#include "os/clock.h"
+#include "backends/file/token.h"
+#include "base/token.h"
+#include <fcntl.h>
+#include <inttypes.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+#define UNCHECKED_STEP_US 1000000 /* a busy counter makes no extra system calls */
+#define STAMP_LAG_MS 20           /* file timestamps lag by up to two timer ticks */
+
+/* The creation time of a new pipe, or 0. A file system might round timestamps to seconds. */
+static int64_t kernel_stamp_us(void) {
+    struct statx status;
+    int fds[2];
+    if (pipe2(fds, O_CLOEXEC) != 0) return 0;
+
+    bool known = statx(fds[0], "", AT_EMPTY_PATH, STATX_CTIME, &status) == 0;
+    close(fds[0]);
+    close(fds[1]);
+    return known ? status.stx_ctime.tv_sec * 1000000 + status.stx_ctime.tv_nsec / 1000 : 0;
+}
+
+int64_t counter_corrected_us(void) {
+    int64_t earliest_us = clock_wall_us() - UNCHECKED_STEP_US;
+    int64_t stamp_us = kernel_stamp_us();
+    int64_t latest_us = clock_wall_us() + UNCHECKED_STEP_US;
+    if (stamp_us == 0 || (stamp_us >= earliest_us && stamp_us <= latest_us)) return 0;
+
+    /* The result must not be below a token that another user has just been given. */
+    clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), STAMP_LAG_MS), -1);
+    return kernel_stamp_us();
+}
+
+/* Returns 0 if no time was recorded in this boot. */
+static int64_t read_boot_time(const struct place *place) {
+    char line[80] = "";
+    char boot_id[37];
+    int64_t boot_us;
+
+    if (pread(place->counter.fd, line, sizeof line - 1, COUNTER_SIZE) <= 0) return 0;
+    if (sscanf(line, "booted %36s %16" SCNd64, boot_id, &boot_us) != 2) return 0;
+    return strcmp(boot_id, place->boot) == 0 ? boot_us : 0;
+}
+
+static int write_boot_time(const struct place *place, int64_t boot_us, pawl_error *error) {
+    char line[80];
+    int length = snprintf(line, sizeof line, "booted %s %016" PRId64 "\n", place->boot, boot_us);
+    if (pwrite(place->counter.fd, line, (size_t)length, COUNTER_SIZE) == length) return PAWL_OK;
+    return place_errno(place, place->counter_file, "write the token counter", error);
+}
+
+int counter_time(struct place *place, uint64_t last, bool exact, uint64_t confirmed,
+                 int64_t *ret_us, pawl_error *error) {
+    int64_t now_us = counter_io.wall_us();
+    *ret_us = now_us;
+    if (!exact && llabs(now_us - (int64_t)last) < UNCHECKED_STEP_US) return PAWL_OK;
+
+    /* The uptime of a process with a shifted clock may be shifted too, so it is not recorded. */
+    int64_t system_us = counter_io.corrected_us();
+    if (system_us != 0) {
+        *ret_us = system_us;
+        if (token_clocks_agree(now_us, system_us)) return PAWL_OK;
+        if (!exact && token_choose_time(last, system_us, now_us, ret_us)) return PAWL_OK;
+        return error_set(error, PAWL_EUNSAFE, place->counter_file,
+                         "cannot update the token counter %s/%s: the clocks of this process and "
+                         "of the system are more than 12 hours apart; correct the wrong clock",
+                         place->dir, place->counter_file);
+    }
+    if (now_us < COUNTER_EARLIEST_US) return PAWL_OK; /* too low to raise any counter */
+
+    int64_t uptime_us = counter_io.uptime_ns() / 1000;
+    int64_t boot_us = read_boot_time(place);
+    if (boot_us == 0 || (int64_t)confirmed >= now_us - TOKEN_SKEW_US)
+        return write_boot_time(place, greater(now_us, (int64_t)last) - uptime_us, error);
+
+    *ret_us = token_limit_time(now_us, boot_us + uptime_us);
+    if (*ret_us == now_us || !exact) return PAWL_OK;
+    return error_set(error, PAWL_EUNSAFE, place->counter_file,
+                     "cannot update the token counter %s/%s: the clock has jumped %" PRId64
+                     " hours ahead; correct it, or confirm it with: pawl token advance --to %" PRId64,
+                     place->dir, place->counter_file, (now_us - *ret_us) / TOKEN_HOUR_US, now_us);
+}

@@ -1,0 +1,4 @@
+mem_sources = files(
+  'backend.c',
+  'store.c',
+)

@@ -1,0 +1,230 @@
+/* connect.c: opens a libpq connection within a deadline.
+ *
+ * libpq's non-blocking API still blocks in name resolution, and it ignores connect_timeout. So this
+ * file walks the host list and gives libpq one address at a time. */
+#include "os/clock.h"
+#include "backends/postgresql/postgresql.h"
+#include "os/random.h"
+#include "backends/postgresql/errors.h"
+#include "net/resolve.h"
+#include <netdb.h>
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/param.h>
+
+struct target { /* an empty field selects libpq's default */
+    char host[256];
+    char address[64];
+    char port[16];
+};
+
+enum attempt { CONNECTED, TRY_NEXT, GIVE_UP };
+
+static int list_length(const char *list) {
+    int length = 1;
+    for (; *list; list++) length += *list == ',';
+    return length;
+}
+
+/* A list with a single item applies to every index. */
+static void list_item(const char *list, int index, char *ret, size_t size) {
+    for (const char *comma; index > 0 && (comma = strchr(list, ',')); index--) list = comma + 1;
+    snprintf(ret, size, "%.*s", (int)strcspn(list, ","), list);
+}
+
+static unsigned first_index(const struct bk *bk, int count) {
+    unsigned index = 0;
+    if (strcmp(dsn_value(bk, "load_balance_hosts"), "random") == 0)
+        random_bytes(&index, sizeof index);
+    return index % (unsigned)count;
+}
+
+/* Divides the remaining time, so that a silent server cannot use all of it. */
+static struct bk_until time_share(struct bk_until until, int candidates) {
+    int64_t now = clock_now_ns();
+    if (until.at_ns != INT64_MAX) until.at_ns = now + (until.at_ns - now) / candidates;
+    return until;
+}
+
+/* Finds the code in "FATAL:  28P01: password ...". Returns "" for libpq's own errors. */
+static const char *find_sqlstate(const char *text) {
+    for (const char *at = text; (at = strstr(at, ":  ")); at += 3)
+        if (strspn(at + 3, "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ") == 5 && at[8] == ':')
+            return at + 3;
+    return "";
+}
+
+static bool starts_with(const char *text, const char *prefix) {
+    return strncmp(text, prefix, strlen(prefix)) == 0;
+}
+
+static bool is_denied(const char *state, const char *text) {
+    static const char *const phrases[] = {
+        "authentication failed", "authentication method", "channel binding", "password",
+        "certificate",           "does not exist",        "no such"};
+
+    if (*state && !starts_with(state, "08"))
+        return starts_with(state, "28") || starts_with(state, "3D") || starts_with(state, "42");
+    for (size_t i = 0; i < sizeof phrases / sizeof *phrases; i++)
+        if (strstr(text, phrases[i])) return true;
+    return false;
+}
+
+static void truncate_at(char *text, const char *marker) {
+    char *found = strstr(text, marker);
+    if (found) *found = 0;
+}
+
+static enum attempt report_failure(const struct bk_session *s, pawl_error *error) {
+    char text[360];
+    refusal_text(s->conn, text, sizeof text);
+    truncate_at(text, " LOCATION:");
+    truncate_at(text, "  This probably means");
+
+    const char *state = find_sqlstate(text);
+    const char *advice = "";
+    if (starts_with(state, "53300"))
+        advice = "; raise max_connections (or the limit of the role or database), or lower "
+                 "max_waiters: a client has a connection for each 256 locks that it holds, and one "
+                 "for each that waits";
+    if (!*state && (strstr(text, "closed the connection") || strstr(text, "invalid response") ||
+                    strstr(text, "expected authentication")))
+        advice = ": is it PostgreSQL that listens there?";
+
+    bool denied = is_denied(state, text);
+    error_set(error, denied ? PAWL_EDENIED : PAWL_EUNREACHABLE, s->node,
+              "cannot connect to PostgreSQL: %s%s", text, advice);
+
+    /* As in libpq, a server's rejection is final, except for cannot_connect_now. */
+    return denied || (*state && !starts_with(state, "57P03")) ? GIVE_UP : TRY_NEXT;
+}
+
+static enum attempt wait_connected(struct bk_session *s, struct bk_until until, pawl_error *error) {
+    PostgresPollingStatusType status = PGRES_POLLING_WRITING;
+    for (; status != PGRES_POLLING_OK; status = PQconnectPoll(s->conn)) {
+        if (PQstatus(s->conn) == CONNECTION_BAD || PQsocket(s->conn) < 0)
+            return report_failure(s, error);
+
+        short events = status == PGRES_POLLING_READING ? POLLIN : POLLOUT;
+        int ready = clock_wait_fd(PQsocket(s->conn), events, until.at_ns, until.cancel_fd);
+        if (ready == -1) {
+            error_set(error, PAWL_ECANCELLED, s->node, "cancelled while connecting to PostgreSQL");
+            return GIVE_UP;
+        }
+        if (ready != 1) {
+            bool accepted = PQstatus(s->conn) != CONNECTION_STARTED;
+            error_set(error, PAWL_EUNREACHABLE, s->node,
+                      "PostgreSQL does not answer at %s (no connection in time%s)", s->node,
+                      accepted ? "; is it PostgreSQL that listens there?" : "");
+            return TRY_NEXT;
+        }
+    }
+    return CONNECTED;
+}
+
+/* Keeps the reason why the server closes the connection. libpq would print every notice. */
+static void receive_notice(void *session, const PGresult *notice) {
+    struct bk_session *s = session;
+    const char *severity = PQresultErrorField(notice, PG_DIAG_SEVERITY_NONLOCALIZED);
+    if (!severity || (strcmp(severity, "FATAL") != 0 && strcmp(severity, "PANIC") != 0)) return;
+
+    s->gone = true;
+    refusal_goodbye(notice, s->goodbye, sizeof s->goodbye);
+}
+
+/* The client must detect a dead network before the server frees its locks. It probes from ttl/3 and
+ * gives up at 2/3 of the ttl. The server probes from ttl/2 and gives up at the ttl (conn.c). */
+static PGconn *start_connection(const struct bk *bk, const struct target *target) {
+    char idle_s[24];
+    char timeout_ms[24];
+    snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(bk->ttl_ms / 3000, 1));
+    snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(bk->ttl_ms * 2 / 3, 1000));
+
+    /* No application name: PgBouncer would pass it on to later clients that set none. */
+    const struct setting overrides[] = {
+        {"host", target->host},
+        {"hostaddr", target->address},
+        {"port", target->port},
+        {"client_encoding", "UTF8"},
+        {"keepalives", "1"},
+        {"keepalives_idle", idle_s},
+        {"keepalives_interval", "1"},
+        {"keepalives_count", "9"},
+        {"tcp_user_timeout", timeout_ms},
+        {NULL, NULL},
+    };
+    return dsn_start_connection(bk, overrides);
+}
+
+static enum attempt try_address(struct bk_session *s, const struct target *target,
+                                struct bk_until until, pawl_error *error) {
+    if (s->bk->connect_timeout_ms > 0) {
+        int64_t limit_ns = clock_after_ms(clock_now_ns(), s->bk->connect_timeout_ms);
+        until.at_ns = MIN(until.at_ns, limit_ns);
+    }
+
+    PQfinish(s->conn);
+    *s = (struct bk_session){.bk = s->bk, .conn = start_connection(s->bk, target)};
+    if (!s->conn) {
+        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+        return GIVE_UP;
+    }
+    snprintf(s->node, sizeof s->node, "%.100s:%.20s", PQhost(s->conn),
+             *target->port ? target->port : "5432");
+    PQsetNoticeReceiver(s->conn, receive_notice, s);
+
+    /* A failed connection reveals its SQLSTATE only in the verbose message. */
+    PQsetErrorVerbosity(s->conn, PQERRORS_VERBOSE);
+    enum attempt result = wait_connected(s, until, error);
+    PQsetErrorVerbosity(s->conn, PQERRORS_DEFAULT);
+    if (result == CONNECTED) PQsetnonblocking(s->conn, 1);
+    return result;
+}
+
+static enum attempt try_host(struct bk_session *s, int index, struct bk_until until,
+                             pawl_error *error) {
+    struct target target;
+    list_item(dsn_value(s->bk, "host"), index, target.host, sizeof target.host);
+    list_item(dsn_value(s->bk, "hostaddr"), index, target.address, sizeof target.address);
+    list_item(dsn_value(s->bk, "port"), index, target.port, sizeof target.port);
+
+    bool unix_socket = !*target.host || *target.host == '/' || *target.host == '@';
+    if (unix_socket || *target.address) return try_address(s, &target, until, error);
+
+    struct resolved found;
+    if (resolve(target.host, atoi(target.port), until, &found, error) != BK_YES)
+        return error->code == PAWL_ECANCELLED ? GIVE_UP : TRY_NEXT;
+
+    enum attempt result = TRY_NEXT;
+    int first = (int)first_index(s->bk, found.n);
+    for (int i = 0; i < found.n && result == TRY_NEXT; i++) {
+        int at = (first + i) % found.n;
+        if (getnameinfo((struct sockaddr *)&found.address[at], found.length[at], target.address,
+                        sizeof target.address, NULL, 0, NI_NUMERICHOST) == 0)
+            result = try_address(s, &target, time_share(until, found.n - i), error);
+        else error_set(error, PAWL_EUNREACHABLE, target.host, "invalid address of %s", target.host);
+    }
+    return result;
+}
+
+enum bk_says connect_to_server(struct bk_session *s, struct bk_until until, pawl_error *error) {
+    int count = MAX(list_length(dsn_value(s->bk, "host")),
+                    list_length(dsn_value(s->bk, "hostaddr")));
+    int first = (int)first_index(s->bk, count);
+    pawl_error failures = PAWL_ERROR_INIT;
+
+    enum attempt result = TRY_NEXT;
+    for (int i = 0; i < count && result == TRY_NEXT; i++) {
+        pawl_error latest = PAWL_ERROR_INIT;
+        result = try_host(s, (first + i) % count, time_share(until, count - i), &latest);
+        if (result == CONNECTED) return BK_YES;
+
+        pawl_error earlier = failures;
+        error_set(&failures, latest.code, latest.node, "%s%s%s", latest.text,
+                  i > 0 ? "; before that: " : "", earlier.text);
+    }
+    error_copy(error, &failures);
+    return BK_FAULT;
+}

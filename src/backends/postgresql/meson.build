@@ -1,0 +1,79 @@
+# Advisory locks on one PostgreSQL primary.
+libpq = dependency('libpq')
+
+embed_sql = [find_program('python3'), files('embed.py')]
+pawl_sql = custom_target(
+  'pawl-sql',
+  command: [embed_sql, 'pawl_sql', '@OUTPUT@', '@INPUT@'],
+  # In the order of execution.
+  input: files(
+    'sql/begin.sql',
+    'sql/token.sql',
+    'sql/session.sql',
+    'sql/lock.sql',
+    'sql/fence.sql',
+    'sql/guard.sql',
+    'sql/protect.sql',
+    'sql/upgrade_guards.sql',
+    'sql/privileges.sql',
+    'sql/end.sql',
+  ),
+  depend_files: 'sql/ownership.sql',
+  output: ['pawl.sql', 'pawl_sql.c'],
+)
+connect_sql = custom_target(
+  'connect-sql',
+  command: [embed_sql, 'pawl_connect_sql', '@OUTPUT@', '@INPUT@'],
+  input: 'sql/connect.sql',
+  depend_files: 'sql/ownership.sql',
+  output: ['connect.sql', 'connect_sql.c'],
+)
+
+postgresql_module = shared_module(
+  'pawl-postgresql',
+  'admin.c',
+  'backend.c',
+  'config.c',
+  'conn.c',
+  'connect.c',
+  'doctor.c',
+  'errors.c',
+  'guard.c',
+  'key.c',
+  'query.c',
+  'schema.c',
+  'statement.c',
+  connect_sql[1],
+  pawl_sql[1],
+  guard_shared,
+  pg_conninfo_sources,
+  dependencies: [base_dep, libpq],
+  kwargs: module_options,
+)
+
+# pawl_postgres.h is a separate library, because it works on the application's connection.
+libpawl_postgres = library(
+  'pawl-postgres',
+  'errors.c',
+  'xact_guard.c',
+  'xact_lock.c',
+  dependencies: [base_dep, libpq],
+  link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'libpawl-postgres.map',
+  link_depends: 'libpawl-postgres.map',
+  version: meson.project_version(),
+  soversion: 0,
+  install: true,
+)
+libpawl_postgres_dep = declare_dependency(
+  link_with: libpawl_postgres,
+  include_directories: include,
+  dependencies: libpq,
+)
+install_headers('../../../include/pawl_postgres.h')
+import('pkgconfig').generate(
+  libpawl_postgres,
+  name: 'libpawl-postgres',
+  filebase: 'libpawl-postgres',
+  requires: libpq,
+  description: 'locks with fencing tokens inside PostgreSQL transactions',
+)

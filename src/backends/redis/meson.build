@@ -1,0 +1,34 @@
+# Locks on one Redis primary, reached directly or through Sentinel.
+redis_scripts = custom_target(
+  'redis-scripts',
+  command: embed_lua,
+  input: files(
+    'lua/acquire.lua',
+    'lua/break.lua',
+    'lua/guard.lua',
+    'lua/release.lua',
+    'lua/renew.lua',
+    'lua/tokens.lua',
+  ),
+  depend_files: files('lua/next_token.lua', 'lua/notify.lua'),
+  output: 'scripts.c',
+)
+redis_files = files(
+  'admin.c',
+  'backend.c',
+  'conn.c',
+  'doctor.c',
+  'guard.c',
+  'notify.c',
+  'sentinel.c',
+)
+redis_sources = [redis_files, guard_shared, redis_scripts]
+redis_module = shared_module(
+  'pawl-redis',
+  redis_sources,
+  dependencies: [base_dep, resp_dep],
+  kwargs: module_options,
+)
+
+# For clients in other languages (docs/concepts.md).
+install_data('lua/guard.lua', install_dir: get_option('datadir') / 'pawl')

@@ -1,0 +1,69 @@
+#include "base/token.h"
+
+#define AHEAD_US (3653 * TOKEN_DAY_US) /* ten years */
+
+static uint64_t higher(uint64_t a, uint64_t b) { return a > b ? a : b; }
+static uint64_t positive(int64_t n) { return n > 0 ? (uint64_t)n : 0; }
+
+void token_admit(struct token_state *state, int64_t now_us) { token_advance(state, now_us, 0); }
+
+void token_advance(struct token_state *state, int64_t now_us, uint64_t to) {
+    state->since = state->last = token_lifted(state->last, now_us, to);
+}
+
+uint64_t token_lifted(uint64_t last, int64_t now_us, uint64_t to) {
+    /* A clock that is behind the counter says nothing about lost grants, so skip a million. Always
+     * skipping would put the counter ahead of the clock, and the next data loss would lower it. */
+    uint64_t now = positive(now_us);
+    return higher(last > now ? last + TOKEN_LEAP : now, to);
+}
+
+int token_may_lift(int64_t to, int64_t now_us, pawl_error *error) {
+    if (to < 1 || (uint64_t)to > TOKEN_MAX)
+        return error_set(error, PAWL_EINVALID, NULL, "a token is a number from 1 to %llu",
+                         (unsigned long long)TOKEN_MAX);
+    if (to - now_us <= AHEAD_US) return PAWL_OK;
+    return error_set(
+        error, PAWL_EINVALID, NULL,
+        "%lld is more than ten years ahead of this clock: numbers cannot be taken back, and would run out; "
+        "it is to be the last one that was given or seen (pawl token show, pawl guard get)",
+        (long long)to);
+}
+
+uint64_t token_grant(struct token_state *state, int64_t now_us) {
+    uint64_t next = higher(state->last + 1, positive(now_us));
+    if (next > TOKEN_MAX) return 0;
+    return state->last = next;
+}
+
+bool token_clocks_agree(int64_t a_us, int64_t b_us) {
+    return a_us - b_us <= TOKEN_SKEW_US && b_us - a_us <= TOKEN_SKEW_US;
+}
+
+bool token_choose_time(uint64_t last, int64_t service_us, int64_t client_us, int64_t *ret_us) {
+    int64_t earlier_us = service_us < client_us ? service_us : client_us;
+    int64_t later_us = service_us < client_us ? client_us : service_us;
+
+    if (token_clocks_agree(service_us, client_us)) *ret_us = service_us;
+    else if (later_us <= (int64_t)last + TOKEN_SKEW_US) *ret_us = later_us;
+    else if (token_clocks_agree(earlier_us, (int64_t)last)) *ret_us = earlier_us;
+    else return false;
+    return true;
+}
+
+int64_t token_limit_time(int64_t wall_us, int64_t steady_us) {
+    return wall_us - steady_us > TOKEN_SKEW_US ? steady_us : wall_us;
+}
+
+bool token_parse(const char *text, uint64_t *ret) {
+    uint64_t n = 0;
+    if (!*text) return false;
+    for (const char *p = text; *p; p++) {
+        if (*p < '0' || *p > '9') return false;
+        n = n * 10 + (uint64_t)(*p - '0');
+        if (n > TOKEN_MAX) return false;
+    }
+    if (n == 0) return false;
+    *ret = n;
+    return true;
+}

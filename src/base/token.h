@@ -1,0 +1,51 @@
+/* token.h: the rules for fencing tokens, as pure functions.
+ *
+ * A token is a counter on the scale of microseconds since 1970. While clocks are correct it never
+ * runs ahead of them. A service that lost data can therefore restart at the current time, above all
+ * earlier tokens. See docs/internals/architecture.md; tests/sim/tokens.c simulates the rules.
+ *
+ *   ADMIT    on first use, or when the identity of the service has changed:
+ *            since = last = now, or last + 2^20 if the counter is ahead of the clock
+ *   ADVANCE  like ADMIT, but at least to a given number
+ *   GRANT    redis, postgresql:  last + 1
+ *            file, mem:          max(last + 1, now)
+ *            etcd:               the same, but the clock is read once per connection
+ *
+ * A counter cannot be lowered, so backends check `now` against a second clock. */
+#ifndef PAWL_BASE_TOKEN_H
+#define PAWL_BASE_TOKEN_H
+#include "base/error.h"
+#include <stdbool.h>
+#include <stdint.h>
+
+#define TOKEN_MAX ((UINT64_C(1) << 53) - 1)
+#define TOKEN_LEAP (UINT64_C(1) << 20)
+#define TOKEN_HOUR_US (INT64_C(3600) * 1000000)
+#define TOKEN_DAY_US (24 * TOKEN_HOUR_US)
+/* The clock error that file and etcd tolerate: half of the day that guards allow. */
+#define TOKEN_SKEW_US (12 * TOKEN_HOUR_US)
+
+struct token_state {
+    uint64_t since, last;
+};
+
+void token_admit(struct token_state *state, int64_t now_us);
+void token_advance(struct token_state *state, int64_t now_us, uint64_t to);
+/* The same of the number alone. */
+uint64_t token_lifted(uint64_t last, int64_t now_us, uint64_t to);
+/* Whether somebody may lift numbers to that; else PAWL_EINVALID. */
+int token_may_lift(int64_t to, int64_t now_us, pawl_error *error);
+/* The next token, also stored in state->last; 0: the number space is used up, nothing changed. */
+uint64_t token_grant(struct token_state *state, int64_t now_us);
+
+/* Whether two times are at most TOKEN_SKEW_US apart. */
+bool token_clocks_agree(int64_t a_us, int64_t b_us);
+/* Chooses the time that a counter follows: the service's, if the client agrees with it. Otherwise
+ * the last token decides between them. Returns false if it supports neither. */
+bool token_choose_time(uint64_t last, int64_t service_us, int64_t client_us, int64_t *ret_us);
+/* Returns wall_us, or steady_us if the wall clock is far ahead of that unsettable clock. */
+int64_t token_limit_time(int64_t wall_us, int64_t steady_us);
+
+/* Decimal digits only, 1 .. TOKEN_MAX; false: not a token. */
+bool token_parse(const char *text, uint64_t *ret);
+#endif

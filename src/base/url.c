@@ -1,0 +1,290 @@
+/* url.c: one pass from left to right; every piece is copied decoded, and the shown text is made beside it. */
+#include "base/url.h"
+#include "base/percent.h"
+#include "base/redact.h"
+#include <ctype.h>
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* A decoded copy of [from, to); NULL: a bad escape or a %00 (errno EINVAL), or out of memory (ENOMEM). */
+static char *decoded(const char *from, const char *to) {
+    size_t length = (size_t)(to - from);
+    char *copy = malloc(length + 1);
+    if (!copy) return NULL;
+    if (percent_decode(copy, length + 1, from, length, PERCENT_ANY_CASE)) return copy;
+
+    free(copy);
+    errno = EINVAL;
+    return NULL;
+}
+
+/* Says why decoded gave nothing. */
+static int undecoded(const struct url *url, const char *where, pawl_error *error) {
+    if (errno == ENOMEM) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    return error_set(error, PAWL_EINVALID, NULL, "url %s: bad %%XX in %s", url->shown, where);
+}
+
+static const char *find(const char *from, const char *to, char c) {
+    const char *at = memchr(from, c, (size_t)(to - from));
+    return at ? at : to;
+}
+
+void url_free_params(struct url_param *params, size_t n) {
+    for (size_t i = 0; i < n; i++) {
+        if (redact_is_secret_key(params[i].key)) explicit_bzero(params[i].value, strlen(params[i].value));
+        free(params[i].key);
+        free(params[i].value);
+    }
+    free(params);
+}
+
+int url_parse_params(const char *text, struct url_param **ret, size_t *ret_n) {
+    struct url_param *params = NULL;
+    size_t n = 0;
+    for (const char *at = text, *end = text + strlen(text); at < end;) {
+        const char *stop = find(at, end, '&'), *equals = find(at, stop, '=');
+        struct url_param *more = realloc(params, (n + 1) * sizeof *params);
+        if (!more) {
+            url_free_params(params, n);
+            return PAWL_EINTERNAL;
+        }
+        params = more;
+        params[n] =
+            (struct url_param){.key = decoded(at, equals), .value = decoded(equals < stop ? equals + 1 : stop, stop)};
+        if (!params[n].key || !params[n].value || !*params[n].key) {
+            int code = (!params[n].key || !params[n].value) && errno == ENOMEM ? PAWL_EINTERNAL : PAWL_EINVALID;
+            free(params[n].key);
+            free(params[n].value);
+            url_free_params(params, n);
+            return code;
+        }
+        n++;
+        at = stop < end ? stop + 1 : end;
+    }
+    *ret = params;
+    *ret_n = n;
+    return PAWL_OK;
+}
+
+static int parse_port(const char *text, int *ret) {
+    char *end;
+    long n = strtol(text, &end, 10);
+    if (!isdigit((unsigned char)*text) || *end || n < 1 || n > 65535) return PAWL_EINVALID;
+    *ret = (int)n;
+    return PAWL_OK;
+}
+
+static int add_host(struct url *url, const char *from, const char *to, pawl_error *error) {
+    const char *host_end, *port = NULL;
+    if (from < to && *from == '[') {
+        host_end = find(from, to, ']');
+        if (host_end == to) return error_set(error, PAWL_EINVALID, NULL, "url %s: '[' without ']'", url->shown);
+        from++;
+        if (host_end + 1 < to && host_end[1] == ':') port = host_end + 2;
+        else if (host_end + 1 < to) return error_set(error, PAWL_EINVALID, NULL, "url %s: text behind ']'", url->shown);
+    } else {
+        host_end = find(from, to, ':');
+        if (host_end < to) port = host_end + 1;
+    }
+    struct url_host host = {.host = decoded(from, host_end)};
+    if (!host.host) return undecoded(url, "a host", error);
+    if (port) {
+        char text[8];
+        if (to - port >= (long)sizeof text) port = to;
+        snprintf(text, sizeof text, "%.*s", (int)(to - port), port);
+        if (parse_port(text, &host.port)) {
+            free(host.host);
+            return error_set(error, PAWL_EINVALID, NULL, "url %s: a port is a number from 1 to 65535", url->shown);
+        }
+    }
+    struct url_host *more = realloc(url->hosts, (url->n_hosts + 1) * sizeof *more);
+    if (!more) {
+        free(host.host);
+        return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    }
+    url->hosts = more;
+    url->hosts[url->n_hosts++] = host;
+    return PAWL_OK;
+}
+
+/* What is before the '@' is a list of hosts, of which the last has a user and password. A password may have a raw ','
+ * unless it could be a port. */
+static bool begins_with_host(const char *from, const char *comma) {
+    const char *colon = find(from, comma, ':');
+    return *from == '[' || colon == comma || colon + 1 + strspn(colon + 1, "0123456789") == comma;
+}
+
+/* What stands raw in user:password and would end it, or the authority, for another reader of the URL. */
+static int check_userinfo(const struct url *url, const char *text, const char *from, const char *at_sign,
+                          pawl_error *error) {
+    const char *raw = from + strcspn(from, "@/?#[]"), *comma = find(from, at_sign, ','),
+               *last = memrchr(from, ',', (size_t)(at_sign - from));
+    if (last && (find(from, last, '@') < last || begins_with_host(from, comma)))
+        return error_set(
+            error, PAWL_EINVALID, NULL,
+            "url %s: with character %d of it another user or password begins: they stand once, before the first host "
+            "(within them, ',' is %%2C and '@' is %%40)",
+            url->shown, (int)(last - text) + 2);
+    if (raw >= at_sign) return PAWL_OK;
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "url %s: character %d of it, a raw '%c' in the user or password: write it as %%%02X%s",
+                     url->shown, (int)(raw - text) + 1, *raw, (unsigned)*raw,
+                     find(from, at_sign, '/') < at_sign ? " (or write an '@' after the host as %40)" : "");
+}
+
+static int parse_authority(struct url *url, const char *from, const char *to, pawl_error *error) {
+    const char *at_sign = memrchr(from, '@', (size_t)(to - from));
+    if (at_sign) {
+        const char *colon = find(from, at_sign, ':');
+        if (colon > from) url->user = decoded(from, colon);
+        if (colon < at_sign) url->password = decoded(colon + 1, at_sign);
+        if ((colon > from && !url->user) || (colon < at_sign && !url->password))
+            return undecoded(url, "the user or password (write % as %25, @ as %40)", error);
+        from = at_sign + 1;
+    }
+    bool several = find(from, to, ',') < to;
+    for (int place = 1; from < to || (several && from == to); place++) {
+        const char *stop = find(from, to, ',');
+        if (several && (from == stop || *from == ':'))
+            return error_set(error, PAWL_EINVALID, NULL, "url %s: host %d of the list is empty", url->shown, place);
+        int code = add_host(url, from, stop, error);
+        if (code) return code;
+        if (stop == to) break;
+        from = stop + 1;
+    }
+    return PAWL_OK;
+}
+
+/* A parameter name that was redacted may be the rest of a password with an unescaped '&'. */
+static const char *shown_key(const struct url *url, const char *key) {
+    return strstr(url->shown, key) ? key : "***";
+}
+
+/* Fields other than the password are sent to resolvers and servers, and appear in messages. */
+static bool has_misplaced_secret(const struct url *url) {
+    if (url->user && redact_finds_secret(url->user)) return true;
+    for (size_t i = 0; i < url->n_hosts; i++)
+        if (redact_finds_secret(url->hosts[i].host)) return true;
+
+    /* libpq's keyword form has other fields, which the PostgreSQL backend checks. */
+    if (!url->authority && strncmp(url->scheme, "postgres", 8) == 0) return false;
+
+    for (size_t i = 0; i < url->n_params; i++) {
+        const struct url_param *param = &url->params[i];
+        if (!redact_is_secret_key(param->key) && redact_finds_secret(param->value)) return true;
+    }
+    return redact_finds_secret(url->path);
+}
+
+static int refuse_misplaced_secret(const struct url *url, pawl_error *error) {
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "url %s: a password is inside another field; write %s://USER:PASSWORD@HOST",
+                     url->shown, url->scheme);
+}
+
+static int parse(struct url *url, const char *text, pawl_error *error) {
+    const char *end = text + strlen(text), *colon = text;
+    while (isalnum((unsigned char)*colon) || *colon == '+' || *colon == '-' || *colon == '.') colon++;
+    if (colon == text || *colon != ':' || !isalpha((unsigned char)*text))
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "url '%s' has no scheme: write file:DIR, redis://HOST, postgresql:%s, ...", url->shown,
+                         *colon == '=' ? "KEY=VALUE" : "//HOST");
+    url->scheme = strndup(text, (size_t)(colon - text));
+    const char *from = colon + 1, *question = find(from, end, '?');
+    url->rest = strdup(from);
+    if (!url->scheme || !url->rest) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    if (strncmp(from, "//", 2) == 0) {
+        const char *slash = find(from + 2, question, '/');
+        const char *at_sign = redact_userinfo_end(text, from + 2);
+        url->authority = true;
+        int code = at_sign ? check_userinfo(url, text, from + 2, at_sign, error) : PAWL_OK;
+        if (code == PAWL_OK) code = parse_authority(url, from + 2, slash, error);
+        if (code) return code;
+        if (redact_invalid_host(at_sign ? at_sign + 1 : from + 2))
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "url %s: invalid host name; write %s://USER:PASSWORD@HOST:PORT?KEY=VALUE",
+                             url->shown, url->scheme);
+        from = slash < question ? slash + 1 : question;
+    }
+    url->path = decoded(from, question);
+    if (!url->path) return undecoded(url, "the path", error);
+    int code = question < end ? url_parse_params(question + 1, &url->params, &url->n_params) : PAWL_OK;
+    if (code == PAWL_EINTERNAL) return error_set(error, code, NULL, "out of memory");
+    if (code) return error_set(error, code, NULL, "url %s: parameters are key=value&key=value", url->shown);
+    for (size_t i = 0; i < url->n_params; i++)
+        for (size_t j = 0; j < i; j++)
+            if (strcmp(url->params[i].key, url->params[j].key) == 0)
+                return error_set(error, PAWL_EINVALID, NULL, "url %s: parameter '%s' is given twice", url->shown,
+                                 shown_key(url, url->params[i].key));
+    return has_misplaced_secret(url) ? refuse_misplaced_secret(url, error) : PAWL_OK;
+}
+
+int url_parse(const char *text, struct url **ret, pawl_error *error) {
+    struct url *url = calloc(1, sizeof *url);
+    if (url) url->shown = redact_url(text);
+    if (!url || !url->shown) {
+        free(url);
+        return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    }
+    int code = parse(url, text, error);
+    if (code) {
+        url_free(url);
+        return code;
+    }
+    *ret = url;
+    return PAWL_OK;
+}
+
+static void wipe(char *secret) {
+    if (secret) explicit_bzero(secret, strlen(secret));
+    free(secret);
+}
+
+void url_free(struct url *url) {
+    if (!url) return;
+    free(url->shown);
+    free(url->scheme);
+    wipe(url->rest);
+    free(url->user);
+    wipe(url->password);
+    for (size_t i = 0; i < url->n_hosts; i++) free(url->hosts[i].host);
+    free(url->hosts);
+    free(url->path);
+    url_free_params(url->params, url->n_params);
+    free(url);
+}
+
+const char *url_param(const struct url *url, const char *key) {
+    for (size_t i = 0; i < url->n_params; i++)
+        if (strcmp(url->params[i].key, key) == 0) {
+            url->params[i].read = true;
+            return url->params[i].value;
+        }
+    return NULL;
+}
+
+int url_params_known(const struct url *url, pawl_error *error) {
+    for (size_t i = 0; i < url->n_params; i++)
+        if (!url->params[i].read)
+            return error_set(error, PAWL_EINVALID, NULL, "url %s: %s: has no parameter '%s'", url->shown, url->scheme,
+                             shown_key(url, url->params[i].key));
+    return PAWL_OK;
+}
+
+bool url_escape(char *buffer, size_t size, const char *text, size_t length, const char *keep) {
+    size_t used = strlen(buffer), at = used;
+    for (size_t i = 0; i < length; i++) {
+        unsigned char c = (unsigned char)text[i];
+        bool plain = c < 128 && (isalnum(c) || (c && strchr(keep, c)));
+        if (at + (plain ? 1 : 3) >= size) {
+            buffer[used] = 0;
+            return false;
+        }
+        if (plain) buffer[at++] = (char)c;
+        else at += percent_encode_byte(buffer + at, c);
+    }
+    buffer[at] = 0;
+    return true;
+}

@@ -1,1 +1,0 @@
-mem_sources = files('mem.c', 'store.c')

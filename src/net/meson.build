@@ -1,0 +1,32 @@
+# Network protocols. A dependency is required only if an enabled backend uses it.
+needs_resp = 'redis' in backends or 'redlock' in backends
+needs_grpc = 'etcd' in backends
+
+pg_conninfo_sources = files('pg_conninfo.c')
+
+if needs_resp or needs_grpc
+  openssl = dependency('openssl')
+  tls = static_library('tls', 'tls.c', dependencies: [base_dep, openssl], pic: true)
+  tls_dep = declare_dependency(link_with: tls, dependencies: openssl)
+endif
+
+if needs_resp
+  hiredis = dependency('hiredis')
+  resp = static_library(
+    'resp',
+    'resp/acl.c',
+    'resp/config.c',
+    'resp/conn.c',
+    'resp/errors.c',
+    'resp/handshake.c',
+    dependencies: [base_dep, hiredis, tls_dep],
+    pic: true,
+  )
+  resp_dep = declare_dependency(link_with: resp, dependencies: [hiredis, tls_dep])
+  embed_lua = [find_program('python3'), files('resp/embed.py'), '@OUTPUT@', '@INPUT@']
+endif
+
+if needs_grpc
+  nghttp2 = dependency('libnghttp2')
+  grpc_sources = files('grpc.c', 'http2.c')
+endif

@@ -1,0 +1,172 @@
+/* fs.c: see fs.h. */
+#include "os/fs.h"
+#include "os/random.h"
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/xattr.h>
+#include <unistd.h>
+
+#define ACL_ATTRIBUTE "system.posix_acl_access"
+enum { MAX_SYMLINKS = 40 };
+
+/* --- paths --- */
+
+bool fs_is_path(const char *name) {
+    return name[0] == '/' || strncmp(name, "./", 2) == 0 || strncmp(name, "../", 3) == 0;
+}
+
+/* Interprets `name` relative to `dir`. */
+static bool join(const char *dir, const char *name, char ret[PATH_MAX]) {
+    int length;
+    if (name[0] == '/') length = snprintf(ret, PATH_MAX, "%s", name);
+    else length = snprintf(ret, PATH_MAX, "%s/%s", strcmp(dir, "/") == 0 ? "" : dir, name);
+
+    if (length >= PATH_MAX) errno = ENAMETOOLONG;
+    return length < PATH_MAX;
+}
+
+bool fs_absolute(const char *path, char ret[PATH_MAX]) {
+    char cwd[PATH_MAX] = "/";
+    if (path[0] != '/' && !getcwd(cwd, sizeof cwd)) return false;
+
+    /* The result must stay valid if the working directory is removed. */
+    while (path[0] == '.' && fs_is_path(path)) {
+        char *last_slash = strrchr(cwd, '/');
+        if (path[1] == '.' && last_slash) *last_slash = 0;
+        path += strspn(path, ".");
+        path += strspn(path, "/");
+    }
+    return join(cwd, path, ret);
+}
+
+bool fs_parent(const char *path, char ret[PATH_MAX], struct stat *ret_status) {
+    const char *slash = strrchr(path, '/');
+    if (!slash) strcpy(ret, ".");
+    else if (slash == path) strcpy(ret, "/");
+    else snprintf(ret, PATH_MAX, "%.*s", (int)(slash - path), path);
+
+    return stat(ret, ret_status) == 0;
+}
+
+static bool read_link(const char *path, char ret[PATH_MAX]) {
+    ssize_t length = readlink(path, ret, PATH_MAX - 1);
+    if (length >= 0) ret[length] = 0;
+    return length >= 0;
+}
+
+bool fs_resolve(const char *path, char ret[PATH_MAX]) {
+    char current[PATH_MAX], parent[PATH_MAX], real_parent[PATH_MAX], target[PATH_MAX];
+    struct stat status;
+    if (!fs_absolute(path, current)) return false;
+
+    for (int links = 0; links < MAX_SYMLINKS; links++) {
+        if (realpath(current, ret)) return true;
+        if (errno != ENOENT) return false;
+        if (!fs_parent(current, parent, &status) || !realpath(parent, real_parent)) return false;
+
+        if (!read_link(current, target)) return join(real_parent, basename(current), ret);
+        if (!join(real_parent, target, current)) return false;
+    }
+    errno = ELOOP;
+    return false;
+}
+
+/* --- checks --- */
+
+/* Root and the directory's owner can replace any file there, so refusing theirs gains nothing. */
+static bool has_trusted_owner(const struct stat *dir, const struct stat *file) {
+    uid_t owner = file->st_uid;
+    return !fs_is_public(dir) || owner == 0 || owner == dir->st_uid || owner == geteuid();
+}
+
+int fs_check_directory(const char *path, const struct stat *dir, pawl_error *error) {
+    if (!fs_is_public(dir) || (dir->st_mode & S_ISVTX)) return PAWL_OK;
+    return error_set(error, PAWL_EUNSAFE, path,
+                     "anybody may remove files in %s (mode %04o); chmod o-w or +t it, or use a "
+                     "subdirectory of your own",
+                     path, (unsigned)dir->st_mode & 07777);
+}
+
+int fs_check_file(const char *what, const char *dir_path, const char *name, const struct stat *dir,
+                  const struct stat *file, pawl_error *error) {
+    const char *problem = NULL;
+    if (S_ISLNK(file->st_mode)) problem = "is a symbolic link";
+    else if (!S_ISREG(file->st_mode)) problem = "is not a regular file";
+    else if (fs_is_public(dir) && file->st_nlink > 1) problem = "has more than one link";
+    if (problem)
+        return error_set(error, PAWL_EUNSAFE, name, "the %s %s/%s %s; refused", what, dir_path,
+                         name, problem);
+
+    if (has_trusted_owner(dir, file)) return PAWL_OK;
+    return error_set(error, PAWL_EUNSAFE, name,
+                     "the %s %s/%s was made by user %u in a world-writable directory; refused "
+                     "(to share files between users, use a group directory with mode 2770)",
+                     what, dir_path, name, (unsigned)file->st_uid);
+}
+
+int fs_check_symlink(const char *path, pawl_error *error) {
+    char current[PATH_MAX], parent[PATH_MAX], target[PATH_MAX];
+    struct stat link, dir;
+    snprintf(current, sizeof current, "%s", path);
+
+    for (int links = 0; links < MAX_SYMLINKS; links++) {
+        /* A trailing slash would make lstat follow the link. */
+        for (size_t n = strlen(current); n > 1 && current[n - 1] == '/'; n--) current[n - 1] = 0;
+        if (lstat(current, &link) != 0 || !S_ISLNK(link.st_mode)) break;
+
+        if (!fs_parent(current, parent, &dir) || !has_trusted_owner(&dir, &link))
+            return error_set(error, PAWL_EUNSAFE, path,
+                             "%s is a symbolic link that user %u made in a world-writable "
+                             "directory; remove it, or name its target",
+                             current, (unsigned)link.st_uid);
+        if (!read_link(current, target) || !join(parent, target, current)) break;
+    }
+    return PAWL_OK;
+}
+
+/* --- creating files --- */
+
+bool fs_share_with_group(int fd, const struct stat *dir) {
+    struct stat file;
+    if (!fs_is_group(dir)) return true;
+    if (fstat(fd, &file) != 0) return false;
+
+    mode_t shared = file.st_mode | (file.st_mode & S_IRWXU) >> 3;
+    return shared == file.st_mode || fchmod(fd, shared & 07777) == 0;
+}
+
+/* With an ACL the group bits are only a mask, so the mode alone could grant more access. */
+static bool copy_acl(int from_fd, int to_fd) {
+    char acl[4096];
+    ssize_t size = fgetxattr(from_fd, ACL_ATTRIBUTE, acl, sizeof acl);
+    if (size >= 0) return fsetxattr(to_fd, ACL_ATTRIBUTE, acl, (size_t)size, 0) == 0;
+    if (errno != ENODATA) return errno == ENOTSUP;
+
+    fremovexattr(to_fd, ACL_ATTRIBUTE); /* inherited from the directory, if there is one */
+    return true;
+}
+
+bool fs_copy_access(int from_fd, int to_fd) {
+    struct stat from;
+    if (fstat(from_fd, &from) != 0) return false;
+
+    mode_t mode = from.st_mode & 0777;
+    bool same_group = fchown(to_fd, from.st_uid, from.st_gid) == 0 ||
+                      fchown(to_fd, (uid_t)-1, from.st_gid) == 0;
+    /* A different group gets only the access that its members had before, as "others". */
+    if (!same_group) mode = (mode & 0707) | (mode & S_IRWXO) << 3;
+
+    return copy_acl(from_fd, to_fd) && fchmod(to_fd, mode) == 0;
+}
+
+void fs_append_random(char *name, size_t size) {
+    unsigned char bytes[8];
+    char digits[2 * sizeof bytes + 1];
+    size_t length = strlen(name);
+
+    random_bytes(bytes, sizeof bytes);
+    random_hex(bytes, sizeof bytes, digits);
+    snprintf(name + length, size - length, ".%s", digits);
+}

@@ -1,7 +1,0 @@
-/* conninfo.h: converts a pawl URL to a libpq connection string. The lab uses it too. */
-#ifndef POSTGRESQL_CONNINFO_H
-#define POSTGRESQL_CONNINFO_H
-
-/* `rest` is the URL after "scheme:". The caller frees the result. Returns NULL if out of memory. */
-char *conninfo_from_url(const char *rest);
-#endif

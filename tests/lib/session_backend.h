@@ -1,0 +1,16 @@
+/* session_backend.h: a service whose locks live in sessions, as those of PostgreSQL: in this process, in real time, and going
+ * wrong on purpose. A session holds a lock as often as it took it; when it ends, all that it holds is free. */
+#ifndef PAWL_TESTS_LIB_SESSION_BACKEND_H
+#define PAWL_TESTS_LIB_SESSION_BACKEND_H
+#include "backend.h"
+
+const struct backend *bound_backend(void);
+/* Out of a thousand questions, so many are answered late, and so many meet the end of their session. */
+void bound_odds(unsigned late, unsigned cut);
+int bound_held(void); /* locks at the service, of all sessions */
+/* How often a session was used by two at once, or after it had ended its last question without an answer while it held
+ * nothing. */
+int bound_misuses(void);
+/* The server ends all sessions; as with libpq, a session closes its descriptor when it is told. */
+void bound_cut_all(void);
+#endif
