@@ -32,7 +32,7 @@ static const struct row {
 enum { N_ROWS = sizeof rows / sizeof *rows };
 
 static void print_help(void) {
-    const char *bold = use_colour(1) ? "\033[1m" : "", *plain = *bold ? "\033[0m" : "";
+    const char *bold = use_color(1) ? "\033[1m" : "", *plain = *bold ? "\033[0m" : "";
     printf("%spawl%s: locks with fencing tokens, on this machine or over Redis, PostgreSQL and etcd.\n\n", bold, plain);
     for (int i = 0; i < N_ROWS; i++) {
         int width = printf("  pawl %s%s%s %s", bold, rows[i].name, plain, rows[i].operands);
@@ -54,10 +54,10 @@ static const struct row *find_verb(const char *name) {
 }
 
 static int unknown_verb(const char *name) {
-    struct nearest nearest = {.text = name};
-    for (int i = 0; i < N_ROWS; i++) nearest_offer(&nearest, rows[i].name);
+    struct suggestion nearest = {.text = name};
+    for (int i = 0; i < N_ROWS; i++) suggestion_consider(&nearest, rows[i].name);
     bool option = *name == '-';
-    return complain(EXIT_FAILED, NULL, "unknown %s '%s'%s%s%s (try: pawl --help)", option ? "option" : "verb", name,
+    return log_error(EXIT_FAILED, NULL, "unknown %s '%s'%s%s%s (try: pawl --help)", option ? "option" : "verb", name,
                     nearest.word ? "; did you mean '" : "", nearest.word ? nearest.word : "",
                     nearest.word ? "'?"
                     : option     ? "; options stand behind the verb"
@@ -86,8 +86,8 @@ static void open_standard_descriptors(void) {
 
 int main(int argc, char **argv) {
     open_standard_descriptors();
-    if (!secrets_hide(argc, argv)) return complain(EXIT_FAILED, NULL, "out of memory");
-    if (argc < 2) return complain(EXIT_FAILED, NULL, "a verb is missing (try: pawl --help)");
+    if (!secrets_hide(argc, argv)) return log_error(EXIT_FAILED, NULL, "out of memory");
+    if (argc < 2) return log_error(EXIT_FAILED, NULL, "a verb is missing (try: pawl --help)");
     const char *name = argv[1];
     if (strcmp(name, "--help") == 0 || strcmp(name, "-h") == 0) name = "help";
     if (strcmp(name, "--version") == 0 || strcmp(name, "-V") == 0) name = "version";

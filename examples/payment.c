@@ -12,7 +12,7 @@
 
 static void must(int code, const pawl_error *error, const char *what) {
     if (code == PAWL_OK) return;
-    fprintf(stderr, "%s: %s\n", what, error->text);
+    fprintf(stderr, "%s: %s\n", what, error->message);
     exit(code == PAWL_GSTALE ? 121 : 1);
 }
 

@@ -28,6 +28,6 @@ int main(int argc, char **argv) {
     pawl_close(client);
     return 0;
 failed:
-    fprintf(stderr, "%s\n", error.text);
+    fprintf(stderr, "%s\n", error.message);
     return 1;
 }

@@ -10,8 +10,8 @@
  * Structs      Start with the INIT macro. NULL for options means the defaults; NULL for an error means that you want no text.
  * wait_ms      How long to wait for an answer; 0 or less means 5 s. pawl_acquire and pawl_release have rules of their own.
  * Threads      Any thread may call any function at any time, but nobody may use a lock once its pawl_release has begun, nor a
- *              client or its locks once pawl_close or pawl_forget has begun.
- * NULL         pawl_close, pawl_forget and pawl_release accept it and do nothing. A NULL url or name is PAWL_EINVALID.
+ *              client or its locks once pawl_close or pawl_close_after_fork has begun.
+ * NULL         pawl_close, pawl_close_after_fork and pawl_release accept it and do nothing. A NULL url or name is PAWL_EINVALID.
  * Side effects None: no output, no signal handler, no environment variables (but libpq, OpenSSL and the resolver read theirs). */
 #ifndef PAWL_H
 #define PAWL_H
@@ -45,28 +45,28 @@ typedef struct {
     size_t size;
     int code, sys_errno;
     char node[128];  /* the file, host or instance; "" if none in particular */
-    char text[512];  /* what was tried, what came back, what to do; never a secret */
+    char message[512];  /* what was tried, what came back, what to do; never a secret */
 } pawl_error;
 #define PAWL_ERROR_INIT { sizeof(pawl_error), 0, 0, "", "" }
 
 /* pawl_next_event returns GRANTED, FAILED and LOST only. An observer sees all. */
-enum { PAWL_GRANTED = 1, PAWL_FAILED, PAWL_LOST, PAWL_DOUBT, PAWL_DOUBT_OVER, PAWL_RELEASED, PAWL_WAITING, PAWL_RENEWED, PAWL_LATE,
-       PAWL_REMARK /* the ttl is below what the service advises, or was raised to its minimum; or a right is missing, so
+enum { PAWL_EVENT_GRANTED = 1, PAWL_EVENT_FAILED, PAWL_EVENT_LOST, PAWL_EVENT_DEGRADED, PAWL_EVENT_RECOVERED, PAWL_EVENT_RELEASED, PAWL_EVENT_WAITING, PAWL_EVENT_RENEWED, PAWL_EVENT_RENEWAL_LATE,
+       PAWL_EVENT_WARNING /* the ttl is below what the service advises, or was raised to its minimum; or a right is missing, so
                       that a waiter has to poll */ };
 enum { /* why a lock was lost */
-    PAWL_LOST_UNPROVEN, /* no renewal was confirmed in time */
-    PAWL_LOST_GONE,     /* the service says that it is no longer ours */
+    PAWL_LOST_EXPIRED, /* no renewal was confirmed in time */
+    PAWL_LOST_REVOKED,     /* the service says that it is no longer ours */
     PAWL_LOST_SESSION,  /* the connection that held it ended */
     PAWL_LOST_MAX_HOLD  /* max_hold_ms has passed */
 };
 typedef struct {
     size_t size;
-    int type, code; /* PAWL_GRANTED and so on, and its PAWL_E... code */
+    int type, code; /* PAWL_EVENT_GRANTED and so on, and its PAWL_E... code */
     pawl_lock *lock;
-    void *user;     /* as given to pawl_acquire_start */
+    void *user;     /* as given to pawl_acquire_async */
     int64_t token;
-    char text[512];
-    int reason;     /* for PAWL_LOST: PAWL_LOST_... */
+    char message[512];
+    int reason;     /* for PAWL_EVENT_LOST: PAWL_LOST_... */
 } pawl_event;
 #define PAWL_EVENT_INIT { sizeof(pawl_event), 0, 0, NULL, NULL, 0, "", 0 }
 
@@ -107,7 +107,7 @@ int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *error);
 /* Releases all locks of the client, and frees it and them. This takes up to 1 s, or up to 5 s if a request is under way. */
 void pawl_close(pawl_client *client);
 /* Frees memory and descriptors, and sends nothing. After fork, this is the only call that the child may make. */
-void pawl_forget(pawl_client *client);
+void pawl_close_after_fork(pawl_client *client);
 
 /* --- blocking --- */
 
@@ -123,15 +123,15 @@ int pawl_release(pawl_lock *lock, int64_t wait_ms, pawl_error *error);
 
 /* --- event loop: one descriptor per client, whatever the number of locks --- */
 
-/* Never blocks. One PAWL_GRANTED or PAWL_FAILED event follows, unless you release the lock before. Release a failed lock, too.
+/* Never blocks. One PAWL_EVENT_GRANTED or PAWL_EVENT_FAILED event follows, unless you release the lock before. Release a failed lock, too.
  * To cancel, call pawl_release; options->cancel_fd is not used. */
-int pawl_acquire_start(pawl_client *client, const char *name, const pawl_acquire_options *options, void *user,
+int pawl_acquire_async(pawl_client *client, const char *name, const pawl_acquire_options *options, void *user,
                        pawl_lock **ret_lock, pawl_error *error);
 /* Readable while an event waits (level-triggered). Only poll it; do not read or close it. Negative: out of descriptors, or
  * after fork. */
 int pawl_event_fd(pawl_client *client);
-/* Returns 1 for an event, 0 for none. Only locks of pawl_acquire_start have events, and none comes after their release.
- * A lock that was lost before its PAWL_GRANTED was read still gets that event, then PAWL_LOST.
+/* Returns 1 for an event, 0 for none. Only locks of pawl_acquire_async have events, and none comes after their release.
+ * A lock that was lost before its PAWL_EVENT_GRANTED was read still gets that event, then PAWL_EVENT_LOST.
  * Call pawl_check before starting work. */
 int pawl_next_event(pawl_client *client, pawl_event *ret_event);
 
@@ -161,8 +161,8 @@ int pawl_holding_fds(pawl_lock *lock, int *ret_fds, int max);
 typedef struct {
     size_t size;
     const char *name, *label, *host, *user, *command; /* NULL: unknown; valid only during the call */
-    int64_t pid, token, since_ms, left_ms;            /* 0: unknown; since_ms: wall clock, milliseconds since 1970 */
-    int held, shared, place;                          /* place in the queue, from 1; 0 for a holder */
+    int64_t pid, token, since_ms, remaining_ms;            /* 0: unknown; since_ms: wall clock, milliseconds since 1970 */
+    int held, shared, position;                          /* place in the queue, from 1; 0 for a holder */
 } pawl_entry;
 typedef int pawl_entry_fn(const pawl_entry *entry, void *data); /* returns not zero to stop */
 
@@ -170,20 +170,20 @@ typedef int pawl_entry_fn(const pawl_entry *entry, void *data); /* returns not z
 int pawl_inspect(pawl_client *client, const char *name, int64_t wait_ms, pawl_entry_fn *fn, void *data, pawl_error *error);
 /* Takes a stuck lock away from its holder; see pawl-break(1). The old holder can no longer renew it, and the next token is
  * higher. Where a ttl holds the lock, it stays taken until the ttl of the old holder is over, who has stopped by then. With
- * PAWL_BREAK_AT_ONCE it is free at once, and only a guard keeps the old holder from doing harm.
+ * PAWL_BREAK_IMMEDIATE it is free at once, and only a guard keeps the old holder from doing harm.
  * PAWL_EUNSUPPORTED: file: and redlock:, where only the end of the holder frees the lock.
  * PostgreSQL ends the session of the holder. PAWL_ETIMEOUT: the session has not ended yet. PAWL_EBUSY: a prepared transaction
  * holds the lock; it has no session to end. */
-#define PAWL_BREAK_AT_ONCE 1u
+#define PAWL_BREAK_IMMEDIATE 1u
 typedef struct {
     size_t size;
     int was_held;       /* 0: the lock was free, and nothing was done */
     char holder[256];   /* "backup.sh (pid 4711, root@db1)" */
     int64_t token;      /* of the old holder; 0: unknown */
     int64_t free_in_ms; /* until somebody else can get the lock */
-} pawl_broken;
-#define PAWL_BROKEN_INIT { sizeof(pawl_broken), 0, "", 0, 0 }
-int pawl_break(pawl_client *client, const char *name, unsigned flags, int64_t wait_ms, pawl_broken *ret, pawl_error *error);
+} pawl_break_result;
+#define PAWL_BREAK_RESULT_INIT { sizeof(pawl_break_result), 0, "", 0, 0 }
+int pawl_break(pawl_client *client, const char *name, unsigned flags, int64_t wait_ms, pawl_break_result *ret, pawl_error *error);
 
 /* The token counter of a service; see pawl-token(1). Raise it when locks move to a service that was used before, or that was
  * restored while clocks were wrong. */
@@ -191,36 +191,36 @@ typedef struct {
     size_t size;
     int64_t last, since;             /* the last token, and the first one of this count; 0: none yet */
     int64_t clock_us;                /* the service's clock, microseconds since 1970 */
-    char stored[96], answering[96];  /* the identity stored with the counter, and that of the server that answers; "": none */
+    char stored_id[96], server_id[96];  /* the identity stored with the counter, and that of the server that answers; "": none */
 } pawl_tokens;
 #define PAWL_TOKENS_INIT { sizeof(pawl_tokens), 0, 0, 0, "", "" }
-int pawl_tokens_show(pawl_client *client, int64_t wait_ms, pawl_tokens *ret, pawl_error *error);
+int pawl_tokens_get(pawl_client *client, int64_t wait_ms, pawl_tokens *ret, pawl_error *error);
 /* Every later token is higher than `to`, than the service's clock, and than all tokens before. `to` may be 0.
  * PAWL_EINVALID: `to` is more than ten years ahead of this clock. PAWL_EBUSY (PostgreSQL): an open transaction took a token. */
 int pawl_tokens_advance(pawl_client *client, int64_t to, int64_t wait_ms, pawl_tokens *ret, pawl_error *error);
 
 /* Checks whether this set-up is good for locks; see pawl-doctor(1). It takes and releases a lock of its own, and needs the same
- * rights as a lock. fn gets each finding once, the good ones too; what this user may not see is PAWL_LEVEL_UNSEEN. There are
+ * rights as a lock. fn gets each finding once, the good ones too; what this user may not see is PAWL_CHECK_SKIPPED. There are
  * several requests, each of which may take wait_ms. */
-enum { PAWL_LEVEL_FINE, PAWL_LEVEL_WARNING, PAWL_LEVEL_UNSAFE, PAWL_LEVEL_UNSEEN };
+enum { PAWL_CHECK_OK, PAWL_CHECK_WARNING, PAWL_CHECK_UNSAFE, PAWL_CHECK_SKIPPED };
 typedef struct {
     size_t size;
     int level;
-    const char *id, *about;       /* such as "R04", "eviction"; an id never changes its meaning */
-    const char *seen, *why, *fix; /* why and fix: "" if all is well; valid only during the call */
+    const char *id, *subject;       /* such as "R04", "eviction"; an id never changes its meaning */
+    const char *observed, *reason, *fix; /* why and fix: "" if all is well; valid only during the call */
 } pawl_finding;
 typedef int pawl_finding_fn(const pawl_finding *finding, void *data); /* returns not zero to get no more; the checks go on */
 int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_fn *fn, void *data, pawl_error *error);
 
 /* Prepares a service that needs it, PostgreSQL or Redlock; see pawl-init(1). It is safe to repeat. PAWL_EUNSUPPORTED: there is
- * nothing to prepare. With PAWL_OK, error->text may have a remark, such as which instances do not vote yet. */
+ * nothing to prepare. With PAWL_OK, error->message may have a remark, such as which instances do not vote yet. */
 int pawl_init(pawl_client *client, int64_t wait_ms, pawl_error *error);
 /* Redlock only, after a majority of the instances lost their data, so that nobody knows the last token. New tokens are above
  * `floor`: give the highest one that any resource has seen. Make sure that no older lock is held, since all instances that
  * answer vote at once. PAWL_EUNSUPPORTED: another service. PAWL_EINVALID: `floor` is more than ten years ahead of this clock. */
 int pawl_init_above(pawl_client *client, int64_t floor, int64_t wait_ms, pawl_error *error);
 /* What pawl_init would do, as a text for the service's own tools. It is static; NULL: there is none. */
-const char *pawl_init_text(pawl_client *client);
+const char *pawl_init_script(pawl_client *client);
 
 /* Writes the metrics of all clients of this process in the text format of Prometheus. As with snprintf, the text is cut at
  * `size` and ends with a NUL, and the result is the full length without it; 0: out of memory. Metrics are by class of lock, not

@@ -25,7 +25,7 @@ namespace detail {
 struct said : pawl_error {
     said() : pawl_error(PAWL_ERROR_INIT) {}
     void must(int result) const {
-        if (result != PAWL_OK) throw error(result, text);
+        if (result != PAWL_OK) throw error(result, message);
     }
 };
 } // namespace detail

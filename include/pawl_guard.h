@@ -21,7 +21,7 @@ typedef struct pawl_guard pawl_guard; /* the place of a set of resources, by its
 enum {                    /* refusals; the numbers never change */
        PAWL_GSTALE = 101, /* a later holder has written or sealed: the writer has lost the lock */
        PAWL_GWRONGLOCK,   /* the resource belongs to another lock, whose tokens cannot be compared */
-       PAWL_GDAMAGED,     /* the token is more than a day ahead of both the last one and the guard's clock */
+       PAWL_GBADTOKEN,     /* the token is more than a day ahead of both the last one and the guard's clock */
        PAWL_GNORECORD,    /* nothing was ever written or sealed under this name */
        PAWL_GNOTOKEN      /* the writer gave no token */
 };
@@ -33,12 +33,12 @@ enum {                    /* when a token is new enough; the first write or seal
        PAWL_RULE_SEQ      /* token > last, or the same token with a higher seq: a repeated request is refused */
 };
 
-#define PAWL_GUARD_ACCEPT_JUMP 1u /* never answer PAWL_GDAMAGED because of a high token */
+#define PAWL_GUARD_ACCEPT_JUMP 1u /* never answer PAWL_GBADTOKEN because of a high token */
 
 typedef struct {
     size_t size;
     int64_t wait_ms; /* how long to wait for other writers of the same resource */
-    const char *by;  /* who writes, if a write does not say; NULL: this process, as "command (pid 4711, ana@web1)" */
+    const char *writer;  /* who writes, if a write does not say; NULL: this process, as "command (pid 4711, ana@web1)" */
 } pawl_guard_options;
 #define PAWL_GUARD_OPTIONS_INIT                                                                                        \
     { sizeof(pawl_guard_options), 10000, NULL }
@@ -48,7 +48,7 @@ typedef struct {
     const char *resource; /* 1 to 512 bytes of UTF-8 */
     const char *lock;
     int64_t token;  /* from pawl_token: 1 .. 2^53-1; 0: none */
-    const char *by; /* the worker, at most 255 bytes; a refusal shows it to others; NULL: that of the handle */
+    const char *writer; /* the worker, at most 255 bytes; a refusal shows it to others; NULL: that of the handle */
     int64_t seq;    /* PAWL_RULE_SEQ: the number of this write, from 1; otherwise 0 */
     int rule;       /* PAWL_RULE_DEFAULT: the rule that the resource has */
     unsigned flags;
@@ -58,12 +58,12 @@ typedef struct {
     { sizeof(pawl_guard_write), NULL, NULL, 0, NULL, 0, PAWL_RULE_DEFAULT, 0, NULL }
 
 typedef struct {
-    const char *by, *why;
+    const char *writer, *reason;
     int64_t from, to, at_ms;
 } pawl_guard_reset_entry;
 
 typedef struct {
-    const char *resource, *lock, *by; /* by: the last one who wrote or sealed */
+    const char *resource, *lock, *writer; /* by: the last one who wrote or sealed */
     int64_t token, seq, at_ms;        /* at_ms: wall clock, milliseconds since 1970 */
     int rule;
     int written; /* 0: only sealed; there is no data */
@@ -82,7 +82,7 @@ void pawl_guard_close(pawl_guard *guard); /* NULL is allowed */
  * write does it, with PAWL_RULE_GE. It is safe to repeat with the same rule; with another one it is PAWL_EINVALID. */
 int pawl_guard_install(pawl_guard *guard, int rule, pawl_error *error);
 /* What pawl_guard_install would do, in SQL. NULL: not a database. It is valid as long as the handle. */
-const char *pawl_guard_install_text(pawl_guard *guard);
+const char *pawl_guard_install_script(pawl_guard *guard);
 /* postgresql: only, after an install. Each INSERT, UPDATE and DELETE of the table then needs a current token, which the
  * transaction gives with SET LOCAL pawl.lock and pawl.token. `expression` is SQL over the columns of a row that gives
  * the name of its resource; NULL: "TABLE:" and the primary key. A repeated call replaces the expression.
@@ -112,12 +112,12 @@ int pawl_guard_get(pawl_guard *guard, const char *resource, pawl_guard_record **
 void pawl_guard_free(pawl_guard_record *record); /* NULL is allowed */
 /* Sets the stored token to another value, after the tokens of a service were lost for good. Data, lock and rule stay.
  * The record keeps the reset with `by` and `why`, 1 to 255 bytes each. */
-int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_t to, const char *by, const char *why,
+int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_t to, const char *writer, const char *reason,
                      pawl_error *error);
 /* Like pawl_guard_reset, and in the same step binds the resource to `lock` (1 to 512 bytes of
  * UTF-8; NULL keeps the current lock). Returns PAWL_GNORECORD if the resource does not exist. */
 int pawl_guard_rebind(pawl_guard *guard, const char *resource, const char *lock, int64_t to,
-                      const char *by, const char *why, pawl_error *error);
+                      const char *writer, const char *reason, pawl_error *error);
 
 const char *pawl_guard_rule_name(int rule); /* "ge"; NULL: no such rule */
 void pawl_guard_options_init(pawl_guard_options *options, size_t size);

@@ -63,7 +63,7 @@ struct pg_result; /* PGresult of <libpq-fe.h> */
  * resource. */
 int pawl_postgres_guard(struct pg_conn *conn, const pawl_guard_write *write, pawl_error *error);
 /* For protected tables: gives them lock, token and writer until the transaction ends. It checks nothing itself. */
-int pawl_postgres_guard_tell(struct pg_conn *conn, const pawl_guard_write *write, pawl_error *error);
+int pawl_postgres_guard_set_token(struct pg_conn *conn, const pawl_guard_write *write, pawl_error *error);
 /* Translates the result of a statement on a protected table into PAWL_OK, PAWL_G... or PAWL_E... . */
 int pawl_postgres_guard_result(const struct pg_result *result, pawl_error *error);
 
@@ -71,7 +71,7 @@ int pawl_postgres_guard_result(const struct pg_result *result, pawl_error *error
 typedef struct {
     size_t size;
     const char *table, *key; /* key: the column that names the row */
-    const char *fence, *by;  /* columns: a bigint NOT NULL DEFAULT 0; a text, or NULL for none */
+    const char *fence, *writer;  /* columns: a bigint NOT NULL DEFAULT 0; a text, or NULL for none */
     const char *statement;   /* a name for pawl_postgres_guard_prepare, or NULL */
 } pawl_postgres_fence;
 

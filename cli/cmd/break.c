@@ -28,13 +28,13 @@ static const char usage[] =
     "125 failed.\n";
 
 /* Of etcd what is taken is free before its holder may know. NULL: nothing to say. */
-static const char *hint(const char *scheme, const pawl_broken *broken) {
+static const char *hint(const char *scheme, const pawl_break_result *broken) {
     if (!broken->was_held || broken->free_in_ms || strcmp(scheme, "etcd") != 0) return NULL;
     return "its holder is told at once, or at its first renewal if it has had the lock for less than a third of its "
            "ttl; until it is told, only a guard keeps it from doing harm";
 }
 
-static void print_json(const char *name, const char *url, const pawl_broken *broken, const char *hint) {
+static void print_json(const char *name, const char *url, const pawl_break_result *broken, const char *hint) {
     fputs("{\"name\":", stdout);
     print_json_string(stdout, name);
     fputs(",\"url\":", stdout);
@@ -48,9 +48,9 @@ static void print_json(const char *name, const char *url, const pawl_broken *bro
     puts("}");
 }
 
-static void print_text(const char *name, const pawl_broken *broken, const char *hint) {
+static void print_text(const char *name, const pawl_break_result *broken, const char *hint) {
     char duration[40], token[40] = "";
-    print_plain(stdout, name);
+    print_escaped(stdout, name);
     if (!broken->was_held) {
         puts(" is free");
         return;
@@ -58,56 +58,56 @@ static void print_text(const char *name, const pawl_broken *broken, const char *
     format_duration(broken->free_in_ms, duration, sizeof duration);
     if (broken->token) snprintf(token, sizeof token, ", token %" PRId64, broken->token);
     fputs(": taken from ", stdout);
-    print_plain(stdout, broken->holder);
+    print_escaped(stdout, broken->holder);
     if (broken->free_in_ms) printf("%s; free in %s, when that has stopped\n", token, duration);
     else printf("%s; free now%s%s\n", token, hint ? "; " : "", hint ? hint : "");
 }
 
 /* Where nobody can be made to let go: which process to end. */
 static void name_processes(pawl_client *client, const char *name, int64_t wait_ms) {
-    struct people people = {0};
+    struct listing listing = {0};
     pawl_error error = PAWL_ERROR_INIT;
-    if (people_ask(client, name, wait_ms, &people, &error) == PAWL_OK)
-        for (size_t i = 0; i < people.n; i++) {
-            const pawl_entry *e = &people.list[i].entry;
+    if (listing_fetch(client, name, wait_ms, &listing, &error) == PAWL_OK)
+        for (size_t i = 0; i < listing.n; i++) {
+            const pawl_entry *e = &listing.items[i].entry;
             if (e->held && e->pid)
-                complain(0, name, "held by %s: kill %" PRId64 "%s%s", e->command ? e->command : "a program", e->pid,
+                log_error(0, name, "held by %s: kill %" PRId64 "%s%s", e->command ? e->command : "a program", e->pid,
                          e->host ? " on " : "", e->host ? e->host : "");
         }
-    people_free(&people);
+    listing_free(&listing);
 }
 
 int cmd_break(int argc, char **argv) {
-    struct common common = COMMON_INIT;
+    struct common_options common = COMMON_INIT;
     bool now = false;
     const char *label = "kept after a break"; /* what pawl who shows beside our name, which is the holder's now */
     int64_t wait_ms = 5000;
-    const struct option_row rows[] = {
+    const struct option_spec rows[] = {
         {"now", OPT_ON, &now}, {"label", OPT_TEXT, &label}, {"w wait timeout", OPT_DURATION, &wait_ms, 1}, {NULL}};
-    const struct verb verb = {.name = "break",
+    const struct subcommand subcommand = {.name = "break",
                               .usage = usage,
-                              .rows = rows,
+                              .options = rows,
                               .common = COMMON_URL | COMMON_JSON,
-                              .mixed = true,
-                              .least = 1,
-                              .most = 1,
+                              .interleaved = true,
+                              .min_operands = 1,
+                              .max_operands = 1,
                               .operands = "NAME"};
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     pawl_client *client;
-    pawl_broken broken = PAWL_BROKEN_INIT;
+    pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     const char *name = argv[1];
     common.label = label;
     if ((code = open_client(&common, name, &client))) return code;
-    if (pawl_break(client, name, now ? PAWL_BREAK_AT_ONCE : 0, wait_ms, &broken, &error)) {
-        code = complain_error(name, &error);
+    if (pawl_break(client, name, now ? PAWL_BREAK_IMMEDIATE : 0, wait_ms, &broken, &error)) {
+        code = log_pawl_error(name, &error);
         if (error.code == PAWL_EUNSUPPORTED) name_processes(client, name, wait_ms);
     } else {
-        char *url = shown_url(common.url);
+        char *url = display_url(common.url);
         const char *said = hint(setup_scheme(common.url), &broken);
-        if (!messages.quiet && common.json) print_json(name, url, &broken, said);
-        else if (!messages.quiet) print_text(name, &broken, said);
+        if (!log_settings.quiet && common.json) print_json(name, url, &broken, said);
+        else if (!log_settings.quiet) print_text(name, &broken, said);
         code = broken.was_held ? 0 : 1;
         free(url);
     }

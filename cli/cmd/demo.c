@@ -37,7 +37,7 @@ struct order {
 
 struct result {
     int code;
-    int64_t token, left_ms;
+    int64_t token, remaining_ms;
     char text[512];
 };
 
@@ -73,7 +73,7 @@ static int take(struct worker *w, const struct order *order, struct result *ret,
     if (code == PAWL_EBUSY) code = pawl_acquire(w->client, ACCOUNT, &how, &w->lock, error);
     if (code) return code;
     ret->token = pawl_token(w->lock);
-    ret->left_ms = pawl_remaining_ms(w->lock);
+    ret->remaining_ms = pawl_remaining_ms(w->lock);
     return PAWL_OK;
 }
 
@@ -84,7 +84,7 @@ static int write_guarded(const struct worker *w, const char *data, pawl_error *e
     if (code) return code;
     write.resource = write.lock = ACCOUNT;
     write.token = pawl_token(w->lock);
-    write.by = w->name;
+    write.writer = w->name;
     code = pawl_guard_put(guard, &write, data, strlen(data), error);
     pawl_guard_close(guard);
     return code;
@@ -93,7 +93,7 @@ static int write_guarded(const struct worker *w, const char *data, pawl_error *e
 static int write_plain(const struct worker *w, const char *data, pawl_error *error) {
     FILE *file = fopen(w->stage->plain, "we");
     if (file && fputs(data, file) >= 0 && fclose(file) == 0) return PAWL_OK;
-    snprintf(error->text, sizeof error->text, "cannot write %s: %s", w->stage->plain, strerror(errno));
+    snprintf(error->message, sizeof error->message, "cannot write %s: %s", w->stage->plain, strerror(errno));
     return PAWL_EINTERNAL;
 }
 
@@ -104,7 +104,7 @@ static void perform(struct worker *w, const struct order *order, struct result *
     snprintf(data, sizeof data, "%d", order->balance);
     if (order->what == TAKE) result.code = take(w, order, &result, &error);
     else result.code = w->stage->guarded ? write_guarded(w, data, &error) : write_plain(w, data, &error);
-    snprintf(result.text, sizeof result.text, "%s", error.text);
+    snprintf(result.text, sizeof result.text, "%s", error.message);
     *ret = result;
 }
 
@@ -162,7 +162,7 @@ __attribute__((format(printf, 3, 4))) static void tell(const struct stage *stage
     snprintf(head, sizeof head, "%6" PRId64 " ms  %.20s  ", (clock_now_ns() - stage->began_ns) / NS_PER_MS, who);
     vsnprintf(text, sizeof text, format, arguments);
     va_end(arguments);
-    print_folded(head, text, " ");
+    print_wrapped(head, text, " ");
     fflush(stdout);
 }
 
@@ -171,7 +171,7 @@ static void wait_until(const struct stage *stage, int64_t ms) {
 }
 
 static int told(const struct result *result, const char *who) {
-    return result->code ? complain(exit_code(result->code), "demo", "%s: %s", who, result->text) : 0;
+    return result->code ? log_error(exit_code(result->code), "demo", "%s: %s", who, result->text) : 0;
 }
 
 /* What is at the end: 0, or an exit code. */
@@ -182,7 +182,7 @@ static int show_record(const struct stage *stage, int *ret_balance) {
         FILE *file = fopen(stage->plain, "re");
         bool got = file && fgets(text, sizeof text, file);
         if (file) fclose(file);
-        if (!got) return complain(EXIT_FAILED, "demo", "cannot read %s", stage->plain);
+        if (!got) return log_error(EXIT_FAILED, "demo", "cannot read %s", stage->plain);
         *ret_balance = atoi(text);
         printf("           in the end  balance %s, and nobody knows by whom\n", text);
         return 0;
@@ -190,13 +190,13 @@ static int show_record(const struct stage *stage, int *ret_balance) {
     pawl_guard *guard;
     pawl_guard_record *record;
     int code = pawl_guard_open(stage->guard, NULL, &guard, &error);
-    if (code) return complain_error("demo", &error);
+    if (code) return log_pawl_error("demo", &error);
     code = pawl_guard_get(guard, ACCOUNT, &record, &error);
     pawl_guard_close(guard);
-    if (code) return complain_error("demo", &error);
+    if (code) return log_pawl_error("demo", &error);
     *ret_balance = atoi(record->data);
     printf("           in the end  balance %s, token %" PRId64 ", written by %s\n", (const char *)record->data,
-           record->token, record->by);
+           record->token, record->writer);
     pawl_guard_free(record);
     return 0;
 }
@@ -209,8 +209,8 @@ struct outcome {
 
 /* The service keeps the lock of a stopped holder: then there is no zombie, and nothing to show. */
 static int no_zombie(const struct stage *stage) {
-    char *shown = shown_url(stage->url);
-    int code = complain(EXIT_REFUSED, "demo",
+    char *shown = display_url(stage->url);
+    int code = log_error(EXIT_REFUSED, "demo",
                         "%s cannot show it: there the lock of a stopped holder is kept for as long as its process or "
                         "session lives; try -u redis://HOST, or no -u",
                         shown ? shown : "this service");
@@ -235,8 +235,8 @@ static int look_at_service(struct stage *stage) {
     }
     if (!code) pawl_release(looker.lock, WAIT_2_MS, NULL); /* a short ttl may be over on a slow machine */
     pawl_close(looker.client);
-    if (code) return complain(exit_code(code), "demo", "%s", error.text);
-    return result.left_ms == PAWL_FOREVER ? no_zombie(stage) : 0;
+    if (code) return log_error(exit_code(code), "demo", "%s", error.message);
+    return result.remaining_ms == PAWL_FOREVER ? no_zombie(stage) : 0;
 }
 
 static int second_worker(const struct stage *stage, struct worker *two, struct outcome *ret) {
@@ -251,7 +251,7 @@ static int second_worker(const struct stage *stage, struct worker *two, struct o
     return 0;
 }
 
-static const char *ink(bool good) { return !use_colour(1) ? "" : good ? "\033[32m" : "\033[31m"; }
+static const char *ink(bool good) { return !use_color(1) ? "" : good ? "\033[32m" : "\033[31m"; }
 
 static int play(struct stage *stage, struct worker *one, struct worker *two, struct outcome *ret) {
     const struct times *t = &stage->times;
@@ -276,7 +276,7 @@ static int play(struct stage *stage, struct worker *one, struct worker *two, str
     ret->refused = result.code == PAWL_GSTALE;
     tell(stage, one->name, "wakes up, believes that it has the lock, writes balance 1500: %s%s%s", ink(ret->refused),
          ret->refused ? "REFUSED" : "accepted", *ink(true) ? "\033[0m" : "");
-    if (ret->refused) print_folded("           ", result.text, " ");
+    if (ret->refused) print_wrapped("           ", result.text, " ");
     return show_record(stage, &ret->balance);
 }
 
@@ -286,7 +286,7 @@ static int act(struct stage *stage, bool guarded, struct outcome *ret) {
     printf(guarded ? "\nWith a guard (%.*s):\n" : "\nWithout a guard:\n", (int)strcspn(stage->guard, ":"),
            stage->guard);
     if (!worker_start(&one, stage, "worker 1"))
-        return complain(EXIT_FAILED, "demo", "cannot start a worker: %s", strerror(errno));
+        return log_error(EXIT_FAILED, "demo", "cannot start a worker: %s", strerror(errno));
     int code = EXIT_FAILED;
     if (worker_start(&two, stage, "worker 2")) {
         code = play(stage, &one, &two, ret);
@@ -311,7 +311,7 @@ static int zombie(struct stage *stage) {
              without.balance, without.balance == 2500 ? "right by luck" : "wrong", with.balance,
              with.refused ? "refused" : "NOT refused", with.tokens[0], with.tokens[1]);
     putchar('\n');
-    print_folded("", end, "    ");
+    print_wrapped("", end, "    ");
     return with.refused && with.balance == 2500 && without.balance == 1500 ? 0 : EXIT_FAILED;
 }
 
@@ -337,7 +337,7 @@ static int ask_lab(const char *name) {
         execl(path, "pawl-lab", "run", "-v", name, (char *)NULL);
     }
     execlp("pawl-lab", "pawl-lab", "run", "-v", name, (char *)NULL);
-    return complain(EXIT_FAILED, "demo", "%s is told by pawl-lab, which is not here: %s", name, strerror(errno));
+    return log_error(EXIT_FAILED, "demo", "%s is told by pawl-lab, which is not here: %s", name, strerror(errno));
 }
 
 /* --- the verb --- */
@@ -386,7 +386,7 @@ static void until_signalled(const struct stage *stage) {
 }
 
 int cmd_demo(int argc, char **argv) {
-    static const struct verb verb = {
+    static const struct subcommand subcommand = {
         .name = "demo",
         .usage = "pawl demo [zombie] [-u URL]\n"
                  "pawl demo partition|stale-release|redis-failover|pooler-leak\n\n"
@@ -397,17 +397,17 @@ int cmd_demo(int argc, char **argv) {
                  "Exit: 0 the guard refused the late write; 119 this service cannot show it;\n"
                  "120 unreachable or denied; 125 failed. The other stories exit like pawl-lab run.\n",
         .common = COMMON_URL,
-        .mixed = true,
-        .most = 1,
+        .interleaved = true,
+        .max_operands = 1,
         .operands = "zombie"};
-    struct common common = COMMON_INIT;
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    struct common_options common = COMMON_INIT;
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
-    if (n && is_by_lab(argv[1]) && strcmp(common.from, "-u") == 0)
-        return complain(EXIT_FAILED, "demo", "%s is played on servers of its own: without -u", argv[1]);
+    if (n && is_by_lab(argv[1]) && strcmp(common.url_source, "-u") == 0)
+        return log_error(EXIT_FAILED, "demo", "%s is played on servers of its own: without -u", argv[1]);
     if (n && is_by_lab(argv[1])) return ask_lab(argv[1]);
     if (n && strcmp(argv[1], "zombie") != 0)
-        return complain(EXIT_FAILED, NULL,
+        return log_error(EXIT_FAILED, NULL,
                         "demo: there is no demo '%s', only zombie, partition, stale-release, redis-failover and "
                         "pooler-leak (pawl-lab list has more)",
                         argv[1]);
@@ -415,12 +415,12 @@ int cmd_demo(int argc, char **argv) {
     const char *base = getenv("TMPDIR");
     if (!base || !*base || strlen(base) > sizeof stage.folder - sizeof "/pawl-demo-XXXXXX") base = "/tmp";
     snprintf(stage.folder, sizeof stage.folder, "%.46s/pawl-demo-XXXXXX", base);
-    if (strcmp(common.from, "-u") == 0 && strncmp(common.url, "mem:", 4) != 0) {
+    if (strcmp(common.url_source, "-u") == 0 && strncmp(common.url, "mem:", 4) != 0) {
         stage.url = common.url;
         stage.processes = true;
     }
     if (!mkdtemp(stage.folder))
-        return complain(EXIT_FAILED, "demo", "cannot make a directory in %s: %s", base, strerror(errno));
+        return log_error(EXIT_FAILED, "demo", "cannot make a directory in %s: %s", base, strerror(errno));
     use_folder(&stage);
     until_signalled(&stage);
     code = zombie(&stage);

@@ -4,8 +4,8 @@
 #include "cli/common/options.h"
 
 struct finding {
-    int level; /* PAWL_LEVEL_... */
-    char *id, *about, *seen, *why, *fix;
+    int level; /* PAWL_CHECK_... */
+    char *id, *subject, *seen, *why, *fix;
 };
 struct findings {
     struct finding list[256]; /* a majority of many instances tells much */
@@ -20,7 +20,7 @@ const char *setup_scheme(const char *url);
 /* What one lock costs there, in words. */
 void setup_cost(const char *scheme, int64_t ttl_ms, char ret[SETUP_TEXT]);
 /* The smallest rights, as lines for the service's own tools. false: there are none to give. */
-bool setup_rights(const char *url, char ret[SETUP_TEXT]);
+bool setup_permissions(const char *url, char ret[SETUP_TEXT]);
 /* What is promised here, given what was found; one line, or one JSON object, each. */
 void setup_guarantees(const char *scheme, const struct findings *all, bool json);
 #endif

@@ -110,7 +110,7 @@ static const struct row {
 static bool not_well(const struct findings *all, const char *id) {
     for (int i = 0; i < all->n; i++)
         if (strcmp(all->list[i].id, id) == 0 &&
-            (all->list[i].level == PAWL_LEVEL_WARNING || all->list[i].level == PAWL_LEVEL_UNSAFE))
+            (all->list[i].level == PAWL_CHECK_WARNING || all->list[i].level == PAWL_CHECK_UNSAFE))
             return true;
     return false;
 }
@@ -120,7 +120,7 @@ static void print_promise(const struct row *row, bool json) {
         char head[64];
         snprintf(head, sizeof head, "%-46s  %-3s%s", promises[row->promise],
                  strcmp(row->kept, "no") == 0 ? "NO" : row->kept, *row->text ? "  " : "");
-        print_folded(head, row->text, " ");
+        print_wrapped(head, row->text, " ");
         return;
     }
     fputs("{\"promise\":", stdout);
@@ -162,7 +162,7 @@ void setup_cost(const char *scheme, int64_t ttl_ms, char ret[SETUP_TEXT]) {
          "locks, 1 connection, 2 while it waits"},
     };
     char each[32];
-    spell_duration(ttl_ms / 3, each, sizeof each);
+    format_duration_option(ttl_ms / 3, each, sizeof each);
     *ret = 0;
     for (size_t i = 0; i < sizeof costs / sizeof *costs; i++)
         if (strcmp(costs[i].scheme, scheme) == 0) {
@@ -219,7 +219,7 @@ static void redis_pattern(const char *text, char ret[QUOTED]) {
     ret[n] = 0;
 }
 
-static void redis_rights(const struct url *url, const char *commands, char ret[SETUP_TEXT]) {
+static void redis_permissions(const struct url *url, const char *commands, char ret[SETUP_TEXT]) {
     char pattern[QUOTED];
     const char *prefix = url_param(url, "prefix");
     if (strpbrk(user_of(url), " \t\r\n\"'\\")) return; /* Redis has no such users */
@@ -228,7 +228,7 @@ static void redis_rights(const struct url *url, const char *commands, char ret[S
              names_database(url) ? " +select" : "");
 }
 
-static void etcd_rights(const struct url *url, char ret[SETUP_TEXT]) {
+static void etcd_permissions(const struct url *url, char ret[SETUP_TEXT]) {
     const char *prefix = url_param(url, "prefix"), *path = url->path;
     char own[300] = "/pawl/", quoted[QUOTED], user[QUOTED];
     if (prefix) snprintf(own, sizeof own, "%s", prefix);
@@ -258,7 +258,7 @@ static void sql_name(const char *name, char ret[SQL_NAME]) {
 
 /* A role of its own, also where the URL names the superuser of every installation. The schema is everybody's until that
  * is taken back. */
-static void postgresql_rights(const struct url *url, char ret[SETUP_TEXT]) {
+static void postgresql_permissions(const struct url *url, char ret[SETUP_TEXT]) {
     const char *user = strcmp(user_of(url), "postgres") == 0 ? "app" : user_of(url);
     char role[SQL_NAME], base[SQL_NAME];
     sql_name(user, role);
@@ -272,22 +272,22 @@ static void postgresql_rights(const struct url *url, char ret[SETUP_TEXT]) {
              role, base, role, role);
 }
 
-static void file_rights(const struct url *url, char ret[SETUP_TEXT]) {
+static void file_permissions(const struct url *url, char ret[SETUP_TEXT]) {
     char quoted[QUOTED];
     shell_word(*url->path ? url->path : "DIR", quoted);
     snprintf(ret, SETUP_TEXT, "install -d -m 2770 -g GROUP %s", quoted);
 }
 
-bool setup_rights(const char *text, char ret[SETUP_TEXT]) {
+bool setup_permissions(const char *text, char ret[SETUP_TEXT]) {
     const char *scheme = setup_scheme(text);
     struct url *url;
     *ret = 0;
     if (url_parse(text, &url, NULL)) return false;
-    if (strcmp(scheme, "file") == 0) file_rights(url, ret);
-    else if (strcmp(scheme, "redis") == 0) redis_rights(url, redis_commands, ret);
-    else if (strcmp(scheme, "redlock") == 0) redis_rights(url, redlock_commands, ret);
-    else if (strcmp(scheme, "etcd") == 0) etcd_rights(url, ret);
-    else if (strcmp(scheme, "postgresql") == 0) postgresql_rights(url, ret);
+    if (strcmp(scheme, "file") == 0) file_permissions(url, ret);
+    else if (strcmp(scheme, "redis") == 0) redis_permissions(url, redis_commands, ret);
+    else if (strcmp(scheme, "redlock") == 0) redis_permissions(url, redlock_commands, ret);
+    else if (strcmp(scheme, "etcd") == 0) etcd_permissions(url, ret);
+    else if (strcmp(scheme, "postgresql") == 0) postgresql_permissions(url, ret);
     url_free(url);
     return *ret != 0;
 }

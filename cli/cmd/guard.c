@@ -42,13 +42,13 @@ int open_guard(const char *url, const char *name, pawl_guard **ret) {
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     struct config config = CONFIG_INIT;
     char by[256];
-    int code = refuse_secret("the resource", name);
+    int code = reject_secret("the resource", name);
     if (!code) code = resolve_guard_url(url, &config, &url);
     if (code) return code;
 
     describe_process(getppid(), NULL, by, sizeof by);
-    options.by = by;
-    code = pawl_guard_open(url, &options, ret, &error) ? complain_error(name, &error) : 0;
+    options.writer = by;
+    code = pawl_guard_open(url, &options, ret, &error) ? log_pawl_error(name, &error) : 0;
     config_free(&config);
     return code;
 }
@@ -97,16 +97,16 @@ static int fill(const struct writing *w, const char *resource, pawl_guard_write 
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     write.resource = resource;
     write.lock = other_lock || !name ? w->lock : name;
-    write.by = w->by;
+    write.writer = w->by;
     write.seq = w->seq;
     write.service = service && *service ? service : NULL;
     write.flags = w->accept_jump ? PAWL_GUARD_ACCEPT_JUMP : 0;
-    if (!write.lock) return complain(EXIT_FAILED, resource, "which lock? Give --lock, or use pawl run (PAWL_NAME)");
+    if (!write.lock) return log_error(EXIT_FAILED, resource, "which lock? Give --lock, or use pawl run (PAWL_NAME)");
     for (int i = 0; w->rule && !write.rule && i < 3; i++)
         if (strcmp(rules[i], w->rule) == 0) write.rule = PAWL_RULE_GE + i;
-    if (w->rule && !write.rule) return complain(EXIT_FAILED, resource, "--rule %s: ge, gt or seq", w->rule);
+    if (w->rule && !write.rule) return log_error(EXIT_FAILED, resource, "--rule %s: ge, gt or seq", w->rule);
     if (token && *token && !token_parse(token, &number))
-        return complain(EXIT_REFUSED, resource, "damaged token '%s': a token is 1 to %" PRIu64 ". Nothing was changed.",
+        return log_error(EXIT_REFUSED, resource, "damaged token '%s': a token is 1 to %" PRIu64 ". Nothing was changed.",
                         token, (uint64_t)TOKEN_MAX);
     write.token = (int64_t)number;
     *ret = write;
@@ -114,32 +114,32 @@ static int fill(const struct writing *w, const char *resource, pawl_guard_write 
 }
 
 static int answer(int code, const char *resource, const pawl_error *error) {
-    if (code > PAWL_EINTERNAL) return complain(exit_code(code), resource, "%s", error->text); /* a refusal */
-    return code ? complain_error(resource, error) : 0;
+    if (code > PAWL_EINTERNAL) return log_error(exit_code(code), resource, "%s", error->message); /* a refusal */
+    return code ? log_pawl_error(resource, error) : 0;
 }
 
 /* Options and operands URL RESOURCE into *w, and the guard opened. -1: go on; else the exit code. */
 static int begin(const char *name, const char *usage, bool has_seq, int most, int argc, char **argv,
                  struct writing *w) {
-    const struct option_row seq = {"seq", OPT_NUMBER, &w->seq, 1, INT64_MAX};
-    const struct option_row grace = {"grace", OPT_DURATION, &w->grace_ms};
-    const struct option_row rows[] = {{"lock", OPT_TEXT, &w->lock},
+    const struct option_spec seq = {"seq", OPT_NUMBER, &w->seq, 1, INT64_MAX};
+    const struct option_spec grace = {"grace", OPT_DURATION, &w->grace_ms};
+    const struct option_spec rows[] = {{"lock", OPT_TEXT, &w->lock},
                                       {"token", OPT_TEXT, &w->token},
                                       {"by", OPT_TEXT, &w->by},
                                       {"rule", OPT_TEXT, &w->rule},
                                       {"accept-jump", OPT_ON, &w->accept_jump},
-                                      has_seq ? seq : (struct option_row){0},
-                                      most < 0 ? grace : (struct option_row){0},
+                                      has_seq ? seq : (struct option_spec){0},
+                                      most < 0 ? grace : (struct option_spec){0},
                                       {0}};
-    const struct verb verb = {.name = name,
+    const struct subcommand subcommand = {.name = name,
                               .usage = usage,
-                              .rows = rows,
-                              .mixed = true,
-                              .least = most < 0 ? 3 : 2,
-                              .most = most,
+                              .options = rows,
+                              .interleaved = true,
+                              .min_operands = most < 0 ? 3 : 2,
+                              .max_operands = most,
                               .operands = most < 0 ? "URL RESOURCE -- CMD" : "URL RESOURCE"};
-    struct common common = COMMON_INIT;
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    struct common_options common = COMMON_INIT;
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     code = fill(w, argv[2], &w->write);
     if (!code) code = open_guard(argv[1], argv[2], &w->guard);
@@ -167,7 +167,7 @@ static int read_data(const char *resource, char **ret, size_t *ret_length) {
         used += (size_t)n;
     }
     free(data);
-    return complain(EXIT_FAILED, resource, used >= DATA_MAX ? "more than 256 MiB of data" : "cannot read stdin");
+    return log_error(EXIT_FAILED, resource, used >= DATA_MAX ? "more than 256 MiB of data" : "cannot read stdin");
 }
 
 /* --- verbs --- */
@@ -263,8 +263,8 @@ static void print_call(const char *function, const char *first, const char *seco
 
 /* Prints a single statement, so that psql cannot continue after a refused installation. */
 static int print_install(pawl_guard *guard, const struct installation *wanted) {
-    const char *text = pawl_guard_install_text(guard);
-    if (!text) return complain(EXIT_FAILED, NULL, "guard install --print: only postgresql: is prepared by SQL");
+    const char *text = pawl_guard_install_script(guard);
+    if (!text) return log_error(EXIT_FAILED, NULL, "guard install --print: only postgresql: is prepared by SQL");
 
     printf("DO " INSTALL_QUOTE " BEGIN\n%s", text);
     if (wanted->rule)
@@ -290,14 +290,14 @@ static int run_install(pawl_guard *guard, const struct installation *wanted, int
 static int guard_install(int argc, char **argv) {
     struct installation wanted = {0};
     bool print = false;
-    const struct option_row rows[] = {{"rule", OPT_TEXT, &wanted.rule},
+    const struct option_spec rows[] = {{"rule", OPT_TEXT, &wanted.rule},
                                       {"protect", OPT_ONCE, &wanted.table},
                                       {"resource", OPT_ONCE, &wanted.expression},
                                       {"grant", OPT_ONCE, &wanted.grant},
                                       {"revoke", OPT_ONCE, &wanted.revoke},
                                       {"print", OPT_ON, &print, 1},
                                       {0}};
-    const struct verb verb = {
+    const struct subcommand subcommand = {
         .name = "guard install",
         .usage = "pawl guard install URL [--rule ge|gt|seq] [--protect TABLE [--resource EXPR]]\n"
                  "                       [--grant ROLE] [--revoke ROLE] [--print]\n\n"
@@ -313,13 +313,13 @@ static int guard_install(int argc, char **argv) {
                  "  --print           print the SQL instead of running it\n\n"
                  "Exit: 0 ready; 119 another role owns the schema; 120 unreachable or denied;\n"
                  "125 failed, or installed before with another rule.\n",
-        .rows = rows,
-        .mixed = true,
-        .least = 1,
-        .most = 1,
+        .options = rows,
+        .interleaved = true,
+        .min_operands = 1,
+        .max_operands = 1,
         .operands = "URL"};
-    struct common common = COMMON_INIT;
-    int n, code = parse_options(&verb, argc, argv, &common, &n), number = PAWL_RULE_DEFAULT;
+    struct common_options common = COMMON_INIT;
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n), number = PAWL_RULE_DEFAULT;
     if (code >= 0) return code;
 
     bool changes_only_access = (wanted.grant || wanted.revoke) && !wanted.table;
@@ -327,9 +327,9 @@ static int guard_install(int argc, char **argv) {
     for (int i = PAWL_RULE_GE; wanted.rule && i <= PAWL_RULE_SEQ; i++)
         if (strcmp(pawl_guard_rule_name(i), wanted.rule) == 0) number = i;
     if (wanted.rule && !number)
-        return complain(EXIT_FAILED, NULL, "--rule %s: ge, gt or seq", wanted.rule);
+        return log_error(EXIT_FAILED, NULL, "--rule %s: ge, gt or seq", wanted.rule);
     if (wanted.expression && !wanted.table)
-        return complain(EXIT_FAILED, NULL, "--resource needs --protect TABLE");
+        return log_error(EXIT_FAILED, NULL, "--resource needs --protect TABLE");
 
     pawl_guard *guard;
     if ((code = open_guard(argv[1], NULL, &guard))) return code;
@@ -340,12 +340,12 @@ static int guard_install(int argc, char **argv) {
 
 static int guard_reset(int argc, char **argv) {
     const char *to = NULL, *why = NULL, *by = NULL, *lock = NULL;
-    const struct option_row rows[] = {{"to", OPT_TEXT, &to},
+    const struct option_spec rows[] = {{"to", OPT_TEXT, &to},
                                       {"why", OPT_TEXT, &why},
                                       {"by", OPT_TEXT, &by},
                                       {"lock", OPT_TEXT, &lock},
                                       {0}};
-    const struct verb verb = {
+    const struct subcommand subcommand = {
         .name = "guard reset",
         .usage = "pawl guard reset URL RESOURCE --to N --why TEXT [--lock NAME] [--by WHO]\n\n"
                  "Sets the stored token to N, after the tokens of a service were lost for good. Data and\n"
@@ -353,23 +353,23 @@ static int guard_reset(int argc, char **argv) {
                  "  --lock NAME   also bind the resource to this lock (default: keep its lock)\n\n"
                  "Exit: 0 done; 1 no such record; 120 unreachable or denied; 124 other writers kept it busy;\n"
                  "125 failed.\n",
-        .rows = rows,
-        .mixed = true,
-        .least = 2,
-        .most = 2,
+        .options = rows,
+        .interleaved = true,
+        .min_operands = 2,
+        .max_operands = 2,
         .operands = "URL RESOURCE"};
-    struct common common = COMMON_INIT;
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    struct common_options common = COMMON_INIT;
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     uint64_t number;
-    if (!to || !why) return complain(EXIT_FAILED, argv[2], "guard reset wants --to N and --why TEXT");
+    if (!to || !why) return log_error(EXIT_FAILED, argv[2], "guard reset wants --to N and --why TEXT");
     if (!token_parse(to, &number))
-        return complain(EXIT_FAILED, argv[2], "--to %s: a token is 1 to %" PRIu64, to, (uint64_t)TOKEN_MAX);
+        return log_error(EXIT_FAILED, argv[2], "--to %s: a token is 1 to %" PRIu64, to, (uint64_t)TOKEN_MAX);
     pawl_error error = PAWL_ERROR_INIT;
     pawl_guard *guard;
     if ((code = open_guard(argv[1], argv[2], &guard))) return code;
     code = pawl_guard_rebind(guard, argv[2], lock, (int64_t)number, by, why, &error);
-    code = code == PAWL_GNORECORD ? complain(1, argv[2], "%s", error.text) : answer(code, argv[2], &error);
+    code = code == PAWL_GNORECORD ? log_error(1, argv[2], "%s", error.message) : answer(code, argv[2], &error);
     pawl_guard_close(guard);
     return code;
 }
@@ -381,7 +381,7 @@ int cmd_guard(int argc, char **argv) {
     } verbs[] = {{"put", guard_put},     {"get", cmd_guard_get},     {"seal", guard_seal},
                  {"exec", guard_run},    {"install", guard_install}, {"audit", cmd_guard_audit},
                  {"reset", guard_reset}, {"test", cmd_guard_test}};
-    static const struct verb verb = {
+    static const struct subcommand subcommand = {
         .name = "guard",
         .usage = "pawl guard put|seal|exec|get|audit|install|reset|test ...\n\n"
                  "The resource's side of a fencing token: keeps the highest token beside the data, and refuses a lower "
@@ -397,17 +397,17 @@ int cmd_guard(int argc, char **argv) {
                  "URL is dir:DIRECTORY, sqlite:FILE, redis://HOST (all forms of it),\n"
                  "postgresql://HOST, or etcd://HOST.\n"
                  "pawl guard VERB --help tells the rest.\n",
-        .least = 1,
-        .most = -1,
+        .min_operands = 1,
+        .max_operands = -1,
         .operands = "VERB"};
-    struct common common = COMMON_INIT;
-    struct nearest nearest = {.text = argc > 1 ? argv[1] : ""};
+    struct common_options common = COMMON_INIT;
+    struct suggestion nearest = {.text = argc > 1 ? argv[1] : ""};
     for (size_t i = 0; argc > 1 && i < sizeof verbs / sizeof *verbs; i++) {
         if (strcmp(argv[1], verbs[i].name) == 0) return verbs[i].run(argc - 1, argv + 1);
-        nearest_offer(&nearest, verbs[i].name);
+        suggestion_consider(&nearest, verbs[i].name);
     }
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
-    return complain(EXIT_FAILED, NULL, "guard: unknown verb '%s'%s%s%s (try: pawl guard --help)", argv[1],
+    return log_error(EXIT_FAILED, NULL, "guard: unknown verb '%s'%s%s%s (try: pawl guard --help)", argv[1],
                     nearest.word ? "; did you mean '" : "", nearest.word ? nearest.word : "", nearest.word ? "'?" : "");
 }

@@ -89,11 +89,11 @@ static void shut(int *fd) {
 
 /* Feeds and reads until the program closes its stdout. false: too late or too much. */
 static bool converse(struct run_of *run) {
-    int64_t until = clock_after_ms(clock_now_ns(), ANSWER_WITHIN_MS);
+    int64_t deadline = clock_after_ms(clock_now_ns(), ANSWER_WITHIN_MS);
     while (run->out >= 0) {
         if (run->left == 0) shut(&run->in);
         struct pollfd p[2] = {{.fd = run->out, .events = POLLIN}, {.fd = run->in, .events = POLLOUT}};
-        if (poll(p, 2, clock_poll_ms(clock_now_ns(), until)) <= 0) return false;
+        if (poll(p, 2, clock_poll_ms(clock_now_ns(), deadline)) <= 0) return false;
         if (p[1].revents) {
             ssize_t n = write(run->in, run->data, run->left);
             if (n > 0) {
@@ -151,10 +151,10 @@ static enum answer ask(struct subject *subject, const char *const *arguments, co
     return answer;
 }
 
-static enum answer program_write(struct subject *subject, const char *verb, const struct question *q) {
+static enum answer program_write(struct subject *subject, const char *subcommand, const struct request *q) {
     char token[24] = "";
     if (q->token) snprintf(token, sizeof token, "%" PRId64, q->token);
-    const char *arguments[] = {verb, q->resource, q->lock, token, q->by, q->accept_jump ? "accept-jump" : NULL, NULL};
+    const char *arguments[] = {subcommand, q->resource, q->lock, token, q->by, q->accept_jump ? "accept-jump" : NULL, NULL};
     return ask(subject, arguments, q->data, q->length, NULL, NULL);
 }
 
@@ -193,12 +193,12 @@ static enum answer of_code(struct subject *subject, int code, const pawl_error *
     case PAWL_OK: return ACCEPTED;
     case PAWL_GSTALE: return STALE;
     case PAWL_GWRONGLOCK: return WRONG_LOCK;
-    case PAWL_GDAMAGED: return DAMAGED;
+    case PAWL_GBADTOKEN: return DAMAGED;
     case PAWL_GNORECORD: return NO_RECORD;
     case PAWL_GNOTOKEN: return NO_TOKEN;
     case PAWL_EUNREACHABLE:
-    case PAWL_EDENIED: return away(subject, error->text);
-    default: return broken(subject, pawl_strerror(code), error->text);
+    case PAWL_EDENIED: return away(subject, error->message);
+    default: return broken(subject, pawl_strerror(code), error->message);
     }
 }
 
@@ -208,11 +208,11 @@ static pawl_guard *open_subject(struct subject *subject) {
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     pawl_guard *guard = NULL;
     options.wait_ms = ANSWER_WITHIN_MS;
-    if (pawl_guard_open(subject->url, &options, &guard, &error)) broken(subject, "open", error.text);
+    if (pawl_guard_open(subject->url, &options, &guard, &error)) broken(subject, "open", error.message);
     return guard;
 }
 
-static enum answer url_write(struct subject *subject, bool seal, const struct question *q) {
+static enum answer url_write(struct subject *subject, bool seal, const struct request *q) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     pawl_guard *guard = open_subject(subject);
@@ -220,7 +220,7 @@ static enum answer url_write(struct subject *subject, bool seal, const struct qu
     write.resource = q->resource;
     write.lock = q->lock;
     write.token = q->token;
-    write.by = q->by;
+    write.writer = q->by;
     write.rule = q->rule;
     write.seq = q->seq;
     write.flags = q->accept_jump ? PAWL_GUARD_ACCEPT_JUMP : 0;
@@ -249,11 +249,11 @@ static enum answer url_get(struct subject *subject, const char *resource, bool a
     at[n++] = (size_t)ftell(file);
     fprintf(file, "%s%c", record->lock, 0);
     at[n++] = (size_t)ftell(file);
-    fprintf(file, "%s%c", record->by, 0);
+    fprintf(file, "%s%c", record->writer, 0);
     at[n++] = (size_t)ftell(file);
     for (size_t i = 0; audit && i < record->n_resets; i++)
         fprintf(file, "%" PRId64 " %" PRId64 " %s %s\n", record->resets[i].from, record->resets[i].to,
-                record->resets[i].by, record->resets[i].why);
+                record->resets[i].writer, record->resets[i].reason);
     if (!audit) fwrite(record->data, 1, record->length, file);
     fputc(0, file);
     pawl_guard_free(record);
@@ -267,12 +267,12 @@ static enum answer url_get(struct subject *subject, const char *resource, bool a
 
 /* --- either --- */
 
-enum answer subject_put(struct subject *subject, const struct question *question) {
-    return subject->program ? program_write(subject, "put", question) : url_write(subject, false, question);
+enum answer subject_put(struct subject *subject, const struct request *request) {
+    return subject->program ? program_write(subject, "put", request) : url_write(subject, false, request);
 }
 
-enum answer subject_seal(struct subject *subject, const struct question *question) {
-    return subject->program ? program_write(subject, "seal", question) : url_write(subject, true, question);
+enum answer subject_seal(struct subject *subject, const struct request *request) {
+    return subject->program ? program_write(subject, "seal", request) : url_write(subject, true, request);
 }
 
 enum answer subject_get(struct subject *subject, const char *resource, struct reply *ret) {
@@ -317,14 +317,14 @@ int scratch_make(const char *url, struct scratch *ret) {
     ret->made_parent = ret->parent && mkdir(ret->parent, 0775) == 0;
     if (!ret->parent || asprintf(&ret->folder, "%s/.pawl-test-XXXXXX", ret->parent) < 0) ret->folder = NULL;
     if (!ret->folder || !mkdtemp(ret->folder)) {
-        int code = complain(EXIT_UNREACHABLE, NULL, "cannot make a folder in %s: %s", url, strerror(errno));
+        int code = log_error(EXIT_UNREACHABLE, NULL, "cannot make a folder in %s: %s", url, strerror(errno));
         free(ret->folder);
         ret->folder = NULL;
         return code;
     }
     url_escape(escaped, sizeof escaped, ret->folder, strlen(ret->folder), "/._-");
     if (asprintf(&ret->url, "dir:%s", escaped) < 0) ret->url = NULL;
-    return ret->url ? 0 : complain(EXIT_FAILED, NULL, "out of memory");
+    return ret->url ? 0 : log_error(EXIT_FAILED, NULL, "out of memory");
 }
 
 void scratch_remove(struct scratch *scratch) {

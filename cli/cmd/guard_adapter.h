@@ -32,7 +32,7 @@ struct subject {
     bool away;        /* one was AWAY: nothing can be said of this guard */
 };
 
-struct question {
+struct request {
     const char *resource, *lock, *by, *data;
     int64_t token;
     size_t length;
@@ -48,8 +48,8 @@ struct reply { /* of get and audit; to be freed by reply_free */
 };
 
 const char *answer_name(enum answer answer);
-enum answer subject_put(struct subject *subject, const struct question *question);
-enum answer subject_seal(struct subject *subject, const struct question *question);
+enum answer subject_put(struct subject *subject, const struct request *request);
+enum answer subject_seal(struct subject *subject, const struct request *request);
 enum answer subject_get(struct subject *subject, const char *resource, struct reply *ret);
 enum answer subject_reset(struct subject *subject, const char *resource, int64_t to, const char *by, const char *why);
 /* ret->data: the lines. */

@@ -21,5 +21,5 @@ int guard_exec(pawl_guard *guard, const char *resource, int64_t grace_ms, char *
     int fd = pawl_guard_fd(guard);
     if (fd >= 0) fcntl(fd, F_SETFD, 0);
 
-    return front_run(&run);
+    return frontend_run(&run);
 }

@@ -29,9 +29,9 @@ static void print_reset_json(const pawl_guard_reset_entry *reset) {
     putchar('{');
     print_time("at", reset->at_ms);
     printf(",\"from\":\"%" PRId64 "\",\"to\":\"%" PRId64 "\",\"by\":", reset->from, reset->to);
-    print_json_string(stdout, reset->by);
+    print_json_string(stdout, reset->writer);
     fputs(",\"why\":", stdout);
-    print_json_string(stdout, reset->why);
+    print_json_string(stdout, reset->reason);
     putchar('}');
 }
 
@@ -42,7 +42,7 @@ static void print_record_json(const pawl_guard_record *record) {
     print_json_string(stdout, record->lock);
     printf(",\"token\":\"%" PRId64 "\",\"seq\":%" PRId64 ",\"rule\":\"%s\",\"by\":", record->token, record->seq,
            pawl_guard_rule_name(record->rule));
-    print_json_string(stdout, record->by);
+    print_json_string(stdout, record->writer);
     fputs(",\"service\":", stdout);
     if (*record->service) print_json_string(stdout, record->service);
     else fputs("null", stdout);
@@ -68,15 +68,15 @@ static void print_record_json(const pawl_guard_record *record) {
 
 /* Operands URL RESOURCE, --json. -1 with the record, or the exit code. */
 static int fetch(const char *name, const char *usage, int argc, char **argv, bool *ret_json, pawl_guard_record **ret) {
-    const struct verb verb = {.name = name,
+    const struct subcommand subcommand = {.name = name,
                               .usage = usage,
                               .common = COMMON_JSON,
-                              .mixed = true,
-                              .least = 2,
-                              .most = 2,
+                              .interleaved = true,
+                              .min_operands = 2,
+                              .max_operands = 2,
                               .operands = "URL RESOURCE"};
-    struct common common = COMMON_INIT;
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    struct common_options common = COMMON_INIT;
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_guard *guard;
@@ -84,8 +84,8 @@ static int fetch(const char *name, const char *usage, int argc, char **argv, boo
     if ((code = open_guard(argv[1], argv[2], &guard))) return code;
     code = pawl_guard_get(guard, argv[2], ret, &error);
     pawl_guard_close(guard);
-    if (code == PAWL_GNORECORD) return complain(1, argv[2], "%s", error.text);
-    return code ? complain_error(argv[2], &error) : -1;
+    if (code == PAWL_GNORECORD) return log_error(1, argv[2], "%s", error.message);
+    return code ? log_pawl_error(argv[2], &error) : -1;
 }
 
 #define SHOW_EXIT "Exit: 0; 1 no such record; 119 not a file of a guard; 120 unreachable or denied; 125 failed.\n"
@@ -99,7 +99,7 @@ int cmd_guard_get(int argc, char **argv) {
     if (code >= 0) return code;
     if (json) print_record_json(record);
     else fwrite(record->data, 1, record->length, stdout);
-    if (!json && !record->written) advise(argv[2], "sealed with token %" PRId64 ", never written", record->token);
+    if (!json && !record->written) log_verbose(argv[2], "sealed with token %" PRId64 ", never written", record->token);
     pawl_guard_free(record);
     return 0;
 }
@@ -108,9 +108,9 @@ static void print_reset(const pawl_guard_reset_entry *reset) {
     char when[40];
     format_time(reset->at_ms, when, sizeof when);
     printf("%s  %" PRId64 " -> %" PRId64 "  ", when, reset->from, reset->to);
-    print_plain(stdout, reset->by);
+    print_escaped(stdout, reset->writer);
     fputs(": ", stdout);
-    print_plain(stdout, reset->why);
+    print_escaped(stdout, reset->reason);
 }
 
 int cmd_guard_audit(int argc, char **argv) {

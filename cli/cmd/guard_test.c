@@ -49,8 +49,8 @@ static struct name named(const struct test *t, const char *what) {
 }
 
 /* Each resource has a lock of its own, because a seal may fence every resource of its lock. */
-static struct question with(const struct name *name, int64_t token, const char *data) {
-    return (struct question){name->text, name->text, "worker 1", data, token, strlen(data), false, 0, 0};
+static struct request with(const struct name *name, int64_t token, const char *data) {
+    return (struct request){name->text, name->text, "worker 1", data, token, strlen(data), false, 0, 0};
 }
 
 /* NULL if the answer is the wanted one. */
@@ -62,16 +62,16 @@ static const char *expect(struct test *t, enum answer wanted, enum answer got, c
 }
 
 static const char *put(struct test *t, enum answer wanted, const struct name *name, int64_t token, const char *data) {
-    struct question q = with(name, token, data);
+    struct request q = with(name, token, data);
     return expect(t, wanted, subject_put(&t->subject, &q), "put", token);
 }
 
-static const char *put_as(struct test *t, enum answer wanted, struct question q) {
+static const char *put_as(struct test *t, enum answer wanted, struct request q) {
     return expect(t, wanted, subject_put(&t->subject, &q), q.accept_jump ? "put, jump accepted," : "put", q.token);
 }
 
 static const char *seal(struct test *t, enum answer wanted, const struct name *name, int64_t token) {
-    struct question q = with(name, token, "");
+    struct request q = with(name, token, "");
     return expect(t, wanted, subject_seal(&t->subject, &q), "seal", token);
 }
 
@@ -147,7 +147,7 @@ static const char *check_last_digit(struct test *t) {
     TRY(put(t, ACCEPTED, &r, t->now + 1, "new"));
     TRY(put(t, STALE, &r, t->now, "old"));
     TRY(is_text(t, &r, t->now + 1, "new"));
-    struct question q = with(&top, TOP - 1, "a");
+    struct request q = with(&top, TOP - 1, "a");
     q.accept_jump = true;
     TRY(put_as(t, ACCEPTED, q));
     TRY(is_text(t, &top, TOP - 1, "a"));
@@ -160,7 +160,7 @@ static const char *check_last_digit(struct test *t) {
 static const char *check_wrong_lock(struct test *t) {
     struct name r = named(t, "wrong-lock");
     TRY(put(t, ACCEPTED, &r, t->now, "mine"));
-    struct question q = with(&r, t->now + 5, "theirs");
+    struct request q = with(&r, t->now + 5, "theirs");
     q.lock = "another-lock";
     TRY(put_as(t, WRONG_LOCK, q));
     q.token = t->now - 5;
@@ -177,7 +177,7 @@ static const char *check_damaged(struct test *t) {
     TRY(seal(t, DAMAGED, &r, t->now + 2 * DAY));
     TRY(is_text(t, &r, t->now, "1"));
     TRY(put(t, ACCEPTED, &r, t->now + 1, "3"));
-    struct question q = with(&r, t->now + 2 * DAY, "4");
+    struct request q = with(&r, t->now + 2 * DAY, "4");
     q.accept_jump = true;
     TRY(put_as(t, ACCEPTED, q));
     return is_text(t, &r, t->now + 2 * DAY, "4");
@@ -213,7 +213,7 @@ static const char *check_reset(struct test *t) {
     TRY(expect(t, ACCEPTED, subject_reset(&t->subject, r.text, 50, "ana", why), "reset", 50));
     TRY(is_text(t, &r, 50, "kept"));
     TRY(put(t, STALE, &r, 49, "zombie"));
-    struct question q = with(&r, 60, "theirs");
+    struct request q = with(&r, 60, "theirs");
     q.lock = "another-lock";
     TRY(put_as(t, WRONG_LOCK, q));
     TRY(put(t, ACCEPTED, &r, 50, "new"));
@@ -248,7 +248,7 @@ static const char *check_data(struct test *t) {
     struct name r = named(t, "data");
     static char large[300000];
     for (size_t i = 0; i < sizeof large; i++) large[i] = (char)(i * 31 + i / 251);
-    struct question q = with(&r, t->now, "");
+    struct request q = with(&r, t->now, "");
     TRY(put_as(t, ACCEPTED, q));
     TRY(is(t, &r, t->now, "", 0));
     q.data = large;
@@ -270,7 +270,7 @@ static void race_one(struct test *t, struct race *race, const struct name *r, in
     char data[24], go;
     snprintf(data, sizeof data, "%" PRId64, token);
     if (read(start, &go, 1) < 0) _exit(1); /* ends when the parent closes its end: all start at once */
-    struct question q = with(r, token, data);
+    struct request q = with(r, token, data);
     int64_t before = atomic_load(&race->accepted);
     race->answers[i] = subject_put(&t->subject, &q);
     if (race->answers[i] >= BROKEN) memcpy(race->broken, t->subject.broken, sizeof race->broken);
@@ -341,7 +341,7 @@ static const char *check_race(struct test *t) {
 /* Puts twice with the old token. The data never changes, so a guard that detects conflicts by a
  * hash of the data (an S3 ETag) sees none. The number of puts is bounded, so the seal can finish. */
 static enum answer put_as_old_holder(struct test *t, const struct name *resource, int64_t token) {
-    struct question request = with(resource, token, "same");
+    struct request request = with(resource, token, "same");
     enum answer answer = subject_put(&t->subject, &request);
     return answer == ACCEPTED ? subject_put(&t->subject, &request) : answer;
 }
@@ -382,7 +382,7 @@ static const char *check_seal_race(struct test *t) {
 
 static const char *check_gt(struct test *t) {
     struct name r = named(t, "gt");
-    struct question q = with(&r, t->now, "1");
+    struct request q = with(&r, t->now, "1");
     q.rule = PAWL_RULE_GT;
     TRY(put_as(t, ACCEPTED, q));
     TRY(put(t, STALE, &r, t->now, "2"));
@@ -394,7 +394,7 @@ static const char *check_gt(struct test *t) {
 
 static const char *check_seq(struct test *t) {
     struct name r = named(t, "seq");
-    struct question q = with(&r, t->now, "1");
+    struct request q = with(&r, t->now, "1");
     q.rule = PAWL_RULE_SEQ;
     q.seq = 1;
     TRY(put_as(t, ACCEPTED, q));
@@ -439,21 +439,21 @@ static int run_checks(struct test *t) {
     char hex[13];
     int ran = 0, failed = 0;
     random_bytes(bytes, sizeof bytes);
-    random_hex(bytes, sizeof bytes, hex);
+    hex_encode(bytes, sizeof bytes, hex);
     snprintf(t->prefix, sizeof t->prefix, "pawl-test-%s", hex);
     t->now = clock_wall_us();
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {
         if (checks[i].url_only && t->subject.program) continue;
         const char *why = checks[i].fn(t);
         if (t->subject.away)
-            return complain(EXIT_UNREACHABLE, NULL, "guard test: %s. Not tested: '%s', and what follows",
+            return log_error(EXIT_UNREACHABLE, NULL, "guard test: %s. Not tested: '%s', and what follows",
                             t->subject.broken, checks[i].what);
         ran++;
         if (why) failed++;
         printf("%s  %s\n", why ? "FAIL" : "ok  ", checks[i].what);
         if (why) {
             fputs("      ", stdout);
-            print_plain(stdout, why);
+            print_escaped(stdout, why);
             putchar('\n');
         }
         fflush(stdout);
@@ -466,8 +466,8 @@ static int run_checks(struct test *t) {
 int cmd_guard_test(int argc, char **argv) {
     bool exec = false;
     int64_t rounds = 30;
-    const struct option_row rows[] = {{"exec", OPT_ON, &exec}, {"rounds", OPT_NUMBER, &rounds, 1, 100000}, {0}};
-    const struct verb verb = {
+    const struct option_spec rows[] = {{"exec", OPT_ON, &exec}, {"rounds", OPT_NUMBER, &rounds, 1, 100000}, {0}};
+    const struct subcommand subcommand = {
         .name = "guard test",
         .usage = "pawl guard test URL\n"
                  "pawl guard test --exec PROGRAM [ARG...]\n\n"
@@ -483,15 +483,15 @@ int cmd_guard_test(int argc, char **argv) {
                  "damaged or no-token. TOKEN may be empty.\n\n"
                  "  --rounds N   rounds with eight writers at the same time (30)\n\n"
                  "Exit: 0 all promises are kept; 1 one is broken; 120 unreachable or denied; 125 failed.\n",
-        .rows = rows,
-        .least = 1,
-        .most = -1,
+        .options = rows,
+        .min_operands = 1,
+        .max_operands = -1,
         .operands = "URL"};
-    struct common common = COMMON_INIT;
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    struct common_options common = COMMON_INIT;
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     if (!exec && n > 1)
-        return complain(EXIT_FAILED, NULL, "guard test: '%s' is too much (--exec stands before PROGRAM)", argv[2]);
+        return log_error(EXIT_FAILED, NULL, "guard test: '%s' is too much (--exec stands before PROGRAM)", argv[2]);
     struct test t = {.rounds = (int)rounds, .subject = {.program = exec ? argv + 1 : NULL, .url = argv[1]}};
     struct scratch scratch = {0};
     signal(SIGPIPE, SIG_IGN);

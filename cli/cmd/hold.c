@@ -49,7 +49,7 @@ static const char usage[] =
 #define INPUT_PATIENCE_NS (2 * NS_PER_S)
 
 struct hold {
-    struct common common;
+    struct common_options common;
     pawl_acquire_options acquire;
     int conflict_code; /* -E, or -1 */
     const char *name;
@@ -60,7 +60,7 @@ struct hold {
     int signal_fd, input_fd;
     bool detach;
     int starter_fd, listener, requester; /* detached: -1 where there is none (any more) */
-    char handle[HANDLE_SIZE];
+    char handle[HOLD_HANDLE_SIZE];
     struct hold_result result; /* of the last event */
     int64_t input_from_ns;     /* stdin counts from here on, or from the first answer: a closed pipe is no race */
     bool over, output_failed;
@@ -111,7 +111,7 @@ static void emit(struct hold *h, const char *event, int code, const char *text) 
      * release the lock then; the exit status still reports a loss. */
     if (h->token && strcmp(event, "held") != 0) {
         if (dprintf(STDOUT_FILENO, "%s\n", h->result.json) < 0 && errno != EPIPE)
-            warn(h->name, "cannot write the event '%s' to stdout: %s", event, strerror(errno));
+            log_warning(h->name, "cannot write the event '%s' to stdout: %s", event, strerror(errno));
         return;
     }
 
@@ -125,9 +125,9 @@ static void conclude(struct hold *h, int exit, const char *format, const char *t
     if (out) {
         char line[700];
         snprintf(line, sizeof line, format, text);
-        print_plain(out, h->name);
+        print_escaped(out, h->name);
         fputs(": ", out);
-        print_plain(out, line);
+        print_escaped(out, line);
         fclose(out);
     }
     h->result.code = exit;
@@ -140,7 +140,7 @@ static void failed(struct hold *h, int code, const char *text) {
     h->seen.outcome = OUTCOME_NOT_TAKEN;
     h->seen.code = code;
     emit(h, "failed", code, text);
-    if (!conflict || messages.verbose || (isatty(2) && !messages.quiet)) complain(exit, h->name, "%s", text);
+    if (!conflict || log_settings.verbose || (isatty(2) && !log_settings.quiet)) log_error(exit, h->name, "%s", text);
     conclude(h, exit, "%s", text);
 }
 
@@ -149,7 +149,7 @@ static void lost(struct hold *h, int reason, const char *text) {
     h->seen.code = PAWL_ELOST;
     h->seen.lost_reason = reason;
     emit(h, "lost", PAWL_ELOST, text);
-    complain(EXIT_LOST, h->name, "LOST: %s", text);
+    log_error(EXIT_LOST, h->name, "LOST: %s", text);
     conclude(h, EXIT_LOST, "LOST: %s", text);
 }
 
@@ -171,7 +171,7 @@ static int granted(struct hold *h) {
     }
     h->output_failed = !flush_stdout(h->name);
     if (h->output_failed) return -1;
-    if (strncmp(h->common.url, "file:", 5) == 0 && chdir("/")) advise(h->name, "stays in its working directory");
+    if (strncmp(h->common.url, "file:", 5) == 0 && chdir("/")) log_verbose(h->name, "stays in its working directory");
     int null = open("/dev/null", O_RDWR | O_CLOEXEC);
     for (int fd = 0; fd < 3; fd++) dup2(null, fd);
     if (null > 2) close(null);
@@ -192,16 +192,16 @@ static void stop(struct hold *h, int signal, const char *reason) {
     if (!held) {
         h->seen.outcome = OUTCOME_CANCELLED;
         emit(h, "cancelled", PAWL_ECANCELLED, reason);
-        advise(h->name, "left the queue: %s", reason);
+        log_verbose(h->name, "left the queue: %s", reason);
         conclude(h, signal ? 128 + signal : EXIT_FAILED, "cancelled: %s", reason);
     } else if (code == PAWL_ELOST) {
-        lost(h, PAWL_LOST_GONE, error.text);
+        lost(h, PAWL_LOST_REVOKED, error.message);
     } else {
-        emit(h, "released", code, code ? error.text : reason);
-        if (code) warn(h->name, "not released, free within its ttl: %s", error.text);
+        emit(h, "released", code, code ? error.message : reason);
+        if (code) log_warning(h->name, "not released, free within its ttl: %s", error.message);
         bool unproven = code && h->common.for_correctness;
         conclude(h, unproven ? EXIT_LOST : 0, code ? "not released, free within its ttl: %s" : "released: %s",
-                 code ? error.text : reason);
+                 code ? error.message : reason);
     }
 }
 
@@ -210,40 +210,40 @@ static void stop(struct hold *h, int signal, const char *reason) {
 static void observe(const pawl_event *event, const char *name, void *data) {
     const struct hold *h = data;
     (void)name;
-    if (event->type == PAWL_WAITING || event->type == PAWL_DOUBT || event->type == PAWL_DOUBT_OVER ||
-        event->type == PAWL_REMARK)
+    if (event->type == PAWL_EVENT_WAITING || event->type == PAWL_EVENT_DEGRADED || event->type == PAWL_EVENT_RECOVERED ||
+        event->type == PAWL_EVENT_WARNING)
         send(h->observed[1], event, sizeof *event, MSG_DONTWAIT | MSG_NOSIGNAL); /* full: one message less */
 }
 
 static void show_observed(struct hold *h) {
     pawl_event event;
-    char holder[ABOUT_SIZE];
+    char holder[HOLDER_INFO_SIZE];
     while (recv(h->observed[0], &event, sizeof event, MSG_DONTWAIT) == sizeof event) {
-        const char *what = event.type == PAWL_WAITING  ? "waiting"
-                           : event.type == PAWL_DOUBT  ? "doubt"
-                           : event.type == PAWL_REMARK ? "remark"
+        const char *what = event.type == PAWL_EVENT_WAITING  ? "waiting"
+                           : event.type == PAWL_EVENT_DEGRADED  ? "doubt"
+                           : event.type == PAWL_EVENT_WARNING ? "remark"
                                                        : "doubt_over";
         h->input_from_ns = 0;
-        if (event.type == PAWL_WAITING) {
-            about_describe(event.text, holder, sizeof holder);
-            snprintf(event.text, sizeof event.text, "held by %s", holder);
+        if (event.type == PAWL_EVENT_WAITING) {
+            holder_info_describe(event.message, holder, sizeof holder);
+            snprintf(event.message, sizeof event.message, "held by %s", holder);
         }
-        emit(h, what, event.type == PAWL_WAITING ? 0 : event.code, event.text);
-        if (event.type == PAWL_REMARK) warn(h->name, "%s", event.text);
-        else advise(h->name, "%s: %s", what, event.text);
+        emit(h, what, event.type == PAWL_EVENT_WAITING ? 0 : event.code, event.message);
+        if (event.type == PAWL_EVENT_WARNING) log_warning(h->name, "%s", event.message);
+        else log_verbose(h->name, "%s: %s", what, event.message);
     }
 }
 
 static void take_events(struct hold *h) {
     pawl_event event = PAWL_EVENT_INIT;
     while (!h->over && pawl_next_event(h->client, &event)) {
-        if (event.type == PAWL_GRANTED) {
-            if (pawl_check(h->lock) != PAWL_OK) continue; /* PAWL_LOST follows */
+        if (event.type == PAWL_EVENT_GRANTED) {
+            if (pawl_check(h->lock) != PAWL_OK) continue; /* PAWL_EVENT_LOST follows */
             if (granted(h)) stop(h, 0, "nobody took the handle");
-        } else if (event.type == PAWL_FAILED) {
-            failed(h, event.code, *event.text ? event.text : pawl_strerror(event.code));
-        } else if (event.type == PAWL_LOST) {
-            lost(h, event.reason, event.text);
+        } else if (event.type == PAWL_EVENT_FAILED) {
+            failed(h, event.code, *event.message ? event.message : pawl_strerror(event.code));
+        } else if (event.type == PAWL_EVENT_LOST) {
+            lost(h, event.reason, event.message);
         }
     }
 }
@@ -287,7 +287,7 @@ static void loop(struct hold *h) {
         if (!h->over && p[SIGNAL].revents) take_signal(h);
         if (!h->over && p[INPUT].revents) read_input(h);
         if (!h->over && h->starter_fd >= 0 && p[STARTER].revents) stop(h, 0, "whoever started it went away");
-        if (!h->over && p[LISTENER].revents && (h->requester = handle_accept(h->listener)) >= 0)
+        if (!h->over && p[LISTENER].revents && (h->requester = hold_socket_accept(h->listener)) >= 0)
             stop(h, 0, "as asked by pawl release");
         if (!h->over && h->output_failed) stop(h, 0, "stdout cannot be written");
     }
@@ -317,13 +317,13 @@ static int prepare(struct hold *h) {
     signal(SIGTTIN, SIG_IGN);
     h->signal_fd = signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK);
     if (h->signal_fd < 0 || socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, h->observed))
-        return complain(EXIT_FAILED, h->name, "out of descriptors: %s", strerror(errno));
+        return log_error(EXIT_FAILED, h->name, "out of descriptors: %s", strerror(errno));
     return 0;
 }
 
 static int open_observed(struct hold *h) {
     pawl_options options;
-    common_options(&h->common, &options);
+    make_client_options(&h->common, &options);
     options.observe = observe;
     options.observe_data = h;
     return open_client_with(&h->common, &options, h->name, &h->client);
@@ -342,7 +342,7 @@ static int hold(struct hold *h) {
     int code = prepare(h);
     if (code == 0) code = open_observed(h);
     if (code) return code;
-    if (pawl_acquire_start(h->client, h->name, &h->acquire, NULL, &h->lock, &error)) failed(h, error.code, error.text);
+    if (pawl_acquire_async(h->client, h->name, &h->acquire, NULL, &h->lock, &error)) failed(h, error.code, error.message);
     else loop(h);
     if (h->lock) pawl_release(h->lock, 0, NULL);
     pawl_close(h->client);
@@ -359,13 +359,13 @@ static bool gone(int fd) {
 
 /* The background side; whoever started it waits for "k", or for the exit code. */
 static int hold_behind_handle(struct hold *h) {
-    h->listener = handle_listen(h->handle);
+    h->listener = hold_socket_listen(h->handle);
     if (h->listener < 0) return EXIT_FAILED;
     int code = hold(h);
     bool waits = h->requester >= 0 && !gone(h->requester);
     bool will_be_asked = !waits && h->held_since_ns && h->starter_fd < 0; /* the handle was taken */
-    handle_end(h->handle, will_be_asked ? &h->result : NULL);
-    if (waits) handle_answer(h->requester, &h->result);
+    hold_socket_remove(h->handle, will_be_asked ? &h->result : NULL);
+    if (waits) hold_socket_reply(h->requester, &h->result);
     return code;
 }
 
@@ -373,7 +373,7 @@ static int detach(struct hold *h) {
     int ends[2], status;
     char byte;
     pid_t child = pipe2(ends, O_CLOEXEC) ? -1 : fork();
-    if (child < 0) return complain(EXIT_FAILED, h->name, "cannot start a process: %s", strerror(errno));
+    if (child < 0) return log_error(EXIT_FAILED, h->name, "cannot start a process: %s", strerror(errno));
     if (child == 0) {
         int keep[] = {ends[1]};
         keep_only(keep, 1); /* a lock or a pipe of the script that started us would last as long as we do */
@@ -396,7 +396,7 @@ int cmd_hold(int argc, char **argv) {
                      .requester = -1};
     bool nonblock = false, shared = false;
     const char *metrics_dir = NULL;
-    const struct option_row rows[] = {{"d detach", OPT_ON, &h.detach},
+    const struct option_spec rows[] = {{"d detach", OPT_ON, &h.detach},
                                       {"n nb nonblock nonblocking nowait", OPT_ON, &nonblock},
                                       {"w wait timeout", OPT_DURATION, &h.acquire.wait_ms},
                                       {"s shared", OPT_ON, &shared},
@@ -405,15 +405,15 @@ int cmd_hold(int argc, char **argv) {
                                       {"metrics-dir", OPT_TEXT, &metrics_dir},
                                       {"E conflict-exit-code", OPT_EXIT_CODE, &h.conflict_code},
                                       {NULL}};
-    const struct verb verb = {.name = "hold",
+    const struct subcommand subcommand = {.name = "hold",
                               .usage = usage,
-                              .rows = rows,
+                              .options = rows,
                               .common = COMMON_URL | COMMON_LOCK | COMMON_JSON,
-                              .mixed = true,
-                              .least = 1,
-                              .most = 1,
+                              .interleaved = true,
+                              .min_operands = 1,
+                              .max_operands = 1,
                               .operands = "NAME"};
-    int n, code = parse_options(&verb, argc, argv, &h.common, &n);
+    int n, code = parse_options(&subcommand, argc, argv, &h.common, &n);
     if (code >= 0) return code;
     h.name = argv[1];
     h.input_fd = caller_controls_input() ? STDIN_FILENO : -1;

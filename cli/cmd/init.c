@@ -23,30 +23,30 @@ static const char usage[] =
     "(redlock: or done, but there is no quorum yet); 125 failed.\n";
 
 int cmd_init(int argc, char **argv) {
-    struct common common = COMMON_INIT;
+    struct common_options common = COMMON_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_client *client;
     int64_t wait_ms = 30000, floor = 0;
     bool print = false;
-    const struct option_row rows[] = {{"print", OPT_ON, &print, 1},
+    const struct option_spec rows[] = {{"print", OPT_ON, &print, 1},
                                       {"floor", OPT_NUMBER, &floor, 1, (INT64_C(1) << 53) - 1},
                                       {"w wait timeout", OPT_DURATION, &wait_ms, 1},
                                       {NULL}};
-    const struct verb verb = {
-        .name = "init", .usage = usage, .rows = rows, .common = COMMON_URL, .mixed = true, .most = 1, .url_operand = 1};
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    const struct subcommand subcommand = {
+        .name = "init", .usage = usage, .options = rows, .common = COMMON_URL, .interleaved = true, .max_operands = 1, .url_operand = 1};
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     code = open_client(&common, NULL, &client);
     if (code) return code;
-    const char *text = pawl_init_text(client);
+    const char *text = pawl_init_script(client);
     if (print && (!text || floor)) {
-        complain(EXIT_FAILED, NULL,
+        log_error(EXIT_FAILED, NULL,
                  floor ? "--print does not go with --floor"
                        : "--print is for postgresql: other services are prepared by no text");
         pawl_close(client);
         return EXIT_FAILED;
     }
-    char *url = shown_url(common.url);
+    char *url = display_url(common.url);
     int result = PAWL_OK;
     if (print) fputs(text, stdout);
     else result = floor ? pawl_init_above(client, floor, wait_ms, &error) : pawl_init(client, wait_ms, &error);
@@ -57,12 +57,12 @@ int cmd_init(int argc, char **argv) {
         result = error.code;
     } else if (result == PAWL_EUNSUPPORTED) {
         result = PAWL_OK;
-        inform(NULL, "%s needs no preparing", url);
+        log_info(NULL, "%s needs no preparing", url);
     } else if (!print && !result) {
-        if (*error.text) warn(NULL, "%s", error.text);
-        inform(NULL, "%s is prepared", url);
+        if (*error.message) log_warning(NULL, "%s", error.message);
+        log_info(NULL, "%s is prepared", url);
     }
     free(url);
     pawl_close(client);
-    return result ? complain_error(NULL, &error) : 0;
+    return result ? log_pawl_error(NULL, &error) : 0;
 }

@@ -51,24 +51,24 @@ struct raw {
 
 static int settle_mode(struct run_options *options, const struct raw *raw) {
     if (raw->no_fork)
-        return complain(EXIT_FAILED, NULL,
+        return log_error(EXIT_FAILED, NULL,
                         "run: --no-fork is not supported: unlike flock, pawl keeps running to "
                         "supervise the command; omit the option, signals are forwarded");
     if (raw->unlock)
-        return complain(EXIT_FAILED, NULL,
+        return log_error(EXIT_FAILED, NULL,
                         "run: --unlock is not supported: unlike flock, pawl does not lock "
                         "descriptors; use pawl hold -d and pawl release");
     if (options->shared && options->seals.count)
-        return complain(EXIT_FAILED, NULL,
+        return log_error(EXIT_FAILED, NULL,
                         "run: --seal needs an exclusive lock, because shared holders would fence "
                         "each other out; omit --shared or --seal");
 
     if (raw->no_wait) options->wait_ms = 0;
     if (raw->on_lost && strcmp(raw->on_lost, "kill") == 0) options->kill_at_once = true;
     else if (raw->on_lost && strcmp(raw->on_lost, "term") != 0)
-        return complain(EXIT_FAILED, NULL, "run: --on-lost '%s': must be term or kill", raw->on_lost);
+        return log_error(EXIT_FAILED, NULL, "run: --on-lost '%s': must be term or kill", raw->on_lost);
     if (options->max_hold_ms && options->hold_at_least_ms > options->max_hold_ms)
-        return complain(EXIT_FAILED, NULL, "run: --hold-at-least is longer than --max-hold");
+        return log_error(EXIT_FAILED, NULL, "run: --hold-at-least is longer than --max-hold");
     return 0;
 }
 
@@ -76,12 +76,12 @@ static int settle_mode(struct run_options *options, const struct raw *raw) {
 static int settle_command(struct run_options *options, int n, char **words) {
     static char path[] = "/bin/sh", option[] = "-c", *shell[] = {path, option, NULL, NULL};
     options->name = words[0];
-    int code = refuse_url(words[0]);
+    int code = reject_url_as_name(words[0]);
     if (code) return code;
     if (n > 1 && (strcmp(words[1], "-c") == 0 || strcmp(words[1], "--command") == 0)) {
-        if (n < 3) return complain(EXIT_FAILED, options->name, "%s needs a command string", words[1]);
+        if (n < 3) return log_error(EXIT_FAILED, options->name, "%s needs a command string", words[1]);
         if (n > 3)
-            return complain(EXIT_FAILED, options->name, "%s takes one string; '%s' is too much", words[1], words[3]);
+            return log_error(EXIT_FAILED, options->name, "%s takes one string; '%s' is too much", words[1], words[3]);
         char *preferred = getenv("SHELL");
         if (preferred && *preferred) shell[0] = preferred;
         shell[2] = words[2];
@@ -90,7 +90,7 @@ static int settle_command(struct run_options *options, int n, char **words) {
     }
     int skip = n > 1 && strcmp(words[1], "--") == 0;
     if (n - 1 - skip < 1)
-        return complain(EXIT_FAILED, options->name,
+        return log_error(EXIT_FAILED, options->name,
                         "a command is missing (pawl run %s COMMAND; in a script: pawl hold -d %s)", options->name,
                         options->name);
     options->command = words + 1 + skip;
@@ -99,7 +99,7 @@ static int settle_command(struct run_options *options, int n, char **words) {
 
 static int parse(int argc, char **argv, struct run_options *options) {
     struct raw raw = {0};
-    const struct option_row rows[] = {{"w wait timeout", OPT_DURATION, &options->wait_ms, 0, 0},
+    const struct option_spec rows[] = {{"w wait timeout", OPT_DURATION, &options->wait_ms, 0, 0},
                                       {"n nb nonblock nonblocking nowait", OPT_ON, &raw.no_wait, 0, 0},
                                       {"s shared", OPT_ON, &options->shared, 0, 0},
                                       {"x e exclusive", OPT_OFF, &options->shared, 0, 0},
@@ -116,14 +116,14 @@ static int parse(int argc, char **argv, struct run_options *options) {
                                       {"seal", OPT_LIST, &options->seals, 0, 0},
                                       {"metrics-dir", OPT_TEXT, &options->metrics_dir, 0, 0},
                                       {0}};
-    const struct verb verb = {.name = "run",
+    const struct subcommand subcommand = {.name = "run",
                               .usage = usage,
-                              .rows = rows,
+                              .options = rows,
                               .common = COMMON_URL | COMMON_LOCK | COMMON_JSON,
-                              .least = 1,
-                              .most = -1,
+                              .min_operands = 1,
+                              .max_operands = -1,
                               .operands = "NAME"};
-    int n, code = parse_options(&verb, argc, argv, &options->common, &n);
+    int n, code = parse_options(&subcommand, argc, argv, &options->common, &n);
     if (code >= 0) return code;
     code = settle_mode(options, &raw);
     if (!code) code = settle_command(options, n, argv + 1);
@@ -131,24 +131,24 @@ static int parse(int argc, char **argv, struct run_options *options) {
 }
 
 static void tell_url(const struct run *run) {
-    char *shown = shown_url(run->options.common.url);
-    report_progress(run, "url %s (from %s)", shown ? shown : "?", run->options.common.from);
+    char *shown = display_url(run->options.common.url);
+    report_progress(run, "url %s (from %s)", shown ? shown : "?", run->options.common.url_source);
     free(shown);
 }
 
 /* A lock in the memory of one process, for a command in another. */
 static int refuse_memory(const struct run_options *options) {
     if (strncmp(options->common.url, "mem:", 4) != 0) return 0;
-    return complain(EXIT_FAILED, options->name,
+    return log_error(EXIT_FAILED, options->name,
                     "mem: (from %s) is a lock inside one process, for tests of programs: no other pawl would meet it; "
                     "use file: or a service",
-                    options->common.from);
+                    options->common.url_source);
 }
 
 /* A command that could not be ended would go on without the lock. */
 int refuse_unseen(const struct run_options *options) {
     if (tree_visible()) return 0;
-    return complain(EXIT_REFUSED, options->name,
+    return log_error(EXIT_REFUSED, options->name,
                     "/proc does not show the processes that a command starts, so they could not be ended when the lock "
                     "is lost; mount it here: mount -t proc proc /proc");
 }
@@ -167,9 +167,9 @@ int cmd_run(int argc, char **argv) {
                       .receipt_fd = -1};
     int code = parse(argc, argv, &run.options);
     if (code >= 0) return code;
-    messages.json = messages.json || run.options.common.json;
+    log_settings.json = log_settings.json || run.options.common.json;
     run.stderr_terminal = isatty(2);
-    if (messages.verbose) tell_url(&run);
+    if (log_settings.verbose) tell_url(&run);
     code = refuse_memory(&run.options);
     if (!code) code = lock_name_check(&run.options.common, run.options.name);
     if (!code) code = refuse_nested(&run.options);
@@ -184,7 +184,7 @@ int cmd_run(int argc, char **argv) {
         code = seal_open(run.options.seals.values[i], name, run.options.common.url, &run.seals[i]);
     }
     if (code) receipt_refused(&run, code);
-    else code = front_run(&run);
+    else code = frontend_run(&run);
     for (int i = 0; i < run.options.seals.count; i++) seal_close(run.seals[i]);
     return code;
 }

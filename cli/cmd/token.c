@@ -29,9 +29,9 @@ static void print_json(const char *url, const pawl_tokens *tokens) {
     else fputs(",\"last\":null,\"since\":null", stdout);
     format_time(tokens->clock_us / 1000, clock, sizeof clock);
     printf(",\"clock\":\"%s\",\"stored\":", clock);
-    print_json_string(stdout, *tokens->stored ? tokens->stored : NULL);
+    print_json_string(stdout, *tokens->stored_id ? tokens->stored_id : NULL);
     fputs(",\"answering\":", stdout);
-    print_json_string(stdout, *tokens->answering ? tokens->answering : NULL);
+    print_json_string(stdout, *tokens->server_id ? tokens->server_id : NULL);
     puts("}");
 }
 
@@ -51,44 +51,44 @@ static void print_text(const char *url, const pawl_tokens *tokens) {
         puts("  last      none yet");
     }
     print_number("clock", tokens->clock_us);
-    if (*tokens->stored || *tokens->answering) {
-        bool same = strcmp(tokens->stored, tokens->answering) == 0;
+    if (*tokens->stored_id || *tokens->server_id) {
+        bool same = strcmp(tokens->stored_id, tokens->server_id) == 0;
         fputs("  identity  ", stdout);
-        print_plain(stdout, tokens->answering);
+        print_escaped(stdout, tokens->server_id);
         puts(same ? "" : "  (changed: the next token is lifted to the clock)");
     }
 }
 
 int cmd_token(int argc, char **argv) {
-    struct common common = COMMON_INIT;
+    struct common_options common = COMMON_INIT;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_client *client;
     int64_t wait_ms = 5000, to = 0;
-    const struct option_row rows[] = {
+    const struct option_spec rows[] = {
         {"to", OPT_NUMBER, &to, 1, (INT64_C(1) << 53) - 1}, {"w wait timeout", OPT_DURATION, &wait_ms, 1}, {NULL}};
-    const struct verb verb = {.name = "token",
+    const struct subcommand subcommand = {.name = "token",
                               .usage = usage,
-                              .rows = rows,
+                              .options = rows,
                               .common = COMMON_URL | COMMON_JSON,
-                              .mixed = true,
-                              .least = 1,
-                              .most = 2,
+                              .interleaved = true,
+                              .min_operands = 1,
+                              .max_operands = 2,
                               .operands = "show or advance",
                               .url_operand = 2};
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     bool advance = strcmp(argv[1], "advance") == 0;
     if (!advance && strcmp(argv[1], "show") != 0)
-        return complain(EXIT_FAILED, NULL, "token: '%.80s' is neither show nor advance", argv[1]);
-    if (!advance && to) return complain(EXIT_FAILED, NULL, "token: --to is for advance");
+        return log_error(EXIT_FAILED, NULL, "token: '%.80s' is neither show nor advance", argv[1]);
+    if (!advance && to) return log_error(EXIT_FAILED, NULL, "token: --to is for advance");
     code = open_client(&common, NULL, &client);
     if (code) return code;
     int result = advance ? pawl_tokens_advance(client, to, wait_ms, &tokens, &error)
-                         : pawl_tokens_show(client, wait_ms, &tokens, &error);
+                         : pawl_tokens_get(client, wait_ms, &tokens, &error);
     pawl_close(client);
-    if (result) return complain_error(NULL, &error);
-    char *url = shown_url(common.url);
+    if (result) return log_pawl_error(NULL, &error);
+    char *url = display_url(common.url);
     if (common.json) print_json(url, &tokens);
     else print_text(url, &tokens);
     free(url);

@@ -4,16 +4,16 @@
 #include <string.h>
 
 int cmd_version(int argc, char **argv) {
-    static const struct verb verb = {
+    static const struct subcommand subcommand = {
         .name = "version",
         .usage =
             "pawl version [--json]\n\nPrints the version, the services that this build can use, and the layout of what "
             "is stored.\n",
         .common = COMMON_JSON,
-        .mixed = true,
+        .interleaved = true,
     };
-    struct common common = COMMON_INIT;
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    struct common_options common = COMMON_INIT;
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     const char *version = pawl_version(); /* "0.1.0 file mem redis; layout 1" */
     if (!common.json) {

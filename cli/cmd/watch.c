@@ -26,10 +26,10 @@ static const char usage[] =
 enum { NAMED_WAITERS = 3 };
 
 struct view {
-    const struct common *common;
+    const struct common_options *common;
     const char *name, *url;
     bool known;
-    struct people people;
+    struct listing listing;
     char *shown; /* what the last line showed */
 };
 
@@ -38,15 +38,15 @@ static void describe(const pawl_entry *e, FILE *file) {
         fputs("another program", file);
         return;
     }
-    print_plain(file, e->command ? e->command : "a program");
+    print_escaped(file, e->command ? e->command : "a program");
     fprintf(file, " (pid %" PRId64, e->pid);
     if (e->user || e->host) fputs(", ", file);
-    if (e->user) print_plain(file, e->user);
+    if (e->user) print_escaped(file, e->user);
     if (e->user && e->host) fputc('@', file);
-    if (e->host) print_plain(file, e->host);
+    if (e->host) print_escaped(file, e->host);
     if (e->label) {
         fputs(", \"", file);
-        print_plain(file, e->label);
+        print_escaped(file, e->label);
         fputc('"', file);
     }
     fputc(')', file);
@@ -57,17 +57,17 @@ static void describe(const pawl_entry *e, FILE *file) {
  * waiters are only counted, except for --json. */
 static char *describe_all(const struct view *view) {
     char *text = NULL;
-    size_t length = 0, n = view->known ? view->people.n : 0, holders = 0;
+    size_t length = 0, n = view->known ? view->listing.n : 0, holders = 0;
     FILE *file = open_memstream(&text, &length);
     if (!file) return NULL;
-    while (holders < n && view->people.list[holders].entry.held) holders++;
+    while (holders < n && view->listing.items[holders].entry.held) holders++;
     bool count = !view->common->json && n - holders > NAMED_WAITERS;
     const char *before = "held by ";
     if (!view->known) fputs("unknown: the service does not answer", file);
     else if (!holders) fputs("free", file);
     for (size_t i = 0; i < (count ? holders : n); i++) {
         fputs(i == holders ? "; waiting: " : before, file);
-        describe(&view->people.list[i].entry, file);
+        describe(&view->listing.items[i].entry, file);
         before = ", ";
     }
     if (count) fprintf(file, "; %zu waiting", n - holders);
@@ -91,12 +91,12 @@ static bool print(const struct view *view) {
     if (!view->common->json) {
         format_clock(now_ms, when, sizeof when);
         printf("%s  ", when);
-        print_plain(stdout, view->name);
+        print_escaped(stdout, view->name);
         printf(" %s\n", view->shown);
         return flush_stdout(view->name);
     }
     format_time(now_ms, when, sizeof when);
-    if (view->known) people_print_json(when, view->name, view->url, view->people.list, view->people.n);
+    if (view->known) listing_print_json(when, view->name, view->url, view->listing.items, view->listing.n);
     else print_unknown(view, when);
     return flush_stdout(view->name);
 }
@@ -104,47 +104,47 @@ static bool print(const struct view *view) {
 static int follow(struct view *view, pawl_client *client, int64_t every_ms, int64_t wait_ms) {
     for (;;) {
         pawl_error error = PAWL_ERROR_INIT;
-        int code = people_ask(client, view->name, wait_ms, &view->people, &error);
-        if (code && code != PAWL_EUNREACHABLE) return complain_error(view->name, &error);
-        if (code && view->known) complain_error(view->name, &error);
+        int code = listing_fetch(client, view->name, wait_ms, &view->listing, &error);
+        if (code && code != PAWL_EUNREACHABLE) return log_pawl_error(view->name, &error);
+        if (code && view->known) log_pawl_error(view->name, &error);
         view->known = !code;
         char *shown = describe_all(view);
-        if (!shown) return complain(EXIT_FAILED, view->name, "out of memory");
+        if (!shown) return log_error(EXIT_FAILED, view->name, "out of memory");
         bool changed = !view->shown || strcmp(shown, view->shown) != 0;
         free(view->shown);
         view->shown = shown;
         if (changed && !print(view)) return EXIT_FAILED;
-        people_free(&view->people);
-        view->people = (struct people){0};
+        listing_free(&view->listing);
+        view->listing = (struct listing){0};
         struct pollfd reader = {.fd = STDOUT_FILENO}; /* a pipe that nobody reads any more tells it by itself */
         if (poll(&reader, 1, (int)every_ms) > 0) {
             raise(SIGPIPE); /* as the next line would */
-            return complain(EXIT_FAILED, view->name, "nobody reads stdout any more");
+            return log_error(EXIT_FAILED, view->name, "nobody reads stdout any more");
         }
     }
 }
 
 int cmd_watch(int argc, char **argv) {
-    struct common common = COMMON_INIT;
+    struct common_options common = COMMON_INIT;
     int64_t wait_ms = 5000, every_ms = 500;
-    const struct option_row rows[] = {
+    const struct option_spec rows[] = {
         {"every", OPT_DURATION, &every_ms, 10, 3600000}, {"w wait timeout", OPT_DURATION, &wait_ms, 1}, {NULL}};
-    const struct verb verb = {.name = "watch",
+    const struct subcommand subcommand = {.name = "watch",
                               .usage = usage,
-                              .rows = rows,
+                              .options = rows,
                               .common = COMMON_URL | COMMON_JSON,
-                              .mixed = true,
-                              .least = 1,
-                              .most = 1,
+                              .interleaved = true,
+                              .min_operands = 1,
+                              .max_operands = 1,
                               .operands = "NAME"};
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     pawl_client *client;
     if ((code = open_client(&common, argv[1], &client))) return code;
-    char *url = shown_url(common.url);
+    char *url = display_url(common.url);
     struct view view = {.common = &common, .name = argv[1], .url = url, .known = true};
     code = follow(&view, client, every_ms, wait_ms);
-    people_free(&view.people);
+    listing_free(&view.listing);
     free(view.shown);
     free(url);
     pawl_close(client);

@@ -15,20 +15,20 @@
 /* "backup.sh    pid 4711, ana@web1, "nightly backup"" */
 static void print_person(const pawl_entry *e, bool known, int width) {
     const char *command = e->command ? e->command : known ? "a program" : "another program", *comma = "";
-    print_plain(stdout, command);
+    print_escaped(stdout, command);
     int pad = width - (int)strlen(command);
     if (e->pid || e->user || e->host || e->label) printf("%*s ", pad > 0 ? pad : 0, "");
     if (e->pid) printf("pid %" PRId64, e->pid), comma = ", ";
     if (e->user || e->host) {
         fputs(comma, stdout);
-        if (e->user) print_plain(stdout, e->user);
+        if (e->user) print_escaped(stdout, e->user);
         if (e->user && e->host) fputc('@', stdout);
-        if (e->host) print_plain(stdout, e->host);
+        if (e->host) print_escaped(stdout, e->host);
         comma = ", ";
     }
     if (e->label) {
         printf("%s\"", comma);
-        print_plain(stdout, e->label);
+        print_escaped(stdout, e->label);
         fputc('"', stdout);
     }
 }
@@ -39,22 +39,22 @@ static void print_holder(const pawl_entry *e, int64_t now_ms) {
     print_person(e, e->pid || e->user || e->host, 14);
     if (e->shared) fputs(" (shared)", stdout);
     fputc('\n', stdout);
-    bool left = e->left_ms > 0;
+    bool left = e->remaining_ms > 0;
     if (e->since_ms) {
         format_clock(e->since_ms, when, sizeof when);
         format_duration(now_ms - e->since_ms, duration, sizeof duration);
         printf("  since     %-14s %s ago", when, duration);
-        if (left) printf(", %.1f s left unless renewed", (double)e->left_ms / 1000);
+        if (left) printf(", %.1f s left unless renewed", (double)e->remaining_ms / 1000);
         fputc('\n', stdout);
     } else if (left) {
-        printf("  left      %.1f s unless renewed\n", (double)e->left_ms / 1000);
+        printf("  left      %.1f s unless renewed\n", (double)e->remaining_ms / 1000);
     }
     if (e->token) printf("  token     %" PRId64 "\n", e->token);
 }
 
 static void print_waiter(const pawl_entry *e, bool first, int place_width, int64_t now_ms) {
     char duration[40];
-    printf("  %-8s  %-*d  ", first ? "waiting" : "", place_width, e->place);
+    printf("  %-8s  %-*d  ", first ? "waiting" : "", place_width, e->position);
     print_person(e, true, 11);
     if (e->shared) fputs(" (shared)", stdout);
     if (e->since_ms) {
@@ -64,19 +64,19 @@ static void print_waiter(const pawl_entry *e, bool first, int place_width, int64
     fputc('\n', stdout);
 }
 
-static void print_lock(const char *name, const char *url, const struct people *people) {
+static void print_lock(const char *name, const char *url, const struct listing *listing) {
     int64_t now_ms = (clock_wall_us() / 1000);
-    bool first = true, held = people->n > 0 && people->list[0].entry.held;
-    int place_width = people->n ? snprintf(NULL, 0, "%d", people->list[people->n - 1].entry.place) : 0;
-    print_plain(stdout, name);
+    bool first = true, held = listing->n > 0 && listing->items[0].entry.held;
+    int place_width = listing->n ? snprintf(NULL, 0, "%d", listing->items[listing->n - 1].entry.position) : 0;
+    print_escaped(stdout, name);
     if (!held) {
         printf(" is free (%s)\n", url);
     } else {
         int pad = 26 - (int)strlen(name);
         printf("%*s %s\n", pad > 0 ? pad : 0, "", url);
     }
-    for (size_t i = 0; i < people->n; i++) {
-        const pawl_entry *e = &people->list[i].entry;
+    for (size_t i = 0; i < listing->n; i++) {
+        const pawl_entry *e = &listing->items[i].entry;
         if (e->held) print_holder(e, now_ms);
         else print_waiter(e, first, place_width, now_ms), first = false;
     }
@@ -128,7 +128,7 @@ static char *seconds_word(int64_t ms) {
     return asprintf(&text, "%" PRId64 ".%" PRId64 "s", tenths / 10, tenths % 10) < 0 ? NULL : text;
 }
 
-static void fill_line(struct line *line, const struct person *list, size_t n, int64_t now_ms) {
+static void fill_line(struct line *line, const struct listing_item *list, size_t n, int64_t now_ms) {
     const pawl_entry *e = &list[0].entry;
     size_t holders = 0;
     char name[1600];
@@ -140,7 +140,7 @@ static void fill_line(struct line *line, const struct person *list, size_t n, in
     if (e->token) line->column[1] = number_word(e->token);
     line->column[2] = holders_word(e, holders);
     if (e->since_ms) line->column[3] = seconds_word(now_ms - e->since_ms);
-    if (e->left_ms > 0) line->column[4] = seconds_word(e->left_ms);
+    if (e->remaining_ms > 0) line->column[4] = seconds_word(e->remaining_ms);
 }
 
 static const char *cell(const struct line *line, int column) {
@@ -188,29 +188,29 @@ static const char who_usage[] =
     "125 failed.\n";
 
 int cmd_who(int argc, char **argv) {
-    struct common common = COMMON_INIT;
-    struct people people = {0};
+    struct common_options common = COMMON_INIT;
+    struct listing listing = {0};
     int64_t wait_ms = 5000;
-    const struct option_row rows[] = {{"w wait timeout", OPT_DURATION, &wait_ms, 1}, {NULL}};
-    const struct verb verb = {.name = "who",
+    const struct option_spec rows[] = {{"w wait timeout", OPT_DURATION, &wait_ms, 1}, {NULL}};
+    const struct subcommand subcommand = {.name = "who",
                               .usage = who_usage,
-                              .rows = rows,
+                              .options = rows,
                               .common = COMMON_URL | COMMON_JSON,
-                              .mixed = true,
-                              .least = 1,
-                              .most = 1,
+                              .interleaved = true,
+                              .min_operands = 1,
+                              .max_operands = 1,
                               .operands = "NAME"};
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
-    code = people_look(&common, argv[1], wait_ms, &people);
+    code = listing_open_and_fetch(&common, argv[1], wait_ms, &listing);
     if (code == 0) {
-        char *url = shown_url(common.url);
-        if (!messages.quiet && common.json) people_print_json(NULL, argv[1], url, people.list, people.n);
-        else if (!messages.quiet) print_lock(argv[1], url, &people);
-        code = people.n > 0 && people.list[0].entry.held ? 0 : 1;
+        char *url = display_url(common.url);
+        if (!log_settings.quiet && common.json) listing_print_json(NULL, argv[1], url, listing.items, listing.n);
+        else if (!log_settings.quiet) print_lock(argv[1], url, &listing);
+        code = listing.n > 0 && listing.items[0].entry.held ? 0 : 1;
         free(url);
     }
-    people_free(&people);
+    listing_free(&listing);
     return code;
 }
 
@@ -226,14 +226,14 @@ static const char ls_usage[] =
     "\n"
     "Exit: 0; 119 this place cannot keep locks; 120 the service does not answer, or denies access; 125 failed.\n";
 
-static int list_locks(const struct people *people, const char *url, bool json) {
-    struct line *lines = json || people->n == 0 ? NULL : calloc(people->n, sizeof *lines);
+static int list_locks(const struct listing *listing, const char *url, bool json) {
+    struct line *lines = json || listing->n == 0 ? NULL : calloc(listing->n, sizeof *lines);
     size_t n = 0;
-    if (!json && people->n && !lines) return complain(EXIT_FAILED, NULL, "out of memory");
-    for (size_t i = 0, group; i < people->n; i += group) {
-        group = people_of_name(people, i);
-        if (json) people_print_json(NULL, people->list[i].entry.name, url, people->list + i, group);
-        else fill_line(&lines[n++], people->list + i, group, (clock_wall_us() / 1000));
+    if (!json && listing->n && !lines) return log_error(EXIT_FAILED, NULL, "out of memory");
+    for (size_t i = 0, group; i < listing->n; i += group) {
+        group = listing_group_size(listing, i);
+        if (json) listing_print_json(NULL, listing->items[i].entry.name, url, listing->items + i, group);
+        else fill_line(&lines[n++], listing->items + i, group, (clock_wall_us() / 1000));
     }
     if (!json) print_lines(lines, n);
     free_lines(lines, n);
@@ -241,26 +241,26 @@ static int list_locks(const struct people *people, const char *url, bool json) {
 }
 
 int cmd_ls(int argc, char **argv) {
-    struct common common = COMMON_INIT;
-    struct people people = {0};
+    struct common_options common = COMMON_INIT;
+    struct listing listing = {0};
     int64_t wait_ms = 5000;
-    const struct option_row rows[] = {{"w wait timeout", OPT_DURATION, &wait_ms, 1}, {NULL}};
-    const struct verb verb = {.name = "ls",
+    const struct option_spec rows[] = {{"w wait timeout", OPT_DURATION, &wait_ms, 1}, {NULL}};
+    const struct subcommand subcommand = {.name = "ls",
                               .usage = ls_usage,
-                              .rows = rows,
+                              .options = rows,
                               .common = COMMON_URL | COMMON_JSON,
-                              .mixed = true,
-                              .least = 0,
-                              .most = 0,
+                              .interleaved = true,
+                              .min_operands = 0,
+                              .max_operands = 0,
                               .operands = ""};
-    int n, code = parse_options(&verb, argc, argv, &common, &n);
+    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
-    code = people_look(&common, NULL, wait_ms, &people);
+    code = listing_open_and_fetch(&common, NULL, wait_ms, &listing);
     if (code == 0) {
-        char *url = shown_url(common.url);
-        code = list_locks(&people, url, common.json);
+        char *url = display_url(common.url);
+        code = list_locks(&listing, url, common.json);
         free(url);
     }
-    people_free(&people);
+    listing_free(&listing);
     return code;
 }

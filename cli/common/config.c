@@ -64,16 +64,16 @@ static char *trim(char *text) {
 }
 
 static int unknown_key(const char *file, int line, const char *key) {
-    struct nearest nearest = {.text = key};
-    for (int i = 0; i < N_KEYS; i++) nearest_offer(&nearest, key_names[i]);
-    return complain(EXIT_FAILED, NULL, "%s line %d: unknown key '%s'%s%s%s", file, line, key,
+    struct suggestion nearest = {.text = key};
+    for (int i = 0; i < N_KEYS; i++) suggestion_consider(&nearest, key_names[i]);
+    return log_error(EXIT_FAILED, NULL, "%s line %d: unknown key '%s'%s%s%s", file, line, key,
                     nearest.word ? "; did you mean '" : "", nearest.word ? nearest.word : "", nearest.word ? "'?" : "");
 }
 
 /* "key = value" into the section. */
 static int read_pair(struct section *into, char *text, int line, bool *secret) {
     char *equals = strchr(text, '=');
-    if (!equals) return complain(EXIT_FAILED, NULL, "%s line %d: neither key = value nor [profile]", into->file, line);
+    if (!equals) return log_error(EXIT_FAILED, NULL, "%s line %d: neither key = value nor [profile]", into->file, line);
     *equals = 0;
     const char *key = trim(text), *value = trim(equals + 1);
     int i = 0;
@@ -81,9 +81,9 @@ static int read_pair(struct section *into, char *text, int line, bool *secret) {
     /* A stray URL or password may contain '=' too, and must not be quoted as a key. */
     bool plausible_key = *value && *value != '=' && !key[strspn(key, "abcdefghijklmnopqrstuvwxyz-_")];
     if (i == N_KEYS && !plausible_key)
-        return complain(EXIT_FAILED, NULL, "%s line %d: unknown key; see pawl.conf(5)", into->file, line);
+        return log_error(EXIT_FAILED, NULL, "%s line %d: unknown key; see pawl.conf(5)", into->file, line);
     if (i == N_KEYS) return unknown_key(into->file, line, key);
-    if (!*value) return complain(EXIT_FAILED, NULL, "%s line %d: %s has no value", into->file, line, key);
+    if (!*value) return log_error(EXIT_FAILED, NULL, "%s line %d: %s has no value", into->file, line, key);
     if (i == KEY_PASSWORD) *secret = true;
     if (i == KEY_URL) {
         char *shown = redact_url(value);
@@ -91,19 +91,19 @@ static int read_pair(struct section *into, char *text, int line, bool *secret) {
         free(shown);
     }
     if (into->value[i])
-        return complain(EXIT_FAILED, NULL, "%s line %d: %s is already given in line %d", into->file, line, key,
+        return log_error(EXIT_FAILED, NULL, "%s line %d: %s is already given in line %d", into->file, line, key,
                         into->line[i]);
     into->line[i] = line;
     into->value[i] = strdup(value);
-    return into->value[i] ? 0 : complain(EXIT_FAILED, NULL, "out of memory");
+    return into->value[i] ? 0 : log_error(EXIT_FAILED, NULL, "out of memory");
 }
 
 static int check_mode(FILE *in, const char *file) {
     struct stat st;
-    if (fstat(fileno(in), &st)) return complain(EXIT_FAILED, NULL, "%s: %s", file, strerror(errno));
+    if (fstat(fileno(in), &st)) return log_error(EXIT_FAILED, NULL, "%s: %s", file, strerror(errno));
     mode_t refused = st.st_uid == 0 ? S_IRWXO : S_IRWXO | S_IRWXG;
     if (st.st_mode & refused)
-        return complain(EXIT_FAILED, NULL, "%s has a password and others can read it (mode %03o): chmod 600 %s", file,
+        return log_error(EXIT_FAILED, NULL, "%s has a password and others can read it (mode %03o): chmod 600 %s", file,
                         (unsigned)(st.st_mode & 0777), file);
     return 0;
 }
@@ -113,7 +113,7 @@ static int check_mode(FILE *in, const char *file) {
 /* The URL with password and TLS files put in; NULL: out of memory, or no room for them (*ret_why). */
 static char *complete_url(const struct section *section, const char **ret_why) {
     const char *url = section->value[KEY_URL], *password = section->value[KEY_PASSWORD];
-    const char *authority = strstr(url, "://"), *question = strchr(url, '?');
+    const char *authority = strstr(url, "://"), *request = strchr(url, '?');
     size_t room = strlen(url) + 8, used = 0;
     for (int i = KEY_PASSWORD; i <= KEY_SERVER_NAME; i++)
         if (section->value[i]) room += strlen(key_names[i]) + 2 + 3 * strlen(section->value[i]);
@@ -137,15 +137,15 @@ static char *complete_url(const struct section *section, const char **ret_why) {
     strcat(whole, url + used);
     for (int i = KEY_CACERT; i <= KEY_SERVER_NAME; i++) {
         if (!section->value[i]) continue;
-        strcat(strcat(strcat(whole, question ? "&" : "?"), key_names[i]), "=");
+        strcat(strcat(strcat(whole, request ? "&" : "?"), key_names[i]), "=");
         url_escape(whole, room, section->value[i], strlen(section->value[i]), "-_./");
-        question = whole;
+        request = whole;
     }
     return whole;
 }
 
 static int bad_value(const struct section *section, enum key key, const char *why) {
-    return complain(EXIT_FAILED, NULL, "%s line %d: %s: %s", section->file, section->line[key], key_names[key], why);
+    return log_error(EXIT_FAILED, NULL, "%s line %d: %s: %s", section->file, section->line[key], key_names[key], why);
 }
 
 static int merge_connection(const struct section *section, struct config *config) {
@@ -220,7 +220,7 @@ static int read_lines(FILE *in, const char *profile, const char *file, struct co
             size_t n = strlen(at);
             code = end_section(&section, wanted, config);
             if (code == 0 && (n < 3 || at[n - 1] != ']'))
-                code = complain(EXIT_FAILED, NULL, "%s line %d: a profile is [name]", file, line);
+                code = log_error(EXIT_FAILED, NULL, "%s line %d: a profile is [name]", file, line);
             if (code) break;
             at[n - 1] = 0;
             wanted = profile && strcmp(trim(at + 1), profile) == 0;
@@ -243,11 +243,11 @@ static int read_file(const char *file, const char *profile, bool must, struct co
     FILE *in = fopen(file, "re");
     if (!in && !must && (errno == ENOENT || errno == ENOTDIR)) return 0;
     if (!in)
-        return complain(EXIT_FAILED, NULL, "cannot read the configuration %s: %s (HOME or PAWL_CONFIG names it)", file,
+        return log_error(EXIT_FAILED, NULL, "cannot read the configuration %s: %s (HOME or PAWL_CONFIG names it)", file,
                         strerror(errno));
     int code = read_lines(in, profile, file, config, &secret, ret_found);
     if (code == 0 && ferror(in))
-        code = complain(EXIT_FAILED, NULL, "cannot read the configuration %s: %s", file, strerror(errno));
+        code = log_error(EXIT_FAILED, NULL, "cannot read the configuration %s: %s", file, strerror(errno));
     if (code == 0 && secret) code = check_mode(in, file);
     fclose(in);
     return code;
@@ -270,7 +270,7 @@ int config_read(const char *profile, struct config *ret) {
     const char *only = getenv("PAWL_CONFIG"), *files[2] = {"/etc/pawl/config", NULL};
     char user[PATH_MAX];
     if (only && !*only)
-        return complain(EXIT_FAILED, NULL,
+        return log_error(EXIT_FAILED, NULL,
                         "PAWL_CONFIG is set but empty: set it to a file or /dev/null, or unset it");
     bool must = only != NULL, found = false;
     if (must) files[0] = only;
@@ -283,7 +283,7 @@ int config_read(const char *profile, struct config *ret) {
             code = read_file(files[i], pass ? profile : NULL, must, &config, &found);
         }
     if (code == 0 && profile && (!found || !config.url))
-        code = complain(EXIT_FAILED, NULL,
+        code = log_error(EXIT_FAILED, NULL,
                         found ? "the profile '%s' has no url (%s%s%s)" : "there is no profile '%s' in %s%s%s", profile,
                         files[1] ? files[1] : files[0], files[1] ? " or " : "", files[1] ? files[0] : "");
     if (code) config_free(&config);

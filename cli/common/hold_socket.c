@@ -81,31 +81,31 @@ static void socket_address(int directory, const char *handle, struct sockaddr_un
     snprintf(ret->sun_path, sizeof ret->sun_path, "/proc/self/fd/%d/%s.sock", directory, handle);
 }
 
-bool handle_valid(const char *text) {
+bool hold_handle_is_valid(const char *text) {
     size_t digits = strspn(text, "0123456789");
     return digits > 0 && digits < 11 && text[digits] == '-' && strlen(text + digits + 1) == 16 &&
            strspn(text + digits + 1, "0123456789abcdef") == 16;
 }
 
-int handle_listen(char ret[HANDLE_SIZE]) {
+int hold_socket_listen(char ret[HOLD_HANDLE_SIZE]) {
     struct sockaddr_un address;
-    char path[PATH_MAX], handle[HANDLE_SIZE];
+    char path[PATH_MAX], handle[HOLD_HANDLE_SIZE];
     unsigned char bytes[8];
     int directory = open_directory(true, path);
     if (directory < 0) {
-        complain(EXIT_FAILED, NULL, "hold -d needs the directory %s, of this user and mode 0700: %s", path,
+        log_error(EXIT_FAILED, NULL, "hold -d needs the directory %s, of this user and mode 0700: %s", path,
                  strerror(errno));
         return -1;
     }
     sweep(directory);
     random_bytes(bytes, sizeof bytes);
     char hex[2 * sizeof bytes + 1];
-    random_hex(bytes, sizeof bytes, hex);
+    hex_encode(bytes, sizeof bytes, hex);
     snprintf(handle, sizeof handle, "%d-%s", (int)getpid(), hex);
     socket_address(directory, handle, &address);
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0 || bind(fd, (struct sockaddr *)&address, sizeof address) || listen(fd, 4)) {
-        complain(EXIT_FAILED, NULL, "hold -d cannot listen in %s: %s", path, strerror(errno));
+        log_error(EXIT_FAILED, NULL, "hold -d cannot listen in %s: %s", path, strerror(errno));
         if (fd >= 0) close(fd);
         fd = -1;
     }
@@ -138,8 +138,8 @@ static bool read_result(int fd, struct hold_result *ret) {
     return true;
 }
 
-void handle_end(const char *handle, const struct hold_result *result) {
-    char path[PATH_MAX], name[HANDLE_SIZE + 8];
+void hold_socket_remove(const char *handle, const struct hold_result *result) {
+    char path[PATH_MAX], name[HOLD_HANDLE_SIZE + 8];
     int directory = open_directory(false, path);
     if (directory < 0) return;
     if (result) { /* first: whoever finds no socket must find the result */
@@ -157,7 +157,7 @@ void handle_end(const char *handle, const struct hold_result *result) {
 
 /* The result that an ended hold left; it is told once. */
 static bool take_result(int directory, const char *handle, struct hold_result *ret) {
-    char name[HANDLE_SIZE + 8];
+    char name[HOLD_HANDLE_SIZE + 8];
     snprintf(name, sizeof name, "%s.end", handle);
     int fd = openat(directory, name, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
     if (fd < 0) return false;
@@ -185,7 +185,7 @@ static bool talk(int fd, const struct sockaddr_un *address, struct hold_result *
 }
 
 /* Dead is only one whose socket nobody listens on. */
-static enum handle_state ask(int directory, const char *handle, struct hold_result *ret) {
+static enum hold_state ask(int directory, const char *handle, struct hold_result *ret) {
     struct sockaddr_un address;
     socket_address(directory, handle, &address);
     for (int tries = 0;; tries++) {
@@ -193,36 +193,36 @@ static enum handle_state ask(int directory, const char *handle, struct hold_resu
         bool ok = fd >= 0 && talk(fd, &address, ret);
         int error = errno;
         if (fd >= 0) close(fd);
-        if (ok) return HANDLE_TALKS;
-        if (error == ENOENT) return HANDLE_UNKNOWN;
-        if (error == ECONNREFUSED) return HANDLE_DIED;
+        if (ok) return HOLD_REPLIED;
+        if (error == ENOENT) return HOLD_NOT_FOUND;
+        if (error == ECONNREFUSED) return HOLD_DIED;
         if ((error == EPIPE || error == ECONNRESET) && tries < 3) continue; /* it ended meanwhile: now that shows */
         if (error == EAGAIN)
-            complain(EXIT_FAILED, NULL, "release: the hold %s does not answer: is its process stopped?", handle);
-        else complain(EXIT_FAILED, NULL, "release: cannot ask the hold %s: %s", handle, strerror(error));
-        return HANDLE_ERROR;
+            log_error(EXIT_FAILED, NULL, "release: the hold %s does not answer: is its process stopped?", handle);
+        else log_error(EXIT_FAILED, NULL, "release: cannot ask the hold %s: %s", handle, strerror(error));
+        return HOLD_ERROR;
     }
 }
 
-enum handle_state handle_release(const char *handle, struct hold_result *ret) {
+enum hold_state hold_socket_release(const char *handle, struct hold_result *ret) {
     char path[PATH_MAX];
     int directory = open_directory(false, path);
-    if (directory < 0 && errno == ENOENT) return HANDLE_UNKNOWN;
+    if (directory < 0 && errno == ENOENT) return HOLD_NOT_FOUND;
     if (directory < 0) {
-        complain(EXIT_FAILED, NULL, "cannot use the directory %s: %s", path, strerror(errno));
-        return HANDLE_ERROR;
+        log_error(EXIT_FAILED, NULL, "cannot use the directory %s: %s", path, strerror(errno));
+        return HOLD_ERROR;
     }
-    enum handle_state state = ask(directory, handle, ret);
-    if (state == HANDLE_DIED || state == HANDLE_UNKNOWN) {
-        if (take_result(directory, handle, ret)) state = HANDLE_ENDED;
-        else if (state == HANDLE_DIED) handle_end(handle, NULL);
+    enum hold_state state = ask(directory, handle, ret);
+    if (state == HOLD_DIED || state == HOLD_NOT_FOUND) {
+        if (take_result(directory, handle, ret)) state = HOLD_ENDED;
+        else if (state == HOLD_DIED) hold_socket_remove(handle, NULL);
     }
     sweep(directory);
     close(directory);
     return state;
 }
 
-int handle_accept(int listener) {
+int hold_socket_accept(int listener) {
     char request[16];
     const struct timeval patience = {.tv_sec = 1};
     int fd = accept4(listener, NULL, NULL, SOCK_CLOEXEC);
@@ -234,7 +234,7 @@ int handle_accept(int listener) {
     return -1;
 }
 
-void handle_answer(int fd, const struct hold_result *result) {
+void hold_socket_reply(int fd, const struct hold_result *result) {
     write_result(fd, result);
     close(fd);
 }

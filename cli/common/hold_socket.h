@@ -9,7 +9,7 @@
 #include <stdbool.h>
 #include <sys/types.h>
 
-#define HANDLE_SIZE 40
+#define HOLD_HANDLE_SIZE 40
 
 struct hold_result {
     int code;
@@ -17,17 +17,17 @@ struct hold_result {
 };
 
 /* Makes a handle of this process and listens on it. The descriptor, or -1 and the reason was printed. */
-int handle_listen(char ret[HANDLE_SIZE]);
+int hold_socket_listen(char ret[HOLD_HANDLE_SIZE]);
 /* Takes the socket away; with result, leaves that behind. */
-void handle_end(const char *handle, const struct hold_result *result);
+void hold_socket_remove(const char *handle, const struct hold_result *result);
 
-bool handle_valid(const char *text);
-enum handle_state { HANDLE_TALKS, HANDLE_ENDED, HANDLE_DIED, HANDLE_UNKNOWN, HANDLE_ERROR };
-/* Asks the hold to release and waits for its result; one that ended before, or died, is cleared away. HANDLE_ERROR: the
+bool hold_handle_is_valid(const char *text);
+enum hold_state { HOLD_REPLIED, HOLD_ENDED, HOLD_DIED, HOLD_NOT_FOUND, HOLD_ERROR };
+/* Asks the hold to release and waits for its result; one that ended before, or died, is cleared away. HOLD_ERROR: the
  * reason was printed. TALKS and ENDED fill *ret. */
-enum handle_state handle_release(const char *handle, struct hold_result *ret);
+enum hold_state hold_socket_release(const char *handle, struct hold_result *ret);
 
 /* The other end: takes one connection of the same user (or root) and reads its request; -1: not a request. */
-int handle_accept(int listener);
-void handle_answer(int fd, const struct hold_result *result);
+int hold_socket_accept(int listener);
+void hold_socket_reply(int fd, const struct hold_result *result);
 #endif

@@ -4,26 +4,26 @@
 #include <stdlib.h>
 #include <string.h>
 
-void people_free(struct people *people) {
-    for (size_t i = 0; i < people->n; i++) {
-        const pawl_entry *e = &people->list[i].entry;
+void listing_free(struct listing *listing) {
+    for (size_t i = 0; i < listing->n; i++) {
+        const pawl_entry *e = &listing->items[i].entry;
         const char *strings[] = {e->name, e->label, e->host, e->user, e->command};
         for (size_t j = 0; j < sizeof strings / sizeof *strings; j++) free((char *)strings[j]);
     }
-    free(people->list);
+    free(listing->items);
 }
 
 static const char *copy(const char *text) { return text && *text ? strdup(text) : NULL; }
 
 static int collect(const pawl_entry *entry, void *data) {
-    struct people *people = data;
-    struct person *more = realloc(people->list, (people->n + 1) * sizeof *more);
+    struct listing *listing = data;
+    struct listing_item *more = realloc(listing->items, (listing->n + 1) * sizeof *more);
     if (!more) {
-        people->no_memory = true;
+        listing->no_memory = true;
         return 1;
     }
-    people->list = more;
-    pawl_entry *e = &more[people->n++].entry;
+    listing->items = more;
+    pawl_entry *e = &more[listing->n++].entry;
     *e = *entry;
     e->name = strdup(entry->name ? entry->name : "");
     e->label = copy(entry->label);
@@ -31,41 +31,41 @@ static int collect(const pawl_entry *entry, void *data) {
     e->user = copy(entry->user);
     e->command = copy(entry->command);
     if (e->name) return 0;
-    people->no_memory = true;
-    people->n--;
+    listing->no_memory = true;
+    listing->n--;
     return 1;
 }
 
 /* By name, holders first, then in the order of the queue. */
 static int by_name(const void *a, const void *b) {
-    const pawl_entry *x = &((const struct person *)a)->entry, *y = &((const struct person *)b)->entry;
+    const pawl_entry *x = &((const struct listing_item *)a)->entry, *y = &((const struct listing_item *)b)->entry;
     int order = strcmp(x->name, y->name);
-    return order ? order : (x->place > y->place) - (x->place < y->place);
+    return order ? order : (x->position > y->position) - (x->position < y->position);
 }
 
-int people_ask(pawl_client *client, const char *name, int64_t wait_ms, struct people *ret, pawl_error *error) {
+int listing_fetch(pawl_client *client, const char *name, int64_t wait_ms, struct listing *ret, pawl_error *error) {
     int code = pawl_inspect(client, name, wait_ms, collect, ret, error);
     if (!code && ret->no_memory) {
-        snprintf(error->text, sizeof error->text, "out of memory");
+        snprintf(error->message, sizeof error->message, "out of memory");
         code = error->code = PAWL_EINTERNAL;
     }
-    if (ret->n > 1) qsort(ret->list, ret->n, sizeof *ret->list, by_name);
+    if (ret->n > 1) qsort(ret->items, ret->n, sizeof *ret->items, by_name);
     return code;
 }
 
-int people_look(const struct common *common, const char *name, int64_t wait_ms, struct people *ret) {
+int listing_open_and_fetch(const struct common_options *common, const char *name, int64_t wait_ms, struct listing *ret) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_client *client;
     int code = open_client(common, name, &client);
     if (code) return code;
-    if (people_ask(client, name, wait_ms, ret, &error)) code = complain_error(name, &error);
+    if (listing_fetch(client, name, wait_ms, ret, &error)) code = log_pawl_error(name, &error);
     pawl_close(client);
     return code;
 }
 
-size_t people_of_name(const struct people *people, size_t from) {
+size_t listing_group_size(const struct listing *listing, size_t from) {
     size_t to = from + 1;
-    while (to < people->n && strcmp(people->list[from].entry.name, people->list[to].entry.name) == 0) to++;
+    while (to < listing->n && strcmp(listing->items[from].entry.name, listing->items[to].entry.name) == 0) to++;
     return to - from;
 }
 
@@ -92,11 +92,11 @@ static void print_json_person(const pawl_entry *e) {
     } else {
         fputs(",\"since\":null", stdout);
     }
-    if (e->left_ms > 0) printf(",\"left_ms\":%" PRId64 "}", e->left_ms);
+    if (e->remaining_ms > 0) printf(",\"left_ms\":%" PRId64 "}", e->remaining_ms);
     else fputs(",\"left_ms\":null}", stdout);
 }
 
-void people_print_json(const char *time, const char *name, const char *url, const struct person *list, size_t n) {
+void listing_print_json(const char *time, const char *name, const char *url, const struct listing_item *list, size_t n) {
     bool held = n > 0 && list[0].entry.held;
     putchar('{');
     if (time) printf("\"time\":\"%s\",", time);

@@ -6,11 +6,11 @@
 #include <sys/sysmacros.h>
 #include <unistd.h>
 
-bool lock_name_is_file(const struct common *common, const char *name) {
+bool lock_name_is_file(const struct common_options *common, const char *name) {
     return strcmp(common->url, "file:") == 0 && fs_is_path(name);
 }
 
-const char *lock_name_canonical(const struct common *common, const char *name,
+const char *lock_name_canonical(const struct common_options *common, const char *name,
                                 char buffer[PATH_MAX]) {
     return lock_name_is_file(common, name) && fs_resolve(name, buffer) ? buffer : name;
 }
@@ -60,8 +60,8 @@ static bool looks_like_lock_file(const char *name) {
 static int check_default_url(const char *name) {
     if (fs_is_path(name) || !looks_like_lock_file(name)) return 0;
 
-    char *url = shown_url("file:");
-    complain(EXIT_FAILED, name,
+    char *url = display_url("file:");
+    log_error(EXIT_FAILED, name,
              "ambiguous name: write ./%s to lock that file as flock(1) does, or add -u %s for a "
              "named lock",
              name, url ? url : "file:DIR");
@@ -69,7 +69,7 @@ static int check_default_url(const char *name) {
     return EXIT_FAILED;
 }
 
-int lock_name_check(const struct common *common, const char *name) {
+int lock_name_check(const struct common_options *common, const char *name) {
     if (strcmp(common->url, "file:") == 0) return check_default_url(name);
     if (!fs_is_path(name)) return 0;
 
@@ -78,9 +78,9 @@ int lock_name_check(const struct common *common, const char *name) {
     if (server && common->url_is_explicit) return 0;
     if (!has_existing_directory(name) && access(name, F_OK) != 0) return 0;
 
-    return complain(EXIT_FAILED, name,
+    return log_error(EXIT_FAILED, name,
                     "the URL from %s would make this path a plain name, which does not lock the "
                     "file: write -u file: %s to lock the file, or %s",
-                    common->from, name,
+                    common->url_source, name,
                     server ? "name the server with -u" : "use a name that is not a path");
 }

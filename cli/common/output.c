@@ -15,7 +15,7 @@
 #include <time.h>
 #include <unistd.h>
 
-struct messages messages;
+struct log_settings log_settings;
 
 int exit_code(int pawl_code) {
     switch (pawl_code) {
@@ -28,7 +28,7 @@ int exit_code(int pawl_code) {
     case PAWL_EUNSAFE:
     case PAWL_EUNSUPPORTED:
     case PAWL_GWRONGLOCK:
-    case PAWL_GDAMAGED:
+    case PAWL_GBADTOKEN:
     case PAWL_GNOTOKEN: return EXIT_REFUSED;
     case PAWL_GSTALE: return EXIT_STALE;
     default: return EXIT_FAILED;
@@ -37,7 +37,7 @@ int exit_code(int pawl_code) {
 
 /* --- messages --- */
 
-void print_plain(void *file, const char *text) {
+void print_escaped(void *file, const char *text) {
     for (uint32_t code; *text;) {
         size_t n = utf8_next(text, &code);
         for (bool plain = utf8_is_printable(code); n > 0; n--, text++)
@@ -51,7 +51,7 @@ static size_t columns_of(const char *text, size_t n) {
     return columns;
 }
 
-void print_folded(const char *head, const char *text, const char *gap) {
+void print_wrapped(const char *head, const char *text, const char *gap) {
     struct winsize window;
     bool narrow = isatty(1) && ioctl(1, TIOCGWINSZ, &window) == 0 && window.ws_col > 40;
     size_t width = narrow ? window.ws_col : SIZE_MAX, below = columns_of(head, strlen(head)), column = below;
@@ -75,7 +75,7 @@ static void print_message(const char *level, const char *name, const char *forma
     vsnprintf(text, sizeof text, format, arguments);
     FILE *memory = open_memstream(&line, &length); /* one write a line, so that processes do not mix theirs */
     if (!memory) return;
-    if (messages.json) {
+    if (log_settings.json) {
         char when[40];
         format_time(clock_wall_us() / 1000, when, sizeof when);
         fprintf(memory, "{\"time\":\"%s\",\"level\":\"%s\",\"name\":", when, level);
@@ -86,17 +86,17 @@ static void print_message(const char *level, const char *name, const char *forma
     } else {
         fputs("pawl: ", memory);
         if (name && *name) {
-            print_plain(memory, name);
+            print_escaped(memory, name);
             fputs(": ", memory);
         }
-        print_plain(memory, text);
+        print_escaped(memory, text);
     }
     fputc('\n', memory);
     if (fclose(memory) == 0) fwrite(line, 1, length, stderr);
     free(line);
 }
 
-int complain(int code, const char *name, const char *format, ...) {
+int log_error(int code, const char *name, const char *format, ...) {
     va_list arguments;
     va_start(arguments, format);
     print_message("error", name, format, arguments);
@@ -104,31 +104,31 @@ int complain(int code, const char *name, const char *format, ...) {
     return code;
 }
 
-int complain_error(const char *name, const pawl_error *error) {
-    bool node = *error->node && !strstr(error->text, error->node);
-    const char *text = *error->text ? error->text : pawl_strerror(error->code);
-    return complain(exit_code(error->code), name, "%s%s%s", node ? error->node : "", node ? ": " : "", text);
+int log_pawl_error(const char *name, const pawl_error *error) {
+    bool node = *error->node && !strstr(error->message, error->node);
+    const char *text = *error->message ? error->message : pawl_strerror(error->code);
+    return log_error(exit_code(error->code), name, "%s%s%s", node ? error->node : "", node ? ": " : "", text);
 }
 
-void warn(const char *name, const char *format, ...) {
+void log_warning(const char *name, const char *format, ...) {
     va_list arguments;
-    if (messages.quiet) return;
+    if (log_settings.quiet) return;
     va_start(arguments, format);
     print_message("warning", name, format, arguments);
     va_end(arguments);
 }
 
-void inform(const char *name, const char *format, ...) {
+void log_info(const char *name, const char *format, ...) {
     va_list arguments;
-    if (messages.quiet) return;
+    if (log_settings.quiet) return;
     va_start(arguments, format);
     print_message("info", name, format, arguments);
     va_end(arguments);
 }
 
-void advise(const char *name, const char *format, ...) {
+void log_verbose(const char *name, const char *format, ...) {
     va_list arguments;
-    if (!messages.verbose) return;
+    if (!log_settings.verbose) return;
     va_start(arguments, format);
     print_message("info", name, format, arguments);
     va_end(arguments);
@@ -138,14 +138,14 @@ bool flush_stdout(const char *name) {
     static bool failed;
     errno = 0;
     if (fflush(stdout) == 0 && !ferror(stdout)) return !failed;
-    complain(EXIT_FAILED, name, "cannot write to stdout%s%s", errno ? ": " : "", errno ? strerror(errno) : "");
+    log_error(EXIT_FAILED, name, "cannot write to stdout%s%s", errno ? ": " : "", errno ? strerror(errno) : "");
     __fpurge(stdout);
     clearerr(stdout); /* it was said */
     failed = true;
     return false;
 }
 
-bool use_colour(int fd) {
+bool use_color(int fd) {
     const char *no = getenv("NO_COLOR"), *term = getenv("TERM");
     return isatty(fd) && !(no && *no) && term && *term && strcmp(term, "dumb") != 0;
 }
@@ -185,7 +185,7 @@ bool parse_duration(const char *text, int64_t *ret_ms) {
     return true;
 }
 
-void spell_duration(int64_t ms, char *ret, size_t size) {
+void format_duration_option(int64_t ms, char *ret, size_t size) {
     if (ms % 3600000 == 0 && ms) snprintf(ret, size, "%" PRId64 "h", ms / 3600000);
     else if (ms % 1000 == 0) snprintf(ret, size, "%" PRId64 "s", ms / 1000);
     else snprintf(ret, size, "%" PRId64 "ms", ms);
@@ -275,7 +275,7 @@ static size_t edit_distance(const char *a, const char *b) {
     return d[m][n];
 }
 
-void nearest_offer(struct nearest *nearest, const char *candidate) {
+void suggestion_consider(struct suggestion *nearest, const char *candidate) {
     size_t length = strlen(nearest->text), most = length > 5 ? 2 : 1;
     size_t distance = edit_distance(nearest->text, candidate);
     if (length > 2 && strncmp(candidate, nearest->text, length) == 0) distance = 1; /* an abbreviation */

@@ -41,26 +41,26 @@ int cmd_version(int argc, char **argv);
 int exit_code(int pawl_code);
 
 /* How messages are printed; set by parse_options (options.h). */
-struct messages {
+struct log_settings {
     bool verbose, quiet, json;
 };
-extern struct messages messages;
+extern struct log_settings log_settings;
 
 /* One message on stderr, always. name may be NULL. Returns code, so that `return complain(EXIT_FAILED, ...)` reads
  * well. Control characters are shown as \xNN. */
-int complain(int code, const char *name, const char *format, ...) __attribute__((format(printf, 3, 4)));
+int log_error(int code, const char *name, const char *format, ...) __attribute__((format(printf, 3, 4)));
 /* The same, from what the library said; returns its exit code. */
-int complain_error(const char *name, const pawl_error *error);
+int log_pawl_error(const char *name, const pawl_error *error);
 /* The same unless -q: a warning, and what is only good to know; and only with -v. */
-void warn(const char *name, const char *format, ...) __attribute__((format(printf, 2, 3)));
-void inform(const char *name, const char *format, ...) __attribute__((format(printf, 2, 3)));
-void advise(const char *name, const char *format, ...) __attribute__((format(printf, 2, 3)));
+void log_warning(const char *name, const char *format, ...) __attribute__((format(printf, 2, 3)));
+void log_info(const char *name, const char *format, ...) __attribute__((format(printf, 2, 3)));
+void log_verbose(const char *name, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
 /* "250ms", "15s", "2m", "1h", "1.5" (seconds; rounded up to milliseconds); false: not a duration, negative, or over 10
  * years. */
 bool parse_duration(const char *text, int64_t *ret_ms);
 /* The other way round, as one may write it: "100ms", "15s", "24h". */
-void spell_duration(int64_t ms, char *ret, size_t size);
+void format_duration_option(int64_t ms, char *ret, size_t size);
 /* 0 .. 255. */
 bool parse_exit_code(const char *text, int *ret);
 /* "4 min 12 s", "3 s", "250 ms": for people. */
@@ -73,20 +73,20 @@ void format_clock(int64_t wall_ms, char *ret, size_t size);
  * is a FILE *. */
 void print_json_string(void *file, const char *text);
 /* Text from elsewhere for a terminal: what utf8_is_printable (utf8.h) denies as \xNN. file is a FILE *. */
-void print_plain(void *file, const char *text);
+void print_escaped(void *file, const char *text);
 /* A line of stdout: head, and text in pieces with `gap` between them. On a terminal a piece that has no room begins a
  * line of its own, below the text; else the line stays whole, for grep. */
-void print_folded(const char *head, const char *text, const char *gap);
+void print_wrapped(const char *head, const char *text, const char *gap);
 /* Writes out what was printed on stdout; false: that, or an earlier one, could not be written, which is said at once.
  */
 bool flush_stdout(const char *name);
 /* A terminal that wants colours: NO_COLOR and TERM=dumb are honoured. */
-bool use_colour(int fd);
+bool use_color(int fd);
 
 /* The nearest of some words, for "did you mean". Begin with {.text = what was given}; .word is NULL if none is near. */
-struct nearest {
+struct suggestion {
     const char *text, *word;
     size_t distance;
 };
-void nearest_offer(struct nearest *nearest, const char *candidate);
+void suggestion_consider(struct suggestion *nearest, const char *candidate);
 #endif

@@ -93,7 +93,7 @@ static _Noreturn void child_main(struct run *run, pid_t holder, int go, int exec
     do n = read(go, &token, sizeof token);
     while (n < 0 && errno == EINTR);
     if (n != sizeof token) _exit(0); /* not granted */
-    int error = readdress_environment(run->front);
+    int error = readdress_environment(run->frontend);
     if (!error && !run->guard_only) error = set_environment(run, holder, token);
     if (!error) {
         sigprocmask(SIG_SETMASK, &run->mask, NULL);

@@ -8,20 +8,20 @@
 #include <string.h>
 
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
-static char doubt[512], remark[512];
+static char doubt[512], warning[512];
 static atomic_bool lost; /* doubt and reason say why */
 static atomic_int reason;
 
 void holder_observe(const pawl_event *event, const char *name, void *data) {
     (void)name;
     (void)data;
-    if (event->type == PAWL_WAITING || event->type == PAWL_RENEWED) return;
+    if (event->type == PAWL_EVENT_WAITING || event->type == PAWL_EVENT_RENEWED) return;
     pthread_mutex_lock(&mutex);
-    if (event->type == PAWL_DOUBT_OVER || event->type == PAWL_GRANTED) *doubt = 0;
-    else if (event->type == PAWL_REMARK) snprintf(remark, sizeof remark, "%s", event->text);
-    else if ((event->type == PAWL_DOUBT || event->type == PAWL_LOST) && *event->text)
-        snprintf(doubt, sizeof doubt, "%s", event->text);
-    if (event->type == PAWL_LOST) atomic_store(&reason, event->reason), lost = true;
+    if (event->type == PAWL_EVENT_RECOVERED || event->type == PAWL_EVENT_GRANTED) *doubt = 0;
+    else if (event->type == PAWL_EVENT_WARNING) snprintf(warning, sizeof warning, "%s", event->message);
+    else if ((event->type == PAWL_EVENT_DEGRADED || event->type == PAWL_EVENT_LOST) && *event->message)
+        snprintf(doubt, sizeof doubt, "%s", event->message);
+    if (event->type == PAWL_EVENT_LOST) atomic_store(&reason, event->reason), lost = true;
     pthread_mutex_unlock(&mutex);
 }
 
@@ -33,18 +33,18 @@ void holder_doubt(char *ret, size_t size) {
     pthread_mutex_unlock(&mutex);
 }
 
-void holder_tell_remark(const struct holder *h) {
-    char text[sizeof remark];
+void holder_tell_warning(const struct holder *h) {
+    char text[sizeof warning];
     pthread_mutex_lock(&mutex);
-    memcpy(text, remark, sizeof text);
-    *remark = 0;
+    memcpy(text, warning, sizeof text);
+    *warning = 0;
     pthread_mutex_unlock(&mutex);
-    if (*text) report_remark(h->run, text);
+    if (*text) report_warning(h->run, text);
 }
 
 void holder_tell_doubt(struct holder *h) {
     char text[sizeof doubt];
-    holder_tell_remark(h);
+    holder_tell_warning(h);
     holder_doubt(text, sizeof text);
     if (*text && !h->told_doubt && !lost) report_progress(h->run, "in doubt: %s", text);
     if (!*text && h->told_doubt) report_progress(h->run, "no longer in doubt");

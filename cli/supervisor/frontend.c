@@ -29,7 +29,7 @@ enum { LINE_AFTER_MS = 2000, TEXT_MS = 100, MOST_FDS = 16, PAUSE_MS = 1000 };
 /* How long the supervisor may take to react to a closed connection before the frontend does. */
 enum { REACTION_MS = 250 };
 
-struct front {
+struct frontend {
     struct run *run;
     struct run_shared *shared;
     pid_t holder;
@@ -43,11 +43,11 @@ struct front {
     bool stop;                 /* --repeat: the user has had enough */
 };
 
-static int phase(const struct front *f) { return atomic_load(&f->shared->phase); }
+static int phase(const struct frontend *f) { return atomic_load(&f->shared->phase); }
 
 /* --- signals --- */
 
-static void send_cancel(const struct front *f, int sig) {
+static void send_cancel(const struct frontend *f, int sig) {
     unsigned char message[2] = {MESSAGE_CANCEL, (unsigned char)sig};
     send(f->sock, message, sizeof message, MSG_NOSIGNAL | MSG_DONTWAIT);
 }
@@ -61,14 +61,14 @@ static bool fatal_by_default(int sig) {
 
 /* Whether the signal ends pawl while no command is running. Application-defined signals do not:
  * a reload request must not remove a standby from the queue. */
-static bool cancels(const struct front *f, int sig) {
+static bool cancels(const struct frontend *f, int sig) {
     bool application_defined = sig == SIGUSR1 || sig == SIGUSR2 || sig >= SIGRTMIN;
     return fatal_by_default(sig) && !application_defined && sig != SIGPIPE &&
            !sigismember(&f->run->ignored, sig);
 }
 
 /* Whether the terminal sent this signal to a process group that contains the command. */
-static bool reached_command(const struct front *f, const struct signalfd_siginfo *info) {
+static bool reached_command(const struct frontend *f, const struct signalfd_siginfo *info) {
     int sig = (int)info->ssi_signo;
     if (info->ssi_code != SI_KERNEL) return false;
 
@@ -81,7 +81,7 @@ static bool reached_command(const struct front *f, const struct signalfd_siginfo
 }
 
 /* The command's pid is valid until cmd_gone, which is set before the command is reaped. */
-static void forward(struct front *f, const struct signalfd_siginfo *info) {
+static void forward(struct frontend *f, const struct signalfd_siginfo *info) {
     int fd = pidfd_open(atomic_load(&f->shared->cmd), 0);
     if (fd < 0) return;
 
@@ -97,7 +97,7 @@ static void forward(struct front *f, const struct signalfd_siginfo *info) {
 
 /* Whoever continued us by fg continued CMD as well, being in the same group: passed on, that CONT could undo a ^Z that
  * CMD got meanwhile. If only we were continued, CMD is still stopped. */
-static void take_continue(struct front *f) {
+static void take_continue(struct frontend *f) {
     sigset_t set;
     siginfo_t info;
     bool ours = false;
@@ -109,9 +109,9 @@ static void take_continue(struct front *f) {
 }
 
 /* Stops this process the way CMD was stopped, so that the shell says the same. */
-static void stop_self(struct front *f, int sig) {
+static void stop_self(struct frontend *f, int sig) {
     sigset_t set;
-    atomic_store(&f->shared->front_stops, 1);
+    atomic_store(&f->shared->frontend_stops, 1);
     if (sigismember(&f->run->ignored, sig)) sig = SIGSTOP;
     sigemptyset(&set);
     sigaddset(&set, sig);
@@ -119,21 +119,21 @@ static void stop_self(struct front *f, int sig) {
     sigprocmask(SIG_UNBLOCK, &set, NULL);
     sigprocmask(SIG_BLOCK, &set, NULL);
     take_continue(f);
-    atomic_store(&f->shared->front_stops, 0);
+    atomic_store(&f->shared->frontend_stops, 0);
 }
 
 /* Only if CMD is stopped now: a stale message would stop us again right after fg. */
-static void command_stopped(struct front *f) {
+static void command_stopped(struct frontend *f) {
     int sig = atomic_load(&f->shared->stop_signal);
     if (!f->run->terminal || !sig) return;
-    atomic_store(&f->shared->front_stops, 1); /* before looking: if CMD continues from here on, the holder wakes us */
+    atomic_store(&f->shared->frontend_stops, 1); /* before looking: if CMD continues from here on, the holder wakes us */
     if (process_state(atomic_load(&f->shared->cmd), NULL, NULL, NULL, NULL) == 'T') stop_self(f, sig);
-    atomic_store(&f->shared->front_stops, 0);
+    atomic_store(&f->shared->frontend_stops, 0);
 }
 
 /* Without a deadline nothing takes over from a stopped supervisor, so a removed lock file or
  * --max-hold would go unnoticed. Such a supervisor is continued when a renewal would be due. */
-static void plan_resume(struct front *f) {
+static void plan_resume(struct frontend *f) {
     siginfo_t info = {0};
     if (waitid(P_PID, (id_t)f->holder, &info, WSTOPPED | WNOHANG) || !info.si_pid) return;
 
@@ -141,7 +141,7 @@ static void plan_resume(struct front *f) {
         f->resume_ns = clock_after_ms(clock_now_ns(), f->run->options.common.ttl_ms / 3);
 }
 
-static void handle_signal(struct front *f, const struct signalfd_siginfo *info) {
+static void handle_signal(struct frontend *f, const struct signalfd_siginfo *info) {
     int sig = (int)info->ssi_signo;
     pid_t sender = (pid_t)info->ssi_pid;
     bool from_process = info->ssi_code <= 0;
@@ -175,7 +175,7 @@ static void handle_signal(struct front *f, const struct signalfd_siginfo *info) 
 
 /* What commands of earlier rounds left behind. The holder, and CMD after it, are others' to reap: until then their pids
  * are in use. */
-static void reap_left(const struct front *f) {
+static void reap_left(const struct frontend *f) {
     siginfo_t info;
     while (info.si_pid = 0, waitid(P_ALL, 0, &info, WEXITED | WNOHANG | WNOWAIT) == 0 && info.si_pid) {
         if (info.si_pid == f->holder || info.si_pid == atomic_load(&f->shared->cmd)) return;
@@ -183,7 +183,7 @@ static void reap_left(const struct front *f) {
     }
 }
 
-static void read_signals(struct front *f) {
+static void read_signals(struct frontend *f) {
     struct signalfd_siginfo info;
     while (read(f->signal_fd, &info, sizeof info) == sizeof info) handle_signal(f, &info);
     reap_left(f);
@@ -191,7 +191,7 @@ static void read_signals(struct front *f) {
 
 /* --- the holder's messages --- */
 
-static void keep_fds(struct front *f, struct msghdr *msg) {
+static void keep_fds(struct frontend *f, struct msghdr *msg) {
     for (struct cmsghdr *header = CMSG_FIRSTHDR(msg); header; header = CMSG_NXTHDR(msg, header)) {
         if (header->cmsg_level != SOL_SOCKET || header->cmsg_type != SCM_RIGHTS) continue;
         f->n_fds = (header->cmsg_len - CMSG_LEN(0)) / sizeof(int);
@@ -199,7 +199,7 @@ static void keep_fds(struct front *f, struct msghdr *msg) {
     }
 }
 
-static void clear_line(struct front *f) {
+static void clear_line(struct frontend *f) {
     f->line_ns = INT64_MAX;
     if (!atomic_load(&f->shared->line_shown)) return;
     report_waiting(f->run, 0, NULL);
@@ -208,7 +208,7 @@ static void clear_line(struct front *f) {
 }
 
 /* false: the holder's end is closed. */
-static bool read_message(struct front *f) {
+static bool read_message(struct frontend *f) {
     union {
         struct cmsghdr align;
         char space[CMSG_SPACE(MOST_FDS * sizeof(int))];
@@ -233,40 +233,40 @@ static bool read_message(struct front *f) {
 /* --- deadlines --- */
 
 /* A holder that is alive acts at kill_ms before the safe deadline; half of that is left for us. */
-static int64_t kill_at(const struct front *f, int64_t safe) { return safe - f->run->kill_ms * NS_PER_MS / 2; }
-static int64_t tell_at(const struct front *f, int64_t safe) {
-    int64_t late = lesser(f->run->grace_ms / 4, 50);
+static int64_t kill_at(const struct frontend *f, int64_t safe) { return safe - f->run->kill_ms * NS_PER_MS / 2; }
+static int64_t tell_at(const struct frontend *f, int64_t safe) {
+    int64_t late = min_i64(f->run->grace_ms / 4, 50);
     return safe - (f->run->kill_ms + f->run->grace_ms - late) * NS_PER_MS;
 }
 
 /* Returns whether the job has a deadline. A closed connection leaves it only the grace. */
-static bool guarded(const struct front *f, int64_t *ret_safe) {
+static bool guarded(const struct frontend *f, int64_t *ret_safe) {
     if (phase(f) != PHASE_HELD) return false;
 
     *ret_safe = atomic_load(&f->shared->safe_ns);
     if (f->closed_ns != INT64_MAX) {
         int64_t grace_ms = f->run->options.kill_at_once ? 0 : f->run->grace_ms;
         int64_t limit = clock_after_ms(f->closed_ns, REACTION_MS + grace_ms + f->run->kill_ms);
-        *ret_safe = lesser(*ret_safe, limit);
+        *ret_safe = min_i64(*ret_safe, limit);
     }
     return *ret_safe != INT64_MAX;
 }
 
 /* Whether the tree is still owed a SIGTERM before it is killed. */
-static bool tells(const struct front *f) {
+static bool tells(const struct frontend *f) {
     return !f->run->options.kill_at_once && !atomic_load(&f->shared->terminated);
 }
 
-static void arm(struct front *f) {
-    int64_t safe, at = lesser(f->line_ns, f->resume_ns);
+static void arm(struct frontend *f) {
+    int64_t safe, at = min_i64(f->line_ns, f->resume_ns);
     if (guarded(f, &safe)) {
-        at = lesser(at, kill_at(f, safe));
-        if (tells(f)) at = lesser(at, tell_at(f, safe));
+        at = min_i64(at, kill_at(f, safe));
+        if (tells(f)) at = min_i64(at, tell_at(f, safe));
     }
-    clock_arm(f->timer_fd, at);
+    clock_arm_timer(f->timer_fd, at);
 }
 
-static void draw_line(struct front *f, int64_t now) {
+static void draw_line(struct frontend *f, int64_t now) {
     char text[sizeof f->shared->waiting];
     unsigned version = atomic_load(&f->shared->waiting_version);
     memcpy(text, f->shared->waiting, sizeof text);
@@ -284,7 +284,7 @@ static void draw_line(struct front *f, int64_t now) {
 }
 
 /* true: the holder let the time go by (it is stopped, or hangs), and must die with the tree. */
-static bool look_at_clock(struct front *f) {
+static bool look_at_clock(struct frontend *f) {
     int64_t safe, now = clock_now_ns();
     if (phase(f) != PHASE_WAITING) f->line_ns = INT64_MAX;
     else if (now >= f->line_ns) draw_line(f, now);
@@ -304,7 +304,7 @@ static bool look_at_clock(struct front *f) {
 /* --- one round: one holder, one command --- */
 
 /* Kills the tree. If `outwait` is set, also waits for processes that we may not kill. */
-static void kill_tree(struct front *f, bool outwait) {
+static void kill_tree(struct frontend *f, bool outwait) {
     struct run_result *result = &f->shared->result;
     bool reported = false;
     sigset_t chld;
@@ -327,7 +327,7 @@ static void kill_tree(struct front *f, bool outwait) {
 }
 
 /* Ends the job in place of a supervisor that is dead or unresponsive. */
-static void take_over(struct front *f, const char *reason) {
+static void take_over(struct frontend *f, const char *reason) {
     struct run_result *result = &f->shared->result;
     int was = phase(f);
     bool holds_lock = f->run->guard_only || (f->n_fds > 0 && f->closed_ns == INT64_MAX);
@@ -336,7 +336,7 @@ static void take_over(struct front *f, const char *reason) {
 
     if (result->outcome != OUTCOME_LOST) { /* otherwise the supervisor recorded the first cause */
         snprintf(result->text, sizeof result->text, "%s", reason);
-        result->lost_reason = METRICS_LOST_WATCHER;
+        result->lost_reason = METRICS_LOST_SUPERVISOR;
     }
     if (was == PHASE_WAITING) {
         result->outcome = OUTCOME_NONE;
@@ -348,7 +348,7 @@ static void take_over(struct front *f, const char *reason) {
     result->gone_wall_ms = clock_wall_us() / 1000;
 }
 
-static void watch(struct front *f) {
+static void watch(struct frontend *f) {
     enum { SIGNAL, SOCK, HOLDER, TIMER, N };
     bool open = true;
     char reason[120];
@@ -394,7 +394,7 @@ static pid_t fork_sharing_descriptors(void) {
 #endif
 }
 
-static int start_holder(struct front *f) {
+static int start_holder(struct frontend *f) {
     int pair[2];
     *f->shared = (struct run_shared){0};
     f->shared->result.status = -1;
@@ -418,7 +418,7 @@ static int start_holder(struct front *f) {
     return error;
 }
 
-static int round_of(struct front *f, struct run_result *ret) {
+static int round_of(struct frontend *f, struct run_result *ret) {
     struct run *run = f->run;
     f->began_ns = clock_now_ns();
     f->line_ns = waiting_each_ms(run) ? clock_after_ms(f->began_ns, LINE_AFTER_MS) : INT64_MAX;
@@ -428,7 +428,7 @@ static int round_of(struct front *f, struct run_result *ret) {
     f->line_version = 0;
     atomic_store(&f->shared->waiting_version, 0);
     int error = start_holder(f);
-    if (error) return complain(EXIT_FAILED, run->options.name, "cannot start: %s", strerror(error));
+    if (error) return log_error(EXIT_FAILED, run->options.name, "cannot start: %s", strerror(error));
     if (!run->options.repeat && !run->guard_only) {
         int kept[] = {f->sock, f->holder_fd, f->signal_fd, f->timer_fd, run->receipt_fd};
         drop_stdio();
@@ -447,9 +447,9 @@ static int round_of(struct front *f, struct run_result *ret) {
 
 /* --- all of it --- */
 
-static int set_up(struct front *f) {
+static int set_up(struct frontend *f) {
     sigset_t all;
-    f->run->front = getpid();
+    f->run->frontend = getpid();
     signal(SIGCHLD, SIG_DFL); /* ignored, it would hide how the command ended */
     sigemptyset(&f->run->ignored);
     for (int sig = 1; sig < NSIG; sig++) {
@@ -467,17 +467,17 @@ static int set_up(struct front *f) {
     f->signal_fd = signalfd(-1, &all, SFD_CLOEXEC | SFD_NONBLOCK);
     f->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
     if (f->shared == MAP_FAILED || f->signal_fd < 0 || f->timer_fd < 0)
-        return complain(EXIT_FAILED, f->run->options.name, "cannot start: %s", strerror(errno));
+        return log_error(EXIT_FAILED, f->run->options.name, "cannot start: %s", strerror(errno));
     return 0;
 }
 
 /* Between two rounds of --repeat: at least PAUSE_MS from start to start, and no end of waiting after a signal. */
-static void pause_before_next(struct front *f) {
-    int64_t until = clock_after_ms(f->began_ns, PAUSE_MS);
+static void pause_before_next(struct frontend *f) {
+    int64_t deadline = clock_after_ms(f->began_ns, PAUSE_MS);
     f->holder = 0;
     atomic_store(&f->shared->cmd, 0); /* both are reaped */
     reap_left(f);
-    while (!f->stop && clock_wait_fd(f->signal_fd, POLLIN, until, -1) == 1) {
+    while (!f->stop && clock_wait_fd(f->signal_fd, POLLIN, deadline, -1) == 1) {
         struct signalfd_siginfo info;
         while (read(f->signal_fd, &info, sizeof info) == sizeof info)
             if (cancels(f, (int)info.ssi_signo)) f->stop = true;
@@ -485,7 +485,7 @@ static void pause_before_next(struct front *f) {
     }
 }
 
-static bool again(const struct front *f, const struct run_result *result) {
+static bool again(const struct frontend *f, const struct run_result *result) {
     if (!f->run->options.repeat || f->stop) return false;
     switch (result->outcome) {
     case OUTCOME_RAN:
@@ -509,8 +509,8 @@ static void die_of_interrupt(const struct run_result *result) {
     sigprocmask(SIG_UNBLOCK, &set, NULL);
 }
 
-int front_run(struct run *run) {
-    struct front f = {.run = run};
+int frontend_run(struct run *run) {
+    struct frontend f = {.run = run};
     struct run_result result = {0};
     int code = set_up(&f);
     if (code) return code;

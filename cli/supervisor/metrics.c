@@ -44,7 +44,7 @@ void metrics_check_dir(struct run_options *options) {
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd >= 0) close(fd);
     if (fd >= 0 && access(dir, W_OK) == 0) return;
-    warn(options->name, "cannot write metrics into %s: %s; this run is not counted", dir, strerror(errno));
+    log_warning(options->name, "cannot write metrics into %s: %s; this run is not counted", dir, strerror(errno));
     options->metrics_dir = NULL;
 }
 
@@ -125,8 +125,8 @@ static void add_run(struct page *page, const struct run_result *result, int exit
         return;
     }
     metrics_acquired(class, PAWL_OK);
-    metrics_time(&class->acquisition, result->waited_ms * 1000);
-    metrics_time(&class->held, result->held_ms * 1000);
+    metrics_observe(&class->acquisition, result->waited_ms * 1000);
+    metrics_observe(&class->held, result->held_ms * 1000);
     if (result->outcome == OUTCOME_LOST || (result->outcome == OUTCOME_RAN && result->code == PAWL_ELOST))
         metrics_lost(class, result->lost_reason);
     if (result->outcome != OUTCOME_RAN && result->outcome != OUTCOME_LOST) return;
@@ -193,7 +193,7 @@ void metrics_add_run(const struct run *run, const struct run_result *result, int
         add_run(page, result, exit_code);
         number = write_page(dir, page);
     }
-    if (number) warn(run->options.name, "cannot write metrics into %s: %s", path, strerror(number));
+    if (number) log_warning(run->options.name, "cannot write metrics into %s: %s", path, strerror(number));
     free(page);
     if (dir >= 0) close(dir);
 }

@@ -96,7 +96,7 @@ static char *spell_service(const struct url *url, const struct kind *kind) {
  * redis://host:6379/0, whatever user and timeouts it names. NULL: no memory. */
 static char *where_it_lives(const char *url) {
     struct url *parsed;
-    char *shown = shown_url(url), *spelled = NULL;
+    char *shown = display_url(url), *spelled = NULL;
     if (!shown || url_parse(url, &parsed, NULL)) return shown;
     const struct kind *kind = kind_of(parsed);
     if (strcmp(parsed->scheme, "file") == 0) spelled = spell_file(parsed);
@@ -208,7 +208,7 @@ bool nested_conflict(const struct run_options *options, int64_t *ret_token) {
 int refuse_nested(const struct run_options *options) {
     int64_t token;
     if (!nested_conflict(options, &token)) return 0;
-    return complain(EXIT_FAILED, options->name,
+    return log_error(EXIT_FAILED, options->name,
                     "this process already runs under this lock (token %lld, see PAWL_LOCK): waiting for it would never "
                     "end",
                     (long long)token);

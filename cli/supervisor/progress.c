@@ -33,7 +33,7 @@ static const char *ordinal(int64_t n) {
 static int see(const pawl_entry *entry, void *data) {
     struct watcher *watcher = data;
     char since[40] = "", at[104] = "";
-    if (!entry->held && entry->pid == watcher->own_pid && entry->place) watcher->place = entry->place;
+    if (!entry->held && entry->pid == watcher->own_pid && entry->position) watcher->place = entry->position;
     if (!entry->held || watcher->holders++) return 0;
     if (entry->since_ms) {
         char duration[32];
@@ -45,9 +45,9 @@ static int see(const pawl_entry *entry, void *data) {
     if (entry->command || entry->pid)
         snprintf(watcher->holder, sizeof watcher->holder, "held by %.48s (pid %lld%s)%s",
                  entry->command ? entry->command : "a program", (long long)entry->pid, at, since);
-    else if (entry->left_ms > 0)
+    else if (entry->remaining_ms > 0)
         snprintf(watcher->holder, sizeof watcher->holder, "held by another program (%lld s left)",
-                 (long long)entry->left_ms / 1000);
+                 (long long)entry->remaining_ms / 1000);
     else snprintf(watcher->holder, sizeof watcher->holder, "held by another program");
     return 0;
 }
@@ -68,7 +68,7 @@ static int look(struct watcher *watcher) {
     int code = pawl_inspect(watcher->client, watcher->run->options.name, ASK_MS, see, watcher, &error);
     if (code == PAWL_EUNREACHABLE && !waiting_draws(watcher->run)) return HEAR_MS;
     if (code) {
-        snprintf(text, sizeof text, "%.220s; retrying", error.text);
+        snprintf(text, sizeof text, "%.220s; retrying", error.message);
     } else {
         if (watcher->place)
             snprintf(place, sizeof place, "%lld%s in line%s", (long long)watcher->place, ordinal(watcher->place),
@@ -83,8 +83,8 @@ static int look(struct watcher *watcher) {
 void watch_name_holder(pawl_client *client, struct run *run, int code) {
     char waited[32];
     struct run_result *result = &run->shared->result;
-    struct watcher watcher = {.client = client, .run = run, .own_pid = run->front};
-    if (!run->stderr_terminal && !messages.verbose && run->receipt_fd < 0) return;
+    struct watcher watcher = {.client = client, .run = run, .own_pid = run->frontend};
+    if (!run->stderr_terminal && !log_settings.verbose && run->receipt_fd < 0) return;
     if (pawl_inspect(client, run->options.name, ASK_MS, see, &watcher, NULL) || !*watcher.holder) return;
     format_duration(result->waited_ms, waited, sizeof waited);
     if (code == PAWL_EBUSY) snprintf(result->text, sizeof result->text, "busy, %s", watcher.holder);
@@ -142,7 +142,7 @@ static void *watch_main(void *data) {
 struct watcher *watch_start(pawl_client *client, struct run *run) {
     struct watcher *watcher = calloc(1, sizeof *watcher);
     if (!watcher) return NULL;
-    *watcher = (struct watcher){.client = client, .run = run, .own_pid = run->front, .began_ns = clock_now_ns()};
+    *watcher = (struct watcher){.client = client, .run = run, .own_pid = run->frontend, .began_ns = clock_now_ns()};
     watcher->stop_fd = eventfd(0, EFD_CLOEXEC);
     if (watcher->stop_fd >= 0 && pthread_create(&watcher->thread, NULL, watch_main, watcher) == 0) return watcher;
     if (watcher->stop_fd >= 0) close(watcher->stop_fd);

@@ -46,7 +46,7 @@ int receipt_open(struct run *run) {
     pawl_error error = PAWL_ERROR_INIT;
     run->receipt_fd = -1;
     if (run->options.receipt && open_for_append(run->options.receipt, &run->receipt_fd, &error))
-        return complain_error(run->options.name, &error);
+        return log_pawl_error(run->options.name, &error);
     return 0;
 }
 
@@ -68,7 +68,7 @@ static const char *outcome_word(const struct run_result *result) {
     case PAWL_EUNSUPPORTED:
     case PAWL_GSTALE:
     case PAWL_GWRONGLOCK:
-    case PAWL_GDAMAGED: return "refused"; /* G: by the guard of --seal */
+    case PAWL_GBADTOKEN: return "refused"; /* G: by the guard of --seal */
     default: return "error";
     }
 }
@@ -87,7 +87,7 @@ static void receipt_write(const struct run *run, const struct run_result *result
     format_time(clock_wall_us() / 1000, when, sizeof when);
     fprintf(file, "{\"time\":\"%s\"", when);
     field(file, "name", run->options.name);
-    field(file, "url", shown = shown_url(run->options.common.url));
+    field(file, "url", shown = display_url(run->options.common.url));
     field(file, "outcome", outcome_word(result));
     fprintf(file, ",\"exit\":%d", exit_code);
     if (result->token) fprintf(file, ",\"token\":\"%" PRId64 "\"", result->token);
@@ -103,7 +103,7 @@ static void receipt_write(const struct run *run, const struct run_result *result
     fputs("}\n", file);
     free(shown);
     if (fclose(file) == 0 && write(run->receipt_fd, line, length) != (ssize_t)length)
-        complain(0, run->options.name, "cannot write the receipt %s: %s", run->options.receipt, strerror(errno));
+        log_error(0, run->options.name, "cannot write the receipt %s: %s", run->options.receipt, strerror(errno));
     free(line);
 }
 

@@ -22,29 +22,29 @@ static bool can_write(void) {
 
 void report_progress(const struct run *run, const char *format, ...) {
     char text[640];
-    if (!messages.verbose || !can_write()) return;
+    if (!log_settings.verbose || !can_write()) return;
     va_list args;
     va_start(args, format);
     vsnprintf(text, sizeof text, format, args);
     va_end(args);
-    advise(run->options.name, "%s", text);
+    log_verbose(run->options.name, "%s", text);
 }
 
-void report_remark(const struct run *run, const char *text) {
-    if (can_write()) warn(run->options.name, "%s", text);
+void report_warning(const struct run *run, const char *text) {
+    if (can_write()) log_warning(run->options.name, "%s", text);
 }
 
 void report_survivor(const struct run *run, pid_t pid) {
     if (!can_write()) return;
-    warn(run->options.name, "cannot kill pid %d, which belongs to another user; waiting for it",
+    log_warning(run->options.name, "cannot kill pid %d, which belongs to another user; waiting for it",
          (int)pid);
 }
 
-bool waiting_draws(const struct run *run) { return run->stderr_terminal && !messages.json; }
+bool waiting_draws(const struct run *run) { return run->stderr_terminal && !log_settings.json; }
 
 int waiting_each_ms(const struct run *run) {
     bool draws = waiting_draws(run);
-    if (!run->options.wait_ms || !(draws ? !messages.quiet : messages.verbose)) return 0;
+    if (!run->options.wait_ms || !(draws ? !log_settings.quiet : log_settings.verbose)) return 0;
     return draws ? 1000 : 60000;
 }
 
@@ -99,9 +99,9 @@ static const char *command_name(const struct run *run) {
 static int report_not_taken(const struct run *run, const struct run_result *result) {
     int code = exit_code(result->code);
     if (result->code != PAWL_EBUSY && result->code != PAWL_ETIMEOUT)
-        return complain(code, run->options.name, "%s", result->text);
-    if ((run->stderr_terminal && !messages.quiet) || messages.verbose)
-        complain(code, run->options.name, "%s", result->text);
+        return log_error(code, run->options.name, "%s", result->text);
+    if ((run->stderr_terminal && !log_settings.quiet) || log_settings.verbose)
+        log_error(code, run->options.name, "%s", result->text);
     return run->options.conflict_code >= 0 ? run->options.conflict_code : code;
 }
 
@@ -116,13 +116,13 @@ static int report_lost(const struct run *run, const struct run_result *result) {
                  (int)result->cmd, told, gone);
     else if (result->cmd)
         snprintf(fate, sizeof fate, "; %.32s (pid %d) got KILL at %s", command_name(run), (int)result->cmd, gone);
-    complain(EXIT_LOST, run->options.name, "%s after %s: %s%s",
+    log_error(EXIT_LOST, run->options.name, "%s after %s: %s%s",
              result->lost_reason == PAWL_LOST_MAX_HOLD ? "ENDED" : "LOST", held, result->text, fate);
     if (result->late_ms >= run->margin_ms && !result->stopped_ms)
-        warn(run->options.name, "timers of this machine came %lld ms late: use a longer ttl",
+        log_warning(run->options.name, "timers of this machine came %lld ms late: use a longer ttl",
              (long long)result->late_ms);
     if (result->spared_pid)
-        complain(EXIT_LOST, run->options.name, "pid %d could not be killed (another user's?) and still runs",
+        log_error(EXIT_LOST, run->options.name, "pid %d could not be killed (another user's?) and still runs",
                  (int)result->spared_pid);
     return EXIT_LOST;
 }
@@ -132,16 +132,16 @@ static void report_narrow(const struct run *run, const struct run_result *result
     long long ttl = run->options.common.ttl_ms;
     if (result->least_left_ms == INT64_MAX) return;
     if (result->stopped_ms > run->margin_ms) {
-        warn(run->options.name, "the process that renews was stopped for %lld ms, with a ttl of %lld ms",
+        log_warning(run->options.name, "the process that renews was stopped for %lld ms, with a ttl of %lld ms",
              (long long)result->stopped_ms, ttl);
         return;
     }
     if (result->least_left_ms < ttl / 4)
-        warn(run->options.name,
+        log_warning(run->options.name,
              "renewals came late: %lld ms of a ttl of %lld ms were left at the worst; use a longer ttl",
              (long long)result->least_left_ms, ttl);
     if (result->late_ms >= run->margin_ms)
-        warn(run->options.name,
+        log_warning(run->options.name,
              "timers of this machine came %lld ms late, more than the margin of %lld ms: use a longer "
              "ttl",
              (long long)result->late_ms, (long long)run->margin_ms);
@@ -149,11 +149,11 @@ static void report_narrow(const struct run *run, const struct run_result *result
 
 static int report_ran(const struct run *run, const struct run_result *result) {
     int code = code_of_status(result->status);
-    if (*result->left_behind) warn(run->options.name, "left running without the lock: %s", result->left_behind);
+    if (*result->left_behind) log_warning(run->options.name, "left running without the lock: %s", result->left_behind);
     report_narrow(run, result);
     if (result->code == PAWL_OK) return code;
-    if (result->code == PAWL_ELOST) return complain(EXIT_LOST, run->options.name, "%s", result->text);
-    complain(code, run->options.name, "%s exited with %d, but the release failed: %s", command_name(run), code,
+    if (result->code == PAWL_ELOST) return log_error(EXIT_LOST, run->options.name, "%s", result->text);
+    log_error(code, run->options.name, "%s exited with %d, but the release failed: %s", command_name(run), code,
              result->text);
     return result->unproven ? EXIT_LOST : code;
 }
@@ -165,11 +165,11 @@ int report_end(const struct run *run, const struct run_result *result) {
     case OUTCOME_LOST: return report_lost(run, result);
     case OUTCOME_NOT_TAKEN: return report_not_taken(run, result);
     case OUTCOME_CANNOT_EXEC:
-        return complain(result->exec_errno == ENOENT ? EXIT_NOT_FOUND : EXIT_CANNOT_EXEC, run->options.name,
+        return log_error(result->exec_errno == ENOENT ? EXIT_NOT_FOUND : EXIT_CANNOT_EXEC, run->options.name,
                         "cannot run %s: %s%s", run->options.command[0], strerror(result->exec_errno),
                         misplaced_option ? " (options of pawl run stand before NAME)" : "");
     case OUTCOME_CANCELLED: return 128 + result->status;
     case OUTCOME_NONE: break;
     }
-    return complain(EXIT_FAILED, run->options.name, "%s", *result->text ? result->text : "no result");
+    return log_error(EXIT_FAILED, run->options.name, "%s", *result->text ? result->text : "no result");
 }

@@ -50,14 +50,14 @@ static int find_resource(const char *text, const char *name, const char **ret_ma
     if (!mark) return 0;
 
     char *shown = redact_url(text);
-    if (!shown) return complain(EXIT_FAILED, name, "out of memory");
+    if (!shown) return log_error(EXIT_FAILED, name, "out of memory");
 
     int code = 0;
     *ret_secret = !strstr(shown, mark);
     if (!mark[1])
-        code = complain(EXIT_FAILED, name, "--seal %s: no resource behind '#'", shown);
+        code = log_error(EXIT_FAILED, name, "--seal %s: no resource behind '#'", shown);
     else if (redact_finds_secret(mark + 1) || (*ret_secret && splits_userinfo(text, mark)))
-        code = complain(EXIT_FAILED, name,
+        code = log_error(EXIT_FAILED, name,
                         "--seal %s: cannot tell the resource from a password; write '#' in a "
                         "password as %%23, or use @PROFILE#RESOURCE",
                         shown);
@@ -68,7 +68,7 @@ static int find_resource(const char *text, const char *name, const char **ret_ma
 int seal_open(const char *text, const char *name, const char *lock_url, struct seal **ret) {
     const char *mark;
     bool secret_resource = false;
-    if (*text == '@' ? refuse_secret("--seal", text) : reveal_url(text, &text)) return EXIT_FAILED;
+    if (*text == '@' ? reject_secret("--seal", text) : reveal_url(text, &text)) return EXIT_FAILED;
     if (find_resource(text, name, &mark, &secret_resource)) return EXIT_FAILED;
 
     struct seal *seal = calloc(1, sizeof *seal);
@@ -81,7 +81,7 @@ int seal_open(const char *text, const char *name, const char *lock_url, struct s
         seal->resource = strdup(mark ? mark + 1 : name);
         seal->path = url ? path_of(url) : NULL;
     }
-    if (!seal || !url || !seal->name || !seal->resource) code = complain(EXIT_FAILED, name, "out of memory");
+    if (!seal || !url || !seal->name || !seal->resource) code = log_error(EXIT_FAILED, name, "out of memory");
     else code = open_guard(url, name, &seal->guard);
     free(url);
     if (code) seal_close(seal);
@@ -100,7 +100,7 @@ static int look_at_place(const struct seal *seal, bool *ret_there, pawl_error *e
     else if (copy) number = errno;
     free(copy);
     if (!number) return PAWL_OK;
-    snprintf(error->text, sizeof error->text, "the guard's place %.300s is not there, and cannot be made: %s",
+    snprintf(error->message, sizeof error->message, "the guard's place %.300s is not there, and cannot be made: %s",
              seal->path, strerror(number));
     return error->code = PAWL_EDENIED;
 }
@@ -118,7 +118,7 @@ int seal_look(struct seal *seal, pawl_error *error) {
     /* Repeat the stored token: a lower one would be refused before anything is written. */
     write.token = 1;
     if (pawl_guard_get(seal->guard, seal->name, &record, NULL) == PAWL_OK) {
-        write.token = greater(record->token, 1);
+        write.token = max_i64(record->token, 1);
         pawl_guard_free(record);
     }
     pawl_error own = PAWL_ERROR_INIT;
@@ -145,7 +145,7 @@ static void *raise_main(void *data) {
     write.resource = raising->seal->resource;
     write.lock = raising->seal->name;
     write.token = raising->token;
-    write.by = raising->by;
+    write.writer = raising->by;
     write.service = *raising->seal->service ? raising->seal->service : NULL;
     raising->code = pawl_guard_seal(raising->seal->guard, &write, &raising->said);
     eventfd_write(raising->done_fd, 1);
@@ -169,10 +169,10 @@ int seal_raise(struct seal *seal, int64_t token, pid_t worker, const char *comma
     int code = raising->code;
     if (code) {
         *error = raising->said;
-        int room = (int)(sizeof error->text - sizeof "cannot seal '': " - strnlen(seal->resource, 160));
-        snprintf(error->text, sizeof error->text, "cannot seal '%.160s': %.*s", seal->resource, room,
-                 raising->said.text);
-        if (seal->secret_resource) redact_echo(error->text, seal->resource);
+        int room = (int)(sizeof error->message - sizeof "cannot seal '': " - strnlen(seal->resource, 160));
+        snprintf(error->message, sizeof error->message, "cannot seal '%.160s': %.*s", seal->resource, room,
+                 raising->said.message);
+        if (seal->secret_resource) redact_echo(error->message, seal->resource);
     }
     close(raising->done_fd);
     free(raising);

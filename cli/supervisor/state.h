@@ -22,7 +22,7 @@ enum {
 };
 
 struct run_options {
-    struct common common;
+    struct common_options common;
     const char *name;
     char **command;                                           /* ended by NULL */
     int64_t wait_ms, grace_ms, hold_at_least_ms, max_hold_ms; /* grace_ms -1: not said; max_hold_ms 0: none */
@@ -62,7 +62,7 @@ struct run_result {
     int64_t late_ms;       /* the latest timer */
     int64_t stopped_ms;    /* the same when it came late because the holder had been stopped */
     pid_t spared_pid;      /* a process that could not be killed and still runs; 0: none */
-    int lost_reason; /* PAWL_LOST_..., METRICS_LOST_WATCHER */
+    int lost_reason; /* PAWL_LOST_..., METRICS_LOST_SUPERVISOR */
     char text[640];  /* why: for a loss, or what the library said */
     char left_behind[256];
 };
@@ -75,7 +75,7 @@ struct run_shared {
     _Atomic int cmd_gone; /* set before CMD is reaped: until then its pid is CMD's */
     _Atomic int cmd;
     _Atomic int stop_signal;          /* that stopped CMD; 0: it runs */
-    _Atomic int front_stops;          /* front is stopping itself as CMD did */
+    _Atomic int frontend_stops;          /* front is stopping itself as CMD did */
     _Atomic int asked_to_end;         /* the last signal that asks a program to end, wherever it came from */
     _Atomic int group_signalled;      /* the terminal sent that signal to CMD's whole group */
     _Atomic int64_t signalled_ns;     /* arrival of the last signal that is fatal by default */
@@ -98,7 +98,7 @@ struct run {
     bool stderr_terminal;
     sigset_t mask;    /* as found */
     sigset_t ignored; /* as found */
-    pid_t front;
+    pid_t frontend;
     int receipt_fd;    /* -1: none */
     struct seal *seals[OPTION_LIST_MAX]; /* one for each of options.seals */
 };
@@ -116,7 +116,7 @@ enum {
 int refuse_unseen(const struct run_options *options);
 
 /* frontend.c: runs it all; the exit code. Does not return if the command died of SIGINT: then so do we. */
-int front_run(struct run *run);
+int frontend_run(struct run *run);
 /* supervisor.c: the holder's whole life. sock: to front. */
 _Noreturn void holder_main(struct run *run, int sock);
 
@@ -160,7 +160,7 @@ int report_end(const struct run *run, const struct run_result *result);
 /* Warns that pawl is waiting for a process that it cannot kill. */
 void report_survivor(const struct run *run, pid_t pid);
 /* One event with -v; skipped when stderr cannot take it at once. */
-void report_remark(const struct run *run, const char *text);
+void report_warning(const struct run *run, const char *text);
 void report_progress(const struct run *run, const char *format, ...) __attribute__((format(printf, 2, 3)));
 /* How often it is told who holds the lock while we wait: on a terminal, and seldom with -v. 0: never. */
 int waiting_each_ms(const struct run *run);

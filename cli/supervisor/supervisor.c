@@ -52,7 +52,7 @@ static void send_fds(int sock, char message, int *fds, size_t n) {
 }
 
 /* A message of front: 0: none, -1: front is gone, else the signal with which to leave. */
-static int read_front(const struct holder *h) {
+static int read_frontend(const struct holder *h) {
     unsigned char message[2];
     ssize_t n = recv(h->sock, message, sizeof message, MSG_DONTWAIT);
     if (n <= 0) return n < 0 ? 0 : -1;
@@ -72,7 +72,7 @@ static bool look_at_lock(struct holder *h) {
     int64_t left = h->lock ? pawl_assured_ms(h->lock) : PAWL_FOREVER;
     bool held = still_held(h);
     if (held) atomic_store(&h->shared->safe_ns, clock_after_ms(now, left));
-    if (held && left != PAWL_FOREVER) h->shared->result.least_left_ms = lesser(h->shared->result.least_left_ms, left);
+    if (held && left != PAWL_FOREVER) h->shared->result.least_left_ms = min_i64(h->shared->result.least_left_ms, left);
     return held;
 }
 
@@ -82,7 +82,7 @@ static void open_timers(struct holder *h) {
 }
 
 static void arm(struct holder *h, int64_t at_ns) {
-    clock_arm(h->timer_fd, at_ns);
+    clock_arm_timer(h->timer_fd, at_ns);
     h->armed_ns = at_ns;
 }
 
@@ -90,32 +90,32 @@ static void not_taken(struct holder *h, int code, const pawl_error *error) {
     struct run_result *result = &h->shared->result;
     result->outcome = OUTCOME_NOT_TAKEN;
     result->code = code;
-    snprintf(result->text, sizeof result->text, "%s", *error->text ? error->text : pawl_strerror(code));
+    snprintf(result->text, sizeof result->text, "%s", *error->message ? error->message : pawl_strerror(code));
     if (code == PAWL_EBUSY || code == PAWL_ETIMEOUT) watch_name_holder(h->client, h->run, code);
     if (code != PAWL_ECANCELLED) return;
     result->outcome = OUTCOME_CANCELLED;
-    int sig = read_front(h);
+    int sig = read_frontend(h);
     result->status = sig > 0 ? sig : SIGTERM;
 }
 
 /* Stopped, and had nothing to say before that. */
-static bool front_sleeps(const struct holder *h, int wait_ms) {
+static bool frontend_sleeps(const struct holder *h, int wait_ms) {
     struct pollfd p = {.fd = h->sock, .events = POLLIN};
-    return poll(&p, 1, wait_ms) == 0 && process_state(h->run->front, NULL, NULL, NULL, NULL) == 'T';
+    return poll(&p, 1, wait_ms) == 0 && process_state(h->run->frontend, NULL, NULL, NULL, NULL) == 'T';
 }
 
 /* A job that was stopped (^Z) while it waited would keep the lock and run nothing: its turn goes to the next one, and
  * it lines up again when it continues. */
 static int acquire(struct holder *h, pawl_acquire_options *how, pawl_error *error) {
-    int64_t until = clock_after_ms(clock_now_ns(), how->wait_ms);
+    int64_t deadline = clock_after_ms(clock_now_ns(), how->wait_ms);
     for (;;) {
         int code = pawl_acquire(h->client, h->run->options.name, how, &h->lock, error);
-        if (code || !front_sleeps(h, 0)) return code;
+        if (code || !frontend_sleeps(h, 0)) return code;
         pawl_release(h->lock, RELEASE_MS, NULL);
         h->lock = NULL;
-        while (front_sleeps(h, LOOK_MS)) continue;
-        int64_t left_ms = (until - clock_now_ns()) / NS_PER_MS;
-        if (how->wait_ms && until != INT64_MAX) how->wait_ms = left_ms > 0 ? left_ms : 1;
+        while (frontend_sleeps(h, LOOK_MS)) continue;
+        int64_t remaining_ms = (deadline - clock_now_ns()) / NS_PER_MS;
+        if (how->wait_ms && deadline != INT64_MAX) how->wait_ms = remaining_ms > 0 ? remaining_ms : 1;
     }
 }
 
@@ -132,11 +132,11 @@ static bool take(struct holder *h) {
     pawl_acquire_options how = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     int64_t began = clock_now_ns();
-    common_options(&h->run->options.common, &options);
+    make_client_options(&h->run->options.common, &options);
     /* A guard provides the safety that the service cannot guarantee. */
     if (h->run->options.seals.count) options.for_correctness = 0;
     options.observe = holder_observe;
-    options.pid = h->run->front; /* whoever is told to kill it must reach the one that passes signals on */
+    options.pid = h->run->frontend; /* whoever is told to kill it must reach the one that passes signals on */
     options.observe_data = h;
     how.wait_ms = h->run->options.wait_ms;
     how.shared = h->run->options.shared;
@@ -171,8 +171,8 @@ static bool seal(struct holder *h) {
 /* Front must have erased its line before the command can write. */
 static void clear_line(const struct holder *h) {
     struct pollfd p = {.fd = h->sock, .events = POLLIN};
-    int64_t until = clock_after_ms(clock_now_ns(), CLEAR_MS);
-    while (atomic_load(&h->shared->line_shown) && poll(&p, 1, clock_poll_ms(clock_now_ns(), until)) > 0) {
+    int64_t deadline = clock_after_ms(clock_now_ns(), CLEAR_MS);
+    while (atomic_load(&h->shared->line_shown) && poll(&p, 1, clock_poll_ms(clock_now_ns(), deadline)) > 0) {
         unsigned char message[2];
         if (recv(h->sock, message, sizeof message, MSG_PEEK | MSG_DONTWAIT) != 1) return; /* leave it to others */
         if (recv(h->sock, message, 1, MSG_DONTWAIT) < 0) return;
@@ -193,7 +193,7 @@ static bool in_time(struct holder *h) {
     int64_t safe = atomic_load(&h->shared->safe_ns);
     pawl_error error = PAWL_ERROR_INIT;
     if (clock_now_ns() < told_at(h->run, safe)) return true;
-    snprintf(error.text, sizeof error.text,
+    snprintf(error.message, sizeof error.message,
              "granted too late: %lld ms are left of a ttl of %lld ms, no more than the command may need to end; "
              "use a larger ttl",
              (long long)pawl_assured_ms(h->lock), (long long)h->run->options.common.ttl_ms);
@@ -209,7 +209,7 @@ static bool start_command(struct holder *h) {
     if (h->lock) result->token = pawl_token(h->lock);
     result->cmd = h->child.pid;
     if (!look_at_lock(h)) { /* --seal took too long */
-        set_lost(h, holder_lost_reason(PAWL_LOST_UNPROVEN), "the lock was lost before the command was started");
+        set_lost(h, holder_lost_reason(PAWL_LOST_EXPIRED), "the lock was lost before the command was started");
         return false;
     }
     if (!in_time(h)) return false;
@@ -217,8 +217,8 @@ static bool start_command(struct holder *h) {
     atomic_store(&h->shared->phase, PHASE_HELD);
     send_fds(h->sock, MESSAGE_HELD, fds, n > 0 ? (size_t)n : 0);
     clear_line(h);
-    holder_tell_remark(h);
-    int sig = read_front(h); /* -1 is for the loop, which kills */
+    holder_tell_warning(h);
+    int sig = read_frontend(h); /* -1 is for the loop, which kills */
     if (sig > 0) {
         result->outcome = OUTCOME_CANCELLED;
         result->status = sig;
@@ -237,7 +237,7 @@ static bool shutting_down(const struct holder *h) { return h->kill_ns != INT64_M
 
 /* The time of the SIGKILL only ever moves closer. */
 static void kill_within(struct holder *h, int64_t ms) {
-    h->kill_ns = lesser(h->kill_ns, clock_after_ms(clock_now_ns(), ms));
+    h->kill_ns = min_i64(h->kill_ns, clock_after_ms(clock_now_ns(), ms));
 }
 
 /* Sends SIGTERM to the tree, at most once. Returns the number of processes signalled. */
@@ -260,7 +260,7 @@ static void handle_loss(struct holder *h, int reason, const char *text) {
     kill_within(h, h->run->grace_ms);
     int64_t processes = (int64_t)terminate_tree(h);
     int64_t needed_ns = h->run->kill_ms * NS_PER_MS + processes * KILL_EACH_NS;
-    h->kill_ns = lesser(h->kill_ns, atomic_load(&h->shared->safe_ns) - needed_ns);
+    h->kill_ns = min_i64(h->kill_ns, atomic_load(&h->shared->safe_ns) - needed_ns);
 }
 
 /* One attempt. The main loop retries, so that renewals are published while a process survives. */
@@ -291,12 +291,12 @@ static void check_lease(struct holder *h) {
     bool frontend_gave_up = !shutting_down(h) && atomic_load(&h->shared->terminated);
     if (!held && h->shared->result.stopped_ms) {
         snprintf(text, sizeof text, "the process that renews (pid %d) was stopped", (int)getpid());
-        handle_loss(h, METRICS_LOST_WATCHER, text);
+        handle_loss(h, METRICS_LOST_SUPERVISOR, text);
     } else if (!held) {
-        handle_loss(h, holder_lost_reason(PAWL_LOST_GONE),
+        handle_loss(h, holder_lost_reason(PAWL_LOST_REVOKED),
                     *text ? text : "the lock is not ours any more");
     } else if (expiring || frontend_gave_up) {
-        handle_loss(h, PAWL_LOST_UNPROVEN, *text ? text : "no renewal was confirmed in time");
+        handle_loss(h, PAWL_LOST_EXPIRED, *text ? text : "no renewal was confirmed in time");
     } else if (now >= h->max_hold_ns && !shutting_down(h)) {
         set_lost(h, PAWL_LOST_MAX_HOLD, "held for as long as --max-hold allows");
         kill_within(h, h->run->shutdown_ms);
@@ -314,7 +314,7 @@ static bool ended_by_signal(const struct holder *h) {
     if (WEXITSTATUS(status) > 128 && WEXITSTATUS(status) <= 128 + SIGRTMAX) return true;
 
     int64_t signalled_ns = atomic_load(&h->shared->signalled_ns);
-    int64_t window_ms = greater(h->run->shutdown_ms, DEFAULT_GRACE_MS);
+    int64_t window_ms = max_i64(h->run->shutdown_ms, DEFAULT_GRACE_MS);
     return signalled_ns && clock_now_ns() < clock_after_ms(signalled_ns, window_ms);
 }
 
@@ -324,7 +324,7 @@ static bool settle_descendants(struct holder *h) {
     if (!h->flush_requested) {
         h->flush_requested = true;
         send_fds(h->sock, MESSAGE_FLUSH, NULL, 0);
-        kill(h->run->front, SIGCONT);
+        kill(h->run->frontend, SIGCONT);
     }
     if (!atomic_load(&h->shared->signals_flushed)) return false;
     if (!ended_by_signal(h)) return true;
@@ -346,11 +346,11 @@ static int64_t next_wakeup(const struct holder *h) {
 
     int64_t safe = atomic_load(&h->shared->safe_ns);
     if (safe != INT64_MAX) {
-        if (!h->losing) at = lesser(at, told_at(h->run, safe));
-        at = lesser(at, clock_after_ms(now, look_each_ms(h->run, safe - now)));
+        if (!h->losing) at = min_i64(at, told_at(h->run, safe));
+        at = min_i64(at, clock_after_ms(now, look_each_ms(h->run, safe - now)));
     }
 
-    if (atomic_load(&h->shared->front_stops)) at = lesser(at, clock_after_ms(now, 10));
+    if (atomic_load(&h->shared->frontend_stops)) at = min_i64(at, clock_after_ms(now, 10));
     return at;
 }
 
@@ -369,7 +369,7 @@ static void command_stopped(struct holder *h, const siginfo_t *info) {
         send_fds(h->sock, MESSAGE_STOPPED, NULL, 0);
     } else if (info->si_code == CLD_CONTINUED) {
         atomic_store(&h->shared->stop_signal, 0);
-        if (!h->front_dead) kill(h->run->front, SIGCONT);
+        if (!h->frontend_dead) kill(h->run->frontend, SIGCONT);
     }
 }
 
@@ -390,19 +390,19 @@ static void reap(struct holder *h) {
 }
 
 /* CMD continued while front was on its way to stop itself: the signal may have come too early. */
-static void wake_front(const struct holder *h) {
-    if (atomic_load(&h->shared->front_stops) && !atomic_load(&h->shared->stop_signal)) kill(h->run->front, SIGCONT);
+static void wake_frontend(const struct holder *h) {
+    if (atomic_load(&h->shared->frontend_stops) && !atomic_load(&h->shared->stop_signal)) kill(h->run->frontend, SIGCONT);
 }
 
-static void front_died(struct holder *h) {
-    set_lost(h, METRICS_LOST_WATCHER, "the process that you started was killed");
-    h->front_dead = true;
-    atomic_store(&h->shared->front_stops, 0);
+static void frontend_died(struct holder *h) {
+    set_lost(h, METRICS_LOST_SUPERVISOR, "the process that you started was killed");
+    h->frontend_dead = true;
+    atomic_store(&h->shared->frontend_stops, 0);
     kill_within(h, 0);
 }
 
 static void read_socket(struct holder *h) {
-    int sig = read_front(h);
+    int sig = read_frontend(h);
     if (sig < 0) h->sock_closed = true; /* the pidfd follows */
     if (sig > 0 && !atomic_load(&h->shared->cmd_gone)) kill(h->child.pid, sig);
 }
@@ -413,11 +413,11 @@ static void drain(int fd) {
 }
 
 static void wait_for_event(struct holder *h) {
-    enum { CHLD, SOCK, FRONT, TIMER, EXEC, LOST, N };
+    enum { CHLD, SOCK, FRONTEND, TIMER, EXEC, LOST, N };
     struct pollfd p[N] = {
         [CHLD] = {.fd = h->signal_fd, .events = POLLIN},
         [SOCK] = {.fd = h->sock_closed ? -1 : h->sock, .events = POLLIN},
-        [FRONT] = {.fd = h->front_dead ? -1 : h->front_fd, .events = POLLIN},
+        [FRONTEND] = {.fd = h->frontend_dead ? -1 : h->frontend_fd, .events = POLLIN},
         [TIMER] = {.fd = h->timer_fd, .events = POLLIN},
         [EXEC] = {.fd = h->child.exec, .events = POLLIN},
         [LOST] = {.fd = h->losing ? -1 : h->lost_fd, .events = POLLIN},
@@ -425,12 +425,12 @@ static void wait_for_event(struct holder *h) {
     arm(h, next_wakeup(h));
     if (poll(p, N, -1) < 0) return;
 
-    if (p[FRONT].revents) front_died(h);
+    if (p[FRONTEND].revents) frontend_died(h);
     if (p[TIMER].revents) {
         holder_note_lateness(h);
         drain(h->timer_fd);
     }
-    wake_front(h);
+    wake_frontend(h);
     if (p[EXEC].revents) h->shared->result.exec_errno = child_exec_errno(&h->child);
     if (p[SOCK].revents) read_socket(h);
     if (p[CHLD].revents) {
@@ -461,16 +461,16 @@ static void supervise(struct holder *h) {
 
 /* --hold-at-least: until then, until the lock is lost, or until front says that the user has had enough. */
 static void hold_on(struct holder *h) {
-    enum { SOCK, FRONT, TIMER, LOST, N };
+    enum { SOCK, FRONTEND, TIMER, LOST, N };
     int64_t at = clock_after_ms(h->granted_ns, h->run->options.hold_at_least_ms);
     while (!atomic_load(&h->shared->asked_to_end) && clock_now_ns() < at && pawl_check(h->lock) == PAWL_OK) {
         struct pollfd p[N] = {[SOCK] = {.fd = h->sock_closed ? -1 : h->sock, .events = POLLIN},
-                              [FRONT] = {.fd = h->front_fd, .events = POLLIN},
+                              [FRONTEND] = {.fd = h->frontend_fd, .events = POLLIN},
                               [TIMER] = {.fd = h->timer_fd, .events = POLLIN},
                               [LOST] = {.fd = h->lost_fd, .events = POLLIN}};
         arm(h, at);
         if (poll(p, N, -1) <= 0) continue;
-        if (p[FRONT].revents || p[LOST].revents || (p[SOCK].revents && read_front(h) != 0)) return;
+        if (p[FRONTEND].revents || p[LOST].revents || (p[SOCK].revents && read_frontend(h) != 0)) return;
     }
 }
 
@@ -484,9 +484,9 @@ static void let_go(struct holder *h) {
         code = pawl_release(h->lock, result->outcome == OUTCOME_LOST ? LOST_MS : RELEASE_MS, &error);
         if (code && result->outcome == OUTCOME_RAN) {
             result->code = code;
-            result->lost_reason = holder_lost_reason(PAWL_LOST_GONE);
+            result->lost_reason = holder_lost_reason(PAWL_LOST_REVOKED);
             result->unproven = h->run->options.receipt || h->run->options.common.for_correctness;
-            snprintf(result->text, sizeof result->text, "%s", error.text);
+            snprintf(result->text, sizeof result->text, "%s", error.message);
         }
     }
     if (h->client && code != PAWL_EUNREACHABLE) pawl_close(h->client); /* else it would only try once more */
@@ -503,14 +503,14 @@ static void conclude(struct holder *h) {
     } else if (result->exec_errno) {
         result->outcome = OUTCOME_CANNOT_EXEC;
     } else if (atomic_load(&h->shared->terminated)) { /* by the frontend, while we were stopped */
-        set_lost(h, PAWL_LOST_UNPROVEN, "no renewal was confirmed in time");
+        set_lost(h, PAWL_LOST_EXPIRED, "no renewal was confirmed in time");
     } else if (!still_held(h)) { /* both processes were stopped, or the machine slept */
-        set_lost(h, PAWL_LOST_UNPROVEN,
+        set_lost(h, PAWL_LOST_EXPIRED,
                  "the command ran past the time for which the lock was proven");
     } else {
         result->outcome = OUTCOME_RAN;
         if (h->killing)
-            report_remark(h->run, "killed descendants that did not end in time; see --grace");
+            report_warning(h->run, "killed descendants that did not end in time; see --grace");
         if (!h->tree_dead) tree_names(getpid(), result->left_behind, sizeof result->left_behind);
         if (h->run->options.hold_at_least_ms) hold_on(h);
     }
@@ -518,8 +518,8 @@ static void conclude(struct holder *h) {
 
 static _Noreturn void finish(struct holder *h) {
     let_go(h);
-    holder_tell_remark(h);
-    bool orphan = h->front_dead || getppid() != h->run->front;
+    holder_tell_warning(h);
+    bool orphan = h->frontend_dead || getppid() != h->run->frontend;
     if (orphan) record_outcome(h->run, &h->shared->result, report_end(h->run, &h->shared->result));
     atomic_store(&h->shared->phase, PHASE_DONE);
     _exit(0);
@@ -535,8 +535,8 @@ static void set_up(struct holder *h) {
     sigset_t chld;
     prctl(PR_SET_CHILD_SUBREAPER, 1);
     prctl(PR_SET_NAME, SUPERVISOR_NAME); /* killall of one name should not hit both watchers */
-    h->front_fd = pidfd_open(h->run->front, 0);
-    if (h->front_fd < 0 || getppid() != h->run->front) _exit(0);
+    h->frontend_fd = pidfd_open(h->run->frontend, 0);
+    if (h->frontend_fd < 0 || getppid() != h->run->frontend) _exit(0);
     int error = child_fork(h->run, &h->child);
     setpgid(0, 0); /* not earlier: CMD stays in front's group */
     if (error) {
@@ -545,7 +545,7 @@ static void set_up(struct holder *h) {
         _exit(0);
     }
     drop_stdio();
-    int kept[] = {h->sock, h->front_fd, h->child.go, h->child.exec, h->run->receipt_fd};
+    int kept[] = {h->sock, h->frontend_fd, h->child.go, h->child.exec, h->run->receipt_fd};
     if (!h->run->guard_only) keep_only(kept, sizeof kept / sizeof *kept);
     sigemptyset(&chld);
     sigaddset(&chld, SIGCHLD);

@@ -10,7 +10,7 @@ struct holder {
     struct child child;
     pawl_client *client;
     pawl_lock *lock;
-    int sock, front_fd, signal_fd, timer_fd, lost_fd;
+    int sock, frontend_fd, signal_fd, timer_fd, lost_fd;
     int64_t granted_ns, armed_ns;
     int64_t max_hold_ns; /* INT64_MAX: none */
     int64_t kill_ns;     /* when the tree gets SIGKILL; INT64_MAX until a shutdown begins */
@@ -19,7 +19,7 @@ struct holder {
     bool flush_requested;
     bool command_ended;
     bool tree_dead;
-    bool front_dead;
+    bool frontend_dead;
     bool sock_closed;
     bool told_doubt;
 };
@@ -32,7 +32,7 @@ void holder_doubt(char *ret, size_t size);
 int holder_lost_reason(int otherwise);
 /* What the library remarked about the ttl; with -v: that renewals fail, or work again. */
 void holder_tell_doubt(struct holder *h);
-void holder_tell_remark(const struct holder *h);
+void holder_tell_warning(const struct holder *h);
 /* The timer has fired: how late, and was it the machine? */
 void holder_note_lateness(const struct holder *h);
 #endif

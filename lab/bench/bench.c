@@ -67,7 +67,7 @@ uint64_t plan_random(struct plan *plan) {
 
 int row_fail(struct row *row, const pawl_error *error) {
     row->code = error->code ? error->code : PAWL_EINTERNAL;
-    snprintf(row->text, sizeof row->text, "%s", *error->text ? error->text : pawl_strerror(row->code));
+    snprintf(row->text, sizeof row->text, "%s", *error->message ? error->message : pawl_strerror(row->code));
     return row->code;
 }
 
@@ -269,7 +269,7 @@ static int check_urls(const struct request *request) {
         pawl_error error = PAWL_ERROR_INIT;
         pawl_client *client;
         if (strcmp(request->urls[i], "file:") == 0) continue;
-        if (pawl_open(request->urls[i], NULL, &client, &error)) return lab_complain("%s", error.text);
+        if (pawl_open(request->urls[i], NULL, &client, &error)) return lab_complain("%s", error.message);
         pawl_close(client);
     }
     return LAB_OK;

@@ -37,11 +37,11 @@ struct grouped {
 };
 static struct grouped grouped(double value) {
     struct grouped g;
-    char plain[24];
-    int n = snprintf(plain, sizeof plain, "%.0f", value), at = 0;
+    char naive[24];
+    int n = snprintf(naive, sizeof naive, "%.0f", value), at = 0;
     for (int i = 0; i < n; i++) {
         if (i && (n - i) % 3 == 0) g.text[at++] = ',';
-        g.text[at++] = plain[i];
+        g.text[at++] = naive[i];
     }
     g.text[at] = 0;
     return g;

@@ -162,7 +162,7 @@ static void table_row(FILE *to, const struct bench_entry *e) {
 }
 
 static void section(FILE *to, const struct bench_page *page, enum scenario s) {
-    int from, until, found = 0;
+    int from, deadline, found = 0;
     for (int i = 0; i < page->n; i++) found += page->entries[i].scenario == s;
     if (!found) return;
     fprintf(to,
@@ -173,10 +173,10 @@ static void section(FILE *to, const struct bench_page *page, enum scenario s) {
     for (int i = 0; i < page->n; i++)
         if (page->entries[i].scenario == s) table_row(to, &page->entries[i]);
     fputs("</table></div>\n", to);
-    axis_of(page, s, &from, &until);
+    axis_of(page, s, &from, &deadline);
     for (int i = 0; i < page->n; i++)
-        if (page->entries[i].scenario == s && !page->entries[i].row.code && until > from)
-            draw(to, &page->entries[i], from, until - from);
+        if (page->entries[i].scenario == s && !page->entries[i].row.code && deadline > from)
+            draw(to, &page->entries[i], from, deadline - from);
 }
 
 static void machine(FILE *to, const struct bench_page *page) {

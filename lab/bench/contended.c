@@ -86,10 +86,10 @@ static void work(struct race *race, int number, uint64_t random) {
 /* 0: all are ready. */
 static int start(struct race *race) {
     struct pollfd p = {.fd = race->ready[0], .events = POLLIN};
-    int64_t until = clock_now_ns() + 30 * NS_PER_S;
+    int64_t deadline = clock_now_ns() + 30 * NS_PER_S;
     char byte;
     for (int ready = 0; ready < race->plan->clients; ready++) /* the pipe's end: some worker ended before */
-        if (poll(&p, 1, clock_poll_ms(clock_now_ns(), until)) <= 0 || read(race->ready[0], &byte, 1) != 1) return -1;
+        if (poll(&p, 1, clock_poll_ms(clock_now_ns(), deadline)) <= 0 || read(race->ready[0], &byte, 1) != 1) return -1;
     int64_t times[2] = {clock_now_ns() + 20 * NS_PER_MS, 0};
     race->start = times[0];
     race->stop = times[1] = times[0] + (int64_t)(race->plan->seconds * 1e9);
@@ -99,13 +99,13 @@ static int start(struct race *race) {
 }
 
 /* Ends those that do not end by themselves. Returns how many did not. */
-static int gather(struct race *race, int64_t until) {
+static int gather(struct race *race, int64_t deadline) {
     int stuck = 0;
     for (int i = 0; i < race->plan->clients; i++) {
         int status;
         pid_t ended = race->pids[i] < 0 ? -1 : 0;
         while (ended == 0 && (ended = waitpid(race->pids[i], &status, WNOHANG)) == 0) {
-            if (clock_now_ns() >= until) {
+            if (clock_now_ns() >= deadline) {
                 kill(race->pids[i], SIGKILL);
                 ended = waitpid(race->pids[i], &status, 0);
             } else {

@@ -30,8 +30,8 @@ struct client {
 static ProtobufCBinaryData text(const char *s) {
     return (ProtobufCBinaryData){.data = (uint8_t *)(uintptr_t)s, .len = strlen(s)};
 }
-static struct bk_until soon(void) {
-    return (struct bk_until){.at_ns = clock_after_ms(clock_now_ns(), 30000), .cancel_fd = -1};
+static struct deadline soon(void) {
+    return (struct deadline){.at_ns = clock_after_ms(clock_now_ns(), 30000), .cancel_fd = -1};
 }
 
 static int ask(struct client *c, const char *path, const ProtobufCMessage *message, struct grpc_reply *ret,
@@ -40,9 +40,9 @@ static int ask(struct client *c, const char *path, const ProtobufCMessage *messa
     unsigned char *packed = malloc(size + 1);
     if (!packed) abort();
     protobuf_c_message_pack(message, packed);
-    enum bk_says says = grpc_call(c->h, path, NULL, packed, size, soon(), ret, error);
+    enum op_result result = grpc_call(c->h, path, NULL, packed, size, soon(), ret, error);
     free(packed);
-    if (says != BK_YES) return PAWL_EUNREACHABLE;
+    if (result != OP_OK) return PAWL_EUNREACHABLE;
     if (ret->status == GRPC_OK) return PAWL_OK;
     return error_set(error, PAWL_EUNREACHABLE, NULL, "raw %s: %.200s", path, ret->message);
 }
@@ -82,13 +82,13 @@ static void close_client(void *of, bool sweep) {
     free(c);
 }
 
-static struct http2 *dial(const struct url *url, pawl_error *error) {
+static struct http2 *etcd_connect_any(const struct url *url, pawl_error *error) {
     const char *host = url->n_hosts && *url->hosts[0].host ? url->hosts[0].host : "127.0.0.1";
     int port = url->n_hosts && url->hosts[0].port ? url->hosts[0].port : 2379, fd;
     char node[160];
     snprintf(node, sizeof node, "%.120s:%d", host, port);
     pawl_error own = PAWL_ERROR_INIT; /* it may speak of an address that failed before another one did not */
-    if (resolve_connect(host, port, soon(), &fd, &own) == BK_YES) return http2_open(fd, NULL, node, false, node);
+    if (resolve_connect(host, port, soon(), &fd, &own) == OP_OK) return http2_open(fd, NULL, node, false, node);
     error_copy(error, &own);
     return NULL;
 }
@@ -100,7 +100,7 @@ static int open_client(const char *at, const char *key, bool contended, void **r
     struct client *c = calloc(1, sizeof *c);
     if (!c) abort();
     c->contended = contended;
-    c->h = dial(url, error);
+    c->h = etcd_connect_any(url, error);
     url_free(url);
     if (!c->h) {
         free(c);
@@ -203,10 +203,10 @@ static int listen_once(struct client *c, pawl_error *error) {
     for (;;) {
         unsigned char *message;
         size_t size;
-        enum bk_says says = grpc_stream_next(c->h, &c->watch, &message, &size, error);
-        if (says == BK_FAULT || (says == BK_NO && http2_pump(c->h, true, soon(), error) != BK_YES))
+        enum op_result result = grpc_stream_next(c->h, &c->watch, &message, &size, error);
+        if (result == OP_FAILED || (result == OP_REJECTED && http2_run_io(c->h, true, soon(), error) != OP_OK))
             return PAWL_EUNREACHABLE;
-        if (says != BK_YES) continue;
+        if (result != OP_OK) continue;
         Pb__WatchResponse *r = pb__watch_response__unpack(NULL, size, message);
         bool ours = r && r->watch_id == c->watches && !r->canceled;
         free(message);
@@ -301,7 +301,7 @@ static char *page(const struct url *url, const char *path) {
     int port = url->n_hosts && url->hosts[0].port ? url->hosts[0].port : 2379, fd;
     char request[256], *all = malloc(1 << 20);
     size_t used = 0, length = (size_t)snprintf(request, sizeof request, "GET %s HTTP/1.0\r\n\r\n", path);
-    if (!all || resolve_connect(host, port, soon(), &fd, NULL) != BK_YES) {
+    if (!all || resolve_connect(host, port, soon(), &fd, NULL) != OP_OK) {
         free(all);
         return NULL;
     }

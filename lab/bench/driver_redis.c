@@ -41,7 +41,7 @@ static void close_client(void *of, bool sweep) {
     free(c);
 }
 
-static redisContext *dial(const struct url *url) {
+static redisContext *open_connection(const struct url *url) {
     bool local = strcmp(url->scheme, "redis+unix") == 0;
     const char *host = url->n_hosts && *url->hosts[0].host ? url->hosts[0].host : "127.0.0.1";
     int port = url->n_hosts && url->hosts[0].port ? url->hosts[0].port : 6379;
@@ -66,7 +66,7 @@ static int open_client(const char *text, const char *key, bool contended, void *
     struct client *c = calloc(1, sizeof *c);
     if (!c) abort();
     c->contended = contended;
-    c->redis = dial(url);
+    c->redis = open_connection(url);
     url_free(url);
     snprintf(c->key, sizeof c->key, "pawl-lab:raw:%s", key);
     snprintf(c->value, sizeof c->value, "%032d", (int)getpid());
@@ -157,7 +157,7 @@ static uint64_t requests_in(const char *stats) {
 void driver_redis_about(const char *text, char *ret_version, size_t size, uint64_t *ret_requests) {
     struct url *url;
     if (url_parse(text, &url, NULL)) return;
-    redisContext *redis = dial(url);
+    redisContext *redis = open_connection(url);
     url_free(url);
     redisReply *reply = redis && !redis->err ? redisCommand(redis, "INFO commandstats") : NULL;
     if (reply && reply->type == REDIS_REPLY_STRING) *ret_requests = requests_in(reply->str);

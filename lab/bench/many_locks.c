@@ -30,7 +30,7 @@ static int start_some(struct crowd *c, pawl_error *error) {
         char name[220];
         snprintf(name, sizeof name, "%s:%ld", c->key, c->started);
         int64_t begin = clock_now_ns();
-        int r = pawl_acquire_start(c->client, name, NULL, NULL, &c->locks[c->started], error);
+        int r = pawl_acquire_async(c->client, name, NULL, NULL, &c->locks[c->started], error);
         note_step(c, begin);
         if (r) return r;
     }
@@ -44,9 +44,9 @@ static int read_events(struct crowd *c, pawl_error *error) {
         int got = pawl_next_event(c->client, &event);
         note_step(c, begin);
         if (!got) return PAWL_OK;
-        if (event.type == PAWL_GRANTED) c->granted++;
-        else if (event.type == PAWL_FAILED || event.type == PAWL_LOST)
-            return error_set(error, event.code ? event.code : PAWL_ELOST, NULL, "%s", event.text);
+        if (event.type == PAWL_EVENT_GRANTED) c->granted++;
+        else if (event.type == PAWL_EVENT_FAILED || event.type == PAWL_EVENT_LOST)
+            return error_set(error, event.code ? event.code : PAWL_ELOST, NULL, "%s", event.message);
     }
 }
 
@@ -56,12 +56,12 @@ static int take_all(struct crowd *c, pawl_error *error) {
     int r = PAWL_OK;
     if (poll < 0 || fd < 0 || epoll_ctl(poll, EPOLL_CTL_ADD, fd, &event))
         r = error_errno(error, PAWL_EINTERNAL, NULL, "epoll");
-    int64_t until = clock_now_ns() + 120 * NS_PER_S;
+    int64_t deadline = clock_now_ns() + 120 * NS_PER_S;
     while (r == PAWL_OK && c->granted < c->n) {
         r = start_some(c, error);
         int n = r ? 0 : epoll_wait(poll, &event, 1, c->started < c->n ? 0 : 1000);
         if (n > 0) r = read_events(c, error);
-        if (r == PAWL_OK && clock_now_ns() > until)
+        if (r == PAWL_OK && clock_now_ns() > deadline)
             r = error_set(error, PAWL_ETIMEOUT, NULL, "%ld of %ld locks granted after 120 s", c->granted, c->n);
     }
     if (poll >= 0) close(poll);

@@ -44,7 +44,7 @@ static int64_t now_ns(void) { /* the clock of the contract */
     return t.tv_sec * INT64_C(1000000000) + t.tv_nsec;
 }
 
-static void until_ns(int64_t at) {
+static void deadline_ns(int64_t at) {
     struct timespec t = {.tv_sec = at / 1000000000, .tv_nsec = at % 1000000000};
     while (clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &t, NULL) == EINTR) continue;
 }
@@ -92,7 +92,7 @@ static pawl_error error = PAWL_ERROR_INIT;
 
 static void cycle_once(const char *name) {
     pawl_lock *lock;
-    if (pawl_acquire(client, name, NULL, &lock, &error) || pawl_release(lock, 5000, &error)) die("%s", error.text);
+    if (pawl_acquire(client, name, NULL, &lock, &error) || pawl_release(lock, 5000, &error)) die("%s", error.message);
 }
 
 /* The client's thread runs, and the service knows its scripts: a lock that nobody else wants. */
@@ -127,14 +127,14 @@ static void handoff(int64_t stop) {
     setvbuf(events, NULL, _IOLBF, 0);
     for (; (asked = now_ns()) < stop; n++) {
         pawl_lock *lock;
-        if (pawl_acquire(client, key, NULL, &lock, &error)) die("%s", error.text);
+        if (pawl_acquire(client, key, NULL, &lock, &error)) die("%s", error.message);
         int64_t granted = now_ns();
-        if (granted < stop) until_ns(granted + hold);
+        if (granted < stop) deadline_ns(granted + hold);
         int64_t released = now_ns();
-        if (pawl_release(lock, 5000, &error)) die("%s", error.text);
+        if (pawl_release(lock, 5000, &error)) die("%s", error.message);
         fprintf(events, "%s %" PRId64 " %" PRId64 " %" PRId64 "\n", id, asked, granted, released);
         random = random * UINT64_C(6364136223846793005) + 1442695040888963407;
-        if (rest) until_ns(now_ns() + rest / 2 + (int64_t)((random >> 33) % (uint64_t)rest));
+        if (rest) deadline_ns(now_ns() + rest / 2 + (int64_t)((random >> 33) % (uint64_t)rest));
     }
     fclose(events);
     printf("{\"n\":%" PRId64 ",\"cpu_s\":%.4f}\n", n, cpu_s() - cpu);
@@ -144,9 +144,9 @@ static void handoff(int64_t stop) {
 static void read_events(long *granted, long *lost) {
     pawl_event event = PAWL_EVENT_INIT;
     while (pawl_next_event(client, &event)) {
-        if (event.type == PAWL_FAILED) die("%s", event.text);
-        *granted += event.type == PAWL_GRANTED;
-        *lost += event.type == PAWL_LOST;
+        if (event.type == PAWL_EVENT_FAILED) die("%s", event.message);
+        *granted += event.type == PAWL_EVENT_GRANTED;
+        *lost += event.type == PAWL_EVENT_LOST;
     }
 }
 
@@ -165,7 +165,7 @@ static void many(void) {
         char name[300];
         pawl_lock *lock;
         snprintf(name, sizeof name, "%s:%ld", key, i);
-        if (pawl_acquire_start(client, name, NULL, NULL, &lock, &error)) die("%s", error.text);
+        if (pawl_acquire_async(client, name, NULL, NULL, &lock, &error)) die("%s", error.message);
     }
     while (granted < n) {
         if (poll(p, 1, 60000) <= 0) die("%ld of %ld granted, then nothing for a minute", granted, n);
@@ -189,17 +189,17 @@ int main(void) {
     make_url(env("FLP_VARIANT", "file"), url, sizeof url);
     pawl_options options = PAWL_OPTIONS_INIT;
     options.ttl_ms = env_number("FLP_TTL_MS", "10000");
-    if (pawl_open(url, &options, &client, &error)) die("%s", error.text);
+    if (pawl_open(url, &options, &client, &error)) die("%s", error.message);
     int prepared = pawl_init(client, 30000, &error);
-    if (prepared && prepared != PAWL_EUNSUPPORTED) die("%s", error.text);
-    if (pawl_connect(client, 5000, &error)) die("%s", error.text);
+    if (prepared && prepared != PAWL_EUNSUPPORTED) die("%s", error.message);
+    if (pawl_connect(client, 5000, &error)) die("%s", error.message);
     for (int64_t end = now_ns() + 50000000; strcmp(mode, "cycle") == 0 && now_ns() < end;) cycle_once(key);
     if (strcmp(mode, "handoff") == 0) warm_up();
     puts("ready");
     fflush(stdout);
     if (!fgets(line, sizeof line, stdin)) return 1;
     if (sscanf(line, "go %lld %lld", &start, &stop) != 2) die("expected go START STOP, not %s", line);
-    until_ns(start);
+    deadline_ns(start);
     if (strcmp(mode, "cycle") == 0) cycle(stop);
     else if (strcmp(mode, "handoff") == 0) handoff(stop);
     else if (strcmp(mode, "many") == 0) many();

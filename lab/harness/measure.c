@@ -72,12 +72,12 @@ int64_t cpu_ns(void) { return cpu_of(RUSAGE_SELF); }
 
 struct spin {
     pthread_t thread;
-    int64_t until, worst, cpu;
+    int64_t deadline, worst, cpu;
 };
 
 static void *spin(void *of) {
     struct spin *s = of;
-    for (int64_t t = clock_now_ns(), next; t < s->until; t = next) {
+    for (int64_t t = clock_now_ns(), next; t < s->deadline; t = next) {
         next = clock_now_ns();
         if (next - t > s->worst) s->worst = next - t;
     }
@@ -93,7 +93,7 @@ struct noise noise_probe(void) {
     if (n > MOST) n = MOST;
     int64_t begin = clock_now_ns(), worst = 0, cpu = 0;
     for (; started < n; started++) {
-        spins[started].until = begin + 200 * NS_PER_MS;
+        spins[started].deadline = begin + 200 * NS_PER_MS;
         if (pthread_create(&spins[started].thread, NULL, spin, &spins[started])) break;
     }
     for (int i = 0; i < started; i++) {

@@ -39,7 +39,7 @@ struct pair {
 struct proxy {
     pthread_t thread;
     pthread_mutex_t mutex;
-    int listener, poke_fd, port, target;
+    int listener, worker_wake_fd, port, target;
     bool stop, frozen, refuse, drop[2];
     int64_t delay_ms[2], bytes[2];
     int connections;
@@ -54,10 +54,10 @@ static void fail(const char *what) {
     exit(1);
 }
 
-static void poke(struct proxy *p) { eventfd_write(p->poke_fd, 1); }
+static void poke(struct proxy *p) { eventfd_write(p->worker_wake_fd, 1); }
 
-static int dial(const struct proxy *p) {
-    int fd = server_dial(p->target), on = 1;
+static int open_connection(const struct proxy *p) {
+    int fd = server_connect(p->target), on = 1;
     if (fd < 0) return -1;
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     fcntl(fd, F_SETFL, O_NONBLOCK);
@@ -100,11 +100,11 @@ static void accept_one(struct proxy *p) {
     for (int i = 0; i < PAIRS; i++) {
         struct pair *pair = &p->pairs[i];
         if (pair->client >= 0) continue;
-        int server = dial(p);
+        int server = open_connection(p);
         if (server < 0) break;
         pair->client = fd;
         pair->server = server;
-        pair->shunned = p->shunned && socket_is_of(fd, p->shunned);
+        pair->shunned = p->shunned && socket_peer_is_process(fd, p->shunned);
         pair->way[PROXY_TO_SERVER] = (struct stream){.from = fd, .to = server};
         pair->way[PROXY_TO_CLIENT] = (struct stream){.from = server, .to = fd};
         p->connections++;
@@ -114,7 +114,7 @@ static void accept_one(struct proxy *p) {
 }
 
 /* false: the connection is over. */
-static bool take_in(struct proxy *p, struct stream *s, enum proxy_way way) {
+static bool take_in(struct proxy *p, struct stream *s, enum proxy_direction way) {
     char data[16384];
     ssize_t n = recv(s->from, data, sizeof data, 0);
     if (n < 0) return errno == EAGAIN || errno == EINTR;
@@ -157,7 +157,7 @@ static void serve(struct proxy *p, struct pair *pair, short client_events, short
         if (n == 0 || (n < 0 && errno != EAGAIN)) end_pair(pair, false);
         return;
     }
-    for (enum proxy_way way = 0; way < 2; way++) {
+    for (enum proxy_direction way = 0; way < 2; way++) {
         struct stream *s = &pair->way[way];
         if ((events[way] && !s->ended && !take_in(p, s, way)) || !give_out(s, now)) {
             end_pair(pair, false);
@@ -169,7 +169,7 @@ static void serve(struct proxy *p, struct pair *pair, short client_events, short
 /* Fills p and returns the time when delayed bytes are due. */
 static int64_t prepare(struct proxy *p, struct pollfd *fds) {
     int64_t due = INT64_MAX;
-    fds[0] = (struct pollfd){.fd = p->poke_fd, .events = POLLIN};
+    fds[0] = (struct pollfd){.fd = p->worker_wake_fd, .events = POLLIN};
     fds[1] = (struct pollfd){.fd = p->listener, .events = POLLIN};
     for (int i = 0; i < PAIRS; i++) {
         struct pair *pair = &p->pairs[i];
@@ -196,7 +196,7 @@ static void *run(void *data) {
         pthread_mutex_unlock(&p->mutex);
         poll(fds, 2 + 2 * PAIRS, clock_poll_ms(clock_now_ns(), due));
         pthread_mutex_lock(&p->mutex);
-        eventfd_read(p->poke_fd, &drained);
+        eventfd_read(p->worker_wake_fd, &drained);
         for (int i = 0; i < PAIRS && !p->frozen; i++)
             if (p->pairs[i].client >= 0 && !p->pairs[i].shunned)
                 serve(p, &p->pairs[i], fds[2 + 2 * i].revents, fds[3 + 2 * i].revents);
@@ -213,9 +213,9 @@ struct proxy *proxy_start(int port) {
     if (!p) fail("out of memory");
     for (int i = 0; i < PAIRS; i++) p->pairs[i].client = p->pairs[i].server = -1;
     p->target = port;
-    p->poke_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    p->worker_wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     p->listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (p->poke_fd < 0 || p->listener < 0 || bind(p->listener, (struct sockaddr *)&address, size) ||
+    if (p->worker_wake_fd < 0 || p->listener < 0 || bind(p->listener, (struct sockaddr *)&address, size) ||
         listen(p->listener, 512) || getsockname(p->listener, (struct sockaddr *)&address, &size))
         fail("cannot listen");
     p->port = ntohs(address.sin_port);
@@ -234,7 +234,7 @@ void proxy_stop(struct proxy *p) {
     for (int i = 0; i < PAIRS; i++)
         if (p->pairs[i].client >= 0) end_pair(&p->pairs[i], true);
     close(p->listener);
-    close(p->poke_fd);
+    close(p->worker_wake_fd);
     free(p);
 }
 
@@ -248,14 +248,14 @@ int proxy_port(const struct proxy *p) { return p->port; }
         pthread_mutex_unlock(&p->mutex);                                                                               \
     } while (0)
 
-void proxy_delay(struct proxy *p, enum proxy_way way, int64_t ms) { LOCKED(p->delay_ms[way] = ms); }
-void proxy_drop(struct proxy *p, enum proxy_way way, bool on) { LOCKED(p->drop[way] = on); }
+void proxy_delay(struct proxy *p, enum proxy_direction way, int64_t ms) { LOCKED(p->delay_ms[way] = ms); }
+void proxy_drop(struct proxy *p, enum proxy_direction way, bool on) { LOCKED(p->drop[way] = on); }
 void proxy_freeze(struct proxy *p, bool on) { LOCKED(p->frozen = on); }
 
 static void shun(struct proxy *p, pid_t pid) {
     p->shunned = pid;
     for (int i = 0; i < PAIRS; i++)
-        p->pairs[i].shunned = pid && p->pairs[i].client >= 0 && socket_is_of(p->pairs[i].client, pid);
+        p->pairs[i].shunned = pid && p->pairs[i].client >= 0 && socket_peer_is_process(p->pairs[i].client, pid);
 }
 
 static void half_open(struct proxy *p) {
@@ -275,7 +275,7 @@ static void cut(struct proxy *p, bool refuse) {
         if (p->pairs[i].client >= 0) end_pair(&p->pairs[i], true);
 }
 
-void proxy_shun(struct proxy *p, pid_t pid) { LOCKED(shun(p, pid)); }
+void proxy_freeze_process(struct proxy *p, pid_t pid) { LOCKED(shun(p, pid)); }
 void proxy_half_open(struct proxy *p) { LOCKED(half_open(p)); }
 void proxy_cut(struct proxy *p, bool refuse) { LOCKED(cut(p, refuse)); }
 
@@ -285,14 +285,14 @@ bool proxy_replay(struct proxy *p) {
     size_t size = p->request_size;
     memcpy(request, p->request, size);
     pthread_mutex_unlock(&p->mutex);
-    int fd = size ? server_dial(p->target) : -1;
+    int fd = size ? server_connect(p->target) : -1;
     if (fd < 0) return false;
     bool done = send(fd, request, size, MSG_NOSIGNAL) == (ssize_t)size && recv(fd, reply, sizeof reply, 0) > 0;
     close(fd);
     return done;
 }
 
-int64_t proxy_bytes(struct proxy *p, enum proxy_way way) {
+int64_t proxy_bytes(struct proxy *p, enum proxy_direction way) {
     int64_t n;
     LOCKED(n = p->bytes[way]);
     return n;

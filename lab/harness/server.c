@@ -49,7 +49,7 @@ int server_free_port(void) {
     die("no free port: %s", strerror(errno));
 }
 
-int server_dial(int port) {
+int server_connect(int port) {
     struct sockaddr_in address = loopback(port);
     struct timeval limit = {.tv_sec = 2};
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
@@ -99,7 +99,7 @@ static void sweep(void) {
 static void note(const struct server *s) {
     struct standing *at = standing_at(s->dir);
     if (!at && (at = standing_at(""))) memcpy(at->dir, s->dir, sizeof at->dir);
-    if (at) at->pid = s->pid, at->quit = s->quit;
+    if (at) at->pid = s->pid, at->quit = s->stop_signal;
     if (!owner && atexit(sweep) == 0) owner = getpid();
 }
 
@@ -123,8 +123,8 @@ void server_arg(struct server *s, const char *format, ...) {
 /* Another user cannot read what is in the build tree of this one. */
 static void lend_shim(const struct server *s) {
     char command[1024];
-    snprintf(command, sizeof command, "install -m 644 '%s' '%s/skew.so'", s->shim, s->dir);
-    if (system(command)) die("cannot copy %s to %s", s->shim, s->dir);
+    snprintf(command, sizeof command, "install -m 644 '%s' '%s/skew.so'", s->preload, s->dir);
+    if (system(command)) die("cannot copy %s to %s", s->preload, s->dir);
 }
 
 static void child(const struct server *s, pid_t parent) {
@@ -142,7 +142,7 @@ static void child(const struct server *s, pid_t parent) {
     dup2(null, 0);
     dup2(log, 1);
     dup2(log, 2);
-    if (s->shim) {
+    if (s->preload) {
         snprintf(path, sizeof path, "%s/skew", s->dir);
         setenv("PAWL_TEST_SKEW", path, 1);
         snprintf(path, sizeof path, "%s/skew.so", s->dir);
@@ -160,7 +160,7 @@ static bool too_early(const struct server *s) {
     return system(command) == 0;
 }
 
-void server_await(struct server *s) {
+void server_wait_ready(struct server *s) {
     int64_t end = clock_after_ms(clock_now_ns(), 60000);
     int status;
     while (!s->ready(s)) {
@@ -169,7 +169,7 @@ void server_await(struct server *s) {
             die("%s cannot be run: is it installed, and in PATH?", s->argv[0]);
         if (ended && clock_now_ns() < end && too_early(s)) {
             poll(NULL, 0, 20);
-            server_begin(s);
+            server_spawn(s);
         } else if (ended || clock_now_ns() > end) {
             fprintf(stderr, "server: %s did not come up; the last lines of its log:\n", s->argv[0]);
             char command[128];
@@ -182,13 +182,13 @@ void server_await(struct server *s) {
     }
 }
 
-void server_begin(struct server *s) {
+void server_spawn(struct server *s) {
     pid_t parent = getpid();
-    if (s->shim) {
+    if (s->preload) {
         skew_set(s, 0);
         lend_shim(s);
     }
-    if (!s->quit) s->quit = SIGKILL;
+    if (!s->stop_signal) s->stop_signal = SIGKILL;
     s->pid = fork();
     if (s->pid < 0) die("fork: %s", strerror(errno));
     if (s->pid == 0) child(s, parent);
@@ -196,8 +196,8 @@ void server_begin(struct server *s) {
 }
 
 void server_run(struct server *s) {
-    server_begin(s);
-    server_await(s);
+    server_spawn(s);
+    server_wait_ready(s);
 }
 
 /* In the build tree, or installed beside the modules. */
@@ -233,14 +233,14 @@ void server_restart(struct server *s) {
 void server_stop(struct server *s) {
     struct standing *at = s->dir[0] ? standing_at(s->dir) : NULL;
     if (s->pid) kill(s->pid, SIGCONT);
-    server_kill(s, s->quit ? s->quit : SIGKILL);
+    server_kill(s, s->stop_signal ? s->stop_signal : SIGKILL);
     if (s->dir[0]) remove_dir(s->dir);
     if (at) *at->dir = 0;
     for (int i = 0; s->argv[i]; i++) free(s->argv[i]);
     memset(s, 0, sizeof *s);
 }
 
-bool server_until(bool (*condition)(void *), void *data, int ms) {
+bool poll_until(bool (*condition)(void *), void *data, int ms) {
     int64_t end = clock_after_ms(clock_now_ns(), ms);
     for (;;) {
         if (condition(data)) return true;

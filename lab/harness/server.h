@@ -13,12 +13,12 @@
 struct server {
     pid_t pid; /* 0: not running */
     int port;
-    int quit;      /* the signal that ends it without a trace in the system; SIGKILL if not set */
+    int stop_signal;      /* the signal that ends it without a trace in the system; SIGKILL if not set */
     char dir[64];  /* under $TMPDIR or /tmp; removed by server_stop */
     char url[128]; /* what pawl -u takes */
     uid_t user;    /* 0: as whoever runs it */
     gid_t group;
-    const char *shim; /* a library to preload, set before the start (skew.h); NULL: none */
+    const char *preload; /* a library to preload, set before the start (skew.h); NULL: none */
     char *argv[SERVER_ARGS];
     bool (*ready)(const struct server *);
 };
@@ -33,10 +33,10 @@ void server_make_dir(struct server *s, const char *name);
 void server_arg(struct server *s, const char *format, ...) __attribute__((format(printf, 2, 3)));
 /* Runs s->argv in s->dir with its output in s->dir/log, and waits (60 s) until s->ready says true. */
 void server_run(struct server *s);
-void server_begin(struct server *s); /* the first half of it */
-void server_await(struct server *s); /* the second */
+void server_spawn(struct server *s); /* the first half of it */
+void server_wait_ready(struct server *s); /* the second */
 /* A blocking connection to 127.0.0.1:port with 2 s time limits, or -1. */
-int server_dial(int port);
+int server_connect(int port);
 
 /* --- for users; a struct server is all zeros (but shim) before its start --- */
 
@@ -78,8 +78,8 @@ void server_start_etcd(struct server *s, const char *const options[]);
 /* n members of one cluster, each a server of its own. */
 void server_start_etcd_cluster(struct server members[], int n, const char *const options[]);
 /* The same; member i listens to the others at listen[i], and tells them that it does at tell[i]: a proxy. */
-void server_start_etcd_apart(struct server members[], int n, const int listen[], const int tell[]);
+void server_start_etcd_proxied(struct server members[], int n, const int listen[], const int tell[]);
 
 /* Asks again each 10 ms until condition(data) is true; false: ms went by. */
-bool server_until(bool (*condition)(void *), void *data, int ms);
+bool poll_until(bool (*condition)(void *), void *data, int ms);
 #endif

@@ -8,7 +8,7 @@
 /* Its health page says so when there is a leader. */
 static bool healthy(const struct server *s) {
     char answer[1024] = "", request[] = "GET /health HTTP/1.0\r\n\r\n";
-    int fd = server_dial(s->port);
+    int fd = server_connect(s->port);
     if (fd < 0) return false;
     size_t used = 0;
     if (write(fd, request, sizeof request - 1) > 0)
@@ -20,7 +20,7 @@ static bool healthy(const struct server *s) {
 
 /* The others are not up yet: it is enough that it listens. */
 static bool listens(const struct server *s) {
-    int fd = server_dial(s->port);
+    int fd = server_connect(s->port);
     if (fd >= 0) close(fd);
     return fd >= 0;
 }
@@ -73,7 +73,7 @@ static void start_cluster(struct server members[], int n, const int listen[], co
     }
     for (int i = 0; i < n; i++) {
         if (strcmp(scheme(options), "http") == 0) members[i].ready = healthy;
-        server_await(&members[i]);
+        server_wait_ready(&members[i]);
     }
 }
 
@@ -83,6 +83,6 @@ void server_start_etcd_cluster(struct server members[], int n, const char *const
     start_cluster(members, n, peers, peers, options);
 }
 
-void server_start_etcd_apart(struct server members[], int n, const int listen[], const int tell[]) {
+void server_start_etcd_proxied(struct server members[], int n, const int listen[], const int tell[]) {
     start_cluster(members, n, listen, tell, NULL);
 }

@@ -120,7 +120,7 @@ static void start(struct server *s) {
     char path[256];
     server_postgres_program("postgres", path);
     s->ready = answers;
-    s->quit = SIGQUIT; /* killed, it leaves its shared memory behind */
+    s->stop_signal = SIGQUIT; /* killed, it leaves its shared memory behind */
     server_arg(s, "%s", path);
     server_arg(s, "-D");
     server_arg(s, "%s/data", s->dir);
@@ -151,7 +151,7 @@ void server_start_standby(struct server *s, const struct server *primary, const 
 bool server_has_pgbouncer(void) { return access("/usr/sbin/pgbouncer", X_OK) == 0; }
 
 static bool listens(const struct server *s) {
-    int fd = server_dial(s->port);
+    int fd = server_connect(s->port);
     if (fd >= 0) close(fd);
     return fd >= 0;
 }

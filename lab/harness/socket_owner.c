@@ -39,7 +39,7 @@ static bool has_socket(pid_t pid, unsigned long inode) {
     return has;
 }
 
-bool socket_is_of(int fd, pid_t pid) {
+bool socket_peer_is_process(int fd, pid_t pid) {
     struct sockaddr_in mine = {0}, peer = {0};
     socklen_t size = sizeof mine;
     if (getsockname(fd, (struct sockaddr *)&mine, &size) || getpeername(fd, (struct sockaddr *)&peer, &size))

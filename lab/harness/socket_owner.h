@@ -4,5 +4,5 @@
 #include <stdbool.h>
 #include <sys/types.h>
 
-bool socket_is_of(int fd, pid_t pid);
+bool socket_peer_is_process(int fd, pid_t pid);
 #endif

@@ -62,7 +62,7 @@ static int prepare(const char *url) {
         code = pawl_init(client, 20000, &error);
         pawl_close(client);
     }
-    return code == PAWL_OK || code == PAWL_EUNSUPPORTED ? LAB_OK : lab_complain("%s", error.text);
+    return code == PAWL_OK || code == PAWL_EUNSUPPORTED ? LAB_OK : lab_complain("%s", error.message);
 }
 
 static int up(const void *data) {

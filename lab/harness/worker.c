@@ -32,7 +32,7 @@ static struct {
     pthread_mutex_t mutex; /* around lock: the watching thread looks at it */
     pawl_client *client;
     pawl_lock *lock;
-    void *plain;
+    void *naive;
     int64_t token;
 } me = {.mutex = PTHREAD_MUTEX_INITIALIZER};
 
@@ -58,7 +58,7 @@ static int give_back(pawl_error *error) {
     atomic_store(&me.shared->deadline_ns, 0);
     atomic_store(&me.shared->lost_ns, 0);
     pthread_mutex_unlock(&me.mutex);
-    if (me.part->plain) return me.plain ? me.part->plain->release(me.plain, error) : PAWL_OK;
+    if (me.part->naive) return me.naive ? me.part->naive->release(me.naive, error) : PAWL_OK;
     return lock ? pawl_release(lock, 2000, error) : PAWL_OK;
 }
 
@@ -86,11 +86,11 @@ static int take_with_pawl(const struct order *order, pawl_error *error) {
 }
 
 static int take(const struct order *order, pawl_error *error) {
-    const struct plain *plain = me.part->plain;
+    const struct naive *naive = me.part->naive;
     int code = PAWL_OK;
-    if (!plain) return take_with_pawl(order, error);
-    if (!me.plain) code = plain->open(me.part->url, me.part->ttl_ms, &me.plain, error);
-    return code ? code : plain->take(me.plain, lock_of(order), order->wait_ms, &me.token, error);
+    if (!naive) return take_with_pawl(order, error);
+    if (!me.naive) code = naive->open(me.part->url, me.part->ttl_ms, &me.naive, error);
+    return code ? code : naive->take(me.naive, lock_of(order), order->wait_ms, &me.token, error);
 }
 
 static int write_resource(const struct order *order, pawl_error *error) {
@@ -99,7 +99,7 @@ static int write_resource(const struct order *order, pawl_error *error) {
     if (!p->guard) {
         int fd = open(p->file, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
         bool good = fd >= 0 && write(fd, data, strlen(data)) == (ssize_t)strlen(data);
-        if (!good) snprintf(error->text, sizeof error->text, "cannot write %s: %s", p->file, strerror(errno));
+        if (!good) snprintf(error->message, sizeof error->message, "cannot write %s: %s", p->file, strerror(errno));
         if (fd >= 0) close(fd);
         return good ? PAWL_OK : PAWL_EINTERNAL;
     }
@@ -112,8 +112,8 @@ static int write_resource(const struct order *order, pawl_error *error) {
     write.resource = *order->lock ? order->lock : "resource";
     write.lock = lock_of(order);
     write.token = me.token;
-    write.by = p->name;
-    write.flags = p->plain ? PAWL_GUARD_ACCEPT_JUMP : 0; /* a recipe's numbers are its own */
+    write.writer = p->name;
+    write.flags = p->naive ? PAWL_GUARD_ACCEPT_JUMP : 0; /* a recipe's numbers are its own */
     code = pawl_guard_put(guard, &write, data, strlen(data), error);
     pawl_guard_close(guard);
     return code;
@@ -125,11 +125,11 @@ static int vanish(pawl_error *error) {
     for (int fd = 3; fd < 256; fd++)
         if (setsockopt(fd, IPPROTO_TCP, TCP_REPAIR, &on, sizeof on) == 0) sockets++;
         else if (errno == EPERM) {
-            snprintf(error->text, sizeof error->text, "TCP_REPAIR needs CAP_NET_ADMIN");
+            snprintf(error->message, sizeof error->message, "TCP_REPAIR needs CAP_NET_ADMIN");
             return PAWL_EUNSUPPORTED;
         }
     if (sockets) _exit(0);
-    snprintf(error->text, sizeof error->text, "it has no connection");
+    snprintf(error->message, sizeof error->message, "it has no connection");
     return PAWL_EINTERNAL;
 }
 
@@ -155,14 +155,14 @@ static _Noreturn void worker_main(const struct worker *w, const struct part *par
     signal(SIGTERM, SIG_DFL);
     me.part = part;
     me.shared = w->shared;
-    if (!part->plain && pthread_create(&thread, NULL, watch_deadline, NULL)) _exit(1);
+    if (!part->naive && pthread_create(&thread, NULL, watch_deadline, NULL)) _exit(1);
     while (recv(w->sock, &order, sizeof order, 0) == (ssize_t)sizeof order) {
         pawl_error error = PAWL_ERROR_INIT;
         struct answer answer = {.began_ns = clock_now_ns()};
         answer.code = perform(&order, &error);
         answer.done_ns = clock_now_ns();
         answer.token = me.token;
-        snprintf(answer.text, sizeof answer.text, "%.399s", error.text);
+        snprintf(answer.text, sizeof answer.text, "%.399s", error.message);
         if (send(w->sock, &answer, sizeof answer, MSG_NOSIGNAL) < 0) break;
     }
     _exit(0);

@@ -27,7 +27,7 @@ struct answer {
 struct part {         /* what a worker is given; all strings are copied */
     const char *name; /* "A" */
     const char *url;
-    const struct plain *plain; /* NULL: pawl */
+    const struct naive *naive; /* NULL: pawl */
     int64_t ttl_ms;
     const char *lock;
     const char *guard;     /* URL; NULL: none */

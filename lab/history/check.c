@@ -110,7 +110,7 @@ int lab_check(int argc, char **argv) {
     if (!standard) fclose(file);
     if (r) {
         history_free(h);
-        return lab_complain("%s", error.text);
+        return lab_complain("%s", error.message);
     }
     history_check(h, &o.limits, &v);
     history_free(h);

@@ -228,7 +228,7 @@ static void check_acts(struct judge *j, const struct record *const *grants, size
 
 /* Acts without a token: inside the last hold that the same worker began before. Without any such hold nothing
  * is known. */
-static void check_plain_acts(struct judge *j, const struct records *holds, const struct records *acts) {
+static void check_naive_acts(struct judge *j, const struct records *holds, const struct records *acts) {
     const struct record **p = sorted(holds, acts, by_who), *hold = NULL;
     for (size_t i = 0; i < holds->n + acts->n; i++) {
         const struct record *b = p[i];
@@ -330,7 +330,7 @@ void history_check(struct history *h, const struct history_limits *limits, struc
     check_repeats(&j, grants, holds->n + h->of[HISTORY_ACT].n);
     check_acts(&j, grants, holds->n + h->of[HISTORY_ACT].n);
     free(grants);
-    check_plain_acts(&j, holds, &h->of[HISTORY_ACT]);
+    check_naive_acts(&j, holds, &h->of[HISTORY_ACT]);
 
     struct records accepted = {.at = history_alloc(NULL, writes->n, sizeof *accepted.at)};
     for (size_t i = 0; i < writes->n; i++)

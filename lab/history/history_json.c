@@ -10,14 +10,14 @@
 
 static const char *const known[] = {"who", "what", "lock", "token", "start", "end", "asked", "outcome", "shared"};
 
-struct place { /* for messages */
+struct history_location { /* for messages */
     const char *file;
     uint64_t line;
     pawl_error *error;
 };
 #define BAD(p, ...) error_set((p)->error, PAWL_EINVALID, (p)->file, __VA_ARGS__)
 
-static int read_word(const struct place *p, json_t *o, const char *key, const char *(*name)(int), int n, int *ret) {
+static int read_word(const struct history_location *p, json_t *o, const char *key, const char *(*name)(int), int n, int *ret) {
     const char *text = json_string_value(json_object_get(o, key));
     if (!text) return BAD(p, "%s:%" PRIu64 ": no \"%s\", or it is no string", p->file, p->line, key);
     for (int i = 0; i < n; i++)
@@ -28,7 +28,7 @@ static int read_word(const struct place *p, json_t *o, const char *key, const ch
     return BAD(p, "%s:%" PRIu64 ": \"%s\" is \"%.60s\", which means nothing there", p->file, p->line, key, text);
 }
 
-static int read_time(const struct place *p, json_t *o, const char *key, int64_t otherwise, int64_t *ret) {
+static int read_time(const struct history_location *p, json_t *o, const char *key, int64_t otherwise, int64_t *ret) {
     json_t *v = json_object_get(o, key);
     if (!v || json_is_null(v)) {
         *ret = otherwise;
@@ -41,7 +41,7 @@ static int read_time(const struct place *p, json_t *o, const char *key, int64_t 
 }
 
 /* A number, or a string of digits (as tokens are printed everywhere else). */
-static int read_token(const struct place *p, json_t *o, uint64_t *ret) {
+static int read_token(const struct history_location *p, json_t *o, uint64_t *ret) {
     json_t *v = json_object_get(o, "token");
     *ret = 0;
     if (!v || json_is_null(v)) return PAWL_OK;
@@ -58,7 +58,7 @@ static int read_token(const struct place *p, json_t *o, uint64_t *ret) {
 static const char *what_name(int i) { return history_what_name((enum history_what)i); }
 static const char *outcome_name(int i) { return history_outcome_name((enum history_outcome)i); }
 
-static int read_event(const struct place *p, json_t *o, struct history_event *e) {
+static int read_event(const struct history_location *p, json_t *o, struct history_event *e) {
     const char *key;
     json_t *value;
     int what = 0;
@@ -94,7 +94,7 @@ int history_read(struct history *h, FILE *file, const char *name, pawl_error *er
     char *line = NULL;
     size_t size = 0;
     ssize_t length;
-    struct place p = {.file = name, .error = error};
+    struct history_location p = {.file = name, .error = error};
     int r = PAWL_OK;
     while (r == PAWL_OK && (length = getline(&line, &size, file)) >= 0) {
         p.line++;

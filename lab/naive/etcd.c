@@ -43,7 +43,7 @@ static json_t *post(const struct client *c, const char *path, const char *format
     va_start(arguments, format);
     vsnprintf(body, sizeof body, format, arguments);
     va_end(arguments);
-    int fd = server_dial(c->port);
+    int fd = server_connect(c->port);
     if (fd < 0) return NULL;
     int n = snprintf(request, sizeof request, "POST %s HTTP/1.0\r\nContent-Length: %zu\r\n\r\n%s", path, strlen(body),
                      body);
@@ -138,7 +138,7 @@ static int once(void *of, const char *name, int64_t *ret_token, pawl_error *erro
 }
 
 static int take(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
-    return plain_poll(once, client, name, wait_ms, ret_token, error);
+    return naive_poll(once, client, name, wait_ms, ret_token, error);
 }
 
 static int release(void *of, pawl_error *error) {
@@ -154,6 +154,6 @@ static int release(void *of, pawl_error *error) {
     return done ? PAWL_OK : no_answer(error, "revoke");
 }
 
-const struct plain plain_etcd = {
+const struct naive naive_etcd = {
     "a lease renewed through one endpoint, a key created if absent, the token read afterwards", open_client, take,
     release, close_client};

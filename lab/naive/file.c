@@ -48,7 +48,7 @@ static int lock_file(void *of, const char *name, int64_t *ret_token, pawl_error 
 }
 
 static int take_flock(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
-    return plain_poll(lock_file, client, name, wait_ms, ret_token, error);
+    return naive_poll(lock_file, client, name, wait_ms, ret_token, error);
 }
 
 static int release_flock(void *of, pawl_error *error) {
@@ -59,7 +59,7 @@ static int release_flock(void *of, pawl_error *error) {
     return PAWL_OK;
 }
 
-const struct plain plain_flock = {"flock on a file", open_client, take_flock, release_flock, close_client};
+const struct naive naive_flock = {"flock on a file", open_client, take_flock, release_flock, close_client};
 
 /* --- with a counter --- */
 
@@ -85,10 +85,10 @@ static int count(void *of, const char *name, int64_t *ret_token, pawl_error *err
 }
 
 static int take_counted(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
-    return plain_poll(count, client, name, wait_ms, ret_token, error);
+    return naive_poll(count, client, name, wait_ms, ret_token, error);
 }
 
-const struct plain plain_counter = {"flock on a file; a counter, written to a new file and renamed over the old one",
+const struct naive naive_counter = {"flock on a file; a counter, written to a new file and renamed over the old one",
                                     open_client, take_counted, release_flock, close_client};
 
 /* --- a file with a pid --- */
@@ -115,7 +115,7 @@ static int make_file(void *of, const char *name, int64_t *ret_token, pawl_error 
 }
 
 static int take_pidfile(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
-    return plain_poll(make_file, client, name, wait_ms, ret_token, error);
+    return naive_poll(make_file, client, name, wait_ms, ret_token, error);
 }
 
 static int release_pidfile(void *of, pawl_error *error) {
@@ -125,5 +125,5 @@ static int release_pidfile(void *of, pawl_error *error) {
     return PAWL_OK;
 }
 
-const struct plain plain_pidfile = {"a file with the holder's pid, removed if kill -0 finds nobody", open_client,
+const struct naive naive_pidfile = {"a file with the holder's pid, removed if kill -0 finds nobody", open_client,
                                     take_pidfile, release_pidfile, close_client};

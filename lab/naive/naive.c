@@ -2,7 +2,7 @@
 #include "os/clock.h"
 #include "base/error.h"
 
-int plain_poll(int (*once)(void *client, const char *name, int64_t *ret_token, pawl_error *error), void *client,
+int naive_poll(int (*once)(void *client, const char *name, int64_t *ret_token, pawl_error *error), void *client,
                const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
     int64_t end = clock_after_ms(clock_now_ns(), wait_ms);
     for (;;) {

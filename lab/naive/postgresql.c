@@ -53,12 +53,12 @@ static int once(void *of, const char *name, int64_t *ret_token, pawl_error *erro
 }
 
 static int take(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
-    return plain_poll(once, client, name, wait_ms, ret_token, error);
+    return naive_poll(once, client, name, wait_ms, ret_token, error);
 }
 
 static int release(void *of, pawl_error *error) {
     return ask(of, "SELECT pg_advisory_unlock(hashtextextended('%s', 0))", error);
 }
 
-const struct plain plain_postgresql = {"pg_try_advisory_lock every 50 ms in a session; pg_advisory_unlock", open_client,
+const struct naive naive_postgresql = {"pg_try_advisory_lock every 50 ms in a session; pg_advisory_unlock", open_client,
                                        take, release, close_client};

@@ -20,7 +20,7 @@ struct client {
     char name[64], value[33];
 };
 
-static redisContext *dial(const char *host, int port) {
+static redisContext *open_connection(const char *host, int port) {
     struct timeval limit = {.tv_usec = 500000};
     redisContext *redis = redisConnectWithTimeout(host, port, limit);
     if (redis && !redis->err) {
@@ -32,14 +32,14 @@ static redisContext *dial(const char *host, int port) {
 }
 
 /* The primary that the first sentinel that answers names. */
-static redisContext *dial_primary(const struct client *c) {
+static redisContext *connect_primary(const struct client *c) {
     redisContext *found = NULL;
     for (size_t i = 0; i < c->url->n_hosts && !found; i++) {
-        redisContext *sentinel = dial(c->url->hosts[i].host, c->url->hosts[i].port);
+        redisContext *sentinel = open_connection(c->url->hosts[i].host, c->url->hosts[i].port);
         redisReply *reply =
             sentinel ? redisCommand(sentinel, "SENTINEL get-master-addr-by-name %s", c->url->path) : NULL;
         if (reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == 2)
-            found = dial(reply->element[0]->str, atoi(reply->element[1]->str));
+            found = open_connection(reply->element[0]->str, atoi(reply->element[1]->str));
         freeReplyObject(reply);
         if (sentinel) redisFree(sentinel);
     }
@@ -54,7 +54,7 @@ static redisReply *command(struct client *c, int i, const char *format, ...) {
         c->redis[i] = NULL;
     }
     if (!c->redis[i])
-        c->redis[i] = strcmp(c->url->scheme, "redis+sentinel") == 0 ? dial_primary(c) : dial(host->host, host->port);
+        c->redis[i] = strcmp(c->url->scheme, "redis+sentinel") == 0 ? connect_primary(c) : open_connection(host->host, host->port);
     if (!c->redis[i]) return NULL;
     va_start(arguments, format);
     redisReply *reply = redisvCommand(c->redis[i], format, arguments);
@@ -87,7 +87,7 @@ static void close_client(void *of) {
 static void new_value(struct client *c, const char *name) {
     unsigned char bytes[16];
     random_bytes(bytes, sizeof bytes);
-    random_hex(bytes, sizeof bytes, c->value);
+    hex_encode(bytes, sizeof bytes, c->value);
     snprintf(c->name, sizeof c->name, "%s", name);
 }
 
@@ -119,7 +119,7 @@ static int once(void *of, const char *name, int64_t *ret_token, pawl_error *erro
 }
 
 static int take(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
-    return plain_poll(once, client, name, wait_ms, ret_token, error);
+    return naive_poll(once, client, name, wait_ms, ret_token, error);
 }
 
 static int release(void *of, pawl_error *error) {
@@ -130,7 +130,7 @@ static int release(void *of, pawl_error *error) {
     return good ? PAWL_OK : error_set(error, PAWL_ELOST, NULL, "the key was not ours any more");
 }
 
-const struct plain plain_redis = {"SET NX PX with a random value, tried again every 50 ms; compare-and-delete",
+const struct naive naive_redis = {"SET NX PX with a random value, tried again every 50 ms; compare-and-delete",
                                   open_client, take, release, close_client};
 
 static int release_del(void *of, pawl_error *error) {
@@ -138,7 +138,7 @@ static int release_del(void *of, pawl_error *error) {
     return outcome(said(command(c, 0, "DEL %s", c->name)), error);
 }
 
-const struct plain plain_del = {"SET NX PX; DEL", open_client, take, release_del, close_client};
+const struct naive naive_del = {"SET NX PX; DEL", open_client, take, release_del, close_client};
 
 static int once_setnx(void *of, const char *name, int64_t *ret_token, pawl_error *error) {
     struct client *c = of;
@@ -150,10 +150,10 @@ static int once_setnx(void *of, const char *name, int64_t *ret_token, pawl_error
 }
 
 static int take_setnx(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
-    return plain_poll(once_setnx, client, name, wait_ms, ret_token, error);
+    return naive_poll(once_setnx, client, name, wait_ms, ret_token, error);
 }
 
-const struct plain plain_setnx = {"SETNX, then EXPIRE", open_client, take_setnx, release, close_client};
+const struct naive naive_setnx = {"SETNX, then EXPIRE", open_client, take_setnx, release, close_client};
 
 static int once_wait(void *of, const char *name, int64_t *ret_token, pawl_error *error) {
     struct client *c = of;
@@ -166,10 +166,10 @@ static int once_wait(void *of, const char *name, int64_t *ret_token, pawl_error 
 }
 
 static int take_wait(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
-    return plain_poll(once_wait, client, name, wait_ms, ret_token, error);
+    return naive_poll(once_wait, client, name, wait_ms, ret_token, error);
 }
 
-const struct plain plain_wait = {"SET NX PX, then WAIT 1: not held unless a replica has it", open_client, take_wait,
+const struct naive naive_wait = {"SET NX PX, then WAIT 1: not held unless a replica has it", open_client, take_wait,
                                  release, close_client};
 
 /* A majority within the time that is left, minus the drift that the algorithm allows for; else undo everywhere. */
@@ -187,8 +187,8 @@ static int once_redlock(void *of, const char *name, int64_t *ret_token, pawl_err
 }
 
 static int take_redlock(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
-    return plain_poll(once_redlock, client, name, wait_ms, ret_token, error);
+    return naive_poll(once_redlock, client, name, wait_ms, ret_token, error);
 }
 
-const struct plain plain_redlock = {"Redlock: SET NX PX on a majority of instances, validity = ttl - elapsed - drift",
+const struct naive naive_redlock = {"Redlock: SET NX PX on a majority of instances, validity = ttl - elapsed - drift",
                                     open_client, take_redlock, release, close_client};

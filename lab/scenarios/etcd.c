@@ -16,7 +16,7 @@ struct cluster {
 static bool post(int port, const char *path, const char *body, char *ret, size_t size) {
     char request[256];
     size_t used = 0;
-    int fd = server_dial(port);
+    int fd = server_connect(port);
     if (fd < 0) return false;
     int n = snprintf(request, sizeof request, "POST %s HTTP/1.0\r\nContent-Length: %zu\r\n\r\n%s", path, strlen(body),
                      body);
@@ -45,107 +45,107 @@ static bool has_leader(void *data) {
     return false;
 }
 
-static void start(struct stage *s, struct cluster *c, bool apart) {
-    struct server *all = stage_server(s); /* three in a row */
-    stage_server(s);
-    stage_server(s);
+static void start(struct fixture *s, struct cluster *c, bool apart) {
+    struct server *all = fixture_server(s); /* three in a row */
+    fixture_server(s);
+    fixture_server(s);
     if (!apart) server_start_etcd_cluster(all, 3, NULL);
     else {
         int listen[3], tell[3];
         for (int i = 0; i < 3; i++) {
-            c->way[i] = stage_proxy(s, listen[i] = server_free_port());
+            c->way[i] = fixture_proxy(s, listen[i] = server_free_port());
             tell[i] = proxy_port(c->way[i]);
         }
-        server_start_etcd_apart(all, 3, listen, tell);
+        server_start_etcd_proxied(all, 3, listen, tell);
     }
     for (int i = 0; i < 3; i++) c->member[i] = &all[i];
-    stage_until(s, has_leader, c, 10000, "a leader");
+    fixture_until(s, has_leader, c, 10000, "a leader");
     int l = c->leader;
     snprintf(c->from_leader, sizeof c->from_leader, "etcd://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", all[l].port,
              all[(l + 1) % 3].port, all[(l + 2) % 3].port);
     snprintf(c->from_others, sizeof c->from_others, "etcd://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d",
              all[(l + 1) % 3].port, all[(l + 2) % 3].port, all[l].port);
-    stage_ttl(s, 3000);
+    fixture_ttl(s, 3000);
 }
 
 /* B's. A plain A loses the lock, sooner or later; another A does not, and its lease would have ended twice. */
-static int64_t patience_ms(const struct stage *s) { return stage_has_pawl(s) ? 8000 : 25000; }
+static int64_t patience_ms(const struct fixture *s) { return fixture_has_pawl(s) ? 8000 : 25000; }
 
-static void lose_leader(struct stage *s, int signal, const char *how) {
+static void lose_leader(struct fixture *s, int signal, const char *how) {
     struct cluster c;
     start(s, &c, false);
-    struct worker *a = stage_worker(s, "A", c.from_leader), *b = stage_worker(s, "B", c.from_others);
-    worker_must_take(s, a, 5000);
+    struct worker *a = fixture_worker(s, "A", c.from_leader), *b = fixture_worker(s, "B", c.from_others);
+    worker_must_acquire(s, a, 5000);
     worker_write(s, a);
     server_kill(c.member[c.leader], signal);
-    stage_fault(s, "etcd leader", "%s", how);
-    bool got = worker_take(s, b, patience_ms(s));
+    fixture_fault(s, "etcd leader", "%s", how);
+    bool got = worker_acquire(s, b, patience_ms(s));
     if (got) worker_write(s, b);
     if (signal == SIGSTOP) {
         server_kill(c.member[c.leader], SIGCONT);
-        stage_fault_over(s, "etcd leader", "the old leader goes on");
+        fixture_fault_over(s, "etcd leader", "the old leader goes on");
     }
     worker_write(s, a);
 }
-static void play_killed(struct stage *s) { lose_leader(s, SIGKILL, "the leader is killed"); }
-static void play_frozen(struct stage *s) {
+static void play_killed(struct fixture *s) { lose_leader(s, SIGKILL, "the leader is killed"); }
+static void play_frozen(struct fixture *s) {
     lose_leader(s, SIGSTOP, "the leader is frozen: it neither answers nor hangs up");
 }
 
 static void cut_leader(struct cluster *c, bool on) {
     for (int i = 0; i < 3; i++)
         if (i == c->leader) proxy_freeze(c->way[i], on);
-        else proxy_shun(c->way[i], on ? c->member[c->leader]->pid : 0);
+        else proxy_freeze_process(c->way[i], on ? c->member[c->leader]->pid : 0);
 }
 
-static void play_cut(struct stage *s) {
+static void play_cut(struct fixture *s) {
     struct cluster c;
     start(s, &c, true);
-    struct worker *a = stage_worker(s, "A", c.from_leader), *b = stage_worker(s, "B", c.from_others);
-    worker_must_take(s, a, 5000);
+    struct worker *a = fixture_worker(s, "A", c.from_leader), *b = fixture_worker(s, "B", c.from_others);
+    worker_must_acquire(s, a, 5000);
     worker_write(s, a);
     cut_leader(&c, true);
-    stage_fault(s, "etcd leader", "nothing passes between the leader and the other two; clients still reach all three");
-    if (worker_take(s, b, patience_ms(s))) worker_write(s, b);
+    fixture_fault(s, "etcd leader", "nothing passes between the leader and the other two; clients still reach all three");
+    if (worker_acquire(s, b, patience_ms(s))) worker_write(s, b);
     worker_write(s, a);
     cut_leader(&c, false);
-    stage_fault_over(s, "etcd leader", "the three are together again");
+    fixture_fault_over(s, "etcd leader", "the three are together again");
 }
 
-static void play_partition(struct stage *s) {
+static void play_partition(struct fixture *s) {
     struct cluster c;
     struct proxy *way[3];
     char url[128] = "etcd://";
     start(s, &c, false);
     for (int i = 0; i < 3; i++) {
-        way[i] = stage_proxy(s, c.member[i]->port);
+        way[i] = fixture_proxy(s, c.member[i]->port);
         snprintf(url + strlen(url), 24, "%s127.0.0.1:%d", i ? "," : "", proxy_port(way[i]));
     }
-    struct worker *a = stage_worker(s, "A", url), *b = stage_worker(s, "B", c.from_leader);
-    worker_must_take(s, a, 5000);
+    struct worker *a = fixture_worker(s, "A", url), *b = fixture_worker(s, "B", c.from_leader);
+    worker_must_acquire(s, a, 5000);
     worker_write(s, a);
     for (int i = 0; i < 3; i++) proxy_freeze(way[i], true);
-    stage_fault(s, "network of A", "nothing passes between A and etcd any more");
-    worker_must_take(s, b, 20000);
+    fixture_fault(s, "network of A", "nothing passes between A and etcd any more");
+    worker_must_acquire(s, b, 20000);
     worker_write(s, b);
-    stage_wait(s, 300);
+    fixture_wait(s, 300);
     worker_write(s, a);
     for (int i = 0; i < 3; i++) proxy_freeze(way[i], false);
-    stage_fault_over(s, "network of A", "the network is whole again");
+    fixture_fault_over(s, "network of A", "the network is whole again");
 }
 
-static void play_quorum(struct stage *s) {
+static void play_quorum(struct fixture *s) {
     struct cluster c;
     start(s, &c, false);
-    struct worker *a = stage_worker(s, "A", c.from_leader), *b = stage_worker(s, "B", c.from_others);
-    worker_must_take(s, a, 5000);
+    struct worker *a = fixture_worker(s, "A", c.from_leader), *b = fixture_worker(s, "B", c.from_others);
+    worker_must_acquire(s, a, 5000);
     for (int i = 1; i < 3; i++) server_kill(c.member[(c.leader + i) % 3], SIGKILL);
-    stage_fault(s, "etcd", "two of three members die: no quorum, nobody can renew");
-    stage_wait(s, 4000);
+    fixture_fault(s, "etcd", "two of three members die: no quorum, nobody can renew");
+    fixture_wait(s, 4000);
     for (int i = 1; i < 3; i++) server_restart(c.member[(c.leader + i) % 3]);
-    stage_fault_over(s, "etcd", "the members are back");
-    if (worker_take(s, b, 12000)) worker_write(s, b);
-    stage_wait(s, 300);
+    fixture_fault_over(s, "etcd", "the members are back");
+    if (worker_acquire(s, b, 12000)) worker_write(s, b);
+    fixture_wait(s, 300);
     worker_write(s, a);
 }
 
@@ -155,31 +155,31 @@ static bool taken(void *data) {
            strstr(reply, "\"kvs\"");
 }
 
-static void play_late_token(struct stage *s) {
-    struct server *etcd = stage_server(s);
+static void play_late_token(struct fixture *s) {
+    struct server *etcd = fixture_server(s);
     char url[64];
     server_start_etcd(etcd, NULL);
-    struct proxy *way = stage_proxy(s, etcd->port);
+    struct proxy *way = fixture_proxy(s, etcd->port);
     snprintf(url, sizeof url, "etcd://127.0.0.1:%d", proxy_port(way));
-    stage_ttl(s, 2000);
-    struct worker *a = stage_worker(s, "A", url), *b = stage_worker(s, "B", etcd->url);
-    if (stage_has_pawl(s)) worker_must_take(s, a, 5000);
+    fixture_ttl(s, 2000);
+    struct worker *a = fixture_worker(s, "A", url), *b = fixture_worker(s, "B", etcd->url);
+    if (fixture_has_pawl(s)) worker_must_acquire(s, a, 5000);
     else {
         proxy_delay(way, PROXY_TO_CLIENT, 300);
         worker_take_start(s, a, 5000);
-        stage_until(s, taken, &etcd->port, 5000, "A's transaction");
-        stage_say(s, "A's transaction is done; A has not read its token yet");
+        fixture_until(s, taken, &etcd->port, 5000, "A's transaction");
+        fixture_say(s, "A's transaction is done; A has not read its token yet");
     }
     worker_pause(s, a);
-    worker_must_take(s, b, 20000);
+    worker_must_acquire(s, b, 20000);
     worker_write(s, b);
     worker_resume(s, a);
-    if (!stage_has_pawl(s) && !worker_take_end(s, a)) stage_fail(s, "A was not told of its grant");
-    if (worker_write_late(s, a) && !stage_has_pawl(s))
-        stage_broke(s, "a resource that compares tokens took a stale write: A read its token after B's grant");
+    if (!fixture_has_pawl(s) && !worker_take_end(s, a)) fixture_fail(s, "A was not told of its grant");
+    if (worker_write_late(s, a) && !fixture_has_pawl(s))
+        fixture_broke(s, "a resource that compares tokens took a stale write: A read its token after B's grant");
 }
 
-#define ETCD .service = "etcd", .needs = "etcd", .plain = &plain_etcd, .plain_breaks = true
+#define ETCD .service = "etcd", .needs = "etcd", .naive = &naive_etcd, .naive_breaks = true
 
 const struct scenario scenario_etcd_leader_killed = {
     .name = "etcd-leader-killed",
@@ -232,7 +232,7 @@ const struct scenario scenario_etcd_quorum_lost = {
         "as long as it goes on renewing. pawl cannot know that and stops at its deadline; B is served one ttl later.",
     .service = "etcd",
     .needs = "etcd",
-    .plain = &plain_etcd,
+    .naive = &naive_etcd,
     .play = play_quorum};
 const struct scenario scenario_etcd_late_token = {
     .name = "etcd-late-token",
@@ -245,6 +245,6 @@ const struct scenario scenario_etcd_late_token = {
     .truth = "Only one that belongs to the grant itself: the create revision of the key, from the transaction that "
              "proves it.",
     ETCD,
-    .plain_is_checked = true,
+    .naive_is_checked = true,
     .pawl_breaks = true,
     .play = play_late_token};

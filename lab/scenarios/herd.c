@@ -32,7 +32,7 @@ static void note(struct board *b, int64_t from, int64_t token) {
     b->hold[i].to = clock_now_ns();
 }
 
-static void rest(int64_t until_ns) { clock_wait_fd(-1, 0, until_ns, -1); }
+static void rest(int64_t deadline_ns) { clock_wait_fd(-1, 0, deadline_ns, -1); }
 
 /* Each waiter asks again 50 ms after it was told no; one connection serves all 250, which is kind to the recipe. */
 static void poll_waiters(struct board *b, int port) {
@@ -68,19 +68,19 @@ static void event_waiters(struct board *b, const char *url) {
     pawl_client *client;
     pawl_lock *locks[EACH], *held = NULL;
     if (pawl_open(url, NULL, &client, NULL)) return;
-    for (int i = 0; i < EACH; i++) pawl_acquire_start(client, "lock", NULL, NULL, &locks[i], NULL);
+    for (int i = 0; i < EACH; i++) pawl_acquire_async(client, "lock", NULL, NULL, &locks[i], NULL);
     atomic_fetch_add(&b->waiting, EACH);
     struct pollfd fd = {.fd = pawl_event_fd(client), .events = POLLIN};
     while (!atomic_load(&b->stop)) {
         pawl_event event = PAWL_EVENT_INIT;
         if (poll(&fd, 1, 50) <= 0 || pawl_next_event(client, &event) != 1) continue;
         held = event.lock;
-        if (event.type != PAWL_GRANTED) continue;
+        if (event.type != PAWL_EVENT_GRANTED) continue;
         int64_t from = clock_now_ns();
         rest(from + HOLD_MS * NS_PER_MS);
         note(b, from, event.token);
         pawl_release(held, 0, NULL);
-        pawl_acquire_start(client, "lock", NULL, NULL, &held, NULL);
+        pawl_acquire_async(client, "lock", NULL, NULL, &held, NULL);
     }
 }
 
@@ -100,40 +100,40 @@ static int64_t requests(int port) {
 
 static bool all_wait(void *data) { return atomic_load(&((struct board *)data)->waiting) == PROCESSES * EACH; }
 
-static void play(struct stage *s) {
-    struct server *redis = stage_server(s);
+static void play(struct fixture *s) {
+    struct server *redis = fixture_server(s);
     server_start_redis(redis, NULL);
     struct board *b = mmap(NULL, sizeof *b, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    if (b == MAP_FAILED) stage_fail(s, "no memory");
+    if (b == MAP_FAILED) fixture_fail(s, "no memory");
     pid_t pids[PROCESSES], parent = getpid();
     for (int i = 0; i < PROCESSES; i++)
         if ((pids[i] = fork()) == 0) {
             signal(SIGTERM, SIG_DFL);
             prctl(PR_SET_PDEATHSIG, SIGKILL);
             if (getppid() != parent) _exit(1);
-            if (stage_has_pawl(s)) event_waiters(b, redis->url);
+            if (fixture_has_pawl(s)) event_waiters(b, redis->url);
             else poll_waiters(b, redis->port);
             _exit(0);
         }
-    stage_until(s, all_wait, b, 20000, "a thousand to wait");
-    stage_say(s, "a thousand wait, in four processes");
-    stage_wait(s, 500); /* their first questions are over */
+    fixture_until(s, all_wait, b, 20000, "a thousand to wait");
+    fixture_say(s, "a thousand wait, in four processes");
+    fixture_wait(s, 500); /* their first questions are over */
     int64_t before = requests(redis->port);
     int first = atomic_load(&b->n);
-    stage_wait(s, RUN_MS);
+    fixture_wait(s, RUN_MS);
     int turns = atomic_load(&b->n) - first;
     double each = (double)(requests(redis->port) - before) / (turns ? turns : 1);
     atomic_store(&b->stop, true);
     for (int i = 0; i < PROCESSES; i++) waitpid(pids[i], NULL, 0);
     for (int i = first; i < first + turns && i < HOLDS; i++) {
-        struct span *span = story_span(stage_story(s), SPAN_HOLD, "one of 1000", b->hold[i].from);
+        struct span *span = trace_span(fixture_trace(s), SPAN_HOLD, "one of 1000", b->hold[i].from);
         span->to = b->hold[i].to;
         span->token = b->hold[i].token;
         span->asked = i ? b->hold[i - 1].to : span->from;
     }
-    stage_say(s, "%d turns of 5 ms in 4 s, %.1f requests for each", turns, each);
-    if (each > 20) stage_broke(s, "each hand-over costs %.0f requests; %d turns of 5 ms in 4 s", each, turns);
-    if (turns < 10) stage_broke(s, "only %d turns in 4 s", turns);
+    fixture_say(s, "%d turns of 5 ms in 4 s, %.1f requests for each", turns, each);
+    if (each > 20) fixture_broke(s, "each hand-over costs %.0f requests; %d turns of 5 ms in 4 s", each, turns);
+    if (turns < 10) fixture_broke(s, "only %d turns in 4 s", turns);
 }
 
 const struct scenario scenario_herd = {.name = "herd",
@@ -147,6 +147,6 @@ const struct scenario scenario_herd = {.name = "herd",
                                                 "release names the next one, and only that one asks.",
                                        .service = "redis",
                                        .needs = "redis-server",
-                                       .plain = &plain_redis,
-                                       .plain_breaks = true,
+                                       .naive = &naive_redis,
+                                       .naive_breaks = true,
                                        .play = play};

@@ -21,7 +21,7 @@ static void print_markdown(const struct scenario *s) {
            s->title + 1);
     printf("**What happens.** %s\n\n**What people believe.** %s\n\n**What is true.** %s\n\n", s->happens, s->believed,
            s->truth);
-    printf("| plain | pawl | guarded |\n| --- | --- | --- |\n| %s: %s | %s | holds |\n\n", word(s->plain_breaks),
+    printf("| plain | pawl | guarded |\n| --- | --- | --- |\n| %s: %s | %s | holds |\n\n", word(s->naive_breaks),
            scenario_recipe(s), word(s->pawl_breaks));
     printf("![%s: plain, pawl, guarded](failures/%s.svg)\n", s->name, s->name);
 }

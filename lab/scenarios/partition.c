@@ -1,23 +1,23 @@
 #include "lab/scenarios/fixture.h"
 
-static void play(struct stage *s) {
-    struct server *redis = stage_server(s);
+static void play(struct fixture *s) {
+    struct server *redis = fixture_server(s);
     server_start_redis(redis, NULL);
-    struct proxy *proxy = stage_proxy(s, redis->port);
+    struct proxy *proxy = fixture_proxy(s, redis->port);
     char url[64];
     snprintf(url, sizeof url, "redis://127.0.0.1:%d", proxy_port(proxy));
-    stage_ttl(s, 1500);
-    struct worker *a = stage_worker(s, "A", url), *b = stage_worker(s, "B", redis->url);
-    worker_must_take(s, a, 5000);
+    fixture_ttl(s, 1500);
+    struct worker *a = fixture_worker(s, "A", url), *b = fixture_worker(s, "B", redis->url);
+    worker_must_acquire(s, a, 5000);
     worker_write(s, a);
     proxy_freeze(proxy, true);
-    stage_fault(s, "network of A", "nothing passes between A and Redis any more");
-    worker_must_take(s, b, 15000);
+    fixture_fault(s, "network of A", "nothing passes between A and Redis any more");
+    worker_must_acquire(s, b, 15000);
     worker_write(s, b);
-    stage_wait(s, 300);
+    fixture_wait(s, 300);
     worker_write(s, a);
     proxy_freeze(proxy, false);
-    stage_fault_over(s, "network of A", "the network is whole again");
+    fixture_fault_over(s, "network of A", "the network is whole again");
     worker_write(s, a);
 }
 
@@ -33,7 +33,7 @@ const struct scenario scenario_partition = {
              "its way still needs a guard.",
     .service = "redis",
     .needs = "redis-server",
-    .plain = &plain_redis,
-    .plain_breaks = true,
+    .naive = &naive_redis,
+    .naive_breaks = true,
     .quick = true,
     .play = play};

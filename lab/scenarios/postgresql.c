@@ -4,26 +4,26 @@
 #include <stdlib.h>
 #include <string.h>
 
-static void play_leak(struct stage *s) {
-    struct server *postgres = stage_server(s), *pooler = stage_server(s);
+static void play_leak(struct fixture *s) {
+    struct server *postgres = fixture_server(s), *pooler = fixture_server(s);
     server_start_postgres(postgres, "");
-    stage_init(s, postgres->url);
+    fixture_init(s, postgres->url);
     server_start_pgbouncer(pooler, postgres, "transaction", "default_pool_size = 1");
-    stage_say(s, "A and B connect through PgBouncer, pool_mode = transaction");
-    struct worker *a = stage_worker(s, "A", pooler->url), *b = stage_worker(s, "B", pooler->url);
+    fixture_say(s, "A and B connect through PgBouncer, pool_mode = transaction");
+    struct worker *a = fixture_worker(s, "A", pooler->url), *b = fixture_worker(s, "B", pooler->url);
     bool first = worker_try(s, a);
     if (first && worker_try(s, b)) {
         worker_write(s, b);
-        stage_wait(s, 300);
+        fixture_wait(s, 300);
         worker_write(s, a);
     }
     if (first) return;
-    stage_say(s, "pawl refuses a session lock behind a pooler. Both connect directly");
-    a = stage_worker(s, "A2", postgres->url);
-    b = stage_worker(s, "B2", postgres->url);
-    worker_must_take(s, a, 5000);
+    fixture_say(s, "pawl refuses a session lock behind a pooler. Both connect directly");
+    a = fixture_worker(s, "A2", postgres->url);
+    b = fixture_worker(s, "B2", postgres->url);
+    worker_must_acquire(s, a, 5000);
     if (worker_try(s, b)) worker_write(s, b);
-    stage_wait(s, 300);
+    fixture_wait(s, 300);
     worker_write(s, a);
 }
 
@@ -34,34 +34,34 @@ static bool promoted(void *data) {
     return yes;
 }
 
-static void play_promotion(struct stage *s) {
-    struct server *old = stage_server(s), *standby = stage_server(s);
+static void play_promotion(struct fixture *s) {
+    struct server *old = fixture_server(s), *standby = fixture_server(s);
     server_start_postgres(old, "");
-    stage_init(s, old->url);
+    fixture_init(s, old->url);
     server_start_standby(standby, old, "");
-    struct worker *a = stage_worker(s, "A", old->url), *b = stage_worker(s, "B", standby->url);
-    worker_must_take(s, a, 5000);
+    struct worker *a = fixture_worker(s, "A", old->url), *b = fixture_worker(s, "B", standby->url);
+    worker_must_acquire(s, a, 5000);
     worker_write(s, a);
-    stage_fault(s, "old primary", "cut off from the cluster manager, but alive, and A is still connected to it");
+    fixture_fault(s, "old primary", "cut off from the cluster manager, but alive, and A is still connected to it");
     free(server_sql(standby->port, "SELECT pg_promote()"));
-    stage_until(s, promoted, &standby->port, 20000, "the standby to be promoted");
-    stage_say(s, "the standby is promoted; its lock table is empty");
-    worker_must_take(s, b, 10000);
+    fixture_until(s, promoted, &standby->port, 20000, "the standby to be promoted");
+    fixture_say(s, "the standby is promoted; its lock table is empty");
+    worker_must_acquire(s, b, 10000);
     worker_write(s, b);
-    stage_wait(s, 300);
+    fixture_wait(s, 300);
     worker_write(s, a);
 }
 
-static void play_vanishes(struct stage *s) {
-    struct server *postgres = stage_server(s);
+static void play_vanishes(struct fixture *s) {
+    struct server *postgres = fixture_server(s);
     server_start_postgres(postgres, "");
-    stage_init(s, postgres->url);
-    stage_ttl(s, 3000);
-    struct worker *a = stage_worker(s, "A", postgres->url), *b = stage_worker(s, "B", postgres->url);
-    worker_must_take(s, a, 5000);
+    fixture_init(s, postgres->url);
+    fixture_ttl(s, 3000);
+    struct worker *a = fixture_worker(s, "A", postgres->url), *b = fixture_worker(s, "B", postgres->url);
+    worker_must_acquire(s, a, 5000);
     worker_vanish(s, a);
-    if (!worker_take(s, b, 12000))
-        stage_broke(
+    if (!worker_acquire(s, b, 12000))
+        fixture_broke(
             s, "after 12 s the lock of a host that is gone is still taken; by default it is for more than 2 hours");
     else worker_write(s, b);
 }
@@ -78,8 +78,8 @@ const struct scenario scenario_pooler_leak = {.name = "pooler-leak",
                                                        "scope works there.",
                                               .service = "postgresql",
                                               .needs = "initdb pgbouncer",
-                                              .plain = &plain_postgresql,
-                                              .plain_breaks = true,
+                                              .naive = &naive_postgresql,
+                                              .naive_breaks = true,
                                               .play = play_leak};
 const struct scenario scenario_pg_promotion = {.name = "pg-promotion",
                                                .title = "a standby is promoted while the old primary lives on",
@@ -92,8 +92,8 @@ const struct scenario scenario_pg_promotion = {.name = "pg-promotion",
                                                         "promoted server higher, so a guard refuses A.",
                                                .service = "postgresql",
                                                .needs = "initdb",
-                                               .plain = &plain_postgresql,
-                                               .plain_breaks = true,
+                                               .naive = &naive_postgresql,
+                                               .naive_breaks = true,
                                                .pawl_breaks = true,
                                                .play = play_promotion};
 const struct scenario scenario_host_vanishes = {
@@ -106,6 +106,6 @@ const struct scenario scenario_host_vanishes = {
              "both ends.",
     .service = "postgresql",
     .needs = "initdb",
-    .plain = &plain_postgresql,
-    .plain_breaks = true,
+    .naive = &naive_postgresql,
+    .naive_breaks = true,
     .play = play_vanishes};

@@ -1,19 +1,19 @@
 #include "lab/scenarios/fixture.h"
 
-static void play(struct stage *s) {
-    struct server *redis = stage_server(s);
-    redis->shim = skew_library();
+static void play(struct fixture *s) {
+    struct server *redis = fixture_server(s);
+    redis->preload = skew_library();
     server_start_redis(redis, NULL);
-    stage_ttl(s, 10000);
-    struct worker *a = stage_worker(s, "A", redis->url), *b = stage_worker(s, "B", redis->url);
-    worker_must_take(s, a, 5000);
+    fixture_ttl(s, 10000);
+    struct worker *a = fixture_worker(s, "A", redis->url), *b = fixture_worker(s, "B", redis->url);
+    worker_must_acquire(s, a, 5000);
     worker_write(s, a);
-    stage_wait(s, 300);
+    fixture_wait(s, 300);
     skew_set(redis, 11000);
-    stage_fault(s, "clock of Redis", "the clock of the Redis server is set 11 s ahead");
-    worker_must_take(s, b, 5000);
+    fixture_fault(s, "clock of Redis", "the clock of the Redis server is set 11 s ahead");
+    worker_must_acquire(s, b, 5000);
     worker_write(s, b);
-    stage_wait(s, 300);
+    fixture_wait(s, 300);
     worker_write(s, a);
 }
 
@@ -29,8 +29,8 @@ const struct scenario scenario_redis_clock = {.name = "redis-clock",
                                                        "refuses A's late write.",
                                               .service = "redis",
                                               .needs = "redis-server",
-                                              .plain = &plain_redis,
-                                              .plain_breaks = true,
+                                              .naive = &naive_redis,
+                                              .naive_breaks = true,
                                               .pawl_breaks = true,
                                               .quick = true,
                                               .play = play};

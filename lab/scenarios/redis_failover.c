@@ -36,20 +36,20 @@ static bool moved(void *data) {
     return true;
 }
 
-static void start(struct stage *s, struct sentinels *all) {
+static void start(struct fixture *s, struct sentinels *all) {
     char follow[32];
-    for (int i = 0; i < 3; i++) all->redis[i] = stage_server(s);
+    for (int i = 0; i < 3; i++) all->redis[i] = fixture_server(s);
     server_start_redis(all->redis[0], NULL);
     snprintf(follow, sizeof follow, "127.0.0.1 %d", all->redis[0]->port);
     for (int i = 1; i < 3; i++) server_start_redis(all->redis[i], (const char *[]){"--replicaof", follow, NULL});
-    for (int i = 0; i < 3; i++) server_start_sentinel(all->sentinel[i] = stage_server(s), all->redis[0]->port, "");
-    stage_until(s, settled, all, 20000, "the sentinels to know each other");
+    for (int i = 0; i < 3; i++) server_start_sentinel(all->sentinel[i] = fixture_server(s), all->redis[0]->port, "");
+    fixture_until(s, settled, all, 20000, "the sentinels to know each other");
 }
 
-static void lag(struct stage *s, struct sentinels *all, int first) {
+static void lag(struct fixture *s, struct sentinels *all, int first) {
     for (int i = first; i < 3; i++) server_kill(all->redis[i], SIGSTOP);
     free(server_redis(all->redis[0]->port, "CLIENT KILL TYPE replica")); /* what is on its way would still arrive */
-    stage_fault(s, "replicas", first == 1 ? "the replicas lag behind" : "one replica lags behind");
+    fixture_fault(s, "replicas", first == 1 ? "the replicas lag behind" : "one replica lags behind");
 }
 
 static bool one_follows(void *data) {
@@ -57,44 +57,44 @@ static bool one_follows(void *data) {
     return at_least(all->redis[0]->port, "INFO replication", "connected_slaves:", 1);
 }
 
-static void play(struct stage *s, bool waits) {
+static void play(struct fixture *s, bool waits) {
     struct sentinels all;
     char url[128];
     start(s, &all);
     snprintf(url, sizeof url, "redis+sentinel://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d/mymaster", all.sentinel[0]->port,
              all.sentinel[1]->port, all.sentinel[2]->port);
-    stage_ttl(s, 20000);
-    struct worker *a = stage_worker(s, "A", url), *b = stage_worker(s, "B", url);
+    fixture_ttl(s, 20000);
+    struct worker *a = fixture_worker(s, "A", url), *b = fixture_worker(s, "B", url);
     lag(s, &all, 1);
     if (waits) {
-        if (!stage_has_pawl(s) && worker_try(s, a)) stage_fail(s, "WAIT did not notice that no replica has it");
+        if (!fixture_has_pawl(s) && worker_try(s, a)) fixture_fail(s, "WAIT did not notice that no replica has it");
         server_kill(all.redis[1], SIGCONT);
-        stage_until(s, one_follows, &all, 10000, "a replica to follow again");
-        stage_say(s, "the first replica follows again; the second one does not");
+        fixture_until(s, one_follows, &all, 10000, "a replica to follow again");
+        fixture_say(s, "the first replica follows again; the second one does not");
     }
-    worker_must_take(s, a, 5000);
+    worker_must_acquire(s, a, 5000);
     server_kill(all.redis[0], SIGKILL);
     if (waits) server_kill(all.redis[1], SIGKILL);
-    stage_fault(s, "primary",
+    fixture_fault(s, "primary",
                 waits ? "the primary and the replica that has A's grant die together"
                       : "the primary dies before it has told the replicas of A's grant");
     for (int i = 1 + waits; i < 3; i++) server_kill(all.redis[i], SIGCONT);
-    stage_fault_over(s, "replicas", "what is left of the replicas answers again");
-    stage_until(s, moved, &all, 20000, "a replica to be promoted");
-    stage_fault_over(s, "primary", "Sentinel has promoted a replica, which knows of no lock");
+    fixture_fault_over(s, "replicas", "what is left of the replicas answers again");
+    fixture_until(s, moved, &all, 20000, "a replica to be promoted");
+    fixture_fault_over(s, "primary", "Sentinel has promoted a replica, which knows of no lock");
     if (waits) { /* another replica joins, so that B can wait for it */
         server_restart(all.redis[1]);
         free(server_redis(all.redis[1]->port, "REPLICAOF 127.0.0.1 %d", all.redis[2]->port));
-        stage_say(s, "the other one comes back, empty, and follows it");
+        fixture_say(s, "the other one comes back, empty, and follows it");
     }
-    worker_must_take(s, b, 15000);
+    worker_must_acquire(s, b, 15000);
     worker_write(s, b);
-    stage_wait(s, 300);
+    fixture_wait(s, 300);
     worker_write(s, a);
 }
 
-static void play_plain(struct stage *s) { play(s, false); }
-static void play_wait(struct stage *s) { play(s, true); }
+static void play_naive(struct fixture *s) { play(s, false); }
+static void play_wait(struct fixture *s) { play(s, true); }
 
 const struct scenario scenario_redis_failover = {.name = "redis-failover",
                                                  .title = "Sentinel promotes a replica that never heard of the lock",
@@ -108,10 +108,10 @@ const struct scenario scenario_redis_failover = {.name = "redis-failover",
                                                           "all the same, so a guard refuses A.",
                                                  .service = "redis",
                                                  .needs = "redis-server redis-sentinel",
-                                                 .plain = &plain_redis,
-                                                 .plain_breaks = true,
+                                                 .naive = &naive_redis,
+                                                 .naive_breaks = true,
                                                  .pawl_breaks = true,
-                                                 .play = play_plain};
+                                                 .play = play_naive};
 const struct scenario scenario_redis_failover_wait = {
     .name = "redis-failover-wait",
     .title = "a failover loses the lock though the client waited until a replica had it",
@@ -123,7 +123,7 @@ const struct scenario scenario_redis_failover_wait = {
              "promoted.",
     .service = "redis",
     .needs = "redis-server redis-sentinel",
-    .plain = &plain_wait,
-    .plain_breaks = true,
+    .naive = &naive_wait,
+    .naive_breaks = true,
     .pawl_breaks = true,
     .play = play_wait};

@@ -20,77 +20,77 @@ static void urls(struct five *f) {
 }
 
 /* Five instances; A reaches the last two, and B the first two, through proxies. */
-static void start(struct stage *s, struct five *f, const char *shim) {
+static void start(struct fixture *s, struct five *f, const char *shim) {
     *f = (struct five){0};
     for (int i = 0; i < 5; i++) {
-        f->redis[i] = stage_server(s);
-        f->redis[i]->shim = shim;
+        f->redis[i] = fixture_server(s);
+        f->redis[i]->preload = shim;
         server_start_redis(f->redis[i], NULL);
     }
-    for (int i = 3; i < 5; i++) f->way_a[i] = stage_proxy(s, f->redis[i]->port);
-    for (int i = 0; i < 2; i++) f->way_b[i] = stage_proxy(s, f->redis[i]->port);
+    for (int i = 3; i < 5; i++) f->way_a[i] = fixture_proxy(s, f->redis[i]->port);
+    for (int i = 0; i < 2; i++) f->way_b[i] = fixture_proxy(s, f->redis[i]->port);
     char direct[160] = "redlock://";
     for (int i = 0; i < 5; i++)
         snprintf(direct + strlen(direct), 24, "%s127.0.0.1:%d", i ? "," : "", f->redis[i]->port);
-    stage_init(s, direct);
+    fixture_init(s, direct);
     urls(f);
 }
 
-static void play_clock(struct stage *s) {
+static void play_clock(struct fixture *s) {
     struct five f;
     start(s, &f, skew_library());
-    stage_ttl(s, 10000);
-    struct worker *a = stage_worker(s, "A", f.url_a), *b = stage_worker(s, "B", f.url_b);
+    fixture_ttl(s, 10000);
+    struct worker *a = fixture_worker(s, "A", f.url_a), *b = fixture_worker(s, "B", f.url_b);
     for (int i = 3; i < 5; i++) proxy_cut(f.way_a[i], true);
-    stage_fault(s, "network of A", "A cannot reach instances 4 and 5");
-    worker_must_take(s, a, 5000);
+    fixture_fault(s, "network of A", "A cannot reach instances 4 and 5");
+    worker_must_acquire(s, a, 5000);
     skew_set(f.redis[2], 5000);
-    stage_fault(s, "redis 3", "the clock of instance 3 is set 5 s ahead");
-    if (worker_take(s, b, 7000)) worker_write(s, b);
-    stage_wait(s, 300);
+    fixture_fault(s, "redis 3", "the clock of instance 3 is set 5 s ahead");
+    if (worker_acquire(s, b, 7000)) worker_write(s, b);
+    fixture_wait(s, 300);
     worker_write(s, a);
 }
 
-static void play_partition(struct stage *s) {
+static void play_partition(struct fixture *s) {
     struct five f;
     start(s, &f, NULL);
-    stage_ttl(s, 2000);
-    for (int i = 0; i < 2; i++) f.way_a[i] = stage_proxy(s, f.redis[i]->port);
+    fixture_ttl(s, 2000);
+    for (int i = 0; i < 2; i++) f.way_a[i] = fixture_proxy(s, f.redis[i]->port);
     urls(&f);
-    struct worker *a = stage_worker(s, "A", f.url_a), *b = stage_worker(s, "B", f.url_b);
+    struct worker *a = fixture_worker(s, "A", f.url_a), *b = fixture_worker(s, "B", f.url_b);
     for (int i = 3; i < 5; i++) proxy_cut(f.way_a[i], true);
-    stage_fault(s, "network of A", "A cannot reach instances 4 and 5");
-    worker_must_take(s, a, 5000);
+    fixture_fault(s, "network of A", "A cannot reach instances 4 and 5");
+    worker_must_acquire(s, a, 5000);
     worker_write(s, a);
     for (int i = 0; i < 2; i++) proxy_freeze(f.way_a[i], true), proxy_cut(f.way_b[i], true);
-    stage_fault(s, "redis 1, 2", "instances 1 and 2 are cut off from everybody");
+    fixture_fault(s, "redis 1, 2", "instances 1 and 2 are cut off from everybody");
     worker_try(s, b);
-    stage_wait(s, 2500);
+    fixture_wait(s, 2500);
     for (int i = 0; i < 2; i++) proxy_freeze(f.way_a[i], false), proxy_cut(f.way_b[i], false);
-    stage_fault_over(s, "redis 1, 2", "the partition heals; the keys on 1 and 2 have expired meanwhile");
-    if (worker_take(s, b, 10000)) worker_write(s, b);
-    stage_wait(s, 300);
+    fixture_fault_over(s, "redis 1, 2", "the partition heals; the keys on 1 and 2 have expired meanwhile");
+    if (worker_acquire(s, b, 10000)) worker_write(s, b);
+    fixture_wait(s, 300);
     worker_write(s, a);
 }
 
-static void play_restart(struct stage *s) {
+static void play_restart(struct fixture *s) {
     struct five f;
     start(s, &f, NULL);
-    stage_ttl(s, 10000);
-    struct worker *a = stage_worker(s, "A", f.url_a), *b = stage_worker(s, "B", f.url_b);
+    fixture_ttl(s, 10000);
+    struct worker *a = fixture_worker(s, "A", f.url_a), *b = fixture_worker(s, "B", f.url_b);
     for (int i = 3; i < 5; i++) proxy_cut(f.way_a[i], true);
-    stage_fault(s, "network of A", "A cannot reach instances 4 and 5");
-    worker_must_take(s, a, 5000);
+    fixture_fault(s, "network of A", "A cannot reach instances 4 and 5");
+    worker_must_acquire(s, a, 5000);
     server_kill(f.redis[2], SIGKILL);
-    stage_fault(s, "redis 3", "instance 3 dies");
+    fixture_fault(s, "redis 3", "instance 3 dies");
     server_restart(f.redis[2]);
-    stage_fault_over(s, "redis 3", "instance 3 is back, and empty");
-    if (worker_take(s, b, 3000)) worker_write(s, b);
-    stage_wait(s, 300);
+    fixture_fault_over(s, "redis 3", "instance 3 is back, and empty");
+    if (worker_acquire(s, b, 3000)) worker_write(s, b);
+    fixture_wait(s, 300);
     worker_write(s, a);
 }
 
-#define REDLOCK .service = "redlock", .needs = "redis-server", .plain = &plain_redlock, .plain_breaks = true
+#define REDLOCK .service = "redlock", .needs = "redis-server", .naive = &naive_redlock, .naive_breaks = true
 
 const struct scenario scenario_redlock_clock = {
     .name = "redlock-clock",

@@ -84,18 +84,18 @@ static const char *const meanings[VARIANTS] = {"the lock as people write it",
                                                "pawl, and a resource that checks nothing",
                                                "pawl, and a resource that checks the token"};
 
-static void badge(FILE *to, const struct story *t) {
+static void badge(FILE *to, const struct trace *t) {
     fprintf(to, "<span class=\"b %s\">%s%s</span>", verdict_name(t->verdict), verdict_name(t->verdict),
             t->expected ? "" : " (not expected)");
 }
 
-static int group(const struct story *stories, int n) {
+static int group(const struct trace *stories, int n) {
     int same = 1;
     while (same < n && strcmp(stories[same].scenario, stories[0].scenario) == 0) same++;
     return same;
 }
 
-static void write_table(FILE *to, const struct story *stories, int n) {
+static void write_table(FILE *to, const struct trace *stories, int n) {
     fputs("<div class=\"scroll\"><table><tr><th>failure</th><th>plain</th><th>pawl</th><th>guarded</th></tr>\n", to);
     for (int i = 0, same; i < n; i += same) {
         same = group(stories + i, n - i);
@@ -128,12 +128,12 @@ static void write_words(FILE *to, const struct scenario *s) {
     fputs("</dl>\n", to);
 }
 
-static void write_variant(FILE *to, const struct story *t, int64_t scale) {
+static void write_variant(FILE *to, const struct trace *t, int64_t scale) {
     const struct scenario *s = scenario_find(t->scenario);
     fprintf(to, "<div class=\"v\"><h3>%s ", variant_name(t->variant));
     badge(to, t);
     fputs(" <span>", to);
-    picture_text(to, s && t->variant == VARIANT_PLAIN ? scenario_recipe(s) : meanings[t->variant]);
+    picture_text(to, s && t->variant == VARIANT_NAIVE ? scenario_recipe(s) : meanings[t->variant]);
     fputs("</span></h3>\n", to);
     if (t->n_spans) picture_draw(to, t, scale, "");
     fprintf(to,
@@ -151,7 +151,7 @@ static void write_variant(FILE *to, const struct story *t, int64_t scale) {
     fputs("</ol></details></div>\n", to);
 }
 
-static void write_page(FILE *to, const struct story *stories, int n) {
+static void write_page(FILE *to, const struct trace *stories, int n) {
     time_t now = (time_t)(clock_wall_us() / 1000000);
     char when[40];
     strftime(when, sizeof when, "%e %B %Y, %H:%M UTC", gmtime(&now));
@@ -186,7 +186,7 @@ static void write_page(FILE *to, const struct story *stories, int n) {
 }
 
 /* The three pictures of one scenario, one below the other, for a document that shows images. */
-static void write_svg(FILE *to, const struct story *stories, int n) {
+static void write_svg(FILE *to, const struct trace *stories, int n) {
     int height = 0, top = 0;
     for (int i = 0; i < n; i++) height += picture_height(&stories[i]) + 44;
     fprintf(to,
@@ -208,8 +208,8 @@ static void write_svg(FILE *to, const struct story *stories, int n) {
     fputs("</svg>\n", to);
 }
 
-static int write_file(const char *path, const struct story *stories, int n,
-                      void (*write)(FILE *, const struct story *, int)) {
+static int write_file(const char *path, const struct trace *stories, int n,
+                      void (*write)(FILE *, const struct trace *, int)) {
     bool is_stdout = strcmp(path, "-") == 0;
     FILE *file = is_stdout ? stdout : fopen(path, "we");
     if (file) write(file, stories, n);
@@ -218,7 +218,7 @@ static int write_file(const char *path, const struct story *stories, int n,
     return lab_complain("cannot write %s: %s", path, strerror(errno));
 }
 
-int report_write(const char *path, const struct story *stories, int n) {
+int report_write(const char *path, const struct trace *stories, int n) {
     return write_file(path, stories, n, write_page);
 }
 
@@ -228,10 +228,10 @@ static const char help[] = "usage: pawl-lab report FILE [options]        FILE is
                            "  -o, --output PAGE    a page of HTML; -: to standard output\n"
                            "  --svg DIRECTORY      one picture for each scenario, NAME.svg\n";
 
-static int read_stories(const char *path, struct story **ret, int *ret_n) {
+static int read_stories(const char *path, struct trace **ret, int *ret_n) {
     FILE *file = fopen(path, "re");
     if (!file) return lab_complain("cannot open %s: %s", path, strerror(errno));
-    struct story *stories = NULL;
+    struct trace *stories = NULL;
     char *line = NULL;
     size_t size = 0;
     int n = 0, code = LAB_OK;
@@ -239,7 +239,7 @@ static int read_stories(const char *path, struct story **ret, int *ret_n) {
         json_t *json = json_loads(line, 0, NULL);
         stories = realloc(stories, ((size_t)n + 1) * sizeof *stories);
         if (!stories) abort();
-        if (story_read(json, &stories[n])) n++;
+        if (trace_read(json, &stories[n])) n++;
         else code = lab_complain("%s:%d: not what run --save writes", path, n + 1);
         json_decref(json);
     }
@@ -251,7 +251,7 @@ static int read_stories(const char *path, struct story **ret, int *ret_n) {
     return code;
 }
 
-static int write_svgs(const char *dir, const struct story *stories, int n) {
+static int write_svgs(const char *dir, const struct trace *stories, int n) {
     int code = LAB_OK;
     for (int i = 0, same; i < n && code == LAB_OK; i += same) {
         char path[512];
@@ -265,7 +265,7 @@ static int write_svgs(const char *dir, const struct story *stories, int n) {
 int lab_report(int argc, char **argv) {
     static const struct option longs[] = {{"output", 1, NULL, 'o'}, {"svg", 1, NULL, 's'}, {"help", 0, NULL, 'h'}, {0}};
     const char *page = NULL, *dir = NULL;
-    struct story *stories = NULL;
+    struct trace *stories = NULL;
     int c, n = 0;
     opterr = 0;
     while ((c = getopt_long(argc, argv, ":ho:", longs, NULL)) != -1) switch (c) {
@@ -281,7 +281,7 @@ int lab_report(int argc, char **argv) {
     int code = read_stories(argv[optind], &stories, &n);
     if (code == LAB_OK && page) code = report_write(page, stories, n);
     if (code == LAB_OK && dir) code = write_svgs(dir, stories, n);
-    for (int i = 0; i < n; i++) story_free(&stories[i]);
+    for (int i = 0; i < n; i++) trace_free(&stories[i]);
     free(stories);
     return code;
 }

@@ -4,5 +4,5 @@
 #include "lab/scenarios/trace.h"
 
 /* LAB_OK, or LAB_FAILED and says why. Stories of one scenario stand together. */
-int report_write(const char *path, const struct story *stories, int n);
+int report_write(const char *path, const struct trace *stories, int n);
 #endif

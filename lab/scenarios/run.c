@@ -48,14 +48,14 @@ static void abandon(int signal) {
 }
 
 static void in_child(const struct scenario *scenario, enum variant variant, int fd, pid_t parent) {
-    struct story story;
+    struct trace trace;
     prctl(PR_SET_PDEATHSIG, SIGTERM);
     if (getppid() != parent) _exit(1);
     prctl(PR_SET_CHILD_SUBREAPER, 1);
     signal(SIGTERM, abandon);
     signal(SIGINT, SIG_IGN);
-    stage_play(scenario, variant, &story);
-    json_t *json = story_json(&story);
+    fixture_play(scenario, variant, &trace);
+    json_t *json = trace_json(&trace);
     json_dumpfd(json, fd, JSON_COMPACT);
     folder_end_below(2000); /* what a play that failed left running */
     _exit(0);
@@ -93,7 +93,7 @@ static char *hear(struct playing *p) {
 }
 
 static void finish(struct playing all[VARIANTS], const struct scenario *scenario, enum variant variant,
-                   struct story *ret) {
+                   struct trace *ret) {
     struct playing *p = &all[variant];
     char *text = hear(p);
     for (int v = 0; v < VARIANTS && lab_interrupted; v++)
@@ -101,8 +101,8 @@ static void finish(struct playing all[VARIANTS], const struct scenario *scenario
     waitpid(p->pid, NULL, 0);
     p->pid = 0;
     json_t *json = text ? json_loads(text, 0, NULL) : NULL;
-    if (!json || !story_read(json, ret)) {
-        *ret = (struct story){.variant = variant, .verdict = VERDICT_FAILED};
+    if (!json || !trace_read(json, ret)) {
+        *ret = (struct trace){.variant = variant, .verdict = VERDICT_FAILED};
         snprintf(ret->scenario, sizeof ret->scenario, "%s", scenario->name);
         snprintf(ret->why, sizeof ret->why, "%s", lab_interrupted ? "interrupted" : "the stage died; see above");
     }
@@ -112,17 +112,17 @@ static void finish(struct playing all[VARIANTS], const struct scenario *scenario
 
 /* --- what is printed --- */
 
-static bool use_colour(void) {
+static bool use_color(void) {
     const char *no = getenv("NO_COLOR"), *term = getenv("TERM");
     return isatty(STDOUT_FILENO) && !(no && *no) && term && *term && strcmp(term, "dumb") != 0;
 }
 
 static const char *ink(bool good, bool bad) {
-    if (!use_colour()) return "";
+    if (!use_color()) return "";
     return bad ? "\033[31m" : good ? "\033[32m" : "\033[0m";
 }
 
-static void print_step(const struct story *t, const struct step *step) {
+static void print_step(const struct trace *t, const struct step *step) {
     bool refused = strstr(step->text, "REFUSED") != NULL;
     printf("      %8.3f s  %s%s%s\n", (double)(step->at - t->began) / 1e9, refused ? ink(true, false) : "", step->text,
            refused ? ink(false, false) : "");
@@ -136,7 +136,7 @@ static void print_head(const struct options *o) {
 
 /* To be read while the servers start. */
 static void print_words(const struct scenario *s, const struct options *o) {
-    const char *bold = use_colour() ? "\033[1m" : "";
+    const char *bold = use_color() ? "\033[1m" : "";
     if (!o->verbose || o->json) return;
     printf("\n%s%s: %s%s\n  %s\n  People believe: %s\n  Plain: %s\n\n", bold, s->name, s->title, ink(false, false),
            s->happens, s->believed, scenario_recipe(s));
@@ -144,15 +144,15 @@ static void print_words(const struct scenario *s, const struct options *o) {
     fflush(stdout);
 }
 
-static void print_row(const struct story *t, const struct options *o) {
+static void print_row(const struct trace *t, const struct options *o) {
     if (o->json) {
-        json_t *row = story_row(t);
+        json_t *row = trace_row(t);
         json_dumpf(row, stdout, JSON_COMPACT);
         putchar('\n');
         json_decref(row);
     } else {
         printf("%-20s %-8s %5" PRIu64 " %5" PRIu64 " %6" PRIu64 " %7" PRIu64 " %5" PRIu64 " %8.0f  %s%-7s%s %s%s\n",
-               t->variant == VARIANT_PLAIN || o->only[t->variant] ? t->scenario : "", variant_name(t->variant),
+               t->variant == VARIANT_NAIVE || o->only[t->variant] ? t->scenario : "", variant_name(t->variant),
                t->holds, t->overlaps, t->stale_accepted, t->stale_refused, t->token_regressions, t->max_gap_ms,
                ink(t->verdict == VERDICT_HELD, t->verdict == VERDICT_BROKE || t->verdict == VERDICT_FAILED),
                verdict_name(t->verdict), ink(false, false), t->expected ? "" : "NOT AS EXPECTED: ", t->why);
@@ -188,7 +188,7 @@ static const char *missing_program(const char *needs) {
     return NULL;
 }
 
-static void play_one(const struct scenario *s, const struct options *o, struct story stories[VARIANTS]) {
+static void play_one(const struct scenario *s, const struct options *o, struct trace stories[VARIANTS]) {
     struct playing playing[VARIANTS] = {0};
     const char *missing = missing_program(s->needs);
     for (int v = 0; v < VARIANTS && !missing; v++)
@@ -197,7 +197,7 @@ static void play_one(const struct scenario *s, const struct options *o, struct s
         if (!o->only[v]) continue;
         if (!missing) finish(playing, s, (enum variant)v, &stories[v]);
         else {
-            stories[v] = (struct story){.variant = (enum variant)v, .verdict = VERDICT_SKIPPED, .expected = true};
+            stories[v] = (struct trace){.variant = (enum variant)v, .verdict = VERDICT_SKIPPED, .expected = true};
             snprintf(stories[v].scenario, sizeof stories[v].scenario, "%s", s->name);
             snprintf(stories[v].why, sizeof stories[v].why, "%s is not installed", missing);
         }
@@ -205,11 +205,11 @@ static void play_one(const struct scenario *s, const struct options *o, struct s
     }
 }
 
-static int save(const char *path, const struct story *stories, int n) {
+static int save(const char *path, const struct trace *stories, int n) {
     FILE *file = fopen(path, "we");
     bool good = file != NULL;
     for (int i = 0; i < n && good; i++) {
-        json_t *json = story_json(&stories[i]);
+        json_t *json = trace_json(&stories[i]);
         good = json_dumpf(json, file, JSON_COMPACT) == 0 && fputc('\n', file) != EOF;
         json_decref(json);
     }
@@ -218,7 +218,7 @@ static int save(const char *path, const struct story *stories, int n) {
 }
 
 /* What was not played to its end says nothing, nor does a round in which nothing was played. */
-static int judge(const struct story *stories, int n) {
+static int judge(const struct trace *stories, int n) {
     int skipped = 0, failed = 0;
     for (int i = 0; i < n; i++) {
         skipped += stories[i].verdict == VERDICT_SKIPPED;
@@ -232,11 +232,11 @@ static int judge(const struct story *stories, int n) {
 
 static int round_of(const void *options) {
     const struct options *o = options;
-    struct story stories[VARIANTS * 64];
+    struct trace stories[VARIANTS * 64];
     int n = 0;
     if (!o->verbose) print_head(o);
     for (int i = 0; scenarios[i] && !lab_interrupted; i++) {
-        struct story three[VARIANTS];
+        struct trace three[VARIANTS];
         if (!wanted(scenarios[i], o)) continue;
         print_words(scenarios[i], o);
         play_one(scenarios[i], o, three);
@@ -250,7 +250,7 @@ static int round_of(const void *options) {
     int code = judge(stories, n);
     if (o->save && save(o->save, stories, n)) code = LAB_FAILED;
     if (o->report && report_write(o->report, stories, n)) code = LAB_FAILED;
-    for (int i = 0; i < n; i++) story_free(&stories[i]);
+    for (int i = 0; i < n; i++) trace_free(&stories[i]);
     return code;
 }
 

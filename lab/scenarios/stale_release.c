@@ -1,18 +1,18 @@
 #include "lab/scenarios/fixture.h"
 
-static void play(struct stage *s) {
-    struct server *redis = stage_server(s);
+static void play(struct fixture *s) {
+    struct server *redis = fixture_server(s);
     server_start_redis(redis, NULL);
-    stage_ttl(s, 1500);
-    struct worker *a = stage_worker(s, "A", redis->url), *b = stage_worker(s, "B", redis->url),
-                  *c = stage_worker(s, "C", redis->url);
-    worker_must_take(s, a, 5000);
+    fixture_ttl(s, 1500);
+    struct worker *a = fixture_worker(s, "A", redis->url), *b = fixture_worker(s, "B", redis->url),
+                  *c = fixture_worker(s, "C", redis->url);
+    worker_must_acquire(s, a, 5000);
     worker_pause(s, a);
-    worker_must_take(s, b, 10000);
+    worker_must_acquire(s, b, 10000);
     worker_resume(s, a);
     worker_release(s, a);
     if (worker_try(s, c)) worker_write(s, c);
-    stage_wait(s, 300);
+    fixture_wait(s, 300);
     worker_write(s, b);
 }
 
@@ -27,7 +27,7 @@ const struct scenario scenario_stale_release = {
              "others.",
     .service = "redis",
     .needs = "redis-server",
-    .plain = &plain_del,
-    .plain_breaks = true,
+    .naive = &naive_del,
+    .naive_breaks = true,
     .quick = true,
     .play = play};

@@ -43,5 +43,5 @@ const struct scenario *scenario_find(const char *name) {
 }
 
 const char *scenario_recipe(const struct scenario *scenario) {
-    return scenario->plain_does ? scenario->plain_does : scenario->plain->does;
+    return scenario->naive_does ? scenario->naive_does : scenario->naive->does;
 }

@@ -25,7 +25,7 @@ const char picture_defs[] =
 
 struct frame {
     FILE *to;
-    const struct story *story;
+    const struct trace *trace;
     int64_t scale_ns;
     const char *lane[LANES];
     bool is_fault[LANES];
@@ -53,26 +53,26 @@ static int lane_of(struct frame *f, const char *who, bool is_fault) {
 
 /* What breaks first, then the workers. */
 static void find_lanes(struct frame *f) {
-    const struct story *t = f->story;
+    const struct trace *t = f->trace;
     for (int i = 0; i < t->n_spans; i++)
         if (t->spans[i].kind == SPAN_FAULT) lane_of(f, t->spans[i].who, true);
     for (int i = 0; i < t->n_spans; i++)
         if (t->spans[i].kind != SPAN_FAULT) lane_of(f, t->spans[i].who, false);
 }
 
-static bool has_writes(const struct story *t) {
+static bool has_writes(const struct trace *t) {
     for (int i = 0; i < t->n_points; i++)
         if (t->points[i].kind <= POINT_REFUSED) return true;
     return false;
 }
 
-int picture_height(const struct story *t) {
-    struct frame f = {.story = t};
+int picture_height(const struct trace *t) {
+    struct frame f = {.trace = t};
     find_lanes(&f);
     return (f.n_lanes + has_writes(t)) * STEP + AXIS;
 }
 
-int64_t picture_scale(const struct story *stories, int n) {
+int64_t picture_scale(const struct trace *stories, int n) {
     int64_t scale = 1;
     for (int i = 0; i < n; i++)
         if (stories[i].n_steps && stories[i].ended - stories[i].began > scale)
@@ -81,7 +81,7 @@ int64_t picture_scale(const struct story *stories, int n) {
 }
 
 static double x(const struct frame *f, int64_t at) {
-    double part = (double)(at - f->story->began) / (double)f->scale_ns;
+    double part = (double)(at - f->trace->began) / (double)f->scale_ns;
     return .8 + 97 * (part < 0 ? 0 : part > 1 ? 1 : part);
 }
 
@@ -126,7 +126,7 @@ static void draw_lanes(struct frame *f) {
 }
 
 static void draw_spans(struct frame *f) {
-    const struct story *t = f->story;
+    const struct trace *t = f->trace;
     char text[160];
     double last = -1;
     for (int i = 0; i < t->n_spans; i++) {
@@ -156,7 +156,7 @@ static void draw_spans(struct frame *f) {
 
 /* Where two hold at once, both are framed in red. */
 static void draw_overlaps(struct frame *f) {
-    const struct story *t = f->story;
+    const struct trace *t = f->trace;
     for (int i = 0; i < t->n_spans; i++)
         for (int k = 0; k < t->n_spans; k++) {
             const struct span *a = &t->spans[i], *b = &t->spans[k];
@@ -177,8 +177,8 @@ static void draw_points(struct frame *f) {
     static const char *const words[POINT_KINDS] = {"writes", "a stale write, accepted", "refused", "killed",
                                                    "knows that the lock is lost"};
     char text[240];
-    for (int i = 0; i < f->story->n_points; i++) {
-        const struct point *p = &f->story->points[i];
+    for (int i = 0; i < f->trace->n_points; i++) {
+        const struct point *p = &f->trace->points[i];
         snprintf(text, sizeof text, "%s: %s%s%s", p->who, words[p->kind], *p->text ? ": " : "", p->text);
         sign(f, p->at, y(lane_of(f, p->who, false)) + BAR / 2, drawings[p->kind], text);
     }
@@ -186,20 +186,20 @@ static void draw_points(struct frame *f) {
 
 /* What is in the resource: the colour of who wrote last; red where a stale write is what everybody reads. */
 static void draw_resource(struct frame *f) {
-    const struct story *t = f->story;
+    const struct trace *t = f->trace;
     int top = y(f->n_lanes);
     fprintf(f->to, "<text class=\"mute\" x=\"0\" y=\"%d\">resource</text>", top - 6);
     fprintf(f->to, "<rect class=\"bed\" x=\"0\" y=\"%d\" width=\"100%%\" height=\"%d\" rx=\"3\"/>\n", top, BAR);
     for (int i = 0; i < t->n_points; i++) {
         const struct point *p = &t->points[i];
-        int64_t until = t->ended;
+        int64_t deadline = t->ended;
         if (p->kind != POINT_ACCEPTED && p->kind != POINT_STALE) continue;
         for (int k = 0; k < t->n_points; k++)
-            if (t->points[k].kind <= POINT_STALE && t->points[k].at > p->at && t->points[k].at < until)
-                until = t->points[k].at;
+            if (t->points[k].kind <= POINT_STALE && t->points[k].at > p->at && t->points[k].at < deadline)
+                deadline = t->points[k].at;
         char text[200];
         snprintf(text, sizeof text, "%s%s", p->kind == POINT_STALE ? "a stale write: " : "", p->text);
-        box(f, p->kind == POINT_STALE ? "bad" : colour(f, p->who), p->at, until, top + 3, BAR - 6, text);
+        box(f, p->kind == POINT_STALE ? "bad" : colour(f, p->who), p->at, deadline, top + 3, BAR - 6, text);
     }
 }
 
@@ -212,7 +212,7 @@ static void draw_axis(struct frame *f, int top) {
             break;
         }
     for (int i = 0; i * step <= seconds; i++) {
-        double at = x(f, f->story->began + (int64_t)(i * step * 1e9));
+        double at = x(f, f->trace->began + (int64_t)(i * step * 1e9));
         fprintf(f->to, "<line class=\"rule\" x1=\"%.2f%%\" x2=\"%.2f%%\" y1=\"0\" y2=\"%d\"/>", at, at, top);
         fprintf(f->to, "<text class=\"mute\" x=\"%.2f%%\" y=\"%d\"%s>", at, top + 14,
                 i ? " text-anchor=\"middle\"" : "");
@@ -222,8 +222,8 @@ static void draw_axis(struct frame *f, int top) {
     }
 }
 
-void picture_draw(FILE *to, const struct story *t, int64_t scale_ns, const char *attributes) {
-    struct frame f = {.to = to, .story = t, .scale_ns = scale_ns};
+void picture_draw(FILE *to, const struct trace *t, int64_t scale_ns, const char *attributes) {
+    struct frame f = {.to = to, .trace = t, .scale_ns = scale_ns};
     find_lanes(&f);
     int height = picture_height(t);
     fprintf(to, "<svg class=\"t\" role=\"img\" width=\"100%%\" height=\"%d\" %s>", height, attributes);

@@ -8,9 +8,9 @@
 extern const char picture_style[]; /* CSS of the classes */
 extern const char picture_defs[];  /* patterns; once in a page, before the pictures */
 
-int picture_height(const struct story *t);
+int picture_height(const struct trace *t);
 /* scale_ns: the time from the left to the right edge, the same for stories to be compared. attributes: of the svg. */
-void picture_draw(FILE *to, const struct story *t, int64_t scale_ns, const char *attributes);
+void picture_draw(FILE *to, const struct trace *t, int64_t scale_ns, const char *attributes);
 void picture_text(FILE *to, const char *text); /* with < > & " escaped */
-int64_t picture_scale(const struct story *stories, int n);
+int64_t picture_scale(const struct trace *stories, int n);
 #endif

@@ -17,7 +17,7 @@ static void *grown(void *old, int n, size_t each) {
     return at;
 }
 
-struct span *story_span(struct story *t, enum span_kind kind, const char *who, int64_t from) {
+struct span *trace_span(struct trace *t, enum span_kind kind, const char *who, int64_t from) {
     t->spans = grown(t->spans, t->n_spans, sizeof *t->spans);
     struct span *span = &t->spans[t->n_spans++];
     *span = (struct span){.kind = kind, .from = from, .to = INT64_MAX, .asked = from};
@@ -25,7 +25,7 @@ struct span *story_span(struct story *t, enum span_kind kind, const char *who, i
     return span;
 }
 
-struct point *story_point(struct story *t, enum point_kind kind, const char *who, int64_t at) {
+struct point *trace_point(struct trace *t, enum point_kind kind, const char *who, int64_t at) {
     t->points = grown(t->points, t->n_points, sizeof *t->points);
     struct point *point = &t->points[t->n_points++];
     *point = (struct point){.kind = kind, .at = at, .hold = -1};
@@ -33,7 +33,7 @@ struct point *story_point(struct story *t, enum point_kind kind, const char *who
     return point;
 }
 
-void story_step(struct story *t, int64_t at, const char *text) {
+void trace_step(struct trace *t, int64_t at, const char *text) {
     t->steps = grown(t->steps, t->n_steps, sizeof *t->steps);
     int i = t->n_steps++;
     for (; i > 0 && t->steps[i - 1].at > at; i--) t->steps[i] = t->steps[i - 1]; /* told late, of a time before */
@@ -42,20 +42,20 @@ void story_step(struct story *t, int64_t at, const char *text) {
     snprintf(step->text, sizeof step->text, "%s", text);
 }
 
-void story_free(struct story *t) {
+void trace_free(struct trace *t) {
     free(t->spans);
     free(t->points);
     free(t->steps);
-    *t = (struct story){0};
+    *t = (struct trace){0};
 }
 
 /* --- the row --- */
 
 /* The order of a grant: its token, or, where the lock has none or lies about it, its place in time. */
-static uint64_t order_of(const struct story *t, int hold) {
+static uint64_t order_of(const struct trace *t, int hold) {
     uint64_t order = 1;
     if (hold < 0) return 0;
-    if (t->variant != VARIANT_PLAIN) return (uint64_t)t->spans[hold].token;
+    if (t->variant != VARIANT_NAIVE) return (uint64_t)t->spans[hold].token;
     for (int i = 0; i < t->n_spans; i++)
         order += t->spans[i].kind == SPAN_HOLD && t->spans[i].from < t->spans[hold].from;
     return order;
@@ -65,7 +65,7 @@ static bool is_write(const struct point *p) {
     return p->kind == POINT_ACCEPTED || p->kind == POINT_STALE || p->kind == POINT_REFUSED;
 }
 
-static void add_events(const struct story *t, struct history *h) {
+static void add_events(const struct trace *t, struct history *h) {
     for (int i = 0; i < t->n_spans; i++) {
         const struct span *s = &t->spans[i];
         if (s->kind != SPAN_HOLD && s->kind != SPAN_WAIT) continue;
@@ -92,7 +92,7 @@ static void add_events(const struct story *t, struct history *h) {
     }
 }
 
-static void mark_overlaps(struct story *t) {
+static void mark_overlaps(struct trace *t) {
     for (int i = 0; i < t->n_spans; i++)
         for (int k = 0; k < t->n_spans; k++) {
             struct span *a = &t->spans[i], *b = &t->spans[k];
@@ -101,7 +101,7 @@ static void mark_overlaps(struct story *t) {
         }
 }
 
-static void mark_stale(struct story *t) {
+static void mark_stale(struct trace *t) {
     for (int i = 0; i < t->n_points; i++)
         for (int k = 0; k < t->n_points; k++) {
             struct point *late = &t->points[i], *before = &t->points[k];
@@ -112,23 +112,23 @@ static void mark_stale(struct story *t) {
 }
 
 /* The longest stretch in which a request waited and no hold lasted. Few spans: each end of a hold is looked at. */
-static double longest_gap(const struct story *t) {
+static double longest_gap(const struct trace *t) {
     int64_t longest = 0;
     for (int i = 0; i < t->n_spans; i++) {
         const struct span *want = &t->spans[i];
         if (want->kind != SPAN_HOLD && want->kind != SPAN_WAIT) continue;
-        int64_t until = want->kind == SPAN_HOLD ? want->from : want->to, since = want->asked;
-        if (until == INT64_MAX) continue;
+        int64_t deadline = want->kind == SPAN_HOLD ? want->from : want->to, since = want->asked;
+        if (deadline == INT64_MAX) continue;
         for (int k = 0; k < t->n_spans; k++) {
             const struct span *held = &t->spans[k];
-            if (held->kind == SPAN_HOLD && held != want && held->from < until && held->to > since) since = held->to;
+            if (held->kind == SPAN_HOLD && held != want && held->from < deadline && held->to > since) since = held->to;
         }
-        if (until - since > longest) longest = until - since;
+        if (deadline - since > longest) longest = deadline - since;
     }
     return (double)longest / 1e6;
 }
 
-static void judge_kind(struct story *t) {
+static void judge_kind(struct trace *t) {
     bool own = *t->why; /* the scenario's own break */
     char text[200] = "";
     if (t->variant == VARIANT_GUARDED ? t->stale_accepted || t->token_regressions
@@ -145,7 +145,7 @@ static void judge_kind(struct story *t) {
     t->verdict = *t->why ? VERDICT_BROKE : VERDICT_HELD;
 }
 
-void story_judge(struct story *t) {
+void trace_judge(struct trace *t) {
     struct history_verdict v;
     struct history *h = history_new();
     for (int i = 0; i < t->n_spans; i++)

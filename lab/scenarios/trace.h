@@ -7,7 +7,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-enum variant { VARIANT_PLAIN, VARIANT_PAWL, VARIANT_GUARDED, VARIANTS };
+enum variant { VARIANT_NAIVE, VARIANT_PAWL, VARIANT_GUARDED, VARIANTS };
 enum span_kind { SPAN_HOLD, SPAN_WAIT, SPAN_PAUSE, SPAN_FAULT, SPAN_KINDS };
 enum point_kind { POINT_ACCEPTED, POINT_STALE, POINT_REFUSED, POINT_KILLED, POINT_LOST, POINT_KINDS };
 enum verdict { VERDICT_HELD, VERDICT_BROKE, VERDICT_SKIPPED, VERDICT_FAILED, VERDICTS };
@@ -32,7 +32,7 @@ struct step {
     int64_t at;
     char text[240];
 };
-struct story {
+struct trace {
     char scenario[40];
     enum variant variant;
     struct span *spans;
@@ -49,17 +49,17 @@ struct story {
     char why[240]; /* broke, skipped, failed: in what way */
 };
 
-struct span *story_span(struct story *t, enum span_kind kind, const char *who, int64_t from);
-struct point *story_point(struct story *t, enum point_kind kind, const char *who, int64_t at);
-void story_step(struct story *t, int64_t at, const char *text);
+struct span *trace_span(struct trace *t, enum span_kind kind, const char *who, int64_t from);
+struct point *trace_point(struct trace *t, enum point_kind kind, const char *who, int64_t at);
+void trace_step(struct trace *t, int64_t at, const char *text);
 /* Fills the row from spans and points. t->why, if set before, is a break of the scenario's own kind. */
-void story_judge(struct story *t);
-void story_free(struct story *t);
+void trace_judge(struct trace *t);
+void trace_free(struct trace *t);
 
-json_t *story_row(const struct story *t);  /* what --json prints */
-json_t *story_json(const struct story *t); /* all of it */
+json_t *trace_row(const struct trace *t);  /* what --json prints */
+json_t *trace_json(const struct trace *t); /* all of it */
 /* false: no such story; ret->why says what is wrong. */
-bool story_read(json_t *from, struct story *ret);
+bool trace_read(json_t *from, struct trace *ret);
 
 const char *variant_name(enum variant variant);
 const char *verdict_name(enum verdict verdict);

@@ -16,7 +16,7 @@ static const char *variant_at(int i) { return variant_name((enum variant)i); }
 static const char *verdict_at(int i) { return verdict_name((enum verdict)i); }
 static const char *outcome_at(int i) { return history_outcome_name((enum history_outcome)i); }
 
-json_t *story_row(const struct story *t) {
+json_t *trace_row(const struct trace *t) {
     json_t *o = json_pack("{s:s,s:s,s:I,s:I,s:I,s:I,s:I,s:f,s:s,s:b}", "scenario", t->scenario, "variant",
                           variant_name(t->variant), "holds", (json_int_t)t->holds, "overlaps", (json_int_t)t->overlaps,
                           "stale_accepted", (json_int_t)t->stale_accepted, "stale_refused",
@@ -27,8 +27,8 @@ json_t *story_row(const struct story *t) {
     return o;
 }
 
-json_t *story_json(const struct story *t) {
-    json_t *o = story_row(t), *spans = json_array(), *points = json_array(), *steps = json_array();
+json_t *trace_json(const struct trace *t) {
+    json_t *o = trace_row(t), *spans = json_array(), *points = json_array(), *steps = json_array();
     for (int i = 0; i < t->n_spans; i++) {
         const struct span *s = &t->spans[i];
         json_array_append_new(spans,
@@ -53,7 +53,7 @@ json_t *story_json(const struct story *t) {
     return o;
 }
 
-static bool read_span(json_t *from, struct story *t) {
+static bool read_span(json_t *from, struct trace *t) {
     const char *kind, *who, *outcome, *text;
     json_int_t start, end, asked, token;
     int overlap;
@@ -62,7 +62,7 @@ static bool read_span(json_t *from, struct story *t) {
         return false;
     int k = index_of(kind, span_name, SPAN_KINDS), o = index_of(outcome, outcome_at, HISTORY_OUTCOMES);
     if (k < 0 || o < 0) return false;
-    struct span *s = story_span(t, (enum span_kind)k, who, start);
+    struct span *s = trace_span(t, (enum span_kind)k, who, start);
     s->to = end;
     s->asked = asked;
     s->token = token;
@@ -72,7 +72,7 @@ static bool read_span(json_t *from, struct story *t) {
     return true;
 }
 
-static bool read_point(json_t *from, struct story *t) {
+static bool read_point(json_t *from, struct trace *t) {
     const char *kind, *who, *text;
     json_int_t at;
     int hold;
@@ -80,7 +80,7 @@ static bool read_point(json_t *from, struct story *t) {
         return false;
     int k = index_of(kind, point_name, POINT_KINDS);
     if (k < 0) return false;
-    struct point *p = story_point(t, (enum point_kind)k, who, at);
+    struct point *p = trace_point(t, (enum point_kind)k, who, at);
     p->hold = hold;
     snprintf(p->text, sizeof p->text, "%s", text);
     return true;
@@ -89,10 +89,10 @@ static bool read_point(json_t *from, struct story *t) {
 /* It becomes a file's name and part of a page. */
 static bool is_name(const char *text) {
     size_t n = strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789-");
-    return n > 0 && !text[n] && n < sizeof((struct story *)0)->scenario;
+    return n > 0 && !text[n] && n < sizeof((struct trace *)0)->scenario;
 }
 
-static bool read_row(json_t *from, struct story *t) {
+static bool read_row(json_t *from, struct trace *t) {
     const char *scenario, *variant, *verdict, *why = "";
     json_int_t holds, overlaps, accepted, refused, fell, began, ended;
     double gap;
@@ -104,7 +104,7 @@ static bool read_row(json_t *from, struct story *t) {
         return false;
     int v = index_of(variant, variant_at, VARIANTS), d = index_of(verdict, verdict_at, VERDICTS);
     if (v < 0 || d < 0 || !is_name(scenario)) return false;
-    *t = (struct story){.variant = (enum variant)v,
+    *t = (struct trace){.variant = (enum variant)v,
                         .verdict = (enum verdict)d,
                         .holds = (uint64_t)holds,
                         .overlaps = (uint64_t)overlaps,
@@ -120,8 +120,8 @@ static bool read_row(json_t *from, struct story *t) {
     return true;
 }
 
-bool story_read(json_t *from, struct story *ret) {
-    struct story t;
+bool trace_read(json_t *from, struct trace *ret) {
+    struct trace t;
     size_t i;
     json_t *one;
     if (!json_is_object(from) || !read_row(from, &t)) return false;
@@ -132,9 +132,9 @@ bool story_read(json_t *from, struct story *ret) {
         json_int_t at;
         const char *text;
         good = good && !json_unpack(one, "{s:I,s:s}", "at", &at, "text", &text);
-        if (good) story_step(&t, at, text);
+        if (good) trace_step(&t, at, text);
     }
     if (good) *ret = t;
-    else story_free(&t);
+    else trace_free(&t);
     return good;
 }

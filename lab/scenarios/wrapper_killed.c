@@ -22,14 +22,14 @@ struct job {
     int hold;
 };
 
-static void start(struct stage *s, struct job *j, const struct server *etcd) {
+static void start(struct fixture *s, struct job *j, const struct server *etcd) {
     char write[200], line[700], endpoint[64];
-    snprintf(j->pid_file, sizeof j->pid_file, "%s/%s.pid", stage_dir(s), j->name);
-    if (stage_variant(s) == VARIANT_GUARDED)
+    snprintf(j->pid_file, sizeof j->pid_file, "%s/%s.pid", fixture_dir(s), j->name);
+    if (fixture_variant(s) == VARIANT_GUARDED)
         snprintf(write, sizeof write, "echo %s | '%s' guard put dir:%s/guard resource 2>>%s/refusals", j->name,
-                 stage_pawl(), stage_dir(s), stage_dir(s));
-    else snprintf(write, sizeof write, "echo %s >%s/resource", j->name, stage_dir(s));
-    snprintf(line, sizeof line, script, stage_dir(s), j->name, write, j->name, stage_dir(s));
+                 fixture_pawl(), fixture_dir(s), fixture_dir(s));
+    else snprintf(write, sizeof write, "echo %s >%s/resource", j->name, fixture_dir(s));
+    snprintf(line, sizeof line, script, fixture_dir(s), j->name, write, j->name, fixture_dir(s));
     snprintf(endpoint, sizeof endpoint, "--endpoints=127.0.0.1:%d", etcd->port);
     j->front = fork();
     if (j->front) return;
@@ -38,8 +38,8 @@ static void start(struct stage *s, struct job *j, const struct server *etcd) {
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (!freopen("/dev/null", "w", stdout) || !freopen("/dev/null", "w", stderr)) _exit(127);
     setenv("ETCDCTL_API", "3", 1);
-    if (stage_has_pawl(s))
-        execl(stage_pawl(), "pawl", "run", "-u", etcd->url, "-t", "2s", "lock", "--", "sh", "-c", line, (char *)NULL);
+    if (fixture_has_pawl(s))
+        execl(fixture_pawl(), "pawl", "run", "-u", etcd->url, "-t", "2s", "lock", "--", "sh", "-c", line, (char *)NULL);
     else execlp("etcdctl", "etcdctl", endpoint, "lock", "--ttl=2", "lock", "--", "sh", "-c", line, (char *)NULL);
     _exit(127);
 }
@@ -52,11 +52,11 @@ static bool runs(void *data) {
     return j->command > 0;
 }
 
-static void begin(struct stage *s, struct job *j, int ms) {
-    stage_until(s, runs, j, ms, "the command to run");
-    stage_say(s, "%s's command runs (pid %d)", j->name, (int)j->command);
-    story_span(stage_story(s), SPAN_HOLD, j->name, clock_now_ns());
-    j->hold = stage_story(s)->n_spans - 1;
+static void begin(struct fixture *s, struct job *j, int ms) {
+    fixture_until(s, runs, j, ms, "the command to run");
+    fixture_say(s, "%s's command runs (pid %d)", j->name, (int)j->command);
+    trace_span(fixture_trace(s), SPAN_HOLD, j->name, clock_now_ns());
+    j->hold = fixture_trace(s)->n_spans - 1;
 }
 
 static bool gone(void *data) {
@@ -70,16 +70,16 @@ static bool gone(void *data) {
 }
 
 /* What the commands logged becomes part of the record. */
-static void read_log(struct stage *s, const struct job jobs[2]) {
+static void read_log(struct fixture *s, const struct job jobs[2]) {
     char path[96], name[8];
     long long seconds, ns;
     int status;
     int64_t offset = clock_now_ns() - clock_wall_us() * 1000;
-    snprintf(path, sizeof path, "%s/log", stage_dir(s));
+    snprintf(path, sizeof path, "%s/log", fixture_dir(s));
     FILE *file = fopen(path, "re");
     while (file && fscanf(file, "%7s %lld.%lld %d", name, &seconds, &ns, &status) == 4) {
         bool accepted = status == 0;
-        struct point *p = story_point(stage_story(s), accepted ? POINT_ACCEPTED : POINT_REFUSED, name,
+        struct point *p = trace_point(fixture_trace(s), accepted ? POINT_ACCEPTED : POINT_REFUSED, name,
                                       seconds * NS_PER_S + ns + offset);
         p->hold = strcmp(name, "A") == 0 ? jobs[0].hold : jobs[1].hold;
         snprintf(p->text, sizeof p->text, accepted ? "%s writes" : "%s is refused", name);
@@ -87,31 +87,31 @@ static void read_log(struct stage *s, const struct job jobs[2]) {
     if (file) fclose(file);
 }
 
-static void play(struct stage *s) {
-    struct server *etcd = stage_server(s);
+static void play(struct fixture *s) {
+    struct server *etcd = fixture_server(s);
     struct job jobs[2] = {{.name = "A"}, {.name = "B"}}, *a = &jobs[0], *b = &jobs[1];
     server_start_etcd(etcd, NULL);
     prctl(PR_SET_CHILD_SUBREAPER, 1);
-    stage_say(s,
-              stage_has_pawl(s) ? "A: pawl run -t 2s lock -- sh -c ..." : "A: etcdctl lock --ttl=2 lock -- sh -c ...");
+    fixture_say(s,
+              fixture_has_pawl(s) ? "A: pawl run -t 2s lock -- sh -c ..." : "A: etcdctl lock --ttl=2 lock -- sh -c ...");
     start(s, a, etcd);
     begin(s, a, 10000);
     start(s, b, etcd);
-    stage_wait(s, 300);
+    fixture_wait(s, 300);
     kill(a->front, SIGKILL);
-    stage_say(s, "A's wrapper is killed (SIGKILL)");
-    snprintf(story_point(stage_story(s), POINT_KILLED, "A", clock_now_ns())->text, 160, "the wrapper is killed");
-    bool dead = server_until(gone, a, 1000);
-    stage_story(s)->spans[a->hold].to = dead ? clock_now_ns() : INT64_MAX;
-    stage_story(s)->spans[a->hold].outcome = HISTORY_KILLED;
-    stage_say(s, dead ? "A's command is dead too" : "A's command lives on");
+    fixture_say(s, "A's wrapper is killed (SIGKILL)");
+    snprintf(trace_point(fixture_trace(s), POINT_KILLED, "A", clock_now_ns())->text, 160, "the wrapper is killed");
+    bool dead = poll_until(gone, a, 1000);
+    fixture_trace(s)->spans[a->hold].to = dead ? clock_now_ns() : INT64_MAX;
+    fixture_trace(s)->spans[a->hold].outcome = HISTORY_KILLED;
+    fixture_say(s, dead ? "A's command is dead too" : "A's command lives on");
     begin(s, b, 15000);
-    stage_wait(s, 500);
+    fixture_wait(s, 500);
     for (int i = 0; i < 2; i++) {
         kill(jobs[i].front, SIGKILL);
         if (jobs[i].command) kill(jobs[i].command, SIGKILL);
     }
-    stage_story(s)->ended = clock_now_ns();
+    fixture_trace(s)->ended = clock_now_ns();
     read_log(s, jobs);
 }
 
@@ -127,7 +127,7 @@ const struct scenario scenario_wrapper_killed = {
              "one dies, before the lock can be free.",
     .service = "etcd",
     .needs = "etcd etcdctl",
-    .plain = &plain_etcd,
-    .plain_does = "etcdctl lock NAME CMD",
-    .plain_breaks = true,
+    .naive = &naive_etcd,
+    .naive_does = "etcdctl lock NAME CMD",
+    .naive_breaks = true,
     .play = play};

@@ -105,7 +105,7 @@ static void host_start(struct bank *bank, struct host *host) {
     snprintf(index, sizeof index, "%d", host->index);
     if (!realpath("/proc/self/exe", self)) fail(bank, "find pawl-lab");
 
-    const char *argv[16] = {stage_pawl(), "run", "--url", url, "--ttl", ttl};
+    const char *argv[16] = {fixture_pawl(), "run", "--url", url, "--ttl", ttl};
     int count = 6;
     if (!bank->options->unguarded) {
         argv[count++] = "--seal";
@@ -202,10 +202,10 @@ static void create_accounts(struct bank *bank) {
     bank->shared->database_port = bank->database->port;
 
     const char *url = bank->database->url;
-    run(bank, "initialize the database", (const char *[]){stage_pawl(), "init", url, NULL});
+    run(bank, "initialize the database", (const char *[]){fixture_pawl(), "init", url, NULL});
     if (bank->options->unguarded) return;
     run(bank, "protect the table",
-        (const char *[]){stage_pawl(), "guard", "install", url, "--protect", "account", NULL});
+        (const char *[]){fixture_pawl(), "guard", "install", url, "--protect", "account", NULL});
 }
 
 static void restore_into_new_cluster(struct bank *bank) {

@@ -47,7 +47,7 @@ static const struct victim redis = {.name = "redis",
                                     .admitted = BIT(FORGET),
                                     .start = start_redis,
                                     .forget = forget_redis,
-                                    .plain = &plain_redis};
+                                    .naive = &naive_redis};
 static const struct victim redlock = {.name = "redlock",
                                       .servers = 5,
                                       .fragile = 2, /* a majority without its memory waits for pawl init --floor */
@@ -55,7 +55,7 @@ static const struct victim redlock = {.name = "redlock",
                                       .wrongs = WORKERS | NETWORK | BIT(STOP) | BIT(RESTART) | BIT(FORGET),
                                       .start = start_five,
                                       .forget = forget_redis,
-                                      .plain = &plain_redlock};
+                                      .naive = &naive_redlock};
 static const struct victim postgresql = {.name = "postgresql", /* a lock lives as long as its session */
                                          .servers = 1,
                                          .fragile = 1,
@@ -63,14 +63,14 @@ static const struct victim postgresql = {.name = "postgresql", /* a lock lives a
                                          .wrongs = WORKERS | NETWORK | BIT(STOP) | BIT(RESTART),
                                          .admitted = BIT(CUT) | BIT(SILENCE) | BIT(RESTART) | BIT(STOP),
                                          .start = start_postgres,
-                                         .plain = &plain_postgresql};
+                                         .naive = &naive_postgresql};
 static const struct victim etcd = {.name = "etcd",
                                    .servers = 3,
                                    .fragile = 3,
                                    .ttl_ms = 5000,
                                    .wrongs = WORKERS | NETWORK | BIT(STOP) | BIT(RESTART),
                                    .start = start_etcd,
-                                   .plain = &plain_etcd};
+                                   .naive = &naive_etcd};
 const struct victim *const victims[] = {&file, &redis, &redlock, &postgresql, &etcd, NULL};
 
 void victim_url(const struct victim *victim, const struct server servers[], struct proxy *const proxies[],

@@ -129,7 +129,7 @@ static void took(struct rack *r, struct soul *s, const struct answer *a) {
                                      .token = (uint64_t)a->token,
                                      .start = a->done_ns,
                                      .asked = s->asked_ns};
-    if (stage_planted("old-token")) s->hold.token = (UINT64_C(1) << 53) - s->hold.token;
+    if (fixture_planted("old-token")) s->hold.token = (UINT64_C(1) << 53) - s->hold.token;
     s->state = HOLDING;
     /* mostly short; some outlive several renewals */
     s->due_ns =
@@ -179,12 +179,12 @@ static void network(struct rack *r, enum wrong_kind kind, int i, bool on, int64_
     if (kind == WRONG_DELAY) proxy_delay(r->proxies[i], PROXY_TO_CLIENT, on ? ms : 0);
 }
 
-static void do_network(struct rack *r, struct wrong *w, int64_t until_ns) {
+static void do_network(struct rack *r, struct wrong *w, int64_t deadline_ns) {
     int servers = r->o->victim->servers;
     for (int i = 0; i < servers; i++) {
         if (w->target != i && w->target != servers) continue;
         network(r, w->kind, i, true, w->for_ms);
-        if (r->heal_ns[i][w->kind] < until_ns) r->heal_ns[i][w->kind] = until_ns;
+        if (r->heal_ns[i][w->kind] < deadline_ns) r->heal_ns[i][w->kind] = deadline_ns;
     }
     w->ended_ns = 0;
 }
@@ -192,14 +192,14 @@ static void do_network(struct rack *r, struct wrong *w, int64_t until_ns) {
 static void do_wrong(struct rack *r, struct wrong *w, int64_t now) {
     struct soul *s = &r->souls[w->target % TORTURE_WORKERS];
     struct server *server = &r->servers[w->target % TORTURE_SERVERS];
-    int64_t until = now + w->for_ms * NS_PER_MS, *heal = &r->heal_ns[w->target % TORTURE_SERVERS][w->kind];
+    int64_t deadline = now + w->for_ms * NS_PER_MS, *heal = &r->heal_ns[w->target % TORTURE_SERVERS][w->kind];
     r->done[w->kind]++;
     w->began_ns = w->ended_ns = now;
     switch (w->kind) {
     case WRONG_PAUSE:
         if (s->stopped_until_ns) return;
         worker_signal(&s->worker, SIGSTOP);
-        s->stopped_until_ns = until;
+        s->stopped_until_ns = deadline;
         return;
     case WRONG_KILL:
         end_hold(r, s, clock_now_ns(), HISTORY_KILLED); /* before: the kernel may free its lock at once */
@@ -212,15 +212,15 @@ static void do_wrong(struct rack *r, struct wrong *w, int64_t now) {
         break;
     case WRONG_RESTART:
         if (r->heal_ns[w->target][WRONG_STOP]) return;
-        server_kill(server, server->quit);
+        server_kill(server, server->stop_signal);
         break;
     case WRONG_FORGET:
         if (server->pid && !r->heal_ns[w->target][WRONG_STOP]) r->o->victim->forget(server);
         w->ended_ns = clock_now_ns(); /* a busy machine is late */
         return;
-    default: do_network(r, w, until); return;
+    default: do_network(r, w, deadline); return;
     }
-    if (*heal < until) *heal = until;
+    if (*heal < deadline) *heal = deadline;
     w->ended_ns = 0;
 }
 
@@ -233,7 +233,7 @@ static void heal(struct rack *r, int i, enum wrong_kind kind) {
             w->ended_ns = clock_now_ns();
     }
     if (kind == WRONG_STOP) server_kill(&r->servers[i], SIGCONT);
-    else if (kind == WRONG_RESTART && !r->servers[i].pid) server_begin(&r->servers[i]);
+    else if (kind == WRONG_RESTART && !r->servers[i].pid) server_spawn(&r->servers[i]);
     else if (kind != WRONG_RESTART) network(r, kind, i, false, 0);
 }
 
@@ -241,7 +241,7 @@ static void heal(struct rack *r, int i, enum wrong_kind kind) {
 static void revive(struct rack *r) {
     for (int i = 0; i < r->o->victim->servers; i++) {
         struct server *s = &r->servers[i];
-        if (s->pid && waitpid(s->pid, NULL, WNOHANG) == s->pid) server_begin(s);
+        if (s->pid && waitpid(s->pid, NULL, WNOHANG) == s->pid) server_spawn(s);
     }
 }
 
@@ -317,7 +317,7 @@ static void rack_run(struct rack *r) {
 /* What the workers are given: the second half of them goes through the proxies. */
 static void cast(struct rack *r) {
     const struct victim *v = r->o->victim;
-    bool plain = stage_planted("plain"), open = plain || stage_planted("open-guard");
+    bool naive = fixture_planted("plain"), open = naive || fixture_planted("open-guard");
     snprintf(r->file, sizeof r->file, "%s/resource", r->dir);
     for (int i = 0; i < TORTURE_WORKERS; i++) {
         struct soul *s = &r->souls[i];
@@ -326,7 +326,7 @@ static void cast(struct rack *r) {
         if (r->o->own_guard) victim_guard(v, r->servers, proxies, r->dir, s->guard, sizeof s->guard);
         else snprintf(s->guard, sizeof s->guard, "dir:%s/guard", r->dir);
         s->part = (struct part){.url = s->url,
-                                .plain = plain ? v->plain : NULL,
+                                .naive = naive ? v->naive : NULL,
                                 .ttl_ms = v->ttl_ms,
                                 .lock = "lock",
                                 .guard = open ? NULL : s->guard,
@@ -339,12 +339,12 @@ static int prepare(const char *url) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_client *client;
     int code = pawl_open(url, NULL, &client, &error);
-    if (code) return lab_complain("%s", error.text);
+    if (code) return lab_complain("%s", error.message);
     int64_t end = clock_after_ms(clock_now_ns(), 60000);
     do code = pawl_init(client, 20000, &error);
     while ((code == PAWL_EUNREACHABLE || code == PAWL_EUNSAFE) && clock_now_ns() < end && !lab_interrupted);
     pawl_close(client);
-    return code && code != PAWL_EUNSUPPORTED ? lab_complain("%s", error.text) : LAB_OK;
+    return code && code != PAWL_EUNSUPPORTED ? lab_complain("%s", error.message) : LAB_OK;
 }
 
 static int rack_start(struct rack *r) {

@@ -38,7 +38,7 @@ struct victim {
     unsigned admitted; /* bits: what may let two hold a lock, as docs/guarantees.md says */
     void (*start)(struct server servers[]);
     void (*forget)(struct server *server);
-    const struct plain *plain; /* what it is compared with, when that is planted */
+    const struct naive *naive; /* what it is compared with, when that is planted */
 };
 extern const struct victim *const victims[]; /* ends with NULL */
 

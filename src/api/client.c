@@ -23,11 +23,11 @@ static int64_t boottime(void *data) {
 }
 
 int client_check_ttl(const pawl_client *c, int64_t ttl_ms, pawl_error *error) {
-    const struct bk_caps *caps = &c->be->caps;
+    const struct backend_caps *caps = &c->ops->caps;
     if (ttl_ms == 0) return PAWL_OK;
     if (ttl_ms < TTL_LOWEST_MS || ttl_ms > TTL_HIGHEST_MS)
         return error_set(error, PAWL_EINVALID, NULL, "a ttl is from 100 ms to 24 h, not %lld ms", (long long)ttl_ms);
-    if (caps->life != BK_LIFE_NONE &&
+    if (caps->lease_scope != LEASE_SCOPE_NONE &&
         ((caps->ttl_min_ms && ttl_ms < caps->ttl_min_ms) || (caps->ttl_max_ms && ttl_ms > caps->ttl_max_ms)))
         return error_set(error, PAWL_EINVALID, NULL, "%s: has ttls from %lld to %lld ms, not %lld ms", caps->scheme,
                          (long long)caps->ttl_min_ms, (long long)caps->ttl_max_ms, (long long)ttl_ms);
@@ -38,39 +38,39 @@ int client_check_ttl(const pawl_client *c, int64_t ttl_ms, pawl_error *error) {
     return PAWL_OK;
 }
 
-int client_new(const struct backend *be, struct bk *bk, struct url *url, const pawl_options *options, pawl_client **ret,
+int client_new(const struct backend_ops *ops, struct backend *backend, struct url *url, const pawl_options *options, pawl_client **ret,
                pawl_error *error) {
     pawl_client *c = calloc(1, sizeof *c);
     if (!c || (options->label && !(c->label = strdup(options->label)))) {
         free(c);
-        be->close(bk, false);
+        ops->close(backend, false);
         url_free(url);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
     c->pid = process_id();
-    c->be = be;
-    c->bk = bk;
+    c->ops = ops;
+    c->backend = backend;
     c->url = url;
     c->options = *options;
     c->now = boottime;
-    c->poke_fd = c->hang_up_fd = c->event_fd = c->queue_fd = c->deadline_fd = c->spare_wake_fd = -1;
-    c->keeper_sleeps_until_ns = c->earliest_ns = INT64_MAX;
+    c->worker_wake_fd = c->hang_up_fd = c->event_fd = c->queue_fd = c->deadline_fd = c->spare_wake_fd = -1;
+    c->worker_sleeps_until_ns = c->earliest_ns = INT64_MAX;
     pthread_mutex_init(&c->mutex, NULL);
-    pthread_cond_init(&c->session_free, NULL);
+    pthread_cond_init(&c->conn_available, NULL);
     pthread_cond_init(&c->proved, NULL);
-    about_self(c->label, c->options.pid, c->about);
-    if (be->introduce) be->introduce(bk, c->options.ttl_ms, c->about);
+    holder_info_encode(c->label, c->options.pid, c->holder_info);
+    if (ops->configure) ops->configure(backend, c->options.ttl_ms, c->holder_info);
     *ret = c;
     return PAWL_OK;
 }
 
 static int check_options(pawl_client *c, pawl_error *error) {
-    const struct bk_caps *caps = &c->be->caps;
+    const struct backend_caps *caps = &c->ops->caps;
     const pawl_options *o = &c->options;
     if (o->flags) return error_set(error, PAWL_EINVALID, NULL, "unknown flags %#x in pawl_options", o->flags);
     if (o->ttl_ms <= 0 || o->margin_ms < 0)
         return error_set(error, PAWL_EINVALID, NULL, "a ttl is from 100 ms to 24 h, a margin is not negative");
-    if (o->for_correctness && !caps->fences_alone)
+    if (o->for_correctness && !caps->safe_without_guard)
         return error_set(
             error, PAWL_EUNSAFE, NULL,
             "%s: may grant a lock to another holder while this one is paused or cut off; for correctness the "
@@ -81,16 +81,16 @@ static int check_options(pawl_client *c, pawl_error *error) {
 
 PAWL_EXPORT int pawl_open(const char *text, const pawl_options *given, pawl_client **ret_client, pawl_error *error) {
     pawl_options options = PAWL_OPTIONS_INIT;
-    const struct backend *be;
+    const struct backend_ops *ops;
     struct url *url;
-    struct bk *bk;
+    struct backend *backend;
     pawl_error own = PAWL_ERROR_INIT;
-    int code = sized_take(&options, given, "options of pawl_open", error);
+    int code = abi_struct_read(&options, given, "options of pawl_open", error);
     if (code) return code;
     code = text ? url_parse(text, &url, error) : error_set(error, PAWL_EINVALID, NULL, "no url");
     if (code) return code;
-    code = module_backend(url->scheme, &be, error);
-    if (code == PAWL_OK && be->open(url, &bk, &own) != BK_YES) {
+    code = registry_find_backend(url->scheme, &ops, error);
+    if (code == PAWL_OK && ops->open(url, &backend, &own) != OP_OK) {
         error_copy(error, &own);
         code = own.code ? own.code : PAWL_EINVALID;
     }
@@ -99,7 +99,7 @@ PAWL_EXPORT int pawl_open(const char *text, const pawl_options *given, pawl_clie
         return code;
     }
     pawl_client *c;
-    code = client_new(be, bk, url, &options, &c, error);
+    code = client_new(ops, backend, url, &options, &c, error);
     if (code) return code;
     code = check_options(c, error);
     if (code == PAWL_OK) *ret_client = c;
@@ -112,15 +112,15 @@ int client_enter(pawl_client *c, pawl_error *error) {
         if (c->started)
             return error_set(error, PAWL_EINVALID, NULL,
                              "this process was forked after the client was used: open a client of its own (and "
-                             "pawl_forget this one)");
+                             "pawl_close_after_fork this one)");
         c->pid = process_id(); /* opened, then forked: nothing is shared yet */
-        about_self(c->label, c->options.pid, c->about);
+        holder_info_encode(c->label, c->options.pid, c->holder_info);
     }
     if (__atomic_load_n(&c->started, __ATOMIC_ACQUIRE)) return PAWL_OK;
     int code = PAWL_OK;
     pthread_mutex_lock(&c->mutex);
     if (!c->started) {
-        if (!client_needs_no_service(c)) code = keeper_start_locked(c, error); /* else when it gets something to do */
+        if (!client_is_local(c)) code = worker_start_locked(c, error); /* else when it gets something to do */
         if (code == PAWL_OK) __atomic_store_n(&c->started, true, __ATOMIC_RELEASE);
     }
     pthread_mutex_unlock(&c->mutex);
@@ -133,33 +133,33 @@ int client_enter(pawl_client *c, pawl_error *error) {
 static void end_all(pawl_client *c) {
     int64_t end = clock_after_ms(client_now(c), CLOSE_MS);
     list_for_each_safe(l, &c->locks, link) {
-        int64_t left_ms = (end - client_now(c)) / NS_PER_MS;
-        if ((left_ms > 0 || client_needs_no_service(c)) && (l->granted || l->dirty)) lock_end_step(l, left_ms, NULL);
+        int64_t remaining_ms = (end - client_now(c)) / NS_PER_MS;
+        if ((remaining_ms > 0 || client_is_local(c)) && (l->granted || l->needs_cleanup)) lock_cleanup_step(l, remaining_ms, NULL);
     }
 }
 
 static void free_client(pawl_client *c, bool forked) {
     list_for_each_safe(l, &c->locks, link) {
         if (!forked) {
-            names_leave_locked(l);
+            local_queue_leave_locked(l);
             lease_detach_locked(l);
         }
         lock_free(l, forked);
     }
     lease_close(c, forked ? 0 : clock_after_ms(client_now(c), CLOSE_MS / 2), forked);
-    session_drop_all(c, forked);
-    if (c->hub_ready) c->be->hub_close(c->bk, forked);
-    c->be->close(c->bk, forked);
-    int fds[] = {c->poke_fd, c->hang_up_fd, c->event_fd, c->queue_fd, c->deadline_fd, c->spare_wake_fd};
+    pool_close_all(c, forked);
+    if (c->notifier_ready) c->ops->notify_close(c->backend, forked);
+    c->ops->close(c->backend, forked);
+    int fds[] = {c->worker_wake_fd, c->hang_up_fd, c->event_fd, c->queue_fd, c->deadline_fd, c->spare_wake_fd};
     for (int i = 0; i < 6; i++)
         if (fds[i] >= 0) close(fds[i]);
     heap_free(&c->leases);
     heap_free(&c->work);
-    names_free(c);
+    local_queue_free(c);
     map_free(&c->waiters);
     if (!forked) {
         pthread_mutex_destroy(&c->mutex);
-        pthread_cond_destroy(&c->session_free);
+        pthread_cond_destroy(&c->conn_available);
         pthread_cond_destroy(&c->proved);
     }
     url_free(c->url);
@@ -170,31 +170,31 @@ static void free_client(pawl_client *c, bool forked) {
 PAWL_EXPORT void pawl_close(pawl_client *c) {
     if (!c) return;
     if (c->pid != process_id() && c->started) {
-        pawl_forget(c);
+        pawl_close_after_fork(c);
         return;
     }
-    keeper_stop(c);
+    worker_stop(c);
     end_all(c);
     free_client(c, false);
 }
 
-PAWL_EXPORT void pawl_forget(pawl_client *c) {
+PAWL_EXPORT void pawl_close_after_fork(pawl_client *c) {
     if (c && c->pid == process_id()) pawl_close(c); /* it is this process's own: its thread may run */
     else if (c) free_client(c, true);
 }
 
 /* --- looking --- */
 
-struct bk_until client_until(const pawl_client *c, int64_t wait_ms) {
-    int64_t end = clock_after_ms(client_now(c), wait_ms > 0 ? wait_ms : QUESTION_MS);
-    return (struct bk_until){.at_ns = end, .cancel_fd = -1};
+struct deadline client_deadline(const pawl_client *c, int64_t wait_ms) {
+    int64_t end = clock_after_ms(client_now(c), wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS);
+    return (struct deadline){.at_ns = end, .cancel_fd = -1};
 }
 
 PAWL_EXPORT int pawl_connect(pawl_client *c, int64_t wait_ms, pawl_error *error) {
-    struct session *s;
+    struct pool_conn *s;
     int code = client_enter(c, error);
-    if (code == PAWL_OK) code = session_borrow(c, SESSION_ANY, client_until(c, wait_ms), &s, error);
-    if (code == PAWL_OK) session_return(c, s, false);
+    if (code == PAWL_OK) code = pool_checkout(c, POOL_ANY, client_deadline(c, wait_ms), &s, error);
+    if (code == PAWL_OK) pool_checkin(c, s, false);
     return code;
 }
 
@@ -204,21 +204,21 @@ struct inspection {
     bool told; /* something: then it cannot begin again */
 };
 
-static bool show(const struct bk_record *r, void *data) {
+static bool show(const struct lock_record *r, void *data) {
     struct inspection *i = data;
-    struct about about;
+    struct holder_info holder_info;
     pawl_entry entry = {.size = sizeof entry,
                         .name = r->name,
                         .token = (int64_t)r->token,
                         .since_ms = r->since_ms,
-                        .left_ms = r->left_ms < 0 ? 0 : r->left_ms,
-                        .held = r->place == 0,
+                        .remaining_ms = r->remaining_ms < 0 ? 0 : r->remaining_ms,
+                        .held = r->position == 0,
                         .shared = r->shared,
-                        .place = r->place};
-    about_parse(r->about, &about, &entry);
+                        .position = r->position};
+    holder_info_parse(r->holder_info, &holder_info, &entry);
     i->told = true;
     bool go_on = i->fn(&entry, i->data) == 0;
-    about_free(&about);
+    holder_info_free(&holder_info);
     return go_on;
 }
 
@@ -234,31 +234,31 @@ int client_check_name(const char *name, pawl_error *error) {
 
 PAWL_EXPORT int pawl_inspect(pawl_client *c, const char *name, int64_t wait_ms, pawl_entry_fn *fn, void *data,
                              pawl_error *error) {
-    struct session *s;
+    struct pool_conn *s;
     struct inspection inspection = {fn, data, false};
     pawl_error own = PAWL_ERROR_INIT;
-    enum bk_says says;
+    enum op_result result;
     int code = name ? client_check_name(name, error) : PAWL_OK, tries = 0; /* NULL: all */
     if (!code) code = client_enter(c, error);
     if (code) return code;
-    const struct bk_until until = client_until(c, wait_ms);
+    const struct deadline deadline = client_deadline(c, wait_ms);
     do {
-        code = session_borrow(c, SESSION_ANY, until, &s, error);
+        code = pool_checkout(c, POOL_ANY, deadline, &s, error);
         if (code) return code;
-        says = c->be->records(s->bk, name, show, &inspection, until, &own);
-    } while (session_try_another(c, s, says, &own, until, &tries) && !inspection.told);
-    if (says == BK_YES) return PAWL_OK;
+        result = c->ops->list(s->handle, name, show, &inspection, deadline, &own);
+    } while (pool_checkin_should_retry(c, s, result, &own, deadline, &tries) && !inspection.told);
+    if (result == OP_OK) return PAWL_OK;
     error_copy(error, &own);
     return own.code ? own.code : PAWL_EUNREACHABLE;
 }
 
 PAWL_EXPORT int pawl_guarantees(pawl_client *c, char *json, size_t size, pawl_error *error) {
-    const struct bk_caps *caps = &c->be->caps;
+    const struct backend_caps *caps = &c->ops->caps;
     int n = snprintf(json, size,
                      "{\"scheme\":\"%s\",\"one_holder\":true,\"one_holder_if_paused\":%s,\"shared\":%s,\"fifo\":%s,"
                      "\"freed_after_death\":\"%s\"}",
-                     caps->scheme, caps->fences_alone ? "true" : "false", caps->shared ? "true" : "false",
-                     caps->fifo ? "true" : "false", caps->life == BK_LIFE_NONE ? "at once" : "ttl");
+                     caps->scheme, caps->safe_without_guard ? "true" : "false", caps->shared ? "true" : "false",
+                     caps->fifo ? "true" : "false", caps->lease_scope == LEASE_SCOPE_NONE ? "at once" : "ttl");
     return n >= 0 && (size_t)n < size
                ? PAWL_OK
                : error_set(error, PAWL_EINVALID, NULL, "a buffer of %zu bytes is too small", size);
@@ -269,19 +269,19 @@ PAWL_EXPORT int pawl_guarantees(pawl_client *c, char *json, size_t size, pawl_er
 PAWL_EXPORT const char *pawl_version(void) {
     static char text[160];
     char list[128];
-    module_list(list, sizeof list);
+    registry_list_schemes(list, sizeof list);
     snprintf(text, sizeof text, PAWL_VERSION_TEXT " %s; layout 1", list);
     return text;
 }
 
 PAWL_EXPORT void pawl_options_init(pawl_options *options, size_t size) {
     const pawl_options init = PAWL_OPTIONS_INIT;
-    sized_init(options, size, &init);
+    abi_struct_init(options, size, &init);
 }
 
 PAWL_EXPORT void pawl_acquire_init(pawl_acquire_options *options, size_t size) {
     const pawl_acquire_options init = PAWL_ACQUIRE_INIT;
-    sized_init(options, size, &init);
+    abi_struct_init(options, size, &init);
 }
 
 PAWL_EXPORT const char *pawl_strerror(int code) {

@@ -17,9 +17,9 @@ struct report {
     bool stopped;
 };
 
-static void tell(const struct bk_finding *f, void *data) {
+static void tell(const struct doctor_finding *f, void *data) {
     struct report *report = data;
-    const pawl_finding finding = {sizeof finding, f->level, f->id, f->about, f->seen, f->why, f->fix};
+    const pawl_finding finding = {sizeof finding, f->level, f->id, f->subject, f->observed, f->reason, f->fix};
     if (!report->stopped) report->stopped = report->fn(&finding, report->data) != 0;
 }
 
@@ -29,29 +29,29 @@ static int by_value(const void *a, const void *b) {
 }
 
 /* Takes and releases a lock of its own, some times. false: that failed, and was told. */
-static bool look_at_a_lock(pawl_client *c, int64_t until_ns, struct report *report) {
+static bool look_at_a_lock(pawl_client *c, int64_t deadline_ns, struct report *report) {
     char seen[96], name[32] = "pawl-doctor"; /* always the same for file:, since a file, once made, stays */
     unsigned char suffix[8];
     int64_t took[ROUNDS];
     pawl_error error = PAWL_ERROR_INIT;
     random_bytes(suffix, sizeof suffix);
-    if (c->be->caps.life != BK_LIFE_NONE) name[11] = '-', random_hex(suffix, sizeof suffix, name + 12);
+    if (c->ops->caps.lease_scope != LEASE_SCOPE_NONE) name[11] = '-', hex_encode(suffix, sizeof suffix, name + 12);
     for (int i = 0; i < ROUNDS; i++) {
         pawl_acquire_options options = PAWL_ACQUIRE_INIT;
         pawl_lock *lock;
         int64_t from = client_now(c);
         /* redlock: for the longest ttl that was asked for an instance that comes back empty does not vote */
-        if (c->be->caps.life == BK_LIFE_LOCK && c->options.ttl_ms > OWN_TTL_MS) options.ttl_ms = OWN_TTL_MS;
-        options.wait_ms = from < until_ns ? (until_ns - from) / NS_PER_MS : 0;
+        if (c->ops->caps.lease_scope == LEASE_SCOPE_LOCK && c->options.ttl_ms > OWN_TTL_MS) options.ttl_ms = OWN_TTL_MS;
+        options.wait_ms = from < deadline_ns ? (deadline_ns - from) / NS_PER_MS : 0;
         int code = pawl_acquire(c, name, &options, &lock, &error);
-        if (!code) code = pawl_release(lock, QUESTION_MS, &error);
+        if (!code) code = pawl_release(lock, REQUEST_TIMEOUT_MS, &error);
         took[i] = client_now(c) - from;
         if (!code) continue;
         bool busy = code == PAWL_EBUSY || code == PAWL_ETIMEOUT; /* somebody else's: that says nothing of the service */
-        struct bk_finding bad = {"C01",
-                                 busy ? PAWL_LEVEL_UNSEEN : PAWL_LEVEL_UNSAFE,
+        struct doctor_finding bad = {"C01",
+                                 busy ? PAWL_CHECK_SKIPPED : PAWL_CHECK_UNSAFE,
                                  "a lock",
-                                 error.text,
+                                 error.message,
                                  busy ? "" : "no lock can be taken and released here",
                                  busy ? "" : "as the message says; other findings may tell more"};
         tell(&bad, report);
@@ -60,9 +60,9 @@ static bool look_at_a_lock(pawl_client *c, int64_t until_ns, struct report *repo
     qsort(took, ROUNDS, sizeof *took, by_value);
     int64_t us = took[ROUNDS / 2] / 1000, ttl_ms = c->options.ttl_ms;
     snprintf(seen, sizeof seen, "taken and released in %" PRId64 ".%03d ms", us / 1000, (int)(us % 1000));
-    bool slow = c->be->caps.life != BK_LIFE_NONE && us / 1000 > ttl_ms / 20;
-    struct bk_finding f = {"C01",
-                           slow ? PAWL_LEVEL_WARNING : PAWL_LEVEL_FINE,
+    bool slow = c->ops->caps.lease_scope != LEASE_SCOPE_NONE && us / 1000 > ttl_ms / 20;
+    struct doctor_finding f = {"C01",
+                           slow ? PAWL_CHECK_WARNING : PAWL_CHECK_OK,
                            "a lock",
                            seen,
                            slow ? "that is much of the ttl: a slow moment may lose a lock that is held" : "",
@@ -75,12 +75,12 @@ static void look_at_clocks(pawl_client *c, int64_t wait_ms, struct report *repor
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     char seen[200];
-    if (pawl_tokens_show(c, wait_ms, &tokens, &error)) {
+    if (pawl_tokens_get(c, wait_ms, &tokens, &error)) {
         bool unsafe = error.code == PAWL_EUNSAFE; /* what is connected goes on counting beside it */
-        struct bk_finding f = {unsafe ? "C03" : "C02",
-                               unsafe ? PAWL_LEVEL_UNSAFE : PAWL_LEVEL_UNSEEN,
+        struct doctor_finding f = {unsafe ? "C03" : "C02",
+                               unsafe ? PAWL_CHECK_UNSAFE : PAWL_CHECK_SKIPPED,
                                unsafe ? "tokens" : "clocks and tokens",
-                               error.text,
+                               error.message,
                                unsafe ? "after the next restart or failover no lock can be taken" : "",
                                unsafe ? "as the message says" : ""};
         tell(&f, report);
@@ -89,20 +89,20 @@ static void look_at_clocks(pawl_client *c, int64_t wait_ms, struct report *repor
     int64_t skew_ms = (tokens.clock_us - clock_wall_us()) / 1000, ahead_ms = (tokens.last - tokens.clock_us) / 1000;
     bool skewed = skew_ms > SKEW_MS || skew_ms < -SKEW_MS;
     snprintf(seen, sizeof seen, "the clock of the service is %" PRId64 " ms ahead of ours", skew_ms);
-    struct bk_finding f = {"C02",
-                           skewed ? PAWL_LEVEL_WARNING : PAWL_LEVEL_FINE,
+    struct doctor_finding f = {"C02",
+                           skewed ? PAWL_CHECK_WARNING : PAWL_CHECK_OK,
                            "clock",
                            seen,
                            skewed ? "tokens go on from the clock when the service loses its numbers" : "",
                            skewed ? "let both follow a time server (chrony, systemd-timesyncd)" : ""};
     tell(&f, report);
-    bool ahead = tokens.last && ahead_ms > SKEW_MS + (int64_t)TOKEN_LEAP / 1000; /* an admission may put them ahead */
+    bool ahead = tokens.last && ahead_ms > SKEW_MS + (int64_t)TOKEN_RESEED_GAP / 1000; /* an admission may put them ahead */
     snprintf(seen, sizeof seen,
              ahead ? "the last token is %" PRId64 " ms ahead of the clock" : "the last token is behind the clock",
              ahead_ms);
-    struct bk_finding t = {
+    struct doctor_finding t = {
         "C03",
-        ahead ? PAWL_LEVEL_WARNING : PAWL_LEVEL_FINE,
+        ahead ? PAWL_CHECK_WARNING : PAWL_CHECK_OK,
         "tokens",
         seen,
         ahead ? "a clock was set back or was ahead; tokens would fall after a loss of data, and "
@@ -114,21 +114,21 @@ static void look_at_clocks(pawl_client *c, int64_t wait_ms, struct report *repor
     tell(&t, report);
 }
 
-static int look_at_the_service(pawl_client *c, int64_t until_ns, struct report *report, pawl_error *error) {
-    struct session *s;
+static int look_at_the_service(pawl_client *c, int64_t deadline_ns, struct report *report, pawl_error *error) {
+    struct pool_conn *s;
     pawl_error own = PAWL_ERROR_INIT;
-    const struct bk_until until = {.at_ns = until_ns, .cancel_fd = -1};
-    if (!c->be->doctor) {
-        struct bk_finding f = {
-            "C04", PAWL_LEVEL_UNSEEN, "the service", "nothing but the above is looked at with this service", "", ""};
+    const struct deadline deadline = {.at_ns = deadline_ns, .cancel_fd = -1};
+    if (!c->ops->doctor) {
+        struct doctor_finding f = {
+            "C04", PAWL_CHECK_SKIPPED, "the service", "nothing but the above is looked at with this service", "", ""};
         tell(&f, report);
         return PAWL_OK;
     }
-    int code = session_borrow(c, SESSION_ANY, until, &s, error);
+    int code = pool_checkout(c, POOL_ANY, deadline, &s, error);
     if (code) return code;
-    enum bk_says says = c->be->doctor(s->bk, tell, report, until, &own);
-    session_return(c, s, says == BK_UNKNOWN || (says == BK_FAULT && own.code == PAWL_EUNREACHABLE));
-    if (says == BK_YES) return PAWL_OK;
+    enum op_result result = c->ops->doctor(s->handle, tell, report, deadline, &own);
+    pool_checkin(c, s, result == OP_INDETERMINATE || (result == OP_FAILED && own.code == PAWL_EUNREACHABLE));
+    if (result == OP_OK) return PAWL_OK;
     error_copy(error, &own);
     return own.code ? own.code : PAWL_EUNREACHABLE;
 }
@@ -137,8 +137,8 @@ PAWL_EXPORT int pawl_doctor(pawl_client *c, int64_t wait_ms, pawl_finding_fn *fn
     struct report report = {.fn = fn, .data = data};
     int code = pawl_connect(c, wait_ms, error);
     if (code) return code;
-    int64_t now = client_now(c), until_ns = clock_after_ms(now, wait_ms > 0 ? wait_ms : QUESTION_MS);
+    int64_t now = client_now(c), deadline_ns = clock_after_ms(now, wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS);
     /* half of the time for a lock: if there is none, the service may say why */
-    if (look_at_a_lock(c, now + (until_ns - now) / 2, &report)) look_at_clocks(c, wait_ms, &report);
-    return look_at_the_service(c, until_ns, &report, error);
+    if (look_at_a_lock(c, now + (deadline_ns - now) / 2, &report)) look_at_clocks(c, wait_ms, &report);
+    return look_at_the_service(c, deadline_ns, &report, error);
 }

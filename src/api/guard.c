@@ -14,12 +14,12 @@
 #include <string.h>
 #include <unistd.h>
 
-extern const struct guard_kind guard_dir;
+extern const struct guard_store_ops guard_dir;
 
 /* One row a scheme; module NULL: built in. */
 static const struct row {
     const char *scheme, *module;
-    const struct guard_kind *builtin;
+    const struct guard_store_ops *builtin;
 } rows[] = {{"dir", NULL, &guard_dir},
             {"sqlite", "guard-sqlite", NULL},
             {"redis", "redis", NULL},
@@ -32,16 +32,16 @@ static const struct row {
             {"etcds", "etcd", NULL}};
 
 struct pawl_guard {
-    const struct guard_kind *kind;
+    const struct guard_store_ops *kind;
     struct guard_store *store;
     char *shown; /* the URL without secrets */
     int64_t wait_ms;
-    char by[GUARD_BY_MAX + 1];
+    char writer[GUARD_WRITER_MAX + 1];
     bool inside; /* between enter and leave */
     pid_t user;  /* who made the first step; 0: nobody. A forked child must not share files and locks with its parent */
 };
 
-static int find_kind(const char *scheme, const struct guard_kind **ret, pawl_error *error) {
+static int find_kind(const char *scheme, const struct guard_store_ops **ret, pawl_error *error) {
     char list[160] = "";
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         size_t used = strlen(list);
@@ -52,8 +52,8 @@ static int find_kind(const char *scheme, const struct guard_kind **ret, pawl_err
             return PAWL_OK;
         }
         void *symbol;
-        int code = module_symbol(rows[i].module, GUARD_KIND_SYMBOL, &symbol, error);
-        if (code == PAWL_OK) *ret = *(const struct guard_kind *const *)symbol;
+        int code = registry_load_symbol(rows[i].module, GUARD_STORE_SYMBOL, &symbol, error);
+        if (code == PAWL_OK) *ret = *(const struct guard_store_ops *const *)symbol;
         return code;
     }
     return error_set(error, PAWL_EINVALID, NULL, "there is no guard of kind '%s:'; this version has %s", scheme, list);
@@ -64,28 +64,28 @@ static void free_url(struct url **url) { url_free(*url); }
 PAWL_EXPORT int pawl_guard_open(const char *text, const pawl_guard_options *given, pawl_guard **ret_guard,
                                 pawl_error *error) {
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
-    int code = sized_take(&options, given, "guard options", error);
+    int code = abi_struct_read(&options, given, "guard options", error);
     if (code) return code;
-    if (options.by && (!*options.by || strlen(options.by) > GUARD_BY_MAX))
-        return error_set(error, PAWL_EINVALID, NULL, "a worker's name has 1 to %d bytes", GUARD_BY_MAX);
+    if (options.writer && (!*options.writer || strlen(options.writer) > GUARD_WRITER_MAX))
+        return error_set(error, PAWL_EINVALID, NULL, "a worker's name has 1 to %d bytes", GUARD_WRITER_MAX);
     __attribute__((cleanup(free_url))) struct url *url = NULL;
     if ((code = url_parse(text, &url, error))) return code;
-    const struct guard_kind *kind = NULL;
+    const struct guard_store_ops *kind = NULL;
     if ((code = find_kind(url->scheme, &kind, error))) return code;
     pawl_guard *guard = calloc(1, sizeof *guard);
-    if (!guard || !(guard->shown = strdup(url->shown))) {
+    if (!guard || !(guard->shown = strdup(url->redacted))) {
         free(guard);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
     guard->kind = kind;
     guard->wait_ms = options.wait_ms;
-    if (options.by) snprintf(guard->by, sizeof guard->by, "%s", options.by);
+    if (options.writer) snprintf(guard->writer, sizeof guard->writer, "%s", options.writer);
     else {
-        char about[ABOUT_SIZE];
-        about_self(NULL, 0, about);
-        about_describe(about, guard->by, sizeof guard->by);
+        char holder_info[HOLDER_INFO_SIZE];
+        holder_info_encode(NULL, 0, holder_info);
+        holder_info_describe(holder_info, guard->writer, sizeof guard->writer);
     }
-    if ((code = kind->open(url, &guard->store, error)) == PAWL_OK && (code = url_params_known(url, error)))
+    if ((code = kind->open(url, &guard->store, error)) == PAWL_OK && (code = url_reject_unknown_params(url, error)))
         kind->close(guard->store);
     if (code) {
         free(guard->shown);
@@ -122,8 +122,8 @@ static int check_write(const pawl_guard *guard, const pawl_guard_write *write, p
     int code = check_name(guard, "resource", write->resource, error);
     if (!code) code = check_name(guard, "lock", write->lock, error);
     if (code) return code;
-    if (write->by && (!*write->by || strlen(write->by) > GUARD_BY_MAX))
-        return error_set(error, PAWL_EINVALID, guard->shown, "a worker's name has 1 to %d bytes", GUARD_BY_MAX);
+    if (write->writer && (!*write->writer || strlen(write->writer) > GUARD_WRITER_MAX))
+        return error_set(error, PAWL_EINVALID, guard->shown, "a worker's name has 1 to %d bytes", GUARD_WRITER_MAX);
     if (write->rule && !guard_rule_name(write->rule))
         return error_set(error, PAWL_EINVALID, guard->shown, "%d is not a rule", write->rule);
     if (write->service && (!*write->service || strlen(write->service) > GUARD_SERVICE_MAX))
@@ -144,9 +144,9 @@ static int check_process(pawl_guard *guard, pawl_error *error) {
                      "this guard was opened and used before the fork: open one in the child");
 }
 
-static struct guard_step step_of(const pawl_guard *guard, const char *resource) {
-    return (struct guard_step){.resource = resource,
-                               .until_ns = clock_after_ms(clock_now_ns(), guard->wait_ms)};
+static struct guard_target step_of(const pawl_guard *guard, const char *resource) {
+    return (struct guard_target){.resource = resource,
+                               .deadline_ns = clock_after_ms(clock_now_ns(), guard->wait_ms)};
 }
 
 /* --- words --- */
@@ -160,13 +160,13 @@ static void ago(int64_t us, char *ret, size_t size) {
     else snprintf(ret, size, "%" PRId64 " days", us / INT64_C(86400000000));
 }
 
-static int explain_stale(const pawl_guard_write *write, const struct guard_found *found, const char *node,
+static int explain_stale(const pawl_guard_write *write, const struct guard_state *found, const char *node,
                          const char *from, pawl_error *error) {
     const struct guard_mark *mark = &found->mark;
     char when[32];
     ago(found->now_us - mark->at_us, when, sizeof when);
     const char *verb = mark->used ? "written" : "sealed";
-    if (found->lapsed)
+    if (found->lock_released)
         return error_set(error, PAWL_GSTALE, node,
                          "stale token %" PRId64 "%s: lock '%s' is not held under it any more. Nothing was changed.",
                          write->token, from, write->lock);
@@ -181,24 +181,24 @@ static int explain_stale(const pawl_guard_write *write, const struct guard_found
         return error_set(error, PAWL_GSTALE, node,
                          "stale token %" PRId64 "%.100s; current is %" PRIu64
                          ", %s by %.100s %s ago. Nothing was changed.%s",
-                         write->token, from, mark->token, verb, mark->by, when, moved);
+                         write->token, from, mark->token, verb, mark->writer, when, moved);
     }
     if (mark->rule == PAWL_RULE_SEQ)
         return error_set(error, PAWL_GSTALE, node,
                          "stale sequence %" PRId64 " of token %" PRId64 "%s; current is %" PRIu64
                          ", written by %s %s ago. Nothing was changed.",
-                         write->seq, write->token, from, mark->seq, mark->by, when);
+                         write->seq, write->token, from, mark->seq, mark->writer, when);
     return error_set(error, PAWL_GSTALE, node,
                      "stale token %" PRId64
                      "%s: this grant has written already (rule gt), %s ago by %s. Nothing was changed.",
-                     write->token, from, when, mark->by);
+                     write->token, from, when, mark->writer);
 }
 
-static int explain(const pawl_guard *guard, const pawl_guard_write *write, const struct guard_found *found, int code,
+static int explain(const pawl_guard *guard, const pawl_guard_write *write, const struct guard_state *found, int code,
                    pawl_error *error) {
     const struct guard_mark *mark = &found->mark;
-    char from[GUARD_BY_MAX + 8] = "";
-    if (write->by) snprintf(from, sizeof from, " from %s", write->by);
+    char from[GUARD_WRITER_MAX + 8] = "";
+    if (write->writer) snprintf(from, sizeof from, " from %s", write->writer);
     switch (code) {
     case PAWL_GSTALE:
         metrics_class(&process_metrics, write->lock)->stale++;
@@ -208,7 +208,7 @@ static int explain(const pawl_guard *guard, const pawl_guard_write *write, const
                          "wrong lock: the resource belongs to lock '%s', not '%s' (token %" PRId64
                          "%s). Nothing was changed.",
                          mark->lock, write->lock, write->token, from);
-    case PAWL_GDAMAGED:
+    case PAWL_GBADTOKEN:
         if (write->token < 0 || (uint64_t)write->token > TOKEN_MAX)
             return error_set(error, code, guard->shown,
                              "damaged token %" PRId64 "%s: a token is 1 to %" PRIu64 ". Nothing was changed.",
@@ -233,8 +233,8 @@ static int explain(const pawl_guard *guard, const pawl_guard_write *write, const
 
 /* --- steps --- */
 
-static struct guard_claim claim_of(const pawl_guard_write *write) {
-    return (struct guard_claim){.lock = write->lock,
+static struct guard_fence claim_of(const pawl_guard_write *write) {
+    return (struct guard_fence){.lock = write->lock,
                                 .service = write->service,
                                 .token = write->token,
                                 .seq = write->seq,
@@ -243,42 +243,42 @@ static struct guard_claim claim_of(const pawl_guard_write *write) {
 }
 
 /* Begins a step and judges; on success the step is open and *ret is what the mark becomes. */
-static int begin(pawl_guard *guard, const pawl_guard_write *write, const struct guard_step *step,
-                 enum guard_intent intent, struct guard_mark *ret, pawl_error *error) {
-    struct guard_found found = {0};
+static int begin(pawl_guard *guard, const pawl_guard_write *write, const struct guard_target *step,
+                 enum guard_operation intent, struct guard_mark *ret, pawl_error *error) {
+    struct guard_state found = {0};
     int code = guard->kind->begin(guard->store, step, &found, error);
     if (code) return code;
-    struct guard_claim claim = claim_of(write);
-    if ((code = guard_judge(&found, &claim, intent, ret))) {
+    struct guard_fence fence = claim_of(write);
+    if ((code = guard_check(&found, &fence, intent, ret))) {
         guard->kind->end(guard->store);
         return explain(guard, write, &found, code, error);
     }
-    snprintf(ret->by, sizeof ret->by, "%s", write->by ? write->by : guard->by);
+    snprintf(ret->writer, sizeof ret->writer, "%s", write->writer ? write->writer : guard->writer);
     return PAWL_OK;
 }
 
-static int ask(pawl_guard *guard, const pawl_guard_write *write, const struct guard_step *step,
-               enum guard_intent intent, const void *data, size_t length, pawl_error *error) {
-    struct guard_ask question = {.intent = intent,
-                                 .claim = claim_of(write),
-                                 .by = write->by ? write->by : guard->by,
+static int ask(pawl_guard *guard, const pawl_guard_write *write, const struct guard_target *step,
+               enum guard_operation intent, const void *data, size_t length, pawl_error *error) {
+    struct guard_request request = {.intent = intent,
+                                 .fence = claim_of(write),
+                                 .writer = write->writer ? write->writer : guard->writer,
                                  .data = data,
                                  .length = length};
-    struct guard_found found = {0};
-    int code = guard->kind->ask(guard->store, step, &question, &found, error);
-    return code && found.judged ? explain(guard, write, &found, code, error) : code;
+    struct guard_state found = {0};
+    int code = guard->kind->execute(guard->store, step, &request, &found, error);
+    return code && found.checked ? explain(guard, write, &found, code, error) : code;
 }
 
-static int change(pawl_guard *guard, const pawl_guard_write *given, enum guard_intent intent, const void *data,
+static int change(pawl_guard *guard, const pawl_guard_write *given, enum guard_operation intent, const void *data,
                   size_t length, pawl_error *error) {
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    int code = sized_take(&write, given, "guarded write", error);
+    int code = abi_struct_read(&write, given, "guarded write", error);
     if (!code) code = check_write(guard, &write, error);
     if (!code) code = check_process(guard, error);
     if (code) return code;
-    struct guard_step step = step_of(guard, write.resource);
+    struct guard_target step = step_of(guard, write.resource);
     step.is_seal = intent == GUARD_SEAL;
-    if (guard->kind->ask) return ask(guard, &write, &step, intent, data, length, error);
+    if (guard->kind->execute) return ask(guard, &write, &step, intent, data, length, error);
     struct guard_mark mark;
     if ((code = begin(guard, &write, &step, intent, &mark, error))) return code;
     if (data) mark.written = true;
@@ -301,17 +301,17 @@ PAWL_EXPORT int pawl_guard_seal(pawl_guard *guard, const pawl_guard_write *write
  * kept open and never committed. */
 PAWL_EXPORT int pawl_guard_enter(pawl_guard *guard, const pawl_guard_write *given, pawl_error *error) {
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    int code = sized_take(&write, given, "guarded write", error);
+    int code = abi_struct_read(&write, given, "guarded write", error);
     if (code) return code;
-    if (guard->kind->ask)
+    if (guard->kind->execute)
         return error_set(error, PAWL_EUNSUPPORTED, guard->shown,
                          "%s: cannot keep others out while something else is changed: it cannot know whether you are "
                          "still at it; use a guard of kind dir: or sqlite:",
                          guard->kind->scheme);
     code = change(guard, &write, GUARD_WRITE, NULL, 0, error);
     if (code) return code;
-    struct guard_step step = step_of(guard, write.resource);
-    struct guard_found found = {0};
+    struct guard_target step = step_of(guard, write.resource);
+    struct guard_state found = {0};
     if ((code = guard->kind->begin(guard->store, &step, &found, error))) return code;
     if (found.mark.token != (uint64_t)write.token || found.mark.seq != (uint64_t)write.seq) {
         guard->kind->end(guard->store);
@@ -333,10 +333,10 @@ static void no_record(const pawl_guard *guard, const char *resource, pawl_error 
               resource);
 }
 
-static int apply_reset(pawl_guard *guard, const struct guard_step *step,
-                       const struct guard_ask *request, pawl_error *error) {
-    struct guard_found found = {0};
-    if (guard->kind->ask) return guard->kind->ask(guard->store, step, request, &found, error);
+static int apply_reset(pawl_guard *guard, const struct guard_target *step,
+                       const struct guard_request *request, pawl_error *error) {
+    struct guard_state found = {0};
+    if (guard->kind->execute) return guard->kind->execute(guard->store, step, request, &found, error);
 
     int code = guard->kind->begin(guard->store, step, &found, error);
     if (code) return code;
@@ -354,28 +354,28 @@ static int apply_reset(pawl_guard *guard, const struct guard_step *step,
 }
 
 PAWL_EXPORT int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_t to,
-                                 const char *by, const char *why, pawl_error *error) {
-    return pawl_guard_rebind(guard, resource, NULL, to, by, why, error);
+                                 const char *writer, const char *reason, pawl_error *error) {
+    return pawl_guard_rebind(guard, resource, NULL, to, writer, reason, error);
 }
 
 PAWL_EXPORT int pawl_guard_rebind(pawl_guard *guard, const char *resource, const char *lock,
-                                  int64_t to, const char *by, const char *why, pawl_error *error) {
+                                  int64_t to, const char *writer, const char *reason, pawl_error *error) {
     int code = check_name(guard, "resource", resource, error);
     if (!code && lock) code = check_name(guard, "lock", lock, error);
     if (code) return code;
     if (to < 1 || (uint64_t)to > TOKEN_MAX)
         return error_set(error, PAWL_EINVALID, guard->shown, "a token is 1 to %" PRIu64 ", not %" PRId64, TOKEN_MAX,
                          to);
-    if (!why || !*why || strlen(why) > GUARD_BY_MAX || strpbrk(why, "\r\n") ||
-        (by && (!*by || strlen(by) > GUARD_BY_MAX)))
+    if (!reason || !*reason || strlen(reason) > GUARD_WRITER_MAX || strpbrk(reason, "\r\n") ||
+        (writer && (!*writer || strlen(writer) > GUARD_WRITER_MAX)))
         return error_set(error, PAWL_EINVALID, guard->shown, "a reset says why in one line of 1 to %d bytes",
-                         GUARD_BY_MAX);
+                         GUARD_WRITER_MAX);
     if ((code = check_process(guard, error))) return code;
-    struct guard_step step = step_of(guard, resource);
-    struct guard_ask request = {.intent = GUARD_RESET,
-                                .claim = {.lock = lock ? lock : "", .token = to},
-                                .by = by ? by : guard->by,
-                                .why = why};
+    struct guard_target step = step_of(guard, resource);
+    struct guard_request request = {.intent = GUARD_RESET,
+                                .fence = {.lock = lock ? lock : "", .token = to},
+                                .writer = writer ? writer : guard->writer,
+                                .reason = reason};
     code = apply_reset(guard, &step, &request, error);
     if (code == PAWL_GNORECORD) no_record(guard, resource, error);
     return code;
@@ -386,7 +386,7 @@ PAWL_EXPORT int pawl_guard_get(pawl_guard *guard, const char *resource, pawl_gua
     int code = check_name(guard, "resource", resource, error);
     if (code) return code;
     if ((code = check_process(guard, error))) return code;
-    struct guard_step step = step_of(guard, resource);
+    struct guard_target step = step_of(guard, resource);
     code = guard->kind->read(guard->store, &step, ret_record, error);
     if (code == PAWL_GNORECORD) no_record(guard, resource, error);
     return code;
@@ -402,12 +402,12 @@ PAWL_EXPORT int pawl_guard_install(pawl_guard *guard, int rule, pawl_error *erro
 
 PAWL_EXPORT void pawl_guard_options_init(pawl_guard_options *options, size_t size) {
     pawl_guard_options fresh = PAWL_GUARD_OPTIONS_INIT;
-    sized_init(options, size, &fresh);
+    abi_struct_init(options, size, &fresh);
 }
 
 PAWL_EXPORT void pawl_guard_write_init(pawl_guard_write *write, size_t size) {
     pawl_guard_write fresh = PAWL_GUARD_WRITE_INIT;
-    sized_init(write, size, &fresh);
+    abi_struct_init(write, size, &fresh);
 }
 
 PAWL_EXPORT const char *pawl_guard_rule_name(int rule) { return guard_rule_name(rule); }
@@ -438,4 +438,4 @@ PAWL_EXPORT int pawl_guard_set_access(pawl_guard *guard, const char *role, int a
     return guard->kind->set_access(guard->store, role, allow != 0, deadline_ns, error);
 }
 
-PAWL_EXPORT const char *pawl_guard_install_text(pawl_guard *guard) { return guard->kind->install_text; }
+PAWL_EXPORT const char *pawl_guard_install_script(pawl_guard *guard) { return guard->kind->install_script; }

@@ -7,12 +7,12 @@
 #include <string.h>
 #include <unistd.h>
 
-extern const struct backend file_backend, mem_backend;
+extern const struct backend_ops file_backend, mem_backend;
 
 /* One row a scheme; `module` NULL: built in. Deleting a row and its folder removes a backend. */
 static const struct row {
     const char *scheme, *module;
-    const struct backend *builtin;
+    const struct backend_ops *builtin;
 } rows[] = {
     {"file", NULL, &file_backend},
     {"mem", NULL, &mem_backend},
@@ -43,7 +43,7 @@ static bool module_path(const char *name, char *ret, size_t size) {
     return access(ret, F_OK) == 0;
 }
 
-int module_symbol(const char *name, const char *symbol, void **ret, pawl_error *error) {
+int registry_load_symbol(const char *name, const char *symbol, void **ret, pawl_error *error) {
     char path[PATH_MAX + 64];
     if (!module_path(name, path, sizeof path))
         return error_set(error, PAWL_EUNSUPPORTED, NULL,
@@ -59,7 +59,7 @@ int module_symbol(const char *name, const char *symbol, void **ret, pawl_error *
     return PAWL_OK;
 }
 
-int module_backend(const char *scheme, const struct backend **ret, pawl_error *error) {
+int registry_find_backend(const char *scheme, const struct backend_ops **ret, pawl_error *error) {
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         if (strcmp(rows[i].scheme, scheme) != 0) continue;
         if (rows[i].builtin) {
@@ -67,16 +67,16 @@ int module_backend(const char *scheme, const struct backend **ret, pawl_error *e
             return PAWL_OK;
         }
         void *symbol;
-        int code = module_symbol(rows[i].module, MODULE_BACKEND_SYMBOL, &symbol, error);
-        if (code == PAWL_OK) *ret = *(const struct backend *const *)symbol;
+        int code = registry_load_symbol(rows[i].module, MODULE_BACKEND_SYMBOL, &symbol, error);
+        if (code == PAWL_OK) *ret = *(const struct backend_ops *const *)symbol;
         return code;
     }
     char list[128];
-    module_list(list, sizeof list);
+    registry_list_schemes(list, sizeof list);
     return error_set(error, PAWL_EINVALID, NULL, "unknown scheme '%s:'; this build has %s", scheme, list);
 }
 
-void module_list(char *ret, size_t size) {
+void registry_list_schemes(char *ret, size_t size) {
     char path[PATH_MAX + 64];
     size_t used = 0;
     const char *last = NULL;

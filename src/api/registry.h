@@ -4,9 +4,9 @@
 #define PAWL_API_REGISTRY_H
 #include "module.h"
 
-int module_backend(const char *scheme, const struct backend **ret, pawl_error *error);
+int registry_find_backend(const char *scheme, const struct backend_ops **ret, pawl_error *error);
 /* Opens any module file "pawl-<name>.so" of this build and returns the address of `symbol` (guards use it too). */
-int module_symbol(const char *name, const char *symbol, void **ret, pawl_error *error);
+int registry_load_symbol(const char *name, const char *symbol, void **ret, pawl_error *error);
 /* "file mem redis": what this build has. */
-void module_list(char *ret, size_t size);
+void registry_list_schemes(char *ret, size_t size);
 #endif

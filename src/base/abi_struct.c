@@ -10,7 +10,7 @@ static size_t size_of(const void *of) {
     return size;
 }
 
-int sized_take(void *ret, const void *given, const char *what, pawl_error *error) {
+int abi_struct_read(void *ret, const void *given, const char *what, pawl_error *error) {
     if (!given) return PAWL_OK;
     size_t known = size_of(ret), size = size_of(given);
     const char *bytes = given;
@@ -25,14 +25,14 @@ int sized_take(void *ret, const void *given, const char *what, pawl_error *error
     return PAWL_OK;
 }
 
-void sized_give(void *ret, const void *from) {
+void abi_struct_write(void *ret, const void *from) {
     size_t known = size_of(from), size = size_of(ret);
     memcpy(ret, from, size && size < known ? size : known); /* 0: it has no INIT, and the size of today */
     memcpy(ret, &size, sizeof size);
 }
 
-void sized_init(void *ret, size_t size, const void *init) {
+void abi_struct_init(void *ret, size_t size, const void *init) {
     memset(ret, 0, size);
     memcpy(ret, &size, sizeof size);
-    sized_give(ret, init);
+    abi_struct_write(ret, init);
 }

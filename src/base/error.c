@@ -12,10 +12,10 @@ static void fill(pawl_error *ret, int code, const char *node, const char *format
     pawl_error error = {.size = sizeof error, .code = code, .sys_errno = number};
     char buffer[128];
     snprintf(error.node, sizeof error.node, "%s", node ? node : "");
-    int n = vsnprintf(error.text, sizeof error.text, format, arguments);
-    if (number && n >= 0 && (size_t)n < sizeof error.text)
-        snprintf(error.text + n, sizeof error.text - (size_t)n, ": %s", strerror_r(number, buffer, sizeof buffer));
-    sized_give(ret, &error);
+    int n = vsnprintf(error.message, sizeof error.message, format, arguments);
+    if (number && n >= 0 && (size_t)n < sizeof error.message)
+        snprintf(error.message + n, sizeof error.message - (size_t)n, ": %s", strerror_r(number, buffer, sizeof buffer));
+    abi_struct_write(ret, &error);
 }
 
 int error_set(pawl_error *error, int code, const char *node, const char *format, ...) {
@@ -39,13 +39,13 @@ int error_errno(pawl_error *error, int code, const char *node, const char *forma
 }
 
 void error_copy(pawl_error *dst, const pawl_error *src) {
-    if (dst && dst != src) sized_give(dst, src);
+    if (dst && dst != src) abi_struct_write(dst, src);
 }
 
-void error_last(pawl_error *dst, const pawl_error *last, size_t tried, const char *what) {
+void error_all_failed(pawl_error *dst, const pawl_error *last, size_t tried, const char *what) {
     pawl_error error = *last;
     if (tried > 1 && last->code != PAWL_ECANCELLED)
-        snprintf(error.text, sizeof error.text, "none of the %zu %s can be used; the last one: %.400s", tried, what,
-                 last->text);
+        snprintf(error.message, sizeof error.message, "none of the %zu %s can be used; the last one: %.400s", tried, what,
+                 last->message);
     error_copy(dst, &error);
 }

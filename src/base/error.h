@@ -13,5 +13,5 @@ int error_errno(pawl_error *error, int code, const char *node, const char *forma
 /* Copies src into *dst whatever the sizes with which both were compiled. */
 void error_copy(pawl_error *dst, const pawl_error *src);
 /* The same for the last of so many ("servers") that were tried in turn, in vain: says that it was not the only one. */
-void error_last(pawl_error *dst, const pawl_error *last, size_t tried, const char *what);
+void error_all_failed(pawl_error *dst, const pawl_error *last, size_t tried, const char *what);
 #endif

@@ -8,11 +8,11 @@
 
 struct heap_node {
     int64_t at_ns;
-    size_t place; /* 1 .. n; 0: in no heap */
+    size_t index; /* 1 .. n; 0: in no heap */
 };
 struct heap {
     struct heap_node **nodes;
-    size_t n, room;
+    size_t n, capacity;
 };
 
 /* Makes room for one node more than n; false: out of memory. heap_set of a node that is not in the heap needs room. */

@@ -11,16 +11,16 @@
 /* As much of value as fits, never ending inside a UTF-8 character. */
 static void add(char *text, const char *key, const char *value, size_t most) {
     size_t used = strlen(text), length = value ? strnlen(value, most) : 0;
-    if (snprintf(text + used, ABOUT_SIZE - used, "%s%s=", used ? "&" : "", key) < (int)(ABOUT_SIZE - used)) {
+    if (snprintf(text + used, HOLDER_INFO_SIZE - used, "%s%s=", used ? "&" : "", key) < (int)(HOLDER_INFO_SIZE - used)) {
         for (; length > 0; length--) {
             if (utf8_is_continuation(value[length])) continue;
-            if (url_escape(text, ABOUT_SIZE, value, length, "-_.")) return;
+            if (url_escape(text, HOLDER_INFO_SIZE, value, length, "-_.")) return;
         }
     }
     text[used] = 0;
 }
 
-void about_self(const char *label, int64_t shown_pid, char ret[ABOUT_SIZE]) {
+void holder_info_encode(const char *label, int64_t shown_pid, char ret[HOLDER_INFO_SIZE]) {
     char host[65] = "", pid[16], buffer[1024];
     struct passwd entry, *found = NULL;
     *ret = 0;
@@ -34,8 +34,8 @@ void about_self(const char *label, int64_t shown_pid, char ret[ABOUT_SIZE]) {
     add(ret, "label", label, 64);
 }
 
-void about_parse(const char *text, struct about *ret, pawl_entry *entry) {
-    *ret = (struct about){0};
+void holder_info_parse(const char *text, struct holder_info *ret, pawl_entry *entry) {
+    *ret = (struct holder_info){0};
     if (url_parse_params(text, &ret->params, &ret->n)) return;
     for (size_t i = 0; i < ret->n; i++) {
         const char *key = ret->params[i].key, *value = ret->params[i].value;
@@ -47,7 +47,7 @@ void about_parse(const char *text, struct about *ret, pawl_entry *entry) {
     }
 }
 
-void about_free(struct about *about) { url_free_params(about->params, about->n); }
+void holder_info_free(struct holder_info *holder_info) { url_free_params(holder_info->params, holder_info->n); }
 
 /* Others wrote it, and it goes to a terminal. */
 static void tame(char *text) {
@@ -58,14 +58,14 @@ static void tame(char *text) {
     }
 }
 
-void about_describe(const char *text, char *ret, size_t size) {
-    struct about about;
+void holder_info_describe(const char *text, char *ret, size_t size) {
+    struct holder_info holder_info;
     pawl_entry entry = {.size = sizeof entry};
-    about_parse(text, &about, &entry);
+    holder_info_parse(text, &holder_info, &entry);
     if (!entry.command && !entry.pid) snprintf(ret, size, "another program");
     else
         snprintf(ret, size, "%s (pid %lld, %s%s%s)", entry.command ? entry.command : "a program", (long long)entry.pid,
                  entry.user ? entry.user : "", entry.user ? "@" : "", entry.host ? entry.host : "?");
     tame(ret);
-    about_free(&about);
+    holder_info_free(&holder_info);
 }

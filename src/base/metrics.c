@@ -72,7 +72,7 @@ struct metrics_class *metrics_class(struct metrics *m, const char *lock) {
 
 static void more(_Atomic uint64_t *counter, uint64_t n) { atomic_fetch_add_explicit(counter, n, memory_order_relaxed); }
 
-void metrics_time(struct metrics_histogram *h, int64_t us) {
+void metrics_observe(struct metrics_histogram *h, int64_t us) {
     int i = 0;
     if (us < 0) us = 0;
     while (i < METRICS_BUCKETS && us > limits_us[i]) i++;
@@ -86,7 +86,7 @@ void metrics_acquired(struct metrics_class *class, int result) {
 }
 
 void metrics_lost(struct metrics_class *class, int reason) {
-    more(&class->lost[reason >= 0 && reason < METRICS_REASONS ? reason : PAWL_LOST_UNPROVEN], 1);
+    more(&class->lost[reason >= 0 && reason < METRICS_REASONS ? reason : PAWL_LOST_EXPIRED], 1);
 }
 
 void metrics_skew(struct metrics *m, const char *node, int64_t skew_us) {

@@ -20,7 +20,7 @@
 
 enum {
     METRICS_RESULTS = 11,
-    METRICS_LOST_WATCHER = PAWL_LOST_MAX_HOLD + 1, /* one of the watchers of `pawl run` died or hung */
+    METRICS_LOST_SUPERVISOR = PAWL_LOST_MAX_HOLD + 1, /* one of the watchers of `pawl run` died or hung */
     METRICS_REASONS,
     METRICS_NODES = 16,
     METRICS_BUCKETS = 12
@@ -59,10 +59,10 @@ void metrics_class_name(const char *lock, char ret[METRICS_CLASS_NAME]);
 /* Never fails: what has no room is "other". */
 struct metrics_class *metrics_class(struct metrics *metrics, const char *lock);
 
-void metrics_time(struct metrics_histogram *histogram, int64_t us);
+void metrics_observe(struct metrics_histogram *histogram, int64_t us);
 /* result: PAWL_OK: granted, or the PAWL_E... with which it was not. */
 void metrics_acquired(struct metrics_class *class, int result);
-/* reason: PAWL_LOST_..., or METRICS_LOST_WATCHER. */
+/* reason: PAWL_LOST_..., or METRICS_LOST_SUPERVISOR. */
 void metrics_lost(struct metrics_class *class, int reason);
 /* A node's clock minus ours. */
 void metrics_skew(struct metrics *metrics, const char *node, int64_t skew_us);

@@ -5,20 +5,20 @@
 static uint64_t higher(uint64_t a, uint64_t b) { return a > b ? a : b; }
 static uint64_t positive(int64_t n) { return n > 0 ? (uint64_t)n : 0; }
 
-void token_admit(struct token_state *state, int64_t now_us) { token_advance(state, now_us, 0); }
+void token_reseed(struct token_state *state, int64_t now_us) { token_advance(state, now_us, 0); }
 
 void token_advance(struct token_state *state, int64_t now_us, uint64_t to) {
-    state->since = state->last = token_lifted(state->last, now_us, to);
+    state->since = state->last = token_advanced_value(state->last, now_us, to);
 }
 
-uint64_t token_lifted(uint64_t last, int64_t now_us, uint64_t to) {
+uint64_t token_advanced_value(uint64_t last, int64_t now_us, uint64_t to) {
     /* A clock that is behind the counter says nothing about lost grants, so skip a million. Always
      * skipping would put the counter ahead of the clock, and the next data loss would lower it. */
     uint64_t now = positive(now_us);
-    return higher(last > now ? last + TOKEN_LEAP : now, to);
+    return higher(last > now ? last + TOKEN_RESEED_GAP : now, to);
 }
 
-int token_may_lift(int64_t to, int64_t now_us, pawl_error *error) {
+int token_check_advance(int64_t to, int64_t now_us, pawl_error *error) {
     if (to < 1 || (uint64_t)to > TOKEN_MAX)
         return error_set(error, PAWL_EINVALID, NULL, "a token is a number from 1 to %llu",
                          (unsigned long long)TOKEN_MAX);

@@ -19,7 +19,7 @@
 #include <stdint.h>
 
 #define TOKEN_MAX ((UINT64_C(1) << 53) - 1)
-#define TOKEN_LEAP (UINT64_C(1) << 20)
+#define TOKEN_RESEED_GAP (UINT64_C(1) << 20)
 #define TOKEN_HOUR_US (INT64_C(3600) * 1000000)
 #define TOKEN_DAY_US (24 * TOKEN_HOUR_US)
 /* The clock error that file and etcd tolerate: half of the day that guards allow. */
@@ -29,12 +29,12 @@ struct token_state {
     uint64_t since, last;
 };
 
-void token_admit(struct token_state *state, int64_t now_us);
+void token_reseed(struct token_state *state, int64_t now_us);
 void token_advance(struct token_state *state, int64_t now_us, uint64_t to);
 /* The same of the number alone. */
-uint64_t token_lifted(uint64_t last, int64_t now_us, uint64_t to);
+uint64_t token_advanced_value(uint64_t last, int64_t now_us, uint64_t to);
 /* Whether somebody may lift numbers to that; else PAWL_EINVALID. */
-int token_may_lift(int64_t to, int64_t now_us, pawl_error *error);
+int token_check_advance(int64_t to, int64_t now_us, pawl_error *error);
 /* The next token, also stored in state->last; 0: the number space is used up, nothing changed. */
 uint64_t token_grant(struct token_state *state, int64_t now_us);
 

@@ -23,7 +23,7 @@ static char *decoded(const char *from, const char *to) {
 /* Says why decoded gave nothing. */
 static int undecoded(const struct url *url, const char *where, pawl_error *error) {
     if (errno == ENOMEM) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    return error_set(error, PAWL_EINVALID, NULL, "url %s: bad %%XX in %s", url->shown, where);
+    return error_set(error, PAWL_EINVALID, NULL, "url %s: bad %%XX in %s", url->redacted, where);
 }
 
 static const char *find(const char *from, const char *to, char c) {
@@ -80,10 +80,10 @@ static int add_host(struct url *url, const char *from, const char *to, pawl_erro
     const char *host_end, *port = NULL;
     if (from < to && *from == '[') {
         host_end = find(from, to, ']');
-        if (host_end == to) return error_set(error, PAWL_EINVALID, NULL, "url %s: '[' without ']'", url->shown);
+        if (host_end == to) return error_set(error, PAWL_EINVALID, NULL, "url %s: '[' without ']'", url->redacted);
         from++;
         if (host_end + 1 < to && host_end[1] == ':') port = host_end + 2;
-        else if (host_end + 1 < to) return error_set(error, PAWL_EINVALID, NULL, "url %s: text behind ']'", url->shown);
+        else if (host_end + 1 < to) return error_set(error, PAWL_EINVALID, NULL, "url %s: text behind ']'", url->redacted);
     } else {
         host_end = find(from, to, ':');
         if (host_end < to) port = host_end + 1;
@@ -96,7 +96,7 @@ static int add_host(struct url *url, const char *from, const char *to, pawl_erro
         snprintf(text, sizeof text, "%.*s", (int)(to - port), port);
         if (parse_port(text, &host.port)) {
             free(host.host);
-            return error_set(error, PAWL_EINVALID, NULL, "url %s: a port is a number from 1 to 65535", url->shown);
+            return error_set(error, PAWL_EINVALID, NULL, "url %s: a port is a number from 1 to 65535", url->redacted);
         }
     }
     struct url_host *more = realloc(url->hosts, (url->n_hosts + 1) * sizeof *more);
@@ -126,11 +126,11 @@ static int check_userinfo(const struct url *url, const char *text, const char *f
             error, PAWL_EINVALID, NULL,
             "url %s: with character %d of it another user or password begins: they stand once, before the first host "
             "(within them, ',' is %%2C and '@' is %%40)",
-            url->shown, (int)(last - text) + 2);
+            url->redacted, (int)(last - text) + 2);
     if (raw >= at_sign) return PAWL_OK;
     return error_set(error, PAWL_EINVALID, NULL,
                      "url %s: character %d of it, a raw '%c' in the user or password: write it as %%%02X%s",
-                     url->shown, (int)(raw - text) + 1, *raw, (unsigned)*raw,
+                     url->redacted, (int)(raw - text) + 1, *raw, (unsigned)*raw,
                      find(from, at_sign, '/') < at_sign ? " (or write an '@' after the host as %40)" : "");
 }
 
@@ -148,7 +148,7 @@ static int parse_authority(struct url *url, const char *from, const char *to, pa
     for (int place = 1; from < to || (several && from == to); place++) {
         const char *stop = find(from, to, ',');
         if (several && (from == stop || *from == ':'))
-            return error_set(error, PAWL_EINVALID, NULL, "url %s: host %d of the list is empty", url->shown, place);
+            return error_set(error, PAWL_EINVALID, NULL, "url %s: host %d of the list is empty", url->redacted, place);
         int code = add_host(url, from, stop, error);
         if (code) return code;
         if (stop == to) break;
@@ -159,7 +159,7 @@ static int parse_authority(struct url *url, const char *from, const char *to, pa
 
 /* A parameter name that was redacted may be the rest of a password with an unescaped '&'. */
 static const char *shown_key(const struct url *url, const char *key) {
-    return strstr(url->shown, key) ? key : "***";
+    return strstr(url->redacted, key) ? key : "***";
 }
 
 /* Fields other than the password are sent to resolvers and servers, and appear in messages. */
@@ -181,7 +181,7 @@ static bool has_misplaced_secret(const struct url *url) {
 static int refuse_misplaced_secret(const struct url *url, pawl_error *error) {
     return error_set(error, PAWL_EINVALID, NULL,
                      "url %s: a password is inside another field; write %s://USER:PASSWORD@HOST",
-                     url->shown, url->scheme);
+                     url->redacted, url->scheme);
 }
 
 static int parse(struct url *url, const char *text, pawl_error *error) {
@@ -189,14 +189,14 @@ static int parse(struct url *url, const char *text, pawl_error *error) {
     while (isalnum((unsigned char)*colon) || *colon == '+' || *colon == '-' || *colon == '.') colon++;
     if (colon == text || *colon != ':' || !isalpha((unsigned char)*text))
         return error_set(error, PAWL_EINVALID, NULL,
-                         "url '%s' has no scheme: write file:DIR, redis://HOST, postgresql:%s, ...", url->shown,
+                         "url '%s' has no scheme: write file:DIR, redis://HOST, postgresql:%s, ...", url->redacted,
                          *colon == '=' ? "KEY=VALUE" : "//HOST");
     url->scheme = strndup(text, (size_t)(colon - text));
-    const char *from = colon + 1, *question = find(from, end, '?');
+    const char *from = colon + 1, *request = find(from, end, '?');
     url->rest = strdup(from);
     if (!url->scheme || !url->rest) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     if (strncmp(from, "//", 2) == 0) {
-        const char *slash = find(from + 2, question, '/');
+        const char *slash = find(from + 2, request, '/');
         const char *at_sign = redact_userinfo_end(text, from + 2);
         url->authority = true;
         int code = at_sign ? check_userinfo(url, text, from + 2, at_sign, error) : PAWL_OK;
@@ -205,26 +205,26 @@ static int parse(struct url *url, const char *text, pawl_error *error) {
         if (redact_invalid_host(at_sign ? at_sign + 1 : from + 2))
             return error_set(error, PAWL_EINVALID, NULL,
                              "url %s: invalid host name; write %s://USER:PASSWORD@HOST:PORT?KEY=VALUE",
-                             url->shown, url->scheme);
-        from = slash < question ? slash + 1 : question;
+                             url->redacted, url->scheme);
+        from = slash < request ? slash + 1 : request;
     }
-    url->path = decoded(from, question);
+    url->path = decoded(from, request);
     if (!url->path) return undecoded(url, "the path", error);
-    int code = question < end ? url_parse_params(question + 1, &url->params, &url->n_params) : PAWL_OK;
+    int code = request < end ? url_parse_params(request + 1, &url->params, &url->n_params) : PAWL_OK;
     if (code == PAWL_EINTERNAL) return error_set(error, code, NULL, "out of memory");
-    if (code) return error_set(error, code, NULL, "url %s: parameters are key=value&key=value", url->shown);
+    if (code) return error_set(error, code, NULL, "url %s: parameters are key=value&key=value", url->redacted);
     for (size_t i = 0; i < url->n_params; i++)
         for (size_t j = 0; j < i; j++)
             if (strcmp(url->params[i].key, url->params[j].key) == 0)
-                return error_set(error, PAWL_EINVALID, NULL, "url %s: parameter '%s' is given twice", url->shown,
+                return error_set(error, PAWL_EINVALID, NULL, "url %s: parameter '%s' is given twice", url->redacted,
                                  shown_key(url, url->params[i].key));
     return has_misplaced_secret(url) ? refuse_misplaced_secret(url, error) : PAWL_OK;
 }
 
 int url_parse(const char *text, struct url **ret, pawl_error *error) {
     struct url *url = calloc(1, sizeof *url);
-    if (url) url->shown = redact_url(text);
-    if (!url || !url->shown) {
+    if (url) url->redacted = redact_url(text);
+    if (!url || !url->redacted) {
         free(url);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
@@ -244,7 +244,7 @@ static void wipe(char *secret) {
 
 void url_free(struct url *url) {
     if (!url) return;
-    free(url->shown);
+    free(url->redacted);
     free(url->scheme);
     wipe(url->rest);
     free(url->user);
@@ -265,10 +265,10 @@ const char *url_param(const struct url *url, const char *key) {
     return NULL;
 }
 
-int url_params_known(const struct url *url, pawl_error *error) {
+int url_reject_unknown_params(const struct url *url, pawl_error *error) {
     for (size_t i = 0; i < url->n_params; i++)
         if (!url->params[i].read)
-            return error_set(error, PAWL_EINVALID, NULL, "url %s: %s: has no parameter '%s'", url->shown, url->scheme,
+            return error_set(error, PAWL_EINVALID, NULL, "url %s: %s: has no parameter '%s'", url->redacted, url->scheme,
                              shown_key(url, url->params[i].key));
     return PAWL_OK;
 }

@@ -15,7 +15,7 @@ struct url_param {
     bool read;
 };
 struct url {
-    char *shown;           /* as given, but *** in place of secrets: for messages */
+    char *redacted;           /* as given, but *** in place of secrets: for messages */
     char *scheme, *rest;   /* rest: raw text behind "scheme:", secrets and parameters included */
     char *user, *password; /* NULL: not given */
     struct url_host *hosts;
@@ -32,7 +32,7 @@ void url_free(struct url *url); /* NULL allowed; overwrites the password */
 /* The value of a parameter, NULL if absent; marks it as known. Params are not const for that reason alone. */
 const char *url_param(const struct url *url, const char *key);
 /* Names the first parameter that nobody asked for. */
-int url_params_known(const struct url *url, pawl_error *error);
+int url_reject_unknown_params(const struct url *url, pawl_error *error);
 /* Parses "key=value&key=value" into params (percent-decoded); used for about as well. */
 int url_parse_params(const char *text, struct url_param **ret, size_t *ret_n);
 void url_free_params(struct url_param *params, size_t n);

@@ -17,29 +17,29 @@
 #include <sys/types.h>
 
 #define NAME_MAX_BYTES 512
-#define QUESTION_MS 5000        /* the longest that one question of a caller may take */
-#define TRIES 5 /* of what nobody answers: a cluster without a leader is silent for 2 to 3 s, a second for each */
-#define LOSSES_AT_ONCE 64       /* while one holds the mutex */
-#define KEEPER_QUESTION_MS 1000 /* the same for the keeper, who has others to look after */
+#define REQUEST_TIMEOUT_MS 5000        /* the longest that one question of a caller may take */
+#define MAX_ATTEMPTS 5 /* of what nobody answers: a cluster without a leader is silent for 2 to 3 s, a second for each */
+#define LOSS_BATCH_SIZE 64       /* while one holds the mutex */
+#define WORKER_REQUEST_TIMEOUT_MS 1000 /* the same for the keeper, who has others to look after */
 /* Questions of one client under way at once; more wait for a session. Claims that wait in their own do not count. */
-#define SESSIONS_MAX 8
+#define POOL_MAX_CONNS 8
 
 #define container_of(pointer, type, member) ((type *)(void *)((char *)(pointer)-offsetof(type, member)))
 
-struct session {
-    struct bk_session *bk;
+struct pool_conn {
+    struct backend_conn *handle;
     uint64_t number;
-    bool busy;  /* lent to somebody, or waiting for a claim (claim.pin) */
+    bool busy;  /* lent to somebody, or waiting for a claim (request.pinned_conn) */
     bool fresh; /* connected for this very question: its trouble is the service's */
     bool dead;  /* to be dropped when nobody uses it */
     bool waits; /* busy for as long as a claim waits in it */
     int wanted; /* parties that wait for this very session: they come first */
-    bool doubt; /* a question ended without an answer, and it holds grants: its next beat decides */
+    bool needs_ping; /* a question ended without an answer, and it holds grants: its next beat decides */
     int holds;  /* session-bound grants on it */
     int64_t idle_since_ns;
-    int64_t beat_ns, asked_ns; /* when to ask whether it still answers; since when the answer is due, 0: it is not */
+    int64_t ping_ns, asked_ns; /* when to ask whether it still answers; since when the answer is due, 0: it is not */
     _Atomic int64_t confirmed_ns; /* send time of a request that got a reply; 0: none yet */
-    LIST_LINK(session) link;
+    LIST_LINK(pool_conn) link;
 };
 
 enum lock_state {
@@ -56,32 +56,32 @@ struct pawl_lock { /* a program may hold many: ordered so that nothing is padded
     pawl_client *client;
     enum lock_state state;
     int refs; /* the user, or who ends it: 1; the keeper while it works on it: 1 */
-    bool event_form, is_try, linked;
-    bool in_keeper;       /* the keeper is asking for it: others leave it to him */
-    bool keeps_session;   /* the claim waits in session: it stays lent to this lock */
+    bool is_async, is_try, linked;
+    bool in_worker;       /* the keeper is asking for it: others leave it to him */
+    bool keeps_conn;   /* the claim waits in session: it stays lent to this lock */
     atomic_bool granted;  /* grant is to be released, and ended */
-    atomic_bool told;     /* to be held: from now on lease and grant stay, for whoever asks in whatever thread */
-    bool given_back;      /* grant was released: ended with the lock, for a renewal under way may read it */
+    atomic_bool published;     /* to be held: from now on lease and grant stay, for whoever asks in whatever thread */
+    bool released;      /* grant was released: ended with the lock, for a renewal under way may read it */
     atomic_bool admitted; /* it is its turn among the locks of this process (local_queue.c) */
     atomic_bool woken;
     atomic_bool expiry_reported; /* a call saw the deadline pass; see remaining_ns in lock.c */
     void *user;
     LIST_LINK(pawl_lock) link; /* all locks of the client */
 
-    struct bk_claim claim;
-    struct bk_grant grant;
+    struct lock_request request;
+    struct lock_grant grant;
     struct lease own_lease, *lease; /* lease: NULL before the first question and after the end */
-    struct session *session;        /* session-bound: where the grant, or the waiting claim, lives */
+    struct pool_conn *conn;        /* session-bound: where the grant, or the waiting claim, lives */
     int64_t max_hold_ms;
-    _Atomic int64_t max_until_ns; /* INT64_MIN: lost */
+    _Atomic int64_t max_hold_deadline_ns; /* INT64_MIN: lost */
 
     /* the attempt */
-    int64_t began_ns, give_up_ns, ask_at_ns, last_sent_ns, backoff_ms;
-    int64_t undo_since_ns;      /* the first of the undo_tries */
+    int64_t began_ns, give_up_ns, retry_at_ns, last_sent_ns, backoff_ms;
+    int64_t cleanup_started_ns;      /* the first of the cleanup_attempts */
     int64_t in_flight_until_ns; /* a question ended unknown: until then it may still reach the service */
     char *holder;               /* last known, for messages */
-    int undo_tries;
-    int fruitless, late_grants; /* questions without an answer in a row; grants that came too late */
+    int cleanup_attempts;
+    int consecutive_failures, late_grants; /* questions without an answer in a row; grants that came too late */
     int64_t late_ms;            /* so long the last of those took */
     int cancel_fd;              /* blocking form: the caller's */
     int wake_fd, backend_fd;    /* blocking form: eventfd, made when it must wait; busy.wake_fd of the last answer */
@@ -89,12 +89,12 @@ struct pawl_lock { /* a program may hold many: ordered so that nothing is padded
     bool unanswered;            /* the last question was not: who held it before it may hold it no more */
     bool waiting_told;          /* the observer knows that it waits */
     unsigned char lost_reason;  /* PAWL_LOST_... */
-    bool dirty;                 /* something of the claim may be there: undo */
-    bool unsure;                /* a question ended unknown: no lock that comes later hangs on its lease */
+    bool needs_cleanup;                 /* something of the claim may be there: undo */
+    bool indeterminate;                /* a question ended unknown: no lock that comes later hangs on its lease */
     bool in_waiters;            /* the hub may name it: it waits, or it is held and watched */
-    bool keeper_hears;          /* the keeper listens for it, and no caller */
-    bool rests; /* blocking form: until it is woken; it may have to listen to the hub meanwhile (notifier.c) */
-    bool hears; /* it reads messages of the hub at this moment */
+    bool worker_listens;          /* the keeper listens for it, and no caller */
+    bool blocked; /* blocking form: until it is woken; it may have to listen to the hub meanwhile (notifier.c) */
+    bool reading_notifications; /* it reads messages of the hub at this moment */
     bool in_events, result_waits, loss_waits; /* event_queue.c */
 
     struct name *name_entry; /* local_queue.c */
@@ -111,32 +111,32 @@ struct pawl_lock { /* a program may hold many: ordered so that nothing is padded
         struct metrics_class *class;
         int64_t granted_ns, renewed_ns;
         bool waits, held, over; /* over: how the attempt ended was counted */
-    } seen;
+    } stats;
 
-    char *about; /* own label; NULL: the client's */
+    char *holder_info; /* own label; NULL: the client's */
     char name[];
 };
 
-#define PLACES 256
+#define KEY_SLOT_BUCKETS 256
 struct pawl_client {
     pid_t pid;
-    const struct backend *be;
-    struct bk *bk;
+    const struct backend_ops *ops;
+    struct backend *backend;
     struct url *url;
     pawl_options options;
     char *label;
-    char about[ABOUT_SIZE];
+    char holder_info[HOLDER_INFO_SIZE];
     int64_t (*now)(void *data); /* virtual in the simulation */
     void *now_data;
-    bool manual; /* no thread: the simulation calls keeper_run */
+    bool manual; /* no thread: the simulation calls worker_run */
 
     pthread_mutex_t mutex;
-    pthread_cond_t session_free, proved; /* proved: the keeper is done with a held lock */
-    LIST_OF(session) sessions;
-    uint64_t last_session;     /* its number */
-    int n_sessions, n_asking;  /* n_asking: those that are busy with a question, or being connected */
+    pthread_cond_t conn_available, proved; /* proved: the keeper is done with a held lock */
+    LIST_OF(pool_conn) conns;
+    uint64_t last_conn_id;     /* its number */
+    int n_conns, n_active;  /* n_active: those that are busy with a question, or being connected */
     struct map names, waiters; /* waiters: whom the hub may name */
-    uint64_t places[PLACES];   /* local_queue.c: taken, a bit each, by hash of the name */
+    uint64_t key_slots[KEY_SLOT_BUCKETS];   /* local_queue.c: taken, a bit each, by hash of the name */
     struct heap leases, work;
     LIST_OF(lease) shared_leases;
     size_t n_shared_leases;
@@ -144,114 +144,114 @@ struct pawl_client {
     size_t n_locks;
 
     bool started, stop;
-    pthread_t keeper;
-    int poke_fd, hang_up_fd;        /* hang_up_fd: session-bound: an epoll of all sessions; -1: none yet */
-    int64_t keeper_sleeps_until_ns; /* INT64_MIN: awake */
+    pthread_t worker;
+    int worker_wake_fd, hang_up_fd;        /* hang_up_fd: session-bound: an epoll of all sessions; -1: none yet */
+    int64_t worker_sleeps_until_ns; /* INT64_MIN: awake */
     bool lease_planned;             /* since the keeper fell asleep: or a session got its first grant */
 
     int64_t poll_at_ns;     /* next call of backend.intact; 0: not scheduled */
     pawl_lock *poll_cursor; /* the next lock to poll; NULL: the first */
 
-    bool hub_wanted, hub_ready, hub_refused;
-    int64_t hub_retry_ns, hub_backoff_ms;
-    size_t keeper_hears;           /* so many in waiters */
+    bool notifier_wanted, notifier_ready, notifier_refused;
+    int64_t notifier_retry_ns, notifier_backoff_ms;
+    size_t worker_listens;           /* so many in waiters */
     LIST_OF(pawl_lock) resting; /* of the blocking form */
     pawl_lock *listener;        /* one of them */
     int spare_wake_fd;             /* of a lock that waited; -1: none */
 
     LIST_OF(pawl_lock) events;
     int event_fd, queue_fd, deadline_fd;
-    int64_t earliest_ns; /* no deadline is earlier; LIFE_ENDLESS: none */
+    int64_t earliest_ns; /* no deadline is earlier; VALIDITY_UNLIMITED: none */
 };
 
 /* client.c */
-int client_new(const struct backend *be, struct bk *bk, struct url *url, const pawl_options *options, pawl_client **ret,
+int client_new(const struct backend_ops *ops, struct backend *backend, struct url *url, const pawl_options *options, pawl_client **ret,
                pawl_error *error);                          /* consumes bk and url, also on failure */
 int client_check_name(const char *name, pawl_error *error); /* its length, and that it is UTF-8 */
 int client_check_ttl(const pawl_client *client, int64_t ttl_ms, pawl_error *error); /* 0: the client's */
 int client_enter(pawl_client *client, pawl_error *error); /* refuses after fork; starts a keeper that has to renew */
 int64_t
-lock_safe_until(const pawl_lock *lock); /* any thread: the lease's deadline or max_until, whichever is earlier */
+lock_valid_until(const pawl_lock *lock); /* any thread: the lease's deadline or max_until, whichever is earlier */
 static inline int64_t client_now(const pawl_client *client) { return client->now(client->now_data); }
-struct bk_until client_until(const pawl_client *client, int64_t wait_ms); /* of one question; 0: QUESTION_MS */
+struct deadline client_deadline(const pawl_client *client, int64_t wait_ms); /* of one question; 0: REQUEST_TIMEOUT_MS */
 /* Nothing is renewed, watched or sent: a release is done at once by whoever asks for it. */
-static inline bool client_needs_no_service(const pawl_client *client) {
-    const struct bk_caps *caps = &client->be->caps;
-    return caps->life == BK_LIFE_NONE && !caps->session_bound && !caps->hub;
+static inline bool client_is_local(const pawl_client *client) {
+    const struct backend_caps *caps = &client->ops->caps;
+    return caps->lease_scope == LEASE_SCOPE_NONE && !caps->session_scoped && !caps->notifications;
 }
-/* Sleeps until *what happens, for a second at most; false: it is until_ns already. */
-bool client_wait_locked(pawl_client *client, pthread_cond_t *what, int64_t until_ns);
+/* Sleeps until *what happens, for a second at most; false: it is deadline_ns already. */
+bool client_wait_locked(pawl_client *client, pthread_cond_t *what, int64_t deadline_ns);
 
 /* pool.c: connections, lent to one party at a time */
-enum session_want {
-    SESSION_ANY,  /* a question that returns at once */
-    SESSION_EMPTY /* a session-bound wait: one that holds nothing */
+enum pool_purpose {
+    POOL_ANY,  /* a question that returns at once */
+    POOL_DEDICATED /* a session-bound wait: one that holds nothing */
 };
-int session_borrow(pawl_client *client, enum session_want want, struct bk_until until, struct session **ret,
+int pool_checkout(pawl_client *client, enum pool_purpose want, struct deadline deadline, struct pool_conn **ret,
                    pawl_error *error);
-int session_borrow_this(pawl_client *client, struct session *session, struct bk_until until, pawl_error *error);
-void session_return(pawl_client *client, struct session *session, bool broken);
-void session_unsay(const pawl_client *client, const struct session *session); /* its end throws away what is not sent */
+int pool_checkout_conn(pawl_client *client, struct pool_conn *conn, struct deadline deadline, pawl_error *error);
+void pool_checkin(pawl_client *client, struct pool_conn *conn, bool broken);
+void pool_discard_on_close(const pawl_client *client, const struct pool_conn *conn); /* its end throws away what is not sent */
 /* Gives it back after a single question. true: it brought no answer, and there is time and reason to ask with another
  * one. tries: counted here, from 0 on. */
-bool session_try_another(pawl_client *client, struct session *session, enum bk_says says, const pawl_error *error,
-                         struct bk_until until, int *tries);
-void session_waits_locked(pawl_client *client, struct session *session); /* it stays lent to a claim that waits in it */
-void session_died_locked(pawl_client *client, struct session *session,
+bool pool_checkin_should_retry(pawl_client *client, struct pool_conn *conn, enum op_result result, const pawl_error *error,
+                         struct deadline deadline, int *tries);
+void pool_mark_waiting_locked(pawl_client *client, struct pool_conn *conn); /* it stays lent to a claim that waits in it */
+void pool_mark_dead_locked(pawl_client *client, struct pool_conn *conn,
                          const char *why);                                /* its grants are lost; why: "" unknown */
-void session_let_go_locked(pawl_client *client, struct session *session); /* one grant less on it */
-void session_drop_all(pawl_client *client, bool forked);
-void session_hang_ups_locked(pawl_client *client); /* what hang_up_fd tells */
+void pool_unpin_locked(pawl_client *client, struct pool_conn *conn); /* one grant less on it */
+void pool_close_all(pawl_client *client, bool forked);
+void pool_handle_hangups_locked(pawl_client *client); /* what hang_up_fd tells */
 /* Asks sessions that hold grants whether they still answer; a third of the ttl without an answer is the end of one.
  * When to come back. */
-int64_t session_beats_locked(pawl_client *client);
+int64_t pool_ping_locked(pawl_client *client);
 
 /* local_queue.c: threads of this process that want the same name queue here first, first come first served */
-int names_enter_locked(pawl_lock *lock);  /* PAWL_OK: see lock->admitted; PAWL_EINTERNAL */
-void names_leave_locked(pawl_lock *lock); /* admits and wakes who is next; harmless if not in */
-void names_free(pawl_client *client);
-void names_give_place_locked(pawl_lock *lock); /* claim.place */
-void names_take_place_locked(pawl_lock *lock); /* the attempt is over; harmless if it has none */
+int local_queue_enter_locked(pawl_lock *lock);  /* PAWL_OK: see lock->admitted; PAWL_EINTERNAL */
+void local_queue_leave_locked(pawl_lock *lock); /* admits and wakes who is next; harmless if not in */
+void local_queue_free(pawl_client *client);
+void local_queue_assign_slot_locked(pawl_lock *lock); /* request.key_slot */
+void local_queue_free_slot_locked(pawl_lock *lock); /* the attempt is over; harmless if it has none */
 
 /* lock.c, for everybody (the rest in lock.h) */
-void lock_lose_locked(pawl_lock *lock, int reason, const char *text); /* PAWL_LOST_... */
+void lock_mark_lost_locked(pawl_lock *lock, int reason, const char *text); /* PAWL_LOST_... */
 void lock_expire_locked(pawl_lock *lock); /* marks a held lock lost if its deadline has passed */
 void lock_wake_locked(pawl_lock *lock);
 void lock_unref_locked(pawl_lock *lock);
 void lock_free(pawl_lock *lock, bool forked);
-void lock_leave_locked(pawl_lock *lock); /* out of names, waiters and heaps */
+void lock_unregister_locked(pawl_lock *lock); /* out of names, waiters and heaps */
 
 /* worker.c: the one thread */
-int keeper_start_locked(pawl_client *client, pawl_error *error); /* harmless if it runs */
-void keeper_stop(pawl_client *client);
-int64_t keeper_run(pawl_client *client);                     /* does what is due; when to come back */
-void keeper_want_locked(pawl_client *client, int64_t at_ns); /* pokes the keeper if it would sleep beyond that */
-int64_t keeper_question_ms_locked(pawl_client *client);      /* how long a question may take that is no renewal */
-void keeper_work_locked(pawl_lock *lock, int64_t at_ns);     /* the keeper is to step this lock */
-void keeper_schedule_poll_locked(pawl_client *client);       /* see backend.intact */
+int worker_start_locked(pawl_client *client, pawl_error *error); /* harmless if it runs */
+void worker_stop(pawl_client *client);
+int64_t worker_run(pawl_client *client);                     /* does what is due; when to come back */
+void worker_wake_by_locked(pawl_client *client, int64_t at_ns); /* pokes the keeper if it would sleep beyond that */
+int64_t worker_request_timeout_locked(pawl_client *client);      /* how long a question may take that is no renewal */
+void worker_schedule_locked(pawl_lock *lock, int64_t at_ns);     /* the keeper is to step this lock */
+void worker_schedule_poll_locked(pawl_client *client);       /* see backend.intact */
 
 /* notifier.c: the channel through which the service wakes waiters */
-void hub_enter_locked(pawl_lock *lock); /* the hub may name it; room was made in waiters */
-void hub_leave_locked(pawl_lock *lock);
-void hub_watch_locked(pawl_lock *lock); /* held: the hub is to tell if the service loses it */
-bool hub_keeper_listens_locked(const pawl_client *client);
-int64_t hub_keeper_locked(pawl_client *client); /* the keeper's part; when it is to come back */
+void notifier_add_locked(pawl_lock *lock); /* the hub may name it; room was made in waiters */
+void notifier_remove_locked(pawl_lock *lock);
+void notifier_watch_locked(pawl_lock *lock); /* held: the hub is to tell if the service loses it */
+bool notifier_worker_listens_locked(const pawl_client *client);
+int64_t notifier_run_locked(pawl_client *client); /* the keeper's part; when it is to come back */
 /* The lock rests from now on. The descriptor that it is to watch for all, -1: none; readable: it was. */
-int hub_listen(pawl_lock *lock, bool readable);
-bool hub_must_tell_locked(const pawl_lock *lock); /* through wake_fd, that it is woken */
-void hub_go_on(pawl_lock *lock);                  /* it rests no more; harmless if it did not */
+int notifier_listen(pawl_lock *lock, bool readable);
+bool notifier_needs_signal_locked(const pawl_lock *lock); /* through wake_fd, that it is woken */
+void notifier_stop_listening(pawl_lock *lock);                  /* it rests no more; harmless if it did not */
 
 /* event_queue.c */
-void event_result_locked(pawl_lock *lock);
-void event_loss_locked(pawl_lock *lock);
-void event_forget_locked(pawl_lock *lock);
-void event_deadline_locked(pawl_client *client, int64_t safe_until_ns); /* one more deadline */
-void event_deadlines_moved_locked(pawl_client *client);                 /* looks through all of them */
-int64_t event_earliest_locked(pawl_client *client); /* the next one: not of a lock that was released meanwhile */
-void event_lost_fd_locked(pawl_lock *lock);
+void event_post_result_locked(pawl_lock *lock);
+void event_post_loss_locked(pawl_lock *lock);
+void event_discard_locked(pawl_lock *lock);
+void event_add_deadline_locked(pawl_client *client, int64_t valid_until_ns); /* one more deadline */
+void event_update_deadlines_locked(pawl_client *client);                 /* looks through all of them */
+int64_t event_next_deadline_locked(pawl_client *client); /* the next one: not of a lock that was released meanwhile */
+void event_arm_lost_fd_locked(pawl_lock *lock);
 
 /* observer.c */
 void observe(pawl_lock *lock, int type, int code, const char *text);
-void observe_let_go(pawl_lock *lock); /* PAWL_RELEASED of a lock that the keeper asks for: it is counted at its end */
+void observe_deferred_release(pawl_lock *lock); /* PAWL_EVENT_RELEASED of a lock that the keeper asks for: it is counted at its end */
 void observe_end(pawl_lock *lock);    /* nobody will hear of it any more */
 #endif

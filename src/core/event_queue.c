@@ -31,56 +31,56 @@ static void dequeue_locked(pawl_client *c, pawl_lock *l) {
     if (list_is_empty(&c->events) && c->queue_fd >= 0) eventfd_read(c->queue_fd, &drained);
 }
 
-void event_result_locked(pawl_lock *l) {
-    if (!l->event_form) return;
+void event_post_result_locked(pawl_lock *l) {
+    if (!l->is_async) return;
     l->result_waits = true;
     enqueue_locked(l);
 }
 
-void event_loss_locked(pawl_lock *l) {
-    event_lost_fd_locked(l);
-    if (!l->event_form) return;
+void event_post_loss_locked(pawl_lock *l) {
+    event_arm_lost_fd_locked(l);
+    if (!l->is_async) return;
     l->loss_waits = true;
     enqueue_locked(l);
 }
 
-void event_forget_locked(pawl_lock *l) {
+void event_discard_locked(pawl_lock *l) {
     pawl_client *c = l->client;
     l->result_waits = l->loss_waits = false;
     if (!l->in_events) return;
     dequeue_locked(c, l);
 }
 
-void event_deadline_locked(pawl_client *c, int64_t safe_until_ns) {
-    if (safe_until_ns >= c->earliest_ns) return;
-    c->earliest_ns = safe_until_ns;
-    if (c->deadline_fd >= 0) clock_arm(c->deadline_fd, safe_until_ns);
+void event_add_deadline_locked(pawl_client *c, int64_t valid_until_ns) {
+    if (valid_until_ns >= c->earliest_ns) return;
+    c->earliest_ns = valid_until_ns;
+    if (c->deadline_fd >= 0) clock_arm_timer(c->deadline_fd, valid_until_ns);
 }
 
-void event_deadlines_moved_locked(pawl_client *c) {
-    int64_t earliest = LIFE_ENDLESS;
+void event_update_deadlines_locked(pawl_client *c) {
+    int64_t earliest = VALIDITY_UNLIMITED;
     list_for_each(l, &c->locks, link) /* not the heap: what is being renewed is not in it */
-        if (l->state == LOCK_HELD) earliest = lesser(earliest, lock_safe_until(l));
+        if (l->state == LOCK_HELD) earliest = min_i64(earliest, lock_valid_until(l));
     c->earliest_ns = earliest;
-    if (c->deadline_fd >= 0) clock_arm(c->deadline_fd, earliest);
+    if (c->deadline_fd >= 0) clock_arm_timer(c->deadline_fd, earliest);
 }
 
-int64_t event_earliest_locked(pawl_client *c) {
-    if (c->earliest_ns <= client_now(c)) event_deadlines_moved_locked(c);
+int64_t event_next_deadline_locked(pawl_client *c) {
+    if (c->earliest_ns <= client_now(c)) event_update_deadlines_locked(c);
     return c->earliest_ns;
 }
 
-void event_lost_fd_locked(pawl_lock *l) {
+void event_arm_lost_fd_locked(pawl_lock *l) {
     if (l->lost_fd < 0) return;
     if (l->state != LOCK_LOST) {
-        clock_arm(l->lost_fd, l->state == LOCK_PENDING ? LIFE_ENDLESS : lock_safe_until(l));
+        clock_arm_timer(l->lost_fd, l->state == LOCK_PENDING ? VALIDITY_UNLIMITED : lock_valid_until(l));
         return;
     }
 
     /* Arming a timer clears its readiness, and even a timer in the past fires asynchronously. */
     struct pollfd timer = {.fd = l->lost_fd, .events = POLLIN};
     if (poll(&timer, 1, 0) == 1) return;
-    clock_arm(l->lost_fd, INT64_MIN);
+    clock_arm_timer(l->lost_fd, INT64_MIN);
     poll(&timer, 1, TIMER_INTERRUPT_MS);
 }
 
@@ -105,7 +105,7 @@ PAWL_EXPORT int pawl_event_fd(pawl_client *c) {
     if (client_enter(c, NULL)) return -1;
     pthread_mutex_lock(&c->mutex);
     if (c->event_fd < 0 && make_event_fd_locked(c)) {
-        event_deadlines_moved_locked(c);
+        event_update_deadlines_locked(c);
         if (!list_is_empty(&c->events)) eventfd_write(c->queue_fd, 1);
     }
     int fd = c->event_fd;
@@ -118,13 +118,13 @@ PAWL_EXPORT int pawl_event_fd(pawl_client *c) {
 static void notice_losses_locked(pawl_client *c) {
     int64_t now = client_now(c);
     if (now < c->earliest_ns) return;
-    int most = LOSSES_AT_ONCE;
+    int most = LOSS_BATCH_SIZE;
     list_for_each_safe(l, &c->locks, link) {
-        if (l->state != LOCK_HELD || lock_safe_until(l) > now) continue;
+        if (l->state != LOCK_HELD || lock_valid_until(l) > now) continue;
         if (most-- == 0) return;
         lock_expire_locked(l);
     }
-    event_deadlines_moved_locked(c);
+    event_update_deadlines_locked(c);
 }
 
 PAWL_EXPORT int pawl_next_event(pawl_client *c, pawl_event *ret_event) {
@@ -144,19 +144,19 @@ PAWL_EXPORT int pawl_next_event(pawl_client *c, pawl_event *ret_event) {
     if (l->result_waits) {
         l->result_waits = false;
         bool failed = l->state == LOCK_FAILED;
-        event.type = failed ? PAWL_FAILED : PAWL_GRANTED;
+        event.type = failed ? PAWL_EVENT_FAILED : PAWL_EVENT_GRANTED;
         event.code = failed ? l->end_code : PAWL_OK;
-        if (failed && l->end_text) snprintf(event.text, sizeof event.text, "%s", l->end_text);
+        if (failed && l->end_text) snprintf(event.message, sizeof event.message, "%s", l->end_text);
         if (l->loss_waits) enqueue_locked(l);
     } else {
         l->loss_waits = false;
-        event.type = PAWL_LOST;
+        event.type = PAWL_EVENT_LOST;
         event.code = PAWL_ELOST;
         event.reason = l->lost_reason;
-        if (l->end_text) snprintf(event.text, sizeof event.text, "%s", l->end_text);
+        if (l->end_text) snprintf(event.message, sizeof event.message, "%s", l->end_text);
     }
     pthread_mutex_unlock(&c->mutex);
-    sized_give(ret_event, &event);
+    abi_struct_write(ret_event, &event);
     return 1;
 }
 
@@ -166,7 +166,7 @@ PAWL_EXPORT int pawl_lost_fd(pawl_lock *l) {
     pthread_mutex_lock(&c->mutex);
     if (l->lost_fd < 0) {
         l->lost_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-        event_lost_fd_locked(l);
+        event_arm_lost_fd_locked(l);
     }
     int fd = l->lost_fd;
     pthread_mutex_unlock(&c->mutex);

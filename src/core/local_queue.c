@@ -15,51 +15,51 @@ struct name {
     char text[];
 };
 
-static struct name *find_locked(const pawl_client *c, const struct bk_claim *claim, uint64_t hash) {
+static struct name *find_locked(const pawl_client *c, const struct lock_request *request, uint64_t hash) {
     for (struct map_node *node = map_find(&c->names, hash); node; node = map_next(node)) {
         struct name *n = container_of(node, struct name, node);
-        if (n->length == claim->name_len && memcmp(n->text, claim->name, n->length) == 0) return n;
+        if (n->length == request->name_len && memcmp(n->text, request->name, n->length) == 0) return n;
     }
     return NULL;
 }
 
-static struct name *find_or_make_locked(pawl_client *c, const struct bk_claim *claim) {
-    uint64_t hash = map_hash(claim->name, claim->name_len);
-    struct name *n = find_locked(c, claim, hash);
+static struct name *find_or_make_locked(pawl_client *c, const struct lock_request *request) {
+    uint64_t hash = map_hash(request->name, request->name_len);
+    struct name *n = find_locked(c, request, hash);
     if (n || !map_reserve(&c->names)) return n;
-    n = calloc(1, sizeof *n + claim->name_len);
+    n = calloc(1, sizeof *n + request->name_len);
     if (!n) return NULL;
-    n->length = claim->name_len;
-    memcpy(n->text, claim->name, n->length);
+    n->length = request->name_len;
+    memcpy(n->text, request->name, n->length);
     map_add(&c->names, &n->node, hash);
     return n;
 }
 
 static bool fits(const struct name *n, const pawl_lock *l) {
-    return n->active == 0 || (l->claim.shared && !n->exclusive);
+    return n->active == 0 || (l->request.shared && !n->exclusive);
 }
 
 static void admit(struct name *n, pawl_lock *l) {
     n->active++;
-    n->exclusive = !l->claim.shared;
+    n->exclusive = !l->request.shared;
     atomic_store(&l->admitted, true);
 }
 
-int names_enter_locked(pawl_lock *l) {
-    struct name *n = find_or_make_locked(l->client, &l->claim);
+int local_queue_enter_locked(pawl_lock *l) {
+    struct name *n = find_or_make_locked(l->client, &l->request);
     if (!n) return PAWL_EINTERNAL;
     if (list_is_empty(&n->waiters) && fits(n, l)) {
         l->name_entry = n;
         admit(n, l);
         return PAWL_OK;
     }
-    if (l->is_try && !l->event_form) return PAWL_EBUSY; /* else its first step says so, as an event */
+    if (l->is_try && !l->is_async) return PAWL_EBUSY; /* else its first step says so, as an event */
     l->name_entry = n;
     list_append(&n->waiters, l, name_link);
     return PAWL_OK;
 }
 
-void names_leave_locked(pawl_lock *l) {
+void local_queue_leave_locked(pawl_lock *l) {
     struct name *n = l->name_entry;
     if (!n) return;
     l->name_entry = NULL;
@@ -79,22 +79,22 @@ void names_leave_locked(pawl_lock *l) {
 
 /* Names may share a word: their places are then larger than they need be. */
 static uint64_t *places(const pawl_lock *l) {
-    return &l->client->places[map_hash(l->claim.name, l->claim.name_len) % PLACES];
+    return &l->client->key_slots[map_hash(l->request.name, l->request.name_len) % KEY_SLOT_BUCKETS];
 }
 
-void names_give_place_locked(pawl_lock *l) {
+void local_queue_assign_slot_locked(pawl_lock *l) {
     uint64_t *taken = places(l);
     if (~*taken == 0) return;
-    l->claim.place = 1 + __builtin_ctzll(~*taken);
-    *taken |= UINT64_C(1) << (l->claim.place - 1);
+    l->request.key_slot = 1 + __builtin_ctzll(~*taken);
+    *taken |= UINT64_C(1) << (l->request.key_slot - 1);
 }
 
-void names_take_place_locked(pawl_lock *l) {
-    if (l->claim.place > 0) *places(l) &= ~(UINT64_C(1) << (l->claim.place - 1));
-    l->claim.place = 0;
+void local_queue_free_slot_locked(pawl_lock *l) {
+    if (l->request.key_slot > 0) *places(l) &= ~(UINT64_C(1) << (l->request.key_slot - 1));
+    l->request.key_slot = 0;
 }
 
-void names_free(pawl_client *c) {
+void local_queue_free(pawl_client *c) {
     for (size_t i = 0; i < c->names.n_slots; i++)
         for (struct map_node *node = c->names.slots[i], *next; node; node = next) {
             next = node->next;

@@ -3,7 +3,7 @@
  * session-bound sessions for a hang-up, and asks them whether they still answer. Lives come first: between two
  * questions for anything else it looks for due lives again.
  *
- * keeper_run is the whole of it, so that the simulation can run it in virtual time; the thread only sleeps between
+ * worker_run is the whole of it, so that the simulation can run it in virtual time; the thread only sleeps between
  * runs. */
 #include "os/clock.h"
 #include "core/lock.h"
@@ -20,83 +20,83 @@
 
 /* --- sleeping and waking --- */
 
-void keeper_want_locked(pawl_client *c, int64_t at_ns) {
-    if (at_ns >= c->keeper_sleeps_until_ns) return;
+void worker_wake_by_locked(pawl_client *c, int64_t at_ns) {
+    if (at_ns >= c->worker_sleeps_until_ns) return;
     /* no thread, and none to be had: the next one who wants it tries again, and pawl_close does what is left */
-    if (keeper_start_locked(c, NULL)) return;
-    c->keeper_sleeps_until_ns = INT64_MIN; /* it is told once */
-    if (c->poke_fd >= 0) eventfd_write(c->poke_fd, 1);
+    if (worker_start_locked(c, NULL)) return;
+    c->worker_sleeps_until_ns = INT64_MIN; /* it is told once */
+    if (c->worker_wake_fd >= 0) eventfd_write(c->worker_wake_fd, 1);
 }
 
-void keeper_work_locked(pawl_lock *l, int64_t at_ns) {
+void worker_schedule_locked(pawl_lock *l, int64_t at_ns) {
     heap_set(&l->client->work, &l->timer, at_ns);
-    keeper_want_locked(l->client, at_ns);
+    worker_wake_by_locked(l->client, at_ns);
 }
 
 /* --- pending locks of the event form, and locks that end --- */
 
-static void pending_locked(pawl_lock *l, int64_t question_ms) {
+static void pending_locked(pawl_lock *l, int64_t request_timeout_ms) {
     pawl_client *c = l->client;
     pawl_error error = PAWL_ERROR_INIT;
     pthread_mutex_unlock(&c->mutex);
-    int code = lock_step(l, question_ms, -1, &error);
+    int code = lock_step(l, request_timeout_ms, -1, &error);
     pthread_mutex_lock(&c->mutex);
     if (l->state == LOCK_ENDING) { /* released meanwhile */
-        keeper_work_locked(l, client_now(c));
+        worker_schedule_locked(l, client_now(c));
     } else if (code == STEP_WAIT) {
-        keeper_work_locked(l, atomic_load(&l->woken) ? client_now(c) : lock_next_step_ns(l));
+        worker_schedule_locked(l, atomic_load(&l->woken) ? client_now(c) : lock_next_step_ns(l));
     } else if (code == PAWL_OK) {
-        lock_held_locked(l);
-        event_result_locked(l);
+        lock_mark_held_locked(l);
+        event_post_result_locked(l);
     } else {
-        observe(l, PAWL_FAILED, code, error.text);
+        observe(l, PAWL_EVENT_FAILED, code, error.message);
         l->state = LOCK_FAILED;
-        lock_end_text(l, code, error.text);
-        lock_leave_locked(l);
-        event_result_locked(l);
-        if (l->dirty) keeper_work_locked(l, client_now(c));
+        lock_set_error(l, code, error.message);
+        lock_unregister_locked(l);
+        event_post_result_locked(l);
+        if (l->needs_cleanup) worker_schedule_locked(l, client_now(c));
     }
 }
 
-static void ending_locked(pawl_lock *l, int64_t question_ms) {
+static void ending_locked(pawl_lock *l, int64_t request_timeout_ms) {
     pawl_client *c = l->client;
     pthread_mutex_unlock(&c->mutex);
-    bool over = lock_end_step(l, question_ms, NULL);
+    bool over = lock_cleanup_step(l, request_timeout_ms, NULL);
     pthread_mutex_lock(&c->mutex);
-    if (!over) keeper_work_locked(l, l->ask_at_ns);
+    if (!over) worker_schedule_locked(l, l->retry_at_ns);
     else if (l->state == LOCK_ENDING) lock_unref_locked(l);
-    else l->dirty = false; /* failed, and not yet released by the user */
+    else l->needs_cleanup = false; /* failed, and not yet released by the user */
 }
 
 /* The hub says that the service may have lost it: ask. pawl_release waits meanwhile, for the grant is in use. */
-static void suspect_locked(pawl_lock *l, int64_t question_ms) {
+static void suspect_locked(pawl_lock *l, int64_t request_timeout_ms) {
     pawl_client *c = l->client;
     pawl_error error = PAWL_ERROR_INIT;
-    struct bk_until until = {.at_ns = clock_after_ms(client_now(c), question_ms), .cancel_fd = -1};
-    enum bk_says says = BK_UNKNOWN;
-    struct session *s;
+    struct deadline deadline = {.at_ns = clock_after_ms(client_now(c), request_timeout_ms), .cancel_fd = -1};
+    enum op_result result = OP_INDETERMINATE;
+    struct pool_conn *s;
     pthread_mutex_unlock(&c->mutex);
-    if (session_borrow(c, SESSION_ANY, until, &s, &error) == PAWL_OK) {
-        says = c->be->prove(s->bk, &l->grant, until, &error);
-        session_return(c, s, says == BK_UNKNOWN || (says == BK_FAULT && error.code == PAWL_EUNREACHABLE));
+    if (pool_checkout(c, POOL_ANY, deadline, &s, &error) == PAWL_OK) {
+        result = c->ops->verify(s->handle, &l->grant, deadline, &error);
+        pool_checkin(c, s, result == OP_INDETERMINATE || (result == OP_FAILED && error.code == PAWL_EUNREACHABLE));
     }
     pthread_mutex_lock(&c->mutex);
     pthread_cond_broadcast(&c->proved);
-    if (l->state == LOCK_ENDING) keeper_work_locked(l, client_now(c)); /* released meanwhile */
+    if (l->state == LOCK_ENDING) worker_schedule_locked(l, client_now(c)); /* released meanwhile */
     if (l->state != LOCK_HELD) return;
-    if (says == BK_NO) lock_lose_locked(l, PAWL_LOST_GONE, "it was removed from the service by somebody else");
-    else if (says > BK_NO)
-        keeper_work_locked(l, lesser(clock_after_ms(client_now(c), SUSPECT_AGAIN_MS), l->max_until_ns));
-    else if (l->max_until_ns < INT64_MAX) keeper_work_locked(l, l->max_until_ns);
+    if (result == OP_REJECTED) lock_mark_lost_locked(l, PAWL_LOST_REVOKED, "it was removed from the service by somebody else");
+    else if (result > OP_REJECTED)
+        worker_schedule_locked(l, min_i64(clock_after_ms(client_now(c), SUSPECT_AGAIN_MS), l->max_hold_deadline_ns));
+    else if (l->max_hold_deadline_ns < INT64_MAX) worker_schedule_locked(l, l->max_hold_deadline_ns);
 }
 
 /* How long a question may take that is not a renewal: half of what is left to the earliest deadline, so that a service
  * that falls silent in it leaves time for renewals on another connection. */
-int64_t keeper_question_ms_locked(pawl_client *c) {
+int64_t worker_request_timeout_locked(pawl_client *c) {
     int64_t now = client_now(c);
-    int64_t earliest_ns = event_earliest_locked(c);
-    int64_t left_ms = earliest_ns == LIFE_ENDLESS ? INT64_MAX : (earliest_ns - now) / NS_PER_MS / 2;
-    return greater(1, lesser(KEEPER_QUESTION_MS, left_ms));
+    int64_t earliest_ns = event_next_deadline_locked(c);
+    int64_t remaining_ms = earliest_ns == VALIDITY_UNLIMITED ? INT64_MAX : (earliest_ns - now) / NS_PER_MS / 2;
+    return max_i64(1, min_i64(WORKER_REQUEST_TIMEOUT_MS, remaining_ms));
 }
 
 /* One piece of work; false: none is due. */
@@ -106,14 +106,14 @@ static bool work_locked(pawl_client *c) {
     if (!first || first->at_ns > now) return false;
     pawl_lock *l = container_of(first, pawl_lock, timer);
     heap_remove(&c->work, &l->timer);
-    int64_t question_ms = keeper_question_ms_locked(c);
+    int64_t request_timeout_ms = worker_request_timeout_locked(c);
     l->refs++;
-    l->in_keeper = true;
-    if (l->state == LOCK_PENDING) pending_locked(l, question_ms);
-    else if (l->state == LOCK_HELD && now < l->max_until_ns) suspect_locked(l, question_ms);
-    else if (l->state == LOCK_HELD) lock_lose_locked(l, PAWL_LOST_MAX_HOLD, "held for the longest time allowed");
-    else ending_locked(l, question_ms);
-    l->in_keeper = false;
+    l->in_worker = true;
+    if (l->state == LOCK_PENDING) pending_locked(l, request_timeout_ms);
+    else if (l->state == LOCK_HELD && now < l->max_hold_deadline_ns) suspect_locked(l, request_timeout_ms);
+    else if (l->state == LOCK_HELD) lock_mark_lost_locked(l, PAWL_LOST_MAX_HOLD, "held for the longest time allowed");
+    else ending_locked(l, request_timeout_ms);
+    l->in_worker = false;
     lock_unref_locked(l);
     return true;
 }
@@ -126,51 +126,51 @@ static bool work_locked(pawl_client *c) {
 #define POLL_INTERVAL_MS 50
 #define POLL_BATCH 256 /* bounds the CPU time, and the time under the mutex */
 
-void keeper_schedule_poll_locked(pawl_client *c) {
-    if (!c->be->intact || c->poll_at_ns) return;
+void worker_schedule_poll_locked(pawl_client *c) {
+    if (!c->ops->is_intact || c->poll_at_ns) return;
     c->poll_at_ns = clock_after_ms(client_now(c), POLL_INTERVAL_MS);
-    keeper_want_locked(c, c->poll_at_ns);
+    worker_wake_by_locked(c, c->poll_at_ns);
 }
 
 /* Returns the time of the next poll. */
 static int64_t poll_held_locked(pawl_client *c) {
-    if (!c->poll_at_ns) return LIFE_ENDLESS;
+    if (!c->poll_at_ns) return VALIDITY_UNLIMITED;
     if (client_now(c) < c->poll_at_ns) return c->poll_at_ns;
 
     if (!c->poll_cursor) c->poll_cursor = list_first(&c->locks);
     for (int i = 0; i < POLL_BATCH && c->poll_cursor; i++) {
         pawl_lock *l = c->poll_cursor;
         c->poll_cursor = list_next(l, link);
-        if (l->state == LOCK_HELD && !c->be->intact(&l->grant))
-            lock_lose_locked(l, PAWL_LOST_GONE, "the lock file was removed, renamed or replaced");
+        if (l->state == LOCK_HELD && !c->ops->is_intact(&l->grant))
+            lock_mark_lost_locked(l, PAWL_LOST_REVOKED, "the lock file was removed, renamed or replaced");
     }
 
     c->poll_at_ns = 0;
-    if (list_is_empty(&c->locks)) return LIFE_ENDLESS;
-    keeper_schedule_poll_locked(c);
+    if (list_is_empty(&c->locks)) return VALIDITY_UNLIMITED;
+    worker_schedule_poll_locked(c);
     return c->poll_at_ns;
 }
 
 /* --- the run, and the thread --- */
 
-int64_t keeper_run(pawl_client *c) {
+int64_t worker_run(pawl_client *c) {
     pthread_mutex_lock(&c->mutex);
-    c->keeper_sleeps_until_ns = INT64_MIN;
-    int64_t hub = LIFE_ENDLESS;
+    c->worker_sleeps_until_ns = INT64_MIN;
+    int64_t notifier = VALIDITY_UNLIMITED;
     do {
         lease_renew_due_locked(c);
-        if (c->be->caps.hub) hub = hub_keeper_locked(c);
+        if (c->ops->caps.notifications) notifier = notifier_run_locked(c);
     } while (!c->stop && work_locked(c)); /* pawl_close does the rest, within its time */
-    int64_t next = lesser(hub, session_beats_locked(c));
-    next = lesser(next, poll_held_locked(c));
+    int64_t next = min_i64(notifier, pool_ping_locked(c));
+    next = min_i64(next, poll_held_locked(c));
     const struct heap_node *lease = heap_first(&c->leases), *work = heap_first(&c->work);
-    if (lease) next = lesser(next, lease->at_ns);
-    if (work) next = lesser(next, work->at_ns);
+    if (lease) next = min_i64(next, lease->at_ns);
+    if (work) next = min_i64(next, work->at_ns);
     /* Who took a lock lately will take another: a sleep that ends before its first renewal spares every acquire the
      * waking of this thread. Once nothing was taken for so long, it sleeps for ever. */
-    if (c->lease_planned) next = lesser(next, clock_after_ms(client_now(c), c->options.ttl_ms / 4));
+    if (c->lease_planned) next = min_i64(next, clock_after_ms(client_now(c), c->options.ttl_ms / 4));
     c->lease_planned = false;
-    c->keeper_sleeps_until_ns = next;
+    c->worker_sleeps_until_ns = next;
     pthread_mutex_unlock(&c->mutex);
     return next;
 }
@@ -222,10 +222,10 @@ static bool watch_add(struct watch *w, int fd, short events, void *whose) {
 static void watch_locked(pawl_client *c, struct watch *w) {
     w->n = 0;
     w->incomplete = false;
-    watch_add(w, c->poke_fd, POLLIN, NULL);
-    if (hub_keeper_listens_locked(c)) watch_add(w, c->be->hub_fd(c->bk), POLLIN, NULL);
+    watch_add(w, c->worker_wake_fd, POLLIN, NULL);
+    if (notifier_worker_listens_locked(c)) watch_add(w, c->ops->notify_fd(c->backend), POLLIN, NULL);
     if (c->hang_up_fd >= 0) watch_add(w, c->hang_up_fd, POLLIN, NULL);
-    if (!c->be->caps.hub)
+    if (!c->ops->caps.notifications)
         for (size_t i = 0; i < c->work.n; i++) {
             pawl_lock *l = container_of(c->work.nodes[i], pawl_lock, timer);
             if (l->state == LOCK_PENDING && l->backend_fd >= 0 && watch_add(w, l->backend_fd, POLLIN, l)) l->refs++;
@@ -239,27 +239,27 @@ static void seen_locked(pawl_client *c, struct watch *w) {
         if (w->fds[i].revents && l->state == LOCK_PENDING) lock_wake_locked(l);
         lock_unref_locked(l);
     }
-    session_hang_ups_locked(c);
+    pool_handle_hangups_locked(c);
 }
 
-static void *keeper(void *data) {
+static void *worker(void *data) {
     pawl_client *c = data;
     struct watch w = {.room = WATCH_FEW};
     w.fds = w.few_fds;
     w.whose = w.few_whose;
     for (;;) {
-        int64_t next = keeper_run(c);
+        int64_t next = worker_run(c);
         pthread_mutex_lock(&c->mutex);
         bool stop = c->stop;
         watch_locked(c, &w);
         pthread_mutex_unlock(&c->mutex);
-        if (w.incomplete) next = lesser(next, clock_after_ms(client_now(c), WATCH_SHORT_MS));
+        if (w.incomplete) next = min_i64(next, clock_after_ms(client_now(c), WATCH_SHORT_MS));
         if (!stop && poll(w.fds, (nfds_t)w.n, clock_poll_ms(client_now(c), next)) > 0 && w.fds[0].revents) {
             eventfd_t drained;
-            eventfd_read(c->poke_fd, &drained);
+            eventfd_read(c->worker_wake_fd, &drained);
         }
         pthread_mutex_lock(&c->mutex);
-        c->keeper_sleeps_until_ns = INT64_MIN;
+        c->worker_sleeps_until_ns = INT64_MIN;
         seen_locked(c, &w);
         pthread_mutex_unlock(&c->mutex);
         if (stop) break;
@@ -268,27 +268,27 @@ static void *keeper(void *data) {
     return NULL;
 }
 
-int keeper_start_locked(pawl_client *c, pawl_error *error) {
+int worker_start_locked(pawl_client *c, pawl_error *error) {
     sigset_t all, old;
-    if (c->manual || c->stop || c->poke_fd >= 0) return PAWL_OK;
-    c->poke_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    if (c->poke_fd < 0) return error_errno(error, PAWL_EINTERNAL, NULL, "no descriptor left for the client's thread");
+    if (c->manual || c->stop || c->worker_wake_fd >= 0) return PAWL_OK;
+    c->worker_wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    if (c->worker_wake_fd < 0) return error_errno(error, PAWL_EINTERNAL, NULL, "no descriptor left for the client's thread");
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &old);
-    errno = pthread_create(&c->keeper, NULL, keeper, c);
+    errno = pthread_create(&c->worker, NULL, worker, c);
     pthread_sigmask(SIG_SETMASK, &old, NULL);
     if (errno == 0) return PAWL_OK;
     error_errno(error, PAWL_EINTERNAL, NULL, "cannot start the client's thread");
-    close(c->poke_fd);
-    c->poke_fd = -1;
+    close(c->worker_wake_fd);
+    c->worker_wake_fd = -1;
     return PAWL_EINTERNAL;
 }
 
-void keeper_stop(pawl_client *c) {
+void worker_stop(pawl_client *c) {
     pthread_mutex_lock(&c->mutex);
     c->stop = true;
-    bool runs = c->poke_fd >= 0;
-    if (runs) eventfd_write(c->poke_fd, 1);
+    bool runs = c->worker_wake_fd >= 0;
+    if (runs) eventfd_write(c->worker_wake_fd, 1);
     pthread_mutex_unlock(&c->mutex);
-    if (runs) pthread_join(c->keeper, NULL);
+    if (runs) pthread_join(c->worker, NULL);
 }

@@ -11,23 +11,23 @@ static char *put(char **at, const void *from, size_t length) {
     return start;
 }
 
-pawl_guard_record *guard_record_make(const char *resource, const struct guard_mark *mark, const void *data,
+pawl_guard_record *guard_record_new(const char *resource, const struct guard_mark *mark, const void *data,
                                      size_t length, const pawl_guard_reset_entry *resets, size_t n_resets) {
     size_t size = sizeof(pawl_guard_record) + n_resets * sizeof *resets + strlen(resource) + strlen(mark->lock) +
-                  strlen(mark->by) + strlen(mark->service) + length + 5;
-    for (size_t i = 0; i < n_resets; i++) size += strlen(resets[i].by) + strlen(resets[i].why) + 2;
+                  strlen(mark->writer) + strlen(mark->service) + length + 5;
+    for (size_t i = 0; i < n_resets; i++) size += strlen(resets[i].writer) + strlen(resets[i].reason) + 2;
     pawl_guard_record *record = malloc(size);
     if (!record) return NULL;
     pawl_guard_reset_entry *entries = (pawl_guard_reset_entry *)(record + 1);
     char *at = (char *)(entries + n_resets);
     for (size_t i = 0; i < n_resets; i++) {
         entries[i] = resets[i];
-        entries[i].by = put(&at, resets[i].by, strlen(resets[i].by));
-        entries[i].why = put(&at, resets[i].why, strlen(resets[i].why));
+        entries[i].writer = put(&at, resets[i].writer, strlen(resets[i].writer));
+        entries[i].reason = put(&at, resets[i].reason, strlen(resets[i].reason));
     }
     *record = (pawl_guard_record){.resource = put(&at, resource, strlen(resource)),
                                   .lock = put(&at, mark->lock, strlen(mark->lock)),
-                                  .by = put(&at, mark->by, strlen(mark->by)),
+                                  .writer = put(&at, mark->writer, strlen(mark->writer)),
                                   .token = (int64_t)mark->token,
                                   .seq = (int64_t)mark->seq,
                                   .at_ms = mark->at_us / 1000,

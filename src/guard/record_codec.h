@@ -22,26 +22,26 @@
 #include "guard/store.h"
 #include <sys/types.h>
 
-#define RECORD_RESETS 500 /* the newest are kept */
+#define RECORD_MAX_RESETS 500 /* the newest are kept */
 
-struct record_head {
+struct record_header {
     struct guard_mark mark;
     char resource[GUARD_NAME_MAX + 1];
     size_t length;
-    pawl_guard_reset_entry *resets; /* texts inside the text of record_head_read */
+    pawl_guard_reset_entry *resets; /* texts inside the text of record_header_read */
     size_t n_resets;
 };
 
 /* Parses the head of the file on fd. NULL, with *ret_text (to be freed) under *ret; or what is wrong. */
-const char *record_head_read(int fd, char **ret_text, struct record_head *ret, off_t *ret_data_at);
-void record_head_free(struct record_head *head);
+const char *record_header_read(int fd, char **ret_text, struct record_header *ret, off_t *ret_data_at);
+void record_header_free(struct record_header *head);
 /* The same from text of `size` bytes, which is changed. */
-const char *record_head_parse(char *text, size_t size, struct record_head *ret, size_t *ret_data_at);
+const char *record_header_parse(char *text, size_t size, struct record_header *ret, size_t *ret_data_at);
 /* The head of the next record, with the resets of `old` and one more (NULL: none). NULL: out of memory. */
-char *record_head_lines(const char *resource, const struct guard_mark *mark, const struct record_head *old,
+char *record_header_format(const char *resource, const struct guard_mark *mark, const struct record_header *old,
                         const pawl_guard_reset_entry *reset, size_t length, size_t *ret_size);
 
 bool write_all(int fd, const void *data, size_t length);
 bool read_all(int fd, void *ret, size_t length);
-bool copy_rest(int from_fd, int to_fd);
+bool copy_to_eof(int from_fd, int to_fd);
 #endif

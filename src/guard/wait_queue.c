@@ -24,9 +24,9 @@ static bool set_byte(int fd, int64_t offset, short type) {
     return fcntl(fd, F_OFD_SETLK, &byte) == 0;
 }
 
-struct waiter wait_queue_arrive(const struct guard_step *step) {
+struct waiter wait_queue_arrive(const struct guard_target *step) {
     int64_t ticket = clock_wall_us() / 1000 + (step->is_seal ? 0 : SEAL_HEAD_START_MS);
-    return (struct waiter){.ticket = ticket, .deadline_ns = step->until_ns};
+    return (struct waiter){.ticket = ticket, .deadline_ns = step->deadline_ns};
 }
 
 bool wait_queue_is_first(const struct waiter *waiter, int fd) {

@@ -16,7 +16,7 @@ struct waiter {
     int64_t offset; /* the byte that is locked; 0 if the ticket is not published */
 };
 
-struct waiter wait_queue_arrive(const struct guard_step *step);
+struct waiter wait_queue_arrive(const struct guard_target *step);
 
 /* `fd` is the file that carries the tickets, or -1 if there is none. */
 bool wait_queue_is_first(const struct waiter *waiter, int fd);

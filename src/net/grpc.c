@@ -48,52 +48,52 @@ static bool surely_not_done(int http_status) {
     return http_status >= 400 && http_status <= 499 && http_status != 408 && http_status != 499; /* 499: nginx's 408 */
 }
 
-static enum bk_says conclude(struct http2 *h, struct http2_call *call, struct grpc_reply *ret, pawl_error *error) {
+static enum op_result conclude(struct http2 *h, struct http2_call *call, struct grpc_reply *ret, pawl_error *error) {
     struct grpc_reply reply = {.status = call->grpc_status};
     if (call->refused) {
         error_set(error, PAWL_EUNREACHABLE, http2_node(h), "%s: the server refused the request; it is going away",
-                  http2_at(h));
-        return BK_FAULT;
+                  http2_error_prefix(h));
+        return OP_FAILED;
     }
     if (call->grpc_status < 0) {
-        error_set(error, PAWL_EUNREACHABLE, http2_node(h), "%s: the answer is not gRPC (HTTP status %d)", http2_at(h),
+        error_set(error, PAWL_EUNREACHABLE, http2_node(h), "%s: the answer is not gRPC (HTTP status %d)", http2_error_prefix(h),
                   call->status);
-        return surely_not_done(call->status) ? BK_FAULT : BK_UNKNOWN;
+        return surely_not_done(call->status) ? OP_FAILED : OP_INDETERMINATE;
     }
     snprintf(reply.message, sizeof reply.message, "%s", call->grpc_message);
     if (call->grpc_status == GRPC_OK && take_message(call, &reply.body, &reply.size) != 1) {
-        error_set(error, PAWL_EUNREACHABLE, http2_node(h), "%s: the answer is not a whole gRPC message", http2_at(h));
-        return BK_UNKNOWN;
+        error_set(error, PAWL_EUNREACHABLE, http2_node(h), "%s: the answer is not a whole gRPC message", http2_error_prefix(h));
+        return OP_INDETERMINATE;
     }
     *ret = reply;
-    return BK_YES;
+    return OP_OK;
 }
 
-enum bk_says grpc_call(struct http2 *h, const char *path, const char *token, const void *message, size_t size,
-                       struct bk_until until, struct grpc_reply *ret, pawl_error *error) {
+enum op_result grpc_call(struct http2 *h, const char *path, const char *token, const void *message, size_t size,
+                       struct deadline deadline, struct grpc_reply *ret, pawl_error *error) {
     struct http2_call call = {0};
     char timeout[16];
-    int64_t left_ms = until.at_ns == INT64_MAX ? 60000 : (until.at_ns - clock_now_ns()) / NS_PER_MS - DEADLINE_LEAD_MS;
-    snprintf(timeout, sizeof timeout, "%lldm", (long long)(left_ms < 1 ? 1 : left_ms > 3600000 ? 3600000 : left_ms));
+    int64_t remaining_ms = deadline.at_ns == INT64_MAX ? 60000 : (deadline.at_ns - clock_now_ns()) / NS_PER_MS - DEADLINE_LEAD_MS;
+    snprintf(timeout, sizeof timeout, "%lldm", (long long)(remaining_ms < 1 ? 1 : remaining_ms > 3600000 ? 3600000 : remaining_ms));
     if (!start(h, &call, path, token, timeout, strstr(path, "KeepAlive") != NULL) ||
         !send_message(h, &call, message, size, true)) {
-        http2_done(h, &call);
-        error_set(error, PAWL_EUNREACHABLE, http2_node(h), "%s: the connection is closed", http2_at(h));
-        return BK_FAULT;
+        http2_finish(h, &call);
+        error_set(error, PAWL_EUNREACHABLE, http2_node(h), "%s: the connection is closed", http2_error_prefix(h));
+        return OP_FAILED;
     }
-    enum bk_says says = BK_UNKNOWN;
+    enum op_result result = OP_INDETERMINATE;
     for (;;) {
         if (call.closed) {
-            says = conclude(h, &call, ret, error);
+            result = conclude(h, &call, ret, error);
             break;
         }
-        enum bk_says pumped = http2_pump(h, true, until, error);
-        if (pumped == BK_YES || (pumped == BK_FAULT && call.grpc_status >= 0)) continue;
-        if (pumped == BK_FAULT && call.refused) says = BK_FAULT;
+        enum op_result pumped = http2_run_io(h, true, deadline, error);
+        if (pumped == OP_OK || (pumped == OP_FAILED && call.grpc_status >= 0)) continue;
+        if (pumped == OP_FAILED && call.refused) result = OP_FAILED;
         break;
     }
-    http2_done(h, &call);
-    return says;
+    http2_finish(h, &call);
+    return result;
 }
 
 bool grpc_stream_open(struct http2 *h, struct grpc_stream *stream, const char *path, const char *token) {
@@ -105,14 +105,14 @@ bool grpc_stream_send(struct http2 *h, struct grpc_stream *stream, const void *m
     return !stream->call.closed && send_message(h, &stream->call, message, size, false);
 }
 
-enum bk_says grpc_stream_next(struct http2 *h, struct grpc_stream *stream, unsigned char **ret, size_t *ret_size,
+enum op_result grpc_stream_next(struct http2 *h, struct grpc_stream *stream, unsigned char **ret, size_t *ret_size,
                               pawl_error *error) {
     int taken = take_message(&stream->call, ret, ret_size);
-    if (taken > 0) return BK_YES;
-    if (taken == 0 && !stream->call.closed) return BK_NO;
-    error_set(error, PAWL_EUNREACHABLE, http2_node(h), "%s: the server ended the stream: %s", http2_at(h),
+    if (taken > 0) return OP_OK;
+    if (taken == 0 && !stream->call.closed) return OP_REJECTED;
+    error_set(error, PAWL_EUNREACHABLE, http2_node(h), "%s: the server ended the stream: %s", http2_error_prefix(h),
               *stream->call.grpc_message ? stream->call.grpc_message : "no reason given");
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
-void grpc_stream_close(struct http2 *h, struct grpc_stream *stream) { http2_done(h, &stream->call); }
+void grpc_stream_close(struct http2 *h, struct grpc_stream *stream) { http2_finish(h, &stream->call); }

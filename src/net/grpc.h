@@ -28,8 +28,8 @@ struct grpc_reply {
 
 /* YES: the server answered, with whatever status. FAULT: surely not executed. UNKNOWN: may have been. token NULL: none.
  */
-enum bk_says grpc_call(struct http2 *h, const char *path, const char *token, const void *message, size_t size,
-                       struct bk_until until, struct grpc_reply *ret, pawl_error *error);
+enum op_result grpc_call(struct http2 *h, const char *path, const char *token, const void *message, size_t size,
+                       struct deadline deadline, struct grpc_reply *ret, pawl_error *error);
 
 struct grpc_stream {
     struct http2_call call;
@@ -37,7 +37,7 @@ struct grpc_stream {
 bool grpc_stream_open(struct http2 *h, struct grpc_stream *stream, const char *path, const char *token);
 bool grpc_stream_send(struct http2 *h, struct grpc_stream *stream, const void *message, size_t size);
 /* YES: a message (to be freed); NO: none is complete yet; FAULT: the stream ended, *error says why. Does no I/O. */
-enum bk_says grpc_stream_next(struct http2 *h, struct grpc_stream *stream, unsigned char **ret, size_t *ret_size,
+enum op_result grpc_stream_next(struct http2 *h, struct grpc_stream *stream, unsigned char **ret, size_t *ret_size,
                               pawl_error *error);
 void grpc_stream_close(struct http2 *h, struct grpc_stream *stream);
 #endif

@@ -22,7 +22,7 @@
 struct http2 {
     int fd;
     struct tls *tls;
-    nghttp2_session *session;
+    nghttp2_session *conn;
     LIST_OF(http2_call) calls;
     char authority[160], node[128], at[512];
     const char *verb, *name;             /* what is being attempted; name NULL: it has none */
@@ -83,9 +83,9 @@ static int number(const uint8_t *value, size_t length) {
     return n;
 }
 
-static int on_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name, size_t name_length,
+static int on_header(nghttp2_session *conn, const nghttp2_frame *frame, const uint8_t *name, size_t name_length,
                      const uint8_t *value, size_t length, uint8_t flags, void *data) {
-    (void)session, (void)flags;
+    (void)conn, (void)flags;
     struct http2_call *call = find(data, frame->hd.stream_id);
     if (!call) return 0;
     if (is(name, name_length, ":status")) call->status = number(value, length);
@@ -95,9 +95,9 @@ static int on_header(nghttp2_session *session, const nghttp2_frame *frame, const
     return 0;
 }
 
-static int on_data(nghttp2_session *session, uint8_t flags, int32_t id, const uint8_t *bytes, size_t length,
+static int on_data(nghttp2_session *conn, uint8_t flags, int32_t id, const uint8_t *bytes, size_t length,
                    void *data) {
-    (void)session, (void)flags;
+    (void)conn, (void)flags;
     struct http2_call *call = find(data, id);
     if (!call) return 0;
     if (call->in_used + length > BODY_MAX || !room(&call->in, call->in_used, &call->in_size, length))
@@ -107,8 +107,8 @@ static int on_data(nghttp2_session *session, uint8_t flags, int32_t id, const ui
     return 0;
 }
 
-static int on_close(nghttp2_session *session, int32_t id, uint32_t code, void *data) {
-    (void)session;
+static int on_close(nghttp2_session *conn, int32_t id, uint32_t code, void *data) {
+    (void)conn;
     struct http2_call *call = find(data, id);
     if (!call) return 0;
     call->closed = true;
@@ -119,25 +119,25 @@ static int on_close(nghttp2_session *session, int32_t id, uint32_t code, void *d
 static void on_ping(struct http2 *h, const uint8_t ping[8]) {
     int64_t now = clock_now_ns();
     if (h->pinged_ns || now - h->sent_ns > PONG_NS) { /* asks whether we live */
-        nghttp2_submit_ping(h->session, NGHTTP2_FLAG_ACK, ping);
+        nghttp2_submit_ping(h->conn, NGHTTP2_FLAG_ACK, ping);
         return;
     }
     memcpy(h->ping, ping, sizeof h->ping);
     h->pinged_ns = now;
 }
 
-static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *data) {
+static int on_frame(nghttp2_session *conn, const nghttp2_frame *frame, void *data) {
     struct http2 *h = data;
-    (void)session;
+    (void)conn;
     if (frame->hd.type == NGHTTP2_GOAWAY) h->leaving = true; /* streams above its last id are closed as refused */
     if (frame->hd.type == NGHTTP2_PING && !(frame->hd.flags & NGHTTP2_FLAG_ACK)) on_ping(h, frame->ping.opaque_data);
     return 0;
 }
 
-static ssize_t give_body(nghttp2_session *session, int32_t id, uint8_t *buffer, size_t size, uint32_t *flags,
+static ssize_t give_body(nghttp2_session *conn, int32_t id, uint8_t *buffer, size_t size, uint32_t *flags,
                          nghttp2_data_source *source, void *data) {
     struct http2_call *call = find(data, id); /* not source: a call may be done before its reset is sent */
-    (void)session, (void)source;
+    (void)conn, (void)source;
     if (!call) return NGHTTP2_ERR_DEFERRED;
     size_t n = call->out_used < size ? call->out_used : size;
     if (n == 0 && !call->out_ended) return NGHTTP2_ERR_DEFERRED;
@@ -165,17 +165,17 @@ static bool begin(struct http2 *h) {
     nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks, on_data);
     nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, on_close);
     nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks, on_frame);
-    int failed = nghttp2_session_client_new2(&h->session, callbacks, h, option);
+    int failed = nghttp2_session_client_new2(&h->conn, callbacks, h, option);
     nghttp2_session_callbacks_del(callbacks);
     nghttp2_option_del(option);
-    return !failed && !nghttp2_submit_settings(h->session, NGHTTP2_FLAG_NONE, settings, 2) &&
-           !nghttp2_session_set_local_window_size(h->session, NGHTTP2_FLAG_NONE, 0, 8 * WINDOW);
+    return !failed && !nghttp2_submit_settings(h->conn, NGHTTP2_FLAG_NONE, settings, 2) &&
+           !nghttp2_session_set_local_window_size(h->conn, NGHTTP2_FLAG_NONE, 0, 8 * WINDOW);
 }
 
 struct http2 *http2_open(int fd, struct tls *tls, const char *authority, bool secure, const char *node) {
     struct http2 *h = calloc(1, sizeof *h);
     if (!h) {
-        tls_end(tls, true);
+        tls_close(tls, true);
         close(fd);
         return NULL;
     }
@@ -189,8 +189,8 @@ struct http2 *http2_open(int fd, struct tls *tls, const char *authority, bool se
 
 void http2_close(struct http2 *h, bool quiet) {
     if (!h) return;
-    if (h->session) nghttp2_session_del(h->session);
-    tls_end(h->tls, quiet);
+    if (h->conn) nghttp2_session_del(h->conn);
+    tls_close(h->tls, quiet);
     close(h->fd);
     free(h);
 }
@@ -198,46 +198,46 @@ void http2_close(struct http2 *h, bool quiet) {
 int http2_fd(const struct http2 *h) { return h->fd; }
 const char *http2_node(const struct http2 *h) { return h->node; }
 
-struct http2_deed http2_doing(struct http2 *h, const char *verb, const char *name) {
-    struct http2_deed before = {h->verb, h->name};
+struct http2_context http2_set_context(struct http2 *h, const char *verb, const char *name) {
+    struct http2_context before = {h->verb, h->name};
     h->verb = verb;
     h->name = name;
     return before;
 }
 
-const char *http2_at(struct http2 *h) {
+const char *http2_error_prefix(struct http2 *h) {
     snprintf(h->at, sizeof h->at, h->name ? "%s: %s '%s'" : "%s: %s", h->node, h->verb, h->name);
     return h->at;
 }
 
-bool http2_would_send(const struct http2 *h) { return h->out_used > 0 || nghttp2_session_want_write(h->session); }
-bool http2_worn(const struct http2 *h) {
-    return h->broken || h->leaving || nghttp2_session_get_next_stream_id(h->session) > LAST_STREAM_ID;
+bool http2_wants_write(const struct http2 *h) { return h->out_used > 0 || nghttp2_session_want_write(h->conn); }
+bool http2_is_unusable(const struct http2 *h) {
+    return h->broken || h->leaving || nghttp2_session_get_next_stream_id(h->conn) > LAST_STREAM_ID;
 }
 
-static enum bk_says broke(struct http2 *h, const char *what, pawl_error *error) {
+static enum op_result broke(struct http2 *h, const char *what, pawl_error *error) {
     const char *alert = h->tls ? tls_alert(h->tls) : "";
     if (*alert)
         error_set(error, strstr(alert, "certificate") ? PAWL_EDENIED : PAWL_EUNREACHABLE, h->node,
-                  "%s: the server refuses the TLS connection: %s (see cert and key)", http2_at(h), alert);
+                  "%s: the server refuses the TLS connection: %s (see cert and key)", http2_error_prefix(h), alert);
     else if (h->strange)
-        error_set(error, PAWL_EUNREACHABLE, h->node, "%s: what answers there %s", http2_at(h), h->strange);
+        error_set(error, PAWL_EUNREACHABLE, h->node, "%s: what answers there %s", http2_error_prefix(h), h->strange);
     else if (!h->heard && !h->tls)
         error_set(error, PAWL_EUNREACHABLE, h->node,
                   "%s: the server closed the connection without a word (is it etcd that listens there? if with TLS, "
                   "write etcds://)",
-                  http2_at(h));
-    else if (errno) error_errno(error, PAWL_EUNREACHABLE, h->node, "%s: %s", http2_at(h), what);
-    else error_set(error, PAWL_EUNREACHABLE, h->node, "%s: %s", http2_at(h), what);
+                  http2_error_prefix(h));
+    else if (errno) error_errno(error, PAWL_EUNREACHABLE, h->node, "%s: %s", http2_error_prefix(h), what);
+    else error_set(error, PAWL_EUNREACHABLE, h->node, "%s: %s", http2_error_prefix(h), what);
     h->broken = true;
     list_for_each(call, &h->calls, link) call->closed = true;
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
 static bool gather(struct http2 *h) {
     while (h->out_used < sizeof h->out) {
         if (h->frame_left == 0) {
-            ssize_t n = nghttp2_session_mem_send(h->session, &h->frame);
+            ssize_t n = nghttp2_session_mem_send(h->conn, &h->frame);
             if (n < 0) return false;
             if (n == 0) return true;
             h->frame_left = (size_t)n;
@@ -253,8 +253,8 @@ static bool gather(struct http2 *h) {
 
 /* 1: all is sent; 0: the socket takes no more now; -1: broken. */
 static int send_all(struct http2 *h, bool *moved) {
-    if (h->pinged_ns && nghttp2_session_want_write(h->session) && clock_now_ns() - h->pinged_ns > PONG_NS) {
-        nghttp2_submit_ping(h->session, NGHTTP2_FLAG_ACK, h->ping);
+    if (h->pinged_ns && nghttp2_session_want_write(h->conn) && clock_now_ns() - h->pinged_ns > PONG_NS) {
+        nghttp2_submit_ping(h->conn, NGHTTP2_FLAG_ACK, h->ping);
         h->pinged_ns = 0;
     }
     for (;;) {
@@ -300,23 +300,23 @@ static int receive_all(struct http2 *h, bool *moved) {
         if (!h->heard) h->strange = not_http2(buffer, (size_t)n);
         *moved = h->heard = true;
         if (h->strange) return errno = EPROTO, -1;
-        if (nghttp2_session_mem_recv(h->session, buffer, (size_t)n) != n) return errno = EPROTO, -1;
+        if (nghttp2_session_mem_recv(h->conn, buffer, (size_t)n) != n) return errno = EPROTO, -1;
         if (!h->tls && (size_t)n < sizeof buffer) return 0; /* it is empty now */
     }
 }
 
-static bool wait_for_it(struct http2 *h, int events, struct bk_until until, pawl_error *error) {
-    int ready = clock_wait_fd(h->fd, (short)(POLLIN | events), until.at_ns, until.cancel_fd);
+static bool wait_for_it(struct http2 *h, int events, struct deadline deadline, pawl_error *error) {
+    int ready = clock_wait_fd(h->fd, (short)(POLLIN | events), deadline.at_ns, deadline.cancel_fd);
     if (ready == 1) return true;
-    if (ready == -1) error_set(error, PAWL_ECANCELLED, h->node, "%s: cancelled", http2_at(h));
+    if (ready == -1) error_set(error, PAWL_ECANCELLED, h->node, "%s: cancelled", http2_error_prefix(h));
     else if (ready == 0)
-        error_set(error, PAWL_EUNREACHABLE, h->node, "%s: the server did not answer in time (%.1f s)", http2_at(h),
+        error_set(error, PAWL_EUNREACHABLE, h->node, "%s: the server did not answer in time (%.1f s)", http2_error_prefix(h),
                   h->sent_ns ? (double)(clock_now_ns() - h->sent_ns) / NS_PER_S : 0);
-    else error_errno(error, PAWL_EINTERNAL, h->node, "%s: poll", http2_at(h));
+    else error_errno(error, PAWL_EINTERNAL, h->node, "%s: poll", http2_error_prefix(h));
     return false;
 }
 
-enum bk_says http2_pump(struct http2 *h, bool would_wait, struct bk_until until, pawl_error *error) {
+enum op_result http2_run_io(struct http2 *h, bool would_wait, struct deadline deadline, pawl_error *error) {
     bool moved = false;
     errno = 0;
     if (h->broken) return broke(h, "the connection is closed", error);
@@ -324,13 +324,13 @@ enum bk_says http2_pump(struct http2 *h, bool would_wait, struct bk_until until,
     /* All that had come was read before: what is waited for is yet to come. (TLS may keep bytes that poll cannot see.)
      */
     bool waits = would_wait && sent >= 0 && !h->tls;
-    if (waits && !wait_for_it(h, events, until, error)) return BK_NO;
+    if (waits && !wait_for_it(h, events, deadline, error)) return OP_REJECTED;
     /* After a failed send a last word may still wait to be read: why the server hung up. */
     if (receive_all(h, &moved) < 0)
         return broke(h, errno ? "the connection broke" : "the server closed the connection", error);
     if (sent < 0) return errno = number, broke(h, "the connection broke", error);
-    if (moved || waits) return BK_YES;
-    return would_wait && wait_for_it(h, events, until, error) ? BK_YES : BK_NO;
+    if (moved || waits) return OP_OK;
+    return would_wait && wait_for_it(h, events, deadline, error) ? OP_OK : OP_REJECTED;
 }
 
 /* --- calls --- */
@@ -357,8 +357,8 @@ bool http2_start(struct http2 *h, struct http2_call *call, const char *path, con
     }
     nghttp2_data_provider provider = {.read_callback = give_body};
     call->grpc_status = -1;
-    if (http2_worn(h)) return false;
-    call->id = nghttp2_submit_request(h->session, NULL, all, (size_t)(n_fixed + n), &provider, NULL);
+    if (http2_is_unusable(h)) return false;
+    call->id = nghttp2_submit_request(h->conn, NULL, all, (size_t)(n_fixed + n), &provider, NULL);
     if (call->id < 0) return false;
     list_prepend(&h->calls, call, link);
     return true;
@@ -369,16 +369,16 @@ bool http2_write(struct http2 *h, struct http2_call *call, const void *data, siz
     if (size > 0) memcpy(call->out + call->out_used, data, size);
     call->out_used += size;
     call->out_ended = end;
-    nghttp2_session_resume_data(h->session, call->id); /* fails harmlessly if it was not waiting */
+    nghttp2_session_resume_data(h->conn, call->id); /* fails harmlessly if it was not waiting */
     return true;
 }
 
-void http2_done(struct http2 *h, struct http2_call *call) {
+void http2_finish(struct http2 *h, struct http2_call *call) {
     list_for_each(at, &h->calls, link)
         if (at == call) {
             list_remove(&h->calls, call, link);
             if (!call->closed && !h->broken) {
-                nghttp2_submit_rst_stream(h->session, NGHTTP2_FLAG_NONE, call->id, NGHTTP2_CANCEL);
+                nghttp2_submit_rst_stream(h->conn, NGHTTP2_FLAG_NONE, call->id, NGHTTP2_CANCEL);
                 bool moved;
                 if (send_all(h, &moved) < 0) h->broken = true;
             }

@@ -13,7 +13,7 @@ struct http2_header {
     const char *name, *value;
 };
 
-/* One request and what came for it. Zeroed by the caller before http2_start; http2_done afterwards. */
+/* One request and what came for it. Zeroed by the caller before http2_start; http2_finish afterwards. */
 struct http2_call {
     int32_t id;
     LIST_LINK(http2_call) link;
@@ -35,15 +35,15 @@ void http2_close(struct http2 *h, bool quiet);
 int http2_fd(const struct http2 *h);
 const char *http2_node(const struct http2 *h);
 /* What is being attempted, for errors: "taking", "nightly"; name NULL: it has none. Both texts must last meanwhile. */
-struct http2_deed {
-    const char *verb, *name;
+struct http2_context {
+    const char *action, *name;
 };
-struct http2_deed http2_doing(struct http2 *h, const char *verb, const char *name); /* returns what it was before */
-const char *http2_at(struct http2 *h); /* how an error begins: the node, and what is attempted there */
+struct http2_context http2_set_context(struct http2 *h, const char *verb, const char *name); /* returns what it was before */
+const char *http2_error_prefix(struct http2 *h); /* how an error begins: the node, and what is attempted there */
 /* No more requests here: the connection broke, the server says goodbye, or stream ids run out. */
-bool http2_worn(const struct http2 *h);
+bool http2_is_unusable(const struct http2 *h);
 
-bool http2_would_send(const struct http2 *h); /* with the next pump */
+bool http2_wants_write(const struct http2 *h); /* with the next pump */
 
 /* Submits; nothing is sent before the next pump. false: not possible on this connection any more. */
 bool http2_start(struct http2 *h, struct http2_call *call, const char *path, const struct http2_header *headers, int n);
@@ -51,7 +51,7 @@ bool http2_start(struct http2 *h, struct http2_call *call, const char *path, con
 bool http2_write(struct http2 *h, struct http2_call *call, const void *data, size_t size, bool end);
 /* Sends what is to be sent and reads what is there. YES: something moved; NO: nothing did, and would_wait was true or
  * time is up (then *error says so); FAULT: the connection is gone: all its calls are closed. */
-enum bk_says http2_pump(struct http2 *h, bool would_wait, struct bk_until until, pawl_error *error);
+enum op_result http2_run_io(struct http2 *h, bool would_wait, struct deadline deadline, pawl_error *error);
 /* Forgets the call; resets its stream if it is open. */
-void http2_done(struct http2 *h, struct http2_call *call);
+void http2_finish(struct http2 *h, struct http2_call *call);
 #endif

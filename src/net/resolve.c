@@ -15,14 +15,14 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-struct question { /* shared by the asking thread and the resolving one; the last to leave frees it */
+struct request { /* shared by the asking thread and the resolving one; the last to leave frees it */
     atomic_int users;
     int done_fd, gai;
     char *host, port[8];
     struct addrinfo *found;
 };
 
-static void leave(struct question *q) {
+static void leave(struct request *q) {
     if (atomic_fetch_sub(&q->users, 1) > 1) return;
     if (q->found) freeaddrinfo(q->found);
     if (q->done_fd >= 0) close(q->done_fd);
@@ -30,13 +30,13 @@ static void leave(struct question *q) {
     free(q);
 }
 
-static void ask(struct question *q, int flags) {
+static void ask(struct request *q, int flags) {
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICSERV | flags};
     q->gai = getaddrinfo(q->host, q->port, &hints, &q->found);
 }
 
 static void *answer(void *data) {
-    struct question *q = data;
+    struct request *q = data;
     ask(q, AI_ADDRCONFIG);
     if (q->gai) ask(q, 0);
     uint64_t one = 1;
@@ -46,7 +46,7 @@ static void *answer(void *data) {
     return NULL;
 }
 
-static int start(struct question *q) {
+static int start(struct request *q) {
     pthread_attr_t attributes;
     pthread_t thread;
     sigset_t all, old;
@@ -62,11 +62,11 @@ static int start(struct question *q) {
     return number;
 }
 
-static enum bk_says finish(const struct question *q, struct resolved *ret, pawl_error *error) {
+static enum op_result finish(const struct request *q, struct address_list *ret, pawl_error *error) {
     if (q->gai) {
         error_set(error, PAWL_EUNREACHABLE, q->host, "%s: its address was not found: %s", q->host,
                   gai_strerror(q->gai));
-        return BK_FAULT;
+        return OP_FAILED;
     }
     ret->n = 0;
     for (struct addrinfo *a = q->found; a && ret->n < RESOLVE_MAX; a = a->ai_next) {
@@ -74,43 +74,43 @@ static enum bk_says finish(const struct question *q, struct resolved *ret, pawl_
         memcpy(&ret->address[ret->n], a->ai_addr, a->ai_addrlen);
         ret->length[ret->n++] = a->ai_addrlen;
     }
-    return BK_YES;
+    return OP_OK;
 }
 
-enum bk_says resolve(const char *host, int port, struct bk_until until, struct resolved *ret, pawl_error *error) {
-    struct question *q = calloc(1, sizeof *q);
-    if (q) *q = (struct question){.users = 1, .done_fd = -1, .host = strdup(host)};
+enum op_result resolve(const char *host, int port, struct deadline deadline, struct address_list *ret, pawl_error *error) {
+    struct request *q = calloc(1, sizeof *q);
+    if (q) *q = (struct request){.users = 1, .done_fd = -1, .host = strdup(host)};
     if (!q || !q->host) {
         free(q);
         error_set(error, PAWL_EINTERNAL, host, "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
     snprintf(q->port, sizeof q->port, "%d", port);
-    enum bk_says says = BK_FAULT;
+    enum op_result result = OP_FAILED;
     ask(q, AI_NUMERICHOST);
     if (q->gai == 0) {
-        says = finish(q, ret, error);
+        result = finish(q, ret, error);
     } else if ((q->done_fd = eventfd(0, EFD_CLOEXEC)) < 0 || (errno = start(q)) != 0) {
         error_errno(error, PAWL_EINTERNAL, host, "cannot start resolving %s", host);
     } else {
-        int ready = clock_wait_fd(q->done_fd, POLLIN, until.at_ns, until.cancel_fd);
+        int ready = clock_wait_fd(q->done_fd, POLLIN, deadline.at_ns, deadline.cancel_fd);
         uint64_t one; /* the read orders the answer before it, for whoever checks memory order */
-        if (ready == 1 && read(q->done_fd, &one, sizeof one) > 0) says = finish(q, ret, error);
+        if (ready == 1 && read(q->done_fd, &one, sizeof one) > 0) result = finish(q, ret, error);
         else if (ready == -1) error_set(error, PAWL_ECANCELLED, host, "cancelled while resolving %s", host);
         else error_set(error, PAWL_EUNREACHABLE, host, "%s: no name server told its address in time", host);
     }
     leave(q);
-    return says;
+    return result;
 }
 
 /* 1 connected, 0 not (errno says why), -1 cancelled, -2 out of time. */
-static int try_address(const struct resolved *r, int i, struct bk_until until, int *ret_fd) {
+static int try_address(const struct address_list *r, int i, struct deadline deadline, int *ret_fd) {
     int fd = socket(r->address[i].ss_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0), on = 1, number = 0;
     if (fd < 0) return 0;
     socklen_t size = sizeof number;
     int result = connect(fd, (const struct sockaddr *)&r->address[i], r->length[i]) == 0 ? 1 : 0;
     if (!result && errno == EINPROGRESS) {
-        result = clock_wait_fd(fd, POLLOUT, until.at_ns, until.cancel_fd);
+        result = clock_wait_fd(fd, POLLOUT, deadline.at_ns, deadline.cancel_fd);
         if (result == 1 && getsockopt(fd, SOL_SOCKET, SO_ERROR, &number, &size) == 0 && number) {
             errno = number;
             result = 0;
@@ -130,29 +130,29 @@ static int try_address(const struct resolved *r, int i, struct bk_until until, i
     return 1;
 }
 
-enum bk_says resolve_connect(const char *host, int port, struct bk_until until, int *ret_fd, pawl_error *error) {
-    struct resolved found;
+enum op_result resolve_connect(const char *host, int port, struct deadline deadline, int *ret_fd, pawl_error *error) {
+    struct address_list found;
     char node[128];
     snprintf(node, sizeof node, strchr(host, ':') ? "[%.110s]:%d" : "%.110s:%d", host, port);
-    enum bk_says says = resolve(host, port, until, &found, error);
-    if (says != BK_YES) return says;
+    enum op_result status = resolve(host, port, deadline, &found, error);
+    if (status != OP_OK) return status;
     error_set(error, PAWL_EUNREACHABLE, node, "%s has no address", node);
     for (int i = 0; i < found.n; i++) {
-        struct bk_until each = until; /* a silent address leaves time for the next ones */
-        if (until.at_ns != INT64_MAX && i + 1 < found.n) {
+        struct deadline each = deadline; /* a silent address leaves time for the next ones */
+        if (deadline.at_ns != INT64_MAX && i + 1 < found.n) {
             int64_t now = clock_now_ns();
-            each.at_ns = now + (until.at_ns - now) / (found.n - i);
+            each.at_ns = now + (deadline.at_ns - now) / (found.n - i);
         }
         int result = try_address(&found, i, each, ret_fd);
-        if (result == 1) return BK_YES;
+        if (result == 1) return OP_OK;
         if (result == -1) {
             error_set(error, PAWL_ECANCELLED, node, "cancelled while connecting to %s", node);
-            return BK_FAULT;
+            return OP_FAILED;
         }
         if (result == -2) error_set(error, PAWL_EUNREACHABLE, node, "%s does not answer (no connection in time)", node);
         else error_errno(error, PAWL_EUNREACHABLE, node, "cannot connect to %s", node);
     }
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
 bool resolve_is_loopback(const char *host) {

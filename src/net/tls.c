@@ -42,7 +42,7 @@ static long bio_control(BIO *bio, int command, long number, void *pointer) {
     return command == BIO_CTRL_FLUSH;
 }
 
-void tls_end(struct tls *tls, bool quiet) {
+void tls_close(struct tls *tls, bool quiet) {
     if (!tls) return;
     if (tls->ssl) {
         ERR_clear_error();
@@ -55,13 +55,13 @@ void tls_end(struct tls *tls, bool quiet) {
     free(tls);
 }
 
-static enum bk_says refuse(const char *node, int code, const char *what, pawl_error *error) {
+static enum op_result refuse(const char *node, int code, const char *what, pawl_error *error) {
     char reason[160] = "";
     unsigned long number = ERR_peek_last_error();
     if (number) ERR_error_string_n(number, reason, sizeof reason);
     ERR_clear_error();
     error_set(error, code, node, "%s: %s%s%s", node, what, *reason ? ": " : "", reason);
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
 /* OpenSSL does not say that a file is missing. */
@@ -71,13 +71,13 @@ static bool unreadable(const char *path, const char *what, pawl_error *error) {
     return true;
 }
 
-static enum bk_says configure(struct tls *tls, const struct tls_options *o, const char *node, pawl_error *error) {
+static enum op_result configure(struct tls *tls, const struct tls_options *o, const char *node, pawl_error *error) {
     tls->context = SSL_CTX_new(TLS_client_method());
     tls->method = BIO_meth_new(BIO_TYPE_SOURCE_SINK, "pawl socket");
     if (!tls->context || !tls->method) return refuse(node, PAWL_EINTERNAL, "cannot start TLS", error);
     if (unreadable(o->cacert, "the certificates of authorities,", error) ||
         unreadable(o->cert, "the client certificate", error) || unreadable(o->key, "the private key", error))
-        return BK_FAULT;
+        return OP_FAILED;
     BIO_meth_set_write(tls->method, bio_write);
     BIO_meth_set_read(tls->method, bio_read);
     BIO_meth_set_ctrl(tls->method, bio_control);
@@ -91,10 +91,10 @@ static enum bk_says configure(struct tls *tls, const struct tls_options *o, cons
         return refuse(o->cert, PAWL_EINVALID, "cannot read this client certificate", error);
     if (o->cert && SSL_CTX_use_PrivateKey_file(tls->context, o->key ? o->key : o->cert, SSL_FILETYPE_PEM) != 1)
         return refuse(o->key ? o->key : o->cert, PAWL_EINVALID, "cannot use this private key", error);
-    return BK_YES;
+    return OP_OK;
 }
 
-static enum bk_says attach(struct tls *tls, const char *host, const char *node, pawl_error *error) {
+static enum op_result attach(struct tls *tls, const char *host, const char *node, pawl_error *error) {
     unsigned char address[16];
     BIO *bio = BIO_new(tls->method);
     tls->ssl = SSL_new(tls->context);
@@ -110,27 +110,27 @@ static enum bk_says attach(struct tls *tls, const char *host, const char *node, 
     bool literal = inet_pton(AF_INET, host, address) == 1 || inet_pton(AF_INET6, host, address) == 1;
     int ok = literal ? X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(tls->ssl), host)
                      : SSL_set1_host(tls->ssl, host) && SSL_set_tlsext_host_name(tls->ssl, host);
-    return ok ? BK_YES : refuse(node, PAWL_EINTERNAL, "cannot set the name to verify", error);
+    return ok ? OP_OK : refuse(node, PAWL_EINTERNAL, "cannot set the name to verify", error);
 }
 
-static enum bk_says offer(struct tls *tls, const char *alpn, const char *node, pawl_error *error) {
+static enum op_result offer(struct tls *tls, const char *alpn, const char *node, pawl_error *error) {
     unsigned char list[32];
     size_t length = strlen(alpn);
     list[0] = (unsigned char)length;
     memcpy(list + 1, alpn, length);
-    if (SSL_set_alpn_protos(tls->ssl, list, (unsigned)length + 1) == 0) return BK_YES;
+    if (SSL_set_alpn_protos(tls->ssl, list, (unsigned)length + 1) == 0) return OP_OK;
     return refuse(node, PAWL_EINTERNAL, "cannot offer a protocol", error);
 }
 
-static enum bk_says agreed(struct tls *tls, pawl_error *error) {
+static enum op_result agreed(struct tls *tls, pawl_error *error) {
     const unsigned char *chosen;
     unsigned length;
     SSL_get0_alpn_selected(tls->ssl, &chosen, &length);
-    if (length == strlen(tls->alpn) && memcmp(chosen, tls->alpn, length) == 0) return BK_YES;
+    if (length == strlen(tls->alpn) && memcmp(chosen, tls->alpn, length) == 0) return OP_OK;
     error_set(error, PAWL_EUNREACHABLE, tls->node,
               "%s: speaks TLS, but not the protocol '%s': is it %s that listens there?", tls->node, tls->alpn,
               tls->service);
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
 /* What SSL_get_error means: the events to wait for, or 0: failed, errno is set (0: closed). */
@@ -145,73 +145,73 @@ static int wants(struct tls *tls, int result) {
     }
 }
 
-enum bk_says tls_shake(struct tls *tls, int *ret_events, pawl_error *error) {
+enum op_result tls_handshake(struct tls *tls, int *ret_events, pawl_error *error) {
     ERR_clear_error();
     int result = SSL_do_handshake(tls->ssl);
-    if (result == 1) return tls->alpn ? agreed(tls, error) : BK_YES;
+    if (result == 1) return tls->alpn ? agreed(tls, error) : OP_OK;
     *ret_events = wants(tls, result);
-    if (*ret_events) return BK_NO;
-    long verdict = SSL_get_verify_result(tls->ssl);
+    if (*ret_events) return OP_REJECTED;
+    long resp_map_error = SSL_get_verify_result(tls->ssl);
     unsigned long number = ERR_peek_last_error();
     bool strange = ERR_GET_LIB(number) == ERR_LIB_SSL && ERR_GET_REASON(number) == SSL_R_WRONG_VERSION_NUMBER;
-    if (verdict == X509_V_OK && (strange || !number)) { /* its first bytes are no TLS; or none came */
+    if (resp_map_error == X509_V_OK && (strange || !number)) { /* its first bytes are no TLS; or none came */
         error_set(error, PAWL_EUNREACHABLE, tls->node,
                   "%s: the TLS handshake failed, %s: is it %s that listens there, and with TLS? if without, write %s",
                   tls->node, strange ? "what answers does not speak TLS" : "the server closed the connection",
                   tls->service, tls->plain);
         ERR_clear_error();
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    if (verdict == X509_V_OK) return refuse(tls->node, PAWL_EUNREACHABLE, "the TLS handshake failed", error);
+    if (resp_map_error == X509_V_OK) return refuse(tls->node, PAWL_EUNREACHABLE, "the TLS handshake failed", error);
     error_set(error, PAWL_EDENIED, tls->node,
               "%s: its certificate was not accepted for '%s': %s (see cacert and "
               "server-name)",
-              tls->node, tls->host, X509_verify_cert_error_string(verdict));
+              tls->node, tls->host, X509_verify_cert_error_string(resp_map_error));
     ERR_clear_error();
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
-void tls_late(const struct tls_options *options, const char *node, pawl_error *error) {
+void tls_timeout_error(const struct tls_options *options, const char *node, pawl_error *error) {
     error_set(error, PAWL_EUNREACHABLE, node,
               "%s: the TLS handshake did not end in time: is it %s that listens there, and with TLS? if without, write "
               "%s",
-              node, options->service, options->plain);
+              node, options->service, options->plaintext_hint);
 }
 
-enum bk_says tls_begin(int fd, const struct tls_options *options, const char *host, const char *node, struct tls **ret,
+enum op_result tls_open(int fd, const struct tls_options *options, const char *host, const char *node, struct tls **ret,
                        pawl_error *error) {
     struct tls *tls = calloc(1, sizeof *tls);
     if (!tls) return refuse(node, PAWL_EINTERNAL, "out of memory", error);
     tls->fd = fd;
     tls->alpn = options->alpn;
     tls->service = options->service;
-    tls->plain = options->plain;
+    tls->plain = options->plaintext_hint;
     snprintf(tls->host, sizeof tls->host, "%s", options->server_name ? options->server_name : host);
     snprintf(tls->node, sizeof tls->node, "%s", node);
-    enum bk_says says = configure(tls, options, node, error);
-    if (says == BK_YES) says = attach(tls, tls->host, node, error);
-    if (says == BK_YES && tls->alpn) says = offer(tls, tls->alpn, node, error);
-    if (says == BK_YES) *ret = tls;
-    else tls_end(tls, true);
-    return says;
+    enum op_result result = configure(tls, options, node, error);
+    if (result == OP_OK) result = attach(tls, tls->host, node, error);
+    if (result == OP_OK && tls->alpn) result = offer(tls, tls->alpn, node, error);
+    if (result == OP_OK) *ret = tls;
+    else tls_close(tls, true);
+    return result;
 }
 
-enum bk_says tls_start(int fd, const struct tls_options *options, const char *host, const char *node,
-                       struct bk_until until, struct tls **ret, pawl_error *error) {
+enum op_result tls_connect(int fd, const struct tls_options *options, const char *host, const char *node,
+                       struct deadline deadline, struct tls **ret, pawl_error *error) {
     struct tls *tls;
     int events, ready = 1;
-    enum bk_says says = tls_begin(fd, options, host, node, &tls, error);
-    if (says != BK_YES) return says;
-    while (ready == 1 && (says = tls_shake(tls, &events, error)) == BK_NO)
-        ready = clock_wait_fd(fd, (short)events, until.at_ns, until.cancel_fd);
+    enum op_result result = tls_open(fd, options, host, node, &tls, error);
+    if (result != OP_OK) return result;
+    while (ready == 1 && (result = tls_handshake(tls, &events, error)) == OP_REJECTED)
+        ready = clock_wait_fd(fd, (short)events, deadline.at_ns, deadline.cancel_fd);
     if (ready == -1) error_set(error, PAWL_ECANCELLED, node, "%s: the TLS handshake was cancelled", node);
-    else if (ready != 1) tls_late(options, node, error);
-    if (says == BK_YES) {
+    else if (ready != 1) tls_timeout_error(options, node, error);
+    if (result == OP_OK) {
         *ret = tls;
-        return BK_YES;
+        return OP_OK;
     }
-    tls_end(tls, true);
-    return BK_FAULT;
+    tls_close(tls, true);
+    return OP_FAILED;
 }
 
 static ssize_t outcome(struct tls *tls, int result, int *events) {

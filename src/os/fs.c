@@ -167,6 +167,6 @@ void fs_append_random(char *name, size_t size) {
     size_t length = strlen(name);
 
     random_bytes(bytes, sizeof bytes);
-    random_hex(bytes, sizeof bytes, digits);
+    hex_encode(bytes, sizeof bytes, digits);
     snprintf(name + length, size - length, ".%s", digits);
 }

@@ -47,7 +47,7 @@ int64_t random_between(int64_t low, int64_t high) {
     return low + (int64_t)((state * UINT64_C(2685821657736338717)) % ((uint64_t)(high - low) + 1));
 }
 
-void random_hex(const unsigned char *bytes, size_t size, char *ret) {
+void hex_encode(const unsigned char *bytes, size_t size, char *ret) {
     static const char digits[] = "0123456789abcdef";
     for (size_t i = 0; i < size; i++) {
         ret[2 * i] = digits[bytes[i] >> 4];

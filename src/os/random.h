@@ -6,5 +6,5 @@
 
 void random_bytes(void *ret, size_t size);         /* from the kernel; never fails: it waits */
 int64_t random_between(int64_t low, int64_t high); /* low .. high; cheap, per thread, seeded from the kernel */
-void random_hex(const unsigned char *bytes, size_t size, char *ret); /* 2 * size + 1 characters */
+void hex_encode(const unsigned char *bytes, size_t size, char *ret); /* 2 * size + 1 characters */
 #endif

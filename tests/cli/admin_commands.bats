@@ -12,20 +12,20 @@ waits() { pawl who --json n | jq -e '.held and (.waiting | length == 1)'; }
 all_of() { # all_of BACKEND URL [EVICTS]
     [ -n "$2" ] || skip "no $1 here"
     export PAWL_URL=$2
-    until_ok 60 pawl init
+    wait_until 60 pawl init
     run --separate-stderr -1 pawl who n
     run --separate-stderr -0 pawl ls
     [ -z "$output" ]
     holder=$(pawl hold -d n)
     "${PAWL_BIN:-pawl}" run n -- true 3>&- >/dev/null 2>&1 &
     waiter=$!
-    until_ok 60 waits
+    wait_until 60 waits
     run --separate-stderr -0 pawl who n
     run --separate-stderr -0 pawl ls --json
     jq -es 'any(.[]; .waiting | length == 1)' <<<"$output" || { echo "ls: $output" && return 1; }
     "${PAWL_BIN:-pawl}" watch --json n >seen 2>&1 3>&- &
     watcher=$!
-    until_ok 60 grep '"n"' seen
+    wait_until 60 grep '"n"' seen
     kill -TERM "$watcher"
     wait "$watcher" || true
     token=$(pawl who --json n | jq -r '.holders[0].token // 0')
@@ -67,15 +67,15 @@ all_of() { # all_of BACKEND URL [EVICTS]
     export PAWL_URL="$PAWL_TEST_ETCD?prefix="
     ETCDCTL_API=3 etcdctl --endpoints "${PAWL_TEST_ETCD#etcd://}" lock bare >key 3>&- &
     waiter=$!
-    until_ok 60 test -s key
+    wait_until 60 test -s key
 
     run -123 pawl run -n bare true
     run -0 pawl who bare
     run -119 pawl ls
     run -125 pawl run -n a/b true
-    in_output "?prefix=a/"
+    assert_output_contains "?prefix=a/"
     run -125 pawl run -n -u "$PAWL_TEST_ETCD/" bare true
-    in_output "?prefix="
+    assert_output_contains "?prefix="
 
     kill "$waiter"
     waiter=''
@@ -86,6 +86,6 @@ all_of() { # all_of BACKEND URL [EVICTS]
     [[ -n ${PAWL_TEST_ETCD-} && -n ${PAWL_TEST_REDIS-} ]] || skip "needs Redis and etcd"
     for url in redis:// redis:///1 redis://:1 etcd:// etcd://:1/locks; do
         run -125 pawl who -u $url job
-        in_output "the host is empty"
+        assert_output_contains "the host is empty"
     done
 }

@@ -15,12 +15,12 @@ teardown() {
 start() { # OPTIONS... NAME COMMAND...: in the background, stderr in ./stderr
     "$PAWL" run "$@" 2>stderr 3>&- &
     pids+=($!) pid=$!
-    until_ok 10 test -e up
+    wait_until 10 test -e up
 }
 watch() { # OPTIONS... NAME: into ./seen
     "$PAWL" watch --every 20ms "$@" >seen 2>watch-stderr 3>&- &
     pids+=($!)
-    until_ok 10 test -s seen
+    wait_until 10 test -s seen
 }
 token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
 
@@ -50,7 +50,7 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     start -t 60s stuck sh -c 'touch up; exec sleep 60'
     "$PAWL" run stuck touch next 3>&- &
     waiter=$!
-    until_ok 10 sh -c '[ "$("$0" who --json stuck | jq ".waiting | length")" = 1 ]' "$PAWL"
+    wait_until 10 sh -c '[ "$("$0" who --json stuck | jq ".waiting | length")" = 1 ]' "$PAWL"
     run -0 pawl break --json --now stuck
     jq -e '.broken == true and .free_in_ms == 0 and .name == "stuck" and has("hint") and .hint == null and (.token | test("^[0-9]+$"))' <<<"$output"
     wait "$waiter" # long before the ttl is over
@@ -67,11 +67,11 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     mkdir locks
     start -u file:locks n sh -c 'touch up; exec sleep 60'
     run --separate-stderr -119 pawl break -u file:locks n
-    in_stderr "pawl: n: file: has no way to take a lock from its holder"
-    in_stderr "pawl: n: held by sh: kill $pid on $(hostname)"
+    assert_stderr_contains "pawl: n: file: has no way to take a lock from its holder"
+    assert_stderr_contains "pawl: n: held by sh: kill $pid on $(hostname)"
     run -0 pawl who -q -u file:locks n
     run --separate-stderr -125 pawl break
-    in_stderr "NAME is missing"
+    assert_stderr_contains "NAME is missing"
 }
 
 @test "break on etcd and PostgreSQL: free at once, the holder ends, the next token is higher" {
@@ -82,7 +82,7 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
         start -u "$url" stuck sh -c 'echo $PAWL_TOKEN >token; touch up; exec sleep 600'
         read -r old <token
         run -0 pawl break -u "$url" stuck
-        in_output "stuck: taken from sh (pid $pid, "
+        assert_output_contains "stuck: taken from sh (pid $pid, "
         next=$(pawl run -u "$url" -w 60s stuck sh -c 'echo $PAWL_TOKEN')
         [ "$next" -gt "$old" ]
         code=0
@@ -98,8 +98,8 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     [ -n "${PAWL_TEST_REDLOCK:-}" ] || skip "no redlock"
     start -u "$PAWL_TEST_REDLOCK" stuck sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
     run --separate-stderr -119 pawl break -u "$PAWL_TEST_REDLOCK" stuck
-    in_stderr "redlock: has no way to take a lock from its holder"
-    in_stderr "kill $pid on $(hostname)"
+    assert_stderr_contains "redlock: has no way to take a lock from its holder"
+    assert_stderr_contains "kill $pid on $(hostname)"
     touch go
     wait "$pid"
 }
@@ -107,18 +107,18 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
 @test "a lock that another program took is lost to that" {
     "$PAWL" run -t 1s n sleep 600 2>stderr 3>&- &
     pids+=($!)
-    until_ok 10 pawl who -q n
+    wait_until 10 pawl who -q n
     redis-cli -p "$PAWL_TEST_REDIS_PORT" SET pawl:n theirs PX 600000
-    until_ok 30 grep 'but of another program; ' stderr
+    wait_until 30 grep 'but of another program; ' stderr
 }
 
 @test "watch: a line for each change, and none without" {
     watch n
     start n sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
-    until_ok 10 grep -q 'n held by sh (pid '"$pid" seen
+    wait_until 10 grep -q 'n held by sh (pid '"$pid" seen
     touch go
     wait "$pid"
-    until_ok 10 sh -c '[ "$(wc -l <seen)" = 3 ]'
+    wait_until 10 sh -c '[ "$(wc -l <seen)" = 3 ]'
     [[ $(sed -n 1p seen) =~ ^[0-9:]+"  n free"$ ]]
     [[ $(sed -n 2p seen) =~ ", token "[0-9]+$ ]]
     [[ $(sed -n 3p seen) =~ "  n free"$ ]]
@@ -129,10 +129,10 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     for i in {1..10}; do
         "$PAWL" run --label "w$i" n true 3>&- 2>/dev/null &
         pids+=($!)
-        until_ok 10 sh -c '[ "$("$0" who --json n | jq ".waiting | length")" = "$1" ]' "$PAWL" "$i"
+        wait_until 10 sh -c '[ "$("$0" who --json n | jq ".waiting | length")" = "$1" ]' "$PAWL" "$i"
         [ "$i" != 2 ] || { watch n && grep -q '; waiting: true (.*"w1"), true (.*"w2")$' seen; }
     done
-    until_ok 10 grep -q 'n held by sh ([^;]*; 10 waiting$' seen
+    wait_until 10 grep -q 'n held by sh ([^;]*; 10 waiting$' seen
     run -0 pawl who n
     [[ ${lines[4]} == "  waiting   1   true "* && ${lines[13]} == "            10  true "* ]]
 }
@@ -142,14 +142,14 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     watch --json -w 300ms n
     "$PAWL" run n true 3>&- &
     pids+=($!)
-    until_ok 10 sh -c 'jq -es "last | .held and (.waiting | length) == 1" seen'
+    wait_until 10 sh -c 'jq -es "last | .held and (.waiting | length) == 1" seen'
     jq -es 'map(.time | test("^20..-..-..T")) | all' seen
     diff <(jq -s '.[0] | keys_unsorted - ["time"]' seen) <(pawl who --json n | jq keys_unsorted)
     server=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" INFO server | sed -n 's/^process_id:\([0-9]*\).*/\1/p')
     kill -STOP "$server"
-    until_ok 10 sh -c 'jq -es "last | .held == null" seen'
+    wait_until 10 sh -c 'jq -es "last | .held == null" seen'
     kill -CONT "$server"
-    until_ok 10 sh -c 'jq -es "last | .held" seen'
+    wait_until 10 sh -c 'jq -es "last | .held" seen'
     [ -s watch-stderr ]
 }
 
@@ -164,7 +164,7 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     for name in '' "$(printf 'a%.0s' {1..513})"; do
         for verb in who watch break; do
             run --separate-stderr -125 timeout 60 "$PAWL" "$verb" "$name"
-            in_stderr "1 to 512 bytes"
+            assert_stderr_contains "1 to 512 bytes"
         done
     done
     run -1 pawl who "$(printf 'a%.0s' {1..512})"

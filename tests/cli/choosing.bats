@@ -20,7 +20,7 @@ three_redis() { # new ones, for redlock: one that had been asked before would co
         port=$(free_port)
         redis-server --port "$port" --bind 127.0.0.1 --save '' --dir "$PWD" >/dev/null 2>&1 3>&- &
         pids+=($!) all+=("127.0.0.1:$port")
-        until_ok 30 redis-cli -p "$port" PING
+        wait_until 30 redis-cli -p "$port" PING
     done
     redlock=redlock://$(IFS=,; echo "${all[*]}")
 }
@@ -31,7 +31,7 @@ sentinels() { # three; their addresses are $sentinels
         printf 'port %s\nbind 127.0.0.1\nsentinel monitor main 127.0.0.1 %s 2\n' "$port" "$PAWL_TEST_REDIS_PORT" >"sentinel$i.conf"
         redis-server "sentinel$i.conf" --sentinel >/dev/null 2>&1 3>&- &
         pids+=($!) all+=("127.0.0.1:$port")
-        until_ok 30 sh -c "redis-cli -p $port SENTINEL get-master-addr-by-name main | grep -q 127"
+        wait_until 30 sh -c "redis-cli -p $port SENTINEL get-master-addr-by-name main | grep -q 127"
     done
     sentinels=$(IFS=,; echo "${all[*]}")
 }
@@ -80,7 +80,7 @@ cell() { awk -F ' *[|] *' -v n="$(($1 + 1))" '{ print $n }'; }
     three_redis
     for url in "$PAWL_TEST_REDIS" "$redlock" "$PAWL_TEST_ETCD" "$PAWL_TEST_POSTGRESQL"; do
         run --separate-stderr -119 pawl run -u "$url" --for correctness strict -- touch ran
-        in_stderr "for correctness the resource must check tokens: name a guard"
+        assert_stderr_contains "for correctness the resource must check tokens: name a guard"
         [ ! -e ran ]
         run --separate-stderr -119 pawl hold -u "$url" --for correctness strict < <(:)
         run -0 --separate-stderr pawl run -u "$url" --for correctness --seal "dir:data#${url%%:*}" strict -- echo sealed

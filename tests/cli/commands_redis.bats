@@ -10,7 +10,7 @@ setup() {
     redis-server --port 0 --unixsocket "$socket" --dir "$directory" --save '' --requirepass hush-hush 3>&- >/dev/null 2>&1 &
     server=$!
     export PAWL_URL=redis+unix://:hush-hush@$socket
-    until_ok 10 redis PING
+    wait_until 10 redis PING
 }
 teardown() {
     [ -z "${handle:-}" ] || pawl release "$handle" 2>/dev/null || true
@@ -52,7 +52,7 @@ ends() { # CODE
 @test "a key of another program is held, by nobody that we know" {
     redis SET pawl:n something PX 60000 NX
     run -0 pawl who n
-    in_output "held by   another program"
+    assert_output_contains "held by   another program"
     ! grep -n ' $' <<<"$output" || return 1
     [[ $(pawl ls) =~ ^"n  -  -  -  "[0-9.]+"s  0"$ ]]
     run --separate-stderr -123 pawl hold -n n < <(:)
@@ -98,7 +98,7 @@ ends() { # CODE
     server=
     run --separate-stderr -120 pawl who n
     [ -z "$output" ]
-    in_stderr "$socket"
+    assert_stderr_contains "$socket"
     run --separate-stderr -120 pawl ls
     run --separate-stderr -120 pawl token show
 }
@@ -107,7 +107,7 @@ ends() { # CODE
     run --separate-stderr -120 pawl who -u redis://127.0.0.1:1,127.0.0.1:2 n
     [ "$stderr" = "pawl: n: none of the 2 servers can be used; the last one: cannot connect to 127.0.0.1:2: Connection refused" ]
     run --separate-stderr -120 pawl who -u redis+sentinel://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3/main n
-    in_stderr "none of the 3 sentinels can be used; the last one: "
+    assert_stderr_contains "none of the 3 sentinels can be used; the last one: "
     run --separate-stderr -120 pawl who -u redis://127.0.0.1:1 n
     [ "$stderr" = "pawl: n: cannot connect to 127.0.0.1:1: Connection refused" ]
 }

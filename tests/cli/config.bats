@@ -9,7 +9,7 @@ setup() {
 configure() { cat >"$config" && chmod 600 "$config"; }
 url_is() { # WANTED FROM [OPTION...]
     run --separate-stderr -1 pawl who -v "${@:3}" n
-    in_stderr "pawl: n: url $1 (from $2)"
+    assert_stderr_contains "pawl: n: url $1 (from $2)"
 }
 
 @test "-u before PAWL_URL before the configuration before file:" {
@@ -17,7 +17,7 @@ url_is() { # WANTED FROM [OPTION...]
     default=/var/lib/pawl
     [ "$(id -u)" = 0 ] || default=$(getent passwd "$(id -u)" | cut -d: -f6)/.local/state/pawl
     run --separate-stderr pawl who -v n
-    in_stderr "url file:$default (from default)"
+    assert_stderr_contains "url file:$default (from default)"
     echo "url = file:$BATS_TEST_TMPDIR/a" | configure
     url_is "file:$BATS_TEST_TMPDIR/a" "$config"
     export PAWL_URL=file:$BATS_TEST_TMPDIR/b
@@ -29,7 +29,7 @@ url_is() { # WANTED FROM [OPTION...]
 @test "an empty PAWL_URL does not fall back to the configuration" {
     echo "url = file:$BATS_TEST_TMPDIR/a" | configure
     PAWL_URL='' run --separate-stderr -125 pawl who n
-    in_stderr "PAWL_URL is set but empty"
+    assert_stderr_contains "PAWL_URL is set but empty"
 }
 
 @test "profiles: -u @name, also from PAWL_URL" {
@@ -47,11 +47,11 @@ END
     url_is "file:$BATS_TEST_TMPDIR/b" "$config" -u @prod
     PAWL_URL=@prod url_is "file:$BATS_TEST_TMPDIR/b" "$config"
     run --separate-stderr -125 pawl who -u @nope n
-    in_stderr "there is no profile 'nope' in $config or /etc/pawl/config"
+    assert_stderr_contains "there is no profile 'nope' in $config or /etc/pawl/config"
     run --separate-stderr -125 pawl who -u @bare n
-    in_stderr "the profile 'bare' has no url"
+    assert_stderr_contains "the profile 'bare' has no url"
     run --separate-stderr -125 pawl who -u @ n
-    in_stderr "a profile is @NAME"
+    assert_stderr_contains "a profile is @NAME"
 }
 
 @test "XDG_CONFIG_HOME moves it, PAWL_CONFIG names it and must exist" {
@@ -63,7 +63,7 @@ END
     export PAWL_CONFIG=$BATS_TEST_TMPDIR/other
     url_is "file:$BATS_TEST_TMPDIR/b" "$PAWL_CONFIG"
     PAWL_CONFIG=$BATS_TEST_TMPDIR/nowhere run --separate-stderr -125 pawl who n
-    in_stderr "cannot read the configuration $BATS_TEST_TMPDIR/nowhere: No such file or directory"
+    assert_stderr_contains "cannot read the configuration $BATS_TEST_TMPDIR/nowhere: No such file or directory"
 }
 
 @test "label, log and for come from the file; options win" {
@@ -82,7 +82,7 @@ END
     run --separate-stderr -0 pawl hold -v n < <(:)
     jq -e '.level == "info"' <<<"${stderr_lines[0]}"
     run --separate-stderr -0 pawl hold -v --log text n < <(:)
-    in_stderr "pawl: n: url"
+    assert_stderr_contains "pawl: n: url"
 }
 
 @test "ttl comes from the file, and -t wins" {
@@ -102,23 +102,23 @@ END
         'password = x|password: there is no url beside it' 'cacert = x|cacert: there is no url beside it'; do
         printf '\n%s\n' "${pair%%|*}" | configure
         run --separate-stderr -125 pawl who n
-        in_stderr "pawl: $config line 2: ${pair#*|}"
+        assert_stderr_contains "pawl: $config line 2: ${pair#*|}"
     done
     printf 'url = file:a\nurl = file:b\n' | configure
     run --separate-stderr -125 pawl who n
-    in_stderr "$config line 2: url is already given in line 1"
+    assert_stderr_contains "$config line 2: url is already given in line 1"
     printf '[p]\nzebra = 1\n' | configure # a profile that nobody asked for is read as well
     run --separate-stderr -125 pawl who n
-    in_stderr "$config line 2: unknown key 'zebra'"
+    assert_stderr_contains "$config line 2: unknown key 'zebra'"
     printf 'url = file:a\n[p]\nttl = 5x\n' | configure
     run --separate-stderr -125 pawl who n
-    in_stderr "$config line 3: ttl: must be a duration"
+    assert_stderr_contains "$config line 3: ttl: must be a duration"
     printf '[p]\nlabel = a\nlabel = b\n[q]\nurl = file:a\n' | configure
     run --separate-stderr -125 pawl who -u @q n
-    in_stderr "$config line 3: label is already given in line 2"
+    assert_stderr_contains "$config line 3: label is already given in line 2"
     printf '[p]\nurl = file:a\n[q]\nurl = file:b\nfor = maybe\n' | configure
     run --separate-stderr -125 pawl who -u @p n
-    in_stderr "$config line 5: for: must be"
+    assert_stderr_contains "$config line 5: for: must be"
 }
 
 @test "a file with a password must not be readable by others" {
@@ -126,7 +126,7 @@ END
         configure <<<"$text"
         chmod 644 "$config"
         run --separate-stderr -125 pawl who n
-        in_stderr "$config has a password and others can read it (mode 644): chmod 600 $config"
+        assert_stderr_contains "$config has a password and others can read it (mode 644): chmod 600 $config"
         [[ $stderr != *hush* ]]
     done
     echo "url = file:$BATS_TEST_TMPDIR/a" | configure
@@ -137,14 +137,14 @@ END
 @test "the password of the file goes into the URL and is never shown" {
     printf 'url = redis://app@127.0.0.1:1/0\npassword = h/u?s#h @1\n' | configure
     run --separate-stderr -120 pawl who -v -w 2s n
-    in_stderr "url redis://app:***@127.0.0.1:1/0 (from $config)"
+    assert_stderr_contains "url redis://app:***@127.0.0.1:1/0 (from $config)"
     [[ $stderr != *h/u* && $stderr != *h%2Fu* ]]
     printf 'url = redis://app:x@127.0.0.1:1/0\npassword = hush\n' | configure
     run --separate-stderr -125 pawl who n
-    in_stderr "line 2: password: the url has a password already"
+    assert_stderr_contains "line 2: password: the url has a password already"
     printf 'url = file:x\npassword = hush\n' | configure
     run --separate-stderr -125 pawl who n
-    in_stderr "line 2: password: the url names no server"
+    assert_stderr_contains "line 2: password: the url names no server"
 }
 
 # A hold in the background that waits for its configuration, a fifo; it has hidden its secrets by then.
@@ -166,21 +166,21 @@ leaves_no_secret() {
 
 @test "a password in -u leaves argv, with advice under -v" {
     start_with_secret -u redis://app:hush-hush@127.0.0.1:1
-    until_ok 10 shows cmdline
+    wait_until 10 shows cmdline
     leaves_no_secret
     grep -q 'use -u @profile' "$BATS_TEST_TMPDIR/stderr"
 }
 
 @test "a password in --url= leaves argv too" {
     start_with_secret --url=redis://app:hush-hush@127.0.0.1:1
-    until_ok 10 shows cmdline
+    wait_until 10 shows cmdline
     leaves_no_secret
 }
 
 @test "a password in PAWL_URL leaves the environment" {
     export PAWL_URL=redis://app:hush-hush@127.0.0.1:1
     start_with_secret
-    until_ok 10 shows environ
+    wait_until 10 shows environ
     leaves_no_secret
 }
 
@@ -198,7 +198,7 @@ leaves_no_secret() {
 @test "a child that finds the URL without its password is told so, and does not fall back" {
     for url in 'redis://app:***@h' 'redis://h?password=***' 'postgresql:host=h password = ***'; do
         PAWL_URL=$url run --separate-stderr -125 pawl who n
-        in_stderr "its password was kept from this process; use a profile"
+        assert_stderr_contains "its password was kept from this process; use a profile"
     done
 }
 

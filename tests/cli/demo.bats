@@ -22,7 +22,7 @@ masked() {
     awk '/worker 2  has the lock/ && $1 < 350 { exit 1 } /wakes up/ && $1 < 500 { exit 1 }' <<<"$output"
     bench_assert $((${ended/./} - ${began/./})) -lt 5000000
     left=$(ls -d /tmp/pawl-demo-* 2>/dev/null | xargs -rI{} find {} -maxdepth 0 -newermt "@${began%.*}" -user "$(id -un)")
-    until_ok 20 sh -c 'for folder; do [ ! -e "$folder" ] || exit 1; done' - $left # those of others, at the same time, go as well
+    wait_until 20 sh -c 'for folder; do [ ! -e "$folder" ] || exit 1; done' - $left # those of others, at the same time, go as well
 }
 
 @test "the story on a real service, with processes that are stopped" {
@@ -52,24 +52,24 @@ masked() {
     for url in "$PAWL_URL" ${PAWL_TEST_POSTGRESQL:+"$PAWL_TEST_POSTGRESQL"}; do
         run --separate-stderr -119 pawl demo -u "$url"
         [ -z "$output" ]
-        in_stderr "cannot show it"
-        in_stderr "no -u"
+        assert_stderr_contains "cannot show it"
+        assert_stderr_contains "no -u"
     done
 }
 
 @test "PAWL_URL does not change what the demo shows; what is not there is said" {
     run --separate-stderr -0 env PAWL_URL=redis://127.0.0.1:1 "${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}" demo
     run --separate-stderr -120 timeout 30 "${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}" demo -u redis://127.0.0.1:1 # at once
-    in_stderr "127.0.0.1"
+    assert_stderr_contains "127.0.0.1"
     run --separate-stderr -125 pawl demo vampire
-    in_stderr "no demo 'vampire'"
+    assert_stderr_contains "no demo 'vampire'"
 }
 
 @test "a story that needs servers is told by pawl-lab" {
     [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
     run --separate-stderr -0 pawl demo stale-release
-    in_output "Release in a finally block"
-    in_output "B has it"
+    assert_output_contains "Release in a finally block"
+    assert_output_contains "B has it"
     [[ $output != *$'\e['* ]]
     grep -qE "^stale-release +plain .* broke" <<<"$output"
     grep -qE "^ +guarded .* held|^stale-release +guarded .* held" <<<"$output"
@@ -78,8 +78,8 @@ masked() {
 @test "colours are for a terminal, and not for who wants none" {
     command -v script >/dev/null || skip "no script(1)"
     run -0 env TERM=xterm script -qec "'${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}' demo" /dev/null
-    in_output $'\e[32mREFUSED\e[0m'
-    in_output $'\e[31maccepted\e[0m'
+    assert_output_contains $'\e[32mREFUSED\e[0m'
+    assert_output_contains $'\e[31maccepted\e[0m'
     run -0 env TERM=xterm NO_COLOR=1 script -qec "'${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}' demo" /dev/null
     [[ $output != *$'\e['* ]]
     run -0 pawl demo

@@ -18,9 +18,9 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     run --separate-stderr -0 pawl release "$handle"
     [ -z "$output$stderr" ]
     run -1 pawl who -q n
-    until_ok 10 gone "${handle%-*}"
+    wait_until 10 gone "${handle%-*}"
     run --separate-stderr -125 pawl release "$handle"
-    in_stderr "there is no hold $handle"
+    assert_stderr_contains "there is no hold $handle"
 }
 
 @test "release reports: the event as JSON, the text with -v" {
@@ -29,7 +29,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     jq -e '.event == "released" and .name == "n" and .proven and (.token | type == "string") and .held_ms >= 0' <<<"$output"
     handle=$(pawl hold -d n)
     run --separate-stderr -0 pawl release -v "$handle"
-    in_stderr "pawl: n: released: as asked by pawl release"
+    assert_stderr_contains "pawl: n: released: as asked by pawl release"
 }
 
 @test "--json gives handle, name and token" {
@@ -72,7 +72,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     run --separate-stderr -123 pawl hold -d -n n
     [ -z "$output" ]
     run --separate-stderr -124 pawl hold -d -w 100ms -v n
-    in_stderr "waited"
+    assert_stderr_contains "waited"
     [ "$(pawl who --json n | jq -c '[(.holders | length), (.waiting | length)]')" = "[1,0]" ]
 }
 
@@ -81,9 +81,9 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     "${PAWL_BIN:-pawl}" hold -d n 3>&- >"$BATS_TEST_TMPDIR/out" &
     starter=$!
     waits() { pawl who --json n | jq -e '.waiting | length == 1'; }
-    until_ok 10 waits
+    wait_until 10 waits
     kill -KILL "$starter"
-    until_ok 10 eval '! waits'
+    wait_until 10 eval '! waits'
     [ ! -s "$BATS_TEST_TMPDIR/out" ]
 }
 
@@ -92,7 +92,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     kill -STOP "${handle%-*}"
     run -124 timeout 1 "${PAWL_BIN:-pawl}" release "$handle"
     kill -CONT "${handle%-*}"
-    until_ok 10 gone "${handle%-*}"
+    wait_until 10 gone "${handle%-*}"
     run --separate-stderr -0 pawl release --json "$handle"
     jq -e '.event == "released"' <<<"$output"
 }
@@ -100,7 +100,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
 @test "ended by TERM: a later release still tells that it was released, once" {
     handle=$(pawl hold -d n)
     kill -TERM "${handle%-*}"
-    until_ok 10 gone "${handle%-*}"
+    wait_until 10 gone "${handle%-*}"
     run --separate-stderr -0 pawl release --json "$handle"
     jq -e '.event == "released" and .text == "SIGTERM"' <<<"$output"
     run -125 pawl release "$handle"
@@ -108,7 +108,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
 
 @test "a handle that cannot be printed: 125 with the reason, and nothing is held" {
     run --separate-stderr -125 bash -c '"$0" hold -d n >/dev/full' "${PAWL_BIN:-pawl}"
-    in_stderr "pawl: n: cannot write to stdout: No space left on device"
+    assert_stderr_contains "pawl: n: cannot write to stdout: No space left on device"
     [ "$(wc -l <<<"$stderr")" = 1 ]
     run -1 pawl who -q n
 }
@@ -116,7 +116,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
 @test "results that nobody asked for go after a day" {
     handle=$(pawl hold -d n)
     kill -TERM "${handle%-*}"
-    until_ok 10 gone "${handle%-*}"
+    wait_until 10 gone "${handle%-*}"
     old=$(handles)/1-0123456789abcdef.end
     touch -d '25 hours ago' "$old"
     run -0 pawl release "$handle"
@@ -125,17 +125,17 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
 
 @test "lost: a later release is 122 and says why" {
     handle=$(pawl hold -d --max-hold 2s n)
-    until_ok 10 gone "${handle%-*}"
+    wait_until 10 gone "${handle%-*}"
     run --separate-stderr -122 pawl release "$handle"
-    in_stderr "pawl: n: LOST: "
+    assert_stderr_contains "pawl: n: LOST: "
 }
 
 @test "killed: release is 122" {
     handle=$(pawl hold -d n)
     kill -KILL "${handle%-*}"
-    until_ok 10 gone "${handle%-*}"
+    wait_until 10 gone "${handle%-*}"
     run --separate-stderr -122 pawl release "$handle"
-    in_stderr "had died"
+    assert_stderr_contains "had died"
     run -125 pawl release "$handle"
 }
 
@@ -145,7 +145,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     kill -STOP "${handle%-*}"
     run --separate-stderr -125 pawl release "$handle"
     kill -CONT "${handle%-*}"
-    in_stderr "the hold $handle does not answer"
+    assert_stderr_contains "the hold $handle does not answer"
 }
 
 @test "nor do more askers than its queue has room for hang, or take it for dead" {
@@ -170,9 +170,9 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
         run --separate-stderr -125 pawl release "$bad"
     done
     run --separate-stderr -125 pawl release ../x
-    in_stderr "'../x' is not a handle"
+    assert_stderr_contains "'../x' is not a handle"
     run --separate-stderr -125 pawl release 1-0123456789abcdef
-    in_stderr "there is no hold 1-0123456789abcdef"
+    assert_stderr_contains "there is no hold 1-0123456789abcdef"
 }
 
 @test "the directory of handles is for this user only" {
@@ -200,7 +200,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
             rm -f held
             "$shell" script "$signal" 3>&- &
             pid=$!
-            until_ok 5 test -e held
+            wait_until 5 test -e held
             [ "$signal" = none ] || kill -s "$signal" "$pid"
             wait "$pid" && code=0 || code=$?
             [ "$code $signal" = "0 none" ] || [ "$code $signal" = "1 $signal" ]
@@ -214,5 +214,5 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     stranger=(setpriv --reuid=64999 --clear-groups env -u PAWL_CONFIG HOME=/)
     "${stranger[@]}" test -x "$bin" || skip "needs root, and a build that others may run"
     run --separate-stderr -125 "${stranger[@]}" "$bin" hold -d n
-    in_stderr "the home of user 64999, who has none in passwd"
+    assert_stderr_contains "the home of user 64999, who has none in passwd"
 }

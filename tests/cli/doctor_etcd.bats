@@ -37,40 +37,40 @@ try_cluster() {
         member[i]=$!
         pids+=($!)
     done
-    for ((i = 0; i < n; i++)); do until_ok 60 ctl "$i" endpoint health || return 1; done
+    for ((i = 0; i < n; i++)); do wait_until 60 ctl "$i" endpoint health || return 1; done
 }
 ctl() { etcdctl --endpoints "${at[$1]}:${port[$1]}" --command-timeout 30s "${@:2}"; } # MEMBER WORD...
 
 @test "a good cluster is fine; what the URL, the ttl and the parameters give up" {
     cluster 3 --heartbeat-interval 300 --election-timeout 3000
-    planted "etcd: (nothing)" "" -w 60s "$url"
+    assert_doctor_finds "etcd: (nothing)" "" -w 60s "$url"
     run pawl doctor -w 60s "$url"
     [ "$status" = "$([ -z "${usual-}" ]; echo $?)" ]
-    in_output "E14 renewal"
-    in_output "cost    a lock: 1 key"
-    in_output "        etcdctl role grant-permission locks readwrite --prefix=true /pawl/"
+    assert_output_contains "E14 renewal"
+    assert_output_contains "cost    a lock: 1 key"
+    assert_output_contains "        etcdctl role grant-permission locks readwrite --prefix=true /pawl/"
     run pawl doctor --guarantees --json "$url"
     over=yes
     [ -z "${usual-}" ] || over=if
     [ "$(jq -r .kept <<<"$output" | tr '\n' ' ')" = "yes no $over - yes yes yes yes " ]
-    planted "etcd: the URL names one of three members" "E04 warning" -w 60s "etcd://127.0.0.1:${port[0]}"
+    assert_doctor_finds "etcd: the URL names one of three members" "E04 warning" -w 60s "etcd://127.0.0.1:${port[0]}"
     twice=etcd://127.0.0.1:${port[0]},127.0.1.0:${port[0]},127.0.0.2:${port[1]}
-    planted "etcd: two addresses of the URL lead to one member" "E04 warning E12 warning" -w 60s "$twice"
+    assert_doctor_finds "etcd: two addresses of the URL lead to one member" "E04 warning E12 warning" -w 60s "$twice"
     run -1 pawl doctor -w 60s "$twice"
-    in_output "E04  endpoints: the URL names 2, the cluster has 3"
-    in_output "E12  independence: 2 of 3 endpoints are one member"
-    planted "etcd: ttl 3 s, the cluster's least is 5 s" "+E06 warning" -w 60s -t 3s "$url"
-    planted "etcd: token=revision" "+E08 warning" -w 60s "$url?token=revision"
-    planted "etcd: a user, but authentication is off" "E10 warning" -w 60s "${url/etcd:\/\//etcd://app:secret@}"
-    planted "any: correctness is asked of what may grant twice" "C05 unsafe" -w 60s --for correctness "$url"
+    assert_output_contains "E04  endpoints: the URL names 2, the cluster has 3"
+    assert_output_contains "E12  independence: 2 of 3 endpoints are one member"
+    assert_doctor_finds "etcd: ttl 3 s, the cluster's least is 5 s" "+E06 warning" -w 60s -t 3s "$url"
+    assert_doctor_finds "etcd: token=revision" "+E08 warning" -w 60s "$url?token=revision"
+    assert_doctor_finds "etcd: a user, but authentication is off" "E10 warning" -w 60s "${url/etcd:\/\//etcd://app:secret@}"
+    assert_doctor_finds "any: correctness is asked of what may grant twice" "C05 unsafe" -w 60s --for correctness "$url"
     kill -KILL "${member[2]}"
-    until_ok 60 ctl 0 endpoint health # it may have been the leader
-    planted "etcd: a member is down" "+E03 warning" -w 60s "$url"
+    wait_until 60 ctl 0 endpoint health # it may have been the leader
+    assert_doctor_finds "etcd: a member is down" "+E03 warning" -w 60s "$url"
     kill -STOP "${member[1]}"
     run --separate-stderr pawl doctor -w 8s "$url"
     [ "$status" = 2 ] || [ "$status" = 120 ]
     [[ $output != *"E07 leader"* ]] # among what is well
-    row "etcd: two of three members are down" "exit $status"
+    record_doctor_case "etcd: two of three members are down" "exit $status"
 }
 
 @test "one member, two members, a full store, a slow way" {
@@ -78,21 +78,21 @@ ctl() { etcdctl --endpoints "${at[$1]}:${port[$1]}" --command-timeout 30s "${@:2
     pawl run -u "$url" warm true
     head -c 100000 /dev/zero | tr '\0' x >value
     fill() { ctl 0 put k <value; ctl 0 alarm list | grep NOSPACE; }
-    until_ok 60 fill
-    planted "etcd: the space quota is used up" "+E05 unsafe" -w 20s "$url"
+    wait_until 60 fill
+    assert_doctor_finds "etcd: the space quota is used up" "+E05 unsafe" -w 20s "$url"
     cluster 1
     handle=$(pawl hold -d -u "$url" broken)
     run -0 pawl break -u "$url" broken
-    in_output "free now; its holder is told at once, or at its first renewal if"
+    assert_output_contains "free now; its holder is told at once, or at its first renewal if"
     pawl release "$handle" || true
-    planted "etcd: one member" "E02 warning" -w 60s "$url"
-    planted "etcd: ttl 2 s" "+E06 warning" -w 60s -t 2s "$url"
-    slow_way "${port[0]}" 300
-    planted "etcd: a member that needs 0.3 s for an answer, ttl 5 s" "+E11 warning" -t 5s -w 60s "etcd://127.0.0.1:$slow"
+    assert_doctor_finds "etcd: one member" "E02 warning" -w 60s "$url"
+    assert_doctor_finds "etcd: ttl 2 s" "+E06 warning" -w 60s -t 2s "$url"
+    start_delay_proxy "${port[0]}" 300
+    assert_doctor_finds "etcd: a member that needs 0.3 s for an answer, ttl 5 s" "+E11 warning" -t 5s -w 60s "etcd://127.0.0.1:$slow"
     cluster 2
-    planted "etcd: two members" "+E02 warning" -w 60s "$url"
+    assert_doctor_finds "etcd: two members" "+E02 warning" -w 60s "$url"
     host=127.0.0.1 cluster 2
-    planted "etcd: all members on one host" "+E12 warning" -w 60s "$url"
+    assert_doctor_finds "etcd: all members on one host" "+E12 warning" -w 60s "$url"
 }
 
 @test "versions: an old one, two at once" {
@@ -100,12 +100,12 @@ ctl() { etcdctl --endpoints "${at[$1]}:${port[$1]}" --command-timeout 30s "${@:2
     old=$(sed 's/^3\.[0-9]/3.3/' <<<"$version") new=$(sed 's/^3\.[0-9]/3.9/' <<<"$version")
     [ ${#old} = ${#version} ] || skip "a version that no other of the same length stands for: $version"
     cluster 1
-    slow_way "${port[0]}" 0 "$version" "$old"
-    planted "etcd: version 3.3" "+E01 warning" -w 60s "etcd://127.0.0.1:$slow"
+    start_delay_proxy "${port[0]}" 0 "$version" "$old"
+    assert_doctor_finds "etcd: version 3.3" "+E01 warning" -w 60s "etcd://127.0.0.1:$slow"
     run -1 pawl doctor -w 60s "etcd://127.0.0.1:$slow"
-    in_output "pawl was never tried on it"
-    slow_way "${port[0]}" 0 "$version" "$new"
-    planted "etcd: another version at another endpoint" "+E01 warning" -w 60s "$url,127.0.0.1:$slow"
+    assert_output_contains "pawl was never tried on it"
+    start_delay_proxy "${port[0]}" 0 "$version" "$new"
+    assert_doctor_finds "etcd: another version at another endpoint" "+E01 warning" -w 60s "$url,127.0.0.1:$slow"
 }
 
 @test "a leader that wakes up may end live leases" {
@@ -113,26 +113,26 @@ ctl() { etcdctl --endpoints "${at[$1]}:${port[$1]}" --command-timeout 30s "${@:2
     [ ${#woken} = ${#version} ] || skip "a version that 3.4.30 is not as long as: $version"
     usual=
     cluster 1
-    slow_way "${port[0]}" 0 "$version" "$woken"
-    planted "etcd: 3.4.30, whose leader may end live leases when it wakes up" "+E01 warning" -w 60s "etcd://127.0.0.1:$slow"
+    start_delay_proxy "${port[0]}" 0 "$version" "$woken"
+    assert_doctor_finds "etcd: 3.4.30, whose leader may end live leases when it wakes up" "+E01 warning" -w 60s "etcd://127.0.0.1:$slow"
     run -1 pawl doctor -w 60s "etcd://127.0.0.1:$slow"
-    in_output "may end live leases when it wakes up"
+    assert_output_contains "may end live leases when it wakes up"
 }
 
 @test "two clusters in one URL, a proxy that carries no renewals, and nobody there" {
     cluster 1
     one=$url
     cluster 1
-    planted "etcd: endpoints of two clusters" "+E13 unsafe" -w 60s "$one,${url#etcd://}"
+    assert_doctor_finds "etcd: endpoints of two clusters" "+E13 unsafe" -w 60s "$one,${url#etcd://}"
     run -2 pawl doctor -w 60s "$one,${url#etcd://}"
-    in_output "E13  cluster: another one at ${url#etcd://}"
+    assert_output_contains "E13  cluster: another one at ${url#etcd://}"
     way=$(free_port)
     etcd grpc-proxy start --endpoints="${url#etcd://}" --listen-addr="127.0.0.1:$way" >/dev/null 2>&1 3>&- &
     pids+=($!)
-    until_ok 60 etcdctl --endpoints "127.0.0.1:$way" get x
-    planted "etcd: a grpc-proxy" "+E14 unsafe" -w 60s "etcd://127.0.0.1:$way"
+    wait_until 60 etcdctl --endpoints "127.0.0.1:$way" get x
+    assert_doctor_finds "etcd: a grpc-proxy" "+E14 unsafe" -w 60s "etcd://127.0.0.1:$way"
     kill -STOP "${member[0]}"
-    refused 120 "etcd: the only member is stopped" "not answer" -w 4s "$url"
+    assert_doctor_fails 120 "etcd: the only member is stopped" "not answer" -w 4s "$url"
 }
 
 @test "a member that does not vote" {
@@ -145,8 +145,8 @@ ctl() { etcdctl --endpoints "${at[$1]}:${port[$1]}" --command-timeout 30s "${@:2
         --initial-advertise-peer-urls "http://127.0.0.1:$peer" --initial-cluster "$ETCD_INITIAL_CLUSTER" \
         --initial-cluster-state existing --log-level error >/dev/null 2>&1 3>&- &
     pids+=($!)
-    until_ok 60 etcdctl --endpoints "127.0.0.2:$learner" endpoint status
-    planted "etcd: the URL names a member that does not vote" "+E04 warning" -w 60s "$url,127.0.0.2:$learner"
+    wait_until 60 etcdctl --endpoints "127.0.0.2:$learner" endpoint status
+    assert_doctor_finds "etcd: the URL names a member that does not vote" "+E04 warning" -w 60s "$url,127.0.0.2:$learner"
 }
 
 @test "leaders that change" {
@@ -159,8 +159,8 @@ ctl() { etcdctl --endpoints "${at[$1]}:${port[$1]}" --command-timeout 30s "${@:2
     done; do :; done >/dev/null 2>&1 3>&- &
     pids+=($!)
     changes() { pawl doctor -w 60s --json "$url" | grep '"E07","level":"warning"'; }
-    until_ok 120 changes
-    row "etcd: the leader changes again and again" "E07 warning"
+    wait_until 120 changes
+    record_doctor_case "etcd: the leader changes again and again" "E07 warning"
 }
 
 @test "logins and rights: those of --acl are enough" {
@@ -172,11 +172,11 @@ ctl() { etcdctl --endpoints "${at[$1]}:${port[$1]}" --command-timeout 30s "${@:2
     [ "$(wc -l <rights)" = 3 ]
     sh -e rights
     ctl 0 auth enable
-    planted "etcd: (nothing; the rights of --acl and no more)" "" -w 60s "${url/etcd:\/\//etcd://app:secret@}"
-    refused 120 "etcd: a wrong password" "authentication failed" "${url/etcd:\/\//etcd://app:wrong@}"
-    planted "etcd: a login is needed, and none is given" "+C01 unsafe" -w 20s "$url"
-    planted "etcd: the same" "+E10 unsafe" -w 20s "$url"
-    planted "etcd: no right to another prefix" "+C01 unsafe" -w 20s "${url/etcd:\/\//etcd://app:secret@}/other/"
+    assert_doctor_finds "etcd: (nothing; the rights of --acl and no more)" "" -w 60s "${url/etcd:\/\//etcd://app:secret@}"
+    assert_doctor_fails 120 "etcd: a wrong password" "authentication failed" "${url/etcd:\/\//etcd://app:wrong@}"
+    assert_doctor_finds "etcd: a login is needed, and none is given" "+C01 unsafe" -w 20s "$url"
+    assert_doctor_finds "etcd: the same" "+E10 unsafe" -w 20s "$url"
+    assert_doctor_finds "etcd: no right to another prefix" "+C01 unsafe" -w 20s "${url/etcd:\/\//etcd://app:secret@}/other/"
 }
 
 @test "over a network without TLS" {
@@ -188,8 +188,8 @@ ctl() { etcdctl --endpoints "${at[$1]}:${port[$1]}" --command-timeout 30s "${@:2
         '$PAWL' doctor --json -w 60s etcd://10.99.0.1 >all
         kill -KILL \$!; wait \$!" || true
     [ "$(jq -r '"\(.id) \(.level)"' all | grep -v ' ok$' | grep -vxF "${usual-none}" | tr '\n' ' ')" = "E02 warning E09 warning E10 warning " ]
-    row "etcd: another host, no TLS" "E09 warning"
-    row "etcd: another host, no login" "E10 warning"
+    record_doctor_case "etcd: another host, no TLS" "E09 warning"
+    record_doctor_case "etcd: another host, no login" "E10 warning"
 }
 
 @test "the table" { rows 22; }

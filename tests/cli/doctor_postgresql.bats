@@ -12,21 +12,21 @@ teardown() { for pid in "${pids[@]}"; do kill "$pid" && wait "$pid" || true; don
 sql() { psql -qAtX "$PAWL_TEST_POSTGRESQL" -c "$1"; }
 reload() { # SETTING VALUE
     sql "ALTER SYSTEM SET $1 = $2" && sql 'SELECT pg_reload_conf()'
-    until_ok 30 sh -c "[ \"\$(psql -qAtX '$PAWL_TEST_POSTGRESQL' -c 'SHOW $1')\" = $2 ]"
+    wait_until 30 sh -c "[ \"\$(psql -qAtX '$PAWL_TEST_POSTGRESQL' -c 'SHOW $1')\" = $2 ]"
 }
 
 @test "without its schema no lock can be taken, and that is said" {
     sql "CREATE ROLE app LOGIN"
     run --separate-stderr pawl doctor
     [ "$status" = 119 ] || [ "$status" = 120 ]
-    in_stderr "is not initialised for pawl"
-    row "postgresql: no schema" "exit $status: is not initialised for pawl"
+    assert_stderr_contains "is not initialised for pawl"
+    record_doctor_case "postgresql: no schema" "exit $status: is not initialised for pawl"
     pawl init "$PAWL_TEST_POSTGRESQL"
     sql "REVOKE CONNECT ON DATABASE postgres FROM PUBLIC"
-    refused 120 "postgresql: no right to connect" "42501"
+    assert_doctor_fails 120 "postgresql: no right to connect" "42501"
     sql "$(pawl doctor --acl | sed -n 2p)"
     sql "REVOKE USAGE ON SCHEMA pawl FROM PUBLIC"
-    refused 120 "postgresql: no right to the schema" "pawl"
+    assert_doctor_fails 120 "postgresql: no right to the schema" "pawl"
     sql "GRANT USAGE ON SCHEMA pawl TO PUBLIC" # as pawl init leaves it
     sql "DROP OWNED BY app"
     sql "DROP ROLE app"
@@ -36,53 +36,53 @@ reload() { # SETTING VALUE
     psql -qX -v ON_ERROR_STOP=1 "$PAWL_TEST_POSTGRESQL" <<<"$(pawl doctor --acl)" # the whole set, as it stands there
     pawl run rights true
     run --separate-stderr -120 pawl run -u "${PAWL_TEST_POSTGRESQL/postgres@/other@}" rights true
-    in_stderr "pawl"
+    assert_stderr_contains "pawl"
     sql "DROP OWNED BY other" && sql "DROP ROLE other"
 }
 
 @test "a good set-up is fine, with the rights of --acl and no more; each fault has its id" {
-    planted "postgresql: (nothing; the rights of --acl and no more)" ""
+    assert_doctor_finds "postgresql: (nothing; the rights of --acl and no more)" ""
     run -0 pawl doctor
     [[ ${lines[1]} == "good for   efficiency: yes"* ]]
     [[ ${lines[2]} == "ok      C01 a lock "*"P10 role"* ]]
-    in_output "GRANT USAGE ON SCHEMA pawl TO \"app\";"
-    planted "postgresql: a superuser, who owns the schema" "P10 warning" "$PAWL_TEST_POSTGRESQL"
+    assert_output_contains "GRANT USAGE ON SCHEMA pawl TO \"app\";"
+    assert_doctor_finds "postgresql: a superuser, who owns the schema" "P10 warning" "$PAWL_TEST_POSTGRESQL"
     reload full_page_writes off
-    planted "postgresql: full_page_writes off" "P05 unsafe"
+    assert_doctor_finds "postgresql: full_page_writes off" "P05 unsafe"
     run -2 pawl doctor --guarantees
-    in_output "NO   a crash may lose what was committed, the numbers too (P05)"
+    assert_output_contains "NO   a crash may lose what was committed, the numbers too (P05)"
     reload full_page_writes on
     sql "ALTER SEQUENCE pawl.token CACHE 100" # as some services do to every sequence
-    planted "postgresql: sessions keep token numbers for later" "P11 unsafe"
+    assert_doctor_finds "postgresql: sessions keep token numbers for later" "P11 unsafe"
     run -2 pawl doctor --guarantees
-    in_output "NO   each session keeps numbers for later (P11)"
+    assert_output_contains "NO   each session keeps numbers for later (P11)"
     sql "$(pawl doctor --json | jq -r 'select(.id == "P11").fix')"
     sql "ALTER ROLE app SET idle_in_transaction_session_timeout = '10s'"
-    planted "postgresql: the role ends transactions that rest" "P06 warning"
+    assert_doctor_finds "postgresql: the role ends transactions that rest" "P06 warning"
     sql "ALTER ROLE app RESET ALL"
     sql "ALTER ROLE app SET statement_timeout = '1s'"
-    planted "postgresql: the role ends long statements" "P06 warning"
+    assert_doctor_finds "postgresql: the role ends long statements" "P06 warning"
     sql "ALTER ROLE app RESET ALL"
     sql "ALTER ROLE app SET default_transaction_isolation = serializable"
-    planted "postgresql: transactions of the role are serializable" "P06 warning"
+    assert_doctor_finds "postgresql: transactions of the role are serializable" "P06 warning"
     sql "ALTER ROLE app RESET ALL"
     sql "ALTER ROLE app SET default_transaction_read_only = on"
-    refused 120 "postgresql: transactions of the role are read-only" "is read-only"
+    assert_doctor_fails 120 "postgresql: transactions of the role are read-only" "is read-only"
     sql "ALTER ROLE app RESET ALL"
     sql "ALTER ROLE app SET idle_session_timeout = '10s'" # not inside a transaction; and pawl run puts it aside
-    planted "postgresql: (nothing: the role ends sessions that rest)" ""
+    assert_doctor_finds "postgresql: (nothing: the role ends sessions that rest)" ""
     sql "ALTER ROLE app RESET ALL"
     sql "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = false, slot_name = NONE)"
-    planted "postgresql: a logical replica" "P12 warning"
+    assert_doctor_finds "postgresql: a logical replica" "P12 warning"
     sql "DROP SUBSCRIPTION s"
     sql "SELECT pawl.grant_guard('public')"
-    planted "postgresql: every role may use guards" "P13 warning"
+    assert_doctor_finds "postgresql: every role may use guards" "P13 warning"
     sql "SELECT pawl.revoke_guard('public')"
-    planted "postgresql: token=off" "+P08 warning" "$PAWL_URL?token=off"
-    planted "postgresql: flush=off" "P08 warning" "$PAWL_URL?flush=off"
-    planted "postgresql: pooler=session" "P08 warning" "$PAWL_URL?pooler=session"
-    planted "any: correctness is asked of what may grant twice" "C05 unsafe" --for correctness
-    planted "postgresql: (nothing)" ""
+    assert_doctor_finds "postgresql: token=off" "+P08 warning" "$PAWL_URL?token=off"
+    assert_doctor_finds "postgresql: flush=off" "P08 warning" "$PAWL_URL?flush=off"
+    assert_doctor_finds "postgresql: pooler=session" "P08 warning" "$PAWL_URL?pooler=session"
+    assert_doctor_finds "any: correctness is asked of what may grant twice" "C05 unsafe" --for correctness
+    assert_doctor_finds "postgresql: (nothing)" ""
 }
 
 @test "lock table, connections" {
@@ -90,7 +90,7 @@ reload() { # SETTING VALUE
     coproc HOLD { exec psql -qAtX "$PAWL_TEST_POSTGRESQL" 3>&-; }
     echo "SELECT count(pg_advisory_lock(i)) FROM generate_series(1, $most * 9 / 10) i;" >&"${HOLD[1]}"
     read -rt 60 _ <&"${HOLD[0]}"
-    planted "postgresql: nine tenths of the lock table are used" "P04 warning"
+    assert_doctor_finds "postgresql: nine tenths of the lock table are used" "P04 warning"
     kill "$HOLD_PID"
     mkfifo never
     exec {never}<>never
@@ -100,17 +100,17 @@ reload() { # SETTING VALUE
         pids+=($!)
     done
     many() { [ "$(sql "SELECT numbackends > 15 FROM pg_stat_database WHERE datname = 'postgres'")" = t ]; }
-    until_ok 60 many
-    planted "postgresql: others use most of the connections" "P03 warning"
+    wait_until 60 many
+    assert_doctor_finds "postgresql: others use most of the connections" "P03 warning"
     kill "${pids[@]}"
     wait "${pids[@]}" || true
     pids=()
     exec {never}>&-
     sql "ALTER DATABASE postgres CONNECTION LIMIT -1"
     sql "ALTER ROLE app CONNECTION LIMIT 1"
-    planted "postgresql: the role may have one connection" "+P03 warning"
+    assert_doctor_finds "postgresql: the role may have one connection" "+P03 warning"
     sql "ALTER ROLE app CONNECTION LIMIT 0"
-    refused 120 "postgresql: the role may have no connection" "53300"
+    assert_doctor_fails 120 "postgresql: the role may have no connection" "53300"
     sql "ALTER ROLE app CONNECTION LIMIT -1"
 }
 
@@ -119,13 +119,13 @@ reload() { # SETTING VALUE
     mkdir wal
     pg_receivewal -d "$PAWL_TEST_POSTGRESQL" -D wal >/dev/null 2>&1 3>&- &
     pids+=($!)
-    until_ok 60 sh -c "[ \"\$(psql -qAtX '$PAWL_TEST_POSTGRESQL' -c 'SELECT count(*) FROM pg_stat_replication')\" = 1 ]"
-    planted "postgresql: a standby follows" "P02 warning"
+    wait_until 60 sh -c "[ \"\$(psql -qAtX '$PAWL_TEST_POSTGRESQL' -c 'SELECT count(*) FROM pg_stat_replication')\" = 1 ]"
+    assert_doctor_finds "postgresql: a standby follows" "P02 warning"
     kill "${pids[0]}" && wait "${pids[0]}" || true
     pids=()
-    until_ok 60 sh -c "[ \"\$(psql -qAtX '$PAWL_TEST_POSTGRESQL' -c 'SELECT count(*) FROM pg_stat_replication')\" = 0 ]"
+    wait_until 60 sh -c "[ \"\$(psql -qAtX '$PAWL_TEST_POSTGRESQL' -c 'SELECT count(*) FROM pg_stat_replication')\" = 0 ]"
     reload synchronous_standby_names gone
-    planted "postgresql: a synchronous standby that is not there" "+P02 unsafe" -w 8s
+    assert_doctor_finds "postgresql: a synchronous standby that is not there" "+P02 unsafe" -w 8s
     PGOPTIONS='-c synchronous_commit=local' sql "ALTER SYSTEM RESET synchronous_standby_names"
     PGOPTIONS='-c synchronous_commit=local' sql "SELECT pg_reload_conf()"
 }
@@ -145,7 +145,7 @@ EOF
     unshare -n bash -c "ip link set lo up; ip address add 10.99.0.1/32 dev lo
         exec '$with_server' postgresql listen_addresses \"'*'\" fsync on -- bash far" || true
     [ "$(jq -r '"\(.id) \(.level)"' all | grep -v ' ok$' | tr '\n' ' ')" = "P07 warning P10 warning " ]
-    row "postgresql: another host, no TLS" "P07 warning"
+    record_doctor_case "postgresql: another host, no TLS" "P07 warning"
 }
 
 @test "what only pretends to lock" {
@@ -153,7 +153,7 @@ EOF
     pretending=${PAWL_TEST_POSTGRESQL/%postgres/pretending}
     psql -qAtX "$pretending" -c "SET allow_system_table_mods = on" -c "CREATE OR REPLACE FUNCTION
         pg_catalog.pg_try_advisory_lock(bigint) RETURNS boolean LANGUAGE sql AS 'SELECT true'"
-    planted "postgresql: a server that only pretends to lock" "+P09 unsafe" "$pretending?token=off"
+    assert_doctor_finds "postgresql: a server that only pretends to lock" "+P09 unsafe" "$pretending?token=off"
 }
 
 @test "the table" { rows 18; }

@@ -27,7 +27,7 @@ guarded="with a guard only: a holder that is paused or cut off may not know that
 # verdict WHAT EXIT EFFICIENCY CORRECTNESS LEVELS [OPTION...]; all are on one host, which is L08.
 usual="L08 warning"
 verdict() {
-    planted "redlock: $1" "$5" -w 60s "${@:6}"
+    assert_doctor_finds "redlock: $1" "$5" -w 60s "${@:6}"
     run "-$2" pawl doctor -w 60s "${@:6}"
     [ "${lines[1]}" = "good for   efficiency: $3        correctness: $4" ] || { echo "$1: $output" && return 1; }
 }
@@ -55,13 +55,13 @@ promise() { pawl doctor --guarantees --json "${@:2}" | jq -r --arg p "$1" 'selec
         "${PAWL_URL/:\/\//://few:secret@}"
     at 2 ACL SETUSER few -pexpire
     run -2 pawl doctor "${PAWL_URL/:\/\//://few:secret@}"
-    in_output "good for   efficiency: NO        correctness: NO"
-    in_output "UNSAFE  L11  rights at 127.0.0.1:${port[2]}: +pexpire +scan"
+    assert_output_contains "good for   efficiency: NO        correctness: NO"
+    assert_output_contains "UNSAFE  L11  rights at 127.0.0.1:${port[2]}: +pexpire +scan"
 }
 
 @test "redlock: what only correctness minds" {
     verdict "durable in name only" 2 yes NO "L05 unsafe L05 unsafe L05 unsafe L05 unsafe L05 unsafe" "$PAWL_URL&durable=yes"
-    in_output "  L01-L04 on 5 instances  L06 on 5 instances  " # what is unsafe is not among what is well
+    assert_output_contains "  L01-L04 on 5 instances  L06 on 5 instances  " # what is unsafe is not among what is well
     verdict "durable in name only, for efficiency" 1 yes NO "" "$PAWL_URL&durable=yes" --for efficiency
     [ "$(promise 'one holder, service failover' "$PAWL_URL&durable=yes")" = no ]
     [ "$(promise "$over" "$PAWL_URL&durable=yes")" = no ]
@@ -76,7 +76,7 @@ promise() { pawl doctor --guarantees --json "${@:2}" | jq -r --arg p "$1" 'selec
     follower=$(free_port)
     redis-server --port "$follower" --bind 127.0.0.1 --save '' --dir "$PWD" --replicaof 127.0.0.1 "${port[1]}" >/dev/null 3>&- &
     pids+=($!)
-    until_ok 60 sh -c "redis-cli -p ${port[1]} INFO replication | grep -q connected_slaves:1"
+    wait_until 60 sh -c "redis-cli -p ${port[1]} INFO replication | grep -q connected_slaves:1"
     verdict "an instance has a replica" 1 yes "$guarded" "L02 warning"
     usual= verdict "an instance has a replica, for efficiency" 1 yes "$guarded" "L08 warning" --for efficiency
 }
@@ -98,19 +98,19 @@ promise() { pawl doctor --guarantees --json "${@:2}" | jq -r --arg p "$1" 'selec
     for i in 2 3 4; do at "$i" FLUSHALL; done
     run -2 pawl doctor -w 60s
     [ "${lines[1]}" = "good for   efficiency: NO        correctness: NO" ]
-    in_output "UNSAFE  L07  quorum: 2 of 5 instances vote, 3 are needed"
-    row "redlock: a quorum lost its memory" "C01 unsafe L01 warning L01 warning L01 warning L07 unsafe"
+    assert_output_contains "UNSAFE  L07  quorum: 2 of 5 instances vote, 3 are needed"
+    record_doctor_case "redlock: a quorum lost its memory" "C01 unsafe L01 warning L01 warning L01 warning L07 unsafe"
 }
 
 # The last one: it can never save again.
 @test "redlock: an instance that cannot save" {
     rm -r "$(at 1 CONFIG GET dir | tail -1)"
     at 1 BGSAVE
-    until_ok 60 sh -c "redis-cli -p ${port[1]} INFO persistence | grep -q rdb_last_bgsave_status:err"
+    wait_until 60 sh -c "redis-cli -p ${port[1]} INFO persistence | grep -q rdb_last_bgsave_status:err"
     verdict "an instance cannot save" 2 NO NO "L06 unsafe"
 }
 
 @test "redlock: the table" {
     [ -n "${PAWL_TEST_REDLOCK:-}" ] || skip "no redis-server"
-    rows 12
+    assert_doctor_case_count 12
 }

@@ -34,7 +34,7 @@ has() { [ "$(count "$1" "$2")" -ge "$3" ]; } # TEXT FILE TIMES
     run -0 --separate-stderr pawl who --json kept
     [ "$(jq '.holders[0].pid' <<<"$output")" = "$holder" ]
     run -0 --separate-stderr pawl ls
-    in_output kept
+    assert_output_contains kept
     pawl release "$handle"
     handle=
     run -1 --separate-stderr pawl who kept # free
@@ -45,8 +45,8 @@ has() { [ "$(count "$1" "$2")" -ge "$3" ]; } # TEXT FILE TIMES
         "$PAWL" run --repeat -w 300s -t 15s turns -- sh -c "echo $who >>runs; sleep 2" 2>"$who" 3>&- &
         pids+=($!)
     done
-    until_ok 240 has one runs 3
-    until_ok 240 has two runs 3
+    wait_until 240 has one runs 3
+    wait_until 240 has two runs 3
     kill "${pids[@]}"
     for i in 0 1; do wait "${pids[i]}" || [ $? = 143 ]; done
     pids=()
@@ -56,21 +56,21 @@ has() { [ "$(count "$1" "$2")" -ge "$3" ]; } # TEXT FILE TIMES
 @test "watch: each question meets a token that ran out, and changes are seen" {
     "$PAWL" watch --every 3s seen >changes 2>&1 3>&- &
     pids+=($!)
-    until_ok 60 test -s changes
+    wait_until 60 test -s changes
     for i in 1 2; do
         handle=$(pawl hold -d -w 60s -t 10s --label "holder $i" seen)
-        until_ok 60 has "holder $i" changes 1
+        wait_until 60 has "holder $i" changes 1
         pawl release "$handle"
         handle=
-        until_ok 60 has free changes "$((i + 1))"
+        wait_until 60 has free changes "$((i + 1))"
     done
     ! grep 'etcd says' changes || return 1
 }
 
 @test "what the role does not have is refused by name" {
     run -120 --separate-stderr pawl who -u "${PAWL_URL/locks/elsewhere}" n
-    in_stderr "looking at 'n': etcd says: etcdserver: permission denied"
-    in_stderr "the role needs readwrite on the prefix /elsewhere/"
+    assert_stderr_contains "looking at 'n': etcd says: etcdserver: permission denied"
+    assert_stderr_contains "the role needs readwrite on the prefix /elsewhere/"
     run -120 --separate-stderr pawl ls -u "${PAWL_URL/locks/elsewhere}"
-    in_stderr "listing the locks: etcd says: etcdserver: permission denied"
+    assert_stderr_contains "listing the locks: etcd says: etcdserver: permission denied"
 }

@@ -131,11 +131,11 @@ int main(int argc, char **argv) {
     snprintf(locked, sizeof locked, "%s.lock", path);
     lock_fd = open(locked, O_RDWR | O_CREAT, 0666);
     if (lock_fd < 0 || (strcmp(mode, "read-then-write") != 0 && flock(lock_fd, LOCK_EX) < 0)) return 125;
-    const char *verb = argv[3];
-    if (strcmp(verb, "put") == 0 || strcmp(verb, "seal") == 0) return write_verb(argc - 3, argv + 3, *verb == 's');
-    if (strcmp(verb, "reset") == 0 && argc == 8) return reset_verb(argv + 3);
+    const char *subcommand = argv[3];
+    if (strcmp(subcommand, "put") == 0 || strcmp(subcommand, "seal") == 0) return write_verb(argc - 3, argv + 3, *subcommand == 's');
+    if (strcmp(subcommand, "reset") == 0 && argc == 8) return reset_verb(argv + 3);
     if (!read_record(&record)) return 1;
-    if (strcmp(verb, "audit") == 0) return fputs(record.resets, stdout) < 0;
+    if (strcmp(subcommand, "audit") == 0) return fputs(record.resets, stdout) < 0;
     printf("%" PRIu64 "\n%s\n%s\n", record.token, record.lock, record.by);
     fwrite(record.data, 1, record.length, stdout);
     return 0;

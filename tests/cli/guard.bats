@@ -37,7 +37,7 @@ put() {
         [ -z "$output" ]
         [[ $stderr =~ ^"pawl: balance: stale token 1; current is 1796043852633178, written by "[^\ ]+" (pid "[0-9]+", "[^\ ]+") "[0-9]+" "m?s" ago. Nothing was changed."$ ]]
         run --separate-stderr -121 put "$url" 2 1500 --by "worker 1"
-        in_stderr "stale token 2 from worker 1; current is 1796043852633178"
+        assert_stderr_contains "stale token 2 from worker 1; current is 1796043852633178"
         [ "$(pawl guard get "$url" balance)" = 2500 ]
     done
 }
@@ -46,19 +46,19 @@ put() {
     for url in "${kinds[@]}"; do
         put "$url" 7 a
         run --separate-stderr -119 put "$url" 9 x --lock other
-        in_stderr "wrong lock: the resource belongs to lock 'acct', not 'other'"
+        assert_stderr_contains "wrong lock: the resource belongs to lock 'acct', not 'other'"
         run --separate-stderr -119 put "$url" 9007199254740991 x
-        in_stderr "damaged token 9007199254740991"
+        assert_stderr_contains "damaged token 9007199254740991"
         run --separate-stderr -119 put "$url" 1.5e3 x
-        in_stderr "damaged token '1.5e3'"
+        assert_stderr_contains "damaged token '1.5e3'"
         run --separate-stderr -119 put "$url" 9007199254740992 x
-        in_stderr "damaged token '9007199254740992'"
+        assert_stderr_contains "damaged token '9007199254740992'"
         run --separate-stderr -119 put "$url" "" x
-        in_stderr "no token"
+        assert_stderr_contains "no token"
         PAWL_TOKEN=9 run --separate-stderr -119 bash -c '"$0" guard put "$1" fresh --lock other </dev/null' "$bin" "$url"
-        in_stderr "no token" # PAWL_TOKEN is of acct
+        assert_stderr_contains "no token" # PAWL_TOKEN is of acct
         run --separate-stderr -125 env -u PAWL_NAME bash -c '"$0" guard put "$1" balance --token 9 </dev/null' "$bin" "$url"
-        in_stderr "which lock?"
+        assert_stderr_contains "which lock?"
         [ "$(pawl guard get "$url" balance)" = a ]
     done
 }
@@ -66,7 +66,7 @@ put() {
 @test "no such record is not stale" {
     for url in "${kinds[@]}"; do
         run --separate-stderr -1 pawl guard get "$url" nothing
-        in_stderr "no such record"
+        assert_stderr_contains "no such record"
         [ -z "$output" ]
         run --separate-stderr -1 pawl guard reset "$url" nothing --to 5 --why test
         put "$url" 1 x
@@ -79,7 +79,7 @@ put() {
         put "$url" 9007199254740990 a --accept-jump
         [ "$(pawl guard get "$url" balance --json | jq -r .token)" = 9007199254740990 ]
         run --separate-stderr -121 put "$url" 9007199254740989 b
-        in_stderr "current is 9007199254740990"
+        assert_stderr_contains "current is 9007199254740990"
         put "$url" 9007199254740991 c
         run -121 put "$url" 9007199254740990 d
         [ "$(pawl guard get "$url" balance --json | jq -r .token)" = 9007199254740991 ]
@@ -91,7 +91,7 @@ put() {
         put "$url" 7 old
         pawl guard seal "$url" balance --token 8
         run --separate-stderr -121 put "$url" 7 zombie
-        in_stderr "current is 8, sealed by"
+        assert_stderr_contains "current is 8, sealed by"
         [ "$(pawl guard get "$url" balance)" = old ]
         put "$url" 8 new
         [ "$(pawl guard get "$url" balance)" = new ]
@@ -103,7 +103,7 @@ put() {
     for url in "${kinds[@]}"; do
         put "$url" 100 data
         run --separate-stderr -125 pawl guard reset "$url" balance --to 50
-        in_stderr "--why"
+        assert_stderr_contains "--why"
         pawl guard reset "$url" balance --to 50 --why "counter lost with db1" --by ana
         [ "$(pawl guard get "$url" balance)" = data ]
         run -121 put "$url" 49 x
@@ -119,16 +119,16 @@ put() {
     for url in "${kinds[@]}"; do
         pawl guard install "$url" --rule gt
         run --separate-stderr -125 pawl guard install "$url" --rule ge
-        in_stderr "installed with rule gt, not ge"
+        assert_stderr_contains "installed with rule gt, not ge"
         put "$url" 7 a
         run --separate-stderr -121 put "$url" 7 b
-        in_stderr "has written already"
+        assert_stderr_contains "has written already"
         run --separate-stderr -125 put "$url" 8 b --rule ge
-        in_stderr "is gt since its first write, not ge"
+        assert_stderr_contains "is gt since its first write, not ge"
         printf 1 | pawl guard put "$url" counted --token 7 --rule seq --seq 1
         printf 2 | pawl guard put "$url" counted --token 7 --seq 2
         run --separate-stderr -121 bash -c 'printf 2 | "$0" guard put "$1" counted --token 7 --seq 2' "$bin" "$url"
-        in_stderr "stale sequence 2 of token 7"
+        assert_stderr_contains "stale sequence 2 of token 7"
         run --separate-stderr -125 pawl guard install "$url" --rule gte
     done
 }
@@ -143,10 +143,10 @@ put() {
         run -127 --separate-stderr pawl guard exec "$url" balance --token 8 -- /nonesuch
         run -126 --separate-stderr pawl guard exec "$url" balance --token 8 -- /tmp
         run --separate-stderr -121 put "$url" 7 zombie
-        in_stderr "current is 8"
+        assert_stderr_contains "current is 8"
         mkfifo "$BATS_TEST_TMPDIR/go"
         pawl guard exec "$url" balance --token 9 -- sh -c "echo in; read x <$BATS_TEST_TMPDIR/go" >"$BATS_TEST_TMPDIR/out" 3>&- &
-        until_ok 10 grep -q in "$BATS_TEST_TMPDIR/out"
+        wait_until 10 grep -q in "$BATS_TEST_TMPDIR/out"
         put "$url" 10 later 3>&- &
         [ "$(pawl guard get "$url" balance --json | jq -r .token)" = 9 ]
         echo >"$BATS_TEST_TMPDIR/go"
@@ -177,12 +177,12 @@ put() {
 @test "usage" {
     run --separate-stderr -125 pawl guard
     run --separate-stderr -125 pawl guard pot x y
-    in_stderr "did you mean 'put'?"
+    assert_stderr_contains "did you mean 'put'?"
     run --separate-stderr -125 pawl guard put nothing:x y --token 1
-    in_stderr "dir: sqlite:"
+    assert_stderr_contains "dir: sqlite:"
     for verb in put get seal exec install audit reset; do
         run --separate-stderr -0 pawl guard $verb --help
-        in_output "pawl guard $verb URL"
+        assert_output_contains "pawl guard $verb URL"
         while IFS= read -r line; do [ "${#line}" -le 110 ]; done <<<"$output"
     done
 }
@@ -220,12 +220,12 @@ put() {
     for url in "${kinds[@]}"; do
         printf x | pawl guard put "$url" acct --token 9007199254740000 --accept-jump
         run --separate-stderr -121 pawl run --seal "$url" --receipt "$BATS_TEST_TMPDIR/receipt" acct -- touch "$BATS_TEST_TMPDIR/ran"
-        in_stderr "pawl: acct: cannot seal 'acct': stale token"
+        assert_stderr_contains "pawl: acct: cannot seal 'acct': stale token"
         [ ! -e "$BATS_TEST_TMPDIR/ran" ]
         [ "$(tail -n1 "$BATS_TEST_TMPDIR/receipt" | jq -c '[.outcome, .exit]')" = '["refused",121]' ]
         run -1 --separate-stderr pawl who acct
         run --separate-stderr -119 pawl run --seal "$url#acct" other -- touch "$BATS_TEST_TMPDIR/ran"
-        in_stderr "wrong lock"
+        assert_stderr_contains "wrong lock"
         [ ! -e "$BATS_TEST_TMPDIR/ran" ]
     done
     run --separate-stderr -125 pawl run --seal nothing:x acct -- true
@@ -237,8 +237,8 @@ put() {
     PAWL_SERVICE=redis PAWL_TOKEN=$token pawl guard seal "$url" balance --by "$long"
     cp "$(type -P true)" "nightly-backup-of-all-the-databases-and-their-logs"
     run --separate-stderr -121 pawl run --seal "$url#balance" acct "./nightly-backup-of-all-the-databases-and-their-logs"
-    in_stderr "Moved from another service: that one is of redis:, this one of file:"
-    in_stderr "pawl token advance URL --to $token."
+    assert_stderr_contains "Moved from another service: that one is of redis:, this one of file:"
+    assert_stderr_contains "pawl token advance URL --to $token."
 }
 
 @test "run --seal: a signal is heard while others keep the guard busy" {
@@ -248,7 +248,7 @@ put() {
     exec {busy}>"$BATS_TEST_TMPDIR/fifo" # open: it is inside
     "$bin" run --seal "$url" acct -- touch "$BATS_TEST_TMPDIR/ran" 3>&- &
     pid=$! start=$SECONDS code=0
-    until_ok 10 pawl who -q acct
+    wait_until 10 pawl who -q acct
     kill -INT "$pid" # ignored: a background job of a shell
     kill -TERM "$pid"
     wait "$pid" || code=$?
@@ -278,13 +278,13 @@ put() {
     "$PAWL_BIN" guard exec dir:set r --lock n --token 1 -- \
         sh -c 'touch inside; while [ -e inside ]; do sleep 0.05; done' 3>&- &
     local holder=$!
-    until_ok 30 test -e inside
+    wait_until 30 test -e inside
 
     "$PAWL_BIN" guard seal dir:set r --lock n --token 2 3>&- &
     local waiter=$!
-    until_ok 30 sh -c "cat /proc/$waiter/fdinfo/* | grep 'OFDLCK.*READ'"
+    wait_until 30 sh -c "cat /proc/$waiter/fdinfo/* | grep 'OFDLCK.*READ'"
     kill -STOP "$waiter"
-    until_ok 30 grep '^State:.T' "/proc/$waiter/status"
+    wait_until 30 grep '^State:.T' "/proc/$waiter/status"
     rm inside
     wait "$holder"
 

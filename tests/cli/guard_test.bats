@@ -15,26 +15,26 @@ caught() {
     run --separate-stderr -1 pawl guard test --rounds "$rounds" --exec "$wrong" "$mode" "$BATS_TEST_TMPDIR/set"
     echo "$output"
     [ "$(grep '^FAIL' <<<"$output")" = "$(printf 'FAIL  %s\n' "$@")" ]
-    in_output "$# of 14 promises are broken"
+    assert_output_contains "$# of 14 promises are broken"
 }
 
 @test "dir and sqlite keep all promises" {
     for url in "dir:$BATS_TEST_TMPDIR/set" "sqlite:$BATS_TEST_TMPDIR/set.db"; do
         pawl guard audit "$url" x 2>&1 | grep -q "no module" && skip "this build has no SQLite"
         run --separate-stderr -0 pawl guard test --rounds 10 "$url"
-        in_output "all 16 promises are kept"
+        assert_output_contains "all 16 promises are kept"
         [ -z "$stderr" ]
     done
     [ -z "$(ls -A "$BATS_TEST_TMPDIR/set")" ] # the records of a test in a directory go with it
     run -0 pawl guard test --rounds 1 "dir:$BATS_TEST_TMPDIR/a%20new%25set"
     [ ! -e "$BATS_TEST_TMPDIR/a new%set" ]
     run --separate-stderr -120 pawl guard test "dir:$BATS_TEST_TMPDIR/no/where"
-    in_stderr "cannot make a folder in dir:"
+    assert_stderr_contains "cannot make a folder in dir:"
 }
 
 @test "a right guard behind a program keeps all promises" {
     run --separate-stderr -0 pawl guard test --rounds 30 --exec "$wrong" right "$BATS_TEST_TMPDIR/set"
-    in_output "all 14 promises are kept"
+    assert_output_contains "all 14 promises are kept"
 }
 
 @test "pawl itself, behind a program of a few lines" {
@@ -53,13 +53,13 @@ exit \$code
 EOF
     chmod +x "$BATS_TEST_TMPDIR/adapter"
     run --separate-stderr -0 pawl guard test --rounds 3 --exec "$BATS_TEST_TMPDIR/adapter"
-    in_output "all 14 promises are kept"
+    assert_output_contains "all 14 promises are kept"
 }
 
 @test "caught: read, compare, write" {
     caught read-then-write 1000 "writers at the same time: the highest token stays" \
         "a concurrent put of the old holder cannot undo a seal"
-    in_output "writers: "
+    assert_output_contains "writers: "
 }
 
 @test "caught: a conditional write that compares the data but not the token" {
@@ -69,14 +69,14 @@ EOF
 @test "caught: <= refuses the same holder" {
     run --separate-stderr -1 pawl guard test --rounds 1 --exec "$wrong" once "$BATS_TEST_TMPDIR/set"
     echo "$output"
-    in_output "FAIL  the same holder may write again"
-    in_output "must be answered 'accepted', but was 'stale'"
+    assert_output_contains "FAIL  the same holder may write again"
+    assert_output_contains "must be answered 'accepted', but was 'stale'"
 }
 
 @test "caught: the token as a float" {
     run --separate-stderr -1 pawl guard test --rounds 1 --exec "$wrong" float "$BATS_TEST_TMPDIR/set"
     echo "$output"
-    in_output "FAIL  tokens keep their last digit, up to 2^53-1"
+    assert_output_contains "FAIL  tokens keep their last digit, up to 2^53-1"
 }
 
 @test "caught: reset by deletion" {
@@ -85,8 +85,8 @@ EOF
 
 @test "a program that does not speak the protocol is not taken for a guard" {
     run --separate-stderr -1 pawl guard test --rounds 1 --exec /bin/true
-    in_output "14 of 14 promises are broken"
+    assert_output_contains "14 of 14 promises are broken"
     run --separate-stderr -1 pawl guard test --rounds 1 --exec /nonesuch
-    in_output "exit code 127"
+    assert_output_contains "exit code 127"
     run --separate-stderr -125 pawl guard test redis:x
 }

@@ -38,7 +38,7 @@ let_go() {
         [ "$second" -gt "$token" ]
         kill -CONT "$holder"
         run --separate-stderr -121 bash -c 'printf 1500 | "$0" guard put "$1" balance --lock "$2" --token "$3" --by "worker 1"' "$bin" "$url" "$name" "$token"
-        in_stderr "stale token $token from worker 1; current is $second, written by worker 2"
+        assert_stderr_contains "stale token $token from worker 1; current is $second, written by worker 2"
         [ "$(pawl guard get "$url" balance)" = 2500 ]
         let_go
     done
@@ -52,7 +52,7 @@ let_go() {
         kill -STOP "$holder"
         run --separate-stderr -121 pawl run -w 20s --seal "$url#acct" "$name" -- \
             sh -c 'printf zombie | "$0" guard put "$1" acct --token "$2"' "$bin" "$url" "$token"
-        in_stderr "stale token $token"
+        assert_stderr_contains "stale token $token"
         [ "$(pawl guard get "$url" acct)" = old ]
         let_go
     done
@@ -74,7 +74,7 @@ let_go() {
         [ ! -e "$BATS_TEST_TMPDIR/ran" ]
         [ -n "$stderr" ]
         run -0 pawl run --for correctness --seal "$url" strict -- echo ran
-        in_output ran
+        assert_output_contains ran
         [ "$(pawl guard get "$url" strict --json | jq -r .lock)" = strict ]
     done
 }

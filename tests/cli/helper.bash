@@ -29,9 +29,9 @@ jq() {
     return "$code"
 }
 
-# until_ok SECONDS COMMAND...: asks until COMMAND succeeds; fails when the time (20 s at the least: the machine may stand
+# wait_until SECONDS COMMAND...: asks until COMMAND succeeds; fails when the time (20 s at the least: the machine may stand
 # still meanwhile) is over.
-until_ok() {
+wait_until() {
     local end=$((SECONDS + ($1 > 20 ? $1 : 20)))
     shift
     while ! "$@" >/dev/null 2>&1; do
@@ -41,17 +41,17 @@ until_ok() {
 }
 
 # Use after `run --separate-stderr`: the text is a part of it, or the test fails and shows what was there.
-in_stderr() { [[ $stderr == *"$1"* ]] || { printf 'not in stderr: %s\nstderr: %s\n' "$1" "$stderr" && return 1; }; }
-in_output() { [[ $output == *"$1"* ]] || { printf 'not in output: %s\noutput: %s\n' "$1" "$output" && return 1; }; }
+assert_stderr_contains() { [[ $stderr == *"$1"* ]] || { printf 'not in stderr: %s\nstderr: %s\n' "$1" "$stderr" && return 1; }; }
+assert_output_contains() { [[ $output == *"$1"* ]] || { printf 'not in output: %s\noutput: %s\n' "$1" "$output" && return 1; }; }
 
 # --- pawl doctor ---
 
-levels() { pawl doctor --json "$@" | jq -r '"\(.id) \(.level)"' | grep -v ' ok$' | tr '\n' ' ' | sed 's/ $//'; } # what is not well
-# row WHAT FOUND: of the table of planted faults.
-row() { printf '# %-62s %s\n' "$1" "$2" | tee -a "$BATS_RUN_TMPDIR/doctor-table" >&3; }
-# planted WHAT LEVELS [OPTION...]: pawl doctor finds exactly LEVELS, or, with a + before them, these and others, and says of
+doctor_problems() { pawl doctor --json "$@" | jq -r '"\(.id) \(.level)"' | grep -v ' ok$' | tr '\n' ' ' | sed 's/ $//'; } # what is not well
+# record_doctor_case WHAT FOUND: of the table of planted faults.
+record_doctor_case() { printf '# %-62s %s\n' "$1" "$2" | tee -a "$BATS_RUN_TMPDIR/doctor-table" >&3; }
+# assert_doctor_finds WHAT LEVELS [OPTION...]: pawl doctor finds exactly LEVELS, or, with a + before them, these and others, and says of
 # each why and what to do. $usual: what this machine's server has anyway, and is not looked at.
-planted() {
+assert_doctor_finds() {
     local what=$1 wanted=${2#+} more=$2 all found latency
     shift 2
     all=$(pawl doctor --json "$@") || true
@@ -64,17 +64,17 @@ planted() {
     [ "$found" = "${wanted:+$wanted }" ] || [[ $more == +* && " $found" == *" $wanted "* ]] ||
         { echo "$what: wanted $wanted, got: $all" && return 1; }
     jq -es 'map(select(.level == "warning" or .level == "unsafe") | .seen and .why and .fix) | all' <<<"$all" >"$BATS_TEST_TMPDIR/said"
-    row "$what" "${wanted:-nothing}"
+    record_doctor_case "$what" "${wanted:-nothing}"
 }
-# refused CODE WHAT TEXT [OPTION...]: pawl doctor ends with CODE and says TEXT.
-refused() {
+# assert_doctor_fails CODE WHAT TEXT [OPTION...]: pawl doctor ends with CODE and says TEXT.
+assert_doctor_fails() {
     local code=$1 what=$2 text=$3
     shift 3
     run --separate-stderr "-$code" pawl doctor "$@"
-    in_stderr "$text"
-    row "$what" "exit $code: $text"
+    assert_stderr_contains "$text"
+    record_doctor_case "$what" "exit $code: $text"
 }
-rows() { [ "$(grep -cv ' nothing$' "$BATS_RUN_TMPDIR/doctor-table")" -ge "$1" ]; } # AT-LEAST: faults in the table
+assert_doctor_case_count() { [ "$(grep -cv ' nothing$' "$BATS_RUN_TMPDIR/doctor-table")" -ge "$1" ]; } # AT-LEAST: faults in the table
 # Below the kernel's ephemeral range, so that no client's connection takes it before its server does.
 free_port() {
     python3 -c '
@@ -86,9 +86,9 @@ while True:
     print(port)
     break'
 }
-# slow_way PORT MS [OLD NEW]: a port of the loopback behind which PORT answers MS late, and says NEW where it said OLD; in
+# start_delay_proxy PORT MS [OLD NEW]: a port of the loopback behind which PORT answers MS late, and says NEW where it said OLD; in
 # $slow. Ended through $pids.
-slow_way() {
+start_delay_proxy() {
     slow=$(free_port)
     python3 -c '
 import asyncio, sys
@@ -109,5 +109,5 @@ async def main():
     async with await asyncio.start_server(way, "127.0.0.1", slow) as s: await s.serve_forever()
 asyncio.run(main())' "$1" "$slow" "${@:2}" 2>/dev/null 3>&- &
     pids+=($!)
-    until_ok 30 bash -c "exec 4<>/dev/tcp/127.0.0.1/$slow"
+    wait_until 30 bash -c "exec 4<>/dev/tcp/127.0.0.1/$slow"
 }

@@ -39,7 +39,7 @@ close_stdin() { exec {in}>&-; }
     run --separate-stderr -0 pawl hold -v n < <(:)
     [ "${#lines[@]}" = 2 ]
     [ "$(jq -r .event <<<"$output" | tr '\n' ' ')" = "held released " ]
-    in_stderr "pawl: n: url file:$BATS_TEST_TMPDIR/locks (from PAWL_URL)"
+    assert_stderr_contains "pawl: n: url file:$BATS_TEST_TMPDIR/locks (from PAWL_URL)"
 }
 
 @test "with /dev/null, a file or no stdin, the lock is held until a signal" {
@@ -49,7 +49,7 @@ close_stdin() { exec {in}>&-; }
         rm -f events
         eval "\"\$PAWL_BIN\" hold n $input >events 3>&- &"
         pid=$! HOLD_PID=$!
-        until_ok 20 grep -q held events
+        wait_until 20 grep -q held events
         run -124 pawl run -w 0.3 n true
         kill "$pid"
         ends 0
@@ -82,7 +82,7 @@ close_stdin() { exec {in}>&-; }
     jq -e '.event == "failed" and .code == "busy" and (.text | test("held by pawl \\(pid [0-9]+, "))' <<<"$output"
     [ -z "$stderr" ]
     run --separate-stderr -123 pawl hold --nb -v n < <(:)
-    in_stderr "pawl: n: busy, held by pawl (pid $pid"
+    assert_stderr_contains "pawl: n: busy, held by pawl (pid $pid"
     run -123 pawl hold -w 0 n < <(:)
     run -7 pawl hold -n -E 7 n < <(:)
     run --separate-stderr -124 bash -c 'exec "$0" hold -w 0.2 n < <(sleep 5)' "${PAWL_BIN:-pawl}"
@@ -99,12 +99,12 @@ close_stdin() { exec {in}>&-; }
     "${PAWL_BIN:-pawl}" hold n <"$BATS_TEST_TMPDIR/fifo" >"$BATS_TEST_TMPDIR/second" 3>&- &
     second=$!
     exec {hold_open}>"$BATS_TEST_TMPDIR/fifo"
-    until_ok 10 grep -q waiting "$BATS_TEST_TMPDIR/second"
+    wait_until 10 grep -q waiting "$BATS_TEST_TMPDIR/second"
     jq -e --arg pid "$pid" '.event == "waiting" and (.text | contains("held by pawl (pid " + $pid))' "$BATS_TEST_TMPDIR/second"
     [ "$(pawl who --json n | jq -c '[.waiting[].pid]')" = "[$second]" ]
     close_stdin
     ends 0
-    until_ok 10 grep -q '"held"' "$BATS_TEST_TMPDIR/second"
+    wait_until 10 grep -q '"held"' "$BATS_TEST_TMPDIR/second"
     exec {hold_open}>&-
     wait "$second"
 }
@@ -130,7 +130,7 @@ close_stdin() { exec {in}>&-; }
         env --default-signal=INT "${PAWL_BIN:-pawl}" hold n <"$BATS_TEST_TMPDIR/fifo" >"$BATS_TEST_TMPDIR/second" 3>&- &
         second=$!
         exec {hold_open}>"$BATS_TEST_TMPDIR/fifo"
-        until_ok 10 grep -q waiting "$BATS_TEST_TMPDIR/second"
+        wait_until 10 grep -q waiting "$BATS_TEST_TMPDIR/second"
         kill -"${pair%:*}" "$second"
         code=0
         wait "$second" || code=$?
@@ -216,12 +216,12 @@ close_stdin() { exec {in}>&-; }
     "$PAWL_BIN" hold --max-hold 100ms n </dev/null >events 3>&- {writer}>&- {reader}<&- &
     waiter=$!
     listed() { pawl who --json n | jq -e "any(.$1[]; .pid == $waiter)"; }
-    until_ok 20 listed waiting
+    wait_until 20 listed waiting
     exec {writer}>&-
     run -124 pawl run -w 0.5 n true
     kill "$pid"
     ends 0
-    until_ok 20 listed holders
+    wait_until 20 listed holders
     run pawl run -w 2 n true # outlasts --max-hold
 
     [ "$(tr -d '\0' <&"$reader" | jq -r .event | xargs)" = "waiting lost" ]
@@ -249,13 +249,13 @@ close_stdin() { exec {in}>&-; }
     for bad in --ttl=0 --ttl=-1 --ttl=1ms '--ttl=1 fortnight' --ttl=25h --ttl=inf --ttl=9223372036854775807 --ttl= \
         --wait=soon --max-hold=1ms -E=x -E300 --for=fun; do
         run --separate-stderr -125 pawl hold "$bad" n < <(:)
-        in_stderr "pawl: hold: ${bad:0:2}"
-        in_stderr "must be "
+        assert_stderr_contains "pawl: hold: ${bad:0:2}"
+        assert_stderr_contains "must be "
     done
     run --separate-stderr -125 pawl hold < <(:)
-    in_stderr "hold: NAME is missing"
+    assert_stderr_contains "hold: NAME is missing"
     run --separate-stderr -125 pawl hold a b < <(:)
-    in_stderr "one operand too many: 'b'"
+    assert_stderr_contains "one operand too many: 'b'"
     [ -z "$(ls -A "$BATS_TEST_TMPDIR/locks")" ]
 }
 
@@ -276,13 +276,13 @@ close_stdin() { exec {in}>&-; }
     echo precious >"$BATS_TEST_TMPDIR/locks/report.txt"
     before=$(stat -c '%i %s %Y %a' "$BATS_TEST_TMPDIR/locks/report.txt")
     run --separate-stderr -119 pawl hold report.txt < <(:)
-    in_stderr "report.txt"
+    assert_stderr_contains "report.txt"
     [ "$(cat "$BATS_TEST_TMPDIR/locks/report.txt")" = precious ]
     [ "$(stat -c '%i %s %Y %a' "$BATS_TEST_TMPDIR/locks/report.txt")" = "$before" ]
 }
 
 @test "a directory that cannot be used is 120" {
     run --separate-stderr -120 pawl hold -u "file:$BATS_TEST_TMPDIR/nowhere" n < <(:)
-    in_stderr "$BATS_TEST_TMPDIR/nowhere"
+    assert_stderr_contains "$BATS_TEST_TMPDIR/nowhere"
     jq -e '.code == "denied"' <<<"$output"
 }

@@ -38,13 +38,13 @@ fails() { # CODE WHAT URL: and nothing is run
     fails 120 "no such user" "redis://poor:pw@127.0.0.1:$PAWL_TEST_REDIS_PORT"
     redis HSET "pawl:closed:another type" a b
     fails 119 "another type" "$PAWL_URL"
-    slow_way "$PAWL_TEST_REDIS_PORT" 4000
+    start_delay_proxy "$PAWL_TEST_REDIS_PORT" 4000
     fails 120 "late answers" "redis://127.0.0.1:$slow"
     stopped=$(server_pid)
     kill -STOP "$stopped"
     fails 120 "silence" "$PAWL_URL" || { kill -CONT "$stopped" && return 1; }
     kill -CONT "$stopped"
-    until_ok 20 redis PING
+    wait_until 20 redis PING
     fails 120 "nobody there" redis://127.0.0.1:1
 }
 
@@ -63,7 +63,7 @@ shift_clock() { perl -e 'print pack("q", $ARGV[0])' "$1" | dd of=offset conv=not
     for i in 0 1; do
         off run -t 3s -u "${urls[i]}" n sh -c "touch up$i; until [ -e go ]; do sleep 0.05; done" 2>said$i 3>&- &
         holders+=($!)
-        until_ok 20 test -e up$i
+        wait_until 20 test -e up$i
     done
     busy
     began=$SECONDS
@@ -73,7 +73,7 @@ shift_clock() { perl -e 'print pack("q", $ARGV[0])' "$1" | dd of=offset conv=not
     done
     for step in -3600000 3600000 0; do # each for as long as a ttl
         shift_clock "$step"
-        until_ok 20 sh -c "[ \$(($(date +%s) + 3)) -le \$(date +%s) ]"
+        wait_until 20 sh -c "[ \$(($(date +%s) + 3)) -le \$(date +%s) ]"
         busy
     done
     for waiter in "${waiters[@]}"; do

@@ -8,8 +8,8 @@ setup() { pawl_setup; }
     run --separate-stderr -0 lab bench --raw --seconds 0.05 --tries 2 --seed 7 -u file:
     [[ $output =~ cycle:\ acquire\ \+\ release.*file\ +[0-9,]+.*[01]\.[0-9][0-9]\ +\|#* ]]
     [[ $output =~ handoff:\ 2\ clients,\ hold\ 1\ ms.*relay:\ 8\ clients ]]
-    in_output "machine: $(getconf _NPROCESSORS_ONLN) cores, Linux $(uname -r)"
-    in_output "noise: "
+    assert_output_contains "machine: $(getconf _NPROCESSORS_ONLN) cores, Linux $(uname -r)"
+    assert_output_contains "noise: "
     [ "${lines[-1]}" = "rerun: pawl-lab bench --raw --seconds 0.05 --tries 2 --seed 7 -u file:" ]
     [[ $output != *WRONG* ]]
     [ -z "$stderr" ]
@@ -56,7 +56,7 @@ for figure in body.iter('figure'):
 assert 'prefers-color-scheme:dark' in text and '@media print' in text and 'name="viewport"' in text
 END
     run --separate-stderr -125 lab bench --seconds 0.02 --tries 1 --scenario 1000 --report /nowhere/page.html
-    in_stderr "/nowhere/page.html"
+    assert_stderr_contains "/nowhere/page.html"
     run --separate-stderr -125 lab bench --seconds 0.02 --tries 1 --scenario 1000 --report "$page" -u "redis://app:secret@127.0.0.1:1"
     [[ $output != *secret* ]]
     ! grep secret "$page" || return 1
@@ -67,7 +67,7 @@ END
     most=1024
     ! ldd "${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}" | grep -q 'lib[at]san' || most=100000
     jq -e ".locks == 2000 and .bytes_per_lock < $most and .ops_s > 0" <<<"$output"
-    in_stderr "many on file"
+    assert_stderr_contains "many on file"
 }
 
 @test "nothing is left in the temporary directory" {
@@ -79,15 +79,15 @@ END
 
 @test "mistakes name the culprit: exit 125" {
     run --separate-stderr -125 lab bench --scenario sprint
-    in_stderr "sprint"
+    assert_stderr_contains "sprint"
     run --separate-stderr -125 lab bench --clients 1
-    in_stderr "--clients"
+    assert_stderr_contains "--clients"
     run --separate-stderr -125 lab bench --seconds 0
     run --separate-stderr -125 lab bench --hold never
-    in_stderr "never"
+    assert_stderr_contains "never"
     run --separate-stderr -125 lab bench stray
-    in_stderr "stray"
+    assert_stderr_contains "stray"
     run --separate-stderr -125 lab bench --seconds 0.02 --scenario cycle -u gopher://x
-    in_stderr "gopher"
+    assert_stderr_contains "gopher"
     run --separate-stderr -125 lab bench --seconds
 }

@@ -14,16 +14,16 @@ setup() {
 
 @test "a clean history: exit 0, counts, ok" {
     run --separate-stderr -0 lab check clean
-    in_output "clean: 2 holds (0 lost)"
-    in_output "hand-overs 1, grants max/min 1/1"
+    assert_output_contains "clean: 2 holds (0 lost)"
+    assert_output_contains "hand-overs 1, grants max/min 1/1"
     [ "${lines[-1]}" = "  ok" ]
     [ -z "$stderr" ]
 }
 
 @test "a violation: exit 1, the fault and the lines that prove it" {
     run --separate-stderr -1 lab check overlap
-    in_output "overlap: 1"
-    in_output "nightly: b held it from 0.000001 s (line 2) while a held it until 0.000001 s (line 1)"
+    assert_output_contains "overlap: 1"
+    assert_output_contains "nightly: b held it from 0.000001 s (line 2) while a held it until 0.000001 s (line 1)"
     [ "${lines[-1]}" = "  violated" ]
 }
 
@@ -38,26 +38,26 @@ setup() {
     for i in 1 2 3; do hold a $((20 + i)) $((4000 + i * 10)) $((4009 + i * 10)); done >>clean
     run -0 lab check --max-ratio 4 --min-grants 1 clean
     run -1 lab check --max-ratio 3.9 clean
-    in_output "starved: 1"
+    assert_output_contains "starved: 1"
     run -1 lab check --min-grants 2 clean
 }
 
 @test "nothing can be said: exit 125, and the culprit" {
     : >empty
     run --separate-stderr -125 lab check empty
-    in_stderr "empty"
+    assert_stderr_contains "empty"
     run --separate-stderr -125 lab check missing
-    in_stderr "cannot open missing"
+    assert_stderr_contains "cannot open missing"
     { cat clean; echo '{"who":"a","waht":"hold"}'; } >bad
     run --separate-stderr -125 lab check bad
-    in_stderr 'bad:3: unknown field "waht"'
+    assert_stderr_contains 'bad:3: unknown field "waht"'
     run --separate-stderr -125 lab check --max-ratoi 3 clean
-    in_stderr "--max-ratoi"
+    assert_stderr_contains "--max-ratoi"
     run --separate-stderr -125 lab check --max-wait soon clean
-    in_stderr "soon"
+    assert_stderr_contains "soon"
     run --separate-stderr -125 lab check clean overlap
     run --separate-stderr -125 lab chekc clean
-    in_stderr "chekc"
+    assert_stderr_contains "chekc"
     run -125 bash -c "'${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}' check clean >/dev/full"
 }
 
@@ -66,7 +66,7 @@ setup() {
     awk 'BEGIN { for (i = 0; i < 1000000; i++) printf "{\"who\":\"w%d\",\"what\":\"hold\",\"lock\":\"l%d\",\"token\":\"%d\",\"start\":%d,\"end\":%d,\"outcome\":\"released\"}\n", i % 50, i % 20, i + 1, i * 1000, i * 1000 + 15000 }' >big
     SECONDS=0
     run -0 lab check big
-    in_output "1000000 holds"
+    assert_output_contains "1000000 holds"
     bench_assert "$SECONDS" -le 30
 }
 

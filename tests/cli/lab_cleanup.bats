@@ -9,7 +9,7 @@ setup() {
 teardown() {
     [ -z "${pid:-}" ] || kill -TERM "$pid" 2>/dev/null || :
     [ -z "${other:-}" ] || kill -TERM "$other" 2>/dev/null || :
-    until_ok 20 rmdir "$TMPDIR" # empty
+    wait_until 20 rmdir "$TMPDIR" # empty
 }
 
 # Those that have $1 in their command line or environment, as a directory of their own, but for grep itself.
@@ -39,14 +39,14 @@ ended() {
     shift 3
     env --default-signal=HUP "$lab" "$@" >out 2>err 3>&- &
     pid=$!
-    until_ok 60 below $pid "$name"
+    wait_until 60 below $pid "$name"
     dir=$(folder_of $pid)
     [ -d "$dir" ]
     kill "-$signal" $pid
     wait $pid || status=$?
     [ "$status" = "$wanted" ] || { echo "$*: $signal: $status, not $wanted" && cat err && return 1; }
     [ "$signal" = KILL ] || [ ! -e "$dir" ]
-    until_ok 20 gone "$dir"
+    wait_until 20 gone "$dir"
 }
 
 @test "every signal ends everything, also what a scenario started by itself" {
@@ -78,19 +78,19 @@ ended() {
 @test "what two killed processes left is removed by the next start, what lives is not" {
     "$lab" bench --scenario cycle --seconds 60 >out 2>err 3>&- &
     pid=$!
-    until_ok 60 folder_of $pid
+    wait_until 60 folder_of $pid
     lives=$(folder_of $pid)
     "$lab" bench --scenario cycle --seconds 60 >out2 2>err2 3>&- &
     other=$!
-    until_ok 60 pgrep -P $other
-    until_ok 60 folder_of $other
+    wait_until 60 pgrep -P $other
+    wait_until 60 folder_of $other
     left=$(folder_of $other)
     kill -KILL "$(pgrep -P $other)" $other
     wait $other || :
     mkdir -p "$left" # if the second was faster than the first signal
-    until_ok 20 test -z "$(users_of "$left")"
+    wait_until 20 test -z "$(users_of "$left")"
     [ -e "$left/.lock" ] || : >"$left/.lock"
-    until_ok 60 sh -c '"$1" bench --scenario 1000 --tries 1 >/dev/null && [ ! -e "$2" ]' - "$lab" "$left"
+    wait_until 60 sh -c '"$1" bench --scenario 1000 --tries 1 >/dev/null && [ ! -e "$2" ]' - "$lab" "$left"
     [ -d "$lives" ]
     kill -INT $pid
     wait $pid || :
@@ -101,32 +101,32 @@ ended() {
     mkdir bin
     for program in rm sh tail grep; do ln -s "$(command -v $program)" bin/; done
     run --separate-stderr -125 env PATH="$PWD/bin" "$lab" up redis
-    in_stderr "redis-server cannot be run: is it installed"
+    assert_stderr_contains "redis-server cannot be run: is it installed"
     run --separate-stderr -125 env PATH="$PWD/bin" "$lab" torture --backend redis --json
-    in_stderr "redis-server cannot be run: is it installed"
+    assert_stderr_contains "redis-server cannot be run: is it installed"
     [ -z "$output" ]
     run --separate-stderr -125 env PATH="$PWD/bin" "$lab" run zombie
-    in_stderr "nothing can be said: everything was skipped"
+    assert_stderr_contains "nothing can be said: everything was skipped"
     printf '#!/bin/sh\necho "no room for me"\nexit 3\n' >bin/redis-server
     chmod +x bin/redis-server
     run --separate-stderr -125 env PATH="$PWD/bin" "$lab" up redis
-    in_stderr "no room for me"
+    assert_stderr_contains "no room for me"
     [[ $stderr != *"$TMPDIR"* ]]
     [ -z "$(ls -A "$TMPDIR")" ]
 }
 
 @test "a run that proves nothing is no success" {
     run --separate-stderr -125 "$lab" run --service mysql
-    in_stderr "not mysql"
+    assert_stderr_contains "not mysql"
     run --separate-stderr -125 "$lab" run --service redis stale-pid
-    in_stderr "nothing can be said"
+    assert_stderr_contains "nothing can be said"
     mkdir bin
     for program in rm sh; do ln -s "$(command -v $program)" bin/; done
     run --separate-stderr -125 env PATH="$PWD/bin" "${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}" demo partition
     run --separate-stderr -125 pawl demo partition -u mem:
-    in_stderr "without -u"
+    assert_stderr_contains "without -u"
     run --separate-stderr -125 "$lab" bench --scenario cycle -u redis://127.0.0.1:1
-    in_output "failed: "
+    assert_output_contains "failed: "
     [[ $output != *spread* && $output != *rerun* ]]
 }
 
@@ -136,15 +136,15 @@ ended() {
         "torture --backend file --schedule" "bench --scenario 1000 --tries 1" "up redis"; do
         [ "$words" != "up redis" ] || command -v redis-server >/dev/null || continue
         run --separate-stderr -125 sh -c '"$@" >/dev/full' - "$lab" $words
-        in_stderr "cannot write"
+        assert_stderr_contains "cannot write"
     done
     for option in --save --report; do
         run --separate-stderr -125 "$lab" run $option missing/file zombie
-        in_stderr "cannot write missing/file"
+        assert_stderr_contains "cannot write missing/file"
         [ -z "$output" ]
     done
     run --separate-stderr -125 "$lab" bench --report missing/file
-    in_stderr "cannot write missing/file"
+    assert_stderr_contains "cannot write missing/file"
     [ -z "$output" ]
 }
 
@@ -154,18 +154,18 @@ ended() {
     for name in ../evil "<script>x</script>" "" "a/b"; do
         printf "$row" "$name" "" >story
         run --separate-stderr -125 "$lab" report story --svg svg
-        in_stderr "story:1"
+        assert_stderr_contains "story:1"
     done
     [ ! -e evil.svg ]
     printf "$row" good-1 "<script>why</script>" >story
     run --separate-stderr -0 "$lab" report story -o -
-    in_output "&lt;script&gt;why"
+    assert_output_contains "&lt;script&gt;why"
     [[ $output != *"<script"* ]]
     run --separate-stderr -125 "$lab" report story -o /dev/full
     run --separate-stderr -125 "$lab" report -o page
-    in_stderr "wants a FILE"
+    assert_stderr_contains "wants a FILE"
     run --separate-stderr -125 "$lab" report story
-    in_stderr "-o PAGE or --svg"
+    assert_stderr_contains "-o PAGE or --svg"
 }
 
 @test "torture: the limits are named, and so is the seed that was drawn" {
@@ -173,16 +173,16 @@ ended() {
     [[ ${lines[0]} =~ ^torture\ file,\ 0.3\ minutes,\ seed\ [0-9]+$ ]]
     run --separate-stderr -0 "$lab" torture --backend file --minutes 0.3 --schedule --seed "${lines[0]##* }"
     run --separate-stderr -125 "$lab" torture --backend file --minutes 0.2
-    in_stderr "from 0.3 to 10000"
+    assert_stderr_contains "from 0.3 to 10000"
     run --separate-stderr -125 "$lab" torture --backend file --seed -1
-    in_stderr "from 0 to 9223372036854775807"
+    assert_stderr_contains "from 0 to 9223372036854775807"
 }
 
 @test "pawl demo leaves nothing behind either when a signal ends it" {
     for signal in INT TERM QUIT; do
         env --default-signal=INT,QUIT "${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}" demo >out 2>err 3>&- &
         pid=$!
-        until_ok 20 grep -q "has the lock" out
+        wait_until 20 grep -q "has the lock" out
         kill -$signal $pid
         wait $pid && status=0 || status=$?
         [ "$status" -gt 128 ] || [ "$status" = 0 ] # it was faster

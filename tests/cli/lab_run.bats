@@ -62,7 +62,7 @@ interrupted() {
         for stage in $(pgrep -P "$(pgrep -P $pid)"); do pgrep -P "$stage" "$name"; done | grep -m1 .
     }
     name=$2
-    until_ok 60 server
+    wait_until 60 server
     server=$(server) dir=$(readlink "/proc/$server/cwd")
     dir=$(grep -oE '^/tmp/pawl-lab-[A-Za-z0-9]+' <<<"$dir")
     kill -INT $pid
@@ -89,7 +89,7 @@ interrupted() {
     command -v redis-server >/dev/null || skip "no redis-server"
     "${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}" up redlock --json >out 3>&- &
     pid=$!
-    until_ok 30 test -s out
+    wait_until 30 test -s out
     url=$(jq -r .url out)
     [[ $url == redlock://* ]]
     run -0 pawl run -u "$url" job -- true
@@ -101,21 +101,21 @@ interrupted() {
     wait $pid
     ! kill -0 $servers 2>/dev/null || return 1
     run --separate-stderr -125 lab up mysql
-    in_stderr "not mysql"
+    assert_stderr_contains "not mysql"
 }
 
 @test "what is not there is said" {
     run --separate-stderr -125 lab run vampire
-    in_stderr "there is no scenario vampire"
+    assert_stderr_contains "there is no scenario vampire"
     run --separate-stderr -125 lab run --variant holy
-    in_stderr "holy"
+    assert_stderr_contains "holy"
     run --separate-stderr -125 lab run --jsno
-    in_stderr "--jsno"
+    assert_stderr_contains "--jsno"
     echo '{"scenario":1}' >bad
     run --separate-stderr -125 lab report bad -o page.html
-    in_stderr "bad:1"
+    assert_stderr_contains "bad:1"
     run --separate-stderr -125 lab report missing -o page.html
-    in_stderr "cannot open missing"
+    assert_stderr_contains "cannot open missing"
 }
 
 @test "the man page has every option" {
@@ -131,9 +131,9 @@ interrupted() {
 
 @test "torture: a backend that is not there, and a guard nobody knows, are said at once" {
     run --separate-stderr -125 lab torture --backend mysql
-    in_stderr "not mysql"
+    assert_stderr_contains "not mysql"
     run --separate-stderr -125 lab torture --backend redis --guard dog
-    in_stderr "not dog"
+    assert_stderr_contains "not dog"
 }
 
 @test "torture: the schedule comes of the seed alone" {

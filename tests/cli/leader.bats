@@ -10,7 +10,7 @@ setup_file() {
         port=$(free_port)
         redis-server --port "$port" --bind 127.0.0.1 --save '' >/dev/null 2>&1 3>&- &
         redlock_pids+=" $!"
-        until_ok 30 redis-cli -p "$port" PING
+        wait_until 30 redis-cli -p "$port" PING
         redlock_url+=,127.0.0.1:$port
     done
     redlock_url=redlock://${redlock_url#,}
@@ -41,8 +41,8 @@ candidate() { # URL OPTION... NAME COMMAND...: in the background; $candidate
     pids+=($!)
 }
 in_line() { pawl who --json -u "$1" "$2" | jq -e '.waiting | length > 0'; }
-waits() { until_ok 60 in_line "$@"; } # URL NAME: somebody is in line
-leads() { until_ok 60 test -s "$1"; } # FILE: what whoever leads writes
+waits() { wait_until 60 in_line "$@"; } # URL NAME: somebody is in line
+leads() { wait_until 60 test -s "$1"; } # FILE: what whoever leads writes
 LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done' # no <(...), during which bash 5.2 cannot parse a trap that has one
 
 @test "a leader that is told to end hands over at once, and not before its work is done" {
@@ -137,7 +137,7 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done' # no <(...), during wh
     wait "${candidates[@]}" || true
     for url in "${all[@]}"; do
         name=clock-${url%%:*}
-        until_ok 60 sh -c "! '$PAWL' who -q -u '$url' '$name'"
+        wait_until 60 sh -c "! '$PAWL' who -q -u '$url' '$name'"
         for hours in 1 -1; do # long over for one, never for the other: the service ends leases, so neither waits
             hour $hours
             run -0 skewed "$PAWL" run -q -n -u "$url" "$name" true

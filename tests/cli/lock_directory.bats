@@ -45,11 +45,11 @@ code=0
 exit $code
 EOF
     run --separate-stderr -120 env PAWL="$PAWL" unshare -m bash full-disk
-    in_stderr "/full/"
-    in_stderr "No space left on device"
+    assert_stderr_contains "/full/"
+    assert_stderr_contains "No space left on device"
     mkdir -m 555 others
     run --separate-stderr -120 setpriv --bounding-set=-dac_override "$PAWL" run -u file:others n touch ran
-    in_stderr "/others/n: Permission denied"
+    assert_stderr_contains "/others/n: Permission denied"
     [ ! -e ran ]
     [ -z "$(ls -A others)" ]
 }
@@ -61,9 +61,9 @@ mount --bind /proc proc && mount -t tmpfs tmpfs /proc && ln -s "$PWD/proc/self" 
 exec "$PAWL" run -u file:locks n touch ran
 EOF
     run --separate-stderr -119 env PAWL="$PAWL" unshare -m bash hidden
-    in_stderr "mount -t proc proc /proc"
+    assert_stderr_contains "mount -t proc proc /proc"
     run --separate-stderr -119 unshare -pf "$PAWL" run -u file:locks n touch ran # the /proc of other processes
-    in_stderr "mount -t proc proc /proc"
+    assert_stderr_contains "mount -t proc proc /proc"
     [ ! -e ran ]
     run -0 unshare -pf --mount-proc "$PAWL" run -u file:locks n touch ran
     [ -e ran ]
@@ -79,7 +79,7 @@ perl -e 'symlink "$ENV{PWD}/proc/$_/stat", "/proc/$_/stat" for 1..200' # and no 
 cat proc/[0-9]*/cmdline 2>/dev/null | tr '\0' ' ' >left
 EOF
     run --separate-stderr -0 env PAWL="$PAWL" timeout 30 unshare -mpf --kill-child bash childless 3>&-
-    in_stderr "held for as long as --max-hold allows"
+    assert_stderr_contains "held for as long as --max-hold allows"
     [ -e ran ]
     [[ $(<left) != *"sleep 7"* ]]
 }
@@ -87,7 +87,7 @@ EOF
 @test "a URL in the place of the name is refused, and not shown: the lock would be one of this machine only" {
     for verb in run hold who watch break; do
         run --separate-stderr -125 pawl $verb redis://:SECRET@127.0.0.1:1 </dev/null
-        in_stderr "write -u URL NAME"
+        assert_stderr_contains "write -u URL NAME"
         [[ $stderr$output != *SECRET* ]]
     done
     run --separate-stderr -125 pawl run redis://127.0.0.1 touch "$BATS_TEST_TMPDIR/ran"
@@ -98,7 +98,7 @@ EOF
 @test "a password with a raw @ / ? or # is refused where it stands, and not shown" {
     for raw in @ / '?' '#'; do
         run --separate-stderr -125 pawl run -u "redis://:SEC${raw}RET@127.0.0.1:1/0" n -- true
-        in_stderr "character 13 of it, a raw '$raw' in the user or password: write it as %"
+        assert_stderr_contains "character 13 of it, a raw '$raw' in the user or password: write it as %"
         [[ $stderr != *SEC* && $stderr != *RET* ]]
     done
 }

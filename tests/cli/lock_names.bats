@@ -54,7 +54,7 @@ teardown() { users_teardown; }
     start_holder as-user 4001 pawl run ./public/job
     for uid in 0 4002 4003; do
         run -124 as-user $uid pawl run -w 100ms ./public/job true
-        until_ok 30 as-user $uid pawl who ./public/job
+        wait_until 30 as-user $uid pawl who ./public/job
     done
     finish_holder
 
@@ -89,15 +89,15 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     for i in 1 2 3; do
         as-user 0 pawl run "$PWD/job" echo $i >>order 3>&- &
         pids+=($!)
-        until_ok 30 has_waiters $i
+        wait_until 30 has_waiters $i
     done
 
     run -0 pawl who "$PWD//job"
-    in_output first
+    assert_output_contains first
     run -0 pawl ls --json
-    in_output "\"$PWD/job\""
+    assert_output_contains "\"$PWD/job\""
     run -119 pawl break ./job
-    in_output "kill $holder"
+    assert_output_contains "kill $holder"
     finish_holder
     [ "$(xargs <order)" = "1 2 3" ]
 }
@@ -111,9 +111,9 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     run -121 pawl guard put --lock "$PWD/locks/job" --token "$old" dir:guard r <<<stale
 
     run -125 pawl run ./locks/job pawl run -n ./alias/job true
-    in_output "already runs under this lock"
+    assert_output_contains "already runs under this lock"
     run -125 pawl run ./locks/job pawl hold -n -u file:alias job
-    in_output "already runs under this lock"
+    assert_output_contains "already runs under this lock"
     pawl run ./locks/job pawl run -n ./locks/other true
 }
 
@@ -121,7 +121,7 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     mkfifo fifo
     run -119 pawl run ./fifo true
     run -120 pawl run ./missing/job true
-    in_output "does not start with /"
+    assert_output_contains "does not start with /"
 
     mkdir -m 1777 public
     as-user 4001 ln -s ../victim public/job
@@ -137,32 +137,32 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     echo data >backup
     for name in job.lock lockfile sub/new.lock . .. sub/; do
         run -125 pawl run $name true
-        in_output "write ./$name"
+        assert_output_contains "write ./$name"
     done
     for subcommand in hold who watch break; do
         run -125 pawl $subcommand job.lock </dev/null
-        in_output "write ./job.lock"
+        assert_output_contains "write ./job.lock"
     done
     for name in backup sub sub/42 new.lock; do pawl run $name true; done
 
     run -125 pawl run -u file:sub "$PWD/job.lock" true
-    in_output "write -u file: $PWD/job.lock"
+    assert_output_contains "write -u file: $PWD/job.lock"
     PAWL_URL=redis://127.0.0.1:1 run -125 pawl run ./job.lock true
-    in_output "write -u file: ./job.lock"
+    assert_output_contains "write -u file: ./job.lock"
 
     for name in .lock job@1.lock a:b.lock; do
         touch sub/$name
         run -119 pawl run -u file:sub $name true
-        in_output "write -u file: $PWD/sub/$name"
+        assert_output_contains "write -u file: $PWD/sub/$name"
         run -119 pawl who -u file:sub $name
     done
 }
 
 @test "an empty setting never selects a default lock" {
     PAWL_URL='' run -125 pawl run job true
-    in_output "PAWL_URL is set but empty"
+    assert_output_contains "PAWL_URL is set but empty"
     PAWL_CONFIG='' run -125 pawl run job true
-    in_output "PAWL_CONFIG is set but empty"
+    assert_output_contains "PAWL_CONFIG is set but empty"
     for url in '' @ file://; do run -125 pawl who -u "$url" job; done
     PAWL_URL='' pawl run -u file: job true
 }
@@ -172,7 +172,7 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     for lock in "-u file:locks job" ./locks/job; do
         start_holder as-user 0 pawl run $lock
         rm locks/job
-        until_ok 30 test ! -e "/proc/$(<started)"
+        wait_until 30 test ! -e "/proc/$(<started)"
         code=0
         wait "$holder" || code=$?
         [ "$code" = 122 ]
@@ -180,12 +180,12 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     done
 
     run -122 pawl run ./locks/job rm locks/job
-    in_output "removed, renamed or replaced"
+    assert_output_contains "removed, renamed or replaced"
 
     mkfifo input
     as-user 0 pawl hold ./locks/job <>input >events 3>&- &
     pids=($!)
-    until_ok 30 grep '"held"' events
+    wait_until 30 grep '"held"' events
     mv locks moved
-    until_ok 30 grep '"lost"' events
+    wait_until 30 grep '"lost"' events
 }

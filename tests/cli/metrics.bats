@@ -15,7 +15,7 @@ of() { sed -n "s/^$1{class=\"$2\"${3:+,$3}} //p" metrics/*.prom; } # METRIC CLAS
 holder() { # NAME: until the test is over
     "$PAWL" run "$1" sleep 100 3>&- &
     pids+=($!)
-    until_ok 10 pawl who -q "$1"
+    wait_until 10 pawl who -q "$1"
 }
 
 @test "counters go on from run to run, by class, and the last run has gauges" {
@@ -56,7 +56,7 @@ holder() { # NAME: until the test is over
     [ "$(of pawl_acquire_total job 'result="busy"')" = 1 ]
     pawl release "$handle"
     granted_twice() { [ "$(of pawl_acquire_total job 'result="granted"')" = 2 ]; }
-    until_ok 30 granted_twice
+    wait_until 30 granted_twice
     : | pawl hold --metrics-dir nowhere n >events 2>warned
     grep -q '"released"' events
     grep -q "cannot write metrics into nowhere: No such file or directory; this run is not counted" warned
@@ -72,7 +72,7 @@ holder() { # NAME: until the test is over
     [ -z "$stderr" ]
     mkdir metrics/pawl_m.prom # cannot be replaced: the run is what it is
     run --separate-stderr -7 pawl run --metrics-dir metrics m sh -c 'exit 7'
-    in_stderr "pawl: m: cannot write metrics into metrics: "
+    assert_stderr_contains "pawl: m: cannot write metrics into metrics: "
     [ "$(ls -A metrics | tr '\n' ' ')" = "pawl_m.prom pawl_n.prom " ]
 }
 
@@ -162,13 +162,13 @@ EOF
         >prometheus.log 2>&1 3>&- &
     pids+=($!)
     pawl run --metrics-dir metrics nightly true
-    until_ok 30 query 'pawl_acquire_total{class="nightly",result="granted"}'
+    wait_until 30 query 'pawl_acquire_total{class="nightly",result="granted"}'
     ! firing PawlContention || return 1
     holder nightly
     until_fires() { pawl run -n --metrics-dir metrics nightly true; firing PawlContention; }
-    until_ok 60 until_fires
+    wait_until 60 until_fires
     [ "$(query 'node_textfile_scrape_error')" = '"0"' ]
-    until_ok 30 query 'lock_acquisition_duration_seconds_bucket{class="nightly",le="+Inf"}'
+    wait_until 30 query 'lock_acquisition_duration_seconds_bucket{class="nightly",le="+Inf"}'
     # what the dashboard asks is understood
     asked=0
     while IFS= read -r expression; do

@@ -28,7 +28,7 @@ setup() {
 
 fails_with() { # TEXT URL SQL
     run -1 sql "$2" "$3"
-    in_output "$1"
+    assert_output_contains "$1"
 }
 
 denied() { fails_with "permission denied" "$@"; }
@@ -72,13 +72,13 @@ squat() {
 
 refuses() { # TEXT ARGUMENT...
     run --separate-stderr -119 pawl "${@:2}"
-    in_stderr "$1"
+    assert_stderr_contains "$1"
 }
 
 @test "an uninitialised database is reported with the command that fixes it" {
     message="database \"$database\" is not initialised for pawl"
     refuses "$message" run -u "$app" l true
-    in_stderr "pawl init URL"
+    assert_stderr_contains "pawl init URL"
     refuses "$message" guard get "$app" r
 }
 
@@ -89,7 +89,7 @@ refuses() { # TEXT ARGUMENT...
 
     for command in "get $app r" "put $app r --lock l --token 8" "seal $app r --lock l --token 8"; do
         run --separate-stderr -120 pawl guard $command </dev/null
-        in_stderr "--grant ROLE"
+        assert_stderr_contains "--grant ROLE"
     done
     denied "$app" "SELECT pawl.guard('r', 'l', 8)"
     denied "$app" "SELECT pawl.grant_guard('app')"
@@ -159,7 +159,7 @@ refuses() { # TEXT ARGUMENT...
     use_new_database restored
     psql -qX -v ON_ERROR_STOP=1 "$owner" -f dump.sql
     run --separate-stderr -120 pawl run -u "$app" l true
-    in_stderr "GRANT USAGE"
+    assert_stderr_contains "GRANT USAGE"
     [[ $(finding P13 "$owner") == "warning: PUBLIC has EXECUTE"* ]]
     pawl init "$owner"
     privileges | diff expected -
@@ -196,7 +196,7 @@ refuses() { # TEXT ARGUMENT...
     pawl guard install "$super" --print >guard.sql
     for script in init.sql guard.sql; do
         run psql -qX "$super" -f "$script"
-        in_output "$message"
+        assert_output_contains "$message"
     done
 
     sql "$owner" "ALTER DATABASE $database SET role = owner"
@@ -240,7 +240,7 @@ refuses() { # TEXT ARGUMENT...
     pawl init -w 120s "$super" 3>&- &
     init=$!
     is_blocked() { [ -n "$(sql "$super" "SELECT pid FROM pg_locks WHERE NOT granted")" ]; }
-    until_ok 60 is_blocked
+    wait_until 60 is_blocked
     echo 'COMMIT; \q' >&"${SQUATTER[1]}"
 
     code=0
@@ -282,7 +282,7 @@ refuses() { # TEXT ARGUMENT...
     denied "$stranger" "SELECT pawl.guard('plain:2', 'other', 1)"
 
     run ! install_old_version
-    in_output "newer than this one"
+    assert_output_contains "newer than this one"
 }
 
 @test "every table can be changed under a publication of all tables" {

@@ -20,7 +20,7 @@ vectors() {
 @test "names: files" {
     while IFS='|' read -r name file _; do
         run -0 pawl run "$name" -- ls -A "${PAWL_URL#file:}"
-        in_output "$file"
+        assert_output_contains "$file"
         [[ $'\n'$output$'\n' == *$'\n'"$file"$'\n'* ]]
     done < <(vectors names)
     [ -s block ]
@@ -55,7 +55,7 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
 @test "names: Redlock; what each instance keeps, and its messages" {
     [ -n "${PAWL_TEST_REDLOCK-}" ] || skip "no Redlock"
     export PAWL_URL=$PAWL_TEST_REDLOCK?timeout=10000 # the machine may be busy
-    until_ok 60 pawl init
+    wait_until 60 pawl init
     while IFS='|' read -r name _ key _; do
         handle=$(pawl hold -d "$name")
         at_quorum '^[0-9]{16}:[0-9a-f]{48}[0-9]{13}host=.*pid=[0-9]+' GET "$key"
@@ -77,7 +77,7 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
     handle=$(pawl hold -d line)
     "${PAWL_BIN:-pawl}" run -w 60s line -- true 3>&- &
     waiter=$!
-    until_ok 60 at_quorum '^[0-9a-f]{48}host=.*'$'\n''[0-9]{13}$' ZRANGE pawl:%l:line 0 -1 WITHSCORES
+    wait_until 60 at_quorum '^[0-9a-f]{48}host=.*'$'\n''[0-9]{13}$' ZRANGE pawl:%l:line 0 -1 WITHSCORES
     owner=${said:0:48}
     at_quorum '^[0-9]{5,6}$' PTTL pawl:%l:line
     at_quorum '^[0-9]{16}:[0-9a-f]{48}' GET pawl:line
@@ -87,18 +87,18 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
     for port in $ports; do
         redis-cli -p "$port" PSUBSCRIBE 'pawl:%w:*' >"heard-$port" 3>&- &
         listeners+=($!)
-        until_ok 60 grep -q psubscribe "heard-$port"
+        wait_until 60 grep -q psubscribe "heard-$port"
     done
     pawl release "$handle"
     wait "$waiter"
     told() { [ "$(grep -lx "g $value $owner" heard-* | wc -l)" -ge 3 ]; }
-    until_ok 60 told
+    wait_until 60 told
     [ "$(grep -lx "pawl:%w:${owner:0:16}" heard-* | wc -l)" -ge 3 ]
 }
 
 @test "Redlock's scripts" {
     [ -n "${PAWL_TEST_REDLOCK-}" ] || skip "no Redlock"
-    until_ok 60 pawl run -u "$PAWL_TEST_REDLOCK?prefix=v:&timeout=10000" other -- true
+    wait_until 60 pawl run -u "$PAWL_TEST_REDLOCK?prefix=v:&timeout=10000" other -- true
     lua=$BATS_TEST_DIRNAME/../../src/backends/redlock/lua port=$PAWL_TEST_REDLOCK_PORT
     for script in acquire commit verify release list; do
         sed -e '/--@include check_voter.lua/{' -e "r $lua/check_voter.lua" -e d -e '}' "$lua/$script.lua" >"$script.lua"

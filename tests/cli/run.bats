@@ -16,7 +16,7 @@ hold() {
     rm -f held free
     "$PAWL" run "${@:2}" "$1" sh -c 'touch held; until [ -e free ]; do sleep 0.02; done' 3>&- &
     pid=$!
-    until_ok 5 test -e held
+    wait_until 5 test -e held
 }
 let_go() { touch free; wait "$pid"; pid=; }
 has_waiter() { pawl who --json "$1" | jq -e '.waiting | length == 1'; }
@@ -31,10 +31,10 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
 
 @test "not found is 127, not executable is 126, and both say why" {
     run --separate-stderr -127 pawl run n no-such-command
-    in_stderr "pawl: n: cannot run no-such-command: No such file or directory"
+    assert_stderr_contains "pawl: n: cannot run no-such-command: No such file or directory"
     printf 'data\n' >plain
     run --separate-stderr -126 pawl run n ./plain
-    in_stderr "Permission denied"
+    assert_stderr_contains "Permission denied"
     run -126 pawl run n /
     printf '#!/no/such/interpreter\n' >script
     chmod +x script
@@ -59,9 +59,9 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     run -0 pawl run -- -name echo '$HOME'
     [ "$output" = '$HOME' ]
     run --separate-stderr -127 pawl run n -- -- true
-    in_stderr "cannot run --:"
+    assert_stderr_contains "cannot run --:"
     run --separate-stderr -127 pawl run n -w 5 true
-    in_stderr "options of pawl run stand before NAME"
+    assert_stderr_contains "options of pawl run stand before NAME"
 }
 
 @test "-c takes one string, for SHELL or else /bin/sh" {
@@ -72,13 +72,13 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     SHELL= run -3 pawl run n -c 'echo "$0 a  b"; exit 3'
     [[ $output == *"a  b" ]]
     run --separate-stderr -125 pawl run n -c
-    in_stderr "-c needs a command string"
+    assert_stderr_contains "-c needs a command string"
     run --separate-stderr -125 pawl run n -c 'echo a' b
-    in_stderr "-c takes one string; 'b' is too much"
+    assert_stderr_contains "-c takes one string; 'b' is too much"
     run -0 pawl run n --command 'echo $((2 + 3))'
     [ "$output" = 5 ]
     run --separate-stderr -125 pawl run n --command
-    in_stderr "--command needs a command string"
+    assert_stderr_contains "--command needs a command string"
 }
 
 @test "mistakes name the culprit and run nothing" {
@@ -87,17 +87,17 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
         "--hold-at-least 2s --max-hold 1s"; do
         if [[ $options == *=* ]]; then words=("$options"); else read -ra words <<<"$options"; fi
         run --separate-stderr -125 pawl run "${words[@]}" n touch ran
-        case $options in *=*) in_stderr "1 fortnight" ;; *) in_stderr "${words[0]#-}" ;; esac
+        case $options in *=*) assert_stderr_contains "1 fortnight" ;; *) assert_stderr_contains "${words[0]#-}" ;; esac
         [ ! -e ran ]
     done
     run --separate-stderr -125 pawl run
-    in_stderr "NAME is missing"
+    assert_stderr_contains "NAME is missing"
     run --separate-stderr -125 pawl run n
-    in_stderr "a command is missing"
+    assert_stderr_contains "a command is missing"
     run --separate-stderr -125 pawl run n --
-    in_stderr "a command is missing"
+    assert_stderr_contains "a command is missing"
     run --separate-stderr -125 pawl run --wiat 1 n touch ran
-    in_stderr "did you mean --wait?"
+    assert_stderr_contains "did you mean --wait?"
     run --separate-stderr -125 pawl run "" touch ran
     [ ! -e ran ]
 }
@@ -113,7 +113,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
 
 @test "a run of a lock that an ancestor holds says so and does not wait for ever" {
     run --separate-stderr -125 timeout 20 "$PAWL" run outer "$PAWL" run inner "$PAWL" run outer touch ran
-    in_stderr "pawl: outer: this process already runs under this lock"
+    assert_stderr_contains "pawl: outer: this process already runs under this lock"
     [ ! -e ran ]
     run -0 timeout 20 "$PAWL" run -s n "$PAWL" run -s n echo both
     [ "$output" = both ]
@@ -128,7 +128,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
 @test "a hold of a lock that an ancestor holds does not wait for ever either" {
     for how in "" -d -s; do
         run --separate-stderr -125 timeout 20 "$PAWL" run n "$PAWL" hold $how n </dev/zero
-        in_stderr "pawl: n: this process already runs under this lock"
+        assert_stderr_contains "pawl: n: this process already runs under this lock"
     done
     run -0 timeout 20 "$PAWL" run n "$PAWL" hold m < <(:)
     run -0 timeout 20 "$PAWL" run -s n "$PAWL" hold -s n < <(:)
@@ -139,14 +139,14 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     ln -s locks link
     for url in file:link "file:$PWD/other/../locks" "file:///$PWD/locks/"; do
         run --separate-stderr -125 pawl run -u "file:locks" n -- "$PAWL" run -u "$url" n -- true
-        in_stderr "already runs under this lock"
+        assert_stderr_contains "already runs under this lock"
     done
     run -0 pawl run -u file:locks n -- "$PAWL" run -u file:other n -- true
 }
 
 @test "mem: would exclude nobody: refused" {
     run --separate-stderr -125 pawl run -u mem: n touch ran
-    in_stderr "pawl: n: mem: (from -u) is a lock inside one process"
+    assert_stderr_contains "pawl: n: mem: (from -u) is a lock inside one process"
     [ ! -e ran ]
 }
 
@@ -215,7 +215,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     run -0 pawl run -o --close n true
     for option in -F --no-fork --unlock; do
         run --separate-stderr -125 pawl run "$option" n true
-        in_stderr "unlike flock"
+        assert_stderr_contains "unlike flock"
     done
 
     hold n -s
@@ -246,7 +246,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
             echo $PPID >ready
             while :; do wait $!; done' - "$sig" 3>&- &
         waiter=$!
-        until_ok 5 test -s ready
+        wait_until 5 test -s ready
         front=$(ps -o ppid= -p "$(cat ready)")
         kill -"$sig" $front
         wait "$waiter" && code=0 || code=$?
@@ -258,7 +258,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     hold n
     "$PAWL" run n touch never 3>&- &
     waiter=$!
-    until_ok 5 has_waiter n
+    wait_until 5 has_waiter n
     kill "$waiter"
     wait "$waiter" && code=0 || code=$?
     [ "$code" = 143 ]
@@ -271,7 +271,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     hold n
     "$PAWL" run n touch stopped 3>&- &
     job=$!
-    until_ok 5 has_waiter n
+    wait_until 5 has_waiter n
     kill -STOP "$job"
     let_go
     run -0 pawl run -w 20 n touch next
@@ -285,7 +285,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     hold n
     "$PAWL" run -v n touch told 2>stderr 3>&- &
     "$PAWL" run n true 2>silent 3>&- &
-    until_ok 20 grep -q 'n: waiting 2 s, .*held by .* (pid [0-9]*' stderr
+    wait_until 20 grep -q 'n: waiting 2 s, .*held by .* (pid [0-9]*' stderr
     let_go
     wait
     [ -e told ]
@@ -296,7 +296,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     hold n
     "$PAWL" run n touch never 2>stderr 3>&- &
     waiter=$!
-    until_ok 5 has_waiter n
+    wait_until 5 has_waiter n
     kill -9 "$(pgrep -P "$waiter")"
     wait "$waiter" && code=0 || code=$?
     [ "$code" = 125 ]
@@ -310,15 +310,15 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     "$PAWL" run n bash -c 'setsid sleep 300 >/dev/null 2>&1 3>&- & echo $! >left; echo $$ $PPID >ours
         touch up; while :; do read -rt 0.05 <> <(:); done' 3>&- &
     waiter=$!
-    until_ok 20 test -e up
+    wait_until 20 test -e up
     read -r command holder <ours
     kill -STOP "$waiter" "$holder"
-    for watcher in "$waiter" "$holder"; do until_ok 20 grep -q '^State:.T' "/proc/$watcher/status"; done
+    for watcher in "$waiter" "$holder"; do wait_until 20 grep -q '^State:.T' "/proc/$watcher/status"; done
     kill -KILL "$holder" "$waiter" # in this order: the kernel wakes a group of processes whose parent ended
     wait "$waiter" && code=0 || code=$?
     [ "$code" = 137 ]
-    until_ok 20 gone "$command"
-    until_ok 20 pawl run -n n true
+    wait_until 20 gone "$command"
+    wait_until 20 pawl run -n n true
     kill "$(cat left)"
 }
 
@@ -381,7 +381,7 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     rm -f done
     "$PAWL" run --hold-at-least 1m n touch done 3>&- &
     pid=$!
-    until_ok 5 test -e done
+    wait_until 5 test -e done
     run -124 pawl run -w 0.3 n true
     kill "$pid"
     wait "$pid" && code=0 || code=$?
@@ -395,7 +395,7 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     start=$(date +%s%N)
     (trap '' HUP && exec "$PAWL" run --hold-at-least 3s n touch done) 3>&- & # a signal that is ignored ends nothing
     pid=$!
-    until_ok 5 test -e done
+    wait_until 5 test -e done
     for _ in 1 2 3 4 5 6 7 8 9 10; do
         kill -HUP "$pid" || true
         read -rt 0.1 <> <(:) || true
@@ -409,8 +409,8 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
 @test "--max-hold ends a command that hangs: TERM, then KILL after the grace" {
     run --separate-stderr -122 timeout 30 "$PAWL" run --max-hold 2 n bash -c 'trap "touch told; exit 0" TERM; while :; do read -rt 0.05 <> <(:); done'
     [ -e told ]
-    in_stderr "pawl: n: ENDED after "
-    in_stderr "held for as long as --max-hold allows"
+    assert_stderr_contains "pawl: n: ENDED after "
+    assert_stderr_contains "held for as long as --max-hold allows"
     run --separate-stderr -122 timeout 30 "$PAWL" run --max-hold 2 --grace 0.2 n bash -c 'trap "" TERM; setsid sleep 77 3>&- & echo $! >left; while :; do read -rt 0.05 <> <(:); done'
     gone "$(cat left)"
     run -0 pawl run --max-hold 1h n true
@@ -419,7 +419,7 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
 @test "--repeat runs again and again until it is told to end" {
     "$PAWL" run --repeat n sh -c 'echo $PAWL_TOKEN >>tokens' 3>&- &
     pid=$!
-    until_ok 10 sh -c '[ "$(sort -u tokens | wc -l)" -ge 2 ]'
+    wait_until 10 sh -c '[ "$(sort -u tokens | wc -l)" -ge 2 ]'
     kill "$pid"
     wait "$pid" || true
     pid=
@@ -427,7 +427,7 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     hold n
     "$PAWL" run --repeat n touch elected 3>&- &
     other=$!
-    until_ok 5 has_waiter n
+    wait_until 5 has_waiter n
     kill "$other"
     wait "$other" && code=0 || code=$?
     [ "$code" = 143 ]
@@ -438,8 +438,8 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     no_zombies() { ! ps -o stat= --ppid "$pid" | grep -q Z; }
     "$PAWL" run -q --repeat n sh -c 'echo >>rounds; sleep 0.2 3>&- & exit 0' 3>&- &
     pid=$!
-    until_ok 10 sh -c '[ "$(wc -l <rounds)" -ge 3 ]'
-    until_ok 10 no_zombies
+    wait_until 10 sh -c '[ "$(wc -l <rounds)" -ge 3 ]'
+    wait_until 10 no_zombies
     kill "$pid"
     wait "$pid" || true
     pid=
@@ -460,7 +460,7 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     jq -se '.[0] | .name == "n" and .status == 3 and (.token | test("^[0-9]+$")) and .held_ms >= 0 and .command == "sh"' r
     jq -se '.[1].signal == 9 and (.[3].reason | length > 0) and (all(.[]; .time | endswith("Z")))' r
     run --separate-stderr -125 pawl run --receipt no/such/dir n touch ran
-    in_stderr "no/such/dir"
+    assert_stderr_contains "no/such/dir"
     [ ! -e ran ]
 }
 

@@ -19,7 +19,7 @@ now_ms() { echo $(($(date +%s%N) / 1000000)); }
 start() { # OPTIONS... -- COMMAND...: in the background; $pid, stderr in ./stderr
     "$PAWL" run "$@" 2>stderr 3>&- &
     pid=$!
-    until_ok 5 test -e up
+    wait_until 5 test -e up
 }
 ends() { # CODE
     local code=0
@@ -44,7 +44,7 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
 @test "a run of the same Redis by another spelling of its URL is nested as well" {
     for url in "$PAWL_URL/0" "$PAWL_URL?prefix=pawl:"; do
         run --separate-stderr -125 pawl run n -- "$PAWL" run -u "$url" n -- touch ran
-        in_stderr "already runs under this lock"
+        assert_stderr_contains "already runs under this lock"
         [ ! -e ran ]
     done
     run -0 pawl run n -- "$PAWL" run -u "$PAWL_URL/1" n -- true
@@ -97,7 +97,7 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
 @test "who was told to end by pawl is not said to have run, also if the watcher that was stopped comes back in time" {
     start -t 6s --receipt r n bash -c "echo \$PPID >holder; trap 'touch told; exit 0' TERM; touch up; $LOOP"
     kill -STOP "$(cat holder)"
-    until_ok 10 test -e told # by the other watcher, a grace of 2 s before the end
+    wait_until 10 test -e told # by the other watcher, a grace of 2 s before the end
     kill -CONT "$(cat holder)"
     ends 122
     grep -q 'LOST after .*got TERM at' stderr
@@ -135,7 +135,7 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
 
 @test "refused: times that cannot work, shared mode, correctness without a guard" {
     run --separate-stderr -119 pawl run -t 3s --grace 2s n touch ran
-    in_stderr "a grace of 2s does not fit into a ttl of 3s"
+    assert_stderr_contains "a grace of 2s does not fit into a ttl of 3s"
     run --separate-stderr -119 pawl run --for correctness n touch ran
     run -0 pawl run --for efficiency n true
     run pawl run -s n touch ran
@@ -148,7 +148,7 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
 
 @test "unreachable is 120" {
     run --separate-stderr -120 pawl run -u redis://127.0.0.1:1 -w 0.5 n touch ran
-    in_stderr "127.0.0.1:1"
+    assert_stderr_contains "127.0.0.1:1"
     [ ! -e ran ]
 }
 
@@ -169,13 +169,13 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
 @test "a loss during --hold-at-least ends it: 122" {
     run --separate-stderr -122 timeout 60 "$PAWL" run -t 2s --hold-at-least 10m n redis-cli -p "$PAWL_TEST_REDIS_PORT" DEL pawl:n
     [ "$output" = 1 ]
-    in_stderr "pawl: n: "
+    assert_stderr_contains "pawl: n: "
 }
 
 @test "elected again after a loss, with a higher token" {
     start -t 3s --repeat n bash -c 'echo $PAWL_TOKEN >>tokens; touch up; sleep 30'
     redis DEL pawl:n
-    until_ok 10 sh -c '[ "$(wc -l <tokens)" -ge 2 ]'
+    wait_until 10 sh -c '[ "$(wc -l <tokens)" -ge 2 ]'
     sort -nuc tokens
     kill "$pid"
     ends 143
@@ -186,9 +186,9 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
     start -t 3s n bash -c "echo \$\$ \$PPID >pids; trap '' TERM; touch up; $LOOP"
     read -r cmd holder <pids
     kill -STOP "$pid" "$holder" "$cmd"
-    until_ok 5 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' EXISTS pawl:n)" = 0 ]'
+    wait_until 5 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' EXISTS pawl:n)" = 0 ]'
     kill -CONT "$pid" "$holder"
-    until_ok 2 sh -c "! kill -0 $cmd"
+    wait_until 2 sh -c "! kill -0 $cmd"
     ends 122
     grep -q 'pawl: n: LOST after' stderr
 }
@@ -197,9 +197,9 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
     start -t 3s --receipt r n bash -c "echo \$PPID >holder; touch up; until [ -e go ]; do read -rt 0.02 <> <(:); done"
     read -r holder <holder
     kill -STOP "$pid" "$holder"
-    until_ok 5 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' EXISTS pawl:n)" = 0 ]'
+    wait_until 5 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' EXISTS pawl:n)" = 0 ]'
     touch go
-    until_ok 5 sh -c "ps -o stat= --ppid $holder | grep -q Z"
+    wait_until 5 sh -c "ps -o stat= --ppid $holder | grep -q Z"
     kill -CONT "$pid" "$holder"
     ends 122
     jq -e '.outcome == "lost" and .exit == 122' r
@@ -208,11 +208,11 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
 @test "a holder that was stopped is named, and the machine is not blamed" {
     start -t 12s --grace 0 n sh -c 'echo $PPID >holder; touch up; until [ -e go ]; do sleep 0.02; done'
     read -r holder <holder
-    until_ok 20 grep -q '^State:.S' "/proc/$holder/status" # its timer is armed
+    wait_until 20 grep -q '^State:.S' "/proc/$holder/status" # its timer is armed
     kill -STOP "$holder"
-    until_ok 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -lt 6000 ]' # renewal was due at 8000
+    wait_until 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -lt 6000 ]' # renewal was due at 8000
     kill -CONT "$holder"
-    until_ok 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 8000 ]'
+    wait_until 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 8000 ]'
     touch go
     ends 0
     grep -q 'the process that renews was stopped for .* ms, with a ttl of 12000 ms' stderr
@@ -223,7 +223,7 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
     start -t 20s --grace 0 n sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
     redis CLIENT PAUSE 15400
     redis PING
-    until_ok 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 10000 ]'
+    wait_until 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 10000 ]'
     touch go
     ends 0
     grep -q 'renewals came late: .* ms of a ttl of 20000 ms were left' stderr
@@ -236,13 +236,13 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
         "$PAWL" run $option n true 2>"waiting$option" 3>&- &
         waiters+=($!)
     done
-    until_ok 20 sh -c '[ "$("$0" who --json n | jq ".waiting | length")" = 3 ]' "$PAWL"
+    wait_until 20 sh -c '[ "$("$0" who --json n | jq ".waiting | length")" = 3 ]' "$PAWL"
     server=$(server_pid)
     kill -STOP "$server"
-    until_ok 60 grep -qE "waiting [0-9]+ s, no answer: .*127.0.0.1:$PAWL_TEST_REDIS_PORT" waiting-v
+    wait_until 60 grep -qE "waiting [0-9]+ s, no answer: .*127.0.0.1:$PAWL_TEST_REDIS_PORT" waiting-v
     kill -CONT "$server"
-    until_ok 60 grep -q 's, it answers again' waiting-v
-    until_ok 20 grep -q 's, .*held by sh' waiting-v
+    wait_until 60 grep -q 's, it answers again' waiting-v
+    wait_until 20 grep -q 's, .*held by sh' waiting-v
     [ "$(grep -c 'no answer' waiting-v)" = 1 ]
     kill "$holder" "${waiters[@]}"
     wait "$holder" "${waiters[@]}" || true
@@ -253,10 +253,10 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
 @test "a log names the holder in its first line of a wait, also if the service needs 0.2 s to tell" {
     start n bash -c "touch up; $LOOP"
     holder=$pid pids=()
-    slow_way "$PAWL_TEST_REDIS_PORT" 200
+    start_delay_proxy "$PAWL_TEST_REDIS_PORT" 200
     "$PAWL" run -v -u "redis://127.0.0.1:$slow" n true 2>waiter 3>&- &
     pids+=($!)
-    until_ok 20 grep -q 'n: waiting ' waiter
+    wait_until 20 grep -q 'n: waiting ' waiter
     kill "$holder" "${pids[@]}"
     grep -m1 'n: waiting ' waiter | grep -q 'held by bash'
 }

@@ -57,14 +57,14 @@ teardown() {
 
 @test "a label is redacted before the server stores it" {
     run -0 pawl run -u "$url" --label "$url" n redis-cli -p "$PAWL_TEST_REDIS_PORT" GET pawl:n
-    in_output label=redis
+    assert_output_contains label=redis
     [[ $output != *S3CRET* ]]
 }
 
 @test "a password in a server's reply is redacted" {
-    slow_way "$PAWL_TEST_REDIS_PORT" 0 "invalid username" "S3CRET is a wrong username"
+    start_delay_proxy "$PAWL_TEST_REDIS_PORT" 0 "invalid username" "S3CRET is a wrong username"
     run -120 pawl who -u "redis://app:S3CRET@127.0.0.1:$slow" n
-    in_output "*** is a wrong username"
+    assert_output_contains "*** is a wrong username"
 }
 
 @test "a URL in a libpq variable is neither resolved nor quoted" {
@@ -78,7 +78,7 @@ teardown() {
     for line in 'redis://:S3CRET@h?db=1' 'password: S3CRET==' 'url redis://:S3CRET@h'; do
         echo "$line" >"$PAWL_CONFIG"
         run -125 pawl who n
-        in_output "line 1"
+        assert_output_contains "line 1"
         [[ $output != *S3CRET* ]]
     done
 }
@@ -95,7 +95,7 @@ teardown() {
     for plain in redis://$h:1 redis+unix:///s redis+sentinel://$h:1/m redlock://$h:1,$h:2,$h:3 etcd://$h:1; do
         for setting in cacert=f cert=f key=f server-name=n ssl=true sslmode=require tls=true; do
             run -125 pawl who -u "$plain?$setting" n
-            in_output "url $plain?$setting: "
+            assert_output_contains "url $plain?$setting: "
         done
     done
 

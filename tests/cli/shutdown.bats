@@ -30,7 +30,7 @@ start() {
     env --default-signal setsid "$@" 2>stderr 3>&- &
     job=$!
     pids+=("$job")
-    until_ok 20 test -s ready || { cat stderr && return 1; }
+    wait_until 20 test -s ready || { cat stderr && return 1; }
 }
 
 exits_with() {
@@ -73,7 +73,7 @@ sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))' "$@"
         echo "$signal: $script"
         start "$PAWL" run --grace 60 n sh -c "$script"
         kill "-$signal" "$job"
-        until_ok 20 test -s signals
+        wait_until 20 test -s signals
         runs_after_worker run n
         exits_with "$code"
         [ "$(wc -l <signals)" = 1 ]
@@ -108,9 +108,9 @@ EOF
     grep -q '"held"' events
 
     "${redis[@]}" acl setuser unread -@scripting
-    until_ok 20 grep -q doubt: stderr
+    wait_until 20 grep -q doubt: stderr
     "${redis[@]}" acl setuser unread +@scripting
-    until_ok 20 grep -q doubt_over: stderr
+    wait_until 20 grep -q doubt_over: stderr
 
     run -123 pawl run -n -u "$PAWL_TEST_REDIS" unread true
     kill "$job"
@@ -129,7 +129,7 @@ EOF
     start "$PAWL" run --grace 0 n perl worker
     for signal in HUP INT TERM; do
         kill "-$signal" "$job"
-        until_ok 20 grep -q "$signal" signals
+        wait_until 20 grep -q "$signal" signals
     done
     runs_after_worker run n
     exits_with 0
@@ -139,7 +139,7 @@ EOF
     urls=("$PAWL_URL" ${PAWL_TEST_REDIS-} ${PAWL_TEST_POSTGRESQL-} ${PAWL_TEST_ETCD-}
         ${PAWL_TEST_REDLOCK:+"$PAWL_TEST_REDLOCK"})
     for url in "${urls[@]}"; do
-        until_ok 60 pawl init "$url"
+        wait_until 60 pawl init "$url"
         start "$PAWL" run -u "$url" -t 5 --on-lost kill --grace 100 n sh -c 'perl worker; true'
     done
 
@@ -157,20 +157,20 @@ EOF
     export PAWL_URL=$PAWL_TEST_REDIS
     start "$PAWL" run -t 5 --on-lost kill --grace 1h lost sh -c 'perl worker; true'
     kill "$job"
-    until_ok 20 test -s signals
+    wait_until 20 test -s signals
     pawl break lost
-    until_ok 20 gone "$(cat ready)"
+    wait_until 20 gone "$(cat ready)"
     exits_with 122
 }
 
 @test "a grace that does not fit into the ttl is refused on PostgreSQL" {
     run --separate-stderr -119 pawl run -u postgresql://127.0.0.1:1/db --grace 10 n true
-    in_stderr "does not fit"
+    assert_stderr_contains "does not fit"
 }
 
 @test "Ctrl-C reaches a worker once, and the lock is kept during its cleanup" {
     on_terminal interrupt "$PAWL" run --grace 60 n sh -c 'trap "exit 0" INT; perl worker & wait'
-    until_ok 20 test -s signals
+    wait_until 20 test -s signals
     runs_after_worker run n
     exits_with 0
     [ "$(cat signals)" = INT ]
@@ -178,13 +178,13 @@ EOF
 
 @test "Ctrl-C reaches a command that has made its own process group" {
     on_terminal interrupt "$PAWL" run n perl -e 'setpgrp; do "./worker"'
-    until_ok 20 grep -q INT signals
+    wait_until 20 grep -q INT signals
 }
 
 @test "a hangup reaches the command once when pawl is the controlling process" {
     for verb in "run n" "guard exec dir:guard r --lock n --token 1 --"; do
         on_terminal hangup "$PAWL" $verb perl worker
-        until_ok 20 test -s signals
+        wait_until 20 test -s signals
         runs_after_worker $verb
         exits_with 0
         [ "$(cat signals)" = HUP ]
@@ -211,7 +211,7 @@ EOF
         supervisor) kill -KILL "$(pgrep -P "$job")" ;;
         command) kill -TERM "$job" ;;
         esac
-        until_ok 20 grep -q "pid $(cat ready)" stderr
+        wait_until 20 grep -q "pid $(cat ready)" stderr
         runs_after_worker run n
     done
 }
@@ -236,7 +236,7 @@ EOF
         guard=(guard exec "$store" r --lock n --token 1)
         start "$PAWL" "${guard[@]}" --grace 60 -- sh -c 'setsid perl worker; true'
         kill "$job"
-        until_ok 20 test -s signals
+        wait_until 20 test -s signals
         runs_after_worker "${guard[@]}" --
         exits_with 143
     done
@@ -252,7 +252,7 @@ EOF
         # The stopped frontend cannot kill the worker, so it must keep the guard.
         start "$PAWL" "${guard[@]}" sh -c 'setsid perl worker; true'
         kill -STOP "$job"
-        until_ok 20 grep -q '^State:.T' "/proc/$job/status"
+        wait_until 20 grep -q '^State:.T' "/proc/$job/status"
         kill -KILL "$(pgrep -P "$job")"
         run -124 timeout 0.3 "$PAWL" "${guard[@]}" true
         kill -CONT "$job"

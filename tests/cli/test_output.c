@@ -141,7 +141,7 @@ static void json_strings(void **state) {
 static void assert_plain(const char *text, const char *expected) {
     char buffer[256];
     FILE *out = fmemopen(buffer, sizeof buffer, "w");
-    print_plain(out, text);
+    print_escaped(out, text);
     fclose(out);
     assert_string_equal(buffer, expected);
 }
@@ -159,8 +159,8 @@ static void plain_text(void **state) {
 
 static const char *nearest(const char *text) {
     static const char *const words[] = {"run", "hold", "release", "version", "conflict-exit-code"};
-    struct nearest n = {.text = text};
-    for (size_t i = 0; i < sizeof words / sizeof *words; i++) nearest_offer(&n, words[i]);
+    struct suggestion n = {.text = text};
+    for (size_t i = 0; i < sizeof words / sizeof *words; i++) suggestion_consider(&n, words[i]);
     return n.word;
 }
 

@@ -20,10 +20,10 @@ static void shown_and_advanced(void **state) {
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     assert_int_equal(pawl_open("mem:", NULL, &client, NULL), PAWL_OK);
     int64_t first = grant(client);
-    assert_int_equal(pawl_tokens_show(client, 0, &tokens, NULL), PAWL_OK);
+    assert_int_equal(pawl_tokens_get(client, 0, &tokens, NULL), PAWL_OK);
     assert_int_equal(tokens.last, first);
     assert_true(tokens.since > 0 && tokens.since <= first);
-    assert_string_equal(tokens.stored, tokens.answering);
+    assert_string_equal(tokens.stored_id, tokens.server_id);
 
     const int64_t to = tokens.clock_us + INT64_C(3600000000);
     assert_int_equal(pawl_tokens_advance(client, to, 1000, &tokens, NULL), PAWL_OK);
@@ -47,9 +47,9 @@ static void impossible_numbers(void **state) {
     assert_int_equal(pawl_tokens_advance(client, (INT64_C(1) << 53) - 1, 0, &tokens, &error), PAWL_EINVALID);
     assert_int_equal(pawl_tokens_advance(client, first + 11 * 366 * INT64_C(86400000000), 0, &tokens, &error),
                      PAWL_EINVALID);
-    assert_non_null(strstr(error.text, "ten years ahead"));
+    assert_non_null(strstr(error.message, "ten years ahead"));
     assert_int_equal(tokens.last, 0);
-    assert_int_equal(pawl_tokens_show(client, 0, &tokens, NULL), PAWL_OK);
+    assert_int_equal(pawl_tokens_get(client, 0, &tokens, NULL), PAWL_OK);
     assert_int_equal(tokens.last, first);
     pawl_close(client);
 }

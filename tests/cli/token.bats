@@ -18,7 +18,7 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
     run -0 pawl token show "file:$BATS_TEST_TMPDIR/other"
     [ "${lines[0]}" = "file:$BATS_TEST_TMPDIR/other" ]
     run --separate-stderr -125 pawl token show -u file:a file:b
-    in_stderr "the URL is given twice"
+    assert_stderr_contains "the URL is given twice"
 }
 
 @test "advance lifts above N, and above all before" {
@@ -35,20 +35,20 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
 @test "numbers cannot be lifted so far that they run out" {
     grant
     run --separate-stderr -125 pawl token advance --to 9007199254740991
-    in_stderr "more than ten years ahead"
+    assert_stderr_contains "more than ten years ahead"
     grant
 }
 
 @test "mistakes are named" {
     run --separate-stderr -125 pawl token
-    in_stderr "show or advance is missing"
+    assert_stderr_contains "show or advance is missing"
     run --separate-stderr -125 pawl token sho
-    in_stderr "'sho' is neither show nor advance"
+    assert_stderr_contains "'sho' is neither show nor advance"
     run --separate-stderr -125 pawl token show --to 5
-    in_stderr "--to is for advance"
+    assert_stderr_contains "--to is for advance"
     for bad in 0 -5 x 9007199254740992 99999999999999999999 1.5; do
         run --separate-stderr -125 pawl token advance "--to=$bad"
-        in_stderr "--to '$bad': must be a number from 1 to 9007199254740991"
+        assert_stderr_contains "--to '$bad': must be a number from 1 to 9007199254740991"
     done
     run --separate-stderr -120 pawl token show "file:$BATS_TEST_TMPDIR/nowhere"
 }
@@ -56,9 +56,9 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
 @test "init: what needs no preparing says so, and nothing is done" {
     run --separate-stderr -0 pawl init file:
     [ -z "$output" ]
-    in_stderr "needs no preparing"
+    assert_stderr_contains "needs no preparing"
     run --separate-stderr -120 pawl init "file:$BATS_TEST_TMPDIR/nowhere" # as any use of it would say
-    in_stderr "does not exist"
+    assert_stderr_contains "does not exist"
     run --separate-stderr -0 pawl init -q file:
     [ -z "$output$stderr" ]
     run --separate-stderr -0 pawl init --log json file:
@@ -67,16 +67,16 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
 
 @test "init: what there is no text of is not done instead of printed, and a floor is for redlock" {
     run --separate-stderr -125 pawl init --print mem:
-    in_stderr "--print is for postgresql"
+    assert_stderr_contains "--print is for postgresql"
     run --separate-stderr -125 pawl init --floor 5 mem:
-    in_stderr "pawl token advance --to"
+    assert_stderr_contains "pawl token advance --to"
     pawl version | grep -q redlock || skip "built without redlock"
     run --separate-stderr -125 pawl init --print redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3
-    in_stderr "--print is for postgresql"
+    assert_stderr_contains "--print is for postgresql"
     run --separate-stderr -125 pawl init --floor 9007199254740991 redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3
-    in_stderr "9007199254740991 is more than ten years ahead of this clock"
+    assert_stderr_contains "9007199254740991 is more than ten years ahead of this clock"
     run --separate-stderr -125 pawl init --floor $(($(date +%s) * 1000000 + 11 * 366 * 86400000000)) redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3
-    in_stderr "more than ten years ahead of this clock"
+    assert_stderr_contains "more than ten years ahead of this clock"
 }
 
 @test "init --print is SQL that can be run twice" {
@@ -85,5 +85,5 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
     [[ $output == *"CREATE SCHEMA pawl"* ]]
     ! grep -E '^CREATE (TABLE|SEQUENCE|FUNCTION)' <<<"$output" | grep -v 'IF NOT EXISTS\|OR REPLACE' || return 1
     run --separate-stderr -120 pawl init postgresql://nobody@127.0.0.1:1/none
-    in_stderr "127.0.0.1"
+    assert_stderr_contains "127.0.0.1"
 }

@@ -52,7 +52,7 @@ relay() { # SECONDS|none: sets $relay to the URL of an etcd endpoint with that c
     python3 "$BATS_TEST_DIRNAME/etcd_clock_relay.py" "$port" "$PAWL_TEST_ETCD_PORT" "$1" \
         2>/dev/null 3>&- &
     pids+=($!)
-    until_ok 30 bash -c "exec 4<>/dev/tcp/127.0.0.1/$port"
+    wait_until 30 bash -c "exec 4<>/dev/tcp/127.0.0.1/$port"
     relay=etcd://127.0.0.1:$port
 }
 
@@ -68,7 +68,7 @@ assert_healthy() {
 
 succeeds_or_blames_clock() {
     run --separate-stderr "$@"
-    [ "$status" = 0 ] || in_stderr clock
+    [ "$status" = 0 ] || assert_stderr_contains clock
 }
 
 @test "tokens rise if the counter is lost right after first use and advance" {
@@ -95,7 +95,7 @@ succeeds_or_blames_clock() {
             assert_healthy "$url"
 
             run --separate-stderr -119 shifted "$offset" pawl token advance "$url"
-            in_stderr clock
+            assert_stderr_contains clock
             assert_healthy "$url"
         done
     done
@@ -128,9 +128,9 @@ succeeds_or_blames_clock() {
     last=$(token "$ETCD")
     age_etcd $YEAR
     run --separate-stderr -119 shifted $MONTH token "$ETCD"
-    in_stderr "720 hours ahead of the server's"
+    assert_stderr_contains "720 hours ahead of the server's"
     run --separate-stderr -119 shifted -$MONTH token "$ETCD"
-    in_stderr "720 hours behind the server's"
+    assert_stderr_contains "720 hours behind the server's"
     assert_healthy "$ETCD"
 }
 
@@ -151,7 +151,7 @@ succeeds_or_blames_clock() {
         age_etcd $HOUR
         assert_healthy "$relay"
         run -119 pawl token advance "$relay"
-        [[ $(levels "$relay") == *"C02 warning"* ]]
+        [[ $(doctor_problems "$relay") == *"C02 warning"* ]]
     done
 }
 
@@ -169,7 +169,7 @@ succeeds_or_blames_clock() {
     shifted 0 pawl run -t 9s -u "$ETCD" job \
         timeout 120 sh -c 'touch held; until [ -e finish ]; do sleep 0.1; done' 3>&- &
     holder=$!
-    until_ok 30 test -e held
+    wait_until 30 test -e held
     for offset in $DAY -$DAY; do # together longer than the TTL
         run -124 shifted "$offset" pawl run -w 5s -u "$ETCD" job true
     done

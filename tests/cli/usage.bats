@@ -27,50 +27,50 @@ setup() { pawl_setup; }
     run -0 pawl --help
     [[ $output != *$'\e'* ]]
     run -0 env TERM=xterm script -qec "${PAWL_BIN:-pawl} --help" /dev/null
-    in_output $'\e[1m'
+    assert_output_contains $'\e[1m'
     run -0 env TERM=xterm NO_COLOR=1 script -qec "${PAWL_BIN:-pawl} --help" /dev/null
     [[ $output != *$'\e'* ]]
 }
 
 @test "no verb, an unknown verb, and the nearest one" {
     run --separate-stderr -125 pawl
-    in_stderr "a verb is missing"
+    assert_stderr_contains "a verb is missing"
     run --separate-stderr -125 pawl frobnicate
-    in_stderr "unknown verb 'frobnicate' (try: pawl --help)"
+    assert_stderr_contains "unknown verb 'frobnicate' (try: pawl --help)"
     [ -z "$output" ]
     run --separate-stderr -125 pawl verison
-    in_stderr "did you mean 'version'?"
+    assert_stderr_contains "did you mean 'version'?"
     run --separate-stderr -125 pawl vers
-    in_stderr "did you mean 'version'?"
+    assert_stderr_contains "did you mean 'version'?"
     run --separate-stderr -125 pawl help frobnicate
-    in_stderr "unknown verb 'frobnicate'"
+    assert_stderr_contains "unknown verb 'frobnicate'"
 }
 
 @test "an option in front of the verb" {
     run --separate-stderr -125 pawl -u file: version
-    in_stderr "unknown option '-u'; options stand behind the verb"
+    assert_stderr_contains "unknown option '-u'; options stand behind the verb"
 }
 
 @test "an unknown option is named, with the nearest one" {
     run --separate-stderr -125 pawl version --jsno
-    in_stderr "version: unknown option --jsno; did you mean --json?"
+    assert_stderr_contains "version: unknown option --jsno; did you mean --json?"
     run --separate-stderr -125 pawl version --zebra
-    in_stderr "unknown option --zebra (try: pawl version --help)"
+    assert_stderr_contains "unknown option --zebra (try: pawl version --help)"
     run --separate-stderr -125 pawl version -vz
-    in_stderr "unknown option -z"
+    assert_stderr_contains "unknown option -z"
     run --separate-stderr -125 pawl version --json=yes
-    in_stderr "--json takes no value"
+    assert_stderr_contains "--json takes no value"
     run --separate-stderr -125 pawl version --log
-    in_stderr "--log needs a value"
+    assert_stderr_contains "--log needs a value"
     run --separate-stderr -125 pawl version --log=loud
-    in_stderr "--log 'loud': must be text or json"
+    assert_stderr_contains "--log 'loud': must be text or json"
     run --separate-stderr -125 pawl version now
-    in_stderr "one operand too many: 'now'"
+    assert_stderr_contains "one operand too many: 'now'"
 }
 
 @test "control characters of an argument do not reach the terminal" {
     run --separate-stderr -125 pawl $'x\e[31m\n'
-    in_stderr 'x\x1B[31m\x0A'
+    assert_stderr_contains 'x\x1B[31m\x0A'
     [[ $stderr != *$'\e'* ]]
 }
 
@@ -91,7 +91,7 @@ setup() { pawl_setup; }
 
 @test "stdout that cannot be written is an error" {
     run -125 bash -c '"$0" version 2>&1 >/dev/full' "${PAWL_BIN:-pawl}"
-    in_output "cannot write to stdout: No space left on device"
+    assert_output_contains "cannot write to stdout: No space left on device"
 }
 
 @test "an answer that cannot be written is 125, whatever it was" {
@@ -99,9 +99,9 @@ setup() { pawl_setup; }
     pawl guard seal "dir:$BATS_TEST_TMPDIR/guard" r --lock n --token 7
     for words in 'who free' 'who --json free' "doctor" 'doctor --json' 'token show' 'watch free' 'demo' "guard get dir:$BATS_TEST_TMPDIR/guard r --json"; do
         run --separate-stderr -125 bash -c '"$@" >/dev/full' - "${PAWL_BIN:-pawl}" $words
-        in_stderr "cannot write to stdout: No space left on device"
+        assert_stderr_contains "cannot write to stdout: No space left on device"
         run --separate-stderr -125 bash -c '"$@" >&-' - "${PAWL_BIN:-pawl}" $words
-        in_stderr "cannot write to stdout: Bad file descriptor"
+        assert_stderr_contains "cannot write to stdout: Bad file descriptor"
     done
 }
 
@@ -109,18 +109,18 @@ setup() { pawl_setup; }
     run -0 bash -c '"$0" run -u file:"$1" n true <&- >&- 2>&-' "${PAWL_BIN:-pawl}" "$BATS_TEST_TMPDIR"
     run -125 bash -c '"$0" version <&- >&- 2>&-' "${PAWL_BIN:-pawl}"
     run -125 bash -c '"$0" version >&-' "${PAWL_BIN:-pawl}"
-    in_output "cannot write to stdout: Bad file descriptor"
+    assert_output_contains "cannot write to stdout: Bad file descriptor"
 }
 
 @test "a duration that is too long: the limit is said" {
     run --separate-stderr -125 pawl run -t 99999h n true
-    in_stderr "'99999h': must be a duration of 24h at most, as in 250ms"
+    assert_stderr_contains "'99999h': must be a duration of 24h at most, as in 250ms"
     run --separate-stderr -125 pawl run -t 25h n true
-    in_stderr "'25h': must be from 100ms to 24h"
+    assert_stderr_contains "'25h': must be from 100ms to 24h"
     run --separate-stderr -125 pawl who -w 99999h n
-    in_stderr "'99999h': must be a duration of 10 years at most, as in 250ms"
+    assert_stderr_contains "'99999h': must be a duration of 10 years at most, as in 250ms"
     run --separate-stderr -125 pawl who -w soon n
-    in_stderr "'soon': must be a duration of 10 years at most, as in 250ms"
+    assert_stderr_contains "'soon': must be a duration of 10 years at most, as in 250ms"
 }
 
 @test "pawl(1) names the verbs that have --json" {

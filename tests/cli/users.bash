@@ -52,7 +52,7 @@ start_holder() {
         >started 2>holder.err 3>&- &
     holder=$!
     pids=("$holder")
-    until_ok 30 test -s started
+    wait_until 30 test -s started
 }
 
 finish_holder() {

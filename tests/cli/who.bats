@@ -19,10 +19,10 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     [ -z "$stderr" ]
     run --separate-stderr -120 pawl who -u "file:$BATS_TEST_TMPDIR/nowhere" n
     [ -z "$output" ]
-    in_stderr "pawl: n: "
+    assert_stderr_contains "pawl: n: "
     run --separate-stderr -120 pawl ls -u "file:$BATS_TEST_TMPDIR/nowhere"
     [ -z "$output" ]
-    in_stderr "nowhere"
+    assert_stderr_contains "nowhere"
 }
 
 @test "the text says who, where, since when, with which token" {
@@ -39,9 +39,9 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
 @test "waiters come in order, with their place" {
     hold n
     wait_for --label one n
-    until_ok 10 in_line n 1
+    wait_until 10 in_line n 1
     wait_for --label two n
-    until_ok 10 in_line n 2
+    wait_until 10 in_line n 2
     run -0 pawl who n
     [[ ${lines[4]} == "  waiting   1  pawl "*'"one"'* ]]
     [[ ${lines[5]} == "            2  pawl "*'"two"'* ]]
@@ -67,7 +67,7 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     flock "$BATS_TEST_TMPDIR/locks/report" cat "$BATS_TEST_TMPDIR/fifo" 3>&- >/dev/null &
     other=$!
     exec {hold_open}>"$BATS_TEST_TMPDIR/fifo"
-    until_ok 10 pawl who -q report
+    wait_until 10 pawl who -q report
     run -0 pawl who report
     [[ ${lines[1]} == "  held by   flock  "*"pid "* || ${lines[1]} == "  held by   another program"* ]]
     [[ $output != *token* ]]
@@ -92,7 +92,7 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     mkfifo "$BATS_TEST_TMPDIR/end"
     "${PAWL_BIN:-pawl}" run n sh -c 'touch "$1/up"; read -r _ <"$1/end"' sh "$BATS_TEST_TMPDIR" 3>&- &
     holder=$!
-    until_ok 10 test -e "$BATS_TEST_TMPDIR/up"
+    wait_until 10 test -e "$BATS_TEST_TMPDIR/up"
     echo overwritten >"$BATS_TEST_TMPDIR/locks/n"
     run -0 pawl who n
     echo >"$BATS_TEST_TMPDIR/end"
@@ -174,17 +174,17 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
 
 @test "mistakes are named" {
     run --separate-stderr -125 pawl who
-    in_stderr "who: NAME is missing"
+    assert_stderr_contains "who: NAME is missing"
     run --separate-stderr -125 pawl who a b
-    in_stderr "one operand too many: 'b'"
+    assert_stderr_contains "one operand too many: 'b'"
     run --separate-stderr -125 pawl ls a
-    in_stderr "one operand too many: 'a'"
+    assert_stderr_contains "one operand too many: 'a'"
     run --separate-stderr -125 pawl who -u nonsense n
-    in_stderr "'nonsense' has no scheme"
+    assert_stderr_contains "'nonsense' has no scheme"
     run --separate-stderr -125 pawl who -u file:x?zebra=1 n
-    in_stderr "zebra"
+    assert_stderr_contains "zebra"
     run --separate-stderr -125 pawl who -u gopher://h n
-    in_stderr "gopher"
+    assert_stderr_contains "gopher"
     run --separate-stderr -125 pawl who ''
 }
 

@@ -57,7 +57,7 @@ at_once() { # N COMMAND...: each with its number as the last word, into out1 ...
             for i in {1..1500}; do [ ! -e go ] || break; read -rt 0.02 <> <(:); done; sql -v id=4712 -f recipe' - "$1" 3>&- || true
     }
     both 8 >out8 2>err8 &
-    until_ok 20 test -e in8
+    wait_until 20 test -e in8
     redis-cli -p "$PAWL_TEST_REDIS_PORT" DEL pawl:pay:4712
     touch go
     both 9 >out9 2>err9
@@ -101,6 +101,6 @@ END
     [ "$(cat out? | tr -d '\n' | fold -w1 | sort | tr -d '\n')" = 000011111 ]
     quick() { [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval bucket.lua bucket:other , 1 20)" = 1 ]; }
     quick
-    until_ok 5 quick
+    wait_until 5 quick
     [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" TTL bucket:other)" -gt 0 ]
 }

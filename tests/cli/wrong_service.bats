@@ -27,7 +27,7 @@ tls_redis() { # its address is $secret
     redis-server --port 0 --bind 127.0.0.1 --tls-port "$port" --tls-cert-file it.crt --tls-key-file it.key --tls-ca-cert-file ca.crt \
         --tls-auth-clients no --save '' >/dev/null 2>&1 3>&- &
     pids+=($!) secret=127.0.0.1:$port
-    until_ok 30 listens "$port"
+    wait_until 30 listens "$port"
 }
 tls_etcd() { # the same
     local port peer
@@ -36,7 +36,7 @@ tls_etcd() { # the same
         --listen-peer-urls "http://127.0.0.1:$peer" --initial-advertise-peer-urls "http://127.0.0.1:$peer" \
         --initial-cluster "default=http://127.0.0.1:$peer" --cert-file it.crt --key-file it.key >/dev/null 2>&1 3>&- &
     pids+=($!) secret=127.0.0.1:$port
-    until_ok 30 listens "$port"
+    wait_until 30 listens "$port"
 }
 http() { # speaks HTTP/1 and nothing else; its address is $page
     local port
@@ -49,7 +49,7 @@ while True:
     if c.recv(4096): c.sendall(b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n")
     c.close()' "$port" 3>&- &
     pids+=($!) page=127.0.0.1:$port
-    until_ok 30 listens "$port"
+    wait_until 30 listens "$port"
 }
 # says URL TEXT...: that is begun; all_say looks at what came of it.
 says() {

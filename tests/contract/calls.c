@@ -16,7 +16,7 @@
 /* --- helpers --- */
 
 int64_t call_now_ms(void) { return clock_now_ns() / NS_PER_MS; }
-int64_t call_ran_ms(void) { return ran_ns() / NS_PER_MS; }
+int64_t call_ran_ms(void) { return active_clock_ns() / NS_PER_MS; }
 
 pawl_client *call_open(struct suite *suite) {
     pawl_options options = PAWL_OPTIONS_INIT;
@@ -24,7 +24,7 @@ pawl_client *call_open(struct suite *suite) {
     pawl_client *client = NULL;
     options.label = "contract";
     options.ttl_ms = 30000;
-    if (pawl_open(suite->fixture->url(), &options, &client, &error)) fail_msg("pawl_open: %s", error.text);
+    if (pawl_open(suite->fixture->url(), &options, &client, &error)) fail_msg("pawl_open: %s", error.message);
     return client;
 }
 
@@ -33,7 +33,7 @@ pawl_lock *call_acquire(pawl_client *client, const char *name, int64_t wait_ms) 
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock = NULL;
     options.wait_ms = wait_ms;
-    if (pawl_acquire(client, name, &options, &lock, &error)) fail_msg("pawl_acquire: %d %s", error.code, error.text);
+    if (pawl_acquire(client, name, &options, &lock, &error)) fail_msg("pawl_acquire: %d %s", error.code, error.message);
     return lock;
 }
 
@@ -48,7 +48,7 @@ int call_try(pawl_client *client, const char *name) {
 
 void call_release(pawl_lock *lock) {
     pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_release(lock, AWAIT_MS, &error)) fail_msg("pawl_release: %s", error.text);
+    if (pawl_release(lock, AWAIT_MS, &error)) fail_msg("pawl_release: %s", error.message);
 }
 
 static int count_entry(const pawl_entry *entry, void *data) {
@@ -60,7 +60,7 @@ static int count_entry(const pawl_entry *entry, void *data) {
 int call_entries(pawl_client *client, const char *name) {
     pawl_error error = PAWL_ERROR_INIT;
     int n = 0;
-    if (pawl_inspect(client, name, AWAIT_MS, count_entry, &n, &error)) fail_msg("pawl_inspect: %s", error.text);
+    if (pawl_inspect(client, name, AWAIT_MS, count_entry, &n, &error)) fail_msg("pawl_inspect: %s", error.message);
     return n;
 }
 
@@ -136,7 +136,7 @@ static void acquire_and_release(void **state) {
 static void nothing_is_allowed(void **state) {
     pawl_client *client = NULL, *c;
     pawl_lock *lock = NULL;
-    pawl_broken broken = PAWL_BROKEN_INIT;
+    pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     int n = 0;
     assert_int_equal(pawl_open(NULL, NULL, &client, NULL), PAWL_EINVALID);
     assert_null(client);
@@ -144,7 +144,7 @@ static void nothing_is_allowed(void **state) {
     pawl_close(client);
     c = call_open(*state);
     assert_int_equal(pawl_acquire(c, NULL, NULL, &lock, NULL), PAWL_EINVALID);
-    assert_int_equal(pawl_acquire_start(c, NULL, NULL, NULL, &lock, NULL), PAWL_EINVALID);
+    assert_int_equal(pawl_acquire_async(c, NULL, NULL, NULL, &lock, NULL), PAWL_EINVALID);
     assert_int_equal(pawl_break(c, NULL, 0, AWAIT_MS, &broken, NULL), PAWL_EINVALID);
     assert_null(lock);
     assert_int_equal(pawl_acquire(c, "nothing", NULL, &lock, NULL), PAWL_OK);
@@ -155,7 +155,7 @@ static void nothing_is_allowed(void **state) {
     pawl_close(c);
     assert_int_equal(pawl_release(NULL, 0, NULL), PAWL_OK);
     pawl_close(NULL);
-    pawl_forget(NULL);
+    pawl_close_after_fork(NULL);
 }
 
 static void try_is_busy(void **state) {
@@ -171,7 +171,7 @@ static void try_is_busy(void **state) {
     assert_elapsed_ms(call_ran_ms() - start, 0, 2000);
     assert_null(other);
     assert_int_equal(error.code, PAWL_EBUSY);
-    assert_non_null(strstr(error.text, "busy"));
+    assert_non_null(strstr(error.message, "busy"));
     call_release(lock);
     assert_int_equal(call_try(b, "busy"), PAWL_OK);
     pawl_close(a);
@@ -188,7 +188,7 @@ static void wait_ends_in_time(void **state) {
     int64_t start = call_now_ms(), ran = call_ran_ms();
     assert_int_equal(pawl_acquire(b, "timeout", &options, &other, &error), PAWL_ETIMEOUT);
     assert_true(call_now_ms() - start >= 2000 && call_ran_ms() - ran < latency_limit_ms(5000));
-    assert_non_null(strstr(error.text, "waited"));
+    assert_non_null(strstr(error.message, "waited"));
     call_await_entries(a, "timeout", 1); /* it left the queue */
     call_release(lock);
     assert_int_equal(call_try(b, "timeout"), PAWL_OK);
@@ -257,13 +257,13 @@ static void waiting_costs_no_ttl(void **state) {
     pawl_event event = PAWL_EVENT_INIT;
     pawl_lock *lock;
     options.ttl_ms = suite->backend->caps.ttl_min_ms > 3000 ? suite->backend->caps.ttl_min_ms : 3000;
-    assert_int_equal(pawl_acquire_start(b, "late", &options, NULL, &lock, NULL), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(b, "late", &options, NULL, &lock, NULL), PAWL_OK);
     assert_false(call_readable(pawl_event_fd(b), options.ttl_ms + 500));
     call_release(held);
     assert_true(call_readable(pawl_event_fd(b), AWAIT_MS));
     int64_t left = pawl_remaining_ms(lock);
     while (!pawl_next_event(b, &event)) continue;
-    assert_int_equal(event.type, PAWL_GRANTED);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     assert_in_range(left, 1, options.ttl_ms);
     assert_int_equal(pawl_check(lock), PAWL_OK);
     assert_false(call_readable(pawl_lost_fd(lock), options.ttl_ms)); /* and is renewed */
@@ -371,16 +371,16 @@ static void guarantees_are_told(void **state) {
 }
 
 /* Held by a for a short ttl; b breaks it. false: not to be had here, and the lock is still held. */
-static bool broken(pawl_client *a, pawl_client *b, unsigned flags, pawl_lock **ret_lock, pawl_broken *ret,
+static bool broken(pawl_client *a, pawl_client *b, unsigned flags, pawl_lock **ret_lock, pawl_break_result *ret,
                    int64_t *ret_since_ms) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     options.ttl_ms = 2000;
-    if (pawl_acquire(a, "stuck", &options, ret_lock, &error)) fail_msg("pawl_acquire: %s", error.text);
+    if (pawl_acquire(a, "stuck", &options, ret_lock, &error)) fail_msg("pawl_acquire: %s", error.message);
     *ret_since_ms = call_now_ms();
     int code = pawl_break(b, "stuck", flags, AWAIT_MS, ret, &error);
     if (code == PAWL_EUNSUPPORTED) return false;
-    if (code) fail_msg("pawl_break: %s", error.text);
+    if (code) fail_msg("pawl_break: %s", error.message);
     assert_true(ret->was_held);
     assert_true(ret->token == 0 || ret->token == pawl_token(*ret_lock));
     return true;
@@ -389,12 +389,12 @@ static bool broken(pawl_client *a, pawl_client *b, unsigned flags, pawl_lock **r
 static void a_broken_lock_is_lost_and_the_next_token_is_higher(void **state) {
     struct suite *suite = *state;
     pawl_client *a = call_open(suite), *b = call_open(suite);
-    pawl_broken result = PAWL_BROKEN_INIT;
+    pawl_break_result result = PAWL_BREAK_RESULT_INIT;
     pawl_lock *lock, *next;
     int64_t since;
     assert_int_equal(pawl_break(b, "", 0, AWAIT_MS, &result, NULL), PAWL_EINVALID);
-    for (unsigned at_once = 0; at_once < 2; at_once++) {
-        if (!broken(a, b, at_once ? PAWL_BREAK_AT_ONCE : 0, &lock, &result, &since)) {
+    for (unsigned immediate = 0; immediate < 2; immediate++) {
+        if (!broken(a, b, immediate ? PAWL_BREAK_IMMEDIATE : 0, &lock, &result, &since)) {
             assert_int_equal(pawl_verify(lock, AWAIT_MS, NULL), PAWL_OK);
             call_release(lock);
             pawl_close(a);
@@ -402,7 +402,7 @@ static void a_broken_lock_is_lost_and_the_next_token_is_higher(void **state) {
             skip(); /* this backend cannot break a lock */
         }
         int64_t token = pawl_token(lock);
-        if (at_once) assert_int_equal(result.free_in_ms, 0);
+        if (immediate) assert_int_equal(result.free_in_ms, 0);
         next = call_acquire(b, "stuck", AWAIT_MS);
         assert_true(call_now_ms() - since >= result.free_in_ms - 20);
         assert_true(pawl_token(next) > token);
@@ -426,13 +426,13 @@ struct examined {
 
 static int examine(const pawl_finding *f, void *data) {
     struct examined *all = data;
-    bool bad = f->level == PAWL_LEVEL_WARNING || f->level == PAWL_LEVEL_UNSAFE;
-    assert_true(*f->about && *f->seen && all->n < 64);
-    snprintf(all->said[all->n], sizeof all->said[0], "%s %s", f->id, f->about);
+    bool bad = f->level == PAWL_CHECK_WARNING || f->level == PAWL_CHECK_UNSAFE;
+    assert_true(*f->subject && *f->observed && all->n < 64);
+    snprintf(all->said[all->n], sizeof all->said[0], "%s %s", f->id, f->subject);
     for (int i = 0; i < all->n; i++) assert_string_not_equal(all->said[i], all->said[all->n]);
     all->n++;
-    if (bad != (*f->why && *f->fix)) fail_msg("%s: level %d, why '%s', fix '%s'", f->id, f->level, f->why, f->fix);
-    if (strcmp(f->id, "C01") == 0) all->lock_is_fine = f->level < PAWL_LEVEL_UNSAFE;
+    if (bad != (*f->reason && *f->fix)) fail_msg("%s: level %d, why '%s', fix '%s'", f->id, f->level, f->reason, f->fix);
+    if (strcmp(f->id, "C01") == 0) all->lock_is_fine = f->level < PAWL_CHECK_UNSAFE;
     return 0;
 }
 
@@ -441,7 +441,7 @@ static void doctor_finds_a_lock_to_take(void **state) {
     pawl_client *client = call_open(suite);
     struct examined all = {.n = 0};
     pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_doctor(client, AWAIT_MS, examine, &all, &error)) fail_msg("pawl_doctor: %s", error.text);
+    if (pawl_doctor(client, AWAIT_MS, examine, &all, &error)) fail_msg("pawl_doctor: %s", error.message);
     assert_true(all.lock_is_fine);
     assert_true(all.n >= 2);
     assert_int_equal(call_entries(client, "pawl-doctor"), 0);

@@ -15,7 +15,7 @@ static void arguments_are_checked(void **state) {
         error.code = 0;
         assert_int_equal(pawl_acquire(client, names[i], NULL, &lock, &error), PAWL_EINVALID);
         assert_int_equal(error.code, PAWL_EINVALID);
-        assert_true(strlen(error.text) > 5);
+        assert_true(strlen(error.message) > 5);
     }
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     int64_t wrong[][3] = {{-1, 0, 0}, {0, 99, 0}, {0, 24 * 3600 * 1000 + 1, 0}, {0, -1, 0}, {0, 0, -1}};
@@ -28,7 +28,7 @@ static void arguments_are_checked(void **state) {
     options = (pawl_acquire_options)PAWL_ACQUIRE_INIT;
     options.cancel_fd = 9999;
     assert_int_equal(pawl_acquire(client, "cancel", &options, &lock, &error), PAWL_EINVALID);
-    assert_non_null(strstr(error.text, "9999"));
+    assert_non_null(strstr(error.message, "9999"));
     longest[512] = 0;
     assert_int_equal(call_try(client, longest), PAWL_OK);
     assert_null(lock);
@@ -43,7 +43,7 @@ static void options_without_init_are_refused(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_options none = {.for_correctness = 1}, margin = PAWL_OPTIONS_INIT;
     assert_int_equal(pawl_open(url, &none, &client, &error), PAWL_EINVALID); /* its wish would be lost without a word */
-    assert_non_null(strstr(error.text, "INIT"));
+    assert_non_null(strstr(error.message, "INIT"));
     const int64_t margins[] = {INT64_MAX, INT64_MAX - 100000, INT64_MAX / 2 + 1, 1001};
     margin.ttl_ms = 2000;
     for (size_t i = 0; i < sizeof margins / sizeof *margins; i++) {

@@ -21,7 +21,7 @@ static pawl_lock *start(pawl_client *client, const char *name, int64_t wait_ms, 
     pawl_lock *lock = NULL;
     options.wait_ms = wait_ms;
     options.max_hold_ms = max_hold_ms;
-    if (pawl_acquire_start(client, name, &options, user, &lock, &error)) fail_msg("start: %s", error.text);
+    if (pawl_acquire_async(client, name, &options, user, &lock, &error)) fail_msg("start: %s", error.message);
     return lock;
 }
 
@@ -31,7 +31,7 @@ static void event_of_a_grant(void **state) {
     int user;
     pawl_lock *lock = start(client, "event", PAWL_FOREVER, 0, &user);
     pawl_event event = next_event(client, AWAIT_MS);
-    assert_int_equal(event.type, PAWL_GRANTED);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     assert_ptr_equal(event.lock, lock);
     assert_ptr_equal(event.user, &user);
     assert_true(event.token > 0 && event.token == pawl_token(lock));
@@ -52,7 +52,7 @@ static void event_of_a_try(void **state) {
         pawl_client *client = i ? b : a;
         pawl_lock *lock = start(client, "event-try", 0, 0, NULL);
         pawl_event event = next_event(client, AWAIT_MS);
-        assert_int_equal(event.type, PAWL_FAILED);
+        assert_int_equal(event.type, PAWL_EVENT_FAILED);
         assert_int_equal(event.code, PAWL_EBUSY);
         assert_ptr_equal(event.lock, lock);
         assert_int_equal(pawl_release(lock, AWAIT_MS, NULL), PAWL_OK);
@@ -71,7 +71,7 @@ static void event_after_waiting(void **state) {
     assert_int_equal(pawl_token(lock), 0);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     call_release(held);
-    assert_int_equal(next_event(b, AWAIT_MS).type, PAWL_GRANTED);
+    assert_int_equal(next_event(b, AWAIT_MS).type, PAWL_EVENT_GRANTED);
     call_release(lock);
     pawl_close(a);
     pawl_close(b);
@@ -82,10 +82,10 @@ static void event_of_a_failure(void **state) {
     pawl_client *a = call_open(suite), *b = call_open(suite);
     pawl_lock *held = call_acquire(a, "event-fail", 0), *lock = start(b, "event-fail", 1500, 0, NULL);
     pawl_event event = next_event(b, AWAIT_MS);
-    assert_int_equal(event.type, PAWL_FAILED);
+    assert_int_equal(event.type, PAWL_EVENT_FAILED);
     assert_int_equal(event.code, PAWL_ETIMEOUT);
     assert_ptr_equal(event.lock, lock);
-    assert_true(*event.text);
+    assert_true(*event.message);
     assert_int_equal(pawl_release(lock, AWAIT_MS, NULL), PAWL_OK);
     call_await_entries(a, "event-fail", 1);
     call_release(held);
@@ -118,7 +118,7 @@ static void many_at_once(void **state) {
         snprintf(name, sizeof name, "many/%d", i);
         locks[i] = start(client, name, PAWL_FOREVER, 0, NULL);
     }
-    for (int i = 0; i < N; i++) assert_int_equal(next_event(client, AWAIT_MS).type, PAWL_GRANTED);
+    for (int i = 0; i < N; i++) assert_int_equal(next_event(client, AWAIT_MS).type, PAWL_EVENT_GRANTED);
     for (int i = 0; i < N; i++) assert_int_equal(pawl_release(locks[i], 0, NULL), PAWL_OK);
     call_await_entries(client, NULL, 0);
     pawl_close(client);
@@ -128,7 +128,7 @@ static void loss_is_told_everywhere(void **state) {
     struct suite *suite = *state;
     pawl_client *client = call_open(suite);
     pawl_lock *lock = start(client, "loss", PAWL_FOREVER, 1500, NULL);
-    assert_int_equal(next_event(client, AWAIT_MS).type, PAWL_GRANTED);
+    assert_int_equal(next_event(client, AWAIT_MS).type, PAWL_EVENT_GRANTED);
     int fd = pawl_lost_fd(lock);
     assert_true(fd >= 0);
     assert_int_equal(pawl_lost_fd(lock), fd);
@@ -137,7 +137,7 @@ static void loss_is_told_everywhere(void **state) {
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     assert_true(pawl_remaining_ms(lock) <= 0);
     pawl_event event = next_event(client, AWAIT_MS);
-    assert_int_equal(event.type, PAWL_LOST);
+    assert_int_equal(event.type, PAWL_EVENT_LOST);
     assert_int_equal(event.code, PAWL_ELOST);
     assert_int_equal(next_event(client, 50).type, 0);
     assert_true(call_readable(fd, 0)); /* for good */
@@ -163,7 +163,7 @@ static void loss_of_a_blocking_lock(void **state) {
 }
 
 static void count_renewals(const pawl_event *event, const char *name, void *data) {
-    if (event->type == PAWL_RENEWED && strcmp(name, "renewed") == 0)
+    if (event->type == PAWL_EVENT_RENEWED && strcmp(name, "renewed") == 0)
         __atomic_fetch_add((int *)data, 1, __ATOMIC_SEQ_CST);
 }
 

@@ -16,10 +16,10 @@ static pawl_lock *acquire_async(pawl_client *client) {
 
     options.ttl_ms = TTL_MS;
     options.wait_ms = AWAIT_MS;
-    assert_int_equal(pawl_acquire_start(client, NAME, &options, NULL, &lock, NULL), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(client, NAME, &options, NULL, &lock, NULL), PAWL_OK);
     while (!pawl_next_event(client, &event))
         assert_true(call_readable(pawl_event_fd(client), 2 * AWAIT_MS));
-    assert_int_equal(event.type, PAWL_GRANTED);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
 
     assert_true(pawl_event_fd(client) >= 0);
     assert_false(call_readable(pawl_lost_fd(lock), 0));
@@ -36,16 +36,16 @@ static void assert_loss_is_reported(pawl_client *client, pawl_lock *lock) {
     assert_int_equal(pawl_verify(lock, AWAIT_MS, NULL), PAWL_ELOST);
 
     assert_int_equal(pawl_next_event(client, &event), 1);
-    assert_int_equal(event.type, PAWL_LOST);
+    assert_int_equal(event.type, PAWL_EVENT_LOST);
     assert_int_equal(pawl_next_event(client, &event), 0);
 
     assert_int_equal(pawl_release(lock, 0, NULL), PAWL_ELOST);
 }
 
 static void break_lock(pawl_client *client) {
-    pawl_broken result = PAWL_BROKEN_INIT;
+    pawl_break_result result = PAWL_BREAK_RESULT_INIT;
 
-    assert_int_equal(pawl_break(client, NAME, PAWL_BREAK_AT_ONCE, AWAIT_MS, &result, NULL), 0);
+    assert_int_equal(pawl_break(client, NAME, PAWL_BREAK_IMMEDIATE, AWAIT_MS, &result, NULL), 0);
     assert_true(result.was_held);
 }
 
@@ -54,7 +54,7 @@ static void revoke_lock(struct suite *suite) {
     static const char host[] = "127.0.0.1:";
     const char *url = suite->fixture->url();
 
-    if (suite->backend->evict) {
+    if (suite->backend->break_lock) {
         pawl_client *other = call_open(suite);
         break_lock(other);
         pawl_close(other);

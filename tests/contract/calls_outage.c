@@ -30,8 +30,8 @@ static void all_frozen(bool on) {
 
 static void note(const pawl_event *event, const char *name, void *data) {
     (void)name, (void)data;
-    if (event->type == PAWL_DOUBT) atomic_fetch_add(&away.doubts, 1);
-    if (event->type != PAWL_WAITING) return;
+    if (event->type == PAWL_EVENT_DEGRADED) atomic_fetch_add(&away.doubts, 1);
+    if (event->type != PAWL_EVENT_WAITING) return;
     if (away.freeze) all_frozen(true);
     atomic_fetch_add(&away.waits, 1);
 }
@@ -54,7 +54,7 @@ static pawl_client *open_far(struct suite *suite) {
     snprintf(away.url + strlen(away.url), sizeof away.url - strlen(away.url), "%s", from);
     options.ttl_ms = 5000;
     options.observe = note;
-    if (pawl_open(away.url, &options, &client, &error)) fail_msg("pawl_open: %s", error.text);
+    if (pawl_open(away.url, &options, &client, &error)) fail_msg("pawl_open: %s", error.message);
     return client;
 }
 
@@ -107,13 +107,13 @@ static void a_service_that_stays_away_is_named(void **state) {
         pawl_error error = PAWL_ERROR_INIT;
         int64_t start = call_now_ms(), ran = call_ran_ms();
         int code = wait_for(far, waits_ms[i], &error);
-        if (code != PAWL_EUNREACHABLE) fail_msg("%d: %s", code, error.text);
+        if (code != PAWL_EUNREACHABLE) fail_msg("%d: %s", code, error.message);
         assert_true(call_ran_ms() - ran < AWAIT_MS);
         if (waits_ms[i] == 700) assert_true(call_now_ms() - start >= 700);
         for (int k = 0; k < away.n; k++) {
             char port[16];
             snprintf(port, sizeof port, "%d", proxy_port(away.proxies[k]));
-            if (!strstr(error.text, port)) fail_msg("%s is not in: %s", port, error.text);
+            if (!strstr(error.message, port)) fail_msg("%s is not in: %s", port, error.message);
         }
     }
     all_frozen(false);
@@ -129,14 +129,14 @@ static void a_question_open_at_the_end_is_no_silence(void **state) {
     away.freeze = true;
     int64_t start = call_now_ms();
     int code = wait_for(far, 500, &error);
-    bool at_once = call_now_ms() - start < 950; /* else the machine stood still, and it is a silence */
+    bool immediate = call_now_ms() - start < 950; /* else the machine stood still, and it is a silence */
     all_frozen(false);
-    if (away.waits && at_once && code != PAWL_ETIMEOUT) fail_msg("%d: %s", code, error.text);
-    if (code == PAWL_ETIMEOUT) assert_non_null(strstr(error.text, "busy, held by"));
+    if (away.waits && immediate && code != PAWL_ETIMEOUT) fail_msg("%d: %s", code, error.message);
+    if (code == PAWL_ETIMEOUT) assert_non_null(strstr(error.message, "busy, held by"));
     close_far(far);
     call_release(held);
     pawl_close(near);
-    skip_unless(away.waits && at_once, "the machine was too slow to set up the case");
+    skip_unless(away.waits && immediate, "the machine was too slow to set up the case");
 }
 
 const struct contract_case away_cases[] = {

@@ -46,12 +46,12 @@ static int use_in_child(void *data) {
     pawl_event event = PAWL_EVENT_INIT;
     if (pawl_check(both->lock) != PAWL_ELOST || pawl_remaining_ms(both->lock) > 0) return 1;
     if (pawl_acquire(both->client, "forked2", NULL, &lock, NULL) != PAWL_EINVALID) return 2;
-    if (pawl_acquire_start(both->client, "forked2", NULL, NULL, &lock, NULL) != PAWL_EINVALID) return 3;
+    if (pawl_acquire_async(both->client, "forked2", NULL, NULL, &lock, NULL) != PAWL_EINVALID) return 3;
     if (pawl_release(both->lock, 100, NULL) != PAWL_EINVALID) return 4;
     if (pawl_verify(both->lock, 100, NULL) != PAWL_EINVALID) return 5;
     if (pawl_event_fd(both->client) >= 0 || pawl_lost_fd(both->lock) >= 0) return 6;
     if (pawl_next_event(both->client, &event) != 0) return 7;
-    pawl_forget(both->client);
+    pawl_close_after_fork(both->client);
     return 0;
 }
 
@@ -89,7 +89,7 @@ static int use_early_in_child(void *data) {
     pawl_client *client = data;
     int code = pawl_acquire(client, "early", NULL, &lock, NULL);
     if (code == PAWL_OK) code = pawl_release(lock, AWAIT_MS, NULL);
-    pawl_forget(client); /* its own by now: closed, and its thread ended first */
+    pawl_close_after_fork(client); /* its own by now: closed, and its thread ended first */
     return code;
 }
 
@@ -151,7 +151,7 @@ static int hold_and_die(void *data) {
     if (fork() == 0) {
         char byte = 'h';
         prctl(PR_SET_PDEATHSIG, 0);
-        pawl_forget(client);
+        pawl_close_after_fork(client);
         close(g->end[1]);
         (void)!write(g->told[1], &byte, 1);
         (void)!read(g->end[0], &byte, 1);

@@ -1,4 +1,4 @@
-/* contract.h: one suite for every backend, through `struct backend` alone.
+/* contract.h: one suite for every backend, through `struct backend_ops` alone.
  *
  * A fixture says where a service is and how its time passes. A party is one client of it with one attempt: a backend
  * opened from the URL, a session, a claim, and perhaps a grant. Everything that a test made is taken down behind it. */
@@ -19,57 +19,57 @@ struct fixture {
     void (*stop)(void);
     const char *(*url)(void); /* the same for all parties of a case, a new place for the next (contract_case_number) */
     void (*pass_ms)(int64_t ms);                           /* the service's time goes on */
-    const struct backend *(*wrap)(const struct backend *); /* NULL: as it is */
+    const struct backend_ops *(*wrap)(const struct backend_ops *); /* NULL: as it is */
     void (*settle)(int waiting); /* NULL, or waits until so many waits have reached the service */
 };
 extern const struct fixture fixtures[]; /* ended by one without a name */
 
 #define TTL_MS 60000
 
-struct party {
-    struct party *next;
-    struct bk *bk;
-    bool own_bk, hub;
-    struct bk_session *session;
-    struct bk_claim claim;
-    struct bk_life life;
-    struct bk_grant grant;
-    struct bk_busy busy;
+struct contender {
+    struct contender *next;
+    struct backend *backend;
+    bool own_backend, notifier;
+    struct backend_conn *conn;
+    struct lock_request request;
+    struct backend_lease lease;
+    struct lock_grant grant;
+    struct lock_busy_info busy;
     bool held;
     int woken; /* told through the hub */
-    char name[520], about[64];
+    char name[520], holder_info[64];
 };
 
 struct suite {
     const struct fixture *fixture;
-    const struct backend *backend;
-    struct party *parties;
+    const struct backend_ops *backend;
+    struct contender *parties;
 };
 
 /* A party with a client of its own; or one more of the client of `other`. */
-struct party *party_new(struct suite *, const char *name);
-struct party *party_beside(struct suite *, struct party *other, const char *name);
-void party_shared(struct party *);
-void party_ttl(struct party *, int64_t ttl_ms);
-void party_new_owner(struct party *); /* a new attempt */
+struct contender *contender_new(struct suite *, const char *name);
+struct contender *contender_beside(struct suite *, struct contender *other, const char *name);
+void contender_shared(struct contender *);
+void contender_ttl(struct contender *, int64_t ttl_ms);
+void contender_new_owner(struct contender *); /* a new attempt */
 
 /* Questions; `queue` opens the hub first. They fail the test on UNKNOWN or FAULT. */
-bool party_take(struct suite *, struct party *, bool queue);
+bool contender_acquire(struct suite *, struct contender *, bool queue);
 /* Queues and asks again whenever told to, or when it is time, for at most 10 s. */
-bool party_await(struct suite *, struct party *);
-bool party_forget(struct suite *, struct party *); /* whether anything was there */
-bool party_release(struct suite *, struct party *);
-bool party_renew(struct suite *, struct party *);
-bool party_prove(struct suite *, struct party *);
+bool contender_await(struct suite *, struct contender *);
+bool contender_cancel(struct suite *, struct contender *); /* whether anything was there */
+bool contender_release(struct suite *, struct contender *);
+bool contender_renew(struct suite *, struct contender *);
+bool contender_verify(struct suite *, struct contender *);
 /* How many records there are of the name; the last one's fields are copied. */
-int party_records(struct suite *, struct party *, const char *name, struct bk_record *ret_last);
+int contender_records(struct suite *, struct contender *, const char *name, struct lock_record *ret_last);
 /* Gives the party's hub what came; waits for it until at_ns. */
-void party_hear(struct suite *, struct party *, int64_t at_ns);
-void party_hear_all(struct suite *);             /* until nothing more comes */
-void party_gone(struct suite *, struct party *); /* ends all that it has, without a word to the service */
+void contender_hear(struct suite *, struct contender *, int64_t at_ns);
+void contender_hear_all(struct suite *);             /* until nothing more comes */
+void contender_gone(struct suite *, struct contender *); /* ends all that it has, without a word to the service */
 
-struct bk_until soon(void); /* 10 s from now */
-struct bk *open_url(struct suite *, const char *url);
+struct deadline soon(void); /* 10 s from now */
+struct backend *open_url(struct suite *, const char *url);
 
 /* What a service must have to owe a case. */
 enum {
@@ -80,7 +80,7 @@ enum {
     SHARED = 8,
     NOT_SHARED = 16,
     FIFO = 32,
-    HUB = 64,
+    NOTIFIER = 64,
     DESCRIPTORS = 128, /* a grant is kept by descriptors */
     SERVERS = 256,     /* it is reached over a network */
     BREAKABLE = 512    /* supports pawl_break */

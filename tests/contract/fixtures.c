@@ -40,10 +40,10 @@ static void mem_pass(int64_t ms) { virtual_advance_ns(ms * NS_PER_MS); }
 static struct fault *fault;
 
 static const char *fault_start(void) {
-    enum fault_op twice[] = {FAULT_TAKE, FAULT_RENEW};
+    enum fault_op twice[] = {FAULT_ACQUIRE, FAULT_RENEW};
     fault = fault_new(1);
     assert_non_null(fault);
-    for (int i = 0; i < 2; i++) fault_odds(fault, twice[i], FAULT_TWICE, 1000);
+    for (int i = 0; i < 2; i++) fault_set_rate(fault, twice[i], FAULT_DUPLICATE, 1000);
     return mem_start();
 }
 static void fault_stop(void) {
@@ -51,12 +51,12 @@ static void fault_stop(void) {
     mem_stop();
 }
 /* The same mem with leases on which many grants hang. */
-static const struct backend *leased_table(const struct backend *inner) {
+static const struct backend_ops *leased_table(const struct backend_ops *inner) {
     (void)inner;
-    return leased_backend();
+    return lease_backend();
 }
 
-static const struct backend *fault_table(const struct backend *inner) { return fault_backend(fault, inner); }
+static const struct backend_ops *fault_table(const struct backend_ops *inner) { return fault_backend(fault, inner); }
 
 /* --- redis --- */
 
@@ -125,7 +125,7 @@ static struct server postgres;
 static const char *postgres_start(void) {
     char command[512];
     if (access("/usr/lib/postgresql", X_OK)) return "no PostgreSQL server here";
-    postgres.shim = skew_library();
+    postgres.preload = skew_library();
     server_start_postgres(&postgres, "");
     snprintf(command, sizeof command,
              "psql -q -v ON_ERROR_STOP=1 -h 127.0.0.1 -p %d -U postgres -d template1 -f '%s' >/dev/null 2>&1",
@@ -154,7 +154,7 @@ static bool all_wait(void *data) {
  * clock back postpones that timeout, so tests of the order do not have to finish in a second. */
 static void postgres_settle(int waiting) {
     static int64_t offset_ms;
-    assert_true(server_until(all_wait, &waiting, 10000));
+    assert_true(poll_until(all_wait, &waiting, 10000));
     offset_ms -= 10000;
     skew_set(&postgres, offset_ms);
 }

@@ -68,58 +68,58 @@ static void names_do_not_meet(void **state) {
     const char *names[ODD_NAMES + 2] = {[ODD_NAMES] = longest, shorter};
     memcpy(names, odd_names, sizeof odd_names);
     enum { N = ODD_NAMES + 2 };
-    struct party *party[N];
-    struct bk_record record;
+    struct contender *contender[N];
+    struct lock_record record;
     for (int i = 0; i < N; i++) {
-        party[i] = i ? party_beside(suite, party[0], names[i]) : party_new(suite, names[0]);
-        if (!party_take(suite, party[i], false)) fail_msg("name %d (%.40s) meets another", i, names[i]);
+        contender[i] = i ? contender_beside(suite, contender[0], names[i]) : contender_new(suite, names[0]);
+        if (!contender_acquire(suite, contender[i], false)) fail_msg("name %d (%.40s) meets another", i, names[i]);
     }
     for (int i = 0; i < N; i++) {
-        struct party *other = party_beside(suite, party[0], names[i]);
-        if (party_take(suite, other, false)) fail_msg("name %d (%.40s) is not excluded", i, names[i]);
-        party_gone(suite, other);
-        if (party_records(suite, party[0], names[i], &record) != 1) fail_msg("records of name %d (%.40s)", i, names[i]);
+        struct contender *other = contender_beside(suite, contender[0], names[i]);
+        if (contender_acquire(suite, other, false)) fail_msg("name %d (%.40s) is not excluded", i, names[i]);
+        contender_gone(suite, other);
+        if (contender_records(suite, contender[0], names[i], &record) != 1) fail_msg("records of name %d (%.40s)", i, names[i]);
         assert_string_equal(record.name, names[i]);
     }
-    assert_int_equal(party_records(suite, party[0], NULL, NULL), N);
-    for (int i = 0; i < N; i++) assert_true(party_release(suite, party[i]));
-    assert_int_equal(party_records(suite, party[0], NULL, NULL), 0);
+    assert_int_equal(contender_records(suite, contender[0], NULL, NULL), N);
+    for (int i = 0; i < N; i++) assert_true(contender_release(suite, contender[i]));
+    assert_int_equal(contender_records(suite, contender[0], NULL, NULL), 0);
 }
 
 static void unknown_parameter_is_named(void **state) {
     struct suite *suite = *state;
     pawl_error error = PAWL_ERROR_INIT;
     struct url *url = NULL;
-    struct bk *bk = NULL;
+    struct backend *backend = NULL;
     char text[1024];
     const char *good = suite->fixture->url();
     snprintf(text, sizeof text, "%s%cnonsense=1", good, strchr(good, '?') ? '&' : '?');
     assert_int_equal(url_parse(text, &url, &error), PAWL_OK);
-    assert_int_equal(suite->backend->open(url, &bk, &error), BK_FAULT);
+    assert_int_equal(suite->backend->open(url, &backend, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EINVALID);
-    assert_non_null(strstr(error.text, "nonsense"));
-    assert_null(bk);
+    assert_non_null(strstr(error.message, "nonsense"));
+    assert_null(backend);
     url_free(url);
 }
 
 static void past_deadline_ends_at_once(void **state) {
     struct suite *suite = *state;
-    struct party *a = party_new(suite, "past"), *b = party_new(suite, "past");
+    struct contender *a = contender_new(suite, "past"), *b = contender_new(suite, "past");
     pawl_error error = PAWL_ERROR_INIT;
-    struct bk_grant grant = {0};
-    assert_true(party_take(suite, a, false));
-    int64_t start = ran_ns();
-    struct bk_until past = {clock_now_ns() - NS_PER_S, -1};
-    enum bk_says says = suite->backend->take(b->session, &b->claim, true, past, &grant, &b->busy, &error);
-    assert_int_not_equal(says, BK_YES);
-    assert_elapsed_ms(ran_since(start), 0, 1000);
-    if (says == BK_FAULT || says == BK_UNKNOWN) {
+    struct lock_grant grant = {0};
+    assert_true(contender_acquire(suite, a, false));
+    int64_t start = active_clock_ns();
+    struct deadline past = {clock_now_ns() - NS_PER_S, -1};
+    enum op_result result = suite->backend->acquire(b->conn, &b->request, true, past, &grant, &b->busy, &error);
+    assert_int_not_equal(result, OP_OK);
+    assert_elapsed_ms(active_elapsed_ms(start), 0, 1000);
+    if (result == OP_FAILED || result == OP_INDETERMINATE) {
         assert_int_not_equal(error.code, PAWL_OK);
-        suite->backend->drop(b->session, false);
-        b->session = NULL;
-        assert_int_equal(suite->backend->connect(b->bk, soon(), &b->session, &error), BK_YES);
+        suite->backend->disconnect(b->conn, false);
+        b->conn = NULL;
+        assert_int_equal(suite->backend->connect(b->backend, soon(), &b->conn, &error), OP_OK);
     }
-    assert_true(party_release(suite, a));
+    assert_true(contender_release(suite, a));
 }
 
 static int descriptors(void) {
@@ -134,11 +134,11 @@ static void no_descriptor_is_left(void **state) {
     struct suite *suite = *state;
     int before = 0;
     for (int i = 0; i < 12; i++) {
-        struct party *a = party_new(suite, "descriptors"), *b = party_new(suite, "descriptors");
-        assert_true(party_take(suite, a, false));
-        assert_false(party_take(suite, b, true));
-        if (i % 2) assert_true(party_release(suite, a));
-        party_forget(suite, b);
+        struct contender *a = contender_new(suite, "descriptors"), *b = contender_new(suite, "descriptors");
+        assert_true(contender_acquire(suite, a, false));
+        assert_false(contender_acquire(suite, b, true));
+        if (i % 2) assert_true(contender_release(suite, a));
+        contender_cancel(suite, b);
         case_teardown(state);
         if (i == 1) before = descriptors(); /* the first may keep something for good */
     }
@@ -147,12 +147,12 @@ static void no_descriptor_is_left(void **state) {
 
 static void descriptors_are_close_on_exec(void **state) {
     struct suite *suite = *state;
-    struct party *a = party_new(suite, "exec"), *b = party_new(suite, "exec");
-    assert_true(party_take(suite, a, false));
-    assert_false(party_take(suite, b, true));
-    int fds[8], n = suite->backend->fds(a->session, NULL, fds, 4);
-    n += suite->backend->fds(a->grant.pin ? a->grant.pin : a->session, &a->grant, fds + n, 4);
-    if (b->hub) fds[n++] = suite->backend->hub_fd(b->bk);
+    struct contender *a = contender_new(suite, "exec"), *b = contender_new(suite, "exec");
+    assert_true(contender_acquire(suite, a, false));
+    assert_false(contender_acquire(suite, b, true));
+    int fds[8], n = suite->backend->fds(a->conn, NULL, fds, 4);
+    n += suite->backend->fds(a->grant.pinned_conn ? a->grant.pinned_conn : a->conn, &a->grant, fds + n, 4);
+    if (b->notifier) fds[n++] = suite->backend->notify_fd(b->backend);
     for (int i = 0; i < n; i++) {
         char path[64], line[128];
         unsigned flags = 0;

@@ -11,25 +11,25 @@ static int skip_all(const char *why) {
     return 0;
 }
 
-static const struct backend *load(const struct fixture *fixture, const char *path) {
-    const struct backend *backend = NULL;
+static const struct backend_ops *load(const struct fixture *fixture, const char *path) {
+    const struct backend_ops *backend = NULL;
     pawl_error error = PAWL_ERROR_INIT;
     if (!path) {
-        if (module_backend(fixture->scheme, &backend, &error)) fprintf(stderr, "%s\n", error.text);
+        if (registry_find_backend(fixture->scheme, &backend, &error)) fprintf(stderr, "%s\n", error.message);
         return backend;
     }
     void *module = dlopen(path, RTLD_NOW | RTLD_LOCAL);
-    const struct backend *const *table = module ? dlsym(module, MODULE_BACKEND_SYMBOL) : NULL;
+    const struct backend_ops *const *table = module ? dlsym(module, MODULE_BACKEND_SYMBOL) : NULL;
     if (!table) fprintf(stderr, "%s\n", dlerror());
     return table ? *table : NULL;
 }
 
-static unsigned offers(const struct backend *backend) {
-    const struct bk_caps *caps = &backend->caps;
-    bool owners = caps->life != BK_LIFE_NONE && !caps->session_bound;
-    return (owners ? OWNERS | TTL : 0u) | (caps->life == BK_LIFE_LOCK ? LOCK_LIFE : 0u) |
-           (caps->shared ? SHARED : NOT_SHARED) | (caps->fifo ? FIFO : 0u) | (caps->hub ? HUB : 0u) |
-           (caps->life == BK_LIFE_NONE ? DESCRIPTORS : 0u) | (backend->evict ? BREAKABLE : 0u) |
+static unsigned offers(const struct backend_ops *backend) {
+    const struct backend_caps *caps = &backend->caps;
+    bool owners = caps->lease_scope != LEASE_SCOPE_NONE && !caps->session_scoped;
+    return (owners ? OWNERS | TTL : 0u) | (caps->lease_scope == LEASE_SCOPE_LOCK ? LOCK_LIFE : 0u) |
+           (caps->shared ? SHARED : NOT_SHARED) | (caps->fifo ? FIFO : 0u) | (caps->notifications ? NOTIFIER : 0u) |
+           (caps->lease_scope == LEASE_SCOPE_NONE ? DESCRIPTORS : 0u) | (backend->break_lock ? BREAKABLE : 0u) |
            (strcmp(caps->scheme, "file") != 0 && strcmp(caps->scheme, "mem") != 0 ? SERVERS : 0u);
 }
 

@@ -49,9 +49,9 @@ static void set_failure(long at, int good) {
 
 /* A call went well, or says that it is out of memory. */
 static int checked(int code, const pawl_error *error, const char *what) {
-    if (code != PAWL_OK && (code != PAWL_EINTERNAL || error->code != code || !strstr(error->text, "memory")))
+    if (code != PAWL_OK && (code != PAWL_EINTERNAL || error->code != code || !strstr(error->message, "memory")))
         fail_msg("%s at allocation %ld%s: %d, %d '%s'", what, fail_at, for_good ? " and on" : "", code, error->code,
-                 error->text);
+                 error->message);
     return code;
 }
 
@@ -80,18 +80,18 @@ static void release(pawl_lock *lock) {
     if (lock) checked(pawl_release(lock, 1000, &error), &error, "pawl_release");
 }
 
-static void event_form(pawl_client *client) {
+static void is_async(pawl_client *client) {
     pawl_event event = PAWL_EVENT_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock = NULL;
-    if (!client || checked(pawl_acquire_start(client, "oom/event", NULL, NULL, &lock, &error), &error, "start")) return;
+    if (!client || checked(pawl_acquire_async(client, "oom/event", NULL, NULL, &lock, &error), &error, "start")) return;
     for (int64_t end = clock_after_ms(clock_now_ns(), 10000); !pawl_next_event(client, &event);) {
         if (clock_now_ns() > end) fail_msg("no event at allocation %ld", fail_at);
         struct pollfd p = {.fd = pawl_event_fd(client), .events = POLLIN};
         poll(&p, 1, 100);
     }
-    if (event.type == PAWL_FAILED) assert_int_equal(event.code, PAWL_EINTERNAL);
-    else assert_int_equal(event.type, PAWL_GRANTED);
+    if (event.type == PAWL_EVENT_FAILED) assert_int_equal(event.code, PAWL_EINTERNAL);
+    else assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     release(lock);
 }
 
@@ -108,7 +108,7 @@ static void everything(void) {
     pawl_lock *held = acquire(a, "oom", PAWL_OK);
     if (held) release(acquire(b, "oom", PAWL_ETIMEOUT)); /* waits, with the hub */
     if (a) checked(pawl_inspect(a, NULL, 1000, count, &entries, &error), &error, "pawl_inspect");
-    event_form(a);
+    is_async(a);
     if (held) pawl_lost_fd(held);
     release(held);
     acquire(b, "oom/closed", PAWL_OK); /* given back by pawl_close */

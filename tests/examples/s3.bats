@@ -37,8 +37,8 @@ setup_file() {
         unshare -rn sh -c 'ip link set lo up && touch isolated && exec "$@"' sh \
         "$prefix/bin/minio" server data --address 127.0.0.1:9000 >log 2>&1 3>&- &
     export minio_pid=$!
-    until_ok 60 test -e isolated
-    until_ok 180 create_bucket
+    wait_until 60 test -e isolated
+    wait_until 180 create_bucket
 }
 
 teardown_file() {

@@ -15,13 +15,13 @@
 
 enum { MOST = 65536, HEAD = 2048, SLOT = 512 };
 
-extern const struct backend file_backend;
+extern const struct backend_ops file_backend;
 static char dir[] = "/dev/shm/pawl-fuzz-XXXXXX", lock_path[64], counter_path[64];
 static char good_lock[MOST], good_counter[COUNTER_SIZE];
-static struct bk *bk;
-static struct bk_session *session;
+static struct backend *backend;
+static struct backend_conn *conn;
 
-static struct bk_until soon(void) { return (struct bk_until){clock_after_ms(clock_now_ns(), 2000), -1}; }
+static struct deadline soon(void) { return (struct deadline){clock_after_ms(clock_now_ns(), 2000), -1}; }
 
 static void clean(void) {
     unlink(lock_path);
@@ -41,23 +41,23 @@ static void put(const char *path, const char *text, size_t size) {
     close(fd);
 }
 
-static enum bk_says turn(void) {
-    struct bk_claim claim = {.name = "n", .name_len = 1, .owner = {1}, .ttl_ms = 1000, .about = "pid=1&command=fuzz"};
-    struct bk_grant grant = {0}, *all[1] = {&grant};
-    struct bk_busy busy = {.wake_fd = -1};
+static enum op_result turn(void) {
+    struct lock_request request = {.name = "n", .name_len = 1, .owner = {1}, .ttl_ms = 1000, .holder_info = "pid=1&command=fuzz"};
+    struct lock_grant grant = {0}, *all[1] = {&grant};
+    struct lock_busy_info busy = {.wake_fd = -1};
     pawl_error error = PAWL_ERROR_INIT;
-    enum bk_says released, says = file_backend.take(session, &claim, false, soon(), &grant, &busy, &error);
-    grant.claim = &claim;
-    if (says == BK_YES) {
+    enum op_result released, result = file_backend.acquire(conn, &request, false, soon(), &grant, &busy, &error);
+    grant.request = &request;
+    if (result == OP_OK) {
         MUST(grant.token > 0);
-        MUST(file_backend.release(session, all, 1, soon(), &released, &error) == BK_YES && released == BK_YES);
-        file_backend.end(&grant, false);
-    } else if (says == BK_NO) {
+        MUST(file_backend.release(conn, all, 1, soon(), &released, &error) == OP_OK && released == OP_OK);
+        file_backend.free_grant(&grant, false);
+    } else if (result == OP_REJECTED) {
         MUST(strlen(busy.holder) < sizeof busy.holder);
     } else {
-        MUST(error.code && error.text[0]);
+        MUST(error.code && error.message[0]);
     }
-    return says;
+    return result;
 }
 
 static void start(void) {
@@ -68,17 +68,17 @@ static void start(void) {
     snprintf(text, sizeof text, "file:%s", dir);
     snprintf(lock_path, sizeof lock_path, "%s/n", dir);
     snprintf(counter_path, sizeof counter_path, "%s/%s", dir, COUNTER_FILE);
-    MUST(url_parse(text, &url, NULL) == PAWL_OK && file_backend.open(url, &bk, NULL) == BK_YES);
+    MUST(url_parse(text, &url, NULL) == PAWL_OK && file_backend.open(url, &backend, NULL) == OP_OK);
     url_free(url);
-    MUST(file_backend.connect(bk, soon(), &session, NULL) == BK_YES);
-    MUST(turn() == BK_YES);
+    MUST(file_backend.connect(backend, soon(), &conn, NULL) == OP_OK);
+    MUST(turn() == OP_OK);
     MUST(get(lock_path, good_lock, sizeof good_lock) >= HEAD);
     MUST(get(counter_path, good_counter, sizeof good_counter) == COUNTER_SIZE);
 }
 
-static bool each(const struct bk_record *r, void *data) {
+static bool each(const struct lock_record *r, void *data) {
     (void)data;
-    MUST(r->name && r->about && r->place >= 0);
+    MUST(r->name && r->holder_info && r->position >= 0);
     return true;
 }
 
@@ -88,9 +88,9 @@ static void look(void) {
     struct flock all = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
     int fd = open(lock_path, O_RDWR | O_CLOEXEC);
     MUST(fd >= 0 && fcntl(fd, F_OFD_SETLK, &all) == 0 && flock(fd, LOCK_EX) == 0);
-    file_backend.records(session, "n", each, NULL, soon(), &error);
-    file_backend.records(session, NULL, each, NULL, soon(), &error);
-    MUST(turn() != BK_YES);
+    file_backend.list(conn, "n", each, NULL, soon(), &error);
+    file_backend.list(conn, NULL, each, NULL, soon(), &error);
+    MUST(turn() != OP_OK);
     close(fd);
 }
 
@@ -106,18 +106,18 @@ static void slots(char *file, const uint8_t *data, size_t size) {
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     static char file[MOST], after[MOST];
-    if (!bk) start();
+    if (!backend) start();
     if (size < 1 || size > MOST) return 0;
     const char *content = (const char *)data + 1;
     size_t length = size - 1;
     if (data[0] == 'c') {
         put(counter_path, content, length);
-        struct bk_tokens tokens;
+        struct token_info tokens;
         pawl_error error = PAWL_ERROR_INIT;
-        enum bk_says says = file_backend.tokens(session, false, 0, soon(), &tokens, &error);
-        if (turn() == BK_FAULT) /* damaged: left as it is, for people to look at */
+        enum op_result result = file_backend.tokens(conn, false, 0, soon(), &tokens, &error);
+        if (turn() == OP_FAILED) /* damaged: left as it is, for people to look at */
             MUST(get(counter_path, after, sizeof after) == length && memcmp(after, content, length) == 0);
-        MUST(says == BK_YES || error.text[0]);
+        MUST(result == OP_OK || error.message[0]);
         unlink(counter_path);
         put(counter_path, good_counter, sizeof good_counter);
         return 0;
@@ -130,6 +130,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     }
     put(lock_path, content, length);
     look();
-    if (turn() == BK_FAULT) MUST(get(lock_path, after, sizeof after) == length && memcmp(after, content, length) == 0);
+    if (turn() == OP_FAILED) MUST(get(lock_path, after, sizeof after) == length && memcmp(after, content, length) == 0);
     return 0;
 }

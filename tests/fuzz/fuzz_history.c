@@ -15,7 +15,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         history_check(history, NULL, &verdict);
         MUST(verdict.holds + verdict.waits + verdict.acts + verdict.writes == verdict.events);
     } else {
-        MUST(strstr(error.text, "input"));
+        MUST(strstr(error.message, "input"));
     }
     history_free(history);
     fclose(file);

@@ -8,34 +8,34 @@
 #include <unistd.h>
 
 static void calls(struct http2 *h, int n) {
-    struct bk_until until = {.at_ns = clock_after_ms(clock_now_ns(), 1000), .cancel_fd = -1};
+    struct deadline deadline = {.at_ns = clock_after_ms(clock_now_ns(), 1000), .cancel_fd = -1};
     for (int i = 0; i < n; i++) {
         struct grpc_reply reply = {.status = -2};
         pawl_error error = PAWL_ERROR_INIT;
-        enum bk_says says =
-            grpc_call(h, "/etcdserverpb.KV/Txn", i ? "token" : NULL, "question", 8, until, &reply, &error);
-        MUST(says != BK_NO);
-        MUST(says == BK_YES ? reply.status >= 0 : error.code != 0 && error.text[0]);
-        if (says == BK_YES) MUST((reply.status == GRPC_OK) == (reply.body != NULL));
-        if (says == BK_YES) free(reply.body);
+        enum op_result result =
+            grpc_call(h, "/etcdserverpb.KV/Txn", i ? "token" : NULL, "question", 8, deadline, &reply, &error);
+        MUST(result != OP_REJECTED);
+        MUST(result == OP_OK ? reply.status >= 0 : error.code != 0 && error.message[0]);
+        if (result == OP_OK) MUST((reply.status == GRPC_OK) == (reply.body != NULL));
+        if (result == OP_OK) free(reply.body);
     }
 }
 
 static void stream(struct http2 *h) {
-    struct bk_until now = {.at_ns = 0, .cancel_fd = -1};
+    struct deadline now = {.at_ns = 0, .cancel_fd = -1};
     struct grpc_stream s;
     pawl_error error = PAWL_ERROR_INIT;
-    enum bk_says says = BK_YES, moved = BK_YES;
+    enum op_result result = OP_OK, moved = OP_OK;
     if (!grpc_stream_open(h, &s, "/etcdserverpb.Watch/Watch", NULL)) return;
     grpc_stream_send(h, &s, "watch", 5);
-    while (moved == BK_YES && says != BK_FAULT) {
+    while (moved == OP_OK && result != OP_FAILED) {
         unsigned char *body;
         size_t size;
-        moved = http2_pump(h, false, now, &error);
-        while ((says = grpc_stream_next(h, &s, &body, &size, &error)) == BK_YES) free(body);
-        if (says != BK_FAULT) grpc_stream_send(h, &s, "more", 4);
+        moved = http2_run_io(h, false, now, &error);
+        while ((result = grpc_stream_next(h, &s, &body, &size, &error)) == OP_OK) free(body);
+        if (result != OP_FAILED) grpc_stream_send(h, &s, "more", 4);
     }
-    MUST(error.code && error.text[0]); /* the other end closed, at the latest */
+    MUST(error.code && error.message[0]); /* the other end closed, at the latest */
     grpc_stream_close(h, &s);
 }
 

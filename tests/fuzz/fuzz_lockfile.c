@@ -12,8 +12,8 @@ static void look(int fd, int64_t size) {
     char name[NAME_MAX_LOCK + 1], file[NAME_FILE_SIZE], back[NAME_MAX_LOCK + 1];
     for (int i = 0; i < lockfile_slots(size); i++)
         if (lockfile_read(fd, i, &slot)) {
-            MUST(strlen(slot.about) < sizeof slot.about && strchr("xswr", slot.kind));
-            for (const char *p = slot.about; *p; p++) MUST(*p > ' ' && *p <= '~');
+            MUST(strlen(slot.holder_info) < sizeof slot.holder_info && strchr("xswr", slot.kind));
+            for (const char *p = slot.holder_info; *p; p++) MUST(*p > ' ' && *p <= '~');
             MUST(!lockfile_living(fd, &slot));
         }
     MUST(!lockfile_holder(fd, &slot));

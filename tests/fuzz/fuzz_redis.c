@@ -4,11 +4,11 @@
 #include "module.h"
 #include <sys/socket.h>
 
-extern const struct backend *const pawl_backend;
+extern const struct backend_ops *const pawl_backend;
 
-static bool each(const struct bk_record *r, void *data) {
+static bool each(const struct lock_record *r, void *data) {
     (void)data;
-    MUST(r->name && r->about);
+    MUST(r->name && r->holder_info);
     return true;
 }
 static bool wake(const unsigned char owner[16], void *data) {
@@ -16,24 +16,24 @@ static bool wake(const unsigned char owner[16], void *data) {
     return ++*(int *)data > 0;
 }
 
-static struct bk *opened(void) {
-    static struct bk *bk;
+static struct backend *opened(void) {
+    static struct backend *backend;
     struct url *url = NULL;
-    if (bk) return bk;
+    if (backend) return backend;
     MUST(url_parse("redis://localhost", &url, NULL) == PAWL_OK);
-    MUST(pawl_backend->open(url, &bk, NULL) == BK_YES);
+    MUST(pawl_backend->open(url, &backend, NULL) == OP_OK);
     url_free(url);
-    return bk;
+    return backend;
 }
 
-static void hub(struct bk *bk, const uint8_t *data, size_t size) {
+static void notifier(struct backend *backend, const uint8_t *data, size_t size) {
     char text[256];
     int woken = 0;
-    struct hub *h = calloc(1, sizeof *h);
+    struct notifier *h = calloc(1, sizeof *h);
     MUST(h);
     h->wire.fd = h->epoll_fd = -1;
     h->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-    (void)bk;
+    (void)backend;
     for (size_t i = 0; i < size;) { /* a message a line */
         size_t n = 0;
         while (i < size && data[i] != '\n' && n < sizeof text - 1) text[n++] = (char)data[i++];
@@ -45,50 +45,50 @@ static void hub(struct bk *bk, const uint8_t *data, size_t size) {
     end(h, true);
 }
 
-static void ask(struct bk_session *s, uint8_t question, const char *name) {
-    const struct backend *be = pawl_backend;
-    struct bk_until until = {.at_ns = clock_after_ms(clock_now_ns(), 1000), .cancel_fd = -1};
-    struct bk_claim claim = {.name = name, .name_len = strlen(name), .ttl_ms = 1000, .about = "pid=1"};
-    struct bk_grant grant = {.claim = &claim, .token = 77}, *grants[2] = {&grant, &grant};
-    struct bk_life life = {.ttl_ms = 1000, .grant = &grant}, *lives[2] = {&life, &life};
-    struct bk_busy busy = {0};
-    struct bk_tokens tokens;
-    enum bk_says says = BK_YES, each_says[2];
+static void ask(struct backend_conn *s, uint8_t request, const char *name) {
+    const struct backend_ops *ops = pawl_backend;
+    struct deadline deadline = {.at_ns = clock_after_ms(clock_now_ns(), 1000), .cancel_fd = -1};
+    struct lock_request lock_request = {.name = name, .name_len = strlen(name), .ttl_ms = 1000, .holder_info = "pid=1"};
+    struct lock_grant grant = {.request = &lock_request, .token = 77}, *grants[2] = {&grant, &grant};
+    struct backend_lease lease = {.ttl_ms = 1000, .grant = &grant}, *leases[2] = {&lease, &lease};
+    struct lock_busy_info busy = {0};
+    struct token_info tokens;
+    enum op_result result = OP_OK, each_result[2];
     int64_t left[2];
     pawl_error error = PAWL_ERROR_INIT;
-    switch (question % 9) {
+    switch (request % 9) {
     case 0:
     case 1:
-        says = be->take(s, &claim, question % 9, until, &grant, &busy, &error);
-        if (says == BK_YES) MUST(grant.token > 0 && grant.left_ms > 0);
-        if (says == BK_NO) MUST(busy.ask_again_ms > 0 && busy.wake_fd == -1);
+        result = ops->acquire(s, &lock_request, request % 9, deadline, &grant, &busy, &error);
+        if (result == OP_OK) MUST(grant.token > 0 && grant.remaining_ms > 0);
+        if (result == OP_REJECTED) MUST(busy.retry_after_ms > 0 && busy.wake_fd == -1);
         break;
-    case 2: says = be->forget(s, &claim, until, &error); break;
-    case 3: says = be->release(s, grants, 2, until, each_says, &error); break;
-    case 4: says = be->renew(s, lives, 2, until, each_says, left, &error); break;
-    case 5: says = be->prove(s, &grant, until, &error); break;
-    case 6: says = be->records(s, name, each, NULL, until, &error); break;
-    case 7: says = be->records(s, NULL, each, NULL, until, &error); break;
-    default: says = be->tokens(s, true, 5, until, &tokens, &error);
+    case 2: result = ops->cancel(s, &lock_request, deadline, &error); break;
+    case 3: result = ops->release(s, grants, 2, deadline, each_result, &error); break;
+    case 4: result = ops->renew(s, leases, 2, deadline, each_result, left, &error); break;
+    case 5: result = ops->verify(s, &grant, deadline, &error); break;
+    case 6: result = ops->list(s, name, each, NULL, deadline, &error); break;
+    case 7: result = ops->list(s, NULL, each, NULL, deadline, &error); break;
+    default: result = ops->tokens(s, true, 5, deadline, &tokens, &error);
     }
-    if (says == BK_FAULT || says == BK_UNKNOWN) MUST(error.code && error.text[0]);
+    if (result == OP_FAILED || result == OP_INDETERMINATE) MUST(error.code && error.message[0]);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    struct bk *bk = opened();
+    struct backend *backend = opened();
     int ends[2];
     if (size < 1 || size > 60000) return 0;
     if (data[0] % 10 == 9) {
-        hub(bk, data + 1, size - 1);
+        notifier(backend, data + 1, size - 1);
         return 0;
     }
     MUST(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends) == 0);
     MUST(write(ends[1], data + 1, size - 1) == (ssize_t)size - 1 && shutdown(ends[1], SHUT_WR) == 0);
-    struct bk_session session = {
-        .bk = bk, .count = "pawl:%n:0123456789012345678901234567890123456789", .count_length = 48};
-    MUST(wire_open(&session.wire, ends[0], NULL, "server", "pawl:"));
-    ask(&session, data[0] % 10, "nightly");
-    wire_close(&session.wire, true);
+    struct backend_conn conn = {
+        .backend = backend, .count = "pawl:%n:0123456789012345678901234567890123456789", .count_length = 48};
+    MUST(resp_open(&conn.wire, ends[0], NULL, "server", "pawl:"));
+    ask(&conn, data[0] % 10, "nightly");
+    resp_close(&conn.wire, true);
     close(ends[1]);
     return 0;
 }

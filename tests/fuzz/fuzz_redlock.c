@@ -8,80 +8,80 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-extern const struct backend *const pawl_backend;
+extern const struct backend_ops *const pawl_backend;
 
-static bool each(const struct bk_record *r, void *data) {
+static bool each(const struct lock_record *r, void *data) {
     (void)data;
-    MUST(r->name && r->about);
+    MUST(r->name && r->holder_info);
     return true;
 }
 
 /* Nobody listens at those: a connection that ended is not made again. */
-static struct bk *opened(void) {
-    static struct bk *bk;
+static struct backend *opened(void) {
+    static struct backend *backend;
     struct url *url = NULL;
-    if (bk) return bk;
+    if (backend) return backend;
     MUST(url_parse("redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", &url, NULL) == PAWL_OK);
-    MUST(pawl_backend->open(url, &bk, NULL) == BK_YES);
+    MUST(pawl_backend->open(url, &backend, NULL) == OP_OK);
     url_free(url);
-    return bk;
+    return backend;
 }
 
-static void ask(struct bk_session *s, int question) {
-    const struct backend *be = pawl_backend;
-    struct bk_until until = {clock_after_ms(clock_now_ns(), 100), -1};
-    struct bk_claim claim = {.name = "nightly", .name_len = 7, .ttl_ms = 15000, .about = "host=h"};
-    struct bk_grant grant = {.claim = &claim, .token = 1796043852700012};
-    struct bk_life life = {.ttl_ms = 15000, .grant = &grant}, *lives[] = {&life, &life};
-    struct bk_grant *grants[] = {&grant, &grant};
-    struct bk_busy busy = {.wake_fd = -1};
-    struct bk_tokens tokens;
-    enum bk_says says = BK_YES, each_says[2];
+static void ask(struct backend_conn *s, int request) {
+    const struct backend_ops *ops = pawl_backend;
+    struct deadline deadline = {clock_after_ms(clock_now_ns(), 100), -1};
+    struct lock_request lock_request = {.name = "nightly", .name_len = 7, .ttl_ms = 15000, .holder_info = "host=h"};
+    struct lock_grant grant = {.request = &lock_request, .token = 1796043852700012};
+    struct backend_lease lease = {.ttl_ms = 15000, .grant = &grant}, *leases[] = {&lease, &lease};
+    struct lock_grant *grants[] = {&grant, &grant};
+    struct lock_busy_info busy = {.wake_fd = -1};
+    struct token_info tokens;
+    enum op_result result = OP_OK, each_result[2];
     int64_t left[2];
     pawl_error error = PAWL_ERROR_INIT;
-    switch (question) {
+    switch (request) {
     case 0:
     case 1:
-        says = be->take(s, &claim, question, until, &grant, &busy, &error);
-        if (says == BK_YES) MUST(grant.token > 0);
-        if (says == BK_NO) MUST(busy.ask_again_ms > 0 && busy.wake_fd == -1);
-        if (says == BK_YES) be->end(&grant, false);
+        result = ops->acquire(s, &lock_request, request, deadline, &grant, &busy, &error);
+        if (result == OP_OK) MUST(grant.token > 0);
+        if (result == OP_REJECTED) MUST(busy.retry_after_ms > 0 && busy.wake_fd == -1);
+        if (result == OP_OK) ops->free_grant(&grant, false);
         break;
-    case 2: says = be->forget(s, &claim, until, &error); break;
-    case 3: says = be->release(s, grants, 2, until, each_says, &error); break;
+    case 2: result = ops->cancel(s, &lock_request, deadline, &error); break;
+    case 3: result = ops->release(s, grants, 2, deadline, each_result, &error); break;
     case 4:
-        says = be->renew(s, lives, 2, until, each_says, left, &error);
-        for (int i = 0; i < 2; i++) MUST(each_says[i] <= BK_UNKNOWN);
+        result = ops->renew(s, leases, 2, deadline, each_result, left, &error);
+        for (int i = 0; i < 2; i++) MUST(each_result[i] <= OP_INDETERMINATE);
         break;
-    case 5: says = be->prove(s, &grant, until, &error); break;
-    case 6: says = be->records(s, "nightly", each, NULL, until, &error); break;
-    case 7: says = be->records(s, NULL, each, NULL, until, &error); break;
-    default: says = be->tokens(s, true, 5, until, &tokens, &error);
+    case 5: result = ops->verify(s, &grant, deadline, &error); break;
+    case 6: result = ops->list(s, "nightly", each, NULL, deadline, &error); break;
+    case 7: result = ops->list(s, NULL, each, NULL, deadline, &error); break;
+    default: result = ops->tokens(s, true, 5, deadline, &tokens, &error);
     }
-    if (says == BK_FAULT || says == BK_UNKNOWN) MUST(error.code && error.text[0]);
+    if (result == OP_FAILED || result == OP_INDETERMINATE) MUST(error.code && error.message[0]);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    struct bk *bk = opened();
-    int ends[PEERS_MAX][2];
+    struct backend *backend = opened();
+    int ends[NODES_MAX][2];
     if (size < 1 || size > 60000) return 0;
-    struct bk_session *s = calloc(1, sizeof *s + 3 * sizeof *s->peers);
+    struct backend_conn *s = calloc(1, sizeof *s + 3 * sizeof *s->nodes);
     MUST(s);
-    s->bk = bk;
+    s->backend = backend;
     s->name = "";
     strcpy(s->epoch, "0000000000000001.aaaaaaaaaaaaaaaa");
-    for (int i = 0; i < bk->n; i++) {
-        struct peer *p = &s->peers[i];
+    for (int i = 0; i < backend->n; i++) {
+        struct redlock_node *p = &s->nodes[i];
         MUST(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends[i]) == 0);
         MUST(write(ends[i][1], data + 1, size - 1) == (ssize_t)size - 1 && shutdown(ends[i][1], SHUT_WR) == 0);
-        peer_init(p, &bk->place, &bk->place.hosts[i]);
-        MUST(wire_open(&p->wire, ends[i][0], NULL, p->node, "pawl:"));
-        p->state = data[0] & 16 ? PEER_GREETING : PEER_READY;
+        node_init(p, &backend->place, &backend->place.hosts[i]);
+        MUST(resp_open(&p->wire, ends[i][0], NULL, p->node, "pawl:"));
+        p->state = data[0] & 16 ? NODE_GREETING : NODE_READY;
         memcpy(p->epoch, s->epoch, sizeof p->epoch);
-        atomic_store(&bk->slow[i], false);
+        atomic_store(&backend->slow[i], false);
     }
     ask(s, data[0] % 16 % 9);
-    for (int i = 0; i < bk->n; i++) close(ends[i][1]);
+    for (int i = 0; i < backend->n; i++) close(ends[i][1]);
     redlock_drop(s, true);
     return 0;
 }

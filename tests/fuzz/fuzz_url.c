@@ -20,9 +20,9 @@ static void must_hide_marker(const char *text) {
     pawl_error error = PAWL_ERROR_INIT;
     if (url_parse(text, &url, &error) == PAWL_OK) {
         for (size_t i = 0; i < url->n_hosts; i++) MUST(!strstr(url->hosts[i].host, MARKER));
-        url_params_known(url, &error);
+        url_reject_unknown_params(url, &error);
     }
-    MUST(!strstr(error.text, MARKER));
+    MUST(!strstr(error.message, MARKER));
     url_free(url);
 }
 
@@ -64,17 +64,17 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     memcpy(text, data, size);
     text[size] = 0;
     if (url_parse(text, &url, &error) == PAWL_OK) {
-        MUST(url->scheme && *url->scheme && url->rest && url->path && url->shown);
-        if (url->password && *url->password) MUST(strstr(url->shown, "***"));
+        MUST(url->scheme && *url->scheme && url->rest && url->path && url->redacted);
+        if (url->password && *url->password) MUST(strstr(url->redacted, "***"));
         for (size_t i = 0; i < url->n_hosts; i++) MUST(url->hosts[i].port >= 0 && url->hosts[i].port < 65536);
-        if (url_params_known(url, &error) != PAWL_OK) MUST(url->n_params > 0 && error.text[0]);
+        if (url_reject_unknown_params(url, &error) != PAWL_OK) MUST(url->n_params > 0 && error.message[0]);
         const char *password = url_param(url, "password");
-        if (password && *password) MUST(strstr(url->shown, "***"));
+        if (password && *password) MUST(strstr(url->redacted, "***"));
         struct url *again = NULL; /* what is shown is a URL as well, but for secrets in it */
-        if (url_parse(url->shown, &again, NULL) == PAWL_OK) MUST(strcmp(again->scheme, url->scheme) == 0);
+        if (url_parse(url->redacted, &again, NULL) == PAWL_OK) MUST(strcmp(again->scheme, url->scheme) == 0);
         url_free(again);
     } else {
-        MUST(error.code == PAWL_EINVALID && error.text[0]);
+        MUST(error.code == PAWL_EINVALID && error.message[0]);
     }
     url_free(url);
     free(text);

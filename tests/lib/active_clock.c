@@ -4,24 +4,24 @@
 #include <pthread.h>
 #include <stdlib.h>
 
-#define BEAT_MS 5
+#define PING_MS 5
 
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
-static int64_t beat_ns, lost_ns; /* the last beat; how much all beats were late */
+static int64_t ping_ns, lost_ns; /* the last beat; how much all beats were late */
 
 static int64_t late_ns(int64_t now_ns) {
-    int64_t late = now_ns - beat_ns - (BEAT_MS + 1) * NS_PER_MS;
+    int64_t late = now_ns - ping_ns - (PING_MS + 1) * NS_PER_MS;
     return late > 0 ? late : 0;
 }
 
 static void *beat(void *data) {
     (void)data;
     for (;;) {
-        poll(NULL, 0, BEAT_MS);
+        poll(NULL, 0, PING_MS);
         pthread_mutex_lock(&mutex);
         int64_t now = clock_now_ns();
         lost_ns += late_ns(now);
-        beat_ns = now;
+        ping_ns = now;
         pthread_mutex_unlock(&mutex);
     }
     return NULL;
@@ -29,12 +29,12 @@ static void *beat(void *data) {
 
 static void start(void) {
     pthread_t thread;
-    beat_ns = clock_now_ns();
+    ping_ns = clock_now_ns();
     if (pthread_create(&thread, NULL, beat, NULL)) abort();
     pthread_detach(thread);
 }
 
-int64_t ran_ns(void) {
+int64_t active_clock_ns(void) {
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     pthread_once(&once, start);
     pthread_mutex_lock(&mutex);
@@ -43,4 +43,4 @@ int64_t ran_ns(void) {
     return ran;
 }
 
-int64_t ran_since(int64_t start_ns) { return (ran_ns() - start_ns) / NS_PER_MS; }
+int64_t active_elapsed_ms(int64_t start_ns) { return (active_clock_ns() - start_ns) / NS_PER_MS; }

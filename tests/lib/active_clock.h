@@ -6,6 +6,6 @@
 #define PAWL_TESTS_LIB_ACTIVE_CLOCK_H
 #include <stdint.h>
 
-int64_t ran_ns(void);
-int64_t ran_since(int64_t start_ns); /* of ran_ns; in milliseconds */
+int64_t active_clock_ns(void);
+int64_t active_elapsed_ms(int64_t start_ns); /* of active_clock_ns; in milliseconds */
 #endif

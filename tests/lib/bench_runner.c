@@ -7,7 +7,7 @@
 
 #include <cmocka.h>
 
-json_t *bench(const char *options, ...) {
+json_t *bench_run(const char *options, ...) {
     char command[1024];
     int used = snprintf(command, sizeof command, "%s bench --json ", getenv("PAWL_LAB"));
     va_list arguments;
@@ -27,4 +27,4 @@ json_t *bench(const char *options, ...) {
     return row;
 }
 
-double number(const json_t *row, const char *key) { return json_number_value(json_object_get(row, key)); }
+double bench_number(const json_t *row, const char *key) { return json_number_value(json_object_get(row, key)); }

@@ -9,16 +9,16 @@
 struct late {
     struct late *next;
     enum fault_op op;
-    struct bk_session *inner; /* of its own: the one that sent it is dropped */
-    struct bk_claim claim;    /* with copies of what it points at */
-    struct bk_grant grant;
-    struct bk_life life;
+    struct backend_conn *inner; /* of its own: the one that sent it is dropped */
+    struct lock_request request;    /* with copies of what it points at */
+    struct lock_grant grant;
+    struct backend_lease lease;
     bool queue;
 };
 
 struct fault {
-    struct backend table;
-    const struct backend *inner;
+    struct backend_ops table;
+    const struct backend_ops *inner;
     uint64_t random;
     struct {
         enum fault_op op;
@@ -30,19 +30,19 @@ struct fault {
     int misuses;
     unsigned char unknown[UNKNOWN_KEPT][16]; /* owners of the last takes that ended UNKNOWN */
     int n_unknown, repeats;
-    fault_pass_fn *pass;
+    fault_delay_fn *pass;
     void *pass_data;
     struct late *late;
 };
 
-struct bk {
-    struct bk *inner;
+struct backend {
+    struct backend *inner;
     struct fault *fault;
 };
 
-struct bk_session {
-    struct bk_session *inner;
-    struct bk *bk;
+struct backend_conn {
+    struct backend_conn *inner;
+    struct backend *backend;
     bool dead;
 };
 
@@ -85,57 +85,57 @@ static enum fault_kind decide(struct fault *fault, enum fault_op op) {
     return kind;
 }
 
-static bool travel(struct fault *fault, enum fault_leg leg, struct bk_until until) {
-    return !fault->pass || fault->pass(leg, until.at_ns, fault->pass_data);
+static bool travel(struct fault *fault, enum fault_phase leg, struct deadline deadline) {
+    return !fault->pass || fault->pass(leg, deadline.at_ns, fault->pass_data);
 }
 
 /* What the caller sees of a question that goes wrong before or after its effect. */
-static enum bk_says wrong(struct bk_session *session, enum fault_kind kind, struct bk_until until, pawl_error *error) {
+static enum op_result wrong(struct backend_conn *conn, enum fault_kind kind, struct deadline deadline, pawl_error *error) {
     if (kind == FAULT_DENIED) {
         error_set(error, PAWL_EDENIED, "fault", "asking: denied on purpose");
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    session->dead = true;
-    if (kind != FAULT_REFUSED) travel(session->bk->fault, FAULT_TIMED_OUT, until);
+    conn->dead = true;
+    if (kind != FAULT_REFUSED) travel(conn->backend->fault, FAULT_PHASE_TIMEOUT, deadline);
     error_set(error, PAWL_EUNREACHABLE, "fault", "asking: %s on purpose", kind == FAULT_REFUSED ? "refused" : "lost");
-    return kind == FAULT_REFUSED ? BK_FAULT : BK_UNKNOWN;
+    return kind == FAULT_REFUSED ? OP_FAILED : OP_INDETERMINATE;
 }
 
-struct question {
-    struct bk_session *session;
+struct request {
+    struct backend_conn *conn;
     struct fault *fault;
-    const struct backend *inner;
+    const struct backend_ops *inner;
     enum fault_kind kind;
-    struct bk_until until;
+    struct deadline deadline;
     bool effect; /* the request arrives now */
 };
 
-static struct question ask(struct bk_session *session, enum fault_op op, struct bk_until until) {
-    struct fault *fault = session->bk->fault;
-    if (session->dead) fault->misuses++;
+static struct request ask(struct backend_conn *conn, enum fault_op op, struct deadline deadline) {
+    struct fault *fault = conn->backend->fault;
+    if (conn->dead) fault->misuses++;
     enum fault_kind kind = decide(fault, op);
-    bool effect = kind == FAULT_NONE || kind == FAULT_REPLY_LOST || kind == FAULT_TWICE;
-    if (effect && !travel(fault, FAULT_WAY_THERE, until)) {
+    bool effect = kind == FAULT_NONE || kind == FAULT_REPLY_LOST || kind == FAULT_DUPLICATE;
+    if (effect && !travel(fault, FAULT_PHASE_REQUEST, deadline)) {
         fault->count[op][kind]--;
         fault->count[op][kind = FAULT_REQUEST_LOST]++;
         effect = false;
     }
-    return (struct question){session, fault, fault->inner, kind, until, effect};
+    return (struct request){conn, fault, fault->inner, kind, deadline, effect};
 }
 
 /* `says` is what the service said, if it was asked. */
-static enum bk_says answer(const struct question *q, enum bk_says says, pawl_error *error) {
-    if (!q->effect || q->kind == FAULT_REPLY_LOST) return wrong(q->session, q->kind, q->until, error);
-    if (!travel(q->fault, FAULT_WAY_BACK, q->until)) return wrong(q->session, FAULT_REPLY_LOST, q->until, error);
-    return says;
+static enum op_result answer(const struct request *q, enum op_result result, pawl_error *error) {
+    if (!q->effect || q->kind == FAULT_REPLY_LOST) return wrong(q->conn, q->kind, q->deadline, error);
+    if (!travel(q->fault, FAULT_PHASE_REPLY, q->deadline)) return wrong(q->conn, FAULT_REPLY_LOST, q->deadline, error);
+    return result;
 }
 
 /* --- requests that come late --- */
 
 static void free_late(struct fault *fault, struct late *late) {
-    fault->inner->drop(late->inner, false);
-    free((char *)late->claim.name);
-    free((char *)late->claim.about);
+    fault->inner->disconnect(late->inner, false);
+    free((char *)late->request.name);
+    free((char *)late->request.holder_info);
     free(late);
 }
 
@@ -146,44 +146,44 @@ static void throw_late_away(struct fault *fault) {
     }
 }
 
-static void keep_late(struct question *q, enum fault_op op, const struct bk_claim *claim, const struct bk_grant *grant,
+static void keep_late(struct request *q, enum fault_op op, const struct lock_request *request, const struct lock_grant *grant,
                       bool queue) {
     struct late *late = q->kind == FAULT_LATE ? calloc(1, sizeof *late) : NULL;
     if (!late) return;
-    if (q->inner->connect(q->session->bk->inner, q->until, &late->inner, NULL) != BK_YES) {
+    if (q->inner->connect(q->conn->backend->inner, q->deadline, &late->inner, NULL) != OP_OK) {
         free(late);
         return;
     }
     late->op = op;
     late->queue = queue;
-    late->claim = *claim;
-    late->claim.name = strdup(claim->name);
-    late->claim.about = strdup(claim->about ? claim->about : "");
+    late->request = *request;
+    late->request.name = strdup(request->name);
+    late->request.holder_info = strdup(request->holder_info ? request->holder_info : "");
     if (grant) late->grant = *grant;
-    late->grant.claim = &late->claim;
-    late->life = (struct bk_life){.ttl_ms = claim->ttl_ms, .grant = &late->grant};
-    late->claim.life = &late->life;
+    late->grant.request = &late->request;
+    late->lease = (struct backend_lease){.ttl_ms = request->ttl_ms, .grant = &late->grant};
+    late->request.lease = &late->lease;
     struct late **end = &q->fault->late;
     while (*end) end = &(*end)->next;
     *end = late;
 }
 
-static void arrive(const struct backend *inner, struct late *late) {
-    struct bk_until until = {INT64_MAX, -1};
-    struct bk_grant grant = {0}, *one = &late->grant;
-    struct bk_life *life = &late->life;
-    struct bk_busy busy = {.wake_fd = -1};
-    enum bk_says says;
+static void arrive(const struct backend_ops *inner, struct late *late) {
+    struct deadline deadline = {INT64_MAX, -1};
+    struct lock_grant grant = {0}, *one = &late->grant;
+    struct backend_lease *lease = &late->lease;
+    struct lock_busy_info busy = {.wake_fd = -1};
+    enum op_result result;
     int64_t left;
-    if (late->op == FAULT_TAKE) {
-        if (inner->take(late->inner, &late->claim, late->queue, until, &grant, &busy, NULL) == BK_YES)
-            inner->end(&grant, false);
-    } else if (late->op == FAULT_FORGET) inner->forget(late->inner, &late->claim, until, NULL);
-    else if (late->op == FAULT_RELEASE) inner->release(late->inner, &one, 1, until, &says, NULL);
-    else if (late->op == FAULT_RENEW) inner->renew(late->inner, &life, 1, until, &says, &left, NULL);
+    if (late->op == FAULT_ACQUIRE) {
+        if (inner->acquire(late->inner, &late->request, late->queue, deadline, &grant, &busy, NULL) == OP_OK)
+            inner->free_grant(&grant, false);
+    } else if (late->op == FAULT_CANCEL) inner->cancel(late->inner, &late->request, deadline, NULL);
+    else if (late->op == FAULT_RELEASE) inner->release(late->inner, &one, 1, deadline, &result, NULL);
+    else if (late->op == FAULT_RENEW) inner->renew(late->inner, &lease, 1, deadline, &result, &left, NULL);
 }
 
-int fault_arrive(struct fault *fault) {
+int fault_deliver_late(struct fault *fault) {
     int n = 0;
     for (struct late *late; (late = fault->late); n++) {
         fault->late = late->next;
@@ -195,176 +195,176 @@ int fault_arrive(struct fault *fault) {
 
 /* --- the table --- */
 
-static enum bk_says fault_open(const struct url *url, struct bk **ret, pawl_error *error) {
-    struct bk *bk = malloc(sizeof *bk), *inner = NULL;
-    if (!bk) {
+static enum op_result fault_open(const struct url *url, struct backend **ret, pawl_error *error) {
+    struct backend *backend = malloc(sizeof *backend), *inner = NULL;
+    if (!backend) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    enum bk_says says = opening->inner->open(url, &inner, error);
-    if (says != BK_YES) {
-        free(bk);
-        return says;
+    enum op_result result = opening->inner->open(url, &inner, error);
+    if (result != OP_OK) {
+        free(backend);
+        return result;
     }
-    *bk = (struct bk){inner, opening};
-    *ret = bk;
-    return BK_YES;
+    *backend = (struct backend){inner, opening};
+    *ret = backend;
+    return OP_OK;
 }
 
-static void fault_close(struct bk *bk, bool forked) {
-    throw_late_away(bk->fault);
-    bk->fault->inner->close(bk->inner, forked);
-    free(bk);
+static void fault_close(struct backend *backend, bool forked) {
+    throw_late_away(backend->fault);
+    backend->fault->inner->close(backend->inner, forked);
+    free(backend);
 }
 
-static enum bk_says fault_connect(struct bk *bk, struct bk_until until, struct bk_session **ret, pawl_error *error) {
-    struct bk_session *session = calloc(1, sizeof *session);
-    if (!session) {
+static enum op_result fault_connect(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error) {
+    struct backend_conn *conn = calloc(1, sizeof *conn);
+    if (!conn) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    session->bk = bk;
-    struct question q = ask(session, FAULT_CONNECT, until);
-    enum bk_says says = q.effect ? q.inner->connect(bk->inner, until, &session->inner, error) : BK_FAULT;
-    says = answer(&q, says, error);
-    if (says == BK_YES) {
-        *ret = session;
-        return BK_YES;
+    conn->backend = backend;
+    struct request q = ask(conn, FAULT_CONNECT, deadline);
+    enum op_result result = q.effect ? q.inner->connect(backend->inner, deadline, &conn->inner, error) : OP_FAILED;
+    result = answer(&q, result, error);
+    if (result == OP_OK) {
+        *ret = conn;
+        return OP_OK;
     }
-    if (session->inner) q.inner->drop(session->inner, false);
-    free(session);
-    return says;
+    if (conn->inner) q.inner->disconnect(conn->inner, false);
+    free(conn);
+    return result;
 }
 
-static void fault_drop(struct bk_session *session, bool forked) {
-    session->bk->fault->inner->drop(session->inner, forked);
-    free(session);
+static void fault_drop(struct backend_conn *conn, bool forked) {
+    conn->backend->fault->inner->disconnect(conn->inner, forked);
+    free(conn);
 }
 
-static int fault_fds(struct bk_session *session, const struct bk_grant *grant, int *ret, int max) {
-    return session->bk->fault->inner->fds(session->inner, grant, ret, max);
+static int fault_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max) {
+    return conn->backend->fault->inner->fds(conn->inner, grant, ret, max);
 }
 
-static void note_take(struct fault *fault, const unsigned char owner[16], bool after, enum bk_says told) {
+static void note_take(struct fault *fault, const unsigned char owner[16], bool after, enum op_result told) {
     int n = fault->n_unknown < UNKNOWN_KEPT ? fault->n_unknown : UNKNOWN_KEPT;
     for (int i = 0; !after && i < n; i++)
         if (memcmp(fault->unknown[i], owner, 16) == 0) {
             fault->repeats++;
             return;
         }
-    if (after && told == BK_UNKNOWN) memcpy(fault->unknown[fault->n_unknown++ % UNKNOWN_KEPT], owner, 16);
+    if (after && told == OP_INDETERMINATE) memcpy(fault->unknown[fault->n_unknown++ % UNKNOWN_KEPT], owner, 16);
 }
 
-static enum bk_says fault_take(struct bk_session *session, struct bk_claim *claim, bool queue, struct bk_until until,
-                               struct bk_grant *ret, struct bk_busy *ret_busy, pawl_error *error) {
-    struct question q = ask(session, FAULT_TAKE, until);
-    enum bk_says says = BK_UNKNOWN;
-    struct bk_grant grant = {0};
-    struct bk_busy busy = {.wake_fd = -1};
-    note_take(q.fault, claim->owner, false, BK_YES);
-    keep_late(&q, FAULT_TAKE, claim, NULL, queue);
-    for (int i = 0; q.effect && i < (q.kind == FAULT_TWICE ? 2 : 1); i++) {
-        if (says == BK_YES) q.inner->end(&grant, false);
-        says = q.inner->take(session->inner, claim, queue, until, &grant, &busy, error);
+static enum op_result fault_acquire(struct backend_conn *conn, struct lock_request *request, bool queue, struct deadline deadline,
+                               struct lock_grant *ret, struct lock_busy_info *ret_busy, pawl_error *error) {
+    struct request q = ask(conn, FAULT_ACQUIRE, deadline);
+    enum op_result result = OP_INDETERMINATE;
+    struct lock_grant grant = {0};
+    struct lock_busy_info busy = {.wake_fd = -1};
+    note_take(q.fault, request->owner, false, OP_OK);
+    keep_late(&q, FAULT_ACQUIRE, request, NULL, queue);
+    for (int i = 0; q.effect && i < (q.kind == FAULT_DUPLICATE ? 2 : 1); i++) {
+        if (result == OP_OK) q.inner->free_grant(&grant, false);
+        result = q.inner->acquire(conn->inner, request, queue, deadline, &grant, &busy, error);
     }
-    enum bk_says told = answer(&q, says, error);
-    note_take(q.fault, claim->owner, true, told);
-    if (told == BK_YES) *ret = grant;
-    else if (says == BK_YES) q.inner->end(&grant, false);
-    if (told == BK_NO) *ret_busy = busy;
+    enum op_result told = answer(&q, result, error);
+    note_take(q.fault, request->owner, true, told);
+    if (told == OP_OK) *ret = grant;
+    else if (result == OP_OK) q.inner->free_grant(&grant, false);
+    if (told == OP_REJECTED) *ret_busy = busy;
     return told;
 }
 
-static enum bk_says fault_forget(struct bk_session *session, struct bk_claim *claim, struct bk_until until,
+static enum op_result fault_cancel(struct backend_conn *conn, struct lock_request *request, struct deadline deadline,
                                  pawl_error *error) {
-    struct question q = ask(session, FAULT_FORGET, until);
-    enum bk_says says = BK_UNKNOWN;
-    keep_late(&q, FAULT_FORGET, claim, NULL, false);
-    for (int i = 0; q.effect && i < (q.kind == FAULT_TWICE ? 2 : 1); i++)
-        says = q.inner->forget(session->inner, claim, until, error);
-    return answer(&q, says, error);
+    struct request q = ask(conn, FAULT_CANCEL, deadline);
+    enum op_result result = OP_INDETERMINATE;
+    keep_late(&q, FAULT_CANCEL, request, NULL, false);
+    for (int i = 0; q.effect && i < (q.kind == FAULT_DUPLICATE ? 2 : 1); i++)
+        result = q.inner->cancel(conn->inner, request, deadline, error);
+    return answer(&q, result, error);
 }
 
-static enum bk_says fault_release(struct bk_session *session, struct bk_grant *const grants[], int n,
-                                  struct bk_until until, enum bk_says ret[], pawl_error *error) {
-    struct question q = ask(session, FAULT_RELEASE, until);
-    enum bk_says says = BK_UNKNOWN;
-    for (int i = 0; i < n; i++) keep_late(&q, FAULT_RELEASE, grants[i]->claim, grants[i], false);
-    for (int i = 0; q.effect && i < (q.kind == FAULT_TWICE ? 2 : 1); i++)
-        says = q.inner->release(session->inner, grants, n, until, ret, error);
-    return answer(&q, says, error);
+static enum op_result fault_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
+                                  struct deadline deadline, enum op_result ret[], pawl_error *error) {
+    struct request q = ask(conn, FAULT_RELEASE, deadline);
+    enum op_result result = OP_INDETERMINATE;
+    for (int i = 0; i < n; i++) keep_late(&q, FAULT_RELEASE, grants[i]->request, grants[i], false);
+    for (int i = 0; q.effect && i < (q.kind == FAULT_DUPLICATE ? 2 : 1); i++)
+        result = q.inner->release(conn->inner, grants, n, deadline, ret, error);
+    return answer(&q, result, error);
 }
 
-static enum bk_says fault_renew(struct bk_session *session, struct bk_life *const lives[], int n, struct bk_until until,
-                                enum bk_says ret[], int64_t ret_left_ms[], pawl_error *error) {
-    struct question q = ask(session, FAULT_RENEW, until);
-    enum bk_says says = BK_UNKNOWN;
-    for (int i = 0; i < n && lives[i]->grant; i++)
-        keep_late(&q, FAULT_RENEW, lives[i]->grant->claim, lives[i]->grant, false);
-    for (int i = 0; q.effect && i < (q.kind == FAULT_TWICE ? 2 : 1); i++)
-        says = q.inner->renew(session->inner, lives, n, until, ret, ret_left_ms, error);
-    return answer(&q, says, error);
+static enum op_result fault_renew(struct backend_conn *conn, struct backend_lease *const leases[], int n, struct deadline deadline,
+                                enum op_result ret[], int64_t ret_remaining_ms[], pawl_error *error) {
+    struct request q = ask(conn, FAULT_RENEW, deadline);
+    enum op_result result = OP_INDETERMINATE;
+    for (int i = 0; i < n && leases[i]->grant; i++)
+        keep_late(&q, FAULT_RENEW, leases[i]->grant->request, leases[i]->grant, false);
+    for (int i = 0; q.effect && i < (q.kind == FAULT_DUPLICATE ? 2 : 1); i++)
+        result = q.inner->renew(conn->inner, leases, n, deadline, ret, ret_remaining_ms, error);
+    return answer(&q, result, error);
 }
 
-static enum bk_says fault_begin_life(struct bk_session *session, struct bk_life *life, struct bk_until until,
-                                     int64_t *ret_left_ms, pawl_error *error) {
-    struct question q = ask(session, FAULT_LIFE, until);
-    enum bk_says says = BK_UNKNOWN;
-    int64_t left_ms = 0;
-    for (int i = 0; q.effect && i < (q.kind == FAULT_TWICE ? 2 : 1); i++)
-        says = q.inner->begin_life(session->inner, life, until, &left_ms, error);
-    says = answer(&q, says, error);
-    if (says == BK_YES) *ret_left_ms = left_ms;
-    return says;
+static enum op_result fault_create_lease(struct backend_conn *conn, struct backend_lease *lease, struct deadline deadline,
+                                     int64_t *ret_remaining_ms, pawl_error *error) {
+    struct request q = ask(conn, FAULT_LEASE, deadline);
+    enum op_result result = OP_INDETERMINATE;
+    int64_t remaining_ms = 0;
+    for (int i = 0; q.effect && i < (q.kind == FAULT_DUPLICATE ? 2 : 1); i++)
+        result = q.inner->create_lease(conn->inner, lease, deadline, &remaining_ms, error);
+    result = answer(&q, result, error);
+    if (result == OP_OK) *ret_remaining_ms = remaining_ms;
+    return result;
 }
 
-static enum bk_says fault_end_life(struct bk_session *session, struct bk_life *life, struct bk_until until,
+static enum op_result fault_revoke_lease(struct backend_conn *conn, struct backend_lease *lease, struct deadline deadline,
                                    pawl_error *error) {
-    struct question q = ask(session, FAULT_LIFE, until);
-    enum bk_says says = q.effect ? q.inner->end_life(session->inner, life, until, error) : BK_UNKNOWN;
-    return answer(&q, says, error);
+    struct request q = ask(conn, FAULT_LEASE, deadline);
+    enum op_result result = q.effect ? q.inner->revoke_lease(conn->inner, lease, deadline, error) : OP_INDETERMINATE;
+    return answer(&q, result, error);
 }
 
-static enum bk_says fault_prove(struct bk_session *session, const struct bk_grant *grant, struct bk_until until,
+static enum op_result fault_verify(struct backend_conn *conn, const struct lock_grant *grant, struct deadline deadline,
                                 pawl_error *error) {
-    struct question q = ask(session, FAULT_PROVE, until);
-    enum bk_says says = q.effect ? q.inner->prove(session->inner, grant, until, error) : BK_UNKNOWN;
-    return answer(&q, says, error);
+    struct request q = ask(conn, FAULT_VERIFY, deadline);
+    enum op_result result = q.effect ? q.inner->verify(conn->inner, grant, deadline, error) : OP_INDETERMINATE;
+    return answer(&q, result, error);
 }
 
-static enum bk_says fault_records(struct bk_session *session, const char *name, bk_each *each, void *data,
-                                  struct bk_until until, pawl_error *error) {
-    return session->bk->fault->inner->records(session->inner, name, each, data, until, error);
+static enum op_result fault_records(struct backend_conn *conn, const char *name, lock_record_fn *each, void *data,
+                                  struct deadline deadline, pawl_error *error) {
+    return conn->backend->fault->inner->list(conn->inner, name, each, data, deadline, error);
 }
 
-static enum bk_says fault_tokens(struct bk_session *session, bool advance, uint64_t to, struct bk_until until,
-                                 struct bk_tokens *ret, pawl_error *error) {
-    return session->bk->fault->inner->tokens(session->inner, advance, to, until, ret, error);
+static enum op_result fault_tokens(struct backend_conn *conn, bool advance, uint64_t to, struct deadline deadline,
+                                 struct token_info *ret, pawl_error *error) {
+    return conn->backend->fault->inner->tokens(conn->inner, advance, to, deadline, ret, error);
 }
 
-static enum bk_says fault_hub_open(struct bk *bk, struct bk_until until, pawl_error *error) {
-    return bk->fault->inner->hub_open(bk->inner, until, error);
+static enum op_result fault_notify_open(struct backend *backend, struct deadline deadline, pawl_error *error) {
+    return backend->fault->inner->notify_open(backend->inner, deadline, error);
 }
 
-static int fault_hub_fd(struct bk *bk) { return bk->fault->inner->hub_fd(bk->inner); }
+static int fault_notify_fd(struct backend *backend) { return backend->fault->inner->notify_fd(backend->inner); }
 
 static bool hear_nothing(const unsigned char owner[16], void *data) { return owner || data; }
 
-static enum bk_says fault_hub_io(struct bk *bk, bk_wake *wake, void *data, pawl_error *error) {
-    const struct backend *inner = bk->fault->inner;
-    enum fault_kind kind = decide(bk->fault, FAULT_HUB);
+static enum op_result fault_notify_read(struct backend *backend, notify_wake_fn *wake, void *data, pawl_error *error) {
+    const struct backend_ops *inner = backend->fault->inner;
+    enum fault_kind kind = decide(backend->fault, FAULT_NOTIFY);
     if (kind == FAULT_REFUSED) {
-        inner->hub_close(bk->inner, false);
+        inner->notify_close(backend->inner, false);
         error_set(error, PAWL_EUNREACHABLE, "fault", "listening: cut on purpose");
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    return inner->hub_io(bk->inner, kind == FAULT_REQUEST_LOST ? hear_nothing : wake, data, error);
+    return inner->notify_read(backend->inner, kind == FAULT_REQUEST_LOST ? hear_nothing : wake, data, error);
 }
 
-static void fault_hub_close(struct bk *bk, bool forked) { bk->fault->inner->hub_close(bk->inner, forked); }
+static void fault_notify_close(struct backend *backend, bool forked) { backend->fault->inner->notify_close(backend->inner, forked); }
 
-static void fault_hub_watch(struct bk *bk, const struct bk_grant *grant) {
-    bk->fault->inner->hub_watch(bk->inner, grant);
+static void fault_notify_watch(struct backend *backend, const struct lock_grant *grant) {
+    backend->fault->inner->notify_watch(backend->inner, grant);
 }
 
 /* --- control --- */
@@ -377,53 +377,53 @@ struct fault *fault_new(uint64_t seed) {
 
 void fault_free(struct fault *fault) { free(fault); }
 
-const struct backend *fault_backend(struct fault *fault, const struct backend *inner) {
+const struct backend_ops *fault_backend(struct fault *fault, const struct backend_ops *inner) {
     fault->inner = inner;
-    fault->table = (struct backend){
+    fault->table = (struct backend_ops){
         .caps = inner->caps,
         .open = fault_open,
         .close = fault_close,
         .connect = fault_connect,
-        .drop = fault_drop,
+        .disconnect = fault_drop,
         .fds = fault_fds,
-        .take = fault_take,
-        .forget = fault_forget,
+        .acquire = fault_acquire,
+        .cancel = fault_cancel,
         .release = fault_release,
         .renew = inner->renew ? fault_renew : NULL,
-        .prove = fault_prove,
-        .end = inner->end,
-        .begin_life = inner->begin_life ? fault_begin_life : NULL,
-        .end_life = inner->end_life ? fault_end_life : NULL,
-        .free_life = inner->free_life,
-        .records = fault_records,
+        .verify = fault_verify,
+        .free_grant = inner->free_grant,
+        .create_lease = inner->create_lease ? fault_create_lease : NULL,
+        .revoke_lease = inner->revoke_lease ? fault_revoke_lease : NULL,
+        .free_lease = inner->free_lease,
+        .list = fault_records,
         .tokens = fault_tokens,
-        .hub_open = inner->hub_open ? fault_hub_open : NULL,
-        .hub_fd = inner->hub_fd ? fault_hub_fd : NULL,
-        .hub_io = inner->hub_io ? fault_hub_io : NULL,
-        .hub_close = inner->hub_close ? fault_hub_close : NULL,
-        .hub_watch = inner->hub_watch ? fault_hub_watch : NULL,
+        .notify_open = inner->notify_open ? fault_notify_open : NULL,
+        .notify_fd = inner->notify_fd ? fault_notify_fd : NULL,
+        .notify_read = inner->notify_read ? fault_notify_read : NULL,
+        .notify_close = inner->notify_close ? fault_notify_close : NULL,
+        .notify_watch = inner->notify_watch ? fault_notify_watch : NULL,
     };
     opening = fault;
     return &fault->table;
 }
 
-void fault_script(struct fault *fault, enum fault_op op, enum fault_kind kind) {
+void fault_inject_once(struct fault *fault, enum fault_op op, enum fault_kind kind) {
     if (fault->n_script == SCRIPT) abort();
     fault->script[fault->n_script].op = op;
     fault->script[fault->n_script++].kind = kind;
 }
 
-void fault_odds(struct fault *fault, enum fault_op op, enum fault_kind kind, unsigned per_mille) {
+void fault_set_rate(struct fault *fault, enum fault_op op, enum fault_kind kind, unsigned per_mille) {
     fault->odds[op][kind] = per_mille;
 }
 
-void fault_calm(struct fault *fault) { memset(fault->odds, 0, sizeof fault->odds); }
+void fault_clear_rates(struct fault *fault) { memset(fault->odds, 0, sizeof fault->odds); }
 
-void fault_pass(struct fault *fault, fault_pass_fn *pass, void *data) {
+void fault_set_delay(struct fault *fault, fault_delay_fn *pass, void *data) {
     fault->pass = pass;
     fault->pass_data = data;
 }
 
 int fault_count(const struct fault *fault, enum fault_op op, enum fault_kind kind) { return fault->count[op][kind]; }
-int fault_repeats(const struct fault *fault) { return fault->repeats; }
-int fault_misuses(const struct fault *fault) { return fault->misuses; }
+int fault_retry_count(const struct fault *fault) { return fault->repeats; }
+int fault_misuse_count(const struct fault *fault) { return fault->misuses; }

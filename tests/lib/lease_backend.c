@@ -4,21 +4,21 @@
 #include <stdlib.h>
 #include <string.h>
 
-extern const struct backend mem_backend;
+extern const struct backend_ops mem_backend;
 
 struct item { /* a grant that hangs on the lease */
     struct item *next;
-    struct bk_claim claim;
-    struct bk_grant grant;
+    struct lock_request request;
+    struct lock_grant grant;
     char name[];
 };
 
-struct lease { /* life->of: what the service knows of it */
+struct lease { /* lease->priv: what the service knows of it */
     int64_t ends_ns;
     struct item *items;
 };
 
-static const struct bk_until whenever = {INT64_MAX, -1};
+static const struct deadline whenever = {INT64_MAX, -1};
 
 static void cut(struct item **at) {
     struct item *gone = *at;
@@ -26,128 +26,128 @@ static void cut(struct item **at) {
     free(gone);
 }
 
-static struct item **by_owner(struct lease *lease, const struct bk_claim *claim) {
+static struct item **by_owner(struct lease *lease, const struct lock_request *request) {
     struct item **at = &lease->items;
-    while (*at && memcmp((*at)->claim.owner, claim->owner, sizeof claim->owner) != 0) at = &(*at)->next;
+    while (*at && memcmp((*at)->request.owner, request->owner, sizeof request->owner) != 0) at = &(*at)->next;
     return at;
 }
 
-static int64_t left_ms(const struct lease *lease) { return (lease->ends_ns - mem_clock()) / NS_PER_MS; }
+static int64_t remaining_ms(const struct lease *lease) { return (lease->ends_ns - mem_clock()) / NS_PER_MS; }
 
 /* All that hangs on it ends when it does. */
-static void spread(struct bk_session *session, struct lease *lease) {
+static void spread(struct backend_conn *conn, struct lease *lease) {
     for (struct item **at = &lease->items; *at;) {
-        struct bk_life own = {.ttl_ms = left_ms(lease), .grant = &(*at)->grant}, *one = &own;
-        enum bk_says says = BK_NO;
+        struct backend_lease own = {.ttl_ms = remaining_ms(lease), .grant = &(*at)->grant}, *one = &own;
+        enum op_result result = OP_REJECTED;
         int64_t left;
-        mem_backend.renew(session, &one, 1, whenever, &says, &left, NULL);
-        if (says == BK_YES) at = &(*at)->next;
+        mem_backend.renew(conn, &one, 1, whenever, &result, &left, NULL);
+        if (result == OP_OK) at = &(*at)->next;
         else cut(at);
     }
 }
 
-static enum bk_says no_lease(pawl_error *error) {
+static enum op_result no_lease(pawl_error *error) {
     error_set(error, PAWL_EUNREACHABLE, "leased", "the lease is not there any more");
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
-static enum bk_says begin_life(struct bk_session *session, struct bk_life *life, struct bk_until until,
-                               int64_t *ret_left_ms, pawl_error *error) {
-    (void)session, (void)until;
-    struct lease *lease = life->of;
-    if (!lease && !(life->of = lease = calloc(1, sizeof *lease))) {
+static enum op_result create_lease(struct backend_conn *conn, struct backend_lease *backend_lease, struct deadline deadline,
+                               int64_t *ret_remaining_ms, pawl_error *error) {
+    (void)conn, (void)deadline;
+    struct lease *lease = backend_lease->priv;
+    if (!lease && !(backend_lease->priv = lease = calloc(1, sizeof *lease))) {
         error_set(error, PAWL_EINTERNAL, "leased", "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    if (left_ms(lease) <= 0) lease->ends_ns = mem_clock() + life->ttl_ms * NS_PER_MS;
-    *ret_left_ms = left_ms(lease);
-    return BK_YES;
+    if (remaining_ms(lease) <= 0) lease->ends_ns = mem_clock() + backend_lease->ttl_ms * NS_PER_MS;
+    *ret_remaining_ms = remaining_ms(lease);
+    return OP_OK;
 }
 
-static enum bk_says end_life(struct bk_session *session, struct bk_life *life, struct bk_until until,
+static enum op_result revoke_lease(struct backend_conn *conn, struct backend_lease *backend_lease, struct deadline deadline,
                              pawl_error *error) {
-    struct lease *lease = life->of;
+    struct lease *lease = backend_lease->priv;
     for (; lease && lease->items; cut(&lease->items)) {
-        struct bk_grant *one = &lease->items->grant;
-        enum bk_says says;
-        mem_backend.release(session, &one, 1, until, &says, error);
+        struct lock_grant *one = &lease->items->grant;
+        enum op_result result;
+        mem_backend.release(conn, &one, 1, deadline, &result, error);
     }
     if (lease) lease->ends_ns = 0;
-    return BK_YES;
+    return OP_OK;
 }
 
-static void free_life(struct bk_life *life) {
-    struct lease *lease = life->of;
+static void free_lease(struct backend_lease *backend_lease) {
+    struct lease *lease = backend_lease->priv;
     while (lease && lease->items) cut(&lease->items);
     free(lease);
-    life->of = NULL;
+    backend_lease->priv = NULL;
 }
 
-static enum bk_says take(struct bk_session *session, struct bk_claim *claim, bool queue, struct bk_until until,
-                         struct bk_grant *ret, struct bk_busy *ret_busy, pawl_error *error) {
-    struct lease *lease = claim->life ? claim->life->of : NULL;
-    if (!lease || left_ms(lease) <= 0) return no_lease(error);
-    struct bk_claim own = *claim;
-    own.ttl_ms = left_ms(lease);
-    enum bk_says says = mem_backend.take(session, &own, queue, until, ret, ret_busy, error);
-    if (says != BK_YES || *by_owner(lease, claim)) return says;
-    struct item *item = calloc(1, sizeof *item + claim->name_len + 1);
+static enum op_result take(struct backend_conn *conn, struct lock_request *request, bool queue, struct deadline deadline,
+                         struct lock_grant *ret, struct lock_busy_info *ret_busy, pawl_error *error) {
+    struct lease *lease = request->lease ? request->lease->priv : NULL;
+    if (!lease || remaining_ms(lease) <= 0) return no_lease(error);
+    struct lock_request own = *request;
+    own.ttl_ms = remaining_ms(lease);
+    enum op_result result = mem_backend.acquire(conn, &own, queue, deadline, ret, ret_busy, error);
+    if (result != OP_OK || *by_owner(lease, request)) return result;
+    struct item *item = calloc(1, sizeof *item + request->name_len + 1);
     if (!item) abort();
-    memcpy(item->name, claim->name, claim->name_len);
-    item->claim = *claim;
-    item->claim.name = item->name;
+    memcpy(item->name, request->name, request->name_len);
+    item->request = *request;
+    item->request.name = item->name;
     item->grant = *ret;
-    item->grant.claim = &item->claim;
+    item->grant.request = &item->request;
     item->next = lease->items;
     lease->items = item;
-    ret->left_ms = -1;
-    return BK_YES;
+    ret->remaining_ms = -1;
+    return OP_OK;
 }
 
-static void unhang(const struct bk_claim *claim) {
-    struct lease *lease = claim->life ? claim->life->of : NULL;
-    struct item **at = lease ? by_owner(lease, claim) : NULL;
+static void unhang(const struct lock_request *request) {
+    struct lease *lease = request->lease ? request->lease->priv : NULL;
+    struct item **at = lease ? by_owner(lease, request) : NULL;
     if (at && *at) cut(at);
 }
 
-static enum bk_says forget(struct bk_session *session, struct bk_claim *claim, struct bk_until until,
+static enum op_result forget(struct backend_conn *conn, struct lock_request *request, struct deadline deadline,
                            pawl_error *error) {
-    unhang(claim);
-    return mem_backend.forget(session, claim, until, error);
+    unhang(request);
+    return mem_backend.cancel(conn, request, deadline, error);
 }
 
-static enum bk_says release(struct bk_session *session, struct bk_grant *const grants[], int n, struct bk_until until,
-                            enum bk_says ret[], pawl_error *error) {
-    enum bk_says says = mem_backend.release(session, grants, n, until, ret, error);
+static enum op_result release(struct backend_conn *conn, struct lock_grant *const grants[], int n, struct deadline deadline,
+                            enum op_result ret[], pawl_error *error) {
+    enum op_result result = mem_backend.release(conn, grants, n, deadline, ret, error);
     for (int i = 0; i < n; i++)
-        if (ret[i] == BK_YES) unhang(grants[i]->claim);
-    return says;
+        if (ret[i] == OP_OK) unhang(grants[i]->request);
+    return result;
 }
 
-static enum bk_says renew(struct bk_session *session, struct bk_life *const lives[], int n, struct bk_until until,
-                          enum bk_says ret[], int64_t ret_left_ms[], pawl_error *error) {
-    (void)until, (void)error;
+static enum op_result renew(struct backend_conn *conn, struct backend_lease *const leases[], int n, struct deadline deadline,
+                          enum op_result ret[], int64_t ret_remaining_ms[], pawl_error *error) {
+    (void)deadline, (void)error;
     for (int i = 0; i < n; i++) {
-        struct lease *lease = lives[i]->of;
-        ret[i] = lease && left_ms(lease) > 0 ? BK_YES : BK_NO;
-        if (ret[i] == BK_NO) continue;
-        lease->ends_ns = mem_clock() + lives[i]->ttl_ms * NS_PER_MS;
-        spread(session, lease);
-        ret_left_ms[i] = left_ms(lease);
+        struct lease *lease = leases[i]->priv;
+        ret[i] = lease && remaining_ms(lease) > 0 ? OP_OK : OP_REJECTED;
+        if (ret[i] == OP_REJECTED) continue;
+        lease->ends_ns = mem_clock() + leases[i]->ttl_ms * NS_PER_MS;
+        spread(conn, lease);
+        ret_remaining_ms[i] = remaining_ms(lease);
     }
-    return BK_YES;
+    return OP_OK;
 }
 
-const struct backend *leased_backend(void) {
-    static struct backend leased_table;
+const struct backend_ops *lease_backend(void) {
+    static struct backend_ops leased_table;
     leased_table = mem_backend;
-    leased_table.caps.life = BK_LIFE_TTL;
-    leased_table.take = take;
-    leased_table.forget = forget;
+    leased_table.caps.lease_scope = LEASE_SCOPE_SHARED;
+    leased_table.acquire = take;
+    leased_table.cancel = forget;
     leased_table.release = release;
     leased_table.renew = renew;
-    leased_table.begin_life = begin_life;
-    leased_table.end_life = end_life;
-    leased_table.free_life = free_life;
+    leased_table.create_lease = create_lease;
+    leased_table.revoke_lease = revoke_lease;
+    leased_table.free_lease = free_lease;
     return &leased_table;
 }

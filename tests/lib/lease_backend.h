@@ -4,5 +4,5 @@
 #define PAWL_TESTS_LIB_LEASE_BACKEND_H
 #include "backend.h"
 
-const struct backend *leased_backend(void);
+const struct backend_ops *lease_backend(void);
 #endif

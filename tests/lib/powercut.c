@@ -171,7 +171,7 @@ void powercut_begin(const char *root, const char *shadow) {
 }
 
 void powercut_end(void) { *root_path = 0; }
-void powercut_break(int what) { broken = what; }
+void powercut_disable_flushes(int what) { broken = what; }
 
 __attribute__((constructor)) static void from_environment(void) {
     const char *root = getenv("POWERCUT_ROOT"), *shadow = getenv("POWERCUT_SHADOW");

@@ -20,7 +20,7 @@ void powercut_end(void);
 
 /* For the test of a test: flushes that do nothing. */
 enum { POWERCUT_FILES_NOT_FLUSHED = 1, POWERCUT_DIRECTORIES_NOT_FLUSHED = 2 };
-void powercut_break(int what);
+void powercut_disable_flushes(int what);
 
 /* Makes out (new) the tree root after a power cut. seed 0: everything that was not flushed is gone. Else each directory
  * has its flushed or its last entries, and each file a mix of flushed and last blocks, by chance. false: errno. */

@@ -11,36 +11,36 @@
 
 #define LOCKS 256
 
-struct bk {
+struct backend {
     int nothing;
 };
-struct bk_session {
+struct backend_conn {
     int fd, server; /* the two ends; -1: closed */
     atomic_int users;
     bool unusable;
     int64_t owed_ns; /* when the answer comes that nobody waited for; 0: none */
     int owed;        /* what that question took; -1: nothing */
-    struct bk_session *next;
+    struct backend_conn *next;
 };
 static struct lock {
     char name[32];
-    struct bk_session *holder; /* NULL: free */
+    struct backend_conn *holder; /* NULL: free */
     bool shared;
 } locks[LOCKS];
 
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
-static struct bk_session *sessions;
+static struct backend_conn *conns;
 static atomic_uint late_odds, cut_odds;
 static atomic_int misuses;
 static uint64_t last_token = 1000;
 
-void bound_odds(unsigned late, unsigned cut) {
+void session_backend_set_fault_rates(unsigned late, unsigned cut) {
     late_odds = late;
     cut_odds = cut;
 }
-int bound_misuses(void) { return misuses; }
+int session_backend_misuse_count(void) { return misuses; }
 
-int bound_held(void) {
+int session_backend_held_count(void) {
     int n = 0;
     pthread_mutex_lock(&mutex);
     for (int i = 0; i < LOCKS; i++) n += locks[i].holder != NULL;
@@ -50,37 +50,37 @@ int bound_held(void) {
 
 /* --- the server --- */
 
-static void end_locked(struct bk_session *s) {
+static void end_locked(struct backend_conn *s) {
     for (int i = 0; i < LOCKS; i++)
         if (locks[i].holder == s) locks[i].holder = NULL;
     if (s->server >= 0) close(s->server);
     s->server = -1;
 }
 
-void bound_cut_all(void) {
+void session_backend_disconnect_all(void) {
     pthread_mutex_lock(&mutex);
-    for (struct bk_session *s = sessions; s; s = s->next) end_locked(s);
+    for (struct backend_conn *s = conns; s; s = s->next) end_locked(s);
     pthread_mutex_unlock(&mutex);
 }
 
 /* -1: busy. */
-static int lock_locked(struct bk_session *s, const struct bk_claim *claim) {
+static int lock_locked(struct backend_conn *s, const struct lock_request *request) {
     int found = -1;
     for (int i = 0; i < LOCKS; i++) {
         if (!locks[i].holder) found = i;
-        else if (strcmp(locks[i].name, claim->name) == 0 && locks[i].holder != s && !(locks[i].shared && claim->shared))
+        else if (strcmp(locks[i].name, request->name) == 0 && locks[i].holder != s && !(locks[i].shared && request->shared))
             return -1;
     }
     if (found < 0) abort();
-    strcpy(locks[found].name, claim->name);
+    strcpy(locks[found].name, request->name);
     locks[found].holder = s;
-    locks[found].shared = claim->shared;
+    locks[found].shared = request->shared;
     return found;
 }
 
-static bool unlock_locked(const struct bk_session *s, const struct bk_claim *claim) {
+static bool unlock_locked(const struct backend_conn *s, const struct lock_request *request) {
     for (int i = 0; i < LOCKS; i++)
-        if (locks[i].holder == s && locks[i].shared == claim->shared && strcmp(locks[i].name, claim->name) == 0) {
+        if (locks[i].holder == s && locks[i].shared == request->shared && strcmp(locks[i].name, request->name) == 0) {
             locks[i].holder = NULL;
             return true;
         }
@@ -89,19 +89,19 @@ static bool unlock_locked(const struct bk_session *s, const struct bk_claim *cla
 
 /* --- questions --- */
 
-static void nap_until(int64_t at_ns, struct bk_until until) {
-    struct pollfd cancel = {.fd = until.cancel_fd, .events = POLLIN};
-    if (until.at_ns < at_ns) at_ns = until.at_ns;
+static void nap_until(int64_t at_ns, struct deadline deadline) {
+    struct pollfd cancel = {.fd = deadline.cancel_fd, .events = POLLIN};
+    if (deadline.at_ns < at_ns) at_ns = deadline.at_ns;
     for (int64_t now; (now = clock_now_ns()) < at_ns && !cancel.revents;) poll(&cancel, 1, clock_poll_ms(now, at_ns));
 }
 
-static enum bk_says trouble(enum bk_says says, const char *why, pawl_error *error) {
+static enum op_result trouble(enum op_result result, const char *why, pawl_error *error) {
     error_set(error, PAWL_EUNREACHABLE, "bound", "%s", why);
-    return says;
+    return result;
 }
 
 /* As libpq: whoever finds the end of the connection closes the descriptor. */
-static bool ended(struct bk_session *s) {
+static bool ended(struct backend_conn *s) {
     pthread_mutex_lock(&mutex);
     bool over = s->server < 0;
     pthread_mutex_unlock(&mutex);
@@ -111,7 +111,7 @@ static bool ended(struct bk_session *s) {
 }
 
 /* The answer that nobody waited for is taken in, and what it took is given back. */
-static void settle(struct bk_session *s) {
+static void settle(struct backend_conn *s) {
     pthread_mutex_lock(&mutex);
     if (s->owed >= 0 && locks[s->owed].holder == s) locks[s->owed].holder = NULL;
     pthread_mutex_unlock(&mutex);
@@ -120,75 +120,75 @@ static void settle(struct bk_session *s) {
     s->unusable = false;
 }
 
-static enum bk_says begin(struct bk_session *s, struct bk_until until, pawl_error *error) {
+static enum op_result begin(struct backend_conn *s, struct deadline deadline, pawl_error *error) {
     if (atomic_fetch_add(&s->users, 1)) atomic_fetch_add(&misuses, 1);
     if ((unsigned)random_between(0, 999) < cut_odds) {
         pthread_mutex_lock(&mutex);
         end_locked(s);
         pthread_mutex_unlock(&mutex);
     }
-    if (ended(s)) return trouble(BK_FAULT, "the session had ended", error);
-    if (!s->owed_ns) return BK_YES;
-    nap_until(s->owed_ns, until);
-    if (clock_now_ns() < s->owed_ns) return trouble(BK_FAULT, "an answer is still to come", error);
+    if (ended(s)) return trouble(OP_FAILED, "the session had ended", error);
+    if (!s->owed_ns) return OP_OK;
+    nap_until(s->owed_ns, deadline);
+    if (clock_now_ns() < s->owed_ns) return trouble(OP_FAILED, "an answer is still to come", error);
     settle(s);
-    return BK_YES;
+    return OP_OK;
 }
 
-static enum bk_says finish(struct bk_session *s, enum bk_says says) {
+static enum op_result finish(struct backend_conn *s, enum op_result result) {
     atomic_fetch_sub(&s->users, 1);
-    return says;
+    return result;
 }
 
 /* The effect is there. Whether its answer is, too. */
-static enum bk_says reply(struct bk_session *s, int took, enum bk_says says, struct bk_until until, pawl_error *error) {
-    if ((unsigned)random_between(0, 999) >= late_odds) return says;
+static enum op_result reply(struct backend_conn *s, int took, enum op_result result, struct deadline deadline, pawl_error *error) {
+    if ((unsigned)random_between(0, 999) >= late_odds) return result;
     s->owed_ns = clock_after_ms(clock_now_ns(), random_between(1, 400));
     s->owed = took;
-    nap_until(s->owed_ns, until);
+    nap_until(s->owed_ns, deadline);
     if (clock_now_ns() < s->owed_ns) {
         s->unusable = true;
-        return trouble(BK_UNKNOWN, "no answer in time", error);
+        return trouble(OP_INDETERMINATE, "no answer in time", error);
     }
     s->owed = -1;
     s->owed_ns = 0;
-    return says;
+    return result;
 }
 
 /* --- the table --- */
 
-static enum bk_says bound_open(const struct url *url, struct bk **ret, pawl_error *error) {
+static enum op_result bound_open(const struct url *url, struct backend **ret, pawl_error *error) {
     (void)url, (void)error;
     *ret = calloc(1, sizeof **ret);
-    return *ret ? BK_YES : BK_FAULT;
+    return *ret ? OP_OK : OP_FAILED;
 }
-static void bound_close(struct bk *bk, bool forked) {
+static void bound_close(struct backend *backend, bool forked) {
     (void)forked;
-    free(bk);
+    free(backend);
 }
 
-static enum bk_says bound_connect(struct bk *bk, struct bk_until until, struct bk_session **ret, pawl_error *error) {
-    (void)bk, (void)until;
+static enum op_result bound_connect(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error) {
+    (void)backend, (void)deadline;
     int pair[2];
-    if ((unsigned)random_between(0, 999) < cut_odds) return trouble(BK_FAULT, "refused", error);
-    struct bk_session *s = calloc(1, sizeof *s);
+    if ((unsigned)random_between(0, 999) < cut_odds) return trouble(OP_FAILED, "refused", error);
+    struct backend_conn *s = calloc(1, sizeof *s);
     if (!s || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, pair)) abort();
     s->fd = pair[0];
     s->server = pair[1];
     s->owed = -1;
     pthread_mutex_lock(&mutex);
-    s->next = sessions;
-    sessions = s;
+    s->next = conns;
+    conns = s;
     pthread_mutex_unlock(&mutex);
     *ret = s;
-    return BK_YES;
+    return OP_OK;
 }
 
-static void bound_drop(struct bk_session *s, bool forked) {
+static void bound_drop(struct backend_conn *s, bool forked) {
     (void)forked;
     pthread_mutex_lock(&mutex);
     end_locked(s);
-    struct bk_session **at = &sessions;
+    struct backend_conn **at = &conns;
     while (*at != s) at = &(*at)->next;
     *at = s->next;
     pthread_mutex_unlock(&mutex);
@@ -197,111 +197,111 @@ static void bound_drop(struct bk_session *s, bool forked) {
     free(s);
 }
 
-static enum bk_says bound_beat(struct bk_session *s, pawl_error *error) {
+static enum op_result bound_ping(struct backend_conn *s, pawl_error *error) {
     if (s->users) atomic_fetch_add(&misuses, 1);
-    if (ended(s)) return trouble(BK_UNKNOWN, "ended", error);
-    if (s->owed_ns && clock_now_ns() < s->owed_ns) return BK_NO;
+    if (ended(s)) return trouble(OP_INDETERMINATE, "ended", error);
+    if (s->owed_ns && clock_now_ns() < s->owed_ns) return OP_REJECTED;
     settle(s);
-    return BK_YES;
+    return OP_OK;
 }
 
-static int bound_fds(struct bk_session *s, const struct bk_grant *grant, int *ret, int max) {
+static int bound_fds(struct backend_conn *s, const struct lock_grant *grant, int *ret, int max) {
     (void)grant;
     if (!s || s->fd < 0 || max < 1) return 0;
     *ret = s->fd;
     return 1;
 }
 
-static void stop_waiting(struct bk_claim *claim) {
-    free(claim->of);
-    claim->of = NULL;
-    claim->pin = NULL;
+static void stop_waiting(struct lock_request *request) {
+    free(request->priv);
+    request->priv = NULL;
+    request->pinned_conn = NULL;
 }
 
-static enum bk_says bound_take(struct bk_session *s, struct bk_claim *claim, bool queue, struct bk_until until,
-                               struct bk_grant *ret, struct bk_busy *ret_busy, pawl_error *error) {
-    if (claim->of && claim->pin != s) stop_waiting(claim);
+static enum op_result bound_acquire(struct backend_conn *s, struct lock_request *request, bool queue, struct deadline deadline,
+                               struct lock_grant *ret, struct lock_busy_info *ret_busy, pawl_error *error) {
+    if (request->priv && request->pinned_conn != s) stop_waiting(request);
     if (s->unusable) atomic_fetch_add(&misuses, 1);
-    enum bk_says says = begin(s, until, error);
+    enum op_result result = begin(s, deadline, error);
     int took = -1;
     uint64_t token = 0;
-    if (says == BK_YES) {
+    if (result == OP_OK) {
         pthread_mutex_lock(&mutex);
-        took = lock_locked(s, claim);
+        took = lock_locked(s, request);
         token = ++last_token;
         pthread_mutex_unlock(&mutex);
-        says = reply(s, took, took < 0 ? BK_NO : BK_YES, until, error);
+        result = reply(s, took, took < 0 ? OP_REJECTED : OP_OK, deadline, error);
     }
-    if (says == BK_YES) *ret = (struct bk_grant){.claim = claim, .token = token, .left_ms = -1, .pin = s};
-    if (says == BK_NO) *ret_busy = (struct bk_busy){.ask_again_ms = 5, .wake_fd = queue ? s->fd : -1, .queued = queue};
-    if (says == BK_NO && queue) {
-        if (!claim->of) claim->of = malloc(1);
-        claim->pin = s;
+    if (result == OP_OK) *ret = (struct lock_grant){.request = request, .token = token, .remaining_ms = -1, .pinned_conn = s};
+    if (result == OP_REJECTED) *ret_busy = (struct lock_busy_info){.retry_after_ms = 5, .wake_fd = queue ? s->fd : -1, .queued = queue};
+    if (result == OP_REJECTED && queue) {
+        if (!request->priv) request->priv = malloc(1);
+        request->pinned_conn = s;
     } else {
-        stop_waiting(claim);
+        stop_waiting(request);
     }
-    return finish(s, says);
+    return finish(s, result);
 }
 
 /* What a question without an answer took is given back by the session, or goes with it. */
-static enum bk_says bound_forget(struct bk_session *s, struct bk_claim *claim, struct bk_until until,
+static enum op_result bound_cancel(struct backend_conn *s, struct lock_request *request, struct deadline deadline,
                                  pawl_error *error) {
-    (void)until, (void)error;
+    (void)deadline, (void)error;
     if (atomic_fetch_add(&s->users, 1)) atomic_fetch_add(&misuses, 1);
-    stop_waiting(claim);
-    return finish(s, BK_NO);
+    stop_waiting(request);
+    return finish(s, OP_REJECTED);
 }
 
-static enum bk_says bound_release(struct bk_session *s, struct bk_grant *const grants[], int n, struct bk_until until,
-                                  enum bk_says ret[], pawl_error *error) {
+static enum op_result bound_release(struct backend_conn *s, struct lock_grant *const grants[], int n, struct deadline deadline,
+                                  enum op_result ret[], pawl_error *error) {
     static char sent;
     if (n != 1) abort();
-    enum bk_says says = begin(s, until, error);
-    ret[0] = BK_UNKNOWN;
-    if (says == BK_YES && grants[0]->of == &sent) {
-        ret[0] = BK_YES;
-    } else if (says == BK_YES) {
+    enum op_result result = begin(s, deadline, error);
+    ret[0] = OP_INDETERMINATE;
+    if (result == OP_OK && grants[0]->priv == &sent) {
+        ret[0] = OP_OK;
+    } else if (result == OP_OK) {
         pthread_mutex_lock(&mutex);
-        bool was = unlock_locked(s, grants[0]->claim);
+        bool was = unlock_locked(s, grants[0]->request);
         pthread_mutex_unlock(&mutex);
         if (!was && s->server >= 0) atomic_fetch_add(&misuses, 1);
-        ret[0] = says = reply(s, -1, was ? BK_YES : BK_NO, until, error);
-        if (says == BK_UNKNOWN) grants[0]->of = &sent;
-        if (says <= BK_NO) says = BK_YES;
+        ret[0] = result = reply(s, -1, was ? OP_OK : OP_REJECTED, deadline, error);
+        if (result == OP_INDETERMINATE) grants[0]->priv = &sent;
+        if (result <= OP_REJECTED) result = OP_OK;
     }
-    return finish(s, says);
+    return finish(s, result);
 }
 
-static enum bk_says bound_prove(struct bk_session *s, const struct bk_grant *grant, struct bk_until until,
+static enum op_result bound_verify(struct backend_conn *s, const struct lock_grant *grant, struct deadline deadline,
                                 pawl_error *error) {
-    enum bk_says says = begin(s, until, error);
-    if (says == BK_YES) {
+    enum op_result result = begin(s, deadline, error);
+    if (result == OP_OK) {
         pthread_mutex_lock(&mutex);
-        says = BK_NO;
+        result = OP_REJECTED;
         for (int i = 0; i < LOCKS; i++)
-            if (locks[i].holder == s && strcmp(locks[i].name, grant->claim->name) == 0) says = BK_YES;
+            if (locks[i].holder == s && strcmp(locks[i].name, grant->request->name) == 0) result = OP_OK;
         pthread_mutex_unlock(&mutex);
-        says = reply(s, -1, says, until, error);
+        result = reply(s, -1, result, deadline, error);
     }
-    return finish(s, says);
+    return finish(s, result);
 }
 
-static void bound_end(struct bk_grant *grant, bool forked) { (void)grant, (void)forked; }
+static void bound_end(struct lock_grant *grant, bool forked) { (void)grant, (void)forked; }
 
-const struct backend *bound_backend(void) {
-    static const struct backend table = {
-        .caps = {.scheme = "bound", .session_bound = true, .shared = true, .per_session = 4},
+const struct backend_ops *session_backend(void) {
+    static const struct backend_ops table = {
+        .caps = {.scheme = "bound", .session_scoped = true, .shared = true, .max_grants_per_conn = 4},
         .open = bound_open,
         .close = bound_close,
         .connect = bound_connect,
-        .drop = bound_drop,
-        .beat = bound_beat,
+        .disconnect = bound_drop,
+        .ping = bound_ping,
         .fds = bound_fds,
-        .take = bound_take,
-        .forget = bound_forget,
+        .acquire = bound_acquire,
+        .cancel = bound_cancel,
         .release = bound_release,
-        .prove = bound_prove,
-        .end = bound_end,
+        .verify = bound_verify,
+        .free_grant = bound_end,
     };
     return &table;
 }

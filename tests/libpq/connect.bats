@@ -19,7 +19,7 @@ setup_file() {
     sql 'CREATE DATABASE jobs OWNER app'
     sql 'ALTER SYSTEM SET ssl = on'
     sql 'SELECT pg_reload_conf()'
-    until_ok 60 psql -X "$PAWL_TEST_POSTGRESQL?sslmode=require" -c 'SELECT 1'
+    wait_until 60 psql -X "$PAWL_TEST_POSTGRESQL?sslmode=require" -c 'SELECT 1'
     pawl init "postgresql://app:it%27s%20a%20%5C%20secret@127.0.0.1:$PORT/jobs"
 }
 
@@ -41,9 +41,9 @@ connects() {
 fails() { # STATUS TEXT
     run -2 psql -wX "$PAWL_URL" -c 'SELECT 1'
     run "-$1" pawl run -n job true
-    in_output "$2"
+    assert_output_contains "$2"
     run "-$1" pawl guard seal "$PAWL_URL" resource --lock manual --token 1
-    in_output "$2"
+    assert_output_contains "$2"
 }
 
 @test "subcommands use the password and TLS settings of the environment" {
@@ -57,7 +57,7 @@ fails() { # STATUS TEXT
     run -1 pawl who job
     run -1 pawl break job
     run pawl doctor --json
-    in_output TLS
+    assert_output_contains TLS
     pawl run job -- psql -wX -c 'SELECT 1'
 }
 
@@ -107,7 +107,7 @@ fails() { # STATUS TEXT
 }
 
 @test "a silent host is skipped after the connect timeout" {
-    slow_way "$PORT" 600000
+    start_delay_proxy "$PORT" 600000
     PGHOST=localhost,localhost PGPORT=$slow,$PORT PGCONNECT_TIMEOUT=2 pawl run -w 60 job true
 }
 
@@ -120,7 +120,7 @@ fails() { # STATUS TEXT
     for command in "run -n job true" "run -n -u $url?token=off job true" "hold -n job" init \
         "token advance" "guard install $url" "guard seal $url r --lock manual --token 1"; do
         PAWL_URL=$url run -120 pawl $command <<<""
-        in_output read-only
+        assert_output_contains read-only
     done
 }
 
@@ -134,7 +134,7 @@ fails() { # STATUS TEXT
 @test "the lab passes the URL's TLS parameters to its own connections" {
     PGSSLMODE=disable run -0 "$PAWL_LAB" bench --raw --scenario cycle --seconds 0.05 --tries 1 \
         --json -u "postgresql://localhost?flush=off&sslmode=verify-full"
-    in_output ratio
+    assert_output_contains ratio
 }
 
 @test "the lab's own servers ignore libpq's environment" {

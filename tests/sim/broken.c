@@ -14,7 +14,7 @@ int main(int argc, char **argv) {
     for (unsigned long long seed = 1; seed <= SEEDS; seed++) {
         world_run(seed, &out);
         if (!out.broken) continue;
-        if (strcmp(law_names[out.broken], argv[1]) != 0) {
+        if (strcmp(invariant_names[out.broken], argv[1]) != 0) {
             others++;
             continue;
         }

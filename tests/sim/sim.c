@@ -23,10 +23,10 @@ static void reached(const char *what, int n, int seeds) {
 int main(int argc, char **argv) {
     const char *first_text = getenv("PAWL_TEST_SEED");
     uint64_t first = first_text ? strtoull(first_text, NULL, 10) : 1;
-    int seeds = getenv("PAWL_TEST_FULL") ? SEEDS_FULL : SEEDS, wrong[LAWS] = {0};
+    int seeds = getenv("PAWL_TEST_FULL") ? SEEDS_FULL : SEEDS, wrong[INVARIANTS] = {0};
     int loss = 0, repeat = 0, undo = 0, hand_over = 0;
     int64_t grants = 0, steps = 0;
-    char example[LAWS][320] = {{0}};
+    char example[INVARIANTS][320] = {{0}};
     if (argc > 1) {
         first = strtoull(argv[1], NULL, 10);
         seeds = 1;
@@ -45,12 +45,12 @@ int main(int argc, char **argv) {
             snprintf(example[out.broken], sizeof example[0], "seed %llu%s %s",
                      (unsigned long long)(first + (uint64_t)i), out.quiet ? " (quiet)" : "", out.text);
     }
-    printf("1..%d\n# first seed %llu, %lld grants, %lld steps\n", LAWS - 1 + 4, (unsigned long long)first,
+    printf("1..%d\n# first seed %llu, %lld grants, %lld steps\n", INVARIANTS - 1 + 4, (unsigned long long)first,
            (long long)grants, (long long)steps);
-    for (int law = 1; law < LAWS; law++) {
+    for (int invariant = 1; invariant < INVARIANTS; invariant++) {
         char text[360] = "";
-        if (wrong[law]) snprintf(text, sizeof text, "broken by %d of %d seeds; %s", wrong[law], seeds, example[law]);
-        tap(!wrong[law], law_names[law], text);
+        if (wrong[invariant]) snprintf(text, sizeof text, "broken by %d of %d seeds; %s", wrong[invariant], seeds, example[invariant]);
+        tap(!wrong[invariant], invariant_names[invariant], text);
     }
     reached("seeds with a loss", loss, seeds);
     reached("seeds with a repeat", repeat, seeds);

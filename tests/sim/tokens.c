@@ -18,7 +18,7 @@
 #define DAY (24 * HOUR)
 #define EPOCH (INT64_C(1790000000) * US)
 
-enum law { RISES = 1, ZOMBIE = 2, UNIQUE = 4, BOUND = 8, HONEST = 16 };
+enum invariant { RISES = 1, ZOMBIE = 2, UNIQUE = 4, BOUND = 8, HONEST = 16 };
 enum kind {
     GRANT,
     ZGRANT,
@@ -65,7 +65,7 @@ static void ahead_admit(struct token_state *s, int64_t now_us) {
 
 /* The rules of version 0.1. */
 static void leap_admit(struct token_state *s, int64_t now_us) {
-    s->last += TOKEN_LEAP;
+    s->last += TOKEN_RESEED_GAP;
     clock_admit(s, now_us);
     s->since = s->last;
 }
@@ -83,9 +83,9 @@ static bool limit_time(uint64_t last, int64_t steady_us, int64_t wall_us, int64_
 
 enum { FILE_RULE, ETCD_RULE, COUNT_RULE, CLOCK_RULE, AHEAD_RULE, EIGHTH_RULE, LEAP_RULE };
 static const struct rule rules[] = {
-    {"file: the clock, limited by uptime", token_admit, token_grant, DAY, limit_time},
-    {"etcd: the clock, cross-checked", token_admit, token_grant, DAY, token_choose_time},
-    {"redis, postgresql: count", token_admit, count_grant, DAY, NULL},
+    {"file: the clock, limited by uptime", token_reseed, token_grant, DAY, limit_time},
+    {"etcd: the clock, cross-checked", token_reseed, token_grant, DAY, token_choose_time},
+    {"redis, postgresql: count", token_reseed, count_grant, DAY, NULL},
     {"wrong: the clock alone", clock_admit, clock_grant, DAY, NULL},
     {"wrong: 2^41 ahead of the clock", ahead_admit, clock_grant, INT64_C(1) << 43, NULL},
     {"wrong: an eighth of the clock", leap_admit, eighth_grant, DAY, NULL},
@@ -168,7 +168,7 @@ static int64_t magnitude(int64_t low, int64_t high) {
 
 struct event {
     enum kind kind;
-    int64_t a, lost, life, skew;
+    int64_t a, lost, lease, skew;
     int64_t client_error_us;
     int64_t service_error_us;
 };
@@ -214,7 +214,7 @@ static void draw_event(struct history *h, const struct family *f, enum kind k) {
     case FAILOVER:
     case SIBLING:
         e.lost = magnitude(1, 10 * US);
-        e.life = between(0, 9) < 7 ? magnitude(US, 400 * DAY) : 0;
+        e.lease = between(0, 9) < 7 ? magnitude(US, 400 * DAY) : 0;
         break;
     case RESTART: e.lost = magnitude(1, 2 * US); break;
     case RESTORE: e.lost = magnitude(HOUR, 120 * DAY); break;
@@ -381,7 +381,7 @@ static void take_over(const struct event *e) {
     remember(n);
     w.primary->ended_us = w.t;
     w.primary->successor = n;
-    w.primary->zombie_until_us = w.t + e->life;
+    w.primary->zombie_until_us = w.t + e->lease;
     w.zombies[w.n_zombies++] = w.primary;
     w.primary = n;
 }
@@ -485,9 +485,9 @@ int main(void) {
         random_state = first * UINT64_C(0x9E3779B97F4A7C15) + (uint64_t)e->family + 1;
         for (int j = 0; j < histories; j++) {
             draw(&h, &families[e->family]);
-            unsigned laws = play(&h, &rules[e->rule]);
-            all |= laws;
-            for (int k = 0; k < 5; k++) broken[k] += (laws & 1u << k) != 0;
+            unsigned invariants = play(&h, &rules[e->rule]);
+            all |= invariants;
+            for (int k = 0; k < 5; k++) broken[k] += (invariants & 1u << k) != 0;
         }
         bool ok = !(all & e->never) && (all & e->sometimes) == e->sometimes;
         failed += !ok;

@@ -6,25 +6,25 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum law {
-    LAW_NONE,
-    LAW_ONE_HOLDER,    /* two are told that they hold what excludes each other */
-    LAW_HELD_IS_HELD,  /* told that it is held, and the service says no */
-    LAW_LOST_FOR_GOOD, /* lost, and then held again */
-    LAW_TRUE_LOSS,     /* lost in time, and the service says it is still ours */
-    LAW_LOSS_TOLD,     /* lost, and no event, or two */
-    LAW_TOKEN_RISES,
-    LAW_LOCAL_ORDER,  /* served before one of the same client that came earlier */
-    LAW_WOKEN,        /* free, and somebody waits */
-    LAW_ENDS,         /* a call does not come back */
-    LAW_NOTHING_LEFT, /* everything is over, and the service keeps something */
-    LAW_CONTRACT,     /* the core asked what backend.h forbids */
-    LAWS
+enum invariant {
+    INVARIANT_NONE,
+    INVARIANT_ONE_HOLDER,    /* two are told that they hold what excludes each other */
+    INVARIANT_HELD_IS_HELD,  /* told that it is held, and the service says no */
+    INVARIANT_LOST_FOR_GOOD, /* lost, and then held again */
+    INVARIANT_TRUE_LOSS,     /* lost in time, and the service says it is still ours */
+    INVARIANT_LOSS_TOLD,     /* lost, and no event, or two */
+    INVARIANT_TOKEN_RISES,
+    INVARIANT_LOCAL_ORDER,  /* served before one of the same client that came earlier */
+    INVARIANT_WOKEN,        /* free, and somebody waits */
+    INVARIANT_ENDS,         /* a call does not come back */
+    INVARIANT_NOTHING_LEFT, /* everything is over, and the service keeps something */
+    INVARIANT_CONTRACT,     /* the core asked what backend.h forbids */
+    INVARIANTS
 };
-extern const char *const law_names[LAWS];
+extern const char *const invariant_names[INVARIANTS];
 
 struct outcome {
-    enum law broken;
+    enum invariant broken;
     char text[256];
     bool loss, repeat, undo, hand_over, quiet; /* quiet: nothing went wrong in this seed */
     int grants, steps;

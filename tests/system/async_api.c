@@ -62,8 +62,8 @@ static void start_some(struct loop *l, const pawl_acquire_options *options) {
         struct one *one = &l->all[l->started];
         int r;
         snprintf(name, sizeof name, "lock:%d", l->started);
-        TIMED(l, r = pawl_acquire_start(l->client, name, options, one, &one->lock, &error));
-        if (r) fail_msg("%s: %s", name, error.text);
+        TIMED(l, r = pawl_acquire_async(l->client, name, options, one, &one->lock, &error));
+        if (r) fail_msg("%s: %s", name, error.message);
     }
 }
 
@@ -75,32 +75,32 @@ static void read_events(struct loop *l) {
         if (!got) return;
         struct one *one = event.user;
         assert_ptr_equal(event.lock, one->lock);
-        if (event.type == PAWL_GRANTED) {
+        if (event.type == PAWL_EVENT_GRANTED) {
             l->granted++;
             one->granted++;
             one->token = event.token;
             assert_int_equal(pawl_token(one->lock), event.token);
-        } else if (event.type == PAWL_LOST) {
+        } else if (event.type == PAWL_EVENT_LOST) {
             l->lost++;
             one->lost++;
             assert_int_equal(event.token, one->token);
             assert_int_equal(pawl_check(one->lock), PAWL_ELOST);
-        } else if (event.type == PAWL_DOUBT || event.type == PAWL_DOUBT_OVER) {
+        } else if (event.type == PAWL_EVENT_DEGRADED || event.type == PAWL_EVENT_RECOVERED) {
             one->others++;
         } else {
-            fail_msg("event %d, code %d: %s", event.type, event.code, event.text);
+            fail_msg("event %d, code %d: %s", event.type, event.code, event.message);
         }
     }
 }
 
 /* Until *what is at least `want`; with start, new requests go out between the events. */
 static void run_until(struct loop *l, const int *what, int want, int64_t ms, const pawl_acquire_options *start) {
-    int64_t until = clock_after_ms(clock_now_ns(), ms);
+    int64_t deadline = clock_after_ms(clock_now_ns(), ms);
     struct epoll_event event;
-    while (*what < want && clock_now_ns() < until) {
+    while (*what < want && clock_now_ns() < deadline) {
         if (start) start_some(l, start);
         int busy = start && l->started < LOCKS;
-        if (epoll_wait(l->poll, &event, 1, busy ? 0 : clock_poll_ms(clock_now_ns(), until)) > 0) read_events(l);
+        if (epoll_wait(l->poll, &event, 1, busy ? 0 : clock_poll_ms(clock_now_ns(), deadline)) > 0) read_events(l);
     }
 }
 
@@ -110,7 +110,7 @@ static void open_loop(struct loop *l, const char *url, int64_t ttl_ms) {
     options.ttl_ms = ttl_ms;
     *l = (struct loop){.all = calloc(LOCKS, sizeof *l->all), .poll = epoll_create1(EPOLL_CLOEXEC)};
     assert_non_null(l->all);
-    if (pawl_open(url, &options, &l->client, &error)) fail_msg("%s: %s", url, error.text);
+    if (pawl_open(url, &options, &l->client, &error)) fail_msg("%s: %s", url, error.message);
     struct epoll_event event = {.events = EPOLLIN};
     assert_int_equal(epoll_ctl(l->poll, EPOLL_CTL_ADD, pawl_event_fd(l->client), &event), 0);
 }

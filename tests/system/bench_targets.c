@@ -24,10 +24,10 @@ extern char **environ;
 static void cycle_is_a_quarter_of_flock(void **state) {
     (void)state;
     double ratio = 0;
-    json_decref(bench("--raw --tries 1 --scenario cycle -u file: --seconds 0.2"));
+    json_decref(bench_run("--raw --tries 1 --scenario cycle -u file: --seconds 0.2"));
     for (int tries = 3; ratio < 0.25 && tries <= 9; tries += 3) {
-        json_t *row = bench("--raw --tries %d --scenario cycle -u file: --seconds 1", tries);
-        ratio = number(row, "ratio");
+        json_t *row = bench_run("--raw --tries %d --scenario cycle -u file: --seconds 1", tries);
+        ratio = bench_number(row, "ratio");
         json_decref(row);
     }
     if (ratio < 0.25) fail_msg("file: ratio %.3f, promised 0.25 of open + flock + close", ratio);
@@ -36,16 +36,16 @@ static void cycle_is_a_quarter_of_flock(void **state) {
 static void handoff_takes_less_than_100_us(void **state) {
     (void)state;
     double gap = 100, ours = 0;
-    json_decref(bench("--raw --tries 1 --scenario handoff -u file: --seconds 0.2"));
+    json_decref(bench_run("--raw --tries 1 --scenario handoff -u file: --seconds 0.2"));
     for (int tries = 3; gap >= 100 && tries <= 9; tries += 3) {
-        json_t *row = bench("--raw --tries %d --scenario handoff -u file: --seconds 1", tries);
-        gap = number(row, "p50_us");
-        ours = number(row, "ours_percent");
-        assert_true(number(row, "faults") == 0);
+        json_t *row = bench_run("--raw --tries %d --scenario handoff -u file: --seconds 1", tries);
+        gap = bench_number(row, "p50_us");
+        ours = bench_number(row, "ours_percent");
+        assert_true(bench_number(row, "faults") == 0);
         json_decref(row);
     }
     if (gap >= 100) {
-        if (ours < BARS_QUIET) {
+        if (ours < BENCH_MIN_CPU_PERCENT) {
             print_message("# %.0f us with %.0f %% of the cores ours: no verdict\n", gap, ours);
             skip();
         }
@@ -55,8 +55,8 @@ static void handoff_takes_less_than_100_us(void **state) {
 
 static void lock_costs_less_than_a_kilobyte(void **state) {
     (void)state;
-    json_t *row = bench("--raw --tries 3 --scenario many -u file:");
-    double bytes = number(row, "bytes_per_lock");
+    json_t *row = bench_run("--raw --tries 3 --scenario many -u file:");
+    double bytes = bench_number(row, "bytes_per_lock");
     json_decref(row);
     if (!(bytes > 0 && bytes < 1024)) fail_msg("file: %.0f bytes for each held lock, promised 1024", bytes);
 }
@@ -110,10 +110,10 @@ static void run_costs_flock_and_little_more(void **state) {
     qsort(more, 3, sizeof *more, compare);
     qsort(least, 3, sizeof *least, compare);
     if (more[1] > 3 * NS_PER_MS / 2) {
-        json_t *row = bench("--raw --tries 3 --scenario cycle -u file: --seconds 0.1");
-        double ours = number(row, "ours_percent");
+        json_t *row = bench_run("--raw --tries 3 --scenario cycle -u file: --seconds 0.1");
+        double ours = bench_number(row, "ours_percent");
         json_decref(row);
-        if (ours >= BARS_QUIET) fail_msg("pawl run costs %.2f ms more than flock, promised 1.5", (double)more[1] / 1e6);
+        if (ours >= BENCH_MIN_CPU_PERCENT) fail_msg("pawl run costs %.2f ms more than flock, promised 1.5", (double)more[1] / 1e6);
         print_message("# %.0f %% of the cores ours: judged by the least times\n", ours);
         if (least[1] > 3 * NS_PER_MS / 2)
             fail_msg("pawl run costs %.2f ms more than flock at the least, promised 1.5", (double)least[1] / 1e6);

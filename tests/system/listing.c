@@ -25,7 +25,7 @@ static pawl_client *open_client(const char *url) {
     pawl_error error = PAWL_ERROR_INIT;
     options.ttl_ms = 120000; /* no renewals meanwhile */
     options.label = "one of many";
-    if (pawl_open(url, &options, &client, &error)) fail_msg("%s: %s", url, error.text);
+    if (pawl_open(url, &options, &client, &error)) fail_msg("%s: %s", url, error.message);
     return client;
 }
 
@@ -37,18 +37,18 @@ static void take_all(pawl_client *client) {
         char name[32];
         for (; started < LOCKS && started - granted < AT_ONCE; started++) {
             snprintf(name, sizeof name, "listing:%d", started);
-            assert_int_equal(pawl_acquire_start(client, name, NULL, NULL, &lock, NULL), PAWL_OK);
+            assert_int_equal(pawl_acquire_async(client, name, NULL, NULL, &lock, NULL), PAWL_OK);
         }
         struct pollfd p = {.fd = fd, .events = POLLIN};
         if (poll(&p, 1, 60000) != 1) fail_msg("%d of %d are granted", granted, LOCKS);
         while (pawl_next_event(client, &event)) {
-            if (event.type == PAWL_FAILED && event.code == PAWL_EUNREACHABLE && ++again < 100) { /* too much at once */
+            if (event.type == PAWL_EVENT_FAILED && event.code == PAWL_EUNREACHABLE && ++again < 100) { /* too much at once */
                 snprintf(name, sizeof name, "%s", pawl_name(event.lock));
                 pawl_release(event.lock, 10000, NULL);
-                assert_int_equal(pawl_acquire_start(client, name, NULL, NULL, &lock, NULL), PAWL_OK);
+                assert_int_equal(pawl_acquire_async(client, name, NULL, NULL, &lock, NULL), PAWL_OK);
                 continue;
             }
-            if (event.type != PAWL_GRANTED) fail_msg("event %d: %s", event.type, event.text);
+            if (event.type != PAWL_EVENT_GRANTED) fail_msg("event %d: %s", event.type, event.message);
             granted++;
         }
     }
@@ -73,7 +73,7 @@ static void list(const char *url, bool names) {
     for (int i = 0; i < TRIES && best / NS_PER_MS > latency_limit_ms(BAR_MS); i++) {
         struct seen seen = {0};
         int64_t from = clock_now_ns();
-        if (pawl_inspect(client, NULL, 60000, see, &seen, &error)) fail_msg("%s: %s", url, error.text);
+        if (pawl_inspect(client, NULL, 60000, see, &seen, &error)) fail_msg("%s: %s", url, error.message);
         int64_t took = clock_now_ns() - from;
         if (took < best) best = took;
         if (names) assert_int_equal(seen.holders, LOCKS);
@@ -140,7 +140,7 @@ static void of_postgresql(void **state) {
     server_start_postgres(&s, "max_locks_per_transaction = 256\n");
     pawl_client *client = open_client(s.url);
     pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_init(client, 20000, &error)) fail_msg("%s", error.text);
+    if (pawl_init(client, 20000, &error)) fail_msg("%s", error.message);
     take_all(client);
     list(s.url, false);
     pawl_close(client);

@@ -432,7 +432,7 @@ static void expect_read(const char *text, const char *complaint) {
     int r = history_read(h, f, "f", &error);
     fclose(f);
     assert_int_equal(r, complaint ? PAWL_EINVALID : PAWL_OK);
-    if (complaint && !strstr(error.text, complaint)) fail_msg("\"%s\" does not say \"%s\"", error.text, complaint);
+    if (complaint && !strstr(error.message, complaint)) fail_msg("\"%s\" does not say \"%s\"", error.message, complaint);
 }
 
 #define LINE(more) "{\"who\":\"a\",\"what\":\"hold\",\"lock\":\"l\",\"start\":5,\"outcome\":\"released\"" more "}\n"

@@ -24,26 +24,26 @@
 
 #define AWAIT_NS (20 * NS_PER_S)
 
-extern const struct backend mem_backend;
-static struct backend bent; /* a copy of another table */
+extern const struct backend_ops mem_backend;
+static struct backend_ops bent; /* a copy of another table */
 static pawl_error error;
 
-static pawl_client *open_client(const struct backend *backend, int64_t ttl_ms) {
+static pawl_client *open_client(const struct backend_ops *backend, int64_t ttl_ms) {
     pawl_options options = PAWL_OPTIONS_INIT;
     pawl_client *client = NULL;
     struct url *url;
-    struct bk *bk;
+    struct backend *instance;
     error = (pawl_error)PAWL_ERROR_INIT;
     options.ttl_ms = ttl_ms;
     assert_int_equal(url_parse("mem:client", &url, &error), PAWL_OK);
-    assert_int_equal(backend->open(url, &bk, &error), BK_YES);
-    assert_int_equal(client_new(backend, bk, url, &options, &client, &error), PAWL_OK);
+    assert_int_equal(backend->open(url, &instance, &error), OP_OK);
+    assert_int_equal(client_new(backend, instance, url, &options, &client, &error), PAWL_OK);
     return client;
 }
 
 static pawl_lock *acquire(pawl_client *client, const char *name) {
     pawl_lock *lock = NULL;
-    if (pawl_acquire(client, name, NULL, &lock, &error)) fail_msg("%s: %s", name, error.text);
+    if (pawl_acquire(client, name, NULL, &lock, &error)) fail_msg("%s: %s", name, error.message);
     return lock;
 }
 
@@ -58,36 +58,36 @@ static bool await(bool (*happened)(void *), void *data) {
 static pawl_lock *pending;
 static int late, asked_meanwhile;
 
-static enum bk_says take_too_late(struct bk_session *s, struct bk_claim *claim, bool queue, struct bk_until until,
-                                  struct bk_grant *ret, struct bk_busy *busy, pawl_error *e) {
-    enum bk_says says = mem_backend.take(s, claim, queue, until, ret, busy, e);
-    if (says == BK_YES && late-- > 0) poll(NULL, 0, (int)claim->ttl_ms + 1);
-    return says;
+static enum op_result take_too_late(struct backend_conn *s, struct lock_request *request, bool queue, struct deadline deadline,
+                                  struct lock_grant *ret, struct lock_busy_info *busy, pawl_error *e) {
+    enum op_result result = mem_backend.acquire(s, request, queue, deadline, ret, busy, e);
+    if (result == OP_OK && late-- > 0) poll(NULL, 0, (int)request->ttl_ms + 1);
+    return result;
 }
 
-static enum bk_says look_and_release(struct bk_session *s, struct bk_grant *const grants[], int n,
-                                     struct bk_until until, enum bk_says ret[], pawl_error *e) {
+static enum op_result look_and_release(struct backend_conn *s, struct lock_grant *const grants[], int n,
+                                     struct deadline deadline, enum op_result ret[], pawl_error *e) {
     if (pending) {
         asked_meanwhile++;
         assert_int_equal(pawl_token(pending), 0);
         assert_int_equal(pawl_check(pending), PAWL_ELOST);
         assert_int_equal(pawl_remaining_ms(pending), 0);
     }
-    return mem_backend.release(s, grants, n, until, ret, e);
+    return mem_backend.release(s, grants, n, deadline, ret, e);
 }
 
 static void a_pending_lock_has_no_token(void **state) {
     (void)state;
     pawl_event event = PAWL_EVENT_INIT;
     bent = mem_backend;
-    bent.take = take_too_late;
+    bent.acquire = take_too_late;
     bent.release = look_and_release;
     pawl_client *client = open_client(&bent, 1000);
     client->manual = true; /* the keeper is this thread */
     late = 2;
-    assert_int_equal(pawl_acquire_start(client, "late", NULL, NULL, &pending, &error), PAWL_OK);
-    while (!pawl_next_event(client, &event)) keeper_run(client);
-    assert_int_equal(event.type, PAWL_GRANTED);
+    assert_int_equal(pawl_acquire_async(client, "late", NULL, NULL, &pending, &error), PAWL_OK);
+    while (!pawl_next_event(client, &event)) worker_run(client);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     assert_int_equal(asked_meanwhile, 2);
     assert_true(pawl_token(pending) > 0 && pawl_token(pending) == event.token);
     pawl_lock *lock = pending;
@@ -110,9 +110,9 @@ static bool one_lock_is_left(void *data) {
 static void nobody_joins_the_lease_of_an_unheard_question(void **state) {
     (void)state;
     struct fault *fault = fault_new(1);
-    pawl_client *client = open_client(fault_backend(fault, leased_backend()), 2000);
+    pawl_client *client = open_client(fault_backend(fault, lease_backend()), 2000);
     pawl_lock *held = acquire(client, "held");
-    fault_script(fault, FAULT_TAKE, FAULT_REPLY_LOST);
+    fault_inject_once(fault, FAULT_ACQUIRE, FAULT_REPLY_LOST);
     pawl_lock *unheard = acquire(client, "unheard");
     assert_ptr_equal(unheard->lease, held->lease);
     assert_int_equal(pawl_release(unheard, 1000, &error), PAWL_OK);
@@ -133,14 +133,14 @@ static bool is_silent(pawl_error *e) {
     return true;
 }
 
-static enum bk_says take_with_a_leader(struct bk_session *s, struct bk_claim *claim, bool queue, struct bk_until until,
-                                       struct bk_grant *ret, struct bk_busy *busy, pawl_error *e) {
-    return is_silent(e) ? BK_UNKNOWN : mem_backend.take(s, claim, queue, until, ret, busy, e);
+static enum op_result take_with_a_leader(struct backend_conn *s, struct lock_request *request, bool queue, struct deadline deadline,
+                                       struct lock_grant *ret, struct lock_busy_info *busy, pawl_error *e) {
+    return is_silent(e) ? OP_INDETERMINATE : mem_backend.acquire(s, request, queue, deadline, ret, busy, e);
 }
 
-static enum bk_says look_with_a_leader(struct bk_session *s, const char *name, bk_each *each, void *data,
-                                       struct bk_until until, pawl_error *e) {
-    return is_silent(e) ? BK_UNKNOWN : mem_backend.records(s, name, each, data, until, e);
+static enum op_result look_with_a_leader(struct backend_conn *s, const char *name, lock_record_fn *each, void *data,
+                                       struct deadline deadline, pawl_error *e) {
+    return is_silent(e) ? OP_INDETERMINATE : mem_backend.list(s, name, each, data, deadline, e);
 }
 
 static int see_nothing(const pawl_entry *entry, void *data) {
@@ -151,20 +151,20 @@ static int see_nothing(const pawl_entry *entry, void *data) {
 /* Each question to it may take a second, and a new leader three. But who has none at all is not asked for ever. */
 static void a_cluster_that_chooses_a_leader_is_waited_for(void **state) {
     (void)state;
-    pawl_acquire_options at_once = PAWL_ACQUIRE_INIT;
+    pawl_acquire_options immediate = PAWL_ACQUIRE_INIT;
     pawl_lock *lock;
-    at_once.wait_ms = 0;
+    immediate.wait_ms = 0;
     bent = mem_backend;
-    bent.take = take_with_a_leader;
-    bent.records = look_with_a_leader;
+    bent.acquire = take_with_a_leader;
+    bent.list = look_with_a_leader;
     pawl_client *client = open_client(&bent, 10000);
     for (int i = 0; i < 2; i++) {
         silent = 4;
-        if (pawl_acquire(client, "n", i ? &at_once : NULL, &lock, &error)) fail_msg("%s", error.text);
+        if (pawl_acquire(client, "n", i ? &immediate : NULL, &lock, &error)) fail_msg("%s", error.message);
         pawl_release(lock, 1000, NULL);
     }
     silent = 4;
-    if (pawl_inspect(client, NULL, 0, see_nothing, NULL, &error)) fail_msg("%s", error.text);
+    if (pawl_inspect(client, NULL, 0, see_nothing, NULL, &error)) fail_msg("%s", error.message);
     silent = 1000;
     assert_int_equal(pawl_acquire(client, "n", NULL, &lock, &error), PAWL_EUNREACHABLE);
     assert_int_equal(pawl_inspect(client, NULL, 0, see_nothing, NULL, &error), PAWL_EUNREACHABLE);
@@ -187,24 +187,24 @@ static void connect_ends(void) {
     close(listener);
 }
 
-static int near_end(struct bk_session *s, const struct bk_grant *grant, int *ret, int max) {
+static int near_end(struct backend_conn *s, const struct lock_grant *grant, int *ret, int max) {
     (void)s;
     if (near < 0 || grant || max < 1) return 0;
     *ret = near;
     return 1;
 }
 
-static enum bk_says take_unheard_once(struct bk_session *s, struct bk_claim *claim, bool queue, struct bk_until until,
-                                      struct bk_grant *ret, struct bk_busy *busy, pawl_error *e) {
-    if (near < 0) return mem_backend.take(s, claim, queue, until, ret, busy, e);
+static enum op_result take_unheard_once(struct backend_conn *s, struct lock_request *request, bool queue, struct deadline deadline,
+                                      struct lock_grant *ret, struct lock_busy_info *busy, pawl_error *e) {
+    if (near < 0) return mem_backend.acquire(s, request, queue, deadline, ret, busy, e);
     error_set(e, PAWL_EUNREACHABLE, "test", "no answer");
-    return BK_UNKNOWN;
+    return OP_INDETERMINATE;
 }
 
-static void drop_near_end(struct bk_session *s, bool forked) {
+static void drop_near_end(struct backend_conn *s, bool forked) {
     if (near >= 0) close(near);
     near = -1;
-    mem_backend.drop(s, forked);
+    mem_backend.disconnect(s, forked);
 }
 
 /* The kernel would go on sending it behind the end of the connection. */
@@ -213,8 +213,8 @@ static void an_unheard_question_is_not_sent_any_more(void **state) {
     char byte;
     bent = mem_backend;
     bent.fds = near_end;
-    bent.take = take_unheard_once;
-    bent.drop = drop_near_end;
+    bent.acquire = take_unheard_once;
+    bent.disconnect = drop_near_end;
     connect_ends();
     pawl_client *client = open_client(&bent, 2000);
     assert_int_equal(pawl_release(acquire(client, "unsent"), 1000, &error), PAWL_OK);
@@ -229,7 +229,7 @@ static void an_unheard_question_is_not_sent_any_more(void **state) {
 
 static void hear_of_hang_ups(pawl_client *client) {
     pthread_mutex_lock(&client->mutex);
-    session_hang_ups_locked(client);
+    pool_handle_hangups_locked(client);
     pthread_mutex_unlock(&client->mutex);
 }
 
@@ -237,16 +237,16 @@ static void hear_of_hang_ups(pawl_client *client) {
 static void a_session_is_heard_of_behind_its_end(void **state) {
     (void)state;
     int fd;
-    pawl_client *client = open_client(bound_backend(), 15000);
+    pawl_client *client = open_client(session_backend(), 15000);
     client->manual = true;
     pawl_lock *lock = acquire(client, "first");
     assert_int_equal(pawl_holding_fds(lock, &fd, 1), 1);
     int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
-    bound_cut_all();
+    session_backend_disconnect_all();
     hear_of_hang_ups(client);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     assert_int_equal(pawl_release(lock, 1000, &error), PAWL_ELOST);
-    assert_int_equal(client->n_sessions, 0);
+    assert_int_equal(client->n_conns, 0);
     lock = acquire(client, "second");
     shutdown(copy, SHUT_RDWR);
     hear_of_hang_ups(client);
@@ -290,21 +290,21 @@ static void *take_and_release(void *data) {
 
 static bool nothing_is_held(void *data) {
     (void)data;
-    return bound_held() == 0;
+    return session_backend_held_count() == 0;
 }
 
 /* Answers that come when nobody waits for them any more, and sessions that end: all is given back while the client
  * lives. */
 static void crowd(unsigned late_per_mille, unsigned cut_per_mille) {
     pthread_t threads[THREADS];
-    pawl_client *client = open_client(bound_backend(), 600);
-    bound_odds(late_per_mille, cut_per_mille);
+    pawl_client *client = open_client(session_backend(), 600);
+    session_backend_set_fault_rates(late_per_mille, cut_per_mille);
     for (int i = 0; i < THREADS; i++) assert_int_equal(pthread_create(&threads[i], NULL, take_and_release, client), 0);
     for (int i = 0; i < THREADS; i++) pthread_join(threads[i], NULL);
-    bound_odds(0, 0);
+    session_backend_set_fault_rates(0, 0);
     assert_true(await(nothing_is_held, NULL));
     if (!cut_per_mille) assert_int_equal(beside, 0); /* who is cut off by the server learns it a moment later */
-    assert_int_equal(bound_misuses(), 0);
+    assert_int_equal(session_backend_misuse_count(), 0);
     pawl_close(client);
 }
 

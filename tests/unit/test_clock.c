@@ -88,9 +88,9 @@ static void test_a_timer_fires_for_the_past_and_not_for_never(void **data) {
     int fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
     const int64_t past[] = {INT64_MIN, -1, 0, 1, clock_now_ns()};
     for (size_t i = 0; i < sizeof past / sizeof *past; i++) {
-        clock_arm(fd, past[i]);
+        clock_arm_timer(fd, past[i]);
         assert_int_equal(clock_wait_fd(fd, POLLIN, clock_after_ms(clock_now_ns(), 10000), -1), 1);
-        clock_arm(fd, INT64_MAX); /* also takes back that it fired */
+        clock_arm_timer(fd, INT64_MAX); /* also takes back that it fired */
         assert_int_equal(clock_wait_fd(fd, POLLIN, 0, -1), 0);
     }
     close(fd);

@@ -18,7 +18,7 @@ static void test_set(void **data) {
     assert_int_equal(error.code, PAWL_EBUSY);
     assert_int_equal(error.sys_errno, 0); /* it was about something else */
     assert_string_equal(error.node, "h:1");
-    assert_string_equal(error.text, "x is 7");
+    assert_string_equal(error.message, "x is 7");
     error_set(&error, PAWL_ELOST, NULL, "y");
     assert_string_equal(error.node, "");
     assert_int_equal(error_set(NULL, PAWL_ELOST, "n", "%d", 1), PAWL_ELOST);
@@ -30,7 +30,7 @@ static void test_errno(void **data) {
     pawl_error error = PAWL_ERROR_INIT;
     errno = EACCES;
     assert_int_equal(error_errno(&error, PAWL_EDENIED, "/srv", "cannot open %s", "/srv"), PAWL_EDENIED);
-    assert_string_equal(error.text, "cannot open /srv: Permission denied");
+    assert_string_equal(error.message, "cannot open /srv: Permission denied");
     assert_int_equal(error.sys_errno, EACCES);
     assert_int_equal(errno, EACCES);
 }
@@ -46,24 +46,24 @@ static void test_too_long(void **data) {
     longer[sizeof longer - 1] = 0;
     errno = EIO;
     error_errno(&both.error, PAWL_EINTERNAL, longer, "%s", longer);
-    assert_int_equal(strlen(both.error.text), sizeof both.error.text - 1);
+    assert_int_equal(strlen(both.error.message), sizeof both.error.message - 1);
     assert_int_equal(strlen(both.error.node), sizeof both.error.node - 1);
-    longer[sizeof both.error.text - 4] = 0; /* no room for all of strerror */
+    longer[sizeof both.error.message - 4] = 0; /* no room for all of strerror */
     error_errno(&both.error, PAWL_EINTERNAL, "", "%s", longer);
-    assert_int_equal(strlen(both.error.text), sizeof both.error.text - 1);
+    assert_int_equal(strlen(both.error.message), sizeof both.error.message - 1);
     assert_string_equal(both.guard, "untouched");
 }
 
 static void test_a_shorter_struct(void **data) {
     (void)data;
     pawl_error shorter;
-    size_t size = offsetof(pawl_error, text) + 8;
+    size_t size = offsetof(pawl_error, message) + 8;
     memset(&shorter, '!', sizeof shorter);
     shorter.size = size;
     error_set(&shorter, PAWL_EINVALID, "node", "%s", "a long text");
     assert_int_equal(shorter.size, size);
     assert_string_equal(shorter.node, "node");
-    assert_memory_equal(shorter.text, "a long t!!", 10); /* nothing behind what the caller has */
+    assert_memory_equal(shorter.message, "a long t!!", 10); /* nothing behind what the caller has */
 }
 
 static void test_copy_between_sizes(void **data) {
@@ -79,15 +79,15 @@ static void test_copy_between_sizes(void **data) {
     error_copy(&big.error, &small);
     assert_int_equal(big.error.size, sizeof big);
     assert_int_equal(big.error.code, PAWL_EDENIED);
-    assert_string_equal(big.error.text, "no");
+    assert_string_equal(big.error.message, "no");
     assert_int_equal(big.newer_field[0], 0x5a); /* of a newer caller: left alone */
     error_set(&big.error, PAWL_EBUSY, "m", "yes");
     error_copy(&small, &big.error);
     assert_int_equal(small.size, sizeof small);
-    assert_string_equal(small.text, "yes");
+    assert_string_equal(small.message, "yes");
     error_copy(NULL, &small);
     error_copy(&small, &small);
-    assert_string_equal(small.text, "yes");
+    assert_string_equal(small.message, "yes");
 }
 
 static void test_every_code_has_a_text(void **data) {

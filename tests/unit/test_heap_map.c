@@ -25,9 +25,9 @@ static void test_heap_gives_the_earliest(void **data) {
         int64_t earliest = INT64_MAX;
         size_t n = 0;
         for (int i = 0; i < N; i++) {
-            if (nodes[i].place == 0) continue;
+            if (nodes[i].index == 0) continue;
             n++;
-            assert_ptr_equal(heap.nodes[nodes[i].place - 1], &nodes[i]);
+            assert_ptr_equal(heap.nodes[nodes[i].index - 1], &nodes[i]);
             if (nodes[i].at_ns < earliest) earliest = nodes[i].at_ns;
         }
         assert_int_equal(heap.n, n);

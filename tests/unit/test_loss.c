@@ -10,9 +10,9 @@
 
 #define TTL_MS 3600000
 
-extern const struct backend mem_backend;
+extern const struct backend_ops mem_backend;
 
-static struct backend backend; /* mem_backend, with operations that a test replaces */
+static struct backend_ops backend; /* mem_backend, with operations that a test replaces */
 static pawl_client *client;
 static pawl_lock *lock;
 static int64_t offset_ms;
@@ -34,13 +34,13 @@ static int open_client(void **state) {
     (void)state;
     pawl_options options = PAWL_OPTIONS_INIT;
     struct url *url;
-    struct bk *handle;
+    struct backend *handle;
 
     backend = mem_backend;
     offset_ms = 0;
     options.ttl_ms = TTL_MS;
     assert_int_equal(url_parse("mem:loss", &url, NULL), PAWL_OK);
-    assert_int_equal(backend.open(url, &handle, NULL), BK_YES);
+    assert_int_equal(backend.open(url, &handle, NULL), OP_OK);
     assert_int_equal(client_new(&backend, handle, url, &options, &client, NULL), PAWL_OK);
     client->manual = true;
     client->now = read_clock;
@@ -57,17 +57,17 @@ static void acquire(void) {
     assert_int_equal(pawl_acquire(client, "job", NULL, &lock, NULL), PAWL_OK);
 }
 
-static enum bk_says verify_times_out(struct bk_session *session, const struct bk_grant *grant,
-                                     struct bk_until deadline, pawl_error *error) {
-    (void)session, (void)grant, (void)deadline;
+static enum op_result verify_times_out(struct backend_conn *conn, const struct lock_grant *grant,
+                                     struct deadline deadline, pawl_error *error) {
+    (void)conn, (void)grant, (void)deadline;
     error_set(error, PAWL_EUNREACHABLE, NULL, "timed out");
-    return BK_UNKNOWN;
+    return OP_INDETERMINATE;
 }
 
 static void verify_reports_expiry_when_the_server_is_unreachable(void **state) {
     (void)state;
     acquire();
-    backend.prove = verify_times_out;
+    backend.verify = verify_times_out;
     assert_int_equal(pawl_verify(lock, 0, NULL), PAWL_EUNREACHABLE);
     assert_int_equal(pawl_check(lock), PAWL_OK);
 
@@ -85,16 +85,16 @@ static void release_reports_expiry_before_the_worker_notices(void **state) {
     }
 }
 
-static enum bk_says renew_then_pause(struct bk_session *session, struct bk_life *const leases[],
-                                     int count, struct bk_until deadline, enum bk_says results[],
+static enum op_result renew_then_pause(struct backend_conn *conn, struct backend_lease *const leases[],
+                                     int count, struct deadline deadline, enum op_result results[],
                                      int64_t remaining_ms[], pawl_error *error) {
     readings_until_pause = 2; /* the connection is checked in, then the deadline is compared */
-    return mem_backend.renew(session, leases, count, deadline, results, remaining_ms, error);
+    return mem_backend.renew(conn, leases, count, deadline, results, remaining_ms, error);
 }
 
 static void assert_still_lost(const pawl_event *event, const char *name, void *data) {
     (void)name, (void)data;
-    if (event->type == PAWL_RENEWED) assert_int_equal(pawl_check(lock), PAWL_ELOST);
+    if (event->type == PAWL_EVENT_RENEWED) assert_int_equal(pawl_check(lock), PAWL_ELOST);
 }
 
 static void paused_renewal_does_not_revive_a_lost_lock(void **state) {
@@ -105,23 +105,23 @@ static void paused_renewal_does_not_revive_a_lost_lock(void **state) {
     client->options.observe = assert_still_lost;
 
     offset_ms = TTL_MS / 2;
-    keeper_run(client);
+    worker_run(client);
 
     assert_int_equal(offset_ms, TTL_MS);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     assert_int_equal(poll(&lost, 1, 0), 1);
 }
 
-static enum bk_says connect_is_denied(struct bk *handle, struct bk_until deadline,
-                                      struct bk_session **session, pawl_error *error) {
-    (void)handle, (void)deadline, (void)session;
+static enum op_result connect_is_denied(struct backend *handle, struct deadline deadline,
+                                      struct backend_conn **conn, pawl_error *error) {
+    (void)handle, (void)deadline, (void)conn;
     error_set(error, PAWL_EDENIED, NULL, "wrong password");
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
 static void result_does_not_depend_on_the_error_argument(void **state) {
     (void)state;
-    pawl_broken broken = PAWL_BROKEN_INIT;
+    pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     backend.connect = connect_is_denied;
 
@@ -129,7 +129,7 @@ static void result_does_not_depend_on_the_error_argument(void **state) {
     assert_int_equal(pawl_acquire(client, "job", NULL, &lock, NULL), PAWL_EDENIED);
     assert_int_equal(pawl_inspect(client, "job", 0, NULL, NULL, NULL), PAWL_EDENIED);
     assert_int_equal(pawl_break(client, "job", 0, 0, &broken, NULL), PAWL_EDENIED);
-    assert_int_equal(pawl_tokens_show(client, 0, &tokens, NULL), PAWL_EDENIED);
+    assert_int_equal(pawl_tokens_get(client, 0, &tokens, NULL), PAWL_EDENIED);
     assert_int_equal(pawl_tokens_advance(client, 0, 0, &tokens, NULL), PAWL_EDENIED);
 }
 

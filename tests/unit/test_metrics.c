@@ -65,9 +65,9 @@ static void test_read_back(void **state) {
     struct metrics *m = fresh(), *again = fresh();
     struct metrics_class *c = metrics_class(m, "we\"ird\\na\nme:x");
     static const int64_t times[] = {0, 1000, 1001, 700000, 90000000000};
-    for (size_t i = 0; i < 5; i++) metrics_time(&c->acquisition, times[i]), metrics_time(&c->held, times[i] / 2);
+    for (size_t i = 0; i < 5; i++) metrics_observe(&c->acquisition, times[i]), metrics_observe(&c->held, times[i] / 2);
     for (int code = 0; code <= PAWL_EINTERNAL; code++) metrics_acquired(c, code);
-    metrics_lost(c, PAWL_LOST_GONE);
+    metrics_lost(c, PAWL_LOST_REVOKED);
     c->stale = 3;
     char *first = text_of(m), *rest = strdup(first), *save = NULL;
     for (char *line = strtok_r(rest, "\n", &save); line; line = strtok_r(NULL, "\n", &save))
@@ -136,7 +136,7 @@ static void test_the_library_counts(void **state) {
     assert_int_equal(pawl_acquire(client, "lib:1", NULL, &lock, NULL), PAWL_OK);
     assert_int_equal(value("pawl_locks_held{class=\"lib\"} "), 1);
     assert_int_equal(pawl_acquire(client, "lib:1", &now, &waiting, NULL), PAWL_EBUSY);
-    assert_int_equal(pawl_acquire_start(client, "lib:1", NULL, NULL, &waiting, NULL), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(client, "lib:1", NULL, NULL, &waiting, NULL), PAWL_OK);
     assert_int_equal(pawl_release(waiting, 0, NULL), PAWL_OK);
     assert_int_equal(pawl_release(lock, 1000, NULL), PAWL_OK);
     assert_int_equal(pawl_acquire(client, "lib:2", NULL, &lock, NULL), PAWL_OK);
@@ -158,7 +158,7 @@ static void test_numbers_have_points_in_every_locale(void **state) {
     const char *set = NULL; /* where none is installed, it is the C locale that is looked at */
     for (size_t i = 0; i < sizeof commas / sizeof *commas && !set; i++) set = setlocale(LC_NUMERIC, commas[i]);
     struct metrics *m = fresh();
-    metrics_time(&metrics_class(m, "n")->held, 1500);
+    metrics_observe(&metrics_class(m, "n")->held, 1500);
     metrics_skew(m, "node", -1250000);
     metrics_class(m, "n")->renewal_lag_us = 70;
     char *text = NULL;

@@ -59,9 +59,9 @@ static void test_a_fork_does_not_repeat_its_parent(void **data) {
 static void test_hex(void **data) {
     (void)data;
     char text[7];
-    random_hex((const unsigned char[]){0x00, 0xff, 0xa5}, 3, text);
+    hex_encode((const unsigned char[]){0x00, 0xff, 0xa5}, 3, text);
     assert_string_equal(text, "00ffa5");
-    random_hex(NULL, 0, text);
+    hex_encode(NULL, 0, text);
     assert_string_equal(text, "");
 }
 

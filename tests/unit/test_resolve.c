@@ -70,8 +70,8 @@ void __wrap_freeaddrinfo(struct addrinfo *list) {
     }
 }
 
-static struct bk_until within(int64_t ms, int cancel_fd) {
-    return (struct bk_until){.at_ns = clock_after_ms(clock_now_ns(), ms), .cancel_fd = cancel_fd};
+static struct deadline within(int64_t ms, int cancel_fd) {
+    return (struct deadline){.at_ns = clock_after_ms(clock_now_ns(), ms), .cancel_fd = cancel_fd};
 }
 
 static void open_gate(void) {
@@ -82,8 +82,8 @@ static void open_gate(void) {
 /* The threads that were left behind end and free what they found. */
 static void all_is_freed(int threads) {
     int never = eventfd(0, EFD_CLOEXEC);
-    int64_t until = clock_after_ms(clock_now_ns(), 5000);
-    while ((lookups < threads || freed != made || made < threads) && clock_now_ns() < until)
+    int64_t deadline = clock_after_ms(clock_now_ns(), 5000);
+    while ((lookups < threads || freed != made || made < threads) && clock_now_ns() < deadline)
         clock_wait_fd(never, POLLIN, clock_after_ms(clock_now_ns(), 1), -1);
     close(never);
     assert_int_equal(freed, made);
@@ -98,17 +98,17 @@ static int setup(void **data) {
     return 0;
 }
 
-static int family(const struct resolved *r, int i) { return r->address[i].ss_family; }
+static int family(const struct address_list *r, int i) { return r->address[i].ss_family; }
 
 static void test_literals_need_no_thread(void **data) {
     (void)data;
-    struct resolved found;
+    struct address_list found;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(resolve("127.0.0.1", 80, within(0, -1), &found, &error), BK_YES);
+    assert_int_equal(resolve("127.0.0.1", 80, within(0, -1), &found, &error), OP_OK);
     assert_int_equal(found.n, 1);
     assert_int_equal(family(&found, 0), AF_INET);
     assert_int_equal(ntohs(((struct sockaddr_in *)&found.address[0])->sin_port), 80);
-    assert_int_equal(resolve("::1", 65535, within(0, -1), &found, &error), BK_YES);
+    assert_int_equal(resolve("::1", 65535, within(0, -1), &found, &error), OP_OK);
     assert_int_equal(family(&found, 0), AF_INET6);
     assert_int_equal(lookups, 0);
     all_is_freed(0);
@@ -116,17 +116,17 @@ static void test_literals_need_no_thread(void **data) {
 
 static void test_a_silent_name_server_costs_the_deadline(void **data) {
     (void)data;
-    struct resolved found = {.n = 99};
+    struct address_list found = {.n = 99};
     pawl_error error = PAWL_ERROR_INIT;
     gate = eventfd(0, EFD_CLOEXEC);
     script = "127.0.0.1";
     int64_t from = clock_now_ns();
-    assert_int_equal(resolve("db.example", 1, within(60, -1), &found, &error), BK_FAULT);
+    assert_int_equal(resolve("db.example", 1, within(60, -1), &found, &error), OP_FAILED);
     int64_t took = clock_now_ns() - from;
     assert_true(took >= 60 * NS_PER_MS && took < 10 * NS_PER_S); /* the lookup itself never ends */
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
-    assert_non_null(strstr(error.text, "db.example"));
-    assert_non_null(strstr(error.text, "in time"));
+    assert_non_null(strstr(error.message, "db.example"));
+    assert_non_null(strstr(error.message, "in time"));
     assert_string_equal(error.node, "db.example");
     assert_int_equal(found.n, 99);
     open_gate(); /* the answer comes late and nobody wants it */
@@ -137,12 +137,12 @@ static void test_a_silent_name_server_costs_the_deadline(void **data) {
 
 static void test_cancel(void **data) {
     (void)data;
-    struct resolved found;
+    struct address_list found;
     pawl_error error = PAWL_ERROR_INIT;
     int cancel = eventfd(1, EFD_CLOEXEC);
     gate = eventfd(0, EFD_CLOEXEC);
     script = "127.0.0.1";
-    assert_int_equal(resolve("db.example", 1, within(60000, cancel), &found, &error), BK_FAULT);
+    assert_int_equal(resolve("db.example", 1, within(60000, cancel), &found, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_ECANCELLED);
     open_gate();
     all_is_freed(1);
@@ -155,8 +155,8 @@ static void test_many_at_once(void **data) {
     gate = eventfd(0, EFD_CLOEXEC);
     script = "127.0.0.1";
     for (int i = 0; i < 50; i++) {
-        struct resolved found;
-        assert_int_equal(resolve("db.example", 1, within(0, -1), &found, NULL), BK_FAULT);
+        struct address_list found;
+        assert_int_equal(resolve("db.example", 1, within(0, -1), &found, NULL), OP_FAILED);
     }
     open_gate();
     all_is_freed(50);
@@ -165,19 +165,19 @@ static void test_many_at_once(void **data) {
 
 static void test_unknown_name(void **data) {
     (void)data;
-    struct resolved found;
+    struct address_list found;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(resolve("nosuch.example", 1, within(10000, -1), &found, &error), BK_FAULT);
+    assert_int_equal(resolve("nosuch.example", 1, within(10000, -1), &found, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
-    assert_non_null(strstr(error.text, "nosuch.example"));
-    assert_non_null(strstr(error.text, gai_strerror(EAI_NONAME)));
+    assert_non_null(strstr(error.message, "nosuch.example"));
+    assert_non_null(strstr(error.message, gai_strerror(EAI_NONAME)));
 }
 
 static void test_more_addresses_than_room(void **data) {
     (void)data;
-    struct resolved found;
+    struct address_list found;
     script = "10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4,10.0.0.5,10.0.0.6,10.0.0.7,::1,10.0.0.9,10.0.0.10";
-    assert_int_equal(resolve("db.example", 1, within(10000, -1), &found, NULL), BK_YES);
+    assert_int_equal(resolve("db.example", 1, within(10000, -1), &found, NULL), OP_OK);
     assert_int_equal(found.n, RESOLVE_MAX);
     assert_int_equal(family(&found, 6), AF_INET);
     assert_int_equal(family(&found, 7), AF_INET6);
@@ -201,7 +201,7 @@ static void test_connect(void **data) {
     int port = 0, fd = -1, on = 0;
     socklen_t size = sizeof on;
     int server = listener("127.0.0.1", 5, &port);
-    assert_int_equal(resolve_connect("127.0.0.1", port, within(5000, -1), &fd, NULL), BK_YES);
+    assert_int_equal(resolve_connect("127.0.0.1", port, within(5000, -1), &fd, NULL), OP_OK);
     assert_true(fcntl(fd, F_GETFD) & FD_CLOEXEC);
     assert_true(fcntl(fd, F_GETFL) & O_NONBLOCK);
     assert_int_equal(getsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, &size), 0);
@@ -215,7 +215,7 @@ static void test_connect_goes_on_to_the_next_address(void **data) {
     int port = 0, fd = -1;
     int server = listener("127.0.0.2", 5, &port); /* nobody listens at 127.0.0.3 */
     script = "127.0.0.3,127.0.0.2";
-    assert_int_equal(resolve_connect("db.example", port, within(5000, -1), &fd, NULL), BK_YES);
+    assert_int_equal(resolve_connect("db.example", port, within(5000, -1), &fd, NULL), OP_OK);
     close(fd);
     close(server);
     all_is_freed(1);
@@ -227,11 +227,11 @@ static void test_connect_refused(void **data) {
     char node[32];
     pawl_error error = PAWL_ERROR_INIT;
     int bound = listener("127.0.0.1", -1, &port);
-    assert_int_equal(resolve_connect("127.0.0.1", port, within(5000, -1), &fd, &error), BK_FAULT);
+    assert_int_equal(resolve_connect("127.0.0.1", port, within(5000, -1), &fd, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
     snprintf(node, sizeof node, "127.0.0.1:%d", port);
     assert_string_equal(error.node, node);
-    assert_non_null(strstr(error.text, "Connection refused"));
+    assert_non_null(strstr(error.message, "Connection refused"));
     assert_int_equal(fd, -77);
     close(bound);
 }
@@ -259,12 +259,12 @@ static void test_connect_to_silence(void **data) {
     pawl_error error = PAWL_ERROR_INIT;
     int server = silent("127.0.0.1", &port, filler);
     int64_t from = clock_now_ns();
-    assert_int_equal(resolve_connect("127.0.0.1", port, within(50, -1), &fd, &error), BK_FAULT);
+    assert_int_equal(resolve_connect("127.0.0.1", port, within(50, -1), &fd, &error), OP_FAILED);
     int64_t took = clock_now_ns() - from;
     assert_elapsed_ms(took / NS_PER_MS, 50, 150);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
-    assert_non_null(strstr(error.text, "does not answer"));
-    assert_int_equal(resolve_connect("127.0.0.1", port, within(60000, cancel), &fd, &error), BK_FAULT);
+    assert_non_null(strstr(error.message, "does not answer"));
+    assert_int_equal(resolve_connect("127.0.0.1", port, within(60000, cancel), &fd, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_ECANCELLED);
     assert_int_equal(fd, -77);
     close(cancel);
@@ -277,7 +277,7 @@ static void test_silence_leaves_time_for_the_next_address(void **data) {
     int quiet = silent("127.0.0.3", &port, filler);
     int server = listener("127.0.0.2", 5, &port);
     script = "127.0.0.3,127.0.0.2";
-    assert_int_equal(resolve_connect("db.example", port, within(200, -1), &fd, NULL), BK_YES);
+    assert_int_equal(resolve_connect("db.example", port, within(200, -1), &fd, NULL), OP_OK);
     close(fd);
     close(server);
     hush(quiet, filler);
@@ -288,8 +288,8 @@ static void test_connect_without_an_address(void **data) {
     (void)data;
     int fd = -77;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(resolve_connect("nosuch.example", 1, within(5000, -1), &fd, &error), BK_FAULT);
-    assert_non_null(strstr(error.text, "nosuch.example"));
+    assert_int_equal(resolve_connect("nosuch.example", 1, within(5000, -1), &fd, &error), OP_FAILED);
+    assert_non_null(strstr(error.message, "nosuch.example"));
     assert_int_equal(fd, -77);
 }
 
@@ -309,7 +309,7 @@ static void peer_is(int family, const char *address, const char *to, const char 
     assert_int_equal(listen(listener, 1), 0);
     assert_int_equal(getsockname(listener, at, &size), 0);
     int port = ntohs(family == AF_INET ? four.sin_port : six.sin6_port);
-    assert_int_equal(resolve_connect(to, port, within(10000, -1), &fd, NULL), BK_YES);
+    assert_int_equal(resolve_connect(to, port, within(10000, -1), &fd, NULL), OP_OK);
     resolve_peer(fd, name);
     assert_string_equal(name, wanted);
     close(fd);

@@ -11,7 +11,7 @@
 static void test_admit_starts_at_now(void **data) {
     (void)data;
     struct token_state s = {0};
-    token_admit(&s, NOW);
+    token_reseed(&s, NOW);
     assert_int_equal(s.last, NOW);
     assert_int_equal(s.since, NOW);
     assert_int_equal(token_grant(&s, NOW), NOW + 1);
@@ -20,12 +20,12 @@ static void test_admit_starts_at_now(void **data) {
 static void test_admit_leaps_when_the_clock_is_behind(void **data) {
     (void)data;
     struct token_state s = {.since = NOW, .last = NOW + 5};
-    token_admit(&s, NOW - 1000000);
-    assert_int_equal(s.last, NOW + 5 + TOKEN_LEAP);
+    token_reseed(&s, NOW - 1000000);
+    assert_int_equal(s.last, NOW + 5 + TOKEN_RESEED_GAP);
     assert_int_equal(s.since, s.last);
     s = (struct token_state){.since = 7, .last = 7};
-    token_admit(&s, -NOW); /* a clock before 1970 */
-    assert_int_equal(s.last, 7 + TOKEN_LEAP);
+    token_reseed(&s, -NOW); /* a clock before 1970 */
+    assert_int_equal(s.last, 7 + TOKEN_RESEED_GAP);
 }
 
 static void test_grant_follows_the_clock(void **data) {
@@ -67,10 +67,10 @@ static void test_grant_ends_at_2_to_53(void **data) {
 static void test_advance(void **data) {
     (void)data;
     struct token_state s = {.since = NOW, .last = NOW};
-    token_advance(&s, NOW, NOW + TOKEN_LEAP + 77);
-    assert_int_equal(s.last, NOW + TOKEN_LEAP + 77);
+    token_advance(&s, NOW, NOW + TOKEN_RESEED_GAP + 77);
+    assert_int_equal(s.last, NOW + TOKEN_RESEED_GAP + 77);
     token_advance(&s, NOW, 3);
-    assert_int_equal(s.last, NOW + 2 * TOKEN_LEAP + 77);
+    assert_int_equal(s.last, NOW + 2 * TOKEN_RESEED_GAP + 77);
     assert_int_equal(s.since, s.last);
 }
 
@@ -92,14 +92,14 @@ static void test_who_may_lift(void **data) {
                 {INT64_MIN, "a token is a number from 1 to 9007199254740991"}};
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         pawl_error error = PAWL_ERROR_INIT;
-        assert_int_equal(token_may_lift(rows[i].to, NOW, &error), rows[i].why ? PAWL_EINVALID : PAWL_OK);
-        if (rows[i].why) assert_non_null(strstr(error.text, rows[i].why));
+        assert_int_equal(token_check_advance(rows[i].to, NOW, &error), rows[i].why ? PAWL_EINVALID : PAWL_OK);
+        if (rows[i].why) assert_non_null(strstr(error.message, rows[i].why));
     }
-    assert_int_equal(token_lifted(NOW, NOW, 0), NOW);
-    assert_int_equal(token_lifted(NOW, NOW - 1, 0), NOW + TOKEN_LEAP);
-    assert_int_equal(token_lifted(5, NOW, 0), NOW);
-    assert_int_equal(token_lifted(5, NOW, NOW + 1), NOW + 1);
-    assert_int_equal(token_lifted(5, -NOW, 0), 5 + TOKEN_LEAP); /* a clock before 1970 */
+    assert_int_equal(token_advanced_value(NOW, NOW, 0), NOW);
+    assert_int_equal(token_advanced_value(NOW, NOW - 1, 0), NOW + TOKEN_RESEED_GAP);
+    assert_int_equal(token_advanced_value(5, NOW, 0), NOW);
+    assert_int_equal(token_advanced_value(5, NOW, NOW + 1), NOW + 1);
+    assert_int_equal(token_advanced_value(5, -NOW, 0), 5 + TOKEN_RESEED_GAP); /* a clock before 1970 */
 }
 
 static void test_parse(void **data) {

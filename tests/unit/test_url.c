@@ -11,7 +11,7 @@
 static struct url *parsed(const char *text) {
     struct url *url = NULL;
     pawl_error error = PAWL_ERROR_INIT;
-    if (url_parse(text, &url, &error) != PAWL_OK) fail_msg("%s: %s", text, error.text);
+    if (url_parse(text, &url, &error) != PAWL_OK) fail_msg("%s: %s", text, error.message);
     return url;
 }
 
@@ -21,7 +21,7 @@ static void refused(const char *text, const char *why) {
     assert_int_equal(url_parse(text, &url, &error), PAWL_EINVALID);
     assert_int_equal(error.code, PAWL_EINVALID);
     assert_null(url);
-    if (!strstr(error.text, why)) fail_msg("%s: '%s' does not say '%s'", text, error.text, why);
+    if (!strstr(error.message, why)) fail_msg("%s: '%s' does not say '%s'", text, error.message, why);
 }
 
 static void test_file_forms(void **data) {
@@ -60,10 +60,10 @@ static void test_hosts(void **data) {
     assert_string_equal(url_param(url, "prefix"), "a:b:");
     assert_null(url_param(url, "Prefix"));
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(url_params_known(url, &error), PAWL_EINVALID);
-    assert_non_null(strstr(error.text, "'ttl'"));
+    assert_int_equal(url_reject_unknown_params(url, &error), PAWL_EINVALID);
+    assert_non_null(strstr(error.message, "'ttl'"));
     assert_string_equal(url_param(url, "ttl"), "5s");
-    assert_int_equal(url_params_known(url, &error), PAWL_OK);
+    assert_int_equal(url_reject_unknown_params(url, &error), PAWL_OK);
     url_free(url);
 
     url = parsed("redis://:pw@[fe80::1]/0");
@@ -91,7 +91,7 @@ static void test_parameters(void **data) {
     assert_string_equal(url_param(url, "b"), "");
     assert_string_equal(url_param(url, "c"), "=&");
     assert_string_equal(url_param(url, "d"), "x=y");
-    assert_int_equal(url_params_known(url, NULL), PAWL_OK);
+    assert_int_equal(url_reject_unknown_params(url, NULL), PAWL_OK);
     url_free(url);
 }
 
@@ -179,7 +179,7 @@ static void test_hosts_with_a_password_each(void **data) {
         pawl_error error = PAWL_ERROR_INIT;
         char where[60];
         int code = url_parse(rows[i].text, &url, &error);
-        const char *told = url ? url->shown : error.text;
+        const char *told = url ? url->redacted : error.message;
         snprintf(where, sizeof where, "with character %d of it another user or password begins", rows[i].character);
         if (strstr(told, "SECRET")) fail_msg("%s: the secret is shown: %s", rows[i].text, told);
         if (rows[i].character && (code != PAWL_EINVALID || !strstr(told, where)))
@@ -249,12 +249,12 @@ static void test_no_secret_is_shown(void **data) {
         struct url *url = NULL;
         pawl_error error = PAWL_ERROR_INIT;
         url_parse(with_secret[i], &url, &error);
-        if (strstr(error.text, "SECRET")) fail_msg("%s: the error shows the secret: %s", with_secret[i], error.text);
-        if (url && strstr(url->shown, "SECRET")) fail_msg("%s: shown as %s", with_secret[i], url->shown);
-        if (url && !strstr(url->shown, "***")) fail_msg("%s: shown without *** as %s", with_secret[i], url->shown);
+        if (strstr(error.message, "SECRET")) fail_msg("%s: the error shows the secret: %s", with_secret[i], error.message);
+        if (url && strstr(url->redacted, "SECRET")) fail_msg("%s: shown as %s", with_secret[i], url->redacted);
+        if (url && !strstr(url->redacted, "***")) fail_msg("%s: shown without *** as %s", with_secret[i], url->redacted);
         if (url) {
-            url_params_known(url, &error);
-            if (strstr(error.text, "SECRET")) fail_msg("%s: %s", with_secret[i], error.text);
+            url_reject_unknown_params(url, &error);
+            if (strstr(error.message, "SECRET")) fail_msg("%s: %s", with_secret[i], error.message);
         }
         url_free(url);
     }
@@ -279,7 +279,7 @@ static void test_shown_keeps_the_rest(void **data) {
     };
     for (size_t i = 0; i < sizeof pairs / sizeof *pairs; i++) {
         struct url *url = parsed(pairs[i][0]);
-        assert_string_equal(url->shown, pairs[i][1]);
+        assert_string_equal(url->redacted, pairs[i][1]);
         url_free(url);
     }
 }
@@ -323,8 +323,8 @@ static void test_mistyped_secrets_are_not_shown(void **data) {
     for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
         struct url *url = NULL;
         pawl_error error = PAWL_ERROR_INIT;
-        if (url_parse(texts[i], &url, &error) != PAWL_OK) assert_null(strstr(error.text, "s3cr3t"));
-        else if (strstr(url->shown, "s3cr3t")) fail_msg("%s is shown as %s", texts[i], url->shown);
+        if (url_parse(texts[i], &url, &error) != PAWL_OK) assert_null(strstr(error.message, "s3cr3t"));
+        else if (strstr(url->redacted, "s3cr3t")) fail_msg("%s is shown as %s", texts[i], url->redacted);
         url_free(url);
     }
 }

@@ -27,52 +27,52 @@ static bool is_known(const struct lefts *lefts, int64_t lease) {
 
 /* The base as it was when the holder's key was put, if that put was the grant. NO: it had to wait, or etcd has
  * compacted what it knew of then. */
-static enum bk_says past_base(struct bk_session *s, const char *name, int64_t revision, struct bk_until until,
+static enum op_result past_base(struct backend_conn *s, const char *name, int64_t revision, struct deadline deadline,
                               struct base *ret, pawl_error *error) {
     char lock[LOCK_SIZE], end[LOCK_SIZE], base_text[PREFIX_MAX + 16];
     struct asking a;
     struct grpc_reply reply;
     pawl_error own = PAWL_ERROR_INIT;
     int status = GRPC_OK;
-    place_lock(&s->bk->place, name, strlen(name), lock);
+    place_lock(&s->backend->place, name, strlen(name), lock);
     strcpy(end, lock);
     end[strlen(end) - 1]++;
-    base_key(&s->bk->place, base_text);
+    base_key(&s->backend->place, base_text);
     ask_begin(&a);
     a.txn.n_compare = 0;
     ask_range(&a, true, lock, end, 0);
     ask_range(&a, true, base_text, NULL, 0);
     a.ranges[0].revision = a.ranges[1].revision = revision;
-    enum bk_says says = call(s, "/etcdserverpb.KV/Txn", &a.txn.base, until, &reply, &status, &own);
-    if (says != BK_YES && status != GRPC_OK) return BK_NO;
-    if (says != BK_YES) error_copy(error, &own);
-    if (says != BK_YES) return says;
+    enum op_result result = call(s, "/etcdserverpb.KV/Txn", &a.txn.base, deadline, &reply, &status, &own);
+    if (result != OP_OK && status != GRPC_OK) return OP_REJECTED;
+    if (result != OP_OK) error_copy(error, &own);
+    if (result != OP_OK) return result;
     AUTO_TXN answer = pb__txn_response__unpack(NULL, reply.size, reply.body);
     free(reply.body);
     const Pb__KeyValue *first = answer ? only(range_at(answer, 0)) : NULL;
-    return first && first->create_revision == revision && base_parse(range_at(answer, 1), ret) ? BK_YES : BK_NO;
+    return first && first->create_revision == revision && base_parse(range_at(answer, 1), ret) ? OP_OK : OP_REJECTED;
 }
 
 /* The token that the holder has, 0: not known. It was made with the base of that moment, which others have lifted since
  * if it is younger than the holder's key. Who came without pawl has none. */
-static enum bk_says token_of(struct bk_session *s, const Pb__KeyValue *holder, const char *name, struct base base,
-                             int *pasts, struct bk_until until, uint64_t *ret, pawl_error *error) {
-    enum bk_says says = BK_YES;
+static enum op_result token_of(struct backend_conn *s, const Pb__KeyValue *holder, const char *name, struct base base,
+                             int *pasts, struct deadline deadline, uint64_t *ret, pawl_error *error) {
+    enum op_result result = OP_OK;
     *ret = 0;
-    if (!s->bk->place.bare) {
-        if (base.mod_revision == 0 || holder->value.len == 0) return BK_YES;
+    if (!s->backend->place.bare) {
+        if (base.mod_revision == 0 || holder->value.len == 0) return OP_OK;
         if (base.mod_revision > holder->create_revision)
-            says = (*pasts)++ < PASTS_MAX ? past_base(s, name, holder->create_revision, until, &base, error) : BK_NO;
+            result = (*pasts)++ < PASTS_MAX ? past_base(s, name, holder->create_revision, deadline, &base, error) : OP_REJECTED;
     }
-    if (says == BK_YES) *ret = (uint64_t)(base.base + holder->create_revision);
-    return says == BK_NO ? BK_YES : says;
+    if (result == OP_OK) *ret = (uint64_t)(base.base + holder->create_revision);
+    return result == OP_REJECTED ? OP_OK : result;
 }
 
-static bool show(const Pb__KeyValue *kv, uint64_t token, const char *name, int place, int64_t left_ms, bk_each *each,
+static bool show(const Pb__KeyValue *kv, uint64_t token, const char *name, int place, int64_t remaining_ms, lock_record_fn *each,
                  void *data) {
-    char about[257] = "";
-    if (kv->value.len > 0 && kv->value.len < sizeof about) memcpy(about, kv->value.data, kv->value.len);
-    struct bk_record record = {.name = name, .about = about, .token = token, .left_ms = left_ms, .place = place};
+    char holder_info[257] = "";
+    if (kv->value.len > 0 && kv->value.len < sizeof holder_info) memcpy(holder_info, kv->value.data, kv->value.len);
+    struct lock_record record = {.name = name, .holder_info = holder_info, .token = token, .remaining_ms = remaining_ms, .position = place};
     return each(&record, data);
 }
 
@@ -94,7 +94,7 @@ static int by_lock_and_age(const void *a, const void *b, void *prefix) {
     return order ? order : (x->create_revision > y->create_revision) - (x->create_revision < y->create_revision);
 }
 
-static enum bk_says ask_lefts(struct bk_session *s, const Pb__RangeResponse *all, size_t prefix, struct bk_until until,
+static enum op_result ask_lefts(struct backend_conn *s, const Pb__RangeResponse *all, size_t prefix, struct deadline deadline,
                               struct lefts *lefts, pawl_error *error) {
     pawl_error denied = PAWL_ERROR_INIT;
     for (size_t i = 0; i < all->n_kvs && lefts->n < LEASES_MAX; i++) {
@@ -102,71 +102,71 @@ static enum bk_says ask_lefts(struct bk_session *s, const Pb__RangeResponse *all
         if (!kv->lease || (i && by_lock(kv, all->kvs[i - 1], prefix) == 0) || is_known(lefts, kv->lease)) continue;
         lefts->lease[lefts->n] = kv->lease;
         lefts->ms[lefts->n] = -1;
-        enum bk_says says = lease_left(s, kv->lease, until, &lefts->ms[lefts->n], &denied);
-        if (says == BK_UNKNOWN) error_copy(error, &denied);
-        if (says == BK_UNKNOWN) return says;
-        if (says == BK_FAULT) break;
+        enum op_result result = lease_left(s, kv->lease, deadline, &lefts->ms[lefts->n], &denied);
+        if (result == OP_INDETERMINATE) error_copy(error, &denied);
+        if (result == OP_INDETERMINATE) return result;
+        if (result == OP_FAILED) break;
         lefts->n++;
     }
-    return BK_YES;
+    return OP_OK;
 }
 
-enum bk_says look_records(struct bk_session *s, const char *name, bk_each *each, void *data, struct bk_until until,
+enum op_result look_records(struct backend_conn *s, const char *name, lock_record_fn *each, void *data, struct deadline deadline,
                           pawl_error *error) {
     char from[LOCK_SIZE], to[LOCK_SIZE], base_text[PREFIX_MAX + 16], shown[NAME_BYTES + 1], last[NAME_BYTES + 1] = "";
     struct asking a;
     struct base base = {0};
     struct lefts lefts = {.n = 0};
-    size_t prefix = strlen(s->bk->place.prefix);
+    size_t prefix = strlen(s->backend->place.prefix);
     AUTO_TXN answer = NULL;
-    if (place_check_name(&s->bk->place, name, error)) return BK_FAULT;
-    if (name) place_lock(&s->bk->place, name, strlen(name), from);
-    else strcpy(from, s->bk->place.prefix);
+    if (place_check_name(&s->backend->place, name, error)) return OP_FAILED;
+    if (name) place_lock(&s->backend->place, name, strlen(name), from);
+    else strcpy(from, s->backend->place.prefix);
     strcpy(to, from);
     to[strlen(to) - 1]++;
-    base_key(&s->bk->place, base_text);
-    http2_doing(s->h, name ? "looking at" : "listing the locks", name);
+    base_key(&s->backend->place, base_text);
+    http2_set_context(s->h, name ? "looking at" : "listing the locks", name);
     ask_begin(&a);
     a.txn.n_compare = 0;
     ask_range(&a, true, from, to, 0);
     a.ranges[0].limit = 0;
     ask_range(&a, true, base_text, NULL, 0);
-    enum bk_says says = txn(s, &a.txn, until, &answer, error);
-    if (says != BK_YES) return says;
+    enum op_result result = txn(s, &a.txn, deadline, &answer, error);
+    if (result != OP_OK) return result;
     const Pb__RangeResponse *all = range_at(answer, 0);
-    if (!all || !answer->succeeded) return nonsense(s, error);
-    if (!s->bk->place.bare) base_parse(range_at(answer, 1), &base);
+    if (!all || !answer->succeeded) return protocol_error(s, error);
+    if (!s->backend->place.bare) base_parse(range_at(answer, 1), &base);
     if (all->n_kvs) qsort_r(all->kvs, all->n_kvs, sizeof(Pb__KeyValue *), by_lock_and_age, &prefix);
-    says = ask_lefts(s, all, prefix, until, &lefts, error);
-    if (says != BK_YES) return says;
+    result = ask_lefts(s, all, prefix, deadline, &lefts, error);
+    if (result != OP_OK) return result;
     int pasts = 0;
     for (size_t i = 0, place = 0; i < all->n_kvs; i++) {
         uint64_t token = 0;
-        if (!place_name(&s->bk->place, all->kvs[i]->key.data, all->kvs[i]->key.len, shown)) continue;
+        if (!place_name(&s->backend->place, all->kvs[i]->key.data, all->kvs[i]->key.len, shown)) continue;
         place = strcmp(shown, last) == 0 ? place + 1 : 0;
         strcpy(last, shown);
-        int64_t left_ms = place ? -1 : left_of(&lefts, all->kvs[i]->lease);
-        if (!place) says = token_of(s, all->kvs[i], shown, base, &pasts, until, &token, error);
-        if (says != BK_YES) return says;
-        if (!show(all->kvs[i], token, shown, (int)place, left_ms, each, data)) break;
+        int64_t remaining_ms = place ? -1 : left_of(&lefts, all->kvs[i]->lease);
+        if (!place) result = token_of(s, all->kvs[i], shown, base, &pasts, deadline, &token, error);
+        if (result != OP_OK) return result;
+        if (!show(all->kvs[i], token, shown, (int)place, remaining_ms, each, data)) break;
     }
-    return BK_YES;
+    return OP_OK;
 }
 
 /* The holder's key goes; its watch tells him, and the next in line holds. */
-enum bk_says look_evict(struct bk_session *s, const struct bk_claim *claim, bool at_once, struct bk_until until,
-                        struct bk_evicted *ret, pawl_error *error) {
+enum op_result admin_break(struct backend_conn *s, const struct lock_request *request, bool immediate, struct deadline deadline,
+                        struct break_result *ret, pawl_error *error) {
     char lock[LOCK_SIZE], end[LOCK_SIZE], base_text[PREFIX_MAX + 16];
     struct asking a;
     struct base base = {0};
     int pasts = 0;
-    (void)at_once;
-    if (place_check_name(&s->bk->place, claim->name, error)) return BK_FAULT;
-    http2_doing(s->h, "breaking", claim->name);
-    place_lock(&s->bk->place, claim->name, claim->name_len, lock);
+    (void)immediate;
+    if (place_check_name(&s->backend->place, request->name, error)) return OP_FAILED;
+    http2_set_context(s->h, "breaking", request->name);
+    place_lock(&s->backend->place, request->name, request->name_len, lock);
     strcpy(end, lock);
     end[strlen(end) - 1]++;
-    base_key(&s->bk->place, base_text);
+    base_key(&s->backend->place, base_text);
     for (;;) {
         AUTO_TXN found = NULL;
         AUTO_TXN gone = NULL;
@@ -174,21 +174,21 @@ enum bk_says look_evict(struct bk_session *s, const struct bk_claim *claim, bool
         a.txn.n_compare = 0;
         ask_range(&a, true, lock, end, 0);
         ask_range(&a, true, base_text, NULL, 0);
-        enum bk_says says = txn(s, &a.txn, until, &found, error);
-        if (says != BK_YES) return says == BK_UNKNOWN ? BK_FAULT : says; /* nothing was changed */
+        enum op_result result = txn(s, &a.txn, deadline, &found, error);
+        if (result != OP_OK) return result == OP_INDETERMINATE ? OP_FAILED : result; /* nothing was changed */
         const Pb__KeyValue *holder = only(range_at(found, 0));
-        if (!holder) return BK_NO;
-        if (!s->bk->place.bare) base_parse(range_at(found, 1), &base);
-        says = token_of(s, holder, claim->name, base, &pasts, until, &ret->token, error);
-        if (says != BK_YES) return BK_FAULT;
+        if (!holder) return OP_REJECTED;
+        if (!s->backend->place.bare) base_parse(range_at(found, 1), &base);
+        result = token_of(s, holder, request->name, base, &pasts, deadline, &ret->token, error);
+        if (result != OP_OK) return OP_FAILED;
         ask_begin(&a);
         ask_if(&a, "", NULL, holder->create_revision);
         ask_delete(&a, "");
         a.compare.key = a.delete.key = holder->key; /* another program's may be of any length, and hold any byte */
-        says = txn(s, &a.txn, until, &gone, error);
-        if (says != BK_YES) return says;
+        result = txn(s, &a.txn, deadline, &gone, error);
+        if (result != OP_OK) return result;
         if (!gone->succeeded) continue; /* it let go by itself, and another holds */
         if (holder->value.len < sizeof ret->holder) memcpy(ret->holder, holder->value.data, holder->value.len);
-        return BK_YES;
+        return OP_OK;
     }
 }

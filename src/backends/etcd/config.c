@@ -6,9 +6,9 @@
 
 #define DEFAULT_PORT 2379
 
-static enum bk_says invalid(const struct url *url, pawl_error *error, const char *what) {
-    error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->shown, what);
-    return BK_FAULT;
+static enum op_result invalid(const struct url *url, pawl_error *error, const char *what) {
+    error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->redacted, what);
+    return OP_FAILED;
 }
 
 static bool copy(const char *from, char **ret) { return !from || (*ret = strdup(from)); }
@@ -18,7 +18,7 @@ static bool has_path_separator(const struct url *url) {
     return after_hosts && *after_hosts == '/';
 }
 
-static enum bk_says prefix_of(const struct url *url, struct place *place, pawl_error *error) {
+static enum op_result prefix_of(const struct url *url, struct etcd_config *place, pawl_error *error) {
     const char *given = url_param(url, "prefix");
     int n = given        ? snprintf(place->prefix, sizeof place->prefix, "%s", given)
             : *url->path ? snprintf(place->prefix, sizeof place->prefix, "/%s", url->path)
@@ -30,10 +30,10 @@ static enum bk_says prefix_of(const struct url *url, struct place *place, pawl_e
                        "the path is empty: remove the '/' for the default prefix /pawl/, or write "
                        "?prefix= to share locks with etcdctl lock NAME");
     if (!given && place->prefix[n - 1] != '/') strcat(place->prefix, "/");
-    return BK_YES;
+    return OP_OK;
 }
 
-static bool hosts_of(const struct url *url, struct place *place) {
+static bool hosts_of(const struct url *url, struct etcd_config *place) {
     place->n_hosts = url->n_hosts;
     place->hosts = calloc(place->n_hosts, sizeof *place->hosts);
     if (!place->hosts) return false;
@@ -44,7 +44,7 @@ static bool hosts_of(const struct url *url, struct place *place) {
     return true;
 }
 
-enum bk_says place_parse(const struct url *url, struct place *place, pawl_error *error) {
+enum op_result etcd_config_parse(const struct url *url, struct etcd_config *place, pawl_error *error) {
     const char *token = url_param(url, "token");
     struct tls_options *o = &place->tls_options;
     place->tls = strcmp(url->scheme, "etcds") == 0;
@@ -57,20 +57,20 @@ enum bk_says place_parse(const struct url *url, struct place *place, pawl_error 
         !copy(url_param(url, "cacert"), &o->cacert) || !copy(url_param(url, "cert"), &o->cert) ||
         !copy(url_param(url, "key"), &o->key) || !copy(url_param(url, "server-name"), &o->server_name)) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
     o->alpn = "h2";
     o->service = "etcd";
-    o->plain = "etcd://";
+    o->plaintext_hint = "etcd://";
     if (!place->tls && (o->cacert || o->cert || o->key || o->server_name))
         return invalid(url, error, "cacert, cert, key and server-name need TLS: write etcds://");
     if (o->key && !o->cert) return invalid(url, error, "key needs cert");
     if (!place->user != !place->password) return invalid(url, error, "a user needs a password, and a password a user");
-    enum bk_says says = prefix_of(url, place, error);
-    return says == BK_YES && url_params_known(url, error) ? BK_FAULT : says;
+    enum op_result result = prefix_of(url, place, error);
+    return result == OP_OK && url_reject_unknown_params(url, error) ? OP_FAILED : result;
 }
 
-void place_free(struct place *place) {
+void etcd_config_free(struct etcd_config *place) {
     struct tls_options *o = &place->tls_options;
     for (size_t i = 0; place->hosts && i < place->n_hosts; i++) free(place->hosts[i].host);
     free(place->hosts);
@@ -84,13 +84,13 @@ void place_free(struct place *place) {
     memset(place, 0, sizeof *place);
 }
 
-void place_lock(const struct place *place, const char *name, size_t length, char ret[LOCK_SIZE]) {
+void place_lock(const struct etcd_config *place, const char *name, size_t length, char ret[LOCK_SIZE]) {
     char *to = ret + sprintf(ret, "%s", place->prefix);
     to += percent_encode(to, name, length, " /");
     strcpy(to, "/");
 }
 
-int place_check_name(const struct place *place, const char *name, pawl_error *error) {
+int place_check_name(const struct etcd_config *place, const char *name, pawl_error *error) {
     char key[LOCK_SIZE];
     if (*place->prefix) return PAWL_OK;
     if (!name)
@@ -105,7 +105,7 @@ int place_check_name(const struct place *place, const char *name, pawl_error *er
                      "move that part into the prefix: for a/b, write ?prefix=a/ and the name b");
 }
 
-bool place_name(const struct place *place, const unsigned char *key, size_t length, char ret[NAME_BYTES + 1]) {
+bool place_name(const struct etcd_config *place, const unsigned char *key, size_t length, char ret[NAME_BYTES + 1]) {
     size_t skip = strlen(place->prefix), used = 0;
     if (length <= skip || memcmp(key, place->prefix, skip) != 0) return false;
     bool coded = percent_decode_byte((const char *)key + skip, length - skip, PERCENT_UPPER_CASE) >= 0;

@@ -15,7 +15,7 @@
 #define LOCK_SIZE (PREFIX_MAX + 3 * NAME_BYTES + 2) /* the prefix of one lock's keys */
 #define KEY_SIZE (LOCK_SIZE + 64)
 
-struct place {
+struct etcd_config {
     struct url_host *hosts;
     size_t n_hosts;
     bool tls, bare; /* bare: tokens are create revisions, nothing added */
@@ -23,14 +23,14 @@ struct place {
     char *user, *password;
     char prefix[PREFIX_MAX + 1];
 };
-/* FAULT: the culprit is named. place_free is needed after FAULT too. */
-enum bk_says place_parse(const struct url *url, struct place *place, pawl_error *error);
-void place_free(struct place *place);
+/* FAULT: the culprit is named. etcd_config_free is needed after FAULT too. */
+enum op_result etcd_config_parse(const struct url *url, struct etcd_config *place, pawl_error *error);
+void etcd_config_free(struct etcd_config *place);
 /* The empty prefix exists to share locks with etcdctl. With it, this refuses a name that needs
  * encoding, and a listing of all locks (`name` is NULL). */
-int place_check_name(const struct place *place, const char *name, pawl_error *error);
+int place_check_name(const struct etcd_config *place, const char *name, pawl_error *error);
 /* prefix enc(name) '/'. */
-void place_lock(const struct place *place, const char *name, size_t length, char ret[LOCK_SIZE]);
+void place_lock(const struct etcd_config *place, const char *name, size_t length, char ret[LOCK_SIZE]);
 /* The name of a lock's key, decoded, or false: it is none, as what pawl keeps beside the locks (%guard/..., %token). */
-bool place_name(const struct place *place, const unsigned char *key, size_t length, char ret[NAME_BYTES + 1]);
+bool place_name(const struct etcd_config *place, const unsigned char *key, size_t length, char ret[NAME_BYTES + 1]);
 #endif

@@ -12,39 +12,39 @@
     1000 /* a member that lost the leader keeps a request for seconds that another one answers at once                 \
           */
 
-static enum bk_says connect_one(struct bk *bk, const struct url_host *host, struct bk_until until, struct http2 **ret,
+static enum op_result connect_one(struct backend *backend, const struct url_host *host, struct deadline deadline, struct http2 **ret,
                                 pawl_error *error) {
     struct tls *tls = NULL;
     char node[128];
     int fd;
     snprintf(node, sizeof node, strchr(host->host, ':') ? "[%.110s]:%d" : "%.110s:%d", host->host, host->port);
-    enum bk_says says = resolve_connect(host->host, host->port, until, &fd, error);
-    if (says != BK_YES) return says;
-    if (bk->place.tls &&
-        (says = tls_start(fd, &bk->place.tls_options, host->host, node, until, &tls, error)) != BK_YES) {
+    enum op_result result = resolve_connect(host->host, host->port, deadline, &fd, error);
+    if (result != OP_OK) return result;
+    if (backend->place.tls &&
+        (result = tls_connect(fd, &backend->place.tls_options, host->host, node, deadline, &tls, error)) != OP_OK) {
         close(fd);
-        return says;
+        return result;
     }
-    *ret = http2_open(fd, tls, node, bk->place.tls, node);
-    if (*ret) return BK_YES;
+    *ret = http2_open(fd, tls, node, backend->place.tls, node);
+    if (*ret) return OP_OK;
     error_set(error, PAWL_EINTERNAL, node, "out of memory");
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
 /* In words, and as a verdict: what etcd says when it does not do what was asked. */
-static enum bk_says verdict(const struct place *place, struct http2 *h, const struct grpc_reply *reply,
+static enum op_result verdict(const struct etcd_config *place, struct http2 *h, const struct grpc_reply *reply,
                             pawl_error *error) {
     const char *node = http2_node(h), *text = reply->message;
-    enum bk_says says = BK_FAULT;
+    enum op_result result = OP_FAILED;
     int code = PAWL_EINTERNAL;
     const char *advice = "",
                *alone = " (no majority agreed in time: it is cut off, a leader is being elected, or disks are slow)";
-    char rights[PREFIX_MAX + 64];
+    char permissions[PREFIX_MAX + 64];
     switch (reply->status) {
     case GRPC_DENIED:
         code = PAWL_EDENIED;
-        snprintf(rights, sizeof rights, " (the role needs readwrite on the prefix %s)", place->prefix);
-        advice = rights;
+        snprintf(permissions, sizeof permissions, " (the role needs readwrite on the prefix %s)", place->prefix);
+        advice = permissions;
         break;
     case GRPC_UNAUTHENTICATED: code = PAWL_EDENIED; break;
     case GRPC_INVALID:
@@ -62,7 +62,7 @@ static enum bk_says verdict(const struct place *place, struct http2 *h, const st
     case GRPC_UNAVAILABLE:
         code = PAWL_EUNREACHABLE;
         if (strstr(text, "no leader")) advice = " (most of its members are down or cut off: bring them back)";
-        else says = BK_UNKNOWN, advice = alone; /* "request timed out": it may have been applied */
+        else result = OP_INDETERMINATE, advice = alone; /* "request timed out": it may have been applied */
         break;
     case GRPC_UNIMPLEMENTED:
         code = PAWL_EUNSUPPORTED;
@@ -75,30 +75,30 @@ static enum bk_says verdict(const struct place *place, struct http2 *h, const st
             advice = " (a grpc-proxy? it carries no renewals of ours: name the members)";
         if (strstr(text, "deadline exceeded")) advice = alone;
         code = PAWL_EUNREACHABLE;
-        says = BK_UNKNOWN; /* "context deadline exceeded", and what nobody knows */
+        result = OP_INDETERMINATE; /* "context deadline exceeded", and what nobody knows */
     }
-    error_set(error, code, node, "%s: etcd says: %.250s (gRPC status %d)%s", http2_at(h), text, reply->status, advice);
-    return says;
+    error_set(error, code, node, "%s: etcd says: %.250s (gRPC status %d)%s", http2_error_prefix(h), text, reply->status, advice);
+    return result;
 }
 
-static enum bk_says login(const struct place *place, struct http2 *h, struct bk_until until, char ret[LOGIN_MAX],
+static enum op_result login(const struct etcd_config *place, struct http2 *h, struct deadline deadline, char ret[LOGIN_MAX],
                           pawl_error *error) {
     Pb__AuthenticateRequest request = PB__AUTHENTICATE_REQUEST__INIT;
     unsigned char packed[2048];
     struct grpc_reply reply;
     *ret = 0;
-    if (!place->user) return BK_YES;
+    if (!place->user) return OP_OK;
     request.name = place->user;
     request.password = place->password;
     if (pb__authenticate_request__get_packed_size(&request) > sizeof packed) {
         error_set(error, PAWL_EINVALID, NULL, "user or password is too long");
-        return BK_FAULT;
+        return OP_FAILED;
     }
     size_t size = pb__authenticate_request__pack(&request, packed);
-    enum bk_says says = grpc_call(h, "/etcdserverpb.Auth/Authenticate", NULL, packed, size, until, &reply, error);
+    enum op_result result = grpc_call(h, "/etcdserverpb.Auth/Authenticate", NULL, packed, size, deadline, &reply, error);
     explicit_bzero(packed, sizeof packed);
-    if (says != BK_YES) return BK_UNKNOWN;
-    if (reply.status == GRPC_PRECONDITION) return BK_YES; /* authentication is not enabled there */
+    if (result != OP_OK) return OP_INDETERMINATE;
+    if (reply.status == GRPC_PRECONDITION) return OP_OK; /* authentication is not enabled there */
     if (reply.status != GRPC_OK) {
         redact_echo(reply.message, place->password);
         return verdict(place, h, &reply, error);
@@ -108,129 +108,129 @@ static enum bk_says login(const struct place *place, struct http2 *h, struct bk_
     if (fits) strcpy(ret, answer->token);
     pb__authenticate_response__free_unpacked(answer, NULL);
     free(reply.body);
-    if (fits) return BK_YES;
-    error_set(error, PAWL_EUNSUPPORTED, http2_node(h), "%s: the login's token has more than %d bytes", http2_at(h),
+    if (fits) return OP_OK;
+    error_set(error, PAWL_EUNSUPPORTED, http2_node(h), "%s: the login's token has more than %d bytes", http2_error_prefix(h),
               LOGIN_MAX - 1);
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
-enum bk_says dial_one(struct bk *bk, size_t i, bool log_in, struct bk_until until, struct bk_session *ret,
+enum op_result connect_member(struct backend *backend, size_t i, bool log_in, struct deadline deadline, struct backend_conn *ret,
                       pawl_error *error) {
     struct http2 *h = NULL;
-    enum bk_says says = connect_one(bk, &bk->place.hosts[i], until, &h, error);
-    if (says == BK_YES && log_in) {
-        http2_doing(h, "logging in as", bk->place.user);
-        says = login(&bk->place, h, until, ret->token, error);
+    enum op_result result = connect_one(backend, &backend->place.hosts[i], deadline, &h, error);
+    if (result == OP_OK && log_in) {
+        http2_set_context(h, "logging in as", backend->place.user);
+        result = login(&backend->place, h, deadline, ret->token, error);
     }
-    if (says != BK_YES) {
+    if (result != OP_OK) {
         http2_close(h, true);
-        return says;
+        return result;
     }
-    ret->bk = bk;
+    ret->backend = backend;
     ret->h = h;
     ret->at = i;
     ret->admitted = false;
-    return BK_YES;
+    return OP_OK;
 }
 
-enum bk_says dial(struct bk *bk, bool log_in, struct bk_until until, struct bk_session *ret, pawl_error *error) {
-    size_t n = bk->place.n_hosts;
-    unsigned first = atomic_load(&bk->next);
+enum op_result etcd_connect_any(struct backend *backend, bool log_in, struct deadline deadline, struct backend_conn *ret, pawl_error *error) {
+    size_t n = backend->place.n_hosts;
+    unsigned first = atomic_load(&backend->next);
     for (size_t i = 0; i < n; i++) {
         int64_t now = clock_now_ns();
         /* Each may have its share of the time that is left, the last one all of it. */
-        int64_t left = until.at_ns == INT64_MAX ? INT64_MAX : (until.at_ns - now) / (int64_t)(n - i);
-        struct bk_until share = {.at_ns = until.at_ns, .cancel_fd = until.cancel_fd};
+        int64_t left = deadline.at_ns == INT64_MAX ? INT64_MAX : (deadline.at_ns - now) / (int64_t)(n - i);
+        struct deadline share = {.at_ns = deadline.at_ns, .cancel_fd = deadline.cancel_fd};
         if (i + 1 < n) share.at_ns = now + (left < ATTEMPT_MS * NS_PER_MS ? left : ATTEMPT_MS * NS_PER_MS);
         pawl_error one = PAWL_ERROR_INIT;
-        if (dial_one(bk, (first + i) % n, log_in, share, ret, &one) == BK_YES) {
-            atomic_store(&bk->next, (first + (unsigned)i) % (unsigned)n);
-            return BK_YES;
+        if (connect_member(backend, (first + i) % n, log_in, share, ret, &one) == OP_OK) {
+            atomic_store(&backend->next, (first + (unsigned)i) % (unsigned)n);
+            return OP_OK;
         }
-        error_last(error, &one, i + 1, "members");
+        error_all_failed(error, &one, i + 1, "members");
         if (one.code == PAWL_ECANCELLED) break;
-        atomic_store(&bk->next, (first + (unsigned)i + 1) % (unsigned)n);
+        atomic_store(&backend->next, (first + (unsigned)i + 1) % (unsigned)n);
     }
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
 /* Unless somebody found that out before: two steps might lead back to it. */
-void pass_over(struct bk *bk, size_t at) {
+void pass_over(struct backend *backend, size_t at) {
     unsigned here = (unsigned)at;
-    atomic_compare_exchange_strong(&bk->next, &here, (here + 1) % (unsigned)bk->place.n_hosts);
+    atomic_compare_exchange_strong(&backend->next, &here, (here + 1) % (unsigned)backend->place.n_hosts);
 }
 
 /* An attempt is short; if it ends without an answer, the next connection goes to another member. */
-static struct bk_until attempt(struct bk_until until) {
+static struct deadline attempt(struct deadline deadline) {
     int64_t end = clock_after_ms(clock_now_ns(), ATTEMPT_MS);
-    return (struct bk_until){.at_ns = until.at_ns < end ? until.at_ns : end, .cancel_fd = until.cancel_fd};
+    return (struct deadline){.at_ns = deadline.at_ns < end ? deadline.at_ns : end, .cancel_fd = deadline.cancel_fd};
 }
 
-static enum bk_says call_once(struct bk_session *s, const char *path, const unsigned char *packed, size_t size,
-                              struct bk_until until, struct grpc_reply *ret, pawl_error *error) {
-    enum bk_says says = grpc_call(s->h, path, *s->token ? s->token : NULL, packed, size, attempt(until), ret, error);
-    if (says != BK_YES) pass_over(s->bk, s->at);
-    return says;
+static enum op_result call_once(struct backend_conn *s, const char *path, const unsigned char *packed, size_t size,
+                              struct deadline deadline, struct grpc_reply *ret, pawl_error *error) {
+    enum op_result result = grpc_call(s->h, path, *s->token ? s->token : NULL, packed, size, attempt(deadline), ret, error);
+    if (result != OP_OK) pass_over(s->backend, s->at);
+    return result;
 }
 
 /* Nobody has logged in on this connection yet, so that our certificate may have said who we are; the token ran out; or
  * users and roles were changed: each has words of its own. */
-static bool wants_login(const struct bk_session *s, const struct grpc_reply *reply) {
+static bool wants_login(const struct backend_conn *s, const struct grpc_reply *reply) {
     return reply->status == GRPC_UNAUTHENTICATED || (reply->status == GRPC_DENIED && !*s->token) ||
            (reply->status == GRPC_INVALID &&
             (strstr(reply->message, "revision of auth store is old") || strstr(reply->message, "user name is empty")));
 }
 
-enum bk_says call(struct bk_session *s, const char *path, const ProtobufCMessage *message, struct bk_until until,
+enum op_result call(struct backend_conn *s, const char *path, const ProtobufCMessage *message, struct deadline deadline,
                   struct grpc_reply *ret, int *ret_status, pawl_error *error) {
     size_t size = protobuf_c_message_get_packed_size(message);
     unsigned char *packed = malloc(size + 1);
     struct grpc_reply reply = {0};
     if (!packed) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
     protobuf_c_message_pack(message, packed);
-    enum bk_says says = call_once(s, path, packed, size, until, &reply, error);
-    if (says == BK_YES && s->bk->place.user && wants_login(s, &reply)) { /* surely not executed: log in */
+    enum op_result result = call_once(s, path, packed, size, deadline, &reply, error);
+    if (result == OP_OK && s->backend->place.user && wants_login(s, &reply)) { /* surely not executed: log in */
         free(reply.body);
         reply = (struct grpc_reply){0};
-        struct http2_deed deed = http2_doing(s->h, "logging in as", s->bk->place.user);
-        says = login(&s->bk->place, s->h, until, s->token, error);
-        http2_doing(s->h, deed.verb, deed.name);
-        if (says == BK_YES) says = call_once(s, path, packed, size, until, &reply, error);
+        struct http2_context deed = http2_set_context(s->h, "logging in as", s->backend->place.user);
+        result = login(&s->backend->place, s->h, deadline, s->token, error);
+        http2_set_context(s->h, deed.action, deed.name);
+        if (result == OP_OK) result = call_once(s, path, packed, size, deadline, &reply, error);
     }
     free(packed);
-    if (says != BK_YES) return says;
+    if (result != OP_OK) return result;
     if (ret_status) *ret_status = reply.status;
     if (reply.status == GRPC_OK) {
         *ret = reply;
-        return BK_YES;
+        return OP_OK;
     }
     free(reply.body);
-    says = verdict(&s->bk->place, s->h, &reply, error);
-    if (says == BK_UNKNOWN || reply.status == GRPC_UNAVAILABLE) pass_over(s->bk, s->at); /* cut off from the others? */
-    return says;
+    result = verdict(&s->backend->place, s->h, &reply, error);
+    if (result == OP_INDETERMINATE || reply.status == GRPC_UNAVAILABLE) pass_over(s->backend, s->at); /* cut off from the others? */
+    return result;
 }
 
-void heard_revision(struct bk *bk, int64_t revision) {
-    long long known = atomic_load(&bk->revision);
-    while (known < revision && !atomic_compare_exchange_weak(&bk->revision, &known, revision)) continue;
+void heard_revision(struct backend *backend, int64_t revision) {
+    long long known = atomic_load(&backend->revision);
+    while (known < revision && !atomic_compare_exchange_weak(&backend->revision, &known, revision)) continue;
 }
 
-enum bk_says txn(struct bk_session *s, const Pb__TxnRequest *request, struct bk_until until, Pb__TxnResponse **ret,
+enum op_result txn(struct backend_conn *s, const Pb__TxnRequest *request, struct deadline deadline, Pb__TxnResponse **ret,
                  pawl_error *error) {
     struct grpc_reply reply;
-    enum bk_says says = call(s, "/etcdserverpb.KV/Txn", &request->base, until, &reply, NULL, error);
-    if (says != BK_YES) return says;
+    enum op_result result = call(s, "/etcdserverpb.KV/Txn", &request->base, deadline, &reply, NULL, error);
+    if (result != OP_OK) return result;
     *ret = pb__txn_response__unpack(NULL, reply.size, reply.body);
     free(reply.body);
     if (*ret && (*ret)->header) {
-        heard_revision(s->bk, (*ret)->header->revision);
-        return BK_YES;
+        heard_revision(s->backend, (*ret)->header->revision);
+        return OP_OK;
     }
-    error_set(error, PAWL_EUNREACHABLE, http2_node(s->h), "%s: the answer is not a transaction's", http2_at(s->h));
-    return BK_UNKNOWN;
+    error_set(error, PAWL_EUNREACHABLE, http2_node(s->h), "%s: the answer is not a transaction's", http2_error_prefix(s->h));
+    return OP_INDETERMINATE;
 }
 
 const Pb__RangeResponse *range_at(const Pb__TxnResponse *t, size_t i) {
@@ -238,7 +238,7 @@ const Pb__RangeResponse *range_at(const Pb__TxnResponse *t, size_t i) {
     return t->responses[i]->response_range;
 }
 
-enum bk_says nonsense(const struct bk_session *s, pawl_error *error) {
-    error_set(error, PAWL_EUNREACHABLE, http2_node(s->h), "%s: the answer does not fit the question", http2_at(s->h));
-    return BK_UNKNOWN;
+enum op_result protocol_error(const struct backend_conn *s, pawl_error *error) {
+    error_set(error, PAWL_EUNREACHABLE, http2_node(s->h), "%s: the answer does not fit the question", http2_error_prefix(s->h));
+    return OP_INDETERMINATE;
 }

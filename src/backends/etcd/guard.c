@@ -18,12 +18,12 @@
 #define PAUSE_MS 50
 #define RECORD_MAX (1400 << 10) /* etcd takes requests of 1.5 MiB unless told otherwise */
 
-extern const struct backend *const pawl_backend;
+extern const struct backend_ops *const pawl_backend;
 
 struct guard_store {
-    struct bk *bk;
-    struct bk_session *session; /* NULL: not connected */
-    const char *verb, *about;   /* what is being attempted, for errors: "writing", "report" */
+    struct backend *backend;
+    struct backend_conn *conn; /* NULL: not connected */
+    const char *verb, *holder_info;   /* what is being attempted, for errors: "writing", "report" */
     char *held;                 /* key of ?while; NULL: none */
     int64_t held_revision;
 };
@@ -35,14 +35,14 @@ static int take_held(struct guard_store *store, const struct url *url, pawl_erro
     store->held_revision = at ? strtoll(at + 1, &end, 10) : 0;
     if (!at || at == value || store->held_revision < 1 || *end)
         return error_set(error, PAWL_EINVALID, NULL, "url %s: while is KEY@REVISION, a key and its create revision",
-                         url->shown);
+                         url->redacted);
     store->held = strndup(value, (size_t)(at - value));
     return store->held ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 }
 
 static void etcd_guard_close(struct guard_store *store) {
-    if (store->session) pawl_backend->drop(store->session, false);
-    if (store->bk) pawl_backend->close(store->bk, false);
+    if (store->conn) pawl_backend->disconnect(store->conn, false);
+    if (store->backend) pawl_backend->close(store->backend, false);
     free(store->held);
     free(store);
 }
@@ -52,8 +52,8 @@ static int etcd_guard_open(const struct url *url, struct guard_store **ret, pawl
     pawl_error own = PAWL_ERROR_INIT;
     if (!store) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     int code = take_held(store, url, error);
-    if (code == PAWL_OK && pawl_backend->open(url, &store->bk, &own) != BK_YES) {
-        store->bk = NULL;
+    if (code == PAWL_OK && pawl_backend->open(url, &store->backend, &own) != OP_OK) {
+        store->backend = NULL;
         error_copy(error, &own);
         code = own.code;
     }
@@ -64,33 +64,33 @@ static int etcd_guard_open(const struct url *url, struct guard_store **ret, pawl
 
 /* --- one transaction --- */
 
-static int failed(struct guard_store *store, enum bk_says says, const pawl_error *own, pawl_error *error) {
-    if (says == BK_UNKNOWN || own->code == PAWL_EUNREACHABLE) {
-        pawl_backend->drop(store->session, false);
-        store->session = NULL;
+static int failed(struct guard_store *store, enum op_result result, const pawl_error *own, pawl_error *error) {
+    if (result == OP_INDETERMINATE || own->code == PAWL_EUNREACHABLE) {
+        pawl_backend->disconnect(store->conn, false);
+        store->conn = NULL;
     }
     error_copy(error, own);
     return own->code;
 }
 
-static int ask_txn(struct guard_store *store, const Pb__TxnRequest *request, struct bk_until until, bool reads,
+static int ask_txn(struct guard_store *store, const Pb__TxnRequest *request, struct deadline deadline, bool reads,
                    Pb__TxnResponse **ret, pawl_error *error) {
     for (;;) {
         pawl_error own = PAWL_ERROR_INIT;
-        bool fresh = !store->session;
-        if (fresh && pawl_backend->connect(store->bk, until, &store->session, &own) != BK_YES) {
-            store->session = NULL;
+        bool fresh = !store->conn;
+        if (fresh && pawl_backend->connect(store->backend, deadline, &store->conn, &own) != OP_OK) {
+            store->conn = NULL;
             error_copy(error, &own);
             return own.code;
         }
-        http2_doing(store->session->h, store->verb, store->about);
-        enum bk_says says = fresh ? base_one_cluster(store->session, until, &own) : BK_YES;
-        if (says == BK_YES) says = txn(store->session, request, until, ret, &own);
-        if (says == BK_YES) return PAWL_OK;
-        int code = failed(store, says, &own, error);
+        http2_set_context(store->conn->h, store->verb, store->holder_info);
+        enum op_result result = fresh ? base_one_cluster(store->conn, deadline, &own) : OP_OK;
+        if (result == OP_OK) result = txn(store->conn, request, deadline, ret, &own);
+        if (result == OP_OK) return PAWL_OK;
+        int code = failed(store, result, &own, error);
         /* A connection that died, or a member that is silent: what surely did nothing is asked again on a new one. */
-        bool again = !store->session && (says == BK_FAULT || reads);
-        if (!again || clock_now_ns() >= until.at_ns) return code;
+        bool again = !store->conn && (result == OP_FAILED || reads);
+        if (!again || clock_now_ns() >= deadline.at_ns) return code;
         if (fresh) poll(NULL, 0, PAUSE_MS);
     }
 }
@@ -105,7 +105,7 @@ struct guard_keys {
 };
 
 static void keys_for(const struct guard_store *store, const char *resource, struct guard_keys *ret) {
-    const struct place *place = &store->bk->place;
+    const struct etcd_config *place = &store->backend->place;
     char lock[LOCK_SIZE];
     place_lock(place, resource, strlen(resource), lock);
     snprintf(ret->set, sizeof ret->set, "%s%%guard", place->prefix);
@@ -116,7 +116,7 @@ static void keys_for(const struct guard_store *store, const char *resource, stru
 /* What was read: the record's text, cut up by its head. */
 struct seen {
     char *text; /* to be freed */
-    struct record_head head;
+    struct record_header head;
     const char *data;
     size_t length;
     int64_t mod_revision; /* 0: there is none */
@@ -127,7 +127,7 @@ struct seen {
 };
 
 static void seen_free(struct seen *seen) {
-    record_head_free(&seen->head);
+    record_header_free(&seen->head);
     free(seen->text);
 }
 #define AUTO_SEEN __attribute__((cleanup(seen_free))) struct seen
@@ -140,19 +140,19 @@ static int parse(struct guard_store *store, const char *key, const char *resourc
     if (!ret->text) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     if (kv->value.len) memcpy(ret->text, kv->value.data, kv->value.len);
     ret->text[kv->value.len] = 0;
-    const char *why = record_head_parse(ret->text, kv->value.len, &ret->head, &at);
+    const char *why = record_header_parse(ret->text, kv->value.len, &ret->head, &at);
     if (!why && (strcmp(ret->head.resource, resource) != 0 || ret->head.length != kv->value.len - at))
         why = "it is not whole";
     if (why)
-        return error_set(error, PAWL_EUNSAFE, http2_node(store->session->h),
+        return error_set(error, PAWL_EUNSAFE, http2_node(store->conn->h),
                          "%s: the key %s is not a record of this guard (%s); it is left alone: look at it",
-                         http2_at(store->session->h), key, why);
+                         http2_error_prefix(store->conn->h), key, why);
     ret->data = ret->text + at;
     ret->length = ret->head.length;
     return PAWL_OK;
 }
 
-static int look(struct guard_store *store, const struct guard_keys *keys, const char *resource, struct bk_until until,
+static int look(struct guard_store *store, const struct guard_keys *keys, const char *resource, struct deadline deadline,
                 struct seen *ret, pawl_error *error) {
     AUTO_TXN answer = NULL;
     const char *const names[] = {keys->record, keys->set, keys->pending, store->held};
@@ -170,15 +170,15 @@ static int look(struct guard_store *store, const struct guard_keys *keys, const 
     }
     request.success = list;
     request.n_success = n;
-    int code = ask_txn(store, &request, until, true, &answer, error);
+    int code = ask_txn(store, &request, deadline, true, &answer, error);
     if (code) return code;
 
     const Pb__RangeResponse *found[4] = {NULL};
     for (size_t i = 0; i < n; i++) {
         found[i] = range_at(answer, i);
         if (!found[i])
-            return error_set(error, PAWL_EUNREACHABLE, http2_node(store->session->h),
-                             "%s: the answer is not etcd's", http2_at(store->session->h));
+            return error_set(error, PAWL_EUNREACHABLE, http2_node(store->conn->h),
+                             "%s: the answer is not etcd's", http2_error_prefix(store->conn->h));
     }
 
     ret->held = !found[3] ||
@@ -229,7 +229,7 @@ static Pb__Compare is_lock_held(const struct guard_store *store) {
 
 /* Sets *ret_done to false if a key has changed since it was read. */
 static int compare_and_swap(struct guard_store *store, const struct swap *swap,
-                            struct bk_until until, bool *ret_done, pawl_error *error) {
+                            struct deadline deadline, bool *ret_done, pawl_error *error) {
     Pb__Compare compares[3];
     Pb__RequestOp ops[2] = {PB__REQUEST_OP__INIT, PB__REQUEST_OP__INIT};
     Pb__TxnRequest request = PB__TXN_REQUEST__INIT;
@@ -258,7 +258,7 @@ static int compare_and_swap(struct guard_store *store, const struct swap *swap,
     }
 
     AUTO_TXN answer = NULL;
-    int code = ask_txn(store, &request, until, false, &answer, error);
+    int code = ask_txn(store, &request, deadline, false, &answer, error);
     if (code == PAWL_OK) *ret_done = answer->succeeded;
     return code;
 }
@@ -279,53 +279,53 @@ static struct guard_mark current_mark(const struct seen *seen) {
 /* A busy old holder could win every compare-and-swap on the record. So a new holder that has lost
  * once stores its mark in the pending key, which the old holder only reads. That stops the old
  * holder. The next successful write merges the mark into the record and deletes the key. */
-static int announce(struct guard_store *store, const struct guard_step *step,
+static int announce(struct guard_store *store, const struct guard_target *step,
                     const struct guard_keys *keys, const struct seen *seen, struct guard_mark mark,
                     pawl_error *error) {
     if (!seen->mod_revision || mark.token <= current_mark(seen).token) return PAWL_OK;
     mark.used = false;
     mark.seq = 0;
 
-    const struct record_head no_resets = {0};
+    const struct record_header no_resets = {0};
     struct swap swap = {.key = keys->pending, .revision = seen->pending_revision, .check_lock = true};
-    char *text = record_head_lines(step->resource, &mark, &no_resets, NULL, 0, &swap.length);
+    char *text = record_header_format(step->resource, &mark, &no_resets, NULL, 0, &swap.length);
     if (!text) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
     bool stored; /* if not, the next attempt announces again */
     swap.value = text;
-    int code = compare_and_swap(store, &swap, (struct bk_until){step->until_ns, -1}, &stored, error);
+    int code = compare_and_swap(store, &swap, (struct deadline){step->deadline_ns, -1}, &stored, error);
     free(text);
     return code;
 }
 
-/* What becomes of what was seen; as guard_judge, with the entry of a reset. */
-static int decide(const struct seen *seen, const struct guard_ask *q, struct guard_found *ret, struct guard_mark *mark,
+/* What becomes of what was seen; as guard_check, with the entry of a reset. */
+static int decide(const struct seen *seen, const struct guard_request *q, struct guard_state *ret, struct guard_mark *mark,
                   pawl_guard_reset_entry *entry) {
-    *ret = (struct guard_found){.mark = current_mark(seen), .set_rule = seen->set_rule, .now_us = clock_wall_us()};
+    *ret = (struct guard_state){.mark = current_mark(seen), .default_rule = seen->set_rule, .now_us = clock_wall_us()};
     if (q->intent == GUARD_RESET) {
         if (!seen->mod_revision) return PAWL_GNORECORD;
         guard_reset_mark(ret, q, mark, entry);
         return PAWL_OK;
     }
-    int code = guard_judge(ret, &q->claim, q->intent, mark);
-    ret->judged = code != PAWL_OK;
+    int code = guard_check(ret, &q->fence, q->intent, mark);
+    ret->checked = code != PAWL_OK;
     if (code == PAWL_OK && !seen->held) {
-        ret->judged = ret->lapsed = true;
+        ret->checked = ret->lock_released = true;
         return PAWL_GSTALE;
     }
     if (q->intent == GUARD_WRITE) mark->written = true;
-    snprintf(mark->by, sizeof mark->by, "%s", q->by);
+    snprintf(mark->writer, sizeof mark->writer, "%s", q->writer);
     return code;
 }
 
 /* PAWL_OK with *ret_done false: somebody changed it in between. */
-static int try_once(struct guard_store *store, const struct guard_step *step, const struct guard_keys *keys,
-                    const struct guard_ask *q, struct guard_found *ret, bool *ret_done, pawl_error *error) {
+static int try_once(struct guard_store *store, const struct guard_target *step, const struct guard_keys *keys,
+                    const struct guard_request *q, struct guard_state *ret, bool *ret_done, pawl_error *error) {
     AUTO_SEEN seen = {0};
-    struct bk_until until = {step->until_ns, -1};
+    struct deadline deadline = {step->deadline_ns, -1};
     struct guard_mark mark;
     pawl_guard_reset_entry entry;
-    int code = look(store, keys, step->resource, until, &seen, error);
+    int code = look(store, keys, step->resource, deadline, &seen, error);
     if (code == PAWL_OK) code = decide(&seen, q, ret, &mark, &entry);
     if (code) return code;
     const char *data = q->intent == GUARD_WRITE ? q->data : seen.data;
@@ -334,7 +334,7 @@ static int try_once(struct guard_store *store, const struct guard_step *step, co
         return error_set(error, PAWL_EINVALID, NULL, "'%s': more than 1400 KiB are too much for an etcd record",
                          step->resource);
     char *text =
-        record_head_lines(step->resource, &mark, &seen.head, q->intent == GUARD_RESET ? &entry : NULL, length, &size);
+        record_header_format(step->resource, &mark, &seen.head, q->intent == GUARD_RESET ? &entry : NULL, length, &size);
     char *whole = text ? realloc(text, size + length + 1) : NULL;
     if (!whole) {
         free(text);
@@ -351,70 +351,70 @@ static int try_once(struct guard_store *store, const struct guard_step *step, co
         .pending_key = keys->pending,
         .pending_revision = seen.pending_revision,
     };
-    code = compare_and_swap(store, &swap, until, ret_done, error);
+    code = compare_and_swap(store, &swap, deadline, ret_done, error);
     free(whole);
 
     if (code || *ret_done || q->intent == GUARD_RESET) return code;
     return announce(store, step, keys, &seen, mark, error);
 }
 
-static int etcd_guard_ask(struct guard_store *store, const struct guard_step *step, const struct guard_ask *q,
-                          struct guard_found *ret, pawl_error *error) {
+static int etcd_guard_ask(struct guard_store *store, const struct guard_target *step, const struct guard_request *q,
+                          struct guard_state *ret, pawl_error *error) {
     static const char *const doing[] = {"sealing", "writing", "resetting"};
     struct guard_keys keys;
     bool done = false;
     keys_for(store, step->resource, &keys);
     store->verb = doing[q->intent];
-    store->about = step->resource;
+    store->holder_info = step->resource;
     for (int code = PAWL_OK; !done;) {
         if ((code = try_once(store, step, &keys, q, ret, &done, error))) return code;
-        if (!done && clock_now_ns() >= step->until_ns)
-            return error_set(error, PAWL_ETIMEOUT, http2_node(store->session->h), "%s: others changed it all the time",
-                             http2_at(store->session->h));
+        if (!done && clock_now_ns() >= step->deadline_ns)
+            return error_set(error, PAWL_ETIMEOUT, http2_node(store->conn->h), "%s: others changed it all the time",
+                             http2_error_prefix(store->conn->h));
     }
     return PAWL_OK;
 }
 
-static int etcd_guard_read(struct guard_store *store, const struct guard_step *step, pawl_guard_record **ret,
+static int etcd_guard_read(struct guard_store *store, const struct guard_target *step, pawl_guard_record **ret,
                            pawl_error *error) {
     AUTO_SEEN seen = {0};
-    struct bk_until until = {step->until_ns, -1};
+    struct deadline deadline = {step->deadline_ns, -1};
     struct guard_keys keys;
     keys_for(store, step->resource, &keys);
     store->verb = "reading";
-    store->about = step->resource;
-    int code = look(store, &keys, step->resource, until, &seen, error);
+    store->holder_info = step->resource;
+    int code = look(store, &keys, step->resource, deadline, &seen, error);
     if (code) return code;
     if (!seen.mod_revision) return PAWL_GNORECORD;
     struct guard_mark mark = current_mark(&seen);
-    *ret = guard_record_make(step->resource, &mark, seen.data, seen.length, seen.head.resets,
+    *ret = guard_record_new(step->resource, &mark, seen.data, seen.length, seen.head.resets,
                              seen.head.n_resets);
     return *ret ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 }
 
-static int etcd_guard_install(struct guard_store *store, int rule, int64_t until_ns, pawl_error *error) {
-    struct bk_until until = {until_ns, -1};
+static int etcd_guard_install(struct guard_store *store, int rule, int64_t deadline_ns, pawl_error *error) {
+    struct deadline deadline = {deadline_ns, -1};
     struct guard_keys keys;
     const char *name = guard_rule_name(rule);
     keys_for(store, "-", &keys);
     store->verb = "preparing";
-    store->about = "guards";
+    store->holder_info = "guards";
     bool done = false;
     struct swap swap = {.key = keys.set, .value = name, .length = strlen(name)};
-    int code = compare_and_swap(store, &swap, until, &done, error);
+    int code = compare_and_swap(store, &swap, deadline, &done, error);
     if (code || done) return code;
     AUTO_SEEN seen = {0};
-    if ((code = look(store, &keys, "-", until, &seen, error)) || seen.set_rule == rule) return code;
-    return error_set(error, PAWL_EINVALID, http2_node(store->session->h), "%s was installed with rule %s, not %s",
-                     http2_node(store->session->h), seen.set_rule ? guard_rule_name(seen.set_rule) : "?", name);
+    if ((code = look(store, &keys, "-", deadline, &seen, error)) || seen.set_rule == rule) return code;
+    return error_set(error, PAWL_EINVALID, http2_node(store->conn->h), "%s was installed with rule %s, not %s",
+                     http2_node(store->conn->h), seen.set_rule ? guard_rule_name(seen.set_rule) : "?", name);
 }
 
-static const struct guard_kind guard_etcd = {.scheme = "etcd",
+static const struct guard_store_ops guard_etcd = {.scheme = "etcd",
                                              .open = etcd_guard_open,
                                              .close = etcd_guard_close,
-                                             .ask = etcd_guard_ask,
+                                             .execute = etcd_guard_ask,
                                              .read = etcd_guard_read,
                                              .install = etcd_guard_install};
 
-__attribute__((visibility("default"))) extern const struct guard_kind *const pawl_guard_kind;
-const struct guard_kind *const pawl_guard_kind = &guard_etcd;
+__attribute__((visibility("default"))) extern const struct guard_store_ops *const pawl_guard_store;
+const struct guard_store_ops *const pawl_guard_store = &guard_etcd;

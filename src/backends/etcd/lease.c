@@ -10,40 +10,40 @@
 
 static int64_t in_ms(int64_t ttl_s) { return 1000 * (ttl_s < TTL_MOST_S ? ttl_s : TTL_MOST_S); }
 
-static enum bk_says keep_alive(struct bk_session *s, int64_t id, struct bk_until until, int64_t *ret_left_ms,
+static enum op_result keep_alive(struct backend_conn *s, int64_t id, struct deadline deadline, int64_t *ret_remaining_ms,
                                pawl_error *error) {
     Pb__LeaseKeepAliveRequest request = PB__LEASE_KEEP_ALIVE_REQUEST__INIT;
     struct grpc_reply reply;
     request.id = id;
-    enum bk_says says = call(s, "/etcdserverpb.Lease/LeaseKeepAlive", &request.base, until, &reply, NULL, error);
-    if (says != BK_YES) return BK_UNKNOWN;
+    enum op_result result = call(s, "/etcdserverpb.Lease/LeaseKeepAlive", &request.base, deadline, &reply, NULL, error);
+    if (result != OP_OK) return OP_INDETERMINATE;
     Pb__LeaseKeepAliveResponse *answer = pb__lease_keep_alive_response__unpack(NULL, reply.size, reply.body);
     free(reply.body);
-    if (!answer) return nonsense(s, error);
+    if (!answer) return protocol_error(s, error);
     int64_t ttl = answer->ttl;
     pb__lease_keep_alive_response__free_unpacked(answer, NULL);
-    if (ttl <= 0) return BK_NO; /* an unknown lease is not an error there */
-    *ret_left_ms = in_ms(ttl);
-    return BK_YES;
+    if (ttl <= 0) return OP_REJECTED; /* an unknown lease is not an error there */
+    *ret_remaining_ms = in_ms(ttl);
+    return OP_OK;
 }
 
-enum bk_says lease_left(struct bk_session *s, int64_t id, struct bk_until until, int64_t *ret_left_ms,
+enum op_result lease_left(struct backend_conn *s, int64_t id, struct deadline deadline, int64_t *ret_remaining_ms,
                         pawl_error *error) {
     Pb__LeaseTimeToLiveRequest request = PB__LEASE_TIME_TO_LIVE_REQUEST__INIT;
     struct grpc_reply reply;
     request.id = id;
-    enum bk_says says = call(s, "/etcdserverpb.Lease/LeaseTimeToLive", &request.base, until, &reply, NULL, error);
-    if (says != BK_YES) return says;
+    enum op_result result = call(s, "/etcdserverpb.Lease/LeaseTimeToLive", &request.base, deadline, &reply, NULL, error);
+    if (result != OP_OK) return result;
     Pb__LeaseTimeToLiveResponse *answer = pb__lease_time_to_live_response__unpack(NULL, reply.size, reply.body);
     free(reply.body);
-    if (!answer) return nonsense(s, error);
-    *ret_left_ms = answer->ttl < 0 ? -1 : in_ms(answer->ttl);
+    if (!answer) return protocol_error(s, error);
+    *ret_remaining_ms = answer->ttl < 0 ? -1 : in_ms(answer->ttl);
     pb__lease_time_to_live_response__free_unpacked(answer, NULL);
-    return BK_YES;
+    return OP_OK;
 }
 
 /* What its user should know: error's text without a code. */
-static void remark(const struct bk_session *s, int64_t asked_ms, int64_t granted_ms, pawl_error *error) {
+static void warning(const struct backend_conn *s, int64_t asked_ms, int64_t granted_ms, pawl_error *error) {
     const char *node = http2_node(s->h);
     if (granted_ms >= asked_ms + 1000) /* less is rounding: etcd counts seconds */
         error_set(error, PAWL_OK, node, "%s: keeps leases for %" PRId64 " s at the least, so the ttl is that", node,
@@ -55,85 +55,85 @@ static void remark(const struct bk_session *s, int64_t asked_ms, int64_t granted
                   node, asked_ms, TTL_ADVISED_MS / 1000);
 }
 
-enum bk_says lease_begin(struct bk_session *s, struct bk_life *life, struct bk_until until, int64_t *ret_left_ms,
+enum op_result lease_ensure_created(struct backend_conn *s, struct backend_lease *lease, struct deadline deadline, int64_t *ret_remaining_ms,
                          pawl_error *error) {
     Pb__LeaseGrantRequest request = PB__LEASE_GRANT_REQUEST__INIT;
     struct grpc_reply reply;
     int status = GRPC_OK;
-    int64_t *id = life->of;
-    http2_doing(s->h, "asking for a lease", NULL);
+    int64_t *id = lease->priv;
+    http2_set_context(s->h, "asking for a lease", NULL);
     if (!id) {
         if (!(id = malloc(sizeof *id))) {
             error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-            return BK_FAULT;
+            return OP_FAILED;
         }
         do random_bytes(id, sizeof *id), *id &= INT64_MAX; /* chosen here, so that a repeat meets what it made before */
         while (*id == 0);
-        life->of = id;
+        lease->priv = id;
     }
     request.id = *id;
-    request.ttl = (life->ttl_ms + 999) / 1000;
-    enum bk_says says = call(s, "/etcdserverpb.Lease/LeaseGrant", &request.base, until, &reply, &status, error);
-    if (says != BK_YES && status == GRPC_PRECONDITION)
-        return keep_alive(s, *id, until, ret_left_ms, error); /* it exists */
-    if (says != BK_YES) return says;
+    request.ttl = (lease->ttl_ms + 999) / 1000;
+    enum op_result result = call(s, "/etcdserverpb.Lease/LeaseGrant", &request.base, deadline, &reply, &status, error);
+    if (result != OP_OK && status == GRPC_PRECONDITION)
+        return keep_alive(s, *id, deadline, ret_remaining_ms, error); /* it exists */
+    if (result != OP_OK) return result;
     Pb__LeaseGrantResponse *answer = pb__lease_grant_response__unpack(NULL, reply.size, reply.body);
     free(reply.body);
     if (!answer || answer->id != *id || answer->ttl <= 0) {
         pb__lease_grant_response__free_unpacked(answer, NULL);
-        return nonsense(s, error);
+        return protocol_error(s, error);
     }
-    *ret_left_ms = in_ms(answer->ttl); /* may be more than was asked for: the least is 1.5 election timeouts */
-    remark(s, life->ttl_ms, *ret_left_ms, error);
+    *ret_remaining_ms = in_ms(answer->ttl); /* may be more than was asked for: the least is 1.5 election timeouts */
+    warning(s, lease->ttl_ms, *ret_remaining_ms, error);
     pb__lease_grant_response__free_unpacked(answer, NULL);
-    return BK_YES;
+    return OP_OK;
 }
 
-enum bk_says lease_end(struct bk_session *s, struct bk_life *life, struct bk_until until, pawl_error *error) {
+enum op_result lease_end(struct backend_conn *s, struct backend_lease *lease, struct deadline deadline, pawl_error *error) {
     Pb__LeaseRevokeRequest request = PB__LEASE_REVOKE_REQUEST__INIT;
     struct grpc_reply reply;
     int status = GRPC_OK;
-    if (!life->of) return BK_YES;
-    http2_doing(s->h, "ending the lease", NULL);
-    request.id = *(int64_t *)life->of;
-    enum bk_says says = call(s, "/etcdserverpb.Lease/LeaseRevoke", &request.base, until, &reply, &status, error);
-    if (says == BK_YES) free(reply.body);
-    return status == GRPC_NOT_FOUND ? BK_YES : says;
+    if (!lease->priv) return OP_OK;
+    http2_set_context(s->h, "ending the lease", NULL);
+    request.id = *(int64_t *)lease->priv;
+    enum op_result result = call(s, "/etcdserverpb.Lease/LeaseRevoke", &request.base, deadline, &reply, &status, error);
+    if (result == OP_OK) free(reply.body);
+    return status == GRPC_NOT_FOUND ? OP_OK : result;
 }
 
 /* Bits 8 to 47 of a lease ID that etcd chooses hold the member's start time in milliseconds, plus
  * one for every 256 requests since. The lease has no keys and expires by itself. */
-enum bk_says lease_member_start(struct bk_session *s, int64_t near_us, struct bk_until until,
+enum op_result lease_member_start(struct backend_conn *s, int64_t near_us, struct deadline deadline,
                                 int64_t *ret_us, pawl_error *error) {
     const int64_t period_ms = INT64_C(1) << 40;
     Pb__LeaseGrantRequest request = PB__LEASE_GRANT_REQUEST__INIT;
     struct grpc_reply reply;
 
     request.ttl = 1;
-    enum bk_says says =
-        call(s, "/etcdserverpb.Lease/LeaseGrant", &request.base, until, &reply, NULL, error);
-    if (says != BK_YES) return says;
+    enum op_result result =
+        call(s, "/etcdserverpb.Lease/LeaseGrant", &request.base, deadline, &reply, NULL, error);
+    if (result != OP_OK) return result;
     Pb__LeaseGrantResponse *lease = pb__lease_grant_response__unpack(NULL, reply.size, reply.body);
     free(reply.body);
-    if (!lease) return nonsense(s, error);
+    if (!lease) return protocol_error(s, error);
 
     int64_t earliest_ms = near_us / 1000 - period_ms / 2;
     *ret_us = (earliest_ms + (((lease->id >> 8) - earliest_ms) & (period_ms - 1))) * 1000;
     pb__lease_grant_response__free_unpacked(lease, NULL);
-    return BK_YES;
+    return OP_OK;
 }
 
-void lease_free(struct bk_life *life) {
-    free(life->of);
-    life->of = NULL;
+void lease_free(struct backend_lease *lease) {
+    free(lease->priv);
+    lease->priv = NULL;
 }
 
-enum bk_says lease_renew(struct bk_session *s, struct bk_life *const lives[], int n, struct bk_until until,
-                         enum bk_says ret[], int64_t ret_left_ms[], pawl_error *error) {
-    http2_doing(s->h, "renewing the lease", NULL);
+enum op_result lease_renew(struct backend_conn *s, struct backend_lease *const leases[], int n, struct deadline deadline,
+                         enum op_result ret[], int64_t ret_remaining_ms[], pawl_error *error) {
+    http2_set_context(s->h, "renewing the lease", NULL);
     for (int i = 0; i < n; i++) {
-        ret[i] = keep_alive(s, *(int64_t *)lives[i]->of, until, &ret_left_ms[i], error);
-        if (ret[i] == BK_UNKNOWN) return BK_UNKNOWN;
+        ret[i] = keep_alive(s, *(int64_t *)leases[i]->priv, deadline, &ret_remaining_ms[i], error);
+        if (ret[i] == OP_INDETERMINATE) return OP_INDETERMINATE;
     }
-    return BK_YES;
+    return OP_OK;
 }

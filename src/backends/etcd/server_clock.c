@@ -29,11 +29,11 @@ static int64_t parse_date_us(const char *headers) {
 
     date.tm_mon = (int)(month - months) / 4;
     date.tm_year -= 1900;
-    return greater(0, (int64_t)timegm(&date) * 1000000);
+    return max_i64(0, (int64_t)timegm(&date) * 1000000);
 }
 
 /* Returns 0 if the server closes the connection, sends no date, or does not reply in time. */
-static int64_t request_date_us(int fd, struct tls *tls, const char *node, struct bk_until until) {
+static int64_t request_date_us(int fd, struct tls *tls, const char *node, struct deadline deadline) {
     char request[192];
     char reply[2048] = "";
     size_t length = (size_t)snprintf(request, sizeof request,
@@ -56,14 +56,14 @@ static int64_t request_date_us(int fd, struct tls *tls, const char *node, struct
             continue;
         }
         if (n == 0 || (errno != EAGAIN && errno != EINTR)) return 0;
-        if (clock_wait_fd(fd, (short)events, until.at_ns, until.cancel_fd) != 1) return 0;
+        if (clock_wait_fd(fd, (short)events, deadline.at_ns, deadline.cancel_fd) != 1) return 0;
     }
     return parse_date_us(reply);
 }
 
-enum bk_says date_read(struct bk_session *s, struct bk_until until, int64_t *ret_us,
+enum op_result date_read(struct backend_conn *s, struct deadline deadline, int64_t *ret_us,
                        pawl_error *error) {
-    const struct place *place = &s->bk->place;
+    const struct etcd_config *place = &s->backend->place;
     const struct url_host *host = &place->hosts[s->at];
     const char *node = http2_node(s->h);
     struct tls_options options = place->tls_options;
@@ -72,21 +72,21 @@ enum bk_says date_read(struct bk_session *s, struct bk_until until, int64_t *ret
 
     *ret_us = 0;
     options.alpn = NULL;
-    if (resolve_connect(host->host, host->port, until, &fd, error) != BK_YES) return BK_UNKNOWN;
-    if (!place->tls || tls_start(fd, &options, host->host, node, until, &tls, NULL) == BK_YES)
-        *ret_us = request_date_us(fd, tls, node, until);
-    tls_end(tls, false);
+    if (resolve_connect(host->host, host->port, deadline, &fd, error) != OP_OK) return OP_INDETERMINATE;
+    if (!place->tls || tls_connect(fd, &options, host->host, node, deadline, &tls, NULL) == OP_OK)
+        *ret_us = request_date_us(fd, tls, node, deadline);
+    tls_close(tls, false);
     close(fd);
-    if (*ret_us) return BK_YES;
+    if (*ret_us) return OP_OK;
 
     /* A slow member must not be mistaken for one that serves no HTTP. */
-    if (clock_wait_fd(-1, 0, 0, until.cancel_fd) == -1) {
-        error_set(error, PAWL_ECANCELLED, node, "%s: cancelled", http2_at(s->h));
-        return BK_FAULT;
+    if (clock_wait_fd(-1, 0, 0, deadline.cancel_fd) == -1) {
+        error_set(error, PAWL_ECANCELLED, node, "%s: cancelled", http2_error_prefix(s->h));
+        return OP_FAILED;
     }
-    if (clock_now_ns() < until.at_ns) return BK_NO;
+    if (clock_now_ns() < deadline.at_ns) return OP_REJECTED;
     error_set(error, PAWL_EUNREACHABLE, node,
               "%s: cannot read the server's clock: it did not answer GET /version in time",
-              http2_at(s->h));
-    return BK_UNKNOWN;
+              http2_error_prefix(s->h));
+    return OP_INDETERMINATE;
 }

@@ -4,15 +4,15 @@
 #include <stdio.h>
 #include <string.h>
 
-void keys_of(const struct bk *bk, const struct bk_claim *claim, struct keys *ret) {
+void keys_of(const struct backend *backend, const struct lock_request *request, struct keys *ret) {
     char suffix[33];
-    place_lock(&bk->place, claim->name, claim->name_len, ret->lock);
+    place_lock(&backend->place, request->name, request->name_len, ret->lock);
     strcpy(ret->end, ret->lock);
     ret->end[strlen(ret->end) - 1]++; /* '/' + 1: the end of the range */
-    if (claim->place > 0) snprintf(suffix, sizeof suffix, "%d", claim->place);
-    else random_hex(claim->owner, 16, suffix);
-    snprintf(ret->own, sizeof ret->own, "%s%" PRIx64 "-%s", ret->lock, *(uint64_t *)claim->life->of, suffix);
-    base_key(&bk->place, ret->base);
+    if (request->key_slot > 0) snprintf(suffix, sizeof suffix, "%d", request->key_slot);
+    else hex_encode(request->owner, 16, suffix);
+    snprintf(ret->own, sizeof ret->own, "%s%" PRIx64 "-%s", ret->lock, *(uint64_t *)request->lease->priv, suffix);
+    base_key(&backend->place, ret->base);
 }
 
 void ask_begin(struct asking *a) {
@@ -58,12 +58,12 @@ void ask_range(struct asking *a, bool then, const char *key, const char *end, in
     made->request_range = range;
 }
 
-void ask_put(struct asking *a, const struct keys *k, const struct bk_claim *claim) {
+void ask_put(struct asking *a, const struct keys *k, const struct lock_request *request) {
     Pb__RequestOp *made = op(a, true);
     a->put = (Pb__PutRequest)PB__PUT_REQUEST__INIT;
     a->put.key = bytes(k->own);
-    a->put.value = bytes(claim->about ? claim->about : "");
-    a->put.lease = *(int64_t *)claim->life->of;
+    a->put.value = bytes(request->holder_info ? request->holder_info : "");
+    a->put.lease = *(int64_t *)request->lease->priv;
     made->request_case = PB__REQUEST_OP__REQUEST_REQUEST_PUT;
     made->request_put = &a->put;
 }

@@ -10,7 +10,7 @@
 struct keys {
     char lock[LOCK_SIZE], end[LOCK_SIZE], own[KEY_SIZE], base[PREFIX_MAX + 16];
 };
-void keys_of(const struct bk *bk, const struct bk_claim *claim, struct keys *ret);
+void keys_of(const struct backend *backend, const struct lock_request *request, struct keys *ret);
 
 /* The pieces live in it; it points at the keys that it was given. */
 struct asking {
@@ -29,7 +29,7 @@ void ask_if(struct asking *a, const char *key, const char *end, int64_t create_r
 /* end NULL: one key. Else of the range the first by create revision, or, with before > 0, the last that is older than
  * that. */
 void ask_range(struct asking *a, bool then, const char *key, const char *end, int64_t before);
-void ask_put(struct asking *a, const struct keys *k, const struct bk_claim *claim);
+void ask_put(struct asking *a, const struct keys *k, const struct lock_request *request);
 void ask_delete(struct asking *a, const char *key);
 
 static inline ProtobufCBinaryData bytes(const char *text) {

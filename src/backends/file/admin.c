@@ -101,7 +101,7 @@ static int in_order(const void *a, const void *b) {
     return x->order < y->order ? -1 : x->order > y->order;
 }
 
-static void describe_pid(int64_t pid, char ret[ABOUT_SIZE]) {
+static void describe_pid(int64_t pid, char ret[HOLDER_INFO_SIZE]) {
     char path[64], command[32] = "", host[65] = "";
     *ret = 0;
     if (pid <= 0) return;
@@ -112,10 +112,10 @@ static void describe_pid(int64_t pid, char ret[ABOUT_SIZE]) {
         fclose(file);
     }
     gethostname(host, sizeof host - 1);
-    int n = snprintf(ret, ABOUT_SIZE, "host=%s&pid=%" PRId64, host, pid);
-    if (*command && n > 0 && n < ABOUT_SIZE - 128) {
+    int n = snprintf(ret, HOLDER_INFO_SIZE, "host=%s&pid=%" PRId64, host, pid);
+    if (*command && n > 0 && n < HOLDER_INFO_SIZE - 128) {
         strcat(ret, "&command=");
-        url_escape(ret, ABOUT_SIZE, command, strlen(command), "-_.");
+        url_escape(ret, HOLDER_INFO_SIZE, command, strlen(command), "-_.");
     }
 }
 
@@ -123,7 +123,7 @@ static bool has_pid(const struct found *found, bool waiting, int64_t pid) {
     char key[32];
     snprintf(key, sizeof key, "pid=%" PRId64 "&", pid);
     for (size_t i = 0; i < found->n; i++)
-        if (waits(found->all + i) == waiting && strstr(found->all[i].about, key)) return true;
+        if (waits(found->all + i) == waiting && strstr(found->all[i].holder_info, key)) return true;
     return false;
 }
 
@@ -162,7 +162,7 @@ static void add_foreign(const struct kernel_locks *locks, const struct stat *st,
         if (!lock->waits && has_pid(&ours, true, lock->pid)) continue; /* a waiter granted in this moment */
         struct slot slot = {.kind = lock->waits ? (lock->shared ? 'r' : 'w') : (lock->shared ? 's' : 'x'),
                             .order = INT64_MAX};
-        describe_pid(lock->pid, slot.about);
+        describe_pid(lock->pid, slot.holder_info);
         add(&others, &slot);
     }
     /* a holder whose record names another process than the one that locked: one of the others is it */
@@ -175,18 +175,18 @@ static void add_foreign(const struct kernel_locks *locks, const struct stat *st,
 }
 
 /* false: the caller has seen enough. */
-static bool show(const char *name, struct found *found, bk_each *each, void *data) {
+static bool show(const char *name, struct found *found, lock_record_fn *each, void *data) {
     int place = 0;
     if (found->n) qsort(found->all, found->n, sizeof *found->all, in_order);
     for (size_t i = 0; i < found->n; i++) {
         const struct slot *slot = found->all + i;
-        struct bk_record record = {.name = name,
-                                   .about = slot->about,
+        struct lock_record record = {.name = name,
+                                   .holder_info = slot->holder_info,
                                    .token = slot->token,
                                    .since_ms = slot->since_ms,
-                                   .left_ms = -1,
+                                   .remaining_ms = -1,
                                    .shared = slot->kind == 's' || slot->kind == 'r',
-                                   .place = waits(slot) ? ++place : 0};
+                                   .position = waits(slot) ? ++place : 0};
         if (!each(&record, data)) return false;
     }
     return true;
@@ -201,8 +201,8 @@ static void add_recorded(int fd, int64_t size, struct found *found) {
 }
 
 /* name NULL: to be found out from the file. */
-static bool look(struct place *place, const char *file, const char *name, const struct kernel_locks *locks,
-                 bk_each *each, void *data) {
+static bool look(struct file_directory *place, const char *file, const char *name, const struct kernel_locks *locks,
+                 lock_record_fn *each, void *data) {
     struct stat st;
     struct found found = {NULL, 0};
     char own_name[NAME_MAX_LOCK + 1] = "";
@@ -228,72 +228,72 @@ static bool look(struct place *place, const char *file, const char *name, const 
     return go_on;
 }
 
-static enum bk_says look_at_all(struct place *place, const struct kernel_locks *locks, bk_each *each, void *data,
-                                struct bk_until until, pawl_error *error) {
+static enum op_result look_at_all(struct file_directory *place, const struct kernel_locks *locks, lock_record_fn *each, void *data,
+                                struct deadline deadline, pawl_error *error) {
     int fd = openat(place->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     if (!dir) {
-        place_errno(place, NULL, "list the directory", error);
+        directory_errno(place, NULL, "list the directory", error);
         if (fd >= 0) close(fd);
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    enum bk_says says = BK_YES;
+    enum op_result result = OP_OK;
     for (struct dirent *entry; (entry = readdir(dir));) {
         if (*entry->d_name == '.') continue;
-        if (clock_now_ns() >= until.at_ns) {
+        if (clock_now_ns() >= deadline.at_ns) {
             error_set(error, PAWL_EUNREACHABLE, place->dir,
                       "%s: not all of its files could be looked at in the time given", place->dir);
-            says = BK_FAULT;
+            result = OP_FAILED;
             break;
         }
         if (!look(place, entry->d_name, NULL, locks, each, data)) break;
     }
     closedir(dir);
-    return says;
+    return result;
 }
 
-enum bk_says records_of(struct place *place, const char *name, bk_each *each, void *data, struct bk_until until,
+enum op_result records_of(struct file_directory *place, const char *name, lock_record_fn *each, void *data, struct deadline deadline,
                         pawl_error *error) {
     char file[NAME_FILE_SIZE];
     if (name && !name_encode(name, strlen(name), file)) {
         error_set(error, PAWL_EINVALID, NULL, "the name of a lock has 1 to %d bytes and no NUL", NAME_MAX_LOCK);
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    if (place_refresh(place, error)) return BK_FAULT;
-    if (name && lockfile_check_name(place, name, error)) return BK_FAULT;
-    struct kernel_locks locks = {.dev = place_kernel_dev(place->fd)};
-    enum bk_says says = BK_YES;
+    if (directory_refresh(place, error)) return OP_FAILED;
+    if (name && lockfile_check_name(place, name, error)) return OP_FAILED;
+    struct kernel_locks locks = {.dev = directory_kernel_dev(place->fd)};
+    enum op_result result = OP_OK;
     read_kernel_locks(&locks);
     if (name) look(place, file, name, &locks, each, data);
-    else says = look_at_all(place, &locks, each, data, until, error);
+    else result = look_at_all(place, &locks, each, data, deadline, error);
     free(locks.all);
-    return says;
+    return result;
 }
 
-static void add_from_companion(const struct place *place, const char *path, struct found *found) {
+static void add_from_companion(const struct file_directory *place, const char *path, struct found *found) {
     char file[NAME_FILE_SIZE];
     struct stat status;
-    int fd = name_encode(path, strlen(path), file) ? place_openat(place, file, 0) : -1;
+    int fd = name_encode(path, strlen(path), file) ? directory_openat(place, file, 0) : -1;
     if (fd < 0) return;
 
     if (fstat(fd, &status) == 0) add_recorded(fd, status.st_size, found);
     close(fd);
 }
 
-enum bk_says records_of_path(struct place *place, const char *name, bk_each *each, void *data,
+enum op_result records_of_path(struct file_directory *place, const char *name, lock_record_fn *each, void *data,
                              pawl_error *error) {
     char resolved[PATH_MAX];
     struct stat status;
-    if (path_resolve(name, resolved, error)) return BK_FAULT;
+    if (path_resolve(name, resolved, error)) return OP_FAILED;
 
     int fd = open(resolved, O_PATH | O_CLOEXEC);
-    if (fd < 0 && errno == ENOENT) return BK_YES;
+    if (fd < 0 && errno == ENOENT) return OP_OK;
     if (fd < 0 || fstat(fd, &status) != 0) {
-        place_errno(NULL, name, "inspect", error);
+        directory_errno(NULL, name, "inspect", error);
         if (fd >= 0) close(fd);
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    struct kernel_locks locks = {.dev = place_kernel_dev(fd)};
+    struct kernel_locks locks = {.dev = directory_kernel_dev(fd)};
     close(fd);
 
     struct found found = {0};
@@ -304,5 +304,5 @@ enum bk_says records_of_path(struct place *place, const char *name, bk_each *eac
 
     free(found.all);
     free(locks.all);
-    return BK_YES;
+    return OP_OK;
 }

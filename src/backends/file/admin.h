@@ -5,9 +5,9 @@
 #include "backends/file/directory.h"
 
 /* Holders, then waiters in order, of one lock or of all (NULL), those included that came by flock(2) without pawl. */
-enum bk_says records_of(struct place *place, const char *name, bk_each *each, void *data, struct bk_until until,
+enum op_result records_of(struct file_directory *place, const char *name, lock_record_fn *each, void *data, struct deadline deadline,
                         pawl_error *error);
 /* The same for a path lock. Does not create the file. `place` may be NULL. */
-enum bk_says records_of_path(struct place *place, const char *name, bk_each *each, void *data,
+enum op_result records_of_path(struct file_directory *place, const char *name, lock_record_fn *each, void *data,
                              pawl_error *error);
 #endif

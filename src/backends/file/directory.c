@@ -19,7 +19,7 @@
 
 enum { LARGEST_FILE = 256 * 1024 }; /* more than lockfile.c ever writes */
 
-int place_default(char *ret, size_t size, pawl_error *error) {
+int directory_default(char *ret, size_t size, pawl_error *error) {
     if (geteuid() == 0) {
         snprintf(ret, size, "/var/lib/pawl");
         return PAWL_OK;
@@ -70,7 +70,7 @@ static bool is_under(const char *dir, const char *mount) {
     return strncmp(dir, mount, n) == 0 && (dir[n] == '/' || dir[n] == 0);
 }
 
-const char *place_bad_mount(const char *mountinfo, const char *dir, char *ret_mount, size_t size) {
+const char *directory_bad_mount(const char *mountinfo, const char *dir, char *ret_mount, size_t size) {
     const char *found = NULL;
     size_t longest = 0;
     for (const char *line = mountinfo; *line;) {
@@ -113,7 +113,7 @@ static char *slurp(const char *path) {
     return text;
 }
 
-dev_t place_kernel_dev(int fd) {
+dev_t directory_kernel_dev(int fd) {
     char path[64];
     unsigned mount = 0, id, major, minor;
     dev_t found = 0;
@@ -136,18 +136,18 @@ static int refuse_mount(const char *dir, const char *type, const char *mount, pa
         dir, type, *mount ? " at " : "", mount);
 }
 
-int place_check_mount(const char *dir, pawl_error *error) {
+int directory_check_mount(const char *dir, pawl_error *error) {
     char mount[PATH_MAX] = "";
     char *table = slurp("/proc/self/mountinfo");
     if (!table) return PAWL_OK; /* no /proc: the magic number decides, after opening */
-    const char *type = place_bad_mount(table, dir, mount, sizeof mount);
+    const char *type = directory_bad_mount(table, dir, mount, sizeof mount);
     free(table);
     return type ? refuse_mount(dir, type, mount, error) : PAWL_OK;
 }
 
-int place_check_filesystem(int fd, const char *path, pawl_error *error) {
+int directory_check_filesystem(int fd, const char *path, pawl_error *error) {
     struct statfs fs;
-    if (fstatfs(fd, &fs) != 0) return place_errno(NULL, path, "inspect", error);
+    if (fstatfs(fd, &fs) != 0) return directory_errno(NULL, path, "inspect", error);
 
     for (size_t i = 0; i < sizeof bad_magic / sizeof *bad_magic; i++)
         if ((unsigned long)fs.f_type == bad_magic[i].magic)
@@ -158,7 +158,7 @@ int place_check_filesystem(int fd, const char *path, pawl_error *error) {
 /* --- opening --- */
 
 /* "cannot ATTEMPTED DIR/FILE: why", with advice where there is any. */
-int place_errno(const struct place *place, const char *file, const char *attempted, pawl_error *error) {
+int directory_errno(const struct file_directory *place, const char *file, const char *attempted, pawl_error *error) {
     const char *advice = "";
     int code = PAWL_EUNREACHABLE;
     switch (errno) {
@@ -205,20 +205,20 @@ static int make_parents(const char *dir, pawl_error *error) {
     }
 }
 
-static int open_dir(struct place *place, int *ret_fd, struct stat *ret_st, pawl_error *error) {
+static int open_dir(struct file_directory *place, int *ret_fd, struct stat *ret_st, pawl_error *error) {
     int code = fs_check_symlink(place->dir, error);
     if (code) return code;
 
-    int fd = place_above_two(open(place->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+    int fd = directory_above_two(open(place->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC));
     if (fd < 0) {
         if (errno == ENOENT)
             return error_set(error, PAWL_EDENIED, place->dir, "the directory %s does not exist; make it first",
                              place->dir);
-        return place_errno(place, NULL, "open the directory", error);
+        return directory_errno(place, NULL, "open the directory", error);
     }
 
-    code = place_check_filesystem(fd, place->dir, error);
-    if (code == PAWL_OK && fstat(fd, ret_st) != 0) code = place_errno(place, NULL, "inspect", error);
+    code = directory_check_filesystem(fd, place->dir, error);
+    if (code == PAWL_OK && fstat(fd, ret_st) != 0) code = directory_errno(place, NULL, "inspect", error);
     if (code == PAWL_OK) code = fs_check_directory(place->dir, ret_st, error);
     if (code) {
         close(fd);
@@ -228,7 +228,7 @@ static int open_dir(struct place *place, int *ret_fd, struct stat *ret_st, pawl_
     return PAWL_OK;
 }
 
-static bool is_own_file(const struct place *place, const char *name) {
+static bool is_own_file(const struct file_directory *place, const char *name) {
     struct stat file;
     return fstatat(place->fd, name, &file, AT_SYMLINK_NOFOLLOW) == 0 && S_ISREG(file.st_mode) &&
            file.st_uid == geteuid() && file.st_nlink == 1;
@@ -236,7 +236,7 @@ static bool is_own_file(const struct place *place, const char *name) {
 
 /* Users of a public directory cannot trust a common counter, so each user has one. The clock orders
  * their tokens. If another user has occupied the usual name, the counter gets a random suffix. */
-static void choose_user_counter(struct place *place) {
+static void choose_user_counter(struct file_directory *place) {
     char *name = place->counter_file;
     size_t size = sizeof place->counter_file;
     size_t length = (size_t)snprintf(name, size, COUNTER_FILE ".%u", geteuid());
@@ -256,7 +256,7 @@ static void choose_user_counter(struct place *place) {
     closedir(listing);
 }
 
-static void adopt(struct place *place, int fd, const struct stat *st) {
+static void adopt(struct file_directory *place, int fd, const struct stat *st) {
     if (place->fd >= 0) close(place->fd);
     if (place->counter.fd >= 0) close(place->counter.fd);
     place->counter.fd = -1;
@@ -276,9 +276,9 @@ static int check_limit(const char *dir, pawl_error *error) {
                      (unsigned long long)limit.rlim_cur, LARGEST_FILE);
 }
 
-static int fill(struct place *place, bool make, pawl_error *error) {
+static int fill(struct file_directory *place, bool make, pawl_error *error) {
     struct stat st;
-    int fd, code = place_check_mount(place->dir, error);
+    int fd, code = directory_check_mount(place->dir, error);
     if (code == PAWL_OK) code = check_limit(place->dir, error);
     if (code == PAWL_OK && make) code = make_parents(place->dir, error);
     if (code == PAWL_OK) code = open_dir(place, &fd, &st, error);
@@ -299,10 +299,10 @@ static int fill(struct place *place, bool make, pawl_error *error) {
     return PAWL_OK;
 }
 
-int place_open(const char *dir, bool make, struct place **ret, pawl_error *error) {
+int directory_open(const char *dir, bool make, struct file_directory **ret, pawl_error *error) {
     if (strlen(dir) >= PATH_MAX - NAME_FILE_SIZE - 1)
         return error_set(error, PAWL_EINVALID, NULL, "the path of the lock directory is too long");
-    struct place *place = calloc(1, sizeof *place);
+    struct file_directory *place = calloc(1, sizeof *place);
     if (!place || !(place->dir = strdup(dir))) {
         free(place);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -311,31 +311,31 @@ int place_open(const char *dir, bool make, struct place **ret, pawl_error *error
     place->fd = place->counter.fd = -1;
     int code = fill(place, make, error);
     if (code) {
-        place_close(place);
+        directory_close(place);
         return code;
     }
     *ret = place;
     return PAWL_OK;
 }
 
-void place_close(struct place *place) {
+void directory_close(struct file_directory *place) {
     if (place->fd >= 0) close(place->fd);
     if (place->counter.fd >= 0) close(place->counter.fd);
-    place_unref(place);
+    directory_unref(place);
 }
 
-struct place *place_ref(struct place *place) {
+struct file_directory *directory_ref(struct file_directory *place) {
     place->references++;
     return place;
 }
 
-void place_unref(struct place *place) {
+void directory_unref(struct file_directory *place) {
     if (--place->references > 0) return;
     free(place->dir);
     free(place);
 }
 
-int place_refresh(struct place *place, pawl_error *error) {
+int directory_refresh(struct file_directory *place, pawl_error *error) {
     struct stat st;
     if (stat(place->dir, &st) == 0 && st.st_dev == place->status.st_dev &&
         st.st_ino == place->status.st_ino)
@@ -348,7 +348,7 @@ int place_refresh(struct place *place, pawl_error *error) {
 
 /* --- files --- */
 
-int place_above_two(int fd) {
+int directory_above_two(int fd) {
     if (fd < 0 || fd > 2) return fd;
     int higher = fcntl(fd, F_DUPFD_CLOEXEC, 3), number = errno;
     close(fd);
@@ -356,12 +356,12 @@ int place_above_two(int fd) {
     return higher;
 }
 
-int place_openat(const struct place *place, const char *file, int flags) {
-    return place_above_two(
+int directory_openat(const struct file_directory *place, const char *file, int flags) {
+    return directory_above_two(
         openat(place->fd, file, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC | flags, 0600));
 }
 
-int place_unopened(const struct place *place, const char *file, const char *what, pawl_error *error) {
+int directory_unopened(const struct file_directory *place, const char *file, const char *what, pawl_error *error) {
     const char *why = errno == ELOOP                      ? "is a symbolic link"
                       : errno == EISDIR                   ? "is a directory"
                       : errno == ENXIO || errno == ENODEV ? "is not a regular file"
@@ -370,10 +370,10 @@ int place_unopened(const struct place *place, const char *file, const char *what
     if (why) return error_set(error, PAWL_EUNSAFE, file, "the %s %s/%s %s; refused", what, place->dir, file, why);
     char attempted[64];
     snprintf(attempted, sizeof attempted, "open the %s", what);
-    return place_errno(place, file, attempted, error);
+    return directory_errno(place, file, attempted, error);
 }
 
-bool place_inode(int fd, const char *path, dev_t *ret_dev, ino_t *ret_ino, int64_t *ret_size) {
+bool directory_inode(int fd, const char *path, dev_t *ret_dev, ino_t *ret_ino, int64_t *ret_size) {
     struct statx st;
     if (statx(fd, path, AT_SYMLINK_NOFOLLOW, STATX_INO | STATX_SIZE, &st) != 0) return false;
     *ret_dev = makedev(st.stx_dev_major, st.stx_dev_minor);
@@ -382,14 +382,14 @@ bool place_inode(int fd, const char *path, dev_t *ret_dev, ino_t *ret_ino, int64
     return true;
 }
 
-bool place_linked(int fd, int64_t *ret_size) {
+bool directory_linked(int fd, int64_t *ret_size) {
     struct statx st;
     if (statx(fd, "", AT_EMPTY_PATH, STATX_NLINK | STATX_SIZE, &st) != 0) return false;
     *ret_size = (int64_t)st.stx_size;
     return st.stx_nlink > 0;
 }
 
-int place_trusts(const struct place *place, const char *file, const char *what, const struct stat *st,
+int directory_trusts(const struct file_directory *place, const char *file, const char *what, const struct stat *st,
                  pawl_error *error) {
     /* These files are written in place, so a hard link is unsafe in any directory. */
     if (S_ISREG(st->st_mode) && st->st_nlink > 1)
@@ -398,7 +398,7 @@ int place_trusts(const struct place *place, const char *file, const char *what, 
     return fs_check_file(what, place->dir, file, &place->status, st, error);
 }
 
-static int fill_new(const struct place *place, int fd, const void *content, size_t size, bool sync) {
+static int fill_new(const struct file_directory *place, int fd, const void *content, size_t size, bool sync) {
     /* fchmod, because the umask may have taken away what the group needs */
     if (fchmod(fd, fs_is_group(&place->status) ? 0660 : 0600) != 0) return -1;
     ssize_t n = pwrite(fd, content, size, 0);
@@ -407,19 +407,19 @@ static int fill_new(const struct place *place, int fd, const void *content, size
     return sync ? fsync(fd) : 0;
 }
 
-int place_create(struct place *place, const char *file, const void *content, size_t size, bool sync,
+int directory_create(struct file_directory *place, const char *file, const void *content, size_t size, bool sync,
                  pawl_error *error) {
     char draft[32] = ".pawl.new";
     fs_append_random(draft, sizeof draft);
-    int fd = place_openat(place, draft, O_CREAT | O_EXCL);
-    if (fd < 0) return place_errno(place, file, "create", error);
+    int fd = directory_openat(place, draft, O_CREAT | O_EXCL);
+    if (fd < 0) return directory_errno(place, file, "create", error);
     int made = fill_new(place, fd, content, size, sync);
     if (made == 0) made = renameat2(place->fd, draft, place->fd, file, RENAME_NOREPLACE);
     int code = PAWL_OK;
     if (made != 0) {
-        if (errno != EEXIST) code = place_errno(place, file, "create", error);
+        if (errno != EEXIST) code = directory_errno(place, file, "create", error);
         unlinkat(place->fd, draft, 0);
-    } else if (sync && fsync(place->fd) != 0) code = place_errno(place, file, "sync the directory of", error);
+    } else if (sync && fsync(place->fd) != 0) code = directory_errno(place, file, "sync the directory of", error);
     close(fd);
     return code;
 }

@@ -28,7 +28,7 @@ struct counter {
     struct counter_state state;
 };
 
-struct place {
+struct file_directory {
     char *dir; /* absolute */
     _Atomic unsigned references;
     int fd;
@@ -39,46 +39,46 @@ struct place {
 };
 
 /* The directory that `file:` means for this user, from passwd, never from the environment. */
-int place_default(char *ret, size_t size, pawl_error *error);
+int directory_default(char *ret, size_t size, pawl_error *error);
 /* dir: absolute; make: create it and its parents, 0700, and insist that it is ours. */
-int place_open(const char *dir, bool make, struct place **ret, pawl_error *error);
-void place_close(struct place *place);
-/* A reference keeps `dir` valid after place_close. Both functions are thread-safe. */
-struct place *place_ref(struct place *place);
-void place_unref(struct place *place);
+int directory_open(const char *dir, bool make, struct file_directory **ret, pawl_error *error);
+void directory_close(struct file_directory *place);
+/* A reference keeps `dir` valid after directory_close. Both functions are thread-safe. */
+struct file_directory *directory_ref(struct file_directory *place);
+void directory_unref(struct file_directory *place);
 /* Opens the directory again if its path leads to another one now. */
-int place_refresh(struct place *place, pawl_error *error);
+int directory_refresh(struct file_directory *place, pawl_error *error);
 
 /* fd, or what is behind it under a number above 2: who starts without 0, 1 and 2 must not print into what is ours. */
-int place_above_two(int fd);
+int directory_above_two(int fd);
 /* openat for reading and writing, without following links, waiting, or becoming a terminal's; never 0, 1 or 2: who
  * starts without them must not print into a lock file. */
-int place_openat(const struct place *place, const char *file, int flags);
+int directory_openat(const struct file_directory *place, const char *file, int flags);
 /* Why it could not, from errno; `what`: "lock file". PAWL_EUNSAFE if it is no regular file. */
-int place_unopened(const struct place *place, const char *file, const char *what, pawl_error *error);
+int directory_unopened(const struct file_directory *place, const char *file, const char *what, pawl_error *error);
 
 /* Device, inode and size of what a path leads to, links not followed; fd AT_FDCWD or a directory. Asks for no times: on
  * kernels with fine-grained time stamps a file whose times were asked for pays for new ones at its next write. */
-bool place_inode(int fd, const char *path, dev_t *ret_dev, ino_t *ret_ino, int64_t *ret_size);
+bool directory_inode(int fd, const char *path, dev_t *ret_dev, ino_t *ret_ino, int64_t *ret_size);
 /* Has it a name still? Half the price of a look at the path; one that was moved away has, too. */
-bool place_linked(int fd, int64_t *ret_size);
+bool directory_linked(int fd, int64_t *ret_size);
 
 /* PAWL_EUNSAFE unless it is a regular file, with one link, made by somebody trusted here. `what`: "lock file". */
-int place_trusts(const struct place *place, const char *file, const char *what, const struct stat *st,
+int directory_trusts(const struct file_directory *place, const char *file, const char *what, const struct stat *st,
                  pawl_error *error);
 /* Makes `file` with this content, complete or not at all; one that is there already is left alone and is PAWL_OK.
  * sync: file and directory are on disk when this returns. */
-int place_create(struct place *place, const char *file, const void *content, size_t size, bool sync, pawl_error *error);
+int directory_create(struct file_directory *place, const char *file, const void *content, size_t size, bool sync, pawl_error *error);
 /* Fills *error from errno: which PAWL_E... it is follows from errno. Without a place, `file` is a path. */
-int place_errno(const struct place *place, const char *file, const char *attempted, pawl_error *error);
+int directory_errno(const struct file_directory *place, const char *file, const char *attempted, pawl_error *error);
 
 /* The device as the kernel's own tables name it, which is not that of stat on btrfs; 0: not known. */
-dev_t place_kernel_dev(int fd);
+dev_t directory_kernel_dev(int fd);
 /* Both refuse network and FUSE file systems. The first does not access the absolute path, so it
  * cannot hang. The second also detects a mount behind a symbolic link. */
-int place_check_mount(const char *path, pawl_error *error);
-int place_check_filesystem(int fd, const char *path, pawl_error *error);
+int directory_check_mount(const char *path, pawl_error *error);
+int directory_check_filesystem(int fd, const char *path, pawl_error *error);
 /* The type of a mount that keeps no locks we could trust, or NULL. For the tests: the text of mountinfo is given. On
  * refusal *ret_mount is where it is mounted. */
-const char *place_bad_mount(const char *mountinfo, const char *dir, char *ret_mount, size_t size);
+const char *directory_bad_mount(const char *mountinfo, const char *dir, char *ret_mount, size_t size);
 #endif

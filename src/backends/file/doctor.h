@@ -4,5 +4,5 @@
 #include "backend.h"
 #include "backends/file/directory.h"
 
-enum bk_says doctor_of(struct place *place, bk_find *find, void *data, pawl_error *error);
+enum op_result doctor_of(struct file_directory *place, doctor_report_fn *find, void *data, pawl_error *error);
 #endif

@@ -44,7 +44,7 @@ static void close_fd(int *fd) {
 
 static int dir_open(const struct url *url, struct guard_store **ret, pawl_error *error) {
     if (url->authority || !*url->path)
-        return error_set(error, PAWL_EINVALID, NULL, "url %s: write dir:DIRECTORY", url->shown);
+        return error_set(error, PAWL_EINVALID, NULL, "url %s: write dir:DIRECTORY", url->redacted);
     struct guard_store *store = calloc(1, sizeof *store);
     if (!store || !(store->path = strdup(url->path))) {
         free(store);
@@ -113,7 +113,7 @@ static void encode(const char *resource, char ret[NAME_LONGEST + 1]) {
     unsigned char digest[32];
     char hex[65];
     sha256(resource, length, digest);
-    random_hex(digest, sizeof digest, hex);
+    hex_encode(digest, sizeof digest, hex);
     /* "%%" cannot come out of the escape, so a shortened name never meets a whole one. */
     snprintf(ret, NAME_LONGEST + 1, "%.*s%%%%%s", NAME_LONGEST - 66, whole, hex);
 }
@@ -163,7 +163,7 @@ static bool write_content(const struct guard_store *store, int fd, const struct 
 
     if (!write_all(fd, content->head, content->head_length)) return false;
     if (content->data) return write_all(fd, content->data, content->data_length);
-    return is_new || copy_rest(content->old_fd, fd);
+    return is_new || copy_to_eof(content->old_fd, fd);
 }
 
 /* Replaces `name` atomically and durably, through the temporary file STEM.new. */
@@ -232,7 +232,7 @@ static int lock_timeout(const struct guard_store *store, const char *name, pawl_
 }
 
 /* Locks byte 0; the other bytes carry the wait queue. The kernel has no timed wait, so it polls. */
-static int lock_file(struct guard_store *store, const char *name, const struct guard_step *step,
+static int lock_file(struct guard_store *store, const char *name, const struct guard_target *step,
                      pawl_error *error) {
     struct flock first_byte = {.l_type = F_WRLCK, .l_len = 1};
     struct waiter waiter = wait_queue_arrive(step);
@@ -255,7 +255,7 @@ static int lock_file(struct guard_store *store, const char *name, const struct g
             fd = -1;
             return PAWL_OK;
         }
-    } while (clock_now_ns() < step->until_ns);
+    } while (clock_now_ns() < step->deadline_ns);
     return lock_timeout(store, name, error);
 }
 
@@ -268,7 +268,7 @@ static int not_a_record(const struct guard_store *store, const char *name, const
 }
 
 /* Reads and checks a record's head. *ret_fd stands at the data; -1: no record. *ret_text owns the resets' texts. */
-static int read_head(struct guard_store *store, const char *resource, const char *encoded, struct record_head *ret,
+static int read_head(struct guard_store *store, const char *resource, const char *encoded, struct record_header *ret,
                      char **ret_text, int *ret_fd, pawl_error *error) {
     char name[NAME_LONGEST + 16];
     with_ending(encoded, ".record", name);
@@ -280,12 +280,12 @@ static int read_head(struct guard_store *store, const char *resource, const char
     }
     AUTO_FREE char *text = NULL;
     off_t data_at, size = lseek(fd, 0, SEEK_END);
-    const char *why = record_head_read(fd, &text, ret, &data_at);
+    const char *why = record_header_read(fd, &text, ret, &data_at);
     if (!why && strcmp(ret->resource, resource) != 0) why = "it is of another resource";
     if (!why && data_at + (off_t)ret->length != size) why = "its length is wrong";
     if (!why && lseek(fd, data_at, SEEK_SET) < 0) why = "it cannot be read";
     if (why) {
-        record_head_free(ret);
+        record_header_free(ret);
         return not_a_record(store, name, why, error);
     }
     *ret_fd = fd;
@@ -315,7 +315,7 @@ static void dir_end(struct guard_store *store) {
     store->lock_fd = -1;
 }
 
-static int dir_begin(struct guard_store *store, const struct guard_step *step, struct guard_found *ret,
+static int dir_begin(struct guard_store *store, const struct guard_target *step, struct guard_state *ret,
                      pawl_error *error) {
     char name[NAME_LONGEST + 16];
     int code = enter_directory(store, true, error);
@@ -324,31 +324,31 @@ static int dir_begin(struct guard_store *store, const struct guard_step *step, s
     encode(step->resource, store->encoded);
     with_ending(store->encoded, ".lock", name);
     if ((code = lock_file(store, name, step, error))) return code;
-    struct guard_found found = {.now_us = clock_wall_us()};
-    struct record_head head = {0};
+    struct guard_state found = {.now_us = clock_wall_us()};
+    struct record_header head = {0};
     AUTO_FREE char *text = NULL;
     AUTO_CLOSE int fd = -1;
     if ((code = read_head(store, step->resource, store->encoded, &head, &text, &fd, error)) == PAWL_OK)
-        code = fd >= 0 ? PAWL_OK : read_set(store, &found.set_rule, error);
+        code = fd >= 0 ? PAWL_OK : read_set(store, &found.default_rule, error);
     if (code) dir_end(store);
     else {
         found.mark = head.mark;
         *ret = found;
     }
-    record_head_free(&head);
+    record_header_free(&head);
     return code;
 }
 
 static int dir_commit(struct guard_store *store, const struct guard_change *change, pawl_error *error) {
     char name[NAME_LONGEST + 16];
-    struct record_head head = {0};
+    struct record_header head = {0};
     AUTO_FREE char *text = NULL, *lines = NULL;
     AUTO_CLOSE int fd = -1;
     int code = read_head(store, store->resource, store->encoded, &head, &text, &fd, error);
     if (code) return code;
     size_t length = change->data ? change->length : head.length, lines_length;
-    lines = record_head_lines(store->resource, change->mark, &head, change->reset, length, &lines_length);
-    record_head_free(&head);
+    lines = record_header_format(store->resource, change->mark, &head, change->reset, length, &lines_length);
+    record_header_free(&head);
     if (!lines) return error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
     with_ending(store->encoded, ".record", name);
     struct content content = {.head = lines,
@@ -361,13 +361,13 @@ static int dir_commit(struct guard_store *store, const struct guard_change *chan
 
 static int dir_fd(struct guard_store *store) { return store->lock_fd; }
 
-static int dir_read(struct guard_store *store, const struct guard_step *step, pawl_guard_record **ret,
+static int dir_read(struct guard_store *store, const struct guard_target *step, pawl_guard_record **ret,
                     pawl_error *error) {
     char encoded[NAME_LONGEST + 1];
     int code = enter_directory(store, false, error);
     if (code) return code;
     encode(step->resource, encoded);
-    struct record_head head = {0};
+    struct record_header head = {0};
     AUTO_FREE char *text = NULL, *data = NULL;
     AUTO_CLOSE int fd = -1;
     if ((code = read_head(store, step->resource, encoded, &head, &text, &fd, error))) return code;
@@ -377,20 +377,20 @@ static int dir_read(struct guard_store *store, const struct guard_step *step, pa
     else if (!read_all(fd, data, head.length)) code = system_error(store, error, "read", encoded);
     pawl_guard_record *record = NULL;
     if (!code) {
-        record = guard_record_make(step->resource, &head.mark, data, head.length, head.resets, head.n_resets);
+        record = guard_record_new(step->resource, &head.mark, data, head.length, head.resets, head.n_resets);
         if (!record) code = error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
     }
-    record_head_free(&head);
+    record_header_free(&head);
     if (!code) *ret = record;
     return code;
 }
 
-static int dir_install(struct guard_store *store, int rule, int64_t until_ns, pawl_error *error) {
+static int dir_install(struct guard_store *store, int rule, int64_t deadline_ns, pawl_error *error) {
     char text[64];
     int code = enter_directory(store, true, error), there = PAWL_RULE_DEFAULT;
     if (code) return code;
     snprintf(store->resource, sizeof store->resource, "%s", SET_FILE);
-    struct guard_step step = {.until_ns = until_ns};
+    struct guard_target step = {.deadline_ns = deadline_ns};
     if ((code = lock_file(store, SET_FILE ".lock", &step, error))) return code;
     code = read_set(store, &there, error);
     if (!code && there == PAWL_RULE_DEFAULT) {
@@ -404,7 +404,7 @@ static int dir_install(struct guard_store *store, int rule, int64_t until_ns, pa
     return code;
 }
 
-const struct guard_kind guard_dir = {.scheme = "dir",
+const struct guard_store_ops guard_dir = {.scheme = "dir",
                                      .open = dir_open,
                                      .close = dir_close,
                                      .begin = dir_begin,

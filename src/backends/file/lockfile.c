@@ -39,7 +39,7 @@ int lockfile_headed(int fd) {
     return n == (ssize_t)sizeof magic && memcmp(magic, MAGIC, sizeof magic) == 0;
 }
 
-static int foreign(const struct place *place, const char *file, pawl_error *error) {
+static int foreign(const struct file_directory *place, const char *file, pawl_error *error) {
     return error_set(error, PAWL_EUNSAFE, file,
                      "%s/%s is not a lock file: it has content that pawl did not write; nothing was changed. "
                      "To lock it as flock(1) does, write -u file: %s/%s",
@@ -53,22 +53,22 @@ static void head_of(const char *name, size_t length, char ret[HEAD_SIZE]) {
     strcat(ret, "\n");
 }
 
-static int inspect(const struct place *place, struct lockfile *file, pawl_error *error) {
+static int inspect(const struct file_directory *place, struct lockfile *file, pawl_error *error) {
     struct stat st;
-    if (fstat(file->fd, &st) != 0) return place_errno(place, file->file, "look at the lock file", error);
-    int code = place_trusts(place, file->file, "lock file", &st, error);
+    if (fstat(file->fd, &st) != 0) return directory_errno(place, file->file, "look at the lock file", error);
+    int code = directory_trusts(place, file->file, "lock file", &st, error);
     if (code) return code;
     file->dev = st.st_dev;
     file->ino = st.st_ino;
     file->size = st.st_size;
     file->headed = st.st_size > 0;
     if (file->headed && !lockfile_headed(file->fd))
-        return errno ? place_errno(place, file->file, "read the lock file", error) : foreign(place, file->file, error);
+        return errno ? directory_errno(place, file->file, "read the lock file", error) : foreign(place, file->file, error);
     file->seen = file->headed;
     return PAWL_OK;
 }
 
-int lockfile_check_name(const struct place *place, const char *name, pawl_error *error) {
+int lockfile_check_name(const struct file_directory *place, const char *name, pawl_error *error) {
     char decoded[NAME_MAX_LOCK + 1];
     struct stat status;
 
@@ -84,24 +84,24 @@ int lockfile_check_name(const struct place *place, const char *name, pawl_error 
                      place->dir, name, place->dir, name);
 }
 
-int lockfile_open(struct place *place, const char *name, size_t length, struct lockfile *ret, pawl_error *error) {
+int lockfile_open(struct file_directory *place, const char *name, size_t length, struct lockfile *ret, pawl_error *error) {
     struct lockfile file = {0};
     if (!name_encode(name, length, file.file))
         return error_set(error, PAWL_EINVALID, NULL, "the name of a lock has 1 to %d bytes and no NUL", NAME_MAX_LOCK);
     for (int made = 0;; made++) {
-        file.fd = place_openat(place, file.file, 0);
+        file.fd = directory_openat(place, file.file, 0);
         if (file.fd >= 0) break;
-        if (errno != ENOENT || made == 100) return place_unopened(place, file.file, "lock file", error);
+        if (errno != ENOENT || made == 100) return directory_unopened(place, file.file, "lock file", error);
         char head[HEAD_SIZE];
         head_of(name, length, head);
-        int code = place_refresh(place, error);
+        int code = directory_refresh(place, error);
         if (code == PAWL_OK && fs_is_public(&place->status)) code = counter_ready(place, error);
-        if (code == PAWL_OK) code = place_create(place, file.file, head, sizeof head, false, error);
+        if (code == PAWL_OK) code = directory_create(place, file.file, head, sizeof head, false, error);
         if (code) return code;
     }
     file.lock_fd = file.fd;
     int code = inspect(place, &file, error);
-    if (code == PAWL_OK) file.parent = place_ref(place);
+    if (code == PAWL_OK) file.parent = directory_ref(place);
     if (code) {
         close(file.fd);
         return code;
@@ -120,7 +120,7 @@ void lockfile_unlock(struct lockfile *file) {
 void lockfile_close(struct lockfile *file) {
     if (file->by_path && file->lock_fd >= 0) close(file->lock_fd);
     if (file->fd >= 0) close(file->fd);
-    if (file->parent) place_unref(file->parent);
+    if (file->parent) directory_unref(file->parent);
     free(file->path);
     file->parent = NULL;
     file->path = NULL;
@@ -130,7 +130,7 @@ void lockfile_close(struct lockfile *file) {
 const char *lockfile_path(const struct lockfile *file, char buffer[PATH_MAX]) {
     if (file->by_path) return file->path;
 
-    /* place_open has checked that every file name fits. */
+    /* directory_open has checked that every file name fits. */
     char *end = stpcpy(buffer, file->parent->dir);
     *end++ = '/';
     strcpy(end, file->file);
@@ -147,7 +147,7 @@ bool lockfile_intact(const struct lockfile *file) {
     if (errno == ENOENT || errno == ENOTDIR || errno == ELOOP) return false;
 
     /* A process that has dropped its privileges cannot see the path, but still holds the lock. */
-    return place_linked(file->lock_fd, &size);
+    return directory_linked(file->lock_fd, &size);
 }
 
 bool lockfile_current(struct lockfile *file) {
@@ -156,18 +156,18 @@ bool lockfile_current(struct lockfile *file) {
     if (file->by_path) return lockfile_intact(file);
 
     char buffer[PATH_MAX];
-    bool current = place_inode(AT_FDCWD, lockfile_path(file, buffer), &dev, &ino, &file->size) &&
+    bool current = directory_inode(AT_FDCWD, lockfile_path(file, buffer), &dev, &ino, &file->size) &&
                    dev == file->dev && ino == file->ino;
     file->looked_ns = current ? clock_now_ns() : 0;
     return current;
 }
 
 bool lockfile_still(struct lockfile *file) {
-    if (clock_now_ns() - file->looked_ns < NS_PER_MS) return place_linked(file->fd, &file->size);
+    if (clock_now_ns() - file->looked_ns < NS_PER_MS) return directory_linked(file->fd, &file->size);
     return lockfile_current(file) || lockfile_intact(file);
 }
 
-int lockfile_recheck(const struct place *place, struct lockfile *file, pawl_error *error) {
+int lockfile_recheck(const struct file_directory *place, struct lockfile *file, pawl_error *error) {
     if (file->by_path) return PAWL_OK;
     if (file->headed && lockfile_headed(file->fd)) return PAWL_OK; /* the same file, so trusted as before */
     return inspect(place, file, error);
@@ -304,7 +304,7 @@ void lockfile_record(struct lockfile *file, const char *name, size_t length, con
     put_number(&to, " ", 13, (uint64_t)slot->since_ms);
     put_number(&to, " ", 19, (uint64_t)slot->order);
     *to++ = ' ';
-    put_text(&to, slot->about, strnlen(slot->about, ABOUT_SIZE - 1));
+    put_text(&to, slot->holder_info, strnlen(slot->holder_info, HOLDER_INFO_SIZE - 1));
     *to = '\n';
     /* written before it counts; what did not get there must not count, or an old record would be shown as ours */
     int at = slot->kind == 'x' ? 0 : file->slot;
@@ -322,12 +322,12 @@ static bool parse_slot(char text[SLOT_SIZE + 1], struct slot *ret) {
     *end = 0;
     if (sscanf(text, "%c %" SCNu64 " %" SCNd64 " %" SCNd64 "%n", &slot.kind, &slot.token, &slot.since_ms, &slot.order,
                &at) != 4 ||
-        text[at] != ' ' || strlen(text + at + 1) >= ABOUT_SIZE || !strchr("xswr", slot.kind))
+        text[at] != ' ' || strlen(text + at + 1) >= HOLDER_INFO_SIZE || !strchr("xswr", slot.kind))
         return false;
     if (slot.token > TOKEN_MAX || slot.since_ms < 0 || slot.order < 0 || slot.order >= QUEUE) return false;
     for (const char *p = text + at + 1; *p; p++)
         if (*p < '!' || *p > '~') return false;
-    strcpy(slot.about, text + at + 1);
+    strcpy(slot.holder_info, text + at + 1);
     *ret = slot;
     return true;
 }
@@ -340,8 +340,8 @@ bool lockfile_read(int fd, int number, struct slot *ret) {
 
 /* False also at the moment of a hand-over, when the new holder has not yet written its record. */
 static bool any_holder_lives(int fd) {
-    struct flock lives = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = LIVES};
-    return fcntl(fd, F_OFD_GETLK, &lives) == 0 && lives.l_type != F_UNLCK;
+    struct flock leases = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = LIVES};
+    return fcntl(fd, F_OFD_GETLK, &leases) == 0 && leases.l_type != F_UNLCK;
 }
 
 bool lockfile_holder(int fd, struct slot *ret) {

@@ -27,7 +27,7 @@ struct lockfile {
     int fd;            /* holds the queue and the records; -1 for a path lock without a companion */
     int lock_fd;       /* holds the flock; equal to fd unless by_path; -1 when closed */
     char *path;        /* absolute path if by_path, otherwise NULL; freed by lockfile_close */
-    struct place *parent; /* a reference to the lock directory; NULL if by_path */
+    struct file_directory *parent; /* a reference to the lock directory; NULL if by_path */
     dev_t dev;
     ino_t ino;
     int64_t size;      /* when it was looked at last */
@@ -47,13 +47,13 @@ struct slot {
     uint64_t token;   /* 0 of a waiter */
     int64_t since_ms; /* wall clock */
     int64_t order;    /* the arrival of a waiter, or of an exclusive holder who was one; else 0 */
-    char about[ABOUT_SIZE];
+    char holder_info[HOLDER_INFO_SIZE];
 };
 
 /* Opens the file of that lock, made if need be. PAWL_EUNSAFE if it is somebody else's content, or not to be trusted. */
-int lockfile_open(struct place *place, const char *name, size_t length, struct lockfile *ret, pawl_error *error);
+int lockfile_open(struct file_directory *place, const char *name, size_t length, struct lockfile *ret, pawl_error *error);
 /* Refuses a name that needs encoding if the directory has a file with the unencoded name. */
-int lockfile_check_name(const struct place *place, const char *name, pawl_error *error);
+int lockfile_check_name(const struct file_directory *place, const char *name, pawl_error *error);
 /* What of it is in use: most names are short, and a program may hold many locks. */
 static inline size_t lockfile_size(const struct lockfile *file) {
     return offsetof(struct lockfile, file) + strlen(file->file) + 1;
@@ -81,7 +81,7 @@ bool lockfile_still(struct lockfile *file);
 /* False if the file was removed, renamed or replaced. Safe to call from any thread. */
 bool lockfile_intact(const struct lockfile *file);
 /* After locking: the file may have been written, or given away, since it was opened. */
-int lockfile_recheck(const struct place *place, struct lockfile *file, pawl_error *error);
+int lockfile_recheck(const struct file_directory *place, struct lockfile *file, pawl_error *error);
 
 /* Writes the record of a holder, or of a waiter in the queue. */
 void lockfile_record(struct lockfile *file, const char *name, size_t length, const struct slot *slot);

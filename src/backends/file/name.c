@@ -22,7 +22,7 @@ bool name_encode(const char *name, size_t length, char ret[NAME_FILE_SIZE]) {
     sha256(name, length, digest);
     memcpy(ret, full, SHORT_KEEP);
     memcpy(ret + SHORT_KEEP, "%-", 2);
-    random_hex(digest, sizeof digest, ret + SHORT_KEEP + 2);
+    hex_encode(digest, sizeof digest, ret + SHORT_KEEP + 2);
     return true;
 }
 

@@ -7,13 +7,13 @@
 #include <unistd.h>
 
 int path_resolve(const char *name, char ret[PATH_MAX], pawl_error *error) {
-    if (!fs_absolute(name, ret)) return place_errno(NULL, name, "resolve", error);
+    if (!fs_absolute(name, ret)) return directory_errno(NULL, name, "resolve", error);
 
-    int code = place_check_mount(ret, error);
+    int code = directory_check_mount(ret, error);
     if (code) return code;
 
     if (fs_resolve(name, ret)) return PAWL_OK;
-    if (errno != ENOENT) return place_errno(NULL, name, "open the lock file", error);
+    if (errno != ENOENT) return directory_errno(NULL, name, "open the lock file", error);
     return error_set(error, PAWL_EDENIED, name,
                      "the directory of the lock file %s does not exist; create it, or use a lock "
                      "name that does not start with /, ./ or ../",
@@ -39,9 +39,9 @@ static int open_target(const char *name, struct lockfile *file, pawl_error *erro
     char absolute[PATH_MAX];
     struct stat status;
 
-    file->lock_fd = place_above_two(open_or_create(name));
+    file->lock_fd = directory_above_two(open_or_create(name));
     if (file->lock_fd < 0 || fstat(file->lock_fd, &status) != 0)
-        return place_errno(NULL, name, "open the lock file", error);
+        return directory_errno(NULL, name, "open the lock file", error);
     if (S_ISFIFO(status.st_mode))
         return error_set(error, PAWL_EUNSAFE, name, "the lock file %s is a FIFO; refused", name);
     file->dev = status.st_dev;
@@ -49,11 +49,11 @@ static int open_target(const char *name, struct lockfile *file, pawl_error *erro
 
     /* Keep the caller's spelling: redirecting a symbolic link replaces the lock file, too. */
     if (!fs_absolute(name, absolute) || !(file->path = strdup(absolute)))
-        return place_errno(NULL, name, "resolve", error);
-    return place_check_filesystem(file->lock_fd, name, error);
+        return directory_errno(NULL, name, "resolve", error);
+    return directory_check_filesystem(file->lock_fd, name, error);
 }
 
-int path_open(struct place *place, const char *name, struct lockfile *ret, pawl_error *error) {
+int path_open(struct file_directory *place, const char *name, struct lockfile *ret, pawl_error *error) {
     char resolved[PATH_MAX];
     struct lockfile file = {.fd = -1, .lock_fd = -1, .by_path = true};
 
@@ -76,18 +76,18 @@ int path_open(struct place *place, const char *name, struct lockfile *ret, pawl_
     return PAWL_OK;
 }
 
-enum bk_says path_issue_token(struct place *place, struct bk_until deadline, uint64_t *ret,
+enum op_result path_issue_token(struct file_directory *place, struct deadline deadline, uint64_t *ret,
                               pawl_error *error) {
     pawl_error failure = PAWL_ERROR_INIT;
-    if (place && counter_draw(place, deadline, ret, &failure) == BK_YES) return BK_YES;
+    if (place && counter_draw(place, deadline, ret, &failure) == OP_OK) return OP_OK;
 
     /* flock(1) works without a home directory and on a full disk, so a path lock must too. */
     if (place && failure.code != PAWL_EDENIED) {
         error_copy(error, &failure);
-        return BK_FAULT;
+        return OP_FAILED;
     }
 
     int64_t corrected_us = counter_corrected_us();
     *ret = (uint64_t)(corrected_us ? corrected_us : clock_wall_us());
-    return BK_YES;
+    return OP_OK;
 }

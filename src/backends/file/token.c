@@ -95,32 +95,32 @@ static bool parse_state(const char text[COUNTER_SIZE], struct counter_state *ret
 
 /* --- the file --- */
 
-static int failed(const struct place *place, const char *attempted, pawl_error *error) {
-    return place_errno(place, place->counter_file, attempted, error);
+static int failed(const struct file_directory *place, const char *attempted, pawl_error *error) {
+    return directory_errno(place, place->counter_file, attempted, error);
 }
 
-static int create(struct place *place, pawl_error *error) {
+static int create(struct file_directory *place, pawl_error *error) {
     struct counter_state empty = {.boot = "------------------------------------"};
     char text[COUNTER_SIZE];
     print_state(&empty, text);
-    return place_create(place, place->counter_file, text, COUNTER_SIZE, true, error);
+    return directory_create(place, place->counter_file, text, COUNTER_SIZE, true, error);
 }
 
-static int open_counter(struct place *place, pawl_error *error) {
+static int open_counter(struct file_directory *place, pawl_error *error) {
     struct stat st;
     struct statx birth;
     int fd;
     for (int made = 0;; made++) {
-        fd = place_openat(place, place->counter_file, 0);
+        fd = directory_openat(place, place->counter_file, 0);
         if (fd >= 0) break;
-        if (errno != ENOENT || made == 100) return place_unopened(place, place->counter_file, "token counter", error);
+        if (errno != ENOENT || made == 100) return directory_unopened(place, place->counter_file, "token counter", error);
         int code = create(place, error);
         if (code) return code;
     }
     int code = PAWL_OK;
     if (fstat(fd, &st) != 0 || statx(fd, "", AT_EMPTY_PATH, STATX_INO | STATX_BTIME, &birth) != 0)
         code = failed(place, "look at the token counter", error);
-    else code = place_trusts(place, place->counter_file, "token counter", &st, error);
+    else code = directory_trusts(place, place->counter_file, "token counter", &st, error);
     if (code) {
         close(fd);
         return code;
@@ -131,31 +131,31 @@ static int open_counter(struct place *place, pawl_error *error) {
     return PAWL_OK;
 }
 
-int counter_ready(struct place *place, pawl_error *error) {
+int counter_ready(struct file_directory *place, pawl_error *error) {
     return place->counter.fd < 0 ? open_counter(place, error) : PAWL_OK;
 }
 
-static void unlock(struct place *place) { flock(place->counter.fd, LOCK_UN); }
+static void unlock(struct file_directory *place) { flock(place->counter.fd, LOCK_UN); }
 
-static void forget_counter(struct place *place) {
+static void forget_counter(struct file_directory *place) {
     unlock(place);
     close(place->counter.fd);
     place->counter.fd = -1;
 }
 
 /* Others hold it for microseconds; only one who was stopped in the middle makes us wait. */
-static int lock(struct place *place, struct bk_until until, pawl_error *error) {
+static int lock(struct file_directory *place, struct deadline deadline, pawl_error *error) {
     for (int tries = 0; flock(place->counter.fd, LOCK_EX | LOCK_NB) != 0; tries++) {
         if (errno != EWOULDBLOCK && errno != EINTR) return failed(place, "lock the token counter", error);
         if (tries < 20) {
             sched_yield();
             continue;
         }
-        if (clock_now_ns() >= until.at_ns)
+        if (clock_now_ns() >= deadline.at_ns)
             return error_set(error, PAWL_EUNREACHABLE, place->counter_file,
                              "the token counter %s/%s stays locked by another process; one that was stopped? (lslocks)",
                              place->dir, place->counter_file);
-        struct pollfd cancel = {.fd = until.cancel_fd, .events = POLLIN};
+        struct pollfd cancel = {.fd = deadline.cancel_fd, .events = POLLIN};
         struct timespec nap = {.tv_nsec = tries < 40 ? 50000 : 1000000};
         if (ppoll(&cancel, 1, &nap, NULL) > 0)
             return error_set(error, PAWL_ECANCELLED, place->counter_file,
@@ -165,22 +165,22 @@ static int lock(struct place *place, struct bk_until until, pawl_error *error) {
 }
 
 /* Still the file that its name leads to? Removed or replaced is seen at once, moved away within a millisecond. */
-static bool current(struct place *place) {
+static bool current(struct file_directory *place) {
     struct counter *counter = &place->counter;
     dev_t dev;
     ino_t ino;
     int64_t size, now = clock_now_ns();
-    if (now - counter->looked_ns < NS_PER_MS) return place_linked(counter->fd, &size);
+    if (now - counter->looked_ns < NS_PER_MS) return directory_linked(counter->fd, &size);
     counter->looked_ns = now;
-    return place_inode(place->fd, place->counter_file, &dev, &ino, &size) && ino == counter->ino && dev == counter->dev;
+    return directory_inode(place->fd, place->counter_file, &dev, &ino, &size) && ino == counter->ino && dev == counter->dev;
 }
 
 /* Locks the file that the name leads to now, and reads it. */
-static int enter(struct place *place, struct bk_until until, struct counter_state *ret, pawl_error *error) {
+static int enter(struct file_directory *place, struct deadline deadline, struct counter_state *ret, pawl_error *error) {
     struct counter *counter = &place->counter;
     for (int tries = 0;; tries++) {
         int code = counter->fd < 0 ? open_counter(place, error) : PAWL_OK;
-        if (code == PAWL_OK) code = lock(place, until, error);
+        if (code == PAWL_OK) code = lock(place, deadline, error);
         if (code) return code;
         if (current(place)) break;
         forget_counter(place); /* replaced by another, as by a restore: that one counts */
@@ -205,7 +205,7 @@ static int enter(struct place *place, struct bk_until until, struct counter_stat
 
 /* --- the rule --- */
 
-static int store(struct place *place, const struct counter_state *state, pawl_error *error) {
+static int store(struct file_directory *place, const struct counter_state *state, pawl_error *error) {
     struct counter *counter = &place->counter;
     counter->state.last = state->last;
     if (counter->text[0] && memcmp(&counter->state, state, sizeof *state) == 0) {
@@ -220,7 +220,7 @@ static int store(struct place *place, const struct counter_state *state, pawl_er
 }
 
 /* Makes `last` safe against a power cut: the bound on disk first, then the note that it is there. */
-static int reserve(struct place *place, struct counter_state *state, pawl_error *error) {
+static int reserve(struct file_directory *place, struct counter_state *state, pawl_error *error) {
     state->bound = state->last + COUNTER_AHEAD;
     int code = store(place, state, error);
     if (code == PAWL_OK && counter_io.sync(place->counter.fd) != 0)
@@ -230,7 +230,7 @@ static int reserve(struct place *place, struct counter_state *state, pawl_error 
     return store(place, state, error);
 }
 
-static int need_clock(const struct place *place, int64_t now_us, pawl_error *error) {
+static int need_clock(const struct file_directory *place, int64_t now_us, pawl_error *error) {
     if (now_us >= COUNTER_EARLIEST_US) return PAWL_OK;
     return error_set(
         error, PAWL_EUNSAFE, place->counter_file,
@@ -240,12 +240,12 @@ static int need_clock(const struct place *place, int64_t now_us, pawl_error *err
 }
 
 /* False for a new counter, and for one that was copied from a backup. */
-static bool is_same_file(const struct place *place, const struct counter_state *state) {
+static bool is_same_file(const struct file_directory *place, const struct counter_state *state) {
     return state->ino == place->counter.ino && state->birth_ns == place->counter.birth_ns;
 }
 
 /* Whether the file is the one that its content says, and of this boot; if not, the state starts anew. */
-static int identify(const struct place *place, struct counter_state *state, int64_t now_us, pawl_error *error) {
+static int identify(const struct file_directory *place, struct counter_state *state, int64_t now_us, pawl_error *error) {
     bool same_file = is_same_file(place, state);
     bool same_boot = memcmp(state->boot, place->boot, 36) == 0;
     if (same_file && same_boot) return PAWL_OK;
@@ -253,7 +253,7 @@ static int identify(const struct place *place, struct counter_state *state, int6
     if (!same_file) {
         int code = need_clock(place, now_us, error);
         if (code) return code;
-        token_admit(&t, now_us);
+        token_reseed(&t, now_us);
     }
     state->since = t.since;
     state->last = t.last;
@@ -264,15 +264,15 @@ static int identify(const struct place *place, struct counter_state *state, int6
     return PAWL_OK;
 }
 
-static int exhausted(const struct place *place, pawl_error *error) {
+static int exhausted(const struct file_directory *place, pawl_error *error) {
     return error_set(error, PAWL_EUNSAFE, place->counter_file, "the numbers of %s/%s are used up (2^53)", place->dir,
                      place->counter_file);
 }
 
-enum bk_says counter_draw(struct place *place, struct bk_until until, uint64_t *ret, pawl_error *error) {
+enum op_result counter_draw(struct file_directory *place, struct deadline deadline, uint64_t *ret, pawl_error *error) {
     struct counter_state state;
     int64_t now;
-    if (enter(place, until, &state, error)) return BK_FAULT;
+    if (enter(place, deadline, &state, error)) return OP_FAILED;
     int code = counter_time(place, state.last, !is_same_file(place, &state), 0, &now, error);
     if (code == PAWL_OK) code = identify(place, &state, now, error);
     struct token_state t = {.since = state.since, .last = state.last};
@@ -282,12 +282,12 @@ enum bk_says counter_draw(struct place *place, struct bk_until until, uint64_t *
         code = t.last > state.synced ? reserve(place, &state, error) : store(place, &state, error);
     }
     unlock(place);
-    if (code) return BK_FAULT;
+    if (code) return OP_FAILED;
     *ret = t.last;
-    return BK_YES;
+    return OP_OK;
 }
 
-static int advance_to(struct place *place, struct counter_state *state, uint64_t to, pawl_error *error) {
+static int advance_to(struct file_directory *place, struct counter_state *state, uint64_t to, pawl_error *error) {
     int64_t now;
     int code = counter_time(place, state->last, true, to, &now, error);
     if (code == PAWL_OK) code = need_clock(place, now, error);
@@ -301,17 +301,17 @@ static int advance_to(struct place *place, struct counter_state *state, uint64_t
     return reserve(place, state, error);
 }
 
-enum bk_says counter_stand(struct place *place, bool advance, uint64_t to, struct bk_until until, struct bk_tokens *ret,
+enum op_result counter_stand(struct file_directory *place, bool advance, uint64_t to, struct deadline deadline, struct token_info *ret,
                            pawl_error *error) {
     struct counter_state state;
-    if (enter(place, until, &state, error)) return BK_FAULT;
+    if (enter(place, deadline, &state, error)) return OP_FAILED;
     int code = advance ? advance_to(place, &state, to, error) : PAWL_OK;
     unlock(place);
-    if (code) return BK_FAULT;
-    *ret = (struct bk_tokens){.since = state.since, .last = state.last, .clock_us = counter_io.wall_us()};
+    if (code) return OP_FAILED;
+    *ret = (struct token_info){.since = state.since, .last = state.last, .clock_us = counter_io.wall_us()};
     if (state.ino)
-        snprintf(ret->stored, sizeof ret->stored, "%s %" PRIu64 " %" PRIu64, state.boot, state.ino, state.birth_ns);
-    snprintf(ret->answering, sizeof ret->answering, "%s %" PRIu64 " %" PRIu64, place->boot,
+        snprintf(ret->stored_id, sizeof ret->stored_id, "%s %" PRIu64 " %" PRIu64, state.boot, state.ino, state.birth_ns);
+    snprintf(ret->server_id, sizeof ret->server_id, "%s %" PRIu64 " %" PRIu64, place->boot,
              (uint64_t)place->counter.ino, place->counter.birth_ns);
-    return BK_YES;
+    return OP_OK;
 }

@@ -18,17 +18,17 @@
 #define COUNTER_EARLIEST_US INT64_C(1577836800000000) /* 2020-01-01: an earlier clock is unset */
 /* Opens it, made if need be: where strangers make files, before a lock file is made, or who gets no token here would
  * leave one behind that nobody else may use. */
-int counter_ready(struct place *place, pawl_error *error);
+int counter_ready(struct file_directory *place, pawl_error *error);
 /* The next token, on disk as far as it must be. FAULT: none was given out. */
-enum bk_says counter_draw(struct place *place, struct bk_until until, uint64_t *ret, pawl_error *error);
+enum op_result counter_draw(struct file_directory *place, struct deadline deadline, uint64_t *ret, pawl_error *error);
 /* Where the numbers stand; with advance, after ADVANCE to at least `to`. */
-enum bk_says counter_stand(struct place *place, bool advance, uint64_t to, struct bk_until until, struct bk_tokens *ret,
+enum op_result counter_stand(struct file_directory *place, bool advance, uint64_t to, struct deadline deadline, struct token_info *ret,
                            pawl_error *error);
 
 /* Returns the time that the locked counter may follow. If the wall clock is implausible, a second
  * clock replaces it; with `exact`, the call fails with PAWL_EUNSAFE instead. An operator confirms
  * the wall clock by advancing to a number near it: `confirmed`, otherwise 0. */
-int counter_time(struct place *place, uint64_t last, bool exact, uint64_t confirmed,
+int counter_time(struct file_directory *place, uint64_t last, bool exact, uint64_t confirmed,
                  int64_t *ret_us, pawl_error *error);
 /* Returns the system time if this process's clock is over a second off, otherwise 0. A preloaded
  * library such as libfaketime shifts the clocks of one process, but not the kernel's timestamps. */

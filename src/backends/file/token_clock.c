@@ -44,7 +44,7 @@ int64_t counter_corrected_us(void) {
 }
 
 /* Returns 0 if no time was recorded in this boot. */
-static int64_t read_boot_time(const struct place *place) {
+static int64_t read_boot_time(const struct file_directory *place) {
     char line[80] = "";
     char boot_id[37];
     int64_t boot_us;
@@ -54,14 +54,14 @@ static int64_t read_boot_time(const struct place *place) {
     return strcmp(boot_id, place->boot) == 0 ? boot_us : 0;
 }
 
-static int write_boot_time(const struct place *place, int64_t boot_us, pawl_error *error) {
+static int write_boot_time(const struct file_directory *place, int64_t boot_us, pawl_error *error) {
     char line[80];
     int length = snprintf(line, sizeof line, "booted %s %016" PRId64 "\n", place->boot, boot_us);
     if (pwrite(place->counter.fd, line, (size_t)length, COUNTER_SIZE) == length) return PAWL_OK;
-    return place_errno(place, place->counter_file, "write the token counter", error);
+    return directory_errno(place, place->counter_file, "write the token counter", error);
 }
 
-int counter_time(struct place *place, uint64_t last, bool exact, uint64_t confirmed,
+int counter_time(struct file_directory *place, uint64_t last, bool exact, uint64_t confirmed,
                  int64_t *ret_us, pawl_error *error) {
     int64_t now_us = counter_io.wall_us();
     *ret_us = now_us;
@@ -83,7 +83,7 @@ int counter_time(struct place *place, uint64_t last, bool exact, uint64_t confir
     int64_t uptime_us = counter_io.uptime_ns() / 1000;
     int64_t boot_us = read_boot_time(place);
     if (boot_us == 0 || (int64_t)confirmed >= now_us - TOKEN_SKEW_US)
-        return write_boot_time(place, greater(now_us, (int64_t)last) - uptime_us, error);
+        return write_boot_time(place, max_i64(now_us, (int64_t)last) - uptime_us, error);
 
     *ret_us = token_limit_time(now_us, boot_us + uptime_us);
     if (*ret_us == now_us || !exact) return PAWL_OK;

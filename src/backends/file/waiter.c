@@ -94,7 +94,7 @@ static int make(struct wait **ret) {
     struct wait *wait = calloc(1, sizeof *wait);
     if (!wait) return ENOMEM;
     sem_init(&wait->begin, 0, 0);
-    wait->fd = place_above_two(eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK));
+    wait->fd = directory_above_two(eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK));
     int number = wait->fd < 0 ? errno : start_thread(wait);
     if (number) {
         if (wait->fd >= 0) close(wait->fd);

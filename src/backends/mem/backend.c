@@ -19,7 +19,7 @@ int64_t (*mem_clock)(void) = clock_now_ns;
 
 typedef unsigned char owner_value[16];
 
-struct bk {
+struct backend {
     struct store *store;
     int wake_fd;        /* -1: the hub is not open */
     owner_value *woken; /* not yet told through hub_io */
@@ -27,8 +27,8 @@ struct bk {
     bool missed; /* some could not be noted: wake everybody */
 };
 
-struct bk_session {
-    struct bk *bk;
+struct backend_conn {
+    struct backend *backend;
 };
 
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
@@ -56,69 +56,69 @@ static struct store *find_store(const char *name) {
     return store;
 }
 
-static enum bk_says mem_open(const struct url *url, struct bk **ret, pawl_error *error) {
+static enum op_result mem_open(const struct url *url, struct backend **ret, pawl_error *error) {
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     if (url->authority) {
-        error_set(error, PAWL_EINVALID, NULL, "url %s: write mem: or mem:NAME, without //", url->shown);
-        return BK_FAULT;
+        error_set(error, PAWL_EINVALID, NULL, "url %s: write mem: or mem:NAME, without //", url->redacted);
+        return OP_FAILED;
     }
-    if (url_params_known(url, error)) return BK_FAULT;
+    if (url_reject_unknown_params(url, error)) return OP_FAILED;
     pthread_once(&once, watch_forks);
-    struct bk *bk = calloc(1, sizeof *bk);
+    struct backend *backend = calloc(1, sizeof *backend);
     LOCKED;
-    struct store *store = bk ? find_store(url->path) : NULL;
+    struct store *store = backend ? find_store(url->path) : NULL;
     if (!store) {
-        free(bk);
+        free(backend);
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    *bk = (struct bk){.store = store, .wake_fd = -1};
-    *ret = bk;
-    return BK_YES;
+    *backend = (struct backend){.store = store, .wake_fd = -1};
+    *ret = backend;
+    return OP_OK;
 }
 
-static void close_hub(struct bk *bk) {
-    if (bk->wake_fd >= 0) close(bk->wake_fd);
-    bk->wake_fd = -1;
-    free(bk->woken);
-    bk->woken = NULL;
-    bk->n_woken = bk->size_woken = 0;
+static void close_notifier(struct backend *backend) {
+    if (backend->wake_fd >= 0) close(backend->wake_fd);
+    backend->wake_fd = -1;
+    free(backend->woken);
+    backend->woken = NULL;
+    backend->n_woken = backend->size_woken = 0;
 }
 
-static void mem_hub_close(struct bk *bk, bool forked) {
+static void mem_notify_close(struct backend *backend, bool forked) {
     if (forked) { /* the stores that we came with are not this process's */
-        close_hub(bk);
+        close_notifier(backend);
         return;
     }
     LOCKED;
-    if (bk->wake_fd >= 0) store_deafen(bk->store, bk);
-    close_hub(bk);
+    if (backend->wake_fd >= 0) store_remove_listener(backend->store, backend);
+    close_notifier(backend);
 }
 
-static void mem_close(struct bk *bk, bool forked) {
-    mem_hub_close(bk, forked);
-    free(bk);
+static void mem_close(struct backend *backend, bool forked) {
+    mem_notify_close(backend, forked);
+    free(backend);
 }
 
-static enum bk_says mem_connect(struct bk *bk, struct bk_until until, struct bk_session **ret, pawl_error *error) {
-    (void)until;
-    struct bk_session *session = malloc(sizeof *session);
-    if (!session) {
+static enum op_result mem_connect(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error) {
+    (void)deadline;
+    struct backend_conn *conn = malloc(sizeof *conn);
+    if (!conn) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    session->bk = bk;
-    *ret = session;
-    return BK_YES;
+    conn->backend = backend;
+    *ret = conn;
+    return OP_OK;
 }
 
-static void mem_drop(struct bk_session *session, bool forked) {
+static void mem_drop(struct backend_conn *conn, bool forked) {
     (void)forked;
-    free(session);
+    free(conn);
 }
 
-static int mem_fds(struct bk_session *session, const struct bk_grant *grant, int *ret, int max) {
-    (void)session, (void)grant, (void)ret, (void)max;
+static int mem_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max) {
+    (void)conn, (void)grant, (void)ret, (void)max;
     return 0;
 }
 
@@ -126,32 +126,32 @@ static int mem_fds(struct bk_session *session, const struct bk_grant *grant, int
 
 /* Called by the store, with the mutex held. */
 static void note_wake(void *listener, const unsigned char owner[16]) {
-    struct bk *bk = listener;
-    if (bk->n_woken == bk->size_woken) {
-        size_t size = bk->size_woken ? 2 * bk->size_woken : 16;
-        owner_value *more = realloc(bk->woken, size * sizeof *more);
+    struct backend *backend = listener;
+    if (backend->n_woken == backend->size_woken) {
+        size_t size = backend->size_woken ? 2 * backend->size_woken : 16;
+        owner_value *more = realloc(backend->woken, size * sizeof *more);
         if (more) {
-            bk->woken = more;
-            bk->size_woken = size;
+            backend->woken = more;
+            backend->size_woken = size;
         }
     }
-    if (bk->n_woken < bk->size_woken) memcpy(bk->woken[bk->n_woken++], owner, 16);
-    else bk->missed = true;
-    if (eventfd_write(bk->wake_fd, 1)) bk->missed = true;
+    if (backend->n_woken < backend->size_woken) memcpy(backend->woken[backend->n_woken++], owner, 16);
+    else backend->missed = true;
+    if (eventfd_write(backend->wake_fd, 1)) backend->missed = true;
 }
 
-static enum bk_says mem_hub_open(struct bk *bk, struct bk_until until, pawl_error *error) {
-    (void)until;
+static enum op_result mem_notify_open(struct backend *backend, struct deadline deadline, pawl_error *error) {
+    (void)deadline;
     LOCKED;
-    if (bk->wake_fd < 0) bk->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    if (bk->wake_fd >= 0) return BK_YES;
+    if (backend->wake_fd < 0) backend->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    if (backend->wake_fd >= 0) return OP_OK;
     error_errno(error, PAWL_EINTERNAL, "mem", "cannot make the descriptor by which waiters are woken");
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
-static int mem_hub_fd(struct bk *bk) { return bk->wake_fd; }
+static int mem_notify_fd(struct backend *backend) { return backend->wake_fd; }
 
-static enum bk_says mem_hub_io(struct bk *bk, bk_wake *wake, void *data, pawl_error *error) {
+static enum op_result mem_notify_read(struct backend *backend, notify_wake_fn *wake, void *data, pawl_error *error) {
     (void)error;
     owner_value *woken;
     size_t n;
@@ -159,132 +159,132 @@ static enum bk_says mem_hub_io(struct bk *bk, bk_wake *wake, void *data, pawl_er
     {
         LOCKED;
         eventfd_t count;
-        if (bk->wake_fd >= 0) (void)!eventfd_read(bk->wake_fd, &count);
-        woken = bk->woken;
-        n = bk->n_woken;
-        missed = bk->missed;
-        bk->woken = NULL;
-        bk->n_woken = bk->size_woken = 0;
-        bk->missed = false;
+        if (backend->wake_fd >= 0) (void)!eventfd_read(backend->wake_fd, &count);
+        woken = backend->woken;
+        n = backend->n_woken;
+        missed = backend->missed;
+        backend->woken = NULL;
+        backend->n_woken = backend->size_woken = 0;
+        backend->missed = false;
     }
     for (size_t i = 0; i < n; i++) wake(woken[i], data);
     if (missed) wake(NULL, data);
     free(woken);
-    return BK_YES;
+    return OP_OK;
 }
 
 /* --- questions: all answer at once --- */
 
-static enum bk_says mem_take(struct bk_session *session, struct bk_claim *claim, bool queue, struct bk_until until,
-                             struct bk_grant *ret, struct bk_busy *ret_busy, pawl_error *error) {
-    (void)until;
-    struct bk *bk = session->bk;
+static enum op_result mem_acquire(struct backend_conn *conn, struct lock_request *request, bool queue, struct deadline deadline,
+                             struct lock_grant *ret, struct lock_busy_info *ret_busy, pawl_error *error) {
+    (void)deadline;
+    struct backend *backend = conn->backend;
     LOCKED;
-    return store_take(bk->store, claim, queue, bk->wake_fd >= 0 ? bk : NULL, note_wake, mem_clock(), ret, ret_busy,
+    return store_acquire(backend->store, request, queue, backend->wake_fd >= 0 ? backend : NULL, note_wake, mem_clock(), ret, ret_busy,
                       error);
 }
 
-static enum bk_says mem_forget(struct bk_session *session, struct bk_claim *claim, struct bk_until until,
+static enum op_result mem_cancel(struct backend_conn *conn, struct lock_request *request, struct deadline deadline,
                                pawl_error *error) {
-    (void)until, (void)error;
+    (void)deadline, (void)error;
     LOCKED;
-    return store_forget(session->bk->store, claim, note_wake, mem_clock()) ? BK_YES : BK_NO;
+    return store_cancel(conn->backend->store, request, note_wake, mem_clock()) ? OP_OK : OP_REJECTED;
 }
 
-static enum bk_says mem_release(struct bk_session *session, struct bk_grant *const grants[], int n,
-                                struct bk_until until, enum bk_says ret[], pawl_error *error) {
-    (void)until, (void)error;
+static enum op_result mem_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
+                                struct deadline deadline, enum op_result ret[], pawl_error *error) {
+    (void)deadline, (void)error;
     LOCKED;
     for (int i = 0; i < n; i++)
-        ret[i] = store_release(session->bk->store, grants[i], note_wake, mem_clock()) ? BK_YES : BK_NO;
-    return BK_YES;
+        ret[i] = store_release(conn->backend->store, grants[i], note_wake, mem_clock()) ? OP_OK : OP_REJECTED;
+    return OP_OK;
 }
 
-static enum bk_says mem_renew(struct bk_session *session, struct bk_life *const lives[], int n, struct bk_until until,
-                              enum bk_says ret[], int64_t ret_left_ms[], pawl_error *error) {
-    (void)until, (void)error;
+static enum op_result mem_renew(struct backend_conn *conn, struct backend_lease *const leases[], int n, struct deadline deadline,
+                              enum op_result ret[], int64_t ret_remaining_ms[], pawl_error *error) {
+    (void)deadline, (void)error;
     LOCKED;
     for (int i = 0; i < n; i++) {
-        int64_t left = store_renew(session->bk->store, lives[i]->grant, lives[i]->ttl_ms, note_wake, mem_clock());
-        ret[i] = left >= 0 ? BK_YES : BK_NO;
-        if (left >= 0) ret_left_ms[i] = left;
+        int64_t left = store_renew(conn->backend->store, leases[i]->grant, leases[i]->ttl_ms, note_wake, mem_clock());
+        ret[i] = left >= 0 ? OP_OK : OP_REJECTED;
+        if (left >= 0) ret_remaining_ms[i] = left;
     }
-    return BK_YES;
+    return OP_OK;
 }
 
-static enum bk_says mem_prove(struct bk_session *session, const struct bk_grant *grant, struct bk_until until,
+static enum op_result mem_verify(struct backend_conn *conn, const struct lock_grant *grant, struct deadline deadline,
                               pawl_error *error) {
-    (void)until, (void)error;
+    (void)deadline, (void)error;
     LOCKED;
-    return store_renew(session->bk->store, grant, 0, note_wake, mem_clock()) >= 0 ? BK_YES : BK_NO;
+    return store_renew(conn->backend->store, grant, 0, note_wake, mem_clock()) >= 0 ? OP_OK : OP_REJECTED;
 }
 
-static enum bk_says mem_evict(struct bk_session *session, const struct bk_claim *claim, bool at_once,
-                              struct bk_until until, struct bk_evicted *ret, pawl_error *error) {
-    (void)until;
+static enum op_result mem_break(struct backend_conn *conn, const struct lock_request *request, bool immediate,
+                              struct deadline deadline, struct break_result *ret, pawl_error *error) {
+    (void)deadline;
     LOCKED;
-    return store_evict(session->bk->store, claim, at_once, note_wake, mem_clock(), ret, error);
+    return store_break(conn->backend->store, request, immediate, note_wake, mem_clock(), ret, error);
 }
 
-static void mem_end(struct bk_grant *grant, bool forked) { (void)grant, (void)forked; }
+static void mem_end(struct lock_grant *grant, bool forked) { (void)grant, (void)forked; }
 
-static enum bk_says mem_records(struct bk_session *session, const char *name, bk_each *each, void *data,
-                                struct bk_until until, pawl_error *error) {
-    (void)until;
-    struct bk_record *list;
+static enum op_result mem_records(struct backend_conn *conn, const char *name, lock_record_fn *each, void *data,
+                                struct deadline deadline, pawl_error *error) {
+    (void)deadline;
+    struct lock_record *list;
     int n;
     {
         LOCKED;
-        list = store_records(session->bk->store, name, note_wake, mem_clock(), &n);
+        list = store_records(conn->backend->store, name, note_wake, mem_clock(), &n);
     }
     if (n < 0) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
     for (int i = 0; i < n && each(&list[i], data); i++) continue;
     store_free_records(list, n);
-    return BK_YES;
+    return OP_OK;
 }
 
-static enum bk_says mem_tokens(struct bk_session *session, bool advance, uint64_t to, struct bk_until until,
-                               struct bk_tokens *ret, pawl_error *error) {
-    (void)until, (void)error;
+static enum op_result mem_tokens(struct backend_conn *conn, bool advance, uint64_t to, struct deadline deadline,
+                               struct token_info *ret, pawl_error *error) {
+    (void)deadline, (void)error;
     LOCKED;
-    struct token_state *state = &session->bk->store->tokens;
+    struct token_state *state = &conn->backend->store->tokens;
     int64_t now_us = clock_wall_us();
     if (advance) token_advance(state, now_us, to);
-    *ret = (struct bk_tokens){.since = state->since, .last = state->last, .clock_us = now_us};
-    snprintf(ret->stored, sizeof ret->stored, "process %d", (int)getpid());
-    snprintf(ret->answering, sizeof ret->answering, "process %d", (int)getpid());
-    return BK_YES;
+    *ret = (struct token_info){.since = state->since, .last = state->last, .clock_us = now_us};
+    snprintf(ret->stored_id, sizeof ret->stored_id, "process %d", (int)getpid());
+    snprintf(ret->server_id, sizeof ret->server_id, "process %d", (int)getpid());
+    return OP_OK;
 }
 
-extern const struct backend mem_backend;
-const struct backend mem_backend = {
+extern const struct backend_ops mem_backend;
+const struct backend_ops mem_backend = {
     .caps = {.scheme = "mem",
-             .life = BK_LIFE_LOCK,
+             .lease_scope = LEASE_SCOPE_LOCK,
              .shared = true,
              .fifo = true,
-             .hub = true,
+             .notifications = true,
              .renew_batch = 1000,
              .ttl_min_ms = 100,
              .ttl_max_ms = 86400000},
     .open = mem_open,
     .close = mem_close,
     .connect = mem_connect,
-    .drop = mem_drop,
+    .disconnect = mem_drop,
     .fds = mem_fds,
-    .take = mem_take,
-    .forget = mem_forget,
+    .acquire = mem_acquire,
+    .cancel = mem_cancel,
     .release = mem_release,
     .renew = mem_renew,
-    .prove = mem_prove,
-    .end = mem_end,
-    .records = mem_records,
-    .evict = mem_evict,
+    .verify = mem_verify,
+    .free_grant = mem_end,
+    .list = mem_records,
+    .break_lock = mem_break,
     .tokens = mem_tokens,
-    .hub_open = mem_hub_open,
-    .hub_fd = mem_hub_fd,
-    .hub_io = mem_hub_io,
-    .hub_close = mem_hub_close,
+    .notify_open = mem_notify_open,
+    .notify_fd = mem_notify_fd,
+    .notify_read = mem_notify_read,
+    .notify_close = mem_notify_close,
 };

@@ -9,7 +9,7 @@
 struct entry {
     LIST_LINK(entry) link;
     unsigned char owner[16];
-    char about[ABOUT_SIZE];
+    char holder_info[HOLDER_INFO_SIZE];
     bool shared;
     uint64_t token;   /* holder */
     int64_t ends_ns;  /* holder: when it is over. Waiter with a turn: when the turn is over; 0: no turn yet */
@@ -35,7 +35,7 @@ struct store *store_new(const char *name, int64_t wall_us) {
         free(store);
         return NULL;
     }
-    token_admit(&store->tokens, wall_us);
+    token_reseed(&store->tokens, wall_us);
     return store;
 }
 
@@ -85,9 +85,9 @@ static void cut(entry_list *list, struct entry *entry) {
 }
 
 /* The holder that is exactly this grant, NULL if none. */
-static struct entry *by_grant(struct named *named, const struct bk_grant *grant) {
+static struct entry *by_grant(struct named *named, const struct lock_grant *grant) {
     if (!named) return NULL;
-    struct entry *at = by_owner(&named->holders, grant->claim->owner);
+    struct entry *at = by_owner(&named->holders, grant->request->owner);
     return at && at->token == grant->token ? at : NULL;
 }
 
@@ -143,92 +143,92 @@ static int64_t look_again_ms(const struct named *named, const struct entry *me, 
     return ms;
 }
 
-static struct entry *new_entry(const struct bk_claim *claim, int64_t wall_us) {
+static struct entry *new_entry(const struct lock_request *request, int64_t wall_us) {
     struct entry *entry = calloc(1, sizeof *entry);
     if (!entry) return NULL;
-    memcpy(entry->owner, claim->owner, 16);
-    snprintf(entry->about, sizeof entry->about, "%s", claim->about ? claim->about : "");
-    entry->shared = claim->shared;
+    memcpy(entry->owner, request->owner, 16);
+    snprintf(entry->holder_info, sizeof entry->holder_info, "%s", request->holder_info ? request->holder_info : "");
+    entry->shared = request->shared;
     entry->since_us = wall_us;
     return entry;
 }
 
 /* Moves the waiter's entry, or a new one, to the holders. */
-static enum bk_says grant(struct store *store, struct named *named, const struct bk_claim *claim, int64_t now,
-                          struct bk_grant *ret, pawl_error *error) {
+static enum op_result grant(struct store *store, struct named *named, const struct lock_request *request, int64_t now,
+                          struct lock_grant *ret, pawl_error *error) {
     int64_t wall_us = clock_wall_us();
-    struct entry *waiter = by_owner(&named->waiters, claim->owner), *entry = waiter;
-    if (!entry && !(entry = new_entry(claim, wall_us))) {
+    struct entry *waiter = by_owner(&named->waiters, request->owner), *entry = waiter;
+    if (!entry && !(entry = new_entry(request, wall_us))) {
         error_set(error, PAWL_EINTERNAL, "mem", "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
     uint64_t token = token_grant(&store->tokens, wall_us);
     if (!token) {
         if (!waiter) free(entry);
         error_set(error, PAWL_EUNSAFE, "mem", "the numbers for tokens are used up");
-        return BK_FAULT;
+        return OP_FAILED;
     }
     if (waiter) list_remove(&named->waiters, entry, link);
     list_append(&named->holders, entry, link);
     entry->token = token;
-    entry->ends_ns = now + claim->ttl_ms * NS_PER_MS;
+    entry->ends_ns = now + request->ttl_ms * NS_PER_MS;
     entry->since_us = wall_us;
     entry->listener = NULL;
-    *ret = (struct bk_grant){.token = token, .left_ms = claim->ttl_ms};
-    return BK_YES;
+    *ret = (struct lock_grant){.token = token, .remaining_ms = request->ttl_ms};
+    return OP_OK;
 }
 
-static enum bk_says busy(struct named *named, const struct bk_claim *claim, bool queue, void *listener, int64_t now,
-                         struct bk_busy *ret, pawl_error *error) {
-    struct entry *waiter = by_owner(&named->waiters, claim->owner);
+static enum op_result busy(struct named *named, const struct lock_request *request, bool queue, void *listener, int64_t now,
+                         struct lock_busy_info *ret, pawl_error *error) {
+    struct entry *waiter = by_owner(&named->waiters, request->owner);
     if (!waiter && queue) {
-        waiter = new_entry(claim, clock_wall_us());
+        waiter = new_entry(request, clock_wall_us());
         if (!waiter) {
             error_set(error, PAWL_EINTERNAL, "mem", "out of memory");
-            return BK_FAULT;
+            return OP_FAILED;
         }
         list_append(&named->waiters, waiter, link);
     }
     if (waiter) waiter->listener = listener;
-    *ret = (struct bk_busy){.wake_fd = -1, .queued = waiter != NULL, .ask_again_ms = look_again_ms(named, waiter, now)};
+    *ret = (struct lock_busy_info){.wake_fd = -1, .queued = waiter != NULL, .retry_after_ms = look_again_ms(named, waiter, now)};
     const struct entry *holder = list_first(&named->holders);
     if (!holder) holder = list_first(&named->waiters);
-    snprintf(ret->holder, sizeof ret->holder, "%s", holder && holder != waiter ? holder->about : "");
-    return BK_NO;
+    snprintf(ret->holder, sizeof ret->holder, "%s", holder && holder != waiter ? holder->holder_info : "");
+    return OP_REJECTED;
 }
 
-static enum bk_says take(struct store *store, struct named *named, const struct bk_claim *claim, bool queue,
-                         void *listener, store_wake *wake, int64_t now, struct bk_grant *ret, struct bk_busy *ret_busy,
+static enum op_result take(struct store *store, struct named *named, const struct lock_request *request, bool queue,
+                         void *listener, store_wake *wake, int64_t now, struct lock_grant *ret, struct lock_busy_info *ret_busy,
                          pawl_error *error) {
-    bool room = settle(named, claim->owner, claim->shared, wake, now);
-    const struct entry *mine = by_owner(&named->holders, claim->owner);
+    bool room = settle(named, request->owner, request->shared, wake, now);
+    const struct entry *mine = by_owner(&named->holders, request->owner);
     if (mine) {
-        *ret = (struct bk_grant){.token = mine->token, .left_ms = (mine->ends_ns - now) / NS_PER_MS};
-        return BK_YES;
+        *ret = (struct lock_grant){.token = mine->token, .remaining_ms = (mine->ends_ns - now) / NS_PER_MS};
+        return OP_OK;
     }
-    const struct entry *waiting = by_owner(&named->waiters, claim->owner);
-    if (waiting ? waiting->ends_ns != 0 : room) return grant(store, named, claim, now, ret, error);
-    return busy(named, claim, queue, listener, now, ret_busy, error);
+    const struct entry *waiting = by_owner(&named->waiters, request->owner);
+    if (waiting ? waiting->ends_ns != 0 : room) return grant(store, named, request, now, ret, error);
+    return busy(named, request, queue, listener, now, ret_busy, error);
 }
 
-enum bk_says store_take(struct store *store, const struct bk_claim *claim, bool queue, void *listener, store_wake *wake,
-                        int64_t now_ns, struct bk_grant *ret, struct bk_busy *ret_busy, pawl_error *error) {
-    struct named *named = find_or_add(store, claim->name, claim->name_len);
+enum op_result store_acquire(struct store *store, const struct lock_request *request, bool queue, void *listener, store_wake *wake,
+                        int64_t now_ns, struct lock_grant *ret, struct lock_busy_info *ret_busy, pawl_error *error) {
+    struct named *named = find_or_add(store, request->name, request->name_len);
     if (!named) {
         error_set(error, PAWL_EINTERNAL, "mem", "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    enum bk_says says = take(store, named, claim, queue, listener, wake, now_ns, ret, ret_busy, error);
+    enum op_result result = take(store, named, request, queue, listener, wake, now_ns, ret, ret_busy, error);
     drop_if_unused(store, named);
-    return says;
+    return result;
 }
 
-bool store_forget(struct store *store, const struct bk_claim *claim, store_wake *wake, int64_t now_ns) {
-    struct named *named = find(store, claim->name, claim->name_len);
+bool store_cancel(struct store *store, const struct lock_request *request, store_wake *wake, int64_t now_ns) {
+    struct named *named = find(store, request->name, request->name_len);
     if (!named) return false;
-    settle(named, claim->owner, false, wake, now_ns);
-    struct entry *held = by_owner(&named->holders, claim->owner);
-    struct entry *waits = by_owner(&named->waiters, claim->owner);
+    settle(named, request->owner, false, wake, now_ns);
+    struct entry *held = by_owner(&named->holders, request->owner);
+    struct entry *waits = by_owner(&named->waiters, request->owner);
     bool was_there = held || waits;
     if (held) cut(&named->holders, held);
     if (waits) cut(&named->waiters, waits);
@@ -237,8 +237,8 @@ bool store_forget(struct store *store, const struct bk_claim *claim, store_wake 
     return was_there;
 }
 
-bool store_release(struct store *store, const struct bk_grant *ours, store_wake *wake, int64_t now_ns) {
-    struct named *named = find(store, ours->claim->name, ours->claim->name_len);
+bool store_release(struct store *store, const struct lock_grant *ours, store_wake *wake, int64_t now_ns) {
+    struct named *named = find(store, ours->request->name, ours->request->name_len);
     if (!named) return false;
     settle(named, NULL, false, wake, now_ns);
     struct entry *held = by_grant(named, ours);
@@ -250,9 +250,9 @@ bool store_release(struct store *store, const struct bk_grant *ours, store_wake 
     return held != NULL;
 }
 
-int64_t store_renew(struct store *store, const struct bk_grant *ours, int64_t ttl_ms, store_wake *wake,
+int64_t store_renew(struct store *store, const struct lock_grant *ours, int64_t ttl_ms, store_wake *wake,
                     int64_t now_ns) {
-    struct named *named = find(store, ours->claim->name, ours->claim->name_len);
+    struct named *named = find(store, ours->request->name, ours->request->name_len);
     if (!named) return -1;
     settle(named, NULL, false, wake, now_ns);
     int64_t left = -1;
@@ -266,40 +266,40 @@ int64_t store_renew(struct store *store, const struct bk_grant *ours, int64_t tt
 }
 
 /* The holders go; the first of them becomes ours, with a token of its own, for as long as the last one had. */
-enum bk_says store_evict(struct store *store, const struct bk_claim *claim, bool at_once, store_wake *wake,
-                         int64_t now_ns, struct bk_evicted *ret, pawl_error *error) {
-    struct named *named = find(store, claim->name, claim->name_len);
-    struct bk_evicted evicted = {0};
-    struct bk_grant unused;
-    if (!named) return BK_NO;
+enum op_result store_break(struct store *store, const struct lock_request *request, bool immediate, store_wake *wake,
+                         int64_t now_ns, struct break_result *ret, pawl_error *error) {
+    struct named *named = find(store, request->name, request->name_len);
+    struct break_result evicted = {0};
+    struct lock_grant unused;
+    if (!named) return OP_REJECTED;
     settle(named, NULL, false, wake, now_ns);
     struct entry *holder = list_first(&named->holders);
     if (!holder) {
         drop_if_unused(store, named);
-        return BK_NO;
+        return OP_REJECTED;
     }
-    snprintf(evicted.holder, sizeof evicted.holder, "%s", holder->about);
+    snprintf(evicted.holder, sizeof evicted.holder, "%s", holder->holder_info);
     evicted.token = holder->token;
     list_for_each(at, &named->holders, link)
         if ((at->ends_ns - now_ns) / NS_PER_MS > evicted.free_in_ms)
             evicted.free_in_ms = (at->ends_ns - now_ns) / NS_PER_MS;
-    if (at_once) evicted.free_in_ms = 0;
+    if (immediate) evicted.free_in_ms = 0;
     if (evicted.free_in_ms > 0) {
-        struct bk_claim ours = *claim;
+        struct lock_request ours = *request;
         ours.ttl_ms = evicted.free_in_ms;
-        if (grant(store, named, &ours, now_ns, &unused, error) != BK_YES) return BK_FAULT; /* all is as it was */
+        if (grant(store, named, &ours, now_ns, &unused, error) != OP_OK) return OP_FAILED; /* all is as it was */
     }
     list_for_each_safe(at, &named->holders, link) {
-        if (memcmp(at->owner, claim->owner, 16) == 0) break;
+        if (memcmp(at->owner, request->owner, 16) == 0) break;
         cut(&named->holders, at);
     }
     settle(named, NULL, false, wake, now_ns);
     drop_if_unused(store, named);
     *ret = evicted;
-    return BK_YES;
+    return OP_OK;
 }
 
-void store_deafen(struct store *store, const void *listener) {
+void store_remove_listener(struct store *store, const void *listener) {
     for (size_t i = 0; i < STORE_BUCKETS; i++)
         list_for_each(named, &store->buckets[i], link)
             list_for_each(at, &named->waiters, link)
@@ -308,30 +308,30 @@ void store_deafen(struct store *store, const void *listener) {
 
 /* --- records --- */
 
-static bool add_record(struct bk_record **list, int *n, const struct named *named, const struct entry *entry, int place,
+static bool add_record(struct lock_record **list, int *n, const struct named *named, const struct entry *entry, int place,
                        int64_t now) {
-    struct bk_record *more = realloc(*list, ((size_t)*n + 1) * sizeof *more);
+    struct lock_record *more = realloc(*list, ((size_t)*n + 1) * sizeof *more);
     if (!more) return false;
     *list = more;
-    char *name = strndup(named->name, named->length), *about = strdup(entry->about);
-    if (!name || !about) {
+    char *name = strndup(named->name, named->length), *holder_info = strdup(entry->holder_info);
+    if (!name || !holder_info) {
         free(name);
-        free(about);
+        free(holder_info);
         return false;
     }
-    more[(*n)++] = (struct bk_record){
+    more[(*n)++] = (struct lock_record){
         .name = name,
-        .about = about,
+        .holder_info = holder_info,
         .token = entry->token,
         .since_ms = entry->since_us / 1000,
-        .left_ms = place ? -1 : (entry->ends_ns - now) / NS_PER_MS,
+        .remaining_ms = place ? -1 : (entry->ends_ns - now) / NS_PER_MS,
         .shared = entry->shared,
-        .place = place,
+        .position = place,
     };
     return true;
 }
 
-static bool add_named(struct bk_record **list, int *n, const struct named *named, int64_t now) {
+static bool add_named(struct lock_record **list, int *n, const struct named *named, int64_t now) {
     int place = 0;
     list_for_each(at, &named->holders, link)
         if (!add_record(list, n, named, at, 0, now)) return false;
@@ -340,8 +340,8 @@ static bool add_named(struct bk_record **list, int *n, const struct named *named
     return true;
 }
 
-struct bk_record *store_records(struct store *store, const char *name, store_wake *wake, int64_t now_ns, int *ret_n) {
-    struct bk_record *list = NULL;
+struct lock_record *store_records(struct store *store, const char *name, store_wake *wake, int64_t now_ns, int *ret_n) {
+    struct lock_record *list = NULL;
     bool enough = true;
     int n = 0;
     size_t length = name ? strlen(name) : 0;
@@ -363,10 +363,10 @@ struct bk_record *store_records(struct store *store, const char *name, store_wak
     return list;
 }
 
-void store_free_records(struct bk_record *list, int n) {
+void store_free_records(struct lock_record *list, int n) {
     for (int i = 0; i < n; i++) {
         free((char *)list[i].name);
-        free((char *)list[i].about);
+        free((char *)list[i].holder_info);
     }
     free(list);
 }

@@ -34,20 +34,20 @@ typedef void store_wake(void *listener, const unsigned char owner[16]);
 struct store *store_new(const char *name, int64_t wall_us);
 
 /* As backend.h says of take. listener NULL: the waiter cannot be woken and is asked to look often. */
-enum bk_says store_take(struct store *, const struct bk_claim *, bool queue, void *listener, store_wake *,
-                        int64_t now_ns, struct bk_grant *ret, struct bk_busy *ret_busy, pawl_error *);
+enum op_result store_acquire(struct store *, const struct lock_request *, bool queue, void *listener, store_wake *,
+                        int64_t now_ns, struct lock_grant *ret, struct lock_busy_info *ret_busy, pawl_error *);
 /* Whether there was anything. */
-bool store_forget(struct store *, const struct bk_claim *, store_wake *, int64_t now_ns);
-bool store_release(struct store *, const struct bk_grant *, store_wake *, int64_t now_ns);
+bool store_cancel(struct store *, const struct lock_request *, store_wake *, int64_t now_ns);
+bool store_release(struct store *, const struct lock_grant *, store_wake *, int64_t now_ns);
 /* The holder's time left after it, in ms; negative: not held by this grant. ttl_ms 0 changes nothing. */
-int64_t store_renew(struct store *, const struct bk_grant *, int64_t ttl_ms, store_wake *, int64_t now_ns);
+int64_t store_renew(struct store *, const struct lock_grant *, int64_t ttl_ms, store_wake *, int64_t now_ns);
 /* As backend.h says of evict. */
-enum bk_says store_evict(struct store *, const struct bk_claim *, bool at_once, store_wake *, int64_t now_ns,
-                         struct bk_evicted *ret, pawl_error *);
+enum op_result store_break(struct store *, const struct lock_request *, bool immediate, store_wake *, int64_t now_ns,
+                         struct break_result *ret, pawl_error *);
 /* Waiters of this listener are no longer woken. */
-void store_deafen(struct store *, const void *listener);
+void store_remove_listener(struct store *, const void *listener);
 /* Copies of the records of a name, or of all; free each with store_free_records. NULL with *ret_n 0: none, -1: no
  * memory. */
-struct bk_record *store_records(struct store *, const char *name, store_wake *, int64_t now_ns, int *ret_n);
-void store_free_records(struct bk_record *, int n);
+struct lock_record *store_records(struct store *, const char *name, store_wake *, int64_t now_ns, int *ret_n);
+void store_free_records(struct lock_record *, int n);
 #endif

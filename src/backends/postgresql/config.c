@@ -19,44 +19,44 @@ static bool yes_or(const struct url *url, const char *key, const char *word, boo
     const char *value = url_param(url, key);
     *ret = value != NULL;
     if (!value || strcmp(value, word) == 0) return true;
-    error_set(error, PAWL_EINVALID, NULL, "url %s: %s can only be '%s', not '%s'", url->shown, key, word, value);
+    error_set(error, PAWL_EINVALID, NULL, "url %s: %s can only be '%s', not '%s'", url->redacted, key, word, value);
     return false;
 }
 
-static bool parameters(const struct url *url, struct bk *bk, pawl_error *error) {
+static bool parameters(const struct url *url, struct backend *backend, pawl_error *error) {
     const char *key = url_param(url, "key"), *waiters = url_param(url, "max_waiters");
     bool no_token, no_flush, test;
-    if (key && !key_mode_parse(key, &bk->key)) {
+    if (key && !key_mode_parse(key, &backend->key)) {
         error_set(error, PAWL_EINVALID, NULL,
-                  "url %s: key is one of hashtextextended hashtext fnv1a63 java31 int8 int4x2, not '%s'", url->shown,
+                  "url %s: key is one of hashtextextended hashtext fnv1a63 java31 int8 int4x2, not '%s'", url->redacted,
                   key);
         return false;
     }
 
     const char *owner = url_param(url, "owner");
-    if (owner && (!*owner || strlen(owner) >= sizeof bk->owner)) {
+    if (owner && (!*owner || strlen(owner) >= sizeof backend->owner)) {
         error_set(error, PAWL_EINVALID, NULL, "url %s: owner must be a role name of 1 to 63 bytes",
-                  url->shown);
+                  url->redacted);
         return false;
     }
-    if (owner) strcpy(bk->owner, owner);
+    if (owner) strcpy(backend->owner, owner);
 
-    bk->max_waiters = 8;
-    if (waiters && ((bk->max_waiters = atoi(waiters)) < 1 || bk->max_waiters > 1000)) {
-        error_set(error, PAWL_EINVALID, NULL, "url %s: max_waiters is from 1 to 1000, not '%s'", url->shown, waiters);
+    backend->max_waiters = 8;
+    if (waiters && ((backend->max_waiters = atoi(waiters)) < 1 || backend->max_waiters > 1000)) {
+        error_set(error, PAWL_EINVALID, NULL, "url %s: max_waiters is from 1 to 1000, not '%s'", url->redacted, waiters);
         return false;
     }
-    if (!yes_or(url, "pooler", "session", &bk->pooler, error) || !yes_or(url, "token", "off", &no_token, error) ||
+    if (!yes_or(url, "pooler", "session", &backend->pooler, error) || !yes_or(url, "token", "off", &no_token, error) ||
         !yes_or(url, "flush", "off", &no_flush, error) || !yes_or(url, "selftest", "on", &test, error))
         return false;
-    bk->selftest = test;
-    bk->tokens = !no_token;
-    bk->flush = !no_flush;
+    backend->selftest = test;
+    backend->tokens = !no_token;
+    backend->flush = !no_flush;
     return true;
 }
 
-const char *dsn_value(const struct bk *bk, const char *keyword) {
-    for (const PQconninfoOption *option = bk->dsn; option->keyword; option++)
+const char *dsn_value(const struct backend *backend, const char *keyword) {
+    for (const PQconninfoOption *option = backend->dsn; option->keyword; option++)
         if (option->val && strcmp(option->keyword, keyword) == 0) return option->val;
     return "";
 }
@@ -71,13 +71,13 @@ static void write_option(FILE *file, const char *keyword, const char *value) {
 }
 
 /* Uses a connection string, because PQconnectStartParams treats an empty value as unset. */
-PGconn *dsn_start_connection(const struct bk *bk, const struct setting overrides[]) {
+PGconn *dsn_start_connection(const struct backend *backend, const struct setting overrides[]) {
     char *text = NULL;
     size_t length = 0;
     FILE *file = open_memstream(&text, &length);
     if (!file) return NULL;
 
-    for (const PQconninfoOption *option = bk->dsn; option->keyword; option++)
+    for (const PQconninfoOption *option = backend->dsn; option->keyword; option++)
         if (option->val) write_option(file, option->keyword, option->val);
     for (; overrides->name; overrides++) write_option(file, overrides->name, overrides->value);
 
@@ -90,9 +90,9 @@ PGconn *dsn_start_connection(const struct bk *bk, const struct setting overrides
 /* Completes the URL from the service file and the environment, so that connect.c knows the hosts.
  * libpq merges these sources only when it starts a connection. An invalid option stops it after the
  * merge and before any network access. That option stays unset, so libpq looks it up later. */
-static bool apply_defaults(struct bk *bk, pawl_error *error) {
+static bool apply_defaults(struct backend *backend, pawl_error *error) {
     static const struct setting invalid[] = {{"gssencmode", "pawl-dry-run"}, {NULL, NULL}};
-    PGconn *conn = dsn_start_connection(bk, invalid);
+    PGconn *conn = dsn_start_connection(backend, invalid);
     if (conn && !strstr(PQerrorMessage(conn), invalid->value)) {
         char reason[300];
         refusal_text(conn, reason, sizeof reason);
@@ -110,16 +110,16 @@ static bool apply_defaults(struct bk *bk, pawl_error *error) {
     }
 
     for (size_t i = 0; merged[i].keyword; i++) { /* both arrays list the same keywords */
-        if (bk->dsn[i].val || strcmp(merged[i].keyword, invalid->name) == 0) continue;
-        bk->dsn[i].val = merged[i].val;
+        if (backend->dsn[i].val || strcmp(merged[i].keyword, invalid->name) == 0) continue;
+        backend->dsn[i].val = merged[i].val;
         merged[i].val = NULL;
     }
     PQconninfoFree(merged);
     return true;
 }
 
-static bool parse_connect_timeout(struct bk *bk, pawl_error *error) {
-    const char *text = dsn_value(bk, "connect_timeout");
+static bool parse_connect_timeout(struct backend *backend, pawl_error *error) {
+    const char *text = dsn_value(backend, "connect_timeout");
     char *end;
     long long seconds = strtoll(text, &end, 10);
     if (end[strspn(end, " \t")] || seconds < INT32_MIN || seconds > INT32_MAX) {
@@ -127,18 +127,18 @@ static bool parse_connect_timeout(struct bk *bk, pawl_error *error) {
                   "connect_timeout (PGCONNECT_TIMEOUT) must be whole seconds, not '%s'", text);
         return false;
     }
-    bk->connect_timeout_ms = seconds * 1000;
+    backend->connect_timeout_ms = seconds * 1000;
     return true;
 }
 
 /* libpq quotes its input in syntax errors, so the message comes from parsing the redacted URL. */
 static void report_syntax_error(const struct url *url, pawl_error *error) {
-    char *redacted = conninfo_from_url(url->shown + strlen(url->scheme) + 1);
+    char *redacted = conninfo_from_url(url->redacted + strlen(url->scheme) + 1);
     char *message = NULL;
     if (redacted) PQconninfoFree(PQconninfoParse(redacted, &message));
     if (message) message[strcspn(message, "\n")] = 0;
 
-    error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->shown,
+    error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->redacted,
               message ? message
                       : "libpq cannot parse the part shown as ***; quote or escape the password, "
                         "and check the names of the parameters after it");
@@ -148,52 +148,52 @@ static void report_syntax_error(const struct url *url, pawl_error *error) {
 
 /* For example, libpq reads "host=h;password=p" as one host name, and a URL in PGDATABASE as the
  * name of a database. */
-static bool check_misplaced_secrets(const struct url *url, const struct bk *bk, pawl_error *error) {
-    for (const PQconninfoOption *option = bk->dsn; option->keyword; option++) {
+static bool check_misplaced_secrets(const struct url *url, const struct backend *backend, pawl_error *error) {
+    for (const PQconninfoOption *option = backend->dsn; option->keyword; option++) {
         if (!option->val || redact_is_secret_key(option->keyword)) continue;
         if (!redact_finds_secret(option->val)) continue;
 
         error_set(error, PAWL_EINVALID, NULL,
                   "url %s: the value of '%s' contains a password; check the separators in the URL, "
                   "and the PG* variables",
-                  url->shown, option->keyword);
+                  url->redacted, option->keyword);
         return false;
     }
     return true;
 }
 
-enum bk_says dsn_open(const struct url *url, struct bk **ret, pawl_error *error) {
-    struct bk *bk = calloc(1, sizeof *bk);
+enum op_result dsn_open(const struct url *url, struct backend **ret, pawl_error *error) {
+    struct backend *backend = calloc(1, sizeof *backend);
     char *text = conninfo_from_url(url->rest);
-    bool good = bk && text;
+    bool good = backend && text;
     if (!good) error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    if (good && !(bk->dsn = PQconninfoParse(text, NULL))) {
+    if (good && !(backend->dsn = PQconninfoParse(text, NULL))) {
         report_syntax_error(url, error);
         good = false;
     }
     /* Checked twice: apply_defaults quotes invalid values, and it adds values. */
-    good = good && check_misplaced_secrets(url, bk, error) && parameters(url, bk, error) &&
-           apply_defaults(bk, error) && check_misplaced_secrets(url, bk, error) &&
-           parse_connect_timeout(bk, error);
-    if (good && !statements_make(bk)) {
+    good = good && check_misplaced_secrets(url, backend, error) && parameters(url, backend, error) &&
+           apply_defaults(backend, error) && check_misplaced_secrets(url, backend, error) &&
+           parse_connect_timeout(backend, error);
+    if (good && !statements_make(backend)) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         good = false;
     }
     if (text) explicit_bzero(text, strlen(text));
     free(text);
     if (!good) {
-        if (bk) dsn_close(bk, false);
-        return BK_FAULT;
+        if (backend) dsn_close(backend, false);
+        return OP_FAILED;
     }
-    bk->ttl_ms = 15000;
-    strcpy(bk->application, "pawl");
-    *ret = bk;
-    return BK_YES;
+    backend->ttl_ms = 15000;
+    strcpy(backend->application, "pawl");
+    *ret = backend;
+    return OP_OK;
 }
 
-void dsn_close(struct bk *bk, bool forked) {
+void dsn_close(struct backend *backend, bool forked) {
     (void)forked;
-    statements_free(bk);
-    PQconninfoFree(bk->dsn);
-    free(bk);
+    statements_free(backend);
+    PQconninfoFree(backend->dsn);
+    free(backend);
 }

@@ -17,10 +17,10 @@
 
 enum how { BARE, GREETED, INSTALLS, ADMITTED };
 
-static struct bk_until within_ms(struct bk_until until, int64_t ms) {
+static struct deadline within_ms(struct deadline deadline, int64_t ms) {
     int64_t limit_ns = clock_after_ms(clock_now_ns(), ms);
-    until.at_ns = MIN(until.at_ns, limit_ns);
-    return until;
+    deadline.at_ns = MIN(deadline.at_ns, limit_ns);
+    return deadline;
 }
 
 static int backend_pid(const PGresult *result) {
@@ -29,45 +29,45 @@ static int backend_pid(const PGresult *result) {
 
 /* Checks ?pooler=session. In session mode, this connection keeps its server process and a second
  * connection never gets that process. A full pool leaves the second one waiting, which is fine. */
-static enum bk_says check_pool_mode(struct bk_session *s, int pid, struct bk_until until,
+static enum op_result check_pool_mode(struct backend_conn *s, int pid, struct deadline deadline,
                                     pawl_error *error) {
     static const char query[] = "SELECT pg_catalog.pg_backend_pid()";
-    struct bk_session *other = NULL;
+    struct backend_conn *other = NULL;
     AUTO_RESULT other_result = NULL;
-    int64_t half_ms = (until.at_ns - clock_now_ns()) / NS_PER_MS / 2;
-    if (session_bare(s->bk, within_ms(until, MIN(half_ms, 5000)), &other, NULL) == BK_YES)
-        question_script(other, query, within_ms(until, MIN(half_ms / 2, POOLER_WAIT_MS)),
+    int64_t half_ms = (deadline.at_ns - clock_now_ns()) / NS_PER_MS / 2;
+    if (session_bare(s->backend, within_ms(deadline, MIN(half_ms, 5000)), &other, NULL) == OP_OK)
+        query_script(other, query, within_ms(deadline, MIN(half_ms / 2, POOLER_WAIT_MS)),
                         &other_result, NULL);
 
     /* Repeat, because a pooler that rotates its connections can return to the same one. */
-    enum bk_says status = BK_YES;
+    enum op_result status = OP_OK;
     bool shared = false;
-    for (int i = 0; i < 4 && status == BK_YES && !shared; i++) {
+    for (int i = 0; i < 4 && status == OP_OK && !shared; i++) {
         AUTO_RESULT result = NULL;
-        status = question_script(s, query, until, &result, error);
-        shared = status == BK_YES && backend_pid(result) != pid;
+        status = query_script(s, query, deadline, &result, error);
+        shared = status == OP_OK && backend_pid(result) != pid;
     }
 
     if (other && other->owes && PQconsumeInput(other->conn))
-        question_answer(other, within_ms(until, 0), &other_result, NULL);
+        query_read_reply(other, within_ms(deadline, 0), &other_result, NULL);
     if (other) session_drop(other, false);
     if (shared || backend_pid(other_result) == pid) {
         error_set(error, PAWL_EUNSAFE, s->node, "%s: " REFUSAL_POOLER, s->node);
-        return BK_FAULT;
+        return OP_FAILED;
     }
 
-    if (status == BK_YES) atomic_store(&s->bk->pool_mode_checked, true);
+    if (status == OP_OK) atomic_store(&s->backend->pool_mode_checked, true);
     return status;
 }
 
-static enum bk_says check_server(struct bk_session *s, enum how how, struct bk_until until,
+static enum op_result check_server(struct backend_conn *s, enum how how, struct deadline deadline,
                                  pawl_error *error) {
     static const char query[] =
         "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_is_in_recovery(), "
         "pg_catalog.current_setting('default_transaction_read_only')";
     AUTO_RESULT result = NULL;
-    enum bk_says status = question_script(s, query, until, &result, error);
-    if (status != BK_YES) return status;
+    enum op_result status = query_script(s, query, deadline, &result, error);
+    if (status != OP_OK) return status;
 
     bool standby = strcmp(PQgetvalue(result, 0, 1), "t") == 0;
     if (standby || strcmp(PQgetvalue(result, 0, 2), "on") == 0) {
@@ -77,13 +77,13 @@ static enum bk_says check_server(struct bk_session *s, enum how how, struct bk_u
                   s->node,
                   standby ? "a standby: its advisory locks are not those of the primary"
                           : "read-only: default_transaction_read_only is on");
-        return BK_FAULT;
+        return OP_FAILED;
     }
 
     /* A pooler invents the process ID that it reports at login. */
     int pid = backend_pid(result);
-    if (pid == PQbackendPID(s->conn) || atomic_load(&s->bk->pool_mode_checked)) return BK_YES;
-    if (s->bk->pooler) return check_pool_mode(s, pid, until, error);
+    if (pid == PQbackendPID(s->conn) || atomic_load(&s->backend->pool_mode_checked)) return OP_OK;
+    if (s->backend->pooler) return check_pool_mode(s, pid, deadline, error);
 
     error_set(error, PAWL_EUNSAFE, s->node,
               "%s is a pooler: it may give the session and its locks to another client. "
@@ -91,7 +91,7 @@ static enum bk_says check_server(struct bk_session *s, enum how how, struct bk_u
               s->node,
               how == INSTALLS ? "run pawl init --print URL | psql -1 URL"
                               : "lock inside a transaction with pawl.lock(name)");
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
 /* Writes a query that returns the SQL to restore `settings` and synchronous_commit. */
@@ -114,17 +114,17 @@ static void write_set_commands(FILE *file, const struct setting settings[]) {
                   "WHERE current_setting('synchronous_commit') = 'off'");
 }
 
-static enum bk_says run_generated(struct bk_session *s,
+static enum op_result run_generated(struct backend_conn *s,
                                   void (*write_sql)(FILE *, const struct setting[]),
-                                  const struct setting settings[], struct bk_until until,
+                                  const struct setting settings[], struct deadline deadline,
                                   PGresult **ret, pawl_error *error) {
     char *sql = NULL;
     size_t length;
     FILE *file = open_memstream(&sql, &length);
     if (file) write_sql(file, settings);
 
-    enum bk_says status = BK_FAULT;
-    if (file && fclose(file) == 0 && sql) status = question_script(s, sql, until, ret, error);
+    enum op_result status = OP_FAILED;
+    if (file && fclose(file) == 0 && sql) status = query_script(s, sql, deadline, ret, error);
     else error_set(error, PAWL_EINTERNAL, s->node, "out of memory");
     free(sql);
     return status;
@@ -132,15 +132,15 @@ static enum bk_says run_generated(struct bk_session *s,
 
 /* Overrides the defaults that would end a lock early or change the meaning of a statement. The
  * keepalive times are longer than the client's (connect.c). */
-static enum bk_says apply_settings(struct bk_session *s, struct bk_until until, pawl_error *error) {
-    char escaped[2 * sizeof s->bk->application];
+static enum op_result apply_settings(struct backend_conn *s, struct deadline deadline, pawl_error *error) {
+    char escaped[2 * sizeof s->backend->application];
     char application[sizeof escaped + 2];
     char idle_s[24];
     char timeout_ms[24];
-    PQescapeStringConn(s->conn, escaped, s->bk->application, strlen(s->bk->application), NULL);
+    PQescapeStringConn(s->conn, escaped, s->backend->application, strlen(s->backend->application), NULL);
     snprintf(application, sizeof application, "'%s'", escaped);
-    snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(s->bk->ttl_ms / 2000, 2));
-    snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(s->bk->ttl_ms, 2000));
+    snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(s->backend->ttl_ms / 2000, 2));
+    snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(s->backend->ttl_ms, 2000));
 
     int version = PQserverVersion(s->conn);
     const struct setting settings[] = {
@@ -162,24 +162,24 @@ static enum bk_says apply_settings(struct bk_session *s, struct bk_until until, 
         {NULL, NULL},
     };
 
-    if (s->bk->pooler) {
+    if (s->backend->pooler) {
         AUTO_RESULT saved = NULL;
-        enum bk_says status = run_generated(s, write_restore_query, settings, until, &saved, error);
-        if (status != BK_YES) return status;
+        enum op_result status = run_generated(s, write_restore_query, settings, deadline, &saved, error);
+        if (status != OP_OK) return status;
         if (!(s->restore_sql = strdup(PQgetvalue(saved, 0, 0)))) {
             error_set(error, PAWL_EINTERNAL, s->node, "out of memory");
-            return BK_FAULT;
+            return OP_FAILED;
         }
     }
 
     AUTO_RESULT result = NULL;
-    return run_generated(s, write_set_commands, settings, until, &result, error);
+    return run_generated(s, write_set_commands, settings, deadline, &result, error);
 }
 
 /* Cleans up for a session pooler that has no reset query. A pooler closes the server connection if
  * its client disconnects during a query or a transaction. That covers a late reply, and a session
  * whose state is unknown. */
-static void restore_session(struct bk_session *s) {
+static void restore_session(struct backend_conn *s) {
     if (!list_is_empty(&s->held) || s->gone || s->owes) {
         PQconsumeInput(s->conn);
         for (PGresult *unread; !PQisBusy(s->conn) && (unread = PQgetResult(s->conn));)
@@ -199,113 +199,113 @@ static void restore_session(struct bk_session *s) {
     fputs(s->restore_sql, file);
 
     AUTO_RESULT result = NULL;
-    struct bk_until until = {clock_after_ms(clock_now_ns(), POOLER_WAIT_MS), -1};
-    if (fclose(file) == 0 && sql) question_script(s, sql, until, &result, NULL);
+    struct deadline deadline = {clock_after_ms(clock_now_ns(), POOLER_WAIT_MS), -1};
+    if (fclose(file) == 0 && sql) query_script(s, sql, deadline, &result, NULL);
     free(sql);
 }
 
-static enum bk_says greet(struct bk_session *s, enum how how, struct bk_until until, pawl_error *error) {
-    enum bk_says says = check_server(s, how, until, error);
-    if (says == BK_YES) says = apply_settings(s, until, error);
-    if (says != BK_YES || how != ADMITTED) return says;
-    return schema_check(s, true, until, error);
+static enum op_result handshake(struct backend_conn *s, enum how how, struct deadline deadline, pawl_error *error) {
+    enum op_result result = check_server(s, how, deadline, error);
+    if (result == OP_OK) result = apply_settings(s, deadline, error);
+    if (result != OP_OK || how != ADMITTED) return result;
+    return schema_check(s, true, deadline, error);
 }
 
-static enum bk_says connect_and_greet(struct bk *bk, enum how how, struct bk_until until,
-                                      struct bk_session **ret, pawl_error *error) {
-    struct bk_session *s = calloc(1, sizeof *s);
+static enum op_result connect_and_handshake(struct backend *backend, enum how how, struct deadline deadline,
+                                      struct backend_conn **ret, pawl_error *error) {
+    struct backend_conn *s = calloc(1, sizeof *s);
     if (!s) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    s->bk = bk;
+    s->backend = backend;
 
-    enum bk_says status = connect_to_server(s, until, error);
-    if (status == BK_YES && how != BARE) status = greet(s, how, until, error);
-    if (status != BK_YES) {
+    enum op_result status = connect_to_server(s, deadline, error);
+    if (status == OP_OK && how != BARE) status = handshake(s, how, deadline, error);
+    if (status != OP_OK) {
         session_drop(s, false);
-        return BK_FAULT;
+        return OP_FAILED;
     }
     *ret = s;
-    return BK_YES;
+    return OP_OK;
 }
 
 /* One question about one value, one short answer. false: none, see *error. */
-static bool ask(struct bk_session *s, const char *sql, const char *value, struct bk_until until, char ret[32],
+static bool ask(struct backend_conn *s, const char *sql, const char *value, struct deadline deadline, char ret[32],
                 pawl_error *error) {
     AUTO_RESULT result = NULL;
     const char *values[] = {value};
-    if (question_once(s, sql, 1, values, until, &result, error) != BK_YES) return false;
+    if (query_once(s, sql, 1, values, deadline, &result, error) != OP_OK) return false;
     snprintf(ret, 32, "%s", PQgetvalue(result, 0, 0));
     return true;
 }
 
-static enum bk_says lock_by_turns(struct bk_session *a, struct bk_session *b, const char *key, struct bk_until until,
+static enum op_result lock_by_turns(struct backend_conn *a, struct backend_conn *b, const char *key, struct deadline deadline,
                                   pawl_error *error) {
     static const char lock[] = "SELECT pg_try_advisory_lock($1::int8)",
                       unlock[] = "SELECT pg_advisory_unlock($1::int8)";
     const struct {
-        struct bk_session *who;
+        struct backend_conn *who;
         const char *sql;
     } steps[] = {{a, lock}, {b, lock}, {a, unlock}, {b, lock}, {b, unlock}};
     char answers[6] = "", answer[32] = "";
     for (int i = 0; i < 5; i++) {
-        if (!ask(steps[i].who, steps[i].sql, key, until, answer, error)) return BK_FAULT;
+        if (!ask(steps[i].who, steps[i].sql, key, deadline, answer, error)) return OP_FAILED;
         answers[i] = *answer;
     }
-    if (strcmp(answers, "tfttt") == 0) return BK_YES;
-    for (int i = 0; i < 4; i++) ask(i % 2 ? b : a, unlock, key, until, answer, NULL); /* whoever has it */
+    if (strcmp(answers, "tfttt") == 0) return OP_OK;
+    for (int i = 0; i < 4; i++) ask(i % 2 ? b : a, unlock, key, deadline, answer, NULL); /* whoever has it */
     error_set(error, PAWL_EUNSAFE, a->node,
               "%s only pretends to lock: of two connections that tried, freed and tried again the same advisory lock, "
               "it said %s and not tfttt; use PostgreSQL itself",
               a->node, answers);
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
 /* There are servers, and things between, that say yes to every lock. */
-enum bk_says session_exclusion(struct bk_session *a, struct bk_until until, pawl_error *error) {
-    struct bk_session *b;
+enum op_result session_exclusion(struct backend_conn *a, struct deadline deadline, pawl_error *error) {
+    struct backend_conn *b;
     int64_t number;
     char key[24];
     random_bytes(&number, sizeof number);
     snprintf(key, sizeof key, "%lld", (long long)number);
-    enum bk_says says = connect_and_greet(a->bk, GREETED, until, &b, error);
-    if (says != BK_YES) return says;
-    says = lock_by_turns(a, b, key, until, error);
+    enum op_result result = connect_and_handshake(a->backend, GREETED, deadline, &b, error);
+    if (result != OP_OK) return result;
+    result = lock_by_turns(a, b, key, deadline, error);
     session_drop(b, false);
-    return says;
+    return result;
 }
 
-enum bk_says session_connect(struct bk *bk, struct bk_until until, struct bk_session **ret, pawl_error *error) {
-    struct bk_session *s;
-    enum bk_says says = connect_and_greet(bk, bk->tokens ? ADMITTED : GREETED, until, &s, error);
-    if (says != BK_YES) return says;
-    if (bk->selftest && !atomic_load(&bk->tested)) says = session_exclusion(s, until, error);
-    if (says == BK_YES) {
-        atomic_store(&bk->tested, true);
+enum op_result session_connect(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error) {
+    struct backend_conn *s;
+    enum op_result result = connect_and_handshake(backend, backend->tokens ? ADMITTED : GREETED, deadline, &s, error);
+    if (result != OP_OK) return result;
+    if (backend->selftest && !atomic_load(&backend->tested)) result = session_exclusion(s, deadline, error);
+    if (result == OP_OK) {
+        atomic_store(&backend->tested, true);
         *ret = s;
     } else {
         session_drop(s, false);
     }
-    return says;
+    return result;
 }
 
-enum bk_says session_bare(struct bk *bk, struct bk_until until, struct bk_session **ret, pawl_error *error) {
-    return connect_and_greet(bk, BARE, until, ret, error);
+enum op_result session_bare(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error) {
+    return connect_and_handshake(backend, BARE, deadline, ret, error);
 }
 
-enum bk_says session_init(struct bk *bk, struct bk_until until, pawl_error *error) {
-    struct bk_session *s;
+enum op_result session_init(struct backend *backend, struct deadline deadline, pawl_error *error) {
+    struct backend_conn *s;
     PGresult *result = NULL;
-    enum bk_says says = connect_and_greet(bk, INSTALLS, until, &s, error);
-    if (says != BK_YES) return says;
-    says = question_script(s, pawl_sql, until, &result, error);
+    enum op_result status = connect_and_handshake(backend, INSTALLS, deadline, &s, error);
+    if (status != OP_OK) return status;
+    status = query_script(s, pawl_sql, deadline, &result, error);
     PQclear(result);
     session_drop(s, false);
-    return says;
+    return status;
 }
 
-void session_drop(struct bk_session *s, bool forked) {
+void session_drop(struct backend_conn *s, bool forked) {
     int null = forked ? open("/dev/null", O_RDWR | O_CLOEXEC) : -1;
     if (null >= 0) { /* libpq says goodbye: not on our parent's connection */
         if (PQsocket(s->conn) >= 0) dup2(null, PQsocket(s->conn));
@@ -318,7 +318,7 @@ void session_drop(struct bk_session *s, bool forked) {
     free(s);
 }
 
-int session_fds(struct bk_session *s, const struct bk_grant *grant, int *ret, int max) {
+int session_fds(struct backend_conn *s, const struct lock_grant *grant, int *ret, int max) {
     (void)grant;
     if (!s || max < 1 || PQsocket(s->conn) < 0) return 0;
     *ret = PQsocket(s->conn);

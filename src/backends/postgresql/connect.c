@@ -34,18 +34,18 @@ static void list_item(const char *list, int index, char *ret, size_t size) {
     snprintf(ret, size, "%.*s", (int)strcspn(list, ","), list);
 }
 
-static unsigned first_index(const struct bk *bk, int count) {
+static unsigned first_index(const struct backend *backend, int count) {
     unsigned index = 0;
-    if (strcmp(dsn_value(bk, "load_balance_hosts"), "random") == 0)
+    if (strcmp(dsn_value(backend, "load_balance_hosts"), "random") == 0)
         random_bytes(&index, sizeof index);
     return index % (unsigned)count;
 }
 
 /* Divides the remaining time, so that a silent server cannot use all of it. */
-static struct bk_until time_share(struct bk_until until, int candidates) {
+static struct deadline time_share(struct deadline deadline, int candidates) {
     int64_t now = clock_now_ns();
-    if (until.at_ns != INT64_MAX) until.at_ns = now + (until.at_ns - now) / candidates;
-    return until;
+    if (deadline.at_ns != INT64_MAX) deadline.at_ns = now + (deadline.at_ns - now) / candidates;
+    return deadline;
 }
 
 /* Finds the code in "FATAL:  28P01: password ...". Returns "" for libpq's own errors. */
@@ -77,7 +77,7 @@ static void truncate_at(char *text, const char *marker) {
     if (found) *found = 0;
 }
 
-static enum attempt report_failure(const struct bk_session *s, pawl_error *error) {
+static enum attempt report_failure(const struct backend_conn *s, pawl_error *error) {
     char text[360];
     refusal_text(s->conn, text, sizeof text);
     truncate_at(text, " LOCATION:");
@@ -101,14 +101,14 @@ static enum attempt report_failure(const struct bk_session *s, pawl_error *error
     return denied || (*state && !starts_with(state, "57P03")) ? GIVE_UP : TRY_NEXT;
 }
 
-static enum attempt wait_connected(struct bk_session *s, struct bk_until until, pawl_error *error) {
+static enum attempt wait_connected(struct backend_conn *s, struct deadline deadline, pawl_error *error) {
     PostgresPollingStatusType status = PGRES_POLLING_WRITING;
     for (; status != PGRES_POLLING_OK; status = PQconnectPoll(s->conn)) {
         if (PQstatus(s->conn) == CONNECTION_BAD || PQsocket(s->conn) < 0)
             return report_failure(s, error);
 
         short events = status == PGRES_POLLING_READING ? POLLIN : POLLOUT;
-        int ready = clock_wait_fd(PQsocket(s->conn), events, until.at_ns, until.cancel_fd);
+        int ready = clock_wait_fd(PQsocket(s->conn), events, deadline.at_ns, deadline.cancel_fd);
         if (ready == -1) {
             error_set(error, PAWL_ECANCELLED, s->node, "cancelled while connecting to PostgreSQL");
             return GIVE_UP;
@@ -125,8 +125,8 @@ static enum attempt wait_connected(struct bk_session *s, struct bk_until until, 
 }
 
 /* Keeps the reason why the server closes the connection. libpq would print every notice. */
-static void receive_notice(void *session, const PGresult *notice) {
-    struct bk_session *s = session;
+static void receive_notice(void *conn, const PGresult *notice) {
+    struct backend_conn *s = conn;
     const char *severity = PQresultErrorField(notice, PG_DIAG_SEVERITY_NONLOCALIZED);
     if (!severity || (strcmp(severity, "FATAL") != 0 && strcmp(severity, "PANIC") != 0)) return;
 
@@ -136,11 +136,11 @@ static void receive_notice(void *session, const PGresult *notice) {
 
 /* The client must detect a dead network before the server frees its locks. It probes from ttl/3 and
  * gives up at 2/3 of the ttl. The server probes from ttl/2 and gives up at the ttl (conn.c). */
-static PGconn *start_connection(const struct bk *bk, const struct target *target) {
+static PGconn *start_connection(const struct backend *backend, const struct target *target) {
     char idle_s[24];
     char timeout_ms[24];
-    snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(bk->ttl_ms / 3000, 1));
-    snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(bk->ttl_ms * 2 / 3, 1000));
+    snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(backend->ttl_ms / 3000, 1));
+    snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(backend->ttl_ms * 2 / 3, 1000));
 
     /* No application name: PgBouncer would pass it on to later clients that set none. */
     const struct setting overrides[] = {
@@ -155,18 +155,18 @@ static PGconn *start_connection(const struct bk *bk, const struct target *target
         {"tcp_user_timeout", timeout_ms},
         {NULL, NULL},
     };
-    return dsn_start_connection(bk, overrides);
+    return dsn_start_connection(backend, overrides);
 }
 
-static enum attempt try_address(struct bk_session *s, const struct target *target,
-                                struct bk_until until, pawl_error *error) {
-    if (s->bk->connect_timeout_ms > 0) {
-        int64_t limit_ns = clock_after_ms(clock_now_ns(), s->bk->connect_timeout_ms);
-        until.at_ns = MIN(until.at_ns, limit_ns);
+static enum attempt try_address(struct backend_conn *s, const struct target *target,
+                                struct deadline deadline, pawl_error *error) {
+    if (s->backend->connect_timeout_ms > 0) {
+        int64_t limit_ns = clock_after_ms(clock_now_ns(), s->backend->connect_timeout_ms);
+        deadline.at_ns = MIN(deadline.at_ns, limit_ns);
     }
 
     PQfinish(s->conn);
-    *s = (struct bk_session){.bk = s->bk, .conn = start_connection(s->bk, target)};
+    *s = (struct backend_conn){.backend = s->backend, .conn = start_connection(s->backend, target)};
     if (!s->conn) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return GIVE_UP;
@@ -177,54 +177,54 @@ static enum attempt try_address(struct bk_session *s, const struct target *targe
 
     /* A failed connection reveals its SQLSTATE only in the verbose message. */
     PQsetErrorVerbosity(s->conn, PQERRORS_VERBOSE);
-    enum attempt result = wait_connected(s, until, error);
+    enum attempt result = wait_connected(s, deadline, error);
     PQsetErrorVerbosity(s->conn, PQERRORS_DEFAULT);
     if (result == CONNECTED) PQsetnonblocking(s->conn, 1);
     return result;
 }
 
-static enum attempt try_host(struct bk_session *s, int index, struct bk_until until,
+static enum attempt try_host(struct backend_conn *s, int index, struct deadline deadline,
                              pawl_error *error) {
     struct target target;
-    list_item(dsn_value(s->bk, "host"), index, target.host, sizeof target.host);
-    list_item(dsn_value(s->bk, "hostaddr"), index, target.address, sizeof target.address);
-    list_item(dsn_value(s->bk, "port"), index, target.port, sizeof target.port);
+    list_item(dsn_value(s->backend, "host"), index, target.host, sizeof target.host);
+    list_item(dsn_value(s->backend, "hostaddr"), index, target.address, sizeof target.address);
+    list_item(dsn_value(s->backend, "port"), index, target.port, sizeof target.port);
 
     bool unix_socket = !*target.host || *target.host == '/' || *target.host == '@';
-    if (unix_socket || *target.address) return try_address(s, &target, until, error);
+    if (unix_socket || *target.address) return try_address(s, &target, deadline, error);
 
-    struct resolved found;
-    if (resolve(target.host, atoi(target.port), until, &found, error) != BK_YES)
+    struct address_list found;
+    if (resolve(target.host, atoi(target.port), deadline, &found, error) != OP_OK)
         return error->code == PAWL_ECANCELLED ? GIVE_UP : TRY_NEXT;
 
     enum attempt result = TRY_NEXT;
-    int first = (int)first_index(s->bk, found.n);
+    int first = (int)first_index(s->backend, found.n);
     for (int i = 0; i < found.n && result == TRY_NEXT; i++) {
         int at = (first + i) % found.n;
         if (getnameinfo((struct sockaddr *)&found.address[at], found.length[at], target.address,
                         sizeof target.address, NULL, 0, NI_NUMERICHOST) == 0)
-            result = try_address(s, &target, time_share(until, found.n - i), error);
+            result = try_address(s, &target, time_share(deadline, found.n - i), error);
         else error_set(error, PAWL_EUNREACHABLE, target.host, "invalid address of %s", target.host);
     }
     return result;
 }
 
-enum bk_says connect_to_server(struct bk_session *s, struct bk_until until, pawl_error *error) {
-    int count = MAX(list_length(dsn_value(s->bk, "host")),
-                    list_length(dsn_value(s->bk, "hostaddr")));
-    int first = (int)first_index(s->bk, count);
+enum op_result connect_to_server(struct backend_conn *s, struct deadline deadline, pawl_error *error) {
+    int count = MAX(list_length(dsn_value(s->backend, "host")),
+                    list_length(dsn_value(s->backend, "hostaddr")));
+    int first = (int)first_index(s->backend, count);
     pawl_error failures = PAWL_ERROR_INIT;
 
     enum attempt result = TRY_NEXT;
     for (int i = 0; i < count && result == TRY_NEXT; i++) {
         pawl_error latest = PAWL_ERROR_INIT;
-        result = try_host(s, (first + i) % count, time_share(until, count - i), &latest);
-        if (result == CONNECTED) return BK_YES;
+        result = try_host(s, (first + i) % count, time_share(deadline, count - i), &latest);
+        if (result == CONNECTED) return OP_OK;
 
         pawl_error earlier = failures;
-        error_set(&failures, latest.code, latest.node, "%s%s%s", latest.text,
-                  i > 0 ? "; before that: " : "", earlier.text);
+        error_set(&failures, latest.code, latest.node, "%s%s%s", latest.message,
+                  i > 0 ? "; before that: " : "", earlier.message);
     }
     error_copy(error, &failures);
-    return BK_FAULT;
+    return OP_FAILED;
 }

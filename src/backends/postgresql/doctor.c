@@ -25,7 +25,7 @@ enum column {
     GUARD_ROLES
 };
 
-static const char question_text[] =
+static const char query_text[] =
     /* Catalogs only: with token=off the schema may be missing, or untrusted. */
     "WITH grants AS (SELECT coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC') AS role, "
     "privilege_type AS privilege, object FROM pg_namespace n, LATERAL ("
@@ -71,30 +71,30 @@ static const char question_text[] =
 
 struct looking {
     const PGresult *r;
-    bk_find *find;
+    doctor_report_fn *find;
     void *data;
 };
 
 static const char *text(const struct looking *l, enum column column) { return PQgetvalue(l->r, 0, column); }
 static long long number(const struct looking *l, enum column column) { return atoll(text(l, column)); }
 
-static void tell(const struct looking *l, const char *id, int level, const char *about, const char *seen,
+static void tell(const struct looking *l, const char *id, int level, const char *subject, const char *seen,
                  const char *why, const char *fix) {
-    bool quiet = level == PAWL_LEVEL_FINE || level == PAWL_LEVEL_UNSEEN;
-    struct bk_finding f = {id, level, about, seen, quiet ? "" : why, quiet ? "" : fix};
+    bool quiet = level == PAWL_CHECK_OK || level == PAWL_CHECK_SKIPPED;
+    struct doctor_finding f = {id, level, subject, seen, quiet ? "" : why, quiet ? "" : fix};
     l->find(&f, l->data);
 }
 
 static bool is(const struct looking *l, enum column column) { return strcmp(text(l, column), "t") == 0; }
-static int bad(bool is_so, int level) { return is_so ? level : PAWL_LEVEL_FINE; }
+static int bad(bool is_so, int level) { return is_so ? level : PAWL_CHECK_OK; }
 
 /* rest: how many more there is room for, and for whom. */
-static void share(const struct looking *l, const char *id, const char *about, enum column used, enum column most,
+static void share(const struct looking *l, const char *id, const char *subject, enum column used, enum column most,
                   const char *rest, const char *why, const char *fix) {
     char seen[160];
     long long n = number(l, used), all = number(l, most), percent = all > 0 ? n * 100 / all : 100;
     snprintf(seen, sizeof seen, "%lld of %lld are used: room for %lld %s", n, all, all > n ? all - n : 0, rest);
-    tell(l, id, bad(percent >= 80, PAWL_LEVEL_WARNING), about, seen, why, fix);
+    tell(l, id, bad(percent >= 80, PAWL_CHECK_WARNING), subject, seen, why, fix);
 }
 
 static void standbys(const struct looking *l) {
@@ -103,9 +103,9 @@ static void standbys(const struct looking *l) {
     bool waits = *text(l, SYNC) && !n;
     snprintf(seen, sizeof seen, "%lld connected, synchronous: %.60s", n, *text(l, SYNC) ? text(l, SYNC) : "none");
     tell(l, "P02",
-         waits ? PAWL_LEVEL_UNSAFE
-         : n   ? PAWL_LEVEL_WARNING
-               : PAWL_LEVEL_FINE,
+         waits ? PAWL_CHECK_UNSAFE
+         : n   ? PAWL_CHECK_WARNING
+               : PAWL_CHECK_OK,
          "standbys", seen,
          waits ? "every commit waits for a standby that is not there, also the one that makes tokens durable"
                : "locks are not replicated: whoever promotes one grants locks again that are held",
@@ -116,21 +116,21 @@ static void durability(const struct looking *l) {
     char seen[160];
     bool lies = strcmp(text(l, FSYNC), "on") != 0 || strcmp(text(l, FULL_PAGES), "on") != 0;
     snprintf(seen, sizeof seen, "fsync %.10s, full_page_writes %.10s", text(l, FSYNC), text(l, FULL_PAGES));
-    tell(l, "P05", bad(lies, PAWL_LEVEL_UNSAFE), "durability", seen,
+    tell(l, "P05", bad(lies, PAWL_CHECK_UNSAFE), "durability", seen,
          "a crash may lose or damage what was committed, the tokens and the guarded data with it", "turn both on");
 }
 
-static void numbers(const struct looking *l, const struct bk *bk) {
+static void numbers(const struct looking *l, const struct backend *backend) {
     const char *seen = text(l, SEQUENCE);
-    tell(l, "P11", bad(bk->tokens && strcmp(seen, "INCREMENT 1 CACHE 1") != 0, PAWL_LEVEL_UNSAFE), "sequence",
-         bk->tokens ? seen : "not used",
+    tell(l, "P11", bad(backend->tokens && strcmp(seen, "INCREMENT 1 CACHE 1") != 0, PAWL_CHECK_UNSAFE), "sequence",
+         backend->tokens ? seen : "not used",
          "tokens fall: each session keeps numbers for later, and gives them out when others have higher ones",
          "ALTER SEQUENCE pawl.token INCREMENT 1 CACHE 1 NO CYCLE");
 }
 
-static void check_subscriptions(const struct looking *l, const struct bk *bk) {
+static void check_subscriptions(const struct looking *l, const struct backend *backend) {
     const char *names = text(l, SUBSCRIPTIONS);
-    tell(l, "P12", bad(bk->tokens && *names, PAWL_LEVEL_WARNING), "subscriptions",
+    tell(l, "P12", bad(backend->tokens && *names, PAWL_CHECK_WARNING), "subscriptions",
          *names ? names : "none",
          "logical replication does not keep the token counter up to date, so tokens can fall when "
          "clients move to this database",
@@ -143,49 +143,49 @@ static void check_privileges(const struct looking *l) {
     const char *excess = text(l, EXCESS_PRIVILEGES);
     snprintf(observed, sizeof observed, "%.200s%s", *excess ? excess : "no more than needed",
              strlen(excess) > 200 ? "..." : "");
-    tell(l, "P13", bad(*excess, PAWL_LEVEL_WARNING), "privileges", observed,
+    tell(l, "P13", bad(*excess, PAWL_CHECK_WARNING), "privileges", observed,
          "these roles can read or change guarded data, or lower tokens",
          "as the owner of schema pawl, run pawl init URL, then REVOKE what is still listed");
 
     const char *roles = text(l, GUARD_ROLES);
     snprintf(observed, sizeof observed, "the schema's owner%s%.200s",
              *roles ? " and " : " only; add a role with pawl guard install URL --grant ROLE", roles);
-    tell(l, "P14", PAWL_LEVEL_FINE, "guard access", observed, "", "");
+    tell(l, "P14", PAWL_CHECK_OK, "guard access", observed, "", "");
 }
 
 /* What the URL gives up. */
-static void choices(const struct looking *l, const struct bk *bk) {
-    bool gives_up = !bk->tokens || !bk->flush || bk->pooler;
+static void choices(const struct looking *l, const struct backend *backend) {
+    bool gives_up = !backend->tokens || !backend->flush || backend->pooler;
     char seen[96];
-    snprintf(seen, sizeof seen, "%s%s%s%s", gives_up ? "" : "nothing is given up", bk->tokens ? "" : "token=off ",
-             bk->flush ? "" : "flush=off ", bk->pooler ? "pooler=session" : "");
-    tell(l, "P08", bad(gives_up, PAWL_LEVEL_WARNING), "parameters", seen,
-         !bk->tokens  ? "without tokens no guard can tell a stale writer"
-         : !bk->flush ? "after a crash of the server a token may be given out twice"
+    snprintf(seen, sizeof seen, "%s%s%s%s", gives_up ? "" : "nothing is given up", backend->tokens ? "" : "token=off ",
+             backend->flush ? "" : "flush=off ", backend->pooler ? "pooler=session" : "");
+    tell(l, "P08", bad(gives_up, PAWL_CHECK_WARNING), "parameters", seen,
+         !backend->tokens  ? "without tokens no guard can tell a stale writer"
+         : !backend->flush ? "after a crash of the server a token may be given out twice"
                       : "a pooler that does not keep sessions whole loses locks, and this cannot be seen from here",
-         bk->tokens && bk->flush ? "a URL that leads to the server itself" : "without that parameter");
+         backend->tokens && backend->flush ? "a URL that leads to the server itself" : "without that parameter");
 }
 
 static void way_there(const struct looking *l) {
     bool open = !is(l, SSL) && !is(l, LOCAL);
-    tell(l, "P07", bad(open, PAWL_LEVEL_WARNING), "encryption",
+    tell(l, "P07", bad(open, PAWL_CHECK_WARNING), "encryption",
          is(l, SSL)     ? "TLS"
          : is(l, LOCAL) ? "none, on this machine"
                         : "none, and the network is between",
          "whoever is on the way can answer in the server's place", "sslmode=verify-full");
-    tell(l, "P10", bad(is(l, MIGHTY), PAWL_LEVEL_WARNING), "role",
+    tell(l, "P10", bad(is(l, MIGHTY), PAWL_CHECK_WARNING), "role",
          is(l, MIGHTY) ? "owns the schema pawl, or is a superuser" : "only uses the schema pawl",
          "it can lower numbers, and end the sessions of others", "a role of its own: pawl doctor --acl");
 }
 
-enum bk_says look_doctor(struct bk_session *s, bk_find *find, void *data, struct bk_until until, pawl_error *error) {
+enum op_result look_doctor(struct backend_conn *s, doctor_report_fn *find, void *data, struct deadline deadline, pawl_error *error) {
     AUTO_RESULT result = NULL;
     char seen[160];
-    enum bk_says says = question_once(s, question_text, 0, NULL, until, &result, error);
-    if (says != BK_YES) return says;
+    enum op_result status = query_once(s, query_text, 0, NULL, deadline, &result, error);
+    if (status != OP_OK) return status;
     const struct looking l = {result, find, data};
     snprintf(seen, sizeof seen, "PostgreSQL %.60s, primary", text(&l, VERSION)); /* no other is connected to */
-    tell(&l, "P01", PAWL_LEVEL_FINE, "server", seen, "", "");
+    tell(&l, "P01", PAWL_CHECK_OK, "server", seen, "", "");
     standbys(&l);
     share(&l, "P03", "connections", CONNECTIONS, MOST_CONNECTIONS, "clients that hold or wait",
           "a held lock keeps a connection: who gets none can take no lock",
@@ -194,24 +194,24 @@ enum bk_says look_doctor(struct bk_session *s, bk_find *find, void *data, struct
           "locks (as many as are taken in a second, times the seconds of each)",
           "a full lock table refuses new locks, and statements of others", "raise max_locks_per_transaction");
     durability(&l);
-    numbers(&l, s->bk);
-    tell(&l, "P06", bad(*text(&l, TIMEOUTS), PAWL_LEVEL_WARNING), "defaults",
+    numbers(&l, s->backend);
+    tell(&l, "P06", bad(*text(&l, TIMEOUTS), PAWL_CHECK_WARNING), "defaults",
          *text(&l, TIMEOUTS) ? text(&l, TIMEOUTS) : "none of this role or database",
          "they end a transaction that holds pawl.lock(), or refuse it a lock or a guard (pawl run and pawl_acquire put "
          "them aside)",
          "ALTER ROLE ... SET ... for the role that locks; limits may stay if its locks are shorter");
     way_there(&l);
-    choices(&l, s->bk);
-    check_subscriptions(&l, s->bk);
+    choices(&l, s->backend);
+    check_subscriptions(&l, s->backend);
     check_privileges(&l);
     pawl_error own = PAWL_ERROR_INIT;
-    says = session_exclusion(s, until, &own);
-    bool pretends = own.code == PAWL_EUNSAFE, seen_it = says == BK_YES || pretends;
+    status = session_exclusion(s, deadline, &own);
+    bool pretends = own.code == PAWL_EUNSAFE, seen_it = status == OP_OK || pretends;
     tell(&l, "P09",
-         pretends  ? PAWL_LEVEL_UNSAFE
-         : seen_it ? PAWL_LEVEL_FINE
-                   : PAWL_LEVEL_UNSEEN,
-         "exclusion", own.code ? own.text : "of two connections one gets the lock", "it is no lock",
+         pretends  ? PAWL_CHECK_UNSAFE
+         : seen_it ? PAWL_CHECK_OK
+                   : PAWL_CHECK_SKIPPED,
+         "exclusion", own.code ? own.message : "of two connections one gets the lock", "it is no lock",
          "PostgreSQL itself");
-    return BK_YES;
+    return OP_OK;
 }

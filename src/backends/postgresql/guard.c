@@ -13,18 +13,18 @@
 
 #define DATA_MAX (INT64_C(128) << 20) /* it is sent as two digits a byte */
 
-extern const struct backend *const pawl_backend;
+extern const struct backend_ops *const pawl_backend;
 
 struct guard_store {
-    struct bk *bk;
-    struct bk_session *session; /* NULL: not connected */
+    struct backend *backend;
+    struct backend_conn *conn; /* NULL: not connected */
 };
 
 static int postgresql_guard_open(const struct url *url, struct guard_store **ret, pawl_error *error) {
     struct guard_store *store = calloc(1, sizeof *store);
     pawl_error own = PAWL_ERROR_INIT;
     if (!store) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    if (pawl_backend->open(url, &store->bk, &own) != BK_YES) {
+    if (pawl_backend->open(url, &store->backend, &own) != OP_OK) {
         error_copy(error, &own);
         free(store);
         return own.code;
@@ -36,13 +36,13 @@ static int postgresql_guard_open(const struct url *url, struct guard_store **ret
 }
 
 static void disconnect(struct guard_store *store) {
-    if (store->session) pawl_backend->drop(store->session, false);
-    store->session = NULL;
+    if (store->conn) pawl_backend->disconnect(store->conn, false);
+    store->conn = NULL;
 }
 
-static bool connect_checked(struct guard_store *store, struct bk_until deadline, pawl_error *error) {
-    if (session_bare(store->bk, deadline, &store->session, error) != BK_YES) return false;
-    if (schema_check(store->session, false, deadline, error) == BK_YES) return true;
+static bool connect_checked(struct guard_store *store, struct deadline deadline, pawl_error *error) {
+    if (session_bare(store->backend, deadline, &store->conn, error) != OP_OK) return false;
+    if (schema_check(store->conn, false, deadline, error) == OP_OK) return true;
 
     disconnect(store);
     return false;
@@ -50,7 +50,7 @@ static bool connect_checked(struct guard_store *store, struct bk_until deadline,
 
 static void postgresql_guard_close(struct guard_store *store) {
     disconnect(store);
-    pawl_backend->close(store->bk, false);
+    pawl_backend->close(store->backend, false);
     free(store);
 }
 
@@ -58,34 +58,34 @@ static void postgresql_guard_close(struct guard_store *store) {
 
 /* Whatever the server has to say before it is asked is a goodbye. */
 static bool is_spoilt(const struct guard_store *store) {
-    struct pollfd p = {.fd = PQsocket(store->session->conn), .events = POLLIN};
+    struct pollfd p = {.fd = PQsocket(store->conn->conn), .events = POLLIN};
     return p.fd < 0 || poll(&p, 1, 0) != 0;
 }
 
-static int failed(struct guard_store *store, enum bk_says says, const char *resource, const pawl_error *own,
+static int failed(struct guard_store *store, enum op_result result, const char *resource, const pawl_error *own,
                   pawl_error *error) {
     if (own->code == PAWL_EBUSY) /* lock_timeout */
         return error_set(error, PAWL_ETIMEOUT, own->node, "%s: another transaction kept '%s' locked all the time",
                          own->node, resource);
-    if (says == BK_UNKNOWN || own->code == PAWL_EUNREACHABLE) disconnect(store);
+    if (result == OP_INDETERMINATE || own->code == PAWL_EUNREACHABLE) disconnect(store);
     error_copy(error, own);
     return own->code;
 }
 
 static int ask_sql(struct guard_store *store, const char *sql, int n, const char *const values[], const char *resource,
-                   struct bk_until until, PGresult **ret, pawl_error *error) {
+                   struct deadline deadline, PGresult **ret, pawl_error *error) {
     for (;;) {
         pawl_error own = PAWL_ERROR_INIT;
-        if (store->session && is_spoilt(store)) disconnect(store);
-        if (!store->session && !connect_checked(store, until, &own)) {
+        if (store->conn && is_spoilt(store)) disconnect(store);
+        if (!store->conn && !connect_checked(store, deadline, &own)) {
             error_copy(error, &own);
             return own.code;
         }
-        enum bk_says says = question_once(store->session, sql, n, values, until, ret, &own);
-        if (says == BK_YES) return PAWL_OK;
+        enum op_result result = query_once(store->conn, sql, n, values, deadline, ret, &own);
+        if (result == OP_OK) return PAWL_OK;
         /* the role's default isolation is higher than READ COMMITTED, or a deadlock was ended: nothing was done */
-        bool again = strstr(own.text, "(40001)") || strstr(own.text, "(40P01)");
-        if (!again || clock_now_ns() >= until.at_ns) return failed(store, says, resource, &own, error);
+        bool again = strstr(own.message, "(40001)") || strstr(own.message, "(40P01)");
+        if (!again || clock_now_ns() >= deadline.at_ns) return failed(store, result, resource, &own, error);
     }
 }
 
@@ -102,11 +102,11 @@ static void fill_mark(const PGresult *result, int first, struct guard_mark *ret)
                                .written = *PQgetvalue(result, 0, first + 5) == 't',
                                .at_us = number(result, 0, first + 7)};
     snprintf(ret->lock, sizeof ret->lock, "%s", PQgetvalue(result, 0, first));
-    snprintf(ret->by, sizeof ret->by, "%s", PQgetvalue(result, 0, first + 6));
+    snprintf(ret->writer, sizeof ret->writer, "%s", PQgetvalue(result, 0, first + 6));
     snprintf(ret->service, sizeof ret->service, "%s", PQgetvalue(result, 0, first + 8));
 }
 
-static int understand(const struct guard_store *store, const PGresult *result, struct guard_found *ret,
+static int understand(const struct guard_store *store, const PGresult *result, struct guard_state *ret,
                       pawl_error *error) {
     static const struct {
         const char *word;
@@ -114,7 +114,7 @@ static int understand(const struct guard_store *store, const PGresult *result, s
     } words[] = {{"ok", PAWL_OK},
                  {"stale", PAWL_GSTALE},
                  {"wrong-lock", PAWL_GWRONGLOCK},
-                 {"damaged", PAWL_GDAMAGED},
+                 {"damaged", PAWL_GBADTOKEN},
                  {"no-token", PAWL_GNOTOKEN},
                  {"rule", PAWL_EINVALID},
                  {"seq", PAWL_EINVALID}};
@@ -123,11 +123,11 @@ static int understand(const struct guard_store *store, const PGresult *result, s
         if (strcmp(words[i].word, word) != 0) continue;
         fill_mark(result, 2, &ret->mark);
         ret->now_us = number(result, 0, 1);
-        ret->judged = words[i].code != PAWL_OK;
+        ret->checked = words[i].code != PAWL_OK;
         return words[i].code;
     }
-    return error_set(error, PAWL_EUNREACHABLE, store->session->node,
-                     "%s: the answer is not of the form that pawl.guard_step gives", store->session->node);
+    return error_set(error, PAWL_EUNREACHABLE, store->conn->node,
+                     "%s: the answer is not of the form that pawl.guard_step gives", store->conn->node);
 }
 
 /* bytea as text; to be freed; NULL: out of memory. */
@@ -145,15 +145,15 @@ static char *bytea_text(const unsigned char *data, size_t length) {
     return text;
 }
 
-static int reset(struct guard_store *store, const struct guard_step *step,
-                 const struct guard_ask *request, pawl_error *error) {
+static int reset(struct guard_store *store, const struct guard_target *step,
+                 const struct guard_request *request, pawl_error *error) {
     char token[24];
-    snprintf(token, sizeof token, "%" PRId64, request->claim.token);
-    const char *new_lock = *request->claim.lock ? request->claim.lock : NULL;
-    const char *values[] = {step->resource, token, request->why, request->by, new_lock};
+    snprintf(token, sizeof token, "%" PRId64, request->fence.token);
+    const char *new_lock = *request->fence.lock ? request->fence.lock : NULL;
+    const char *values[] = {step->resource, token, request->reason, request->writer, new_lock};
 
     AUTO_RESULT result = NULL;
-    struct bk_until deadline = {step->until_ns, -1};
+    struct deadline deadline = {step->deadline_ns, -1};
     int code = ask_sql(store, "SELECT pawl.guard_reset($1, $2, $3, $4, $5)", 5, values,
                        step->resource, deadline, &result, error);
     if (code) return code;
@@ -161,29 +161,29 @@ static int reset(struct guard_store *store, const struct guard_step *step,
 }
 
 /* Calls pawl.guard_step once. data is in bytea's text format, or NULL for a seal. */
-static int call_step(struct guard_store *store, const struct guard_step *step,
-                     const struct guard_ask *request, const char *data, PGresult **ret,
+static int call_step(struct guard_store *store, const struct guard_target *step,
+                     const struct guard_request *request, const char *data, PGresult **ret,
                      pawl_error *error) {
-    const struct guard_claim *claim = &request->claim;
-    int wait_ms = clock_poll_ms(clock_now_ns(), step->until_ns);
+    const struct guard_fence *fence = &request->fence;
+    int wait_ms = clock_poll_ms(clock_now_ns(), step->deadline_ns);
     char token[24], seq[24], wait[24];
-    snprintf(token, sizeof token, "%" PRId64, claim->token);
-    snprintf(seq, sizeof seq, "%" PRId64, claim->seq);
+    snprintf(token, sizeof token, "%" PRId64, fence->token);
+    snprintf(seq, sizeof seq, "%" PRId64, fence->seq);
     snprintf(wait, sizeof wait, "%d", wait_ms);
     const char *values[] = {request->intent == GUARD_WRITE ? "put" : "seal",
                             step->resource,
-                            claim->lock,
+                            fence->lock,
                             token,
                             seq,
-                            claim->rule ? guard_rule_name(claim->rule) : "",
-                            request->by,
-                            claim->service ? claim->service : "",
-                            claim->accept_jump ? "t" : "f",
+                            fence->rule ? guard_rule_name(fence->rule) : "",
+                            request->writer,
+                            fence->service ? fence->service : "",
+                            fence->accept_jump ? "t" : "f",
                             data,
                             wait_ms < 0 ? NULL : wait};
 
     /* Let the server time out first, because its error names the cause. */
-    struct bk_until deadline = {step->until_ns, -1};
+    struct deadline deadline = {step->deadline_ns, -1};
     if (deadline.at_ns < INT64_MAX - NS_PER_S) deadline.at_ns += NS_PER_S / 2;
 
     const char *sql = "SELECT * FROM pawl.guard_step($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
@@ -191,8 +191,8 @@ static int call_step(struct guard_store *store, const struct guard_step *step,
 }
 
 /* A seal commits the lock's fence in one transaction and waits for older writers in the next. */
-static int seal(struct guard_store *store, const struct guard_step *step,
-                const struct guard_ask *request, struct guard_found *ret, pawl_error *error) {
+static int seal(struct guard_store *store, const struct guard_target *step,
+                const struct guard_request *request, struct guard_state *ret, pawl_error *error) {
     for (;;) {
         AUTO_RESULT result = NULL;
         int code = call_step(store, step, request, NULL, &result, error);
@@ -204,8 +204,8 @@ static int seal(struct guard_store *store, const struct guard_step *step,
     }
 }
 
-static int postgresql_guard_ask(struct guard_store *store, const struct guard_step *step,
-                                const struct guard_ask *request, struct guard_found *ret,
+static int postgresql_guard_ask(struct guard_store *store, const struct guard_target *step,
+                                const struct guard_request *request, struct guard_state *ret,
                                 pawl_error *error) {
     if (request->intent == GUARD_RESET) return reset(store, step, request, error);
     if (request->intent == GUARD_SEAL) return seal(store, step, request, ret, error);
@@ -234,28 +234,28 @@ static int make_record(const char *resource, const PGresult *result, const PGres
         entries[i] = (pawl_guard_reset_entry){PQgetvalue(resets, (int)i, 3), PQgetvalue(resets, (int)i, 4),
                                               number(resets, (int)i, 1), number(resets, (int)i, 2),
                                               number(resets, (int)i, 0) / 1000};
-    if (entries && data) *ret = guard_record_make(resource, &mark, data, length, entries, n);
+    if (entries && data) *ret = guard_record_new(resource, &mark, data, length, entries, n);
     free(entries);
     PQfreemem(data);
     return *ret ? PAWL_OK : PAWL_EINTERNAL;
 }
 
-static int postgresql_guard_read(struct guard_store *store, const struct guard_step *step, pawl_guard_record **ret,
+static int postgresql_guard_read(struct guard_store *store, const struct guard_target *step, pawl_guard_record **ret,
                                  pawl_error *error) {
     AUTO_RESULT result = NULL;
     AUTO_RESULT resets = NULL;
-    struct bk_until until = {step->until_ns, -1};
+    struct deadline deadline = {step->deadline_ns, -1};
     const char *values[] = {step->resource};
     int code = ask_sql(store,
                        "SELECT lock, token, seq, rule, used, written, writer, at_us, service, data FROM pawl.guarded "
                        "WHERE resource OPERATOR(pg_catalog.=) $1::pg_catalog.text",
-                       1, values, step->resource, until, &result, error);
+                       1, values, step->resource, deadline, &result, error);
     if (code) return code;
     if (PQntuples(result) == 0) return PAWL_GNORECORD;
     code = ask_sql(store,
                    "SELECT at_us, from_token, to_token, writer, why FROM pawl.guard_reset WHERE resource "
                    "OPERATOR(pg_catalog.=) $1::pg_catalog.text ORDER BY id",
-                   1, values, step->resource, until, &resets, error);
+                   1, values, step->resource, deadline, &resets, error);
     if (code) return code;
     *ret = NULL;
     code = make_record(step->resource, result, resets, ret);
@@ -264,12 +264,12 @@ static int postgresql_guard_read(struct guard_store *store, const struct guard_s
 
 /* --- preparing --- */
 
-static int postgresql_guard_install(struct guard_store *store, int rule, int64_t until_ns, pawl_error *error) {
+static int postgresql_guard_install(struct guard_store *store, int rule, int64_t deadline_ns, pawl_error *error) {
     AUTO_RESULT result = NULL;
-    struct bk_until until = {until_ns, -1};
+    struct deadline deadline = {deadline_ns, -1};
     const char *values[] = {guard_rule_name(rule)};
     pawl_error own = PAWL_ERROR_INIT;
-    if (pawl_backend->init(store->bk, until, &own) != BK_YES) {
+    if (pawl_backend->init(store->backend, deadline, &own) != OP_OK) {
         error_copy(error, &own);
         return own.code;
     }
@@ -277,45 +277,45 @@ static int postgresql_guard_install(struct guard_store *store, int rule, int64_t
         ask_sql(store,
                 "WITH made AS (INSERT INTO pawl.guard_set (rule) VALUES ($1) ON CONFLICT DO NOTHING RETURNING rule) "
                 "SELECT rule FROM made UNION ALL SELECT rule FROM pawl.guard_set",
-                1, values, "guards", until, &result, error);
+                1, values, "guards", deadline, &result, error);
     if (code) return code;
     const char *there = PQntuples(result) > 0 ? PQgetvalue(result, 0, 0) : values[0]; /* 0: made by another just now */
     if (strcmp(there, values[0]) == 0) return PAWL_OK;
-    return error_set(error, PAWL_EINVALID, store->session->node, "%s was installed with rule %s, not %s",
-                     store->session->node, there, values[0]);
+    return error_set(error, PAWL_EINVALID, store->conn->node, "%s was installed with rule %s, not %s",
+                     store->conn->node, there, values[0]);
 }
 
 /* A table or a column that is not there is the user's: the schema answered already. */
 static int postgresql_guard_protect(struct guard_store *store, const char *table, const char *expression,
-                                    int64_t until_ns, pawl_error *error) {
+                                    int64_t deadline_ns, pawl_error *error) {
     AUTO_RESULT layout = NULL;
     AUTO_RESULT result = NULL;
-    struct bk_until until = {until_ns, -1};
+    struct deadline deadline = {deadline_ns, -1};
     const char *values[] = {table, expression};
     pawl_error own = PAWL_ERROR_INIT;
     int code = ask_sql(
         store,
         "SELECT layout, 'pawl.protect(pg_catalog.regclass,pg_catalog.text)'::pg_catalog.regprocedure FROM pawl.meta", 0,
-        NULL, table, until, &layout, error);
+        NULL, table, deadline, &layout, error);
     if (code) return code;
-    code = ask_sql(store, "SELECT pawl.protect($1::pg_catalog.text::pg_catalog.regclass, $2)", 2, values, table, until,
+    code = ask_sql(store, "SELECT pawl.protect($1::pg_catalog.text::pg_catalog.regclass, $2)", 2, values, table, deadline,
                    &result, &own);
     if (code != PAWL_EUNSAFE) error_copy(error, &own);
     else {
-        char *blame = strstr(own.text, ": pawl is not installed there");
+        char *blame = strstr(own.message, ": pawl is not installed there");
         error_set(error, code = PAWL_EINVALID, own.node,
                   "%.*s; is '%s' the table's name, with its schema, and in double "
                   "quotes where SQL wants them?",
-                  blame ? (int)(blame - own.text) : 400, own.text, table);
+                  blame ? (int)(blame - own.message) : 400, own.message, table);
     }
     return code;
 }
 
 static int postgresql_guard_set_access(struct guard_store *store, const char *role, bool allow,
                                        int64_t deadline_ns, pawl_error *error) {
-    struct bk_until deadline = {deadline_ns, -1};
+    struct deadline deadline = {deadline_ns, -1};
     pawl_error init_error = PAWL_ERROR_INIT;
-    if (pawl_backend->init(store->bk, deadline, &init_error) != BK_YES) {
+    if (pawl_backend->init(store->backend, deadline, &init_error) != OP_OK) {
         error_copy(error, &init_error);
         return init_error.code;
     }
@@ -325,15 +325,15 @@ static int postgresql_guard_set_access(struct guard_store *store, const char *ro
     return ask_sql(store, sql, 1, &role, "guards", deadline, &result, error);
 }
 
-static const struct guard_kind guard_postgresql = {.scheme = "postgresql",
+static const struct guard_store_ops guard_postgresql = {.scheme = "postgresql",
                                                    .open = postgresql_guard_open,
                                                    .close = postgresql_guard_close,
-                                                   .ask = postgresql_guard_ask,
+                                                   .execute = postgresql_guard_ask,
                                                    .read = postgresql_guard_read,
                                                    .install = postgresql_guard_install,
                                                    .protect = postgresql_guard_protect,
                                                    .set_access = postgresql_guard_set_access,
-                                                   .install_text = pawl_sql};
+                                                   .install_script = pawl_sql};
 
-__attribute__((visibility("default"))) extern const struct guard_kind *const pawl_guard_kind;
-const struct guard_kind *const pawl_guard_kind = &guard_postgresql;
+__attribute__((visibility("default"))) extern const struct guard_store_ops *const pawl_guard_store;
+const struct guard_store_ops *const pawl_guard_store = &guard_postgresql;

@@ -18,7 +18,7 @@ enum key_mode { KEY_HASHTEXTEXTENDED, KEY_HASHTEXT, KEY_FNV1A63, KEY_JAVA31, KEY
 /* Prepared once a session. x: exclusive, s: shared. TRY and WAIT answer token (NULL: busy) and key_number. */
 enum statement { TRY_X, TRY_S, UNLOCK_X, UNLOCK_S, WAIT, HELD, HOLDER, N_STATEMENTS };
 
-struct bk {
+struct backend {
     PQconninfoOption *dsn;      /* libpq's options from the URL, service file and environment */
     int64_t connect_timeout_ms; /* for each address; no limit unless positive */
     enum key_mode key;
@@ -44,8 +44,8 @@ struct held {
     char name[];
 };
 
-struct bk_session {
-    struct bk *bk;
+struct backend_conn {
+    struct backend *backend;
     PGconn *conn;
     LIST_OF(held) held;
     char node[128];
@@ -65,15 +65,15 @@ struct setting {
 };
 
 /* config.c */
-enum bk_says dsn_open(const struct url *url, struct bk **ret, pawl_error *error);
-void dsn_close(struct bk *bk, bool forked);
+enum op_result dsn_open(const struct url *url, struct backend **ret, pawl_error *error);
+void dsn_close(struct backend *backend, bool forked);
 /* Returns the value of a libpq option, or "" if it is not set. */
-const char *dsn_value(const struct bk *bk, const char *keyword);
+const char *dsn_value(const struct backend *backend, const char *keyword);
 /* Calls PQconnectStart with some options replaced. Returns NULL if out of memory. */
-PGconn *dsn_start_connection(const struct bk *bk, const struct setting overrides[]);
+PGconn *dsn_start_connection(const struct backend *backend, const struct setting overrides[]);
 
 /* connect.c: sets s->conn and s->node. Sends no SQL. On failure the caller drops the session. */
-enum bk_says connect_to_server(struct bk_session *s, struct bk_until until, pawl_error *error);
+enum op_result connect_to_server(struct backend_conn *s, struct deadline deadline, pawl_error *error);
 
 /* key.c: the arguments of an advisory lock function for a name. */
 struct key {
@@ -96,64 +96,64 @@ const char *key_number(enum key_mode mode);
 bool key_mode_parse(const char *text, enum key_mode *ret);
 
 /* statement.c: the texts, as they follow from the parameters. false: out of memory. */
-bool statements_make(struct bk *bk);
-void statements_free(struct bk *bk);
+bool statements_make(struct backend *backend);
+void statements_free(struct backend *backend);
 /* What pawl.wait does, where pawl need not be installed (?token=off): the parameters were set by WAIT. */
 extern const char statement_bare_wait[];
 
 /* conn.c */
 /* Two connections try, free and try again the same lock: YES, FAULT with PAWL_EUNSAFE (it only pretends to lock), or
  * what kept us from knowing. */
-enum bk_says session_exclusion(struct bk_session *s, struct bk_until until, pawl_error *error);
-enum bk_says session_connect(struct bk *bk, struct bk_until until, struct bk_session **ret, pawl_error *error);
+enum op_result session_exclusion(struct backend_conn *s, struct deadline deadline, pawl_error *error);
+enum op_result session_connect(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error);
 /* One without settings of its own, for single statements: a pooler may stand between. */
-enum bk_says session_bare(struct bk *bk, struct bk_until until, struct bk_session **ret, pawl_error *error);
+enum op_result session_bare(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error);
 /* Installs pawl.sql, in one transaction. */
-enum bk_says session_init(struct bk *bk, struct bk_until until, pawl_error *error);
-void session_drop(struct bk_session *session, bool forked);
-int session_fds(struct bk_session *session, const struct bk_grant *grant, int *ret, int max);
+enum op_result session_init(struct backend *backend, struct deadline deadline, pawl_error *error);
+void session_drop(struct backend_conn *conn, bool forked);
+int session_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max);
 
 /* schema.c: must succeed on a connection before it uses anything in the schema. Fails with
  * PAWL_EUNSAFE if the schema is missing, has another layout, or is not trusted. With `admit`, also
  * prepares the connection for issuing tokens; without, it leaves no session state behind. */
-enum bk_says schema_check(struct bk_session *session, bool admit, struct bk_until deadline,
+enum op_result schema_check(struct backend_conn *conn, bool admit, struct deadline deadline,
                           pawl_error *error);
 
 /* query.c: one statement and its answer. */
 /* Sends it; FAULT: surely not executed. */
-enum bk_says question_send(struct bk_session *s, enum statement statement, int n, const char *const values[],
-                           struct bk_until until, pawl_error *error);
+enum op_result query_send(struct backend_conn *s, enum statement statement, int n, const char *const values[],
+                           struct deadline deadline, pawl_error *error);
 /* Waits for the answer of what was sent: YES and one result (PQclear it), or UNKNOWN, or FAULT (the server refused it).
  */
-enum bk_says question_answer(struct bk_session *s, struct bk_until until, PGresult **ret, pawl_error *error);
+enum op_result query_read_reply(struct backend_conn *s, struct deadline deadline, PGresult **ret, pawl_error *error);
 /* Takes in the answer of a question that nobody waited for, and gives back what it took. YES, or FAULT: not yet, or the
  * connection ended. */
-enum bk_says question_settle(struct bk_session *s, struct bk_until until, pawl_error *error);
+enum op_result query_settle(struct backend_conn *s, struct deadline deadline, pawl_error *error);
 /* Both. */
-enum bk_says question(struct bk_session *s, enum statement statement, int n, const char *const values[],
-                      struct bk_until until, PGresult **ret, pawl_error *error);
+enum op_result query(struct backend_conn *s, enum statement statement, int n, const char *const values[],
+                      struct deadline deadline, PGresult **ret, pawl_error *error);
 /* One that is not prepared. */
-enum bk_says question_once(struct bk_session *s, const char *sql, int n, const char *const values[],
-                           struct bk_until until, PGresult **ret, pawl_error *error);
+enum op_result query_once(struct backend_conn *s, const char *sql, int n, const char *const values[],
+                           struct deadline deadline, PGresult **ret, pawl_error *error);
 /* Whether it still answers, without waiting (backend.h, beat). */
-enum bk_says question_beat(struct bk_session *s, pawl_error *error);
-enum bk_says question_send_script(struct bk_session *s, const char *sql, struct bk_until until, pawl_error *error);
+enum op_result query_ping(struct backend_conn *s, pawl_error *error);
+enum op_result query_send_script(struct backend_conn *s, const char *sql, struct deadline deadline, pawl_error *error);
 /* Several statements in one go, without parameters; the last result. */
-enum bk_says question_script(struct bk_session *s, const char *sql, struct bk_until until, PGresult **ret,
+enum op_result query_script(struct backend_conn *s, const char *sql, struct deadline deadline, PGresult **ret,
                              pawl_error *error);
 
 /* admin.c */
-enum bk_says look_records(struct bk_session *s, const char *name, bk_each *each, void *data, struct bk_until until,
+enum op_result look_records(struct backend_conn *s, const char *name, lock_record_fn *each, void *data, struct deadline deadline,
                           pawl_error *error);
-enum bk_says look_doctor(struct bk_session *s, bk_find *find, void *data, struct bk_until until,
+enum op_result look_doctor(struct backend_conn *s, doctor_report_fn *find, void *data, struct deadline deadline,
                          pawl_error *error); /* doctor.c */
-enum bk_says look_evict(struct bk_session *s, const struct bk_claim *claim, bool at_once, struct bk_until until,
-                        struct bk_evicted *ret, pawl_error *error);
-enum bk_says look_tokens(struct bk_session *s, bool advance, uint64_t to, struct bk_until until, struct bk_tokens *ret,
+enum op_result admin_break(struct backend_conn *s, const struct lock_request *request, bool immediate, struct deadline deadline,
+                        struct break_result *ret, pawl_error *error);
+enum op_result look_tokens(struct backend_conn *s, bool advance, uint64_t to, struct deadline deadline, struct token_info *ret,
                          pawl_error *error);
-enum bk_says look_prove(struct bk_session *s, const struct bk_grant *grant, struct bk_until until, pawl_error *error);
+enum op_result admin_verify(struct backend_conn *s, const struct lock_grant *grant, struct deadline deadline, pawl_error *error);
 /* Who holds it: about text of the first holder, "" if nobody does. */
-void look_holder(struct bk_session *s, const struct bk_claim *claim, struct bk_until until, char ret[256]);
+void look_holder(struct backend_conn *s, const struct lock_request *request, struct deadline deadline, char ret[256]);
 
 extern const char pawl_sql[];
 

@@ -6,11 +6,11 @@
 
 extern const char pawl_connect_sql[]; /* sql/connect.sql */
 
-enum bk_says schema_check(struct bk_session *session, bool admit, struct bk_until deadline,
+enum op_result schema_check(struct backend_conn *conn, bool admit, struct deadline deadline,
                           pawl_error *error) {
     /* DO takes no parameters. In hexadecimal the name needs no quoting. */
-    const char *owner = session->bk->owner;
-    char owner_hex[2 * sizeof session->bk->owner] = "";
+    const char *owner = conn->backend->owner;
+    char owner_hex[2 * sizeof conn->backend->owner] = "";
     for (size_t i = 0; owner[i]; i++) snprintf(owner_hex + 2 * i, 3, "%02x", (unsigned char)owner[i]);
 
     char admission[64] = "";
@@ -24,12 +24,12 @@ enum bk_says schema_check(struct bk_session *session, bool admit, struct bk_unti
                  "DO $$ DECLARE expected_owner text := convert_from(decode('%s', 'hex'), 'UTF8');"
                  "BEGIN\n%sEND $$; %s",
                  owner_hex, pawl_connect_sql, admission) < 0) {
-        error_set(error, PAWL_EINTERNAL, session->node, "out of memory");
-        return BK_FAULT;
+        error_set(error, PAWL_EINTERNAL, conn->node, "out of memory");
+        return OP_FAILED;
     }
 
     AUTO_RESULT result = NULL;
-    enum bk_says status = question_script(session, script, deadline, &result, error);
+    enum op_result status = query_script(conn, script, deadline, &result, error);
     free(script);
     return status;
 }

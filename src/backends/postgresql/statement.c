@@ -17,10 +17,10 @@ static char *format(const char *text, ...) {
     return made;
 }
 
-static char *try_and_token(const struct bk *bk, const char *shared) {
-    const char *key = key_expression(bk->key), *number = key_number(bk->key);
-    if (!bk->tokens) return format("SELECT CASE WHEN pg_try_advisory_lock%s(%s) THEN 0 END, %s", shared, key, number);
-    if (!bk->flush)
+static char *try_and_token(const struct backend *backend, const char *shared) {
+    const char *key = key_expression(backend->key), *number = key_number(backend->key);
+    if (!backend->tokens) return format("SELECT CASE WHEN pg_try_advisory_lock%s(%s) THEN 0 END, %s", shared, key, number);
+    if (!backend->flush)
         return format("SELECT CASE WHEN pg_try_advisory_lock%s(%s) THEN nextval('pawl.token') END, %s", shared, key,
                       number);
     return format("SELECT CASE WHEN NOT pg_try_advisory_lock%s(%s) THEN NULL "
@@ -31,21 +31,21 @@ static char *try_and_token(const struct bk *bk, const char *shared) {
 }
 
 /* How the lock stands in pg_locks: class, obj, sub. */
-static char *place(const struct bk *bk) {
-    if (bk->key == KEY_INT4X2)
+static char *place(const struct backend *backend) {
+    if (backend->key == KEY_INT4X2)
         return format(
             "(SELECT (" KEY_PART("$1") ")::int8 & 4294967295 AS class, (" KEY_PART("$2") ")::int8 & 4294967295 AS obj, "
                                                                                          "2 AS sub)");
     return format("(SELECT k >> 32 & 4294967295 AS class, k & 4294967295 AS obj, 1 AS sub FROM (SELECT %s AS k) e)",
-                  key_expression(bk->key));
+                  key_expression(backend->key));
 }
 
 #define IN_LOCKS                                                                                                       \
     "l.locktype = 'advisory' AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) "       \
     "AND l.classid::int8 = p.class AND l.objid::int8 = p.obj AND l.objsubid = p.sub"
 
-static char *looking(const struct bk *bk, const char *columns, const char *from, const char *where) {
-    char *at = place(bk), *made = NULL;
+static char *looking(const struct backend *backend, const char *columns, const char *from, const char *where) {
+    char *at = place(backend), *made = NULL;
     if (at)
         made = format("SELECT %s FROM pg_locks l CROSS JOIN %s p %s WHERE " IN_LOCKS " %s", columns, at, from, where);
     free(at);
@@ -69,28 +69,28 @@ const char statement_bare_wait[] =
     "FROM (SELECT b[1] AS shared, b[3] AS first, b[4] AS second "
     "FROM (SELECT string_to_array(current_setting('pawl.wait'), ',')::bigint[] AS b) x) w";
 
-bool statements_make(struct bk *bk) {
-    const char *key = key_expression(bk->key), *two = bk->key == KEY_INT4X2 ? "NULL, " : "",
+bool statements_make(struct backend *backend) {
+    const char *key = key_expression(backend->key), *two = backend->key == KEY_INT4X2 ? "NULL, " : "",
                *none = *two ? "" : ", NULL, NULL";
-    int next = bk->key == KEY_INT4X2 ? 3 : 2;
-    bk->sql[TRY_X] = try_and_token(bk, "");
-    bk->sql[TRY_S] = try_and_token(bk, "_shared");
-    bk->sql[UNLOCK_X] = format("SELECT pg_advisory_unlock(%s)", key);
-    bk->sql[UNLOCK_S] = format("SELECT pg_advisory_unlock_shared(%s)", key);
-    bk->sql[WAIT] = bk->tokens
+    int next = backend->key == KEY_INT4X2 ? 3 : 2;
+    backend->sql[TRY_X] = try_and_token(backend, "");
+    backend->sql[TRY_S] = try_and_token(backend, "_shared");
+    backend->sql[UNLOCK_X] = format("SELECT pg_advisory_unlock(%s)", key);
+    backend->sql[UNLOCK_S] = format("SELECT pg_advisory_unlock_shared(%s)", key);
+    backend->sql[WAIT] = backend->tokens
                         ? format("SELECT pawl.wait(%s%s%s, $%d, $%d, true, %s), %s", two, key, none, next, next + 1,
-                                 bk->flush ? "true" : "false", key_number(bk->key))
+                                 backend->flush ? "true" : "false", key_number(backend->key))
                         : format("SELECT set_config('pawl.wait', concat_ws(',', $%d::bool::int4, $%d::int4, %s), "
                                  "false)",
                                  next, next + 1, key);
-    bk->sql[HELD] = looking(bk, "l.mode", "", "AND l.granted AND l.pid = pg_backend_pid()");
-    bk->sql[HOLDER] = looking(bk, "a.application_name, a.pid, a.usename, host(a.client_addr)",
+    backend->sql[HELD] = looking(backend, "l.mode", "", "AND l.granted AND l.pid = pg_backend_pid()");
+    backend->sql[HOLDER] = looking(backend, "a.application_name, a.pid, a.usename, host(a.client_addr)",
                               "LEFT JOIN pg_stat_activity a ON a.pid = l.pid", "AND l.granted LIMIT 1");
     for (int i = 0; i < N_STATEMENTS; i++)
-        if (!bk->sql[i]) return false;
+        if (!backend->sql[i]) return false;
     return true;
 }
 
-void statements_free(struct bk *bk) {
-    for (int i = 0; i < N_STATEMENTS; i++) free(bk->sql[i]);
+void statements_free(struct backend *backend) {
+    for (int i = 0; i < N_STATEMENTS; i++) free(backend->sql[i]);
 }

@@ -22,7 +22,7 @@ PAWL_EXPORT int pawl_postgres_guard_result(const PGresult *result, pawl_error *e
     static const struct {
         const char *state;
         int code;
-    } rows[] = {{"PW001", PAWL_GSTALE}, {"PW002", PAWL_GWRONGLOCK}, {"PW003", PAWL_GNOTOKEN}, {"PW004", PAWL_GDAMAGED}};
+    } rows[] = {{"PW001", PAWL_GSTALE}, {"PW002", PAWL_GWRONGLOCK}, {"PW003", PAWL_GNOTOKEN}, {"PW004", PAWL_GBADTOKEN}};
     ExecStatusType status = PQresultStatus(result);
     if (status != PGRES_FATAL_ERROR && status != PGRES_BAD_RESPONSE) return PAWL_OK;
     const char *state = result ? PQresultErrorField(result, PG_DIAG_SQLSTATE) : NULL;
@@ -45,12 +45,12 @@ static int run(PGconn *conn, const char *sql, int n, const char *const values[],
     return code;
 }
 
-PAWL_EXPORT int pawl_postgres_guard_tell(PGconn *conn, const pawl_guard_write *given, pawl_error *error) {
+PAWL_EXPORT int pawl_postgres_guard_set_token(PGconn *conn, const pawl_guard_write *given, pawl_error *error) {
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    int code = sized_take(&write, given, "guarded write", error);
+    int code = abi_struct_read(&write, given, "guarded write", error);
     if (code) return code;
     char token[24];
-    const char *values[] = {write.lock, token, write.by ? write.by : "", write.service ? write.service : ""};
+    const char *values[] = {write.lock, token, write.writer ? write.writer : "", write.service ? write.service : ""};
     snprintf(token, sizeof token, "%" PRId64, write.token);
     if ((code = check_open(conn, error))) return code;
     return run(conn,
@@ -61,10 +61,10 @@ PAWL_EXPORT int pawl_postgres_guard_tell(PGconn *conn, const pawl_guard_write *g
 
 PAWL_EXPORT int pawl_postgres_guard(PGconn *conn, const pawl_guard_write *given, pawl_error *error) {
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    int code = sized_take(&write, given, "guarded write", error);
+    int code = abi_struct_read(&write, given, "guarded write", error);
     if (code) return code;
     char token[24], seq[24];
-    const char *values[] = {write.resource, write.lock, token, seq, write.by, write.service ? write.service : ""};
+    const char *values[] = {write.resource, write.lock, token, seq, write.writer, write.service ? write.service : ""};
     snprintf(token, sizeof token, "%" PRId64, write.token);
     snprintf(seq, sizeof seq, "%" PRId64, write.seq);
     if ((code = check_open(conn, error))) return code;
@@ -80,7 +80,7 @@ PAWL_EXPORT int pawl_postgres_guard(PGconn *conn, const pawl_guard_write *given,
 static int missed(PGconn *conn, const pawl_postgres_fence *f, const char *key, const pawl_guard_write *write,
                   pawl_error *error) {
     char *sql = NULL;
-    if (asprintf(&sql, "SELECT %s, %s FROM %s WHERE %s = $1", f->fence, f->by ? f->by : "''", f->table, f->key) < 0)
+    if (asprintf(&sql, "SELECT %s, %s FROM %s WHERE %s = $1", f->fence, f->writer ? f->writer : "''", f->table, f->key) < 0)
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     PGresult *result = PQexecParams(conn, sql, 1, NULL, &key, NULL, NULL, 0);
     free(sql);
@@ -90,7 +90,7 @@ static int missed(PGconn *conn, const pawl_postgres_fence *f, const char *key, c
     else if (code == PAWL_OK)
         code = error_set(error, PAWL_GSTALE, NULL,
                          "stale token %" PRId64 "%s%s; current is %s, written by %s. Nothing was changed.",
-                         write->token, write->by ? " from " : "", write->by ? write->by : "", PQgetvalue(result, 0, 0),
+                         write->token, write->writer ? " from " : "", write->writer ? write->writer : "", PQgetvalue(result, 0, 0),
                          *PQgetvalue(result, 0, 1) ? PQgetvalue(result, 0, 1) : "another");
     PQclear(result);
     return code;
@@ -109,9 +109,9 @@ static char *update_text(const pawl_postgres_fence *f, const char *set, int n, p
         error_set(error, PAWL_EINVALID, NULL, "from 0 to 1000 parameters, not %d", n);
         return NULL;
     }
-    if (f->by) snprintf(by, sizeof by, " = $%d", n + 3);
+    if (f->writer) snprintf(by, sizeof by, " = $%d", n + 3);
     if (asprintf(&sql, "UPDATE %s SET %s, %s = $%d%s%s%s WHERE %s = $1 AND %s <= $%d", f->table, set, f->fence, n + 2,
-                 f->by ? ", " : "", f->by ? f->by : "", by, f->key, f->fence, n + 2) >= 0)
+                 f->writer ? ", " : "", f->writer ? f->writer : "", by, f->key, f->fence, n + 2) >= 0)
         return sql;
     error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     return NULL;
@@ -123,7 +123,7 @@ PAWL_EXPORT int pawl_postgres_guard_prepare(PGconn *conn, const pawl_postgres_fe
     pawl_postgres_fence f = whole_fence(given);
     if (!f.statement) return error_set(error, PAWL_EINVALID, NULL, "a statement to be prepared needs a name");
     char *sql = update_text(&f, set, n, &own);
-    if (!sql) return error_set(error, own.code, NULL, "%s", own.text);
+    if (!sql) return error_set(error, own.code, NULL, "%s", own.message);
     PGresult *result = PQprepare(conn, f.statement, sql, 0, NULL);
     free(sql);
     int code = pawl_postgres_guard_result(result, error);
@@ -133,7 +133,7 @@ PAWL_EXPORT int pawl_postgres_guard_prepare(PGconn *conn, const pawl_postgres_fe
 
 static PGresult *update(PGconn *conn, const pawl_postgres_fence *f, const char *set, int n, const char *const all[],
                         pawl_error *own) {
-    int parameters = n + (f->by ? 3 : 2);
+    int parameters = n + (f->writer ? 3 : 2);
     if (f->statement) return PQexecPrepared(conn, f->statement, parameters, all, NULL, NULL, 0);
     char *sql = update_text(f, set, n, own);
     PGresult *result = sql ? PQexecParams(conn, sql, parameters, NULL, all, NULL, NULL, 0) : NULL;
@@ -147,21 +147,21 @@ PAWL_EXPORT int pawl_postgres_guard_update(PGconn *conn, const pawl_postgres_fen
     pawl_error own = PAWL_ERROR_INIT;
     pawl_postgres_fence f = whole_fence(given);
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    int code = sized_take(&write, write_given, "guarded write", error);
+    int code = abi_struct_read(&write, write_given, "guarded write", error);
     if (code) return code;
     char token[24];
     if (write.token == 0) return error_set(error, PAWL_GNOTOKEN, NULL, "no token: an update needs the lock's");
     if (write.token < 0 || write.token > INT64_C(9007199254740991))
-        return error_set(error, PAWL_GDAMAGED, NULL, "damaged token %" PRId64 ": a token is 1 to 2^53-1", write.token);
+        return error_set(error, PAWL_GBADTOKEN, NULL, "damaged token %" PRId64 ": a token is 1 to 2^53-1", write.token);
     const char **all = calloc(n < 0 ? 1 : (size_t)n + 3, sizeof *all);
     if (!all) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     snprintf(token, sizeof token, "%" PRId64, write.token);
     all[0] = key;
     for (int i = 0; i < n; i++) all[i + 1] = values[i];
-    if (n >= 0) all[n + 1] = token, all[n + 2] = write.by;
+    if (n >= 0) all[n + 1] = token, all[n + 2] = write.writer;
     PGresult *result = update(conn, &f, set, n, all, &own);
     free(all);
-    code = own.code ? error_set(error, own.code, NULL, "%s", own.text) : pawl_postgres_guard_result(result, error);
+    code = own.code ? error_set(error, own.code, NULL, "%s", own.message) : pawl_postgres_guard_result(result, error);
     bool none = code == PAWL_OK && strcmp(PQcmdTuples(result), "0") == 0;
     PQclear(result);
     return none ? missed(conn, &f, key, &write, error) : code;

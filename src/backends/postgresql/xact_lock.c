@@ -16,7 +16,7 @@ enum { OID_BYTEA = 17, OID_TEXT = 25, OID_FLOAT8 = 701 };
 
 PAWL_EXPORT void pawl_postgres_options_init(pawl_postgres_options *options, size_t size) {
     const pawl_postgres_options defaults = PAWL_POSTGRES_INIT;
-    sized_init(options, size, &defaults);
+    abi_struct_init(options, size, &defaults);
 }
 
 static void name_node(const PGconn *conn, char *ret, size_t size) {
@@ -55,13 +55,13 @@ static int gone(const PGconn *conn, const char *node, pawl_error *error) {
 }
 
 /* Until all is sent and the whole answer is here, whether the connection blocks or not. */
-static int converse(PGconn *conn, int64_t until_ns, const char *node, PGresult **ret, pawl_error *error) {
+static int converse(PGconn *conn, int64_t deadline_ns, const char *node, PGresult **ret, pawl_error *error) {
     PGresult *next;
     for (;;) {
         int left = PQflush(conn);
         if (left < 0 || !PQconsumeInput(conn)) return gone(conn, node, error);
         if (!PQisBusy(conn)) break;
-        if (clock_wait_fd(PQsocket(conn), left > 0 ? POLLIN | POLLOUT : POLLIN, until_ns, -1) != 1)
+        if (clock_wait_fd(PQsocket(conn), left > 0 ? POLLIN | POLLOUT : POLLIN, deadline_ns, -1) != 1)
             return error_set(error, PAWL_EUNREACHABLE, node,
                              "%s does not answer (timed out); close the connection, its transaction is in doubt", node);
     }
@@ -96,7 +96,7 @@ static int judge(const PGconn *conn, const PGresult *result, const pawl_postgres
 PAWL_EXPORT int pawl_postgres_lock(struct pg_conn *conn, const char *name, const pawl_postgres_options *options,
                                    int64_t *ret_token, pawl_error *error) {
     pawl_postgres_options o = PAWL_POSTGRES_INIT;
-    int code = sized_take(&o, options, "options of pawl_postgres_lock", error);
+    int code = abi_struct_read(&o, options, "options of pawl_postgres_lock", error);
     if (code) return code;
     size_t length = name ? strlen(name) : 0;
     if (!conn || length == 0 || length > NAME_SIZE || o.wait_ms < 0)
@@ -119,8 +119,8 @@ PAWL_EXPORT int pawl_postgres_lock(struct pg_conn *conn, const char *name, const
               formats[] = {1, 0, 0}; /* bytes: their meaning is ours, not the session's */
     if (!PQsendQueryParams(conn, sql, 3, types, values, lengths, formats, 0)) return gone(conn, node, error);
     PGresult *result = NULL;
-    int64_t until_ns = forever ? INT64_MAX : clock_after_ms(clock_after_ms(clock_now_ns(), o.wait_ms), GRACE_MS);
-    code = converse(conn, until_ns, node, &result, error);
+    int64_t deadline_ns = forever ? INT64_MAX : clock_after_ms(clock_after_ms(clock_now_ns(), o.wait_ms), GRACE_MS);
+    code = converse(conn, deadline_ns, node, &result, error);
     if (code == PAWL_OK) code = judge(conn, result, &o, name, node, ret_token, error);
     PQclear(result);
     return code;

@@ -16,8 +16,8 @@
 #define AFRESH_NS (4 * NS_PER_S)      /* and so much later if it did not answer */
 #define PATIENCE_NS (200 * NS_PER_MS) /* a sentinel that does not answer must not cost the lock */
 
-static void add_address(const struct place *p, struct wire *w) {
-    wire_words(w, (const char *const[]){"SENTINEL", "GET-MASTER-ADDR-BY-NAME", p->master, NULL});
+static void add_address(const struct resp_config *p, struct resp_conn *w) {
+    resp_append_argv(w, (const char *const[]){"SENTINEL", "GET-MASTER-ADDR-BY-NAME", p->master, NULL});
 }
 
 static bool same(const redisReply *a, const redisReply *b) {
@@ -34,53 +34,53 @@ static long long epoch_of(const redisReply *master) {
     return -1;
 }
 
-static enum bk_says hear(const struct place *p, struct watch *w, struct bk_until until, long long *ret_epoch,
+static enum op_result hear(const struct resp_config *p, struct watch *w, struct deadline deadline, long long *ret_epoch,
                          pawl_error *error) {
     AUTO_REPLY auth = NULL;
     AUTO_REPLY before = NULL;
     AUTO_REPLY master = NULL;
     AUTO_REPLY after = NULL;
-    struct wire *wire = &w->wire;
-    wire->verb = "asking for";
+    struct resp_conn *wire = &w->wire;
+    wire->action = "asking for";
     wire->name = p->master;
-    if (p->sentinel_password) greet_auth(wire, p->sentinel_user, p->sentinel_password);
+    if (p->sentinel_password) resp_append_auth(wire, p->sentinel_user, p->sentinel_password);
     add_address(p, wire);
-    wire_words(wire, (const char *const[]){"SENTINEL", "MASTER", p->master, NULL});
+    resp_append_argv(wire, (const char *const[]){"SENTINEL", "MASTER", p->master, NULL});
     add_address(p, wire);
-    enum bk_says says = wire_flush(wire, until, error);
-    if (says == BK_YES && p->sentinel_password)
-        says = greet_sentinel_auth_reply(p, wire, until, &auth, error);
-    if (says == BK_YES) says = greet_reply(wire, until, &before, PAWL_EINVALID, "is it a sentinel?", error);
-    if (says == BK_YES && before->type == REDIS_REPLY_NIL) {
+    enum op_result result = resp_flush(wire, deadline, error);
+    if (result == OP_OK && p->sentinel_password)
+        result = resp_read_sentinel_auth(p, wire, deadline, &auth, error);
+    if (result == OP_OK) result = resp_handshake_read(wire, deadline, &before, PAWL_EINVALID, "is it a sentinel?", error);
+    if (result == OP_OK && before->type == REDIS_REPLY_NIL) {
         error_set(error, PAWL_EINVALID, wire->node, "sentinel %s knows no master '%s'", wire->node, p->master);
-        return BK_FAULT;
+        return OP_FAILED;
     }
-    if (says == BK_YES) says = greet_reply(wire, until, &master, PAWL_EINVALID, "is it a sentinel?", error);
-    if (says == BK_YES) says = greet_reply(wire, until, &after, PAWL_EINVALID, "is it a sentinel?", error);
-    if (says != BK_YES) return BK_FAULT;
+    if (result == OP_OK) result = resp_handshake_read(wire, deadline, &master, PAWL_EINVALID, "is it a sentinel?", error);
+    if (result == OP_OK) result = resp_handshake_read(wire, deadline, &after, PAWL_EINVALID, "is it a sentinel?", error);
+    if (result != OP_OK) return OP_FAILED;
     if (!same(before, after)) {
         error_set(error, PAWL_EUNREACHABLE, wire->node, "sentinel %s is just changing the primary of '%s'", wire->node,
                   p->master);
-        return BK_FAULT;
+        return OP_FAILED;
     }
     *ret_epoch = epoch_of(master);
     w->port = atoi(after->element[1]->str);
     snprintf(w->address, sizeof w->address, "%s", after->element[0]->str);
-    return BK_YES;
+    return OP_OK;
 }
 
-static enum bk_says ask_one(const struct place *p, size_t i, struct bk_until until, struct watch *ret,
+static enum op_result ask_one(const struct resp_config *p, size_t i, struct deadline deadline, struct watch *ret,
                             long long *ret_epoch, pawl_error *error) {
-    enum bk_says says = dial_host(p, &p->hosts[i], until, &ret->wire, error);
-    if (says != BK_YES) return says;
+    enum op_result result = connect_host(p, &p->hosts[i], deadline, &ret->wire, error);
+    if (result != OP_OK) return result;
     ret->sentinel = i;
     ret->asked_ns = clock_now_ns();
-    says = hear(p, ret, until, ret_epoch, error);
-    if (says != BK_YES) watch_end(ret, true);
-    return says;
+    result = hear(p, ret, deadline, ret_epoch, error);
+    if (result != OP_OK) watch_end(ret, true);
+    return result;
 }
 
-enum bk_says sentinel_find(const struct place *p, struct bk_until until, struct watch *ret, pawl_error *error) {
+enum op_result sentinel_find(const struct resp_config *p, struct deadline deadline, struct watch *ret, pawl_error *error) {
     long long best = -2;
     int answers = 0;
     for (size_t i = 0; i < p->n_hosts && answers < ANSWERS; i++) {
@@ -88,8 +88,8 @@ enum bk_says sentinel_find(const struct place *p, struct bk_until until, struct 
         long long epoch = -1;
         pawl_error own = PAWL_ERROR_INIT;
         /* half of what is left is kept for the primary itself */
-        if (ask_one(p, i, dial_share(until, 2 * (p->n_hosts - i)), &one, &epoch, &own) != BK_YES) {
-            if (answers == 0) error_last(error, &own, i + 1, "sentinels");
+        if (ask_one(p, i, deadline_share(deadline, 2 * (p->n_hosts - i)), &one, &epoch, &own) != OP_OK) {
+            if (answers == 0) error_all_failed(error, &own, i + 1, "sentinels");
             if (own.code == PAWL_ECANCELLED) break;
             continue;
         }
@@ -102,49 +102,49 @@ enum bk_says sentinel_find(const struct place *p, struct bk_until until, struct 
             watch_end(&one, false);
         }
     }
-    return answers ? BK_YES : BK_FAULT;
+    return answers ? OP_OK : OP_FAILED;
 }
 
 /* The kept sentinel, or the next one of the URL if that does not answer. */
-static enum bk_says ask_again(const struct place *p, struct watch *w, struct bk_until until, redisReply **ret) {
-    enum bk_says says = BK_YES;
+static enum op_result ask_again(const struct resp_config *p, struct watch *w, struct deadline deadline, redisReply **ret) {
+    enum op_result result = OP_OK;
     if (w->wire.fd < 0) {
         w->sentinel = (w->sentinel + 1) % p->n_hosts;
-        says = dial_host(p, &p->hosts[w->sentinel], until, &w->wire, NULL);
-        if (says == BK_YES && p->sentinel_password) {
+        result = connect_host(p, &p->hosts[w->sentinel], deadline, &w->wire, NULL);
+        if (result == OP_OK && p->sentinel_password) {
             AUTO_REPLY auth = NULL;
-            greet_auth(&w->wire, p->sentinel_user, p->sentinel_password);
-            says = wire_flush(&w->wire, until, NULL);
-            if (says == BK_YES) says = greet_reply(&w->wire, until, &auth, PAWL_EDENIED, "", NULL);
+            resp_append_auth(&w->wire, p->sentinel_user, p->sentinel_password);
+            result = resp_flush(&w->wire, deadline, NULL);
+            if (result == OP_OK) result = resp_handshake_read(&w->wire, deadline, &auth, PAWL_EDENIED, "", NULL);
         }
     }
-    if (says == BK_YES) {
+    if (result == OP_OK) {
         add_address(p, &w->wire);
-        says = wire_flush(&w->wire, until, NULL);
-        if (says == BK_YES) says = wire_reply(&w->wire, until, ret, NULL);
+        result = resp_flush(&w->wire, deadline, NULL);
+        if (result == OP_OK) result = resp_read_reply(&w->wire, deadline, ret, NULL);
     }
-    if (says != BK_YES) watch_end(w, true);
-    return says;
+    if (result != OP_OK) watch_end(w, true);
+    return result;
 }
 
-enum bk_says watch_ask(const struct place *p, struct watch *w, struct bk_until until, pawl_error *error) {
+enum op_result watch_ask(const struct resp_config *p, struct watch *w, struct deadline deadline, pawl_error *error) {
     AUTO_REPLY reply = NULL;
     int64_t now = clock_now_ns();
-    if (now - w->asked_ns < ASK_NS) return BK_YES;
+    if (now - w->asked_ns < ASK_NS) return OP_OK;
     w->asked_ns = now;
-    if (until.at_ns > now + PATIENCE_NS) until.at_ns = now + PATIENCE_NS;
-    if (ask_again(p, w, until, &reply) != BK_YES || !same(reply, reply)) {
+    if (deadline.at_ns > now + PATIENCE_NS) deadline.at_ns = now + PATIENCE_NS;
+    if (ask_again(p, w, deadline, &reply) != OP_OK || !same(reply, reply)) {
         w->asked_ns = now + AFRESH_NS;
-        return BK_YES;
+        return OP_OK;
     }
     const char *host = reply->element[0]->str, *port = reply->element[1]->str;
-    if (strcmp(host, w->address) == 0 && atoi(port) == w->port) return BK_YES;
+    if (strcmp(host, w->address) == 0 && atoi(port) == w->port) return OP_OK;
     error_set(error, PAWL_EUNREACHABLE, w->wire.node,
               "the primary of '%s' was %s:%d and is now %s:%s, says sentinel %s", p->master, w->address, w->port, host,
               port, w->wire.node);
-    return BK_FAULT;
+    return OP_FAILED;
 }
 
 void watch_end(struct watch *w, bool quiet) {
-    if (w->wire.fd >= 0) wire_close(&w->wire, quiet);
+    if (w->wire.fd >= 0) resp_close(&w->wire, quiet);
 }

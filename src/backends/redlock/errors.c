@@ -15,8 +15,8 @@
 #define WITHIN "does not answer within"
 
 struct faults {
-    char text[PEERS_MAX][FAULT_SIZE]; /* "": none */
-    bool silent[PEERS_MAX];           /* nothing came from it */
+    char text[NODES_MAX][FAULT_SIZE]; /* "": none */
+    bool silent[NODES_MAX];           /* nothing came from it */
 };
 
 /* --- one instance --- */
@@ -27,12 +27,12 @@ static const char *past(const char *text, const char *start, const char *end) {
     return n && strncmp(text, start, n) == 0 && strncmp(text + n, end, m) == 0 ? text + n + m : text;
 }
 
-static void fault_of(const struct bk_session *s, int i, struct faults *ret) {
-    const struct peer *p = &s->peers[i];
-    const char *text = p->why.text;
+static void fault_of(const struct backend_conn *s, int i, struct faults *ret) {
+    const struct redlock_node *p = &s->nodes[i];
+    const char *text = p->why.message;
     char attempt[FAULT_SIZE];
     bool missing = (s->asked & ~(s->heard | s->failed)) >> i & 1;
-    ret->silent[i] = missing || (p->state != PEER_READY && p->why.code == PAWL_EUNREACHABLE);
+    ret->silent[i] = missing || (p->state != NODE_READY && p->why.code == PAWL_EUNREACHABLE);
     *ret->text[i] = 0;
     if (!p->why.code && missing) snprintf(ret->text[i], FAULT_SIZE, WITHIN " %lld ms", (long long)round_took_ms(s));
     if (!p->why.code) return;
@@ -69,18 +69,18 @@ static void cut(char *text, size_t most) {
 }
 
 /* The instances that have the fault of the first of them: "a:1, b:1: does not answer", of so many names at the most. */
-static int group(const struct bk_session *s, const struct faults *f, int first, int most, size_t width, char *ret,
+static int group(const struct backend_conn *s, const struct faults *f, int first, int most, size_t width, char *ret,
                  size_t size) {
-    char fault[FAULT_SIZE], node[sizeof s->peers->node];
+    char fault[FAULT_SIZE], node[sizeof s->nodes->node];
     int named = 0, all = 0;
     size_t used = 0;
     snprintf(fault, sizeof fault, "%s", f->text[first]);
     cut(fault, 2 * width);
-    for (int i = first; i < s->bk->n; i++) {
+    for (int i = first; i < s->backend->n; i++) {
         if (strcmp(f->text[i], f->text[first]) != 0) continue;
         all++;
         if (named == most) continue;
-        shorten(s->peers[i].node, width, node);
+        shorten(s->nodes[i].node, width, node);
         used += (size_t)snprintf(ret + used, size - used, "%s%s", named++ ? ", " : "", node);
     }
     if (all > named) used += (size_t)snprintf(ret + used, size - used, " and %d more", all - named);
@@ -89,18 +89,18 @@ static int group(const struct bk_session *s, const struct faults *f, int first, 
 }
 
 /* false: not all of them are named. */
-static bool list(const struct bk_session *s, const struct faults *f, size_t width, char *ret, size_t size) {
-    char text[PEERS_MAX * (sizeof s->peers->node + 2) + FAULT_SIZE];
+static bool list(const struct backend_conn *s, const struct faults *f, size_t width, char *ret, size_t size) {
+    char text[NODES_MAX * (sizeof s->nodes->node + 2) + FAULT_SIZE];
     int left = 0;
     bool whole = true;
     size_t used = 0;
     *ret = 0;
-    for (int i = 0; i < s->bk->n; i++) left += *f->text[i] != 0;
-    for (int i = 0; i < s->bk->n && left; i++) {
+    for (int i = 0; i < s->backend->n; i++) left += *f->text[i] != 0;
+    for (int i = 0; i < s->backend->n && left; i++) {
         bool told = !*f->text[i];
         for (int j = 0; j < i && !told; j++) told = strcmp(f->text[i], f->text[j]) == 0;
         if (told) continue;
-        int most = PEERS_MAX, of = group(s, f, i, most, width, text, sizeof text);
+        int most = NODES_MAX, of = group(s, f, i, most, width, text, sizeof text);
         size_t room = size - used - (left > of ? MORE_SIZE : 0) - 3;
         while (strlen(text) > room && most > 0) {
             whole = false;
@@ -123,12 +123,12 @@ struct count {
     bool all_silent; /* whoever has a fault */
 };
 
-static struct count count(const struct bk_session *s, const struct faults *f) {
+static struct count count(const struct backend_conn *s, const struct faults *f) {
     struct count c = {.all_silent = true};
     int64_t soon_ns = clock_after_ms(clock_now_ns(), SOON_MS);
-    for (int i = 0; i < s->bk->n; i++) {
-        const struct peer *p = &s->peers[i];
-        bool is_ready = p->state == PEER_READY;
+    for (int i = 0; i < s->backend->n; i++) {
+        const struct redlock_node *p = &s->nodes[i];
+        bool is_ready = p->state == NODE_READY;
         c.ready += is_ready;
         c.empty += is_ready && p->lost && p->empty;
         c.late += strncmp(f->text[i], WITHIN, strlen(WITHIN)) == 0;
@@ -143,24 +143,24 @@ static struct count count(const struct bk_session *s, const struct faults *f) {
     return c;
 }
 
-void round_no_quorum(const struct bk_session *s, int answered, pawl_error *error) {
-    static const size_t widths[] = {sizeof s->peers->node - 1, 60, 32, 24};
-    const struct bk *bk = s->bk;
+void round_no_quorum(const struct backend_conn *s, int answered, pawl_error *error) {
+    static const size_t widths[] = {sizeof s->nodes->node - 1, 60, 32, 24};
+    const struct backend *backend = s->backend;
     struct faults f;
-    char name[NAME_MOST + 4], head[sizeof error->text], faults[sizeof error->text], way_out[120] = "";
-    for (int i = 0; i < bk->n; i++) fault_of(s, i, &f);
+    char name[NAME_MOST + 4], head[sizeof error->message], faults[sizeof error->message], way_out[120] = "";
+    for (int i = 0; i < backend->n; i++) fault_of(s, i, &f);
     const struct count c = count(s, &f);
     bool first = c.ready && c.empty == c.ready; /* so it looks, and then all of them are needed */
     int code = PAWL_EUNREACHABLE;
-    if (bk->n - c.lost - c.unsafe < bk->quorum && !first) code = PAWL_EUNSAFE;
-    else if (bk->n - c.denied < bk->quorum) code = PAWL_EDENIED;
-    if (bk->n - c.lost < bk->quorum && !first) strcpy(way_out, ". Say where the tokens go on: pawl init --floor");
+    if (backend->n - c.lost - c.unsafe < backend->quorum && !first) code = PAWL_EUNSAFE;
+    else if (backend->n - c.denied < backend->quorum) code = PAWL_EDENIED;
+    if (backend->n - c.lost < backend->quorum && !first) strcpy(way_out, ". Say where the tokens go on: pawl init --floor");
     else if (first)
         strcpy(way_out, ". None of those that answer has anything: a first start needs all of them (else: pawl init "
                         "--floor)");
-    else if (c.waiting && bk->n - c.waiting < bk->quorum)
+    else if (c.waiting && backend->n - c.waiting < backend->quorum)
         strcpy(way_out, ". Whoever knows that no lock is held ends the wait: pawl init --floor");
-    else if (c.late && bk->n - c.late < bk->quorum && s->ttl_ms > 0)
+    else if (c.late && backend->n - c.late < backend->quorum && s->ttl_ms > 0)
         snprintf(way_out, sizeof way_out, ". If they are only slow, a ttl of %lld ms is too short for them",
                  (long long)s->ttl_ms);
     shorten(s->name, NAME_MOST, name);
@@ -168,8 +168,8 @@ void round_no_quorum(const struct bk_session *s, int answered, pawl_error *error
     const char *did = c.without ? "have it" : c.all_silent ? "answer" : "vote";
     size_t used = strlen(head);
     used += (size_t)snprintf(head + used, sizeof head - used, ": no quorum: %d of %d instances %s, %d are needed",
-                             answered - c.without, bk->n, did, bk->quorum);
-    size_t room = sizeof error->text - used - 2 - strlen(way_out);
+                             answered - c.without, backend->n, did, backend->quorum);
+    size_t room = sizeof error->message - used - 2 - strlen(way_out);
     for (size_t i = 0; i < sizeof widths / sizeof *widths && !list(s, &f, widths[i], faults, room); i++) continue;
     error_set(error, code, NULL, "%s%s%s%s", head, *faults ? ": " : "", faults, way_out);
 }

@@ -21,50 +21,50 @@
 enum said { SILENT, GRANTED, BUSY, SEALED, ABSTAINED, FAULTY };
 
 struct attempt {
-    struct bk_session *s;
-    const struct bk_claim *claim;
+    struct backend_conn *s;
+    const struct lock_request *request;
     struct names names;
     bool queue;
     unsigned k;
-    char value[OWNER_CHARS + 13 + ABOUT_SIZE];
-    char base[OWNER_CHARS + 1]; /* the member of the queue begins with it */
-    char ttl[24], hint[24], score[24], token_text[24], member[OWNER_CHARS + ABOUT_SIZE];
-    enum said said[PEERS_MAX];
-    uint64_t number[PEERS_MAX];
-    int64_t left_ms[PEERS_MAX];
-    redisReply *busy[PEERS_MAX];
+    char value[RESP_OWNER_LEN + 13 + HOLDER_INFO_SIZE];
+    char base[RESP_OWNER_LEN + 1]; /* the member of the queue begins with it */
+    char ttl[24], hint[24], score[24], token_text[24], member[RESP_OWNER_LEN + HOLDER_INFO_SIZE];
+    enum said said[NODES_MAX];
+    uint64_t number[NODES_MAX];
+    int64_t remaining_ms[NODES_MAX];
+    redisReply *busy[NODES_MAX];
     int granted, n_busy, places;
-    peers reached; /* LOCK was sent there */
+    nodes reached; /* LOCK was sent there */
     bool newer;
     uint64_t token; /* 0: none yet */
 };
 
-static void see(struct bk *bk, uint64_t number) {
+static void see(struct backend *backend, uint64_t number) {
     if (number > (uint64_t)(clock_wall_us() + TOKEN_DAY_US)) return; /* as a hint it would waste the numbers */
-    uint64_t seen = atomic_load_explicit(&bk->seen, memory_order_relaxed);
-    while (number > seen && !atomic_compare_exchange_weak(&bk->seen, &seen, number)) {
+    uint64_t seen = atomic_load_explicit(&backend->seen, memory_order_relaxed);
+    while (number > seen && !atomic_compare_exchange_weak(&backend->seen, &seen, number)) {
     }
 }
 
 /* --- LOCK --- */
 
 static void hear_lock(struct attempt *a, int i, redisReply *reply) {
-    struct bk_session *s = a->s;
+    struct backend_conn *s = a->s;
     char *left = NULL;
     if (round_abstains(s, i, reply, &a->newer)) {
         a->said[i] = ABSTAINED;
     } else if (reply->type == REDIS_REPLY_STRING && reply->str[0] == 'G') {
         a->number[i] = strtoull(reply->str + 1, &left, 10);
-        a->left_ms[i] = *left == ' ' ? strtoll(left, NULL, 10) : a->claim->ttl_ms;
+        a->remaining_ms[i] = *left == ' ' ? strtoll(left, NULL, 10) : a->request->ttl_ms;
         a->said[i] = GRANTED;
         a->granted++;
-        see(s->bk, a->number[i]);
+        see(s->backend, a->number[i]);
     } else if (reply->type == REDIS_REPLY_ARRAY && reply->elements == 4 && reply->element[0]->str &&
                reply->element[3]->str) {
         a->said[i] = BUSY;
         a->n_busy++;
         a->places += reply->element[2]->integer >= 0;
-        see(s->bk, strtoull(reply->element[0]->str, NULL, 10));
+        see(s->backend, strtoull(reply->element[0]->str, NULL, 10));
         a->busy[i] = reply;
         return;
     } else {
@@ -76,254 +76,254 @@ static void hear_lock(struct attempt *a, int i, redisReply *reply) {
 
 /* Above all that was ever given, as far as we know: then all instances return the same number. One that returns a higher
  * one is no help: it does not renew the lower token, so the lock would end with the next instance that fails. */
-static uint64_t hint_of(const struct bk_session *s) {
-    uint64_t most = atomic_load_explicit(&s->bk->seen, memory_order_relaxed);
-    for (int i = 0; i < s->bk->n; i++)
-        if (!s->peers[i].lost && s->peers[i].floor > most) most = s->peers[i].floor;
+static uint64_t hint_of(const struct backend_conn *s) {
+    uint64_t most = atomic_load_explicit(&s->backend->seen, memory_order_relaxed);
+    for (int i = 0; i < s->backend->n; i++)
+        if (!s->nodes[i].lost && s->nodes[i].floor > most) most = s->nodes[i].floor;
     return most ? most + 1 : 0;
 }
 
 /* Somebody returned more than the token. */
 static bool outdone(const struct attempt *a) {
-    for (int i = 0; i < a->s->bk->n; i++)
+    for (int i = 0; i < a->s->backend->n; i++)
         if (a->said[i] == GRANTED && a->number[i] > a->token) return true;
     return false;
 }
 
 /* The number that a quorum returned, if there is one. */
 static uint64_t agreed(const struct attempt *a) {
-    const struct bk *bk = a->s->bk;
-    for (int i = 0; i < bk->n; i++) {
+    const struct backend *backend = a->s->backend;
+    for (int i = 0; i < backend->n; i++) {
         int same = 0;
-        for (int j = 0; j < bk->n && a->said[i] == GRANTED; j++)
+        for (int j = 0; j < backend->n && a->said[i] == GRANTED; j++)
             same += a->said[j] == GRANTED && a->number[j] == a->number[i];
-        if (same >= bk->quorum) return a->number[i];
+        if (same >= backend->quorum) return a->number[i];
     }
     return 0;
 }
 
-static void lock_all(struct attempt *a, struct bk_until until) {
-    struct bk_session *s = a->s;
-    struct question q = {.script = &script_acquire, .keys = 5, .epoch_arg = 11, .args.n = 3};
+static void lock_all(struct attempt *a, struct deadline deadline) {
+    struct backend_conn *s = a->s;
+    struct request q = {.script = &script_acquire, .keys = 5, .epoch_arg = 11, .args.n = 3};
     redisReply *reply;
     int i;
-    char meta[PREFIX_MAX + 8];
+    char meta[RESP_PREFIX_MAX + 8];
     snprintf(a->hint, sizeof a->hint, "%llu", (unsigned long long)hint_of(s));
-    snprintf(meta, sizeof meta, "%s%%r", s->bk->place.prefix);
-    arg(&q.args, a->names.keys.lock, a->names.keys.lock_length);
-    arg(&q.args, a->names.counter, a->names.keys.queue_length);
-    arg_text(&q.args, meta);
-    arg(&q.args, a->names.keys.queue, a->names.keys.queue_length);
-    arg(&q.args, a->names.turn, a->names.keys.queue_length);
-    arg_text(&q.args, a->value);
-    arg_text(&q.args, a->ttl);
-    arg_text(&q.args, a->hint);
-    arg(&q.args, "", 0); /* the epoch */
+    snprintf(meta, sizeof meta, "%s%%r", s->backend->place.prefix);
+    resp_arg(&q.args, a->names.keys.lock, a->names.keys.lock_length);
+    resp_arg(&q.args, a->names.counter, a->names.keys.queue_length);
+    resp_arg_string(&q.args, meta);
+    resp_arg(&q.args, a->names.keys.queue, a->names.keys.queue_length);
+    resp_arg(&q.args, a->names.turn, a->names.keys.queue_length);
+    resp_arg_string(&q.args, a->value);
+    resp_arg_string(&q.args, a->ttl);
+    resp_arg_string(&q.args, a->hint);
+    resp_arg(&q.args, "", 0); /* the epoch */
     if (a->queue) {
-        arg_text(&q.args, a->member);
-        arg_text(&q.args, a->score);
+        resp_arg_string(&q.args, a->member);
+        resp_arg_string(&q.args, a->score);
     }
-    round_start(s, &q, everybody(s), a->claim->ttl_ms, until);
-    while (round_next(s, &i, &reply) == BK_YES) {
+    round_start(s, &q, everybody(s), a->request->ttl_ms, deadline);
+    while (round_next(s, &i, &reply) == OP_OK) {
         hear_lock(a, i, reply);
         a->token = agreed(a);
-        if (a->token || a->n_busy > s->bk->n - s->bk->quorum) return;
+        if (a->token || a->n_busy > s->backend->n - s->backend->quorum) return;
     }
 }
 
 /* --- SEAL --- */
 
-static void seal_all(struct attempt *a, struct bk_until until) {
-    struct bk_session *s = a->s;
-    struct question q = {.script = &script_commit, .keys = 3, .epoch_arg = 6, .args.n = 3};
+static void seal_all(struct attempt *a, struct deadline deadline) {
+    struct backend_conn *s = a->s;
+    struct request q = {.script = &script_commit, .keys = 3, .epoch_arg = 6, .args.n = 3};
     uint64_t m = 0;
     int counted = 0, i;
-    peers whom = 0;
-    char meta[PREFIX_MAX + 8];
-    for (i = 0; i < s->bk->n; i++)
+    nodes whom = 0;
+    char meta[RESP_PREFIX_MAX + 8];
+    for (i = 0; i < s->backend->n; i++)
         if (a->said[i] == GRANTED && a->number[i] > m) m = a->number[i];
-    for (i = 0; i < s->bk->n; i++) {
+    for (i = 0; i < s->backend->n; i++) {
         if (a->said[i] == GRANTED && a->number[i] == m) counted++;
         else if (a->said[i] == GRANTED || (a->said[i] == SILENT && a->reached >> i & 1)) whom |= 1u << i;
     }
-    snprintf(meta, sizeof meta, "%s%%r", s->bk->place.prefix);
+    snprintf(meta, sizeof meta, "%s%%r", s->backend->place.prefix);
     snprintf(a->token_text, sizeof a->token_text, "%llu", (unsigned long long)m);
-    arg_text(&q.args, meta);
-    arg(&q.args, a->names.keys.lock, a->names.keys.lock_length);
-    arg(&q.args, a->names.counter, a->names.keys.queue_length);
-    arg(&q.args, "", 0);
-    arg(&q.args, a->value, OWNER_CHARS);
-    arg_text(&q.args, a->ttl);
-    arg_text(&q.args, a->token_text);
-    round_start(s, &q, whom, a->claim->ttl_ms, until);
-    s->enough = s->bk->quorum - counted;
-    for (redisReply *reply; counted < s->bk->quorum && round_next(s, &i, &reply) == BK_YES; freeReplyObject(reply)) {
+    resp_arg_string(&q.args, meta);
+    resp_arg(&q.args, a->names.keys.lock, a->names.keys.lock_length);
+    resp_arg(&q.args, a->names.counter, a->names.keys.queue_length);
+    resp_arg(&q.args, "", 0);
+    resp_arg(&q.args, a->value, RESP_OWNER_LEN);
+    resp_arg_string(&q.args, a->ttl);
+    resp_arg_string(&q.args, a->token_text);
+    round_start(s, &q, whom, a->request->ttl_ms, deadline);
+    s->enough = s->backend->quorum - counted;
+    for (redisReply *reply; counted < s->backend->quorum && round_next(s, &i, &reply) == OP_OK; freeReplyObject(reply)) {
         if (round_abstains(s, i, reply, &a->newer) || reply->type != REDIS_REPLY_STRING) continue;
         if (strcmp(reply->str, "S1") != 0) continue;
         a->said[i] = SEALED;
         a->number[i] = m;
-        a->left_ms[i] = a->claim->ttl_ms; /* it began anew, later than what `sent` of the core is */
+        a->remaining_ms[i] = a->request->ttl_ms; /* it began anew, later than what `sent` of the core is */
         counted++;
     }
-    if (counted >= s->bk->quorum) a->token = m;
+    if (counted >= s->backend->quorum) a->token = m;
 }
 
 /* --- the end --- */
 
 /* Nothing counts any more; whoever may have granted it is told, and the next attempt has another value: a late RELEASE
  * must not meet it, nor may what a late LOCK of this one takes be counted in another epoch. */
-static void undo(struct attempt *a, struct bk_claim *c, struct bk_until until) {
-    struct bk_session *s = a->s;
-    struct question q = {.script = &script_release, .keys = 3, .args.n = 3};
-    peers whom = 0;
-    char channel[PREFIX_MAX + 8];
-    for (int i = 0; i < s->bk->n; i++)
+static void undo(struct attempt *a, struct lock_request *c, struct deadline deadline) {
+    struct backend_conn *s = a->s;
+    struct request q = {.script = &script_release, .keys = 3, .args.n = 3};
+    nodes whom = 0;
+    char channel[RESP_PREFIX_MAX + 8];
+    for (int i = 0; i < s->backend->n; i++)
         if (a->said[i] == GRANTED || a->said[i] == SEALED || (a->said[i] == SILENT && a->reached >> i & 1))
             whom |= 1u << i;
     if (whom || a->newer) claim_tag(c, a->k + 1, claim_came_ms(c));
     if (!whom) return;
-    snprintf(channel, sizeof channel, "%s%%w:", s->bk->place.prefix);
-    arg(&q.args, a->names.keys.lock, a->names.keys.lock_length);
-    arg(&q.args, a->names.keys.queue, a->names.keys.queue_length);
-    arg(&q.args, a->names.turn, a->names.keys.queue_length);
-    arg(&q.args, a->value, OWNER_CHARS);
-    arg(&q.args, "", 0);
-    arg_text(&q.args, channel);
+    snprintf(channel, sizeof channel, "%s%%w:", s->backend->place.prefix);
+    resp_arg(&q.args, a->names.keys.lock, a->names.keys.lock_length);
+    resp_arg(&q.args, a->names.keys.queue, a->names.keys.queue_length);
+    resp_arg(&q.args, a->names.turn, a->names.keys.queue_length);
+    resp_arg(&q.args, a->value, RESP_OWNER_LEN);
+    resp_arg(&q.args, "", 0);
+    resp_arg_string(&q.args, channel);
     if (a->queue) {
-        arg_text(&q.args, a->member);
-        arg_text(&q.args, a->score);
+        resp_arg_string(&q.args, a->member);
+        resp_arg_string(&q.args, a->score);
     }
-    round_start(s, &q, whom, c->ttl_ms, until);
+    round_start(s, &q, whom, c->ttl_ms, deadline);
     s->enough = 0;
     int i;
-    for (redisReply *reply; round_next(s, &i, &reply) == BK_YES;) freeReplyObject(reply);
+    for (redisReply *reply; round_next(s, &i, &reply) == OP_OK;) freeReplyObject(reply);
 }
 
 /* What a quorum of those that count has left. */
 static int64_t left_of(const struct attempt *a) {
-    const struct bk *bk = a->s->bk;
+    const struct backend *backend = a->s->backend;
     int64_t best = 0;
-    for (int i = 0; i < bk->n; i++) {
+    for (int i = 0; i < backend->n; i++) {
         int as_long = 0;
-        for (int j = 0; j < bk->n; j++)
+        for (int j = 0; j < backend->n; j++)
             as_long += a->number[j] == a->token && (a->said[j] == GRANTED || a->said[j] == SEALED) &&
-                       a->left_ms[j] >= a->left_ms[i];
-        if (a->number[i] == a->token && as_long >= bk->quorum && a->left_ms[i] > best) best = a->left_ms[i];
+                       a->remaining_ms[j] >= a->remaining_ms[i];
+        if (a->number[i] == a->token && as_long >= backend->quorum && a->remaining_ms[i] > best) best = a->remaining_ms[i];
     }
     return best;
 }
 
-static bool fill_grant(const struct attempt *a, struct bk_grant *ret, pawl_error *error) {
+static bool fill_grant(const struct attempt *a, struct lock_grant *ret, pawl_error *error) {
     struct grant *g = malloc(sizeof *g);
     if (!g) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return false;
     }
-    snprintf(g->value, sizeof g->value, "%.*s", OWNER_CHARS, a->value);
+    snprintf(g->value, sizeof g->value, "%.*s", RESP_OWNER_LEN, a->value);
     ret->token = a->token;
-    ret->left_ms = left_of(a);
-    ret->pin = NULL;
-    ret->of = g;
+    ret->remaining_ms = left_of(a);
+    ret->pinned_conn = NULL;
+    ret->priv = g;
     return true;
 }
 
 static bool same_holder(const redisReply *a, const redisReply *b) {
     const redisReply *va = a->element[3], *vb = b->element[3];
-    return va->len >= VALUE_MS && vb->len >= VALUE_MS ? memcmp(va->str + 17, vb->str + 17, BASE_CHARS) == 0
+    return va->len >= RESP_VALUE_TIME_OFFSET && vb->len >= RESP_VALUE_TIME_OFFSET ? memcmp(va->str + 17, vb->str + 17, BASE_CHARS) == 0
                                                       : strcmp(va->str, vb->str) == 0;
 }
 
 /* Somebody holds it, or several of us tried at once and nobody got enough. */
-static void fill_busy(const struct attempt *a, struct bk_busy *ret) {
-    const struct bk *bk = a->s->bk;
+static void fill_busy(const struct attempt *a, struct lock_busy_info *ret) {
+    const struct backend *backend = a->s->backend;
     const redisReply *most = NULL;
     int most_times = 0;
     int64_t left = 0, place = -1;
-    for (int i = 0; i < bk->n; i++) {
+    for (int i = 0; i < backend->n; i++) {
         int times = 0;
-        for (int j = 0; j < bk->n && a->busy[i]; j++) times += a->busy[j] && same_holder(a->busy[i], a->busy[j]);
+        for (int j = 0; j < backend->n && a->busy[i]; j++) times += a->busy[j] && same_holder(a->busy[i], a->busy[j]);
         if (times > most_times) most_times = times, most = a->busy[i];
         if (a->busy[i] && a->busy[i]->element[1]->integer > left) left = a->busy[i]->element[1]->integer;
         if (a->busy[i] && a->busy[i]->element[2]->integer > place) place = a->busy[i]->element[2]->integer;
     }
-    *ret = (struct bk_busy){.wake_fd = -1, .queued = a->places >= bk->quorum};
+    *ret = (struct lock_busy_info){.wake_fd = -1, .queued = a->places >= backend->quorum};
     if (most) {
         const redisReply *value = most->element[3];
-        ret->foreign = !value_is_ours(value->str, value->len);
-        if (!ret->foreign) snprintf(ret->holder, sizeof ret->holder, "%s", value->str + VALUE_ABOUT);
+        ret->foreign = !resp_value_is_lock(value->str, value->len);
+        if (!ret->foreign) snprintf(ret->holder, sizeof ret->holder, "%s", value->str + RESP_VALUE_INFO_OFFSET);
     }
     int64_t rank_ms = (place < 1000 ? place : 1000) * RANK_MS;
     if (a->granted) /* we and others had some each, and it was given back */
-        ret->ask_again_ms = random_between(3, INT64_C(12) << (a->k < 4 ? a->k : 4));
-    else if (ret->queued && most_times <= bk->n - bk->quorum) ret->ask_again_ms = UNCLEAR_MS + rank_ms;
-    else if (ret->queued && !ret->foreign) ret->ask_again_ms = (left > LOOK_MS ? LOOK_MS : left) + 2 + rank_ms;
-    else ret->ask_again_ms = left < POLL_MS ? left + 2 : POLL_MS;
+        ret->retry_after_ms = random_between(3, INT64_C(12) << (a->k < 4 ? a->k : 4));
+    else if (ret->queued && most_times <= backend->n - backend->quorum) ret->retry_after_ms = UNCLEAR_MS + rank_ms;
+    else if (ret->queued && !ret->foreign) ret->retry_after_ms = (left > LOOK_MS ? LOOK_MS : left) + 2 + rank_ms;
+    else ret->retry_after_ms = left < POLL_MS ? left + 2 : POLL_MS;
 }
 
 /* YES, NO, or why there is no quorum. a->newer: to be made anew. */
-static enum bk_says attempt(struct attempt *a, struct bk_claim *c, struct bk_until until, struct bk_grant *ret,
-                            struct bk_busy *ret_busy, pawl_error *error) {
-    struct bk_session *s = a->s;
-    lock_all(a, until);
+static enum op_result attempt(struct attempt *a, struct lock_request *c, struct deadline deadline, struct lock_grant *ret,
+                            struct lock_busy_info *ret_busy, pawl_error *error) {
+    struct backend_conn *s = a->s;
+    lock_all(a, deadline);
     a->reached = s->reached;
     bool cut = round_cut(s, error);
-    peers behind = 0;
+    nodes behind = 0;
     int answered = a->granted + a->n_busy;
     if (outdone(a)) a->token = 0;
-    if (!a->token && !cut && a->granted >= s->bk->quorum) seal_all(a, until);
+    if (!a->token && !cut && a->granted >= s->backend->quorum) seal_all(a, deadline);
     if (a->token && fill_grant(a, ret, error)) {
-        see(s->bk, a->token);
-        return BK_YES;
+        see(s->backend, a->token);
+        return OP_OK;
     }
     bool unknown = false;
-    if (!a->token && !cut && (answered < s->bk->quorum || a->newer)) /* before the undo, which others may not answer */
+    if (!a->token && !cut && (answered < s->backend->quorum || a->newer)) /* before the undo, which others may not answer */
         round_no_quorum(s, answered, error);
-    for (int i = 0; i < s->bk->n; i++) {
+    for (int i = 0; i < s->backend->n; i++) {
         unknown = unknown || a->said[i] == GRANTED || (a->said[i] == SILENT && a->reached >> i & 1);
-        if (a->said[i] == ABSTAINED && !s->peers[i].lost && strncmp(s->peers[i].epoch, s->epoch, 16) < 0)
+        if (a->said[i] == ABSTAINED && !s->nodes[i].lost && strncmp(s->nodes[i].epoch, s->epoch, 16) < 0)
             behind |= 1u << i;
     }
-    if (a->token || cut) until.at_ns = 0; /* told, not waited for */
-    undo(a, c, until);
-    if (a->token) return BK_UNKNOWN;
+    if (a->token || cut) deadline.at_ns = 0; /* told, not waited for */
+    undo(a, c, deadline);
+    if (a->token) return OP_INDETERMINATE;
     if (behind) round_level(s, behind);
-    if (a->newer || cut) return BK_UNKNOWN;
-    if (answered >= s->bk->quorum) {
+    if (a->newer || cut) return OP_INDETERMINATE;
+    if (answered >= s->backend->quorum) {
         fill_busy(a, ret_busy);
-        return BK_NO;
+        return OP_REJECTED;
     }
     a->newer = behind; /* they are level now: worth another try at once */
-    return unknown ? BK_UNKNOWN : BK_FAULT;
+    return unknown ? OP_INDETERMINATE : OP_FAILED;
 }
 
-enum bk_says redlock_take(struct bk_session *s, struct bk_claim *c, bool queue, struct bk_until until,
-                          struct bk_grant *ret, struct bk_busy *ret_busy, pawl_error *error) {
-    enum bk_says says = BK_UNKNOWN;
+enum op_result redlock_acquire(struct backend_conn *s, struct lock_request *c, bool queue, struct deadline deadline,
+                          struct lock_grant *ret, struct lock_busy_info *ret_busy, pawl_error *error) {
+    enum op_result result = OP_INDETERMINATE;
     pawl_error why = PAWL_ERROR_INIT;
     s->verb = "taking";
     s->name = c->name;
-    seed(s, until);
+    seed(s, deadline);
     for (int n = 0; n < EPOCHS; n++) {
-        struct attempt a = {.s = s, .claim = c, .queue = queue, .k = claim_attempt(c)};
+        struct attempt a = {.s = s, .request = c, .queue = queue, .k = claim_attempt(c)};
         if (queue && !claim_came_ms(c)) claim_tag(c, a.k, (uint64_t)clock_wall_us() / 1000);
-        names_of(s->bk, c, &a.names);
-        attempt_text(s->bk, c->owner, 0, a.base);
-        attempt_text(s->bk, c->owner, a.k, a.value);
-        snprintf(a.value + OWNER_CHARS, sizeof a.value - OWNER_CHARS, "%013lld%s", (long long)(clock_wall_us() / 1000),
-                 c->about ? c->about : "");
-        snprintf(a.member, sizeof a.member, "%s%s", a.base, c->about ? c->about : "");
+        names_of(s->backend, c, &a.names);
+        attempt_text(s->backend, c->owner, 0, a.base);
+        attempt_text(s->backend, c->owner, a.k, a.value);
+        snprintf(a.value + RESP_OWNER_LEN, sizeof a.value - RESP_OWNER_LEN, "%013lld%s", (long long)(clock_wall_us() / 1000),
+                 c->holder_info ? c->holder_info : "");
+        snprintf(a.member, sizeof a.member, "%s%s", a.base, c->holder_info ? c->holder_info : "");
         snprintf(a.ttl, sizeof a.ttl, "%lld", (long long)c->ttl_ms);
         snprintf(a.score, sizeof a.score, "%llu", (unsigned long long)claim_came_ms(c));
-        says = attempt(&a, c, until, ret, ret_busy, &why);
-        for (int i = 0; i < s->bk->n; i++)
+        result = attempt(&a, c, deadline, ret, ret_busy, &why);
+        for (int i = 0; i < s->backend->n; i++)
             if (a.busy[i]) freeReplyObject(a.busy[i]);
-        if (says < BK_UNKNOWN || !a.newer || clock_now_ns() >= until.at_ns) break;
-        for (int i = 0; i < s->bk->n; i++) adopt_epoch(s, s->peers[i].epoch);
+        if (result < OP_INDETERMINATE || !a.newer || clock_now_ns() >= deadline.at_ns) break;
+        for (int i = 0; i < s->backend->n; i++) adopt_epoch(s, s->nodes[i].epoch);
     }
-    if (says >= BK_UNKNOWN) error_copy(error, &why);
-    if (says == BK_YES && *s->remark) {
-        error_set(error, PAWL_OK, NULL, "%s", s->remark);
-        *s->remark = 0;
+    if (result >= OP_INDETERMINATE) error_copy(error, &why);
+    if (result == OP_OK && *s->warning) {
+        error_set(error, PAWL_OK, NULL, "%s", s->warning);
+        *s->warning = 0;
     }
-    return says;
+    return result;
 }

@@ -16,7 +16,7 @@
 #define BACKOFF_LAST_MS 1000
 #define HANDSHAKE_MS 3000 /* TLS */
 
-void peer_init(struct peer *p, const struct place *place, const struct url_host *host) {
+void node_init(struct redlock_node *p, const struct resp_config *place, const struct url_host *host) {
     memset(p, 0, sizeof *p);
     p->place = place;
     p->host = host;
@@ -25,14 +25,14 @@ void peer_init(struct peer *p, const struct place *place, const struct url_host 
     snprintf(p->node, sizeof p->node, strchr(host->host, ':') ? "[%.110s]:%d" : "%.110s:%d", host->host, host->port);
 }
 
-void peer_close(struct peer *p, bool quiet) {
-    bool was_well = p->state == PEER_READY;
-    if (p->wire.fd >= 0) wire_close(&p->wire, quiet);
-    tls_end(p->tls, true);
+void node_close(struct redlock_node *p, bool quiet) {
+    bool was_well = p->state == NODE_READY;
+    if (p->wire.fd >= 0) resp_close(&p->wire, quiet);
+    tls_close(p->tls, true);
     if (p->fd >= 0) close(p->fd);
     p->tls = NULL;
     p->fd = p->wire.fd = -1;
-    p->state = PEER_CLOSED;
+    p->state = NODE_CLOSED;
     p->owed = p->stale = 0;
     p->known = 0;
     p->retry_ns = 0;
@@ -43,7 +43,7 @@ void peer_close(struct peer *p, bool quiet) {
 
 /* --- dialling --- */
 
-static void dial_next(struct peer *p) {
+static void connect_next(struct redlock_node *p) {
     int on = 1;
     for (; p->address < p->resolved.n; p->address++) {
         const struct sockaddr *to = (const struct sockaddr *)&p->resolved.address[p->address];
@@ -52,7 +52,7 @@ static void dial_next(struct peer *p) {
         setsockopt(p->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
         setsockopt(p->fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof on);
         if (connect(p->fd, to, p->resolved.length[p->address]) == 0 || errno == EINPROGRESS) {
-            p->state = PEER_DIALLING;
+            p->state = NODE_CONNECTING;
             return;
         }
         error_errno(&p->why, PAWL_EUNREACHABLE, p->node, "%s: cannot connect", p->node);
@@ -61,72 +61,72 @@ static void dial_next(struct peer *p) {
     }
     if (p->fd < 0 && p->address < p->resolved.n)
         error_errno(&p->why, PAWL_EINTERNAL, p->node, "%s: no socket left", p->node);
-    peer_close(p, true);
+    node_close(p, true);
 }
 
-void peer_dial(struct peer *p, struct bk_until until) {
-    if (p->state != PEER_CLOSED || clock_now_ns() < p->retry_ns) return;
+void node_connect(struct redlock_node *p, struct deadline deadline) {
+    if (p->state != NODE_CLOSED || clock_now_ns() < p->retry_ns) return;
     p->refused = false;
     p->address = 0;
-    if (resolve(p->host->host, p->host->port, until, &p->resolved, &p->why) == BK_YES) dial_next(p);
-    else peer_close(p, true);
+    if (resolve(p->host->host, p->host->port, deadline, &p->resolved, &p->why) == OP_OK) connect_next(p);
+    else node_close(p, true);
 }
 
-static void greet(struct peer *p, struct bk_until until) {
+static void handshake(struct redlock_node *p, struct deadline deadline) {
     struct tls *tls = p->tls;
     int fd = p->fd;
     p->fd = -1;
     p->tls = NULL;
-    p->greeting = (struct greeting){.next = 0};
-    p->state = PEER_GREETING;
-    char meta[PREFIX_MAX + 8];
+    p->greeting = (struct resp_handshake){.next = 0};
+    p->state = NODE_GREETING;
+    char meta[RESP_PREFIX_MAX + 8];
     snprintf(meta, sizeof meta, "%s%%r", p->place->prefix);
-    bool made = wire_open(&p->wire, fd, tls, p->node, p->place->prefix);
+    bool made = resp_open(&p->wire, fd, tls, p->node, p->place->prefix);
     if (made) {
-        greet_ask(p->place, &p->wire);
-        wire_words(&p->wire, (const char *const[]){"GET", meta, NULL});
+        resp_handshake_start(p->place, &p->wire);
+        resp_append_argv(&p->wire, (const char *const[]){"GET", meta, NULL});
     } else {
         error_set(&p->why, PAWL_EINTERNAL, p->node, "out of memory");
     }
-    if (!made || wire_flush(&p->wire, until, &p->why) != BK_YES) peer_close(p, true);
+    if (!made || resp_flush(&p->wire, deadline, &p->why) != OP_OK) node_close(p, true);
 }
 
 /* One that hangs half-way is dialled anew; nobody waits for it meanwhile. */
-static void shake(struct peer *p, struct bk_until until) {
-    enum bk_says says = tls_shake(p->tls, &p->events, &p->why);
-    if (says == BK_YES) {
-        greet(p, until);
-    } else if (says == BK_FAULT) {
+static void shake(struct redlock_node *p, struct deadline deadline) {
+    enum op_result result = tls_handshake(p->tls, &p->events, &p->why);
+    if (result == OP_OK) {
+        handshake(p, deadline);
+    } else if (result == OP_FAILED) {
         p->refused = p->why.code != PAWL_EUNREACHABLE;
-        peer_close(p, true);
+        node_close(p, true);
     } else if (clock_now_ns() >= p->shaken_ns) {
-        tls_late(&p->place->tls_options, p->node, &p->why);
-        peer_close(p, true);
+        tls_timeout_error(&p->place->tls_options, p->node, &p->why);
+        node_close(p, true);
     }
 }
 
-static void connected(struct peer *p, struct bk_until until) {
+static void connected(struct redlock_node *p, struct deadline deadline) {
     if (!p->place->tls) {
-        greet(p, until);
+        handshake(p, deadline);
         return;
     }
-    p->state = PEER_SHAKING;
+    p->state = NODE_SHAKING;
     p->shaken_ns = clock_after_ms(clock_now_ns(), HANDSHAKE_MS);
-    if (tls_begin(p->fd, &p->place->tls_options, p->host->host, p->node, &p->tls, &p->why) == BK_YES) {
-        shake(p, until);
+    if (tls_open(p->fd, &p->place->tls_options, p->host->host, p->node, &p->tls, &p->why) == OP_OK) {
+        shake(p, deadline);
     } else {
         p->refused = true;
-        peer_close(p, true);
+        node_close(p, true);
     }
 }
 
-static void dialled(struct peer *p, struct bk_until until) {
+static void dialled(struct redlock_node *p, struct deadline deadline) {
     struct pollfd ready = {.fd = p->fd, .events = POLLOUT};
     int number = 0;
     socklen_t size = sizeof number;
     if (poll(&ready, 1, 0) == 0) return;
     if (getsockopt(p->fd, SOL_SOCKET, SO_ERROR, &number, &size) == 0 && number == 0) {
-        connected(p, until);
+        connected(p, deadline);
         return;
     }
     errno = number;
@@ -134,69 +134,69 @@ static void dialled(struct peer *p, struct bk_until until) {
     close(p->fd);
     p->fd = -1;
     p->address++;
-    dial_next(p);
+    connect_next(p);
 }
 
 /* --- greeting --- */
 
 /* The same process as was admitted, and not promoted since (check_voter.lua). */
-static bool is_admitted(const struct greeting *g, const char *meta) {
+static bool is_admitted(const struct resp_handshake *g, const char *meta) {
     return memcmp(meta + 109, g->replication_id, 40) == 0 || (memcmp(meta + 68, g->run_id, 40) == 0 && !g->promoted);
 }
 
 /* What it keeps, and whether that is its own. */
-static bool read_meta(struct peer *p, const redisReply *reply) {
+static bool read_meta(struct redlock_node *p, const redisReply *reply) {
     p->empty = reply->type == REDIS_REPLY_NIL;
     if (reply->type == REDIS_REPLY_ERROR) {
-        verdict(&p->wire, verdict_is(reply->str, "WRONGTYPE") ? "PAWLMETA" : reply->str, &p->why);
+        resp_map_error(&p->wire, resp_error_has_code(reply->str, "WRONGTYPE") ? "PAWLMETA" : reply->str, &p->why);
         return false;
     }
     if (!p->empty && (reply->type != REDIS_REPLY_STRING || reply->len != META_CHARS)) {
-        verdict(&p->wire, "PAWLMETA", &p->why);
+        resp_map_error(&p->wire, "PAWLMETA", &p->why);
         return false;
     }
     snprintf(p->epoch, sizeof p->epoch, "%.*s", EPOCH_CHARS, p->empty ? "" : reply->str + 34);
-    p->floor = p->empty ? 0 : value_number(reply->str, 16);
+    p->floor = p->empty ? 0 : resp_parse_digits(reply->str, 16);
     p->lost = p->empty || !is_admitted(&p->greeting, reply->str);
-    p->state = PEER_READY;
+    p->state = NODE_READY;
     p->backoff_ms = 0;
     p->why.code = PAWL_OK;
     return true;
 }
 
-static void greeted(struct peer *p) {
-    while (p->state == PEER_GREETING) {
+static void greeted(struct redlock_node *p) {
+    while (p->state == NODE_GREETING) {
         AUTO_REPLY reply = NULL;
         bool fine = true;
-        enum bk_says says = wire_poll(&p->wire, &reply, &p->why);
-        if (says == BK_NO) return;
-        if (says == BK_FAULT) {
+        enum op_result result = resp_poll_reply(&p->wire, &reply, &p->why);
+        if (result == OP_REJECTED) return;
+        if (result == OP_FAILED) {
             fine = false;
         } else if (p->greeting.next < 4) {
-            fine = greet_hear(p->place, &p->wire, reply, &p->greeting, &p->why) != BK_FAULT;
+            fine = resp_handshake_step(p->place, &p->wire, reply, &p->greeting, &p->why) != OP_FAILED;
             p->refused = !fine && (p->greeting.replica || p->why.code != PAWL_EUNREACHABLE);
         } else {
             fine = read_meta(p, reply);
             p->refused = !fine && p->why.code != PAWL_EUNREACHABLE;
         }
-        if (!fine) peer_close(p, true);
+        if (!fine) node_close(p, true);
     }
 }
 
-void peer_step(struct peer *p, struct bk_until until) {
-    if (p->state == PEER_DIALLING) dialled(p, until);
-    else if (p->state == PEER_SHAKING) shake(p, until);
-    if (p->state == PEER_GREETING) greeted(p);
+void node_step(struct redlock_node *p, struct deadline deadline) {
+    if (p->state == NODE_CONNECTING) dialled(p, deadline);
+    else if (p->state == NODE_SHAKING) shake(p, deadline);
+    if (p->state == NODE_GREETING) greeted(p);
 }
 
-int peer_fd(const struct peer *p, short *ret_events) {
-    *ret_events = p->state == PEER_DIALLING ? POLLOUT : p->state == PEER_SHAKING ? (short)p->events : POLLIN;
-    return p->state == PEER_CLOSED ? -1 : p->fd >= 0 ? p->fd : p->wire.fd;
+int node_fd(const struct redlock_node *p, short *ret_events) {
+    *ret_events = p->state == NODE_CONNECTING ? POLLOUT : p->state == NODE_SHAKING ? (short)p->events : POLLIN;
+    return p->state == NODE_CLOSED ? -1 : p->fd >= 0 ? p->fd : p->wire.fd;
 }
 
 /* --- asking --- */
 
-static void by_script(struct peer *p, const struct script *script, struct args *a, int keys, char count[8]) {
+static void by_script(struct redlock_node *p, const struct resp_script *script, struct resp_args *a, int keys, char count[8]) {
     /* Once in each connection: NOSCRIPT would cost a second round trip. A release each time: nobody may wait for its
      * answer, and what it does not give back stays there for a ttl. */
     bool text = !(p->known & script->bit) || script == &script_release;
@@ -209,34 +209,34 @@ static void by_script(struct peer *p, const struct script *script, struct args *
     a->length[2] = (size_t)snprintf(count, 8, "%d", keys);
 }
 
-bool peer_ask(struct peer *p, const struct script *script, struct args *a, int keys) {
+bool node_ask(struct redlock_node *p, const struct resp_script *script, struct resp_args *a, int keys) {
     char count[8];
-    if (p->state != PEER_READY || p->owed >= PEER_OWED) return false;
+    if (p->state != NODE_READY || p->owed >= NODE_OWED) return false;
     if (script) by_script(p, script, a, keys, count);
-    wire_add(&p->wire, a);
+    resp_append(&p->wire, a);
     p->owed++;
-    if (wire_flush(&p->wire, (struct bk_until){.at_ns = 0, .cancel_fd = -1}, &p->why) == BK_YES) return true;
-    peer_close(p, true);
+    if (resp_flush(&p->wire, (struct deadline){.at_ns = 0, .cancel_fd = -1}, &p->why) == OP_OK) return true;
+    node_close(p, true);
     return false;
 }
 
 /* Nobody waits for it, and of one that is far away nobody ever does: what it says of the instance counts all the same.
  */
-static void late(struct peer *p, const redisReply *reply) {
-    if (reply->type == REDIS_REPLY_ERROR && verdict_is(reply->str, "NOSCRIPT")) p->known = 0;
+static void late(struct redlock_node *p, const redisReply *reply) {
+    if (reply->type == REDIS_REPLY_ERROR && resp_error_has_code(reply->str, "NOSCRIPT")) p->known = 0;
     if (reply->type != REDIS_REPLY_STRING || reply->len != 1 || !strchr("UR", *reply->str)) return; /* check_voter.lua */
     p->lost = true;
     p->empty = *reply->str == 'U';
 }
 
-enum bk_says peer_hear(struct peer *p, redisReply **ret) {
+enum op_result node_hear(struct redlock_node *p, redisReply **ret) {
     for (;;) {
         AUTO_REPLY reply = NULL;
-        enum bk_says says = p->state == PEER_READY ? wire_poll(&p->wire, &reply, &p->why) : BK_NO;
-        if (says == BK_NO) return says;
-        if (says == BK_FAULT || p->owed == 0) {
-            peer_close(p, true);
-            return BK_FAULT;
+        enum op_result result = p->state == NODE_READY ? resp_poll_reply(&p->wire, &reply, &p->why) : OP_REJECTED;
+        if (result == OP_REJECTED) return result;
+        if (result == OP_FAILED || p->owed == 0) {
+            node_close(p, true);
+            return OP_FAILED;
         }
         p->owed--;
         if (p->stale > 0) {
@@ -246,6 +246,6 @@ enum bk_says peer_hear(struct peer *p, redisReply **ret) {
         }
         *ret = reply;
         reply = NULL;
-        return BK_YES;
+        return OP_OK;
     }
 }

@@ -9,24 +9,24 @@
 
 #define EPOCH_CHARS 33 /* number(16) '.' run(16) */
 #define META_CHARS 212 /* of what an instance keeps (check_voter.lua) */
-#define PEER_DRAIN 16  /* so many stale replies are read before the next question */
-#define PEER_OWED 512  /* so many replies may be owed; a peer that owes more is asked nothing */
+#define NODE_DRAIN 16  /* so many stale replies are read before the next question */
+#define NODE_OWED 512  /* so many replies may be owed; a peer that owes more is asked nothing */
 
-enum peer_state { PEER_CLOSED, PEER_DIALLING, PEER_SHAKING, PEER_GREETING, PEER_READY };
+enum node_state { NODE_CLOSED, NODE_CONNECTING, NODE_SHAKING, NODE_GREETING, NODE_READY };
 
-struct peer {
-    const struct place *place;
+struct redlock_node {
+    const struct resp_config *place;
     const struct url_host *host;
     char node[128];
-    enum peer_state state;
-    struct wire wire; /* fd -1 unless GREETING or READY */
+    enum node_state state;
+    struct resp_conn wire; /* fd -1 unless GREETING or READY */
     int fd;           /* while DIALLING or SHAKING; else -1 */
     struct tls *tls;  /* while SHAKING; else NULL */
     int events;       /* SHAKING: what it waits for, and how long */
     int64_t shaken_ns;
-    struct resolved resolved;
+    struct address_list resolved;
     int address; /* of which it is dialled */
-    struct greeting greeting;
+    struct resp_handshake greeting;
     char epoch[EPOCH_CHARS + 1]; /* of the instance, as it said last; "": none */
     uint64_t floor;              /* no number was given there above it, when it last told; 0: not known */
     bool lost;                   /* it does not vote: it has no memory, or not its own */
@@ -41,21 +41,21 @@ struct peer {
     pawl_error why; /* the last trouble */
 };
 
-void peer_init(struct peer *p, const struct place *place, const struct url_host *host);
-/* CLOSED and due: begins to dial. Looking a name up may take until `until`; the rest is peer_step's. */
-void peer_dial(struct peer *p, struct bk_until until);
-static inline bool peer_comes(const struct peer *p) { return p->state > PEER_CLOSED && p->state < PEER_READY; }
+void node_init(struct redlock_node *p, const struct resp_config *place, const struct url_host *host);
+/* CLOSED and due: begins to dial. Looking a name up may take until `until`; the rest is node_step's. */
+void node_connect(struct redlock_node *p, struct deadline deadline);
+static inline bool node_comes(const struct redlock_node *p) { return p->state > NODE_CLOSED && p->state < NODE_READY; }
 /* What poll is to wait for; -1: nothing. */
-int peer_fd(const struct peer *p, short *ret_events);
+int node_fd(const struct redlock_node *p, short *ret_events);
 /* Goes on dialling, shaking hands or greeting as far as it can. */
-void peer_step(struct peer *p, struct bk_until until);
+void node_step(struct redlock_node *p, struct deadline deadline);
 /* Puts a question into the socket; script NULL: args are a command as it is. false: not sent, for the peer owes too
  * much, or it is closed now. */
-bool peer_ask(struct peer *p, const struct script *script, struct args *a, int keys);
+bool node_ask(struct redlock_node *p, const struct resp_script *script, struct resp_args *a, int keys);
 /* YES: *ret is the next reply that is not stale; NO: none yet; FAULT: the peer is closed now. */
-enum bk_says peer_hear(struct peer *p, redisReply **ret);
-void peer_close(struct peer *p, bool quiet);
+enum op_result node_hear(struct redlock_node *p, redisReply **ret);
+void node_close(struct redlock_node *p, bool quiet);
 
 /* The scripts of this folder. */
-extern const struct script script_acquire, script_commit, script_verify, script_recover, script_list; /* and script_release */
+extern const struct resp_script script_acquire, script_commit, script_verify, script_recover, script_list; /* and script_release */
 #endif

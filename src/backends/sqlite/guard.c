@@ -55,7 +55,7 @@ struct guard_store {
 
 static int sqlite_open(const struct url *url, struct guard_store **ret, pawl_error *error) {
     if (url->authority || !*url->path)
-        return error_set(error, PAWL_EINVALID, NULL, "url %s: write sqlite:FILE", url->shown);
+        return error_set(error, PAWL_EINVALID, NULL, "url %s: write sqlite:FILE", url->redacted);
     struct guard_store *store = calloc(1, sizeof *store);
     if (!store || !(store->path = strdup(url->path))) {
         free(store);
@@ -143,9 +143,9 @@ static int check_files(const char *given, bool create, pawl_error *error) {
     return code;
 }
 
-/* With make, an absent file is created; without, PAWL_GNORECORD. Busy waits end at until_ns. */
-static int connect_to(struct guard_store *store, bool make, int64_t until_ns, pawl_error *error) {
-    int wait_ms = busy_timeout_ms(until_ns);
+/* With make, an absent file is created; without, PAWL_GNORECORD. Busy waits end at deadline_ns. */
+static int connect_to(struct guard_store *store, bool make, int64_t deadline_ns, pawl_error *error) {
+    int wait_ms = busy_timeout_ms(deadline_ns);
     if (store->db) {
         sqlite3_busy_timeout(store->db, wait_ms);
         const char *path = sqlite3_db_filename(store->db, "main");
@@ -188,7 +188,7 @@ static bool mark_of(sqlite3_stmt *s, struct guard_mark *ret) {
                               .seq = (uint64_t)sqlite3_column_int64(s, 2),
                               .at_us = sqlite3_column_int64(s, 7)};
     snprintf(mark.lock, sizeof mark.lock, "%s", column_text(s, 0));
-    snprintf(mark.by, sizeof mark.by, "%s", column_text(s, 6));
+    snprintf(mark.writer, sizeof mark.writer, "%s", column_text(s, 6));
     snprintf(mark.service, sizeof mark.service, "%s", column_text(s, 8));
     *ret = mark;
     return mark.rule && *mark.lock && sqlite3_column_type(s, 1) == SQLITE_INTEGER && mark.token > 0;
@@ -257,7 +257,7 @@ static int try_begin(struct guard_store *store, pawl_error *error) {
 }
 
 /* SQLite's own busy handler polls without a queue, so a busy writer could starve a seal. */
-static int begin_in_order(struct guard_store *store, const struct guard_step *step,
+static int begin_in_order(struct guard_store *store, const struct guard_target *step,
                           pawl_error *error) {
     struct waiter waiter = wait_queue_arrive(step);
     int queue = open_queue(store, false);
@@ -275,11 +275,11 @@ static int begin_in_order(struct guard_store *store, const struct guard_step *st
 }
 
 /* Begins a write transaction, and creates the tables if they are missing. */
-static int start(struct guard_store *store, const struct guard_step *step, pawl_error *error) {
+static int start(struct guard_store *store, const struct guard_target *step, pawl_error *error) {
     int code = begin_in_order(store, step, error);
     if (code) return code;
 
-    sqlite3_busy_timeout(store->db, busy_timeout_ms(step->until_ns)); /* COMMIT waits for readers */
+    sqlite3_busy_timeout(store->db, busy_timeout_ms(step->deadline_ns)); /* COMMIT waits for readers */
     if (statement(store, SELECT_MARK, NULL)) return PAWL_OK;
     store->made = true;
     if (sqlite3_exec(store->db, schema, NULL, NULL, NULL) != SQLITE_OK) {
@@ -289,16 +289,16 @@ static int start(struct guard_store *store, const struct guard_step *step, pawl_
     return code;
 }
 
-static int sqlite_begin(struct guard_store *store, const struct guard_step *step, struct guard_found *ret,
+static int sqlite_begin(struct guard_store *store, const struct guard_target *step, struct guard_state *ret,
                         pawl_error *error) {
     int code = start(store, step, error);
     if (code) return code;
-    struct guard_found found = {.now_us = clock_wall_us()};
+    struct guard_state found = {.now_us = clock_wall_us()};
     snprintf(store->resource, sizeof store->resource, "%s", step->resource);
     sqlite3_stmt *s = statement(store, SELECT_MARK, step->resource);
     int got = s ? sqlite3_step(s) : SQLITE_ERROR;
     if (got == SQLITE_ROW) code = mark_of(s, &found.mark) ? PAWL_OK : bad_row(store, step->resource, error);
-    else if (got == SQLITE_DONE) code = select_set(store, &found.set_rule, error);
+    else if (got == SQLITE_DONE) code = select_set(store, &found.default_rule, error);
     else code = db_error(store, "read", error);
     if (s) sqlite3_reset(s);
     if (code) sqlite_end(store);
@@ -312,8 +312,8 @@ static bool add_reset(struct guard_store *store, const pawl_guard_reset_entry *e
     sqlite3_bind_int64(s, 2, entry->at_ms * 1000);
     sqlite3_bind_int64(s, 3, entry->from);
     sqlite3_bind_int64(s, 4, entry->to);
-    sqlite3_bind_text(s, 5, entry->by, -1, SQLITE_STATIC);
-    sqlite3_bind_text(s, 6, entry->why, -1, SQLITE_STATIC);
+    sqlite3_bind_text(s, 5, entry->writer, -1, SQLITE_STATIC);
+    sqlite3_bind_text(s, 6, entry->reason, -1, SQLITE_STATIC);
     bool done = sqlite3_step(s) == SQLITE_DONE;
     sqlite3_reset(s);
     sqlite3_clear_bindings(s);
@@ -330,7 +330,7 @@ static int sqlite_commit(struct guard_store *store, const struct guard_change *c
     sqlite3_bind_text(s, 5, guard_rule_name(mark->rule), -1, SQLITE_STATIC);
     sqlite3_bind_int(s, 6, mark->used);
     sqlite3_bind_int(s, 7, mark->written);
-    sqlite3_bind_text(s, 8, mark->by, -1, SQLITE_STATIC);
+    sqlite3_bind_text(s, 8, mark->writer, -1, SQLITE_STATIC);
     sqlite3_bind_int64(s, 9, mark->at_us);
     sqlite3_bind_text(s, 10, mark->service, -1, SQLITE_STATIC);
     sqlite3_bind_blob64(s, 11, change->data ? change->data : "", change->data ? change->length : 0, SQLITE_STATIC);
@@ -386,22 +386,22 @@ static int read_record(struct guard_store *store, const char *resource, pawl_gua
     else {
         const void *data = sqlite3_column_blob(s, 9);
         pawl_guard_record *record =
-            guard_record_make(resource, &mark, data, (size_t)sqlite3_column_bytes(s, 9), resets, n);
+            guard_record_new(resource, &mark, data, (size_t)sqlite3_column_bytes(s, 9), resets, n);
         if (record) *ret = record;
         else code = error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
     }
     sqlite3_reset(s);
     for (size_t i = 0; i < n; i++) {
-        free((char *)resets[i].by);
-        free((char *)resets[i].why);
+        free((char *)resets[i].writer);
+        free((char *)resets[i].reason);
     }
     free(resets);
     return code;
 }
 
-static int sqlite_read(struct guard_store *store, const struct guard_step *step, pawl_guard_record **ret,
+static int sqlite_read(struct guard_store *store, const struct guard_target *step, pawl_guard_record **ret,
                        pawl_error *error) {
-    int code = connect_to(store, false, step->until_ns, error);
+    int code = connect_to(store, false, step->deadline_ns, error);
     if (code) return code;
     if (sqlite3_exec(store->db, "BEGIN", NULL, NULL, NULL) != SQLITE_OK) return db_error(store, "read", error);
     code = read_record(store, step->resource, ret, error);
@@ -409,8 +409,8 @@ static int sqlite_read(struct guard_store *store, const struct guard_step *step,
     return code;
 }
 
-static int sqlite_install(struct guard_store *store, int rule, int64_t until_ns, pawl_error *error) {
-    struct guard_step step = {.until_ns = until_ns};
+static int sqlite_install(struct guard_store *store, int rule, int64_t deadline_ns, pawl_error *error) {
+    struct guard_target step = {.deadline_ns = deadline_ns};
     int code = start(store, &step, error), there = PAWL_RULE_DEFAULT;
     if (code) return code;
     if ((code = select_set(store, &there, error)) == PAWL_OK && there && there != rule)
@@ -428,7 +428,7 @@ static int sqlite_install(struct guard_store *store, int rule, int64_t until_ns,
     return code;
 }
 
-static const struct guard_kind guard_sqlite = {.scheme = "sqlite",
+static const struct guard_store_ops guard_sqlite = {.scheme = "sqlite",
                                                .open = sqlite_open,
                                                .close = sqlite_close,
                                                .begin = sqlite_begin,
@@ -438,7 +438,7 @@ static const struct guard_kind guard_sqlite = {.scheme = "sqlite",
                                                .read = sqlite_read,
                                                .install = sqlite_install};
 
-__attribute__((visibility("default"))) extern const struct guard_kind *const pawl_guard_kind;
-const struct guard_kind *const pawl_guard_kind = &guard_sqlite;
+__attribute__((visibility("default"))) extern const struct guard_store_ops *const pawl_guard_store;
+const struct guard_store_ops *const pawl_guard_store = &guard_sqlite;
 __attribute__((visibility("default"))) extern const int pawl_backend_abi;
 const int pawl_backend_abi = MODULE_ABI;

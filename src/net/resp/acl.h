@@ -4,16 +4,16 @@
 #include "net/resp/config.h"
 #include "net/resp/conn.h"
 
-enum { RIGHTS_REDIS = 1, RIGHTS_REDLOCK = 2 };
-struct missing {
+enum { RESP_ACL_REDIS = 1, RESP_ACL_REDLOCK = 2 };
+struct resp_acl_report {
     char text[400];    /* as ACL SETUSER wants it; "" none */
-    bool locks, waits; /* what suffers: locks; else who waits; else only pawl ls */
+    bool affects_locking, affects_waiting; /* what suffers: locks; else who waits; else only pawl ls */
 };
 /* YES, or no answer in time. */
-enum bk_says rights_look(const struct place *place, int service, struct wire *wire, struct bk_until until,
-                         struct missing *m, pawl_error *error);
+enum op_result resp_acl_check(const struct resp_config *place, int service, struct resp_conn *wire, struct deadline deadline,
+                         struct resp_acl_report *m, pawl_error *error);
 /* The same of the channel; the connection listens afterwards, and is good for nothing else. */
-void rights_look_at_channel(const struct place *place, struct wire *wire, struct bk_until until, struct missing *m);
-int rights_level(const struct missing *m);
-const char *rights_why(const struct missing *m);
+void resp_acl_check_channel(const struct resp_config *place, struct resp_conn *wire, struct deadline deadline, struct resp_acl_report *m);
+int resp_acl_level(const struct resp_acl_report *m);
+const char *resp_acl_reason(const struct resp_acl_report *m);
 #endif

@@ -5,9 +5,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-static enum bk_says invalid(const struct url *url, const char *what, pawl_error *error) {
-    error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->shown, what);
-    return BK_FAULT;
+static enum op_result invalid(const struct url *url, const char *what, pawl_error *error) {
+    error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->redacted, what);
+    return OP_FAILED;
 }
 
 /* A copy of the parameter; true unless memory is out. */
@@ -30,7 +30,7 @@ static bool parse_db(const char *text, int *ret) {
     return true;
 }
 
-static bool copy_hosts(const struct url *url, int port, struct place *place) {
+static bool copy_hosts(const struct url *url, int port, struct resp_config *place) {
     const struct url_host *from = url->hosts;
     size_t n = url->n_hosts;
     if (n == 0) return true;
@@ -46,7 +46,7 @@ static bool copy_hosts(const struct url *url, int port, struct place *place) {
 }
 
 /* "master/db" of a sentinel URL, "db" of the others, a path of a socket's. */
-static enum bk_says parse_path(const struct url *url, struct place *place, pawl_error *error) {
+static enum op_result parse_path(const struct url *url, struct resp_config *place, pawl_error *error) {
     const char *db = url_param(url, "db"), *path = url->path;
     if (place->socket_path) {
         path = "";
@@ -60,10 +60,10 @@ static enum bk_says parse_path(const struct url *url, struct place *place, pawl_
     if (*path) db = path;
     if (db && !parse_db(db, &place->db)) return invalid(url, "a database is a number", error);
     if (place->master && strchr(place->master, '/')) *strchr(place->master, '/') = 0;
-    return BK_YES;
+    return OP_OK;
 }
 
-static bool copies(const struct url *url, struct place *place, bool sentinel) {
+static bool copies(const struct url *url, struct resp_config *place, bool sentinel) {
     bool ok = copy_text(url->user && *url->user ? url->user : NULL, &place->user) &&
               copy_text(url->password, &place->password) && copy(url, "cacert", &place->tls_options.cacert) &&
               copy(url, "cert", &place->tls_options.cert) && copy(url, "key", &place->tls_options.key) &&
@@ -93,7 +93,7 @@ static bool map_entry(const char **at, char from[300], char to[256], int *to_por
     return strchr(from, ':') && isdigit((unsigned char)colon[1]) && !*end && *to_port > 0 && *to_port < 65536;
 }
 
-void place_map(const struct place *place, char *host, int *port) {
+void resp_config_map_address(const struct resp_config *place, char *host, int *port) {
     char wanted[300], from[300], to[256];
     int to_port;
     snprintf(wanted, sizeof wanted, "%.255s:%d", host, *port);
@@ -113,7 +113,7 @@ static bool map_is_valid(const char *map) {
     return valid;
 }
 
-static enum bk_says check(const struct url *url, const struct place *place, pawl_error *error) {
+static enum op_result check(const struct url *url, const struct resp_config *place, pawl_error *error) {
     const struct tls_options *o = &place->tls_options;
     if (!place->socket_path && (url->n_hosts == 0 || !*url->hosts[0].host))
         return invalid(url, "the host is empty; write localhost for this machine", error);
@@ -126,11 +126,11 @@ static enum bk_says check(const struct url *url, const struct place *place, pawl
     if (place->sentinel_user && !place->sentinel_password)
         return invalid(url, "sentinel-user needs sentinel-password", error);
     if (place->map && !map_is_valid(place->map)) return invalid(url, "map is HOST:PORT>HOST:PORT,...", error);
-    if (place->prefix_length > PREFIX_MAX) return invalid(url, "prefix is longer than 128 bytes", error);
-    return url_params_known(url, error) == PAWL_OK ? BK_YES : BK_FAULT;
+    if (place->prefix_length > RESP_PREFIX_MAX) return invalid(url, "prefix is longer than 128 bytes", error);
+    return url_reject_unknown_params(url, error) == PAWL_OK ? OP_OK : OP_FAILED;
 }
 
-enum bk_says place_parse(const struct url *url, struct place *place, pawl_error *error) {
+enum op_result resp_config_parse(const struct url *url, struct resp_config *place, pawl_error *error) {
     bool sentinel = strcmp(url->scheme, "redis+sentinel") == 0, local = strcmp(url->scheme, "redis+unix") == 0;
     memset(place, 0, sizeof *place);
     if (!url->authority && !local)
@@ -146,7 +146,7 @@ enum bk_says place_parse(const struct url *url, struct place *place, pawl_error 
         place->tls = strcmp(url->scheme, "rediss") == 0 || strcmp(url->scheme, "redlocks") == 0;
     }
     place->tls_options.service = sentinel ? "a sentinel" : "Redis";
-    place->tls_options.plain = sentinel                                  ? "tls=no"
+    place->tls_options.plaintext_hint = sentinel                                  ? "tls=no"
                                : strncmp(url->scheme, "redlock", 7) == 0 ? "redlock://"
                                                                          : "redis://";
     if (local && (url->n_hosts || !*url->path))
@@ -156,11 +156,11 @@ enum bk_says place_parse(const struct url *url, struct place *place, pawl_error 
     if (ok && !local) ok = copy_hosts(url, sentinel ? 26379 : 6379, place);
     if (!ok) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return BK_FAULT;
+        return OP_FAILED;
     }
     place->prefix_length = strlen(place->prefix);
-    enum bk_says says = parse_path(url, place, error);
-    return says == BK_YES ? check(url, place, error) : says;
+    enum op_result result = parse_path(url, place, error);
+    return result == OP_OK ? check(url, place, error) : result;
 }
 
 static void wipe(char *secret) {
@@ -168,7 +168,7 @@ static void wipe(char *secret) {
     free(secret);
 }
 
-void place_free(struct place *place) {
+void resp_config_free(struct resp_config *place) {
     for (size_t i = 0; i < place->n_hosts; i++) free(place->hosts[i].host);
     free(place->hosts);
     free(place->socket_path);
@@ -186,7 +186,7 @@ void place_free(struct place *place) {
     memset(place, 0, sizeof *place);
 }
 
-void place_keys(const struct place *place, const char *name, size_t length, struct keys *ret) {
+void resp_lock_keys(const struct resp_config *place, const char *name, size_t length, struct resp_keys *ret) {
     size_t n = place->prefix_length;
     memcpy(ret->lock, place->prefix, n);
     if (length > NAME_MAX_BYTES) length = NAME_MAX_BYTES;
@@ -198,23 +198,23 @@ void place_keys(const struct place *place, const char *name, size_t length, stru
     ret->queue_length = n + 3;
 }
 
-bool place_name(const struct place *place, const char *key, size_t length, char ret[NAME_MAX_BYTES + 1]) {
+bool resp_lock_name(const struct resp_config *place, const char *key, size_t length, char ret[NAME_MAX_BYTES + 1]) {
     size_t skip = place->prefix_length;
     if (length <= skip || memcmp(key, place->prefix, skip) != 0) return false;
     return percent_decode(ret, NAME_MAX_BYTES + 1, key + skip, length - skip, PERCENT_UPPER_CASE);
 }
 
-bool value_is_ours(const char *value, size_t length) {
-    if (!value || length < VALUE_ABOUT || value[16] != ':') return false;
-    for (int i = 0; i < VALUE_ABOUT; i++) {
+bool resp_value_is_lock(const char *value, size_t length) {
+    if (!value || length < RESP_VALUE_INFO_OFFSET || value[16] != ':') return false;
+    for (int i = 0; i < RESP_VALUE_INFO_OFFSET; i++) {
         if (i == 16) continue;
-        if (i > 16 && i < VALUE_MS ? !isxdigit((unsigned char)value[i]) : !isdigit((unsigned char)value[i]))
+        if (i > 16 && i < RESP_VALUE_TIME_OFFSET ? !isxdigit((unsigned char)value[i]) : !isdigit((unsigned char)value[i]))
             return false;
     }
     return true;
 }
 
-uint64_t value_number(const char *text, size_t digits) {
+uint64_t resp_parse_digits(const char *text, size_t digits) {
     char copy[24];
     snprintf(copy, sizeof copy, "%.*s", (int)digits, text);
     return strtoull(copy, NULL, 10);

@@ -23,4 +23,4 @@ with open(sys.argv[1], "w", encoding="ascii") as out:
         text = "\n".join(lines(path))
         quoted = "\n    ".join('"%s\\n"' % t.replace("\\", "\\\\").replace('"', '\\"') for t in text.split("\n"))
         sha = hashlib.sha1((text + "\n").encode()).hexdigest()
-        out.write('const struct script script_%s = {\n    "%s", %du,\n    %s};\n' % (name, sha, 1 << bit, quoted))
+        out.write('const struct resp_script script_%s = {\n    "%s", %du,\n    %s};\n' % (name, sha, 1 << bit, quoted))

@@ -5,10 +5,10 @@
 #include "net/resp/conn.h"
 
 /* FAULT or UNKNOWN, with the error filled in. */
-enum bk_says verdict(const struct wire *w, const char *reply, pawl_error *error);
+enum op_result resp_map_error(const struct resp_conn *w, const char *reply, pawl_error *error);
 /* Does the error carry that code, raised in a script or outside? */
-bool verdict_is(const char *reply, const char *code);
+bool resp_error_has_code(const char *reply, const char *code);
 /* How many bytes of an error reply may be told: a server repeats the arguments of a command that it does not know, and they
  * may be a password. */
-int verdict_told(const char *reply);
+int resp_error_safe_length(const char *reply);
 #endif

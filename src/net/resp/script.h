@@ -3,10 +3,10 @@
 #ifndef PAWL_NET_RESP_SCRIPT_H
 #define PAWL_NET_RESP_SCRIPT_H
 
-struct script {
+struct resp_script {
     char sha[41];
     unsigned bit; /* of its own among those of a module */
     const char *text;
 };
-extern const struct script script_break, script_acquire, script_release, script_renew, script_tokens, script_guard;
+extern const struct resp_script script_break, script_acquire, script_release, script_renew, script_tokens, script_guard;
 #endif

@@ -35,7 +35,7 @@ void begin_kind(const char *name) {
         server_start_postgres(&server, "");
         int code = pawl_open(server.url, NULL, &client, &error);
         if (!code) code = pawl_init(client, 20000, &error);
-        if (code) fprintf(stderr, "%s\n", error.text);
+        if (code) fprintf(stderr, "%s\n", error.message);
         pawl_close(client);
     }
 }
@@ -66,7 +66,7 @@ int set_up(void **data) {
     }
     error = (pawl_error)PAWL_ERROR_INIT;
     int code = pawl_guard_open(url, NULL, &guard, &error);
-    if (code) fprintf(stderr, "%s\n", error.text);
+    if (code) fprintf(stderr, "%s\n", error.message);
     return code;
 }
 

@@ -24,7 +24,7 @@ static pawl_guard_write of(const char *resource, int64_t token) {
     write.resource = resource;
     write.lock = "acct";
     write.token = token;
-    write.by = "worker 1";
+    write.writer = "worker 1";
     return write;
 }
 
@@ -40,7 +40,7 @@ static int seal(const char *resource, int64_t token) {
 
 static void is(const char *resource, int64_t token, const char *data) {
     pawl_guard_record *record = NULL;
-    if (pawl_guard_get(guard, resource, &record, &error)) fail_msg("get %s: %s", resource, error.text);
+    if (pawl_guard_get(guard, resource, &record, &error)) fail_msg("get %s: %s", resource, error.message);
     assert_string_equal(record->resource, resource);
     assert_int_equal(record->token, token);
     assert_int_equal(record->written, data != NULL);
@@ -49,8 +49,8 @@ static void is(const char *resource, int64_t token, const char *data) {
     pawl_guard_free(record);
 }
 
-static void says(const char *part) {
-    if (!strstr(error.text, part)) fail_msg("'%s' does not say '%s'", error.text, part);
+static void result(const char *part) {
+    if (!strstr(error.message, part)) fail_msg("'%s' does not say '%s'", error.message, part);
 }
 
 static void test_life_of_a_resource(void **data) {
@@ -66,12 +66,12 @@ static void test_life_of_a_resource(void **data) {
     is("balance", 8, "");
     assert_int_equal(put("balance", 7, "1500"), PAWL_GSTALE);
     assert_int_equal(error.code, PAWL_GSTALE);
-    says("stale token 7 from worker 1; current is 8, written by worker 1");
-    says("Nothing was changed.");
+    result("stale token 7 from worker 1; current is 8, written by worker 1");
+    result("Nothing was changed.");
     is("balance", 8, "");
     assert_int_equal(pawl_guard_get(guard, "balance", &record, &error), PAWL_OK);
     assert_string_equal(record->lock, "acct");
-    assert_string_equal(record->by, "worker 1");
+    assert_string_equal(record->writer, "worker 1");
     assert_int_equal(record->rule, PAWL_RULE_GE);
     assert_true(llabs(record->at_ms / 1000 - (int64_t)time(NULL)) < 60);
     assert_int_equal(record->n_resets, 0);
@@ -85,33 +85,33 @@ static void test_refusals_differ_and_change_nothing(void **data) {
     assert_int_equal(pawl_guard_get(guard, "r", &before, &error), PAWL_OK);
 
     pawl_guard_write write = of("r", 9);
-    write.by = "intruder";
+    write.writer = "intruder";
     write.lock = "other";
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_GWRONGLOCK);
-    says("belongs to lock 'acct', not 'other'");
+    result("belongs to lock 'acct', not 'other'");
     assert_int_equal(pawl_guard_seal(guard, &write, &error), PAWL_GWRONGLOCK);
     assert_int_equal(put("r", 0, "x"), PAWL_GNOTOKEN);
-    assert_int_equal(put("r", -1, "x"), PAWL_GDAMAGED);
-    assert_int_equal(put("r", TOP, "x"), PAWL_GDAMAGED);
-    says("9007199254740991");
-    assert_int_equal(put("r", (int64_t)time(NULL) * 1000000 + DAY + 60000000, "x"), PAWL_GDAMAGED);
-    assert_int_equal(seal("r", TOP), PAWL_GDAMAGED);
+    assert_int_equal(put("r", -1, "x"), PAWL_GBADTOKEN);
+    assert_int_equal(put("r", TOP, "x"), PAWL_GBADTOKEN);
+    result("9007199254740991");
+    assert_int_equal(put("r", (int64_t)time(NULL) * 1000000 + DAY + 60000000, "x"), PAWL_GBADTOKEN);
+    assert_int_equal(seal("r", TOP), PAWL_GBADTOKEN);
     assert_int_equal(put("r", 6, "x"), PAWL_GSTALE);
     assert_int_equal(seal("r", 6), PAWL_GSTALE);
     assert_int_equal(seal("r", 0), PAWL_GNOTOKEN);
-    assert_int_equal(seal("r", -1), PAWL_GDAMAGED);
+    assert_int_equal(seal("r", -1), PAWL_GBADTOKEN);
 
     is("r", 7, "data");
     assert_int_equal(pawl_guard_get(guard, "r", &after, &error), PAWL_OK);
     assert_string_equal(after->lock, before->lock);
-    assert_string_equal(after->by, before->by);
+    assert_string_equal(after->writer, before->writer);
     assert_int_equal(after->at_ms, before->at_ms);
     pawl_guard_free(before);
     pawl_guard_free(after);
 
     /* A refused first write creates no record. */
     assert_int_equal(put("new", 0, "x"), PAWL_GNOTOKEN);
-    assert_int_equal(put("new", TOP, "x"), PAWL_GDAMAGED);
+    assert_int_equal(put("new", TOP, "x"), PAWL_GBADTOKEN);
     assert_int_equal(pawl_guard_get(guard, "new", &after, &error), PAWL_GNORECORD);
 
     assert_int_equal(put("r", (int64_t)time(NULL) * 1000000 + DAY - 60000000, "y"), PAWL_OK);
@@ -124,11 +124,11 @@ static void test_last_digit(void **data) {
     assert_int_equal(pawl_guard_put(guard, &write, "a", 1, &error), PAWL_OK);
     is("r", TOP - 1, "a");
     assert_int_equal(put("r", TOP - 2, "b"), PAWL_GSTALE);
-    says("current is 9007199254740990");
+    result("current is 9007199254740990");
     assert_int_equal(put("r", TOP, "c"), PAWL_OK);
     assert_int_equal(put("r", TOP - 1, "d"), PAWL_GSTALE);
     write.token = TOP + 1;
-    assert_int_equal(pawl_guard_put(guard, &write, "e", 1, &error), PAWL_GDAMAGED);
+    assert_int_equal(pawl_guard_put(guard, &write, "e", 1, &error), PAWL_GBADTOKEN);
     is("r", TOP, "c");
 }
 
@@ -138,7 +138,7 @@ static void test_seal_stops_the_old_holder_before_the_new_one_writes(void **data
     assert_int_equal(seal("acct", 8), PAWL_OK);
     is("acct", 8, "old");
     assert_int_equal(put("acct", 7, "zombie"), PAWL_GSTALE);
-    says("current is 8, sealed by worker 1");
+    result("current is 8, sealed by worker 1");
     is("acct", 8, "old");
     assert_int_equal(put("acct", 8, "new"), PAWL_OK);
     assert_int_equal(seal("acct", 8), PAWL_OK);
@@ -165,8 +165,8 @@ static void test_reset_is_kept(void **data) {
     assert_int_equal(record->n_resets, 2);
     assert_int_equal(record->resets[0].from, 100);
     assert_int_equal(record->resets[0].to, 50);
-    assert_string_equal(record->resets[0].by, "ana");
-    assert_string_equal(record->resets[0].why, "counter lost with db1");
+    assert_string_equal(record->resets[0].writer, "ana");
+    assert_string_equal(record->resets[0].reason, "counter lost with db1");
     assert_int_equal(record->resets[1].from, 51);
     assert_int_equal(record->resets[1].to, 200);
     assert_true(record->resets[1].at_ms >= record->resets[0].at_ms);
@@ -198,12 +198,12 @@ static void test_rules(void **data) {
     assert_int_equal(pawl_guard_seal(guard, &write, &error), PAWL_OK);
     assert_int_equal(put("once", 7, "a"), PAWL_OK);
     assert_int_equal(put("once", 7, "b"), PAWL_GSTALE);
-    says("has written already");
+    result("has written already");
     is("once", 7, "a");
     write.rule = PAWL_RULE_GE;
     write.token = 9;
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_EINVALID);
-    says("is gt since its first write, not ge");
+    result("is gt since its first write, not ge");
     write = of("counted", 7);
     write.rule = PAWL_RULE_SEQ;
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_EINVALID);
@@ -211,7 +211,7 @@ static void test_rules(void **data) {
     assert_int_equal(pawl_guard_put(guard, &write, "1", 1, &error), PAWL_OK);
     write.rule = PAWL_RULE_DEFAULT;
     assert_int_equal(pawl_guard_put(guard, &write, "1", 1, &error), PAWL_GSTALE);
-    says("stale sequence 1 of token 7");
+    result("stale sequence 1 of token 7");
     write.seq = INT64_MAX;
     assert_int_equal(pawl_guard_put(guard, &write, "2", 1, &error), PAWL_OK);
     write.token = 8;
@@ -261,7 +261,7 @@ static void test_names_and_data(void **data) {
                            "'; DROP TABLE pawl_guard; --"};
     size_t n = sizeof names / sizeof *names;
     for (size_t i = 0; i < n; i++)
-        if (put(names[i], (int64_t)i + 1, names[i])) fail_msg("put %s: %s", names[i], error.text);
+        if (put(names[i], (int64_t)i + 1, names[i])) fail_msg("put %s: %s", names[i], error.message);
     for (size_t i = 0; i < n; i++) is(names[i], (int64_t)i + 1, names[i]);
     static const char *const bad[] = {"", "\xC3", "\xED\xA0\x80", "\xF5\x80\x80\x80", "\xC0\x80"};
     for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) assert_int_equal(put(bad[i], 1, "x"), PAWL_EINVALID);
@@ -297,7 +297,7 @@ static void test_enter_keeps_others_out(void **data) {
     pawl_guard_write write = of("r", 6), later = of("r", 9);
     if (is_service()) {
         assert_int_equal(pawl_guard_enter(guard, &write, &error), PAWL_EUNSUPPORTED);
-        says("cannot know whether you are still at it");
+        result("cannot know whether you are still at it");
         assert_int_equal(pawl_guard_fd(guard), -1);
         pawl_guard_leave(guard);
         is("r", 7, "a");
@@ -306,7 +306,7 @@ static void test_enter_keeps_others_out(void **data) {
     }
     assert_int_equal(pawl_guard_enter(guard, &write, &error), PAWL_GSTALE);
     write.token = 8;
-    if (pawl_guard_enter(guard, &write, &error)) fail_msg("enter: %s", error.text);
+    if (pawl_guard_enter(guard, &write, &error)) fail_msg("enter: %s", error.message);
     assert_int_equal(put("r", 8, "x"), PAWL_EINVALID);
     assert_int_equal(pawl_guard_put(second, &later, "b", 1, &error), PAWL_ETIMEOUT);
     assert_int_equal(pawl_guard_fd(guard) >= 0, strcmp(kind, "dir") == 0);
@@ -328,7 +328,7 @@ static void test_foreign_content_is_left_alone(void **data) {
     if (strncmp(kind, "sqlite", 6) != 0) assert_int_equal(put("other", 1, "x"), PAWL_OK);
     foreign_write(text);
     assert_int_equal(put("r", 5, "x"), PAWL_EUNSAFE);
-    says(foreign_place());
+    result(foreign_place());
     pawl_guard_record *record = NULL;
     assert_int_equal(pawl_guard_get(guard, "r", &record, &error), PAWL_EUNSAFE);
     assert_non_null(back = foreign_read());
@@ -347,7 +347,7 @@ static void test_service_away(void **data) {
     assert_int_equal(pawl_guard_open(url, &options, &hasty, &error), PAWL_OK);
     service_signal(SIGSTOP);
     assert_int_equal(pawl_guard_put(hasty, &write, "new", 3, &error), PAWL_EUNREACHABLE);
-    says("127.0.0.1");
+    result("127.0.0.1");
     service_signal(SIGCONT);
     pawl_guard_close(hasty);
     is("r", 7, "old");
@@ -364,11 +364,11 @@ static void test_moved_from_another_service(void **data) {
     assert_int_equal(pawl_guard_put(guard, &write, "a", 1, &error), PAWL_OK);
     write.token = 8;
     assert_int_equal(pawl_guard_put(guard, &write, "b", 1, &error), PAWL_GSTALE);
-    if (strstr(error.text, "another service")) fail_msg("%s", error.text);
+    if (strstr(error.message, "another service")) fail_msg("%s", error.message);
     write.service = "etcd";
     assert_int_equal(pawl_guard_put(guard, &write, "b", 1, &error), PAWL_GSTALE);
-    says("Moved from another service: that one is of redis:, this one of etcd:");
-    says("pawl token advance URL --to 9");
+    result("Moved from another service: that one is of redis:, this one of etcd:");
+    result("pawl token advance URL --to 9");
     pawl_guard_record *record = NULL;
     assert_int_equal(pawl_guard_get(guard, "r", &record, &error), PAWL_OK);
     assert_string_equal(record->service, "redis");
@@ -396,7 +396,7 @@ static void test_failed_write_leaves_the_old_record(void **data) {
         signal(SIGXFSZ, SIG_IGN);
         if (setrlimit(RLIMIT_FSIZE, &limit) || pawl_guard_open(url, NULL, &full, NULL)) _exit(1);
         int code = pawl_guard_put(full, &write, big, length, &error);
-        bool says_where = strstr(error.text, folder) != NULL;
+        bool says_where = strstr(error.message, folder) != NULL;
         write.token = 9;
         int next = pawl_guard_put(full, &write, "small", 5, NULL); /* the handle is still good */
         pawl_guard_close(full);
@@ -415,7 +415,7 @@ static void test_fork(void **data) {
     assert_int_equal(put("r", 7, "a"), PAWL_OK);
     pid_t pid = fork();
     if (pid == 0) {
-        bool right = put("r", 8, "b") == PAWL_EINVALID && strstr(error.text, "fork");
+        bool right = put("r", 8, "b") == PAWL_EINVALID && strstr(error.message, "fork");
         pawl_guard_close(guard);
         _exit(right ? 0 : 1);
     }
@@ -440,13 +440,13 @@ static void test_arguments(void **data) {
     (void)data;
     pawl_guard *none = NULL;
     assert_int_equal(pawl_guard_open("nothing:x", NULL, &none, &error), PAWL_EINVALID);
-    says("dir: sqlite:");
-    says("redis+sentinel: postgresql: postgres: etcd: etcds:");
+    result("dir: sqlite:");
+    result("redis+sentinel: postgresql: postgres: etcd: etcds:");
     assert_int_equal(pawl_guard_open("dir:", NULL, &none, &error), PAWL_EINVALID);
     char unknown[256];
     snprintf(unknown, sizeof unknown, "%s%cmode=fast", url, strchr(url, '?') ? '&' : '?');
     assert_int_equal(pawl_guard_open(unknown, NULL, &none, &error), PAWL_EINVALID);
-    says("mode");
+    result("mode");
     assert_null(none);
     pawl_guard_write write = of("r", 1);
     write.lock = NULL;
@@ -463,14 +463,14 @@ static void test_arguments(void **data) {
     write = of("r", 1);
     int code = pawl_guard_put(none, &write, "", 0, &error);
     assert_true(code == PAWL_EUNREACHABLE || code == PAWL_EDENIED);
-    says(is_service() ? "127.0.0.1" : "/no/such/place");
+    result(is_service() ? "127.0.0.1" : "/no/such/place");
     pawl_guard_close(none);
     pawl_guard_close(NULL);
     assert_string_equal(pawl_guard_rule_name(PAWL_RULE_SEQ), "seq");
     assert_null(pawl_guard_rule_name(9));
 }
 
-/* Random steps on a few resources, beside a reference that has nothing but guard_judge: the same answers, the same
+/* Random steps on a few resources, beside a reference that has nothing but guard_check: the same answers, the same
  * records. */
 static void test_same_answers(void **data) {
     (void)data;

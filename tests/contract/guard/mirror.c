@@ -8,7 +8,7 @@
 static char why[1200];
 
 struct chosen {
-    enum guard_intent intent;
+    enum guard_operation intent;
     pawl_guard_write write;
     char data[24];
 };
@@ -32,7 +32,7 @@ static void choose(const struct mirror *m, unsigned *seed, struct chosen *ret) {
     if (m->mark.rule != PAWL_RULE_SEQ && pick(seed, 4)) w.seq = 0;
     if (ret->intent != GUARD_WRITE && pick(seed, 4)) w.seq = 0;
     w.rule = m->mark.rule && pick(seed, 8) ? PAWL_RULE_DEFAULT : pick(seed, 4);
-    w.by = bys[pick(seed, 3)];
+    w.writer = bys[pick(seed, 3)];
     w.service = services[pick(seed, 4)];
     w.flags = pick(seed, 8) ? 0 : PAWL_GUARD_ACCEPT_JUMP;
     ret->write = w;
@@ -41,22 +41,22 @@ static void choose(const struct mirror *m, unsigned *seed, struct chosen *ret) {
 
 static int reference(struct mirror *m, const struct chosen *c) {
     const pawl_guard_write *w = &c->write;
-    struct guard_found found = {.mark = m->mark, .now_us = clock_wall_us()};
-    struct guard_claim claim = {w->lock, w->token, w->seq, w->rule, w->flags != 0, w->service};
+    struct guard_state found = {.mark = m->mark, .now_us = clock_wall_us()};
+    struct guard_fence fence = {w->lock, w->token, w->seq, w->rule, w->flags != 0, w->service};
     struct guard_mark mark;
     pawl_guard_reset_entry entry;
     if (c->intent == GUARD_RESET) {
         if (w->token < 1 || w->token > INT64_C(9007199254740991)) return PAWL_EINVALID;
         if (!m->mark.rule) return PAWL_GNORECORD;
-        struct guard_ask request = {.claim = {"", w->token}, .by = w->by ? w->by : "me", .why = "why"};
+        struct guard_request request = {.fence = {"", w->token}, .writer = w->writer ? w->writer : "me", .reason = "why"};
         guard_reset_mark(&found, &request, &m->mark, &entry);
         m->resets++;
         return PAWL_OK;
     }
-    int code = guard_judge(&found, &claim, c->intent, &mark);
+    int code = guard_check(&found, &fence, c->intent, &mark);
     if (code) return code;
     m->mark = mark;
-    snprintf(m->mark.by, sizeof m->mark.by, "%s", w->by ? w->by : "me");
+    snprintf(m->mark.writer, sizeof m->mark.writer, "%s", w->writer ? w->writer : "me");
     if (c->intent == GUARD_SEAL) return PAWL_OK;
     m->mark.written = true;
     strcpy(m->data, c->data);
@@ -65,8 +65,8 @@ static int reference(struct mirror *m, const struct chosen *c) {
 
 static int real(const struct chosen *c) {
     pawl_guard_write w = c->write;
-    if (!w.by) w.by = "me";
-    if (c->intent == GUARD_RESET) return pawl_guard_reset(guard, w.resource, w.token, w.by, "why", &error);
+    if (!w.writer) w.writer = "me";
+    if (c->intent == GUARD_RESET) return pawl_guard_reset(guard, w.resource, w.token, w.writer, "why", &error);
     if (c->intent == GUARD_SEAL) return pawl_guard_seal(guard, &w, &error);
     return pawl_guard_put(guard, &w, c->data, strlen(c->data), &error);
 }
@@ -74,7 +74,7 @@ static int real(const struct chosen *c) {
 static bool same(const struct mirror *m, const pawl_guard_record *r) {
     return strcmp(r->lock, m->mark.lock) == 0 && (uint64_t)r->token == m->mark.token &&
            (uint64_t)r->seq == m->mark.seq && r->rule == m->mark.rule && (r->written != 0) == m->mark.written &&
-           strcmp(r->by, m->mark.by) == 0 && strcmp(r->service, m->mark.service) == 0 &&
+           strcmp(r->writer, m->mark.writer) == 0 && strcmp(r->service, m->mark.service) == 0 &&
            strcmp(r->data, m->data) == 0 && r->n_resets == m->resets;
 }
 

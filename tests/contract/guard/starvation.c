@@ -95,7 +95,7 @@ void test_busy_old_holder_cannot_starve_a_seal(void **state) {
     int count = is_service() ? 1 : WRITERS; /* on etcd, writers with one token are not queued */
     start_writers(writers, count);
 
-    if (seal_from_a_distance() != PAWL_OK) fail_msg("seal: %s", error.text);
+    if (seal_from_a_distance() != PAWL_OK) fail_msg("seal: %s", error.message);
     for (int i = 0; i < count; i++) assert_int_equal(exit_status(writers[i]), PAWL_GSTALE);
 
     pawl_guard_record *record;

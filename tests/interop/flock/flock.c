@@ -64,19 +64,19 @@ static void each_excludes_the_other(void **state) {
     (void)state;
     struct party party;
     party_open(&party, dir, "x");
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     assert_int_equal(try_flock("-x"), 1);
     assert_int_equal(try_flock("-s"), 1);
     party_release(&party);
     assert_int_equal(try_flock("-x"), 0);
     struct flock_process other = start_flock("-x");
     assert_true(flock_has(&other, 10000));
-    assert_int_equal(party_take(&party, false), BK_NO);
+    assert_int_equal(contender_acquire(&party, false), OP_REJECTED);
     assert_true(party.busy.foreign);
-    party.claim.shared = true;
-    assert_int_equal(party_take(&party, false), BK_NO);
+    party.request.shared = true;
+    assert_int_equal(contender_acquire(&party, false), OP_REJECTED);
     end_flock(&other);
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     party_close(&party);
 }
 
@@ -84,10 +84,10 @@ static void they_share(void **state) {
     (void)state;
     struct party party;
     party_open(&party, dir, "x");
-    party.claim.shared = true;
+    party.request.shared = true;
     struct flock_process other = start_flock("-s");
     assert_true(flock_has(&other, 10000));
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     end_flock(&other);
     assert_int_equal(try_flock("-s"), 0);
     assert_int_equal(try_flock("-x"), 1);
@@ -114,14 +114,14 @@ static void each_waits_for_the_other(void **state) {
     party_open(&party, dir, "x");
     struct flock_process other = start_flock("-x");
     assert_true(flock_has(&other, 10000));
-    assert_int_equal(party_take(&party, true), BK_NO);
+    assert_int_equal(contender_acquire(&party, true), OP_REJECTED);
     end_flock(&other);
     assert_true(party_wait(&party));
     other = start_flock("-x");
     struct seen seen[4];
     until_two_records(&party, seen);
-    assert_int_equal(seen[1].record.place, 1);
-    assert_non_null(strstr(seen[1].about, "command=flock"));
+    assert_int_equal(seen[1].record.position, 1);
+    assert_non_null(strstr(seen[1].holder_info, "command=flock"));
     assert_false(flock_has(&other, 0));
     party_release(&party);
     assert_true(flock_has(&other, 10000));
@@ -140,7 +140,7 @@ static void flocks_file_is_used_as_it_is(void **state) {
     umask(mask);
     assert_int_equal(stat(path, &before), 0);
     party_open(&party, dir, "x");
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     assert_int_equal(try_flock("-x"), 1);
     party_release(&party);
     assert_int_equal(stat(path, &after), 0);
@@ -160,13 +160,13 @@ static void who_names_flock(void **state) {
     party_open(&party, dir, "x");
     assert_int_equal(party_records(&party, "x", seen, 4), 1);
     snprintf(pid, sizeof pid, "pid=%d&", (int)other.pid);
-    assert_non_null(strstr(seen[0].about, pid));
-    assert_non_null(strstr(seen[0].about, "command=flock"));
+    assert_non_null(strstr(seen[0].holder_info, pid));
+    assert_non_null(strstr(seen[0].holder_info, "command=flock"));
     assert_int_equal(seen[0].record.token, 0);
-    assert_int_equal(party_take(&party, true), BK_NO);
+    assert_int_equal(contender_acquire(&party, true), OP_REJECTED);
     until_two_records(&party,
                       seen); /* nothing is written into flock's file while flock has it: the kernel's table tells */
-    assert_int_equal(seen[1].record.place, 1);
+    assert_int_equal(seen[1].record.position, 1);
     end_flock(&other);
     party_close(&party);
 }
@@ -249,7 +249,7 @@ static void the_collector_leaves_what_is_used(void **state) {
     if (!script) skip();
     snprintf(file, sizeof file, "%s/x", dir);
     party_open(&party, dir, "x");
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     assert_int_equal(shell("%s %s 0", script, dir), 0);
     assert_int_equal(access(file, F_OK), 0);
     party_release(&party);

@@ -61,7 +61,7 @@ __attribute__((format(printf, 1, 2))) static void works(const char *format, ...)
     va_start(arguments, format);
     vsnprintf(at, sizeof at, format, arguments);
     va_end(arguments);
-    if (attempt(at, &error)) fail_msg("%s: %s", at, error.text);
+    if (attempt(at, &error)) fail_msg("%s: %s", at, error.message);
 }
 
 __attribute__((format(printf, 3, 4))) static void fails(int code, const char *words, const char *format, ...) {
@@ -72,8 +72,8 @@ __attribute__((format(printf, 3, 4))) static void fails(int code, const char *wo
     vsnprintf(at, sizeof at, format, arguments);
     va_end(arguments);
     int got = attempt(at, &error);
-    if (got != code || !strstr(error.text, words)) fail_msg("%s: %d, %s", at, got, error.text);
-    assert_null(strstr(error.text, "p@:"));
+    if (got != code || !strstr(error.message, words)) fail_msg("%s: %d, %s", at, got, error.message);
+    assert_null(strstr(error.message, "p@:"));
 }
 
 static void test_tls(void **state) {
@@ -128,12 +128,12 @@ static void test_tls_with_a_member_down(void **state) {
     with_certificate(&members[2], "name");
     snprintf(everywhere, sizeof everywhere, "etcds://127.0.0.1:%d,localhost:%d,localhost:%d/locks/?cacert=%s/ca.crt",
              members[0].port, members[1].port, members[2].port, dir);
-    if (!server_until(can_be_taken, &error, 120000)) fail_msg("%s", error.text);
+    if (!poll_until(can_be_taken, &error, 120000)) fail_msg("%s", error.message);
     fails(PAWL_EDENIED, "not accepted for 'localhost'", "etcds://localhost:%d?cacert=%s/ca.crt", members[0].port, dir);
     fails(PAWL_EDENIED, "not accepted for '127.0.0.1'", "etcds://127.0.0.1:%d?cacert=%s/ca.crt", members[1].port, dir);
     for (int i = 0; i < 3; i++) {
         server_kill(&members[i], SIGKILL);
-        if (!server_until(can_be_taken, &error, 120000)) fail_msg("without %d: %s", i, error.text);
+        if (!poll_until(can_be_taken, &error, 120000)) fail_msg("without %d: %s", i, error.message);
         shell("%s doctor -w 60s -u '%s' >%s/doctor 2>&1; grep -q 'localhost:%d' %s/doctor && ! grep -q 'not accepted' "
               "%s/doctor",
               getenv("PAWL_BIN"), everywhere, dir, members[i ? i : 1].port, dir, dir);
@@ -168,13 +168,13 @@ static void test_a_lock_over_tls_is_kept(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_event event = PAWL_EVENT_INIT;
     assert_true(stays_held(lock, 6500));
-    assert_int_equal(pawl_acquire_start(d, "n", NULL, NULL, &next, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
     poll(NULL, 0, 300);
     assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);
     struct pollfd p = {.fd = pawl_event_fd(d), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 20000), 1);
     assert_int_equal(pawl_next_event(d, &event), 1);
-    assert_int_equal(event.type, PAWL_GRANTED);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     pawl_release(next, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
@@ -205,14 +205,14 @@ static void granted_after_release(pawl_client *d, pawl_lock *held) {
     pawl_lock *next;
     pawl_event event = PAWL_EVENT_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_start(d, "n", NULL, NULL, &next, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
     assert_true(stays_held(held, 3500)); /* so long it waits: its token ran out meanwhile */
-    if (pawl_release(held, 20000, &error)) fail_msg("%s", error.text);
+    if (pawl_release(held, 20000, &error)) fail_msg("%s", error.message);
     struct pollfd p = {.fd = pawl_event_fd(d), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 20000), 1);
     assert_int_equal(pawl_next_event(d, &event), 1);
-    assert_int_equal(event.type, PAWL_GRANTED);
-    if (pawl_release(next, 20000, &error)) fail_msg("%s", error.text);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
+    if (pawl_release(next, 20000, &error)) fail_msg("%s", error.message);
 }
 
 static void hold_over_expiries(void) {
@@ -220,7 +220,7 @@ static void hold_over_expiries(void) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock = take(c, "n", 0);
     assert_true(stays_held(lock, HELD_MS / 2));
-    if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.text);
+    if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.message);
     granted_after_release(d, lock);
     granted_after_release(d, take(c, "n", 0)); /* the stream is an old one now: its token ran out */
     pawl_close(c);
@@ -251,7 +251,7 @@ static void test_signed_tokens_and_changed_users(void **state) {
     pawl_lock *lock = take(c, "n", 0);
     pawl_error error = PAWL_ERROR_INIT;
     etcdctl("--user root:rootpw user add another:x"); /* each token of before is of an old revision now */
-    if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.text);
+    if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.message);
     assert_true(stays_held(lock, HELD_MS + 1000));
     assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);
     pawl_close(c);
@@ -267,7 +267,7 @@ static void test_logins_are_asked_for_from_now_on(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(try_it(d, "m", &error), PAWL_OK);
     etcdctl("auth enable");
-    if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.text);
+    if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.message);
     assert_int_equal(try_it(d, "n", &error), PAWL_EBUSY);
     granted_after_release(d, lock);
     pawl_close(c);
@@ -300,8 +300,8 @@ static char doubts[512];
 static atomic_bool doubted;
 static void hear_doubts(const pawl_event *event, const char *name, void *data) {
     (void)name, (void)data;
-    if (event->type != PAWL_DOUBT || doubted) return;
-    snprintf(doubts, sizeof doubts, "%s", event->text);
+    if (event->type != PAWL_EVENT_DEGRADED || doubted) return;
+    snprintf(doubts, sizeof doubts, "%s", event->message);
     doubted = true;
 }
 static bool does_doubt(void *data) {
@@ -317,14 +317,14 @@ static int entry(const pawl_entry *e, void *data) {
 static void said(int code, const char *attempted, int got, const pawl_error *error) {
     char words[128];
     snprintf(words, sizeof words, "127.0.0.1:%d: %s", members[0].port, attempted);
-    if (got != code || !strstr(error->text, words)) fail_msg("not '%s', %d: %s", words, got, error->text);
+    if (got != code || !strstr(error->message, words)) fail_msg("not '%s', %d: %s", words, got, error->message);
 }
 
 /* By a service that refuses, and by one that is silent. */
 static void test_errors_say_what_was_attempted(void **state) {
     (void)state;
     pawl_options o = PAWL_OPTIONS_INIT;
-    pawl_broken broken = PAWL_BROKEN_INIT;
+    pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     pawl_error e = PAWL_ERROR_INIT;
     pawl_client *c;
@@ -332,7 +332,7 @@ static void test_errors_say_what_was_attempted(void **state) {
     start_auth("--auth-token-ttl=60", NULL);
     fails(PAWL_EDENIED, "logging in as 'app': etcd says: ", "etcd://app:wrong@127.0.0.1:%d/locks/", members[0].port);
     fails(PAWL_EDENIED, "(it wants a user: etcd://user:password@host)", "etcd://127.0.0.1:%d/locks/", members[0].port);
-    if (pawl_open(url, &o, &c, &e)) fail_msg("%s", e.text);
+    if (pawl_open(url, &o, &c, &e)) fail_msg("%s", e.message);
     pawl_lock *lock = take(c, "n", 0), *other = take(c, "k", 0);
     etcdctl("--user root:rootpw role revoke-permission locks --prefix=true /locks/");
     said(PAWL_EDENIED, "proving 'n': etcd says: ", pawl_verify(lock, 20000, &e), &e);
@@ -341,7 +341,7 @@ static void test_errors_say_what_was_attempted(void **state) {
     said(PAWL_EDENIED, "looking at 'n': etcd says: ", pawl_inspect(c, "n", 5000, entry, NULL, &e), &e);
     said(PAWL_EDENIED, "listing the locks: etcd says: ", pawl_inspect(c, NULL, 5000, entry, NULL, &e), &e);
     said(PAWL_EDENIED, "breaking 'n': etcd says: ", pawl_break(c, "n", 0, 5000, &broken, &e), &e);
-    said(PAWL_EDENIED, "reading the tokens: etcd says: ", pawl_tokens_show(c, 5000, &tokens, &e), &e);
+    said(PAWL_EDENIED, "reading the tokens: etcd says: ", pawl_tokens_get(c, 5000, &tokens, &e), &e);
     said(PAWL_EDENIED, "advancing the tokens: etcd says: ", pawl_tokens_advance(c, 0, 5000, &tokens, &e), &e);
     pawl_release(lock, 20000, NULL);
     pawl_close(c);
@@ -355,10 +355,10 @@ static void meet_silence(pawl_error *ret) {
     o.ttl_ms = 18000;
     o.observe = hear_doubts;
     doubted = false;
-    if (pawl_open(url, &o, &c, &e)) fail_msg("%s", e.text);
+    if (pawl_open(url, &o, &c, &e)) fail_msg("%s", e.message);
     pawl_lock *lock = take(c, "n", 30000);
     server_kill(&members[0], SIGSTOP);
-    assert_true(server_until(does_doubt, NULL, 60000));
+    assert_true(poll_until(does_doubt, NULL, 60000));
     pawl_release(lock, 900, ret);
     server_kill(&members[0], SIGCONT);
     pawl_close(c);
@@ -370,8 +370,8 @@ static void test_silence_says_what_was_attempted(void **state) {
     meet_silence(&error);
     if (!strstr(doubts, ": renewing the lease: the server did not answer in time ("))
         fail_msg("%s", doubts);
-    if (!strstr(error.text, ": releasing 'n': the server did not answer in time ("))
-        fail_msg("%s", error.text);
+    if (!strstr(error.message, ": releasing 'n': the server did not answer in time ("))
+        fail_msg("%s", error.message);
 }
 
 int main(void) {

@@ -41,7 +41,7 @@ static void test_a_late_release_does_not_end_the_next_holding(void **state) {
     proxy_freeze(p, false);
     etcdctl("del '%s'", key); /* as the service sees the first one */
     assert_true(stays_held(lock, 300));
-    if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.text);
+    if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.message);
     assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);
     pawl_close(c);
     proxy_stop(p);
@@ -74,7 +74,7 @@ static void test_a_wait_cancelled_as_it_is_served_says_what_is(void **state) {
         struct waiter w = {.client = d, .cancel_fd = eventfd(0, EFD_CLOEXEC)};
         pthread_t thread;
         pawl_lock *lock = take(c, "n", 20000); /* a cancelled one left nothing that stands before */
-        if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.text);
+        if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.message);
         assert_int_equal(pthread_create(&thread, NULL, wait_in_line, &w), 0);
         moment_us(i % 5 == 0 ? 0 : 3000); /* it stands in line, or is about to */
         pawl_release(lock, 0, NULL);
@@ -83,7 +83,7 @@ static void test_a_wait_cancelled_as_it_is_served_says_what_is(void **state) {
         pthread_join(thread, NULL);
         if (w.code == PAWL_OK) {
             held++;
-            if (pawl_verify(w.lock, 20000, &error)) fail_msg("%s", error.text);
+            if (pawl_verify(w.lock, 20000, &error)) fail_msg("%s", error.message);
             assert_int_equal(pawl_release(w.lock, 20000, NULL), PAWL_OK);
         } else {
             assert_int_equal(w.code, PAWL_ECANCELLED);
@@ -120,14 +120,14 @@ static void test_a_wait_cancelled_as_it_begins_leaves_no_lease(void **state) {
 
     proxy_drop(proxy, PROXY_TO_CLIENT, true);
     assert_int_equal(pthread_create(&thread, NULL, wait_in_line, &waiter), 0);
-    assert_true(server_until(has_lease, NULL, 30000));
+    assert_true(poll_until(has_lease, NULL, 30000));
     assert_int_equal(eventfd_write(waiter.cancel_fd, 1), 0);
     pthread_join(thread, NULL);
     assert_null(waiter.lock); /* cancelled, or timed out first on a slow machine */
 
     proxy_drop(proxy, PROXY_TO_CLIENT, false);
     pawl_close(waiter.client);
-    assert_true(server_until(no_lease, NULL, 30000));
+    assert_true(poll_until(no_lease, NULL, 30000));
     close(waiter.cancel_fd);
     proxy_stop(proxy);
 }
@@ -170,14 +170,14 @@ static void test_a_holder_killed_while_it_takes_leaves_nothing_for_ever(void **s
         if (pid == 0) hold_until_killed(name);
         if (i % 10 == 9) { /* this one holds */
             snprintf(key, sizeof key, "/locks/%s/", name);
-            assert_true(server_until(is_there, key, 30000));
+            assert_true(poll_until(is_there, key, 30000));
         }
         moment_us(i % 20 * 800);
         kill(pid, SIGKILL);
         assert_int_equal(waitpid(pid, NULL, 0), pid);
         if (i % 10 == 9) assert_int_equal(keys_without_a_lease(), 0);
     }
-    assert_true(server_until(no_lease, NULL, 60000));
+    assert_true(poll_until(no_lease, NULL, 60000));
     assert_int_equal(locks_keys("/locks/"), 0);
 }
 

@@ -11,7 +11,7 @@ static bool find_leader(void *data) {
 
 static int leader(void) {
     int index;
-    assert_true(server_until(find_leader, &index, 60000));
+    assert_true(poll_until(find_leader, &index, 60000));
     return index;
 }
 
@@ -32,7 +32,7 @@ static void served(pawl_client *c) {
     struct pollfd p = {.fd = pawl_event_fd(c), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 60000), 1);
     assert_int_equal(pawl_next_event(c, &event), 1);
-    if (event.type != PAWL_GRANTED) fail_msg("%s", event.text);
+    if (event.type != PAWL_EVENT_GRANTED) fail_msg("%s", event.message);
 }
 
 static int see(const pawl_entry *entry, void *data) {
@@ -44,16 +44,16 @@ static int see(const pawl_entry *entry, void *data) {
 static void another_one_answers(void) {
     pawl_error e = PAWL_ERROR_INIT;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
-    pawl_broken broken = PAWL_BROKEN_INIT;
+    pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     for (int i = 0; i < 6; i++) {
         pawl_client *c = client(url, TTL_MS);
         int code = i == 0   ? try_it(c, "m", &e)
                    : i == 1 ? pawl_inspect(c, "n", 20000, see, NULL, &e)
                    : i == 2 ? pawl_inspect(c, NULL, 20000, see, NULL, &e)
-                   : i == 3 ? pawl_tokens_show(c, 20000, &tokens, &e)
+                   : i == 3 ? pawl_tokens_get(c, 20000, &tokens, &e)
                    : i == 4 ? pawl_tokens_advance(c, 0, 20000, &tokens, &e)
                             : pawl_break(c, "m", 0, 20000, &broken, &e);
-        if (code) fail_msg("question %d: %s", i, e.text);
+        if (code) fail_msg("question %d: %s", i, e.message);
         pawl_close(c);
     }
 }
@@ -70,20 +70,20 @@ static void survive_member_failure(int i, int signal) {
     pawl_client *a = client(url, TTL_MS), *b = client(url, TTL_MS);
     pawl_lock *lock = take(a, "n", 60000), *next;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_start(b, "n", NULL, NULL, &next, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(b, "n", NULL, NULL, &next, &error), PAWL_OK);
     waits = 2;
-    assert_true(server_until(in_line, NULL, 30000));
+    assert_true(poll_until(in_line, NULL, 30000));
     int64_t token = pawl_token(lock);
     server_kill(&members[i], signal);
     assert_true(stays_held(lock, TTL_MS + 1000));
     assert_no_event(b);
-    if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.text);
+    if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.message);
     served(b);
     assert_true(pawl_token(next) > token);
     another_one_answers();
     if (signal == SIGKILL) server_run(&members[i]);
     assert_true(stays_held(next, 1000));
-    if (pawl_release(next, 60000, &error)) fail_msg("%s", error.text);
+    if (pawl_release(next, 60000, &error)) fail_msg("%s", error.message);
     if (signal == SIGSTOP) server_kill(&members[i], SIGCONT);
     pawl_close(a);
     pawl_close(b);
@@ -121,7 +121,7 @@ static void test_a_leader_that_wakes_up_may_end_leases_and_it_is_told(void **sta
     assert_true(held);
     held = stays_held(watched, 2000);
     if (is_fixed) assert_true(held);
-    assert_true(server_until(both_know, NULL, 60000));
+    assert_true(poll_until(both_know, NULL, 60000));
     int64_t token = pawl_token(watched);
     pawl_release(watched, 20000, NULL);
     pawl_lock *next = take(a, "n", 60000);
@@ -145,9 +145,9 @@ static void test_without_a_quorum_the_loss_is_told_in_time(void **state) {
     pawl_client *c = client(url, TTL_MS), *d = client(url, TTL_MS);
     pawl_lock *lock = take(c, "n", 60000), *next;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_start(d, "n", NULL, NULL, &next, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
     waits = 2;
-    assert_true(server_until(in_line, NULL, 30000));
+    assert_true(poll_until(in_line, NULL, 30000));
     /* A leader would renew leases until it notices that it is alone. */
     int first = leader();
     int second = (first + 1) % 3;
@@ -174,17 +174,17 @@ static void test_the_line_outlasts_a_stop_longer_than_a_ttl(void **state) {
     pawl_client *a = client(url, LONG_TTL_MS), *b = client(url, TTL_MS), *c = client(url, LONG_TTL_MS);
     pawl_lock *lock = take(a, "n", 60000), *second, *third;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_start(b, "n", NULL, NULL, &second, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(b, "n", NULL, NULL, &second, &error), PAWL_OK);
     waits = 2;
-    assert_true(server_until(in_line, NULL, 30000));
-    assert_int_equal(pawl_acquire_start(c, "n", NULL, NULL, &third, &error), PAWL_OK);
+    assert_true(poll_until(in_line, NULL, 30000));
+    assert_int_equal(pawl_acquire_async(c, "n", NULL, NULL, &third, &error), PAWL_OK);
     waits = 3;
-    assert_true(server_until(in_line, NULL, 30000));
+    assert_true(poll_until(in_line, NULL, 30000));
     for (int i = 0; i < 2; i++) server_kill(&members[i], SIGKILL);
     assert_true(stays_held(lock, TTL_MS + 2000));
     for (int i = 0; i < 2; i++) server_run(&members[i]);
     assert_true(stays_held(lock, TTL_MS + 2000)); /* a lease that nobody renews would end now */
-    if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.text);
+    if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.message);
     served(b);
     assert_no_event(c);
     pawl_release(second, 20000, NULL);
@@ -284,28 +284,28 @@ static int note_quorum(const pawl_finding *f, void *data) {
 static void test_a_leader_cut_off_from_its_peers(void **state) {
     (void)state;
     skip_unless(*net, "cannot create a network namespace");
-    assert_true(server_until(answers, NULL, 60000));
-    assert_true(server_until(it_leads, NULL, 60000));
+    assert_true(poll_until(answers, NULL, 60000));
+    assert_true(poll_until(it_leads, NULL, 60000));
     pawl_client *a = client(url, TTL_MS), *b = client(url, TTL_MS);
     pawl_lock *lock = take(a, "n", 60000), *next;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_start(b, "n", NULL, NULL, &next, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(b, "n", NULL, NULL, &next, &error), PAWL_OK);
     waits = 2;
-    assert_true(server_until(in_line, NULL, 30000));
+    assert_true(poll_until(in_line, NULL, 30000));
     int64_t token = pawl_token(lock);
     shell("ip link set %sp down", net);
     assert_true(stays_held(lock, TTL_MS + 1000));
     assert_no_event(b);
-    if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.text);
+    if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.message);
     served(b);
     assert_true(pawl_token(next) > token);
     another_one_answers();
     int level = -1;
-    if (pawl_doctor(b, 20000, note_quorum, &level, &error)) fail_msg("%s", error.text);
-    assert_int_equal(level, PAWL_LEVEL_WARNING); /* the others have a majority */
+    if (pawl_doctor(b, 20000, note_quorum, &level, &error)) fail_msg("%s", error.message);
+    assert_int_equal(level, PAWL_CHECK_WARNING); /* the others have a majority */
     shell("ip link set %sp up", net);
     assert_true(stays_held(next, 2000));
-    if (pawl_release(next, 60000, &error)) fail_msg("%s", error.text);
+    if (pawl_release(next, 60000, &error)) fail_msg("%s", error.message);
     pawl_close(a);
     pawl_close(b);
 }

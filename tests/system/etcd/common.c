@@ -31,7 +31,7 @@ pawl_client *client(const char *at, int64_t ttl_ms) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_client *c;
     o.ttl_ms = ttl_ms;
-    if (pawl_open(at, &o, &c, &error)) fail_msg("%s", error.text);
+    if (pawl_open(at, &o, &c, &error)) fail_msg("%s", error.message);
     return c;
 }
 
@@ -40,7 +40,7 @@ pawl_lock *take(pawl_client *c, const char *name, int64_t wait_ms) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock = NULL;
     o.wait_ms = wait_ms;
-    if (pawl_acquire(c, name, &o, &lock, &error)) fail_msg("%s", error.text);
+    if (pawl_acquire(c, name, &o, &lock, &error)) fail_msg("%s", error.message);
     return lock;
 }
 

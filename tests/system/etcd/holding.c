@@ -38,7 +38,7 @@ static void test_a_lock_removed_by_hand_is_lost_at_once(void **state) {
     etcdctl("del --prefix /locks/n/");
     assert_true(lost_within(lock, 20000)); /* renewals would not tell */
     assert_int_equal(pawl_release(lock, 20000, &error), PAWL_ELOST);
-    assert_non_null(strstr(error.text, "removed from the service"));
+    assert_non_null(strstr(error.message, "removed from the service"));
     assert_true(stays_held(other, 100)); /* on the same lease */
     lock = take(c, "n", 0);
     etcdctl("del --prefix /locks/n/");     /* before it is watched: */
@@ -175,7 +175,7 @@ static void test_an_attempt_that_nobody_heard_the_end_of_leaves_nothing(void **s
     assert_true(revision() > before); /* the request was executed */
     proxy_drop(p, PROXY_TO_CLIENT, false);
     assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
-    assert_true(server_until(nothing_is_left, NULL, 30000)); /* long before the lease ends */
+    assert_true(poll_until(nothing_is_left, NULL, 30000)); /* long before the lease ends */
     lock = take(d, "n", 0);
     pawl_release(lock, 20000, NULL);
     pawl_close(c);
@@ -242,7 +242,7 @@ static void test_a_failed_try_leaves_no_key_and_no_lease(void **state) {
 static char remarked[512];
 static void observe(const pawl_event *event, const char *name, void *data) {
     (void)name, (void)data;
-    if (event->type == PAWL_REMARK) snprintf(remarked, sizeof remarked, "%s", event->text);
+    if (event->type == PAWL_EVENT_WARNING) snprintf(remarked, sizeof remarked, "%s", event->message);
 }
 
 static pawl_lock *take_observed(int64_t ttl_ms, pawl_client **ret) {
@@ -251,7 +251,7 @@ static pawl_lock *take_observed(int64_t ttl_ms, pawl_client **ret) {
     o.ttl_ms = ttl_ms;
     o.observe = observe;
     *remarked = 0;
-    if (pawl_open(url, &o, ret, &error)) fail_msg("%s", error.text);
+    if (pawl_open(url, &o, ret, &error)) fail_msg("%s", error.message);
     return take(*ret, "n", 0);
 }
 
@@ -301,9 +301,9 @@ static void test_a_frozen_service_never_lets_the_command_outlive_the_lease(void 
              getenv("PAWL_BIN"), url, acts);
     FILE *run = popen(text, "r");
     assert_non_null(run);
-    assert_true(server_until(it_works, acts, 20000));
+    assert_true(poll_until(it_works, acts, 20000));
     poll(NULL, 0, 1500); /* into the time between two renewals */
-    int64_t froze_us = clock_wall_us(), since = clock_now_ns(), ran = ran_ns();
+    int64_t froze_us = clock_wall_us(), since = clock_now_ns(), ran = active_clock_ns();
     server_kill(&members[0], SIGSTOP);
     assert_non_null(fgets(text, sizeof text, run));
     pclose(run);
@@ -314,7 +314,7 @@ static void test_a_frozen_service_never_lets_the_command_outlive_the_lease(void 
         strcpy(last, act); /* added to, line by line: whoever is killed in between leaves it whole */
     fclose(file);
     assert_string_equal(text, "122\n");
-    int64_t stood_us = (clock_now_ns() - since - (ran_ns() - ran)) / 1000; /* the machine: it could not kill then */
+    int64_t stood_us = (clock_now_ns() - since - (active_clock_ns() - ran)) / 1000; /* the machine: it could not kill then */
     assert_in_range(atoll(last), froze_us, froze_us + 9000000 + stood_us);
 
     pawl_client *next = client(url, TTL_MS);
@@ -326,13 +326,13 @@ static void test_a_frozen_service_never_lets_the_command_outlive_the_lease(void 
 static void test_a_long_key_of_another_program_is_broken(void **state) {
     (void)state;
     pawl_client *c = client(url, TTL_MS);
-    pawl_broken broken = PAWL_BROKEN_INIT;
+    pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     shell("ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d put \"/locks/n/$(head -c 3000 /dev/zero | tr '\\0' k)\" v "
           ">/dev/null",
           members[0].port);
     assert_int_equal(try_it(c, "n", &error), PAWL_EBUSY);
-    if (pawl_break(c, "n", 0, 20000, &broken, &error)) fail_msg("%s", error.text);
+    if (pawl_break(c, "n", 0, 20000, &broken, &error)) fail_msg("%s", error.message);
     assert_true(broken.was_held);
     assert_int_equal(try_it(c, "n", &error), PAWL_OK);
     pawl_close(c);
@@ -348,14 +348,14 @@ static const char *inspected(pawl_client *c, const char *name) {
     static char text[1024];
     pawl_error error = PAWL_ERROR_INIT;
     *text = 0;
-    if (pawl_inspect(c, name, 20000, write_down, text, &error)) fail_msg("%s", error.text);
+    if (pawl_inspect(c, name, 20000, write_down, text, &error)) fail_msg("%s", error.message);
     return text;
 }
 
 static void break_it(pawl_client *c, const char *name) {
-    pawl_broken broken = PAWL_BROKEN_INIT;
+    pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_break(c, name, 0, 20000, &broken, &error)) fail_msg("%s", error.text);
+    if (pawl_break(c, name, 0, 20000, &broken, &error)) fail_msg("%s", error.message);
     assert_true(broken.was_held);
 }
 

@@ -18,32 +18,32 @@
 
 #include <cmocka.h>
 
-extern const struct backend *const pawl_backend;
+extern const struct backend_ops *const pawl_backend;
 
-static struct bk *opened(struct url **ret_url) {
-    struct bk *bk = NULL;
+static struct backend *opened(struct url **ret_url) {
+    struct backend *backend = NULL;
     assert_int_equal(url_parse("etcd://localhost/locks/", ret_url, NULL), PAWL_OK);
-    assert_int_equal(pawl_backend->open(*ret_url, &bk, NULL), BK_YES);
-    return bk;
+    assert_int_equal(pawl_backend->open(*ret_url, &backend, NULL), OP_OK);
+    return backend;
 }
 
 /* Nobody reads: more wishes than a pipe commonly has room for are kept, and whose is not is told so. */
 static void test_a_wish_is_kept_or_that_is_said(void **state) {
     (void)state;
     struct url *url;
-    struct bk *bk = opened(&url);
+    struct backend *backend = opened(&url);
     const unsigned char owner[16] = {1}, key[] = "/locks/n/1";
     char packet[4096];
     int kept = 0, read_back = 0, probe[2];
-    for (int i = 0; i < 1000; i++) kept += hub_wish(bk, owner, key, sizeof key - 1, 1) != 0;
-    while (read(bk->wish_read, packet, sizeof packet) > 0) read_back++;
+    for (int i = 0; i < 1000; i++) kept += notify_add_watch(backend, owner, key, sizeof key - 1, 1) != 0;
+    while (read(backend->wish_read, packet, sizeof packet) > 0) read_back++;
     assert_int_equal(kept, read_back);
     assert_int_equal(pipe(probe), 0);
     if (fcntl(probe[1], F_SETPIPE_SZ, 1 << 20) > 0) assert_in_range(kept, 100, 1000); /* or this user has no more */
     close(probe[0]);
     close(probe[1]);
-    assert_true(hub_wish(bk, owner, key, sizeof key - 1, 1) != 0); /* there is room again */
-    pawl_backend->close(bk, false);
+    assert_true(notify_add_watch(backend, owner, key, sizeof key - 1, 1) != 0); /* there is room again */
+    pawl_backend->close(backend, false);
     url_free(url);
 }
 
@@ -51,42 +51,42 @@ static void test_a_wish_is_kept_or_that_is_said(void **state) {
 static void test_a_release_that_breaks_off_is_unknown_for_the_rest(void **state) {
     (void)state;
     struct url *url;
-    struct bk *bk = opened(&url);
-    struct bk_until until = {.at_ns = INT64_MAX, .cancel_fd = -1};
+    struct backend *backend = opened(&url);
+    struct deadline deadline = {.at_ns = INT64_MAX, .cancel_fd = -1};
     int ends[2];
     int64_t lease = 77;
-    struct bk_life life = {.ttl_ms = 6000, .of = &lease};
-    struct bk_claim claim = {.name = "n", .name_len = 1, .ttl_ms = 6000, .life = &life};
+    struct backend_lease backend_lease = {.ttl_ms = 6000, .priv = &lease};
+    struct lock_request request = {.name = "n", .name_len = 1, .ttl_ms = 6000, .lease = &backend_lease};
     struct place_in_line line = {.revision = 5, .token = 5};
-    struct bk_grant one = {.claim = &claim, .token = 5, .of = &line}, two = one;
-    enum bk_says each[2] = {BK_YES, BK_YES};
+    struct lock_grant one = {.request = &request, .token = 5, .priv = &line}, two = one;
+    enum op_result each[2] = {OP_OK, OP_OK};
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends), 0);
     close(ends[1]);
-    struct bk_session s = {.bk = bk, .h = http2_open(ends[0], NULL, "server:2379", false, "server:2379")};
+    struct backend_conn s = {.backend = backend, .h = http2_open(ends[0], NULL, "server:2379", false, "server:2379")};
     assert_non_null(s.h);
-    assert_true(pawl_backend->release(&s, (struct bk_grant *const[]){&one, &two}, 2, until, each, &error) > BK_NO);
-    assert_true(each[0] > BK_NO);
-    assert_int_equal(each[1], BK_UNKNOWN);
+    assert_true(pawl_backend->release(&s, (struct lock_grant *const[]){&one, &two}, 2, deadline, each, &error) > OP_REJECTED);
+    assert_true(each[0] > OP_REJECTED);
+    assert_int_equal(each[1], OP_INDETERMINATE);
     http2_close(s.h, true);
-    pawl_backend->close(bk, false);
+    pawl_backend->close(backend, false);
     url_free(url);
 }
 
 /* --- a server that says nothing on a stream of watches, as a newer etcd does where there is nothing to tell --- */
 
-static int on_path(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name, size_t name_length,
+static int on_path(nghttp2_session *conn, const nghttp2_frame *frame, const uint8_t *name, size_t name_length,
                    const uint8_t *value, size_t length, uint8_t flags, void *data) {
     nghttp2_nv answer[] = {{(uint8_t *)(uintptr_t) ":status", (uint8_t *)(uintptr_t) "200", 7, 3, 0},
                            {(uint8_t *)(uintptr_t) "grpc-status", (uint8_t *)(uintptr_t) "0", 11, 1, 0}};
     (void)flags, (void)data;
     if (name_length == 5 && memcmp(name, ":path", 5) == 0 && !memmem(value, length, "/Watch", 6))
-        nghttp2_submit_response(session, frame->hd.stream_id, answer, 2, NULL);
+        nghttp2_submit_response(conn, frame->hd.stream_id, answer, 2, NULL);
     return 0;
 }
 
-static ssize_t send_it(nghttp2_session *session, const uint8_t *bytes, size_t length, int flags, void *data) {
-    (void)session, (void)flags;
+static ssize_t send_it(nghttp2_session *conn, const uint8_t *bytes, size_t length, int flags, void *data) {
+    (void)conn, (void)flags;
     ssize_t n = send(*(int *)data, bytes, length, MSG_NOSIGNAL);
     return n < 0 ? NGHTTP2_ERR_CALLBACK_FAILURE : n;
 }
@@ -94,17 +94,17 @@ static ssize_t send_it(nghttp2_session *session, const uint8_t *bytes, size_t le
 static void *serve(void *data) {
     int listener = *(int *)data, fd = accept(listener, NULL, NULL);
     uint8_t buffer[4096];
-    nghttp2_session *session;
+    nghttp2_session *conn;
     nghttp2_session_callbacks *callbacks;
     assert_int_equal(nghttp2_session_callbacks_new(&callbacks), 0);
     nghttp2_session_callbacks_set_on_header_callback(callbacks, on_path);
     nghttp2_session_callbacks_set_send_callback(callbacks, send_it);
-    assert_int_equal(nghttp2_session_server_new(&session, callbacks, &fd), 0);
-    nghttp2_submit_settings(session, NGHTTP2_FLAG_NONE, NULL, 0);
-    nghttp2_session_send(session);
+    assert_int_equal(nghttp2_session_server_new(&conn, callbacks, &fd), 0);
+    nghttp2_submit_settings(conn, NGHTTP2_FLAG_NONE, NULL, 0);
+    nghttp2_session_send(conn);
     for (ssize_t n; (n = recv(fd, buffer, sizeof buffer, 0)) > 0;)
-        if (nghttp2_session_mem_recv(session, buffer, (size_t)n) != n || nghttp2_session_send(session)) break;
-    nghttp2_session_del(session);
+        if (nghttp2_session_mem_recv(conn, buffer, (size_t)n) != n || nghttp2_session_send(conn)) break;
+    nghttp2_session_del(conn);
     nghttp2_session_callbacks_del(callbacks);
     close(fd);
     return NULL;
@@ -117,7 +117,7 @@ static void test_a_stream_with_nothing_to_tell_is_kept(void **state) {
     pthread_t thread;
     char text[64];
     struct url *url;
-    struct bk *bk;
+    struct backend *backend;
     pawl_error error = PAWL_ERROR_INIT;
     int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     assert_int_equal(bind(listener, (struct sockaddr *)&at, size) | listen(listener, 1), 0);
@@ -125,15 +125,15 @@ static void test_a_stream_with_nothing_to_tell_is_kept(void **state) {
     assert_int_equal(pthread_create(&thread, NULL, serve, &listener), 0);
     snprintf(text, sizeof text, "etcd://127.0.0.1:%d", ntohs(at.sin_port));
     assert_int_equal(url_parse(text, &url, NULL), PAWL_OK);
-    assert_int_equal(pawl_backend->open(url, &bk, NULL), BK_YES);
+    assert_int_equal(pawl_backend->open(url, &backend, NULL), OP_OK);
     int64_t now = clock_now_ns(), end = clock_after_ms(now, 9500);
-    assert_int_equal(hub_open(bk, (struct bk_until){.at_ns = end, .cancel_fd = -1}, &error), BK_YES);
-    while (clock_wait_fd(hub_fd(bk), POLLIN, end, -1) == 1)
-        if (hub_io(bk, NULL, NULL, &error) != BK_YES) fail_msg("%s", error.text);
-    hub_close(bk, false);
+    assert_int_equal(notify_open(backend, (struct deadline){.at_ns = end, .cancel_fd = -1}, &error), OP_OK);
+    while (clock_wait_fd(notify_fd(backend), POLLIN, end, -1) == 1)
+        if (notify_read(backend, NULL, NULL, &error) != OP_OK) fail_msg("%s", error.message);
+    notify_close(backend, false);
     pthread_join(thread, NULL);
     close(listener);
-    pawl_backend->close(bk, false);
+    pawl_backend->close(backend, false);
     url_free(url);
 }
 

@@ -15,7 +15,7 @@ static bool as_many_keys(void *data) {
 
 static void await_keys(int n) {
     wanted_keys = n;
-    assert_true(server_until(as_many_keys, NULL, 60000));
+    assert_true(poll_until(as_many_keys, NULL, 60000));
 }
 
 /* Writes `word` into the file "order" when its turn comes, and stays until the file "go" is there. */
@@ -55,7 +55,7 @@ static bool order_is(void *data) {
 }
 
 static void await_order(char *words) {
-    if (!server_until(order_is, words, 30000)) fail_msg("%s", order);
+    if (!poll_until(order_is, words, 30000)) fail_msg("%s", order);
 }
 
 static void test_one_line_with_etcdctl_and_the_lock_service(void **state) {
@@ -69,7 +69,7 @@ static void test_one_line_with_etcdctl_and_the_lock_service(void **state) {
     await_keys(2);
     pids[1] = in_line("v3lock", "v3lock");
     await_keys(3);
-    assert_int_equal(pawl_acquire_start(d, "n", NULL, NULL, &ours, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &ours, &error), PAWL_OK);
     await_keys(4);
     pids[2] = in_line("etcdctl", "last");
     await_keys(5);
@@ -77,12 +77,12 @@ static void test_one_line_with_etcdctl_and_the_lock_service(void **state) {
     pawl_release(first, 20000, NULL);
     await_order((char *)"etcdctl\n");
     assert_int_equal(try_it(c, "n", &error), PAWL_EBUSY);
-    assert_non_null(strstr(error.text, "another program"));
+    assert_non_null(strstr(error.message, "another program"));
     shell("touch %s/go", members[0].dir);
     struct pollfd p = {.fd = pawl_event_fd(d), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 20000), 1);
     assert_int_equal(pawl_next_event(d, &event), 1);
-    assert_int_equal(event.type, PAWL_GRANTED);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     await_order((char *)"etcdctl\nv3lock\n");
     pawl_release(ours, 20000, NULL);
     await_order((char *)"etcdctl\nv3lock\nlast\n");
@@ -123,14 +123,14 @@ static void test_a_token_is_the_revision_of_ones_own_key(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_event event = PAWL_EVENT_INIT;
     assert_int_equal(pawl_token(lock), created());
-    assert_int_equal(pawl_acquire_start(d, "n", NULL, NULL, &next, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
     await_keys(2);
     for (int i = 0; i < 5; i++) etcdctl("put elsewhere %d", i); /* revisions go on meanwhile */
     pawl_release(lock, 20000, NULL);
     struct pollfd p = {.fd = pawl_event_fd(d), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 20000), 1);
     assert_int_equal(pawl_next_event(d, &event), 1);
-    assert_int_equal(event.type, PAWL_GRANTED);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     await_keys(1);
     assert_int_equal(event.token, created());
     pawl_release(next, 20000, NULL);
@@ -157,10 +157,10 @@ static void test_a_holder_is_shown_with_the_token_that_it_got(void **state) {
     pawl_lock *lock = take(c, "n", 0), *next;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_event event = PAWL_EVENT_INIT;
-    pawl_broken broken = PAWL_BROKEN_INIT;
+    pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     int64_t shown[2] = {0}, token = pawl_token(lock);
-    assert_int_equal(pawl_acquire_start(d, "n", NULL, NULL, &next, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
     await_keys(2);
     for (int i = 0; i < 2; i++) {
         assert_int_equal(pawl_inspect(d, i ? NULL : "n", 20000, note_tokens, shown, &error), PAWL_OK);
@@ -173,7 +173,7 @@ static void test_a_holder_is_shown_with_the_token_that_it_got(void **state) {
     struct pollfd p = {.fd = pawl_event_fd(d), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 20000), 1);
     assert_int_equal(pawl_next_event(d, &event), 1);
-    assert_int_equal(event.type, PAWL_GRANTED);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     assert_int_equal(pawl_inspect(c, "n", 20000, note_tokens, shown, &error), PAWL_OK);
     assert_int_equal(shown[0], 0); /* it had to wait, and the base was lifted meanwhile: not known */
     pawl_release(lock, 20000, NULL);
@@ -215,7 +215,7 @@ static void must_be_granted(pawl_client *c, pawl_lock *lock) {
     struct pollfd p = {.fd = pawl_event_fd(c), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 30000), 1);
     assert_int_equal(pawl_next_event(c, &event), 1);
-    if (event.type != PAWL_GRANTED) fail_msg("event %d: %s", event.type, event.text);
+    if (event.type != PAWL_EVENT_GRANTED) fail_msg("event %d: %s", event.type, event.message);
     assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
 }
 
@@ -232,11 +232,11 @@ static void test_queued_twice(void **state) {
     pawl_lock *lock = take(d, "n", 5000);
     int connections = proxy_connections(way);
     proxy_delay(way, PROXY_TO_CLIENT, 200);
-    assert_int_equal(pawl_acquire_start(c, "n", NULL, NULL, &waiting, &error), PAWL_OK);
-    assert_true(server_until(somebody_waits, d, 30000)); /* and does not know it yet */
+    assert_int_equal(pawl_acquire_async(c, "n", NULL, NULL, &waiting, &error), PAWL_OK);
+    assert_true(poll_until(somebody_waits, d, 30000)); /* and does not know it yet */
     proxy_cut(way, false);
     proxy_delay(way, PROXY_TO_CLIENT, 0);
-    assert_true(server_until(asked_anew, &connections, 30000));
+    assert_true(poll_until(asked_anew, &connections, 30000));
     await_keys(2);
     assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
     must_be_granted(c, waiting);
@@ -254,7 +254,7 @@ static void test_a_place_in_line_that_is_removed(void **state) {
     pawl_lock *waiting;
     pawl_client *c = client(url, 60000), *d = client(url, 60000);
     pawl_lock *lock = take(d, "n", 5000);
-    assert_int_equal(pawl_acquire_start(c, "n", NULL, NULL, &waiting, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(c, "n", NULL, NULL, &waiting, &error), PAWL_OK);
     await_keys(2);
     snprintf(key, sizeof key, "%s",
              etcdctl("get --prefix --keys-only --sort-by CREATE --order DESCEND --limit 1 /locks/n/"));
@@ -277,12 +277,12 @@ static void test_who_waits_behind_a_long_key_looks_himself(void **state) {
     o.wait_ms = 60000;
     snprintf(key, sizeof key, "/locks/n/%01880d", 0);
     etcdctl("put %s other", key);
-    assert_int_equal(pawl_acquire_start(c, "n", &o, NULL, &waiting, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(c, "n", &o, NULL, &waiting, &error), PAWL_OK);
     await_keys(2);
     etcdctl("del %s", key);
-    int64_t removed = ran_ns();
+    int64_t removed = active_clock_ns();
     must_be_granted(c, waiting);
-    assert_in_range(ran_since(removed), 0, 10000); /* not the half minute of one that is told */
+    assert_in_range(active_elapsed_ms(removed), 0, 10000); /* not the half minute of one that is told */
     pawl_close(c);
 }
 
@@ -306,7 +306,7 @@ static void test_each_release_wakes_one(void **state) {
     for (int i = 0; i < n; i++) { /* each a program of its own, as far as the service can tell */
         clients[i] = client(url, 60000);
         if (i == 0) locks[0] = take(clients[0], "n", 0);
-        else assert_int_equal(pawl_acquire_start(clients[i], "n", NULL, NULL, &locks[i], &error), PAWL_OK);
+        else assert_int_equal(pawl_acquire_async(clients[i], "n", NULL, NULL, &locks[i], &error), PAWL_OK);
         if (i % 20 == 0 || i == n - 1) await_keys(i + 1);
     }
     int64_t slowest = 0, token = pawl_token(locks[0]);
@@ -317,21 +317,21 @@ static void test_each_release_wakes_one(void **state) {
     for (int i = 1; i < n; i++) p[i] = (struct pollfd){.fd = pawl_event_fd(clients[i]), .events = POLLIN};
     p[0].fd = -1;
     for (int holder = 0, turns = 1; turns < n; turns++) {
-        int64_t began = ran_ns();
+        int64_t began = active_clock_ns();
         assert_int_equal(pawl_release(locks[holder], 20000, NULL), PAWL_OK);
         assert_int_equal(poll(p, (nfds_t)n, 20000), 1);
         int next = 0;
         while (!p[next].revents) next++;
         pawl_event event = PAWL_EVENT_INIT;
         assert_int_equal(pawl_next_event(clients[next], &event), 1);
-        assert_int_equal(event.type, PAWL_GRANTED);
+        assert_int_equal(event.type, PAWL_EVENT_GRANTED);
         assert_true(pawl_token(locks[next]) > token);
         assert_false(served[next]);
         token = pawl_token(locks[next]);
         served[next] = true;
         p[next].fd = -1;
         holder = next;
-        int64_t took = ran_ns() - began;
+        int64_t took = active_clock_ns() - began;
         if (took > slowest) slowest = took;
         if (turns == n - 1) pawl_release(locks[holder], 20000, NULL);
     }
@@ -355,9 +355,9 @@ static void *take_turns(void *data) {
     int turns = getenv("PAWL_TEST_FULL") ? 2000 : 300;
     (void)data;
     for (int i = 0; i < turns; i++) {
-        int64_t began = ran_ns();
+        int64_t began = active_clock_ns();
         pawl_lock *lock = take(c, "n", 20000);
-        int64_t waited = ran_ns() - began;
+        int64_t waited = active_clock_ns() - began;
         if (waited > atomic_load(&slowest_ns)) atomic_store(&slowest_ns, waited);
         pawl_release(lock, 20000, NULL);
     }
@@ -391,7 +391,7 @@ static void test_a_waiter_whose_lease_ended_is_not_served_with_it(void **state) 
     pawl_lock *lock = take(c, "n", 0), *next;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_event event = PAWL_EVENT_INIT;
-    assert_int_equal(pawl_acquire_start(d, "n", NULL, NULL, &next, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
     await_keys(2);
     proxy_freeze(p, true);
     await_keys(1); /* its lease ended */
@@ -404,8 +404,8 @@ static void test_a_waiter_whose_lease_ended_is_not_served_with_it(void **state) 
     pawl_release(lock, 20000, NULL);
     assert_int_equal(poll(&f, 1, 20000), 1);
     assert_int_equal(pawl_next_event(d, &event), 1);
-    assert_int_equal(event.type, PAWL_GRANTED);
-    if (pawl_verify(next, 20000, &error)) fail_msg("%s", error.text);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
+    if (pawl_verify(next, 20000, &error)) fail_msg("%s", error.message);
     pawl_release(next, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
@@ -421,7 +421,7 @@ static void test_a_deaf_stream_is_noticed(void **state) {
     pawl_client *c = client(url, TTL_MS), *d = client(at, TTL_MS);
     pawl_lock *lock = take(c, "n", 0), *next;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_start(d, "n", NULL, NULL, &next, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
     await_keys(2);
     assert_true(stays_held(lock, 300));
     proxy_half_open(p); /* all that stood is silent for ever */

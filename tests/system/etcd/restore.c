@@ -59,7 +59,7 @@ static void restored(const char *cluster_token) {
     pawl_lock *after = take(b, "later", 0);
     assert_true(pawl_token(after) > token);
     pawl_release(after, 20000, NULL);
-    if (pawl_release(kept, 20000, &error)) fail_msg("%s", error.text);
+    if (pawl_release(kept, 20000, &error)) fail_msg("%s", error.message);
     pawl_close(a);
     pawl_close(b);
 }
@@ -79,7 +79,7 @@ static void granted(pawl_client *c) {
     struct pollfd p = {.fd = pawl_event_fd(c), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 20000), 1);
     assert_int_equal(pawl_next_event(c, &event), 1);
-    assert_int_equal(event.type, PAWL_GRANTED);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
 }
 
 static bool is_queued(void *data) { return locks_keys(data) == 2; }
@@ -93,8 +93,8 @@ static void test_advance_applies_to_a_queued_waiter(void **state) {
     pawl_lock *next;
     int64_t to = pawl_token(lock) + INT64_C(3600000000);
 
-    assert_int_equal(pawl_acquire_start(waiter, "n", NULL, NULL, &next, NULL), PAWL_OK);
-    assert_true(server_until(is_queued, (char *)"/locks/n/", 30000));
+    assert_int_equal(pawl_acquire_async(waiter, "n", NULL, NULL, &next, NULL), PAWL_OK);
+    assert_true(poll_until(is_queued, (char *)"/locks/n/", 30000));
     etcdctl("put elsewhere 1");
     assert_int_equal(pawl_tokens_advance(holder, to, 20000, &tokens, NULL), PAWL_OK);
     pawl_release(lock, 20000, NULL);
@@ -118,11 +118,11 @@ static void test_two_clusters_in_one_url(void **state) {
     server_kill(&members[0], SIGSTOP);
     int code;
     do code = try_it(c, "n", &error); /* the first fails on the old connection */
-    while (code == PAWL_EUNREACHABLE && !strstr(error.text, "another cluster"));
+    while (code == PAWL_EUNREACHABLE && !strstr(error.message, "another cluster"));
     server_kill(&members[0], SIGCONT);
     assert_int_equal(code, PAWL_EUNREACHABLE);
     assert_int_equal(try_it(c, "n", &error), PAWL_EUNSAFE);
-    if (!strstr(error.text, "two clusters")) fail_msg("%s", error.text);
+    if (!strstr(error.message, "two clusters")) fail_msg("%s", error.message);
     pawl_close(c);
 }
 
@@ -149,9 +149,9 @@ static void test_compaction_disturbs_no_waiter(void **state) {
     pawl_client *a = client(url, LONG_TTL_MS), *b = client(at, LONG_TTL_MS), *c = client(url, LONG_TTL_MS);
     pawl_lock *lock = take(a, "n", 0), *second, *third;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_start(b, "n", NULL, NULL, &second, &error), PAWL_OK);
-    assert_int_equal(pawl_acquire_start(c, "n", NULL, NULL, &third, &error), PAWL_OK);
-    assert_true(server_until(two_wait, NULL, 30000));
+    assert_int_equal(pawl_acquire_async(b, "n", NULL, NULL, &second, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(c, "n", NULL, NULL, &third, &error), PAWL_OK);
+    assert_true(poll_until(two_wait, NULL, 30000));
     write_and_compact();
     proxy_cut(p, true); /* the stream is cut, and opened anew behind a compaction */
     write_and_compact();
@@ -205,11 +205,11 @@ static void test_a_full_store_takes_no_lock_and_keeps_what_is_held(void **state)
           members[0].dir, members[0].port, members[0].dir);
     assert_non_null(strstr(etcdctl("alarm list"), "NOSPACE"));
     assert_int_equal(try_it(d, "n", &error), PAWL_EUNREACHABLE);
-    if (!strstr(error.text, "database space exceeded") || !strstr(error.text, "alarm disarm"))
-        fail_msg("%s", error.text);
+    if (!strstr(error.message, "database space exceeded") || !strstr(error.message, "alarm disarm"))
+        fail_msg("%s", error.message);
     proxy_cut(p, false); /* also on a new connection */
     assert_true(stays_held(lock, TTL_MS + 500));
-    if (pawl_release(lock, 20000, &error)) fail_msg("%s", error.text);
+    if (pawl_release(lock, 20000, &error)) fail_msg("%s", error.message);
     pawl_close(c);
     pawl_close(d);
     proxy_stop(p);

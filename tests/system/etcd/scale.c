@@ -24,8 +24,8 @@ static int sockets(void) {
 }
 
 static void count(const pawl_event *event, int *granted) {
-    if (event->type == PAWL_GRANTED) ++*granted;
-    else if (event->type == PAWL_FAILED || event->type == PAWL_LOST) fail_msg("%s", event->text);
+    if (event->type == PAWL_EVENT_GRANTED) ++*granted;
+    else if (event->type == PAWL_EVENT_FAILED || event->type == PAWL_EVENT_LOST) fail_msg("%s", event->message);
 }
 
 static void take_all(pawl_client *c, pawl_lock **locks, int n) {
@@ -37,7 +37,7 @@ static void take_all(pawl_client *c, pawl_lock **locks, int n) {
         for (int i = 0; i < 64 && started < n; i++, started++) {
             char name[32];
             snprintf(name, sizeof name, "many:%d", started);
-            if (pawl_acquire_start(c, name, NULL, NULL, &locks[started], &error)) fail_msg("%s", error.text);
+            if (pawl_acquire_async(c, name, NULL, NULL, &locks[started], &error)) fail_msg("%s", error.message);
         }
         poll(&p, 1, started < n ? 0 : 1000);
         while (pawl_next_event(c, &event)) count(&event, &granted);
@@ -75,7 +75,7 @@ static void removed_is_lost(pawl_client *c, pawl_lock *lock, int i) {
     shell("ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d del --prefix /locks/many:%d/ >/dev/null", members[0].port, i);
     for (int64_t end = clock_after_ms(clock_now_ns(), 60000); !lost && clock_now_ns() < end;) {
         poll(&p, 1, 200);
-        while (pawl_next_event(c, &event)) lost |= event.type == PAWL_LOST && event.lock == lock;
+        while (pawl_next_event(c, &event)) lost |= event.type == PAWL_EVENT_LOST && event.lock == lock;
     }
     assert_true(lost);
 }
@@ -85,7 +85,7 @@ static void hold_many(int n, int64_t ttl_ms, int64_t held_ms) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_client *c = client(url, ttl_ms);
     int before = sockets();
-    if (pawl_connect(c, 20000, &error)) fail_msg("%s", error.text);
+    if (pawl_connect(c, 20000, &error)) fail_msg("%s", error.message);
     memset(locks, 0, (size_t)n * sizeof *locks); /* not a part of them */
     long memory = resident();
     double watches = metric(NAMED, "Watch");
@@ -110,7 +110,7 @@ static void hold_many(int n, int64_t ttl_ms, int64_t held_ms) {
 #endif
     for (int i = 0; i < n; i++) assert_int_equal(pawl_check(locks[i]), PAWL_OK);
     for (int i = 0; i < n; i += 499)
-        if (pawl_verify(locks[i], 20000, &error)) fail_msg("%s", error.text);
+        if (pawl_verify(locks[i], 20000, &error)) fail_msg("%s", error.message);
     removed_is_lost(c, locks[0], 0);
     removed_is_lost(c, locks[n - 1], n - 1);
     for (int i = 0; i < n; i++) pawl_release(locks[i], 0, NULL);

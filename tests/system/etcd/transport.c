@@ -32,7 +32,7 @@ enum habit {
 struct service {
     enum habit habit;
     int fd;
-    nghttp2_session *session;
+    nghttp2_session *conn;
     pthread_t thread;
     int calls;       /* requests that were complete */
     size_t received; /* bytes of the last one */
@@ -41,7 +41,7 @@ struct service {
     const char *http_status;
 };
 
-static ssize_t body(nghttp2_session *session, int32_t id, uint8_t *buffer, size_t size, uint32_t *flags,
+static ssize_t body(nghttp2_session *conn, int32_t id, uint8_t *buffer, size_t size, uint32_t *flags,
                     nghttp2_data_source *source, void *data) {
     struct service *s = data;
     size_t length = s->habit == BIG_ANSWER ? BIG : s->habit == EMPTY_MESSAGE ? 0 : 3, *sent = (size_t *)&source->fd;
@@ -53,13 +53,13 @@ static ssize_t body(nghttp2_session *session, int32_t id, uint8_t *buffer, size_
     }
     *sent += n;
     if (s->habit == BREAKS_OFF) {
-        nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, id, NGHTTP2_INTERNAL_ERROR);
+        nghttp2_submit_rst_stream(conn, NGHTTP2_FLAG_NONE, id, NGHTTP2_INTERNAL_ERROR);
         return NGHTTP2_ERR_DEFERRED;
     }
     if (*sent == all) {
         nghttp2_nv trailer[] = {{(uint8_t *)(uintptr_t) "grpc-status", (uint8_t *)(uintptr_t) "0", 11, 1, 0}};
         *flags |= NGHTTP2_DATA_FLAG_EOF | NGHTTP2_DATA_FLAG_NO_END_STREAM;
-        nghttp2_submit_trailer(session, id, trailer, 1);
+        nghttp2_submit_trailer(conn, id, trailer, 1);
     }
     return (ssize_t)n;
 }
@@ -68,10 +68,10 @@ static void answer(struct service *s, int32_t id) {
     nghttp2_nv headers[] = {{(uint8_t *)(uintptr_t) ":status", (uint8_t *)(uintptr_t) "200", 7, 3, 0}};
     nghttp2_data_provider provider = {.source.ptr = NULL, .read_callback = body};
     if (s->habit == NOT_GRPC) headers[0].value = (uint8_t *)(uintptr_t)s->http_status;
-    nghttp2_submit_response(s->session, id, headers, 1, s->habit == NOT_GRPC ? NULL : &provider);
+    nghttp2_submit_response(s->conn, id, headers, 1, s->habit == NOT_GRPC ? NULL : &provider);
 }
 
-static int on_request(nghttp2_session *session, const nghttp2_frame *frame, void *data) {
+static int on_request(nghttp2_session *conn, const nghttp2_frame *frame, void *data) {
     struct service *s = data;
     int32_t id = frame->hd.stream_id;
     bool begins = frame->hd.type == NGHTTP2_HEADERS, ends = frame->hd.flags & NGHTTP2_FLAG_END_STREAM;
@@ -80,30 +80,30 @@ static int on_request(nghttp2_session *session, const nghttp2_frame *frame, void
         s->pongs++;
     }
     if (begins && s->habit == SAYS_GOODBYE_FIRST)
-        nghttp2_submit_goaway(session, NGHTTP2_FLAG_NONE, id > 2 ? id - 2 : 0, NGHTTP2_NO_ERROR, NULL, 0);
+        nghttp2_submit_goaway(conn, NGHTTP2_FLAG_NONE, id > 2 ? id - 2 : 0, NGHTTP2_NO_ERROR, NULL, 0);
     if (!ends || (!begins && frame->hd.type != NGHTTP2_DATA)) return 0;
     s->calls++;
     if (s->habit == PINGS && s->pings == s->pongs) { /* as grpc-go does it: one at a time, before it answers */
-        nghttp2_submit_ping(session, NGHTTP2_FLAG_NONE, (const uint8_t *)"pingping");
+        nghttp2_submit_ping(conn, NGHTTP2_FLAG_NONE, (const uint8_t *)"pingping");
         s->pings++;
     }
     if (s->habit == SAYS_GOODBYE_LATER)
-        nghttp2_submit_goaway(session, NGHTTP2_FLAG_NONE, id, NGHTTP2_NO_ERROR, NULL, 0);
-    if (s->habit == RESETS) nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, id, NGHTTP2_INTERNAL_ERROR);
-    else if (s->habit == REFUSES) nghttp2_submit_rst_stream(session, NGHTTP2_FLAG_NONE, id, NGHTTP2_REFUSED_STREAM);
+        nghttp2_submit_goaway(conn, NGHTTP2_FLAG_NONE, id, NGHTTP2_NO_ERROR, NULL, 0);
+    if (s->habit == RESETS) nghttp2_submit_rst_stream(conn, NGHTTP2_FLAG_NONE, id, NGHTTP2_INTERNAL_ERROR);
+    else if (s->habit == REFUSES) nghttp2_submit_rst_stream(conn, NGHTTP2_FLAG_NONE, id, NGHTTP2_REFUSED_STREAM);
     else if (s->habit != SILENT && s->habit != SAYS_GOODBYE_FIRST) answer(s, id);
     return 0;
 }
 
-static int on_bytes(nghttp2_session *session, uint8_t flags, int32_t id, const uint8_t *bytes, size_t length,
+static int on_bytes(nghttp2_session *conn, uint8_t flags, int32_t id, const uint8_t *bytes, size_t length,
                     void *data) {
-    (void)session, (void)flags, (void)id, (void)bytes;
+    (void)conn, (void)flags, (void)id, (void)bytes;
     ((struct service *)data)->received += length;
     return 0;
 }
 
-static ssize_t send_it(nghttp2_session *session, const uint8_t *bytes, size_t length, int flags, void *data) {
-    (void)session, (void)flags;
+static ssize_t send_it(nghttp2_session *conn, const uint8_t *bytes, size_t length, int flags, void *data) {
+    (void)conn, (void)flags;
     ssize_t n = send(((struct service *)data)->fd, bytes, length, MSG_NOSIGNAL);
     return n < 0 ? NGHTTP2_ERR_CALLBACK_FAILURE : n;
 }
@@ -112,7 +112,7 @@ static void *serve(void *data) {
     struct service *s = data;
     uint8_t buffer[16384];
     for (ssize_t n; (n = recv(s->fd, buffer, sizeof buffer, 0)) > 0; s->packets++)
-        if (nghttp2_session_mem_recv(s->session, buffer, (size_t)n) != n || nghttp2_session_send(s->session)) break;
+        if (nghttp2_session_mem_recv(s->conn, buffer, (size_t)n) != n || nghttp2_session_send(s->conn)) break;
     return NULL;
 }
 
@@ -126,10 +126,10 @@ static struct http2 *start_service(struct service *s, enum habit habit) {
     nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks, on_request);
     nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks, on_bytes);
     nghttp2_session_callbacks_set_send_callback(callbacks, send_it);
-    assert_int_equal(nghttp2_session_server_new(&s->session, callbacks, s), 0);
+    assert_int_equal(nghttp2_session_server_new(&s->conn, callbacks, s), 0);
     nghttp2_session_callbacks_del(callbacks);
-    assert_int_equal(nghttp2_submit_settings(s->session, NGHTTP2_FLAG_NONE, &window, habit == SMALL_WINDOW), 0);
-    assert_int_equal(nghttp2_session_send(s->session), 0);
+    assert_int_equal(nghttp2_submit_settings(s->conn, NGHTTP2_FLAG_NONE, &window, habit == SMALL_WINDOW), 0);
+    assert_int_equal(nghttp2_session_send(s->conn), 0);
     assert_int_equal(pthread_create(&s->thread, NULL, serve, s), 0);
     struct http2 *h = http2_open(ends[0], NULL, "server:2379", false, "server:2379");
     assert_non_null(h);
@@ -139,20 +139,20 @@ static struct http2 *start_service(struct service *s, enum habit habit) {
 static void end_service(struct service *s, struct http2 *h) {
     http2_close(h, true);
     pthread_join(s->thread, NULL);
-    nghttp2_session_del(s->session);
+    nghttp2_session_del(s->conn);
     close(s->fd);
 }
 
-static enum bk_says ask(struct http2 *h, size_t size, int ms, size_t *ret_size, pawl_error *error) {
-    struct bk_until until = {.at_ns = clock_after_ms(clock_now_ns(), ms), .cancel_fd = -1};
+static enum op_result ask(struct http2 *h, size_t size, int ms, size_t *ret_size, pawl_error *error) {
+    struct deadline deadline = {.at_ns = clock_after_ms(clock_now_ns(), ms), .cancel_fd = -1};
     struct grpc_reply reply = {0};
     unsigned char *message = calloc(1, size);
-    enum bk_says says = grpc_call(h, "/etcdserverpb.KV/Txn", NULL, message, size, until, &reply, error);
+    enum op_result result = grpc_call(h, "/etcdserverpb.KV/Txn", NULL, message, size, deadline, &reply, error);
     free(message);
-    if (says == BK_YES) assert_int_equal(reply.status, GRPC_OK);
+    if (result == OP_OK) assert_int_equal(reply.status, GRPC_OK);
     if (ret_size) *ret_size = reply.size;
     free(reply.body);
-    return says;
+    return result;
 }
 
 /* Ports are mixed up: what answers says by its first bytes what it is. */
@@ -167,8 +167,8 @@ static void test_what_is_not_etcd_is_named(void **state) {
         assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends), 0);
         struct http2 *h = http2_open(ends[0], NULL, "server:2379", false, "server:2379");
         assert_int_equal(send(ends[1], said[i][0], strlen(said[i][0]), 0), strlen(said[i][0]));
-        assert_true(ask(h, 10, 20000, NULL, &error) > BK_NO);
-        if (!strstr(error.text, said[i][1])) fail_msg("%s", error.text);
+        assert_true(ask(h, 10, 20000, NULL, &error) > OP_REJECTED);
+        if (!strstr(error.message, said[i][1])) fail_msg("%s", error.message);
         http2_close(h, true);
         close(ends[1]);
     }
@@ -181,10 +181,10 @@ static void test_one_after_the_other(void **state) {
     struct http2 *h = start_service(&s, ANSWERS);
     size_t size;
     for (int i = 0; i < 100; i++) {
-        assert_int_equal(ask(h, 10, 5000, &size, &error), BK_YES);
+        assert_int_equal(ask(h, 10, 5000, &size, &error), OP_OK);
         assert_int_equal(size, 3);
     }
-    assert_false(http2_worn(h));
+    assert_false(http2_is_unusable(h));
     end_service(&s, h);
     assert_int_equal(s.calls, 100);
     assert_in_range(s.packets, 100, 102); /* each request in one piece; SETTINGS, and that they were understood */
@@ -198,9 +198,9 @@ static void test_pings_cost_nothing(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     struct http2 *h = start_service(&s, PINGS);
     int64_t began = clock_now_ns();
-    for (int i = 0; i < 100; i++) assert_int_equal(ask(h, 10, 5000, NULL, &error), BK_YES);
+    for (int i = 0; i < 100; i++) assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_OK);
     poll(NULL, 0, (int)(PONG_NS / NS_PER_MS) + 10);
-    assert_int_equal(ask(h, 10, 5000, NULL, &error), BK_YES);
+    assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_OK);
     int64_t due = (clock_now_ns() - began) / PONG_NS;
     end_service(&s, h);
     assert_in_range(s.pongs, 1, due);
@@ -212,18 +212,18 @@ static void test_a_ping_by_itself_is_answered(void **state) {
     (void)state;
     struct service s;
     pawl_error error = PAWL_ERROR_INIT;
-    struct bk_until now = {.at_ns = 0, .cancel_fd = -1};
+    struct deadline now = {.at_ns = 0, .cancel_fd = -1};
     struct http2 *h = start_service(&s, ANSWERS);
-    assert_int_equal(ask(h, 10, 5000, NULL, &error), BK_YES);
-    while (http2_pump(h, false, now, &error) == BK_YES) continue; /* that its settings were understood */
+    assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_OK);
+    while (http2_run_io(h, false, now, &error) == OP_OK) continue; /* that its settings were understood */
     poll(NULL, 0, (int)(PONG_NS / NS_PER_MS) + 10);
     static const uint8_t ping[] = {0, 0, 8, 6, 0, 0, 0, 0, 0, 'p', 'i', 'n', 'g', 'p', 'i', 'n', 'g'};
     assert_int_equal(send(s.fd, ping, sizeof ping, 0), sizeof ping);
-    while (http2_pump(h, false, now, &error) == BK_YES) continue;
+    while (http2_run_io(h, false, now, &error) == OP_OK) continue;
     assert_true(h->pinged_ns == 0);
     for (int i = 0; i < 2; i++) { /* just after a send: the first one waits, the second one does not */
         assert_int_equal(send(s.fd, ping, sizeof ping, 0), sizeof ping);
-        while (http2_pump(h, false, now, &error) == BK_YES) continue;
+        while (http2_run_io(h, false, now, &error) == OP_OK) continue;
     }
     end_service(&s, h);
     assert_in_range(s.pongs, 2, 3); /* 3: it was not "just after" on a slow machine */
@@ -235,9 +235,9 @@ static void test_goaway_before_the_call(void **state) {
     struct service s;
     pawl_error error = PAWL_ERROR_INIT;
     struct http2 *h = start_service(&s, SAYS_GOODBYE_FIRST);
-    assert_int_equal(ask(h, 10, 5000, NULL, &error), BK_FAULT);
+    assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
-    assert_true(http2_worn(h));
+    assert_true(http2_is_unusable(h));
     end_service(&s, h);
 }
 
@@ -247,9 +247,9 @@ static void test_goaway_with_a_call_in_flight(void **state) {
     struct service s;
     pawl_error error = PAWL_ERROR_INIT;
     struct http2 *h = start_service(&s, SAYS_GOODBYE_LATER);
-    assert_int_equal(ask(h, 10, 5000, NULL, &error), BK_YES);
-    assert_true(http2_worn(h));
-    assert_int_equal(ask(h, 10, 5000, NULL, &error), BK_FAULT);
+    assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_OK);
+    assert_true(http2_is_unusable(h));
+    assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_FAILED);
     end_service(&s, h);
     assert_int_equal(s.calls, 1);
 }
@@ -259,11 +259,11 @@ static void test_resets(void **state) {
     struct service s;
     pawl_error error = PAWL_ERROR_INIT;
     struct http2 *h = start_service(&s, RESETS);
-    assert_int_equal(ask(h, 10, 5000, NULL, &error), BK_UNKNOWN); /* it may have been done */
+    assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_INDETERMINATE); /* it may have been done */
     end_service(&s, h);
     h = start_service(&s, REFUSES);
-    assert_int_equal(ask(h, 10, 5000, NULL, &error), BK_FAULT); /* REFUSED_STREAM: it was not */
-    assert_false(http2_worn(h));
+    assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_FAILED); /* REFUSED_STREAM: it was not */
+    assert_false(http2_is_unusable(h));
     end_service(&s, h);
 }
 
@@ -273,18 +273,18 @@ static void test_an_answer_that_is_not_grpc(void **state) {
     (void)state;
     static const struct {
         const char *status;
-        enum bk_says says;
-    } answers[] = {{"200", BK_UNKNOWN}, {"400", BK_FAULT},   {"404", BK_FAULT},   {"408", BK_UNKNOWN},
-                   {"499", BK_UNKNOWN}, {"502", BK_UNKNOWN}, {"503", BK_UNKNOWN}, {"504", BK_UNKNOWN}};
+        enum op_result result;
+    } answers[] = {{"200", OP_INDETERMINATE}, {"400", OP_FAILED},   {"404", OP_FAILED},   {"408", OP_INDETERMINATE},
+                   {"499", OP_INDETERMINATE}, {"502", OP_INDETERMINATE}, {"503", OP_INDETERMINATE}, {"504", OP_INDETERMINATE}};
     struct service s;
     for (size_t i = 0; i < sizeof answers / sizeof *answers; i++) {
         pawl_error error = PAWL_ERROR_INIT;
         struct http2 *h = start_service(&s, NOT_GRPC);
         s.http_status = answers[i].status;
-        enum bk_says says = ask(h, 10, 20000, NULL, &error);
+        enum op_result result = ask(h, 10, 20000, NULL, &error);
         end_service(&s, h);
-        if (says != answers[i].says) fail_msg("HTTP status %s: %d", answers[i].status, says);
-        if (!strstr(error.text, answers[i].status)) fail_msg("%s", error.text);
+        if (result != answers[i].result) fail_msg("HTTP status %s: %d", answers[i].status, result);
+        if (!strstr(error.message, answers[i].status)) fail_msg("%s", error.message);
     }
 }
 
@@ -293,7 +293,7 @@ static void test_a_stream_that_breaks_off(void **state) {
     struct service s;
     pawl_error error = PAWL_ERROR_INIT;
     struct http2 *h = start_service(&s, BREAKS_OFF);
-    assert_int_equal(ask(h, 10, 20000, NULL, &error), BK_UNKNOWN);
+    assert_int_equal(ask(h, 10, 20000, NULL, &error), OP_INDETERMINATE);
     end_service(&s, h);
 }
 
@@ -304,14 +304,14 @@ static void test_ok_without_a_message(void **state) {
     for (enum habit habit = NO_WORDS; habit <= HALF_WORDS; habit++) {
         pawl_error error = PAWL_ERROR_INIT;
         struct http2 *h = start_service(&s, habit);
-        assert_int_equal(ask(h, 10, 20000, NULL, &error), BK_UNKNOWN);
+        assert_int_equal(ask(h, 10, 20000, NULL, &error), OP_INDETERMINATE);
         assert_int_equal(error.code, PAWL_EUNREACHABLE);
         end_service(&s, h);
     }
     pawl_error error = PAWL_ERROR_INIT;
     size_t size = 1;
     struct http2 *h = start_service(&s, EMPTY_MESSAGE);
-    assert_int_equal(ask(h, 10, 20000, &size, &error), BK_YES);
+    assert_int_equal(ask(h, 10, 20000, &size, &error), OP_OK);
     assert_int_equal(size, 0);
     end_service(&s, h);
 }
@@ -321,13 +321,13 @@ static void test_windows(void **state) {
     struct service s;
     pawl_error error = PAWL_ERROR_INIT;
     struct http2 *h = start_service(&s, SMALL_WINDOW); /* 100 bytes at a time */
-    assert_int_equal(ask(h, 20000, 10000, NULL, &error), BK_YES);
+    assert_int_equal(ask(h, 20000, 10000, NULL, &error), OP_OK);
     end_service(&s, h);
     assert_int_equal(s.received, PREFIX + 20000);
     h = start_service(&s, BIG_ANSWER); /* more than our own window, again and again */
     for (int i = 0; i < 5; i++) {
         size_t size;
-        assert_int_equal(ask(h, 10, 10000, &size, &error), BK_YES);
+        assert_int_equal(ask(h, 10, 10000, &size, &error), OP_OK);
         assert_int_equal(size, BIG);
     }
     end_service(&s, h);
@@ -339,9 +339,9 @@ static void test_silence_ends_in_time(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     struct http2 *h = start_service(&s, SILENT);
     int64_t began = clock_now_ns();
-    assert_int_equal(ask(h, 10, 200, NULL, &error), BK_UNKNOWN);
+    assert_int_equal(ask(h, 10, 200, NULL, &error), OP_INDETERMINATE);
     assert_in_range(clock_now_ns() - began, 200 * NS_PER_MS, 2000 * NS_PER_MS);
-    assert_non_null(strstr(error.text, "connecting: the server did not answer in time ("));
+    assert_non_null(strstr(error.message, "connecting: the server did not answer in time ("));
     end_service(&s, h);
 }
 
@@ -350,14 +350,14 @@ static void test_stream_ids_run_out(void **state) {
     struct service s;
     pawl_error error = PAWL_ERROR_INIT;
     struct http2 *h = start_service(&s, ANSWERS);
-    assert_int_equal(ask(h, 10, 5000, NULL, &error), BK_YES);
-    assert_int_equal(nghttp2_session_set_next_stream_id(h->session, LAST_STREAM_ID - 3), 0);
+    assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_OK);
+    assert_int_equal(nghttp2_session_set_next_stream_id(h->conn, LAST_STREAM_ID - 3), 0);
     for (int i = 0; i < 2; i++) {
-        assert_false(http2_worn(h));
-        assert_int_equal(ask(h, 10, 5000, NULL, &error), BK_YES);
+        assert_false(http2_is_unusable(h));
+        assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_OK);
     }
-    assert_true(http2_worn(h)); /* a new connection, in time */
-    assert_int_equal(ask(h, 10, 5000, NULL, &error), BK_FAULT);
+    assert_true(http2_is_unusable(h)); /* a new connection, in time */
+    assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_FAILED);
     end_service(&s, h);
 }
 

@@ -79,71 +79,71 @@ void party_open(struct party *ret, const char *path, const char *name) {
     struct url *url;
     *ret = (struct party){
         .error = PAWL_ERROR_INIT,
-        .claim = {.name = name, .name_len = strlen(name), .ttl_ms = 15000, .about = "pid=1&command=test"}};
-    random_bytes(ret->claim.owner, sizeof ret->claim.owner);
+        .request = {.name = name, .name_len = strlen(name), .ttl_ms = 15000, .holder_info = "pid=1&command=test"}};
+    random_bytes(ret->request.owner, sizeof ret->request.owner);
     snprintf(text, sizeof text, "file:%s", path);
-    if (url_parse(text, &url, &ret->error)) die(text, ret->error.text);
-    if (file_backend.open(url, &ret->bk, &ret->error) != BK_YES) die(text, ret->error.text);
+    if (url_parse(text, &url, &ret->error)) die(text, ret->error.message);
+    if (file_backend.open(url, &ret->backend, &ret->error) != OP_OK) die(text, ret->error.message);
     url_free(url);
-    if (file_backend.connect(ret->bk, soon(), &ret->session, &ret->error) != BK_YES) die(text, ret->error.text);
+    if (file_backend.connect(ret->backend, soon(), &ret->conn, &ret->error) != OP_OK) die(text, ret->error.message);
 }
 
 void party_close(struct party *party) {
-    party_forget(party);
+    contender_cancel(party);
     if (party->held) party_release(party);
-    file_backend.drop(party->session, false);
-    file_backend.close(party->bk, false);
+    file_backend.disconnect(party->conn, false);
+    file_backend.close(party->backend, false);
 }
 
-struct bk_until soon(void) {
-    return (struct bk_until){clock_after_ms(clock_now_ns(), 10000), -1};
+struct deadline soon(void) {
+    return (struct deadline){clock_after_ms(clock_now_ns(), 10000), -1};
 }
 
-enum bk_says party_take(struct party *party, bool queue) {
-    struct bk_grant grant = {0};
-    enum bk_says says =
-        file_backend.take(party->session, &party->claim, queue, soon(), &grant, &party->busy, &party->error);
-    if (says == BK_YES) {
+enum op_result contender_acquire(struct party *party, bool queue) {
+    struct lock_grant grant = {0};
+    enum op_result result =
+        file_backend.acquire(party->conn, &party->request, queue, soon(), &grant, &party->busy, &party->error);
+    if (result == OP_OK) {
         party->grant = grant;
-        party->grant.claim = &party->claim;
+        party->grant.request = &party->request;
         party->held = true;
     }
-    return says;
+    return result;
 }
 
 bool party_wait(struct party *party) {
     int64_t end = clock_after_ms(clock_now_ns(), 20000);
-    enum bk_says says;
-    while ((says = party_take(party, true)) == BK_NO) {
-        int64_t again = clock_after_ms(clock_now_ns(), party->busy.ask_again_ms);
+    enum op_result result;
+    while ((result = contender_acquire(party, true)) == OP_REJECTED) {
+        int64_t again = clock_after_ms(clock_now_ns(), party->busy.retry_after_ms);
         if (clock_now_ns() >= end) return false;
         clock_wait_fd(party->busy.wake_fd, POLLIN, again < end ? again : end, -1);
     }
-    return says == BK_YES;
+    return result == OP_OK;
 }
 
 void party_release(struct party *party) {
-    struct bk_grant *one = &party->grant;
-    enum bk_says says;
-    file_backend.release(party->session, &one, 1, soon(), &says, &party->error);
-    file_backend.end(&party->grant, false);
+    struct lock_grant *one = &party->grant;
+    enum op_result result;
+    file_backend.release(party->conn, &one, 1, soon(), &result, &party->error);
+    file_backend.free_grant(&party->grant, false);
     party->held = false;
 }
 
-void party_forget(struct party *party) { file_backend.forget(party->session, &party->claim, soon(), &party->error); }
+void contender_cancel(struct party *party) { file_backend.cancel(party->conn, &party->request, soon(), &party->error); }
 
 struct collect {
     struct seen *to;
     int n, most;
 };
 
-static bool collect(const struct bk_record *record, void *data) {
+static bool collect(const struct lock_record *record, void *data) {
     struct collect *all = data;
     if (all->n < all->most) {
         struct seen *seen = all->to + all->n;
         seen->record = *record;
         snprintf(seen->name, sizeof seen->name, "%s", record->name);
-        snprintf(seen->about, sizeof seen->about, "%s", record->about);
+        snprintf(seen->holder_info, sizeof seen->holder_info, "%s", record->holder_info);
     }
     all->n++;
     return true;
@@ -151,8 +151,8 @@ static bool collect(const struct bk_record *record, void *data) {
 
 int party_records(struct party *party, const char *name, struct seen *ret, int most) {
     struct collect all = {ret, 0, most};
-    if (file_backend.records(party->session, name, collect, &all, soon(), &party->error) != BK_YES)
-        die("records", party->error.text);
+    if (file_backend.list(party->conn, name, collect, &all, soon(), &party->error) != OP_OK)
+        die("records", party->error.message);
     return all.n;
 }
 

@@ -5,14 +5,14 @@
 #include "backend.h"
 #include <stdint.h>
 
-extern const struct backend file_backend;
+extern const struct backend_ops file_backend;
 
 struct party {
-    struct bk *bk;
-    struct bk_session *session;
-    struct bk_claim claim;
-    struct bk_grant grant;
-    struct bk_busy busy;
+    struct backend *backend;
+    struct backend_conn *conn;
+    struct lock_request request;
+    struct lock_grant grant;
+    struct lock_busy_info busy;
     pawl_error error;
     bool held;
 };
@@ -34,16 +34,16 @@ void write_file(const char *path, const void *data, size_t size);
 /* Ends the process with the error's text if that fails. `path` as in file:PATH. */
 void party_open(struct party *ret, const char *path, const char *name);
 void party_close(struct party *party);
-enum bk_says party_take(struct party *party, bool queue);
+enum op_result contender_acquire(struct party *party, bool queue);
 /* Queues and waits until it is granted; false: not within 20 s, or FAULT. */
 bool party_wait(struct party *party);
 void party_release(struct party *party); /* release and end */
-void party_forget(struct party *party);
-struct bk_until soon(void); /* in 10 s */
+void contender_cancel(struct party *party);
+struct deadline soon(void); /* in 10 s */
 
 struct seen {
-    struct bk_record record;
-    char name[520], about[256];
+    struct lock_record record;
+    char name[520], holder_info[256];
 };
 /* What records say, at most `most`; returns how many. */
 int party_records(struct party *party, const char *name, struct seen *ret, int most);

@@ -25,13 +25,13 @@
 enum { NOBODY = 65534 };
 
 /* Taking NAME fails with that code, and the text holds `says`. */
-static void refused(const char *name, int code, const char *says) {
+static void refused(const char *name, int code, const char *result) {
     struct party party;
     party_open(&party, dir, name);
     for (int queue = 0; queue < 2; queue++) {
-        assert_int_equal(party_take(&party, queue), BK_FAULT);
-        if (party.error.code != code || !strstr(party.error.text, says))
-            fail_msg("%s: code %d: %s", name, party.error.code, party.error.text);
+        assert_int_equal(contender_acquire(&party, queue), OP_FAILED);
+        if (party.error.code != code || !strstr(party.error.message, result))
+            fail_msg("%s: code %d: %s", name, party.error.code, party.error.message);
     }
     party_close(&party);
 }
@@ -87,7 +87,7 @@ static void content_written_while_waiting(void **state) {
     int fd = open(in_dir("pidfile"), O_RDWR | O_CLOEXEC);
     assert_int_equal(flock(fd, LOCK_EX), 0);
     party_open(&party, dir, "pidfile");
-    assert_int_equal(party_take(&party, true), BK_NO);
+    assert_int_equal(contender_acquire(&party, true), OP_REJECTED);
     assert_true(party.busy.foreign);
     assert_int_equal(write(fd, "4711\n", 5), 5);
     close(fd);
@@ -104,13 +104,13 @@ static void content_put_over_ours(void **state) {
     (void)state;
     struct party party;
     party_open(&party, dir, "ours");
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     party_release(&party);
     write_file(in_dir("ours"), "something else", 14); /* the same inode, which the session still has open */
-    assert_int_equal(party_take(&party, false), BK_FAULT);
+    assert_int_equal(contender_acquire(&party, false), OP_FAILED);
     assert_int_equal(party.error.code, PAWL_EUNSAFE);
     write_file(in_dir("ours"), "", 0);
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     party_release(&party);
     party_close(&party);
 }
@@ -123,7 +123,7 @@ static void an_empty_file_is_locked_as_it_is(void **state) {
     assert_int_equal(chmod(in_dir("report.lock"), 0644), 0);
     assert_int_equal(stat(in_dir("report.lock"), &before), 0);
     party_open(&party, dir, "report.lock");
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     assert_int_equal(stat(in_dir("report.lock"), &after), 0);
     assert_int_equal(after.st_ino, before.st_ino);
     assert_int_equal(after.st_mode, before.st_mode);
@@ -141,16 +141,16 @@ static void a_strangers_file_where_anybody_makes_files(void **state) {
     assert_int_equal(chmod(dir, 0700), 0); /* here only the trusted make files */
     struct party party;
     party_open(&party, dir, "planted");
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     party_close(&party);
 }
 
-static int place_code(const char *path, bool make, const char *says) {
-    struct place *place;
+static int place_code(const char *path, bool make, const char *result) {
+    struct file_directory *place;
     pawl_error error = PAWL_ERROR_INIT;
-    int code = place_open(path, make, &place, &error);
-    if (code == PAWL_OK) place_close(place);
-    else if (!strstr(error.text, says)) fail_msg("%s: %s", path, error.text);
+    int code = directory_open(path, make, &place, &error);
+    if (code == PAWL_OK) directory_close(place);
+    else if (!strstr(error.message, result)) fail_msg("%s: %s", path, error.message);
     return code;
 }
 
@@ -187,9 +187,9 @@ static int as_nobody(int (*f)(void)) {
 static int take_new(void) {
     struct party party;
     party_open(&party, dir, "new");
-    int says = party_take(&party, false);
+    int result = contender_acquire(&party, false);
     party_close(&party);
-    return says;
+    return result;
 }
 
 /* Each user has numbers of his own there, and locks of his own; nobody keeps another from them by being first. */
@@ -198,14 +198,14 @@ static void users_do_not_meet_where_anybody_makes_files(void **state) {
     if (geteuid() != 0) skip();
     struct party party;
     assert_int_equal(chmod(dir, 01777), 0);
-    assert_int_equal(as_nobody(take_new), BK_YES);
+    assert_int_equal(as_nobody(take_new), OP_OK);
     assert_int_equal(access(in_dir(".pawl.tokens.65534"), F_OK), 0);
     party_open(&party, dir, "old");
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     assert_int_equal(access(in_dir(".pawl.tokens.0"), F_OK), 0);
     party_close(&party);
     refused("new", PAWL_EUNSAFE, "was made by user 65534");
-    assert_int_equal(as_nobody(take_new), BK_YES);
+    assert_int_equal(as_nobody(take_new), OP_OK);
 }
 
 static void who_gets_no_token_leaves_no_file(void **state) {
@@ -215,16 +215,16 @@ static void who_gets_no_token_leaves_no_file(void **state) {
     write_file(in_dir(".pawl.tokens.65534"), "", 0);
     assert_int_equal(chown(in_dir(".pawl.tokens.65534"), NOBODY, NOBODY), 0);
     assert_int_equal(chmod(in_dir(".pawl.tokens.65534"), 0), 0);
-    assert_int_equal(as_nobody(take_new), BK_FAULT);
+    assert_int_equal(as_nobody(take_new), OP_FAILED);
     assert_int_equal(access(in_dir("new"), F_OK), -1);
-    assert_int_equal(take_new(), BK_YES);
+    assert_int_equal(take_new(), OP_OK);
 }
 
 static int nobody_takes(void) {
     struct party party;
     party_open(&party, dir, "x");
-    if (party_take(&party, true) != BK_FAULT || party.error.code != PAWL_EDENIED) return 1;
-    return strstr(party.error.text, in_dir("x")) && strstr(party.error.text, "Permission denied") ? 0 : 2;
+    if (contender_acquire(&party, true) != OP_FAILED || party.error.code != PAWL_EDENIED) return 1;
+    return strstr(party.error.message, in_dir("x")) && strstr(party.error.message, "Permission denied") ? 0 : 2;
 }
 
 static int nobodys_home(void) {
@@ -232,7 +232,7 @@ static int nobodys_home(void) {
     pawl_error error = PAWL_ERROR_INIT;
     setenv("HOME", dir, 1);
     setenv("XDG_STATE_HOME", dir, 1);
-    if (place_default(path, sizeof path, &error)) return 1;
+    if (directory_default(path, sizeof path, &error)) return 1;
     return strcmp(path, "/nonexistent/.local/state/pawl") == 0 ? 0 : 2;
 }
 
@@ -255,7 +255,7 @@ static void roots_default(void **state) {
     if (geteuid() != 0) skip();
     char path[100];
     setenv("HOME", dir, 1);
-    assert_int_equal(place_default(path, sizeof path, NULL), PAWL_OK);
+    assert_int_equal(directory_default(path, sizeof path, NULL), PAWL_OK);
     assert_string_equal(path, "/var/lib/pawl");
 }
 
@@ -268,7 +268,7 @@ static void a_full_disk(void **state) {
     unlink(in_dir(".fill"));
     struct party party;
     party_open(&party, dir, "lock");
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     party_close(&party);
     umount2(dir, MNT_DETACH);
 }
@@ -286,15 +286,15 @@ static void no_descriptors_left(void **state) {
     for (rlim_t spare = 0; spare < 3; spare++) { /* lock file, counter, eventfd */
         few.rlim_cur = (rlim_t)lowest + spare;
         assert_int_equal(setrlimit(RLIMIT_NOFILE, &few), 0);
-        enum bk_says says = party_take(&party, false);
-        if (says == BK_YES) says = party_take(&other, true);
+        enum op_result result = contender_acquire(&party, false);
+        if (result == OP_OK) result = contender_acquire(&other, true);
         else assert_int_equal(party.error.code, PAWL_EINTERNAL);
-        if (says == BK_FAULT && party.held) assert_int_equal(other.error.code, PAWL_EINTERNAL);
-        party_forget(&other);
+        if (result == OP_FAILED && party.held) assert_int_equal(other.error.code, PAWL_EINTERNAL);
+        contender_cancel(&other);
         if (party.held) party_release(&party);
     }
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &before), 0);
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     party_close(&party);
     party_close(&other);
 }
@@ -320,13 +320,13 @@ static void without_standard_descriptors(void **state) {
         clearenv();
         for (int fd = 0; fd < 3; fd++) close(fd);
         party_open(&party, dir, "x");
-        if (party_take(&party, false) != BK_YES) _exit(1);
+        if (contender_acquire(&party, false) != OP_OK) _exit(1);
         struct party waiter;
         party_open(&waiter, dir, "x");
-        if (party_take(&waiter, true) != BK_NO) _exit(1);
+        if (contender_acquire(&waiter, true) != OP_REJECTED) _exit(1);
         for (int fd = 0; fd < 3; fd++)
             if (write(fd, "printed, and printed", 20) > 0) _exit(2);
-        if (party_take(&waiter, true) != BK_NO) _exit(3);
+        if (contender_acquire(&waiter, true) != OP_REJECTED) _exit(3);
         party_close(&waiter);
         party_close(&party);
         _exit(0);
@@ -344,19 +344,19 @@ static void mounts_by_their_table(void **state) {
                                 "33 21 0:43 / /over rw - cifs //host/x rw\n"
                                 "34 33 0:44 / /over rw - ext4 /dev/vdb rw\n";
     char mount[100] = "";
-    assert_null(place_bad_mount(table, "/var/lib/pawl", mount, sizeof mount));
-    assert_string_equal(place_bad_mount(table, "/mnt/nas/locks", mount, sizeof mount), "nfs4");
+    assert_null(directory_bad_mount(table, "/var/lib/pawl", mount, sizeof mount));
+    assert_string_equal(directory_bad_mount(table, "/mnt/nas/locks", mount, sizeof mount), "nfs4");
     assert_string_equal(mount, "/mnt/nas");
-    assert_string_equal(place_bad_mount(table, "/mnt/nas", mount, sizeof mount), "nfs4");
-    assert_null(place_bad_mount(table, "/mnt/nasty", mount, sizeof mount));
-    assert_null(place_bad_mount(table, "/mnt/nas/local/x", mount, sizeof mount));
-    assert_string_equal(place_bad_mount(table, "/home/my dir/x", mount, sizeof mount), "fuse");
-    assert_null(place_bad_mount(table, "/over/x", mount, sizeof mount)); /* covered by a later mount */
+    assert_string_equal(directory_bad_mount(table, "/mnt/nas", mount, sizeof mount), "nfs4");
+    assert_null(directory_bad_mount(table, "/mnt/nasty", mount, sizeof mount));
+    assert_null(directory_bad_mount(table, "/mnt/nas/local/x", mount, sizeof mount));
+    assert_string_equal(directory_bad_mount(table, "/home/my dir/x", mount, sizeof mount), "fuse");
+    assert_null(directory_bad_mount(table, "/over/x", mount, sizeof mount)); /* covered by a later mount */
 }
 
 /* In a private mount namespace, replaces /proc by a table that lists the directory as `type`. */
 static int lock_on_mount(const char *type) {
-    struct place *place;
+    struct file_directory *place;
     struct lockfile file;
     pawl_error error = PAWL_ERROR_INIT;
     if (unshare(CLONE_NEWNS) || mount("none", "/", NULL, MS_REC | MS_PRIVATE, NULL) ||
@@ -364,7 +364,7 @@ static int lock_on_mount(const char *type) {
         return 77;
     shell("mkdir /proc/self; echo '1 1 0:1 / %s rw - %s x rw' >/proc/self/mountinfo", dir, type);
 
-    if (place_open(dir, false, &place, &error) != PAWL_EUNSAFE || !strstr(error.text, type)) return 1;
+    if (directory_open(dir, false, &place, &error) != PAWL_EUNSAFE || !strstr(error.message, type)) return 1;
     return path_open(NULL, in_dir("job"), &file, NULL) == PAWL_EUNSAFE ? 0 : 2;
 }
 
@@ -405,19 +405,19 @@ static void a_mount_that_never_answers(void **state) {
 static void urls(void **state) {
     (void)state;
     static const struct {
-        const char *text, *says;
+        const char *text, *result;
     } bad[] = {{"file://host/dir", "no host"},
                {"file:/x?nope=1", "nope"},
                {"file:/x?ttl=1", "ttl"},
                {"file://u@/x", "no host"}};
     for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) {
         struct url *url;
-        struct bk *bk;
+        struct backend *backend;
         pawl_error error = PAWL_ERROR_INIT;
         assert_int_equal(url_parse(bad[i].text, &url, &error), PAWL_OK);
-        assert_int_equal(file_backend.open(url, &bk, &error), BK_FAULT);
+        assert_int_equal(file_backend.open(url, &backend, &error), OP_FAILED);
         assert_int_equal(error.code, PAWL_EINVALID);
-        if (!strstr(error.text, bad[i].says)) fail_msg("%s: %s", bad[i].text, error.text);
+        if (!strstr(error.message, bad[i].result)) fail_msg("%s: %s", bad[i].text, error.message);
         url_free(url);
     }
 }
@@ -432,8 +432,8 @@ static void a_relative_directory_is_resolved_when_opened(void **state) {
     party_open(&party, "sub%20dir/", "x");
     assert_int_equal(chdir(here), 0);
     party_open(&other, in_dir("sub%20dir"), "x");
-    assert_int_equal(party_take(&party, false), BK_YES);
-    assert_int_equal(party_take(&other, false), BK_NO);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
+    assert_int_equal(contender_acquire(&other, false), OP_REJECTED);
     party_close(&party);
     party_close(&other);
 }

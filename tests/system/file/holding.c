@@ -39,14 +39,14 @@ static void a_forked_copy_breaks_no_release(void **state) {
     assert_int_equal(pipe2(stay, O_CLOEXEC), 0);
     party_open(&party, dir, "x");
     party_open(&other, dir, "x");
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     pid_t child = fork();
     if (child == 0) {
         close(stay[1]);
         _exit(read(stay[0], &byte, 1) == 0 ? 0 : 1);
     }
     party_release(&party);
-    assert_int_equal(party_take(&other, false), BK_YES);
+    assert_int_equal(contender_acquire(&other, false), OP_OK);
     close(stay[1]);
     close(stay[0]);
     must_be(0);
@@ -59,16 +59,16 @@ static void a_forked_child_takes_nothing_away(void **state) {
     struct party party, other;
     party_open(&party, dir, "x");
     party_open(&other, dir, "x");
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     if (fork() == 0) {
-        file_backend.end(&party.grant, true);
-        file_backend.drop(party.session, true);
-        file_backend.close(party.bk, true);
+        file_backend.free_grant(&party.grant, true);
+        file_backend.disconnect(party.conn, true);
+        file_backend.close(party.backend, true);
         _exit(0);
     }
     must_be(0);
-    assert_int_equal(party_take(&other, false), BK_NO);
-    assert_int_equal(file_backend.prove(party.session, &party.grant, soon(), &party.error), BK_YES);
+    assert_int_equal(contender_acquire(&other, false), OP_REJECTED);
+    assert_int_equal(file_backend.verify(party.conn, &party.grant, soon(), &party.error), OP_OK);
     party_close(&party);
     party_close(&other);
 }
@@ -84,10 +84,10 @@ static bool free_after_kill(bool before_fork) {
         struct party party;
         close(stay[1]);
         party_open(&party, dir, "x");
-        if (party_take(&party, false) != BK_YES) _exit(1);
+        if (contender_acquire(&party, false) != OP_OK) _exit(1);
         if (!before_fork) party_release(&party);
         if (fork() == 0) _exit(read(stay[0], &byte, 1) == 0 ? 0 : 1);
-        if (!before_fork && party_take(&party, false) != BK_YES) _exit(1);
+        if (!before_fork && contender_acquire(&party, false) != OP_OK) _exit(1);
         if (write(said[1], "x", 1) == 1) pause();
         _exit(1);
     }
@@ -97,12 +97,12 @@ static bool free_after_kill(bool before_fork) {
     kill(holder, SIGKILL);
     must_be(SIGKILL);
     party_open(&other, dir, "x");
-    enum bk_says says = party_take(&other, false);
+    enum op_result result = contender_acquire(&other, false);
     close(stay[1]);
     close(said[0]);
-    if (says == BK_NO) assert_true(party_wait(&other)); /* the child goes, and with it the lock */
+    if (result == OP_REJECTED) assert_true(party_wait(&other)); /* the child goes, and with it the lock */
     party_close(&other);
-    return says == BK_YES;
+    return result == OP_OK;
 }
 
 static void a_dead_holder_frees(void **state) {
@@ -117,23 +117,23 @@ static void a_lent_descriptor_serves_one_grant_only(void **state) {
     int fd;
     party_open(&party, dir, "x");
     party_open(&other, dir, "x");
-    assert_int_equal(party_take(&party, false), BK_YES);
-    assert_int_equal(file_backend.fds(party.session, &party.grant, &fd, 1), 1);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
+    assert_int_equal(file_backend.fds(party.conn, &party.grant, &fd, 1), 1);
     int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
-    file_backend.end(&party.grant, false); /* as if we had died: the copy keeps it */
+    file_backend.free_grant(&party.grant, false); /* as if we had died: the copy keeps it */
     party.held = false;
-    assert_int_equal(party_take(&other, false), BK_NO);
+    assert_int_equal(contender_acquire(&other, false), OP_REJECTED);
     close(copy);
-    assert_int_equal(party_take(&other, false), BK_YES);
+    assert_int_equal(contender_acquire(&other, false), OP_OK);
     party_release(&other);
 
-    assert_int_equal(party_take(&party, false), BK_YES);
-    assert_int_equal(file_backend.fds(party.session, &party.grant, &fd, 1), 1);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
+    assert_int_equal(file_backend.fds(party.conn, &party.grant, &fd, 1), 1);
     copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
     party_release(&party);
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     flock(copy, LOCK_UN); /* the copy of the former grant has no power over this one */
-    assert_int_equal(party_take(&other, false), BK_NO);
+    assert_int_equal(contender_acquire(&other, false), OP_REJECTED);
     close(copy);
     party_close(&party);
     party_close(&other);
@@ -144,20 +144,20 @@ static void a_lent_descriptor_serves_one_grant_only(void **state) {
 static void a_removed_file_is_a_lost_lock(void **state) {
     (void)state;
     struct party party, other;
-    struct bk_grant *one = &party.grant;
-    enum bk_says says;
+    struct lock_grant *one = &party.grant;
+    enum op_result result;
     static const char *const ways[] = {"rm %s/x", "mv %s/x %s/y", "touch %s/z && mv %s/z %s/x"};
     for (size_t i = 0; i < 3; i++) {
         party_open(&party, dir, "x");
         party_open(&other, dir, "x");
-        assert_int_equal(party_take(&party, false), BK_YES);
+        assert_int_equal(contender_acquire(&party, false), OP_OK);
         char command[300];
         snprintf(command, sizeof command, ways[i], dir, dir, dir);
         assert_int_equal(shell("%s", command), 0);
-        assert_int_equal(file_backend.prove(party.session, &party.grant, soon(), &party.error), BK_NO);
-        assert_int_equal(party_take(&other, false), BK_YES);
-        assert_int_equal(file_backend.release(party.session, &one, 1, soon(), &says, &party.error), BK_YES);
-        assert_int_equal(says, BK_NO);
+        assert_int_equal(file_backend.verify(party.conn, &party.grant, soon(), &party.error), OP_REJECTED);
+        assert_int_equal(contender_acquire(&other, false), OP_OK);
+        assert_int_equal(file_backend.release(party.conn, &one, 1, soon(), &result, &party.error), OP_OK);
+        assert_int_equal(result, OP_REJECTED);
         party_close(&party);
         party_close(&other);
     }
@@ -168,11 +168,11 @@ static void a_waiter_follows_the_path(void **state) {
     struct party party, other;
     party_open(&party, dir, "x");
     party_open(&other, dir, "x");
-    assert_int_equal(party_take(&party, false), BK_YES);
-    assert_int_equal(party_take(&other, true), BK_NO);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
+    assert_int_equal(contender_acquire(&other, true), OP_REJECTED);
     assert_int_equal(shell("mv %s/x %s/old", dir, dir), 0);
-    assert_in_range(other.busy.ask_again_ms, 1, 5000);
-    assert_int_equal(party_take(&other, true), BK_YES); /* asked again, as it was told to */
+    assert_in_range(other.busy.retry_after_ms, 1, 5000);
+    assert_int_equal(contender_acquire(&other, true), OP_OK); /* asked again, as it was told to */
     party_close(&party);
     party_close(&other);
 }
@@ -181,14 +181,14 @@ static void a_replaced_directory_is_found_out(void **state) {
     (void)state;
     struct party party, other;
     party_open(&party, dir, "x");
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     party_release(&party);
     assert_int_equal(shell("mv %s %s.old && mkdir -m 700 %s && rm -r %s.old", dir, dir, dir, dir), 0);
     party_open(&other, dir, "x");
-    assert_int_equal(party_take(&other, false), BK_YES);
-    assert_int_equal(party_take(&party, false), BK_NO);
+    assert_int_equal(contender_acquire(&other, false), OP_OK);
+    assert_int_equal(contender_acquire(&party, false), OP_REJECTED);
     party_release(&other);
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     party_close(&party);
     party_close(&other);
 }
@@ -230,7 +230,7 @@ static void removing_while_taking_never_lets_two_in(void **state) {
             close(stop[1]);
             take_until_told(stop[0], taken);
         }
-    for (int64_t until = soon().at_ns; clock_now_ns() < until && (*taken < TAKEN || removed < REMOVED);) {
+    for (int64_t deadline = soon().at_ns; clock_now_ns() < deadline && (*taken < TAKEN || removed < REMOVED);) {
         bool there = access(in_dir("x"), F_OK) == 0;
         collect(in_dir("x"));
         removed += there && access(in_dir("x"), F_OK) != 0;
@@ -252,10 +252,10 @@ static int take_as(uid_t uid, bool queue, int *ret_status) {
         if (setgroups(1, &group) || setgid(uid) || setuid(uid)) _exit(98);
         struct party party;
         party_open(&party, dir, "shared");
-        enum bk_says says = party_take(&party, queue);
-        if (says != BK_YES) fprintf(stderr, "# %s\n", party.error.text);
-        if (says == BK_YES) party_release(&party);
-        _exit((int)says);
+        enum op_result result = contender_acquire(&party, queue);
+        if (result != OP_OK) fprintf(stderr, "# %s\n", party.error.message);
+        if (result == OP_OK) party_release(&party);
+        _exit((int)result);
     }
     assert_int_equal(waitpid(pid, ret_status, 0), pid);
     return *ret_status;
@@ -282,7 +282,7 @@ static void elsewhere_files_are_private(void **state) {
     struct stat st;
     mode_t before = umask(0);
     party_open(&party, dir, "x");
-    assert_int_equal(party_take(&party, false), BK_YES);
+    assert_int_equal(contender_acquire(&party, false), OP_OK);
     umask(before);
     assert_int_equal(stat(in_dir("x"), &st), 0);
     assert_int_equal(st.st_mode & 07777, 0600);
@@ -305,16 +305,16 @@ static void records_of_the_living_only(void **state) {
     pid_t holder = fork();
     if (holder == 0) {
         party_open(&party, dir, "x");
-        party.claim.about = "host=h&pid=4711&command=backup";
-        if (party_take(&party, false) == BK_YES && write(said[1], "x", 1) == 1) pause();
+        party.request.holder_info = "host=h&pid=4711&command=backup";
+        if (contender_acquire(&party, false) == OP_OK && write(said[1], "x", 1) == 1) pause();
         _exit(1);
     }
     assert_int_equal(read(said[0], &byte, 1), 1);
     assert_int_equal(party_records(&watcher, "x", seen, 8), 1);
-    assert_string_equal(seen[0].about, "host=h&pid=4711&command=backup");
-    assert_true(seen[0].record.token > 0 && seen[0].record.left_ms == -1 && seen[0].record.place == 0);
+    assert_string_equal(seen[0].holder_info, "host=h&pid=4711&command=backup");
+    assert_true(seen[0].record.token > 0 && seen[0].record.remaining_ms == -1 && seen[0].record.position == 0);
     assert_true(llabs(seen[0].record.since_ms - clock_wall_us() / 1000) < 60000);
-    assert_int_equal(party_take(&watcher, false), BK_NO);
+    assert_int_equal(contender_acquire(&watcher, false), OP_REJECTED);
     assert_string_equal(watcher.busy.holder, "host=h&pid=4711&command=backup");
     assert_false(watcher.busy.foreign);
     kill(holder, SIGKILL);
@@ -336,14 +336,14 @@ static void records_for_those_who_may_not_read(void **state) {
     assert_int_equal(chmod(dir, 0755), 0);
     party_open(&party, dir, "x");
     for (int held = 0; held < 2; held++) {
-        if (held) assert_int_equal(party_take(&party, false), BK_YES);
+        if (held) assert_int_equal(contender_acquire(&party, false), OP_OK);
         pid_t pid = fork();
         if (pid == 0) {
             struct party stranger;
             if (setgroups(0, NULL) || setgid(5001) || setuid(5001)) _exit(98);
             party_open(&stranger, dir, "x");
             int n = party_records(&stranger, "x", seen, 8);
-            _exit(n == party_records(&stranger, NULL, seen + n, 8 - n) && (n == 0 || strstr(seen[0].about, "pid="))
+            _exit(n == party_records(&stranger, NULL, seen + n, 8 - n) && (n == 0 || strstr(seen[0].holder_info, "pid="))
                       ? n
                       : 97);
         }
@@ -357,38 +357,38 @@ static void records_of_waiters_and_readers(void **state) {
     (void)state;
     struct party reader[2], waiter[3], watcher;
     struct seen seen[16];
-    char about[3][40];
+    char holder_info[3][40];
     party_open(&watcher, dir, "a.b/c");
     for (int i = 0; i < 2; i++) {
         party_open(reader + i, dir, "a.b/c");
-        reader[i].claim.shared = true;
-        assert_int_equal(party_take(reader + i, false), BK_YES);
+        reader[i].request.shared = true;
+        assert_int_equal(contender_acquire(reader + i, false), OP_OK);
     }
     for (int i = 0; i < 3; i++) {
         party_open(waiter + i, dir, "a.b/c");
-        snprintf(about[i], sizeof about[i], "pid=%d&command=w%d", (int)getpid(), i);
-        waiter[i].claim.about = about[i];
-        waiter[i].claim.shared = i == 1;
-        assert_int_equal(party_take(waiter + i, true), BK_NO);
+        snprintf(holder_info[i], sizeof holder_info[i], "pid=%d&command=w%d", (int)getpid(), i);
+        waiter[i].request.holder_info = holder_info[i];
+        waiter[i].request.shared = i == 1;
+        assert_int_equal(contender_acquire(waiter + i, true), OP_REJECTED);
     }
     assert_int_equal(party_records(&watcher, NULL, seen, 16), 5);
-    assert_true(seen[0].record.shared && seen[1].record.shared && seen[0].record.place == 0);
+    assert_true(seen[0].record.shared && seen[1].record.shared && seen[0].record.position == 0);
     for (int i = 0; i < 3; i++) {
         assert_string_equal(seen[2 + i].name, "a.b/c");
-        assert_string_equal(seen[2 + i].about, about[i]);
-        assert_int_equal(seen[2 + i].record.place, i + 1);
+        assert_string_equal(seen[2 + i].holder_info, holder_info[i]);
+        assert_int_equal(seen[2 + i].record.position, i + 1);
         assert_int_equal(seen[2 + i].record.shared, i == 1);
         assert_int_equal(seen[2 + i].record.token, 0);
     }
-    party_forget(waiter);
+    contender_cancel(waiter);
     /* the reader behind it has got the lock in this moment, or soon, but does not know yet */
     assert_in_range(party_records(&watcher, "a.b/c", seen, 16), 3, 4);
     party_release(reader);
     party_release(reader + 1);
     assert_true(party_wait(waiter + 1)); /* a reader, now first */
     assert_int_equal(party_records(&watcher, "a.b/c", seen, 16), 2);
-    assert_string_equal(seen[0].about, about[1]);
-    assert_int_equal(seen[0].record.place, 0);
+    assert_string_equal(seen[0].holder_info, holder_info[1]);
+    assert_int_equal(seen[0].record.position, 0);
     party_release(waiter + 1);
     assert_true(party_wait(waiter + 2));
     assert_int_equal(party_records(&watcher, "a.b/c", seen, 16), 1);
@@ -405,18 +405,18 @@ static void a_foreign_waiter_behind_one_who_waited(void **state) {
     struct seen seen[8];
     int n = 0;
     for (int i = 0; i < 3; i++) party_open(party + i, dir, "x");
-    assert_int_equal(party_take(party, false), BK_YES);
-    assert_int_equal(party_take(party + 1, true), BK_NO);
+    assert_int_equal(contender_acquire(party, false), OP_OK);
+    assert_int_equal(contender_acquire(party + 1, true), OP_REJECTED);
     party_release(party);
     assert_true(party_wait(party + 1));
-    assert_int_equal(party_take(party + 2, true), BK_NO);
+    assert_int_equal(contender_acquire(party + 2, true), OP_REJECTED);
     assert_int_equal(party_records(party, "x", seen, 8), 2);
     pid_t stranger = fork();
     if (stranger == 0) _exit(flock(open(in_dir("x"), O_RDWR), LOCK_EX) != 0);
-    for (int64_t until = soon().at_ns; n != 3 && clock_now_ns() < until; poll(NULL, 0, 1))
+    for (int64_t deadline = soon().at_ns; n != 3 && clock_now_ns() < deadline; poll(NULL, 0, 1))
         n = party_records(party, "x", seen, 8);
     assert_int_equal(n, 3);
-    for (int i = 0; i < 3; i++) assert_int_equal(seen[i].record.place, i);
+    for (int i = 0; i < 3; i++) assert_int_equal(seen[i].record.position, i);
     kill(stranger, SIGKILL);
     must_be(SIGKILL);
     for (int i = 0; i < 3; i++) party_close(party + i);
@@ -432,7 +432,7 @@ static void looking_never_makes_a_try_fail(void **state) {
         for (;;) party_records(&watcher, NULL, seen, 4);
     party_open(&party, dir, "x");
     for (int i = 0; i < 5000; i++) {
-        assert_int_equal(party_take(&party, false), BK_YES);
+        assert_int_equal(contender_acquire(&party, false), OP_OK);
         party_release(&party);
     }
     kill(pid, SIGKILL);
@@ -451,7 +451,7 @@ static void names(void **state) {
     size_t n = sizeof some / sizeof *some;
     for (size_t i = 0; i < n; i++) {
         party_open(party + i, dir, some[i]);
-        assert_int_equal(party_take(party + i, false), BK_YES);
+        assert_int_equal(contender_acquire(party + i, false), OP_OK);
     }
     memset(long_a, 'n', 512);
     long_a[512] = 0;
@@ -460,8 +460,8 @@ static void names(void **state) {
     struct party a, b;
     party_open(&a, dir, long_a);
     party_open(&b, dir, long_b);
-    assert_int_equal(party_take(&a, false), BK_YES);
-    assert_int_equal(party_take(&b, false), BK_YES);
+    assert_int_equal(contender_acquire(&a, false), OP_OK);
+    assert_int_equal(contender_acquire(&b, false), OP_OK);
     assert_int_equal(party_records(&a, NULL, seen, 32), (int)n + 2);
     int found = 0;
     for (size_t i = 0; i < n + 2; i++) {

@@ -37,12 +37,12 @@ static void every_interface_reports_a_missing_lock_file(void **state) {
     for (size_t i = 0; i < sizeof changes / sizeof *changes; i++) {
         pawl_client *client = open_client();
         pawl_lock *lock;
-        assert_int_equal(pawl_acquire_start(client, "job", NULL, NULL, &lock, NULL), PAWL_OK);
-        assert_int_equal(await_event(client).type, PAWL_GRANTED);
+        assert_int_equal(pawl_acquire_async(client, "job", NULL, NULL, &lock, NULL), PAWL_OK);
+        assert_int_equal(await_event(client).type, PAWL_EVENT_GRANTED);
 
         assert_int_equal(shell("cd %s/parent && %s", dir, changes[i]), 0);
         await_readable(pawl_lost_fd(lock));
-        assert_int_equal(await_event(client).reason, PAWL_LOST_GONE);
+        assert_int_equal(await_event(client).reason, PAWL_LOST_REVOKED);
         assert_int_equal(pawl_check(lock), PAWL_ELOST);
         assert_int_equal(pawl_release(lock, 30000, NULL), PAWL_ELOST);
         pawl_close(client);

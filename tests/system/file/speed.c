@@ -29,7 +29,7 @@ static void bare(void) {
 static struct party party;
 
 static void backend(void) {
-    if (party_take(&party, false) != BK_YES) fail_msg("%s", party.error.text);
+    if (contender_acquire(&party, false) != OP_OK) fail_msg("%s", party.error.message);
     party_release(&party);
 }
 
@@ -39,7 +39,7 @@ static void library(void) {
     pawl_lock *lock;
     pawl_error error = PAWL_ERROR_INIT;
     if (pawl_acquire(client, "library", NULL, &lock, &error) || pawl_release(lock, 1000, &error))
-        fail_msg("%s", error.text);
+        fail_msg("%s", error.message);
 }
 
 static int64_t batch(void (*once)(void)) {
@@ -56,8 +56,8 @@ static void a_quarter_of_flock(void (*once)(void)) {
         /* of the best batch: in the others somebody else may have had the core */
         int64_t floor = INT64_MAX, ours = INT64_MAX;
         for (int j = 0; j < BATCHES; j++) {
-            floor = lesser(floor, batch(bare));
-            ours = lesser(ours, batch(once));
+            floor = min_i64(floor, batch(bare));
+            ours = min_i64(ours, batch(once));
         }
         ratio[i] = (double)floor / (double)ours;
         printf("# open+flock+close %.2f us, acquire+release %.2f us, ratio %.3f\n", (double)floor / (BATCH * 1e3),

@@ -98,18 +98,18 @@ static int teardown(void **state) {
     return 0;
 }
 
-static struct place *open_place(int boot) {
-    struct place *place;
+static struct file_directory *open_place(int boot) {
+    struct file_directory *place;
     pawl_error error = PAWL_ERROR_INIT;
-    if (place_open(dir, false, &place, &error)) fail_msg("%s", error.text);
+    if (directory_open(dir, false, &place, &error)) fail_msg("%s", error.message);
     if (boot) snprintf(place->boot, sizeof place->boot, "00000000-0000-0000-0000-%012d", boot);
     return place;
 }
 
-static uint64_t draw(struct place *place) {
+static uint64_t draw(struct file_directory *place) {
     uint64_t token = 0;
     pawl_error error = PAWL_ERROR_INIT;
-    if (counter_draw(place, soon(), &token, &error) != BK_YES) fail_msg("%s", error.text);
+    if (counter_draw(place, soon(), &token, &error) != OP_OK) fail_msg("%s", error.message);
     return token;
 }
 
@@ -138,12 +138,12 @@ static void new_world(void) {
     world.sync_fails = false;
     counter_io = real_io;
     if (access(path, F_OK) != 0) {
-        struct place *place = open_place(1);
+        struct file_directory *place = open_place(1);
         pawl_error error = PAWL_ERROR_INIT;
-        struct bk_tokens tokens;
-        assert_int_equal(counter_stand(place, false, 0, soon(), &tokens, &error), BK_YES); /* makes the file */
+        struct token_info tokens;
+        assert_int_equal(counter_stand(place, false, 0, soon(), &tokens, &error), OP_OK); /* makes the file */
         assert_int_equal(pread(place->counter.fd, unused, COUNTER_SIZE, 0), COUNTER_SIZE);
-        place_close(place);
+        directory_close(place);
     } else write_file(path, unused, COUNTER_SIZE);
     memcpy(world.disk, unused, COUNTER_SIZE);
     counter_io = layer;
@@ -156,22 +156,22 @@ static bool history(uint64_t seed) {
     new_world();
     int boot = 1;
     uint64_t last = 0, token;
-    struct place *place = open_place(boot);
+    struct file_directory *place = open_place(boot);
     bool good = true;
     for (int i = 0; i < 40 && good; i++) {
         pawl_error error = PAWL_ERROR_INIT;
         switch (draw_number(8)) {
         case 0: /* the power goes, at any moment; the clock of the next boot may be wrong */
             cut_power();
-            place_close(place);
+            directory_close(place);
             place = open_place(++boot);
             if (draw_number(4) == 0) world.wall_us -= (int64_t)draw_number(7200) * 1000000;
             break;
         case 1: /* a process is killed after its write, before its sync */
             world.sync_fails = true;
-            if (counter_draw(place, soon(), &token, &error) == BK_YES) good = token > last, last = token;
+            if (counter_draw(place, soon(), &token, &error) == OP_OK) good = token > last, last = token;
             world.sync_fails = false;
-            place_close(place);
+            directory_close(place);
             place = open_place(boot);
             break;
         case 2: world.wall_us += (int64_t)draw_number(UINT64_C(600000000)); break;
@@ -184,7 +184,7 @@ static bool history(uint64_t seed) {
             world.wall_us += (int64_t)draw_number(1000);
         }
     }
-    place_close(place);
+    directory_close(place);
     return good;
 }
 
@@ -208,72 +208,72 @@ static void a_missing_sync_is_found(void **state) {
 static void bound_is_synced_before_it_is_used(void **state) {
     (void)state;
     new_world();
-    struct place *place = open_place(1);
+    struct file_directory *place = open_place(1);
     pawl_error error = PAWL_ERROR_INIT;
     uint64_t token;
     world.sync_fails = true;
-    assert_int_equal(counter_draw(place, soon(), &token, &error), BK_FAULT);
+    assert_int_equal(counter_draw(place, soon(), &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
-    assert_non_null(strstr(error.text, COUNTER_FILE));
-    assert_int_equal(counter_draw(place, soon(), &token, &error), BK_FAULT); /* the first did not pretend */
+    assert_non_null(strstr(error.message, COUNTER_FILE));
+    assert_int_equal(counter_draw(place, soon(), &token, &error), OP_FAILED); /* the first did not pretend */
     world.sync_fails = false;
-    assert_int_equal(counter_draw(place, soon(), &token, &error), BK_YES);
-    place_close(place);
+    assert_int_equal(counter_draw(place, soon(), &token, &error), OP_OK);
+    directory_close(place);
 }
 
 static void clock_steps_back(void **state) {
     (void)state;
     counter_io = virtual_clocks;
-    struct place *place = open_place(0);
+    struct file_directory *place = open_place(0);
     uint64_t first = draw(place), second;
     world.wall_us -= INT64_C(86400) * 365 * 1000000;
     assert_true((second = draw(place)) > first);
     world.wall_us = 1000000; /* 1970: nothing starts at the clock here, so it does not matter */
     assert_true(draw(place) > second);
-    place_close(place);
+    directory_close(place);
 }
 
 static void an_absurd_clock_is_refused_at_the_start(void **state) {
     (void)state;
     counter_io = virtual_clocks;
     world.wall_us = INT64_C(946684800000000); /* 2000-01-01 */
-    struct place *place = open_place(0);
+    struct file_directory *place = open_place(0);
     pawl_error error = PAWL_ERROR_INIT;
-    struct bk_tokens tokens;
+    struct token_info tokens;
     uint64_t token;
-    assert_int_equal(counter_draw(place, soon(), &token, &error), BK_FAULT);
+    assert_int_equal(counter_draw(place, soon(), &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNSAFE);
-    assert_non_null(strstr(error.text, "2020"));
-    assert_int_equal(counter_stand(place, true, 0, soon(), &tokens, &error), BK_FAULT);
+    assert_non_null(strstr(error.message, "2020"));
+    assert_int_equal(counter_stand(place, true, 0, soon(), &tokens, &error), OP_FAILED);
     world.wall_us = START_US;
     assert_in_range(draw(place), START_US, START_US + 2);
-    place_close(place);
+    directory_close(place);
 }
 
 static void tokens_are_never_far_ahead_of_the_clock(void **state) {
     (void)state;
     new_world();
-    struct place *place = open_place(1);
+    struct file_directory *place = open_place(1);
     for (int i = 0; i < 200; i++) {
         world.n_pending = 0;
         world.wall_us += 600000000;
         assert_in_range(draw(place), START_US, world.wall_us + 1);
-        place_close(place);
+        directory_close(place);
         place = open_place(i + 2); /* a boot each ten minutes */
     }
-    place_close(place);
+    directory_close(place);
 }
 
-static int advance(struct place *place, uint64_t to) {
+static int advance(struct file_directory *place, uint64_t to) {
     pawl_error error = PAWL_ERROR_INIT;
-    struct bk_tokens tokens;
-    return counter_stand(place, true, to, soon(), &tokens, &error) == BK_YES ? PAWL_OK : error.code;
+    struct token_info tokens;
+    return counter_stand(place, true, to, soon(), &tokens, &error) == OP_OK ? PAWL_OK : error.code;
 }
 
 static void a_clock_excursion_is_not_followed(void **state) {
     (void)state;
     counter_io = virtual_clocks;
-    struct place *place = open_place(1);
+    struct file_directory *place = open_place(1);
     draw(place);
 
     pass_time(365 * TOKEN_DAY_US);
@@ -285,20 +285,20 @@ static void a_clock_excursion_is_not_followed(void **state) {
     world.wall_us = true_us;
     pass_time(365 * TOKEN_DAY_US);
     assert_int_equal(draw(place), world.wall_us);
-    place_close(place);
+    directory_close(place);
 }
 
 static void an_operator_can_confirm_a_clock_jump(void **state) {
     (void)state;
     counter_io = virtual_clocks;
-    struct place *place = open_place(1);
+    struct file_directory *place = open_place(1);
     draw(place);
 
     world.wall_us += 30 * TOKEN_DAY_US;
     assert_int_equal(advance(place, (uint64_t)world.wall_us), PAWL_OK);
     pass_time(TOKEN_DAY_US);
     assert_int_equal(draw(place), world.wall_us);
-    place_close(place);
+    directory_close(place);
 }
 
 /* Version 0.1 wrote no boot time, and may have left the counter ahead of the clock. */
@@ -306,16 +306,16 @@ static void a_counter_of_the_previous_version_is_continued(void **state) {
     (void)state;
     char path[100];
     counter_io = virtual_clocks;
-    struct place *place = open_place(1);
+    struct file_directory *place = open_place(1);
     assert_int_equal(advance(place, START_US + 4 * TOKEN_DAY_US), PAWL_OK);
     uint64_t last = draw(place);
-    place_close(place);
+    directory_close(place);
 
     counter_path(path);
     assert_int_equal(truncate(path, COUNTER_SIZE), 0);
     place = open_place(1);
     assert_int_equal(draw(place), last + 1);
-    place_close(place);
+    directory_close(place);
 }
 
 /* --- restores --- */
@@ -323,7 +323,7 @@ static void a_counter_of_the_previous_version_is_continued(void **state) {
 static void copied_back_from_a_backup(void **state) {
     (void)state;
     counter_io = virtual_clocks;
-    struct place *place = open_place(0);
+    struct file_directory *place = open_place(0);
     draw(place);
     assert_int_equal(shell("cp -a %s %s.backup", dir, dir), 0);
     uint64_t last = 0;
@@ -340,19 +340,19 @@ static void copied_back_from_a_backup(void **state) {
         snprintf(command, sizeof command, ways[i], dir);
         assert_int_equal(shell("%s", command), 0);
         world.wall_us += 2000000;
-        struct place *fresh = open_place(0);
+        struct file_directory *fresh = open_place(0);
         uint64_t token = draw(fresh);
         if (token <= last) fail_msg("way %zu: %llu after %llu", i, (unsigned long long)token, (unsigned long long)last);
         last = token;
-        place_close(fresh);
+        directory_close(fresh);
         place->counter.looked_ns = 0; /* the millisecond is over */
-        assert_int_equal(place_refresh(place, &error), PAWL_OK);
+        assert_int_equal(directory_refresh(place, &error), PAWL_OK);
         token = draw(place); /* one that had the old files open */
         if (token <= last)
             fail_msg("way %zu, old session: %llu after %llu", i, (unsigned long long)token, (unsigned long long)last);
         last = token;
     }
-    place_close(place);
+    directory_close(place);
     shell("rm -r %s.backup", dir);
 }
 
@@ -361,7 +361,7 @@ static void put_back_in_place(void **state) {
     char path[100];
     size_t size;
     counter_io = virtual_clocks;
-    struct place *place = open_place(0);
+    struct file_directory *place = open_place(0);
     draw(place);
     counter_path(path);
     char *backup = read_file(path, &size);
@@ -374,21 +374,21 @@ static void put_back_in_place(void **state) {
     write_file(path, backup, size);
     world.wall_us += 20;
     assert_true(draw(place) > last);
-    place_close(place);
+    directory_close(place);
     free(backup);
 }
 
 /* --- damage --- */
 
-static void refused_and_unchanged(struct place *place, const char *path, const char *content, size_t size, size_t at) {
+static void refused_and_unchanged(struct file_directory *place, const char *path, const char *content, size_t size, size_t at) {
     uint64_t token;
-    struct bk_tokens tokens;
+    struct token_info tokens;
     pawl_error error = PAWL_ERROR_INIT;
     write_file(path, content, size);
-    if (counter_draw(place, soon(), &token, &error) != BK_FAULT) fail_msg("%zu: a damaged counter is believed", at);
+    if (counter_draw(place, soon(), &token, &error) != OP_FAILED) fail_msg("%zu: a damaged counter is believed", at);
     assert_int_equal(error.code, PAWL_EUNSAFE);
-    assert_non_null(strstr(error.text, "damaged"));
-    assert_int_equal(counter_stand(place, true, 0, soon(), &tokens, &error), BK_FAULT);
+    assert_non_null(strstr(error.message, "damaged"));
+    assert_int_equal(counter_stand(place, true, 0, soon(), &tokens, &error), OP_FAILED);
     size_t after_size;
     char *after = read_file(path, &after_size);
     assert_int_equal(after_size, size);
@@ -400,7 +400,7 @@ static void a_damaged_file_is_refused(void **state) {
     (void)state;
     char path[100];
     size_t size;
-    struct place *place = open_place(0);
+    struct file_directory *place = open_place(0);
     draw(place);
     counter_path(path);
     char *good = read_file(path, &size);
@@ -415,30 +415,30 @@ static void a_damaged_file_is_refused(void **state) {
     }
     write_file(path, good, size);
     draw(place);
-    place_close(place);
+    directory_close(place);
     free(good);
 }
 
 static void a_full_disk_is_named(void **state) {
     (void)state;
     new_world();
-    struct place *place = open_place(1);
+    struct file_directory *place = open_place(1);
     uint64_t before = draw(place), token;
     pawl_error error = PAWL_ERROR_INIT;
     world.write_errno = ENOSPC;
-    assert_int_equal(counter_draw(place, soon(), &token, &error), BK_FAULT);
+    assert_int_equal(counter_draw(place, soon(), &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EDENIED);
-    assert_non_null(strstr(error.text, COUNTER_FILE));
-    assert_non_null(strstr(error.text, "No space"));
+    assert_non_null(strstr(error.message, COUNTER_FILE));
+    assert_non_null(strstr(error.message, "No space"));
     world.write_errno = 0;
     assert_true(draw(place) > before);
-    place_close(place);
+    directory_close(place);
 }
 
 static void a_stopped_process_is_no_end_of_waiting(void **state) {
     (void)state;
     char path[100];
-    struct place *place = open_place(0);
+    struct file_directory *place = open_place(0);
     uint64_t token;
     pawl_error error = PAWL_ERROR_INIT;
     draw(place);
@@ -447,17 +447,17 @@ static void a_stopped_process_is_no_end_of_waiting(void **state) {
     int cancel[2], fd = open(path, O_RDWR | O_CLOEXEC);
     assert_int_equal(pipe2(cancel, O_CLOEXEC), 0);
     assert_int_equal(flock(fd, LOCK_EX), 0);
-    struct bk_until until = {clock_after_ms(clock_now_ns(), 50), -1};
-    assert_int_equal(counter_draw(place, until, &token, &error), BK_FAULT);
+    struct deadline deadline = {clock_after_ms(clock_now_ns(), 50), -1};
+    assert_int_equal(counter_draw(place, deadline, &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
     assert_int_equal(write(cancel[1], "x", 1), 1);
-    assert_int_equal(counter_draw(place, (struct bk_until){INT64_MAX, cancel[0]}, &token, &error), BK_FAULT);
+    assert_int_equal(counter_draw(place, (struct deadline){INT64_MAX, cancel[0]}, &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_ECANCELLED);
     close(fd);
     draw(place);
     close(cancel[0]);
     close(cancel[1]);
-    place_close(place);
+    directory_close(place);
 }
 
 /* --- many processes --- */
@@ -476,7 +476,7 @@ static void no_token_twice(void **state) {
     assert_true(all != MAP_FAILED);
     for (int p = 0; p < PROCESSES; p++) {
         if (fork() > 0) continue;
-        struct place *place = open_place(0);
+        struct file_directory *place = open_place(0);
         uint64_t *mine = all + p * DRAWS, last = 0;
         for (int i = 0; i < DRAWS; i++) {
             mine[i] = draw(place);

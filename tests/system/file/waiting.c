@@ -85,7 +85,7 @@ static void library_way(int self) {
     crowd->ready++;
     while (!crowd->failed && clock_now_ns() < crowd->stop_ns) {
         if (pawl_acquire(client, "library", NULL, &lock, &error)) {
-            fprintf(stderr, "# %s\n", error.text);
+            fprintf(stderr, "# %s\n", error.message);
             crowd->failed++;
             return;
         }
@@ -239,18 +239,18 @@ static void giving_up_never_keeps_the_lock(void **state) {
     for (int i = 0; i < rounds; i++) {
         pthread_t thread;
         bool beside = i % 2;
-        waiter.claim.shared = i % 3 == 0;
-        assert_int_equal(party_take(&holder, false), BK_YES);
-        assert_int_equal(party_take(&waiter, true), BK_NO);
+        waiter.request.shared = i % 3 == 0;
+        assert_int_equal(contender_acquire(&holder, false), OP_OK);
+        assert_int_equal(contender_acquire(&waiter, true), OP_REJECTED);
         if (beside) assert_int_equal(pthread_create(&thread, NULL, release_it, &holder), 0);
         else party_release(&holder);
         spin_us(random_between(0, beside ? 120 : 60));
         struct pollfd wake = {.fd = waiter.busy.wake_fd, .events = POLLIN};
         granted += poll(&wake, 1, 0);
-        party_forget(&waiter);
-        assert_null(waiter.claim.of);
+        contender_cancel(&waiter);
+        assert_null(waiter.request.priv);
         if (beside) pthread_join(thread, NULL);
-        if (party_take(&other, false) != BK_YES) fail_msg("round %d: the lock is stuck", i);
+        if (contender_acquire(&other, false) != OP_OK) fail_msg("round %d: the lock is stuck", i);
         party_release(&other);
     }
     printf("# %d of %d had been granted already\n", granted, rounds);
@@ -269,8 +269,8 @@ static void giving_up_frees_despite_copies(void **state) {
     party_open(&holder, dir, "x");
     party_open(&waiter, dir, "x");
     party_open(&other, dir, "x");
-    assert_int_equal(party_take(&holder, false), BK_YES);
-    assert_int_equal(party_take(&waiter, true), BK_NO);
+    assert_int_equal(contender_acquire(&holder, false), OP_OK);
+    assert_int_equal(contender_acquire(&waiter, true), OP_REJECTED);
     pid_t child = fork(); /* has a copy of what the waiter waits with */
     if (child == 0) {
         close(stay[1]);
@@ -278,8 +278,8 @@ static void giving_up_frees_despite_copies(void **state) {
     }
     party_release(&holder);
     assert_int_equal(clock_wait_fd(waiter.busy.wake_fd, POLLIN, soon().at_ns, -1), 1);
-    party_forget(&waiter);
-    assert_int_equal(party_take(&other, false), BK_YES);
+    contender_cancel(&waiter);
+    assert_int_equal(contender_acquire(&other, false), OP_OK);
     close(stay[1]);
     close(stay[0]);
     assert_int_equal(waitpid(child, &status, 0), child);
@@ -297,16 +297,16 @@ static void a_child_forked_while_waiting_keeps_nothing(void **state) {
     char byte;
     assert_int_equal(pipe2(stay, O_CLOEXEC) | pipe2(said, O_CLOEXEC), 0);
     party_open(&holder, dir, "x");
-    assert_int_equal(party_take(&holder, false), BK_YES);
+    assert_int_equal(contender_acquire(&holder, false), OP_OK);
     pid_t parent = fork();
     if (parent == 0) {
         struct party waiter;
         close(stay[1]);
         party_open(&waiter, dir, "x");
-        if (party_take(&waiter, true) != BK_NO) _exit(1);
+        if (contender_acquire(&waiter, true) != OP_REJECTED) _exit(1);
         if (fork() == 0) {
-            file_backend.drop(waiter.session, true);
-            file_backend.close(waiter.bk, true);
+            file_backend.disconnect(waiter.conn, true);
+            file_backend.close(waiter.backend, true);
             if (write(said[1], "c", 1) != 1) _exit(1);
             _exit(read(stay[0], &byte, 1) == 0 ? 0 : 1);
         }
@@ -322,7 +322,7 @@ static void a_child_forked_while_waiting_keeps_nothing(void **state) {
     assert_int_equal(waitpid(parent, &status, 0), parent);
     party_close(&holder); /* it has a copy of nothing, but must not be in the way */
     party_open(&other, dir, "x");
-    assert_int_equal(party_take(&other, false), BK_YES);
+    assert_int_equal(contender_acquire(&other, false), OP_OK);
     party_close(&other);
     close(stay[0]);
     close(stay[1]);
@@ -335,12 +335,12 @@ static void giving_up_lets_the_next_pass(void **state) {
     struct party party[4];
     for (int i = 0; i < 4; i++) {
         party_open(party + i, dir, "x");
-        assert_int_equal(party_take(party + i, true), i == 0 ? BK_YES : BK_NO);
+        assert_int_equal(contender_acquire(party + i, true), i == 0 ? OP_OK : OP_REJECTED);
     }
-    party_forget(party + 1);
+    contender_cancel(party + 1);
     party_release(party);
     assert_true(party_wait(party + 2));
-    assert_int_equal(party_take(party + 3, true), BK_NO);
+    assert_int_equal(contender_acquire(party + 3, true), OP_REJECTED);
     party_release(party + 2);
     assert_true(party_wait(party + 3));
     for (int i = 0; i < 4; i++) party_close(party + i);
@@ -353,7 +353,7 @@ static pid_t waiting_process(int number, int said) {
     struct party party;
     char byte = (char)number;
     party_open(&party, dir, "x");
-    if (party_take(&party, true) != BK_NO || write(said, &byte, 1) != 1 || !party_wait(&party)) _exit(1);
+    if (contender_acquire(&party, true) != OP_REJECTED || write(said, &byte, 1) != 1 || !party_wait(&party)) _exit(1);
     if (write(said, &byte, 1) != 1) _exit(1);
     party_release(&party);
     _exit(0);
@@ -367,7 +367,7 @@ static void dead_waiters_leave_the_queue(void **state) {
     int said[2], status;
     assert_int_equal(pipe2(said, O_CLOEXEC), 0);
     party_open(&holder, dir, "x");
-    assert_int_equal(party_take(&holder, false), BK_YES);
+    assert_int_equal(contender_acquire(&holder, false), OP_OK);
     for (int i = 0; i < 5; i++) {
         pids[i] = waiting_process(i, said[1]);
         assert_int_equal(read(said[0], &byte, 1), 1);
@@ -395,15 +395,15 @@ static void overlapping_readers_starve_no_writer(void **state) {
     struct party reader[2], writer;
     for (int i = 0; i < 2; i++) {
         party_open(reader + i, dir, "x");
-        reader[i].claim.shared = true;
+        reader[i].request.shared = true;
     }
     party_open(&writer, dir, "x");
-    assert_int_equal(party_take(reader, false), BK_YES);
-    assert_int_equal(party_take(reader + 1, false), BK_YES);
-    assert_int_equal(party_take(&writer, true), BK_NO);
+    assert_int_equal(contender_acquire(reader, false), OP_OK);
+    assert_int_equal(contender_acquire(reader + 1, false), OP_OK);
+    assert_int_equal(contender_acquire(&writer, true), OP_REJECTED);
     for (int i = 0; i < 2; i++) {
         party_release(reader + i);
-        assert_int_equal(party_take(reader + i, true), BK_NO); /* behind the writer, though another reader holds it */
+        assert_int_equal(contender_acquire(reader + i, true), OP_REJECTED); /* behind the writer, though another reader holds it */
     }
     assert_true(party_wait(&writer));
     party_release(&writer);
@@ -438,8 +438,8 @@ static void signals_go_to_the_application(void **state) {
     struct party holder, waiter;
     party_open(&holder, dir, "x");
     party_open(&waiter, dir, "x");
-    assert_int_equal(party_take(&holder, false), BK_YES);
-    assert_int_equal(party_take(&waiter, true), BK_NO);
+    assert_int_equal(contender_acquire(&holder, false), OP_OK);
+    assert_int_equal(contender_acquire(&waiter, true), OP_REJECTED);
     uint64_t blocked = blocked_in_waiters();
     static const int signals[] = {SIGHUP, SIGINT, SIGTERM, SIGCHLD, SIGUSR1, SIGALRM, SIGTSTP};
     for (size_t i = 0; i < sizeof signals / sizeof *signals; i++) assert_true(blocked >> (signals[i] - 1) & 1);

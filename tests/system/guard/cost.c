@@ -90,7 +90,7 @@ static double ratio_of(pawl_guard *guard) {
     pawl_guard_write w = PAWL_GUARD_WRITE_INIT;
     w.resource = "balance";
     w.lock = "acct";
-    w.by = "worker 1";
+    w.writer = "worker 1";
     for (int i = 0; i < PAIRS; i++) {
         w.token = ++token;
         snprintf(data, sizeof data, "%099ld", (long)token); /* SQLite skips a write that changes nothing */

@@ -66,7 +66,7 @@ static void redis_set(int i) {
 static void redis_put(int i) {
     static int64_t token = 1796043852633178;
     pawl_guard_write w = PAWL_GUARD_WRITE_INIT;
-    w.resource = "balance", w.lock = "acct", w.by = "worker 1", w.token = ++token;
+    w.resource = "balance", w.lock = "acct", w.writer = "worker 1", w.token = ++token;
     snprintf(data, sizeof data, "%0100d", i);
     assert_int_equal(pawl_guard_put(guard, &w, data, sizeof data - 1, NULL), PAWL_OK);
 }
@@ -90,7 +90,7 @@ static void test_redis(void **state) {
 
 static PGconn *conn;
 
-static PGconn *dial(int port) {
+static PGconn *open_connection(int port) {
     char text[100];
     snprintf(text, sizeof text, "host=127.0.0.1 port=%d user=postgres dbname=postgres", port);
     PGconn *made = PQconnectdb(text);
@@ -123,7 +123,7 @@ static void conditional_update(int i) {
     char number[16];
     const char *values[] = {number};
     pawl_guard_write w = PAWL_GUARD_WRITE_INIT;
-    w.by = "worker 1", w.token = ++token;
+    w.writer = "worker 1", w.token = ++token;
     snprintf(number, sizeof number, "%d", i);
     assert_int_equal(pawl_postgres_guard_update(conn, &fence, "1", "balance = $2", 1, values, &w, NULL), PAWL_OK);
 }
@@ -140,7 +140,7 @@ struct writer {
 static void *write_blocks(void *given) {
     const struct writer *w = given;
     char update[2][80];
-    PGconn *own = dial(w->all->port);
+    PGconn *own = open_connection(w->all->port);
     for (int t = 0; t < 2; t++)
         snprintf(update[t], sizeof update[t], "UPDATE %s SET n = n + 1 WHERE id = %d", t ? "guarded" : "plain", w->row);
     for (int round = 0; round < 2 * w->all->rounds; round++) {
@@ -166,7 +166,7 @@ static double protected_ratio(const char *fsync) {
     pawl_guard *prepare;
     snprintf(settings, sizeof settings, "fsync = %s\n", fsync);
     server_start_postgres(&server, settings);
-    conn = dial(all.port = server.port);
+    conn = open_connection(all.port = server.port);
     does(conn, "CREATE TABLE plain (id int PRIMARY KEY, n int); CREATE TABLE guarded (LIKE plain INCLUDING ALL);"
                "INSERT INTO plain SELECT g, 0 FROM generate_series(0, 7) g; INSERT INTO guarded SELECT * FROM plain");
     assert_int_equal(pawl_guard_open(server.url, NULL, &prepare, NULL), PAWL_OK);
@@ -202,7 +202,7 @@ static void test_conditional_update(void **state) {
     struct server server = {0};
     double ratios[3];
     server_start_postgres(&server, "fsync = off\n");
-    conn = dial(server.port);
+    conn = open_connection(server.port);
     does(conn, "CREATE TABLE acct (id int PRIMARY KEY, balance int); INSERT INTO acct VALUES (1, 0);"
                "CREATE TABLE fenced (id int PRIMARY KEY, balance int, fence bigint NOT NULL DEFAULT 0, fenced_by text);"
                "INSERT INTO fenced VALUES (1, 0)");

@@ -66,7 +66,7 @@ static void guard_url(char *ret, size_t size, const char *folder) {
 
 static bool listens(void *unused) {
     (void)unused;
-    int fd = server_dial(server.port);
+    int fd = server_connect(server.port);
     if (fd >= 0) close(fd);
     return fd >= 0;
 }
@@ -86,7 +86,7 @@ static void step(pawl_guard *guard, unsigned *seed, pid_t self) {
     int code = seal ? pawl_guard_seal(guard, &w, &error) : pawl_guard_put(guard, &w, data, (size_t)length, &error);
     int64_t tried = atomic_load(&shared->tried);
     if (code == PAWL_EUNREACHABLE && is_service()) { /* killed; it may have happened */
-        server_until(listens, NULL, 20000);
+        poll_until(listens, NULL, 20000);
         return;
     }
     if (code == PAWL_OK) {
@@ -96,7 +96,7 @@ static void step(pawl_guard *guard, unsigned *seed, pid_t self) {
     } else if (code == PAWL_GSTALE) {
         atomic_fetch_add(&shared->stale, 1);
         if (w.token >= tried) violation("%ld was stale, but none higher than %ld was tried%s", w.token, tried, "");
-    } else violation("token %ld: code %ld: %s", w.token, code, error.text);
+    } else violation("token %ld: code %ld: %s", w.token, code, error.message);
     atomic_fetch_add(&shared->steps, 1);
     if (write(told[1], "", 1) < 0) _exit(1);
 }
@@ -159,7 +159,7 @@ static const char *look(const char *folder) {
     int64_t accepted = atomic_load(&shared->accepted), written = atomic_load(&shared->written), of_data = 0;
     int code = pawl_guard_get(guard, "acct/../1", &record, &error);
     *why = 0;
-    if (code) snprintf(why, sizeof why, "%s", error.text);
+    if (code) snprintf(why, sizeof why, "%s", error.message);
     else if (record->written && sscanf(record->data, "token %ld,", (long *)&of_data) != 1)
         snprintf(why, sizeof why, "torn data");
     else if (record->token < accepted || record->token > atomic_load(&shared->tried) || of_data < written ||
@@ -178,7 +178,7 @@ static const char *look(const char *folder) {
         bool has_fence = strcmp(kind, "postgresql") == 0;
         write.token = (has_fence ? atomic_load(&shared->tried) : record->token) + 1;
         if (pawl_guard_put(guard, &write, "x", 1, &error))
-            snprintf(why, sizeof why, "no write is possible: %s", error.text);
+            snprintf(why, sizeof why, "no write is possible: %s", error.message);
     }
     pawl_guard_free(record);
     pawl_guard_close(guard);
@@ -221,7 +221,7 @@ static const char *round_of(unsigned *seed) {
     if (!what_breaks || strcmp(what_breaks, "files") == 0 || strcmp(kind, "dir") == 0) first_write(url);
     powercut_begin(root, shadow);
     if (what_breaks)
-        powercut_break(strcmp(what_breaks, "files") == 0 ? POWERCUT_FILES_NOT_FLUSHED
+        powercut_disable_flushes(strcmp(what_breaks, "files") == 0 ? POWERCUT_FILES_NOT_FLUSHED
                                                          : POWERCUT_DIRECTORIES_NOT_FLUSHED);
     run_writers(url, seed);
     powercut_end();

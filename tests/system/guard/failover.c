@@ -45,7 +45,7 @@ static int64_t grant(const char *url) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     int64_t token = 0;
     options.wait_ms = 5000;
-    if (pawl_open(url, NULL, &client, &error)) fail_msg("%s: %s", url, error.text);
+    if (pawl_open(url, NULL, &client, &error)) fail_msg("%s: %s", url, error.message);
     if (pawl_acquire(client, "acct", &options, &lock, &error) == PAWL_OK) {
         token = pawl_token(lock);
         pawl_release(lock, 10000, &error);
@@ -73,8 +73,8 @@ static bool granted(void *data) {
 /* Whoever holds the lock where it lives now. */
 static void honest(const char *url) {
     struct asked asked = {.url = url};
-    if (!server_until(granted, &asked, 30000)) fail_msg("no grant at %s: %s", url, error.text);
-    if (put(asked.token)) fail_msg("an honest writer: %s", error.text);
+    if (!poll_until(granted, &asked, 30000)) fail_msg("no grant at %s: %s", url, error.message);
+    if (put(asked.token)) fail_msg("an honest writer: %s", error.message);
 }
 
 /* --- PostgreSQL --- */
@@ -105,10 +105,10 @@ static void test_promotions(void **state) {
     for (int i = 0; i < rounds(); i++) {
         struct server *old = &servers[i % 2], *new = &servers[(i + 1) % 2];
         server_start_standby(new, old, "");
-        if (!server_until(replicated, new, 20000)) fail_msg("the standby does not follow");
+        if (!poll_until(replicated, new, 20000)) fail_msg("the standby does not follow");
         honest(old->url);
         free(server_sql(new->port, "SELECT pg_promote(false)"));
-        if (!server_until(promoted, new, 30000)) fail_msg("the standby was not promoted");
+        if (!poll_until(promoted, new, 30000)) fail_msg("the standby was not promoted");
         int64_t zombie = grant(old->url);
         honest(new->url);
         assert_true(zombie > 0);
@@ -174,8 +174,8 @@ static void test_sentinel_failovers(void **state) {
         int before = primary_port();
         int64_t earlier = grant(url);
         snprintf(direct, sizeof direct, "redis://127.0.0.1:%d", before);
-        if (!server_until(failing_over, NULL, 60000)) fail_msg("no failover begins");
-        if (!server_until(moved, &before, 60000)) fail_msg("no failover happens");
+        if (!poll_until(failing_over, NULL, 60000)) fail_msg("no failover begins");
+        if (!poll_until(moved, &before, 60000)) fail_msg("no failover happens");
         int64_t zombie = grant(direct); /* until the sentinel has made a replica of it */
         honest(url);
         assert_int_equal(put(earlier), PAWL_GSTALE);
@@ -208,11 +208,11 @@ static int pawl_run(const struct server *s, const char *guard_url, bool shifted)
 
 static void test_idle_for_a_year(void **state) {
     (void)state;
-    struct server s = {.shim = skew_library()};
+    struct server s = {.preload = skew_library()};
     char dir[64];
     snprintf(dir, sizeof dir, "dir:%s/set", folder);
     server_start_redis(&s, NULL);
-    struct server postgres = {.shim = skew_library()};
+    struct server postgres = {.preload = skew_library()};
     pawl_client *installer;
     server_start_postgres(&postgres, "");
     assert_int_equal(pawl_open(postgres.url, NULL, &installer, &error), PAWL_OK);
@@ -239,7 +239,7 @@ static void test_idle_for_a_year(void **state) {
     int64_t ahead_ms = record->token / 1000 - record->at_ms; /* both of that year */
     assert_true(llabs(ahead_ms) < 60000);
     assert_int_equal(put(record->token + INT64_C(2) * 86400 * 1000000),
-                     PAWL_GDAMAGED); /* by our own clock it is damaged */
+                     PAWL_GBADTOKEN); /* by our own clock it is damaged */
     pawl_guard_free(record);
     server_stop(&s);
     server_stop(&postgres);

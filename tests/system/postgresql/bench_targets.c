@@ -16,10 +16,10 @@
 
 /* false: the machine was not ours, and there is no verdict. */
 static bool at_least(const char *what, const json_t *row, double bar) {
-    double ratio = number(row, "ratio"), ours = number(row, "ours_percent");
+    double ratio = bench_number(row, "ratio"), ours = bench_number(row, "ours_percent");
     print_message("# %s: %.2f of libpq, promised %.2f (%.0f %% of the cores ours)\n", what, ratio, bar, ours);
     if (ratio >= bar) return true;
-    if (ours >= BARS_QUIET) fail_msg("%s: %.2f of libpq, promised %.2f", what, ratio, bar);
+    if (ours >= BENCH_MIN_CPU_PERCENT) fail_msg("%s: %.2f of libpq, promised %.2f", what, ratio, bar);
     return false;
 }
 
@@ -31,7 +31,7 @@ static void test_cycle(void **state) {
     } rows[] = {{"acquire + release", "", .75}, {"the same, flush=off", "?flush=off", .85}};
     bool said = true;
     for (int i = 0; i < 2; i++) {
-        json_t *row = bench("--scenario cycle -u '%s%s' --raw --tries 5 --seconds 1", primary.url, rows[i].parameters);
+        json_t *row = bench_run("--scenario cycle -u '%s%s' --raw --tries 5 --seconds 1", primary.url, rows[i].parameters);
         said = at_least(rows[i].what, row, rows[i].bar) && said;
         json_decref(row);
     }
@@ -40,14 +40,14 @@ static void test_cycle(void **state) {
 
 static void test_relay(void **state) {
     (void)state;
-    json_t *row = bench("--scenario relay -u %s --raw --clients 32 --tries 3 --seconds 3", primary.url);
-    double most = number(row, "grants_max"), least = number(row, "grants_min"), ours = number(row, "ours_percent");
-    assert_true(number(row, "faults") == 0);
+    json_t *row = bench_run("--scenario relay -u %s --raw --clients 32 --tries 3 --seconds 3", primary.url);
+    double most = bench_number(row, "grants_max"), least = bench_number(row, "grants_min"), ours = bench_number(row, "ours_percent");
+    assert_true(bench_number(row, "faults") == 0);
     bool said = at_least("relay of 32, turns", row, .85);
     json_decref(row);
     print_message("# grants max/min %.0f/%.0f, promised below 1.5\n", most, least);
     bool met = said && most < 1.5 * least;
-    skip_unless(met || ours >= BARS_QUIET, "the machine is busy");
+    skip_unless(met || ours >= BENCH_MIN_CPU_PERCENT, "the machine is busy");
     assert_true(met);
 }
 
@@ -55,12 +55,12 @@ static void test_relay(void **state) {
  * starved by it. */
 static void test_holds_longer_than_a_slice(void **state) {
     (void)state;
-    json_t *row = bench("--scenario relay -u %s --clients 4 --hold 3s --tries 1 --seconds 26", primary.url);
+    json_t *row = bench_run("--scenario relay -u %s --clients 4 --hold 3s --tries 1 --seconds 26", primary.url);
     print_message("# 4 clients, holds of 3 s: turns max/min %.0f/%.0f, %.1f requests a turn, gap p50 %.0f us\n",
-                  number(row, "grants_max"), number(row, "grants_min"), number(row, "requests_per_turn"),
-                  number(row, "p50_us"));
-    assert_true(number(row, "faults") == 0);
-    assert_true(number(row, "grants_min") >= 1 && number(row, "grants_max") <= 4);
+                  bench_number(row, "grants_max"), bench_number(row, "grants_min"), bench_number(row, "requests_per_turn"),
+                  bench_number(row, "p50_us"));
+    assert_true(bench_number(row, "faults") == 0);
+    assert_true(bench_number(row, "grants_min") >= 1 && bench_number(row, "grants_max") <= 4);
     json_decref(row);
 }
 

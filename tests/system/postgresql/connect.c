@@ -63,8 +63,8 @@ static int connects(const char *url) {
 
 static void is_refused(const char *url, int code, const char *saying) {
     int got = connects(url);
-    if (got != code || !strstr(holding_error.text, saying))
-        fail_msg("%s: %d (%d wanted, saying '%s'): %s", url, got, code, saying, holding_error.text);
+    if (got != code || !strstr(holding_error.message, saying))
+        fail_msg("%s: %d (%d wanted, saying '%s'): %s", url, got, code, saying, holding_error.message);
 }
 
 /* A whole cycle. */
@@ -81,12 +81,12 @@ static void test_poolers(void **state) {
     for (size_t i = 0; i < sizeof modes / sizeof *modes; i++) {
         server_start_pgbouncer(&pooler, &server, modes[i], "default_pool_size = 1\n");
         is_refused(pooler.url, PAWL_EUNSAFE, "is a pooler");
-        assert_non_null(strstr(holding_error.text, "the server itself"));
-        assert_non_null(strstr(holding_error.text, "pawl.lock("));
-        assert_non_null(strstr(holding_error.text, "?pooler=session"));
+        assert_non_null(strstr(holding_error.message, "the server itself"));
+        assert_non_null(strstr(holding_error.message, "pawl.lock("));
+        assert_non_null(strstr(holding_error.message, "?pooler=session"));
         pawl_client *installer = client_of(pooler.url, 0);
         assert_int_equal(pawl_init(installer, 5000, &holding_error), PAWL_EUNSAFE);
-        assert_non_null(strstr(holding_error.text, "pawl init --print URL | psql -1 URL"));
+        assert_non_null(strstr(holding_error.message, "pawl init --print URL | psql -1 URL"));
         pawl_close(installer);
         if (i == 0) { /* where that is true, settings and all arrive */
             pawl_client *client = client_of(with(pooler.url, "pooler=session"), 0);
@@ -109,7 +109,7 @@ static void test_pretended_locks(void **state) {
     sql("CREATE DATABASE pretending");
     snprintf(url, sizeof url, "postgresql://postgres@%s/pretending", base);
     locks(with(url, "token=off&selftest=on"));
-    PGconn *conn = sql_dial(server.port, "dbname=pretending");
+    PGconn *conn = sql_connect(server.port, "dbname=pretending");
     sql_does(conn,
              "SET allow_system_table_mods = on; CREATE OR REPLACE FUNCTION pg_catalog.pg_try_advisory_lock(bigint) "
              "RETURNS boolean LANGUAGE sql AS 'SELECT true'");
@@ -124,13 +124,13 @@ static void test_a_release_is_what_the_server_says(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     sql("CREATE DATABASE forgetful");
     snprintf(url, sizeof url, "postgresql://postgres@%s/forgetful", base);
-    PGconn *conn = sql_dial(server.port, "dbname=forgetful");
+    PGconn *conn = sql_connect(server.port, "dbname=forgetful");
     pawl_client *client = client_of(with(url, "token=off"), 0);
     pawl_lock *held = hold(client, "n");
     sql_does(conn, "SET allow_system_table_mods = on; CREATE OR REPLACE FUNCTION pg_catalog.pg_advisory_unlock(bigint) "
                    "RETURNS boolean LANGUAGE sql AS 'SELECT false'");
     assert_int_equal(pawl_release(held, 10000, &error), PAWL_ELOST);
-    assert_true(*error.text);
+    assert_true(*error.message);
     pawl_close(client);
     PQfinish(conn);
 }
@@ -142,7 +142,7 @@ static void test_passwords(void **state) {
     char url[256];
     snprintf(url, sizeof url, "postgresql://locked:s3cret@%s/postgres", base);
     is_refused(url, PAWL_EDENIED, "28P01");
-    assert_null(strstr(holding_error.text, "s3cret"));
+    assert_null(strstr(holding_error.message, "s3cret"));
     snprintf(url, sizeof url, "postgresql://locked:p%%40%%3A%%2F%%23%%25+%%3D%%20%%C3%%A9@%s/postgres", base);
     locks(url);
     snprintf(url, sizeof url, "postgresql://locked@%s/postgres", base);
@@ -173,7 +173,7 @@ static void test_service_file(void **state) {
     pawl_client *client;
     assert_int_equal(pawl_open("service=mine", NULL, &client, &holding_error), PAWL_EINVALID); /* which program's? */
     assert_int_equal(pawl_open("postgresql:///?service=other", NULL, &client, &holding_error), PAWL_EINVALID);
-    assert_non_null(strstr(holding_error.text, "\"other\" not found"));
+    assert_non_null(strstr(holding_error.message, "\"other\" not found"));
     unsetenv("PGSERVICEFILE");
 }
 
@@ -201,10 +201,10 @@ static void test_several_hosts(void **state) {
     (void)state;
     char url[256];
     server_start_standby(&standby, &server, "ssl = off\n");
-    assert_true(server_until(is_ready, NULL, 20000));
+    assert_true(poll_until(is_ready, NULL, 20000));
     snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:1,127.0.0.1:%d,%s/postgres", standby.port, base);
     is_refused(url, PAWL_EUNREACHABLE, "is a standby");
-    assert_non_null(strstr(holding_error.text, "target_session_attrs=read-write"));
+    assert_non_null(strstr(holding_error.message, "target_session_attrs=read-write"));
     locks(with(url, "target_session_attrs=read-write"));
     pawl_client *a = client_of(with(url, "target_session_attrs=primary"), 0), *b = client_of(server.url, 0);
     pawl_lock *held = hold(a, "hosts");
@@ -267,7 +267,7 @@ static void test_without_tokens(void **state) {
     char url[128];
     sql("CREATE DATABASE bare");
     snprintf(url, sizeof url, "postgresql://postgres@%s/bare", base);
-    PGconn *conn = sql_dial(server.port, "dbname=bare");
+    PGconn *conn = sql_connect(server.port, "dbname=bare");
     for (size_t i = 0; i < sizeof modes / sizeof *modes; i++) {
         const char *name = i == 1 ? "-7/2147483647" : "it's $$ bare";
         pawl_client *a = client_of(with(url, "token=off%s", modes[i]), 0),
@@ -280,14 +280,14 @@ static void test_without_tokens(void **state) {
         let_go(held);
         must(take(b, name, 10000, &held));
         pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-        must(pawl_acquire_start(a, name, &options, NULL, &lock, &holding_error));
+        must(pawl_acquire_async(a, name, &options, NULL, &lock, &holding_error));
         for (int64_t end = clock_now_ns() + 10 * NS_PER_S; advisory(server.port, false) == 0 && clock_now_ns() < end;)
             continue;
         let_go(held);
         pawl_event event = PAWL_EVENT_INIT;
         for (int64_t end = clock_now_ns() + 10 * NS_PER_S; !pawl_next_event(a, &event) && clock_now_ns() < end;)
             continue;
-        assert_int_equal(event.type, PAWL_GRANTED);
+        assert_int_equal(event.type, PAWL_EVENT_GRANTED);
         let_go(lock);
         assert_int_equal(sql_number(conn, "SELECT txid_snapshot_xmax(txid_current_snapshot())"), ids);
         /* The slice that ended, and the cancellation, are caught; one that comes before the block begins, or behind it,
@@ -319,7 +319,7 @@ static void by_name(pawl_client *client, char *names, PGconn *conn) {
         snprintf(same, sizeof same, "%s ", name);
         must(pawl_inspect(client, name, 5000, collect, found, &holding_error));
         assert_string_equal(found, same);
-        pawl_broken broken = PAWL_BROKEN_INIT;
+        pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
         if (!conn) continue;
         must(pawl_break(client, name, 0, 20000, &broken, &holding_error));
         assert_true(broken.was_held);
@@ -332,7 +332,7 @@ static void test_numbers_are_shown_as_what_they_are(void **state) {
     (void)state;
     static const char *const rows[][2] = {
         {"", "key:7 key:-5/9 "}, {"key=int8", "7 key:-5/9 "}, {"key=int4x2", "key:7 -5/9 "}};
-    PGconn *conn = sql_dial(server.port, "");
+    PGconn *conn = sql_connect(server.port, "");
     sql_does(conn, "SELECT pg_advisory_lock(7), pg_advisory_lock(-5, 9)");
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         char names[256] = "";
@@ -371,17 +371,17 @@ static void test_what_others_see(void **state) {
     assert_int_equal(take(b, "shown", 0, &lock), PAWL_EBUSY);
     char pid[16];
     snprintf(pid, sizeof pid, "%d", (int)getpid());
-    assert_non_null(strstr(holding_error.text, pid)); /* who holds it */
+    assert_non_null(strstr(holding_error.message, pid)); /* who holds it */
     static const int64_t waits_ms[] = {300, 2300};    /* looked for at once, and behind the first slice */
     for (size_t i = 0; i < 2; i++) {
         assert_int_equal(take(b, "shown", waits_ms[i], &lock), PAWL_ETIMEOUT);
-        assert_non_null(strstr(holding_error.text, pid));
+        assert_non_null(strstr(holding_error.message, pid));
     }
     let_go(held);
-    PGconn *conn = sql_dial(server.port, "application_name=psql");
+    PGconn *conn = sql_connect(server.port, "application_name=psql");
     sql_does(conn, "SELECT pg_advisory_lock(hashtextextended('shown', 0))");
     assert_int_equal(take(b, "shown", 0, &lock), PAWL_EBUSY);
-    assert_non_null(strstr(holding_error.text, "psql"));
+    assert_non_null(strstr(holding_error.message, "psql"));
     PQfinish(conn);
     pawl_close(a);
     pawl_close(b);

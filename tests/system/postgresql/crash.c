@@ -35,7 +35,7 @@ static int64_t token(const struct server *s, const char *parameters) {
     o.wait_ms = 10000;
     snprintf(url, sizeof url, "%s%s", s->url, parameters);
     if (pawl_open(url, NULL, &client, &error) || pawl_acquire(client, "n", &o, &lock, &error))
-        fail_msg("%s", error.text);
+        fail_msg("%s", error.message);
     int64_t n = pawl_token(lock);
     assert_int_equal(pawl_release(lock, 5000, NULL), PAWL_OK);
     pawl_close(client);
@@ -53,7 +53,7 @@ static int64_t number(const struct server *s, const char *sql) {
  * number of these that a lock was granted with, and the process of that transaction. */
 static int64_t planted(const char *parameters, pid_t *ret_open) {
     token(&primary, parameters); /* admitted */
-    PGconn *open = sql_dial(primary.port, "");
+    PGconn *open = sql_connect(primary.port, "");
     while (sql_number(open, "SELECT log_cnt FROM pawl.token") > 0) sql_does(open, "SELECT pawl.next_token()");
     sql_does(open, "BEGIN; SELECT nextval('pawl.token')");
     *ret_open = PQbackendPID(open);
@@ -63,7 +63,7 @@ static int64_t planted(const char *parameters, pid_t *ret_open) {
 static bool answers(void *data) { return number(data, "SELECT 1") == 1; }
 static bool is_reaped(void *pid) { return kill(*(pid_t *)pid, 0) != 0; }
 static void up_again(struct server *s) {
-    if (!server_until(answers, s, 60000)) shell("tail -20 %s/log >&2; false", s->dir);
+    if (!poll_until(answers, s, 60000)) shell("tail -20 %s/log >&2; false", s->dir);
 }
 
 /* A backend is killed: the server ends all others and recovers what is on disk. It is the same server still: nothing is
@@ -73,7 +73,7 @@ static int64_t rises_over_a_killed_backend(const char *parameters) {
     char *before = server_sql(primary.port, "SELECT pawl.identity()");
     int64_t given = planted(parameters, &victim);
     assert_int_equal(kill(victim, SIGKILL), 0);
-    assert_true(server_until(is_reaped, &victim, 30000)); /* crash recovery has begun */
+    assert_true(poll_until(is_reaped, &victim, 30000)); /* crash recovery has begun */
     up_again(&primary);
     char *after = server_sql(primary.port, "SELECT pawl.identity()");
     assert_string_equal(before, after);
@@ -142,14 +142,14 @@ static void test_restored_dump(void **state) {
     snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/dumped", primary.port);
     free(server_sql(primary.port, "CREATE DATABASE dumped"));
     sql_install(url);
-    PGconn *c = sql_dial(primary.port, more);
+    PGconn *c = sql_connect(primary.port, more);
     int64_t last = sql_number(c, "SELECT pawl.next_token()");
     shell("pg_dump %s dumped > '%s/dump'", where, primary.dir);
     for (int i = 0; i < 50; i++) last = sql_number(c, "SELECT pawl.next_token()");
     sql_does(c, "SET client_min_messages = warning; DROP SCHEMA pawl CASCADE");
     shell("psql -q -v ON_ERROR_STOP=1 %s -d dumped -f '%s/dump' >/dev/null", where, primary.dir);
     assert_true(sql_number(c, "SELECT last_value FROM pawl.token") < last);
-    PGconn *fresh = sql_dial(primary.port, more);
+    PGconn *fresh = sql_connect(primary.port, more);
     int64_t first = sql_number(fresh, "SELECT pawl.next_token()"), second = sql_number(c, "SELECT pawl.next_token()");
     assert_true(first > last);
     assert_true(second > first); /* a session that was there before, too */
@@ -158,7 +158,7 @@ static void test_restored_dump(void **state) {
     free(server_sql(primary.port, "DROP DATABASE dumped WITH (FORCE)"));
     free(server_sql(primary.port, "CREATE DATABASE dumped"));
     shell("psql -q -v ON_ERROR_STOP=1 %s -d dumped -f '%s/dump' >/dev/null", where, primary.dir);
-    c = sql_dial(primary.port, more);
+    c = sql_connect(primary.port, more);
     assert_true(sql_number(c, "SELECT last_value FROM pawl.token") < last);
     assert_true(sql_number(c, "SELECT pawl.next_token()") > second);
     PQfinish(c);
@@ -173,23 +173,23 @@ static bool leads(void *data) { return number(data, "SELECT count(*) WHERE NOT p
 
 static void start_sibling(struct server *s) {
     server_start_standby(s, &primary, SETTINGS);
-    assert_true(server_until(streams, s, 20000));
+    assert_true(poll_until(streams, s, 20000));
 }
 
 /* It gets nothing any more. */
 static void cut_off(struct server *s) {
     free(server_sql(s->port, "ALTER SYSTEM SET primary_conninfo = ''"));
     free(server_sql(s->port, "SELECT pg_reload_conf()"));
-    assert_true(server_until(cut, s, 20000));
+    assert_true(poll_until(cut, s, 20000));
 }
 
 static void promote(struct server *s) {
     free(server_sql(s->port, "SELECT pg_promote(false)"));
-    assert_true(server_until(leads, s, 20000));
+    assert_true(poll_until(leads, s, 20000));
 }
 
 static void refused_as_standby(const struct server *s) {
-    PGconn *c = sql_dial(s->port, "");
+    PGconn *c = sql_connect(s->port, "");
     sql_does(c, "BEGIN");
     sql_refuses(c, "SELECT pawl.lock('n')", "25006", "");
     PQfinish(c);

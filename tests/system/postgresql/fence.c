@@ -56,7 +56,7 @@ static void test_a_busy_holder_cannot_starve_a_seal(void **state) {
     begin_with(writer, 7);
     sql_does(writer, "SELECT pawl.guard('r', 'l', 7)");
     assert_int_equal(pthread_create(&thread, NULL, seal_in_background, &code), 0);
-    assert_true(server_until(a_guard_waits, NULL, 30000));
+    assert_true(poll_until(a_guard_waits, NULL, 30000));
 
     sql_refuses(admin, "SELECT pawl.guard('r', 'l', 7)", "PW001", "current is 8");
     sql_does(writer, "UPDATE a SET v = 7; COMMIT");
@@ -66,11 +66,11 @@ static void test_a_busy_holder_cannot_starve_a_seal(void **state) {
 
 static void test_a_busy_holder_cannot_starve_a_later_write(void **state) {
     (void)state;
-    PGconn *later = sql_dial(primary.port, "");
+    PGconn *later = sql_connect(primary.port, "");
     sql_does(writer, "SELECT pawl.guard('r', 'l', 7)");
     sql_does(writer, "BEGIN; SELECT pawl.guard('r', 'l', 7)");
     assert_true(PQsendQuery(later, "SELECT pawl.guard('r', 'l', 8)"));
-    assert_true(server_until(a_guard_waits, NULL, 30000));
+    assert_true(poll_until(a_guard_waits, NULL, 30000));
 
     sql_refuses(admin, "SELECT pawl.guard('r', 'l', 7)", "PW001", "a later holder");
     sql_does(writer, "SELECT pawl.guard('r', 'l', 7); COMMIT");
@@ -138,7 +138,7 @@ static void test_bulk_writes_use_few_server_locks(void **state) {
 
 static void test_copied_advisory_keys_block_nothing(void **state) {
     (void)state;
-    PGconn *stranger = sql_dial(primary.port, "user=app");
+    PGconn *stranger = sql_connect(primary.port, "user=app");
     begin_with(writer, 7);
     sql_does(writer, "UPDATE a SET v = 7");
     sql_does(stranger, "CREATE TABLE seen AS SELECT * FROM pg_locks WHERE locktype = 'advisory'");

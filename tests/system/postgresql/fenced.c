@@ -5,8 +5,8 @@ pawl_error seal_error;
 
 int fenced_setup(void **state) {
     (void)state;
-    admin = sql_dial(primary.port, "options=-cclient_min_messages=error");
-    writer = sql_dial(primary.port, "options=-cstatement_timeout=60s");
+    admin = sql_connect(primary.port, "options=-cclient_min_messages=error");
+    writer = sql_connect(primary.port, "options=-cstatement_timeout=60s");
     sql_does(admin, "DROP SCHEMA IF EXISTS pawl, public, moved CASCADE;"
                     "CREATE SCHEMA public; GRANT ALL ON SCHEMA public TO PUBLIC;"
                     "DROP ROLE IF EXISTS app; CREATE ROLE app LOGIN");
@@ -57,5 +57,5 @@ int seal_within(const char *resource, const char *lock, int token, int wait_ms) 
 }
 
 void seal(int token) {
-    if (seal_within("l", "l", token, 30000)) fail_msg("%s", seal_error.text);
+    if (seal_within("l", "l", token, 30000)) fail_msg("%s", seal_error.message);
 }

@@ -19,8 +19,8 @@ static PGconn *a, *b; /* two workers */
 
 static int set_up(void **state) {
     (void)state;
-    a = sql_dial(primary.port, "application_name=a");
-    b = sql_dial(primary.port, "application_name=b");
+    a = sql_connect(primary.port, "application_name=a");
+    b = sql_connect(primary.port, "application_name=b");
     sql_does(
         a, "SET client_min_messages = warning; TRUNCATE pawl.guarded; DROP SCHEMA IF EXISTS t CASCADE; CREATE SCHEMA t;"
            "SET search_path = t");
@@ -108,13 +108,13 @@ static void test_an_equal_token_shares_and_writes_nothing(void **state) {
 /* Whoever comes with a higher token waits for the older one's transaction to end; then the older one is refused. */
 static void test_a_later_holder_waits_for_what_is_under_way(void **state) {
     (void)state;
-    PGconn *later = sql_dial(primary.port, "");
+    PGconn *later = sql_connect(primary.port, "");
     sql_does(a, "CREATE TABLE acct (id int PRIMARY KEY, balance int); INSERT INTO acct VALUES (1, 0);"
                 "SELECT pawl.guard('r', 'acct', 7)");
     sql_does(b, "BEGIN; SELECT pawl.guard('r', 'acct', 7); UPDATE acct SET balance = 7");
     assert_int_equal(PQsendQuery(later, "SELECT pawl.guard('r', 'acct', 8), (SELECT balance FROM t.acct)"), 1);
     PQflush(later);
-    if (!server_until(waits, later, 10000)) fail_msg("the later one did not wait");
+    if (!poll_until(waits, later, 10000)) fail_msg("the later one did not wait");
     sql_does(b, "COMMIT");
     PGresult *result = PQgetResult(later);
     assert_int_equal(PQresultStatus(result), PGRES_TUPLES_OK);
@@ -130,7 +130,7 @@ static void test_writers_at_once(void **state) {
     enum { N = 8, ROUNDS = 40 };
     PGconn *conns[N];
     int stale = 0;
-    for (int i = 0; i < N; i++) conns[i] = sql_dial(primary.port, "");
+    for (int i = 0; i < N; i++) conns[i] = sql_connect(primary.port, "");
     for (int round = 0; round < ROUNDS; round++) {
         for (int i = 0; i < N; i++) {
             char sql[100];
@@ -357,10 +357,10 @@ static void test_refusals_are_kept(void **state) {
     pawl_guard *guard;
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    write.resource = "kept", write.lock = "acct", write.token = 8, write.by = "worker 2";
+    write.resource = "kept", write.lock = "acct", write.token = 8, write.writer = "worker 2";
     assert_int_equal(pawl_guard_open(primary.url, NULL, &guard, &error), PAWL_OK);
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_OK);
-    write.token = 7, write.by = "worker 1";
+    write.token = 7, write.writer = "worker 1";
     assert_int_equal(pawl_guard_put(guard, &write, "y", 1, &error), PAWL_GSTALE);
     pawl_guard_close(guard);
     is("SELECT answer || ' ' || worker || ' ' || attempted || ' ' || current || ' ' || writer FROM pawl.refusal WHERE "
@@ -379,7 +379,7 @@ static void test_behind_pgbouncer(void **state) {
     if (!server_has_pgbouncer()) skip();
     sql_does(a, "CREATE TABLE acct (id int PRIMARY KEY, n int); SELECT pawl.protect('acct')");
     server_start_pgbouncer(&pooler, &primary, "transaction", "default_pool_size = 1\n");
-    PGconn *one = sql_dial(pooler.port, ""), *two = sql_dial(pooler.port, "");
+    PGconn *one = sql_connect(pooler.port, ""), *two = sql_connect(pooler.port, "");
     with(one, "l", 7, "INSERT INTO t.acct VALUES (1, 1)");
     sql_refuses(two, "UPDATE t.acct SET n = 2", "PW003",
                 "brought no token"); /* the token stayed with its transaction */
@@ -395,7 +395,7 @@ static void test_behind_pgbouncer(void **state) {
     snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/postgres", pooler.port);
     assert_int_equal(pawl_guard_open(url, NULL, &guard, &error), PAWL_OK);
     for (int i = 0; i < 3; i++)
-        if (pawl_guard_put(guard, &write, "x", 1, &error)) fail_msg("%s", error.text);
+        if (pawl_guard_put(guard, &write, "x", 1, &error)) fail_msg("%s", error.message);
     write.token = 7;
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_GSTALE);
     pawl_guard_close(guard);
@@ -407,29 +407,29 @@ static void test_c(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_postgres_fence fence = {sizeof fence, "acct", "id", "fence", "fenced_by", NULL};
     const char *values[] = {"2500"};
-    write.resource = "r", write.lock = "acct", write.token = 8, write.by = "worker 2", write.service = "redis";
+    write.resource = "r", write.lock = "acct", write.token = 8, write.writer = "worker 2", write.service = "redis";
     assert_int_equal(pawl_postgres_guard(a, &write, &error), PAWL_EINVALID);
-    assert_non_null(strstr(error.text, "BEGIN first"));
+    assert_non_null(strstr(error.message, "BEGIN first"));
     sql_does(a, "CREATE TABLE acct (id text PRIMARY KEY, balance int, fence bigint NOT NULL DEFAULT 0, fenced_by text);"
                 "INSERT INTO acct VALUES ('9021', 1000)");
     sql_does(a, "BEGIN");
-    if (pawl_postgres_guard(a, &write, &error)) fail_msg("%s", error.text);
-    write.token = 7, write.by = "worker 1", write.service = NULL;
+    if (pawl_postgres_guard(a, &write, &error)) fail_msg("%s", error.message);
+    write.token = 7, write.writer = "worker 1", write.service = NULL;
     assert_int_equal(pawl_postgres_guard(a, &write, &error), PAWL_GSTALE);
-    assert_non_null(strstr(error.text, "stale token 7 from worker 1; current is 8, written by worker 2"));
+    assert_non_null(strstr(error.message, "stale token 7 from worker 1; current is 8, written by worker 2"));
     assert_int_equal(pawl_postgres_guard(a, &write, &error), PAWL_EINVALID); /* aborted */
     sql_does(a, "ROLLBACK");
     write.token = 8;
     assert_int_equal(pawl_postgres_guard_update(a, &fence, "9021", "balance = $2", 1, values, &write, &error), PAWL_OK);
     assert_int_equal(pawl_postgres_guard_update(a, &fence, "9021", "balance = balance + 1", 0, NULL, &write, &error),
                      PAWL_OK);
-    write.token = 7, write.by = "worker 3";
+    write.token = 7, write.writer = "worker 3";
     assert_int_equal(pawl_postgres_guard_update(a, &fence, "9021", "balance = $2", 1, values, &write, &error),
                      PAWL_GSTALE);
-    assert_non_null(strstr(error.text, "stale token 7 from worker 3; current is 8, written by worker 1"));
+    assert_non_null(strstr(error.message, "stale token 7 from worker 3; current is 8, written by worker 1"));
     assert_int_equal(pawl_postgres_guard_update(a, &fence, "9022", "balance = $2", 1, values, &write, &error),
                      PAWL_GNORECORD);
-    assert_non_null(strstr(error.text, "no such row"));
+    assert_non_null(strstr(error.message, "no such row"));
     write.token = 0;
     assert_int_equal(pawl_postgres_guard_update(a, &fence, "9021", "balance = 0", 0, NULL, &write, &error),
                      PAWL_GNOTOKEN);
@@ -437,8 +437,8 @@ static void test_c(void **state) {
     fence.statement = "withdraw";
     write.token = 9;
     assert_int_equal(pawl_postgres_guard_update(a, &fence, "9021", NULL, 1, values, &write, &error), PAWL_EINVALID);
-    assert_non_null(strstr(error.text, "prepare it"));
-    if (pawl_postgres_guard_prepare(a, &fence, "balance = $2", 1, &error)) fail_msg("%s", error.text);
+    assert_non_null(strstr(error.message, "prepare it"));
+    if (pawl_postgres_guard_prepare(a, &fence, "balance = $2", 1, &error)) fail_msg("%s", error.message);
     assert_int_equal(pawl_postgres_guard_update(a, &fence, "9021", NULL, 1, values, &write, &error), PAWL_OK);
     write.token = 8;
     assert_int_equal(pawl_postgres_guard_update(a, &fence, "9021", NULL, 1, values, &write, &error), PAWL_GSTALE);
@@ -446,7 +446,7 @@ static void test_c(void **state) {
     is("SELECT balance || ' ' || fence || ' ' || fenced_by FROM acct", "2500 9 worker 3");
     sql_does(a, "SELECT pawl.protect('acct'); BEGIN");
     write.token = 9;
-    assert_int_equal(pawl_postgres_guard_tell(a, &write, &error), PAWL_OK);
+    assert_int_equal(pawl_postgres_guard_set_token(a, &write, &error), PAWL_OK);
     sql_does(a, "UPDATE acct SET balance = 1; COMMIT");
     PGresult *result = PQexec(a, "UPDATE acct SET balance = 2");
     assert_int_equal(pawl_postgres_guard_result(result, &error), PAWL_GNOTOKEN);

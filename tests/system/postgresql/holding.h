@@ -14,7 +14,7 @@ extern pawl_error holding_error;
 #define must(call)                                                                                                     \
     do {                                                                                                               \
         int code_ = (call);                                                                                            \
-        if (code_) fail_msg("%s: %d %s", #call, code_, holding_error.text);                                            \
+        if (code_) fail_msg("%s: %d %s", #call, code_, holding_error.message);                                            \
     } while (0)
 
 /* url with "?" and the parameters behind it; good until the eighth next. */

@@ -34,7 +34,7 @@ static PGconn *database(const char *name, char url[128]) {
     free(server_sql(primary.port, "CREATE DATABASE %s", name));
     snprintf(more, sizeof more, "dbname=%s", name);
     url_of("postgres", name, url);
-    return sql_dial(primary.port, more);
+    return sql_connect(primary.port, more);
 }
 
 /* All that is in the schema, its rights, and where the numbers stand. */
@@ -91,7 +91,7 @@ static void test_as_text(void **state) {
     PGconn *c = database("astext", url);
     pawl_client *client;
     assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK);
-    const char *text = pawl_init_text(client);
+    const char *text = pawl_init_script(client);
     for (int i = 0; i < 2; i++) {
         sql_does(c, "BEGIN");
         PGresult *result = PQexec(c, text);
@@ -101,7 +101,7 @@ static void test_as_text(void **state) {
         sql_does(c, "COMMIT");
     }
     pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_connect(client, 5000, &error)) fail_msg("%s", error.text);
+    if (pawl_connect(client, 5000, &error)) fail_msg("%s", error.message);
     pawl_close(client);
     PQfinish(c);
 }
@@ -121,16 +121,16 @@ static void test_layouts(void **state) {
     sql_does(c, "SELECT setval('pawl.token', 4000000000000000)"); /* ahead of the clock */
     assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK);
     assert_int_equal(pawl_connect(client, 5000, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.text, "older layout"));
-    if (pawl_init(client, 20000, &error)) fail_msg("%s", error.text);
-    if (pawl_connect(client, 5000, &error)) fail_msg("%s", error.text);
+    assert_non_null(strstr(error.message, "older layout"));
+    if (pawl_init(client, 20000, &error)) fail_msg("%s", error.message);
+    if (pawl_connect(client, 5000, &error)) fail_msg("%s", error.message);
     assert_int_equal(sql_number(c, "SELECT layout FROM pawl.meta"), 3);
     sql_does(c, "BEGIN");
     assert_true(sql_number(c, "SELECT pawl.lock('n')") > INT64_C(4000000000000000)); /* the numbers went on */
     sql_does(c, "COMMIT; UPDATE pawl.meta SET layout = 4");
     char *before = everything(c);
     assert_int_equal(pawl_init(client, 20000, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.text, "newer"));
+    assert_non_null(strstr(error.message, "newer"));
     char *after = everything(c);
     assert_string_equal(before, after);
     free(before);
@@ -138,7 +138,7 @@ static void test_layouts(void **state) {
     pawl_close(client);
     assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK); /* and whoever would lock is refused as well */
     assert_int_equal(pawl_connect(client, 5000, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.text, "newer"));
+    assert_non_null(strstr(error.message, "newer"));
     pawl_close(client);
     PQfinish(c);
 }
@@ -151,7 +151,7 @@ static int take_and_release(const char *url, pawl_error *error) {
     if (code) return code;
     code = pawl_acquire(client, "n", NULL, &lock, error);
     if (code == PAWL_OK) code = pawl_release(lock, 2000, error);
-    if (code == PAWL_OK) code = pawl_tokens_show(client, 2000, &tokens, error);
+    if (code == PAWL_OK) code = pawl_tokens_get(client, 2000, &tokens, error);
     if (code == PAWL_OK) code = pawl_inspect(client, NULL, 2000, NULL, NULL, error);
     pawl_close(client);
     return code;
@@ -177,12 +177,12 @@ static void test_who_uses_cannot_change(void **state) {
     sql_install(owner);
     PQfinish(c);
     server_restart(&primary); /* the application's first question begins the numbers anew */
-    PGconn *a = sql_dial(primary.port, "dbname=roles user=app");
+    PGconn *a = sql_connect(primary.port, "dbname=roles user=app");
     int64_t token;
     sql_does(a, "BEGIN");
-    if (pawl_postgres_lock(a, "n", NULL, &token, &error)) fail_msg("%s", error.text);
+    if (pawl_postgres_lock(a, "n", NULL, &token, &error)) fail_msg("%s", error.message);
     sql_does(a, "COMMIT");
-    if (take_and_release(app, &error)) fail_msg("%s", error.text);
+    if (take_and_release(app, &error)) fail_msg("%s", error.message);
     for (size_t i = 0; i < sizeof forbidden / sizeof *forbidden; i++) sql_refuses(a, forbidden[i], "42501", "");
     pawl_client *client;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
@@ -190,7 +190,7 @@ static void test_who_uses_cannot_change(void **state) {
     assert_int_equal(pawl_init(client, 5000, &error), PAWL_EUNSAFE);
     assert_int_equal(pawl_tokens_advance(client, 0, 5000, &tokens, &error), PAWL_EDENIED);
     pawl_close(client);
-    PGconn *o = sql_dial(primary.port, "dbname=roles user=owner");
+    PGconn *o = sql_connect(primary.port, "dbname=roles user=owner");
     assert_true(sql_number(o, "SELECT pawl.advance()") > token);
     /* Kept from everybody, given to one: and another `pawl init` leaves it so. */
     sql_does(o, "REVOKE USAGE ON SCHEMA pawl FROM PUBLIC");
@@ -198,7 +198,7 @@ static void test_who_uses_cannot_change(void **state) {
     assert_int_equal(take_and_release(app, &error), PAWL_EDENIED);
     sql_refuses(a, "SELECT pawl.lock('n')", "42501", "schema pawl");
     sql_does(o, "GRANT USAGE ON SCHEMA pawl TO app");
-    if (take_and_release(app, &error)) fail_msg("%s", error.text);
+    if (take_and_release(app, &error)) fail_msg("%s", error.message);
     PQfinish(a);
     PQfinish(o);
 }
@@ -207,22 +207,22 @@ static void test_who_uses_cannot_change(void **state) {
 static void test_advance_and_open_transactions(void **state) {
     (void)state;
     char url[128];
-    PGconn *c = database("advance", url), *other = sql_dial(primary.port, "dbname=advance");
+    PGconn *c = database("advance", url), *other = sql_connect(primary.port, "dbname=advance");
     pawl_client *client;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     sql_install(url);
     assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK);
     sql_does(c, "BEGIN");
-    int64_t drawn = sql_number(c, "SELECT pawl.lock('n')"), began = ran_ns();
+    int64_t drawn = sql_number(c, "SELECT pawl.lock('n')"), began = active_clock_ns();
     assert_int_equal(pawl_tokens_advance(client, 0, 10000, &tokens, &error), PAWL_EBUSY);
-    assert_non_null(strstr(error.text, "still open"));
-    assert_in_range(ran_ns() - began, 0, 8000 * NS_PER_MS);
+    assert_non_null(strstr(error.message, "still open"));
+    assert_in_range(active_clock_ns() - began, 0, 8000 * NS_PER_MS);
     sql_does(other, "BEGIN");
     assert_int_equal(sql_number(other, "SELECT pawl.lock('m')"), drawn + 1);
     sql_does(other, "COMMIT");
     sql_does(c, "COMMIT");
-    if (pawl_tokens_advance(client, drawn + INT64_C(5000000000), 10000, &tokens, &error)) fail_msg("%s", error.text);
+    if (pawl_tokens_advance(client, drawn + INT64_C(5000000000), 10000, &tokens, &error)) fail_msg("%s", error.message);
     sql_does(other, "BEGIN");
     assert_true(sql_number(other, "SELECT pawl.lock('m')") > drawn + INT64_C(5000000000));
     sql_does(other, "COMMIT");
@@ -259,7 +259,7 @@ static void test_nobody_gets_the_rights_of_the_owner(void **state) {
                                                                                "name", "float8", "int8"};
     for (size_t place = 0; place < 2; place++)
         for (size_t i = 0; i < sizeof calls / sizeof *calls; i++) {
-            PGconn *eve = sql_dial(primary.port, "dbname=eve user=eve");
+            PGconn *eve = sql_connect(primary.port, "dbname=eve user=eve");
             sql_does(c, "TRUNCATE pawl.guarded; SELECT setval('pawl.server', 0)");
             if (place) sql_does(eve, "DROP SCHEMA IF EXISTS evil CASCADE");
             if (place) sql_does(c, "CREATE SCHEMA evil AUTHORIZATION eve");
@@ -328,10 +328,10 @@ static void test_the_end_of_the_numbers(void **state) {
     sql_does(c, "SELECT setval('pawl.token', 9007199254740991), setval('pawl.server', 0)");
     sql_refuses(c, "SELECT pawl.admit()", "2200H", "the token numbers are used up");
     assert_int_equal(take_and_release(url, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.text, "used up"));
+    assert_non_null(strstr(error.message, "used up"));
     sql_does(c, "SELECT setval('pawl.token', 7), pawl.admit(), setval('pawl.token', 9007199254740991)");
     assert_int_equal(take_and_release(url, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.text, "used up"));
+    assert_non_null(strstr(error.message, "used up"));
     PQfinish(c);
 }
 

@@ -28,7 +28,7 @@ static char far[128]; /* the URL through the proxy */
 
 static int group_setup(void **state) {
     (void)state;
-    server.shim = skew_library();
+    server.preload = skew_library();
     server_start_postgres(&server, "max_prepared_transactions = 4\n");
     sql_install(server.url);
     return 0;
@@ -110,7 +110,7 @@ static void test_a_host_that_vanished(void **state) {
     pawl_lock *held = hold(a, "vanished"), *next;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     int ours[8];
-    must(pawl_acquire_start(b, "vanished", &options, NULL, &next, &holding_error));
+    must(pawl_acquire_async(b, "vanished", &options, NULL, &next, &holding_error));
     assert_int_equal(pawl_holding_fds(held, ours, 8), 1);
     int theirs = their_end(backend_of("vanished"), ours[0]);
     if (theirs < 0) {
@@ -121,7 +121,7 @@ static void test_a_host_that_vanished(void **state) {
         skip();
     }
     struct pollfd p[] = {{.fd = pawl_event_fd(b), .events = POLLIN}, {.fd = pawl_lost_fd(held), .events = POLLIN}};
-    int64_t start = clock_now_ns(), ran = ran_ns();
+    int64_t start = clock_now_ns(), ran = active_clock_ns();
     assert_true(deafen(ours[0]) && deafen(theirs));
     close(theirs);
     assert_int_equal(poll(p, 2, 20000), 1);
@@ -130,10 +130,10 @@ static void test_a_host_that_vanished(void **state) {
     assert_int_equal(pawl_check(held), PAWL_ELOST);
     assert_int_equal(poll(p, 1, 20000), 1);
     print_message("# free after %lld ms\n", (long long)ms_since(start));
-    assert_true(ran_since(ran) <= TTL_MS + 2000);
+    assert_true(active_elapsed_ms(ran) <= TTL_MS + 2000);
     pawl_event event = PAWL_EVENT_INIT;
     assert_int_equal(pawl_next_event(b, &event), 1);
-    assert_int_equal(event.type, PAWL_GRANTED);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     pawl_release(held, 0, NULL);
     let_go(next);
     pawl_close(b);
@@ -201,9 +201,9 @@ static void test_a_grant_that_ended_unread(void **state) {
         good = good && pawl_check(lock) == PAWL_OK && pawl_verify(lock, 5000, NULL) == PAWL_OK;
         _exit(write(from[1], &token, sizeof token) == sizeof token && good ? 0 : 1);
     }
-    assert_true(server_until(is_stopped_while_it_waits, NULL, 60000));
+    assert_true(poll_until(is_stopped_while_it_waits, NULL, 60000));
     let_go(held);
-    assert_true(server_until(is_idle, &waits, 60000)); /* it was granted, and the answer is under way */
+    assert_true(poll_until(is_idle, &waits, 60000)); /* it was granted, and the answer is under way */
     free(server_sql(server.port, "SELECT pg_terminate_backend(%d)", (int)waits));
     must(take(a, "unread", 10000, &lock));
     int64_t later = pawl_token(lock);
@@ -223,12 +223,12 @@ static void test_half_open(void **state) {
     (void)state;
     pawl_client *a = client_of(far, 6000), *b = client_of(server.url, 0);
     pawl_lock *held = hold(a, "half"), *lock;
-    int64_t start = clock_now_ns(), ran = ran_ns();
+    int64_t start = clock_now_ns(), ran = active_clock_ns();
     proxy_half_open(proxy);
     must(take(b, "half", 10000, &lock));
     assert_true(lost_within(held, 10000));
     print_message("# told after %lld ms\n", (long long)ms_since(start));
-    assert_true(ran_since(ran) <= 6000); /* within the ttl */
+    assert_true(active_elapsed_ms(ran) <= 6000); /* within the ttl */
     assert_int_equal(pawl_release(held, 10000, NULL), PAWL_ELOST);
     let_go(lock);
     pawl_close(a);
@@ -240,11 +240,11 @@ static void test_a_silent_network(void **state) {
     (void)state;
     pawl_client *a = client_of(far, 6000), *b = client_of(server.url, 0);
     pawl_lock *held = hold(a, "silent"), *lock;
-    int64_t start = ran_ns();
+    int64_t start = active_clock_ns();
     proxy_drop(proxy, PROXY_TO_SERVER, true);
     proxy_drop(proxy, PROXY_TO_CLIENT, true);
     assert_true(lost_within(held, 10000));
-    assert_true(ran_since(start) <= 6000);
+    assert_true(active_elapsed_ms(start) <= 6000);
     is_busy(b, "silent");
     pawl_release(held, 0, NULL);
     pawl_close(a);
@@ -345,7 +345,7 @@ static void test_the_clock_goes_back_under_a_waiter(void **state) {
     pawl_lock *held = hold(a, "back"), *lock;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_event event = PAWL_EVENT_INIT;
-    must(pawl_acquire_start(b, "back", &options, NULL, &lock, &holding_error));
+    must(pawl_acquire_async(b, "back", &options, NULL, &lock, &holding_error));
     for (int64_t end = clock_now_ns() + 10 * NS_PER_S; advisory(server.port, false) == 0 && clock_now_ns() < end;)
         poll(NULL, 0, 10);
     skew_set(&server, -3600000);
@@ -353,7 +353,7 @@ static void test_the_clock_goes_back_under_a_waiter(void **state) {
     struct pollfd p = {.fd = pawl_event_fd(b), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 10000), 1);
     assert_int_equal(pawl_next_event(b, &event), 1);
-    assert_int_equal(event.type, PAWL_GRANTED);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     let_go(lock);
     skew_set(&server, 0);
     pawl_close(a);
@@ -365,14 +365,14 @@ static void told(pawl_lock *lock, const char *saying) {
     pawl_error error = PAWL_ERROR_INIT;
     assert_true(lost_within(lock, 20000));
     assert_int_equal(pawl_release(lock, 0, &error), PAWL_ELOST);
-    if (!strstr(error.text, saying)) fail_msg("'%s' does not say '%s'", error.text, saying);
+    if (!strstr(error.message, saying)) fail_msg("'%s' does not say '%s'", error.message, saying);
 }
 
 /* It is free, or `pawl break` fails and says by what it is still held. */
 static void test_taking_it_away(void **state) {
     (void)state;
     pawl_client *a = client_of(server.url, 0), *b = client_of(server.url, 0);
-    pawl_broken broken = PAWL_BROKEN_INIT;
+    pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     char pid[32];
     pawl_lock *held = hold(a, "stuck"), *lock;
@@ -389,14 +389,14 @@ static void test_taking_it_away(void **state) {
     assert_int_equal(code, PAWL_ETIMEOUT);
     assert_int_equal(busy, PAWL_EBUSY);
     snprintf(pid, sizeof pid, "process %d ", (int)stopped);
-    assert_non_null(strstr(error.text, pid));
+    assert_non_null(strstr(error.message, pid));
     told(held, "57P01");
-    PGconn *c = sql_dial(server.port, "");
+    PGconn *c = sql_connect(server.port, "");
     sql_does(c, "BEGIN; SELECT pawl.lock('twophase'); PREPARE TRANSACTION 'it''s'");
     assert_int_equal(pawl_break(b, "twophase", 0, 5000, &broken, &error), PAWL_EBUSY);
-    assert_non_null(strstr(error.text, "ROLLBACK PREPARED 'it''s'"));
+    assert_non_null(strstr(error.message, "ROLLBACK PREPARED 'it''s'"));
     assert_int_equal(take(b, "twophase", 0, &lock), PAWL_EBUSY);
-    assert_non_null(strstr(holding_error.text, "a prepared transaction"));
+    assert_non_null(strstr(holding_error.message, "a prepared transaction"));
     sql_refuses(c, "BEGIN; SELECT pawl.lock('twophase', '1ms')", "55P03", "Held by the prepared transaction 'it''s'.");
     sql_does(c, "ROLLBACK");
     sql_does(c, "ROLLBACK PREPARED 'it''s'");

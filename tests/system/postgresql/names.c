@@ -18,7 +18,7 @@
 static pawl_client *client(const char *url) {
     pawl_client *c;
     pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_open(url, NULL, &c, &error)) fail_msg("%s", error.text);
+    if (pawl_open(url, NULL, &c, &error)) fail_msg("%s", error.message);
     return c;
 }
 
@@ -31,7 +31,7 @@ static int try(pawl_client *c, const char *name, pawl_lock **ret, pawl_error *er
 static pawl_lock *take(pawl_client *c, const char *name) {
     pawl_lock *lock;
     pawl_error error = PAWL_ERROR_INIT;
-    if (try(c, name, &lock, &error)) fail_msg("%s: %s", name, error.text);
+    if (try(c, name, &lock, &error)) fail_msg("%s: %s", name, error.message);
     return lock;
 }
 
@@ -58,7 +58,7 @@ static const char *const rows[][3] = {
 
 static void test_keys_meet_each_other(void **state) {
     (void)state;
-    PGconn *a = sql_dial(primary.port, ""), *b = sql_dial(primary.port, "");
+    PGconn *a = sql_connect(primary.port, ""), *b = sql_connect(primary.port, "");
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         const char *mode = rows[i][0], *name = rows[i][1], *foreign = rows[i][2];
         char url[256];
@@ -80,7 +80,7 @@ static void test_keys_meet_each_other(void **state) {
         pawl_postgres_options o = PAWL_POSTGRES_INIT; /* a transaction holds it */
         o.key = mode;
         int64_t token;
-        if (pawl_postgres_lock(b, name, &o, &token, &error)) fail_msg("%s", error.text);
+        if (pawl_postgres_lock(b, name, &o, &token, &error)) fail_msg("%s", error.message);
         assert_int_equal(try(c, name, &lock, &error), PAWL_EBUSY);
         assert_int_equal(sql_number(a, "%s", theirs), 0);
         sql_does(a, "COMMIT");
@@ -115,7 +115,7 @@ static void until_there_are(PGconn *a, int held, int waiting) {
  * to which the server gives again what it has. */
 static void test_two_names_with_one_number(void **state) {
     (void)state;
-    PGconn *a = sql_dial(primary.port, "");
+    PGconn *a = sql_connect(primary.port, "");
     char word[32];
     snprintf(word, sizeof word, "%lld/7", (long long)sql_number(a, "SELECT hashtext('orders')"));
     const char *const same[][3] = {
@@ -139,13 +139,13 @@ static void test_two_names_with_one_number(void **state) {
         /* the same where the first one was waited for */
         sql_does(a, "BEGIN; SELECT pawl.lock('%s', key => '%.6s')", one, same[i][0]);
         pawl_event event = PAWL_EVENT_INIT;
-        if (pawl_acquire_start(c, one, NULL, NULL, &first, NULL)) fail_msg("%s", one);
+        if (pawl_acquire_async(c, one, NULL, NULL, &first, NULL)) fail_msg("%s", one);
         until_there_are(a, 1, 1);
         sql_does(a, "COMMIT");
         struct pollfd p = {.fd = pawl_event_fd(c), .events = POLLIN};
         assert_int_equal(poll(&p, 1, 20000), 1);
         assert_int_equal(pawl_next_event(c, &event), 1);
-        assert_int_equal(event.type, PAWL_GRANTED);
+        assert_int_equal(event.type, PAWL_EVENT_GRANTED);
         for (int k = 0; k < 4; k++) assert_int_equal(take_for(c, two, k % 2, 0, &second), PAWL_EBUSY);
         assert_int_equal(pawl_release(first, 10000, NULL), PAWL_OK);
         assert_int_equal(take_for(c, two, 0, 0, &second), PAWL_OK);
@@ -161,7 +161,7 @@ static void test_what_is_no_key(void **state) {
                                          {"int8", "-0"},     {"int8", " 5"},     {"int8", "9223372036854775808"},
                                          {"int4x2", "1001"}, {"int4x2", "/1"},   {"int4x2", "1/"},
                                          {"int4x2", "01/1"}, {"int4x2", "1/+1"}, {"int4x2", "2147483648/1"}};
-    PGconn *a = sql_dial(primary.port, "");
+    PGconn *a = sql_connect(primary.port, "");
     for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) {
         char url[256], sql[128];
         snprintf(url, sizeof url, "%s?key=%s", primary.url, bad[i][0]);
@@ -182,7 +182,7 @@ static void test_what_is_no_key(void **state) {
  */
 static void test_collation_and_search_path(void **state) {
     (void)state;
-    PGconn *a = sql_dial(primary.port, "");
+    PGconn *a = sql_connect(primary.port, "");
     pawl_client *c = client(primary.url);
     pawl_lock *lock = take(c, "Name");
     sql_does(a, "CREATE COLLATION ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false)");
@@ -214,7 +214,7 @@ static void test_encodings(void **state) {
                         encodings[i]));
         sql_install(url);
         const char *name = i == 2 ? "錠" : "é"; /* that all but SQL_ASCII convert */
-        PGconn *a = sql_dial(primary.port, more);
+        PGconn *a = sql_connect(primary.port, more);
         pawl_client *c = client(url);
         pawl_error error = PAWL_ERROR_INIT;
         pawl_lock *lock = take(c, name), *none;
@@ -225,7 +225,7 @@ static void test_encodings(void **state) {
         pawl_postgres_options o = PAWL_POSTGRES_INIT;
         int64_t token;
         o.wait_ms = 0;
-        if (pawl_postgres_lock(a, name, &o, &token, &error)) fail_msg("%s", error.text);
+        if (pawl_postgres_lock(a, name, &o, &token, &error)) fail_msg("%s", error.message);
         assert_int_equal(try(c, name, &none, &error), PAWL_EBUSY);
         sql_does(a, "COMMIT");
         assert_true(sql_number(a, "SELECT id FROM pawl.key('%s', 'fnv1a63')", name) ==
@@ -234,7 +234,7 @@ static void test_encodings(void **state) {
         pawl_lock *plain = take(c, "plain");
         int code = try(c, "😀", &lock, &error); /* that LATIN1 and EUC_JP lack: said, and no lock instead */
         assert_int_equal(code, i == 1 ? PAWL_OK : PAWL_EINVALID);
-        if (code) assert_non_null(strstr(error.text, "no equivalent"));
+        if (code) assert_non_null(strstr(error.message, "no equivalent"));
         else pawl_release(lock, 10000, NULL);
         assert_int_equal(pawl_release(plain, 10000, NULL), PAWL_OK); /* nor does it cost another one */
         pawl_close(c);
@@ -261,7 +261,7 @@ static void test_environment(void **state) {
         setenv(variables[i][0], variables[i][1], 1);
         pawl_client *c = client(primary.url);
         int code = try(c, "é", &lock, &error);
-        if (code != PAWL_EBUSY) fail_msg("%s: %s", variables[i][0], error.text);
+        if (code != PAWL_EBUSY) fail_msg("%s: %s", variables[i][0], error.message);
         lock = take(c, "other");
         assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
         pawl_close(c);

@@ -57,7 +57,7 @@ static const struct command {
 static void assert_unchanged(int pool_size, const char *before, const char *action) {
     PGconn *clients[SESSION_POOL_SIZE];
     for (int i = 0; i < pool_size; i++) {
-        clients[i] = sql_dial(pooler.port, "");
+        clients[i] = sql_connect(pooler.port, "");
         char *after = sql_ask(clients[i], state_query);
         if (strcmp(before, after) != 0) fail_msg("%s changed\n%s\nto\n%s", action, before, after);
         free(after);
@@ -78,7 +78,7 @@ static void run_commands(const char *parameters, bool own_session, int pool_size
 }
 
 static void run_transaction(void) {
-    PGconn *conn = sql_dial(pooler.port, "");
+    PGconn *conn = sql_connect(pooler.port, "");
     pawl_postgres_options options = PAWL_POSTGRES_INIT;
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     write.resource = write.lock = "account";
@@ -87,7 +87,7 @@ static void run_transaction(void) {
     sql_does(conn, "BEGIN ISOLATION LEVEL READ COMMITTED");
     assert_int_equal(pawl_postgres_lock(conn, "busy", &options, &write.token, NULL), PAWL_ETIMEOUT);
     assert_int_equal(pawl_postgres_lock(conn, "account", NULL, &write.token, NULL), PAWL_OK);
-    assert_int_equal(pawl_postgres_guard_tell(conn, &write, NULL), PAWL_OK);
+    assert_int_equal(pawl_postgres_guard_set_token(conn, &write, NULL), PAWL_OK);
     assert_int_equal(pawl_postgres_guard(conn, &write, NULL), PAWL_OK);
     sql_does(conn, "COMMIT");
     PQfinish(conn);
@@ -96,7 +96,7 @@ static void run_transaction(void) {
 static void check_mode(const char *mode) {
     bool session_mode = strcmp(mode, "session") == 0;
     int pool_size = session_mode ? SESSION_POOL_SIZE : 1;
-    PGconn *direct = sql_dial(primary.port, "");
+    PGconn *direct = sql_connect(primary.port, "");
     sql_does(direct, "ALTER DATABASE postgres SET statement_timeout = '70s';"
                      "ALTER DATABASE postgres SET default_transaction_isolation = serializable;"
                      "SELECT pg_try_advisory_lock_shared(hashtextextended('busy', 0))");
@@ -108,7 +108,7 @@ static void check_mode(const char *mode) {
              "host=127.0.0.1 port=%d user=postgres connect_query='SET lock_timeout = 60000'",
              pool_size, primary.port);
     server_start_pgbouncer(&pooler, &primary, mode, settings);
-    PGconn *client = sql_dial(pooler.port, "");
+    PGconn *client = sql_connect(pooler.port, "");
     char *before = sql_ask(client, state_query);
     PQfinish(client);
     assert_non_null(strstr(before, "lock_timeout=60000"));

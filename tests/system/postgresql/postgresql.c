@@ -24,7 +24,7 @@ static struct server standby, pooler;
 static pawl_client *client(const char *url) {
     pawl_client *c;
     pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_open(url, NULL, &c, &error)) fail_msg("%s", error.text);
+    if (pawl_open(url, NULL, &c, &error)) fail_msg("%s", error.message);
     return c;
 }
 
@@ -33,7 +33,7 @@ static pawl_lock *take(pawl_client *c, const char *name, int64_t wait_ms) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock;
     o.wait_ms = wait_ms;
-    if (pawl_acquire(c, name, &o, &lock, &error)) fail_msg("%s: %s", name, error.text);
+    if (pawl_acquire(c, name, &o, &lock, &error)) fail_msg("%s: %s", name, error.message);
     return lock;
 }
 
@@ -68,7 +68,7 @@ static void test_not_installed_is_said(void **state) {
     pawl_client *c = client(bare);
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(pawl_connect(c, 5000, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.text, "pawl init"));
+    assert_non_null(strstr(error.message, "pawl init"));
     pawl_close(c);
     snprintf(url, sizeof url, "%s?token=off", bare); /* needs nothing */
     c = client(url);
@@ -85,8 +85,8 @@ static void test_wrong_password_and_no_server(void **state) {
     snprintf(url, sizeof url, "postgresql://postgres:s3cret@127.0.0.1:%d/nowhere", primary.port);
     pawl_client *c = client(url);
     assert_int_equal(pawl_connect(c, 5000, &error), PAWL_EDENIED);
-    assert_non_null(strstr(error.text, "nowhere"));
-    assert_null(strstr(error.text, "s3cret"));
+    assert_non_null(strstr(error.message, "nowhere"));
+    assert_null(strstr(error.message, "s3cret"));
     pawl_close(c);
     c = client("postgresql://127.0.0.1:1/x");
     assert_int_equal(pawl_connect(c, 5000, &error), PAWL_EUNREACHABLE);
@@ -106,18 +106,18 @@ static void test_loss_is_noticed_at_once(void **state) {
     assert_int_equal(pawl_open(primary.url, &options, &c, NULL), PAWL_OK);
     pawl_lock *lock = take(c, "n", 0);
     assert_int_equal(pawl_remaining_ms(lock), PAWL_FOREVER);
-    int64_t start = ran_ns();
+    int64_t start = active_clock_ns();
     assert_int_equal(
         number(&primary, "SELECT count(pg_terminate_backend(pid)) FROM pg_locks WHERE locktype = 'advisory'"), 1);
     assert_true(lost_within(lock, 10000));
-    assert_elapsed_ms(ran_since(start), 0, 3000);
+    assert_elapsed_ms(active_elapsed_ms(start), 0, 3000);
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(pawl_release(lock, 10000, &error), PAWL_ELOST);
     lock = take(c, "n", 10000); /* the client lives on */
-    start = ran_ns();
+    start = active_clock_ns();
     server_kill(&primary, SIGQUIT);
     assert_true(lost_within(lock, 10000));
-    assert_elapsed_ms(ran_since(start), 0, 3000);
+    assert_elapsed_ms(active_elapsed_ms(start), 0, 3000);
     pawl_release(lock, 0, NULL);
     pawl_close(c);
     server_run(&primary);
@@ -134,10 +134,10 @@ static void test_a_cancelled_wait_leaves_no_trace(void **state) {
     pawl_acquire_options o = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     o.wait_ms = 2000;
-    int64_t began = ran_ns();
+    int64_t began = active_clock_ns();
     assert_int_equal(pawl_acquire(b, "n", &o, &lock, &error), PAWL_ETIMEOUT);
-    assert_elapsed_ms(ran_since(began), 0, 3000);
-    assert_true(server_until(nobody_waits, &primary, 20000));
+    assert_elapsed_ms(active_elapsed_ms(began), 0, 3000);
+    assert_true(poll_until(nobody_waits, &primary, 20000));
     assert_int_equal(pawl_release(held, 10000, NULL), PAWL_OK);
     lock = take(b, "n", 0);
     assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
@@ -159,7 +159,7 @@ static void test_waiting_writes_nothing_into_the_log(void **state) {
     pclose(before);
     o.wait_ms = 4500; /* slices of 1 and 2 s end in it */
     assert_int_equal(pawl_acquire(b, "n", &o, &lock, NULL), PAWL_ETIMEOUT);
-    assert_true(server_until(nobody_waits, &primary, 20000)); /* the cancellation has arrived */
+    assert_true(poll_until(nobody_waits, &primary, 20000)); /* the cancellation has arrived */
     FILE *after = popen(command, "r");
     assert_int_equal(fscanf(after, "%d", &after_lines), 1);
     pclose(after);
@@ -214,15 +214,15 @@ static bool promoted(void *data) { return number(data, "SELECT count(*) WHERE NO
 static void test_promotion(void **state) {
     (void)state;
     server_start_standby(&standby, &primary, "");
-    assert_true(server_until(installed, &standby, 10000));
+    assert_true(poll_until(installed, &standby, 10000));
     pawl_client *c = client(standby.url);
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(pawl_connect(c, 5000, &error), PAWL_EUNREACHABLE);
-    assert_non_null(strstr(error.text, "standby"));
+    assert_non_null(strstr(error.message, "standby"));
     pawl_close(c);
     free(server_sql(standby.port, "ALTER SYSTEM SET primary_conninfo = ''"));
     free(server_sql(standby.port, "SELECT pg_reload_conf()"));
-    assert_true(server_until(cut_off, &standby, 10000)); /* it misses what comes now */
+    assert_true(poll_until(cut_off, &standby, 10000)); /* it misses what comes now */
     pawl_client *old_side = client(primary.url);
     pawl_lock *held = take(old_side, "held", 0);
     char both[256];
@@ -236,7 +236,7 @@ static void test_promotion(void **state) {
     int64_t before = token(primary.url);
     assert_true(number(&standby, "SELECT last_value FROM pawl.token") < before);
     free(server_sql(standby.port, "SELECT pg_promote()"));
-    assert_true(server_until(promoted, &standby, 15000));
+    assert_true(poll_until(promoted, &standby, 15000));
     int64_t after = token(standby.url), zombie = token(primary.url);
     assert_true(after > before);
     assert_true(zombie < after); /* the old primary goes on granting; a guard that saw the new side refuses it */
@@ -270,8 +270,8 @@ static void test_a_pooler_is_refused(void **state) {
     pawl_client *c = client(pooler.url);
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(pawl_connect(c, 5000, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.text, "pooler"));
-    assert_non_null(strstr(error.text, "pooler=session"));
+    assert_non_null(strstr(error.message, "pooler"));
+    assert_non_null(strstr(error.message, "pooler=session"));
     pawl_close(c);
     server_stop(&pooler);
     server_start_pgbouncer(&pooler, &primary, "session", "");

@@ -173,7 +173,7 @@ static void test_marks_and_fences_survive_dump_and_restore(void **state) {
         shell("pg_restore -h 127.0.0.1 -p %d -U postgres -d restored %s %s/dump", primary.port,
               options[i], primary.dir);
         PQfinish(writer);
-        writer = sql_dial(primary.port, "dbname=restored");
+        writer = sql_connect(primary.port, "dbname=restored");
         sql_does(writer, "CREATE TABLE c (id int PRIMARY KEY); SELECT pawl.protect('c');"
                          "SELECT pawl.unprotect('c'); DROP TABLE c");
         assert_stale(100, "UPDATE b SET v = 0");

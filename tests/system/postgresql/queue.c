@@ -42,7 +42,7 @@ static void start_waiters(pid_t pids[], int n, const char *name) {
         for (pawl_lock *lock; take(client, name, PAWL_FOREVER, &lock) == PAWL_OK;) pawl_release(lock, 1000, NULL);
         _exit(1);
     }
-    assert_true(server_until(waiting, &n, 20000));
+    assert_true(poll_until(waiting, &n, 20000));
 }
 
 static void kill_all(const pid_t pids[], int n) {
@@ -64,15 +64,15 @@ static void test_a_killed_waiter_leaves_the_queue(void **state) {
     pid_t pids[3];
     int none = 0;
     start_waiters(pids, 3, "killed");
-    PGconn *conn = sql_dial(server.port, "");
-    assert_true(server_until(in_long_statement, conn, 60000));
+    PGconn *conn = sql_connect(server.port, "");
+    assert_true(poll_until(in_long_statement, conn, 60000));
     PQfinish(conn);
-    int64_t start = ran_ns();
+    int64_t start = active_clock_ns();
     kill_all(pids, 3);
-    assert_true(server_until(waiting, &none, 20000));
-    print_message("# gone after %lld ms\n", (long long)ran_since(start));
+    assert_true(poll_until(waiting, &none, 20000));
+    print_message("# gone after %lld ms\n", (long long)active_elapsed_ms(start));
     /* Either limit is too short for the timeout of the statement to have removed them. */
-    assert_in_range(ran_since(start), 0, benchmark_mode() ? 2000 : 4000);
+    assert_in_range(active_elapsed_ms(start), 0, benchmark_mode() ? 2000 : 4000);
     let_go(held);
     let_go(hold(client, "killed"));
     pawl_close(client);
@@ -85,11 +85,11 @@ static void test_an_index_is_made_under_the_lock(void **state) {
     pawl_lock *held = hold(client, "migration");
     pid_t pids[3];
     int none = 0;
-    PGconn *conn = sql_dial(server.port, "");
+    PGconn *conn = sql_connect(server.port, "");
     sql_does(conn, "CREATE TABLE big AS SELECT i FROM generate_series(1, 1000) i");
     sql_does(conn, "SET statement_timeout = '60s'");
     start_waiters(pids, 3, "migration");
-    assert_true(server_until(in_long_statement, conn, 60000));
+    assert_true(poll_until(in_long_statement, conn, 60000));
     int64_t start = clock_now_ns();
     sql_does(conn, "CREATE INDEX CONCURRENTLY big_i ON big (i)");
     assert_elapsed_ms(ms_since(start), 0, 5500);
@@ -97,7 +97,7 @@ static void test_an_index_is_made_under_the_lock(void **state) {
         sql_number(conn, "SELECT count(*) FROM pg_index WHERE indexrelid = 'big_i'::regclass AND indisvalid"), 1);
     must(pawl_verify(held, 5000, &holding_error));
     kill_all(pids, 3);
-    assert_true(server_until(waiting, &none, 20000));
+    assert_true(poll_until(waiting, &none, 20000));
     let_go(held);
     PQfinish(conn);
     pawl_close(client);
@@ -111,12 +111,12 @@ static void test_a_waiter_takes_its_token_after_the_lock(void **state) {
     pawl_client *holder = client_of(server.url, 0), *waiter = client_of(server.url, 0);
     pawl_lock *held = hold(holder, "token"), *next;
     int64_t first = pawl_token(held);
-    must(pawl_acquire_start(waiter, "token", NULL, NULL, &next, &holding_error));
-    assert_true(server_until(waiting, &one, 20000));
+    must(pawl_acquire_async(waiter, "token", NULL, NULL, &next, &holding_error));
+    assert_true(poll_until(waiting, &one, 20000));
     assert_int_equal(pawl_token(hold(holder, "meanwhile")), first + 1);
 
     let_go(held);
-    assert_true(server_until(has_token, next, 20000));
+    assert_true(poll_until(has_token, next, 20000));
     assert_int_equal(pawl_token(next), first + 2);
     pawl_close(waiter);
     pawl_close(holder);
@@ -127,7 +127,7 @@ static void test_a_held_lock_keeps_no_transaction_open(void **state) {
     (void)state;
     pawl_client *client = client_of(server.url, 0);
     pawl_lock *held = hold(client, "own");
-    PGconn *conn = sql_dial(server.port, "");
+    PGconn *conn = sql_connect(server.port, "");
     assert_int_equal(sql_number(conn, "SELECT count(*) FROM pg_locks l JOIN pg_stat_activity a USING (pid) WHERE "
                                       "l.locktype = 'advisory' AND a.state <> 'idle'"),
                      0); /* no snapshot, no transaction is open while a lock is held */
@@ -145,20 +145,20 @@ static void refused_behind_the_lock(bool shared, bool read) {
     pawl_lock *held = hold(a, "refused"), *lock;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_event event = PAWL_EVENT_INIT;
-    PGconn *conn = sql_dial(server.port, "");
+    PGconn *conn = sql_connect(server.port, "");
     sql_does(conn, "GRANT USAGE ON SEQUENCE pawl.token TO PUBLIC; GRANT SELECT ON pg_catalog.pg_locks TO PUBLIC");
     snprintf(url, sizeof url, "postgresql://bob@127.0.0.1:%d/postgres", server.port);
     b = client_of(url, 0);
     options.shared = shared;
-    must(pawl_acquire_start(b, "refused", &options, NULL, &lock, &holding_error));
-    assert_true(server_until(waiting, &one, 20000));
+    must(pawl_acquire_async(b, "refused", &options, NULL, &lock, &holding_error));
+    assert_true(poll_until(waiting, &one, 20000));
     sql_does(conn, "REVOKE ALL ON SEQUENCE pawl.token FROM PUBLIC");
     if (!read) sql_does(conn, "REVOKE ALL ON pg_catalog.pg_locks FROM PUBLIC");
     let_go(held);
     if (read) {
         for (int64_t end = clock_now_ns() + 20 * NS_PER_S; !pawl_next_event(b, &event) && clock_now_ns() < end;)
             continue;
-        assert_int_equal(event.type, PAWL_FAILED);
+        assert_int_equal(event.type, PAWL_EVENT_FAILED);
         assert_int_equal(event.code, PAWL_EDENIED);
     } else {
         pawl_release(lock, 5000, NULL);
@@ -174,7 +174,7 @@ static void refused_behind_the_lock(bool shared, bool read) {
 
 static void test_what_was_refused_behind_the_lock_is_given_back(void **state) {
     (void)state;
-    PGconn *conn = sql_dial(server.port, "");
+    PGconn *conn = sql_connect(server.port, "");
     sql_does(conn, "CREATE ROLE bob LOGIN");
     PQfinish(conn);
     for (int i = 0; i < 4; i++) refused_behind_the_lock(i & 1, i & 2);

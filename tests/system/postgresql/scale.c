@@ -93,7 +93,7 @@ static void test_a_full_lock_table(void **state) {
     pawl_lock *theirs = hold(other, "theirs"), **locks = calloc(MANY, sizeof *locks), *lock;
     char name[32];
     int n = 0, code = PAWL_OK;
-    PGconn *others = sql_dial(server.port, ""), *look = sql_dial(server.port, "");
+    PGconn *others = sql_connect(server.port, ""), *look = sql_connect(server.port, "");
     for (; n < 100; n++) {
         snprintf(name, sizeof name, "full:%d", n);
         locks[n] = hold(client, name);
@@ -105,10 +105,10 @@ static void test_a_full_lock_table(void **state) {
         snprintf(name, sizeof name, "full:%d", n);
         code = take(client, name, 0, &locks[n]);
     }
-    print_message("# %s\n", holding_error.text);
+    print_message("# %s\n", holding_error.message);
     assert_int_equal(code, PAWL_EUNREACHABLE);
-    assert_non_null(strstr(holding_error.text, "53200"));
-    assert_non_null(strstr(holding_error.text, "max_locks_per_transaction"));
+    assert_non_null(strstr(holding_error.message, "53200"));
+    assert_non_null(strstr(holding_error.message, "max_locks_per_transaction"));
     assert_int_equal(take(client, "waiting", 1500, &lock), PAWL_EUNREACHABLE);
     assert_int_equal(sql_number(look, ADVISORY), all + n - 100); /* nothing else is held, and nothing is lost */
     for (int i = 0; i < n; i++) assert_int_equal(pawl_check(locks[i]), PAWL_OK);
@@ -144,21 +144,21 @@ static void test_no_connection_is_left(void **state) {
     assert_true(n > 5 && n < 20);
     PQfinish(all[n]);
     assert_int_equal(pawl_connect(late, 2000, &holding_error), PAWL_EUNREACHABLE);
-    print_message("# %s\n", holding_error.text);
-    assert_non_null(strstr(holding_error.text, "53300"));
-    assert_non_null(strstr(holding_error.text, "max_connections"));
+    print_message("# %s\n", holding_error.message);
+    assert_non_null(strstr(holding_error.message, "53300"));
+    assert_non_null(strstr(holding_error.message, "max_connections"));
     assert_int_equal(take(late, "free", 500, &lock), PAWL_EUNREACHABLE);
     let_go(hold(client, "free"));                                         /* who has a connection goes on */
     assert_int_equal(take(client, "theirs", 1500, &lock), PAWL_ETIMEOUT); /* also where it has to wait */
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_event event = PAWL_EVENT_INIT;
-    must(pawl_acquire_start(client, "theirs", &options, NULL, &lock, &holding_error));
+    must(pawl_acquire_async(client, "theirs", &options, NULL, &lock, &holding_error));
     struct pollfd p = {.fd = pawl_event_fd(client), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 1200), 0);
     let_go(theirs);
     assert_int_equal(poll(&p, 1, 10000), 1);
     assert_int_equal(pawl_next_event(client, &event), 1);
-    assert_int_equal(event.type, PAWL_GRANTED);
+    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     let_go(lock);
     theirs = hold(holder, "theirs");
     must(pawl_verify(held, 5000, &holding_error));
@@ -226,14 +226,14 @@ static void test_a_crowd_of_waiting_threads(void **state) {
         threads[i].error = (pawl_error)PAWL_ERROR_INIT;
         assert_int_equal(pthread_create(&threads[i].id, &attributes, one_turn, &threads[i]), 0);
     }
-    assert_true(server_until(all_wait, NULL, 30000));
+    assert_true(poll_until(all_wait, NULL, 30000));
     int64_t used = connections();
     print_message("# %d threads wait in %lld connections\n", n, (long long)used);
-    assert_true(server_until(within_connection_limit, NULL, 10000));
+    assert_true(poll_until(within_connection_limit, NULL, 10000));
     for (int i = 0; i < NAMES; i++) let_go(held[i]);
     for (int i = 0; i < n; i++) {
         pthread_join(threads[i].id, NULL);
-        if (threads[i].code) fail_msg("%d: %s", threads[i].code, threads[i].error.text);
+        if (threads[i].code) fail_msg("%d: %s", threads[i].code, threads[i].error.message);
     }
     assert_int_equal(advisory(server.port, true) + advisory(server.port, false), 0);
     for (int i = 0; i < CLIENTS; i++) pawl_close(clients[i]);

@@ -24,7 +24,7 @@ int sql_group_teardown(void **state) {
     return 0;
 }
 
-PGconn *sql_dial(int port, const char *more) {
+PGconn *sql_connect(int port, const char *more) {
     char where[256];
     snprintf(where, sizeof where, "host=127.0.0.1 port=%d user=postgres dbname=postgres connect_timeout=5 %s", port,
              more);
@@ -81,7 +81,7 @@ void sql_refuses(PGconn *conn, const char *sql, const char *state, const char *s
 void sql_install(const char *url) {
     pawl_client *client;
     pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_open(url, NULL, &client, &error) || pawl_init(client, 20000, &error)) fail_msg("%s", error.text);
+    if (pawl_open(url, NULL, &client, &error) || pawl_init(client, 20000, &error)) fail_msg("%s", error.message);
     pawl_close(client);
 }
 

@@ -13,7 +13,7 @@ int sql_group_setup(void **state);
 int sql_group_teardown(void **state);
 
 /* more: further keywords of libpq, or "". */
-PGconn *sql_dial(int port, const char *more);
+PGconn *sql_connect(int port, const char *more);
 /* The first column of the first row, "" for NULL or none, "-SQLSTATE text" for an error. The caller frees it. */
 char *sql_ask(PGconn *conn, const char *sql);
 /* The same in the format of printf, and an error fails the test. */

@@ -68,18 +68,18 @@ static void in_order(const char *text, bool flush) {
 
 static void test_plan(void **state) {
     (void)state;
-    PGconn *c = sql_dial(primary.port, "");
+    PGconn *c = sql_connect(primary.port, "");
     for (int flush = 0; flush < 2; flush++)
         for (enum key_mode key = KEY_HASHTEXTEXTENDED; key <= KEY_INT4X2; key++) {
-            struct bk bk = {.key = key, .tokens = true, .flush = flush};
-            assert_true(statements_make(&bk));
+            struct backend backend = {.key = key, .tokens = true, .flush = flush};
+            assert_true(statements_make(&backend));
             for (int i = 0; i < PLANNERS; i++)
                 for (int shared = 0; shared < 2; shared++) {
                     sql_does(c, "%s", planners[i]);
-                    in_order(plan(c, bk.sql[shared ? TRY_S : TRY_X], key == KEY_INT4X2 ? "'7', '8'" : "'7'"), flush);
+                    in_order(plan(c, backend.sql[shared ? TRY_S : TRY_X], key == KEY_INT4X2 ? "'7', '8'" : "'7'"), flush);
                     sql_does(c, "RESET ALL");
                 }
-            statements_free(&bk);
+            statements_free(&backend);
         }
     PQfinish(c);
 }
@@ -87,14 +87,14 @@ static void test_plan(void **state) {
 /* Whatever the planner does: a busy lock draws no number, a grant exactly one. */
 static void test_one_number_a_grant(void **state) {
     (void)state;
-    PGconn *c = sql_dial(primary.port, ""), *holder = sql_dial(primary.port, "");
-    struct bk bk = {.key = KEY_HASHTEXTEXTENDED, .tokens = true, .flush = true};
-    assert_true(statements_make(&bk));
+    PGconn *c = sql_connect(primary.port, ""), *holder = sql_connect(primary.port, "");
+    struct backend backend = {.key = KEY_HASHTEXTEXTENDED, .tokens = true, .flush = true};
+    assert_true(statements_make(&backend));
     sql_does(c, "SELECT pawl.admit()");
     sql_does(holder, "SELECT pg_advisory_lock(hashtextextended('held', 0))");
     for (int i = 0; i < PLANNERS; i++) {
         sql_does(c, "%s", planners[i]);
-        sql_does(c, "PREPARE t AS %s", bk.sql[TRY_X]);
+        sql_does(c, "PREPARE t AS %s", backend.sql[TRY_X]);
         int64_t last = sql_number(c, "SELECT last_value FROM pawl.token");
         assert_int_equal(sql_number(c, "EXECUTE t('held')"), 0);
         assert_int_equal(sql_number(c, "SELECT last_value FROM pawl.token"), last);
@@ -108,7 +108,7 @@ static void test_one_number_a_grant(void **state) {
         assert_int_equal(sql_number(c, "SELECT pawl.try_lock('free')"), last + 2);
         sql_does(c, "COMMIT; RESET ALL");
     }
-    statements_free(&bk);
+    statements_free(&backend);
     PQfinish(c);
     PQfinish(holder);
 }
@@ -117,7 +117,7 @@ static void test_one_number_a_grant(void **state) {
 static void test_a_bare_wait_finds_its_own_lock(void **state) {
     (void)state;
     static const char *const keys[] = {"7", "-5000000007", "-7,2147483647"};
-    PGconn *c = sql_dial(primary.port, ""), *holder = sql_dial(primary.port, "");
+    PGconn *c = sql_connect(primary.port, ""), *holder = sql_connect(primary.port, "");
     for (size_t i = 0; i < sizeof keys / sizeof *keys; i++)
         for (int shared = 0; shared < 2; shared++) {
             sql_does(c, "SELECT pg_advisory_lock_shared(4711), pg_advisory_lock(4712), pg_advisory_lock(0, 7)");
@@ -148,16 +148,16 @@ static int64_t transactions(PGconn *c) { return sql_number(c, "SELECT pg_snapsho
 static void test_idle_server_burns_no_transaction_ids(void **state) {
     (void)state;
     enum { N = 320 };
-    PGconn *c = sql_dial(primary.port, "");
+    PGconn *c = sql_connect(primary.port, "");
     pawl_client *client;
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(pawl_open(primary.url, NULL, &client, &error), PAWL_OK);
-    if (pawl_connect(client, 5000, &error)) fail_msg("%s", error.text);
+    if (pawl_connect(client, 5000, &error)) fail_msg("%s", error.message);
     sql_does(c, "CHECKPOINT");
     int64_t before = transactions(c);
     for (int i = 0; i < N; i++) {
         pawl_lock *lock;
-        if (pawl_acquire(client, "n", NULL, &lock, &error)) fail_msg("%s", error.text);
+        if (pawl_acquire(client, "n", NULL, &lock, &error)) fail_msg("%s", error.message);
         assert_int_equal(pawl_release(lock, 2000, &error), PAWL_OK);
     }
     int64_t after = transactions(c);
@@ -177,10 +177,10 @@ static void test_idle_server_burns_no_transaction_ids(void **state) {
 /* Only when something is not on disk does a grant write a record of its own, so that its commit waits for the disk. */
 static void test_flush_when_needed(void **state) {
     (void)state;
-    PGconn *c = sql_dial(primary.port, ""), *other = sql_dial(primary.port, "");
-    struct bk bk = {.key = KEY_HASHTEXTEXTENDED, .tokens = true, .flush = true};
-    assert_true(statements_make(&bk));
-    sql_does(c, "PREPARE t AS %s", bk.sql[TRY_X]);
+    PGconn *c = sql_connect(primary.port, ""), *other = sql_connect(primary.port, "");
+    struct backend backend = {.key = KEY_HASHTEXTEXTENDED, .tokens = true, .flush = true};
+    assert_true(statements_make(&backend));
+    sql_does(c, "PREPARE t AS %s", backend.sql[TRY_X]);
     const char *const draws[] = {"EXECUTE t('n')", "SELECT pawl.lock('n')"};
     for (int i = 0; i < 2; i++) {
         bool planted = false;
@@ -203,7 +203,7 @@ static void test_flush_when_needed(void **state) {
         }
         assert_true(planted);
     }
-    statements_free(&bk);
+    statements_free(&backend);
     PQfinish(c);
     PQfinish(other);
 }
@@ -213,14 +213,14 @@ static void test_admission_keeps_nobody_waiting(void **state) {
     (void)state;
     PGconn *c[8];
     server_restart(&primary);
-    c[0] = sql_dial(primary.port, "");
+    c[0] = sql_connect(primary.port, "");
     sql_does(c[0], "SET lock_timeout = '5s'; BEGIN");
     int64_t first = sql_number(c[0], "SELECT pawl.lock('n0')"),
             since = sql_number(c[0], "SELECT last_value FROM pawl.since");
     assert_int_equal(first, since + 1);
     assert_int_equal(sql_number(c[0], "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"), 1);
     for (int i = 1; i < 8; i++) {
-        c[i] = sql_dial(primary.port, "");
+        c[i] = sql_connect(primary.port, "");
         sql_does(c[i], "SET lock_timeout = '5s'; BEGIN");
         assert_int_equal(sql_number(c[i], "SELECT pawl.lock('n%d')", i), first + i);
     }
@@ -238,7 +238,7 @@ static void test_admission_by_many(void **state) {
     int64_t tokens[8];
     for (int round = 0; round < 3; round++) {
         server_restart(&primary);
-        for (int i = 0; i < 8; i++) c[i] = sql_dial(primary.port, "");
+        for (int i = 0; i < 8; i++) c[i] = sql_connect(primary.port, "");
         for (int i = 0; i < 8; i++) assert_int_equal(PQsendQuery(c[i], "SELECT pawl.next_token()"), 1);
         for (int i = 0; i < 8; i++) {
             PGresult *result = PQgetResult(c[i]);
@@ -262,7 +262,7 @@ static void test_admission_by_many(void **state) {
 static void test_clocks_too_far_apart(void **state) {
     (void)state;
     server_restart(&primary);
-    PGconn *c = sql_dial(primary.port, "");
+    PGconn *c = sql_connect(primary.port, "");
     int64_t before = sql_number(c, "SELECT last_value FROM pawl.token");
     sql_refuses(c, "SELECT pawl.admit(pawl.clock_us() - 86500000000)", "PW006", "more than a day apart");
     sql_refuses(c, "SELECT pawl.admit(pawl.clock_us() + 86500000000)", "PW006", "more than a day apart");

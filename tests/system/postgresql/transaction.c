@@ -29,7 +29,7 @@ static int teardown(void **state) {
 
 static void test_lock_lives_as_long_as_its_transaction(void **state) {
     (void)state;
-    PGconn *a = sql_dial(primary.port, ""), *b = sql_dial(primary.port, "");
+    PGconn *a = sql_connect(primary.port, ""), *b = sql_connect(primary.port, "");
     sql_does(a, "BEGIN");
     int64_t first = sql_number(a, "SELECT pawl.lock('n')");
     assert_true(first > 0);
@@ -52,7 +52,7 @@ static void test_lock_lives_as_long_as_its_transaction(void **state) {
 
 static void test_a_wait_is_bounded_and_leaves_nothing(void **state) {
     (void)state;
-    PGconn *a = sql_dial(primary.port, "application_name=payroll"), *b = sql_dial(primary.port, "");
+    PGconn *a = sql_connect(primary.port, "application_name=payroll"), *b = sql_connect(primary.port, "");
     sql_does(a, "BEGIN");
     sql_number(a, "SELECT pawl.lock('n')");
     sql_does(b, "BEGIN");
@@ -85,7 +85,7 @@ static void test_a_wait_is_bounded_and_leaves_nothing(void **state) {
 /* A waiter that the lock is handed to holds it, and reads what the holder before it wrote. */
 static void test_handed_over_at_commit(void **state) {
     (void)state;
-    PGconn *a = sql_dial(primary.port, ""), *b = sql_dial(primary.port, "");
+    PGconn *a = sql_connect(primary.port, ""), *b = sql_connect(primary.port, "");
     sql_does(a, "CREATE TABLE account (balance bigint); INSERT INTO account VALUES (1000)");
     sql_does(a, "BEGIN");
     int64_t first = sql_number(a, "SELECT pawl.lock('n')");
@@ -110,7 +110,7 @@ static void test_handed_over_at_commit(void **state) {
 
 static void test_what_would_be_worth_nothing_is_refused(void **state) {
     (void)state;
-    PGconn *c = sql_dial(primary.port, "");
+    PGconn *c = sql_connect(primary.port, "");
     static const char *const levels[] = {"REPEATABLE READ", "SERIALIZABLE"};
     for (int i = 0; i < 2; i++) {
         sql_does(c, "BEGIN ISOLATION LEVEL %s", levels[i]);
@@ -155,7 +155,7 @@ static void test_what_would_be_worth_nothing_is_refused(void **state) {
 static void test_extended_protocol(void **state) {
     (void)state;
     const char *const values[] = {"n"};
-    PGconn *c = sql_dial(primary.port, "");
+    PGconn *c = sql_connect(primary.port, "");
     for (int i = 0; i < 100; i++) {
         assert_int_equal(PQenterPipelineMode(c), 1);
         assert_int_equal(PQsendQueryParams(c, "BEGIN", 0, NULL, NULL, NULL, NULL, 0), 1);
@@ -179,7 +179,7 @@ static void test_extended_protocol(void **state) {
 /* The same lock as `pawl run -u postgresql:` takes, both ways. */
 static void test_excludes_sessions(void **state) {
     (void)state;
-    PGconn *c = sql_dial(primary.port, "");
+    PGconn *c = sql_connect(primary.port, "");
     pawl_client *client;
     pawl_lock *lock;
     pawl_error error = PAWL_ERROR_INIT;
@@ -207,7 +207,7 @@ static void test_sql_behind_pgbouncer(void **state) {
     (void)state;
     if (!server_has_pgbouncer()) skip();
     server_start_pgbouncer(&pooler, &primary, "transaction", "default_pool_size = 2\n");
-    PGconn *a = sql_dial(pooler.port, ""), *b = sql_dial(pooler.port, ""), *direct = sql_dial(primary.port, "");
+    PGconn *a = sql_connect(pooler.port, ""), *b = sql_connect(pooler.port, ""), *direct = sql_connect(primary.port, "");
     int64_t last = 0;
     for (int i = 0; i < 20; i++) {
         PGconn *mine = i % 2 ? a : b, *other = i % 2 ? b : a;
@@ -227,7 +227,7 @@ static void test_sql_behind_pgbouncer(void **state) {
     PQfinish(b);
     server_stop(&pooler);
     server_start_pgbouncer(&pooler, &primary, "statement", "");
-    a = sql_dial(pooler.port, "");
+    a = sql_connect(pooler.port, "");
     sql_refuses(a, "SELECT pawl.lock('n')", "PW007", "transaction mode");
     PQfinish(a);
     PQfinish(direct);
@@ -243,11 +243,11 @@ static int c_lock(PGconn *conn, const char *name, int64_t wait_ms, int64_t *toke
 
 static void test_c_neither_begins_nor_ends(void **state) {
     (void)state;
-    PGconn *a = sql_dial(primary.port, ""), *b = sql_dial(primary.port, "client_encoding=LATIN1");
+    PGconn *a = sql_connect(primary.port, ""), *b = sql_connect(primary.port, "client_encoding=LATIN1");
     pawl_error error = PAWL_ERROR_INIT;
     int64_t token = 0, later = 0;
     sql_does(a, "BEGIN");
-    if (pawl_postgres_lock(a, "zażółć", NULL, &token, &error)) fail_msg("%s", error.text);
+    if (pawl_postgres_lock(a, "zażółć", NULL, &token, &error)) fail_msg("%s", error.message);
     assert_int_equal(PQtransactionStatus(a), PQTRANS_INTRANS);
     sql_does(b, "BEGIN");
     assert_int_equal(c_lock(b, "zażółć", 0, &later, &error), PAWL_EBUSY); /* whatever the encodings */
@@ -282,21 +282,21 @@ static void test_c_neither_begins_nor_ends(void **state) {
 
 static void test_c_refusals(void **state) {
     (void)state;
-    PGconn *c = sql_dial(primary.port, ""), *other = sql_dial(primary.port, "");
+    PGconn *c = sql_connect(primary.port, ""), *other = sql_connect(primary.port, "");
     pawl_error error = PAWL_ERROR_INIT;
     int64_t token = 0;
     assert_int_equal(c_lock(NULL, "n", 0, &token, &error), PAWL_EINVALID);
     assert_int_equal(c_lock(c, "n", 0, &token, &error), PAWL_EINVALID);
-    assert_non_null(strstr(error.text, "BEGIN first"));
+    assert_non_null(strstr(error.message, "BEGIN first"));
     sql_does(c, "BEGIN");
     assert_int_equal(c_lock(c, "", 0, &token, &error), PAWL_EINVALID);
     assert_int_equal(c_lock(c, "n", -1, &token, &error), PAWL_EINVALID);
     free(sql_ask(c, "SELECT 1 / 0"));
     assert_int_equal(c_lock(c, "n", 0, &token, &error), PAWL_EINVALID);
-    assert_non_null(strstr(error.text, "ROLLBACK first"));
+    assert_non_null(strstr(error.message, "ROLLBACK first"));
     sql_does(c, "ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ");
     assert_int_equal(c_lock(c, "n", 0, &token, &error), PAWL_EUNSAFE);
-    assert_non_null(strstr(error.text, "PW005"));
+    assert_non_null(strstr(error.message, "PW005"));
     sql_does(c, "ROLLBACK; BEGIN ISOLATION LEVEL SERIALIZABLE");
     assert_int_equal(c_lock(c, "n", 0, &token, &error), PAWL_EUNSAFE);
     sql_does(c, "ROLLBACK; BEGIN");
@@ -308,7 +308,7 @@ static void test_c_refusals(void **state) {
     assert_null(PQgetResult(c));
     assert_int_equal(PQenterPipelineMode(c), 1);
     assert_int_equal(c_lock(c, "n", 0, &token, &error), PAWL_EINVALID);
-    assert_non_null(strstr(error.text, "pipeline"));
+    assert_non_null(strstr(error.message, "pipeline"));
     assert_int_equal(PQexitPipelineMode(c), 1);
     sql_does(other, "BEGIN");
     assert_int_equal(c_lock(other, "n", 0, &token, &error), PAWL_OK);
@@ -329,7 +329,7 @@ static void test_c_refusals(void **state) {
 static void test_c_a_silent_server(void **state) {
     (void)state;
     skip_unless(getenv("PAWL_TEST_FULL"), "takes 10 s; set PAWL_TEST_FULL=1");
-    PGconn *c = sql_dial(primary.port, "");
+    PGconn *c = sql_connect(primary.port, "");
     pawl_error error = PAWL_ERROR_INIT;
     int64_t token = 0;
     sql_does(c, "BEGIN");
@@ -346,7 +346,7 @@ static void test_c_behind_pgbouncer(void **state) {
     (void)state;
     if (!server_has_pgbouncer()) skip();
     server_start_pgbouncer(&pooler, &primary, "transaction", "");
-    PGconn *a = sql_dial(pooler.port, ""), *b = sql_dial(pooler.port, "");
+    PGconn *a = sql_connect(pooler.port, ""), *b = sql_connect(pooler.port, "");
     pawl_error error = PAWL_ERROR_INIT;
     int64_t token = 0, later = 0;
     sql_does(a, "BEGIN");
@@ -362,7 +362,7 @@ static void test_c_behind_pgbouncer(void **state) {
     PQfinish(b);
     server_stop(&pooler);
     server_start_pgbouncer(&pooler, &primary, "statement", "");
-    a = sql_dial(pooler.port, "");
+    a = sql_connect(pooler.port, "");
     char *said = sql_ask(a, "BEGIN"); /* there a transaction cannot be begun, and the connection ends */
     assert_non_null(strstr(said, "statement pooling mode"));
     free(said);
@@ -373,7 +373,7 @@ static void test_c_behind_pgbouncer(void **state) {
 /* It is given back with the savepoint that it was taken after, and by a block that catches an exception. */
 static void test_savepoints(void **state) {
     (void)state;
-    PGconn *c = sql_dial(primary.port, ""), *other = sql_dial(primary.port, "");
+    PGconn *c = sql_connect(primary.port, ""), *other = sql_connect(primary.port, "");
     static const char *const takes[] = {
         "BEGIN; SAVEPOINT s; SELECT pawl.lock('sp'); ROLLBACK TO SAVEPOINT s",
         "BEGIN; DO $$ BEGIN PERFORM pawl.lock('sp'); RAISE 'x'; EXCEPTION WHEN OTHERS THEN NULL; END $$"};

@@ -33,9 +33,9 @@ static int teardown(void **state) {
 static void works(const char *url) {
     struct probe p;
     probe_ready(&p, "%s", url);
-    if (probe_take(&p, false) != BK_YES) fail_msg("%s: %s", url, p.error.text);
-    assert_int_equal(probe_renew(&p), BK_YES);
-    assert_int_equal(probe_release(&p), BK_YES);
+    if (probe_acquire(&p, false) != OP_OK) fail_msg("%s: %s", url, p.error.message);
+    assert_int_equal(probe_renew(&p), OP_OK);
+    assert_int_equal(probe_release(&p), OP_OK);
     probe_close(&p);
 }
 
@@ -43,20 +43,20 @@ static void works(const char *url) {
 static void fails(const char *url, int code, const char *words) {
     struct probe p;
     probe_open(&p, "%s", url);
-    if (probe_connect(&p) != BK_FAULT || p.error.code != code || !strstr(p.error.text, words))
-        fail_msg("%s: code %d: %s", url, p.error.code, p.error.text);
+    if (probe_connect(&p) != OP_FAILED || p.error.code != code || !strstr(p.error.message, words))
+        fail_msg("%s: code %d: %s", url, p.error.code, p.error.message);
     probe_close(&p);
 }
 
 /* The URL itself is refused, and the culprit named. */
 static void refused(const char *text, const char *words) {
     struct url *url;
-    struct bk *bk;
+    struct backend *backend;
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(url_parse(text, &url, &error), PAWL_OK);
-    assert_int_equal(probe_backend->open(url, &bk, &error), BK_FAULT);
+    assert_int_equal(probe_backend->open(url, &backend, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EINVALID);
-    if (!strstr(error.text, words)) fail_msg("%s: %s", text, error.text);
+    if (!strstr(error.message, words)) fail_msg("%s: %s", text, error.message);
     url_free(url);
 }
 
@@ -91,7 +91,7 @@ static void test_database_and_prefix(void **state) {
     struct probe p;
     probe_ready(&p, "redis://127.0.0.1:%d/3?prefix=app:%%2a:", server.port);
     probe_name(&p, "a{b}%c\nd e");
-    assert_int_equal(probe_take(&p, false), BK_YES);
+    assert_int_equal(probe_acquire(&p, false), OP_OK);
     char *keys = server_redis(server.port,
                               "EVAL return(redis.call('SELECT','3')and(table.concat(redis.call('KEYS','*'),'|'))) 0");
     assert_non_null(keys);
@@ -165,7 +165,7 @@ static void test_tls(void **state) {
           "client certificate");
     struct probe p;
     probe_open(&p, "rediss://127.0.0.1:%d?cacert=%s/ca.crt", tls_port, d); /* the server wants to see a certificate */
-    assert_int_equal(probe_connect(&p), BK_FAULT);
+    assert_int_equal(probe_connect(&p), OP_FAILED);
     probe_close(&p);
     fails(URL("redis://127.0.0.1:%d", tls_port), PAWL_EUNREACHABLE, "");
     fails(URL("rediss://127.0.0.1:%d", other.port), PAWL_EUNREACHABLE, "TLS handshake");
@@ -174,11 +174,11 @@ static void test_tls(void **state) {
 
 /* --- rights --- */
 
-#define RIGHTS                                                                                                         \
+#define PERMISSIONS                                                                                                         \
     "+info +evalsha +eval +time +exists +get +getrange +set +incr +del +pexpire +pttl +zadd +zrem +zrange +zrank "     \
     "+publish +subscribe +scan"
 
-static bool count(const struct bk_record *record, void *data) {
+static bool count(const struct lock_record *record, void *data) {
     (void)record;
     ++*(int *)data;
     return true;
@@ -186,42 +186,42 @@ static bool count(const struct bk_record *record, void *data) {
 
 /* A whole life: taken, queued for, handed over, claimed, renewed, left, released, looked at. Ends at the first denial.
  */
-static enum bk_says whole_life(bool queues, pawl_error *ret) {
+static enum op_result whole_life(bool queues, pawl_error *ret) {
     struct probe a, b;
     int records = 0;
-    enum bk_says says = BK_FAULT;
+    enum op_result result = OP_FAILED;
     probe_open(&a, "redis://app:pw@127.0.0.1:%d", server.port);
     probe_open(&b, "redis://app:pw@127.0.0.1:%d", server.port);
 #define STEP(who, call)                                                                                                \
     do {                                                                                                               \
-        if (says == BK_FAULT || says == BK_UNKNOWN) break;                                                             \
-        says = call;                                                                                                   \
+        if (result == OP_FAILED || result == OP_INDETERMINATE) break;                                                             \
+        result = call;                                                                                                   \
         error_copy(ret, &who.error);                                                                                   \
     } while (0)
-    says = BK_YES;
+    result = OP_OK;
     STEP(a, probe_connect(&a));
     STEP(b, probe_connect(&b));
-    STEP(b, probe_backend->hub_open(b.bk, probe_soon(10000), &b.error));
-    STEP(a, probe_take(&a, false));
-    STEP(a, probe_take(&a, false)); /* a repeat */
-    STEP(b, probe_take(&b, true));
+    STEP(b, probe_backend->notify_open(b.backend, probe_soon(10000), &b.error));
+    STEP(a, probe_acquire(&a, false));
+    STEP(a, probe_acquire(&a, false)); /* a repeat */
+    STEP(b, probe_acquire(&b, true));
     STEP(a, probe_renew(&a));
-    STEP(a, probe_backend->records(a.session, NULL, count, &records, probe_soon(10000), &a.error));
+    STEP(a, probe_backend->list(a.conn, NULL, count, &records, probe_soon(10000), &a.error));
     STEP(a, probe_release(&a));
-    STEP(b, probe_take(&b, true));
-    STEP(a, probe_take(&a, true));
-    STEP(a, probe_forget(&a));
+    STEP(b, probe_acquire(&b, true));
+    STEP(a, probe_acquire(&a, true));
+    STEP(a, probe_cancel(&a));
     STEP(b, probe_release(&b));
-    STEP(b, (probe_name(&b, "probe"), probe_take(&b, false)));
+    STEP(b, (probe_name(&b, "probe"), probe_acquire(&b, false)));
     STEP(b, probe_release(&b));
-    if (says == BK_YES && queues) assert_int_equal(records, 2);
+    if (result == OP_OK && queues) assert_int_equal(records, 2);
     probe_close(&a);
     probe_close(&b);
-    return says;
+    return result;
 }
 
-static void set_rights(const char *without) {
-    char rights[] = RIGHTS, line[512];
+static void set_permissions(const char *without) {
+    char rights[] = PERMISSIONS, line[512];
     snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~pawl:* &pawl:*");
     for (char *at = rights, *word; (word = strsep(&at, " "));)
         if (strcmp(word, without) != 0) snprintf(line + strlen(line), sizeof line - strlen(line), " %s", word);
@@ -231,21 +231,21 @@ static void set_rights(const char *without) {
 static void test_rights(void **state) {
     (void)state;
     pawl_error error = PAWL_ERROR_INIT;
-    char rights[] = RIGHTS;
-    set_rights("");
-    if (whole_life(true, &error) != BK_YES) fail_msg("the documented rights do not suffice: %s", error.text);
+    char rights[] = PERMISSIONS;
+    set_permissions("");
+    if (whole_life(true, &error) != OP_OK) fail_msg("the documented rights do not suffice: %s", error.message);
     for (char *at = rights, *word; (word = strsep(&at, " "));) {
         command("FLUSHALL");
         command("SCRIPT FLUSH");
-        set_rights(word);
+        set_permissions(word);
         error = (pawl_error)PAWL_ERROR_INIT;
-        enum bk_says says = whole_life(strncmp(word, "+z", 2) != 0, &error);
-        if (says == BK_YES) {
+        enum op_result result = whole_life(strncmp(word, "+z", 2) != 0, &error);
+        if (result == OP_OK) {
             /* without telling, and without a queue, waiting is slower, and nothing fails for it */
             if (!strstr("+publish +zadd +zrem +zrange +zrank", word))
                 fail_msg("without %s everything worked: it is not needed", word);
-        } else if (error.code != PAWL_EDENIED || !strstr(error.text, "the user lacks")) {
-            fail_msg("without %s: code %d: %s", word, error.code, error.text);
+        } else if (error.code != PAWL_EDENIED || !strstr(error.message, "the user lacks")) {
+            fail_msg("without %s: code %d: %s", word, error.code, error.message);
         }
     }
 }
@@ -254,17 +254,17 @@ static void test_rights(void **state) {
 static void test_patterns(void **state) {
     (void)state;
     pawl_error error = PAWL_ERROR_INIT;
-    char rights[] = RIGHTS, line[512];
+    char rights[] = PERMISSIONS, line[512];
     snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~pawl:* %s", rights);
     command(line);
-    assert_int_equal(whole_life(true, &error), BK_FAULT);
+    assert_int_equal(whole_life(true, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EDENIED);
-    assert_non_null(strstr(error.text, "subscribing"));
+    assert_non_null(strstr(error.message, "subscribing"));
     snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~other:* &pawl:* %s", rights);
     command(line);
-    assert_int_equal(whole_life(true, &error), BK_FAULT);
+    assert_int_equal(whole_life(true, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EDENIED);
-    assert_non_null(strstr(error.text, "taking 'probe'"));
+    assert_non_null(strstr(error.message, "taking 'probe'"));
 }
 
 static int remarks;
@@ -272,9 +272,9 @@ static char remarked[512];
 static void heed(const pawl_event *event, const char *name, void *data) {
     (void)name;
     (void)data;
-    if (event->type != PAWL_REMARK) return;
+    if (event->type != PAWL_EVENT_WARNING) return;
     remarks++;
-    snprintf(remarked, sizeof remarked, "%s", event->text);
+    snprintf(remarked, sizeof remarked, "%s", event->message);
 }
 
 /* Without that right a wait for a held lock ends in time, a wait for one that gets free ends well, and that it is a
@@ -287,28 +287,28 @@ static void waits_without(const char *right, const char *words) {
     pawl_client *client;
     pawl_lock *lock;
     char app[64];
-    set_rights(right);
+    set_permissions(right);
     options.observe = heed;
     remarks = 0;
     acquire.wait_ms = 1500;
     snprintf(app, sizeof app, "redis://app:pw@127.0.0.1:%d", server.port);
     assert_int_equal(pawl_open(app, &options, &client, &error), PAWL_OK);
     probe_ready(&holder, "%s", server.url);
-    assert_int_equal(probe_take(&holder, false), BK_YES);
+    assert_int_equal(probe_acquire(&holder, false), OP_OK);
     for (int i = 0; i < 2; i++) {
         int code = pawl_acquire(client, "probe", &acquire, &lock, &error);
-        if (code != PAWL_ETIMEOUT) fail_msg("without %s: %d %s", right, code, error.text);
+        if (code != PAWL_ETIMEOUT) fail_msg("without %s: %d %s", right, code, error.message);
     }
-    assert_int_equal(probe_release(&holder), BK_YES);
+    assert_int_equal(probe_release(&holder), OP_OK);
     acquire.wait_ms = 10000;
     for (int i = 0; i < 2; i++) {
-        if (pawl_acquire(client, "probe", &acquire, &lock, &error)) fail_msg("without %s: %s", right, error.text);
+        if (pawl_acquire(client, "probe", &acquire, &lock, &error)) fail_msg("without %s: %s", right, error.message);
         probe_ready(&waiter, "%s", server.url);
-        assert_int_equal(probe_backend->hub_open(waiter.bk, probe_soon(10000), &waiter.error), BK_YES);
-        assert_int_equal(probe_take(&waiter, true), BK_NO);
-        if (pawl_release(lock, 10000, &error)) fail_msg("without %s: %s", right, error.text);
-        assert_int_equal(probe_take(&waiter, true), BK_YES);
-        assert_int_equal(probe_release(&waiter), BK_YES);
+        assert_int_equal(probe_backend->notify_open(waiter.backend, probe_soon(10000), &waiter.error), OP_OK);
+        assert_int_equal(probe_acquire(&waiter, true), OP_REJECTED);
+        if (pawl_release(lock, 10000, &error)) fail_msg("without %s: %s", right, error.message);
+        assert_int_equal(probe_acquire(&waiter, true), OP_OK);
+        assert_int_equal(probe_release(&waiter), OP_OK);
         probe_close(&waiter);
     }
     if (remarks != 1 || !strstr(remarked, words))

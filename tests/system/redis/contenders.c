@@ -42,7 +42,7 @@ static void turn(struct work *w) {
     if (o->wait_ms) acquire.wait_ms = o->wait_ms;
     w->member->code = pawl_acquire(w->client, o->name, &acquire, &lock, &error);
     if (w->member->code) {
-        if (w->member->code != PAWL_ETIMEOUT) fprintf(stderr, "# waiter: %d %s\n", w->member->code, error.text);
+        if (w->member->code != PAWL_ETIMEOUT) fprintf(stderr, "# waiter: %d %s\n", w->member->code, error.message);
         return;
     }
     if (atomic_fetch_add(&c->holders, 1) > 0) atomic_fetch_add(&c->overlaps, 1);
@@ -52,7 +52,7 @@ static void turn(struct work *w) {
     if (o->hold_ms) poll(NULL, 0, (int)o->hold_ms);
     atomic_fetch_sub(&c->holders, 1);
     w->member->code = pawl_release(lock, 10000, &error);
-    if (w->member->code) fprintf(stderr, "# release: %d %s\n", w->member->code, error.text);
+    if (w->member->code) fprintf(stderr, "# release: %d %s\n", w->member->code, error.message);
     atomic_fetch_add(&w->member->done, 1);
 }
 
@@ -70,7 +70,7 @@ static int serve(struct crowd *c, int first, int n, const struct crowd_options *
     pawl_error error = PAWL_ERROR_INIT;
     if (o->ttl_ms) options.ttl_ms = o->ttl_ms;
     if (pawl_open(o->url, &options, &client, &error)) {
-        fprintf(stderr, "# %s\n", error.text);
+        fprintf(stderr, "# %s\n", error.message);
         return 1;
     }
     for (int i = 0; i < n; i++) works[i] = (struct work){c, &c->member[first + i], o, client};
@@ -135,7 +135,7 @@ static bool enough(void *data) {
 
 bool crowd_granted(struct crowd *c, int n, int ms) {
     struct wanted w = {c, n};
-    return server_until(enough, &w, ms);
+    return poll_until(enough, &w, ms);
 }
 
 void crowd_kill(struct crowd *c, int i, int signal) {

@@ -14,23 +14,23 @@
 static struct server server, other;
 static struct probe p;
 
-#define says(call, result, pawl_code, words)                                                                           \
+#define result(call, result, pawl_code, words)                                                                           \
     do {                                                                                                               \
-        enum bk_says said = (call);                                                                                    \
-        if (said != (result) || p.error.code != (pawl_code) || !strstr(p.error.text, words))                           \
-            fail_msg("%s: said %d, code %d: %s", #call, said, p.error.code, p.error.text);                             \
-        assert_non_null(strstr(p.error.text, "127.0.0.1"));                                                            \
+        enum op_result said = (call);                                                                                    \
+        if (said != (result) || p.error.code != (pawl_code) || !strstr(p.error.message, words))                           \
+            fail_msg("%s: said %d, code %d: %s", #call, said, p.error.code, p.error.message);                             \
+        assert_non_null(strstr(p.error.message, "127.0.0.1"));                                                            \
     } while (0)
 
 /* All three questions alike: nothing was done, the lock is still there. */
 #define all_say(pawl_code, words)                                                                                      \
     do {                                                                                                               \
-        says(probe_renew(&p), BK_FAULT, pawl_code, words);                                                             \
-        says(probe_release(&p), BK_FAULT, pawl_code, words);                                                           \
-        struct bk_claim held = p.claim;                                                                                \
+        result(probe_renew(&p), OP_FAILED, pawl_code, words);                                                             \
+        result(probe_release(&p), OP_FAILED, pawl_code, words);                                                           \
+        struct lock_request held = p.request;                                                                                \
         probe_name(&p, "another");                                                                                     \
-        says(probe_take(&p, false), BK_FAULT, pawl_code, words);                                                       \
-        p.claim = held;                                                                                                \
+        result(probe_acquire(&p, false), OP_FAILED, pawl_code, words);                                                       \
+        p.request = held;                                                                                                \
         strcpy(p.name, "probe");                                                                                       \
     } while (0)
 
@@ -44,7 +44,7 @@ static int setup(void **state) {
     (void)state;
     server_start_redis(&server, NULL);
     probe_ready(&p, "%s", server.url);
-    assert_int_equal(probe_take(&p, false), BK_YES);
+    assert_int_equal(probe_acquire(&p, false), OP_OK);
     return 0;
 }
 
@@ -58,8 +58,8 @@ static int teardown(void **state) {
 static void still_held_and_released(void) {
     assert_int_equal(server_redis_int(server.port, "EXISTS pawl:probe"), 1);
     assert_int_equal(server_redis_int(server.port, "EXISTS pawl:another"), 0);
-    assert_int_equal(probe_renew(&p), BK_YES);
-    assert_int_equal(probe_release(&p), BK_YES);
+    assert_int_equal(probe_renew(&p), OP_OK);
+    assert_int_equal(probe_release(&p), OP_OK);
 }
 
 static void test_readonly(void **state) {
@@ -69,7 +69,7 @@ static void test_readonly(void **state) {
     snprintf(text, sizeof text, "REPLICAOF 127.0.0.1 %d", other.port);
     command(server.port, text);
     all_say(PAWL_EUNREACHABLE, "it is a replica");
-    says(probe_connect(&p), BK_FAULT, PAWL_EUNREACHABLE, "is a replica of 127.0.0.1");
+    result(probe_connect(&p), OP_FAILED, PAWL_EUNREACHABLE, "is a replica of 127.0.0.1");
     server_stop(&other);
 }
 
@@ -85,20 +85,20 @@ static void test_replica_says_no_to_nobody(void **state) {
     server_start_redis(&other, NULL);
     snprintf(text, sizeof text, "REPLICAOF 127.0.0.1 %d", server.port);
     command(other.port, text);
-    assert_true(server_until(copied, NULL, 20000));
+    assert_true(poll_until(copied, NULL, 20000));
     struct probe at_replica;
     probe_open(&at_replica, "%s", other.url);
-    assert_int_equal(probe_connect(&at_replica), BK_FAULT);
+    assert_int_equal(probe_connect(&at_replica), OP_FAILED);
     command(other.port, "REPLICAOF NO ONE");
-    assert_int_equal(probe_connect(&at_replica), BK_YES);
+    assert_int_equal(probe_connect(&at_replica), OP_OK);
     command(other.port, text);
-    assert_int_equal(probe_take(&at_replica, false), BK_FAULT);
-    assert_int_equal(probe_take(&at_replica, true), BK_FAULT);
-    assert_int_equal(probe_renew(&at_replica), BK_FAULT);
-    assert_int_equal(probe_release(&at_replica), BK_FAULT);
-    assert_int_equal(probe_forget(&at_replica), BK_FAULT);
-    assert_int_equal(probe_backend->prove(at_replica.session, &at_replica.grant, probe_soon(10000), &at_replica.error),
-                     BK_FAULT);
+    assert_int_equal(probe_acquire(&at_replica, false), OP_FAILED);
+    assert_int_equal(probe_acquire(&at_replica, true), OP_FAILED);
+    assert_int_equal(probe_renew(&at_replica), OP_FAILED);
+    assert_int_equal(probe_release(&at_replica), OP_FAILED);
+    assert_int_equal(probe_cancel(&at_replica), OP_FAILED);
+    assert_int_equal(probe_backend->verify(at_replica.conn, &at_replica.grant, probe_soon(10000), &at_replica.error),
+                     OP_FAILED);
     probe_close(&at_replica);
     server_stop(&other);
 }
@@ -113,11 +113,11 @@ static void test_noreplicas(void **state) {
 
 static void test_out_of_memory(void **state) {
     (void)state;
-    struct bk_claim held = p.claim;
+    struct lock_request held = p.request;
     command(server.port, "CONFIG SET maxmemory 1");
     probe_name(&p, "another");
-    says(probe_take(&p, false), BK_FAULT, PAWL_EUNREACHABLE, "out of memory");
-    p.claim = held;
+    result(probe_acquire(&p, false), OP_FAILED, PAWL_EUNREACHABLE, "out of memory");
+    p.request = held;
     strcpy(p.name, "probe");
     still_held_and_released(); /* what is held is renewed and released all the same */
 }
@@ -137,11 +137,11 @@ static void test_misconf(void **state) {
     probe_close(&p);
     server_start_redis(&server, saving);
     probe_ready(&p, "%s", server.url);
-    assert_int_equal(probe_take(&p, false), BK_YES);
+    assert_int_equal(probe_acquire(&p, false), OP_OK);
     snprintf(path, sizeof path, "%s/dump.rdb", server.dir);
     assert_int_equal(mkdir(path, 0700), 0); /* nothing can be renamed over it */
     free(server_redis(server.port, "BGSAVE"));
-    assert_true(server_until(save_failed, &server.port, 10000));
+    assert_true(poll_until(save_failed, &server.port, 10000));
     all_say(PAWL_EUNREACHABLE, "cannot save");
     command(server.port, "CONFIG SET stop-writes-on-bgsave-error no");
     still_held_and_released();
@@ -160,13 +160,13 @@ static bool is_idle(void *data) { return !is_busy(data); }
 static void test_busy(void **state) {
     (void)state;
     command(server.port, "CONFIG SET busy-reply-threshold 10");
-    int fd = server_dial(server.port);
+    int fd = server_connect(server.port);
     assert_true(fd >= 0);
     dprintf(fd, "EVAL \"local t = redis.call('TIME')[1] while redis.call('TIME')[1] - t < 30 do end\" 0\r\n");
-    assert_true(server_until(is_busy, NULL, 20000));
+    assert_true(poll_until(is_busy, NULL, 20000));
     all_say(PAWL_EUNREACHABLE, "keeps it busy");
     command(server.port, "SCRIPT KILL");
-    assert_true(server_until(is_idle, NULL, 20000));
+    assert_true(poll_until(is_idle, NULL, 20000));
     still_held_and_released();
 }
 
@@ -179,7 +179,7 @@ static bool answers_anything(const struct server *s) {
 static void test_loading(void **state) {
     (void)state;
     server_start_redis(&other, NULL);
-    int fd = server_dial(other.port);
+    int fd = server_connect(other.port);
     char done[16];
     assert_true(fd >= 0);
     dprintf(fd, "EVAL \"for i = 1, 9000 do redis.call('SET', 'filler:' .. i, i) end\" 0\r\nSAVE\r\n");
@@ -202,20 +202,20 @@ static void test_loading(void **state) {
 static void test_noscript(void **state) {
     (void)state;
     command(server.port, "SCRIPT FLUSH");
-    assert_int_equal(probe_renew(&p), BK_YES);
+    assert_int_equal(probe_renew(&p), OP_OK);
     command(server.port, "SCRIPT FLUSH");
-    assert_int_equal(probe_take(&p, false), BK_YES);
+    assert_int_equal(probe_acquire(&p, false), OP_OK);
     command(server.port, "SCRIPT FLUSH");
-    assert_int_equal(probe_release(&p), BK_YES);
+    assert_int_equal(probe_release(&p), OP_OK);
 }
 
 static void test_wrong_type(void **state) {
     (void)state;
     command(server.port, "DEL pawl:probe");
     command(server.port, "HSET pawl:probe a b");
-    assert_int_equal(probe_renew(&p), BK_NO);
-    assert_int_equal(probe_release(&p), BK_NO);
-    says(probe_take(&p, false), BK_FAULT, PAWL_EUNSAFE, "something that is not pawl");
+    assert_int_equal(probe_renew(&p), OP_REJECTED);
+    assert_int_equal(probe_release(&p), OP_REJECTED);
+    result(probe_acquire(&p, false), OP_FAILED, PAWL_EUNSAFE, "something that is not pawl");
     assert_int_equal(server_redis_int(server.port, "HEXISTS pawl:probe a"), 1);
 }
 
@@ -224,16 +224,16 @@ static void test_foreign_numbers(void **state) {
     command(server.port, "FLUSHALL");
     command(server.port, "SET pawl:%n 17");
     probe_name(&p, "another");
-    says(probe_take(&p, false), BK_FAULT, PAWL_EUNSAFE, "was not written by pawl");
+    result(probe_acquire(&p, false), OP_FAILED, PAWL_EUNSAFE, "was not written by pawl");
     assert_int_equal(server_redis_int(server.port, "DBSIZE"), 1);
 }
 
 static void test_max_clients(void **state) {
     (void)state;
     command(server.port, "CONFIG SET maxclients 1");
-    struct bk_session *first = p.session;
-    says(probe_connect(&p), BK_FAULT, PAWL_EUNREACHABLE, "no room for another connection");
-    p.session = first;
+    struct backend_conn *first = p.conn;
+    result(probe_connect(&p), OP_FAILED, PAWL_EUNREACHABLE, "no room for another connection");
+    p.conn = first;
 }
 
 /* A server that says one thing to whoever connects, and hangs up. */
@@ -261,8 +261,8 @@ static void hear(const char *text, int code, const char *words) {
     canned = text;
     assert_int_equal(pthread_create(&thread, NULL, say_it, &listener), 0);
     probe_open(&q, "redis://127.0.0.1:%d", ntohs(address.sin_port));
-    assert_int_equal(probe_connect(&q), BK_FAULT);
-    if (q.error.code != code || !strstr(q.error.text, words)) fail_msg("code %d: %s", q.error.code, q.error.text);
+    assert_int_equal(probe_connect(&q), OP_FAILED);
+    if (q.error.code != code || !strstr(q.error.message, words)) fail_msg("code %d: %s", q.error.code, q.error.message);
     probe_close(&q);
     pthread_join(thread, NULL);
     close(listener);
@@ -289,32 +289,32 @@ static void test_passwords(void **state) {
     struct probe none, wrong, right;
     command(server.port, "CONFIG SET requirepass p@:/#%+=_x");
     probe_open(&none, "%s", server.url);
-    assert_int_equal(probe_connect(&none), BK_FAULT);
+    assert_int_equal(probe_connect(&none), OP_FAILED);
     assert_int_equal(none.error.code, PAWL_EDENIED);
-    assert_non_null(strstr(none.error.text, "wants a password: redis://:password@host, or"));
+    assert_non_null(strstr(none.error.message, "wants a password: redis://:password@host, or"));
     probe_open(&wrong, "redis://:secret-but-wrong@127.0.0.1:%d", server.port);
-    assert_int_equal(probe_connect(&wrong), BK_FAULT);
+    assert_int_equal(probe_connect(&wrong), OP_FAILED);
     assert_int_equal(wrong.error.code, PAWL_EDENIED);
-    assert_non_null(strstr(wrong.error.text, "password is wrong"));
-    assert_null(strstr(wrong.error.text, "secret"));
+    assert_non_null(strstr(wrong.error.message, "password is wrong"));
+    assert_null(strstr(wrong.error.message, "secret"));
     probe_ready(&right, "redis://default:p%%40%%3A%%2F%%23%%25%%2B%%3D_x@127.0.0.1:%d", server.port);
-    assert_int_equal(probe_take(&right, false), BK_NO);
+    assert_int_equal(probe_acquire(&right, false), OP_REJECTED);
     probe_close(&right);
     probe_ready(&right, "redis://default:p%%40%%3A%%2F%%23%%25+%%3D_x@127.0.0.1:%d", server.port); /* a + is a + */
-    assert_int_equal(probe_take(&right, false), BK_NO);
+    assert_int_equal(probe_acquire(&right, false), OP_REJECTED);
     probe_close(&none);
     probe_close(&wrong);
     probe_close(&right);
-    assert_int_equal(probe_renew(&p), BK_YES); /* whoever is in stays in */
+    assert_int_equal(probe_renew(&p), OP_OK); /* whoever is in stays in */
 }
 
 static void test_password_not_wanted(void **state) {
     (void)state;
     struct probe q;
     probe_open(&q, "redis://:x@127.0.0.1:%d", server.port);
-    assert_int_equal(probe_connect(&q), BK_FAULT);
+    assert_int_equal(probe_connect(&q), OP_FAILED);
     assert_int_equal(q.error.code, PAWL_EDENIED);
-    assert_non_null(strstr(q.error.text, "does not accept the password"));
+    assert_non_null(strstr(q.error.message, "does not accept the password"));
     probe_close(&q);
     /* Redis repeats the arguments of a command that it does not know */
     server_start_redis(&other, (const char *const[]){"--rename-command", "AUTH", "", NULL});
@@ -322,9 +322,9 @@ static void test_password_not_wanted(void **state) {
                                        "redis+sentinel://127.0.0.1:%d/m?sentinel-password=hush-hush"};
     for (int i = 0; i < 2; i++) {
         probe_open(&q, urls[i], other.port);
-        assert_int_equal(probe_connect(&q), BK_FAULT);
-        assert_non_null(strstr(q.error.text, "unknown command 'AUTH'"));
-        assert_null(strstr(q.error.text, "hush"));
+        assert_int_equal(probe_connect(&q), OP_FAILED);
+        assert_non_null(strstr(q.error.message, "unknown command 'AUTH'"));
+        assert_null(strstr(q.error.message, "hush"));
         probe_close(&q);
     }
     server_stop(&other);
@@ -338,9 +338,9 @@ static void test_cluster(void **state) {
     const char *const options[] = {"--cluster-enabled", "yes", "--cluster-port", bus, NULL};
     server_start_redis(&other, options);
     probe_open(&q, "%s", other.url);
-    assert_int_equal(probe_connect(&q), BK_FAULT);
+    assert_int_equal(probe_connect(&q), OP_FAILED);
     assert_int_equal(q.error.code, PAWL_EUNSUPPORTED);
-    assert_non_null(strstr(q.error.text, "Redis Cluster"));
+    assert_non_null(strstr(q.error.message, "Redis Cluster"));
     probe_close(&q);
     server_stop(&other);
 }
@@ -350,9 +350,9 @@ static void test_not_redis(void **state) {
     struct probe q;
     server_start_sentinel(&other, server.port, "");
     probe_open(&q, "redis://127.0.0.1:%d", other.port);
-    assert_int_equal(probe_connect(&q), BK_FAULT);
+    assert_int_equal(probe_connect(&q), OP_FAILED);
     assert_int_equal(q.error.code, PAWL_EINVALID);
-    assert_non_null(strstr(q.error.text, "is a sentinel"));
+    assert_non_null(strstr(q.error.message, "is a sentinel"));
     probe_close(&q);
     server_stop(&other);
 }

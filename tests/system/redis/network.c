@@ -29,7 +29,7 @@ static pawl_error error = PAWL_ERROR_INIT;
 #define must(call)                                                                                                     \
     do {                                                                                                               \
         int code_ = (call);                                                                                            \
-        if (code_) fail_msg("%s: %d %s", #call, code_, error.text);                                                    \
+        if (code_) fail_msg("%s: %d %s", #call, code_, error.message);                                                    \
     } while (0)
 
 static void open_both(int64_t ttl_ms) {
@@ -45,7 +45,7 @@ static void open_both(int64_t ttl_ms) {
 
 static int setup(void **state) {
     (void)state;
-    server.shim = skew_library();
+    server.preload = skew_library();
     server_start_redis(&server, NULL);
     open_both(30000);
     return 0;
@@ -73,7 +73,7 @@ static int take(pawl_client *client, const char *name, int64_t wait_ms, pawl_loc
     return pawl_acquire(client, name, &options, ret, &error);
 }
 
-static void until(int64_t at_ns) {
+static void deadline(int64_t at_ns) {
     for (int64_t now; (now = clock_now_ns()) < at_ns;) poll(NULL, 0, clock_poll_ms(now, at_ns));
 }
 
@@ -83,13 +83,13 @@ static void test_the_reply_is_lost(void **state) {
     must(take(far, "warm", 10000, &lock));
     must(pawl_release(lock, 10000, &error));
     proxy_drop(proxy, PROXY_TO_CLIENT, true);
-    int64_t start = ran_ns();
+    int64_t start = active_clock_ns();
     assert_int_equal(take(far, "n", 1500, &lock), PAWL_EUNREACHABLE);
-    assert_elapsed_ms(ran_since(start), 0, 4000);
+    assert_elapsed_ms(active_elapsed_ms(start), 0, 4000);
     assert_int_equal(server_redis_int(server.port, "EXISTS pawl:n"), 1); /* it was taken */
     proxy_drop(proxy, PROXY_TO_CLIENT, false);
     must(take(near, "n", 10000, &lock)); /* well before the ttl of 30 s: undone in the background */
-    print_message("# undone after %lld ms\n", (long long)ran_since(start));
+    print_message("# undone after %lld ms\n", (long long)active_elapsed_ms(start));
     must(pawl_release(lock, 10000, &error));
     must(take(far, "n", 10000, &lock));
     must(pawl_release(lock, 10000, &error));
@@ -103,11 +103,11 @@ static void test_a_silent_server(void **state) {
     server_kill(&server, SIGSTOP);
     int64_t expiry_ns = clock_after_ms(clock_now_ns(), 2000);
     pawl_lock *other;
-    int64_t start = ran_ns();
+    int64_t start = active_clock_ns();
     assert_int_equal(take(near, "n", 500, &other), PAWL_EUNREACHABLE);
-    assert_elapsed_ms(ran_since(start), 0, 2000);
-    assert_non_null(strstr(error.text, "127.0.0.1"));
-    until(expiry_ns);
+    assert_elapsed_ms(active_elapsed_ms(start), 0, 2000);
+    assert_non_null(strstr(error.message, "127.0.0.1"));
+    deadline(expiry_ns);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     server_kill(&server, SIGCONT);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
@@ -124,7 +124,7 @@ static void test_a_host_that_vanished(void **state) {
     reopen(6000);
     must(take(far, "n", 10000, &lock));
     proxy_half_open(proxy); /* the old connection is a grave; new ones work */
-    until(clock_now_ns() + 8000 * NS_PER_MS);
+    deadline(clock_now_ns() + 8000 * NS_PER_MS);
     must(pawl_check(lock)); /* renewed over another one */
     must(pawl_verify(lock, 10000, &error));
     must(pawl_release(lock, 10000, &error));
@@ -138,9 +138,9 @@ static void test_a_hiccup(void **state) {
     for (int i = 0; i < 2; i++) {
         proxy_freeze(proxy, true);
         int64_t end = clock_now_ns() + 5000 * NS_PER_MS; /* with the third that has gone: 0.89 of the ttl */
-        until(end);
+        deadline(end);
         proxy_freeze(proxy, false);
-        until(end + 3500 * NS_PER_MS);
+        deadline(end + 3500 * NS_PER_MS);
         must(pawl_check(lock));
     }
     must(pawl_verify(lock, 10000, &error));
@@ -154,9 +154,9 @@ static void test_all_connections_break(void **state) {
     must(take(far, "n", 10000, &lock));
     for (int i = 0; i < 3; i++) {
         proxy_cut(proxy, true);
-        until(clock_now_ns() + 1400 * NS_PER_MS);
+        deadline(clock_now_ns() + 1400 * NS_PER_MS);
         proxy_cut(proxy, false);
-        until(clock_now_ns() + 1400 * NS_PER_MS);
+        deadline(clock_now_ns() + 1400 * NS_PER_MS);
         must(pawl_check(lock));
     }
     free(server_redis(server.port, "CLIENT KILL TYPE normal"));
@@ -189,7 +189,7 @@ static void test_no_signal_for_a_closed_socket(void **state) {
 
 static void cut_once_it_waits(const pawl_event *event, const char *name, void *data) {
     (void)name, (void)data;
-    if (event->type == PAWL_WAITING) proxy_cut(proxy, true);
+    if (event->type == PAWL_EVENT_WAITING) proxy_cut(proxy, true);
 }
 
 /* Whoever held it when it was last heard of: at the end nobody knows, so that is no longer "busy". */
@@ -204,10 +204,10 @@ static void test_gone_while_it_waits(void **state) {
     options.observe = cut_once_it_waits;
     must(pawl_open(url, &options, &waits, &error));
     must(take(near, "n", 10000, &lock));
-    int64_t start = clock_now_ns(), ran = ran_ns();
+    int64_t start = clock_now_ns(), ran = active_clock_ns();
     assert_int_equal(take(waits, "n", 1500, &other), PAWL_EUNREACHABLE);
-    assert_true(clock_now_ns() - start >= 1400 * NS_PER_MS && ran_since(ran) <= latency_limit_ms(4000));
-    assert_non_null(strstr(error.text, "127.0.0.1"));
+    assert_true(clock_now_ns() - start >= 1400 * NS_PER_MS && active_elapsed_ms(ran) <= latency_limit_ms(4000));
+    assert_non_null(strstr(error.message, "127.0.0.1"));
     proxy_cut(proxy, false);
     pawl_close(waits);
     must(pawl_release(lock, 10000, &error));
@@ -222,8 +222,8 @@ static void test_a_ttl_shorter_than_the_round_trip(void **state) {
     proxy_delay(proxy, PROXY_TO_CLIENT, 200);
     for (int i = 0; i < 2; i++) {
         assert_int_equal(take(far, "n", i * 5000, &lock), PAWL_EUNREACHABLE);
-        if (!strstr(error.text, "granted too late: the answer took ") || !strstr(error.text, "use a larger ttl"))
-            fail_msg("%s", error.text);
+        if (!strstr(error.message, "granted too late: the answer took ") || !strstr(error.message, "use a larger ttl"))
+            fail_msg("%s", error.message);
     }
     must(take(near, "n", 5000, &lock));
     must(pawl_release(lock, 10000, &error));
@@ -244,7 +244,7 @@ static void test_lost_and_taken_again(void **state) {
     assert_true(code == PAWL_OK || code == PAWL_ELOST);
     must(take(far, "n", 10000, &lock));
     assert_true(pawl_token(lock) > token);
-    until(clock_now_ns() + 6000 * NS_PER_MS);
+    deadline(clock_now_ns() + 6000 * NS_PER_MS);
     must(pawl_check(lock));
     must(pawl_release(lock, 10000, &error));
 }
@@ -258,7 +258,7 @@ static void test_a_slow_network(void **state) {
     must(take(far, "n", 10000, &lock));
     int64_t left = pawl_remaining_ms(lock);
     if (left > 3000 - 200 || left < 500) fail_msg("%lld ms left", (long long)left); /* counted from the sending */
-    until(clock_now_ns() + 4000 * NS_PER_MS);
+    deadline(clock_now_ns() + 4000 * NS_PER_MS);
     must(pawl_check(lock));
     must(pawl_release(lock, 10000, &error));
     proxy_delay(proxy, PROXY_TO_SERVER, 700);
@@ -285,7 +285,7 @@ static void test_a_late_duplicate(void **state) {
     must(take(near, "n", 10000, &next));
     free(server_redis(server.port, "CONFIG RESETSTAT"));
     assert_true(proxy_replay(proxy)); /* the release, once more */
-    assert_true(server_until(script_was_run, NULL, 30000));
+    assert_true(poll_until(script_was_run, NULL, 30000));
     must(pawl_verify(next, 10000, &error));
     must(pawl_release(next, 10000, &error));
 }
@@ -302,7 +302,7 @@ static void must_grant(pawl_lock *waiting) {
     struct pollfd p = {.fd = pawl_event_fd(far), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 30000), 1); /* the ttl is as long, and the entry of a dead one half a second */
     assert_int_equal(pawl_next_event(far, &event), 1);
-    if (event.type != PAWL_GRANTED) fail_msg("event %d: %s", event.type, event.text);
+    if (event.type != PAWL_EVENT_GRANTED) fail_msg("event %d: %s", event.type, event.message);
     must(pawl_verify(waiting, 10000, &error));
     must(pawl_release(waiting, 10000, &error));
 }
@@ -312,20 +312,20 @@ static void test_queued_twice(void **state) {
     (void)state;
     pawl_lock *lock, *waiting;
     must(take(near, "n", 10000, &lock));
-    must(pawl_acquire_start(far, "n", NULL, NULL, &waiting, &error));
-    assert_true(server_until(one_in_line, NULL, 30000)); /* from now on it queues with its first question */
+    must(pawl_acquire_async(far, "n", NULL, NULL, &waiting, &error));
+    assert_true(poll_until(one_in_line, NULL, 30000)); /* from now on it queues with its first question */
     must(pawl_release(lock, 10000, &error));
     must_grant(waiting);
     must(take(near, "n", 10000, &lock));
     int connections = proxy_connections(proxy);
     proxy_delay(proxy, PROXY_TO_CLIENT, 1000);
-    must(pawl_acquire_start(far, "n", NULL, NULL, &waiting, &error));
-    assert_true(server_until(one_in_line, NULL, 30000)); /* and does not know it */
+    must(pawl_acquire_async(far, "n", NULL, NULL, &waiting, &error));
+    assert_true(poll_until(one_in_line, NULL, 30000)); /* and does not know it */
     proxy_cut(proxy, false);
     proxy_delay(proxy, PROXY_TO_CLIENT, 0);
-    assert_true(server_until(asked_anew, &connections, 30000)); /* over another connection */
+    assert_true(poll_until(asked_anew, &connections, 30000)); /* over another connection */
     proxy_replay(proxy);                                        /* its last question, once more */
-    assert_true(server_until(one_in_line, NULL, 30000));
+    assert_true(poll_until(one_in_line, NULL, 30000));
     must(pawl_release(lock, 10000, &error));
     must_grant(waiting);
     must(take(near, "n", 10000, &lock)); /* nobody else is left in line */
@@ -339,7 +339,7 @@ static int64_t clock_of_server(void) { return server_redis_int(server.port, "EVA
 static double skew_told(void) {
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     static char text[1 << 16];
-    must(pawl_tokens_show(near, 10000, &tokens, &error));
+    must(pawl_tokens_get(near, 10000, &tokens, &error));
     assert_true(pawl_metrics(text, sizeof text) < sizeof text);
     const char series[] = "pawl_clock_skew_seconds{node=\"127.0.0.1\"} ", *at = strstr(text, series);
     assert_non_null(at);
@@ -357,7 +357,7 @@ static void test_the_servers_clock_steps(void **state) {
     if (before - after < 3590 || before - after > 3610) fail_msg("the server does not see the shift");
     double skew = skew_told();
     if (skew < -3610 || skew > -3590) fail_msg("a skew of %f s is told", skew);
-    until(clock_now_ns() + 5000 * NS_PER_MS);
+    deadline(clock_now_ns() + 5000 * NS_PER_MS);
     must(pawl_check(lock));
     int64_t left = server_redis_int(server.port, "PTTL pawl:n");
     assert_true(left > 0 && left <= 4000); /* a renewal puts it right */
@@ -383,10 +383,10 @@ static void test_a_release_that_failed_is_the_end(void **state) {
     int64_t left = server_redis_int(server.port, "PTTL pawl:n");
     assert_true(left <= 3000); /* and perhaps it is over already, on a slow machine */
     proxy_cut(proxy, false);
-    int64_t start = ran_ns();
+    int64_t start = active_clock_ns();
     must(take(near, "n", 30000, &next));
-    assert_elapsed_ms(ran_since(start), 0, 2 * 3000);
-    until(clock_now_ns() + 3500 * NS_PER_MS);
+    assert_elapsed_ms(active_elapsed_ms(start), 0, 2 * 3000);
+    deadline(clock_now_ns() + 3500 * NS_PER_MS);
     must(pawl_verify(next, 10000, &error)); /* what comes late ends no other lock */
     must(pawl_release(next, 10000, &error));
 }
@@ -399,9 +399,9 @@ static void test_connected_again_to_silence(void **state) {
     proxy_cut(proxy, false);
     proxy_freeze(proxy, true);
     for (int i = 0; i < 3; i++) {
-        int64_t start = ran_ns();
+        int64_t start = active_clock_ns();
         assert_int_equal(pawl_verify(lock, 500, &error), PAWL_EUNREACHABLE);
-        assert_elapsed_ms(ran_since(start), 0, 2000);
+        assert_elapsed_ms(active_elapsed_ms(start), 0, 2000);
     }
     proxy_freeze(proxy, false);
     must(pawl_verify(lock, 10000, &error));
@@ -454,14 +454,14 @@ static void test_no_lock_is_without_an_end(void **state) {
             assert_true(pids[j] >= 0);
             if (pids[j] == 0) take_until_killed();
         }
-        assert_true(server_until(script_was_run, NULL, 30000));
-        until(clock_now_ns() + (20 + i % 10) * NS_PER_MS + i * 70000);
+        assert_true(poll_until(script_was_run, NULL, 30000));
+        deadline(clock_now_ns() + (20 + i % 10) * NS_PER_MS + i * 70000);
         for (int j = 0; j < 2; j++) kill(pids[j], SIGKILL);
         for (int j = 0; j < 2; j++) assert_int_equal(waitpid(pids[j], NULL, 0), pids[j]);
         assert_int_equal(without_an_end(), 0);
     }
     assert_int_equal(server_redis_int(server.port, "EXISTS pawl:%%n"), 1); /* they took some */
-    assert_true(server_until(none_is_held, NULL, 20000));                  /* a ttl of 3 s */
+    assert_true(poll_until(none_is_held, NULL, 20000));                  /* a ttl of 3 s */
 }
 
 static void test_the_server_has_no_ear(void **state) {
@@ -472,10 +472,10 @@ static void test_the_server_has_no_ear(void **state) {
     proxy_freeze(proxy, true);
     snprintf(url, sizeof url, "redis://127.0.0.1:%d", proxy_port(proxy));
     must(pawl_open(url, NULL, &client, &error));
-    int64_t start = ran_ns();
+    int64_t start = active_clock_ns();
     assert_int_equal(take(client, "n", 500, &lock), PAWL_EUNREACHABLE);
-    assert_elapsed_ms(ran_since(start), 0, 2000);
-    assert_non_null(strstr(error.text, "did not answer in time ("));
+    assert_elapsed_ms(active_elapsed_ms(start), 0, 2000);
+    assert_non_null(strstr(error.message, "did not answer in time ("));
     pawl_close(client);
     proxy_freeze(proxy, false);
 }

@@ -6,10 +6,10 @@
 #include <stdio.h>
 #include <string.h>
 
-const struct backend *probe_backend;
+const struct backend_ops *probe_backend;
 
-struct bk_until probe_soon(int ms) {
-    return (struct bk_until){.at_ns = clock_after_ms(clock_now_ns(), ms), .cancel_fd = -1};
+struct deadline probe_soon(int ms) {
+    return (struct deadline){.at_ns = clock_after_ms(clock_now_ns(), ms), .cancel_fd = -1};
 }
 
 static void clear(struct probe *p) { p->error = (pawl_error)PAWL_ERROR_INIT; }
@@ -21,15 +21,15 @@ static void open_url(struct probe *p, const char *text) {
     if (!probe_backend) {
         void *module = dlopen(REDIS_MODULE, RTLD_NOW | RTLD_LOCAL);
         if (!module) fail_msg("%s", dlerror());
-        probe_backend = *(const struct backend *const *)dlsym(module, MODULE_BACKEND_SYMBOL);
+        probe_backend = *(const struct backend_ops *const *)dlsym(module, MODULE_BACKEND_SYMBOL);
     }
-    if (url_parse(text, &url, &p->error)) fail_msg("%s", p->error.text);
-    if (probe_backend->open(url, &p->bk, &p->error) != BK_YES) fail_msg("%s", p->error.text);
+    if (url_parse(text, &url, &p->error)) fail_msg("%s", p->error.message);
+    if (probe_backend->open(url, &p->backend, &p->error) != OP_OK) fail_msg("%s", p->error.message);
     url_free(url);
-    snprintf(p->about, sizeof p->about, "host=h&pid=1&command=probe");
-    p->life = (struct bk_life){.ttl_ms = 10000, .grant = &p->grant};
-    p->claim = (struct bk_claim){.ttl_ms = 10000, .about = p->about, .life = &p->life};
-    p->grant.claim = &p->claim;
+    snprintf(p->holder_info, sizeof p->holder_info, "host=h&pid=1&command=probe");
+    p->lease = (struct backend_lease){.ttl_ms = 10000, .grant = &p->grant};
+    p->request = (struct lock_request){.ttl_ms = 10000, .holder_info = p->holder_info, .lease = &p->lease};
+    p->grant.request = &p->request;
     probe_name(p, "probe");
 }
 
@@ -45,58 +45,58 @@ void probe_open(struct probe *p, const char *format, ...) {
     open_url(p, text);
 }
 
-enum bk_says probe_connect(struct probe *p) {
+enum op_result probe_connect(struct probe *p) {
     clear(p);
-    return probe_backend->connect(p->bk, probe_soon(10000), &p->session, &p->error);
+    return probe_backend->connect(p->backend, probe_soon(10000), &p->conn, &p->error);
 }
 
 void probe_ready(struct probe *p, const char *format, ...) {
     URL_OF(format);
     open_url(p, text);
-    if (probe_connect(p) != BK_YES) fail_msg("%s", p->error.text);
+    if (probe_connect(p) != OP_OK) fail_msg("%s", p->error.message);
 }
 
 void probe_name(struct probe *p, const char *name) {
     snprintf(p->name, sizeof p->name, "%s", name);
-    p->claim.name = p->name;
-    p->claim.name_len = strlen(p->name);
-    random_bytes(p->claim.owner, sizeof p->claim.owner);
+    p->request.name = p->name;
+    p->request.name_len = strlen(p->name);
+    random_bytes(p->request.owner, sizeof p->request.owner);
 }
 
-enum bk_says probe_take(struct probe *p, bool queue) {
+enum op_result probe_acquire(struct probe *p, bool queue) {
     clear(p);
-    return probe_backend->take(p->session, &p->claim, queue, probe_soon(10000), &p->grant, &p->busy, &p->error);
+    return probe_backend->acquire(p->conn, &p->request, queue, probe_soon(10000), &p->grant, &p->busy, &p->error);
 }
 
-enum bk_says probe_renew(struct probe *p) {
-    struct bk_life *lives[] = {&p->life};
-    enum bk_says each = BK_UNKNOWN;
+enum op_result probe_renew(struct probe *p) {
+    struct backend_lease *leases[] = {&p->lease};
+    enum op_result each = OP_INDETERMINATE;
     int64_t left;
     clear(p);
-    enum bk_says says = probe_backend->renew(p->session, lives, 1, probe_soon(10000), &each, &left, &p->error);
-    return says == BK_YES ? each : says;
+    enum op_result result = probe_backend->renew(p->conn, leases, 1, probe_soon(10000), &each, &left, &p->error);
+    return result == OP_OK ? each : result;
 }
 
-enum bk_says probe_release(struct probe *p) {
-    struct bk_grant *grants[] = {&p->grant};
-    enum bk_says each = BK_UNKNOWN;
+enum op_result probe_release(struct probe *p) {
+    struct lock_grant *grants[] = {&p->grant};
+    enum op_result each = OP_INDETERMINATE;
     clear(p);
-    enum bk_says says = probe_backend->release(p->session, grants, 1, probe_soon(10000), &each, &p->error);
-    return says == BK_YES ? each : says;
+    enum op_result result = probe_backend->release(p->conn, grants, 1, probe_soon(10000), &each, &p->error);
+    return result == OP_OK ? each : result;
 }
 
-enum bk_says probe_forget(struct probe *p) {
+enum op_result probe_cancel(struct probe *p) {
     clear(p);
-    return probe_backend->forget(p->session, &p->claim, probe_soon(10000), &p->error);
+    return probe_backend->cancel(p->conn, &p->request, probe_soon(10000), &p->error);
 }
 
 void probe_drop(struct probe *p) {
-    if (p->session) probe_backend->drop(p->session, false);
-    p->session = NULL;
+    if (p->conn) probe_backend->disconnect(p->conn, false);
+    p->conn = NULL;
 }
 
 void probe_close(struct probe *p) {
     probe_drop(p);
-    probe_backend->close(p->bk, false);
-    p->bk = NULL;
+    probe_backend->close(p->backend, false);
+    p->backend = NULL;
 }

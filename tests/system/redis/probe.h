@@ -12,30 +12,30 @@
 #include <cmocka.h>
 
 struct probe {
-    struct bk *bk;
-    struct bk_session *session;
-    char name[64], about[64];
-    struct bk_claim claim;
-    struct bk_grant grant;
-    struct bk_life life;
-    struct bk_busy busy;
+    struct backend *backend;
+    struct backend_conn *conn;
+    char name[64], holder_info[64];
+    struct lock_request request;
+    struct lock_grant grant;
+    struct backend_lease lease;
+    struct lock_busy_info busy;
     pawl_error error; /* of the last question */
 };
 
-extern const struct backend *probe_backend;
-struct bk_until probe_soon(int ms);
+extern const struct backend_ops *probe_backend;
+struct deadline probe_soon(int ms);
 
 /* Opens the URL (printf form); connects nothing. */
 void probe_open(struct probe *p, const char *format, ...) __attribute__((format(printf, 2, 3)));
-enum bk_says probe_connect(struct probe *p);
+enum op_result probe_connect(struct probe *p);
 /* Both, and must succeed. */
 void probe_ready(struct probe *p, const char *format, ...) __attribute__((format(printf, 2, 3)));
 /* The next attempt is for this name, with a fresh owner value. */
 void probe_name(struct probe *p, const char *name);
-enum bk_says probe_take(struct probe *p, bool queue);
-enum bk_says probe_renew(struct probe *p);
-enum bk_says probe_release(struct probe *p);
-enum bk_says probe_forget(struct probe *p);
+enum op_result probe_acquire(struct probe *p, bool queue);
+enum op_result probe_renew(struct probe *p);
+enum op_result probe_release(struct probe *p);
+enum op_result probe_cancel(struct probe *p);
 void probe_drop(struct probe *p); /* the session only */
 void probe_close(struct probe *p);
 #endif

@@ -30,7 +30,7 @@ static bool full;
 #define must(call)                                                                                                     \
     do {                                                                                                               \
         int code_ = (call);                                                                                            \
-        if (code_) fail_msg("%s: %d %s", #call, code_, error.text);                                                    \
+        if (code_) fail_msg("%s: %d %s", #call, code_, error.message);                                                    \
     } while (0)
 
 static int setup(void **state) {
@@ -67,7 +67,7 @@ static void wait_in_order(int n) {
     for (int i = 0; i < n; i++) {
         crowd_add(crowd, &common);
         length++;
-        assert_true(server_until(queue_is, &length, 10000));
+        assert_true(poll_until(queue_is, &length, 10000));
     }
 }
 
@@ -107,7 +107,7 @@ static void test_first_come_first_served(void **state) {
     must(pawl_release(lock, 10000, &error));
     assert_true(crowd_granted(crowd, n, 10000));
     in_order(0, n);
-    assert_true(server_until(no_keys, NULL, 10000));
+    assert_true(poll_until(no_keys, NULL, 10000));
 }
 
 static void test_long_holds(void **state) {
@@ -141,14 +141,14 @@ static void test_questions_of_a_handover(void **state) {
     common.turns = turns;
     pawl_lock *lock = hold();
     wait_in_order(n);
-    int64_t questions = calls("eval evalsha"), messages = calls("publish");
+    int64_t requests = calls("eval evalsha"), messages = calls("publish");
     must(pawl_release(lock, 10000, &error));
     assert_true(crowd_granted(crowd, n * turns, 20000));
-    questions = calls("eval evalsha") - questions;
+    requests = calls("eval evalsha") - requests;
     messages = calls("publish") - messages;
-    print_message("# %.2f questions, %.2f messages a hand-over\n", (double)questions / (n * turns),
+    print_message("# %.2f questions, %.2f messages a hand-over\n", (double)requests / (n * turns),
                   (double)messages / (n * turns));
-    assert_true(questions <= 4 * n * turns);
+    assert_true(requests <= 4 * n * turns);
     assert_true(messages <= 2 * n * turns + n); /* the next one, and the one behind it; whatever the queue's length */
     assert_int_equal(crowd->overlaps, 0);
 }
@@ -160,12 +160,12 @@ static void test_dead_waiters_are_passed_over(void **state) {
     for (int i = 0; i < 3; i++) crowd_kill(crowd, i, SIGKILL);
     crowd_kill(crowd, 5, SIGKILL);
     free(server_redis(server.port, "PING")); /* the server has now seen the closed connections */
-    int64_t start = ran_ns();
+    int64_t start = active_clock_ns();
     must(pawl_release(lock, 10000, &error));
     /* The release itself removed the first three and handed the lock to the fourth. */
     assert_in_range(server_redis_int(server.port, "ZCARD pawl:%%q:n"), 0, 4);
     assert_true(crowd_granted(crowd, 4, 10000));
-    assert_elapsed_ms(ran_since(start), 0, 1200);
+    assert_elapsed_ms(active_elapsed_ms(start), 0, 1200);
     assert_int_equal(crowd->member[3].place, 1);
     assert_int_equal(crowd->member[4].place, 2);
     assert_int_equal(crowd->member[6].place, 3);
@@ -178,11 +178,11 @@ static void test_a_stopped_waiter_costs_the_claim(void **state) {
     pawl_lock *lock = hold();
     wait_in_order(3);
     crowd_kill(crowd, 0, SIGSTOP);
-    int64_t start = clock_now_ns(), ran = ran_ns();
+    int64_t start = clock_now_ns(), ran = active_clock_ns();
     must(pawl_release(lock, 10000, &error));
     assert_true(crowd_granted(crowd, 1, 10000));
     int64_t took = ms_since(start);
-    ran = ran_since(ran);
+    ran = active_elapsed_ms(ran);
     assert_int_equal(crowd->member[1].place, 1);
     if (took < 400 || ran > latency_limit_ms(1200)) fail_msg("took %lld ms", (long long)took);
     assert_true(crowd_granted(crowd, 2, 10000));
@@ -214,12 +214,12 @@ static void test_the_holder_dies(void **state) {
     atomic_store(&crowd->holders, 0);
     crowd_kill(crowd, 0, SIGKILL);
     int64_t killed_ns = clock_now_ns();
-    int64_t left_ms = server_redis_int(server.port, "PTTL pawl:n");
-    assert_in_range(left_ms, 1, common.ttl_ms);
+    int64_t remaining_ms = server_redis_int(server.port, "PTTL pawl:n");
+    assert_in_range(remaining_ms, 1, common.ttl_ms);
 
     assert_true(crowd_granted(crowd, 1 + n, 30000));
     int64_t waited_ms = (crowd->member[1].got_ns - killed_ns) / NS_PER_MS;
-    assert_elapsed_ms(waited_ms, left_ms - 1, common.ttl_ms + 600);
+    assert_elapsed_ms(waited_ms, remaining_ms - 1, common.ttl_ms + 600);
     in_order(1, n + 1);
 }
 
@@ -234,10 +234,10 @@ static void test_a_cancelled_wait_leaves_no_trace(void **state) {
     pawl_lock *lock = hold();
     common.wait_ms = 2000;
     crowd_add(crowd, &common);
-    assert_true(server_until(queue_is, &length, 10000));
+    assert_true(poll_until(queue_is, &length, 10000));
     length = 0;
-    assert_true(server_until(queue_is, &length, 10000));
-    assert_true(server_until(timed_out, NULL, 10000));
+    assert_true(poll_until(queue_is, &length, 10000));
+    assert_true(poll_until(timed_out, NULL, 10000));
     must(pawl_release(lock, 10000, &error));
     assert_true(no_keys(NULL));
 }
@@ -285,7 +285,7 @@ static void test_restart_without_data(void **state) {
     assert_true(crowd_granted(crowd, 4, (int)latency_limit_ms(9000)));
     for (int i = 0; i < 4; i++) assert_true(crowd->member[i].token > token);
     assert_int_equal(crowd->overlaps, 0);
-    assert_true(server_until(is_lost, lock, (int)latency_limit_ms(6000))); /* by its renewal */
+    assert_true(poll_until(is_lost, lock, (int)latency_limit_ms(6000))); /* by its renewal */
     assert_int_equal(pawl_release(lock, 10000, &error), PAWL_ELOST);
 }
 
@@ -308,7 +308,7 @@ static void test_restart_with_data(void **state) {
 /* Whoever listens to everything makes the dead look alive: each costs a claim time then, and no more. */
 static void test_a_monitor_of_all_channels(void **state) {
     (void)state;
-    int fd = server_dial(server.port);
+    int fd = server_connect(server.port);
     dprintf(fd, "PSUBSCRIBE *\r\n");
     pawl_lock *lock = hold();
     wait_in_order(4);
@@ -332,13 +332,13 @@ static void test_a_foreign_holder_is_waited_out(void **state) {
     in_order(0, 3);
 }
 
-#define RIGHTS                                                                                                         \
+#define PERMISSIONS                                                                                                         \
     "+info +evalsha +eval +time +exists +get +getrange +set +incr +del +pexpire +pttl +zadd +zrem +zrange +zrank"
 
-static void waiter_as_user(const char *more_rights) {
+static void waiter_as_user(const char *more_permissions) {
     char line[512];
     static char url[64];
-    snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~pawl:* " RIGHTS " %s", more_rights);
+    snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~pawl:* " PERMISSIONS " %s", more_permissions);
     free(server_redis(server.port, "%s", line));
     snprintf(url, sizeof url, "redis://app:pw@127.0.0.1:%d", server.port);
     common.url = url;
@@ -382,10 +382,10 @@ static void test_without_the_right_to_publish(void **state) {
 static void test_started_together(void **state) {
     (void)state;
     common.hold_ms = 10;
-    int64_t start = clock_now_ns(), ran = ran_ns();
+    int64_t start = clock_now_ns(), ran = active_clock_ns();
     for (int i = 0; i < 16; i++) crowd_add(crowd, &common);
     assert_true(crowd_granted(crowd, 16, 20000));
-    int64_t first = INT64_MAX, end = 0, stood_ms = ms_since(start) - ran_since(ran);
+    int64_t first = INT64_MAX, end = 0, stood_ms = ms_since(start) - active_elapsed_ms(ran);
     for (int i = 0; i < 16; i++) {
         first = crowd->member[i].got_ns < first ? crowd->member[i].got_ns : first;
         end = crowd->member[i].got_ns > end ? crowd->member[i].got_ns : end;
@@ -405,15 +405,15 @@ static void test_a_crowd(void **state) {
     common.threads = 0;
     for (int i = 0; i < processes; i++) crowd_add(crowd, &common);
     int queued = 4 + processes; /* the threads of a client queue among themselves, and one of them here */
-    assert_true(server_until(queue_is, &queued, 60000));
-    int64_t start = clock_now_ns(), questions = calls("eval evalsha");
+    assert_true(poll_until(queue_is, &queued, 60000));
+    int64_t start = clock_now_ns(), requests = calls("eval evalsha");
     must(pawl_release(lock, 10000, &error));
     assert_true(crowd_granted(crowd, n, 60000));
-    questions = calls("eval evalsha") - questions;
-    print_message("# %d waiters: %lld ms, %.2f questions each\n", n, (long long)ms_since(start), (double)questions / n);
-    assert_true(questions < 4 * n);
+    requests = calls("eval evalsha") - requests;
+    print_message("# %d waiters: %lld ms, %.2f questions each\n", n, (long long)ms_since(start), (double)requests / n);
+    assert_true(requests < 4 * n);
     assert_int_equal(crowd->overlaps, 0);
-    assert_true(server_until(no_keys, NULL, 10000));
+    assert_true(poll_until(no_keys, NULL, 10000));
 }
 
 /* --- cancel at the very moment of the hand-over --- */
@@ -445,7 +445,7 @@ static void test_cancel_at_the_handover(void **state) {
         pthread_t thread;
         eventfd_t drained;
         assert_int_equal(pthread_create(&thread, NULL, wait_for_it, NULL), 0);
-        assert_true(server_until(queue_is, &one, 10000));
+        assert_true(poll_until(queue_is, &one, 10000));
         int64_t lead = random_between(-300000, 1200000);
         if (i == 0) { /* the first two rounds force each outcome once */
             eventfd_write(cancel_fd, 1);
@@ -470,7 +470,7 @@ static void test_cancel_at_the_handover(void **state) {
         } else {
             assert_int_equal(waiter_code, PAWL_ECANCELLED);
         }
-        if (!server_until(no_keys, NULL, 10000)) fail_msg("round %d: something was left, code %d", i, waiter_code);
+        if (!poll_until(no_keys, NULL, 10000)) fail_msg("round %d: something was left, code %d", i, waiter_code);
     }
     print_message("# %d of %d got it\n", held, rounds);
     assert_true(held > 0 && held < rounds);

@@ -25,7 +25,7 @@ static char url[256];
 #define must(call)                                                                                                     \
     do {                                                                                                               \
         int code_ = (call);                                                                                            \
-        if (code_) fail_msg("%s: %d %s", #call, code_, error.text);                                                    \
+        if (code_) fail_msg("%s: %d %s", #call, code_, error.message);                                                    \
     } while (0)
 
 static int primary_port(void) {
@@ -61,7 +61,7 @@ static int setup(void **state) {
     const char *options[] = {"--replicaof", follow, NULL};
     for (int i = 1; i < 3; i++) server_start_redis(&redis[i], options);
     for (int i = 0; i < 3; i++) server_start_sentinel(&sentinel[i], redis[0].port, "");
-    assert_true(server_until(settled, NULL, 60000));
+    assert_true(poll_until(settled, NULL, 60000));
     snprintf(url, sizeof url, "redis+sentinel://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d/mymaster", sentinel[0].port,
              sentinel[1].port, sentinel[2].port);
     error = (pawl_error)PAWL_ERROR_INIT;
@@ -111,14 +111,14 @@ static void test_the_primary_dies(void **state) {
         pawl_lock *lock;
         pawl_acquire_options options = PAWL_ACQUIRE_INIT;
         options.wait_ms = 1000;
-        int64_t asked = ran_ns();
+        int64_t asked = active_clock_ns();
         int code = pawl_acquire(client, "n", &options, &lock, &error);
-        assert_elapsed_ms(ran_since(asked), 0, 2500);
+        assert_elapsed_ms(active_elapsed_ms(asked), 0, 2500);
         if (code == PAWL_OK) {
             after = pawl_token(lock);
             must(pawl_release(lock, 10000, &error));
         } else if (code != PAWL_EUNREACHABLE) {
-            fail_msg("%d %s", code, error.text);
+            fail_msg("%d %s", code, error.message);
         } else {
             poll(NULL, 0, 50);
         }
@@ -141,9 +141,9 @@ static void test_waiters_move_over(void **state) {
     pawl_lock *lock = hold();
     int64_t token = pawl_token(lock);
     for (int i = 0; i < 4; i++) crowd_add(crowd, &o);
-    assert_true(server_until(all_queued, NULL, 20000));
+    assert_true(poll_until(all_queued, NULL, 20000));
     server_kill(&redis[0], SIGKILL);
-    assert_true(server_until(moved, NULL, 30000));
+    assert_true(poll_until(moved, NULL, 30000));
     pawl_release(lock, 5000, NULL); /* kept if it was replicated, else lost */
     assert_true(crowd_granted(crowd, 4, 20000));
     assert_int_equal(crowd->overlaps, 0);
@@ -164,7 +164,7 @@ static void test_the_old_primary_lives_on(void **state) {
     must(pawl_release(lock, 10000, &error));
     int64_t before = turn();
     server_kill(&redis[0], SIGSTOP);
-    assert_true(server_until(moved, NULL, 30000));
+    assert_true(poll_until(moved, NULL, 30000));
     int64_t promoted = turn();
     assert_true(promoted > before);
     server_kill(&redis[0], SIGCONT);
@@ -200,8 +200,8 @@ static void test_a_planned_failover(void **state) {
     (void)state;
     struct holding h = {hold()};
     int64_t token = pawl_token(h.lock);
-    assert_true(server_until(failover_started, NULL, 30000));
-    assert_true(server_until(moved, NULL, 30000));
+    assert_true(poll_until(failover_started, NULL, 30000));
+    assert_true(poll_until(moved, NULL, 30000));
     /* what was replicated is renewed at the new primary; what was not is lost: nothing in between */
     int64_t end = clock_now_ns() + 5 * NS_PER_S;
     while (clock_now_ns() < end && !lost(&h)) poll(NULL, 0, 100);
@@ -220,7 +220,7 @@ static void expect(const char *text, int code, const char *words) {
     pawl_client *other;
     must(pawl_open(text, NULL, &other, &error));
     int got = pawl_connect(other, 10000, &error);
-    if (got != code || !strstr(error.text, words)) fail_msg("%s: %d %s", text, got, error.text);
+    if (got != code || !strstr(error.message, words)) fail_msg("%s: %d %s", text, got, error.message);
     pawl_close(other);
 }
 
@@ -261,7 +261,7 @@ static void test_a_sentinel_with_a_password(void **state) {
     expect(text, PAWL_OK, "");
     snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d/mymaster/2?sentinel-password=wrong", guarded.port);
     expect(text, PAWL_EDENIED, "password is wrong");
-    assert_null(strstr(error.text, "sesame"));
+    assert_null(strstr(error.message, "sesame"));
     server_stop(&guarded);
 }
 

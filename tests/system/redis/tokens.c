@@ -42,7 +42,7 @@ static void catch_up(struct server *replica, struct server *primary) {
     struct server *pair[] = {replica, primary};
     snprintf(text, sizeof text, "SET mark %d", ++number);
     command(primary, text);
-    assert_true(server_until(in_step, pair, 10000));
+    assert_true(poll_until(in_step, pair, 10000));
 }
 
 static int setup(void **state) {
@@ -65,7 +65,7 @@ static int teardown(void **state) {
 /* A grant there; its token must be above all that came before. */
 static uint64_t grant(struct probe *p) {
     probe_name(p, "n");
-    if (probe_take(p, false) != BK_YES) fail_msg("%s", p->error.text);
+    if (probe_acquire(p, false) != OP_OK) fail_msg("%s", p->error.message);
     if (p->grant.token <= last)
         fail_msg("token %llu after %llu", (unsigned long long)p->grant.token, (unsigned long long)last);
     last = p->grant.token;
@@ -77,10 +77,10 @@ static void grants(struct probe *p, int n) {
     for (int i = 0; i < n; i++) grant(p);
 }
 
-static struct bk_tokens show(struct probe *p) {
-    struct bk_tokens t = {0};
-    if (probe_backend->tokens(p->session, false, 0, probe_soon(10000), &t, &p->error) != BK_YES)
-        fail_msg("%s", p->error.text);
+static struct token_info show(struct probe *p) {
+    struct token_info t = {0};
+    if (probe_backend->tokens(p->conn, false, 0, probe_soon(10000), &t, &p->error) != OP_OK)
+        fail_msg("%s", p->error.message);
     return t;
 }
 
@@ -99,7 +99,7 @@ static void leaps(struct probe *p) {
 
 static void again(struct probe *p) {
     probe_drop(p);
-    if (probe_connect(p) != BK_YES) fail_msg("%s", p->error.text);
+    if (probe_connect(p) != OP_OK) fail_msg("%s", p->error.message);
 }
 
 static void test_starts_at_the_clock(void **state) {
@@ -107,10 +107,10 @@ static void test_starts_at_the_clock(void **state) {
     int64_t now = clock_wall_us();
     grants(&at_a, 5);
     assert_in_range(last, now, clock_wall_us() + 2 * 1000000);
-    struct bk_tokens t = show(&at_a);
+    struct token_info t = show(&at_a);
     assert_int_equal(t.last, last);
     assert_int_equal(t.since, last - 5);
-    assert_string_equal(t.stored, t.answering);
+    assert_string_equal(t.stored_id, t.server_id);
 }
 
 static void test_flushall_and_empty_restart(void **state) {
@@ -149,22 +149,22 @@ static void test_old_snapshot(void **state) {
 
 static bool is_free(void *data) {
     (void)data;
-    return probe_take(&at_a, false) == BK_YES;
+    return probe_acquire(&at_a, false) == OP_OK;
 }
 
 /* A snapshot that was made while a lock was held does not hold it again for longer than its ttl. */
 static void test_snapshot_of_a_held_lock(void **state) {
     (void)state;
-    at_a.claim.ttl_ms = 6000; /* longer than a restart takes */
+    at_a.request.ttl_ms = 6000; /* longer than a restart takes */
     probe_name(&at_a, "n");
-    assert_int_equal(probe_take(&at_a, false), BK_YES);
+    assert_int_equal(probe_acquire(&at_a, false), OP_OK);
     last = at_a.grant.token;
     command(&a, "SAVE");
     server_restart(&a);
     again(&at_a);
     probe_name(&at_a, "n");
-    assert_int_equal(probe_take(&at_a, false), BK_NO);
-    assert_true(server_until(is_free, NULL, (int)latency_limit_ms(7500)));
+    assert_int_equal(probe_acquire(&at_a, false), OP_REJECTED);
+    assert_true(poll_until(is_free, NULL, (int)latency_limit_ms(7500)));
     assert_true(at_a.grant.token > last);
 }
 
@@ -204,7 +204,7 @@ static void test_counted_without_a_look(void **state) {
         command(&a, "CONFIG RESETSTAT");
         uint64_t promoted_us = (uint64_t)clock_wall_us();
         probe_name(&p, "n");
-        assert_int_equal(probe_take(&p, false), BK_YES);
+        assert_int_equal(probe_acquire(&p, false), OP_OK);
         assert_true(p.grant.token > promoted_us);
         last = p.grant.token;
         char *info = server_redis(a.port, "INFO commandstats"), *calls = strstr(info, "cmdstat_evalsha:calls=");
@@ -222,20 +222,20 @@ static void test_handed_over_without_a_look(void **state) {
     (void)state;
     struct probe waiter;
     probe_ready(&waiter, "%s", a.url);
-    assert_int_equal(probe_backend->hub_open(waiter.bk, probe_soon(10000), &waiter.error), BK_YES);
+    assert_int_equal(probe_backend->notify_open(waiter.backend, probe_soon(10000), &waiter.error), OP_OK);
     probe_name(&at_a, "n");
-    assert_int_equal(probe_take(&at_a, false), BK_YES);
+    assert_int_equal(probe_acquire(&at_a, false), OP_OK);
     probe_name(&waiter, "n");
-    assert_int_equal(probe_take(&waiter, true), BK_NO);
+    assert_int_equal(probe_acquire(&waiter, true), OP_REJECTED);
     flip();
     uint64_t promoted_us = (uint64_t)clock_wall_us();
-    assert_int_equal(probe_release(&at_a), BK_YES);
-    assert_int_equal(probe_take(&waiter, true), BK_YES);
+    assert_int_equal(probe_release(&at_a), OP_OK);
+    assert_int_equal(probe_acquire(&waiter, true), OP_OK);
     assert_true(waiter.grant.token > promoted_us);
     last = waiter.grant.token;
-    assert_int_equal(probe_take(&waiter, true), BK_YES); /* a repeat is told the same */
+    assert_int_equal(probe_acquire(&waiter, true), OP_OK); /* a repeat is told the same */
     assert_int_equal(waiter.grant.token, last);
-    assert_int_equal(probe_release(&waiter), BK_YES);
+    assert_int_equal(probe_release(&waiter), OP_OK);
     counts_on(&at_a);
     probe_close(&waiter);
 }
@@ -275,7 +275,7 @@ static void test_backlog_forgotten(void **state) {
     counts_on(&p);
     server_stop(&c);
     assert_false(second_id_gone(NULL));
-    assert_true(server_until(second_id_gone, NULL, 20000));
+    assert_true(poll_until(second_id_gone, NULL, 20000));
     counts_on(&p);
     again(&p);
     counts_on(&p);
@@ -339,12 +339,12 @@ static void test_failover_can_grant_a_held_lock(void **state) {
     command(&b, "REPLICAOF NO ONE"); /* it misses the next grant */
 
     probe_name(&at_a, "n");
-    assert_int_equal(probe_take(&at_a, false), BK_YES);
+    assert_int_equal(probe_acquire(&at_a, false), OP_OK);
     probe_ready(&at_b, "%s", b.url);
     probe_name(&at_b, "n");
-    assert_int_equal(probe_take(&at_b, false), BK_YES);
+    assert_int_equal(probe_acquire(&at_b, false), OP_OK);
 
-    assert_int_equal(probe_renew(&at_a), BK_YES);
+    assert_int_equal(probe_renew(&at_a), OP_OK);
     assert_true(at_b.grant.token > at_a.grant.token);
     probe_close(&at_b);
 }
@@ -356,7 +356,7 @@ static int64_t clock_of(const struct server *s) {
 static void test_clock_steps(void **state) {
     (void)state;
     struct probe p;
-    b.shim = skew_library();
+    b.preload = skew_library();
     server_start_redis(&b, NULL);
     probe_ready(&p, "%s", b.url);
     grants(&p, 3);
@@ -378,28 +378,28 @@ static void test_clock_steps(void **state) {
     counts_on(&p);
     command(&b, "FLUSHALL");
     probe_name(&p, "n");
-    assert_int_equal(probe_take(&p, false), BK_FAULT);
+    assert_int_equal(probe_acquire(&p, false), OP_FAILED);
     assert_int_equal(p.error.code, PAWL_EUNSAFE);
-    assert_non_null(strstr(p.error.text, "a day apart"));
+    assert_non_null(strstr(p.error.message, "a day apart"));
     assert_int_equal(server_redis_int(b.port, "DBSIZE"), 0);
     probe_close(&p);
 }
 
 static void test_advance(void **state) {
     (void)state;
-    struct bk_tokens t;
+    struct token_info t;
     grants(&at_a, 3);
     uint64_t to = last + UINT64_C(3600) * 1000000;
-    assert_int_equal(probe_backend->tokens(at_a.session, true, to, probe_soon(10000), &t, &at_a.error), BK_YES);
+    assert_int_equal(probe_backend->tokens(at_a.conn, true, to, probe_soon(10000), &t, &at_a.error), OP_OK);
     assert_int_equal(t.last, to);
     assert_int_equal(t.since, to);
     last = to;
     counts_on(&at_a);
-    assert_int_equal(probe_backend->tokens(at_a.session, true, 0, probe_soon(10000), &t, &at_a.error), BK_YES);
-    assert_int_equal(t.last, last + TOKEN_LEAP); /* the clock is behind */
-    assert_int_equal(probe_backend->tokens(at_a.session, true, TOKEN_MAX, probe_soon(10000), &t, &at_a.error),
-                     BK_FAULT);
-    assert_non_null(strstr(at_a.error.text, "used up"));
+    assert_int_equal(probe_backend->tokens(at_a.conn, true, 0, probe_soon(10000), &t, &at_a.error), OP_OK);
+    assert_int_equal(t.last, last + TOKEN_RESEED_GAP); /* the clock is behind */
+    assert_int_equal(probe_backend->tokens(at_a.conn, true, TOKEN_MAX, probe_soon(10000), &t, &at_a.error),
+                     OP_FAILED);
+    assert_non_null(strstr(at_a.error.message, "used up"));
 }
 
 #define CASE(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)

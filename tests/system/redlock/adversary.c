@@ -21,7 +21,7 @@
 
 enum { N = 3, CLIENTS = 3, TOKENS = 1 << 20 };
 
-static const struct backend *backend;
+static const struct backend_ops *backend;
 static struct server servers[N];
 static struct proxy *proxies[CLIENTS][N];
 static int goal;
@@ -31,7 +31,7 @@ static bool alone;  /* nothing vanishes, so there is one holder */
 static int64_t ttl_ms;
 static struct holder {
     uint64_t token; /* 0: nobody */
-    int64_t until_ns;
+    int64_t deadline_ns;
 } holder;
 static atomic_int acquired, doubled, fell, both, renewed, refused, rounds, wiped, stopped, replayed, dropped, cut;
 static atomic_bool over;
@@ -46,26 +46,26 @@ static uint64_t highest_now(void) {
     return h;
 }
 
-static int64_t until_of(int64_t sent_ns, int64_t left_ms) {
-    return clock_after_ms(sent_ns, left_ms - ttl_ms / 100 - 2); /* as the core counts */
+static int64_t deadline_of(int64_t sent_ns, int64_t remaining_ms) {
+    return clock_after_ms(sent_ns, remaining_ms - ttl_ms / 100 - 2); /* as the core counts */
 }
 
-/* It holds until then; until_ns 0: no more. */
-static void hold(uint64_t token, int64_t until_ns) {
+/* It holds until then; deadline_ns 0: no more. */
+static void hold(uint64_t token, int64_t deadline_ns) {
     pthread_mutex_lock(&mutex);
-    if (holder.token == token) holder = until_ns ? (struct holder){token, until_ns} : (struct holder){0, 0};
+    if (holder.token == token) holder = deadline_ns ? (struct holder){token, deadline_ns} : (struct holder){0, 0};
     pthread_mutex_unlock(&mutex);
 }
 
 static bool faults_injected(void) { return replayed > 0 && cut > 0 && stopped > 0 && wiped > 1; }
 
 /* `above`: the highest that had succeeded before this attempt began. */
-static void judge(uint64_t token, uint64_t above, int64_t until_ns) {
+static void judge(uint64_t token, uint64_t above, int64_t deadline_ns) {
     pthread_mutex_lock(&mutex);
     int64_t now = clock_now_ns();
-    if (until_ns > now) { /* else it is told "too late" */
-        if (alone && holder.token && now < holder.until_ns) atomic_fetch_add(&both, 1);
-        holder = (struct holder){token, until_ns};
+    if (deadline_ns > now) { /* else it is told "too late" */
+        if (alone && holder.token && now < holder.deadline_ns) atomic_fetch_add(&both, 1);
+        holder = (struct holder){token, deadline_ns};
     }
     size_t at = token * UINT64_C(0x9E3779B97F4A7C15) >> 44;
     while (given[at] && given[at] != token) at = (at + 1) % TOKENS;
@@ -84,79 +84,79 @@ static void pause_us(int64_t us) {
     ppoll(NULL, 0, &t, NULL);
 }
 
-static struct bk_until soon(void) { return (struct bk_until){clock_after_ms(clock_now_ns(), 1000), -1}; }
+static struct deadline soon(void) { return (struct deadline){clock_after_ms(clock_now_ns(), 1000), -1}; }
 
 /* --- those who want the lock --- */
 
 struct worker {
-    struct bk *bk;
-    struct bk_session *session;
+    struct backend *backend;
+    struct backend_conn *conn;
 };
 
 static void drop(struct worker *w) {
-    if (w->session) backend->drop(w->session, false);
-    w->session = NULL;
+    if (w->conn) backend->disconnect(w->conn, false);
+    w->conn = NULL;
 }
 
 /* Where there is one holder it holds for longer at times, and renews. */
-static void keep(struct worker *w, struct bk_life *life) {
-    enum bk_says each;
-    struct bk_life *lives[] = {life};
+static void keep(struct worker *w, struct backend_lease *lease) {
+    enum op_result each;
+    struct backend_lease *leases[] = {lease};
     pawl_error error = PAWL_ERROR_INIT;
     for (int n = random_between(0, 7) ? 0 : (int)random_between(1, 8); n > 0; n--) {
         int64_t left, sent_ns = clock_now_ns();
-        if (backend->renew(w->session, lives, 1, soon(), &each, &left, &error) != BK_YES || each != BK_YES) return;
-        hold(life->grant->token, until_of(sent_ns, left));
+        if (backend->renew(w->conn, leases, 1, soon(), &each, &left, &error) != OP_OK || each != OP_OK) return;
+        hold(lease->grant->token, deadline_of(sent_ns, left));
         atomic_fetch_add(&renewed, 1);
         pause_us(random_between(0, 30000));
     }
 }
 
-static void use(struct worker *w, struct bk_grant *grant, struct bk_life *life) {
-    enum bk_says each = BK_UNKNOWN;
-    struct bk_life *lives[] = {life};
-    struct bk_grant *grants[] = {grant};
+static void use(struct worker *w, struct lock_grant *grant, struct backend_lease *lease) {
+    enum op_result each = OP_INDETERMINATE;
+    struct backend_lease *leases[] = {lease};
+    struct lock_grant *grants[] = {grant};
     int64_t left;
     pawl_error error = PAWL_ERROR_INIT;
     if (random_between(0, 3) == 0) pause_us(random_between(0, 1500));
-    if (random_between(0, 3) == 0) backend->renew(w->session, lives, 1, soon(), &each, &left, &error);
+    if (random_between(0, 3) == 0) backend->renew(w->conn, leases, 1, soon(), &each, &left, &error);
     if (alone && random_between(0, 7) == 0) pause_us(random_between(0, 1000 * ttl_ms));
-    if (alone) keep(w, life);
+    if (alone) keep(w, lease);
     hold(grant->token, 0);
-    if (random_between(0, 5) && backend->release(w->session, grants, 1, soon(), &each, &error) > BK_NO) drop(w);
+    if (random_between(0, 5) && backend->release(w->conn, grants, 1, soon(), &each, &error) > OP_REJECTED) drop(w);
 }
 
 static void *work(void *data) {
-    struct worker w = {.bk = data};
+    struct worker w = {.backend = data};
     while (!atomic_load(&over)) {
         pawl_error error = PAWL_ERROR_INIT;
-        struct bk_busy busy;
-        struct bk_grant grant = {0};
-        struct bk_claim claim = {.name = "a", .name_len = 1, .ttl_ms = ttl_ms, .about = "host=h"};
-        struct bk_life life = {.ttl_ms = ttl_ms, .grant = &grant};
-        claim.life = &life;
-        random_bytes(claim.owner, sizeof claim.owner);
-        if (!w.session && backend->connect(w.bk, soon(), &w.session, &error) != BK_YES) {
-            w.session = NULL;
+        struct lock_busy_info busy;
+        struct lock_grant grant = {0};
+        struct lock_request request = {.name = "a", .name_len = 1, .ttl_ms = ttl_ms, .holder_info = "host=h"};
+        struct backend_lease lease = {.ttl_ms = ttl_ms, .grant = &grant};
+        request.lease = &lease;
+        random_bytes(request.owner, sizeof request.owner);
+        if (!w.conn && backend->connect(w.backend, soon(), &w.conn, &error) != OP_OK) {
+            w.conn = NULL;
             atomic_fetch_add(&refused, 1);
             pause_us(2000);
             continue;
         }
         uint64_t above = highest_now();
-        enum bk_says says = BK_NO;
+        enum op_result result = OP_REJECTED;
         int64_t sent_ns = clock_now_ns();
-        for (int i = 0; i < 3 && says != BK_YES; i++) { /* repeats of one attempt, too */
-            says = backend->take(w.session, &claim, false, soon(), &grant, &busy, &error);
+        for (int i = 0; i < 3 && result != OP_OK; i++) { /* repeats of one attempt, too */
+            result = backend->acquire(w.conn, &request, false, soon(), &grant, &busy, &error);
             atomic_fetch_add(&rounds, 1);
-            if (says > BK_NO) break;
-            if (says == BK_NO) pause_us(random_between(0, 300));
+            if (result > OP_REJECTED) break;
+            if (result == OP_REJECTED) pause_us(random_between(0, 300));
         }
-        grant.claim = &claim;
-        if (says == BK_YES) {
-            judge(grant.token, above, until_of(sent_ns, grant.left_ms));
-            use(&w, &grant, &life);
-            backend->end(&grant, false);
-        } else if (says == BK_UNKNOWN) {
+        grant.request = &request;
+        if (result == OP_OK) {
+            judge(grant.token, above, deadline_of(sent_ns, grant.remaining_ms));
+            use(&w, &grant, &lease);
+            backend->free_grant(&grant, false);
+        } else if (result == OP_INDETERMINATE) {
             drop(&w);
         }
     }
@@ -221,27 +221,27 @@ static void *watch(void *data) {
     return NULL;
 }
 
-static struct bk *open_client(int c) {
+static struct backend *open_client(int c) {
     char text[256];
     pawl_error error = PAWL_ERROR_INIT;
     struct url *url;
-    struct bk *bk;
+    struct backend *instance;
     for (int i = 0; i < N; i++) proxies[c][i] = proxy_start(servers[i].port);
     snprintf(text, sizeof text,
              "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?prefix=adv:", proxy_port(proxies[c][0]),
              proxy_port(proxies[c][1]), proxy_port(proxies[c][2]));
-    if (url_parse(text, &url, &error) || backend->open(url, &bk, &error) != BK_YES) {
-        fprintf(stderr, "%s\n", error.text);
+    if (url_parse(text, &url, &error) || backend->open(url, &instance, &error) != OP_OK) {
+        fprintf(stderr, "%s\n", error.message);
         exit(1);
     }
     url_free(url);
-    return bk;
+    return instance;
 }
 
 /* All go at it until the goal is reached. */
 static void run(void) {
     pthread_t workers[CLIENTS], watcher;
-    struct bk *clients[CLIENTS];
+    struct backend *clients[CLIENTS];
     for (int i = 0; i < N; i++) server_start_redis(&servers[i], NULL);
     for (int c = 0; c < CLIENTS; c++) clients[c] = open_client(c);
     for (int c = 0; c < CLIENTS; c++) pthread_create(&workers[c], NULL, work, clients[c]);
@@ -259,7 +259,7 @@ static void run(void) {
 /* adversary sealed|unsealed|alone|hasty MODULE */
 int main(int argc, char **argv) {
     void *module = argc > 2 ? dlopen(argv[2], RTLD_NOW | RTLD_LOCAL) : NULL;
-    const struct backend *const *table = module ? dlsym(module, MODULE_BACKEND_SYMBOL) : NULL;
+    const struct backend_ops *const *table = module ? dlsym(module, MODULE_BACKEND_SYMBOL) : NULL;
     if (!table) return fprintf(stderr, "%s\n", dlerror()), 2;
     backend = *table;
     alone = strcmp(argv[1], "alone") == 0 || strcmp(argv[1], "hasty") == 0;

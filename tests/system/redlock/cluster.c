@@ -39,7 +39,7 @@ pawl_client *client_of(const char *text, int64_t ttl_ms, pawl_observer *observer
     options.ttl_ms = ttl_ms;
     options.observe = observer;
     options.observe_data = data;
-    if (pawl_open(text, &options, &client, &error)) fail_msg("%s", error.text);
+    if (pawl_open(text, &options, &client, &error)) fail_msg("%s", error.message);
     return client;
 }
 
@@ -68,22 +68,22 @@ int take(pawl_client *client, const char *name, int64_t wait_ms, pawl_lock **ret
     return pawl_acquire(client, name, &options, ret, &error);
 }
 
-pawl_lock *must_take(pawl_client *client, const char *name) {
+pawl_lock *must_acquire(pawl_client *client, const char *name) {
     pawl_lock *lock = NULL;
     int64_t end_ns = clock_after_ms(clock_now_ns(), 30000);
     while (take(client, name, 10000, &lock) == PAWL_EUNREACHABLE && clock_now_ns() < end_ns) poll(NULL, 0, 20);
-    if (!lock) fail_msg("%s", error.text);
+    if (!lock) fail_msg("%s", error.message);
     return lock;
 }
 
 void must_release(pawl_lock *lock) {
-    if (pawl_release(lock, 10000, &error)) fail_msg("%s", error.text);
+    if (pawl_release(lock, 10000, &error)) fail_msg("%s", error.message);
 }
 
 int64_t ms_since(int64_t start_ns) { return (clock_now_ns() - start_ns) / NS_PER_MS; }
 
-void says(const char *part) {
-    if (!strstr(error.text, part)) fail_msg("'%s' is not in: %s", part, error.text);
+void result(const char *part) {
+    if (!strstr(error.message, part)) fail_msg("'%s' is not in: %s", part, error.message);
 }
 
 bool is_seeded(int i) { return server_redis_int(three[i].port, "STRLEN pawl:%%r") == 212; }
@@ -91,6 +91,6 @@ bool is_seeded(int i) { return server_redis_int(three[i].port, "STRLEN pawl:%%r"
 void observe(const pawl_event *event, const char *name, void *data) {
     struct seen *seen = data;
     (void)name;
-    if (event->type == PAWL_LOST) __atomic_fetch_add(&seen->lost, 1, __ATOMIC_SEQ_CST);
-    if (event->type == PAWL_REMARK) snprintf(seen->remark, sizeof seen->remark, "%s", event->text);
+    if (event->type == PAWL_EVENT_LOST) __atomic_fetch_add(&seen->lost, 1, __ATOMIC_SEQ_CST);
+    if (event->type == PAWL_EVENT_WARNING) snprintf(seen->warning, sizeof seen->warning, "%s", event->message);
 }

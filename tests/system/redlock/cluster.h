@@ -21,15 +21,15 @@ pawl_client *client_new(void); /* a ttl of 10 s */
 pawl_client *patient_client(int64_t ttl_ms, pawl_observer *observer, void *data);
 void await_key_everywhere(const char *key);
 int take(pawl_client *client, const char *name, int64_t wait_ms, pawl_lock **ret);
-pawl_lock *must_take(pawl_client *client, const char *name);
+pawl_lock *must_acquire(pawl_client *client, const char *name);
 void must_release(pawl_lock *lock);
-void says(const char *part); /* the last error */
+void result(const char *part); /* the last error */
 int64_t ms_since(int64_t start_ns);
 bool is_seeded(int i); /* it has numbers, whether it votes already or not */
 
 struct seen {
     int lost;
-    char remark[512];
+    char warning[512];
 };
 pawl_observer observe;
 #endif

@@ -23,17 +23,17 @@ struct found {
 static int note(const pawl_finding *f, void *data) {
     struct found *found = data;
     if (f->id[0] != 'L') return 0; /* the common ones are tested elsewhere */
-    snprintf(found->texts + strlen(found->texts), sizeof found->texts - strlen(found->texts), "%s: %s; %s\n", f->about,
-             f->seen, f->fix);
-    if (f->level == PAWL_LEVEL_FINE) {
+    snprintf(found->texts + strlen(found->texts), sizeof found->texts - strlen(found->texts), "%s: %s; %s\n", f->subject,
+             f->observed, f->fix);
+    if (f->level == PAWL_CHECK_OK) {
         found->fines++;
         return 0;
     }
     snprintf(found->all + strlen(found->all), sizeof found->all - strlen(found->all), "%s %s ", f->id,
-             f->level == PAWL_LEVEL_UNSAFE    ? "unsafe"
-             : f->level == PAWL_LEVEL_WARNING ? "warning"
+             f->level == PAWL_CHECK_UNSAFE    ? "unsafe"
+             : f->level == PAWL_CHECK_WARNING ? "warning"
                                               : "unseen");
-    found->advice += *f->why && *f->fix;
+    found->advice += *f->reason && *f->fix;
     return 0;
 }
 
@@ -57,7 +57,7 @@ static void empty_second(void) {
     pawl_client *c = client_of(url, 60000, NULL, NULL);
     int64_t start = clock_now_ns();
     free(server_redis(three[1].port, "FLUSHALL"));
-    while (!is_seeded(1) && ms_since(start) < 30000) must_release(must_take(c, "seed"));
+    while (!is_seeded(1) && ms_since(start) < 30000) must_release(must_acquire(c, "seed"));
     pawl_close(c);
 }
 static void empty_two(void) {
@@ -80,13 +80,13 @@ static void lose_directory(void) { /* so that it cannot save */
     free(stand);
 }
 static void step_clock(void) {
-    three[2].shim = skew_library();
+    three[2].preload = skew_library();
     server_restart(&three[2]);
     skew_set(&three[2], 5000);
 }
 static void long_ttl(void) {
     pawl_client *c = client_of(url, 1200000, NULL, NULL);
-    must_release(must_take(c, "long"));
+    must_release(must_acquire(c, "long"));
     pawl_close(c);
 }
 
@@ -130,16 +130,16 @@ static void test_row(void **state) {
     struct found found = {.fines = 0};
     char with[300];
     pawl_client *first = client_of(url, 60000, NULL, NULL);
-    must_release(must_take(first, "first-start"));
+    must_release(must_acquire(first, "first-start"));
     pawl_close(first);
     if (row->command) free(server_redis(three[row->at].port, "%s", row->command));
     if (row->plant) row->plant();
     snprintf(with, sizeof with, "%s%s", url, row->parameter);
     pawl_client *client = client_of(with, 60000, NULL, NULL);
-    int64_t start = ran_ns();
+    int64_t start = active_clock_ns();
     if (pawl_doctor(client, row->wait_ms ? row->wait_ms : 20000, note, &found, &error))
-        fail_msg("%s: %s", row->what, error.text);
-    if (row->plant == stop_third) assert_elapsed_ms(ran_since(start), 0, 4000); /* who is silent is waited for once */
+        fail_msg("%s: %s", row->what, error.message);
+    if (row->plant == stop_third) assert_elapsed_ms(active_elapsed_ms(start), 0, 4000); /* who is silent is waited for once */
     pawl_close(client);
     int others = 0;
     for (const char *at = found.all; (at = strchr(at, 'L')); at++) others++;
@@ -156,7 +156,7 @@ static void test_rights(void **state) {
     char as_app[300], given[400] = "";
     (void)state;
     pawl_client *first = client_new();
-    must_release(must_take(first, "first-start"));
+    must_release(must_acquire(first, "first-start"));
     pawl_close(first);
     for (size_t i = 0; i < sizeof rights / sizeof *rights; i++)
         snprintf(given + strlen(given), sizeof given - strlen(given), " +%s", rights[i]);
@@ -168,7 +168,7 @@ static void test_rights(void **state) {
             free(server_redis(three[k].port, "ACL SETUSER app reset on >secret ~pawl:* &pawl:* +info +get%s -%s", given,
                               taken));
         pawl_client *client = client_of(as_app, 60000, NULL, NULL);
-        if (pawl_doctor(client, 20000, note, &found, &error)) fail_msg("%s: %s", taken, error.text);
+        if (pawl_doctor(client, 20000, note, &found, &error)) fail_msg("%s: %s", taken, error.message);
         pawl_close(client);
         for (int k = 0; k < N; k++) {
             char wanted[160];

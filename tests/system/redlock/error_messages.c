@@ -35,13 +35,13 @@ static void test_each_is_named_or_counted(void **state) {
             pawl_close(client);
             for (int i = 0; i < n; i++) {
                 snprintf(port, sizeof port, "%s:%d", is_long ? "ost" : "", 100 + i);
-                named += times(error.text, port);
+                named += times(error.message, port);
             }
-            const char *at = strstr(error.text, " more");
-            while (at && at > error.text && at[-1] >= '0' && at[-1] <= '9') at--;
+            const char *at = strstr(error.message, " more");
+            while (at && at > error.message && at[-1] >= '0' && at[-1] <= '9') at--;
             if (at) more = atoi(at);
-            if (named == 0 || named + more < n || strlen(error.text) >= sizeof error.text - 1)
-                fail_msg("%d named and %d more of %d in %zu bytes: %s", named, more, n, strlen(error.text), error.text);
+            if (named == 0 || named + more < n || strlen(error.message) >= sizeof error.message - 1)
+                fail_msg("%d named and %d more of %d in %zu bytes: %s", named, more, n, strlen(error.message), error.message);
         }
 }
 
@@ -54,8 +54,8 @@ static void test_one_fault_is_told_once(void **state) {
     pawl_lock *lock;
     assert_int_equal(take(client, "words", 0, &lock), PAWL_EUNREACHABLE);
     snprintf(wanted, sizeof wanted, "1 of 3 instances answer, 2 are needed: 127.0.0.1:1, 127.0.0.1:2: cannot connect");
-    says(wanted);
-    assert_int_equal(times(error.text, "cannot connect"), 1);
+    result(wanted);
+    assert_int_equal(times(error.message, "cannot connect"), 1);
     pawl_close(client);
 }
 
@@ -65,7 +65,7 @@ static void test_votes_are_no_answers(void **state) {
     (void)state;
     char name[513];
     pawl_client *a = client_of(url, 600000, NULL, NULL);
-    must_release(must_take(a, "seed"));
+    must_release(must_acquire(a, "seed"));
     for (int i = 1; i < N; i++) {
         int64_t start = clock_now_ns();
         free(server_redis(three[i].port, "FLUSHALL"));
@@ -80,9 +80,9 @@ static void test_votes_are_no_answers(void **state) {
     memset(name, 'n', 512);
     name[512] = 0;
     assert_int_not_equal(take(a, name, 0, &lock), PAWL_OK);
-    says("instances vote, 2 are needed");
-    says(" s");
-    says("pawl init --floor");
+    result("instances vote, 2 are needed");
+    result(" s");
+    result("pawl init --floor");
     pawl_close(a);
 }
 
@@ -90,13 +90,13 @@ static void test_votes_are_no_answers(void **state) {
 static void test_who_has_it(void **state) {
     (void)state;
     pawl_client *a = client_new();
-    must_release(must_take(a, "had"));
+    must_release(must_acquire(a, "had"));
     free(server_redis(three[2].port, "SET pawl:had foreign"));
-    pawl_lock *held = must_take(a, "had");
+    pawl_lock *held = must_acquire(a, "had");
     proxy_cut(ways[0], true);
     assert_int_equal(pawl_verify(held, 5000, &error), PAWL_EUNREACHABLE);
-    says("no quorum: 1 of 3 instances have it, 2 are needed: ");
-    says(": does not have it");
+    result("no quorum: 1 of 3 instances have it, 2 are needed: ");
+    result(": does not have it");
     pawl_close(a);
 }
 
@@ -106,16 +106,16 @@ static void test_only_who_is_to_blame(void **state) {
     char well[32];
     pawl_client *a = client_of(url, 60000, NULL, NULL);
     pawl_lock *lock;
-    must_release(must_take(a, "blame"));
+    must_release(must_acquire(a, "blame"));
     free(server_redis(three[1].port, "FLUSHALL"));
-    for (int64_t start = clock_now_ns(); !is_seeded(1) && ms_since(start) < 30000;) must_release(must_take(a, "blame"));
+    for (int64_t start = clock_now_ns(); !is_seeded(1) && ms_since(start) < 30000;) must_release(must_acquire(a, "blame"));
     server_kill(&three[0], SIGSTOP);
     assert_int_equal(take(a, "blame", 500, &lock), PAWL_EUNREACHABLE);
-    says("1 of 3 instances vote");
-    says("does not answer");
-    says("votes again in");
+    result("1 of 3 instances vote");
+    result("does not answer");
+    result("votes again in");
     snprintf(well, sizeof well, ":%d", proxy_port(ways[2]));
-    if (strstr(error.text, well)) fail_msg("%s is well: %s", well, error.text);
+    if (strstr(error.message, well)) fail_msg("%s is well: %s", well, error.message);
     server_kill(&three[0], SIGCONT);
     pawl_close(a);
 }
@@ -133,19 +133,19 @@ static void test_blame_after_a_seeding(void **state) {
                  i ? proxy_port(ways[1]) : three[1].port, ports[0], ports[1], ports[2], ports[3]);
     pawl_client *a = client_of(near, 60000, NULL, NULL), *b = client_of(far, 60000, NULL, NULL);
     pawl_lock *lock;
-    must_release(must_take(a, "blame"));
-    must_release(must_take(b, "blame"));
+    must_release(must_acquire(a, "blame"));
+    must_release(must_acquire(b, "blame"));
     proxy_delay(ways[1], PROXY_TO_CLIENT, 300);
-    for (int i = 0; i < 3; i++) must_release(must_take(b, "blame"));
+    for (int i = 0; i < 3; i++) must_release(must_acquire(b, "blame"));
     free(server_redis(three[1].port, "FLUSHALL"));
-    for (int64_t start = clock_now_ns(); !is_seeded(1) && ms_since(start) < 30000;) must_release(must_take(a, "blame"));
-    must_release(must_take(b, "blame"));
+    for (int64_t start = clock_now_ns(); !is_seeded(1) && ms_since(start) < 30000;) must_release(must_acquire(a, "blame"));
+    must_release(must_acquire(b, "blame"));
     proxy_delay(ways[1], PROXY_TO_CLIENT, 0);
     for (int i = 0; i < 2; i++) server_kill(&more[i], SIGSTOP);
     assert_int_equal(take(b, "blame", 500, &lock), PAWL_EUNREACHABLE);
-    says("2 of 5 instances vote");
-    says("does not answer");
-    says("votes again in");
+    result("2 of 5 instances vote");
+    result("does not answer");
+    result("votes again in");
     for (int i = 0; i < 2; i++) server_stop(&more[i]);
     pawl_close(b);
     pawl_close(a);
@@ -156,12 +156,12 @@ static void test_lost_is_not_silent(void **state) {
     (void)state;
     pawl_client *a = client_new(), *b;
     pawl_lock *lock;
-    must_release(must_take(a, "lost"));
+    must_release(must_acquire(a, "lost"));
     for (int i = 0; i < 2; i++) free(server_redis(three[i].port, "FLUSHALL"));
     b = client_new();
     assert_int_equal(take(b, "lost", 500, &lock), PAWL_EUNSAFE);
-    says("1 of 3 instances vote");
-    says("is empty and does not vote");
+    result("1 of 3 instances vote");
+    result("is empty and does not vote");
     pawl_close(b);
     pawl_close(a);
 }
@@ -172,17 +172,17 @@ struct doubts {
 static void hear_doubts(const pawl_event *event, const char *name, void *data) {
     struct doubts *doubts = data;
     (void)name;
-    if (event->type == PAWL_DOUBT) snprintf(doubts->text, sizeof doubts->text, "%s", event->text);
+    if (event->type == PAWL_EVENT_DEGRADED) snprintf(doubts->text, sizeof doubts->text, "%s", event->message);
 }
 
 /* One is silent and one has lost its memory: whoever asks, and for whatever, hears of these two only, and why. */
-static void names_these_two(int code, const char *who, const char *question) {
+static void names_these_two(int code, const char *who, const char *request) {
     char well[32];
     snprintf(well, sizeof well, ":%d", proxy_port(ways[2]));
-    if (code != PAWL_EUNREACHABLE || !strstr(error.text, "1 of 3 instances vote, 2 are needed: ") ||
-        !strstr(error.text, "does not answer") || !strstr(error.text, "is empty and does not vote") ||
-        strstr(error.text, well) || strstr(error.text, "ttl"))
-        fail_msg("%s, %s: error %d: %s", who, question, code, error.text);
+    if (code != PAWL_EUNREACHABLE || !strstr(error.message, "1 of 3 instances vote, 2 are needed: ") ||
+        !strstr(error.message, "does not answer") || !strstr(error.message, "is empty and does not vote") ||
+        strstr(error.message, well) || strstr(error.message, "ttl"))
+        fail_msg("%s, %s: error %d: %s", who, request, code, error.message);
 }
 
 static int no_entry(const pawl_entry *entry, void *data) {
@@ -195,8 +195,8 @@ static void test_each_question_counts_alike(void **state) {
     struct doubts doubts = {""};
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     pawl_client *a = client_of(url, 6000, hear_doubts, &doubts), *b = client_of(url, 6000, NULL, NULL);
-    pawl_lock *lock = must_take(a, "alike");
-    must_release(must_take(b, "other"));
+    pawl_lock *lock = must_acquire(a, "alike");
+    must_release(must_acquire(b, "other"));
     server_kill(&three[0], SIGSTOP);
     free(server_redis(three[1].port, "FLUSHALL"));
     pawl_client *both[] = {b, client_new()};
@@ -204,12 +204,12 @@ static void test_each_question_counts_alike(void **state) {
         const char *who = i ? "who comes anew" : "who was there";
         names_these_two(pawl_inspect(both[i], "alike", 2000, no_entry, NULL, &error), who, "who");
         names_these_two(pawl_inspect(both[i], NULL, 2000, no_entry, NULL, &error), who, "ls");
-        names_these_two(pawl_tokens_show(both[i], 2000, &tokens, &error), who, "token show");
+        names_these_two(pawl_tokens_get(both[i], 2000, &tokens, &error), who, "token show");
         names_these_two(pawl_init(both[i], 2000, &error), who, "init");
     }
     struct pollfd p = {.fd = pawl_lost_fd(lock), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 60000), 1);
-    snprintf(error.text, sizeof error.text, "%s", doubts.text);
+    snprintf(error.message, sizeof error.message, "%s", doubts.text);
     names_these_two(PAWL_EUNREACHABLE, "the holder", "renewing");
     pawl_release(lock, 0, NULL);
     server_kill(&three[0], SIGCONT);
@@ -222,16 +222,16 @@ static void test_slow_for_this_ttl(void **state) {
     (void)state;
     struct doubts doubts = {""};
     pawl_client *a = client_of(url, 1200, hear_doubts, &doubts);
-    pawl_lock *lock = must_take(a, "slow");
+    pawl_lock *lock = must_acquire(a, "slow");
     for (int i = 0; i < N; i++) proxy_delay(ways[i], PROXY_TO_CLIENT, 3000);
     struct pollfd p = {.fd = pawl_lost_fd(lock), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 60000), 1);
     pawl_release(lock, 0, NULL);
     pawl_close(a);
-    snprintf(error.text, sizeof error.text, "%s", doubts.text);
-    says("0 of 3 instances answer, 2 are needed: 127.0.0.1:");
-    says(": does not answer within ");
-    says("a ttl of 1200 ms is too short for them");
+    snprintf(error.message, sizeof error.message, "%s", doubts.text);
+    result("0 of 3 instances answer, 2 are needed: 127.0.0.1:");
+    result(": does not answer within ");
+    result("a ttl of 1200 ms is too short for them");
 }
 
 /* A key that is not pawl's is named, and is no silence; who and ls say what they saw. */
@@ -247,20 +247,20 @@ static void test_a_key_of_another_type(void **state) {
     int entries = 0;
     snprintf(with, sizeof with, "%s?prefix=mine:", url);
     pawl_client *a = client_of(with, 10000, NULL, NULL);
-    must_release(must_take(a, "other"));
+    must_release(must_acquire(a, "other"));
     pawl_lock *lock;
     for (int i = 0; i < N; i++) free(server_redis(three[i].port, "LPUSH mine:other x"));
     assert_int_equal(take(a, "other", 0, &lock), PAWL_EUNSAFE);
-    says("0 of 3 instances vote");
-    says("the key 'mine:other', or one that pawl keeps beside it ('mine:%...')");
+    result("0 of 3 instances vote");
+    result("the key 'mine:other', or one that pawl keeps beside it ('mine:%...')");
     assert_int_equal(pawl_inspect(a, "other", 5000, count, &entries, &error), PAWL_EUNSAFE);
-    says("the key 'mine:other'");
-    lock = must_take(a, "mine");
+    result("the key 'mine:other'");
+    lock = must_acquire(a, "mine");
     assert_int_equal(pawl_inspect(a, NULL, 5000, count, &entries, &error), PAWL_OK);
     assert_int_equal(entries, 1);
     must_release(lock);
     for (int i = 1; i < N; i++) free(server_redis(three[i].port, "DEL mine:other")); /* at a minority: no matter */
-    must_release(must_take(a, "other"));
+    must_release(must_acquire(a, "other"));
     assert_int_equal(pawl_inspect(a, "other", 5000, count, &entries, &error), PAWL_OK);
     pawl_close(a);
 }

@@ -31,7 +31,7 @@ static int start(void **state) {
     int near[N], through[N];
     char url[64];
     for (int i = 0; i < N; i++) {
-        if (i == C) servers[i].shim = skew_library();
+        if (i == C) servers[i].preload = skew_library();
         server_start_redis(&servers[i], NULL);
         proxies[i] = proxy_start(servers[i].port);
         near[i] = servers[i].port;
@@ -60,7 +60,7 @@ static int write_as(const char *resource, const char *who, uint64_t token) {
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     write.resource = resource;
     write.lock = resource;
-    write.by = who;
+    write.writer = who;
     write.token = (int64_t)token;
     return pawl_guard_put(guard, &write, who, strlen(who), &error);
 }
@@ -99,12 +99,12 @@ static pawl_client *client_new(const char *url, int64_t ttl_ms) {
     pawl_options options = PAWL_OPTIONS_INIT;
     pawl_client *client;
     options.ttl_ms = ttl_ms;
-    if (pawl_open(url, &options, &client, &error)) fail_msg("%s", error.text);
+    if (pawl_open(url, &options, &client, &error)) fail_msg("%s", error.message);
     return client;
 }
 
 static void finish(struct probe *p) {
-    probe_backend->end(&p->grant, false);
+    probe_backend->free_grant(&p->grant, false);
     probe_close(p);
 }
 
@@ -116,14 +116,14 @@ static void test_one_clock_ahead(void **state) {
     pawl_lock *kept, *other;
     probe_ready(&one, "%s", straight);
     probe_name(&one, "first-start");
-    assert_int_equal(probe_take(&one, false), BK_YES); /* all five begin */
+    assert_int_equal(probe_acquire(&one, false), OP_OK); /* all five begin */
     finish(&one);
     refuse(D, E, true);
     pawl_client *renews = client_new(far, 10000);
     probe_ready(&one, "%s", far);
     probe_name(&one, "ahead");
     int64_t start_ns = clock_now_ns();
-    assert_int_equal(probe_take(&one, false), BK_YES); /* and is never renewed */
+    assert_int_equal(probe_acquire(&one, false), OP_OK); /* and is never renewed */
     assert_int_equal(try_it(renews, "kept", &kept), PAWL_OK);
     assert_true(plain_redlock(first, 3, "one"));
     skew_set(&servers[C], 5000);
@@ -131,18 +131,18 @@ static void test_one_clock_ahead(void **state) {
     refuse(A, B, true); /* for the second client; the first one's own ways stand */
     probe_ready(&two, "%s", far);
     probe_name(&two, "ahead");
-    assert_int_equal(probe_take(&two, false), BK_NO);
+    assert_int_equal(probe_acquire(&two, false), OP_REJECTED);
     assert_false(plain_redlock(second, 3, "two"));
     for (int i = D; i <= E; i++) free(server_redis(servers[i].port, "DEL plain")); /* given back, as it has to */
     await_gone(C, "plain");
     await_gone(C, "pawl:ahead");
     assert_true(plain_redlock(second, 3, "two"));
-    enum bk_says says = BK_NO;
-    for (int i = 0; i < 50 && says == BK_NO; i++) { /* a voice that it lost is given back at once */
+    enum op_result result = OP_REJECTED;
+    for (int i = 0; i < 50 && result == OP_REJECTED; i++) { /* a voice that it lost is given back at once */
         probe_name(&two, "ahead");
-        says = probe_take(&two, false);
+        result = probe_acquire(&two, false);
     }
-    assert_int_equal(says, BK_YES);
+    assert_int_equal(result, OP_OK);
     if (ms_since(start_ns) >= 10000) skip(); /* a machine so slow shows nothing */
     print_message("# plain Redlock: two holders %lld ms after the first grant of 10 s; pawl: tokens %llu and %llu\n",
                   (long long)ms_since(start_ns), (unsigned long long)one.grant.token,
@@ -150,9 +150,9 @@ static void test_one_clock_ahead(void **state) {
     assert_true(two.grant.token > one.grant.token);
     assert_int_equal(write_as("ahead", "two", two.grant.token), PAWL_OK);
     assert_int_equal(write_as("ahead", "one", one.grant.token), PAWL_GSTALE);
-    print_message("# guard: %s\n", error.text);
+    print_message("# guard: %s\n", error.message);
     refuse(A, B, false);
-    assert_int_not_equal(probe_renew(&one), BK_YES);
+    assert_int_not_equal(probe_renew(&one), OP_OK);
     pawl_client *late = client_new(straight, 10000);
     assert_int_equal(try_it(late, "kept", &other), PAWL_EBUSY); /* a lock that is renewed outlives the step */
     assert_int_equal(pawl_check(kept), PAWL_OK);
@@ -171,7 +171,7 @@ static void test_partition_heals(void **state) {
     pawl_client *holder = client_new(far, 4000), *other = client_new(straight, 4000);
     pawl_lock *lock, *next = NULL;
     assert_int_equal(try_it(holder, "parted", &lock), PAWL_OK);
-    for (int i = A; i < N; i++) assert_true(server_until(has_parted_key, &i, 10000));
+    for (int i = A; i < N; i++) assert_true(poll_until(has_parted_key, &i, 10000));
     refuse(D, E, true);
     await_gone(D, "pawl:parted");
     await_gone(E, "pawl:parted");
@@ -199,16 +199,16 @@ static void test_paused_holder(void **state) {
     probe_ready(&two, "%s", straight);
     probe_name(&one, "paused");
     probe_name(&two, "paused");
-    one.claim.ttl_ms = 1500;
-    assert_int_equal(probe_take(&one, false), BK_YES);
+    one.request.ttl_ms = 1500;
+    assert_int_equal(probe_acquire(&one, false), OP_OK);
     for (int i = A; i < N; i++) await_gone(i, "pawl:paused");
-    assert_int_equal(probe_take(&two, false), BK_YES);
+    assert_int_equal(probe_acquire(&two, false), OP_OK);
     assert_true(two.grant.token > one.grant.token);
     assert_int_equal(write_as("paused", "two", two.grant.token), PAWL_OK);
     assert_int_equal(write_as("paused", "one", one.grant.token), PAWL_GSTALE);
-    assert_int_equal(probe_renew(&one), BK_NO);
-    assert_int_equal(probe_release(&one), BK_NO);
-    assert_int_equal(probe_release(&two), BK_YES);
+    assert_int_equal(probe_renew(&one), OP_REJECTED);
+    assert_int_equal(probe_release(&one), OP_REJECTED);
+    assert_int_equal(probe_release(&two), OP_OK);
     finish(&one);
     finish(&two);
 }

@@ -12,7 +12,7 @@
 
 #include <cmocka.h>
 
-extern const struct script script_acquire, script_commit, script_recover;
+extern const struct resp_script script_acquire, script_commit, script_recover;
 
 #define FLOOR INT64_C(1000000000000000)
 #define KEYS "s:a", "s:%c:a", "s:%r", "s:%l:a", "s:%t:a"
@@ -32,7 +32,7 @@ static redisReply *ask(int i, int n, const char *words[]) {
 }
 
 /* EVAL; what it said is kept in steps_said. */
-static redisReply *eval(int i, const struct script *script, int n, const char *arguments[]) {
+static redisReply *eval(int i, const struct resp_script *script, int n, const char *arguments[]) {
     const char *words[20] = {"EVAL", script->text};
     for (int k = 0; k < n; k++) words[2 + k] = arguments[k];
     redisReply *r = ask(i, n + 2, words);

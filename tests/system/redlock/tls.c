@@ -60,19 +60,19 @@ static void must_fail(pawl_client *c, int code, const char *part) {
     error = (pawl_error)PAWL_ERROR_INIT;
     int got = pawl_connect(c, 10000, &error);
     pawl_close(c);
-    if (got != code) fail_msg("%d %s", got, error.text);
-    says(part);
+    if (got != code) fail_msg("%d %s", got, error.message);
+    result(part);
 }
 
 static void test_certificates(void **state) {
     (void)state;
     pawl_client *a = client_with("127.0.0.1", true, true, ""),
                 *b = client_with("localhost", true, true, "&server-name=lock.test");
-    pawl_lock *lock = must_take(a, "tls"), *other = NULL;
+    pawl_lock *lock = must_acquire(a, "tls"), *other = NULL;
     int64_t token = pawl_token(lock);
     assert_int_not_equal(take(b, "tls", 0, &other), PAWL_OK);
     must_release(lock);
-    lock = must_take(b, "tls");
+    lock = must_acquire(b, "tls");
     assert_true(pawl_token(lock) > token);
     must_release(lock);
     pawl_close(a);
@@ -89,16 +89,16 @@ static void test_hung_handshake(void **state) {
     for (int hung = 0; hung < N; hung++) {
         proxy_freeze(way[hung], true);
         pawl_client *c = client_with("127.0.0.1", true, true, "");
-        int64_t start_ns = ran_ns();
-        if (pawl_connect(c, 60000, &error)) fail_msg("%s", error.text);
-        int64_t ms = (ran_ns() - start_ns) / NS_PER_MS;
+        int64_t start_ns = active_clock_ns();
+        if (pawl_connect(c, 60000, &error)) fail_msg("%s", error.message);
+        int64_t ms = (active_clock_ns() - start_ns) / NS_PER_MS;
         assert_elapsed_ms(ms, 0, 1000);
-        must_release(must_take(c, "hung"));
+        must_release(must_acquire(c, "hung"));
         proxy_freeze(way[hung], false);
         int64_t end_ns = clock_after_ms(clock_now_ns(), 30000); /* and it takes part again */
         char counter[64] = "";
         do {
-            pawl_lock *lock = must_take(c, "again");
+            pawl_lock *lock = must_acquire(c, "again");
             snprintf(counter, sizeof counter, "%lld", (long long)pawl_token(lock));
             must_release(lock);
             poll(NULL, 0, 20);
@@ -116,8 +116,8 @@ static void test_hung_quorum(void **state) {
     proxy_freeze(way[2], true);
     pawl_client *c = client_with("127.0.0.1", true, true, "");
     assert_int_equal(pawl_connect(c, 1500, &error), PAWL_EUNREACHABLE);
-    says("no quorum: 1 of 3");
-    says("does that port speak TLS?");
+    result("no quorum: 1 of 3");
+    result("does that port speak TLS?");
     pawl_close(c);
     proxy_freeze(way[0], false);
     proxy_freeze(way[2], false);

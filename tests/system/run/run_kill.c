@@ -28,9 +28,9 @@
 #include <cmocka.h>
 
 enum kind {
-    KILL_FRONT,
+    KILL_FRONTEND,
     KILL_HOLDER,
-    KILL_STOPPED_FRONT,
+    KILL_STOPPED_FRONTEND,
     KILL_STOPPED_HOLDER,
     KILL_COMMAND,
     STOP_HOLDER,
@@ -129,7 +129,7 @@ static bool is_stopped(void *data) { return state_of(*(pid_t *)data) == 'T'; }
 
 static void stop(pid_t pid) {
     kill(pid, SIGSTOP);
-    assert_true(server_until(is_stopped, &pid, TIMEOUT_MS));
+    assert_true(poll_until(is_stopped, &pid, TIMEOUT_MS));
 }
 
 /* Makes the server process of the lock's holder drop every packet that it receives. */
@@ -159,8 +159,8 @@ static void partition(const struct round *r) {
 
 static void strike(const struct round *r, enum kind kind) {
     switch (kind) {
-    case KILL_STOPPED_FRONT: stop(r->first); __attribute__((fallthrough));
-    case KILL_FRONT: kill(r->first, SIGKILL); break;
+    case KILL_STOPPED_FRONTEND: stop(r->first); __attribute__((fallthrough));
+    case KILL_FRONTEND: kill(r->first, SIGKILL); break;
     case KILL_STOPPED_HOLDER: stop(r->holder); __attribute__((fallthrough));
     case KILL_HOLDER: kill(r->holder, SIGKILL); break;
     case STOP_HOLDER: stop(r->holder); break;
@@ -176,7 +176,7 @@ static bool has_ended(void *data) {
 }
 static int ended(pid_t pid, int ms) {
     int status;
-    if (!server_until(has_ended, &pid, ms)) {
+    if (!poll_until(has_ended, &pid, ms)) {
         kill(pid, SIGKILL);
         fail_msg("process %d did not end in %d ms", (int)pid, ms);
     }
@@ -215,7 +215,7 @@ static struct round start_round(const char *ttl, const char *grace_option) {
     assert_true(r.log >= 0);
 
     r.first = start_tree(log, ttl, grace_option);
-    assert_true(server_until(all_act, &r, TIMEOUT_MS));
+    assert_true(poll_until(all_act, &r, TIMEOUT_MS));
     r.holder = child_of(r.first);
     assert_true(r.holder > 0);
     return r;
@@ -228,17 +228,17 @@ static void one_round(enum kind kind) {
 
     pawl_client *client; /* not before the forks */
     assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK);
-    assert_true(server_until(next_waits, client, TIMEOUT_MS));
+    assert_true(poll_until(next_waits, client, TIMEOUT_MS));
     pawl_close(client);
 
-    int64_t began_ns = clock_now_ns(), ran_began_ns = ran_ns();
+    int64_t began_ns = clock_now_ns(), ran_began_ns = active_clock_ns();
     strike(&r, kind);
     int status = ended(r.first, TIMEOUT_MS);
-    if (kind == KILL_FRONT || kind == KILL_STOPPED_FRONT) assert_true(WIFSIGNALED(status));
+    if (kind == KILL_FRONTEND || kind == KILL_STOPPED_FRONTEND) assert_true(WIFSIGNALED(status));
     else assert_int_equal(WEXITSTATUS(status), kind == KILL_COMMAND ? 128 + SIGKILL : 122);
     assert_int_equal(ended(r.second, TIMEOUT_MS), 0);
 
-    int64_t stalled_ms = (clock_now_ns() - began_ns) / NS_PER_MS - ran_since(ran_began_ns);
+    int64_t stalled_ms = (clock_now_ns() - began_ns) / NS_PER_MS - active_elapsed_ms(ran_began_ns);
     check_log(&r, kind == STOP_HOLDER || kind == PARTITION ? stalled_ms : 0);
     close(r.log);
 }
@@ -249,7 +249,7 @@ static void many(enum kind kind) {
 
 static void test_front(void **state) {
     (void)state;
-    many(KILL_FRONT);
+    many(KILL_FRONTEND);
 }
 static void test_holder(void **state) {
     (void)state;
@@ -257,7 +257,7 @@ static void test_holder(void **state) {
 }
 static void test_stopped_front(void **state) {
     (void)state;
-    many(KILL_STOPPED_FRONT);
+    many(KILL_STOPPED_FRONTEND);
 }
 static void test_stopped_holder(void **state) {
     (void)state;
@@ -315,7 +315,7 @@ static int tear_down(void **state) {
 }
 
 /* A service to try it on. */
-struct place {
+struct kill_backend {
     const char *name, *needs;
     int rounds, full_rounds;
     size_t n_tests; /* how many of the tests in main apply */
@@ -350,7 +350,7 @@ static void start_etcd(void) {
     snprintf(url, sizeof url, "%s", server.url);
 }
 
-static const struct place places[] = {
+static const struct kill_backend places[] = {
     {"file", "/", 10, 200, 5, start_file},
     {"redis", "/usr/bin/redis-server", 1, 20, 6, start_redis},
     {"redlock", "/usr/bin/redis-server", 1, 10, 6, start_redlock},
@@ -359,7 +359,7 @@ static const struct place places[] = {
 };
 
 int main(int argc, char **argv) {
-    const struct place *place = places, *end = places + sizeof places / sizeof *places;
+    const struct kill_backend *place = places, *end = places + sizeof places / sizeof *places;
     while (argc > 1 && place < end && strcmp(place->name, argv[1]) != 0) place++;
     if (place == end) return 2;
     if (access(place->needs, X_OK)) {

@@ -282,7 +282,7 @@ static void test_hang_up(void **state) {
     shell(options);
     hang_up();
     pty_close(&t);
-    assert_true(server_until(hup_seen, NULL, 20000));
+    assert_true(poll_until(hup_seen, NULL, 20000));
     FILE *file = fopen("hup", "r");
     assert_non_null(file);
     size_t n = fread(line, 1, sizeof line, file);
@@ -395,7 +395,7 @@ static void test_blocked_terminal(void **state) {
     shell(options);
     pty_line(&t, "rm -f pid; read x; $P sh -c 'echo $$ >pid; trap : TERM; while :; do sleep 0.05; done'");
     pty_type(&t, "\023\r"); /* ^S: the -v message that it is held finds the terminal blocked */
-    assert_true(server_until(pid_written, NULL, 20000));
+    assert_true(poll_until(pid_written, NULL, 20000));
     free(server_redis(redis.port, "DEL pawl:n"));
     char command[256];
     snprintf(command, sizeof command, "timeout 30 sh -c 'while kill -0 $(cat %s/pid) 2>/dev/null; do sleep 0.02; done'",

@@ -43,9 +43,9 @@ void pty_open(struct pty *pty) {
 }
 
 /* false: nothing more will come, or time is over. */
-static bool more(struct pty *pty, int64_t until) {
+static bool more(struct pty *pty, int64_t deadline) {
     struct pollfd p = {.fd = pty->fd, .events = POLLIN};
-    if (poll(&p, 1, clock_poll_ms(clock_now_ns(), until)) <= 0) return false;
+    if (poll(&p, 1, clock_poll_ms(clock_now_ns(), deadline)) <= 0) return false;
     ssize_t n = read(pty->fd, pty->seen + pty->length, sizeof pty->seen - 1 - pty->length);
     if (n <= 0) return false;
     pty->length += (size_t)n;
@@ -76,14 +76,14 @@ void pty_type(struct pty *pty, const char *format, ...) {
 }
 
 void pty_expect(struct pty *pty, const char *text) {
-    int64_t until = clock_after_ms(clock_now_ns(), PATIENCE_MS);
+    int64_t deadline = clock_after_ms(clock_now_ns(), PATIENCE_MS);
     for (;;) {
         char *found = strstr(pty->seen + pty->at, text);
         if (found) {
             pty->at = (size_t)(found - pty->seen) + strlen(text);
             return;
         }
-        if (more(pty, until)) continue;
+        if (more(pty, deadline)) continue;
         fprintf(stderr, "transcript:\n%s\n", pty->seen); /* too long for cmocka */
         fail_msg("'%s' did not come", text);
     }
@@ -107,7 +107,7 @@ int pty_count(const struct pty *pty, size_t from, size_t to, const char *text) {
 }
 
 void pty_idle(struct pty *pty, int ms) {
-    int64_t until = clock_after_ms(clock_now_ns(), ms);
-    while (more(pty, until)) {
+    int64_t deadline = clock_after_ms(clock_now_ns(), ms);
+    while (more(pty, deadline)) {
     }
 }

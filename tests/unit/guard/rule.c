@@ -74,31 +74,31 @@ static const struct row {
     {"wrong lock, higher", {GE, 5}, {W, 9, 0, D, false, "other"}, PAWL_GWRONGLOCK},
     {"wrong lock, lower", {GE, 5}, {W, 1, 0, D, false, "other"}, PAWL_GWRONGLOCK},
     {"a day above the clock", {GE, 5}, {W, NOW + DAY}, PAWL_OK, NOW + DAY, 0, true},
-    {"more than a day above the clock", {GE, 5}, {W, NOW + DAY + 1}, PAWL_GDAMAGED},
-    {"first write, more than a day above", {D}, {W, NOW + DAY + 1}, PAWL_GDAMAGED},
-    {"seal, more than a day above", {GE, 5}, {S, NOW + DAY + 1}, PAWL_GDAMAGED},
+    {"more than a day above the clock", {GE, 5}, {W, NOW + DAY + 1}, PAWL_GBADTOKEN},
+    {"first write, more than a day above", {D}, {W, NOW + DAY + 1}, PAWL_GBADTOKEN},
+    {"seal, more than a day above", {GE, 5}, {S, NOW + DAY + 1}, PAWL_GBADTOKEN},
     {"the mark itself is ahead", {GE, NOW + 5 * DAY}, {W, NOW + 6 * DAY}, PAWL_OK, NOW + 6 * DAY, 0, true},
-    {"far above a mark that is ahead", {GE, NOW + 5 * DAY}, {W, NOW + 6 * DAY + 1}, PAWL_GDAMAGED},
+    {"far above a mark that is ahead", {GE, NOW + 5 * DAY}, {W, NOW + 6 * DAY + 1}, PAWL_GBADTOKEN},
     {"jump accepted", {GE, 5}, {W, (int64_t)TOKEN_MAX, 0, D, true}, PAWL_OK, (int64_t)TOKEN_MAX, 0, true},
-    {"over the top, jump accepted", {GE, 5}, {W, (int64_t)TOKEN_MAX + 1, 0, D, true}, PAWL_GDAMAGED},
-    {"negative", {GE, 5}, {W, -5, 0, D, true}, PAWL_GDAMAGED},
+    {"over the top, jump accepted", {GE, 5}, {W, (int64_t)TOKEN_MAX + 1, 0, D, true}, PAWL_GBADTOKEN},
+    {"negative", {GE, 5}, {W, -5, 0, D, true}, PAWL_GBADTOKEN},
 };
 
 static void test_table(void **data) {
     (void)data;
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         const struct row *r = &rows[i];
-        struct guard_found found = {.mark = {.rule = r->was.rule,
+        struct guard_state found = {.mark = {.rule = r->was.rule,
                                              .token = (uint64_t)r->was.token,
                                              .seq = (uint64_t)r->was.seq,
                                              .used = r->was.used},
                                     .now_us = NOW};
         if (r->was.rule) strcpy(found.mark.lock, "acct");
-        struct guard_claim claim = {r->comes.lock ? r->comes.lock : "acct", r->comes.token, r->comes.seq, r->comes.rule,
+        struct guard_fence fence = {r->comes.lock ? r->comes.lock : "acct", r->comes.token, r->comes.seq, r->comes.rule,
                                     r->comes.jump};
-        if (!r->was.rule && r->comes.seq) claim.rule = PAWL_RULE_SEQ;
+        if (!r->was.rule && r->comes.seq) fence.rule = PAWL_RULE_SEQ;
         struct guard_mark mark = {.token = 77, .at_us = 77};
-        int answer = guard_judge(&found, &claim, (enum guard_intent)r->comes.intent, &mark);
+        int answer = guard_check(&found, &fence, (enum guard_operation)r->comes.intent, &mark);
         if (answer != r->answer) fail_msg("%s: answered %d, not %d", r->what, answer, r->answer);
         if (answer) {
             if (mark.token != 77 || mark.at_us != 77) fail_msg("%s: the mark was touched", r->what);
@@ -113,13 +113,13 @@ static void test_table(void **data) {
 
 static void test_first_write_takes_the_rule_of_the_set(void **data) {
     (void)data;
-    struct guard_found found = {.set_rule = PAWL_RULE_GT, .now_us = NOW};
-    struct guard_claim claim = {.lock = "acct", .token = 5};
+    struct guard_state found = {.default_rule = PAWL_RULE_GT, .now_us = NOW};
+    struct guard_fence fence = {.lock = "acct", .token = 5};
     struct guard_mark mark;
-    assert_int_equal(guard_judge(&found, &claim, GUARD_WRITE, &mark), PAWL_OK);
+    assert_int_equal(guard_check(&found, &fence, GUARD_WRITE, &mark), PAWL_OK);
     assert_int_equal(mark.rule, PAWL_RULE_GT);
-    claim.rule = PAWL_RULE_GE;
-    assert_int_equal(guard_judge(&found, &claim, GUARD_WRITE, &mark), PAWL_OK);
+    fence.rule = PAWL_RULE_GE;
+    assert_int_equal(guard_check(&found, &fence, GUARD_WRITE, &mark), PAWL_OK);
     assert_int_equal(mark.rule, PAWL_RULE_GE);
 }
 
@@ -129,37 +129,37 @@ static struct guard_mark strange_mark(void) {
     struct guard_mark mark = {
         .rule = PAWL_RULE_SEQ, .used = true, .written = true, .token = TOKEN_MAX, .seq = 17, .at_us = NOW};
     strcpy(mark.lock, "a\nlock with \"strange\" %41 characters \xC3\xA9");
-    strcpy(mark.by, "worker 1\nlength 9999\n\n");
+    strcpy(mark.writer, "worker 1\nlength 9999\n\n");
     return mark;
 }
 
 static void test_record_round_trip(void **data) {
     (void)data;
     struct guard_mark mark = strange_mark();
-    struct record_head none = {0}, first = {0}, second = {0};
+    struct record_header none = {0}, first = {0}, second = {0};
     pawl_guard_reset_entry reset = {"ana", "restored from tape; token 5", 7, 5, NOW / 1000};
     size_t size, at;
-    char *text = record_head_lines("x/../y", &mark, &none, &reset, 4, &size);
+    char *text = record_header_format("x/../y", &mark, &none, &reset, 4, &size);
     assert_non_null(text);
     char *copy = malloc(size);
     memcpy(copy, text, size);
-    assert_null(record_head_parse(copy, size, &first, &at));
+    assert_null(record_header_parse(copy, size, &first, &at));
     assert_int_equal(at, size);
     reset.from = 8;
-    char *again = record_head_lines("x/../y", &first.mark, &first, &reset, 4, &size);
-    assert_null(record_head_parse(again, size, &second, &at));
+    char *again = record_header_format("x/../y", &first.mark, &first, &reset, 4, &size);
+    assert_null(record_header_parse(again, size, &second, &at));
     assert_int_equal(second.n_resets, 2);
     assert_int_equal(second.resets[0].from, 7);
     assert_int_equal(second.resets[1].from, 8);
-    assert_string_equal(second.resets[0].why, "restored from tape; token 5");
+    assert_string_equal(second.resets[0].reason, "restored from tape; token 5");
     assert_string_equal(second.resource, "x/../y");
     assert_string_equal(second.mark.lock, mark.lock);
-    assert_string_equal(second.mark.by, mark.by);
+    assert_string_equal(second.mark.writer, mark.writer);
     assert_int_equal(second.mark.token, TOKEN_MAX);
     assert_int_equal(second.mark.seq, 17);
     assert_int_equal(second.length, 4);
-    record_head_free(&first);
-    record_head_free(&second);
+    record_header_free(&first);
+    record_header_free(&second);
     free(text);
     free(copy);
     free(again);
@@ -169,21 +169,21 @@ static void test_record_round_trip(void **data) {
 static void test_record_forgets_the_oldest_resets(void **data) {
     (void)data;
     struct guard_mark mark = strange_mark();
-    struct record_head head = {0};
+    struct record_header head = {0};
     char *text = NULL;
-    for (int i = 1; i <= RECORD_RESETS + 2; i++) {
+    for (int i = 1; i <= RECORD_MAX_RESETS + 2; i++) {
         pawl_guard_reset_entry reset = {"ana", "again", i, 5, NOW / 1000};
         size_t size, at;
-        char *next = record_head_lines("r", &mark, &head, &reset, 4, &size);
-        record_head_free(&head);
+        char *next = record_header_format("r", &mark, &head, &reset, 4, &size);
+        record_header_free(&head);
         free(text);
         text = next;
-        assert_null(record_head_parse(text, size, &head, &at));
+        assert_null(record_header_parse(text, size, &head, &at));
     }
-    assert_int_equal(head.n_resets, RECORD_RESETS);
+    assert_int_equal(head.n_resets, RECORD_MAX_RESETS);
     assert_int_equal(head.resets[0].from, 3);
-    assert_int_equal(head.resets[RECORD_RESETS - 1].from, RECORD_RESETS + 2);
-    record_head_free(&head);
+    assert_int_equal(head.resets[RECORD_MAX_RESETS - 1].from, RECORD_MAX_RESETS + 2);
+    record_header_free(&head);
     free(text);
 }
 
@@ -192,12 +192,12 @@ static void test_record_forgets_the_oldest_resets(void **data) {
 static void test_record_damage_is_seen(void **data) {
     (void)data;
     struct guard_mark mark = strange_mark();
-    struct record_head none = {0}, head;
+    struct record_header none = {0}, head;
     size_t size, at;
-    char *text = record_head_lines("r", &mark, &none, NULL, 4, &size), *copy = malloc(size);
+    char *text = record_header_format("r", &mark, &none, NULL, 4, &size), *copy = malloc(size);
     for (size_t n = 0; n < size; n++) {
         memcpy(copy, text, n);
-        assert_non_null(record_head_parse(copy, n, &head, &at));
+        assert_non_null(record_header_parse(copy, n, &head, &at));
     }
     static const char *const bad[] = {"token 0\n",   "token 9007199254740992\n",
                                       "token 1e9\n", "token -1\n",
@@ -210,11 +210,11 @@ static void test_record_damage_is_seen(void **data) {
             whole, sizeof whole, "pawl guard 1\nresource r\nlock l\n%sat 1\nby b\nused 1\nwritten 1\n%s%s%s%s\n",
             bad[i], strncmp(bad[i], "token", 5) ? "token 1\n" : "", strncmp(bad[i], "seq", 3) ? "seq 0\n" : "",
             strncmp(bad[i], "rule", 4) ? "rule ge\n" : "", strncmp(bad[i], "length", 6) ? "length 0\n" : "");
-        if (!record_head_parse(whole, (size_t)n, &head, &at)) fail_msg("accepted: %s", bad[i]);
+        if (!record_header_parse(whole, (size_t)n, &head, &at)) fail_msg("accepted: %s", bad[i]);
     }
     char fine[] =
         "pawl guard 1\nresource r\nlock l\ntoken 1\nseq 0\nrule ge\nused 1\nwritten 0\nat 1\nby b\nlength 0\n\n";
-    assert_null(record_head_parse(fine, sizeof fine - 1, &head, &at));
+    assert_null(record_header_parse(fine, sizeof fine - 1, &head, &at));
     free(text);
     free(copy);
 }

@@ -81,7 +81,7 @@ EXCEPTION WHEN lock_not_available THEN
       'resource', resource, 'lock', lock, 'worker', pawl.worker(), 'attempted', token::text);
 END $$;
 
--- Decides as guard_judge (src/guard/rule.c) does. The fields of mark are NULL for a new resource.
+-- Decides as guard_check (src/guard/rule.c) does. The fields of mark are NULL for a new resource.
 -- Returns ok, no-token, wrong-lock, rule, seq, damaged or stale.
 CREATE OR REPLACE FUNCTION pawl.guard_check(mark pawl.guarded, claim pawl.guarded, ceiling bigint)
 RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$

@@ -1,4 +1,4 @@
--- Rule: one step of a guard (docs/concepts.md): judges as guard_judge (src/guard/rule.c) does, and writes if it is in order.
+-- Rule: one step of a guard (docs/concepts.md): judges as guard_check (src/guard/rule.c) does, and writes if it is in order.
 -- KEYS record set [data]   ARGV verb lock token seq rule by service jump, then of a put the data, or, with KEYS data of any
 -- type, a command and its arguments without the key; of a reset (token: to; lock: the new one, or '') the reason.
 -- verb: put seal reset. rule: '' whatever the resource has. seq: 0 none. service: '' unknown. jump: 1 accept it.
