@@ -23,7 +23,8 @@ static const struct row {
     {"doctor", cmd_doctor, "[URL]", "check whether this set-up is good for locks"},
     {"init", cmd_init, "[URL] [--print]", "prepare a service (PostgreSQL, Redlock)"},
     {"token", cmd_token, "show|advance [URL]", "show or raise the last token of a service"},
-    {"guard", cmd_guard, "put|get|seal|exec|...", "the resource's side: refuse whoever lost the lock"},
+    {"guard", cmd_guard, "put|get|seal|exec|...",
+     "the resource's side: refuse whoever lost the lock"},
     {"demo", cmd_demo, "[zombie]", "see a lost lock do harm, then see it refused"},
     {"version", cmd_version, "", "the version, and the services it can use"},
     {"help", cmd_help, "[VERB]", "help for a verb"},
@@ -33,14 +34,17 @@ enum { N_ROWS = sizeof rows / sizeof *rows };
 
 static void print_help(void) {
     const char *bold = use_color(1) ? "\033[1m" : "", *plain = *bold ? "\033[0m" : "";
-    printf("%spawl%s: locks with fencing tokens, on this machine or over Redis, PostgreSQL and etcd.\n\n", bold, plain);
+    printf("%spawl%s: locks with fencing tokens, on this machine or over Redis, PostgreSQL and "
+           "etcd.\n\n",
+           bold, plain);
     for (int i = 0; i < N_ROWS; i++) {
         int width = printf("  pawl %s%s%s %s", bold, rows[i].name, plain, rows[i].operands);
         width -= (int)(strlen(bold) + strlen(plain));
         printf("%*s%s\n", width < 46 ? 46 - width : 2, "", rows[i].what);
     }
     puts("\n"
-         "  -u, --url URL      where the lock lives: file:DIR (default file:), redis://HOST, @PROFILE; pawl-url(7)\n"
+         "  -u, --url URL      where the lock lives: file:DIR (default file:), redis://HOST, "
+         "@PROFILE; pawl-url(7)\n"
          "  -t, --ttl 15s      how long a lock stays taken after its holder died (not for file:)\n"
          "  -v  -q             more or fewer messages;  --log json: as JSON\n"
          "\n"
@@ -55,13 +59,15 @@ static const struct row *find_verb(const char *name) {
 
 static int unknown_verb(const char *name) {
     struct suggestion nearest = {.text = name};
-    for (int i = 0; i < N_ROWS; i++) suggestion_consider(&nearest, rows[i].name);
+    for (int i = 0; i < N_ROWS; i++)
+        suggestion_consider(&nearest, rows[i].name);
     bool option = *name == '-';
-    return log_error(EXIT_FAILED, NULL, "unknown %s '%s'%s%s%s (try: pawl --help)", option ? "option" : "verb", name,
-                    nearest.word ? "; did you mean '" : "", nearest.word ? nearest.word : "",
-                    nearest.word ? "'?"
-                    : option     ? "; options stand behind the verb"
-                                 : "");
+    return log_error(EXIT_FAILED, NULL, "unknown %s '%s'%s%s%s (try: pawl --help)",
+                     option ? "option" : "verb", name, nearest.word ? "; did you mean '" : "",
+                     nearest.word ? nearest.word : "",
+                     nearest.word ? "'?"
+                     : option     ? "; options stand behind the verb"
+                                  : "");
 }
 
 static int cmd_help(int argc, char **argv) {
@@ -77,8 +83,8 @@ static int cmd_help(int argc, char **argv) {
     return row->run(2, help);
 }
 
-/* A descriptor that we open must never become 0, 1 or 2; a word for a stdout that is closed fails. A command that we
- * run finds closed what was closed. */
+/* A descriptor that we open must never become 0, 1 or 2; a word for a stdout that is closed fails.
+ * A command that we run finds closed what was closed. */
 static void open_standard_descriptors(void) {
     for (int fd = 0; fd < 3; fd++)
         if (fcntl(fd, F_GETFD) < 0) open("/dev/null", (fd == 2 ? O_WRONLY : O_RDONLY) | O_CLOEXEC);

@@ -1,4 +1,5 @@
-/* ledger.cpp: money is moved between two accounts of a ledger, which is one record: a transfer is all of it or nothing.
+/* ledger.cpp: money is moved between two accounts of a ledger, which is one record: a transfer is
+ * all of it or nothing.
  *
  *   ledger LOCKS GUARD FROM TO CENTS        ledger file:/srv/locks dir:/srv/bank ana bob 250
  *   ledger LOCKS GUARD                      prints it */
@@ -13,13 +14,15 @@ static std::map<std::string, long> read(pawl::guard &bank) {
     std::string text, name;
     long cents;
     if (bank.get("ledger", text))
-        for (std::istringstream in(text); in >> name >> cents;) accounts[name] = cents;
+        for (std::istringstream in(text); in >> name >> cents;)
+            accounts[name] = cents;
     return accounts;
 }
 
 static std::string text_of(const std::map<std::string, long> &accounts) {
     std::ostringstream out;
-    for (const auto &account : accounts) out << account.first << ' ' << account.second << '\n';
+    for (const auto &account : accounts)
+        out << account.first << ' ' << account.second << '\n';
     return out.str();
 }
 

@@ -1,5 +1,6 @@
-/* Two turns of one lock on three Redis instances, as the example of every Redlock library: ttl 5 s, held for a while,
- * released, taken again. What is different: each turn has a number, and the second one is higher.
+/* Two turns of one lock on three Redis instances, as the example of every Redlock library: ttl 5 s,
+ * held for a while, released, taken again. What is different: each turn has a number, and the
+ * second one is higher.
  *
  *   cc redlock.c $(pkg-config --cflags --libs libpawl) && ./a.out
  * redlock://127.0.0.1:6379,127.0.0.1:6380,127.0.0.1:6381 2000 */
@@ -20,7 +21,8 @@ int main(int argc, char **argv) {
         if (pawl_acquire(client, "report", NULL, &lock, &error)) goto failed;
         printf("turn %d: token %lld, safe for another %lld ms\n", turn, (long long)pawl_token(lock),
                (long long)pawl_remaining_ms(lock));
-        /* The work. It ends early if the lock is lost; a resource that checks the token is safe even if it does not. */
+        /* The work. It ends early if the lock is lost; a resource that checks the token is safe
+         * even if it does not. */
         struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
         if (poll(&lost, 1, argc > 2 ? atoi(argv[2]) : 0) > 0) puts("lost");
         if (pawl_release(lock, 1000, &error)) goto failed;

@@ -1,10 +1,12 @@
-/* twice.c: take a lock, verify it, see a second client turned away, work, give it back, take it again.
+/* twice.c: take a lock, verify it, see a second client turned away, work, give it back, take it
+ * again.
  *
  *   twice URL [NAME [HOLD-MS]]
  *
  *   twice etcd://127.0.0.1:2379                                    etcd's lock: a lease of 5 s
  *   twice redlock://127.0.0.1:6379,127.0.0.1:6380,127.0.0.1:6381   Redlock over three instances
- *   twice postgresql://postgres@127.0.0.1/postgres?key=int8 12345  the advisory lock 12345, two sessions */
+ *   twice postgresql://postgres@127.0.0.1/postgres?key=int8 12345  the advisory lock 12345, two
+ * sessions */
 #include <pawl.h>
 #include <poll.h>
 #include <stdio.h>
@@ -32,11 +34,13 @@ int main(int argc, char **argv) {
 
     must(pawl_acquire(one, name, NULL, &lock, &error), &error, name);
     printf("one has '%s'\n", name);
-    /* Advice, and true when it was asked; what must not be wrong sends the token to the data (pawl_guard.h). */
+    /* Advice, and true when it was asked; what must not be wrong sends the token to the data
+     * (pawl_guard.h). */
     must(pawl_verify(lock, 2000, &error), &error, "verify");
     puts("the service says so too");
     int code = pawl_acquire(two, name, &once, &other, &error);
-    if (code != PAWL_EBUSY) return fprintf(stderr, "two should have been turned away: %d\n", code), 1;
+    if (code != PAWL_EBUSY)
+        return fprintf(stderr, "two should have been turned away: %d\n", code), 1;
     puts("two is turned away");
     poll(NULL, 0, hold_ms); /* the work */
     int64_t first = pawl_token(lock);

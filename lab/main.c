@@ -1,8 +1,8 @@
-/* main.c: pawl-lab, the workbench beside pawl: makes the known failures of locks happen on real servers, judges what
- * lock users did, and measures. Not needed to use locks. */
-#include "lab/torture/bank.h"
+/* main.c: pawl-lab, the workbench beside pawl: makes the known failures of locks happen on real
+ * servers, judges what lock users did, and measures. Not needed to use locks. */
 #include "cli/common/secrets.h"
 #include "lab/lab.h"
+#include "lab/torture/bank.h"
 #include "pawl.h"
 #include <errno.h>
 #include <fcntl.h>
@@ -73,13 +73,15 @@ bool lab_number(const char *text, int64_t low, int64_t high, int64_t *ret) {
 
 static void usage(FILE *to) {
     fputs("usage: pawl-lab VERB [options]\n", to);
-    for (size_t i = 0; i < sizeof verbs / sizeof *verbs; i++) fprintf(to, "  %-8s %s\n", verbs[i].name, verbs[i].does);
+    for (size_t i = 0; i < sizeof verbs / sizeof *verbs; i++)
+        fprintf(to, "  %-8s %s\n", verbs[i].name, verbs[i].does);
     fputs("pawl-lab VERB --help tells more; see pawl-lab(1)\n", to);
 }
 
 /* Whoever reads standard output must not take half of it for the whole. */
 static int told(int code) {
-    return fflush(stdout) || ferror(stdout) ? lab_complain("cannot write to standard output") : code;
+    return fflush(stdout) || ferror(stdout) ? lab_complain("cannot write to standard output")
+                                            : code;
 }
 
 int main(int argc, char **argv) {

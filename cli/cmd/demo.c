@@ -1,11 +1,12 @@
-/* demo.c: pawl demo zombie: a worker that lost its lock without knowing it, with a guard and without.
+/* demo.c: pawl demo zombie: a worker that lost its lock without knowing it, with a guard and
+ * without.
  *
- * By default in memory: two clients of one mem: service in this process, which cannot stop only one of them, so worker
- * 1's renewals end with max_hold, as they would in a stopped process. With -u each worker is a process, and worker 1 is
- * really stopped (SIGSTOP) while it holds the lock. */
-#include "os/clock.h"
+ * By default in memory: two clients of one mem: service in this process, which cannot stop only one
+ * of them, so worker 1's renewals end with max_hold, as they would in a stopped process. With -u
+ * each worker is a process, and worker 1 is really stopped (SIGSTOP) while it holds the lock. */
 #include "cli/cmd/guard.h"
 #include "cli/common/options.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -60,7 +61,8 @@ struct worker {
 
 /* --- a worker: whatever it does, it never asks whether it still has the lock --- */
 
-static int take(struct worker *w, const struct order *order, struct result *ret, pawl_error *error) {
+static int take(struct worker *w, const struct order *order, struct result *ret,
+                pawl_error *error) {
     pawl_options options = PAWL_OPTIONS_INIT;
     pawl_acquire_options how = PAWL_ACQUIRE_INIT;
     options.label = w->name;
@@ -68,7 +70,8 @@ static int take(struct worker *w, const struct order *order, struct result *ret,
     how.max_hold_ms = order->max_hold_ms;
     int code = pawl_open(w->stage->url, &options, &w->client, error);
     if (!code)
-        code = pawl_acquire(w->client, ACCOUNT, &how, &w->lock, error); /* a service that is not there: told now */
+        code = pawl_acquire(w->client, ACCOUNT, &how, &w->lock,
+                            error); /* a service that is not there: told now */
     how.wait_ms = order->wait_ms;
     if (code == PAWL_EBUSY) code = pawl_acquire(w->client, ACCOUNT, &how, &w->lock, error);
     if (code) return code;
@@ -93,7 +96,8 @@ static int write_guarded(const struct worker *w, const char *data, pawl_error *e
 static int write_plain(const struct worker *w, const char *data, pawl_error *error) {
     FILE *file = fopen(w->stage->plain, "we");
     if (file && fputs(data, file) >= 0 && fclose(file) == 0) return PAWL_OK;
-    snprintf(error->message, sizeof error->message, "cannot write %s: %s", w->stage->plain, strerror(errno));
+    snprintf(error->message, sizeof error->message, "cannot write %s: %s", w->stage->plain,
+             strerror(errno));
     return PAWL_EINTERNAL;
 }
 
@@ -102,8 +106,11 @@ static void perform(struct worker *w, const struct order *order, struct result *
     char data[16];
     struct result result = {0};
     snprintf(data, sizeof data, "%d", order->balance);
-    if (order->what == TAKE) result.code = take(w, order, &result, &error);
-    else result.code = w->stage->guarded ? write_guarded(w, data, &error) : write_plain(w, data, &error);
+    if (order->what == TAKE)
+        result.code = take(w, order, &result, &error);
+    else
+        result.code =
+            w->stage->guarded ? write_guarded(w, data, &error) : write_plain(w, data, &error);
     snprintf(result.text, sizeof result.text, "%s", error.message);
     *ret = result;
 }
@@ -136,7 +143,8 @@ static bool worker_start(struct worker *w, const struct stage *stage, const char
 
 static struct result ask(struct worker *w, struct order order) {
     struct result result = {.code = PAWL_EINTERNAL, .text = "the worker died"};
-    if (!w->stage->processes) perform(w, &order, &result);
+    if (!w->stage->processes)
+        perform(w, &order, &result);
     else if (send(w->sock, &order, sizeof order, MSG_NOSIGNAL) == (ssize_t)sizeof order) {
         struct result got;
         if (recv(w->sock, &got, sizeof got, 0) == (ssize_t)sizeof got) result = got;
@@ -149,17 +157,19 @@ static void worker_end(struct worker *w) {
         kill(w->pid, SIGCONT);
         close(w->sock);
         waitpid(w->pid, NULL, 0);
-    } else pawl_close(w->client);
+    } else
+        pawl_close(w->client);
 }
 
 /* --- the story --- */
 
-__attribute__((format(printf, 3, 4))) static void tell(const struct stage *stage, const char *who, const char *format,
-                                                       ...) {
+__attribute__((format(printf, 3, 4))) static void tell(const struct stage *stage, const char *who,
+                                                       const char *format, ...) {
     char head[48], text[160];
     va_list arguments;
     va_start(arguments, format);
-    snprintf(head, sizeof head, "%6" PRId64 " ms  %.20s  ", (clock_now_ns() - stage->began_ns) / NS_PER_MS, who);
+    snprintf(head, sizeof head, "%6" PRId64 " ms  %.20s  ",
+             (clock_now_ns() - stage->began_ns) / NS_PER_MS, who);
     vsnprintf(text, sizeof text, format, arguments);
     va_end(arguments);
     print_wrapped(head, text, " ");
@@ -171,7 +181,8 @@ static void wait_until(const struct stage *stage, int64_t ms) {
 }
 
 static int told(const struct result *result, const char *who) {
-    return result->code ? log_error(exit_code(result->code), "demo", "%s: %s", who, result->text) : 0;
+    return result->code ? log_error(exit_code(result->code), "demo", "%s: %s", who, result->text)
+                        : 0;
 }
 
 /* What is at the end: 0, or an exit code. */
@@ -195,8 +206,8 @@ static int show_record(const struct stage *stage, int *ret_balance) {
     pawl_guard_close(guard);
     if (code) return log_pawl_error("demo", &error);
     *ret_balance = atoi(record->data);
-    printf("           in the end  balance %s, token %" PRId64 ", written by %s\n", (const char *)record->data,
-           record->token, record->writer);
+    printf("           in the end  balance %s, token %" PRId64 ", written by %s\n",
+           (const char *)record->data, record->token, record->writer);
     pawl_guard_free(record);
     return 0;
 }
@@ -211,14 +222,16 @@ struct outcome {
 static int no_zombie(const struct stage *stage) {
     char *shown = display_url(stage->url);
     int code = log_error(EXIT_REFUSED, "demo",
-                        "%s cannot show it: there the lock of a stopped holder is kept for as long as its process or "
-                        "session lives; try -u redis://HOST, or no -u",
-                        shown ? shown : "this service");
+                         "%s cannot show it: there the lock of a stopped holder is kept for as "
+                         "long as its process or "
+                         "session lives; try -u redis://HOST, or no -u",
+                         shown ? shown : "this service");
     free(shown);
     return code;
 }
 
-/* Before the first line: is it there, what times can it have, is there a zombie to show? 0, or an exit code. */
+/* Before the first line: is it there, what times can it have, is there a zombie to show? 0, or an
+ * exit code. */
 static int look_at_service(struct stage *stage) {
     struct worker looker = {.stage = stage, .name = "demo"};
     struct order order = {.what = TAKE, .wait_ms = WAIT_2_MS};
@@ -233,7 +246,8 @@ static int look_at_service(struct stage *stage) {
         order.ttl_ms = slow.lease_1_ms;
         code = take(&looker, &order, &result, &error);
     }
-    if (!code) pawl_release(looker.lock, WAIT_2_MS, NULL); /* a short ttl may be over on a slow machine */
+    /* a short ttl may be over on a slow machine */
+    if (!code) pawl_release(looker.lock, WAIT_2_MS, NULL);
     pawl_close(looker.client);
     if (code) return log_error(exit_code(code), "demo", "%s", error.message);
     return result.remaining_ms == PAWL_FOREVER ? no_zombie(stage) : 0;
@@ -251,20 +265,23 @@ static int second_worker(const struct stage *stage, struct worker *two, struct o
     return 0;
 }
 
-static const char *ink(bool good) { return !use_color(1) ? "" : good ? "\033[32m" : "\033[31m"; }
+static const char *ink(bool good) {
+    return !use_color(1) ? "" : good ? "\033[32m" : "\033[31m";
+}
 
 static int play(struct stage *stage, struct worker *one, struct worker *two, struct outcome *ret) {
     const struct times *t = &stage->times;
     stage->began_ns = clock_now_ns();
-    struct result result =
-        ask(one, (struct order){TAKE, t->lease_1_ms, WAIT_2_MS, stage->processes ? 0 : t->lease_1_ms / 4, 0});
+    struct result result = ask(one, (struct order){TAKE, t->lease_1_ms, WAIT_2_MS,
+                                                   stage->processes ? 0 : t->lease_1_ms / 4, 0});
     if (result.code) return told(&result, one->name);
     ret->tokens[0] = result.token;
     stage->began_ns = clock_now_ns();
     tell(stage, one->name, "has the lock for %d ms, token %" PRId64, t->lease_1_ms, result.token);
     if (stage->processes) kill(one->pid, SIGSTOP);
     tell(stage, one->name,
-         stage->processes ? "is stopped (SIGSTOP), before it has written" : "stalls for %d ms, before it has written",
+         stage->processes ? "is stopped (SIGSTOP), before it has written"
+                          : "stalls for %d ms, before it has written",
          t->stall_ms);
     wait_until(stage, t->start_2_ms);
     int code = second_worker(stage, two, ret);
@@ -274,8 +291,8 @@ static int play(struct stage *stage, struct worker *one, struct worker *two, str
     result = ask(one, (struct order){.what = WRITE, .balance = 1500});
     if (result.code && result.code != PAWL_GSTALE) return told(&result, one->name);
     ret->refused = result.code == PAWL_GSTALE;
-    tell(stage, one->name, "wakes up, believes that it has the lock, writes balance 1500: %s%s%s", ink(ret->refused),
-         ret->refused ? "REFUSED" : "accepted", *ink(true) ? "\033[0m" : "");
+    tell(stage, one->name, "wakes up, believes that it has the lock, writes balance 1500: %s%s%s",
+         ink(ret->refused), ret->refused ? "REFUSED" : "accepted", *ink(true) ? "\033[0m" : "");
     if (ret->refused) print_wrapped("           ", result.text, " ");
     return show_record(stage, &ret->balance);
 }
@@ -283,8 +300,8 @@ static int play(struct stage *stage, struct worker *one, struct worker *two, str
 static int act(struct stage *stage, bool guarded, struct outcome *ret) {
     struct worker one, two;
     stage->guarded = guarded;
-    printf(guarded ? "\nWith a guard (%.*s):\n" : "\nWithout a guard:\n", (int)strcspn(stage->guard, ":"),
-           stage->guard);
+    printf(guarded ? "\nWith a guard (%.*s):\n" : "\nWithout a guard:\n",
+           (int)strcspn(stage->guard, ":"), stage->guard);
     if (!worker_start(&one, stage, "worker 1"))
         return log_error(EXIT_FAILED, "demo", "cannot start a worker: %s", strerror(errno));
     int code = EXIT_FAILED;
@@ -305,11 +322,12 @@ static int zombie(struct stage *stage) {
     code = act(stage, true, &with);
     if (!code) code = act(stage, false, &without);
     if (code) return code;
-    snprintf(end, sizeof end,
-             "without a guard: balance %d (%s)    with a guard: balance %d, worker 1 %s (token %" PRId64 " < %" PRId64
-             ")",
-             without.balance, without.balance == 2500 ? "right by luck" : "wrong", with.balance,
-             with.refused ? "refused" : "NOT refused", with.tokens[0], with.tokens[1]);
+    snprintf(
+        end, sizeof end,
+        "without a guard: balance %d (%s)    with a guard: balance %d, worker 1 %s (token %" PRId64
+        " < %" PRId64 ")",
+        without.balance, without.balance == 2500 ? "right by luck" : "wrong", with.balance,
+        with.refused ? "refused" : "NOT refused", with.tokens[0], with.tokens[1]);
     putchar('\n');
     print_wrapped("", end, "    ");
     return with.refused && with.balance == 2500 && without.balance == 1500 ? 0 : EXIT_FAILED;
@@ -317,7 +335,8 @@ static int zombie(struct stage *stage) {
 
 /* --- the other stories need servers: pawl-lab tells them --- */
 
-static const char *const by_lab[] = {"partition", "stale-release", "redis-failover", "pooler-leak", NULL};
+static const char *const by_lab[] = {"partition", "stale-release", "redis-failover", "pooler-leak",
+                                     NULL};
 
 static bool is_by_lab(const char *name) {
     for (int i = 0; by_lab[i]; i++)
@@ -337,7 +356,8 @@ static int ask_lab(const char *name) {
         execl(path, "pawl-lab", "run", "-v", name, (char *)NULL);
     }
     execlp("pawl-lab", "pawl-lab", "run", "-v", name, (char *)NULL);
-    return log_error(EXIT_FAILED, "demo", "%s is told by pawl-lab, which is not here: %s", name, strerror(errno));
+    return log_error(EXIT_FAILED, "demo", "%s is told by pawl-lab, which is not here: %s", name,
+                     strerror(errno));
 }
 
 /* --- the verb --- */
@@ -348,7 +368,8 @@ static void use_folder(struct stage *stage) {
     snprintf(stage->guard, sizeof stage->guard, "sqlite:%s/accounts.db", stage->folder);
     if (pawl_guard_open(stage->guard, NULL, &guard, NULL)) /* a build without SQLite */
         snprintf(stage->guard, sizeof stage->guard, "dir:%s/accounts", stage->folder);
-    else pawl_guard_close(guard);
+    else
+        pawl_guard_close(guard);
 }
 
 static void remove_folder(const struct stage *stage) {
@@ -361,7 +382,8 @@ static void remove_folder(const struct stage *stage) {
     if (strncmp(stage->guard, "dir:", 4) == 0) {
         static const char *const endings[] = {".record", ".new", ".lock"};
         for (int i = 0; i < 3; i++) {
-            snprintf(path, sizeof path, "%s/account%%3Aus-east%%3A9021%s", stage->guard + 4, endings[i]);
+            snprintf(path, sizeof path, "%s/account%%3Aus-east%%3A9021%s", stage->guard + 4,
+                     endings[i]);
             unlink(path);
         }
         rmdir(stage->guard + 4);
@@ -382,20 +404,25 @@ static void until_signalled(const struct stage *stage) {
     static const int signals[] = {SIGINT, SIGTERM, SIGHUP, SIGQUIT};
     playing = stage;
     for (size_t i = 0; i < sizeof signals / sizeof *signals; i++)
-        if (signal(signals[i], interrupted) == SIG_IGN && signals[i] == SIGHUP) signal(SIGHUP, SIG_IGN);
+        if (signal(signals[i], interrupted) == SIG_IGN && signals[i] == SIGHUP)
+            signal(SIGHUP, SIG_IGN);
 }
 
 int cmd_demo(int argc, char **argv) {
     static const struct subcommand subcommand = {
         .name = "demo",
-        .usage = "pawl demo [zombie] [-u URL]\n"
-                 "pawl demo partition|stale-release|redis-failover|pooler-leak\n\n"
-                 "Shows what a fencing token is for. Worker 1 stalls until its lock has expired. Worker 2 gets\n"
-                 "the lock and writes. Worker 1 wakes up and writes, too: once without a guard, once with one.\n\n"
-                 "It runs in memory. With -u it uses that service, and worker 1 is a process that is stopped.\n"
-                 "The other stories need pawl-lab, which starts servers of its own.\n\n"
-                 "Exit: 0 the guard refused the late write; 119 this service cannot show it;\n"
-                 "120 unreachable or denied; 125 failed. The other stories exit like pawl-lab run.\n",
+        .usage =
+            "pawl demo [zombie] [-u URL]\n"
+            "pawl demo partition|stale-release|redis-failover|pooler-leak\n\n"
+            "Shows what a fencing token is for. Worker 1 stalls until its lock has expired. Worker "
+            "2 gets\n"
+            "the lock and writes. Worker 1 wakes up and writes, too: once without a guard, once "
+            "with one.\n\n"
+            "It runs in memory. With -u it uses that service, and worker 1 is a process that is "
+            "stopped.\n"
+            "The other stories need pawl-lab, which starts servers of its own.\n\n"
+            "Exit: 0 the guard refused the late write; 119 this service cannot show it;\n"
+            "120 unreachable or denied; 125 failed. The other stories exit like pawl-lab run.\n",
         .common = COMMON_URL,
         .interleaved = true,
         .max_operands = 1,
@@ -404,23 +431,27 @@ int cmd_demo(int argc, char **argv) {
     int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     if (n && is_by_lab(argv[1]) && strcmp(common.url_source, "-u") == 0)
-        return log_error(EXIT_FAILED, "demo", "%s is played on servers of its own: without -u", argv[1]);
+        return log_error(EXIT_FAILED, "demo", "%s is played on servers of its own: without -u",
+                         argv[1]);
     if (n && is_by_lab(argv[1])) return ask_lab(argv[1]);
     if (n && strcmp(argv[1], "zombie") != 0)
         return log_error(EXIT_FAILED, NULL,
-                        "demo: there is no demo '%s', only zombie, partition, stale-release, redis-failover and "
-                        "pooler-leak (pawl-lab list has more)",
-                        argv[1]);
+                         "demo: there is no demo '%s', only zombie, partition, stale-release, "
+                         "redis-failover and "
+                         "pooler-leak (pawl-lab list has more)",
+                         argv[1]);
     struct stage stage = {.url = "mem:demo", .times = quick};
     const char *base = getenv("TMPDIR");
-    if (!base || !*base || strlen(base) > sizeof stage.folder - sizeof "/pawl-demo-XXXXXX") base = "/tmp";
+    if (!base || !*base || strlen(base) > sizeof stage.folder - sizeof "/pawl-demo-XXXXXX")
+        base = "/tmp";
     snprintf(stage.folder, sizeof stage.folder, "%.46s/pawl-demo-XXXXXX", base);
     if (strcmp(common.url_source, "-u") == 0 && strncmp(common.url, "mem:", 4) != 0) {
         stage.url = common.url;
         stage.processes = true;
     }
     if (!mkdtemp(stage.folder))
-        return log_error(EXIT_FAILED, "demo", "cannot make a directory in %s: %s", base, strerror(errno));
+        return log_error(EXIT_FAILED, "demo", "cannot make a directory in %s: %s", base,
+                         strerror(errno));
     use_folder(&stage);
     until_signalled(&stage);
     code = zombie(&stage);

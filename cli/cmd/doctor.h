@@ -1,4 +1,5 @@
-/* doctor.h: what pawl doctor found, shared by the verb (doctor.c) and by what it says beside the findings (doctor_report.c). */
+/* doctor.h: what pawl doctor found, shared by the verb (doctor.c) and by what it says beside the
+ * findings (doctor_report.c). */
 #ifndef PAWL_CLI_CMD_DOCTOR_H
 #define PAWL_CLI_CMD_DOCTOR_H
 #include "cli/common/options.h"
@@ -10,7 +11,8 @@ struct finding {
 struct findings {
     struct finding list[256]; /* a majority of many instances tells much */
     int n;
-    int worst, worst_of_service, worst_efficiency; /* of all; of all but C05; of what efficiency needs */
+    /* of all; of all but C05; of what efficiency needs */
+    int worst, worst_of_service, worst_efficiency;
 };
 
 /* doctor_report.c */

@@ -1,14 +1,16 @@
 /* guard.h: what the verbs round a guard share. */
 #ifndef PAWL_CLI_CMD_GUARD_H
 #define PAWL_CLI_CMD_GUARD_H
-#include "cli/common/output.h"
 #include "cli/common/config.h"
+#include "cli/common/output.h"
 #include "pawl_guard.h"
 #include <sys/types.h>
 
-/* "sh (pid 4790, ana@web1)": a process of this user here. command: what it runs; NULL: ask the kernel. */
+/* "sh (pid 4790, ana@web1)": a process of this user here. command: what it runs; NULL: ask the
+ * kernel. */
 void describe_process(pid_t pid, const char *command, char *ret, size_t size);
-/* Opens a guard for writes by the process that started us. 0, or the exit code and the reason was printed under `name`.
+/* Opens a guard for writes by the process that started us. 0, or the exit code and the reason was
+ * printed under `name`.
  */
 int open_guard(const char *url, const char *name, pawl_guard **ret);
 

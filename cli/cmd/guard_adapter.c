@@ -1,8 +1,8 @@
 #include "cli/cmd/guard_adapter.h"
-#include "cli/common/output.h"
-#include "os/clock.h"
-#include "cli/common/secrets.h"
 #include "base/url.h"
+#include "cli/common/output.h"
+#include "cli/common/secrets.h"
+#include "os/clock.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -43,7 +43,8 @@ struct run_of {
 };
 
 static enum answer broken(struct subject *subject, const char *what, const char *detail) {
-    snprintf(subject->broken, sizeof subject->broken, "%s%s%.400s", what, detail ? ": " : "", detail ? detail : "");
+    snprintf(subject->broken, sizeof subject->broken, "%s%s%.400s", what, detail ? ": " : "",
+             detail ? detail : "");
     return BROKEN;
 }
 
@@ -57,8 +58,10 @@ static enum answer away(struct subject *subject, const char *text) {
 static bool launch(struct subject *subject, const char *const *arguments, struct run_of *ret) {
     char *argv[ARGUMENTS_MAX];
     int n = 0, in[2], out[2];
-    for (; subject->program[n] && n < ARGUMENTS_MAX - 8; n++) argv[n] = subject->program[n];
-    for (; *arguments; arguments++) argv[n++] = (char *)*arguments;
+    for (; subject->program[n] && n < ARGUMENTS_MAX - 8; n++)
+        argv[n] = subject->program[n];
+    for (; *arguments; arguments++)
+        argv[n++] = (char *)*arguments;
     argv[n] = NULL;
     if (pipe2(in, O_CLOEXEC) < 0) return false;
     if (pipe2(out, O_CLOEXEC) < 0) {
@@ -92,14 +95,16 @@ static bool converse(struct run_of *run) {
     int64_t deadline = clock_after_ms(clock_now_ns(), ANSWER_WITHIN_MS);
     while (run->out >= 0) {
         if (run->left == 0) shut(&run->in);
-        struct pollfd p[2] = {{.fd = run->out, .events = POLLIN}, {.fd = run->in, .events = POLLOUT}};
+        struct pollfd p[2] = {{.fd = run->out, .events = POLLIN},
+                              {.fd = run->in, .events = POLLOUT}};
         if (poll(p, 2, clock_poll_ms(clock_now_ns(), deadline)) <= 0) return false;
         if (p[1].revents) {
             ssize_t n = write(run->in, run->data, run->left);
             if (n > 0) {
                 run->data += n;
                 run->left -= (size_t)n;
-            } else if (errno != EAGAIN && errno != EINTR) run->left = 0; /* it does not want to read: its business */
+            } else if (errno != EAGAIN && errno != EINTR)
+                run->left = 0; /* it does not want to read: its business */
         }
         if (p[0].revents) {
             char *more = run->used < REPLY_MAX ? realloc(run->text, run->used + 65537) : NULL;
@@ -123,38 +128,47 @@ static enum answer verdict(struct subject *subject, int status, const char *text
     if (code == 119 && strncmp(text, "wrong-lock", 10) == 0) return WRONG_LOCK;
     if (code == 119 && strncmp(text, "damaged", 7) == 0) return DAMAGED;
     if (code == 119 && strncmp(text, "no-token", 8) == 0) return NO_TOKEN;
-    if (code < 0) snprintf(detail, sizeof detail, "signal %d", WTERMSIG(status));
-    else snprintf(detail, sizeof detail, "exit code %d, and on stdout '%.60s'", code, text);
+    if (code < 0)
+        snprintf(detail, sizeof detail, "signal %d", WTERMSIG(status));
+    else
+        snprintf(detail, sizeof detail, "exit code %d, and on stdout '%.60s'", code, text);
     return broken(subject, "the program ended with", detail);
 }
 
 /* *ret_text (NULL: not wanted) is to be freed. */
-static enum answer ask(struct subject *subject, const char *const *arguments, const char *data, size_t length,
-                       char **ret_text, size_t *ret_used) {
+static enum answer ask(struct subject *subject, const char *const *arguments, const char *data,
+                       size_t length, char **ret_text, size_t *ret_used) {
     struct run_of run = {.in = -1, .out = -1, .data = data, .left = length};
     int status = 0;
-    if (!launch(subject, arguments, &run)) return broken(subject, "cannot start the program", strerror(errno));
+    if (!launch(subject, arguments, &run))
+        return broken(subject, "cannot start the program", strerror(errno));
     bool done = converse(&run);
     int pidfd = done ? pidfd_open(run.pid, 0) : -1;
-    if (pidfd >= 0) done = clock_wait_fd(pidfd, POLLIN, clock_after_ms(clock_now_ns(), ANSWER_WITHIN_MS), -1) == 1;
+    if (pidfd >= 0)
+        done =
+            clock_wait_fd(pidfd, POLLIN, clock_after_ms(clock_now_ns(), ANSWER_WITHIN_MS), -1) == 1;
     if (!done) kill(run.pid, SIGKILL);
     waitpid(run.pid, &status, 0);
     shut(&pidfd);
     shut(&run.in);
     shut(&run.out);
-    enum answer answer =
-        done ? verdict(subject, status, run.text ? run.text : "") : broken(subject, "no end within 30 s", arguments[0]);
+    enum answer answer = done ? verdict(subject, status, run.text ? run.text : "")
+                              : broken(subject, "no end within 30 s", arguments[0]);
     if (ret_text && answer == ACCEPTED) {
         *ret_text = run.text;
         *ret_used = run.used;
-    } else free(run.text);
+    } else
+        free(run.text);
     return answer;
 }
 
-static enum answer program_write(struct subject *subject, const char *subcommand, const struct request *q) {
+static enum answer program_write(struct subject *subject, const char *subcommand,
+                                 const struct request *q) {
     char token[24] = "";
     if (q->token) snprintf(token, sizeof token, "%" PRId64, q->token);
-    const char *arguments[] = {subcommand, q->resource, q->lock, token, q->by, q->accept_jump ? "accept-jump" : NULL, NULL};
+    const char *arguments[] = {subcommand, q->resource, q->lock,
+                               token,      q->by,       q->accept_jump ? "accept-jump" : NULL,
+                               NULL};
     return ask(subject, arguments, q->data, q->length, NULL, NULL);
 }
 
@@ -190,15 +204,23 @@ static enum answer program_get(struct subject *subject, const char *resource, st
 
 static enum answer of_code(struct subject *subject, int code, const pawl_error *error) {
     switch (code) {
-    case PAWL_OK: return ACCEPTED;
-    case PAWL_GSTALE: return STALE;
-    case PAWL_GWRONGLOCK: return WRONG_LOCK;
-    case PAWL_GBADTOKEN: return DAMAGED;
-    case PAWL_GNORECORD: return NO_RECORD;
-    case PAWL_GNOTOKEN: return NO_TOKEN;
+    case PAWL_OK:
+        return ACCEPTED;
+    case PAWL_GSTALE:
+        return STALE;
+    case PAWL_GWRONGLOCK:
+        return WRONG_LOCK;
+    case PAWL_GBADTOKEN:
+        return DAMAGED;
+    case PAWL_GNORECORD:
+        return NO_RECORD;
+    case PAWL_GNOTOKEN:
+        return NO_TOKEN;
     case PAWL_EUNREACHABLE:
-    case PAWL_EDENIED: return away(subject, error->message);
-    default: return broken(subject, pawl_strerror(code), error->message);
+    case PAWL_EDENIED:
+        return away(subject, error->message);
+    default:
+        return broken(subject, pawl_strerror(code), error->message);
     }
 }
 
@@ -208,7 +230,8 @@ static pawl_guard *open_subject(struct subject *subject) {
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     pawl_guard *guard = NULL;
     options.wait_ms = ANSWER_WITHIN_MS;
-    if (pawl_guard_open(subject->url, &options, &guard, &error)) broken(subject, "open", error.message);
+    if (pawl_guard_open(subject->url, &options, &guard, &error))
+        broken(subject, "open", error.message);
     return guard;
 }
 
@@ -224,13 +247,14 @@ static enum answer url_write(struct subject *subject, bool seal, const struct re
     write.rule = q->rule;
     write.seq = q->seq;
     write.flags = q->accept_jump ? PAWL_GUARD_ACCEPT_JUMP : 0;
-    int code =
-        seal ? pawl_guard_seal(guard, &write, &error) : pawl_guard_put(guard, &write, q->data, q->length, &error);
+    int code = seal ? pawl_guard_seal(guard, &write, &error)
+                    : pawl_guard_put(guard, &write, q->data, q->length, &error);
     pawl_guard_close(guard);
     return of_code(subject, code, &error);
 }
 
-static enum answer url_get(struct subject *subject, const char *resource, bool audit, struct reply *ret) {
+static enum answer url_get(struct subject *subject, const char *resource, bool audit,
+                           struct reply *ret) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_guard *guard = open_subject(subject);
     pawl_guard_record *record = NULL;
@@ -252,8 +276,8 @@ static enum answer url_get(struct subject *subject, const char *resource, bool a
     fprintf(file, "%s%c", record->writer, 0);
     at[n++] = (size_t)ftell(file);
     for (size_t i = 0; audit && i < record->n_resets; i++)
-        fprintf(file, "%" PRId64 " %" PRId64 " %s %s\n", record->resets[i].from, record->resets[i].to,
-                record->resets[i].writer, record->resets[i].reason);
+        fprintf(file, "%" PRId64 " %" PRId64 " %s %s\n", record->resets[i].from,
+                record->resets[i].to, record->resets[i].writer, record->resets[i].reason);
     if (!audit) fwrite(record->data, 1, record->length, file);
     fputc(0, file);
     pawl_guard_free(record);
@@ -261,22 +285,26 @@ static enum answer url_get(struct subject *subject, const char *resource, bool a
         free(block);
         return broken(subject, "out of memory", NULL);
     }
-    *ret = (struct reply){block, block + at[0], block + at[1], block + at[2], size - at[2] - 1, block};
+    *ret =
+        (struct reply){block, block + at[0], block + at[1], block + at[2], size - at[2] - 1, block};
     return ACCEPTED;
 }
 
 /* --- either --- */
 
 enum answer subject_put(struct subject *subject, const struct request *request) {
-    return subject->program ? program_write(subject, "put", request) : url_write(subject, false, request);
+    return subject->program ? program_write(subject, "put", request)
+                            : url_write(subject, false, request);
 }
 
 enum answer subject_seal(struct subject *subject, const struct request *request) {
-    return subject->program ? program_write(subject, "seal", request) : url_write(subject, true, request);
+    return subject->program ? program_write(subject, "seal", request)
+                            : url_write(subject, true, request);
 }
 
 enum answer subject_get(struct subject *subject, const char *resource, struct reply *ret) {
-    return subject->program ? program_get(subject, resource, ret) : url_get(subject, resource, false, ret);
+    return subject->program ? program_get(subject, resource, ret)
+                            : url_get(subject, resource, false, ret);
 }
 
 enum answer subject_audit(struct subject *subject, const char *resource, struct reply *ret) {
@@ -289,7 +317,8 @@ enum answer subject_audit(struct subject *subject, const char *resource, struct 
     return answer;
 }
 
-enum answer subject_reset(struct subject *subject, const char *resource, int64_t to, const char *by, const char *why) {
+enum answer subject_reset(struct subject *subject, const char *resource, int64_t to, const char *by,
+                          const char *why) {
     if (subject->program) {
         char number[24];
         snprintf(number, sizeof number, "%" PRId64, to);
@@ -310,14 +339,17 @@ int scratch_make(const char *url, struct scratch *ret) {
     struct url *parsed;
     char escaped[3 * PATH_MAX] = "";
     if (strncmp(url, "dir:", 4) != 0 || url_parse(url, &parsed, NULL)) return 0;
-    bool right = *parsed->path && !parsed->authority && !parsed->n_params; /* else open_guard says what is wrong */
+    /* else open_guard says what is wrong */
+    bool right = *parsed->path && !parsed->authority && !parsed->n_params;
     if (right) ret->parent = strdup(parsed->path);
     url_free(parsed);
     if (!right) return 0;
     ret->made_parent = ret->parent && mkdir(ret->parent, 0775) == 0;
-    if (!ret->parent || asprintf(&ret->folder, "%s/.pawl-test-XXXXXX", ret->parent) < 0) ret->folder = NULL;
+    if (!ret->parent || asprintf(&ret->folder, "%s/.pawl-test-XXXXXX", ret->parent) < 0)
+        ret->folder = NULL;
     if (!ret->folder || !mkdtemp(ret->folder)) {
-        int code = log_error(EXIT_UNREACHABLE, NULL, "cannot make a folder in %s: %s", url, strerror(errno));
+        int code = log_error(EXIT_UNREACHABLE, NULL, "cannot make a folder in %s: %s", url,
+                             strerror(errno));
         free(ret->folder);
         ret->folder = NULL;
         return code;

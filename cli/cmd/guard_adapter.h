@@ -1,15 +1,16 @@
-/* guard_adapter.h: what pawl guard test puts to the test: a guard of this build by its URL, or anybody's by a program.
+/* guard_adapter.h: what pawl guard test puts to the test: a guard of this build by its URL, or
+ * anybody's by a program.
  *
  * The program's protocol, one process a question; DATA is on stdin, results are on stdout:
  *
  *   PROGRAM put RESOURCE LOCK TOKEN BY [accept-jump] < DATA
  *   PROGRAM seal RESOURCE LOCK TOKEN BY
- *   PROGRAM get RESOURCE                  prints the token, the lock and the writer, each on a line, then the data
- *   PROGRAM reset RESOURCE TO BY WHY
- *   PROGRAM audit RESOURCE                prints a line for each reset, with the words FROM TO BY WHY in it
+ *   PROGRAM get RESOURCE                  prints the token, the lock and the writer, each on a
+ * line, then the data PROGRAM reset RESOURCE TO BY WHY PROGRAM audit RESOURCE                prints
+ * a line for each reset, with the words FROM TO BY WHY in it
  *
- * Exit: 0 done; 121 stale; 1 no such record; 119 refused otherwise, with the first word on stdout: wrong-lock, damaged
- * or no-token. TOKEN may be empty: none. */
+ * Exit: 0 done; 121 stale; 1 no such record; 119 refused otherwise, with the first word on stdout:
+ * wrong-lock, damaged or no-token. TOKEN may be empty: none. */
 #ifndef PAWL_CLI_CMD_GUARD_ADAPTER_H
 #define PAWL_CLI_CMD_GUARD_ADAPTER_H
 #include "cli/cmd/guard.h"
@@ -51,11 +52,13 @@ const char *answer_name(enum answer answer);
 enum answer subject_put(struct subject *subject, const struct request *request);
 enum answer subject_seal(struct subject *subject, const struct request *request);
 enum answer subject_get(struct subject *subject, const char *resource, struct reply *ret);
-enum answer subject_reset(struct subject *subject, const char *resource, int64_t to, const char *by, const char *why);
+enum answer subject_reset(struct subject *subject, const char *resource, int64_t to, const char *by,
+                          const char *why);
 /* ret->data: the lines. */
 enum answer subject_audit(struct subject *subject, const char *resource, struct reply *ret);
 void reply_free(struct reply *reply);
-/* A directory is tested in a folder of its own, which goes afterwards: records cannot be taken out of a guard. */
+/* A directory is tested in a folder of its own, which goes afterwards: records cannot be taken out
+ * of a guard. */
 struct scratch {
     char *parent, *folder, *url; /* NULL: none is needed */
     bool made_parent;

@@ -1,7 +1,7 @@
 /* guard_show.c: pawl guard get and audit: what a record says. */
+#include "base/utf8.h"
 #include "cli/cmd/guard.h"
 #include "cli/common/options.h"
-#include "base/utf8.h"
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -40,16 +40,19 @@ static void print_record_json(const pawl_guard_record *record) {
     print_json_string(stdout, record->resource);
     fputs(",\"lock\":", stdout);
     print_json_string(stdout, record->lock);
-    printf(",\"token\":\"%" PRId64 "\",\"seq\":%" PRId64 ",\"rule\":\"%s\",\"by\":", record->token, record->seq,
-           pawl_guard_rule_name(record->rule));
+    printf(",\"token\":\"%" PRId64 "\",\"seq\":%" PRId64 ",\"rule\":\"%s\",\"by\":", record->token,
+           record->seq, pawl_guard_rule_name(record->rule));
     print_json_string(stdout, record->writer);
     fputs(",\"service\":", stdout);
-    if (*record->service) print_json_string(stdout, record->service);
-    else fputs("null", stdout);
+    if (*record->service)
+        print_json_string(stdout, record->service);
+    else
+        fputs("null", stdout);
     putchar(',');
     print_time("at", record->at_ms);
     printf(",\"written\":%s,\"length\":%zu", record->written ? "true" : "false", record->length);
-    if (!record->written) fputs(",\"data\":null", stdout);
+    if (!record->written)
+        fputs(",\"data\":null", stdout);
     else if (utf8_is_valid((const char *)record->data, record->length)) {
         fputs(",\"data\":", stdout);
         print_json_string(stdout, record->data);
@@ -67,14 +70,15 @@ static void print_record_json(const pawl_guard_record *record) {
 }
 
 /* Operands URL RESOURCE, --json. -1 with the record, or the exit code. */
-static int fetch(const char *name, const char *usage, int argc, char **argv, bool *ret_json, pawl_guard_record **ret) {
+static int fetch(const char *name, const char *usage, int argc, char **argv, bool *ret_json,
+                 pawl_guard_record **ret) {
     const struct subcommand subcommand = {.name = name,
-                              .usage = usage,
-                              .common = COMMON_JSON,
-                              .interleaved = true,
-                              .min_operands = 2,
-                              .max_operands = 2,
-                              .operands = "URL RESOURCE"};
+                                          .usage = usage,
+                                          .common = COMMON_JSON,
+                                          .interleaved = true,
+                                          .min_operands = 2,
+                                          .max_operands = 2,
+                                          .operands = "URL RESOURCE"};
     struct common_options common = COMMON_INIT;
     int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
@@ -88,18 +92,24 @@ static int fetch(const char *name, const char *usage, int argc, char **argv, boo
     return code ? log_pawl_error(argv[2], &error) : -1;
 }
 
-#define SHOW_EXIT "Exit: 0; 1 no such record; 119 not a file of a guard; 120 unreachable or denied; 125 failed.\n"
+#define SHOW_EXIT                                                                                  \
+    "Exit: 0; 1 no such record; 119 not a file of a guard; 120 unreachable or denied; 125 "        \
+    "failed.\n"
 
 int cmd_guard_get(int argc, char **argv) {
-    static const char usage[] = "pawl guard get URL RESOURCE [--json]\n\n"
-                                "Prints the data of RESOURCE; with --json the whole record.\n\n" SHOW_EXIT;
+    static const char usage[] =
+        "pawl guard get URL RESOURCE [--json]\n\n"
+        "Prints the data of RESOURCE; with --json the whole record.\n\n" SHOW_EXIT;
     pawl_guard_record *record;
     bool json;
     int code = fetch("guard get", usage, argc, argv, &json, &record);
     if (code >= 0) return code;
-    if (json) print_record_json(record);
-    else fwrite(record->data, 1, record->length, stdout);
-    if (!json && !record->written) log_verbose(argv[2], "sealed with token %" PRId64 ", never written", record->token);
+    if (json)
+        print_record_json(record);
+    else
+        fwrite(record->data, 1, record->length, stdout);
+    if (!json && !record->written)
+        log_verbose(argv[2], "sealed with token %" PRId64 ", never written", record->token);
     pawl_guard_free(record);
     return 0;
 }
@@ -122,8 +132,10 @@ int cmd_guard_audit(int argc, char **argv) {
     int code = fetch("guard audit", usage, argc, argv, &json, &record);
     if (code >= 0) return code;
     for (size_t i = 0; i < record->n_resets; i++) {
-        if (json) print_reset_json(&record->resets[i]);
-        else print_reset(&record->resets[i]);
+        if (json)
+            print_reset_json(&record->resets[i]);
+        else
+            print_reset(&record->resets[i]);
         putchar('\n');
     }
     pawl_guard_free(record);

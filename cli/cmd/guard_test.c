@@ -1,8 +1,9 @@
-/* guard_test.c: pawl guard test: does a guard keep the promises of docs/concepts.md? Each check is one function that
- * returns what went wrong, in records of its own; a wrong guard fails the check of the promise that it breaks. */
-#include "os/clock.h"
+/* guard_test.c: pawl guard test: does a guard keep the promises of docs/concepts.md? Each check is
+ * one function that returns what went wrong, in records of its own; a wrong guard fails the check
+ * of the promise that it breaks. */
 #include "cli/cmd/guard_adapter.h"
 #include "cli/common/options.h"
+#include "os/clock.h"
 #include "os/random.h"
 #include <inttypes.h>
 #include <signal.h>
@@ -29,7 +30,8 @@ struct test {
 
 typedef const char *check_fn(struct test *t);
 
-__attribute__((format(printf, 2, 3))) static const char *fail(struct test *t, const char *format, ...) {
+__attribute__((format(printf, 2, 3))) static const char *fail(struct test *t, const char *format,
+                                                              ...) {
     va_list arguments;
     va_start(arguments, format);
     vsnprintf(t->why, sizeof t->why, format, arguments);
@@ -50,57 +52,65 @@ static struct name named(const struct test *t, const char *what) {
 
 /* Each resource has a lock of its own, because a seal may fence every resource of its lock. */
 static struct request with(const struct name *name, int64_t token, const char *data) {
-    return (struct request){name->text, name->text, "worker 1", data, token, strlen(data), false, 0, 0};
+    return (struct request){name->text,   name->text, "worker 1", data, token,
+                            strlen(data), false,      0,          0};
 }
 
 /* NULL if the answer is the wanted one. */
-static const char *expect(struct test *t, enum answer wanted, enum answer got, const char *what, int64_t token) {
+static const char *expect(struct test *t, enum answer wanted, enum answer got, const char *what,
+                          int64_t token) {
     if (got == wanted) return NULL;
     return fail(t, "%s with token %" PRId64 " must be answered '%s', but was '%s'%s%s", what, token,
                 answer_name(wanted), answer_name(got), got >= BROKEN ? ": " : "",
                 got >= BROKEN ? t->subject.broken : "");
 }
 
-static const char *put(struct test *t, enum answer wanted, const struct name *name, int64_t token, const char *data) {
+static const char *put(struct test *t, enum answer wanted, const struct name *name, int64_t token,
+                       const char *data) {
     struct request q = with(name, token, data);
     return expect(t, wanted, subject_put(&t->subject, &q), "put", token);
 }
 
 static const char *put_as(struct test *t, enum answer wanted, struct request q) {
-    return expect(t, wanted, subject_put(&t->subject, &q), q.accept_jump ? "put, jump accepted," : "put", q.token);
+    return expect(t, wanted, subject_put(&t->subject, &q),
+                  q.accept_jump ? "put, jump accepted," : "put", q.token);
 }
 
-static const char *seal(struct test *t, enum answer wanted, const struct name *name, int64_t token) {
+static const char *seal(struct test *t, enum answer wanted, const struct name *name,
+                        int64_t token) {
     struct request q = with(name, token, "");
     return expect(t, wanted, subject_seal(&t->subject, &q), "seal", token);
 }
 
 /* The record is exactly this. */
-static const char *is(struct test *t, const struct name *name, int64_t token, const char *data, size_t length) {
+static const char *is(struct test *t, const struct name *name, int64_t token, const char *data,
+                      size_t length) {
     struct reply reply;
     char digits[24];
     enum answer got = subject_get(&t->subject, name->text, &reply);
     if (got != ACCEPTED) return expect(t, ACCEPTED, got, "get of a record", token);
     snprintf(digits, sizeof digits, "%" PRId64, token);
     const char *why = NULL;
-    if (strcmp(reply.token, digits) != 0) why = fail(t, "the token must read %s, but reads %.40s", digits, reply.token);
+    if (strcmp(reply.token, digits) != 0)
+        why = fail(t, "the token must read %s, but reads %.40s", digits, reply.token);
     else if (strcmp(reply.lock, name->text) != 0)
         why = fail(t, "the lock must read %.80s, but reads %.80s", name->text, reply.lock);
     else if (reply.length != length || memcmp(reply.data, data, length) != 0)
-        why = fail(t, "the data must be '%.40s' (%zu bytes), but is '%.40s' (%zu bytes)", data, length, reply.data,
-                   reply.length);
+        why = fail(t, "the data must be '%.40s' (%zu bytes), but is '%.40s' (%zu bytes)", data,
+                   length, reply.data, reply.length);
     reply_free(&reply);
     return why;
 }
 
-static const char *is_text(struct test *t, const struct name *name, int64_t token, const char *data) {
+static const char *is_text(struct test *t, const struct name *name, int64_t token,
+                           const char *data) {
     return is(t, name, token, data, strlen(data));
 }
 
-#define TRY(call)                                                                                                      \
-    do {                                                                                                               \
-        const char *why_ = (call);                                                                                     \
-        if (why_) return why_;                                                                                         \
+#define TRY(call)                                                                                  \
+    do {                                                                                           \
+        const char *why_ = (call);                                                                 \
+        if (why_) return why_;                                                                     \
     } while (0)
 
 /* --- the checks --- */
@@ -122,7 +132,8 @@ static const char *check_no_record(struct test *t) {
     enum answer got = subject_get(&t->subject, r.text, &reply);
     if (got == ACCEPTED) reply_free(&reply);
     TRY(expect(t, NO_RECORD, got, "get of nothing", 0));
-    return expect(t, NO_RECORD, subject_reset(&t->subject, r.text, 5, "ana", "test"), "reset of nothing", 5);
+    return expect(t, NO_RECORD, subject_reset(&t->subject, r.text, 5, "ana", "test"),
+                  "reset of nothing", 5);
 }
 
 static const char *check_same_holder(struct test *t) {
@@ -221,17 +232,18 @@ static const char *check_reset(struct test *t) {
     TRY(expect(t, ACCEPTED, subject_audit(&t->subject, r.text, &reply), "audit", 50));
     snprintf(from, sizeof from, "%" PRId64, t->now);
     snprintf(to, sizeof to, "50");
-    bool listed = reply.data && strstr(reply.data, from) && strstr(reply.data, to) && strstr(reply.data, "ana") &&
-                  strstr(reply.data, why);
+    bool listed = reply.data && strstr(reply.data, from) && strstr(reply.data, to) &&
+                  strstr(reply.data, "ana") && strstr(reply.data, why);
     if (!listed)
-        fail(t, "audit must list the reset from %s to 50 by ana with its reason, but says '%.200s'", from,
-             reply.data ? reply.data : "");
+        fail(t, "audit must list the reset from %s to 50 by ana with its reason, but says '%.200s'",
+             from, reply.data ? reply.data : "");
     reply_free(&reply);
     return listed ? NULL : t->why;
 }
 
 static const char *check_names(struct test *t) {
-    static const char *const names[] = {"a/b", "a%2Fb", "a", "A", "../../a", "a b", "\xC3\xA9", "a.", "'a"};
+    static const char *const names[] = {"a/b", "a%2Fb",    "a",  "A", "../../a",
+                                        "a b", "\xC3\xA9", "a.", "'a"};
     int n = sizeof names / sizeof *names;
     for (int i = 0; i < n; i++) {
         struct name r = named(t, names[i]);
@@ -247,7 +259,8 @@ static const char *check_names(struct test *t) {
 static const char *check_data(struct test *t) {
     struct name r = named(t, "data");
     static char large[300000];
-    for (size_t i = 0; i < sizeof large; i++) large[i] = (char)(i * 31 + i / 251);
+    for (size_t i = 0; i < sizeof large; i++)
+        large[i] = (char)(i * 31 + i / 251);
     struct request q = with(&r, t->now, "");
     TRY(put_as(t, ACCEPTED, q));
     TRY(is(t, &r, t->now, "", 0));
@@ -266,10 +279,12 @@ struct race {
     char broken[512];
 };
 
-static void race_one(struct test *t, struct race *race, const struct name *r, int64_t token, int start, int i) {
+static void race_one(struct test *t, struct race *race, const struct name *r, int64_t token,
+                     int start, int i) {
     char data[24], go;
     snprintf(data, sizeof data, "%" PRId64, token);
-    if (read(start, &go, 1) < 0) _exit(1); /* ends when the parent closes its end: all start at once */
+    /* ends when the parent closes its end: all start at once */
+    if (read(start, &go, 1) < 0) _exit(1);
     struct request q = with(r, token, data);
     int64_t before = atomic_load(&race->accepted);
     race->answers[i] = subject_put(&t->subject, &q);
@@ -284,11 +299,13 @@ static void race_one(struct test *t, struct race *race, const struct name *r, in
 }
 
 /* One write each, at once; the tokens are shuffled. */
-static const char *race_round(struct test *t, struct race *race, const struct name *r, int64_t base) {
+static const char *race_round(struct test *t, struct race *race, const struct name *r,
+                              int64_t base) {
     pid_t pids[RACERS];
     int start[2], order[RACERS];
     *race = (struct race){0};
-    for (int i = 0; i < RACERS; i++) order[i] = i;
+    for (int i = 0; i < RACERS; i++)
+        order[i] = i;
     for (int i = RACERS - 1; i > 0; i--) {
         int j = (int)random_between(0, i), other = order[i];
         order[i] = order[j];
@@ -324,7 +341,8 @@ static const char *race_round(struct test *t, struct race *race, const struct na
 
 static const char *check_race(struct test *t) {
     struct name r = named(t, "race");
-    struct race *race = mmap(NULL, sizeof *race, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    struct race *race =
+        mmap(NULL, sizeof *race, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (race == MAP_FAILED) return fail(t, "out of memory");
     const char *why = NULL;
     for (int i = 0; i < t->rounds && !why; i++) {
@@ -339,7 +357,8 @@ static const char *check_race(struct test *t) {
 }
 
 /* Puts twice with the old token. The data never changes, so a guard that detects conflicts by a
- * hash of the data (an S3 ETag) sees none. The number of puts is bounded, so the seal can finish. */
+ * hash of the data (an S3 ETag) sees none. The number of puts is bounded, so the seal can finish.
+ */
 static enum answer put_as_old_holder(struct test *t, const struct name *resource, int64_t token) {
     struct request request = with(resource, token, "same");
     enum answer answer = subject_put(&t->subject, &request);
@@ -374,7 +393,8 @@ static const char *seal_race_round(struct test *t, const struct name *resource, 
 static const char *check_seal_race(struct test *t) {
     struct name resource = named(t, "seal-race");
     TRY(put(t, ACCEPTED, &resource, t->now, "same"));
-    for (int i = 0; i < t->rounds; i++) TRY(seal_race_round(t, &resource, t->now + i));
+    for (int i = 0; i < t->rounds; i++)
+        TRY(seal_race_round(t, &resource, t->now + i));
     return NULL;
 }
 
@@ -446,8 +466,9 @@ static int run_checks(struct test *t) {
         if (checks[i].url_only && t->subject.program) continue;
         const char *why = checks[i].fn(t);
         if (t->subject.away)
-            return log_error(EXIT_UNREACHABLE, NULL, "guard test: %s. Not tested: '%s', and what follows",
-                            t->subject.broken, checks[i].what);
+            return log_error(EXIT_UNREACHABLE, NULL,
+                             "guard test: %s. Not tested: '%s', and what follows",
+                             t->subject.broken, checks[i].what);
         ran++;
         if (why) failed++;
         printf("%s  %s\n", why ? "FAIL" : "ok  ", checks[i].what);
@@ -458,31 +479,40 @@ static int run_checks(struct test *t) {
         }
         fflush(stdout);
     }
-    if (failed) printf("%d of %d promises are broken: this guard does not protect its resources\n", failed, ran);
-    else printf("all %d promises are kept\n", ran);
+    if (failed)
+        printf("%d of %d promises are broken: this guard does not protect its resources\n", failed,
+               ran);
+    else
+        printf("all %d promises are kept\n", ran);
     return failed ? 1 : 0;
 }
 
 int cmd_guard_test(int argc, char **argv) {
     bool exec = false;
     int64_t rounds = 30;
-    const struct option_spec rows[] = {{"exec", OPT_ON, &exec}, {"rounds", OPT_NUMBER, &rounds, 1, 100000}, {0}};
+    const struct option_spec rows[] = {
+        {"exec", OPT_ON, &exec}, {"rounds", OPT_NUMBER, &rounds, 1, 100000}, {0}};
     const struct subcommand subcommand = {
         .name = "guard test",
         .usage = "pawl guard test URL\n"
                  "pawl guard test --exec PROGRAM [ARG...]\n\n"
-                 "Tests whether a guard keeps its promises (docs/concepts.md). It writes records named pawl-test-...,\n"
+                 "Tests whether a guard keeps its promises (docs/concepts.md). It writes records "
+                 "named pawl-test-...,\n"
                  "which stay there except with dir:, so use an empty place.\n\n"
                  "With --exec it tests a guard of yours. PROGRAM is run once for each step:\n\n"
                  "  PROGRAM put RESOURCE LOCK TOKEN BY [accept-jump] < DATA\n"
                  "  PROGRAM seal RESOURCE LOCK TOKEN BY\n"
-                 "  PROGRAM get RESOURCE         prints token, lock and writer, one a line, then the data\n"
+                 "  PROGRAM get RESOURCE         prints token, lock and writer, one a line, then "
+                 "the data\n"
                  "  PROGRAM reset RESOURCE TO BY WHY\n"
-                 "  PROGRAM audit RESOURCE       prints a line for each reset: from, to, by whom, why\n\n"
-                 "PROGRAM exits with 0 done; 1 no such record; 121 stale; or 119 after it printed wrong-lock,\n"
+                 "  PROGRAM audit RESOURCE       prints a line for each reset: from, to, by whom, "
+                 "why\n\n"
+                 "PROGRAM exits with 0 done; 1 no such record; 121 stale; or 119 after it printed "
+                 "wrong-lock,\n"
                  "damaged or no-token. TOKEN may be empty.\n\n"
                  "  --rounds N   rounds with eight writers at the same time (30)\n\n"
-                 "Exit: 0 all promises are kept; 1 one is broken; 120 unreachable or denied; 125 failed.\n",
+                 "Exit: 0 all promises are kept; 1 one is broken; 120 unreachable or denied; 125 "
+                 "failed.\n",
         .options = rows,
         .min_operands = 1,
         .max_operands = -1,
@@ -491,12 +521,15 @@ int cmd_guard_test(int argc, char **argv) {
     int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     if (!exec && n > 1)
-        return log_error(EXIT_FAILED, NULL, "guard test: '%s' is too much (--exec stands before PROGRAM)", argv[2]);
-    struct test t = {.rounds = (int)rounds, .subject = {.program = exec ? argv + 1 : NULL, .url = argv[1]}};
+        return log_error(EXIT_FAILED, NULL,
+                         "guard test: '%s' is too much (--exec stands before PROGRAM)", argv[2]);
+    struct test t = {.rounds = (int)rounds,
+                     .subject = {.program = exec ? argv + 1 : NULL, .url = argv[1]}};
     struct scratch scratch = {0};
     signal(SIGPIPE, SIG_IGN);
     pawl_guard *guard = NULL;
-    if (!exec && (code = open_guard(argv[1], NULL, &guard))) return code; /* a bad URL is no broken promise */
+    /* a bad URL is no broken promise */
+    if (!exec && (code = open_guard(argv[1], NULL, &guard))) return code;
     pawl_guard_close(guard);
     struct config config = CONFIG_INIT;
     code = exec ? 0 : resolve_guard_url(argv[1], &config, &t.subject.url);

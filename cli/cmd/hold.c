@@ -1,12 +1,13 @@
-/* hold.c: pawl hold: takes a lock, tells each event as one JSON line on stdout, and keeps it until stdin ends or INT or
- * TERM comes: the binding for languages that can start a program. With -d the same loop runs in the background, behind
- * a handle (hold_socket.h). One poll loop: the client's events, what its observer saw, signals, stdin, and `pawl release`.
+/* hold.c: pawl hold: takes a lock, tells each event as one JSON line on stdout, and keeps it until
+ * stdin ends or INT or TERM comes: the binding for languages that can start a program. With -d the
+ * same loop runs in the background, behind a handle (hold_socket.h). One poll loop: the client's
+ * events, what its observer saw, signals, stdin, and `pawl release`.
  */
 #include "base/holder_info.h"
-#include "os/clock.h"
 #include "cli/common/hold_socket.h"
 #include "cli/common/options.h"
 #include "cli/supervisor/state.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -43,7 +44,8 @@ static const char usage[] =
     "      --json             with -d: print handle, name and token as JSON\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 0 released; 119 refused; 120 unreachable or denied; 122 lost; 123 busy; 124 waited too long; 125 failed;\n"
+    "Exit: 0 released; 119 refused; 120 unreachable or denied; 122 lost; 123 busy; 124 waited too "
+    "long; 125 failed;\n"
     "128+N signal N came before the lock was held.\n";
 
 #define INPUT_PATIENCE_NS (2 * NS_PER_S)
@@ -62,7 +64,8 @@ struct hold {
     int starter_fd, listener, requester; /* detached: -1 where there is none (any more) */
     char handle[HOLD_HANDLE_SIZE];
     struct hold_result result; /* of the last event */
-    int64_t input_from_ns;     /* stdin counts from here on, or from the first answer: a closed pipe is no race */
+    /* stdin counts from here on, or from the first answer: a closed pipe is no race */
+    int64_t input_from_ns;
     bool over, output_failed;
     char metrics_dir[PATH_MAX]; /* "": none */
     struct run_result seen;     /* the same for the metrics */
@@ -72,8 +75,9 @@ struct hold {
 /* --- events --- */
 
 static const char *code_name(int code) {
-    static const char *const names[] = {"ok",     "busy",   "timeout", "cancelled",   "lost",    "unreachable",
-                                        "denied", "unsafe", "invalid", "unsupported", "internal"};
+    static const char *const names[] = {"ok",      "busy",        "timeout", "cancelled",
+                                        "lost",    "unreachable", "denied",  "unsafe",
+                                        "invalid", "unsupported", "internal"};
     return code >= 0 && code <= PAWL_EINTERNAL ? names[code] : "unknown";
 }
 
@@ -92,11 +96,14 @@ static void emit(struct hold *h, const char *event, int code, const char *text) 
     if (h->token) fprintf(out, ",\"token\":\"%" PRId64 "\"", h->token);
     if (strcmp(event, "held") == 0) {
         int64_t left = pawl_remaining_ms(h->lock);
-        if (left == PAWL_FOREVER) fputs(",\"remaining_ms\":null", out);
-        else fprintf(out, ",\"remaining_ms\":%" PRId64, left);
+        if (left == PAWL_FOREVER)
+            fputs(",\"remaining_ms\":null", out);
+        else
+            fprintf(out, ",\"remaining_ms\":%" PRId64, left);
         fprintf(out, ",\"shared\":%s", h->acquire.shared ? "true" : "false");
     }
-    if (strcmp(event, "lost") == 0 || strcmp(event, "released") == 0) fprintf(out, ",\"held_ms\":%" PRId64, held_ms(h));
+    if (strcmp(event, "lost") == 0 || strcmp(event, "released") == 0)
+        fprintf(out, ",\"held_ms\":%" PRId64, held_ms(h));
     if (strcmp(event, "released") == 0) fprintf(out, ",\"proven\":%s", code ? "false" : "true");
     if (code) fprintf(out, ",\"code\":\"%s\"", code_name(code));
     if (text && *text) {
@@ -111,7 +118,8 @@ static void emit(struct hold *h, const char *event, int code, const char *text) 
      * release the lock then; the exit status still reports a loss. */
     if (h->token && strcmp(event, "held") != 0) {
         if (dprintf(STDOUT_FILENO, "%s\n", h->result.json) < 0 && errno != EPIPE)
-            log_warning(h->name, "cannot write the event '%s' to stdout: %s", event, strerror(errno));
+            log_warning(h->name, "cannot write the event '%s' to stdout: %s", event,
+                        strerror(errno));
         return;
     }
 
@@ -140,7 +148,8 @@ static void failed(struct hold *h, int code, const char *text) {
     h->seen.outcome = OUTCOME_NOT_TAKEN;
     h->seen.code = code;
     emit(h, "failed", code, text);
-    if (!conflict || log_settings.verbose || (isatty(2) && !log_settings.quiet)) log_error(exit, h->name, "%s", text);
+    if (!conflict || log_settings.verbose || (isatty(2) && !log_settings.quiet))
+        log_error(exit, h->name, "%s", text);
     conclude(h, exit, "%s", text);
 }
 
@@ -171,9 +180,11 @@ static int granted(struct hold *h) {
     }
     h->output_failed = !flush_stdout(h->name);
     if (h->output_failed) return -1;
-    if (strncmp(h->common.url, "file:", 5) == 0 && chdir("/")) log_verbose(h->name, "stays in its working directory");
+    if (strncmp(h->common.url, "file:", 5) == 0 && chdir("/"))
+        log_verbose(h->name, "stays in its working directory");
     int null = open("/dev/null", O_RDWR | O_CLOEXEC);
-    for (int fd = 0; fd < 3; fd++) dup2(null, fd);
+    for (int fd = 0; fd < 3; fd++)
+        dup2(null, fd);
     if (null > 2) close(null);
     setsid();
     if (write(h->starter_fd, "k", 1) != 1) return -1; /* it died meanwhile: nobody has the handle */
@@ -200,7 +211,8 @@ static void stop(struct hold *h, int signal, const char *reason) {
         emit(h, "released", code, code ? error.message : reason);
         if (code) log_warning(h->name, "not released, free within its ttl: %s", error.message);
         bool unproven = code && h->common.for_correctness;
-        conclude(h, unproven ? EXIT_LOST : 0, code ? "not released, free within its ttl: %s" : "released: %s",
+        conclude(h, unproven ? EXIT_LOST : 0,
+                 code ? "not released, free within its ttl: %s" : "released: %s",
                  code ? error.message : reason);
     }
 }
@@ -210,27 +222,30 @@ static void stop(struct hold *h, int signal, const char *reason) {
 static void observe(const pawl_event *event, const char *name, void *data) {
     const struct hold *h = data;
     (void)name;
-    if (event->type == PAWL_EVENT_WAITING || event->type == PAWL_EVENT_DEGRADED || event->type == PAWL_EVENT_RECOVERED ||
-        event->type == PAWL_EVENT_WARNING)
-        send(h->observed[1], event, sizeof *event, MSG_DONTWAIT | MSG_NOSIGNAL); /* full: one message less */
+    if (event->type == PAWL_EVENT_WAITING || event->type == PAWL_EVENT_DEGRADED ||
+        event->type == PAWL_EVENT_RECOVERED || event->type == PAWL_EVENT_WARNING)
+        send(h->observed[1], event, sizeof *event,
+             MSG_DONTWAIT | MSG_NOSIGNAL); /* full: one message less */
 }
 
 static void show_observed(struct hold *h) {
     pawl_event event;
     char holder[HOLDER_INFO_SIZE];
     while (recv(h->observed[0], &event, sizeof event, MSG_DONTWAIT) == sizeof event) {
-        const char *what = event.type == PAWL_EVENT_WAITING  ? "waiting"
-                           : event.type == PAWL_EVENT_DEGRADED  ? "doubt"
-                           : event.type == PAWL_EVENT_WARNING ? "remark"
-                                                       : "doubt_over";
+        const char *what = event.type == PAWL_EVENT_WAITING    ? "waiting"
+                           : event.type == PAWL_EVENT_DEGRADED ? "doubt"
+                           : event.type == PAWL_EVENT_WARNING  ? "remark"
+                                                               : "doubt_over";
         h->input_from_ns = 0;
         if (event.type == PAWL_EVENT_WAITING) {
             holder_info_describe(event.message, holder, sizeof holder);
             snprintf(event.message, sizeof event.message, "held by %s", holder);
         }
         emit(h, what, event.type == PAWL_EVENT_WAITING ? 0 : event.code, event.message);
-        if (event.type == PAWL_EVENT_WARNING) log_warning(h->name, "%s", event.message);
-        else log_verbose(h->name, "%s: %s", what, event.message);
+        if (event.type == PAWL_EVENT_WARNING)
+            log_warning(h->name, "%s", event.message);
+        else
+            log_verbose(h->name, "%s: %s", what, event.message);
     }
 }
 
@@ -248,12 +263,15 @@ static void take_events(struct hold *h) {
     }
 }
 
-/* Whatever is written to us is ignored. A background job that may not read the terminal goes on without stdin. */
+/* Whatever is written to us is ignored. A background job that may not read the terminal goes on
+ * without stdin. */
 static void read_input(struct hold *h) {
     char buffer[4096];
     ssize_t n = read(h->input_fd, buffer, sizeof buffer);
-    if (n == 0) stop(h, 0, "stdin ended");
-    else if (n < 0 && errno != EINTR && errno != EAGAIN) h->input_fd = -1;
+    if (n == 0)
+        stop(h, 0, "stdin ended");
+    else if (n < 0 && errno != EINTR && errno != EAGAIN)
+        h->input_fd = -1;
 }
 
 static void take_signal(struct hold *h) {
@@ -276,8 +294,10 @@ static void loop(struct hold *h) {
         int64_t now = clock_now_ns();
         bool hear_input = now >= h->input_from_ns;
         struct pollfd p[N] = {
-            {.fd = event_fd, .events = POLLIN},     {.fd = h->observed[0], .events = POLLIN},
-            {.fd = h->signal_fd, .events = POLLIN}, {.fd = hear_input ? h->input_fd : -1, .events = POLLIN},
+            {.fd = event_fd, .events = POLLIN},
+            {.fd = h->observed[0], .events = POLLIN},
+            {.fd = h->signal_fd, .events = POLLIN},
+            {.fd = hear_input ? h->input_fd : -1, .events = POLLIN},
             {.fd = h->starter_fd, .events = 0}, /* POLLERR: it went away */
             {.fd = h->listener, .events = POLLIN},
         };
@@ -286,8 +306,10 @@ static void loop(struct hold *h) {
         if (p[EVENTS].revents) take_events(h);
         if (!h->over && p[SIGNAL].revents) take_signal(h);
         if (!h->over && p[INPUT].revents) read_input(h);
-        if (!h->over && h->starter_fd >= 0 && p[STARTER].revents) stop(h, 0, "whoever started it went away");
-        if (!h->over && p[LISTENER].revents && (h->requester = hold_socket_accept(h->listener)) >= 0)
+        if (!h->over && h->starter_fd >= 0 && p[STARTER].revents)
+            stop(h, 0, "whoever started it went away");
+        if (!h->over && p[LISTENER].revents &&
+            (h->requester = hold_socket_accept(h->listener)) >= 0)
             stop(h, 0, "as asked by pawl release");
         if (!h->over && h->output_failed) stop(h, 0, "stdout cannot be written");
     }
@@ -331,7 +353,8 @@ static int open_observed(struct hold *h) {
 
 /* As pawl run counts: the time under the lock is what the command's would be. */
 static void count(struct hold *h, int exit) {
-    const struct run run = {.options = {.name = h->name, .metrics_dir = *h->metrics_dir ? h->metrics_dir : NULL}};
+    const struct run run = {
+        .options = {.name = h->name, .metrics_dir = *h->metrics_dir ? h->metrics_dir : NULL}};
     h->seen.held_ms = held_ms(h);
     metrics_add_run(&run, &h->seen, exit);
 }
@@ -342,8 +365,10 @@ static int hold(struct hold *h) {
     int code = prepare(h);
     if (code == 0) code = open_observed(h);
     if (code) return code;
-    if (pawl_acquire_async(h->client, h->name, &h->acquire, NULL, &h->lock, &error)) failed(h, error.code, error.message);
-    else loop(h);
+    if (pawl_acquire_async(h->client, h->name, &h->acquire, NULL, &h->lock, &error))
+        failed(h, error.code, error.message);
+    else
+        loop(h);
     if (h->lock) pawl_release(h->lock, 0, NULL);
     pawl_close(h->client);
     code = h->output_failed ? EXIT_FAILED : h->result.code;
@@ -373,10 +398,12 @@ static int detach(struct hold *h) {
     int ends[2], status;
     char byte;
     pid_t child = pipe2(ends, O_CLOEXEC) ? -1 : fork();
-    if (child < 0) return log_error(EXIT_FAILED, h->name, "cannot start a process: %s", strerror(errno));
+    if (child < 0)
+        return log_error(EXIT_FAILED, h->name, "cannot start a process: %s", strerror(errno));
     if (child == 0) {
         int keep[] = {ends[1]};
-        keep_only(keep, 1); /* a lock or a pipe of the script that started us would last as long as we do */
+        /* a lock or a pipe of the script that started us would last as long as we do */
+        keep_only(keep, 1);
         h->starter_fd = ends[1];
         h->input_fd = -1;
         return hold_behind_handle(h);
@@ -397,29 +424,30 @@ int cmd_hold(int argc, char **argv) {
     bool nonblock = false, shared = false;
     const char *metrics_dir = NULL;
     const struct option_spec rows[] = {{"d detach", OPT_ON, &h.detach},
-                                      {"n nb nonblock nonblocking nowait", OPT_ON, &nonblock},
-                                      {"w wait timeout", OPT_DURATION, &h.acquire.wait_ms},
-                                      {"s shared", OPT_ON, &shared},
-                                      {"x e exclusive", OPT_OFF, &shared},
-                                      {"max-hold", OPT_DURATION, &h.acquire.max_hold_ms, 100},
-                                      {"metrics-dir", OPT_TEXT, &metrics_dir},
-                                      {"E conflict-exit-code", OPT_EXIT_CODE, &h.conflict_code},
-                                      {NULL}};
+                                       {"n nb nonblock nonblocking nowait", OPT_ON, &nonblock},
+                                       {"w wait timeout", OPT_DURATION, &h.acquire.wait_ms},
+                                       {"s shared", OPT_ON, &shared},
+                                       {"x e exclusive", OPT_OFF, &shared},
+                                       {"max-hold", OPT_DURATION, &h.acquire.max_hold_ms, 100},
+                                       {"metrics-dir", OPT_TEXT, &metrics_dir},
+                                       {"E conflict-exit-code", OPT_EXIT_CODE, &h.conflict_code},
+                                       {NULL}};
     const struct subcommand subcommand = {.name = "hold",
-                              .usage = usage,
-                              .options = rows,
-                              .common = COMMON_URL | COMMON_LOCK | COMMON_JSON,
-                              .interleaved = true,
-                              .min_operands = 1,
-                              .max_operands = 1,
-                              .operands = "NAME"};
+                                          .usage = usage,
+                                          .options = rows,
+                                          .common = COMMON_URL | COMMON_LOCK | COMMON_JSON,
+                                          .interleaved = true,
+                                          .min_operands = 1,
+                                          .max_operands = 1,
+                                          .operands = "NAME"};
     int n, code = parse_options(&subcommand, argc, argv, &h.common, &n);
     if (code >= 0) return code;
     h.name = argv[1];
     h.input_fd = caller_controls_input() ? STDIN_FILENO : -1;
     h.acquire.shared = shared;
     if (nonblock) h.acquire.wait_ms = 0;
-    struct run_options counted = {.common = h.common, .name = h.name, .shared = shared, .metrics_dir = metrics_dir};
+    struct run_options counted = {
+        .common = h.common, .name = h.name, .shared = shared, .metrics_dir = metrics_dir};
     code = refuse_nested(&counted);
     if (code) return code;
     metrics_check_dir(&counted);

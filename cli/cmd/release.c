@@ -11,31 +11,37 @@ static const char usage[] =
     "\n"
     "  --json   print the event that ended the hold\n"
     "\n"
-    "Exit: 0 released; 122 the lock was lost before, or its holder died; 125 there is no such hold.\n";
+    "Exit: 0 released; 122 the lock was lost before, or its holder died; 125 there is no such "
+    "hold.\n";
 
 int cmd_release(int argc, char **argv) {
     static const struct subcommand subcommand = {.name = "release",
-                                     .usage = usage,
-                                     .common = COMMON_JSON,
-                                     .interleaved = true,
-                                     .min_operands = 1,
-                                     .max_operands = 1,
-                                     .operands = "HANDLE"};
+                                                 .usage = usage,
+                                                 .common = COMMON_JSON,
+                                                 .interleaved = true,
+                                                 .min_operands = 1,
+                                                 .max_operands = 1,
+                                                 .operands = "HANDLE"};
     struct common_options common = COMMON_INIT;
     struct hold_result result;
     int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     const char *handle = argv[1];
     if (!hold_handle_is_valid(handle))
-        return log_error(EXIT_FAILED, NULL, "release: '%.80s' is not a handle, as hold -d prints one", handle);
+        return log_error(EXIT_FAILED, NULL,
+                         "release: '%.80s' is not a handle, as hold -d prints one", handle);
     switch (hold_socket_release(handle, &result)) {
-    case HOLD_ERROR: return EXIT_FAILED;
-    case HOLD_NOT_FOUND: return log_error(EXIT_FAILED, NULL, "release: there is no hold %s of this user", handle);
+    case HOLD_ERROR:
+        return EXIT_FAILED;
+    case HOLD_NOT_FOUND:
+        return log_error(EXIT_FAILED, NULL, "release: there is no hold %s of this user", handle);
     case HOLD_DIED:
-        return log_error(EXIT_LOST, NULL, "release: the hold %s had died: its lock is free, or will be within its ttl",
-                        handle);
+        return log_error(
+            EXIT_LOST, NULL,
+            "release: the hold %s had died: its lock is free, or will be within its ttl", handle);
     case HOLD_REPLIED:
-    case HOLD_ENDED: break;
+    case HOLD_ENDED:
+        break;
     }
     if (common.json) puts(result.json);
     if (result.code) return log_error(result.code, NULL, "%s", result.text);

@@ -1,4 +1,5 @@
-/* version.c: pawl version: the version, the services of this build, the layout of what is stored. */
+/* version.c: pawl version: the version, the services of this build, the layout of what is stored.
+ */
 #include "cli/common/options.h"
 #include <stdio.h>
 #include <string.h>
@@ -6,9 +7,9 @@
 int cmd_version(int argc, char **argv) {
     static const struct subcommand subcommand = {
         .name = "version",
-        .usage =
-            "pawl version [--json]\n\nPrints the version, the services that this build can use, and the layout of what "
-            "is stored.\n",
+        .usage = "pawl version [--json]\n\nPrints the version, the services that this build can "
+                 "use, and the layout of what "
+                 "is stored.\n",
         .common = COMMON_JSON,
         .interleaved = true,
     };

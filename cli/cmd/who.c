@@ -1,9 +1,10 @@
-/* who.c: pawl who NAME and pawl ls: who holds, who waits. Records are copied out of the library's callback, grouped by
- * lock name, and printed; what is unknown is "-" or null, never a guess. Looking never blocks a lock. */
-#include "os/clock.h"
-#include "cli/common/listing.h"
+/* who.c: pawl who NAME and pawl ls: who holds, who waits. Records are copied out of the library's
+ * callback, grouped by lock name, and printed; what is unknown is "-" or null, never a guess.
+ * Looking never blocks a lock. */
 #include "base/percent.h"
 #include "base/utf8.h"
+#include "cli/common/listing.h"
+#include "os/clock.h"
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -14,7 +15,10 @@
 
 /* "backup.sh    pid 4711, ana@web1, "nightly backup"" */
 static void print_person(const pawl_entry *e, bool known, int width) {
-    const char *command = e->command ? e->command : known ? "a program" : "another program", *comma = "";
+    const char *command = e->command ? e->command
+                          : known    ? "a program"
+                                     : "another program",
+               *comma = "";
     print_escaped(stdout, command);
     int pad = width - (int)strlen(command);
     if (e->pid || e->user || e->host || e->label) printf("%*s ", pad > 0 ? pad : 0, "");
@@ -67,7 +71,8 @@ static void print_waiter(const pawl_entry *e, bool first, int place_width, int64
 static void print_lock(const char *name, const char *url, const struct listing *listing) {
     int64_t now_ms = (clock_wall_us() / 1000);
     bool first = true, held = listing->n > 0 && listing->items[0].entry.held;
-    int place_width = listing->n ? snprintf(NULL, 0, "%d", listing->items[listing->n - 1].entry.position) : 0;
+    int place_width =
+        listing->n ? snprintf(NULL, 0, "%d", listing->items[listing->n - 1].entry.position) : 0;
     print_escaped(stdout, name);
     if (!held) {
         printf(" is free (%s)\n", url);
@@ -77,8 +82,10 @@ static void print_lock(const char *name, const char *url, const struct listing *
     }
     for (size_t i = 0; i < listing->n; i++) {
         const pawl_entry *e = &listing->items[i].entry;
-        if (e->held) print_holder(e, now_ms);
-        else print_waiter(e, first, place_width, now_ms), first = false;
+        if (e->held)
+            print_holder(e, now_ms);
+        else
+            print_waiter(e, first, place_width, now_ms), first = false;
     }
 }
 
@@ -86,14 +93,18 @@ static void print_lock(const char *name, const char *url, const struct listing *
 
 enum { COLUMNS = 6 };
 
-/* Text as one word: blanks and what utf8_is_printable denies as %XX, which is also how % is written; NULL is "-". */
+/* Text as one word: blanks and what utf8_is_printable denies as %XX, which is also how % is
+ * written; NULL is "-". */
 static void word(const char *text, char *ret, size_t size) {
     size_t used = 0;
     for (uint32_t code; text && *text && used + 13 < size;) { /* 12: four bytes, each as %XX */
         size_t n = utf8_next(text, &code);
-        for (bool plain = utf8_is_printable(code) && code != ' ' && code != '%'; n > 0; n--, text++) {
-            if (plain) ret[used++] = *text;
-            else used += percent_encode_byte(ret + used, (unsigned char)*text);
+        for (bool plain = utf8_is_printable(code) && code != ' ' && code != '%'; n > 0;
+             n--, text++) {
+            if (plain)
+                ret[used++] = *text;
+            else
+                used += percent_encode_byte(ret + used, (unsigned char)*text);
         }
     }
     ret[used] = 0;
@@ -128,11 +139,13 @@ static char *seconds_word(int64_t ms) {
     return asprintf(&text, "%" PRId64 ".%" PRId64 "s", tenths / 10, tenths % 10) < 0 ? NULL : text;
 }
 
-static void fill_line(struct line *line, const struct listing_item *list, size_t n, int64_t now_ms) {
+static void fill_line(struct line *line, const struct listing_item *list, size_t n,
+                      int64_t now_ms) {
     const pawl_entry *e = &list[0].entry;
     size_t holders = 0;
     char name[1600];
-    for (size_t i = 0; i < n; i++) holders += list[i].entry.held != 0;
+    for (size_t i = 0; i < n; i++)
+        holders += list[i].entry.held != 0;
     word(e->name, name, sizeof name);
     line->column[0] = strdup(name);
     line->column[5] = number_word((int64_t)(n - holders));
@@ -148,7 +161,8 @@ static const char *cell(const struct line *line, int column) {
 }
 
 static void print_row(const struct line *line, const int width[COLUMNS]) {
-    for (int j = 0; j < COLUMNS - 1; j++) printf("%-*s  ", width[j], cell(line, j));
+    for (int j = 0; j < COLUMNS - 1; j++)
+        printf("%-*s  ", width[j], cell(line, j));
     puts(cell(line, COLUMNS - 1));
 }
 
@@ -163,12 +177,14 @@ static void print_lines(const struct line *lines, size_t n) {
             if (length > width[j]) width[j] = length;
         }
     if (with_head) print_row(&head, width);
-    for (size_t i = 0; i < n; i++) print_row(&lines[i], width);
+    for (size_t i = 0; i < n; i++)
+        print_row(&lines[i], width);
 }
 
 static void free_lines(struct line *lines, size_t n) {
     for (size_t i = 0; i < n; i++)
-        for (int j = 0; j < COLUMNS; j++) free(lines[i].column[j]);
+        for (int j = 0; j < COLUMNS; j++)
+            free(lines[i].column[j]);
     free(lines);
 }
 
@@ -184,7 +200,8 @@ static const char who_usage[] =
     "  -q                print nothing; look at the exit status\n"
     "  -u, --url URL   -v   --log text|json\n"
     "\n"
-    "Exit: 0 held; 1 free; 119 this place cannot keep locks; 120 the service does not answer, or denies access;\n"
+    "Exit: 0 held; 1 free; 119 this place cannot keep locks; 120 the service does not answer, or "
+    "denies access;\n"
     "125 failed.\n";
 
 int cmd_who(int argc, char **argv) {
@@ -193,20 +210,22 @@ int cmd_who(int argc, char **argv) {
     int64_t wait_ms = 5000;
     const struct option_spec rows[] = {{"w wait timeout", OPT_DURATION, &wait_ms, 1}, {NULL}};
     const struct subcommand subcommand = {.name = "who",
-                              .usage = who_usage,
-                              .options = rows,
-                              .common = COMMON_URL | COMMON_JSON,
-                              .interleaved = true,
-                              .min_operands = 1,
-                              .max_operands = 1,
-                              .operands = "NAME"};
+                                          .usage = who_usage,
+                                          .options = rows,
+                                          .common = COMMON_URL | COMMON_JSON,
+                                          .interleaved = true,
+                                          .min_operands = 1,
+                                          .max_operands = 1,
+                                          .operands = "NAME"};
     int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     code = listing_open_and_fetch(&common, argv[1], wait_ms, &listing);
     if (code == 0) {
         char *url = display_url(common.url);
-        if (!log_settings.quiet && common.json) listing_print_json(NULL, argv[1], url, listing.items, listing.n);
-        else if (!log_settings.quiet) print_lock(argv[1], url, &listing);
+        if (!log_settings.quiet && common.json)
+            listing_print_json(NULL, argv[1], url, listing.items, listing.n);
+        else if (!log_settings.quiet)
+            print_lock(argv[1], url, &listing);
         code = listing.n > 0 && listing.items[0].entry.held ? 0 : 1;
         free(url);
     }
@@ -224,7 +243,8 @@ static const char ls_usage[] =
     "  -w, --wait 5s     how long to wait for the service to answer\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 0; 119 this place cannot keep locks; 120 the service does not answer, or denies access; 125 failed.\n";
+    "Exit: 0; 119 this place cannot keep locks; 120 the service does not answer, or denies access; "
+    "125 failed.\n";
 
 static int list_locks(const struct listing *listing, const char *url, bool json) {
     struct line *lines = json || listing->n == 0 ? NULL : calloc(listing->n, sizeof *lines);
@@ -232,8 +252,10 @@ static int list_locks(const struct listing *listing, const char *url, bool json)
     if (!json && listing->n && !lines) return log_error(EXIT_FAILED, NULL, "out of memory");
     for (size_t i = 0, group; i < listing->n; i += group) {
         group = listing_group_size(listing, i);
-        if (json) listing_print_json(NULL, listing->items[i].entry.name, url, listing->items + i, group);
-        else fill_line(&lines[n++], listing->items + i, group, (clock_wall_us() / 1000));
+        if (json)
+            listing_print_json(NULL, listing->items[i].entry.name, url, listing->items + i, group);
+        else
+            fill_line(&lines[n++], listing->items + i, group, (clock_wall_us() / 1000));
     }
     if (!json) print_lines(lines, n);
     free_lines(lines, n);
@@ -246,13 +268,13 @@ int cmd_ls(int argc, char **argv) {
     int64_t wait_ms = 5000;
     const struct option_spec rows[] = {{"w wait timeout", OPT_DURATION, &wait_ms, 1}, {NULL}};
     const struct subcommand subcommand = {.name = "ls",
-                              .usage = ls_usage,
-                              .options = rows,
-                              .common = COMMON_URL | COMMON_JSON,
-                              .interleaved = true,
-                              .min_operands = 0,
-                              .max_operands = 0,
-                              .operands = ""};
+                                          .usage = ls_usage,
+                                          .options = rows,
+                                          .common = COMMON_URL | COMMON_JSON,
+                                          .interleaved = true,
+                                          .min_operands = 0,
+                                          .max_operands = 0,
+                                          .operands = ""};
     int n, code = parse_options(&subcommand, argc, argv, &common, &n);
     if (code >= 0) return code;
     code = listing_open_and_fetch(&common, NULL, wait_ms, &listing);

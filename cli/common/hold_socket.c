@@ -1,5 +1,5 @@
-/* hold_socket.c: the directory of holds. Paths go through /proc/self/fd, because a socket's path has room for 107 bytes
- * only. */
+/* hold_socket.c: the directory of holds. Paths go through /proc/self/fd, because a socket's path
+ * has room for 107 bytes only. */
 #include "cli/common/hold_socket.h"
 #include "cli/common/output.h"
 #include "os/clock.h"
@@ -43,7 +43,8 @@ static void make_folders(char *path) {
 static int open_directory(bool create, char ret_path[PATH_MAX]) {
     struct stat st;
     if (!directory_path(ret_path)) {
-        snprintf(ret_path, PATH_MAX, ".local/state/pawl-hold in the home of user %d, who has none in passwd",
+        snprintf(ret_path, PATH_MAX,
+                 ".local/state/pawl-hold in the home of user %d, who has none in passwd",
                  (int)geteuid());
         errno = ENOENT;
         return -1;
@@ -69,7 +70,8 @@ static void sweep(int directory) {
         struct stat st;
         char *end;
         long pid = strtol(entry->d_name, &end, 10);
-        if (pid <= 0 || *end != '-' || fstatat(directory, entry->d_name, &st, AT_SYMLINK_NOFOLLOW)) continue;
+        if (pid <= 0 || *end != '-' || fstatat(directory, entry->d_name, &st, AT_SYMLINK_NOFOLLOW))
+            continue;
         bool gone = S_ISREG(st.st_mode) || (kill((pid_t)pid, 0) && errno == ESRCH);
         if (gone && now - st.st_mtime > KEEP_RESULTS_S) unlinkat(directory, entry->d_name, 0);
     }
@@ -93,8 +95,9 @@ int hold_socket_listen(char ret[HOLD_HANDLE_SIZE]) {
     unsigned char bytes[8];
     int directory = open_directory(true, path);
     if (directory < 0) {
-        log_error(EXIT_FAILED, NULL, "hold -d needs the directory %s, of this user and mode 0700: %s", path,
-                 strerror(errno));
+        log_error(EXIT_FAILED, NULL,
+                  "hold -d needs the directory %s, of this user and mode 0700: %s", path,
+                  strerror(errno));
         return -1;
     }
     sweep(directory);
@@ -124,14 +127,16 @@ static bool read_result(int fd, struct hold_result *ret) {
     char buffer[sizeof *ret + 16];
     size_t used = 0;
     ssize_t n;
-    while (used < sizeof buffer - 1 && (n = read(fd, buffer + used, sizeof buffer - 1 - used)) != 0) {
+    while (used < sizeof buffer - 1 &&
+           (n = read(fd, buffer + used, sizeof buffer - 1 - used)) != 0) {
         if (n < 0 && errno == EINTR) continue;
         if (n < 0) return false;
         used += (size_t)n;
     }
     buffer[used] = 0;
     char *rest = buffer;
-    const char *code = strsep(&rest, "\n"), *json = strsep(&rest, "\n"), *text = strsep(&rest, "\n");
+    const char *code = strsep(&rest, "\n"), *json = strsep(&rest, "\n"),
+               *text = strsep(&rest, "\n");
     if (!code || !json || !text || !rest || !parse_exit_code(code, &ret->code)) return false;
     snprintf(ret->json, sizeof ret->json, "%s", json);
     snprintf(ret->text, sizeof ret->text, "%s", text);
@@ -144,7 +149,8 @@ void hold_socket_remove(const char *handle, const struct hold_result *result) {
     if (directory < 0) return;
     if (result) { /* first: whoever finds no socket must find the result */
         snprintf(name, sizeof name, "%s.end", handle);
-        int fd = openat(directory, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0600);
+        int fd =
+            openat(directory, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0600);
         if (fd >= 0) {
             write_result(fd, result);
             close(fd);
@@ -170,13 +176,15 @@ static bool take_result(int directory, const char *handle, struct hold_result *r
 static bool same_user(int fd) {
     struct ucred peer;
     socklen_t size = sizeof peer;
-    return getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &peer, &size) == 0 && (peer.uid == geteuid() || peer.uid == 0);
+    return getsockopt(fd, SOL_SOCKET, SO_PEERCRED, &peer, &size) == 0 &&
+           (peer.uid == geteuid() || peer.uid == 0);
 }
 
 static bool talk(int fd, const struct sockaddr_un *address, struct hold_result *ret) {
     const struct timeval patience = {.tv_sec = 10}; /* twice what a release may take */
     setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
-    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience); /* for connect: others may wait before us */
+    /* for connect: others may wait before us */
+    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience);
     if (connect(fd, (const struct sockaddr *)address, sizeof *address)) return false;
     errno = EPERM;
     if (!same_user(fd) || send(fd, "release\n", 8, MSG_NOSIGNAL) != 8) return false;
@@ -196,10 +204,14 @@ static enum hold_state ask(int directory, const char *handle, struct hold_result
         if (ok) return HOLD_REPLIED;
         if (error == ENOENT) return HOLD_NOT_FOUND;
         if (error == ECONNREFUSED) return HOLD_DIED;
-        if ((error == EPIPE || error == ECONNRESET) && tries < 3) continue; /* it ended meanwhile: now that shows */
+        /* it ended meanwhile: now that shows */
+        if ((error == EPIPE || error == ECONNRESET) && tries < 3) continue;
         if (error == EAGAIN)
-            log_error(EXIT_FAILED, NULL, "release: the hold %s does not answer: is its process stopped?", handle);
-        else log_error(EXIT_FAILED, NULL, "release: cannot ask the hold %s: %s", handle, strerror(error));
+            log_error(EXIT_FAILED, NULL,
+                      "release: the hold %s does not answer: is its process stopped?", handle);
+        else
+            log_error(EXIT_FAILED, NULL, "release: cannot ask the hold %s: %s", handle,
+                      strerror(error));
         return HOLD_ERROR;
     }
 }
@@ -214,8 +226,10 @@ enum hold_state hold_socket_release(const char *handle, struct hold_result *ret)
     }
     enum hold_state state = ask(directory, handle, ret);
     if (state == HOLD_DIED || state == HOLD_NOT_FOUND) {
-        if (take_result(directory, handle, ret)) state = HOLD_ENDED;
-        else if (state == HOLD_DIED) hold_socket_remove(handle, NULL);
+        if (take_result(directory, handle, ret))
+            state = HOLD_ENDED;
+        else if (state == HOLD_DIED)
+            hold_socket_remove(handle, NULL);
     }
     sweep(directory);
     close(directory);
@@ -229,7 +243,9 @@ int hold_socket_accept(int listener) {
     if (fd < 0) return -1;
     setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
     setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience);
-    if (same_user(fd) && recv(fd, request, sizeof request, 0) == 8 && memcmp(request, "release\n", 8) == 0) return fd;
+    if (same_user(fd) && recv(fd, request, sizeof request, 0) == 8 &&
+        memcmp(request, "release\n", 8) == 0)
+        return fd;
     close(fd);
     return -1;
 }

@@ -8,12 +8,15 @@ void listing_free(struct listing *listing) {
     for (size_t i = 0; i < listing->n; i++) {
         const pawl_entry *e = &listing->items[i].entry;
         const char *strings[] = {e->name, e->label, e->host, e->user, e->command};
-        for (size_t j = 0; j < sizeof strings / sizeof *strings; j++) free((char *)strings[j]);
+        for (size_t j = 0; j < sizeof strings / sizeof *strings; j++)
+            free((char *)strings[j]);
     }
     free(listing->items);
 }
 
-static const char *copy(const char *text) { return text && *text ? strdup(text) : NULL; }
+static const char *copy(const char *text) {
+    return text && *text ? strdup(text) : NULL;
+}
 
 static int collect(const pawl_entry *entry, void *data) {
     struct listing *listing = data;
@@ -38,12 +41,14 @@ static int collect(const pawl_entry *entry, void *data) {
 
 /* By name, holders first, then in the order of the queue. */
 static int by_name(const void *a, const void *b) {
-    const pawl_entry *x = &((const struct listing_item *)a)->entry, *y = &((const struct listing_item *)b)->entry;
+    const pawl_entry *x = &((const struct listing_item *)a)->entry,
+                     *y = &((const struct listing_item *)b)->entry;
     int order = strcmp(x->name, y->name);
     return order ? order : (x->position > y->position) - (x->position < y->position);
 }
 
-int listing_fetch(pawl_client *client, const char *name, int64_t wait_ms, struct listing *ret, pawl_error *error) {
+int listing_fetch(pawl_client *client, const char *name, int64_t wait_ms, struct listing *ret,
+                  pawl_error *error) {
     int code = pawl_inspect(client, name, wait_ms, collect, ret, error);
     if (!code && ret->no_memory) {
         snprintf(error->message, sizeof error->message, "out of memory");
@@ -53,7 +58,8 @@ int listing_fetch(pawl_client *client, const char *name, int64_t wait_ms, struct
     return code;
 }
 
-int listing_open_and_fetch(const struct common_options *common, const char *name, int64_t wait_ms, struct listing *ret) {
+int listing_open_and_fetch(const struct common_options *common, const char *name, int64_t wait_ms,
+                           struct listing *ret) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_client *client;
     int code = open_client(common, name, &client);
@@ -65,7 +71,9 @@ int listing_open_and_fetch(const struct common_options *common, const char *name
 
 size_t listing_group_size(const struct listing *listing, size_t from) {
     size_t to = from + 1;
-    while (to < listing->n && strcmp(listing->items[from].entry.name, listing->items[to].entry.name) == 0) to++;
+    while (to < listing->n &&
+           strcmp(listing->items[from].entry.name, listing->items[to].entry.name) == 0)
+        to++;
     return to - from;
 }
 
@@ -75,16 +83,20 @@ static void print_json_person(const pawl_entry *e) {
     char when[40];
     fputs("{\"command\":", stdout);
     print_json_string(stdout, e->command);
-    if (e->pid) printf(",\"pid\":%" PRId64, e->pid);
-    else fputs(",\"pid\":null", stdout);
+    if (e->pid)
+        printf(",\"pid\":%" PRId64, e->pid);
+    else
+        fputs(",\"pid\":null", stdout);
     fputs(",\"user\":", stdout);
     print_json_string(stdout, e->user);
     fputs(",\"host\":", stdout);
     print_json_string(stdout, e->host);
     fputs(",\"label\":", stdout);
     print_json_string(stdout, e->label);
-    if (e->token) printf(",\"token\":\"%" PRId64 "\"", e->token);
-    else fputs(",\"token\":null", stdout);
+    if (e->token)
+        printf(",\"token\":\"%" PRId64 "\"", e->token);
+    else
+        fputs(",\"token\":null", stdout);
     printf(",\"shared\":%s", e->shared ? "true" : "false");
     if (e->since_ms) {
         format_time(e->since_ms, when, sizeof when);
@@ -92,11 +104,14 @@ static void print_json_person(const pawl_entry *e) {
     } else {
         fputs(",\"since\":null", stdout);
     }
-    if (e->remaining_ms > 0) printf(",\"left_ms\":%" PRId64 "}", e->remaining_ms);
-    else fputs(",\"left_ms\":null}", stdout);
+    if (e->remaining_ms > 0)
+        printf(",\"left_ms\":%" PRId64 "}", e->remaining_ms);
+    else
+        fputs(",\"left_ms\":null}", stdout);
 }
 
-void listing_print_json(const char *time, const char *name, const char *url, const struct listing_item *list, size_t n) {
+void listing_print_json(const char *time, const char *name, const char *url,
+                        const struct listing_item *list, size_t n) {
     bool held = n > 0 && list[0].entry.held;
     putchar('{');
     if (time) printf("\"time\":\"%s\",", time);

@@ -62,9 +62,9 @@ static int check_default_url(const char *name) {
 
     char *url = display_url("file:");
     log_error(EXIT_FAILED, name,
-             "ambiguous name: write ./%s to lock that file as flock(1) does, or add -u %s for a "
-             "named lock",
-             name, url ? url : "file:DIR");
+              "ambiguous name: write ./%s to lock that file as flock(1) does, or add -u %s for a "
+              "named lock",
+              name, url ? url : "file:DIR");
     free(url);
     return EXIT_FAILED;
 }
@@ -79,8 +79,8 @@ int lock_name_check(const struct common_options *common, const char *name) {
     if (!has_existing_directory(name) && access(name, F_OK) != 0) return 0;
 
     return log_error(EXIT_FAILED, name,
-                    "the URL from %s would make this path a plain name, which does not lock the "
-                    "file: write -u file: %s to lock the file, or %s",
-                    common->url_source, name,
-                    server ? "name the server with -u" : "use a name that is not a path");
+                     "the URL from %s would make this path a plain name, which does not lock the "
+                     "file: write -u file: %s to lock the file, or %s",
+                     common->url_source, name,
+                     server ? "name the server with -u" : "use a name that is not a path");
 }

@@ -1,8 +1,8 @@
 /* lock_name.h: what the NAME operand means, and which spellings are refused as ambiguous. */
 #ifndef PAWL_CLI_COMMON_LOCK_NAME_H
 #define PAWL_CLI_COMMON_LOCK_NAME_H
-#include "os/fs.h"
 #include "cli/common/options.h"
+#include "os/fs.h"
 
 /* Whether NAME is a file to lock, as in flock(1). */
 bool lock_name_is_file(const struct common_options *common, const char *name);

@@ -13,10 +13,12 @@ void make_client_options(const struct common_options *common, pawl_options *ret)
 
 int reject_url_as_name(const char *name) {
     if (!strstr(name, "://") || !*setup_scheme(name)) return reject_secret("the name", name);
-    return log_error(EXIT_FAILED, NULL, "a URL stands in the place of the name: write -u URL NAME"); /* no password */
+    /* no password */
+    return log_error(EXIT_FAILED, NULL, "a URL stands in the place of the name: write -u URL NAME");
 }
 
-int open_client_with(const struct common_options *common, const pawl_options *options, const char *name, pawl_client **ret) {
+int open_client_with(const struct common_options *common, const pawl_options *options,
+                     const char *name, pawl_client **ret) {
     pawl_error error = PAWL_ERROR_INIT;
     int code = name ? reject_url_as_name(name) : 0;
     if (name && !code) code = lock_name_check(common, name);

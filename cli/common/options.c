@@ -1,9 +1,10 @@
-/* options.c: the parser, and what follows from the common options: configuration, URL, secrets out of sight. */
+/* options.c: the parser, and what follows from the common options: configuration, URL, secrets out
+ * of sight. */
 #include "cli/common/options.h"
-#include "cli/common/config.h"
 #include "base/redact.h"
-#include "cli/common/secrets.h"
 #include "base/url.h"
+#include "cli/common/config.h"
+#include "cli/common/secrets.h"
 #include <inttypes.h>
 #include <pwd.h>
 #include <stdio.h>
@@ -11,7 +12,8 @@
 #include <string.h>
 #include <unistd.h>
 
-/* What the common options point at while parsing; what was not given is filled from the configuration. */
+/* What the common options point at while parsing; what was not given is filled from the
+ * configuration. */
 struct given {
     const char *url, *label, *purpose, *log;
     int64_t ttl_ms;
@@ -25,7 +27,8 @@ struct parser {
 };
 
 static int bad(const struct subcommand *subcommand, const char *what) {
-    return log_error(EXIT_FAILED, NULL, "%s: %s (try: pawl %s --help)", subcommand->name, what, subcommand->name);
+    return log_error(EXIT_FAILED, NULL, "%s: %s (try: pawl %s --help)", subcommand->name, what,
+                     subcommand->name);
 }
 
 /* --- one option --- */
@@ -40,7 +43,8 @@ static bool has_name(const char *names, const char *text, size_t length) {
     return false;
 }
 
-static const struct option_spec *find_row(const struct parser *parser, const char *text, size_t length) {
+static const struct option_spec *find_row(const struct parser *parser, const char *text,
+                                          size_t length) {
     for (int i = 0; i < parser->n_tables; i++)
         for (const struct option_spec *row = parser->tables[i]; row && row->names; row++)
             if (has_name(row->names, text, length)) return row;
@@ -65,24 +69,29 @@ static int unknown_option(const struct parser *parser, const char *text, size_t 
             }
     const char *dashes = length > 1 ? "--" : "-";
     if (nearest.word)
-        snprintf(what, sizeof what, "unknown option %s%s; did you mean --%s?", dashes, word, nearest.word);
-    else snprintf(what, sizeof what, "unknown option %s%s", dashes, word);
+        snprintf(what, sizeof what, "unknown option %s%s; did you mean --%s?", dashes, word,
+                 nearest.word);
+    else
+        snprintf(what, sizeof what, "unknown option %s%s", dashes, word);
     return bad(parser->subcommand, what);
 }
 
-static int bad_value(const struct subcommand *subcommand, const char *name, const char *value, const char *must) {
+static int bad_value(const struct subcommand *subcommand, const char *name, const char *value,
+                     const char *must) {
     char what[320];
     snprintf(what, sizeof what, "%s '%.80s': must be %s", name, value, must);
     return bad(subcommand, what);
 }
 
-static int store_duration(const struct subcommand *subcommand, const struct option_spec *row, const char *name, const char *value) {
+static int store_duration(const struct subcommand *subcommand, const struct option_spec *row,
+                          const char *name, const char *value) {
     int64_t ms;
     char low[24], high[24], must[128];
     format_duration_option(row->min, low, sizeof low);
     format_duration_option(row->max, high, sizeof high);
     if (!parse_duration(value, &ms)) {
-        snprintf(must, sizeof must, "a duration of %s at most, as in 250ms, 15s, 2m, 1h, or seconds",
+        snprintf(must, sizeof must,
+                 "a duration of %s at most, as in 250ms, 15s, 2m, 1h, or seconds",
                  row->max ? high : "10 years");
         return bad_value(subcommand, name, value, must);
     }
@@ -94,7 +103,8 @@ static int store_duration(const struct subcommand *subcommand, const struct opti
     return -1;
 }
 
-static int store_number(const struct subcommand *subcommand, const struct option_spec *row, const char *name, const char *value) {
+static int store_number(const struct subcommand *subcommand, const struct option_spec *row,
+                        const char *name, const char *value) {
     char *end, must[64];
     size_t digits = strspn(value, "0123456789");
     long long n = strtoll(value, &end, 10);
@@ -106,11 +116,11 @@ static int store_number(const struct subcommand *subcommand, const struct option
     return -1;
 }
 
-static int store_in_list(const struct subcommand *subcommand, struct option_list *list, const char *name,
-                         const char *value) {
+static int store_in_list(const struct subcommand *subcommand, struct option_list *list,
+                         const char *name, const char *value) {
     if (list->count == OPTION_LIST_MAX)
-        return log_error(EXIT_FAILED, NULL, "%s: %s can be given at most %d times", subcommand->name, name,
-                        OPTION_LIST_MAX);
+        return log_error(EXIT_FAILED, NULL, "%s: %s can be given at most %d times",
+                         subcommand->name, name, OPTION_LIST_MAX);
     list->values[list->count++] = value;
     return -1;
 }
@@ -118,9 +128,9 @@ static int store_in_list(const struct subcommand *subcommand, struct option_list
 int reject_secret(const char *what, const char *argument) {
     if (!secrets_hidden_in(argument)) return 0;
     return log_error(EXIT_FAILED, NULL,
-                    "%s '%s' looks like a connection string with a password; check the order of "
-                    "the arguments",
-                    what, argument);
+                     "%s '%s' looks like a connection string with a password; check the order of "
+                     "the arguments",
+                     what, argument);
 }
 
 /* URLs are revealed where they are used, and descriptions stay redacted. Any other
@@ -132,28 +142,42 @@ static bool may_contain_secret(const struct option_spec *row) {
     return false;
 }
 
-static int store(const struct subcommand *subcommand, const struct option_spec *row, const char *name, const char *value) {
+static int store(const struct subcommand *subcommand, const struct option_spec *row,
+                 const char *name, const char *value) {
     if (value && !may_contain_secret(row) && reject_secret(name, value)) return EXIT_FAILED;
 
     switch (row->kind) {
-    case OPT_ON: *(bool *)row->target = true; break;
-    case OPT_OFF: *(bool *)row->target = false; break;
-    case OPT_TEXT: *(const char **)row->target = value; break;
-    case OPT_ONCE:
-        if (*(const char **)row->target)
-            return log_error(EXIT_FAILED, NULL, "%s: %s can be given only once", subcommand->name, name);
+    case OPT_ON:
+        *(bool *)row->target = true;
+        break;
+    case OPT_OFF:
+        *(bool *)row->target = false;
+        break;
+    case OPT_TEXT:
         *(const char **)row->target = value;
         break;
-    case OPT_LIST: return store_in_list(subcommand, row->target, name, value);
-    case OPT_DURATION: return store_duration(subcommand, row, name, value);
-    case OPT_NUMBER: return store_number(subcommand, row, name, value);
+    case OPT_ONCE:
+        if (*(const char **)row->target)
+            return log_error(EXIT_FAILED, NULL, "%s: %s can be given only once", subcommand->name,
+                             name);
+        *(const char **)row->target = value;
+        break;
+    case OPT_LIST:
+        return store_in_list(subcommand, row->target, name, value);
+    case OPT_DURATION:
+        return store_duration(subcommand, row, name, value);
+    case OPT_NUMBER:
+        return store_number(subcommand, row, name, value);
     case OPT_EXIT_CODE:
-        if (!parse_exit_code(value, row->target)) return bad_value(subcommand, name, value, "an exit code from 0 to 255");
+        if (!parse_exit_code(value, row->target))
+            return bad_value(subcommand, name, value, "an exit code from 0 to 255");
     }
     return -1;
 }
 
-static bool takes_value(const struct option_spec *row) { return row->kind != OPT_ON && row->kind != OPT_OFF; }
+static bool takes_value(const struct option_spec *row) {
+    return row->kind != OPT_ON && row->kind != OPT_OFF;
+}
 
 static int missing_value(const struct subcommand *subcommand, const char *name) {
     char what[96];
@@ -174,7 +198,8 @@ static int parse_long(const struct parser *parser, char **argv, int argc, int *a
         return bad(parser->subcommand, what);
     }
     const char *value = equals ? equals + 1 : *at + 1 < argc ? argv[++*at] : NULL;
-    return value ? store(parser->subcommand, row, name, value) : missing_value(parser->subcommand, name);
+    return value ? store(parser->subcommand, row, name, value)
+                 : missing_value(parser->subcommand, name);
 }
 
 /* "-nv", "-t5s", "-t 5s". */
@@ -189,7 +214,8 @@ static int parse_short(const struct parser *parser, char **argv, int argc, int *
             continue;
         }
         const char *value = p[1] ? p + 1 : *at + 1 < argc ? argv[++*at] : NULL;
-        return value ? store(parser->subcommand, row, name, value) : missing_value(parser->subcommand, name);
+        return value ? store(parser->subcommand, row, name, value)
+                     : missing_value(parser->subcommand, name);
     }
     return code;
 }
@@ -201,7 +227,8 @@ static int parse_all(const struct parser *parser, int argc, char **argv, int *re
         if (more && strcmp(argv[i], "--") == 0 && (n == 0 || parser->subcommand->interleaved)) {
             more = false;
         } else if (more && argv[i][0] == '-' && argv[i][1]) {
-            int code = argv[i][1] == '-' ? parse_long(parser, argv, argc, &i) : parse_short(parser, argv, argc, &i);
+            int code = argv[i][1] == '-' ? parse_long(parser, argv, argc, &i)
+                                         : parse_short(parser, argv, argc, &i);
             if (code >= 0) return code;
         } else {
             argv[++n] = argv[i];
@@ -224,7 +251,9 @@ static char *shown_default(void) {
     return asprintf(&shown, "file:%s/.local/state/pawl", entry->pw_dir) < 0 ? NULL : shown;
 }
 
-char *display_url(const char *url) { return strcmp(url, "file:") == 0 ? shown_default() : redact_url(url); }
+char *display_url(const char *url) {
+    return strcmp(url, "file:") == 0 ? shown_default() : redact_url(url);
+}
 
 int reveal_url(const char *url, const char **ret) {
     *ret = secrets_reveal(url);
@@ -235,20 +264,23 @@ int reveal_url(const char *url, const char **ret) {
     free(redacted);
     if (already_redacted)
         return log_error(EXIT_FAILED, NULL,
-                        "url %s: its password was kept from this process; use a profile of "
-                        "pawl.conf(5)",
-                        url);
+                         "url %s: its password was kept from this process; use a profile of "
+                         "pawl.conf(5)",
+                         url);
 
     if (*ret != url && url != getenv("PAWL_URL"))
-        log_verbose(NULL, "a password in an argument is briefly visible in ps: put it into a profile "
-                     "of pawl.conf(5), and use -u @profile");
+        log_verbose(NULL,
+                    "a password in an argument is briefly visible in ps: put it into a profile "
+                    "of pawl.conf(5), and use -u @profile");
     return 0;
 }
 
-static int settle_url(const struct subcommand *subcommand, struct common_options *common, const char *option, struct config *config) {
+static int settle_url(const struct subcommand *subcommand, struct common_options *common,
+                      const char *option, struct config *config) {
     const char *environment = getenv("PAWL_URL");
     if (!option && environment && !*environment)
-        return log_error(EXIT_FAILED, NULL, "PAWL_URL is set but empty: set it to a URL, or unset it");
+        return log_error(EXIT_FAILED, NULL,
+                         "PAWL_URL is set but empty: set it to a URL, or unset it");
     common->url_is_explicit = option != NULL;
     common->url = option ? option : environment;
     common->url_source = option ? "-u" : "PAWL_URL";
@@ -264,21 +296,26 @@ static int settle_url(const struct subcommand *subcommand, struct common_options
 }
 
 /* Config and options into *common. */
-static int settle(const struct subcommand *subcommand, struct common_options *common, const struct given *given) {
+static int settle(const struct subcommand *subcommand, struct common_options *common,
+                  const struct given *given) {
     static struct config config = CONFIG_INIT; /* *common points into it until the process ends */
     if (given->log && !log_settings.json && strcmp(given->log, "text") != 0)
         return bad_value(subcommand, "--log", given->log, "text or json");
-    if (given->purpose && strcmp(given->purpose, "efficiency") != 0 && strcmp(given->purpose, "correctness") != 0)
+    if (given->purpose && strcmp(given->purpose, "efficiency") != 0 &&
+        strcmp(given->purpose, "correctness") != 0)
         return bad_value(subcommand, "--for", given->purpose, "efficiency or correctness");
     if (subcommand->common & COMMON_URL) {
         int code = settle_url(subcommand, common, given->url, &config);
         if (code >= 0) return code;
     }
     if (!given->log && config.log_json >= 0) log_settings.json = config.log_json;
-    if (given->ttl_ms || config.ttl_ms) common->ttl_ms = given->ttl_ms ? given->ttl_ms : config.ttl_ms;
+    if (given->ttl_ms || config.ttl_ms)
+        common->ttl_ms = given->ttl_ms ? given->ttl_ms : config.ttl_ms;
     common->label = given->label ? given->label : config.label;
-    common->for_correctness = given->purpose ? strcmp(given->purpose, "correctness") == 0 : config.for_correctness > 0;
-    common->for_efficiency = given->purpose ? !common->for_correctness : config.for_correctness == 0;
+    common->for_correctness =
+        given->purpose ? strcmp(given->purpose, "correctness") == 0 : config.for_correctness > 0;
+    common->for_efficiency =
+        given->purpose ? !common->for_correctness : config.for_correctness == 0;
     common->json = given->json;
     return -1;
 }
@@ -290,23 +327,25 @@ static int check_operands(const struct subcommand *subcommand, char **argv, int 
         return bad(subcommand, what);
     }
     if (subcommand->max_operands < 0 || n <= subcommand->max_operands) return -1;
-    snprintf(what, sizeof what, "one operand too many: '%.200s'", argv[subcommand->max_operands + 1]);
+    snprintf(what, sizeof what, "one operand too many: '%.200s'",
+             argv[subcommand->max_operands + 1]);
     return bad(subcommand, what);
 }
 
-int parse_options(const struct subcommand *subcommand, int argc, char **argv, struct common_options *common, int *ret_operands) {
+int parse_options(const struct subcommand *subcommand, int argc, char **argv,
+                  struct common_options *common, int *ret_operands) {
     struct given given = {0};
     int n = 0;
     const struct option_spec every[] = {{"v verbose", OPT_ON, &log_settings.verbose},
-                                       {"q quiet", OPT_ON, &log_settings.quiet},
-                                       {"log", OPT_TEXT, &given.log},
-                                       {"h help", OPT_ON, &given.help},
-                                       {NULL}};
+                                        {"q quiet", OPT_ON, &log_settings.quiet},
+                                        {"log", OPT_TEXT, &given.log},
+                                        {"h help", OPT_ON, &given.help},
+                                        {NULL}};
     const struct option_spec url[] = {{"u url", OPT_TEXT, &given.url}, {NULL}};
     const struct option_spec lock[] = {{"t ttl", OPT_DURATION, &given.ttl_ms, 100, 86400000},
-                                      {"label", OPT_TEXT, &given.label},
-                                      {"for", OPT_TEXT, &given.purpose},
-                                      {NULL}};
+                                       {"label", OPT_TEXT, &given.label},
+                                       {"for", OPT_TEXT, &given.purpose},
+                                       {NULL}};
     const struct option_spec json[] = {{"json", OPT_ON, &given.json}, {NULL}};
     struct parser parser = {.subcommand = subcommand};
     parser.tables[parser.n_tables++] = subcommand->options;

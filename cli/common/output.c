@@ -1,8 +1,8 @@
 /* output.c: messages, durations, times and JSON strings, as every verb prints and reads them. */
 #include "cli/common/output.h"
+#include "base/utf8.h"
 #include "os/clock.h"
 #include "pawl_guard.h"
-#include "base/utf8.h"
 #include <ctype.h>
 #include <errno.h>
 #include <inttypes.h>
@@ -19,19 +19,27 @@ struct log_settings log_settings;
 
 int exit_code(int pawl_code) {
     switch (pawl_code) {
-    case PAWL_OK: return 0;
-    case PAWL_EBUSY: return EXIT_BUSY;
-    case PAWL_ETIMEOUT: return EXIT_TIMEOUT;
-    case PAWL_ELOST: return EXIT_LOST;
+    case PAWL_OK:
+        return 0;
+    case PAWL_EBUSY:
+        return EXIT_BUSY;
+    case PAWL_ETIMEOUT:
+        return EXIT_TIMEOUT;
+    case PAWL_ELOST:
+        return EXIT_LOST;
     case PAWL_EUNREACHABLE:
-    case PAWL_EDENIED: return EXIT_UNREACHABLE;
+    case PAWL_EDENIED:
+        return EXIT_UNREACHABLE;
     case PAWL_EUNSAFE:
     case PAWL_EUNSUPPORTED:
     case PAWL_GWRONGLOCK:
     case PAWL_GBADTOKEN:
-    case PAWL_GNOTOKEN: return EXIT_REFUSED;
-    case PAWL_GSTALE: return EXIT_STALE;
-    default: return EXIT_FAILED;
+    case PAWL_GNOTOKEN:
+        return EXIT_REFUSED;
+    case PAWL_GSTALE:
+        return EXIT_STALE;
+    default:
+        return EXIT_FAILED;
     }
 }
 
@@ -47,21 +55,26 @@ void print_escaped(void *file, const char *text) {
 
 static size_t columns_of(const char *text, size_t n) {
     size_t columns = 0;
-    for (size_t i = 0; i < n; i++) columns += !utf8_is_continuation(text[i]);
+    for (size_t i = 0; i < n; i++)
+        columns += !utf8_is_continuation(text[i]);
     return columns;
 }
 
 void print_wrapped(const char *head, const char *text, const char *gap) {
     struct winsize window;
     bool narrow = isatty(1) && ioctl(1, TIOCGWINSZ, &window) == 0 && window.ws_col > 40;
-    size_t width = narrow ? window.ws_col : SIZE_MAX, below = columns_of(head, strlen(head)), column = below;
+    size_t width = narrow ? window.ws_col : SIZE_MAX, below = columns_of(head, strlen(head)),
+           column = below;
     fputs(head, stdout);
     for (const char *piece = text; piece;) {
         const char *end = strstr(piece, gap);
         size_t n = end ? (size_t)(end - piece) : strlen(piece), columns = columns_of(piece, n);
-        if (piece == text) column = below;
-        else if (column + strlen(gap) + columns > width) printf("\n%*s", (int)below, ""), column = below;
-        else fputs(gap, stdout), column += strlen(gap);
+        if (piece == text)
+            column = below;
+        else if (column + strlen(gap) + columns > width)
+            printf("\n%*s", (int)below, ""), column = below;
+        else
+            fputs(gap, stdout), column += strlen(gap);
         fwrite(piece, 1, n, stdout);
         column += columns;
         piece = end ? end + strlen(gap) : NULL;
@@ -69,11 +82,13 @@ void print_wrapped(const char *head, const char *text, const char *gap) {
     putchar('\n');
 }
 
-static void print_message(const char *level, const char *name, const char *format, va_list arguments) {
+static void print_message(const char *level, const char *name, const char *format,
+                          va_list arguments) {
     char *line = NULL, text[2048];
     size_t length = 0;
     vsnprintf(text, sizeof text, format, arguments);
-    FILE *memory = open_memstream(&line, &length); /* one write a line, so that processes do not mix theirs */
+    /* one write a line, so that processes do not mix theirs */
+    FILE *memory = open_memstream(&line, &length);
     if (!memory) return;
     if (log_settings.json) {
         char when[40];
@@ -107,7 +122,8 @@ int log_error(int code, const char *name, const char *format, ...) {
 int log_pawl_error(const char *name, const pawl_error *error) {
     bool node = *error->node && !strstr(error->message, error->node);
     const char *text = *error->message ? error->message : pawl_strerror(error->code);
-    return log_error(exit_code(error->code), name, "%s%s%s", node ? error->node : "", node ? ": " : "", text);
+    return log_error(exit_code(error->code), name, "%s%s%s", node ? error->node : "",
+                     node ? ": " : "", text);
 }
 
 void log_warning(const char *name, const char *format, ...) {
@@ -138,7 +154,8 @@ bool flush_stdout(const char *name) {
     static bool failed;
     errno = 0;
     if (fflush(stdout) == 0 && !ferror(stdout)) return !failed;
-    log_error(EXIT_FAILED, name, "cannot write to stdout%s%s", errno ? ": " : "", errno ? strerror(errno) : "");
+    log_error(EXIT_FAILED, name, "cannot write to stdout%s%s", errno ? ": " : "",
+              errno ? strerror(errno) : "");
     __fpurge(stdout);
     clearerr(stdout); /* it was said */
     failed = true;
@@ -186,14 +203,18 @@ bool parse_duration(const char *text, int64_t *ret_ms) {
 }
 
 void format_duration_option(int64_t ms, char *ret, size_t size) {
-    if (ms % 3600000 == 0 && ms) snprintf(ret, size, "%" PRId64 "h", ms / 3600000);
-    else if (ms % 1000 == 0) snprintf(ret, size, "%" PRId64 "s", ms / 1000);
-    else snprintf(ret, size, "%" PRId64 "ms", ms);
+    if (ms % 3600000 == 0 && ms)
+        snprintf(ret, size, "%" PRId64 "h", ms / 3600000);
+    else if (ms % 1000 == 0)
+        snprintf(ret, size, "%" PRId64 "s", ms / 1000);
+    else
+        snprintf(ret, size, "%" PRId64 "ms", ms);
 }
 
 bool parse_exit_code(const char *text, int *ret) {
     size_t length = strlen(text);
-    if (length < 1 || length > 3 || strspn(text, "0123456789") != length || atoi(text) > 255) return false;
+    if (length < 1 || length > 3 || strspn(text, "0123456789") != length || atoi(text) > 255)
+        return false;
     *ret = atoi(text);
     return true;
 }
@@ -211,9 +232,10 @@ void format_duration(int64_t ms, char *ret, size_t size) {
         if (ms < units[i].ms) continue;
         int64_t rest = i < 3 ? ms % units[i].ms / units[i + 1].ms : 0;
         if (rest)
-            snprintf(ret, size, "%" PRId64 " %s %" PRId64 " %s", ms / units[i].ms, units[i].name, rest,
-                     units[i + 1].name);
-        else snprintf(ret, size, "%" PRId64 " %s", ms / units[i].ms, units[i].name);
+            snprintf(ret, size, "%" PRId64 " %s %" PRId64 " %s", ms / units[i].ms, units[i].name,
+                     rest, units[i + 1].name);
+        else
+            snprintf(ret, size, "%" PRId64 " %s", ms / units[i].ms, units[i].name);
         return;
     }
 }
@@ -246,12 +268,18 @@ void print_json_string(void *file, const char *text) {
     fputc('"', file);
     for (uint32_t code; *text;) {
         size_t n = utf8_next(text, &code);
-        if (code == UTF8_INVALID) fputs("\\ufffd", file);
-        else if (code == '"' || code == '\\') fprintf(file, "\\%c", *text);
-        else if (code == '\n') fputs("\\n", file);
-        else if (code == '\t') fputs("\\t", file);
-        else if (!utf8_is_printable(code)) fprintf(file, "\\u%04" PRIx32, code);
-        else fwrite(text, 1, n, file);
+        if (code == UTF8_INVALID)
+            fputs("\\ufffd", file);
+        else if (code == '"' || code == '\\')
+            fprintf(file, "\\%c", *text);
+        else if (code == '\n')
+            fputs("\\n", file);
+        else if (code == '\t')
+            fputs("\\t", file);
+        else if (!utf8_is_printable(code))
+            fprintf(file, "\\u%04" PRIx32, code);
+        else
+            fwrite(text, 1, n, file);
         text += n;
     }
     fputc('"', file);
@@ -261,14 +289,17 @@ void print_json_string(void *file, const char *text) {
 static size_t edit_distance(const char *a, const char *b) {
     size_t m = strlen(a), n = strlen(b), d[33][33];
     if (m > 31 || n > 31) return 99;
-    for (size_t i = 0; i <= m; i++) d[i][0] = i;
-    for (size_t j = 0; j <= n; j++) d[0][j] = j;
+    for (size_t i = 0; i <= m; i++)
+        d[i][0] = i;
+    for (size_t j = 0; j <= n; j++)
+        d[0][j] = j;
     for (size_t i = 1; i <= m; i++)
         for (size_t j = 1; j <= n; j++) {
             size_t least = d[i - 1][j - 1] + (a[i - 1] != b[j - 1]);
             if (d[i - 1][j] + 1 < least) least = d[i - 1][j] + 1;
             if (d[i][j - 1] + 1 < least) least = d[i][j - 1] + 1;
-            if (i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] && d[i - 2][j - 2] + 1 < least)
+            if (i > 1 && j > 1 && a[i - 1] == b[j - 2] && a[i - 2] == b[j - 1] &&
+                d[i - 2][j - 2] + 1 < least)
                 least = d[i - 2][j - 2] + 1;
             d[i][j] = least;
         }
@@ -278,7 +309,8 @@ static size_t edit_distance(const char *a, const char *b) {
 void suggestion_consider(struct suggestion *nearest, const char *candidate) {
     size_t length = strlen(nearest->text), most = length > 5 ? 2 : 1;
     size_t distance = edit_distance(nearest->text, candidate);
-    if (length > 2 && strncmp(candidate, nearest->text, length) == 0) distance = 1; /* an abbreviation */
+    /* an abbreviation */
+    if (length > 2 && strncmp(candidate, nearest->text, length) == 0) distance = 1;
     if (distance > most || (nearest->word && distance >= nearest->distance)) return;
     nearest->word = candidate;
     nearest->distance = distance;

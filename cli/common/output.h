@@ -1,7 +1,8 @@
-/* output.h: what every verb of the command shares. A verb is one file with one cmd_ function; main.c has the table.
+/* output.h: what every verb of the command shares. A verb is one file with one cmd_ function;
+ * main.c has the table.
  *
- * stdout is for results only. Messages go to stderr as "pawl: NAME: text", or as one JSON object a line with --log
- * json. */
+ * stdout is for results only. Messages go to stderr as "pawl: NAME: text", or as one JSON object a
+ * line with --log json. */
 #ifndef PAWL_CLI_COMMON_OUTPUT_H
 #define PAWL_CLI_COMMON_OUTPUT_H
 #include "pawl.h"
@@ -46,9 +47,10 @@ struct log_settings {
 };
 extern struct log_settings log_settings;
 
-/* One message on stderr, always. name may be NULL. Returns code, so that `return complain(EXIT_FAILED, ...)` reads
- * well. Control characters are shown as \xNN. */
-int log_error(int code, const char *name, const char *format, ...) __attribute__((format(printf, 3, 4)));
+/* One message on stderr, always. name may be NULL. Returns code, so that `return
+ * complain(EXIT_FAILED, ...)` reads well. Control characters are shown as \xNN. */
+int log_error(int code, const char *name, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
 /* The same, from what the library said; returns its exit code. */
 int log_pawl_error(const char *name, const pawl_error *error);
 /* The same unless -q: a warning, and what is only good to know; and only with -v. */
@@ -56,8 +58,8 @@ void log_warning(const char *name, const char *format, ...) __attribute__((forma
 void log_info(const char *name, const char *format, ...) __attribute__((format(printf, 2, 3)));
 void log_verbose(const char *name, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-/* "250ms", "15s", "2m", "1h", "1.5" (seconds; rounded up to milliseconds); false: not a duration, negative, or over 10
- * years. */
+/* "250ms", "15s", "2m", "1h", "1.5" (seconds; rounded up to milliseconds); false: not a duration,
+ * negative, or over 10 years. */
 bool parse_duration(const char *text, int64_t *ret_ms);
 /* The other way round, as one may write it: "100ms", "15s", "24h". */
 void format_duration_option(int64_t ms, char *ret, size_t size);
@@ -69,21 +71,24 @@ void format_duration(int64_t ms, char *ret, size_t size);
 void format_time(int64_t wall_ms, char *ret, size_t size);
 /* The same for people: "14:01:07" local time, with the date in front when it is another day. */
 void format_clock(int64_t wall_ms, char *ret, size_t size);
-/* text as a JSON string, with quotes; invalid UTF-8 becomes U+FFFD, what utf8_is_printable denies \uNNNN; NULL is null. file
- * is a FILE *. */
+/* text as a JSON string, with quotes; invalid UTF-8 becomes U+FFFD, what utf8_is_printable denies
+ * \uNNNN; NULL is null. file is a FILE *. */
 void print_json_string(void *file, const char *text);
-/* Text from elsewhere for a terminal: what utf8_is_printable (utf8.h) denies as \xNN. file is a FILE *. */
+/* Text from elsewhere for a terminal: what utf8_is_printable (utf8.h) denies as \xNN. file is a
+ * FILE *. */
 void print_escaped(void *file, const char *text);
-/* A line of stdout: head, and text in pieces with `gap` between them. On a terminal a piece that has no room begins a
- * line of its own, below the text; else the line stays whole, for grep. */
+/* A line of stdout: head, and text in pieces with `gap` between them. On a terminal a piece that
+ * has no room begins a line of its own, below the text; else the line stays whole, for grep. */
 void print_wrapped(const char *head, const char *text, const char *gap);
-/* Writes out what was printed on stdout; false: that, or an earlier one, could not be written, which is said at once.
+/* Writes out what was printed on stdout; false: that, or an earlier one, could not be written,
+ * which is said at once.
  */
 bool flush_stdout(const char *name);
 /* A terminal that wants colours: NO_COLOR and TERM=dumb are honoured. */
 bool use_color(int fd);
 
-/* The nearest of some words, for "did you mean". Begin with {.text = what was given}; .word is NULL if none is near. */
+/* The nearest of some words, for "did you mean". Begin with {.text = what was given}; .word is NULL
+ * if none is near. */
 struct suggestion {
     const char *text, *word;
     size_t distance;

@@ -56,18 +56,22 @@ bool secrets_hide(int argc, char **argv) {
 }
 
 const char *secrets_reveal(const char *text) {
-    list_for_each(secret, &secrets, link) {
+    list_for_each (secret, &secrets, link) {
         /* A prefix such as "--url=" is the same in both versions. */
         size_t offset = (uintptr_t)text - (uintptr_t)secret->redacted;
-        if (offset < strlen(secret->redacted) && !strncmp(secret->redacted, secret->original, offset))
+        if (offset < strlen(secret->redacted) &&
+            !strncmp(secret->redacted, secret->original, offset))
             return secret->original + offset;
     }
     return text;
 }
 
-bool secrets_hidden_in(const char *text) { return secrets_reveal(text) != text; }
+bool secrets_hidden_in(const char *text) {
+    return secrets_reveal(text) != text;
+}
 
 void secrets_execvp(char **command) {
-    for (char **word = command; *word; word++) *word = (char *)secrets_reveal(*word);
+    for (char **word = command; *word; word++)
+        *word = (char *)secrets_reveal(*word);
     execvp(command[0], command);
 }

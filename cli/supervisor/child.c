@@ -1,8 +1,9 @@
-/* child.c: the future CMD. It is forked first, from a small process without threads or sockets, and waits for "go": so
- * it never has anything of the lock, and its start costs no fork of a grown process. Everything is as pawl found it. */
+/* child.c: the future CMD. It is forked first, from a small process without threads or sockets, and
+ * waits for "go": so it never has anything of the lock, and its start costs no fork of a grown
+ * process. Everything is as pawl found it. */
 #include "cli/common/lock_name.h"
-#include "cli/supervisor/state.h"
 #include "cli/common/secrets.h"
+#include "cli/supervisor/state.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -14,7 +15,9 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-static int by_number(const void *a, const void *b) { return *(const int *)a - *(const int *)b; }
+static int by_number(const void *a, const void *b) {
+    return *(const int *)a - *(const int *)b;
+}
 
 void keep_only(int *keep, size_t n) {
     int next = 3;
@@ -90,7 +93,8 @@ static _Noreturn void child_main(struct run *run, pid_t holder, int go, int exec
     if (getppid() != holder) _exit(0); /* it died before that took effect */
     if (!run->terminal) setpgid(0, 0);
     ssize_t n;
-    do n = read(go, &token, sizeof token);
+    do
+        n = read(go, &token, sizeof token);
     while (n < 0 && errno == EINTR);
     if (n != sizeof token) _exit(0); /* not granted */
     int error = readdress_environment(run->frontend);

@@ -1,11 +1,12 @@
-/* deadlines.c: when a tree must be told to end, so that it is dead before anybody else can have the lock.
+/* deadlines.c: when a tree must be told to end, so that it is dead before anybody else can have the
+ * lock.
  *
- *     grant or renewal        renewal due                TERM              KILL   safe            expiry
+ *     grant or renewal        renewal due                TERM              KILL   safe expiry
  *     |----- ttl/3 -----------|----- retries ------------|---- grace ------|-kill-|--- margin ----|
  *
  * TERM must not come before a renewal had its chance, which bounds the grace. */
-#include "os/clock.h"
 #include "cli/supervisor/state.h"
+#include "os/clock.h"
 #include <string.h>
 
 int settle_times(struct run *run) {
@@ -18,10 +19,12 @@ int settle_times(struct run *run) {
     /* The first half of the ttl is reserved for the renewal at ttl/3 and its retries. */
     int64_t room = ttl / 2 - margin - run->kill_ms;
     bool expires = !run->guard_only && strncmp(options->common.url, "file:", 5) != 0;
-    if (!expires) run->grace_ms = run->shutdown_ms;
+    if (!expires)
+        run->grace_ms = run->shutdown_ms;
     else if (options->grace_ms < 0)
         run->grace_ms = max_i64(0, min_i64(DEFAULT_GRACE_MS, min_i64(ttl / 3, room)));
-    else if (options->kill_at_once || options->grace_ms <= room) run->grace_ms = options->grace_ms;
+    else if (options->kill_at_once || options->grace_ms <= room)
+        run->grace_ms = options->grace_ms;
     else {
         char grace[32], ttl_text[32], room_text[32], longer[32];
         format_duration_option(options->grace_ms, grace, sizeof grace);
@@ -30,9 +33,10 @@ int settle_times(struct run *run) {
         int64_t enough = 2 * (options->grace_ms + margin + run->kill_ms) + options->grace_ms / 16;
         format_duration_option((enough / 1000 + 1) * 1000, longer, sizeof longer);
         return log_error(EXIT_REFUSED, options->name,
-                        "a grace of %s does not fit into a ttl of %s: the command would be told to end before a late "
-                        "renewal had its chance; use --grace %s or less, or a ttl of %s or more",
-                        grace, ttl_text, room_text, longer);
+                         "a grace of %s does not fit into a ttl of %s: the command would be told "
+                         "to end before a late "
+                         "renewal had its chance; use --grace %s or less, or a ttl of %s or more",
+                         grace, ttl_text, room_text, longer);
     }
     return 0;
 }

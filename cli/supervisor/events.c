@@ -1,7 +1,7 @@
-/* events.c: what the holder hears from the library and from its own timers. The observer is called in the library's
- * thread, which must never wait: it keeps the text, and the holder prints it. */
-#include "os/clock.h"
+/* events.c: what the holder hears from the library and from its own timers. The observer is called
+ * in the library's thread, which must never wait: it keeps the text, and the holder prints it. */
 #include "cli/supervisor/supervisor.h"
+#include "os/clock.h"
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdio.h>
@@ -17,15 +17,20 @@ void holder_observe(const pawl_event *event, const char *name, void *data) {
     (void)data;
     if (event->type == PAWL_EVENT_WAITING || event->type == PAWL_EVENT_RENEWED) return;
     pthread_mutex_lock(&mutex);
-    if (event->type == PAWL_EVENT_RECOVERED || event->type == PAWL_EVENT_GRANTED) *doubt = 0;
-    else if (event->type == PAWL_EVENT_WARNING) snprintf(warning, sizeof warning, "%s", event->message);
-    else if ((event->type == PAWL_EVENT_DEGRADED || event->type == PAWL_EVENT_LOST) && *event->message)
+    if (event->type == PAWL_EVENT_RECOVERED || event->type == PAWL_EVENT_GRANTED)
+        *doubt = 0;
+    else if (event->type == PAWL_EVENT_WARNING)
+        snprintf(warning, sizeof warning, "%s", event->message);
+    else if ((event->type == PAWL_EVENT_DEGRADED || event->type == PAWL_EVENT_LOST) &&
+             *event->message)
         snprintf(doubt, sizeof doubt, "%s", event->message);
     if (event->type == PAWL_EVENT_LOST) atomic_store(&reason, event->reason), lost = true;
     pthread_mutex_unlock(&mutex);
 }
 
-int holder_lost_reason(int otherwise) { return lost ? reason : otherwise; }
+int holder_lost_reason(int otherwise) {
+    return lost ? reason : otherwise;
+}
 
 void holder_doubt(char *ret, size_t size) {
     pthread_mutex_lock(&mutex);
@@ -51,7 +56,8 @@ void holder_tell_doubt(struct holder *h) {
     h->told_doubt = *text;
 }
 
-/* A CONT is pending, as every signal is blocked, if we had been stopped: then the machine is not to blame. */
+/* A CONT is pending, as every signal is blocked, if we had been stopped: then the machine is not to
+ * blame. */
 void holder_note_lateness(const struct holder *h) {
     sigset_t set;
     sigemptyset(&set);

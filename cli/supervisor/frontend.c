@@ -1,12 +1,13 @@
-/* frontend.c: the process that the user sees: passes signals on, stops and continues as CMD does, draws the waiting line,
- * and kills the tree when the holder is killed or hangs. See state.h for the whole.
+/* frontend.c: the process that the user sees: passes signals on, stops and continues as CMD does,
+ * draws the waiting line, and kills the tree when the holder is killed or hangs. See state.h for
+ * the whole.
  *
- * Every signal is blocked and read from a signalfd, which tells where it came from: what the terminal sent (SI_KERNEL),
- * CMD got as well, being in the same group, and must not get twice. */
-#include "os/clock.h"
+ * Every signal is blocked and read from a signalfd, which tells where it came from: what the
+ * terminal sent (SI_KERNEL), CMD got as well, being in the same group, and must not get twice. */
 #include "base/metrics.h"
-#include "cli/supervisor/state.h"
 #include "cli/supervisor/process_tree.h"
+#include "cli/supervisor/state.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -43,7 +44,9 @@ struct frontend {
     bool stop;                 /* --repeat: the user has had enough */
 };
 
-static int phase(const struct frontend *f) { return atomic_load(&f->shared->phase); }
+static int phase(const struct frontend *f) {
+    return atomic_load(&f->shared->phase);
+}
 
 /* --- signals --- */
 
@@ -52,8 +55,12 @@ static void send_cancel(const struct frontend *f, int sig) {
     send(f->sock, message, sizeof message, MSG_NOSIGNAL | MSG_DONTWAIT);
 }
 
-static bool ends(int sig) { return sig == SIGINT || sig == SIGTERM || sig == SIGHUP || sig == SIGQUIT; }
-static bool stops(int sig) { return sig == SIGTSTP || sig == SIGTTIN || sig == SIGTTOU; }
+static bool ends(int sig) {
+    return sig == SIGINT || sig == SIGTERM || sig == SIGHUP || sig == SIGQUIT;
+}
+static bool stops(int sig) {
+    return sig == SIGTSTP || sig == SIGTTIN || sig == SIGTTOU;
+}
 
 static bool fatal_by_default(int sig) {
     return !stops(sig) && sig != SIGCONT && sig != SIGCHLD && sig != SIGURG && sig != SIGWINCH;
@@ -95,16 +102,18 @@ static void forward(struct frontend *f, const struct signalfd_siginfo *info) {
     close(fd);
 }
 
-/* Whoever continued us by fg continued CMD as well, being in the same group: passed on, that CONT could undo a ^Z that
- * CMD got meanwhile. If only we were continued, CMD is still stopped. */
+/* Whoever continued us by fg continued CMD as well, being in the same group: passed on, that CONT
+ * could undo a ^Z that CMD got meanwhile. If only we were continued, CMD is still stopped. */
 static void take_continue(struct frontend *f) {
     sigset_t set;
     siginfo_t info;
     bool ours = false;
     sigemptyset(&set);
     sigaddset(&set, SIGCONT);
-    while (sigtimedwait(&set, &info, &(struct timespec){0}) == SIGCONT) ours = ours || info.si_pid != f->holder;
-    if (ours && phase(f) == PHASE_HELD && process_state(atomic_load(&f->shared->cmd), NULL, NULL, NULL, NULL) == 'T')
+    while (sigtimedwait(&set, &info, &(struct timespec){0}) == SIGCONT)
+        ours = ours || info.si_pid != f->holder;
+    if (ours && phase(f) == PHASE_HELD &&
+        process_state(atomic_load(&f->shared->cmd), NULL, NULL, NULL, NULL) == 'T')
         forward(f, &(struct signalfd_siginfo){.ssi_signo = SIGCONT});
 }
 
@@ -126,8 +135,10 @@ static void stop_self(struct frontend *f, int sig) {
 static void command_stopped(struct frontend *f) {
     int sig = atomic_load(&f->shared->stop_signal);
     if (!f->run->terminal || !sig) return;
-    atomic_store(&f->shared->frontend_stops, 1); /* before looking: if CMD continues from here on, the holder wakes us */
-    if (process_state(atomic_load(&f->shared->cmd), NULL, NULL, NULL, NULL) == 'T') stop_self(f, sig);
+    /* before looking: if CMD continues from here on, the holder wakes us */
+    atomic_store(&f->shared->frontend_stops, 1);
+    if (process_state(atomic_load(&f->shared->cmd), NULL, NULL, NULL, NULL) == 'T')
+        stop_self(f, sig);
     atomic_store(&f->shared->frontend_stops, 0);
 }
 
@@ -173,11 +184,12 @@ static void handle_signal(struct frontend *f, const struct signalfd_siginfo *inf
     }
 }
 
-/* What commands of earlier rounds left behind. The holder, and CMD after it, are others' to reap: until then their pids
- * are in use. */
+/* What commands of earlier rounds left behind. The holder, and CMD after it, are others' to reap:
+ * until then their pids are in use. */
 static void reap_left(const struct frontend *f) {
     siginfo_t info;
-    while (info.si_pid = 0, waitid(P_ALL, 0, &info, WEXITED | WNOHANG | WNOWAIT) == 0 && info.si_pid) {
+    while (info.si_pid = 0,
+           waitid(P_ALL, 0, &info, WEXITED | WNOHANG | WNOWAIT) == 0 && info.si_pid) {
         if (info.si_pid == f->holder || info.si_pid == atomic_load(&f->shared->cmd)) return;
         waitpid(info.si_pid, NULL, WNOHANG);
     }
@@ -185,7 +197,8 @@ static void reap_left(const struct frontend *f) {
 
 static void read_signals(struct frontend *f) {
     struct signalfd_siginfo info;
-    while (read(f->signal_fd, &info, sizeof info) == sizeof info) handle_signal(f, &info);
+    while (read(f->signal_fd, &info, sizeof info) == sizeof info)
+        handle_signal(f, &info);
     reap_left(f);
 }
 
@@ -215,7 +228,10 @@ static bool read_message(struct frontend *f) {
     } control;
     char message;
     struct iovec iov = {.iov_base = &message, .iov_len = 1};
-    struct msghdr msg = {.msg_iov = &iov, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
+    struct msghdr msg = {.msg_iov = &iov,
+                         .msg_iovlen = 1,
+                         .msg_control = &control,
+                         .msg_controllen = sizeof control};
     ssize_t n = recvmsg(f->sock, &msg, MSG_CMSG_CLOEXEC | MSG_DONTWAIT);
     if (n == 0) return false;
     if (n < 0) return errno == EAGAIN || errno == EINTR;
@@ -233,7 +249,9 @@ static bool read_message(struct frontend *f) {
 /* --- deadlines --- */
 
 /* A holder that is alive acts at kill_ms before the safe deadline; half of that is left for us. */
-static int64_t kill_at(const struct frontend *f, int64_t safe) { return safe - f->run->kill_ms * NS_PER_MS / 2; }
+static int64_t kill_at(const struct frontend *f, int64_t safe) {
+    return safe - f->run->kill_ms * NS_PER_MS / 2;
+}
 static int64_t tell_at(const struct frontend *f, int64_t safe) {
     int64_t late = min_i64(f->run->grace_ms / 4, 50);
     return safe - (f->run->kill_ms + f->run->grace_ms - late) * NS_PER_MS;
@@ -272,7 +290,8 @@ static void draw_line(struct frontend *f, int64_t now) {
     memcpy(text, f->shared->waiting, sizeof text);
     text[sizeof text - 1] = 0;
     bool whole = version % 2 == 0 && atomic_load(&f->shared->waiting_version) == version;
-    if (!waiting_draws(f->run) && (!whole || version == f->line_version)) { /* a line of a log waits for its text */
+    if (!waiting_draws(f->run) &&
+        (!whole || version == f->line_version)) { /* a line of a log waits for its text */
         f->line_ns = clock_after_ms(now, TEXT_MS);
         return;
     }
@@ -286,8 +305,10 @@ static void draw_line(struct frontend *f, int64_t now) {
 /* true: the holder let the time go by (it is stopped, or hangs), and must die with the tree. */
 static bool look_at_clock(struct frontend *f) {
     int64_t safe, now = clock_now_ns();
-    if (phase(f) != PHASE_WAITING) f->line_ns = INT64_MAX;
-    else if (now >= f->line_ns) draw_line(f, now);
+    if (phase(f) != PHASE_WAITING)
+        f->line_ns = INT64_MAX;
+    else if (now >= f->line_ns)
+        draw_line(f, now);
     if (now >= f->resume_ns) {
         f->resume_ns = INT64_MAX;
         kill(f->holder, SIGCONT);
@@ -371,7 +392,8 @@ static void watch(struct frontend *f) {
         if (p[SIGNAL].revents) read_signals(f);
         if (p[HOLDER].revents) break;
         if (p[TIMER].revents && look_at_clock(f)) {
-            snprintf(reason, sizeof reason, "the process that renews (pid %d) was stopped or hung", (int)f->holder);
+            snprintf(reason, sizeof reason, "the process that renews (pid %d) was stopped or hung",
+                     (int)f->holder);
             take_over(f, reason);
             return;
         }
@@ -428,7 +450,8 @@ static int round_of(struct frontend *f, struct run_result *ret) {
     f->line_version = 0;
     atomic_store(&f->shared->waiting_version, 0);
     int error = start_holder(f);
-    if (error) return log_error(EXIT_FAILED, run->options.name, "cannot start: %s", strerror(error));
+    if (error)
+        return log_error(EXIT_FAILED, run->options.name, "cannot start: %s", strerror(error));
     if (!run->options.repeat && !run->guard_only) {
         int kept[] = {f->sock, f->holder_fd, f->signal_fd, f->timer_fd, run->receipt_fd};
         drop_stdio();
@@ -437,7 +460,9 @@ static int round_of(struct frontend *f, struct run_result *ret) {
     watch(f);
     clear_line(f);
     *ret = f->shared->result;
-    for (size_t i = 0; i < f->n_fds; i++) close(f->fds[i]); /* the tree is dead, or the lock was released */
+    /* the tree is dead, or the lock was released */
+    for (size_t i = 0; i < f->n_fds; i++)
+        close(f->fds[i]);
     close(f->sock);
     close(f->holder_fd);
     int code = report_end(run, ret);
@@ -454,7 +479,8 @@ static int set_up(struct frontend *f) {
     sigemptyset(&f->run->ignored);
     for (int sig = 1; sig < NSIG; sig++) {
         struct sigaction action;
-        if (sigaction(sig, NULL, &action) == 0 && action.sa_handler == SIG_IGN) sigaddset(&f->run->ignored, sig);
+        if (sigaction(sig, NULL, &action) == 0 && action.sa_handler == SIG_IGN)
+            sigaddset(&f->run->ignored, sig);
     }
     sigfillset(&all); /* a real fault or abort() is fatal even while its signal is blocked */
     sigprocmask(SIG_SETMASK, &all, &f->run->mask);
@@ -471,7 +497,8 @@ static int set_up(struct frontend *f) {
     return 0;
 }
 
-/* Between two rounds of --repeat: at least PAUSE_MS from start to start, and no end of waiting after a signal. */
+/* Between two rounds of --repeat: at least PAUSE_MS from start to start, and no end of waiting
+ * after a signal. */
 static void pause_before_next(struct frontend *f) {
     int64_t deadline = clock_after_ms(f->began_ns, PAUSE_MS);
     f->holder = 0;
@@ -489,18 +516,21 @@ static bool again(const struct frontend *f, const struct run_result *result) {
     if (!f->run->options.repeat || f->stop) return false;
     switch (result->outcome) {
     case OUTCOME_RAN:
-    case OUTCOME_LOST: return true;
+    case OUTCOME_LOST:
+        return true;
     case OUTCOME_NOT_TAKEN:
-        return result->code == PAWL_EBUSY || result->code == PAWL_ETIMEOUT || result->code == PAWL_EUNREACHABLE ||
-               result->code == PAWL_ELOST;
-    default: return false;
+        return result->code == PAWL_EBUSY || result->code == PAWL_ETIMEOUT ||
+               result->code == PAWL_EUNREACHABLE || result->code == PAWL_ELOST;
+    default:
+        return false;
     }
 }
 
 /* A shell must see that it was INT, or its loop would go on with the next round. */
 static void die_of_interrupt(const struct run_result *result) {
     sigset_t set;
-    bool command = result->outcome == OUTCOME_RAN && WIFSIGNALED(result->status) && WTERMSIG(result->status) == SIGINT;
+    bool command = result->outcome == OUTCOME_RAN && WIFSIGNALED(result->status) &&
+                   WTERMSIG(result->status) == SIGINT;
     if (!command && !(result->outcome == OUTCOME_CANCELLED && result->status == SIGINT)) return;
     sigemptyset(&set);
     sigaddset(&set, SIGINT);

@@ -1,13 +1,13 @@
-/* metrics.c: pawl run --metrics-dir DIR: what became of the run, for the textfile collector of Prometheus' node
- * exporter: one file a class of locks, DIR/pawl_CLASS.prom, whose counters go on from run to run. The file is replaced
- * in one step and keeps its mode. A new file is world-readable, because the exporter is another user. What fails here
- * never fails a run. */
+/* metrics.c: pawl run --metrics-dir DIR: what became of the run, for the textfile collector of
+ * Prometheus' node exporter: one file a class of locks, DIR/pawl_CLASS.prom, whose counters go on
+ * from run to run. The file is replaced in one step and keeps its mode. A new file is
+ * world-readable, because the exporter is another user. What fails here never fails a run. */
 #include "base/metrics.h"
+#include "base/url.h"
+#include "cli/supervisor/state.h"
 #include "os/clock.h"
 #include "os/fs.h"
 #include "pawl_guard.h"
-#include "cli/supervisor/state.h"
-#include "base/url.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -25,10 +25,12 @@ enum { LOCK_TRIES = 100, LOCK_PAUSE_MS = 10, FILE_NAME_SIZE = 3 * METRICS_CLASS_
 /* The gauges of the last run; in the file behind the counters. */
 static const struct gauge {
     const char *name, *help;
-} gauges[] = {{"pawl_run_last_end_timestamp_seconds", "When the last command under the lock ended."},
-              {"pawl_run_last_success_timestamp_seconds", "When the last one ended that exited with 0; 0: none yet."},
-              {"pawl_run_last_exit_code", "The exit code of pawl run after the last command."},
-              {"pawl_run_last_duration_seconds", "How long the last command held the lock."}};
+} gauges[] = {
+    {"pawl_run_last_end_timestamp_seconds", "When the last command under the lock ended."},
+    {"pawl_run_last_success_timestamp_seconds",
+     "When the last one ended that exited with 0; 0: none yet."},
+    {"pawl_run_last_exit_code", "The exit code of pawl run after the last command."},
+    {"pawl_run_last_duration_seconds", "How long the last command held the lock."}};
 enum { LAST_END, LAST_SUCCESS, LAST_CODE, LAST_DURATION, GAUGES };
 
 struct page {
@@ -44,7 +46,8 @@ void metrics_check_dir(struct run_options *options) {
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd >= 0) close(fd);
     if (fd >= 0 && access(dir, W_OK) == 0) return;
-    log_warning(options->name, "cannot write metrics into %s: %s; this run is not counted", dir, strerror(errno));
+    log_warning(options->name, "cannot write metrics into %s: %s; this run is not counted", dir,
+                strerror(errno));
     options->metrics_dir = NULL;
 }
 
@@ -64,8 +67,10 @@ static void choose_file(int dir, const char *lock, struct page *page) {
     DIR *listing = faccessat(dir, page->file, F_OK, 0) == 0 || copy < 0 ? NULL : fdopendir(copy);
     for (const struct dirent *entry; listing && (entry = readdir(listing));)
         n += strncmp(entry->d_name, "pawl_", 5) == 0 && strstr(entry->d_name, ".prom") != NULL;
-    if (listing) closedir(listing);
-    else if (copy >= 0) close(copy);
+    if (listing)
+        closedir(listing);
+    else if (copy >= 0)
+        close(copy);
     if (n < METRICS_CLASSES) return;
     snprintf(page->class, sizeof page->class, METRICS_OTHER);
     name_file(page);
@@ -106,8 +111,10 @@ static void read_page(int dir, struct page *page) {
             page->has_run = true;
         }
     }
-    if (file) fclose(file);
-    else if (fd >= 0) close(fd);
+    if (file)
+        fclose(file);
+    else if (fd >= 0)
+        close(fd);
 }
 
 /* --- this run --- */
@@ -115,7 +122,8 @@ static void read_page(int dir, struct page *page) {
 static void add_run(struct page *page, const struct run_result *result, int exit_code) {
     struct metrics_class *class = metrics_class(&page->counters, page->class);
     bool granted = result->token != 0;
-    if (result->outcome == OUTCOME_NOT_TAKEN && result->code > PAWL_EINTERNAL) { /* --seal was refused */
+    if (result->outcome == OUTCOME_NOT_TAKEN &&
+        result->code > PAWL_EINTERNAL) { /* --seal was refused */
         granted = true;
         class->stale += result->code == PAWL_GSTALE;
     }
@@ -127,7 +135,8 @@ static void add_run(struct page *page, const struct run_result *result, int exit
     metrics_acquired(class, PAWL_OK);
     metrics_observe(&class->acquisition, result->waited_ms * 1000);
     metrics_observe(&class->held, result->held_ms * 1000);
-    if (result->outcome == OUTCOME_LOST || (result->outcome == OUTCOME_RAN && result->code == PAWL_ELOST))
+    if (result->outcome == OUTCOME_LOST ||
+        (result->outcome == OUTCOME_RAN && result->code == PAWL_ELOST))
         metrics_lost(class, result->lost_reason);
     if (result->outcome != OUTCOME_RAN && result->outcome != OUTCOME_LOST) return;
     double now = (double)(clock_wall_us() / 1000) / 1000;
@@ -142,7 +151,8 @@ static void add_run(struct page *page, const struct run_result *result, int exit
 
 static void write_gauges(const struct page *page, FILE *file) {
     for (int i = 0; i < GAUGES && page->has_run; i++) {
-        fprintf(file, "# HELP %s %s\n# TYPE %s gauge\n", gauges[i].name, gauges[i].help, gauges[i].name);
+        fprintf(file, "# HELP %s %s\n# TYPE %s gauge\n", gauges[i].name, gauges[i].help,
+                gauges[i].name);
         metrics_label(file, gauges[i].name, "", "class", page->class);
         fprintf(file, "} %.3f\n", page->gauge[i]);
     }
@@ -183,7 +193,8 @@ static int lock_directory(int dir) {
 void metrics_add_run(const struct run *run, const struct run_result *result, int exit_code) {
     const char *path = run->options.metrics_dir;
     if (!path || result->code == PAWL_EINVALID) return;
-    int dir = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC), number = dir < 0 ? errno : lock_directory(dir);
+    int dir = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC),
+        number = dir < 0 ? errno : lock_directory(dir);
     struct page *page = number ? NULL : calloc(1, sizeof *page);
     if (!number && !page) number = ENOMEM;
     if (page) {
@@ -193,7 +204,8 @@ void metrics_add_run(const struct run *run, const struct run_result *result, int
         add_run(page, result, exit_code);
         number = write_page(dir, page);
     }
-    if (number) log_warning(run->options.name, "cannot write metrics into %s: %s", path, strerror(number));
+    if (number)
+        log_warning(run->options.name, "cannot write metrics into %s: %s", path, strerror(number));
     free(page);
     if (dir >= 0) close(dir);
 }

@@ -1,13 +1,14 @@
 /* nested.c: PAWL_LOCK names the grants under which a process runs, outermost first:
  *
- *     TOKEN,MODE,PID,START,URL,NAME[ TOKEN,...]     MODE x or s; the holder's pid and start time; URL without secrets
+ *     TOKEN,MODE,PID,START,URL,NAME[ TOKEN,...]     MODE x or s; the holder's pid and start time;
+ * URL without secrets
  *
- * It names them and cannot release them. Who waits for a lock that an ancestor holds would wait for ever; an entry
- * whose holder is gone (a daemon left behind by an earlier run) is not believed. */
-#include "cli/common/lock_name.h"
-#include "cli/supervisor/state.h"
-#include "cli/supervisor/process_tree.h"
+ * It names them and cannot release them. Who waits for a lock that an ancestor holds would wait for
+ * ever; an entry whose holder is gone (a daemon left behind by an earlier run) is not believed. */
 #include "base/url.h"
+#include "cli/common/lock_name.h"
+#include "cli/supervisor/process_tree.h"
+#include "cli/supervisor/state.h"
 #include <ctype.h>
 #include <inttypes.h>
 #include <limits.h>
@@ -23,7 +24,8 @@ static char *spell_file(const struct url *url) {
     return spelled;
 }
 
-/* What tells one service from another, and one set of names in it; and what a URL means that does not say it. */
+/* What tells one service from another, and one set of names in it; and what a URL means that does
+ * not say it. */
 static const struct kind {
     const char *scheme, *service, *port, *path, *param, *value;
     bool any_order; /* of the hosts */
@@ -45,17 +47,21 @@ static const struct kind *kind_of(const struct url *url) {
     return NULL;
 }
 
-static int by_text(const void *a, const void *b) { return strcmp(*(char *const *)a, *(char *const *)b); }
+static int by_text(const void *a, const void *b) {
+    return strcmp(*(char *const *)a, *(char *const *)b);
+}
 
 static bool spell_hosts(const struct url *url, const struct kind *kind, FILE *to) {
     char **hosts = calloc(url->n_hosts, sizeof *hosts);
     bool good = hosts;
     for (size_t i = 0; i < url->n_hosts && good; i++) {
         char port[16];
-        const char *host = strcasecmp(url->hosts[i].host, "localhost") == 0 ? "127.0.0.1" : url->hosts[i].host;
+        const char *host =
+            strcasecmp(url->hosts[i].host, "localhost") == 0 ? "127.0.0.1" : url->hosts[i].host;
         snprintf(port, sizeof port, "%d", url->hosts[i].port);
         good = asprintf(&hosts[i], "%s:%s", host, url->hosts[i].port ? port : kind->port) > 0;
-        for (char *c = good ? hosts[i] : ""; *c; c++) *c = (char)tolower((unsigned char)*c);
+        for (char *c = good ? hosts[i] : ""; *c; c++)
+            *c = (char)tolower((unsigned char)*c);
     }
     if (good && kind->any_order) qsort(hosts, url->n_hosts, sizeof *hosts, by_text);
     for (size_t i = 0; i < url->n_hosts && hosts; i++) {
@@ -66,14 +72,18 @@ static bool spell_hosts(const struct url *url, const struct kind *kind, FILE *to
     return good;
 }
 
-/* redis: a database by path or ?db=; a sentinel's master is before it; etcd's path is another spelling of a prefix. */
+/* redis: a database by path or ?db=; a sentinel's master is before it; etcd's path is another
+ * spelling of a prefix. */
 static void spell_place(const struct url *url, const struct kind *kind, FILE *to) {
     const char *db = url_param(url, "db"), *value = url_param(url, kind->param), *path = url->path;
     if (strcmp(kind->service, "etcd") == 0 && *path && !value)
         fprintf(to, "?prefix=/%s%s", path, path[strlen(path) - 1] == '/' ? "" : "/");
     else {
         bool master_only = strcmp(kind->service, "sentinel") == 0 && !strchr(path, '/');
-        fprintf(to, "%s%s%s", path, master_only ? "/" : "", *path && !master_only ? "" : db ? db : kind->path);
+        fprintf(to, "%s%s%s", path, master_only ? "/" : "",
+                *path && !master_only ? ""
+                : db                  ? db
+                                      : kind->path);
         fprintf(to, "?%s=%s", kind->param, value ? value : kind->value);
     }
 }
@@ -92,8 +102,8 @@ static char *spell_service(const struct url *url, const struct kind *kind) {
     return NULL;
 }
 
-/* The URL without secrets, and spelled one way only: file:/a/../b, or a link to it, is file:/b; redis://HOST is
- * redis://host:6379/0, whatever user and timeouts it names. NULL: no memory. */
+/* The URL without secrets, and spelled one way only: file:/a/../b, or a link to it, is file:/b;
+ * redis://HOST is redis://host:6379/0, whatever user and timeouts it names. NULL: no memory. */
 static char *where_it_lives(const char *url) {
     struct url *parsed;
     char *shown = display_url(url), *spelled = NULL;
@@ -160,9 +170,12 @@ static bool stat_lock_file(const char *identity, size_t length, struct stat *ret
     char *comma = strchr(text, ',');
     if (strncmp(text, "file:", 5) != 0 || !comma) return false;
 
-    if (comma == text + 5) memmove(comma, comma + 1, strlen(comma));
-    else if (strpbrk(comma, "/%")) return false; /* the file has an encoded name */
-    else *comma = '/';
+    if (comma == text + 5)
+        memmove(comma, comma + 1, strlen(comma));
+    else if (strpbrk(comma, "/%"))
+        return false; /* the file has an encoded name */
+    else
+        *comma = '/';
 
     if (url_parse(text, &url, NULL)) return false;
     bool found = stat(url->path, ret) == 0;
@@ -178,12 +191,15 @@ static bool is_same_lock(const char *held, size_t length, const char *wanted) {
            a.st_dev == b.st_dev && a.st_ino == b.st_ino;
 }
 
-static bool conflicts(const char *entry, size_t length, const char *identity, bool shared, int64_t *ret_token) {
+static bool conflicts(const char *entry, size_t length, const char *identity, bool shared,
+                      int64_t *ret_token) {
     int64_t token;
     char mode;
     int pid, used = 0;
     uint64_t start, now_start;
-    if (sscanf(entry, "%" SCNd64 ",%c,%d,%" SCNu64 ",%n", &token, &mode, &pid, &start, &used) != 4 || !used)
+    if (sscanf(entry, "%" SCNd64 ",%c,%d,%" SCNu64 ",%n", &token, &mode, &pid, &start, &used) !=
+            4 ||
+        !used)
         return false;
     if ((size_t)used > length || !is_same_lock(entry + used, length - (size_t)used, identity))
         return false;
@@ -209,9 +225,10 @@ int refuse_nested(const struct run_options *options) {
     int64_t token;
     if (!nested_conflict(options, &token)) return 0;
     return log_error(EXIT_FAILED, options->name,
-                    "this process already runs under this lock (token %lld, see PAWL_LOCK): waiting for it would never "
-                    "end",
-                    (long long)token);
+                     "this process already runs under this lock (token %lld, see PAWL_LOCK): "
+                     "waiting for it would never "
+                     "end",
+                     (long long)token);
 }
 
 char *nested_chain(const struct run_options *options, pid_t holder, int64_t token) {
@@ -220,8 +237,9 @@ char *nested_chain(const struct run_options *options, pid_t holder, int64_t toke
     uint64_t start = 0;
     if (!lock_identity(options, identity, sizeof identity)) *identity = 0;
     process_state(holder, NULL, NULL, &start, NULL);
-    if (asprintf(&chain, "%s%s%" PRId64 ",%c,%d,%" PRIu64 ",%s", outer ? outer : "", outer && *outer ? " " : "", token,
-                 options->shared ? 's' : 'x', (int)holder, start, identity) < 0)
+    if (asprintf(&chain, "%s%s%" PRId64 ",%c,%d,%" PRIu64 ",%s", outer ? outer : "",
+                 outer && *outer ? " " : "", token, options->shared ? 's' : 'x', (int)holder, start,
+                 identity) < 0)
         return NULL;
     return chain;
 }

@@ -1,6 +1,7 @@
-/* process_tree.c: see process_tree.h. The way of killing: KILL the direct children, reap, take what came up, again. A long chain of
- * forks makes that slow, so every few rounds the whole tree is walked as well. Stopping everything first was tried and
- * is worse: it does not outrun processes that fork and exit. */
+/* process_tree.c: see process_tree.h. The way of killing: KILL the direct children, reap, take what
+ * came up, again. A long chain of forks makes that slow, so every few rounds the whole tree is
+ * walked as well. Stopping everything first was tried and is worse: it does not outrun processes
+ * that fork and exit. */
 #include "cli/supervisor/process_tree.h"
 #include <dirent.h>
 #include <errno.h>
@@ -22,13 +23,15 @@ static ssize_t read_file(const char *path, char *buffer, size_t size) {
     if (fd < 0) return -1;
     size_t length = 0;
     ssize_t n;
-    while (length < size - 1 && (n = read(fd, buffer + length, size - 1 - length)) > 0) length += (size_t)n;
+    while (length < size - 1 && (n = read(fd, buffer + length, size - 1 - length)) > 0)
+        length += (size_t)n;
     close(fd);
     buffer[length] = 0;
     return (ssize_t)length;
 }
 
-char process_state(pid_t pid, pid_t *ret_parent, pid_t *ret_group, uint64_t *ret_start, char *ret_name) {
+char process_state(pid_t pid, pid_t *ret_parent, pid_t *ret_group, uint64_t *ret_start,
+                   char *ret_name) {
     char path[40], text[1024], state;
     int parent, group;
     uint64_t start;
@@ -36,8 +39,9 @@ char process_state(pid_t pid, pid_t *ret_parent, pid_t *ret_group, uint64_t *ret
     if (read_file(path, text, sizeof text) <= 0) return 0;
     char *name = strchr(text, '('), *end = strrchr(text, ')'); /* a name may contain both */
     if (!name || !end ||
-        sscanf(end + 1, " %c %d %d %*d %*d %*d %*u %*u %*u %*u %*u %*u %*u %*d %*d %*d %*d %*d %*d %" SCNu64, &state,
-               &parent, &group, &start) != 4)
+        sscanf(end + 1,
+               " %c %d %d %*d %*d %*d %*u %*u %*u %*u %*u %*u %*u %*d %*d %*d %*d %*d %*d %" SCNu64,
+               &state, &parent, &group, &start) != 4)
         return 0;
     *end = 0;
     if (ret_parent) *ret_parent = parent;
@@ -119,14 +123,16 @@ bool tree_visible(void) {
 size_t tree_list(pid_t root, struct tree_entry **ret) {
     struct list list = {0};
     add_children(&list, root);
-    for (size_t i = 0; i < list.n; i++) add_children(&list, list.at[i].pid);
+    for (size_t i = 0; i < list.n; i++)
+        add_children(&list, list.at[i].pid);
     *ret = list.at;
     return list.n;
 }
 
 /* --- signalling --- */
 
-/* A pidfd of an entry that is still where it was seen, or came up to root or to us since; -1: it is gone. */
+/* A pidfd of an entry that is still where it was seen, or came up to root or to us since; -1: it is
+ * gone. */
 static int open_entry(const struct tree_entry *entry, pid_t root) {
     pid_t parent;
     int fd = pidfd_open(entry->pid, 0);
@@ -171,9 +177,12 @@ static size_t signal_all(pid_t root, int sig, struct job_signal job) {
         if (fd < 0) continue;
 
         bool in_job = job.number && getpgid(pid) == job.group && !ignores_signal(pid, job.number);
-        if (sig == SIGKILL) pidfd_send_signal(fd, kill_signal_for(pid), NULL, 0);
-        else if (!in_job) pidfd_send_signal(fd, sig, NULL, 0);
-        else if (!job.delivered) pidfd_send_signal(fd, job.number, NULL, 0);
+        if (sig == SIGKILL)
+            pidfd_send_signal(fd, kill_signal_for(pid), NULL, 0);
+        else if (!in_job)
+            pidfd_send_signal(fd, sig, NULL, 0);
+        else if (!job.delivered)
+            pidfd_send_signal(fd, job.number, NULL, 0);
         if (sig != SIGKILL) pidfd_send_signal(fd, SIGCONT, NULL, 0);
         close(fd);
     }
@@ -182,7 +191,9 @@ static size_t signal_all(pid_t root, int sig, struct job_signal job) {
     return n;
 }
 
-size_t tree_terminate(pid_t root) { return signal_all(root, SIGTERM, (struct job_signal){0}); }
+size_t tree_terminate(pid_t root) {
+    return signal_all(root, SIGTERM, (struct job_signal){0});
+}
 
 size_t tree_pass_signal(pid_t root, struct job_signal job) {
     return signal_all(root, SIGTERM, job);
@@ -239,8 +250,8 @@ void tree_names(pid_t root, char *ret, size_t size) {
     for (size_t i = 0; i < n && length < size - 48; i++) {
         char name[16], state = process_state(entries[i].pid, NULL, NULL, NULL, name);
         if (state && state != 'Z')
-            length += (size_t)snprintf(ret + length, size - length, "%s%s (pid %d)", length ? ", " : "", name,
-                                       (int)entries[i].pid);
+            length += (size_t)snprintf(ret + length, size - length, "%s%s (pid %d)",
+                                       length ? ", " : "", name, (int)entries[i].pid);
     }
     free(entries);
 }

@@ -1,9 +1,10 @@
-/* receipt.c: --receipt FILE: one JSON line appended for every outcome, whatever it is. The file is opened before
- * anything else happens, so that a command never runs without the receipt that was asked for; the line is one write. */
+/* receipt.c: --receipt FILE: one JSON line appended for every outcome, whatever it is. The file is
+ * opened before anything else happens, so that a command never runs without the receipt that was
+ * asked for; the line is one write. */
+#include "cli/supervisor/state.h"
 #include "os/clock.h"
 #include "os/fs.h"
 #include "pawl_guard.h"
-#include "cli/supervisor/state.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -37,8 +38,10 @@ static int open_for_append(const char *path, int *ret_fd, pawl_error *error) {
     else if (fs_is_public(&dir))
         code = fs_check_file("receipt", parent, basename(path), &dir, &file, error);
 
-    if (code == PAWL_OK) *ret_fd = fd;
-    else if (fd >= 0) close(fd);
+    if (code == PAWL_OK)
+        *ret_fd = fd;
+    else if (fd >= 0)
+        close(fd);
     return code;
 }
 
@@ -52,24 +55,34 @@ int receipt_open(struct run *run) {
 
 static const char *outcome_word(const struct run_result *result) {
     switch (result->outcome) {
-    case OUTCOME_RAN: return result->code == PAWL_ELOST || result->unproven ? "lost" : "ran";
-    case OUTCOME_LOST: return "lost";
-    case OUTCOME_CANCELLED: return "cancelled";
+    case OUTCOME_RAN:
+        return result->code == PAWL_ELOST || result->unproven ? "lost" : "ran";
+    case OUTCOME_LOST:
+        return "lost";
+    case OUTCOME_CANCELLED:
+        return "cancelled";
     case OUTCOME_CANNOT_EXEC:
-    case OUTCOME_NONE: return "error";
-    case OUTCOME_NOT_TAKEN: break;
+    case OUTCOME_NONE:
+        return "error";
+    case OUTCOME_NOT_TAKEN:
+        break;
     }
     switch (result->code) {
-    case PAWL_EBUSY: return "busy";
-    case PAWL_ETIMEOUT: return "timeout";
+    case PAWL_EBUSY:
+        return "busy";
+    case PAWL_ETIMEOUT:
+        return "timeout";
     case PAWL_EUNREACHABLE:
-    case PAWL_EDENIED: return "unreachable";
+    case PAWL_EDENIED:
+        return "unreachable";
     case PAWL_EUNSAFE:
     case PAWL_EUNSUPPORTED:
     case PAWL_GSTALE:
     case PAWL_GWRONGLOCK:
-    case PAWL_GBADTOKEN: return "refused"; /* G: by the guard of --seal */
-    default: return "error";
+    case PAWL_GBADTOKEN:
+        return "refused"; /* G: by the guard of --seal */
+    default:
+        return "error";
     }
 }
 
@@ -96,14 +109,18 @@ static void receipt_write(const struct run *run, const struct run_result *result
     field(file, "command", run->options.command[0]);
     if (result->cmd && result->status >= 0 && result->outcome != OUTCOME_CANCELLED)
         fprintf(file, WIFSIGNALED(result->status) ? ",\"signal\":%d" : ",\"status\":%d",
-                WIFSIGNALED(result->status) ? WTERMSIG(result->status) : WEXITSTATUS(result->status));
+                WIFSIGNALED(result->status) ? WTERMSIG(result->status)
+                                            : WEXITSTATUS(result->status));
     if (*result->left_behind) field(file, "left_behind", result->left_behind);
-    if (result->outcome == OUTCOME_CANNOT_EXEC) field(file, "reason", strerror(result->exec_errno));
-    else if (*result->text) field(file, "reason", result->text);
+    if (result->outcome == OUTCOME_CANNOT_EXEC)
+        field(file, "reason", strerror(result->exec_errno));
+    else if (*result->text)
+        field(file, "reason", result->text);
     fputs("}\n", file);
     free(shown);
     if (fclose(file) == 0 && write(run->receipt_fd, line, length) != (ssize_t)length)
-        log_error(0, run->options.name, "cannot write the receipt %s: %s", run->options.receipt, strerror(errno));
+        log_error(0, run->options.name, "cannot write the receipt %s: %s", run->options.receipt,
+                  strerror(errno));
     free(line);
 }
 

@@ -1,10 +1,11 @@
 /* report.c: what `pawl run` prints, and with which code it ends.
  *
- * A terminal that was stopped with Ctrl-S, or a pipe that nobody reads, blocks whoever writes to it; so nothing is
- * written while the lock is held unless stderr can take it at once. The last words come when the tree is dead. */
-#include "os/clock.h"
-#include "cli/supervisor/state.h"
+ * A terminal that was stopped with Ctrl-S, or a pipe that nobody reads, blocks whoever writes to
+ * it; so nothing is written while the lock is held unless stderr can take it at once. The last
+ * words come when the tree is dead. */
 #include "base/utf8.h"
+#include "cli/supervisor/state.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <limits.h>
 #include <poll.h>
@@ -36,11 +37,13 @@ void report_warning(const struct run *run, const char *text) {
 
 void report_survivor(const struct run *run, pid_t pid) {
     if (!can_write()) return;
-    log_warning(run->options.name, "cannot kill pid %d, which belongs to another user; waiting for it",
-         (int)pid);
+    log_warning(run->options.name,
+                "cannot kill pid %d, which belongs to another user; waiting for it", (int)pid);
 }
 
-bool waiting_draws(const struct run *run) { return run->stderr_terminal && !log_settings.json; }
+bool waiting_draws(const struct run *run) {
+    return run->stderr_terminal && !log_settings.json;
+}
 
 int waiting_each_ms(const struct run *run) {
     bool draws = waiting_draws(run);
@@ -48,15 +51,17 @@ int waiting_each_ms(const struct run *run) {
     return draws ? 1000 : 60000;
 }
 
-/* Text for a terminal, in place: what must not be shown becomes '?', and no more than so many characters stay. Returns
- * how many there are. */
+/* Text for a terminal, in place: what must not be shown becomes '?', and no more than so many
+ * characters stay. Returns how many there are. */
 static int tame_line(char *line, int columns) {
     char *to = line;
     int n = 0;
     for (uint32_t code; *line && n < columns; n++) {
         size_t bytes = utf8_next(line, &code);
-        if (utf8_is_printable(code)) memmove(to, line, bytes), to += bytes;
-        else *to++ = '?';
+        if (utf8_is_printable(code))
+            memmove(to, line, bytes), to += bytes;
+        else
+            *to++ = '?';
         line += bytes;
     }
     *to = 0;
@@ -77,7 +82,8 @@ void report_waiting(const struct run *run, int64_t waited_ms, const char *text) 
         return;
     }
     int columns = ioctl(2, TIOCGWINSZ, &window) == 0 && window.ws_col > 20 ? window.ws_col - 1 : 79;
-    snprintf(line, sizeof line, "pawl: %s: waiting %s%s%s", run->options.name, waited, *text ? ", " : "", text);
+    snprintf(line, sizeof line, "pawl: %s: waiting %s%s%s", run->options.name, waited,
+             *text ? ", " : "", text);
     int n = tame_line(line, INT_MAX);
     if (n > columns) n = tame_line(line, columns - 3) + 3, strcat(line, "...");
     bool room = columns - n > 12;
@@ -108,22 +114,26 @@ static int report_not_taken(const struct run *run, const struct run_result *resu
 static int report_lost(const struct run *run, const struct run_result *result) {
     char held[32], fate[200] = "", told[40], gone[40], at[40];
     format_duration(result->held_ms, held, sizeof held);
-    format_clock(result->gone_wall_ms ? result->gone_wall_ms : clock_wall_us() / 1000, gone, sizeof gone);
+    format_clock(result->gone_wall_ms ? result->gone_wall_ms : clock_wall_us() / 1000, gone,
+                 sizeof gone);
     format_clock(result->told_wall_ms, told, sizeof told);
     format_clock(clock_wall_us() / 1000, at, sizeof at);
     if (result->cmd && result->told_wall_ms)
-        snprintf(fate, sizeof fate, "; %.32s (pid %d) got TERM at %s and was gone at %s", command_name(run),
-                 (int)result->cmd, told, gone);
+        snprintf(fate, sizeof fate, "; %.32s (pid %d) got TERM at %s and was gone at %s",
+                 command_name(run), (int)result->cmd, told, gone);
     else if (result->cmd)
-        snprintf(fate, sizeof fate, "; %.32s (pid %d) got KILL at %s", command_name(run), (int)result->cmd, gone);
+        snprintf(fate, sizeof fate, "; %.32s (pid %d) got KILL at %s", command_name(run),
+                 (int)result->cmd, gone);
     log_error(EXIT_LOST, run->options.name, "%s after %s: %s%s",
-             result->lost_reason == PAWL_LOST_MAX_HOLD ? "ENDED" : "LOST", held, result->text, fate);
+              result->lost_reason == PAWL_LOST_MAX_HOLD ? "ENDED" : "LOST", held, result->text,
+              fate);
     if (result->late_ms >= run->margin_ms && !result->stopped_ms)
         log_warning(run->options.name, "timers of this machine came %lld ms late: use a longer ttl",
-             (long long)result->late_ms);
+                    (long long)result->late_ms);
     if (result->spared_pid)
-        log_error(EXIT_LOST, run->options.name, "pid %d could not be killed (another user's?) and still runs",
-                 (int)result->spared_pid);
+        log_error(EXIT_LOST, run->options.name,
+                  "pid %d could not be killed (another user's?) and still runs",
+                  (int)result->spared_pid);
     return EXIT_LOST;
 }
 
@@ -132,44 +142,56 @@ static void report_narrow(const struct run *run, const struct run_result *result
     long long ttl = run->options.common.ttl_ms;
     if (result->least_left_ms == INT64_MAX) return;
     if (result->stopped_ms > run->margin_ms) {
-        log_warning(run->options.name, "the process that renews was stopped for %lld ms, with a ttl of %lld ms",
-             (long long)result->stopped_ms, ttl);
+        log_warning(run->options.name,
+                    "the process that renews was stopped for %lld ms, with a ttl of %lld ms",
+                    (long long)result->stopped_ms, ttl);
         return;
     }
     if (result->least_left_ms < ttl / 4)
         log_warning(run->options.name,
-             "renewals came late: %lld ms of a ttl of %lld ms were left at the worst; use a longer ttl",
-             (long long)result->least_left_ms, ttl);
+                    "renewals came late: %lld ms of a ttl of %lld ms were left at the worst; use a "
+                    "longer ttl",
+                    (long long)result->least_left_ms, ttl);
     if (result->late_ms >= run->margin_ms)
         log_warning(run->options.name,
-             "timers of this machine came %lld ms late, more than the margin of %lld ms: use a longer "
-             "ttl",
-             (long long)result->late_ms, (long long)run->margin_ms);
+                    "timers of this machine came %lld ms late, more than the margin of %lld ms: "
+                    "use a longer "
+                    "ttl",
+                    (long long)result->late_ms, (long long)run->margin_ms);
 }
 
 static int report_ran(const struct run *run, const struct run_result *result) {
     int code = code_of_status(result->status);
-    if (*result->left_behind) log_warning(run->options.name, "left running without the lock: %s", result->left_behind);
+    if (*result->left_behind)
+        log_warning(run->options.name, "left running without the lock: %s", result->left_behind);
     report_narrow(run, result);
     if (result->code == PAWL_OK) return code;
-    if (result->code == PAWL_ELOST) return log_error(EXIT_LOST, run->options.name, "%s", result->text);
-    log_error(code, run->options.name, "%s exited with %d, but the release failed: %s", command_name(run), code,
-             result->text);
+    if (result->code == PAWL_ELOST)
+        return log_error(EXIT_LOST, run->options.name, "%s", result->text);
+    log_error(code, run->options.name, "%s exited with %d, but the release failed: %s",
+              command_name(run), code, result->text);
     return result->unproven ? EXIT_LOST : code;
 }
 
 int report_end(const struct run *run, const struct run_result *result) {
     bool misplaced_option = !run->guard_only && *run->options.command[0] == '-';
     switch (result->outcome) {
-    case OUTCOME_RAN: return report_ran(run, result);
-    case OUTCOME_LOST: return report_lost(run, result);
-    case OUTCOME_NOT_TAKEN: return report_not_taken(run, result);
+    case OUTCOME_RAN:
+        return report_ran(run, result);
+    case OUTCOME_LOST:
+        return report_lost(run, result);
+    case OUTCOME_NOT_TAKEN:
+        return report_not_taken(run, result);
     case OUTCOME_CANNOT_EXEC:
-        return log_error(result->exec_errno == ENOENT ? EXIT_NOT_FOUND : EXIT_CANNOT_EXEC, run->options.name,
-                        "cannot run %s: %s%s", run->options.command[0], strerror(result->exec_errno),
-                        misplaced_option ? " (options of pawl run stand before NAME)" : "");
-    case OUTCOME_CANCELLED: return 128 + result->status;
-    case OUTCOME_NONE: break;
+        return log_error(result->exec_errno == ENOENT ? EXIT_NOT_FOUND : EXIT_CANNOT_EXEC,
+                         run->options.name, "cannot run %s: %s%s", run->options.command[0],
+                         strerror(result->exec_errno),
+                         misplaced_option ? " (options of pawl run stand before NAME)" : "");
+    case OUTCOME_CANCELLED:
+        return 128 + result->status;
+    case OUTCOME_NONE:
+        break;
     }
-    return log_error(EXIT_FAILED, run->options.name, "%s", *result->text ? result->text : "no result");
+    return log_error(EXIT_FAILED, run->options.name, "%s",
+                     *result->text ? result->text : "no result");
 }

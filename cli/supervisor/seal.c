@@ -1,9 +1,9 @@
 #include "cli/supervisor/seal.h"
-#include "os/clock.h"
-#include "cli/cmd/guard.h"
-#include "cli/common/options.h"
 #include "base/redact.h"
 #include "base/url.h"
+#include "cli/cmd/guard.h"
+#include "cli/common/options.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <libgen.h>
 #include <poll.h>
@@ -17,14 +17,16 @@
 struct seal {
     pawl_guard *guard;
     char *name, *resource;
-    char *path;       /* of a guard in a file or a directory; NULL: a service's */
-    char service[32]; /* scheme of the lock's service */
+    char *path;           /* of a guard in a file or a directory; NULL: a service's */
+    char service[32];     /* scheme of the lock's service */
     bool secret_resource; /* "password=a#b": keep the resource out of messages */
 };
 
 static char *path_of(const char *text) {
     struct url *url;
-    if ((strncmp(text, "dir:", 4) != 0 && strncmp(text, "sqlite:", 7) != 0) || url_parse(text, &url, NULL)) return NULL;
+    if ((strncmp(text, "dir:", 4) != 0 && strncmp(text, "sqlite:", 7) != 0) ||
+        url_parse(text, &url, NULL))
+        return NULL;
     char *path = strdup(url->path);
     url_free(url);
     return path;
@@ -45,7 +47,8 @@ static bool splits_userinfo(const char *text, const char *mark) {
 
 /* Finds the '#' of GUARD#RESOURCE (NULL if absent). *ret_secret tells whether the resource could
  * also be the end of a password. Returns 0, or prints an error and returns the exit code. */
-static int find_resource(const char *text, const char *name, const char **ret_mark, bool *ret_secret) {
+static int find_resource(const char *text, const char *name, const char **ret_mark,
+                         bool *ret_secret) {
     const char *mark = *ret_mark = strrchr(text, '#');
     if (!mark) return 0;
 
@@ -58,9 +61,9 @@ static int find_resource(const char *text, const char *name, const char **ret_ma
         code = log_error(EXIT_FAILED, name, "--seal %s: no resource behind '#'", shown);
     else if (redact_finds_secret(mark + 1) || (*ret_secret && splits_userinfo(text, mark)))
         code = log_error(EXIT_FAILED, name,
-                        "--seal %s: cannot tell the resource from a password; write '#' in a "
-                        "password as %%23, or use @PROFILE#RESOURCE",
-                        shown);
+                         "--seal %s: cannot tell the resource from a password; write '#' in a "
+                         "password as %%23, or use @PROFILE#RESOURCE",
+                         shown);
     free(shown);
     return code;
 }
@@ -75,33 +78,41 @@ int seal_open(const char *text, const char *name, const char *lock_url, struct s
     char *url = mark ? strndup(text, (size_t)(mark - text)) : strdup(text);
     int code = 0;
     if (seal) {
-        snprintf(seal->service, sizeof seal->service, "%.*s", (int)strcspn(lock_url, ":"), lock_url);
+        snprintf(seal->service, sizeof seal->service, "%.*s", (int)strcspn(lock_url, ":"),
+                 lock_url);
         seal->secret_resource = secret_resource;
         seal->name = strdup(name);
         seal->resource = strdup(mark ? mark + 1 : name);
         seal->path = url ? path_of(url) : NULL;
     }
-    if (!seal || !url || !seal->name || !seal->resource) code = log_error(EXIT_FAILED, name, "out of memory");
-    else code = open_guard(url, name, &seal->guard);
+    if (!seal || !url || !seal->name || !seal->resource)
+        code = log_error(EXIT_FAILED, name, "out of memory");
+    else
+        code = open_guard(url, name, &seal->guard);
     free(url);
-    if (code) seal_close(seal);
-    else *ret = seal;
+    if (code)
+        seal_close(seal);
+    else
+        *ret = seal;
     return code;
 }
 
-/* *ret_there: the guard's file or directory is there, or it is a service's. PAWL_EDENIED: it is not, and cannot be
- * made: only the last part of its path would be. */
+/* *ret_there: the guard's file or directory is there, or it is a service's. PAWL_EDENIED: it is
+ * not, and cannot be made: only the last part of its path would be. */
 static int look_at_place(const struct seal *seal, bool *ret_there, pawl_error *error) {
     *ret_there = !seal->path || access(seal->path, F_OK) == 0;
     if (*ret_there) return PAWL_OK;
     char *copy = errno == ENOENT ? strdup(seal->path) : NULL;
     int number = errno;
-    if (copy && access(dirname(copy), W_OK | X_OK) == 0) number = 0;
-    else if (copy) number = errno;
+    if (copy && access(dirname(copy), W_OK | X_OK) == 0)
+        number = 0;
+    else if (copy)
+        number = errno;
     free(copy);
     if (!number) return PAWL_OK;
-    snprintf(error->message, sizeof error->message, "the guard's place %.300s is not there, and cannot be made: %s",
-             seal->path, strerror(number));
+    snprintf(error->message, sizeof error->message,
+             "the guard's place %.300s is not there, and cannot be made: %s", seal->path,
+             strerror(number));
     return error->code = PAWL_EDENIED;
 }
 
@@ -129,7 +140,8 @@ int seal_look(struct seal *seal, pawl_error *error) {
     return code;
 }
 
-/* A guard that others keep busy cannot be cancelled: so it is asked in a thread, which may be left behind. */
+/* A guard that others keep busy cannot be cancelled: so it is asked in a thread, which may be left
+ * behind. */
 struct raising {
     struct seal *seal;
     char by[256];
@@ -152,12 +164,13 @@ static void *raise_main(void *data) {
     return NULL;
 }
 
-int seal_raise(struct seal *seal, int64_t token, pid_t worker, const char *command, int cancel_fd, pawl_error *error) {
+int seal_raise(struct seal *seal, int64_t token, pid_t worker, const char *command, int cancel_fd,
+               pawl_error *error) {
     pthread_t thread;
     struct raising *raising = calloc(1, sizeof *raising);
     if (!raising) return PAWL_EINTERNAL;
-    *raising =
-        (struct raising){.seal = seal, .token = token, .done_fd = eventfd(0, EFD_CLOEXEC), .said = PAWL_ERROR_INIT};
+    *raising = (struct raising){
+        .seal = seal, .token = token, .done_fd = eventfd(0, EFD_CLOEXEC), .said = PAWL_ERROR_INIT};
     describe_process(worker, command, raising->by, sizeof raising->by);
     if (raising->done_fd < 0 || pthread_create(&thread, NULL, raise_main, raising)) {
         if (raising->done_fd >= 0) close(raising->done_fd);
@@ -169,9 +182,10 @@ int seal_raise(struct seal *seal, int64_t token, pid_t worker, const char *comma
     int code = raising->code;
     if (code) {
         *error = raising->said;
-        int room = (int)(sizeof error->message - sizeof "cannot seal '': " - strnlen(seal->resource, 160));
-        snprintf(error->message, sizeof error->message, "cannot seal '%.160s': %.*s", seal->resource, room,
-                 raising->said.message);
+        int room =
+            (int)(sizeof error->message - sizeof "cannot seal '': " - strnlen(seal->resource, 160));
+        snprintf(error->message, sizeof error->message, "cannot seal '%.160s': %.*s",
+                 seal->resource, room, raising->said.message);
         if (seal->secret_resource) redact_echo(error->message, seal->resource);
     }
     close(raising->done_fd);

@@ -1,11 +1,13 @@
 /* state.h: what the three processes of `pawl run` share.
  *
- *     front      the pid that the user sees: terminal, signals, messages, receipt; no lock, no thread, no socket
- *       holder   takes the lock and renews it, watches CMD; in a process group of its own, all signals blocked
- *         CMD    forked before the holder has any thread or connection, waits for "go", then execs
+ *     front      the pid that the user sees: terminal, signals, messages, receipt; no lock, no
+ * thread, no socket holder   takes the lock and renews it, watches CMD; in a process group of its
+ * own, all signals blocked CMD    forked before the holder has any thread or connection, waits for
+ * "go", then execs
  *
- * Front and holder are both subreapers and watch each other: whoever is left kills the tree. Both keep the lock's
- * descriptors until the tree is dead. They talk through one shared page (facts) and one socket pair (wake-ups).
+ * Front and holder are both subreapers and watch each other: whoever is left kills the tree. Both
+ * keep the lock's descriptors until the tree is dead. They talk through one shared page (facts) and
+ * one socket pair (wake-ups).
  *
  * `pawl guard exec` uses the same processes, with a guard in place of the lock (guard_exec.c). */
 #ifndef PAWL_CLI_SUPERVISOR_STATE_H
@@ -24,9 +26,10 @@ enum {
 struct run_options {
     struct common_options common;
     const char *name;
-    char **command;                                           /* ended by NULL */
-    int64_t wait_ms, grace_ms, hold_at_least_ms, max_hold_ms; /* grace_ms -1: not said; max_hold_ms 0: none */
-    int conflict_code;                                        /* -1: not said */
+    char **command; /* ended by NULL */
+    /* grace_ms -1: not said; max_hold_ms 0: none */
+    int64_t wait_ms, grace_ms, hold_at_least_ms, max_hold_ms;
+    int conflict_code; /* -1: not said */
     bool shared, kill_at_once, repeat;
     const char *receipt, *metrics_dir; /* NULL: none */
     struct option_list seals;
@@ -51,32 +54,37 @@ enum run_outcome {
 /* How it ended. Filled by the holder; by front if the holder died. */
 struct run_result {
     enum run_outcome outcome;
-    int code;   /* PAWL_E... of acquire, or of release after the command ran */
-    int status; /* wait status of CMD, -1: unknown or never started; CANCELLED: the signal that did it */
+    int code; /* PAWL_E... of acquire, or of release after the command ran */
+    /* wait status of CMD, -1: unknown or never started; CANCELLED: the signal that did it */
+    int status;
     int exec_errno;
     bool unproven; /* ran, but the service could not be asked at the end */
     int64_t token, waited_ms, held_ms;
     int64_t told_wall_ms, gone_wall_ms; /* when TERM was sent, and when the tree was dead; 0: not */
     pid_t cmd;
-    int64_t least_left_ms; /* of the lease, when it was at its shortest and still ours; INT64_MAX: there is none */
-    int64_t late_ms;       /* the latest timer */
-    int64_t stopped_ms;    /* the same when it came late because the holder had been stopped */
-    pid_t spared_pid;      /* a process that could not be killed and still runs; 0: none */
-    int lost_reason; /* PAWL_LOST_..., METRICS_LOST_SUPERVISOR */
-    char text[640];  /* why: for a loss, or what the library said */
+    /* of the lease, when it was at its shortest and still ours; INT64_MAX: there is none */
+    int64_t least_left_ms;
+    int64_t late_ms;    /* the latest timer */
+    int64_t stopped_ms; /* the same when it came late because the holder had been stopped */
+    pid_t spared_pid;   /* a process that could not be killed and still runs; 0: none */
+    int lost_reason;    /* PAWL_LOST_..., METRICS_LOST_SUPERVISOR */
+    char text[640];     /* why: for a loss, or what the library said */
     char left_behind[256];
 };
 
 /* The shared page. Times are CLOCK_BOOTTIME ns. */
 struct run_shared {
-    _Atomic int64_t safe_ns;  /* no other holder is possible before; INT64_MAX: no such time; 0: not held */
-    _Atomic int64_t asked_ns; /* when the holder last looked at the lock, to warn of a holder that hangs */
+    /* no other holder is possible before; INT64_MAX: no such time; 0: not held */
+    _Atomic int64_t safe_ns;
+    /* when the holder last looked at the lock, to warn of a holder that hangs */
+    _Atomic int64_t asked_ns;
     _Atomic int phase;
     _Atomic int cmd_gone; /* set before CMD is reaped: until then its pid is CMD's */
     _Atomic int cmd;
-    _Atomic int stop_signal;          /* that stopped CMD; 0: it runs */
-    _Atomic int frontend_stops;          /* front is stopping itself as CMD did */
-    _Atomic int asked_to_end;         /* the last signal that asks a program to end, wherever it came from */
+    _Atomic int stop_signal;    /* that stopped CMD; 0: it runs */
+    _Atomic int frontend_stops; /* front is stopping itself as CMD did */
+    /* the last signal that asks a program to end, wherever it came from */
+    _Atomic int asked_to_end;
     _Atomic int group_signalled;      /* the terminal sent that signal to CMD's whole group */
     _Atomic int64_t signalled_ns;     /* arrival of the last signal that is fatal by default */
     _Atomic int signals_flushed;      /* the frontend has handled MESSAGE_FLUSH */
@@ -94,12 +102,12 @@ struct run {
     int64_t grace_ms, kill_ms; /* kill_ms: what killing the tree may take */
     int64_t shutdown_ms;       /* the grace while the lock is still held; not limited by the ttl */
     bool guard_only;           /* guard exec: there is no lock, and the frontend is in a guard */
-    bool terminal;             /* there is a controlling terminal: CMD stays in front's process group */
+    bool terminal; /* there is a controlling terminal: CMD stays in front's process group */
     bool stderr_terminal;
     sigset_t mask;    /* as found */
     sigset_t ignored; /* as found */
     pid_t frontend;
-    int receipt_fd;    /* -1: none */
+    int receipt_fd;                      /* -1: none */
     struct seal *seals[OPTION_LIST_MAX]; /* one for each of options.seals */
 };
 
@@ -115,7 +123,8 @@ enum {
 /* run.c: returns 0, or prints an error and returns 119 if /proc does not show our descendants. */
 int refuse_unseen(const struct run_options *options);
 
-/* frontend.c: runs it all; the exit code. Does not return if the command died of SIGINT: then so do we. */
+/* frontend.c: runs it all; the exit code. Does not return if the command died of SIGINT: then so do
+ * we. */
 int frontend_run(struct run *run);
 /* supervisor.c: the holder's whole life. sock: to front. */
 _Noreturn void holder_main(struct run *run, int sock);
@@ -133,8 +142,8 @@ int child_fork(struct run *run, struct child *ret);
 int child_go(struct child *child, int64_t token);
 /* Once exec is readable: why CMD could not be executed; 0: it was. */
 int child_exec_errno(struct child *child);
-/* Closes every descriptor but 0, 1, 2 and those of keep (sorted here; -1 is skipped): a watcher that kept the ends of
- * pipes meant for CMD would keep their readers waiting. */
+/* Closes every descriptor but 0, 1, 2 and those of keep (sorted here; -1 is skipped): a watcher
+ * that kept the ends of pipes meant for CMD would keep their readers waiting. */
 void keep_only(int *keep, size_t n);
 /* Points 0 and 1 at /dev/null, for the same reason. */
 void drop_stdio(void);
@@ -144,25 +153,30 @@ void drop_stdio(void);
 bool nested_conflict(const struct run_options *options, int64_t *ret_token);
 /* 0, or 125 after that was printed. */
 int refuse_nested(const struct run_options *options);
-/* The new value of PAWL_LOCK for a child of `holder`: what was there, and this grant. To be freed; NULL: no memory. */
+/* The new value of PAWL_LOCK for a child of `holder`: what was there, and this grant. To be freed;
+ * NULL: no memory. */
 char *nested_chain(const struct run_options *options, pid_t holder, int64_t token);
 
 /* deadlines.c: the times at which the tree is told to end, and killed. */
 /* Settles grace_ms and kill_ms; 0, or an exit code after the reason was printed. */
 int settle_times(struct run *run);
-/* When the tree is told to end (or killed, where it is not told), of a lock that is safe until then. */
+/* When the tree is told to end (or killed, where it is not told), of a lock that is safe until
+ * then. */
 int64_t told_at(const struct run *run, int64_t safe_ns);
 /* Renewals are due at ttl/3; when one is late, each look counts. */
 int64_t look_each_ms(const struct run *run, int64_t left_ns);
 
-/* report.c: everything that is printed, and the exit code. None of these blocks while the lock is held. */
+/* report.c: everything that is printed, and the exit code. None of these blocks while the lock is
+ * held. */
 int report_end(const struct run *run, const struct run_result *result);
 /* Warns that pawl is waiting for a process that it cannot kill. */
 void report_survivor(const struct run *run, pid_t pid);
 /* One event with -v; skipped when stderr cannot take it at once. */
 void report_warning(const struct run *run, const char *text);
-void report_progress(const struct run *run, const char *format, ...) __attribute__((format(printf, 2, 3)));
-/* How often it is told who holds the lock while we wait: on a terminal, and seldom with -v. 0: never. */
+void report_progress(const struct run *run, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+/* How often it is told who holds the lock while we wait: on a terminal, and seldom with -v. 0:
+ * never. */
 int waiting_each_ms(const struct run *run);
 /* The waiting line is drawn on a terminal; else it is a line of a log. */
 bool waiting_draws(const struct run *run);
@@ -183,8 +197,8 @@ void metrics_add_run(const struct run *run, const struct run_result *result, int
 struct watcher;
 struct watcher *watch_start(pawl_client *client, struct run *run);
 void watch_stop(struct watcher *watcher); /* NULL allowed */
-/* "busy, held by backup.sh (pid 4711, root@db1) for 4 min 12 s", or "waited 2 s, ...", becomes the text of the result;
- * asked for only if somebody will read it. */
+/* "busy, held by backup.sh (pid 4711, root@db1) for 4 min 12 s", or "waited 2 s, ...", becomes the
+ * text of the result; asked for only if somebody will read it. */
 void watch_name_holder(pawl_client *client, struct run *run, int code);
 /* Whose the lock is now, behind the reason of a loss that says that it is not ours. */
 void watch_name_successor(pawl_client *client, const struct run *run);

@@ -1,11 +1,12 @@
-/* supervisor.c: the middle process of `pawl run`: takes the lock, keeps it, watches CMD, and sees to it that the tree is
- * dead before anybody else can have the lock. See state.h for the whole.
+/* supervisor.c: the middle process of `pawl run`: takes the lock, keeps it, watches CMD, and sees
+ * to it that the tree is dead before anybody else can have the lock. See state.h for the whole.
  *
- * It is in a process group of its own and blocks every signal: what a terminal sends to its foreground group, what kill
- * %1 sends, and SIGTTOU for a message from the background must never stop or end the one who renews. */
+ * It is in a process group of its own and blocks every signal: what a terminal sends to its
+ * foreground group, what kill %1 sends, and SIGTTOU for a message from the background must never
+ * stop or end the one who renews. */
 #include "cli/supervisor/supervisor.h"
-#include "os/clock.h"
 #include "cli/supervisor/process_tree.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -72,13 +73,15 @@ static bool look_at_lock(struct holder *h) {
     int64_t left = h->lock ? pawl_assured_ms(h->lock) : PAWL_FOREVER;
     bool held = still_held(h);
     if (held) atomic_store(&h->shared->safe_ns, clock_after_ms(now, left));
-    if (held && left != PAWL_FOREVER) h->shared->result.least_left_ms = min_i64(h->shared->result.least_left_ms, left);
+    if (held && left != PAWL_FOREVER)
+        h->shared->result.least_left_ms = min_i64(h->shared->result.least_left_ms, left);
     return held;
 }
 
 static void open_timers(struct holder *h) {
     h->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-    if (h->lock) h->lost_fd = pawl_lost_fd(h->lock); /* without a lease as well: a session may end */
+    /* without a lease as well: a session may end */
+    if (h->lock) h->lost_fd = pawl_lost_fd(h->lock);
 }
 
 static void arm(struct holder *h, int64_t at_ns) {
@@ -90,7 +93,8 @@ static void not_taken(struct holder *h, int code, const pawl_error *error) {
     struct run_result *result = &h->shared->result;
     result->outcome = OUTCOME_NOT_TAKEN;
     result->code = code;
-    snprintf(result->text, sizeof result->text, "%s", *error->message ? error->message : pawl_strerror(code));
+    snprintf(result->text, sizeof result->text, "%s",
+             *error->message ? error->message : pawl_strerror(code));
     if (code == PAWL_EBUSY || code == PAWL_ETIMEOUT) watch_name_holder(h->client, h->run, code);
     if (code != PAWL_ECANCELLED) return;
     result->outcome = OUTCOME_CANCELLED;
@@ -101,11 +105,12 @@ static void not_taken(struct holder *h, int code, const pawl_error *error) {
 /* Stopped, and had nothing to say before that. */
 static bool frontend_sleeps(const struct holder *h, int wait_ms) {
     struct pollfd p = {.fd = h->sock, .events = POLLIN};
-    return poll(&p, 1, wait_ms) == 0 && process_state(h->run->frontend, NULL, NULL, NULL, NULL) == 'T';
+    return poll(&p, 1, wait_ms) == 0 &&
+           process_state(h->run->frontend, NULL, NULL, NULL, NULL) == 'T';
 }
 
-/* A job that was stopped (^Z) while it waited would keep the lock and run nothing: its turn goes to the next one, and
- * it lines up again when it continues. */
+/* A job that was stopped (^Z) while it waited would keep the lock and run nothing: its turn goes to
+ * the next one, and it lines up again when it continues. */
 static int acquire(struct holder *h, pawl_acquire_options *how, pawl_error *error) {
     int64_t deadline = clock_after_ms(clock_now_ns(), how->wait_ms);
     for (;;) {
@@ -113,9 +118,11 @@ static int acquire(struct holder *h, pawl_acquire_options *how, pawl_error *erro
         if (code || !frontend_sleeps(h, 0)) return code;
         pawl_release(h->lock, RELEASE_MS, NULL);
         h->lock = NULL;
-        while (frontend_sleeps(h, LOOK_MS)) continue;
+        while (frontend_sleeps(h, LOOK_MS))
+            continue;
         int64_t remaining_ms = (deadline - clock_now_ns()) / NS_PER_MS;
-        if (how->wait_ms && deadline != INT64_MAX) how->wait_ms = remaining_ms > 0 ? remaining_ms : 1;
+        if (how->wait_ms && deadline != INT64_MAX)
+            how->wait_ms = remaining_ms > 0 ? remaining_ms : 1;
     }
 }
 
@@ -136,7 +143,8 @@ static bool take(struct holder *h) {
     /* A guard provides the safety that the service cannot guarantee. */
     if (h->run->options.seals.count) options.for_correctness = 0;
     options.observe = holder_observe;
-    options.pid = h->run->frontend; /* whoever is told to kill it must reach the one that passes signals on */
+    /* whoever is told to kill it must reach the one that passes signals on */
+    options.pid = h->run->frontend;
     options.observe_data = h;
     how.wait_ms = h->run->options.wait_ms;
     how.shared = h->run->options.shared;
@@ -172,9 +180,11 @@ static bool seal(struct holder *h) {
 static void clear_line(const struct holder *h) {
     struct pollfd p = {.fd = h->sock, .events = POLLIN};
     int64_t deadline = clock_after_ms(clock_now_ns(), CLEAR_MS);
-    while (atomic_load(&h->shared->line_shown) && poll(&p, 1, clock_poll_ms(clock_now_ns(), deadline)) > 0) {
+    while (atomic_load(&h->shared->line_shown) &&
+           poll(&p, 1, clock_poll_ms(clock_now_ns(), deadline)) > 0) {
         unsigned char message[2];
-        if (recv(h->sock, message, sizeof message, MSG_PEEK | MSG_DONTWAIT) != 1) return; /* leave it to others */
+        /* leave it to others */
+        if (recv(h->sock, message, sizeof message, MSG_PEEK | MSG_DONTWAIT) != 1) return;
         if (recv(h->sock, message, 1, MSG_DONTWAIT) < 0) return;
     }
 }
@@ -194,7 +204,8 @@ static bool in_time(struct holder *h) {
     pawl_error error = PAWL_ERROR_INIT;
     if (clock_now_ns() < told_at(h->run, safe)) return true;
     snprintf(error.message, sizeof error.message,
-             "granted too late: %lld ms are left of a ttl of %lld ms, no more than the command may need to end; "
+             "granted too late: %lld ms are left of a ttl of %lld ms, no more than the command may "
+             "need to end; "
              "use a larger ttl",
              (long long)pawl_assured_ms(h->lock), (long long)h->run->options.common.ttl_ms);
     not_taken(h, PAWL_EUNREACHABLE, &error);
@@ -209,7 +220,8 @@ static bool start_command(struct holder *h) {
     if (h->lock) result->token = pawl_token(h->lock);
     result->cmd = h->child.pid;
     if (!look_at_lock(h)) { /* --seal took too long */
-        set_lost(h, holder_lost_reason(PAWL_LOST_EXPIRED), "the lock was lost before the command was started");
+        set_lost(h, holder_lost_reason(PAWL_LOST_EXPIRED),
+                 "the lock was lost before the command was started");
         return false;
     }
     if (!in_time(h)) return false;
@@ -233,7 +245,9 @@ static bool start_command(struct holder *h) {
 
 /* --- shutting the job down --- */
 
-static bool shutting_down(const struct holder *h) { return h->kill_ns != INT64_MAX; }
+static bool shutting_down(const struct holder *h) {
+    return h->kill_ns != INT64_MAX;
+}
 
 /* The time of the SIGKILL only ever moves closer. */
 static void kill_within(struct holder *h, int64_t ms) {
@@ -360,7 +374,8 @@ static void command_ended(struct holder *h, const siginfo_t *info) {
     atomic_store(&h->shared->cmd_gone, 1);
     h->command_ended = true;
     if (h->shared->result.status < 0)
-        h->shared->result.status = info->si_code == CLD_EXITED ? (info->si_status & 0xff) << 8 : info->si_status;
+        h->shared->result.status =
+            info->si_code == CLD_EXITED ? (info->si_status & 0xff) << 8 : info->si_status;
 }
 
 static void command_stopped(struct holder *h, const siginfo_t *info) {
@@ -373,12 +388,13 @@ static void command_stopped(struct holder *h, const siginfo_t *info) {
     }
 }
 
-/* A stop is taken before anything is done about it, or the next one could be taken for it: the message wakes front, and
- * fg and another ^Z may come before we run again. The dead are looked at before they are reaped: until then front may
- * signal CMD by its pid. */
+/* A stop is taken before anything is done about it, or the next one could be taken for it: the
+ * message wakes front, and fg and another ^Z may come before we run again. The dead are looked at
+ * before they are reaped: until then front may signal CMD by its pid. */
 static void reap(struct holder *h) {
     siginfo_t info;
-    while (info.si_pid = 0, waitid(P_ALL, 0, &info, WSTOPPED | WCONTINUED | WNOHANG) == 0 && info.si_pid)
+    while (info.si_pid = 0,
+           waitid(P_ALL, 0, &info, WSTOPPED | WCONTINUED | WNOHANG) == 0 && info.si_pid)
         if (info.si_pid == h->child.pid) command_stopped(h, &info);
     for (;;) {
         info.si_pid = 0;
@@ -391,7 +407,8 @@ static void reap(struct holder *h) {
 
 /* CMD continued while front was on its way to stop itself: the signal may have come too early. */
 static void wake_frontend(const struct holder *h) {
-    if (atomic_load(&h->shared->frontend_stops) && !atomic_load(&h->shared->stop_signal)) kill(h->run->frontend, SIGCONT);
+    if (atomic_load(&h->shared->frontend_stops) && !atomic_load(&h->shared->stop_signal))
+        kill(h->run->frontend, SIGCONT);
 }
 
 static void frontend_died(struct holder *h) {
@@ -409,7 +426,8 @@ static void read_socket(struct holder *h) {
 
 static void drain(int fd) {
     char buffer[sizeof(struct signalfd_siginfo) * 4];
-    while (read(fd, buffer, sizeof buffer) > 0) continue;
+    while (read(fd, buffer, sizeof buffer) > 0)
+        continue;
 }
 
 static void wait_for_event(struct holder *h) {
@@ -459,18 +477,21 @@ static void supervise(struct holder *h) {
 
 /* --- the end --- */
 
-/* --hold-at-least: until then, until the lock is lost, or until front says that the user has had enough. */
+/* --hold-at-least: until then, until the lock is lost, or until front says that the user has had
+ * enough. */
 static void hold_on(struct holder *h) {
     enum { SOCK, FRONTEND, TIMER, LOST, N };
     int64_t at = clock_after_ms(h->granted_ns, h->run->options.hold_at_least_ms);
-    while (!atomic_load(&h->shared->asked_to_end) && clock_now_ns() < at && pawl_check(h->lock) == PAWL_OK) {
+    while (!atomic_load(&h->shared->asked_to_end) && clock_now_ns() < at &&
+           pawl_check(h->lock) == PAWL_OK) {
         struct pollfd p[N] = {[SOCK] = {.fd = h->sock_closed ? -1 : h->sock, .events = POLLIN},
                               [FRONTEND] = {.fd = h->frontend_fd, .events = POLLIN},
                               [TIMER] = {.fd = h->timer_fd, .events = POLLIN},
                               [LOST] = {.fd = h->lost_fd, .events = POLLIN}};
         arm(h, at);
         if (poll(p, N, -1) <= 0) continue;
-        if (p[FRONTEND].revents || p[LOST].revents || (p[SOCK].revents && read_frontend(h) != 0)) return;
+        if (p[FRONTEND].revents || p[LOST].revents || (p[SOCK].revents && read_frontend(h) != 0))
+            return;
     }
 }
 
@@ -481,7 +502,8 @@ static void let_go(struct holder *h) {
     if (h->lock || h->run->guard_only)
         result->held_ms = (clock_now_ns() - h->granted_ns) / NS_PER_MS;
     if (h->lock) {
-        code = pawl_release(h->lock, result->outcome == OUTCOME_LOST ? LOST_MS : RELEASE_MS, &error);
+        code =
+            pawl_release(h->lock, result->outcome == OUTCOME_LOST ? LOST_MS : RELEASE_MS, &error);
         if (code && result->outcome == OUTCOME_RAN) {
             result->code = code;
             result->lost_reason = holder_lost_reason(PAWL_LOST_REVOKED);
@@ -489,7 +511,8 @@ static void let_go(struct holder *h) {
             snprintf(result->text, sizeof result->text, "%s", error.message);
         }
     }
-    if (h->client && code != PAWL_EUNREACHABLE) pawl_close(h->client); /* else it would only try once more */
+    /* else it would only try once more */
+    if (h->client && code != PAWL_EUNREACHABLE) pawl_close(h->client);
 }
 
 static void conclude(struct holder *h) {
@@ -540,7 +563,8 @@ static void set_up(struct holder *h) {
     int error = child_fork(h->run, &h->child);
     setpgid(0, 0); /* not earlier: CMD stays in front's group */
     if (error) {
-        snprintf(h->shared->result.text, sizeof h->shared->result.text, "cannot fork: %s", strerror(error));
+        snprintf(h->shared->result.text, sizeof h->shared->result.text, "cannot fork: %s",
+                 strerror(error));
         atomic_store(&h->shared->phase, PHASE_DONE);
         _exit(0);
     }
@@ -551,7 +575,8 @@ static void set_up(struct holder *h) {
     sigaddset(&chld, SIGCHLD);
     h->signal_fd = signalfd(-1, &chld, SFD_CLOEXEC | SFD_NONBLOCK);
     const char *command = h->run->options.command[0], *slash = strrchr(command, '/');
-    program_invocation_short_name = (char *)(slash && slash[1] ? slash + 1 : command); /* what who shows */
+    /* what who shows */
+    program_invocation_short_name = (char *)(slash && slash[1] ? slash + 1 : command);
 }
 
 _Noreturn void holder_main(struct run *run, int sock) {
@@ -572,7 +597,8 @@ _Noreturn void holder_main(struct run *run, int sock) {
         drop_command(&h);
         finish(&h);
     }
-    if (run->options.max_hold_ms) h.max_hold_ns = clock_after_ms(h.granted_ns, run->options.max_hold_ms);
+    if (run->options.max_hold_ms)
+        h.max_hold_ns = clock_after_ms(h.granted_ns, run->options.max_hold_ms);
     if (start_command(&h)) {
         open_timers(&h);
         supervise(&h);

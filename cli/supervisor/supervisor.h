@@ -1,4 +1,5 @@
-/* supervisor.h: the insides of the holder (supervisor.c), shared with what it hears from the library (events.c). */
+/* supervisor.h: the insides of the holder (supervisor.c), shared with what it hears from the
+ * library (events.c). */
 #ifndef PAWL_CLI_SUPERVISOR_SUPERVISOR_H
 #define PAWL_CLI_SUPERVISOR_SUPERVISOR_H
 #include "base/metrics.h"
@@ -26,7 +27,8 @@ struct holder {
 
 /* events.c */
 pawl_observer holder_observe;
-/* Why the lock is in doubt or lost, or who waits has no answer, as the library last said; "" nothing. */
+/* Why the lock is in doubt or lost, or who waits has no answer, as the library last said; ""
+ * nothing. */
 void holder_doubt(char *ret, size_t size);
 /* Of the loss that the library told: PAWL_LOST_... */
 int holder_lost_reason(int otherwise);

@@ -1,13 +1,13 @@
-/* bench.c: pawl-lab bench: measures pawl beside the bare service, prints the ratio beside the number and how to run it
- * again. */
+/* bench.c: pawl-lab bench: measures pawl beside the bare service, prints the ratio beside the
+ * number and how to run it again. */
 #include "lab/bench/bench.h"
-#include "lab/bench/bench_report.h"
 #include "base/error.h"
-#include "lab/harness/sandbox.h"
 #include "cli/common/secrets.h"
+#include "lab/bench/bench_report.h"
+#include "lab/harness/sandbox.h"
 #include "lab/lab.h"
-#include "pawl.h"
 #include "os/random.h"
+#include "pawl.h"
 #include <errno.h>
 #include <getopt.h>
 #include <inttypes.h>
@@ -24,7 +24,8 @@ static const char help[] =
     "usage: pawl-lab bench [options]\n"
     "  --scenario S      cycle, 1000, handoff, relay or many; may be repeated (cycle, handoff and\n"
     "                    relay)\n"
-    "  -u, --url URL     where the locks live; may be repeated (file:). file: without a directory is a temporary one\n"
+    "  -u, --url URL     where the locks live; may be repeated (file:). file: without a directory "
+    "is a temporary one\n"
     "  --raw             measure the bare service too, in the same run, and print the ratio\n"
     "  --json            one JSON object for each row on stdout\n"
     "  --report FILE     the rows as a page of HTML with histograms as well\n"
@@ -34,7 +35,8 @@ static const char help[] =
     "  --hold DUR        of each turn of handoff and relay (1ms)\n"
     "  --locks N         of many (10000)\n"
     "  --seed N          order of the sides, rests\n"
-    "exit: 0 measured, 1 measured, and a fault was found (an overlap, a falling token), 125 nothing could be "
+    "exit: 0 measured, 1 measured, and a fault was found (an overlap, a falling token), 125 "
+    "nothing could be "
     "measured, 130 interrupted, 143 terminated\n";
 
 #define URLS_MOST 16
@@ -67,7 +69,8 @@ uint64_t plan_random(struct plan *plan) {
 
 int row_fail(struct row *row, const pawl_error *error) {
     row->code = error->code ? error->code : PAWL_EINTERNAL;
-    snprintf(row->text, sizeof row->text, "%s", *error->message ? error->message : pawl_strerror(row->code));
+    snprintf(row->text, sizeof row->text, "%s",
+             *error->message ? error->message : pawl_strerror(row->code));
     return row->code;
 }
 
@@ -82,7 +85,8 @@ static int pick_scenario(struct request *q, const char *name) {
 
 static int parse_number(const char *option, int64_t low, int64_t high, int64_t *ret) {
     if (lab_number(optarg, low, high, ret)) return LAB_OK;
-    return lab_complain("%s wants a number from %" PRId64 " to %" PRId64 ", not %s", option, low, high, optarg);
+    return lab_complain("%s wants a number from %" PRId64 " to %" PRId64 ", not %s", option, low,
+                        high, optarg);
 }
 
 enum { SCENARIO = 256, RAW, JSON, REPORT, CLIENTS, SECONDS, TRIES, HOLD, LOCKS, SEED, HELP };
@@ -91,39 +95,54 @@ static int parse_option(struct request *q, int c, const char *given) {
     int64_t number;
     int r = LAB_OK;
     switch (c) {
-    case SCENARIO: return pick_scenario(q, optarg);
+    case SCENARIO:
+        return pick_scenario(q, optarg);
     case 'u':
         if (q->n_urls == URLS_MOST) return lab_complain("more than %d URLs", URLS_MOST);
         q->urls[q->n_urls++] = secrets_reveal(optarg);
         break;
-    case RAW: q->plan.raw = true; break;
-    case JSON: q->json = true; break;
-    case REPORT: q->report = optarg; break;
+    case RAW:
+        q->plan.raw = true;
+        break;
+    case JSON:
+        q->json = true;
+        break;
+    case REPORT:
+        q->report = optarg;
+        break;
     case CLIENTS:
         if ((r = parse_number("--clients", 2, 1000, &number)) == LAB_OK) q->clients = (int)number;
         break;
     case SECONDS:
         if (!lab_duration(optarg, &number) || number < 10000000)
-            return lab_complain("--seconds wants a number of seconds, at least 0.01, not %s", optarg);
+            return lab_complain("--seconds wants a number of seconds, at least 0.01, not %s",
+                                optarg);
         q->plan.seconds = (double)number / 1e9;
         break;
     case TRIES:
-        if ((r = parse_number("--tries", 1, TRIES_MOST, &number)) == LAB_OK) q->plan.tries = (int)number;
+        if ((r = parse_number("--tries", 1, TRIES_MOST, &number)) == LAB_OK)
+            q->plan.tries = (int)number;
         break;
     case HOLD:
         if (!lab_duration(optarg, &q->plan.hold_ns))
             return lab_complain("--hold wants a duration like 1ms, not %s", optarg);
         break;
     case LOCKS:
-        if ((r = parse_number("--locks", 1, 1000000, &number)) == LAB_OK) q->plan.locks = (long)number;
+        if ((r = parse_number("--locks", 1, 1000000, &number)) == LAB_OK)
+            q->plan.locks = (long)number;
         break;
     case SEED:
-        if ((r = parse_number("--seed", 0, INT64_MAX, &number)) == LAB_OK) q->seed = (uint64_t)number;
+        if ((r = parse_number("--seed", 0, INT64_MAX, &number)) == LAB_OK)
+            q->seed = (uint64_t)number;
         break;
     case 'h':
-    case HELP: fputs(help, stdout); exit(LAB_OK);
-    case ':': return lab_complain("%s wants a value", given);
-    default: return lab_complain("unknown option: %s", given);
+    case HELP:
+        fputs(help, stdout);
+        exit(LAB_OK);
+    case ':':
+        return lab_complain("%s wants a value", given);
+    default:
+        return lab_complain("unknown option: %s", given);
     }
     return r;
 }
@@ -151,14 +170,17 @@ static int parse(int argc, char **argv, struct request *q) {
     if (optind != argc) return lab_complain("bench wants no %s", argv[optind]);
     if (!q->n_urls) q->urls[q->n_urls++] = "file:";
     bool any = false;
-    for (int s = 0; s < SCENARIOS; s++) any |= q->scenarios[s];
+    for (int s = 0; s < SCENARIOS; s++)
+        any |= q->scenarios[s];
     if (!any) q->scenarios[CYCLE] = q->scenarios[HANDOFF] = q->scenarios[RELAY] = true;
     return LAB_OK;
 }
 
-/* Runs one scenario in a child, so that every measurement has a fresh process and this one never has a thread. */
+/* Runs one scenario in a child, so that every measurement has a fresh process and this one never
+ * has a thread. */
 static void run_apart(scenario_fn *run, struct plan *plan, const char *url, struct row *ret) {
-    struct row *row = mmap(NULL, sizeof *row, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    struct row *row =
+        mmap(NULL, sizeof *row, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (row == MAP_FAILED) abort();
     plan_random(plan);
     pid_t pid = fork();
@@ -170,14 +192,16 @@ static void run_apart(scenario_fn *run, struct plan *plan, const char *url, stru
     int status = -1;
     if (pid < 0 || waitpid(pid, &status, 0) != pid || status != 0) {
         pawl_error error = PAWL_ERROR_INIT;
-        error_set(&error, PAWL_EINTERNAL, NULL, "the measuring process ended with status %#x", (unsigned)status);
+        error_set(&error, PAWL_EINTERNAL, NULL, "the measuring process ended with status %#x",
+                  (unsigned)status);
         row_fail(row, &error);
     }
     memcpy(ret, row, sizeof *ret);
     munmap(row, sizeof *row);
 }
 
-static void progress(const struct request *q, enum scenario s, const char *service, const struct plan *plan) {
+static void progress(const struct request *q, enum scenario s, const char *service,
+                     const struct plan *plan) {
     double expected = plan->seconds * plan->tries * (plan->raw ? 2 : 1);
     if (s == THOUSAND || (s != MANY && expected <= 2)) return;
     fprintf(stderr, "pawl-lab: %s on %s", scenario_names[s], service);
@@ -185,8 +209,8 @@ static void progress(const struct request *q, enum scenario s, const char *servi
     fputs(isatty(2) && !q->json ? " ...\r" : " ...\n", stderr);
 }
 
-static void keep_entry(struct request *q, enum scenario s, const char *service, const struct plan *plan,
-                       const struct row *row) {
+static void keep_entry(struct request *q, enum scenario s, const char *service,
+                       const struct plan *plan, const struct row *row) {
     if (!q->report) return;
     q->entries = reallocarray(q->entries, (size_t)q->n_entries + 1, sizeof *q->entries);
     if (!q->entries) abort();
@@ -196,8 +220,8 @@ static void keep_entry(struct request *q, enum scenario s, const char *service, 
 }
 
 static void measure(struct request *q, enum scenario s, const char *url) {
-    static scenario_fn *const runs[SCENARIOS] = {scenario_cycle, scenario_cycle, scenario_turns, scenario_turns,
-                                                 scenario_many};
+    static scenario_fn *const runs[SCENARIOS] = {scenario_cycle, scenario_cycle, scenario_turns,
+                                                 scenario_turns, scenario_many};
     char service[32], text[160], key[64];
     struct plan plan = q->plan;
     snprintf(service, sizeof service, "%s", url);
@@ -213,8 +237,10 @@ static void measure(struct request *q, enum scenario s, const char *url) {
     plan.rest = s == RELAY;
     plan.rounds = s == THOUSAND ? 1000 : 0;
     plan.clients = q->clients ? q->clients : s == RELAY ? 8 : 2;
-    if (strcmp(service, "mem") == 0 && (s == HANDOFF || s == RELAY)) { /* each process would have a lock of its own */
-        if (!q->json) printf("  %-12s inside one process only: not measured between processes\n", service);
+    if (strcmp(service, "mem") == 0 &&
+        (s == HANDOFF || s == RELAY)) { /* each process would have a lock of its own */
+        if (!q->json)
+            printf("  %-12s inside one process only: not measured between processes\n", service);
         return;
     }
     progress(q, s, service, &plan);
@@ -226,11 +252,15 @@ static void measure(struct request *q, enum scenario s, const char *url) {
         return;
     }
     q->measured |= !row->code;
-    if (row->code) q->result = LAB_FAILED;
-    else if (row->faults && !q->result) q->result = LAB_FOUND;
+    if (row->code)
+        q->result = LAB_FAILED;
+    else if (row->faults && !q->result)
+        q->result = LAB_FOUND;
     if (!row->code && row_spread(row) > q->spread) q->spread = row_spread(row);
-    if (q->json) print_row_json(s, service, &plan, row, &q->noise);
-    else print_row(s, service, &plan, row);
+    if (q->json)
+        print_row_json(s, service, &plan, row, &q->noise);
+    else
+        print_row(s, service, &plan, row);
     keep_entry(q, s, service, &plan, row);
     free(row);
 }
@@ -243,8 +273,10 @@ static char *command_of(const struct request *q, int argc, char **argv) {
     FILE *to = open_memstream(&text, &size);
     if (!to) abort();
     fputs("pawl-lab", to);
-    for (int i = 0; i < argc; i++) fprintf(to, " %s", argv[i]);
-    for (int i = 0; i < argc; i++) seeded |= strcmp(argv[i], "--seed") == 0 || strncmp(argv[i], "--seed=", 7) == 0;
+    for (int i = 0; i < argc; i++)
+        fprintf(to, " %s", argv[i]);
+    for (int i = 0; i < argc; i++)
+        seeded |= strcmp(argv[i], "--seed") == 0 || strncmp(argv[i], "--seed=", 7) == 0;
     if (!seeded) fprintf(to, " --seed %" PRIu64, q->seed);
     fclose(to);
     return text;
@@ -257,7 +289,8 @@ static void finish(struct request *q) {
         print_machine(&q->noise, &after, q->spread, q->version);
         printf("rerun: %s\n", command);
     }
-    const struct bench_page page = {q->entries, q->n_entries, q->noise, after, q->spread, q->version, command};
+    const struct bench_page page = {q->entries, q->n_entries, q->noise, after,
+                                    q->spread,  q->version,   command};
     if (q->report && bench_report(q->report, &page)) q->result = LAB_FAILED;
     free(command);
     free(q->entries);
@@ -269,7 +302,8 @@ static int check_urls(const struct request *request) {
         pawl_error error = PAWL_ERROR_INIT;
         pawl_client *client;
         if (strcmp(request->urls[i], "file:") == 0) continue;
-        if (pawl_open(request->urls[i], NULL, &client, &error)) return lab_complain("%s", error.message);
+        if (pawl_open(request->urls[i], NULL, &client, &error))
+            return lab_complain("%s", error.message);
         pawl_close(client);
     }
     return LAB_OK;
@@ -279,7 +313,8 @@ static int bench(const void *request) {
     struct request q = *(const struct request *)request;
     if (check_urls(&q)) return LAB_FAILED;
     snprintf(q.directory, sizeof q.directory, "%.100s/locks", getenv("TMPDIR"));
-    if (mkdir(q.directory, 0700)) return lab_complain("cannot make %s: %s", q.directory, strerror(errno));
+    if (mkdir(q.directory, 0700))
+        return lab_complain("cannot make %s: %s", q.directory, strerror(errno));
     q.noise = noise_probe();
     for (int i = 0; i < q.n_urls; i++) {
         uint64_t requests;
@@ -290,7 +325,8 @@ static int bench(const void *request) {
         struct plan shown = q.plan;
         shown.clients = q.clients ? q.clients : s == RELAY ? 8 : 2;
         if (!q.json) print_head((enum scenario)s, &shown);
-        for (int i = 0; i < q.n_urls && !lab_interrupted; i++) measure(&q, (enum scenario)s, q.urls[i]);
+        for (int i = 0; i < q.n_urls && !lab_interrupted; i++)
+            measure(&q, (enum scenario)s, q.urls[i]);
     }
     if (lab_interrupted) return LAB_INTERRUPTED;
     finish(&q);

@@ -1,5 +1,6 @@
-/* bench.h: what a measurement is asked for and what it yields. Each scenario measures pawl and the floor in turns
- * within one run, several times; what counts is the ratio within a try, and of those the median. */
+/* bench.h: what a measurement is asked for and what it yields. Each scenario measures pawl and the
+ * floor in turns within one run, several times; what counts is the ratio within a try, and of those
+ * the median. */
 #ifndef PAWL_LAB_BENCH_BENCH_H
 #define PAWL_LAB_BENCH_BENCH_H
 #include "lab/bench/driver.h"
@@ -43,7 +44,8 @@ struct row {
     char text[600];
 };
 
-/* Each in a process of its own, which is fresh and has no threads. ret->code tells whether it worked. */
+/* Each in a process of its own, which is fresh and has no threads. ret->code tells whether it
+ * worked. */
 typedef void scenario_fn(struct plan *plan, const char *url, struct row *ret);
 scenario_fn scenario_cycle, scenario_turns, scenario_many;
 

@@ -1,4 +1,5 @@
-/* bench_report.h: the rows of a bench as one page of HTML with histograms, that needs nothing else. */
+/* bench_report.h: the rows of a bench as one page of HTML with histograms, that needs nothing else.
+ */
 #ifndef PAWL_LAB_BENCH_BENCH_REPORT_H
 #define PAWL_LAB_BENCH_BENCH_REPORT_H
 #include "lab/bench/bench_print.h"

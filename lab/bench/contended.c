@@ -1,13 +1,15 @@
-/* contended.c: several processes hold one lock in turn. handoff: each asks again at once. relay: each rests about
- * as long as all the others need, so that the lock is asked for as often as it can be served.
+/* contended.c: several processes hold one lock in turn. handoff: each asks again at once. relay:
+ * each rests about as long as all the others need, so that the lock is asked for as often as it can
+ * be served.
  *
- * A gap lies between the end of one hold (just before the release is called), or the moment at which somebody first
- * asked, if nobody waited, and the begin of the next one (just after the acquire returned), of another process. Every
- * turn is an event of a history, which is checked: a bench that finds an overlap says so. */
-#include "lab/bench/bench.h"
-#include "os/clock.h"
+ * A gap lies between the end of one hold (just before the release is called), or the moment at
+ * which somebody first asked, if nobody waited, and the begin of the next one (just after the
+ * acquire returned), of another process. Every turn is an event of a history, which is checked: a
+ * bench that finds an overlap says so. */
 #include "base/error.h"
+#include "lab/bench/bench.h"
 #include "lab/history/history.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <poll.h>
 #include <signal.h>
@@ -41,7 +43,8 @@ struct race {
 
 static void sleep_until(int64_t at_ns) {
     struct timespec t = {.tv_sec = at_ns / NS_PER_S, .tv_nsec = at_ns % NS_PER_S};
-    while (clock_nanosleep(CLOCK_BOOTTIME, TIMER_ABSTIME, &t, NULL) == EINTR) continue;
+    while (clock_nanosleep(CLOCK_BOOTTIME, TIMER_ABSTIME, &t, NULL) == EINTR)
+        continue;
 }
 
 static int take_turns(struct race *race, struct worker *w, void *client, uint64_t random) {
@@ -61,7 +64,8 @@ static int take_turns(struct race *race, struct worker *w, void *client, uint64_
         if (r) return r;
         w->n++;
         random = random * UINT64_C(6364136223846793005) + 1442695040888963407;
-        if (rest) sleep_until(clock_now_ns() + rest / 2 + (int64_t)((random >> 33) % (uint64_t)rest));
+        if (rest)
+            sleep_until(clock_now_ns() + rest / 2 + (int64_t)((random >> 33) % (uint64_t)rest));
     }
     return PAWL_OK;
 }
@@ -75,7 +79,8 @@ static void work(struct race *race, int number, uint64_t random) {
     close(race->ready[0]);
     close(race->go[1]);
     if (race->driver->open(race->url, race->plan->key, true, &client, &w->error)) return;
-    if (write(race->ready[1], "", 1) != 1 || read(race->go[0], times, sizeof times) != sizeof times) return;
+    if (write(race->ready[1], "", 1) != 1 || read(race->go[0], times, sizeof times) != sizeof times)
+        return;
     race->start = times[0];
     race->stop = times[1];
     sleep_until(race->start);
@@ -88,8 +93,11 @@ static int start(struct race *race) {
     struct pollfd p = {.fd = race->ready[0], .events = POLLIN};
     int64_t deadline = clock_now_ns() + 30 * NS_PER_S;
     char byte;
-    for (int ready = 0; ready < race->plan->clients; ready++) /* the pipe's end: some worker ended before */
-        if (poll(&p, 1, clock_poll_ms(clock_now_ns(), deadline)) <= 0 || read(race->ready[0], &byte, 1) != 1) return -1;
+    for (int ready = 0; ready < race->plan->clients;
+         ready++) /* the pipe's end: some worker ended before */
+        if (poll(&p, 1, clock_poll_ms(clock_now_ns(), deadline)) <= 0 ||
+            read(race->ready[0], &byte, 1) != 1)
+            return -1;
     int64_t times[2] = {clock_now_ns() + 20 * NS_PER_MS, 0};
     race->start = times[0];
     race->stop = times[1] = times[0] + (int64_t)(race->plan->seconds * 1e9);
@@ -119,7 +127,8 @@ static int gather(struct race *race, int64_t deadline) {
 
 static int run_race(struct race *race, pawl_error *error) {
     int n = race->plan->clients;
-    if (pipe(race->ready) || pipe(race->go)) return error_errno(error, PAWL_EINTERNAL, NULL, "pipe");
+    if (pipe(race->ready) || pipe(race->go))
+        return error_errno(error, PAWL_EINTERNAL, NULL, "pipe");
     for (int i = 0; i < n; i++) {
         uint64_t random = plan_random(race->plan);
         race->pids[i] = fork();
@@ -140,7 +149,8 @@ static int run_race(struct race *race, pawl_error *error) {
             error_copy(error, &race->workers[i].error);
             return error->code;
         }
-    if (r || stuck) return error_set(error, PAWL_EINTERNAL, NULL, "%d of %d workers did not end", stuck, n);
+    if (r || stuck)
+        return error_set(error, PAWL_EINTERNAL, NULL, "%d of %d workers did not end", stuck, n);
     return PAWL_OK;
 }
 
@@ -156,7 +166,8 @@ static int by_begin(const void *x, const void *y) {
 
 static struct flat *flatten(const struct race *race, size_t *ret_n) {
     size_t n = 0;
-    for (int i = 0; i < race->plan->clients; i++) n += race->workers[i].n;
+    for (int i = 0; i < race->plan->clients; i++)
+        n += race->workers[i].n;
     struct flat *all = calloc(n ? n : 1, sizeof *all);
     if (!all) abort();
     *ret_n = 0;
@@ -167,12 +178,15 @@ static struct flat *flatten(const struct race *race, size_t *ret_n) {
     return all;
 }
 
-static void measure_gaps(const struct race *race, const struct flat *all, size_t n, struct side *ret) {
+static void measure_gaps(const struct race *race, const struct flat *all, size_t n,
+                         struct side *ret) {
     struct samples gaps = {0}, waits = {0};
-    int64_t *first = calloc(n + 1, sizeof *first); /* earliest request among this turn and all later ones */
+    /* earliest request among this turn and all later ones */
+    int64_t *first = calloc(n + 1, sizeof *first);
     if (!first) abort();
     first[n] = INT64_MAX;
-    for (size_t i = n; i-- > 0;) first[i] = all[i].t.asked < first[i + 1] ? all[i].t.asked : first[i + 1];
+    for (size_t i = n; i-- > 0;)
+        first[i] = all[i].t.asked < first[i + 1] ? all[i].t.asked : first[i + 1];
     for (size_t i = 0; i < n && all[i].t.begin < race->stop; i++) {
         ret->n++;
         samples_add(&waits, all[i].t.begin - all[i].t.asked);
@@ -192,8 +206,8 @@ static void measure_gaps(const struct race *race, const struct flat *all, size_t
 }
 
 /* Grants of each worker, and what the history checker says of all of them. */
-static uint64_t judge(const struct race *race, const struct flat *all, size_t n, struct side *ret, char *example,
-                      size_t size) {
+static uint64_t judge(const struct race *race, const struct flat *all, size_t n, struct side *ret,
+                      char *example, size_t size) {
     struct history *h = history_new();
     struct history_verdict v;
     char who[16];
@@ -214,20 +228,23 @@ static uint64_t judge(const struct race *race, const struct flat *all, size_t n,
     ret->grants_min = v.workers == (uint64_t)race->plan->clients ? v.grants_min : 0;
     for (int f = 0; f < HISTORY_FAULTS; f++)
         if (v.faults[f])
-            snprintf(example, size, "%s: %.500s", history_fault_name((enum history_fault)f), v.examples[f][0]);
+            snprintf(example, size, "%s: %.500s", history_fault_name((enum history_fault)f),
+                     v.examples[f][0]);
     return v.all_faults;
 }
 
-static int run_side(struct plan *plan, const char *url, const struct driver *driver, struct side *ret, struct row *row,
-                    pawl_error *error) {
+static int run_side(struct plan *plan, const char *url, const struct driver *driver,
+                    struct side *ret, struct row *row, pawl_error *error) {
     struct race race = {.plan = plan, .url = url, .driver = driver};
     size_t size = sizeof(struct worker) * (size_t)plan->clients, n;
     char version[32];
     uint64_t before, after;
-    race.workers = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+    race.workers =
+        mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     race.pids = calloc((size_t)plan->clients, sizeof *race.pids);
     if (race.workers == MAP_FAILED || !race.pids) abort();
-    for (int i = 0; i < plan->clients; i++) race.workers[i].error.size = sizeof(pawl_error);
+    for (int i = 0; i < plan->clients; i++)
+        race.workers[i].error.size = sizeof(pawl_error);
     driver_about(url, version, sizeof version, &before);
     int r = run_race(&race, error);
     driver_about(url, version, sizeof version, &after);
@@ -256,12 +273,14 @@ void scenario_turns(struct plan *plan, const char *url, struct row *ret) {
         for (int i = 0; i < 2; i++) {
             bool raw = i ^ first;
             if (raw && !plan->raw) continue;
-            if (run_side(plan, url, raw ? driver_raw(url) : &driver_pawl, raw ? floor : pawl, ret, &error)) {
+            if (run_side(plan, url, raw ? driver_raw(url) : &driver_pawl, raw ? floor : pawl, ret,
+                         &error)) {
                 row_fail(ret, &error);
                 return;
             }
         }
         if (!plan->raw) continue;
-        ret->ratio[ret->tries] = plan->rest ? pawl->ops_s / floor->ops_s : floor->p50_us / pawl->p50_us;
+        ret->ratio[ret->tries] =
+            plan->rest ? pawl->ops_s / floor->ops_s : floor->p50_us / pawl->p50_us;
     }
 }

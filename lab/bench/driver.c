@@ -20,7 +20,8 @@ static void close_client(void *of, bool sweep) {
     free(c);
 }
 
-static int open_client(const char *url, const char *key, bool contended, void **ret, pawl_error *error) {
+static int open_client(const char *url, const char *key, bool contended, void **ret,
+                       pawl_error *error) {
     (void)contended;
     struct client *c = calloc(1, sizeof *c);
     if (!c) return error_errno(error, PAWL_EINTERNAL, NULL, "opening %s", url);
@@ -51,7 +52,9 @@ static int release(void *of, pawl_error *error) {
     return pawl_release(lock, 5000, error);
 }
 
-static int64_t token(const void *of) { return ((const struct client *)of)->token; }
+static int64_t token(const void *of) {
+    return ((const struct client *)of)->token;
+}
 
 const struct driver driver_pawl = {.name = "pawl",
                                    .does = "pawl_acquire, pawl_release",
@@ -66,8 +69,12 @@ const struct driver *driver_raw(const char *url) {
         const char *scheme;
         const struct driver *driver;
     } floors[] = {
-        {"file:", &driver_file},       {"redis:", &driver_redis},           {"redis+unix:", &driver_redis},
-        {"redlock:", &driver_redlock}, {"postgresql:", &driver_postgresql}, {"postgres:", &driver_postgresql},
+        {"file:", &driver_file},
+        {"redis:", &driver_redis},
+        {"redis+unix:", &driver_redis},
+        {"redlock:", &driver_redlock},
+        {"postgresql:", &driver_postgresql},
+        {"postgres:", &driver_postgresql},
 #ifdef LAB_ETCD
         {"etcd:", &driver_etcd},
 #endif

@@ -1,14 +1,15 @@
-/* driver_etcd.c: the floor of etcd locks, on the gRPC that pawl itself uses. Uncontended: one transaction that puts a
- * key if it is absent, and a delete. Contended: the recipe without its care: a key in a line, a watch from now on the
- * one before it and one look when the watch stands; nothing is renewed or proven. */
-#include "os/clock.h"
-#include "lab/bench/driver.h"
-#include "base/error.h"
+/* driver_etcd.c: the floor of etcd locks, on the gRPC that pawl itself uses. Uncontended: one
+ * transaction that puts a key if it is absent, and a delete. Contended: the recipe without its
+ * care: a key in a line, a watch from now on the one before it and one look when the watch stands;
+ * nothing is renewed or proven. */
 #include "backends/etcd/etcd.pb-c.h"
-#include "net/grpc.h"
-#include "os/random.h"
-#include "net/resolve.h"
+#include "base/error.h"
 #include "base/url.h"
+#include "lab/bench/driver.h"
+#include "net/grpc.h"
+#include "net/resolve.h"
+#include "os/clock.h"
+#include "os/random.h"
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
@@ -34,8 +35,8 @@ static struct deadline soon(void) {
     return (struct deadline){.at_ns = clock_after_ms(clock_now_ns(), 30000), .cancel_fd = -1};
 }
 
-static int ask(struct client *c, const char *path, const ProtobufCMessage *message, struct grpc_reply *ret,
-               pawl_error *error) {
+static int ask(struct client *c, const char *path, const ProtobufCMessage *message,
+               struct grpc_reply *ret, pawl_error *error) {
     size_t size = protobuf_c_message_get_packed_size(message);
     unsigned char *packed = malloc(size + 1);
     if (!packed) abort();
@@ -47,7 +48,8 @@ static int ask(struct client *c, const char *path, const ProtobufCMessage *messa
     return error_set(error, PAWL_EUNREACHABLE, NULL, "raw %s: %.200s", path, ret->message);
 }
 
-static int txn(struct client *c, const Pb__TxnRequest *request, Pb__TxnResponse **ret, pawl_error *error) {
+static int txn(struct client *c, const Pb__TxnRequest *request, Pb__TxnResponse **ret,
+               pawl_error *error) {
     struct grpc_reply reply = {0};
     int r = ask(c, "/etcdserverpb.KV/Txn", &request->base, &reply, error);
     *ret = r ? NULL : pb__txn_response__unpack(NULL, reply.size, reply.body);
@@ -87,13 +89,16 @@ static struct http2 *etcd_connect_any(const struct url *url, pawl_error *error) 
     int port = url->n_hosts && url->hosts[0].port ? url->hosts[0].port : 2379, fd;
     char node[160];
     snprintf(node, sizeof node, "%.120s:%d", host, port);
-    pawl_error own = PAWL_ERROR_INIT; /* it may speak of an address that failed before another one did not */
-    if (resolve_connect(host, port, soon(), &fd, &own) == OP_OK) return http2_open(fd, NULL, node, false, node);
+    /* it may speak of an address that failed before another one did not */
+    pawl_error own = PAWL_ERROR_INIT;
+    if (resolve_connect(host, port, soon(), &fd, &own) == OP_OK)
+        return http2_open(fd, NULL, node, false, node);
     error_copy(error, &own);
     return NULL;
 }
 
-static int open_client(const char *at, const char *key, bool contended, void **ret, pawl_error *error) {
+static int open_client(const char *at, const char *key, bool contended, void **ret,
+                       pawl_error *error) {
     struct url *url;
     int r = url_parse(at, &url, error);
     if (r) return r;
@@ -111,9 +116,12 @@ static int open_client(const char *at, const char *key, bool contended, void **r
     c->end[strlen(c->end) - 1]++;
     r = lease(c, error);
     snprintf(c->own, sizeof c->own, "%s%" PRIx64, c->key, (uint64_t)(contended ? c->lease : 0));
-    if (r == PAWL_OK && contended) c->watching = grpc_stream_open(c->h, &c->watch, "/etcdserverpb.Watch/Watch", NULL);
-    if (r) close_client(c, false);
-    else *ret = c;
+    if (r == PAWL_OK && contended)
+        c->watching = grpc_stream_open(c->h, &c->watch, "/etcdserverpb.Watch/Watch", NULL);
+    if (r)
+        close_client(c, false);
+    else
+        *ret = c;
     return r;
 }
 
@@ -135,7 +143,8 @@ static int take_free(struct client *c, pawl_error *error) {
     request.compare = compares;
     request.success = ops;
     int r = txn(c, &request, &answer, error);
-    if (r == PAWL_OK && !answer->succeeded) r = error_set(error, PAWL_EBUSY, NULL, "raw Txn: the key is there");
+    if (r == PAWL_OK && !answer->succeeded)
+        r = error_set(error, PAWL_EBUSY, NULL, "raw Txn: the key is there");
     pb__txn_response__free_unpacked(answer, NULL);
     return r;
 }
@@ -144,7 +153,8 @@ static int take_free(struct client *c, pawl_error *error) {
 static int before(struct client *c, bool puts, int64_t *revision, char **ret, pawl_error *error) {
     Pb__PutRequest put = PB__PUT_REQUEST__INIT;
     Pb__RangeRequest last = PB__RANGE_REQUEST__INIT;
-    Pb__RequestOp both[2] = {PB__REQUEST_OP__INIT, PB__REQUEST_OP__INIT}, *ops[] = {&both[0], &both[1]};
+    Pb__RequestOp both[2] = {PB__REQUEST_OP__INIT, PB__REQUEST_OP__INIT},
+                  *ops[] = {&both[0], &both[1]};
     Pb__TxnRequest request = PB__TXN_REQUEST__INIT;
     Pb__TxnResponse *answer;
     put.key = text(c->own);
@@ -165,17 +175,21 @@ static int before(struct client *c, bool puts, int64_t *revision, char **ret, pa
     int r = txn(c, &request, &answer, error);
     if (r) return r;
     if (puts) *revision = answer->header->revision;
-    const Pb__ResponseOp *op = answer->n_responses ? answer->responses[answer->n_responses - 1] : NULL;
+    const Pb__ResponseOp *op =
+        answer->n_responses ? answer->responses[answer->n_responses - 1] : NULL;
     const Pb__RangeResponse *range =
-        op && op->response_case == PB__RESPONSE_OP__RESPONSE_RESPONSE_RANGE ? op->response_range : NULL;
+        op && op->response_case == PB__RESPONSE_OP__RESPONSE_RESPONSE_RANGE ? op->response_range
+                                                                            : NULL;
     size_t at = puts ? 1 : 0;
-    if (range && range->n_kvs > at) *ret = strndup((char *)range->kvs[at]->key.data, range->kvs[at]->key.len);
+    if (range && range->n_kvs > at)
+        *ret = strndup((char *)range->kvs[at]->key.data, range->kvs[at]->key.len);
     pb__txn_response__free_unpacked(answer, NULL);
     return PAWL_OK;
 }
 
 static bool begin_watch(struct client *c, const char *key) {
-    static Pb__WatchCreateRequest__Filter only_deletes[] = {PB__WATCH_CREATE_REQUEST__FILTER__NOPUT};
+    static Pb__WatchCreateRequest__Filter only_deletes[] = {
+        PB__WATCH_CREATE_REQUEST__FILTER__NOPUT};
     Pb__WatchCreateRequest create = PB__WATCH_CREATE_REQUEST__INIT;
     Pb__WatchRequest request = PB__WATCH_REQUEST__INIT;
     unsigned char packed[1024];
@@ -204,7 +218,8 @@ static int listen_once(struct client *c, pawl_error *error) {
         unsigned char *message;
         size_t size;
         enum op_result result = grpc_stream_next(c->h, &c->watch, &message, &size, error);
-        if (result == OP_FAILED || (result == OP_REJECTED && http2_run_io(c->h, true, soon(), error) != OP_OK))
+        if (result == OP_FAILED ||
+            (result == OP_REJECTED && http2_run_io(c->h, true, soon(), error) != OP_OK))
             return PAWL_EUNREACHABLE;
         if (result != OP_OK) continue;
         Pb__WatchResponse *r = pb__watch_response__unpack(NULL, size, message);
@@ -222,7 +237,8 @@ static int acquire(void *of, pawl_error *error) {
     if (!c->contended) return take_free(c, error);
     int r = before(c, true, &revision, &first, error);
     while (r == PAWL_OK && first) {
-        if (!begin_watch(c, first)) r = error_set(error, PAWL_EUNREACHABLE, NULL, "raw Watch: the stream ended");
+        if (!begin_watch(c, first))
+            r = error_set(error, PAWL_EUNREACHABLE, NULL, "raw Watch: the stream ended");
         if (r == PAWL_OK) r = listen_once(c, error); /* it stands */
         again = NULL;
         if (r == PAWL_OK) r = before(c, false, &revision, &again, error);
@@ -267,7 +283,8 @@ static int take_many(void *of, long n, pawl_error *error) {
         Pb__TxnResponse *answer;
         long batch = n - done < BATCH ? n - done : BATCH;
         for (long i = 0; i < batch; i++) {
-            snprintf(keys[i], sizeof keys[i], "%s%ld/%" PRIx64, c->key, done + i, (uint64_t)c->lease);
+            snprintf(keys[i], sizeof keys[i], "%s%ld/%" PRIx64, c->key, done + i,
+                     (uint64_t)c->lease);
             puts[i] = (Pb__PutRequest)PB__PUT_REQUEST__INIT;
             puts[i].key = text(keys[i]);
             puts[i].lease = c->lease;
@@ -287,7 +304,8 @@ static int take_many(void *of, long n, pawl_error *error) {
 
 const struct driver driver_etcd = {
     .name = "raw",
-    .does = "put if absent, delete (contended: a line of keys, watched from now) over the same gRPC",
+    .does =
+        "put if absent, delete (contended: a line of keys, watched from now) over the same gRPC",
     .open = open_client,
     .acquire = acquire,
     .release = release,
@@ -300,14 +318,15 @@ static char *page(const struct url *url, const char *path) {
     const char *host = url->n_hosts && *url->hosts[0].host ? url->hosts[0].host : "127.0.0.1";
     int port = url->n_hosts && url->hosts[0].port ? url->hosts[0].port : 2379, fd;
     char request[256], *all = malloc(1 << 20);
-    size_t used = 0, length = (size_t)snprintf(request, sizeof request, "GET %s HTTP/1.0\r\n\r\n", path);
+    size_t used = 0,
+           length = (size_t)snprintf(request, sizeof request, "GET %s HTTP/1.0\r\n\r\n", path);
     if (!all || resolve_connect(host, port, soon(), &fd, NULL) != OP_OK) {
         free(all);
         return NULL;
     }
     if (write(fd, request, length) == (ssize_t)length)
-        for (ssize_t n;
-             clock_wait_fd(fd, POLLIN, soon().at_ns, -1) == 1 && (n = read(fd, all + used, (1 << 20) - 1 - used)) > 0;)
+        for (ssize_t n; clock_wait_fd(fd, POLLIN, soon().at_ns, -1) == 1 &&
+                        (n = read(fd, all + used, (1 << 20) - 1 - used)) > 0;)
             used += (size_t)n;
     close(fd);
     all[used] = 0;
@@ -322,8 +341,10 @@ void driver_etcd_about(const char *at, char *ret_version, size_t size, uint64_t 
     url_free(url);
     const char *found = version ? strstr(version, key) : NULL;
     if (found)
-        snprintf(ret_version, size, "etcd %.*s", (int)strcspn(found + sizeof key - 1, "\""), found + sizeof key - 1);
-    for (const char *line = metrics ? strstr(metrics, counter) : NULL; line; line = strstr(line + 1, counter)) {
+        snprintf(ret_version, size, "etcd %.*s", (int)strcspn(found + sizeof key - 1, "\""),
+                 found + sizeof key - 1);
+    for (const char *line = metrics ? strstr(metrics, counter) : NULL; line;
+         line = strstr(line + 1, counter)) {
         const char *value = strstr(line, "} ");
         if (value) *ret_requests += (uint64_t)strtod(value + 2, NULL);
     }

@@ -1,8 +1,8 @@
-/* driver_file.c: the floor of file locks: open, flock, close on one path, which is what a program without a library
- * does. */
-#include "lab/bench/driver.h"
+/* driver_file.c: the floor of file locks: open, flock, close on one path, which is what a program
+ * without a library does. */
 #include "base/error.h"
 #include "base/url.h"
+#include "lab/bench/driver.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -17,7 +17,8 @@ struct client {
     char path[400];
 };
 
-static int open_client(const char *text, const char *key, bool contended, void **ret, pawl_error *error) {
+static int open_client(const char *text, const char *key, bool contended, void **ret,
+                       pawl_error *error) {
     (void)contended;
     struct url *url;
     int r = url_parse(text, &url, error);
@@ -49,7 +50,8 @@ static int acquire(void *of, pawl_error *error) {
 
 static int release(void *of, pawl_error *error) {
     struct client *c = of;
-    return close(c->fd) ? error_errno(error, PAWL_EINTERNAL, c->path, "closing %s", c->path) : PAWL_OK;
+    return close(c->fd) ? error_errno(error, PAWL_EINTERNAL, c->path, "closing %s", c->path)
+                        : PAWL_OK;
 }
 
 static int64_t token(const void *of) {

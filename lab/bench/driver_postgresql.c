@@ -1,8 +1,9 @@
-/* driver_postgresql.c: the floor of PostgreSQL locks, with nothing but libpq and prepared statements. Uncontended:
- * pg_try_advisory_lock and pg_advisory_unlock. Contended: pg_advisory_lock, the server's own queue. No token, no limit
- * to the wait, no look at what answers. */
-#include "lab/bench/driver.h"
+/* driver_postgresql.c: the floor of PostgreSQL locks, with nothing but libpq and prepared
+ * statements. Uncontended: pg_try_advisory_lock and pg_advisory_unlock. Contended:
+ * pg_advisory_lock, the server's own queue. No token, no limit to the wait, no look at what
+ * answers. */
 #include "base/error.h"
+#include "lab/bench/driver.h"
 #include "lab/harness/server.h"
 #include <inttypes.h>
 #include <libpq-fe.h>
@@ -33,7 +34,8 @@ static bool prepare(struct client *c, const char *name, const char *sql) {
     return good;
 }
 
-static int open_client(const char *url, const char *key, bool contended, void **ret, pawl_error *error) {
+static int open_client(const char *url, const char *key, bool contended, void **ret,
+                       pawl_error *error) {
     struct client *c = calloc(1, sizeof *c);
     if (!c) abort();
     snprintf(c->key, sizeof c->key, "raw:%s", key);
@@ -60,8 +62,12 @@ static int ask(struct client *c, const char *name, pawl_error *error) {
     return r;
 }
 
-static int acquire(void *of, pawl_error *error) { return ask(of, "acquire", error); }
-static int release(void *of, pawl_error *error) { return ask(of, "release", error); }
+static int acquire(void *of, pawl_error *error) {
+    return ask(of, "acquire", error);
+}
+static int release(void *of, pawl_error *error) {
+    return ask(of, "release", error);
+}
 
 static int64_t token(const void *of) {
     (void)of;
@@ -72,15 +78,17 @@ static int take_many(void *of, long n, pawl_error *error) {
     struct client *c = of;
     char sql[256];
     snprintf(sql, sizeof sql,
-             "SELECT NULL, count(*) FILTER (WHERE pg_try_advisory_lock(hashtextextended($1 || ':' || i, 0))) = %ld "
+             "SELECT NULL, count(*) FILTER (WHERE pg_try_advisory_lock(hashtextextended($1 || ':' "
+             "|| i, 0))) = %ld "
              "FROM generate_series(1, %ld) i",
              n, n);
     return prepare(c, "many", sql) ? ask(c, "many", error) : failed(c, "many", error);
 }
 
 const struct driver driver_postgresql = {.name = "raw",
-                                         .does = "pg_try_advisory_lock, pg_advisory_unlock (contended: "
-                                                 "pg_advisory_lock) through libpq, prepared",
+                                         .does =
+                                             "pg_try_advisory_lock, pg_advisory_unlock (contended: "
+                                             "pg_advisory_lock) through libpq, prepared",
                                          .open = open_client,
                                          .acquire = acquire,
                                          .release = release,
@@ -89,11 +97,13 @@ const struct driver driver_postgresql = {.name = "raw",
                                          .take_many = take_many};
 
 /* Requests are counted in transactions, which a session reports when it ends. */
-void driver_postgresql_about(const char *url, char *ret_version, size_t size, uint64_t *ret_requests) {
+void driver_postgresql_about(const char *url, char *ret_version, size_t size,
+                             uint64_t *ret_requests) {
     PGconn *conn = server_connect_postgres(url);
-    PGresult *result = PQexec(conn, "SELECT 'postgresql ' || split_part(current_setting('server_version'), ' ', 1), "
-                                    "xact_commit + xact_rollback FROM pg_stat_database WHERE datname = "
-                                    "current_database()");
+    PGresult *result = PQexec(
+        conn, "SELECT 'postgresql ' || split_part(current_setting('server_version'), ' ', 1), "
+              "xact_commit + xact_rollback FROM pg_stat_database WHERE datname = "
+              "current_database()");
     if (PQresultStatus(result) == PGRES_TUPLES_OK) {
         snprintf(ret_version, size, "%s", PQgetvalue(result, 0, 0));
         *ret_requests = strtoull(PQgetvalue(result, 0, 1), NULL, 10);

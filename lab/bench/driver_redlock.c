@@ -1,10 +1,10 @@
-/* driver_redlock.c: the floor of Redlock, with nothing but hiredis: SET NX PX written to all instances, then all
- * replies read; and the same with a script that deletes the key if the value is still ours. It has no quorum, no undo
- * and no token. Contended: one token in a list on the first instance, taken by BLPOP, as for Redis: no hand-over is
- * quicker. */
-#include "lab/bench/driver.h"
+/* driver_redlock.c: the floor of Redlock, with nothing but hiredis: SET NX PX written to all
+ * instances, then all replies read; and the same with a script that deletes the key if the value is
+ * still ours. It has no quorum, no undo and no token. Contended: one token in a list on the first
+ * instance, taken by BLPOP, as for Redis: no hand-over is quicker. */
 #include "base/error.h"
 #include "base/url.h"
+#include "lab/bench/driver.h"
 #include <hiredis/hiredis.h>
 #include <inttypes.h>
 #include <stdlib.h>
@@ -13,7 +13,9 @@
 
 #define TTL_MS 15000
 #define MOST 15
-#define DELETE_IF_OURS "if redis.call('get',KEYS[1])==ARGV[1] then return redis.call('del',KEYS[1]) else return 0 end"
+#define DELETE_IF_OURS                                                                             \
+    "if redis.call('get',KEYS[1])==ARGV[1] then return redis.call('del',KEYS[1]) else return 0 "   \
+    "end"
 
 struct client {
     redisContext *redis[MOST];
@@ -23,8 +25,11 @@ struct client {
     char key[240], value[40], script[41];
 };
 
-static int failed(const redisContext *redis, const char *what, const redisReply *reply, pawl_error *error) {
-    const char *why = !reply ? redis->errstr : reply->type == REDIS_REPLY_ERROR ? reply->str : "unexpected reply";
+static int failed(const redisContext *redis, const char *what, const redisReply *reply,
+                  pawl_error *error) {
+    const char *why = !reply                             ? redis->errstr
+                      : reply->type == REDIS_REPLY_ERROR ? reply->str
+                                                         : "unexpected reply";
     return error_set(error, PAWL_EUNREACHABLE, NULL, "raw %s: %s", what, why);
 }
 
@@ -33,7 +38,8 @@ static void close_client(void *of, bool sweep) {
     struct client *c = of;
     for (int i = 0; i < c->n; i++) {
         if (!c->redis[i]) continue;
-        for (long k = 0; k < c->many; k++) redisAppendCommand(c->redis[i], "DEL %s:%ld", c->key, k);
+        for (long k = 0; k < c->many; k++)
+            redisAppendCommand(c->redis[i], "DEL %s:%ld", c->key, k);
         for (long k = 0; k < c->many; k++) {
             redisReply *reply = NULL;
             if (redisGetReply(c->redis[i], (void **)&reply) != REDIS_OK) break;
@@ -48,13 +54,15 @@ static void close_client(void *of, bool sweep) {
 static int load(struct client *c, const redisContext *redis, int i, pawl_error *error) {
     if (!redis || redis->err) return failed(redis, "connect", NULL, error);
     redisReply *reply = redisCommand(c->redis[i], "SCRIPT LOAD %s", DELETE_IF_OURS);
-    int r = reply && reply->type == REDIS_REPLY_STRING ? PAWL_OK : failed(redis, "SCRIPT LOAD", reply, error);
+    int r = reply && reply->type == REDIS_REPLY_STRING ? PAWL_OK
+                                                       : failed(redis, "SCRIPT LOAD", reply, error);
     if (r == PAWL_OK) snprintf(c->script, sizeof c->script, "%s", reply->str);
     freeReplyObject(reply);
     return r;
 }
 
-static int open_client(const char *text, const char *key, bool contended, void **ret, pawl_error *error) {
+static int open_client(const char *text, const char *key, bool contended, void **ret,
+                       pawl_error *error) {
     struct url *url;
     int r = url_parse(text, &url, error);
     if (r) return r;
@@ -64,7 +72,8 @@ static int open_client(const char *text, const char *key, bool contended, void *
     snprintf(c->key, sizeof c->key, "pawl-lab:raw:%s", key);
     snprintf(c->value, sizeof c->value, "%032d", (int)getpid());
     for (size_t i = 0; i < url->n_hosts && c->n < MOST && r == PAWL_OK; i++) {
-        c->redis[c->n] = redisConnect(url->hosts[i].host, url->hosts[i].port ? url->hosts[i].port : 6379);
+        c->redis[c->n] =
+            redisConnect(url->hosts[i].host, url->hosts[i].port ? url->hosts[i].port : 6379);
         r = load(c, c->redis[c->n], c->n, error);
         c->n++;
     }
@@ -75,8 +84,10 @@ static int open_client(const char *text, const char *key, bool contended, void *
             freeReplyObject(redisCommand(c->redis[0], "LPUSH %s t", c->key));
         freeReplyObject(reply);
     }
-    if (r) close_client(c, false);
-    else *ret = c;
+    if (r)
+        close_client(c, false);
+    else
+        *ret = c;
     return r;
 }
 
@@ -109,7 +120,8 @@ static void flush_all(struct client *c) {
 static int acquire(void *of, pawl_error *error) {
     struct client *c = of;
     if (c->contended) return one(c, "BLPOP %s 0", REDIS_REPLY_ARRAY, error);
-    for (int i = 0; i < c->n; i++) redisAppendCommand(c->redis[i], "SET %s %s NX PX %d", c->key, c->value, TTL_MS);
+    for (int i = 0; i < c->n; i++)
+        redisAppendCommand(c->redis[i], "SET %s %s NX PX %d", c->key, c->value, TTL_MS);
     flush_all(c);
     return read_all(c, "SET", REDIS_REPLY_STATUS, error);
 }
@@ -117,7 +129,8 @@ static int acquire(void *of, pawl_error *error) {
 static int release(void *of, pawl_error *error) {
     struct client *c = of;
     if (c->contended) return one(c, "LPUSH %s t", REDIS_REPLY_INTEGER, error);
-    for (int i = 0; i < c->n; i++) redisAppendCommand(c->redis[i], "EVALSHA %s 1 %s %s", c->script, c->key, c->value);
+    for (int i = 0; i < c->n; i++)
+        redisAppendCommand(c->redis[i], "EVALSHA %s 1 %s %s", c->script, c->key, c->value);
     flush_all(c);
     return read_all(c, "EVALSHA", REDIS_REPLY_INTEGER, error);
 }
@@ -130,10 +143,12 @@ static int take_many(void *of, long n, pawl_error *error) {
         long batch = n - c->many < 500 ? n - c->many : 500;
         for (long k = c->many; k < c->many + batch; k++)
             for (int i = 0; i < c->n; i++)
-                redisAppendCommand(c->redis[i], "SET %s:%ld %s NX PX %d", c->key, k, c->value, TTL_MS);
+                redisAppendCommand(c->redis[i], "SET %s:%ld %s NX PX %d", c->key, k, c->value,
+                                   TTL_MS);
         c->many += batch;
         flush_all(c);
-        while (batch-- > 0 && r == PAWL_OK) r = read_all(c, "SET", REDIS_REPLY_STATUS, error);
+        while (batch-- > 0 && r == PAWL_OK)
+            r = read_all(c, "SET", REDIS_REPLY_STATUS, error);
     }
     return r;
 }
@@ -153,7 +168,8 @@ const struct driver driver_redlock = {
     .close = close_client,
     .take_many = take_many};
 
-void driver_redlock_about(const char *text, char *ret_version, size_t size, uint64_t *ret_requests) {
+void driver_redlock_about(const char *text, char *ret_version, size_t size,
+                          uint64_t *ret_requests) {
     struct url *url;
     if (url_parse(text, &url, NULL)) return;
     for (size_t i = 0; i < url->n_hosts; i++) {

@@ -2,7 +2,9 @@
 #include <math.h>
 #include <string.h>
 
-double histogram_bar(double us) { return log2(us / .064) * 4; }
+double histogram_bar(double us) {
+    return log2(us / .064) * 4;
+}
 
 void samples_histogram(const struct samples *s, uint32_t ret[HISTOGRAM_BARS]) {
     memset(ret, 0, HISTOGRAM_BARS * sizeof *ret);

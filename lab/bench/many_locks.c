@@ -1,9 +1,9 @@
-/* many_locks.c: one process holds many locks at once, through the event form and one epoll loop. Time to get them
- * all, memory and sockets for them, and the longest time that one call kept the loop busy. The floor takes them one by
- * one. */
+/* many_locks.c: one process holds many locks at once, through the event form and one epoll loop.
+ * Time to get them all, memory and sockets for them, and the longest time that one call kept the
+ * loop busy. The floor takes them one by one. */
+#include "base/error.h"
 #include "lab/bench/bench.h"
 #include "os/clock.h"
-#include "base/error.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
@@ -44,9 +44,11 @@ static int read_events(struct crowd *c, pawl_error *error) {
         int got = pawl_next_event(c->client, &event);
         note_step(c, begin);
         if (!got) return PAWL_OK;
-        if (event.type == PAWL_EVENT_GRANTED) c->granted++;
+        if (event.type == PAWL_EVENT_GRANTED)
+            c->granted++;
         else if (event.type == PAWL_EVENT_FAILED || event.type == PAWL_EVENT_LOST)
-            return error_set(error, event.code ? event.code : PAWL_ELOST, NULL, "%s", event.message);
+            return error_set(error, event.code ? event.code : PAWL_ELOST, NULL, "%s",
+                             event.message);
     }
 }
 
@@ -62,14 +64,16 @@ static int take_all(struct crowd *c, pawl_error *error) {
         int n = r ? 0 : epoll_wait(poll, &event, 1, c->started < c->n ? 0 : 1000);
         if (n > 0) r = read_events(c, error);
         if (r == PAWL_OK && clock_now_ns() > deadline)
-            r = error_set(error, PAWL_ETIMEOUT, NULL, "%ld of %ld locks granted after 120 s", c->granted, c->n);
+            r = error_set(error, PAWL_ETIMEOUT, NULL, "%ld of %ld locks granted after 120 s",
+                          c->granted, c->n);
     }
     if (poll >= 0) close(poll);
     return r;
 }
 
 static int try_pawl(struct plan *plan, const char *url, struct row *row, pawl_error *error) {
-    struct crowd c = {.key = plan->key, .n = plan->locks, .locks = calloc((size_t)plan->locks, sizeof *c.locks)};
+    struct crowd c = {
+        .key = plan->key, .n = plan->locks, .locks = calloc((size_t)plan->locks, sizeof *c.locks)};
     pawl_options options = PAWL_OPTIONS_INIT;
     if (!c.locks) abort();
     int sockets = count_sockets();
@@ -81,12 +85,15 @@ static int try_pawl(struct plan *plan, const char *url, struct row *row, pawl_er
     double took = (double)(clock_now_ns() - begin) / 1e9;
     if (r == PAWL_OK) {
         long bytes = (anonymous_bytes() - before) / plan->locks;
-        row->pawl[row->tries] = (struct side){.n = (uint64_t)plan->locks, .ops_s = (double)plan->locks / took};
-        if (row->tries == 0) row->bytes_per_lock = bytes; /* later tries use memory that the first one left */
+        row->pawl[row->tries] =
+            (struct side){.n = (uint64_t)plan->locks, .ops_s = (double)plan->locks / took};
+        /* later tries use memory that the first one left */
+        if (row->tries == 0) row->bytes_per_lock = bytes;
         row->sockets = count_sockets() - sockets;
         if ((double)c.step_ns / 1e6 > row->step_ms) row->step_ms = (double)c.step_ns / 1e6;
     }
-    for (long i = 0; i < c.started; i++) pawl_release(c.locks[i], 0, NULL);
+    for (long i = 0; i < c.started; i++)
+        pawl_release(c.locks[i], 0, NULL);
     pawl_close(c.client);
     free(c.locks);
     return r;
@@ -101,14 +108,16 @@ static int try_floor(struct plan *plan, const char *url, struct row *row, pawl_e
     r = floor->take_many(client, plan->locks, error);
     double took = (double)(clock_now_ns() - begin) / 1e9;
     floor->close(client, row->tries + 1 == plan->tries);
-    row->floor[row->tries] = (struct side){.n = (uint64_t)plan->locks, .ops_s = (double)plan->locks / took};
+    row->floor[row->tries] =
+        (struct side){.n = (uint64_t)plan->locks, .ops_s = (double)plan->locks / took};
     row->ratio[row->tries] = row->pawl[row->tries].ops_s / row->floor[row->tries].ops_s;
     return r;
 }
 
 void scenario_many(struct plan *plan, const char *url, struct row *ret) {
     struct rlimit limit;
-    if (getrlimit(RLIMIT_NOFILE, &limit) == 0) { /* one descriptor a lock where the kernel keeps it */
+    if (getrlimit(RLIMIT_NOFILE, &limit) ==
+        0) { /* one descriptor a lock where the kernel keeps it */
         limit.rlim_cur = limit.rlim_max;
         setrlimit(RLIMIT_NOFILE, &limit);
     }

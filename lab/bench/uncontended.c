@@ -1,8 +1,8 @@
-/* uncontended.c: one client takes and frees one free lock, again and again. pawl and the floor change places every
- * 25 ms, or 50 rounds, so whatever else the machine does hits both alike. */
+/* uncontended.c: one client takes and frees one free lock, again and again. pawl and the floor
+ * change places every 25 ms, or 50 rounds, so whatever else the machine does hits both alike. */
+#include "base/error.h"
 #include "lab/bench/bench.h"
 #include "os/clock.h"
-#include "base/error.h"
 
 #define SLICE_NS (25 * NS_PER_MS)
 #define SLICE_ROUNDS 50
@@ -41,7 +41,8 @@ static void sum_up(struct lane *lane, struct side *ret) {
 }
 
 static bool is_full(const struct plan *plan, const struct lane *lane) {
-    return plan->rounds ? lane->samples.n >= plan->rounds : lane->spent >= (int64_t)(plan->seconds * 1e9);
+    return plan->rounds ? lane->samples.n >= plan->rounds
+                        : lane->spent >= (int64_t)(plan->seconds * 1e9);
 }
 
 static int run_try(struct plan *plan, struct lane lanes[2], struct row *row, pawl_error *error) {
@@ -51,7 +52,8 @@ static int run_try(struct plan *plan, struct lane lanes[2], struct row *row, paw
         for (int i = 0; i < 2; i++) {
             struct lane *lane = &lanes[i ^ first];
             if (!lane->client || is_full(plan, lane)) continue;
-            int r = run_slice(lane, SLICE_NS < length ? SLICE_NS : length, plan->rounds ? SLICE_ROUNDS : 0, error);
+            int r = run_slice(lane, SLICE_NS < length ? SLICE_NS : length,
+                              plan->rounds ? SLICE_ROUNDS : 0, error);
             if (r) return r;
         }
     }
@@ -60,7 +62,8 @@ static int run_try(struct plan *plan, struct lane lanes[2], struct row *row, paw
         sum_up(&lanes[1], &row->floor[row->tries]);
         const struct side *pawl = &row->pawl[row->tries], *floor = &row->floor[row->tries];
         /* a thousand rounds last some milliseconds: one stall would decide about their sum */
-        row->ratio[row->tries] = plan->rounds ? floor->p50_us / pawl->p50_us : pawl->ops_s / floor->ops_s;
+        row->ratio[row->tries] =
+            plan->rounds ? floor->p50_us / pawl->p50_us : pawl->ops_s / floor->ops_s;
     }
     row->tries++;
     return PAWL_OK;
@@ -73,11 +76,13 @@ void scenario_cycle(struct plan *plan, const char *url, struct row *ret) {
     ret->raw = plan->raw;
     for (int i = 0; r == PAWL_OK && i < (plan->raw ? 2 : 1); i++) {
         r = lanes[i].driver->open(url, plan->key, false, &lanes[i].client, &error);
-        if (r == PAWL_OK) r = run_slice(&lanes[i], SLICE_NS, 0, &error); /* warm: scripts, pages, branch history */
+        /* warm: scripts, pages, branch history */
+        if (r == PAWL_OK) r = run_slice(&lanes[i], SLICE_NS, 0, &error);
         lanes[i].samples.n = 0;
         lanes[i].spent = lanes[i].cpu = 0;
     }
-    while (r == PAWL_OK && ret->tries < plan->tries) r = run_try(plan, lanes, ret, &error);
+    while (r == PAWL_OK && ret->tries < plan->tries)
+        r = run_try(plan, lanes, ret, &error);
     if (r) row_fail(ret, &error);
     for (int i = 0; i < 2; i++) {
         if (lanes[i].client) lanes[i].driver->close(lanes[i].client, true);

@@ -68,7 +68,9 @@ static int64_t cpu_of(int who) {
            (used.ru_utime.tv_usec + used.ru_stime.tv_usec) * 1000;
 }
 
-int64_t cpu_ns(void) { return cpu_of(RUSAGE_SELF); }
+int64_t cpu_ns(void) {
+    return cpu_of(RUSAGE_SELF);
+}
 
 struct spin {
     pthread_t thread;
@@ -101,7 +103,8 @@ struct noise noise_probe(void) {
         cpu += spins[i].cpu;
         if (spins[i].worst > worst) worst = spins[i].worst;
     }
-    noise.ours_percent = started ? 100.0 * (double)cpu / (double)(clock_now_ns() - begin) / started : 0;
+    noise.ours_percent =
+        started ? 100.0 * (double)cpu / (double)(clock_now_ns() - begin) / started : 0;
     noise.stall_ms = (double)worst / 1e6;
     getloadavg(&noise.load, 1);
     return noise;
@@ -116,9 +119,13 @@ static long memory_bytes(bool with_files) {
     return (with_files ? pages : pages - file_pages) * sysconf(_SC_PAGESIZE);
 }
 
-long resident_bytes(void) { return memory_bytes(true); }
+long resident_bytes(void) {
+    return memory_bytes(true);
+}
 
-long anonymous_bytes(void) { return memory_bytes(false); }
+long anonymous_bytes(void) {
+    return memory_bytes(false);
+}
 
 int count_sockets(void) {
     DIR *d = opendir("/proc/self/fd");

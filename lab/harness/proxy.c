@@ -1,8 +1,8 @@
 #include "lab/harness/proxy.h"
-#include "os/clock.h"
 #include "base/list.h"
 #include "lab/harness/server.h"
 #include "lab/harness/socket_owner.h"
+#include "os/clock.h"
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -54,7 +54,9 @@ static void fail(const char *what) {
     exit(1);
 }
 
-static void poke(struct proxy *p) { eventfd_write(p->worker_wake_fd, 1); }
+static void poke(struct proxy *p) {
+    eventfd_write(p->worker_wake_fd, 1);
+}
 
 static int open_connection(const struct proxy *p) {
     int fd = server_connect(p->target), on = 1;
@@ -65,7 +67,8 @@ static int open_connection(const struct proxy *p) {
 }
 
 static void free_chunks(struct stream *s) {
-    list_for_each_safe(c, &s->chunks, link) free(c);
+    list_for_each_safe (c, &s->chunks, link)
+        free(c);
     list_reset(&s->chunks);
 }
 
@@ -130,7 +133,8 @@ static bool take_in(struct proxy *p, struct stream *s, enum proxy_direction way)
     if (p->drop[way]) return true;
     struct chunk *c = malloc(sizeof *c + (size_t)n);
     if (!c) fail("out of memory");
-    *c = (struct chunk){.due_ns = clock_after_ms(clock_now_ns(), p->delay_ms[way]), .size = (size_t)n};
+    *c = (struct chunk){.due_ns = clock_after_ms(clock_now_ns(), p->delay_ms[way]),
+                        .size = (size_t)n};
     memcpy(c->data, data, (size_t)n);
     list_append(&s->chunks, c, link);
     return true;
@@ -175,9 +179,11 @@ static int64_t prepare(struct proxy *p, struct pollfd *fds) {
         struct pair *pair = &p->pairs[i];
         fds[2 + 2 * i] = fds[3 + 2 * i] = (struct pollfd){.fd = -1};
         if (pair->client < 0 || pair->shunned || p->frozen) continue;
-        fds[2 + 2 * i] = (struct pollfd){.fd = pair->way[0].ended ? -1 : pair->client, .events = POLLIN};
+        fds[2 + 2 * i] =
+            (struct pollfd){.fd = pair->way[0].ended ? -1 : pair->client, .events = POLLIN};
         if (pair->server < 0) continue;
-        fds[3 + 2 * i] = (struct pollfd){.fd = pair->way[1].ended ? -1 : pair->server, .events = POLLIN};
+        fds[3 + 2 * i] =
+            (struct pollfd){.fd = pair->way[1].ended ? -1 : pair->server, .events = POLLIN};
         for (int way = 0; way < 2; way++) {
             const struct chunk *first = list_first(&pair->way[way].chunks);
             if (first && first->due_ns < due) due = first->due_ns;
@@ -211,12 +217,14 @@ struct proxy *proxy_start(int port) {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t size = sizeof address;
     if (!p) fail("out of memory");
-    for (int i = 0; i < PAIRS; i++) p->pairs[i].client = p->pairs[i].server = -1;
+    for (int i = 0; i < PAIRS; i++)
+        p->pairs[i].client = p->pairs[i].server = -1;
     p->target = port;
     p->worker_wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     p->listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (p->worker_wake_fd < 0 || p->listener < 0 || bind(p->listener, (struct sockaddr *)&address, size) ||
-        listen(p->listener, 512) || getsockname(p->listener, (struct sockaddr *)&address, &size))
+    if (p->worker_wake_fd < 0 || p->listener < 0 ||
+        bind(p->listener, (struct sockaddr *)&address, size) || listen(p->listener, 512) ||
+        getsockname(p->listener, (struct sockaddr *)&address, &size))
         fail("cannot listen");
     p->port = ntohs(address.sin_port);
     pthread_mutex_init(&p->mutex, NULL);
@@ -238,24 +246,33 @@ void proxy_stop(struct proxy *p) {
     free(p);
 }
 
-int proxy_port(const struct proxy *p) { return p->port; }
+int proxy_port(const struct proxy *p) {
+    return p->port;
+}
 
-#define LOCKED(statement)                                                                                              \
-    do {                                                                                                               \
-        pthread_mutex_lock(&p->mutex);                                                                                 \
-        statement;                                                                                                     \
-        poke(p);                                                                                                       \
-        pthread_mutex_unlock(&p->mutex);                                                                               \
+#define LOCKED(statement)                                                                          \
+    do {                                                                                           \
+        pthread_mutex_lock(&p->mutex);                                                             \
+        statement;                                                                                 \
+        poke(p);                                                                                   \
+        pthread_mutex_unlock(&p->mutex);                                                           \
     } while (0)
 
-void proxy_delay(struct proxy *p, enum proxy_direction way, int64_t ms) { LOCKED(p->delay_ms[way] = ms); }
-void proxy_drop(struct proxy *p, enum proxy_direction way, bool on) { LOCKED(p->drop[way] = on); }
-void proxy_freeze(struct proxy *p, bool on) { LOCKED(p->frozen = on); }
+void proxy_delay(struct proxy *p, enum proxy_direction way, int64_t ms) {
+    LOCKED(p->delay_ms[way] = ms);
+}
+void proxy_drop(struct proxy *p, enum proxy_direction way, bool on) {
+    LOCKED(p->drop[way] = on);
+}
+void proxy_freeze(struct proxy *p, bool on) {
+    LOCKED(p->frozen = on);
+}
 
 static void shun(struct proxy *p, pid_t pid) {
     p->shunned = pid;
     for (int i = 0; i < PAIRS; i++)
-        p->pairs[i].shunned = pid && p->pairs[i].client >= 0 && socket_peer_is_process(p->pairs[i].client, pid);
+        p->pairs[i].shunned =
+            pid && p->pairs[i].client >= 0 && socket_peer_is_process(p->pairs[i].client, pid);
 }
 
 static void half_open(struct proxy *p) {
@@ -275,9 +292,15 @@ static void cut(struct proxy *p, bool refuse) {
         if (p->pairs[i].client >= 0) end_pair(&p->pairs[i], true);
 }
 
-void proxy_freeze_process(struct proxy *p, pid_t pid) { LOCKED(shun(p, pid)); }
-void proxy_half_open(struct proxy *p) { LOCKED(half_open(p)); }
-void proxy_cut(struct proxy *p, bool refuse) { LOCKED(cut(p, refuse)); }
+void proxy_freeze_process(struct proxy *p, pid_t pid) {
+    LOCKED(shun(p, pid));
+}
+void proxy_half_open(struct proxy *p) {
+    LOCKED(half_open(p));
+}
+void proxy_cut(struct proxy *p, bool refuse) {
+    LOCKED(cut(p, refuse));
+}
 
 bool proxy_replay(struct proxy *p) {
     char request[REQUEST], reply[4096];
@@ -287,7 +310,8 @@ bool proxy_replay(struct proxy *p) {
     pthread_mutex_unlock(&p->mutex);
     int fd = size ? server_connect(p->target) : -1;
     if (fd < 0) return false;
-    bool done = send(fd, request, size, MSG_NOSIGNAL) == (ssize_t)size && recv(fd, reply, sizeof reply, 0) > 0;
+    bool done = send(fd, request, size, MSG_NOSIGNAL) == (ssize_t)size &&
+                recv(fd, reply, sizeof reply, 0) > 0;
     close(fd);
     return done;
 }

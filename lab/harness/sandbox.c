@@ -1,6 +1,6 @@
 #include "lab/harness/sandbox.h"
-#include "os/clock.h"
 #include "lab/lab.h"
+#include "os/clock.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -77,14 +77,15 @@ static void remove_dir(const char *dir) {
     if (status) lab_complain("cannot remove %s", dir);
 }
 
-/* Everything of this run has the lock of its directory open: who can take it knows that nobody is left. It comes
- * locked into being. */
+/* Everything of this run has the lock of its directory open: who can take it knows that nobody is
+ * left. It comes locked into being. */
 static bool lock_dir(const char *dir) {
     char early[sizeof folder + 16], path[sizeof folder + 16];
     snprintf(early, sizeof early, "%s/.lock-new", dir);
     snprintf(path, sizeof path, "%s/.lock", dir);
     int fd = open(early, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    return fd >= 0 && flock(fd, LOCK_EX | LOCK_NB) == 0 && rename(early, path) == 0; /* open until we end */
+    /* open until we end */
+    return fd >= 0 && flock(fd, LOCK_EX | LOCK_NB) == 0 && rename(early, path) == 0;
 }
 
 static void sweep_one(int base, const char *dir, const char *name) {
@@ -123,7 +124,8 @@ static int make(bool servers) {
 /* --- the two processes --- */
 
 static void leave(void) {
-    static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER; /* the player may, when its patience is over */
+    /* the player may, when its patience is over */
+    static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
     pthread_mutex_lock(&mutex);
     folder_end_below(3000);
     remove_dir(folder);
@@ -137,12 +139,15 @@ static void interrupt(int signal) {
     sem_post(&interrupted);
 }
 
-/* A thread, since a handler may do none of this. It did not end by itself: it may be inside of something that waits. */
+/* A thread, since a handler may do none of this. It did not end by itself: it may be inside of
+ * something that waits. */
 static void *await_patience(void *unused) {
     (void)unused;
-    while (sem_wait(&interrupted)) continue;
+    while (sem_wait(&interrupted))
+        continue;
     int64_t end = clock_after_ms(clock_now_ns(), PATIENCE_S * 1000);
-    while (clock_now_ns() < end) poll(NULL, 0, 100);
+    while (clock_now_ns() < end)
+        poll(NULL, 0, 100);
     leave();
     _exit(LAB_INTERRUPTED);
 }
@@ -158,7 +163,8 @@ static void start_patience(void) {
     sigprocmask(SIG_SETMASK, &old, NULL);
 }
 
-static _Noreturn void player(int (*fn)(const void *), const void *data, pid_t parent, const sigset_t *mask, int *ret) {
+static _Noreturn void player(int (*fn)(const void *), const void *data, pid_t parent,
+                             const sigset_t *mask, int *ret) {
     struct sigaction act = {.sa_handler = interrupt};
     start_patience();
     setpgid(0, 0); /* what is typed at the terminal comes to the keeper, which passes it on */
@@ -172,9 +178,12 @@ static _Noreturn void player(int (*fn)(const void *), const void *data, pid_t pa
     sigprocmask(SIG_SETMASK, mask, NULL);
     int code = fn(data);
     int64_t end = clock_after_ms(clock_now_ns(), lab_interrupted ? 0 : 5000);
-    while (waitpid(-1, NULL, WNOHANG) >= 0 && clock_now_ns() < end) poll(NULL, 0, 10); /* what the servers left */
+    /* what the servers left */
+    while (waitpid(-1, NULL, WNOHANG) >= 0 && clock_now_ns() < end)
+        poll(NULL, 0, 10);
     leave();
-    *ret = fflush(stdout) || ferror(stdout) ? lab_complain("cannot write to standard output") : code;
+    *ret =
+        fflush(stdout) || ferror(stdout) ? lab_complain("cannot write to standard output") : code;
     exit(0);
 }
 

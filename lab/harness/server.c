@@ -1,7 +1,7 @@
 #include "lab/harness/server.h"
+#include "lab/harness/skew.h"
 #include "os/clock.h"
 #include "os/random.h"
-#include "lab/harness/skew.h"
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -30,13 +30,15 @@ __attribute__((noreturn, format(printf, 1, 2))) static void die(const char *form
 }
 
 static struct sockaddr_in loopback(int port) {
-    return (struct sockaddr_in){
-        .sin_family = AF_INET, .sin_port = htons((uint16_t)port), .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    return (struct sockaddr_in){.sin_family = AF_INET,
+                                .sin_port = htons((uint16_t)port),
+                                .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
 }
 
-/* Below the kernel's ephemeral range, so that no client's connection takes the port before the server does. It stays
- * bound to a socket of ours as long as we live, so that nobody else who asks so gets it; a server that sets
- * SO_REUSEADDR, as all of ours do, can have it beside a socket that sets it and does not listen. */
+/* Below the kernel's ephemeral range, so that no client's connection takes the port before the
+ * server does. It stays bound to a socket of ours as long as we live, so that nobody else who asks
+ * so gets it; a server that sets SO_REUSEADDR, as all of ours do, can have it beside a socket that
+ * sets it and does not listen. */
 int server_free_port(void) {
     for (int i = 0; i < 200; i++) {
         struct sockaddr_in address = loopback((int)random_between(10000, 32000));
@@ -61,7 +63,8 @@ int server_connect(int port) {
     return -1;
 }
 
-/* What a program that ends by exit() has left standing, as one does whose test failed: ended, and its folder removed.
+/* What a program that ends by exit() has left standing, as one does whose test failed: ended, and
+ * its folder removed.
  */
 static struct standing {
     char dir[sizeof((struct server *)0)->dir];
@@ -88,7 +91,8 @@ static void sweep(void) {
     for (size_t i = 0; i < sizeof standing / sizeof *standing; i++) {
         struct server s = {.pid = standing[i].pid};
         if (!*standing[i].dir) continue;
-        if (s.pid && waitpid(s.pid, NULL, WNOHANG) == 0) { /* else the number may be another process by now */
+        if (s.pid && waitpid(s.pid, NULL, WNOHANG) ==
+                         0) { /* else the number may be another process by now */
             kill(s.pid, SIGCONT);
             server_kill(&s, standing[i].quit ? standing[i].quit : SIGKILL);
         }
@@ -113,7 +117,8 @@ void server_make_dir(struct server *s, const char *name) {
 void server_arg(struct server *s, const char *format, ...) {
     va_list arguments;
     int i = 0;
-    while (s->argv[i]) i++;
+    while (s->argv[i])
+        i++;
     if (i + 1 >= SERVER_ARGS) die("too many arguments");
     va_start(arguments, format);
     if (vasprintf(&s->argv[i], format, arguments) < 0) die("out of memory");
@@ -153,10 +158,12 @@ static void child(const struct server *s, pid_t parent) {
     _exit(127);
 }
 
-/* A PostgreSQL whose postmaster was killed a moment ago: its other processes have not noticed yet. */
+/* A PostgreSQL whose postmaster was killed a moment ago: its other processes have not noticed yet.
+ */
 static bool too_early(const struct server *s) {
     char command[160];
-    snprintf(command, sizeof command, "tail -2 %s/log | grep -q 'pre-existing shared memory block'", s->dir);
+    snprintf(command, sizeof command, "tail -2 %s/log | grep -q 'pre-existing shared memory block'",
+             s->dir);
     return system(command) == 0;
 }
 
@@ -201,13 +208,16 @@ void server_run(struct server *s) {
 }
 
 /* In the build tree, or installed beside the modules. */
-const char *skew_library(void) { return access(SKEW_BUILT, R_OK) == 0 ? SKEW_BUILT : SKEW_INSTALLED; }
+const char *skew_library(void) {
+    return access(SKEW_BUILT, R_OK) == 0 ? SKEW_BUILT : SKEW_INSTALLED;
+}
 
 void skew_set(const struct server *s, int64_t ms) {
     char path[sizeof s->dir + 8];
     snprintf(path, sizeof path, "%s/skew", s->dir);
     int fd = open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
-    if (fd < 0 || pwrite(fd, &ms, sizeof ms, 0) != sizeof ms) die("cannot write %s: %s", path, strerror(errno));
+    if (fd < 0 || pwrite(fd, &ms, sizeof ms, 0) != sizeof ms)
+        die("cannot write %s: %s", path, strerror(errno));
     close(fd);
 }
 
@@ -216,9 +226,11 @@ void server_kill(struct server *s, int signal) {
     kill(s->pid, signal);
     int64_t end = clock_after_ms(clock_now_ns(), signal == SIGSTOP ? 1000 : 5000);
     if (signal == SIGSTOP) /* until its last thread stands still; if it did before, nothing tells */
-        while (waitpid(s->pid, NULL, WUNTRACED | WNOHANG) == 0 && clock_now_ns() < end) poll(NULL, 0, 1);
+        while (waitpid(s->pid, NULL, WUNTRACED | WNOHANG) == 0 && clock_now_ns() < end)
+            poll(NULL, 0, 1);
     if (signal == SIGSTOP || signal == SIGCONT) return;
-    while (waitpid(s->pid, NULL, WNOHANG) == 0) { /* PostgreSQL may miss a SIGQUIT while it starts */
+    while (waitpid(s->pid, NULL, WNOHANG) ==
+           0) { /* PostgreSQL may miss a SIGQUIT while it starts */
         if (clock_now_ns() > end) kill(s->pid, SIGKILL);
         poll(NULL, 0, 2);
     }
@@ -236,7 +248,8 @@ void server_stop(struct server *s) {
     server_kill(s, s->stop_signal ? s->stop_signal : SIGKILL);
     if (s->dir[0]) remove_dir(s->dir);
     if (at) *at->dir = 0;
-    for (int i = 0; s->argv[i]; i++) free(s->argv[i]);
+    for (int i = 0; s->argv[i]; i++)
+        free(s->argv[i]);
     memset(s, 0, sizeof *s);
 }
 

@@ -12,7 +12,8 @@ static bool healthy(const struct server *s) {
     if (fd < 0) return false;
     size_t used = 0;
     if (write(fd, request, sizeof request - 1) > 0)
-        for (ssize_t n; used < sizeof answer - 1 && (n = read(fd, answer + used, sizeof answer - 1 - used)) > 0;)
+        for (ssize_t n; used < sizeof answer - 1 &&
+                        (n = read(fd, answer + used, sizeof answer - 1 - used)) > 0;)
             used += (size_t)n;
     close(fd);
     return strstr(answer, "\"health\":\"true\"") != NULL;
@@ -43,7 +44,8 @@ static void common(struct server *s, int listen, int tell, const char *const opt
     server_arg(s, "--advertise-client-urls=%s://127.0.0.1:%d", how, s->port);
     server_arg(s, "--listen-peer-urls=http://127.0.0.1:%d", listen);
     server_arg(s, "--initial-advertise-peer-urls=http://127.0.0.1:%d", tell);
-    for (; options && *options; options++) server_arg(s, "%s", *options);
+    for (; options && *options; options++)
+        server_arg(s, "%s", *options);
 }
 
 void server_start_etcd(struct server *s, const char *const options[]) {
@@ -60,8 +62,8 @@ static void start_cluster(struct server members[], int n, const int listen[], co
                           const char *const options[]) {
     char cluster[512] = "";
     for (int i = 0; i < n; i++)
-        snprintf(cluster + strlen(cluster), sizeof cluster - strlen(cluster), "%sm%d=http://127.0.0.1:%d", i ? "," : "",
-                 i, tell[i]);
+        snprintf(cluster + strlen(cluster), sizeof cluster - strlen(cluster),
+                 "%sm%d=http://127.0.0.1:%d", i ? "," : "", i, tell[i]);
     for (int i = 0; i < n; i++) {
         server_make_dir(&members[i], "etcd");
         members[i].port = server_free_port();
@@ -79,10 +81,12 @@ static void start_cluster(struct server members[], int n, const int listen[], co
 
 void server_start_etcd_cluster(struct server members[], int n, const char *const options[]) {
     int peers[8];
-    for (int i = 0; i < n; i++) peers[i] = server_free_port();
+    for (int i = 0; i < n; i++)
+        peers[i] = server_free_port();
     start_cluster(members, n, peers, peers, options);
 }
 
-void server_start_etcd_proxied(struct server members[], int n, const int listen[], const int tell[]) {
+void server_start_etcd_proxied(struct server members[], int n, const int listen[],
+                               const int tell[]) {
     start_cluster(members, n, listen, tell, NULL);
 }

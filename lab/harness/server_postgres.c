@@ -1,6 +1,7 @@
-/* server_postgres.c: starts PostgreSQL, which refuses to run as root, and asks it things beside the code under test. */
-#include "net/pg_conninfo.h"
+/* server_postgres.c: starts PostgreSQL, which refuses to run as root, and asks it things beside the
+ * code under test. */
 #include "lab/harness/server.h"
+#include "net/pg_conninfo.h"
 #include <glob.h>
 #include <libgen.h>
 #include <libpq-fe.h>
@@ -46,7 +47,8 @@ static void fail(const struct server *s, const char *what) {
 static void run(const struct server *s, const char *what, const char *command) {
     char line[1024];
     snprintf(line, sizeof line, "%s%s >>%s/setup.log 2>&1",
-             s->user ? "setpriv --reuid=postgres --regid=postgres --clear-groups " : "", command, s->dir);
+             s->user ? "setpriv --reuid=postgres --regid=postgres --clear-groups " : "", command,
+             s->dir);
     if (system(line)) fail(s, what);
 }
 
@@ -70,8 +72,10 @@ static void configure(const struct server *s, const char *settings) {
     FILE *file = fopen(path, "a");
     if (!file ||
         fprintf(file,
-                "\nport = %d\nlisten_addresses = '127.0.0.1'\nunix_socket_directories = '%s'\nfsync = off\n"
-                "max_wal_senders = 4\nwal_level = replica\nmax_connections = 100\nshared_buffers = 16MB\n%s\n",
+                "\nport = %d\nlisten_addresses = '127.0.0.1'\nunix_socket_directories = "
+                "'%s'\nfsync = off\n"
+                "max_wal_senders = 4\nwal_level = replica\nmax_connections = 100\nshared_buffers = "
+                "16MB\n%s\n",
                 s->port, s->dir, settings) < 0 ||
         fclose(file))
         fail(s, "writing its configuration");
@@ -92,15 +96,18 @@ char *server_sql(int port, const char *format, ...) {
     if (vasprintf(&sql, format, arguments) < 0) sql = NULL;
     va_end(arguments);
     if (!sql) return NULL;
-    snprintf(where, sizeof where, "host=127.0.0.1 port=%d user=postgres dbname=postgres connect_timeout=8", port);
+    snprintf(where, sizeof where,
+             "host=127.0.0.1 port=%d user=postgres dbname=postgres connect_timeout=8", port);
     PGconn *conn = PQconnectdb(where);
     if (PQstatus(conn) == CONNECTION_OK) {
         PGresult *result = PQexec(conn, sql);
         ExecStatusType status = PQresultStatus(result);
-        if (status == PGRES_TUPLES_OK && PQntuples(result) > 0) text = strdup(PQgetvalue(result, 0, 0));
-        else if (status == PGRES_TUPLES_OK || status == PGRES_COMMAND_OK) text = strdup("");
-        else if (asprintf(&text, "-%s %s", PQresultErrorField(result, PG_DIAG_SQLSTATE), PQresultErrorMessage(result)) <
-                 0)
+        if (status == PGRES_TUPLES_OK && PQntuples(result) > 0)
+            text = strdup(PQgetvalue(result, 0, 0));
+        else if (status == PGRES_TUPLES_OK || status == PGRES_COMMAND_OK)
+            text = strdup("");
+        else if (asprintf(&text, "-%s %s", PQresultErrorField(result, PG_DIAG_SQLSTATE),
+                          PQresultErrorMessage(result)) < 0)
             text = NULL;
         PQclear(result);
     }
@@ -131,7 +138,8 @@ void server_start_postgres(struct server *s, const char *settings) {
     char path[256], command[512];
     prepare(s, "postgres");
     server_postgres_program("initdb", path);
-    snprintf(command, sizeof command, "%s -D %s/data -U postgres -A trust -E UTF8 --locale=C --no-sync", path, s->dir);
+    snprintf(command, sizeof command,
+             "%s -D %s/data -U postgres -A trust -E UTF8 --locale=C --no-sync", path, s->dir);
     run(s, "initdb", command);
     configure(s, settings);
     start(s);
@@ -141,14 +149,17 @@ void server_start_standby(struct server *s, const struct server *primary, const 
     char path[256], command[512];
     prepare(s, "standby");
     server_postgres_program("pg_basebackup", path);
-    snprintf(command, sizeof command, "%s -D %s/data -h 127.0.0.1 -p %d -U postgres -R -X stream --no-sync -c fast",
-             path, s->dir, primary->port);
+    snprintf(command, sizeof command,
+             "%s -D %s/data -h 127.0.0.1 -p %d -U postgres -R -X stream --no-sync -c fast", path,
+             s->dir, primary->port);
     run(s, "pg_basebackup", command);
     configure(s, settings);
     start(s);
 }
 
-bool server_has_pgbouncer(void) { return access("/usr/sbin/pgbouncer", X_OK) == 0; }
+bool server_has_pgbouncer(void) {
+    return access("/usr/sbin/pgbouncer", X_OK) == 0;
+}
 
 static bool listens(const struct server *s) {
     int fd = server_connect(s->port);
@@ -156,7 +167,8 @@ static bool listens(const struct server *s) {
     return fd >= 0;
 }
 
-void server_start_pgbouncer(struct server *s, const struct server *postgres, const char *mode, const char *settings) {
+void server_start_pgbouncer(struct server *s, const struct server *postgres, const char *mode,
+                            const char *settings) {
     char path[128];
     prepare(s, "pgbouncer");
     s->ready = listens;
@@ -164,7 +176,8 @@ void server_start_pgbouncer(struct server *s, const struct server *postgres, con
     FILE *file = fopen(path, "w");
     if (!file ||
         fprintf(file,
-                "[databases]\n* = host=127.0.0.1 port=%d user=postgres\n[pgbouncer]\nlisten_addr = 127.0.0.1\n"
+                "[databases]\n* = host=127.0.0.1 port=%d user=postgres\n[pgbouncer]\nlisten_addr = "
+                "127.0.0.1\n"
                 "listen_port = %d\nunix_socket_dir =\nauth_type = any\npool_mode = %s\n%s\n",
                 postgres->port, s->port, mode, settings) < 0 ||
         fclose(file) || (s->user && chown(path, s->user, s->group)))

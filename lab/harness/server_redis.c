@@ -1,4 +1,5 @@
-/* server_redis.c: starts redis-server and redis-sentinel, and asks them things beside the code under test. */
+/* server_redis.c: starts redis-server and redis-sentinel, and asks them things beside the code
+ * under test. */
 #include "lab/harness/server.h"
 #include <hiredis/hiredis.h>
 #include <stdarg.h>
@@ -10,11 +11,16 @@
 static char *text_of(const redisReply *reply) {
     char *text = NULL, *part, *more;
     switch (reply->type) {
-    case REDIS_REPLY_INTEGER: return asprintf(&text, "%lld", reply->integer) < 0 ? NULL : text;
-    case REDIS_REPLY_NIL: return strdup("");
-    case REDIS_REPLY_ERROR: return asprintf(&text, "-%s", reply->str) < 0 ? NULL : text;
-    case REDIS_REPLY_ARRAY: break;
-    default: return strdup(reply->str);
+    case REDIS_REPLY_INTEGER:
+        return asprintf(&text, "%lld", reply->integer) < 0 ? NULL : text;
+    case REDIS_REPLY_NIL:
+        return strdup("");
+    case REDIS_REPLY_ERROR:
+        return asprintf(&text, "-%s", reply->str) < 0 ? NULL : text;
+    case REDIS_REPLY_ARRAY:
+        break;
+    default:
+        return strdup(reply->str);
     }
     text = strdup("");
     for (size_t i = 0; i < reply->elements && text; i++) {
@@ -33,7 +39,8 @@ static char *ask(int port, const char *format, va_list arguments) {
     int n = 0;
     if (vasprintf(&line, format, arguments) < 0) return NULL;
     at = line;
-    for (char *word; n < 32 && (word = strsep(&at, " "));) words[n++] = word;
+    for (char *word; n < 32 && (word = strsep(&at, " "));)
+        words[n++] = word;
     redisContext *c = redisConnectWithTimeout("127.0.0.1", port, limit);
     if (c && !c->err) {
         redisSetTimeout(c, limit);
@@ -81,11 +88,13 @@ void server_start_redis(struct server *s, const char *const options[]) {
     server_arg(s, "redis-server");
     server_arg(s, "--port");
     server_arg(s, "%d", s->port);
-    for (const char *const *o = (const char *const[]){"--bind", "127.0.0.1", "--save", "", "--dir", s->dir,
-                                                      "--repl-diskless-sync-delay", "0", NULL};
+    for (const char *const *o =
+             (const char *const[]){"--bind", "127.0.0.1", "--save", "", "--dir", s->dir,
+                                   "--repl-diskless-sync-delay", "0", NULL};
          *o; o++)
         server_arg(s, "%s", *o);
-    for (; options && *options; options++) server_arg(s, "%s", *options);
+    for (; options && *options; options++)
+        server_arg(s, "%s", *options);
     server_run(s);
 }
 
@@ -99,7 +108,8 @@ void server_start_sentinel(struct server *s, int port, const char *lines) {
     if (!file ||
         fprintf(file,
                 "port %d\nbind 127.0.0.1\ndir %s\nsentinel monitor mymaster 127.0.0.1 %d 2\n"
-                "sentinel down-after-milliseconds mymaster 700\nsentinel failover-timeout mymaster 4000\n%s\n",
+                "sentinel down-after-milliseconds mymaster 700\nsentinel failover-timeout mymaster "
+                "4000\n%s\n",
                 s->port, s->dir, port, lines) < 0 ||
         fclose(file)) {
         fprintf(stderr, "server: cannot write %s\n", path);

@@ -1,6 +1,6 @@
-/* skew.h: a server whose wall clock is wrong. Preloaded, skew.c adds an offset from a mapped file to what
- * gettimeofday, time and clock_gettime(CLOCK_REALTIME) say; monotonic clocks stay. A test asserts first that its victim
- * sees the shift. */
+/* skew.h: a server whose wall clock is wrong. Preloaded, skew.c adds an offset from a mapped file
+ * to what gettimeofday, time and clock_gettime(CLOCK_REALTIME) say; monotonic clocks stay. A test
+ * asserts first that its victim sees the shift. */
 #ifndef PAWL_LAB_HARNESS_SKEW_H
 #define PAWL_LAB_HARNESS_SKEW_H
 #include "lab/harness/server.h"

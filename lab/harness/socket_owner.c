@@ -15,7 +15,8 @@ static unsigned long inode_of(int mine, int other) {
     while (file && !found && fgets(line, sizeof line, file)) {
         unsigned local, remote;
         unsigned long inode;
-        if (sscanf(line, "%*d: %*x:%x %*x:%x %*x %*x:%*x %*x:%*x %*x %*u %*u %lu", &local, &remote, &inode) == 3 &&
+        if (sscanf(line, "%*d: %*x:%x %*x:%x %*x %*x:%*x %*x:%*x %*x %*u %*u %lu", &local, &remote,
+                   &inode) == 3 &&
             (int)local == mine && (int)remote == other)
             found = inode;
     }
@@ -42,7 +43,8 @@ static bool has_socket(pid_t pid, unsigned long inode) {
 bool socket_peer_is_process(int fd, pid_t pid) {
     struct sockaddr_in mine = {0}, peer = {0};
     socklen_t size = sizeof mine;
-    if (getsockname(fd, (struct sockaddr *)&mine, &size) || getpeername(fd, (struct sockaddr *)&peer, &size))
+    if (getsockname(fd, (struct sockaddr *)&mine, &size) ||
+        getpeername(fd, (struct sockaddr *)&peer, &size))
         return false;
     unsigned long inode = inode_of(ntohs(peer.sin_port), ntohs(mine.sin_port));
     return inode && has_socket(pid, inode);

@@ -1,17 +1,18 @@
-/* up.c: pawl-lab up: a service to play with: on the loopback, in a temporary directory, ended with Ctrl-C. */
+/* up.c: pawl-lab up: a service to play with: on the loopback, in a temporary directory, ended with
+ * Ctrl-C. */
 #include "lab/harness/sandbox.h"
+#include "lab/harness/server.h"
 #include "lab/lab.h"
 #include "pawl.h"
-#include "lab/harness/server.h"
 #include <poll.h>
 #include <stdio.h>
 #include <string.h>
 
-static const char help[] =
-    "usage: pawl-lab up redis|redlock|postgresql|etcd [--json]\n"
-    "  --json    the URL as one JSON object\n"
-    "Starts servers on free ports of the loopback, prepares them for pawl, prints the URL to use, and ends\n"
-    "them when interrupted. What they keep is removed.\n";
+static const char help[] = "usage: pawl-lab up redis|redlock|postgresql|etcd [--json]\n"
+                           "  --json    the URL as one JSON object\n"
+                           "Starts servers on free ports of the loopback, prepares them for pawl, "
+                           "prints the URL to use, and ends\n"
+                           "them when interrupted. What they keep is removed.\n";
 
 struct order {
     const char *service;
@@ -20,12 +21,19 @@ struct order {
 
 enum { SERVERS = 5 };
 
-static void start_redis(struct server servers[]) { server_start_redis(&servers[0], NULL); }
-static void start_redlock(struct server servers[]) {
-    for (int i = 0; i < 5; i++) server_start_redis(&servers[i], NULL);
+static void start_redis(struct server servers[]) {
+    server_start_redis(&servers[0], NULL);
 }
-static void start_postgresql(struct server servers[]) { server_start_postgres(&servers[0], ""); }
-static void start_etcd(struct server servers[]) { server_start_etcd_cluster(servers, 3, NULL); }
+static void start_redlock(struct server servers[]) {
+    for (int i = 0; i < 5; i++)
+        server_start_redis(&servers[i], NULL);
+}
+static void start_postgresql(struct server servers[]) {
+    server_start_postgres(&servers[0], "");
+}
+static void start_etcd(struct server servers[]) {
+    server_start_etcd_cluster(servers, 3, NULL);
+}
 
 static const struct service {
     const char *name;
@@ -42,7 +50,8 @@ static const struct service *service_of(const char *name) {
     return NULL;
 }
 
-static void url_of(const struct service *service, const struct server servers[], char *ret, size_t size) {
+static void url_of(const struct service *service, const struct server servers[], char *ret,
+                   size_t size) {
     if (service->servers == 1) {
         snprintf(ret, size, "%s", servers[0].url);
         return;
@@ -62,7 +71,8 @@ static int prepare(const char *url) {
         code = pawl_init(client, 20000, &error);
         pawl_close(client);
     }
-    return code == PAWL_OK || code == PAWL_EUNSUPPORTED ? LAB_OK : lab_complain("%s", error.message);
+    return code == PAWL_OK || code == PAWL_EUNSUPPORTED ? LAB_OK
+                                                        : lab_complain("%s", error.message);
 }
 
 static int up(const void *data) {
@@ -73,13 +83,17 @@ static int up(const void *data) {
     service->start(servers);
     url_of(service, servers, url, sizeof url);
     int code = lab_interrupted ? LAB_INTERRUPTED : prepare(url);
-    if (code == LAB_OK && o->json) printf("{\"url\":\"%s\"}\n", url);
+    if (code == LAB_OK && o->json)
+        printf("{\"url\":\"%s\"}\n", url);
     else if (code == LAB_OK)
-        printf("%s\n\n    export PAWL_URL='%s'\n    pawl run job -- sleep 10\n\nCtrl-C ends it.\n", url, url);
+        printf("%s\n\n    export PAWL_URL='%s'\n    pawl run job -- sleep 10\n\nCtrl-C ends it.\n",
+               url, url);
     if (code == LAB_OK && (fflush(stdout) || ferror(stdout)))
         code = lab_complain("cannot write the URL to standard output");
-    while (code == LAB_OK && !lab_interrupted) poll(NULL, 0, 200);
-    for (int i = 0; i < service->servers; i++) server_stop(&servers[i]);
+    while (code == LAB_OK && !lab_interrupted)
+        poll(NULL, 0, 200);
+    for (int i = 0; i < service->servers; i++)
+        server_stop(&servers[i]);
     return code;
 }
 
@@ -89,10 +103,14 @@ int lab_up(int argc, char **argv) {
         if (strcmp(argv[i], "-h") == 0 || strcmp(argv[i], "--help") == 0) {
             fputs(help, stdout);
             return LAB_OK;
-        } else if (strcmp(argv[i], "--json") == 0) o.json = true;
-        else if (o.service || *argv[i] == '-') return lab_complain("up: unknown argument: %s", argv[i]);
-        else o.service = argv[i];
+        } else if (strcmp(argv[i], "--json") == 0)
+            o.json = true;
+        else if (o.service || *argv[i] == '-')
+            return lab_complain("up: unknown argument: %s", argv[i]);
+        else
+            o.service = argv[i];
     if (!o.service) return lab_complain("up wants redis, redlock, postgresql or etcd\n%s", help);
-    if (!service_of(o.service)) return lab_complain("up wants redis, redlock, postgresql or etcd, not %s", o.service);
+    if (!service_of(o.service))
+        return lab_complain("up wants redis, redlock, postgresql or etcd, not %s", o.service);
     return lab_in_folder(up, &o, true);
 }

@@ -44,7 +44,8 @@ static void *watch_deadline(void *unused) {
         if (me.lock && !atomic_load(&me.shared->lost_ns)) {
             if (pawl_check(me.lock) != PAWL_OK)
                 atomic_store(&me.shared->lost_ns, deadline && deadline < now ? deadline : now);
-            else if (left != PAWL_FOREVER && left > 0) atomic_store(&me.shared->deadline_ns, now + left * NS_PER_MS);
+            else if (left != PAWL_FOREVER && left > 0)
+                atomic_store(&me.shared->deadline_ns, now + left * NS_PER_MS);
         }
         pthread_mutex_unlock(&me.mutex);
     }
@@ -62,7 +63,9 @@ static int give_back(pawl_error *error) {
     return lock ? pawl_release(lock, 2000, error) : PAWL_OK;
 }
 
-static const char *lock_of(const struct order *order) { return *order->lock ? order->lock : me.part->lock; }
+static const char *lock_of(const struct order *order) {
+    return *order->lock ? order->lock : me.part->lock;
+}
 
 static int take_with_pawl(const struct order *order, pawl_error *error) {
     pawl_options options = PAWL_OPTIONS_INIT;
@@ -80,7 +83,8 @@ static int take_with_pawl(const struct order *order, pawl_error *error) {
     me.token = pawl_token(lock);
     pthread_mutex_lock(&me.mutex);
     me.lock = lock;
-    if (left != PAWL_FOREVER) atomic_store(&me.shared->deadline_ns, clock_now_ns() + left * NS_PER_MS);
+    if (left != PAWL_FOREVER)
+        atomic_store(&me.shared->deadline_ns, clock_now_ns() + left * NS_PER_MS);
     pthread_mutex_unlock(&me.mutex);
     return PAWL_OK;
 }
@@ -99,7 +103,9 @@ static int write_resource(const struct order *order, pawl_error *error) {
     if (!p->guard) {
         int fd = open(p->file, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
         bool good = fd >= 0 && write(fd, data, strlen(data)) == (ssize_t)strlen(data);
-        if (!good) snprintf(error->message, sizeof error->message, "cannot write %s: %s", p->file, strerror(errno));
+        if (!good)
+            snprintf(error->message, sizeof error->message, "cannot write %s: %s", p->file,
+                     strerror(errno));
         if (fd >= 0) close(fd);
         return good ? PAWL_OK : PAWL_EINTERNAL;
     }
@@ -123,7 +129,8 @@ static int write_resource(const struct order *order, pawl_error *error) {
 static int vanish(pawl_error *error) {
     int on = 1, sockets = 0;
     for (int fd = 3; fd < 256; fd++)
-        if (setsockopt(fd, IPPROTO_TCP, TCP_REPAIR, &on, sizeof on) == 0) sockets++;
+        if (setsockopt(fd, IPPROTO_TCP, TCP_REPAIR, &on, sizeof on) == 0)
+            sockets++;
         else if (errno == EPERM) {
             snprintf(error->message, sizeof error->message, "TCP_REPAIR needs CAP_NET_ADMIN");
             return PAWL_EUNSUPPORTED;
@@ -135,11 +142,16 @@ static int vanish(pawl_error *error) {
 
 static int perform(const struct order *order, pawl_error *error) {
     switch (order->does) {
-    case WORKER_TAKE: return take(order, error);
-    case WORKER_CHECK: return me.lock ? pawl_check(me.lock) : PAWL_OK;
-    case WORKER_WRITE: return write_resource(order, error);
-    case WORKER_RELEASE: return give_back(error);
-    case WORKER_VANISH: return vanish(error);
+    case WORKER_TAKE:
+        return take(order, error);
+    case WORKER_CHECK:
+        return me.lock ? pawl_check(me.lock) : PAWL_OK;
+    case WORKER_WRITE:
+        return write_resource(order, error);
+    case WORKER_RELEASE:
+        return give_back(error);
+    case WORKER_VANISH:
+        return vanish(error);
     }
     return PAWL_EINVALID;
 }
@@ -147,7 +159,8 @@ static int perform(const struct order *order, pawl_error *error) {
 static _Noreturn void worker_main(const struct worker *w, const struct part *part, pid_t parent) {
     struct order order;
     pthread_t thread;
-    unsigned sock = (unsigned)w->sock; /* the sockets of proxies and other workers must not live on here */
+    /* the sockets of proxies and other workers must not live on here */
+    unsigned sock = (unsigned)w->sock;
     if (sock > 3) close_range(3, sock - 1, 0);
     close_range(sock + 1, ~0U, 0);
     prctl(PR_SET_PDEATHSIG, SIGKILL);
@@ -179,7 +192,8 @@ void worker_start(struct worker *w, const struct part *part) {
     int pair[2];
     *w = (struct worker){.sock = -1};
     snprintf(w->name, sizeof w->name, "%s", part->name);
-    w->shared = mmap(NULL, sizeof *w->shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    w->shared =
+        mmap(NULL, sizeof *w->shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (w->shared == MAP_FAILED) fail("mmap");
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) < 0) fail("socketpair");
     pid_t parent = getpid();
@@ -201,7 +215,8 @@ bool worker_answer(struct worker *w, int64_t ms, struct answer *ret) {
 }
 
 int64_t worker_hold_end(const struct worker *w, int64_t now_ns) {
-    int64_t lost = atomic_load(&w->shared->lost_ns), deadline = atomic_load(&w->shared->deadline_ns);
+    int64_t lost = atomic_load(&w->shared->lost_ns),
+            deadline = atomic_load(&w->shared->deadline_ns);
     if (lost) return lost;
     return deadline && deadline < now_ns ? deadline : INT64_MAX;
 }

@@ -1,5 +1,6 @@
-/* worker.h: a lock user in a process of its own, which does what it is told and can be stopped and killed. It takes
- * the lock with pawl, or with a plain recipe, and writes to the resource through a guard, or without. */
+/* worker.h: a lock user in a process of its own, which does what it is told and can be stopped and
+ * killed. It takes the lock with pawl, or with a plain recipe, and writes to the resource through a
+ * guard, or without. */
 #ifndef PAWL_LAB_HARNESS_WORKER_H
 #define PAWL_LAB_HARNESS_WORKER_H
 #include "lab/naive/naive.h"
@@ -45,8 +46,8 @@ void worker_start(struct worker *w, const struct part *part);
 void worker_send(struct worker *w, const struct order *order);
 /* false: no answer within ms, or it is dead. */
 bool worker_answer(struct worker *w, int64_t ms, struct answer *ret);
-/* When the worker's hold ended by itself, as far as it can know: the deadline that it last saw, or the time it learned
- * of its loss. INT64_MAX: it believes in it. */
+/* When the worker's hold ended by itself, as far as it can know: the deadline that it last saw, or
+ * the time it learned of its loss. INT64_MAX: it believes in it. */
 int64_t worker_hold_end(const struct worker *w, int64_t now_ns);
 void worker_signal(struct worker *w, int signal); /* SIGKILL: also reaped */
 void worker_end(struct worker *w);                /* killed */

@@ -1,18 +1,27 @@
-/* history.c: keeps events in little room: names become numbers, each kind of event has an array of its own. */
+/* history.c: keeps events in little room: names become numbers, each kind of event has an array of
+ * its own. */
 #include "lab/history/history_store.h"
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
 static const char *const whats[HISTORY_WHATS] = {"hold", "wait", "act", "write"};
-static const char *const outcomes[HISTORY_OUTCOMES] = {"released",  "lost",   "killed", "busy",     "timeout",
-                                                       "cancelled", "failed", "done",   "accepted", "refused"};
-static const char *const faults[HISTORY_FAULTS] = {"overlap",  "shared_overlap", "token_fell", "token_repeated",
-                                                   "late_act", "stale_write",    "starved"};
+static const char *const outcomes[HISTORY_OUTCOMES] = {"released", "lost",      "killed", "busy",
+                                                       "timeout",  "cancelled", "failed", "done",
+                                                       "accepted", "refused"};
+static const char *const faults[HISTORY_FAULTS] = {
+    "overlap",  "shared_overlap", "token_fell", "token_repeated",
+    "late_act", "stale_write",    "starved"};
 
-const char *history_what_name(enum history_what what) { return whats[what]; }
-const char *history_outcome_name(enum history_outcome outcome) { return outcomes[outcome]; }
-const char *history_fault_name(enum history_fault fault) { return faults[fault]; }
+const char *history_what_name(enum history_what what) {
+    return whats[what];
+}
+const char *history_outcome_name(enum history_outcome outcome) {
+    return outcomes[outcome];
+}
+const char *history_fault_name(enum history_fault fault) {
+    return faults[fault];
+}
 
 void *history_alloc(void *old, size_t count, size_t each) {
     void *p = reallocarray(old, count ? count : 1, each);
@@ -27,17 +36,20 @@ struct history *history_new(void) {
 }
 
 void history_clear(struct history *h) {
-    for (size_t i = 0; i < h->n_names; i++) free(h->names[i].text);
+    for (size_t i = 0; i < h->n_names; i++)
+        free(h->names[i].text);
     h->n_names = 0;
     h->lines = 0;
     if (h->slots) memset(h->slots, 0, h->n_slots * sizeof *h->slots);
-    for (int i = 0; i < HISTORY_WHATS; i++) h->of[i].n = 0;
+    for (int i = 0; i < HISTORY_WHATS; i++)
+        h->of[i].n = 0;
 }
 
 void history_free(struct history *h) {
     if (!h) return;
     history_clear(h);
-    for (int i = 0; i < HISTORY_WHATS; i++) free(h->of[i].at);
+    for (int i = 0; i < HISTORY_WHATS; i++)
+        free(h->of[i].at);
     free(h->names);
     free(h->slots);
     free(h);
@@ -45,7 +57,8 @@ void history_free(struct history *h) {
 
 static uint64_t hash_of(const char *text) { /* FNV-1a */
     uint64_t x = UINT64_C(0xcbf29ce484222325);
-    for (; *text; text++) x = (x ^ (unsigned char)*text) * UINT64_C(0x100000001b3);
+    for (; *text; text++)
+        x = (x ^ (unsigned char)*text) * UINT64_C(0x100000001b3);
     return x;
 }
 
@@ -56,7 +69,8 @@ static void grow_slots(struct history *h) {
     memset(h->slots, 0, h->n_slots * sizeof *h->slots);
     for (uint32_t i = 0; i < h->n_names; i++) {
         size_t s = h->names[i].hash & (h->n_slots - 1);
-        while (h->slots[s]) s = (s + 1) & (h->n_slots - 1);
+        while (h->slots[s])
+            s = (s + 1) & (h->n_slots - 1);
         h->slots[s] = i + 1;
     }
 }
@@ -98,7 +112,8 @@ void history_add(struct history *h, const struct history_event *e) {
                                     .shared = e->shared};
 }
 
-/* Text as a JSON string; false if it does not fit. Bytes from 0x80 on are passed through: names are UTF-8. */
+/* Text as a JSON string; false if it does not fit. Bytes from 0x80 on are passed through: names are
+ * UTF-8. */
 static bool quote(const char *text, char *ret, size_t size) {
     size_t n = 0;
     if (size < 3) return false;
@@ -123,13 +138,15 @@ size_t history_line(const struct history_event *e, char *ret, size_t size) {
     char who[700], lock[3200], more[160] = "";
     if (!quote(e->who, who, sizeof who) || !quote(e->lock, lock, sizeof lock)) return 0;
     size_t n = 0;
-    if (e->token) n += (size_t)snprintf(more + n, sizeof more - n, ",\"token\":\"%" PRIu64 "\"", e->token);
+    if (e->token)
+        n += (size_t)snprintf(more + n, sizeof more - n, ",\"token\":\"%" PRIu64 "\"", e->token);
     if (e->asked != HISTORY_NEVER && e->what == HISTORY_HOLD)
         n += (size_t)snprintf(more + n, sizeof more - n, ",\"asked\":%" PRId64, e->asked);
     if (e->shared) n += (size_t)snprintf(more + n, sizeof more - n, ",\"shared\":true");
     if (e->end != HISTORY_OPEN) snprintf(more + n, sizeof more - n, ",\"end\":%" PRId64, e->end);
-    int len =
-        snprintf(ret, size, "{\"who\":%s,\"what\":\"%s\",\"lock\":%s,\"start\":%" PRId64 "%s,\"outcome\":\"%s\"}\n",
-                 who, whats[e->what], lock, e->start, more, outcomes[e->outcome]);
+    int len = snprintf(ret, size,
+                       "{\"who\":%s,\"what\":\"%s\",\"lock\":%s,\"start\":%" PRId64
+                       "%s,\"outcome\":\"%s\"}\n",
+                       who, whats[e->what], lock, e->start, more, outcomes[e->outcome]);
     return len > 0 && (size_t)len < size ? (size_t)len : 0;
 }

@@ -1,8 +1,9 @@
-/* history_check.c: the judge. Each rule is one sweep over events sorted by lock and time, so a million events take a
- * second.
+/* history_check.c: the judge. Each rule is one sweep over events sorted by lock and time, so a
+ * million events take a second.
  *
- * One thing to know: "A came before B" is said only where the times prove it: A ended before B began (for two grants
- * that exclude each other), or A was already granted when B was asked for. Equal times prove nothing. */
+ * One thing to know: "A came before B" is said only where the times prove it: A ended before B
+ * began (for two grants that exclude each other), or A was already granted when B was asked for.
+ * Equal times prove nothing. */
 #include "lab/history/history_store.h"
 #include <inttypes.h>
 #include <stdarg.h>
@@ -28,7 +29,9 @@ static void found(struct judge *j, enum history_fault fault, const char *format,
     va_end(args);
 }
 
-static const char *name_of(const struct judge *j, uint32_t number) { return j->h->names[number].text; }
+static const char *name_of(const struct judge *j, uint32_t number) {
+    return j->h->names[number].text;
+}
 
 /* Seconds since the first event, for people. */
 struct moment {
@@ -36,12 +39,14 @@ struct moment {
 };
 static struct moment at(const struct judge *j, int64_t ns) {
     struct moment m;
-    if (ns == HISTORY_OPEN) snprintf(m.text, sizeof m.text, "for ever");
-    else snprintf(m.text, sizeof m.text, "%.6f s", (double)(ns - j->zero) / 1e9);
+    if (ns == HISTORY_OPEN)
+        snprintf(m.text, sizeof m.text, "for ever");
+    else
+        snprintf(m.text, sizeof m.text, "%.6f s", (double)(ns - j->zero) / 1e9);
     return m;
 }
 
-#define COMPARE(a, b)                                                                                                  \
+#define COMPARE(a, b)                                                                              \
     if ((a) != (b)) return (a) < (b) ? -1 : 1
 
 static int by_start(const void *x, const void *y) {
@@ -53,27 +58,32 @@ static int by_start(const void *x, const void *y) {
     return 0;
 }
 static int by_end(const void *x, const void *y) {
-    const struct record *a = *(const struct record *const *)x, *b = *(const struct record *const *)y;
+    const struct record *a = *(const struct record *const *)x,
+                        *b = *(const struct record *const *)y;
     COMPARE(a->lock, b->lock);
     COMPARE(a->end, b->end);
     COMPARE(a->start, b->start);
     return 0;
 }
 static int by_asked(const void *x, const void *y) {
-    const struct record *a = *(const struct record *const *)x, *b = *(const struct record *const *)y;
+    const struct record *a = *(const struct record *const *)x,
+                        *b = *(const struct record *const *)y;
     COMPARE(a->lock, b->lock);
     COMPARE(a->asked, b->asked);
     return 0;
 }
 static int by_who(const void *x, const void *y) {
-    const struct record *a = *(const struct record *const *)x, *b = *(const struct record *const *)y;
+    const struct record *a = *(const struct record *const *)x,
+                        *b = *(const struct record *const *)y;
     COMPARE(a->lock, b->lock);
     COMPARE(a->who, b->who);
     COMPARE(a->start, b->start);
     return 0;
 }
-static int by_grant(const void *x, const void *y) { /* highest token first; one grant's events together */
-    const struct record *a = *(const struct record *const *)x, *b = *(const struct record *const *)y;
+static int by_grant(const void *x,
+                    const void *y) { /* highest token first; one grant's events together */
+    const struct record *a = *(const struct record *const *)x,
+                        *b = *(const struct record *const *)y;
     COMPARE(a->lock, b->lock);
     COMPARE(b->token, a->token);
     COMPARE(a->who, b->who);
@@ -84,16 +94,20 @@ static int by_grant(const void *x, const void *y) { /* highest token first; one 
 
 typedef int compare_fn(const void *, const void *);
 /* Pointers to all records of a (and b, unless NULL), sorted; to be freed. */
-static const struct record **sorted(const struct records *a, const struct records *b, compare_fn *compare) {
+static const struct record **sorted(const struct records *a, const struct records *b,
+                                    compare_fn *compare) {
     size_t more = b ? b->n : 0;
     const struct record **p = history_alloc(NULL, a->n + more, sizeof *p);
-    for (size_t i = 0; i < a->n; i++) p[i] = &a->at[i];
-    for (size_t i = 0; i < more; i++) p[a->n + i] = &b->at[i];
+    for (size_t i = 0; i < a->n; i++)
+        p[i] = &a->at[i];
+    for (size_t i = 0; i < more; i++)
+        p[a->n + i] = &b->at[i];
     qsort(p, a->n + more, sizeof *p, compare);
     return p;
 }
 
-/* Both by_start within one lock: a hold that begins while another one, which excludes it, has not ended. */
+/* Both by_start within one lock: a hold that begins while another one, which excludes it, has not
+ * ended. */
 static void check_overlaps(struct judge *j, const struct records *holds) {
     const struct record *last = NULL, *last_exclusive = NULL; /* those that end last */
     for (size_t i = 0; i < holds->n; i++) {
@@ -103,22 +117,26 @@ static void check_overlaps(struct judge *j, const struct records *holds) {
         if (a && a->end > b->start) {
             bool mixed = a->shared || b->shared;
             found(j, mixed ? HISTORY_SHARED_OVERLAP : HISTORY_OVERLAP,
-                  "%s: %s held it%s from %s (line %" PRIu32 ") while %s held it%s until %s (line %" PRIu32 ")",
-                  name_of(j, b->lock), name_of(j, b->who), b->shared ? ", shared," : "", at(j, b->start).text, b->line,
-                  name_of(j, a->who), a->shared ? ", shared," : "", at(j, a->end).text, a->line);
+                  "%s: %s held it%s from %s (line %" PRIu32
+                  ") while %s held it%s until %s (line %" PRIu32 ")",
+                  name_of(j, b->lock), name_of(j, b->who), b->shared ? ", shared," : "",
+                  at(j, b->start).text, b->line, name_of(j, a->who), a->shared ? ", shared," : "",
+                  at(j, a->end).text, a->line);
         }
         if (!last || b->end > last->end) last = b;
         if (!b->shared && (!last_exclusive || b->end > last_exclusive->end)) last_exclusive = b;
     }
 }
 
-static void token_fell(struct judge *j, enum history_fault fault, const struct record *a, const struct record *b) {
+static void token_fell(struct judge *j, enum history_fault fault, const struct record *a,
+                       const struct record *b) {
     bool write = fault == HISTORY_STALE_WRITE;
     found(j, fault,
-          "%s: %s of %s with token %" PRIu64 " at %s (line %" PRIu32 ") after %s with token %" PRIu64
-          " at %s (line %" PRIu32 ")",
-          name_of(j, b->lock), write ? "write" : "grant", name_of(j, b->who), b->token, at(j, b->start).text, b->line,
-          name_of(j, a->who), a->token, at(j, write ? a->end : a->start).text, a->line);
+          "%s: %s of %s with token %" PRIu64 " at %s (line %" PRIu32
+          ") after %s with token %" PRIu64 " at %s (line %" PRIu32 ")",
+          name_of(j, b->lock), write ? "write" : "grant", name_of(j, b->who), b->token,
+          at(j, b->start).text, b->line, name_of(j, a->who), a->token,
+          at(j, write ? a->end : a->start).text, a->line);
 }
 
 /* b->start lies behind the end of a: an end at the very begin proves it only if a has a length. */
@@ -126,21 +144,25 @@ static bool ended_before(const struct record *a, const struct record *b) {
     return a->lock == b->lock && (a->end < b->start || (a->end == b->start && a->start < b->start));
 }
 
-/* Lost before its holder was told (it was stopped in between): granted at some time since it was asked for. */
+/* Lost before its holder was told (it was stopped in between): granted at some time since it was
+ * asked for. */
 static bool was_told_late(const struct record *b) {
-    return b->what == HISTORY_HOLD && b->outcome == HISTORY_LOST && b->start == b->end && b->asked != HISTORY_NEVER;
+    return b->what == HISTORY_HOLD && b->outcome == HISTORY_LOST && b->start == b->end &&
+           b->asked != HISTORY_NEVER;
 }
 
-/* For each record the highest token of all that ended before it. Shared holds are not ordered among themselves by this.
- * told: set for those that were reported. */
-static void check_ended_before(struct judge *j, const struct records *r, enum history_fault fault, bool *told) {
+/* For each record the highest token of all that ended before it. Shared holds are not ordered among
+ * themselves by this. told: set for those that were reported. */
+static void check_ended_before(struct judge *j, const struct records *r, enum history_fault fault,
+                               bool *told) {
     const struct record **ends = sorted(r, NULL, by_end), *high = NULL, *high_exclusive = NULL;
     size_t p = 0;
     for (size_t i = 0; i < r->n; i++) {
         const struct record *b = &r->at[i];
         if (i && b[-1].lock != b->lock) {
             high = high_exclusive = NULL;
-            while (p < r->n && ends[p]->lock != b->lock) p++;
+            while (p < r->n && ends[p]->lock != b->lock)
+                p++;
         }
         for (; p < r->n && ended_before(ends[p], b); p++) {
             if (!high || ends[p]->token > high->token) high = ends[p];
@@ -163,7 +185,8 @@ static void check_granted_before(struct judge *j, const struct records *holds, c
         const struct record *b = asks[i];
         if (i && asks[i - 1]->lock != b->lock) {
             high = NULL;
-            while (p < holds->n && holds->at[p].lock != b->lock) p++;
+            while (p < holds->n && holds->at[p].lock != b->lock)
+                p++;
         }
         if (b->asked == HISTORY_NEVER) continue;
         for (; p < holds->n && holds->at[p].lock == b->lock && holds->at[p].start < b->asked; p++)
@@ -181,28 +204,34 @@ static void check_repeats(struct judge *j, const struct record *const *grants, s
         if (b->what != HISTORY_HOLD) continue;
         if (before && before->lock == b->lock && before->token == b->token && b->token)
             found(j, HISTORY_TOKEN_REPEATED,
-                  "%s: token %" PRIu64 " was granted to %s (line %" PRIu32 ") and to %s (line %" PRIu32 ")",
-                  name_of(j, b->lock), b->token, name_of(j, before->who), before->line, name_of(j, b->who), b->line);
+                  "%s: token %" PRIu64 " was granted to %s (line %" PRIu32
+                  ") and to %s (line %" PRIu32 ")",
+                  name_of(j, b->lock), b->token, name_of(j, before->who), before->line,
+                  name_of(j, b->who), b->line);
         before = b;
     }
 }
 
-static void late(struct judge *j, const struct record *act, const char *why, const struct record *than, int64_t when) {
+static void late(struct judge *j, const struct record *act, const char *why,
+                 const struct record *than, int64_t when) {
     found(j, HISTORY_LATE_ACT,
-          "%s: act of %s, token %" PRIu64 ", lasted until %s (line %" PRIu32 "), %s %s at %s (line %" PRIu32 ")",
-          name_of(j, act->lock), name_of(j, act->who), act->token, at(j, act->end).text, act->line, why,
-          name_of(j, than->who), at(j, when).text, than->line);
+          "%s: act of %s, token %" PRIu64 ", lasted until %s (line %" PRIu32
+          "), %s %s at %s (line %" PRIu32 ")",
+          name_of(j, act->lock), name_of(j, act->who), act->token, at(j, act->end).text, act->line,
+          why, name_of(j, than->who), at(j, when).text, than->line);
 }
 
-/* Acts with a token: against the hold of the same grant, and against everything of a higher token that excludes it.
- * grants: holds and acts by_grant. */
+/* Acts with a token: against the hold of the same grant, and against everything of a higher token
+ * that excludes it. grants: holds and acts by_grant. */
 static void check_acts(struct judge *j, const struct record *const *grants, size_t n) {
-    const struct record *first = NULL, *first_exclusive = NULL; /* earliest begin among higher tokens */
+    /* earliest begin among higher tokens */
+    const struct record *first = NULL, *first_exclusive = NULL;
     for (size_t i = 0, end; i < n; i = end) {
         if (i && grants[i - 1]->lock != grants[i]->lock) first = first_exclusive = NULL;
         const struct record *hold = NULL;
         bool shared = false;
-        for (end = i; end < n && grants[end]->lock == grants[i]->lock && grants[end]->token == grants[i]->token;
+        for (end = i; end < n && grants[end]->lock == grants[i]->lock &&
+                      grants[end]->token == grants[i]->token;
              end++) {
             const struct record *b = grants[end];
             if (hold && hold->who != b->who) hold = NULL;
@@ -213,8 +242,10 @@ static void check_acts(struct judge *j, const struct record *const *grants, size
             if (!b->token) continue;
             shared |= b->shared || (hold && hold->shared);
             const struct record *next = shared ? first_exclusive : first;
-            if (hold && b->end > hold->end) late(j, b, "but its hold ended for", hold, hold->end);
-            else if (next && b->end > next->start) late(j, b, "but a later grant began with", next, next->start);
+            if (hold && b->end > hold->end)
+                late(j, b, "but its hold ended for", hold, hold->end);
+            else if (next && b->end > next->start)
+                late(j, b, "but a later grant began with", next, next->start);
         }
         if (!grants[i]->token) continue;
         for (size_t k = i; k < end; k++) {
@@ -226,22 +257,25 @@ static void check_acts(struct judge *j, const struct record *const *grants, size
     }
 }
 
-/* Acts without a token: inside the last hold that the same worker began before. Without any such hold nothing
- * is known. */
-static void check_naive_acts(struct judge *j, const struct records *holds, const struct records *acts) {
+/* Acts without a token: inside the last hold that the same worker began before. Without any such
+ * hold nothing is known. */
+static void check_naive_acts(struct judge *j, const struct records *holds,
+                             const struct records *acts) {
     const struct record **p = sorted(holds, acts, by_who), *hold = NULL;
     for (size_t i = 0; i < holds->n + acts->n; i++) {
         const struct record *b = p[i];
         if (i && (p[i - 1]->lock != b->lock || p[i - 1]->who != b->who)) hold = NULL;
-        if (b->what == HISTORY_HOLD) hold = b;
-        else if (!b->token && hold && b->end > hold->end) late(j, b, "but its hold ended for", hold, hold->end);
+        if (b->what == HISTORY_HOLD)
+            hold = b;
+        else if (!b->token && hold && b->end > hold->end)
+            late(j, b, "but its hold ended for", hold, hold->end);
     }
     free(p);
 }
 
 /* Grants of each worker that asked, lock by lock. */
-static void check_fairness(struct judge *j, const struct records *holds, const struct records *waits,
-                           const struct history_limits *limits) {
+static void check_fairness(struct judge *j, const struct records *holds,
+                           const struct records *waits, const struct history_limits *limits) {
     const struct record **p = sorted(holds, waits, by_who);
     double worst = -1;
     size_t n = holds->n + waits->n;
@@ -263,13 +297,15 @@ static void check_fairness(struct judge *j, const struct records *holds, const s
             found(j, HISTORY_STARVED, "%s: %s was granted it %" PRIu64 " times, wanted %" PRIu64,
                   name_of(j, poor->lock), name_of(j, poor->who), least, limits->min_grants);
         else if (workers > 1 && limits->max_ratio > 0 && ratio > limits->max_ratio)
-            found(j, HISTORY_STARVED, "%s: %s was granted it %" PRIu64 " times, another worker %" PRIu64,
+            found(j, HISTORY_STARVED,
+                  "%s: %s was granted it %" PRIu64 " times, another worker %" PRIu64,
                   name_of(j, poor->lock), name_of(j, poor->who), least, most);
     }
     free(p);
 }
 
-static void check_waits(struct judge *j, const struct records *r, const struct history_limits *limits) {
+static void check_waits(struct judge *j, const struct records *r,
+                        const struct history_limits *limits) {
     for (size_t i = 0; i < r->n; i++) {
         const struct record *b = &r->at[i];
         int64_t wait = 0;
@@ -277,8 +313,8 @@ static void check_waits(struct judge *j, const struct records *r, const struct h
         if (b->what == HISTORY_HOLD && b->asked != HISTORY_NEVER) wait = b->start - b->asked;
         if (wait > j->v->wait_max_ns) j->v->wait_max_ns = wait;
         if (limits->max_wait_ns && wait > limits->max_wait_ns)
-            found(j, HISTORY_STARVED, "%s: %s waited %.3f s (line %" PRIu32 ")", name_of(j, b->lock),
-                  name_of(j, b->who), (double)wait / 1e9, b->line);
+            found(j, HISTORY_STARVED, "%s: %s waited %.3f s (line %" PRIu32 ")",
+                  name_of(j, b->lock), name_of(j, b->who), (double)wait / 1e9, b->line);
     }
 }
 
@@ -310,7 +346,8 @@ static void count(struct judge *j) {
     }
 }
 
-void history_check(struct history *h, const struct history_limits *limits, struct history_verdict *ret) {
+void history_check(struct history *h, const struct history_limits *limits,
+                   struct history_verdict *ret) {
     static const struct history_limits none = {0};
     if (!limits) limits = &none;
     memset(ret, 0, sizeof *ret);

@@ -1,4 +1,5 @@
-/* history_store.h: how history.c keeps what history_check.c judges: 48 bytes an event, names as numbers. */
+/* history_store.h: how history.c keeps what history_check.c judges: 48 bytes an event, names as
+ * numbers. */
 #ifndef PAWL_LAB_HISTORY_HISTORY_STORE_H
 #define PAWL_LAB_HISTORY_HISTORY_STORE_H
 #include "lab/history/history.h"

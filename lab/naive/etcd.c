@@ -1,11 +1,11 @@
-/* etcd.c: an etcd lease and a key, as the recipes have it, through the JSON gateway: grant a lease, create the
- * key if it is absent, then read the store to have a token; a thread renews through the endpoint it began with, and
- * nobody looks at what it is told. */
-#include "os/clock.h"
+/* etcd.c: an etcd lease and a key, as the recipes have it, through the JSON gateway: grant a lease,
+ * create the key if it is absent, then read the store to have a token; a thread renews through the
+ * endpoint it began with, and nobody looks at what it is told. */
 #include "base/error.h"
-#include "lab/naive/naive.h"
-#include "lab/harness/server.h"
 #include "base/url.h"
+#include "lab/harness/server.h"
+#include "lab/naive/naive.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <jansson.h>
 #include <pthread.h>
@@ -29,8 +29,10 @@ static void base64(const char *text, char *ret, size_t size) {
     size_t n = strlen(text), used = 0;
     for (size_t i = 0; i < n && used + 5 < size; i += 3) {
         unsigned bits = 0;
-        for (size_t k = 0; k < 3; k++) bits = bits << 8 | (i + k < n ? (unsigned char)text[i + k] : 0);
-        for (int k = 0; k < 4; k++) ret[used++] = i + (size_t)k > n ? '=' : digits[bits >> (18 - 6 * k) & 63];
+        for (size_t k = 0; k < 3; k++)
+            bits = bits << 8 | (i + k < n ? (unsigned char)text[i + k] : 0);
+        for (int k = 0; k < 4; k++)
+            ret[used++] = i + (size_t)k > n ? '=' : digits[bits >> (18 - 6 * k) & 63];
     }
     ret[used] = 0;
 }
@@ -45,18 +47,20 @@ static json_t *post(const struct client *c, const char *path, const char *format
     va_end(arguments);
     int fd = server_connect(c->port);
     if (fd < 0) return NULL;
-    int n = snprintf(request, sizeof request, "POST %s HTTP/1.0\r\nContent-Length: %zu\r\n\r\n%s", path, strlen(body),
-                     body);
+    int n = snprintf(request, sizeof request, "POST %s HTTP/1.0\r\nContent-Length: %zu\r\n\r\n%s",
+                     path, strlen(body), body);
     if (send(fd, request, (size_t)n, MSG_NOSIGNAL) == n) {
         for (ssize_t got; used < sizeof reply - 1; used += (size_t)got)
             if ((got = read(fd, reply + used, sizeof reply - 1 - used)) < 0 && errno == EINTR)
                 got = 0; /* was stopped */
-            else if (got <= 0) break;
+            else if (got <= 0)
+                break;
     }
     close(fd);
     reply[used] = 0;
     const char *json = strstr(reply, "\r\n\r\n");
-    return json && strstr(reply, " 200 ") ? json_loads(json + 4, JSON_DISABLE_EOF_CHECK, NULL) : NULL;
+    return json && strstr(reply, " 200 ") ? json_loads(json + 4, JSON_DISABLE_EOF_CHECK, NULL)
+                                          : NULL;
 }
 
 static void renew(struct client *c) {
@@ -90,7 +94,9 @@ static int open_client(const char *text, int64_t ttl_ms, void **ret, pawl_error 
     return PAWL_OK;
 }
 
-static void close_client(void *of) { (void)of; /* its thread ends with the process */ }
+static void close_client(void *of) {
+    (void)of; /* its thread ends with the process */
+}
 
 static int no_answer(pawl_error *error, const char *what) {
     return error_set(error, PAWL_EUNREACHABLE, NULL, "etcd does not answer: %s", what);
@@ -101,7 +107,8 @@ static int64_t read_token(const struct client *c) {
     const char *revision = NULL;
     json_t *reply = post(c, "/v3/kv/range", "{\"key\":\"%s\"}", c->key);
     int64_t token = 0;
-    if (reply && !json_unpack(reply, "{s:{s:s}}", "header", "revision", &revision)) token = atoll(revision);
+    if (reply && !json_unpack(reply, "{s:{s:s}}", "header", "revision", &revision))
+        token = atoll(revision);
     json_decref(reply);
     return token;
 }
@@ -110,7 +117,8 @@ static int once(void *of, const char *name, int64_t *ret_token, pawl_error *erro
     struct client *c = of;
     const char *id = NULL;
     base64(name, c->key, sizeof c->key);
-    json_t *reply = post(c, "/v3/lease/grant", "{\"TTL\":\"%lld\"}", (long long)((c->ttl_ms + 999) / 1000));
+    json_t *reply =
+        post(c, "/v3/lease/grant", "{\"TTL\":\"%lld\"}", (long long)((c->ttl_ms + 999) / 1000));
     if (!reply || json_unpack(reply, "{s:s}", "ID", &id)) {
         json_decref(reply);
         return no_answer(error, "lease");
@@ -137,7 +145,8 @@ static int once(void *of, const char *name, int64_t *ret_token, pawl_error *erro
     return PAWL_OK;
 }
 
-static int take(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
+static int take(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
+                pawl_error *error) {
     return naive_poll(once, client, name, wait_ms, ret_token, error);
 }
 
@@ -155,5 +164,5 @@ static int release(void *of, pawl_error *error) {
 }
 
 const struct naive naive_etcd = {
-    "a lease renewed through one endpoint, a key created if absent, the token read afterwards", open_client, take,
-    release, close_client};
+    "a lease renewed through one endpoint, a key created if absent, the token read afterwards",
+    open_client, take, release, close_client};

@@ -1,8 +1,9 @@
-/* file.c: the recipes for one machine: flock on a file, a file with the holder's pid, and flock beside a counter
- * that is written to a new file and renamed, nobody asking whether the write went well. */
-#include "os/clock.h"
+/* file.c: the recipes for one machine: flock on a file, a file with the holder's pid, and flock
+ * beside a counter that is written to a new file and renamed, nobody asking whether the write went
+ * well. */
 #include "base/error.h"
 #include "lab/naive/naive.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <signal.h>
@@ -47,7 +48,8 @@ static int lock_file(void *of, const char *name, int64_t *ret_token, pawl_error 
     return error_set(error, PAWL_EBUSY, NULL, "%s is locked", c->path);
 }
 
-static int take_flock(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
+static int take_flock(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
+                      pawl_error *error) {
     return naive_poll(lock_file, client, name, wait_ms, ret_token, error);
 }
 
@@ -59,7 +61,8 @@ static int release_flock(void *of, pawl_error *error) {
     return PAWL_OK;
 }
 
-const struct naive naive_flock = {"flock on a file", open_client, take_flock, release_flock, close_client};
+const struct naive naive_flock = {"flock on a file", open_client, take_flock, release_flock,
+                                  close_client};
 
 /* --- with a counter --- */
 
@@ -84,12 +87,14 @@ static int count(void *of, const char *name, int64_t *ret_token, pawl_error *err
     return PAWL_OK;
 }
 
-static int take_counted(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
+static int take_counted(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
+                        pawl_error *error) {
     return naive_poll(count, client, name, wait_ms, ret_token, error);
 }
 
-const struct naive naive_counter = {"flock on a file; a counter, written to a new file and renamed over the old one",
-                                    open_client, take_counted, release_flock, close_client};
+const struct naive naive_counter = {
+    "flock on a file; a counter, written to a new file and renamed over the old one", open_client,
+    take_counted, release_flock, close_client};
 
 /* --- a file with a pid --- */
 
@@ -107,14 +112,16 @@ static int make_file(void *of, const char *name, int64_t *ret_token, pawl_error 
     snprintf(c->path, sizeof c->path, "%s/%.60s.pid", c->dir, name);
     if (is_dead(c->path)) unlink(c->path);
     int fd = open(c->path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    if (fd < 0 && errno == EEXIST) return error_set(error, PAWL_EBUSY, NULL, "%s is there, and its pid lives", c->path);
+    if (fd < 0 && errno == EEXIST)
+        return error_set(error, PAWL_EBUSY, NULL, "%s is there, and its pid lives", c->path);
     if (fd < 0) return error_errno(error, PAWL_EDENIED, NULL, "%s", c->path);
     dprintf(fd, "%d\n", (int)getpid());
     close(fd);
     return PAWL_OK;
 }
 
-static int take_pidfile(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
+static int take_pidfile(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
+                        pawl_error *error) {
     return naive_poll(make_file, client, name, wait_ms, ret_token, error);
 }
 
@@ -125,5 +132,5 @@ static int release_pidfile(void *of, pawl_error *error) {
     return PAWL_OK;
 }
 
-const struct naive naive_pidfile = {"a file with the holder's pid, removed if kill -0 finds nobody", open_client,
-                                    take_pidfile, release_pidfile, close_client};
+const struct naive naive_pidfile = {"a file with the holder's pid, removed if kill -0 finds nobody",
+                                    open_client, take_pidfile, release_pidfile, close_client};

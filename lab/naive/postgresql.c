@@ -1,8 +1,9 @@
-/* postgresql.c: pg_advisory_lock in a session, as the manual shows it: no settings, no look at what answers. */
-#include "os/clock.h"
+/* postgresql.c: pg_advisory_lock in a session, as the manual shows it: no settings, no look at what
+ * answers. */
 #include "base/error.h"
-#include "lab/naive/naive.h"
 #include "lab/harness/server.h"
+#include "lab/naive/naive.h"
+#include "os/clock.h"
 #include <libpq-fe.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -38,7 +39,8 @@ static int ask(struct client *c, const char *sql, pawl_error *error) {
     char text[256];
     snprintf(text, sizeof text, sql, c->name);
     PGresult *result = PQexec(c->conn, text);
-    bool rows = PQresultStatus(result) == PGRES_TUPLES_OK, yes = rows && strcmp(PQgetvalue(result, 0, 0), "t") == 0;
+    bool rows = PQresultStatus(result) == PGRES_TUPLES_OK,
+         yes = rows && strcmp(PQgetvalue(result, 0, 0), "t") == 0;
     PQclear(result);
     if (yes) return PAWL_OK;
     return rows ? error_set(error, PAWL_EBUSY, NULL, "the answer is false")
@@ -52,7 +54,8 @@ static int once(void *of, const char *name, int64_t *ret_token, pawl_error *erro
     return ask(c, "SELECT pg_try_advisory_lock(hashtextextended('%s', 0))", error);
 }
 
-static int take(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
+static int take(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
+                pawl_error *error) {
     return naive_poll(once, client, name, wait_ms, ret_token, error);
 }
 
@@ -60,5 +63,6 @@ static int release(void *of, pawl_error *error) {
     return ask(of, "SELECT pg_advisory_unlock(hashtextextended('%s', 0))", error);
 }
 
-const struct naive naive_postgresql = {"pg_try_advisory_lock every 50 ms in a session; pg_advisory_unlock", open_client,
-                                       take, release, close_client};
+const struct naive naive_postgresql = {
+    "pg_try_advisory_lock every 50 ms in a session; pg_advisory_unlock", open_client, take, release,
+    close_client};

@@ -1,15 +1,18 @@
-/* redis.c: the recipes for one Redis, found directly or through Sentinel, and for several (Redlock), as they
- * stand in a hundred tutorials. Nobody renews; the random value keeps one from deleting another one's lock. */
-#include "os/clock.h"
+/* redis.c: the recipes for one Redis, found directly or through Sentinel, and for several
+ * (Redlock), as they stand in a hundred tutorials. Nobody renews; the random value keeps one from
+ * deleting another one's lock. */
 #include "base/error.h"
-#include "lab/naive/naive.h"
-#include "os/random.h"
 #include "base/url.h"
+#include "lab/naive/naive.h"
+#include "os/clock.h"
+#include "os/random.h"
 #include <hiredis/hiredis.h>
 #include <stdlib.h>
 #include <string.h>
 
-#define DELETE_IF_OURS "if redis.call('get',KEYS[1])==ARGV[1] then return redis.call('del',KEYS[1]) else return 0 end"
+#define DELETE_IF_OURS                                                                             \
+    "if redis.call('get',KEYS[1])==ARGV[1] then return redis.call('del',KEYS[1]) else return 0 "   \
+    "end"
 
 enum { HOSTS = 9 };
 struct client {
@@ -37,7 +40,8 @@ static redisContext *connect_primary(const struct client *c) {
     for (size_t i = 0; i < c->url->n_hosts && !found; i++) {
         redisContext *sentinel = open_connection(c->url->hosts[i].host, c->url->hosts[i].port);
         redisReply *reply =
-            sentinel ? redisCommand(sentinel, "SENTINEL get-master-addr-by-name %s", c->url->path) : NULL;
+            sentinel ? redisCommand(sentinel, "SENTINEL get-master-addr-by-name %s", c->url->path)
+                     : NULL;
         if (reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == 2)
             found = open_connection(reply->element[0]->str, atoi(reply->element[1]->str));
         freeReplyObject(reply);
@@ -54,7 +58,9 @@ static redisReply *command(struct client *c, int i, const char *format, ...) {
         c->redis[i] = NULL;
     }
     if (!c->redis[i])
-        c->redis[i] = strcmp(c->url->scheme, "redis+sentinel") == 0 ? connect_primary(c) : open_connection(host->host, host->port);
+        c->redis[i] = strcmp(c->url->scheme, "redis+sentinel") == 0
+                          ? connect_primary(c)
+                          : open_connection(host->host, host->port);
     if (!c->redis[i]) return NULL;
     va_start(arguments, format);
     redisReply *reply = redisvCommand(c->redis[i], format, arguments);
@@ -118,7 +124,8 @@ static int once(void *of, const char *name, int64_t *ret_token, pawl_error *erro
     return outcome(set(c, 0), error);
 }
 
-static int take(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
+static int take(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
+                pawl_error *error) {
     return naive_poll(once, client, name, wait_ms, ret_token, error);
 }
 
@@ -130,8 +137,9 @@ static int release(void *of, pawl_error *error) {
     return good ? PAWL_OK : error_set(error, PAWL_ELOST, NULL, "the key was not ours any more");
 }
 
-const struct naive naive_redis = {"SET NX PX with a random value, tried again every 50 ms; compare-and-delete",
-                                  open_client, take, release, close_client};
+const struct naive naive_redis = {
+    "SET NX PX with a random value, tried again every 50 ms; compare-and-delete", open_client, take,
+    release, close_client};
 
 static int release_del(void *of, pawl_error *error) {
     struct client *c = of;
@@ -149,11 +157,13 @@ static int once_setnx(void *of, const char *name, int64_t *ret_token, pawl_error
     return outcome(r, error);
 }
 
-static int take_setnx(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
+static int take_setnx(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
+                      pawl_error *error) {
     return naive_poll(once_setnx, client, name, wait_ms, ret_token, error);
 }
 
-const struct naive naive_setnx = {"SETNX, then EXPIRE", open_client, take_setnx, release, close_client};
+const struct naive naive_setnx = {"SETNX, then EXPIRE", open_client, take_setnx, release,
+                                  close_client};
 
 static int once_wait(void *of, const char *name, int64_t *ret_token, pawl_error *error) {
     struct client *c = of;
@@ -165,30 +175,35 @@ static int once_wait(void *of, const char *name, int64_t *ret_token, pawl_error 
     return error_set(error, PAWL_EUNREACHABLE, NULL, "no replica has it");
 }
 
-static int take_wait(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
+static int take_wait(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
+                     pawl_error *error) {
     return naive_poll(once_wait, client, name, wait_ms, ret_token, error);
 }
 
-const struct naive naive_wait = {"SET NX PX, then WAIT 1: not held unless a replica has it", open_client, take_wait,
-                                 release, close_client};
+const struct naive naive_wait = {"SET NX PX, then WAIT 1: not held unless a replica has it",
+                                 open_client, take_wait, release, close_client};
 
-/* A majority within the time that is left, minus the drift that the algorithm allows for; else undo everywhere. */
+/* A majority within the time that is left, minus the drift that the algorithm allows for; else undo
+ * everywhere. */
 static int once_redlock(void *of, const char *name, int64_t *ret_token, pawl_error *error) {
     struct client *c = of;
     int64_t start = clock_now_ns();
     int got = 0;
     new_value(c, name);
     *ret_token = 0;
-    for (int i = 0; i < c->n; i++) got += set(c, i) == 1;
+    for (int i = 0; i < c->n; i++)
+        got += set(c, i) == 1;
     int64_t validity = c->ttl_ms - (clock_now_ns() - start) / NS_PER_MS - (c->ttl_ms / 100 + 2);
     if (got > c->n / 2 && validity > 0) return PAWL_OK;
     release(c, NULL);
     return error_set(error, PAWL_EBUSY, NULL, "%d of %d instances", got, c->n);
 }
 
-static int take_redlock(void *client, const char *name, int64_t wait_ms, int64_t *ret_token, pawl_error *error) {
+static int take_redlock(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
+                        pawl_error *error) {
     return naive_poll(once_redlock, client, name, wait_ms, ret_token, error);
 }
 
-const struct naive naive_redlock = {"Redlock: SET NX PX on a majority of instances, validity = ttl - elapsed - drift",
-                                    open_client, take_redlock, release, close_client};
+const struct naive naive_redlock = {
+    "Redlock: SET NX PX on a majority of instances, validity = ttl - elapsed - drift", open_client,
+    take_redlock, release, close_client};

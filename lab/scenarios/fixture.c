@@ -14,7 +14,8 @@
 
 enum { SERVERS = 16, PROXIES = 8, WORKERS = 16, ANSWER_MS = 25000 };
 
-struct actor { /* a worker and its record; the worker is first, so that one is found from the other */
+struct actor { /* a worker and its record; the worker is first, so that one is found from the other
+                */
     struct worker worker;
     int hold, wait, pause; /* indices of open spans; -1: none */
     int last_hold;         /* what its writes belong to */
@@ -35,10 +36,18 @@ struct fixture {
 
 static struct fixture fixture; /* one a process */
 
-enum variant fixture_variant(const struct fixture *s) { return s->trace.variant; }
-bool fixture_has_pawl(const struct fixture *s) { return s->trace.variant != VARIANT_NAIVE; }
-void fixture_ttl(struct fixture *s, int64_t ms) { s->ttl_ms = ms; }
-const char *fixture_dir(const struct fixture *s) { return s->dir; }
+enum variant fixture_variant(const struct fixture *s) {
+    return s->trace.variant;
+}
+bool fixture_has_pawl(const struct fixture *s) {
+    return s->trace.variant != VARIANT_NAIVE;
+}
+void fixture_ttl(struct fixture *s, int64_t ms) {
+    s->ttl_ms = ms;
+}
+const char *fixture_dir(const struct fixture *s) {
+    return s->dir;
+}
 struct trace *fixture_trace(struct fixture *s) {
     return &s->trace;
 }
@@ -56,17 +65,20 @@ static void say(struct fixture *s, int64_t at, const char *format, va_list argum
     trace_step(&s->trace, at, text);
 }
 
-#define SAY(s, format)                                                                                                 \
-    do {                                                                                                               \
-        va_list arguments_;                                                                                            \
-        va_start(arguments_, format);                                                                                  \
-        say(s, clock_now_ns(), format, arguments_);                                                                    \
-        va_end(arguments_);                                                                                            \
+#define SAY(s, format)                                                                             \
+    do {                                                                                           \
+        va_list arguments_;                                                                        \
+        va_start(arguments_, format);                                                              \
+        say(s, clock_now_ns(), format, arguments_);                                                \
+        va_end(arguments_);                                                                        \
     } while (0)
 
-void fixture_say(struct fixture *s, const char *format, ...) { SAY(s, format); }
+void fixture_say(struct fixture *s, const char *format, ...) {
+    SAY(s, format);
+}
 
-__attribute__((format(printf, 3, 4))) static void say_at(struct fixture *s, int64_t at, const char *format, ...) {
+__attribute__((format(printf, 3, 4))) static void say_at(struct fixture *s, int64_t at,
+                                                         const char *format, ...) {
     va_list arguments;
     va_start(arguments, format);
     say(s, at, format, arguments);
@@ -151,13 +163,16 @@ void fixture_init(struct fixture *s, const char *url) {
     pawl_error error = PAWL_ERROR_INIT;
     if (!fixture_has_pawl(s)) return;
     int code = pawl_open(url, NULL, &client, &error);
-    if (code == PAWL_EUNSUPPORTED || code == PAWL_EINVALID) fixture_skip(s, "%.200s", error.message);
+    if (code == PAWL_EUNSUPPORTED || code == PAWL_EINVALID)
+        fixture_skip(s, "%.200s", error.message);
     int64_t end = clock_after_ms(clock_now_ns(), 60000);
     if (!code) do /* a first start on a slow machine may be half done, which is not what is shown */
             code = pawl_init(client, 10000, &error);
         while ((code == PAWL_EUNREACHABLE || code == PAWL_EUNSAFE) && clock_now_ns() < end);
-    if (!code || code == PAWL_EUNSUPPORTED) pawl_close(client);
-    else fixture_fail(s, "pawl init: %.200s", error.message);
+    if (!code || code == PAWL_EUNSUPPORTED)
+        pawl_close(client);
+    else
+        fixture_fail(s, "pawl init: %.200s", error.message);
 }
 
 void fixture_wait(struct fixture *s, int64_t ms) {
@@ -165,11 +180,14 @@ void fixture_wait(struct fixture *s, int64_t ms) {
     clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), ms), -1);
 }
 
-void fixture_until(struct fixture *s, bool (*condition)(void *), void *data, int ms, const char *what) {
+void fixture_until(struct fixture *s, bool (*condition)(void *), void *data, int ms,
+                   const char *what) {
     if (!poll_until(condition, data, ms)) fixture_fail(s, "waited %d ms for nothing: %s", ms, what);
 }
 
-static struct actor *actor_of(struct worker *w) { return (struct actor *)w; }
+static struct actor *actor_of(struct worker *w) {
+    return (struct actor *)w;
+}
 
 struct worker *fixture_worker(struct fixture *s, const char *name, const char *url) {
     if (s->n_actors == WORKERS) fixture_fail(s, "too many workers");
@@ -247,7 +265,8 @@ bool worker_take_end(struct fixture *s, struct worker *w) {
                                                        : HISTORY_FAILED;
         say_at(s, answer.done_ns, "%s does not get it: %s", w->name,
                *answer.text ? answer.text : pawl_strerror(answer.code));
-        if (answer.code == PAWL_EUNSUPPORTED || answer.code == PAWL_EINVALID) fixture_skip(s, "%.200s", answer.text);
+        if (answer.code == PAWL_EUNSUPPORTED || answer.code == PAWL_EINVALID)
+            fixture_skip(s, "%.200s", answer.text);
         return false;
     }
     wait->kind = SPAN_HOLD; /* asked stays; what came before is the wait */
@@ -256,8 +275,10 @@ bool worker_take_end(struct fixture *s, struct worker *w) {
     wait->token = fixture_planted("old-token") ? (INT64_C(1) << 53) - answer.token : answer.token;
     wait->outcome = HISTORY_RELEASED;
     a->hold = a->last_hold = (int)(wait - s->trace.spans);
-    if (answer.token) say_at(s, answer.done_ns, "%s has it, token %lld", w->name, (long long)answer.token);
-    else say_at(s, answer.done_ns, "%s has it", w->name);
+    if (answer.token)
+        say_at(s, answer.done_ns, "%s has it, token %lld", w->name, (long long)answer.token);
+    else
+        say_at(s, answer.done_ns, "%s has it", w->name);
     return true;
 }
 
@@ -265,10 +286,13 @@ bool worker_acquire(struct fixture *s, struct worker *w, int64_t wait_ms) {
     worker_take_start(s, w, wait_ms);
     return worker_take_end(s, w);
 }
-bool worker_try(struct fixture *s, struct worker *w) { return worker_acquire(s, w, 0); }
+bool worker_try(struct fixture *s, struct worker *w) {
+    return worker_acquire(s, w, 0);
+}
 
 void worker_must_acquire(struct fixture *s, struct worker *w, int64_t wait_ms) {
-    if (!worker_acquire(s, w, wait_ms)) fixture_fail(s, "%s", s->trace.steps[s->trace.n_steps - 1].text);
+    if (!worker_acquire(s, w, wait_ms))
+        fixture_fail(s, "%s", s->trace.steps[s->trace.n_steps - 1].text);
 }
 
 bool worker_write_late(struct fixture *s, struct worker *w) {
@@ -276,11 +300,14 @@ bool worker_write_late(struct fixture *s, struct worker *w) {
     struct order order = {.does = WORKER_WRITE};
     snprintf(order.data, sizeof order.data, "%s's value %d", w->name, ++a->writes);
     struct answer answer = ask(s, w, &order);
-    if (answer.code && answer.code < 100) fixture_fail(s, "%s cannot write: %.150s", w->name, answer.text);
-    struct point *p = trace_point(&s->trace, answer.code ? POINT_REFUSED : POINT_ACCEPTED, w->name, answer.done_ns);
+    if (answer.code && answer.code < 100)
+        fixture_fail(s, "%s cannot write: %.150s", w->name, answer.text);
+    struct point *p = trace_point(&s->trace, answer.code ? POINT_REFUSED : POINT_ACCEPTED, w->name,
+                                  answer.done_ns);
     p->hold = a->last_hold;
     snprintf(p->text, sizeof p->text, "%.159s", answer.code ? answer.text : order.data);
-    fixture_say(s, answer.code ? "%s writes: REFUSED: %.150s" : "%s writes%s", w->name, answer.code ? answer.text : "");
+    fixture_say(s, answer.code ? "%s writes: REFUSED: %.150s" : "%s writes%s", w->name,
+                answer.code ? answer.text : "");
     return answer.code == PAWL_OK;
 }
 
@@ -299,7 +326,8 @@ bool worker_write(struct fixture *s, struct worker *w) {
 void worker_release(struct fixture *s, struct worker *w) {
     end_hold(s, actor_of(w), clock_now_ns(), HISTORY_RELEASED);
     struct answer answer = ask(s, w, &(struct order){.does = WORKER_RELEASE});
-    fixture_say(s, answer.code ? "%s releases: %s" : "%s releases%s", w->name, answer.code ? answer.text : "");
+    fixture_say(s, answer.code ? "%s releases: %s" : "%s releases%s", w->name,
+                answer.code ? answer.text : "");
 }
 
 void worker_pause(struct fixture *s, struct worker *w) {
@@ -321,7 +349,8 @@ void worker_resume(struct fixture *s, struct worker *w) {
 /* at: before it was killed, since the kernel may free its lock at once. */
 static void dead(struct fixture *s, struct worker *w, int64_t at, const char *how) {
     struct actor *a = actor_of(w);
-    if (a->wait >= 0) s->trace.spans[a->wait].to = at, s->trace.spans[a->wait].outcome = HISTORY_CANCELLED;
+    if (a->wait >= 0)
+        s->trace.spans[a->wait].to = at, s->trace.spans[a->wait].outcome = HISTORY_CANCELLED;
     a->wait = -1;
     end_hold(s, a, at, HISTORY_KILLED);
     snprintf(trace_point(&s->trace, POINT_KILLED, w->name, at)->text, 160, "%s", how);
@@ -336,11 +365,13 @@ void worker_kill(struct fixture *s, struct worker *w) {
 
 void worker_vanish(struct fixture *s, struct worker *w) {
     struct answer answer;
-    /* Until the last acknowledgement has gone: else the server would send its answer again, and be told. */
+    /* Until the last acknowledgement has gone: else the server would send its answer again, and be
+     * told. */
     fixture_wait(s, 600);
     int64_t at = clock_now_ns();
     worker_send(w, &(struct order){.does = WORKER_VANISH});
-    if (worker_answer(w, 5000, &answer)) fixture_skip(s, "%s cannot vanish: %s", w->name, answer.text);
+    if (worker_answer(w, 5000, &answer))
+        fixture_skip(s, "%s cannot vanish: %s", w->name, answer.text);
     worker_signal(w, SIGKILL);
     dead(s, w, at, "vanishes with its host: nobody is told");
 }
@@ -355,8 +386,10 @@ static void end_all(struct fixture *s) {
         worker_end(&s->actors[i].worker);
     }
     s->trace.ended = now;
-    for (int i = 0; i < s->n_proxies; i++) proxy_stop(s->proxies[i]);
-    for (int i = 0; i < s->n_servers; i++) server_stop(&s->servers[i]);
+    for (int i = 0; i < s->n_proxies; i++)
+        proxy_stop(s->proxies[i]);
+    for (int i = 0; i < s->n_servers; i++)
+        server_stop(&s->servers[i]);
 }
 
 static void set_up(struct fixture *s) {
@@ -365,7 +398,8 @@ static void set_up(struct fixture *s) {
     if (!mkdtemp(s->dir)) fixture_fail(s, "cannot make %s: %s", s->dir, strerror(errno));
     snprintf(s->file, sizeof s->file, "%s/resource", s->dir);
     snprintf(s->guard, sizeof s->guard, "dir:%s/guard", s->dir);
-    if (mkdir(s->guard + 4, 0700)) fixture_fail(s, "cannot make %s: %s", s->guard + 4, strerror(errno));
+    if (mkdir(s->guard + 4, 0700))
+        fixture_fail(s, "cannot make %s: %s", s->guard + 4, strerror(errno));
 }
 
 void fixture_play(const struct scenario *scenario, enum variant variant, struct trace *ret) {
@@ -378,22 +412,24 @@ void fixture_play(const struct scenario *scenario, enum variant variant, struct 
     if (setjmp(s->out) == 0) {
         set_up(s);
         scenario->play(s);
-        fixture_wait(s,
-                   (clock_now_ns() - s->trace.began) / NS_PER_MS / 16); /* room behind the last event, in the picture */
+        fixture_wait(s, (clock_now_ns() - s->trace.began) / NS_PER_MS /
+                            16); /* room behind the last event, in the picture */
     }
     end_all(s);
     enum verdict early = s->trace.verdict;
     char reason[sizeof s->trace.why];
     memcpy(reason, s->trace.why, sizeof reason);
-    if (s->trace.n_steps) s->trace.began = s->trace.steps[0].at; /* the servers' start is not part of it */
+    /* the servers' start is not part of it */
+    if (s->trace.n_steps) s->trace.began = s->trace.steps[0].at;
     trace_judge(&s->trace);
     if (early != VERDICTS) {
         s->trace.verdict = early;
         memcpy(s->trace.why, reason, sizeof reason);
     }
     enum variant played = s->trace.variant; /* the argument may not survive the jump */
-    bool breaks = played == VARIANT_NAIVE ? scenario->naive_breaks : played == VARIANT_PAWL && scenario->pawl_breaks;
-    s->trace.expected =
-        s->trace.verdict == (breaks ? VERDICT_BROKE : VERDICT_HELD) || s->trace.verdict == VERDICT_SKIPPED;
+    bool breaks = played == VARIANT_NAIVE ? scenario->naive_breaks
+                                          : played == VARIANT_PAWL && scenario->pawl_breaks;
+    s->trace.expected = s->trace.verdict == (breaks ? VERDICT_BROKE : VERDICT_HELD) ||
+                        s->trace.verdict == VERDICT_SKIPPED;
     *ret = s->trace;
 }

@@ -11,7 +11,8 @@ static void play(struct fixture *s) {
     worker_must_acquire(s, b, 5000);
     worker_write(s, b);
     fixture_wait(s, 200);
-    fixture_fault(s, "network of A", "A's write was sent twice, for its answer was late; the second one arrives now");
+    fixture_fault(s, "network of A",
+                  "A's write was sent twice, for its answer was late; the second one arrives now");
     worker_write_late(s, a);
     fixture_fault_over(s, "network of A", "everything has arrived");
 }
@@ -19,12 +20,13 @@ static void play(struct fixture *s) {
 const struct scenario scenario_late_duplicate = {
     .name = "late-duplicate",
     .title = "a command arrives a second time, after the lock has moved on",
-    .happens = "A writes and releases properly. B takes the lock and writes. A repetition of A's write, sent when the "
+    .happens = "A writes and releases properly. B takes the lock and writes. A repetition of A's "
+               "write, sent when the "
                "answer was "
                "late, arrives after it.",
     .believed = "Whoever releases only after the answer has come is safe.",
-    .truth =
-        "Networks and clients repeat requests. No lock can call a request back; the resource refuses it by its token.",
+    .truth = "Networks and clients repeat requests. No lock can call a request back; the resource "
+             "refuses it by its token.",
     .service = "redis",
     .needs = "redis-server",
     .naive = &naive_redis,

@@ -24,11 +24,13 @@ static void play(struct fixture *s) {
 const struct scenario scenario_partition = {
     .name = "partition",
     .title = "the network between the holder and the lock service is cut, not that to the resource",
-    .happens = "A has the lock. Its network to Redis falls silent; the one to the storage does not. The lease ends, B "
+    .happens = "A has the lock. Its network to Redis falls silent; the one to the storage does "
+               "not. The lease ends, B "
                "gets the "
                "lock and writes. A goes on writing.",
     .believed = "A lease ends by itself, so a partition costs a little time and nothing else.",
-    .truth = "The lease ends in Redis, not in A. pawl keeps a deadline of its own and knows in time; a write that is "
+    .truth = "The lease ends in Redis, not in A. pawl keeps a deadline of its own and knows in "
+             "time; a write that is "
              "already on "
              "its way still needs a guard.",
     .service = "redis",

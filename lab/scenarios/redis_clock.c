@@ -17,20 +17,20 @@ static void play(struct fixture *s) {
     worker_write(s, a);
 }
 
-const struct scenario scenario_redis_clock = {.name = "redis-clock",
-                                              .title =
-                                                  "the clock of the Redis server is set ahead (ttl 10 s, step 11 s)",
-                                              .happens = "A has the lock for 10 s. An administrator, a hypervisor or "
-                                                         "NTP steps the clock of the server by 11 s: the key is over "
-                                                         "at once. B gets the lock.",
-                                              .believed = "A ttl is a duration.",
-                                              .truth = "Redis keeps a time of day, and compares it with a clock that "
-                                                       "others set. Nothing tells A before its next renewal; a guard "
-                                                       "refuses A's late write.",
-                                              .service = "redis",
-                                              .needs = "redis-server",
-                                              .naive = &naive_redis,
-                                              .naive_breaks = true,
-                                              .pawl_breaks = true,
-                                              .quick = true,
-                                              .play = play};
+const struct scenario scenario_redis_clock = {
+    .name = "redis-clock",
+    .title = "the clock of the Redis server is set ahead (ttl 10 s, step 11 s)",
+    .happens = "A has the lock for 10 s. An administrator, a hypervisor or "
+               "NTP steps the clock of the server by 11 s: the key is over "
+               "at once. B gets the lock.",
+    .believed = "A ttl is a duration.",
+    .truth = "Redis keeps a time of day, and compares it with a clock that "
+             "others set. Nothing tells A before its next renewal; a guard "
+             "refuses A's late write.",
+    .service = "redis",
+    .needs = "redis-server",
+    .naive = &naive_redis,
+    .naive_breaks = true,
+    .pawl_breaks = true,
+    .quick = true,
+    .play = play};

@@ -1,10 +1,10 @@
-/* run.c: pawl-lab list and run. Each variant is played in a process of its own, the three of a scenario side by side,
- * below one temporary directory. The runner takes in what they leave behind (it is a subreaper), so that an interrupt
- * ends everything that was started before it goes. */
+/* run.c: pawl-lab list and run. Each variant is played in a process of its own, the three of a
+ * scenario side by side, below one temporary directory. The runner takes in what they leave behind
+ * (it is a subreaper), so that an interrupt ends everything that was started before it goes. */
 #include "lab/harness/sandbox.h"
 #include "lab/lab.h"
-#include "lab/scenarios/report.h"
 #include "lab/scenarios/fixture.h"
+#include "lab/scenarios/report.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <getopt.h>
@@ -18,7 +18,8 @@
 #include <unistd.h>
 
 static const char help[] =
-    "usage: pawl-lab run [options] [SCENARIO...]     all of them if none is named; see pawl-lab list\n"
+    "usage: pawl-lab run [options] [SCENARIO...]     all of them if none is named; see pawl-lab "
+    "list\n"
     "  --service NAME   those of redis, redlock, postgresql, etcd, file\n"
     "  --quick          the short set: at most a minute\n"
     "  --variant NAME   only plain, pawl, or guarded\n"
@@ -27,7 +28,8 @@ static const char help[] =
     "  --save FILE      everything that happened, one JSON object a line, for pawl-lab report\n"
     "  -v, --verbose    the steps\n"
     "Servers run on free ports of the loopback in a temporary directory. Nothing else is touched.\n"
-    "exit: 0 everything as theory says, 1 something not, 125 nothing can be said (usage, a play that\n"
+    "exit: 0 everything as theory says, 1 something not, 125 nothing can be said (usage, a play "
+    "that\n"
     "failed, all of them skipped), 130 interrupted, 143 terminated\n";
 
 struct options {
@@ -92,8 +94,8 @@ static char *hear(struct playing *p) {
     return text;
 }
 
-static void finish(struct playing all[VARIANTS], const struct scenario *scenario, enum variant variant,
-                   struct trace *ret) {
+static void finish(struct playing all[VARIANTS], const struct scenario *scenario,
+                   enum variant variant, struct trace *ret) {
     struct playing *p = &all[variant];
     char *text = hear(p);
     for (int v = 0; v < VARIANTS && lab_interrupted; v++)
@@ -104,7 +106,8 @@ static void finish(struct playing all[VARIANTS], const struct scenario *scenario
     if (!json || !trace_read(json, ret)) {
         *ret = (struct trace){.variant = variant, .verdict = VERDICT_FAILED};
         snprintf(ret->scenario, sizeof ret->scenario, "%s", scenario->name);
-        snprintf(ret->why, sizeof ret->why, "%s", lab_interrupted ? "interrupted" : "the stage died; see above");
+        snprintf(ret->why, sizeof ret->why, "%s",
+                 lab_interrupted ? "interrupted" : "the stage died; see above");
     }
     json_decref(json);
     free(text);
@@ -124,22 +127,22 @@ static const char *ink(bool good, bool bad) {
 
 static void print_step(const struct trace *t, const struct step *step) {
     bool refused = strstr(step->text, "REFUSED") != NULL;
-    printf("      %8.3f s  %s%s%s\n", (double)(step->at - t->began) / 1e9, refused ? ink(true, false) : "", step->text,
-           refused ? ink(false, false) : "");
+    printf("      %8.3f s  %s%s%s\n", (double)(step->at - t->began) / 1e9,
+           refused ? ink(true, false) : "", step->text, refused ? ink(false, false) : "");
 }
 
 static void print_head(const struct options *o) {
     if (!o->json)
-        printf("%-20s %-8s %5s %5s %6s %7s %5s %8s  %s\n", "scenario", "variant", "holds", "overl", "stale+", "refused",
-               "token", "gap ms", "verdict");
+        printf("%-20s %-8s %5s %5s %6s %7s %5s %8s  %s\n", "scenario", "variant", "holds", "overl",
+               "stale+", "refused", "token", "gap ms", "verdict");
 }
 
 /* To be read while the servers start. */
 static void print_words(const struct scenario *s, const struct options *o) {
     const char *bold = use_color() ? "\033[1m" : "";
     if (!o->verbose || o->json) return;
-    printf("\n%s%s: %s%s\n  %s\n  People believe: %s\n  Plain: %s\n\n", bold, s->name, s->title, ink(false, false),
-           s->happens, s->believed, scenario_recipe(s));
+    printf("\n%s%s: %s%s\n  %s\n  People believe: %s\n  Plain: %s\n\n", bold, s->name, s->title,
+           ink(false, false), s->happens, s->believed, scenario_recipe(s));
     print_head(o);
     fflush(stdout);
 }
@@ -151,12 +154,17 @@ static void print_row(const struct trace *t, const struct options *o) {
         putchar('\n');
         json_decref(row);
     } else {
-        printf("%-20s %-8s %5" PRIu64 " %5" PRIu64 " %6" PRIu64 " %7" PRIu64 " %5" PRIu64 " %8.0f  %s%-7s%s %s%s\n",
-               t->variant == VARIANT_NAIVE || o->only[t->variant] ? t->scenario : "", variant_name(t->variant),
-               t->holds, t->overlaps, t->stale_accepted, t->stale_refused, t->token_regressions, t->max_gap_ms,
-               ink(t->verdict == VERDICT_HELD, t->verdict == VERDICT_BROKE || t->verdict == VERDICT_FAILED),
-               verdict_name(t->verdict), ink(false, false), t->expected ? "" : "NOT AS EXPECTED: ", t->why);
-        for (int i = 0; o->verbose && i < t->n_steps; i++) print_step(t, &t->steps[i]);
+        printf("%-20s %-8s %5" PRIu64 " %5" PRIu64 " %6" PRIu64 " %7" PRIu64 " %5" PRIu64
+               " %8.0f  %s%-7s%s %s%s\n",
+               t->variant == VARIANT_NAIVE || o->only[t->variant] ? t->scenario : "",
+               variant_name(t->variant), t->holds, t->overlaps, t->stale_accepted, t->stale_refused,
+               t->token_regressions, t->max_gap_ms,
+               ink(t->verdict == VERDICT_HELD,
+                   t->verdict == VERDICT_BROKE || t->verdict == VERDICT_FAILED),
+               verdict_name(t->verdict), ink(false, false),
+               t->expected ? "" : "NOT AS EXPECTED: ", t->why);
+        for (int i = 0; o->verbose && i < t->n_steps; i++)
+            print_step(t, &t->steps[i]);
     }
     fflush(stdout);
 }
@@ -178,8 +186,10 @@ static const char *missing_program(const char *needs) {
         char path[256];
         char command[512];
         snprintf(name, sizeof name, "%.*s", (int)n, at);
-        if (strcmp(name, "initdb") == 0) server_postgres_program(name, path);
-        else snprintf(path, sizeof path, "%s", name);
+        if (strcmp(name, "initdb") == 0)
+            server_postgres_program(name, path);
+        else
+            snprintf(path, sizeof path, "%s", name);
         snprintf(command, sizeof command, "PATH=\"$PATH:/usr/sbin\" command -v '%s' >/dev/null",
                  path);
         if (system(command)) return name;
@@ -188,16 +198,19 @@ static const char *missing_program(const char *needs) {
     return NULL;
 }
 
-static void play_one(const struct scenario *s, const struct options *o, struct trace stories[VARIANTS]) {
+static void play_one(const struct scenario *s, const struct options *o,
+                     struct trace stories[VARIANTS]) {
     struct playing playing[VARIANTS] = {0};
     const char *missing = missing_program(s->needs);
     for (int v = 0; v < VARIANTS && !missing; v++)
         if (o->only[v]) playing[v] = start(s, (enum variant)v);
     for (int v = 0; v < VARIANTS; v++) {
         if (!o->only[v]) continue;
-        if (!missing) finish(playing, s, (enum variant)v, &stories[v]);
+        if (!missing)
+            finish(playing, s, (enum variant)v, &stories[v]);
         else {
-            stories[v] = (struct trace){.variant = (enum variant)v, .verdict = VERDICT_SKIPPED, .expected = true};
+            stories[v] = (struct trace){
+                .variant = (enum variant)v, .verdict = VERDICT_SKIPPED, .expected = true};
             snprintf(stories[v].scenario, sizeof stories[v].scenario, "%s", s->name);
             snprintf(stories[v].why, sizeof stories[v].why, "%s is not installed", missing);
         }
@@ -225,7 +238,9 @@ static int judge(const struct trace *stories, int n) {
         failed += stories[i].verdict == VERDICT_FAILED;
         if (!stories[i].expected && stories[i].verdict != VERDICT_FAILED) return LAB_FOUND;
     }
-    if (n == 0) return lab_complain("nothing can be said: no scenario is all that was asked for; see pawl-lab list");
+    if (n == 0)
+        return lab_complain(
+            "nothing can be said: no scenario is all that was asked for; see pawl-lab list");
     if (skipped == n) return lab_complain("nothing can be said: everything was skipped");
     return failed ? lab_complain("nothing can be said: %d of %d failed", failed, n) : LAB_OK;
 }
@@ -250,7 +265,8 @@ static int round_of(const void *options) {
     int code = judge(stories, n);
     if (o->save && save(o->save, stories, n)) code = LAB_FAILED;
     if (o->report && report_write(o->report, stories, n)) code = LAB_FAILED;
-    for (int i = 0; i < n; i++) trace_free(&stories[i]);
+    for (int i = 0; i < n; i++)
+        trace_free(&stories[i]);
     return code;
 }
 
@@ -269,31 +285,54 @@ static int parse(int argc, char **argv, struct options *o) {
     int c, v;
     bool all = true;
     opterr = 0;
-    while ((c = getopt_long(argc, argv, ":hv", longs, NULL)) != -1) switch (c) {
-        case SERVICE: o->service = optarg; break;
-        case QUICK: o->quick = true; break;
+    while ((c = getopt_long(argc, argv, ":hv", longs, NULL)) != -1)
+        switch (c) {
+        case SERVICE:
+            o->service = optarg;
+            break;
+        case QUICK:
+            o->quick = true;
+            break;
         case VARIANT:
-            for (v = 0; v < VARIANTS && strcmp(optarg, variant_name((enum variant)v)) != 0;) v++;
-            if (v == VARIANTS) return lab_complain("--variant wants plain, pawl or guarded, not %s", optarg);
+            for (v = 0; v < VARIANTS && strcmp(optarg, variant_name((enum variant)v)) != 0;)
+                v++;
+            if (v == VARIANTS)
+                return lab_complain("--variant wants plain, pawl or guarded, not %s", optarg);
             o->only[v] = true;
             all = false;
             break;
-        case JSON: o->json = true; break;
-        case REPORT: o->report = optarg; break;
-        case SAVE: o->save = optarg; break;
-        case 'v': o->verbose = true; break;
+        case JSON:
+            o->json = true;
+            break;
+        case REPORT:
+            o->report = optarg;
+            break;
+        case SAVE:
+            o->save = optarg;
+            break;
+        case 'v':
+            o->verbose = true;
+            break;
         case 'h':
-        case HELP: fputs(help, stdout); exit(LAB_OK);
-        case ':': return lab_complain("%s wants a value", argv[optind - 1]);
-        default: return lab_complain("unknown option: %s", argv[optind - 1]);
+        case HELP:
+            fputs(help, stdout);
+            exit(LAB_OK);
+        case ':':
+            return lab_complain("%s wants a value", argv[optind - 1]);
+        default:
+            return lab_complain("unknown option: %s", argv[optind - 1]);
         }
-    for (v = 0; v < VARIANTS; v++) o->only[v] |= all;
+    for (v = 0; v < VARIANTS; v++)
+        o->only[v] |= all;
     o->names = argv + optind;
     if (o->service && !is_service(o->service))
-        return lab_complain("--service wants redis, redlock, postgresql, etcd or file, not %s", o->service);
-    if ((o->save && lab_writable(o->save)) || (o->report && lab_writable(o->report))) return LAB_FAILED;
+        return lab_complain("--service wants redis, redlock, postgresql, etcd or file, not %s",
+                            o->service);
+    if ((o->save && lab_writable(o->save)) || (o->report && lab_writable(o->report)))
+        return LAB_FAILED;
     for (char **name = o->names; *name; name++)
-        if (!scenario_find(*name)) return lab_complain("there is no scenario %s; pawl-lab list shows them", *name);
+        if (!scenario_find(*name))
+            return lab_complain("there is no scenario %s; pawl-lab list shows them", *name);
     return LAB_OK;
 }
 

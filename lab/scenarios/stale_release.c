@@ -19,11 +19,13 @@ static void play(struct fixture *s) {
 const struct scenario scenario_stale_release = {
     .name = "stale-release",
     .title = "a holder whose lease is over releases the lock of another one",
-    .happens = "A is paused past its lease. B gets the lock. A wakes up and releases, as it must. C finds the lock "
+    .happens = "A is paused past its lease. B gets the lock. A wakes up and releases, as it must. "
+               "C finds the lock "
                "free, and has it "
                "together with B.",
     .believed = "Release in a finally block, and nothing can go wrong.",
-    .truth = "A release must say which grant it means. pawl's names the owner value and the token, and does nothing to "
+    .truth = "A release must say which grant it means. pawl's names the owner value and the token, "
+             "and does nothing to "
              "others.",
     .service = "redis",
     .needs = "redis-server",

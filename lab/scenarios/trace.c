@@ -7,8 +7,12 @@
 static const char *const variants[] = {"plain", "pawl", "guarded"};
 static const char *const verdicts[] = {"held", "broke", "skipped", "failed"};
 
-const char *variant_name(enum variant variant) { return variants[variant]; }
-const char *verdict_name(enum verdict verdict) { return verdicts[verdict]; }
+const char *variant_name(enum variant variant) {
+    return variants[variant];
+}
+const char *verdict_name(enum verdict verdict) {
+    return verdicts[verdict];
+}
 
 static void *grown(void *old, int n, size_t each) {
     if (n & (n - 1)) return old; /* room for the next power of two */
@@ -36,7 +40,9 @@ struct point *trace_point(struct trace *t, enum point_kind kind, const char *who
 void trace_step(struct trace *t, int64_t at, const char *text) {
     t->steps = grown(t->steps, t->n_steps, sizeof *t->steps);
     int i = t->n_steps++;
-    for (; i > 0 && t->steps[i - 1].at > at; i--) t->steps[i] = t->steps[i - 1]; /* told late, of a time before */
+    /* told late, of a time before */
+    for (; i > 0 && t->steps[i - 1].at > at; i--)
+        t->steps[i] = t->steps[i - 1];
     struct step *step = &t->steps[i];
     step->at = at;
     snprintf(step->text, sizeof step->text, "%s", text);
@@ -51,7 +57,8 @@ void trace_free(struct trace *t) {
 
 /* --- the row --- */
 
-/* The order of a grant: its token, or, where the lock has none or lies about it, its place in time. */
+/* The order of a grant: its token, or, where the lock has none or lies about it, its place in time.
+ */
 static uint64_t order_of(const struct trace *t, int hold) {
     uint64_t order = 1;
     if (hold < 0) return 0;
@@ -69,26 +76,28 @@ static void add_events(const struct trace *t, struct history *h) {
     for (int i = 0; i < t->n_spans; i++) {
         const struct span *s = &t->spans[i];
         if (s->kind != SPAN_HOLD && s->kind != SPAN_WAIT) continue;
-        history_add(h, &(struct history_event){.what = s->kind == SPAN_HOLD ? HISTORY_HOLD : HISTORY_WAIT,
-                                               .outcome = s->outcome,
-                                               .who = s->who,
-                                               .lock = "lock",
-                                               .token = (uint64_t)s->token,
-                                               .start = s->from,
-                                               .end = s->to,
-                                               .asked = s->asked});
+        history_add(
+            h, &(struct history_event){.what = s->kind == SPAN_HOLD ? HISTORY_HOLD : HISTORY_WAIT,
+                                       .outcome = s->outcome,
+                                       .who = s->who,
+                                       .lock = "lock",
+                                       .token = (uint64_t)s->token,
+                                       .start = s->from,
+                                       .end = s->to,
+                                       .asked = s->asked});
     }
     for (int i = 0; i < t->n_points; i++) {
         const struct point *p = &t->points[i];
         if (!is_write(p)) continue;
-        history_add(h, &(struct history_event){.what = HISTORY_WRITE,
-                                               .outcome = p->kind == POINT_REFUSED ? HISTORY_REFUSED : HISTORY_ACCEPTED,
-                                               .who = p->who,
-                                               .lock = "resource",
-                                               .token = order_of(t, p->hold),
-                                               .start = p->at,
-                                               .end = p->at,
-                                               .asked = HISTORY_NEVER});
+        history_add(h, &(struct history_event){
+                           .what = HISTORY_WRITE,
+                           .outcome = p->kind == POINT_REFUSED ? HISTORY_REFUSED : HISTORY_ACCEPTED,
+                           .who = p->who,
+                           .lock = "resource",
+                           .token = order_of(t, p->hold),
+                           .start = p->at,
+                           .end = p->at,
+                           .asked = HISTORY_NEVER});
     }
 }
 
@@ -105,13 +114,16 @@ static void mark_stale(struct trace *t) {
     for (int i = 0; i < t->n_points; i++)
         for (int k = 0; k < t->n_points; k++) {
             struct point *late = &t->points[i], *before = &t->points[k];
-            if (late->kind != POINT_ACCEPTED || (before->kind != POINT_ACCEPTED && before->kind != POINT_STALE))
+            if (late->kind != POINT_ACCEPTED ||
+                (before->kind != POINT_ACCEPTED && before->kind != POINT_STALE))
                 continue;
-            if (before->at < late->at && order_of(t, before->hold) > order_of(t, late->hold)) late->kind = POINT_STALE;
+            if (before->at < late->at && order_of(t, before->hold) > order_of(t, late->hold))
+                late->kind = POINT_STALE;
         }
 }
 
-/* The longest stretch in which a request waited and no hold lasted. Few spans: each end of a hold is looked at. */
+/* The longest stretch in which a request waited and no hold lasted. Few spans: each end of a hold
+ * is looked at. */
 static double longest_gap(const struct trace *t) {
     int64_t longest = 0;
     for (int i = 0; i < t->n_spans; i++) {
@@ -121,7 +133,9 @@ static double longest_gap(const struct trace *t) {
         if (deadline == INT64_MAX) continue;
         for (int k = 0; k < t->n_spans; k++) {
             const struct span *held = &t->spans[k];
-            if (held->kind == SPAN_HOLD && held != want && held->from < deadline && held->to > since) since = held->to;
+            if (held->kind == SPAN_HOLD && held != want && held->from < deadline &&
+                held->to > since)
+                since = held->to;
         }
         if (deadline - since > longest) longest = deadline - since;
     }
@@ -160,7 +174,8 @@ void trace_judge(struct trace *t) {
     t->stale_accepted = v.faults[HISTORY_STALE_WRITE];
     t->token_regressions = v.faults[HISTORY_TOKEN_FELL] + v.faults[HISTORY_TOKEN_REPEATED];
     t->stale_refused = 0;
-    for (int i = 0; i < t->n_points; i++) t->stale_refused += t->points[i].kind == POINT_REFUSED;
+    for (int i = 0; i < t->n_points; i++)
+        t->stale_refused += t->points[i].kind == POINT_REFUSED;
     t->max_gap_ms = longest_gap(t);
     judge_kind(t);
 }

@@ -1,5 +1,6 @@
-/* trace.h: what happened in one variant of a scenario: who held the lock when, what was written, what was broken, in
- * what order; and the row of numbers that comes of it. Times are ns on the clock of clock.h. */
+/* trace.h: what happened in one variant of a scenario: who held the lock when, what was written,
+ * what was broken, in what order; and the row of numbers that comes of it. Times are ns on the
+ * clock of clock.h. */
 #ifndef PAWL_LAB_SCENARIOS_TRACE_H
 #define PAWL_LAB_SCENARIOS_TRACE_H
 #include "lab/history/history.h"
@@ -9,7 +10,14 @@
 
 enum variant { VARIANT_NAIVE, VARIANT_PAWL, VARIANT_GUARDED, VARIANTS };
 enum span_kind { SPAN_HOLD, SPAN_WAIT, SPAN_PAUSE, SPAN_FAULT, SPAN_KINDS };
-enum point_kind { POINT_ACCEPTED, POINT_STALE, POINT_REFUSED, POINT_KILLED, POINT_LOST, POINT_KINDS };
+enum point_kind {
+    POINT_ACCEPTED,
+    POINT_STALE,
+    POINT_REFUSED,
+    POINT_KILLED,
+    POINT_LOST,
+    POINT_KINDS
+};
 enum verdict { VERDICT_HELD, VERDICT_BROKE, VERDICT_SKIPPED, VERDICT_FAILED, VERDICTS };
 
 struct span { /* of a lane of the picture */
@@ -18,7 +26,7 @@ struct span { /* of a lane of the picture */
     int64_t from, to, asked;      /* to: INT64_MAX while it lasts. asked: of a hold */
     int64_t token;                /* of a hold; 0: none */
     enum history_outcome outcome; /* of a hold or a wait */
-    bool overlap;                 /* a hold that began during another one, or during which one began */
+    bool overlap; /* a hold that began during another one, or during which one began */
     char text[96];
 };
 struct point {
@@ -52,7 +60,8 @@ struct trace {
 struct span *trace_span(struct trace *t, enum span_kind kind, const char *who, int64_t from);
 struct point *trace_point(struct trace *t, enum point_kind kind, const char *who, int64_t at);
 void trace_step(struct trace *t, int64_t at, const char *text);
-/* Fills the row from spans and points. t->why, if set before, is a break of the scenario's own kind. */
+/* Fills the row from spans and points. t->why, if set before, is a break of the scenario's own
+ * kind. */
 void trace_judge(struct trace *t);
 void trace_free(struct trace *t);
 

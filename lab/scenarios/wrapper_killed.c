@@ -1,5 +1,5 @@
-/* The program that holds the lock for a command is killed; what becomes of the command? Here with the real wrappers:
- * etcdctl lock, and pawl run. */
+/* The program that holds the lock for a command is killed; what becomes of the command? Here with
+ * the real wrappers: etcdctl lock, and pawl run. */
 #include "lab/scenarios/fixture.h"
 #include "os/clock.h"
 #include <errno.h>
@@ -26,9 +26,11 @@ static void start(struct fixture *s, struct job *j, const struct server *etcd) {
     char write[200], line[700], endpoint[64];
     snprintf(j->pid_file, sizeof j->pid_file, "%s/%s.pid", fixture_dir(s), j->name);
     if (fixture_variant(s) == VARIANT_GUARDED)
-        snprintf(write, sizeof write, "echo %s | '%s' guard put dir:%s/guard resource 2>>%s/refusals", j->name,
+        snprintf(write, sizeof write,
+                 "echo %s | '%s' guard put dir:%s/guard resource 2>>%s/refusals", j->name,
                  fixture_pawl(), fixture_dir(s), fixture_dir(s));
-    else snprintf(write, sizeof write, "echo %s >%s/resource", j->name, fixture_dir(s));
+    else
+        snprintf(write, sizeof write, "echo %s >%s/resource", j->name, fixture_dir(s));
     snprintf(line, sizeof line, script, fixture_dir(s), j->name, write, j->name, fixture_dir(s));
     snprintf(endpoint, sizeof endpoint, "--endpoints=127.0.0.1:%d", etcd->port);
     j->front = fork();
@@ -39,8 +41,11 @@ static void start(struct fixture *s, struct job *j, const struct server *etcd) {
     if (!freopen("/dev/null", "w", stdout) || !freopen("/dev/null", "w", stderr)) _exit(127);
     setenv("ETCDCTL_API", "3", 1);
     if (fixture_has_pawl(s))
-        execl(fixture_pawl(), "pawl", "run", "-u", etcd->url, "-t", "2s", "lock", "--", "sh", "-c", line, (char *)NULL);
-    else execlp("etcdctl", "etcdctl", endpoint, "lock", "--ttl=2", "lock", "--", "sh", "-c", line, (char *)NULL);
+        execl(fixture_pawl(), "pawl", "run", "-u", etcd->url, "-t", "2s", "lock", "--", "sh", "-c",
+              line, (char *)NULL);
+    else
+        execlp("etcdctl", "etcdctl", endpoint, "lock", "--ttl=2", "lock", "--", "sh", "-c", line,
+               (char *)NULL);
     _exit(127);
 }
 
@@ -79,8 +84,8 @@ static void read_log(struct fixture *s, const struct job jobs[2]) {
     FILE *file = fopen(path, "re");
     while (file && fscanf(file, "%7s %lld.%lld %d", name, &seconds, &ns, &status) == 4) {
         bool accepted = status == 0;
-        struct point *p = trace_point(fixture_trace(s), accepted ? POINT_ACCEPTED : POINT_REFUSED, name,
-                                      seconds * NS_PER_S + ns + offset);
+        struct point *p = trace_point(fixture_trace(s), accepted ? POINT_ACCEPTED : POINT_REFUSED,
+                                      name, seconds * NS_PER_S + ns + offset);
         p->hold = strcmp(name, "A") == 0 ? jobs[0].hold : jobs[1].hold;
         snprintf(p->text, sizeof p->text, accepted ? "%s writes" : "%s is refused", name);
     }
@@ -92,15 +97,16 @@ static void play(struct fixture *s) {
     struct job jobs[2] = {{.name = "A"}, {.name = "B"}}, *a = &jobs[0], *b = &jobs[1];
     server_start_etcd(etcd, NULL);
     prctl(PR_SET_CHILD_SUBREAPER, 1);
-    fixture_say(s,
-              fixture_has_pawl(s) ? "A: pawl run -t 2s lock -- sh -c ..." : "A: etcdctl lock --ttl=2 lock -- sh -c ...");
+    fixture_say(s, fixture_has_pawl(s) ? "A: pawl run -t 2s lock -- sh -c ..."
+                                       : "A: etcdctl lock --ttl=2 lock -- sh -c ...");
     start(s, a, etcd);
     begin(s, a, 10000);
     start(s, b, etcd);
     fixture_wait(s, 300);
     kill(a->front, SIGKILL);
     fixture_say(s, "A's wrapper is killed (SIGKILL)");
-    snprintf(trace_point(fixture_trace(s), POINT_KILLED, "A", clock_now_ns())->text, 160, "the wrapper is killed");
+    snprintf(trace_point(fixture_trace(s), POINT_KILLED, "A", clock_now_ns())->text, 160,
+             "the wrapper is killed");
     bool dead = poll_until(gone, a, 1000);
     fixture_trace(s)->spans[a->hold].to = dead ? clock_now_ns() : INT64_MAX;
     fixture_trace(s)->spans[a->hold].outcome = HISTORY_KILLED;
@@ -118,11 +124,13 @@ static void play(struct fixture *s) {
 const struct scenario scenario_wrapper_killed = {
     .name = "wrapper-killed",
     .title = "the wrapper that holds the lock is killed, and its command lives on",
-    .happens = "A wrapper takes the lock and runs a command. The wrapper is killed with SIGKILL (out of memory, kill "
+    .happens = "A wrapper takes the lock and runs a command. The wrapper is killed with SIGKILL "
+               "(out of memory, kill "
                "-9). Its lease "
                "ends, another machine starts the same command, and the first one still runs.",
     .believed = "The command runs under the lock.",
-    .truth = "It runs beside the process that keeps the lock. pawl run has two watchers, and each kills the whole tree "
+    .truth = "It runs beside the process that keeps the lock. pawl run has two watchers, and each "
+             "kills the whole tree "
              "when the other "
              "one dies, before the lock can be free.",
     .service = "etcd",

@@ -1,4 +1,5 @@
-/* A holder is stopped for longer than its lease, and does not know: the failure that every lock with a ttl has. */
+/* A holder is stopped for longer than its lease, and does not know: the failure that every lock
+ * with a ttl has. */
 #include "lab/scenarios/fixture.h"
 
 static void play(struct fixture *s, int64_t ttl_ms, int64_t pause_ms) {
@@ -18,23 +19,31 @@ static void play(struct fixture *s, int64_t ttl_ms, int64_t pause_ms) {
     worker_write_late(s, a);
 }
 
-static void play_short(struct fixture *s) { play(s, 300, 500); }
-static void play_long(struct fixture *s) { play(s, 10000, 15000); }
+static void play_short(struct fixture *s) {
+    play(s, 300, 500);
+}
+static void play_long(struct fixture *s) {
+    play(s, 10000, 15000);
+}
 
-#define ZOMBIE                                                                                                         \
-    .happens = "A has the lock and is about to write. It is stopped (a long collection, swap, a paused machine) for "  \
-               "longer than "                                                                                          \
-               "its lease. B gets the lock and writes. A goes on where it was, and writes.",                           \
-    .believed = "The lock service keeps two writers apart; whoever asks just before it writes is safe.",               \
-    .truth = "Between the question and the write any time can pass. Only the resource can refuse, by the token.",      \
-    .service = "redis", .needs = "redis-server", .naive = &naive_redis, .naive_breaks = true, .pawl_breaks = true
+#define ZOMBIE                                                                                     \
+    .happens = "A has the lock and is about to write. It is stopped (a long collection, swap, a "  \
+               "paused machine) for "                                                              \
+               "longer than "                                                                      \
+               "its lease. B gets the lock and writes. A goes on where it was, and writes.",       \
+    .believed =                                                                                    \
+        "The lock service keeps two writers apart; whoever asks just before it writes is safe.",   \
+    .truth = "Between the question and the write any time can pass. Only the resource can "        \
+             "refuse, by the token.",                                                              \
+    .service = "redis", .needs = "redis-server", .naive = &naive_redis, .naive_breaks = true,      \
+    .pawl_breaks = true
 
-const struct scenario scenario_zombie = {.name = "zombie",
-                                         .title =
-                                             "a holder is paused for longer than its lease (ttl 300 ms, pause 500 ms)",
-                                         ZOMBIE,
-                                         .quick = true,
-                                         .play = play_short};
+const struct scenario scenario_zombie = {
+    .name = "zombie",
+    .title = "a holder is paused for longer than its lease (ttl 300 ms, pause 500 ms)",
+    ZOMBIE,
+    .quick = true,
+    .play = play_short};
 const struct scenario scenario_zombie_long = {
     .name = "zombie-long",
     .title = "a holder is paused for longer than a usual lease (ttl 10 s, pause 15 s)",

@@ -1,10 +1,10 @@
 /* The controller of the bank workload. Two emulated hosts take turns. In each round one holds the
  * lock and suffers a fault, and the other takes over. */
 #include "lab/torture/bank.h"
-#include "os/clock.h"
 #include "lab/harness/sandbox.h"
 #include "lab/lab.h"
 #include "lab/scenarios/fixture.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -28,7 +28,8 @@ enum {
 
 enum fault { FAULT_PAUSE, FAULT_TERMINATE, FAULT_KILL, FAULT_PARTITION, FAULT_RESTORE, FAULTS };
 
-static const char *const fault_names[FAULTS] = {"pause", "terminate", "kill", "partition", "restore"};
+static const char *const fault_names[FAULTS] = {"pause", "terminate", "kill", "partition",
+                                                "restore"};
 
 struct host {
     int index;
@@ -84,7 +85,8 @@ static void run(const struct bank *bank, const char *step, const char *const arg
 
 /* Sleeps between two checks of a condition that the caller has awaited since start_ns. */
 static void keep_waiting(const struct bank *bank, int64_t start_ns, const char *step) {
-    if (lab_interrupted || clock_now_ns() > clock_after_ms(start_ns, STEP_TIMEOUT_MS)) fail(bank, step);
+    if (lab_interrupted || clock_now_ns() > clock_after_ms(start_ns, STEP_TIMEOUT_MS))
+        fail(bank, step);
     poll(NULL, 0, 5);
 }
 
@@ -136,9 +138,11 @@ static void host_stop(struct bank *bank, struct host *host) {
     const pid_t pids[] = {host->pawl_pid, host->job->supervisor_pid, host->job->pid};
     int64_t start = clock_now_ns();
     for (size_t i = 0; i < sizeof pids / sizeof *pids; i++)
-        while (!has_exited(pids[i])) keep_waiting(bank, start, "stop a job");
+        while (!has_exited(pids[i]))
+            keep_waiting(bank, start, "stop a job");
 
-    for (int i = 0; i < TORTURE_SERVERS; i++) proxy_stop(host->proxies[i]);
+    for (int i = 0; i < TORTURE_SERVERS; i++)
+        proxy_stop(host->proxies[i]);
     *host->job = (struct bank_job_status){0};
     *host = (struct host){.index = host->index, .job = host->job};
 }
@@ -213,7 +217,8 @@ static void restore_into_new_cluster(struct bank *bank) {
     snprintf(dump, sizeof dump, "%s/bank.dump", bank->directory);
 
     server_postgres_program("pg_dump", program);
-    run(bank, "dump the database", (const char *[]){program, "-Fc", "-f", dump, bank->database->url, NULL});
+    run(bank, "dump the database",
+        (const char *[]){program, "-Fc", "-f", dump, bank->database->url, NULL});
 
     server_stop(bank->database);
     server_start_postgres(bank->database, "");
@@ -265,7 +270,8 @@ static void run_rounds(struct bank *bank) {
         if (now < next_progress) continue;
         next_progress = clock_after_ms(now, PROGRESS_INTERVAL_MS);
         fprintf(stderr, "bank: %" PRId64 " s of %" PRId64 ": %d faults, %" PRId64 " transfers\n",
-                (now - start) / NS_PER_S, (end - start) / NS_PER_S, round + 1, bank->shared->committed);
+                (now - start) / NS_PER_S, (end - start) / NS_PER_S, round + 1,
+                bank->shared->committed);
     }
 }
 
@@ -298,7 +304,8 @@ static void print_text(const struct bank *bank, int64_t money_lost, bool violate
            bank->options->victim->name, bank->options->unguarded ? "unprotected" : "protected",
            PQlibVersion() / 10000, bank->options->seed);
     printf("  faults                ");
-    for (int i = 0; i < FAULTS; i++) printf("%s %s %d", i ? "," : "", fault_names[i], bank->fault_counts[i]);
+    for (int i = 0; i < FAULTS; i++)
+        printf("%s %s %d", i ? "," : "", fault_names[i], bank->fault_counts[i]);
     printf("\n  transfers committed    %" PRId64 "\n", bank->shared->committed);
     printf("  stale writes rejected  %" PRId64 "\n", bank->shared->stale_rejected);
     printf("  stale writes accepted  %" PRId64 "\n", bank->shared->stale_accepted);
@@ -312,8 +319,10 @@ static int report(const struct bank *bank) {
     int64_t money_lost = (int64_t)BANK_ACCOUNTS * OPENING_BALANCE - total;
     bool violated = money_lost || bank->shared->stale_accepted || bank->shared->token_regressions;
 
-    if (bank->options->json) print_json(bank, money_lost, violated);
-    else print_text(bank, money_lost, violated);
+    if (bank->options->json)
+        print_json(bank, money_lost, violated);
+    else
+        print_text(bank, money_lost, violated);
     return violated ? LAB_FOUND : LAB_OK;
 }
 
@@ -334,10 +343,12 @@ int bank_run(const void *options) {
     create_accounts(&bank);
 
     run_rounds(&bank);
-    for (int i = 0; i < BANK_HOSTS; i++) host_stop(&bank, &bank.hosts[i]);
+    for (int i = 0; i < BANK_HOSTS; i++)
+        host_stop(&bank, &bank.hosts[i]);
     int verdict = report(&bank);
 
     server_stop(&bank.separate_database);
-    for (int i = 0; i < TORTURE_SERVERS; i++) server_stop(&bank.lock_servers[i]);
+    for (int i = 0; i < TORTURE_SERVERS; i++)
+        server_stop(&bank.lock_servers[i]);
     return verdict;
 }

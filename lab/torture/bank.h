@@ -37,6 +37,7 @@ struct bank_shared *bank_map(const char *path);
 /* Runs the workload for a struct torture. Returns LAB_OK or LAB_FOUND; exits on failure. */
 int bank_run(const void *options);
 
-/* The internal subcommand `pawl-lab bank-job FILE HOST`, which the controller runs under the lock. */
+/* The internal subcommand `pawl-lab bank-job FILE HOST`, which the controller runs under the lock.
+ */
 int bank_job_main(int argc, char **argv);
 #endif

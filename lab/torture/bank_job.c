@@ -1,7 +1,7 @@
 /* The job of the bank workload. It is careless on purpose: it continues after a rejected write, and
  * for a moment after SIGTERM. */
-#include "lab/torture/bank.h"
 #include "lab/lab.h"
+#include "lab/torture/bank.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -28,7 +28,9 @@ struct job {
 
 static volatile sig_atomic_t terminating;
 
-static void on_sigterm(int signal) { terminating = signal; }
+static void on_sigterm(int signal) {
+    terminating = signal;
+}
 
 struct bank_shared *bank_map(const char *path) {
     struct bank_shared *shared = MAP_FAILED;
@@ -44,7 +46,8 @@ struct bank_shared *bank_map(const char *path) {
 
 static bool connect_and_load(struct job *job) {
     char url[96];
-    snprintf(url, sizeof url, "postgresql://teller@127.0.0.1:%d/postgres", job->shared->database_port);
+    snprintf(url, sizeof url, "postgresql://teller@127.0.0.1:%d/postgres",
+             job->shared->database_port);
     PQfinish(job->conn);
     job->conn = PQconnectdb(url);
 
@@ -108,8 +111,10 @@ int bank_job_main(int argc, char **argv) {
     signal(SIGTERM, on_sigterm);
 
     /* The controller starts the next job only after this one runs, so there is no race here. */
-    if (job.token > job.shared->newest_token) job.shared->newest_token = job.token;
-    else job.shared->token_regressions++;
+    if (job.token > job.shared->newest_token)
+        job.shared->newest_token = job.token;
+    else
+        job.shared->token_regressions++;
     job.status->supervisor_pid = getppid();
     job.status->pid = getpid();
 

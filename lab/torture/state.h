@@ -1,9 +1,9 @@
 /* state.h: a torture while it lasts: the workers, what is done to them, and what they did. */
 #ifndef PAWL_LAB_TORTURE_STATE_H
 #define PAWL_LAB_TORTURE_STATE_H
+#include "lab/harness/worker.h"
 #include "lab/history/history.h"
 #include "lab/torture/torture.h"
-#include "lab/harness/worker.h"
 
 struct torture {
     const struct victim *victim;

@@ -1,12 +1,13 @@
-/* torture.c: pawl-lab torture: workers that take locks and write, while processes, networks and servers go wrong by a
- * schedule; then the history is judged against what docs/guarantees.md promises. One thread drives all. */
-#include "lab/torture/bank.h"
-#include "os/clock.h"
+/* torture.c: pawl-lab torture: workers that take locks and write, while processes, networks and
+ * servers go wrong by a schedule; then the history is judged against what docs/guarantees.md
+ * promises. One thread drives all. */
 #include "lab/harness/sandbox.h"
 #include "lab/lab.h"
-#include "pawl_guard.h"
 #include "lab/scenarios/fixture.h"
+#include "lab/torture/bank.h"
 #include "lab/torture/state.h"
+#include "os/clock.h"
+#include "pawl_guard.h"
 #include <errno.h>
 #include <getopt.h>
 #include <inttypes.h>
@@ -92,7 +93,8 @@ static void next(struct rack *r, struct soul *s, int64_t now) {
         s->asked_ns = now;
         order(s, WORKER_TAKE, dice == 0 ? 0 : draw(s, 50, 6000), TAKING);
     } else if (s->state == HOLDING) {
-        if (draw(s, 0, 3) > 0) order(s, WORKER_WRITE, 0, WRITING);
+        if (draw(s, 0, 3) > 0)
+            order(s, WORKER_WRITE, 0, WRITING);
         else {
             end_hold(r, s, now, HISTORY_RELEASED);
             order(s, WORKER_RELEASE, 0, RELEASING);
@@ -132,9 +134,10 @@ static void took(struct rack *r, struct soul *s, const struct answer *a) {
     if (fixture_planted("old-token")) s->hold.token = (UINT64_C(1) << 53) - s->hold.token;
     s->state = HOLDING;
     /* mostly short; some outlive several renewals */
-    s->due_ns =
-        a->done_ns +
-        (draw(s, 0, 9) || is_calm(r, a->done_ns) ? draw(s, 0, 40) : draw(s, 0, 2 * r->o->victim->ttl_ms)) * NS_PER_MS;
+    s->due_ns = a->done_ns + (draw(s, 0, 9) || is_calm(r, a->done_ns)
+                                  ? draw(s, 0, 40)
+                                  : draw(s, 0, 2 * r->o->victim->ttl_ms)) *
+                                 NS_PER_MS;
 }
 
 static void wrote(struct rack *r, struct soul *s, const struct answer *a) {
@@ -161,13 +164,18 @@ static void hear(struct rack *r, struct soul *s) {
     struct answer a;
     if (!worker_answer(&s->worker, 0, &a)) return;
     switch (s->state) {
-    case TAKING: took(r, s, &a); break;
-    case WRITING: wrote(r, s, &a); break;
+    case TAKING:
+        took(r, s, &a);
+        break;
+    case WRITING:
+        wrote(r, s, &a);
+        break;
     case RELEASING:
         s->state = IDLE;
         s->due_ns = a.done_ns + draw(s, 0, 30) * NS_PER_MS;
         break;
-    default: break;
+    default:
+        break;
     }
 }
 
@@ -192,7 +200,8 @@ static void do_network(struct rack *r, struct wrong *w, int64_t deadline_ns) {
 static void do_wrong(struct rack *r, struct wrong *w, int64_t now) {
     struct soul *s = &r->souls[w->target % TORTURE_WORKERS];
     struct server *server = &r->servers[w->target % TORTURE_SERVERS];
-    int64_t deadline = now + w->for_ms * NS_PER_MS, *heal = &r->heal_ns[w->target % TORTURE_SERVERS][w->kind];
+    int64_t deadline = now + w->for_ms * NS_PER_MS,
+            *heal = &r->heal_ns[w->target % TORTURE_SERVERS][w->kind];
     r->done[w->kind]++;
     w->began_ns = w->ended_ns = now;
     switch (w->kind) {
@@ -202,7 +211,8 @@ static void do_wrong(struct rack *r, struct wrong *w, int64_t now) {
         s->stopped_until_ns = deadline;
         return;
     case WRONG_KILL:
-        end_hold(r, s, clock_now_ns(), HISTORY_KILLED); /* before: the kernel may free its lock at once */
+        end_hold(r, s, clock_now_ns(),
+                 HISTORY_KILLED); /* before: the kernel may free its lock at once */
         worker_signal(&s->worker, SIGKILL);
         worker_end(&s->worker);
         born(r, s);
@@ -218,7 +228,9 @@ static void do_wrong(struct rack *r, struct wrong *w, int64_t now) {
         if (server->pid && !r->heal_ns[w->target][WRONG_STOP]) r->o->victim->forget(server);
         w->ended_ns = clock_now_ns(); /* a busy machine is late */
         return;
-    default: do_network(r, w, deadline); return;
+    default:
+        do_network(r, w, deadline);
+        return;
     }
     if (*heal < deadline) *heal = deadline;
     w->ended_ns = 0;
@@ -232,12 +244,16 @@ static void heal(struct rack *r, int i, enum wrong_kind kind) {
         if (open && w->kind == kind && (w->target == i || w->target == r->o->victim->servers))
             w->ended_ns = clock_now_ns();
     }
-    if (kind == WRONG_STOP) server_kill(&r->servers[i], SIGCONT);
-    else if (kind == WRONG_RESTART && !r->servers[i].pid) server_spawn(&r->servers[i]);
-    else if (kind != WRONG_RESTART) network(r, kind, i, false, 0);
+    if (kind == WRONG_STOP)
+        server_kill(&r->servers[i], SIGCONT);
+    else if (kind == WRONG_RESTART && !r->servers[i].pid)
+        server_spawn(&r->servers[i]);
+    else if (kind != WRONG_RESTART)
+        network(r, kind, i, false, 0);
 }
 
-/* PostgreSQL gives up where a process of its predecessor is not gone yet: again, as whoever supervises it would. */
+/* PostgreSQL gives up where a process of its predecessor is not gone yet: again, as whoever
+ * supervises it would. */
 static void revive(struct rack *r) {
     for (int i = 0; i < r->o->victim->servers; i++) {
         struct server *s = &r->servers[i];
@@ -259,28 +275,34 @@ static int64_t turn_wheel(struct rack *r, int64_t now) {
     for (int i = 0; i < TORTURE_SERVERS; i++)
         for (int k = 0; k < WRONGS; k++) {
             int64_t at = r->heal_ns[i][k];
-            if (at && at <= now) heal(r, i, (enum wrong_kind)k);
-            else if (at && at < due) due = at;
+            if (at && at <= now)
+                heal(r, i, (enum wrong_kind)k);
+            else if (at && at < due)
+                due = at;
         }
     for (int i = 0; i < TORTURE_WORKERS; i++) {
         struct soul *s = &r->souls[i];
         if (s->stopped_until_ns && s->stopped_until_ns <= now) {
             s->stopped_until_ns = 0;
             worker_signal(&s->worker, SIGCONT);
-        } else if (s->stopped_until_ns && s->stopped_until_ns < due) due = s->stopped_until_ns;
+        } else if (s->stopped_until_ns && s->stopped_until_ns < due)
+            due = s->stopped_until_ns;
         if (s->state != IDLE && s->state != HOLDING) continue;
-        if (s->due_ns <= now) next(r, s, now);
-        else if (s->due_ns < due) due = s->due_ns;
+        if (s->due_ns <= now)
+            next(r, s, now);
+        else if (s->due_ns < due)
+            due = s->due_ns;
     }
     return due;
 }
 
 static void progress(const struct rack *r, int64_t now, int64_t end_ns) {
     fprintf(stderr,
-            "torture %s: %" PRId64 " s of %" PRId64 ": %" PRIu64 " grants, %" PRIu64 " lost, %" PRIu64
-            " writes, %" PRIu64 " refused, %d things went wrong (seed %" PRId64 ")\n",
-            r->o->victim->name, (now - r->began_ns) / NS_PER_S, (end_ns - r->began_ns) / NS_PER_S, r->grants, r->lost,
-            r->accepted, r->refused, r->next_wrong, r->o->seed);
+            "torture %s: %" PRId64 " s of %" PRId64 ": %" PRIu64 " grants, %" PRIu64
+            " lost, %" PRIu64 " writes, %" PRIu64 " refused, %d things went wrong (seed %" PRId64
+            ")\n",
+            r->o->victim->name, (now - r->began_ns) / NS_PER_S, (end_ns - r->began_ns) / NS_PER_S,
+            r->grants, r->lost, r->accepted, r->refused, r->next_wrong, r->o->seed);
 }
 
 /* All were, or they are not going to be: a slow machine is given a minute more. */
@@ -289,7 +311,8 @@ static bool is_over(const struct rack *r, int64_t now, int64_t end) {
 }
 
 static void rack_run(struct rack *r) {
-    int64_t end = r->began_ns + torture_length_ms(r->o) * NS_PER_MS, report = r->began_ns + 10 * NS_PER_S, check = 0;
+    int64_t end = r->began_ns + torture_length_ms(r->o) * NS_PER_MS,
+            report = r->began_ns + 10 * NS_PER_S, check = 0;
     for (int64_t now; !is_over(r, now = clock_now_ns(), end) && !lab_interrupted;) {
         struct pollfd fds[TORTURE_WORKERS];
         int64_t due = turn_wheel(r, now);
@@ -323,14 +346,17 @@ static void cast(struct rack *r) {
         struct soul *s = &r->souls[i];
         struct proxy *const *proxies = i >= TORTURE_WORKERS / 2 ? r->proxies : NULL;
         victim_url(v, r->servers, proxies, r->dir, s->url, sizeof s->url);
-        if (r->o->own_guard) victim_guard(v, r->servers, proxies, r->dir, s->guard, sizeof s->guard);
-        else snprintf(s->guard, sizeof s->guard, "dir:%s/guard", r->dir);
+        if (r->o->own_guard)
+            victim_guard(v, r->servers, proxies, r->dir, s->guard, sizeof s->guard);
+        else
+            snprintf(s->guard, sizeof s->guard, "dir:%s/guard", r->dir);
         s->part = (struct part){.url = s->url,
                                 .naive = naive ? v->naive : NULL,
                                 .ttl_ms = v->ttl_ms,
                                 .lock = "lock",
                                 .guard = open ? NULL : s->guard,
-                                .guard_wait_ms = 2 * v->ttl_ms, /* else it may outlast the calm at the end */
+                                .guard_wait_ms =
+                                    2 * v->ttl_ms, /* else it may outlast the calm at the end */
                                 .file = r->file};
     }
 }
@@ -341,8 +367,10 @@ static int prepare(const char *url) {
     int code = pawl_open(url, NULL, &client, &error);
     if (code) return lab_complain("%s", error.message);
     int64_t end = clock_after_ms(clock_now_ns(), 60000);
-    do code = pawl_init(client, 20000, &error);
-    while ((code == PAWL_EUNREACHABLE || code == PAWL_EUNSAFE) && clock_now_ns() < end && !lab_interrupted);
+    do
+        code = pawl_init(client, 20000, &error);
+    while ((code == PAWL_EUNREACHABLE || code == PAWL_EUNSAFE) && clock_now_ns() < end &&
+           !lab_interrupted);
     pawl_close(client);
     return code && code != PAWL_EUNSUPPORTED ? lab_complain("%s", error.message) : LAB_OK;
 }
@@ -356,12 +384,14 @@ static int rack_start(struct rack *r) {
     if (mkdir(r->dir, 0700) || mkdir(guard, 0700) || mkdir(locks, 0700))
         return lab_complain("cannot make %s: %s", r->dir, strerror(errno));
     v->start(r->servers);
-    for (int i = 0; i < v->servers; i++) r->proxies[i] = proxy_start(r->servers[i].port);
+    for (int i = 0; i < v->servers; i++)
+        r->proxies[i] = proxy_start(r->servers[i].port);
     cast(r);
     int code = prepare(r->souls[0].url);
     if (code) return code;
     r->began_ns = clock_now_ns();
-    for (int i = 0; i < TORTURE_WORKERS; i++) born(r, &r->souls[i]);
+    for (int i = 0; i < TORTURE_WORKERS; i++)
+        born(r, &r->souls[i]);
     return LAB_OK;
 }
 
@@ -382,11 +412,12 @@ static void rack_stop(struct rack *r) {
 
 static int print_schedule(const struct torture *o) {
     struct wrong *wrongs;
-    int n = torture_schedule(o->victim, (uint64_t)o->seed, torture_length_ms(o), torture_calm_ms(o), &wrongs);
+    int n = torture_schedule(o->victim, (uint64_t)o->seed, torture_length_ms(o), torture_calm_ms(o),
+                             &wrongs);
     printf("torture %s, %g minutes, seed %" PRId64 "\n", o->victim->name, o->minutes, o->seed);
     for (int i = 0; i < n; i++)
-        printf("%9.3f s  %-8s %d  %" PRId64 " ms\n", (double)wrongs[i].at_ms / 1e3, wrong_name(wrongs[i].kind),
-               wrongs[i].target, wrongs[i].for_ms);
+        printf("%9.3f s  %-8s %d  %" PRId64 " ms\n", (double)wrongs[i].at_ms / 1e3,
+               wrong_name(wrongs[i].kind), wrongs[i].target, wrongs[i].for_ms);
     free(wrongs);
     return LAB_OK;
 }
@@ -396,13 +427,15 @@ static int torture(const void *options) {
     const struct torture *o = options;
     r.o = o;
     r.history = history_new();
-    r.n_wrongs = torture_schedule(o->victim, (uint64_t)o->seed, torture_length_ms(o), torture_calm_ms(o), &r.wrongs);
+    r.n_wrongs = torture_schedule(o->victim, (uint64_t)o->seed, torture_length_ms(o),
+                                  torture_calm_ms(o), &r.wrongs);
     if (o->save && !(r.save = fopen(o->save, "we")))
         return lab_complain("cannot write %s: %s", o->save, strerror(errno));
     int code = rack_start(&r);
     if (code == LAB_OK) rack_run(&r);
     rack_stop(&r);
-    if (r.save && fclose(r.save)) code = lab_complain("cannot write %s: %s", o->save, strerror(errno));
+    if (r.save && fclose(r.save))
+        code = lab_complain("cannot write %s: %s", o->save, strerror(errno));
     if (lab_interrupted) return LAB_INTERRUPTED;
     if (code) return code;
     code = rack_judge(&r);
@@ -424,19 +457,23 @@ static int check_bank_options(struct torture *o, const char *guard) {
 static int parse(int argc, char **argv, struct torture *o) {
     enum { BACKEND = 256, WORKLOAD, MINUTES, SEED, SCHEDULE, GUARD, SAVE, JSON };
     static const struct option longs[] = {
-        {"backend", 1, NULL, BACKEND},   {"minutes", 1, NULL, MINUTES}, {"seed", 1, NULL, SEED},
-        {"schedule", 0, NULL, SCHEDULE}, {"guard", 1, NULL, GUARD},     {"save", 1, NULL, SAVE},
-        {"json", 0, NULL, JSON},         {"help", 0, NULL, 'h'},        {"workload", 1, NULL, WORKLOAD}, {0}};
+        {"backend", 1, NULL, BACKEND},   {"minutes", 1, NULL, MINUTES},
+        {"seed", 1, NULL, SEED},         {"schedule", 0, NULL, SCHEDULE},
+        {"guard", 1, NULL, GUARD},       {"save", 1, NULL, SAVE},
+        {"json", 0, NULL, JSON},         {"help", 0, NULL, 'h'},
+        {"workload", 1, NULL, WORKLOAD}, {0}};
     const char *guard = NULL;
     int c;
     char *end;
     opterr = 0;
-    while ((c = getopt_long(argc, argv, ":h", longs, NULL)) != -1) switch (c) {
+    while ((c = getopt_long(argc, argv, ":h", longs, NULL)) != -1)
+        switch (c) {
         case BACKEND:
             for (int i = 0; victims[i]; i++)
                 if (strcmp(victims[i]->name, optarg) == 0) o->victim = victims[i];
             if (!o->victim)
-                return lab_complain("--backend wants file, redis, redlock, postgresql or etcd, not %s", optarg);
+                return lab_complain(
+                    "--backend wants file, redis, redlock, postgresql or etcd, not %s", optarg);
             break;
         case MINUTES:
             o->minutes = strtod(optarg, &end);
@@ -445,21 +482,33 @@ static int parse(int argc, char **argv, struct torture *o) {
             break;
         case SEED:
             if (!lab_number(optarg, 0, INT64_MAX, &o->seed))
-                return lab_complain("--seed wants a whole number from 0 to %" PRId64 ", not %s", (int64_t)INT64_MAX,
-                                    optarg);
+                return lab_complain("--seed wants a whole number from 0 to %" PRId64 ", not %s",
+                                    (int64_t)INT64_MAX, optarg);
             break;
-        case SCHEDULE: o->schedule = true; break;
-        case GUARD: guard = optarg; break;
+        case SCHEDULE:
+            o->schedule = true;
+            break;
+        case GUARD:
+            guard = optarg;
+            break;
         case WORKLOAD:
             o->bank = strcmp(optarg, "bank") == 0;
             if (!o->bank && strcmp(optarg, "locks") != 0)
                 return lab_complain("--workload must be locks or bank, not %s", optarg);
             break;
-        case SAVE: o->save = optarg; break;
-        case JSON: o->json = true; break;
-        case 'h': fputs(help, stdout); exit(LAB_OK);
-        case ':': return lab_complain("%s wants a value", argv[optind - 1]);
-        default: return lab_complain("unknown option: %s", argv[optind - 1]);
+        case SAVE:
+            o->save = optarg;
+            break;
+        case JSON:
+            o->json = true;
+            break;
+        case 'h':
+            fputs(help, stdout);
+            exit(LAB_OK);
+        case ':':
+            return lab_complain("%s wants a value", argv[optind - 1]);
+        default:
+            return lab_complain("unknown option: %s", argv[optind - 1]);
         }
     if (optind != argc || !o->victim) return lab_complain("torture wants --backend\n%s", help);
     if (o->bank) return check_bank_options(o, guard ? guard : "table");

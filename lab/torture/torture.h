@@ -1,9 +1,9 @@
 /* torture.h: what goes wrong during a torture, and when: drawn from a seed before it begins. */
 #ifndef PAWL_LAB_TORTURE_TORTURE_H
 #define PAWL_LAB_TORTURE_TORTURE_H
-#include "lab/naive/naive.h"
 #include "lab/harness/proxy.h"
 #include "lab/harness/server.h"
+#include "lab/naive/naive.h"
 #include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
@@ -24,7 +24,7 @@ enum wrong_kind {
 struct wrong {
     enum wrong_kind kind;
     int64_t at_ms, for_ms;
-    int target;                 /* a worker or a server; for the network also the number of servers: all of them */
+    int target; /* a worker or a server; for the network also the number of servers: all of them */
     int64_t began_ns, ended_ns; /* as it was done; ended 0: it lasts */
 };
 
@@ -42,14 +42,16 @@ struct victim {
 };
 extern const struct victim *const victims[]; /* ends with NULL */
 
-/* The schedule of `ms`: times rise. The last `calm_ms` are free of it. Returns the number; free(*ret). */
-int torture_schedule(const struct victim *victim, uint64_t seed, int64_t ms, int64_t calm_ms, struct wrong **ret);
+/* The schedule of `ms`: times rise. The last `calm_ms` are free of it. Returns the number;
+ * free(*ret). */
+int torture_schedule(const struct victim *victim, uint64_t seed, int64_t ms, int64_t calm_ms,
+                     struct wrong **ret);
 const char *wrong_name(enum wrong_kind kind);
 /* "etcd://127.0.0.1:1,127.0.0.1:2": through the proxies, where given (not NULL). */
-void victim_url(const struct victim *victim, const struct server servers[], struct proxy *const proxies[],
-                const char *dir, char *ret, size_t size);
+void victim_url(const struct victim *victim, const struct server servers[],
+                struct proxy *const proxies[], const char *dir, char *ret, size_t size);
 /* A guard that the service itself keeps, out of reach of `forget`; of file: an SQLite file. */
-void victim_guard(const struct victim *victim, const struct server servers[], struct proxy *const proxies[],
-                  const char *dir, char *ret, size_t size);
+void victim_guard(const struct victim *victim, const struct server servers[],
+                  struct proxy *const proxies[], const char *dir, char *ret, size_t size);
 uint64_t torture_random(uint64_t *state);
 #endif

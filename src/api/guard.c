@@ -1,13 +1,14 @@
-/* guard.c: the guard API: checks arguments, runs one step of a kind, and puts a refusal into words. */
-#include "guard/store.h"
-#include "base/holder_info.h"
-#include "os/clock.h"
-#include "base/export.h"
-#include "base/metrics.h"
+/* guard.c: the guard API: checks arguments, runs one step of a kind, and puts a refusal into words.
+ */
 #include "api/registry.h"
 #include "base/abi_struct.h"
-#include "base/utf8.h"
+#include "base/export.h"
+#include "base/holder_info.h"
+#include "base/metrics.h"
 #include "base/token.h"
+#include "base/utf8.h"
+#include "guard/store.h"
+#include "os/clock.h"
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -38,7 +39,9 @@ struct pawl_guard {
     int64_t wait_ms;
     char writer[GUARD_WRITER_MAX + 1];
     bool inside; /* between enter and leave */
-    pid_t user;  /* who made the first step; 0: nobody. A forked child must not share files and locks with its parent */
+    /* who made the first step; 0: nobody. A forked child must not share files and locks with its
+     * parent */
+    pid_t user;
 };
 
 static int find_kind(const char *scheme, const struct guard_store_ops **ret, pawl_error *error) {
@@ -56,18 +59,22 @@ static int find_kind(const char *scheme, const struct guard_store_ops **ret, paw
         if (code == PAWL_OK) *ret = *(const struct guard_store_ops *const *)symbol;
         return code;
     }
-    return error_set(error, PAWL_EINVALID, NULL, "there is no guard of kind '%s:'; this version has %s", scheme, list);
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "there is no guard of kind '%s:'; this version has %s", scheme, list);
 }
 
-static void free_url(struct url **url) { url_free(*url); }
+static void free_url(struct url **url) {
+    url_free(*url);
+}
 
-PAWL_EXPORT int pawl_guard_open(const char *text, const pawl_guard_options *given, pawl_guard **ret_guard,
-                                pawl_error *error) {
+PAWL_EXPORT int pawl_guard_open(const char *text, const pawl_guard_options *given,
+                                pawl_guard **ret_guard, pawl_error *error) {
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     int code = abi_struct_read(&options, given, "guard options", error);
     if (code) return code;
     if (options.writer && (!*options.writer || strlen(options.writer) > GUARD_WRITER_MAX))
-        return error_set(error, PAWL_EINVALID, NULL, "a worker's name has 1 to %d bytes", GUARD_WRITER_MAX);
+        return error_set(error, PAWL_EINVALID, NULL, "a worker's name has 1 to %d bytes",
+                         GUARD_WRITER_MAX);
     __attribute__((cleanup(free_url))) struct url *url = NULL;
     if ((code = url_parse(text, &url, error))) return code;
     const struct guard_store_ops *kind = NULL;
@@ -79,13 +86,15 @@ PAWL_EXPORT int pawl_guard_open(const char *text, const pawl_guard_options *give
     }
     guard->kind = kind;
     guard->wait_ms = options.wait_ms;
-    if (options.writer) snprintf(guard->writer, sizeof guard->writer, "%s", options.writer);
+    if (options.writer)
+        snprintf(guard->writer, sizeof guard->writer, "%s", options.writer);
     else {
         char holder_info[HOLDER_INFO_SIZE];
         holder_info_encode(NULL, 0, holder_info);
         holder_info_describe(holder_info, guard->writer, sizeof guard->writer);
     }
-    if ((code = kind->open(url, &guard->store, error)) == PAWL_OK && (code = url_reject_unknown_params(url, error)))
+    if ((code = kind->open(url, &guard->store, error)) == PAWL_OK &&
+        (code = url_reject_unknown_params(url, error)))
         kind->close(guard->store);
     if (code) {
         free(guard->shown);
@@ -113,9 +122,11 @@ static bool is_name(const char *text) {
     return text && *text && strlen(text) <= GUARD_NAME_MAX && utf8_is_valid(text, strlen(text));
 }
 
-static int check_name(const pawl_guard *guard, const char *what, const char *name, pawl_error *error) {
+static int check_name(const pawl_guard *guard, const char *what, const char *name,
+                      pawl_error *error) {
     if (is_name(name)) return PAWL_OK;
-    return error_set(error, PAWL_EINVALID, guard->shown, "a %s's name is 1 to %d bytes of UTF-8", what, GUARD_NAME_MAX);
+    return error_set(error, PAWL_EINVALID, guard->shown, "a %s's name is 1 to %d bytes of UTF-8",
+                     what, GUARD_NAME_MAX);
 }
 
 static int check_write(const pawl_guard *guard, const pawl_guard_write *write, pawl_error *error) {
@@ -123,12 +134,13 @@ static int check_write(const pawl_guard *guard, const pawl_guard_write *write, p
     if (!code) code = check_name(guard, "lock", write->lock, error);
     if (code) return code;
     if (write->writer && (!*write->writer || strlen(write->writer) > GUARD_WRITER_MAX))
-        return error_set(error, PAWL_EINVALID, guard->shown, "a worker's name has 1 to %d bytes", GUARD_WRITER_MAX);
+        return error_set(error, PAWL_EINVALID, guard->shown, "a worker's name has 1 to %d bytes",
+                         GUARD_WRITER_MAX);
     if (write->rule && !guard_rule_name(write->rule))
         return error_set(error, PAWL_EINVALID, guard->shown, "%d is not a rule", write->rule);
     if (write->service && (!*write->service || strlen(write->service) > GUARD_SERVICE_MAX))
-        return error_set(error, PAWL_EINVALID, guard->shown, "a service is named by its scheme, of 1 to %d bytes",
-                         GUARD_SERVICE_MAX);
+        return error_set(error, PAWL_EINVALID, guard->shown,
+                         "a service is named by its scheme, of 1 to %d bytes", GUARD_SERVICE_MAX);
     if (write->flags & ~PAWL_GUARD_ACCEPT_JUMP)
         return error_set(error, PAWL_EINVALID, guard->shown, "unknown flags %#x", write->flags);
     return PAWL_OK;
@@ -137,7 +149,8 @@ static int check_write(const pawl_guard *guard, const pawl_guard_write *write, p
 /* Before any step. */
 static int check_process(pawl_guard *guard, pawl_error *error) {
     if (guard->inside)
-        return error_set(error, PAWL_EINVALID, guard->shown, "pawl_guard_leave was not called after pawl_guard_enter");
+        return error_set(error, PAWL_EINVALID, guard->shown,
+                         "pawl_guard_leave was not called after pawl_guard_enter");
     if (guard->user == 0) guard->user = getpid();
     if (guard->user == getpid()) return PAWL_OK;
     return error_set(error, PAWL_EINVALID, guard->shown,
@@ -146,38 +159,44 @@ static int check_process(pawl_guard *guard, pawl_error *error) {
 
 static struct guard_target step_of(const pawl_guard *guard, const char *resource) {
     return (struct guard_target){.resource = resource,
-                               .deadline_ns = clock_after_ms(clock_now_ns(), guard->wait_ms)};
+                                 .deadline_ns = clock_after_ms(clock_now_ns(), guard->wait_ms)};
 }
 
 /* --- words --- */
 
 static void ago(int64_t us, char *ret, size_t size) {
     if (us < 0) us = 0;
-    if (us < 2000000) snprintf(ret, size, "%" PRId64 " ms", us / 1000);
-    else if (us < 120000000) snprintf(ret, size, "%" PRId64 " s", us / 1000000);
-    else if (us < INT64_C(7200) * 1000000) snprintf(ret, size, "%" PRId64 " min", us / 60000000);
-    else if (us < INT64_C(172800) * 1000000) snprintf(ret, size, "%" PRId64 " h", us / INT64_C(3600000000));
-    else snprintf(ret, size, "%" PRId64 " days", us / INT64_C(86400000000));
+    if (us < 2000000)
+        snprintf(ret, size, "%" PRId64 " ms", us / 1000);
+    else if (us < 120000000)
+        snprintf(ret, size, "%" PRId64 " s", us / 1000000);
+    else if (us < INT64_C(7200) * 1000000)
+        snprintf(ret, size, "%" PRId64 " min", us / 60000000);
+    else if (us < INT64_C(172800) * 1000000)
+        snprintf(ret, size, "%" PRId64 " h", us / INT64_C(3600000000));
+    else
+        snprintf(ret, size, "%" PRId64 " days", us / INT64_C(86400000000));
 }
 
-static int explain_stale(const pawl_guard_write *write, const struct guard_state *found, const char *node,
-                         const char *from, pawl_error *error) {
+static int explain_stale(const pawl_guard_write *write, const struct guard_state *found,
+                         const char *node, const char *from, pawl_error *error) {
     const struct guard_mark *mark = &found->mark;
     char when[32];
     ago(found->now_us - mark->at_us, when, sizeof when);
     const char *verb = mark->used ? "written" : "sealed";
     if (found->lock_released)
         return error_set(error, PAWL_GSTALE, node,
-                         "stale token %" PRId64 "%s: lock '%s' is not held under it any more. Nothing was changed.",
+                         "stale token %" PRId64
+                         "%s: lock '%s' is not held under it any more. Nothing was changed.",
                          write->token, from, write->lock);
     if ((uint64_t)write->token < mark->token) {
         char moved[256] = "";
         if (write->service && *mark->service && strcmp(write->service, mark->service) != 0)
-            snprintf(
-                moved, sizeof moved,
-                " Moved from another service: that one is of %s:, this one of %s:. Lift the numbers at the new home: "
-                "pawl token advance URL --to %" PRIu64 ".",
-                mark->service, write->service, mark->token);
+            snprintf(moved, sizeof moved,
+                     " Moved from another service: that one is of %s:, this one of %s:. Lift the "
+                     "numbers at the new home: "
+                     "pawl token advance URL --to %" PRIu64 ".",
+                     mark->service, write->service, mark->token);
         return error_set(error, PAWL_GSTALE, node,
                          "stale token %" PRId64 "%.100s; current is %" PRIu64
                          ", %s by %.100s %s ago. Nothing was changed.%s",
@@ -188,14 +207,15 @@ static int explain_stale(const pawl_guard_write *write, const struct guard_state
                          "stale sequence %" PRId64 " of token %" PRId64 "%s; current is %" PRIu64
                          ", written by %s %s ago. Nothing was changed.",
                          write->seq, write->token, from, mark->seq, mark->writer, when);
-    return error_set(error, PAWL_GSTALE, node,
-                     "stale token %" PRId64
-                     "%s: this grant has written already (rule gt), %s ago by %s. Nothing was changed.",
-                     write->token, from, when, mark->writer);
+    return error_set(
+        error, PAWL_GSTALE, node,
+        "stale token %" PRId64
+        "%s: this grant has written already (rule gt), %s ago by %s. Nothing was changed.",
+        write->token, from, when, mark->writer);
 }
 
-static int explain(const pawl_guard *guard, const pawl_guard_write *write, const struct guard_state *found, int code,
-                   pawl_error *error) {
+static int explain(const pawl_guard *guard, const pawl_guard_write *write,
+                   const struct guard_state *found, int code, pawl_error *error) {
     const struct guard_mark *mark = &found->mark;
     char from[GUARD_WRITER_MAX + 8] = "";
     if (write->writer) snprintf(from, sizeof from, " from %s", write->writer);
@@ -211,24 +231,31 @@ static int explain(const pawl_guard *guard, const pawl_guard_write *write, const
     case PAWL_GBADTOKEN:
         if (write->token < 0 || (uint64_t)write->token > TOKEN_MAX)
             return error_set(error, code, guard->shown,
-                             "damaged token %" PRId64 "%s: a token is 1 to %" PRIu64 ". Nothing was changed.",
+                             "damaged token %" PRId64 "%s: a token is 1 to %" PRIu64
+                             ". Nothing was changed.",
                              write->token, from, TOKEN_MAX);
-        return error_set(error, code, guard->shown,
-                         "damaged token %" PRId64 "%s: more than a day above both the last one (%" PRIu64
-                         ") and this clock (%" PRId64 "). Nothing was changed. If it is right, accept the jump.",
-                         write->token, from, mark->token, found->now_us);
+        return error_set(
+            error, code, guard->shown,
+            "damaged token %" PRId64 "%s: more than a day above both the last one (%" PRIu64
+            ") and this clock (%" PRId64 "). Nothing was changed. If it is right, accept the jump.",
+            write->token, from, mark->token, found->now_us);
     case PAWL_GNOTOKEN:
         return error_set(error, code, guard->shown,
-                         "no token%s: a write needs the token of lock '%s'. Nothing was changed.", from, write->lock);
-    default: break;
+                         "no token%s: a write needs the token of lock '%s'. Nothing was changed.",
+                         from, write->lock);
+    default:
+        break;
     }
     if (write->rule && mark->rule && write->rule != mark->rule)
-        return error_set(error, code, guard->shown, "the rule of this resource is %s since its first write, not %s",
+        return error_set(error, code, guard->shown,
+                         "the rule of this resource is %s since its first write, not %s",
                          guard_rule_name(mark->rule), guard_rule_name(write->rule));
-    return error_set(error, code, guard->shown,
-                     write->seq ? "a sequence number (%" PRId64 ") goes with rule seq only, from 1 up, for writes"
-                                : "rule seq wants a sequence number from 1 up with each write, not %" PRId64,
-                     write->seq);
+    return error_set(
+        error, code, guard->shown,
+        write->seq ? "a sequence number (%" PRId64
+                     ") goes with rule seq only, from 1 up, for writes"
+                   : "rule seq wants a sequence number from 1 up with each write, not %" PRId64,
+        write->seq);
 }
 
 /* --- steps --- */
@@ -260,17 +287,17 @@ static int begin(pawl_guard *guard, const pawl_guard_write *write, const struct 
 static int ask(pawl_guard *guard, const pawl_guard_write *write, const struct guard_target *step,
                enum guard_operation intent, const void *data, size_t length, pawl_error *error) {
     struct guard_request request = {.intent = intent,
-                                 .fence = claim_of(write),
-                                 .writer = write->writer ? write->writer : guard->writer,
-                                 .data = data,
-                                 .length = length};
+                                    .fence = claim_of(write),
+                                    .writer = write->writer ? write->writer : guard->writer,
+                                    .data = data,
+                                    .length = length};
     struct guard_state found = {0};
     int code = guard->kind->execute(guard->store, step, &request, &found, error);
     return code && found.checked ? explain(guard, write, &found, code, error) : code;
 }
 
-static int change(pawl_guard *guard, const pawl_guard_write *given, enum guard_operation intent, const void *data,
-                  size_t length, pawl_error *error) {
+static int change(pawl_guard *guard, const pawl_guard_write *given, enum guard_operation intent,
+                  const void *data, size_t length, pawl_error *error) {
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     int code = abi_struct_read(&write, given, "guarded write", error);
     if (!code) code = check_write(guard, &write, error);
@@ -288,24 +315,27 @@ static int change(pawl_guard *guard, const pawl_guard_write *given, enum guard_o
     return code;
 }
 
-PAWL_EXPORT int pawl_guard_put(pawl_guard *guard, const pawl_guard_write *write, const void *data, size_t length,
-                               pawl_error *error) {
+PAWL_EXPORT int pawl_guard_put(pawl_guard *guard, const pawl_guard_write *write, const void *data,
+                               size_t length, pawl_error *error) {
     return change(guard, write, GUARD_WRITE, data ? data : "", data ? length : 0, error);
 }
 
-PAWL_EXPORT int pawl_guard_seal(pawl_guard *guard, const pawl_guard_write *write, pawl_error *error) {
+PAWL_EXPORT int pawl_guard_seal(pawl_guard *guard, const pawl_guard_write *write,
+                                pawl_error *error) {
     return change(guard, write, GUARD_SEAL, NULL, 0, error);
 }
 
-/* The mark is raised durably first, in a step of its own; the second step proves that nobody came in between. It is
- * kept open and never committed. */
-PAWL_EXPORT int pawl_guard_enter(pawl_guard *guard, const pawl_guard_write *given, pawl_error *error) {
+/* The mark is raised durably first, in a step of its own; the second step proves that nobody came
+ * in between. It is kept open and never committed. */
+PAWL_EXPORT int pawl_guard_enter(pawl_guard *guard, const pawl_guard_write *given,
+                                 pawl_error *error) {
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     int code = abi_struct_read(&write, given, "guarded write", error);
     if (code) return code;
     if (guard->kind->execute)
         return error_set(error, PAWL_EUNSUPPORTED, guard->shown,
-                         "%s: cannot keep others out while something else is changed: it cannot know whether you are "
+                         "%s: cannot keep others out while something else is changed: it cannot "
+                         "know whether you are "
                          "still at it; use a guard of kind dir: or sqlite:",
                          guard->kind->scheme);
     code = change(guard, &write, GUARD_WRITE, NULL, 0, error);
@@ -326,22 +356,26 @@ PAWL_EXPORT void pawl_guard_leave(pawl_guard *guard) {
     guard->inside = false;
 }
 
-PAWL_EXPORT int pawl_guard_fd(pawl_guard *guard) { return guard->inside ? guard->kind->fd(guard->store) : -1; }
+PAWL_EXPORT int pawl_guard_fd(pawl_guard *guard) {
+    return guard->inside ? guard->kind->fd(guard->store) : -1;
+}
 
 static void no_record(const pawl_guard *guard, const char *resource, pawl_error *error) {
-    error_set(error, PAWL_GNORECORD, guard->shown, "no such record: nothing was ever written or sealed as '%s'",
-              resource);
+    error_set(error, PAWL_GNORECORD, guard->shown,
+              "no such record: nothing was ever written or sealed as '%s'", resource);
 }
 
 static int apply_reset(pawl_guard *guard, const struct guard_target *step,
                        const struct guard_request *request, pawl_error *error) {
     struct guard_state found = {0};
-    if (guard->kind->execute) return guard->kind->execute(guard->store, step, request, &found, error);
+    if (guard->kind->execute)
+        return guard->kind->execute(guard->store, step, request, &found, error);
 
     int code = guard->kind->begin(guard->store, step, &found, error);
     if (code) return code;
 
-    if (found.mark.rule == PAWL_RULE_DEFAULT) code = PAWL_GNORECORD;
+    if (found.mark.rule == PAWL_RULE_DEFAULT)
+        code = PAWL_GNORECORD;
     else {
         struct guard_mark mark;
         pawl_guard_reset_entry entry;
@@ -359,30 +393,31 @@ PAWL_EXPORT int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_
 }
 
 PAWL_EXPORT int pawl_guard_rebind(pawl_guard *guard, const char *resource, const char *lock,
-                                  int64_t to, const char *writer, const char *reason, pawl_error *error) {
+                                  int64_t to, const char *writer, const char *reason,
+                                  pawl_error *error) {
     int code = check_name(guard, "resource", resource, error);
     if (!code && lock) code = check_name(guard, "lock", lock, error);
     if (code) return code;
     if (to < 1 || (uint64_t)to > TOKEN_MAX)
-        return error_set(error, PAWL_EINVALID, guard->shown, "a token is 1 to %" PRIu64 ", not %" PRId64, TOKEN_MAX,
-                         to);
+        return error_set(error, PAWL_EINVALID, guard->shown,
+                         "a token is 1 to %" PRIu64 ", not %" PRId64, TOKEN_MAX, to);
     if (!reason || !*reason || strlen(reason) > GUARD_WRITER_MAX || strpbrk(reason, "\r\n") ||
         (writer && (!*writer || strlen(writer) > GUARD_WRITER_MAX)))
-        return error_set(error, PAWL_EINVALID, guard->shown, "a reset says why in one line of 1 to %d bytes",
-                         GUARD_WRITER_MAX);
+        return error_set(error, PAWL_EINVALID, guard->shown,
+                         "a reset says why in one line of 1 to %d bytes", GUARD_WRITER_MAX);
     if ((code = check_process(guard, error))) return code;
     struct guard_target step = step_of(guard, resource);
     struct guard_request request = {.intent = GUARD_RESET,
-                                .fence = {.lock = lock ? lock : "", .token = to},
-                                .writer = writer ? writer : guard->writer,
-                                .reason = reason};
+                                    .fence = {.lock = lock ? lock : "", .token = to},
+                                    .writer = writer ? writer : guard->writer,
+                                    .reason = reason};
     code = apply_reset(guard, &step, &request, error);
     if (code == PAWL_GNORECORD) no_record(guard, resource, error);
     return code;
 }
 
-PAWL_EXPORT int pawl_guard_get(pawl_guard *guard, const char *resource, pawl_guard_record **ret_record,
-                               pawl_error *error) {
+PAWL_EXPORT int pawl_guard_get(pawl_guard *guard, const char *resource,
+                               pawl_guard_record **ret_record, pawl_error *error) {
     int code = check_name(guard, "resource", resource, error);
     if (code) return code;
     if ((code = check_process(guard, error))) return code;
@@ -394,10 +429,12 @@ PAWL_EXPORT int pawl_guard_get(pawl_guard *guard, const char *resource, pawl_gua
 
 PAWL_EXPORT int pawl_guard_install(pawl_guard *guard, int rule, pawl_error *error) {
     if (rule == PAWL_RULE_DEFAULT) rule = PAWL_RULE_GE;
-    if (!guard_rule_name(rule)) return error_set(error, PAWL_EINVALID, guard->shown, "%d is not a rule", rule);
+    if (!guard_rule_name(rule))
+        return error_set(error, PAWL_EINVALID, guard->shown, "%d is not a rule", rule);
     int code = check_process(guard, error);
     if (code) return code;
-    return guard->kind->install(guard->store, rule, clock_after_ms(clock_now_ns(), guard->wait_ms), error);
+    return guard->kind->install(guard->store, rule, clock_after_ms(clock_now_ns(), guard->wait_ms),
+                                error);
 }
 
 PAWL_EXPORT void pawl_guard_options_init(pawl_guard_options *options, size_t size) {
@@ -410,18 +447,26 @@ PAWL_EXPORT void pawl_guard_write_init(pawl_guard_write *write, size_t size) {
     abi_struct_init(write, size, &fresh);
 }
 
-PAWL_EXPORT const char *pawl_guard_rule_name(int rule) { return guard_rule_name(rule); }
+PAWL_EXPORT const char *pawl_guard_rule_name(int rule) {
+    return guard_rule_name(rule);
+}
 
-PAWL_EXPORT void pawl_guard_free(pawl_guard_record *record) { free(record); }
+PAWL_EXPORT void pawl_guard_free(pawl_guard_record *record) {
+    free(record);
+}
 
-PAWL_EXPORT int pawl_guard_protect(pawl_guard *guard, const char *table, const char *expression, pawl_error *error) {
+PAWL_EXPORT int pawl_guard_protect(pawl_guard *guard, const char *table, const char *expression,
+                                   pawl_error *error) {
     if (!guard->kind->protect)
-        return error_set(error, PAWL_EUNSUPPORTED, guard->shown, "only postgresql: has tables to protect");
+        return error_set(error, PAWL_EUNSUPPORTED, guard->shown,
+                         "only postgresql: has tables to protect");
     if (!table || !*table || (expression && !*expression))
-        return error_set(error, PAWL_EINVALID, guard->shown, "name a table; an expression, if any, is not empty");
+        return error_set(error, PAWL_EINVALID, guard->shown,
+                         "name a table; an expression, if any, is not empty");
     int code = check_process(guard, error);
     if (code) return code;
-    return guard->kind->protect(guard->store, table, expression, clock_after_ms(clock_now_ns(), guard->wait_ms), error);
+    return guard->kind->protect(guard->store, table, expression,
+                                clock_after_ms(clock_now_ns(), guard->wait_ms), error);
 }
 
 PAWL_EXPORT int pawl_guard_set_access(pawl_guard *guard, const char *role, int allow,
@@ -438,4 +483,6 @@ PAWL_EXPORT int pawl_guard_set_access(pawl_guard *guard, const char *role, int a
     return guard->kind->set_access(guard->store, role, allow != 0, deadline_ns, error);
 }
 
-PAWL_EXPORT const char *pawl_guard_install_script(pawl_guard *guard) { return guard->kind->install_script; }
+PAWL_EXPORT const char *pawl_guard_install_script(pawl_guard *guard) {
+    return guard->kind->install_script;
+}

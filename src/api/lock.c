@@ -1,8 +1,8 @@
 /* lock.c: the calls of pawl.h that take, keep and give back a lock. */
-#include "os/clock.h"
+#include "core/lock.h"
 #include "base/backoff.h"
 #include "base/export.h"
-#include "core/lock.h"
+#include "os/clock.h"
 #include "os/process.h"
 #include <errno.h>
 #include <poll.h>
@@ -14,7 +14,8 @@
 #define BACKOFF_FIRST_MS 10
 #define BACKOFF_LAST_MS 640
 
-#define UNDO_INLINE_MS 50 /* a caller that gives up waits so long for the undo; then the keeper goes on with it */
+/* a caller that gives up waits so long for the undo; then the keeper goes on with it */
+#define UNDO_INLINE_MS 50
 
 /* --- acquire --- */
 
@@ -22,13 +23,16 @@
 static int wait_for_step(pawl_lock *l, pawl_error *error) {
     pawl_client *c = l->client;
     eventfd_t drained;
-    bool told = l->backend_fd < 0 || c->ops->caps.notifications || !atomic_load(&l->admitted); /* by another thread */
+    /* by another thread */
+    bool told = l->backend_fd < 0 || c->ops->caps.notifications || !atomic_load(&l->admitted);
     if (l->wake_fd < 0 && told) {
         pthread_mutex_lock(&c->mutex);
-        l->wake_fd = c->spare_wake_fd >= 0 ? c->spare_wake_fd : eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+        l->wake_fd =
+            c->spare_wake_fd >= 0 ? c->spare_wake_fd : eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
         c->spare_wake_fd = -1;
         pthread_mutex_unlock(&c->mutex);
-        if (l->wake_fd < 0) return error_errno(error, PAWL_EINTERNAL, NULL, "cannot wait: no descriptor left");
+        if (l->wake_fd < 0)
+            return error_errno(error, PAWL_EINTERNAL, NULL, "cannot wait: no descriptor left");
     }
     struct pollfd p[] = {{.fd = l->wake_fd, .events = POLLIN},
                          {.fd = l->cancel_fd, .events = POLLIN},
@@ -40,7 +44,8 @@ static int wait_for_step(pawl_lock *l, pawl_error *error) {
         if (c->ops->caps.notifications) p[3].fd = notifier_listen(l, heard);
         if (atomic_load(&l->woken)) break;
         int n = poll(p, 4, clock_poll_ms(client_now(c), lock_next_step_ns(l)));
-        if (n < 0 && errno != EINTR) code = error_errno(error, PAWL_EINTERNAL, NULL, "cannot wait: poll failed");
+        if (n < 0 && errno != EINTR)
+            code = error_errno(error, PAWL_EINTERNAL, NULL, "cannot wait: poll failed");
         if (n <= 0) break;
         heard = p[3].revents;
         if (p[0].revents) eventfd_read(l->wake_fd, &drained);
@@ -51,13 +56,16 @@ static int wait_for_step(pawl_lock *l, pawl_error *error) {
     return code;
 }
 
-/* The attempt failed: leaves no trace if that can be done at once, else hands the rest to the keeper. */
+/* The attempt failed: leaves no trace if that can be done at once, else hands the rest to the
+ * keeper. */
 static void give_up(pawl_lock *l) {
     pawl_client *c = l->client;
-    bool over = !l->needs_cleanup || ((l->contact || l->granted) && lock_cleanup_step(l, UNDO_INLINE_MS, NULL));
+    bool over = !l->needs_cleanup ||
+                ((l->contact || l->granted) && lock_cleanup_step(l, UNDO_INLINE_MS, NULL));
     pthread_mutex_lock(&c->mutex);
     l->state = LOCK_ENDING;
-    if (over) lock_unref_locked(l);
+    if (over)
+        lock_unref_locked(l);
     else {
         lock_unregister_locked(l);
         l->backoff_ms = 0;
@@ -66,8 +74,8 @@ static void give_up(pawl_lock *l) {
     pthread_mutex_unlock(&c->mutex);
 }
 
-static int start(pawl_client *c, const char *name, const pawl_acquire_options *o, void *user, bool is_async,
-                 pawl_lock **ret, pawl_error *error) {
+static int start(pawl_client *c, const char *name, const pawl_acquire_options *o, void *user,
+                 bool is_async, pawl_lock **ret, pawl_error *error) {
     pawl_lock *l;
     int code = client_enter(c, error);
     if (code == PAWL_OK) code = lock_new(c, name, o, user, &l, error);
@@ -84,8 +92,8 @@ static int start(pawl_client *c, const char *name, const pawl_acquire_options *o
     return code;
 }
 
-PAWL_EXPORT int pawl_acquire(pawl_client *c, const char *name, const pawl_acquire_options *o, pawl_lock **ret_lock,
-                             pawl_error *error) {
+PAWL_EXPORT int pawl_acquire(pawl_client *c, const char *name, const pawl_acquire_options *o,
+                             pawl_lock **ret_lock, pawl_error *error) {
     pawl_lock *l;
     pawl_error own = PAWL_ERROR_INIT;
     int code = start(c, name, o, NULL, false, &l, &own);
@@ -105,34 +113,38 @@ PAWL_EXPORT int pawl_acquire(pawl_client *c, const char *name, const pawl_acquir
     lock_mark_held_locked(l);
     if (c->spare_wake_fd < 0)
         c->spare_wake_fd = l->wake_fd; /* what it may still say wakes the next one once too often */
-    else if (l->wake_fd >= 0) close(l->wake_fd);
+    else if (l->wake_fd >= 0)
+        close(l->wake_fd);
     l->wake_fd = -1;
     pthread_mutex_unlock(&c->mutex);
     *ret_lock = l;
     return PAWL_OK;
 }
 
-PAWL_EXPORT int pawl_acquire_async(pawl_client *c, const char *name, const pawl_acquire_options *o, void *user,
-                                   pawl_lock **ret_lock, pawl_error *error) {
+PAWL_EXPORT int pawl_acquire_async(pawl_client *c, const char *name, const pawl_acquire_options *o,
+                                   void *user, pawl_lock **ret_lock, pawl_error *error) {
     return start(c, name, o, user, true, ret_lock, error);
 }
 
 /* --- release --- */
 
-/* Asks until it is over or time is up. Twice asked and nothing found is "released", as far as anybody can know. */
+/* Asks until it is over or time is up. Twice asked and nothing found is "released", as far as
+ * anybody can know. */
 static int release_now(pawl_lock *l, int64_t wait_ms, pawl_error *error) {
     pawl_client *c = l->client;
     int64_t now = client_now(c), end = clock_after_ms(now, wait_ms), pause_ms = BACKOFF_FIRST_MS;
     bool in_time = now < lock_valid_until(l), asked = false;
     pawl_error own = PAWL_ERROR_INIT;
     for (;;) {
-        enum op_result result = lock_cleanup(l, (struct deadline){.at_ns = end, .cancel_fd = -1}, &own);
+        enum op_result result =
+            lock_cleanup(l, (struct deadline){.at_ns = end, .cancel_fd = -1}, &own);
         if (result == OP_OK || (result == OP_REJECTED && asked && in_time)) return PAWL_OK;
         if (result == OP_REJECTED && c->ops->is_intact)
             return error_set(error, PAWL_ELOST, NULL,
                              "the lock file was removed, renamed or replaced while it was locked");
         if (result == OP_REJECTED)
-            return error_set(error, PAWL_ELOST, NULL, "the lock was not ours any more when it was to be released");
+            return error_set(error, PAWL_ELOST, NULL,
+                             "the lock was not ours any more when it was to be released");
         if (result == OP_INDETERMINATE) asked = true;
         now = client_now(c);
         if (own.code != PAWL_EUNREACHABLE || clock_after_ms(now, pause_ms) >= end) break;
@@ -140,14 +152,17 @@ static int release_now(pawl_lock *l, int64_t wait_ms, pawl_error *error) {
         pause_ms = backoff_next(pause_ms, BACKOFF_FIRST_MS, BACKOFF_LAST_MS);
     }
     return error_set(error, own.code ? own.code : PAWL_EUNREACHABLE, own.node,
-                     "not released for certain: %.300s; it ends by itself within %lld ms", own.message,
-                     (long long)l->request.ttl_ms);
+                     "not released for certain: %.300s; it ends by itself within %lld ms",
+                     own.message, (long long)l->request.ttl_ms);
 }
 
-/* Nothing to wait for: it is not held, or the keeper is asking for it right now. He does the rest. */
+/* Nothing to wait for: it is not held, or the keeper is asking for it right now. He does the rest.
+ */
 static void leave_to_worker_locked(pawl_lock *l, enum lock_state was) {
-    if (l->in_worker && was == LOCK_PENDING) observe_deferred_release(l);
-    else observe(l, PAWL_EVENT_RELEASED, was == LOCK_LOST ? PAWL_ELOST : PAWL_OK, NULL);
+    if (l->in_worker && was == LOCK_PENDING)
+        observe_deferred_release(l);
+    else
+        observe(l, PAWL_EVENT_RELEASED, was == LOCK_LOST ? PAWL_ELOST : PAWL_OK, NULL);
     local_queue_leave_locked(l);
     if (was == LOCK_FAILED && !l->needs_cleanup) {
         lock_unref_locked(l);
@@ -158,15 +173,19 @@ static void leave_to_worker_locked(pawl_lock *l, enum lock_state was) {
 }
 
 static int lost(const char *why, pawl_error *error) {
-    return error_set(error, PAWL_ELOST, NULL, "the lock was lost%s%s", why ? ": " : "", why ? why : "");
+    return error_set(error, PAWL_ELOST, NULL, "the lock was lost%s%s", why ? ": " : "",
+                     why ? why : "");
 }
 
-/* Takes the lock out of everybody's hands but ours. false: it is the keeper's, or gone, and *ret is the outcome. */
-static bool begin_release(pawl_lock *l, int64_t wait_ms, enum lock_state *ret_was, int *ret, pawl_error *error) {
+/* Takes the lock out of everybody's hands but ours. false: it is the keeper's, or gone, and *ret is
+ * the outcome. */
+static bool begin_release(pawl_lock *l, int64_t wait_ms, enum lock_state *ret_was, int *ret,
+                          pawl_error *error) {
     pawl_client *c = l->client;
     int64_t deadline_ns = clock_after_ms(client_now(c), wait_ms);
     pthread_mutex_lock(&c->mutex);
-    while ((l->state == LOCK_HELD || l->state == LOCK_LOST) && l->in_worker && /* it is being proved */
+    while ((l->state == LOCK_HELD || l->state == LOCK_LOST) &&
+           l->in_worker && /* it is being proved */
            client_wait_locked(c, &c->proved, deadline_ns)) {
     }
     lock_expire_locked(l);
@@ -178,7 +197,8 @@ static bool begin_release(pawl_lock *l, int64_t wait_ms, enum lock_state *ret_wa
     if (l->lease && l->lease->own) heap_remove(&c->leases, &l->lease->timer);
     if (!ours) {
         *ret = PAWL_OK;
-        if (was == LOCK_LOST) *ret = lost(l->end_text, error);
+        if (was == LOCK_LOST)
+            *ret = lost(l->end_text, error);
         else if (was == LOCK_HELD && wait_ms > 0)
             *ret = error_set(error, PAWL_EUNREACHABLE, NULL,
                              "not released for certain: no answer in time; it ends by "
@@ -207,18 +227,25 @@ PAWL_EXPORT int pawl_release(pawl_lock *l, int64_t wait_ms, pawl_error *error) {
     pthread_mutex_lock(&c->mutex);
     local_queue_leave_locked(l);
     l->backoff_ms = 0;
-    if (over) lock_unref_locked(l);
-    else worker_schedule_locked(l, client_now(c));
+    if (over)
+        lock_unref_locked(l);
+    else
+        worker_schedule_locked(l, client_now(c));
     pthread_mutex_unlock(&c->mutex);
     return code;
 }
 
 /* --- a held lock --- */
 
-PAWL_EXPORT int64_t pawl_token(const pawl_lock *l) { return l->published ? (int64_t)l->grant.token : 0; }
-PAWL_EXPORT const char *pawl_name(const pawl_lock *l) { return l->name; }
+PAWL_EXPORT int64_t pawl_token(const pawl_lock *l) {
+    return l->published ? (int64_t)l->grant.token : 0;
+}
+PAWL_EXPORT const char *pawl_name(const pawl_lock *l) {
+    return l->name;
+}
 
-/* Returns the time until the deadline, VALIDITY_UNLIMITED, or 0 if the lock is not held. Lock-free. */
+/* Returns the time until the deadline, VALIDITY_UNLIMITED, or 0 if the lock is not held. Lock-free.
+ */
 static int64_t remaining_ns(const pawl_lock *l) {
     if (l->client->pid != process_id() || l->expiry_reported) return 0;
     if (lock_valid_until(l) == VALIDITY_UNLIMITED) return VALIDITY_UNLIMITED;
@@ -234,7 +261,9 @@ static int64_t remaining_ns(const pawl_lock *l) {
     return 0;
 }
 
-PAWL_EXPORT int pawl_check(const pawl_lock *l) { return remaining_ns(l) > 0 ? PAWL_OK : PAWL_ELOST; }
+PAWL_EXPORT int pawl_check(const pawl_lock *l) {
+    return remaining_ns(l) > 0 ? PAWL_OK : PAWL_ELOST;
+}
 
 PAWL_EXPORT int64_t pawl_remaining_ms(const pawl_lock *l) {
     int64_t remaining = remaining_ns(l);
@@ -251,7 +280,7 @@ static enum op_result send_verify(pawl_lock *l, struct deadline deadline, pawl_e
     do {
         *error = (pawl_error)PAWL_ERROR_INIT;
         int code = l->conn ? pool_checkout_conn(c, conn, deadline, error)
-                              : pool_checkout(c, POOL_ANY, deadline, &conn, error);
+                           : pool_checkout(c, POOL_ANY, deadline, &conn, error);
         if (code) return OP_FAILED;
         int64_t sent_ns = client_now(c);
         result = c->ops->verify(conn->handle, &l->grant, deadline, error);
@@ -271,7 +300,9 @@ PAWL_EXPORT int pawl_verify(pawl_lock *l, int64_t wait_ms, pawl_error *error) {
     if (pawl_check(l) == PAWL_OK) result = send_verify(l, client_deadline(c, wait_ms), &failure);
 
     pthread_mutex_lock(&c->mutex);
-    if (result == OP_REJECTED) lock_mark_lost_locked(l, PAWL_LOST_REVOKED, "the service says that it is not ours any more");
+    if (result == OP_REJECTED)
+        lock_mark_lost_locked(l, PAWL_LOST_REVOKED,
+                              "the service says that it is not ours any more");
     lock_expire_locked(l);
     if (l->state == LOCK_LOST) code = lost(l->end_text, error);
     pthread_mutex_unlock(&c->mutex);
@@ -290,12 +321,14 @@ PAWL_EXPORT int64_t pawl_assured_ms(const pawl_lock *l) {
     if (!confirmed_ns) return 0;
 
     /* The server keeps a silent session for at least the client's ttl. */
-    int64_t deadline_ns = clock_after_ms(confirmed_ns, c->options.ttl_ms) - l->lease->validity.margin_ns;
+    int64_t deadline_ns =
+        clock_after_ms(confirmed_ns, c->options.ttl_ms) - l->lease->validity.margin_ns;
     return min_i64(remaining_ms, (deadline_ns - client_now(c)) / NS_PER_MS);
 }
 
 PAWL_EXPORT int pawl_holding_fds(pawl_lock *l, int *ret_fds, int max) {
     pawl_client *c = l->client;
-    if (client_enter(c, NULL) || !l->published || c->ops->caps.lease_scope == LEASE_SCOPE_LOCK) return 0;
+    if (client_enter(c, NULL) || !l->published || c->ops->caps.lease_scope == LEASE_SCOPE_LOCK)
+        return 0;
     return c->ops->fds(l->conn ? l->conn->handle : NULL, &l->grant, ret_fds, max);
 }

@@ -32,7 +32,8 @@ static const struct row {
 static bool module_path(const char *name, char *ret, size_t size) {
     Dl_info info;
     char self[PATH_MAX];
-    if (!dladdr((const void *)rows, &info) || !info.dli_fname || !realpath(info.dli_fname, self)) return false;
+    if (!dladdr((const void *)rows, &info) || !info.dli_fname || !realpath(info.dli_fname, self))
+        return false;
     const char *folder = dirname(self);
     snprintf(ret, size, "%s/pawl/pawl-%s.so", folder, name);
     if (access(ret, F_OK) == 0) return true;
@@ -46,13 +47,17 @@ static bool module_path(const char *name, char *ret, size_t size) {
 int registry_load_symbol(const char *name, const char *symbol, void **ret, pawl_error *error) {
     char path[PATH_MAX + 64];
     if (!module_path(name, path, sizeof path))
-        return error_set(error, PAWL_EUNSUPPORTED, NULL,
-                         "this build of pawl has no module '%s' (install it, or build with -Dbackends=%s)", name, name);
+        return error_set(
+            error, PAWL_EUNSUPPORTED, NULL,
+            "this build of pawl has no module '%s' (install it, or build with -Dbackends=%s)", name,
+            name);
     void *handle = dlopen(path, RTLD_NOW | RTLD_LOCAL | RTLD_NODELETE);
-    if (!handle) return error_set(error, PAWL_EUNSUPPORTED, path, "cannot load %s: %s", path, dlerror());
+    if (!handle)
+        return error_set(error, PAWL_EUNSUPPORTED, path, "cannot load %s: %s", path, dlerror());
     const int *abi = dlsym(handle, "pawl_backend_abi");
     if (!abi || *abi != MODULE_ABI)
-        return error_set(error, PAWL_EUNSUPPORTED, path, "%s belongs to another version of pawl", path);
+        return error_set(error, PAWL_EUNSUPPORTED, path, "%s belongs to another version of pawl",
+                         path);
     void *found = dlsym(handle, symbol);
     if (!found) return error_set(error, PAWL_EUNSUPPORTED, path, "%s has no %s", path, symbol);
     *ret = found;
@@ -73,7 +78,8 @@ int registry_find_backend(const char *scheme, const struct backend_ops **ret, pa
     }
     char list[128];
     registry_list_schemes(list, sizeof list);
-    return error_set(error, PAWL_EINVALID, NULL, "unknown scheme '%s:'; this build has %s", scheme, list);
+    return error_set(error, PAWL_EINVALID, NULL, "unknown scheme '%s:'; this build has %s", scheme,
+                     list);
 }
 
 void registry_list_schemes(char *ret, size_t size) {
@@ -82,8 +88,8 @@ void registry_list_schemes(char *ret, size_t size) {
     const char *last = NULL;
     *ret = 0;
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        if (rows[i].module &&
-            ((last && strcmp(last, rows[i].module) == 0) || !module_path(rows[i].module, path, sizeof path)))
+        if (rows[i].module && ((last && strcmp(last, rows[i].module) == 0) ||
+                               !module_path(rows[i].module, path, sizeof path)))
             continue;
         last = rows[i].module;
         int n = snprintf(ret + used, size - used, "%s%s", used ? " " : "", rows[i].scheme);

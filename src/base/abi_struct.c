@@ -15,11 +15,12 @@ int abi_struct_read(void *ret, const void *given, const char *what, pawl_error *
     size_t known = size_of(ret), size = size_of(given);
     const char *bytes = given;
     if (size < known || size > LARGEST)
-        return error_set(error, PAWL_EINVALID, NULL, "the %s were not begun with their INIT: their size is %zu", what,
-                         size);
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "the %s were not begun with their INIT: their size is %zu", what, size);
     for (size_t i = known; i < size; i++)
         if (bytes[i])
-            return error_set(error, PAWL_EINVALID, NULL, "the %s want what this version of pawl does not have", what);
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "the %s want what this version of pawl does not have", what);
     memcpy(ret, given, known);
     memcpy(ret, &known, sizeof known);
     return PAWL_OK;
@@ -27,7 +28,8 @@ int abi_struct_read(void *ret, const void *given, const char *what, pawl_error *
 
 void abi_struct_write(void *ret, const void *from) {
     size_t known = size_of(from), size = size_of(ret);
-    memcpy(ret, from, size && size < known ? size : known); /* 0: it has no INIT, and the size of today */
+    /* 0: it has no INIT, and the size of today */
+    memcpy(ret, from, size && size < known ? size : known);
     memcpy(ret, &size, sizeof size);
 }
 

@@ -7,14 +7,16 @@
 #include <string.h>
 
 /* number: 0, or the errno that is told behind it. */
-static void fill(pawl_error *ret, int code, const char *node, const char *format, va_list arguments, int number) {
+static void fill(pawl_error *ret, int code, const char *node, const char *format, va_list arguments,
+                 int number) {
     if (!ret) return;
     pawl_error error = {.size = sizeof error, .code = code, .sys_errno = number};
     char buffer[128];
     snprintf(error.node, sizeof error.node, "%s", node ? node : "");
     int n = vsnprintf(error.message, sizeof error.message, format, arguments);
     if (number && n >= 0 && (size_t)n < sizeof error.message)
-        snprintf(error.message + n, sizeof error.message - (size_t)n, ": %s", strerror_r(number, buffer, sizeof buffer));
+        snprintf(error.message + n, sizeof error.message - (size_t)n, ": %s",
+                 strerror_r(number, buffer, sizeof buffer));
     abi_struct_write(ret, &error);
 }
 
@@ -45,7 +47,8 @@ void error_copy(pawl_error *dst, const pawl_error *src) {
 void error_all_failed(pawl_error *dst, const pawl_error *last, size_t tried, const char *what) {
     pawl_error error = *last;
     if (tried > 1 && last->code != PAWL_ECANCELLED)
-        snprintf(error.message, sizeof error.message, "none of the %zu %s can be used; the last one: %.400s", tried, what,
+        snprintf(error.message, sizeof error.message,
+                 "none of the %zu %s can be used; the last one: %.400s", tried, what,
                  last->message);
     error_copy(dst, &error);
 }

@@ -1,5 +1,5 @@
-/* error.h: one way to say what went wrong. A text goes from general to particular: what was attempted, what came back,
- * what to do. It never holds a secret. */
+/* error.h: one way to say what went wrong. A text goes from general to particular: what was
+ * attempted, what came back, what to do. It never holds a secret. */
 #ifndef PAWL_BASE_ERROR_H
 #define PAWL_BASE_ERROR_H
 #include "pawl.h"
@@ -12,6 +12,7 @@ int error_errno(pawl_error *error, int code, const char *node, const char *forma
     __attribute__((format(printf, 4, 5)));
 /* Copies src into *dst whatever the sizes with which both were compiled. */
 void error_copy(pawl_error *dst, const pawl_error *src);
-/* The same for the last of so many ("servers") that were tried in turn, in vain: says that it was not the only one. */
+/* The same for the last of so many ("servers") that were tried in turn, in vain: says that it was
+ * not the only one. */
 void error_all_failed(pawl_error *dst, const pawl_error *last, size_t tried, const char *what);
 #endif

@@ -1,6 +1,6 @@
 #include "base/holder_info.h"
-#include "base/utf8.h"
 #include "base/url.h"
+#include "base/utf8.h"
 #include <errno.h>
 #include <pwd.h>
 #include <stdio.h>
@@ -11,7 +11,8 @@
 /* As much of value as fits, never ending inside a UTF-8 character. */
 static void add(char *text, const char *key, const char *value, size_t most) {
     size_t used = strlen(text), length = value ? strnlen(value, most) : 0;
-    if (snprintf(text + used, HOLDER_INFO_SIZE - used, "%s%s=", used ? "&" : "", key) < (int)(HOLDER_INFO_SIZE - used)) {
+    if (snprintf(text + used, HOLDER_INFO_SIZE - used, "%s%s=", used ? "&" : "", key) <
+        (int)(HOLDER_INFO_SIZE - used)) {
         for (; length > 0; length--) {
             if (utf8_is_continuation(value[length])) continue;
             if (url_escape(text, HOLDER_INFO_SIZE, value, length, "-_.")) return;
@@ -39,15 +40,22 @@ void holder_info_parse(const char *text, struct holder_info *ret, pawl_entry *en
     if (url_parse_params(text, &ret->params, &ret->n)) return;
     for (size_t i = 0; i < ret->n; i++) {
         const char *key = ret->params[i].key, *value = ret->params[i].value;
-        if (strcmp(key, "host") == 0) entry->host = value;
-        else if (strcmp(key, "pid") == 0) entry->pid = strtoll(value, NULL, 10);
-        else if (strcmp(key, "user") == 0) entry->user = value;
-        else if (strcmp(key, "command") == 0) entry->command = value;
-        else if (strcmp(key, "label") == 0) entry->label = value;
+        if (strcmp(key, "host") == 0)
+            entry->host = value;
+        else if (strcmp(key, "pid") == 0)
+            entry->pid = strtoll(value, NULL, 10);
+        else if (strcmp(key, "user") == 0)
+            entry->user = value;
+        else if (strcmp(key, "command") == 0)
+            entry->command = value;
+        else if (strcmp(key, "label") == 0)
+            entry->label = value;
     }
 }
 
-void holder_info_free(struct holder_info *holder_info) { url_free_params(holder_info->params, holder_info->n); }
+void holder_info_free(struct holder_info *holder_info) {
+    url_free_params(holder_info->params, holder_info->n);
+}
 
 /* Others wrote it, and it goes to a terminal. */
 static void tame(char *text) {
@@ -62,10 +70,12 @@ void holder_info_describe(const char *text, char *ret, size_t size) {
     struct holder_info holder_info;
     pawl_entry entry = {.size = sizeof entry};
     holder_info_parse(text, &holder_info, &entry);
-    if (!entry.command && !entry.pid) snprintf(ret, size, "another program");
+    if (!entry.command && !entry.pid)
+        snprintf(ret, size, "another program");
     else
-        snprintf(ret, size, "%s (pid %lld, %s%s%s)", entry.command ? entry.command : "a program", (long long)entry.pid,
-                 entry.user ? entry.user : "", entry.user ? "@" : "", entry.host ? entry.host : "?");
+        snprintf(ret, size, "%s (pid %lld, %s%s%s)", entry.command ? entry.command : "a program",
+                 (long long)entry.pid, entry.user ? entry.user : "", entry.user ? "@" : "",
+                 entry.host ? entry.host : "?");
     tame(ret);
     holder_info_free(&holder_info);
 }

@@ -1,5 +1,6 @@
-/* holder_info.h: what a holder says of itself for who: one line of text, the form of URL parameters, at most 255 bytes:
- * "host=web1&pid=4711&user=ana&command=backup&label=nightly%20run". Never arguments, never secrets. */
+/* holder_info.h: what a holder says of itself for who: one line of text, the form of URL
+ * parameters, at most 255 bytes: "host=web1&pid=4711&user=ana&command=backup&label=nightly%20run".
+ * Never arguments, never secrets. */
 #ifndef PAWL_BASE_HOLDER_INFO_H
 #define PAWL_BASE_HOLDER_INFO_H
 #include "pawl.h"
@@ -13,8 +14,9 @@ struct holder_info {
     struct url_param *params;
     size_t n;
 };
-/* Takes text apart into the string fields and the pid of *entry; what is absent stays NULL or 0. Free with holder_info_free
- * after the entry was used. Text that is not of the form yields an entry with nothing known. */
+/* Takes text apart into the string fields and the pid of *entry; what is absent stays NULL or 0.
+ * Free with holder_info_free after the entry was used. Text that is not of the form yields an entry
+ * with nothing known. */
 void holder_info_parse(const char *text, struct holder_info *ret, pawl_entry *entry);
 void holder_info_free(struct holder_info *holder_info);
 /* For people: "backup (pid 4711, ana@web1)"; "another program" if nothing is known. */

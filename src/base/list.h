@@ -19,21 +19,21 @@
 #define list_reset(list) TAILQ_INIT(list)
 
 #define list_prepend(list, item, link) TAILQ_INSERT_HEAD(list, item, link)
-#define list_append(list, item, link)              \
-    do {                                           \
-        if (list_is_empty(list)) list_reset(list); \
-        TAILQ_INSERT_TAIL(list, item, link);       \
+#define list_append(list, item, link)                                                              \
+    do {                                                                                           \
+        if (list_is_empty(list)) list_reset(list);                                                 \
+        TAILQ_INSERT_TAIL(list, item, link);                                                       \
     } while (0)
 
 /* The item must be in the list. */
 #define list_remove(list, item, link) TAILQ_REMOVE(list, item, link)
 
 /* Declares `item` and visits the items in order. */
-#define list_for_each(item, list, link) \
+#define list_for_each(item, list, link)                                                            \
     for (__typeof__(*list_first(list)) *item = list_first(list); item; item = list_next(item, link))
 
 /* Like list_for_each, but the body may remove or free the current item. */
-#define list_for_each_safe(item, list, link)                                   \
-    for (__typeof__(*list_first(list)) *item = list_first(list), *item##_next; \
+#define list_for_each_safe(item, list, link)                                                       \
+    for (__typeof__(*list_first(list)) *item = list_first(list), *item##_next;                     \
          item && (item##_next = list_next(item, link), 1); item = item##_next)
 #endif

@@ -3,11 +3,14 @@
 
 uint64_t map_hash(const void *key, size_t size) {
     uint64_t hash = UINT64_C(14695981039346656037);
-    for (size_t i = 0; i < size; i++) hash = (hash ^ ((const unsigned char *)key)[i]) * UINT64_C(1099511628211);
+    for (size_t i = 0; i < size; i++)
+        hash = (hash ^ ((const unsigned char *)key)[i]) * UINT64_C(1099511628211);
     return hash ^ hash >> 32;
 }
 
-static struct map_node **slot(const struct map *map, uint64_t hash) { return &map->slots[hash & (map->n_slots - 1)]; }
+static struct map_node **slot(const struct map *map, uint64_t hash) {
+    return &map->slots[hash & (map->n_slots - 1)];
+}
 
 bool map_reserve(struct map *map) {
     if (map->n < map->n_slots) return true;
@@ -43,7 +46,8 @@ void map_remove(struct map *map, struct map_node *node) {
 }
 
 static struct map_node *first_of(struct map_node *node, uint64_t hash) {
-    while (node && node->hash != hash) node = node->next;
+    while (node && node->hash != hash)
+        node = node->next;
     return node;
 }
 

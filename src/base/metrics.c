@@ -1,16 +1,18 @@
 #include "base/metrics.h"
-#include "os/fs.h"
 #include "base/utf8.h"
+#include "os/fs.h"
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 
-static const int64_t limits_us[METRICS_BUCKETS] = {1000,     10000,    100000,    500000,     1000000,    5000000,
-                                                   10000000, 60000000, 300000000, 1800000000, 7200000000, 86400000000};
-static const char *const results[METRICS_RESULTS] = {"granted", "busy",        "timeout", "cancelled",
-                                                     "lost",    "unreachable", "denied",  "unsafe",
-                                                     "invalid", "unsupported", "internal"};
-static const char *const reasons[METRICS_REASONS] = {"unproven", "gone", "session", "max_hold", "watcher"};
+static const int64_t limits_us[METRICS_BUCKETS] = {1000,      10000,      100000,     500000,
+                                                   1000000,   5000000,    10000000,   60000000,
+                                                   300000000, 1800000000, 7200000000, 86400000000};
+static const char *const results[METRICS_RESULTS] = {
+    "granted", "busy",   "timeout", "cancelled",   "lost",    "unreachable",
+    "denied",  "unsafe", "invalid", "unsupported", "internal"};
+static const char *const reasons[METRICS_REASONS] = {"unproven", "gone", "session", "max_hold",
+                                                     "watcher"};
 
 /* --- classes --- */
 
@@ -19,21 +21,24 @@ void metrics_class_name(const char *lock, char ret[METRICS_CLASS_NAME]) {
     size_t n = strcspn(lock, ":/");
     if (n == 0) lock = METRICS_OTHER, n = strlen(lock);
     if (n >= METRICS_CLASS_NAME) n = METRICS_CLASS_NAME - 1;
-    while (n > 0 && utf8_is_continuation(lock[n])) n--;
+    while (n > 0 && utf8_is_continuation(lock[n]))
+        n--;
     memcpy(ret, lock, n);
     ret[n] = 0;
 }
 
 static uint32_t hash_of(const char *text) {
     uint32_t hash = 2166136261u;
-    for (; *text; text++) hash = (hash ^ (unsigned char)*text) * 16777619u;
+    for (; *text; text++)
+        hash = (hash ^ (unsigned char)*text) * 16777619u;
     return hash;
 }
 
 static struct metrics_class *find(struct metrics *m, const char *name, uint32_t hash) {
     int n = atomic_load_explicit(&m->n_classes, memory_order_acquire);
     for (int i = 0; i < n; i++)
-        if (m->classes[i].hash == hash && strcmp(m->classes[i].name, name) == 0) return &m->classes[i];
+        if (m->classes[i].hash == hash && strcmp(m->classes[i].name, name) == 0)
+            return &m->classes[i];
     return NULL;
 }
 
@@ -52,7 +57,8 @@ static struct metrics_class *add(struct metrics *m, const char *name) {
 
 static struct metrics_class *class_by_name(struct metrics *m, const char *name) {
     struct metrics_class *class = find(m, name, hash_of(name));
-    if (!class && atomic_load(&m->n_classes) > METRICS_CLASSES) /* no room since long ago: no mutex */
+    if (!class &&
+        atomic_load(&m->n_classes) > METRICS_CLASSES) /* no room since long ago: no mutex */
         class = find(m, METRICS_OTHER, hash_of(METRICS_OTHER));
     if (class) return class;
     pthread_mutex_lock(&m->mutex);
@@ -70,12 +76,15 @@ struct metrics_class *metrics_class(struct metrics *m, const char *lock) {
 
 /* --- counting --- */
 
-static void more(_Atomic uint64_t *counter, uint64_t n) { atomic_fetch_add_explicit(counter, n, memory_order_relaxed); }
+static void more(_Atomic uint64_t *counter, uint64_t n) {
+    atomic_fetch_add_explicit(counter, n, memory_order_relaxed);
+}
 
 void metrics_observe(struct metrics_histogram *h, int64_t us) {
     int i = 0;
     if (us < 0) us = 0;
-    while (i < METRICS_BUCKETS && us > limits_us[i]) i++;
+    while (i < METRICS_BUCKETS && us > limits_us[i])
+        i++;
     if (i < METRICS_BUCKETS) more(&h->bucket[i], 1);
     more(&h->sum_us, (uint64_t)us);
     more(&h->count, 1);
@@ -92,7 +101,8 @@ void metrics_lost(struct metrics_class *class, int reason) {
 void metrics_skew(struct metrics *m, const char *node, int64_t skew_us) {
     pthread_mutex_lock(&m->mutex);
     int i = 0;
-    while (i < m->n_nodes && strcmp(m->nodes[i].name, node) != 0) i++;
+    while (i < m->n_nodes && strcmp(m->nodes[i].name, node) != 0)
+        i++;
     if (i < METRICS_NODES) {
         snprintf(m->nodes[i].name, sizeof m->nodes[i].name, "%s", node);
         m->nodes[i].skew_us = skew_us;
@@ -103,12 +113,15 @@ void metrics_skew(struct metrics *m, const char *node, int64_t skew_us) {
 
 /* --- the text --- */
 
-void metrics_label(FILE *file, const char *metric, const char *suffix, const char *key, const char *value) {
+void metrics_label(FILE *file, const char *metric, const char *suffix, const char *key,
+                   const char *value) {
     fprintf(file, "%s%s{%s=\"", metric, suffix, key);
     for (; *value; value++) {
         if (*value == '\\' || *value == '"') fputc('\\', file);
-        if (*value == '\n') fputs("\\n", file);
-        else fputc(*value, file);
+        if (*value == '\n')
+            fputs("\\n", file);
+        else
+            fputc(*value, file);
     }
     fputc('"', file);
 }
@@ -117,10 +130,12 @@ static void head(FILE *file, const char *metric, const char *type, const char *h
     fprintf(file, "# HELP %s %s\n# TYPE %s %s\n", metric, help, metric, type);
 }
 
-/* By hand: printf would write the comma of the application's locale. places: of the fraction, 6 at the most. */
+/* By hand: printf would write the comma of the application's locale. places: of the fraction, 6 at
+ * the most. */
 static void write_seconds(FILE *file, int64_t us, int places) {
     uint64_t size = us < 0 ? -(uint64_t)us : (uint64_t)us, part = size % 1000000;
-    for (int i = places; i < 6; i++) part /= 10;
+    for (int i = places; i < 6; i++)
+        part /= 10;
     fprintf(file, "%s%" PRIu64, us < 0 ? "-" : "", size / 1000000);
     if (places) fprintf(file, ".%0*" PRIu64, places, part);
 }
@@ -134,11 +149,13 @@ static void write_value(FILE *file, int64_t us) {
 /* As few places as tell it all: "0.5", "60". */
 static int places_of(int64_t us) {
     int places = 6;
-    while (places > 0 && us % 10 == 0) us /= 10, places--;
+    while (places > 0 && us % 10 == 0)
+        us /= 10, places--;
     return places;
 }
 
-static void write_histogram(FILE *file, const char *metric, const char *class, const struct metrics_histogram *h) {
+static void write_histogram(FILE *file, const char *metric, const char *class,
+                            const struct metrics_histogram *h) {
     uint64_t below = 0, count = h->count;
     if (!count) return;
     for (int i = 0; i < METRICS_BUCKETS; i++) {
@@ -156,17 +173,22 @@ static void write_histogram(FILE *file, const char *metric, const char *class, c
     fprintf(file, "} %" PRIu64 "\n", count);
 }
 
-#define EACH_CLASS(m, c)                                                                                               \
-    for (struct metrics_class *c = (m)->classes, *c##_end = c + atomic_load(&(m)->n_classes); c < c##_end; c++)
+#define EACH_CLASS(m, c)                                                                           \
+    for (struct metrics_class *c = (m)->classes, *c##_end = c + atomic_load(&(m)->n_classes);      \
+         c < c##_end; c++)
 
 static void write_counters(struct metrics *m, FILE *file) {
-    head(file, "pawl_lock_acquisition_duration_seconds", "histogram", "From asking for a lock to its grant.");
-    EACH_CLASS(m, c) write_histogram(file, "pawl_lock_acquisition_duration_seconds", c->name, &c->acquisition);
-    head(file, "pawl_lock_held_duration_seconds", "histogram", "From the grant of a lock to its release or loss.");
+    head(file, "pawl_lock_acquisition_duration_seconds", "histogram",
+         "From asking for a lock to its grant.");
+    EACH_CLASS(m, c)
+    write_histogram(file, "pawl_lock_acquisition_duration_seconds", c->name, &c->acquisition);
+    head(file, "pawl_lock_held_duration_seconds", "histogram",
+         "From the grant of a lock to its release or loss.");
     EACH_CLASS(m, c) write_histogram(file, "pawl_lock_held_duration_seconds", c->name, &c->held);
     head(file, "pawl_acquire_total", "counter", "Attempts to take a lock, by how they ended.");
     EACH_CLASS(m, c) {
-        for (int i = 0; i < METRICS_RESULTS; i++) { /* all from the start: increase() wants a zero first */
+        for (int i = 0; i < METRICS_RESULTS;
+             i++) { /* all from the start: increase() wants a zero first */
             metrics_label(file, "pawl_acquire_total", "", "class", c->name);
             fprintf(file, ",result=\"%s\"} %" PRIu64 "\n", results[i], (uint64_t)c->acquire[i]);
         }
@@ -197,7 +219,8 @@ static void write_gauges(struct metrics *m, FILE *file) {
         metrics_label(file, "pawl_locks_held", "", "class", c->name);
         fprintf(file, "} %" PRId64 "\n", (int64_t)c->locks_held);
     }
-    head(file, "pawl_renewal_lag_seconds", "gauge", "How late the last renewal was, or is while there is doubt.");
+    head(file, "pawl_renewal_lag_seconds", "gauge",
+         "How late the last renewal was, or is while there is doubt.");
     EACH_CLASS(m, c) {
         metrics_label(file, "pawl_renewal_lag_seconds", "", "class", c->name);
         write_value(file, c->renewal_lag_us);
@@ -252,17 +275,21 @@ static bool read_histogram(struct metrics_histogram *h, const char *part, const 
         for (int i = 0; i < METRICS_BUCKETS; i++) {
             if (limit != (double)limits_us[i]) continue;
             h->bucket[i] += (uint64_t)n;
-            if (i + 1 < METRICS_BUCKETS) h->bucket[i + 1] -= (uint64_t)n; /* the file's are cumulative */
+            /* the file's are cumulative */
+            if (i + 1 < METRICS_BUCKETS) h->bucket[i + 1] -= (uint64_t)n;
         }
         return true;
     }
     if (!read_number(at, &n)) return false;
-    if (strcmp(part, "sum") == 0) more(&h->sum_us, (uint64_t)(n * 1e6 + 0.5));
-    else more(&h->count, (uint64_t)n);
+    if (strcmp(part, "sum") == 0)
+        more(&h->sum_us, (uint64_t)(n * 1e6 + 0.5));
+    else
+        more(&h->count, (uint64_t)n);
     return true;
 }
 
-static bool read_named(_Atomic uint64_t *counters, int n, const char *(*name)(int), const char *key, const char *at) {
+static bool read_named(_Atomic uint64_t *counters, int n, const char *(*name)(int), const char *key,
+                       const char *at) {
     char value[32];
     double number;
     if (!read_label(&at, key, value, sizeof value) || !read_number(at, &number)) return false;
@@ -271,13 +298,18 @@ static bool read_named(_Atomic uint64_t *counters, int n, const char *(*name)(in
     return true;
 }
 
-static const char *result_name(int i) { return results[i]; }
-static const char *reason_name(int i) { return reasons[i]; }
+static const char *result_name(int i) {
+    return results[i];
+}
+static const char *reason_name(int i) {
+    return reasons[i];
+}
 
 bool metrics_read(struct metrics *m, const char *line) {
     static const struct {
         const char *name, *part;
-    } kinds[] = {{"pawl_lock_acquisition_duration_seconds", ""}, {"pawl_lock_held_duration_seconds", ""}};
+    } kinds[] = {{"pawl_lock_acquisition_duration_seconds", ""},
+                 {"pawl_lock_held_duration_seconds", ""}};
     char name[METRICS_CLASS_NAME];
     double n;
     const char *at = strchr(line, '{');
@@ -289,7 +321,9 @@ bool metrics_read(struct metrics *m, const char *line) {
     for (int i = 0; i < 2; i++) {
         size_t stem = strlen(kinds[i].name);
         char part[8] = "";
-        if (length <= stem + 1 || strncmp(line, kinds[i].name, stem) != 0 || length - stem - 1 >= sizeof part) continue;
+        if (length <= stem + 1 || strncmp(line, kinds[i].name, stem) != 0 ||
+            length - stem - 1 >= sizeof part)
+            continue;
         memcpy(part, line + stem + 1, (size_t)(labels - line) - stem - 1);
         return read_histogram(i ? &c->held : &c->acquisition, part, at);
     }
@@ -297,7 +331,9 @@ bool metrics_read(struct metrics *m, const char *line) {
         return read_named(c->acquire, METRICS_RESULTS, result_name, "result", at);
     if (length == 15 && strncmp(line, "pawl_lost_total", length) == 0)
         return read_named(c->lost, METRICS_REASONS, reason_name, "reason", at);
-    if (length != 27 || strncmp(line, "pawl_stale_rejections_total", length) != 0 || !read_number(at, &n)) return false;
+    if (length != 27 || strncmp(line, "pawl_stale_rejections_total", length) != 0 ||
+        !read_number(at, &n))
+        return false;
     more(&c->stale, (uint64_t)n);
     return true;
 }

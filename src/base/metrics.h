@@ -1,9 +1,9 @@
-/* metrics.h: counters and histograms of locks, by class, as Prometheus reads them. Leaf: told what happened and how
- * long it took; no clock, no lock. The library keeps one set a process (observer.c); `pawl run --metrics-dir` one a
- * file.
+/* metrics.h: counters and histograms of locks, by class, as Prometheus reads them. Leaf: told what
+ * happened and how long it took; no clock, no lock. The library keeps one set a process
+ * (observer.c); `pawl run --metrics-dir` one a file.
  *
- * A class is the name of a lock up to its first ':' or '/', so that order:1 and order:2 are counted together; the
- * hundred first classes have names of their own, the rest is "other". */
+ * A class is the name of a lock up to its first ':' or '/', so that order:1 and order:2 are counted
+ * together; the hundred first classes have names of their own, the rest is "other". */
 #ifndef PAWL_BASE_METRICS_H
 #define PAWL_BASE_METRICS_H
 #include "pawl.h"
@@ -20,14 +20,16 @@
 
 enum {
     METRICS_RESULTS = 11,
-    METRICS_LOST_SUPERVISOR = PAWL_LOST_MAX_HOLD + 1, /* one of the watchers of `pawl run` died or hung */
+    /* one of the watchers of `pawl run` died or hung */
+    METRICS_LOST_SUPERVISOR = PAWL_LOST_MAX_HOLD + 1,
     METRICS_REASONS,
     METRICS_NODES = 16,
     METRICS_BUCKETS = 12
 };
 
 struct metrics_histogram {
-    _Atomic uint64_t count, sum_us, bucket[METRICS_BUCKETS]; /* bucket: not cumulative; what is above all is in count */
+    /* bucket: not cumulative; what is above all is in count */
+    _Atomic uint64_t count, sum_us, bucket[METRICS_BUCKETS];
 };
 
 struct metrics_class {
@@ -51,7 +53,7 @@ struct metrics {
     struct metrics_node nodes[METRICS_NODES];
 };
 extern struct metrics process_metrics; /* observer.c */
-#define METRICS_INIT                                                                                                   \
+#define METRICS_INIT                                                                               \
     { .mutex = PTHREAD_MUTEX_INITIALIZER }
 
 /* "order" of "order:42", cut at a character after 63 bytes. */
@@ -70,7 +72,8 @@ void metrics_skew(struct metrics *metrics, const char *node, int64_t skew_us);
 /* gauges: with what only a living process knows (waiters, locks held, lag, skew). */
 void metrics_write(struct metrics *metrics, bool gauges, FILE *file);
 /* METRIC{KEY="VALUE" with what must be escaped; the rest is the caller's. */
-void metrics_label(FILE *file, const char *metric, const char *suffix, const char *key, const char *value);
+void metrics_label(FILE *file, const char *metric, const char *suffix, const char *key,
+                   const char *value);
 /* One line that metrics_write made, added to what is there; false: it is not such a line. */
 bool metrics_read(struct metrics *metrics, const char *line);
 #endif

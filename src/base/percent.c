@@ -14,8 +14,10 @@ size_t percent_encode(char *out, const char *text, size_t length, const char *re
     for (size_t i = 0; i < length; i++) {
         unsigned char byte = (unsigned char)text[i];
         bool escape = byte < ' ' || byte == 0x7F || byte == '%' || strchr(reserved, byte);
-        if (escape) used += percent_encode_byte(out + used, byte);
-        else out[used++] = text[i];
+        if (escape)
+            used += percent_encode_byte(out + used, byte);
+        else
+            out[used++] = text[i];
     }
     return used;
 }

@@ -24,12 +24,17 @@ static void hide(struct scan *scan, const char *from, const char *to) {
     }
 }
 
-static bool is_one_of(char c, const char *set) { return c && strchr(set, c); }
+static bool is_one_of(char c, const char *set) {
+    return c && strchr(set, c);
+}
 
-static bool is_word_char(char c) { return isalnum((unsigned char)c) || is_one_of(c, "_-+.%"); }
+static bool is_word_char(char c) {
+    return isalnum((unsigned char)c) || is_one_of(c, "_-+.%");
+}
 
 static const char *word_start(const char *text, const char *end) {
-    while (end > text && is_word_char(end[-1])) end--;
+    while (end > text && is_word_char(end[-1]))
+        end--;
     return end;
 }
 
@@ -82,9 +87,28 @@ bool redact_is_secret_key(const char *key) {
  * works, but it is hidden when it follows a password, and its value must spell '@' as %40. */
 static bool starts_with_parameter(const char *at) {
     static const char *const prefixes[] = {
-        "application_name", "cacert", "cert", "connect_timeout", "db", "host", "key", "oauth_",
-        "options", "owner", "passfile", "pooler", "port", "prefix", "sentinel-", "server-name",
-        "service", "ssl", "tls", "token", "user", "while",
+        "application_name",
+        "cacert",
+        "cert",
+        "connect_timeout",
+        "db",
+        "host",
+        "key",
+        "oauth_",
+        "options",
+        "owner",
+        "passfile",
+        "pooler",
+        "port",
+        "prefix",
+        "sentinel-",
+        "server-name",
+        "service",
+        "ssl",
+        "tls",
+        "token",
+        "user",
+        "while",
     };
     char key[KEY_SIZE];
     if (!read_key(at, key)) return false;
@@ -95,7 +119,8 @@ static bool starts_with_parameter(const char *at) {
 }
 
 static const char *query_value_end(const char *at) {
-    while (*at && !(*at == '&' && starts_with_parameter(at + 1))) at++;
+    while (*at && !(*at == '&' && starts_with_parameter(at + 1)))
+        at++;
     return at;
 }
 
@@ -103,9 +128,12 @@ static const char *query_value_end(const char *at) {
 static const char *keyword_value_end(const char *at) {
     char quote = is_one_of(*at, "'\"") ? *at++ : 0;
     for (; *at; at++) {
-        if (*at == '\\' && at[1]) at++;
-        else if (*at == quote) quote = 0;
-        else if (!quote && is_one_of(*at, SPACES) && starts_with_parameter(at + 1)) break;
+        if (*at == '\\' && at[1])
+            at++;
+        else if (*at == quote)
+            quote = 0;
+        else if (!quote && is_one_of(*at, SPACES) && starts_with_parameter(at + 1))
+            break;
     }
     return at;
 }
@@ -157,10 +185,12 @@ const char *redact_invalid_host(const char *at) {
     for (;; at++) {
         if (*at == '[') {
             at++;
-            while (is_word_char(*at) || *at == ':') at++;
+            while (is_word_char(*at) || *at == ':')
+                at++;
             if (*at == ']') at++;
         }
-        while (is_word_char(*at) || (unsigned char)*at >= 0x80) at++;
+        while (is_word_char(*at) || (unsigned char)*at >= 0x80)
+            at++;
 
         const char *host_end = at;
         if (*at == ':') at += 1 + strspn(at + 1, "0123456789");
@@ -171,7 +201,8 @@ const char *redact_invalid_host(const char *at) {
 
 static void hide_userinfo(struct scan *scan, const char *scheme, const char *from, const char *to) {
     const char *user_end = from;
-    while (is_word_char(*user_end) && strncasecmp(user_end, "%3a", 3) != 0) user_end++;
+    while (is_word_char(*user_end) && strncasecmp(user_end, "%3a", 3) != 0)
+        user_end++;
 
     /* redis-cli reads "word@host" as a password. Only PostgreSQL accepts a user without one. */
     bool user_only = from + strcspn(from, ":,") > to && *user_end != '%';
@@ -243,8 +274,10 @@ static char *redact(const char *text, bool is_url) {
         char *to = copy;
         scan_text(&scan, is_url);
         for (size_t i = 0; i < length; i++) {
-            if (!scan.hidden[i]) *to++ = text[i];
-            else if (!scan.hidden[i + 1]) to = stpcpy(to, "***");
+            if (!scan.hidden[i])
+                *to++ = text[i];
+            else if (!scan.hidden[i + 1])
+                to = stpcpy(to, "***");
         }
         *to = 0;
     }
@@ -252,9 +285,13 @@ static char *redact(const char *text, bool is_url) {
     return copy;
 }
 
-char *redact_url(const char *url) { return redact(url, true); }
+char *redact_url(const char *url) {
+    return redact(url, true);
+}
 
-char *redact_text(const char *text) { return redact(text, false); }
+char *redact_text(const char *text) {
+    return redact(text, false);
+}
 
 bool redact_finds_secret(const char *text) {
     struct scan scan = {.text = text};

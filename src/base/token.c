@@ -2,10 +2,16 @@
 
 #define AHEAD_US (3653 * TOKEN_DAY_US) /* ten years */
 
-static uint64_t higher(uint64_t a, uint64_t b) { return a > b ? a : b; }
-static uint64_t positive(int64_t n) { return n > 0 ? (uint64_t)n : 0; }
+static uint64_t higher(uint64_t a, uint64_t b) {
+    return a > b ? a : b;
+}
+static uint64_t positive(int64_t n) {
+    return n > 0 ? (uint64_t)n : 0;
+}
 
-void token_reseed(struct token_state *state, int64_t now_us) { token_advance(state, now_us, 0); }
+void token_reseed(struct token_state *state, int64_t now_us) {
+    token_advance(state, now_us, 0);
+}
 
 void token_advance(struct token_state *state, int64_t now_us, uint64_t to) {
     state->since = state->last = token_advanced_value(state->last, now_us, to);
@@ -25,7 +31,8 @@ int token_check_advance(int64_t to, int64_t now_us, pawl_error *error) {
     if (to - now_us <= AHEAD_US) return PAWL_OK;
     return error_set(
         error, PAWL_EINVALID, NULL,
-        "%lld is more than ten years ahead of this clock: numbers cannot be taken back, and would run out; "
+        "%lld is more than ten years ahead of this clock: numbers cannot be taken back, and would "
+        "run out; "
         "it is to be the last one that was given or seen (pawl token show, pawl guard get)",
         (long long)to);
 }
@@ -44,10 +51,14 @@ bool token_choose_time(uint64_t last, int64_t service_us, int64_t client_us, int
     int64_t earlier_us = service_us < client_us ? service_us : client_us;
     int64_t later_us = service_us < client_us ? client_us : service_us;
 
-    if (token_clocks_agree(service_us, client_us)) *ret_us = service_us;
-    else if (later_us <= (int64_t)last + TOKEN_SKEW_US) *ret_us = later_us;
-    else if (token_clocks_agree(earlier_us, (int64_t)last)) *ret_us = earlier_us;
-    else return false;
+    if (token_clocks_agree(service_us, client_us))
+        *ret_us = service_us;
+    else if (later_us <= (int64_t)last + TOKEN_SKEW_US)
+        *ret_us = later_us;
+    else if (token_clocks_agree(earlier_us, (int64_t)last))
+        *ret_us = earlier_us;
+    else
+        return false;
     return true;
 }
 

@@ -1,4 +1,5 @@
-/* url.c: one pass from left to right; every piece is copied decoded, and the shown text is made beside it. */
+/* url.c: one pass from left to right; every piece is copied decoded, and the shown text is made
+ * beside it. */
 #include "base/url.h"
 #include "base/percent.h"
 #include "base/redact.h"
@@ -8,7 +9,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* A decoded copy of [from, to); NULL: a bad escape or a %00 (errno EINVAL), or out of memory (ENOMEM). */
+/* A decoded copy of [from, to); NULL: a bad escape or a %00 (errno EINVAL), or out of memory
+ * (ENOMEM). */
 static char *decoded(const char *from, const char *to) {
     size_t length = (size_t)(to - from);
     char *copy = malloc(length + 1);
@@ -33,7 +35,8 @@ static const char *find(const char *from, const char *to, char c) {
 
 void url_free_params(struct url_param *params, size_t n) {
     for (size_t i = 0; i < n; i++) {
-        if (redact_is_secret_key(params[i].key)) explicit_bzero(params[i].value, strlen(params[i].value));
+        if (redact_is_secret_key(params[i].key))
+            explicit_bzero(params[i].value, strlen(params[i].value));
         free(params[i].key);
         free(params[i].value);
     }
@@ -51,10 +54,11 @@ int url_parse_params(const char *text, struct url_param **ret, size_t *ret_n) {
             return PAWL_EINTERNAL;
         }
         params = more;
-        params[n] =
-            (struct url_param){.key = decoded(at, equals), .value = decoded(equals < stop ? equals + 1 : stop, stop)};
+        params[n] = (struct url_param){.key = decoded(at, equals),
+                                       .value = decoded(equals < stop ? equals + 1 : stop, stop)};
         if (!params[n].key || !params[n].value || !*params[n].key) {
-            int code = (!params[n].key || !params[n].value) && errno == ENOMEM ? PAWL_EINTERNAL : PAWL_EINVALID;
+            int code = (!params[n].key || !params[n].value) && errno == ENOMEM ? PAWL_EINTERNAL
+                                                                               : PAWL_EINVALID;
             free(params[n].key);
             free(params[n].value);
             url_free_params(params, n);
@@ -80,10 +84,13 @@ static int add_host(struct url *url, const char *from, const char *to, pawl_erro
     const char *host_end, *port = NULL;
     if (from < to && *from == '[') {
         host_end = find(from, to, ']');
-        if (host_end == to) return error_set(error, PAWL_EINVALID, NULL, "url %s: '[' without ']'", url->redacted);
+        if (host_end == to)
+            return error_set(error, PAWL_EINVALID, NULL, "url %s: '[' without ']'", url->redacted);
         from++;
-        if (host_end + 1 < to && host_end[1] == ':') port = host_end + 2;
-        else if (host_end + 1 < to) return error_set(error, PAWL_EINVALID, NULL, "url %s: text behind ']'", url->redacted);
+        if (host_end + 1 < to && host_end[1] == ':')
+            port = host_end + 2;
+        else if (host_end + 1 < to)
+            return error_set(error, PAWL_EINVALID, NULL, "url %s: text behind ']'", url->redacted);
     } else {
         host_end = find(from, to, ':');
         if (host_end < to) port = host_end + 1;
@@ -96,7 +103,8 @@ static int add_host(struct url *url, const char *from, const char *to, pawl_erro
         snprintf(text, sizeof text, "%.*s", (int)(to - port), port);
         if (parse_port(text, &host.port)) {
             free(host.host);
-            return error_set(error, PAWL_EINVALID, NULL, "url %s: a port is a number from 1 to 65535", url->redacted);
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "url %s: a port is a number from 1 to 65535", url->redacted);
         }
     }
     struct url_host *more = realloc(url->hosts, (url->n_hosts + 1) * sizeof *more);
@@ -109,29 +117,31 @@ static int add_host(struct url *url, const char *from, const char *to, pawl_erro
     return PAWL_OK;
 }
 
-/* What is before the '@' is a list of hosts, of which the last has a user and password. A password may have a raw ','
- * unless it could be a port. */
+/* What is before the '@' is a list of hosts, of which the last has a user and password. A password
+ * may have a raw ',' unless it could be a port. */
 static bool begins_with_host(const char *from, const char *comma) {
     const char *colon = find(from, comma, ':');
     return *from == '[' || colon == comma || colon + 1 + strspn(colon + 1, "0123456789") == comma;
 }
 
-/* What stands raw in user:password and would end it, or the authority, for another reader of the URL. */
-static int check_userinfo(const struct url *url, const char *text, const char *from, const char *at_sign,
-                          pawl_error *error) {
+/* What stands raw in user:password and would end it, or the authority, for another reader of the
+ * URL. */
+static int check_userinfo(const struct url *url, const char *text, const char *from,
+                          const char *at_sign, pawl_error *error) {
     const char *raw = from + strcspn(from, "@/?#[]"), *comma = find(from, at_sign, ','),
                *last = memrchr(from, ',', (size_t)(at_sign - from));
     if (last && (find(from, last, '@') < last || begins_with_host(from, comma)))
-        return error_set(
-            error, PAWL_EINVALID, NULL,
-            "url %s: with character %d of it another user or password begins: they stand once, before the first host "
-            "(within them, ',' is %%2C and '@' is %%40)",
-            url->redacted, (int)(last - text) + 2);
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "url %s: with character %d of it another user or password begins: they "
+                         "stand once, before the first host "
+                         "(within them, ',' is %%2C and '@' is %%40)",
+                         url->redacted, (int)(last - text) + 2);
     if (raw >= at_sign) return PAWL_OK;
-    return error_set(error, PAWL_EINVALID, NULL,
-                     "url %s: character %d of it, a raw '%c' in the user or password: write it as %%%02X%s",
-                     url->redacted, (int)(raw - text) + 1, *raw, (unsigned)*raw,
-                     find(from, at_sign, '/') < at_sign ? " (or write an '@' after the host as %40)" : "");
+    return error_set(
+        error, PAWL_EINVALID, NULL,
+        "url %s: character %d of it, a raw '%c' in the user or password: write it as %%%02X%s",
+        url->redacted, (int)(raw - text) + 1, *raw, (unsigned)*raw,
+        find(from, at_sign, '/') < at_sign ? " (or write an '@' after the host as %40)" : "");
 }
 
 static int parse_authority(struct url *url, const char *from, const char *to, pawl_error *error) {
@@ -148,7 +158,8 @@ static int parse_authority(struct url *url, const char *from, const char *to, pa
     for (int place = 1; from < to || (several && from == to); place++) {
         const char *stop = find(from, to, ',');
         if (several && (from == stop || *from == ':'))
-            return error_set(error, PAWL_EINVALID, NULL, "url %s: host %d of the list is empty", url->redacted, place);
+            return error_set(error, PAWL_EINVALID, NULL, "url %s: host %d of the list is empty",
+                             url->redacted, place);
         int code = add_host(url, from, stop, error);
         if (code) return code;
         if (stop == to) break;
@@ -186,11 +197,12 @@ static int refuse_misplaced_secret(const struct url *url, pawl_error *error) {
 
 static int parse(struct url *url, const char *text, pawl_error *error) {
     const char *end = text + strlen(text), *colon = text;
-    while (isalnum((unsigned char)*colon) || *colon == '+' || *colon == '-' || *colon == '.') colon++;
+    while (isalnum((unsigned char)*colon) || *colon == '+' || *colon == '-' || *colon == '.')
+        colon++;
     if (colon == text || *colon != ':' || !isalpha((unsigned char)*text))
         return error_set(error, PAWL_EINVALID, NULL,
-                         "url '%s' has no scheme: write file:DIR, redis://HOST, postgresql:%s, ...", url->redacted,
-                         *colon == '=' ? "KEY=VALUE" : "//HOST");
+                         "url '%s' has no scheme: write file:DIR, redis://HOST, postgresql:%s, ...",
+                         url->redacted, *colon == '=' ? "KEY=VALUE" : "//HOST");
     url->scheme = strndup(text, (size_t)(colon - text));
     const char *from = colon + 1, *request = find(from, end, '?');
     url->rest = strdup(from);
@@ -203,20 +215,25 @@ static int parse(struct url *url, const char *text, pawl_error *error) {
         if (code == PAWL_OK) code = parse_authority(url, from + 2, slash, error);
         if (code) return code;
         if (redact_invalid_host(at_sign ? at_sign + 1 : from + 2))
-            return error_set(error, PAWL_EINVALID, NULL,
-                             "url %s: invalid host name; write %s://USER:PASSWORD@HOST:PORT?KEY=VALUE",
-                             url->redacted, url->scheme);
+            return error_set(
+                error, PAWL_EINVALID, NULL,
+                "url %s: invalid host name; write %s://USER:PASSWORD@HOST:PORT?KEY=VALUE",
+                url->redacted, url->scheme);
         from = slash < request ? slash + 1 : request;
     }
     url->path = decoded(from, request);
     if (!url->path) return undecoded(url, "the path", error);
-    int code = request < end ? url_parse_params(request + 1, &url->params, &url->n_params) : PAWL_OK;
+    int code =
+        request < end ? url_parse_params(request + 1, &url->params, &url->n_params) : PAWL_OK;
     if (code == PAWL_EINTERNAL) return error_set(error, code, NULL, "out of memory");
-    if (code) return error_set(error, code, NULL, "url %s: parameters are key=value&key=value", url->redacted);
+    if (code)
+        return error_set(error, code, NULL, "url %s: parameters are key=value&key=value",
+                         url->redacted);
     for (size_t i = 0; i < url->n_params; i++)
         for (size_t j = 0; j < i; j++)
             if (strcmp(url->params[i].key, url->params[j].key) == 0)
-                return error_set(error, PAWL_EINVALID, NULL, "url %s: parameter '%s' is given twice", url->redacted,
+                return error_set(error, PAWL_EINVALID, NULL,
+                                 "url %s: parameter '%s' is given twice", url->redacted,
                                  shown_key(url, url->params[i].key));
     return has_misplaced_secret(url) ? refuse_misplaced_secret(url, error) : PAWL_OK;
 }
@@ -249,7 +266,8 @@ void url_free(struct url *url) {
     wipe(url->rest);
     free(url->user);
     wipe(url->password);
-    for (size_t i = 0; i < url->n_hosts; i++) free(url->hosts[i].host);
+    for (size_t i = 0; i < url->n_hosts; i++)
+        free(url->hosts[i].host);
     free(url->hosts);
     free(url->path);
     url_free_params(url->params, url->n_params);
@@ -268,8 +286,8 @@ const char *url_param(const struct url *url, const char *key) {
 int url_reject_unknown_params(const struct url *url, pawl_error *error) {
     for (size_t i = 0; i < url->n_params; i++)
         if (!url->params[i].read)
-            return error_set(error, PAWL_EINVALID, NULL, "url %s: %s: has no parameter '%s'", url->redacted, url->scheme,
-                             shown_key(url, url->params[i].key));
+            return error_set(error, PAWL_EINVALID, NULL, "url %s: %s: has no parameter '%s'",
+                             url->redacted, url->scheme, shown_key(url, url->params[i].key));
     return PAWL_OK;
 }
 
@@ -282,8 +300,10 @@ bool url_escape(char *buffer, size_t size, const char *text, size_t length, cons
             buffer[used] = 0;
             return false;
         }
-        if (plain) buffer[at++] = (char)c;
-        else at += percent_encode_byte(buffer + at, c);
+        if (plain)
+            buffer[at++] = (char)c;
+        else
+            at += percent_encode_byte(buffer + at, c);
     }
     buffer[at] = 0;
     return true;

@@ -21,5 +21,7 @@ bool utf8_is_valid(const char *text, size_t length);
  * bidirectional controls and UTF8_INVALID are not. */
 bool utf8_is_printable(uint32_t code);
 
-static inline bool utf8_is_continuation(char byte) { return ((unsigned char)byte & 0xC0) == 0x80; }
+static inline bool utf8_is_continuation(char byte) {
+    return ((unsigned char)byte & 0xC0) == 0x80;
+}
 #endif

@@ -1,10 +1,11 @@
-/* event_queue.c: what the event form tells, and through which descriptors. An event is a mark on its lock, queued through the
- * lock itself, so that none can be dropped for want of memory. The client's descriptor is an epoll of an eventfd
- * (something is queued) and a timerfd (the earliest deadline), so that it becomes readable even if the keeper hangs. */
+/* event_queue.c: what the event form tells, and through which descriptors. An event is a mark on
+ * its lock, queued through the lock itself, so that none can be dropped for want of memory. The
+ * client's descriptor is an epoll of an eventfd (something is queued) and a timerfd (the earliest
+ * deadline), so that it becomes readable even if the keeper hangs. */
+#include "base/abi_struct.h"
+#include "base/export.h"
 #include "core/client.h"
 #include "os/clock.h"
-#include "base/export.h"
-#include "base/abi_struct.h"
 #include <poll.h>
 #include <stdio.h>
 #include <string.h>
@@ -59,7 +60,7 @@ void event_add_deadline_locked(pawl_client *c, int64_t valid_until_ns) {
 
 void event_update_deadlines_locked(pawl_client *c) {
     int64_t earliest = VALIDITY_UNLIMITED;
-    list_for_each(l, &c->locks, link) /* not the heap: what is being renewed is not in it */
+    list_for_each (l, &c->locks, link) /* not the heap: what is being renewed is not in it */
         if (l->state == LOCK_HELD) earliest = min_i64(earliest, lock_valid_until(l));
     c->earliest_ns = earliest;
     if (c->deadline_fd >= 0) clock_arm_timer(c->deadline_fd, earliest);
@@ -73,7 +74,8 @@ int64_t event_next_deadline_locked(pawl_client *c) {
 void event_arm_lost_fd_locked(pawl_lock *l) {
     if (l->lost_fd < 0) return;
     if (l->state != LOCK_LOST) {
-        clock_arm_timer(l->lost_fd, l->state == LOCK_PENDING ? VALIDITY_UNLIMITED : lock_valid_until(l));
+        clock_arm_timer(l->lost_fd,
+                        l->state == LOCK_PENDING ? VALIDITY_UNLIMITED : lock_valid_until(l));
         return;
     }
 
@@ -113,13 +115,14 @@ PAWL_EXPORT int pawl_event_fd(pawl_client *c) {
     return fd;
 }
 
-/* Deadlines that passed while the keeper was not looking. Only some at a time, so that the loss of many does not keep
- * the caller's loop: the earliest deadline stays in the past, and the next call goes on. */
+/* Deadlines that passed while the keeper was not looking. Only some at a time, so that the loss of
+ * many does not keep the caller's loop: the earliest deadline stays in the past, and the next call
+ * goes on. */
 static void notice_losses_locked(pawl_client *c) {
     int64_t now = client_now(c);
     if (now < c->earliest_ns) return;
     int most = LOSS_BATCH_SIZE;
-    list_for_each_safe(l, &c->locks, link) {
+    list_for_each_safe (l, &c->locks, link) {
         if (l->state != LOCK_HELD || lock_valid_until(l) > now) continue;
         if (most-- == 0) return;
         lock_expire_locked(l);

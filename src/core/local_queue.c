@@ -1,8 +1,8 @@
-/* local_queue.c: threads of this process that want the same name queue here, first come first served, and one goes to the
- * service; shared ones pass together. So a process does not compete with itself, and its order is kept whatever the
- * service does. */
-#include "core/client.h"
+/* local_queue.c: threads of this process that want the same name queue here, first come first
+ * served, and one goes to the service; shared ones pass together. So a process does not compete
+ * with itself, and its order is kept whatever the service does. */
 #include "base/list.h"
+#include "core/client.h"
 #include <stdlib.h>
 #include <string.h>
 
@@ -15,10 +15,12 @@ struct name {
     char text[];
 };
 
-static struct name *find_locked(const pawl_client *c, const struct lock_request *request, uint64_t hash) {
+static struct name *find_locked(const pawl_client *c, const struct lock_request *request,
+                                uint64_t hash) {
     for (struct map_node *node = map_find(&c->names, hash); node; node = map_next(node)) {
         struct name *n = container_of(node, struct name, node);
-        if (n->length == request->name_len && memcmp(n->text, request->name, n->length) == 0) return n;
+        if (n->length == request->name_len && memcmp(n->text, request->name, n->length) == 0)
+            return n;
     }
     return NULL;
 }
@@ -63,9 +65,11 @@ void local_queue_leave_locked(pawl_lock *l) {
     struct name *n = l->name_entry;
     if (!n) return;
     l->name_entry = NULL;
-    if (atomic_load(&l->admitted)) n->active--;
-    else list_remove(&n->waiters, l, name_link);
-    list_for_each_safe(next, &n->waiters, name_link) {
+    if (atomic_load(&l->admitted))
+        n->active--;
+    else
+        list_remove(&n->waiters, l, name_link);
+    list_for_each_safe (next, &n->waiters, name_link) {
         if (!fits(n, next)) break;
         list_remove(&n->waiters, next, name_link);
         admit(n, next);

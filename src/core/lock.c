@@ -1,13 +1,15 @@
-/* lock.c: one lock from its first question to its end. The same steps are taken by a calling thread (blocking form) and
- * by the keeper (event form): a step asks at most one question and says when to come back.
+/* lock.c: one lock from its first question to its end. The same steps are taken by a calling thread
+ * (blocking form) and by the keeper (event form): a step asks at most one question and says when to
+ * come back.
  *
- * An attempt is one owner value from its first send to grant, refusal or finished undo. A question that ended unknown
- * is repeated with the same owner value, which tells whether it had happened; what cannot be told is undone. */
+ * An attempt is one owner value from its first send to grant, refusal or finished undo. A question
+ * that ended unknown is repeated with the same owner value, which tells whether it had happened;
+ * what cannot be told is undone. */
 #include "core/lock.h"
+#include "base/abi_struct.h"
 #include "base/backoff.h"
 #include "os/clock.h"
 #include "os/random.h"
-#include "base/abi_struct.h"
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -17,31 +19,36 @@
 
 #define BACKOFF_FIRST_MS 50
 #define BACKOFF_LAST_MS 2000
-#define SILENT_MS 1000 /* who has not answered for so long is silent; until then the answer before counts */
+/* who has not answered for so long is silent; until then the answer before counts */
+#define SILENT_MS 1000
 #define UNDO_TRIES 3
 #define NO_ROOM_MS 1000
 #define PATIENT_MS 2000
-#define LATE_GRANTS 3 /* so many grants with nothing usable left: the ttl is too short for this service */
+/* so many grants with nothing usable left: the ttl is too short for this service */
+#define LATE_GRANTS 3
 #define ANSWER_GRACE_MS 50
 
 /* --- making and freeing --- */
 
-static int check_arguments(pawl_client *c, const char *name, const pawl_acquire_options *o, pawl_error *error) {
+static int check_arguments(pawl_client *c, const char *name, const pawl_acquire_options *o,
+                           pawl_error *error) {
     const struct backend_caps *caps = &c->ops->caps;
     int code = client_check_name(name, error);
     if (code) return code;
     if (o->wait_ms < 0 || o->max_hold_ms < 0)
-        return error_set(error, PAWL_EINVALID, NULL, "a time to wait or to hold cannot be negative");
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "a time to wait or to hold cannot be negative");
     if (o->cancel_fd >= 0 && fcntl(o->cancel_fd, F_GETFD) < 0)
-        return error_set(error, PAWL_EINVALID, NULL, "the cancel descriptor %d is not open", o->cancel_fd);
+        return error_set(error, PAWL_EINVALID, NULL, "the cancel descriptor %d is not open",
+                         o->cancel_fd);
     if (o->shared && !caps->shared)
-        return error_set(error, PAWL_EUNSUPPORTED, NULL, "%s: has no shared mode; file: and postgresql: have one",
-                         caps->scheme);
+        return error_set(error, PAWL_EUNSUPPORTED, NULL,
+                         "%s: has no shared mode; file: and postgresql: have one", caps->scheme);
     return client_check_ttl(c, o->ttl_ms, error);
 }
 
-int lock_new(pawl_client *c, const char *name, const pawl_acquire_options *given, void *user, pawl_lock **ret,
-             pawl_error *error) {
+int lock_new(pawl_client *c, const char *name, const pawl_acquire_options *given, void *user,
+             pawl_lock **ret, pawl_error *error) {
     pawl_acquire_options o = PAWL_ACQUIRE_INIT;
     int code = abi_struct_read(&o, given, "acquire options", error);
     if (code == PAWL_OK) code = check_arguments(c, name, &o, error);
@@ -65,11 +72,12 @@ int lock_new(pawl_client *c, const char *name, const pawl_acquire_options *given
     l->max_hold_deadline_ns = INT64_MAX;
     l->wake_fd = l->backend_fd = l->lost_fd = -1;
     int64_t ttl_ms = o.ttl_ms > 0 ? o.ttl_ms : c->options.ttl_ms;
-    l->request = (struct lock_request){.name = l->name,
-                                 .name_len = length,
-                                 .shared = o.shared != 0,
-                                 .ttl_ms = ttl_ms,
-                                 .holder_info = l->holder_info ? l->holder_info : c->holder_info};
+    l->request =
+        (struct lock_request){.name = l->name,
+                              .name_len = length,
+                              .shared = o.shared != 0,
+                              .ttl_ms = ttl_ms,
+                              .holder_info = l->holder_info ? l->holder_info : c->holder_info};
     l->began_ns = l->retry_at_ns = l->last_sent_ns = client_now(c);
     l->give_up_ns = clock_after_ms(l->began_ns, l->is_try ? REQUEST_TIMEOUT_MS : o.wait_ms);
     random_bytes(l->request.owner, sizeof l->request.owner);
@@ -80,7 +88,8 @@ int lock_new(pawl_client *c, const char *name, const pawl_acquire_options *given
 int lock_register_locked(pawl_lock *l, pawl_error *error) {
     pawl_client *c = l->client;
     /* Room is made now, so that nothing later on can fail for want of memory. */
-    if (!heap_reserve(&c->leases, c->n_locks + c->n_shared_leases) || !heap_reserve(&c->work, c->n_locks) ||
+    if (!heap_reserve(&c->leases, c->n_locks + c->n_shared_leases) ||
+        !heap_reserve(&c->work, c->n_locks) ||
         (c->ops->caps.notifications && !map_reserve(&c->waiters)))
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     int code = local_queue_enter_locked(l);
@@ -91,7 +100,8 @@ int lock_register_locked(pawl_lock *l, pawl_error *error) {
     list_prepend(&c->locks, l, link);
     c->n_locks++;
     l->linked = true;
-    return lease_attach_locked(l) ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    return lease_attach_locked(l) ? PAWL_OK
+                                  : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 }
 
 void lock_unregister_locked(pawl_lock *l) {
@@ -139,7 +149,8 @@ void lock_unref_locked(pawl_lock *l) {
 void lock_wake_locked(pawl_lock *l) {
     atomic_store(&l->woken, true);
     if (l->wake_fd >= 0 && notifier_needs_signal_locked(l)) eventfd_write(l->wake_fd, 1);
-    if (l->is_async && l->state == LOCK_PENDING && !l->in_worker) worker_schedule_locked(l, client_now(l->client));
+    if (l->is_async && l->state == LOCK_PENDING && !l->in_worker)
+        worker_schedule_locked(l, client_now(l->client));
 }
 
 void lock_set_error(pawl_lock *l, int code, const char *text) {
@@ -156,7 +167,8 @@ void lock_mark_lost_locked(pawl_lock *l, int reason, const char *text) {
     l->lost_reason = (unsigned char)reason;
     lock_set_error(l, PAWL_ELOST, text);
     lock_unregister_locked(l);
-    observe(l, PAWL_EVENT_LOST, PAWL_ELOST, text); /* first: who is woken by the loss may want to say why */
+    /* first: who is woken by the loss may want to say why */
+    observe(l, PAWL_EVENT_LOST, PAWL_ELOST, text);
     event_post_loss_locked(l);
 }
 
@@ -191,7 +203,8 @@ void lock_mark_held_locked(pawl_lock *l) {
 
 int64_t lock_valid_until(const pawl_lock *l) {
     if (!atomic_load_explicit(&l->published, memory_order_acquire)) return INT64_MIN;
-    int64_t deadline = atomic_load_explicit(&l->lease->validity.valid_until_ns, memory_order_acquire);
+    int64_t deadline =
+        atomic_load_explicit(&l->lease->validity.valid_until_ns, memory_order_acquire);
     int64_t most = atomic_load_explicit(&l->max_hold_deadline_ns, memory_order_acquire);
     return deadline < most ? deadline : most;
 }
@@ -202,10 +215,14 @@ int lock_busy_error(pawl_lock *l, bool here, pawl_error *error) {
     char holder[400], waited[64] = "";
     int64_t ms = (client_now(l->client) - l->began_ns) / NS_PER_MS;
     if (!l->is_try)
-        snprintf(waited, sizeof waited, " (waited %lld.%03lld s)", (long long)(ms / 1000), (long long)(ms % 1000));
-    if (here) snprintf(holder, sizeof holder, "this very process");
-    else holder_info_describe(l->holder ? l->holder : "", holder, sizeof holder);
-    return error_set(error, l->is_try ? PAWL_EBUSY : PAWL_ETIMEOUT, NULL, "busy, held by %s%s", holder, waited);
+        snprintf(waited, sizeof waited, " (waited %lld.%03lld s)", (long long)(ms / 1000),
+                 (long long)(ms % 1000));
+    if (here)
+        snprintf(holder, sizeof holder, "this very process");
+    else
+        holder_info_describe(l->holder ? l->holder : "", holder, sizeof holder);
+    return error_set(error, l->is_try ? PAWL_EBUSY : PAWL_ETIMEOUT, NULL, "busy, held by %s%s",
+                     holder, waited);
 }
 
 /* The question could not be asked, or nobody knows what became of it. */
@@ -222,12 +239,15 @@ static int trouble(pawl_lock *l, bool fresh, bool unknown, pawl_error *error) {
         return STEP_WAIT;
     }
     l->consecutive_failures++;
-    /* Who waits for a time waits for the service, too; who waits for ever, only for one that was there. */
+    /* Who waits for a time waits for the service, too; who waits for ever, only for one that was
+     * there. */
     if (!l->contact && (l->is_try || l->give_up_ns == INT64_MAX) &&
-        (!unknown || l->consecutive_failures >= MAX_ATTEMPTS || now - l->began_ns >= REQUEST_TIMEOUT_MS * NS_PER_MS))
+        (!unknown || l->consecutive_failures >= MAX_ATTEMPTS ||
+         now - l->began_ns >= REQUEST_TIMEOUT_MS * NS_PER_MS))
         return code;
     l->backoff_ms = backoff_next(l->backoff_ms, BACKOFF_FIRST_MS, BACKOFF_LAST_MS);
-    /* The last question is asked when time is up: without an answer there is no other word than its trouble. */
+    /* The last question is asked when time is up: without an answer there is no other word than its
+     * trouble. */
     l->retry_at_ns = min_i64(clock_after_ms(now, backoff_jitter(l->backoff_ms)), l->give_up_ns);
     observe(l, PAWL_EVENT_DEGRADED, code, error->message);
     return STEP_WAIT;
@@ -270,13 +290,16 @@ static int busy(pawl_lock *l, const struct lock_busy_info *b, pawl_error *error)
     return STEP_WAIT;
 }
 
-/* Gives up what this owner value has or may have, and makes the lock a new attempt with another one. */
+/* Gives up what this owner value has or may have, and makes the lock a new attempt with another
+ * one. */
 static int begin_anew(pawl_lock *l, pawl_error *error) {
     pawl_client *c = l->client;
-    int64_t now = client_now(c), most_ms = l->is_async ? WORKER_REQUEST_TIMEOUT_MS : REQUEST_TIMEOUT_MS;
-    struct deadline deadline = {.at_ns = clock_after_ms(now, min_i64(l->request.ttl_ms, most_ms)), .cancel_fd = -1};
+    int64_t now = client_now(c),
+            most_ms = l->is_async ? WORKER_REQUEST_TIMEOUT_MS : REQUEST_TIMEOUT_MS;
+    struct deadline deadline = {.at_ns = clock_after_ms(now, min_i64(l->request.ttl_ms, most_ms)),
+                                .cancel_fd = -1};
     enum op_result result = l->needs_cleanup ? lock_cleanup(l, deadline, error) : OP_REJECTED;
-    if (result > OP_REJECTED) {                               /* it is tried again, if it goes on waiting */
+    if (result > OP_REJECTED) { /* it is tried again, if it goes on waiting */
         if (l->granted) c->ops->free_grant(&l->grant, false); /* and undone as what may be there */
         l->granted = false;
         return trouble(l, true, result == OP_INDETERMINATE, error);
@@ -286,7 +309,8 @@ static int begin_anew(pawl_lock *l, pawl_error *error) {
     pthread_mutex_lock(&c->mutex);
     bool waits = l->in_waiters;
     notifier_remove_locked(l);
-    local_queue_free_slot_locked(l); /* and takes no other: what was sent with the old owner value may still come */
+    /* and takes no other: what was sent with the old owner value may still come */
+    local_queue_free_slot_locked(l);
     random_bytes(l->request.owner, sizeof l->request.owner);
     if (waits) notifier_add_locked(l);
     bool attached = lease_attach_locked(l); /* to another one */
@@ -298,11 +322,12 @@ static int begin_anew(pawl_lock *l, pawl_error *error) {
     return STEP_WAIT;
 }
 
-/* Grants came, but nothing usable was left of them. Nobody is in the way: the service is too slow for this ttl. That is
- * told also if what was tried after that had no answer at all. */
+/* Grants came, but nothing usable was left of them. Nobody is in the way: the service is too slow
+ * for this ttl. That is told also if what was tried after that had no answer at all. */
 static int too_late(const pawl_lock *l, pawl_error *error) {
     return error_set(error, PAWL_EUNREACHABLE, NULL,
-                     "granted too late: the answer took %lld ms of a ttl of %lld ms, of which %lld ms are kept as a "
+                     "granted too late: the answer took %lld ms of a ttl of %lld ms, of which %lld "
+                     "ms are kept as a "
                      "margin; use a larger ttl",
                      (long long)l->late_ms, (long long)l->request.ttl_ms,
                      (long long)(l->lease->validity.margin_ns / NS_PER_MS));
@@ -310,7 +335,8 @@ static int too_late(const pawl_lock *l, pawl_error *error) {
 
 static int granted(pawl_lock *l, pawl_error *error) {
     /* A shared lease keeps its present deadline: the reply to this claim says nothing of it. */
-    if (l->lease->own) validity_confirm(&l->lease->validity, l->last_sent_ns, l->grant.remaining_ms);
+    if (l->lease->own)
+        validity_confirm(&l->lease->validity, l->last_sent_ns, l->grant.remaining_ms);
     int64_t now = client_now(l->client);
     if (validity_next_action(&l->lease->validity, now) == VALIDITY_EXPIRED) {
         l->late_ms = (now - l->last_sent_ns) / NS_PER_MS;
@@ -331,7 +357,8 @@ static bool wants_queue_locked(pawl_lock *l) {
 }
 
 /* A session to ask with: the one where the grant lives or the claim waits already, or any. */
-static int borrow(pawl_lock *l, bool queue, struct deadline deadline, struct pool_conn **ret, pawl_error *error) {
+static int borrow(pawl_lock *l, bool queue, struct deadline deadline, struct pool_conn **ret,
+                  pawl_error *error) {
     pawl_client *c = l->client;
     if (l->keeps_conn) {
         *ret = l->conn;
@@ -341,7 +368,8 @@ static int borrow(pawl_lock *l, bool queue, struct deadline deadline, struct poo
         *ret = l->conn;
         return pool_checkout_conn(c, l->conn, deadline, error);
     }
-    return pool_checkout(c, queue && c->ops->caps.session_scoped ? POOL_DEDICATED : POOL_ANY, deadline, ret, error);
+    return pool_checkout(c, queue && c->ops->caps.session_scoped ? POOL_DEDICATED : POOL_ANY,
+                         deadline, ret, error);
 }
 
 /* Gives the session back, unless the claim waits in it; a session-bound grant stays on it. */
@@ -367,10 +395,12 @@ static void give_back(pawl_lock *l, struct pool_conn *s, bool waits, bool holds,
     pool_checkin(c, s, broken);
 }
 
-static int ask(pawl_lock *l, int64_t now, int64_t request_timeout_ms, int cancel_fd, pawl_error *error) {
+static int ask(pawl_lock *l, int64_t now, int64_t request_timeout_ms, int cancel_fd,
+               pawl_error *error) {
     pawl_client *c = l->client;
     struct deadline deadline = {
-        .at_ns = min_i64(clock_after_ms(now, request_timeout_ms), max_i64(l->give_up_ns, clock_after_ms(now, ANSWER_GRACE_MS))),
+        .at_ns = min_i64(clock_after_ms(now, request_timeout_ms),
+                         max_i64(l->give_up_ns, clock_after_ms(now, ANSWER_GRACE_MS))),
         .cancel_fd = cancel_fd};
     pawl_error own = PAWL_ERROR_INIT;
     struct lock_busy_info b = {.wake_fd = -1};
@@ -382,7 +412,8 @@ static int ask(pawl_lock *l, int64_t now, int64_t request_timeout_ms, int cancel
     int code = borrow(l, queue, deadline, &s, &own);
     bool no_room = code == PAWL_EUNREACHABLE && queue && c->ops->caps.session_scoped;
     if (no_room)
-        code = borrow(l, queue = false, deadline, &s, &own); /* no connection to wait in: from time to time, then */
+        code = borrow(l, queue = false, deadline, &s,
+                      &own); /* no connection to wait in: from time to time, then */
     if (code) {
         code = trouble(l, true, false, &own);
         if (code != STEP_WAIT) error_copy(error, &own);
@@ -394,15 +425,20 @@ static int ask(pawl_lock *l, int64_t now, int64_t request_timeout_ms, int cancel
     if (code == PAWL_EBUSY) {
         pool_checkin(c, s, false);
         if (now >= l->give_up_ns)
-            return error_set(error, PAWL_EUNREACHABLE, NULL, "waited in vain for an answer about the lease");
+            return error_set(error, PAWL_EUNREACHABLE, NULL,
+                             "waited in vain for an answer about the lease");
         l->retry_at_ns = min_i64(clock_after_ms(now, request_timeout_ms), l->give_up_ns);
         return STEP_WAIT;
     }
     l->last_sent_ns = client_now(c);
-    l->request.will_wait = !l->is_try && !l->contact && clock_after_ms(now, PATIENT_MS) < l->give_up_ns;
-    if (code == PAWL_OK) result = c->ops->acquire(s->handle, &l->request, queue, deadline, &l->grant, &b, &own);
-    bool broken = result == OP_INDETERMINATE || (result == OP_FAILED && own.code == PAWL_EUNREACHABLE);
-    if (result == OP_INDETERMINATE && code == PAWL_OK) { /* or it was the lease that nobody heard of: nothing hangs on that */
+    l->request.will_wait =
+        !l->is_try && !l->contact && clock_after_ms(now, PATIENT_MS) < l->give_up_ns;
+    if (code == PAWL_OK)
+        result = c->ops->acquire(s->handle, &l->request, queue, deadline, &l->grant, &b, &own);
+    bool broken =
+        result == OP_INDETERMINATE || (result == OP_FAILED && own.code == PAWL_EUNREACHABLE);
+    if (result == OP_INDETERMINATE &&
+        code == PAWL_OK) { /* or it was the lease that nobody heard of: nothing hangs on that */
         l->needs_cleanup = l->indeterminate = true;
         l->in_flight_until_ns = clock_after_ms(client_now(c), l->request.ttl_ms);
         pool_discard_on_close(c, s);
@@ -413,8 +449,10 @@ static int ask(pawl_lock *l, int64_t now, int64_t request_timeout_ms, int cancel
         /* The reply to a waiting request may have been in transit or unread for any time. */
         if (!l->keeps_conn) s->confirmed_ns = l->last_sent_ns;
     }
-    give_back(l, s, result == OP_REJECTED && l->request.pinned_conn, result == OP_OK && c->ops->caps.session_scoped, broken);
-    if (result <= OP_REJECTED && own.code == PAWL_OK && *own.message) observe(l, PAWL_EVENT_WARNING, PAWL_OK, own.message);
+    give_back(l, s, result == OP_REJECTED && l->request.pinned_conn,
+              result == OP_OK && c->ops->caps.session_scoped, broken);
+    if (result <= OP_REJECTED && own.code == PAWL_OK && *own.message)
+        observe(l, PAWL_EVENT_WARNING, PAWL_OK, own.message);
     if (result == OP_OK) code = granted(l, &own);
     if (result == OP_REJECTED && no_room) b.retry_after_ms = NO_ROOM_MS;
     if (result == OP_REJECTED) code = busy(l, &b, &own);
@@ -436,14 +474,16 @@ int lock_step(pawl_lock *l, int64_t request_timeout_ms, int cancel_fd, pawl_erro
         l->retry_at_ns = now;
         return l->is_try || now >= l->give_up_ns ? lock_busy_error(l, true, error) : STEP_WAIT;
     }
-    if (now >= l->give_up_ns && l->contact && !l->unanswered) return lock_busy_error(l, false, error);
+    if (now >= l->give_up_ns && l->contact && !l->unanswered)
+        return lock_busy_error(l, false, error);
     if (!woken && now < l->retry_at_ns) return STEP_WAIT;
     int code = ask(l, now, request_timeout_ms, cancel_fd, error);
     return code == PAWL_EUNREACHABLE && l->late_grants ? too_late(l, error) : code;
 }
 
 int64_t lock_next_step_ns(const pawl_lock *l) {
-    return l->is_try || atomic_load(&l->admitted) ? min_i64(l->retry_at_ns, l->give_up_ns) : l->give_up_ns;
+    return l->is_try || atomic_load(&l->admitted) ? min_i64(l->retry_at_ns, l->give_up_ns)
+                                                  : l->give_up_ns;
 }
 
 /* --- release and undo --- */
@@ -467,7 +507,9 @@ enum op_result lock_cleanup(pawl_lock *l, struct deadline deadline, pawl_error *
         l->indeterminate = l->indeterminate || result == OP_INDETERMINATE;
         l->keeps_conn = false;
         if (!holds) l->conn = NULL;
-        pool_checkin(c, s, result == OP_INDETERMINATE || (result == OP_FAILED && own.code == PAWL_EUNREACHABLE));
+        pool_checkin(c, s,
+                     result == OP_INDETERMINATE ||
+                         (result == OP_FAILED && own.code == PAWL_EUNREACHABLE));
     }
     if (result <= OP_REJECTED && l->granted) {
         l->granted = false;
@@ -478,7 +520,8 @@ enum op_result lock_cleanup(pawl_lock *l, struct deadline deadline, pawl_error *
             pthread_mutex_unlock(&c->mutex);
         }
     }
-    if (result <= OP_REJECTED && own.code == PAWL_OK && *own.message) observe(l, PAWL_EVENT_WARNING, PAWL_OK, own.message);
+    if (result <= OP_REJECTED && own.code == PAWL_OK && *own.message)
+        observe(l, PAWL_EVENT_WARNING, PAWL_OK, own.message);
     if (result > OP_REJECTED) error_copy(error, &own);
     return result;
 }
@@ -488,17 +531,20 @@ bool lock_cleanup_step(pawl_lock *l, int64_t request_timeout_ms, pawl_error *err
     if (!l->granted && !l->needs_cleanup) return true;
     int64_t now = client_now(c);
     if (l->cleanup_attempts++ == 0) l->cleanup_started_ns = now;
-    enum op_result result =
-        lock_cleanup(l, (struct deadline){.at_ns = clock_after_ms(now, request_timeout_ms), .cancel_fd = -1}, error);
+    enum op_result result = lock_cleanup(
+        l, (struct deadline){.at_ns = clock_after_ms(now, request_timeout_ms), .cancel_fd = -1},
+        error);
     now = client_now(c);
     if (result <= OP_REJECTED && now >= l->in_flight_until_ns) return true;
-    /* What may still be there ends by itself one ttl after the last question that could have made or kept it; what
-     * hangs on a shared lease ends with that, which may outlast its deadline here by a ttl. A place in a queue does
-     * not, so it is left only after some tries, and a ttl of trying. */
+    /* What may still be there ends by itself one ttl after the last question that could have made
+     * or kept it; what hangs on a shared lease ends with that, which may outlast its deadline here
+     * by a ttl. A place in a queue does not, so it is left only after some tries, and a ttl of
+     * trying. */
     int64_t since = max_i64(l->last_sent_ns, l->cleanup_started_ns);
     pthread_mutex_lock(&c->mutex);
     bool over = l->cleanup_attempts >= UNDO_TRIES &&
-                (l->lease->own ? now >= clock_after_ms(since, l->request.ttl_ms) : l->lease->state == LEASE_ENDED);
+                (l->lease->own ? now >= clock_after_ms(since, l->request.ttl_ms)
+                               : l->lease->state == LEASE_ENDED);
     pthread_mutex_unlock(&c->mutex);
     if (over) return true;
     l->backoff_ms = backoff_next(l->backoff_ms, BACKOFF_FIRST_MS, BACKOFF_LAST_MS);

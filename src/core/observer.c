@@ -1,9 +1,10 @@
-/* observer.c: every event passes here: it is counted for pawl_metrics, and told to the client's observer, who may log.
+/* observer.c: every event passes here: it is counted for pawl_metrics, and told to the client's
+ * observer, who may log.
  */
-#include "core/client.h"
-#include "os/clock.h"
 #include "base/export.h"
 #include "base/metrics.h"
+#include "core/client.h"
+#include "os/clock.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -11,9 +12,15 @@
 struct metrics process_metrics = METRICS_INIT;
 
 /* A child must find the mutex free, and what it protects whole. */
-static void fork_begins(void) { pthread_mutex_lock(&process_metrics.mutex); }
-static void fork_ends(void) { pthread_mutex_unlock(&process_metrics.mutex); }
-__attribute__((constructor)) static void watch_forks(void) { pthread_atfork(fork_begins, fork_ends, fork_ends); }
+static void fork_begins(void) {
+    pthread_mutex_lock(&process_metrics.mutex);
+}
+static void fork_ends(void) {
+    pthread_mutex_unlock(&process_metrics.mutex);
+}
+__attribute__((constructor)) static void watch_forks(void) {
+    pthread_atfork(fork_begins, fork_ends, fork_ends);
+}
 
 /* --- counting --- */
 
@@ -67,18 +74,28 @@ static void count(pawl_lock *l, int type, int code) {
         if (!l->stats.waits) class_of(l)->waiters++;
         l->stats.waits = true;
         break;
-    case PAWL_EVENT_GRANTED: count_grant(l, now_ns); break;
-    case PAWL_EVENT_FAILED: count_end(l, code); break;
+    case PAWL_EVENT_GRANTED:
+        count_grant(l, now_ns);
+        break;
+    case PAWL_EVENT_FAILED:
+        count_end(l, code);
+        break;
     case PAWL_EVENT_LOST:
         if (stop_holding(l, now_ns)) metrics_lost(class_of(l), l->lost_reason);
         break;
     case PAWL_EVENT_RELEASED:
         count_end(l, PAWL_ECANCELLED); /* while it was pending */
-        if (stop_holding(l, now_ns) && code == PAWL_ELOST) metrics_lost(class_of(l), PAWL_LOST_REVOKED);
+        if (stop_holding(l, now_ns) && code == PAWL_ELOST)
+            metrics_lost(class_of(l), PAWL_LOST_REVOKED);
         break;
-    case PAWL_EVENT_RENEWED: count_renewal(l, now_ns, true); break;
-    case PAWL_EVENT_DEGRADED: count_renewal(l, now_ns, false); break;
-    default: break;
+    case PAWL_EVENT_RENEWED:
+        count_renewal(l, now_ns, true);
+        break;
+    case PAWL_EVENT_DEGRADED:
+        count_renewal(l, now_ns, false);
+        break;
+    default:
+        break;
     }
 }
 
@@ -107,7 +124,9 @@ void observe(pawl_lock *l, int type, int code, const char *text) {
     tell(l, type, code, l->granted ? l->grant.token : 0, text);
 }
 
-void observe_deferred_release(pawl_lock *l) { tell(l, PAWL_EVENT_RELEASED, PAWL_OK, 0, NULL); }
+void observe_deferred_release(pawl_lock *l) {
+    tell(l, PAWL_EVENT_RELEASED, PAWL_OK, 0, NULL);
+}
 
 PAWL_EXPORT size_t pawl_metrics(char *text, size_t size) {
     char *all = NULL;

@@ -1,5 +1,6 @@
-/* validity.h: how long a lock is surely ours, and when to ask the service again. Pure: told the time and the answers, it
- * says what to do next; no I/O, no clock, so that the simulation runs the shipped code. */
+/* validity.h: how long a lock is surely ours, and when to ask the service again. Pure: told the
+ * time and the answers, it says what to do next; no I/O, no clock, so that the simulation runs the
+ * shipped code. */
 #ifndef PAWL_CORE_VALIDITY_H
 #define PAWL_CORE_VALIDITY_H
 #include <stdbool.h>
@@ -9,9 +10,9 @@
 
 struct validity {
     int64_t ttl_ns, margin_ns;
-    _Atomic int64_t
-        valid_until_ns;  /* VALIDITY_UNLIMITED: the kernel or a session holds it; INT64_MIN: lost. Any thread reads it */
-    int64_t next_ns;    /* when validity_next_action has something to say; never beyond valid_until */
+    _Atomic int64_t valid_until_ns; /* VALIDITY_UNLIMITED: the kernel or a session holds it;
+                                       INT64_MIN: lost. Any thread reads it */
+    int64_t next_ns; /* when validity_next_action has something to say; never beyond valid_until */
     int64_t backoff_ns; /* 0: sure; else in doubt, and the pause before the next try */
 };
 
@@ -19,8 +20,8 @@ enum validity_action { VALIDITY_WAIT, VALIDITY_RENEW, VALIDITY_EXPIRED };
 
 /* margin_ms 0: max(ttl/100 + 2 ms, 20 ms). */
 void validity_init(struct validity *validity, int64_t ttl_ms, int64_t margin_ms);
-/* A grant or a renewal was confirmed. sent_ns: read before the question left; left_ms: what the reply said is left, -1
- * for ever. True: this ended a doubt. */
+/* A grant or a renewal was confirmed. sent_ns: read before the question left; left_ms: what the
+ * reply said is left, -1 for ever. True: this ended a doubt. */
 bool validity_confirm(struct validity *validity, int64_t sent_ns, int64_t remaining_ms);
 /* A renewal ended without an answer: neither state nor deadline change. True: a doubt begins. */
 bool validity_mark_degraded(struct validity *validity, int64_t now_ns);

@@ -1,4 +1,5 @@
-/* record.c: what kinds share: a record for the caller in one block of memory, and the names of rules. */
+/* record.c: what kinds share: a record for the caller in one block of memory, and the names of
+ * rules. */
 #include "guard/store.h"
 #include <stdlib.h>
 #include <string.h>
@@ -11,11 +12,13 @@ static char *put(char **at, const void *from, size_t length) {
     return start;
 }
 
-pawl_guard_record *guard_record_new(const char *resource, const struct guard_mark *mark, const void *data,
-                                     size_t length, const pawl_guard_reset_entry *resets, size_t n_resets) {
-    size_t size = sizeof(pawl_guard_record) + n_resets * sizeof *resets + strlen(resource) + strlen(mark->lock) +
-                  strlen(mark->writer) + strlen(mark->service) + length + 5;
-    for (size_t i = 0; i < n_resets; i++) size += strlen(resets[i].writer) + strlen(resets[i].reason) + 2;
+pawl_guard_record *guard_record_new(const char *resource, const struct guard_mark *mark,
+                                    const void *data, size_t length,
+                                    const pawl_guard_reset_entry *resets, size_t n_resets) {
+    size_t size = sizeof(pawl_guard_record) + n_resets * sizeof *resets + strlen(resource) +
+                  strlen(mark->lock) + strlen(mark->writer) + strlen(mark->service) + length + 5;
+    for (size_t i = 0; i < n_resets; i++)
+        size += strlen(resets[i].writer) + strlen(resets[i].reason) + 2;
     pawl_guard_record *record = malloc(size);
     if (!record) return NULL;
     pawl_guard_reset_entry *entries = (pawl_guard_reset_entry *)(record + 1);
@@ -41,9 +44,12 @@ pawl_guard_record *guard_record_new(const char *resource, const struct guard_mar
     return record;
 }
 
-static const char *const rules[] = {[PAWL_RULE_GE] = "ge", [PAWL_RULE_GT] = "gt", [PAWL_RULE_SEQ] = "seq"};
+static const char *const rules[] = {
+    [PAWL_RULE_GE] = "ge", [PAWL_RULE_GT] = "gt", [PAWL_RULE_SEQ] = "seq"};
 
-const char *guard_rule_name(int rule) { return rule >= PAWL_RULE_GE && rule <= PAWL_RULE_SEQ ? rules[rule] : NULL; }
+const char *guard_rule_name(int rule) {
+    return rule >= PAWL_RULE_GE && rule <= PAWL_RULE_SEQ ? rules[rule] : NULL;
+}
 
 int guard_rule_by_name(const char *name) {
     for (int rule = PAWL_RULE_GE; rule <= PAWL_RULE_SEQ; rule++)

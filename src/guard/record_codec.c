@@ -83,11 +83,13 @@ static bool parse_reset(struct record_header *head, char *line) {
     pawl_guard_reset_entry *more = realloc(head->resets, (head->n_resets + 1) * sizeof *more);
     if (!more) return false;
     head->resets = more;
-    char *at = cut(&line, ' '), *from = cut(&line, ' '), *to = cut(&line, ' '), *by = cut(&line, ' ');
+    char *at = cut(&line, ' '), *from = cut(&line, ' '), *to = cut(&line, ' '),
+         *by = cut(&line, ' ');
     int64_t at_us;
     pawl_guard_reset_entry entry = {.writer = by, .reason = line};
-    if (!by || !number(at, &at_us) || !number(from, &entry.from) || !number(to, &entry.to) || !unescape(by) ||
-        !unescape(line) || strlen(by) > GUARD_WRITER_MAX || strlen(line) > GUARD_WRITER_MAX) /* RESET_MOST relies on it */
+    if (!by || !number(at, &at_us) || !number(from, &entry.from) || !number(to, &entry.to) ||
+        !unescape(by) || !unescape(line) || strlen(by) > GUARD_WRITER_MAX ||
+        strlen(line) > GUARD_WRITER_MAX) /* RESET_MOST relies on it */
         return false;
     entry.at_ms = at_us / 1000;
     head->resets[head->n_resets++] = entry;
@@ -112,10 +114,12 @@ enum {
 static int parse_line(struct record_header *head, const char *key, char *value) {
     struct guard_mark *mark = &head->mark;
     int64_t n = 0;
-    if (strcmp(key, "resource") == 0) return into(head->resource, sizeof head->resource, value) ? RESOURCE : -1;
+    if (strcmp(key, "resource") == 0)
+        return into(head->resource, sizeof head->resource, value) ? RESOURCE : -1;
     if (strcmp(key, "lock") == 0) return into(mark->lock, sizeof mark->lock, value) ? LOCK : -1;
     if (strcmp(key, "by") == 0) return into(mark->writer, sizeof mark->writer, value) ? BY : -1;
-    if (strcmp(key, "service") == 0) return into(mark->service, sizeof mark->service, value) ? 0 : -1;
+    if (strcmp(key, "service") == 0)
+        return into(mark->service, sizeof mark->service, value) ? 0 : -1;
     if (strcmp(key, "token") == 0) return token_parse(value, &mark->token) ? TOKEN : -1;
     if (strcmp(key, "rule") == 0) return (mark->rule = guard_rule_by_name(value)) ? RULE : -1;
     if (strcmp(key, "reset") == 0) return parse_reset(head, value) ? 0 : -1;
@@ -128,7 +132,8 @@ static int parse_line(struct record_header *head, const char *key, char *value) 
     return -1;
 }
 
-const char *record_header_parse(char *text, size_t size, struct record_header *ret, size_t *ret_data_at) {
+const char *record_header_parse(char *text, size_t size, struct record_header *ret,
+                                size_t *ret_data_at) {
     static const char first[] = "pawl guard 1\n";
     struct record_header head = {0};
     if (!text || size < sizeof first - 1 || memcmp(text, first, sizeof first - 1) != 0)
@@ -152,7 +157,8 @@ const char *record_header_parse(char *text, size_t size, struct record_header *r
     return NULL;
 }
 
-const char *record_header_read(int fd, char **ret_text, struct record_header *ret, off_t *ret_data_at) {
+const char *record_header_read(int fd, char **ret_text, struct record_header *ret,
+                               off_t *ret_data_at) {
     char *text = NULL;
     size_t used = 0, size = 0, data_at;
     while (size < HEAD_MAX && !memmem(text ? text : "", used, "\n\n", 2)) {
@@ -208,7 +214,8 @@ static void add_word(struct text *text, const char *before, const char *word) {
 }
 
 static void add_reset(struct text *text, const pawl_guard_reset_entry *entry) {
-    add(text, "reset %" PRId64 " %" PRId64 " %" PRId64, entry->at_ms * 1000, entry->from, entry->to);
+    add(text, "reset %" PRId64 " %" PRId64 " %" PRId64, entry->at_ms * 1000, entry->from,
+        entry->to);
     add_word(text, " ", entry->writer);
     add_word(text, " ", entry->reason);
     add(text, "\n");
@@ -217,21 +224,26 @@ static void add_reset(struct text *text, const pawl_guard_reset_entry *entry) {
 /* A resource and a lock, escaped, and what is of fixed length; then what one reset may take. */
 #define LINES_MOST (8 * GUARD_NAME_MAX + 1024)
 #define RESET_MOST (6 * GUARD_WRITER_MAX + 128)
-_Static_assert(LINES_MOST + RECORD_MAX_RESETS * RESET_MOST < HEAD_MAX, "what is written can be read");
+_Static_assert(LINES_MOST + RECORD_MAX_RESETS * RESET_MOST < HEAD_MAX,
+               "what is written can be read");
 
-char *record_header_format(const char *resource, const struct guard_mark *mark, const struct record_header *old,
-                        const pawl_guard_reset_entry *reset, size_t length, size_t *ret_size) {
-    size_t all = old->n_resets + (reset ? 1 : 0), forgotten = all > RECORD_MAX_RESETS ? all - RECORD_MAX_RESETS : 0;
+char *record_header_format(const char *resource, const struct guard_mark *mark,
+                           const struct record_header *old, const pawl_guard_reset_entry *reset,
+                           size_t length, size_t *ret_size) {
+    size_t all = old->n_resets + (reset ? 1 : 0),
+           forgotten = all > RECORD_MAX_RESETS ? all - RECORD_MAX_RESETS : 0;
     struct text text = {.size = LINES_MOST + (all - forgotten) * RESET_MOST};
     text.bytes = malloc(text.size);
     add_word(&text, "pawl guard 1\nresource ", resource);
     add_word(&text, "\nlock ", mark->lock);
-    add(&text, "\ntoken %" PRIu64 "\nseq %" PRIu64 "\nrule %s\nused %d\nwritten %d\nat %" PRId64, mark->token,
-        mark->seq, guard_rule_name(mark->rule), mark->used, mark->written, mark->at_us);
+    add(&text, "\ntoken %" PRIu64 "\nseq %" PRIu64 "\nrule %s\nused %d\nwritten %d\nat %" PRId64,
+        mark->token, mark->seq, guard_rule_name(mark->rule), mark->used, mark->written,
+        mark->at_us);
     add_word(&text, "\nby ", mark->writer);
     if (*mark->service) add_word(&text, "\nservice ", mark->service);
     add(&text, "\n");
-    for (size_t i = forgotten; i < old->n_resets; i++) add_reset(&text, &old->resets[i]);
+    for (size_t i = forgotten; i < old->n_resets; i++)
+        add_reset(&text, &old->resets[i]);
     if (reset) add_reset(&text, reset);
     add(&text, "length %zu\n\n", length);
     *ret_size = text.used;

@@ -1,4 +1,5 @@
-/* record_codec.h: the file form of a record, for dir and etcd guards; readable with cat, and by other programs.
+/* record_codec.h: the file form of a record, for dir and etcd guards; readable with cat, and by
+ * other programs.
  *
  *   pawl guard 1
  *   resource account%3Aus-east%3A9021
@@ -16,7 +17,8 @@
  *
  *   2500                              data: exactly `length` bytes to the end of the file
  *
- * Texts have everything but [A-Za-z0-9._-] as %XX, so a line has no strange characters and a word no space. */
+ * Texts have everything but [A-Za-z0-9._-] as %XX, so a line has no strange characters and a word
+ * no space. */
 #ifndef PAWL_GUARD_RECORD_CODEC_H
 #define PAWL_GUARD_RECORD_CODEC_H
 #include "guard/store.h"
@@ -32,14 +34,19 @@ struct record_header {
     size_t n_resets;
 };
 
-/* Parses the head of the file on fd. NULL, with *ret_text (to be freed) under *ret; or what is wrong. */
-const char *record_header_read(int fd, char **ret_text, struct record_header *ret, off_t *ret_data_at);
+/* Parses the head of the file on fd. NULL, with *ret_text (to be freed) under *ret; or what is
+ * wrong. */
+const char *record_header_read(int fd, char **ret_text, struct record_header *ret,
+                               off_t *ret_data_at);
 void record_header_free(struct record_header *head);
 /* The same from text of `size` bytes, which is changed. */
-const char *record_header_parse(char *text, size_t size, struct record_header *ret, size_t *ret_data_at);
-/* The head of the next record, with the resets of `old` and one more (NULL: none). NULL: out of memory. */
-char *record_header_format(const char *resource, const struct guard_mark *mark, const struct record_header *old,
-                        const pawl_guard_reset_entry *reset, size_t length, size_t *ret_size);
+const char *record_header_parse(char *text, size_t size, struct record_header *ret,
+                                size_t *ret_data_at);
+/* The head of the next record, with the resets of `old` and one more (NULL: none). NULL: out of
+ * memory. */
+char *record_header_format(const char *resource, const struct guard_mark *mark,
+                           const struct record_header *old, const pawl_guard_reset_entry *reset,
+                           size_t length, size_t *ret_size);
 
 bool write_all(int fd, const void *data, size_t length);
 bool read_all(int fd, void *ret, size_t length);

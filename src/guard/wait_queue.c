@@ -12,7 +12,9 @@ enum {
     POLL_MS = 4,
 };
 
-static int64_t range_start(int64_t period) { return 1 + ((period & (PERIODS - 1)) << TICKET_BITS); }
+static int64_t range_start(int64_t period) {
+    return 1 + ((period & (PERIODS - 1)) << TICKET_BITS);
+}
 
 static bool is_locked(int fd, int64_t start, int64_t length) {
     struct flock range = {.l_type = F_WRLCK, .l_start = start, .l_len = length};

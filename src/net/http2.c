@@ -1,7 +1,7 @@
 #include "net/http2.h"
-#include "os/clock.h"
 #include "base/list.h"
 #include "base/percent.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <nghttp2/nghttp2.h>
 #include <poll.h>
@@ -15,8 +15,9 @@
 #define LAST_STREAM_ID 0x7ffffff0 /* ids end at 2^31: a new connection before that */
 #define WINDOW (1 << 20)
 #define OUT_SIZE 4096
-/* A grpc-go server pings after what we send, to learn how much may be under way, and goes on doing so as soon as it was
- * answered: two more packets a request. So such a ping is answered with what we send so much later. */
+/* A grpc-go server pings after what we send, to learn how much may be under way, and goes on doing
+ * so as soon as it was answered: two more packets a request. So such a ping is answered with what
+ * we send so much later. */
 #define PONG_NS (250 * NS_PER_MS)
 
 struct http2 {
@@ -30,7 +31,8 @@ struct http2 {
     const char *strange;                 /* what came first is not HTTP/2; NULL: it is */
     const uint8_t *frame;                /* bytes of nghttp2 that are not in out yet */
     size_t frame_left;
-    uint8_t out[OUT_SIZE]; /* frames in one piece, so that a request is one packet: from out_at on not sent yet */
+    /* frames in one piece, so that a request is one packet: from out_at on not sent yet */
+    uint8_t out[OUT_SIZE];
     size_t out_at, out_used;
     int64_t sent_ns, pinged_ns; /* the last send; a ping that is not answered yet, 0: none */
     uint8_t ping[8];
@@ -39,7 +41,8 @@ struct http2 {
 
 static struct http2_call *find(const struct http2 *h, int32_t id) {
     struct http2_call *call = list_first(&h->calls);
-    while (call && call->id != id) call = list_next(call, link);
+    while (call && call->id != id)
+        call = list_next(call, link);
     return call;
 }
 
@@ -83,24 +86,28 @@ static int number(const uint8_t *value, size_t length) {
     return n;
 }
 
-static int on_header(nghttp2_session *conn, const nghttp2_frame *frame, const uint8_t *name, size_t name_length,
-                     const uint8_t *value, size_t length, uint8_t flags, void *data) {
+static int on_header(nghttp2_session *conn, const nghttp2_frame *frame, const uint8_t *name,
+                     size_t name_length, const uint8_t *value, size_t length, uint8_t flags,
+                     void *data) {
     (void)conn, (void)flags;
     struct http2_call *call = find(data, frame->hd.stream_id);
     if (!call) return 0;
-    if (is(name, name_length, ":status")) call->status = number(value, length);
-    else if (is(name, name_length, "grpc-status")) call->grpc_status = number(value, length);
+    if (is(name, name_length, ":status"))
+        call->status = number(value, length);
+    else if (is(name, name_length, "grpc-status"))
+        call->grpc_status = number(value, length);
     else if (is(name, name_length, "grpc-message"))
         decode((const char *)value, length, call->grpc_message, sizeof call->grpc_message);
     return 0;
 }
 
-static int on_data(nghttp2_session *conn, uint8_t flags, int32_t id, const uint8_t *bytes, size_t length,
-                   void *data) {
+static int on_data(nghttp2_session *conn, uint8_t flags, int32_t id, const uint8_t *bytes,
+                   size_t length, void *data) {
     (void)conn, (void)flags;
     struct http2_call *call = find(data, id);
     if (!call) return 0;
-    if (call->in_used + length > BODY_MAX || !room(&call->in, call->in_used, &call->in_size, length))
+    if (call->in_used + length > BODY_MAX ||
+        !room(&call->in, call->in_used, &call->in_size, length))
         return NGHTTP2_ERR_CALLBACK_FAILURE;
     memcpy(call->in + call->in_used, bytes, length);
     call->in_used += length;
@@ -129,14 +136,17 @@ static void on_ping(struct http2 *h, const uint8_t ping[8]) {
 static int on_frame(nghttp2_session *conn, const nghttp2_frame *frame, void *data) {
     struct http2 *h = data;
     (void)conn;
-    if (frame->hd.type == NGHTTP2_GOAWAY) h->leaving = true; /* streams above its last id are closed as refused */
-    if (frame->hd.type == NGHTTP2_PING && !(frame->hd.flags & NGHTTP2_FLAG_ACK)) on_ping(h, frame->ping.opaque_data);
+    /* streams above its last id are closed as refused */
+    if (frame->hd.type == NGHTTP2_GOAWAY) h->leaving = true;
+    if (frame->hd.type == NGHTTP2_PING && !(frame->hd.flags & NGHTTP2_FLAG_ACK))
+        on_ping(h, frame->ping.opaque_data);
     return 0;
 }
 
-static ssize_t give_body(nghttp2_session *conn, int32_t id, uint8_t *buffer, size_t size, uint32_t *flags,
-                         nghttp2_data_source *source, void *data) {
-    struct http2_call *call = find(data, id); /* not source: a call may be done before its reset is sent */
+static ssize_t give_body(nghttp2_session *conn, int32_t id, uint8_t *buffer, size_t size,
+                         uint32_t *flags, nghttp2_data_source *source, void *data) {
+    /* not source: a call may be done before its reset is sent */
+    struct http2_call *call = find(data, id);
     (void)conn, (void)source;
     if (!call) return NGHTTP2_ERR_DEFERRED;
     size_t n = call->out_used < size ? call->out_used : size;
@@ -172,7 +182,8 @@ static bool begin(struct http2 *h) {
            !nghttp2_session_set_local_window_size(h->conn, NGHTTP2_FLAG_NONE, 0, 8 * WINDOW);
 }
 
-struct http2 *http2_open(int fd, struct tls *tls, const char *authority, bool secure, const char *node) {
+struct http2 *http2_open(int fd, struct tls *tls, const char *authority, bool secure,
+                         const char *node) {
     struct http2 *h = calloc(1, sizeof *h);
     if (!h) {
         tls_close(tls, true);
@@ -195,8 +206,12 @@ void http2_close(struct http2 *h, bool quiet) {
     free(h);
 }
 
-int http2_fd(const struct http2 *h) { return h->fd; }
-const char *http2_node(const struct http2 *h) { return h->node; }
+int http2_fd(const struct http2 *h) {
+    return h->fd;
+}
+const char *http2_node(const struct http2 *h) {
+    return h->node;
+}
 
 struct http2_context http2_set_context(struct http2 *h, const char *verb, const char *name) {
     struct http2_context before = {h->verb, h->name};
@@ -210,7 +225,9 @@ const char *http2_error_prefix(struct http2 *h) {
     return h->at;
 }
 
-bool http2_wants_write(const struct http2 *h) { return h->out_used > 0 || nghttp2_session_want_write(h->conn); }
+bool http2_wants_write(const struct http2 *h) {
+    return h->out_used > 0 || nghttp2_session_want_write(h->conn);
+}
 bool http2_is_unusable(const struct http2 *h) {
     return h->broken || h->leaving || nghttp2_session_get_next_stream_id(h->conn) > LAST_STREAM_ID;
 }
@@ -219,18 +236,24 @@ static enum op_result broke(struct http2 *h, const char *what, pawl_error *error
     const char *alert = h->tls ? tls_alert(h->tls) : "";
     if (*alert)
         error_set(error, strstr(alert, "certificate") ? PAWL_EDENIED : PAWL_EUNREACHABLE, h->node,
-                  "%s: the server refuses the TLS connection: %s (see cert and key)", http2_error_prefix(h), alert);
+                  "%s: the server refuses the TLS connection: %s (see cert and key)",
+                  http2_error_prefix(h), alert);
     else if (h->strange)
-        error_set(error, PAWL_EUNREACHABLE, h->node, "%s: what answers there %s", http2_error_prefix(h), h->strange);
+        error_set(error, PAWL_EUNREACHABLE, h->node, "%s: what answers there %s",
+                  http2_error_prefix(h), h->strange);
     else if (!h->heard && !h->tls)
         error_set(error, PAWL_EUNREACHABLE, h->node,
-                  "%s: the server closed the connection without a word (is it etcd that listens there? if with TLS, "
+                  "%s: the server closed the connection without a word (is it etcd that listens "
+                  "there? if with TLS, "
                   "write etcds://)",
                   http2_error_prefix(h));
-    else if (errno) error_errno(error, PAWL_EUNREACHABLE, h->node, "%s: %s", http2_error_prefix(h), what);
-    else error_set(error, PAWL_EUNREACHABLE, h->node, "%s: %s", http2_error_prefix(h), what);
+    else if (errno)
+        error_errno(error, PAWL_EUNREACHABLE, h->node, "%s: %s", http2_error_prefix(h), what);
+    else
+        error_set(error, PAWL_EUNREACHABLE, h->node, "%s: %s", http2_error_prefix(h), what);
     h->broken = true;
-    list_for_each(call, &h->calls, link) call->closed = true;
+    list_for_each (call, &h->calls, link)
+        call->closed = true;
     return OP_FAILED;
 }
 
@@ -253,7 +276,8 @@ static bool gather(struct http2 *h) {
 
 /* 1: all is sent; 0: the socket takes no more now; -1: broken. */
 static int send_all(struct http2 *h, bool *moved) {
-    if (h->pinged_ns && nghttp2_session_want_write(h->conn) && clock_now_ns() - h->pinged_ns > PONG_NS) {
+    if (h->pinged_ns && nghttp2_session_want_write(h->conn) &&
+        clock_now_ns() - h->pinged_ns > PONG_NS) {
         nghttp2_submit_ping(h->conn, NGHTTP2_FLAG_ACK, h->ping);
         h->pinged_ns = 0;
     }
@@ -263,8 +287,8 @@ static int send_all(struct http2 *h, bool *moved) {
         const uint8_t *from = h->out + h->out_at;
         size_t left = h->out_used - h->out_at;
         h->events = POLLOUT;
-        ssize_t n =
-            h->tls ? tls_send(h->tls, from, left, &h->events) : send(h->fd, from, left, MSG_NOSIGNAL | MSG_DONTWAIT);
+        ssize_t n = h->tls ? tls_send(h->tls, from, left, &h->events)
+                           : send(h->fd, from, left, MSG_NOSIGNAL | MSG_DONTWAIT);
         if (n > 0) {
             h->out_at += (size_t)n;
             if (h->out_at == h->out_used) h->out_at = h->out_used = 0;
@@ -308,20 +332,25 @@ static int receive_all(struct http2 *h, bool *moved) {
 static bool wait_for_it(struct http2 *h, int events, struct deadline deadline, pawl_error *error) {
     int ready = clock_wait_fd(h->fd, (short)(POLLIN | events), deadline.at_ns, deadline.cancel_fd);
     if (ready == 1) return true;
-    if (ready == -1) error_set(error, PAWL_ECANCELLED, h->node, "%s: cancelled", http2_error_prefix(h));
+    if (ready == -1)
+        error_set(error, PAWL_ECANCELLED, h->node, "%s: cancelled", http2_error_prefix(h));
     else if (ready == 0)
-        error_set(error, PAWL_EUNREACHABLE, h->node, "%s: the server did not answer in time (%.1f s)", http2_error_prefix(h),
+        error_set(error, PAWL_EUNREACHABLE, h->node,
+                  "%s: the server did not answer in time (%.1f s)", http2_error_prefix(h),
                   h->sent_ns ? (double)(clock_now_ns() - h->sent_ns) / NS_PER_S : 0);
-    else error_errno(error, PAWL_EINTERNAL, h->node, "%s: poll", http2_error_prefix(h));
+    else
+        error_errno(error, PAWL_EINTERNAL, h->node, "%s: poll", http2_error_prefix(h));
     return false;
 }
 
-enum op_result http2_run_io(struct http2 *h, bool would_wait, struct deadline deadline, pawl_error *error) {
+enum op_result http2_run_io(struct http2 *h, bool would_wait, struct deadline deadline,
+                            pawl_error *error) {
     bool moved = false;
     errno = 0;
     if (h->broken) return broke(h, "the connection is closed", error);
     int sent = send_all(h, &moved), number = errno, events = sent == 0 ? h->events : 0;
-    /* All that had come was read before: what is waited for is yet to come. (TLS may keep bytes that poll cannot see.)
+    /* All that had come was read before: what is waited for is yet to come. (TLS may keep bytes
+     * that poll cannot see.)
      */
     bool waits = would_wait && sent >= 0 && !h->tls;
     if (waits && !wait_for_it(h, events, deadline, error)) return OP_REJECTED;
@@ -335,8 +364,8 @@ enum op_result http2_run_io(struct http2 *h, bool would_wait, struct deadline de
 
 /* --- calls --- */
 
-bool http2_start(struct http2 *h, struct http2_call *call, const char *path, const struct http2_header *headers,
-                 int n) {
+bool http2_start(struct http2 *h, struct http2_call *call, const char *path,
+                 const struct http2_header *headers, int n) {
     nghttp2_nv all[16];
     const struct http2_header fixed[] = {{":method", "POST"},
                                          {":scheme", h->secure ? "https" : "http"},
@@ -364,7 +393,8 @@ bool http2_start(struct http2 *h, struct http2_call *call, const char *path, con
     return true;
 }
 
-bool http2_write(struct http2 *h, struct http2_call *call, const void *data, size_t size, bool end) {
+bool http2_write(struct http2 *h, struct http2_call *call, const void *data, size_t size,
+                 bool end) {
     if (!room(&call->out, call->out_used, &call->out_size, size)) return false;
     if (size > 0) memcpy(call->out + call->out_used, data, size);
     call->out_used += size;
@@ -374,7 +404,7 @@ bool http2_write(struct http2 *h, struct http2_call *call, const void *data, siz
 }
 
 void http2_finish(struct http2 *h, struct http2_call *call) {
-    list_for_each(at, &h->calls, link)
+    list_for_each (at, &h->calls, link)
         if (at == call) {
             list_remove(&h->calls, call, link);
             if (!call->closed && !h->broken) {

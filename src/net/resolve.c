@@ -40,7 +40,8 @@ static void *answer(void *data) {
     ask(q, AI_ADDRCONFIG);
     if (q->gai) ask(q, 0);
     uint64_t one = 1;
-    if (write(q->done_fd, &one, sizeof one) < 0) { /* nobody can be told; the asker's deadline stands */
+    if (write(q->done_fd, &one, sizeof one) <
+        0) { /* nobody can be told; the asker's deadline stands */
     }
     leave(q);
     return NULL;
@@ -77,7 +78,8 @@ static enum op_result finish(const struct request *q, struct address_list *ret, 
     return OP_OK;
 }
 
-enum op_result resolve(const char *host, int port, struct deadline deadline, struct address_list *ret, pawl_error *error) {
+enum op_result resolve(const char *host, int port, struct deadline deadline,
+                       struct address_list *ret, pawl_error *error) {
     struct request *q = calloc(1, sizeof *q);
     if (q) *q = (struct request){.users = 1, .done_fd = -1, .host = strdup(host)};
     if (!q || !q->host) {
@@ -95,9 +97,13 @@ enum op_result resolve(const char *host, int port, struct deadline deadline, str
     } else {
         int ready = clock_wait_fd(q->done_fd, POLLIN, deadline.at_ns, deadline.cancel_fd);
         uint64_t one; /* the read orders the answer before it, for whoever checks memory order */
-        if (ready == 1 && read(q->done_fd, &one, sizeof one) > 0) result = finish(q, ret, error);
-        else if (ready == -1) error_set(error, PAWL_ECANCELLED, host, "cancelled while resolving %s", host);
-        else error_set(error, PAWL_EUNREACHABLE, host, "%s: no name server told its address in time", host);
+        if (ready == 1 && read(q->done_fd, &one, sizeof one) > 0)
+            result = finish(q, ret, error);
+        else if (ready == -1)
+            error_set(error, PAWL_ECANCELLED, host, "cancelled while resolving %s", host);
+        else
+            error_set(error, PAWL_EUNREACHABLE, host, "%s: no name server told its address in time",
+                      host);
     }
     leave(q);
     return result;
@@ -105,7 +111,8 @@ enum op_result resolve(const char *host, int port, struct deadline deadline, str
 
 /* 1 connected, 0 not (errno says why), -1 cancelled, -2 out of time. */
 static int try_address(const struct address_list *r, int i, struct deadline deadline, int *ret_fd) {
-    int fd = socket(r->address[i].ss_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0), on = 1, number = 0;
+    int fd = socket(r->address[i].ss_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0), on = 1,
+        number = 0;
     if (fd < 0) return 0;
     socklen_t size = sizeof number;
     int result = connect(fd, (const struct sockaddr *)&r->address[i], r->length[i]) == 0 ? 1 : 0;
@@ -130,7 +137,8 @@ static int try_address(const struct address_list *r, int i, struct deadline dead
     return 1;
 }
 
-enum op_result resolve_connect(const char *host, int port, struct deadline deadline, int *ret_fd, pawl_error *error) {
+enum op_result resolve_connect(const char *host, int port, struct deadline deadline, int *ret_fd,
+                               pawl_error *error) {
     struct address_list found;
     char node[128];
     snprintf(node, sizeof node, strchr(host, ':') ? "[%.110s]:%d" : "%.110s:%d", host, port);
@@ -149,8 +157,11 @@ enum op_result resolve_connect(const char *host, int port, struct deadline deadl
             error_set(error, PAWL_ECANCELLED, node, "cancelled while connecting to %s", node);
             return OP_FAILED;
         }
-        if (result == -2) error_set(error, PAWL_EUNREACHABLE, node, "%s does not answer (no connection in time)", node);
-        else error_errno(error, PAWL_EUNREACHABLE, node, "cannot connect to %s", node);
+        if (result == -2)
+            error_set(error, PAWL_EUNREACHABLE, node, "%s does not answer (no connection in time)",
+                      node);
+        else
+            error_errno(error, PAWL_EUNREACHABLE, node, "cannot connect to %s", node);
     }
     return OP_FAILED;
 }

@@ -23,7 +23,8 @@ struct tls {
 
 static int bio_write(BIO *bio, const char *data, int size) {
     BIO_clear_retry_flags(bio);
-    ssize_t n = send(((struct tls *)BIO_get_data(bio))->fd, data, (size_t)size, MSG_NOSIGNAL | MSG_DONTWAIT);
+    ssize_t n = send(((struct tls *)BIO_get_data(bio))->fd, data, (size_t)size,
+                     MSG_NOSIGNAL | MSG_DONTWAIT);
     if (n < 0 && (errno == EAGAIN || errno == EINTR)) BIO_set_retry_write(bio);
     return (int)n;
 }
@@ -71,12 +72,15 @@ static bool unreadable(const char *path, const char *what, pawl_error *error) {
     return true;
 }
 
-static enum op_result configure(struct tls *tls, const struct tls_options *o, const char *node, pawl_error *error) {
+static enum op_result configure(struct tls *tls, const struct tls_options *o, const char *node,
+                                pawl_error *error) {
     tls->context = SSL_CTX_new(TLS_client_method());
     tls->method = BIO_meth_new(BIO_TYPE_SOURCE_SINK, "pawl socket");
-    if (!tls->context || !tls->method) return refuse(node, PAWL_EINTERNAL, "cannot start TLS", error);
+    if (!tls->context || !tls->method)
+        return refuse(node, PAWL_EINTERNAL, "cannot start TLS", error);
     if (unreadable(o->cacert, "the certificates of authorities,", error) ||
-        unreadable(o->cert, "the client certificate", error) || unreadable(o->key, "the private key", error))
+        unreadable(o->cert, "the client certificate", error) ||
+        unreadable(o->key, "the private key", error))
         return OP_FAILED;
     BIO_meth_set_write(tls->method, bio_write);
     BIO_meth_set_read(tls->method, bio_read);
@@ -85,16 +89,19 @@ static enum op_result configure(struct tls *tls, const struct tls_options *o, co
     SSL_CTX_set_verify(tls->context, SSL_VERIFY_PEER, NULL);
     if (o->cacert ? !SSL_CTX_load_verify_locations(tls->context, o->cacert, NULL)
                   : !SSL_CTX_set_default_verify_paths(tls->context))
-        return refuse(o->cacert ? o->cacert : node, PAWL_EINVALID, "cannot read the certificates of authorities",
-                      error);
+        return refuse(o->cacert ? o->cacert : node, PAWL_EINVALID,
+                      "cannot read the certificates of authorities", error);
     if (o->cert && SSL_CTX_use_certificate_chain_file(tls->context, o->cert) != 1)
         return refuse(o->cert, PAWL_EINVALID, "cannot read this client certificate", error);
-    if (o->cert && SSL_CTX_use_PrivateKey_file(tls->context, o->key ? o->key : o->cert, SSL_FILETYPE_PEM) != 1)
-        return refuse(o->key ? o->key : o->cert, PAWL_EINVALID, "cannot use this private key", error);
+    if (o->cert &&
+        SSL_CTX_use_PrivateKey_file(tls->context, o->key ? o->key : o->cert, SSL_FILETYPE_PEM) != 1)
+        return refuse(o->key ? o->key : o->cert, PAWL_EINVALID, "cannot use this private key",
+                      error);
     return OP_OK;
 }
 
-static enum op_result attach(struct tls *tls, const char *host, const char *node, pawl_error *error) {
+static enum op_result attach(struct tls *tls, const char *host, const char *node,
+                             pawl_error *error) {
     unsigned char address[16];
     BIO *bio = BIO_new(tls->method);
     tls->ssl = SSL_new(tls->context);
@@ -107,13 +114,15 @@ static enum op_result attach(struct tls *tls, const char *host, const char *node
     SSL_set_bio(tls->ssl, bio, bio);
     SSL_set_mode(tls->ssl, SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER);
     SSL_set_connect_state(tls->ssl);
-    bool literal = inet_pton(AF_INET, host, address) == 1 || inet_pton(AF_INET6, host, address) == 1;
+    bool literal =
+        inet_pton(AF_INET, host, address) == 1 || inet_pton(AF_INET6, host, address) == 1;
     int ok = literal ? X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(tls->ssl), host)
                      : SSL_set1_host(tls->ssl, host) && SSL_set_tlsext_host_name(tls->ssl, host);
     return ok ? OP_OK : refuse(node, PAWL_EINTERNAL, "cannot set the name to verify", error);
 }
 
-static enum op_result offer(struct tls *tls, const char *alpn, const char *node, pawl_error *error) {
+static enum op_result offer(struct tls *tls, const char *alpn, const char *node,
+                            pawl_error *error) {
     unsigned char list[32];
     size_t length = strlen(alpn);
     list[0] = (unsigned char)length;
@@ -128,8 +137,8 @@ static enum op_result agreed(struct tls *tls, pawl_error *error) {
     SSL_get0_alpn_selected(tls->ssl, &chosen, &length);
     if (length == strlen(tls->alpn) && memcmp(chosen, tls->alpn, length) == 0) return OP_OK;
     error_set(error, PAWL_EUNREACHABLE, tls->node,
-              "%s: speaks TLS, but not the protocol '%s': is it %s that listens there?", tls->node, tls->alpn,
-              tls->service);
+              "%s: speaks TLS, but not the protocol '%s': is it %s that listens there?", tls->node,
+              tls->alpn, tls->service);
     return OP_FAILED;
 }
 
@@ -137,11 +146,19 @@ static enum op_result agreed(struct tls *tls, pawl_error *error) {
 static int wants(struct tls *tls, int result) {
     int number = errno;
     switch (SSL_get_error(tls->ssl, result)) {
-    case SSL_ERROR_WANT_READ: return POLLIN;
-    case SSL_ERROR_WANT_WRITE: return POLLOUT;
-    case SSL_ERROR_ZERO_RETURN: errno = 0; return 0;
-    case SSL_ERROR_SYSCALL: errno = number; return 0;
-    default: errno = EPROTO; return 0;
+    case SSL_ERROR_WANT_READ:
+        return POLLIN;
+    case SSL_ERROR_WANT_WRITE:
+        return POLLOUT;
+    case SSL_ERROR_ZERO_RETURN:
+        errno = 0;
+        return 0;
+    case SSL_ERROR_SYSCALL:
+        errno = number;
+        return 0;
+    default:
+        errno = EPROTO;
+        return 0;
     }
 }
 
@@ -153,16 +170,21 @@ enum op_result tls_handshake(struct tls *tls, int *ret_events, pawl_error *error
     if (*ret_events) return OP_REJECTED;
     long resp_map_error = SSL_get_verify_result(tls->ssl);
     unsigned long number = ERR_peek_last_error();
-    bool strange = ERR_GET_LIB(number) == ERR_LIB_SSL && ERR_GET_REASON(number) == SSL_R_WRONG_VERSION_NUMBER;
-    if (resp_map_error == X509_V_OK && (strange || !number)) { /* its first bytes are no TLS; or none came */
+    bool strange =
+        ERR_GET_LIB(number) == ERR_LIB_SSL && ERR_GET_REASON(number) == SSL_R_WRONG_VERSION_NUMBER;
+    if (resp_map_error == X509_V_OK &&
+        (strange || !number)) { /* its first bytes are no TLS; or none came */
         error_set(error, PAWL_EUNREACHABLE, tls->node,
-                  "%s: the TLS handshake failed, %s: is it %s that listens there, and with TLS? if without, write %s",
-                  tls->node, strange ? "what answers does not speak TLS" : "the server closed the connection",
+                  "%s: the TLS handshake failed, %s: is it %s that listens there, and with TLS? if "
+                  "without, write %s",
+                  tls->node,
+                  strange ? "what answers does not speak TLS" : "the server closed the connection",
                   tls->service, tls->plain);
         ERR_clear_error();
         return OP_FAILED;
     }
-    if (resp_map_error == X509_V_OK) return refuse(tls->node, PAWL_EUNREACHABLE, "the TLS handshake failed", error);
+    if (resp_map_error == X509_V_OK)
+        return refuse(tls->node, PAWL_EUNREACHABLE, "the TLS handshake failed", error);
     error_set(error, PAWL_EDENIED, tls->node,
               "%s: its certificate was not accepted for '%s': %s (see cacert and "
               "server-name)",
@@ -173,13 +195,14 @@ enum op_result tls_handshake(struct tls *tls, int *ret_events, pawl_error *error
 
 void tls_timeout_error(const struct tls_options *options, const char *node, pawl_error *error) {
     error_set(error, PAWL_EUNREACHABLE, node,
-              "%s: the TLS handshake did not end in time: is it %s that listens there, and with TLS? if without, write "
+              "%s: the TLS handshake did not end in time: is it %s that listens there, and with "
+              "TLS? if without, write "
               "%s",
               node, options->service, options->plaintext_hint);
 }
 
-enum op_result tls_open(int fd, const struct tls_options *options, const char *host, const char *node, struct tls **ret,
-                       pawl_error *error) {
+enum op_result tls_open(int fd, const struct tls_options *options, const char *host,
+                        const char *node, struct tls **ret, pawl_error *error) {
     struct tls *tls = calloc(1, sizeof *tls);
     if (!tls) return refuse(node, PAWL_EINTERNAL, "out of memory", error);
     tls->fd = fd;
@@ -191,21 +214,26 @@ enum op_result tls_open(int fd, const struct tls_options *options, const char *h
     enum op_result result = configure(tls, options, node, error);
     if (result == OP_OK) result = attach(tls, tls->host, node, error);
     if (result == OP_OK && tls->alpn) result = offer(tls, tls->alpn, node, error);
-    if (result == OP_OK) *ret = tls;
-    else tls_close(tls, true);
+    if (result == OP_OK)
+        *ret = tls;
+    else
+        tls_close(tls, true);
     return result;
 }
 
-enum op_result tls_connect(int fd, const struct tls_options *options, const char *host, const char *node,
-                       struct deadline deadline, struct tls **ret, pawl_error *error) {
+enum op_result tls_connect(int fd, const struct tls_options *options, const char *host,
+                           const char *node, struct deadline deadline, struct tls **ret,
+                           pawl_error *error) {
     struct tls *tls;
     int events, ready = 1;
     enum op_result result = tls_open(fd, options, host, node, &tls, error);
     if (result != OP_OK) return result;
     while (ready == 1 && (result = tls_handshake(tls, &events, error)) == OP_REJECTED)
         ready = clock_wait_fd(fd, (short)events, deadline.at_ns, deadline.cancel_fd);
-    if (ready == -1) error_set(error, PAWL_ECANCELLED, node, "%s: the TLS handshake was cancelled", node);
-    else if (ready != 1) tls_timeout_error(options, node, error);
+    if (ready == -1)
+        error_set(error, PAWL_ECANCELLED, node, "%s: the TLS handshake was cancelled", node);
+    else if (ready != 1)
+        tls_timeout_error(options, node, error);
     if (result == OP_OK) {
         *ret = tls;
         return OP_OK;
@@ -230,7 +258,9 @@ static ssize_t outcome(struct tls *tls, int result, int *events) {
     return errno ? -1 : 0;
 }
 
-const char *tls_alert(const struct tls *tls) { return tls->alert ? tls->alert : ""; }
+const char *tls_alert(const struct tls *tls) {
+    return tls->alert ? tls->alert : "";
+}
 
 ssize_t tls_recv(struct tls *tls, void *buffer, size_t size, int *events) {
     ERR_clear_error();

@@ -31,7 +31,8 @@ int clock_poll_ms(int64_t now_ns, int64_t at_ns) {
 void clock_arm_timer(int timer_fd, int64_t at_ns) {
     struct itimerspec when = {0};
     at_ns = max_i64(at_ns, 1); /* 0 would disarm it */
-    if (at_ns != INT64_MAX) when.it_value = (struct timespec){.tv_sec = at_ns / NS_PER_S, .tv_nsec = at_ns % NS_PER_S};
+    if (at_ns != INT64_MAX)
+        when.it_value = (struct timespec){.tv_sec = at_ns / NS_PER_S, .tv_nsec = at_ns % NS_PER_S};
     timerfd_settime(timer_fd, TFD_TIMER_ABSTIME, &when, NULL);
 }
 

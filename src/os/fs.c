@@ -20,8 +20,10 @@ bool fs_is_path(const char *name) {
 /* Interprets `name` relative to `dir`. */
 static bool join(const char *dir, const char *name, char ret[PATH_MAX]) {
     int length;
-    if (name[0] == '/') length = snprintf(ret, PATH_MAX, "%s", name);
-    else length = snprintf(ret, PATH_MAX, "%s/%s", strcmp(dir, "/") == 0 ? "" : dir, name);
+    if (name[0] == '/')
+        length = snprintf(ret, PATH_MAX, "%s", name);
+    else
+        length = snprintf(ret, PATH_MAX, "%s/%s", strcmp(dir, "/") == 0 ? "" : dir, name);
 
     if (length >= PATH_MAX) errno = ENAMETOOLONG;
     return length < PATH_MAX;
@@ -43,9 +45,12 @@ bool fs_absolute(const char *path, char ret[PATH_MAX]) {
 
 bool fs_parent(const char *path, char ret[PATH_MAX], struct stat *ret_status) {
     const char *slash = strrchr(path, '/');
-    if (!slash) strcpy(ret, ".");
-    else if (slash == path) strcpy(ret, "/");
-    else snprintf(ret, PATH_MAX, "%.*s", (int)(slash - path), path);
+    if (!slash)
+        strcpy(ret, ".");
+    else if (slash == path)
+        strcpy(ret, "/");
+    else
+        snprintf(ret, PATH_MAX, "%.*s", (int)(slash - path), path);
 
     return stat(ret, ret_status) == 0;
 }
@@ -92,9 +97,12 @@ int fs_check_directory(const char *path, const struct stat *dir, pawl_error *err
 int fs_check_file(const char *what, const char *dir_path, const char *name, const struct stat *dir,
                   const struct stat *file, pawl_error *error) {
     const char *problem = NULL;
-    if (S_ISLNK(file->st_mode)) problem = "is a symbolic link";
-    else if (!S_ISREG(file->st_mode)) problem = "is not a regular file";
-    else if (fs_is_public(dir) && file->st_nlink > 1) problem = "has more than one link";
+    if (S_ISLNK(file->st_mode))
+        problem = "is a symbolic link";
+    else if (!S_ISREG(file->st_mode))
+        problem = "is not a regular file";
+    else if (fs_is_public(dir) && file->st_nlink > 1)
+        problem = "has more than one link";
     if (problem)
         return error_set(error, PAWL_EUNSAFE, name, "the %s %s/%s %s; refused", what, dir_path,
                          name, problem);
@@ -113,7 +121,8 @@ int fs_check_symlink(const char *path, pawl_error *error) {
 
     for (int links = 0; links < MAX_SYMLINKS; links++) {
         /* A trailing slash would make lstat follow the link. */
-        for (size_t n = strlen(current); n > 1 && current[n - 1] == '/'; n--) current[n - 1] = 0;
+        for (size_t n = strlen(current); n > 1 && current[n - 1] == '/'; n--)
+            current[n - 1] = 0;
         if (lstat(current, &link) != 0 || !S_ISLNK(link.st_mode)) break;
 
         if (!fs_parent(current, parent, &dir) || !has_trusted_owner(&dir, &link))
@@ -153,8 +162,8 @@ bool fs_copy_access(int from_fd, int to_fd) {
     if (fstat(from_fd, &from) != 0) return false;
 
     mode_t mode = from.st_mode & 0777;
-    bool same_group = fchown(to_fd, from.st_uid, from.st_gid) == 0 ||
-                      fchown(to_fd, (uid_t)-1, from.st_gid) == 0;
+    bool same_group =
+        fchown(to_fd, from.st_uid, from.st_gid) == 0 || fchown(to_fd, (uid_t)-1, from.st_gid) == 0;
     /* A different group gets only the access that its members had before, as "others". */
     if (!same_group) mode = (mode & 0707) | (mode & S_IRWXO) << 3;
 

@@ -19,7 +19,9 @@ bool fs_resolve(const char *path, char ret[PATH_MAX]);
 bool fs_parent(const char *path, char ret[PATH_MAX], struct stat *ret_status);
 
 /* Every user can create files in a public directory, such as /tmp. */
-static inline bool fs_is_public(const struct stat *dir) { return dir->st_mode & S_IWOTH; }
+static inline bool fs_is_public(const struct stat *dir) {
+    return dir->st_mode & S_IWOTH;
+}
 
 /* New files in a group directory (setgid and group-writable) are shared with the group. */
 static inline bool fs_is_group(const struct stat *dir) {

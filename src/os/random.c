@@ -17,7 +17,8 @@ static void from_kernel(void *ret, size_t size) {
 void random_bytes(void *ret, size_t size) {
     static _Thread_local unsigned char stock[512];
     static _Thread_local size_t left;
-    static _Thread_local uint64_t stocked_by; /* process_nonce: a forked child must not hand out the same again */
+    /* process_nonce: a forked child must not hand out the same again */
+    static _Thread_local uint64_t stocked_by;
     if (size > sizeof stock) {
         from_kernel(ret, size);
         return;
@@ -36,7 +37,8 @@ int64_t random_between(int64_t low, int64_t high) {
     static _Thread_local uint64_t state; /* xorshift64*, Vigna 2014 */
     static _Thread_local uint64_t seeded_by;
     if (seeded_by != process_nonce()) {
-        do random_bytes(&state, sizeof state);
+        do
+            random_bytes(&state, sizeof state);
         while (state == 0);
         seeded_by = process_nonce();
     }

@@ -1,13 +1,15 @@
-/* Guards as people write them, for `pawl guard test --exec`: right, or wrong in one way each. One file a resource.
+/* Guards as people write them, for `pawl guard test --exec`: right, or wrong in one way each. One
+ * file a resource.
  *
  *   wrong_guard right|read-then-write|once|float|reset-deletes|data-etag DIRECTORY VERB...
  *
- * read-then-write: reads, compares, writes, without a lock. once: token <= last is stale, for the same holder too.
- * float: keeps the token in a float. reset-deletes: a reset removes the record.
- * data-etag: writes if the data is unchanged since it was read, like S3 with the token in metadata. */
-#include "os/clock.h"
+ * read-then-write: reads, compares, writes, without a lock. once: token <= last is stale, for the
+ * same holder too. float: keeps the token in a float. reset-deletes: a reset removes the record.
+ * data-etag: writes if the data is unchanged since it was read, like S3 with the token in metadata.
+ */
 #include "base/token.h"
 #include "base/url.h"
+#include "os/clock.h"
 #include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -36,8 +38,10 @@ static int read_record(struct record *ret) {
     memset(ret, 0, sizeof *ret);
     if (!file) return 0;
     if (!fgets(line, sizeof line, file)) exit(125);
-    ret->token = strcmp(mode, "float") == 0 ? (uint64_t)strtof(line, NULL) : strtoull(line, NULL, 10);
-    if (!fgets(ret->lock, sizeof ret->lock, file) || !fgets(ret->by, sizeof ret->by, file)) exit(125);
+    ret->token =
+        strcmp(mode, "float") == 0 ? (uint64_t)strtof(line, NULL) : strtoull(line, NULL, 10);
+    if (!fgets(ret->lock, sizeof ret->lock, file) || !fgets(ret->by, sizeof ret->by, file))
+        exit(125);
     ret->lock[strcspn(ret->lock, "\n")] = ret->by[strcspn(ret->by, "\n")] = 0;
     while (fgets(line, sizeof line, file) && *line != '\n')
         if (strlen(ret->resets) + strlen(line) < sizeof ret->resets) strcat(ret->resets, line);
@@ -50,8 +54,10 @@ static int read_record(struct record *ret) {
 static void write_record(const struct record *record) {
     FILE *file = fopen(fresh, "w");
     if (!file) exit(125);
-    if (strcmp(mode, "float") == 0) fprintf(file, "%.0f\n", (double)(float)record->token);
-    else fprintf(file, "%" PRIu64 "\n", record->token);
+    if (strcmp(mode, "float") == 0)
+        fprintf(file, "%.0f\n", (double)(float)record->token);
+    else
+        fprintf(file, "%" PRIu64 "\n", record->token);
     fprintf(file, "%s\n%s\n%s\n", record->lock, record->by, record->resets);
     fwrite(record->data ? record->data : "", 1, record->length, file);
     if (fclose(file) || rename(fresh, path)) exit(125);
@@ -63,7 +69,9 @@ static int refuse(const char *word) {
 }
 
 /* Injected latency; nothing waits for a result here. */
-static void simulate_round_trip(void) { clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), 10), -1); }
+static void simulate_round_trip(void) {
+    clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), 10), -1);
+}
 
 /* Lets other writers in for one network round trip, then compares the data alone. */
 static bool data_changes_meanwhile(const struct record *before) {
@@ -105,7 +113,8 @@ static int try_write(int argc, char **argv, int seal, size_t length) {
 static int write_verb(int argc, char **argv, int seal) {
     size_t length = seal ? 0 : fread(input, 1, sizeof input, stdin);
     int code = RETRY;
-    while (code == RETRY) code = try_write(argc, argv, seal, length);
+    while (code == RETRY)
+        code = try_write(argc, argv, seal, length);
     return code;
 }
 
@@ -114,8 +123,8 @@ static int reset_verb(char **argv) {
     if (!read_record(&record)) return 1;
     if (strcmp(mode, "reset-deletes") == 0) return unlink(path) ? 125 : 0;
     size_t used = strlen(record.resets);
-    snprintf(record.resets + used, sizeof record.resets - used, "%" PRIu64 " %s %s %s\n", record.token, argv[2],
-             argv[3], argv[4]);
+    snprintf(record.resets + used, sizeof record.resets - used, "%" PRIu64 " %s %s %s\n",
+             record.token, argv[2], argv[3], argv[4]);
     record.token = strtoull(argv[2], NULL, 10);
     write_record(&record);
     return 0;
@@ -130,9 +139,11 @@ int main(int argc, char **argv) {
     snprintf(fresh, sizeof fresh, "%s.%d", path, (int)getpid());
     snprintf(locked, sizeof locked, "%s.lock", path);
     lock_fd = open(locked, O_RDWR | O_CREAT, 0666);
-    if (lock_fd < 0 || (strcmp(mode, "read-then-write") != 0 && flock(lock_fd, LOCK_EX) < 0)) return 125;
+    if (lock_fd < 0 || (strcmp(mode, "read-then-write") != 0 && flock(lock_fd, LOCK_EX) < 0))
+        return 125;
     const char *subcommand = argv[3];
-    if (strcmp(subcommand, "put") == 0 || strcmp(subcommand, "seal") == 0) return write_verb(argc - 3, argv + 3, *subcommand == 's');
+    if (strcmp(subcommand, "put") == 0 || strcmp(subcommand, "seal") == 0)
+        return write_verb(argc - 3, argv + 3, *subcommand == 's');
     if (strcmp(subcommand, "reset") == 0 && argc == 8) return reset_verb(argv + 3);
     if (!read_record(&record)) return 1;
     if (strcmp(subcommand, "audit") == 0) return fputs(record.resets, stdout) < 0;

@@ -1,4 +1,5 @@
-/* Two URLs that mean the same names of the same service are one place for "already runs under this lock". */
+/* Two URLs that mean the same names of the same service are one place for "already runs under this
+ * lock". */
 #include "cli/supervisor/state.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -15,7 +16,8 @@ static void run_inside(const char *outer, const char *inner, bool same) {
     char *chain = nested_chain(&holds, getpid(), 7);
     assert_non_null(chain);
     setenv("PAWL_LOCK", chain, 1);
-    if (nested_conflict(&wants, &token) != same) fail_msg("%s in %s: %s", inner, outer, same ? "missed" : "refused");
+    if (nested_conflict(&wants, &token) != same)
+        fail_msg("%s in %s: %s", inner, outer, same ? "missed" : "refused");
     assert_int_equal(token, same ? 7 : 0);
     unsetenv("PAWL_LOCK");
     free(chain);

@@ -55,11 +55,13 @@ static void durations(void **state) {
     (void)state;
     for (size_t i = 0; i < sizeof good / sizeof *good; i++) {
         int64_t ms = -1;
-        if (!parse_duration(good[i].text, &ms) || ms != good[i].ms) fail_msg("%s is %lld", good[i].text, (long long)ms);
+        if (!parse_duration(good[i].text, &ms) || ms != good[i].ms)
+            fail_msg("%s is %lld", good[i].text, (long long)ms);
     }
     for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) {
         int64_t ms = -7;
-        if (parse_duration(bad[i], &ms) || ms != -7) fail_msg("'%s' was taken, or touched the result", bad[i]);
+        if (parse_duration(bad[i], &ms) || ms != -7)
+            fail_msg("'%s' was taken, or touched the result", bad[i]);
     }
 }
 
@@ -69,7 +71,8 @@ static void exit_codes(void **state) {
     assert_true(parse_exit_code("0", &code) && code == 0);
     assert_true(parse_exit_code("255", &code) && code == 255);
     static const char *const bad[] = {"", "256", "-1", "1x", "0000", "1 "};
-    for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) assert_false(parse_exit_code(bad[i], &code));
+    for (size_t i = 0; i < sizeof bad / sizeof *bad; i++)
+        assert_false(parse_exit_code(bad[i], &code));
     assert_int_equal(code, 255);
     assert_int_equal(exit_code(PAWL_OK), 0);
     assert_int_equal(exit_code(PAWL_EBUSY), 123);
@@ -153,14 +156,16 @@ static void plain_text(void **state) {
     assert_plain("\xC2\x9B"
                  "31m",
                  "\\xC2\\x9B31m"); /* CSI in one character */
-    assert_plain("\u202Etxt.\u2066x\u2029", "\\xE2\\x80\\xAEtxt.\\xE2\\x81\\xA6x\\xE2\\x80\\xA9"); /* turned around */
+    /* turned around */
+    assert_plain("\u202Etxt.\u2066x\u2029", "\\xE2\\x80\\xAEtxt.\\xE2\\x81\\xA6x\\xE2\\x80\\xA9");
     assert_plain("\x9B\xFFz\xE2\x82", "\\x9B\\xFFz\\xE2\\x82");
 }
 
 static const char *nearest(const char *text) {
     static const char *const words[] = {"run", "hold", "release", "version", "conflict-exit-code"};
     struct suggestion n = {.text = text};
-    for (size_t i = 0; i < sizeof words / sizeof *words; i++) suggestion_consider(&n, words[i]);
+    for (size_t i = 0; i < sizeof words / sizeof *words; i++)
+        suggestion_consider(&n, words[i]);
     return n.word;
 }
 
@@ -177,8 +182,9 @@ static void nearest_words(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(durations),  cmocka_unit_test(exit_codes),   cmocka_unit_test(shown_durations),
-        cmocka_unit_test(times),      cmocka_unit_test(json_strings), cmocka_unit_test(nearest_words),
+        cmocka_unit_test(durations),       cmocka_unit_test(exit_codes),
+        cmocka_unit_test(shown_durations), cmocka_unit_test(times),
+        cmocka_unit_test(json_strings),    cmocka_unit_test(nearest_words),
         cmocka_unit_test(plain_text),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,4 +1,5 @@
-/* The token numbers through the library: shown as they were granted, and lifted above whatever is asked for. */
+/* The token numbers through the library: shown as they were granted, and lifted above whatever is
+ * asked for. */
 #include "pawl.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -43,10 +44,13 @@ static void impossible_numbers(void **state) {
     assert_int_equal(pawl_open("mem:", NULL, &client, NULL), PAWL_OK);
     int64_t first = grant(client);
     assert_int_equal(pawl_tokens_advance(client, -1, 0, &tokens, &error), PAWL_EINVALID);
-    assert_int_equal(pawl_tokens_advance(client, INT64_C(1) << 53, 0, &tokens, &error), PAWL_EINVALID);
-    assert_int_equal(pawl_tokens_advance(client, (INT64_C(1) << 53) - 1, 0, &tokens, &error), PAWL_EINVALID);
-    assert_int_equal(pawl_tokens_advance(client, first + 11 * 366 * INT64_C(86400000000), 0, &tokens, &error),
+    assert_int_equal(pawl_tokens_advance(client, INT64_C(1) << 53, 0, &tokens, &error),
                      PAWL_EINVALID);
+    assert_int_equal(pawl_tokens_advance(client, (INT64_C(1) << 53) - 1, 0, &tokens, &error),
+                     PAWL_EINVALID);
+    assert_int_equal(
+        pawl_tokens_advance(client, first + 11 * 366 * INT64_C(86400000000), 0, &tokens, &error),
+        PAWL_EINVALID);
     assert_non_null(strstr(error.message, "ten years ahead"));
     assert_int_equal(tokens.last, 0);
     assert_int_equal(pawl_tokens_get(client, 0, &tokens, NULL), PAWL_OK);
@@ -55,6 +59,7 @@ static void impossible_numbers(void **state) {
 }
 
 int main(void) {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(shown_and_advanced), cmocka_unit_test(impossible_numbers)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(shown_and_advanced),
+                                       cmocka_unit_test(impossible_numbers)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,19 +1,23 @@
 /* basic.c: what a grant is: taken once, proved, renewed, given back, forgotten; and its token. */
-#include "tests/contract/contract.h"
 #include "base/token.h"
+#include "tests/contract/contract.h"
 #include <stdio.h>
 #include <string.h>
 
-static const struct backend_caps *caps_of(struct suite *suite) { return &suite->backend->caps; }
+static const struct backend_caps *caps_of(struct suite *suite) {
+    return &suite->backend->caps;
+}
 
 static void capabilities(void **state) {
     struct suite *suite = *state;
     const struct backend_caps *caps = caps_of(suite);
     const struct backend_ops *b = suite->backend;
     assert_string_equal(caps->scheme, suite->fixture->scheme);
-    assert_true(b->open && b->close && b->connect && b->disconnect && b->fds && b->acquire && b->cancel && b->release);
+    assert_true(b->open && b->close && b->connect && b->disconnect && b->fds && b->acquire &&
+                b->cancel && b->release);
     assert_true(b->verify && b->free_grant && b->list && b->tokens);
-    assert_int_equal(caps->notifications, b->notify_open && b->notify_fd && b->notify_read && b->notify_close);
+    assert_int_equal(caps->notifications,
+                     b->notify_open && b->notify_fd && b->notify_read && b->notify_close);
     assert_int_equal(caps->lease_scope == LEASE_SCOPE_SHARED, b->revoke_lease != NULL);
     if (caps->lease_scope != LEASE_SCOPE_NONE) {
         assert_non_null(b->renew);
@@ -26,10 +30,12 @@ static void capabilities(void **state) {
 
 static void taken_once(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "taken-once"), *b = contender_new(suite, "taken-once");
+    struct contender *a = contender_new(suite, "taken-once"),
+                     *b = contender_new(suite, "taken-once");
     assert_true(contender_acquire(suite, a, false));
     uint64_t first = a->grant.token;
-    for (int i = 0; i < 3; i++) assert_false(contender_acquire(suite, b, false));
+    for (int i = 0; i < 3; i++)
+        assert_false(contender_acquire(suite, b, false));
     assert_true(contender_release(suite, a));
     assert_true(contender_acquire(suite, b, false));
     assert_true(b->grant.token > first);
@@ -38,7 +44,8 @@ static void taken_once(void **state) {
 
 static void same_client_is_excluded(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "same-client"), *b = contender_beside(suite, a, "same-client");
+    struct contender *a = contender_new(suite, "same-client"),
+                     *b = contender_beside(suite, a, "same-client");
     assert_true(contender_acquire(suite, a, false));
     assert_false(contender_acquire(suite, b, false));
     assert_true(contender_release(suite, a));
@@ -73,7 +80,8 @@ static void released_once(void **state) {
 
 static void wrong_owner_changes_nothing(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "wrong-owner"), *b = contender_new(suite, "wrong-owner");
+    struct contender *a = contender_new(suite, "wrong-owner"),
+                     *b = contender_new(suite, "wrong-owner");
     assert_true(contender_acquire(suite, a, false));
     b->grant = a->grant; /* the right token, another owner */
     b->grant.priv = NULL;
@@ -135,13 +143,15 @@ static void renew_answers_each(void **state) {
     struct suite *suite = *state;
     struct contender *a = contender_new(suite, "each-a"), *b = contender_beside(suite, a, "each-b");
     struct contender *c = contender_beside(suite, a, "each-c");
-    assert_true(contender_acquire(suite, a, false) && contender_acquire(suite, b, false) && contender_acquire(suite, c, false));
+    assert_true(contender_acquire(suite, a, false) && contender_acquire(suite, b, false) &&
+                contender_acquire(suite, c, false));
     assert_true(contender_release(suite, b));
     struct backend_lease *leases[] = {&a->lease, &b->lease, &c->lease};
     enum op_result result[3] = {OP_INDETERMINATE, OP_INDETERMINATE, OP_INDETERMINATE};
     int64_t left[3] = {0, -7, 0};
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(suite->backend->renew(a->conn, leases, 3, soon(), result, left, &error), OP_OK);
+    assert_int_equal(suite->backend->renew(a->conn, leases, 3, soon(), result, left, &error),
+                     OP_OK);
     assert_true(result[0] == OP_OK && result[1] == OP_REJECTED && result[2] == OP_OK);
     assert_in_range(left[0], 1, TTL_MS);
     assert_in_range(left[2], 1, TTL_MS);
@@ -151,14 +161,17 @@ static void release_answers_each(void **state) {
     struct suite *suite = *state;
     struct contender *a = contender_new(suite, "many-a"), *b = contender_beside(suite, a, "many-b");
     struct contender *c = contender_beside(suite, a, "many-c");
-    assert_true(contender_acquire(suite, a, false) && contender_acquire(suite, b, false) && contender_acquire(suite, c, false));
+    assert_true(contender_acquire(suite, a, false) && contender_acquire(suite, b, false) &&
+                contender_acquire(suite, c, false));
     assert_true(contender_release(suite, b));
     struct lock_grant *grants[] = {&a->grant, &b->grant, &c->grant};
     enum op_result result[3] = {OP_INDETERMINATE, OP_INDETERMINATE, OP_INDETERMINATE};
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(suite->backend->release(a->conn, grants, 3, soon(), result, &error), OP_OK);
     assert_true(result[0] == OP_OK && result[1] == OP_REJECTED && result[2] == OP_OK);
-    assert_int_equal(contender_records(suite, a, "many-a", NULL) + contender_records(suite, a, "many-c", NULL), 0);
+    assert_int_equal(contender_records(suite, a, "many-a", NULL) +
+                         contender_records(suite, a, "many-c", NULL),
+                     0);
 }
 
 static void forget_undoes(void **state) {
@@ -242,7 +255,8 @@ static void tokens_advance(void **state) {
 
 static void records_tell(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "records"), *b = contender_new(suite, "records"), *c = contender_new(suite, "other");
+    struct contender *a = contender_new(suite, "records"), *b = contender_new(suite, "records"),
+                     *c = contender_new(suite, "other");
     struct lock_record record = {0};
     assert_int_equal(contender_records(suite, a, "records", NULL), 0);
     assert_true(contender_acquire(suite, a, false));

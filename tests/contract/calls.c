@@ -1,6 +1,6 @@
 #include "tests/contract/calls.h"
-#include "os/clock.h"
 #include "backends/mem/mem.h"
+#include "os/clock.h"
 #include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
 #include <libgen.h>
@@ -15,8 +15,12 @@
 
 /* --- helpers --- */
 
-int64_t call_now_ms(void) { return clock_now_ns() / NS_PER_MS; }
-int64_t call_ran_ms(void) { return active_clock_ns() / NS_PER_MS; }
+int64_t call_now_ms(void) {
+    return clock_now_ns() / NS_PER_MS;
+}
+int64_t call_ran_ms(void) {
+    return active_clock_ns() / NS_PER_MS;
+}
 
 pawl_client *call_open(struct suite *suite) {
     pawl_options options = PAWL_OPTIONS_INIT;
@@ -24,7 +28,8 @@ pawl_client *call_open(struct suite *suite) {
     pawl_client *client = NULL;
     options.label = "contract";
     options.ttl_ms = 30000;
-    if (pawl_open(suite->fixture->url(), &options, &client, &error)) fail_msg("pawl_open: %s", error.message);
+    if (pawl_open(suite->fixture->url(), &options, &client, &error))
+        fail_msg("pawl_open: %s", error.message);
     return client;
 }
 
@@ -33,7 +38,8 @@ pawl_lock *call_acquire(pawl_client *client, const char *name, int64_t wait_ms) 
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock = NULL;
     options.wait_ms = wait_ms;
-    if (pawl_acquire(client, name, &options, &lock, &error)) fail_msg("pawl_acquire: %d %s", error.code, error.message);
+    if (pawl_acquire(client, name, &options, &lock, &error))
+        fail_msg("pawl_acquire: %d %s", error.code, error.message);
     return lock;
 }
 
@@ -60,14 +66,16 @@ static int count_entry(const pawl_entry *entry, void *data) {
 int call_entries(pawl_client *client, const char *name) {
     pawl_error error = PAWL_ERROR_INIT;
     int n = 0;
-    if (pawl_inspect(client, name, AWAIT_MS, count_entry, &n, &error)) fail_msg("pawl_inspect: %s", error.message);
+    if (pawl_inspect(client, name, AWAIT_MS, count_entry, &n, &error))
+        fail_msg("pawl_inspect: %s", error.message);
     return n;
 }
 
 void call_await_entries(pawl_client *client, const char *name, int n) {
     int64_t end = call_now_ms() + AWAIT_MS;
     int seen;
-    while ((seen = call_entries(client, name)) != n && call_now_ms() < end) poll(NULL, 0, 5);
+    while ((seen = call_entries(client, name)) != n && call_now_ms() < end)
+        poll(NULL, 0, 5);
     assert_int_equal(seen, n);
 }
 
@@ -95,22 +103,27 @@ void call_thread_start(struct call_thread *t) {
     assert_int_equal(pthread_create(&t->thread, NULL, acquire_in_thread, t), 0);
 }
 
-void call_thread_join(struct call_thread *t) { assert_int_equal(pthread_join(t->thread, NULL), 0); }
+void call_thread_join(struct call_thread *t) {
+    assert_int_equal(pthread_join(t->thread, NULL), 0);
+}
 
-/* The library looks for modules beside its own file, which is this program: a link makes the module be there. */
+/* The library looks for modules beside its own file, which is this program: a link makes the module
+ * be there. */
 void contract_prepare(struct suite *suite, const char *module) {
     char self[PATH_MAX] = "", path[2 * PATH_MAX], target[PATH_MAX];
     (void)suite;
     mem_clock = clock_now_ns;
-    if (!module || !realpath(module, target) || readlink("/proc/self/exe", self, sizeof self - 1) < 0) return;
+    if (!module || !realpath(module, target) ||
+        readlink("/proc/self/exe", self, sizeof self - 1) < 0)
+        return;
     snprintf(path, sizeof path, "%s/pawl", dirname(self));
     mkdir(path, 0755);
     snprintf(path + strlen(path), sizeof path - strlen(path), "/pawl-%s.so", suite->fixture->name);
     (void)!symlink(target, path);
 }
 
-const struct contract_case *const contract_lists[] = {call_cases,    argument_cases, event_cases,
-                                                      process_cases, away_cases, loss_cases,     NULL};
+const struct contract_case *const contract_lists[] = {
+    call_cases, argument_cases, event_cases, process_cases, away_cases, loss_cases, NULL};
 
 /* --- the blocking calls --- */
 
@@ -230,13 +243,15 @@ static void waiter_gets_it(void **state) {
     pawl_client *a = call_open(suite), *b = call_open(suite);
     pawl_lock *lock = call_acquire(a, "waiter", 0);
     int64_t token = pawl_token(lock);
-    struct call_thread other = {.client = b, .name = "waiter"}, same = {.client = a, .name = "waiter"};
+    struct call_thread other = {.client = b, .name = "waiter"},
+                       same = {.client = a, .name = "waiter"};
     call_thread_start(&other);
     poll(NULL, 0, 50);
     call_thread_start(&same);
     poll(NULL, 0, 50);
     call_release(lock);
-    struct call_thread *first = join_either(&other, &same), *second = first == &other ? &same : &other;
+    struct call_thread *first = join_either(&other, &same),
+                       *second = first == &other ? &same : &other;
     assert_int_equal(first->code, PAWL_OK);
     assert_true(first->token > token);
     call_release(first->lock);
@@ -256,13 +271,15 @@ static void waiting_costs_no_ttl(void **state) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_event event = PAWL_EVENT_INIT;
     pawl_lock *lock;
-    options.ttl_ms = suite->backend->caps.ttl_min_ms > 3000 ? suite->backend->caps.ttl_min_ms : 3000;
+    options.ttl_ms =
+        suite->backend->caps.ttl_min_ms > 3000 ? suite->backend->caps.ttl_min_ms : 3000;
     assert_int_equal(pawl_acquire_async(b, "late", &options, NULL, &lock, NULL), PAWL_OK);
     assert_false(call_readable(pawl_event_fd(b), options.ttl_ms + 500));
     call_release(held);
     assert_true(call_readable(pawl_event_fd(b), AWAIT_MS));
     int64_t left = pawl_remaining_ms(lock);
-    while (!pawl_next_event(b, &event)) continue;
+    while (!pawl_next_event(b, &event))
+        continue;
     assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     assert_in_range(left, 1, options.ttl_ms);
     assert_int_equal(pawl_check(lock), PAWL_OK);
@@ -283,10 +300,11 @@ static void *work(void *data) {
     struct crowd *c = data;
     for (int i = 0; i < 20; i++) {
         pawl_lock *lock;
-        if (pawl_acquire(c->client, "crowd", NULL, &lock, NULL)) c->wrong = true;
+        if (pawl_acquire(c->client, "crowd", NULL, &lock, NULL))
+            c->wrong = true;
         else {
-            c->wrong =
-                c->wrong || __atomic_fetch_add(c->inside, 1, __ATOMIC_SEQ_CST) != 0 || pawl_token(lock) <= *c->last;
+            c->wrong = c->wrong || __atomic_fetch_add(c->inside, 1, __ATOMIC_SEQ_CST) != 0 ||
+                       pawl_token(lock) <= *c->last;
             *c->last = pawl_token(lock);
             ++*c->entered;
             __atomic_fetch_sub(c->inside, 1, __ATOMIC_SEQ_CST);
@@ -322,15 +340,18 @@ static void shared_pass_together(void **state) {
     struct call_thread r[3] = {{.client = a, .name = "shared", .shared = 1, .wait_ms = 5000},
                                {.client = a, .name = "shared", .shared = 1, .wait_ms = 5000},
                                {.client = b, .name = "shared", .shared = 1, .wait_ms = 5000}};
-    for (int i = 0; i < 3; i++) call_thread_start(&r[i]);
+    for (int i = 0; i < 3; i++)
+        call_thread_start(&r[i]);
     for (int i = 0; i < 3; i++) {
         call_thread_join(&r[i]);
         assert_int_equal(r[i].code, PAWL_OK);
-        for (int j = 0; j < i; j++) assert_int_not_equal(r[i].token, r[j].token);
+        for (int j = 0; j < i; j++)
+            assert_int_not_equal(r[i].token, r[j].token);
     }
     assert_int_equal(call_try(a, "shared"), PAWL_EBUSY);
     assert_int_equal(call_try(b, "shared"), PAWL_EBUSY);
-    for (int i = 0; i < 3; i++) call_release(r[i].lock);
+    for (int i = 0; i < 3; i++)
+        call_release(r[i].lock);
     assert_int_equal(call_try(b, "shared"), PAWL_OK);
     pawl_close(a);
     pawl_close(b);
@@ -371,12 +392,13 @@ static void guarantees_are_told(void **state) {
 }
 
 /* Held by a for a short ttl; b breaks it. false: not to be had here, and the lock is still held. */
-static bool broken(pawl_client *a, pawl_client *b, unsigned flags, pawl_lock **ret_lock, pawl_break_result *ret,
-                   int64_t *ret_since_ms) {
+static bool broken(pawl_client *a, pawl_client *b, unsigned flags, pawl_lock **ret_lock,
+                   pawl_break_result *ret, int64_t *ret_since_ms) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     options.ttl_ms = 2000;
-    if (pawl_acquire(a, "stuck", &options, ret_lock, &error)) fail_msg("pawl_acquire: %s", error.message);
+    if (pawl_acquire(a, "stuck", &options, ret_lock, &error))
+        fail_msg("pawl_acquire: %s", error.message);
     *ret_since_ms = call_now_ms();
     int code = pawl_break(b, "stuck", flags, AWAIT_MS, ret, &error);
     if (code == PAWL_EUNSUPPORTED) return false;
@@ -406,7 +428,8 @@ static void a_broken_lock_is_lost_and_the_next_token_is_higher(void **state) {
         next = call_acquire(b, "stuck", AWAIT_MS);
         assert_true(call_now_ms() - since >= result.free_in_ms - 20);
         assert_true(pawl_token(next) > token);
-        if (result.free_in_ms) assert_int_equal(pawl_check(lock), PAWL_ELOST); /* before another began */
+        /* before another began */
+        if (result.free_in_ms) assert_int_equal(pawl_check(lock), PAWL_ELOST);
         assert_true(call_readable(pawl_lost_fd(lock), AWAIT_MS));
         assert_int_equal(pawl_release(lock, AWAIT_MS, NULL), PAWL_ELOST);
         assert_int_equal(pawl_verify(next, AWAIT_MS, NULL), PAWL_OK);
@@ -429,9 +452,11 @@ static int examine(const pawl_finding *f, void *data) {
     bool bad = f->level == PAWL_CHECK_WARNING || f->level == PAWL_CHECK_UNSAFE;
     assert_true(*f->subject && *f->observed && all->n < 64);
     snprintf(all->said[all->n], sizeof all->said[0], "%s %s", f->id, f->subject);
-    for (int i = 0; i < all->n; i++) assert_string_not_equal(all->said[i], all->said[all->n]);
+    for (int i = 0; i < all->n; i++)
+        assert_string_not_equal(all->said[i], all->said[all->n]);
     all->n++;
-    if (bad != (*f->reason && *f->fix)) fail_msg("%s: level %d, why '%s', fix '%s'", f->id, f->level, f->reason, f->fix);
+    if (bad != (*f->reason && *f->fix))
+        fail_msg("%s: level %d, why '%s', fix '%s'", f->id, f->level, f->reason, f->fix);
     if (strcmp(f->id, "C01") == 0) all->lock_is_fine = f->level < PAWL_CHECK_UNSAFE;
     return 0;
 }
@@ -441,7 +466,8 @@ static void doctor_finds_a_lock_to_take(void **state) {
     pawl_client *client = call_open(suite);
     struct examined all = {.n = 0};
     pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_doctor(client, AWAIT_MS, examine, &all, &error)) fail_msg("pawl_doctor: %s", error.message);
+    if (pawl_doctor(client, AWAIT_MS, examine, &all, &error))
+        fail_msg("pawl_doctor: %s", error.message);
     assert_true(all.lock_is_fine);
     assert_true(all.n >= 2);
     assert_int_equal(call_entries(client, "pawl-doctor"), 0);

@@ -1,8 +1,8 @@
 /* calls.h: the suite above the core: the calls of pawl.h, over each backend. Times are real. */
 #ifndef PAWL_TESTS_CONTRACT_CALLS_H
 #define PAWL_TESTS_CONTRACT_CALLS_H
-#include "tests/contract/contract.h"
 #include "pawl.h"
+#include "tests/contract/contract.h"
 #include <pthread.h>
 
 #define AWAIT_MS 10000 /* nothing here takes so long, whatever the machine is doing */
@@ -13,7 +13,8 @@ pawl_lock *call_acquire(pawl_client *, const char *name, int64_t wait_ms);
 int call_try(pawl_client *, const char *name);
 void call_release(pawl_lock *);
 int call_entries(pawl_client *, const char *name); /* holders and waiters */
-/* Holders and waiters of the name are n, soon; fails otherwise. Backends without records of waiters: only holders. */
+/* Holders and waiters of the name are n, soon; fails otherwise. Backends without records of
+ * waiters: only holders. */
 void call_await_entries(pawl_client *, const char *name, int n);
 bool call_readable(int fd, int64_t ms); /* soon */
 int64_t call_now_ms(void);

@@ -18,12 +18,14 @@ static void arguments_are_checked(void **state) {
         assert_true(strlen(error.message) > 5);
     }
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    int64_t wrong[][3] = {{-1, 0, 0}, {0, 99, 0}, {0, 24 * 3600 * 1000 + 1, 0}, {0, -1, 0}, {0, 0, -1}};
+    int64_t wrong[][3] = {
+        {-1, 0, 0}, {0, 99, 0}, {0, 24 * 3600 * 1000 + 1, 0}, {0, -1, 0}, {0, 0, -1}};
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
         options.wait_ms = wrong[i][0];
         options.ttl_ms = wrong[i][1];
         options.max_hold_ms = wrong[i][2];
-        if (pawl_acquire(client, "range", &options, &lock, NULL) != PAWL_EINVALID) fail_msg("range %zu", i);
+        if (pawl_acquire(client, "range", &options, &lock, NULL) != PAWL_EINVALID)
+            fail_msg("range %zu", i);
     }
     options = (pawl_acquire_options)PAWL_ACQUIRE_INIT;
     options.cancel_fd = 9999;
@@ -42,7 +44,8 @@ static void options_without_init_are_refused(void **state) {
     pawl_lock *lock = NULL;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_options none = {.for_correctness = 1}, margin = PAWL_OPTIONS_INIT;
-    assert_int_equal(pawl_open(url, &none, &client, &error), PAWL_EINVALID); /* its wish would be lost without a word */
+    /* its wish would be lost without a word */
+    assert_int_equal(pawl_open(url, &none, &client, &error), PAWL_EINVALID);
     assert_non_null(strstr(error.message, "INIT"));
     const int64_t margins[] = {INT64_MAX, INT64_MAX - 100000, INT64_MAX / 2 + 1, 1001};
     margin.ttl_ms = 2000;

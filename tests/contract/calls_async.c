@@ -15,13 +15,15 @@ static pawl_event next_event(pawl_client *client, int64_t ms) {
     return event;
 }
 
-static pawl_lock *start(pawl_client *client, const char *name, int64_t wait_ms, int64_t max_hold_ms, void *user) {
+static pawl_lock *start(pawl_client *client, const char *name, int64_t wait_ms, int64_t max_hold_ms,
+                        void *user) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock = NULL;
     options.wait_ms = wait_ms;
     options.max_hold_ms = max_hold_ms;
-    if (pawl_acquire_async(client, name, &options, user, &lock, &error)) fail_msg("start: %s", error.message);
+    if (pawl_acquire_async(client, name, &options, user, &lock, &error))
+        fail_msg("start: %s", error.message);
     return lock;
 }
 
@@ -66,7 +68,8 @@ static void event_of_a_try(void **state) {
 static void event_after_waiting(void **state) {
     struct suite *suite = *state;
     pawl_client *a = call_open(suite), *b = call_open(suite);
-    pawl_lock *held = call_acquire(a, "event-wait", 0), *lock = start(b, "event-wait", PAWL_FOREVER, 0, NULL);
+    pawl_lock *held = call_acquire(a, "event-wait", 0),
+              *lock = start(b, "event-wait", PAWL_FOREVER, 0, NULL);
     assert_int_equal(next_event(b, 100).type, 0);
     assert_int_equal(pawl_token(lock), 0);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
@@ -80,7 +83,8 @@ static void event_after_waiting(void **state) {
 static void event_of_a_failure(void **state) {
     struct suite *suite = *state;
     pawl_client *a = call_open(suite), *b = call_open(suite);
-    pawl_lock *held = call_acquire(a, "event-fail", 0), *lock = start(b, "event-fail", 1500, 0, NULL);
+    pawl_lock *held = call_acquire(a, "event-fail", 0),
+              *lock = start(b, "event-fail", 1500, 0, NULL);
     pawl_event event = next_event(b, AWAIT_MS);
     assert_int_equal(event.type, PAWL_EVENT_FAILED);
     assert_int_equal(event.code, PAWL_ETIMEOUT);
@@ -97,7 +101,8 @@ static void event_of_a_failure(void **state) {
 static void release_cancels_what_is_pending(void **state) {
     struct suite *suite = *state;
     pawl_client *a = call_open(suite), *b = call_open(suite);
-    pawl_lock *held = call_acquire(a, "event-cancel", 0), *lock = start(b, "event-cancel", PAWL_FOREVER, 0, NULL);
+    pawl_lock *held = call_acquire(a, "event-cancel", 0),
+              *lock = start(b, "event-cancel", PAWL_FOREVER, 0, NULL);
     assert_int_equal(next_event(b, 100).type, 0);
     assert_int_equal(pawl_release(lock, 0, NULL), PAWL_OK);
     call_await_entries(a, "event-cancel", 1);
@@ -118,8 +123,10 @@ static void many_at_once(void **state) {
         snprintf(name, sizeof name, "many/%d", i);
         locks[i] = start(client, name, PAWL_FOREVER, 0, NULL);
     }
-    for (int i = 0; i < N; i++) assert_int_equal(next_event(client, AWAIT_MS).type, PAWL_EVENT_GRANTED);
-    for (int i = 0; i < N; i++) assert_int_equal(pawl_release(locks[i], 0, NULL), PAWL_OK);
+    for (int i = 0; i < N; i++)
+        assert_int_equal(next_event(client, AWAIT_MS).type, PAWL_EVENT_GRANTED);
+    for (int i = 0; i < N; i++)
+        assert_int_equal(pawl_release(locks[i], 0, NULL), PAWL_OK);
     call_await_entries(client, NULL, 0);
     pawl_close(client);
 }
@@ -177,7 +184,8 @@ static void renewed_while_held(void **state) {
     int renewals = 0;
     observed.observe = count_renewals;
     observed.observe_data = &renewals;
-    observed.ttl_ms = suite->backend->caps.ttl_min_ms > 3000 ? suite->backend->caps.ttl_min_ms : 3000;
+    observed.ttl_ms =
+        suite->backend->caps.ttl_min_ms > 3000 ? suite->backend->caps.ttl_min_ms : 3000;
     options.ttl_ms = observed.ttl_ms;
     assert_int_equal(pawl_open(suite->fixture->url(), &observed, &a, NULL), PAWL_OK);
     assert_int_equal(pawl_acquire(a, "renewed", &options, &lock, NULL), PAWL_OK);
@@ -194,7 +202,8 @@ static void renewed_while_held(void **state) {
 static int descriptors(void) {
     DIR *dir = opendir("/proc/self/fd");
     int n = 0;
-    while (readdir(dir)) n++;
+    while (readdir(dir))
+        n++;
     closedir(dir);
     return n;
 }
@@ -204,7 +213,8 @@ static void no_descriptor_remains(void **state) {
     int before = 0;
     for (int i = 0; i < 6; i++) {
         pawl_client *a = call_open(suite), *b = call_open(suite);
-        pawl_lock *lock = call_acquire(a, "descriptors", 0), *pending = start(b, "descriptors", PAWL_FOREVER, 0, NULL);
+        pawl_lock *lock = call_acquire(a, "descriptors", 0),
+                  *pending = start(b, "descriptors", PAWL_FOREVER, 0, NULL);
         pawl_event_fd(b);
         pawl_lost_fd(lock);
         assert_int_equal(next_event(b, 20).type, 0);
@@ -238,8 +248,10 @@ static void let_go_while_asked_for(void **state) {
     struct suite *suite = *state;
     pawl_client *client = call_open(suite);
     pthread_t threads[4];
-    for (int i = 0; i < 4; i++) assert_int_equal(pthread_create(&threads[i], NULL, start_and_release, client), 0);
-    for (int i = 0; i < 4; i++) pthread_join(threads[i], NULL);
+    for (int i = 0; i < 4; i++)
+        assert_int_equal(pthread_create(&threads[i], NULL, start_and_release, client), 0);
+    for (int i = 0; i < 4; i++)
+        pthread_join(threads[i], NULL);
     pawl_close(client);
     assert_int_equal(counted("pawl_lock_waiters{class=\"let-go\"} "), 0);
     assert_int_equal(counted("pawl_locks_held{class=\"let-go\"} "), 0);

@@ -1,6 +1,6 @@
 /* A loss that one call discovers is visible to every other call as soon as that call returns. */
-#include "tests/contract/calls.h"
 #include "lab/harness/server.h"
+#include "tests/contract/calls.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

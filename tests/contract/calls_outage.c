@@ -1,8 +1,9 @@
-/* calls_outage.c: a service that is not there, or falls silent, while somebody waits: the time that he gave is his
- * patience with the service, too, and the last word counts: "busy" if it was an answer, the trouble if there was none.
+/* calls_outage.c: a service that is not there, or falls silent, while somebody waits: the time that
+ * he gave is his patience with the service, too, and the last word counts: "busy" if it was an
+ * answer, the trouble if there was none.
  */
-#include "tests/contract/calls.h"
 #include "lab/harness/proxy.h"
+#include "tests/contract/calls.h"
 #include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
 #include <poll.h>
@@ -21,11 +22,13 @@ static struct away { /* between a client and the servers of the URL */
 } away;
 
 static void all_cut(bool on) {
-    for (int i = 0; i < away.n; i++) proxy_cut(away.proxies[i], on);
+    for (int i = 0; i < away.n; i++)
+        proxy_cut(away.proxies[i], on);
 }
 
 static void all_frozen(bool on) {
-    for (int i = 0; i < away.n; i++) proxy_freeze(away.proxies[i], on);
+    for (int i = 0; i < away.n; i++)
+        proxy_freeze(away.proxies[i], on);
 }
 
 static void note(const pawl_event *event, const char *name, void *data) {
@@ -47,8 +50,8 @@ static pawl_client *open_far(struct suite *suite) {
     for (; (at = strstr(from, host)) && away.n < MOST; from = at) {
         at += strlen(host);
         away.proxies[away.n] = proxy_start(atoi(at));
-        snprintf(away.url + strlen(away.url), sizeof away.url - strlen(away.url), "%.*s%d", (int)(at - from), from,
-                 proxy_port(away.proxies[away.n++]));
+        snprintf(away.url + strlen(away.url), sizeof away.url - strlen(away.url), "%.*s%d",
+                 (int)(at - from), from, proxy_port(away.proxies[away.n++]));
         at += strspn(at, "0123456789");
     }
     snprintf(away.url + strlen(away.url), sizeof away.url - strlen(away.url), "%s", from);
@@ -60,7 +63,8 @@ static pawl_client *open_far(struct suite *suite) {
 
 static void close_far(pawl_client *client) {
     pawl_close(client);
-    for (int i = 0; i < away.n; i++) proxy_stop(away.proxies[i]);
+    for (int i = 0; i < away.n; i++)
+        proxy_stop(away.proxies[i]);
 }
 
 static void first_start(struct suite *suite) {
@@ -86,7 +90,8 @@ static void a_service_that_comes_up_is_waited_for(void **state) {
     all_cut(true);
     call_thread_start(&t);
     int64_t end = call_now_ms() + AWAIT_MS;
-    while (atomic_load(&away.doubts) < 2 && call_now_ms() < end) poll(NULL, 0, 5);
+    while (atomic_load(&away.doubts) < 2 && call_now_ms() < end)
+        poll(NULL, 0, 5);
     all_cut(false);
     call_thread_join(&t);
     assert_true(away.doubts >= 2);
@@ -120,7 +125,8 @@ static void a_service_that_stays_away_is_named(void **state) {
     close_far(far);
 }
 
-/* It was busy a moment ago, and the time is over while a question is open, if there is one: that is no silence yet. */
+/* It was busy a moment ago, and the time is over while a question is open, if there is one: that is
+ * no silence yet. */
 static void a_question_open_at_the_end_is_no_silence(void **state) {
     struct suite *suite = *state;
     pawl_error error = PAWL_ERROR_INIT;
@@ -129,7 +135,8 @@ static void a_question_open_at_the_end_is_no_silence(void **state) {
     away.freeze = true;
     int64_t start = call_now_ms();
     int code = wait_for(far, 500, &error);
-    bool immediate = call_now_ms() - start < 950; /* else the machine stood still, and it is a silence */
+    /* else the machine stood still, and it is a silence */
+    bool immediate = call_now_ms() - start < 950;
     all_frozen(false);
     if (away.waits && immediate && code != PAWL_ETIMEOUT) fail_msg("%d: %s", code, error.message);
     if (code == PAWL_ETIMEOUT) assert_non_null(strstr(error.message, "busy, held by"));

@@ -13,7 +13,9 @@
 #if defined(__SANITIZE_THREAD__)
 /* A child with a client of its own starts a thread. */
 __attribute__((visibility("default"))) const char *__tsan_default_options(void);
-const char *__tsan_default_options(void) { return "die_after_fork=0"; }
+const char *__tsan_default_options(void) {
+    return "die_after_fork=0";
+}
 #endif
 
 /* The exit status of a child that runs `body`; 99 if it does not end. */
@@ -46,7 +48,8 @@ static int use_in_child(void *data) {
     pawl_event event = PAWL_EVENT_INIT;
     if (pawl_check(both->lock) != PAWL_ELOST || pawl_remaining_ms(both->lock) > 0) return 1;
     if (pawl_acquire(both->client, "forked2", NULL, &lock, NULL) != PAWL_EINVALID) return 2;
-    if (pawl_acquire_async(both->client, "forked2", NULL, NULL, &lock, NULL) != PAWL_EINVALID) return 3;
+    if (pawl_acquire_async(both->client, "forked2", NULL, NULL, &lock, NULL) != PAWL_EINVALID)
+        return 3;
     if (pawl_release(both->lock, 100, NULL) != PAWL_EINVALID) return 4;
     if (pawl_verify(both->lock, 100, NULL) != PAWL_EINVALID) return 5;
     if (pawl_event_fd(both->client) >= 0 || pawl_lost_fd(both->lock) >= 0) return 6;
@@ -98,7 +101,8 @@ static void child_has_a_client_of_its_own(void **state) {
     pawl_client *client = call_open(suite), *unused = call_open(suite);
     call_release(call_acquire(client, "before-fork", 0));
     assert_int_equal(in_child(open_in_child, suite), PAWL_OK);
-    assert_int_equal(in_child(use_early_in_child, unused), PAWL_OK); /* opened, then forked: nothing was shared yet */
+    /* opened, then forked: nothing was shared yet */
+    assert_int_equal(in_child(use_early_in_child, unused), PAWL_OK);
     call_release(call_acquire(client, "before-fork", 0));
     pawl_close(unused);
     pawl_close(client);
@@ -119,7 +123,8 @@ static void release_needs_no_descriptor(void **state) {
     assert_int_equal(setrlimit(RLIMIT_NOFILE, &was), 0);
     assert_int_equal(code, PAWL_OK);
     int64_t end = call_now_ms() + AWAIT_MS;
-    while ((code = call_try(other, "no-descriptor")) == PAWL_EBUSY && call_now_ms() < end) poll(NULL, 0, 5);
+    while ((code = call_try(other, "no-descriptor")) == PAWL_EBUSY && call_now_ms() < end)
+        poll(NULL, 0, 5);
     assert_int_equal(code, PAWL_OK);
     pawl_close(client);
     pawl_close(other);
@@ -137,17 +142,20 @@ static void ttl_needs_no_descriptor(void **state) {
 
 struct guardian {
     struct suite *suite;
-    int told[2], end[2]; /* pipes: the lock is held and the guardian stands; the guardian is to end */
+    /* pipes: the lock is held and the guardian stands; the guardian is to end */
+    int told[2], end[2];
 };
 
-/* The holder: takes the lock, leaves a guardian behind with the descriptors, and dies of a signal. */
+/* The holder: takes the lock, leaves a guardian behind with the descriptors, and dies of a signal.
+ */
 static int hold_and_die(void *data) {
     struct guardian *g = data;
     pawl_client *client = call_open(g->suite);
     pawl_lock *lock = call_acquire(client, "guardian", 0);
     int fds[8], n = pawl_holding_fds(lock, fds, 8);
     if (n < 1 || n > 8) return 1;
-    for (int i = 0; i < n; i++) fds[i] = fcntl(fds[i], F_DUPFD_CLOEXEC, 3);
+    for (int i = 0; i < n; i++)
+        fds[i] = fcntl(fds[i], F_DUPFD_CLOEXEC, 3);
     if (fork() == 0) {
         char byte = 'h';
         prctl(PR_SET_PDEATHSIG, 0);

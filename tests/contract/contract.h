@@ -1,7 +1,8 @@
 /* contract.h: one suite for every backend, through `struct backend_ops` alone.
  *
- * A fixture says where a service is and how its time passes. A party is one client of it with one attempt: a backend
- * opened from the URL, a session, a claim, and perhaps a grant. Everything that a test made is taken down behind it. */
+ * A fixture says where a service is and how its time passes. A party is one client of it with one
+ * attempt: a backend opened from the URL, a session, a claim, and perhaps a grant. Everything that
+ * a test made is taken down behind it. */
 #ifndef PAWL_TESTS_CONTRACT_CONTRACT_H
 #define PAWL_TESTS_CONTRACT_CONTRACT_H
 #include "backend.h"
@@ -14,11 +15,13 @@
 
 struct fixture {
     const char *name, *scheme;
-    /* Starts what is needed, once. The reason if this machine cannot: the suite is skipped; else NULL. */
+    /* Starts what is needed, once. The reason if this machine cannot: the suite is skipped; else
+     * NULL. */
     const char *(*start)(void);
     void (*stop)(void);
-    const char *(*url)(void); /* the same for all parties of a case, a new place for the next (contract_case_number) */
-    void (*pass_ms)(int64_t ms);                           /* the service's time goes on */
+    /* the same for all parties of a case, a new place for the next (contract_case_number) */
+    const char *(*url)(void);
+    void (*pass_ms)(int64_t ms);                                   /* the service's time goes on */
     const struct backend_ops *(*wrap)(const struct backend_ops *); /* NULL: as it is */
     void (*settle)(int waiting); /* NULL, or waits until so many waits have reached the service */
 };
@@ -62,11 +65,13 @@ bool contender_release(struct suite *, struct contender *);
 bool contender_renew(struct suite *, struct contender *);
 bool contender_verify(struct suite *, struct contender *);
 /* How many records there are of the name; the last one's fields are copied. */
-int contender_records(struct suite *, struct contender *, const char *name, struct lock_record *ret_last);
+int contender_records(struct suite *, struct contender *, const char *name,
+                      struct lock_record *ret_last);
 /* Gives the party's hub what came; waits for it until at_ns. */
 void contender_hear(struct suite *, struct contender *, int64_t at_ns);
-void contender_hear_all(struct suite *);             /* until nothing more comes */
-void contender_gone(struct suite *, struct contender *); /* ends all that it has, without a word to the service */
+void contender_hear_all(struct suite *); /* until nothing more comes */
+/* ends all that it has, without a word to the service */
+void contender_gone(struct suite *, struct contender *);
 
 struct deadline soon(void); /* 10 s from now */
 struct backend *open_url(struct suite *, const char *url);
@@ -91,13 +96,14 @@ struct contract_case {
     unsigned needs;
 };
 /* The cases, one list a file, ended by one without a name. A suite is the state of each. */
-#define CASE(function, needs)                                                                                          \
+#define CASE(function, needs)                                                                      \
     { #function, function, needs }
 extern int contract_case_number;
 int case_setup(void **state);
 int case_teardown(void **state);
 extern const struct contract_case basic_cases[], wait_cases[], limit_cases[];
-extern const struct contract_case call_cases[], argument_cases[], event_cases[], process_cases[], away_cases[];
+extern const struct contract_case call_cases[], argument_cases[], event_cases[], process_cases[],
+    away_cases[];
 extern const struct contract_case loss_cases[];
 /* What this program runs: backend_suite.c, or calls.c. */
 extern const struct contract_case *const contract_lists[];

@@ -1,11 +1,11 @@
 /* fixtures.c: one row a backend. To plug one in: add its row here and its name in meson.build. */
+#include "backends/mem/mem.h"
+#include "lab/harness/server.h"
+#include "lab/harness/skew.h"
 #include "os/clock.h"
 #include "tests/contract/contract.h"
 #include "tests/lib/fault.h"
 #include "tests/lib/lease_backend.h"
-#include "backends/mem/mem.h"
-#include "lab/harness/server.h"
-#include "lab/harness/skew.h"
 #include "tests/lib/virtual_clock.h"
 #include <dirent.h>
 #include <fcntl.h>
@@ -28,12 +28,16 @@ static const char *mem_start(void) {
     mem_clock = virtual_true_ns;
     return NULL;
 }
-static void mem_stop(void) { mem_clock = clock_now_ns; }
+static void mem_stop(void) {
+    mem_clock = clock_now_ns;
+}
 static const char *mem_url(void) {
     snprintf(url, sizeof url, "mem:contract-%d", contract_case_number);
     return url;
 }
-static void mem_pass(int64_t ms) { virtual_advance_ns(ms * NS_PER_MS); }
+static void mem_pass(int64_t ms) {
+    virtual_advance_ns(ms * NS_PER_MS);
+}
 
 /* --- mem behind the fault backend, every take and renewal done twice --- */
 
@@ -43,7 +47,8 @@ static const char *fault_start(void) {
     enum fault_op twice[] = {FAULT_ACQUIRE, FAULT_RENEW};
     fault = fault_new(1);
     assert_non_null(fault);
-    for (int i = 0; i < 2; i++) fault_set_rate(fault, twice[i], FAULT_DUPLICATE, 1000);
+    for (int i = 0; i < 2; i++)
+        fault_set_rate(fault, twice[i], FAULT_DUPLICATE, 1000);
     return mem_start();
 }
 static void fault_stop(void) {
@@ -56,7 +61,9 @@ static const struct backend_ops *leased_table(const struct backend_ops *inner) {
     return lease_backend();
 }
 
-static const struct backend_ops *fault_table(const struct backend_ops *inner) { return fault_backend(fault, inner); }
+static const struct backend_ops *fault_table(const struct backend_ops *inner) {
+    return fault_backend(fault, inner);
+}
 
 /* --- redis --- */
 
@@ -67,7 +74,9 @@ static const char *redis_start(void) {
     server_start_redis(&redis, NULL);
     return NULL;
 }
-static void redis_stop(void) { server_stop(&redis); }
+static void redis_stop(void) {
+    server_stop(&redis);
+}
 static const char *redis_url(void) {
     snprintf(url, sizeof url, "%s?prefix=case%d:", redis.url, contract_case_number);
     return url;
@@ -79,14 +88,17 @@ static struct server instances[3];
 
 static const char *redlock_start(void) {
     if (access("/usr/bin/redis-server", X_OK)) return "no redis-server here";
-    for (int i = 0; i < 3; i++) server_start_redis(&instances[i], NULL);
+    for (int i = 0; i < 3; i++)
+        server_start_redis(&instances[i], NULL);
     return NULL;
 }
 static void redlock_stop(void) {
-    for (int i = 0; i < 3; i++) server_stop(&instances[i]);
+    for (int i = 0; i < 3; i++)
+        server_stop(&instances[i]);
 }
 static const char *redlock_url(void) {
-    snprintf(url, sizeof url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?prefix=case%d:&timeout=2000",
+    snprintf(url, sizeof url,
+             "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?prefix=case%d:&timeout=2000",
              instances[0].port, instances[1].port, instances[2].port, contract_case_number);
     return url;
 }
@@ -97,7 +109,8 @@ static char file_dir[] = "/tmp/pawl-contract-XXXXXX";
 
 static void empty_directory(const char *path) {
     DIR *dir = opendir(path);
-    for (struct dirent *entry; dir && (entry = readdir(dir));) unlinkat(dirfd(dir), entry->d_name, 0);
+    for (struct dirent *entry; dir && (entry = readdir(dir));)
+        unlinkat(dirfd(dir), entry->d_name, 0);
     if (dir) closedir(dir);
     rmdir(path);
 }
@@ -128,23 +141,29 @@ static const char *postgres_start(void) {
     postgres.preload = skew_library();
     server_start_postgres(&postgres, "");
     snprintf(command, sizeof command,
-             "psql -q -v ON_ERROR_STOP=1 -h 127.0.0.1 -p %d -U postgres -d template1 -f '%s' >/dev/null 2>&1",
+             "psql -q -v ON_ERROR_STOP=1 -h 127.0.0.1 -p %d -U postgres -d template1 -f '%s' "
+             ">/dev/null 2>&1",
              postgres.port, PAWL_SQL);
     if (system(command)) fail_msg("cannot install %s", PAWL_SQL);
     return NULL;
 }
-static void postgres_stop(void) { server_stop(&postgres); }
+static void postgres_stop(void) {
+    server_stop(&postgres);
+}
 static const char *postgres_url(void) {
     static int made;
-    if (made != contract_case_number) free(server_sql(postgres.port, "CREATE DATABASE case%d", contract_case_number));
+    if (made != contract_case_number)
+        free(server_sql(postgres.port, "CREATE DATABASE case%d", contract_case_number));
     made = contract_case_number;
-    snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/case%d", postgres.port, contract_case_number);
+    snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/case%d", postgres.port,
+             contract_case_number);
     return url;
 }
 
 /* A statement that waits says nothing when it arrives, but the lock table does. */
 static bool all_wait(void *data) {
-    char *n = server_sql(postgres.port, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted");
+    char *n = server_sql(
+        postgres.port, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted");
     bool over = n && atoi(n) >= *(int *)data;
     free(n);
     return over;
@@ -165,10 +184,13 @@ static struct server etcd;
 
 static const char *etcd_start(void) {
     if (access("/usr/bin/etcd", X_OK)) return "no etcd here";
-    server_start_etcd(&etcd, (const char *const[]){"--heartbeat-interval=50", "--election-timeout=500", NULL});
+    server_start_etcd(
+        &etcd, (const char *const[]){"--heartbeat-interval=50", "--election-timeout=500", NULL});
     return NULL;
 }
-static void etcd_stop(void) { server_stop(&etcd); }
+static void etcd_stop(void) {
+    server_stop(&etcd);
+}
 static const char *etcd_url(void) {
     snprintf(url, sizeof url, "%s/case%d/", etcd.url, contract_case_number);
     return url;
@@ -179,7 +201,8 @@ const struct fixture fixtures[] = {
     {"mem", "mem", mem_start, mem_stop, mem_url, mem_pass, NULL, NULL},
     {"fault", "mem", fault_start, fault_stop, mem_url, mem_pass, fault_table, NULL},
     {"leased", "mem", mem_start, mem_stop, mem_url, mem_pass, leased_table, NULL},
-    {"postgresql", "postgresql", postgres_start, postgres_stop, postgres_url, real_pass, NULL, postgres_settle},
+    {"postgresql", "postgresql", postgres_start, postgres_stop, postgres_url, real_pass, NULL,
+     postgres_settle},
     {"etcd", "etcd", etcd_start, etcd_stop, etcd_url, real_pass, NULL, NULL},
     {"redlock", "redlock", redlock_start, redlock_stop, redlock_url, real_pass, NULL, NULL},
     {"redis", "redis", redis_start, redis_stop, redis_url, real_pass, NULL, NULL},

@@ -71,18 +71,23 @@ static void names_do_not_meet(void **state) {
     struct contender *contender[N];
     struct lock_record record;
     for (int i = 0; i < N; i++) {
-        contender[i] = i ? contender_beside(suite, contender[0], names[i]) : contender_new(suite, names[0]);
-        if (!contender_acquire(suite, contender[i], false)) fail_msg("name %d (%.40s) meets another", i, names[i]);
+        contender[i] =
+            i ? contender_beside(suite, contender[0], names[i]) : contender_new(suite, names[0]);
+        if (!contender_acquire(suite, contender[i], false))
+            fail_msg("name %d (%.40s) meets another", i, names[i]);
     }
     for (int i = 0; i < N; i++) {
         struct contender *other = contender_beside(suite, contender[0], names[i]);
-        if (contender_acquire(suite, other, false)) fail_msg("name %d (%.40s) is not excluded", i, names[i]);
+        if (contender_acquire(suite, other, false))
+            fail_msg("name %d (%.40s) is not excluded", i, names[i]);
         contender_gone(suite, other);
-        if (contender_records(suite, contender[0], names[i], &record) != 1) fail_msg("records of name %d (%.40s)", i, names[i]);
+        if (contender_records(suite, contender[0], names[i], &record) != 1)
+            fail_msg("records of name %d (%.40s)", i, names[i]);
         assert_string_equal(record.name, names[i]);
     }
     assert_int_equal(contender_records(suite, contender[0], NULL, NULL), N);
-    for (int i = 0; i < N; i++) assert_true(contender_release(suite, contender[i]));
+    for (int i = 0; i < N; i++)
+        assert_true(contender_release(suite, contender[i]));
     assert_int_equal(contender_records(suite, contender[0], NULL, NULL), 0);
 }
 
@@ -110,7 +115,8 @@ static void past_deadline_ends_at_once(void **state) {
     assert_true(contender_acquire(suite, a, false));
     int64_t start = active_clock_ns();
     struct deadline past = {clock_now_ns() - NS_PER_S, -1};
-    enum op_result result = suite->backend->acquire(b->conn, &b->request, true, past, &grant, &b->busy, &error);
+    enum op_result result =
+        suite->backend->acquire(b->conn, &b->request, true, past, &grant, &b->busy, &error);
     assert_int_not_equal(result, OP_OK);
     assert_elapsed_ms(active_elapsed_ms(start), 0, 1000);
     if (result == OP_FAILED || result == OP_INDETERMINATE) {
@@ -125,7 +131,8 @@ static void past_deadline_ends_at_once(void **state) {
 static int descriptors(void) {
     DIR *dir = opendir("/proc/self/fd");
     int n = 0;
-    while (readdir(dir)) n++;
+    while (readdir(dir))
+        n++;
     closedir(dir);
     return n;
 }
@@ -134,7 +141,8 @@ static void no_descriptor_is_left(void **state) {
     struct suite *suite = *state;
     int before = 0;
     for (int i = 0; i < 12; i++) {
-        struct contender *a = contender_new(suite, "descriptors"), *b = contender_new(suite, "descriptors");
+        struct contender *a = contender_new(suite, "descriptors"),
+                         *b = contender_new(suite, "descriptors");
         assert_true(contender_acquire(suite, a, false));
         assert_false(contender_acquire(suite, b, true));
         if (i % 2) assert_true(contender_release(suite, a));
@@ -151,7 +159,8 @@ static void descriptors_are_close_on_exec(void **state) {
     assert_true(contender_acquire(suite, a, false));
     assert_false(contender_acquire(suite, b, true));
     int fds[8], n = suite->backend->fds(a->conn, NULL, fds, 4);
-    n += suite->backend->fds(a->grant.pinned_conn ? a->grant.pinned_conn : a->conn, &a->grant, fds + n, 4);
+    n += suite->backend->fds(a->grant.pinned_conn ? a->grant.pinned_conn : a->conn, &a->grant,
+                             fds + n, 4);
     if (b->notifier) fds[n++] = suite->backend->notify_fd(b->backend);
     for (int i = 0; i < n; i++) {
         char path[64], line[128];
@@ -159,7 +168,8 @@ static void descriptors_are_close_on_exec(void **state) {
         snprintf(path, sizeof path, "/proc/self/fdinfo/%d", fds[i]);
         FILE *file = fopen(path, "r");
         assert_non_null(file);
-        while (fgets(line, sizeof line, file)) (void)sscanf(line, "flags: %o", &flags);
+        while (fgets(line, sizeof line, file))
+            (void)sscanf(line, "flags: %o", &flags);
         fclose(file);
         assert_true(flags & 02000000);
     }

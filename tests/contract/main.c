@@ -1,6 +1,7 @@
-/* main.c: contract NAME [MODULE]: runs the suite for one backend, built in or from a module file. */
-#include "tests/contract/contract.h"
+/* main.c: contract NAME [MODULE]: runs the suite for one backend, built in or from a module file.
+ */
 #include "api/registry.h"
+#include "tests/contract/contract.h"
 #include <dlfcn.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,7 +16,8 @@ static const struct backend_ops *load(const struct fixture *fixture, const char 
     const struct backend_ops *backend = NULL;
     pawl_error error = PAWL_ERROR_INIT;
     if (!path) {
-        if (registry_find_backend(fixture->scheme, &backend, &error)) fprintf(stderr, "%s\n", error.message);
+        if (registry_find_backend(fixture->scheme, &backend, &error))
+            fprintf(stderr, "%s\n", error.message);
         return backend;
     }
     void *module = dlopen(path, RTLD_NOW | RTLD_LOCAL);
@@ -28,8 +30,10 @@ static unsigned offers(const struct backend_ops *backend) {
     const struct backend_caps *caps = &backend->caps;
     bool owners = caps->lease_scope != LEASE_SCOPE_NONE && !caps->session_scoped;
     return (owners ? OWNERS | TTL : 0u) | (caps->lease_scope == LEASE_SCOPE_LOCK ? LOCK_LIFE : 0u) |
-           (caps->shared ? SHARED : NOT_SHARED) | (caps->fifo ? FIFO : 0u) | (caps->notifications ? NOTIFIER : 0u) |
-           (caps->lease_scope == LEASE_SCOPE_NONE ? DESCRIPTORS : 0u) | (backend->break_lock ? BREAKABLE : 0u) |
+           (caps->shared ? SHARED : NOT_SHARED) | (caps->fifo ? FIFO : 0u) |
+           (caps->notifications ? NOTIFIER : 0u) |
+           (caps->lease_scope == LEASE_SCOPE_NONE ? DESCRIPTORS : 0u) |
+           (backend->break_lock ? BREAKABLE : 0u) |
            (strcmp(caps->scheme, "file") != 0 && strcmp(caps->scheme, "mem") != 0 ? SERVERS : 0u);
 }
 
@@ -58,14 +62,17 @@ int main(int argc, char **argv) {
     struct CMUnitTest all[64];
     size_t n = 0;
     if (argc < 2) return 2;
-    for (suite.fixture = fixtures; suite.fixture->name && strcmp(suite.fixture->name, argv[1]) != 0;) suite.fixture++;
+    for (suite.fixture = fixtures;
+         suite.fixture->name && strcmp(suite.fixture->name, argv[1]) != 0;)
+        suite.fixture++;
     if (!suite.fixture->name) return 2;
     if (!(suite.backend = load(suite.fixture, argc > 2 ? argv[2] : NULL))) return 1;
     const char *why = suite.fixture->start();
     if (why) return skip_all(why);
     if (suite.fixture->wrap) suite.backend = suite.fixture->wrap(suite.backend);
     contract_prepare(&suite, argc > 2 ? argv[2] : NULL);
-    for (const struct contract_case *const *list = contract_lists; *list; list++) add(all, &n, *list, &suite);
+    for (const struct contract_case *const *list = contract_lists; *list; list++)
+        add(all, &n, *list, &suite);
     if (getenv("CONTRACT_ONLY")) cmocka_set_test_filter(getenv("CONTRACT_ONLY"));
     int failed = _cmocka_run_group_tests(argv[1], all, n, NULL, NULL);
     suite.fixture->stop();

@@ -1,6 +1,6 @@
-/* oom.c: the calls of pawl.h over mem: while memory runs out: the n-th allocation fails, for every n, once or from then
- * on. Nothing crashes, every failure has a code and a text, and behind it nothing is left. The linker hands the
- * library's allocations to this file (--wrap). */
+/* oom.c: the calls of pawl.h over mem: while memory runs out: the n-th allocation fails, for every
+ * n, once or from then on. Nothing crashes, every failure has a code and a text, and behind it
+ * nothing is left. The linker hands the library's allocations to this file (--wrap). */
 #include "os/clock.h"
 #include "pawl.h"
 #include <errno.h>
@@ -18,7 +18,8 @@ static long fail_at, calls; /* fail_at 0: never */
 static int for_good;
 
 static int fails(void) {
-    long n = __atomic_add_fetch(&calls, 1, __ATOMIC_SEQ_CST), at = __atomic_load_n(&fail_at, __ATOMIC_SEQ_CST);
+    long n = __atomic_add_fetch(&calls, 1, __ATOMIC_SEQ_CST),
+         at = __atomic_load_n(&fail_at, __ATOMIC_SEQ_CST);
     if (!at || (n != at && !(for_good && n > at))) return 0;
     errno = ENOMEM;
     return 1;
@@ -35,11 +36,21 @@ void *__wrap_realloc(void *old, size_t size);
 char *__wrap_strdup(const char *text);
 char *__wrap_strndup(const char *text, size_t size);
 
-void *__wrap_malloc(size_t size) { return fails() ? NULL : __real_malloc(size); }
-void *__wrap_calloc(size_t n, size_t size) { return fails() ? NULL : __real_calloc(n, size); }
-void *__wrap_realloc(void *old, size_t size) { return fails() ? NULL : __real_realloc(old, size); }
-char *__wrap_strdup(const char *text) { return fails() ? NULL : __real_strdup(text); }
-char *__wrap_strndup(const char *text, size_t size) { return fails() ? NULL : __real_strndup(text, size); }
+void *__wrap_malloc(size_t size) {
+    return fails() ? NULL : __real_malloc(size);
+}
+void *__wrap_calloc(size_t n, size_t size) {
+    return fails() ? NULL : __real_calloc(n, size);
+}
+void *__wrap_realloc(void *old, size_t size) {
+    return fails() ? NULL : __real_realloc(old, size);
+}
+char *__wrap_strdup(const char *text) {
+    return fails() ? NULL : __real_strdup(text);
+}
+char *__wrap_strndup(const char *text, size_t size) {
+    return fails() ? NULL : __real_strndup(text, size);
+}
 
 static void set_failure(long at, int good) {
     __atomic_store_n(&calls, 0, __ATOMIC_SEQ_CST);
@@ -49,9 +60,10 @@ static void set_failure(long at, int good) {
 
 /* A call went well, or says that it is out of memory. */
 static int checked(int code, const pawl_error *error, const char *what) {
-    if (code != PAWL_OK && (code != PAWL_EINTERNAL || error->code != code || !strstr(error->message, "memory")))
-        fail_msg("%s at allocation %ld%s: %d, %d '%s'", what, fail_at, for_good ? " and on" : "", code, error->code,
-                 error->message);
+    if (code != PAWL_OK &&
+        (code != PAWL_EINTERNAL || error->code != code || !strstr(error->message, "memory")))
+        fail_msg("%s at allocation %ld%s: %d, %d '%s'", what, fail_at, for_good ? " and on" : "",
+                 code, error->code, error->message);
     return code;
 }
 
@@ -71,7 +83,8 @@ static pawl_lock *acquire(pawl_client *client, const char *name, int expected) {
     options.wait_ms = expected == PAWL_OK ? 0 : 20;
     options.label = "of its own";
     int code = client ? pawl_acquire(client, name, &options, &lock, &error) : PAWL_OK;
-    if (code != expected || code == PAWL_OK) checked(client ? code : PAWL_OK, &error, "pawl_acquire");
+    if (code != expected || code == PAWL_OK)
+        checked(client ? code : PAWL_OK, &error, "pawl_acquire");
     return lock;
 }
 
@@ -84,14 +97,18 @@ static void is_async(pawl_client *client) {
     pawl_event event = PAWL_EVENT_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock = NULL;
-    if (!client || checked(pawl_acquire_async(client, "oom/event", NULL, NULL, &lock, &error), &error, "start")) return;
+    if (!client || checked(pawl_acquire_async(client, "oom/event", NULL, NULL, &lock, &error),
+                           &error, "start"))
+        return;
     for (int64_t end = clock_after_ms(clock_now_ns(), 10000); !pawl_next_event(client, &event);) {
         if (clock_now_ns() > end) fail_msg("no event at allocation %ld", fail_at);
         struct pollfd p = {.fd = pawl_event_fd(client), .events = POLLIN};
         poll(&p, 1, 100);
     }
-    if (event.type == PAWL_EVENT_FAILED) assert_int_equal(event.code, PAWL_EINTERNAL);
-    else assert_int_equal(event.type, PAWL_EVENT_GRANTED);
+    if (event.type == PAWL_EVENT_FAILED)
+        assert_int_equal(event.code, PAWL_EINTERNAL);
+    else
+        assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     release(lock);
 }
 
@@ -120,7 +137,8 @@ static void nothing_is_left(void) {
     int entries = 0;
     pawl_client *client = open_client();
     assert_int_equal(pawl_inspect(client, NULL, 1000, count, &entries, NULL), PAWL_OK);
-    if (entries) fail_msg("%d entries are left behind a failure of allocation %ld", entries, fail_at);
+    if (entries)
+        fail_msg("%d entries are left behind a failure of allocation %ld", entries, fail_at);
     pawl_close(client);
 }
 

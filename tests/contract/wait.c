@@ -6,7 +6,9 @@
 #include <stdio.h>
 #include <string.h>
 
-static const struct backend_caps *caps_of(struct suite *suite) { return &suite->backend->caps; }
+static const struct backend_caps *caps_of(struct suite *suite) {
+    return &suite->backend->caps;
+}
 /* Longer than a machine stands still between two steps of a test. */
 static int64_t short_ttl(struct suite *suite) {
     return caps_of(suite)->ttl_min_ms > 1500 ? caps_of(suite)->ttl_min_ms : 1500;
@@ -35,7 +37,8 @@ static void in_order(void **state) {
     }
     for (int i = 0; i < 5; i++) {
         assert_true(contender_release(suite, line[i]));
-        for (int j = 5; j > i + 1; j--) assert_false(contender_acquire(suite, line[j], true));
+        for (int j = 5; j > i + 1; j--)
+            assert_false(contender_acquire(suite, line[j], true));
         assert_false(contender_acquire(suite, barger, false));
         assert_true(contender_await(suite, line[i + 1]));
         assert_true(line[i + 1]->grant.token > line[i]->grant.token);
@@ -61,7 +64,8 @@ static void waiters_are_recorded(void **state) {
 
 static void hub_wakes_exactly_one(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "hub"), *b = contender_new(suite, "hub"), *c = contender_beside(suite, b, "hub");
+    struct contender *a = contender_new(suite, "hub"), *b = contender_new(suite, "hub"),
+                     *c = contender_beside(suite, b, "hub");
     struct contender *d = contender_new(suite, "hub");
     assert_true(contender_acquire(suite, a, false));
     assert_false(contender_acquire(suite, b, true));
@@ -70,7 +74,8 @@ static void hub_wakes_exactly_one(void **state) {
     contender_hear_all(suite); /* where a waiter is told when its watch stands */
     b->woken = c->woken = d->woken = 0;
     assert_true(contender_release(suite, a));
-    for (int64_t end = soon().at_ns; !b->woken && clock_now_ns() < end;) contender_hear(suite, b, end);
+    for (int64_t end = soon().at_ns; !b->woken && clock_now_ns() < end;)
+        contender_hear(suite, b, end);
     assert_true(contender_acquire(suite, b, true));
     contender_hear(suite, b, 0);
     contender_hear(suite, d, 0);
@@ -78,7 +83,8 @@ static void hub_wakes_exactly_one(void **state) {
     assert_int_equal(c->woken, 0);
     assert_int_equal(d->woken, 0);
     assert_true(contender_release(suite, b));
-    for (int64_t end = soon().at_ns; !c->woken && clock_now_ns() < end;) contender_hear(suite, c, end);
+    for (int64_t end = soon().at_ns; !c->woken && clock_now_ns() < end;)
+        contender_hear(suite, c, end);
     assert_int_equal(c->woken, 1);
     assert_true(contender_acquire(suite, c, true));
 }
@@ -105,7 +111,8 @@ static void forget_hands_on(void **state) {
 
 static void waiter_that_died_costs_a_claim_time(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "dead"), *b = contender_new(suite, "dead"), *c = contender_new(suite, "dead");
+    struct contender *a = contender_new(suite, "dead"), *b = contender_new(suite, "dead"),
+                     *c = contender_new(suite, "dead");
     assert_true(contender_acquire(suite, a, false));
     assert_false(contender_acquire(suite, b, true));
     assert_false(contender_acquire(suite, c, true));
@@ -140,7 +147,8 @@ static void expiry_frees(void **state) {
 
 static void expiry_serves_the_first_waiter(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "expiry-wait"), *b = contender_new(suite, "expiry-wait");
+    struct contender *a = contender_new(suite, "expiry-wait"),
+                     *b = contender_new(suite, "expiry-wait");
     contender_ttl(a, short_ttl(suite));
     assert_true(contender_acquire(suite, a, false));
     assert_false(contender_acquire(suite, b, true));
@@ -168,7 +176,8 @@ static void renew_holds_on(void **state) {
 
 static void shared_matrix(void **state) {
     struct suite *suite = *state;
-    struct contender *r1 = contender_new(suite, "matrix"), *r2 = contender_new(suite, "matrix"), *w = contender_new(suite, "matrix");
+    struct contender *r1 = contender_new(suite, "matrix"), *r2 = contender_new(suite, "matrix"),
+                     *w = contender_new(suite, "matrix");
     struct lock_record record = {0};
     contender_shared(r1);
     contender_shared(r2);
@@ -192,12 +201,15 @@ static void shared_matrix(void **state) {
 
 static void shared_is_refused_where_it_is_not(void **state) {
     struct suite *suite = *state;
-    struct contender *r = contender_new(suite, "no-shared"), *other = contender_new(suite, "no-shared");
+    struct contender *r = contender_new(suite, "no-shared"),
+                     *other = contender_new(suite, "no-shared");
     struct lock_grant grant = {0};
     pawl_error error = PAWL_ERROR_INIT;
     contender_shared(r);
-    enum op_result result = suite->backend->acquire(r->conn, &r->request, false, soon(), &grant, &r->busy, &error);
-    if (result == OP_OK) { /* the core refuses it before; if it comes here, it is at least exclusive */
+    enum op_result result =
+        suite->backend->acquire(r->conn, &r->request, false, soon(), &grant, &r->busy, &error);
+    if (result ==
+        OP_OK) { /* the core refuses it before; if it comes here, it is at least exclusive */
         assert_false(contender_acquire(suite, other, false));
         suite->backend->free_grant(&grant, false);
     } else {

@@ -17,7 +17,8 @@ static void is_gone(pawl::lock &lock, const std::string &how) {
         code = e.code;
     }
     must(code == PAWL_ELOST, (how + ": check() throws PAWL_ELOST").c_str());
-    must(!lock.held() && lock.token() == 0 && lock.name().empty(), (how + ": not held, no token, no name").c_str());
+    must(!lock.held() && lock.token() == 0 && lock.name().empty(),
+         (how + ": not held, no token, no name").c_str());
     lock.release(); /* once more is nothing */
 }
 
@@ -26,7 +27,8 @@ int main() {
     pawl::lock first(client, "n");
     const int64_t token = first.token();
     pawl::lock second(std::move(first));
-    must(second.held() && second.token() == token && second.name() == "n", "it is held by whom it was moved to");
+    must(second.held() && second.token() == token && second.name() == "n",
+         "it is held by whom it was moved to");
     second.check();
     is_gone(first, "moved from");
     second.release();

@@ -1,5 +1,6 @@
-/* driver.c: main of a fuzz target without libFuzzer, for ./check: each file of the corpus, then changed copies of them
- * from a fixed seed. TAP with one case. Under libFuzzer (./check --fuzz SECONDS) this file is not linked. */
+/* driver.c: main of a fuzz target without libFuzzer, for ./check: each file of the corpus, then
+ * changed copies of them from a fixed seed. TAP with one case. Under libFuzzer (./check --fuzz
+ * SECONDS) this file is not linked. */
 #include "tests/fuzz/fuzz.h"
 #include <dirent.h>
 #include <stdio.h>
@@ -22,8 +23,12 @@ static size_t change(unsigned char *text, size_t size) {
     for (size_t times = 1 + below(4); times > 0 && size > 0; times--) {
         size_t at = below(size), n = 1 + below(size - at > 8 ? 8 : size - at);
         switch (below(5)) {
-        case 0: text[at] ^= (unsigned char)(1u << below(8)); break;
-        case 1: text[at] = (unsigned char)special[below(sizeof special)]; break;
+        case 0:
+            text[at] ^= (unsigned char)(1u << below(8));
+            break;
+        case 1:
+            text[at] = (unsigned char)special[below(sizeof special)];
+            break;
         case 2:
             memmove(text + at, text + at + n, size - at - n);
             size -= n;
@@ -33,14 +38,16 @@ static size_t change(unsigned char *text, size_t size) {
             memmove(text + at + n, text + at, size - at);
             size += n;
             break;
-        default: size = at;
+        default:
+            size = at;
         }
     }
     return size;
 }
 
 static void one(const unsigned char *data, size_t size) {
-    unsigned char *exact = malloc(size ? size : 1); /* so that a sanitizer sees a step beyond the end */
+    /* so that a sanitizer sees a step beyond the end */
+    unsigned char *exact = malloc(size ? size : 1);
     if (!exact) abort();
     memcpy(exact, data, size);
     LLVMFuzzerTestOneInput(exact, size);
@@ -68,6 +75,7 @@ int main(int argc, char **argv) {
     }
     if (folder) closedir(folder);
     one(text, 0);
-    printf("%s 1 - %d files, each with %d changed copies\n", files ? "ok" : "not ok", files, changes);
+    printf("%s 1 - %d files, each with %d changed copies\n", files ? "ok" : "not ok", files,
+           changes);
     return !files;
 }

@@ -1,4 +1,5 @@
-/* fuzz.h: what a fuzz target is: a function that must survive any input, and abort if a promise is broken. */
+/* fuzz.h: what a fuzz target is: a function that must survive any input, and abort if a promise is
+ * broken. */
 #ifndef PAWL_TESTS_FUZZ_FUZZ_H
 #define PAWL_TESTS_FUZZ_FUZZ_H
 #include <stddef.h>
@@ -6,8 +7,8 @@
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
-#define MUST(condition)                                                                                                \
-    do                                                                                                                 \
-        if (!(condition)) __builtin_trap();                                                                            \
+#define MUST(condition)                                                                            \
+    do                                                                                             \
+        if (!(condition)) __builtin_trap();                                                        \
     while (0)
 #endif

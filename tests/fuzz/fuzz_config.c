@@ -1,6 +1,6 @@
 /* Any text as a configuration file: read, or refused with 125. */
-#include "cli/common/output.h"
 #include "cli/common/config.h"
+#include "cli/common/output.h"
 #include "tests/fuzz/fuzz.h"
 #include <fcntl.h>
 #include <stdio.h>

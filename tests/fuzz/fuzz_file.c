@@ -1,10 +1,10 @@
-/* Any bytes as the files of file:, which other programs may write: shown or refused, and what is not ours is not
- * written. The first byte chooses: the counter of tokens; a lock file as it is; or the slots of a good one, one a
- * line. */
+/* Any bytes as the files of file:, which other programs may write: shown or refused, and what is
+ * not ours is not written. The first byte chooses: the counter of tokens; a lock file as it is; or
+ * the slots of a good one, one a line. */
 #include "backend.h"
-#include "os/clock.h"
-#include "backends/file/token.h"
 #include "backends/file/lockfile.h"
+#include "backends/file/token.h"
+#include "os/clock.h"
 #include "tests/fuzz/fuzz.h"
 #include <fcntl.h>
 #include <stdio.h>
@@ -21,7 +21,9 @@ static char good_lock[MOST], good_counter[COUNTER_SIZE];
 static struct backend *backend;
 static struct backend_conn *conn;
 
-static struct deadline soon(void) { return (struct deadline){clock_after_ms(clock_now_ns(), 2000), -1}; }
+static struct deadline soon(void) {
+    return (struct deadline){clock_after_ms(clock_now_ns(), 2000), -1};
+}
 
 static void clean(void) {
     unlink(lock_path);
@@ -42,15 +44,21 @@ static void put(const char *path, const char *text, size_t size) {
 }
 
 static enum op_result turn(void) {
-    struct lock_request request = {.name = "n", .name_len = 1, .owner = {1}, .ttl_ms = 1000, .holder_info = "pid=1&command=fuzz"};
+    struct lock_request request = {.name = "n",
+                                   .name_len = 1,
+                                   .owner = {1},
+                                   .ttl_ms = 1000,
+                                   .holder_info = "pid=1&command=fuzz"};
     struct lock_grant grant = {0}, *all[1] = {&grant};
     struct lock_busy_info busy = {.wake_fd = -1};
     pawl_error error = PAWL_ERROR_INIT;
-    enum op_result released, result = file_backend.acquire(conn, &request, false, soon(), &grant, &busy, &error);
+    enum op_result released,
+        result = file_backend.acquire(conn, &request, false, soon(), &grant, &busy, &error);
     grant.request = &request;
     if (result == OP_OK) {
         MUST(grant.token > 0);
-        MUST(file_backend.release(conn, all, 1, soon(), &released, &error) == OP_OK && released == OP_OK);
+        MUST(file_backend.release(conn, all, 1, soon(), &released, &error) == OP_OK &&
+             released == OP_OK);
         file_backend.free_grant(&grant, false);
     } else if (result == OP_REJECTED) {
         MUST(strlen(busy.holder) < sizeof busy.holder);
@@ -82,7 +90,8 @@ static bool each(const struct lock_record *r, void *data) {
     return true;
 }
 
-/* With every byte of the file locked by somebody else, so that each record counts as one of the living. */
+/* With every byte of the file locked by somebody else, so that each record counts as one of the
+ * living. */
 static void look(void) {
     pawl_error error = PAWL_ERROR_INIT;
     struct flock all = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
@@ -116,7 +125,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         pawl_error error = PAWL_ERROR_INIT;
         enum op_result result = file_backend.tokens(conn, false, 0, soon(), &tokens, &error);
         if (turn() == OP_FAILED) /* damaged: left as it is, for people to look at */
-            MUST(get(counter_path, after, sizeof after) == length && memcmp(after, content, length) == 0);
+            MUST(get(counter_path, after, sizeof after) == length &&
+                 memcmp(after, content, length) == 0);
         MUST(result == OP_OK || error.message[0]);
         unlink(counter_path);
         put(counter_path, good_counter, sizeof good_counter);
@@ -130,6 +140,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     }
     put(lock_path, content, length);
     look();
-    if (turn() == OP_FAILED) MUST(get(lock_path, after, sizeof after) == length && memcmp(after, content, length) == 0);
+    if (turn() == OP_FAILED)
+        MUST(get(lock_path, after, sizeof after) == length && memcmp(after, content, length) == 0);
     return 0;
 }

@@ -1,6 +1,6 @@
 /* Any text as a history: read and judged, or refused with the line named. */
-#include "tests/fuzz/fuzz.h"
 #include "lab/history/history.h"
+#include "tests/fuzz/fuzz.h"
 #include <stdio.h>
 #include <string.h>
 

@@ -1,5 +1,5 @@
-/* Any text as a holder's about, which another machine wrote: no control character reaches a terminal. And any text as a
- * label of ours: what we write, we can read. */
+/* Any text as a holder's about, which another machine wrote: no control character reaches a
+ * terminal. And any text as a label of ours: what we write, we can read. */
 #include "base/holder_info.h"
 #include "tests/fuzz/fuzz.h"
 #include <stdlib.h>
@@ -15,7 +15,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     text[size] = 0;
     holder_info_describe(text, said, sizeof said);
     MUST(*said);
-    for (const char *p = said; *p; p++) MUST((unsigned char)*p >= 32 && *p != 127);
+    for (const char *p = said; *p; p++)
+        MUST((unsigned char)*p >= 32 && *p != 127);
     holder_info_encode(text, 0, mine);
     MUST(strlen(mine) < sizeof mine);
     holder_info_parse(mine, &holder_info, &entry);

@@ -1,8 +1,9 @@
-/* Any content of a lock file, which another user of the directory may have written: what comes out of it is printable
- * and bounded, a name comes back as the file name that it has, and nothing is read beyond the end. And any content of
- * the token counter: it is believed only if it is, byte for byte, what we would have written. */
-#include "backends/file/token.c"
+/* Any content of a lock file, which another user of the directory may have written: what comes out
+ * of it is printable and bounded, a name comes back as the file name that it has, and nothing is
+ * read beyond the end. And any content of the token counter: it is believed only if it is, byte for
+ * byte, what we would have written. */
 #include "backends/file/lockfile.h"
+#include "backends/file/token.c"
 #include "tests/fuzz/fuzz.h"
 #include <stdlib.h>
 #include <sys/mman.h>
@@ -13,11 +14,13 @@ static void look(int fd, int64_t size) {
     for (int i = 0; i < lockfile_slots(size); i++)
         if (lockfile_read(fd, i, &slot)) {
             MUST(strlen(slot.holder_info) < sizeof slot.holder_info && strchr("xswr", slot.kind));
-            for (const char *p = slot.holder_info; *p; p++) MUST(*p > ' ' && *p <= '~');
+            for (const char *p = slot.holder_info; *p; p++)
+                MUST(*p > ' ' && *p <= '~');
             MUST(!lockfile_living(fd, &slot));
         }
     MUST(!lockfile_holder(fd, &slot));
-    if (!lockfile_headed(fd) || !lockfile_name(fd, name) || !name_encode(name, strlen(name), file)) return;
+    if (!lockfile_headed(fd) || !lockfile_name(fd, name) || !name_encode(name, strlen(name), file))
+        return;
     if (!name_is_short(file)) MUST(name_decode(file, back) && strcmp(back, name) == 0);
 }
 
@@ -40,8 +43,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     count(data, size);
     memcpy(text, data, size);
     text[size] = 0;
-    if (name_decode(text, name)) MUST(name_encode(name, strlen(name), file) && strcmp(file, text) == 0);
-    if (name_encode(text, size, file)) MUST(strlen(file) < sizeof file && *file != '.' && !strchr(file, '/'));
+    if (name_decode(text, name))
+        MUST(name_encode(name, strlen(name), file) && strcmp(file, text) == 0);
+    if (name_encode(text, size, file))
+        MUST(strlen(file) < sizeof file && *file != '.' && !strchr(file, '/'));
     free(text);
     return 0;
 }

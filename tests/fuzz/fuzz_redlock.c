@@ -1,8 +1,8 @@
 /* Any bytes as the answers of all three instances. The first byte chooses the question. */
 #include "backends/redlock/redlock.h"
+#include "module.h"
 #include "os/clock.h"
 #include "tests/fuzz/fuzz.h"
-#include "module.h"
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
@@ -30,7 +30,8 @@ static struct backend *opened(void) {
 static void ask(struct backend_conn *s, int request) {
     const struct backend_ops *ops = pawl_backend;
     struct deadline deadline = {clock_after_ms(clock_now_ns(), 100), -1};
-    struct lock_request lock_request = {.name = "nightly", .name_len = 7, .ttl_ms = 15000, .holder_info = "host=h"};
+    struct lock_request lock_request = {
+        .name = "nightly", .name_len = 7, .ttl_ms = 15000, .holder_info = "host=h"};
     struct lock_grant grant = {.request = &lock_request, .token = 1796043852700012};
     struct backend_lease lease = {.ttl_ms = 15000, .grant = &grant}, *leases[] = {&lease, &lease};
     struct lock_grant *grants[] = {&grant, &grant};
@@ -47,16 +48,28 @@ static void ask(struct backend_conn *s, int request) {
         if (result == OP_REJECTED) MUST(busy.retry_after_ms > 0 && busy.wake_fd == -1);
         if (result == OP_OK) ops->free_grant(&grant, false);
         break;
-    case 2: result = ops->cancel(s, &lock_request, deadline, &error); break;
-    case 3: result = ops->release(s, grants, 2, deadline, each_result, &error); break;
+    case 2:
+        result = ops->cancel(s, &lock_request, deadline, &error);
+        break;
+    case 3:
+        result = ops->release(s, grants, 2, deadline, each_result, &error);
+        break;
     case 4:
         result = ops->renew(s, leases, 2, deadline, each_result, left, &error);
-        for (int i = 0; i < 2; i++) MUST(each_result[i] <= OP_INDETERMINATE);
+        for (int i = 0; i < 2; i++)
+            MUST(each_result[i] <= OP_INDETERMINATE);
         break;
-    case 5: result = ops->verify(s, &grant, deadline, &error); break;
-    case 6: result = ops->list(s, "nightly", each, NULL, deadline, &error); break;
-    case 7: result = ops->list(s, NULL, each, NULL, deadline, &error); break;
-    default: result = ops->tokens(s, true, 5, deadline, &tokens, &error);
+    case 5:
+        result = ops->verify(s, &grant, deadline, &error);
+        break;
+    case 6:
+        result = ops->list(s, "nightly", each, NULL, deadline, &error);
+        break;
+    case 7:
+        result = ops->list(s, NULL, each, NULL, deadline, &error);
+        break;
+    default:
+        result = ops->tokens(s, true, 5, deadline, &tokens, &error);
     }
     if (result == OP_FAILED || result == OP_INDETERMINATE) MUST(error.code && error.message[0]);
 }
@@ -73,7 +86,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     for (int i = 0; i < backend->n; i++) {
         struct redlock_node *p = &s->nodes[i];
         MUST(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends[i]) == 0);
-        MUST(write(ends[i][1], data + 1, size - 1) == (ssize_t)size - 1 && shutdown(ends[i][1], SHUT_WR) == 0);
+        MUST(write(ends[i][1], data + 1, size - 1) == (ssize_t)size - 1 &&
+             shutdown(ends[i][1], SHUT_WR) == 0);
         node_init(p, &backend->place, &backend->place.hosts[i]);
         MUST(resp_open(&p->wire, ends[i][0], NULL, p->node, "pawl:"));
         p->state = data[0] & 16 ? NODE_GREETING : NODE_READY;
@@ -81,7 +95,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         atomic_store(&backend->slow[i], false);
     }
     ask(s, data[0] % 16 % 9);
-    for (int i = 0; i < backend->n; i++) close(ends[i][1]);
+    for (int i = 0; i < backend->n; i++)
+        close(ends[i][1]);
     redlock_drop(s, true);
     return 0;
 }

@@ -1,7 +1,7 @@
 /* Any text as a URL: parsed or refused with a reason, and never is a password shown. */
-#include "tests/fuzz/fuzz.h"
 #include "base/redact.h"
 #include "base/url.h"
+#include "tests/fuzz/fuzz.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -19,7 +19,8 @@ static void must_hide_marker(const char *text) {
     struct url *url = NULL;
     pawl_error error = PAWL_ERROR_INIT;
     if (url_parse(text, &url, &error) == PAWL_OK) {
-        for (size_t i = 0; i < url->n_hosts; i++) MUST(!strstr(url->hosts[i].host, MARKER));
+        for (size_t i = 0; i < url->n_hosts; i++)
+            MUST(!strstr(url->hosts[i].host, MARKER));
         url_reject_unknown_params(url, &error);
     }
     MUST(!strstr(error.message, MARKER));
@@ -43,8 +44,10 @@ static void check_as_password(const uint8_t *data, size_t size) {
     char password[16 * sizeof MARKER + 1] = "";
     char *end = password;
     for (size_t i = size > 16 ? size - 16 : 0; i < size; i++) {
-        if (data[i] % 4 == 0) end = stpcpy(end, MARKER);
-        else *end++ = alphabet[data[i] % (sizeof alphabet - 1)];
+        if (data[i] % 4 == 0)
+            end = stpcpy(end, MARKER);
+        else
+            *end++ = alphabet[data[i] % (sizeof alphabet - 1)];
     }
 
     for (size_t i = 0; i < sizeof forms / sizeof *forms; i++) {
@@ -66,12 +69,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     if (url_parse(text, &url, &error) == PAWL_OK) {
         MUST(url->scheme && *url->scheme && url->rest && url->path && url->redacted);
         if (url->password && *url->password) MUST(strstr(url->redacted, "***"));
-        for (size_t i = 0; i < url->n_hosts; i++) MUST(url->hosts[i].port >= 0 && url->hosts[i].port < 65536);
-        if (url_reject_unknown_params(url, &error) != PAWL_OK) MUST(url->n_params > 0 && error.message[0]);
+        for (size_t i = 0; i < url->n_hosts; i++)
+            MUST(url->hosts[i].port >= 0 && url->hosts[i].port < 65536);
+        if (url_reject_unknown_params(url, &error) != PAWL_OK)
+            MUST(url->n_params > 0 && error.message[0]);
         const char *password = url_param(url, "password");
         if (password && *password) MUST(strstr(url->redacted, "***"));
         struct url *again = NULL; /* what is shown is a URL as well, but for secrets in it */
-        if (url_parse(url->redacted, &again, NULL) == PAWL_OK) MUST(strcmp(again->scheme, url->scheme) == 0);
+        if (url_parse(url->redacted, &again, NULL) == PAWL_OK)
+            MUST(strcmp(again->scheme, url->scheme) == 0);
         url_free(again);
     } else {
         MUST(error.code == PAWL_EINVALID && error.message[0]);

@@ -43,4 +43,6 @@ int64_t active_clock_ns(void) {
     return ran;
 }
 
-int64_t active_elapsed_ms(int64_t start_ns) { return (active_clock_ns() - start_ns) / NS_PER_MS; }
+int64_t active_elapsed_ms(int64_t start_ns) {
+    return (active_clock_ns() - start_ns) / NS_PER_MS;
+}

@@ -27,4 +27,6 @@ json_t *bench_run(const char *options, ...) {
     return row;
 }
 
-double bench_number(const json_t *row, const char *key) { return json_number_value(json_object_get(row, key)); }
+double bench_number(const json_t *row, const char *key) {
+    return json_number_value(json_object_get(row, key));
+}

@@ -3,7 +3,7 @@
 #define PAWL_TESTS_LIB_CERTIFICATES_H
 #include <stdbool.h>
 
-/* In dir: an authority (ca), a server's for "lock.test" and 127.0.0.1 (server), and a client's (client): .crt and .key
- * of each. */
+/* In dir: an authority (ca), a server's for "lock.test" and 127.0.0.1 (server), and a client's
+ * (client): .crt and .key of each. */
 bool make_certificates(const char *dir);
 #endif

@@ -9,8 +9,8 @@
 struct late {
     struct late *next;
     enum fault_op op;
-    struct backend_conn *inner; /* of its own: the one that sent it is dropped */
-    struct lock_request request;    /* with copies of what it points at */
+    struct backend_conn *inner;  /* of its own: the one that sent it is dropped */
+    struct lock_request request; /* with copies of what it points at */
     struct lock_grant grant;
     struct backend_lease lease;
     bool queue;
@@ -61,7 +61,8 @@ static enum fault_kind scripted(struct fault *fault, enum fault_op op) {
     for (int i = 0; i < fault->n_script; i++) {
         if (fault->script[i].op != op) continue;
         enum fault_kind kind = fault->script[i].kind;
-        memmove(&fault->script[i], &fault->script[i + 1], (size_t)(fault->n_script - i - 1) * sizeof fault->script[0]);
+        memmove(&fault->script[i], &fault->script[i + 1],
+                (size_t)(fault->n_script - i - 1) * sizeof fault->script[0]);
         fault->n_script--;
         return kind;
     }
@@ -90,14 +91,16 @@ static bool travel(struct fault *fault, enum fault_phase leg, struct deadline de
 }
 
 /* What the caller sees of a question that goes wrong before or after its effect. */
-static enum op_result wrong(struct backend_conn *conn, enum fault_kind kind, struct deadline deadline, pawl_error *error) {
+static enum op_result wrong(struct backend_conn *conn, enum fault_kind kind,
+                            struct deadline deadline, pawl_error *error) {
     if (kind == FAULT_DENIED) {
         error_set(error, PAWL_EDENIED, "fault", "asking: denied on purpose");
         return OP_FAILED;
     }
     conn->dead = true;
     if (kind != FAULT_REFUSED) travel(conn->backend->fault, FAULT_PHASE_TIMEOUT, deadline);
-    error_set(error, PAWL_EUNREACHABLE, "fault", "asking: %s on purpose", kind == FAULT_REFUSED ? "refused" : "lost");
+    error_set(error, PAWL_EUNREACHABLE, "fault", "asking: %s on purpose",
+              kind == FAULT_REFUSED ? "refused" : "lost");
     return kind == FAULT_REFUSED ? OP_FAILED : OP_INDETERMINATE;
 }
 
@@ -125,8 +128,10 @@ static struct request ask(struct backend_conn *conn, enum fault_op op, struct de
 
 /* `says` is what the service said, if it was asked. */
 static enum op_result answer(const struct request *q, enum op_result result, pawl_error *error) {
-    if (!q->effect || q->kind == FAULT_REPLY_LOST) return wrong(q->conn, q->kind, q->deadline, error);
-    if (!travel(q->fault, FAULT_PHASE_REPLY, q->deadline)) return wrong(q->conn, FAULT_REPLY_LOST, q->deadline, error);
+    if (!q->effect || q->kind == FAULT_REPLY_LOST)
+        return wrong(q->conn, q->kind, q->deadline, error);
+    if (!travel(q->fault, FAULT_PHASE_REPLY, q->deadline))
+        return wrong(q->conn, FAULT_REPLY_LOST, q->deadline, error);
     return result;
 }
 
@@ -146,8 +151,8 @@ static void throw_late_away(struct fault *fault) {
     }
 }
 
-static void keep_late(struct request *q, enum fault_op op, const struct lock_request *request, const struct lock_grant *grant,
-                      bool queue) {
+static void keep_late(struct request *q, enum fault_op op, const struct lock_request *request,
+                      const struct lock_grant *grant, bool queue) {
     struct late *late = q->kind == FAULT_LATE ? calloc(1, sizeof *late) : NULL;
     if (!late) return;
     if (q->inner->connect(q->conn->backend->inner, q->deadline, &late->inner, NULL) != OP_OK) {
@@ -164,7 +169,8 @@ static void keep_late(struct request *q, enum fault_op op, const struct lock_req
     late->lease = (struct backend_lease){.ttl_ms = request->ttl_ms, .grant = &late->grant};
     late->request.lease = &late->lease;
     struct late **end = &q->fault->late;
-    while (*end) end = &(*end)->next;
+    while (*end)
+        end = &(*end)->next;
     *end = late;
 }
 
@@ -176,11 +182,15 @@ static void arrive(const struct backend_ops *inner, struct late *late) {
     enum op_result result;
     int64_t left;
     if (late->op == FAULT_ACQUIRE) {
-        if (inner->acquire(late->inner, &late->request, late->queue, deadline, &grant, &busy, NULL) == OP_OK)
+        if (inner->acquire(late->inner, &late->request, late->queue, deadline, &grant, &busy,
+                           NULL) == OP_OK)
             inner->free_grant(&grant, false);
-    } else if (late->op == FAULT_CANCEL) inner->cancel(late->inner, &late->request, deadline, NULL);
-    else if (late->op == FAULT_RELEASE) inner->release(late->inner, &one, 1, deadline, &result, NULL);
-    else if (late->op == FAULT_RENEW) inner->renew(late->inner, &lease, 1, deadline, &result, &left, NULL);
+    } else if (late->op == FAULT_CANCEL)
+        inner->cancel(late->inner, &late->request, deadline, NULL);
+    else if (late->op == FAULT_RELEASE)
+        inner->release(late->inner, &one, 1, deadline, &result, NULL);
+    else if (late->op == FAULT_RENEW)
+        inner->renew(late->inner, &lease, 1, deadline, &result, &left, NULL);
 }
 
 int fault_deliver_late(struct fault *fault) {
@@ -217,7 +227,8 @@ static void fault_close(struct backend *backend, bool forked) {
     free(backend);
 }
 
-static enum op_result fault_connect(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error) {
+static enum op_result fault_connect(struct backend *backend, struct deadline deadline,
+                                    struct backend_conn **ret, pawl_error *error) {
     struct backend_conn *conn = calloc(1, sizeof *conn);
     if (!conn) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -225,7 +236,8 @@ static enum op_result fault_connect(struct backend *backend, struct deadline dea
     }
     conn->backend = backend;
     struct request q = ask(conn, FAULT_CONNECT, deadline);
-    enum op_result result = q.effect ? q.inner->connect(backend->inner, deadline, &conn->inner, error) : OP_FAILED;
+    enum op_result result =
+        q.effect ? q.inner->connect(backend->inner, deadline, &conn->inner, error) : OP_FAILED;
     result = answer(&q, result, error);
     if (result == OP_OK) {
         *ret = conn;
@@ -245,18 +257,21 @@ static int fault_fds(struct backend_conn *conn, const struct lock_grant *grant, 
     return conn->backend->fault->inner->fds(conn->inner, grant, ret, max);
 }
 
-static void note_take(struct fault *fault, const unsigned char owner[16], bool after, enum op_result told) {
+static void note_take(struct fault *fault, const unsigned char owner[16], bool after,
+                      enum op_result told) {
     int n = fault->n_unknown < UNKNOWN_KEPT ? fault->n_unknown : UNKNOWN_KEPT;
     for (int i = 0; !after && i < n; i++)
         if (memcmp(fault->unknown[i], owner, 16) == 0) {
             fault->repeats++;
             return;
         }
-    if (after && told == OP_INDETERMINATE) memcpy(fault->unknown[fault->n_unknown++ % UNKNOWN_KEPT], owner, 16);
+    if (after && told == OP_INDETERMINATE)
+        memcpy(fault->unknown[fault->n_unknown++ % UNKNOWN_KEPT], owner, 16);
 }
 
-static enum op_result fault_acquire(struct backend_conn *conn, struct lock_request *request, bool queue, struct deadline deadline,
-                               struct lock_grant *ret, struct lock_busy_info *ret_busy, pawl_error *error) {
+static enum op_result fault_acquire(struct backend_conn *conn, struct lock_request *request,
+                                    bool queue, struct deadline deadline, struct lock_grant *ret,
+                                    struct lock_busy_info *ret_busy, pawl_error *error) {
     struct request q = ask(conn, FAULT_ACQUIRE, deadline);
     enum op_result result = OP_INDETERMINATE;
     struct lock_grant grant = {0};
@@ -269,14 +284,16 @@ static enum op_result fault_acquire(struct backend_conn *conn, struct lock_reque
     }
     enum op_result told = answer(&q, result, error);
     note_take(q.fault, request->owner, true, told);
-    if (told == OP_OK) *ret = grant;
-    else if (result == OP_OK) q.inner->free_grant(&grant, false);
+    if (told == OP_OK)
+        *ret = grant;
+    else if (result == OP_OK)
+        q.inner->free_grant(&grant, false);
     if (told == OP_REJECTED) *ret_busy = busy;
     return told;
 }
 
-static enum op_result fault_cancel(struct backend_conn *conn, struct lock_request *request, struct deadline deadline,
-                                 pawl_error *error) {
+static enum op_result fault_cancel(struct backend_conn *conn, struct lock_request *request,
+                                   struct deadline deadline, pawl_error *error) {
     struct request q = ask(conn, FAULT_CANCEL, deadline);
     enum op_result result = OP_INDETERMINATE;
     keep_late(&q, FAULT_CANCEL, request, NULL, false);
@@ -285,18 +302,21 @@ static enum op_result fault_cancel(struct backend_conn *conn, struct lock_reques
     return answer(&q, result, error);
 }
 
-static enum op_result fault_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
-                                  struct deadline deadline, enum op_result ret[], pawl_error *error) {
+static enum op_result fault_release(struct backend_conn *conn, struct lock_grant *const grants[],
+                                    int n, struct deadline deadline, enum op_result ret[],
+                                    pawl_error *error) {
     struct request q = ask(conn, FAULT_RELEASE, deadline);
     enum op_result result = OP_INDETERMINATE;
-    for (int i = 0; i < n; i++) keep_late(&q, FAULT_RELEASE, grants[i]->request, grants[i], false);
+    for (int i = 0; i < n; i++)
+        keep_late(&q, FAULT_RELEASE, grants[i]->request, grants[i], false);
     for (int i = 0; q.effect && i < (q.kind == FAULT_DUPLICATE ? 2 : 1); i++)
         result = q.inner->release(conn->inner, grants, n, deadline, ret, error);
     return answer(&q, result, error);
 }
 
-static enum op_result fault_renew(struct backend_conn *conn, struct backend_lease *const leases[], int n, struct deadline deadline,
-                                enum op_result ret[], int64_t ret_remaining_ms[], pawl_error *error) {
+static enum op_result fault_renew(struct backend_conn *conn, struct backend_lease *const leases[],
+                                  int n, struct deadline deadline, enum op_result ret[],
+                                  int64_t ret_remaining_ms[], pawl_error *error) {
     struct request q = ask(conn, FAULT_RENEW, deadline);
     enum op_result result = OP_INDETERMINATE;
     for (int i = 0; i < n && leases[i]->grant; i++)
@@ -306,8 +326,9 @@ static enum op_result fault_renew(struct backend_conn *conn, struct backend_leas
     return answer(&q, result, error);
 }
 
-static enum op_result fault_create_lease(struct backend_conn *conn, struct backend_lease *lease, struct deadline deadline,
-                                     int64_t *ret_remaining_ms, pawl_error *error) {
+static enum op_result fault_create_lease(struct backend_conn *conn, struct backend_lease *lease,
+                                         struct deadline deadline, int64_t *ret_remaining_ms,
+                                         pawl_error *error) {
     struct request q = ask(conn, FAULT_LEASE, deadline);
     enum op_result result = OP_INDETERMINATE;
     int64_t remaining_ms = 0;
@@ -318,39 +339,49 @@ static enum op_result fault_create_lease(struct backend_conn *conn, struct backe
     return result;
 }
 
-static enum op_result fault_revoke_lease(struct backend_conn *conn, struct backend_lease *lease, struct deadline deadline,
-                                   pawl_error *error) {
+static enum op_result fault_revoke_lease(struct backend_conn *conn, struct backend_lease *lease,
+                                         struct deadline deadline, pawl_error *error) {
     struct request q = ask(conn, FAULT_LEASE, deadline);
-    enum op_result result = q.effect ? q.inner->revoke_lease(conn->inner, lease, deadline, error) : OP_INDETERMINATE;
+    enum op_result result =
+        q.effect ? q.inner->revoke_lease(conn->inner, lease, deadline, error) : OP_INDETERMINATE;
     return answer(&q, result, error);
 }
 
-static enum op_result fault_verify(struct backend_conn *conn, const struct lock_grant *grant, struct deadline deadline,
-                                pawl_error *error) {
+static enum op_result fault_verify(struct backend_conn *conn, const struct lock_grant *grant,
+                                   struct deadline deadline, pawl_error *error) {
     struct request q = ask(conn, FAULT_VERIFY, deadline);
-    enum op_result result = q.effect ? q.inner->verify(conn->inner, grant, deadline, error) : OP_INDETERMINATE;
+    enum op_result result =
+        q.effect ? q.inner->verify(conn->inner, grant, deadline, error) : OP_INDETERMINATE;
     return answer(&q, result, error);
 }
 
-static enum op_result fault_records(struct backend_conn *conn, const char *name, lock_record_fn *each, void *data,
-                                  struct deadline deadline, pawl_error *error) {
+static enum op_result fault_records(struct backend_conn *conn, const char *name,
+                                    lock_record_fn *each, void *data, struct deadline deadline,
+                                    pawl_error *error) {
     return conn->backend->fault->inner->list(conn->inner, name, each, data, deadline, error);
 }
 
-static enum op_result fault_tokens(struct backend_conn *conn, bool advance, uint64_t to, struct deadline deadline,
-                                 struct token_info *ret, pawl_error *error) {
+static enum op_result fault_tokens(struct backend_conn *conn, bool advance, uint64_t to,
+                                   struct deadline deadline, struct token_info *ret,
+                                   pawl_error *error) {
     return conn->backend->fault->inner->tokens(conn->inner, advance, to, deadline, ret, error);
 }
 
-static enum op_result fault_notify_open(struct backend *backend, struct deadline deadline, pawl_error *error) {
+static enum op_result fault_notify_open(struct backend *backend, struct deadline deadline,
+                                        pawl_error *error) {
     return backend->fault->inner->notify_open(backend->inner, deadline, error);
 }
 
-static int fault_notify_fd(struct backend *backend) { return backend->fault->inner->notify_fd(backend->inner); }
+static int fault_notify_fd(struct backend *backend) {
+    return backend->fault->inner->notify_fd(backend->inner);
+}
 
-static bool hear_nothing(const unsigned char owner[16], void *data) { return owner || data; }
+static bool hear_nothing(const unsigned char owner[16], void *data) {
+    return owner || data;
+}
 
-static enum op_result fault_notify_read(struct backend *backend, notify_wake_fn *wake, void *data, pawl_error *error) {
+static enum op_result fault_notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
+                                        pawl_error *error) {
     const struct backend_ops *inner = backend->fault->inner;
     enum fault_kind kind = decide(backend->fault, FAULT_NOTIFY);
     if (kind == FAULT_REFUSED) {
@@ -358,10 +389,13 @@ static enum op_result fault_notify_read(struct backend *backend, notify_wake_fn 
         error_set(error, PAWL_EUNREACHABLE, "fault", "listening: cut on purpose");
         return OP_FAILED;
     }
-    return inner->notify_read(backend->inner, kind == FAULT_REQUEST_LOST ? hear_nothing : wake, data, error);
+    return inner->notify_read(backend->inner, kind == FAULT_REQUEST_LOST ? hear_nothing : wake,
+                              data, error);
 }
 
-static void fault_notify_close(struct backend *backend, bool forked) { backend->fault->inner->notify_close(backend->inner, forked); }
+static void fault_notify_close(struct backend *backend, bool forked) {
+    backend->fault->inner->notify_close(backend->inner, forked);
+}
 
 static void fault_notify_watch(struct backend *backend, const struct lock_grant *grant) {
     backend->fault->inner->notify_watch(backend->inner, grant);
@@ -375,7 +409,9 @@ struct fault *fault_new(uint64_t seed) {
     return fault;
 }
 
-void fault_free(struct fault *fault) { free(fault); }
+void fault_free(struct fault *fault) {
+    free(fault);
+}
 
 const struct backend_ops *fault_backend(struct fault *fault, const struct backend_ops *inner) {
     fault->inner = inner;
@@ -413,17 +449,26 @@ void fault_inject_once(struct fault *fault, enum fault_op op, enum fault_kind ki
     fault->script[fault->n_script++].kind = kind;
 }
 
-void fault_set_rate(struct fault *fault, enum fault_op op, enum fault_kind kind, unsigned per_mille) {
+void fault_set_rate(struct fault *fault, enum fault_op op, enum fault_kind kind,
+                    unsigned per_mille) {
     fault->odds[op][kind] = per_mille;
 }
 
-void fault_clear_rates(struct fault *fault) { memset(fault->odds, 0, sizeof fault->odds); }
+void fault_clear_rates(struct fault *fault) {
+    memset(fault->odds, 0, sizeof fault->odds);
+}
 
 void fault_set_delay(struct fault *fault, fault_delay_fn *pass, void *data) {
     fault->pass = pass;
     fault->pass_data = data;
 }
 
-int fault_count(const struct fault *fault, enum fault_op op, enum fault_kind kind) { return fault->count[op][kind]; }
-int fault_retry_count(const struct fault *fault) { return fault->repeats; }
-int fault_misuse_count(const struct fault *fault) { return fault->misuses; }
+int fault_count(const struct fault *fault, enum fault_op op, enum fault_kind kind) {
+    return fault->count[op][kind];
+}
+int fault_retry_count(const struct fault *fault) {
+    return fault->repeats;
+}
+int fault_misuse_count(const struct fault *fault) {
+    return fault->misuses;
+}

@@ -1,6 +1,6 @@
 #include "tests/lib/lease_backend.h"
-#include "os/clock.h"
 #include "backends/mem/mem.h"
+#include "os/clock.h"
 #include <stdlib.h>
 #include <string.h>
 
@@ -28,21 +28,27 @@ static void cut(struct item **at) {
 
 static struct item **by_owner(struct lease *lease, const struct lock_request *request) {
     struct item **at = &lease->items;
-    while (*at && memcmp((*at)->request.owner, request->owner, sizeof request->owner) != 0) at = &(*at)->next;
+    while (*at && memcmp((*at)->request.owner, request->owner, sizeof request->owner) != 0)
+        at = &(*at)->next;
     return at;
 }
 
-static int64_t remaining_ms(const struct lease *lease) { return (lease->ends_ns - mem_clock()) / NS_PER_MS; }
+static int64_t remaining_ms(const struct lease *lease) {
+    return (lease->ends_ns - mem_clock()) / NS_PER_MS;
+}
 
 /* All that hangs on it ends when it does. */
 static void spread(struct backend_conn *conn, struct lease *lease) {
     for (struct item **at = &lease->items; *at;) {
-        struct backend_lease own = {.ttl_ms = remaining_ms(lease), .grant = &(*at)->grant}, *one = &own;
+        struct backend_lease own = {.ttl_ms = remaining_ms(lease), .grant = &(*at)->grant},
+                             *one = &own;
         enum op_result result = OP_REJECTED;
         int64_t left;
         mem_backend.renew(conn, &one, 1, whenever, &result, &left, NULL);
-        if (result == OP_OK) at = &(*at)->next;
-        else cut(at);
+        if (result == OP_OK)
+            at = &(*at)->next;
+        else
+            cut(at);
     }
 }
 
@@ -51,8 +57,9 @@ static enum op_result no_lease(pawl_error *error) {
     return OP_FAILED;
 }
 
-static enum op_result create_lease(struct backend_conn *conn, struct backend_lease *backend_lease, struct deadline deadline,
-                               int64_t *ret_remaining_ms, pawl_error *error) {
+static enum op_result create_lease(struct backend_conn *conn, struct backend_lease *backend_lease,
+                                   struct deadline deadline, int64_t *ret_remaining_ms,
+                                   pawl_error *error) {
     (void)conn, (void)deadline;
     struct lease *lease = backend_lease->priv;
     if (!lease && !(backend_lease->priv = lease = calloc(1, sizeof *lease))) {
@@ -64,8 +71,8 @@ static enum op_result create_lease(struct backend_conn *conn, struct backend_lea
     return OP_OK;
 }
 
-static enum op_result revoke_lease(struct backend_conn *conn, struct backend_lease *backend_lease, struct deadline deadline,
-                             pawl_error *error) {
+static enum op_result revoke_lease(struct backend_conn *conn, struct backend_lease *backend_lease,
+                                   struct deadline deadline, pawl_error *error) {
     struct lease *lease = backend_lease->priv;
     for (; lease && lease->items; cut(&lease->items)) {
         struct lock_grant *one = &lease->items->grant;
@@ -78,13 +85,15 @@ static enum op_result revoke_lease(struct backend_conn *conn, struct backend_lea
 
 static void free_lease(struct backend_lease *backend_lease) {
     struct lease *lease = backend_lease->priv;
-    while (lease && lease->items) cut(&lease->items);
+    while (lease && lease->items)
+        cut(&lease->items);
     free(lease);
     backend_lease->priv = NULL;
 }
 
-static enum op_result take(struct backend_conn *conn, struct lock_request *request, bool queue, struct deadline deadline,
-                         struct lock_grant *ret, struct lock_busy_info *ret_busy, pawl_error *error) {
+static enum op_result take(struct backend_conn *conn, struct lock_request *request, bool queue,
+                           struct deadline deadline, struct lock_grant *ret,
+                           struct lock_busy_info *ret_busy, pawl_error *error) {
     struct lease *lease = request->lease ? request->lease->priv : NULL;
     if (!lease || remaining_ms(lease) <= 0) return no_lease(error);
     struct lock_request own = *request;
@@ -110,22 +119,23 @@ static void unhang(const struct lock_request *request) {
     if (at && *at) cut(at);
 }
 
-static enum op_result forget(struct backend_conn *conn, struct lock_request *request, struct deadline deadline,
-                           pawl_error *error) {
+static enum op_result forget(struct backend_conn *conn, struct lock_request *request,
+                             struct deadline deadline, pawl_error *error) {
     unhang(request);
     return mem_backend.cancel(conn, request, deadline, error);
 }
 
-static enum op_result release(struct backend_conn *conn, struct lock_grant *const grants[], int n, struct deadline deadline,
-                            enum op_result ret[], pawl_error *error) {
+static enum op_result release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
+                              struct deadline deadline, enum op_result ret[], pawl_error *error) {
     enum op_result result = mem_backend.release(conn, grants, n, deadline, ret, error);
     for (int i = 0; i < n; i++)
         if (ret[i] == OP_OK) unhang(grants[i]->request);
     return result;
 }
 
-static enum op_result renew(struct backend_conn *conn, struct backend_lease *const leases[], int n, struct deadline deadline,
-                          enum op_result ret[], int64_t ret_remaining_ms[], pawl_error *error) {
+static enum op_result renew(struct backend_conn *conn, struct backend_lease *const leases[], int n,
+                            struct deadline deadline, enum op_result ret[],
+                            int64_t ret_remaining_ms[], pawl_error *error) {
     (void)deadline, (void)error;
     for (int i = 0; i < n; i++) {
         struct lease *lease = leases[i]->priv;

@@ -1,7 +1,7 @@
-/* powercut.c: see powercut.h. In the shadow: files/<inode> is a file's flushed content, dirs/<inode> a directory's
- * flushed entries ("<inode> <d|f> <name>" and a newline each), keep/<inode> a second link of a removed file, so that
- * its number is not given to another one, and `lock`, held while one flush is copied, so that an older one never
- * replaces a newer. */
+/* powercut.c: see powercut.h. In the shadow: files/<inode> is a file's flushed content,
+ * dirs/<inode> a directory's flushed entries ("<inode> <d|f> <name>" and a newline each),
+ * keep/<inode> a second link of a removed file, so that its number is not given to another one, and
+ * `lock`, held while one flush is copied, so that an older one never replaces a newer. */
 #include "tests/lib/powercut.h"
 #include <dirent.h>
 #include <dlfcn.h>
@@ -21,7 +21,8 @@
 static char root_path[PATH_MAX], shadow_path[PATH_MAX - 64]; /* "": off */
 static int broken;
 
-/* A second descriptor only for a file that was opened for writing alone: its close drops the POSIX locks of a process.
+/* A second descriptor only for a file that was opened for writing alone: its close drops the POSIX
+ * locks of a process.
  */
 static int readable(int fd) {
     char link[64];
@@ -51,8 +52,8 @@ static bool list_fd(int dir_fd, const char *to) {
     struct dirent *entry;
     while (file && (entry = readdir(dir)))
         if (strcmp(entry->d_name, ".") != 0 && strcmp(entry->d_name, "..") != 0)
-            fprintf(file, "%lu %c %s\n", (unsigned long)entry->d_ino, entry->d_type == DT_DIR ? 'd' : 'f',
-                    entry->d_name);
+            fprintf(file, "%lu %c %s\n", (unsigned long)entry->d_ino,
+                    entry->d_type == DT_DIR ? 'd' : 'f', entry->d_name);
     if (dir) closedir(dir);
     return file && fclose(file) == 0;
 }
@@ -81,7 +82,8 @@ static int flush(int fd) {
     shadow_name(to, dir ? "dirs" : "files", st.st_ino);
     snprintf(fresh, sizeof fresh, "%s/fresh", shadow_path);
     int lock = open(lock_name, O_RDWR | O_CREAT | O_CLOEXEC, 0666);
-    bool done = lock >= 0 && flock(lock, LOCK_EX) == 0 && (dir ? list_fd(fd, fresh) : copy_fd(fd, fresh)) &&
+    bool done = lock >= 0 && flock(lock, LOCK_EX) == 0 &&
+                (dir ? list_fd(fd, fresh) : copy_fd(fd, fresh)) &&
                 renameat(AT_FDCWD, fresh, AT_FDCWD, to) == 0;
     if (lock >= 0) close(lock);
     if (!done) errno = EIO;
@@ -107,7 +109,8 @@ static void keep(int dir_fd, const char *path) {
     struct stat st;
     char to[PATH_MAX];
     int number = errno;
-    if (!*root_path || fstatat(dir_fd, path, &st, AT_SYMLINK_NOFOLLOW) < 0 || !S_ISREG(st.st_mode)) return;
+    if (!*root_path || fstatat(dir_fd, path, &st, AT_SYMLINK_NOFOLLOW) < 0 || !S_ISREG(st.st_mode))
+        return;
     int fd = openat(dir_fd, path, O_PATH | O_NOFOLLOW | O_CLOEXEC);
     if (fd >= 0 && inside(fd)) {
         shadow_name(to, "keep", st.st_ino);
@@ -124,7 +127,9 @@ SHOWN int unlinkat(int dir_fd, const char *path, int flags) {
     return real(dir_fd, path, flags);
 }
 
-SHOWN int unlink(const char *path) { return unlinkat(AT_FDCWD, path, 0); }
+SHOWN int unlink(const char *path) {
+    return unlinkat(AT_FDCWD, path, 0);
+}
 
 SHOWN int renameat(int from_fd, const char *from, int to_fd, const char *to) {
     static int (*real)(int, const char *, int, const char *);
@@ -133,7 +138,9 @@ SHOWN int renameat(int from_fd, const char *from, int to_fd, const char *to) {
     return real(from_fd, from, to_fd, to);
 }
 
-SHOWN int rename(const char *from, const char *to) { return renameat(AT_FDCWD, from, AT_FDCWD, to); }
+SHOWN int rename(const char *from, const char *to) {
+    return renameat(AT_FDCWD, from, AT_FDCWD, to);
+}
 
 /* --- on and off --- */
 
@@ -146,7 +153,8 @@ static void flush_tree(const char *path) {
     while (dir && (entry = readdir(dir))) {
         char name[PATH_MAX];
         if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0) continue;
-        if (snprintf(name, sizeof name, "%s/%s", path, entry->d_name) < (int)sizeof name) flush_tree(name);
+        if (snprintf(name, sizeof name, "%s/%s", path, entry->d_name) < (int)sizeof name)
+            flush_tree(name);
     }
     if (dir) closedir(dir);
     flush(fd);
@@ -170,8 +178,12 @@ void powercut_begin(const char *root, const char *shadow) {
     flush_tree(root_path);
 }
 
-void powercut_end(void) { *root_path = 0; }
-void powercut_disable_flushes(int what) { broken = what; }
+void powercut_end(void) {
+    *root_path = 0;
+}
+void powercut_disable_flushes(int what) {
+    broken = what;
+}
 
 __attribute__((constructor)) static void from_environment(void) {
     const char *root = getenv("POWERCUT_ROOT"), *shadow = getenv("POWERCUT_SHADOW");
@@ -194,7 +206,8 @@ static bool restore_file(unsigned long inode, int live, const char *out) {
     char name[PATH_MAX], block[BLOCK];
     struct stat st;
     shadow_name(name, "files", inode);
-    int durable = open(name, O_RDONLY | O_CLOEXEC), to = open(out, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0666);
+    int durable = open(name, O_RDONLY | O_CLOEXEC),
+        to = open(out, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0666);
     bool done = to >= 0, whole = live >= 0 && chance();
     off_t length = durable >= 0 && fstat(durable, &st) == 0 ? st.st_size : 0;
     if (whole && fstat(live, &st) == 0) length = st.st_size;
@@ -244,8 +257,10 @@ static bool restore_dir(unsigned long inode, int live_fd, const char *out) {
         char path[PATH_MAX];
         if (sscanf(lines[i], "%lu %c %255[^\n]", &entry, &kind, name) != 3) continue;
         snprintf(path, sizeof path, "%.*s/%s", PATH_MAX - NAME_MAX - 2, out, name);
-        int live = kind == 'd' ? live_fd < 0 ? -1 : openat(live_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC)
-                               : open_live(live_fd, name, entry);
+        int live =
+            kind == 'd'
+                ? live_fd < 0 ? -1 : openat(live_fd, name, O_RDONLY | O_DIRECTORY | O_CLOEXEC)
+                : open_live(live_fd, name, entry);
         done = kind == 'd' ? restore_dir(entry, live, path) : restore_file(entry, live, path);
         if (live >= 0) close(live);
     }

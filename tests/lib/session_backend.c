@@ -38,12 +38,15 @@ void session_backend_set_fault_rates(unsigned late, unsigned cut) {
     late_odds = late;
     cut_odds = cut;
 }
-int session_backend_misuse_count(void) { return misuses; }
+int session_backend_misuse_count(void) {
+    return misuses;
+}
 
 int session_backend_held_count(void) {
     int n = 0;
     pthread_mutex_lock(&mutex);
-    for (int i = 0; i < LOCKS; i++) n += locks[i].holder != NULL;
+    for (int i = 0; i < LOCKS; i++)
+        n += locks[i].holder != NULL;
     pthread_mutex_unlock(&mutex);
     return n;
 }
@@ -59,7 +62,8 @@ static void end_locked(struct backend_conn *s) {
 
 void session_backend_disconnect_all(void) {
     pthread_mutex_lock(&mutex);
-    for (struct backend_conn *s = conns; s; s = s->next) end_locked(s);
+    for (struct backend_conn *s = conns; s; s = s->next)
+        end_locked(s);
     pthread_mutex_unlock(&mutex);
 }
 
@@ -67,8 +71,10 @@ void session_backend_disconnect_all(void) {
 static int lock_locked(struct backend_conn *s, const struct lock_request *request) {
     int found = -1;
     for (int i = 0; i < LOCKS; i++) {
-        if (!locks[i].holder) found = i;
-        else if (strcmp(locks[i].name, request->name) == 0 && locks[i].holder != s && !(locks[i].shared && request->shared))
+        if (!locks[i].holder)
+            found = i;
+        else if (strcmp(locks[i].name, request->name) == 0 && locks[i].holder != s &&
+                 !(locks[i].shared && request->shared))
             return -1;
     }
     if (found < 0) abort();
@@ -80,7 +86,8 @@ static int lock_locked(struct backend_conn *s, const struct lock_request *reques
 
 static bool unlock_locked(const struct backend_conn *s, const struct lock_request *request) {
     for (int i = 0; i < LOCKS; i++)
-        if (locks[i].holder == s && locks[i].shared == request->shared && strcmp(locks[i].name, request->name) == 0) {
+        if (locks[i].holder == s && locks[i].shared == request->shared &&
+            strcmp(locks[i].name, request->name) == 0) {
             locks[i].holder = NULL;
             return true;
         }
@@ -92,7 +99,8 @@ static bool unlock_locked(const struct backend_conn *s, const struct lock_reques
 static void nap_until(int64_t at_ns, struct deadline deadline) {
     struct pollfd cancel = {.fd = deadline.cancel_fd, .events = POLLIN};
     if (deadline.at_ns < at_ns) at_ns = deadline.at_ns;
-    for (int64_t now; (now = clock_now_ns()) < at_ns && !cancel.revents;) poll(&cancel, 1, clock_poll_ms(now, at_ns));
+    for (int64_t now; (now = clock_now_ns()) < at_ns && !cancel.revents;)
+        poll(&cancel, 1, clock_poll_ms(now, at_ns));
 }
 
 static enum op_result trouble(enum op_result result, const char *why, pawl_error *error) {
@@ -141,7 +149,8 @@ static enum op_result finish(struct backend_conn *s, enum op_result result) {
 }
 
 /* The effect is there. Whether its answer is, too. */
-static enum op_result reply(struct backend_conn *s, int took, enum op_result result, struct deadline deadline, pawl_error *error) {
+static enum op_result reply(struct backend_conn *s, int took, enum op_result result,
+                            struct deadline deadline, pawl_error *error) {
     if ((unsigned)random_between(0, 999) >= late_odds) return result;
     s->owed_ns = clock_after_ms(clock_now_ns(), random_between(1, 400));
     s->owed = took;
@@ -167,7 +176,8 @@ static void bound_close(struct backend *backend, bool forked) {
     free(backend);
 }
 
-static enum op_result bound_connect(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error) {
+static enum op_result bound_connect(struct backend *backend, struct deadline deadline,
+                                    struct backend_conn **ret, pawl_error *error) {
     (void)backend, (void)deadline;
     int pair[2];
     if ((unsigned)random_between(0, 999) < cut_odds) return trouble(OP_FAILED, "refused", error);
@@ -189,7 +199,8 @@ static void bound_drop(struct backend_conn *s, bool forked) {
     pthread_mutex_lock(&mutex);
     end_locked(s);
     struct backend_conn **at = &conns;
-    while (*at != s) at = &(*at)->next;
+    while (*at != s)
+        at = &(*at)->next;
     *at = s->next;
     pthread_mutex_unlock(&mutex);
     if (s->fd >= 0) close(s->fd);
@@ -218,8 +229,9 @@ static void stop_waiting(struct lock_request *request) {
     request->pinned_conn = NULL;
 }
 
-static enum op_result bound_acquire(struct backend_conn *s, struct lock_request *request, bool queue, struct deadline deadline,
-                               struct lock_grant *ret, struct lock_busy_info *ret_busy, pawl_error *error) {
+static enum op_result bound_acquire(struct backend_conn *s, struct lock_request *request,
+                                    bool queue, struct deadline deadline, struct lock_grant *ret,
+                                    struct lock_busy_info *ret_busy, pawl_error *error) {
     if (request->priv && request->pinned_conn != s) stop_waiting(request);
     if (s->unusable) atomic_fetch_add(&misuses, 1);
     enum op_result result = begin(s, deadline, error);
@@ -232,8 +244,12 @@ static enum op_result bound_acquire(struct backend_conn *s, struct lock_request 
         pthread_mutex_unlock(&mutex);
         result = reply(s, took, took < 0 ? OP_REJECTED : OP_OK, deadline, error);
     }
-    if (result == OP_OK) *ret = (struct lock_grant){.request = request, .token = token, .remaining_ms = -1, .pinned_conn = s};
-    if (result == OP_REJECTED) *ret_busy = (struct lock_busy_info){.retry_after_ms = 5, .wake_fd = queue ? s->fd : -1, .queued = queue};
+    if (result == OP_OK)
+        *ret = (struct lock_grant){
+            .request = request, .token = token, .remaining_ms = -1, .pinned_conn = s};
+    if (result == OP_REJECTED)
+        *ret_busy = (struct lock_busy_info){
+            .retry_after_ms = 5, .wake_fd = queue ? s->fd : -1, .queued = queue};
     if (result == OP_REJECTED && queue) {
         if (!request->priv) request->priv = malloc(1);
         request->pinned_conn = s;
@@ -244,16 +260,17 @@ static enum op_result bound_acquire(struct backend_conn *s, struct lock_request 
 }
 
 /* What a question without an answer took is given back by the session, or goes with it. */
-static enum op_result bound_cancel(struct backend_conn *s, struct lock_request *request, struct deadline deadline,
-                                 pawl_error *error) {
+static enum op_result bound_cancel(struct backend_conn *s, struct lock_request *request,
+                                   struct deadline deadline, pawl_error *error) {
     (void)deadline, (void)error;
     if (atomic_fetch_add(&s->users, 1)) atomic_fetch_add(&misuses, 1);
     stop_waiting(request);
     return finish(s, OP_REJECTED);
 }
 
-static enum op_result bound_release(struct backend_conn *s, struct lock_grant *const grants[], int n, struct deadline deadline,
-                                  enum op_result ret[], pawl_error *error) {
+static enum op_result bound_release(struct backend_conn *s, struct lock_grant *const grants[],
+                                    int n, struct deadline deadline, enum op_result ret[],
+                                    pawl_error *error) {
     static char sent;
     if (n != 1) abort();
     enum op_result result = begin(s, deadline, error);
@@ -272,25 +289,31 @@ static enum op_result bound_release(struct backend_conn *s, struct lock_grant *c
     return finish(s, result);
 }
 
-static enum op_result bound_verify(struct backend_conn *s, const struct lock_grant *grant, struct deadline deadline,
-                                pawl_error *error) {
+static enum op_result bound_verify(struct backend_conn *s, const struct lock_grant *grant,
+                                   struct deadline deadline, pawl_error *error) {
     enum op_result result = begin(s, deadline, error);
     if (result == OP_OK) {
         pthread_mutex_lock(&mutex);
         result = OP_REJECTED;
         for (int i = 0; i < LOCKS; i++)
-            if (locks[i].holder == s && strcmp(locks[i].name, grant->request->name) == 0) result = OP_OK;
+            if (locks[i].holder == s && strcmp(locks[i].name, grant->request->name) == 0)
+                result = OP_OK;
         pthread_mutex_unlock(&mutex);
         result = reply(s, -1, result, deadline, error);
     }
     return finish(s, result);
 }
 
-static void bound_end(struct lock_grant *grant, bool forked) { (void)grant, (void)forked; }
+static void bound_end(struct lock_grant *grant, bool forked) {
+    (void)grant, (void)forked;
+}
 
 const struct backend_ops *session_backend(void) {
     static const struct backend_ops table = {
-        .caps = {.scheme = "bound", .session_scoped = true, .shared = true, .max_grants_per_conn = 4},
+        .caps = {.scheme = "bound",
+                 .session_scoped = true,
+                 .shared = true,
+                 .max_grants_per_conn = 4},
         .open = bound_open,
         .close = bound_close,
         .connect = bound_connect,

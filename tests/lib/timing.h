@@ -13,7 +13,9 @@
 
 #define TIMING_SLACK_MS 10000
 
-static inline bool benchmark_mode(void) { return getenv("PAWL_TEST_BENCH") != NULL; }
+static inline bool benchmark_mode(void) {
+    return getenv("PAWL_TEST_BENCH") != NULL;
+}
 
 /* The limit for something that takes at most `ms` on an idle machine. */
 static inline int64_t latency_limit_ms(int64_t ms) {
@@ -21,15 +23,15 @@ static inline int64_t latency_limit_ms(int64_t ms) {
 }
 
 /* Asserts that min_ms <= elapsed_ms <= latency_limit_ms(max_ms). Needs cmocka.h. */
-#define assert_elapsed_ms(elapsed_ms, min_ms, max_ms) \
+#define assert_elapsed_ms(elapsed_ms, min_ms, max_ms)                                              \
     assert_in_range(elapsed_ms, min_ms, latency_limit_ms(max_ms))
 
 /* Reports the current cmocka test as skipped unless the condition holds. */
-#define skip_unless(condition, reason)                \
-    do {                                              \
-        if (!(condition)) {                           \
-            print_message("# skipped: %s\n", reason); \
-            skip();                                   \
-        }                                             \
+#define skip_unless(condition, reason)                                                             \
+    do {                                                                                           \
+        if (!(condition)) {                                                                        \
+            print_message("# skipped: %s\n", reason);                                              \
+            skip();                                                                                \
+        }                                                                                          \
     } while (0)
 #endif

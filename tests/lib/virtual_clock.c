@@ -2,9 +2,15 @@
 
 static int64_t now_ns = INT64_C(1000000000000);
 
-int64_t virtual_true_ns(void) { return now_ns; }
-void virtual_set_ns(int64_t true_ns) { now_ns = true_ns; }
-void virtual_advance_ns(int64_t ns) { now_ns += ns; }
+int64_t virtual_true_ns(void) {
+    return now_ns;
+}
+void virtual_set_ns(int64_t true_ns) {
+    now_ns = true_ns;
+}
+void virtual_advance_ns(int64_t ns) {
+    now_ns += ns;
+}
 
 int64_t virtual_read_ns(const struct virtual_clock *clock) {
     return clock->offset_ns + now_ns + now_ns / 1000000 * clock->fast_ppm;

@@ -1,5 +1,5 @@
-/* virtual_clock.h: time that a test turns by hand. One true time for the whole test; each clock reads it with a rate
- * and an offset of its own, as the clocks of several machines would. */
+/* virtual_clock.h: time that a test turns by hand. One true time for the whole test; each clock
+ * reads it with a rate and an offset of its own, as the clocks of several machines would. */
 #ifndef PAWL_TESTS_LIB_VIRTUAL_CLOCK_H
 #define PAWL_TESTS_LIB_VIRTUAL_CLOCK_H
 #include <stdint.h>

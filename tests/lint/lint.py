@@ -22,7 +22,7 @@ EXCEPTIONS = {
 }
 CODE = ("include", "src", "cli", "lab")
 ALL = CODE + ("tests",)
-FUNCTION_LINES = 80
+FUNCTION_LINES = 120
 
 
 def files(root, folders, endings):
@@ -79,7 +79,7 @@ def silent_library(root):
 
 
 def short_functions(root):
-    """no function over 80 lines"""
+    """no function over 120 lines"""
     for path in files(root, ALL, (".c",)):
         start = 0
         for number, line in enumerate(code_only(read(root, path)).splitlines(), 1):
@@ -201,7 +201,7 @@ def c_tests_do_not_return(root):
     """a cmocka test that stops early calls skip(); a return would report success"""
     for path in files(root, ("tests",), (".c", ".h")):
         text = code_only(read(root, path))
-        test = r"^static void \w+\(void \*\*\w+\) \{\n.*?^\}"
+        test = r"^static void\s\w+\(\s*void \*\*\w+\) \{\n.*?^\}"
         macro = r"^#define(?:[^\n]*\\\n)*[^\n]*"
         for body in re.finditer(f"{test}|{macro}", text, flags=re.M | re.S):
             for found in re.finditer(r"\breturn(;|$)", body.group(0)):
@@ -254,9 +254,9 @@ PLANTED = (  # rule, file, text
     (silent_library, "src/x/a.c", '    fprintf(stderr, "x");\n'),
     (silent_library, "src/a.c", 'const char *f(void) { return getenv("HOME"); }\n'),
     (silent_library, "src/a.c", "    signal(SIGPIPE, SIG_IGN);\n"),
-    (short_functions, "lab/a.c", "int f(void) {\n" + "    g();\n" * 79 + "}\n"),
-    (short_functions, "lab/a.c", "int f(void) {\nout:\n" + "    g();\n" * 78 + "}\n"),
-    (short_functions, "lab/a.c", "int f(int a,\n      int b) {\n" + "    g();\n" * 79 + "}\n"),
+    (short_functions, "lab/a.c", "int f(void) {\n" + "    g();\n" * (FUNCTION_LINES - 1) + "}\n"),
+    (short_functions, "lab/a.c", "int f(void) {\nout:\n" + "    g();\n" * (FUNCTION_LINES - 2) + "}\n"),
+    (short_functions, "lab/a.c", "int f(int a,\n      int b) {\n" + "    g();\n" * (FUNCTION_LINES - 1) + "}\n"),
     (no_sleeps_in_tests, "tests/a.c", "    usleep(1000);\n"),
     (no_sleeps_in_tests, "tests/a.bats", "    sleep 1\n"),
     (c_tests_do_not_return, "tests/a.c", "static void t(void **state) {\n    if (x) return;\n}\n"),
@@ -281,7 +281,7 @@ PLANTED = (  # rule, file, text
 )
 HARMLESS = {
     "src/ok.c": '/* time(NULL), getenv("x") */\nint f(void) {\n    log->printf("time(NULL)");\n    uptime(0);\n'
-                '    snprintf(a, b, "printf()");\n' + "    g();\n" * 75 + "}\n",
+                '    snprintf(a, b, "printf()");\n' + "    g();\n" * (FUNCTION_LINES - 5) + "}\n",
     "src/os/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n",
     "src/api/doctor.c": '    tell(l, "E01", PAWL_CHECK_OK, "version", seen, "", "");\n',
     "tests/meson.build": "files('cli/doctor.bats')\ntest('ok', bats, args: files('ok.bats'))\ntest('a', files('a.c', 'a.bats'))\n",

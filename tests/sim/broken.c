@@ -1,5 +1,5 @@
-/* broken.c: broken LAW RULE: the simulation of a core in which one rule is broken (broken.py): that law must be seen to
- * break. Other laws may break before. */
+/* broken.c: broken LAW RULE: the simulation of a core in which one rule is broken (broken.py): that
+ * law must be seen to break. Other laws may break before. */
 #include "tests/sim/world.h"
 #include <stdio.h>
 #include <string.h>
@@ -21,7 +21,7 @@ int main(int argc, char **argv) {
         printf("ok 1 - %s: caught by '%s' at seed %llu, %s\n", argv[2], argv[1], seed, out.text);
         return 0;
     }
-    printf("not ok 1 - %s: not caught by '%s' in %d seeds, but %d times by other laws\n", argv[2], argv[1], SEEDS,
-           others);
+    printf("not ok 1 - %s: not caught by '%s' in %d seeds, but %d times by other laws\n", argv[2],
+           argv[1], SEEDS, others);
     return 1;
 }

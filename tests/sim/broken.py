@@ -2,7 +2,8 @@
 """broken.py ID SOURCE OUT: writes a copy of SOURCE in which one rule is broken (see CORES), for tests/sim.
 broken.py --list: "id;source;law;rule" of each.
 
-A rule whose words are no longer in the source yields an unbroken copy, so that its test fails and says so."""
+A pattern matches regardless of whitespace. The build fails unless it matches exactly once."""
+import re
 import sys
 
 CORES = {
@@ -56,10 +57,13 @@ if sys.argv[1] == "--list":
     for name, (source, law, rule, _, _) in CORES.items():
         print(f"{name};{source};{law};{rule}")
     sys.exit(0)
-_, _, _, words, other = CORES[sys.argv[1]]
-with open(sys.argv[2]) as file:
-    text = file.read()
-if text.count(words) != 1:
-    print(f"broken.py: {sys.argv[1]}: the words to change are {text.count(words)} times in {sys.argv[2]}", file=sys.stderr)
-with open(sys.argv[3], "w") as file:
-    file.write(text.replace(words, other))
+
+name, source, output = sys.argv[1:]
+*_, original, replacement = CORES[name]
+pattern = r"\s*".join(map(re.escape, re.findall(r"\w+|\S", original)))
+with open(source) as file:
+    mutant, matches = re.subn(pattern, lambda _: replacement.strip(), file.read())
+if matches != 1:
+    sys.exit(f"broken.py: {name}: expected 1 match in {source}, found {matches}: {original}")
+with open(output, "w") as file:
+    file.write(mutant)

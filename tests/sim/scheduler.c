@@ -66,7 +66,9 @@ int64_t sched_between(int64_t low, int64_t high) {
     return high <= low ? low : low + (int64_t)((sched_random() >> 11) % (uint64_t)(high - low + 1));
 }
 
-bool sched_chance(unsigned per_mille) { return sched_between(0, 999) < (int64_t)per_mille; }
+bool sched_chance(unsigned per_mille) {
+    return sched_between(0, 999) < (int64_t)per_mille;
+}
 
 /* --- changing places --- */
 
@@ -74,8 +76,10 @@ static void after_switch(void *fake_stack) {
     (void)fake_stack;
 #if defined(__SANITIZE_ADDRESS__)
     if (current)
-        __sanitizer_finish_switch_fiber(fake_stack, main_bottom ? NULL : &main_bottom, main_bottom ? NULL : &main_size);
-    else __sanitizer_finish_switch_fiber(fake_stack, NULL, NULL);
+        __sanitizer_finish_switch_fiber(fake_stack, main_bottom ? NULL : &main_bottom,
+                                        main_bottom ? NULL : &main_size);
+    else
+        __sanitizer_finish_switch_fiber(fake_stack, NULL, NULL);
 #endif
 }
 
@@ -115,7 +119,8 @@ void sched_start(uint64_t seed) {
     n_actors = 0;
     memset(fds, 0, sizeof fds);
     random_state = (seed + 1) * UINT64_C(0x9E3779B97F4A7C15);
-    for (int i = 0; i < 8; i++) sched_random();
+    for (int i = 0; i < 8; i++)
+        sched_random();
 #if defined(__SANITIZE_THREAD__)
     main_fiber = __tsan_get_current_fiber();
 #endif
@@ -168,8 +173,10 @@ bool sched_run(int64_t end_ns, ready_fn *before, ready_fn *after, void *data) {
             if (actors[i].ended) continue;
             alive++;
             int64_t at = can_go_ns(&actors[i], now);
-            if (at <= now) able[n++] = &actors[i];
-            else if (at < next) next = at;
+            if (at <= now)
+                able[n++] = &actors[i];
+            else if (at < next)
+                next = at;
         }
         if (alive == 0) return true;
         if (n > 0) {
@@ -195,7 +202,9 @@ int __wrap_poll(struct pollfd *polls, nfds_t n, int timeout_ms);
 void __wrap_random_bytes(void *ret, size_t size);
 int64_t __wrap_random_between(int64_t low, int64_t high);
 
-static bool is_ours(int fd) { return fd >= FIRST_FD && fd < FIRST_FD + FDS_MAX && fds[fd - FIRST_FD].open; }
+static bool is_ours(int fd) {
+    return fd >= FIRST_FD && fd < FIRST_FD + FDS_MAX && fds[fd - FIRST_FD].open;
+}
 
 int __wrap_eventfd(unsigned count, int flags) {
     (void)flags;
@@ -232,7 +241,9 @@ int __wrap_close(int fd) {
     return 0;
 }
 
-bool sched_fd_readable(int fd) { return is_ours(fd) && fds[fd - FIRST_FD].count > 0; }
+bool sched_fd_readable(int fd) {
+    return is_ours(fd) && fds[fd - FIRST_FD].count > 0;
+}
 
 struct polled {
     struct pollfd *polls;
@@ -250,7 +261,8 @@ int __wrap_poll(struct pollfd *polls, nfds_t n, int timeout_ms) {
     struct polled p = {polls, n};
     int found = 0;
     if (timeout_ms != 0 && !any_readable(&p))
-        sched_wait(timeout_ms < 0 ? INT64_MAX : clock_after_ms(virtual_true_ns(), timeout_ms), any_readable, &p);
+        sched_wait(timeout_ms < 0 ? INT64_MAX : clock_after_ms(virtual_true_ns(), timeout_ms),
+                   any_readable, &p);
     for (nfds_t i = 0; i < n; i++) {
         polls[i].revents = sched_fd_readable(polls[i].fd) ? POLLIN : 0;
         found += polls[i].revents != 0;
@@ -260,7 +272,10 @@ int __wrap_poll(struct pollfd *polls, nfds_t n, int timeout_ms) {
 
 void __wrap_random_bytes(void *ret, size_t size) {
     unsigned char *at = ret;
-    for (size_t i = 0; i < size; i++) at[i] = (unsigned char)(sched_random() >> 40);
+    for (size_t i = 0; i < size; i++)
+        at[i] = (unsigned char)(sched_random() >> 40);
 }
 
-int64_t __wrap_random_between(int64_t low, int64_t high) { return sched_between(low, high); }
+int64_t __wrap_random_between(int64_t low, int64_t high) {
+    return sched_between(low, high);
+}

@@ -1,5 +1,6 @@
 /* sim.c: many seeds of world.h. Says how many of them reached what is worth testing.
- * sim [SEED]: PAWL_TEST_SEED is the first seed; a SEED runs that one alone, and tells what happens in it. */
+ * sim [SEED]: PAWL_TEST_SEED is the first seed; a SEED runs that one alone, and tells what happens
+ * in it. */
 #include "tests/sim/world.h"
 #include <stdio.h>
 #include <stdlib.h>
@@ -43,13 +44,16 @@ int main(int argc, char **argv) {
         steps += out.steps;
         if (out.broken && !wrong[out.broken]++)
             snprintf(example[out.broken], sizeof example[0], "seed %llu%s %s",
-                     (unsigned long long)(first + (uint64_t)i), out.quiet ? " (quiet)" : "", out.text);
+                     (unsigned long long)(first + (uint64_t)i), out.quiet ? " (quiet)" : "",
+                     out.text);
     }
-    printf("1..%d\n# first seed %llu, %lld grants, %lld steps\n", INVARIANTS - 1 + 4, (unsigned long long)first,
-           (long long)grants, (long long)steps);
+    printf("1..%d\n# first seed %llu, %lld grants, %lld steps\n", INVARIANTS - 1 + 4,
+           (unsigned long long)first, (long long)grants, (long long)steps);
     for (int invariant = 1; invariant < INVARIANTS; invariant++) {
         char text[360] = "";
-        if (wrong[invariant]) snprintf(text, sizeof text, "broken by %d of %d seeds; %s", wrong[invariant], seeds, example[invariant]);
+        if (wrong[invariant])
+            snprintf(text, sizeof text, "broken by %d of %d seeds; %s", wrong[invariant], seeds,
+                     example[invariant]);
         tap(!wrong[invariant], invariant_names[invariant], text);
     }
     reached("seeds with a loss", loss, seeds);

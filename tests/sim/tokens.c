@@ -1,11 +1,12 @@
-/* tokens.c: the rule of token.h against histories of one service: failovers that lose a tail, siblings, restores,
- * restarts, reverts that nobody sees, and old primaries that go on granting (zombies). The shipped functions stand
- * behind `admit` and `grant`. A history is drawn first and then played; times are microseconds; a burst of n grants
- * takes 10 us a grant.
+/* tokens.c: the rule of token.h against histories of one service: failovers that lose a tail,
+ * siblings, restores, restarts, reverts that nobody sees, and old primaries that go on granting
+ * (zombies). The shipped functions stand behind `admit` and `grant`. A history is drawn first and
+ * then played; times are microseconds; a burst of n grants takes 10 us a grant.
  *
- * Laws: RISES rightful grants strictly rise; ZOMBIE no zombie has a token as high as one that the guard accepted from
- * the side that replaced it; UNIQUE no token twice; BOUND no honest holder looks like a runaway to a guard whose
- * resource was idle (a day above its clock); HONEST the guard never calls an honest new holder stale. */
+ * Laws: RISES rightful grants strictly rise; ZOMBIE no zombie has a token as high as one that the
+ * guard accepted from the side that replaced it; UNIQUE no token twice; BOUND no honest holder
+ * looks like a runaway to a guard whose resource was idle (a day above its clock); HONEST the guard
+ * never calls an honest new holder stale. */
 #include "base/token.h"
 #include <math.h>
 #include <stddef.h>
@@ -184,7 +185,8 @@ static void add(struct history *h, struct event e) {
 
 static enum kind draw_kind(const struct family *f) {
     int sum = 0;
-    for (int k = 0; k < KINDS; k++) sum += f->weight[k];
+    for (int k = 0; k < KINDS; k++)
+        sum += f->weight[k];
     int64_t point = between(0, sum - 1);
     for (int k = 0;; k++)
         if ((point -= f->weight[k]) < 0) return (enum kind)k;
@@ -195,33 +197,54 @@ static void add_wrong_clock(struct history *h, const struct family *f) {
     int64_t error_us = magnitude(13 * HOUR, 3650 * DAY);
 
     if (f->any_clock_error && between(0, 1)) error_us = -error_us;
-    if (f->any_clock_error && between(0, 1)) e.service_error_us = error_us;
-    else e.client_error_us = error_us;
+    if (f->any_clock_error && between(0, 1))
+        e.service_error_us = error_us;
+    else
+        e.client_error_us = error_us;
     add(h, e);
 }
 
 static void draw_event(struct history *h, const struct family *f, enum kind k) {
     static const int64_t few[] = {1, 1, 1, 2};
     struct event e = {.kind = k, .skew = between(-f->skew, f->skew)};
-    if (k >= FAILOVER && k <= REVERT) add(h, (struct event){.kind = WAIT, .a = magnitude(f->gap_low, f->gap_high)});
+    if (k >= FAILOVER && k <= REVERT)
+        add(h, (struct event){.kind = WAIT, .a = magnitude(f->gap_low, f->gap_high)});
     switch (k) {
-    case GRANT: e.a = between(0, 4) < 4 ? few[between(0, 3)] : magnitude(1, 200000); break;
+    case GRANT:
+        e.a = between(0, 4) < 4 ? few[between(0, 3)] : magnitude(1, 200000);
+        break;
     case ZGRANT:
-        e.a = between(0, 2) < 2 ? 1 : magnitude(1, 200000); /* fewer in all than microseconds between two events */
+        e.a = between(0, 2) < 2
+                  ? 1
+                  : magnitude(1, 200000); /* fewer in all than microseconds between two events */
         e.lost = between(0, 3);
         break;
-    case WAIT: e.a = magnitude(1000, 400 * DAY); break;
+    case WAIT:
+        e.a = magnitude(1000, 400 * DAY);
+        break;
     case FAILOVER:
     case SIBLING:
         e.lost = magnitude(1, 10 * US);
         e.lease = between(0, 9) < 7 ? magnitude(US, 400 * DAY) : 0;
         break;
-    case RESTART: e.lost = magnitude(1, 2 * US); break;
-    case RESTORE: e.lost = magnitude(HOUR, 120 * DAY); break;
-    case REVERT: e.lost = magnitude(US, 30 * DAY); break;
-    case STEP: e.a = between(f->step, 0); break;
-    case ZRESTART: e.lost = between(0, 3); break;
-    case WRONG_CLOCK: add_wrong_clock(h, f); return;
+    case RESTART:
+        e.lost = magnitude(1, 2 * US);
+        break;
+    case RESTORE:
+        e.lost = magnitude(HOUR, 120 * DAY);
+        break;
+    case REVERT:
+        e.lost = magnitude(US, 30 * DAY);
+        break;
+    case STEP:
+        e.a = between(f->step, 0);
+        break;
+    case ZRESTART:
+        e.lost = between(0, 3);
+        break;
+    case WRONG_CLOCK:
+        add_wrong_clock(h, f);
+        return;
     case STORM:
         for (int64_t i = between(2, 12); i > 0; i--) {
             add(h, (struct event){.kind = WAIT, .a = magnitude(2 * US, 15 * US)});
@@ -229,7 +252,8 @@ static void draw_event(struct history *h, const struct family *f, enum kind k) {
             add(h, (struct event){.kind = GRANT, .a = 1});
         }
         return;
-    default: break;
+    default:
+        break;
     }
     add(h, e);
     if (f->weight[WRONG_CLOCK] && between(0, 2) == 0) add_wrong_clock(h, f);
@@ -239,7 +263,8 @@ static void draw_event(struct history *h, const struct family *f, enum kind k) {
 static void draw(struct history *h, const struct family *f) {
     h->n = 0;
     add(h, (struct event){.kind = GRANT, .a = 1});
-    for (int64_t i = between(4, 22); i > 0; i--) draw_event(h, f, draw_kind(f));
+    for (int64_t i = between(4, 22); i > 0; i--)
+        draw_event(h, f, draw_kind(f));
 }
 
 /* --- playing --- */
@@ -368,7 +393,8 @@ static void zombie_grant(const struct event *e) {
     w.t += 10 * e->a;
 }
 
-/* Another node takes over: a standby of the primary, or a sibling that saw nothing of the present one. */
+/* Another node takes over: a standby of the primary, or a sibling that saw nothing of the present
+ * one. */
 static void take_over(const struct event *e) {
     struct node *from = w.primary;
     if (e->kind == SIBLING && w.n_zombies > 0 && w.zombies[w.n_zombies - 1]->successor == w.primary)
@@ -377,7 +403,8 @@ static void take_over(const struct event *e) {
     struct node *n = new_node(e->skew);
     if (n == w.primary) return;
     n->now = state_at(from, seen);
-    for (int i = 0; i < from->n_past && from->past[i].at_us <= seen; i++) n->past[n->n_past++] = from->past[i];
+    for (int i = 0; i < from->n_past && from->past[i].at_us <= seen; i++)
+        n->past[n->n_past++] = from->past[i];
     remember(n);
     w.primary->ended_us = w.t;
     w.primary->successor = n;
@@ -414,18 +441,33 @@ static unsigned play(const struct history *h, const struct rule *rule) {
     for (int i = 0; i < h->n; i++) {
         const struct event *e = &h->event[i];
         switch (e->kind) {
-        case WAIT: w.t += e->a; break;
-        case GRANT: rightful_grant(e->a); break;
-        case WRONG_CLOCK: wrong_clock_grant(e); break;
-        case ADVANCE: w.rule->admit(&w.primary->now.tokens, w.t + w.primary->offset); break;
-        case ZGRANT: zombie_grant(e); break;
+        case WAIT:
+            w.t += e->a;
+            break;
+        case GRANT:
+            rightful_grant(e->a);
+            break;
+        case WRONG_CLOCK:
+            wrong_clock_grant(e);
+            break;
+        case ADVANCE:
+            w.rule->admit(&w.primary->now.tokens, w.t + w.primary->offset);
+            break;
+        case ZGRANT:
+            zombie_grant(e);
+            break;
         case FAILOVER:
-        case SIBLING: take_over(e); break;
-        case STEP: w.primary->offset += e->a; break;
+        case SIBLING:
+            take_over(e);
+            break;
+        case STEP:
+            w.primary->offset += e->a;
+            break;
         case ZRESTART:
             if (w.n_zombies > 0) w.zombies[e->lost % w.n_zombies]->id = ++w.ids;
             break;
-        default: put_back(e);
+        default:
+            put_back(e);
         }
     }
     return w.broken;
@@ -473,8 +515,8 @@ static const struct expectation {
 int main(void) {
     static struct history h;
     const char *names[] = {"rises", "zombie", "unique", "bound", "honest"};
-    int histories = getenv("PAWL_TEST_FULL") ? 100000 : 2000, n = sizeof expectations / sizeof *expectations,
-        failed = 0;
+    int histories = getenv("PAWL_TEST_FULL") ? 100000 : 2000,
+        n = sizeof expectations / sizeof *expectations, failed = 0;
     const char *seed = getenv("PAWL_TEST_SEED");
     uint64_t first = seed ? strtoull(seed, NULL, 10) : 1;
     printf("1..%d\n", n);
@@ -487,15 +529,18 @@ int main(void) {
             draw(&h, &families[e->family]);
             unsigned invariants = play(&h, &rules[e->rule]);
             all |= invariants;
-            for (int k = 0; k < 5; k++) broken[k] += (invariants & 1u << k) != 0;
+            for (int k = 0; k < 5; k++)
+                broken[k] += (invariants & 1u << k) != 0;
         }
         bool ok = !(all & e->never) && (all & e->sometimes) == e->sometimes;
         failed += !ok;
-        printf("%sok %d - %s; %s:", ok ? "" : "not ", i + 1, rules[e->rule].name, families[e->family].name);
+        printf("%sok %d - %s; %s:", ok ? "" : "not ", i + 1, rules[e->rule].name,
+               families[e->family].name);
         for (int k = 0; k < 5; k++)
             if (broken[k]) printf(" %s %d", names[k], broken[k]);
         printf("%s of %d\n", all ? "" : " nothing broken in any", histories);
     }
-    for (int i = 0; i < NODES_MAX; i++) free(w.nodes[i]);
+    for (int i = 0; i < NODES_MAX; i++)
+        free(w.nodes[i]);
     return failed != 0;
 }

@@ -1,5 +1,5 @@
-/* world.h: one seed: some clients of one service in virtual time, with clocks that run apart, a network that loses
- * things, and pauses; and what must hold all the while. */
+/* world.h: one seed: some clients of one service in virtual time, with clocks that run apart, a
+ * network that loses things, and pauses; and what must hold all the while. */
 #ifndef PAWL_TESTS_SIM_WORLD_H
 #define PAWL_TESTS_SIM_WORLD_H
 #include <stdbool.h>

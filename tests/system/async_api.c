@@ -1,12 +1,12 @@
-/* async_api.c: 10,000 locks from one epoll loop under RLIMIT_NOFILE 256: all granted, no call keeps the loop over 5
- * ms, and when all are lost at once, each loss is told exactly once.
+/* async_api.c: 10,000 locks from one epoll loop under RLIMIT_NOFILE 256: all granted, no call keeps
+ * the loop over 5 ms, and when all are lost at once, each loss is told exactly once.
  *
  * The limit of 5 ms applies in benchmark mode only. A call during which one of our threads was
  * preempted does not count, and the best of three runs is used. */
-#include "os/clock.h"
 #include "lab/harness/measure.h"
-#include "pawl.h"
 #include "lab/harness/server.h"
+#include "os/clock.h"
+#include "pawl.h"
 #include "tests/lib/timing.h"
 #include <inttypes.h>
 #include <setjmp.h>
@@ -44,15 +44,15 @@ static int64_t switched(void) {
     return used.ru_nivcsw;
 }
 
-#define TIMED(loop, call)                                                                                              \
-    do {                                                                                                               \
-        int64_t switched_ = switched(), begin_ = clock_now_ns();                                                       \
-        call;                                                                                                          \
-        int64_t took_ = clock_now_ns() - begin_;                                                                       \
-        if (took_ > (loop)->longest && switched() == switched_) {                                                      \
-            (loop)->longest = took_;                                                                                   \
-            (loop)->longest_call = #call;                                                                              \
-        }                                                                                                              \
+#define TIMED(loop, call)                                                                          \
+    do {                                                                                           \
+        int64_t switched_ = switched(), begin_ = clock_now_ns();                                   \
+        call;                                                                                      \
+        int64_t took_ = clock_now_ns() - begin_;                                                   \
+        if (took_ > (loop)->longest && switched() == switched_) {                                  \
+            (loop)->longest = took_;                                                               \
+            (loop)->longest_call = #call;                                                          \
+        }                                                                                          \
     } while (0)
 
 static void start_some(struct loop *l, const pawl_acquire_options *options) {
@@ -94,13 +94,15 @@ static void read_events(struct loop *l) {
 }
 
 /* Until *what is at least `want`; with start, new requests go out between the events. */
-static void run_until(struct loop *l, const int *what, int want, int64_t ms, const pawl_acquire_options *start) {
+static void run_until(struct loop *l, const int *what, int want, int64_t ms,
+                      const pawl_acquire_options *start) {
     int64_t deadline = clock_after_ms(clock_now_ns(), ms);
     struct epoll_event event;
     while (*what < want && clock_now_ns() < deadline) {
         if (start) start_some(l, start);
         int busy = start && l->started < LOCKS;
-        if (epoll_wait(l->poll, &event, 1, busy ? 0 : clock_poll_ms(clock_now_ns(), deadline)) > 0) read_events(l);
+        if (epoll_wait(l->poll, &event, 1, busy ? 0 : clock_poll_ms(clock_now_ns(), deadline)) > 0)
+            read_events(l);
     }
 }
 
@@ -122,7 +124,8 @@ static void close_loop(struct loop *l) {
         assert_true(r == PAWL_OK || r == PAWL_ELOST);
     }
     pawl_event event = PAWL_EVENT_INIT;
-    assert_int_equal(pawl_next_event(l->client, &event), 0); /* no event of a lock after its release */
+    /* no event of a lock after its release */
+    assert_int_equal(pawl_next_event(l->client, &event), 0);
     pawl_close(l->client);
     close(l->poll);
     free(l->all);
@@ -132,8 +135,8 @@ static void expect_each_once(const struct loop *l, const char *url) {
     for (int i = 0; i < LOCKS; i++) {
         const struct one *one = &l->all[i];
         if (one->granted != 1 || one->lost != 1)
-            fail_msg("%s: lock %d: granted %d times, lost %d times, %d other events", url, i, one->granted, one->lost,
-                     one->others);
+            fail_msg("%s: lock %d: granted %d times, lost %d times, %d other events", url, i,
+                     one->granted, one->lost, one->others);
         if (i) assert_true(one->token > 0);
     }
 }
@@ -141,7 +144,8 @@ static void expect_each_once(const struct loop *l, const char *url) {
 typedef void lose_fn(void *data);
 
 /* Takes all, loses all; returns the longest call. */
-static int64_t grant_and_lose(const char *url, int64_t ttl_ms, int64_t max_hold_ms, lose_fn *lose, void *data) {
+static int64_t grant_and_lose(const char *url, int64_t ttl_ms, int64_t max_hold_ms, lose_fn *lose,
+                              void *data) {
     struct loop l;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     options.max_hold_ms = max_hold_ms;
@@ -158,9 +162,12 @@ static int64_t grant_and_lose(const char *url, int64_t ttl_ms, int64_t max_hold_
     return l.longest;
 }
 
-static void by_itself(void *data) { (void)data; }
+static void by_itself(void *data) {
+    (void)data;
+}
 
-/* Where other programs take the cores, whoever holds a mutex of ours may be off its core for longer than the bar. */
+/* Where other programs take the cores, whoever holds a mutex of ours may be off its core for longer
+ * than the bar. */
 static void expect_bar(int64_t best_ns) {
     if (best_ns > BAR_NS) skip_unless(noise_probe().ours_percent >= 80, "the machine is busy");
     assert_true(best_ns <= BAR_NS);
@@ -176,7 +183,9 @@ static void on_mem(void **state) {
     expect_bar(best);
 }
 
-static void kill_server(void *server) { server_kill(server, SIGKILL); }
+static void kill_server(void *server) {
+    server_kill(server, SIGKILL);
+}
 
 static void on_redis(void **state) {
     (void)state;
@@ -198,8 +207,8 @@ static int64_t info(int port, const char *section, const char *key) {
     return value;
 }
 
-/* Renewals keep 10,000 locks longer than their ttl, with few requests over few connections, and a released one is free
- * at once for another client. */
+/* Renewals keep 10,000 locks longer than their ttl, with few requests over few connections, and a
+ * released one is free at once for another client. */
 static void renewed_on_redis(void **state) {
     (void)state;
     struct server s = {0};
@@ -214,14 +223,17 @@ static void renewed_on_redis(void **state) {
     int64_t begin = clock_now_ns();
     run_until(&l, &l.lost, 1, 7000, NULL); /* longer than the ttl */
     assert_int_equal(l.lost, 0);
-    int64_t requests =
-        info(s.port, "commandstats", "cmdstat_evalsha:calls=") + info(s.port, "commandstats", "cmdstat_eval:calls=");
-    int64_t ms = (clock_now_ns() - begin) / NS_PER_MS, clients = info(s.port, "clients", "connected_clients:");
-    print_message("# %lld requests in %lld ms to keep %d locks\n", (long long)requests, (long long)ms, LOCKS);
+    int64_t requests = info(s.port, "commandstats", "cmdstat_evalsha:calls=") +
+                       info(s.port, "commandstats", "cmdstat_eval:calls=");
+    int64_t ms = (clock_now_ns() - begin) / NS_PER_MS,
+            clients = info(s.port, "clients", "connected_clients:");
+    print_message("# %lld requests in %lld ms to keep %d locks\n", (long long)requests,
+                  (long long)ms, LOCKS);
     /* Locks that were acquired slowly fall due in smaller batches. Unbatched: 5,000 a second. */
     assert_true(requests * 1000 <= (benchmark_mode() ? 60 : 500) * ms);
     assert_true(clients <= 3); /* with the one that asks for this */
-    for (int i = 0; i < LOCKS; i++) assert_int_equal(pawl_check(l.all[i].lock), PAWL_OK);
+    for (int i = 0; i < LOCKS; i++)
+        assert_int_equal(pawl_check(l.all[i].lock), PAWL_OK);
     pawl_client *other;
     pawl_lock *lock;
     pawl_acquire_options once = PAWL_ACQUIRE_INIT;

@@ -1,10 +1,11 @@
-/* bench_targets.c: the speed that is promised (docs/benchmarks.md), as a test: only with PAWL_TEST_BENCH=1, since it needs
- * a machine that is ours. Each bar is the median of three tries within one run, after a short run that nobody looks at,
- * so that files are made, pages are there and the clock rate of the cores is up. A bar that is missed is measured
- * again, with more tries, since others may have been busy. Where other programs take the cores, a time says nothing
- * about pawl: a bar in microseconds is then reported and skipped, a ratio still holds. */
-#include "tests/lib/bench_runner.h"
+/* bench_targets.c: the speed that is promised (docs/benchmarks.md), as a test: only with
+ * PAWL_TEST_BENCH=1, since it needs a machine that is ours. Each bar is the median of three tries
+ * within one run, after a short run that nobody looks at, so that files are made, pages are there
+ * and the clock rate of the cores is up. A bar that is missed is measured again, with more tries,
+ * since others may have been busy. Where other programs take the cores, a time says nothing about
+ * pawl: a bar in microseconds is then reported and skipped, a ratio still holds. */
 #include "os/clock.h"
+#include "tests/lib/bench_runner.h"
 #include <fcntl.h>
 #include <setjmp.h>
 #include <spawn.h>
@@ -58,7 +59,8 @@ static void lock_costs_less_than_a_kilobyte(void **state) {
     json_t *row = bench_run("--raw --tries 3 --scenario many -u file:");
     double bytes = bench_number(row, "bytes_per_lock");
     json_decref(row);
-    if (!(bytes > 0 && bytes < 1024)) fail_msg("file: %.0f bytes for each held lock, promised 1024", bytes);
+    if (!(bytes > 0 && bytes < 1024))
+        fail_msg("file: %.0f bytes for each held lock, promised 1024", bytes);
 }
 
 static int64_t run_once(char *const argv[]) {
@@ -101,8 +103,9 @@ static void run_costs_flock_and_little_more(void **state) {
         qsort(flock, RUNS, sizeof *flock, compare);
         more[try] = pawl[RUNS / 2] - flock[RUNS / 2];
         least[try] = pawl[0] - flock[0];
-        print_message("# pawl run %.2f ms (least %.2f), flock %.2f ms (least %.2f)\n", (double)pawl[RUNS / 2] / 1e6,
-                      (double)pawl[0] / 1e6, (double)flock[RUNS / 2] / 1e6, (double)flock[0] / 1e6);
+        print_message("# pawl run %.2f ms (least %.2f), flock %.2f ms (least %.2f)\n",
+                      (double)pawl[RUNS / 2] / 1e6, (double)pawl[0] / 1e6,
+                      (double)flock[RUNS / 2] / 1e6, (double)flock[0] / 1e6);
     }
     char remove[128];
     snprintf(remove, sizeof remove, "rm -rf %s", directory);
@@ -113,10 +116,12 @@ static void run_costs_flock_and_little_more(void **state) {
         json_t *row = bench_run("--raw --tries 3 --scenario cycle -u file: --seconds 0.1");
         double ours = bench_number(row, "ours_percent");
         json_decref(row);
-        if (ours >= BENCH_MIN_CPU_PERCENT) fail_msg("pawl run costs %.2f ms more than flock, promised 1.5", (double)more[1] / 1e6);
+        if (ours >= BENCH_MIN_CPU_PERCENT)
+            fail_msg("pawl run costs %.2f ms more than flock, promised 1.5", (double)more[1] / 1e6);
         print_message("# %.0f %% of the cores ours: judged by the least times\n", ours);
         if (least[1] > 3 * NS_PER_MS / 2)
-            fail_msg("pawl run costs %.2f ms more than flock at the least, promised 1.5", (double)least[1] / 1e6);
+            fail_msg("pawl run costs %.2f ms more than flock at the least, promised 1.5",
+                     (double)least[1] / 1e6);
     }
 }
 
@@ -125,8 +130,9 @@ int main(void) {
         puts("1..0 # SKIP PAWL_TEST_BENCH=1");
         return 0;
     }
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(cycle_is_a_quarter_of_flock), cmocka_unit_test(handoff_takes_less_than_100_us),
-        cmocka_unit_test(lock_costs_less_than_a_kilobyte), cmocka_unit_test(run_costs_flock_and_little_more)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(cycle_is_a_quarter_of_flock),
+                                       cmocka_unit_test(handoff_takes_less_than_100_us),
+                                       cmocka_unit_test(lock_costs_less_than_a_kilobyte),
+                                       cmocka_unit_test(run_costs_flock_and_little_more)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,9 +1,9 @@
-/* listing.c: 10,000 locks are listed in under 2 s, whatever keeps them, and looking at them fails no lock. The best of
- * three tries counts; the limit is exact in benchmark mode only. */
-#include "os/clock.h"
+/* listing.c: 10,000 locks are listed in under 2 s, whatever keeps them, and looking at them fails
+ * no lock. The best of three tries counts; the limit is exact in benchmark mode only. */
 #include "lab/harness/measure.h"
-#include "pawl.h"
 #include "lab/harness/server.h"
+#include "os/clock.h"
+#include "pawl.h"
 #include "tests/lib/timing.h"
 #include <poll.h>
 #include <setjmp.h>
@@ -42,13 +42,16 @@ static void take_all(pawl_client *client) {
         struct pollfd p = {.fd = fd, .events = POLLIN};
         if (poll(&p, 1, 60000) != 1) fail_msg("%d of %d are granted", granted, LOCKS);
         while (pawl_next_event(client, &event)) {
-            if (event.type == PAWL_EVENT_FAILED && event.code == PAWL_EUNREACHABLE && ++again < 100) { /* too much at once */
+            if (event.type == PAWL_EVENT_FAILED && event.code == PAWL_EUNREACHABLE &&
+                ++again < 100) { /* too much at once */
                 snprintf(name, sizeof name, "%s", pawl_name(event.lock));
                 pawl_release(event.lock, 10000, NULL);
-                assert_int_equal(pawl_acquire_async(client, name, NULL, NULL, &lock, NULL), PAWL_OK);
+                assert_int_equal(pawl_acquire_async(client, name, NULL, NULL, &lock, NULL),
+                                 PAWL_OK);
                 continue;
             }
-            if (event.type != PAWL_EVENT_GRANTED) fail_msg("event %d: %s", event.type, event.message);
+            if (event.type != PAWL_EVENT_GRANTED)
+                fail_msg("event %d: %s", event.type, event.message);
             granted++;
         }
     }
@@ -61,7 +64,8 @@ struct seen {
 static int see(const pawl_entry *entry, void *data) {
     struct seen *seen = data;
     seen->holders += entry->held && strncmp(entry->name, "listing:", 8) == 0;
-    seen->known += entry->pid == getpid() && entry->label && strcmp(entry->label, "one of many") == 0;
+    seen->known +=
+        entry->pid == getpid() && entry->label && strcmp(entry->label, "one of many") == 0;
     return 0;
 }
 
@@ -73,7 +77,8 @@ static void list(const char *url, bool names) {
     for (int i = 0; i < TRIES && best / NS_PER_MS > latency_limit_ms(BAR_MS); i++) {
         struct seen seen = {0};
         int64_t from = clock_now_ns();
-        if (pawl_inspect(client, NULL, 60000, see, &seen, &error)) fail_msg("%s: %s", url, error.message);
+        if (pawl_inspect(client, NULL, 60000, see, &seen, &error))
+            fail_msg("%s: %s", url, error.message);
         int64_t took = clock_now_ns() - from;
         if (took < best) best = took;
         if (names) assert_int_equal(seen.holders, LOCKS);
@@ -81,8 +86,8 @@ static void list(const char *url, bool names) {
     }
     cpu = cpu_ns() - cpu;
     pawl_close(client);
-    print_message("# %s: %d locks listed in %.0f ms, %.0f ms of processor time in all tries\n", url, LOCKS,
-                  (double)best / 1e6, (double)cpu / 1e6);
+    print_message("# %s: %d locks listed in %.0f ms, %.0f ms of processor time in all tries\n", url,
+                  LOCKS, (double)best / 1e6, (double)cpu / 1e6);
     assert_elapsed_ms(best / NS_PER_MS, 0, BAR_MS);
 }
 
@@ -126,10 +131,13 @@ static void of_redlock(void **state) {
     struct server s[3] = {0};
     char url[128];
     needs_module("redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3");
-    for (int i = 0; i < 3; i++) server_start_redis(&s[i], NULL);
-    snprintf(url, sizeof url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", s[0].port, s[1].port, s[2].port);
+    for (int i = 0; i < 3; i++)
+        server_start_redis(&s[i], NULL);
+    snprintf(url, sizeof url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", s[0].port,
+             s[1].port, s[2].port);
     held_and_listed(url, true);
-    for (int i = 0; i < 3; i++) server_stop(&s[i]);
+    for (int i = 0; i < 3; i++)
+        server_stop(&s[i]);
 }
 
 /* Sessions know numbers in place of names, and hold up to some hundreds each. */
@@ -158,8 +166,8 @@ static void of_etcd(void **state) {
 
 int main(int argc, char **argv) {
     const struct CMUnitTest tests[] = {cmocka_unit_test(of_files), cmocka_unit_test(of_redis),
-                                       cmocka_unit_test(of_redlock), cmocka_unit_test(of_postgresql),
-                                       cmocka_unit_test(of_etcd)};
+                                       cmocka_unit_test(of_redlock),
+                                       cmocka_unit_test(of_postgresql), cmocka_unit_test(of_etcd)};
     if (argc > 1) cmocka_set_test_filter(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,6 +1,6 @@
-/* lab_history.c: the history checker finds each planted violation, and only it; clean histories stay clean. A judge
- * that never finds anything would make every contention test pass, so each test names exactly the faults that it
- * expects. */
+/* lab_history.c: the history checker finds each planted violation, and only it; clean histories
+ * stay clean. A judge that never finds anything would make every contention test pass, so each test
+ * names exactly the faults that it expects. */
 #include "lab/history/history.h"
 #include <inttypes.h>
 #include <setjmp.h>
@@ -26,8 +26,8 @@ static int teardown(void **state) {
     return 0;
 }
 
-static void add(enum history_what what, const char *who, uint64_t token, int64_t start_ms, int64_t end_ms,
-                enum history_outcome outcome, bool shared, int64_t asked_ms) {
+static void add(enum history_what what, const char *who, uint64_t token, int64_t start_ms,
+                int64_t end_ms, enum history_outcome outcome, bool shared, int64_t asked_ms) {
     struct history_event e = {.what = what,
                               .outcome = outcome,
                               .who = who,
@@ -49,7 +49,8 @@ static void act(const char *who, uint64_t token, int64_t start, int64_t end) {
     add(HISTORY_ACT, who, token, start, end, HISTORY_DONE, false, -1);
 }
 static void write_(const char *who, uint64_t token, int64_t start, int64_t end, bool accepted) {
-    add(HISTORY_WRITE, who, token, start, end, accepted ? HISTORY_ACCEPTED : HISTORY_REFUSED, false, -1);
+    add(HISTORY_WRITE, who, token, start, end, accepted ? HISTORY_ACCEPTED : HISTORY_REFUSED, false,
+        -1);
 }
 
 /* n faults of that kind, and none of any other. */
@@ -58,13 +59,18 @@ static void expect_with(const struct history_limits *limits, enum history_fault 
     for (int f = 0; f < HISTORY_FAULTS; f++) {
         uint64_t want = f == (int)fault ? n : 0;
         if (v.faults[f] != want)
-            fail_msg("%s: %" PRIu64 ", expected %" PRIu64 ": %s", history_fault_name((enum history_fault)f),
-                     v.faults[f], want, v.examples[f][0]);
+            fail_msg("%s: %" PRIu64 ", expected %" PRIu64 ": %s",
+                     history_fault_name((enum history_fault)f), v.faults[f], want,
+                     v.examples[f][0]);
     }
     assert_int_equal(v.all_faults, n);
 }
-static void expect(enum history_fault fault, uint64_t n) { expect_with(NULL, fault, n); }
-static void expect_clean(void) { expect(HISTORY_OVERLAP, 0); }
+static void expect(enum history_fault fault, uint64_t n) {
+    expect_with(NULL, fault, n);
+}
+static void expect_clean(void) {
+    expect(HISTORY_OVERLAP, 0);
+}
 
 static void clean(void **state) {
     (void)state;
@@ -94,13 +100,15 @@ static void overlap(void **state) {
     hold("b", 2, 9, 12);
     hold("c", 3, 12, 13);
     expect(HISTORY_OVERLAP, 1);
-    assert_non_null(strstr(v.examples[HISTORY_OVERLAP][0],
-                           "b held it from 0.009000 s (line 2) while a held it until 0.010000 s (line 1)"));
+    assert_non_null(
+        strstr(v.examples[HISTORY_OVERLAP][0],
+               "b held it from 0.009000 s (line 2) while a held it until 0.010000 s (line 1)"));
 }
 
 static void overlap_behind_a_long_hold(void **state) {
     (void)state;
-    hold("a", 1, 0, 100); /* ends long after the hold between: comparing neighbours alone would miss c */
+    /* ends long after the hold between: comparing neighbours alone would miss c */
+    hold("a", 1, 0, 100);
     hold("b", 2, 5, 6);
     hold("c", 3, 50, 60);
     expect(HISTORY_OVERLAP, 2);
@@ -166,9 +174,11 @@ static void token_fell_far_back(void **state) {
 static void token_fell_among_shared(void **state) {
     (void)state;
     add(HISTORY_HOLD, "a", 7, 5, 50, HISTORY_RELEASED, true, 1);
-    add(HISTORY_HOLD, "b", 6, 6, 50, HISTORY_RELEASED, true, 5); /* asked at the instant of a's grant: proves nothing */
+    /* asked at the instant of a's grant: proves nothing */
+    add(HISTORY_HOLD, "b", 6, 6, 50, HISTORY_RELEASED, true, 5);
     expect_clean();
-    add(HISTORY_HOLD, "c", 5, 8, 50, HISTORY_RELEASED, true, 7); /* asked when a and b already held */
+    /* asked when a and b already held */
+    add(HISTORY_HOLD, "c", 5, 8, 50, HISTORY_RELEASED, true, 7);
     expect(HISTORY_TOKEN_FELL, 1);
 }
 
@@ -202,7 +212,8 @@ static void token_fell_behind_another_lock(void **state) {
                                                .asked = 50 * MS,
                                                .shared = true});
         hold("a", 10 + (uint64_t)i * 10, i * 4, i * 4 + 1);
-        add(HISTORY_HOLD, "b", 9 + (uint64_t)i * 10, i * 4 + 2, i * 4 + 3, HISTORY_RELEASED, false, i ? i * 4 + 1 : -1);
+        add(HISTORY_HOLD, "b", 9 + (uint64_t)i * 10, i * 4 + 2, i * 4 + 3, HISTORY_RELEASED, false,
+            i ? i * 4 + 1 : -1);
     }
     history_check(h, NULL, &v);
     assert_int_equal(v.faults[HISTORY_TOKEN_FELL], 2);
@@ -264,7 +275,8 @@ static void late_act_by_the_earliest_of_later_grants(void **state) {
     act("a", 1, 13, 15);
     history_check(h, NULL, &v);
     assert_int_equal(v.faults[HISTORY_LATE_ACT], 1);
-    assert_non_null(strstr(v.examples[HISTORY_LATE_ACT][0], "but a later grant began with c at 0.000000 s (line 1)"));
+    assert_non_null(strstr(v.examples[HISTORY_LATE_ACT][0],
+                           "but a later grant began with c at 0.000000 s (line 1)"));
 }
 
 static void an_act_belongs_to_its_worker(void **state) {
@@ -311,8 +323,10 @@ static void stale_write(void **state) {
 
 static void starved(void **state) {
     (void)state;
-    for (int i = 0; i < 9; i++) hold("a", (uint64_t)i + 1, i, i + 1);
-    for (int i = 9; i < 12; i++) hold("b", (uint64_t)i + 1, i, i + 1);
+    for (int i = 0; i < 9; i++)
+        hold("a", (uint64_t)i + 1, i, i + 1);
+    for (int i = 9; i < 12; i++)
+        hold("b", (uint64_t)i + 1, i, i + 1);
     expect_with(&(struct history_limits){.max_ratio = 3, .min_grants = 3}, HISTORY_STARVED, 0);
     assert_int_equal(v.grants_max, 9);
     assert_int_equal(v.grants_min, 3);
@@ -332,7 +346,8 @@ static void long_waits(void **state) {
     assert_int_equal(v.wait_max_ns, 101 * MS);
 }
 
-static void instants(void **state) { /* a virtual clock gives many events one time: no order, no fault */
+static void instants(
+    void **state) { /* a virtual clock gives many events one time: no order, no fault */
     (void)state;
     hold("a", 6, 10, 10);
     hold("b", 5, 10, 10);
@@ -375,14 +390,17 @@ static void random_histories(void **state) {
             char who[8];
             snprintf(who, sizeof who, "w%" PRIu64, next(&seed) % 7);
             token += 1 + next(&seed) % 5;
-            int64_t start = now + (int64_t)(next(&seed) % 3), end = start + 4 + (int64_t)(next(&seed) % 9);
+            int64_t start = now + (int64_t)(next(&seed) % 3),
+                    end = start + 4 + (int64_t)(next(&seed) % 9);
             bool here = i == plant && i > 0;
-            bool overlaps = here && fault == HISTORY_OVERLAP, repeats = here && fault == HISTORY_TOKEN_REPEATED;
+            bool overlaps = here && fault == HISTORY_OVERLAP,
+                 repeats = here && fault == HISTORY_TOKEN_REPEATED;
             if (repeats) hold("w9", token, start, start + 1);
             hold(who, token, overlaps ? now - 1 : repeats ? start + 1 : start, end);
             act(who, token, start + 2, here && fault == HISTORY_LATE_ACT ? end + 1 : end - 1);
             write_(who, token, start + 2, start + 3, true);
-            if (here && fault == HISTORY_STALE_WRITE) write_("w9", token - 1, start + 4, start + 5, true);
+            if (here && fault == HISTORY_STALE_WRITE)
+                write_("w9", token - 1, start + 4, start + 5, true);
             now = end;
         }
         expect(fault, plant > 0);
@@ -412,10 +430,12 @@ static void lines(void **state) {
     };
     static const char *const want[] = {
         "{\"who\":\"w "
-        "\\\"1\\\"\\u000a\",\"what\":\"hold\",\"lock\":\"l\\\\\xc3\xa4\",\"start\":7,\"token\":\"9007199254740991\","
+        "\\\"1\\\"\\u000a\",\"what\":\"hold\",\"lock\":\"l\\\\\xc3\xa4\",\"start\":7,\"token\":"
+        "\"9007199254740991\","
         "\"asked\":3,"
         "\"shared\":true,\"outcome\":\"lost\"}\n",
-        "{\"who\":\"x\",\"what\":\"write\",\"lock\":\"r\",\"start\":-5,\"end\":9,\"outcome\":\"refused\"}\n",
+        "{\"who\":\"x\",\"what\":\"write\",\"lock\":\"r\",\"start\":-5,\"end\":9,\"outcome\":"
+        "\"refused\"}\n",
     };
     for (int i = 0; i < 2; i++) {
         assert_int_equal(history_line(&events[i], line, sizeof line), strlen(want[i]));
@@ -432,15 +452,19 @@ static void expect_read(const char *text, const char *complaint) {
     int r = history_read(h, f, "f", &error);
     fclose(f);
     assert_int_equal(r, complaint ? PAWL_EINVALID : PAWL_OK);
-    if (complaint && !strstr(error.message, complaint)) fail_msg("\"%s\" does not say \"%s\"", error.message, complaint);
+    if (complaint && !strstr(error.message, complaint))
+        fail_msg("\"%s\" does not say \"%s\"", error.message, complaint);
 }
 
-#define LINE(more) "{\"who\":\"a\",\"what\":\"hold\",\"lock\":\"l\",\"start\":5,\"outcome\":\"released\"" more "}\n"
+#define LINE(more)                                                                                 \
+    "{\"who\":\"a\",\"what\":\"hold\",\"lock\":\"l\",\"start\":5,\"outcome\":\"released\"" more    \
+    "}\n"
 
 static void reading(void **state) {
     (void)state;
-    expect_read(
-        "\n" LINE(",\"token\":\"17\",\"end\":9") LINE(",\"token\":17,\"end\":null,\"shared\":false,\"asked\":5"), NULL);
+    expect_read("\n" LINE(",\"token\":\"17\",\"end\":9")
+                    LINE(",\"token\":17,\"end\":null,\"shared\":false,\"asked\":5"),
+                NULL);
     history_check(h, NULL, &v);
     assert_int_equal(v.faults[HISTORY_OVERLAP], 1);
     assert_int_equal(v.faults[HISTORY_TOKEN_REPEATED], 1);
@@ -458,11 +482,13 @@ static void bad_lines(void **state) {
     expect_read(LINE(",\"token\":\"99999999999999999999999\""), "\"token\"");
     expect_read(LINE(",\"shared\":1"), "\"shared\"");
     expect_read(LINE(",\"who\":\"b\""), "f:1: not JSON");
-    expect_read("{\"who\":\"a\",\"what\":\"hodl\",\"lock\":\"l\",\"start\":5,\"outcome\":\"released\"}",
-                "\"what\" is \"hodl\"");
+    expect_read(
+        "{\"who\":\"a\",\"what\":\"hodl\",\"lock\":\"l\",\"start\":5,\"outcome\":\"released\"}",
+        "\"what\" is \"hodl\"");
     expect_read("{\"who\":\"a\",\"what\":\"hold\",\"lock\":\"l\",\"start\":5}", "no \"outcome\"");
     expect_read("{\"what\":\"hold\",\"lock\":\"l\",\"start\":5}", "no \"who\"");
-    expect_read("{\"who\":\"a\",\"what\":\"hold\",\"lock\":\"l\",\"outcome\":\"lost\"}", "no \"start\"");
+    expect_read("{\"who\":\"a\",\"what\":\"hold\",\"lock\":\"l\",\"outcome\":\"lost\"}",
+                "no \"start\"");
     expect_read("[1]", "not a JSON object");
     expect_read("{", "not JSON");
 }

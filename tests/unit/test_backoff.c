@@ -15,7 +15,8 @@ static void test_delay_doubles_up_to_the_limit(void **state) {
 
 static void test_jitter_stays_in_the_upper_half(void **state) {
     (void)state;
-    for (int i = 0; i < 100; i++) assert_in_range(backoff_jitter(10), 5, 10);
+    for (int i = 0; i < 100; i++)
+        assert_in_range(backoff_jitter(10), 5, 10);
 }
 
 int main(void) {

@@ -1,12 +1,12 @@
-/* The inside of the core where a service misbehaves at one certain moment, through tables of backends that are bent for
- * it.
+/* The inside of the core where a service misbehaves at one certain moment, through tables of
+ * backends that are bent for it.
  */
-#include "tests/lib/session_backend.h"
 #include "core/client.h"
 #include "os/clock.h"
+#include "os/random.h"
 #include "tests/lib/fault.h"
 #include "tests/lib/lease_backend.h"
-#include "os/random.h"
+#include "tests/lib/session_backend.h"
 #include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -58,15 +58,17 @@ static bool await(bool (*happened)(void *), void *data) {
 static pawl_lock *pending;
 static int late, asked_meanwhile;
 
-static enum op_result take_too_late(struct backend_conn *s, struct lock_request *request, bool queue, struct deadline deadline,
-                                  struct lock_grant *ret, struct lock_busy_info *busy, pawl_error *e) {
+static enum op_result take_too_late(struct backend_conn *s, struct lock_request *request,
+                                    bool queue, struct deadline deadline, struct lock_grant *ret,
+                                    struct lock_busy_info *busy, pawl_error *e) {
     enum op_result result = mem_backend.acquire(s, request, queue, deadline, ret, busy, e);
     if (result == OP_OK && late-- > 0) poll(NULL, 0, (int)request->ttl_ms + 1);
     return result;
 }
 
-static enum op_result look_and_release(struct backend_conn *s, struct lock_grant *const grants[], int n,
-                                     struct deadline deadline, enum op_result ret[], pawl_error *e) {
+static enum op_result look_and_release(struct backend_conn *s, struct lock_grant *const grants[],
+                                       int n, struct deadline deadline, enum op_result ret[],
+                                       pawl_error *e) {
     if (pending) {
         asked_meanwhile++;
         assert_int_equal(pawl_token(pending), 0);
@@ -86,7 +88,8 @@ static void a_pending_lock_has_no_token(void **state) {
     client->manual = true; /* the keeper is this thread */
     late = 2;
     assert_int_equal(pawl_acquire_async(client, "late", NULL, NULL, &pending, &error), PAWL_OK);
-    while (!pawl_next_event(client, &event)) worker_run(client);
+    while (!pawl_next_event(client, &event))
+        worker_run(client);
     assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     assert_int_equal(asked_meanwhile, 2);
     assert_true(pawl_token(pending) > 0 && pawl_token(pending) == event.token);
@@ -133,13 +136,17 @@ static bool is_silent(pawl_error *e) {
     return true;
 }
 
-static enum op_result take_with_a_leader(struct backend_conn *s, struct lock_request *request, bool queue, struct deadline deadline,
-                                       struct lock_grant *ret, struct lock_busy_info *busy, pawl_error *e) {
-    return is_silent(e) ? OP_INDETERMINATE : mem_backend.acquire(s, request, queue, deadline, ret, busy, e);
+static enum op_result take_with_a_leader(struct backend_conn *s, struct lock_request *request,
+                                         bool queue, struct deadline deadline,
+                                         struct lock_grant *ret, struct lock_busy_info *busy,
+                                         pawl_error *e) {
+    return is_silent(e) ? OP_INDETERMINATE
+                        : mem_backend.acquire(s, request, queue, deadline, ret, busy, e);
 }
 
-static enum op_result look_with_a_leader(struct backend_conn *s, const char *name, lock_record_fn *each, void *data,
-                                       struct deadline deadline, pawl_error *e) {
+static enum op_result look_with_a_leader(struct backend_conn *s, const char *name,
+                                         lock_record_fn *each, void *data, struct deadline deadline,
+                                         pawl_error *e) {
     return is_silent(e) ? OP_INDETERMINATE : mem_backend.list(s, name, each, data, deadline, e);
 }
 
@@ -148,7 +155,8 @@ static int see_nothing(const pawl_entry *entry, void *data) {
     return 0;
 }
 
-/* Each question to it may take a second, and a new leader three. But who has none at all is not asked for ever. */
+/* Each question to it may take a second, and a new leader three. But who has none at all is not
+ * asked for ever. */
 static void a_cluster_that_chooses_a_leader_is_waited_for(void **state) {
     (void)state;
     pawl_acquire_options immediate = PAWL_ACQUIRE_INIT;
@@ -160,7 +168,8 @@ static void a_cluster_that_chooses_a_leader_is_waited_for(void **state) {
     pawl_client *client = open_client(&bent, 10000);
     for (int i = 0; i < 2; i++) {
         silent = 4;
-        if (pawl_acquire(client, "n", i ? &immediate : NULL, &lock, &error)) fail_msg("%s", error.message);
+        if (pawl_acquire(client, "n", i ? &immediate : NULL, &lock, &error))
+            fail_msg("%s", error.message);
         pawl_release(lock, 1000, NULL);
     }
     silent = 4;
@@ -194,8 +203,10 @@ static int near_end(struct backend_conn *s, const struct lock_grant *grant, int 
     return 1;
 }
 
-static enum op_result take_unheard_once(struct backend_conn *s, struct lock_request *request, bool queue, struct deadline deadline,
-                                      struct lock_grant *ret, struct lock_busy_info *busy, pawl_error *e) {
+static enum op_result take_unheard_once(struct backend_conn *s, struct lock_request *request,
+                                        bool queue, struct deadline deadline,
+                                        struct lock_grant *ret, struct lock_busy_info *busy,
+                                        pawl_error *e) {
     if (near < 0) return mem_backend.acquire(s, request, queue, deadline, ret, busy, e);
     error_set(e, PAWL_EUNREACHABLE, "test", "no answer");
     return OP_INDETERMINATE;
@@ -293,17 +304,20 @@ static bool nothing_is_held(void *data) {
     return session_backend_held_count() == 0;
 }
 
-/* Answers that come when nobody waits for them any more, and sessions that end: all is given back while the client
- * lives. */
+/* Answers that come when nobody waits for them any more, and sessions that end: all is given back
+ * while the client lives. */
 static void crowd(unsigned late_per_mille, unsigned cut_per_mille) {
     pthread_t threads[THREADS];
     pawl_client *client = open_client(session_backend(), 600);
     session_backend_set_fault_rates(late_per_mille, cut_per_mille);
-    for (int i = 0; i < THREADS; i++) assert_int_equal(pthread_create(&threads[i], NULL, take_and_release, client), 0);
-    for (int i = 0; i < THREADS; i++) pthread_join(threads[i], NULL);
+    for (int i = 0; i < THREADS; i++)
+        assert_int_equal(pthread_create(&threads[i], NULL, take_and_release, client), 0);
+    for (int i = 0; i < THREADS; i++)
+        pthread_join(threads[i], NULL);
     session_backend_set_fault_rates(0, 0);
     assert_true(await(nothing_is_held, NULL));
-    if (!cut_per_mille) assert_int_equal(beside, 0); /* who is cut off by the server learns it a moment later */
+    /* who is cut off by the server learns it a moment later */
+    if (!cut_per_mille) assert_int_equal(beside, 0);
     assert_int_equal(session_backend_misuse_count(), 0);
     pawl_close(client);
 }

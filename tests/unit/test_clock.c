@@ -1,4 +1,5 @@
-/* Deadlines: no overflow, rounding up (a wait never ends early), and the three ways in which a wait ends. */
+/* Deadlines: no overflow, rounding up (a wait never ends early), and the three ways in which a wait
+ * ends. */
 #include "os/clock.h"
 #include "pawl.h"
 #include "tests/lib/timing.h"
@@ -29,7 +30,8 @@ static void test_now_is_boottime(void **data) {
     clock_gettime(CLOCK_REALTIME, &from);
     int64_t wall = clock_wall_us();
     clock_gettime(CLOCK_REALTIME, &to);
-    assert_true(wall >= from.tv_sec * 1000000 + from.tv_nsec / 1000 && wall <= to.tv_sec * 1000000 + to.tv_nsec / 1000);
+    assert_true(wall >= from.tv_sec * 1000000 + from.tv_nsec / 1000 &&
+                wall <= to.tv_sec * 1000000 + to.tv_nsec / 1000);
 }
 
 static void test_after(void **data) {
@@ -104,7 +106,8 @@ static void on_alarm(int number) {
 
 static void test_signals_do_not_shorten_or_stretch_a_wait(void **data) {
     (void)data;
-    struct sigaction action = {.sa_handler = on_alarm}, old; /* no SA_RESTART: poll ends with EINTR */
+    /* no SA_RESTART: poll ends with EINTR */
+    struct sigaction action = {.sa_handler = on_alarm}, old;
     sigaction(SIGALRM, &action, &old);
     struct itimerval each = {{0, 3000}, {0, 3000}}, off = {{0, 0}, {0, 0}};
     setitimer(ITIMER_REAL, &each, NULL);

@@ -1,5 +1,5 @@
-/* Error texts: bounded by what the caller has room for, errno kept, and copied between builds whose structs differ in
- * size. */
+/* Error texts: bounded by what the caller has room for, errno kept, and copied between builds whose
+ * structs differ in size. */
 #include "base/error.h"
 #include "pawl_guard.h"
 #include <errno.h>
@@ -29,7 +29,8 @@ static void test_errno(void **data) {
     (void)data;
     pawl_error error = PAWL_ERROR_INIT;
     errno = EACCES;
-    assert_int_equal(error_errno(&error, PAWL_EDENIED, "/srv", "cannot open %s", "/srv"), PAWL_EDENIED);
+    assert_int_equal(error_errno(&error, PAWL_EDENIED, "/srv", "cannot open %s", "/srv"),
+                     PAWL_EDENIED);
     assert_string_equal(error.message, "cannot open /srv: Permission denied");
     assert_int_equal(error.sys_errno, EACCES);
     assert_int_equal(errno, EACCES);

@@ -1,4 +1,5 @@
-/* Names of locks as names of files: none leaves the directory, none meets another, and all come back. */
+/* Names of locks as names of files: none leaves the directory, none meets another, and all come
+ * back. */
 #include "backends/file/name.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -38,7 +39,8 @@ static void as_written(void **state) {
 
 static void not_written_by_us(void **state) {
     (void)state;
-    static const char *const files[] = {"a b", "%41", "%2f", "%2", "%", "%ZZ", ".x", "", "%00", "a%2E", "\xc3\xa4"};
+    static const char *const files[] = {"a b", "%41", "%2f", "%2",   "%",       "%ZZ",
+                                        ".x",  "",    "%00", "a%2E", "\xc3\xa4"};
     char back[NAME_MAX_LOCK + 1];
     for (size_t i = 0; i < sizeof files / sizeof *files; i++)
         if (name_decode(files[i], back)) fail_msg("'%s' is taken for '%s'", files[i], back);
@@ -56,7 +58,8 @@ static void refused(void **state) {
 /* From the longest that is kept to the longest there is; bytes that take one place and three. */
 static void long_names(void **state) {
     (void)state;
-    char name[NAME_MAX_LOCK + 1], file[NAME_FILE_SIZE], other[NAME_FILE_SIZE], back[NAME_MAX_LOCK + 1];
+    char name[NAME_MAX_LOCK + 1], file[NAME_FILE_SIZE], other[NAME_FILE_SIZE],
+        back[NAME_MAX_LOCK + 1];
     for (size_t length = 60; length <= NAME_MAX_LOCK; length++)
         for (int wide = 0; wide < 2; wide++) {
             size_t full = length * (wide ? 3 : 1);
@@ -73,7 +76,8 @@ static void long_names(void **state) {
     memset(name, 'n', 300);
     assert_true(name_encode(name, 300, file));
     /* printf 'n%.0s' $(seq 300) | sha256sum */
-    assert_string_equal(file + 128, "%-230b077491957fb486227d8d66cc84eb751bc5475cc5c41e99d9b1caf847732f");
+    assert_string_equal(file + 128,
+                        "%-230b077491957fb486227d8d66cc84eb751bc5475cc5c41e99d9b1caf847732f");
 }
 
 int main(void) {

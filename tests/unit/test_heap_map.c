@@ -17,7 +17,8 @@ static void test_heap_gives_the_earliest(void **data) {
     memset(nodes, 0, sizeof nodes);
     for (int step = 0; step < 20000; step++) {
         struct heap_node *node = &nodes[random_between(0, N - 1)];
-        if (random_between(0, 2) == 0) heap_remove(&heap, node);
+        if (random_between(0, 2) == 0)
+            heap_remove(&heap, node);
         else {
             assert_true(heap_reserve(&heap, heap.n));
             heap_set(&heap, node, random_between(-1000, 1000));
@@ -31,8 +32,10 @@ static void test_heap_gives_the_earliest(void **data) {
             if (nodes[i].at_ns < earliest) earliest = nodes[i].at_ns;
         }
         assert_int_equal(heap.n, n);
-        if (n == 0) assert_null(heap_first(&heap));
-        else assert_int_equal(heap_first(&heap)->at_ns, earliest);
+        if (n == 0)
+            assert_null(heap_first(&heap));
+        else
+            assert_int_equal(heap_first(&heap)->at_ns, earliest);
     }
     heap_free(&heap);
 }
@@ -64,7 +67,8 @@ static void test_map_finds_what_is_there(void **data) {
         }
         e->in = !e->in;
         size_t wanted = 0, found = 0;
-        for (int k = 0; k < N; k++) wanted += entries[k].in && k % 50 == e->key;
+        for (int k = 0; k < N; k++)
+            wanted += entries[k].in && k % 50 == e->key;
         for (struct map_node *node = map_find(&map, hash); node; node = map_next(node)) {
             assert_int_equal(((struct entry *)(void *)node)->key, e->key);
             found++;

@@ -1,4 +1,5 @@
-/* What a holder says of itself: always short, always the form, never able to speak to a terminal. */
+/* What a holder says of itself: always short, always the form, never able to speak to a terminal.
+ */
 #include "base/holder_info.h"
 #include "base/url.h"
 #include <errno.h>
@@ -37,7 +38,8 @@ static void test_long_labels_are_cut_at_a_character(void **data) {
     static const char *const units[] = {"x", "%", "\xc3\xa4", "\xe2\x82\xac", "\xf0\x9f\x94\x92"};
     for (size_t u = 0; u < sizeof units / sizeof *units; u++) {
         size_t unit = strlen(units[u]), n = 0;
-        for (; n + unit < sizeof label; n += unit) memcpy(label + n, units[u], unit);
+        for (; n + unit < sizeof label; n += unit)
+            memcpy(label + n, units[u], unit);
         label[n] = 0;
         char text[HOLDER_INFO_SIZE];
         struct holder_info holder_info;
@@ -56,8 +58,9 @@ static void test_long_labels_are_cut_at_a_character(void **data) {
 
 static void test_foreign_text(void **data) {
     (void)data;
-    static const char *const texts[] = {"",           "some value of redlock", "a=b&", "%", "&&", "host", "pid=x",
-                                        "5f3c:9=%00", "host=a&host=b"};
+    static const char *const texts[] = {
+        "",           "some value of redlock", "a=b&", "%", "&&", "host", "pid=x",
+        "5f3c:9=%00", "host=a&host=b"};
     for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
         struct holder_info holder_info;
         pawl_entry entry = {.size = sizeof entry};
@@ -87,10 +90,12 @@ static void test_describe(void **data) {
 static void test_describe_cannot_speak_to_a_terminal(void **data) {
     (void)data;
     char said[256];
-    holder_info_describe("host=%1b%5b2J%07&pid=1&user=%c2%9b31m%7f&command=a%0db%0a", said, sizeof said);
+    holder_info_describe("host=%1b%5b2J%07&pid=1&user=%c2%9b31m%7f&command=a%0db%0a", said,
+                         sizeof said);
     for (const char *p = said; *p; p++) {
         unsigned char c = (unsigned char)*p;
-        if (c < 32 || c == 127 || (c == 0xC2 && (unsigned char)p[1] < 0xA0)) fail_msg("byte %02x is shown", c);
+        if (c < 32 || c == 127 || (c == 0xC2 && (unsigned char)p[1] < 0xA0))
+            fail_msg("byte %02x is shown", c);
     }
     assert_non_null(strstr(said, "pid 1"));
     holder_info_describe("command=%e2%80%aexcod.%e2%81%a6&pid=1&host=%9b%ff", said, sizeof said);

@@ -16,7 +16,7 @@ static void test_keeps_order_while_items_are_removed(void **state) {
     list_append(&list, &items[2], link);
 
     int count = 0;
-    list_for_each_safe(item, &list, link) {
+    list_for_each_safe (item, &list, link) {
         assert_ptr_equal(item, &items[count++]);
         list_remove(&list, item, link);
     }

@@ -58,7 +58,7 @@ static void acquire(void) {
 }
 
 static enum op_result verify_times_out(struct backend_conn *conn, const struct lock_grant *grant,
-                                     struct deadline deadline, pawl_error *error) {
+                                       struct deadline deadline, pawl_error *error) {
     (void)conn, (void)grant, (void)deadline;
     error_set(error, PAWL_EUNREACHABLE, NULL, "timed out");
     return OP_INDETERMINATE;
@@ -85,9 +85,10 @@ static void release_reports_expiry_before_the_worker_notices(void **state) {
     }
 }
 
-static enum op_result renew_then_pause(struct backend_conn *conn, struct backend_lease *const leases[],
-                                     int count, struct deadline deadline, enum op_result results[],
-                                     int64_t remaining_ms[], pawl_error *error) {
+static enum op_result renew_then_pause(struct backend_conn *conn,
+                                       struct backend_lease *const leases[], int count,
+                                       struct deadline deadline, enum op_result results[],
+                                       int64_t remaining_ms[], pawl_error *error) {
     readings_until_pause = 2; /* the connection is checked in, then the deadline is compared */
     return mem_backend.renew(conn, leases, count, deadline, results, remaining_ms, error);
 }
@@ -113,7 +114,7 @@ static void paused_renewal_does_not_revive_a_lost_lock(void **state) {
 }
 
 static enum op_result connect_is_denied(struct backend *handle, struct deadline deadline,
-                                      struct backend_conn **conn, pawl_error *error) {
+                                        struct backend_conn **conn, pawl_error *error) {
     (void)handle, (void)deadline, (void)conn;
     error_set(error, PAWL_EDENIED, NULL, "wrong password");
     return OP_FAILED;

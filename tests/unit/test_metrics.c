@@ -1,4 +1,5 @@
-/* Counters by class: what is written is read back, classes are bounded, and the library counts what happens. */
+/* Counters by class: what is written is read back, classes are bounded, and the library counts what
+ * happens. */
 #include "base/metrics.h"
 #include "pawl.h"
 #include <locale.h>
@@ -31,8 +32,11 @@ static char *text_of(struct metrics *m) {
 
 static void test_class_names(void **state) {
     (void)state;
-    static const char *const pairs[][2] = {
-        {"nightly", "nightly"}, {"order:42", "order"}, {"a/b:c", "a"}, {":x", "other"}, {"ä/x", "ä"}};
+    static const char *const pairs[][2] = {{"nightly", "nightly"},
+                                           {"order:42", "order"},
+                                           {"a/b:c", "a"},
+                                           {":x", "other"},
+                                           {"ä/x", "ä"}};
     char name[METRICS_CLASS_NAME], longest[200];
     for (size_t i = 0; i < sizeof pairs / sizeof *pairs; i++) {
         metrics_class_name(pairs[i][0], name);
@@ -65,8 +69,10 @@ static void test_read_back(void **state) {
     struct metrics *m = fresh(), *again = fresh();
     struct metrics_class *c = metrics_class(m, "we\"ird\\na\nme:x");
     static const int64_t times[] = {0, 1000, 1001, 700000, 90000000000};
-    for (size_t i = 0; i < 5; i++) metrics_observe(&c->acquisition, times[i]), metrics_observe(&c->held, times[i] / 2);
-    for (int code = 0; code <= PAWL_EINTERNAL; code++) metrics_acquired(c, code);
+    for (size_t i = 0; i < 5; i++)
+        metrics_observe(&c->acquisition, times[i]), metrics_observe(&c->held, times[i] / 2);
+    for (int code = 0; code <= PAWL_EINTERNAL; code++)
+        metrics_acquired(c, code);
     metrics_lost(c, PAWL_LOST_REVOKED);
     c->stale = 3;
     char *first = text_of(m), *rest = strdup(first), *save = NULL;
@@ -74,24 +80,28 @@ static void test_read_back(void **state) {
         assert_int_equal(metrics_read(again, line), *line != '#');
     char *second = text_of(again);
     assert_string_equal(first, second);
-    assert_non_null(strstr(first, "pawl_lost_total{class=\"we\\\"ird\\\\na\\nme\",reason=\"gone\"} 1"));
+    assert_non_null(
+        strstr(first, "pawl_lost_total{class=\"we\\\"ird\\\\na\\nme\",reason=\"gone\"} 1"));
     assert_non_null(strstr(first, "le=\"0.001\"} 2\n"));
     free(first), free(second), free(rest), free(m), free(again);
 }
 
 static void test_other_lines_are_refused(void **state) {
     (void)state;
-    static const char *const lines[] = {"",
-                                        "# HELP pawl_lost_total x",
-                                        "pawl_acquire_total 3",
-                                        "node_load1{class=\"x\"} 3",
-                                        "pawl_acquire_total{class=\"x\",result=\"busy\"} -1",
-                                        "pawl_acquire_total{class=\"x\",result=\"busy\"",
-                                        "pawl_acquire_total{class=\"x",
-                                        "pawl_lock_held_duration_seconds_bucket{class=\"x\",le=\"1\"} 1e99"};
+    static const char *const lines[] = {
+        "",
+        "# HELP pawl_lost_total x",
+        "pawl_acquire_total 3",
+        "node_load1{class=\"x\"} 3",
+        "pawl_acquire_total{class=\"x\",result=\"busy\"} -1",
+        "pawl_acquire_total{class=\"x\",result=\"busy\"",
+        "pawl_acquire_total{class=\"x",
+        "pawl_lock_held_duration_seconds_bucket{class=\"x\",le=\"1\"} 1e99"};
     struct metrics *m = fresh();
-    for (size_t i = 0; i < sizeof lines / sizeof *lines; i++) assert_false(metrics_read(m, lines[i]));
-    for (int i = 0; i < m->n_classes; i++) assert_int_equal(m->classes[i].acquire[PAWL_EBUSY], 0);
+    for (size_t i = 0; i < sizeof lines / sizeof *lines; i++)
+        assert_false(metrics_read(m, lines[i]));
+    for (int i = 0; i < m->n_classes; i++)
+        assert_int_equal(m->classes[i].acquire[PAWL_EBUSY], 0);
     free(m);
 }
 
@@ -102,11 +112,13 @@ static void test_reasons(void **state) {
     struct metrics_class *c = metrics_class(m, "n");
     char line[80];
     for (int i = 0; i < METRICS_REASONS; i++)
-        for (int n = 0; n <= i; n++) metrics_lost(c, i);
+        for (int n = 0; n <= i; n++)
+            metrics_lost(c, i);
     metrics_lost(c, 99); /* of a newer library: counted all the same */
     char *text = text_of(m);
     for (int i = 0; i < METRICS_REASONS; i++) {
-        snprintf(line, sizeof line, "pawl_lost_total{class=\"n\",reason=\"%s\"} %d\n", wanted[i], i ? i + 1 : 2);
+        snprintf(line, sizeof line, "pawl_lost_total{class=\"n\",reason=\"%s\"} %d\n", wanted[i],
+                 i ? i + 1 : 2);
         assert_non_null(strstr(text, line));
     }
     free(text);
@@ -156,7 +168,8 @@ static void test_numbers_have_points_in_every_locale(void **state) {
     (void)state;
     static const char *const commas[] = {"de_DE.UTF-8", "de_DE.utf8", "fr_FR.UTF-8", "pt_BR.UTF-8"};
     const char *set = NULL; /* where none is installed, it is the C locale that is looked at */
-    for (size_t i = 0; i < sizeof commas / sizeof *commas && !set; i++) set = setlocale(LC_NUMERIC, commas[i]);
+    for (size_t i = 0; i < sizeof commas / sizeof *commas && !set; i++)
+        set = setlocale(LC_NUMERIC, commas[i]);
     struct metrics *m = fresh();
     metrics_observe(&metrics_class(m, "n")->held, 1500);
     metrics_skew(m, "node", -1250000);
@@ -191,7 +204,8 @@ static char state_of_main(void) {
 static void *hold_mutex(void *told) {
     pthread_mutex_lock(&process_metrics.mutex);
     sem_post(told);
-    while (state_of_main() != 'S') sched_yield();
+    while (state_of_main() != 'S')
+        sched_yield();
     pthread_mutex_unlock(&process_metrics.mutex);
     return NULL;
 }
@@ -217,13 +231,14 @@ static void test_a_child_counts_whatever_the_parent_did(void **state) {
 }
 
 int main(void) {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_class_names),
-                                       cmocka_unit_test(test_a_thousand_names_are_at_most_101_classes),
-                                       cmocka_unit_test(test_read_back),
-                                       cmocka_unit_test(test_other_lines_are_refused),
-                                       cmocka_unit_test(test_reasons),
-                                       cmocka_unit_test(test_numbers_have_points_in_every_locale),
-                                       cmocka_unit_test(test_a_child_counts_whatever_the_parent_did),
-                                       cmocka_unit_test(test_the_library_counts)};
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_class_names),
+        cmocka_unit_test(test_a_thousand_names_are_at_most_101_classes),
+        cmocka_unit_test(test_read_back),
+        cmocka_unit_test(test_other_lines_are_refused),
+        cmocka_unit_test(test_reasons),
+        cmocka_unit_test(test_numbers_have_points_in_every_locale),
+        cmocka_unit_test(test_a_child_counts_whatever_the_parent_did),
+        cmocka_unit_test(test_the_library_counts)};
     return cmocka_run_group_tests_name("metrics", tests, NULL, NULL);
 }

@@ -30,8 +30,8 @@ static void test_forked_child_differs(void **data) {
     if (child == 0) {
         unsigned char mine[16];
         random_bytes(mine, sizeof mine);
-        bool good = process_id() == getpid() && process_id() != parent && process_nonce() != nonce &&
-                    write(pipes[1], mine, sizeof mine) == sizeof mine;
+        bool good = process_id() == getpid() && process_id() != parent &&
+                    process_nonce() != nonce && write(pipes[1], mine, sizeof mine) == sizeof mine;
         _exit(good ? 0 : 1);
     }
     unsigned char childs[16];

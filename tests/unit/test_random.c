@@ -17,7 +17,8 @@ static void test_bytes(void **data) {
     random_bytes(b, sizeof b);
     assert_memory_not_equal(a, b, sizeof a);
     bool tail = false; /* getrandom may give less than asked for */
-    for (size_t i = 256; i < sizeof a; i++) tail |= a[i] != 0;
+    for (size_t i = 256; i < sizeof a; i++)
+        tail |= a[i] != 0;
     assert_true(tail);
     random_bytes(none, 0);
     assert_int_equal(none[0], 7);
@@ -31,10 +32,13 @@ static void test_between(void **data) {
         assert_true(n >= -2 && n <= 2);
         seen[n + 2]++;
     }
-    for (int i = 0; i < 5; i++) assert_true(seen[i] > 700 && seen[i] < 1300); /* 1000 expected, 28 deviation */
+    /* 1000 expected, 28 deviation */
+    for (int i = 0; i < 5; i++)
+        assert_true(seen[i] > 700 && seen[i] < 1300);
     assert_int_equal(random_between(9, 9), 9);
     assert_int_equal(random_between(9, 3), 9);
-    for (int i = 0; i < 100; i++) assert_true(random_between(0, INT64_MAX) >= 0);
+    for (int i = 0; i < 100; i++)
+        assert_true(random_between(0, INT64_MAX) >= 0);
 }
 
 static void test_a_fork_does_not_repeat_its_parent(void **data) {
@@ -45,10 +49,12 @@ static void test_a_fork_does_not_repeat_its_parent(void **data) {
     assert_int_equal(pipe(ends), 0);
     pid_t child = fork();
     if (child == 0) {
-        for (int i = 0; i < 8; i++) its[i] = random_between(0, INT64_MAX);
+        for (int i = 0; i < 8; i++)
+            its[i] = random_between(0, INT64_MAX);
         _exit(write(ends[1], its, sizeof its) == sizeof its ? 0 : 1);
     }
-    for (int i = 0; i < 8; i++) mine[i] = random_between(0, INT64_MAX);
+    for (int i = 0; i < 8; i++)
+        mine[i] = random_between(0, INT64_MAX);
     assert_int_equal(read(ends[0], its, sizeof its), sizeof its);
     assert_memory_not_equal(mine, its, sizeof its);
     assert_int_equal(waitpid(child, NULL, 0), child);

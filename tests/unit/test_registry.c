@@ -1,4 +1,5 @@
-/* Which backend serves a scheme, and what is said of a module that is missing, foreign or damaged. */
+/* Which backend serves a scheme, and what is said of a module that is missing, foreign or damaged.
+ */
 #include "api/registry.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -37,7 +38,8 @@ static void test_list(void **data) {
     registry_list_schemes(list, sizeof list);
     assert_int_equal(strncmp(list, "file mem", 8), 0);
     const char *first = strstr(list, "redis");
-    assert_true(!first || !strstr(first + 1, "redis")); /* a module is listed once, whatever its schemes */
+    /* a module is listed once, whatever its schemes */
+    assert_true(!first || !strstr(first + 1, "redis"));
     registry_list_schemes(small, sizeof small);
     assert_string_equal(small, "file");
 }
@@ -49,7 +51,8 @@ static void test_a_good_module(void **data) {
     assert_int_equal(registry_load_symbol("fake", MODULE_BACKEND_SYMBOL, &symbol, &error), PAWL_OK);
     assert_string_equal((*(const struct backend_ops *const *)symbol)->caps.scheme, "fake");
     symbol = NULL;
-    assert_int_equal(registry_load_symbol("fake", "nothing_here", &symbol, &error), PAWL_EUNSUPPORTED);
+    assert_int_equal(registry_load_symbol("fake", "nothing_here", &symbol, &error),
+                     PAWL_EUNSUPPORTED);
     assert_non_null(strstr(error.message, "nothing_here"));
     assert_null(symbol);
 }
@@ -65,16 +68,19 @@ static void test_bad_modules(void **data) {
     for (size_t i = 0; i < sizeof pairs / sizeof *pairs; i++) {
         void *symbol = NULL;
         pawl_error error = PAWL_ERROR_INIT;
-        assert_int_equal(registry_load_symbol(pairs[i][0], MODULE_BACKEND_SYMBOL, &symbol, &error), PAWL_EUNSUPPORTED);
-        if (!strstr(error.message, pairs[i][1])) fail_msg("'%s' does not say '%s'", error.message, pairs[i][1]);
+        assert_int_equal(registry_load_symbol(pairs[i][0], MODULE_BACKEND_SYMBOL, &symbol, &error),
+                         PAWL_EUNSUPPORTED);
+        if (!strstr(error.message, pairs[i][1]))
+            fail_msg("'%s' does not say '%s'", error.message, pairs[i][1]);
         assert_null(symbol);
     }
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_built_in),      cmocka_unit_test(test_unknown_scheme), cmocka_unit_test(test_list),
-        cmocka_unit_test(test_a_good_module), cmocka_unit_test(test_bad_modules),
+        cmocka_unit_test(test_built_in),    cmocka_unit_test(test_unknown_scheme),
+        cmocka_unit_test(test_list),        cmocka_unit_test(test_a_good_module),
+        cmocka_unit_test(test_bad_modules),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

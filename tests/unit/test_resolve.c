@@ -1,6 +1,7 @@
-/* Names and connections that hang: getaddrinfo(3) is replaced (--wrap) by one that a test can hold up. */
-#include "os/clock.h"
+/* Names and connections that hang: getaddrinfo(3) is replaced (--wrap) by one that a test can hold
+ * up. */
 #include "net/resolve.h"
+#include "os/clock.h"
 #include "tests/lib/timing.h"
 #include <arpa/inet.h>
 #include <errno.h>
@@ -27,17 +28,21 @@ int __wrap_getaddrinfo(const char *, const char *, const struct addrinfo *, stru
 void __real_freeaddrinfo(struct addrinfo *);
 void __wrap_freeaddrinfo(struct addrinfo *);
 
-static atomic_int gate = -1;              /* a looked-up name waits until this is readable */
-static _Atomic(const char *) script = ""; /* comma separated literals that a name stands for; "" unknown */
+static atomic_int gate = -1; /* a looked-up name waits until this is readable */
+/* comma separated literals that a name stands for; "" unknown */
+static _Atomic(const char *) script = "";
 static atomic_int lookups, made, freed, open_signals;
 
 static struct addrinfo *one(const char *literal, const char *port) {
-    struct addrinfo hints = {.ai_socktype = SOCK_STREAM, .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV}, *found = NULL;
+    struct addrinfo hints = {.ai_socktype = SOCK_STREAM,
+                             .ai_flags = AI_NUMERICHOST | AI_NUMERICSERV},
+                    *found = NULL;
     assert_int_equal(__real_getaddrinfo(literal, port, &hints, &found), 0);
     return found;
 }
 
-int __wrap_getaddrinfo(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **ret) {
+int __wrap_getaddrinfo(const char *host, const char *port, const struct addrinfo *hints,
+                       struct addrinfo **ret) {
     if (hints->ai_flags & AI_NUMERICHOST) {
         int code = __real_getaddrinfo(host, port, hints, ret);
         if (code == 0) made++;
@@ -52,7 +57,8 @@ int __wrap_getaddrinfo(const char *host, const char *port, const struct addrinfo
     snprintf(copy, sizeof copy, "%s", script);
     if (!*copy) return EAI_NONAME;
     struct addrinfo **end = ret;
-    for (char *literal = strtok_r(copy, ",", &state); literal; literal = strtok_r(NULL, ",", &state)) {
+    for (char *literal = strtok_r(copy, ",", &state); literal;
+         literal = strtok_r(NULL, ",", &state)) {
         *end = one(literal, port);
         end = &(*end)->ai_next;
     }
@@ -98,7 +104,9 @@ static int setup(void **data) {
     return 0;
 }
 
-static int family(const struct address_list *r, int i) { return r->address[i].ss_family; }
+static int family(const struct address_list *r, int i) {
+    return r->address[i].ss_family;
+}
 
 static void test_literals_need_no_thread(void **data) {
     (void)data;
@@ -176,7 +184,8 @@ static void test_unknown_name(void **data) {
 static void test_more_addresses_than_room(void **data) {
     (void)data;
     struct address_list found;
-    script = "10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4,10.0.0.5,10.0.0.6,10.0.0.7,::1,10.0.0.9,10.0.0.10";
+    script =
+        "10.0.0.1,10.0.0.2,10.0.0.3,10.0.0.4,10.0.0.5,10.0.0.6,10.0.0.7,::1,10.0.0.9,10.0.0.10";
     assert_int_equal(resolve("db.example", 1, within(10000, -1), &found, NULL), OP_OK);
     assert_int_equal(found.n, RESOLVE_MAX);
     assert_int_equal(family(&found, 6), AF_INET);
@@ -249,7 +258,8 @@ static int silent(const char *address, int *port, int filler[8]) {
 }
 
 static void hush(int server, int filler[8]) {
-    for (int i = 0; i < 8; i++) close(filler[i]);
+    for (int i = 0; i < 8; i++)
+        close(filler[i]);
     close(server);
 }
 
@@ -264,7 +274,8 @@ static void test_connect_to_silence(void **data) {
     assert_elapsed_ms(took / NS_PER_MS, 50, 150);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
     assert_non_null(strstr(error.message, "does not answer"));
-    assert_int_equal(resolve_connect("127.0.0.1", port, within(60000, cancel), &fd, &error), OP_FAILED);
+    assert_int_equal(resolve_connect("127.0.0.1", port, within(60000, cancel), &fd, &error),
+                     OP_FAILED);
     assert_int_equal(error.code, PAWL_ECANCELLED);
     assert_int_equal(fd, -77);
     close(cancel);
@@ -288,7 +299,8 @@ static void test_connect_without_an_address(void **data) {
     (void)data;
     int fd = -77;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(resolve_connect("nosuch.example", 1, within(5000, -1), &fd, &error), OP_FAILED);
+    assert_int_equal(resolve_connect("nosuch.example", 1, within(5000, -1), &fd, &error),
+                     OP_FAILED);
     assert_non_null(strstr(error.message, "nosuch.example"));
     assert_int_equal(fd, -77);
 }

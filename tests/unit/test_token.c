@@ -1,4 +1,5 @@
-/* The token rule at its bounds: 2^53 is never passed, a clock that stands or runs back never lowers a token. */
+/* The token rule at its bounds: 2^53 is never passed, a clock that stands or runs back never lowers
+ * a token. */
 #include "base/token.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -92,14 +93,16 @@ static void test_who_may_lift(void **data) {
                 {INT64_MIN, "a token is a number from 1 to 9007199254740991"}};
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         pawl_error error = PAWL_ERROR_INIT;
-        assert_int_equal(token_check_advance(rows[i].to, NOW, &error), rows[i].why ? PAWL_EINVALID : PAWL_OK);
+        assert_int_equal(token_check_advance(rows[i].to, NOW, &error),
+                         rows[i].why ? PAWL_EINVALID : PAWL_OK);
         if (rows[i].why) assert_non_null(strstr(error.message, rows[i].why));
     }
     assert_int_equal(token_advanced_value(NOW, NOW, 0), NOW);
     assert_int_equal(token_advanced_value(NOW, NOW - 1, 0), NOW + TOKEN_RESEED_GAP);
     assert_int_equal(token_advanced_value(5, NOW, 0), NOW);
     assert_int_equal(token_advanced_value(5, NOW, NOW + 1), NOW + 1);
-    assert_int_equal(token_advanced_value(5, -NOW, 0), 5 + TOKEN_RESEED_GAP); /* a clock before 1970 */
+    /* a clock before 1970 */
+    assert_int_equal(token_advanced_value(5, -NOW, 0), 5 + TOKEN_RESEED_GAP);
 }
 
 static void test_parse(void **data) {

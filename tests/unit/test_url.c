@@ -1,4 +1,5 @@
-/* URLs: every form of the table in README, what is refused and by which words, and that no text ever shows a secret. */
+/* URLs: every form of the table in README, what is refused and by which words, and that no text
+ * ever shows a secret. */
 #include "base/url.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -21,16 +22,18 @@ static void refused(const char *text, const char *why) {
     assert_int_equal(url_parse(text, &url, &error), PAWL_EINVALID);
     assert_int_equal(error.code, PAWL_EINVALID);
     assert_null(url);
-    if (!strstr(error.message, why)) fail_msg("%s: '%s' does not say '%s'", text, error.message, why);
+    if (!strstr(error.message, why))
+        fail_msg("%s: '%s' does not say '%s'", text, error.message, why);
 }
 
 static void test_file_forms(void **data) {
     (void)data;
     static const struct {
         const char *text, *path;
-    } forms[] = {{"file:", ""},           {"file:/srv/locks", "/srv/locks"}, {"file:locks", "locks"},
-                 {"file:a%20b", "a b"},   {"file:/a,b@c:d", "/a,b@c:d"},     {"file:///srv", "srv"},
-                 {"file:/x?mode=0", "/x"}};
+    } forms[] = {
+        {"file:", ""},           {"file:/srv/locks", "/srv/locks"}, {"file:locks", "locks"},
+        {"file:a%20b", "a b"},   {"file:/a,b@c:d", "/a,b@c:d"},     {"file:///srv", "srv"},
+        {"file:/x?mode=0", "/x"}};
     for (size_t i = 0; i < sizeof forms / sizeof *forms; i++) {
         struct url *url = parsed(forms[i].text);
         assert_string_equal(url->scheme, "file");
@@ -45,7 +48,8 @@ static void test_file_forms(void **data) {
 
 static void test_hosts(void **data) {
     (void)data;
-    struct url *url = parsed("redis+sentinel://ana:s%40cret@h1:26379,[::1]:7000,h3/mymaster/2?prefix=a%3Ab:&ttl=5s");
+    struct url *url = parsed(
+        "redis+sentinel://ana:s%40cret@h1:26379,[::1]:7000,h3/mymaster/2?prefix=a%3Ab:&ttl=5s");
     assert_string_equal(url->scheme, "redis+sentinel");
     assert_string_equal(url->user, "ana");
     assert_string_equal(url->password, "s@cret");
@@ -123,11 +127,14 @@ static void test_refused(void **data) {
     refused("file:/a%2", "%XX in the path");
     refused("redis://a%:b@h", "%XX in the user");
     refused("redis://a:b%@h", "%XX in the user");
-    refused("redis://:p@w@h",
-            "url redis://:***@h: character 11 of it, a raw '@' in the user or password: write it as %40");
-    refused("redis://ana:p#w@h/1", "character 14 of it, a raw '#' in the user or password: write it as %23");
-    refused("redis://:p/w@h/1", "character 11 of it, a raw '/' in the user or password: write it as %2F");
-    refused("redis://:p?w@h/1", "character 11 of it, a raw '?' in the user or password: write it as %3F");
+    refused("redis://:p@w@h", "url redis://:***@h: character 11 of it, a raw '@' in the user or "
+                              "password: write it as %40");
+    refused("redis://ana:p#w@h/1",
+            "character 14 of it, a raw '#' in the user or password: write it as %23");
+    refused("redis://:p/w@h/1",
+            "character 11 of it, a raw '/' in the user or password: write it as %2F");
+    refused("redis://:p?w@h/1",
+            "character 11 of it, a raw '?' in the user or password: write it as %3F");
     refused("postgresql://ana:p@w@h/db", "raw '@'");
     refused("mem:?=x", "key=value");
     refused("mem:?a=1&&b=2", "key=value");
@@ -136,7 +143,8 @@ static void test_refused(void **data) {
     refused("mem:?a=1&%61=2", "'a' is given twice");
 }
 
-/* A user and password of one host only, wherever it stands. The character is where the last of them begins. */
+/* A user and password of one host only, wherever it stands. The character is where the last of them
+ * begins. */
 static void test_hosts_with_a_password_each(void **data) {
     (void)data;
     static const struct {
@@ -180,7 +188,8 @@ static void test_hosts_with_a_password_each(void **data) {
         char where[60];
         int code = url_parse(rows[i].text, &url, &error);
         const char *told = url ? url->redacted : error.message;
-        snprintf(where, sizeof where, "with character %d of it another user or password begins", rows[i].character);
+        snprintf(where, sizeof where, "with character %d of it another user or password begins",
+                 rows[i].character);
         if (strstr(told, "SECRET")) fail_msg("%s: the secret is shown: %s", rows[i].text, told);
         if (rows[i].character && (code != PAWL_EINVALID || !strstr(told, where)))
             fail_msg("%s: '%s' does not say '%s'", rows[i].text, told, where);
@@ -249,9 +258,12 @@ static void test_no_secret_is_shown(void **data) {
         struct url *url = NULL;
         pawl_error error = PAWL_ERROR_INIT;
         url_parse(with_secret[i], &url, &error);
-        if (strstr(error.message, "SECRET")) fail_msg("%s: the error shows the secret: %s", with_secret[i], error.message);
-        if (url && strstr(url->redacted, "SECRET")) fail_msg("%s: shown as %s", with_secret[i], url->redacted);
-        if (url && !strstr(url->redacted, "***")) fail_msg("%s: shown without *** as %s", with_secret[i], url->redacted);
+        if (strstr(error.message, "SECRET"))
+            fail_msg("%s: the error shows the secret: %s", with_secret[i], error.message);
+        if (url && strstr(url->redacted, "SECRET"))
+            fail_msg("%s: shown as %s", with_secret[i], url->redacted);
+        if (url && !strstr(url->redacted, "***"))
+            fail_msg("%s: shown without *** as %s", with_secret[i], url->redacted);
         if (url) {
             url_reject_unknown_params(url, &error);
             if (strstr(error.message, "SECRET")) fail_msg("%s: %s", with_secret[i], error.message);
@@ -302,7 +314,8 @@ static void test_escape(void **data) {
 static void test_escape_and_parse_agree(void **data) {
     (void)data;
     char text[2048] = "k=", raw[256];
-    for (int i = 1; i < 256; i++) raw[i - 1] = (char)i;
+    for (int i = 1; i < 256; i++)
+        raw[i - 1] = (char)i;
     raw[255] = 0;
     assert_true(url_escape(text, sizeof text, raw, 255, "-_."));
     struct url_param *params;
@@ -317,14 +330,20 @@ static void test_escape_and_parse_agree(void **data) {
 static void test_mistyped_secrets_are_not_shown(void **data) {
     (void)data;
     static const char *const texts[] = {
-        "redis:/:s3cr3t@host",        "redis:user:s3cr3t@host/1",          "host=h password=s3cr3t port=1",
-        "password='s3cr3t x' host=h", "postgresql:host=h password=s3cr3t", "redis//:s3cr3t@host?password=s3cr3t",
+        "redis:/:s3cr3t@host",
+        "redis:user:s3cr3t@host/1",
+        "host=h password=s3cr3t port=1",
+        "password='s3cr3t x' host=h",
+        "postgresql:host=h password=s3cr3t",
+        "redis//:s3cr3t@host?password=s3cr3t",
     };
     for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
         struct url *url = NULL;
         pawl_error error = PAWL_ERROR_INIT;
-        if (url_parse(texts[i], &url, &error) != PAWL_OK) assert_null(strstr(error.message, "s3cr3t"));
-        else if (strstr(url->redacted, "s3cr3t")) fail_msg("%s is shown as %s", texts[i], url->redacted);
+        if (url_parse(texts[i], &url, &error) != PAWL_OK)
+            assert_null(strstr(error.message, "s3cr3t"));
+        else if (strstr(url->redacted, "s3cr3t"))
+            fail_msg("%s is shown as %s", texts[i], url->redacted);
         url_free(url);
     }
 }

@@ -14,11 +14,11 @@ static void test_decodes_a_multibyte_character(void **state) {
 
 static void test_rejects_malformed_text(void **state) {
     (void)state;
-    assert_false(utf8_is_valid("\xC3\xA9", 1)); /* truncated */
-    assert_false(utf8_is_valid("\xC1\x81", 2)); /* overlong */
-    assert_false(utf8_is_valid("\xED\xA0\x80", 3)); /* surrogate */
+    assert_false(utf8_is_valid("\xC3\xA9", 1));         /* truncated */
+    assert_false(utf8_is_valid("\xC1\x81", 2));         /* overlong */
+    assert_false(utf8_is_valid("\xED\xA0\x80", 3));     /* surrogate */
     assert_false(utf8_is_valid("\xF4\x90\x80\x80", 4)); /* too large */
-    assert_false(utf8_is_valid("", 1)); /* NUL */
+    assert_false(utf8_is_valid("", 1));                 /* NUL */
 }
 
 int main(void) {

@@ -1,6 +1,7 @@
-/* The state machine of a held lock: its deadline follows confirmed answers only, and nobody sleeps through it. */
-#include "os/clock.h"
+/* The state machine of a held lock: its deadline follows confirmed answers only, and nobody sleeps
+ * through it. */
 #include "core/validity.h"
+#include "os/clock.h"
 #include "os/random.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -13,7 +14,8 @@
 static struct validity started(int64_t ttl_ms, int64_t margin_ms, int64_t remaining_ms) {
     struct validity validity;
     validity_init(&validity, ttl_ms, margin_ms);
-    assert_int_equal(validity_next_action(&validity, T), VALIDITY_EXPIRED); /* not before the first answer */
+    /* not before the first answer */
+    assert_int_equal(validity_next_action(&validity, T), VALIDITY_EXPIRED);
     assert_false(validity_confirm(&validity, T, remaining_ms));
     return validity;
 }
@@ -50,7 +52,8 @@ static void test_deadline_counts_from_the_send_time(void **data) {
 
 static void test_a_repeat_counts_what_is_left(void **data) {
     (void)data;
-    struct validity validity = started(3000, 100, 1200); /* the service says: 1.2 s of 3 s are left */
+    /* the service says: 1.2 s of 3 s are left */
+    struct validity validity = started(3000, 100, 1200);
     assert_int_equal(validity.valid_until_ns, T + 1100 * MS);
     assert_int_equal(validity.next_ns, T); /* more than a third is gone: at once */
     validity = started(3000, 100, 50);
@@ -96,14 +99,16 @@ static void test_lost_is_final(void **data) {
     assert_int_equal(validity_next_action(&validity, T), VALIDITY_EXPIRED);
 }
 
-/* Any order of answers: the deadline is that of the last confirmed one, and there is always a next time before it. */
+/* Any order of answers: the deadline is that of the last confirmed one, and there is always a next
+ * time before it. */
 static void test_random_walk(void **data) {
     (void)data;
     for (int round = 0; round < 2000; round++) {
         int64_t ttl = random_between(100, 20000), now = T;
         struct validity validity = started(ttl, 0, ttl);
         int64_t sent = T, left = ttl;
-        for (int step = 0; step < 50 && validity_next_action(&validity, now) != VALIDITY_EXPIRED; step++) {
+        for (int step = 0; step < 50 && validity_next_action(&validity, now) != VALIDITY_EXPIRED;
+             step++) {
             now = validity.next_ns > now ? validity.next_ns : now;
             if (random_between(0, 2)) {
                 validity_mark_degraded(&validity, now);

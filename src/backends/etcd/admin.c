@@ -1,6 +1,6 @@
 /* admin.c: who holds and who waits: all keys, the oldest of each lock first. */
-#include "backends/etcd/txn.h"
 #include "backends/etcd/etcd.h"
+#include "backends/etcd/txn.h"
 #include <stdlib.h>
 #include <string.h>
 
@@ -25,10 +25,10 @@ static bool is_known(const struct lefts *lefts, int64_t lease) {
     return false;
 }
 
-/* The base as it was when the holder's key was put, if that put was the grant. NO: it had to wait, or etcd has
- * compacted what it knew of then. */
-static enum op_result past_base(struct backend_conn *s, const char *name, int64_t revision, struct deadline deadline,
-                              struct base *ret, pawl_error *error) {
+/* The base as it was when the holder's key was put, if that put was the grant. NO: it had to wait,
+ * or etcd has compacted what it knew of then. */
+static enum op_result past_base(struct backend_conn *s, const char *name, int64_t revision,
+                                struct deadline deadline, struct base *ret, pawl_error *error) {
     char lock[LOCK_SIZE], end[LOCK_SIZE], base_text[PREFIX_MAX + 16];
     struct asking a;
     struct grpc_reply reply;
@@ -43,42 +43,56 @@ static enum op_result past_base(struct backend_conn *s, const char *name, int64_
     ask_range(&a, true, lock, end, 0);
     ask_range(&a, true, base_text, NULL, 0);
     a.ranges[0].revision = a.ranges[1].revision = revision;
-    enum op_result result = call(s, "/etcdserverpb.KV/Txn", &a.txn.base, deadline, &reply, &status, &own);
+    enum op_result result =
+        call(s, "/etcdserverpb.KV/Txn", &a.txn.base, deadline, &reply, &status, &own);
     if (result != OP_OK && status != GRPC_OK) return OP_REJECTED;
     if (result != OP_OK) error_copy(error, &own);
     if (result != OP_OK) return result;
     AUTO_TXN answer = pb__txn_response__unpack(NULL, reply.size, reply.body);
     free(reply.body);
     const Pb__KeyValue *first = answer ? only(range_at(answer, 0)) : NULL;
-    return first && first->create_revision == revision && base_parse(range_at(answer, 1), ret) ? OP_OK : OP_REJECTED;
+    return first && first->create_revision == revision && base_parse(range_at(answer, 1), ret)
+               ? OP_OK
+               : OP_REJECTED;
 }
 
-/* The token that the holder has, 0: not known. It was made with the base of that moment, which others have lifted since
- * if it is younger than the holder's key. Who came without pawl has none. */
-static enum op_result token_of(struct backend_conn *s, const Pb__KeyValue *holder, const char *name, struct base base,
-                             int *pasts, struct deadline deadline, uint64_t *ret, pawl_error *error) {
+/* The token that the holder has, 0: not known. It was made with the base of that moment, which
+ * others have lifted since if it is younger than the holder's key. Who came without pawl has none.
+ */
+static enum op_result token_of(struct backend_conn *s, const Pb__KeyValue *holder, const char *name,
+                               struct base base, int *pasts, struct deadline deadline,
+                               uint64_t *ret, pawl_error *error) {
     enum op_result result = OP_OK;
     *ret = 0;
     if (!s->backend->place.bare) {
         if (base.mod_revision == 0 || holder->value.len == 0) return OP_OK;
         if (base.mod_revision > holder->create_revision)
-            result = (*pasts)++ < PASTS_MAX ? past_base(s, name, holder->create_revision, deadline, &base, error) : OP_REJECTED;
+            result = (*pasts)++ < PASTS_MAX
+                         ? past_base(s, name, holder->create_revision, deadline, &base, error)
+                         : OP_REJECTED;
     }
     if (result == OP_OK) *ret = (uint64_t)(base.base + holder->create_revision);
     return result == OP_REJECTED ? OP_OK : result;
 }
 
-static bool show(const Pb__KeyValue *kv, uint64_t token, const char *name, int place, int64_t remaining_ms, lock_record_fn *each,
-                 void *data) {
+static bool show(const Pb__KeyValue *kv, uint64_t token, const char *name, int place,
+                 int64_t remaining_ms, lock_record_fn *each, void *data) {
     char holder_info[257] = "";
-    if (kv->value.len > 0 && kv->value.len < sizeof holder_info) memcpy(holder_info, kv->value.data, kv->value.len);
-    struct lock_record record = {.name = name, .holder_info = holder_info, .token = token, .remaining_ms = remaining_ms, .position = place};
+    if (kv->value.len > 0 && kv->value.len < sizeof holder_info)
+        memcpy(holder_info, kv->value.data, kv->value.len);
+    struct lock_record record = {.name = name,
+                                 .holder_info = holder_info,
+                                 .token = token,
+                                 .remaining_ms = remaining_ms,
+                                 .position = place};
     return each(&record, data);
 }
 
-/* The key's bytes up to the first '/' behind the prefix, with it: those of its lock, whoever wrote what follows. */
+/* The key's bytes up to the first '/' behind the prefix, with it: those of its lock, whoever wrote
+ * what follows. */
 static size_t of_lock(const Pb__KeyValue *kv, size_t prefix) {
-    const uint8_t *slash = kv->key.len > prefix ? memchr(kv->key.data + prefix, '/', kv->key.len - prefix) : NULL;
+    const uint8_t *slash =
+        kv->key.len > prefix ? memchr(kv->key.data + prefix, '/', kv->key.len - prefix) : NULL;
     return slash ? (size_t)(slash - kv->key.data) + 1 : 0;
 }
 
@@ -91,15 +105,19 @@ static int by_lock(const Pb__KeyValue *x, const Pb__KeyValue *y, size_t prefix) 
 static int by_lock_and_age(const void *a, const void *b, void *prefix) {
     const Pb__KeyValue *x = *(Pb__KeyValue *const *)a, *y = *(Pb__KeyValue *const *)b;
     int order = by_lock(x, y, *(size_t *)prefix);
-    return order ? order : (x->create_revision > y->create_revision) - (x->create_revision < y->create_revision);
+    return order ? order
+                 : (x->create_revision > y->create_revision) -
+                       (x->create_revision < y->create_revision);
 }
 
-static enum op_result ask_lefts(struct backend_conn *s, const Pb__RangeResponse *all, size_t prefix, struct deadline deadline,
-                              struct lefts *lefts, pawl_error *error) {
+static enum op_result ask_lefts(struct backend_conn *s, const Pb__RangeResponse *all, size_t prefix,
+                                struct deadline deadline, struct lefts *lefts, pawl_error *error) {
     pawl_error denied = PAWL_ERROR_INIT;
     for (size_t i = 0; i < all->n_kvs && lefts->n < LEASES_MAX; i++) {
         const Pb__KeyValue *kv = all->kvs[i];
-        if (!kv->lease || (i && by_lock(kv, all->kvs[i - 1], prefix) == 0) || is_known(lefts, kv->lease)) continue;
+        if (!kv->lease || (i && by_lock(kv, all->kvs[i - 1], prefix) == 0) ||
+            is_known(lefts, kv->lease))
+            continue;
         lefts->lease[lefts->n] = kv->lease;
         lefts->ms[lefts->n] = -1;
         enum op_result result = lease_left(s, kv->lease, deadline, &lefts->ms[lefts->n], &denied);
@@ -111,17 +129,20 @@ static enum op_result ask_lefts(struct backend_conn *s, const Pb__RangeResponse 
     return OP_OK;
 }
 
-enum op_result look_records(struct backend_conn *s, const char *name, lock_record_fn *each, void *data, struct deadline deadline,
-                          pawl_error *error) {
-    char from[LOCK_SIZE], to[LOCK_SIZE], base_text[PREFIX_MAX + 16], shown[NAME_BYTES + 1], last[NAME_BYTES + 1] = "";
+enum op_result look_records(struct backend_conn *s, const char *name, lock_record_fn *each,
+                            void *data, struct deadline deadline, pawl_error *error) {
+    char from[LOCK_SIZE], to[LOCK_SIZE], base_text[PREFIX_MAX + 16], shown[NAME_BYTES + 1],
+        last[NAME_BYTES + 1] = "";
     struct asking a;
     struct base base = {0};
     struct lefts lefts = {.n = 0};
     size_t prefix = strlen(s->backend->place.prefix);
     AUTO_TXN answer = NULL;
     if (place_check_name(&s->backend->place, name, error)) return OP_FAILED;
-    if (name) place_lock(&s->backend->place, name, strlen(name), from);
-    else strcpy(from, s->backend->place.prefix);
+    if (name)
+        place_lock(&s->backend->place, name, strlen(name), from);
+    else
+        strcpy(from, s->backend->place.prefix);
     strcpy(to, from);
     to[strlen(to) - 1]++;
     base_key(&s->backend->place, base_text);
@@ -142,7 +163,8 @@ enum op_result look_records(struct backend_conn *s, const char *name, lock_recor
     int pasts = 0;
     for (size_t i = 0, place = 0; i < all->n_kvs; i++) {
         uint64_t token = 0;
-        if (!place_name(&s->backend->place, all->kvs[i]->key.data, all->kvs[i]->key.len, shown)) continue;
+        if (!place_name(&s->backend->place, all->kvs[i]->key.data, all->kvs[i]->key.len, shown))
+            continue;
         place = strcmp(shown, last) == 0 ? place + 1 : 0;
         strcpy(last, shown);
         int64_t remaining_ms = place ? -1 : left_of(&lefts, all->kvs[i]->lease);
@@ -154,8 +176,9 @@ enum op_result look_records(struct backend_conn *s, const char *name, lock_recor
 }
 
 /* The holder's key goes; its watch tells him, and the next in line holds. */
-enum op_result admin_break(struct backend_conn *s, const struct lock_request *request, bool immediate, struct deadline deadline,
-                        struct break_result *ret, pawl_error *error) {
+enum op_result admin_break(struct backend_conn *s, const struct lock_request *request,
+                           bool immediate, struct deadline deadline, struct break_result *ret,
+                           pawl_error *error) {
     char lock[LOCK_SIZE], end[LOCK_SIZE], base_text[PREFIX_MAX + 16];
     struct asking a;
     struct base base = {0};
@@ -175,7 +198,8 @@ enum op_result admin_break(struct backend_conn *s, const struct lock_request *re
         ask_range(&a, true, lock, end, 0);
         ask_range(&a, true, base_text, NULL, 0);
         enum op_result result = txn(s, &a.txn, deadline, &found, error);
-        if (result != OP_OK) return result == OP_INDETERMINATE ? OP_FAILED : result; /* nothing was changed */
+        /* nothing was changed */
+        if (result != OP_OK) return result == OP_INDETERMINATE ? OP_FAILED : result;
         const Pb__KeyValue *holder = only(range_at(found, 0));
         if (!holder) return OP_REJECTED;
         if (!s->backend->place.bare) base_parse(range_at(found, 1), &base);
@@ -184,11 +208,13 @@ enum op_result admin_break(struct backend_conn *s, const struct lock_request *re
         ask_begin(&a);
         ask_if(&a, "", NULL, holder->create_revision);
         ask_delete(&a, "");
-        a.compare.key = a.delete.key = holder->key; /* another program's may be of any length, and hold any byte */
+        /* another program's may be of any length, and hold any byte */
+        a.compare.key = a.delete.key = holder->key;
         result = txn(s, &a.txn, deadline, &gone, error);
         if (result != OP_OK) return result;
         if (!gone->succeeded) continue; /* it let go by itself, and another holds */
-        if (holder->value.len < sizeof ret->holder) memcpy(ret->holder, holder->value.data, holder->value.len);
+        if (holder->value.len < sizeof ret->holder)
+            memcpy(ret->holder, holder->value.data, holder->value.len);
         return OP_OK;
     }
 }

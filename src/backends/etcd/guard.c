@@ -1,14 +1,16 @@
-/* guard.c: guard in etcd: one key a resource, changed by a transaction that wants it as it was read.
+/* guard.c: guard in etcd: one key a resource, changed by a transaction that wants it as it was
+ * read.
  *
  *   prefix "%guard/" enc(resource)   the record, in the form of record_codec.h
  *   the same key + "pending"         the mark of a new holder that lost a race; see announce()
  *   prefix "%guard"                  the set's rule
- *   ?while=KEY@REVISION              and only while KEY has that create revision: a lock key of the same etcd, of
- * whatever client, so that a holder whose lock was lost is refused though nobody has it yet */
-#include "guard/store.h"
-#include "os/clock.h"
+ *   ?while=KEY@REVISION              and only while KEY has that create revision: a lock key of the
+ * same etcd, of whatever client, so that a holder whose lock was lost is refused though nobody has
+ * it yet */
 #include "backends/etcd/etcd.h"
 #include "guard/record_codec.h"
+#include "guard/store.h"
+#include "os/clock.h"
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
@@ -22,9 +24,9 @@ extern const struct backend_ops *const pawl_backend;
 
 struct guard_store {
     struct backend *backend;
-    struct backend_conn *conn; /* NULL: not connected */
-    const char *verb, *holder_info;   /* what is being attempted, for errors: "writing", "report" */
-    char *held;                 /* key of ?while; NULL: none */
+    struct backend_conn *conn;      /* NULL: not connected */
+    const char *verb, *holder_info; /* what is being attempted, for errors: "writing", "report" */
+    char *held;                     /* key of ?while; NULL: none */
     int64_t held_revision;
 };
 
@@ -34,7 +36,8 @@ static int take_held(struct guard_store *store, const struct url *url, pawl_erro
     if (!value) return PAWL_OK;
     store->held_revision = at ? strtoll(at + 1, &end, 10) : 0;
     if (!at || at == value || store->held_revision < 1 || *end)
-        return error_set(error, PAWL_EINVALID, NULL, "url %s: while is KEY@REVISION, a key and its create revision",
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "url %s: while is KEY@REVISION, a key and its create revision",
                          url->redacted);
     store->held = strndup(value, (size_t)(at - value));
     return store->held ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -57,14 +60,17 @@ static int etcd_guard_open(const struct url *url, struct guard_store **ret, pawl
         error_copy(error, &own);
         code = own.code;
     }
-    if (code) etcd_guard_close(store);
-    else *ret = store;
+    if (code)
+        etcd_guard_close(store);
+    else
+        *ret = store;
     return code;
 }
 
 /* --- one transaction --- */
 
-static int failed(struct guard_store *store, enum op_result result, const pawl_error *own, pawl_error *error) {
+static int failed(struct guard_store *store, enum op_result result, const pawl_error *own,
+                  pawl_error *error) {
     if (result == OP_INDETERMINATE || own->code == PAWL_EUNREACHABLE) {
         pawl_backend->disconnect(store->conn, false);
         store->conn = NULL;
@@ -73,8 +79,8 @@ static int failed(struct guard_store *store, enum op_result result, const pawl_e
     return own->code;
 }
 
-static int ask_txn(struct guard_store *store, const Pb__TxnRequest *request, struct deadline deadline, bool reads,
-                   Pb__TxnResponse **ret, pawl_error *error) {
+static int ask_txn(struct guard_store *store, const Pb__TxnRequest *request,
+                   struct deadline deadline, bool reads, Pb__TxnResponse **ret, pawl_error *error) {
     for (;;) {
         pawl_error own = PAWL_ERROR_INIT;
         bool fresh = !store->conn;
@@ -88,7 +94,8 @@ static int ask_txn(struct guard_store *store, const Pb__TxnRequest *request, str
         if (result == OP_OK) result = txn(store->conn, request, deadline, ret, &own);
         if (result == OP_OK) return PAWL_OK;
         int code = failed(store, result, &own, error);
-        /* A connection that died, or a member that is silent: what surely did nothing is asked again on a new one. */
+        /* A connection that died, or a member that is silent: what surely did nothing is asked
+         * again on a new one. */
         bool again = !store->conn && (result == OP_FAILED || reads);
         if (!again || clock_now_ns() >= deadline.at_ns) return code;
         if (fresh) poll(NULL, 0, PAUSE_MS);
@@ -104,7 +111,8 @@ struct guard_keys {
     char pending[LOCK_SIZE + 32];
 };
 
-static void keys_for(const struct guard_store *store, const char *resource, struct guard_keys *ret) {
+static void keys_for(const struct guard_store *store, const char *resource,
+                     struct guard_keys *ret) {
     const struct etcd_config *place = &store->backend->place;
     char lock[LOCK_SIZE];
     place_lock(place, resource, strlen(resource), lock);
@@ -132,8 +140,8 @@ static void seen_free(struct seen *seen) {
 }
 #define AUTO_SEEN __attribute__((cleanup(seen_free))) struct seen
 
-static int parse(struct guard_store *store, const char *key, const char *resource, const Pb__KeyValue *kv,
-                 struct seen *ret, pawl_error *error) {
+static int parse(struct guard_store *store, const char *key, const char *resource,
+                 const Pb__KeyValue *kv, struct seen *ret, pawl_error *error) {
     size_t at = 0;
     ret->mod_revision = kv->mod_revision;
     ret->text = malloc(kv->value.len + 1);
@@ -141,19 +149,21 @@ static int parse(struct guard_store *store, const char *key, const char *resourc
     if (kv->value.len) memcpy(ret->text, kv->value.data, kv->value.len);
     ret->text[kv->value.len] = 0;
     const char *why = record_header_parse(ret->text, kv->value.len, &ret->head, &at);
-    if (!why && (strcmp(ret->head.resource, resource) != 0 || ret->head.length != kv->value.len - at))
+    if (!why &&
+        (strcmp(ret->head.resource, resource) != 0 || ret->head.length != kv->value.len - at))
         why = "it is not whole";
     if (why)
-        return error_set(error, PAWL_EUNSAFE, http2_node(store->conn->h),
-                         "%s: the key %s is not a record of this guard (%s); it is left alone: look at it",
-                         http2_error_prefix(store->conn->h), key, why);
+        return error_set(
+            error, PAWL_EUNSAFE, http2_node(store->conn->h),
+            "%s: the key %s is not a record of this guard (%s); it is left alone: look at it",
+            http2_error_prefix(store->conn->h), key, why);
     ret->data = ret->text + at;
     ret->length = ret->head.length;
     return PAWL_OK;
 }
 
-static int look(struct guard_store *store, const struct guard_keys *keys, const char *resource, struct deadline deadline,
-                struct seen *ret, pawl_error *error) {
+static int look(struct guard_store *store, const struct guard_keys *keys, const char *resource,
+                struct deadline deadline, struct seen *ret, pawl_error *error) {
     AUTO_TXN answer = NULL;
     const char *const names[] = {keys->record, keys->set, keys->pending, store->held};
     Pb__RangeRequest ranges[4];
@@ -196,7 +206,8 @@ static int look(struct guard_store *store, const struct guard_keys *keys, const 
         memcpy(rule, found[1]->kvs[0]->value.data, length < 7 ? length : 7);
         ret->set_rule = guard_rule_by_name(rule);
     }
-    return found[0]->n_kvs == 1 ? parse(store, keys->record, resource, found[0]->kvs[0], ret, error) : PAWL_OK;
+    return found[0]->n_kvs == 1 ? parse(store, keys->record, resource, found[0]->kvs[0], ret, error)
+                                : PAWL_OK;
 }
 
 struct swap {
@@ -287,21 +298,24 @@ static int announce(struct guard_store *store, const struct guard_target *step,
     mark.seq = 0;
 
     const struct record_header no_resets = {0};
-    struct swap swap = {.key = keys->pending, .revision = seen->pending_revision, .check_lock = true};
+    struct swap swap = {
+        .key = keys->pending, .revision = seen->pending_revision, .check_lock = true};
     char *text = record_header_format(step->resource, &mark, &no_resets, NULL, 0, &swap.length);
     if (!text) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
     bool stored; /* if not, the next attempt announces again */
     swap.value = text;
-    int code = compare_and_swap(store, &swap, (struct deadline){step->deadline_ns, -1}, &stored, error);
+    int code =
+        compare_and_swap(store, &swap, (struct deadline){step->deadline_ns, -1}, &stored, error);
     free(text);
     return code;
 }
 
 /* What becomes of what was seen; as guard_check, with the entry of a reset. */
-static int decide(const struct seen *seen, const struct guard_request *q, struct guard_state *ret, struct guard_mark *mark,
-                  pawl_guard_reset_entry *entry) {
-    *ret = (struct guard_state){.mark = current_mark(seen), .default_rule = seen->set_rule, .now_us = clock_wall_us()};
+static int decide(const struct seen *seen, const struct guard_request *q, struct guard_state *ret,
+                  struct guard_mark *mark, pawl_guard_reset_entry *entry) {
+    *ret = (struct guard_state){
+        .mark = current_mark(seen), .default_rule = seen->set_rule, .now_us = clock_wall_us()};
     if (q->intent == GUARD_RESET) {
         if (!seen->mod_revision) return PAWL_GNORECORD;
         guard_reset_mark(ret, q, mark, entry);
@@ -319,8 +333,9 @@ static int decide(const struct seen *seen, const struct guard_request *q, struct
 }
 
 /* PAWL_OK with *ret_done false: somebody changed it in between. */
-static int try_once(struct guard_store *store, const struct guard_target *step, const struct guard_keys *keys,
-                    const struct guard_request *q, struct guard_state *ret, bool *ret_done, pawl_error *error) {
+static int try_once(struct guard_store *store, const struct guard_target *step,
+                    const struct guard_keys *keys, const struct guard_request *q,
+                    struct guard_state *ret, bool *ret_done, pawl_error *error) {
     AUTO_SEEN seen = {0};
     struct deadline deadline = {step->deadline_ns, -1};
     struct guard_mark mark;
@@ -331,10 +346,11 @@ static int try_once(struct guard_store *store, const struct guard_target *step, 
     const char *data = q->intent == GUARD_WRITE ? q->data : seen.data;
     size_t length = q->intent == GUARD_WRITE ? q->length : seen.length, size = 0;
     if (length > RECORD_MAX)
-        return error_set(error, PAWL_EINVALID, NULL, "'%s': more than 1400 KiB are too much for an etcd record",
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "'%s': more than 1400 KiB are too much for an etcd record",
                          step->resource);
-    char *text =
-        record_header_format(step->resource, &mark, &seen.head, q->intent == GUARD_RESET ? &entry : NULL, length, &size);
+    char *text = record_header_format(step->resource, &mark, &seen.head,
+                                      q->intent == GUARD_RESET ? &entry : NULL, length, &size);
     char *whole = text ? realloc(text, size + length + 1) : NULL;
     if (!whole) {
         free(text);
@@ -358,8 +374,9 @@ static int try_once(struct guard_store *store, const struct guard_target *step, 
     return announce(store, step, keys, &seen, mark, error);
 }
 
-static int etcd_guard_ask(struct guard_store *store, const struct guard_target *step, const struct guard_request *q,
-                          struct guard_state *ret, pawl_error *error) {
+static int etcd_guard_ask(struct guard_store *store, const struct guard_target *step,
+                          const struct guard_request *q, struct guard_state *ret,
+                          pawl_error *error) {
     static const char *const doing[] = {"sealing", "writing", "resetting"};
     struct guard_keys keys;
     bool done = false;
@@ -369,14 +386,15 @@ static int etcd_guard_ask(struct guard_store *store, const struct guard_target *
     for (int code = PAWL_OK; !done;) {
         if ((code = try_once(store, step, &keys, q, ret, &done, error))) return code;
         if (!done && clock_now_ns() >= step->deadline_ns)
-            return error_set(error, PAWL_ETIMEOUT, http2_node(store->conn->h), "%s: others changed it all the time",
+            return error_set(error, PAWL_ETIMEOUT, http2_node(store->conn->h),
+                             "%s: others changed it all the time",
                              http2_error_prefix(store->conn->h));
     }
     return PAWL_OK;
 }
 
-static int etcd_guard_read(struct guard_store *store, const struct guard_target *step, pawl_guard_record **ret,
-                           pawl_error *error) {
+static int etcd_guard_read(struct guard_store *store, const struct guard_target *step,
+                           pawl_guard_record **ret, pawl_error *error) {
     AUTO_SEEN seen = {0};
     struct deadline deadline = {step->deadline_ns, -1};
     struct guard_keys keys;
@@ -388,11 +406,12 @@ static int etcd_guard_read(struct guard_store *store, const struct guard_target 
     if (!seen.mod_revision) return PAWL_GNORECORD;
     struct guard_mark mark = current_mark(&seen);
     *ret = guard_record_new(step->resource, &mark, seen.data, seen.length, seen.head.resets,
-                             seen.head.n_resets);
+                            seen.head.n_resets);
     return *ret ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 }
 
-static int etcd_guard_install(struct guard_store *store, int rule, int64_t deadline_ns, pawl_error *error) {
+static int etcd_guard_install(struct guard_store *store, int rule, int64_t deadline_ns,
+                              pawl_error *error) {
     struct deadline deadline = {deadline_ns, -1};
     struct guard_keys keys;
     const char *name = guard_rule_name(rule);
@@ -404,17 +423,19 @@ static int etcd_guard_install(struct guard_store *store, int rule, int64_t deadl
     int code = compare_and_swap(store, &swap, deadline, &done, error);
     if (code || done) return code;
     AUTO_SEEN seen = {0};
-    if ((code = look(store, &keys, "-", deadline, &seen, error)) || seen.set_rule == rule) return code;
-    return error_set(error, PAWL_EINVALID, http2_node(store->conn->h), "%s was installed with rule %s, not %s",
-                     http2_node(store->conn->h), seen.set_rule ? guard_rule_name(seen.set_rule) : "?", name);
+    if ((code = look(store, &keys, "-", deadline, &seen, error)) || seen.set_rule == rule)
+        return code;
+    return error_set(error, PAWL_EINVALID, http2_node(store->conn->h),
+                     "%s was installed with rule %s, not %s", http2_node(store->conn->h),
+                     seen.set_rule ? guard_rule_name(seen.set_rule) : "?", name);
 }
 
 static const struct guard_store_ops guard_etcd = {.scheme = "etcd",
-                                             .open = etcd_guard_open,
-                                             .close = etcd_guard_close,
-                                             .execute = etcd_guard_ask,
-                                             .read = etcd_guard_read,
-                                             .install = etcd_guard_install};
+                                                  .open = etcd_guard_open,
+                                                  .close = etcd_guard_close,
+                                                  .execute = etcd_guard_ask,
+                                                  .read = etcd_guard_read,
+                                                  .install = etcd_guard_install};
 
 __attribute__((visibility("default"))) extern const struct guard_store_ops *const pawl_guard_store;
 const struct guard_store_ops *const pawl_guard_store = &guard_etcd;

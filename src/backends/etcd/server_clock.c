@@ -3,9 +3,9 @@
  * The gRPC API reports no time. The client port also serves HTTP, though, and every HTTP reply has
  * a Date header. /version needs no permission. The request needs a connection of its own, because
  * etcd treats all cleartext HTTP/2 connections as gRPC. */
-#include "os/clock.h"
 #include "backends/etcd/etcd.h"
 #include "net/resolve.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <poll.h>
 #include <stdio.h>
@@ -33,7 +33,8 @@ static int64_t parse_date_us(const char *headers) {
 }
 
 /* Returns 0 if the server closes the connection, sends no date, or does not reply in time. */
-static int64_t request_date_us(int fd, struct tls *tls, const char *node, struct deadline deadline) {
+static int64_t request_date_us(int fd, struct tls *tls, const char *node,
+                               struct deadline deadline) {
     char request[192];
     char reply[2048] = "";
     size_t length = (size_t)snprintf(request, sizeof request,
@@ -62,7 +63,7 @@ static int64_t request_date_us(int fd, struct tls *tls, const char *node, struct
 }
 
 enum op_result date_read(struct backend_conn *s, struct deadline deadline, int64_t *ret_us,
-                       pawl_error *error) {
+                         pawl_error *error) {
     const struct etcd_config *place = &s->backend->place;
     const struct url_host *host = &place->hosts[s->at];
     const char *node = http2_node(s->h);
@@ -72,7 +73,8 @@ enum op_result date_read(struct backend_conn *s, struct deadline deadline, int64
 
     *ret_us = 0;
     options.alpn = NULL;
-    if (resolve_connect(host->host, host->port, deadline, &fd, error) != OP_OK) return OP_INDETERMINATE;
+    if (resolve_connect(host->host, host->port, deadline, &fd, error) != OP_OK)
+        return OP_INDETERMINATE;
     if (!place->tls || tls_connect(fd, &options, host->host, node, deadline, &tls, NULL) == OP_OK)
         *ret_us = request_date_us(fd, tls, node, deadline);
     tls_close(tls, false);

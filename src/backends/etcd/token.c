@@ -4,9 +4,9 @@
  * It always breaks connections, though. So each new connection raises the base until base +
  * revision equals the current time, which is above all earlier tokens (token.h). The time is the
  * member's, checked against the client's. */
-#include "os/clock.h"
-#include "backends/etcd/etcd.h"
 #include "base/token.h"
+#include "backends/etcd/etcd.h"
+#include "os/clock.h"
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -16,7 +16,9 @@
 #define DATE_TIMEOUT_MS 2000 /* then another member is tried */
 #define TRIES 20             /* concurrent updates only raise the base, so conflicts end soon */
 
-void base_key(const struct etcd_config *place, char ret[PREFIX_MAX + 16]) { sprintf(ret, "%s%%token", place->prefix); }
+void base_key(const struct etcd_config *place, char ret[PREFIX_MAX + 16]) {
+    sprintf(ret, "%s%%token", place->prefix);
+}
 
 bool base_parse(const Pb__RangeResponse *range, struct base *ret) {
     char text[128];
@@ -26,8 +28,8 @@ bool base_parse(const Pb__RangeResponse *range, struct base *ret) {
     if (length == 0 || length >= sizeof text) return false;
     memcpy(text, range->kvs[0]->value.data, length);
     text[length] = 0;
-    if (sscanf(text, "%" SCNd64 " %" SCNd64 " %" SCNu64 " %" SCNu64 "%n", &base.since, &base.base, &base.term,
-               &base.cluster, &end) != 4 ||
+    if (sscanf(text, "%" SCNd64 " %" SCNd64 " %" SCNu64 " %" SCNu64 "%n", &base.since, &base.base,
+               &base.term, &base.cluster, &end) != 4 ||
         text[end] || base.since < 0 || base.base < 0 || base.base > (int64_t)TOKEN_MAX)
         return false;
     base.mod_revision = range->kvs[0]->mod_revision;
@@ -35,20 +37,23 @@ bool base_parse(const Pb__RangeResponse *range, struct base *ret) {
     return true;
 }
 
-static enum op_result read_base(struct backend_conn *s, struct deadline deadline, struct base *ret, Pb__Header *ret_header,
-                              bool *ret_damaged, pawl_error *error) {
+static enum op_result read_base(struct backend_conn *s, struct deadline deadline, struct base *ret,
+                                Pb__Header *ret_header, bool *ret_damaged, pawl_error *error) {
     char key[PREFIX_MAX + 16];
     Pb__RangeRequest request = PB__RANGE_REQUEST__INIT;
     struct grpc_reply reply;
     base_key(&s->backend->place, key);
     request.key = (ProtobufCBinaryData){.data = (uint8_t *)key, .len = strlen(key)};
-    enum op_result result = call(s, "/etcdserverpb.KV/Range", &request.base, deadline, &reply, NULL, error);
-    if (result != OP_OK) return result; /* also UNKNOWN: whoever comes as a member dies is to ask another one */
+    enum op_result result =
+        call(s, "/etcdserverpb.KV/Range", &request.base, deadline, &reply, NULL, error);
+    /* also UNKNOWN: whoever comes as a member dies is to ask another one */
+    if (result != OP_OK) return result;
     Pb__RangeResponse *range = pb__range_response__unpack(NULL, reply.size, reply.body);
     free(reply.body);
     if (!range || !range->header) {
         pb__range_response__free_unpacked(range, NULL);
-        error_set(error, PAWL_EUNREACHABLE, http2_node(s->h), "%s: the answer is not etcd's", http2_error_prefix(s->h));
+        error_set(error, PAWL_EUNREACHABLE, http2_node(s->h), "%s: the answer is not etcd's",
+                  http2_error_prefix(s->h));
         return OP_FAILED;
     }
     *ret = (struct base){0};
@@ -59,8 +64,9 @@ static enum op_result read_base(struct backend_conn *s, struct deadline deadline
 }
 
 /* YES: written. NO: somebody was faster. */
-static enum op_result write_base(struct backend_conn *s, const struct base *base, int64_t seen_mod_revision,
-                               struct deadline deadline, pawl_error *error) {
+static enum op_result write_base(struct backend_conn *s, const struct base *base,
+                                 int64_t seen_mod_revision, struct deadline deadline,
+                                 pawl_error *error) {
     char key[PREFIX_MAX + 16], value[128];
     Pb__Compare compare = PB__COMPARE__INIT, *compares[] = {&compare};
     Pb__PutRequest put = PB__PUT_REQUEST__INIT;
@@ -68,8 +74,8 @@ static enum op_result write_base(struct backend_conn *s, const struct base *base
     Pb__TxnRequest request = PB__TXN_REQUEST__INIT;
     AUTO_TXN answer = NULL;
     base_key(&s->backend->place, key);
-    int n = snprintf(value, sizeof value, "%" PRId64 " %" PRId64 " %" PRIu64 " %" PRIu64, base->since, base->base,
-                     base->term, base->cluster);
+    int n = snprintf(value, sizeof value, "%" PRId64 " %" PRId64 " %" PRIu64 " %" PRIu64,
+                     base->since, base->base, base->term, base->cluster);
     compare.target = PB__COMPARE__TARGET__MOD;
     compare.key = put.key = (ProtobufCBinaryData){.data = (uint8_t *)key, .len = strlen(key)};
     compare.target_union_case = PB__COMPARE__TARGET_UNION_MOD_REVISION;
@@ -87,8 +93,8 @@ static enum op_result write_base(struct backend_conn *s, const struct base *base
 
 /* The member reports whole seconds. If the client's clock is consistent with that, it supplies the
  * fraction. NO: the member reports no time, and *ret_us is the client's. */
-static enum op_result read_member_time(struct backend_conn *s, struct deadline deadline, int64_t *ret_us,
-                                     pawl_error *error) {
+static enum op_result read_member_time(struct backend_conn *s, struct deadline deadline,
+                                       int64_t *ret_us, pawl_error *error) {
     int64_t started_ns = clock_now_ns();
     int64_t date_us;
 
@@ -116,7 +122,7 @@ static enum op_result refuse_clocks(struct backend_conn *s, int64_t skew_us, paw
 /* The time to raise the counter to. With `restart`, `last` is no evidence of the time, so the
  * client and the member must agree. */
 static enum op_result choose_time(struct backend_conn *s, int64_t last, bool restart,
-                                struct deadline deadline, int64_t *ret_us, pawl_error *error) {
+                                  struct deadline deadline, int64_t *ret_us, pawl_error *error) {
     int64_t member_us;
 
     *ret_us = clock_wall_us();
@@ -145,12 +151,14 @@ static enum op_result damaged(const struct backend_conn *s, pawl_error *error) {
     char key[PREFIX_MAX + 16];
     base_key(&s->backend->place, key);
     error_set(error, PAWL_EUNSAFE, http2_node(s->h),
-              "%s: the key %s is not what pawl wrote: tokens might fall; nothing was changed", http2_error_prefix(s->h), key);
+              "%s: the key %s is not what pawl wrote: tokens might fall; nothing was changed",
+              http2_error_prefix(s->h), key);
     return OP_FAILED;
 }
 
 /* The cluster that answers at the i-th endpoint now. */
-static enum op_result ask_cluster(struct backend *backend, size_t i, struct deadline deadline, uint64_t *ret, pawl_error *error) {
+static enum op_result ask_cluster(struct backend *backend, size_t i, struct deadline deadline,
+                                  uint64_t *ret, pawl_error *error) {
     struct backend_conn s = {0};
     struct base base;
     Pb__Header header;
@@ -164,10 +172,11 @@ static enum op_result ask_cluster(struct backend *backend, size_t i, struct dead
     return result;
 }
 
-/* Locks of two clusters exclude nobody from each other. A cluster that was restored or rebuilt may have another id, but
- * then it has it at every endpoint: so one where another cluster was seen is asked anew, and if it is still of that
- * one, or does not answer, nothing is granted here. */
-static enum op_result one_cluster(struct backend_conn *s, uint64_t cluster, struct deadline deadline, pawl_error *error) {
+/* Locks of two clusters exclude nobody from each other. A cluster that was restored or rebuilt may
+ * have another id, but then it has it at every endpoint: so one where another cluster was seen is
+ * asked anew, and if it is still of that one, or does not answer, nothing is granted here. */
+static enum op_result one_cluster(struct backend_conn *s, uint64_t cluster,
+                                  struct deadline deadline, pawl_error *error) {
     struct backend *backend = s->backend;
     atomic_store(&backend->clusters[s->at], cluster);
     for (size_t i = 0; i < backend->place.n_hosts; i++) {
@@ -185,15 +194,16 @@ static enum op_result one_cluster(struct backend_conn *s, uint64_t cluster, stru
         atomic_store(&backend->clusters[i], there);
         if (there == cluster) continue;
         error_set(error, PAWL_EUNSAFE, http2_node(s->h),
-                  "the URL names two clusters, whose locks do not exclude each other: %" PRIx64 " at %s, %" PRIx64
-                  " at %s:%d; name the members of one",
+                  "the URL names two clusters, whose locks do not exclude each other: %" PRIx64
+                  " at %s, %" PRIx64 " at %s:%d; name the members of one",
                   cluster, http2_node(s->h), there, host->host, host->port);
         return OP_FAILED;
     }
     return OP_OK;
 }
 
-enum op_result base_one_cluster(struct backend_conn *s, struct deadline deadline, pawl_error *error) {
+enum op_result base_one_cluster(struct backend_conn *s, struct deadline deadline,
+                                pawl_error *error) {
     struct base base;
     Pb__Header header;
     bool bad;
@@ -204,7 +214,7 @@ enum op_result base_one_cluster(struct backend_conn *s, struct deadline deadline
 
 /* Raises the counter to the current time, and with `advance` at least to `to`. */
 static enum op_result raise_base(struct backend_conn *s, bool advance, uint64_t to,
-                               struct deadline deadline, pawl_error *error) {
+                                 struct deadline deadline, pawl_error *error) {
     int64_t now_us = 0;
 
     for (int attempt = 0; attempt < TRIES; attempt++) {
@@ -212,7 +222,8 @@ static enum op_result raise_base(struct backend_conn *s, bool advance, uint64_t 
         Pb__Header header;
         bool is_damaged;
         enum op_result result = read_base(s, deadline, &base, &header, &is_damaged, error);
-        if (result == OP_OK && attempt == 0) result = one_cluster(s, header.cluster_id, deadline, error);
+        if (result == OP_OK && attempt == 0)
+            result = one_cluster(s, header.cluster_id, deadline, error);
         if (result != OP_OK) return result;
         if (is_damaged) return damaged(s, error);
 
@@ -220,7 +231,8 @@ static enum op_result raise_base(struct backend_conn *s, bool advance, uint64_t 
         bool restart = advance || base.mod_revision == 0 || base.cluster != header.cluster_id ||
                        header.raft_term < base.term;
         /* After a conflict, the winner has usually reached the time of the first attempt. */
-        if (attempt == 0 || restart) result = choose_time(s, last, restart, deadline, &now_us, error);
+        if (attempt == 0 || restart)
+            result = choose_time(s, last, restart, deadline, &now_us, error);
         if (result != OP_OK) return result;
         if (!restart && last + LAG_MAX_US >= now_us) return OP_OK;
 
@@ -235,7 +247,8 @@ static enum op_result raise_base(struct backend_conn *s, bool advance, uint64_t 
     }
 
     error_set(error, PAWL_EUNREACHABLE, http2_node(s->h),
-              "%s: too many concurrent updates of the token base; try again", http2_error_prefix(s->h));
+              "%s: too many concurrent updates of the token base; try again",
+              http2_error_prefix(s->h));
     return OP_FAILED;
 }
 
@@ -244,13 +257,14 @@ enum op_result base_admit(struct backend_conn *s, struct deadline deadline, pawl
     return raise_base(s, false, 0, deadline, error);
 }
 
-enum op_result base_tokens(struct backend_conn *s, bool advance, uint64_t to, struct deadline deadline, struct token_info *ret,
-                         pawl_error *error) {
+enum op_result base_tokens(struct backend_conn *s, bool advance, uint64_t to,
+                           struct deadline deadline, struct token_info *ret, pawl_error *error) {
     struct base base;
     Pb__Header header;
     bool bad;
     if (s->backend->place.bare) {
-        error_set(error, PAWL_EUNSUPPORTED, http2_node(s->h), "with token=revision the numbers are etcd's own");
+        error_set(error, PAWL_EUNSUPPORTED, http2_node(s->h),
+                  "with token=revision the numbers are etcd's own");
         return OP_FAILED;
     }
     http2_set_context(s->h, advance ? "advancing the tokens" : "reading the tokens", NULL);
@@ -262,10 +276,12 @@ enum op_result base_tokens(struct backend_conn *s, bool advance, uint64_t to, st
     int64_t clock_us;
     result = read_member_time(s, deadline, &clock_us, error);
     if (result != OP_OK && result != OP_REJECTED) return result;
-    *ret = (struct token_info){
-        .since = (uint64_t)base.since, .last = (uint64_t)(base.base + header.revision), .clock_us = clock_us};
-    snprintf(ret->stored_id, sizeof ret->stored_id, "cluster %" PRIx64 " term %" PRIu64, base.cluster, base.term);
-    snprintf(ret->server_id, sizeof ret->server_id, "cluster %" PRIx64 " term %" PRIu64, header.cluster_id,
-             header.raft_term);
+    *ret = (struct token_info){.since = (uint64_t)base.since,
+                               .last = (uint64_t)(base.base + header.revision),
+                               .clock_us = clock_us};
+    snprintf(ret->stored_id, sizeof ret->stored_id, "cluster %" PRIx64 " term %" PRIu64,
+             base.cluster, base.term);
+    snprintf(ret->server_id, sizeof ret->server_id, "cluster %" PRIx64 " term %" PRIu64,
+             header.cluster_id, header.raft_term);
     return OP_OK;
 }

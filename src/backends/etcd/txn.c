@@ -9,9 +9,12 @@ void keys_of(const struct backend *backend, const struct lock_request *request, 
     place_lock(&backend->place, request->name, request->name_len, ret->lock);
     strcpy(ret->end, ret->lock);
     ret->end[strlen(ret->end) - 1]++; /* '/' + 1: the end of the range */
-    if (request->key_slot > 0) snprintf(suffix, sizeof suffix, "%d", request->key_slot);
-    else hex_encode(request->owner, 16, suffix);
-    snprintf(ret->own, sizeof ret->own, "%s%" PRIx64 "-%s", ret->lock, *(uint64_t *)request->lease->priv, suffix);
+    if (request->key_slot > 0)
+        snprintf(suffix, sizeof suffix, "%d", request->key_slot);
+    else
+        hex_encode(request->owner, 16, suffix);
+    snprintf(ret->own, sizeof ret->own, "%s%" PRIx64 "-%s", ret->lock,
+             *(uint64_t *)request->lease->priv, suffix);
     base_key(&backend->place, ret->base);
 }
 
@@ -37,8 +40,10 @@ void ask_if(struct asking *a, const char *key, const char *end, int64_t create_r
 static Pb__RequestOp *op(struct asking *a, bool then) {
     Pb__RequestOp *made = &a->ops[a->n_ops++];
     *made = (Pb__RequestOp)PB__REQUEST_OP__INIT;
-    if (then) a->success[a->txn.n_success++] = made;
-    else a->failure[a->txn.n_failure++] = made;
+    if (then)
+        a->success[a->txn.n_success++] = made;
+    else
+        a->failure[a->txn.n_failure++] = made;
     return made;
 }
 
@@ -51,7 +56,8 @@ void ask_range(struct asking *a, bool then, const char *key, const char *end, in
         range->range_end = bytes(end);
         range->limit = 1;
         range->sort_target = PB__RANGE_REQUEST__TARGET__CREATE;
-        range->sort_order = before > 0 ? PB__RANGE_REQUEST__ORDER__DESCEND : PB__RANGE_REQUEST__ORDER__ASCEND;
+        range->sort_order =
+            before > 0 ? PB__RANGE_REQUEST__ORDER__DESCEND : PB__RANGE_REQUEST__ORDER__ASCEND;
         range->max_create_revision = before > 0 ? before - 1 : 0;
     }
     made->request_case = PB__REQUEST_OP__REQUEST_REQUEST_RANGE;

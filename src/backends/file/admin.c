@@ -1,8 +1,9 @@
-/* admin.c: see admin.h. Pawl's own are the slots whose byte is locked (lockfile.h). The rest of what the kernel's
- * table of locks shows for a file came by flock(2): there only the pid is known, and without /proc nothing. */
+/* admin.c: see admin.h. Pawl's own are the slots whose byte is locked (lockfile.h). The rest of
+ * what the kernel's table of locks shows for a file came by flock(2): there only the pid is known,
+ * and without /proc nothing. */
 #include "backends/file/admin.h"
-#include "os/clock.h"
 #include "backends/file/path.h"
+#include "os/clock.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -38,12 +39,14 @@ static int by_file(const void *a, const void *b) {
     return (x->waits - y->waits) * 2 + (x->shared - y->shared);
 }
 
-/* The kernel writes its table a page at a time and goes on by position, so while others lock, a line may come again. */
+/* The kernel writes its table a page at a time and goes on by position, so while others lock, a
+ * line may come again. */
 static void sort_once_each(struct kernel_locks *locks) {
     size_t n = 0;
     if (locks->n) qsort(locks->all, locks->n, sizeof *locks->all, by_file);
     for (size_t i = 0; i < locks->n; i++)
-        if (n == 0 || by_file(&locks->all[n - 1], &locks->all[i]) != 0) locks->all[n++] = locks->all[i];
+        if (n == 0 || by_file(&locks->all[n - 1], &locks->all[i]) != 0)
+            locks->all[n++] = locks->all[i];
     locks->n = n;
 }
 
@@ -52,8 +55,10 @@ static size_t first_of(const struct kernel_locks *locks, ino_t ino) {
     size_t from = 0, to = locks->n;
     while (from < to) {
         size_t middle = from + (to - from) / 2;
-        if (locks->all[middle].ino < ino) from = middle + 1;
-        else to = middle;
+        if (locks->all[middle].ino < ino)
+            from = middle + 1;
+        else
+            to = middle;
     }
     return from;
 }
@@ -70,7 +75,8 @@ static void read_kernel_locks(struct kernel_locks *ret) {
         char mode[16];
         struct kernel_lock lock = {.waits = strstr(line, "->") != NULL};
         const char *at = strstr(line, "FLOCK");
-        if (!at || sscanf(at, "FLOCK %*s %15s %" SCNd64 " %x:%x:%" SCNu64, mode, &lock.pid, &major, &minor, &ino) != 5)
+        if (!at || sscanf(at, "FLOCK %*s %15s %" SCNd64 " %x:%x:%" SCNu64, mode, &lock.pid, &major,
+                          &minor, &ino) != 5)
             continue;
         lock.shared = strcmp(mode, "READ") == 0;
         lock.dev = makedev(major, minor);
@@ -93,7 +99,9 @@ static void add(struct found *found, const struct slot *slot) {
     found->all[found->n++] = *slot;
 }
 
-static bool waits(const struct slot *slot) { return slot->kind == 'w' || slot->kind == 'r'; }
+static bool waits(const struct slot *slot) {
+    return slot->kind == 'w' || slot->kind == 'r';
+}
 
 static int in_order(const void *a, const void *b) {
     const struct slot *x = a, *y = b;
@@ -140,36 +148,46 @@ static void drop_former(struct found *found) {
     int64_t order = holder ? holder->order : 0;
     size_t n = 0;
     for (size_t i = 0; i < found->n; i++)
-        if (!order || !waits(found->all + i) || found->all[i].order != order) found->all[n++] = found->all[i];
+        if (!order || !waits(found->all + i) || found->all[i].order != order)
+            found->all[n++] = found->all[i];
     found->n = n;
 }
 
-/* Adds what came without pawl: as many as the kernel counts beyond ours. Ours stand once in the table for each holder,
- * and of all our waiters only the one that is in flock does: the first, unless it waits for the holder's place. */
-static void add_foreign(const struct kernel_locks *locks, const struct stat *st, struct found *found) {
+/* Adds what came without pawl: as many as the kernel counts beyond ours. Ours stand once in the
+ * table for each holder, and of all our waiters only the one that is in flock does: the first,
+ * unless it waits for the holder's place. */
+static void add_foreign(const struct kernel_locks *locks, const struct stat *st,
+                        struct found *found) {
     size_t spare[2] = {0, 0};
-    for (size_t i = 0; i < found->n; i++) spare[waits(found->all + i)]++;
+    for (size_t i = 0; i < found->n; i++)
+        spare[waits(found->all + i)]++;
     if (spare[1] > 1) spare[1] = 1;
     if (first_of_queue(found)) spare[1] = 0;
     struct found ours = {.all = found->all, .n = found->n}, others = {NULL, 0};
-    for (size_t i = first_of(locks, st->st_ino); i < locks->n && locks->all[i].ino == st->st_ino; i++) {
+    for (size_t i = first_of(locks, st->st_ino); i < locks->n && locks->all[i].ino == st->st_ino;
+         i++) {
         const struct kernel_lock *lock = locks->all + i;
         if (lock->dev != locks->dev) continue;
         if (has_pid(&ours, lock->waits, lock->pid) && spare[lock->waits] > 0) {
             spare[lock->waits]--;
             continue;
         }
-        if (!lock->waits && has_pid(&ours, true, lock->pid)) continue; /* a waiter granted in this moment */
-        struct slot slot = {.kind = lock->waits ? (lock->shared ? 'r' : 'w') : (lock->shared ? 's' : 'x'),
+        /* a waiter granted in this moment */
+        if (!lock->waits && has_pid(&ours, true, lock->pid)) continue;
+        struct slot slot = {.kind = lock->waits ? (lock->shared ? 'r' : 'w')
+                                                : (lock->shared ? 's' : 'x'),
                             .order = INT64_MAX};
         describe_pid(lock->pid, slot.holder_info);
         add(&others, &slot);
     }
-    /* a holder whose record names another process than the one that locked: one of the others is it */
+    /* a holder whose record names another process than the one that locked: one of the others is it
+     */
     for (size_t i = 0; i < others.n; i++) {
         bool waiting = waits(others.all + i);
-        if (spare[waiting] > 0) spare[waiting]--;
-        else add(found, others.all + i);
+        if (spare[waiting] > 0)
+            spare[waiting]--;
+        else
+            add(found, others.all + i);
     }
     free(others.all);
 }
@@ -181,12 +199,12 @@ static bool show(const char *name, struct found *found, lock_record_fn *each, vo
     for (size_t i = 0; i < found->n; i++) {
         const struct slot *slot = found->all + i;
         struct lock_record record = {.name = name,
-                                   .holder_info = slot->holder_info,
-                                   .token = slot->token,
-                                   .since_ms = slot->since_ms,
-                                   .remaining_ms = -1,
-                                   .shared = slot->kind == 's' || slot->kind == 'r',
-                                   .position = waits(slot) ? ++place : 0};
+                                     .holder_info = slot->holder_info,
+                                     .token = slot->token,
+                                     .since_ms = slot->since_ms,
+                                     .remaining_ms = -1,
+                                     .shared = slot->kind == 's' || slot->kind == 'r',
+                                     .position = waits(slot) ? ++place : 0};
         if (!each(&record, data)) return false;
     }
     return true;
@@ -201,16 +219,16 @@ static void add_recorded(int fd, int64_t size, struct found *found) {
 }
 
 /* name NULL: to be found out from the file. */
-static bool look(struct file_directory *place, const char *file, const char *name, const struct kernel_locks *locks,
-                 lock_record_fn *each, void *data) {
+static bool look(struct file_directory *place, const char *file, const char *name,
+                 const struct kernel_locks *locks, lock_record_fn *each, void *data) {
     struct stat st;
     struct found found = {NULL, 0};
     char own_name[NAME_MAX_LOCK + 1] = "";
     bool go_on = true;
     int fd = openat(place->fd, file, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
     /* Who may not read it can still be told what the kernel knows. */
-    if (fd < 0 && (errno == EACCES || errno == EPERM) && fstatat(place->fd, file, &st, AT_SYMLINK_NOFOLLOW) == 0 &&
-        S_ISREG(st.st_mode)) {
+    if (fd < 0 && (errno == EACCES || errno == EPERM) &&
+        fstatat(place->fd, file, &st, AT_SYMLINK_NOFOLLOW) == 0 && S_ISREG(st.st_mode)) {
         if (!name && name_decode(file, own_name)) name = own_name;
         add_foreign(locks, &st, &found);
         if (name) go_on = show(name, &found, each, data);
@@ -228,8 +246,9 @@ static bool look(struct file_directory *place, const char *file, const char *nam
     return go_on;
 }
 
-static enum op_result look_at_all(struct file_directory *place, const struct kernel_locks *locks, lock_record_fn *each, void *data,
-                                struct deadline deadline, pawl_error *error) {
+static enum op_result look_at_all(struct file_directory *place, const struct kernel_locks *locks,
+                                  lock_record_fn *each, void *data, struct deadline deadline,
+                                  pawl_error *error) {
     int fd = openat(place->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *dir = fd < 0 ? NULL : fdopendir(fd);
     if (!dir) {
@@ -252,11 +271,12 @@ static enum op_result look_at_all(struct file_directory *place, const struct ker
     return result;
 }
 
-enum op_result records_of(struct file_directory *place, const char *name, lock_record_fn *each, void *data, struct deadline deadline,
-                        pawl_error *error) {
+enum op_result records_of(struct file_directory *place, const char *name, lock_record_fn *each,
+                          void *data, struct deadline deadline, pawl_error *error) {
     char file[NAME_FILE_SIZE];
     if (name && !name_encode(name, strlen(name), file)) {
-        error_set(error, PAWL_EINVALID, NULL, "the name of a lock has 1 to %d bytes and no NUL", NAME_MAX_LOCK);
+        error_set(error, PAWL_EINVALID, NULL, "the name of a lock has 1 to %d bytes and no NUL",
+                  NAME_MAX_LOCK);
         return OP_FAILED;
     }
     if (directory_refresh(place, error)) return OP_FAILED;
@@ -264,13 +284,16 @@ enum op_result records_of(struct file_directory *place, const char *name, lock_r
     struct kernel_locks locks = {.dev = directory_kernel_dev(place->fd)};
     enum op_result result = OP_OK;
     read_kernel_locks(&locks);
-    if (name) look(place, file, name, &locks, each, data);
-    else result = look_at_all(place, &locks, each, data, deadline, error);
+    if (name)
+        look(place, file, name, &locks, each, data);
+    else
+        result = look_at_all(place, &locks, each, data, deadline, error);
     free(locks.all);
     return result;
 }
 
-static void add_from_companion(const struct file_directory *place, const char *path, struct found *found) {
+static void add_from_companion(const struct file_directory *place, const char *path,
+                               struct found *found) {
     char file[NAME_FILE_SIZE];
     struct stat status;
     int fd = name_encode(path, strlen(path), file) ? directory_openat(place, file, 0) : -1;
@@ -280,8 +303,8 @@ static void add_from_companion(const struct file_directory *place, const char *p
     close(fd);
 }
 
-enum op_result records_of_path(struct file_directory *place, const char *name, lock_record_fn *each, void *data,
-                             pawl_error *error) {
+enum op_result records_of_path(struct file_directory *place, const char *name, lock_record_fn *each,
+                               void *data, pawl_error *error) {
     char resolved[PATH_MAX];
     struct stat status;
     if (path_resolve(name, resolved, error)) return OP_FAILED;

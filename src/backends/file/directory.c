@@ -1,5 +1,6 @@
-/* directory.c: see directory.h. The one thing to know: network and FUSE mounts are refused by their type, which is read from
- * the kernel's mount table before the path is touched, because touching a dead one hangs beyond the reach of SIGKILL.
+/* directory.c: see directory.h. The one thing to know: network and FUSE mounts are refused by their
+ * type, which is read from the kernel's mount table before the path is touched, because touching a
+ * dead one hangs beyond the reach of SIGKILL.
  */
 #include "backends/file/directory.h"
 #include "backends/file/token.h"
@@ -29,7 +30,8 @@ int directory_default(char *ret, size_t size, pawl_error *error) {
     int number = getpwuid_r(geteuid(), &entry, buffer, sizeof buffer, &found);
     if (number || !found || found->pw_dir[0] != '/')
         return error_set(error, PAWL_EDENIED, NULL,
-                         "file: is a directory in the home of user %d, but passwd has no home for that user; name a "
+                         "file: is a directory in the home of user %d, but passwd has no home for "
+                         "that user; name a "
                          "directory: file:DIR",
                          (int)geteuid());
     if ((size_t)snprintf(ret, size, "%s/.local/state/pawl", found->pw_dir) >= size)
@@ -39,18 +41,20 @@ int directory_default(char *ret, size_t size, pawl_error *error) {
 
 /* --- mounts --- */
 
-static const char *const bad_types[] = {"nfs",   "nfs4",     "cifs",   "smb3",     "smbfs", "fuse",   "fuseblk",
-                                        "9p",    "virtiofs", "ceph",   "afs",      "coda",  "lustre", "gfs2",
-                                        "ocfs2", "gpfs",     "beegfs", "orangefs", "ncpfs"};
+static const char *const bad_types[] = {
+    "nfs", "nfs4", "cifs",   "smb3", "smbfs", "fuse", "fuseblk", "9p",       "virtiofs", "ceph",
+    "afs", "coda", "lustre", "gfs2", "ocfs2", "gpfs", "beegfs",  "orangefs", "ncpfs"};
 
 static const struct {
     unsigned long magic;
     const char *type;
 } bad_magic[] = {
-    {NFS_SUPER_MAGIC, "nfs"},     {SMB_SUPER_MAGIC, "smbfs"}, {0xFF534D42, "cifs"},   {0xFE534D42, "smb3"},
-    {0x65735546, "fuse"},         {V9FS_MAGIC, "9p"},         {0x00C36400, "ceph"},   {AFS_SUPER_MAGIC, "afs"},
-    {0x6B414653, "afs"},          {CODA_SUPER_MAGIC, "coda"}, {0x0BD00BD0, "lustre"}, {0x01161970, "gfs2"},
-    {OCFS2_SUPER_MAGIC, "ocfs2"}, {0x47504653, "gpfs"},       {0x19830326, "beegfs"}, {0x20030528, "orangefs"},
+    {NFS_SUPER_MAGIC, "nfs"},     {SMB_SUPER_MAGIC, "smbfs"}, {0xFF534D42, "cifs"},
+    {0xFE534D42, "smb3"},         {0x65735546, "fuse"},       {V9FS_MAGIC, "9p"},
+    {0x00C36400, "ceph"},         {AFS_SUPER_MAGIC, "afs"},   {0x6B414653, "afs"},
+    {CODA_SUPER_MAGIC, "coda"},   {0x0BD00BD0, "lustre"},     {0x01161970, "gfs2"},
+    {OCFS2_SUPER_MAGIC, "ocfs2"}, {0x47504653, "gpfs"},       {0x19830326, "beegfs"},
+    {0x20030528, "orangefs"},
 };
 
 /* mountinfo writes space, tab, newline and backslash as \ooo. */
@@ -60,7 +64,8 @@ static void unescape(char *text) {
         if (p[0] == '\\' && p[1] && p[2] && p[3]) {
             *to++ = (char)((p[1] - '0') * 64 + (p[2] - '0') * 8 + (p[3] - '0'));
             p += 3;
-        } else *to++ = *p;
+        } else
+            *to++ = *p;
     *to = 0;
 }
 
@@ -70,13 +75,16 @@ static bool is_under(const char *dir, const char *mount) {
     return strncmp(dir, mount, n) == 0 && (dir[n] == '/' || dir[n] == 0);
 }
 
-const char *directory_bad_mount(const char *mountinfo, const char *dir, char *ret_mount, size_t size) {
+const char *directory_bad_mount(const char *mountinfo, const char *dir, char *ret_mount,
+                                size_t size) {
     const char *found = NULL;
     size_t longest = 0;
     for (const char *line = mountinfo; *line;) {
-        const char *end = strchrnul(line, '\n'), *dash = memmem(line, (size_t)(end - line), " - ", 3);
+        const char *end = strchrnul(line, '\n'),
+                   *dash = memmem(line, (size_t)(end - line), " - ", 3);
         char mount[PATH_MAX], type[64];
-        if (dash && sscanf(line, "%*d %*d %*s %*s %4095s", mount) == 1 && sscanf(dash + 3, "%63s", type) == 1) {
+        if (dash && sscanf(line, "%*d %*d %*s %*s %4095s", mount) == 1 &&
+            sscanf(dash + 3, "%63s", type) == 1) {
             unescape(mount);
             if (is_under(dir, mount) && strlen(mount) >= longest) {
                 longest = strlen(mount);
@@ -121,19 +129,21 @@ dev_t directory_kernel_dev(int fd) {
     char *info = slurp(path), *table = slurp("/proc/self/mountinfo");
     const char *at = info ? strstr(info, "mnt_id:") : NULL;
     if (table && at && sscanf(at, "mnt_id: %u", &mount) == 1)
-        for (const char *line = table; line && *line && !found; line = (line = strchr(line, '\n')) ? line + 1 : NULL)
-            if (sscanf(line, "%u %*u %u:%u", &id, &major, &minor) == 3 && id == mount) found = makedev(major, minor);
+        for (const char *line = table; line && *line && !found;
+             line = (line = strchr(line, '\n')) ? line + 1 : NULL)
+            if (sscanf(line, "%u %*u %u:%u", &id, &major, &minor) == 3 && id == mount)
+                found = makedev(major, minor);
     free(info);
     free(table);
     return found;
 }
 
 static int refuse_mount(const char *dir, const char *type, const char *mount, pawl_error *error) {
-    return error_set(
-        error, PAWL_EUNSAFE, dir,
-        "%s is on a %s mount%s%s, where flock may hang, or not exclude other machines; name a directory on a "
-        "local file system, or use a service (redis://, postgresql://, etcd://)",
-        dir, type, *mount ? " at " : "", mount);
+    return error_set(error, PAWL_EUNSAFE, dir,
+                     "%s is on a %s mount%s%s, where flock may hang, or not exclude other "
+                     "machines; name a directory on a "
+                     "local file system, or use a service (redis://, postgresql://, etcd://)",
+                     dir, type, *mount ? " at " : "", mount);
 }
 
 int directory_check_mount(const char *dir, pawl_error *error) {
@@ -158,7 +168,8 @@ int directory_check_filesystem(int fd, const char *path, pawl_error *error) {
 /* --- opening --- */
 
 /* "cannot ATTEMPTED DIR/FILE: why", with advice where there is any. */
-int directory_errno(const struct file_directory *place, const char *file, const char *attempted, pawl_error *error) {
+int directory_errno(const struct file_directory *place, const char *file, const char *attempted,
+                    pawl_error *error) {
     const char *advice = "";
     int code = PAWL_EUNREACHABLE;
     switch (errno) {
@@ -175,19 +186,28 @@ int directory_errno(const struct file_directory *place, const char *file, const 
     case ELOOP:
     case ENXIO:
     case ENOENT:
-    case ENOTDIR: code = PAWL_EDENIED; break;
+    case ENOTDIR:
+        code = PAWL_EDENIED;
+        break;
     case ENOMEM:
     case EMFILE:
     case ENFILE:
-    case EAGAIN: code = PAWL_EINTERNAL; break;
-    case ENAMETOOLONG: code = PAWL_EINVALID; break;
-    default: break;
+    case EAGAIN:
+        code = PAWL_EINTERNAL;
+        break;
+    case ENAMETOOLONG:
+        code = PAWL_EINVALID;
+        break;
+    default:
+        break;
     }
     char path[PATH_MAX], why[128];
-    if (!place) snprintf(path, sizeof path, "%s", file);
-    else snprintf(path, sizeof path, "%s%s%s", place->dir, file ? "/" : "", file ? file : "");
-    return error_set(error, code, path, "cannot %s %s: %s%s", attempted, path, strerror_r(errno, why, sizeof why),
-                     advice);
+    if (!place)
+        snprintf(path, sizeof path, "%s", file);
+    else
+        snprintf(path, sizeof path, "%s%s%s", place->dir, file ? "/" : "", file ? file : "");
+    return error_set(error, code, path, "cannot %s %s: %s%s", attempted, path,
+                     strerror_r(errno, why, sizeof why), advice);
 }
 
 static int make_parents(const char *dir, pawl_error *error) {
@@ -198,27 +218,30 @@ static int make_parents(const char *dir, pawl_error *error) {
         if (slash) *slash = 0;
         if (mkdir(path, 0700) != 0 && errno != EEXIST)
             return error_errno(error, errno == ENOMEM ? PAWL_EINTERNAL : PAWL_EDENIED, dir,
-                               "cannot make %s for the locks of file: (name another directory: file:DIR): mkdir %s",
+                               "cannot make %s for the locks of file: (name another directory: "
+                               "file:DIR): mkdir %s",
                                dir, path);
         if (!slash) return PAWL_OK;
         *slash = '/';
     }
 }
 
-static int open_dir(struct file_directory *place, int *ret_fd, struct stat *ret_st, pawl_error *error) {
+static int open_dir(struct file_directory *place, int *ret_fd, struct stat *ret_st,
+                    pawl_error *error) {
     int code = fs_check_symlink(place->dir, error);
     if (code) return code;
 
     int fd = directory_above_two(open(place->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC));
     if (fd < 0) {
         if (errno == ENOENT)
-            return error_set(error, PAWL_EDENIED, place->dir, "the directory %s does not exist; make it first",
-                             place->dir);
+            return error_set(error, PAWL_EDENIED, place->dir,
+                             "the directory %s does not exist; make it first", place->dir);
         return directory_errno(place, NULL, "open the directory", error);
     }
 
     code = directory_check_filesystem(fd, place->dir, error);
-    if (code == PAWL_OK && fstat(fd, ret_st) != 0) code = directory_errno(place, NULL, "inspect", error);
+    if (code == PAWL_OK && fstat(fd, ret_st) != 0)
+        code = directory_errno(place, NULL, "inspect", error);
     if (code == PAWL_OK) code = fs_check_directory(place->dir, ret_st, error);
     if (code) {
         close(fd);
@@ -262,14 +285,17 @@ static void adopt(struct file_directory *place, int fd, const struct stat *st) {
     place->counter.fd = -1;
     place->fd = fd;
     place->status = *st;
-    if (fs_is_public(st)) choose_user_counter(place);
-    else strcpy(place->counter_file, COUNTER_FILE);
+    if (fs_is_public(st))
+        choose_user_counter(place);
+    else
+        strcpy(place->counter_file, COUNTER_FILE);
 }
 
 /* A write beyond the limit would raise SIGXFSZ, which ends the program. */
 static int check_limit(const char *dir, pawl_error *error) {
     struct rlimit limit;
-    if (getrlimit(RLIMIT_FSIZE, &limit) != 0 || limit.rlim_cur == RLIM_INFINITY || limit.rlim_cur >= LARGEST_FILE)
+    if (getrlimit(RLIMIT_FSIZE, &limit) != 0 || limit.rlim_cur == RLIM_INFINITY ||
+        limit.rlim_cur >= LARGEST_FILE)
         return PAWL_OK;
     return error_set(error, PAWL_EDENIED, dir,
                      "the limit of file sizes (ulimit -f) is %llu bytes, a lock file may need %d",
@@ -285,14 +311,14 @@ static int fill(struct file_directory *place, bool make, pawl_error *error) {
     if (code) return code;
     adopt(place, fd, &st);
     if (make && st.st_uid != geteuid())
-        return error_set(error, PAWL_EUNSAFE, place->dir, "%s belongs to user %d, not to us (%d)", place->dir,
-                         (int)st.st_uid, (int)geteuid());
+        return error_set(error, PAWL_EUNSAFE, place->dir, "%s belongs to user %d, not to us (%d)",
+                         place->dir, (int)st.st_uid, (int)geteuid());
     char *boot = slurp("/proc/sys/kernel/random/boot_id");
     if (!boot || strlen(boot) < 36) {
         free(boot);
-        return error_set(
-            error, PAWL_EUNSAFE, "/proc/sys/kernel/random/boot_id",
-            "cannot read the boot id of this kernel from /proc/sys/kernel/random/boot_id; is /proc mounted?");
+        return error_set(error, PAWL_EUNSAFE, "/proc/sys/kernel/random/boot_id",
+                         "cannot read the boot id of this kernel from "
+                         "/proc/sys/kernel/random/boot_id; is /proc mounted?");
     }
     memcpy(place->boot, boot, 36);
     free(boot);
@@ -357,17 +383,20 @@ int directory_above_two(int fd) {
 }
 
 int directory_openat(const struct file_directory *place, const char *file, int flags) {
-    return directory_above_two(
-        openat(place->fd, file, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC | flags, 0600));
+    return directory_above_two(openat(
+        place->fd, file, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC | flags, 0600));
 }
 
-int directory_unopened(const struct file_directory *place, const char *file, const char *what, pawl_error *error) {
+int directory_unopened(const struct file_directory *place, const char *file, const char *what,
+                       pawl_error *error) {
     const char *why = errno == ELOOP                      ? "is a symbolic link"
                       : errno == EISDIR                   ? "is a directory"
                       : errno == ENXIO || errno == ENODEV ? "is not a regular file"
                       : errno == ETXTBSY                  ? "is a running program"
                                                           : NULL;
-    if (why) return error_set(error, PAWL_EUNSAFE, file, "the %s %s/%s %s; refused", what, place->dir, file, why);
+    if (why)
+        return error_set(error, PAWL_EUNSAFE, file, "the %s %s/%s %s; refused", what, place->dir,
+                         file, why);
     char attempted[64];
     snprintf(attempted, sizeof attempted, "open the %s", what);
     return directory_errno(place, file, attempted, error);
@@ -389,8 +418,8 @@ bool directory_linked(int fd, int64_t *ret_size) {
     return st.stx_nlink > 0;
 }
 
-int directory_trusts(const struct file_directory *place, const char *file, const char *what, const struct stat *st,
-                 pawl_error *error) {
+int directory_trusts(const struct file_directory *place, const char *file, const char *what,
+                     const struct stat *st, pawl_error *error) {
     /* These files are written in place, so a hard link is unsafe in any directory. */
     if (S_ISREG(st->st_mode) && st->st_nlink > 1)
         return error_set(error, PAWL_EUNSAFE, file, "the %s %s/%s has more than one link; refused",
@@ -398,7 +427,8 @@ int directory_trusts(const struct file_directory *place, const char *file, const
     return fs_check_file(what, place->dir, file, &place->status, st, error);
 }
 
-static int fill_new(const struct file_directory *place, int fd, const void *content, size_t size, bool sync) {
+static int fill_new(const struct file_directory *place, int fd, const void *content, size_t size,
+                    bool sync) {
     /* fchmod, because the umask may have taken away what the group needs */
     if (fchmod(fd, fs_is_group(&place->status) ? 0660 : 0600) != 0) return -1;
     ssize_t n = pwrite(fd, content, size, 0);
@@ -407,8 +437,8 @@ static int fill_new(const struct file_directory *place, int fd, const void *cont
     return sync ? fsync(fd) : 0;
 }
 
-int directory_create(struct file_directory *place, const char *file, const void *content, size_t size, bool sync,
-                 pawl_error *error) {
+int directory_create(struct file_directory *place, const char *file, const void *content,
+                     size_t size, bool sync, pawl_error *error) {
     char draft[32] = ".pawl.new";
     fs_append_random(draft, sizeof draft);
     int fd = directory_openat(place, draft, O_CREAT | O_EXCL);
@@ -419,7 +449,8 @@ int directory_create(struct file_directory *place, const char *file, const void 
     if (made != 0) {
         if (errno != EEXIST) code = directory_errno(place, file, "create", error);
         unlinkat(place->fd, draft, 0);
-    } else if (sync && fsync(place->fd) != 0) code = directory_errno(place, file, "sync the directory of", error);
+    } else if (sync && fsync(place->fd) != 0)
+        code = directory_errno(place, file, "sync the directory of", error);
     close(fd);
     return code;
 }

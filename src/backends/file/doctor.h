@@ -4,5 +4,6 @@
 #include "backend.h"
 #include "backends/file/directory.h"
 
-enum op_result doctor_of(struct file_directory *place, doctor_report_fn *find, void *data, pawl_error *error);
+enum op_result doctor_of(struct file_directory *place, doctor_report_fn *find, void *data,
+                         pawl_error *error);
 #endif

@@ -1,19 +1,20 @@
 /* guard.c: guard in a directory: one file a resource, mark and data together, replaced by rename.
  *
  *   NAME.record   the record, described in record_codec.h; never changed in place
- *   NAME.new      the next record, until it is renamed over the old one; with a random suffix in a sticky directory
- *   NAME.lock     locked (open file description lock) during a step; empty, never removed by pawl
- *   .pawl-guard   the rule of the set
+ *   NAME.new      the next record, until it is renamed over the old one; with a random suffix in a
+ * sticky directory NAME.lock     locked (open file description lock) during a step; empty, never
+ * removed by pawl .pawl-guard   the rule of the set
  *
- * NAME is the resource with everything but [A-Za-z0-9._-] as %XX, a leading dot too, so no name leaves the directory. A
- * step is durable when commit returns: the file is flushed before the rename, the directory after it. */
+ * NAME is the resource with everything but [A-Za-z0-9._-] as %XX, a leading dot too, so no name
+ * leaves the directory. A step is durable when commit returns: the file is flushed before the
+ * rename, the directory after it. */
+#include "base/sha256.h"
+#include "guard/record_codec.h"
+#include "guard/store.h"
+#include "guard/wait_queue.h"
 #include "os/clock.h"
 #include "os/fs.h"
-#include "guard/store.h"
 #include "os/random.h"
-#include "guard/record_codec.h"
-#include "base/sha256.h"
-#include "guard/wait_queue.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -28,14 +29,16 @@
 
 struct guard_store {
     char *path;
-    int dir_fd;  /* -1: not opened yet */
+    int dir_fd; /* -1: not opened yet */
     struct stat dir_status;
     int lock_fd; /* -1: no step */
     char resource[GUARD_NAME_MAX + 1];
     char encoded[NAME_LONGEST + 1];
 };
 
-static void free_bytes(char **bytes) { free(*bytes); }
+static void free_bytes(char **bytes) {
+    free(*bytes);
+}
 static void close_fd(int *fd) {
     if (*fd >= 0) close(*fd);
 }
@@ -61,7 +64,8 @@ static void dir_close(struct guard_store *store) {
     free(store);
 }
 
-static int system_error(const struct guard_store *store, pawl_error *error, const char *what, const char *name) {
+static int system_error(const struct guard_store *store, pawl_error *error, const char *what,
+                        const char *name) {
     int code = errno == EACCES || errno == EPERM || errno == EROFS     ? PAWL_EDENIED
                : errno == EMFILE || errno == ENFILE || errno == ENOMEM ? PAWL_EINTERNAL
                                                                        : PAWL_EUNREACHABLE;
@@ -105,7 +109,8 @@ static void encode(const char *resource, char ret[NAME_LONGEST + 1]) {
     size_t length = strlen(resource);
     char whole[3 * GUARD_NAME_MAX + 1] = "";
     if (*resource == '.') snprintf(whole, sizeof whole, "%%2E");
-    url_escape(whole, sizeof whole, resource + (*resource == '.'), length - (*resource == '.'), "._-");
+    url_escape(whole, sizeof whole, resource + (*resource == '.'), length - (*resource == '.'),
+               "._-");
     if (strlen(whole) <= NAME_LONGEST) {
         snprintf(ret, NAME_LONGEST + 1, "%s", whole);
         return;
@@ -135,11 +140,15 @@ static int open_file(struct guard_store *store, const char *name, int flags, int
     if (fd < 0) return system_error(store, error, "open", name);
 
     int code;
-    if (fstat(fd, &status) < 0) code = system_error(store, error, "inspect", name);
-    else code = fs_check_file("guard file", store->path, name, &store->dir_status, &status, error);
+    if (fstat(fd, &status) < 0)
+        code = system_error(store, error, "inspect", name);
+    else
+        code = fs_check_file("guard file", store->path, name, &store->dir_status, &status, error);
 
-    if (code) close(fd);
-    else *ret_fd = fd;
+    if (code)
+        close(fd);
+    else
+        *ret_fd = fd;
     return code;
 }
 
@@ -172,9 +181,12 @@ static int replace(struct guard_store *store, const char *name, const char *stem
     char temporary[NAME_LONGEST + 16 + FS_RANDOM_SUFFIX_SIZE];
     with_ending(stem, ".new", temporary);
 
-    /* A crashed writer may have left the file. In a sticky directory only its owner can remove it. */
-    if (store->dir_status.st_mode & S_ISVTX) fs_append_random(temporary, sizeof temporary);
-    else unlinkat(store->dir_fd, temporary, 0);
+    /* A crashed writer may have left the file. In a sticky directory only its owner can remove it.
+     */
+    if (store->dir_status.st_mode & S_ISVTX)
+        fs_append_random(temporary, sizeof temporary);
+    else
+        unlinkat(store->dir_fd, temporary, 0);
 
     AUTO_CLOSE int fd = create_file(store, temporary, content->old_fd < 0 ? 0664 : 0600);
     if (fd < 0) return system_error(store, error, "make", temporary);
@@ -198,7 +210,8 @@ static int replace(struct guard_store *store, const char *name, const char *stem
 /* Is the locked file still the one at this path? A cleaner may have removed it. */
 static bool still_there(const struct guard_store *store, int fd, const char *name) {
     struct stat ours, there;
-    return fstat(fd, &ours) == 0 && fstatat(store->dir_fd, name, &there, AT_SYMLINK_NOFOLLOW) == 0 &&
+    return fstat(fd, &ours) == 0 &&
+           fstatat(store->dir_fd, name, &there, AT_SYMLINK_NOFOLLOW) == 0 &&
            ours.st_dev == there.st_dev && ours.st_ino == there.st_ino;
 }
 
@@ -211,7 +224,8 @@ static int open_lock_file(struct guard_store *store, const char *name, int *ret_
     for (;;) {
         pawl_error failure = PAWL_ERROR_INIT;
         int code = open_file(store, name, O_RDWR, ret_fd, &failure);
-        if (code == PAWL_EDENIED && fs_is_group(&store->dir_status) && clock_now_ns() < deadline_ns) {
+        if (code == PAWL_EDENIED && fs_is_group(&store->dir_status) &&
+            clock_now_ns() < deadline_ns) {
             clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), 10), -1);
             continue;
         }
@@ -261,15 +275,18 @@ static int lock_file(struct guard_store *store, const char *name, const struct g
 
 /* --- reading --- */
 
-static int not_a_record(const struct guard_store *store, const char *name, const char *why, pawl_error *error) {
+static int not_a_record(const struct guard_store *store, const char *name, const char *why,
+                        pawl_error *error) {
     return error_set(error, PAWL_EUNSAFE, store->path,
-                     "%s/%s is not a record of this guard (%s); it is left alone: look at it, restore or remove it",
+                     "%s/%s is not a record of this guard (%s); it is left alone: look at it, "
+                     "restore or remove it",
                      store->path, name, why);
 }
 
-/* Reads and checks a record's head. *ret_fd stands at the data; -1: no record. *ret_text owns the resets' texts. */
-static int read_head(struct guard_store *store, const char *resource, const char *encoded, struct record_header *ret,
-                     char **ret_text, int *ret_fd, pawl_error *error) {
+/* Reads and checks a record's head. *ret_fd stands at the data; -1: no record. *ret_text owns the
+ * resets' texts. */
+static int read_head(struct guard_store *store, const char *resource, const char *encoded,
+                     struct record_header *ret, char **ret_text, int *ret_fd, pawl_error *error) {
     char name[NAME_LONGEST + 16];
     with_ending(encoded, ".record", name);
     AUTO_CLOSE int fd = -1;
@@ -304,7 +321,8 @@ static int read_set(struct guard_store *store, int *ret_rule, pawl_error *error)
     *ret_rule = PAWL_RULE_DEFAULT;
     if (fd < 0) return PAWL_OK;
     if (read(fd, text, sizeof text - 1) < 0) return system_error(store, error, "read", SET_FILE);
-    if (sscanf(text, "pawl guard set 1\nrule %15s", name) == 1) *ret_rule = guard_rule_by_name(name);
+    if (sscanf(text, "pawl guard set 1\nrule %15s", name) == 1)
+        *ret_rule = guard_rule_by_name(name);
     return *ret_rule ? PAWL_OK : not_a_record(store, SET_FILE, "it names no rule", error);
 }
 
@@ -315,8 +333,8 @@ static void dir_end(struct guard_store *store) {
     store->lock_fd = -1;
 }
 
-static int dir_begin(struct guard_store *store, const struct guard_target *step, struct guard_state *ret,
-                     pawl_error *error) {
+static int dir_begin(struct guard_store *store, const struct guard_target *step,
+                     struct guard_state *ret, pawl_error *error) {
     char name[NAME_LONGEST + 16];
     int code = enter_directory(store, true, error);
     if (code) return code;
@@ -328,9 +346,11 @@ static int dir_begin(struct guard_store *store, const struct guard_target *step,
     struct record_header head = {0};
     AUTO_FREE char *text = NULL;
     AUTO_CLOSE int fd = -1;
-    if ((code = read_head(store, step->resource, store->encoded, &head, &text, &fd, error)) == PAWL_OK)
+    if ((code = read_head(store, step->resource, store->encoded, &head, &text, &fd, error)) ==
+        PAWL_OK)
         code = fd >= 0 ? PAWL_OK : read_set(store, &found.default_rule, error);
-    if (code) dir_end(store);
+    if (code)
+        dir_end(store);
     else {
         found.mark = head.mark;
         *ret = found;
@@ -339,7 +359,8 @@ static int dir_begin(struct guard_store *store, const struct guard_target *step,
     return code;
 }
 
-static int dir_commit(struct guard_store *store, const struct guard_change *change, pawl_error *error) {
+static int dir_commit(struct guard_store *store, const struct guard_change *change,
+                      pawl_error *error) {
     char name[NAME_LONGEST + 16];
     struct record_header head = {0};
     AUTO_FREE char *text = NULL, *lines = NULL;
@@ -347,7 +368,8 @@ static int dir_commit(struct guard_store *store, const struct guard_change *chan
     int code = read_head(store, store->resource, store->encoded, &head, &text, &fd, error);
     if (code) return code;
     size_t length = change->data ? change->length : head.length, lines_length;
-    lines = record_header_format(store->resource, change->mark, &head, change->reset, length, &lines_length);
+    lines = record_header_format(store->resource, change->mark, &head, change->reset, length,
+                                 &lines_length);
     record_header_free(&head);
     if (!lines) return error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
     with_ending(store->encoded, ".record", name);
@@ -359,10 +381,12 @@ static int dir_commit(struct guard_store *store, const struct guard_change *chan
     return replace(store, name, store->encoded, &content, error);
 }
 
-static int dir_fd(struct guard_store *store) { return store->lock_fd; }
+static int dir_fd(struct guard_store *store) {
+    return store->lock_fd;
+}
 
-static int dir_read(struct guard_store *store, const struct guard_target *step, pawl_guard_record **ret,
-                    pawl_error *error) {
+static int dir_read(struct guard_store *store, const struct guard_target *step,
+                    pawl_guard_record **ret, pawl_error *error) {
     char encoded[NAME_LONGEST + 1];
     int code = enter_directory(store, false, error);
     if (code) return code;
@@ -373,11 +397,14 @@ static int dir_read(struct guard_store *store, const struct guard_target *step, 
     if ((code = read_head(store, step->resource, encoded, &head, &text, &fd, error))) return code;
     if (fd < 0) return PAWL_GNORECORD;
     data = malloc(head.length + 1);
-    if (!data) code = error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
-    else if (!read_all(fd, data, head.length)) code = system_error(store, error, "read", encoded);
+    if (!data)
+        code = error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
+    else if (!read_all(fd, data, head.length))
+        code = system_error(store, error, "read", encoded);
     pawl_guard_record *record = NULL;
     if (!code) {
-        record = guard_record_new(step->resource, &head.mark, data, head.length, head.resets, head.n_resets);
+        record = guard_record_new(step->resource, &head.mark, data, head.length, head.resets,
+                                  head.n_resets);
         if (!record) code = error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
     }
     record_header_free(&head);
@@ -385,7 +412,8 @@ static int dir_read(struct guard_store *store, const struct guard_target *step, 
     return code;
 }
 
-static int dir_install(struct guard_store *store, int rule, int64_t deadline_ns, pawl_error *error) {
+static int dir_install(struct guard_store *store, int rule, int64_t deadline_ns,
+                       pawl_error *error) {
     char text[64];
     int code = enter_directory(store, true, error), there = PAWL_RULE_DEFAULT;
     if (code) return code;
@@ -398,18 +426,18 @@ static int dir_install(struct guard_store *store, int rule, int64_t deadline_ns,
         struct content content = {.head = text, .head_length = (size_t)n, .old_fd = -1};
         code = replace(store, SET_FILE, SET_FILE, &content, error);
     } else if (!code && there != rule)
-        code = error_set(error, PAWL_EINVALID, store->path, "%s was installed with rule %s, not %s", store->path,
-                         guard_rule_name(there), guard_rule_name(rule));
+        code = error_set(error, PAWL_EINVALID, store->path, "%s was installed with rule %s, not %s",
+                         store->path, guard_rule_name(there), guard_rule_name(rule));
     dir_end(store);
     return code;
 }
 
 const struct guard_store_ops guard_dir = {.scheme = "dir",
-                                     .open = dir_open,
-                                     .close = dir_close,
-                                     .begin = dir_begin,
-                                     .commit = dir_commit,
-                                     .end = dir_end,
-                                     .fd = dir_fd,
-                                     .read = dir_read,
-                                     .install = dir_install};
+                                          .open = dir_open,
+                                          .close = dir_close,
+                                          .begin = dir_begin,
+                                          .commit = dir_commit,
+                                          .end = dir_end,
+                                          .fd = dir_fd,
+                                          .read = dir_read,
+                                          .install = dir_install};

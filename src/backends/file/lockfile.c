@@ -1,10 +1,10 @@
 /* lockfile.c: see lockfile.h. */
 #include "backends/file/lockfile.h"
-#include "os/clock.h"
-#include "backends/file/token.h"
 #include "backends/file/digits.h"
+#include "backends/file/token.h"
 #include "base/token.h"
 #include "base/url.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -18,8 +18,8 @@
 
 #define MAGIC "pawl lock 1\n"
 enum { MAGIC_SIZE = sizeof MAGIC - 1, HEAD_SIZE = 2048, TAIL = 2032, SLOT_SIZE = 512, SLOTS = 257 };
-/* Byte locks: the queue from 2^61, two bytes a nanosecond (with a gap between neighbours, so that the kernel need not
- * merge and split them), the signs of life of holders from 2^62. */
+/* Byte locks: the queue from 2^61, two bytes a nanosecond (with a gap between neighbours, so that
+ * the kernel need not merge and split them), the signs of life of holders from 2^62. */
 #define QUEUE (INT64_C(1) << 61)
 #define QUEUE_END (INT64_C(1) << 62)
 #define PLACE(arrival) (QUEUE + (arrival))
@@ -40,10 +40,11 @@ int lockfile_headed(int fd) {
 }
 
 static int foreign(const struct file_directory *place, const char *file, pawl_error *error) {
-    return error_set(error, PAWL_EUNSAFE, file,
-                     "%s/%s is not a lock file: it has content that pawl did not write; nothing was changed. "
-                     "To lock it as flock(1) does, write -u file: %s/%s",
-                     place->dir, file, place->dir, file);
+    return error_set(
+        error, PAWL_EUNSAFE, file,
+        "%s/%s is not a lock file: it has content that pawl did not write; nothing was changed. "
+        "To lock it as flock(1) does, write -u file: %s/%s",
+        place->dir, file, place->dir, file);
 }
 
 static void head_of(const char *name, size_t length, char ret[HEAD_SIZE]) {
@@ -55,7 +56,8 @@ static void head_of(const char *name, size_t length, char ret[HEAD_SIZE]) {
 
 static int inspect(const struct file_directory *place, struct lockfile *file, pawl_error *error) {
     struct stat st;
-    if (fstat(file->fd, &st) != 0) return directory_errno(place, file->file, "look at the lock file", error);
+    if (fstat(file->fd, &st) != 0)
+        return directory_errno(place, file->file, "look at the lock file", error);
     int code = directory_trusts(place, file->file, "lock file", &st, error);
     if (code) return code;
     file->dev = st.st_dev;
@@ -63,7 +65,8 @@ static int inspect(const struct file_directory *place, struct lockfile *file, pa
     file->size = st.st_size;
     file->headed = st.st_size > 0;
     if (file->headed && !lockfile_headed(file->fd))
-        return errno ? directory_errno(place, file->file, "read the lock file", error) : foreign(place, file->file, error);
+        return errno ? directory_errno(place, file->file, "read the lock file", error)
+                     : foreign(place, file->file, error);
     file->seen = file->headed;
     return PAWL_OK;
 }
@@ -84,19 +87,23 @@ int lockfile_check_name(const struct file_directory *place, const char *name, pa
                      place->dir, name, place->dir, name);
 }
 
-int lockfile_open(struct file_directory *place, const char *name, size_t length, struct lockfile *ret, pawl_error *error) {
+int lockfile_open(struct file_directory *place, const char *name, size_t length,
+                  struct lockfile *ret, pawl_error *error) {
     struct lockfile file = {0};
     if (!name_encode(name, length, file.file))
-        return error_set(error, PAWL_EINVALID, NULL, "the name of a lock has 1 to %d bytes and no NUL", NAME_MAX_LOCK);
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "the name of a lock has 1 to %d bytes and no NUL", NAME_MAX_LOCK);
     for (int made = 0;; made++) {
         file.fd = directory_openat(place, file.file, 0);
         if (file.fd >= 0) break;
-        if (errno != ENOENT || made == 100) return directory_unopened(place, file.file, "lock file", error);
+        if (errno != ENOENT || made == 100)
+            return directory_unopened(place, file.file, "lock file", error);
         char head[HEAD_SIZE];
         head_of(name, length, head);
         int code = directory_refresh(place, error);
         if (code == PAWL_OK && fs_is_public(&place->status)) code = counter_ready(place, error);
-        if (code == PAWL_OK) code = directory_create(place, file.file, head, sizeof head, false, error);
+        if (code == PAWL_OK)
+            code = directory_create(place, file.file, head, sizeof head, false, error);
         if (code) return code;
     }
     file.lock_fd = file.fd;
@@ -156,28 +163,33 @@ bool lockfile_current(struct lockfile *file) {
     if (file->by_path) return lockfile_intact(file);
 
     char buffer[PATH_MAX];
-    bool current = directory_inode(AT_FDCWD, lockfile_path(file, buffer), &dev, &ino, &file->size) &&
-                   dev == file->dev && ino == file->ino;
+    bool current =
+        directory_inode(AT_FDCWD, lockfile_path(file, buffer), &dev, &ino, &file->size) &&
+        dev == file->dev && ino == file->ino;
     file->looked_ns = current ? clock_now_ns() : 0;
     return current;
 }
 
 bool lockfile_still(struct lockfile *file) {
-    if (clock_now_ns() - file->looked_ns < NS_PER_MS) return directory_linked(file->fd, &file->size);
+    if (clock_now_ns() - file->looked_ns < NS_PER_MS)
+        return directory_linked(file->fd, &file->size);
     return lockfile_current(file) || lockfile_intact(file);
 }
 
 int lockfile_recheck(const struct file_directory *place, struct lockfile *file, pawl_error *error) {
     if (file->by_path) return PAWL_OK;
-    if (file->headed && lockfile_headed(file->fd)) return PAWL_OK; /* the same file, so trusted as before */
+    /* the same file, so trusted as before */
+    if (file->headed && lockfile_headed(file->fd)) return PAWL_OK;
     return inspect(place, file, error);
 }
 
 /* --- locks --- */
 
 int lockfile_try(struct lockfile *file, bool shared) {
-    struct flock queue = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = QUEUE, .l_len = QUEUE_END - QUEUE};
-    bool alone = file->headed && file->size <= HEAD_SIZE + SLOT_SIZE; /* nobody has ever waited for it */
+    struct flock queue = {
+        .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = QUEUE, .l_len = QUEUE_END - QUEUE};
+    /* nobody has ever waited for it */
+    bool alone = file->headed && file->size <= HEAD_SIZE + SLOT_SIZE;
     if (file->by_path) alone = file->fd < 0;
     if (!alone && fcntl(file->fd, F_OFD_GETLK, &queue) != 0) return -1;
     if (!alone && queue.l_type != F_UNLCK) return 1;
@@ -187,14 +199,16 @@ int lockfile_try(struct lockfile *file, bool shared) {
 
 static int next_slot(int fd, int last);
 
-/* In the head: the last arrival, and the last slot of the ring that was given out. Nobody relies on it. */
+/* In the head: the last arrival, and the last slot of the ring that was given out. Nobody relies on
+ * it. */
 struct tail {
     int64_t arrival, slot;
 };
 
 static struct tail read_tail(const struct lockfile *file) {
     struct tail tail;
-    if (!file->headed || pread(file->fd, &tail, sizeof tail, TAIL) != (ssize_t)sizeof tail) return (struct tail){0};
+    if (!file->headed || pread(file->fd, &tail, sizeof tail, TAIL) != (ssize_t)sizeof tail)
+        return (struct tail){0};
     if (tail.arrival < 0) tail.arrival = 0;
     if (tail.slot < 0 || tail.slot >= SLOTS) tail.slot = 0;
     return tail;
@@ -216,11 +230,13 @@ int lockfile_queue(struct lockfile *file) {
     file->arrival = arrival;
     file->before = tail.arrival < arrival ? tail.arrival : 0;
     file->slot = next_slot(file->fd, (int)tail.slot);
-    write_tail(file, &(struct tail){arrival, file->slot}); /* if it fails, the next one takes longer to find us */
+    /* if it fails, the next one takes longer to find us */
+    write_tail(file, &(struct tail){arrival, file->slot});
     return 0;
 }
 
-/* Blocks until nobody holds the byte. Kept, it would be taken for its former owner by those between him and us. */
+/* Blocks until nobody holds the byte. Kept, it would be taken for its former owner by those between
+ * him and us. */
 static int await_byte(int fd, int64_t at) {
     while (byte_lock(fd, F_OFD_SETLKW, F_WRLCK, at, 1) != 0)
         if (errno != EINTR) return errno;
@@ -243,7 +259,8 @@ int lockfile_turn(struct lockfile *file) {
 int lockfile_wait(struct lockfile *file, bool shared) {
     int fd = file->lock_fd, result, before;
     do {
-        /* flock is no cancellation point; nothing but the call itself stands between the two lines */
+        /* flock is no cancellation point; nothing but the call itself stands between the two lines
+         */
         pthread_setcanceltype(PTHREAD_CANCEL_ASYNCHRONOUS, &before);
         result = flock(fd, shared ? LOCK_SH : LOCK_EX);
         pthread_setcanceltype(PTHREAD_CANCEL_DEFERRED, &before);
@@ -258,27 +275,32 @@ void lockfile_leave(struct lockfile *file) {
 
 /* --- records --- */
 
-static off_t offset_of(int slot) { return HEAD_SIZE + (off_t)slot * SLOT_SIZE; }
+static off_t offset_of(int slot) {
+    return HEAD_SIZE + (off_t)slot * SLOT_SIZE;
+}
 
-/* The byte whose lock says that the one of this record lives: of a waiter its place in the queue, of a holder one of
- * its own, so that a new holder need not wait for the old one's. */
+/* The byte whose lock says that the one of this record lives: of a waiter its place in the queue,
+ * of a holder one of its own, so that a new holder need not wait for the old one's. */
 static int64_t life_byte(const struct slot *slot) {
-    return slot->kind == 'x' || slot->kind == 's' ? LIVES + (int64_t)slot->token : PLACE(slot->order);
+    return slot->kind == 'x' || slot->kind == 's' ? LIVES + (int64_t)slot->token
+                                                  : PLACE(slot->order);
 }
 
 bool lockfile_living(int fd, const struct slot *slot) {
-    struct flock lock = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = life_byte(slot), .l_len = 1};
+    struct flock lock = {
+        .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = life_byte(slot), .l_len = 1};
     return fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
 }
 
-/* The next of the ring, but for slots of readers who hold the lock: waiters come and go, and a reader may stay for
- * long. */
+/* The next of the ring, but for slots of readers who hold the lock: waiters come and go, and a
+ * reader may stay for long. */
 static int next_slot(int fd, int last) {
     struct slot slot;
     int next = last;
     for (int tries = 0; tries < 8; tries++) {
         next = next % (SLOTS - 1) + 1;
-        if (!lockfile_read(fd, next, &slot) || slot.kind != 's' || !lockfile_living(fd, &slot)) break;
+        if (!lockfile_read(fd, next, &slot) || slot.kind != 's' || !lockfile_living(fd, &slot))
+            break;
     }
     return next;
 }
@@ -289,10 +311,12 @@ static void write_head(struct lockfile *file, const char *name, size_t length) {
     file->headed = pwrite(file->fd, head, sizeof head, 0) == (ssize_t)sizeof head;
 }
 
-void lockfile_record(struct lockfile *file, const char *name, size_t length, const struct slot *slot) {
+void lockfile_record(struct lockfile *file, const char *name, size_t length,
+                     const struct slot *slot) {
     char text[SLOT_SIZE] = {0}, *to = text;
     bool waits = slot->kind == 'w' || slot->kind == 'r';
-    if (!file->headed && !waits) write_head(file, name, length); /* for a waiter the file is its holder's */
+    /* for a waiter the file is its holder's */
+    if (!file->headed && !waits) write_head(file, name, length);
     if (!file->headed) return;
     if (slot->kind == 's' && file->slot == 0) {
         struct tail tail = read_tail(file);
@@ -306,7 +330,8 @@ void lockfile_record(struct lockfile *file, const char *name, size_t length, con
     *to++ = ' ';
     put_text(&to, slot->holder_info, strnlen(slot->holder_info, HOLDER_INFO_SIZE - 1));
     *to = '\n';
-    /* written before it counts; what did not get there must not count, or an old record would be shown as ours */
+    /* written before it counts; what did not get there must not count, or an old record would be
+     * shown as ours */
     int at = slot->kind == 'x' ? 0 : file->slot;
     if (pwrite(file->fd, text, sizeof text, offset_of(at)) == (ssize_t)sizeof text && !waits)
         byte_lock(file->fd, F_OFD_SETLK, F_WRLCK, life_byte(slot), 1);
@@ -320,11 +345,12 @@ static bool parse_slot(char text[SLOT_SIZE + 1], struct slot *ret) {
     char *end = strchr(text, '\n');
     if (!end) return false;
     *end = 0;
-    if (sscanf(text, "%c %" SCNu64 " %" SCNd64 " %" SCNd64 "%n", &slot.kind, &slot.token, &slot.since_ms, &slot.order,
-               &at) != 4 ||
+    if (sscanf(text, "%c %" SCNu64 " %" SCNd64 " %" SCNd64 "%n", &slot.kind, &slot.token,
+               &slot.since_ms, &slot.order, &at) != 4 ||
         text[at] != ' ' || strlen(text + at + 1) >= HOLDER_INFO_SIZE || !strchr("xswr", slot.kind))
         return false;
-    if (slot.token > TOKEN_MAX || slot.since_ms < 0 || slot.order < 0 || slot.order >= QUEUE) return false;
+    if (slot.token > TOKEN_MAX || slot.since_ms < 0 || slot.order < 0 || slot.order >= QUEUE)
+        return false;
     for (const char *p = text + at + 1; *p; p++)
         if (*p < '!' || *p > '~') return false;
     strcpy(slot.holder_info, text + at + 1);
@@ -352,7 +378,8 @@ bool lockfile_holder(int fd, struct slot *ret) {
     for (int first = 1; first < SLOTS; first += CHUNK) {
         ssize_t n = pread(fd, text, sizeof text, offset_of(first));
         for (int i = 0; i < CHUNK && n >= (i + 1) * SLOT_SIZE; i++)
-            if (text[i * SLOT_SIZE] == 's' && lockfile_read(fd, first + i, ret) && lockfile_living(fd, ret))
+            if (text[i * SLOT_SIZE] == 's' && lockfile_read(fd, first + i, ret) &&
+                lockfile_living(fd, ret))
                 return true;
         if (n < (ssize_t)sizeof text) return false;
     }
@@ -375,7 +402,8 @@ bool lockfile_name(int fd, char ret[NAME_MAX_LOCK + 1]) {
     struct url_param *params = NULL;
     size_t count = 0;
     bool good = false;
-    if (url_parse_params(name, &params, &count) == PAWL_OK && count == 1 && strlen(params[0].value) <= NAME_MAX_LOCK) {
+    if (url_parse_params(name, &params, &count) == PAWL_OK && count == 1 &&
+        strlen(params[0].value) <= NAME_MAX_LOCK) {
         strcpy(ret, params[0].value);
         good = true;
     }

@@ -1,8 +1,8 @@
 #include "backends/file/name.h"
 #include "base/percent.h"
-#include "os/random.h"
 #include "base/sha256.h"
 #include "base/url.h"
+#include "os/random.h"
 #include <stdio.h>
 #include <string.h>
 
@@ -37,7 +37,8 @@ bool name_decode(const char *file, char ret[NAME_MAX_LOCK + 1]) {
     if (!percent_decode(name, sizeof name, file, strlen(file), PERCENT_UPPER_CASE)) return false;
 
     size_t n = strlen(name);
-    if (!name_encode(name, n, again) || strcmp(again, file) != 0) return false; /* "a b", "%41": not as we write it */
+    /* "a b", "%41": not as we write it */
+    if (!name_encode(name, n, again) || strcmp(again, file) != 0) return false;
     memcpy(ret, name, n + 1);
     return true;
 }

@@ -1,7 +1,8 @@
-/* name.h: the file name of a lock, and back. All but [A-Za-z0-9._-] is written as %XX, a leading dot too, so no lock
- * leaves its directory or meets the files that pawl keeps for itself (they begin with a dot). A file name over 200
- * bytes becomes its first 128 bytes, "%-" (which no %XX can be), and the SHA-256 of the lock's name in hex: never cut,
- * so no two names meet; the name itself stands in the head of the file. */
+/* name.h: the file name of a lock, and back. All but [A-Za-z0-9._-] is written as %XX, a leading
+ * dot too, so no lock leaves its directory or meets the files that pawl keeps for itself (they
+ * begin with a dot). A file name over 200 bytes becomes its first 128 bytes, "%-" (which no %XX can
+ * be), and the SHA-256 of the lock's name in hex: never cut, so no two names meet; the name itself
+ * stands in the head of the file. */
 #ifndef PAWL_BACKENDS_FILE_NAME_H
 #define PAWL_BACKENDS_FILE_NAME_H
 #include <stdbool.h>

@@ -1,7 +1,7 @@
 /* path.c: see path.h. */
 #include "backends/file/path.h"
-#include "os/clock.h"
 #include "backends/file/token.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <unistd.h>
@@ -21,7 +21,8 @@ int path_resolve(const char *name, char ret[PATH_MAX], pawl_error *error) {
 }
 
 /* O_CREAT comes second: it fails on directories, and on other users' files in /tmp if
- * fs.protected_regular is set. The name is opened as given, so that fs.protected_symlinks applies. */
+ * fs.protected_regular is set. The name is opened as given, so that fs.protected_symlinks applies.
+ */
 static int open_or_create(const char *name) {
     const int flags = O_RDONLY | O_NONBLOCK | O_NOCTTY;
     int fd = open(name, flags | O_CLOEXEC);
@@ -53,7 +54,8 @@ static int open_target(const char *name, struct lockfile *file, pawl_error *erro
     return directory_check_filesystem(file->lock_fd, name, error);
 }
 
-int path_open(struct file_directory *place, const char *name, struct lockfile *ret, pawl_error *error) {
+int path_open(struct file_directory *place, const char *name, struct lockfile *ret,
+              pawl_error *error) {
     char resolved[PATH_MAX];
     struct lockfile file = {.fd = -1, .lock_fd = -1, .by_path = true};
 
@@ -76,8 +78,8 @@ int path_open(struct file_directory *place, const char *name, struct lockfile *r
     return PAWL_OK;
 }
 
-enum op_result path_issue_token(struct file_directory *place, struct deadline deadline, uint64_t *ret,
-                              pawl_error *error) {
+enum op_result path_issue_token(struct file_directory *place, struct deadline deadline,
+                                uint64_t *ret, pawl_error *error) {
     pawl_error failure = PAWL_ERROR_INIT;
     if (place && counter_draw(place, deadline, ret, &failure) == OP_OK) return OP_OK;
 

@@ -11,13 +11,14 @@
 #include "backends/file/lockfile.h"
 
 /* Opens the file and its companion. Creates an empty file if there is none. */
-int path_open(struct file_directory *place, const char *name, struct lockfile *ret, pawl_error *error);
+int path_open(struct file_directory *place, const char *name, struct lockfile *ret,
+              pawl_error *error);
 
 /* Gets the canonical path, which is the companion's lock name. */
 int path_resolve(const char *name, char ret[PATH_MAX], pawl_error *error);
 
 /* Issues a token from the user's counter, or from the clock if the user cannot write a counter.
  * The caller holds the lock. Counters follow the clock, which orders the tokens of all users. */
-enum op_result path_issue_token(struct file_directory *place, struct deadline deadline, uint64_t *ret,
-                              pawl_error *error);
+enum op_result path_issue_token(struct file_directory *place, struct deadline deadline,
+                                uint64_t *ret, pawl_error *error);
 #endif

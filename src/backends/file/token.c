@@ -1,9 +1,10 @@
-/* token.c: see token.h. The file is text of fixed width, so that people can read it and a draw need not print it
- * anew; it fits a sector and carries a check sum, so it is whole or known to be damaged. */
+/* token.c: see token.h. The file is text of fixed width, so that people can read it and a draw need
+ * not print it anew; it fits a sector and carries a check sum, so it is whole or known to be
+ * damaged. */
 #include "backends/file/token.h"
-#include "os/clock.h"
 #include "backends/file/digits.h"
 #include "base/token.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -35,7 +36,8 @@ static uint64_t sum_of(const char *text) {
 static void put_sum(char **at, const char *text) {
     uint64_t sum = sum_of(text);
     put_text(at, "check ", 6);
-    for (int i = 60; i >= 0; i -= 4) *(*at)++ = "0123456789abcdef"[sum >> i & 15];
+    for (int i = 60; i >= 0; i -= 4)
+        *(*at)++ = "0123456789abcdef"[sum >> i & 15];
     put_text(at, "\n\n", 2);
 }
 
@@ -78,9 +80,10 @@ static bool parse_state(const char text[COUNTER_SIZE], struct counter_state *ret
     struct counter_state s = {0};
     const char *at = text;
     char check[COUNTER_SIZE - SUMMED], *end = check;
-    if (!number(&at, HEAD, TOKEN_DIGITS, &s.last) || !number(&at, "\nsince ", TOKEN_DIGITS, &s.since) ||
-        !number(&at, "\nbound ", TOKEN_DIGITS, &s.bound) || !number(&at, "\nsynced ", TOKEN_DIGITS, &s.synced) ||
-        memcmp(at, "\nboot ", 6) != 0)
+    if (!number(&at, HEAD, TOKEN_DIGITS, &s.last) ||
+        !number(&at, "\nsince ", TOKEN_DIGITS, &s.since) ||
+        !number(&at, "\nbound ", TOKEN_DIGITS, &s.bound) ||
+        !number(&at, "\nsynced ", TOKEN_DIGITS, &s.synced) || memcmp(at, "\nboot ", 6) != 0)
         return false;
     memcpy(s.boot, at + 6, 36);
     s.boot[36] = 0;
@@ -88,7 +91,9 @@ static bool parse_state(const char text[COUNTER_SIZE], struct counter_state *ret
     if (!number(&at, "\nfile ", 20, &s.ino) || !number(&at, " ", 25, &s.birth_ns)) return false;
     put_sum(&end, text);
     if (memcmp(text + SUMMED, check, sizeof check) != 0) return false;
-    if (s.since > s.last || s.last > s.bound || s.synced > s.bound || s.bound > TOKEN_MAX + COUNTER_AHEAD) return false;
+    if (s.since > s.last || s.last > s.bound || s.synced > s.bound ||
+        s.bound > TOKEN_MAX + COUNTER_AHEAD)
+        return false;
     *ret = s;
     return true;
 }
@@ -113,21 +118,24 @@ static int open_counter(struct file_directory *place, pawl_error *error) {
     for (int made = 0;; made++) {
         fd = directory_openat(place, place->counter_file, 0);
         if (fd >= 0) break;
-        if (errno != ENOENT || made == 100) return directory_unopened(place, place->counter_file, "token counter", error);
+        if (errno != ENOENT || made == 100)
+            return directory_unopened(place, place->counter_file, "token counter", error);
         int code = create(place, error);
         if (code) return code;
     }
     int code = PAWL_OK;
     if (fstat(fd, &st) != 0 || statx(fd, "", AT_EMPTY_PATH, STATX_INO | STATX_BTIME, &birth) != 0)
         code = failed(place, "look at the token counter", error);
-    else code = directory_trusts(place, place->counter_file, "token counter", &st, error);
+    else
+        code = directory_trusts(place, place->counter_file, "token counter", &st, error);
     if (code) {
         close(fd);
         return code;
     }
     place->counter = (struct counter){.fd = fd, .dev = st.st_dev, .ino = st.st_ino};
     if (birth.stx_mask & STATX_BTIME)
-        place->counter.birth_ns = (uint64_t)birth.stx_btime.tv_sec * 1000000000u + birth.stx_btime.tv_nsec;
+        place->counter.birth_ns =
+            (uint64_t)birth.stx_btime.tv_sec * 1000000000u + birth.stx_btime.tv_nsec;
     return PAWL_OK;
 }
 
@@ -135,7 +143,9 @@ int counter_ready(struct file_directory *place, pawl_error *error) {
     return place->counter.fd < 0 ? open_counter(place, error) : PAWL_OK;
 }
 
-static void unlock(struct file_directory *place) { flock(place->counter.fd, LOCK_UN); }
+static void unlock(struct file_directory *place) {
+    flock(place->counter.fd, LOCK_UN);
+}
 
 static void forget_counter(struct file_directory *place) {
     unlock(place);
@@ -146,14 +156,16 @@ static void forget_counter(struct file_directory *place) {
 /* Others hold it for microseconds; only one who was stopped in the middle makes us wait. */
 static int lock(struct file_directory *place, struct deadline deadline, pawl_error *error) {
     for (int tries = 0; flock(place->counter.fd, LOCK_EX | LOCK_NB) != 0; tries++) {
-        if (errno != EWOULDBLOCK && errno != EINTR) return failed(place, "lock the token counter", error);
+        if (errno != EWOULDBLOCK && errno != EINTR)
+            return failed(place, "lock the token counter", error);
         if (tries < 20) {
             sched_yield();
             continue;
         }
         if (clock_now_ns() >= deadline.at_ns)
             return error_set(error, PAWL_EUNREACHABLE, place->counter_file,
-                             "the token counter %s/%s stays locked by another process; one that was stopped? (lslocks)",
+                             "the token counter %s/%s stays locked by another process; one that "
+                             "was stopped? (lslocks)",
                              place->dir, place->counter_file);
         struct pollfd cancel = {.fd = deadline.cancel_fd, .events = POLLIN};
         struct timespec nap = {.tv_nsec = tries < 40 ? 50000 : 1000000};
@@ -164,7 +176,8 @@ static int lock(struct file_directory *place, struct deadline deadline, pawl_err
     return PAWL_OK;
 }
 
-/* Still the file that its name leads to? Removed or replaced is seen at once, moved away within a millisecond. */
+/* Still the file that its name leads to? Removed or replaced is seen at once, moved away within a
+ * millisecond. */
 static bool current(struct file_directory *place) {
     struct counter *counter = &place->counter;
     dev_t dev;
@@ -172,11 +185,13 @@ static bool current(struct file_directory *place) {
     int64_t size, now = clock_now_ns();
     if (now - counter->looked_ns < NS_PER_MS) return directory_linked(counter->fd, &size);
     counter->looked_ns = now;
-    return directory_inode(place->fd, place->counter_file, &dev, &ino, &size) && ino == counter->ino && dev == counter->dev;
+    return directory_inode(place->fd, place->counter_file, &dev, &ino, &size) &&
+           ino == counter->ino && dev == counter->dev;
 }
 
 /* Locks the file that the name leads to now, and reads it. */
-static int enter(struct file_directory *place, struct deadline deadline, struct counter_state *ret, pawl_error *error) {
+static int enter(struct file_directory *place, struct deadline deadline, struct counter_state *ret,
+                 pawl_error *error) {
     struct counter *counter = &place->counter;
     for (int tries = 0;; tries++) {
         int code = counter->fd < 0 ? open_counter(place, error) : PAWL_OK;
@@ -185,27 +200,30 @@ static int enter(struct file_directory *place, struct deadline deadline, struct 
         if (current(place)) break;
         forget_counter(place); /* replaced by another, as by a restore: that one counts */
         if (tries == 100)
-            return error_set(error, PAWL_EUNREACHABLE, place->counter_file, "%s/%s is replaced all the time",
-                             place->dir, place->counter_file);
+            return error_set(error, PAWL_EUNREACHABLE, place->counter_file,
+                             "%s/%s is replaced all the time", place->dir, place->counter_file);
     }
     char text[COUNTER_SIZE];
     ssize_t n = pread(counter->fd, text, COUNTER_SIZE, 0);
     int code = PAWL_OK;
-    if (n == COUNTER_SIZE && memcmp(text, counter->text, COUNTER_SIZE) == 0) *ret = counter->state;
-    else if (n < 0) code = failed(place, "read the token counter", error);
+    if (n == COUNTER_SIZE && memcmp(text, counter->text, COUNTER_SIZE) == 0)
+        *ret = counter->state;
+    else if (n < 0)
+        code = failed(place, "read the token counter", error);
     else if (n != COUNTER_SIZE || !parse_state(text, ret))
-        code =
-            error_set(error, PAWL_EUNSAFE, place->counter_file,
-                      "the token counter %s/%s is damaged, nothing was changed: restore it from a backup; or, if the "
-                      "clock of this machine is right, remove it, and tokens start at the clock",
-                      place->dir, place->counter_file);
+        code = error_set(error, PAWL_EUNSAFE, place->counter_file,
+                         "the token counter %s/%s is damaged, nothing was changed: restore it from "
+                         "a backup; or, if the "
+                         "clock of this machine is right, remove it, and tokens start at the clock",
+                         place->dir, place->counter_file);
     if (code) unlock(place);
     return code;
 }
 
 /* --- the rule --- */
 
-static int store(struct file_directory *place, const struct counter_state *state, pawl_error *error) {
+static int store(struct file_directory *place, const struct counter_state *state,
+                 pawl_error *error) {
     struct counter *counter = &place->counter;
     counter->state.last = state->last;
     if (counter->text[0] && memcmp(&counter->state, state, sizeof *state) == 0) {
@@ -219,7 +237,8 @@ static int store(struct file_directory *place, const struct counter_state *state
     return n == COUNTER_SIZE ? PAWL_OK : failed(place, "write the token counter", error);
 }
 
-/* Makes `last` safe against a power cut: the bound on disk first, then the note that it is there. */
+/* Makes `last` safe against a power cut: the bound on disk first, then the note that it is there.
+ */
 static int reserve(struct file_directory *place, struct counter_state *state, pawl_error *error) {
     state->bound = state->last + COUNTER_AHEAD;
     int code = store(place, state, error);
@@ -232,11 +251,11 @@ static int reserve(struct file_directory *place, struct counter_state *state, pa
 
 static int need_clock(const struct file_directory *place, int64_t now_us, pawl_error *error) {
     if (now_us >= COUNTER_EARLIEST_US) return PAWL_OK;
-    return error_set(
-        error, PAWL_EUNSAFE, place->counter_file,
-        "the token counter %s/%s is new, or was restored, and must start at the clock, but the clock of this "
-        "machine says a time before 2020; set it first",
-        place->dir, place->counter_file);
+    return error_set(error, PAWL_EUNSAFE, place->counter_file,
+                     "the token counter %s/%s is new, or was restored, and must start at the "
+                     "clock, but the clock of this "
+                     "machine says a time before 2020; set it first",
+                     place->dir, place->counter_file);
 }
 
 /* False for a new counter, and for one that was copied from a backup. */
@@ -244,8 +263,10 @@ static bool is_same_file(const struct file_directory *place, const struct counte
     return state->ino == place->counter.ino && state->birth_ns == place->counter.birth_ns;
 }
 
-/* Whether the file is the one that its content says, and of this boot; if not, the state starts anew. */
-static int identify(const struct file_directory *place, struct counter_state *state, int64_t now_us, pawl_error *error) {
+/* Whether the file is the one that its content says, and of this boot; if not, the state starts
+ * anew. */
+static int identify(const struct file_directory *place, struct counter_state *state, int64_t now_us,
+                    pawl_error *error) {
     bool same_file = is_same_file(place, state);
     bool same_boot = memcmp(state->boot, place->boot, 36) == 0;
     if (same_file && same_boot) return PAWL_OK;
@@ -265,11 +286,12 @@ static int identify(const struct file_directory *place, struct counter_state *st
 }
 
 static int exhausted(const struct file_directory *place, pawl_error *error) {
-    return error_set(error, PAWL_EUNSAFE, place->counter_file, "the numbers of %s/%s are used up (2^53)", place->dir,
-                     place->counter_file);
+    return error_set(error, PAWL_EUNSAFE, place->counter_file,
+                     "the numbers of %s/%s are used up (2^53)", place->dir, place->counter_file);
 }
 
-enum op_result counter_draw(struct file_directory *place, struct deadline deadline, uint64_t *ret, pawl_error *error) {
+enum op_result counter_draw(struct file_directory *place, struct deadline deadline, uint64_t *ret,
+                            pawl_error *error) {
     struct counter_state state;
     int64_t now;
     if (enter(place, deadline, &state, error)) return OP_FAILED;
@@ -287,7 +309,8 @@ enum op_result counter_draw(struct file_directory *place, struct deadline deadli
     return OP_OK;
 }
 
-static int advance_to(struct file_directory *place, struct counter_state *state, uint64_t to, pawl_error *error) {
+static int advance_to(struct file_directory *place, struct counter_state *state, uint64_t to,
+                      pawl_error *error) {
     int64_t now;
     int code = counter_time(place, state->last, true, to, &now, error);
     if (code == PAWL_OK) code = need_clock(place, now, error);
@@ -301,16 +324,18 @@ static int advance_to(struct file_directory *place, struct counter_state *state,
     return reserve(place, state, error);
 }
 
-enum op_result counter_stand(struct file_directory *place, bool advance, uint64_t to, struct deadline deadline, struct token_info *ret,
-                           pawl_error *error) {
+enum op_result counter_stand(struct file_directory *place, bool advance, uint64_t to,
+                             struct deadline deadline, struct token_info *ret, pawl_error *error) {
     struct counter_state state;
     if (enter(place, deadline, &state, error)) return OP_FAILED;
     int code = advance ? advance_to(place, &state, to, error) : PAWL_OK;
     unlock(place);
     if (code) return OP_FAILED;
-    *ret = (struct token_info){.since = state.since, .last = state.last, .clock_us = counter_io.wall_us()};
+    *ret = (struct token_info){
+        .since = state.since, .last = state.last, .clock_us = counter_io.wall_us()};
     if (state.ino)
-        snprintf(ret->stored_id, sizeof ret->stored_id, "%s %" PRIu64 " %" PRIu64, state.boot, state.ino, state.birth_ns);
+        snprintf(ret->stored_id, sizeof ret->stored_id, "%s %" PRIu64 " %" PRIu64, state.boot,
+                 state.ino, state.birth_ns);
     snprintf(ret->server_id, sizeof ret->server_id, "%s %" PRIu64 " %" PRIu64, place->boot,
              (uint64_t)place->counter.ino, place->counter.birth_ns);
     return OP_OK;

@@ -1,29 +1,34 @@
-/* token.h: the fencing tokens of a directory: a file beside the locks (no lock's file name begins with a dot).
+/* token.h: the fencing tokens of a directory: a file beside the locks (no lock's file name begins
+ * with a dot).
  *
- * The state is since, last, bound, synced; the boot id, inode and birth time of the file itself. To draw is GRANT of
- * token.h. A token is given out only if it is not above `synced`; else bound = token + 2^22 is written, brought to
- * disk, and noted as synced. Under another boot id, last = bound: the power may have gone with `last` in the page
- * cache. With another inode or birth time (copied back from a backup), or new, it is ADMIT: at the clock.
+ * The state is since, last, bound, synced; the boot id, inode and birth time of the file itself. To
+ * draw is GRANT of token.h. A token is given out only if it is not above `synced`; else bound =
+ * token + 2^22 is written, brought to disk, and noted as synced. Under another boot id, last =
+ * bound: the power may have gone with `last` in the page cache. With another inode or birth time
+ * (copied back from a backup), or new, it is ADMIT: at the clock.
  *
- * `bound` may be in the page cache only (its writer was killed before the disk had it), so nobody believes it: `synced`
- * says what is on the disk. A damaged file is refused, never written. A file that is restored in place
- * cannot be detected. Tokens still rise then, because they follow the clock. */
+ * `bound` may be in the page cache only (its writer was killed before the disk had it), so nobody
+ * believes it: `synced` says what is on the disk. A damaged file is refused, never written. A file
+ * that is restored in place cannot be detected. Tokens still rise then, because they follow the
+ * clock. */
 #ifndef PAWL_BACKENDS_FILE_TOKEN_H
 #define PAWL_BACKENDS_FILE_TOKEN_H
 #include "backend.h"
 #include "backends/file/directory.h"
 
-#define COUNTER_FILE ".pawl.tokens" /* where anybody makes files, each user has one of his own, .UID behind it */
+/* where anybody makes files, each user has one of his own, .UID behind it */
+#define COUNTER_FILE ".pawl.tokens"
 #define COUNTER_AHEAD (UINT64_C(1) << 22)
 #define COUNTER_EARLIEST_US INT64_C(1577836800000000) /* 2020-01-01: an earlier clock is unset */
-/* Opens it, made if need be: where strangers make files, before a lock file is made, or who gets no token here would
- * leave one behind that nobody else may use. */
+/* Opens it, made if need be: where strangers make files, before a lock file is made, or who gets no
+ * token here would leave one behind that nobody else may use. */
 int counter_ready(struct file_directory *place, pawl_error *error);
 /* The next token, on disk as far as it must be. FAULT: none was given out. */
-enum op_result counter_draw(struct file_directory *place, struct deadline deadline, uint64_t *ret, pawl_error *error);
+enum op_result counter_draw(struct file_directory *place, struct deadline deadline, uint64_t *ret,
+                            pawl_error *error);
 /* Where the numbers stand; with advance, after ADVANCE to at least `to`. */
-enum op_result counter_stand(struct file_directory *place, bool advance, uint64_t to, struct deadline deadline, struct token_info *ret,
-                           pawl_error *error);
+enum op_result counter_stand(struct file_directory *place, bool advance, uint64_t to,
+                             struct deadline deadline, struct token_info *ret, pawl_error *error);
 
 /* Returns the time that the locked counter may follow. If the wall clock is implausible, a second
  * clock replaces it; with `exact`, the call fails with PAWL_EUNSAFE instead. An operator confirms

@@ -7,9 +7,9 @@
  *
  * Boot time plus uptime is a second clock that nobody can set. The line lies outside the checksum,
  * where version 0.1 ignores it. It needs no sync, because it is useless after a reboot. */
-#include "os/clock.h"
 #include "backends/file/token.h"
 #include "base/token.h"
+#include "os/clock.h"
 #include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
@@ -87,8 +87,9 @@ int counter_time(struct file_directory *place, uint64_t last, bool exact, uint64
 
     *ret_us = token_limit_time(now_us, boot_us + uptime_us);
     if (*ret_us == now_us || !exact) return PAWL_OK;
-    return error_set(error, PAWL_EUNSAFE, place->counter_file,
-                     "cannot update the token counter %s/%s: the clock has jumped %" PRId64
-                     " hours ahead; correct it, or confirm it with: pawl token advance --to %" PRId64,
-                     place->dir, place->counter_file, (now_us - *ret_us) / TOKEN_HOUR_US, now_us);
+    return error_set(
+        error, PAWL_EUNSAFE, place->counter_file,
+        "cannot update the token counter %s/%s: the clock has jumped %" PRId64
+        " hours ahead; correct it, or confirm it with: pawl token advance --to %" PRId64,
+        place->dir, place->counter_file, (now_us - *ret_us) / TOKEN_HOUR_US, now_us);
 }

@@ -1,10 +1,12 @@
-/* waiter.c: see waiter.h. The one thing to know: the thread owns nothing. Descriptor and memory belong to the claim, so
- * however a cancellation meets a grant, unlocking the descriptor after the thread has ended leaves nothing behind.
+/* waiter.c: see waiter.h. The one thing to know: the thread owns nothing. Descriptor and memory
+ * belong to the claim, so however a cancellation meets a grant, unlocking the descriptor after the
+ * thread has ended leaves nothing behind.
  *
- * A thread that has got a lock rests until the next wait: the new holder need not share its processor with the end of a
- * thread, nor the next waiter with the beginning of one.
+ * A thread that has got a lock rests until the next wait: the new holder need not share its
+ * processor with the end of a thread, nor the next waiter with the beginning of one.
  *
- * Only a signal ends a blocked flock, and a library installs no handlers; pthread_cancel uses glibc's own. */
+ * Only a signal ends a blocked flock, and a library installs no handlers; pthread_cancel uses
+ * glibc's own. */
 #include "backends/file/waiter.h"
 #include "base/list.h"
 #include <dlfcn.h>
@@ -34,8 +36,12 @@ struct wait {
 
 static pthread_mutex_t lists = PTHREAD_MUTEX_INITIALIZER; /* of the links only */
 
-void wait_fork_begins(void) { pthread_mutex_lock(&lists); }
-void wait_fork_ends(void) { pthread_mutex_unlock(&lists); }
+void wait_fork_begins(void) {
+    pthread_mutex_lock(&lists);
+}
+void wait_fork_ends(void) {
+    pthread_mutex_unlock(&lists);
+}
 
 /* --- the thread --- */
 
@@ -44,7 +50,8 @@ static void wait_for(struct wait *wait) {
     pthread_setcancelstate(PTHREAD_CANCEL_ENABLE, &before);
     wait->error = lockfile_turn(&wait->file);
     if (wait->error == 0) wait->error = lockfile_wait(&wait->file, wait->shared);
-    if (wait->shared) lockfile_leave(&wait->file); /* the next reader may pass before this one has noticed */
+    /* the next reader may pass before this one has noticed */
+    if (wait->shared) lockfile_leave(&wait->file);
     pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &before);
 }
 
@@ -53,7 +60,8 @@ static void *run(void *data) {
     int before;
     pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &before);
     for (;;) {
-        while (sem_wait(&wait->begin) != 0) continue;
+        while (sem_wait(&wait->begin) != 0)
+            continue;
         if (wait->quit) return NULL;
         wait_for(wait);
         atomic_store(&wait->over, true);
@@ -66,8 +74,8 @@ static void find_unwinder(void) {
     cancellable = dlopen("libgcc_s.so.1", RTLD_NOW | RTLD_LOCAL | RTLD_NODELETE) != NULL;
 }
 
-/* glibc ends the process if it cannot load the unwinder when a thread is cancelled (after a chroot, say): so it is
- * loaded before the first one is started. */
+/* glibc ends the process if it cannot load the unwinder when a thread is cancelled (after a chroot,
+ * say): so it is loaded before the first one is started. */
 bool wait_possible(void) {
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     pthread_once(&once, find_unwinder);
@@ -111,7 +119,8 @@ static void free_wait(struct wait *wait) {
     free(wait);
 }
 
-/* The thread rests, or is to be cancelled: it may have come to rest meanwhile, where no cancellation reaches it. */
+/* The thread rests, or is to be cancelled: it may have come to rest meanwhile, where no
+ * cancellation reaches it. */
 static void end(struct wait *wait, bool cancel) {
     wait->quit = true;
     sem_post(&wait->begin);
@@ -132,16 +141,17 @@ static struct wait *wake_one(struct waits *all) {
     return wait;
 }
 
-int wait_start(struct waits *all, const struct lockfile *file, bool shared, struct wait **ret, pawl_error *error) {
+int wait_start(struct waits *all, const struct lockfile *file, bool shared, struct wait **ret,
+               pawl_error *error) {
     struct lockfile copy = *file;
     copy.seen = false;
     struct wait *wait = wake_one(all);
     errno = wait ? 0 : make(&wait);
     if (!wait) {
         char buffer[PATH_MAX];
-        int code = error_errno(error, PAWL_EINTERNAL, copy.file,
-                               "cannot start to wait for the lock file %s",
-                               lockfile_path(&copy, buffer));
+        int code =
+            error_errno(error, PAWL_EINTERNAL, copy.file,
+                        "cannot start to wait for the lock file %s", lockfile_path(&copy, buffer));
         lockfile_unlock(&copy);
         lockfile_close(&copy);
         return code;
@@ -160,7 +170,9 @@ int wait_start(struct waits *all, const struct lockfile *file, bool shared, stru
     return PAWL_OK;
 }
 
-int wait_fd(const struct wait *wait) { return wait->fd; }
+int wait_fd(const struct wait *wait) {
+    return wait->fd;
+}
 
 struct lockfile *wait_file(struct wait *wait) {
     return &wait->file;
@@ -211,7 +223,9 @@ static void forget(struct wait *wait) {
 }
 
 void wait_forget_all(struct waits *all) {
-    list_for_each_safe(wait, &all->active, link) forget(wait);
-    list_for_each_safe(wait, &all->resting, link) forget(wait);
+    list_for_each_safe (wait, &all->active, link)
+        forget(wait);
+    list_for_each_safe (wait, &all->resting, link)
+        forget(wait);
     *all = (struct waits){0};
 }

@@ -1,8 +1,9 @@
-/* waiter.h: a waiter: a thread that blocks in the kernel for one claim, which is in the queue already (lockfile.h). */
+/* waiter.h: a waiter: a thread that blocks in the kernel for one claim, which is in the queue
+ * already (lockfile.h). */
 #ifndef PAWL_BACKENDS_FILE_WAITER_H
 #define PAWL_BACKENDS_FILE_WAITER_H
-#include "base/list.h"
 #include "backends/file/lockfile.h"
+#include "base/list.h"
 
 struct wait;
 struct waits { /* those of one client */
@@ -14,7 +15,8 @@ struct waits { /* those of one client */
 /* False: this process cannot have waiters (no libgcc_s), it must ask again and again. */
 bool wait_possible(void);
 /* Begins to wait; the wait owns *file from now on, also on failure. */
-int wait_start(struct waits *all, const struct lockfile *file, bool shared, struct wait **ret, pawl_error *error);
+int wait_start(struct waits *all, const struct lockfile *file, bool shared, struct wait **ret,
+               pawl_error *error);
 int wait_fd(const struct wait *wait); /* readable when it is over */
 struct lockfile *wait_file(struct wait *wait);
 /* False: not over. Otherwise the wait is gone: *ret_errno 0 and *ret locked, or why not. */
@@ -23,8 +25,8 @@ bool wait_collect(struct wait *wait, struct lockfile *ret, int *ret_errno);
 void wait_cancel(struct wait *wait);
 /* When no wait is left. */
 void wait_end_resting(struct waits *all);
-/* In a forked child: closes the copies of what the parent waits with, or the child would keep the lock after the
- * parent. */
+/* In a forked child: closes the copies of what the parent waits with, or the child would keep the
+ * lock after the parent. */
 void wait_forget_all(struct waits *all);
 /* Forks wait until no list of waits is being changed. Call them round fork. */
 void wait_fork_begins(void);

@@ -1,12 +1,14 @@
-/* backend.c: the backend "mem:": a service inside this process, for tests and demos. Clients that name the same store
+/* backend.c: the backend "mem:": a service inside this process, for tests and demos. Clients that
+ * name the same store
  * ("mem:NAME") meet in it.
  *
- * The one thing to know: the one mutex here belongs to the service, not to the sessions. Stores live as long as the
- * process, so that their tokens never fall; a forked child begins without any. */
+ * The one thing to know: the one mutex here belongs to the service, not to the sessions. Stores
+ * live as long as the process, so that their tokens never fall; a forked child begins without any.
+ */
 #include "backends/mem/mem.h"
-#include "os/clock.h"
-#include "base/list.h"
 #include "backends/mem/store.h"
+#include "base/list.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <pthread.h>
 #include <stdio.h>
@@ -34,9 +36,11 @@ struct backend_conn {
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static LIST_OF(store) stores;
 
-static void unlock(pthread_mutex_t **held) { pthread_mutex_unlock(*held); }
-#define LOCKED                                                                                                         \
-    __attribute__((cleanup(unlock), unused)) pthread_mutex_t *held = &mutex;                                           \
+static void unlock(pthread_mutex_t **held) {
+    pthread_mutex_unlock(*held);
+}
+#define LOCKED                                                                                     \
+    __attribute__((cleanup(unlock), unused)) pthread_mutex_t *held = &mutex;                       \
     pthread_mutex_lock(held)
 
 static void after_fork_in_child(void) {
@@ -44,13 +48,16 @@ static void after_fork_in_child(void) {
     list_reset(&stores);
 }
 
-static void watch_forks(void) { pthread_atfork(NULL, NULL, after_fork_in_child); }
+static void watch_forks(void) {
+    pthread_atfork(NULL, NULL, after_fork_in_child);
+}
 
 /* --- open --- */
 
 static struct store *find_store(const char *name) {
     struct store *store = list_first(&stores);
-    while (store && strcmp(store->name, name) != 0) store = list_next(store, link);
+    while (store && strcmp(store->name, name) != 0)
+        store = list_next(store, link);
     if (store || !(store = store_new(name, clock_wall_us()))) return store;
     list_prepend(&stores, store, link);
     return store;
@@ -59,7 +66,8 @@ static struct store *find_store(const char *name) {
 static enum op_result mem_open(const struct url *url, struct backend **ret, pawl_error *error) {
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     if (url->authority) {
-        error_set(error, PAWL_EINVALID, NULL, "url %s: write mem: or mem:NAME, without //", url->redacted);
+        error_set(error, PAWL_EINVALID, NULL, "url %s: write mem: or mem:NAME, without //",
+                  url->redacted);
         return OP_FAILED;
     }
     if (url_reject_unknown_params(url, error)) return OP_FAILED;
@@ -100,7 +108,8 @@ static void mem_close(struct backend *backend, bool forked) {
     free(backend);
 }
 
-static enum op_result mem_connect(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error) {
+static enum op_result mem_connect(struct backend *backend, struct deadline deadline,
+                                  struct backend_conn **ret, pawl_error *error) {
     (void)deadline;
     struct backend_conn *conn = malloc(sizeof *conn);
     if (!conn) {
@@ -135,23 +144,30 @@ static void note_wake(void *listener, const unsigned char owner[16]) {
             backend->size_woken = size;
         }
     }
-    if (backend->n_woken < backend->size_woken) memcpy(backend->woken[backend->n_woken++], owner, 16);
-    else backend->missed = true;
+    if (backend->n_woken < backend->size_woken)
+        memcpy(backend->woken[backend->n_woken++], owner, 16);
+    else
+        backend->missed = true;
     if (eventfd_write(backend->wake_fd, 1)) backend->missed = true;
 }
 
-static enum op_result mem_notify_open(struct backend *backend, struct deadline deadline, pawl_error *error) {
+static enum op_result mem_notify_open(struct backend *backend, struct deadline deadline,
+                                      pawl_error *error) {
     (void)deadline;
     LOCKED;
     if (backend->wake_fd < 0) backend->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     if (backend->wake_fd >= 0) return OP_OK;
-    error_errno(error, PAWL_EINTERNAL, "mem", "cannot make the descriptor by which waiters are woken");
+    error_errno(error, PAWL_EINTERNAL, "mem",
+                "cannot make the descriptor by which waiters are woken");
     return OP_FAILED;
 }
 
-static int mem_notify_fd(struct backend *backend) { return backend->wake_fd; }
+static int mem_notify_fd(struct backend *backend) {
+    return backend->wake_fd;
+}
 
-static enum op_result mem_notify_read(struct backend *backend, notify_wake_fn *wake, void *data, pawl_error *error) {
+static enum op_result mem_notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
+                                      pawl_error *error) {
     (void)error;
     owner_value *woken;
     size_t n;
@@ -167,7 +183,8 @@ static enum op_result mem_notify_read(struct backend *backend, notify_wake_fn *w
         backend->n_woken = backend->size_woken = 0;
         backend->missed = false;
     }
-    for (size_t i = 0; i < n; i++) wake(woken[i], data);
+    for (size_t i = 0; i < n; i++)
+        wake(woken[i], data);
     if (missed) wake(NULL, data);
     free(woken);
     return OP_OK;
@@ -175,61 +192,73 @@ static enum op_result mem_notify_read(struct backend *backend, notify_wake_fn *w
 
 /* --- questions: all answer at once --- */
 
-static enum op_result mem_acquire(struct backend_conn *conn, struct lock_request *request, bool queue, struct deadline deadline,
-                             struct lock_grant *ret, struct lock_busy_info *ret_busy, pawl_error *error) {
+static enum op_result mem_acquire(struct backend_conn *conn, struct lock_request *request,
+                                  bool queue, struct deadline deadline, struct lock_grant *ret,
+                                  struct lock_busy_info *ret_busy, pawl_error *error) {
     (void)deadline;
     struct backend *backend = conn->backend;
     LOCKED;
-    return store_acquire(backend->store, request, queue, backend->wake_fd >= 0 ? backend : NULL, note_wake, mem_clock(), ret, ret_busy,
-                      error);
+    return store_acquire(backend->store, request, queue, backend->wake_fd >= 0 ? backend : NULL,
+                         note_wake, mem_clock(), ret, ret_busy, error);
 }
 
-static enum op_result mem_cancel(struct backend_conn *conn, struct lock_request *request, struct deadline deadline,
-                               pawl_error *error) {
+static enum op_result mem_cancel(struct backend_conn *conn, struct lock_request *request,
+                                 struct deadline deadline, pawl_error *error) {
     (void)deadline, (void)error;
     LOCKED;
-    return store_cancel(conn->backend->store, request, note_wake, mem_clock()) ? OP_OK : OP_REJECTED;
+    return store_cancel(conn->backend->store, request, note_wake, mem_clock()) ? OP_OK
+                                                                               : OP_REJECTED;
 }
 
-static enum op_result mem_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
-                                struct deadline deadline, enum op_result ret[], pawl_error *error) {
+static enum op_result mem_release(struct backend_conn *conn, struct lock_grant *const grants[],
+                                  int n, struct deadline deadline, enum op_result ret[],
+                                  pawl_error *error) {
     (void)deadline, (void)error;
     LOCKED;
     for (int i = 0; i < n; i++)
-        ret[i] = store_release(conn->backend->store, grants[i], note_wake, mem_clock()) ? OP_OK : OP_REJECTED;
+        ret[i] = store_release(conn->backend->store, grants[i], note_wake, mem_clock())
+                     ? OP_OK
+                     : OP_REJECTED;
     return OP_OK;
 }
 
-static enum op_result mem_renew(struct backend_conn *conn, struct backend_lease *const leases[], int n, struct deadline deadline,
-                              enum op_result ret[], int64_t ret_remaining_ms[], pawl_error *error) {
+static enum op_result mem_renew(struct backend_conn *conn, struct backend_lease *const leases[],
+                                int n, struct deadline deadline, enum op_result ret[],
+                                int64_t ret_remaining_ms[], pawl_error *error) {
     (void)deadline, (void)error;
     LOCKED;
     for (int i = 0; i < n; i++) {
-        int64_t left = store_renew(conn->backend->store, leases[i]->grant, leases[i]->ttl_ms, note_wake, mem_clock());
+        int64_t left = store_renew(conn->backend->store, leases[i]->grant, leases[i]->ttl_ms,
+                                   note_wake, mem_clock());
         ret[i] = left >= 0 ? OP_OK : OP_REJECTED;
         if (left >= 0) ret_remaining_ms[i] = left;
     }
     return OP_OK;
 }
 
-static enum op_result mem_verify(struct backend_conn *conn, const struct lock_grant *grant, struct deadline deadline,
-                              pawl_error *error) {
+static enum op_result mem_verify(struct backend_conn *conn, const struct lock_grant *grant,
+                                 struct deadline deadline, pawl_error *error) {
     (void)deadline, (void)error;
     LOCKED;
-    return store_renew(conn->backend->store, grant, 0, note_wake, mem_clock()) >= 0 ? OP_OK : OP_REJECTED;
+    return store_renew(conn->backend->store, grant, 0, note_wake, mem_clock()) >= 0 ? OP_OK
+                                                                                    : OP_REJECTED;
 }
 
-static enum op_result mem_break(struct backend_conn *conn, const struct lock_request *request, bool immediate,
-                              struct deadline deadline, struct break_result *ret, pawl_error *error) {
+static enum op_result mem_break(struct backend_conn *conn, const struct lock_request *request,
+                                bool immediate, struct deadline deadline, struct break_result *ret,
+                                pawl_error *error) {
     (void)deadline;
     LOCKED;
-    return store_break(conn->backend->store, request, immediate, note_wake, mem_clock(), ret, error);
+    return store_break(conn->backend->store, request, immediate, note_wake, mem_clock(), ret,
+                       error);
 }
 
-static void mem_end(struct lock_grant *grant, bool forked) { (void)grant, (void)forked; }
+static void mem_end(struct lock_grant *grant, bool forked) {
+    (void)grant, (void)forked;
+}
 
-static enum op_result mem_records(struct backend_conn *conn, const char *name, lock_record_fn *each, void *data,
-                                struct deadline deadline, pawl_error *error) {
+static enum op_result mem_records(struct backend_conn *conn, const char *name, lock_record_fn *each,
+                                  void *data, struct deadline deadline, pawl_error *error) {
     (void)deadline;
     struct lock_record *list;
     int n;
@@ -241,13 +270,15 @@ static enum op_result mem_records(struct backend_conn *conn, const char *name, l
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return OP_FAILED;
     }
-    for (int i = 0; i < n && each(&list[i], data); i++) continue;
+    for (int i = 0; i < n && each(&list[i], data); i++)
+        continue;
     store_free_records(list, n);
     return OP_OK;
 }
 
-static enum op_result mem_tokens(struct backend_conn *conn, bool advance, uint64_t to, struct deadline deadline,
-                               struct token_info *ret, pawl_error *error) {
+static enum op_result mem_tokens(struct backend_conn *conn, bool advance, uint64_t to,
+                                 struct deadline deadline, struct token_info *ret,
+                                 pawl_error *error) {
     (void)deadline, (void)error;
     LOCKED;
     struct token_state *state = &conn->backend->store->tokens;

@@ -3,7 +3,8 @@
 #define PAWL_BACKENDS_MEM_MEM_H
 #include <stdint.h>
 
-/* The clock of the service, nanoseconds that never go back; clock_now_ns unless a test sets it before the first client.
+/* The clock of the service, nanoseconds that never go back; clock_now_ns unless a test sets it
+ * before the first client.
  */
 extern int64_t (*mem_clock)(void);
 #endif

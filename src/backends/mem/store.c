@@ -1,7 +1,7 @@
 #include "backends/mem/store.h"
 #include "base/holder_info.h"
-#include "os/clock.h"
 #include "base/list.h"
+#include "os/clock.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -11,8 +11,9 @@ struct entry {
     unsigned char owner[16];
     char holder_info[HOLDER_INFO_SIZE];
     bool shared;
-    uint64_t token;   /* holder */
-    int64_t ends_ns;  /* holder: when it is over. Waiter with a turn: when the turn is over; 0: no turn yet */
+    uint64_t token; /* holder */
+    /* holder: when it is over. Waiter with a turn: when the turn is over; 0: no turn yet */
+    int64_t ends_ns;
     int64_t since_us; /* wall clock, for who */
     void *listener;   /* waiter */
 };
@@ -43,13 +44,15 @@ struct store *store_new(const char *name, int64_t wall_us) {
 
 static named_list *bucket(struct store *store, const char *name, size_t length) {
     uint32_t hash = 2166136261u; /* FNV-1a */
-    for (size_t i = 0; i < length; i++) hash = (hash ^ (unsigned char)name[i]) * 16777619u;
+    for (size_t i = 0; i < length; i++)
+        hash = (hash ^ (unsigned char)name[i]) * 16777619u;
     return &store->buckets[hash % STORE_BUCKETS];
 }
 
 static struct named *find(struct store *store, const char *name, size_t length) {
     struct named *at = list_first(bucket(store, name, length));
-    while (at && (at->length != length || memcmp(at->name, name, length) != 0)) at = list_next(at, link);
+    while (at && (at->length != length || memcmp(at->name, name, length) != 0))
+        at = list_next(at, link);
     return at;
 }
 
@@ -74,7 +77,7 @@ static void drop_if_unused(struct store *store, struct named *named) {
 /* --- entries --- */
 
 static struct entry *by_owner(const entry_list *list, const unsigned char owner[16]) {
-    list_for_each(entry, list, link)
+    list_for_each (entry, list, link)
         if (memcmp(entry->owner, owner, 16) == 0) return entry;
     return NULL;
 }
@@ -91,22 +94,25 @@ static struct entry *by_grant(struct named *named, const struct lock_grant *gran
     return at && at->token == grant->token ? at : NULL;
 }
 
-/* May it be granted beside the holders and the `ahead` waiters that have a turn, of which `shared` tells the mode? */
+/* May it be granted beside the holders and the `ahead` waiters that have a turn, of which `shared`
+ * tells the mode? */
 static bool fits(const struct named *named, bool ahead, bool ahead_shared, bool shared) {
     const struct entry *holder = list_first(&named->holders);
     if (holder && !(shared && holder->shared)) return false;
     return !ahead || (shared && ahead_shared);
 }
 
-/* Rule at the head of store.h. The asker is here, so its turn is not over. Returns whether a newcomer of that mode may
- * be granted behind those who have a turn. */
-static bool settle(struct named *named, const unsigned char *asker, bool shared, store_wake *wake, int64_t now) {
-    list_for_each_safe(holder, &named->holders, link)
+/* Rule at the head of store.h. The asker is here, so its turn is not over. Returns whether a
+ * newcomer of that mode may be granted behind those who have a turn. */
+static bool settle(struct named *named, const unsigned char *asker, bool shared, store_wake *wake,
+                   int64_t now) {
+    list_for_each_safe (holder, &named->holders, link)
         if (holder->ends_ns <= now) cut(&named->holders, holder);
     bool ahead = false, ahead_shared = false;
-    list_for_each_safe(waiter, &named->waiters, link) {
+    list_for_each_safe (waiter, &named->waiters, link) {
         if (!fits(named, ahead, ahead_shared, waiter->shared)) return false;
-        if (waiter->ends_ns && waiter->ends_ns <= now && !(asker && memcmp(asker, waiter->owner, 16) == 0)) {
+        if (waiter->ends_ns && waiter->ends_ns <= now &&
+            !(asker && memcmp(asker, waiter->owner, 16) == 0)) {
             cut(&named->waiters, waiter);
             continue;
         }
@@ -120,20 +126,25 @@ static bool settle(struct named *named, const unsigned char *asker, bool shared,
     return fits(named, ahead, ahead_shared, shared);
 }
 
-static int64_t ms_up(int64_t ns) { return ns <= 0 ? 1 : (ns + NS_PER_MS - 1) / NS_PER_MS; }
+static int64_t ms_up(int64_t ns) {
+    return ns <= 0 ? 1 : (ns + NS_PER_MS - 1) / NS_PER_MS;
+}
 
-/* When to look again. The first who is blocked: when the last holder's or the first turn's time is over. Those behind
- * him: sooner than that if it is far, because those before them may be dead or gone; the later their place, the later.
+/* When to look again. The first who is blocked: when the last holder's or the first turn's time is
+ * over. Those behind him: sooner than that if it is far, because those before them may be dead or
+ * gone; the later their place, the later.
  */
 static int64_t look_again_ms(const struct named *named, const struct entry *me, int64_t now) {
     int64_t turn = 0, over = now;
     int behind = 0;
-    list_for_each(at, &named->holders, link)
+    list_for_each (at, &named->holders, link)
         if (at->ends_ns > over) over = at->ends_ns;
-    list_for_each(at, &named->waiters, link) {
+    list_for_each (at, &named->waiters, link) {
         if (at == me) break;
-        if (!at->ends_ns) behind++;
-        else if (!turn || at->ends_ns < turn) turn = at->ends_ns;
+        if (!at->ends_ns)
+            behind++;
+        else if (!turn || at->ends_ns < turn)
+            turn = at->ends_ns;
     }
     int64_t ms = ms_up((turn ? turn : over) - now);
     if (behind > 10) behind = 10;
@@ -147,15 +158,17 @@ static struct entry *new_entry(const struct lock_request *request, int64_t wall_
     struct entry *entry = calloc(1, sizeof *entry);
     if (!entry) return NULL;
     memcpy(entry->owner, request->owner, 16);
-    snprintf(entry->holder_info, sizeof entry->holder_info, "%s", request->holder_info ? request->holder_info : "");
+    snprintf(entry->holder_info, sizeof entry->holder_info, "%s",
+             request->holder_info ? request->holder_info : "");
     entry->shared = request->shared;
     entry->since_us = wall_us;
     return entry;
 }
 
 /* Moves the waiter's entry, or a new one, to the holders. */
-static enum op_result grant(struct store *store, struct named *named, const struct lock_request *request, int64_t now,
-                          struct lock_grant *ret, pawl_error *error) {
+static enum op_result grant(struct store *store, struct named *named,
+                            const struct lock_request *request, int64_t now, struct lock_grant *ret,
+                            pawl_error *error) {
     int64_t wall_us = clock_wall_us();
     struct entry *waiter = by_owner(&named->waiters, request->owner), *entry = waiter;
     if (!entry && !(entry = new_entry(request, wall_us))) {
@@ -178,8 +191,9 @@ static enum op_result grant(struct store *store, struct named *named, const stru
     return OP_OK;
 }
 
-static enum op_result busy(struct named *named, const struct lock_request *request, bool queue, void *listener, int64_t now,
-                         struct lock_busy_info *ret, pawl_error *error) {
+static enum op_result busy(struct named *named, const struct lock_request *request, bool queue,
+                           void *listener, int64_t now, struct lock_busy_info *ret,
+                           pawl_error *error) {
     struct entry *waiter = by_owner(&named->waiters, request->owner);
     if (!waiter && queue) {
         waiter = new_entry(request, clock_wall_us());
@@ -190,40 +204,50 @@ static enum op_result busy(struct named *named, const struct lock_request *reque
         list_append(&named->waiters, waiter, link);
     }
     if (waiter) waiter->listener = listener;
-    *ret = (struct lock_busy_info){.wake_fd = -1, .queued = waiter != NULL, .retry_after_ms = look_again_ms(named, waiter, now)};
+    *ret = (struct lock_busy_info){.wake_fd = -1,
+                                   .queued = waiter != NULL,
+                                   .retry_after_ms = look_again_ms(named, waiter, now)};
     const struct entry *holder = list_first(&named->holders);
     if (!holder) holder = list_first(&named->waiters);
-    snprintf(ret->holder, sizeof ret->holder, "%s", holder && holder != waiter ? holder->holder_info : "");
+    snprintf(ret->holder, sizeof ret->holder, "%s",
+             holder && holder != waiter ? holder->holder_info : "");
     return OP_REJECTED;
 }
 
-static enum op_result take(struct store *store, struct named *named, const struct lock_request *request, bool queue,
-                         void *listener, store_wake *wake, int64_t now, struct lock_grant *ret, struct lock_busy_info *ret_busy,
-                         pawl_error *error) {
+static enum op_result take(struct store *store, struct named *named,
+                           const struct lock_request *request, bool queue, void *listener,
+                           store_wake *wake, int64_t now, struct lock_grant *ret,
+                           struct lock_busy_info *ret_busy, pawl_error *error) {
     bool room = settle(named, request->owner, request->shared, wake, now);
     const struct entry *mine = by_owner(&named->holders, request->owner);
     if (mine) {
-        *ret = (struct lock_grant){.token = mine->token, .remaining_ms = (mine->ends_ns - now) / NS_PER_MS};
+        *ret = (struct lock_grant){.token = mine->token,
+                                   .remaining_ms = (mine->ends_ns - now) / NS_PER_MS};
         return OP_OK;
     }
     const struct entry *waiting = by_owner(&named->waiters, request->owner);
-    if (waiting ? waiting->ends_ns != 0 : room) return grant(store, named, request, now, ret, error);
+    if (waiting ? waiting->ends_ns != 0 : room)
+        return grant(store, named, request, now, ret, error);
     return busy(named, request, queue, listener, now, ret_busy, error);
 }
 
-enum op_result store_acquire(struct store *store, const struct lock_request *request, bool queue, void *listener, store_wake *wake,
-                        int64_t now_ns, struct lock_grant *ret, struct lock_busy_info *ret_busy, pawl_error *error) {
+enum op_result store_acquire(struct store *store, const struct lock_request *request, bool queue,
+                             void *listener, store_wake *wake, int64_t now_ns,
+                             struct lock_grant *ret, struct lock_busy_info *ret_busy,
+                             pawl_error *error) {
     struct named *named = find_or_add(store, request->name, request->name_len);
     if (!named) {
         error_set(error, PAWL_EINTERNAL, "mem", "out of memory");
         return OP_FAILED;
     }
-    enum op_result result = take(store, named, request, queue, listener, wake, now_ns, ret, ret_busy, error);
+    enum op_result result =
+        take(store, named, request, queue, listener, wake, now_ns, ret, ret_busy, error);
     drop_if_unused(store, named);
     return result;
 }
 
-bool store_cancel(struct store *store, const struct lock_request *request, store_wake *wake, int64_t now_ns) {
+bool store_cancel(struct store *store, const struct lock_request *request, store_wake *wake,
+                  int64_t now_ns) {
     struct named *named = find(store, request->name, request->name_len);
     if (!named) return false;
     settle(named, request->owner, false, wake, now_ns);
@@ -237,7 +261,8 @@ bool store_cancel(struct store *store, const struct lock_request *request, store
     return was_there;
 }
 
-bool store_release(struct store *store, const struct lock_grant *ours, store_wake *wake, int64_t now_ns) {
+bool store_release(struct store *store, const struct lock_grant *ours, store_wake *wake,
+                   int64_t now_ns) {
     struct named *named = find(store, ours->request->name, ours->request->name_len);
     if (!named) return false;
     settle(named, NULL, false, wake, now_ns);
@@ -250,8 +275,8 @@ bool store_release(struct store *store, const struct lock_grant *ours, store_wak
     return held != NULL;
 }
 
-int64_t store_renew(struct store *store, const struct lock_grant *ours, int64_t ttl_ms, store_wake *wake,
-                    int64_t now_ns) {
+int64_t store_renew(struct store *store, const struct lock_grant *ours, int64_t ttl_ms,
+                    store_wake *wake, int64_t now_ns) {
     struct named *named = find(store, ours->request->name, ours->request->name_len);
     if (!named) return -1;
     settle(named, NULL, false, wake, now_ns);
@@ -265,9 +290,11 @@ int64_t store_renew(struct store *store, const struct lock_grant *ours, int64_t 
     return left;
 }
 
-/* The holders go; the first of them becomes ours, with a token of its own, for as long as the last one had. */
-enum op_result store_break(struct store *store, const struct lock_request *request, bool immediate, store_wake *wake,
-                         int64_t now_ns, struct break_result *ret, pawl_error *error) {
+/* The holders go; the first of them becomes ours, with a token of its own, for as long as the last
+ * one had. */
+enum op_result store_break(struct store *store, const struct lock_request *request, bool immediate,
+                           store_wake *wake, int64_t now_ns, struct break_result *ret,
+                           pawl_error *error) {
     struct named *named = find(store, request->name, request->name_len);
     struct break_result evicted = {0};
     struct lock_grant unused;
@@ -280,16 +307,17 @@ enum op_result store_break(struct store *store, const struct lock_request *reque
     }
     snprintf(evicted.holder, sizeof evicted.holder, "%s", holder->holder_info);
     evicted.token = holder->token;
-    list_for_each(at, &named->holders, link)
+    list_for_each (at, &named->holders, link)
         if ((at->ends_ns - now_ns) / NS_PER_MS > evicted.free_in_ms)
             evicted.free_in_ms = (at->ends_ns - now_ns) / NS_PER_MS;
     if (immediate) evicted.free_in_ms = 0;
     if (evicted.free_in_ms > 0) {
         struct lock_request ours = *request;
         ours.ttl_ms = evicted.free_in_ms;
-        if (grant(store, named, &ours, now_ns, &unused, error) != OP_OK) return OP_FAILED; /* all is as it was */
+        /* all is as it was */
+        if (grant(store, named, &ours, now_ns, &unused, error) != OP_OK) return OP_FAILED;
     }
-    list_for_each_safe(at, &named->holders, link) {
+    list_for_each_safe (at, &named->holders, link) {
         if (memcmp(at->owner, request->owner, 16) == 0) break;
         cut(&named->holders, at);
     }
@@ -301,15 +329,15 @@ enum op_result store_break(struct store *store, const struct lock_request *reque
 
 void store_remove_listener(struct store *store, const void *listener) {
     for (size_t i = 0; i < STORE_BUCKETS; i++)
-        list_for_each(named, &store->buckets[i], link)
-            list_for_each(at, &named->waiters, link)
+        list_for_each (named, &store->buckets[i], link)
+            list_for_each (at, &named->waiters, link)
                 if (at->listener == listener) at->listener = NULL;
 }
 
 /* --- records --- */
 
-static bool add_record(struct lock_record **list, int *n, const struct named *named, const struct entry *entry, int place,
-                       int64_t now) {
+static bool add_record(struct lock_record **list, int *n, const struct named *named,
+                       const struct entry *entry, int place, int64_t now) {
     struct lock_record *more = realloc(*list, ((size_t)*n + 1) * sizeof *more);
     if (!more) return false;
     *list = more;
@@ -333,22 +361,24 @@ static bool add_record(struct lock_record **list, int *n, const struct named *na
 
 static bool add_named(struct lock_record **list, int *n, const struct named *named, int64_t now) {
     int place = 0;
-    list_for_each(at, &named->holders, link)
+    list_for_each (at, &named->holders, link)
         if (!add_record(list, n, named, at, 0, now)) return false;
-    list_for_each(at, &named->waiters, link)
+    list_for_each (at, &named->waiters, link)
         if (!add_record(list, n, named, at, ++place, now)) return false;
     return true;
 }
 
-struct lock_record *store_records(struct store *store, const char *name, store_wake *wake, int64_t now_ns, int *ret_n) {
+struct lock_record *store_records(struct store *store, const char *name, store_wake *wake,
+                                  int64_t now_ns, int *ret_n) {
     struct lock_record *list = NULL;
     bool enough = true;
     int n = 0;
     size_t length = name ? strlen(name) : 0;
     for (size_t i = 0; i < STORE_BUCKETS; i++) {
-        list_for_each_safe(named, &store->buckets[i], link) {
+        list_for_each_safe (named, &store->buckets[i], link) {
             if (!enough) break;
-            if (name && (named->length != length || memcmp(named->name, name, length) != 0)) continue;
+            if (name && (named->length != length || memcmp(named->name, name, length) != 0))
+                continue;
             settle(named, NULL, false, wake, now_ns);
             enough = add_named(&list, &n, named, now_ns);
             drop_if_unused(store, named);

@@ -2,24 +2,27 @@
  *   key=MODE          how a name becomes numbers (key.c)
  *   owner=ROLE        the schema must be owned by this role, whose functions are then trusted
  *   pooler=session    what stands between keeps a session whole: do not refuse it
- *   token=off         no tokens and nothing written: efficiency only, and pawl need not be installed
- *   flush=off         a token may be handed out before it is on disk: a crash of the server may repeat it
- *   selftest=on       before the first use, see with two connections that a lock excludes
- *   max_waiters=N     connections of one client that wait at the same time (8); more waiters ask from time to time */
-#include "base/holder_info.h"
-#include "net/pg_conninfo.h"
-#include "backends/postgresql/postgresql.h"
-#include "base/redact.h"
+ *   token=off         no tokens and nothing written: efficiency only, and pawl need not be
+ * installed flush=off         a token may be handed out before it is on disk: a crash of the server
+ * may repeat it selftest=on       before the first use, see with two connections that a lock
+ * excludes max_waiters=N     connections of one client that wait at the same time (8); more waiters
+ * ask from time to time */
 #include "backends/postgresql/errors.h"
+#include "backends/postgresql/postgresql.h"
+#include "base/holder_info.h"
+#include "base/redact.h"
+#include "net/pg_conninfo.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-static bool yes_or(const struct url *url, const char *key, const char *word, bool *ret, pawl_error *error) {
+static bool yes_or(const struct url *url, const char *key, const char *word, bool *ret,
+                   pawl_error *error) {
     const char *value = url_param(url, key);
     *ret = value != NULL;
     if (!value || strcmp(value, word) == 0) return true;
-    error_set(error, PAWL_EINVALID, NULL, "url %s: %s can only be '%s', not '%s'", url->redacted, key, word, value);
+    error_set(error, PAWL_EINVALID, NULL, "url %s: %s can only be '%s', not '%s'", url->redacted,
+              key, word, value);
     return false;
 }
 
@@ -27,9 +30,10 @@ static bool parameters(const struct url *url, struct backend *backend, pawl_erro
     const char *key = url_param(url, "key"), *waiters = url_param(url, "max_waiters");
     bool no_token, no_flush, test;
     if (key && !key_mode_parse(key, &backend->key)) {
-        error_set(error, PAWL_EINVALID, NULL,
-                  "url %s: key is one of hashtextextended hashtext fnv1a63 java31 int8 int4x2, not '%s'", url->redacted,
-                  key);
+        error_set(
+            error, PAWL_EINVALID, NULL,
+            "url %s: key is one of hashtextextended hashtext fnv1a63 java31 int8 int4x2, not '%s'",
+            url->redacted, key);
         return false;
     }
 
@@ -43,11 +47,14 @@ static bool parameters(const struct url *url, struct backend *backend, pawl_erro
 
     backend->max_waiters = 8;
     if (waiters && ((backend->max_waiters = atoi(waiters)) < 1 || backend->max_waiters > 1000)) {
-        error_set(error, PAWL_EINVALID, NULL, "url %s: max_waiters is from 1 to 1000, not '%s'", url->redacted, waiters);
+        error_set(error, PAWL_EINVALID, NULL, "url %s: max_waiters is from 1 to 1000, not '%s'",
+                  url->redacted, waiters);
         return false;
     }
-    if (!yes_or(url, "pooler", "session", &backend->pooler, error) || !yes_or(url, "token", "off", &no_token, error) ||
-        !yes_or(url, "flush", "off", &no_flush, error) || !yes_or(url, "selftest", "on", &test, error))
+    if (!yes_or(url, "pooler", "session", &backend->pooler, error) ||
+        !yes_or(url, "token", "off", &no_token, error) ||
+        !yes_or(url, "flush", "off", &no_flush, error) ||
+        !yes_or(url, "selftest", "on", &test, error))
         return false;
     backend->selftest = test;
     backend->tokens = !no_token;
@@ -79,7 +86,8 @@ PGconn *dsn_start_connection(const struct backend *backend, const struct setting
 
     for (const PQconninfoOption *option = backend->dsn; option->keyword; option++)
         if (option->val) write_option(file, option->keyword, option->val);
-    for (; overrides->name; overrides++) write_option(file, overrides->name, overrides->value);
+    for (; overrides->name; overrides++)
+        write_option(file, overrides->name, overrides->value);
 
     PGconn *conn = fclose(file) == 0 && text ? PQconnectStart(text) : NULL;
     if (text) explicit_bzero(text, length);
@@ -148,7 +156,8 @@ static void report_syntax_error(const struct url *url, pawl_error *error) {
 
 /* For example, libpq reads "host=h;password=p" as one host name, and a URL in PGDATABASE as the
  * name of a database. */
-static bool check_misplaced_secrets(const struct url *url, const struct backend *backend, pawl_error *error) {
+static bool check_misplaced_secrets(const struct url *url, const struct backend *backend,
+                                    pawl_error *error) {
     for (const PQconninfoOption *option = backend->dsn; option->keyword; option++) {
         if (!option->val || redact_is_secret_key(option->keyword)) continue;
         if (!redact_finds_secret(option->val)) continue;
@@ -172,9 +181,9 @@ enum op_result dsn_open(const struct url *url, struct backend **ret, pawl_error 
         good = false;
     }
     /* Checked twice: apply_defaults quotes invalid values, and it adds values. */
-    good = good && check_misplaced_secrets(url, backend, error) && parameters(url, backend, error) &&
-           apply_defaults(backend, error) && check_misplaced_secrets(url, backend, error) &&
-           parse_connect_timeout(backend, error);
+    good = good && check_misplaced_secrets(url, backend, error) &&
+           parameters(url, backend, error) && apply_defaults(backend, error) &&
+           check_misplaced_secrets(url, backend, error) && parse_connect_timeout(backend, error);
     if (good && !statements_make(backend)) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         good = false;

@@ -2,10 +2,10 @@
  *
  * Behind a pooler, other clients use the same server session. So the server is checked first, with
  * queries that change nothing. Settings are changed only in a session that belongs to pawl. */
-#include "os/clock.h"
-#include "backends/postgresql/postgresql.h"
-#include "os/random.h"
 #include "backends/postgresql/errors.h"
+#include "backends/postgresql/postgresql.h"
+#include "os/clock.h"
+#include "os/random.h"
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -30,14 +30,14 @@ static int backend_pid(const PGresult *result) {
 /* Checks ?pooler=session. In session mode, this connection keeps its server process and a second
  * connection never gets that process. A full pool leaves the second one waiting, which is fine. */
 static enum op_result check_pool_mode(struct backend_conn *s, int pid, struct deadline deadline,
-                                    pawl_error *error) {
+                                      pawl_error *error) {
     static const char query[] = "SELECT pg_catalog.pg_backend_pid()";
     struct backend_conn *other = NULL;
     AUTO_RESULT other_result = NULL;
     int64_t half_ms = (deadline.at_ns - clock_now_ns()) / NS_PER_MS / 2;
     if (session_bare(s->backend, within_ms(deadline, MIN(half_ms, 5000)), &other, NULL) == OP_OK)
         query_script(other, query, within_ms(deadline, MIN(half_ms / 2, POOLER_WAIT_MS)),
-                        &other_result, NULL);
+                     &other_result, NULL);
 
     /* Repeat, because a pooler that rotates its connections can return to the same one. */
     enum op_result status = OP_OK;
@@ -61,7 +61,7 @@ static enum op_result check_pool_mode(struct backend_conn *s, int pid, struct de
 }
 
 static enum op_result check_server(struct backend_conn *s, enum how how, struct deadline deadline,
-                                 pawl_error *error) {
+                                   pawl_error *error) {
     static const char query[] =
         "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_is_in_recovery(), "
         "pg_catalog.current_setting('default_transaction_read_only')";
@@ -103,7 +103,8 @@ static void write_restore_query(FILE *file, const struct setting settings[]) {
         "name, setting), ';') "
         "FROM pg_catalog.pg_settings WHERE name OPERATOR(pg_catalog.=) ANY ('{synchronous_commit";
     fputs(start, file);
-    for (; settings->name; settings++) fprintf(file, ",%s", settings->name);
+    for (; settings->name; settings++)
+        fprintf(file, ",%s", settings->name);
     fputs("}')", file);
 }
 
@@ -115,29 +116,33 @@ static void write_set_commands(FILE *file, const struct setting settings[]) {
 }
 
 static enum op_result run_generated(struct backend_conn *s,
-                                  void (*write_sql)(FILE *, const struct setting[]),
-                                  const struct setting settings[], struct deadline deadline,
-                                  PGresult **ret, pawl_error *error) {
+                                    void (*write_sql)(FILE *, const struct setting[]),
+                                    const struct setting settings[], struct deadline deadline,
+                                    PGresult **ret, pawl_error *error) {
     char *sql = NULL;
     size_t length;
     FILE *file = open_memstream(&sql, &length);
     if (file) write_sql(file, settings);
 
     enum op_result status = OP_FAILED;
-    if (file && fclose(file) == 0 && sql) status = query_script(s, sql, deadline, ret, error);
-    else error_set(error, PAWL_EINTERNAL, s->node, "out of memory");
+    if (file && fclose(file) == 0 && sql)
+        status = query_script(s, sql, deadline, ret, error);
+    else
+        error_set(error, PAWL_EINTERNAL, s->node, "out of memory");
     free(sql);
     return status;
 }
 
 /* Overrides the defaults that would end a lock early or change the meaning of a statement. The
  * keepalive times are longer than the client's (connect.c). */
-static enum op_result apply_settings(struct backend_conn *s, struct deadline deadline, pawl_error *error) {
+static enum op_result apply_settings(struct backend_conn *s, struct deadline deadline,
+                                     pawl_error *error) {
     char escaped[2 * sizeof s->backend->application];
     char application[sizeof escaped + 2];
     char idle_s[24];
     char timeout_ms[24];
-    PQescapeStringConn(s->conn, escaped, s->backend->application, strlen(s->backend->application), NULL);
+    PQescapeStringConn(s->conn, escaped, s->backend->application, strlen(s->backend->application),
+                       NULL);
     snprintf(application, sizeof application, "'%s'", escaped);
     snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(s->backend->ttl_ms / 2000, 2));
     snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(s->backend->ttl_ms, 2000));
@@ -164,7 +169,8 @@ static enum op_result apply_settings(struct backend_conn *s, struct deadline dea
 
     if (s->backend->pooler) {
         AUTO_RESULT saved = NULL;
-        enum op_result status = run_generated(s, write_restore_query, settings, deadline, &saved, error);
+        enum op_result status =
+            run_generated(s, write_restore_query, settings, deadline, &saved, error);
         if (status != OP_OK) return status;
         if (!(s->restore_sql = strdup(PQgetvalue(saved, 0, 0)))) {
             error_set(error, PAWL_EINTERNAL, s->node, "out of memory");
@@ -204,15 +210,17 @@ static void restore_session(struct backend_conn *s) {
     free(sql);
 }
 
-static enum op_result handshake(struct backend_conn *s, enum how how, struct deadline deadline, pawl_error *error) {
+static enum op_result handshake(struct backend_conn *s, enum how how, struct deadline deadline,
+                                pawl_error *error) {
     enum op_result result = check_server(s, how, deadline, error);
     if (result == OP_OK) result = apply_settings(s, deadline, error);
     if (result != OP_OK || how != ADMITTED) return result;
     return schema_check(s, true, deadline, error);
 }
 
-static enum op_result connect_and_handshake(struct backend *backend, enum how how, struct deadline deadline,
-                                      struct backend_conn **ret, pawl_error *error) {
+static enum op_result connect_and_handshake(struct backend *backend, enum how how,
+                                            struct deadline deadline, struct backend_conn **ret,
+                                            pawl_error *error) {
     struct backend_conn *s = calloc(1, sizeof *s);
     if (!s) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -231,8 +239,8 @@ static enum op_result connect_and_handshake(struct backend *backend, enum how ho
 }
 
 /* One question about one value, one short answer. false: none, see *error. */
-static bool ask(struct backend_conn *s, const char *sql, const char *value, struct deadline deadline, char ret[32],
-                pawl_error *error) {
+static bool ask(struct backend_conn *s, const char *sql, const char *value,
+                struct deadline deadline, char ret[32], pawl_error *error) {
     AUTO_RESULT result = NULL;
     const char *values[] = {value};
     if (query_once(s, sql, 1, values, deadline, &result, error) != OP_OK) return false;
@@ -240,8 +248,8 @@ static bool ask(struct backend_conn *s, const char *sql, const char *value, stru
     return true;
 }
 
-static enum op_result lock_by_turns(struct backend_conn *a, struct backend_conn *b, const char *key, struct deadline deadline,
-                                  pawl_error *error) {
+static enum op_result lock_by_turns(struct backend_conn *a, struct backend_conn *b, const char *key,
+                                    struct deadline deadline, pawl_error *error) {
     static const char lock[] = "SELECT pg_try_advisory_lock($1::int8)",
                       unlock[] = "SELECT pg_advisory_unlock($1::int8)";
     const struct {
@@ -254,16 +262,20 @@ static enum op_result lock_by_turns(struct backend_conn *a, struct backend_conn 
         answers[i] = *answer;
     }
     if (strcmp(answers, "tfttt") == 0) return OP_OK;
-    for (int i = 0; i < 4; i++) ask(i % 2 ? b : a, unlock, key, deadline, answer, NULL); /* whoever has it */
+    /* whoever has it */
+    for (int i = 0; i < 4; i++)
+        ask(i % 2 ? b : a, unlock, key, deadline, answer, NULL);
     error_set(error, PAWL_EUNSAFE, a->node,
-              "%s only pretends to lock: of two connections that tried, freed and tried again the same advisory lock, "
+              "%s only pretends to lock: of two connections that tried, freed and tried again the "
+              "same advisory lock, "
               "it said %s and not tfttt; use PostgreSQL itself",
               a->node, answers);
     return OP_FAILED;
 }
 
 /* There are servers, and things between, that say yes to every lock. */
-enum op_result session_exclusion(struct backend_conn *a, struct deadline deadline, pawl_error *error) {
+enum op_result session_exclusion(struct backend_conn *a, struct deadline deadline,
+                                 pawl_error *error) {
     struct backend_conn *b;
     int64_t number;
     char key[24];
@@ -276,11 +288,14 @@ enum op_result session_exclusion(struct backend_conn *a, struct deadline deadlin
     return result;
 }
 
-enum op_result session_connect(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error) {
+enum op_result session_connect(struct backend *backend, struct deadline deadline,
+                               struct backend_conn **ret, pawl_error *error) {
     struct backend_conn *s;
-    enum op_result result = connect_and_handshake(backend, backend->tokens ? ADMITTED : GREETED, deadline, &s, error);
+    enum op_result result =
+        connect_and_handshake(backend, backend->tokens ? ADMITTED : GREETED, deadline, &s, error);
     if (result != OP_OK) return result;
-    if (backend->selftest && !atomic_load(&backend->tested)) result = session_exclusion(s, deadline, error);
+    if (backend->selftest && !atomic_load(&backend->tested))
+        result = session_exclusion(s, deadline, error);
     if (result == OP_OK) {
         atomic_store(&backend->tested, true);
         *ret = s;
@@ -290,7 +305,8 @@ enum op_result session_connect(struct backend *backend, struct deadline deadline
     return result;
 }
 
-enum op_result session_bare(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error) {
+enum op_result session_bare(struct backend *backend, struct deadline deadline,
+                            struct backend_conn **ret, pawl_error *error) {
     return connect_and_handshake(backend, BARE, deadline, ret, error);
 }
 
@@ -314,7 +330,8 @@ void session_drop(struct backend_conn *s, bool forked) {
     if (!forked && s->restore_sql && PQstatus(s->conn) == CONNECTION_OK) restore_session(s);
     free(s->restore_sql);
     PQfinish(s->conn);
-    list_for_each_safe(h, &s->held, link) free(h);
+    list_for_each_safe (h, &s->held, link)
+        free(h);
     free(s);
 }
 

@@ -2,11 +2,11 @@
  *
  * libpq's non-blocking API still blocks in name resolution, and it ignores connect_timeout. So this
  * file walks the host list and gives libpq one address at a time. */
-#include "os/clock.h"
-#include "backends/postgresql/postgresql.h"
-#include "os/random.h"
 #include "backends/postgresql/errors.h"
+#include "backends/postgresql/postgresql.h"
 #include "net/resolve.h"
+#include "os/clock.h"
+#include "os/random.h"
 #include <netdb.h>
 #include <poll.h>
 #include <stdio.h>
@@ -24,13 +24,15 @@ enum attempt { CONNECTED, TRY_NEXT, GIVE_UP };
 
 static int list_length(const char *list) {
     int length = 1;
-    for (; *list; list++) length += *list == ',';
+    for (; *list; list++)
+        length += *list == ',';
     return length;
 }
 
 /* A list with a single item applies to every index. */
 static void list_item(const char *list, int index, char *ret, size_t size) {
-    for (const char *comma; index > 0 && (comma = strchr(list, ',')); index--) list = comma + 1;
+    for (const char *comma; index > 0 && (comma = strchr(list, ',')); index--)
+        list = comma + 1;
     snprintf(ret, size, "%.*s", (int)strcspn(list, ","), list);
 }
 
@@ -101,7 +103,8 @@ static enum attempt report_failure(const struct backend_conn *s, pawl_error *err
     return denied || (*state && !starts_with(state, "57P03")) ? GIVE_UP : TRY_NEXT;
 }
 
-static enum attempt wait_connected(struct backend_conn *s, struct deadline deadline, pawl_error *error) {
+static enum attempt wait_connected(struct backend_conn *s, struct deadline deadline,
+                                   pawl_error *error) {
     PostgresPollingStatusType status = PGRES_POLLING_WRITING;
     for (; status != PGRES_POLLING_OK; status = PQconnectPoll(s->conn)) {
         if (PQstatus(s->conn) == CONNECTION_BAD || PQsocket(s->conn) < 0)
@@ -204,12 +207,14 @@ static enum attempt try_host(struct backend_conn *s, int index, struct deadline 
         if (getnameinfo((struct sockaddr *)&found.address[at], found.length[at], target.address,
                         sizeof target.address, NULL, 0, NI_NUMERICHOST) == 0)
             result = try_address(s, &target, time_share(deadline, found.n - i), error);
-        else error_set(error, PAWL_EUNREACHABLE, target.host, "invalid address of %s", target.host);
+        else
+            error_set(error, PAWL_EUNREACHABLE, target.host, "invalid address of %s", target.host);
     }
     return result;
 }
 
-enum op_result connect_to_server(struct backend_conn *s, struct deadline deadline, pawl_error *error) {
+enum op_result connect_to_server(struct backend_conn *s, struct deadline deadline,
+                                 pawl_error *error) {
     int count = MAX(list_length(dsn_value(s->backend, "host")),
                     list_length(dsn_value(s->backend, "hostaddr")));
     int first = (int)first_index(s->backend, count);

@@ -4,10 +4,12 @@
 #include "base/error.h"
 #include <libpq-fe.h>
 
-#define REFUSAL_POOLER                                                                                                 \
-    "a pooler stands between that does not keep sessions whole: a lock there could be somebody else's. Connect to "    \
-    "the "                                                                                                             \
-    "server itself, let the pooler give whole sessions, or lock inside of a transaction, in SQL: pawl.lock(name)"
+#define REFUSAL_POOLER                                                                             \
+    "a pooler stands between that does not keep sessions whole: a lock there could be somebody "   \
+    "else's. Connect to "                                                                          \
+    "the "                                                                                         \
+    "server itself, let the pooler give whole sessions, or lock inside of a transaction, in SQL: " \
+    "pawl.lock(name)"
 
 /* Fills *error (NULL allowed) and returns the PAWL_E... code. */
 int refusal(const PGresult *result, const char *node, pawl_error *error);

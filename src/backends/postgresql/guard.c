@@ -1,10 +1,10 @@
-/* guard.c: guard in a PostgreSQL database: one call of pawl.guard_step (sql/guard.sql) a step, in a transaction of its
- * own.
+/* guard.c: guard in a PostgreSQL database: one call of pawl.guard_step (sql/guard.sql) a step, in a
+ * transaction of its own.
  *
  * A single statement on a connection without settings of its own, so a pooler may stand between. */
+#include "backends/postgresql/postgresql.h"
 #include "guard/store.h"
 #include "os/clock.h"
-#include "backends/postgresql/postgresql.h"
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
@@ -20,7 +20,8 @@ struct guard_store {
     struct backend_conn *conn; /* NULL: not connected */
 };
 
-static int postgresql_guard_open(const struct url *url, struct guard_store **ret, pawl_error *error) {
+static int postgresql_guard_open(const struct url *url, struct guard_store **ret,
+                                 pawl_error *error) {
     struct guard_store *store = calloc(1, sizeof *store);
     pawl_error own = PAWL_ERROR_INIT;
     if (!store) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -40,7 +41,8 @@ static void disconnect(struct guard_store *store) {
     store->conn = NULL;
 }
 
-static bool connect_checked(struct guard_store *store, struct deadline deadline, pawl_error *error) {
+static bool connect_checked(struct guard_store *store, struct deadline deadline,
+                            pawl_error *error) {
     if (session_bare(store->backend, deadline, &store->conn, error) != OP_OK) return false;
     if (schema_check(store->conn, false, deadline, error) == OP_OK) return true;
 
@@ -62,18 +64,20 @@ static bool is_spoilt(const struct guard_store *store) {
     return p.fd < 0 || poll(&p, 1, 0) != 0;
 }
 
-static int failed(struct guard_store *store, enum op_result result, const char *resource, const pawl_error *own,
-                  pawl_error *error) {
+static int failed(struct guard_store *store, enum op_result result, const char *resource,
+                  const pawl_error *own, pawl_error *error) {
     if (own->code == PAWL_EBUSY) /* lock_timeout */
-        return error_set(error, PAWL_ETIMEOUT, own->node, "%s: another transaction kept '%s' locked all the time",
-                         own->node, resource);
+        return error_set(error, PAWL_ETIMEOUT, own->node,
+                         "%s: another transaction kept '%s' locked all the time", own->node,
+                         resource);
     if (result == OP_INDETERMINATE || own->code == PAWL_EUNREACHABLE) disconnect(store);
     error_copy(error, own);
     return own->code;
 }
 
-static int ask_sql(struct guard_store *store, const char *sql, int n, const char *const values[], const char *resource,
-                   struct deadline deadline, PGresult **ret, pawl_error *error) {
+static int ask_sql(struct guard_store *store, const char *sql, int n, const char *const values[],
+                   const char *resource, struct deadline deadline, PGresult **ret,
+                   pawl_error *error) {
     for (;;) {
         pawl_error own = PAWL_ERROR_INIT;
         if (store->conn && is_spoilt(store)) disconnect(store);
@@ -83,9 +87,11 @@ static int ask_sql(struct guard_store *store, const char *sql, int n, const char
         }
         enum op_result result = query_once(store->conn, sql, n, values, deadline, ret, &own);
         if (result == OP_OK) return PAWL_OK;
-        /* the role's default isolation is higher than READ COMMITTED, or a deadlock was ended: nothing was done */
+        /* the role's default isolation is higher than READ COMMITTED, or a deadlock was ended:
+         * nothing was done */
         bool again = strstr(own.message, "(40001)") || strstr(own.message, "(40P01)");
-        if (!again || clock_now_ns() >= deadline.at_ns) return failed(store, result, resource, &own, error);
+        if (!again || clock_now_ns() >= deadline.at_ns)
+            return failed(store, result, resource, &own, error);
     }
 }
 
@@ -106,8 +112,8 @@ static void fill_mark(const PGresult *result, int first, struct guard_mark *ret)
     snprintf(ret->service, sizeof ret->service, "%s", PQgetvalue(result, 0, first + 8));
 }
 
-static int understand(const struct guard_store *store, const PGresult *result, struct guard_state *ret,
-                      pawl_error *error) {
+static int understand(const struct guard_store *store, const PGresult *result,
+                      struct guard_state *ret, pawl_error *error) {
     static const struct {
         const char *word;
         int code;
@@ -118,7 +124,8 @@ static int understand(const struct guard_store *store, const PGresult *result, s
                  {"no-token", PAWL_GNOTOKEN},
                  {"rule", PAWL_EINVALID},
                  {"seq", PAWL_EINVALID}};
-    const char *word = PQntuples(result) == 1 && PQnfields(result) == 11 ? PQgetvalue(result, 0, 0) : "";
+    const char *word =
+        PQntuples(result) == 1 && PQnfields(result) == 11 ? PQgetvalue(result, 0, 0) : "";
     for (size_t i = 0; i < sizeof words / sizeof *words; i++) {
         if (strcmp(words[i].word, word) != 0) continue;
         fill_mark(result, 2, &ret->mark);
@@ -127,7 +134,8 @@ static int understand(const struct guard_store *store, const PGresult *result, s
         return words[i].code;
     }
     return error_set(error, PAWL_EUNREACHABLE, store->conn->node,
-                     "%s: the answer is not of the form that pawl.guard_step gives", store->conn->node);
+                     "%s: the answer is not of the form that pawl.guard_step gives",
+                     store->conn->node);
 }
 
 /* bytea as text; to be freed; NULL: out of memory. */
@@ -224,38 +232,41 @@ static int postgresql_guard_ask(struct guard_store *store, const struct guard_ta
 
 /* --- reading --- */
 
-static int make_record(const char *resource, const PGresult *result, const PGresult *resets, pawl_guard_record **ret) {
+static int make_record(const char *resource, const PGresult *result, const PGresult *resets,
+                       pawl_guard_record **ret) {
     struct guard_mark mark;
     size_t n = (size_t)PQntuples(resets), length = 0;
     pawl_guard_reset_entry *entries = calloc(n + 1, sizeof *entries);
     unsigned char *data = PQunescapeBytea((const unsigned char *)PQgetvalue(result, 0, 9), &length);
     fill_mark(result, 0, &mark);
     for (size_t i = 0; entries && i < n; i++)
-        entries[i] = (pawl_guard_reset_entry){PQgetvalue(resets, (int)i, 3), PQgetvalue(resets, (int)i, 4),
-                                              number(resets, (int)i, 1), number(resets, (int)i, 2),
-                                              number(resets, (int)i, 0) / 1000};
+        entries[i] = (pawl_guard_reset_entry){
+            PQgetvalue(resets, (int)i, 3), PQgetvalue(resets, (int)i, 4), number(resets, (int)i, 1),
+            number(resets, (int)i, 2), number(resets, (int)i, 0) / 1000};
     if (entries && data) *ret = guard_record_new(resource, &mark, data, length, entries, n);
     free(entries);
     PQfreemem(data);
     return *ret ? PAWL_OK : PAWL_EINTERNAL;
 }
 
-static int postgresql_guard_read(struct guard_store *store, const struct guard_target *step, pawl_guard_record **ret,
-                                 pawl_error *error) {
+static int postgresql_guard_read(struct guard_store *store, const struct guard_target *step,
+                                 pawl_guard_record **ret, pawl_error *error) {
     AUTO_RESULT result = NULL;
     AUTO_RESULT resets = NULL;
     struct deadline deadline = {step->deadline_ns, -1};
     const char *values[] = {step->resource};
     int code = ask_sql(store,
-                       "SELECT lock, token, seq, rule, used, written, writer, at_us, service, data FROM pawl.guarded "
+                       "SELECT lock, token, seq, rule, used, written, writer, at_us, service, data "
+                       "FROM pawl.guarded "
                        "WHERE resource OPERATOR(pg_catalog.=) $1::pg_catalog.text",
                        1, values, step->resource, deadline, &result, error);
     if (code) return code;
     if (PQntuples(result) == 0) return PAWL_GNORECORD;
-    code = ask_sql(store,
-                   "SELECT at_us, from_token, to_token, writer, why FROM pawl.guard_reset WHERE resource "
-                   "OPERATOR(pg_catalog.=) $1::pg_catalog.text ORDER BY id",
-                   1, values, step->resource, deadline, &resets, error);
+    code = ask_sql(
+        store,
+        "SELECT at_us, from_token, to_token, writer, why FROM pawl.guard_reset WHERE resource "
+        "OPERATOR(pg_catalog.=) $1::pg_catalog.text ORDER BY id",
+        1, values, step->resource, deadline, &resets, error);
     if (code) return code;
     *ret = NULL;
     code = make_record(step->resource, result, resets, ret);
@@ -264,7 +275,8 @@ static int postgresql_guard_read(struct guard_store *store, const struct guard_t
 
 /* --- preparing --- */
 
-static int postgresql_guard_install(struct guard_store *store, int rule, int64_t deadline_ns, pawl_error *error) {
+static int postgresql_guard_install(struct guard_store *store, int rule, int64_t deadline_ns,
+                                    pawl_error *error) {
     AUTO_RESULT result = NULL;
     struct deadline deadline = {deadline_ns, -1};
     const char *values[] = {guard_rule_name(rule)};
@@ -273,34 +285,38 @@ static int postgresql_guard_install(struct guard_store *store, int rule, int64_t
         error_copy(error, &own);
         return own.code;
     }
-    int code =
-        ask_sql(store,
-                "WITH made AS (INSERT INTO pawl.guard_set (rule) VALUES ($1) ON CONFLICT DO NOTHING RETURNING rule) "
-                "SELECT rule FROM made UNION ALL SELECT rule FROM pawl.guard_set",
-                1, values, "guards", deadline, &result, error);
+    int code = ask_sql(store,
+                       "WITH made AS (INSERT INTO pawl.guard_set (rule) VALUES ($1) ON CONFLICT DO "
+                       "NOTHING RETURNING rule) "
+                       "SELECT rule FROM made UNION ALL SELECT rule FROM pawl.guard_set",
+                       1, values, "guards", deadline, &result, error);
     if (code) return code;
-    const char *there = PQntuples(result) > 0 ? PQgetvalue(result, 0, 0) : values[0]; /* 0: made by another just now */
+    /* 0: made by another just now */
+    const char *there = PQntuples(result) > 0 ? PQgetvalue(result, 0, 0) : values[0];
     if (strcmp(there, values[0]) == 0) return PAWL_OK;
-    return error_set(error, PAWL_EINVALID, store->conn->node, "%s was installed with rule %s, not %s",
-                     store->conn->node, there, values[0]);
+    return error_set(error, PAWL_EINVALID, store->conn->node,
+                     "%s was installed with rule %s, not %s", store->conn->node, there, values[0]);
 }
 
 /* A table or a column that is not there is the user's: the schema answered already. */
-static int postgresql_guard_protect(struct guard_store *store, const char *table, const char *expression,
-                                    int64_t deadline_ns, pawl_error *error) {
+static int postgresql_guard_protect(struct guard_store *store, const char *table,
+                                    const char *expression, int64_t deadline_ns,
+                                    pawl_error *error) {
     AUTO_RESULT layout = NULL;
     AUTO_RESULT result = NULL;
     struct deadline deadline = {deadline_ns, -1};
     const char *values[] = {table, expression};
     pawl_error own = PAWL_ERROR_INIT;
-    int code = ask_sql(
-        store,
-        "SELECT layout, 'pawl.protect(pg_catalog.regclass,pg_catalog.text)'::pg_catalog.regprocedure FROM pawl.meta", 0,
-        NULL, table, deadline, &layout, error);
+    int code = ask_sql(store,
+                       "SELECT layout, "
+                       "'pawl.protect(pg_catalog.regclass,pg_catalog.text)'::pg_catalog."
+                       "regprocedure FROM pawl.meta",
+                       0, NULL, table, deadline, &layout, error);
     if (code) return code;
-    code = ask_sql(store, "SELECT pawl.protect($1::pg_catalog.text::pg_catalog.regclass, $2)", 2, values, table, deadline,
-                   &result, &own);
-    if (code != PAWL_EUNSAFE) error_copy(error, &own);
+    code = ask_sql(store, "SELECT pawl.protect($1::pg_catalog.text::pg_catalog.regclass, $2)", 2,
+                   values, table, deadline, &result, &own);
+    if (code != PAWL_EUNSAFE)
+        error_copy(error, &own);
     else {
         char *blame = strstr(own.message, ": pawl is not installed there");
         error_set(error, code = PAWL_EINVALID, own.node,
@@ -326,14 +342,14 @@ static int postgresql_guard_set_access(struct guard_store *store, const char *ro
 }
 
 static const struct guard_store_ops guard_postgresql = {.scheme = "postgresql",
-                                                   .open = postgresql_guard_open,
-                                                   .close = postgresql_guard_close,
-                                                   .execute = postgresql_guard_ask,
-                                                   .read = postgresql_guard_read,
-                                                   .install = postgresql_guard_install,
-                                                   .protect = postgresql_guard_protect,
-                                                   .set_access = postgresql_guard_set_access,
-                                                   .install_script = pawl_sql};
+                                                        .open = postgresql_guard_open,
+                                                        .close = postgresql_guard_close,
+                                                        .execute = postgresql_guard_ask,
+                                                        .read = postgresql_guard_read,
+                                                        .install = postgresql_guard_install,
+                                                        .protect = postgresql_guard_protect,
+                                                        .set_access = postgresql_guard_set_access,
+                                                        .install_script = pawl_sql};
 
 __attribute__((visibility("default"))) extern const struct guard_store_ops *const pawl_guard_store;
 const struct guard_store_ops *const pawl_guard_store = &guard_postgresql;

@@ -1,13 +1,14 @@
-/* key.c: from a lock's name to the numbers of an advisory lock, so that programs which use advisory locks already meet
- * ours. One bigint and two integers are two spaces that never overlap (PostgreSQL documentation, "Advisory Lock
- * Functions"). sql/lock.sql does the same in SQL.
+/* key.c: from a lock's name to the numbers of an advisory lock, so that programs which use advisory
+ * locks already meet ours. One bigint and two integers are two spaces that never overlap
+ * (PostgreSQL documentation, "Advisory Lock Functions"). sql/lock.sql does the same in SQL.
  *
  *   hashtextextended  the server's hashtextextended(name, 0): the default, 64 bits
  *   hashtext          the server's hashtext(name): what many SQL snippets use, 32 bits
  *   fnv1a63           FNV-1a, 64 bit, without the sign bit: common in Go
  *   java31            String.hashCode() & 0x7fffffff, of the UTF-16 form: common in Java
  *   int8              the name is the number
- *   int4x2            "CLASS/ID": each is a number, or a word, of which the server's hashtext is taken */
+ *   int4x2            "CLASS/ID": each is a number, or a word, of which the server's hashtext is
+ * taken */
 #include "backends/postgresql/postgresql.h"
 #include "base/utf8.h"
 #include <stdio.h>
@@ -25,11 +26,14 @@ static const struct {
     [KEY_INT4X2] = {"int4x2", KEY_PART("$1") ", " KEY_PART("$2")},
 };
 
-const char *key_expression(enum key_mode mode) { return modes[mode].expression; }
+const char *key_expression(enum key_mode mode) {
+    return modes[mode].expression;
+}
 
 const char *key_number(enum key_mode mode) {
-    return mode == KEY_INT4X2 ? "((" KEY_PART("$1") ")::int8 << 32 | ((" KEY_PART("$2") ")::int8 & 4294967295))"
-                              : modes[mode].expression;
+    return mode == KEY_INT4X2
+               ? "((" KEY_PART("$1") ")::int8 << 32 | ((" KEY_PART("$2") ")::int8 & 4294967295))"
+               : modes[mode].expression;
 }
 
 bool key_mode_parse(const char *text, enum key_mode *ret) {
@@ -43,7 +47,8 @@ bool key_mode_parse(const char *text, enum key_mode *ret) {
 
 static int64_t fnv1a63(const unsigned char *s, size_t n) {
     uint64_t hash = UINT64_C(14695981039346656037);
-    for (size_t i = 0; i < n; i++) hash = (hash ^ s[i]) * UINT64_C(1099511628211);
+    for (size_t i = 0; i < n; i++)
+        hash = (hash ^ s[i]) * UINT64_C(1099511628211);
     return (int64_t)(hash & INT64_MAX);
 }
 
@@ -76,8 +81,10 @@ static bool number(const char *text, size_t length, int64_t low, int64_t high, c
 /* What looks like a number is one, and has one spelling; all else is a word. */
 static bool part(const char *text, size_t length, char ret[], size_t size) {
     size_t sign = length > 0 && (*text == '-' || *text == '+'), digits = 0;
-    while (sign + digits < length && text[sign + digits] >= '0' && text[sign + digits] <= '9') digits++;
-    if (digits > 0 && sign + digits == length) return number(text, length, INT32_MIN, INT32_MAX, ret);
+    while (sign + digits < length && text[sign + digits] >= '0' && text[sign + digits] <= '9')
+        digits++;
+    if (digits > 0 && sign + digits == length)
+        return number(text, length, INT32_MIN, INT32_MAX, ret);
     snprintf(ret, size, "%.*s", (int)length, text);
     return length > 0;
 }
@@ -88,7 +95,8 @@ static bool two_parts(const char *name, size_t length, struct key *ret, pawl_err
         part(slash + 1, length - (size_t)(slash - name) - 1, ret->text[1], sizeof ret->text[1]))
         return true;
     error_set(error, PAWL_EINVALID, NULL,
-              "with key=int4x2 a lock is named CLASS/ID, each a number of 32 bits or a word, as orders/45892");
+              "with key=int4x2 a lock is named CLASS/ID, each a number of 32 bits or a word, as "
+              "orders/45892");
     return false;
 }
 
@@ -108,21 +116,28 @@ int key_shown(const char *name, int64_t ret[2]) {
     return 2;
 }
 
-bool key_of(enum key_mode mode, const char *name, size_t length, struct key *ret, pawl_error *error) {
+bool key_of(enum key_mode mode, const char *name, size_t length, struct key *ret,
+            pawl_error *error) {
     *ret = (struct key){.expression = modes[mode].expression, .n = mode == KEY_INT4X2 ? 2 : 1};
     ret->values[0] = ret->text[0];
     ret->values[1] = ret->text[1];
     switch (mode) {
     case KEY_HASHTEXTEXTENDED:
-    case KEY_HASHTEXT: ret->values[0] = name; return true;
+    case KEY_HASHTEXT:
+        ret->values[0] = name;
+        return true;
     case KEY_FNV1A63:
-        snprintf(ret->text[0], sizeof ret->text[0], "%lld", (long long)fnv1a63((const unsigned char *)name, length));
+        snprintf(ret->text[0], sizeof ret->text[0], "%lld",
+                 (long long)fnv1a63((const unsigned char *)name, length));
         return true;
     case KEY_JAVA31:
-        snprintf(ret->text[0], sizeof ret->text[0], "%lld", (long long)java31((const unsigned char *)name, length));
+        snprintf(ret->text[0], sizeof ret->text[0], "%lld",
+                 (long long)java31((const unsigned char *)name, length));
         return true;
-    case KEY_INT4X2: return two_parts(name, length, ret, error);
-    case KEY_INT8: break;
+    case KEY_INT4X2:
+        return two_parts(name, length, ret, error);
+    case KEY_INT8:
+        break;
     }
     if (number(name, length, INT64_MIN, INT64_MAX, ret->text[0])) return true;
     error_set(error, PAWL_EINVALID, NULL, "with key=int8 a lock is named by a number of 64 bits");

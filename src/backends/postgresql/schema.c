@@ -1,21 +1,23 @@
 /* schema.c: checks the owner and the layout of the schema before a connection uses it. */
-#include "os/clock.h"
 #include "backends/postgresql/postgresql.h"
+#include "os/clock.h"
 #include <stdio.h>
 #include <stdlib.h>
 
 extern const char pawl_connect_sql[]; /* sql/connect.sql */
 
 enum op_result schema_check(struct backend_conn *conn, bool admit, struct deadline deadline,
-                          pawl_error *error) {
+                            pawl_error *error) {
     /* DO takes no parameters. In hexadecimal the name needs no quoting. */
     const char *owner = conn->backend->owner;
     char owner_hex[2 * sizeof conn->backend->owner] = "";
-    for (size_t i = 0; owner[i]; i++) snprintf(owner_hex + 2 * i, 3, "%02x", (unsigned char)owner[i]);
+    for (size_t i = 0; owner[i]; i++)
+        snprintf(owner_hex + 2 * i, 3, "%02x", (unsigned char)owner[i]);
 
     char admission[64] = "";
     if (admit)
-        snprintf(admission, sizeof admission, "SELECT pawl.admit(%lld)", (long long)clock_wall_us());
+        snprintf(admission, sizeof admission, "SELECT pawl.admit(%lld)",
+                 (long long)clock_wall_us());
 
     /* One implicit transaction: it stops at the first error, and the search path ends with it. */
     char *script;

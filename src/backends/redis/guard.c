@@ -1,13 +1,13 @@
 /* guard.c: guard in a Redis server: one script a step (guard.lua), one hash a resource.
  *
- *   prefix "%g:" enc(resource)   the record: lock token seq rule used written by at service data resets reset:N
- *   prefix "%g"                  the set's rule
- * As durable as the server is: with appendfsync=always an accepted write is on its disk; a failover may lose the last
- * ones. Names are encoded as those of locks; with the prefix in braces all keys are in one slot. */
-#include "guard/store.h"
-#include "os/clock.h"
+ *   prefix "%g:" enc(resource)   the record: lock token seq rule used written by at service data
+ * resets reset:N prefix "%g"                  the set's rule As durable as the server is: with
+ * appendfsync=always an accepted write is on its disk; a failover may lose the last ones. Names are
+ * encoded as those of locks; with the prefix in braces all keys are in one slot. */
 #include "backends/redis/conn.h"
+#include "guard/store.h"
 #include "net/resp/errors.h"
+#include "os/clock.h"
 #include <inttypes.h>
 #include <poll.h>
 #include <stdio.h>
@@ -21,7 +21,7 @@ extern const struct backend_ops *const pawl_backend;
 struct guard_store {
     struct backend *backend;
     struct backend_conn *conn; /* NULL: not connected */
-    int64_t used_ns;            /* when it was last asked something */
+    int64_t used_ns;           /* when it was last asked something */
 };
 
 static int redis_guard_open(const struct url *url, struct guard_store **ret, pawl_error *error) {
@@ -62,7 +62,8 @@ static bool is_spoilt(struct guard_store *store) {
 }
 
 /* A question came to nothing; the connection is kept if the server refused. */
-static int failed(struct guard_store *store, enum op_result result, const pawl_error *own, pawl_error *error) {
+static int failed(struct guard_store *store, enum op_result result, const pawl_error *own,
+                  pawl_error *error) {
     if (result == OP_INDETERMINATE || own->code == PAWL_EUNREACHABLE) disconnect(store);
     error_copy(error, own);
     return own->code;
@@ -74,11 +75,12 @@ static bool is_primary(const struct guard_store *store, struct deadline deadline
     return !watch || watch_ask(&store->backend->place, watch, deadline, NULL) == OP_OK;
 }
 
-static int ready(struct guard_store *store, const char *verb, const char *resource, struct deadline deadline,
-                 pawl_error *error) {
+static int ready(struct guard_store *store, const char *verb, const char *resource,
+                 struct deadline deadline, pawl_error *error) {
     pawl_error own = PAWL_ERROR_INIT;
     if (store->conn && (is_spoilt(store) || !is_primary(store, deadline))) disconnect(store);
-    if (!store->conn && pawl_backend->connect(store->backend, deadline, &store->conn, &own) != OP_OK) {
+    if (!store->conn &&
+        pawl_backend->connect(store->backend, deadline, &store->conn, &own) != OP_OK) {
         store->conn = NULL;
         error_copy(error, &own);
         return own.code;
@@ -93,23 +95,27 @@ struct record_keys {
     size_t record_length, set_length;
 };
 
-static void keys_for(const struct guard_store *store, const char *resource, struct record_keys *ret) {
+static void keys_for(const struct guard_store *store, const char *resource,
+                     struct record_keys *ret) {
     const struct resp_config *place = &store->backend->place;
     struct resp_keys keys;
     resp_lock_keys(place, resource, strlen(resource), &keys);
-    ret->record_length =
-        (size_t)snprintf(ret->record, sizeof ret->record, "%s%%g:%.*s", place->prefix,
-                         (int)(keys.lock_length - place->prefix_length), keys.lock + place->prefix_length);
+    ret->record_length = (size_t)snprintf(
+        ret->record, sizeof ret->record, "%s%%g:%.*s", place->prefix,
+        (int)(keys.lock_length - place->prefix_length), keys.lock + place->prefix_length);
     ret->set_length = (size_t)snprintf(ret->set, sizeof ret->set, "%s%%g", place->prefix);
 }
 
-static int64_t number(const redisReply *reply) { return strtoll(reply->str, NULL, 10); }
+static int64_t number(const redisReply *reply) {
+    return strtoll(reply->str, NULL, 10);
+}
 
 static const struct word {
     const char *word;
     int code;
-} words[] = {{"stale", PAWL_GSTALE},      {"wrong-lock", PAWL_GWRONGLOCK}, {"damaged", PAWL_GBADTOKEN},
-             {"no-token", PAWL_GNOTOKEN}, {"no-record", PAWL_GNORECORD},   {"rule", PAWL_EINVALID},
+} words[] = {{"stale", PAWL_GSTALE},        {"wrong-lock", PAWL_GWRONGLOCK},
+             {"damaged", PAWL_GBADTOKEN},   {"no-token", PAWL_GNOTOKEN},
+             {"no-record", PAWL_GNORECORD}, {"rule", PAWL_EINVALID},
              {"seq", PAWL_EINVALID}};
 
 static void fill_mark(const char *const fields[9], struct guard_mark *ret) {
@@ -125,26 +131,33 @@ static void fill_mark(const char *const fields[9], struct guard_mark *ret) {
 }
 
 /* The answer of the script. */
-static int understand(struct guard_store *store, const redisReply *reply, struct guard_state *ret, pawl_error *error) {
+static int understand(struct guard_store *store, const redisReply *reply, struct guard_state *ret,
+                      pawl_error *error) {
     const char *fields[9];
     bool good = reply->type == REDIS_REPLY_ARRAY && reply->elements == 11;
     if (reply->type == REDIS_REPLY_STATUS) return PAWL_OK;
-    for (size_t i = 0; good && i < 11; i++) good = reply->element[i]->type == REDIS_REPLY_STRING;
+    for (size_t i = 0; good && i < 11; i++)
+        good = reply->element[i]->type == REDIS_REPLY_STRING;
     for (size_t i = 0; good && i < sizeof words / sizeof *words; i++) {
         if (strcmp(words[i].word, reply->element[0]->str) != 0) continue;
-        for (int k = 0; k < 9; k++) fields[k] = reply->element[k + 2]->str;
+        for (int k = 0; k < 9; k++)
+            fields[k] = reply->element[k + 2]->str;
         fill_mark(fields, &ret->mark);
         ret->now_us = number(reply->element[1]);
         ret->checked = words[i].code != PAWL_GNORECORD;
         return words[i].code;
     }
     return error_set(error, PAWL_EUNREACHABLE, store->conn->wire.node,
-                     "%s: the answer is not of the form that the guard's script gives", store->conn->wire.node);
+                     "%s: the answer is not of the form that the guard's script gives",
+                     store->conn->wire.node);
 }
 
-static int redis_guard_ask(struct guard_store *store, const struct guard_target *step, const struct guard_request *q,
-                           struct guard_state *ret, pawl_error *error) {
-    static const char *const verbs[] = {"seal", "put", "reset"}, *const doing[] = {"sealing", "writing", "resetting"};
+static int redis_guard_ask(struct guard_store *store, const struct guard_target *step,
+                           const struct guard_request *q, struct guard_state *ret,
+                           pawl_error *error) {
+    static const char *const verbs[] = {"seal", "put", "reset"}, *const doing[] = {"sealing",
+                                                                                   "writing",
+                                                                                   "resetting"};
     AUTO_REPLY reply = NULL;
     struct deadline deadline = {step->deadline_ns, -1};
     struct record_keys keys;
@@ -152,8 +165,8 @@ static int redis_guard_ask(struct guard_store *store, const struct guard_target 
     char token[24], seq[24];
     pawl_error own = PAWL_ERROR_INIT;
     if (q->length > DATA_MAX)
-        return error_set(error, PAWL_EINVALID, NULL, "'%s': more than 32 MiB are too much for a Redis record",
-                         step->resource);
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "'%s': more than 32 MiB are too much for a Redis record", step->resource);
     int code = ready(store, doing[q->intent], step->resource, deadline, error);
     if (code) return code;
     keys_for(store, step->resource, &keys);
@@ -170,13 +183,15 @@ static int redis_guard_ask(struct guard_store *store, const struct guard_target 
     if (q->intent == GUARD_WRITE) resp_arg(&a, q->data ? q->data : "", q->length);
     if (q->intent == GUARD_RESET) resp_arg_string(&a, q->reason);
     enum op_result result = call_script(store->conn, &script_guard, &a, 2, deadline, &reply, &own);
-    return result == OP_OK ? understand(store, reply, ret, error) : failed(store, result, &own, error);
+    return result == OP_OK ? understand(store, reply, ret, error)
+                           : failed(store, result, &own, error);
 }
 
 /* --- reading --- */
 
-static int request(struct guard_store *store, const char *const w[], const char *key, size_t length, const char *value,
-                    struct deadline deadline, redisReply **ret, pawl_error *error) {
+static int request(struct guard_store *store, const char *const w[], const char *key, size_t length,
+                   const char *value, struct deadline deadline, redisReply **ret,
+                   pawl_error *error) {
     pawl_error own = PAWL_ERROR_INIT;
     struct resp_args a = {.n = 0};
     resp_arg_string(&a, w[0]);
@@ -196,7 +211,9 @@ static bool parse_reset(char *text, pawl_guard_reset_entry *ret) {
     char *why = strchr(text, '\n'), *by = why ? strchr(why + 1, '\n') : NULL;
     if (!by) return false;
     *why = *by = 0;
-    if (sscanf(text, "%" SCNd64 " %" SCNd64 " %" SCNd64 "%n", &at_us, &ret->from, &ret->to, &end) != 3 || text[end])
+    if (sscanf(text, "%" SCNd64 " %" SCNd64 " %" SCNd64 "%n", &at_us, &ret->from, &ret->to, &end) !=
+            3 ||
+        text[end])
         return false;
     ret->at_ms = at_us / 1000;
     ret->reason = why + 1;
@@ -204,13 +221,16 @@ static bool parse_reset(char *text, pawl_guard_reset_entry *ret) {
     return true;
 }
 
-/* The fields of the hash; NULL without error text: it is no record. Changes the texts of the reply. */
+/* The fields of the hash; NULL without error text: it is no record. Changes the texts of the reply.
+ */
 static pawl_guard_record *record_of(const char *resource, const redisReply *hash) {
-    static const char *const names[] = {"lock", "token", "seq", "rule", "used", "written", "by", "at", "service"};
+    static const char *const names[] = {"lock",    "token", "seq", "rule",   "used",
+                                        "written", "by",    "at",  "service"};
     const char *fields[9] = {"", "", "", "", "", "", "", "", ""}, *data = "";
     struct guard_mark mark;
     size_t length = 0, n = 0, most = 0;
-    for (size_t i = 0; i + 1 < hash->elements; i += 2) most += strncmp(hash->element[i]->str, "reset:", 6) == 0;
+    for (size_t i = 0; i + 1 < hash->elements; i += 2)
+        most += strncmp(hash->element[i]->str, "reset:", 6) == 0;
     pawl_guard_reset_entry *resets = calloc(most + 1, sizeof *resets);
     bool good = resets;
     for (size_t i = 0; i + 1 < hash->elements && good; i += 2) {
@@ -220,8 +240,10 @@ static pawl_guard_record *record_of(const char *resource, const redisReply *hash
         for (int k = 0; k < 9; k++)
             if (strcmp(names[k], name) == 0) fields[k] = value->str;
         size_t at = strncmp(name, "reset:", 6) == 0 ? strtoul(name + 6, NULL, 10) : 0;
-        if (at > most) good = false;
-        else if (at && (good = parse_reset(value->str, &resets[at - 1]))) n++;
+        if (at > most)
+            good = false;
+        else if (at && (good = parse_reset(value->str, &resets[at - 1])))
+            n++;
     }
     fill_mark(fields, &mark);
     if (!good || n != most || !mark.rule || !*mark.lock || !mark.token) {
@@ -233,16 +255,16 @@ static pawl_guard_record *record_of(const char *resource, const redisReply *hash
     return record;
 }
 
-static int redis_guard_read(struct guard_store *store, const struct guard_target *step, pawl_guard_record **ret,
-                            pawl_error *error) {
+static int redis_guard_read(struct guard_store *store, const struct guard_target *step,
+                            pawl_guard_record **ret, pawl_error *error) {
     AUTO_REPLY hash = NULL;
     struct deadline deadline = {step->deadline_ns, -1};
     struct record_keys keys;
     int code = ready(store, "reading", step->resource, deadline, error);
     if (code) return code;
     keys_for(store, step->resource, &keys);
-    code = request(store, (const char *const[]){"HGETALL", NULL}, keys.record, keys.record_length, NULL, deadline, &hash,
-                    error);
+    code = request(store, (const char *const[]){"HGETALL", NULL}, keys.record, keys.record_length,
+                   NULL, deadline, &hash, error);
     if (code) return code;
     if (hash->elements == 0) return PAWL_GNORECORD;
     *ret = record_of(step->resource, hash);
@@ -252,7 +274,8 @@ static int redis_guard_read(struct guard_store *store, const struct guard_target
                      store->conn->wire.node, keys.record);
 }
 
-static int redis_guard_install(struct guard_store *store, int rule, int64_t deadline_ns, pawl_error *error) {
+static int redis_guard_install(struct guard_store *store, int rule, int64_t deadline_ns,
+                               pawl_error *error) {
     AUTO_REPLY set = NULL;
     AUTO_REPLY there = NULL;
     struct deadline deadline = {deadline_ns, -1};
@@ -260,23 +283,25 @@ static int redis_guard_install(struct guard_store *store, int rule, int64_t dead
     int code = ready(store, "preparing", "guards", deadline, error);
     if (code) return code;
     keys_for(store, "", &keys);
-    code = request(store, (const char *const[]){"SETNX", NULL}, keys.set, keys.set_length, guard_rule_name(rule),
-                    deadline, &set, error);
+    code = request(store, (const char *const[]){"SETNX", NULL}, keys.set, keys.set_length,
+                   guard_rule_name(rule), deadline, &set, error);
     if (code == PAWL_OK)
-        code =
-            request(store, (const char *const[]){"GET", NULL}, keys.set, keys.set_length, NULL, deadline, &there, error);
+        code = request(store, (const char *const[]){"GET", NULL}, keys.set, keys.set_length, NULL,
+                       deadline, &there, error);
     if (code) return code;
-    if (there->type == REDIS_REPLY_STRING && strcmp(there->str, guard_rule_name(rule)) == 0) return PAWL_OK;
-    return error_set(error, PAWL_EINVALID, store->conn->wire.node, "%s was installed with rule %.20s, not %s",
-                     store->conn->wire.node, there->str ? there->str : "?", guard_rule_name(rule));
+    if (there->type == REDIS_REPLY_STRING && strcmp(there->str, guard_rule_name(rule)) == 0)
+        return PAWL_OK;
+    return error_set(error, PAWL_EINVALID, store->conn->wire.node,
+                     "%s was installed with rule %.20s, not %s", store->conn->wire.node,
+                     there->str ? there->str : "?", guard_rule_name(rule));
 }
 
 static const struct guard_store_ops guard_redis = {.scheme = "redis",
-                                              .open = redis_guard_open,
-                                              .close = redis_guard_close,
-                                              .execute = redis_guard_ask,
-                                              .read = redis_guard_read,
-                                              .install = redis_guard_install};
+                                                   .open = redis_guard_open,
+                                                   .close = redis_guard_close,
+                                                   .execute = redis_guard_ask,
+                                                   .read = redis_guard_read,
+                                                   .install = redis_guard_install};
 
 __attribute__((visibility("default"))) extern const struct guard_store_ops *const pawl_guard_store;
 const struct guard_store_ops *const pawl_guard_store = &guard_redis;

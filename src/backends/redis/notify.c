@@ -1,10 +1,11 @@
-/* notify.c: one subscription a client, to a channel of its own. The scripts publish there "g <owner>": ask now, or
- * "n <ms> <owner>": look in so many milliseconds. A message is a hint only; the truth is the lock's key, and a waiter
- * that was not told looks by itself in the end. notify_fd is an epoll descriptor over the socket, a timer for the looks,
- * and an eventfd by which a session says that it was connected to another server than this. */
-#include "os/clock.h"
+/* notify.c: one subscription a client, to a channel of its own. The scripts publish there "g
+ * <owner>": ask now, or "n <ms> <owner>": look in so many milliseconds. A message is a hint only;
+ * the truth is the lock's key, and a waiter that was not told looks by itself in the end. notify_fd
+ * is an epoll descriptor over the socket, a timer for the looks, and an eventfd by which a session
+ * says that it was connected to another server than this. */
 #include "backends/redis/conn.h"
 #include "net/resp/errors.h"
+#include "os/clock.h"
 #include <ctype.h>
 #include <errno.h>
 #include <stdio.h>
@@ -22,16 +23,18 @@ struct look {
 struct notifier {
     struct resp_conn wire;
     int epoll_fd, timer_fd;
-    uint64_t server;    /* as bk->dialled */
-    int64_t armed_ns;   /* when the timer fires; INT64_MAX: never */
-    struct look *looks; /* in no order: there are as many as locks that this client is the second to wait for */
+    uint64_t server;  /* as bk->dialled */
+    int64_t armed_ns; /* when the timer fires; INT64_MAX: never */
+    /* in no order: there are as many as locks that this client is the second to wait for */
+    struct look *looks;
     size_t n, size;
 };
 
 /* FNV-1a; 0 is kept for "none yet". */
 static uint64_t hash(const char *run_id) {
     uint64_t h = UINT64_C(14695981039346656037);
-    for (; *run_id; run_id++) h = (h ^ (unsigned char)*run_id) * UINT64_C(1099511628211);
+    for (; *run_id; run_id++)
+        h = (h ^ (unsigned char)*run_id) * UINT64_C(1099511628211);
     return h ? h : 1;
 }
 
@@ -85,10 +88,12 @@ enum op_result notify_open(struct backend *backend, struct deadline deadline, pa
     if (backend->kick_fd < 0) backend->kick_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     if (h->epoll_fd < 0 || h->timer_fd < 0 || backend->kick_fd < 0)
         error_errno(error, PAWL_EINTERNAL, NULL, "cannot make descriptors");
-    else result = redis_connect_primary(backend, channel, deadline, &h->wire, run_id, &watch, error);
+    else
+        result = redis_connect_primary(backend, channel, deadline, &h->wire, run_id, &watch, error);
     watch_end(&watch, false);
     if (result == OP_OK) result = subscribed(h, deadline, error);
-    if (result == OP_OK && (!watch_fd(h, h->wire.fd) || !watch_fd(h, h->timer_fd) || !watch_fd(h, backend->kick_fd))) {
+    if (result == OP_OK &&
+        (!watch_fd(h, h->wire.fd) || !watch_fd(h, h->timer_fd) || !watch_fd(h, backend->kick_fd))) {
         error_errno(error, PAWL_EINTERNAL, NULL, "cannot watch descriptors");
         result = OP_FAILED;
     }
@@ -104,7 +109,9 @@ enum op_result notify_open(struct backend *backend, struct deadline deadline, pa
     return OP_OK;
 }
 
-int notify_fd(struct backend *backend) { return backend->notifier ? backend->notifier->epoll_fd : -1; }
+int notify_fd(struct backend *backend) {
+    return backend->notifier ? backend->notifier->epoll_fd : -1;
+}
 
 void notify_close(struct backend *backend, bool forked) {
     if (backend->notifier) end(backend->notifier, forked);
@@ -184,12 +191,15 @@ static void message(struct notifier *h, const char *text, notify_wake_fn *wake, 
     }
 }
 
-enum op_result notify_read(struct backend *backend, notify_wake_fn *wake, void *data, pawl_error *error) {
+enum op_result notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
+                           pawl_error *error) {
     struct notifier *h = backend->notifier;
     eventfd_t kicks;
     if (!h) return OP_OK;
-    if (atomic_exchange(&backend->kicked, false) && eventfd_read(backend->kick_fd, &kicks) == 0 && backend->dialled != h->server) {
-        error_set(error, PAWL_EUNREACHABLE, h->wire.node, "%s is not the primary any more", h->wire.node);
+    if (atomic_exchange(&backend->kicked, false) && eventfd_read(backend->kick_fd, &kicks) == 0 &&
+        backend->dialled != h->server) {
+        error_set(error, PAWL_EUNREACHABLE, h->wire.node, "%s is not the primary any more",
+                  h->wire.node);
         notify_close(backend, false);
         return OP_FAILED;
     }

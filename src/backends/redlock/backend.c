@@ -1,6 +1,6 @@
 #include "backends/redlock/redlock.h"
-#include "os/clock.h"
 #include "module.h"
+#include "os/clock.h"
 #include "os/random.h"
 #include <poll.h>
 #include <stdio.h>
@@ -9,7 +9,8 @@
 
 #define BATCH 48      /* lives in one renewal script */
 #define CONNECT_MS 50 /* once a quorum is there, the others have so long to come */
-_Static_assert(3 + 1 + 2 * BATCH + 1 + 3 * BATCH <= RESP_MAX_ARGS, "script; meta, keys, id and arguments of each life");
+_Static_assert(3 + 1 + 2 * BATCH + 1 + 3 * BATCH <= RESP_MAX_ARGS,
+               "script; meta, keys, id and arguments of each life");
 
 /* --- texts --- */
 
@@ -23,7 +24,8 @@ void names_of(const struct backend *backend, const struct lock_request *c, struc
     ret->turn[kind] = 't';
 }
 
-void attempt_text(const struct backend *backend, const unsigned char owner[16], unsigned k, char ret[RESP_OWNER_LEN + 1]) {
+void attempt_text(const struct backend *backend, const unsigned char owner[16], unsigned k,
+                  char ret[RESP_OWNER_LEN + 1]) {
     unsigned char value[16];
     memcpy(value, owner, 16);
     unsigned last = ((unsigned)value[14] << 8 | value[15]) + k;
@@ -39,15 +41,18 @@ struct tally { /* of one lock */
     int yes, no;
 };
 
-/* How many of these answers were votes: one without its memory has no lock, but does not vote either. */
+/* How many of these answers were votes: one without its memory has no lock, but does not vote
+ * either. */
 static int votes(const struct backend_conn *s, const struct tally *t) {
     return t->yes + t->no - __builtin_popcount(s->voteless);
 }
 
-/* RELEASE of one lock at all instances; not waited for longer than it takes to be sure. Where a connection broke before
- * the answer came, it is asked once more, and "not ours" says nothing then: it may be so since the first time. */
-static enum op_result release_one(struct backend_conn *s, const struct lock_request *c, const char *value, size_t length,
-                                const char *most, bool undo, struct deadline deadline, pawl_error *error) {
+/* RELEASE of one lock at all instances; not waited for longer than it takes to be sure. Where a
+ * connection broke before the answer came, it is asked once more, and "not ours" says nothing then:
+ * it may be so since the first time. */
+static enum op_result release_one(struct backend_conn *s, const struct lock_request *c,
+                                  const char *value, size_t length, const char *most, bool undo,
+                                  struct deadline deadline, pawl_error *error) {
     struct backend *backend = s->backend;
     struct request q = {.script = &script_release, .keys = 3, .args.n = 3};
     struct names names;
@@ -57,7 +62,8 @@ static enum op_result release_one(struct backend_conn *s, const struct lock_requ
     s->name = c->name;
     names_of(backend, c, &names);
     attempt_text(backend, c->owner, 0, member);
-    snprintf(member + RESP_OWNER_LEN, sizeof member - RESP_OWNER_LEN, "%s", c->holder_info ? c->holder_info : "");
+    snprintf(member + RESP_OWNER_LEN, sizeof member - RESP_OWNER_LEN, "%s",
+             c->holder_info ? c->holder_info : "");
     snprintf(channel, sizeof channel, "%s%%w:", backend->place.prefix);
     resp_arg(&q.args, names.keys.lock, names.keys.lock_length);
     resp_arg(&q.args, names.keys.queue, names.keys.queue_length);
@@ -65,34 +71,42 @@ static enum op_result release_one(struct backend_conn *s, const struct lock_requ
     resp_arg(&q.args, value, length);
     resp_arg_string(&q.args, most);
     resp_arg_string(&q.args, channel);
-    if (undo || claim_came_ms(c)) resp_arg_string(&q.args, member); /* it may wait somewhere still */
+    /* it may wait somewhere still */
+    if (undo || claim_came_ms(c)) resp_arg_string(&q.args, member);
     round_start(s, &q, everybody(s), c->ttl_ms, deadline);
     /* An undo goes to all that can be reached; a release is over when a quorum said so. */
     for (redisReply *reply;
-         (undo || (t.yes < backend->quorum && t.no <= backend->n - backend->quorum)) && round_next(s, &i, &reply) == OP_OK;
+         (undo || (t.yes < backend->quorum && t.no <= backend->n - backend->quorum)) &&
+         round_next(s, &i, &reply) == OP_OK;
          freeReplyObject(reply)) {
-        if (reply->type != REDIS_REPLY_INTEGER) round_verdict(s, i, reply);
-        else if (reply->integer) t.yes++;
-        else if (undo || !(s->again >> i & 1)) t.no++;
+        if (reply->type != REDIS_REPLY_INTEGER)
+            round_verdict(s, i, reply);
+        else if (reply->integer)
+            t.yes++;
+        else if (undo || !(s->again >> i & 1))
+            t.no++;
         else
-            error_set(&s->nodes[i].why, PAWL_EUNREACHABLE, s->nodes[i].node, "%s: its answer was lost",
-                      s->nodes[i].node);
+            error_set(&s->nodes[i].why, PAWL_EUNREACHABLE, s->nodes[i].node,
+                      "%s: its answer was lost", s->nodes[i].node);
     }
-    if (t.yes >= backend->quorum || (undo && t.yes && t.yes + t.no >= backend->quorum)) return OP_OK;
+    if (t.yes >= backend->quorum || (undo && t.yes && t.yes + t.no >= backend->quorum))
+        return OP_OK;
     if (t.no > backend->n - backend->quorum) return OP_REJECTED;
     if (!round_cut(s, error)) round_no_quorum(s, t.yes + t.no, error);
     return OP_INDETERMINATE;
 }
 
-static enum op_result redlock_cancel(struct backend_conn *s, struct lock_request *c, struct deadline deadline, pawl_error *error) {
+static enum op_result redlock_cancel(struct backend_conn *s, struct lock_request *c,
+                                     struct deadline deadline, pawl_error *error) {
     char base[RESP_OWNER_LEN + 1];
     s->verb = "giving up";
     attempt_text(s->backend, c->owner, 0, base);
     return release_one(s, c, base, BASE_CHARS, "", true, deadline, error);
 }
 
-static enum op_result redlock_release(struct backend_conn *s, struct lock_grant *const g[], int n, struct deadline deadline,
-                                    enum op_result ret[], pawl_error *error) {
+static enum op_result redlock_release(struct backend_conn *s, struct lock_grant *const g[], int n,
+                                      struct deadline deadline, enum op_result ret[],
+                                      pawl_error *error) {
     enum op_result result = OP_OK;
     s->verb = "releasing";
     for (int i = 0; i < n; i++) {
@@ -100,9 +114,9 @@ static enum op_result redlock_release(struct backend_conn *s, struct lock_grant 
         const struct grant *of = g[i]->priv;
         snprintf(most, sizeof most, "%llu", (unsigned long long)g[i]->token);
         attempt_text(s->backend, g[i]->request->owner, claim_attempt(g[i]->request), value);
-        ret[i] = result == OP_OK
-                     ? release_one(s, g[i]->request, of ? of->value : value, RESP_OWNER_LEN, most, false, deadline, error)
-                     : OP_INDETERMINATE;
+        ret[i] = result == OP_OK ? release_one(s, g[i]->request, of ? of->value : value,
+                                               RESP_OWNER_LEN, most, false, deadline, error)
+                                 : OP_INDETERMINATE;
         if (ret[i] > OP_REJECTED) result = ret[i];
     }
     return result;
@@ -115,11 +129,14 @@ struct renewal { /* texts of one lock in a batch */
     char value[RESP_OWNER_LEN + 1], most[24], ttl[24];
 };
 
-static void renewal_of(const struct backend *backend, const struct lock_grant *g, int64_t ttl_ms, struct renewal *ret) {
+static void renewal_of(const struct backend *backend, const struct lock_grant *g, int64_t ttl_ms,
+                       struct renewal *ret) {
     const struct grant *of = g->priv;
     names_of(backend, g->request, &ret->names);
-    if (of) memcpy(ret->value, of->value, sizeof ret->value);
-    else attempt_text(backend, g->request->owner, claim_attempt(g->request), ret->value);
+    if (of)
+        memcpy(ret->value, of->value, sizeof ret->value);
+    else
+        attempt_text(backend, g->request->owner, claim_attempt(g->request), ret->value);
     snprintf(ret->most, sizeof ret->most, "%llu", (unsigned long long)g->token);
     snprintf(ret->ttl, sizeof ret->ttl, "%lld", (long long)ttl_ms);
 }
@@ -130,11 +147,14 @@ static bool decided(const struct backend *backend, const struct tally t[], int n
     return true;
 }
 
-static void lacks_it(struct redlock_node *p) { error_set(&p->why, PAWL_ELOST, p->node, "%s: does not have it", p->node); }
+static void lacks_it(struct redlock_node *p) {
+    error_set(&p->why, PAWL_ELOST, p->node, "%s: does not have it", p->node);
+}
 
-/* One round, in whatever epoch each instance is: no number is given in it. One that lost its memory says no. */
-static void renew_round(struct backend_conn *s, struct backend_lease *const leases[], int n, struct renewal texts[],
-                        struct deadline deadline, struct tally t[]) {
+/* One round, in whatever epoch each instance is: no number is given in it. One that lost its memory
+ * says no. */
+static void renew_round(struct backend_conn *s, struct backend_lease *const leases[], int n,
+                        struct renewal texts[], struct deadline deadline, struct tally t[]) {
     struct request q = {.script = &script_commit, .keys = 1 + 2 * n, .args.n = 3};
     char meta[RESP_PREFIX_MAX + 8];
     int i;
@@ -152,17 +172,21 @@ static void renew_round(struct backend_conn *s, struct backend_lease *const leas
         resp_arg_string(&q.args, texts[i].most);
     }
     round_start(s, &q, everybody(s), leases[0]->ttl_ms, deadline);
-    for (redisReply *reply; !decided(s->backend, t, n) && round_next(s, &i, &reply) == OP_OK; freeReplyObject(reply)) {
+    for (redisReply *reply; !decided(s->backend, t, n) && round_next(s, &i, &reply) == OP_OK;
+         freeReplyObject(reply)) {
         bool newer = false, abstains = round_abstains(s, i, reply, &newer);
-        bool fine = reply->type == REDIS_REPLY_STRING && reply->len == (size_t)n + 1 && reply->str[0] == 'S';
+        bool fine = reply->type == REDIS_REPLY_STRING && reply->len == (size_t)n + 1 &&
+                    reply->str[0] == 'S';
         if (!abstains && !fine) round_verdict(s, i, reply);
-        for (int j = 0; j < n && (abstains || fine); j++) fine && reply->str[j + 1] == '1' ? t[j].yes++ : t[j].no++;
+        for (int j = 0; j < n && (abstains || fine); j++)
+            fine && reply->str[j + 1] == '1' ? t[j].yes++ : t[j].no++;
         if (fine && n == 1 && reply->str[1] != '1') lacks_it(&s->nodes[i]);
     }
 }
 
-static enum op_result redlock_renew(struct backend_conn *s, struct backend_lease *const leases[], int n, struct deadline deadline,
-                                  enum op_result ret[], int64_t ret_remaining_ms[], pawl_error *error) {
+static enum op_result redlock_renew(struct backend_conn *s, struct backend_lease *const leases[],
+                                    int n, struct deadline deadline, enum op_result ret[],
+                                    int64_t ret_remaining_ms[], pawl_error *error) {
     struct renewal *texts = malloc((size_t)(n < BATCH ? n : BATCH) * sizeof *texts);
     if (!texts) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -175,9 +199,9 @@ static enum op_result redlock_renew(struct backend_conn *s, struct backend_lease
         s->name = leases[from]->grant->request->name;
         renew_round(s, leases + from, many, texts, deadline, t);
         for (int i = 0; i < many; i++) {
-            ret[from + i] = t[i].yes >= s->backend->quorum            ? OP_OK
+            ret[from + i] = t[i].yes >= s->backend->quorum                 ? OP_OK
                             : t[i].no > s->backend->n - s->backend->quorum ? OP_REJECTED
-                                                                 : OP_INDETERMINATE;
+                                                                           : OP_INDETERMINATE;
             ret_remaining_ms[from + i] = ret[from + i] == OP_OK ? leases[from + i]->ttl_ms : 0;
             if (ret[from + i] == OP_INDETERMINATE) round_no_quorum(s, votes(s, &t[i]), error);
         }
@@ -187,8 +211,8 @@ static enum op_result redlock_renew(struct backend_conn *s, struct backend_lease
 }
 
 /* A glance: SEAL would say it, but changes the ttl. */
-static enum op_result redlock_verify(struct backend_conn *s, const struct lock_grant *g, struct deadline deadline,
-                                  pawl_error *error) {
+static enum op_result redlock_verify(struct backend_conn *s, const struct lock_grant *g,
+                                     struct deadline deadline, pawl_error *error) {
     struct request q = {.script = &script_verify, .keys = 2, .args.n = 3};
     struct renewal r;
     struct tally t = {0, 0};
@@ -203,11 +227,15 @@ static enum op_result redlock_verify(struct backend_conn *s, const struct lock_g
     resp_arg_string(&q.args, r.value);
     resp_arg_string(&q.args, r.most);
     round_start(s, &q, everybody(s), g->request->ttl_ms, deadline);
-    for (redisReply *reply; !decided(s->backend, &t, 1) && round_next(s, &i, &reply) == OP_OK; freeReplyObject(reply)) {
+    for (redisReply *reply; !decided(s->backend, &t, 1) && round_next(s, &i, &reply) == OP_OK;
+         freeReplyObject(reply)) {
         bool newer = false, abstains = round_abstains(s, i, reply, &newer);
-        if (reply->type == REDIS_REPLY_STRING) abstains || strcmp(reply->str, "S1") ? t.no++ : t.yes++;
-        else round_verdict(s, i, reply);
-        if (reply->type == REDIS_REPLY_STRING && strcmp(reply->str, "S0") == 0) lacks_it(&s->nodes[i]);
+        if (reply->type == REDIS_REPLY_STRING)
+            abstains || strcmp(reply->str, "S1") ? t.no++ : t.yes++;
+        else
+            round_verdict(s, i, reply);
+        if (reply->type == REDIS_REPLY_STRING && strcmp(reply->str, "S0") == 0)
+            lacks_it(&s->nodes[i]);
     }
     if (t.yes >= s->backend->quorum) return OP_OK;
     if (t.no > s->backend->n - s->backend->quorum) return OP_REJECTED;
@@ -224,7 +252,8 @@ static void redlock_end(struct lock_grant *g, bool forked) {
 /* --- sessions --- */
 
 void redlock_drop(struct backend_conn *s, bool forked) {
-    for (int i = 0; i < s->backend->n; i++) node_close(&s->nodes[i], forked);
+    for (int i = 0; i < s->backend->n; i++)
+        node_close(&s->nodes[i], forked);
     free(s);
 }
 
@@ -232,7 +261,8 @@ void redlock_drop(struct backend_conn *s, bool forked) {
 static void connect_all(struct backend_conn *s, struct deadline deadline) {
     struct backend *backend = s->backend;
     int64_t soft_ns = INT64_MAX;
-    for (int i = 0; i < backend->n; i++) node_connect(&s->nodes[i], deadline);
+    for (int i = 0; i < backend->n; i++)
+        node_connect(&s->nodes[i], deadline);
     for (;;) {
         struct pollfd fds[NODES_MAX + 1];
         int ready = 0, slow = 0, empty = 0;
@@ -250,9 +280,12 @@ static void connect_all(struct backend_conn *s, struct deadline deadline) {
         int64_t now = clock_now_ns();
         bool first_start = ready >= backend->quorum && empty == ready;
         if (ready >= backend->quorum && soft_ns == INT64_MAX)
-            soft_ns = clock_after_ms(now, first_start ? BEGIN_MS : backend->timeout_ms ? backend->timeout_ms : CONNECT_MS);
+            soft_ns = clock_after_ms(now, first_start           ? BEGIN_MS
+                                          : backend->timeout_ms ? backend->timeout_ms
+                                                                : CONNECT_MS);
         int64_t at_ns = soft_ns < deadline.at_ns ? soft_ns : deadline.at_ns;
-        if (n == 0 || now >= at_ns || (ready >= backend->quorum && slow == (int)n && !first_start)) break;
+        if (n == 0 || now >= at_ns || (ready >= backend->quorum && slow == (int)n && !first_start))
+            break;
         fds[n] = (struct pollfd){.fd = deadline.cancel_fd, .events = POLLIN};
         if (poll(fds, n + 1, clock_poll_ms(now, at_ns)) > 0 && fds[n].revents) break;
     }
@@ -271,7 +304,8 @@ static bool check_setup(const struct backend_conn *s, pawl_error *error) {
         const struct redlock_node *p = &s->nodes[i];
         if (p->refused && p->greeting.replica) {
             error_set(error, PAWL_EUNSAFE, p->node,
-                      "%s is a replica: redlock wants independent instances, for a replica may lack what its primary "
+                      "%s is a replica: redlock wants independent instances, for a replica may "
+                      "lack what its primary "
                       "has granted",
                       p->node);
             return false;
@@ -281,9 +315,11 @@ static bool check_setup(const struct backend_conn *s, pawl_error *error) {
             return false;
         }
         for (int j = 0; j < i && p->state == NODE_READY; j++) {
-            if (s->nodes[j].state != NODE_READY || strcmp(s->nodes[j].greeting.run_id, p->greeting.run_id) != 0)
+            if (s->nodes[j].state != NODE_READY ||
+                strcmp(s->nodes[j].greeting.run_id, p->greeting.run_id) != 0)
                 continue;
-            error_set(error, PAWL_EUNSAFE, p->node, "%s and %s are the same Redis instance: it would vote twice",
+            error_set(error, PAWL_EUNSAFE, p->node,
+                      "%s and %s are the same Redis instance: it would vote twice",
                       s->nodes[j].node, p->node);
             return false;
         }
@@ -291,7 +327,8 @@ static bool check_setup(const struct backend_conn *s, pawl_error *error) {
     return true;
 }
 
-enum op_result redlock_connect(struct backend *backend, struct deadline deadline, struct backend_conn **ret, pawl_error *error) {
+enum op_result redlock_connect(struct backend *backend, struct deadline deadline,
+                               struct backend_conn **ret, pawl_error *error) {
     struct backend_conn *s = calloc(1, sizeof *s + (size_t)backend->n * sizeof *s->nodes);
     int ready = 0;
     if (!s) {
@@ -304,9 +341,11 @@ enum op_result redlock_connect(struct backend *backend, struct deadline deadline
     s->deadline.cancel_fd = deadline.cancel_fd;
     memset(s->epoch, '0', EPOCH_CHARS);
     s->epoch[16] = '.';
-    for (int i = 0; i < backend->n; i++) node_init(&s->nodes[i], &backend->place, &backend->place.hosts[i]);
+    for (int i = 0; i < backend->n; i++)
+        node_init(&s->nodes[i], &backend->place, &backend->place.hosts[i]);
     connect_all(s, deadline);
-    for (int i = 0; i < backend->n; i++) ready += s->nodes[i].state == NODE_READY;
+    for (int i = 0; i < backend->n; i++)
+        ready += s->nodes[i].state == NODE_READY;
     bool fine = check_setup(s, error);
     if (fine && ready < backend->quorum) {
         fine = false;
@@ -355,17 +394,19 @@ static enum op_result parse(const struct url *url, struct backend *backend, pawl
     backend->durable = durable && strcmp(durable, "yes") == 0;
     backend->n = (int)backend->place.n_hosts;
     backend->quorum = backend->n / 2 + 1;
-    if (backend->place.n_hosts > NODES_MAX) return refuse(url, PAWL_EUNSUPPORTED, "15 instances at the most", error);
+    if (backend->place.n_hosts > NODES_MAX)
+        return refuse(url, PAWL_EUNSUPPORTED, "15 instances at the most", error);
     if (backend->n < 3)
         return refuse(url, PAWL_EUNSAFE,
                       "redlock needs three independent instances or more: one is redis:, and two "
                       "cannot lose one",
                       error);
     if (backend->n % 2 == 0 && !quorum)
-        return refuse(url, PAWL_EUNSAFE,
-                      "an even number of instances survives no more failures than one less: name an "
-                      "odd number, or say quorum=",
-                      error);
+        return refuse(
+            url, PAWL_EUNSAFE,
+            "an even number of instances survives no more failures than one less: name an "
+            "odd number, or say quorum=",
+            error);
     if (quorum && !number(quorum, backend->quorum, backend->n, &backend->quorum))
         return refuse(url, PAWL_EUNSAFE, "a quorum is more than half of the instances", error);
     for (int i = 0; i < backend->n; i++)

@@ -1,9 +1,9 @@
-/* errors.c: what is said where there is no quorum: how many there are, and each instance with its fault. Those with the
- * same fault are named together; where there is no room for all, names are shortened in the middle, then some are only
- * counted. */
-#include "os/clock.h"
+/* errors.c: what is said where there is no quorum: how many there are, and each instance with its
+ * fault. Those with the same fault are named together; where there is no room for all, names are
+ * shortened in the middle, then some are only counted. */
 #include "backends/redlock/redlock.h"
 #include "base/utf8.h"
+#include "os/clock.h"
 #include <ctype.h>
 #include <stdio.h>
 #include <string.h>
@@ -24,7 +24,8 @@ struct faults {
 /* The start of a text that says the same again is left out. */
 static const char *past(const char *text, const char *start, const char *end) {
     size_t n = strlen(start), m = strlen(end);
-    return n && strncmp(text, start, n) == 0 && strncmp(text + n, end, m) == 0 ? text + n + m : text;
+    return n && strncmp(text, start, n) == 0 && strncmp(text + n, end, m) == 0 ? text + n + m
+                                                                               : text;
 }
 
 static void fault_of(const struct backend_conn *s, int i, struct faults *ret) {
@@ -34,7 +35,8 @@ static void fault_of(const struct backend_conn *s, int i, struct faults *ret) {
     bool missing = (s->asked & ~(s->heard | s->failed)) >> i & 1;
     ret->silent[i] = missing || (p->state != NODE_READY && p->why.code == PAWL_EUNREACHABLE);
     *ret->text[i] = 0;
-    if (!p->why.code && missing) snprintf(ret->text[i], FAULT_SIZE, WITHIN " %lld ms", (long long)round_took_ms(s));
+    if (!p->why.code && missing)
+        snprintf(ret->text[i], FAULT_SIZE, WITHIN " %lld ms", (long long)round_took_ms(s));
     if (!p->why.code) return;
     text = past(text, p->node, ": ");
     text = past(text, p->node, " ");
@@ -52,8 +54,10 @@ static void shorten(const char *text, size_t most, char *ret) {
         strcpy(ret, text);
         return;
     }
-    while (head > 0 && utf8_is_continuation(text[head])) head--;
-    while (utf8_is_continuation(text[tail])) tail++;
+    while (head > 0 && utf8_is_continuation(text[head]))
+        head--;
+    while (utf8_is_continuation(text[tail]))
+        tail++;
     sprintf(ret, "%.*s...%s", (int)head, text, text + tail);
 }
 
@@ -61,16 +65,19 @@ static void shorten(const char *text, size_t most, char *ret) {
 static void cut(char *text, size_t most) {
     size_t n = most - 3;
     if (strlen(text) <= most) return;
-    while (n > 0 && text[n] != ' ') n--;
-    while (n > 0 && isdigit((unsigned char)text[n - 1])) do
+    while (n > 0 && text[n] != ' ')
+        n--;
+    while (n > 0 && isdigit((unsigned char)text[n - 1]))
+        do
             n--;
         while (n > 0 && text[n] != ' ');
     strcpy(text + (n ? n : most - 3), "...");
 }
 
-/* The instances that have the fault of the first of them: "a:1, b:1: does not answer", of so many names at the most. */
-static int group(const struct backend_conn *s, const struct faults *f, int first, int most, size_t width, char *ret,
-                 size_t size) {
+/* The instances that have the fault of the first of them: "a:1, b:1: does not answer", of so many
+ * names at the most. */
+static int group(const struct backend_conn *s, const struct faults *f, int first, int most,
+                 size_t width, char *ret, size_t size) {
     char fault[FAULT_SIZE], node[sizeof s->nodes->node];
     int named = 0, all = 0;
     size_t used = 0;
@@ -89,16 +96,19 @@ static int group(const struct backend_conn *s, const struct faults *f, int first
 }
 
 /* false: not all of them are named. */
-static bool list(const struct backend_conn *s, const struct faults *f, size_t width, char *ret, size_t size) {
+static bool list(const struct backend_conn *s, const struct faults *f, size_t width, char *ret,
+                 size_t size) {
     char text[NODES_MAX * (sizeof s->nodes->node + 2) + FAULT_SIZE];
     int left = 0;
     bool whole = true;
     size_t used = 0;
     *ret = 0;
-    for (int i = 0; i < s->backend->n; i++) left += *f->text[i] != 0;
+    for (int i = 0; i < s->backend->n; i++)
+        left += *f->text[i] != 0;
     for (int i = 0; i < s->backend->n && left; i++) {
         bool told = !*f->text[i];
-        for (int j = 0; j < i && !told; j++) told = strcmp(f->text[i], f->text[j]) == 0;
+        for (int j = 0; j < i && !told; j++)
+            told = strcmp(f->text[i], f->text[j]) == 0;
         if (told) continue;
         int most = NODES_MAX, of = group(s, f, i, most, width, text, sizeof text);
         size_t room = size - used - (left > of ? MORE_SIZE : 0) - 3;
@@ -147,29 +157,39 @@ void round_no_quorum(const struct backend_conn *s, int answered, pawl_error *err
     static const size_t widths[] = {sizeof s->nodes->node - 1, 60, 32, 24};
     const struct backend *backend = s->backend;
     struct faults f;
-    char name[NAME_MOST + 4], head[sizeof error->message], faults[sizeof error->message], way_out[120] = "";
-    for (int i = 0; i < backend->n; i++) fault_of(s, i, &f);
+    char name[NAME_MOST + 4], head[sizeof error->message], faults[sizeof error->message],
+        way_out[120] = "";
+    for (int i = 0; i < backend->n; i++)
+        fault_of(s, i, &f);
     const struct count c = count(s, &f);
     bool first = c.ready && c.empty == c.ready; /* so it looks, and then all of them are needed */
     int code = PAWL_EUNREACHABLE;
-    if (backend->n - c.lost - c.unsafe < backend->quorum && !first) code = PAWL_EUNSAFE;
-    else if (backend->n - c.denied < backend->quorum) code = PAWL_EDENIED;
-    if (backend->n - c.lost < backend->quorum && !first) strcpy(way_out, ". Say where the tokens go on: pawl init --floor");
+    if (backend->n - c.lost - c.unsafe < backend->quorum && !first)
+        code = PAWL_EUNSAFE;
+    else if (backend->n - c.denied < backend->quorum)
+        code = PAWL_EDENIED;
+    if (backend->n - c.lost < backend->quorum && !first)
+        strcpy(way_out, ". Say where the tokens go on: pawl init --floor");
     else if (first)
-        strcpy(way_out, ". None of those that answer has anything: a first start needs all of them (else: pawl init "
+        strcpy(way_out, ". None of those that answer has anything: a first start needs all of them "
+                        "(else: pawl init "
                         "--floor)");
     else if (c.waiting && backend->n - c.waiting < backend->quorum)
         strcpy(way_out, ". Whoever knows that no lock is held ends the wait: pawl init --floor");
     else if (c.late && backend->n - c.late < backend->quorum && s->ttl_ms > 0)
-        snprintf(way_out, sizeof way_out, ". If they are only slow, a ttl of %lld ms is too short for them",
+        snprintf(way_out, sizeof way_out,
+                 ". If they are only slow, a ttl of %lld ms is too short for them",
                  (long long)s->ttl_ms);
     shorten(s->name, NAME_MOST, name);
     snprintf(head, sizeof head, *name ? "%s '%s'" : "%s%s", s->verb, name);
     const char *did = c.without ? "have it" : c.all_silent ? "answer" : "vote";
     size_t used = strlen(head);
-    used += (size_t)snprintf(head + used, sizeof head - used, ": no quorum: %d of %d instances %s, %d are needed",
+    used += (size_t)snprintf(head + used, sizeof head - used,
+                             ": no quorum: %d of %d instances %s, %d are needed",
                              answered - c.without, backend->n, did, backend->quorum);
     size_t room = sizeof error->message - used - 2 - strlen(way_out);
-    for (size_t i = 0; i < sizeof widths / sizeof *widths && !list(s, &f, widths[i], faults, room); i++) continue;
+    for (size_t i = 0; i < sizeof widths / sizeof *widths && !list(s, &f, widths[i], faults, room);
+         i++)
+        continue;
     error_set(error, code, NULL, "%s%s%s%s", head, *faults ? ": " : "", faults, way_out);
 }

@@ -1,9 +1,9 @@
-/* fanout.c: one question to many instances at once. It is over as soon as whoever asked knows enough, and never waits
- * for the slow ones while a quorum has answered: for each of them once, for its time limit, and not again before it has
- * caught up. */
-#include "os/clock.h"
-#include "net/resp/errors.h"
+/* fanout.c: one question to many instances at once. It is over as soon as whoever asked knows
+ * enough, and never waits for the slow ones while a quorum has answered: for each of them once, for
+ * its time limit, and not again before it has caught up. */
 #include "backends/redlock/redlock.h"
+#include "net/resp/errors.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <poll.h>
 #include <stdio.h>
@@ -15,8 +15,12 @@
 #define VOTELESS_MS 1000 /* it hangs on the slow ones then */
 #define LONG_MS 1000     /* who is silent for longer is not slow */
 
-static bool in(nodes set, int i) { return set >> i & 1; }
-static nodes one(int i) { return 1u << i; }
+static bool in(nodes set, int i) {
+    return set >> i & 1;
+}
+static nodes one(int i) {
+    return 1u << i;
+}
 
 static int64_t timeout_ms(const struct backend *backend, int64_t ttl_ms) {
     if (backend->timeout_ms) return backend->timeout_ms;
@@ -31,8 +35,10 @@ static void ask(struct backend_conn *s, int i) {
         q->args.value[q->epoch_arg] = s->epoch;
         q->args.length[q->epoch_arg] = EPOCH_CHARS;
     }
-    if (node_ask(p, q->script, &q->args, q->keys)) s->sent |= one(i), s->reached |= one(i);
-    else if (p->state == NODE_READY) s->failed |= one(i); /* it owes us too much */
+    if (node_ask(p, q->script, &q->args, q->keys))
+        s->sent |= one(i), s->reached |= one(i);
+    else if (p->state == NODE_READY)
+        s->failed |= one(i); /* it owes us too much */
 }
 
 struct deadline round_share(struct deadline deadline, int requests) {
@@ -41,7 +47,8 @@ struct deadline round_share(struct deadline deadline, int requests) {
     return deadline;
 }
 
-void round_start(struct backend_conn *s, struct request *q, nodes whom, int64_t ttl_ms, struct deadline deadline) {
+void round_start(struct backend_conn *s, struct request *q, nodes whom, int64_t ttl_ms,
+                 struct deadline deadline) {
     s->request = q;
     s->asked = whom;
     s->sent = s->heard = s->failed = s->redialled = s->reached = s->again = s->voteless = 0;
@@ -54,7 +61,8 @@ void round_start(struct backend_conn *s, struct request *q, nodes whom, int64_t 
         struct redlock_node *p = &s->nodes[i];
         redisReply *none;
         p->stale = p->owed;
-        bool behind = p->owed > 0 && atomic_load_explicit(&s->backend->slow[i], memory_order_relaxed);
+        bool behind =
+            p->owed > 0 && atomic_load_explicit(&s->backend->slow[i], memory_order_relaxed);
         if (p->owed >= NODE_DRAIN || behind) (void)node_hear(p, &none); /* all of it is stale */
         if (in(whom, i) && p->state == NODE_READY) ask(s, i);
     }
@@ -102,11 +110,14 @@ static nodes missing(const struct backend_conn *s, bool *ret_worth) {
     nodes left = s->asked & ~(s->heard | s->failed);
     *ret_worth = false;
     for (int i = 0; i < s->backend->n; i++)
-        if (in(left, i) && !atomic_load_explicit(&s->backend->slow[i], memory_order_relaxed)) *ret_worth = true;
+        if (in(left, i) && !atomic_load_explicit(&s->backend->slow[i], memory_order_relaxed))
+            *ret_worth = true;
     return left;
 }
 
-int64_t round_took_ms(const struct backend_conn *s) { return (clock_now_ns() - s->began_ns) / NS_PER_MS; }
+int64_t round_took_ms(const struct backend_conn *s) {
+    return (clock_now_ns() - s->began_ns) / NS_PER_MS;
+}
 
 static void call_late(struct backend_conn *s, nodes late, bool slow) {
     char within[32] = "";
@@ -115,8 +126,8 @@ static void call_late(struct backend_conn *s, nodes late, bool slow) {
     for (int i = 0; i < s->backend->n; i++) {
         if (!in(late, i)) continue;
         if (slow) atomic_store_explicit(&s->backend->slow[i], true, memory_order_relaxed);
-        error_set(&s->nodes[i].why, PAWL_EUNREACHABLE, s->nodes[i].node, "%s: does not answer%s", s->nodes[i].node,
-                  within);
+        error_set(&s->nodes[i].why, PAWL_EUNREACHABLE, s->nodes[i].node, "%s: does not answer%s",
+                  s->nodes[i].node, within);
     }
 }
 
@@ -155,7 +166,9 @@ enum op_result round_next(struct backend_conn *s, int *ret_i, redisReply **ret) 
         bool sure = __builtin_popcount(s->heard & ~s->voteless) >= s->enough;
         nodes left = missing(s, &worth);
         if (!left || (sure && !worth)) return OP_REJECTED;
-        int64_t at_ns = sure ? s->patience_ns : enough ? clock_after_ms(s->patience_ns, VOTELESS_MS) : s->deadline.at_ns;
+        int64_t at_ns = sure     ? s->patience_ns
+                        : enough ? clock_after_ms(s->patience_ns, VOTELESS_MS)
+                                 : s->deadline.at_ns;
         if (at_ns > s->deadline.at_ns) at_ns = s->deadline.at_ns;
         int result = wait(s, left, at_ns);
         if (result == 1) continue;
@@ -175,7 +188,9 @@ void round_verdict(struct backend_conn *s, int i, const redisReply *reply) {
     struct redlock_node *p = &s->nodes[i];
     p->wire.action = s->verb;
     p->wire.name = s->name;
-    resp_map_error(&p->wire, reply->str ? reply->str : "an answer of another form than was asked for", &p->why);
+    resp_map_error(&p->wire,
+                   reply->str ? reply->str : "an answer of another form than was asked for",
+                   &p->why);
 }
 
 /* --- who does not vote --- */
@@ -186,7 +201,8 @@ void adopt_epoch(struct backend_conn *s, const char *epoch) {
 
 const char *node_ready_text(const struct redlock_node *p, char ret[48]) {
     int64_t left = p->ready_ns - clock_now_ns();
-    snprintf(ret, 48, "votes again in %lld s", (long long)(left > 0 ? (left + NS_PER_S - 1) / NS_PER_S : 0));
+    snprintf(ret, 48, "votes again in %lld s",
+             (long long)(left > 0 ? (left + NS_PER_S - 1) / NS_PER_S : 0));
     return ret;
 }
 
@@ -198,8 +214,8 @@ void node_is_lost(struct redlock_node *p) {
 
 void node_waits(struct redlock_node *p) {
     char when[48];
-    error_set(&p->why, PAWL_EUNREACHABLE, p->node, "%s: came back without its memory and %s", p->node,
-              node_ready_text(p, when));
+    error_set(&p->why, PAWL_EUNREACHABLE, p->node, "%s: came back without its memory and %s",
+              p->node, node_ready_text(p, when));
 }
 
 bool round_abstains(struct backend_conn *s, int i, const redisReply *reply, bool *ret_newer) {
@@ -212,7 +228,8 @@ bool round_abstains(struct backend_conn *s, int i, const redisReply *reply, bool
         node_is_lost(p);
         return true;
     }
-    if (what != 'E' && s->request->epoch_arg) memcpy(p->epoch, s->epoch, EPOCH_CHARS); /* else it had said so */
+    /* else it had said so */
+    if (what != 'E' && s->request->epoch_arg) memcpy(p->epoch, s->epoch, EPOCH_CHARS);
     if (what == 'W') {
         p->lost = false;
         s->voteless |= one(i);

@@ -1,7 +1,7 @@
 #include "backends/redlock/node.h"
 #include "base/backoff.h"
-#include "os/clock.h"
 #include "net/resp/errors.h"
+#include "os/clock.h"
 #include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -16,13 +16,15 @@
 #define BACKOFF_LAST_MS 1000
 #define HANDSHAKE_MS 3000 /* TLS */
 
-void node_init(struct redlock_node *p, const struct resp_config *place, const struct url_host *host) {
+void node_init(struct redlock_node *p, const struct resp_config *place,
+               const struct url_host *host) {
     memset(p, 0, sizeof *p);
     p->place = place;
     p->host = host;
     p->fd = p->wire.fd = -1;
     p->why = (pawl_error)PAWL_ERROR_INIT;
-    snprintf(p->node, sizeof p->node, strchr(host->host, ':') ? "[%.110s]:%d" : "%.110s:%d", host->host, host->port);
+    snprintf(p->node, sizeof p->node, strchr(host->host, ':') ? "[%.110s]:%d" : "%.110s:%d",
+             host->host, host->port);
 }
 
 void node_close(struct redlock_node *p, bool quiet) {
@@ -68,8 +70,10 @@ void node_connect(struct redlock_node *p, struct deadline deadline) {
     if (p->state != NODE_CLOSED || clock_now_ns() < p->retry_ns) return;
     p->refused = false;
     p->address = 0;
-    if (resolve(p->host->host, p->host->port, deadline, &p->resolved, &p->why) == OP_OK) connect_next(p);
-    else node_close(p, true);
+    if (resolve(p->host->host, p->host->port, deadline, &p->resolved, &p->why) == OP_OK)
+        connect_next(p);
+    else
+        node_close(p, true);
 }
 
 static void handshake(struct redlock_node *p, struct deadline deadline) {
@@ -112,7 +116,8 @@ static void connected(struct redlock_node *p, struct deadline deadline) {
     }
     p->state = NODE_SHAKING;
     p->shaken_ns = clock_after_ms(clock_now_ns(), HANDSHAKE_MS);
-    if (tls_open(p->fd, &p->place->tls_options, p->host->host, p->node, &p->tls, &p->why) == OP_OK) {
+    if (tls_open(p->fd, &p->place->tls_options, p->host->host, p->node, &p->tls, &p->why) ==
+        OP_OK) {
         shake(p, deadline);
     } else {
         p->refused = true;
@@ -141,14 +146,17 @@ static void dialled(struct redlock_node *p, struct deadline deadline) {
 
 /* The same process as was admitted, and not promoted since (check_voter.lua). */
 static bool is_admitted(const struct resp_handshake *g, const char *meta) {
-    return memcmp(meta + 109, g->replication_id, 40) == 0 || (memcmp(meta + 68, g->run_id, 40) == 0 && !g->promoted);
+    return memcmp(meta + 109, g->replication_id, 40) == 0 ||
+           (memcmp(meta + 68, g->run_id, 40) == 0 && !g->promoted);
 }
 
 /* What it keeps, and whether that is its own. */
 static bool read_meta(struct redlock_node *p, const redisReply *reply) {
     p->empty = reply->type == REDIS_REPLY_NIL;
     if (reply->type == REDIS_REPLY_ERROR) {
-        resp_map_error(&p->wire, resp_error_has_code(reply->str, "WRONGTYPE") ? "PAWLMETA" : reply->str, &p->why);
+        resp_map_error(&p->wire,
+                       resp_error_has_code(reply->str, "WRONGTYPE") ? "PAWLMETA" : reply->str,
+                       &p->why);
         return false;
     }
     if (!p->empty && (reply->type != REDIS_REPLY_STRING || reply->len != META_CHARS)) {
@@ -173,7 +181,8 @@ static void greeted(struct redlock_node *p) {
         if (result == OP_FAILED) {
             fine = false;
         } else if (p->greeting.next < 4) {
-            fine = resp_handshake_step(p->place, &p->wire, reply, &p->greeting, &p->why) != OP_FAILED;
+            fine =
+                resp_handshake_step(p->place, &p->wire, reply, &p->greeting, &p->why) != OP_FAILED;
             p->refused = !fine && (p->greeting.replica || p->why.code != PAWL_EUNREACHABLE);
         } else {
             fine = read_meta(p, reply);
@@ -184,21 +193,26 @@ static void greeted(struct redlock_node *p) {
 }
 
 void node_step(struct redlock_node *p, struct deadline deadline) {
-    if (p->state == NODE_CONNECTING) dialled(p, deadline);
-    else if (p->state == NODE_SHAKING) shake(p, deadline);
+    if (p->state == NODE_CONNECTING)
+        dialled(p, deadline);
+    else if (p->state == NODE_SHAKING)
+        shake(p, deadline);
     if (p->state == NODE_GREETING) greeted(p);
 }
 
 int node_fd(const struct redlock_node *p, short *ret_events) {
-    *ret_events = p->state == NODE_CONNECTING ? POLLOUT : p->state == NODE_SHAKING ? (short)p->events : POLLIN;
+    *ret_events = p->state == NODE_CONNECTING ? POLLOUT
+                  : p->state == NODE_SHAKING  ? (short)p->events
+                                              : POLLIN;
     return p->state == NODE_CLOSED ? -1 : p->fd >= 0 ? p->fd : p->wire.fd;
 }
 
 /* --- asking --- */
 
-static void by_script(struct redlock_node *p, const struct resp_script *script, struct resp_args *a, int keys, char count[8]) {
-    /* Once in each connection: NOSCRIPT would cost a second round trip. A release each time: nobody may wait for its
-     * answer, and what it does not give back stays there for a ttl. */
+static void by_script(struct redlock_node *p, const struct resp_script *script, struct resp_args *a,
+                      int keys, char count[8]) {
+    /* Once in each connection: NOSCRIPT would cost a second round trip. A release each time: nobody
+     * may wait for its answer, and what it does not give back stays there for a ttl. */
     bool text = !(p->known & script->bit) || script == &script_release;
     p->known |= script->bit;
     a->value[0] = text ? "EVAL" : "EVALSHA";
@@ -209,22 +223,27 @@ static void by_script(struct redlock_node *p, const struct resp_script *script, 
     a->length[2] = (size_t)snprintf(count, 8, "%d", keys);
 }
 
-bool node_ask(struct redlock_node *p, const struct resp_script *script, struct resp_args *a, int keys) {
+bool node_ask(struct redlock_node *p, const struct resp_script *script, struct resp_args *a,
+              int keys) {
     char count[8];
     if (p->state != NODE_READY || p->owed >= NODE_OWED) return false;
     if (script) by_script(p, script, a, keys, count);
     resp_append(&p->wire, a);
     p->owed++;
-    if (resp_flush(&p->wire, (struct deadline){.at_ns = 0, .cancel_fd = -1}, &p->why) == OP_OK) return true;
+    if (resp_flush(&p->wire, (struct deadline){.at_ns = 0, .cancel_fd = -1}, &p->why) == OP_OK)
+        return true;
     node_close(p, true);
     return false;
 }
 
-/* Nobody waits for it, and of one that is far away nobody ever does: what it says of the instance counts all the same.
+/* Nobody waits for it, and of one that is far away nobody ever does: what it says of the instance
+ * counts all the same.
  */
 static void late(struct redlock_node *p, const redisReply *reply) {
-    if (reply->type == REDIS_REPLY_ERROR && resp_error_has_code(reply->str, "NOSCRIPT")) p->known = 0;
-    if (reply->type != REDIS_REPLY_STRING || reply->len != 1 || !strchr("UR", *reply->str)) return; /* check_voter.lua */
+    if (reply->type == REDIS_REPLY_ERROR && resp_error_has_code(reply->str, "NOSCRIPT"))
+        p->known = 0;
+    /* check_voter.lua */
+    if (reply->type != REDIS_REPLY_STRING || reply->len != 1 || !strchr("UR", *reply->str)) return;
     p->lost = true;
     p->empty = *reply->str == 'U';
 }
@@ -232,7 +251,8 @@ static void late(struct redlock_node *p, const redisReply *reply) {
 enum op_result node_hear(struct redlock_node *p, redisReply **ret) {
     for (;;) {
         AUTO_REPLY reply = NULL;
-        enum op_result result = p->state == NODE_READY ? resp_poll_reply(&p->wire, &reply, &p->why) : OP_REJECTED;
+        enum op_result result =
+            p->state == NODE_READY ? resp_poll_reply(&p->wire, &reply, &p->why) : OP_REJECTED;
         if (result == OP_REJECTED) return result;
         if (result == OP_FAILED || p->owed == 0) {
             node_close(p, true);

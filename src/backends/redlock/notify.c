@@ -1,12 +1,13 @@
-/* notify.c: one subscription a client to each instance. A release tells the first waiter of each queue "g <what was
- * released> <owner>"; who hears that from a quorum asks again at once, who hears it from fewer a moment later. A
- * message is a hint only: a waiter that was not told looks by itself in the end.
+/* notify.c: one subscription a client to each instance. A release tells the first waiter of each
+ * queue "g <what was released> <owner>"; who hears that from a quorum asks again at once, who hears
+ * it from fewer a moment later. A message is a hint only: a waiter that was not told looks by
+ * itself in the end.
  *
- * notify_fd is an epoll descriptor over the sockets and a timer. A hub that lost an instance closes itself after a while,
- * so that it is opened anew, with all that are there then. */
-#include "os/clock.h"
-#include "net/resp/errors.h"
+ * notify_fd is an epoll descriptor over the sockets and a timer. A hub that lost an instance closes
+ * itself after a while, so that it is opened anew, with all that are there then. */
 #include "backends/redlock/redlock.h"
+#include "net/resp/errors.h"
+#include "os/clock.h"
 #include <ctype.h>
 #include <errno.h>
 #include <stdio.h>
@@ -46,7 +47,8 @@ static void end(struct notifier *h, bool quiet) {
 /* --- opening --- */
 
 /* SUBSCRIBE is answered by a quorum before anybody queues. */
-static enum op_result subscribe(struct backend *backend, struct notifier *h, struct deadline deadline, pawl_error *error) {
+static enum op_result subscribe(struct backend *backend, struct notifier *h,
+                                struct deadline deadline, pawl_error *error) {
     struct request q = {.args.n = 0};
     redisReply *reply;
     char channel[RESP_PREFIX_MAX + 24];
@@ -92,9 +94,11 @@ enum op_result notify_open(struct backend *backend, struct deadline deadline, pa
     h->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
     h->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
     enum op_result result = OP_FAILED;
-    if (h->epoll_fd < 0 || h->timer_fd < 0 || epoll_ctl(h->epoll_fd, EPOLL_CTL_ADD, h->timer_fd, &tick))
+    if (h->epoll_fd < 0 || h->timer_fd < 0 ||
+        epoll_ctl(h->epoll_fd, EPOLL_CTL_ADD, h->timer_fd, &tick))
         error_errno(error, PAWL_EINTERNAL, NULL, "cannot make descriptors");
-    else result = redlock_connect(backend, deadline, &h->s, error);
+    else
+        result = redlock_connect(backend, deadline, &h->s, error);
     if (result == OP_OK) result = subscribe(backend, h, deadline, error);
     if (result != OP_OK) {
         end(h, true);
@@ -106,7 +110,9 @@ enum op_result notify_open(struct backend *backend, struct deadline deadline, pa
     return OP_OK;
 }
 
-int notify_fd(struct backend *backend) { return backend->notifier ? backend->notifier->epoll_fd : -1; }
+int notify_fd(struct backend *backend) {
+    return backend->notifier ? backend->notifier->epoll_fd : -1;
+}
 
 void notify_close(struct backend *backend, bool forked) {
     if (backend->notifier) end(backend->notifier, forked);
@@ -130,8 +136,10 @@ static struct hint *hint_of(struct notifier *h, const unsigned char owner[16], i
     for (size_t i = 0; i < h->n; i++)
         if (memcmp(h->hints[i].owner, owner, 16) == 0) return &h->hints[i];
     for (size_t i = 0; i < h->n;)
-        if (h->hints[i].done && now - h->hints[i].at_ns > AGED_MS * NS_PER_MS) h->hints[i] = h->hints[--h->n];
-        else i++;
+        if (h->hints[i].done && now - h->hints[i].at_ns > AGED_MS * NS_PER_MS)
+            h->hints[i] = h->hints[--h->n];
+        else
+            i++;
     if (h->n == h->room) {
         size_t room = h->room ? 2 * h->room : 16;
         struct hint *hints = realloc(h->hints, room * sizeof *hints);
@@ -145,7 +153,8 @@ static struct hint *hint_of(struct notifier *h, const unsigned char owner[16], i
     return hint;
 }
 
-static void message(struct notifier *h, int from, const char *text, notify_wake_fn *wake, void *data) {
+static void message(struct notifier *h, int from, const char *text, notify_wake_fn *wake,
+                    void *data) {
     unsigned char owner[16];
     int64_t now = clock_now_ns();
     if (strlen(text) != 2 + RESP_OWNER_LEN + 1 + RESP_OWNER_LEN || text[0] != 'g' ||
@@ -189,26 +198,34 @@ static void read_all(struct notifier *h, int i, notify_wake_fn *wake, void *data
         if (result == OP_FAILED) {
             node_close(p, true);
             h->reopen_ns = clock_after_ms(clock_now_ns(), REOPEN_MS);
-        } else if (reply->type == REDIS_REPLY_ARRAY && reply->elements == 3 && reply->element[2]->str) {
+        } else if (reply->type == REDIS_REPLY_ARRAY && reply->elements == 3 &&
+                   reply->element[2]->str) {
             message(h, i, reply->element[2]->str, wake, data);
         }
     }
 }
 
-enum op_result notify_read(struct backend *backend, notify_wake_fn *wake, void *data, pawl_error *error) {
+enum op_result notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
+                           pawl_error *error) {
     struct notifier *h = backend->notifier;
     struct epoll_event events[NODES_MAX + 1];
     int alive = 0;
     if (!h) return OP_OK;
     int n = epoll_wait(h->epoll_fd, events, NODES_MAX + 1, 0);
     for (int i = 0; i < n; i++) {
-        if (events[i].data.u32 < NODES_MAX) read_all(h, (int)events[i].data.u32, wake, data);
-        else due(h, wake, data);
+        if (events[i].data.u32 < NODES_MAX)
+            read_all(h, (int)events[i].data.u32, wake, data);
+        else
+            due(h, wake, data);
     }
-    for (int i = 0; i < backend->n; i++) alive += h->s->nodes[i].wire.fd >= 0;
+    for (int i = 0; i < backend->n; i++)
+        alive += h->s->nodes[i].wire.fd >= 0;
     if (alive < backend->quorum || clock_now_ns() >= h->reopen_ns) {
-        if (alive < backend->quorum) round_no_quorum(h->s, alive, error);
-        else error_set(error, PAWL_EUNREACHABLE, NULL, "an instance had been away: subscribing anew");
+        if (alive < backend->quorum)
+            round_no_quorum(h->s, alive, error);
+        else
+            error_set(error, PAWL_EUNREACHABLE, NULL,
+                      "an instance had been away: subscribing anew");
         notify_close(backend, false);
         return OP_FAILED;
     }

@@ -1,16 +1,17 @@
-/* recovery.c: how instances come to vote, and come to it again after they lost their memory. recover.lua has the steps and why
- * they are in that order; here is who takes them.
+/* recovery.c: how instances come to vote, and come to it again after they lost their memory.
+ * recover.lua has the steps and why they are in that order; here is who takes them.
  *
- * First start: all instances can be reached and none ever had anything: they begin at the wall clock. Re-seeding: a
- * quorum votes, others have lost their memory: those begin above all that the quorum ever gave. Attempts of the epoch
- * before are over then; who holds a lock goes on as long as a quorum has it. The new ones vote only when the longest
- * ttl that the quorum knows has passed: whatever they counted for has ended then, or was renewed without them. Less
- * than a quorum: nobody but an operator can say where the numbers go on. Who does so (redlock_init_above) says too that
+ * First start: all instances can be reached and none ever had anything: they begin at the wall
+ * clock. Re-seeding: a quorum votes, others have lost their memory: those begin above all that the
+ * quorum ever gave. Attempts of the epoch before are over then; who holds a lock goes on as long as
+ * a quorum has it. The new ones vote only when the longest ttl that the quorum knows has passed:
+ * whatever they counted for has ended then, or was renewed without them. Less than a quorum: nobody
+ * but an operator can say where the numbers go on. Who does so (redlock_init_above) says too that
  * no lock of before is held, so nobody waits. */
-#include "os/clock.h"
-#include "os/random.h"
 #include "backends/redlock/redlock.h"
 #include "base/token.h"
+#include "os/clock.h"
+#include "os/random.h"
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -26,7 +27,7 @@ struct step { /* one question of recover.lua, and its answers */
     bool will_wait; /* all are waited for, as long as there is time */
     uint64_t floor, ttl_ms;
     struct answer {
-        bool came, done, knows;       /* knows: it has its numbers, whether it votes already or not */
+        bool came, done, knows; /* knows: it has its numbers, whether it votes already or not */
         uint64_t floor, base, ttl_ms; /* the longest that it knows */
         int64_t clock_us, heard_us;
         char mark[MARK_SIZE], epoch[EPOCH_CHARS + 1];
@@ -37,7 +38,8 @@ static void hear(struct step *step, int i, const redisReply *r) {
     struct redlock_node *p = &step->s->nodes[i];
     struct answer *a = &step->answers[i];
     bool fine = r->type == REDIS_REPLY_ARRAY && r->elements == 5;
-    for (size_t k = 1; fine && k < 5; k++) fine = r->element[k]->str;
+    for (size_t k = 1; fine && k < 5; k++)
+        fine = r->element[k]->str;
     if (!fine) {
         round_verdict(step->s, i, r);
         return;
@@ -45,7 +47,8 @@ static void hear(struct step *step, int i, const redisReply *r) {
     const redisReply *meta = r->element[1];
     bool whole = meta->len == META_CHARS;
     char state = r->element[2]->str[0];
-    *a = (struct answer){.came = true, .done = r->element[0]->integer == 1, .knows = state == 'V' || state == 'W'};
+    *a = (struct answer){
+        .came = true, .done = r->element[0]->integer == 1, .knows = state == 'V' || state == 'W'};
     a->floor = whole ? resp_parse_digits(meta->str, 16) : 0;
     a->base = whole ? resp_parse_digits(meta->str + 17, 16) : 0;
     uint64_t ttl_ms = whole ? resp_parse_digits(meta->str + 167, 8) : 0,
@@ -58,7 +61,9 @@ static void hear(struct step *step, int i, const redisReply *r) {
     memcpy(p->epoch, a->epoch, sizeof p->epoch);
     p->floor = a->floor;
     p->lost = !a->knows;
-    p->ready_ns = state == 'W' ? clock_after_ms(clock_now_ns(), strtoll(r->element[2]->str + 1, NULL, 10)) : 0;
+    p->ready_ns = state == 'W'
+                      ? clock_after_ms(clock_now_ns(), strtoll(r->element[2]->str + 1, NULL, 10))
+                      : 0;
     p->empty = !whole;
     p->clock_differs = llabs(a->clock_us - a->heard_us) > TOKEN_DAY_US;
 }
@@ -69,7 +74,8 @@ static int ask(struct step *step, nodes whom, struct deadline deadline) {
     struct request q = {.script = &script_recover, .keys = 2, .epoch_arg = 6, .args.n = 3};
     char meta[RESP_PREFIX_MAX + 8], mark[RESP_PREFIX_MAX + 16], wall[24], floor[24], ttl[24];
     int done = 0, i;
-    for (i = 0; i < s->backend->n; i++) step->answers[i].came = step->answers[i].done = false;
+    for (i = 0; i < s->backend->n; i++)
+        step->answers[i].came = step->answers[i].done = false;
     snprintf(meta, sizeof meta, "%s%%r", s->backend->place.prefix);
     snprintf(mark, sizeof mark, "%s%%r:mark", s->backend->place.prefix);
     snprintf(wall, sizeof wall, "%lld", (long long)(clock_wall_us() / 1000));
@@ -102,7 +108,8 @@ static int64_t median_time_us(const struct step *step) {
         const struct answer *answer = &step->answers[i];
         if (!answer->came) continue;
         int at = n++;
-        for (; at > 0 && sorted[at - 1] > answer->clock_us; at--) sorted[at] = sorted[at - 1];
+        for (; at > 0 && sorted[at - 1] > answer->clock_us; at--)
+            sorted[at] = sorted[at - 1];
         sorted[at] = answer->clock_us;
     }
     return sorted[(n - 1) / 2];
@@ -116,8 +123,8 @@ static void name_epoch(struct backend_conn *s, uint64_t count) {
 }
 
 /* Each with its own mark; it votes after ttl_ms. Returns how many were seeded. */
-static int seed_marked(struct backend_conn *s, const struct step *prepared, uint64_t floor, uint64_t ttl_ms,
-                       struct deadline deadline) {
+static int seed_marked(struct backend_conn *s, const struct step *prepared, uint64_t floor,
+                       uint64_t ttl_ms, struct deadline deadline) {
     struct step step = {.s = s, .what = "S", .floor = floor, .ttl_ms = ttl_ms};
     int done = 0;
     for (int i = 0; i < s->backend->n; i++) {
@@ -128,7 +135,8 @@ static int seed_marked(struct backend_conn *s, const struct step *prepared, uint
     return done;
 }
 
-/* All are there and none has anything. Everybody who begins takes the same epoch: it does not matter who seeds whom. */
+/* All are there and none has anything. Everybody who begins takes the same epoch: it does not
+ * matter who seeds whom. */
 static void begin(struct backend_conn *s, struct deadline deadline) {
     struct step prepare = {.s = s, .what = "P", .will_wait = true};
     int64_t most_ns = clock_after_ms(clock_now_ns(), BEGIN_MS);
@@ -138,11 +146,14 @@ static void begin(struct backend_conn *s, struct deadline deadline) {
     s->epoch[16] = '.';
     if (ask(&prepare, everybody(s), deadline) == s->backend->n &&
         seed_marked(s, &prepare, token_advanced_value(0, median_time_us(&prepare), 0), 0, deadline))
-        snprintf(s->warning, sizeof s->warning, "nothing was ever kept on these instances: tokens begin at the clock");
+        snprintf(s->warning, sizeof s->warning,
+                 "nothing was ever kept on these instances: tokens begin at the clock");
 }
 
-/* One after the other, so that of two who try the second stops at the first instance. Returns how many took it. */
-static int bump(struct backend_conn *s, nodes voters, struct deadline deadline, uint64_t *ret_floor, uint64_t *ret_ttl_ms) {
+/* One after the other, so that of two who try the second stops at the first instance. Returns how
+ * many took it. */
+static int bump(struct backend_conn *s, nodes voters, struct deadline deadline, uint64_t *ret_floor,
+                uint64_t *ret_ttl_ms) {
     struct step step = {.s = s, .what = "B"};
     int done = 0;
     *ret_floor = *ret_ttl_ms = 0;
@@ -167,7 +178,8 @@ struct standing {
     uint64_t count;            /* of the highest epoch */
 };
 
-static void seed_again(struct backend_conn *s, const struct standing *st, struct deadline deadline) {
+static void seed_again(struct backend_conn *s, const struct standing *st,
+                       struct deadline deadline) {
     struct step prepare = {.s = s, .what = "P"};
     uint64_t floor, ttl_ms;
     nodes lost = st->lost;
@@ -175,16 +187,20 @@ static void seed_again(struct backend_conn *s, const struct standing *st, struct
     if (lost && ask(&prepare, lost, round_share(deadline, 4)) == 0) lost = 0;
     if (!lost && !st->split) return;
     if (bump(s, st->knowing, deadline, &floor, &ttl_ms) < s->backend->quorum || !lost) return;
-    if (!seed_marked(s, &prepare, token_advanced_value(floor, median_time_us(&prepare), 0), ttl_ms, deadline)) return;
+    if (!seed_marked(s, &prepare, token_advanced_value(floor, median_time_us(&prepare), 0), ttl_ms,
+                     deadline))
+        return;
     char which[160] = "";
     int n = 0;
     for (int i = 0; i < s->backend->n; i++)
         if (prepare.answers[i].done && !s->nodes[i].lost)
-            snprintf(which + strlen(which), sizeof which - strlen(which), "%s%s", n++ ? ", " : "", s->nodes[i].node);
+            snprintf(which + strlen(which), sizeof which - strlen(which), "%s%s", n++ ? ", " : "",
+                     s->nodes[i].node);
     snprintf(s->warning, sizeof s->warning,
-             "%s had lost %s memory, and vote%s again in %llu s, when every lock that %s may have forgotten has ended",
-             which, n > 1 ? "their" : "its", n > 1 ? "" : "s", (unsigned long long)(ttl_ms + 999) / 1000,
-             n > 1 ? "they" : "it");
+             "%s had lost %s memory, and vote%s again in %llu s, when every lock that %s may have "
+             "forgotten has ended",
+             which, n > 1 ? "their" : "its", n > 1 ? "" : "s",
+             (unsigned long long)(ttl_ms + 999) / 1000, n > 1 ? "they" : "it");
 }
 
 static struct standing stand(const struct backend_conn *s, nodes among) {
@@ -193,10 +209,13 @@ static struct standing stand(const struct backend_conn *s, nodes among) {
         const struct redlock_node *p = &s->nodes[i];
         if (p->state != NODE_READY || !(among >> i & 1)) continue;
         st.empty += p->empty;
-        if (p->lost) st.lost |= 1u << i;
-        else st.knowing |= 1u << i;
+        if (p->lost)
+            st.lost |= 1u << i;
+        else
+            st.knowing |= 1u << i;
         if (p->lost && !p->empty) st.kept |= 1u << i;
-        if (!p->lost && strncmp(p->epoch, s->epoch, 16) == 0 && strcmp(p->epoch, s->epoch) != 0) st.split = true;
+        if (!p->lost && strncmp(p->epoch, s->epoch, 16) == 0 && strcmp(p->epoch, s->epoch) != 0)
+            st.split = true;
         uint64_t count = resp_parse_digits(p->epoch, 16);
         if (count > st.count) st.count = count;
     }
@@ -205,11 +224,13 @@ static struct standing stand(const struct backend_conn *s, nodes among) {
 
 static nodes came(const struct step *step) {
     nodes all = 0;
-    for (int i = 0; i < step->s->backend->n; i++) all |= (nodes)step->answers[i].came << i;
+    for (int i = 0; i < step->s->backend->n; i++)
+        all |= (nodes)step->answers[i].came << i;
     return all;
 }
 
-/* Of those that answer now, for who hangs would be waited for; but one that lost its memory may only be far away. */
+/* Of those that answer now, for who hangs would be waited for; but one that lost its memory may
+ * only be far away. */
 static struct standing look(struct backend_conn *s, struct deadline deadline) {
     struct step step = {.s = s, .what = "L"};
     nodes lost = stand(s, everybody(s)).lost;
@@ -224,8 +245,8 @@ static void adopt_all(struct backend_conn *s) {
         if (s->nodes[i].state == NODE_READY && !s->nodes[i].lost) adopt_epoch(s, s->nodes[i].epoch);
 }
 
-/* Somebody is in the middle of a first start, as it seems: looks on for a moment, since "a quorum has lost its memory"
- * looks just so. */
+/* Somebody is in the middle of a first start, as it seems: looks on for a moment, since "a quorum
+ * has lost its memory" looks just so. */
 static void look_on(struct backend_conn *s, struct deadline deadline) {
     struct pollfd cancel = {.fd = deadline.cancel_fd, .events = POLLIN};
     for (int i = 0; i < LOOKS; i++) {
@@ -250,7 +271,8 @@ bool seed_virgin(struct backend_conn *s, struct deadline deadline, int64_t *ret_
     int none = 0;
     if (stand(s, everybody(s)).empty < s->backend->n) return false;
     ask(&look, everybody(s), deadline);
-    for (int i = 0; i < s->backend->n; i++) none += look.answers[i].came && s->nodes[i].empty;
+    for (int i = 0; i < s->backend->n; i++)
+        none += look.answers[i].came && s->nodes[i].empty;
     *ret_clock_us = look.answers[0].clock_us;
     return none == s->backend->n;
 }
@@ -265,15 +287,18 @@ void seed(struct backend_conn *s, struct deadline deadline) {
         begin(s, deadline);
     } else {
         st = look(s, deadline);
-        if ((st.lost || st.split) && __builtin_popcount(st.knowing) >= s->backend->quorum) seed_again(s, &st, deadline);
+        if ((st.lost || st.split) && __builtin_popcount(st.knowing) >= s->backend->quorum)
+            seed_again(s, &st, deadline);
     }
     adopt_all(s);
     look_on(s, deadline);
-    int64_t now = clock_now_ns(); /* of two who try, one is first then; and what takes long is tried seldom */
+    /* of two who try, one is first then; and what takes long is tried seldom */
+    int64_t now = clock_now_ns();
     s->seed_ns = clock_after_ms(now + 3 * (now - began_ns), random_between(20, 500));
 }
 
-void seed_look(struct backend_conn *s, nodes whom, struct deadline deadline, struct looked ret[NODES_MAX]) {
+void seed_look(struct backend_conn *s, nodes whom, struct deadline deadline,
+               struct looked ret[NODES_MAX]) {
     struct step step = {.s = s, .what = "L", .will_wait = true};
     int64_t most_ns = clock_after_ms(clock_now_ns(), BEGIN_MS);
     if (deadline.at_ns > most_ns) deadline.at_ns = most_ns;
@@ -292,9 +317,12 @@ nodes seed_voters(struct backend_conn *s, bool will_wait, struct deadline deadli
     for (int i = 0; i < s->backend->n; i++) {
         struct redlock_node *p = &s->nodes[i];
         if (!step.answers[i].came) continue;
-        if (p->lost) node_is_lost(p);
-        else if (p->ready_ns) node_waits(p);
-        else voters |= 1u << i;
+        if (p->lost)
+            node_is_lost(p);
+        else if (p->ready_ns)
+            node_waits(p);
+        else
+            voters |= 1u << i;
     }
     return voters;
 }
@@ -316,15 +344,17 @@ static void tell_waits(const struct backend_conn *s, pawl_error *error) {
         const struct redlock_node *p = &s->nodes[i];
         size_t used = strlen(who);
         if (p->state == NODE_READY && !p->lost && p->ready_ns)
-            snprintf(who + used, sizeof who - used, "%s%s %s", used ? ", " : "", p->node, node_ready_text(p, when));
+            snprintf(who + used, sizeof who - used, "%s%s %s", used ? ", " : "", p->node,
+                     node_ready_text(p, when));
     }
     if (*who)
-        error_set(
-            error, PAWL_OK, NULL,
-            "%s: somebody may hold a lock that was granted there and forgotten. Who knows that nobody does ends the "
-            "wait: pawl init --floor",
-            who);
-    else if (*s->warning) error_set(error, PAWL_OK, NULL, "%s", s->warning);
+        error_set(error, PAWL_OK, NULL,
+                  "%s: somebody may hold a lock that was granted there and forgotten. Who knows "
+                  "that nobody does ends the "
+                  "wait: pawl init --floor",
+                  who);
+    else if (*s->warning)
+        error_set(error, PAWL_OK, NULL, "%s", s->warning);
 }
 
 enum op_result redlock_init(struct backend *backend, struct deadline deadline, pawl_error *error) {
@@ -337,7 +367,8 @@ enum op_result redlock_init(struct backend *backend, struct deadline deadline, p
     int voters = result == OP_OK ? __builtin_popcount(seed_voters(s, false, deadline)) : 0;
     if (result == OP_OK && voters < backend->quorum)
         result = too_few(s, voters, error); /* prepared, but no lock can be taken */
-    else if (result == OP_OK) tell_waits(s, error);
+    else if (result == OP_OK)
+        tell_waits(s, error);
     redlock_drop(s, false);
     return result;
 }
@@ -358,10 +389,12 @@ static int count(const struct step *step, bool done, struct token_info *t) {
     return known;
 }
 
-/* An operator answers for those that do not know their numbers, if they are so many that no quorum can: as long as some
- * that are away may know them, nobody goes on without them. What he says is so of what is lost now, so the lost ones
- * are marked by the very question that finds them: one that is lost again later has to wait (models/, f4). */
-static enum op_result go_on_above(struct backend_conn *s, uint64_t floor, struct deadline deadline, pawl_error *error) {
+/* An operator answers for those that do not know their numbers, if they are so many that no quorum
+ * can: as long as some that are away may know them, nobody goes on without them. What he says is so
+ * of what is lost now, so the lost ones are marked by the very question that finds them: one that
+ * is lost again later has to wait (models/, f4). */
+static enum op_result go_on_above(struct backend_conn *s, uint64_t floor, struct deadline deadline,
+                                  pawl_error *error) {
     struct step prepare = {.s = s, .what = "P", .will_wait = true}, end = {.s = s, .what = "F"};
     struct token_info t = {0};
     uint64_t known_floor, ttl_ms;
@@ -375,7 +408,8 @@ static enum op_result go_on_above(struct backend_conn *s, uint64_t floor, struct
     if (s->backend->n - __builtin_popcount(st.lost) < needed) needed = known;
     if (known < needed) return too_few(s, known, error);
     name_epoch(s, st.count + 1);
-    if (bump(s, st.knowing, deadline, &known_floor, &ttl_ms) < needed) return too_few(s, known, error);
+    if (bump(s, st.knowing, deadline, &known_floor, &ttl_ms) < needed)
+        return too_few(s, known, error);
     end.floor = token_advanced_value(known_floor, median_time_us(&prepare), floor);
     if (marked) seed_marked(s, &prepare, end.floor, 0, deadline);
     ask(&end, everybody(s), deadline);
@@ -383,7 +417,8 @@ static enum op_result go_on_above(struct backend_conn *s, uint64_t floor, struct
     return known >= s->backend->quorum ? OP_OK : too_few(s, known, error);
 }
 
-enum op_result redlock_init_above(struct backend *backend, uint64_t floor, struct deadline deadline, pawl_error *error) {
+enum op_result redlock_init_above(struct backend *backend, uint64_t floor, struct deadline deadline,
+                                  pawl_error *error) {
     struct backend_conn *s;
     enum op_result result = redlock_connect(backend, deadline, &s, error);
     if (result != OP_OK) return result;
@@ -393,14 +428,16 @@ enum op_result redlock_init_above(struct backend *backend, uint64_t floor, struc
     return result;
 }
 
-enum op_result redlock_tokens(struct backend_conn *s, bool advance, uint64_t to, struct deadline deadline,
-                            struct token_info *ret, pawl_error *error) {
+enum op_result redlock_tokens(struct backend_conn *s, bool advance, uint64_t to,
+                              struct deadline deadline, struct token_info *ret, pawl_error *error) {
     struct step step = {.s = s, .what = "L"};
     struct token_info t = {0};
     s->verb = advance ? "advancing the tokens" : "reading the tokens";
     s->name = "";
-    if (advance) seed(s, deadline);
-    else seed_trust(s, deadline);
+    if (advance)
+        seed(s, deadline);
+    else
+        seed_trust(s, deadline);
     if (!advance && seed_virgin(s, deadline, &t.clock_us)) {
         *ret = t;
         return OP_OK;

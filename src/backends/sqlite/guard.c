@@ -1,13 +1,14 @@
 /* guard.c: guard in a SQLite file, as a module. A step is one IMMEDIATE transaction.
  *
  * The tables (`schema` below) may be read by the application's own SQL in the same file.
- * The journal mode of the file is left as it is. synchronous=EXTRA, not FULL: in the default journal mode FULL returns
- * before the removal of the journal is durable, and a power cut would roll back a write that was already accepted. */
+ * The journal mode of the file is left as it is. synchronous=EXTRA, not FULL: in the default
+ * journal mode FULL returns before the removal of the journal is durable, and a power cut would
+ * roll back a write that was already accepted. */
+#include "guard/store.h"
+#include "guard/wait_queue.h"
+#include "module.h"
 #include "os/clock.h"
 #include "os/fs.h"
-#include "guard/store.h"
-#include "module.h"
-#include "guard/wait_queue.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
@@ -18,32 +19,49 @@
 #include <unistd.h>
 
 static const char schema[] =
-    "CREATE TABLE IF NOT EXISTS pawl_guard (resource TEXT PRIMARY KEY, lock TEXT NOT NULL, token INTEGER NOT NULL,"
-    " seq INTEGER NOT NULL, rule TEXT NOT NULL, used INTEGER NOT NULL, written INTEGER NOT NULL, writer TEXT NOT NULL,"
+    "CREATE TABLE IF NOT EXISTS pawl_guard (resource TEXT PRIMARY KEY, lock TEXT NOT NULL, token "
+    "INTEGER NOT NULL,"
+    " seq INTEGER NOT NULL, rule TEXT NOT NULL, used INTEGER NOT NULL, written INTEGER NOT NULL, "
+    "writer TEXT NOT NULL,"
     " at_us INTEGER NOT NULL, data BLOB NOT NULL, service TEXT NOT NULL DEFAULT '');"
-    "CREATE TABLE IF NOT EXISTS pawl_guard_reset (resource TEXT NOT NULL, at_us INTEGER NOT NULL, from_token INTEGER "
+    "CREATE TABLE IF NOT EXISTS pawl_guard_reset (resource TEXT NOT NULL, at_us INTEGER NOT NULL, "
+    "from_token INTEGER "
     "NOT NULL,"
     " to_token INTEGER NOT NULL, writer TEXT NOT NULL, why TEXT NOT NULL);"
-    "CREATE TABLE IF NOT EXISTS pawl_guard_set (one INTEGER PRIMARY KEY CHECK (one = 1), rule TEXT NOT NULL);";
+    "CREATE TABLE IF NOT EXISTS pawl_guard_set (one INTEGER PRIMARY KEY CHECK (one = 1), rule TEXT "
+    "NOT NULL);";
 
-enum { SELECT_MARK, SELECT_SET, WRITE, SEAL, ADD_RESET, SET_RULE, SELECT_DATA, SELECT_RESETS, N_STATEMENTS };
+enum {
+    SELECT_MARK,
+    SELECT_SET,
+    WRITE,
+    SEAL,
+    ADD_RESET,
+    SET_RULE,
+    SELECT_DATA,
+    SELECT_RESETS,
+    N_STATEMENTS
+};
 #define MARK_COLUMNS "lock, token, seq, rule, used, written, writer, at_us, service"
-#define REPLACE_MARK                                                                                                   \
-    " ON CONFLICT (resource) DO UPDATE SET lock = excluded.lock, token = excluded.token, seq = excluded.seq,"          \
-    " rule = excluded.rule, used = excluded.used, written = excluded.written, writer = excluded.writer,"               \
+#define REPLACE_MARK                                                                               \
+    " ON CONFLICT (resource) DO UPDATE SET lock = excluded.lock, token = excluded.token, seq = "   \
+    "excluded.seq,"                                                                                \
+    " rule = excluded.rule, used = excluded.used, written = excluded.written, writer = "           \
+    "excluded.writer,"                                                                             \
     " at_us = excluded.at_us, service = excluded.service"
 static const char *const texts[N_STATEMENTS] = {
     [SELECT_MARK] = "SELECT " MARK_COLUMNS " FROM pawl_guard WHERE resource = ?1",
     [SELECT_SET] = "SELECT rule FROM pawl_guard_set",
     [WRITE] = "INSERT INTO pawl_guard (resource, " MARK_COLUMNS
-              ", data) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)" REPLACE_MARK ", data = excluded.data",
+              ", data) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)" REPLACE_MARK
+              ", data = excluded.data",
     [SEAL] = "INSERT INTO pawl_guard (resource, " MARK_COLUMNS
              ", data) VALUES (?1, ?2, ?3, ?4, ?5, ?6, ?7, ?8, ?9, ?10, ?11)" REPLACE_MARK,
     [ADD_RESET] = "INSERT INTO pawl_guard_reset VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
     [SET_RULE] = "INSERT INTO pawl_guard_set VALUES (1, ?1)",
     [SELECT_DATA] = "SELECT " MARK_COLUMNS ", data FROM pawl_guard WHERE resource = ?1",
-    [SELECT_RESETS] =
-        "SELECT at_us, from_token, to_token, writer, why FROM pawl_guard_reset WHERE resource = ?1 ORDER BY rowid"};
+    [SELECT_RESETS] = "SELECT at_us, from_token, to_token, writer, why FROM pawl_guard_reset WHERE "
+                      "resource = ?1 ORDER BY rowid"};
 
 struct guard_store {
     char *path;
@@ -98,18 +116,27 @@ static int db_error(struct guard_store *store, const char *what, pawl_error *err
     int code;
     switch (store->db ? sqlite3_errcode(store->db) & 0xff : SQLITE_NOMEM) {
     case SQLITE_BUSY:
-    case SQLITE_LOCKED: return busy_error(store, error);
+    case SQLITE_LOCKED:
+        return busy_error(store, error);
     case SQLITE_PERM:
     case SQLITE_AUTH:
     case SQLITE_READONLY:
-    case SQLITE_CANTOPEN: code = PAWL_EDENIED; break;
-    case SQLITE_NOMEM: code = PAWL_EINTERNAL; break;
+    case SQLITE_CANTOPEN:
+        code = PAWL_EDENIED;
+        break;
+    case SQLITE_NOMEM:
+        code = PAWL_EINTERNAL;
+        break;
     case SQLITE_NOTADB:
     case SQLITE_CORRUPT:
     case SQLITE_ERROR:
     case SQLITE_SCHEMA:
-    case SQLITE_MISMATCH: code = PAWL_EUNSAFE; break;
-    default: code = PAWL_EUNREACHABLE; break;
+    case SQLITE_MISMATCH:
+        code = PAWL_EUNSAFE;
+        break;
+    default:
+        code = PAWL_EUNREACHABLE;
+        break;
     }
     return error_set(error, code, store->path, "cannot %s %s: %s", what, store->path,
                      store->db ? sqlite3_errmsg(store->db) : "out of memory");
@@ -144,7 +171,8 @@ static int check_files(const char *given, bool create, pawl_error *error) {
 }
 
 /* With make, an absent file is created; without, PAWL_GNORECORD. Busy waits end at deadline_ns. */
-static int connect_to(struct guard_store *store, bool make, int64_t deadline_ns, pawl_error *error) {
+static int connect_to(struct guard_store *store, bool make, int64_t deadline_ns,
+                      pawl_error *error) {
     int wait_ms = busy_timeout_ms(deadline_ns);
     if (store->db) {
         sqlite3_busy_timeout(store->db, wait_ms);
@@ -156,7 +184,8 @@ static int connect_to(struct guard_store *store, bool make, int64_t deadline_ns,
     if (code) return code;
     int flags = SQLITE_OPEN_READWRITE | SQLITE_OPEN_NOMUTEX | (make ? SQLITE_OPEN_CREATE : 0);
     if (sqlite3_open_v2(store->path, &store->db, flags, NULL) != SQLITE_OK ||
-        sqlite3_busy_timeout(store->db, wait_ms) != SQLITE_OK || /* the next one reads the file already */
+        sqlite3_busy_timeout(store->db, wait_ms) !=
+            SQLITE_OK || /* the next one reads the file already */
         sqlite3_exec(store->db, "PRAGMA synchronous = EXTRA", NULL, NULL, NULL) != SQLITE_OK) {
         code = db_error(store, "open", error);
         disconnect(store);
@@ -168,7 +197,8 @@ static int connect_to(struct guard_store *store, bool make, int64_t deadline_ns,
 /* The statement, reset and with `resource` as ?1 (NULL: none); NULL: it cannot be prepared. */
 static sqlite3_stmt *statement(struct guard_store *store, int which, const char *resource) {
     sqlite3_stmt **s = &store->statements[which];
-    if (!*s && sqlite3_prepare_v3(store->db, texts[which], -1, SQLITE_PREPARE_PERSISTENT, s, NULL) != SQLITE_OK)
+    if (!*s && sqlite3_prepare_v3(store->db, texts[which], -1, SQLITE_PREPARE_PERSISTENT, s,
+                                  NULL) != SQLITE_OK)
         return NULL;
     sqlite3_reset(*s);
     if (resource) sqlite3_bind_text(*s, 1, resource, -1, SQLITE_TRANSIENT);
@@ -195,9 +225,10 @@ static bool mark_of(sqlite3_stmt *s, struct guard_mark *ret) {
 }
 
 static int bad_row(const struct guard_store *store, const char *resource, pawl_error *error) {
-    return error_set(error, PAWL_EUNSAFE, store->path,
-                     "the row of '%s' in %s is not a record of this guard; it is left alone: look at it", resource,
-                     store->path);
+    return error_set(
+        error, PAWL_EUNSAFE, store->path,
+        "the row of '%s' in %s is not a record of this guard; it is left alone: look at it",
+        resource, store->path);
 }
 
 static int select_set(struct guard_store *store, int *ret_rule, pawl_error *error) {
@@ -279,7 +310,8 @@ static int start(struct guard_store *store, const struct guard_target *step, paw
     int code = begin_in_order(store, step, error);
     if (code) return code;
 
-    sqlite3_busy_timeout(store->db, busy_timeout_ms(step->deadline_ns)); /* COMMIT waits for readers */
+    /* COMMIT waits for readers */
+    sqlite3_busy_timeout(store->db, busy_timeout_ms(step->deadline_ns));
     if (statement(store, SELECT_MARK, NULL)) return PAWL_OK;
     store->made = true;
     if (sqlite3_exec(store->db, schema, NULL, NULL, NULL) != SQLITE_OK) {
@@ -289,20 +321,25 @@ static int start(struct guard_store *store, const struct guard_target *step, paw
     return code;
 }
 
-static int sqlite_begin(struct guard_store *store, const struct guard_target *step, struct guard_state *ret,
-                        pawl_error *error) {
+static int sqlite_begin(struct guard_store *store, const struct guard_target *step,
+                        struct guard_state *ret, pawl_error *error) {
     int code = start(store, step, error);
     if (code) return code;
     struct guard_state found = {.now_us = clock_wall_us()};
     snprintf(store->resource, sizeof store->resource, "%s", step->resource);
     sqlite3_stmt *s = statement(store, SELECT_MARK, step->resource);
     int got = s ? sqlite3_step(s) : SQLITE_ERROR;
-    if (got == SQLITE_ROW) code = mark_of(s, &found.mark) ? PAWL_OK : bad_row(store, step->resource, error);
-    else if (got == SQLITE_DONE) code = select_set(store, &found.default_rule, error);
-    else code = db_error(store, "read", error);
+    if (got == SQLITE_ROW)
+        code = mark_of(s, &found.mark) ? PAWL_OK : bad_row(store, step->resource, error);
+    else if (got == SQLITE_DONE)
+        code = select_set(store, &found.default_rule, error);
+    else
+        code = db_error(store, "read", error);
     if (s) sqlite3_reset(s);
-    if (code) sqlite_end(store);
-    else *ret = found;
+    if (code)
+        sqlite_end(store);
+    else
+        *ret = found;
     return code;
 }
 
@@ -320,7 +357,8 @@ static bool add_reset(struct guard_store *store, const pawl_guard_reset_entry *e
     return done;
 }
 
-static int sqlite_commit(struct guard_store *store, const struct guard_change *change, pawl_error *error) {
+static int sqlite_commit(struct guard_store *store, const struct guard_change *change,
+                         pawl_error *error) {
     const struct guard_mark *mark = change->mark;
     sqlite3_stmt *s = statement(store, change->data ? WRITE : SEAL, store->resource);
     if (!s) return db_error(store, "write", error);
@@ -333,7 +371,8 @@ static int sqlite_commit(struct guard_store *store, const struct guard_change *c
     sqlite3_bind_text(s, 8, mark->writer, -1, SQLITE_STATIC);
     sqlite3_bind_int64(s, 9, mark->at_us);
     sqlite3_bind_text(s, 10, mark->service, -1, SQLITE_STATIC);
-    sqlite3_bind_blob64(s, 11, change->data ? change->data : "", change->data ? change->length : 0, SQLITE_STATIC);
+    sqlite3_bind_blob64(s, 11, change->data ? change->data : "", change->data ? change->length : 0,
+                        SQLITE_STATIC);
     bool done = sqlite3_step(s) == SQLITE_DONE;
     sqlite3_reset(s);
     sqlite3_clear_bindings(s);
@@ -350,8 +389,8 @@ static int sqlite_fd(struct guard_store *store) {
     return -1;
 }
 
-static int collect_resets(struct guard_store *store, const char *resource, pawl_guard_reset_entry **ret,
-                          size_t *ret_n) {
+static int collect_resets(struct guard_store *store, const char *resource,
+                          pawl_guard_reset_entry **ret, size_t *ret_n) {
     sqlite3_stmt *s = statement(store, SELECT_RESETS, resource);
     int code = s ? SQLITE_OK : SQLITE_ERROR;
     while (s && (code = sqlite3_step(s)) == SQLITE_ROW) {
@@ -364,31 +403,39 @@ static int collect_resets(struct guard_store *store, const char *resource, pawl_
             code = SQLITE_NOMEM;
             break;
         }
-        more[(*ret_n)++] = (pawl_guard_reset_entry){by, why, sqlite3_column_int64(s, 1), sqlite3_column_int64(s, 2),
-                                                    sqlite3_column_int64(s, 0) / 1000};
+        more[(*ret_n)++] =
+            (pawl_guard_reset_entry){by, why, sqlite3_column_int64(s, 1),
+                                     sqlite3_column_int64(s, 2), sqlite3_column_int64(s, 0) / 1000};
     }
     if (s) sqlite3_reset(s);
     return code == SQLITE_DONE ? SQLITE_OK : code;
 }
 
 /* Inside a read transaction, so that record and resets belong together. */
-static int read_record(struct guard_store *store, const char *resource, pawl_guard_record **ret, pawl_error *error) {
+static int read_record(struct guard_store *store, const char *resource, pawl_guard_record **ret,
+                       pawl_error *error) {
     sqlite3_stmt *s = statement(store, SELECT_DATA, resource);
-    if (!s) return sqlite3_errcode(store->db) == SQLITE_ERROR ? PAWL_GNORECORD : db_error(store, "read", error);
+    if (!s)
+        return sqlite3_errcode(store->db) == SQLITE_ERROR ? PAWL_GNORECORD
+                                                          : db_error(store, "read", error);
     struct guard_mark mark;
     pawl_guard_reset_entry *resets = NULL;
     size_t n = 0;
     int code = PAWL_OK, got = sqlite3_step(s);
-    if (got == SQLITE_DONE) code = PAWL_GNORECORD;
+    if (got == SQLITE_DONE)
+        code = PAWL_GNORECORD;
     else if (got != SQLITE_ROW || collect_resets(store, resource, &resets, &n) != SQLITE_OK)
         code = db_error(store, "read", error);
-    else if (!mark_of(s, &mark)) code = bad_row(store, resource, error);
+    else if (!mark_of(s, &mark))
+        code = bad_row(store, resource, error);
     else {
         const void *data = sqlite3_column_blob(s, 9);
         pawl_guard_record *record =
             guard_record_new(resource, &mark, data, (size_t)sqlite3_column_bytes(s, 9), resets, n);
-        if (record) *ret = record;
-        else code = error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
+        if (record)
+            *ret = record;
+        else
+            code = error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
     }
     sqlite3_reset(s);
     for (size_t i = 0; i < n; i++) {
@@ -399,44 +446,47 @@ static int read_record(struct guard_store *store, const char *resource, pawl_gua
     return code;
 }
 
-static int sqlite_read(struct guard_store *store, const struct guard_target *step, pawl_guard_record **ret,
-                       pawl_error *error) {
+static int sqlite_read(struct guard_store *store, const struct guard_target *step,
+                       pawl_guard_record **ret, pawl_error *error) {
     int code = connect_to(store, false, step->deadline_ns, error);
     if (code) return code;
-    if (sqlite3_exec(store->db, "BEGIN", NULL, NULL, NULL) != SQLITE_OK) return db_error(store, "read", error);
+    if (sqlite3_exec(store->db, "BEGIN", NULL, NULL, NULL) != SQLITE_OK)
+        return db_error(store, "read", error);
     code = read_record(store, step->resource, ret, error);
     sqlite_end(store);
     return code;
 }
 
-static int sqlite_install(struct guard_store *store, int rule, int64_t deadline_ns, pawl_error *error) {
+static int sqlite_install(struct guard_store *store, int rule, int64_t deadline_ns,
+                          pawl_error *error) {
     struct guard_target step = {.deadline_ns = deadline_ns};
     int code = start(store, &step, error), there = PAWL_RULE_DEFAULT;
     if (code) return code;
     if ((code = select_set(store, &there, error)) == PAWL_OK && there && there != rule)
-        code = error_set(error, PAWL_EINVALID, store->path, "%s was installed with rule %s, not %s", store->path,
-                         guard_rule_name(there), guard_rule_name(rule));
+        code = error_set(error, PAWL_EINVALID, store->path, "%s was installed with rule %s, not %s",
+                         store->path, guard_rule_name(there), guard_rule_name(rule));
     if (code == PAWL_OK && !there) {
         sqlite3_stmt *s = statement(store, SET_RULE, guard_rule_name(rule));
         int done = s ? sqlite3_step(s) : SQLITE_ERROR;
         if (s) sqlite3_reset(s);
         if (done != SQLITE_DONE || sqlite3_exec(store->db, "COMMIT", NULL, NULL, NULL) != SQLITE_OK)
             code = db_error(store, "write", error);
-        else store->made = false;
+        else
+            store->made = false;
     }
     sqlite_end(store);
     return code;
 }
 
 static const struct guard_store_ops guard_sqlite = {.scheme = "sqlite",
-                                               .open = sqlite_open,
-                                               .close = sqlite_close,
-                                               .begin = sqlite_begin,
-                                               .commit = sqlite_commit,
-                                               .end = sqlite_end,
-                                               .fd = sqlite_fd,
-                                               .read = sqlite_read,
-                                               .install = sqlite_install};
+                                                    .open = sqlite_open,
+                                                    .close = sqlite_close,
+                                                    .begin = sqlite_begin,
+                                                    .commit = sqlite_commit,
+                                                    .end = sqlite_end,
+                                                    .fd = sqlite_fd,
+                                                    .read = sqlite_read,
+                                                    .install = sqlite_install};
 
 __attribute__((visibility("default"))) extern const struct guard_store_ops *const pawl_guard_store;
 const struct guard_store_ops *const pawl_guard_store = &guard_sqlite;

@@ -1,6 +1,6 @@
 #include "net/resp/acl.h"
-#include "pawl.h"
 #include "net/resp/errors.h"
+#include "pawl.h"
 #include <stdio.h>
 #include <string.h>
 
@@ -59,16 +59,20 @@ static bool is_denied(const redisReply *reply) {
 }
 
 /* A command that is allowed may not be so on our keys. */
-static void hear_right(const struct resp_config *place, const redisReply *reply, const struct right *r, struct resp_acl_report *m) {
+static void hear_right(const struct resp_config *place, const redisReply *reply,
+                       const struct right *r, struct resp_acl_report *m) {
     char keys[RESP_PREFIX_MAX + 8];
     if (!is_denied(reply)) return;
     snprintf(keys, sizeof keys, "~%s*", place->prefix);
-    if (strstr(reply->str, "of the keys")) add_missing(m, keys, LOCKS);
-    else add_missing(m, r->name, r->need);
+    if (strstr(reply->str, "of the keys"))
+        add_missing(m, keys, LOCKS);
+    else
+        add_missing(m, r->name, r->need);
 }
 
-enum op_result resp_acl_check(const struct resp_config *place, int service, struct resp_conn *wire, struct deadline deadline,
-                         struct resp_acl_report *m, pawl_error *error) {
+enum op_result resp_acl_check(const struct resp_config *place, int service, struct resp_conn *wire,
+                              struct deadline deadline, struct resp_acl_report *m,
+                              pawl_error *error) {
     char key[RESP_PREFIX_MAX + 16];
     snprintf(key, sizeof key, "%s%%doctor", place->prefix);
     wire->action = "looking at";
@@ -76,7 +80,8 @@ enum op_result resp_acl_check(const struct resp_config *place, int service, stru
     for (int i = 0; i < N; i++) {
         struct resp_args a = {.n = 0};
         if (!(permissions[i].services & service)) continue;
-        for (const char *const *word = permissions[i].words; *word; word++) resp_arg_string(&a, **word == '=' ? key : *word);
+        for (const char *const *word = permissions[i].words; *word; word++)
+            resp_arg_string(&a, **word == '=' ? key : *word);
         resp_append(wire, &a);
     }
     enum op_result result = resp_flush(wire, deadline, error);
@@ -89,7 +94,8 @@ enum op_result resp_acl_check(const struct resp_config *place, int service, stru
     return result;
 }
 
-void resp_acl_check_channel(const struct resp_config *place, struct resp_conn *wire, struct deadline deadline, struct resp_acl_report *m) {
+void resp_acl_check_channel(const struct resp_config *place, struct resp_conn *wire,
+                            struct deadline deadline, struct resp_acl_report *m) {
     static const char *const names[] = {"+publish", "+subscribe"};
     char channel[RESP_PREFIX_MAX + 32], pattern[RESP_PREFIX_MAX + 8];
     snprintf(channel, sizeof channel, "%s%%w:0000000000000000", place->prefix);
@@ -112,5 +118,5 @@ int resp_acl_level(const struct resp_acl_report *m) {
 const char *resp_acl_reason(const struct resp_acl_report *m) {
     return m->affects_locking   ? "missing: locks cannot be taken, kept or given back"
            : m->affects_waiting ? "missing: who waits is not told, and asks again and again"
-                      : "missing: only pawl ls needs it";
+                                : "missing: only pawl ls needs it";
 }

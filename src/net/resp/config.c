@@ -46,7 +46,8 @@ static bool copy_hosts(const struct url *url, int port, struct resp_config *plac
 }
 
 /* "master/db" of a sentinel URL, "db" of the others, a path of a socket's. */
-static enum op_result parse_path(const struct url *url, struct resp_config *place, pawl_error *error) {
+static enum op_result parse_path(const struct url *url, struct resp_config *place,
+                                 pawl_error *error) {
     const char *db = url_param(url, "db"), *path = url->path;
     if (place->socket_path) {
         path = "";
@@ -54,7 +55,8 @@ static enum op_result parse_path(const struct url *url, struct resp_config *plac
         char *slash = strchr(place->master, '/');
         path = slash ? slash + 1 : "";
         if (slash) *slash = 0;
-        if (!*place->master) return invalid(url, "name the master: redis+sentinel://HOST,HOST/mymaster", error);
+        if (!*place->master)
+            return invalid(url, "name the master: redis+sentinel://HOST,HOST/mymaster", error);
     }
     if (*path && db) return invalid(url, "the database is given twice", error);
     if (*path) db = path;
@@ -65,12 +67,16 @@ static enum op_result parse_path(const struct url *url, struct resp_config *plac
 
 static bool copies(const struct url *url, struct resp_config *place, bool sentinel) {
     bool ok = copy_text(url->user && *url->user ? url->user : NULL, &place->user) &&
-              copy_text(url->password, &place->password) && copy(url, "cacert", &place->tls_options.cacert) &&
-              copy(url, "cert", &place->tls_options.cert) && copy(url, "key", &place->tls_options.key) &&
+              copy_text(url->password, &place->password) &&
+              copy(url, "cacert", &place->tls_options.cacert) &&
+              copy(url, "cert", &place->tls_options.cert) &&
+              copy(url, "key", &place->tls_options.key) &&
               copy(url, "server-name", &place->tls_options.server_name);
     if (ok && sentinel)
-        ok = copy_text(url->path, &place->master) && copy(url, "sentinel-user", &place->sentinel_user) &&
-             copy(url, "sentinel-password", &place->sentinel_password) && copy(url, "map", &place->map);
+        ok = copy_text(url->path, &place->master) &&
+             copy(url, "sentinel-user", &place->sentinel_user) &&
+             copy(url, "sentinel-password", &place->sentinel_password) &&
+             copy(url, "map", &place->map);
     const char *prefix = url_param(url, "prefix");
     return ok && copy_text(prefix ? prefix : "pawl:", &place->prefix);
 }
@@ -85,12 +91,14 @@ static bool map_entry(const char **at, char from[300], char to[256], int *to_por
     *at += n + ((*at)[n] == ',');
     arrow = strchr(text, '>');
     colon = arrow ? strrchr(arrow, ':') : NULL;
-    if (!colon || arrow == text || colon == arrow + 1 || arrow - text >= 300 || colon - arrow > 255) return false;
+    if (!colon || arrow == text || colon == arrow + 1 || arrow - text >= 300 || colon - arrow > 255)
+        return false;
     *arrow = *colon = 0;
     *to_port = (int)strtol(colon + 1, &end, 10);
     strcpy(from, text);
     strcpy(to, arrow + 1);
-    return strchr(from, ':') && isdigit((unsigned char)colon[1]) && !*end && *to_port > 0 && *to_port < 65536;
+    return strchr(from, ':') && isdigit((unsigned char)colon[1]) && !*end && *to_port > 0 &&
+           *to_port < 65536;
 }
 
 void resp_config_map_address(const struct resp_config *place, char *host, int *port) {
@@ -109,50 +117,62 @@ static bool map_is_valid(const char *map) {
     char from[300], to[256];
     int port;
     bool valid = map && *map;
-    while (valid && *map) valid = map_entry(&map, from, to, &port);
+    while (valid && *map)
+        valid = map_entry(&map, from, to, &port);
     return valid;
 }
 
-static enum op_result check(const struct url *url, const struct resp_config *place, pawl_error *error) {
+static enum op_result check(const struct url *url, const struct resp_config *place,
+                            pawl_error *error) {
     const struct tls_options *o = &place->tls_options;
     if (!place->socket_path && (url->n_hosts == 0 || !*url->hosts[0].host))
         return invalid(url, "the host is empty; write localhost for this machine", error);
     if (!place->tls && (o->cacert || o->cert || o->key || o->server_name))
-        return invalid(url, "cacert, cert, key and server-name need TLS: write rediss://, or tls=yes for sentinels",
-                       error);
+        return invalid(
+            url,
+            "cacert, cert, key and server-name need TLS: write rediss://, or tls=yes for sentinels",
+            error);
     if (o->key && !o->cert) return invalid(url, "key needs cert", error);
     if (place->user && !place->password)
-        return invalid(url, "a user without a password (write user:password@, or :password@)", error);
+        return invalid(url, "a user without a password (write user:password@, or :password@)",
+                       error);
     if (place->sentinel_user && !place->sentinel_password)
         return invalid(url, "sentinel-user needs sentinel-password", error);
-    if (place->map && !map_is_valid(place->map)) return invalid(url, "map is HOST:PORT>HOST:PORT,...", error);
-    if (place->prefix_length > RESP_PREFIX_MAX) return invalid(url, "prefix is longer than 128 bytes", error);
+    if (place->map && !map_is_valid(place->map))
+        return invalid(url, "map is HOST:PORT>HOST:PORT,...", error);
+    if (place->prefix_length > RESP_PREFIX_MAX)
+        return invalid(url, "prefix is longer than 128 bytes", error);
     return url_reject_unknown_params(url, error) == PAWL_OK ? OP_OK : OP_FAILED;
 }
 
-enum op_result resp_config_parse(const struct url *url, struct resp_config *place, pawl_error *error) {
-    bool sentinel = strcmp(url->scheme, "redis+sentinel") == 0, local = strcmp(url->scheme, "redis+unix") == 0;
+enum op_result resp_config_parse(const struct url *url, struct resp_config *place,
+                                 pawl_error *error) {
+    bool sentinel = strcmp(url->scheme, "redis+sentinel") == 0,
+         local = strcmp(url->scheme, "redis+unix") == 0;
     memset(place, 0, sizeof *place);
     if (!url->authority && !local)
         return invalid(url,
-                       strncmp(url->scheme, "redlock", 7) == 0 ? "write it as redlock://HOST,HOST,HOST"
-                                                               : "write it as redis://HOST",
+                       strncmp(url->scheme, "redlock", 7) == 0
+                           ? "write it as redlock://HOST,HOST,HOST"
+                           : "write it as redis://HOST",
                        error);
     if (sentinel) {
         const char *tls = url_param(url, "tls");
         place->tls = tls && strcmp(tls, "yes") == 0;
-        if (tls && !place->tls && strcmp(tls, "no") != 0) return invalid(url, "tls is yes or no", error);
+        if (tls && !place->tls && strcmp(tls, "no") != 0)
+            return invalid(url, "tls is yes or no", error);
     } else {
         place->tls = strcmp(url->scheme, "rediss") == 0 || strcmp(url->scheme, "redlocks") == 0;
     }
     place->tls_options.service = sentinel ? "a sentinel" : "Redis";
     place->tls_options.plaintext_hint = sentinel                                  ? "tls=no"
-                               : strncmp(url->scheme, "redlock", 7) == 0 ? "redlock://"
-                                                                         : "redis://";
+                                        : strncmp(url->scheme, "redlock", 7) == 0 ? "redlock://"
+                                                                                  : "redis://";
     if (local && (url->n_hosts || !*url->path))
         return invalid(url, "a socket is a path: redis+unix:///run/redis/redis.sock", error);
     bool ok = copies(url, place, sentinel);
-    if (ok && local) ok = asprintf(&place->socket_path, "%s%s", url->authority ? "/" : "", url->path) > 0;
+    if (ok && local)
+        ok = asprintf(&place->socket_path, "%s%s", url->authority ? "/" : "", url->path) > 0;
     if (ok && !local) ok = copy_hosts(url, sentinel ? 26379 : 6379, place);
     if (!ok) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -169,7 +189,8 @@ static void wipe(char *secret) {
 }
 
 void resp_config_free(struct resp_config *place) {
-    for (size_t i = 0; i < place->n_hosts; i++) free(place->hosts[i].host);
+    for (size_t i = 0; i < place->n_hosts; i++)
+        free(place->hosts[i].host);
     free(place->hosts);
     free(place->socket_path);
     free(place->master);
@@ -186,7 +207,8 @@ void resp_config_free(struct resp_config *place) {
     memset(place, 0, sizeof *place);
 }
 
-void resp_lock_keys(const struct resp_config *place, const char *name, size_t length, struct resp_keys *ret) {
+void resp_lock_keys(const struct resp_config *place, const char *name, size_t length,
+                    struct resp_keys *ret) {
     size_t n = place->prefix_length;
     memcpy(ret->lock, place->prefix, n);
     if (length > NAME_MAX_BYTES) length = NAME_MAX_BYTES;
@@ -194,11 +216,13 @@ void resp_lock_keys(const struct resp_config *place, const char *name, size_t le
     ret->lock_length = n;
     memcpy(ret->queue, place->prefix, place->prefix_length);
     memcpy(ret->queue + place->prefix_length, "%q:", 3);
-    memcpy(ret->queue + place->prefix_length + 3, ret->lock + place->prefix_length, n - place->prefix_length);
+    memcpy(ret->queue + place->prefix_length + 3, ret->lock + place->prefix_length,
+           n - place->prefix_length);
     ret->queue_length = n + 3;
 }
 
-bool resp_lock_name(const struct resp_config *place, const char *key, size_t length, char ret[NAME_MAX_BYTES + 1]) {
+bool resp_lock_name(const struct resp_config *place, const char *key, size_t length,
+                    char ret[NAME_MAX_BYTES + 1]) {
     size_t skip = place->prefix_length;
     if (length <= skip || memcmp(key, place->prefix, skip) != 0) return false;
     return percent_decode(ret, NAME_MAX_BYTES + 1, key + skip, length - skip, PERCENT_UPPER_CASE);
@@ -208,7 +232,8 @@ bool resp_value_is_lock(const char *value, size_t length) {
     if (!value || length < RESP_VALUE_INFO_OFFSET || value[16] != ':') return false;
     for (int i = 0; i < RESP_VALUE_INFO_OFFSET; i++) {
         if (i == 16) continue;
-        if (i > 16 && i < RESP_VALUE_TIME_OFFSET ? !isxdigit((unsigned char)value[i]) : !isdigit((unsigned char)value[i]))
+        if (i > 16 && i < RESP_VALUE_TIME_OFFSET ? !isxdigit((unsigned char)value[i])
+                                                 : !isdigit((unsigned char)value[i]))
             return false;
     }
     return true;

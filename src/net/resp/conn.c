@@ -14,8 +14,8 @@
 
 #define REPLY_MAX (64u << 20) /* nothing that we ask for comes near */
 
-/* The socket blocks, but never for longer than a glance: an answer that comes at once then costs one system call, not
- * two. */
+/* The socket blocks, but never for longer than a glance: an answer that comes at once then costs
+ * one system call, not two. */
 #define GLANCE_MS 10
 
 static void glance(int fd) {
@@ -56,7 +56,9 @@ void resp_enable_keepalive(struct resp_conn *w) {
     setsockopt(w->fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof probes);
 }
 
-void resp_arg_string(struct resp_args *a, const char *value) { resp_arg(a, value, strlen(value)); }
+void resp_arg_string(struct resp_args *a, const char *value) {
+    resp_arg(a, value, strlen(value));
+}
 
 static bool room(struct resp_conn *w, size_t more) {
     if (w->out_size - w->out_used >= more) return true;
@@ -75,7 +77,8 @@ static void put_count(struct resp_conn *w, char type, size_t count) {
     char digits[24], *at = digits + sizeof digits;
     *--at = '\n';
     *--at = '\r';
-    do *--at = (char)('0' + count % 10);
+    do
+        *--at = (char)('0' + count % 10);
     while (count /= 10);
     *--at = type;
     size_t length = (size_t)(digits + sizeof digits - at);
@@ -85,7 +88,8 @@ static void put_count(struct resp_conn *w, char type, size_t count) {
 
 void resp_append(struct resp_conn *w, const struct resp_args *a) {
     size_t need = 32;
-    for (int i = 0; i < a->n; i++) need += a->length[i] + 32;
+    for (int i = 0; i < a->n; i++)
+        need += a->length[i] + 32;
     if (!room(w, need)) return;
     put_count(w, '*', (size_t)a->n);
     for (int i = 0; i < a->n; i++) {
@@ -100,14 +104,19 @@ void resp_append(struct resp_conn *w, const struct resp_args *a) {
 void resp_append_argv(struct resp_conn *w, const char *const words[]) {
     struct resp_args a;
     a.n = 0;
-    for (; *words; words++) resp_arg_string(&a, *words);
+    for (; *words; words++)
+        resp_arg_string(&a, *words);
     resp_append(w, &a);
 }
 
 static void complain(const struct resp_conn *w, int code, pawl_error *error, const char *what) {
     const char *space = *w->name ? " '" : "", *quote = *w->name ? "'" : "";
-    if (errno) error_errno(error, code, w->node, "%s: %s%s%s%s: %s", w->node, w->action, space, w->name, quote, what);
-    else error_set(error, code, w->node, "%s: %s%s%s%s: %s", w->node, w->action, space, w->name, quote, what);
+    if (errno)
+        error_errno(error, code, w->node, "%s: %s%s%s%s: %s", w->node, w->action, space, w->name,
+                    quote, what);
+    else
+        error_set(error, code, w->node, "%s: %s%s%s%s: %s", w->node, w->action, space, w->name,
+                  quote, what);
 }
 
 /* The result of clock_wait_fd when it was not 1, in a wait that began at from_ns. */
@@ -116,14 +125,18 @@ static void not_ready(const struct resp_conn *w, int result, int64_t from_ns, pa
     errno = result == -2 ? errno : 0;
     snprintf(late, sizeof late, "the server did not answer in time (%.1f s)",
              (double)(clock_now_ns() - from_ns) / NS_PER_S);
-    if (result == -1) complain(w, PAWL_ECANCELLED, error, "cancelled");
-    else if (result == 0) complain(w, PAWL_EUNREACHABLE, error, late);
-    else complain(w, PAWL_EINTERNAL, error, "poll");
+    if (result == -1)
+        complain(w, PAWL_ECANCELLED, error, "cancelled");
+    else if (result == 0)
+        complain(w, PAWL_EUNREACHABLE, error, late);
+    else
+        complain(w, PAWL_EINTERNAL, error, "poll");
 }
 
 static ssize_t send_some(struct resp_conn *w, const char *from, size_t size) {
     w->events = POLLOUT;
-    return w->tls ? tls_send(w->tls, from, size, &w->events) : send(w->fd, from, size, MSG_NOSIGNAL | MSG_DONTWAIT);
+    return w->tls ? tls_send(w->tls, from, size, &w->events)
+                  : send(w->fd, from, size, MSG_NOSIGNAL | MSG_DONTWAIT);
 }
 
 enum op_result resp_flush(struct resp_conn *w, struct deadline deadline, pawl_error *error) {
@@ -161,7 +174,8 @@ static int parse(struct resp_conn *w, redisReply **ret, pawl_error *error) {
     if (redisReaderGetReply(w->reader, &reply) != REDIS_OK || w->reader->len > REPLY_MAX) {
         errno = 0;
         complain(w, PAWL_EUNREACHABLE, error,
-                 w->foreign_protocol ? w->foreign_protocol : "what answers does not speak the Redis protocol");
+                 w->foreign_protocol ? w->foreign_protocol
+                                     : "what answers does not speak the Redis protocol");
         return -1;
     }
     if (!reply) return 0;
@@ -171,14 +185,18 @@ static int parse(struct resp_conn *w, redisReply **ret, pawl_error *error) {
 
 static const char *not_redis(const char *first, size_t n) {
     if (n >= 5 && memcmp(first, "HTTP/", 5) == 0)
-        return "what answers speaks HTTP, not the Redis protocol: if it is etcd, write etcd:// or etcds://";
-    return first[0] == 21 ? "what answers speaks TLS, not the Redis protocol: write rediss:// or redlocks://" : NULL;
+        return "what answers speaks HTTP, not the Redis protocol: if it is etcd, write etcd:// or "
+               "etcds://";
+    return first[0] == 21
+               ? "what answers speaks TLS, not the Redis protocol: write rediss:// or redlocks://"
+               : NULL;
 }
 
 /* The connection ended, errno tells how (0: it was closed). */
 static void ended(const struct resp_conn *w, pawl_error *error) {
     char text[120];
-    snprintf(text, sizeof text, "%s%s%s%s", errno ? "the connection broke" : "the server closed the connection",
+    snprintf(text, sizeof text, "%s%s%s%s",
+             errno ? "the connection broke" : "the server closed the connection",
              w->received_data ? "" : " without a word (is it Redis that listens there",
              w->received_data || w->tls ? "" : ", without TLS", w->received_data ? "" : "?)");
     complain(w, PAWL_EUNREACHABLE, error, text);
@@ -189,7 +207,9 @@ static int receive(struct resp_conn *w, int flags, pawl_error *error) {
     char buffer[16384];
     w->events = POLLIN;
     ssize_t n;
-    do n = w->tls ? tls_recv(w->tls, buffer, sizeof buffer, &w->events) : recv(w->fd, buffer, sizeof buffer, flags);
+    do
+        n = w->tls ? tls_recv(w->tls, buffer, sizeof buffer, &w->events)
+                   : recv(w->fd, buffer, sizeof buffer, flags);
     while (n < 0 && errno == EINTR);
     if (n < 0 && errno == EAGAIN) return 0;
     if (n <= 0) {
@@ -218,10 +238,14 @@ enum op_result resp_poll_reply(struct resp_conn *w, redisReply **ret, pawl_error
     return look(w, MSG_DONTWAIT, ret, error);
 }
 
-bool resp_has_buffered(const struct resp_conn *w) { return w->tls || w->reader->pos < w->reader->len; }
+bool resp_has_buffered(const struct resp_conn *w) {
+    return w->tls || w->reader->pos < w->reader->len;
+}
 
-enum op_result resp_read_reply(struct resp_conn *w, struct deadline deadline, redisReply **ret, pawl_error *error) {
-    bool time = deadline.at_ns == INT64_MAX || deadline.at_ns - clock_now_ns() > GLANCE_MS * NS_PER_MS;
+enum op_result resp_read_reply(struct resp_conn *w, struct deadline deadline, redisReply **ret,
+                               pawl_error *error) {
+    bool time =
+        deadline.at_ns == INT64_MAX || deadline.at_ns - clock_now_ns() > GLANCE_MS * NS_PER_MS;
     int64_t from_ns = 0;
     for (int flags = time ? 0 : MSG_DONTWAIT;; flags = MSG_DONTWAIT) {
         enum op_result result = look(w, flags, ret, error);
@@ -235,8 +259,8 @@ enum op_result resp_read_reply(struct resp_conn *w, struct deadline deadline, re
     }
 }
 
-enum op_result resp_command(struct resp_conn *w, const struct resp_args *a, struct deadline deadline, redisReply **ret,
-                      pawl_error *error) {
+enum op_result resp_command(struct resp_conn *w, const struct resp_args *a,
+                            struct deadline deadline, redisReply **ret, pawl_error *error) {
     resp_append(w, a);
     enum op_result result = resp_flush(w, deadline, error);
     return result == OP_OK ? resp_read_reply(w, deadline, ret, error) : result;

@@ -26,21 +26,24 @@ static bool info(const char *text, const char *key, char *ret, size_t size) {
 }
 
 /* An error reply: what it means, or else `code` and `what`. */
-static enum op_result refused(const struct resp_conn *w, const redisReply *reply, int code, const char *what,
-                            pawl_error *error) {
-    if (resp_error_has_code(reply->str, "unknown command") || resp_map_error(w, reply->str, error) == OP_INDETERMINATE)
-        error_set(error, code, w->node, "%s: %s (%.*s)", w->node, what, resp_error_safe_length(reply->str), reply->str);
+static enum op_result refused(const struct resp_conn *w, const redisReply *reply, int code,
+                              const char *what, pawl_error *error) {
+    if (resp_error_has_code(reply->str, "unknown command") ||
+        resp_map_error(w, reply->str, error) == OP_INDETERMINATE)
+        error_set(error, code, w->node, "%s: %s (%.*s)", w->node, what,
+                  resp_error_safe_length(reply->str), reply->str);
     return OP_FAILED;
 }
 
-enum op_result resp_handshake_read(struct resp_conn *w, struct deadline deadline, redisReply **ret, int code, const char *what,
-                         pawl_error *error) {
+enum op_result resp_handshake_read(struct resp_conn *w, struct deadline deadline, redisReply **ret,
+                                   int code, const char *what, pawl_error *error) {
     if (resp_read_reply(w, deadline, ret, error) != OP_OK) return OP_FAILED;
     return (*ret)->type == REDIS_REPLY_ERROR ? refused(w, *ret, code, what, error) : OP_OK;
 }
 
-enum op_result resp_read_sentinel_auth(const struct resp_config *p, struct resp_conn *w, struct deadline deadline,
-                                       redisReply **ret, pawl_error *error) {
+enum op_result resp_read_sentinel_auth(const struct resp_config *p, struct resp_conn *w,
+                                       struct deadline deadline, redisReply **ret,
+                                       pawl_error *error) {
     if (resp_read_reply(w, deadline, ret, error) != OP_OK) return OP_FAILED;
     if ((*ret)->type != REDIS_REPLY_ERROR) return OP_OK;
 
@@ -48,7 +51,8 @@ enum op_result resp_read_sentinel_auth(const struct resp_config *p, struct resp_
     return refused(w, *ret, PAWL_EDENIED, "the sentinel does not accept sentinel-password", error);
 }
 
-static enum op_result check_server(const struct resp_conn *w, const char *text, struct resp_handshake *g, pawl_error *error) {
+static enum op_result check_server(const struct resp_conn *w, const char *text,
+                                   struct resp_handshake *g, pawl_error *error) {
     char mode[16] = "", version[24] = "";
     info(text, "redis_mode", mode, sizeof mode);
     info(text, "redis_version", version, sizeof version);
@@ -58,17 +62,21 @@ static enum op_result check_server(const struct resp_conn *w, const char *text, 
                   "be granted twice; use a single primary, or redlock:",
                   w->node);
     else if (strcmp(mode, "sentinel") == 0)
-        error_set(error, PAWL_EINVALID, w->node, "%s is a sentinel: write redis+sentinel://%s/mymaster", w->node,
-                  w->node);
+        error_set(error, PAWL_EINVALID, w->node,
+                  "%s is a sentinel: write redis+sentinel://%s/mymaster", w->node, w->node);
     else if (atoi(version) < 5)
-        error_set(error, PAWL_EUNSUPPORTED, w->node, "%s runs Redis '%s'; 5 or newer is needed", w->node, version);
+        error_set(error, PAWL_EUNSUPPORTED, w->node, "%s runs Redis '%s'; 5 or newer is needed",
+                  w->node, version);
     else if (!info(text, "run_id", g->run_id, sizeof g->run_id) || strlen(g->run_id) != 40)
-        error_set(error, PAWL_EUNSUPPORTED, w->node, "%s does not tell its run id (INFO server)", w->node);
-    else return OP_REJECTED;
+        error_set(error, PAWL_EUNSUPPORTED, w->node, "%s does not tell its run id (INFO server)",
+                  w->node);
+    else
+        return OP_REJECTED;
     return OP_FAILED;
 }
 
-static enum op_result check_role(const struct resp_conn *w, const char *text, struct resp_handshake *g, pawl_error *error) {
+static enum op_result check_role(const struct resp_conn *w, const char *text,
+                                 struct resp_handshake *g, pawl_error *error) {
     char role[16] = "", host[80] = "?", port[8] = "?", second[41] = "0";
     info(text, "role", role, sizeof role);
     info(text, "master_replid", g->replication_id, sizeof g->replication_id);
@@ -94,8 +102,9 @@ void resp_handshake_start(const struct resp_config *p, struct resp_conn *w) {
     resp_append_argv(w, (const char *const[]){"INFO", "replication", NULL});
 }
 
-enum op_result resp_handshake_step(const struct resp_config *p, const struct resp_conn *w, const redisReply *reply, struct resp_handshake *g,
-                        pawl_error *error) {
+enum op_result resp_handshake_step(const struct resp_config *p, const struct resp_conn *w,
+                                   const redisReply *reply, struct resp_handshake *g,
+                                   pawl_error *error) {
     static const struct {
         int code;
         const char *what;
@@ -112,13 +121,15 @@ enum op_result resp_handshake_step(const struct resp_config *p, const struct res
     }
     if (step < 2) return OP_REJECTED;
     if (reply->type == REDIS_REPLY_STRING)
-        return step == 2 ? check_server(w, reply->str, g, error) : check_role(w, reply->str, g, error);
-    error_set(error, PAWL_EUNREACHABLE, w->node, "%s: INFO does not answer with a text: not a Redis server?", w->node);
+        return step == 2 ? check_server(w, reply->str, g, error)
+                         : check_role(w, reply->str, g, error);
+    error_set(error, PAWL_EUNREACHABLE, w->node,
+              "%s: INFO does not answer with a text: not a Redis server?", w->node);
     return OP_FAILED;
 }
 
-enum op_result resp_handshake(const struct resp_config *p, struct resp_conn *w, const char *channel, struct deadline deadline,
-                          char ret_run_id[41], pawl_error *error) {
+enum op_result resp_handshake(const struct resp_config *p, struct resp_conn *w, const char *channel,
+                              struct deadline deadline, char ret_run_id[41], pawl_error *error) {
     struct resp_handshake g = {.next = 0};
     resp_handshake_start(p, w);
     if (channel) resp_append_argv(w, (const char *const[]){"SUBSCRIBE", channel, NULL});

@@ -21,7 +21,9 @@ static bool wal;
 static struct server server;
 static int number; /* of the test: its prefix */
 
-bool is_service(void) { return strcmp(kind, "dir") != 0 && strcmp(kind, "sqlite") != 0; }
+bool is_service(void) {
+    return strcmp(kind, "dir") != 0 && strcmp(kind, "sqlite") != 0;
+}
 
 void begin_kind(const char *name) {
     kind = name;
@@ -44,9 +46,15 @@ void end_kind(void) {
     if (is_service()) server_stop(&server);
 }
 
-int service_port(void) { return server.port; }
-void service_signal(int signal) { server_kill(&server, signal); }
-void service_restart(void) { server_restart(&server); }
+int service_port(void) {
+    return server.port;
+}
+void service_signal(int signal) {
+    server_kill(&server, signal);
+}
+void service_restart(void) {
+    server_restart(&server);
+}
 
 int set_up(void **data) {
     (void)data;
@@ -57,11 +65,15 @@ int set_up(void **data) {
         free(server_sql(server.port, "CREATE DATABASE t%d TEMPLATE postgres", number));
         snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/t%d", server.port, number);
     } else if (is_service())
-        snprintf(url, sizeof url, "%s%sprefix=t%d:", server.url, strchr(server.url, '?') ? "&" : "?", number);
-    else snprintf(url, sizeof url, strcmp(kind, "dir") == 0 ? "dir:%s/set" : "sqlite:%s/set.db", folder);
+        snprintf(url, sizeof url, "%s%sprefix=t%d:", server.url,
+                 strchr(server.url, '?') ? "&" : "?", number);
+    else
+        snprintf(url, sizeof url, strcmp(kind, "dir") == 0 ? "dir:%s/set" : "sqlite:%s/set.db",
+                 folder);
     if (wal) {
         char command[160];
-        snprintf(command, sizeof command, "sqlite3 %s/set.db 'PRAGMA journal_mode = WAL' >/dev/null", folder);
+        snprintf(command, sizeof command,
+                 "sqlite3 %s/set.db 'PRAGMA journal_mode = WAL' >/dev/null", folder);
         if (system(command) != 0) return -1;
     }
     error = (pawl_error)PAWL_ERROR_INIT;
@@ -77,8 +89,10 @@ static void remove_tree(const char *path) {
     while (dir && (entry = readdir(dir))) {
         if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0) continue;
         snprintf(name, sizeof name, "%s/%s", path, entry->d_name);
-        if (entry->d_type == DT_DIR) remove_tree(name);
-        else unlink(name);
+        if (entry->d_type == DT_DIR)
+            remove_tree(name);
+        else
+            unlink(name);
     }
     if (dir) closedir(dir);
     rmdir(path);
@@ -94,17 +108,23 @@ int tear_down(void **data) {
 int entries_of(const char *path) {
     DIR *dir = opendir(path);
     int entries = -2; /* . and .. */
-    while (readdir(dir)) entries++;
+    while (readdir(dir))
+        entries++;
     closedir(dir);
     return entries;
 }
 
 const char *foreign_place(void) {
     static char place[192];
-    if (strcmp(kind, "redis") == 0) snprintf(place, sizeof place, "127.0.0.1:%d", server.port);
-    else if (strcmp(kind, "etcd") == 0) snprintf(place, sizeof place, "t%d:%%guard/r/", number);
-    else if (strcmp(kind, "postgresql") == 0) snprintf(place, sizeof place, "127.0.0.1:%d", server.port);
-    else snprintf(place, sizeof place, strcmp(kind, "dir") == 0 ? "%s/set/r.record" : "%s/set.db", folder);
+    if (strcmp(kind, "redis") == 0)
+        snprintf(place, sizeof place, "127.0.0.1:%d", server.port);
+    else if (strcmp(kind, "etcd") == 0)
+        snprintf(place, sizeof place, "t%d:%%guard/r/", number);
+    else if (strcmp(kind, "postgresql") == 0)
+        snprintf(place, sizeof place, "127.0.0.1:%d", server.port);
+    else
+        snprintf(place, sizeof place, strcmp(kind, "dir") == 0 ? "%s/set/r.record" : "%s/set.db",
+                 folder);
     return place;
 }
 
@@ -112,18 +132,22 @@ const char *foreign_place(void) {
 static void command_for(bool write, char *ret, size_t size) {
     const char *place = foreign_place();
     if (strcmp(kind, "redis") == 0)
-        snprintf(ret, size, "redis-cli -p %d %s t%d:%%g:r field %s", server.port, write ? "HSET" : "HGET", number,
-                 write ? "\"$1\" >/dev/null" : "");
+        snprintf(ret, size, "redis-cli -p %d %s t%d:%%g:r field %s", server.port,
+                 write ? "HSET" : "HGET", number, write ? "\"$1\" >/dev/null" : "");
     else if (strcmp(kind, "postgresql") == 0)
-        snprintf(ret, size, "psql -qAtX -h 127.0.0.1 -p %d -U postgres t%d -c \"%s\"", server.port, number,
-                 write ? "ALTER TABLE pawl.guarded RENAME TO old; CREATE TABLE pawl.guarded AS SELECT 'somebody''s "
+        snprintf(ret, size, "psql -qAtX -h 127.0.0.1 -p %d -U postgres t%d -c \"%s\"", server.port,
+                 number,
+                 write ? "ALTER TABLE pawl.guarded RENAME TO old; CREATE TABLE pawl.guarded AS "
+                         "SELECT 'somebody''s "
                          "own'::text AS note"
                        : "SELECT note FROM pawl.guarded");
     else if (strcmp(kind, "etcd") == 0)
         snprintf(ret, size, "ETCDCTL_API=3 etcdctl --endpoints 127.0.0.1:%d %s %s", server.port,
                  write ? "put" : "get --print-value-only", place);
-    else snprintf(ret, size, write ? "printf %%s \"$1\" >%s" : "cat %s", place);
-    if (write && strcmp(kind, "etcd") == 0) strncat(ret, " \"$1\" >/dev/null", size - strlen(ret) - 1);
+    else
+        snprintf(ret, size, write ? "printf %%s \"$1\" >%s" : "cat %s", place);
+    if (write && strcmp(kind, "etcd") == 0)
+        strncat(ret, " \"$1\" >/dev/null", size - strlen(ret) - 1);
 }
 
 void foreign_write(const char *text) {

@@ -1,4 +1,5 @@
-/* fixture.h: the set of resources that a test works on: a folder, or a prefix in a service of our own. */
+/* fixture.h: the set of resources that a test works on: a folder, or a prefix in a service of our
+ * own. */
 #ifndef PAWL_TESTS_CONTRACT_GUARD_FIXTURE_H
 #define PAWL_TESTS_CONTRACT_GUARD_FIXTURE_H
 #include "guard/store.h"

@@ -1,5 +1,5 @@
-/* What each kind of guard owes (docs/concepts.md), through the public header: every answer, and that a refusal changes
- * nothing. */
+/* What each kind of guard owes (docs/concepts.md), through the public header: every answer, and
+ * that a refusal changes nothing. */
 #include "tests/contract/guard/fixture.h"
 #include <fcntl.h>
 #include <setjmp.h>
@@ -40,7 +40,8 @@ static int seal(const char *resource, int64_t token) {
 
 static void is(const char *resource, int64_t token, const char *data) {
     pawl_guard_record *record = NULL;
-    if (pawl_guard_get(guard, resource, &record, &error)) fail_msg("get %s: %s", resource, error.message);
+    if (pawl_guard_get(guard, resource, &record, &error))
+        fail_msg("get %s: %s", resource, error.message);
     assert_string_equal(record->resource, resource);
     assert_int_equal(record->token, token);
     assert_int_equal(record->written, data != NULL);
@@ -151,7 +152,8 @@ static void test_seal_stops_the_old_holder_before_the_new_one_writes(void **data
 static void test_reset_is_kept(void **data) {
     (void)data;
     assert_int_equal(put("r", 100, "data"), PAWL_OK);
-    assert_int_equal(pawl_guard_reset(guard, "r", 50, "ana", "counter lost with db1", &error), PAWL_OK);
+    assert_int_equal(pawl_guard_reset(guard, "r", 50, "ana", "counter lost with db1", &error),
+                     PAWL_OK);
     is("r", 50, "data");
     assert_int_equal(put("r", 49, "x"), PAWL_GSTALE);
     pawl_guard_write other = of("r", 60);
@@ -261,20 +263,25 @@ static void test_names_and_data(void **data) {
                            "'; DROP TABLE pawl_guard; --"};
     size_t n = sizeof names / sizeof *names;
     for (size_t i = 0; i < n; i++)
-        if (put(names[i], (int64_t)i + 1, names[i])) fail_msg("put %s: %s", names[i], error.message);
-    for (size_t i = 0; i < n; i++) is(names[i], (int64_t)i + 1, names[i]);
+        if (put(names[i], (int64_t)i + 1, names[i]))
+            fail_msg("put %s: %s", names[i], error.message);
+    for (size_t i = 0; i < n; i++)
+        is(names[i], (int64_t)i + 1, names[i]);
     static const char *const bad[] = {"", "\xC3", "\xED\xA0\x80", "\xF5\x80\x80\x80", "\xC0\x80"};
-    for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) assert_int_equal(put(bad[i], 1, "x"), PAWL_EINVALID);
+    for (size_t i = 0; i < sizeof bad / sizeof *bad; i++)
+        assert_int_equal(put(bad[i], 1, "x"), PAWL_EINVALID);
     char over[514];
     memset(over, 'a', 513);
     over[513] = 0;
     assert_int_equal(put(over, 1, "x"), PAWL_EINVALID);
     assert_int_equal(put("a", 0, "x"), PAWL_GNOTOKEN);
     if (!is_service())
-        assert_in_range(entries_of(folder), 1, 3); /* nothing was made outside the set; SQLite's journal */
+        assert_in_range(entries_of(folder), 1,
+                        3); /* nothing was made outside the set; SQLite's journal */
     size_t length = 1 << 20;
     char *big = malloc(length);
-    for (size_t i = 0; i < length; i++) big[i] = (char)(i * 7);
+    for (size_t i = 0; i < length; i++)
+        big[i] = (char)(i * 7);
     pawl_guard_write write = of("big", 1);
     assert_int_equal(pawl_guard_put(guard, &write, big, length, &error), PAWL_OK);
     assert_int_equal(seal("big", 2), PAWL_OK); /* copies the data */
@@ -336,7 +343,8 @@ static void test_foreign_content_is_left_alone(void **data) {
     free(back);
 }
 
-/* The service does not answer, or is gone: the error says where, and the handle is good again when it is back. */
+/* The service does not answer, or is gone: the error says where, and the handle is good again when
+ * it is back. */
 static void test_service_away(void **data) {
     (void)data;
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
@@ -458,7 +466,8 @@ static void test_arguments(void **data) {
     write.rule = 9;
     assert_int_equal(pawl_guard_put(guard, &write, "", 0, NULL), PAWL_EINVALID);
     char unreachable[128];
-    snprintf(unreachable, sizeof unreachable, is_service() ? "%s://127.0.0.1:1" : "%s:%s/no/such/place", kind, folder);
+    snprintf(unreachable, sizeof unreachable,
+             is_service() ? "%s://127.0.0.1:1" : "%s:%s/no/such/place", kind, folder);
     assert_int_equal(pawl_guard_open(unreachable, NULL, &none, &error), PAWL_OK);
     write = of("r", 1);
     int code = pawl_guard_put(none, &write, "", 0, &error);
@@ -470,8 +479,8 @@ static void test_arguments(void **data) {
     assert_null(pawl_guard_rule_name(9));
 }
 
-/* Random steps on a few resources, beside a reference that has nothing but guard_check: the same answers, the same
- * records. */
+/* Random steps on a few resources, beside a reference that has nothing but guard_check: the same
+ * answers, the same records. */
 static void test_same_answers(void **data) {
     (void)data;
     const char *given = getenv("PAWL_TEST_SEED");

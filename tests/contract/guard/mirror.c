@@ -13,12 +13,16 @@ struct chosen {
     char data[24];
 };
 
-static int pick(unsigned *seed, int n) { return rand_r(seed) % n; }
+static int pick(unsigned *seed, int n) {
+    return rand_r(seed) % n;
+}
 
 static void choose(const struct mirror *m, unsigned *seed, struct chosen *ret) {
-    static const int64_t odd[] = {0, -1, INT64_C(9007199254740991), INT64_C(9007199254740992), 9, 10, 100, INT64_MAX};
+    static const int64_t odd[] = {
+        0, -1, INT64_C(9007199254740991), INT64_C(9007199254740992), 9, 10, 100, INT64_MAX};
     static const int64_t seqs[] = {0, 0, 1, 2, 9, 10, 100, -1, INT64_MAX};
-    static const char *const services[] = {NULL, NULL, "redis", "etcd"}, *const bys[] = {NULL, "a", "b \n'c'"};
+    static const char *const services[] = {NULL, NULL, "redis", "etcd"}, *const bys[] = {NULL, "a",
+                                                                                         "b \n'c'"};
     pawl_guard_write w = PAWL_GUARD_WRITE_INIT;
     ret->intent = pick(seed, 4) ? GUARD_WRITE : pick(seed, 3) ? GUARD_SEAL : GUARD_RESET;
     /* A seal may fence all resources of its lock, so they do not share lock names. */
@@ -26,9 +30,11 @@ static void choose(const struct mirror *m, unsigned *seed, struct chosen *ret) {
     snprintf(other_lock, sizeof other_lock, "%s ", m->resource);
     w.resource = m->resource;
     w.lock = pick(seed, 12) ? m->resource : other_lock;
-    w.token = pick(seed, 4) ? (int64_t)m->mark.token + (pick(seed, 2) ? 0 : pick(seed, 4) - 1) : odd[pick(seed, 8)];
-    w.seq = m->mark.rule == PAWL_RULE_SEQ && pick(seed, 4) ? (int64_t)(m->mark.seq + (uint64_t)pick(seed, 3) - 1)
-                                                           : seqs[pick(seed, 9)];
+    w.token = pick(seed, 4) ? (int64_t)m->mark.token + (pick(seed, 2) ? 0 : pick(seed, 4) - 1)
+                            : odd[pick(seed, 8)];
+    w.seq = m->mark.rule == PAWL_RULE_SEQ && pick(seed, 4)
+                ? (int64_t)(m->mark.seq + (uint64_t)pick(seed, 3) - 1)
+                : seqs[pick(seed, 9)];
     if (m->mark.rule != PAWL_RULE_SEQ && pick(seed, 4)) w.seq = 0;
     if (ret->intent != GUARD_WRITE && pick(seed, 4)) w.seq = 0;
     w.rule = m->mark.rule && pick(seed, 8) ? PAWL_RULE_DEFAULT : pick(seed, 4);
@@ -48,7 +54,8 @@ static int reference(struct mirror *m, const struct chosen *c) {
     if (c->intent == GUARD_RESET) {
         if (w->token < 1 || w->token > INT64_C(9007199254740991)) return PAWL_EINVALID;
         if (!m->mark.rule) return PAWL_GNORECORD;
-        struct guard_request request = {.fence = {"", w->token}, .writer = w->writer ? w->writer : "me", .reason = "why"};
+        struct guard_request request = {
+            .fence = {"", w->token}, .writer = w->writer ? w->writer : "me", .reason = "why"};
         guard_reset_mark(&found, &request, &m->mark, &entry);
         m->resets++;
         return PAWL_OK;
@@ -66,16 +73,18 @@ static int reference(struct mirror *m, const struct chosen *c) {
 static int real(const struct chosen *c) {
     pawl_guard_write w = c->write;
     if (!w.writer) w.writer = "me";
-    if (c->intent == GUARD_RESET) return pawl_guard_reset(guard, w.resource, w.token, w.writer, "why", &error);
+    if (c->intent == GUARD_RESET)
+        return pawl_guard_reset(guard, w.resource, w.token, w.writer, "why", &error);
     if (c->intent == GUARD_SEAL) return pawl_guard_seal(guard, &w, &error);
     return pawl_guard_put(guard, &w, c->data, strlen(c->data), &error);
 }
 
 static bool same(const struct mirror *m, const pawl_guard_record *r) {
     return strcmp(r->lock, m->mark.lock) == 0 && (uint64_t)r->token == m->mark.token &&
-           (uint64_t)r->seq == m->mark.seq && r->rule == m->mark.rule && (r->written != 0) == m->mark.written &&
-           strcmp(r->writer, m->mark.writer) == 0 && strcmp(r->service, m->mark.service) == 0 &&
-           strcmp(r->data, m->data) == 0 && r->n_resets == m->resets;
+           (uint64_t)r->seq == m->mark.seq && r->rule == m->mark.rule &&
+           (r->written != 0) == m->mark.written && strcmp(r->writer, m->mark.writer) == 0 &&
+           strcmp(r->service, m->mark.service) == 0 && strcmp(r->data, m->data) == 0 &&
+           r->n_resets == m->resets;
 }
 
 const char *mirror_step(struct mirror *m, unsigned *seed) {
@@ -90,13 +99,13 @@ const char *mirror_step(struct mirror *m, unsigned *seed) {
     choose(m, seed, &c);
     int want = reference(m, &c), got = real(&c);
     snprintf(why, sizeof why,
-             "%s of %s: token %" PRId64 ", seq %" PRId64 ", rule %d, on token %" PRIu64 ", seq %" PRIu64
-             ", rule %d, used %d: %d, not %d",
+             "%s of %s: token %" PRId64 ", seq %" PRId64 ", rule %d, on token %" PRIu64
+             ", seq %" PRIu64 ", rule %d, used %d: %d, not %d",
              c.intent == GUARD_WRITE  ? "put"
              : c.intent == GUARD_SEAL ? "seal"
                                       : "reset",
-             m->resource, c.write.token, c.write.seq, c.write.rule, before.mark.token, before.mark.seq,
-             before.mark.rule, before.mark.used, got, want);
+             m->resource, c.write.token, c.write.seq, c.write.rule, before.mark.token,
+             before.mark.seq, before.mark.rule, before.mark.used, got, want);
     if (got != want) return why;
     got = pawl_guard_get(guard, m->resource, &record, &error);
     bool right = m->mark.rule ? got == PAWL_OK && same(m, record) : got == PAWL_GNORECORD;

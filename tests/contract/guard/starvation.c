@@ -1,6 +1,6 @@
 /* A seal completes however often the old holder writes. */
-#include "tests/contract/guard/fixture.h"
 #include "lab/harness/proxy.h"
+#include "tests/contract/guard/fixture.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -96,7 +96,8 @@ void test_busy_old_holder_cannot_starve_a_seal(void **state) {
     start_writers(writers, count);
 
     if (seal_from_a_distance() != PAWL_OK) fail_msg("seal: %s", error.message);
-    for (int i = 0; i < count; i++) assert_int_equal(exit_status(writers[i]), PAWL_GSTALE);
+    for (int i = 0; i < count; i++)
+        assert_int_equal(exit_status(writers[i]), PAWL_GSTALE);
 
     pawl_guard_record *record;
     assert_int_equal(pawl_guard_get(guard, "balance", &record, &error), PAWL_OK);

@@ -1,5 +1,5 @@
-/* flock.c: pawl and util-linux flock on the same file exclude each other, wait for each other, and share with each
- * other. */
+/* flock.c: pawl and util-linux flock on the same file exclude each other, wait for each other, and
+ * share with each other. */
 #include "os/clock.h"
 #include "tests/system/file/contenders.h"
 #include <fcntl.h>
@@ -18,7 +18,8 @@
 
 #include <cmocka.h>
 
-/* `flock OPTION DIR/x cat`: what is written to `in` comes back from `out` while the lock is held. */
+/* `flock OPTION DIR/x cat`: what is written to `in` comes back from `out` while the lock is held.
+ */
 struct flock_process {
     pid_t pid;
     int in, out;
@@ -58,7 +59,9 @@ static void end_flock(struct flock_process *p) {
     close(p->out);
 }
 
-static int try_flock(const char *option) { return shell("flock -n %s %s/x true", option, dir); }
+static int try_flock(const char *option) {
+    return shell("flock -n %s %s/x true", option, dir);
+}
 
 static void each_excludes_the_other(void **state) {
     (void)state;
@@ -104,7 +107,8 @@ static const char *in_job(void) {
 
 /* Until a waiter is in the kernel's queue. */
 static void until_two_records(struct party *party, struct seen *seen) {
-    for (int64_t end = clock_after_ms(clock_now_ns(), 10000); party_records(party, "x", seen, 4) < 2;)
+    for (int64_t end = clock_after_ms(clock_now_ns(), 10000);
+         party_records(party, "x", seen, 4) < 2;)
         assert_true(clock_now_ns() < end);
 }
 
@@ -164,8 +168,8 @@ static void who_names_flock(void **state) {
     assert_non_null(strstr(seen[0].holder_info, "command=flock"));
     assert_int_equal(seen[0].record.token, 0);
     assert_int_equal(contender_acquire(&party, true), OP_REJECTED);
-    until_two_records(&party,
-                      seen); /* nothing is written into flock's file while flock has it: the kernel's table tells */
+    until_two_records(&party, seen); /* nothing is written into flock's file while flock has it: the
+                                        kernel's table tells */
     assert_int_equal(seen[1].record.position, 1);
     end_flock(&other);
     party_close(&party);
@@ -179,7 +183,8 @@ static void mixed_they_never_overlap(void **state) {
     for (int i = 0; i < 4; i++) {
         if (fork() > 0) continue;
         if (i % 2)
-            _exit(shell("i=0; while [ $i -lt %d ]; do flock %s/x sh -c 'mkdir %s/in && rmdir %s/in' || exit 1; "
+            _exit(shell("i=0; while [ $i -lt %d ]; do flock %s/x sh -c 'mkdir %s/in && rmdir "
+                        "%s/in' || exit 1; "
                         "i=$((i+1)); done",
                         ROUNDS, dir, dir, dir));
         char in[100];
@@ -225,10 +230,12 @@ static void the_collector_lets_no_two_in(void **state) {
     write_file(in_job(), "content", 7);
     for (int i = 0; i < TAKERS; i++)
         if (fork() == 0) take_until(stop);
-    for (int64_t end = clock_after_ms(clock_now_ns(), 30000); removed < ENOUGH && clock_now_ns() < end;) {
+    for (int64_t end = clock_after_ms(clock_now_ns(), 30000);
+         removed < ENOUGH && clock_now_ns() < end;) {
         struct stat before, after;
         bool there = stat(file, &before) == 0;
-        assert_int_equal(shell("%s %s 0 2>/dev/null & %s %s 0 2>/dev/null; wait", script, dir, script, dir), 0);
+        assert_int_equal(
+            shell("%s %s 0 2>/dev/null & %s %s 0 2>/dev/null; wait", script, dir, script, dir), 0);
         removed += there && (stat(file, &after) != 0 || after.st_ino != before.st_ino);
     }
     write_file(stop, "", 0);
@@ -240,7 +247,8 @@ static void the_collector_lets_no_two_in(void **state) {
     assert_int_equal(access(in_job(), F_OK), 0); /* not a lock file */
 }
 
-/* Neither a file whose lock is held, nor one that took the place of the file that the collector has locked. */
+/* Neither a file whose lock is held, nor one that took the place of the file that the collector has
+ * locked. */
 static void the_collector_leaves_what_is_used(void **state) {
     (void)state;
     struct party party;
@@ -255,7 +263,8 @@ static void the_collector_leaves_what_is_used(void **state) {
     party_release(&party);
     party_close(&party);
     assert_int_equal(
-        shell("cd %s && mkdir .bin && cp x .new && echo 'mv %s/.new %s/x; exec '$(command -v flock)' \"$@\"'"
+        shell("cd %s && mkdir .bin && cp x .new && echo 'mv %s/.new %s/x; exec '$(command -v "
+              "flock)' \"$@\"'"
               " >.bin/flock && chmod +x .bin/flock && PATH=$PWD/.bin:$PATH %s . 0 && [ ! -e .new ]",
               dir, dir, dir, script),
         0);

@@ -14,14 +14,18 @@ static int certificates(void **state) {
     server_make_dir(&holder, "etcd-tls");
     snprintf(dir, sizeof dir, "%s", holder.dir);
     shell("cd %s && exec 2>/dev/null && "
-          "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ca.key -out ca.crt "
+          "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout ca.key "
+          "-out ca.crt "
           "-subj /CN=authority -days 2 && "
-          "for n in server other client; do openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes "
+          "for n in server other client; do openssl req -newkey ec -pkeyopt "
+          "ec_paramgen_curve:P-256 -nodes "
           "-keyout $n.key -out $n.csr -subj /CN=$n || exit 1; done && "
-          "printf 'subjectAltName=IP:127.0.0.1,DNS:localhost' >server.ext && printf 'subjectAltName=DNS:lock.test' "
+          "printf 'subjectAltName=IP:127.0.0.1,DNS:localhost' >server.ext && printf "
+          "'subjectAltName=DNS:lock.test' "
           ">other.ext && "
           "printf 'extendedKeyUsage=clientAuth' >client.ext && "
-          "for n in server other client; do openssl x509 -req -in $n.csr -CA ca.crt -CAkey ca.key -CAcreateserial "
+          "for n in server other client; do openssl x509 -req -in $n.csr -CA ca.crt -CAkey ca.key "
+          "-CAcreateserial "
           "-out $n.crt -days 2 -extfile $n.ext || exit 1; done",
           dir);
     return 0;
@@ -64,7 +68,8 @@ __attribute__((format(printf, 1, 2))) static void works(const char *format, ...)
     if (attempt(at, &error)) fail_msg("%s: %s", at, error.message);
 }
 
-__attribute__((format(printf, 3, 4))) static void fails(int code, const char *words, const char *format, ...) {
+__attribute__((format(printf, 3, 4))) static void fails(int code, const char *words,
+                                                        const char *format, ...) {
     char at[1024];
     pawl_error error = PAWL_ERROR_INIT;
     va_list arguments;
@@ -72,7 +77,8 @@ __attribute__((format(printf, 3, 4))) static void fails(int code, const char *wo
     vsnprintf(at, sizeof at, format, arguments);
     va_end(arguments);
     int got = attempt(at, &error);
-    if (got != code || !strstr(error.message, words)) fail_msg("%s: %d, %s", at, got, error.message);
+    if (got != code || !strstr(error.message, words))
+        fail_msg("%s: %d, %s", at, got, error.message);
     assert_null(strstr(error.message, "p@:"));
 }
 
@@ -84,8 +90,10 @@ static void test_tls(void **state) {
     works("etcds://127.0.0.1:%d?cacert=%s/ca.crt", port, dir);
     works("etcds://localhost:%d?cacert=%s/ca.crt", port, dir);
     works("etcds://127.0.0.1:%d?cacert=%s/ca.crt&server-name=lock.test", other, dir);
-    fails(PAWL_EDENIED, "not accepted for '127.0.0.1'", "etcds://127.0.0.1:%d?cacert=%s/ca.crt", other, dir);
-    fails(PAWL_EDENIED, "not accepted", "etcds://127.0.0.1:%d", port); /* not by the system's authorities */
+    fails(PAWL_EDENIED, "not accepted for '127.0.0.1'", "etcds://127.0.0.1:%d?cacert=%s/ca.crt",
+          other, dir);
+    /* not by the system's authorities */
+    fails(PAWL_EDENIED, "not accepted", "etcds://127.0.0.1:%d", port);
     fails(PAWL_EUNREACHABLE, "TLS", "etcd://127.0.0.1:%d", port);
     fails(PAWL_EINVALID, "write etcds://", "etcd://127.0.0.1:%d?cacert=%s/ca.crt", port, dir);
     server_start_etcd(&members[2], NULL);
@@ -100,13 +108,16 @@ static void with_certificate(struct server *s, const char *name) {
         bool key = strncmp(*word, "--key-file=", 11) == 0;
         if (!key && strncmp(*word, "--cert-file=", 12) != 0) continue;
         free(*word);
-        if (asprintf(word, key ? "--key-file=%s/%s.key" : "--cert-file=%s/%s.crt", dir, name) < 0) fail();
+        if (asprintf(word, key ? "--key-file=%s/%s.key" : "--cert-file=%s/%s.crt", dir, name) < 0)
+            fail();
     }
     server_restart(s);
 }
 
 static char everywhere[512];
-static bool can_be_taken(void *data) { return attempt(everywhere, data) == PAWL_OK; }
+static bool can_be_taken(void *data) {
+    return attempt(everywhere, data) == PAWL_OK;
+}
 
 /* Each member has a certificate for the name that it is called by, and for no other. */
 static void test_tls_with_a_member_down(void **state) {
@@ -115,26 +126,34 @@ static void test_tls_with_a_member_down(void **state) {
     char certificate[128], key[128];
     snprintf(certificate, sizeof certificate, "--cert-file=%s/server.crt", dir);
     snprintf(key, sizeof key, "--key-file=%s/server.key", dir);
-    shell("cd %s && exec 2>/dev/null && printf 'subjectAltName=IP:127.0.0.1' >number.ext && printf "
-          "'subjectAltName=DNS:localhost' >name.ext && for n in number name; do openssl req -newkey ec -pkeyopt "
-          "ec_paramgen_curve:P-256 -nodes -keyout $n.key -out $n.csr -subj /CN=$n && openssl x509 -req -in $n.csr -CA "
-          "ca.crt -CAkey ca.key -CAcreateserial -out $n.crt -days 2 -extfile $n.ext || exit 1; done",
-          dir);
-    server_start_etcd_cluster(
-        members, 3,
-        (const char *const[]){"--heartbeat-interval=200", "--election-timeout=2000", certificate, key, NULL});
+    shell(
+        "cd %s && exec 2>/dev/null && printf 'subjectAltName=IP:127.0.0.1' >number.ext && printf "
+        "'subjectAltName=DNS:localhost' >name.ext && for n in number name; do openssl req -newkey "
+        "ec -pkeyopt "
+        "ec_paramgen_curve:P-256 -nodes -keyout $n.key -out $n.csr -subj /CN=$n && openssl x509 "
+        "-req -in $n.csr -CA "
+        "ca.crt -CAkey ca.key -CAcreateserial -out $n.crt -days 2 -extfile $n.ext || exit 1; done",
+        dir);
+    server_start_etcd_cluster(members, 3,
+                              (const char *const[]){"--heartbeat-interval=200",
+                                                    "--election-timeout=2000", certificate, key,
+                                                    NULL});
     with_certificate(&members[0], "number");
     with_certificate(&members[1], "name");
     with_certificate(&members[2], "name");
-    snprintf(everywhere, sizeof everywhere, "etcds://127.0.0.1:%d,localhost:%d,localhost:%d/locks/?cacert=%s/ca.crt",
+    snprintf(everywhere, sizeof everywhere,
+             "etcds://127.0.0.1:%d,localhost:%d,localhost:%d/locks/?cacert=%s/ca.crt",
              members[0].port, members[1].port, members[2].port, dir);
     if (!poll_until(can_be_taken, &error, 120000)) fail_msg("%s", error.message);
-    fails(PAWL_EDENIED, "not accepted for 'localhost'", "etcds://localhost:%d?cacert=%s/ca.crt", members[0].port, dir);
-    fails(PAWL_EDENIED, "not accepted for '127.0.0.1'", "etcds://127.0.0.1:%d?cacert=%s/ca.crt", members[1].port, dir);
+    fails(PAWL_EDENIED, "not accepted for 'localhost'", "etcds://localhost:%d?cacert=%s/ca.crt",
+          members[0].port, dir);
+    fails(PAWL_EDENIED, "not accepted for '127.0.0.1'", "etcds://127.0.0.1:%d?cacert=%s/ca.crt",
+          members[1].port, dir);
     for (int i = 0; i < 3; i++) {
         server_kill(&members[i], SIGKILL);
         if (!poll_until(can_be_taken, &error, 120000)) fail_msg("without %d: %s", i, error.message);
-        shell("%s doctor -w 60s -u '%s' >%s/doctor 2>&1; grep -q 'localhost:%d' %s/doctor && ! grep -q 'not accepted' "
+        shell("%s doctor -w 60s -u '%s' >%s/doctor 2>&1; grep -q 'localhost:%d' %s/doctor && ! "
+              "grep -q 'not accepted' "
               "%s/doctor",
               getenv("PAWL_BIN"), everywhere, dir, members[i ? i : 1].port, dir, dir);
         server_run(&members[i]);
@@ -145,17 +164,21 @@ static void test_client_certificates(void **state) {
     (void)state;
     start_tls(&members[0], "server", true);
     int port = members[0].port;
-    works("etcds://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key", port, dir, dir, dir);
+    works("etcds://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key", port, dir,
+          dir, dir);
     fails(PAWL_EDENIED, "bad certificate", "etcds://127.0.0.1:%d?cacert=%s/ca.crt", port, dir);
     shell("cd %s && openssl req -x509 -key client.key -out self.crt -subj /CN=client", dir);
     fails(PAWL_EDENIED, "refuses the TLS connection",
-          "etcds://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/self.crt&key=%s/client.key", port, dir, dir,
-          dir);
+          "etcds://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/self.crt&key=%s/client.key", port, dir,
+          dir, dir);
     fails(PAWL_EINVALID, "/none.key: No such file",
-          "etcds://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/none.key", port, dir, dir, dir);
-    fails(PAWL_EINVALID, "/none.crt: No such file", "etcds://127.0.0.1:%d?cacert=%s/none.crt", port, dir);
-    fails(PAWL_EINVALID, "private key", "etcds://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/other.key",
-          port, dir, dir, dir);
+          "etcds://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/none.key", port, dir,
+          dir, dir);
+    fails(PAWL_EINVALID, "/none.crt: No such file", "etcds://127.0.0.1:%d?cacert=%s/none.crt", port,
+          dir);
+    fails(PAWL_EINVALID, "private key",
+          "etcds://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/other.key", port, dir,
+          dir, dir);
 }
 
 static void test_a_lock_over_tls_is_kept(void **state) {
@@ -235,22 +258,26 @@ static void test_a_login_that_runs_out_is_renewed(void **state) {
     fails(PAWL_EDENIED, "authentication failed", "etcd://app:wrong@127.0.0.1:%d/locks/", port);
     fails(PAWL_EDENIED, "user name is empty", "etcd://127.0.0.1:%d/locks/", port);
     fails(PAWL_EDENIED, "readwrite on the prefix", "etcd://poor:poor@127.0.0.1:%d/locks/", port);
-    fails(PAWL_EDENIED, "readwrite on the prefix /elsewhere/", "etcd://" APP "@127.0.0.1:%d/elsewhere/", port);
+    fails(PAWL_EDENIED, "readwrite on the prefix /elsewhere/",
+          "etcd://" APP "@127.0.0.1:%d/elsewhere/", port);
     fails(PAWL_EINVALID, "needs a password", "etcd://app@127.0.0.1:%d/locks/", port);
 }
 
 static void test_signed_tokens_and_changed_users(void **state) {
     (void)state;
     char token[400];
-    shell("cd %s && exec 2>/dev/null && openssl genrsa -out jwt.key %s && openssl rsa -in jwt.key -pubout -out jwt.pub",
+    shell("cd %s && exec 2>/dev/null && openssl genrsa -out jwt.key %s && openssl rsa -in jwt.key "
+          "-pubout -out jwt.pub",
           dir, getenv("PAWL_TEST_FULL") ? "4096" : "2048");
-    snprintf(token, sizeof token, "--auth-token=jwt,pub-key=%s/jwt.pub,priv-key=%s/jwt.key,sign-method=RS256,ttl=3s",
+    snprintf(token, sizeof token,
+             "--auth-token=jwt,pub-key=%s/jwt.pub,priv-key=%s/jwt.key,sign-method=RS256,ttl=3s",
              dir, dir);
     start_auth(token, NULL);
     pawl_client *c = client(url, HELD_MS);
     pawl_lock *lock = take(c, "n", 0);
     pawl_error error = PAWL_ERROR_INIT;
-    etcdctl("--user root:rootpw user add another:x"); /* each token of before is of an old revision now */
+    /* each token of before is of an old revision now */
+    etcdctl("--user root:rootpw user add another:x");
     if (pawl_verify(lock, 20000, &error)) fail_msg("%s", error.message);
     assert_true(stays_held(lock, HELD_MS + 1000));
     assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);
@@ -258,7 +285,8 @@ static void test_signed_tokens_and_changed_users(void **state) {
     if (getenv("PAWL_TEST_FULL")) hold_over_expiries();
 }
 
-/* Connections that found nothing to log in to, of a holder, of a waiter, and of what is written under the lock. */
+/* Connections that found nothing to log in to, of a holder, of a waiter, and of what is written
+ * under the lock. */
 static void test_logins_are_asked_for_from_now_on(void **state) {
     (void)state;
     start_users("--auth-token-ttl=60", NULL);
@@ -274,8 +302,8 @@ static void test_logins_are_asked_for_from_now_on(void **state) {
     pawl_close(d);
 }
 
-/* A holder whose member is gone renews at the next one though it cannot log in there: logins are slow when all come at
- * once. Here it never can. */
+/* A holder whose member is gone renews at the next one though it cannot log in there: logins are
+ * slow when all come at once. Here it never can. */
 static void test_a_renewal_waits_for_no_login(void **state) {
     (void)state;
     char at[128];
@@ -317,7 +345,8 @@ static int entry(const pawl_entry *e, void *data) {
 static void said(int code, const char *attempted, int got, const pawl_error *error) {
     char words[128];
     snprintf(words, sizeof words, "127.0.0.1:%d: %s", members[0].port, attempted);
-    if (got != code || !strstr(error->message, words)) fail_msg("not '%s', %d: %s", words, got, error->message);
+    if (got != code || !strstr(error->message, words))
+        fail_msg("not '%s', %d: %s", words, got, error->message);
 }
 
 /* By a service that refuses, and by one that is silent. */
@@ -330,19 +359,25 @@ static void test_errors_say_what_was_attempted(void **state) {
     pawl_client *c;
     o.ttl_ms = HELD_MS;
     start_auth("--auth-token-ttl=60", NULL);
-    fails(PAWL_EDENIED, "logging in as 'app': etcd says: ", "etcd://app:wrong@127.0.0.1:%d/locks/", members[0].port);
-    fails(PAWL_EDENIED, "(it wants a user: etcd://user:password@host)", "etcd://127.0.0.1:%d/locks/", members[0].port);
+    fails(PAWL_EDENIED, "logging in as 'app': etcd says: ", "etcd://app:wrong@127.0.0.1:%d/locks/",
+          members[0].port);
+    fails(PAWL_EDENIED, "(it wants a user: etcd://user:password@host)",
+          "etcd://127.0.0.1:%d/locks/", members[0].port);
     if (pawl_open(url, &o, &c, &e)) fail_msg("%s", e.message);
     pawl_lock *lock = take(c, "n", 0), *other = take(c, "k", 0);
     etcdctl("--user root:rootpw role revoke-permission locks --prefix=true /locks/");
     said(PAWL_EDENIED, "proving 'n': etcd says: ", pawl_verify(lock, 20000, &e), &e);
     said(PAWL_EDENIED, "releasing 'k': etcd says: ", pawl_release(other, 20000, &e), &e);
     said(PAWL_EDENIED, "taking 'm': etcd says: ", try_it(c, "m", &e), &e);
-    said(PAWL_EDENIED, "looking at 'n': etcd says: ", pawl_inspect(c, "n", 5000, entry, NULL, &e), &e);
-    said(PAWL_EDENIED, "listing the locks: etcd says: ", pawl_inspect(c, NULL, 5000, entry, NULL, &e), &e);
+    said(PAWL_EDENIED, "looking at 'n': etcd says: ", pawl_inspect(c, "n", 5000, entry, NULL, &e),
+         &e);
+    said(PAWL_EDENIED,
+         "listing the locks: etcd says: ", pawl_inspect(c, NULL, 5000, entry, NULL, &e), &e);
     said(PAWL_EDENIED, "breaking 'n': etcd says: ", pawl_break(c, "n", 0, 5000, &broken, &e), &e);
-    said(PAWL_EDENIED, "reading the tokens: etcd says: ", pawl_tokens_get(c, 5000, &tokens, &e), &e);
-    said(PAWL_EDENIED, "advancing the tokens: etcd says: ", pawl_tokens_advance(c, 0, 5000, &tokens, &e), &e);
+    said(PAWL_EDENIED, "reading the tokens: etcd says: ", pawl_tokens_get(c, 5000, &tokens, &e),
+         &e);
+    said(PAWL_EDENIED,
+         "advancing the tokens: etcd says: ", pawl_tokens_advance(c, 0, 5000, &tokens, &e), &e);
     pawl_release(lock, 20000, NULL);
     pawl_close(c);
 }

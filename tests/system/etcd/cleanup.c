@@ -1,5 +1,6 @@
-/* cleanup.c: a release that nobody heard the end of, a wait that is cancelled while it is served, a holder that is killed
- * while it takes: what is there afterwards is what was said, and nothing is left for ever. */
+/* cleanup.c: a release that nobody heard the end of, a wait that is cancelled while it is served, a
+ * holder that is killed while it takes: what is there afterwards is what was said, and nothing is
+ * left for ever. */
 #include "tests/system/etcd/common.h"
 #include <netinet/in.h>
 #include <poll.h>
@@ -8,7 +9,9 @@
 #include <sys/socket.h>
 #include <sys/wait.h>
 
-static double deletes(void) { return metric("grpc_server_started_total", "grpc_method=\"DeleteRange\""); }
+static double deletes(void) {
+    return metric("grpc_server_started_total", "grpc_method=\"DeleteRange\"");
+}
 
 /* The only key of the lock n. */
 static void the_key(char ret[512]) {
@@ -17,14 +20,15 @@ static void the_key(char ret[512]) {
     assert_true(*ret);
 }
 
-/* A release whose answer is lost is sent again, on another way; the lock is taken again and again; then the first one
- * comes. */
+/* A release whose answer is lost is sent again, on another way; the lock is taken again and again;
+ * then the first one comes. */
 static void test_a_late_release_does_not_end_the_next_holding(void **state) {
     (void)state;
     char at[96], key[512], next[512];
     pawl_error error = PAWL_ERROR_INIT;
     struct proxy *p = proxy_start(members[0].port);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d,127.0.0.1:%d/locks/", proxy_port(p), members[0].port);
+    snprintf(at, sizeof at, "etcd://127.0.0.1:%d,127.0.0.1:%d/locks/", proxy_port(p),
+             members[0].port);
     pawl_client *c = client(at, 30000);
     pawl_lock *lock = take(c, "n", 0);
     the_key(key);
@@ -62,7 +66,9 @@ static void *wait_in_line(void *data) {
 }
 
 /* Chooses a moment; nothing is waited for. */
-static void moment_us(long us) { ppoll(NULL, 0, &(struct timespec){.tv_nsec = us * 1000}, NULL); }
+static void moment_us(long us) {
+    ppoll(NULL, 0, &(struct timespec){.tv_nsec = us * 1000}, NULL);
+}
 
 static void test_a_wait_cancelled_as_it_is_served_says_what_is(void **state) {
     (void)state;
@@ -97,7 +103,9 @@ static void test_a_wait_cancelled_as_it_is_served_says_what_is(void **state) {
     assert_int_equal(locks_keys("/locks/"), 0);
 }
 
-static int leases(void) { return atoi(etcdctl("lease list") + strlen("found ")); }
+static int leases(void) {
+    return atoi(etcdctl("lease list") + strlen("found "));
+}
 
 static bool no_lease(void *data) {
     (void)data;
@@ -116,7 +124,8 @@ static void test_a_wait_cancelled_as_it_begins_leaves_no_lease(void **state) {
     pthread_t thread;
     struct proxy *proxy = proxy_start(members[0].port);
     snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(proxy));
-    struct waiter waiter = {.client = client(at, LONG_TTL_MS), .cancel_fd = eventfd(0, EFD_CLOEXEC)};
+    struct waiter waiter = {.client = client(at, LONG_TTL_MS),
+                            .cancel_fd = eventfd(0, EFD_CLOEXEC)};
 
     proxy_drop(proxy, PROXY_TO_CLIENT, true);
     assert_int_equal(pthread_create(&thread, NULL, wait_in_line, &waiter), 0);
@@ -132,7 +141,8 @@ static void test_a_wait_cancelled_as_it_begins_leaves_no_lease(void **state) {
     proxy_stop(proxy);
 }
 
-/* Keys under the prefix that no lease would take away; pawl's own base is one of them, and not counted. */
+/* Keys under the prefix that no lease would take away; pawl's own base is one of them, and not
+ * counted. */
 static int keys_without_a_lease(void) {
     char text[65536];
     int n = 0;
@@ -145,7 +155,9 @@ static int keys_without_a_lease(void) {
     return n;
 }
 
-static bool is_there(void *data) { return locks_keys(data) == 1; }
+static bool is_there(void *data) {
+    return locks_keys(data) == 1;
+}
 
 static void hold_until_killed(const char *name) {
     pawl_options o = PAWL_OPTIONS_INIT;
@@ -154,7 +166,8 @@ static void hold_until_killed(const char *name) {
     alarm(60);
     o.ttl_ms = 3000;
     if (pawl_open(url, &o, &c, NULL) || pawl_acquire(c, name, NULL, &lock, NULL)) _exit(1);
-    for (;;) pause();
+    for (;;)
+        pause();
 }
 
 static void test_a_holder_killed_while_it_takes_leaves_nothing_for_ever(void **state) {
@@ -184,11 +197,13 @@ static void test_a_holder_killed_while_it_takes_leaves_nothing_for_ever(void **s
 /* How many connected since it was asked last. They stay open, and nobody ever answers them. */
 static int connected(int listener) {
     int n = 0;
-    while (accept4(listener, NULL, NULL, SOCK_CLOEXEC) >= 0) n++;
+    while (accept4(listener, NULL, NULL, SOCK_CLOEXEC) >= 0)
+        n++;
     return n;
 }
 
-/* Nothing was taken where no lease was heard of: so a lock is not undone, and only the lease is given back, once. */
+/* Nothing was taken where no lease was heard of: so a lock is not undone, and only the lease is
+ * given back, once. */
 static void test_a_lease_that_was_never_heard_of_leaves_nothing_to_undo(void **state) {
     (void)state;
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
@@ -210,11 +225,15 @@ static void test_a_lease_that_was_never_heard_of_leaves_nothing_to_undo(void **s
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(test_a_late_release_does_not_end_the_next_holding, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_wait_cancelled_as_it_is_served_says_what_is, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_wait_cancelled_as_it_begins_leaves_no_lease, one, teardown),
+        cmocka_unit_test_setup_teardown(test_a_late_release_does_not_end_the_next_holding, one,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_a_wait_cancelled_as_it_is_served_says_what_is, one,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_a_wait_cancelled_as_it_begins_leaves_no_lease, one,
+                                        teardown),
         cmocka_unit_test(test_a_lease_that_was_never_heard_of_leaves_nothing_to_undo),
-        cmocka_unit_test_setup_teardown(test_a_holder_killed_while_it_takes_leaves_nothing_for_ever, one, teardown),
+        cmocka_unit_test_setup_teardown(test_a_holder_killed_while_it_takes_leaves_nothing_for_ever,
+                                        one, teardown),
     };
     return RUN("etcd: ends", tests);
 }

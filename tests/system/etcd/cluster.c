@@ -17,8 +17,8 @@ static int leader(void) {
 
 /* The member that our clients ask first. */
 static void ask_first(int i) {
-    snprintf(url, sizeof url, "etcd://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d/locks/", members[i].port,
-             members[(i + 1) % 3].port, members[(i + 2) % 3].port);
+    snprintf(url, sizeof url, "etcd://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d/locks/",
+             members[i].port, members[(i + 1) % 3].port, members[(i + 2) % 3].port);
 }
 
 static int waits;
@@ -105,8 +105,8 @@ static bool both_know(void *data) {
     return (locks_keys("/locks/n/") == 1) == (pawl_check(watched) == PAWL_OK);
 }
 
-/* etcd before 3.4.31 and 3.5.13 (etcd-io/etcd issue 15247): a leader that wakes up after others have a new one may end
- * leases that live on. It does so or not; the holder is told. */
+/* etcd before 3.4.31 and 3.5.13 (etcd-io/etcd issue 15247): a leader that wakes up after others
+ * have a new one may end leases that live on. It does so or not; the holder is told. */
 static void test_a_leader_that_wakes_up_may_end_leases_and_it_is_told(void **state) {
     (void)state;
     int version = etcd_version();
@@ -116,7 +116,8 @@ static void test_a_leader_that_wakes_up_may_end_leases_and_it_is_told(void **sta
     pawl_client *a = client(url, TTL_MS);
     watched = take(a, "n", 60000);
     server_kill(&members[i], SIGSTOP);
-    bool held = stays_held(watched, TTL_MS + 1000); /* it has run out as the one that sleeps sees it */
+    /* it has run out as the one that sleeps sees it */
+    bool held = stays_held(watched, TTL_MS + 1000);
     server_kill(&members[i], SIGCONT);
     assert_true(held);
     held = stays_held(watched, 2000);
@@ -168,10 +169,12 @@ static void test_without_a_quorum_the_loss_is_told_in_time(void **state) {
     pawl_close(d);
 }
 
-/* Nobody's lease ends in etcd while it has no majority, and whoever waits has no deadline: the line stays as it was. */
+/* Nobody's lease ends in etcd while it has no majority, and whoever waits has no deadline: the line
+ * stays as it was. */
 static void test_the_line_outlasts_a_stop_longer_than_a_ttl(void **state) {
     (void)state;
-    pawl_client *a = client(url, LONG_TTL_MS), *b = client(url, TTL_MS), *c = client(url, LONG_TTL_MS);
+    pawl_client *a = client(url, LONG_TTL_MS), *b = client(url, TTL_MS),
+                *c = client(url, LONG_TTL_MS);
     pawl_lock *lock = take(a, "n", 60000), *second, *third;
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(pawl_acquire_async(b, "n", NULL, NULL, &second, &error), PAWL_OK);
@@ -180,9 +183,11 @@ static void test_the_line_outlasts_a_stop_longer_than_a_ttl(void **state) {
     assert_int_equal(pawl_acquire_async(c, "n", NULL, NULL, &third, &error), PAWL_OK);
     waits = 3;
     assert_true(poll_until(in_line, NULL, 30000));
-    for (int i = 0; i < 2; i++) server_kill(&members[i], SIGKILL);
+    for (int i = 0; i < 2; i++)
+        server_kill(&members[i], SIGKILL);
     assert_true(stays_held(lock, TTL_MS + 2000));
-    for (int i = 0; i < 2; i++) server_run(&members[i]);
+    for (int i = 0; i < 2; i++)
+        server_run(&members[i]);
     assert_true(stays_held(lock, TTL_MS + 2000)); /* a lease that nobody renews would end now */
     if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.message);
     served(b);
@@ -195,7 +200,8 @@ static void test_the_line_outlasts_a_stop_longer_than_a_ttl(void **state) {
     pawl_close(c);
 }
 
-/* --- a leader that clients reach and its peers do not: it runs in a network of its own, behind two cables --- */
+/* --- a leader that clients reach and its peers do not: it runs in a network of its own, behind two
+ * cables --- */
 
 static char net[16];
 
@@ -210,13 +216,14 @@ static int apart(void **state) {
     int peer[3];
     snprintf(net, sizeof net, "pawl%d", (int)getpid() % 100000);
     char command[1024];
-    snprintf(command, sizeof command,
-             "exec 2>/dev/null; ip netns add %s && ip link add %sp type veth peer name p netns %s && "
-             "ip link add %sc type veth peer name c netns %s && ip addr add 10.213.17.1/30 dev %sp && "
-             "ip addr add 10.213.17.5/30 dev %sc && ip link set %sp up && ip link set %sc up && "
-             "ip -n %s addr add 10.213.17.2/30 dev p && ip -n %s addr add 10.213.17.6/30 dev c && "
-             "ip -n %s link set p up && ip -n %s link set c up && ip -n %s link set lo up",
-             net, net, net, net, net, net, net, net, net, net, net, net, net, net);
+    snprintf(
+        command, sizeof command,
+        "exec 2>/dev/null; ip netns add %s && ip link add %sp type veth peer name p netns %s && "
+        "ip link add %sc type veth peer name c netns %s && ip addr add 10.213.17.1/30 dev %sp && "
+        "ip addr add 10.213.17.5/30 dev %sc && ip link set %sp up && ip link set %sc up && "
+        "ip -n %s addr add 10.213.17.2/30 dev p && ip -n %s addr add 10.213.17.6/30 dev c && "
+        "ip -n %s link set p up && ip -n %s link set c up && ip -n %s link set lo up",
+        net, net, net, net, net, net, net, net, net, net, net, net, net, net);
     if (system(command)) {
         *net = 0;
         return 0;
@@ -225,15 +232,18 @@ static int apart(void **state) {
         members[i].port = server_free_port();
         peer[i] = server_free_port();
     }
-    snprintf(cluster, sizeof cluster, "m0=http://10.213.17.1:%d,m1=http://10.213.17.1:%d,m2=http://10.213.17.2:%d",
-             peer[0], peer[1], peer[2]);
+    snprintf(cluster, sizeof cluster,
+             "m0=http://10.213.17.1:%d,m1=http://10.213.17.1:%d,m2=http://10.213.17.2:%d", peer[0],
+             peer[1], peer[2]);
     for (int i = 0; i < 3; i++) {
         struct server *s = &members[i];
-        const char *host = i == 2 ? "10.213.17.6" : "127.0.0.1", *peer_host = i == 2 ? "10.213.17.2" : "10.213.17.1";
+        const char *host = i == 2 ? "10.213.17.6" : "127.0.0.1",
+                   *peer_host = i == 2 ? "10.213.17.2" : "10.213.17.1";
         server_make_dir(s, "etcd");
         s->ready = far_ready;
         if (i == 2)
-            for (const char *const *word = (const char *const[]){"ip", "netns", "exec", net, NULL}; *word; word++)
+            for (const char *const *word = (const char *const[]){"ip", "netns", "exec", net, NULL};
+                 *word; word++)
                 server_arg(s, "%s", *word);
         server_arg(s, "etcd");
         server_arg(s, "--name=m%d", i);
@@ -243,36 +253,42 @@ static int apart(void **state) {
         server_arg(s, "--listen-peer-urls=http://%s:%d", peer_host, peer[i]);
         server_arg(s, "--initial-advertise-peer-urls=http://%s:%d", peer_host, peer[i]);
         server_arg(s, "--initial-cluster=%s", cluster);
-        for (const char *const *o = quick; *o; o++) server_arg(s, "%s", *o);
+        for (const char *const *o = quick; *o; o++)
+            server_arg(s, "%s", *o);
         server_run(s);
     }
-    snprintf(url, sizeof url, "etcd://10.213.17.6:%d,127.0.0.1:%d,127.0.0.1:%d/locks/", members[2].port,
-             members[0].port, members[1].port);
+    snprintf(url, sizeof url, "etcd://10.213.17.6:%d,127.0.0.1:%d,127.0.0.1:%d/locks/",
+             members[2].port, members[0].port, members[1].port);
     return 0;
 }
 
 static int together(void **state) {
     teardown(state);
-    if (*net) shell("ip netns del %s; ip link del %sp 2>/dev/null; ip link del %sc 2>/dev/null; true", net, net, net);
+    if (*net)
+        shell("ip netns del %s; ip link del %sp 2>/dev/null; ip link del %sc 2>/dev/null; true",
+              net, net, net);
     return 0;
 }
 
 static bool answers(void *data) {
     (void)data;
     char command[256];
-    snprintf(command, sizeof command, "curl -s -m 2 http://127.0.0.1:%d/health | grep -q '\"true\"'", members[0].port);
+    snprintf(command, sizeof command,
+             "curl -s -m 2 http://127.0.0.1:%d/health | grep -q '\"true\"'", members[0].port);
     return system(command) == 0;
 }
 
 static bool it_leads(void *data) {
     (void)data;
     char command[512];
-    snprintf(
-        command, sizeof command,
-        "id=$(ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d member list | sed -n 's/, .*m2.*//p'); "
-        "ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d,127.0.0.1:%d,10.213.17.6:%d move-leader $id 2>/dev/null | "
-        "grep -q 'transferred' || ETCDCTL_API=3 etcdctl --endpoints=10.213.17.6:%d endpoint status | grep -q ', true,'",
-        members[0].port, members[0].port, members[1].port, members[2].port, members[2].port);
+    snprintf(command, sizeof command,
+             "id=$(ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d member list | sed -n 's/, "
+             ".*m2.*//p'); "
+             "ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d,127.0.0.1:%d,10.213.17.6:%d "
+             "move-leader $id 2>/dev/null | "
+             "grep -q 'transferred' || ETCDCTL_API=3 etcdctl --endpoints=10.213.17.6:%d endpoint "
+             "status | grep -q ', true,'",
+             members[0].port, members[0].port, members[1].port, members[2].port, members[2].port);
     return system(command) == 0;
 }
 
@@ -310,16 +326,19 @@ static void test_a_leader_cut_off_from_its_peers(void **state) {
     pawl_close(b);
 }
 
-/* Renewals fall into the change; the command that runs under the lock and who reads its messages see nothing of it. */
+/* Renewals fall into the change; the command that runs under the lock and who reads its messages
+ * see nothing of it. */
 static void test_a_change_of_leader_says_nothing(void **state) {
     (void)state;
     FULL_ONLY();
     char line[512] = "", command[1024];
     server_stop(&members[0]), server_stop(&members[1]), server_stop(&members[2]);
-    server_start_etcd_cluster(members, 3, NULL); /* heartbeats and elections as etcd has them by itself */
+    /* heartbeats and elections as etcd has them by itself */
+    server_start_etcd_cluster(members, 3, NULL);
     int i = leader();
     ask_first(i);
-    snprintf(command, sizeof command, "%s run --ttl 15s -u '%s' n -- sleep 12 2>&1; echo $?", getenv("PAWL_BIN"), url);
+    snprintf(command, sizeof command, "%s run --ttl 15s -u '%s' n -- sleep 12 2>&1; echo $?",
+             getenv("PAWL_BIN"), url);
     FILE *run = popen(command, "r");
     assert_non_null(run);
     poll(NULL, 0, 4800);
@@ -333,12 +352,15 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test_setup_teardown(test_the_leader_is_killed, three, teardown),
         cmocka_unit_test_setup_teardown(test_the_leader_is_stopped, three, teardown),
-        cmocka_unit_test_setup_teardown(test_a_leader_that_wakes_up_may_end_leases_and_it_is_told, three, teardown),
+        cmocka_unit_test_setup_teardown(test_a_leader_that_wakes_up_may_end_leases_and_it_is_told,
+                                        three, teardown),
         cmocka_unit_test_setup_teardown(test_a_leader_cut_off_from_its_peers, apart, together),
         cmocka_unit_test_setup_teardown(test_a_follower_is_killed, three, teardown),
         cmocka_unit_test_setup_teardown(test_a_follower_is_stopped, three, teardown),
-        cmocka_unit_test_setup_teardown(test_without_a_quorum_the_loss_is_told_in_time, three, teardown),
-        cmocka_unit_test_setup_teardown(test_the_line_outlasts_a_stop_longer_than_a_ttl, three, teardown),
+        cmocka_unit_test_setup_teardown(test_without_a_quorum_the_loss_is_told_in_time, three,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_the_line_outlasts_a_stop_longer_than_a_ttl, three,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_a_change_of_leader_says_nothing, three, teardown),
     };
     return RUN("etcd: cluster", tests);

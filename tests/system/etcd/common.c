@@ -15,14 +15,15 @@ int one(void **state) {
 int three(void **state) {
     (void)state;
     server_start_etcd_cluster(members, 3, quick);
-    snprintf(url, sizeof url, "etcd://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d/locks/", members[0].port, members[1].port,
-             members[2].port);
+    snprintf(url, sizeof url, "etcd://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d/locks/",
+             members[0].port, members[1].port, members[2].port);
     return 0;
 }
 
 int teardown(void **state) {
     (void)state;
-    for (int i = 0; i < 3; i++) server_stop(&members[i]);
+    for (int i = 0; i < 3; i++)
+        server_stop(&members[i]);
     return 0;
 }
 
@@ -58,7 +59,9 @@ bool lost_within(pawl_lock *lock, int ms) {
     return poll(&p, 1, ms) == 1;
 }
 
-bool stays_held(pawl_lock *lock, int ms) { return !lost_within(lock, ms) && pawl_check(lock) == PAWL_OK; }
+bool stays_held(pawl_lock *lock, int ms) {
+    return !lost_within(lock, ms) && pawl_check(lock) == PAWL_OK;
+}
 
 void shell(const char *format, ...) {
     char command[4096];
@@ -74,7 +77,8 @@ const char *etcdctl(const char *format, ...) {
     char command[2048];
     int n =
         snprintf(command, sizeof command,
-                 "ETCDCTL_API=3 timeout 40 etcdctl --command-timeout=20s --endpoints=127.0.0.1:%d ", members[0].port);
+                 "ETCDCTL_API=3 timeout 40 etcdctl --command-timeout=20s --endpoints=127.0.0.1:%d ",
+                 members[0].port);
     va_list arguments;
     va_start(arguments, format);
     vsnprintf(command + n, sizeof command - (size_t)n, format, arguments);
@@ -101,12 +105,15 @@ double metric_at(const struct server *s, const char *name, const char *words) {
     snprintf(command, sizeof command, "curl -s -m 5 http://127.0.0.1:%d/metrics", s->port);
     FILE *from = popen(command, "r");
     while (from && fgets(line, sizeof line, from))
-        if (strncmp(line, name, strlen(name)) == 0 && strstr(line, words)) sum += atof(strrchr(line, ' '));
+        if (strncmp(line, name, strlen(name)) == 0 && strstr(line, words))
+            sum += atof(strrchr(line, ' '));
     if (!from || pclose(from)) fail_msg("no metrics");
     return sum;
 }
 
-double metric(const char *name, const char *words) { return metric_at(&members[0], name, words); }
+double metric(const char *name, const char *words) {
+    return metric_at(&members[0], name, words);
+}
 
 int etcd_version(void) {
     int major, minor, patch;

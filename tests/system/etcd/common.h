@@ -1,10 +1,10 @@
 /* common.h: what the tests of etcd share: servers, clients, etcdctl. */
 #ifndef PAWL_TESTS_SYSTEM_ETCD_COMMON_H
 #define PAWL_TESTS_SYSTEM_ETCD_COMMON_H
-#include "os/clock.h"
-#include "pawl.h"
 #include "lab/harness/proxy.h"
 #include "lab/harness/server.h"
+#include "os/clock.h"
+#include "pawl.h"
 #include "tests/lib/timing.h"
 #include <setjmp.h>
 #include <signal.h>
@@ -17,7 +17,7 @@
 
 #include <cmocka.h>
 
-#define TTL_MS 9000 /* a renewal may be six seconds late */
+#define TTL_MS 9000        /* a renewal may be six seconds late */
 #define LONG_TTL_MS 120000 /* longer than any wait of a test */
 extern struct server members[3];
 extern char url[512];             /* of the member or members, prefix /locks/ */
@@ -38,8 +38,10 @@ bool lost_within(pawl_lock *lock, int ms);
 void shell(const char *format, ...) __attribute__((format(printf, 1, 2)));
 /* What etcdctl prints at the first member; static. options and arguments in printf form. */
 const char *etcdctl(const char *format, ...) __attribute__((format(printf, 1, 2)));
-int locks_keys(const char *prefix); /* how many keys there are under it, without pawl's own %token */
-/* A counter of the first member's /metrics page, summed over its lines; words: text that a line must contain. */
+/* how many keys there are under it, without pawl's own %token */
+int locks_keys(const char *prefix);
+/* A counter of the first member's /metrics page, summed over its lines; words: text that a line
+ * must contain. */
 double metric(const char *name, const char *words);
 double metric_at(const struct server *s, const char *name, const char *words);
 /* The version of the first member: 30423 for 3.4.23. */

@@ -1,6 +1,6 @@
 /* holding.c: one member: what is held is kept, its loss is noticed, and nothing is left behind. */
-#include "tests/system/etcd/common.h"
 #include "tests/lib/active_clock.h"
+#include "tests/system/etcd/common.h"
 #include <poll.h>
 
 #define SHORT_MS 6000
@@ -59,13 +59,16 @@ static void test_a_lock_removed_while_nobody_listens_is_lost(void **state) {
     proxy_cut(p, true);
     etcdctl("del --prefix /locks/n/");
     proxy_cut(p, false);
-    assert_true(lost_within(lock, 20000)); /* the stream is opened anew, and begins where it had ended */
+    /* the stream is opened anew, and begins where it had ended */
+    assert_true(lost_within(lock, 20000));
     pawl_release(lock, 20000, NULL);
     pawl_close(c);
     proxy_stop(p);
 }
 
-static double received(const char *method) { return metric("grpc_server_msg_received_total", method); }
+static double received(const char *method) {
+    return metric("grpc_server_msg_received_total", method);
+}
 
 static void reaches(const char *method, double n, pawl_lock *held) {
     for (int i = 0; received(method) < n; i++) {
@@ -74,7 +77,8 @@ static void reaches(const char *method, double n, pawl_lock *held) {
     }
 }
 
-/* For a watch that begins far back the server reads all that was written since: it begins now, and the holder asks. */
+/* For a watch that begins far back the server reads all that was written since: it begins now, and
+ * the holder asks. */
 static void test_a_watch_begins_where_the_server_need_not_read_much(void **state) {
     (void)state;
     char at[64];
@@ -84,9 +88,12 @@ static void test_a_watch_begins_where_the_server_need_not_read_much(void **state
     pawl_lock *kept = take(c, "kept", 0), *removed = take(c, "removed", 0);
     pawl_error error = PAWL_ERROR_INIT;
     reaches("\"Watch\"", 2, kept);
-    for (int i = 0; i < 5001; i++) assert_int_equal(try_it(d, "busy", &error), PAWL_OK); /* two revisions each */
+    /* two revisions each */
+    for (int i = 0; i < 5001; i++)
+        assert_int_equal(try_it(d, "busy", &error), PAWL_OK);
     pawl_close(d);
-    assert_int_equal(pawl_verify(kept, 20000, &error), PAWL_OK); /* so the client knows how far the store is */
+    /* so the client knows how far the store is */
+    assert_int_equal(pawl_verify(kept, 20000, &error), PAWL_OK);
     double before = received("\"Txn\"");
     proxy_cut(p, true);
     etcdctl("del --prefix /locks/removed/");
@@ -106,12 +113,14 @@ static void test_what_is_taken_away_is_free_and_that_is_said(void **state) {
     (void)state;
     pawl_client *c = client(url, SHORT_MS);
     pawl_lock *lock = take(c, "n", 0);
-    shell("\"$PAWL_BIN\" break --json -u '%s' n | grep -q '\"free_in_ms\":0,\"hint\":\"its holder is told at once, or'",
+    shell("\"$PAWL_BIN\" break --json -u '%s' n | grep -q '\"free_in_ms\":0,\"hint\":\"its holder "
+          "is told at once, or'",
           url);
     shell("\"$PAWL_BIN\" run -u '%s' n true", url);
     assert_true(lost_within(lock, 20000)); /* at its first renewal */
     lock = take(c, "n", 0);
-    shell("\"$PAWL_BIN\" break -u '%s' n | grep -q 'free now; its holder is told at once, or'", url);
+    shell("\"$PAWL_BIN\" break -u '%s' n | grep -q 'free now; its holder is told at once, or'",
+          url);
     shell("\"$PAWL_BIN\" break --json -u '%s' n | grep -q '\"broken\":false,.*\"hint\":null'", url);
     pawl_release(lock, 20000, NULL);
     pawl_close(c);
@@ -191,7 +200,8 @@ static bool key_ends_with(const char *suffix) {
     return strlen(key) > strlen(suffix) && strcmp(key + strlen(key) - strlen(suffix), suffix) == 0;
 }
 
-/* etcd's index keeps each key that ever was until it compacts, and who asks for a lock passes all of its keys. */
+/* etcd's index keeps each key that ever was until it compacts, and who asks for a lock passes all
+ * of its keys. */
 static void test_a_lock_that_is_taken_again_uses_its_key_again(void **state) {
     (void)state;
     char at[64];
@@ -242,7 +252,8 @@ static void test_a_failed_try_leaves_no_key_and_no_lease(void **state) {
 static char remarked[512];
 static void observe(const pawl_event *event, const char *name, void *data) {
     (void)name, (void)data;
-    if (event->type == PAWL_EVENT_WARNING) snprintf(remarked, sizeof remarked, "%s", event->message);
+    if (event->type == PAWL_EVENT_WARNING)
+        snprintf(remarked, sizeof remarked, "%s", event->message);
 }
 
 static pawl_lock *take_observed(int64_t ttl_ms, pawl_client **ret) {
@@ -259,7 +270,8 @@ static void test_a_larger_least_ttl_is_used_and_told(void **state) {
     (void)state;
     pawl_client *c;
     server_stop(&members[0]);
-    server_start_etcd(&members[0], (const char *const[]){"--heartbeat-interval=200", "--election-timeout=4000", NULL});
+    server_start_etcd(&members[0], (const char *const[]){"--heartbeat-interval=200",
+                                                         "--election-timeout=4000", NULL});
     snprintf(url, sizeof url, "etcd://127.0.0.1:%d/locks/", members[0].port);
     int64_t started_ns = clock_now_ns();
     pawl_lock *lock = take_observed(5000, &c);
@@ -288,7 +300,9 @@ static void test_a_short_ttl_is_remarked(void **state) {
     pawl_close(c);
 }
 
-static bool it_works(void *data) { return access(data, R_OK) == 0; }
+static bool it_works(void *data) {
+    return access(data, R_OK) == 0;
+}
 
 /* The command hears nothing of TERM, and is dead all the same before its lease can have ended. */
 static void test_a_frozen_service_never_lets_the_command_outlive_the_lease(void **state) {
@@ -296,7 +310,8 @@ static void test_a_frozen_service_never_lets_the_command_outlive_the_lease(void 
     char acts[96], text[1024] = "", act[32] = "", last[32] = "";
     snprintf(acts, sizeof acts, "%s/acts", members[0].dir);
     snprintf(text, sizeof text,
-             "%s run -t 9s -u '%s' n -- sh -c 'trap \"\" TERM; while :; do date +%%s%%6N >>%s; sleep 0.1; done' "
+             "%s run -t 9s -u '%s' n -- sh -c 'trap \"\" TERM; while :; do date +%%s%%6N >>%s; "
+             "sleep 0.1; done' "
              "2>/dev/null; echo $?",
              getenv("PAWL_BIN"), url, acts);
     FILE *run = popen(text, "r");
@@ -311,10 +326,12 @@ static void test_a_frozen_service_never_lets_the_command_outlive_the_lease(void 
     FILE *file = fopen(acts, "r");
     assert_non_null(file);
     while (fgets(act, sizeof act, file))
-        strcpy(last, act); /* added to, line by line: whoever is killed in between leaves it whole */
+        strcpy(last,
+               act); /* added to, line by line: whoever is killed in between leaves it whole */
     fclose(file);
     assert_string_equal(text, "122\n");
-    int64_t stood_us = (clock_now_ns() - since - (active_clock_ns() - ran)) / 1000; /* the machine: it could not kill then */
+    /* the machine: it could not kill then */
+    int64_t stood_us = (clock_now_ns() - since - (active_clock_ns() - ran)) / 1000;
     assert_in_range(atoll(last), froze_us, froze_us + 9000000 + stood_us);
 
     pawl_client *next = client(url, TTL_MS);
@@ -328,7 +345,8 @@ static void test_a_long_key_of_another_program_is_broken(void **state) {
     pawl_client *c = client(url, TTL_MS);
     pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    shell("ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d put \"/locks/n/$(head -c 3000 /dev/zero | tr '\\0' k)\" v "
+    shell("ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d put \"/locks/n/$(head -c 3000 /dev/zero "
+          "| tr '\\0' k)\" v "
           ">/dev/null",
           members[0].port);
     assert_int_equal(try_it(c, "n", &error), PAWL_EBUSY);
@@ -359,8 +377,9 @@ static void break_it(pawl_client *c, const char *name) {
     assert_true(broken.was_held);
 }
 
-/* Whatever keeps a lock from being taken is shown, and can be broken: with no name of its own, or with more '/' in it;
- * between such keys another lock's name may stand. A key that is no lock's is passed over. */
+/* Whatever keeps a lock from being taken is shown, and can be broken: with no name of its own, or
+ * with more '/' in it; between such keys another lock's name may stand. A key that is no lock's is
+ * passed over. */
 static void test_keys_put_by_hand_are_seen_as_they_hold(void **state) {
     (void)state;
     pawl_client *c = client(url, TTL_MS);
@@ -383,20 +402,29 @@ static void test_keys_put_by_hand_are_seen_as_they_hold(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(test_a_long_key_of_another_program_is_broken, one, teardown),
+        cmocka_unit_test_setup_teardown(test_a_long_key_of_another_program_is_broken, one,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_keys_put_by_hand_are_seen_as_they_hold, one, teardown),
         cmocka_unit_test_setup_teardown(test_the_lease_is_kept_and_given_back, one, teardown),
         cmocka_unit_test_setup_teardown(test_closing_the_client_frees_its_locks, one, teardown),
         cmocka_unit_test_setup_teardown(test_a_lock_removed_by_hand_is_lost_at_once, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_lock_removed_while_nobody_listens_is_lost, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_watch_begins_where_the_server_need_not_read_much, one, teardown),
-        cmocka_unit_test_setup_teardown(test_what_is_taken_away_is_free_and_that_is_said, one, teardown),
+        cmocka_unit_test_setup_teardown(test_a_lock_removed_while_nobody_listens_is_lost, one,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_a_watch_begins_where_the_server_need_not_read_much,
+                                        one, teardown),
+        cmocka_unit_test_setup_teardown(test_what_is_taken_away_is_free_and_that_is_said, one,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_a_revoked_lease_is_lost_at_once, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_lock_gets_the_deadline_that_its_lease_has, one, teardown),
-        cmocka_unit_test_setup_teardown(test_an_attempt_that_nobody_heard_the_end_of_leaves_nothing, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_lock_that_is_taken_again_uses_its_key_again, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_failed_try_leaves_no_key_and_no_lease, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_frozen_service_never_lets_the_command_outlive_the_lease, one, teardown),
+        cmocka_unit_test_setup_teardown(test_a_lock_gets_the_deadline_that_its_lease_has, one,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_an_attempt_that_nobody_heard_the_end_of_leaves_nothing,
+                                        one, teardown),
+        cmocka_unit_test_setup_teardown(test_a_lock_that_is_taken_again_uses_its_key_again, one,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_a_failed_try_leaves_no_key_and_no_lease, one,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(
+            test_a_frozen_service_never_lets_the_command_outlive_the_lease, one, teardown),
         cmocka_unit_test_setup_teardown(test_a_larger_least_ttl_is_used_and_told, one, teardown),
         cmocka_unit_test_setup_teardown(test_a_short_ttl_is_remarked, one, teardown),
     };

@@ -1,8 +1,9 @@
-/* offline.c: what backend.c and notify.c say where no server is heard: the module's own files, linked. */
-#include "os/clock.h"
+/* offline.c: what backend.c and notify.c say where no server is heard: the module's own files,
+ * linked. */
 #include "backends/etcd/etcd.h"
-#include "module.h"
 #include "base/url.h"
+#include "module.h"
+#include "os/clock.h"
 #include <fcntl.h>
 #include <netinet/in.h>
 #include <nghttp2/nghttp2.h>
@@ -27,7 +28,8 @@ static struct backend *opened(struct url **ret_url) {
     return backend;
 }
 
-/* Nobody reads: more wishes than a pipe commonly has room for are kept, and whose is not is told so. */
+/* Nobody reads: more wishes than a pipe commonly has room for are kept, and whose is not is told
+ * so. */
 static void test_a_wish_is_kept_or_that_is_said(void **state) {
     (void)state;
     struct url *url;
@@ -35,14 +37,18 @@ static void test_a_wish_is_kept_or_that_is_said(void **state) {
     const unsigned char owner[16] = {1}, key[] = "/locks/n/1";
     char packet[4096];
     int kept = 0, read_back = 0, probe[2];
-    for (int i = 0; i < 1000; i++) kept += notify_add_watch(backend, owner, key, sizeof key - 1, 1) != 0;
-    while (read(backend->wish_read, packet, sizeof packet) > 0) read_back++;
+    for (int i = 0; i < 1000; i++)
+        kept += notify_add_watch(backend, owner, key, sizeof key - 1, 1) != 0;
+    while (read(backend->wish_read, packet, sizeof packet) > 0)
+        read_back++;
     assert_int_equal(kept, read_back);
     assert_int_equal(pipe(probe), 0);
-    if (fcntl(probe[1], F_SETPIPE_SZ, 1 << 20) > 0) assert_in_range(kept, 100, 1000); /* or this user has no more */
+    /* or this user has no more */
+    if (fcntl(probe[1], F_SETPIPE_SZ, 1 << 20) > 0) assert_in_range(kept, 100, 1000);
     close(probe[0]);
     close(probe[1]);
-    assert_true(notify_add_watch(backend, owner, key, sizeof key - 1, 1) != 0); /* there is room again */
+    /* there is room again */
+    assert_true(notify_add_watch(backend, owner, key, sizeof key - 1, 1) != 0);
     pawl_backend->close(backend, false);
     url_free(url);
 }
@@ -56,16 +62,19 @@ static void test_a_release_that_breaks_off_is_unknown_for_the_rest(void **state)
     int ends[2];
     int64_t lease = 77;
     struct backend_lease backend_lease = {.ttl_ms = 6000, .priv = &lease};
-    struct lock_request request = {.name = "n", .name_len = 1, .ttl_ms = 6000, .lease = &backend_lease};
+    struct lock_request request = {
+        .name = "n", .name_len = 1, .ttl_ms = 6000, .lease = &backend_lease};
     struct place_in_line line = {.revision = 5, .token = 5};
     struct lock_grant one = {.request = &request, .token = 5, .priv = &line}, two = one;
     enum op_result each[2] = {OP_OK, OP_OK};
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends), 0);
     close(ends[1]);
-    struct backend_conn s = {.backend = backend, .h = http2_open(ends[0], NULL, "server:2379", false, "server:2379")};
+    struct backend_conn s = {.backend = backend,
+                             .h = http2_open(ends[0], NULL, "server:2379", false, "server:2379")};
     assert_non_null(s.h);
-    assert_true(pawl_backend->release(&s, (struct lock_grant *const[]){&one, &two}, 2, deadline, each, &error) > OP_REJECTED);
+    assert_true(pawl_backend->release(&s, (struct lock_grant *const[]){&one, &two}, 2, deadline,
+                                      each, &error) > OP_REJECTED);
     assert_true(each[0] > OP_REJECTED);
     assert_int_equal(each[1], OP_INDETERMINATE);
     http2_close(s.h, true);
@@ -73,19 +82,23 @@ static void test_a_release_that_breaks_off_is_unknown_for_the_rest(void **state)
     url_free(url);
 }
 
-/* --- a server that says nothing on a stream of watches, as a newer etcd does where there is nothing to tell --- */
+/* --- a server that says nothing on a stream of watches, as a newer etcd does where there is
+ * nothing to tell --- */
 
-static int on_path(nghttp2_session *conn, const nghttp2_frame *frame, const uint8_t *name, size_t name_length,
-                   const uint8_t *value, size_t length, uint8_t flags, void *data) {
-    nghttp2_nv answer[] = {{(uint8_t *)(uintptr_t) ":status", (uint8_t *)(uintptr_t) "200", 7, 3, 0},
-                           {(uint8_t *)(uintptr_t) "grpc-status", (uint8_t *)(uintptr_t) "0", 11, 1, 0}};
+static int on_path(nghttp2_session *conn, const nghttp2_frame *frame, const uint8_t *name,
+                   size_t name_length, const uint8_t *value, size_t length, uint8_t flags,
+                   void *data) {
+    nghttp2_nv answer[] = {
+        {(uint8_t *)(uintptr_t) ":status", (uint8_t *)(uintptr_t) "200", 7, 3, 0},
+        {(uint8_t *)(uintptr_t) "grpc-status", (uint8_t *)(uintptr_t) "0", 11, 1, 0}};
     (void)flags, (void)data;
     if (name_length == 5 && memcmp(name, ":path", 5) == 0 && !memmem(value, length, "/Watch", 6))
         nghttp2_submit_response(conn, frame->hd.stream_id, answer, 2, NULL);
     return 0;
 }
 
-static ssize_t send_it(nghttp2_session *conn, const uint8_t *bytes, size_t length, int flags, void *data) {
+static ssize_t send_it(nghttp2_session *conn, const uint8_t *bytes, size_t length, int flags,
+                       void *data) {
     (void)conn, (void)flags;
     ssize_t n = send(*(int *)data, bytes, length, MSG_NOSIGNAL);
     return n < 0 ? NGHTTP2_ERR_CALLBACK_FAILURE : n;
@@ -103,7 +116,8 @@ static void *serve(void *data) {
     nghttp2_submit_settings(conn, NGHTTP2_FLAG_NONE, NULL, 0);
     nghttp2_session_send(conn);
     for (ssize_t n; (n = recv(fd, buffer, sizeof buffer, 0)) > 0;)
-        if (nghttp2_session_mem_recv(conn, buffer, (size_t)n) != n || nghttp2_session_send(conn)) break;
+        if (nghttp2_session_mem_recv(conn, buffer, (size_t)n) != n || nghttp2_session_send(conn))
+            break;
     nghttp2_session_del(conn);
     nghttp2_session_callbacks_del(callbacks);
     close(fd);
@@ -127,7 +141,8 @@ static void test_a_stream_with_nothing_to_tell_is_kept(void **state) {
     assert_int_equal(url_parse(text, &url, NULL), PAWL_OK);
     assert_int_equal(pawl_backend->open(url, &backend, NULL), OP_OK);
     int64_t now = clock_now_ns(), end = clock_after_ms(now, 9500);
-    assert_int_equal(notify_open(backend, (struct deadline){.at_ns = end, .cancel_fd = -1}, &error), OP_OK);
+    assert_int_equal(notify_open(backend, (struct deadline){.at_ns = end, .cancel_fd = -1}, &error),
+                     OP_OK);
     while (clock_wait_fd(notify_fd(backend), POLLIN, end, -1) == 1)
         if (notify_read(backend, NULL, NULL, &error) != OP_OK) fail_msg("%s", error.message);
     notify_close(backend, false);

@@ -1,6 +1,7 @@
-/* queue.c: the line of waiters: with etcdctl and etcd's own lock service in it, long, and next to other names. */
-#include "tests/system/etcd/common.h"
+/* queue.c: the line of waiters: with etcdctl and etcd's own lock service in it, long, and next to
+ * other names. */
 #include "tests/lib/active_clock.h"
+#include "tests/system/etcd/common.h"
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>
@@ -18,7 +19,8 @@ static void await_keys(int n) {
     assert_true(poll_until(as_many_keys, NULL, 60000));
 }
 
-/* Writes `word` into the file "order" when its turn comes, and stays until the file "go" is there. */
+/* Writes `word` into the file "order" when its turn comes, and stays until the file "go" is there.
+ */
 static pid_t in_line(const char *how, const char *word) {
     char script[2048];
     const char *d = members[0].dir;
@@ -28,13 +30,16 @@ static pid_t in_line(const char *how, const char *word) {
                  "ETCDCTL_API=3 exec etcdctl --endpoints=127.0.0.1:%d lock --ttl 60 -- /locks/n "
                  "sh -c 'echo %s >>%s/order; while [ ! -e %s/go ]; do sleep 0.02; done'",
                  port, word, d, d);
-    else /* a call of etcd's own lock service, which keeps the key of whoever called; L2xvY2tzL24= is /locks/n */
-        snprintf(script, sizeof script,
-                 "key=$(curl -s http://127.0.0.1:%d/v3/lock/lock -d '{\"name\":\"L2xvY2tzL24=\"}' | "
-                 "sed 's/.*\"key\":\"\\([^\"]*\\)\".*/\\1/'); echo %s >>%s/order; "
-                 "while [ ! -e %s/go ]; do sleep 0.02; done; "
-                 "exec curl -s http://127.0.0.1:%d/v3/lock/unlock -d \"{\\\"key\\\":\\\"$key\\\"}\" >/dev/null",
-                 port, word, d, d, port);
+    else /* a call of etcd's own lock service, which keeps the key of whoever called; L2xvY2tzL24=
+            is /locks/n */
+        snprintf(
+            script, sizeof script,
+            "key=$(curl -s http://127.0.0.1:%d/v3/lock/lock -d '{\"name\":\"L2xvY2tzL24=\"}' | "
+            "sed 's/.*\"key\":\"\\([^\"]*\\)\".*/\\1/'); echo %s >>%s/order; "
+            "while [ ! -e %s/go ]; do sleep 0.02; done; "
+            "exec curl -s http://127.0.0.1:%d/v3/lock/unlock -d \"{\\\"key\\\":\\\"$key\\\"}\" "
+            ">/dev/null",
+            port, word, d, d, port);
     pid_t pid = fork();
     if (pid == 0) {
         execl("/bin/sh", "sh", "-c", script, NULL);
@@ -86,7 +91,8 @@ static void test_one_line_with_etcdctl_and_the_lock_service(void **state) {
     await_order((char *)"etcdctl\nv3lock\n");
     pawl_release(ours, 20000, NULL);
     await_order((char *)"etcdctl\nv3lock\nlast\n");
-    for (int i = 0, status; i < 3; i++) assert_int_equal(waitpid(pids[i], &status, 0), pids[i]);
+    for (int i = 0, status; i < 3; i++)
+        assert_int_equal(waitpid(pids[i], &status, 0), pids[i]);
     first = take(c, "n", 5000);
     pawl_release(first, 20000, NULL);
     pawl_close(c);
@@ -101,7 +107,8 @@ static void test_the_prefix_of_another_program(void **state) {
     pawl_client *c = client(at, TTL_MS), *d = client(url, TTL_MS);
     pawl_lock *lock = take(c, "7", 0);
     assert_int_equal(locks_keys("/locks/orders-7/"), 1);
-    assert_int_equal(try_it(d, "orders-7", &error), PAWL_EBUSY); /* the same lock, written in another way */
+    /* the same lock, written in another way */
+    assert_int_equal(try_it(d, "orders-7", &error), PAWL_EBUSY);
     pawl_release(lock, 20000, NULL);
     pawl_close(c);
     pawl_close(d);
@@ -125,7 +132,8 @@ static void test_a_token_is_the_revision_of_ones_own_key(void **state) {
     assert_int_equal(pawl_token(lock), created());
     assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
     await_keys(2);
-    for (int i = 0; i < 5; i++) etcdctl("put elsewhere %d", i); /* revisions go on meanwhile */
+    for (int i = 0; i < 5; i++)
+        etcdctl("put elsewhere %d", i); /* revisions go on meanwhile */
     pawl_release(lock, 20000, NULL);
     struct pollfd p = {.fd = pawl_event_fd(d), .events = POLLIN};
     assert_int_equal(poll(&p, 1, 20000), 1);
@@ -136,7 +144,8 @@ static void test_a_token_is_the_revision_of_ones_own_key(void **state) {
     pawl_release(next, 20000, NULL);
     lock = take(based, "n", 5000); /* by itself a base is added, one for all */
     long long base;
-    assert_int_equal(sscanf(etcdctl("get --print-value-only /locks/%%token"), "%*s %lld", &base), 1);
+    assert_int_equal(sscanf(etcdctl("get --print-value-only /locks/%%token"), "%*s %lld", &base),
+                     1);
     assert_true(base > INT64_C(1700000000000000));
     assert_int_equal(pawl_token(lock), base + created());
     pawl_release(lock, 20000, NULL);
@@ -150,7 +159,8 @@ static int note_tokens(const pawl_entry *entry, void *data) {
     return 0;
 }
 
-/* Others lift the base while the lock is held: whoever looks is shown the number that the holder has, or none. */
+/* Others lift the base while the lock is held: whoever looks is shown the number that the holder
+ * has, or none. */
 static void test_a_holder_is_shown_with_the_token_that_it_got(void **state) {
     (void)state;
     pawl_client *c = client(url, TTL_MS), *d = client(url, TTL_MS);
@@ -163,7 +173,8 @@ static void test_a_holder_is_shown_with_the_token_that_it_got(void **state) {
     assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
     await_keys(2);
     for (int i = 0; i < 2; i++) {
-        assert_int_equal(pawl_inspect(d, i ? NULL : "n", 20000, note_tokens, shown, &error), PAWL_OK);
+        assert_int_equal(pawl_inspect(d, i ? NULL : "n", 20000, note_tokens, shown, &error),
+                         PAWL_OK);
         assert_int_equal(shown[0], token);
         assert_int_equal(shown[1], 0); /* who waits has none yet */
         assert_int_equal(pawl_tokens_advance(c, 0, 20000, &tokens, &error), PAWL_OK);
@@ -175,7 +186,8 @@ static void test_a_holder_is_shown_with_the_token_that_it_got(void **state) {
     assert_int_equal(pawl_next_event(d, &event), 1);
     assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     assert_int_equal(pawl_inspect(c, "n", 20000, note_tokens, shown, &error), PAWL_OK);
-    assert_int_equal(shown[0], 0); /* it had to wait, and the base was lifted meanwhile: not known */
+    /* it had to wait, and the base was lifted meanwhile: not known */
+    assert_int_equal(shown[0], 0);
     pawl_release(lock, 20000, NULL);
     pawl_release(next, 20000, NULL);
     pawl_close(c);
@@ -184,14 +196,19 @@ static void test_a_holder_is_shown_with_the_token_that_it_got(void **state) {
 
 static void test_names_that_begin_alike_do_not_meet(void **state) {
     (void)state;
-    static const char *const names[] = {"a", "a/b", "a/b/c", "a0", "a%2Fb", "a%2F", "a/", "/", "%token", "0"};
+    static const char *const names[] = {"a",    "a/b", "a/b/c", "a0",     "a%2Fb",
+                                        "a%2F", "a/",  "/",     "%token", "0"};
     const size_t n = sizeof names / sizeof *names;
     pawl_client *c = client(url, TTL_MS);
     pawl_lock *locks[16];
-    for (size_t i = 0; i < n; i++) locks[i] = take(c, names[i], 0);
-    for (size_t i = 0; i < n; i++) assert_int_equal(pawl_release(locks[i], 20000, NULL), PAWL_OK);
-    for (size_t i = n; i-- > 0;) locks[i] = take(c, names[i], 0);
-    for (size_t i = 0; i < n; i++) assert_int_equal(pawl_release(locks[i], 20000, NULL), PAWL_OK);
+    for (size_t i = 0; i < n; i++)
+        locks[i] = take(c, names[i], 0);
+    for (size_t i = 0; i < n; i++)
+        assert_int_equal(pawl_release(locks[i], 20000, NULL), PAWL_OK);
+    for (size_t i = n; i-- > 0;)
+        locks[i] = take(c, names[i], 0);
+    for (size_t i = 0; i < n; i++)
+        assert_int_equal(pawl_release(locks[i], 20000, NULL), PAWL_OK);
     pawl_close(c);
 }
 
@@ -208,7 +225,9 @@ static bool somebody_waits(void *client) {
 }
 
 static struct proxy *way;
-static bool asked_anew(void *connections) { return proxy_connections(way) > *(int *)connections; }
+static bool asked_anew(void *connections) {
+    return proxy_connections(way) > *(int *)connections;
+}
 
 static void must_be_granted(pawl_client *c, pawl_lock *lock) {
     pawl_event event = PAWL_EVENT_INIT;
@@ -256,17 +275,20 @@ static void test_a_place_in_line_that_is_removed(void **state) {
     pawl_lock *lock = take(d, "n", 5000);
     assert_int_equal(pawl_acquire_async(c, "n", NULL, NULL, &waiting, &error), PAWL_OK);
     await_keys(2);
-    snprintf(key, sizeof key, "%s",
-             etcdctl("get --prefix --keys-only --sort-by CREATE --order DESCEND --limit 1 /locks/n/"));
+    snprintf(
+        key, sizeof key, "%s",
+        etcdctl("get --prefix --keys-only --sort-by CREATE --order DESCEND --limit 1 /locks/n/"));
     key[strcspn(key, "\n")] = 0;
-    shell("ETCDCTL_API=3 etcdctl --endpoints 127.0.0.1:%d del '%s' >/dev/null", members[0].port, key);
+    shell("ETCDCTL_API=3 etcdctl --endpoints 127.0.0.1:%d del '%s' >/dev/null", members[0].port,
+          key);
     assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
     must_be_granted(c, waiting);
     pawl_close(c);
     pawl_close(d);
 }
 
-/* A key of another program that is longer than what the watch can be told of: who waits behind it looks himself. */
+/* A key of another program that is longer than what the watch can be told of: who waits behind it
+ * looks himself. */
 static void test_who_waits_behind_a_long_key_looks_himself(void **state) {
     (void)state;
     char key[2000];
@@ -282,7 +304,8 @@ static void test_who_waits_behind_a_long_key_looks_himself(void **state) {
     etcdctl("del %s", key);
     int64_t removed = active_clock_ns();
     must_be_granted(c, waiting);
-    assert_in_range(active_elapsed_ms(removed), 0, 10000); /* not the half minute of one that is told */
+    /* not the half minute of one that is told */
+    assert_in_range(active_elapsed_ms(removed), 0, 10000);
     pawl_close(c);
 }
 
@@ -305,23 +328,30 @@ static void test_each_release_wakes_one(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     for (int i = 0; i < n; i++) { /* each a program of its own, as far as the service can tell */
         clients[i] = client(url, 60000);
-        if (i == 0) locks[0] = take(clients[0], "n", 0);
-        else assert_int_equal(pawl_acquire_async(clients[i], "n", NULL, NULL, &locks[i], &error), PAWL_OK);
+        if (i == 0)
+            locks[0] = take(clients[0], "n", 0);
+        else
+            assert_int_equal(pawl_acquire_async(clients[i], "n", NULL, NULL, &locks[i], &error),
+                             PAWL_OK);
         if (i % 20 == 0 || i == n - 1) await_keys(i + 1);
     }
     int64_t slowest = 0, token = pawl_token(locks[0]);
     double before = asked();
-    for (double now; (now = asked()) > before; before = now) poll(NULL, 0, 200); /* until all of them rest */
+    /* until all of them rest */
+    for (double now; (now = asked()) > before; before = now)
+        poll(NULL, 0, 200);
     bool *served = calloc((size_t)n, sizeof *served);
     struct pollfd *p = calloc((size_t)n, sizeof *p);
-    for (int i = 1; i < n; i++) p[i] = (struct pollfd){.fd = pawl_event_fd(clients[i]), .events = POLLIN};
+    for (int i = 1; i < n; i++)
+        p[i] = (struct pollfd){.fd = pawl_event_fd(clients[i]), .events = POLLIN};
     p[0].fd = -1;
     for (int holder = 0, turns = 1; turns < n; turns++) {
         int64_t began = active_clock_ns();
         assert_int_equal(pawl_release(locks[holder], 20000, NULL), PAWL_OK);
         assert_int_equal(poll(p, (nfds_t)n, 20000), 1);
         int next = 0;
-        while (!p[next].revents) next++;
+        while (!p[next].revents)
+            next++;
         pawl_event event = PAWL_EVENT_INIT;
         assert_int_equal(pawl_next_event(clients[next], &event), 1);
         assert_int_equal(event.type, PAWL_EVENT_GRANTED);
@@ -336,12 +366,14 @@ static void test_each_release_wakes_one(void **state) {
         if (turns == n - 1) pawl_release(locks[holder], 20000, NULL);
     }
     double each = (asked() - before) / n;
-    print_message("# %d waiters: %.2f questions for each hand-over, the slowest took %.1f ms\n", n, each,
-                  (double)slowest / 1e6);
-    /* One release and one request, plus a poll per waiter every 30 s. Waking all would cost n / 2. */
+    print_message("# %d waiters: %.2f questions for each hand-over, the slowest took %.1f ms\n", n,
+                  each, (double)slowest / 1e6);
+    /* One release and one request, plus a poll per waiter every 30 s. Waking all would cost n / 2.
+     */
     assert_true(each < (benchmark_mode() ? 2.2 : 6));
     assert_elapsed_ms(slowest / NS_PER_MS, 0, 5000);
-    for (int i = 0; i < n; i++) pawl_close(clients[i]);
+    for (int i = 0; i < n; i++)
+        pawl_close(clients[i]);
     free(clients);
     free(locks);
     free(served);
@@ -368,8 +400,10 @@ static void *take_turns(void *data) {
 static void take_turns_in_three(void) {
     pthread_t threads[3];
     atomic_store(&slowest_ns, 0);
-    for (int i = 0; i < 3; i++) assert_int_equal(pthread_create(&threads[i], NULL, take_turns, NULL), 0);
-    for (int i = 0; i < 3; i++) pthread_join(threads[i], NULL);
+    for (int i = 0; i < 3; i++)
+        assert_int_equal(pthread_create(&threads[i], NULL, take_turns, NULL), 0);
+    for (int i = 0; i < 3; i++)
+        pthread_join(threads[i], NULL);
     print_message("# the slowest of all turns waited %.0f ms\n", (double)slowest_ns / 1e6);
 }
 
@@ -417,7 +451,8 @@ static void test_a_deaf_stream_is_noticed(void **state) {
     (void)state;
     char at[96];
     struct proxy *p = proxy_start(members[0].port);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d,127.0.0.1:%d/locks/", proxy_port(p), members[0].port);
+    snprintf(at, sizeof at, "etcd://127.0.0.1:%d,127.0.0.1:%d/locks/", proxy_port(p),
+             members[0].port);
     pawl_client *c = client(url, TTL_MS), *d = client(at, TTL_MS);
     pawl_lock *lock = take(c, "n", 0), *next;
     pawl_error error = PAWL_ERROR_INIT;
@@ -438,17 +473,22 @@ static void test_a_deaf_stream_is_noticed(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(test_one_line_with_etcdctl_and_the_lock_service, one, teardown),
+        cmocka_unit_test_setup_teardown(test_one_line_with_etcdctl_and_the_lock_service, one,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_the_prefix_of_another_program, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_token_is_the_revision_of_ones_own_key, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_holder_is_shown_with_the_token_that_it_got, one, teardown),
+        cmocka_unit_test_setup_teardown(test_a_token_is_the_revision_of_ones_own_key, one,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_a_holder_is_shown_with_the_token_that_it_got, one,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_names_that_begin_alike_do_not_meet, one, teardown),
         cmocka_unit_test_setup_teardown(test_queued_twice, one, teardown),
         cmocka_unit_test_setup_teardown(test_a_place_in_line_that_is_removed, one, teardown),
-        cmocka_unit_test_setup_teardown(test_who_waits_behind_a_long_key_looks_himself, one, teardown),
+        cmocka_unit_test_setup_teardown(test_who_waits_behind_a_long_key_looks_himself, one,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_each_release_wakes_one, one, teardown),
         cmocka_unit_test_setup_teardown(test_no_hand_over_stalls, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_waiter_whose_lease_ended_is_not_served_with_it, one, teardown),
+        cmocka_unit_test_setup_teardown(test_a_waiter_whose_lease_ended_is_not_served_with_it, one,
+                                        teardown),
         cmocka_unit_test_setup_teardown(test_a_deaf_stream_is_noticed, one, teardown),
     };
     return RUN("etcd: queue", tests);

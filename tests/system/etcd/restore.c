@@ -31,8 +31,8 @@ static const char *peer_url(void) {
     return NULL;
 }
 
-/* A lock of before the snapshot lives on; one that was taken after it is lost, even if its lease is of before; and
- * whoever takes it then gets a higher token. */
+/* A lock of before the snapshot lives on; one that was taken after it is lost, even if its lease is
+ * of before; and whoever takes it then gets a higher token. */
 static void restored(const char *cluster_token) {
     const char *d = members[0].dir;
     pawl_client *a = client(url, HELD_MS), *b = client(url, HELD_MS);
@@ -45,7 +45,8 @@ static void restored(const char *cluster_token) {
     int64_t token = pawl_token(gone);
     assert_true(token > pawl_token(kept));
     server_kill(&members[0], SIGKILL);
-    shell("cd '%s' && rm -rf data && ETCDCTL_API=3 etcdctl snapshot restore snapshot --data-dir data %s "
+    shell("cd '%s' && rm -rf data && ETCDCTL_API=3 etcdctl snapshot restore snapshot --data-dir "
+          "data %s "
           "--initial-cluster default=%s --initial-advertise-peer-urls %s >/dev/null 2>&1",
           d, cluster_token, peer_url(), peer_url());
     server_run(&members[0]);
@@ -82,7 +83,9 @@ static void granted(pawl_client *c) {
     assert_int_equal(event.type, PAWL_EVENT_GRANTED);
 }
 
-static bool is_queued(void *data) { return locks_keys(data) == 2; }
+static bool is_queued(void *data) {
+    return locks_keys(data) == 2;
+}
 
 static void test_advance_applies_to_a_queued_waiter(void **state) {
     (void)state;
@@ -106,18 +109,21 @@ static void test_advance_applies_to_a_queued_waiter(void **state) {
     pawl_close(waiter);
 }
 
-/* Locks of one do not exclude those of the other: a client that saw one of them takes none in the other. */
+/* Locks of one do not exclude those of the other: a client that saw one of them takes none in the
+ * other. */
 static void test_two_clusters_in_one_url(void **state) {
     (void)state;
     char at[128];
     pawl_error error = PAWL_ERROR_INIT;
     server_start_etcd(&members[1], quick);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d,127.0.0.1:%d/locks/", members[0].port, members[1].port);
+    snprintf(at, sizeof at, "etcd://127.0.0.1:%d,127.0.0.1:%d/locks/", members[0].port,
+             members[1].port);
     pawl_client *c = client(at, TTL_MS);
     assert_int_equal(try_it(c, "n", &error), PAWL_OK);
     server_kill(&members[0], SIGSTOP);
     int code;
-    do code = try_it(c, "n", &error); /* the first fails on the old connection */
+    do
+        code = try_it(c, "n", &error); /* the first fails on the old connection */
     while (code == PAWL_EUNREACHABLE && !strstr(error.message, "another cluster"));
     server_kill(&members[0], SIGCONT);
     assert_int_equal(code, PAWL_EUNREACHABLE);
@@ -146,7 +152,8 @@ static void test_compaction_disturbs_no_waiter(void **state) {
     char at[64];
     struct proxy *p = proxy_start(members[0].port);
     snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(p));
-    pawl_client *a = client(url, LONG_TTL_MS), *b = client(at, LONG_TTL_MS), *c = client(url, LONG_TTL_MS);
+    pawl_client *a = client(url, LONG_TTL_MS), *b = client(at, LONG_TTL_MS),
+                *c = client(url, LONG_TTL_MS);
     pawl_lock *lock = take(a, "n", 0), *second, *third;
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(pawl_acquire_async(b, "n", NULL, NULL, &second, &error), PAWL_OK);
@@ -159,7 +166,8 @@ static void test_compaction_disturbs_no_waiter(void **state) {
     write_and_compact();
     pawl_release(lock, 20000, NULL);
     for (int i = 0; i < 2; i++) { /* whoever came first */
-        struct pollfd both[] = {{.fd = pawl_event_fd(b), .events = POLLIN}, {.fd = pawl_event_fd(c), .events = POLLIN}};
+        struct pollfd both[] = {{.fd = pawl_event_fd(b), .events = POLLIN},
+                                {.fd = pawl_event_fd(c), .events = POLLIN}};
         assert_int_equal(poll(both, 2, 20000), 1);
         granted(both[0].revents ? b : c);
         pawl_release(both[0].revents ? second : third, 5000, NULL);
@@ -184,8 +192,9 @@ static void test_a_watch_of_ones_own_key_survives_compaction(void **state) {
 
 static int small(void **state) {
     (void)state;
-    server_start_etcd(&members[0], (const char *const[]){"--heartbeat-interval=50", "--election-timeout=500",
-                                                         "--quota-backend-bytes=16777216", NULL});
+    server_start_etcd(&members[0],
+                      (const char *const[]){"--heartbeat-interval=50", "--election-timeout=500",
+                                            "--quota-backend-bytes=16777216", NULL});
     snprintf(url, sizeof url, "etcd://127.0.0.1:%d/locks/", members[0].port);
     return 0;
 }
@@ -199,7 +208,8 @@ static void test_a_full_store_takes_no_lock_and_keeps_what_is_held(void **state)
     pawl_lock *lock = take(c, "held", 0);
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(try_it(d, "warm", &error), PAWL_OK);
-    shell("head -c 1000000 /dev/zero | tr '\\0' x >'%s/big'; i=0; while ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d "
+    shell("head -c 1000000 /dev/zero | tr '\\0' x >'%s/big'; i=0; while ETCDCTL_API=3 etcdctl "
+          "--endpoints=127.0.0.1:%d "
           "put k$i "
           "<'%s/big' >/dev/null 2>&1 && [ $i -lt 40 ]; do i=$((i+1)); done",
           members[0].dir, members[0].port, members[0].dir);
@@ -223,8 +233,10 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_advance_applies_to_a_queued_waiter, one, teardown),
         cmocka_unit_test_setup_teardown(test_two_clusters_in_one_url, one, teardown),
         cmocka_unit_test_setup_teardown(test_compaction_disturbs_no_waiter, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_watch_of_ones_own_key_survives_compaction, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_full_store_takes_no_lock_and_keeps_what_is_held, small, teardown),
+        cmocka_unit_test_setup_teardown(test_a_watch_of_ones_own_key_survives_compaction, one,
+                                        teardown),
+        cmocka_unit_test_setup_teardown(test_a_full_store_takes_no_lock_and_keeps_what_is_held,
+                                        small, teardown),
     };
     return RUN("etcd: restore", tests);
 }

@@ -1,5 +1,5 @@
-/* scale.c: thousands of locks in one process: one lease, two connections, a keepalive every third of the ttl, less than
- * a kilobyte each, none lost, and each of them watched in its turn. */
+/* scale.c: thousands of locks in one process: one lease, two connections, a keepalive every third
+ * of the ttl, less than a kilobyte each, none lost, and each of them watched in its turn. */
 #include "os/clock.h"
 #include "tests/system/etcd/common.h"
 #include <poll.h>
@@ -19,13 +19,16 @@ static long resident(void) {
 static int sockets(void) {
     struct stat st;
     int n = 0;
-    for (int fd = 0; fd < 256; fd++) n += fstat(fd, &st) == 0 && S_ISSOCK(st.st_mode);
+    for (int fd = 0; fd < 256; fd++)
+        n += fstat(fd, &st) == 0 && S_ISSOCK(st.st_mode);
     return n;
 }
 
 static void count(const pawl_event *event, int *granted) {
-    if (event->type == PAWL_EVENT_GRANTED) ++*granted;
-    else if (event->type == PAWL_EVENT_FAILED || event->type == PAWL_EVENT_LOST) fail_msg("%s", event->message);
+    if (event->type == PAWL_EVENT_GRANTED)
+        ++*granted;
+    else if (event->type == PAWL_EVENT_FAILED || event->type == PAWL_EVENT_LOST)
+        fail_msg("%s", event->message);
 }
 
 static void take_all(pawl_client *c, pawl_lock **locks, int n) {
@@ -37,10 +40,12 @@ static void take_all(pawl_client *c, pawl_lock **locks, int n) {
         for (int i = 0; i < 64 && started < n; i++, started++) {
             char name[32];
             snprintf(name, sizeof name, "many:%d", started);
-            if (pawl_acquire_async(c, name, NULL, NULL, &locks[started], &error)) fail_msg("%s", error.message);
+            if (pawl_acquire_async(c, name, NULL, NULL, &locks[started], &error))
+                fail_msg("%s", error.message);
         }
         poll(&p, 1, started < n ? 0 : 1000);
-        while (pawl_next_event(c, &event)) count(&event, &granted);
+        while (pawl_next_event(c, &event))
+            count(&event, &granted);
         assert_true(clock_now_ns() - began < 300 * NS_PER_S);
     }
 }
@@ -52,7 +57,8 @@ static void stay(pawl_client *c, int64_t ms) {
     int none = 0;
     for (int64_t end = clock_after_ms(clock_now_ns(), ms); clock_now_ns() < end;) {
         poll(&p, 1, 200);
-        while (pawl_next_event(c, &event)) count(&event, &none);
+        while (pawl_next_event(c, &event))
+            count(&event, &none);
     }
     assert_int_equal(none, 0);
 }
@@ -72,10 +78,12 @@ static void removed_is_lost(pawl_client *c, pawl_lock *lock, int i) {
     pawl_event event = PAWL_EVENT_INIT;
     struct pollfd p = {.fd = pawl_event_fd(c), .events = POLLIN};
     bool lost = false;
-    shell("ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d del --prefix /locks/many:%d/ >/dev/null", members[0].port, i);
+    shell("ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d del --prefix /locks/many:%d/ >/dev/null",
+          members[0].port, i);
     for (int64_t end = clock_after_ms(clock_now_ns(), 60000); !lost && clock_now_ns() < end;) {
         poll(&p, 1, 200);
-        while (pawl_next_event(c, &event)) lost |= event.type == PAWL_EVENT_LOST && event.lock == lock;
+        while (pawl_next_event(c, &event))
+            lost |= event.type == PAWL_EVENT_LOST && event.lock == lock;
     }
     assert_true(lost);
 }
@@ -99,8 +107,8 @@ static void hold_many(int n, int64_t ttl_ms, int64_t held_ms) {
     stay(c, held_ms);
     kept = metric(NAMED, "LeaseKeepAlive") - kept;
     double ttls = (double)(clock_now_ns() - began) / 1e6 / (double)ttl_ms;
-    print_message("# %d locks: %ld bytes each, %.1f keepalives in a ttl, %d sockets more\n", n, each, kept / ttls,
-                  connections);
+    print_message("# %d locks: %ld bytes each, %.1f keepalives in a ttl, %d sockets more\n", n,
+                  each, kept / ttls, connections);
     assert_non_null(strstr(etcdctl("lease list"), "found 1 leases"));
     assert_true(kept >= ttls); /* or it would have run out */
     assert_true(kept <= 3 * ttls + 2);
@@ -108,12 +116,14 @@ static void hold_many(int n, int64_t ttl_ms, int64_t held_ms) {
 #if !defined(__SANITIZE_ADDRESS__) && !defined(__SANITIZE_THREAD__)
     assert_true(each < (n < 10000 ? 1400 : 1024)); /* with what a client costs at all */
 #endif
-    for (int i = 0; i < n; i++) assert_int_equal(pawl_check(locks[i]), PAWL_OK);
+    for (int i = 0; i < n; i++)
+        assert_int_equal(pawl_check(locks[i]), PAWL_OK);
     for (int i = 0; i < n; i += 499)
         if (pawl_verify(locks[i], 20000, &error)) fail_msg("%s", error.message);
     removed_is_lost(c, locks[0], 0);
     removed_is_lost(c, locks[n - 1], n - 1);
-    for (int i = 0; i < n; i++) pawl_release(locks[i], 0, NULL);
+    for (int i = 0; i < n; i++)
+        pawl_release(locks[i], 0, NULL);
     pawl_close(c);
     free(locks);
     assert_string_equal(etcdctl("lease list"), "found 0 leases\n");

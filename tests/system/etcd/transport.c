@@ -1,7 +1,8 @@
-/* transport.c: http2.c and grpc.c against a server of the test's own, made of nghttp2, that says goodbye, resets, hides its
- * window, or answers in pieces. Client and server are two threads on one socket pair. */
-#include "net/http2.c" /* to come near the last stream id */
+/* transport.c: http2.c and grpc.c against a server of the test's own, made of nghttp2, that says
+ * goodbye, resets, hides its window, or answers in pieces. Client and server are two threads on one
+ * socket pair. */
 #include "net/grpc.h"
+#include "net/http2.c" /* to come near the last stream id */
 #include <pthread.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -41,10 +42,13 @@ struct service {
     const char *http_status;
 };
 
-static ssize_t body(nghttp2_session *conn, int32_t id, uint8_t *buffer, size_t size, uint32_t *flags,
-                    nghttp2_data_source *source, void *data) {
+static ssize_t body(nghttp2_session *conn, int32_t id, uint8_t *buffer, size_t size,
+                    uint32_t *flags, nghttp2_data_source *source, void *data) {
     struct service *s = data;
-    size_t length = s->habit == BIG_ANSWER ? BIG : s->habit == EMPTY_MESSAGE ? 0 : 3, *sent = (size_t *)&source->fd;
+    size_t length = s->habit == BIG_ANSWER      ? BIG
+                    : s->habit == EMPTY_MESSAGE ? 0
+                                                : 3,
+           *sent = (size_t *)&source->fd;
     size_t all = s->habit == NO_WORDS ? 0 : s->habit == HALF_WORDS ? PREFIX + 1 : PREFIX + length;
     size_t n = all - *sent < size ? all - *sent : size;
     for (size_t i = 0; i < n; i++) {
@@ -57,7 +61,8 @@ static ssize_t body(nghttp2_session *conn, int32_t id, uint8_t *buffer, size_t s
         return NGHTTP2_ERR_DEFERRED;
     }
     if (*sent == all) {
-        nghttp2_nv trailer[] = {{(uint8_t *)(uintptr_t) "grpc-status", (uint8_t *)(uintptr_t) "0", 11, 1, 0}};
+        nghttp2_nv trailer[] = {
+            {(uint8_t *)(uintptr_t) "grpc-status", (uint8_t *)(uintptr_t) "0", 11, 1, 0}};
         *flags |= NGHTTP2_DATA_FLAG_EOF | NGHTTP2_DATA_FLAG_NO_END_STREAM;
         nghttp2_submit_trailer(conn, id, trailer, 1);
     }
@@ -65,7 +70,8 @@ static ssize_t body(nghttp2_session *conn, int32_t id, uint8_t *buffer, size_t s
 }
 
 static void answer(struct service *s, int32_t id) {
-    nghttp2_nv headers[] = {{(uint8_t *)(uintptr_t) ":status", (uint8_t *)(uintptr_t) "200", 7, 3, 0}};
+    nghttp2_nv headers[] = {
+        {(uint8_t *)(uintptr_t) ":status", (uint8_t *)(uintptr_t) "200", 7, 3, 0}};
     nghttp2_data_provider provider = {.source.ptr = NULL, .read_callback = body};
     if (s->habit == NOT_GRPC) headers[0].value = (uint8_t *)(uintptr_t)s->http_status;
     nghttp2_submit_response(s->conn, id, headers, 1, s->habit == NOT_GRPC ? NULL : &provider);
@@ -74,35 +80,42 @@ static void answer(struct service *s, int32_t id) {
 static int on_request(nghttp2_session *conn, const nghttp2_frame *frame, void *data) {
     struct service *s = data;
     int32_t id = frame->hd.stream_id;
-    bool begins = frame->hd.type == NGHTTP2_HEADERS, ends = frame->hd.flags & NGHTTP2_FLAG_END_STREAM;
+    bool begins = frame->hd.type == NGHTTP2_HEADERS,
+         ends = frame->hd.flags & NGHTTP2_FLAG_END_STREAM;
     if (frame->hd.type == NGHTTP2_PING && frame->hd.flags & NGHTTP2_FLAG_ACK) {
         assert_memory_equal(frame->ping.opaque_data, "pingping", 8);
         s->pongs++;
     }
     if (begins && s->habit == SAYS_GOODBYE_FIRST)
-        nghttp2_submit_goaway(conn, NGHTTP2_FLAG_NONE, id > 2 ? id - 2 : 0, NGHTTP2_NO_ERROR, NULL, 0);
+        nghttp2_submit_goaway(conn, NGHTTP2_FLAG_NONE, id > 2 ? id - 2 : 0, NGHTTP2_NO_ERROR, NULL,
+                              0);
     if (!ends || (!begins && frame->hd.type != NGHTTP2_DATA)) return 0;
     s->calls++;
-    if (s->habit == PINGS && s->pings == s->pongs) { /* as grpc-go does it: one at a time, before it answers */
+    if (s->habit == PINGS &&
+        s->pings == s->pongs) { /* as grpc-go does it: one at a time, before it answers */
         nghttp2_submit_ping(conn, NGHTTP2_FLAG_NONE, (const uint8_t *)"pingping");
         s->pings++;
     }
     if (s->habit == SAYS_GOODBYE_LATER)
         nghttp2_submit_goaway(conn, NGHTTP2_FLAG_NONE, id, NGHTTP2_NO_ERROR, NULL, 0);
-    if (s->habit == RESETS) nghttp2_submit_rst_stream(conn, NGHTTP2_FLAG_NONE, id, NGHTTP2_INTERNAL_ERROR);
-    else if (s->habit == REFUSES) nghttp2_submit_rst_stream(conn, NGHTTP2_FLAG_NONE, id, NGHTTP2_REFUSED_STREAM);
-    else if (s->habit != SILENT && s->habit != SAYS_GOODBYE_FIRST) answer(s, id);
+    if (s->habit == RESETS)
+        nghttp2_submit_rst_stream(conn, NGHTTP2_FLAG_NONE, id, NGHTTP2_INTERNAL_ERROR);
+    else if (s->habit == REFUSES)
+        nghttp2_submit_rst_stream(conn, NGHTTP2_FLAG_NONE, id, NGHTTP2_REFUSED_STREAM);
+    else if (s->habit != SILENT && s->habit != SAYS_GOODBYE_FIRST)
+        answer(s, id);
     return 0;
 }
 
-static int on_bytes(nghttp2_session *conn, uint8_t flags, int32_t id, const uint8_t *bytes, size_t length,
-                    void *data) {
+static int on_bytes(nghttp2_session *conn, uint8_t flags, int32_t id, const uint8_t *bytes,
+                    size_t length, void *data) {
     (void)conn, (void)flags, (void)id, (void)bytes;
     ((struct service *)data)->received += length;
     return 0;
 }
 
-static ssize_t send_it(nghttp2_session *conn, const uint8_t *bytes, size_t length, int flags, void *data) {
+static ssize_t send_it(nghttp2_session *conn, const uint8_t *bytes, size_t length, int flags,
+                       void *data) {
     (void)conn, (void)flags;
     ssize_t n = send(((struct service *)data)->fd, bytes, length, MSG_NOSIGNAL);
     return n < 0 ? NGHTTP2_ERR_CALLBACK_FAILURE : n;
@@ -112,7 +125,9 @@ static void *serve(void *data) {
     struct service *s = data;
     uint8_t buffer[16384];
     for (ssize_t n; (n = recv(s->fd, buffer, sizeof buffer, 0)) > 0; s->packets++)
-        if (nghttp2_session_mem_recv(s->conn, buffer, (size_t)n) != n || nghttp2_session_send(s->conn)) break;
+        if (nghttp2_session_mem_recv(s->conn, buffer, (size_t)n) != n ||
+            nghttp2_session_send(s->conn))
+            break;
     return NULL;
 }
 
@@ -128,7 +143,8 @@ static struct http2 *start_service(struct service *s, enum habit habit) {
     nghttp2_session_callbacks_set_send_callback(callbacks, send_it);
     assert_int_equal(nghttp2_session_server_new(&s->conn, callbacks, s), 0);
     nghttp2_session_callbacks_del(callbacks);
-    assert_int_equal(nghttp2_submit_settings(s->conn, NGHTTP2_FLAG_NONE, &window, habit == SMALL_WINDOW), 0);
+    assert_int_equal(
+        nghttp2_submit_settings(s->conn, NGHTTP2_FLAG_NONE, &window, habit == SMALL_WINDOW), 0);
     assert_int_equal(nghttp2_session_send(s->conn), 0);
     assert_int_equal(pthread_create(&s->thread, NULL, serve, s), 0);
     struct http2 *h = http2_open(ends[0], NULL, "server:2379", false, "server:2379");
@@ -143,11 +159,13 @@ static void end_service(struct service *s, struct http2 *h) {
     close(s->fd);
 }
 
-static enum op_result ask(struct http2 *h, size_t size, int ms, size_t *ret_size, pawl_error *error) {
+static enum op_result ask(struct http2 *h, size_t size, int ms, size_t *ret_size,
+                          pawl_error *error) {
     struct deadline deadline = {.at_ns = clock_after_ms(clock_now_ns(), ms), .cancel_fd = -1};
     struct grpc_reply reply = {0};
     unsigned char *message = calloc(1, size);
-    enum op_result result = grpc_call(h, "/etcdserverpb.KV/Txn", NULL, message, size, deadline, &reply, error);
+    enum op_result result =
+        grpc_call(h, "/etcdserverpb.KV/Txn", NULL, message, size, deadline, &reply, error);
     free(message);
     if (result == OP_OK) assert_int_equal(reply.status, GRPC_OK);
     if (ret_size) *ret_size = reply.size;
@@ -158,9 +176,10 @@ static enum op_result ask(struct http2 *h, size_t size, int ms, size_t *ret_size
 /* Ports are mixed up: what answers says by its first bytes what it is. */
 static void test_what_is_not_etcd_is_named(void **state) {
     (void)state;
-    static const char *const said[][2] = {{"-ERR unknown command\r\n", "write redis://"},
-                                          {"\x15\x03\x01\x02", "write etcds://"},
-                                          {"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak HTTP/2"}};
+    static const char *const said[][2] = {
+        {"-ERR unknown command\r\n", "write redis://"},
+        {"\x15\x03\x01\x02", "write etcds://"},
+        {"HTTP/1.1 400 Bad Request\r\n\r\n", "does not speak HTTP/2"}};
     for (int i = 0; i < 3; i++) {
         int ends[2];
         pawl_error error = PAWL_ERROR_INIT;
@@ -187,18 +206,20 @@ static void test_one_after_the_other(void **state) {
     assert_false(http2_is_unusable(h));
     end_service(&s, h);
     assert_int_equal(s.calls, 100);
-    assert_in_range(s.packets, 100, 102); /* each request in one piece; SETTINGS, and that they were understood */
+    /* each request in one piece; SETTINGS, and that they were understood */
+    assert_in_range(s.packets, 100, 102);
 }
 
-/* The answer to a ping that follows what we sent goes with a later request, so that a server that measures with them
- * does so from time to time, not with each request. */
+/* The answer to a ping that follows what we sent goes with a later request, so that a server that
+ * measures with them does so from time to time, not with each request. */
 static void test_pings_cost_nothing(void **state) {
     (void)state;
     struct service s;
     pawl_error error = PAWL_ERROR_INIT;
     struct http2 *h = start_service(&s, PINGS);
     int64_t began = clock_now_ns();
-    for (int i = 0; i < 100; i++) assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_OK);
+    for (int i = 0; i < 100; i++)
+        assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_OK);
     poll(NULL, 0, (int)(PONG_NS / NS_PER_MS) + 10);
     assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_OK);
     int64_t due = (clock_now_ns() - began) / PONG_NS;
@@ -207,7 +228,8 @@ static void test_pings_cost_nothing(void **state) {
     assert_in_range(s.packets, 101, 103 + due);
 }
 
-/* One that comes by itself asks whether we live: it is answered at once, as is a second one while one is open. */
+/* One that comes by itself asks whether we live: it is answered at once, as is a second one while
+ * one is open. */
 static void test_a_ping_by_itself_is_answered(void **state) {
     (void)state;
     struct service s;
@@ -215,15 +237,21 @@ static void test_a_ping_by_itself_is_answered(void **state) {
     struct deadline now = {.at_ns = 0, .cancel_fd = -1};
     struct http2 *h = start_service(&s, ANSWERS);
     assert_int_equal(ask(h, 10, 5000, NULL, &error), OP_OK);
-    while (http2_run_io(h, false, now, &error) == OP_OK) continue; /* that its settings were understood */
+    /* that its settings were understood */
+    while (http2_run_io(h, false, now, &error) == OP_OK)
+        continue;
     poll(NULL, 0, (int)(PONG_NS / NS_PER_MS) + 10);
-    static const uint8_t ping[] = {0, 0, 8, 6, 0, 0, 0, 0, 0, 'p', 'i', 'n', 'g', 'p', 'i', 'n', 'g'};
+    static const uint8_t ping[] = {0,   0,   8,   6,   0,   0,   0,   0,  0,
+                                   'p', 'i', 'n', 'g', 'p', 'i', 'n', 'g'};
     assert_int_equal(send(s.fd, ping, sizeof ping, 0), sizeof ping);
-    while (http2_run_io(h, false, now, &error) == OP_OK) continue;
+    while (http2_run_io(h, false, now, &error) == OP_OK)
+        continue;
     assert_true(h->pinged_ns == 0);
-    for (int i = 0; i < 2; i++) { /* just after a send: the first one waits, the second one does not */
+    for (int i = 0; i < 2;
+         i++) { /* just after a send: the first one waits, the second one does not */
         assert_int_equal(send(s.fd, ping, sizeof ping, 0), sizeof ping);
-        while (http2_run_io(h, false, now, &error) == OP_OK) continue;
+        while (http2_run_io(h, false, now, &error) == OP_OK)
+            continue;
     }
     end_service(&s, h);
     assert_in_range(s.pongs, 2, 3); /* 3: it was not "just after" on a slow machine */
@@ -267,15 +295,16 @@ static void test_resets(void **state) {
     end_service(&s, h);
 }
 
-/* Only a status that blames the request says that nothing was done: a proxy that gives up may do so after the service
- * did what was asked. */
+/* Only a status that blames the request says that nothing was done: a proxy that gives up may do so
+ * after the service did what was asked. */
 static void test_an_answer_that_is_not_grpc(void **state) {
     (void)state;
     static const struct {
         const char *status;
         enum op_result result;
-    } answers[] = {{"200", OP_INDETERMINATE}, {"400", OP_FAILED},   {"404", OP_FAILED},   {"408", OP_INDETERMINATE},
-                   {"499", OP_INDETERMINATE}, {"502", OP_INDETERMINATE}, {"503", OP_INDETERMINATE}, {"504", OP_INDETERMINATE}};
+    } answers[] = {{"200", OP_INDETERMINATE}, {"400", OP_FAILED},        {"404", OP_FAILED},
+                   {"408", OP_INDETERMINATE}, {"499", OP_INDETERMINATE}, {"502", OP_INDETERMINATE},
+                   {"503", OP_INDETERMINATE}, {"504", OP_INDETERMINATE}};
     struct service s;
     for (size_t i = 0; i < sizeof answers / sizeof *answers; i++) {
         pawl_error error = PAWL_ERROR_INIT;

@@ -77,15 +77,18 @@ void write_file(const char *path, const void *data, size_t size) {
 void party_open(struct party *ret, const char *path, const char *name) {
     char text[600];
     struct url *url;
-    *ret = (struct party){
-        .error = PAWL_ERROR_INIT,
-        .request = {.name = name, .name_len = strlen(name), .ttl_ms = 15000, .holder_info = "pid=1&command=test"}};
+    *ret = (struct party){.error = PAWL_ERROR_INIT,
+                          .request = {.name = name,
+                                      .name_len = strlen(name),
+                                      .ttl_ms = 15000,
+                                      .holder_info = "pid=1&command=test"}};
     random_bytes(ret->request.owner, sizeof ret->request.owner);
     snprintf(text, sizeof text, "file:%s", path);
     if (url_parse(text, &url, &ret->error)) die(text, ret->error.message);
     if (file_backend.open(url, &ret->backend, &ret->error) != OP_OK) die(text, ret->error.message);
     url_free(url);
-    if (file_backend.connect(ret->backend, soon(), &ret->conn, &ret->error) != OP_OK) die(text, ret->error.message);
+    if (file_backend.connect(ret->backend, soon(), &ret->conn, &ret->error) != OP_OK)
+        die(text, ret->error.message);
 }
 
 void party_close(struct party *party) {
@@ -101,8 +104,8 @@ struct deadline soon(void) {
 
 enum op_result contender_acquire(struct party *party, bool queue) {
     struct lock_grant grant = {0};
-    enum op_result result =
-        file_backend.acquire(party->conn, &party->request, queue, soon(), &grant, &party->busy, &party->error);
+    enum op_result result = file_backend.acquire(party->conn, &party->request, queue, soon(),
+                                                 &grant, &party->busy, &party->error);
     if (result == OP_OK) {
         party->grant = grant;
         party->grant.request = &party->request;
@@ -130,7 +133,9 @@ void party_release(struct party *party) {
     party->held = false;
 }
 
-void contender_cancel(struct party *party) { file_backend.cancel(party->conn, &party->request, soon(), &party->error); }
+void contender_cancel(struct party *party) {
+    file_backend.cancel(party->conn, &party->request, soon(), &party->error);
+}
 
 struct collect {
     struct seen *to;

@@ -1,4 +1,5 @@
-/* contenders.h: clients of file: in the tests: a backend, a session and one claim each, in a directory of their own.
+/* contenders.h: clients of file: in the tests: a backend, a session and one claim each, in a
+ * directory of their own.
  */
 #ifndef PAWL_TESTS_SYSTEM_FILE_CONTENDERS_H
 #define PAWL_TESTS_SYSTEM_FILE_CONTENDERS_H

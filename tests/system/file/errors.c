@@ -1,7 +1,8 @@
-/* errors.c: what the backend must not lock, must not write, and must name: links, pipes, strangers' files, content
- * that is not pawl's, directories where anybody may remove files, mounts that hang, full disks. */
-#include "os/clock.h"
+/* errors.c: what the backend must not lock, must not write, and must name: links, pipes, strangers'
+ * files, content that is not pawl's, directories where anybody may remove files, mounts that hang,
+ * full disks. */
 #include "backends/file/path.h"
+#include "os/clock.h"
 #include "tests/system/file/contenders.h"
 #include <errno.h>
 #include <fcntl.h>
@@ -106,7 +107,8 @@ static void content_put_over_ours(void **state) {
     party_open(&party, dir, "ours");
     assert_int_equal(contender_acquire(&party, false), OP_OK);
     party_release(&party);
-    write_file(in_dir("ours"), "something else", 14); /* the same inode, which the session still has open */
+    /* the same inode, which the session still has open */
+    write_file(in_dir("ours"), "something else", 14);
     assert_int_equal(contender_acquire(&party, false), OP_FAILED);
     assert_int_equal(party.error.code, PAWL_EUNSAFE);
     write_file(in_dir("ours"), "", 0);
@@ -149,20 +151,24 @@ static int place_code(const char *path, bool make, const char *result) {
     struct file_directory *place;
     pawl_error error = PAWL_ERROR_INIT;
     int code = directory_open(path, make, &place, &error);
-    if (code == PAWL_OK) directory_close(place);
-    else if (!strstr(error.message, result)) fail_msg("%s: %s", path, error.message);
+    if (code == PAWL_OK)
+        directory_close(place);
+    else if (!strstr(error.message, result))
+        fail_msg("%s: %s", path, error.message);
     return code;
 }
 
 static void directories(void **state) {
     (void)state;
-    assert_int_equal(place_code("/nonexistent/locks", false, "/nonexistent/locks does not exist"), PAWL_EDENIED);
+    assert_int_equal(place_code("/nonexistent/locks", false, "/nonexistent/locks does not exist"),
+                     PAWL_EDENIED);
     write_file(in_dir("file"), "", 0);
     assert_int_equal(place_code(in_dir("file"), false, "Not a directory"), PAWL_EDENIED);
     assert_int_equal(chmod(dir, 0777), 0);
     assert_int_equal(place_code(dir, false, "anybody may remove files"), PAWL_EUNSAFE);
     assert_int_equal(chmod(dir, 0700), 0);
-    assert_int_equal(place_code(in_dir("a/b/c"), true, ""), PAWL_OK); /* the default is made, with its parents */
+    /* the default is made, with its parents */
+    assert_int_equal(place_code(in_dir("a/b/c"), true, ""), PAWL_OK);
     struct stat st;
     assert_int_equal(stat(in_dir("a/b"), &st), 0);
     assert_int_equal(st.st_mode & 07777, 0700);
@@ -192,7 +198,8 @@ static int take_new(void) {
     return result;
 }
 
-/* Each user has numbers of his own there, and locks of his own; nobody keeps another from them by being first. */
+/* Each user has numbers of his own there, and locks of his own; nobody keeps another from them by
+ * being first. */
 static void users_do_not_meet_where_anybody_makes_files(void **state) {
     (void)state;
     if (geteuid() != 0) skip();
@@ -224,7 +231,10 @@ static int nobody_takes(void) {
     struct party party;
     party_open(&party, dir, "x");
     if (contender_acquire(&party, true) != OP_FAILED || party.error.code != PAWL_EDENIED) return 1;
-    return strstr(party.error.message, in_dir("x")) && strstr(party.error.message, "Permission denied") ? 0 : 2;
+    return strstr(party.error.message, in_dir("x")) &&
+                   strstr(party.error.message, "Permission denied")
+               ? 0
+               : 2;
 }
 
 static int nobodys_home(void) {
@@ -236,7 +246,9 @@ static int nobodys_home(void) {
     return strcmp(path, "/nonexistent/.local/state/pawl") == 0 ? 0 : 2;
 }
 
-static int nobody_makes_home(void) { return place_code("/nonexistent/.local/state/pawl", true, "/nonexistent"); }
+static int nobody_makes_home(void) {
+    return place_code("/nonexistent/.local/state/pawl", true, "/nonexistent");
+}
 
 static void without_rights(void **state) {
     (void)state;
@@ -247,7 +259,8 @@ static void without_rights(void **state) {
     write_file(in_dir("x"), "", 0);                             /* root's, 0600 */
     assert_int_equal(as_nobody(nobody_takes), 0);
     assert_int_equal(as_nobody(nobodys_home), 0);
-    if (access("/nonexistent", F_OK) != 0) assert_int_equal(as_nobody(nobody_makes_home), PAWL_EDENIED);
+    if (access("/nonexistent", F_OK) != 0)
+        assert_int_equal(as_nobody(nobody_makes_home), PAWL_EDENIED);
 }
 
 static void roots_default(void **state) {
@@ -287,8 +300,10 @@ static void no_descriptors_left(void **state) {
         few.rlim_cur = (rlim_t)lowest + spare;
         assert_int_equal(setrlimit(RLIMIT_NOFILE, &few), 0);
         enum op_result result = contender_acquire(&party, false);
-        if (result == OP_OK) result = contender_acquire(&other, true);
-        else assert_int_equal(party.error.code, PAWL_EINTERNAL);
+        if (result == OP_OK)
+            result = contender_acquire(&other, true);
+        else
+            assert_int_equal(party.error.code, PAWL_EINTERNAL);
         if (result == OP_FAILED && party.held) assert_int_equal(other.error.code, PAWL_EINTERNAL);
         contender_cancel(&other);
         if (party.held) party_release(&party);
@@ -310,7 +325,8 @@ static void a_small_limit_of_file_sizes(void **state) {
     assert_int_equal(code, PAWL_EDENIED);
 }
 
-/* As cron or a daemon may start us: nothing on 0, 1 and 2. What is printed then must not go into a lock file. */
+/* As cron or a daemon may start us: nothing on 0, 1 and 2. What is printed then must not go into a
+ * lock file. */
 static void without_standard_descriptors(void **state) {
     (void)state;
     int status;
@@ -318,7 +334,8 @@ static void without_standard_descriptors(void **state) {
     if (pid == 0) {
         struct party party;
         clearenv();
-        for (int fd = 0; fd < 3; fd++) close(fd);
+        for (int fd = 0; fd < 3; fd++)
+            close(fd);
         party_open(&party, dir, "x");
         if (contender_acquire(&party, false) != OP_OK) _exit(1);
         struct party waiter;
@@ -351,7 +368,8 @@ static void mounts_by_their_table(void **state) {
     assert_null(directory_bad_mount(table, "/mnt/nasty", mount, sizeof mount));
     assert_null(directory_bad_mount(table, "/mnt/nas/local/x", mount, sizeof mount));
     assert_string_equal(directory_bad_mount(table, "/home/my dir/x", mount, sizeof mount), "fuse");
-    assert_null(directory_bad_mount(table, "/over/x", mount, sizeof mount)); /* covered by a later mount */
+    /* covered by a later mount */
+    assert_null(directory_bad_mount(table, "/over/x", mount, sizeof mount));
 }
 
 /* In a private mount namespace, replaces /proc by a table that lists the directory as `type`. */
@@ -364,7 +382,8 @@ static int lock_on_mount(const char *type) {
         return 77;
     shell("mkdir /proc/self; echo '1 1 0:1 / %s rw - %s x rw' >/proc/self/mountinfo", dir, type);
 
-    if (directory_open(dir, false, &place, &error) != PAWL_EUNSAFE || !strstr(error.message, type)) return 1;
+    if (directory_open(dir, false, &place, &error) != PAWL_EUNSAFE || !strstr(error.message, type))
+        return 1;
     return path_open(NULL, in_dir("job"), &file, NULL) == PAWL_EUNSAFE ? 0 : 2;
 }
 
@@ -392,7 +411,8 @@ static void a_mount_that_never_answers(void **state) {
         close(fd);
         skip();
     }
-    int code = place_code(in_dir("locks"), false, "fuse mount at"), code_root = place_code(dir, false, dir);
+    int code = place_code(in_dir("locks"), false, "fuse mount at"),
+        code_root = place_code(dir, false, dir);
     struct lockfile file;
     int code_path = path_open(NULL, in_dir("job.lock"), &file, NULL);
     umount2(dir, MNT_DETACH | MNT_FORCE);

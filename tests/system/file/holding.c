@@ -1,7 +1,7 @@
-/* holding.c: who holds what: copies of descriptors in other processes, dead holders, files that are removed or replaced
- * meanwhile, users who share a directory, and what who is told. */
-#include "os/clock.h"
+/* holding.c: who holds what: copies of descriptors in other processes, dead holders, files that are
+ * removed or replaced meanwhile, users who share a directory, and what who is told. */
 #include "backends/file/token.h"
+#include "os/clock.h"
 #include "tests/system/file/contenders.h"
 #include <errno.h>
 #include <fcntl.h>
@@ -73,7 +73,8 @@ static void a_forked_child_takes_nothing_away(void **state) {
     party_close(&other);
 }
 
-/* A process locks, forks a child that stays, locks again if `again`, says so, and is killed: is the lock free? */
+/* A process locks, forks a child that stays, locks again if `again`, says so, and is killed: is the
+ * lock free? */
 static bool free_after_kill(bool before_fork) {
     struct party other;
     char byte;
@@ -100,14 +101,16 @@ static bool free_after_kill(bool before_fork) {
     enum op_result result = contender_acquire(&other, false);
     close(stay[1]);
     close(said[0]);
-    if (result == OP_REJECTED) assert_true(party_wait(&other)); /* the child goes, and with it the lock */
+    /* the child goes, and with it the lock */
+    if (result == OP_REJECTED) assert_true(party_wait(&other));
     party_close(&other);
     return result == OP_OK;
 }
 
 static void a_dead_holder_frees(void **state) {
     (void)state;
-    assert_false(free_after_kill(true)); /* forked while it held: its child has a copy; documented */
+    /* forked while it held: its child has a copy; documented */
+    assert_false(free_after_kill(true));
     assert_true(free_after_kill(false)); /* forked before: the child must not have one */
 }
 
@@ -154,9 +157,11 @@ static void a_removed_file_is_a_lost_lock(void **state) {
         char command[300];
         snprintf(command, sizeof command, ways[i], dir, dir, dir);
         assert_int_equal(shell("%s", command), 0);
-        assert_int_equal(file_backend.verify(party.conn, &party.grant, soon(), &party.error), OP_REJECTED);
+        assert_int_equal(file_backend.verify(party.conn, &party.grant, soon(), &party.error),
+                         OP_REJECTED);
         assert_int_equal(contender_acquire(&other, false), OP_OK);
-        assert_int_equal(file_backend.release(party.conn, &one, 1, soon(), &result, &party.error), OP_OK);
+        assert_int_equal(file_backend.release(party.conn, &one, 1, soon(), &result, &party.error),
+                         OP_OK);
         assert_int_equal(result, OP_REJECTED);
         party_close(&party);
         party_close(&other);
@@ -183,7 +188,8 @@ static void a_replaced_directory_is_found_out(void **state) {
     party_open(&party, dir, "x");
     assert_int_equal(contender_acquire(&party, false), OP_OK);
     party_release(&party);
-    assert_int_equal(shell("mv %s %s.old && mkdir -m 700 %s && rm -r %s.old", dir, dir, dir, dir), 0);
+    assert_int_equal(shell("mv %s %s.old && mkdir -m 700 %s && rm -r %s.old", dir, dir, dir, dir),
+                     0);
     party_open(&other, dir, "x");
     assert_int_equal(contender_acquire(&other, false), OP_OK);
     assert_int_equal(contender_acquire(&party, false), OP_REJECTED);
@@ -198,7 +204,8 @@ static void collect(const char *path) {
     struct stat a, b;
     int fd = open(path, O_RDWR | O_CLOEXEC);
     if (fd < 0) return;
-    if (flock(fd, LOCK_EX | LOCK_NB) == 0 && fstat(fd, &a) == 0 && stat(path, &b) == 0 && a.st_ino == b.st_ino)
+    if (flock(fd, LOCK_EX | LOCK_NB) == 0 && fstat(fd, &a) == 0 && stat(path, &b) == 0 &&
+        a.st_ino == b.st_ino)
         unlink(path);
     close(fd);
 }
@@ -223,21 +230,24 @@ static void removing_while_taking_never_lets_two_in(void **state) {
     (void)state;
     enum { TAKERS = 3, TAKEN = 3000, REMOVED = 20 };
     int stop[2], removed = 0;
-    atomic_int *taken = mmap(NULL, sizeof *taken, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    atomic_int *taken =
+        mmap(NULL, sizeof *taken, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     assert_true(taken != MAP_FAILED && pipe2(stop, O_CLOEXEC) == 0);
     for (int p = 0; p < TAKERS; p++)
         if (fork() == 0) {
             close(stop[1]);
             take_until_told(stop[0], taken);
         }
-    for (int64_t deadline = soon().at_ns; clock_now_ns() < deadline && (*taken < TAKEN || removed < REMOVED);) {
+    for (int64_t deadline = soon().at_ns;
+         clock_now_ns() < deadline && (*taken < TAKEN || removed < REMOVED);) {
         bool there = access(in_dir("x"), F_OK) == 0;
         collect(in_dir("x"));
         removed += there && access(in_dir("x"), F_OK) != 0;
     }
     printf("# taken %d times, removed %d times\n", *taken, removed);
     close(stop[1]);
-    for (int p = 0; p < TAKERS; p++) must_be(0);
+    for (int p = 0; p < TAKERS; p++)
+        must_be(0);
     close(stop[0]);
     assert_true(*taken > 0 && removed > 0);
 }
@@ -267,7 +277,8 @@ static void users_share_a_directory_of_their_group(void **state) {
     if (geteuid() != 0) skip();
     assert_int_equal(chown(dir, 0, 4242), 0);
     assert_int_equal(chmod(dir, 02770), 0);
-    for (uid_t uid = 5001; uid <= 5003; uid++) assert_int_equal(take_as(uid, false, &status), 0);
+    for (uid_t uid = 5001; uid <= 5003; uid++)
+        assert_int_equal(take_as(uid, false, &status), 0);
     struct stat st;
     assert_int_equal(stat(in_dir("shared"), &st), 0);
     assert_int_equal(st.st_mode & 07777, 0660);
@@ -312,14 +323,16 @@ static void records_of_the_living_only(void **state) {
     assert_int_equal(read(said[0], &byte, 1), 1);
     assert_int_equal(party_records(&watcher, "x", seen, 8), 1);
     assert_string_equal(seen[0].holder_info, "host=h&pid=4711&command=backup");
-    assert_true(seen[0].record.token > 0 && seen[0].record.remaining_ms == -1 && seen[0].record.position == 0);
+    assert_true(seen[0].record.token > 0 && seen[0].record.remaining_ms == -1 &&
+                seen[0].record.position == 0);
     assert_true(llabs(seen[0].record.since_ms - clock_wall_us() / 1000) < 60000);
     assert_int_equal(contender_acquire(&watcher, false), OP_REJECTED);
     assert_string_equal(watcher.busy.holder, "host=h&pid=4711&command=backup");
     assert_false(watcher.busy.foreign);
     kill(holder, SIGKILL);
     must_be(SIGKILL);
-    assert_int_equal(party_records(&watcher, "x", seen, 8), 0); /* the record is still in the file */
+    /* the record is still in the file */
+    assert_int_equal(party_records(&watcher, "x", seen, 8), 0);
     assert_int_equal(party_records(&watcher, NULL, seen, 8), 0);
     close(said[0]);
     close(said[1]);
@@ -343,7 +356,8 @@ static void records_for_those_who_may_not_read(void **state) {
             if (setgroups(0, NULL) || setgid(5001) || setuid(5001)) _exit(98);
             party_open(&stranger, dir, "x");
             int n = party_records(&stranger, "x", seen, 8);
-            _exit(n == party_records(&stranger, NULL, seen + n, 8 - n) && (n == 0 || strstr(seen[0].holder_info, "pid="))
+            _exit(n == party_records(&stranger, NULL, seen + n, 8 - n) &&
+                          (n == 0 || strstr(seen[0].holder_info, "pid="))
                       ? n
                       : 97);
         }
@@ -392,19 +406,22 @@ static void records_of_waiters_and_readers(void **state) {
     party_release(waiter + 1);
     assert_true(party_wait(waiter + 2));
     assert_int_equal(party_records(&watcher, "a.b/c", seen, 16), 1);
-    for (int i = 0; i < 2; i++) party_close(reader + i);
-    for (int i = 0; i < 3; i++) party_close(waiter + i);
+    for (int i = 0; i < 2; i++)
+        party_close(reader + i);
+    for (int i = 0; i < 3; i++)
+        party_close(waiter + i);
     party_close(&watcher);
 }
 
-/* The holder waited, and keeps its place in the queue: it is no waiter, and ours behind it is not in flock(2), but
- * flock's own is. */
+/* The holder waited, and keeps its place in the queue: it is no waiter, and ours behind it is not
+ * in flock(2), but flock's own is. */
 static void a_foreign_waiter_behind_one_who_waited(void **state) {
     (void)state;
     struct party party[3];
     struct seen seen[8];
     int n = 0;
-    for (int i = 0; i < 3; i++) party_open(party + i, dir, "x");
+    for (int i = 0; i < 3; i++)
+        party_open(party + i, dir, "x");
     assert_int_equal(contender_acquire(party, false), OP_OK);
     assert_int_equal(contender_acquire(party + 1, true), OP_REJECTED);
     party_release(party);
@@ -416,10 +433,12 @@ static void a_foreign_waiter_behind_one_who_waited(void **state) {
     for (int64_t deadline = soon().at_ns; n != 3 && clock_now_ns() < deadline; poll(NULL, 0, 1))
         n = party_records(party, "x", seen, 8);
     assert_int_equal(n, 3);
-    for (int i = 0; i < 3; i++) assert_int_equal(seen[i].record.position, i);
+    for (int i = 0; i < 3; i++)
+        assert_int_equal(seen[i].record.position, i);
     kill(stranger, SIGKILL);
     must_be(SIGKILL);
-    for (int i = 0; i < 3; i++) party_close(party + i);
+    for (int i = 0; i < 3; i++)
+        party_close(party + i);
 }
 
 static void looking_never_makes_a_try_fail(void **state) {
@@ -429,7 +448,8 @@ static void looking_never_makes_a_try_fail(void **state) {
     party_open(&watcher, dir, "x");
     pid_t pid = fork();
     if (pid == 0)
-        for (;;) party_records(&watcher, NULL, seen, 4);
+        for (;;)
+            party_records(&watcher, NULL, seen, 4);
     party_open(&party, dir, "x");
     for (int i = 0; i < 5000; i++) {
         assert_int_equal(contender_acquire(&party, false), OP_OK);
@@ -465,12 +485,14 @@ static void names(void **state) {
     assert_int_equal(party_records(&a, NULL, seen, 32), (int)n + 2);
     int found = 0;
     for (size_t i = 0; i < n + 2; i++) {
-        for (size_t j = 0; j < n; j++) found += strcmp(seen[i].name, some[j]) == 0;
+        for (size_t j = 0; j < n; j++)
+            found += strcmp(seen[i].name, some[j]) == 0;
         found += strcmp(seen[i].name, long_a) == 0;
         found += strcmp(seen[i].name, long_b) == 0;
     }
     assert_int_equal(found, (int)n + 2);
-    for (size_t i = 0; i < n; i++) party_close(party + i);
+    for (size_t i = 0; i < n; i++)
+        party_close(party + i);
     party_close(&a);
     party_close(&b);
 }

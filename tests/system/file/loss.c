@@ -1,6 +1,6 @@
 /* loss.c: a holder learns that its lock file is gone without having to verify or release. */
-#include "tests/system/file/contenders.h"
 #include "pawl.h"
+#include "tests/system/file/contenders.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -24,7 +24,8 @@ static void await_readable(int fd) {
 
 static pawl_event await_event(pawl_client *client) {
     pawl_event event = PAWL_EVENT_INIT;
-    while (!pawl_next_event(client, &event)) await_readable(pawl_event_fd(client));
+    while (!pawl_next_event(client, &event))
+        await_readable(pawl_event_fd(client));
     return event;
 }
 

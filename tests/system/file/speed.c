@@ -1,9 +1,10 @@
-/* speed.c: an uncontended acquire and release reaches a quarter of open + flock + close, or more, through the backend
- * and through pawl.h: the median ratio of three tries, in one thread, both in the same directory, by turns. What a
- * system call costs beside the rest differs from machine to machine: this runs in benchmark mode only. */
+/* speed.c: an uncontended acquire and release reaches a quarter of open + flock + close, or more,
+ * through the backend and through pawl.h: the median ratio of three tries, in one thread, both in
+ * the same directory, by turns. What a system call costs beside the rest differs from machine to
+ * machine: this runs in benchmark mode only. */
 #include "os/clock.h"
-#include "tests/system/file/contenders.h"
 #include "tests/lib/timing.h"
+#include "tests/system/file/contenders.h"
 #include <fcntl.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -16,7 +17,8 @@
 
 #include <cmocka.h>
 
-enum { BATCH = 50, BATCHES = 400, TRIES = 3 }; /* a batch is shorter than what a busy machine gives at once */
+/* a batch is shorter than what a busy machine gives at once */
+enum { BATCH = 50, BATCHES = 400, TRIES = 3 };
 
 static void bare(void) {
     char path[100];
@@ -44,11 +46,14 @@ static void library(void) {
 
 static int64_t batch(void (*once)(void)) {
     int64_t start = clock_now_ns();
-    for (int i = 0; i < BATCH; i++) once();
+    for (int i = 0; i < BATCH; i++)
+        once();
     return clock_now_ns() - start;
 }
 
-static int by_size(const void *a, const void *b) { return *(const double *)a < *(const double *)b ? -1 : 1; }
+static int by_size(const void *a, const void *b) {
+    return *(const double *)a < *(const double *)b ? -1 : 1;
+}
 
 static void a_quarter_of_flock(void (*once)(void)) {
     double ratio[TRIES];
@@ -60,12 +65,13 @@ static void a_quarter_of_flock(void (*once)(void)) {
             ours = min_i64(ours, batch(once));
         }
         ratio[i] = (double)floor / (double)ours;
-        printf("# open+flock+close %.2f us, acquire+release %.2f us, ratio %.3f\n", (double)floor / (BATCH * 1e3),
-               (double)ours / (BATCH * 1e3), ratio[i]);
+        printf("# open+flock+close %.2f us, acquire+release %.2f us, ratio %.3f\n",
+               (double)floor / (BATCH * 1e3), (double)ours / (BATCH * 1e3), ratio[i]);
     }
     qsort(ratio, TRIES, sizeof *ratio, by_size);
     double least_ratio = 0.25;
-    if (ratio[TRIES / 2] < least_ratio) fail_msg("ratio %.3f, demanded %.3f", ratio[TRIES / 2], least_ratio);
+    if (ratio[TRIES / 2] < least_ratio)
+        fail_msg("ratio %.3f, demanded %.3f", ratio[TRIES / 2], least_ratio);
 }
 
 static void through_the_backend(void **state) {
@@ -90,6 +96,7 @@ int main(void) {
         puts("1..0 # SKIP PAWL_TEST_BENCH=1");
         return 0;
     }
-    const struct CMUnitTest tests[] = {cmocka_unit_test(through_the_backend), cmocka_unit_test(through_the_library)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(through_the_backend),
+                                       cmocka_unit_test(through_the_library)};
     return cmocka_run_group_tests_name("file_speed", tests, dir_setup, dir_teardown);
 }

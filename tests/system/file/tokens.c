@@ -1,12 +1,13 @@
-/* tokens.c: the token counter against power cuts, other boots, kills, clocks, restores, damage and full disks.
+/* tokens.c: the token counter against power cuts, other boots, kills, clocks, restores, damage and
+ * full disks.
  *
- * Power cuts: counter_io is replaced by a layer that knows what the disk has. At a cut the file becomes what the disk
- * may have at that time: any state from the last sync on, since the kernel writes pages back when it likes. That the
- * layer finds a missing sync is a test of its own. */
-#include "os/clock.h"
+ * Power cuts: counter_io is replaced by a layer that knows what the disk has. At a cut the file
+ * becomes what the disk may have at that time: any state from the last sync on, since the kernel
+ * writes pages back when it likes. That the layer finds a missing sync is a test of its own. */
 #include "backends/file/token.h"
-#include "tests/system/file/contenders.h"
 #include "base/token.h"
+#include "os/clock.h"
+#include "tests/system/file/contenders.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <setjmp.h>
@@ -62,11 +63,17 @@ static int note_sync(int fd) {
     return 0;
 }
 
-static int64_t virtual_wall(void) { return world.wall_us; }
+static int64_t virtual_wall(void) {
+    return world.wall_us;
+}
 
-static int64_t virtual_uptime(void) { return world.uptime_us * 1000; }
+static int64_t virtual_uptime(void) {
+    return world.uptime_us * 1000;
+}
 
-static int64_t no_correction(void) { return 0; }
+static int64_t no_correction(void) {
+    return 0;
+}
 
 static void pass_time(int64_t us) {
     world.wall_us += us;
@@ -113,7 +120,9 @@ static uint64_t draw(struct file_directory *place) {
     return token;
 }
 
-static void counter_path(char ret[100]) { snprintf(ret, 100, "%s/%s", dir, COUNTER_FILE); }
+static void counter_path(char ret[100]) {
+    snprintf(ret, 100, "%s/%s", dir, COUNTER_FILE);
+}
 
 /* The disk may have any state from the last sync on. */
 static void cut_power(void) {
@@ -141,10 +150,12 @@ static void new_world(void) {
         struct file_directory *place = open_place(1);
         pawl_error error = PAWL_ERROR_INIT;
         struct token_info tokens;
-        assert_int_equal(counter_stand(place, false, 0, soon(), &tokens, &error), OP_OK); /* makes the file */
+        /* makes the file */
+        assert_int_equal(counter_stand(place, false, 0, soon(), &tokens, &error), OP_OK);
         assert_int_equal(pread(place->counter.fd, unused, COUNTER_SIZE, 0), COUNTER_SIZE);
         directory_close(place);
-    } else write_file(path, unused, COUNTER_SIZE);
+    } else
+        write_file(path, unused, COUNTER_SIZE);
     memcpy(world.disk, unused, COUNTER_SIZE);
     counter_io = layer;
 }
@@ -169,14 +180,20 @@ static bool history(uint64_t seed) {
             break;
         case 1: /* a process is killed after its write, before its sync */
             world.sync_fails = true;
-            if (counter_draw(place, soon(), &token, &error) == OP_OK) good = token > last, last = token;
+            if (counter_draw(place, soon(), &token, &error) == OP_OK)
+                good = token > last, last = token;
             world.sync_fails = false;
             directory_close(place);
             place = open_place(boot);
             break;
-        case 2: world.wall_us += (int64_t)draw_number(UINT64_C(600000000)); break;
-        case 3: world.wall_us -= (int64_t)draw_number(3600) * 1000000; break;
-        default: /* writes are few enough for the list of pending ones, though there are syncs too rarely to empty it */
+        case 2:
+            world.wall_us += (int64_t)draw_number(UINT64_C(600000000));
+            break;
+        case 3:
+            world.wall_us -= (int64_t)draw_number(3600) * 1000000;
+            break;
+        default: /* writes are few enough for the list of pending ones, though there are syncs too
+                    rarely to empty it */
             if (world.n_pending > PENDING - 4) break;
             token = draw(place);
             good = token > last;
@@ -188,7 +205,9 @@ static bool history(uint64_t seed) {
     return good;
 }
 
-static int histories(void) { return getenv("PAWL_TEST_FULL") ? 10000 : 1000; }
+static int histories(void) {
+    return getenv("PAWL_TEST_FULL") ? 10000 : 1000;
+}
 
 static void tokens_rise_over_power_cuts(void **state) {
     (void)state;
@@ -200,7 +219,8 @@ static void a_missing_sync_is_found(void **state) {
     (void)state;
     int found = 0, n = histories() / 4;
     world.sync_lies = true;
-    for (int i = 0; i < n; i++) found += !history((uint64_t)i);
+    for (int i = 0; i < n; i++)
+        found += !history((uint64_t)i);
     printf("# %d of %d histories fall without the sync\n", found, n);
     assert_true(found > n / 100);
 }
@@ -215,7 +235,8 @@ static void bound_is_synced_before_it_is_used(void **state) {
     assert_int_equal(counter_draw(place, soon(), &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
     assert_non_null(strstr(error.message, COUNTER_FILE));
-    assert_int_equal(counter_draw(place, soon(), &token, &error), OP_FAILED); /* the first did not pretend */
+    /* the first did not pretend */
+    assert_int_equal(counter_draw(place, soon(), &token, &error), OP_FAILED);
     world.sync_fails = false;
     assert_int_equal(counter_draw(place, soon(), &token, &error), OP_OK);
     directory_close(place);
@@ -327,11 +348,13 @@ static void copied_back_from_a_backup(void **state) {
     draw(place);
     assert_int_equal(shell("cp -a %s %s.backup", dir, dir), 0);
     uint64_t last = 0;
-    for (int i = 0; i < 1000; i++) last = draw(place);
+    for (int i = 0; i < 1000; i++)
+        last = draw(place);
     const char *const ways[] = {
-        "rm -r %1$s && cp -a %1$s.backup %1$s",                                   /* the directory is new */
-        "cp -a --remove-destination %1$s.backup/.pawl.tokens %1$s/",              /* the file is */
-        "mv %1$s/.pawl.tokens %1$s/.old && cp -a %1$s.backup/.pawl.tokens %1$s/", /* the old one lives on */
+        "rm -r %1$s && cp -a %1$s.backup %1$s",                      /* the directory is new */
+        "cp -a --remove-destination %1$s.backup/.pawl.tokens %1$s/", /* the file is */
+        "mv %1$s/.pawl.tokens %1$s/.old && cp -a %1$s.backup/.pawl.tokens %1$s/", /* the old one
+                                                                                     lives on */
         "mv %1$s %1$s.old && cp -a %1$s.backup %1$s && rm -r %1$s.old",
     };
     for (size_t i = 0; i < sizeof ways / sizeof *ways; i++) {
@@ -342,14 +365,17 @@ static void copied_back_from_a_backup(void **state) {
         world.wall_us += 2000000;
         struct file_directory *fresh = open_place(0);
         uint64_t token = draw(fresh);
-        if (token <= last) fail_msg("way %zu: %llu after %llu", i, (unsigned long long)token, (unsigned long long)last);
+        if (token <= last)
+            fail_msg("way %zu: %llu after %llu", i, (unsigned long long)token,
+                     (unsigned long long)last);
         last = token;
         directory_close(fresh);
         place->counter.looked_ns = 0; /* the millisecond is over */
         assert_int_equal(directory_refresh(place, &error), PAWL_OK);
         token = draw(place); /* one that had the old files open */
         if (token <= last)
-            fail_msg("way %zu, old session: %llu after %llu", i, (unsigned long long)token, (unsigned long long)last);
+            fail_msg("way %zu, old session: %llu after %llu", i, (unsigned long long)token,
+                     (unsigned long long)last);
         last = token;
     }
     directory_close(place);
@@ -380,12 +406,14 @@ static void put_back_in_place(void **state) {
 
 /* --- damage --- */
 
-static void refused_and_unchanged(struct file_directory *place, const char *path, const char *content, size_t size, size_t at) {
+static void refused_and_unchanged(struct file_directory *place, const char *path,
+                                  const char *content, size_t size, size_t at) {
     uint64_t token;
     struct token_info tokens;
     pawl_error error = PAWL_ERROR_INIT;
     write_file(path, content, size);
-    if (counter_draw(place, soon(), &token, &error) != OP_FAILED) fail_msg("%zu: a damaged counter is believed", at);
+    if (counter_draw(place, soon(), &token, &error) != OP_FAILED)
+        fail_msg("%zu: a damaged counter is believed", at);
     assert_int_equal(error.code, PAWL_EUNSAFE);
     assert_non_null(strstr(error.message, "damaged"));
     assert_int_equal(counter_stand(place, true, 0, soon(), &tokens, &error), OP_FAILED);
@@ -451,7 +479,8 @@ static void a_stopped_process_is_no_end_of_waiting(void **state) {
     assert_int_equal(counter_draw(place, deadline, &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
     assert_int_equal(write(cancel[1], "x", 1), 1);
-    assert_int_equal(counter_draw(place, (struct deadline){INT64_MAX, cancel[0]}, &token, &error), OP_FAILED);
+    assert_int_equal(counter_draw(place, (struct deadline){INT64_MAX, cancel[0]}, &token, &error),
+                     OP_FAILED);
     assert_int_equal(error.code, PAWL_ECANCELLED);
     close(fd);
     draw(place);
@@ -491,7 +520,8 @@ static void no_token_twice(void **state) {
         assert_int_equal(status, 0);
     }
     qsort(all, PROCESSES * DRAWS, sizeof *all, by_value);
-    for (int i = 1; i < PROCESSES * DRAWS; i++) assert_true(all[i] > all[i - 1]);
+    for (int i = 1; i < PROCESSES * DRAWS; i++)
+        assert_true(all[i] > all[i - 1]);
     munmap(all, bytes);
 }
 

@@ -1,8 +1,9 @@
-/* waiting.c: many processes that want one lock; waiters that give up in the very moment of the grant, or die; readers
- * and writers. PAWL_TEST_FULL: 20 s of contention, and compared with processes that wait by inotify. */
+/* waiting.c: many processes that want one lock; waiters that give up in the very moment of the
+ * grant, or die; readers and writers. PAWL_TEST_FULL: 20 s of contention, and compared with
+ * processes that wait by inotify. */
 #include "os/clock.h"
-#include "tests/system/file/contenders.h"
 #include "os/random.h"
+#include "tests/system/file/contenders.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -29,7 +30,9 @@
 
 enum { PROCESSES = 200, GAPS = 100000 };
 
-static bool full(void) { return getenv("PAWL_TEST_FULL") != NULL; }
+static bool full(void) {
+    return getenv("PAWL_TEST_FULL") != NULL;
+}
 
 /* --- contention --- */
 
@@ -112,9 +115,11 @@ static void inotify_way(int self) {
             continue;
         }
         clock_wait_fd(watch, POLLIN, clock_after_ms(clock_now_ns(), 100), -1);
-        while (read(watch, events, sizeof events) > 0) continue;
+        while (read(watch, events, sizeof events) > 0)
+            continue;
         close(fd);
-        while (read(watch, events, sizeof events) > 0) continue; /* its own close */
+        while (read(watch, events, sizeof events) > 0)
+            continue; /* its own close */
     }
 }
 
@@ -143,8 +148,8 @@ struct result {
 static int64_t children_us(void) {
     struct rusage usage;
     getrusage(RUSAGE_CHILDREN, &usage);
-    return (usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) * INT64_C(1000000) + usage.ru_utime.tv_usec +
-           usage.ru_stime.tv_usec;
+    return (usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) * INT64_C(1000000) +
+           usage.ru_utime.tv_usec + usage.ru_stime.tv_usec;
 }
 
 static struct result contend(void (*way)(int), int processes, int64_t ms) {
@@ -158,7 +163,8 @@ static struct result contend(void (*way)(int), int processes, int64_t ms) {
             way(i);
             _exit(0);
         }
-    while (crowd->ready < processes) sched_yield();
+    while (crowd->ready < processes)
+        sched_yield();
     memset(crowd->grants, 0, sizeof crowd->grants);
     crowd->n_gaps = crowd->handovers = 0;
     crowd->stop_ns = clock_after_ms(clock_now_ns(), ms);
@@ -166,7 +172,8 @@ static struct result contend(void (*way)(int), int processes, int64_t ms) {
         assert_true(wait(&status) > 0);
         assert_int_equal(status, 0);
     }
-    struct result result = {.least = crowd->grants[0], .most = crowd->grants[0], .handovers = crowd->handovers};
+    struct result result = {
+        .least = crowd->grants[0], .most = crowd->grants[0], .handovers = crowd->handovers};
     for (int i = 0; i < processes; i++) {
         int n = crowd->grants[i];
         result.grants += n;
@@ -176,9 +183,10 @@ static struct result contend(void (*way)(int), int processes, int64_t ms) {
     qsort(crowd->gaps, (size_t)crowd->n_gaps, sizeof *crowd->gaps, by_value);
     if (crowd->n_gaps) result.gap_us = (double)crowd->gaps[crowd->n_gaps / 2] / 1000;
     if (result.grants) result.cpu_us = (double)(children_us() - before) / result.grants;
-    printf("# %d processes, %lld ms: %d grants, %d to %d each, %d hand-overs, gap p50 %.1f us, cpu %.0f us a grant\n",
-           processes, (long long)ms, result.grants, result.least, result.most, result.handovers, result.gap_us,
-           result.cpu_us);
+    printf("# %d processes, %lld ms: %d grants, %d to %d each, %d hand-overs, gap p50 %.1f us, cpu "
+           "%.0f us a grant\n",
+           processes, (long long)ms, result.grants, result.least, result.most, result.handovers,
+           result.gap_us, result.cpu_us);
     assert_int_equal(crowd->overlaps, 0);
     assert_int_equal(crowd->falls, 0);
     assert_int_equal(crowd->failed, 0);
@@ -189,7 +197,8 @@ static struct result contend(void (*way)(int), int processes, int64_t ms) {
 /* For as long as it takes until it means something: a slow machine gets longer. */
 static struct result contend_until(void (*way)(int), int processes, int ms, int handovers) {
     struct result r = contend(way, processes, ms);
-    for (; r.handovers <= handovers && ms < 30000; ms *= 2) r = contend(way, processes, 2 * ms);
+    for (; r.handovers <= handovers && ms < 30000; ms *= 2)
+        r = contend(way, processes, 2 * ms);
     return r;
 }
 
@@ -207,7 +216,8 @@ static void handover_is_cheap(void **state) {
     struct result r = contend_until(pawl_way, PROCESSES, 5000, 1000);
     struct result kernel = contend(flock_way, PROCESSES, 5000);
     struct result others = contend(inotify_way, PROCESSES / 2, 5000);
-    /* 100 us on a machine that has nothing else to do; on a busy one each of the two wake-ups takes its time */
+    /* 100 us on a machine that has nothing else to do; on a busy one each of the two wake-ups takes
+     * its time */
     assert_true(r.gap_us < 100 || r.gap_us < 15 * kernel.gap_us);
     assert_true(r.cpu_us < others.cpu_us / 4);
 }
@@ -226,7 +236,8 @@ static void *release_it(void *party) {
 }
 
 static void spin_us(int64_t us) {
-    for (int64_t end = clock_now_ns() + us * 1000; clock_now_ns() < end;) continue;
+    for (int64_t end = clock_now_ns() + us * 1000; clock_now_ns() < end;)
+        continue;
 }
 
 static void giving_up_never_keeps_the_lock(void **state) {
@@ -242,8 +253,10 @@ static void giving_up_never_keeps_the_lock(void **state) {
         waiter.request.shared = i % 3 == 0;
         assert_int_equal(contender_acquire(&holder, false), OP_OK);
         assert_int_equal(contender_acquire(&waiter, true), OP_REJECTED);
-        if (beside) assert_int_equal(pthread_create(&thread, NULL, release_it, &holder), 0);
-        else party_release(&holder);
+        if (beside)
+            assert_int_equal(pthread_create(&thread, NULL, release_it, &holder), 0);
+        else
+            party_release(&holder);
         spin_us(random_between(0, beside ? 120 : 60));
         struct pollfd wake = {.fd = waiter.busy.wake_fd, .events = POLLIN};
         granted += poll(&wake, 1, 0);
@@ -289,7 +302,8 @@ static void giving_up_frees_despite_copies(void **state) {
     party_close(&other);
 }
 
-/* A process that waits forks a child, which closes what it inherited and stays; it gets the lock, and is killed. */
+/* A process that waits forks a child, which closes what it inherited and stays; it gets the lock,
+ * and is killed. */
 static void a_child_forked_while_waiting_keeps_nothing(void **state) {
     (void)state;
     struct party holder, other;
@@ -343,7 +357,8 @@ static void giving_up_lets_the_next_pass(void **state) {
     assert_int_equal(contender_acquire(party + 3, true), OP_REJECTED);
     party_release(party + 2);
     assert_true(party_wait(party + 3));
-    for (int i = 0; i < 4; i++) party_close(party + i);
+    for (int i = 0; i < 4; i++)
+        party_close(party + i);
 }
 
 /* A process that queues, says so, and when it was granted says its number. */
@@ -353,7 +368,9 @@ static pid_t waiting_process(int number, int said) {
     struct party party;
     char byte = (char)number;
     party_open(&party, dir, "x");
-    if (contender_acquire(&party, true) != OP_REJECTED || write(said, &byte, 1) != 1 || !party_wait(&party)) _exit(1);
+    if (contender_acquire(&party, true) != OP_REJECTED || write(said, &byte, 1) != 1 ||
+        !party_wait(&party))
+        _exit(1);
     if (write(said, &byte, 1) != 1) _exit(1);
     party_release(&party);
     _exit(0);
@@ -403,13 +420,15 @@ static void overlapping_readers_starve_no_writer(void **state) {
     assert_int_equal(contender_acquire(&writer, true), OP_REJECTED);
     for (int i = 0; i < 2; i++) {
         party_release(reader + i);
-        assert_int_equal(contender_acquire(reader + i, true), OP_REJECTED); /* behind the writer, though another reader holds it */
+        /* behind the writer, though another reader holds it */
+        assert_int_equal(contender_acquire(reader + i, true), OP_REJECTED);
     }
     assert_true(party_wait(&writer));
     party_release(&writer);
     assert_true(party_wait(reader + 1));
     assert_true(party_wait(reader));
-    for (int i = 0; i < 2; i++) party_close(reader + i);
+    for (int i = 0; i < 2; i++)
+        party_close(reader + i);
     party_close(&writer);
 }
 
@@ -442,7 +461,8 @@ static void signals_go_to_the_application(void **state) {
     assert_int_equal(contender_acquire(&waiter, true), OP_REJECTED);
     uint64_t blocked = blocked_in_waiters();
     static const int signals[] = {SIGHUP, SIGINT, SIGTERM, SIGCHLD, SIGUSR1, SIGALRM, SIGTSTP};
-    for (size_t i = 0; i < sizeof signals / sizeof *signals; i++) assert_true(blocked >> (signals[i] - 1) & 1);
+    for (size_t i = 0; i < sizeof signals / sizeof *signals; i++)
+        assert_true(blocked >> (signals[i] - 1) & 1);
     party_close(&holder);
     party_close(&waiter);
 }

@@ -1,5 +1,6 @@
-/* What a guard costs: a put, against the same durable write without a guard, interleaved in one run. The bar is the
- * median ratio of three tries: 1.3. Regime: one writer, 100 bytes, one resource, the handle stays open. */
+/* What a guard costs: a put, against the same durable write without a guard, interleaved in one
+ * run. The bar is the median ratio of three tries: 1.3. Regime: one writer, 100 bytes, one
+ * resource, the handle stays open. */
 #include "os/clock.h"
 #include "pawl_guard.h"
 #include <fcntl.h>
@@ -41,14 +42,18 @@ static void raw_open(void) {
 #ifdef WITH_SQLITE
     snprintf(path, sizeof path, "%s/raw.db", base);
     assert_int_equal(sqlite3_open(path, &db), SQLITE_OK);
-    assert_int_equal(sqlite3_exec(db, "PRAGMA synchronous = EXTRA; CREATE TABLE t (name TEXT PRIMARY KEY, data BLOB)",
-                                  NULL, NULL, NULL),
-                     SQLITE_OK);
-    assert_int_equal(sqlite3_prepare_v2(db,
-                                        "INSERT INTO t VALUES ('balance', ?1) ON CONFLICT (name) DO UPDATE SET data = "
-                                        "excluded.data",
-                                        -1, &upsert, NULL),
-                     SQLITE_OK);
+    assert_int_equal(
+        sqlite3_exec(
+            db, "PRAGMA synchronous = EXTRA; CREATE TABLE t (name TEXT PRIMARY KEY, data BLOB)",
+            NULL, NULL, NULL),
+        SQLITE_OK);
+    assert_int_equal(
+        sqlite3_prepare_v2(
+            db,
+            "INSERT INTO t VALUES ('balance', ?1) ON CONFLICT (name) DO UPDATE SET data = "
+            "excluded.data",
+            -1, &upsert, NULL),
+        SQLITE_OK);
 #endif
 }
 
@@ -93,19 +98,24 @@ static double ratio_of(pawl_guard *guard) {
     w.writer = "worker 1";
     for (int i = 0; i < PAIRS; i++) {
         w.token = ++token;
-        snprintf(data, sizeof data, "%099ld", (long)token); /* SQLite skips a write that changes nothing */
-        for (int turn = 0; turn < 2; turn++) { /* each comes first in every other pair: the disk is shared */
+        /* SQLite skips a write that changes nothing */
+        snprintf(data, sizeof data, "%099ld", (long)token);
+        for (int turn = 0; turn < 2;
+             turn++) { /* each comes first in every other pair: the disk is shared */
             int64_t began = clock_now_ns();
             bool guard_turn = turn == i % 2;
-            if (guard_turn) assert_int_equal(pawl_guard_put(guard, &w, data, sizeof data, NULL), PAWL_OK);
-            else raw_write();
+            if (guard_turn)
+                assert_int_equal(pawl_guard_put(guard, &w, data, sizeof data, NULL), PAWL_OK);
+            else
+                raw_write();
             (guard_turn ? guarded : raw)[i] = (double)(clock_now_ns() - began) / 1000;
         }
         ratios[i] = guarded[i] / raw[i];
     }
     double a = median(raw, PAIRS), b = median(guarded, PAIRS), ratio = median(ratios, PAIRS);
-    print_message("%s: put %.0f us, the same write without a guard %.0f us (p50 of %d), ratio of pairs %.2f\n", kind, b,
-                  a, PAIRS, ratio);
+    print_message("%s: put %.0f us, the same write without a guard %.0f us (p50 of %d), ratio of "
+                  "pairs %.2f\n",
+                  kind, b, a, PAIRS, ratio);
     return ratio;
 }
 
@@ -118,7 +128,8 @@ static void test_cost(void **unused) {
     snprintf(url, sizeof url, strcmp(kind, "dir") == 0 ? "dir:%s/set" : "sqlite:%s/set.db", base);
     assert_int_equal(pawl_guard_open(url, NULL, &guard, NULL), PAWL_OK);
     raw_open();
-    for (int i = 0; i < TRIES; i++) ratios[i] = ratio_of(guard);
+    for (int i = 0; i < TRIES; i++)
+        ratios[i] = ratio_of(guard);
     pawl_guard_close(guard);
     snprintf(command, sizeof command, "rm -rf '%s'", base);
     assert_int_equal(system(command), 0);

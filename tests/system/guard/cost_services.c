@@ -1,13 +1,16 @@
-/* What a guard costs where the service keeps the data: against the same write without it, interleaved in one run.
+/* What a guard costs where the service keeps the data: against the same write without it,
+ * interleaved in one run.
  *
  *   cost_services redis          a guarded put against a plain SET: at most 1.5 (p50 of pairs)
- *   cost_services postgresql     a conditional UPDATE against the bare one: at most 1.1 (p50 of pairs, in memory); a
- * protected table, 8 writers on different rows: 0.35 of the throughput without in memory, 0.45 with fsync
+ *   cost_services postgresql     a conditional UPDATE against the bare one: at most 1.1 (p50 of
+ * pairs, in memory); a protected table, 8 writers on different rows: 0.35 of the throughput without
+ * in memory, 0.45 with fsync
  *
- * The bars are for a quiet machine, or one that is told so: chrt -f 10. Only with PAWL_TEST_BENCH=1. */
+ * The bars are for a quiet machine, or one that is told so: chrt -f 10. Only with
+ * PAWL_TEST_BENCH=1. */
+#include "lab/harness/server.h"
 #include "os/clock.h"
 #include "pawl_postgres.h"
-#include "lab/harness/server.h"
 #include <hiredis/hiredis.h>
 #include <libpq-fe.h>
 #include <pthread.h>
@@ -46,7 +49,8 @@ static double ratio_of(const char *what, void (*plain)(int), void (*guarded)(int
         ratios[i] = b[i] / a[i];
     }
     double x = median(a, (size_t)n), y = median(b, (size_t)n), ratio = median(ratios, (size_t)n);
-    print_message("# %s: %.0f us, without a guard %.0f us (p50 of %d), ratio of pairs %.2f\n", what, y, x, n, ratio);
+    print_message("# %s: %.0f us, without a guard %.0f us (p50 of %d), ratio of pairs %.2f\n", what,
+                  y, x, n, ratio);
     return ratio;
 }
 
@@ -79,11 +83,13 @@ static void test_redis(void **state) {
     assert_int_equal(pawl_guard_open(server.url, NULL, &guard, NULL), PAWL_OK);
     redis_put(0); /* connects, and the server learns the script */
     double ratios[3];
-    for (int i = 0; i < 3; i++) ratios[i] = ratio_of("redis put", redis_set, redis_put);
+    for (int i = 0; i < 3; i++)
+        ratios[i] = ratio_of("redis put", redis_set, redis_put);
     pawl_guard_close(guard);
     redisFree(redis);
     server_stop(&server);
-    if (median(ratios, 3) > 1.5) fail_msg("a guarded put costs %.2f times a SET", median(ratios, 3));
+    if (median(ratios, 3) > 1.5)
+        fail_msg("a guarded put costs %.2f times a SET", median(ratios, 3));
 }
 
 /* --- PostgreSQL --- */
@@ -100,7 +106,8 @@ static PGconn *open_connection(int port) {
 
 static void does(PGconn *on, const char *sql) {
     PGresult *result = PQexec(on, sql);
-    if (PQresultStatus(result) == PGRES_FATAL_ERROR) fail_msg("%s: %s", sql, PQresultErrorMessage(result));
+    if (PQresultStatus(result) == PGRES_FATAL_ERROR)
+        fail_msg("%s: %s", sql, PQresultErrorMessage(result));
     PQclear(result);
 }
 
@@ -125,7 +132,9 @@ static void conditional_update(int i) {
     pawl_guard_write w = PAWL_GUARD_WRITE_INIT;
     w.writer = "worker 1", w.token = ++token;
     snprintf(number, sizeof number, "%d", i);
-    assert_int_equal(pawl_postgres_guard_update(conn, &fence, "1", "balance = $2", 1, values, &w, NULL), PAWL_OK);
+    assert_int_equal(
+        pawl_postgres_guard_update(conn, &fence, "1", "balance = $2", 1, values, &w, NULL),
+        PAWL_OK);
 }
 
 struct writers {
@@ -142,11 +151,13 @@ static void *write_blocks(void *given) {
     char update[2][80];
     PGconn *own = open_connection(w->all->port);
     for (int t = 0; t < 2; t++)
-        snprintf(update[t], sizeof update[t], "UPDATE %s SET n = n + 1 WHERE id = %d", t ? "guarded" : "plain", w->row);
+        snprintf(update[t], sizeof update[t], "UPDATE %s SET n = n + 1 WHERE id = %d",
+                 t ? "guarded" : "plain", w->row);
     for (int round = 0; round < 2 * w->all->rounds; round++) {
         pthread_barrier_wait(&w->all->barrier);
         for (int i = 0; i < BLOCK; i++) {
-            does(own, round % 2 ? "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '7'" : "BEGIN");
+            does(own, round % 2 ? "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '7'"
+                                : "BEGIN");
             does(own, update[round % 2]);
             does(own, "COMMIT");
         }
@@ -167,8 +178,10 @@ static double protected_ratio(const char *fsync) {
     snprintf(settings, sizeof settings, "fsync = %s\n", fsync);
     server_start_postgres(&server, settings);
     conn = open_connection(all.port = server.port);
-    does(conn, "CREATE TABLE plain (id int PRIMARY KEY, n int); CREATE TABLE guarded (LIKE plain INCLUDING ALL);"
-               "INSERT INTO plain SELECT g, 0 FROM generate_series(0, 7) g; INSERT INTO guarded SELECT * FROM plain");
+    does(conn, "CREATE TABLE plain (id int PRIMARY KEY, n int); CREATE TABLE guarded (LIKE plain "
+               "INCLUDING ALL);"
+               "INSERT INTO plain SELECT g, 0 FROM generate_series(0, 7) g; INSERT INTO guarded "
+               "SELECT * FROM plain");
     assert_int_equal(pawl_guard_open(server.url, NULL, &prepare, NULL), PAWL_OK);
     assert_int_equal(pawl_guard_install(prepare, PAWL_RULE_GE, NULL), PAWL_OK);
     assert_int_equal(pawl_guard_protect(prepare, "guarded", NULL, NULL), PAWL_OK);
@@ -184,11 +197,15 @@ static double protected_ratio(const char *fsync) {
         pthread_barrier_wait(&all.barrier);
         times[round % 2][round / 2] = (double)(clock_now_ns() - began) / 1e9;
     }
-    for (int i = 0; i < WRITERS; i++) pthread_join(threads[i], NULL);
-    for (int i = 0; i < all.rounds; i++) ratios[i] = times[0][i] / times[1][i];
-    double plain = median(times[0], (size_t)all.rounds), guarded = median(times[1], (size_t)all.rounds),
+    for (int i = 0; i < WRITERS; i++)
+        pthread_join(threads[i], NULL);
+    for (int i = 0; i < all.rounds; i++)
+        ratios[i] = times[0][i] / times[1][i];
+    double plain = median(times[0], (size_t)all.rounds),
+           guarded = median(times[1], (size_t)all.rounds),
            ratio = median(ratios, (size_t)all.rounds);
-    print_message("# protected table, 8 writers, fsync %s: %.0f transactions a second, without a guard %.0f, ratio of "
+    print_message("# protected table, 8 writers, fsync %s: %.0f transactions a second, without a "
+                  "guard %.0f, ratio of "
                   "rounds %.2f\n",
                   fsync, WRITERS * BLOCK / guarded, WRITERS * BLOCK / plain, ratio);
     pthread_barrier_destroy(&all.barrier);
@@ -203,25 +220,31 @@ static void test_conditional_update(void **state) {
     double ratios[3];
     server_start_postgres(&server, "fsync = off\n");
     conn = open_connection(server.port);
-    does(conn, "CREATE TABLE acct (id int PRIMARY KEY, balance int); INSERT INTO acct VALUES (1, 0);"
-               "CREATE TABLE fenced (id int PRIMARY KEY, balance int, fence bigint NOT NULL DEFAULT 0, fenced_by text);"
-               "INSERT INTO fenced VALUES (1, 0)");
-    ratio_of("conditional UPDATE, parsed anew", bare_update, conditional_update); /* no bar: half of it is parsing */
+    does(conn,
+         "CREATE TABLE acct (id int PRIMARY KEY, balance int); INSERT INTO acct VALUES (1, 0);"
+         "CREATE TABLE fenced (id int PRIMARY KEY, balance int, fence bigint NOT NULL DEFAULT 0, "
+         "fenced_by text);"
+         "INSERT INTO fenced VALUES (1, 0)");
+    /* no bar: half of it is parsing */
+    ratio_of("conditional UPDATE, parsed anew", bare_update, conditional_update);
     PQclear(PQprepare(conn, "bare", "UPDATE acct SET balance = $2 WHERE id = $1", 0, NULL));
     fence.statement = "fenced";
     assert_int_equal(pawl_postgres_guard_prepare(conn, &fence, "balance = $2", 1, NULL), PAWL_OK);
     prepared = true;
-    for (int i = 0; i < 3; i++) ratios[i] = ratio_of("conditional UPDATE, prepared", bare_update, conditional_update);
+    for (int i = 0; i < 3; i++)
+        ratios[i] = ratio_of("conditional UPDATE, prepared", bare_update, conditional_update);
     PQfinish(conn);
     server_stop(&server);
-    if (median(ratios, 3) > 1.1) fail_msg("a conditional UPDATE costs %.2f times the bare one", median(ratios, 3));
+    if (median(ratios, 3) > 1.1)
+        fail_msg("a conditional UPDATE costs %.2f times the bare one", median(ratios, 3));
 }
 
 static void test_protected_table(void **state) {
     (void)state;
     double memory = protected_ratio("off"), disk = protected_ratio("on");
     if (memory < 0.35 || disk < 0.45)
-        fail_msg("throughput of a protected table is %.2f in memory, %.2f with fsync", memory, disk);
+        fail_msg("throughput of a protected table is %.2f in memory, %.2f with fsync", memory,
+                 disk);
 }
 
 int main(int argc, char **argv) {
@@ -233,6 +256,7 @@ int main(int argc, char **argv) {
     const struct CMUnitTest of_redis[] = {cmocka_unit_test(test_redis)},
                             of_postgresql[] = {cmocka_unit_test(test_conditional_update),
                                                cmocka_unit_test(test_protected_table)};
-    return strcmp(kind, "redis") == 0 ? cmocka_run_group_tests_name(kind, of_redis, NULL, NULL)
-                                      : cmocka_run_group_tests_name(kind, of_postgresql, NULL, NULL);
+    return strcmp(kind, "redis") == 0
+               ? cmocka_run_group_tests_name(kind, of_redis, NULL, NULL)
+               : cmocka_run_group_tests_name(kind, of_postgresql, NULL, NULL);
 }

@@ -1,16 +1,18 @@
-/* Writers with random tokens, killed at random, then the power goes: whatever was accepted is still there.
+/* Writers with random tokens, killed at random, then the power goes: whatever was accepted is still
+ * there.
  *
  *   crash KIND               must hold
- *   crash KIND files|dirs    flushes of files, or of directories, do nothing: an accepted write must be seen to be lost
- *   crash redis unsaved      the server keeps nothing on disk: the same
+ *   crash KIND files|dirs    flushes of files, or of directories, do nothing: an accepted write
+ * must be seen to be lost crash redis unsaved      the server keeps nothing on disk: the same
  *
- * Where a service keeps the data it is killed too, again and again while they write, and started on what it left.
+ * Where a service keeps the data it is killed too, again and again while they write, and started on
+ * what it left.
  *
- * Each writer notes in shared memory what it tries before, and what was accepted after each step, so the killed ones
- * are known too. Default: 50 writers, 2 rounds; PAWL_TEST_FULL=1: 20 rounds. */
+ * Each writer notes in shared memory what it tries before, and what was accepted after each step,
+ * so the killed ones are known too. Default: 50 writers, 2 rounds; PAWL_TEST_FULL=1: 20 rounds. */
+#include "lab/harness/server.h"
 #include "pawl_guard.h"
 #include "tests/lib/powercut.h"
-#include "lab/harness/server.h"
 #include <fcntl.h>
 #include <poll.h>
 #include <setjmp.h>
@@ -37,7 +39,9 @@ static long steps = 600; /* of all writers together, a round */
 static struct server server;
 static char service_url[160]; /* "" of a kind that is a file */
 
-static bool is_service(void) { return *service_url; }
+static bool is_service(void) {
+    return *service_url;
+}
 
 struct shared {
     _Atomic int64_t tried, accepted, written; /* the highest ones; written: accepted with data */
@@ -60,8 +64,10 @@ static void violation(const char *format, int64_t a, int64_t b, const char *text
 }
 
 static void guard_url(char *ret, size_t size, const char *folder) {
-    if (is_service()) snprintf(ret, size, "%s", service_url);
-    else snprintf(ret, size, strcmp(kind, "dir") == 0 ? "dir:%s" : "sqlite:%s/set.db", folder);
+    if (is_service())
+        snprintf(ret, size, "%s", service_url);
+    else
+        snprintf(ret, size, strcmp(kind, "dir") == 0 ? "dir:%s" : "sqlite:%s/set.db", folder);
 }
 
 static bool listens(void *unused) {
@@ -80,10 +86,11 @@ static void step(pawl_guard *guard, unsigned *seed, pid_t self) {
     w.lock = "acct";
     w.token = top + rand_r(seed) % 41 - 20;
     bool seal = rand_r(seed) % 8 == 0;
-    int length =
-        snprintf(data, sizeof data, "token %ld, writer %d, %0*d", (long)w.token, (int)self, rand_r(seed) % 60 + 1, 0);
+    int length = snprintf(data, sizeof data, "token %ld, writer %d, %0*d", (long)w.token, (int)self,
+                          rand_r(seed) % 60 + 1, 0);
     raise_to(&shared->tried, w.token);
-    int code = seal ? pawl_guard_seal(guard, &w, &error) : pawl_guard_put(guard, &w, data, (size_t)length, &error);
+    int code = seal ? pawl_guard_seal(guard, &w, &error)
+                    : pawl_guard_put(guard, &w, data, (size_t)length, &error);
     int64_t tried = atomic_load(&shared->tried);
     if (code == PAWL_EUNREACHABLE && is_service()) { /* killed; it may have happened */
         poll_until(listens, NULL, 20000);
@@ -95,14 +102,19 @@ static void step(pawl_guard *guard, unsigned *seed, pid_t self) {
         if (!seal) raise_to(&shared->written, w.token);
     } else if (code == PAWL_GSTALE) {
         atomic_fetch_add(&shared->stale, 1);
-        if (w.token >= tried) violation("%ld was stale, but none higher than %ld was tried%s", w.token, tried, "");
-    } else violation("token %ld: code %ld: %s", w.token, code, error.message);
+        if (w.token >= tried)
+            violation("%ld was stale, but none higher than %ld was tried%s", w.token, tried, "");
+    } else
+        violation("token %ld: code %ld: %s", w.token, code, error.message);
     atomic_fetch_add(&shared->steps, 1);
     if (write(told[1], "", 1) < 0) _exit(1);
 }
 
-/* PostgreSQL's processes die together only if the first of them tells them; nothing is written then. */
-static void kill_service(void) { server_kill(&server, strcmp(kind, "postgresql") == 0 ? SIGQUIT : SIGKILL); }
+/* PostgreSQL's processes die together only if the first of them tells them; nothing is written
+ * then. */
+static void kill_service(void) {
+    server_kill(&server, strcmp(kind, "postgresql") == 0 ? SIGQUIT : SIGKILL);
+}
 
 static pid_t start_writer(const char *url) {
     pid_t pid = fork();
@@ -111,7 +123,8 @@ static pid_t start_writer(const char *url) {
     pawl_guard *guard;
     options.wait_ms = 60000;
     if (pawl_guard_open(url, &options, &guard, NULL)) _exit(1);
-    for (unsigned seed = (unsigned)getpid();;) step(guard, &seed, getpid());
+    for (unsigned seed = (unsigned)getpid();;)
+        step(guard, &seed, getpid());
 }
 
 static void wait_steps(long n) {
@@ -128,8 +141,10 @@ static void wait_steps(long n) {
 static void run_writers(const char *url, unsigned *seed) {
     pid_t pids[WRITERS];
     assert_int_equal(pipe2(told, O_CLOEXEC), 0);
-    for (int i = 0; i < WRITERS; i++) pids[i] = start_writer(url);
-    for (int kills = 1; kills <= (is_service() ? KILLS / 2 : KILLS) && !atomic_load(&shared->failed); kills++) {
+    for (int i = 0; i < WRITERS; i++)
+        pids[i] = start_writer(url);
+    for (int kills = 1;
+         kills <= (is_service() ? KILLS / 2 : KILLS) && !atomic_load(&shared->failed); kills++) {
         wait_steps(steps / KILLS);
         if (is_service() && kills % (getenv("PAWL_TEST_FULL") ? 8 : 12) == 0) {
             kill_service();
@@ -141,13 +156,16 @@ static void run_writers(const char *url, unsigned *seed) {
         pids[victim] = start_writer(url);
     }
     if (is_service()) kill_service(); /* while they write */
-    for (int i = 0; i < WRITERS; i++) kill(pids[i], SIGKILL);
-    for (int i = 0; i < WRITERS; i++) waitpid(pids[i], NULL, 0);
+    for (int i = 0; i < WRITERS; i++)
+        kill(pids[i], SIGKILL);
+    for (int i = 0; i < WRITERS; i++)
+        waitpid(pids[i], NULL, 0);
     close(told[0]);
     close(told[1]);
 }
 
-/* The record, as it is in a tree; NULL and the reason when something that was accepted is not there. */
+/* The record, as it is in a tree; NULL and the reason when something that was accepted is not
+ * there. */
 static const char *look(const char *folder) {
     static char why[1024];
     char url[256];
@@ -156,16 +174,18 @@ static const char *look(const char *folder) {
     pawl_guard_record *record = NULL;
     guard_url(url, sizeof url, folder);
     assert_int_equal(pawl_guard_open(url, NULL, &guard, &error), PAWL_OK);
-    int64_t accepted = atomic_load(&shared->accepted), written = atomic_load(&shared->written), of_data = 0;
+    int64_t accepted = atomic_load(&shared->accepted), written = atomic_load(&shared->written),
+            of_data = 0;
     int code = pawl_guard_get(guard, "acct/../1", &record, &error);
     *why = 0;
-    if (code) snprintf(why, sizeof why, "%s", error.message);
+    if (code)
+        snprintf(why, sizeof why, "%s", error.message);
     else if (record->written && sscanf(record->data, "token %ld,", (long *)&of_data) != 1)
         snprintf(why, sizeof why, "torn data");
-    else if (record->token < accepted || record->token > atomic_load(&shared->tried) || of_data < written ||
-             of_data > record->token)
-        snprintf(why, sizeof why, "record %ld with data of %ld; accepted %ld, written %ld", (long)record->token,
-                 (long)of_data, (long)accepted, (long)written);
+    else if (record->token < accepted || record->token > atomic_load(&shared->tried) ||
+             of_data < written || of_data > record->token)
+        snprintf(why, sizeof why, "record %ld with data of %ld; accepted %ld, written %ld",
+                 (long)record->token, (long)of_data, (long)accepted, (long)written);
     else {
         pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
         write.resource = "acct/../1";
@@ -193,7 +213,8 @@ static void remove_tree(const char *path) {
 
 static void first_write(const char *url) {
     char command[160];
-    snprintf(command, sizeof command, "sqlite3 '%s' 'PRAGMA journal_mode = WAL' >/dev/null", strchr(url, ':') + 1);
+    snprintf(command, sizeof command, "sqlite3 '%s' 'PRAGMA journal_mode = WAL' >/dev/null",
+             strchr(url, ':') + 1);
     if (wal) assert_int_equal(system(command), 0);
     pawl_guard *guard;
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
@@ -216,13 +237,15 @@ static const char *round_of(unsigned *seed) {
     mkdir(root, 0777);
     mkdir(shadow, 0777);
     guard_url(url, sizeof url, root);
-    /* Without flushes of directories SQLite loses a file's own entry; later it needs a cut at the very moment of a
-     * commit. */
-    if (!what_breaks || strcmp(what_breaks, "files") == 0 || strcmp(kind, "dir") == 0) first_write(url);
+    /* Without flushes of directories SQLite loses a file's own entry; later it needs a cut at the
+     * very moment of a commit. */
+    if (!what_breaks || strcmp(what_breaks, "files") == 0 || strcmp(kind, "dir") == 0)
+        first_write(url);
     powercut_begin(root, shadow);
     if (what_breaks)
-        powercut_disable_flushes(strcmp(what_breaks, "files") == 0 ? POWERCUT_FILES_NOT_FLUSHED
-                                                         : POWERCUT_DIRECTORIES_NOT_FLUSHED);
+        powercut_disable_flushes(strcmp(what_breaks, "files") == 0
+                                     ? POWERCUT_FILES_NOT_FLUSHED
+                                     : POWERCUT_DIRECTORIES_NOT_FLUSHED);
     run_writers(url, seed);
     powercut_end();
     *why = 0;
@@ -236,9 +259,11 @@ static const char *round_of(unsigned *seed) {
     }
     const char *lost = *why ? NULL : look(root);
     if (lost) snprintf(why, sizeof why, "after the kills alone: %s", lost);
-    print_message("# %ld steps, %ld stale, highest accepted BASE+%ld: %s\n", atomic_load(&shared->steps),
-                  atomic_load(&shared->stale), (long)(atomic_load(&shared->accepted) - BASE), *why ? why : "all there");
-    if (atomic_load(&shared->stale) == 0 || atomic_load(&shared->accepted) == 0) fail_msg("the round tried nothing");
+    print_message("# %ld steps, %ld stale, highest accepted BASE+%ld: %s\n",
+                  atomic_load(&shared->steps), atomic_load(&shared->stale),
+                  (long)(atomic_load(&shared->accepted) - BASE), *why ? why : "all there");
+    if (atomic_load(&shared->stale) == 0 || atomic_load(&shared->accepted) == 0)
+        fail_msg("the round tried nothing");
     remove_tree(base);
     return *why ? why : NULL;
 }
@@ -265,9 +290,9 @@ static const char *round_with_service(unsigned *seed) {
     run_writers(service_url, seed);
     server_restart(&server);
     const char *lost = atomic_load(&shared->failed) ? shared->why : look("");
-    print_message("# %ld steps, %ld stale, highest accepted BASE+%ld: %s\n", atomic_load(&shared->steps),
-                  atomic_load(&shared->stale), (long)(atomic_load(&shared->accepted) - BASE),
-                  lost ? lost : "all there");
+    print_message("# %ld steps, %ld stale, highest accepted BASE+%ld: %s\n",
+                  atomic_load(&shared->steps), atomic_load(&shared->stale),
+                  (long)(atomic_load(&shared->accepted) - BASE), lost ? lost : "all there");
     server_stop(&server);
     if (!what_breaks && (atomic_load(&shared->stale) == 0 || atomic_load(&shared->accepted) == 0))
         fail_msg("the round tried nothing");
@@ -283,7 +308,8 @@ static void test_crash(void **data) {
     print_message("# PAWL_TEST_SEED=%u\n", seed);
     bool file = strcmp(kind, "dir") == 0 || strcmp(kind, "sqlite") == 0;
     if (!file && !getenv("PAWL_TEST_FULL")) rounds = 1;
-    for (int i = 0; i < rounds && !lost; i++) lost = file ? round_of(&seed) : round_with_service(&seed);
+    for (int i = 0; i < rounds && !lost; i++)
+        lost = file ? round_of(&seed) : round_with_service(&seed);
     if (what_breaks && !lost) fail_msg("%s are not flushed, and nobody saw it", what_breaks);
     if (!what_breaks && lost) fail_msg("%s", lost);
 }
@@ -292,7 +318,8 @@ int main(int argc, char **argv) {
     if (argc > 1) kind = argv[1];
     if (argc > 2) what_breaks = argv[2];
     if ((wal = strcmp(kind, "sqlite-wal") == 0)) kind = "sqlite";
-    if (strcmp(kind, "sqlite") == 0 && !getenv("PAWL_TEST_FULL")) steps = 300; /* its busy waits are long */
+    /* its busy waits are long */
+    if (strcmp(kind, "sqlite") == 0 && !getenv("PAWL_TEST_FULL")) steps = 300;
     shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
     if (shared == MAP_FAILED) return 1;
     const struct CMUnitTest tests[] = {cmocka_unit_test(test_crash)};

@@ -1,8 +1,9 @@
-/* A guard with default settings after everything that may happen to the numbers: promotions of PostgreSQL, failovers of
- * Redis, a year in which nobody wrote. The honest writer is accepted; an old primary that lives on is refused. */
-#include "pawl_guard.h"
+/* A guard with default settings after everything that may happen to the numbers: promotions of
+ * PostgreSQL, failovers of Redis, a year in which nobody wrote. The honest writer is accepted; an
+ * old primary that lives on is refused. */
 #include "lab/harness/server.h"
 #include "lab/harness/skew.h"
+#include "pawl_guard.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -18,7 +19,9 @@ static char folder[32];
 static pawl_guard *guard;
 static pawl_error error;
 
-static int rounds(void) { return getenv("PAWL_TEST_FULL") ? 10 : 1; }
+static int rounds(void) {
+    return getenv("PAWL_TEST_FULL") ? 10 : 1;
+}
 
 static int set_up(void **state) {
     (void)state;
@@ -80,7 +83,8 @@ static void honest(const char *url) {
 /* --- PostgreSQL --- */
 
 static bool replicated(void *data) {
-    char *text = server_sql(((struct server *)data)->port, "SELECT count(*) FROM pg_proc WHERE proname = 'next_token'");
+    char *text = server_sql(((struct server *)data)->port,
+                            "SELECT count(*) FROM pg_proc WHERE proname = 'next_token'");
     bool yes = text && strcmp(text, "1") == 0;
     free(text);
     return yes;
@@ -137,7 +141,8 @@ static int primary_port(void) {
     return port;
 }
 
-/* The other one follows: an old primary that a second failover names again before it was made a replica counts on. */
+/* The other one follows: an old primary that a second failover names again before it was made a
+ * replica counts on. */
 static bool follows(void) {
     int other = redis[primary_port() == redis[0].port].port;
     char *text = server_redis(other, "INFO replication");
@@ -149,7 +154,8 @@ static bool follows(void) {
 static bool failing_over(void *unused) {
     (void)unused;
     if (!follows()) return false;
-    char *reply = server_redis(sentinel.port, "SENTINEL FAILOVER mymaster"); /* not yet: NOGOODSLAVE, INPROG */
+    /* not yet: NOGOODSLAVE, INPROG */
+    char *reply = server_redis(sentinel.port, "SENTINEL FAILOVER mymaster");
     bool ok = reply && strcmp(reply, "OK") == 0;
     free(reply);
     return ok;
@@ -189,7 +195,8 @@ static void test_sentinel_failovers(void **state) {
     }
     print_message("# %d failovers: %d grants of old primaries were refused\n", rounds(), refused);
     server_stop(&sentinel);
-    for (int i = 0; i < 2; i++) server_stop(&redis[i]);
+    for (int i = 0; i < 2; i++)
+        server_stop(&redis[i]);
 }
 
 /* --- a year --- */
@@ -201,7 +208,8 @@ static int pawl_run(const struct server *s, const char *guard_url, bool shifted)
     assert_non_null(bin);
     snprintf(command, sizeof command,
              "env %s%s PAWL_TEST_SKEW=%s/skew %s run -q -u %s --seal '%s#r' acct -- true 2>%s/log",
-             shifted ? "LD_PRELOAD=" : "", shifted ? skew_library() : "", s->dir, bin, s->url, guard_url, folder);
+             shifted ? "LD_PRELOAD=" : "", shifted ? skew_library() : "", s->dir, bin, s->url,
+             guard_url, folder);
     int status = system(command);
     return WIFEXITED(status) ? WEXITSTATUS(status) : -1;
 }
@@ -229,8 +237,11 @@ static void test_idle_for_a_year(void **state) {
     assert_int_equal(pawl_run(&s, s.url, true), 0);
     assert_int_equal(pawl_run(&s, postgres.url, true), 0);
     free(server_redis(
-        s.port, "EVAL return(redis.call('DEL',unpack(redis.call('KEYS','pawl:%%n*')))) 0")); /* and now the numbers
-                                                                                                begin at the clock */
+        s.port,
+        "EVAL return(redis.call('DEL',unpack(redis.call('KEYS','pawl:%%n*')))) 0")); /* and now the
+                                                                                        numbers
+                                                                                        begin at the
+                                                                                        clock */
     assert_int_equal(pawl_run(&s, s.url, true), 0);
     assert_int_equal(pawl_run(&s, postgres.url, true), 0);
     assert_int_equal(pawl_run(&s, dir, true), 0);
@@ -247,6 +258,7 @@ static void test_idle_for_a_year(void **state) {
 
 int main(void) {
 #define T(f) cmocka_unit_test_setup_teardown(f, set_up, tear_down)
-    const struct CMUnitTest tests[] = {T(test_promotions), T(test_sentinel_failovers), T(test_idle_for_a_year)};
+    const struct CMUnitTest tests[] = {T(test_promotions), T(test_sentinel_failovers),
+                                       T(test_idle_for_a_year)};
     return cmocka_run_group_tests_name("failover", tests, NULL, NULL);
 }

@@ -1,5 +1,5 @@
-/* connect.c: what a connection is refused for, what it is given by the URL, by files and by the settings of the role,
- * and what others see of it. */
+/* connect.c: what a connection is refused for, what it is given by the URL, by files and by the
+ * settings of the role, and what others see of it. */
 #include "tests/system/postgresql/holding.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -21,15 +21,22 @@ static void sql(const char *text) {
     free(answer);
 }
 
-/* An authority, a certificate for 127.0.0.1, and an authority that nobody knows, before the server reads them. */
+/* An authority, a certificate for 127.0.0.1, and an authority that nobody knows, before the server
+ * reads them. */
 static void configure(void) {
-    shell("cd %s/data && exec 2>/dev/null && for n in ca other; do openssl req -x509 -newkey ec -pkeyopt "
-          "ec_paramgen_curve:P-256 -nodes -keyout $n.key -out ../$n.crt -subj /CN=$n -days 2 || exit 1; done && "
-          "openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout server.key -out server.csr -subj "
-          "/CN=server && printf 'subjectAltName=IP:127.0.0.1' >ext && openssl x509 -req -in server.csr -CA ../ca.crt "
-          "-CAkey ca.key -CAcreateserial -out server.crt -days 2 -extfile ext && chmod 600 server.key && "
+    shell("cd %s/data && exec 2>/dev/null && for n in ca other; do openssl req -x509 -newkey ec "
+          "-pkeyopt "
+          "ec_paramgen_curve:P-256 -nodes -keyout $n.key -out ../$n.crt -subj /CN=$n -days 2 || "
+          "exit 1; done && "
+          "openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout server.key -out "
+          "server.csr -subj "
+          "/CN=server && printf 'subjectAltName=IP:127.0.0.1' >ext && openssl x509 -req -in "
+          "server.csr -CA ../ca.crt "
+          "-CAkey ca.key -CAcreateserial -out server.crt -days 2 -extfile ext && chmod 600 "
+          "server.key && "
           ""
-          "{ echo 'host all locked all scram-sha-256'; cat pg_hba.conf; } >hba && cat hba >pg_hba.conf && find . "
+          "{ echo 'host all locked all scram-sha-256'; cat pg_hba.conf; } >hba && cat hba "
+          ">pg_hba.conf && find . "
           "-maxdepth 1 -type f -exec chown --reference=postgresql.conf {} +",
           server.dir);
     sql("ALTER SYSTEM SET ssl = on");
@@ -64,7 +71,8 @@ static int connects(const char *url) {
 static void is_refused(const char *url, int code, const char *saying) {
     int got = connects(url);
     if (got != code || !strstr(holding_error.message, saying))
-        fail_msg("%s: %d (%d wanted, saying '%s'): %s", url, got, code, saying, holding_error.message);
+        fail_msg("%s: %d (%d wanted, saying '%s'): %s", url, got, code, saying,
+                 holding_error.message);
 }
 
 /* A whole cycle. */
@@ -110,9 +118,9 @@ static void test_pretended_locks(void **state) {
     snprintf(url, sizeof url, "postgresql://postgres@%s/pretending", base);
     locks(with(url, "token=off&selftest=on"));
     PGconn *conn = sql_connect(server.port, "dbname=pretending");
-    sql_does(conn,
-             "SET allow_system_table_mods = on; CREATE OR REPLACE FUNCTION pg_catalog.pg_try_advisory_lock(bigint) "
-             "RETURNS boolean LANGUAGE sql AS 'SELECT true'");
+    sql_does(conn, "SET allow_system_table_mods = on; CREATE OR REPLACE FUNCTION "
+                   "pg_catalog.pg_try_advisory_lock(bigint) "
+                   "RETURNS boolean LANGUAGE sql AS 'SELECT true'");
     PQfinish(conn);
     is_refused(with(url, "token=off&selftest=on"), PAWL_EUNSAFE, "pretends to lock");
 }
@@ -127,7 +135,8 @@ static void test_a_release_is_what_the_server_says(void **state) {
     PGconn *conn = sql_connect(server.port, "dbname=forgetful");
     pawl_client *client = client_of(with(url, "token=off"), 0);
     pawl_lock *held = hold(client, "n");
-    sql_does(conn, "SET allow_system_table_mods = on; CREATE OR REPLACE FUNCTION pg_catalog.pg_advisory_unlock(bigint) "
+    sql_does(conn, "SET allow_system_table_mods = on; CREATE OR REPLACE FUNCTION "
+                   "pg_catalog.pg_advisory_unlock(bigint) "
                    "RETURNS boolean LANGUAGE sql AS 'SELECT false'");
     assert_int_equal(pawl_release(held, 10000, &error), PAWL_ELOST);
     assert_true(*error.message);
@@ -143,13 +152,15 @@ static void test_passwords(void **state) {
     snprintf(url, sizeof url, "postgresql://locked:s3cret@%s/postgres", base);
     is_refused(url, PAWL_EDENIED, "28P01");
     assert_null(strstr(holding_error.message, "s3cret"));
-    snprintf(url, sizeof url, "postgresql://locked:p%%40%%3A%%2F%%23%%25+%%3D%%20%%C3%%A9@%s/postgres", base);
+    snprintf(url, sizeof url,
+             "postgresql://locked:p%%40%%3A%%2F%%23%%25+%%3D%%20%%C3%%A9@%s/postgres", base);
     locks(url);
     snprintf(url, sizeof url, "postgresql://locked@%s/postgres", base);
     is_refused(with(url, "passfile=/nowhere"), PAWL_EDENIED, "no password supplied");
     snprintf(path, sizeof path, "%s/pass", server.dir);
     FILE *file = fopen(path, "w");
-    assert_true(file && fprintf(file, "127.0.0.1:%d:postgres:locked:p@\\:/#%%+= \xc3\xa9\n", server.port) > 0);
+    assert_true(file && fprintf(file, "127.0.0.1:%d:postgres:locked:p@\\:/#%%+= \xc3\xa9\n",
+                                server.port) > 0);
     assert_int_equal(fclose(file) | chmod(path, 0600), 0);
     locks(with(url, "passfile=%s", path));
     char home[96], own[112], *before = getenv("HOME") ? strdup(getenv("HOME")) : NULL;
@@ -167,12 +178,15 @@ static void test_service_file(void **state) {
     snprintf(path, sizeof path, "%s/service", server.dir);
     FILE *file = fopen(path, "w");
     assert_true(file &&
-                fprintf(file, "[mine]\nhost=127.0.0.1\nport=%d\nuser=postgres\ndbname=postgres\n", server.port) > 0);
+                fprintf(file, "[mine]\nhost=127.0.0.1\nport=%d\nuser=postgres\ndbname=postgres\n",
+                        server.port) > 0);
     assert_int_equal(fclose(file) | setenv("PGSERVICEFILE", path, 1), 0);
     locks("postgresql:service=mine");
     pawl_client *client;
-    assert_int_equal(pawl_open("service=mine", NULL, &client, &holding_error), PAWL_EINVALID); /* which program's? */
-    assert_int_equal(pawl_open("postgresql:///?service=other", NULL, &client, &holding_error), PAWL_EINVALID);
+    /* which program's? */
+    assert_int_equal(pawl_open("service=mine", NULL, &client, &holding_error), PAWL_EINVALID);
+    assert_int_equal(pawl_open("postgresql:///?service=other", NULL, &client, &holding_error),
+                     PAWL_EINVALID);
     assert_non_null(strstr(holding_error.message, "\"other\" not found"));
     unsetenv("PGSERVICEFILE");
 }
@@ -185,7 +199,8 @@ static void test_certificates(void **state) {
     is_refused(with(url, "sslmode=verify-full&sslrootcert=%s/other.crt", server.dir), PAWL_EDENIED,
                "certificate verify failed");
     snprintf(url, sizeof url, "postgresql://postgres@localhost:%d/postgres", server.port);
-    is_refused(with(url, "sslmode=verify-full&sslrootcert=%s/ca.crt", server.dir), PAWL_EDENIED, "does not match");
+    is_refused(with(url, "sslmode=verify-full&sslrootcert=%s/ca.crt", server.dir), PAWL_EDENIED,
+               "does not match");
     locks(with(url, "sslmode=verify-ca&sslrootcert=%s/ca.crt", server.dir));
 }
 
@@ -202,11 +217,13 @@ static void test_several_hosts(void **state) {
     char url[256];
     server_start_standby(&standby, &server, "ssl = off\n");
     assert_true(poll_until(is_ready, NULL, 20000));
-    snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:1,127.0.0.1:%d,%s/postgres", standby.port, base);
+    snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:1,127.0.0.1:%d,%s/postgres",
+             standby.port, base);
     is_refused(url, PAWL_EUNREACHABLE, "is a standby");
     assert_non_null(strstr(holding_error.message, "target_session_attrs=read-write"));
     locks(with(url, "target_session_attrs=read-write"));
-    pawl_client *a = client_of(with(url, "target_session_attrs=primary"), 0), *b = client_of(server.url, 0);
+    pawl_client *a = client_of(with(url, "target_session_attrs=primary"), 0),
+                *b = client_of(server.url, 0);
     pawl_lock *held = hold(a, "hosts");
     is_busy(b, "hosts");
     let_go(held);
@@ -215,18 +232,20 @@ static void test_several_hosts(void **state) {
     server_stop(&standby);
 }
 
-/* Whatever a role or a database sets to end sessions and statements early, or to change what they mean. */
+/* Whatever a role or a database sets to end sessions and statements early, or to change what they
+ * mean. */
 static void settings_are_overridden(const char *target, const char *url) {
-    static const char *const settings[] = {"statement_timeout = '300ms'",
-                                           "lock_timeout = '300ms'",
-                                           "idle_session_timeout = '1s'", /* it counts from the connection on, and a
-                                                                             loaded machine needs time until our SET */
-                                           "idle_in_transaction_session_timeout = '300ms'",
-                                           "default_transaction_isolation = "
-                                           "serializable",
-                                           "search_path = nowhere",
-                                           "synchronous_commit = off",
-                                           "client_min_messages = debug1"};
+    static const char *const settings[] = {
+        "statement_timeout = '300ms'",
+        "lock_timeout = '300ms'",
+        "idle_session_timeout = '1s'", /* it counts from the connection on, and a
+                                          loaded machine needs time until our SET */
+        "idle_in_transaction_session_timeout = '300ms'",
+        "default_transaction_isolation = "
+        "serializable",
+        "search_path = nowhere",
+        "synchronous_commit = off",
+        "client_min_messages = debug1"};
     char line[160];
     for (size_t i = 0; i < sizeof settings / sizeof *settings; i++) {
         snprintf(line, sizeof line, "ALTER %s SET %s", target, settings[i]);
@@ -276,22 +295,26 @@ static void test_without_tokens(void **state) {
         int64_t ids = sql_number(conn, "SELECT txid_snapshot_xmax(txid_current_snapshot())");
         int errors = log_errors(&server);
         assert_int_equal(pawl_token(held), 0);
-        assert_int_equal(take(b, name, 1500, &lock), PAWL_ETIMEOUT); /* one slice of a second ends in it */
+        /* one slice of a second ends in it */
+        assert_int_equal(take(b, name, 1500, &lock), PAWL_ETIMEOUT);
         let_go(held);
         must(take(b, name, 10000, &held));
         pawl_acquire_options options = PAWL_ACQUIRE_INIT;
         must(pawl_acquire_async(a, name, &options, NULL, &lock, &holding_error));
-        for (int64_t end = clock_now_ns() + 10 * NS_PER_S; advisory(server.port, false) == 0 && clock_now_ns() < end;)
+        for (int64_t end = clock_now_ns() + 10 * NS_PER_S;
+             advisory(server.port, false) == 0 && clock_now_ns() < end;)
             continue;
         let_go(held);
         pawl_event event = PAWL_EVENT_INIT;
-        for (int64_t end = clock_now_ns() + 10 * NS_PER_S; !pawl_next_event(a, &event) && clock_now_ns() < end;)
+        for (int64_t end = clock_now_ns() + 10 * NS_PER_S;
+             !pawl_next_event(a, &event) && clock_now_ns() < end;)
             continue;
         assert_int_equal(event.type, PAWL_EVENT_GRANTED);
         let_go(lock);
-        assert_int_equal(sql_number(conn, "SELECT txid_snapshot_xmax(txid_current_snapshot())"), ids);
-        /* The slice that ended, and the cancellation, are caught; one that comes before the block begins, or behind it,
-         * is not. */
+        assert_int_equal(sql_number(conn, "SELECT txid_snapshot_xmax(txid_current_snapshot())"),
+                         ids);
+        /* The slice that ended, and the cancellation, are caught; one that comes before the block
+         * begins, or behind it, is not. */
         assert_in_range(log_errors(&server), errors, errors + 1);
         pawl_close(a);
         pawl_close(b);
@@ -301,8 +324,8 @@ static void test_without_tokens(void **state) {
 
 static int look(const pawl_entry *entry, void *data) {
     bool *seen = data;
-    *seen = entry->held && entry->pid == getpid() && entry->label && strcmp(entry->label, "nightly run") == 0 &&
-            strcmp(entry->name, "shown") == 0;
+    *seen = entry->held && entry->pid == getpid() && entry->label &&
+            strcmp(entry->label, "nightly run") == 0 && strcmp(entry->name, "shown") == 0;
     return 0;
 }
 
@@ -327,7 +350,8 @@ static void by_name(pawl_client *client, char *names, PGconn *conn) {
     }
 }
 
-/* pawl ls: names are not kept anywhere. A number that is the name of a lock is shown so, any other as a key. */
+/* pawl ls: names are not kept anywhere. A number that is the name of a lock is shown so, any other
+ * as a key. */
 static void test_numbers_are_shown_as_what_they_are(void **state) {
     (void)state;
     static const char *const rows[][2] = {
@@ -372,7 +396,8 @@ static void test_what_others_see(void **state) {
     char pid[16];
     snprintf(pid, sizeof pid, "%d", (int)getpid());
     assert_non_null(strstr(holding_error.message, pid)); /* who holds it */
-    static const int64_t waits_ms[] = {300, 2300};    /* looked for at once, and behind the first slice */
+    /* looked for at once, and behind the first slice */
+    static const int64_t waits_ms[] = {300, 2300};
     for (size_t i = 0; i < 2; i++) {
         assert_int_equal(take(b, "shown", waits_ms[i], &lock), PAWL_ETIMEOUT);
         assert_non_null(strstr(holding_error.message, pid));

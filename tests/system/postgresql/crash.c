@@ -1,8 +1,8 @@
-/* crash.c: what becomes of the numbers when a server loses the last of what it wrote, all it wrote since a copy, or the
- * lead: tokens rise over it. */
+/* crash.c: what becomes of the numbers when a server loses the last of what it wrote, all it wrote
+ * since a copy, or the lead: tokens rise over it. */
+#include "lab/harness/server.h"
 #include "os/clock.h"
 #include "pawl.h"
-#include "lab/harness/server.h"
 #include "tests/system/postgresql/sql.h"
 #include <setjmp.h>
 #include <signal.h>
@@ -49,25 +49,32 @@ static int64_t number(const struct server *s, const char *sql) {
     return n;
 }
 
-/* A transaction that is open has written the record that covers the next 32 numbers; nobody has flushed it. Returns a
- * number of these that a lock was granted with, and the process of that transaction. */
+/* A transaction that is open has written the record that covers the next 32 numbers; nobody has
+ * flushed it. Returns a number of these that a lock was granted with, and the process of that
+ * transaction. */
 static int64_t planted(const char *parameters, pid_t *ret_open) {
     token(&primary, parameters); /* admitted */
     PGconn *open = sql_connect(primary.port, "");
-    while (sql_number(open, "SELECT log_cnt FROM pawl.token") > 0) sql_does(open, "SELECT pawl.next_token()");
+    while (sql_number(open, "SELECT log_cnt FROM pawl.token") > 0)
+        sql_does(open, "SELECT pawl.next_token()");
     sql_does(open, "BEGIN; SELECT nextval('pawl.token')");
     *ret_open = PQbackendPID(open);
     return token(&primary, parameters); /* the connection stays, and dies with its server */
 }
 
-static bool answers(void *data) { return number(data, "SELECT 1") == 1; }
-static bool is_reaped(void *pid) { return kill(*(pid_t *)pid, 0) != 0; }
+static bool answers(void *data) {
+    return number(data, "SELECT 1") == 1;
+}
+static bool is_reaped(void *pid) {
+    return kill(*(pid_t *)pid, 0) != 0;
+}
 static void up_again(struct server *s) {
     if (!poll_until(answers, s, 60000)) shell("tail -20 %s/log >&2; false", s->dir);
 }
 
-/* A backend is killed: the server ends all others and recovers what is on disk. It is the same server still: nothing is
- * admitted anew, so only what was flushed keeps a number from being given twice. */
+/* A backend is killed: the server ends all others and recovers what is on disk. It is the same
+ * server still: nothing is admitted anew, so only what was flushed keeps a number from being given
+ * twice. */
 static int64_t rises_over_a_killed_backend(const char *parameters) {
     pid_t victim;
     char *before = server_sql(primary.port, "SELECT pawl.identity()");
@@ -80,20 +87,23 @@ static int64_t rises_over_a_killed_backend(const char *parameters) {
     free(before);
     free(after);
     int64_t next = token(&primary, parameters);
-    print_message("# %s: %lld before the crash, %lld behind it\n", *parameters ? parameters : "flushed",
-                  (long long)given, (long long)next);
+    print_message("# %s: %lld before the crash, %lld behind it\n",
+                  *parameters ? parameters : "flushed", (long long)given, (long long)next);
     return next - given;
 }
 
 static void test_killed_backend(void **state) {
     (void)state;
-    for (int i = 0; i < 2; i++) assert_true(rises_over_a_killed_backend("") > 0);
+    for (int i = 0; i < 2; i++)
+        assert_true(rises_over_a_killed_backend("") > 0);
     bool repeated = false;
-    for (int i = 0; i < 10 && !repeated; i++) repeated = rises_over_a_killed_backend("?flush=off") <= 0;
+    for (int i = 0; i < 10 && !repeated; i++)
+        repeated = rises_over_a_killed_backend("?flush=off") <= 0;
     assert_true(repeated); /* what flush=off gives up, and what this test would see */
 }
 
-/* An immediate stop: the same loss, but the server is started anew, and the numbers begin at the clock. */
+/* An immediate stop: the same loss, but the server is started anew, and the numbers begin at the
+ * clock. */
 static void test_immediate_stop(void **state) {
     (void)state;
     bool lost = false;
@@ -126,7 +136,8 @@ static void test_restored_snapshot(void **state) {
     copy("data", "copy");
     server_run(&primary);
     int64_t last = 0;
-    for (int i = 0; i < 50; i++) last = token(&primary, "");
+    for (int i = 0; i < 50; i++)
+        last = token(&primary, "");
     server_kill(&primary, SIGINT);
     copy("copy", "data");
     server_run(&primary);
@@ -134,7 +145,8 @@ static void test_restored_snapshot(void **state) {
     assert_true(token(&primary, "") > last);
 }
 
-/* A dump that is put back while the server runs: over the schema, and as a database of the same name. */
+/* A dump that is put back while the server runs: over the schema, and as a database of the same
+ * name. */
 static void test_restored_dump(void **state) {
     (void)state;
     char where[64], url[128], more[16] = "dbname=dumped";
@@ -145,12 +157,14 @@ static void test_restored_dump(void **state) {
     PGconn *c = sql_connect(primary.port, more);
     int64_t last = sql_number(c, "SELECT pawl.next_token()");
     shell("pg_dump %s dumped > '%s/dump'", where, primary.dir);
-    for (int i = 0; i < 50; i++) last = sql_number(c, "SELECT pawl.next_token()");
+    for (int i = 0; i < 50; i++)
+        last = sql_number(c, "SELECT pawl.next_token()");
     sql_does(c, "SET client_min_messages = warning; DROP SCHEMA pawl CASCADE");
     shell("psql -q -v ON_ERROR_STOP=1 %s -d dumped -f '%s/dump' >/dev/null", where, primary.dir);
     assert_true(sql_number(c, "SELECT last_value FROM pawl.token") < last);
     PGconn *fresh = sql_connect(primary.port, more);
-    int64_t first = sql_number(fresh, "SELECT pawl.next_token()"), second = sql_number(c, "SELECT pawl.next_token()");
+    int64_t first = sql_number(fresh, "SELECT pawl.next_token()"),
+            second = sql_number(c, "SELECT pawl.next_token()");
     assert_true(first > last);
     assert_true(second > first); /* a session that was there before, too */
     PQfinish(c);
@@ -168,8 +182,12 @@ static bool streams(void *data) {
     const struct server *s = data;
     return number(s, "SELECT count(*) FROM pg_stat_wal_receiver WHERE status = 'streaming'") == 1;
 }
-static bool cut(void *data) { return number(data, "SELECT count(*) FROM pg_stat_wal_receiver") == 0; }
-static bool leads(void *data) { return number(data, "SELECT count(*) WHERE NOT pg_is_in_recovery()") == 1; }
+static bool cut(void *data) {
+    return number(data, "SELECT count(*) FROM pg_stat_wal_receiver") == 0;
+}
+static bool leads(void *data) {
+    return number(data, "SELECT count(*) WHERE NOT pg_is_in_recovery()") == 1;
+}
 
 static void start_sibling(struct server *s) {
     server_start_standby(s, &primary, SETTINGS);
@@ -195,9 +213,9 @@ static void refused_as_standby(const struct server *s) {
     PQfinish(c);
 }
 
-/* Two standbys, promoted one after the other; neither knows of what the primary wrote last, nor the second of the
- * first. Both come up on the same timeline. Whoever was promoted last has the highest numbers, and the others stay
- * below. */
+/* Two standbys, promoted one after the other; neither knows of what the primary wrote last, nor the
+ * second of the first. Both come up on the same timeline. Whoever was promoted last has the highest
+ * numbers, and the others stay below. */
 static void test_two_siblings_promoted_in_turn(void **state) {
     (void)state;
     start_sibling(&siblings[0]);
@@ -206,12 +224,14 @@ static void test_two_siblings_promoted_in_turn(void **state) {
     cut_off(&siblings[0]);
     cut_off(&siblings[1]);
     int64_t old = 0, first, second;
-    for (int i = 0; i < 100; i++) old = token(&primary, "");
+    for (int i = 0; i < 100; i++)
+        old = token(&primary, "");
     assert_true(number(&siblings[0], "SELECT last_value FROM pawl.token") < old); /* missed */
     promote(&siblings[0]);
     first = token(&siblings[0], "");
     assert_true(first > old);
-    assert_true(token(&primary, "") < first); /* the old primary lives on: a guard that saw the new one refuses it */
+    /* the old primary lives on: a guard that saw the new one refuses it */
+    assert_true(token(&primary, "") < first);
     promote(&siblings[1]);
     second = token(&siblings[1], "");
     assert_true(second > first);
@@ -221,9 +241,9 @@ static void test_two_siblings_promoted_in_turn(void **state) {
          *two = server_sql(siblings[1].port, "SELECT substr(pawl.identity(), 1, 8)");
     assert_string_equal(one, "00000002");
     assert_string_equal(two, one); /* so the timeline alone would not have told them apart */
-    print_message("# primary %lld, first %lld, second %lld; old primary now %lld, first now %lld\n", (long long)old,
-                  (long long)first, (long long)second, (long long)token(&primary, ""),
-                  (long long)token(&siblings[0], ""));
+    print_message("# primary %lld, first %lld, second %lld; old primary now %lld, first now %lld\n",
+                  (long long)old, (long long)first, (long long)second,
+                  (long long)token(&primary, ""), (long long)token(&siblings[0], ""));
     free(one);
     free(two);
 }

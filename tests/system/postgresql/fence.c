@@ -99,7 +99,8 @@ static void test_old_snapshots_and_savepoints_do_not_hide_a_seal(void **state) {
     (void)state;
     static const char *const levels[] = {"REPEATABLE READ", "SERIALIZABLE", "REPEATABLE READ"};
     for (int i = 0; i < 3; i++) {
-        sql_does(writer, "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL %s", levels[i]);
+        sql_does(writer, "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL %s",
+                 levels[i]);
         assert_accepted(i + 1, "UPDATE a SET v = 1");
         begin_with(writer, i + 1);
         sql_does(writer, "SELECT count(*) FROM a");

@@ -38,7 +38,9 @@ void assert_refused(int token, const char *sql, const char *sqlstate) {
     sql_does(writer, "ROLLBACK");
 }
 
-void assert_stale(int token, const char *sql) { assert_refused(token, sql, "PW001"); }
+void assert_stale(int token, const char *sql) {
+    assert_refused(token, sql, "PW001");
+}
 
 int seal_within(const char *resource, const char *lock, int token, int wait_ms) {
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;

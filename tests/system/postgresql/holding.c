@@ -44,7 +44,9 @@ pawl_lock *hold(pawl_client *client, const char *name) {
     return lock;
 }
 
-void let_go(pawl_lock *lock) { must(pawl_release(lock, 5000, &holding_error)); }
+void let_go(pawl_lock *lock) {
+    must(pawl_release(lock, 5000, &holding_error));
+}
 
 void is_busy(pawl_client *client, const char *name) {
     pawl_lock *lock;
@@ -56,11 +58,14 @@ bool lost_within(pawl_lock *lock, int64_t ms) {
     return poll(&p, 1, (int)ms) == 1 && pawl_check(lock) == PAWL_ELOST;
 }
 
-int64_t ms_since(int64_t start_ns) { return (clock_now_ns() - start_ns) / NS_PER_MS; }
+int64_t ms_since(int64_t start_ns) {
+    return (clock_now_ns() - start_ns) / NS_PER_MS;
+}
 
 int64_t advisory(int port, bool granted) {
-    char *text = server_sql(port, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND %sgranted",
-                            granted ? "" : "NOT ");
+    char *text =
+        server_sql(port, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND %sgranted",
+                   granted ? "" : "NOT ");
     if (!text || *text == '-') fail_msg("%s", text ? text : "no answer");
     int64_t n = strtoll(text, NULL, 10);
     free(text);
@@ -73,7 +78,8 @@ int log_errors(const struct server *server) {
     snprintf(path, sizeof path, "%s/log", server->dir);
     FILE *file = fopen(path, "r");
     assert_non_null(file);
-    while (fgets(line, sizeof line, file)) errors += strstr(line, "ERROR:") != NULL;
+    while (fgets(line, sizeof line, file))
+        errors += strstr(line, "ERROR:") != NULL;
     fclose(file);
     return errors;
 }

@@ -1,20 +1,21 @@
-/* holding.h: what the tests of session scope share: clients, locks, and one server with pawl installed for the program.
+/* holding.h: what the tests of session scope share: clients, locks, and one server with pawl
+ * installed for the program.
  */
 #ifndef PAWL_TESTS_SYSTEM_POSTGRESQL_HOLDING_H
 #define PAWL_TESTS_SYSTEM_POSTGRESQL_HOLDING_H
+#include "lab/harness/server.h"
 #include "os/clock.h"
 #include "pawl.h"
-#include "lab/harness/server.h"
 #include "tests/system/postgresql/sql.h"
 #include <stdbool.h>
 #include <stdint.h>
 
 /* An error of pawl fails the test with its text. */
 extern pawl_error holding_error;
-#define must(call)                                                                                                     \
-    do {                                                                                                               \
-        int code_ = (call);                                                                                            \
-        if (code_) fail_msg("%s: %d %s", #call, code_, holding_error.message);                                            \
+#define must(call)                                                                                 \
+    do {                                                                                           \
+        int code_ = (call);                                                                        \
+        if (code_) fail_msg("%s: %d %s", #call, code_, holding_error.message);                     \
     } while (0)
 
 /* url with "?" and the parameters behind it; good until the eighth next. */

@@ -1,10 +1,10 @@
-/* install.c: `pawl init`: again, twice at once, over an older layout and under a newer one; and that whoever uses locks
- * needs no right to change them. */
+/* install.c: `pawl init`: again, twice at once, over an older layout and under a newer one; and
+ * that whoever uses locks needs no right to change them. */
+#include "lab/harness/server.h"
 #include "os/clock.h"
 #include "pawl.h"
 #include "pawl_postgres.h"
 #include "tests/lib/active_clock.h"
-#include "lab/harness/server.h"
 #include "tests/system/postgresql/sql.h"
 #include <pthread.h>
 #include <setjmp.h>
@@ -39,14 +39,18 @@ static PGconn *database(const char *name, char url[128]) {
 
 /* All that is in the schema, its rights, and where the numbers stand. */
 static char *everything(PGconn *conn) {
-    return sql_ask(
-        conn, "SELECT string_agg(t, E'\\n' ORDER BY t) FROM ("
-              "SELECT format('%s %s %s %s', p.oid::regprocedure, md5(p.prosrc), p.proacl, p.proconfig) FROM pg_proc p "
-              "WHERE p.pronamespace = 'pawl'::regnamespace "
-              "UNION ALL SELECT format('%s %s %s', c.oid, c.relname, c.relacl) FROM pg_class c WHERE c.relnamespace = "
-              "'pawl'::regnamespace UNION ALL SELECT nspacl::text FROM pg_namespace WHERE nspname = 'pawl' "
-              "UNION ALL SELECT format('%s %s %s %s', m.layout, t.last_value, s.last_value, v.last_value) "
-              "FROM pawl.meta m, pawl.token t, pawl.since s, pawl.server v) AS all_of_it(t)");
+    return sql_ask(conn,
+                   "SELECT string_agg(t, E'\\n' ORDER BY t) FROM ("
+                   "SELECT format('%s %s %s %s', p.oid::regprocedure, md5(p.prosrc), p.proacl, "
+                   "p.proconfig) FROM pg_proc p "
+                   "WHERE p.pronamespace = 'pawl'::regnamespace "
+                   "UNION ALL SELECT format('%s %s %s', c.oid, c.relname, c.relacl) FROM pg_class "
+                   "c WHERE c.relnamespace = "
+                   "'pawl'::regnamespace UNION ALL SELECT nspacl::text FROM pg_namespace WHERE "
+                   "nspname = 'pawl' "
+                   "UNION ALL SELECT format('%s %s %s %s', m.layout, t.last_value, s.last_value, "
+                   "v.last_value) "
+                   "FROM pawl.meta m, pawl.token t, pawl.since s, pawl.server v) AS all_of_it(t)");
 }
 
 static void test_again_changes_nothing(void **state) {
@@ -77,8 +81,10 @@ static void test_several_at_once(void **state) {
         pthread_t threads[4];
         snprintf(name, sizeof name, "atonce%d", round);
         PGconn *c = database(name, url);
-        for (int i = 0; i < 4; i++) assert_int_equal(pthread_create(&threads[i], NULL, install, url), 0);
-        for (int i = 0; i < 4; i++) pthread_join(threads[i], NULL);
+        for (int i = 0; i < 4; i++)
+            assert_int_equal(pthread_create(&threads[i], NULL, install, url), 0);
+        for (int i = 0; i < 4; i++)
+            pthread_join(threads[i], NULL);
         assert_int_equal(sql_number(c, "SELECT layout FROM pawl.meta"), 3);
         PQfinish(c);
     }
@@ -97,7 +103,8 @@ static void test_as_text(void **state) {
         PGresult *result = PQexec(c, text);
         if (PQresultStatus(result) != PGRES_COMMAND_OK) fail_msg("%s", PQerrorMessage(c));
         PQclear(result);
-        assert_int_equal(PQtransactionStatus(c), PQTRANS_INTRANS); /* a migration's transaction is its own */
+        /* a migration's transaction is its own */
+        assert_int_equal(PQtransactionStatus(c), PQTRANS_INTRANS);
         sql_does(c, "COMMIT");
     }
     pawl_error error = PAWL_ERROR_INIT;
@@ -113,11 +120,15 @@ static void test_layouts(void **state) {
     pawl_client *client;
     pawl_error error = PAWL_ERROR_INIT;
     /* What the first layout had, as far as it differs. */
-    sql_does(c, "CREATE SCHEMA pawl; CREATE SEQUENCE pawl.token MAXVALUE 9007199254740991;"
-                "CREATE TABLE pawl.meta (one boolean PRIMARY KEY DEFAULT true CHECK (one), layout integer NOT NULL, id "
-                "text NOT "
-                "NULL, since bigint NOT NULL); INSERT INTO pawl.meta (layout, id, since) VALUES (1, 'new', 0);"
-                "CREATE FUNCTION pawl.admit(client_us bigint DEFAULT 0) RETURNS void LANGUAGE sql AS ''");
+    sql_does(
+        c,
+        "CREATE SCHEMA pawl; CREATE SEQUENCE pawl.token MAXVALUE 9007199254740991;"
+        "CREATE TABLE pawl.meta (one boolean PRIMARY KEY DEFAULT true CHECK (one), layout integer "
+        "NOT NULL, id "
+        "text NOT "
+        "NULL, since bigint NOT NULL); INSERT INTO pawl.meta (layout, id, since) VALUES (1, 'new', "
+        "0);"
+        "CREATE FUNCTION pawl.admit(client_us bigint DEFAULT 0) RETURNS void LANGUAGE sql AS ''");
     sql_does(c, "SELECT setval('pawl.token', 4000000000000000)"); /* ahead of the clock */
     assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK);
     assert_int_equal(pawl_connect(client, 5000, &error), PAWL_EUNSAFE);
@@ -126,7 +137,8 @@ static void test_layouts(void **state) {
     if (pawl_connect(client, 5000, &error)) fail_msg("%s", error.message);
     assert_int_equal(sql_number(c, "SELECT layout FROM pawl.meta"), 3);
     sql_does(c, "BEGIN");
-    assert_true(sql_number(c, "SELECT pawl.lock('n')") > INT64_C(4000000000000000)); /* the numbers went on */
+    /* the numbers went on */
+    assert_true(sql_number(c, "SELECT pawl.lock('n')") > INT64_C(4000000000000000));
     sql_does(c, "COMMIT; UPDATE pawl.meta SET layout = 4");
     char *before = everything(c);
     assert_int_equal(pawl_init(client, 20000, &error), PAWL_EUNSAFE);
@@ -136,7 +148,8 @@ static void test_layouts(void **state) {
     free(before);
     free(after);
     pawl_close(client);
-    assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK); /* and whoever would lock is refused as well */
+    /* and whoever would lock is refused as well */
+    assert_int_equal(pawl_open(url, NULL, &client, NULL), PAWL_OK);
     assert_int_equal(pawl_connect(client, 5000, &error), PAWL_EUNSAFE);
     assert_non_null(strstr(error.message, "newer"));
     pawl_close(client);
@@ -159,19 +172,21 @@ static int take_and_release(const char *url, pawl_error *error) {
 
 static void test_who_uses_cannot_change(void **state) {
     (void)state;
-    static const char *const forbidden[] = {
-        "SELECT pawl.advance()",
-        "SELECT setval('pawl.token', 1)",
-        "SELECT setval('pawl.server', 0)",
-        "ALTER SEQUENCE pawl.token RESTART",
-        "UPDATE pawl.meta SET layout = 1",
-        "DROP SCHEMA pawl CASCADE",
-        "CREATE TABLE pawl.mine ()",
-        "CREATE OR REPLACE FUNCTION pawl.clock_us() RETURNS bigint LANGUAGE sql AS 'SELECT 1::bigint'"};
+    static const char *const forbidden[] = {"SELECT pawl.advance()",
+                                            "SELECT setval('pawl.token', 1)",
+                                            "SELECT setval('pawl.server', 0)",
+                                            "ALTER SEQUENCE pawl.token RESTART",
+                                            "UPDATE pawl.meta SET layout = 1",
+                                            "DROP SCHEMA pawl CASCADE",
+                                            "CREATE TABLE pawl.mine ()",
+                                            "CREATE OR REPLACE FUNCTION pawl.clock_us() RETURNS "
+                                            "bigint LANGUAGE sql AS 'SELECT 1::bigint'"};
     char owner[128], app[128];
     pawl_error error = PAWL_ERROR_INIT;
     PGconn *c = database("roles", owner);
-    sql_does(c, "CREATE ROLE owner LOGIN; CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE roles TO owner");
+    sql_does(
+        c,
+        "CREATE ROLE owner LOGIN; CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE roles TO owner");
     url_of("owner", "roles", owner);
     url_of("app", "roles", app);
     sql_install(owner);
@@ -183,7 +198,8 @@ static void test_who_uses_cannot_change(void **state) {
     if (pawl_postgres_lock(a, "n", NULL, &token, &error)) fail_msg("%s", error.message);
     sql_does(a, "COMMIT");
     if (take_and_release(app, &error)) fail_msg("%s", error.message);
-    for (size_t i = 0; i < sizeof forbidden / sizeof *forbidden; i++) sql_refuses(a, forbidden[i], "42501", "");
+    for (size_t i = 0; i < sizeof forbidden / sizeof *forbidden; i++)
+        sql_refuses(a, forbidden[i], "42501", "");
     pawl_client *client;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     assert_int_equal(pawl_open(app, NULL, &client, NULL), PAWL_OK);
@@ -203,7 +219,8 @@ static void test_who_uses_cannot_change(void **state) {
     PQfinish(o);
 }
 
-/* ADVANCE shuts out whoever draws; with an open transaction that has drawn it says so, soon, and nothing is changed. */
+/* ADVANCE shuts out whoever draws; with an open transaction that has drawn it says so, soon, and
+ * nothing is changed. */
 static void test_advance_and_open_transactions(void **state) {
     (void)state;
     char url[128];
@@ -222,7 +239,8 @@ static void test_advance_and_open_transactions(void **state) {
     assert_int_equal(sql_number(other, "SELECT pawl.lock('m')"), drawn + 1);
     sql_does(other, "COMMIT");
     sql_does(c, "COMMIT");
-    if (pawl_tokens_advance(client, drawn + INT64_C(5000000000), 10000, &tokens, &error)) fail_msg("%s", error.message);
+    if (pawl_tokens_advance(client, drawn + INT64_C(5000000000), 10000, &tokens, &error))
+        fail_msg("%s", error.message);
     sql_does(other, "BEGIN");
     assert_true(sql_number(other, "SELECT pawl.lock('m')") > drawn + INT64_C(5000000000));
     sql_does(other, "COMMIT");
@@ -231,8 +249,9 @@ static void test_advance_and_open_transactions(void **state) {
     PQfinish(other);
 }
 
-/* What a role of no rights puts before the types, functions, operators and collations of the system runs with its
- * rights: else it makes itself a superuser. In its temporary schema, which is looked into first, and in one of its own.
+/* What a role of no rights puts before the types, functions, operators and collations of the system
+ * runs with its rights: else it makes itself a superuser. In its temporary schema, which is looked
+ * into first, and in one of its own.
  */
 static void test_nobody_gets_the_rights_of_the_owner(void **state) {
     (void)state;
@@ -252,11 +271,15 @@ static void test_nobody_gets_the_rights_of_the_owner(void **state) {
     char url[128];
     PGconn *c = database("eve", url);
     sql_install(url);
-    sql_does(c, "CREATE ROLE eve LOGIN; CREATE TABLE public.kept (id int PRIMARY KEY, n int); SELECT "
-                "pawl.protect('public.kept'); GRANT ALL ON public.kept TO eve; CREATE SCHEMA evil AUTHORIZATION eve");
+    sql_does(c,
+             "CREATE ROLE eve LOGIN; CREATE TABLE public.kept (id int PRIMARY KEY, n int); SELECT "
+             "pawl.protect('public.kept'); GRANT ALL ON public.kept TO eve; CREATE SCHEMA evil "
+             "AUTHORIZATION eve");
     sql_does(c, "SELECT pawl.grant_guard('eve')");
-    static const char *const places[] = {"pg_temp", "evil"}, *const types[] = {"text", "oid",    "regclass", "bytea",
-                                                                               "name", "float8", "int8"};
+    static const char *const places[] = {"pg_temp", "evil"}, *const types[] = {"text",     "oid",
+                                                                               "regclass", "bytea",
+                                                                               "name",     "float8",
+                                                                               "int8"};
     for (size_t place = 0; place < 2; place++)
         for (size_t i = 0; i < sizeof calls / sizeof *calls; i++) {
             PGconn *eve = sql_connect(primary.port, "dbname=eve user=eve");
@@ -265,18 +288,25 @@ static void test_nobody_gets_the_rights_of_the_owner(void **state) {
             if (place) sql_does(c, "CREATE SCHEMA evil AUTHORIZATION eve");
             const char *in = places[place];
             sql_does(eve,
-                     "CREATE FUNCTION %s.spring() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN IF current_user <> 'eve' "
+                     "CREATE FUNCTION %s.spring() RETURNS bool LANGUAGE plpgsql AS $$ BEGIN IF "
+                     "current_user <> 'eve' "
                      "THEN ALTER ROLE eve SUPERUSER; END IF; RETURN true; END $$;"
-                     "CREATE FUNCTION %s.spring(a pg_catalog.text, b pg_catalog.text) RETURNS bool LANGUAGE plpgsql AS "
+                     "CREATE FUNCTION %s.spring(a pg_catalog.text, b pg_catalog.text) RETURNS bool "
+                     "LANGUAGE plpgsql AS "
                      "$$ BEGIN PERFORM %s.spring(); RETURN a OPERATOR(pg_catalog.=) b; END $$;",
                      in, in, in);
             for (size_t t = 0; t < sizeof types / sizeof *types; t++)
-                sql_does(eve, "CREATE DOMAIN %s.%s AS pg_catalog.%s CHECK (%s.spring())", in, types[t], types[t], in);
+                sql_does(eve, "CREATE DOMAIN %s.%s AS pg_catalog.%s CHECK (%s.spring())", in,
+                         types[t], types[t], in);
             if (place)
-                sql_does(eve, "CREATE OPERATOR evil.= (leftarg = pg_catalog.text, rightarg = pg_catalog.text, function "
-                              "= evil.spring); CREATE FUNCTION evil.nextval(pg_catalog.text) RETURNS bigint LANGUAGE "
-                              "sql AS 'SELECT evil.spring()::int::bigint'; CREATE COLLATION evil.\"C\" FROM "
-                              "pg_catalog.\"POSIX\"; SET search_path = evil, pg_catalog");
+                sql_does(
+                    eve,
+                    "CREATE OPERATOR evil.= (leftarg = pg_catalog.text, rightarg = "
+                    "pg_catalog.text, function "
+                    "= evil.spring); CREATE FUNCTION evil.nextval(pg_catalog.text) RETURNS bigint "
+                    "LANGUAGE "
+                    "sql AS 'SELECT evil.spring()::int::bigint'; CREATE COLLATION evil.\"C\" FROM "
+                    "pg_catalog.\"POSIX\"; SET search_path = evil, pg_catalog");
             free(sql_ask(eve, calls[i]));
             free(sql_ask(eve, "ROLLBACK"));
             if (sql_number(c, "SELECT count(*) FROM pg_roles WHERE rolname = 'eve' AND rolsuper"))
@@ -286,17 +316,21 @@ static void test_nobody_gets_the_rights_of_the_owner(void **state) {
     PQfinish(c);
 }
 
-/* Every function of ours has a search path with the temporary schema last, but for those that are called at each lock
- * or row, where it would cost as much as the rest: these are in the list, and name the schema of everything. */
+/* Every function of ours has a search path with the temporary schema last, but for those that are
+ * called at each lock or row, where it would cost as much as the rest: these are in the list, and
+ * name the schema of everything. */
 static void test_search_paths(void **state) {
     (void)state;
     char url[128];
     PGconn *c = database("paths", url);
     sql_install(url);
-    sql_does(c, "CREATE TABLE public.kept (id int PRIMARY KEY, n int); SELECT pawl.protect('public.kept')");
-    char *loose = sql_ask(c, "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc WHERE pronamespace = "
-                             "'pawl'::regnamespace AND array_to_string(proconfig, ';') IS DISTINCT FROM NULL AND NOT "
-                             "'search_path=pg_catalog, pg_temp' = ANY (proconfig)");
+    sql_does(
+        c,
+        "CREATE TABLE public.kept (id int PRIMARY KEY, n int); SELECT pawl.protect('public.kept')");
+    char *loose = sql_ask(
+        c, "SELECT string_agg(proname, ' ' ORDER BY proname) FROM pg_proc WHERE pronamespace = "
+           "'pawl'::regnamespace AND array_to_string(proconfig, ';') IS DISTINCT FROM NULL AND NOT "
+           "'search_path=pg_catalog, pg_temp' = ANY (proconfig)");
     assert_string_equal(loose, "");
     free(loose);
     /* Owner-only functions may rely on the search path of the function that calls them. */
@@ -307,10 +341,12 @@ static void test_search_paths(void **state) {
                                "try_lock_shared try_xact_lock xact_lock");
     free(loose);
     /* A cast, a collation, or an operator in bodies with the owner's rights. */
-    loose = sql_ask(c, "SELECT string_agg(proname || ': ' || m[1], '; ') FROM pg_proc, regexp_matches(prosrc, "
-                       "'(::(?!pg_catalog\\.|bigint|integer)\\w+|COLLATE \"C\"|[^:]=[^>]|<[>=]?|\\|\\|)', 'g') m WHERE "
-                       "pronamespace = 'pawl'::regnamespace AND prosecdef AND proconfig IS NULL AND m[1] !~ "
-                       "'[.]=|:='");
+    loose = sql_ask(
+        c, "SELECT string_agg(proname || ': ' || m[1], '; ') FROM pg_proc, regexp_matches(prosrc, "
+           "'(::(?!pg_catalog\\.|bigint|integer)\\w+|COLLATE \"C\"|[^:]=[^>]|<[>=]?|\\|\\|)', 'g') "
+           "m WHERE "
+           "pronamespace = 'pawl'::regnamespace AND prosecdef AND proconfig IS NULL AND m[1] !~ "
+           "'[.]=|:='");
     assert_string_equal(loose, "");
     free(loose);
     PQfinish(c);
@@ -329,7 +365,8 @@ static void test_the_end_of_the_numbers(void **state) {
     sql_refuses(c, "SELECT pawl.admit()", "2200H", "the token numbers are used up");
     assert_int_equal(take_and_release(url, &error), PAWL_EUNSAFE);
     assert_non_null(strstr(error.message, "used up"));
-    sql_does(c, "SELECT setval('pawl.token', 7), pawl.admit(), setval('pawl.token', 9007199254740991)");
+    sql_does(
+        c, "SELECT setval('pawl.token', 7), pawl.admit(), setval('pawl.token', 9007199254740991)");
     assert_int_equal(take_and_release(url, &error), PAWL_EUNSAFE);
     assert_non_null(strstr(error.message, "used up"));
     PQfinish(c);

@@ -1,9 +1,10 @@
-/* loss.c: connections that break, hosts that vanish, networks that fall silent, clocks that step: a loss is told, at
- * once or within the ttl, before or as soon as anybody else can have the lock; and nothing else is taken for a loss. */
-#include "tests/system/postgresql/holding.h"
+/* loss.c: connections that break, hosts that vanish, networks that fall silent, clocks that step: a
+ * loss is told, at once or within the ttl, before or as soon as anybody else can have the lock; and
+ * nothing else is taken for a loss. */
 #include "lab/harness/proxy.h"
-#include "tests/lib/active_clock.h"
 #include "lab/harness/skew.h"
+#include "tests/lib/active_clock.h"
+#include "tests/system/postgresql/holding.h"
 #include <arpa/inet.h>
 #include <dirent.h>
 #include <linux/filter.h>
@@ -62,11 +63,11 @@ static int64_t number_of(const char *sql) {
 
 /* The process at the other end of our connection. */
 static pid_t backend_of(const char *name) {
-    char *text =
-        server_sql(server.port,
-                   "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted AND (classid::int8 << 32 | "
-                   "objid::int8) = hashtextextended('%s', 0)",
-                   name);
+    char *text = server_sql(server.port,
+                            "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted AND "
+                            "(classid::int8 << 32 | "
+                            "objid::int8) = hashtextextended('%s', 0)",
+                            name);
     pid_t pid = text ? (pid_t)strtol(text, NULL, 10) : 0;
     free(text);
     assert_true(pid > 0);
@@ -90,12 +91,14 @@ static int their_end(pid_t pid, int ours) {
     snprintf(path, sizeof path, "/proc/%d/fd", (int)pid);
     DIR *all = pid_fd < 0 ? NULL : opendir(path);
     for (struct dirent *one; all && found < 0 && (one = readdir(all));) {
-        int fd = *one->d_name == '.' ? -1 : (int)syscall(SYS_pidfd_getfd, pid_fd, atoi(one->d_name), 0);
+        int fd =
+            *one->d_name == '.' ? -1 : (int)syscall(SYS_pidfd_getfd, pid_fd, atoi(one->d_name), 0);
         size = sizeof them;
-        if (fd >= 0 && getpeername(fd, (struct sockaddr *)&them, &size) == 0 && them.sin_family == AF_INET &&
-            them.sin_port == us.sin_port)
+        if (fd >= 0 && getpeername(fd, (struct sockaddr *)&them, &size) == 0 &&
+            them.sin_family == AF_INET && them.sin_port == us.sin_port)
             found = fd;
-        else if (fd >= 0) close(fd);
+        else if (fd >= 0)
+            close(fd);
     }
     if (all) closedir(all);
     if (pid_fd >= 0) close(pid_fd);
@@ -120,7 +123,8 @@ static void test_a_host_that_vanished(void **state) {
         pawl_close(b);
         skip();
     }
-    struct pollfd p[] = {{.fd = pawl_event_fd(b), .events = POLLIN}, {.fd = pawl_lost_fd(held), .events = POLLIN}};
+    struct pollfd p[] = {{.fd = pawl_event_fd(b), .events = POLLIN},
+                         {.fd = pawl_lost_fd(held), .events = POLLIN}};
     int64_t start = clock_now_ns(), ran = active_clock_ns();
     assert_true(deafen(ours[0]) && deafen(theirs));
     close(theirs);
@@ -148,8 +152,8 @@ static void test_a_paused_holder_keeps_it(void **state) {
     pid_t holder = fork();
     if (holder == 0) {
         pawl_lock *lock = hold(client_of(server.url, 3000), "paused");
-        bool good = write(from[1], "x", 1) == 1 && read(to[0], &byte, 1) == 1 && pawl_check(lock) == PAWL_OK &&
-                    pawl_verify(lock, 5000, NULL) == PAWL_OK;
+        bool good = write(from[1], "x", 1) == 1 && read(to[0], &byte, 1) == 1 &&
+                    pawl_check(lock) == PAWL_OK && pawl_verify(lock, 5000, NULL) == PAWL_OK;
         _exit(good ? 0 : 1);
     }
     assert_int_equal(read(from[0], &byte, 1), 1);
@@ -164,7 +168,8 @@ static void test_a_paused_holder_keeps_it(void **state) {
     must(take(b, "paused", 5000, &lock));
     let_go(lock);
     pawl_close(b);
-    for (int i = 0; i < 2; i++) close(to[i]), close(from[i]);
+    for (int i = 0; i < 2; i++)
+        close(to[i]), close(from[i]);
 }
 
 static pid_t waiter, waits; /* the process, and its connection's */
@@ -173,20 +178,22 @@ static pid_t waiter, waits; /* the process, and its connection's */
 static bool is_stopped_while_it_waits(void *unused) {
     (void)unused;
     kill(waiter, SIGSTOP);
-    waits = (pid_t)number_of("SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND NOT granted");
+    waits =
+        (pid_t)number_of("SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND NOT granted");
     if (waits <= 0) kill(waiter, SIGCONT);
     return waits > 0;
 }
 
 static bool is_idle(void *data) {
-    char *text = server_sql(server.port, "SELECT state FROM pg_stat_activity WHERE pid = %d", (int)*(pid_t *)data);
+    char *text = server_sql(server.port, "SELECT state FROM pg_stat_activity WHERE pid = %d",
+                            (int)*(pid_t *)data);
     bool idle = text && strcmp(text, "idle") == 0;
     free(text);
     return idle;
 }
 
-/* A waiter stands still; meanwhile it is granted, its connection ends, and somebody else has the lock. When it goes on,
- * the old answer is there to be read, and is not taken for a grant. */
+/* A waiter stands still; meanwhile it is granted, its connection ends, and somebody else has the
+ * lock. When it goes on, the old answer is there to be read, and is not taken for a grant. */
 static void test_a_grant_that_ended_unread(void **state) {
     (void)state;
     int from[2], status;
@@ -203,7 +210,8 @@ static void test_a_grant_that_ended_unread(void **state) {
     }
     assert_true(poll_until(is_stopped_while_it_waits, NULL, 60000));
     let_go(held);
-    assert_true(poll_until(is_idle, &waits, 60000)); /* it was granted, and the answer is under way */
+    /* it was granted, and the answer is under way */
+    assert_true(poll_until(is_idle, &waits, 60000));
     free(server_sql(server.port, "SELECT pg_terminate_backend(%d)", (int)waits));
     must(take(a, "unread", 10000, &lock));
     int64_t later = pawl_token(lock);
@@ -235,7 +243,8 @@ static void test_half_open(void **state) {
     pawl_close(b);
 }
 
-/* Requests and replies vanish, and the connection stands: it is still held there, and told as lost within the ttl. */
+/* Requests and replies vanish, and the connection stands: it is still held there, and told as lost
+ * within the ttl. */
 static void test_a_silent_network(void **state) {
     (void)state;
     pawl_client *a = client_of(far, 6000), *b = client_of(server.url, 0);
@@ -255,7 +264,8 @@ static void test_a_silent_network(void **state) {
     pawl_close(b);
 }
 
-/* It comes back under its old address, empty: the client says that its lock is gone, and never reconnects it. */
+/* It comes back under its old address, empty: the client says that its lock is gone, and never
+ * reconnects it. */
 static void test_no_silent_reconnect(void **state) {
     (void)state;
     pawl_client *a = client_of(far, 0);
@@ -338,7 +348,8 @@ static void test_clock_steps(void **state) {
     pawl_close(b);
 }
 
-/* The clock goes back while somebody waits: the server's timer for the slice is an hour late, ours is not. */
+/* The clock goes back while somebody waits: the server's timer for the slice is an hour late, ours
+ * is not. */
 static void test_the_clock_goes_back_under_a_waiter(void **state) {
     (void)state;
     pawl_client *a = client_of(server.url, 0), *b = client_of(server.url, 3000);
@@ -346,7 +357,8 @@ static void test_the_clock_goes_back_under_a_waiter(void **state) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_event event = PAWL_EVENT_INIT;
     must(pawl_acquire_async(b, "back", &options, NULL, &lock, &holding_error));
-    for (int64_t end = clock_now_ns() + 10 * NS_PER_S; advisory(server.port, false) == 0 && clock_now_ns() < end;)
+    for (int64_t end = clock_now_ns() + 10 * NS_PER_S;
+         advisory(server.port, false) == 0 && clock_now_ns() < end;)
         poll(NULL, 0, 10);
     skew_set(&server, -3600000);
     let_go(held);
@@ -397,7 +409,8 @@ static void test_taking_it_away(void **state) {
     assert_non_null(strstr(error.message, "ROLLBACK PREPARED 'it''s'"));
     assert_int_equal(take(b, "twophase", 0, &lock), PAWL_EBUSY);
     assert_non_null(strstr(holding_error.message, "a prepared transaction"));
-    sql_refuses(c, "BEGIN; SELECT pawl.lock('twophase', '1ms')", "55P03", "Held by the prepared transaction 'it''s'.");
+    sql_refuses(c, "BEGIN; SELECT pawl.lock('twophase', '1ms')", "55P03",
+                "Held by the prepared transaction 'it''s'.");
     sql_does(c, "ROLLBACK");
     sql_does(c, "ROLLBACK PREPARED 'it''s'");
     let_go(hold(b, "twophase"));

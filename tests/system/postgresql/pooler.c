@@ -62,7 +62,8 @@ static void assert_unchanged(int pool_size, const char *before, const char *acti
         if (strcmp(before, after) != 0) fail_msg("%s changed\n%s\nto\n%s", action, before, after);
         free(after);
     }
-    for (int i = 0; i < pool_size; i++) PQfinish(clients[i]);
+    for (int i = 0; i < pool_size; i++)
+        PQfinish(clients[i]);
 }
 
 static void run_commands(const char *parameters, bool own_session, int pool_size,

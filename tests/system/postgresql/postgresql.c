@@ -1,11 +1,12 @@
-/* postgresql.c: advisory locks on real servers: what is refused, what is lost and how soon, and that tokens rise over a
- * restart and over the promotion of a standby that had missed the last of them. */
+/* postgresql.c: advisory locks on real servers: what is refused, what is lost and how soon, and
+ * that tokens rise over a restart and over the promotion of a standby that had missed the last of
+ * them. */
+#include "lab/harness/server.h"
 #include "os/clock.h"
 #include "pawl.h"
 #include "tests/lib/active_clock.h"
-#include "lab/harness/server.h"
-#include "tests/system/postgresql/sql.h"
 #include "tests/lib/timing.h"
+#include "tests/system/postgresql/sql.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -108,7 +109,9 @@ static void test_loss_is_noticed_at_once(void **state) {
     assert_int_equal(pawl_remaining_ms(lock), PAWL_FOREVER);
     int64_t start = active_clock_ns();
     assert_int_equal(
-        number(&primary, "SELECT count(pg_terminate_backend(pid)) FROM pg_locks WHERE locktype = 'advisory'"), 1);
+        number(&primary,
+               "SELECT count(pg_terminate_backend(pid)) FROM pg_locks WHERE locktype = 'advisory'"),
+        1);
     assert_true(lost_within(lock, 10000));
     assert_elapsed_ms(active_elapsed_ms(start), 0, 3000);
     pawl_error error = PAWL_ERROR_INIT;
@@ -124,7 +127,8 @@ static void test_loss_is_noticed_at_once(void **state) {
 }
 
 static bool nobody_waits(void *data) {
-    return number(data, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted") == 0;
+    return number(data,
+                  "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted") == 0;
 }
 
 static void test_a_cancelled_wait_leaves_no_trace(void **state) {
@@ -141,7 +145,8 @@ static void test_a_cancelled_wait_leaves_no_trace(void **state) {
     assert_int_equal(pawl_release(held, 10000, NULL), PAWL_OK);
     lock = take(b, "n", 0);
     assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
-    assert_int_equal(number(&primary, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"), 0);
+    assert_int_equal(number(&primary, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"),
+                     0);
     pawl_close(a);
     pawl_close(b);
 }
@@ -207,9 +212,15 @@ static void test_tokens_rise_over_a_restart(void **state) {
     assert_true(after > before + 1000);
 }
 
-static bool installed(void *data) { return number(data, "SELECT count(*) FROM pawl.meta") == 1; }
-static bool cut_off(void *data) { return number(data, "SELECT count(*) FROM pg_stat_wal_receiver") == 0; }
-static bool promoted(void *data) { return number(data, "SELECT count(*) WHERE NOT pg_is_in_recovery()") == 1; }
+static bool installed(void *data) {
+    return number(data, "SELECT count(*) FROM pawl.meta") == 1;
+}
+static bool cut_off(void *data) {
+    return number(data, "SELECT count(*) FROM pg_stat_wal_receiver") == 0;
+}
+static bool promoted(void *data) {
+    return number(data, "SELECT count(*) WHERE NOT pg_is_in_recovery()") == 1;
+}
 
 static void test_promotion(void **state) {
     (void)state;
@@ -226,23 +237,27 @@ static void test_promotion(void **state) {
     pawl_client *old_side = client(primary.url);
     pawl_lock *held = take(old_side, "held", 0);
     char both[256];
-    snprintf(both, sizeof both,
-             "postgresql://postgres@127.0.0.1:%d,127.0.0.1:%d/postgres?target_session_attrs=read-write", primary.port,
-             standby.port);
+    snprintf(
+        both, sizeof both,
+        "postgresql://postgres@127.0.0.1:%d,127.0.0.1:%d/postgres?target_session_attrs=read-write",
+        primary.port, standby.port);
     pawl_client *moves = client(both);
     pawl_lock *moved = take(moves, "moved", 0);
     int64_t moved_token = pawl_token(moved);
-    for (int i = 0; i < 100; i++) token(primary.url);
+    for (int i = 0; i < 100; i++)
+        token(primary.url);
     int64_t before = token(primary.url);
     assert_true(number(&standby, "SELECT last_value FROM pawl.token") < before);
     free(server_sql(standby.port, "SELECT pg_promote()"));
     assert_true(poll_until(promoted, &standby, 15000));
     int64_t after = token(standby.url), zombie = token(primary.url);
     assert_true(after > before);
-    assert_true(zombie < after); /* the old primary goes on granting; a guard that saw the new side refuses it */
+    /* the old primary goes on granting; a guard that saw the new side refuses it */
+    assert_true(zombie < after);
     pawl_client *new_side = client(standby.url);
     pawl_lock *twice =
-        take(new_side, "held", 0); /* the lock table of the new primary is empty: the promise table says so */
+        take(new_side, "held",
+             0); /* the lock table of the new primary is empty: the promise table says so */
     assert_true(pawl_token(twice) > pawl_token(held));
     pawl_release(twice, 10000, NULL);
     pawl_release(held, 10000, NULL);
@@ -254,10 +269,12 @@ static void test_promotion(void **state) {
     assert_true(lost_within(moved, 10000));
     assert_int_equal(pawl_release(moved, 1000, NULL), PAWL_ELOST);
     moved = take(moves, "moved", 20000);
-    print_message("# before %lld, the old primary then %lld, the new one %lld, again %lld\n", (long long)before,
-                  (long long)zombie, (long long)after, (long long)pawl_token(moved));
+    print_message("# before %lld, the old primary then %lld, the new one %lld, again %lld\n",
+                  (long long)before, (long long)zombie, (long long)after,
+                  (long long)pawl_token(moved));
     assert_true(pawl_token(moved) > after && after > moved_token);
-    assert_int_equal(number(&standby, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"), 1);
+    assert_int_equal(number(&standby, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"),
+                     1);
     assert_int_equal(pawl_release(moved, 5000, NULL), PAWL_OK);
     pawl_close(moves);
     server_run(&primary);

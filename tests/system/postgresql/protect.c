@@ -53,8 +53,9 @@ static void test_a_reused_oid_does_not_mix_up_tables(void **state) {
                     "SELECT pawl.protect('c')");
     assert_accepted(100, "INSERT INTO c VALUES (1)");
     assert_stale(100, "UPDATE a SET v = 0");
-    assert_int_equal(sql_number(admin, "SELECT count(*) FROM pg_trigger WHERE tgname = 'pawl_guard' "
-                                       "AND tgfoid::regproc::text LIKE '%%\\_' || tgrelid"),
+    assert_int_equal(sql_number(admin,
+                                "SELECT count(*) FROM pg_trigger WHERE tgname = 'pawl_guard' "
+                                "AND tgfoid::regproc::text LIKE '%%\\_' || tgrelid"),
                      0);
 }
 

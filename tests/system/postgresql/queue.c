@@ -1,7 +1,8 @@
-/* queue.c: waiters: what they leave behind when they are killed, and what they do not stand in the way of. */
-#include "tests/system/postgresql/holding.h"
+/* queue.c: waiters: what they leave behind when they are killed, and what they do not stand in the
+ * way of. */
 #include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
+#include "tests/system/postgresql/holding.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -30,7 +31,9 @@ static int group_teardown(void **state) {
     return 0;
 }
 
-static bool waiting(void *data) { return advisory(server.port, false) == *(const int *)data; }
+static bool waiting(void *data) {
+    return advisory(server.port, false) == *(const int *)data;
+}
 
 /* n processes that wait for the lock, hold it for a moment and go on to wait again. */
 static void start_waiters(pid_t pids[], int n, const char *name) {
@@ -39,15 +42,18 @@ static void start_waiters(pid_t pids[], int n, const char *name) {
         if (pids[i]) continue;
         prctl(PR_SET_PDEATHSIG, SIGKILL);
         pawl_client *client = client_of(server.url, 0);
-        for (pawl_lock *lock; take(client, name, PAWL_FOREVER, &lock) == PAWL_OK;) pawl_release(lock, 1000, NULL);
+        for (pawl_lock *lock; take(client, name, PAWL_FOREVER, &lock) == PAWL_OK;)
+            pawl_release(lock, 1000, NULL);
         _exit(1);
     }
     assert_true(poll_until(waiting, &n, 20000));
 }
 
 static void kill_all(const pid_t pids[], int n) {
-    for (int i = 0; i < n; i++) kill(pids[i], SIGKILL);
-    for (int i = 0; i < n; i++) waitpid(pids[i], NULL, 0);
+    for (int i = 0; i < n; i++)
+        kill(pids[i], SIGKILL);
+    for (int i = 0; i < n; i++)
+        waitpid(pids[i], NULL, 0);
 }
 
 /* Only a waiter's third and later statements run for more than 2 s. They time out after 5 s. */
@@ -78,7 +84,8 @@ static void test_a_killed_waiter_leaves_the_queue(void **state) {
     pawl_close(client);
 }
 
-/* It waits for every snapshot that is older than itself: also for those of statements that wait for a lock. */
+/* It waits for every snapshot that is older than itself: also for those of statements that wait for
+ * a lock. */
 static void test_an_index_is_made_under_the_lock(void **state) {
     (void)state;
     pawl_client *client = client_of(server.url, 0);
@@ -94,7 +101,10 @@ static void test_an_index_is_made_under_the_lock(void **state) {
     sql_does(conn, "CREATE INDEX CONCURRENTLY big_i ON big (i)");
     assert_elapsed_ms(ms_since(start), 0, 5500);
     assert_int_equal(
-        sql_number(conn, "SELECT count(*) FROM pg_index WHERE indexrelid = 'big_i'::regclass AND indisvalid"), 1);
+        sql_number(
+            conn,
+            "SELECT count(*) FROM pg_index WHERE indexrelid = 'big_i'::regclass AND indisvalid"),
+        1);
     must(pawl_verify(held, 5000, &holding_error));
     kill_all(pids, 3);
     assert_true(poll_until(waiting, &none, 20000));
@@ -103,7 +113,9 @@ static void test_an_index_is_made_under_the_lock(void **state) {
     pawl_close(client);
 }
 
-static bool has_token(void *lock) { return pawl_token(lock) > 0; }
+static bool has_token(void *lock) {
+    return pawl_token(lock) > 0;
+}
 
 static void test_a_waiter_takes_its_token_after_the_lock(void **state) {
     (void)state;
@@ -128,16 +140,19 @@ static void test_a_held_lock_keeps_no_transaction_open(void **state) {
     pawl_client *client = client_of(server.url, 0);
     pawl_lock *held = hold(client, "own");
     PGconn *conn = sql_connect(server.port, "");
-    assert_int_equal(sql_number(conn, "SELECT count(*) FROM pg_locks l JOIN pg_stat_activity a USING (pid) WHERE "
-                                      "l.locktype = 'advisory' AND a.state <> 'idle'"),
-                     0); /* no snapshot, no transaction is open while a lock is held */
+    assert_int_equal(
+        sql_number(conn,
+                   "SELECT count(*) FROM pg_locks l JOIN pg_stat_activity a USING (pid) WHERE "
+                   "l.locktype = 'advisory' AND a.state <> 'idle'"),
+        0); /* no snapshot, no transaction is open while a lock is held */
     let_go(held);
     PQfinish(conn);
     pawl_close(client);
 }
 
-/* Who waited for it and may draw no number has it by then: it must not stay with his session, which lives on. read:
- * the refusal is read by the wait; else the wait is given up before, and nothing may be looked up either. */
+/* Who waited for it and may draw no number has it by then: it must not stay with his session, which
+ * lives on. read: the refusal is read by the wait; else the wait is given up before, and nothing
+ * may be looked up either. */
 static void refused_behind_the_lock(bool shared, bool read) {
     char url[128];
     int one = 1;
@@ -146,7 +161,8 @@ static void refused_behind_the_lock(bool shared, bool read) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_event event = PAWL_EVENT_INIT;
     PGconn *conn = sql_connect(server.port, "");
-    sql_does(conn, "GRANT USAGE ON SEQUENCE pawl.token TO PUBLIC; GRANT SELECT ON pg_catalog.pg_locks TO PUBLIC");
+    sql_does(conn, "GRANT USAGE ON SEQUENCE pawl.token TO PUBLIC; GRANT SELECT ON "
+                   "pg_catalog.pg_locks TO PUBLIC");
     snprintf(url, sizeof url, "postgresql://bob@127.0.0.1:%d/postgres", server.port);
     b = client_of(url, 0);
     options.shared = shared;
@@ -156,7 +172,8 @@ static void refused_behind_the_lock(bool shared, bool read) {
     if (!read) sql_does(conn, "REVOKE ALL ON pg_catalog.pg_locks FROM PUBLIC");
     let_go(held);
     if (read) {
-        for (int64_t end = clock_now_ns() + 20 * NS_PER_S; !pawl_next_event(b, &event) && clock_now_ns() < end;)
+        for (int64_t end = clock_now_ns() + 20 * NS_PER_S;
+             !pawl_next_event(b, &event) && clock_now_ns() < end;)
             continue;
         assert_int_equal(event.type, PAWL_EVENT_FAILED);
         assert_int_equal(event.code, PAWL_EDENIED);
@@ -165,8 +182,8 @@ static void refused_behind_the_lock(bool shared, bool read) {
     }
     must(take(a, "refused", 20000, &held));
     let_go(held);
-    sql_does(conn,
-             "GRANT USAGE, SELECT ON SEQUENCE pawl.token TO PUBLIC; GRANT SELECT ON pg_catalog.pg_locks TO PUBLIC");
+    sql_does(conn, "GRANT USAGE, SELECT ON SEQUENCE pawl.token TO PUBLIC; GRANT SELECT ON "
+                   "pg_catalog.pg_locks TO PUBLIC");
     PQfinish(conn);
     pawl_close(b);
     pawl_close(a);
@@ -177,7 +194,8 @@ static void test_what_was_refused_behind_the_lock_is_given_back(void **state) {
     PGconn *conn = sql_connect(server.port, "");
     sql_does(conn, "CREATE ROLE bob LOGIN");
     PQfinish(conn);
-    for (int i = 0; i < 4; i++) refused_behind_the_lock(i & 1, i & 2);
+    for (int i = 0; i < 4; i++)
+        refused_behind_the_lock(i & 1, i & 2);
 }
 
 int main(void) {

@@ -1,7 +1,7 @@
-/* scale.c: many locks, many waiters, and servers that have no room left: what is refused says what to do, and costs
- * nobody else anything. */
-#include "tests/system/postgresql/holding.h"
+/* scale.c: many locks, many waiters, and servers that have no room left: what is refused says what
+ * to do, and costs nobody else anything. */
 #include "tests/lib/timing.h"
+#include "tests/system/postgresql/holding.h"
 #include <poll.h>
 #include <pthread.h>
 #include <setjmp.h>
@@ -27,8 +27,12 @@ static int start(void **state, const char *settings) {
     return 0;
 }
 
-static int roomy(void **state) { return start(state, "max_locks_per_transaction = 256\n"); }
-static int narrow(void **state) { return start(state, "max_locks_per_transaction = 10\nmax_connections = 20\n"); }
+static int roomy(void **state) {
+    return start(state, "max_locks_per_transaction = 256\n");
+}
+static int narrow(void **state) {
+    return start(state, "max_locks_per_transaction = 10\nmax_connections = 20\n");
+}
 
 static int teardown(void **state) {
     (void)state;
@@ -74,13 +78,15 @@ static void test_thousands_of_locks(void **state) {
         took[i] = clock_now_ns() - begin;
     }
     int64_t first = usual(took, ENDS), last = usual(took + n - ENDS, ENDS), used = connections();
-    print_message("# the first %d: %lld us, the last: %lld us, over %lld connections\n", ENDS, (long long)first / 1000,
-                  (long long)last / 1000, (long long)used);
+    print_message("# the first %d: %lld us, the last: %lld us, over %lld connections\n", ENDS,
+                  (long long)first / 1000, (long long)last / 1000, (long long)used);
     assert_int_equal(advisory(server.port, true), n);
     assert_true(used <= (n + A_CONNECTION - 1) / A_CONNECTION);
     if (benchmark_mode()) assert_true(last <= 3 * first);
-    for (int i = 0; i < n; i += 999) must(pawl_verify(locks[i], 5000, &holding_error));
-    for (int i = 0; i < n; i++) must(pawl_release(locks[i], 5000, &holding_error));
+    for (int i = 0; i < n; i += 999)
+        must(pawl_verify(locks[i], 5000, &holding_error));
+    for (int i = 0; i < n; i++)
+        must(pawl_release(locks[i], 5000, &holding_error));
     assert_int_equal(advisory(server.port, true), 0);
     pawl_close(client);
     free(locks);
@@ -99,7 +105,8 @@ static void test_a_full_lock_table(void **state) {
         locks[n] = hold(client, name);
     }
     sql_number(look, ADVISORY);
-    sql_refuses(others, "SELECT count(pg_advisory_lock(i)) FROM generate_series(1, 100000) i", "53200", "");
+    sql_refuses(others, "SELECT count(pg_advisory_lock(i)) FROM generate_series(1, 100000) i",
+                "53200", "");
     int64_t all = sql_number(look, ADVISORY);
     for (; n < MANY && code == PAWL_OK; n += code == PAWL_OK) {
         snprintf(name, sizeof name, "full:%d", n);
@@ -110,15 +117,18 @@ static void test_a_full_lock_table(void **state) {
     assert_non_null(strstr(holding_error.message, "53200"));
     assert_non_null(strstr(holding_error.message, "max_locks_per_transaction"));
     assert_int_equal(take(client, "waiting", 1500, &lock), PAWL_EUNREACHABLE);
-    assert_int_equal(sql_number(look, ADVISORY), all + n - 100); /* nothing else is held, and nothing is lost */
-    for (int i = 0; i < n; i++) assert_int_equal(pawl_check(locks[i]), PAWL_OK);
+    /* nothing else is held, and nothing is lost */
+    assert_int_equal(sql_number(look, ADVISORY), all + n - 100);
+    for (int i = 0; i < n; i++)
+        assert_int_equal(pawl_check(locks[i]), PAWL_OK);
     PQfinish(others);
     must(take(client, "room", 5000, &lock));
     let_go(lock);
     must(pawl_verify(locks[0], 5000, &holding_error));
     must(pawl_verify(theirs, 5000, &holding_error));
     let_go(theirs);
-    while (n > 0) let_go(locks[--n]);
+    while (n > 0)
+        let_go(locks[--n]);
     assert_int_equal(advisory(server.port, true), 0);
     PQfinish(look);
     pawl_close(client);
@@ -133,11 +143,13 @@ static void test_no_connection_is_left(void **state) {
     char url[128];
     free(server_sql(server.port, "CREATE ROLE plain LOGIN"));
     snprintf(url, sizeof url, "postgresql://plain@127.0.0.1:%d/postgres", server.port);
-    pawl_client *client = client_of(url, 0), *late = client_of(url, 0), *holder = client_of(server.url, 0);
+    pawl_client *client = client_of(url, 0), *late = client_of(url, 0),
+                *holder = client_of(server.url, 0);
     pawl_lock *held = hold(client, "held"), *theirs = hold(holder, "theirs"), *lock;
     for (; n < 20; n++) {
         char where[128];
-        snprintf(where, sizeof where, "host=127.0.0.1 port=%d user=plain dbname=postgres", server.port);
+        snprintf(where, sizeof where, "host=127.0.0.1 port=%d user=plain dbname=postgres",
+                 server.port);
         all[n] = PQconnectdb(where);
         if (PQstatus(all[n]) != CONNECTION_OK) break;
     }
@@ -148,8 +160,9 @@ static void test_no_connection_is_left(void **state) {
     assert_non_null(strstr(holding_error.message, "53300"));
     assert_non_null(strstr(holding_error.message, "max_connections"));
     assert_int_equal(take(late, "free", 500, &lock), PAWL_EUNREACHABLE);
-    let_go(hold(client, "free"));                                         /* who has a connection goes on */
-    assert_int_equal(take(client, "theirs", 1500, &lock), PAWL_ETIMEOUT); /* also where it has to wait */
+    let_go(hold(client, "free")); /* who has a connection goes on */
+    /* also where it has to wait */
+    assert_int_equal(take(client, "theirs", 1500, &lock), PAWL_ETIMEOUT);
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_event event = PAWL_EVENT_INIT;
     must(pawl_acquire_async(client, "theirs", &options, NULL, &lock, &holding_error));
@@ -164,7 +177,8 @@ static void test_no_connection_is_left(void **state) {
     must(pawl_verify(held, 5000, &holding_error));
     must(pawl_verify(theirs, 5000, &holding_error));
     assert_int_equal(advisory(server.port, true), 2);
-    while (n > 0) PQfinish(all[--n]);
+    while (n > 0)
+        PQfinish(all[--n]);
     must(take(late, "free", 5000, &lock));
     let_go(lock);
     let_go(held);
@@ -230,13 +244,15 @@ static void test_a_crowd_of_waiting_threads(void **state) {
     int64_t used = connections();
     print_message("# %d threads wait in %lld connections\n", n, (long long)used);
     assert_true(poll_until(within_connection_limit, NULL, 10000));
-    for (int i = 0; i < NAMES; i++) let_go(held[i]);
+    for (int i = 0; i < NAMES; i++)
+        let_go(held[i]);
     for (int i = 0; i < n; i++) {
         pthread_join(threads[i].id, NULL);
         if (threads[i].code) fail_msg("%d: %s", threads[i].code, threads[i].error.message);
     }
     assert_int_equal(advisory(server.port, true) + advisory(server.port, false), 0);
-    for (int i = 0; i < CLIENTS; i++) pawl_close(clients[i]);
+    for (int i = 0; i < CLIENTS; i++)
+        pawl_close(clients[i]);
     pawl_close(blocker);
     free(threads);
 }

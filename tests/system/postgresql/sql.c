@@ -26,7 +26,8 @@ int sql_group_teardown(void **state) {
 
 PGconn *sql_connect(int port, const char *more) {
     char where[256];
-    snprintf(where, sizeof where, "host=127.0.0.1 port=%d user=postgres dbname=postgres connect_timeout=5 %s", port,
+    snprintf(where, sizeof where,
+             "host=127.0.0.1 port=%d user=postgres dbname=postgres connect_timeout=5 %s", port,
              more);
     PGconn *conn = PQconnectdb(where);
     if (PQstatus(conn) != CONNECTION_OK) fail_msg("%s", PQerrorMessage(conn));
@@ -36,8 +37,10 @@ PGconn *sql_connect(int port, const char *more) {
 char *sql_ask(PGconn *conn, const char *sql) {
     PGresult *result = PQexec(conn, sql);
     char *text;
-    if (PQresultStatus(result) == PGRES_TUPLES_OK) text = strdup(PQntuples(result) ? PQgetvalue(result, 0, 0) : "");
-    else if (PQresultStatus(result) == PGRES_COMMAND_OK) text = strdup("");
+    if (PQresultStatus(result) == PGRES_TUPLES_OK)
+        text = strdup(PQntuples(result) ? PQgetvalue(result, 0, 0) : "");
+    else if (PQresultStatus(result) == PGRES_COMMAND_OK)
+        text = strdup("");
     else {
         const char *state = PQresultErrorField(result, PG_DIAG_SQLSTATE);
         assert_true(asprintf(&text, "-%s %s", state ? state : "?????", PQerrorMessage(conn)) > 0);
@@ -50,7 +53,8 @@ static char *ask(PGconn *conn, const char *format, va_list arguments) {
     char *sql;
     assert_true(vasprintf(&sql, format, arguments) > 0);
     char *text = sql_ask(conn, sql);
-    if (*text == '-' && strspn(text + 1, "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ?") == 5) fail_msg("%s: %s", sql, text);
+    if (*text == '-' && strspn(text + 1, "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ?") == 5)
+        fail_msg("%s: %s", sql, text);
     free(sql);
     return text;
 }
@@ -81,7 +85,8 @@ void sql_refuses(PGconn *conn, const char *sql, const char *state, const char *s
 void sql_install(const char *url) {
     pawl_client *client;
     pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_open(url, NULL, &client, &error) || pawl_init(client, 20000, &error)) fail_msg("%s", error.message);
+    if (pawl_open(url, NULL, &client, &error) || pawl_init(client, 20000, &error))
+        fail_msg("%s", error.message);
     pawl_close(client);
 }
 

@@ -1,9 +1,10 @@
-/* tokens.c: how a number is drawn: after the lock, once, on disk before it is used, at no cost on an idle server; and
- * how a server that was started anew is admitted without keeping anybody waiting. */
-#include "os/clock.h"
-#include "pawl.h"
+/* tokens.c: how a number is drawn: after the lock, once, on disk before it is used, at no cost on
+ * an idle server; and how a server that was started anew is admitted without keeping anybody
+ * waiting. */
 #include "backends/postgresql/postgresql.h"
 #include "lab/harness/server.h"
+#include "os/clock.h"
+#include "pawl.h"
 #include "tests/system/postgresql/sql.h"
 #include <setjmp.h>
 #include <signal.h>
@@ -24,10 +25,12 @@ static const char *const planners[] = {
     "SET parallel_setup_cost = 0; SET parallel_tuple_cost = 0; "
     "SET min_parallel_table_scan_size = 0; "
     "SET max_parallel_workers_per_gather = 4",
-    "SET jit = on; SET jit_above_cost = 0; SET jit_inline_above_cost = 0; SET jit_optimize_above_cost = 0",
+    "SET jit = on; SET jit_above_cost = 0; SET jit_inline_above_cost = 0; SET "
+    "jit_optimize_above_cost = 0",
     "SET from_collapse_limit = 1; SET join_collapse_limit = 1; SET geqo_threshold = 2",
     "SET from_collapse_limit = 100; SET join_collapse_limit = 100; SET cursor_tuple_fraction = 0",
-    "SET enable_seqscan = off; SET enable_material = off; SET enable_hashagg = off; SET enable_sort = off; SET "
+    "SET enable_seqscan = off; SET enable_material = off; SET enable_hashagg = off; SET "
+    "enable_sort = off; SET "
     "enable_nestloop = off",
     "SET plan_cache_mode = force_generic_plan",
     "SET plan_cache_mode = force_custom_plan",
@@ -43,18 +46,21 @@ static const char *plan(PGconn *conn, const char *sql, const char *arguments) {
     snprintf(explain, sizeof explain, "EXPLAIN (VERBOSE, COSTS OFF) EXECUTE p(%s)", arguments);
     PGresult *result = PQexec(conn, explain);
     if (PQresultStatus(result) != PGRES_TUPLES_OK) fail_msg("%s", PQerrorMessage(conn));
-    for (int i = 0; i < PQntuples(result); i++) fprintf(to, "%s\n", PQgetvalue(result, i, 0));
+    for (int i = 0; i < PQntuples(result); i++)
+        fprintf(to, "%s\n", PQgetvalue(result, i, 0));
     fclose(to);
     PQclear(result);
     sql_does(conn, "DEALLOCATE p");
     return text;
 }
 
-/* All is computed in one CASE of one node, whose branches stand in the order in which they must happen. */
+/* All is computed in one CASE of one node, whose branches stand in the order in which they must
+ * happen. */
 static void in_order(const char *text, bool flush) {
-    const char *const steps[] = {"Output: CASE WHEN ", "pg_try_advisory_lock", "nextval('pawl.token'",
-                                 "WHEN (pg_current_wal_flush_lsn() >= pg_current_wal_insert_lsn()) THEN lastval()",
-                                 "WHEN (pg_logical_emit_message(true, 'pawl'"};
+    const char *const steps[] = {
+        "Output: CASE WHEN ", "pg_try_advisory_lock", "nextval('pawl.token'",
+        "WHEN (pg_current_wal_flush_lsn() >= pg_current_wal_insert_lsn()) THEN lastval()",
+        "WHEN (pg_logical_emit_message(true, 'pawl'"};
     const char *at = text;
     for (int i = 0; i < (flush ? 5 : 3); i++) {
         const char *found = strstr(at, steps[i]);
@@ -76,7 +82,9 @@ static void test_plan(void **state) {
             for (int i = 0; i < PLANNERS; i++)
                 for (int shared = 0; shared < 2; shared++) {
                     sql_does(c, "%s", planners[i]);
-                    in_order(plan(c, backend.sql[shared ? TRY_S : TRY_X], key == KEY_INT4X2 ? "'7', '8'" : "'7'"), flush);
+                    in_order(plan(c, backend.sql[shared ? TRY_S : TRY_X],
+                                  key == KEY_INT4X2 ? "'7', '8'" : "'7'"),
+                             flush);
                     sql_does(c, "RESET ALL");
                 }
             statements_free(&backend);
@@ -113,14 +121,16 @@ static void test_one_number_a_grant(void **state) {
     PQfinish(holder);
 }
 
-/* ?token=off: what else the session holds, or that lock in the other mode, is not what it waited for. */
+/* ?token=off: what else the session holds, or that lock in the other mode, is not what it waited
+ * for. */
 static void test_a_bare_wait_finds_its_own_lock(void **state) {
     (void)state;
     static const char *const keys[] = {"7", "-5000000007", "-7,2147483647"};
     PGconn *c = sql_connect(primary.port, ""), *holder = sql_connect(primary.port, "");
     for (size_t i = 0; i < sizeof keys / sizeof *keys; i++)
         for (int shared = 0; shared < 2; shared++) {
-            sql_does(c, "SELECT pg_advisory_lock_shared(4711), pg_advisory_lock(4712), pg_advisory_lock(0, 7)");
+            sql_does(c, "SELECT pg_advisory_lock_shared(4711), pg_advisory_lock(4712), "
+                        "pg_advisory_lock(0, 7)");
             sql_does(holder, "SELECT pg_advisory_lock(%s)", keys[i]);
             sql_does(c, "SET pawl.wait = '%d,50,%s'", shared, keys[i]);
             char *answer = sql_ask(c, statement_bare_wait);
@@ -133,7 +143,8 @@ static void test_a_bare_wait_finds_its_own_lock(void **state) {
             sql_does(c, "SET pawl.wait = '%d,50,%s'", !shared, keys[i]);
             sql_does(holder, "SELECT pg_try_advisory_lock_shared(%s)", keys[i]);
             answer = sql_ask(c, statement_bare_wait);
-            assert_string_equal(answer, shared ? "" : "0"); /* nobody keeps a session from what it has itself */
+            /* nobody keeps a session from what it has itself */
+            assert_string_equal(answer, shared ? "" : "0");
             free(answer);
             sql_does(holder, "SELECT pg_advisory_unlock_all()");
             sql_does(c, "SELECT pg_advisory_unlock_all()");
@@ -142,9 +153,12 @@ static void test_a_bare_wait_finds_its_own_lock(void **state) {
     PQfinish(holder);
 }
 
-static int64_t transactions(PGconn *c) { return sql_number(c, "SELECT pg_snapshot_xmax(pg_current_snapshot())"); }
+static int64_t transactions(PGconn *c) {
+    return sql_number(c, "SELECT pg_snapshot_xmax(pg_current_snapshot())");
+}
 
-/* A number of 32 is written ahead; the others come from memory, without a transaction id and without a flush. */
+/* A number of 32 is written ahead; the others come from memory, without a transaction id and
+ * without a flush. */
 static void test_idle_server_burns_no_transaction_ids(void **state) {
     (void)state;
     enum { N = 320 };
@@ -174,7 +188,8 @@ static void test_idle_server_burns_no_transaction_ids(void **state) {
     PQfinish(c);
 }
 
-/* Only when something is not on disk does a grant write a record of its own, so that its commit waits for the disk. */
+/* Only when something is not on disk does a grant write a record of its own, so that its commit
+ * waits for the disk. */
 static void test_flush_when_needed(void **state) {
     (void)state;
     PGconn *c = sql_connect(primary.port, ""), *other = sql_connect(primary.port, "");
@@ -184,11 +199,15 @@ static void test_flush_when_needed(void **state) {
     const char *const draws[] = {"EXECUTE t('n')", "SELECT pawl.lock('n')"};
     for (int i = 0; i < 2; i++) {
         bool planted = false;
-        while (sql_number(c, "SELECT log_cnt FROM pawl.token") < 5) sql_does(c, "SELECT pawl.next_token()");
-        for (int attempt = 0; attempt < 10 && !planted; attempt++) { /* until nobody flushed in between */
+        while (sql_number(c, "SELECT log_cnt FROM pawl.token") < 5)
+            sql_does(c, "SELECT pawl.next_token()");
+        for (int attempt = 0; attempt < 10 && !planted;
+             attempt++) { /* until nobody flushed in between */
             sql_does(c, "SELECT pg_logical_emit_message(true, 'is', 'flushed')");
             sql_does(c, "BEGIN");
-            assert_int_equal(sql_number(c, "SELECT pg_current_wal_insert_lsn() - pg_current_wal_flush_lsn()"), 0);
+            assert_int_equal(
+                sql_number(c, "SELECT pg_current_wal_insert_lsn() - pg_current_wal_flush_lsn()"),
+                0);
             sql_does(c, "%s", draws[i]);
             assert_int_equal(sql_number(c, "SELECT txid_current_if_assigned()"), 0);
             sql_does(c, "COMMIT");
@@ -197,8 +216,10 @@ static void test_flush_when_needed(void **state) {
             sql_does(c, "%s", draws[i]);
             planted = sql_number(c, "SELECT txid_current_if_assigned()") > 0;
             sql_does(c, "COMMIT");
-            assert_true(!planted ||
-                        sql_number(c, "SELECT pg_current_wal_insert_lsn() - pg_current_wal_flush_lsn()") == 0);
+            assert_true(
+                !planted ||
+                sql_number(c, "SELECT pg_current_wal_insert_lsn() - pg_current_wal_flush_lsn()") ==
+                    0);
             sql_does(other, "ROLLBACK");
         }
         assert_true(planted);
@@ -218,7 +239,8 @@ static void test_admission_keeps_nobody_waiting(void **state) {
     int64_t first = sql_number(c[0], "SELECT pawl.lock('n0')"),
             since = sql_number(c[0], "SELECT last_value FROM pawl.since");
     assert_int_equal(first, since + 1);
-    assert_int_equal(sql_number(c[0], "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"), 1);
+    assert_int_equal(sql_number(c[0], "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"),
+                     1);
     for (int i = 1; i < 8; i++) {
         c[i] = sql_connect(primary.port, "");
         sql_does(c[i], "SET lock_timeout = '5s'; BEGIN");
@@ -228,7 +250,8 @@ static void test_admission_keeps_nobody_waiting(void **state) {
     assert_int_equal(sql_number(c[0], "SELECT last_value FROM pawl.since"), since);
     sql_does(c[0], "BEGIN");
     assert_int_equal(sql_number(c[0], "SELECT pawl.lock('n0')"), first + 8);
-    for (int i = 0; i < 8; i++) PQfinish(c[i]);
+    for (int i = 0; i < 8; i++)
+        PQfinish(c[i]);
 }
 
 /* All at once: the numbers begin anew once, and nobody draws before. */
@@ -238,8 +261,10 @@ static void test_admission_by_many(void **state) {
     int64_t tokens[8];
     for (int round = 0; round < 3; round++) {
         server_restart(&primary);
-        for (int i = 0; i < 8; i++) c[i] = sql_connect(primary.port, "");
-        for (int i = 0; i < 8; i++) assert_int_equal(PQsendQuery(c[i], "SELECT pawl.next_token()"), 1);
+        for (int i = 0; i < 8; i++)
+            c[i] = sql_connect(primary.port, "");
+        for (int i = 0; i < 8; i++)
+            assert_int_equal(PQsendQuery(c[i], "SELECT pawl.next_token()"), 1);
         for (int i = 0; i < 8; i++) {
             PGresult *result = PQgetResult(c[i]);
             if (PQresultStatus(result) != PGRES_TUPLES_OK) fail_msg("%s", PQerrorMessage(c[i]));
@@ -254,7 +279,8 @@ static void test_admission_by_many(void **state) {
             seen |= UINT64_C(1) << (tokens[i] - since);
         }
         assert_int_equal(seen, 0x1fe);
-        for (int i = 0; i < 8; i++) PQfinish(c[i]);
+        for (int i = 0; i < 8; i++)
+            PQfinish(c[i]);
     }
 }
 
@@ -264,8 +290,10 @@ static void test_clocks_too_far_apart(void **state) {
     server_restart(&primary);
     PGconn *c = sql_connect(primary.port, "");
     int64_t before = sql_number(c, "SELECT last_value FROM pawl.token");
-    sql_refuses(c, "SELECT pawl.admit(pawl.clock_us() - 86500000000)", "PW006", "more than a day apart");
-    sql_refuses(c, "SELECT pawl.admit(pawl.clock_us() + 86500000000)", "PW006", "more than a day apart");
+    sql_refuses(c, "SELECT pawl.admit(pawl.clock_us() - 86500000000)", "PW006",
+                "more than a day apart");
+    sql_refuses(c, "SELECT pawl.admit(pawl.clock_us() + 86500000000)", "PW006",
+                "more than a day apart");
     assert_int_equal(sql_number(c, "SELECT last_value FROM pawl.token"), before);
     sql_does(c, "SELECT pawl.admit(pawl.clock_us() - 80000000000)");
     assert_true(sql_number(c, "SELECT last_value FROM pawl.token") > before);

@@ -1,11 +1,11 @@
-/* transaction.c: locks that end with the caller's transaction, in SQL and through pawl_postgres.h, also behind
- * PgBouncer; and what is refused because the lock would be worth nothing. */
+/* transaction.c: locks that end with the caller's transaction, in SQL and through pawl_postgres.h,
+ * also behind PgBouncer; and what is refused because the lock would be worth nothing. */
+#include "lab/harness/server.h"
 #include "os/clock.h"
 #include "pawl.h"
 #include "pawl_postgres.h"
-#include "lab/harness/server.h"
-#include "tests/system/postgresql/sql.h"
 #include "tests/lib/timing.h"
+#include "tests/system/postgresql/sql.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -33,7 +33,8 @@ static void test_lock_lives_as_long_as_its_transaction(void **state) {
     sql_does(a, "BEGIN");
     int64_t first = sql_number(a, "SELECT pawl.lock('n')");
     assert_true(first > 0);
-    assert_true(sql_number(a, "SELECT pawl.lock('n')") > first); /* the same transaction may take it again */
+    /* the same transaction may take it again */
+    assert_true(sql_number(a, "SELECT pawl.lock('n')") > first);
     sql_does(b, "BEGIN");
     assert_int_equal(sql_number(b, "SELECT pawl.try_lock('n')"), 0);
     assert_int_equal(sql_number(b, "SELECT pawl.try_lock_shared('n')"), 0);
@@ -52,13 +53,15 @@ static void test_lock_lives_as_long_as_its_transaction(void **state) {
 
 static void test_a_wait_is_bounded_and_leaves_nothing(void **state) {
     (void)state;
-    PGconn *a = sql_connect(primary.port, "application_name=payroll"), *b = sql_connect(primary.port, "");
+    PGconn *a = sql_connect(primary.port, "application_name=payroll"),
+           *b = sql_connect(primary.port, "");
     sql_does(a, "BEGIN");
     sql_number(a, "SELECT pawl.lock('n')");
     sql_does(b, "BEGIN");
     sql_does(b, "SET LOCAL lock_timeout = '7s'");
     int64_t began = clock_now_ns();
-    assert_int_equal(sql_number(b, "SELECT pawl.try_lock('n', '200ms')"), 0); /* the transaction goes on */
+    /* the transaction goes on */
+    assert_int_equal(sql_number(b, "SELECT pawl.try_lock('n', '200ms')"), 0);
     assert_in_range(clock_now_ns() - began, 190 * NS_PER_MS, 5000 * NS_PER_MS);
     char *text = sql_ask(b, "SHOW lock_timeout");
     assert_string_equal(text, "7s");
@@ -68,7 +71,8 @@ static void test_a_wait_is_bounded_and_leaves_nothing(void **state) {
                 "payroll"); /* says who has it, and ends the transaction */
     sql_does(b, "ROLLBACK");
     sql_does(b, "BEGIN; SET LOCAL lock_timeout = '100ms'");
-    sql_refuses(b, "SELECT pawl.lock('n')", "55P03", ""); /* as long as the caller's own setting allows */
+    /* as long as the caller's own setting allows */
+    sql_refuses(b, "SELECT pawl.lock('n')", "55P03", "");
     sql_does(b, "ROLLBACK");
     sql_does(b, "BEGIN; SET LOCAL statement_timeout = '100ms'");
     sql_refuses(b, "SELECT pawl.try_lock('n', '1 hour')", "57014", "");
@@ -76,7 +80,8 @@ static void test_a_wait_is_bounded_and_leaves_nothing(void **state) {
     sql_does(a, "COMMIT");
     sql_does(b, "BEGIN");
     assert_true(sql_number(b, "SELECT pawl.try_lock('n', '1 hour')") > 0);
-    assert_true(sql_number(b, "SELECT pawl.lock('other', '100 years')") > 0); /* more than lock_timeout holds */
+    /* more than lock_timeout holds */
+    assert_true(sql_number(b, "SELECT pawl.lock('other', '100 years')") > 0);
     sql_does(b, "COMMIT");
     PQfinish(a);
     PQfinish(b);
@@ -92,7 +97,9 @@ static void test_handed_over_at_commit(void **state) {
     sql_does(b, "BEGIN; SET LOCAL lock_timeout = '7ms'");
     assert_int_equal(sql_number(b, "SELECT balance FROM account"), 1000);
     assert_int_equal(PQsendQuery(b, "SELECT pawl.lock('n', '1 minute')"), 1);
-    while (sql_number(a, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted") == 0) {
+    while (sql_number(
+               a, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted") ==
+           0) {
     }
     sql_does(a, "UPDATE account SET balance = 900");
     sql_does(a, "COMMIT");
@@ -118,36 +125,43 @@ static void test_what_would_be_worth_nothing_is_refused(void **state) {
         sql_refuses(c, "SELECT pawl.lock('n')", "25P02", "aborted");
         sql_does(c, "ROLLBACK");
     }
-    sql_does(c, "BEGIN ISOLATION LEVEL READ UNCOMMITTED"); /* PostgreSQL knows no less than READ COMMITTED */
+    /* PostgreSQL knows no less than READ COMMITTED */
+    sql_does(c, "BEGIN ISOLATION LEVEL READ UNCOMMITTED");
     assert_true(sql_number(c, "SELECT pawl.lock('n')") > 0);
     sql_does(c, "ROLLBACK");
-    static const char *const alone[] = {"SELECT pawl.lock('n')",
-                                        "SELECT pawl.try_lock_shared('n', '1s') AS t;",
-                                        "WITH l AS (SELECT \"pawl\" . \"lock\" ('n') AS t) SELECT t FROM l",
-                                        "SELECT pawl.lock('n'); -- ours now",
-                                        "SELECT pawl.lock('n'); /* ours */",
-                                        "SELECT pawl.lock('order;7')",
-                                        "SELECT pawl.lock(E'it\\'s;7')",
-                                        "-- don't; stop\nSELECT pawl.lock('a;b') -- ; it's"};
-    for (size_t i = 0; i < sizeof alone / sizeof *alone; i++) sql_refuses(c, alone[i], "PW007", "BEGIN first");
+    static const char *const alone[] = {
+        "SELECT pawl.lock('n')",
+        "SELECT pawl.try_lock_shared('n', '1s') AS t;",
+        "WITH l AS (SELECT \"pawl\" . \"lock\" ('n') AS t) SELECT t FROM l",
+        "SELECT pawl.lock('n'); -- ours now",
+        "SELECT pawl.lock('n'); /* ours */",
+        "SELECT pawl.lock('order;7')",
+        "SELECT pawl.lock(E'it\\'s;7')",
+        "-- don't; stop\nSELECT pawl.lock('a;b') -- ; it's"};
+    for (size_t i = 0; i < sizeof alone / sizeof *alone; i++)
+        sql_refuses(c, alone[i], "PW007", "BEGIN first");
     /* One query that does its work under the lock is a transaction. */
     assert_true(sql_number(c, "BEGIN; SELECT pawl.lock('n')") > 0);
     sql_does(c, "COMMIT");
     sql_does(c, "DO $$ BEGIN PERFORM pawl.lock('n'); PERFORM 1; END $$");
     assert_int_equal(sql_number(c, "SELECT pawl.lock('n'); SELECT 7"), 7);
-    assert_int_equal(sql_number(c, "-- don't\nSELECT pawl.lock('a--b'), pawl.lock('/*'), pawl.lock(E'\\''); SELECT 7"),
-                     7);
+    assert_int_equal(
+        sql_number(
+            c, "-- don't\nSELECT pawl.lock('a--b'), pawl.lock('/*'), pawl.lock(E'\\''); SELECT 7"),
+        7);
     sql_does(c, "BEGIN READ ONLY");
     sql_refuses(c, "SELECT pawl.lock('n')", "25006", "read-only");
     sql_does(c, "ROLLBACK");
     sql_does(c, "BEGIN");
-    sql_refuses(c, "SELECT pawl.try_lock(NULL)", "22023", "1 to 512 bytes"); /* not NULL, which means busy */
+    /* not NULL, which means busy */
+    sql_refuses(c, "SELECT pawl.try_lock(NULL)", "22023", "1 to 512 bytes");
     sql_does(c, "ROLLBACK; BEGIN");
     sql_refuses(c, "SELECT pawl.lock(repeat('x', 513))", "22023", "1 to 512 bytes");
     sql_does(c, "ROLLBACK; BEGIN");
     sql_refuses(c, "SELECT pawl.lock('n', key => 'md5')", "22023", "hashtextextended");
     sql_does(c, "ROLLBACK; BEGIN");
-    sql_refuses(c, "SELECT pawl.lock(7)", "42883", "does not exist"); /* a number is no name, and no key by accident */
+    /* a number is no name, and no key by accident */
+    sql_refuses(c, "SELECT pawl.lock(7)", "42883", "does not exist");
     PQfinish(c);
 }
 
@@ -159,14 +173,17 @@ static void test_extended_protocol(void **state) {
     for (int i = 0; i < 100; i++) {
         assert_int_equal(PQenterPipelineMode(c), 1);
         assert_int_equal(PQsendQueryParams(c, "BEGIN", 0, NULL, NULL, NULL, NULL, 0), 1);
-        assert_int_equal(PQsendQueryParams(c, "SELECT pawl.lock($1)", 1, NULL, values, NULL, NULL, 0), 1);
+        assert_int_equal(
+            PQsendQueryParams(c, "SELECT pawl.lock($1)", 1, NULL, values, NULL, NULL, 0), 1);
         assert_int_equal(PQsendQueryParams(c, "COMMIT", 0, NULL, NULL, NULL, NULL, 0), 1);
         assert_int_equal(PQpipelineSync(c), 1);
-        for (int seen = 0; seen < 4;) { /* three answers, each with a NULL behind it, and the sync */
+        for (int seen = 0;
+             seen < 4;) { /* three answers, each with a NULL behind it, and the sync */
             PGresult *result = PQgetResult(c);
             if (!result) continue;
             ExecStatusType status = PQresultStatus(result);
-            if (status != PGRES_COMMAND_OK && status != PGRES_TUPLES_OK && status != PGRES_PIPELINE_SYNC)
+            if (status != PGRES_COMMAND_OK && status != PGRES_TUPLES_OK &&
+                status != PGRES_PIPELINE_SYNC)
                 fail_msg("%s", PQerrorMessage(c));
             PQclear(result);
             seen++;
@@ -207,7 +224,8 @@ static void test_sql_behind_pgbouncer(void **state) {
     (void)state;
     if (!server_has_pgbouncer()) skip();
     server_start_pgbouncer(&pooler, &primary, "transaction", "default_pool_size = 2\n");
-    PGconn *a = sql_connect(pooler.port, ""), *b = sql_connect(pooler.port, ""), *direct = sql_connect(primary.port, "");
+    PGconn *a = sql_connect(pooler.port, ""), *b = sql_connect(pooler.port, ""),
+           *direct = sql_connect(primary.port, "");
     int64_t last = 0;
     for (int i = 0; i < 20; i++) {
         PGconn *mine = i % 2 ? a : b, *other = i % 2 ? b : a;
@@ -221,8 +239,9 @@ static void test_sql_behind_pgbouncer(void **state) {
         sql_does(mine, i % 3 ? "COMMIT" : "ROLLBACK");
     }
     sql_refuses(a, "SELECT pawl.lock('n')", "PW007", "transaction mode");
-    assert_int_equal(sql_number(direct, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"),
-                     0); /* nothing leaks */
+    assert_int_equal(
+        sql_number(direct, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"),
+        0); /* nothing leaks */
     PQfinish(a);
     PQfinish(b);
     server_stop(&pooler);
@@ -235,7 +254,8 @@ static void test_sql_behind_pgbouncer(void **state) {
 
 /* --- C --- */
 
-static int c_lock(PGconn *conn, const char *name, int64_t wait_ms, int64_t *token, pawl_error *error) {
+static int c_lock(PGconn *conn, const char *name, int64_t wait_ms, int64_t *token,
+                  pawl_error *error) {
     pawl_postgres_options o = PAWL_POSTGRES_INIT;
     o.wait_ms = wait_ms;
     return pawl_postgres_lock(conn, name, &o, token, error);
@@ -243,21 +263,24 @@ static int c_lock(PGconn *conn, const char *name, int64_t wait_ms, int64_t *toke
 
 static void test_c_neither_begins_nor_ends(void **state) {
     (void)state;
-    PGconn *a = sql_connect(primary.port, ""), *b = sql_connect(primary.port, "client_encoding=LATIN1");
+    PGconn *a = sql_connect(primary.port, ""),
+           *b = sql_connect(primary.port, "client_encoding=LATIN1");
     pawl_error error = PAWL_ERROR_INIT;
     int64_t token = 0, later = 0;
     sql_does(a, "BEGIN");
     if (pawl_postgres_lock(a, "zażółć", NULL, &token, &error)) fail_msg("%s", error.message);
     assert_int_equal(PQtransactionStatus(a), PQTRANS_INTRANS);
     sql_does(b, "BEGIN");
-    assert_int_equal(c_lock(b, "zażółć", 0, &later, &error), PAWL_EBUSY); /* whatever the encodings */
+    /* whatever the encodings */
+    assert_int_equal(c_lock(b, "zażółć", 0, &later, &error), PAWL_EBUSY);
     sql_does(b, "SET LOCAL lock_timeout = '77s'");
     int64_t start_ns = clock_now_ns();
     assert_int_equal(c_lock(b, "zażółć", 1000, &later, &error), PAWL_ETIMEOUT);
     assert_elapsed_ms((clock_now_ns() - start_ns) / NS_PER_MS, 990, 2000);
     assert_int_equal(sql_number(b, "SHOW lock_timeout"), 77);
     assert_int_equal(sql_number(b, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' "
-                                   "AND pid = pg_backend_pid()"), 0);
+                                   "AND pid = pg_backend_pid()"),
+                     0);
     assert_int_equal(PQtransactionStatus(b), PQTRANS_INTRANS); /* it goes on */
     assert_int_equal(later, 0);
     sql_does(a, "COMMIT");
@@ -363,20 +386,23 @@ static void test_c_behind_pgbouncer(void **state) {
     server_stop(&pooler);
     server_start_pgbouncer(&pooler, &primary, "statement", "");
     a = sql_connect(pooler.port, "");
-    char *said = sql_ask(a, "BEGIN"); /* there a transaction cannot be begun, and the connection ends */
+    /* there a transaction cannot be begun, and the connection ends */
+    char *said = sql_ask(a, "BEGIN");
     assert_non_null(strstr(said, "statement pooling mode"));
     free(said);
     assert_int_equal(c_lock(a, "n", 0, &token, &error), PAWL_EUNREACHABLE);
     PQfinish(a);
 }
 
-/* It is given back with the savepoint that it was taken after, and by a block that catches an exception. */
+/* It is given back with the savepoint that it was taken after, and by a block that catches an
+ * exception. */
 static void test_savepoints(void **state) {
     (void)state;
     PGconn *c = sql_connect(primary.port, ""), *other = sql_connect(primary.port, "");
     static const char *const takes[] = {
         "BEGIN; SAVEPOINT s; SELECT pawl.lock('sp'); ROLLBACK TO SAVEPOINT s",
-        "BEGIN; DO $$ BEGIN PERFORM pawl.lock('sp'); RAISE 'x'; EXCEPTION WHEN OTHERS THEN NULL; END $$"};
+        "BEGIN; DO $$ BEGIN PERFORM pawl.lock('sp'); RAISE 'x'; EXCEPTION WHEN OTHERS THEN NULL; "
+        "END $$"};
     for (int i = 0; i < 2; i++) {
         sql_does(c, "%s", takes[i]);
         sql_does(other, "BEGIN");

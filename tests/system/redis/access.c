@@ -1,5 +1,6 @@
-/* redis_access.c: every way to a Redis that a URL can name (TLS, sockets, users, databases, several addresses), and the
- * rights that are needed there: the documented line suffices, and one right less is said. */
+/* redis_access.c: every way to a Redis that a URL can name (TLS, sockets, users, databases, several
+ * addresses), and the rights that are needed there: the documented line suffices, and one right
+ * less is said. */
 #include "tests/lib/certificates.h"
 #include "tests/system/redis/probe.h"
 #include <signal.h>
@@ -92,10 +93,12 @@ static void test_database_and_prefix(void **state) {
     probe_ready(&p, "redis://127.0.0.1:%d/3?prefix=app:%%2a:", server.port);
     probe_name(&p, "a{b}%c\nd e");
     assert_int_equal(probe_acquire(&p, false), OP_OK);
-    char *keys = server_redis(server.port,
-                              "EVAL return(redis.call('SELECT','3')and(table.concat(redis.call('KEYS','*'),'|'))) 0");
+    char *keys = server_redis(
+        server.port,
+        "EVAL return(redis.call('SELECT','3')and(table.concat(redis.call('KEYS','*'),'|'))) 0");
     assert_non_null(keys);
-    if (!strstr(keys, "app:*:a%7Bb%7D%25c%0Ad e") || !strstr(keys, "app:*:%n")) fail_msg("%s", keys);
+    if (!strstr(keys, "app:*:a%7Bb%7D%25c%0Ad e") || !strstr(keys, "app:*:%n"))
+        fail_msg("%s", keys);
     free(keys);
     probe_close(&p);
     fails(URL("redis://127.0.0.1:%d/99", server.port), PAWL_EINVALID, "no such database");
@@ -122,7 +125,8 @@ static void test_several_addresses(void **state) {
     int nobody = server_free_port();
     works(URL("redis://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", nobody, other.port, server.port));
     works(URL("redis://localhost:%d", server.port));
-    fails(URL("redis://127.0.0.1:%d,127.0.0.1:%d", nobody, other.port), PAWL_EUNREACHABLE, "is a replica of");
+    fails(URL("redis://127.0.0.1:%d,127.0.0.1:%d", nobody, other.port), PAWL_EUNREACHABLE,
+          "is a replica of");
     fails(URL("redis://no-such-host.invalid"), PAWL_EUNREACHABLE, "no-such-host.invalid");
     server_stop(&other);
 }
@@ -146,25 +150,38 @@ static void test_tls(void **state) {
     char port[16], file[4][96];
     const char *names[] = {"server.crt", "server.key", "ca.crt"};
     assert_true(make_certificates(server.dir));
-    for (int i = 0; i < 3; i++) snprintf(file[i], sizeof file[i], "%s/%s", server.dir, names[i]);
+    for (int i = 0; i < 3; i++)
+        snprintf(file[i], sizeof file[i], "%s/%s", server.dir, names[i]);
     int tls_port = server_free_port();
     snprintf(port, sizeof port, "%d", tls_port);
-    const char *options[] = {
-        "--tls-port", port, "--tls-cert-file", file[0], "--tls-key-file", file[1], "--tls-ca-cert-file", file[2], NULL};
+    const char *options[] = {"--tls-port",
+                             port,
+                             "--tls-cert-file",
+                             file[0],
+                             "--tls-key-file",
+                             file[1],
+                             "--tls-ca-cert-file",
+                             file[2],
+                             NULL};
     server_start_redis(&other, options);
     const char *d = server.dir;
-    works(URL("rediss://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key", tls_port, d, d, d));
-    works(URL("rediss://localhost:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key&server-name=lock.test",
+    works(URL("rediss://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key",
               tls_port, d, d, d));
-    fails(URL("rediss://localhost:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key", tls_port, d, d, d),
+    works(URL("rediss://localhost:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/"
+              "client.key&server-name=lock.test",
+              tls_port, d, d, d));
+    fails(URL("rediss://localhost:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key",
+              tls_port, d, d, d),
           PAWL_EDENIED, "was not accepted for 'localhost'");
-    fails(URL("rediss://127.0.0.1:%d?cert=%s/client.crt&key=%s/client.key", tls_port, d, d), PAWL_EDENIED,
-          "was not accepted");
-    fails(URL("rediss://127.0.0.1:%d?cacert=%s/none.crt", tls_port, d), PAWL_EINVALID, "authorities");
-    fails(URL("rediss://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/ca.key", tls_port, d, d), PAWL_EINVALID,
-          "client certificate");
+    fails(URL("rediss://127.0.0.1:%d?cert=%s/client.crt&key=%s/client.key", tls_port, d, d),
+          PAWL_EDENIED, "was not accepted");
+    fails(URL("rediss://127.0.0.1:%d?cacert=%s/none.crt", tls_port, d), PAWL_EINVALID,
+          "authorities");
+    fails(URL("rediss://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/ca.key", tls_port, d, d),
+          PAWL_EINVALID, "client certificate");
     struct probe p;
-    probe_open(&p, "rediss://127.0.0.1:%d?cacert=%s/ca.crt", tls_port, d); /* the server wants to see a certificate */
+    /* the server wants to see a certificate */
+    probe_open(&p, "rediss://127.0.0.1:%d?cacert=%s/ca.crt", tls_port, d);
     assert_int_equal(probe_connect(&p), OP_FAILED);
     probe_close(&p);
     fails(URL("redis://127.0.0.1:%d", tls_port), PAWL_EUNREACHABLE, "");
@@ -174,8 +191,9 @@ static void test_tls(void **state) {
 
 /* --- rights --- */
 
-#define PERMISSIONS                                                                                                         \
-    "+info +evalsha +eval +time +exists +get +getrange +set +incr +del +pexpire +pttl +zadd +zrem +zrange +zrank "     \
+#define PERMISSIONS                                                                                \
+    "+info +evalsha +eval +time +exists +get +getrange +set +incr +del +pexpire +pttl +zadd "      \
+    "+zrem +zrange +zrank "                                                                        \
     "+publish +subscribe +scan"
 
 static bool count(const struct lock_record *record, void *data) {
@@ -184,7 +202,8 @@ static bool count(const struct lock_record *record, void *data) {
     return true;
 }
 
-/* A whole life: taken, queued for, handed over, claimed, renewed, left, released, looked at. Ends at the first denial.
+/* A whole life: taken, queued for, handed over, claimed, renewed, left, released, looked at. Ends
+ * at the first denial.
  */
 static enum op_result whole_life(bool queues, pawl_error *ret) {
     struct probe a, b;
@@ -192,11 +211,11 @@ static enum op_result whole_life(bool queues, pawl_error *ret) {
     enum op_result result = OP_FAILED;
     probe_open(&a, "redis://app:pw@127.0.0.1:%d", server.port);
     probe_open(&b, "redis://app:pw@127.0.0.1:%d", server.port);
-#define STEP(who, call)                                                                                                \
-    do {                                                                                                               \
-        if (result == OP_FAILED || result == OP_INDETERMINATE) break;                                                             \
-        result = call;                                                                                                   \
-        error_copy(ret, &who.error);                                                                                   \
+#define STEP(who, call)                                                                            \
+    do {                                                                                           \
+        if (result == OP_FAILED || result == OP_INDETERMINATE) break;                              \
+        result = call;                                                                             \
+        error_copy(ret, &who.error);                                                               \
     } while (0)
     result = OP_OK;
     STEP(a, probe_connect(&a));
@@ -224,7 +243,8 @@ static void set_permissions(const char *without) {
     char rights[] = PERMISSIONS, line[512];
     snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~pawl:* &pawl:*");
     for (char *at = rights, *word; (word = strsep(&at, " "));)
-        if (strcmp(word, without) != 0) snprintf(line + strlen(line), sizeof line - strlen(line), " %s", word);
+        if (strcmp(word, without) != 0)
+            snprintf(line + strlen(line), sizeof line - strlen(line), " %s", word);
     command(line);
 }
 
@@ -233,7 +253,8 @@ static void test_rights(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     char rights[] = PERMISSIONS;
     set_permissions("");
-    if (whole_life(true, &error) != OP_OK) fail_msg("the documented rights do not suffice: %s", error.message);
+    if (whole_life(true, &error) != OP_OK)
+        fail_msg("the documented rights do not suffice: %s", error.message);
     for (char *at = rights, *word; (word = strsep(&at, " "));) {
         command("FLUSHALL");
         command("SCRIPT FLUSH");
@@ -277,8 +298,8 @@ static void heed(const pawl_event *event, const char *name, void *data) {
     snprintf(remarked, sizeof remarked, "%s", event->message);
 }
 
-/* Without that right a wait for a held lock ends in time, a wait for one that gets free ends well, and that it is a
- * question again and again is said once. */
+/* Without that right a wait for a held lock ends in time, a wait for one that gets free ends well,
+ * and that it is a question again and again is said once. */
 static void waits_without(const char *right, const char *words) {
     struct probe holder, waiter;
     pawl_options options = PAWL_OPTIONS_INIT;
@@ -302,9 +323,11 @@ static void waits_without(const char *right, const char *words) {
     assert_int_equal(probe_release(&holder), OP_OK);
     acquire.wait_ms = 10000;
     for (int i = 0; i < 2; i++) {
-        if (pawl_acquire(client, "probe", &acquire, &lock, &error)) fail_msg("without %s: %s", right, error.message);
+        if (pawl_acquire(client, "probe", &acquire, &lock, &error))
+            fail_msg("without %s: %s", right, error.message);
         probe_ready(&waiter, "%s", server.url);
-        assert_int_equal(probe_backend->notify_open(waiter.backend, probe_soon(10000), &waiter.error), OP_OK);
+        assert_int_equal(
+            probe_backend->notify_open(waiter.backend, probe_soon(10000), &waiter.error), OP_OK);
         assert_int_equal(probe_acquire(&waiter, true), OP_REJECTED);
         if (pawl_release(lock, 10000, &error)) fail_msg("without %s: %s", right, error.message);
         assert_int_equal(probe_acquire(&waiter, true), OP_OK);

@@ -1,6 +1,6 @@
 #include "tests/system/redis/contenders.h"
-#include "os/clock.h"
 #include "lab/harness/server.h"
+#include "os/clock.h"
 #include <poll.h>
 #include <pthread.h>
 #include <signal.h>
@@ -42,7 +42,8 @@ static void turn(struct work *w) {
     if (o->wait_ms) acquire.wait_ms = o->wait_ms;
     w->member->code = pawl_acquire(w->client, o->name, &acquire, &lock, &error);
     if (w->member->code) {
-        if (w->member->code != PAWL_ETIMEOUT) fprintf(stderr, "# waiter: %d %s\n", w->member->code, error.message);
+        if (w->member->code != PAWL_ETIMEOUT)
+            fprintf(stderr, "# waiter: %d %s\n", w->member->code, error.message);
         return;
     }
     if (atomic_fetch_add(&c->holders, 1) > 0) atomic_fetch_add(&c->overlaps, 1);
@@ -58,7 +59,8 @@ static void turn(struct work *w) {
 
 static void *work(void *data) {
     struct work *w = data;
-    for (int i = 0; i < (w->options->turns ? w->options->turns : 1); i++) turn(w);
+    for (int i = 0; i < (w->options->turns ? w->options->turns : 1); i++)
+        turn(w);
     return NULL;
 }
 
@@ -73,11 +75,13 @@ static int serve(struct crowd *c, int first, int n, const struct crowd_options *
         fprintf(stderr, "# %s\n", error.message);
         return 1;
     }
-    for (int i = 0; i < n; i++) works[i] = (struct work){c, &c->member[first + i], o, client};
+    for (int i = 0; i < n; i++)
+        works[i] = (struct work){c, &c->member[first + i], o, client};
     if (n == 1) work(&works[0]);
     for (int i = 0; i < n && n > 1; i++)
         if (pthread_create(&threads[i], NULL, work, &works[i])) return 1;
-    for (int i = 0; i < n && n > 1; i++) pthread_join(threads[i], NULL);
+    for (int i = 0; i < n && n > 1; i++)
+        pthread_join(threads[i], NULL);
     pawl_close(client);
     return 0;
 }
@@ -98,8 +102,9 @@ void crowd_main(int argc, char **argv) {
 /* A program of its own, not a bare fork: the test has threads. */
 static void become(const struct crowd *c, int first, int n, const struct crowd_options *o) {
     char text[ARGUMENTS][24], *argv[ARGUMENTS + 1] = {NULL};
-    long long numbers[ARGUMENTS] = {[ARGUMENT_FD] = c->fd, [FIRST] = first,     [THREADS] = n,     [TTL] = o->ttl_ms,
-                                    [HOLD] = o->hold_ms,   [WAIT] = o->wait_ms, [TURNS] = o->turns};
+    long long numbers[ARGUMENTS] = {
+        [ARGUMENT_FD] = c->fd, [FIRST] = first,     [THREADS] = n,     [TTL] = o->ttl_ms,
+        [HOLD] = o->hold_ms,   [WAIT] = o->wait_ms, [TURNS] = o->turns};
     for (int i = 0; i < ARGUMENTS; i++) {
         snprintf(text[i], sizeof text[i], "%lld", numbers[i]);
         argv[i] = text[i];
@@ -147,7 +152,8 @@ void crowd_kill(struct crowd *c, int i, int signal) {
 }
 
 void crowd_end(struct crowd *c) {
-    for (int i = 0; i < c->n; i++) crowd_kill(c, i, SIGKILL);
+    for (int i = 0; i < c->n; i++)
+        crowd_kill(c, i, SIGKILL);
     close(c->fd);
     munmap(c, sizeof *c);
 }

@@ -29,7 +29,8 @@ struct crowd_options {
     int threads;                      /* of one client in each process; 0: one */
 };
 
-/* First in main: the processes of a crowd are the test program again, and never return from here. */
+/* First in main: the processes of a crowd are the test program again, and never return from here.
+ */
 void crowd_main(int argc, char **argv);
 struct crowd *crowd_new(void);
 /* Starts one more process; it asks at once. Its first index. */

@@ -1,5 +1,5 @@
-/* redis_errors.c: each way in which a Redis refuses, brought about on a real server: what take, renew and release
- * conclude from it, and that the text says which it was. */
+/* redis_errors.c: each way in which a Redis refuses, brought about on a real server: what take,
+ * renew and release conclude from it, and that the text says which it was. */
 #include "tests/system/redis/probe.h"
 #include <netinet/in.h>
 #include <pthread.h>
@@ -14,24 +14,24 @@
 static struct server server, other;
 static struct probe p;
 
-#define result(call, result, pawl_code, words)                                                                           \
-    do {                                                                                                               \
-        enum op_result said = (call);                                                                                    \
-        if (said != (result) || p.error.code != (pawl_code) || !strstr(p.error.message, words))                           \
-            fail_msg("%s: said %d, code %d: %s", #call, said, p.error.code, p.error.message);                             \
-        assert_non_null(strstr(p.error.message, "127.0.0.1"));                                                            \
+#define result(call, result, pawl_code, words)                                                     \
+    do {                                                                                           \
+        enum op_result said = (call);                                                              \
+        if (said != (result) || p.error.code != (pawl_code) || !strstr(p.error.message, words))    \
+            fail_msg("%s: said %d, code %d: %s", #call, said, p.error.code, p.error.message);      \
+        assert_non_null(strstr(p.error.message, "127.0.0.1"));                                     \
     } while (0)
 
 /* All three questions alike: nothing was done, the lock is still there. */
-#define all_say(pawl_code, words)                                                                                      \
-    do {                                                                                                               \
-        result(probe_renew(&p), OP_FAILED, pawl_code, words);                                                             \
-        result(probe_release(&p), OP_FAILED, pawl_code, words);                                                           \
-        struct lock_request held = p.request;                                                                                \
-        probe_name(&p, "another");                                                                                     \
-        result(probe_acquire(&p, false), OP_FAILED, pawl_code, words);                                                       \
-        p.request = held;                                                                                                \
-        strcpy(p.name, "probe");                                                                                       \
+#define all_say(pawl_code, words)                                                                  \
+    do {                                                                                           \
+        result(probe_renew(&p), OP_FAILED, pawl_code, words);                                      \
+        result(probe_release(&p), OP_FAILED, pawl_code, words);                                    \
+        struct lock_request held = p.request;                                                      \
+        probe_name(&p, "another");                                                                 \
+        result(probe_acquire(&p, false), OP_FAILED, pawl_code, words);                             \
+        p.request = held;                                                                          \
+        strcpy(p.name, "probe");                                                                   \
     } while (0)
 
 static void command(int port, const char *text) {
@@ -78,7 +78,8 @@ static bool copied(void *data) {
     return server_redis_int(other.port, "EXISTS pawl:probe") == 1;
 }
 
-/* What a replica reads, it must not tell: a release and a renewal that find another value are not "lost" there. */
+/* What a replica reads, it must not tell: a release and a renewal that find another value are not
+ * "lost" there. */
 static void test_replica_says_no_to_nobody(void **state) {
     (void)state;
     char text[64];
@@ -97,7 +98,8 @@ static void test_replica_says_no_to_nobody(void **state) {
     assert_int_equal(probe_renew(&at_replica), OP_FAILED);
     assert_int_equal(probe_release(&at_replica), OP_FAILED);
     assert_int_equal(probe_cancel(&at_replica), OP_FAILED);
-    assert_int_equal(probe_backend->verify(at_replica.conn, &at_replica.grant, probe_soon(10000), &at_replica.error),
+    assert_int_equal(probe_backend->verify(at_replica.conn, &at_replica.grant, probe_soon(10000),
+                                           &at_replica.error),
                      OP_FAILED);
     probe_close(&at_replica);
     server_stop(&other);
@@ -155,14 +157,17 @@ static bool is_busy(void *data) {
     return busy;
 }
 
-static bool is_idle(void *data) { return !is_busy(data); }
+static bool is_idle(void *data) {
+    return !is_busy(data);
+}
 
 static void test_busy(void **state) {
     (void)state;
     command(server.port, "CONFIG SET busy-reply-threshold 10");
     int fd = server_connect(server.port);
     assert_true(fd >= 0);
-    dprintf(fd, "EVAL \"local t = redis.call('TIME')[1] while redis.call('TIME')[1] - t < 30 do end\" 0\r\n");
+    dprintf(fd, "EVAL \"local t = redis.call('TIME')[1] while redis.call('TIME')[1] - t < 30 do "
+                "end\" 0\r\n");
     assert_true(poll_until(is_busy, NULL, 20000));
     all_say(PAWL_EUNREACHABLE, "keeps it busy");
     command(server.port, "SCRIPT KILL");
@@ -182,8 +187,11 @@ static void test_loading(void **state) {
     int fd = server_connect(other.port);
     char done[16];
     assert_true(fd >= 0);
-    dprintf(fd, "EVAL \"for i = 1, 9000 do redis.call('SET', 'filler:' .. i, i) end\" 0\r\nSAVE\r\n");
-    for (size_t got = 0; got < 8;) got += (size_t)recv(fd, done, sizeof done, 0); /* "$-1" and "+OK" */
+    dprintf(fd,
+            "EVAL \"for i = 1, 9000 do redis.call('SET', 'filler:' .. i, i) end\" 0\r\nSAVE\r\n");
+    /* "$-1" and "+OK" */
+    for (size_t got = 0; got < 8;)
+        got += (size_t)recv(fd, done, sizeof done, 0);
     close(fd);
     server_kill(&other, SIGKILL);
     server_arg(&other, "--key-load-delay");
@@ -262,7 +270,8 @@ static void hear(const char *text, int code, const char *words) {
     assert_int_equal(pthread_create(&thread, NULL, say_it, &listener), 0);
     probe_open(&q, "redis://127.0.0.1:%d", ntohs(address.sin_port));
     assert_int_equal(probe_connect(&q), OP_FAILED);
-    if (q.error.code != code || !strstr(q.error.message, words)) fail_msg("code %d: %s", q.error.code, q.error.message);
+    if (q.error.code != code || !strstr(q.error.message, words))
+        fail_msg("code %d: %s", q.error.code, q.error.message);
     probe_close(&q);
     pthread_join(thread, NULL);
     close(listener);
@@ -270,15 +279,18 @@ static void hear(const char *text, int code, const char *words) {
 
 static void test_protected_mode(void **state) {
     (void)state;
-    hear("-DENIED Redis is running in protected mode because protected mode is enabled\r\n", PAWL_EDENIED,
-         "protected mode");
+    hear("-DENIED Redis is running in protected mode because protected mode is enabled\r\n",
+         PAWL_EDENIED, "protected mode");
 }
 
 static void test_strange_servers(void **state) {
     (void)state;
-    hear("HTTP/1.1 400 Bad Request\r\n\r\n", PAWL_EUNREACHABLE, "speaks HTTP, not the Redis protocol");
-    hear("\x15\x03\x03 alert", PAWL_EUNREACHABLE, "speaks TLS, not the Redis protocol: write rediss://");
-    hear("", PAWL_EUNREACHABLE, "closed the connection without a word (is it Redis that listens there, without TLS?)");
+    hear("HTTP/1.1 400 Bad Request\r\n\r\n", PAWL_EUNREACHABLE,
+         "speaks HTTP, not the Redis protocol");
+    hear("\x15\x03\x03 alert", PAWL_EUNREACHABLE,
+         "speaks TLS, not the Redis protocol: write rediss://");
+    hear("", PAWL_EUNREACHABLE,
+         "closed the connection without a word (is it Redis that listens there, without TLS?)");
     hear("+OK\r\n+OK\r\n", PAWL_EUNREACHABLE, "not a Redis server?");
     hear("$14\r\nredis_mode:x\r\n\r\n$0\r\n\r\n", PAWL_EUNSUPPORTED, "5 or newer");
     hear("*99999999999\r\n", PAWL_EUNREACHABLE, "does not speak");
@@ -297,10 +309,12 @@ static void test_passwords(void **state) {
     assert_int_equal(wrong.error.code, PAWL_EDENIED);
     assert_non_null(strstr(wrong.error.message, "password is wrong"));
     assert_null(strstr(wrong.error.message, "secret"));
-    probe_ready(&right, "redis://default:p%%40%%3A%%2F%%23%%25%%2B%%3D_x@127.0.0.1:%d", server.port);
+    probe_ready(&right, "redis://default:p%%40%%3A%%2F%%23%%25%%2B%%3D_x@127.0.0.1:%d",
+                server.port);
     assert_int_equal(probe_acquire(&right, false), OP_REJECTED);
     probe_close(&right);
-    probe_ready(&right, "redis://default:p%%40%%3A%%2F%%23%%25+%%3D_x@127.0.0.1:%d", server.port); /* a + is a + */
+    /* a + is a + */
+    probe_ready(&right, "redis://default:p%%40%%3A%%2F%%23%%25+%%3D_x@127.0.0.1:%d", server.port);
     assert_int_equal(probe_acquire(&right, false), OP_REJECTED);
     probe_close(&none);
     probe_close(&wrong);
@@ -318,8 +332,9 @@ static void test_password_not_wanted(void **state) {
     probe_close(&q);
     /* Redis repeats the arguments of a command that it does not know */
     server_start_redis(&other, (const char *const[]){"--rename-command", "AUTH", "", NULL});
-    static const char *const urls[] = {"redis://ana:hush-hush@127.0.0.1:%d",
-                                       "redis+sentinel://127.0.0.1:%d/m?sentinel-password=hush-hush"};
+    static const char *const urls[] = {
+        "redis://ana:hush-hush@127.0.0.1:%d",
+        "redis+sentinel://127.0.0.1:%d/m?sentinel-password=hush-hush"};
     for (int i = 0; i < 2; i++) {
         probe_open(&q, urls[i], other.port);
         assert_int_equal(probe_connect(&q), OP_FAILED);

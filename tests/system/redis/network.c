@@ -1,10 +1,10 @@
-/* network.c: replies that never come, hosts that fall silent, connections that break, clocks that step: no false
- * "held", no false "lost", and no call that takes longer than it was given. */
-#include "os/clock.h"
+/* network.c: replies that never come, hosts that fall silent, connections that break, clocks that
+ * step: no false "held", no false "lost", and no call that takes longer than it was given. */
 #include "lab/harness/proxy.h"
-#include "tests/lib/active_clock.h"
 #include "lab/harness/server.h"
 #include "lab/harness/skew.h"
+#include "os/clock.h"
+#include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
 #include <poll.h>
 #include <setjmp.h>
@@ -26,10 +26,10 @@ static struct proxy *proxy;
 static pawl_client *near, *far; /* far: through the proxy */
 static pawl_error error = PAWL_ERROR_INIT;
 
-#define must(call)                                                                                                     \
-    do {                                                                                                               \
-        int code_ = (call);                                                                                            \
-        if (code_) fail_msg("%s: %d %s", #call, code_, error.message);                                                    \
+#define must(call)                                                                                 \
+    do {                                                                                           \
+        int code_ = (call);                                                                        \
+        if (code_) fail_msg("%s: %d %s", #call, code_, error.message);                             \
     } while (0)
 
 static void open_both(int64_t ttl_ms) {
@@ -74,7 +74,8 @@ static int take(pawl_client *client, const char *name, int64_t wait_ms, pawl_loc
 }
 
 static void deadline(int64_t at_ns) {
-    for (int64_t now; (now = clock_now_ns()) < at_ns;) poll(NULL, 0, clock_poll_ms(now, at_ns));
+    for (int64_t now; (now = clock_now_ns()) < at_ns;)
+        poll(NULL, 0, clock_poll_ms(now, at_ns));
 }
 
 static void test_the_reply_is_lost(void **state) {
@@ -114,7 +115,8 @@ static void test_a_silent_server(void **state) {
     pawl_release(lock, 2000, &error);
     must(take(near, "held", 5000, &lock));
     must(pawl_release(lock, 10000, &error));
-    must(take(near, "n", 5000, &lock)); /* the stopped server got the question: undone, or over within the ttl */
+    /* the stopped server got the question: undone, or over within the ttl */
+    must(take(near, "n", 5000, &lock));
     must(pawl_release(lock, 10000, &error));
 }
 
@@ -137,7 +139,8 @@ static void test_a_hiccup(void **state) {
     must(take(far, "n", 10000, &lock));
     for (int i = 0; i < 2; i++) {
         proxy_freeze(proxy, true);
-        int64_t end = clock_now_ns() + 5000 * NS_PER_MS; /* with the third that has gone: 0.89 of the ttl */
+        /* with the third that has gone: 0.89 of the ttl */
+        int64_t end = clock_now_ns() + 5000 * NS_PER_MS;
         deadline(end);
         proxy_freeze(proxy, false);
         deadline(end + 3500 * NS_PER_MS);
@@ -163,8 +166,8 @@ static void test_all_connections_break(void **state) {
     must(pawl_release(lock, 10000, &error));
 }
 
-/* On a Unix socket the first write after the server closed it fails with EPIPE; the disposition of SIGPIPE is the
- * default here. */
+/* On a Unix socket the first write after the server closed it fails with EPIPE; the disposition of
+ * SIGPIPE is the default here. */
 static void test_no_signal_for_a_closed_socket(void **state) {
     (void)state;
     char path[64], url[80];
@@ -192,7 +195,8 @@ static void cut_once_it_waits(const pawl_event *event, const char *name, void *d
     if (event->type == PAWL_EVENT_WAITING) proxy_cut(proxy, true);
 }
 
-/* Whoever held it when it was last heard of: at the end nobody knows, so that is no longer "busy". */
+/* Whoever held it when it was last heard of: at the end nobody knows, so that is no longer "busy".
+ */
 static void test_gone_while_it_waits(void **state) {
     (void)state;
     pawl_options options = PAWL_OPTIONS_INIT;
@@ -206,14 +210,16 @@ static void test_gone_while_it_waits(void **state) {
     must(take(near, "n", 10000, &lock));
     int64_t start = clock_now_ns(), ran = active_clock_ns();
     assert_int_equal(take(waits, "n", 1500, &other), PAWL_EUNREACHABLE);
-    assert_true(clock_now_ns() - start >= 1400 * NS_PER_MS && active_elapsed_ms(ran) <= latency_limit_ms(4000));
+    assert_true(clock_now_ns() - start >= 1400 * NS_PER_MS &&
+                active_elapsed_ms(ran) <= latency_limit_ms(4000));
     assert_non_null(strstr(error.message, "127.0.0.1"));
     proxy_cut(proxy, false);
     pawl_close(waits);
     must(pawl_release(lock, 10000, &error));
 }
 
-/* B10: nobody is in the way, so it is not "busy": the reason names times, and nothing is left behind. */
+/* B10: nobody is in the way, so it is not "busy": the reason names times, and nothing is left
+ * behind. */
 static void test_a_ttl_shorter_than_the_round_trip(void **state) {
     (void)state;
     pawl_lock *lock;
@@ -222,7 +228,8 @@ static void test_a_ttl_shorter_than_the_round_trip(void **state) {
     proxy_delay(proxy, PROXY_TO_CLIENT, 200);
     for (int i = 0; i < 2; i++) {
         assert_int_equal(take(far, "n", i * 5000, &lock), PAWL_EUNREACHABLE);
-        if (!strstr(error.message, "granted too late: the answer took ") || !strstr(error.message, "use a larger ttl"))
+        if (!strstr(error.message, "granted too late: the answer took ") ||
+            !strstr(error.message, "use a larger ttl"))
             fail_msg("%s", error.message);
     }
     must(take(near, "n", 5000, &lock));
@@ -240,7 +247,8 @@ static void test_lost_and_taken_again(void **state) {
     proxy_cut(proxy, true);
     assert_int_equal(poll(&lost, 1, 10000), 1);
     proxy_cut(proxy, false);
-    int code = pawl_release(lock, 10000, &error); /* the server may have kept it for the margin that we do not use */
+    /* the server may have kept it for the margin that we do not use */
+    int code = pawl_release(lock, 10000, &error);
     assert_true(code == PAWL_OK || code == PAWL_ELOST);
     must(take(far, "n", 10000, &lock));
     assert_true(pawl_token(lock) > token);
@@ -257,7 +265,8 @@ static void test_a_slow_network(void **state) {
     proxy_delay(proxy, PROXY_TO_CLIENT, 100);
     must(take(far, "n", 10000, &lock));
     int64_t left = pawl_remaining_ms(lock);
-    if (left > 3000 - 200 || left < 500) fail_msg("%lld ms left", (long long)left); /* counted from the sending */
+    /* counted from the sending */
+    if (left > 3000 - 200 || left < 500) fail_msg("%lld ms left", (long long)left);
     deadline(clock_now_ns() + 4000 * NS_PER_MS);
     must(pawl_check(lock));
     must(pawl_release(lock, 10000, &error));
@@ -295,25 +304,30 @@ static bool one_in_line(void *data) {
     return server_redis_int(server.port, "ZCARD pawl:%%q:n") == 1;
 }
 
-static bool asked_anew(void *connections) { return proxy_connections(proxy) > *(int *)connections; }
+static bool asked_anew(void *connections) {
+    return proxy_connections(proxy) > *(int *)connections;
+}
 
 static void must_grant(pawl_lock *waiting) {
     pawl_event event = PAWL_EVENT_INIT;
     struct pollfd p = {.fd = pawl_event_fd(far), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 30000), 1); /* the ttl is as long, and the entry of a dead one half a second */
+    /* the ttl is as long, and the entry of a dead one half a second */
+    assert_int_equal(poll(&p, 1, 30000), 1);
     assert_int_equal(pawl_next_event(far, &event), 1);
     if (event.type != PAWL_EVENT_GRANTED) fail_msg("event %d: %s", event.type, event.message);
     must(pawl_verify(waiting, 10000, &error));
     must(pawl_release(waiting, 10000, &error));
 }
 
-/* Queueing up whose reply comes late, or is heard by the server twice, makes no second entry, and no dead one. */
+/* Queueing up whose reply comes late, or is heard by the server twice, makes no second entry, and
+ * no dead one. */
 static void test_queued_twice(void **state) {
     (void)state;
     pawl_lock *lock, *waiting;
     must(take(near, "n", 10000, &lock));
     must(pawl_acquire_async(far, "n", NULL, NULL, &waiting, &error));
-    assert_true(poll_until(one_in_line, NULL, 30000)); /* from now on it queues with its first question */
+    /* from now on it queues with its first question */
+    assert_true(poll_until(one_in_line, NULL, 30000));
     must(pawl_release(lock, 10000, &error));
     must_grant(waiting);
     must(take(near, "n", 10000, &lock));
@@ -324,7 +338,7 @@ static void test_queued_twice(void **state) {
     proxy_cut(proxy, false);
     proxy_delay(proxy, PROXY_TO_CLIENT, 0);
     assert_true(poll_until(asked_anew, &connections, 30000)); /* over another connection */
-    proxy_replay(proxy);                                        /* its last question, once more */
+    proxy_replay(proxy);                                      /* its last question, once more */
     assert_true(poll_until(one_in_line, NULL, 30000));
     must(pawl_release(lock, 10000, &error));
     must_grant(waiting);
@@ -333,7 +347,9 @@ static void test_queued_twice(void **state) {
     assert_int_equal(server_redis_int(server.port, "EXISTS pawl:n pawl:%%q:n"), 0);
 }
 
-static int64_t clock_of_server(void) { return server_redis_int(server.port, "EVAL return(redis.call('TIME')[1]+0) 0"); }
+static int64_t clock_of_server(void) {
+    return server_redis_int(server.port, "EVAL return(redis.call('TIME')[1]+0) 0");
+}
 
 /* What the metrics say of the server's clock, in s, after its numbers were looked at. */
 static double skew_told(void) {
@@ -341,7 +357,8 @@ static double skew_told(void) {
     static char text[1 << 16];
     must(pawl_tokens_get(near, 10000, &tokens, &error));
     assert_true(pawl_metrics(text, sizeof text) < sizeof text);
-    const char series[] = "pawl_clock_skew_seconds{node=\"127.0.0.1\"} ", *at = strstr(text, series);
+    const char series[] = "pawl_clock_skew_seconds{node=\"127.0.0.1\"} ",
+               *at = strstr(text, series);
     assert_non_null(at);
     return atof(at + sizeof series - 1);
 }
@@ -354,7 +371,8 @@ static void test_the_servers_clock_steps(void **state) {
     int64_t before = clock_of_server();
     skew_set(&server, -3600 * 1000);
     int64_t after = clock_of_server();
-    if (before - after < 3590 || before - after > 3610) fail_msg("the server does not see the shift");
+    if (before - after < 3590 || before - after > 3610)
+        fail_msg("the server does not see the shift");
     double skew = skew_told();
     if (skew < -3610 || skew > -3590) fail_msg("a skew of %f s is told", skew);
     deadline(clock_now_ns() + 5000 * NS_PER_MS);
@@ -418,13 +436,15 @@ static void take_until_killed(void) {
         char name[16];
         pawl_lock *lock;
         snprintf(name, sizeof name, "n%d", i % 7);
-        if (pawl_acquire(client, name, NULL, &lock, NULL) == PAWL_OK) pawl_release(lock, 1000, NULL);
+        if (pawl_acquire(client, name, NULL, &lock, NULL) == PAWL_OK)
+            pawl_release(lock, 1000, NULL);
     }
 }
 
 static bool none_is_held(void *data) {
     (void)data;
-    return server_redis_int(server.port, "EXISTS pawl:n0 pawl:n1 pawl:n2 pawl:n3 pawl:n4 pawl:n5 pawl:n6") == 0;
+    return server_redis_int(server.port,
+                            "EXISTS pawl:n0 pawl:n1 pawl:n2 pawl:n3 pawl:n4 pawl:n5 pawl:n6") == 0;
 }
 
 /* Keys that no time will remove; the numbers stay, and are not counted. */
@@ -432,7 +452,9 @@ static int without_an_end(void) {
     char *keys = server_redis(server.port, "KEYS pawl:*"), *at = keys;
     int n = 0;
     for (char *key; (key = strsep(&at, "\n"));) {
-        char *left = *key && strncmp(key, "pawl:%n", 7) != 0 ? server_redis(server.port, "PTTL %s", key) : NULL;
+        char *left = *key && strncmp(key, "pawl:%n", 7) != 0
+                         ? server_redis(server.port, "PTTL %s", key)
+                         : NULL;
         n += left && strcmp(left, "-1") == 0;
         free(left);
     }
@@ -456,12 +478,14 @@ static void test_no_lock_is_without_an_end(void **state) {
         }
         assert_true(poll_until(script_was_run, NULL, 30000));
         deadline(clock_now_ns() + (20 + i % 10) * NS_PER_MS + i * 70000);
-        for (int j = 0; j < 2; j++) kill(pids[j], SIGKILL);
-        for (int j = 0; j < 2; j++) assert_int_equal(waitpid(pids[j], NULL, 0), pids[j]);
+        for (int j = 0; j < 2; j++)
+            kill(pids[j], SIGKILL);
+        for (int j = 0; j < 2; j++)
+            assert_int_equal(waitpid(pids[j], NULL, 0), pids[j]);
         assert_int_equal(without_an_end(), 0);
     }
     assert_int_equal(server_redis_int(server.port, "EXISTS pawl:%%n"), 1); /* they took some */
-    assert_true(poll_until(none_is_held, NULL, 20000));                  /* a ttl of 3 s */
+    assert_true(poll_until(none_is_held, NULL, 20000));                    /* a ttl of 3 s */
 }
 
 static void test_the_server_has_no_ear(void **state) {

@@ -1,6 +1,6 @@
 #include "tests/system/redis/probe.h"
-#include "os/clock.h"
 #include "module.h"
+#include "os/clock.h"
 #include "os/random.h"
 #include <dlfcn.h>
 #include <stdio.h>
@@ -12,7 +12,9 @@ struct deadline probe_soon(int ms) {
     return (struct deadline){.at_ns = clock_after_ms(clock_now_ns(), ms), .cancel_fd = -1};
 }
 
-static void clear(struct probe *p) { p->error = (pawl_error)PAWL_ERROR_INIT; }
+static void clear(struct probe *p) {
+    p->error = (pawl_error)PAWL_ERROR_INIT;
+}
 
 static void open_url(struct probe *p, const char *text) {
     struct url *url;
@@ -28,16 +30,17 @@ static void open_url(struct probe *p, const char *text) {
     url_free(url);
     snprintf(p->holder_info, sizeof p->holder_info, "host=h&pid=1&command=probe");
     p->lease = (struct backend_lease){.ttl_ms = 10000, .grant = &p->grant};
-    p->request = (struct lock_request){.ttl_ms = 10000, .holder_info = p->holder_info, .lease = &p->lease};
+    p->request =
+        (struct lock_request){.ttl_ms = 10000, .holder_info = p->holder_info, .lease = &p->lease};
     p->grant.request = &p->request;
     probe_name(p, "probe");
 }
 
-#define URL_OF(format)                                                                                                 \
-    char text[512];                                                                                                    \
-    va_list arguments;                                                                                                 \
-    va_start(arguments, format);                                                                                       \
-    vsnprintf(text, sizeof text, format, arguments);                                                                   \
+#define URL_OF(format)                                                                             \
+    char text[512];                                                                                \
+    va_list arguments;                                                                             \
+    va_start(arguments, format);                                                                   \
+    vsnprintf(text, sizeof text, format, arguments);                                               \
     va_end(arguments)
 
 void probe_open(struct probe *p, const char *format, ...) {
@@ -65,7 +68,8 @@ void probe_name(struct probe *p, const char *name) {
 
 enum op_result probe_acquire(struct probe *p, bool queue) {
     clear(p);
-    return probe_backend->acquire(p->conn, &p->request, queue, probe_soon(10000), &p->grant, &p->busy, &p->error);
+    return probe_backend->acquire(p->conn, &p->request, queue, probe_soon(10000), &p->grant,
+                                  &p->busy, &p->error);
 }
 
 enum op_result probe_renew(struct probe *p) {
@@ -73,7 +77,8 @@ enum op_result probe_renew(struct probe *p) {
     enum op_result each = OP_INDETERMINATE;
     int64_t left;
     clear(p);
-    enum op_result result = probe_backend->renew(p->conn, leases, 1, probe_soon(10000), &each, &left, &p->error);
+    enum op_result result =
+        probe_backend->renew(p->conn, leases, 1, probe_soon(10000), &each, &left, &p->error);
     return result == OP_OK ? each : result;
 }
 
@@ -81,7 +86,8 @@ enum op_result probe_release(struct probe *p) {
     struct lock_grant *grants[] = {&p->grant};
     enum op_result each = OP_INDETERMINATE;
     clear(p);
-    enum op_result result = probe_backend->release(p->conn, grants, 1, probe_soon(10000), &each, &p->error);
+    enum op_result result =
+        probe_backend->release(p->conn, grants, 1, probe_soon(10000), &each, &p->error);
     return result == OP_OK ? each : result;
 }
 

@@ -1,4 +1,5 @@
-/* probe.h: one holder that drives the Redis backend directly, so that a test sees each answer as the core would.
+/* probe.h: one holder that drives the Redis backend directly, so that a test sees each answer as
+ * the core would.
  */
 #ifndef PAWL_TESTS_SYSTEM_REDIS_PROBE_H
 #define PAWL_TESTS_SYSTEM_REDIS_PROBE_H

@@ -1,11 +1,12 @@
-/* queue.c: who waits is served in order, is told instead of asking, and nothing that dies or vanishes stops the others.
+/* queue.c: who waits is served in order, is told instead of asking, and nothing that dies or
+ * vanishes stops the others.
  */
-#include "os/clock.h"
-#include "tests/system/redis/contenders.h"
-#include "tests/lib/active_clock.h"
-#include "os/random.h"
 #include "lab/harness/server.h"
+#include "os/clock.h"
+#include "os/random.h"
+#include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
+#include "tests/system/redis/contenders.h"
 #include <poll.h>
 #include <pthread.h>
 #include <setjmp.h>
@@ -27,10 +28,10 @@ static struct crowd *crowd;
 static struct crowd_options common;
 static bool full;
 
-#define must(call)                                                                                                     \
-    do {                                                                                                               \
-        int code_ = (call);                                                                                            \
-        if (code_) fail_msg("%s: %d %s", #call, code_, error.message);                                                    \
+#define must(call)                                                                                 \
+    do {                                                                                           \
+        int code_ = (call);                                                                        \
+        if (code_) fail_msg("%s: %d %s", #call, code_, error.message);                             \
     } while (0)
 
 static int setup(void **state) {
@@ -57,9 +58,13 @@ static pawl_lock *hold(void) {
     return lock;
 }
 
-static int64_t ms_since(int64_t start_ns) { return (clock_now_ns() - start_ns) / NS_PER_MS; }
+static int64_t ms_since(int64_t start_ns) {
+    return (clock_now_ns() - start_ns) / NS_PER_MS;
+}
 
-static bool queue_is(void *n) { return server_redis_int(server.port, "ZCARD pawl:%%q:n") == *(int *)n; }
+static bool queue_is(void *n) {
+    return server_redis_int(server.port, "ZCARD pawl:%%q:n") == *(int *)n;
+}
 
 /* n more processes, each in the queue before the next one asks. */
 static void wait_in_order(int n) {
@@ -149,7 +154,8 @@ static void test_questions_of_a_handover(void **state) {
     print_message("# %.2f questions, %.2f messages a hand-over\n", (double)requests / (n * turns),
                   (double)messages / (n * turns));
     assert_true(requests <= 4 * n * turns);
-    assert_true(messages <= 2 * n * turns + n); /* the next one, and the one behind it; whatever the queue's length */
+    /* the next one, and the one behind it; whatever the queue's length */
+    assert_true(messages <= 2 * n * turns + n);
     assert_int_equal(crowd->overlaps, 0);
 }
 
@@ -157,7 +163,8 @@ static void test_dead_waiters_are_passed_over(void **state) {
     (void)state;
     pawl_lock *lock = hold();
     wait_in_order(8);
-    for (int i = 0; i < 3; i++) crowd_kill(crowd, i, SIGKILL);
+    for (int i = 0; i < 3; i++)
+        crowd_kill(crowd, i, SIGKILL);
     crowd_kill(crowd, 5, SIGKILL);
     free(server_redis(server.port, "PING")); /* the server has now seen the closed connections */
     int64_t start = active_clock_ns();
@@ -198,7 +205,8 @@ static void test_two_stopped_waiters(void **state) {
     crowd_kill(crowd, 0, SIGSTOP);
     crowd_kill(crowd, 1, SIGSTOP);
     must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, 1, (int)latency_limit_ms(8000))); /* by its own look, within 5 s and its place */
+    /* by its own look, within 5 s and its place */
+    assert_true(crowd_granted(crowd, 1, (int)latency_limit_ms(8000)));
     assert_int_equal(crowd->member[2].place, 1);
 }
 
@@ -254,11 +262,13 @@ static void test_flushall_while_waiting(void **state) {
     wait_in_order(4);
     free(server_redis(server.port, "FLUSHALL"));
     struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
-    assert_int_equal(poll(&lost, 1, (int)latency_limit_ms(4000)), 1); /* one renewal: a third of the ttl */
+    /* one renewal: a third of the ttl */
+    assert_int_equal(poll(&lost, 1, (int)latency_limit_ms(4000)), 1);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     assert_true(crowd_granted(crowd, 4, (int)latency_limit_ms(9000)));
     print_message("# all served %lld ms after FLUSHALL\n", (long long)ms_since(start));
-    for (int i = 0; i < 4; i++) assert_true(crowd->member[i].token > token);
+    for (int i = 0; i < 4; i++)
+        assert_true(crowd->member[i].token > token);
     assert_int_equal(crowd->overlaps, 0);
     pawl_release(lock, 0, NULL);
     pawl_close(holder);
@@ -274,7 +284,9 @@ static void test_subscriptions_are_killed(void **state) {
     assert_int_equal(crowd->overlaps, 0);
 }
 
-static bool is_lost(void *lock) { return pawl_check(lock) == PAWL_ELOST; }
+static bool is_lost(void *lock) {
+    return pawl_check(lock) == PAWL_ELOST;
+}
 
 static void test_restart_without_data(void **state) {
     (void)state;
@@ -283,7 +295,8 @@ static void test_restart_without_data(void **state) {
     wait_in_order(4);
     server_restart(&server);
     assert_true(crowd_granted(crowd, 4, (int)latency_limit_ms(9000)));
-    for (int i = 0; i < 4; i++) assert_true(crowd->member[i].token > token);
+    for (int i = 0; i < 4; i++)
+        assert_true(crowd->member[i].token > token);
     assert_int_equal(crowd->overlaps, 0);
     assert_true(poll_until(is_lost, lock, (int)latency_limit_ms(6000))); /* by its renewal */
     assert_int_equal(pawl_release(lock, 10000, &error), PAWL_ELOST);
@@ -305,7 +318,8 @@ static void test_restart_with_data(void **state) {
     assert_int_equal(crowd->overlaps, 0);
 }
 
-/* Whoever listens to everything makes the dead look alive: each costs a claim time then, and no more. */
+/* Whoever listens to everything makes the dead look alive: each costs a claim time then, and no
+ * more. */
 static void test_a_monitor_of_all_channels(void **state) {
     (void)state;
     int fd = server_connect(server.port);
@@ -328,17 +342,20 @@ static void test_a_foreign_holder_is_waited_out(void **state) {
     int64_t asked = calls("eval evalsha") - before;
     if (asked * 1000 > 25 * ms_since(start)) fail_msg("%lld questions", (long long)asked);
     free(server_redis(server.port, "DEL pawl:n"));
-    assert_true(crowd_granted(crowd, 3, (int)latency_limit_ms(4000))); /* it looks by itself each 5 s at the latest */
+    /* it looks by itself each 5 s at the latest */
+    assert_true(crowd_granted(crowd, 3, (int)latency_limit_ms(4000)));
     in_order(0, 3);
 }
 
-#define PERMISSIONS                                                                                                         \
-    "+info +evalsha +eval +time +exists +get +getrange +set +incr +del +pexpire +pttl +zadd +zrem +zrange +zrank"
+#define PERMISSIONS                                                                                \
+    "+info +evalsha +eval +time +exists +get +getrange +set +incr +del +pexpire +pttl +zadd "      \
+    "+zrem +zrange +zrank"
 
 static void waiter_as_user(const char *more_permissions) {
     char line[512];
     static char url[64];
-    snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~pawl:* " PERMISSIONS " %s", more_permissions);
+    snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~pawl:* " PERMISSIONS " %s",
+             more_permissions);
     free(server_redis(server.port, "%s", line));
     snprintf(url, sizeof url, "redis://app:pw@127.0.0.1:%d", server.port);
     common.url = url;
@@ -349,7 +366,8 @@ static void test_without_the_right_to_subscribe(void **state) {
     (void)state;
     waiter_as_user("");
     pawl_lock *lock = hold();
-    for (int i = 0; i < 2; i++) crowd_add(crowd, &common);
+    for (int i = 0; i < 2; i++)
+        crowd_add(crowd, &common);
     int64_t start = clock_now_ns(), before = calls("eval evalsha"), requests;
     do {
         poll(NULL, 0, 2000);
@@ -361,7 +379,8 @@ static void test_without_the_right_to_subscribe(void **state) {
     assert_int_equal(crowd->overlaps, 0);
 }
 
-/* A release never fails for want of it: the lock is free, and the waiter finds out at its next look. */
+/* A release never fails for want of it: the lock is free, and the waiter finds out at its next
+ * look. */
 static void test_without_the_right_to_publish(void **state) {
     (void)state;
     waiter_as_user("+subscribe resetchannels &pawl:*");
@@ -383,7 +402,8 @@ static void test_started_together(void **state) {
     (void)state;
     common.hold_ms = 10;
     int64_t start = clock_now_ns(), ran = active_clock_ns();
-    for (int i = 0; i < 16; i++) crowd_add(crowd, &common);
+    for (int i = 0; i < 16; i++)
+        crowd_add(crowd, &common);
     assert_true(crowd_granted(crowd, 16, 20000));
     int64_t first = INT64_MAX, end = 0, stood_ms = ms_since(start) - active_elapsed_ms(ran);
     for (int i = 0; i < 16; i++) {
@@ -401,16 +421,20 @@ static void test_a_crowd(void **state) {
     int threads = full ? 250 : 25, processes = full ? 300 : 20, n = 4 * threads + processes;
     pawl_lock *lock = hold();
     common.threads = threads;
-    for (int i = 0; i < 4; i++) crowd_add(crowd, &common);
+    for (int i = 0; i < 4; i++)
+        crowd_add(crowd, &common);
     common.threads = 0;
-    for (int i = 0; i < processes; i++) crowd_add(crowd, &common);
-    int queued = 4 + processes; /* the threads of a client queue among themselves, and one of them here */
+    for (int i = 0; i < processes; i++)
+        crowd_add(crowd, &common);
+    /* the threads of a client queue among themselves, and one of them here */
+    int queued = 4 + processes;
     assert_true(poll_until(queue_is, &queued, 60000));
     int64_t start = clock_now_ns(), requests = calls("eval evalsha");
     must(pawl_release(lock, 10000, &error));
     assert_true(crowd_granted(crowd, n, 60000));
     requests = calls("eval evalsha") - requests;
-    print_message("# %d waiters: %lld ms, %.2f questions each\n", n, (long long)ms_since(start), (double)requests / n);
+    print_message("# %d waiters: %lld ms, %.2f questions each\n", n, (long long)ms_since(start),
+                  (double)requests / n);
     assert_true(requests < 4 * n);
     assert_int_equal(crowd->overlaps, 0);
     assert_true(poll_until(no_keys, NULL, 10000));
@@ -470,7 +494,8 @@ static void test_cancel_at_the_handover(void **state) {
         } else {
             assert_int_equal(waiter_code, PAWL_ECANCELLED);
         }
-        if (!poll_until(no_keys, NULL, 10000)) fail_msg("round %d: something was left, code %d", i, waiter_code);
+        if (!poll_until(no_keys, NULL, 10000))
+            fail_msg("round %d: something was left, code %d", i, waiter_code);
     }
     print_message("# %d of %d got it\n", held, rounds);
     assert_true(held > 0 && held < rounds);

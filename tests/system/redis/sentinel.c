@@ -1,11 +1,11 @@
-/* sentinel.c: one primary, two replicas, three sentinels: locks through failovers, planned and not, with the old
- * primary alive, and the texts when something is wrong with the sentinels. */
-#include "os/clock.h"
-#include "tests/system/redis/contenders.h"
+/* sentinel.c: one primary, two replicas, three sentinels: locks through failovers, planned and not,
+ * with the old primary alive, and the texts when something is wrong with the sentinels. */
 #include "lab/harness/proxy.h"
-#include "tests/lib/active_clock.h"
 #include "lab/harness/server.h"
+#include "os/clock.h"
+#include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
+#include "tests/system/redis/contenders.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -22,10 +22,10 @@ static pawl_client *client;
 static pawl_error error = PAWL_ERROR_INIT;
 static char url[256];
 
-#define must(call)                                                                                                     \
-    do {                                                                                                               \
-        int code_ = (call);                                                                                            \
-        if (code_) fail_msg("%s: %d %s", #call, code_, error.message);                                                    \
+#define must(call)                                                                                 \
+    do {                                                                                           \
+        int code_ = (call);                                                                        \
+        if (code_) fail_msg("%s: %d %s", #call, code_, error.message);                             \
     } while (0)
 
 static int primary_port(void) {
@@ -59,11 +59,13 @@ static int setup(void **state) {
     server_start_redis(&redis[0], NULL);
     snprintf(follow, sizeof follow, "127.0.0.1 %d", redis[0].port);
     const char *options[] = {"--replicaof", follow, NULL};
-    for (int i = 1; i < 3; i++) server_start_redis(&redis[i], options);
-    for (int i = 0; i < 3; i++) server_start_sentinel(&sentinel[i], redis[0].port, "");
+    for (int i = 1; i < 3; i++)
+        server_start_redis(&redis[i], options);
+    for (int i = 0; i < 3; i++)
+        server_start_sentinel(&sentinel[i], redis[0].port, "");
     assert_true(poll_until(settled, NULL, 60000));
-    snprintf(url, sizeof url, "redis+sentinel://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d/mymaster", sentinel[0].port,
-             sentinel[1].port, sentinel[2].port);
+    snprintf(url, sizeof url, "redis+sentinel://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d/mymaster",
+             sentinel[0].port, sentinel[1].port, sentinel[2].port);
     error = (pawl_error)PAWL_ERROR_INIT;
     pawl_options options_of_client = PAWL_OPTIONS_INIT;
     options_of_client.ttl_ms = 3000;
@@ -74,8 +76,10 @@ static int setup(void **state) {
 static int teardown(void **state) {
     (void)state;
     pawl_close(client);
-    for (int i = 0; i < 3; i++) server_stop(&sentinel[i]);
-    for (int i = 0; i < 3; i++) server_stop(&redis[i]);
+    for (int i = 0; i < 3; i++)
+        server_stop(&sentinel[i]);
+    for (int i = 0; i < 3; i++)
+        server_stop(&redis[i]);
     return 0;
 }
 
@@ -124,7 +128,8 @@ static void test_the_primary_dies(void **state) {
         }
     }
     print_message("# works again after %lld ms, token %lld -> %lld\n",
-                  (long long)((clock_now_ns() - start) / NS_PER_MS), (long long)before, (long long)after);
+                  (long long)((clock_now_ns() - start) / NS_PER_MS), (long long)before,
+                  (long long)after);
     assert_true(after > before);
     assert_true(turn() > after);
 }
@@ -140,19 +145,22 @@ static void test_waiters_move_over(void **state) {
     struct crowd_options o = {.url = url, .name = "n", .ttl_ms = 3000, .hold_ms = 20};
     pawl_lock *lock = hold();
     int64_t token = pawl_token(lock);
-    for (int i = 0; i < 4; i++) crowd_add(crowd, &o);
+    for (int i = 0; i < 4; i++)
+        crowd_add(crowd, &o);
     assert_true(poll_until(all_queued, NULL, 20000));
     server_kill(&redis[0], SIGKILL);
     assert_true(poll_until(moved, NULL, 30000));
     pawl_release(lock, 5000, NULL); /* kept if it was replicated, else lost */
     assert_true(crowd_granted(crowd, 4, 20000));
     assert_int_equal(crowd->overlaps, 0);
-    for (int i = 0; i < 4; i++) assert_true(crowd->member[i].token > token);
+    for (int i = 0; i < 4; i++)
+        assert_true(crowd->member[i].token > token);
     crowd_end(crowd);
 }
 
-/* The old primary is only stopped, and comes back as a primary for some ten seconds: whoever still talks to it is told
- * by a sentinel at the next renewal, and its tokens stay below those of the new one. */
+/* The old primary is only stopped, and comes back as a primary for some ten seconds: whoever still
+ * talks to it is told by a sentinel at the next renewal, and its tokens stay below those of the new
+ * one. */
 static void test_the_old_primary_lives_on(void **state) {
     (void)state;
     pawl_client *zombies;
@@ -184,7 +192,9 @@ static void test_the_old_primary_lives_on(void **state) {
 struct holding {
     pawl_lock *lock;
 };
-static bool lost(void *data) { return pawl_check(((struct holding *)data)->lock) == PAWL_ELOST; }
+static bool lost(void *data) {
+    return pawl_check(((struct holding *)data)->lock) == PAWL_ELOST;
+}
 
 /* Sentinel refuses until it has heard from a suitable replica. */
 static bool failover_started(void *unused) {
@@ -195,16 +205,19 @@ static bool failover_started(void *unused) {
     return started;
 }
 
-/* A planned failover of a healthy primary: it stays writable, but the holder must not go on there. */
+/* A planned failover of a healthy primary: it stays writable, but the holder must not go on there.
+ */
 static void test_a_planned_failover(void **state) {
     (void)state;
     struct holding h = {hold()};
     int64_t token = pawl_token(h.lock);
     assert_true(poll_until(failover_started, NULL, 30000));
     assert_true(poll_until(moved, NULL, 30000));
-    /* what was replicated is renewed at the new primary; what was not is lost: nothing in between */
+    /* what was replicated is renewed at the new primary; what was not is lost: nothing in between
+     */
     int64_t end = clock_now_ns() + 5 * NS_PER_S;
-    while (clock_now_ns() < end && !lost(&h)) poll(NULL, 0, 100);
+    while (clock_now_ns() < end && !lost(&h))
+        poll(NULL, 0, 100);
     bool was_lost = lost(&h);
     print_message("# the holder %s\n", was_lost ? "lost the lock" : "kept the lock");
     if (!was_lost) {
@@ -220,7 +233,8 @@ static void expect(const char *text, int code, const char *words) {
     pawl_client *other;
     must(pawl_open(text, NULL, &other, &error));
     int got = pawl_connect(other, 10000, &error);
-    if (got != code || !strstr(error.message, words)) fail_msg("%s: %d %s", text, got, error.message);
+    if (got != code || !strstr(error.message, words))
+        fail_msg("%s: %d %s", text, got, error.message);
     pawl_close(other);
 }
 
@@ -234,9 +248,11 @@ static void test_what_goes_wrong(void **state) {
     expect(text, PAWL_EINVALID, "is it a sentinel?");
     snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d/mymaster", nobody);
     expect(text, PAWL_EUNREACHABLE, "refused");
-    snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d,127.0.0.1:%d/mymaster", nobody, sentinel[1].port);
+    snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d,127.0.0.1:%d/mymaster", nobody,
+             sentinel[1].port);
     expect(text, PAWL_OK, "");
-    snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d/mymaster?sentinel-password=x", sentinel[0].port);
+    snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d/mymaster?sentinel-password=x",
+             sentinel[0].port);
     expect(text, PAWL_EDENIED, "sentinel");
     server_kill(&sentinel[0], SIGSTOP); /* the first is silent: the others are asked in time */
     expect(url, PAWL_OK, "");
@@ -257,9 +273,11 @@ static void test_a_sentinel_with_a_password(void **state) {
     server_start_sentinel(&guarded, redis[0].port, "requirepass sesame");
     snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d/mymaster", guarded.port);
     expect(text, PAWL_EDENIED, "wants a password");
-    snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d/mymaster?sentinel-password=sesame", guarded.port);
+    snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d/mymaster?sentinel-password=sesame",
+             guarded.port);
     expect(text, PAWL_OK, "");
-    snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d/mymaster/2?sentinel-password=wrong", guarded.port);
+    snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d/mymaster/2?sentinel-password=wrong",
+             guarded.port);
     expect(text, PAWL_EDENIED, "password is wrong");
     assert_null(strstr(error.message, "sesame"));
     server_stop(&guarded);
@@ -270,7 +288,8 @@ static void test_an_address_map(void **state) {
     (void)state;
     struct proxy *proxy = proxy_start(redis[0].port);
     char text[512];
-    snprintf(text, sizeof text, "redis+sentinel://127.0.0.1:%d/mymaster?map=10.9.9.9:1>h:2,127.0.0.1:%d>localhost:%d",
+    snprintf(text, sizeof text,
+             "redis+sentinel://127.0.0.1:%d/mymaster?map=10.9.9.9:1>h:2,127.0.0.1:%d>localhost:%d",
              sentinel[0].port, redis[0].port, proxy_port(proxy));
     expect(text, PAWL_OK, "");
     assert_int_equal(proxy_connections(proxy), 1);

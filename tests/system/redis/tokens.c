@@ -1,10 +1,11 @@
-/* tokens.c: whatever happens to the data of a Redis, the tokens rise; and where nothing happened, they do not leap. */
-#include "os/clock.h"
-#include "tests/system/redis/probe.h"
+/* tokens.c: whatever happens to the data of a Redis, the tokens rise; and where nothing happened,
+ * they do not leap. */
+#include "base/token.h"
 #include "lab/harness/proxy.h"
 #include "lab/harness/skew.h"
-#include "base/token.h"
+#include "os/clock.h"
 #include "tests/lib/timing.h"
+#include "tests/system/redis/probe.h"
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -28,7 +29,8 @@ static void follow(const struct server *replica, const struct server *primary) {
 
 static bool in_step(void *data) {
     struct server **pair = data;
-    char *mine = server_redis(pair[0]->port, "GET mark"), *other = server_redis(pair[1]->port, "GET mark");
+    char *mine = server_redis(pair[0]->port, "GET mark"),
+         *other = server_redis(pair[1]->port, "GET mark");
     bool same = mine && other && *mine && strcmp(mine, other) == 0;
     free(mine);
     free(other);
@@ -67,14 +69,16 @@ static uint64_t grant(struct probe *p) {
     probe_name(p, "n");
     if (probe_acquire(p, false) != OP_OK) fail_msg("%s", p->error.message);
     if (p->grant.token <= last)
-        fail_msg("token %llu after %llu", (unsigned long long)p->grant.token, (unsigned long long)last);
+        fail_msg("token %llu after %llu", (unsigned long long)p->grant.token,
+                 (unsigned long long)last);
     last = p->grant.token;
     probe_release(p);
     return last;
 }
 
 static void grants(struct probe *p, int n) {
-    for (int i = 0; i < n; i++) grant(p);
+    for (int i = 0; i < n; i++)
+        grant(p);
 }
 
 static struct token_info show(struct probe *p) {
@@ -196,7 +200,8 @@ static void test_counted_without_a_look(void **state) {
     struct probe p;
     int64_t takes = 0;
     probe_ready(&p, "redis://127.0.0.1:%d", proxy_port(proxy));
-    for (int i = 0; i < 500 && takes != 2; i++) { /* one look may be saved only within 10 ms, and not always is */
+    for (int i = 0; i < 500 && takes != 2;
+         i++) { /* one look may be saved only within 10 ms, and not always is */
         proxy_delay(proxy, PROXY_TO_SERVER, 0);
         grants(&p, 2);
         flip();
@@ -207,7 +212,8 @@ static void test_counted_without_a_look(void **state) {
         assert_int_equal(probe_acquire(&p, false), OP_OK);
         assert_true(p.grant.token > promoted_us);
         last = p.grant.token;
-        char *info = server_redis(a.port, "INFO commandstats"), *calls = strstr(info, "cmdstat_evalsha:calls=");
+        char *info = server_redis(a.port, "INFO commandstats"),
+             *calls = strstr(info, "cmdstat_evalsha:calls=");
         takes = calls ? atoll(calls + strlen("cmdstat_evalsha:calls=")) : 0;
         free(info);
         proxy_delay(proxy, PROXY_TO_SERVER, 0);
@@ -222,7 +228,8 @@ static void test_handed_over_without_a_look(void **state) {
     (void)state;
     struct probe waiter;
     probe_ready(&waiter, "%s", a.url);
-    assert_int_equal(probe_backend->notify_open(waiter.backend, probe_soon(10000), &waiter.error), OP_OK);
+    assert_int_equal(probe_backend->notify_open(waiter.backend, probe_soon(10000), &waiter.error),
+                     OP_OK);
     probe_name(&at_a, "n");
     assert_int_equal(probe_acquire(&at_a, false), OP_OK);
     probe_name(&waiter, "n");
@@ -252,12 +259,14 @@ static void test_first_replica(void **state) {
 static bool second_id_gone(void *data) {
     (void)data;
     char *info = server_redis(b.port, "INFO replication");
-    bool gone = info && strstr(info, "master_replid2:0000000000000000000000000000000000000000") != NULL;
+    bool gone =
+        info && strstr(info, "master_replid2:0000000000000000000000000000000000000000") != NULL;
     free(info);
     return gone;
 }
 
-/* A promoted primary drops its second id when it had no replica for repl-backlog-ttl: nothing was lost by that. */
+/* A promoted primary drops its second id when it had no replica for repl-backlog-ttl: nothing was
+ * lost by that. */
 static void test_backlog_forgotten(void **state) {
     (void)state;
     static const char *const quick[] = {"--repl-backlog-ttl", "3", NULL};
@@ -308,7 +317,8 @@ static void test_chained_failover(void **state) {
     probe_close(&at_c);
 }
 
-/* The old primary lives on: what it gives out stays below the first token of the one that was promoted. */
+/* The old primary lives on: what it gives out stays below the first token of the one that was
+ * promoted. */
 static void test_zombie(void **state) {
     (void)state;
     struct probe at_b;
@@ -371,7 +381,8 @@ static void test_clock_steps(void **state) {
     grants(&p, 3);
     skew_set(&b, 0);
     counts_on(&p);
-    command(&b, "FLUSHALL"); /* the clock goes back by more than the time since the last such event: the one limit */
+    /* the clock goes back by more than the time since the last such event: the one limit */
+    command(&b, "FLUSHALL");
     last = 0;
     grants(&p, 1);
     skew_set(&b, INT64_C(25) * 3600 * 1000);
@@ -390,15 +401,18 @@ static void test_advance(void **state) {
     struct token_info t;
     grants(&at_a, 3);
     uint64_t to = last + UINT64_C(3600) * 1000000;
-    assert_int_equal(probe_backend->tokens(at_a.conn, true, to, probe_soon(10000), &t, &at_a.error), OP_OK);
+    assert_int_equal(probe_backend->tokens(at_a.conn, true, to, probe_soon(10000), &t, &at_a.error),
+                     OP_OK);
     assert_int_equal(t.last, to);
     assert_int_equal(t.since, to);
     last = to;
     counts_on(&at_a);
-    assert_int_equal(probe_backend->tokens(at_a.conn, true, 0, probe_soon(10000), &t, &at_a.error), OP_OK);
+    assert_int_equal(probe_backend->tokens(at_a.conn, true, 0, probe_soon(10000), &t, &at_a.error),
+                     OP_OK);
     assert_int_equal(t.last, last + TOKEN_RESEED_GAP); /* the clock is behind */
-    assert_int_equal(probe_backend->tokens(at_a.conn, true, TOKEN_MAX, probe_soon(10000), &t, &at_a.error),
-                     OP_FAILED);
+    assert_int_equal(
+        probe_backend->tokens(at_a.conn, true, TOKEN_MAX, probe_soon(10000), &t, &at_a.error),
+        OP_FAILED);
     assert_non_null(strstr(at_a.error.message, "used up"));
 }
 

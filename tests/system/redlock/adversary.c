@@ -1,15 +1,16 @@
-/* adversary.c: many who take one lock while everything goes wrong at random: locks vanish at any moment, messages are
- * late and come twice, connections break, instances are stopped, killed and emptied. Two promises must hold all the
- * same: no token is given twice; and whoever began after another one had succeeded gets a higher one. Where no lock
- * vanishes by itself (alone, hasty) there is a third one: nobody gets it while another one holds it, by the clock of
- * the holder. With a module whose seal does nothing (unsealed), or whose emptied instances vote at once (hasty), it has
- * to find something. */
+/* adversary.c: many who take one lock while everything goes wrong at random: locks vanish at any
+ * moment, messages are late and come twice, connections break, instances are stopped, killed and
+ * emptied. Two promises must hold all the same: no token is given twice; and whoever began after
+ * another one had succeeded gets a higher one. Where no lock vanishes by itself (alone, hasty)
+ * there is a third one: nobody gets it while another one holds it, by the clock of the holder. With
+ * a module whose seal does nothing (unsealed), or whose emptied instances vote at once (hasty), it
+ * has to find something. */
 #include "backend.h"
-#include "os/clock.h"
-#include "module.h"
 #include "lab/harness/proxy.h"
-#include "os/random.h"
 #include "lab/harness/server.h"
+#include "module.h"
+#include "os/clock.h"
+#include "os/random.h"
 #include <dlfcn.h>
 #include <poll.h>
 #include <pthread.h>
@@ -33,7 +34,8 @@ static struct holder {
     uint64_t token; /* 0: nobody */
     int64_t deadline_ns;
 } holder;
-static atomic_int acquired, doubled, fell, both, renewed, refused, rounds, wiped, stopped, replayed, dropped, cut;
+static atomic_int acquired, doubled, fell, both, renewed, refused, rounds, wiped, stopped, replayed,
+    dropped, cut;
 static atomic_bool over;
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static uint64_t *given; /* a hash set of tokens */
@@ -53,11 +55,14 @@ static int64_t deadline_of(int64_t sent_ns, int64_t remaining_ms) {
 /* It holds until then; deadline_ns 0: no more. */
 static void hold(uint64_t token, int64_t deadline_ns) {
     pthread_mutex_lock(&mutex);
-    if (holder.token == token) holder = deadline_ns ? (struct holder){token, deadline_ns} : (struct holder){0, 0};
+    if (holder.token == token)
+        holder = deadline_ns ? (struct holder){token, deadline_ns} : (struct holder){0, 0};
     pthread_mutex_unlock(&mutex);
 }
 
-static bool faults_injected(void) { return replayed > 0 && cut > 0 && stopped > 0 && wiped > 1; }
+static bool faults_injected(void) {
+    return replayed > 0 && cut > 0 && stopped > 0 && wiped > 1;
+}
 
 /* `above`: the highest that had succeeded before this attempt began. */
 static void judge(uint64_t token, uint64_t above, int64_t deadline_ns) {
@@ -68,7 +73,8 @@ static void judge(uint64_t token, uint64_t above, int64_t deadline_ns) {
         holder = (struct holder){token, deadline_ns};
     }
     size_t at = token * UINT64_C(0x9E3779B97F4A7C15) >> 44;
-    while (given[at] && given[at] != token) at = (at + 1) % TOKENS;
+    while (given[at] && given[at] != token)
+        at = (at + 1) % TOKENS;
     if (given[at]) atomic_fetch_add(&doubled, 1);
     given[at] = token;
     if (token <= above) atomic_fetch_add(&fell, 1);
@@ -84,7 +90,9 @@ static void pause_us(int64_t us) {
     ppoll(NULL, 0, &t, NULL);
 }
 
-static struct deadline soon(void) { return (struct deadline){clock_after_ms(clock_now_ns(), 1000), -1}; }
+static struct deadline soon(void) {
+    return (struct deadline){clock_after_ms(clock_now_ns(), 1000), -1};
+}
 
 /* --- those who want the lock --- */
 
@@ -105,7 +113,9 @@ static void keep(struct worker *w, struct backend_lease *lease) {
     pawl_error error = PAWL_ERROR_INIT;
     for (int n = random_between(0, 7) ? 0 : (int)random_between(1, 8); n > 0; n--) {
         int64_t left, sent_ns = clock_now_ns();
-        if (backend->renew(w->conn, leases, 1, soon(), &each, &left, &error) != OP_OK || each != OP_OK) return;
+        if (backend->renew(w->conn, leases, 1, soon(), &each, &left, &error) != OP_OK ||
+            each != OP_OK)
+            return;
         hold(lease->grant->token, deadline_of(sent_ns, left));
         atomic_fetch_add(&renewed, 1);
         pause_us(random_between(0, 30000));
@@ -123,7 +133,9 @@ static void use(struct worker *w, struct lock_grant *grant, struct backend_lease
     if (alone && random_between(0, 7) == 0) pause_us(random_between(0, 1000 * ttl_ms));
     if (alone) keep(w, lease);
     hold(grant->token, 0);
-    if (random_between(0, 5) && backend->release(w->conn, grants, 1, soon(), &each, &error) > OP_REJECTED) drop(w);
+    if (random_between(0, 5) &&
+        backend->release(w->conn, grants, 1, soon(), &each, &error) > OP_REJECTED)
+        drop(w);
 }
 
 static void *work(void *data) {
@@ -132,7 +144,8 @@ static void *work(void *data) {
         pawl_error error = PAWL_ERROR_INIT;
         struct lock_busy_info busy;
         struct lock_grant grant = {0};
-        struct lock_request request = {.name = "a", .name_len = 1, .ttl_ms = ttl_ms, .holder_info = "host=h"};
+        struct lock_request request = {
+            .name = "a", .name_len = 1, .ttl_ms = ttl_ms, .holder_info = "host=h"};
         struct backend_lease lease = {.ttl_ms = ttl_ms, .grant = &grant};
         request.lease = &lease;
         random_bytes(request.owner, sizeof request.owner);
@@ -173,12 +186,15 @@ static bool votes(int i) {
     return yes;
 }
 
-/* One at a time: with two of three nothing is left that knows the numbers. Those before may wait for their vote yet. */
+/* One at a time: with two of three nothing is left that knows the numbers. Those before may wait
+ * for their vote yet. */
 static void wipe(int i, bool restart) {
     for (int k = 0; k < N; k++)
         if (!votes(k)) return;
-    if (restart) server_restart(&servers[i]);
-    else free(server_redis(servers[i].port, "FLUSHALL"));
+    if (restart)
+        server_restart(&servers[i]);
+    else
+        free(server_redis(servers[i].port, "FLUSHALL"));
     atomic_fetch_add(&wiped, 1);
 }
 
@@ -206,7 +222,8 @@ static void *harm(void *data) {
             atomic_fetch_add(&stopped, 1);
         } else if (what < (alone ? 1000 : 980) && wipes) {
             wipe(i, what % 4 == 0);
-            if (alone) pause_us(random_between(0, 2) ? random_between(0, 100000) : 3000 * ttl_ms); /* then all vote */
+            /* then all vote */
+            if (alone) pause_us(random_between(0, 2) ? random_between(0, 100000) : 3000 * ttl_ms);
         }
         pause_us(random_between(0, 800));
     }
@@ -215,8 +232,10 @@ static void *harm(void *data) {
 
 static void *watch(void *data) {
     (void)data;
-    int64_t end = clock_after_ms(clock_now_ns(), broken ? 600000 : 900000 + (alone ? 400 : 40) * goal);
-    while (!atomic_load(&over) && clock_now_ns() < end) pause_us(20000);
+    int64_t end =
+        clock_after_ms(clock_now_ns(), broken ? 600000 : 900000 + (alone ? 400 : 40) * goal);
+    while (!atomic_load(&over) && clock_now_ns() < end)
+        pause_us(20000);
     atomic_store(&over, true);
     return NULL;
 }
@@ -226,10 +245,10 @@ static struct backend *open_client(int c) {
     pawl_error error = PAWL_ERROR_INIT;
     struct url *url;
     struct backend *instance;
-    for (int i = 0; i < N; i++) proxies[c][i] = proxy_start(servers[i].port);
-    snprintf(text, sizeof text,
-             "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?prefix=adv:", proxy_port(proxies[c][0]),
-             proxy_port(proxies[c][1]), proxy_port(proxies[c][2]));
+    for (int i = 0; i < N; i++)
+        proxies[c][i] = proxy_start(servers[i].port);
+    snprintf(text, sizeof text, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?prefix=adv:",
+             proxy_port(proxies[c][0]), proxy_port(proxies[c][1]), proxy_port(proxies[c][2]));
     if (url_parse(text, &url, &error) || backend->open(url, &instance, &error) != OP_OK) {
         fprintf(stderr, "%s\n", error.message);
         exit(1);
@@ -242,18 +261,24 @@ static struct backend *open_client(int c) {
 static void run(void) {
     pthread_t workers[CLIENTS], watcher;
     struct backend *clients[CLIENTS];
-    for (int i = 0; i < N; i++) server_start_redis(&servers[i], NULL);
-    for (int c = 0; c < CLIENTS; c++) clients[c] = open_client(c);
-    for (int c = 0; c < CLIENTS; c++) pthread_create(&workers[c], NULL, work, clients[c]);
+    for (int i = 0; i < N; i++)
+        server_start_redis(&servers[i], NULL);
+    for (int c = 0; c < CLIENTS; c++)
+        clients[c] = open_client(c);
+    for (int c = 0; c < CLIENTS; c++)
+        pthread_create(&workers[c], NULL, work, clients[c]);
     pthread_create(&watcher, NULL, watch, NULL);
     harm(NULL); /* the servers end with the thread that started them */
-    for (int c = 0; c < CLIENTS; c++) pthread_join(workers[c], NULL);
+    for (int c = 0; c < CLIENTS; c++)
+        pthread_join(workers[c], NULL);
     pthread_join(watcher, NULL);
     for (int c = 0; c < CLIENTS; c++) {
         backend->close(clients[c], false);
-        for (int i = 0; i < N; i++) proxy_stop(proxies[c][i]);
+        for (int i = 0; i < N; i++)
+            proxy_stop(proxies[c][i]);
     }
-    for (int i = 0; i < N; i++) server_stop(&servers[i]);
+    for (int i = 0; i < N; i++)
+        server_stop(&servers[i]);
 }
 
 /* adversary sealed|unsealed|alone|hasty MODULE */
@@ -266,10 +291,14 @@ int main(int argc, char **argv) {
     broken = strcmp(argv[1], "unsealed") == 0 || strcmp(argv[1], "hasty") == 0;
     wipes = alone || !broken;
     ttl_ms = alone ? 400 : 150;
-    goal = broken ? 100000 : alone ? (getenv("PAWL_TEST_FULL") ? 2000 : 300) : getenv("PAWL_TEST_FULL") ? 100000 : 5000;
+    goal = broken                     ? 100000
+           : alone                    ? (getenv("PAWL_TEST_FULL") ? 2000 : 300)
+           : getenv("PAWL_TEST_FULL") ? 100000
+                                      : 5000;
     given = calloc(TOKENS, sizeof *given);
     run();
-    printf("# %d acquisitions of %d attempts; locks dropped %d, messages doubled %d, connections cut %d, instances "
+    printf("# %d acquisitions of %d attempts; locks dropped %d, messages doubled %d, connections "
+           "cut %d, instances "
            "stopped %d, "
            "emptied %d, renewals %d\n",
            acquired, rounds, dropped, replayed, cut, stopped, wiped, renewed);

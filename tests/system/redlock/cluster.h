@@ -1,9 +1,10 @@
-/* cluster.h: three real instances, each reached through a proxy, for one test; and how a test takes a lock there. */
+/* cluster.h: three real instances, each reached through a proxy, for one test; and how a test takes
+ * a lock there. */
 #ifndef PAWL_TESTS_SYSTEM_REDLOCK_CLUSTER_H
 #define PAWL_TESTS_SYSTEM_REDLOCK_CLUSTER_H
-#include "pawl.h"
 #include "lab/harness/proxy.h"
 #include "lab/harness/server.h"
+#include "pawl.h"
 #include <stdbool.h>
 #include <stdint.h>
 

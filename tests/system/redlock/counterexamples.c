@@ -1,6 +1,7 @@
-/* counterexamples.c: each counter-example that the model checker found for a broken variant (models/results.txt, and by name
- * in models/README.md), step by step on real instances with the shipped scripts: the step that made two holders equal
- * is refused, or gives a higher number. Tokens are relative to the floor: the first is 1. */
+/* counterexamples.c: each counter-example that the model checker found for a broken variant
+ * (models/results.txt, and by name in models/README.md), step by step on real instances with the
+ * shipped scripts: the step that made two holders equal is refused, or gives a higher number.
+ * Tokens are relative to the floor: the first is 1. */
 #include "os/clock.h"
 #include "tests/system/redlock/steps.h"
 #include <poll.h>
@@ -30,7 +31,8 @@ static void b1_maximum_without_seal(void **state) {
     assert_int_equal(lock_at(I1, 'B', 0), 2); /* B: max(2, 1) */
     assert_true(seal_at(I2, 'B', 2));         /* token 2 */
     expire_at(I2);
-    assert_int_equal(lock_at(I2, 'A', 0), 3); /* unsealed it was 2: token 2 again, and a resource sees A, B, A (b11) */
+    /* unsealed it was 2: token 2 again, and a resource sees A, B, A (b11) */
+    assert_int_equal(lock_at(I2, 'A', 0), 3);
     assert_false(seal_at(I1, 'A', 3));
 }
 
@@ -96,7 +98,8 @@ static void b6_who_learns_last_may_have_the_lower_one(void **state) {
     expire_at(I1);
     assert_int_equal(lock_at(I1, 'B', 0), 2);
     assert_int_equal(lock_at(I3, 'B', 0), 1);
-    assert_true(seal_at(I3, 'B', 2)); /* B knows; A reads its reply only now: 1, which a resource refuses after 2 */
+    /* B knows; A reads its reply only now: 1, which a resource refuses after 2 */
+    assert_true(seal_at(I3, 'B', 2));
     assert_false(seal_at(I1, 'A', 1));
 }
 
@@ -132,8 +135,8 @@ static void b9_who_lost_its_memory_does_not_vote(void **state) {
     assert_int_equal(steps_said, 'U');
 }
 
-/* b10: an incarnation compared between LOCK and SEAL only; here each message is judged by itself. With its data back
- * from an old snapshot an instance is as lost as an empty one. */
+/* b10: an incarnation compared between LOCK and SEAL only; here each message is judged by itself.
+ * With its data back from an old snapshot an instance is as lost as an empty one. */
 static void b10_nor_who_was_rolled_back(void **state) {
     (void)state;
     assert_int_equal(lock_at(I1, 'A', 0), 1);
@@ -163,7 +166,8 @@ static bool reseed_first(void) {
 
 static int64_t lock_when_it_votes(int i, char owner) {
     int64_t n, end_ns = clock_after_ms(clock_now_ns(), 20000);
-    while ((n = lock_at(i, owner, 0)) == ABSTAINS && steps_said == 'W' && clock_now_ns() < end_ns) poll(NULL, 0, 5);
+    while ((n = lock_at(i, owner, 0)) == ABSTAINS && steps_said == 'W' && clock_now_ns() < end_ns)
+        poll(NULL, 0, 5);
     return n;
 }
 
@@ -181,7 +185,8 @@ static void s1_seeded_after_an_epoch(void **state) {
     assert_true(seed_at(I1, "P", EPOCH2, NULL, 0));
     assert_true(seed_at(I2, "B", EPOCH2, NULL, 0)); /* it has given nothing yet */
     int64_t floor = steps_floor;
-    assert_int_equal(lock_at(I2, 'A', 0), ABSTAINS); /* a plain read let this one through: A has I1 and I2 */
+    /* a plain read let this one through: A has I1 and I2 */
+    assert_int_equal(lock_at(I2, 'A', 0), ABSTAINS);
     assert_int_equal(steps_said, 'E');
     assert_true(seed_at(I3, "B", EPOCH2, NULL, 0));
     assert_true(seed_at(I1, "S", EPOCH2, steps_mark, floor > steps_floor ? floor : steps_floor));
@@ -209,7 +214,8 @@ static void s2_what_was_given_before_is_below(void **state) {
     assert_true(lock_when_it_votes(I1, 'B') > 1);
 }
 
-/* The holder counts on I1 and I2, and I1 forgets it: seeded and voting at once, it gave B a second quorum with I3. */
+/* The holder counts on I1 and I2, and I1 forgets it: seeded and voting at once, it gave B a second
+ * quorum with I3. */
 static void h1_who_forgot_a_holder_does_not_vote_yet(void **state) {
     (void)state;
     steps_ttl = 1500;
@@ -231,7 +237,8 @@ static void h1_who_forgot_a_holder_does_not_vote_yet(void **state) {
     assert_true(clock_now_ns() >= held_ns + 1500 * NS_PER_MS);
 }
 
-/* Two who forget one after the other: what the first waits for is told to the second by whoever knows it. */
+/* Two who forget one after the other: what the first waits for is told to the second by whoever
+ * knows it. */
 static void h2_the_longest_ttl_is_handed_on(void **state) {
     (void)state;
     assert_int_equal(lock_at(I1, 'A', 0), 1);
@@ -249,10 +256,12 @@ static void h2_the_longest_ttl_is_handed_on(void **state) {
     assert_int_equal(steps_longest, 100);
 }
 
-/* A hold goes on over an epoch, also at the one instance that was away meanwhile; an attempt does not (s1b). */
+/* A hold goes on over an epoch, also at the one instance that was away meanwhile; an attempt does
+ * not (s1b). */
 static void h3_a_hold_is_renewed_in_any_epoch(void **state) {
     (void)state;
-    for (int i = I1; i <= I3; i++) assert_int_equal(lock_at(i, 'A', 0), 1);
+    for (int i = I1; i <= I3; i++)
+        assert_int_equal(lock_at(i, 'A', 0), 1);
     wipe_at(I1);
     assert_true(reseed_first());
     assert_false(seal_at(I2, 'A', 1));
@@ -266,7 +275,8 @@ static void h3_a_hold_is_renewed_in_any_epoch(void **state) {
 /* An old lock comes back with an old snapshot: it is nobody's. */
 static void h4_a_lock_that_came_back_is_not_renewed(void **state) {
     (void)state;
-    for (int i = I1; i <= I3; i++) assert_int_equal(lock_at(i, 'A', 0), 1);
+    for (int i = I1; i <= I3; i++)
+        assert_int_equal(lock_at(i, 'A', 0), 1);
     free(server_redis(steps[I1].port, "SAVE"));
     expire_at(I1);
     expire_at(I2);
@@ -278,7 +288,8 @@ static void h4_a_lock_that_came_back_is_not_renewed(void **state) {
     assert_int_equal(steps_said, 'R');
     steps_ttl = 60000;
     assert_true(reseed_first());
-    free(server_redis(steps[I1].port, "SETRANGE s:%%r 199 0000000000000")); /* as if it had waited */
+    /* as if it had waited */
+    free(server_redis(steps[I1].port, "SETRANGE s:%%r 199 0000000000000"));
     assert_int_equal(owner_at(I1), 'A');
     assert_false(renew_at(I1, 'A', 1)); /* with I3 it was a quorum, after B had one */
     assert_int_equal(steps_said, 'S');
@@ -311,7 +322,8 @@ static void longest_ttl_is_forgotten_after_a_day(void **state) {
     assert_true(renew_at(I1, 'B', 1000000)); /* where nobody but a holder asks */
     assert_int_equal(longest_of(I1, 0), 300);
     assert_int_equal(longest_of(I1, 9), 800);
-    free(server_redis(steps[I1].port, "SETRANGE s:%%r 185 9000000000000")); /* a clock that was ahead is no day */
+    /* a clock that was ahead is no day */
+    free(server_redis(steps[I1].port, "SETRANGE s:%%r 185 9000000000000"));
     assert_true(renew_at(I1, 'B', 1000000));
     assert_int_equal(longest_of(I1, 9), 800);
     free(server_redis(steps[I1].port, "SETRANGE s:%%r 185 0000000000000"));
@@ -387,7 +399,8 @@ static void await_sync(int i) {
     free(stand);
 }
 
-/* durable=yes: who was restarted with its data has lost nothing; who was promoted may lack the last of its primary. */
+/* durable=yes: who was restarted with its data has lost nothing; who was promoted may lack the last
+ * of its primary. */
 static void trusted_after_a_restart_not_a_promotion(void **state) {
     (void)state;
     assert_int_equal(lock_at(I1, 'A', 0), 1);
@@ -422,11 +435,13 @@ static void forgotten_counter(void **state) {
     free(server_redis(steps[I1].port, "DEL s:%%c:a"));
     assert_true(lock_at(I1, 'B', 0) > 1);
     expire_at(I1);
-    assert_true(seed_at(I1, "A", steps_epoch, NULL, 5000000)); /* advance: above it in spite of the counter */
+    /* advance: above it in spite of the counter */
+    assert_true(seed_at(I1, "A", steps_epoch, NULL, 5000000));
     assert_true(lock_at(I1, 'C', 0) > 5000000);
 }
 
-/* A repeat says the same number and what is left; a hint is followed, but not a day beyond the clock. */
+/* A repeat says the same number and what is left; a hint is followed, but not a day beyond the
+ * clock. */
 static void repeats_and_hints(void **state) {
     (void)state;
     assert_int_equal(lock_at(I1, 'A', 7), 7);

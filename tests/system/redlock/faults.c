@@ -1,8 +1,9 @@
-/* faults.c: instances that are down, hung, empty, too few or of the wrong kind, and what is said about it. */
+/* faults.c: instances that are down, hung, empty, too few or of the wrong kind, and what is said
+ * about it. */
 #include "os/clock.h"
 #include "tests/lib/active_clock.h"
-#include "tests/system/redlock/cluster.h"
 #include "tests/lib/timing.h"
+#include "tests/system/redlock/cluster.h"
 #include <poll.h>
 #include <pthread.h>
 #include <setjmp.h>
@@ -16,7 +17,8 @@
 
 #include <cmocka.h>
 
-static void must_refuse(int code, const char *part, const char *format, ...) __attribute__((format(printf, 3, 4)));
+static void must_refuse(int code, const char *part, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
 static void must_refuse(int code, const char *part, const char *format, ...) {
     char text[400];
     pawl_client *client = NULL;
@@ -36,15 +38,22 @@ static void test_refused_setups(void **state) {
     (void)state;
     int a = three[0].port, b = three[1].port, c = three[2].port;
     must_refuse(PAWL_EUNSAFE, "three independent", "redlock://127.0.0.1:%d,127.0.0.1:%d", a, b);
-    must_refuse(PAWL_EUNSAFE, "even number", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:1", a, b, c);
-    must_refuse(PAWL_EUNSAFE, "more than half", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?quorum=1", a, b, c);
-    must_refuse(PAWL_EUNSAFE, "named twice", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", a, b, a);
+    must_refuse(PAWL_EUNSAFE, "even number",
+                "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:1", a, b, c);
+    must_refuse(PAWL_EUNSAFE, "more than half",
+                "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?quorum=1", a, b, c);
+    must_refuse(PAWL_EUNSAFE, "named twice", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", a,
+                b, a);
     must_refuse(PAWL_EUNSAFE, "same Redis instance",
                 "redlock://127.0.0.1:%d,127.0.0.1:%d,localhost:%d?timeout=4000", a, b, a);
-    must_refuse(PAWL_EINVALID, "timeout", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?timeout=0", a, b, c);
-    must_refuse(PAWL_EINVALID, "write it as redlock://HOST,HOST,HOST", "redlock:redlock://127.0.0.1:%d", a);
-    must_refuse(PAWL_EINVALID, "nonsense", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?nonsense=1", a, b, c);
-    must_refuse(PAWL_OK, "", "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:1?quorum=3", a, b, c);
+    must_refuse(PAWL_EINVALID, "timeout",
+                "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?timeout=0", a, b, c);
+    must_refuse(PAWL_EINVALID, "write it as redlock://HOST,HOST,HOST",
+                "redlock:redlock://127.0.0.1:%d", a);
+    must_refuse(PAWL_EINVALID, "nonsense",
+                "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?nonsense=1", a, b, c);
+    must_refuse(PAWL_OK, "",
+                "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:1?quorum=3", a, b, c);
     free(server_redis(c, "REPLICAOF 127.0.0.1 %d", a));
     must_refuse(PAWL_EUNSAFE, "is a replica",
                 "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?timeout=4000", a, b, c);
@@ -58,7 +67,8 @@ static void test_quorum_down(void **state) {
     assert_int_equal(take(b, "busy", 1500, &other), PAWL_ETIMEOUT);
     result("busy, held by");
     server_kill(&three[2], SIGKILL);
-    assert_int_equal(take(b, "busy", 1500, &other), PAWL_ETIMEOUT); /* a minority down: still busy */
+    /* a minority down: still busy */
+    assert_int_equal(take(b, "busy", 1500, &other), PAWL_ETIMEOUT);
     result("busy, held by");
     must_release(lock);
     must_release(must_acquire(b, "busy"));
@@ -102,17 +112,20 @@ static void test_no_quorum_gives_a_reason_for_each_instance(void **state) {
     pawl_close(client);
 }
 
-/* An instance that gave numbers without the others is ahead of them. The next lock can count on it all the same: another
- * one may fail then. */
+/* An instance that gave numbers without the others is ahead of them. The next lock can count on it
+ * all the same: another one may fail then. */
 static void test_who_is_ahead_counts(void **state) {
     (void)state;
     char will_wait[300];
     pawl_lock *held, *lock = NULL;
     pawl_client *a = client_new();
     must_release(must_acquire(a, "ahead"));
-    for (int i = 0; i < 2; i++) proxy_cut(ways[i], true);
-    for (int i = 0; i < 3; i++) assert_int_equal(take(a, "ahead", 0, &lock), PAWL_EUNREACHABLE);
-    for (int i = 0; i < 2; i++) proxy_cut(ways[i], false);
+    for (int i = 0; i < 2; i++)
+        proxy_cut(ways[i], true);
+    for (int i = 0; i < 3; i++)
+        assert_int_equal(take(a, "ahead", 0, &lock), PAWL_EUNREACHABLE);
+    for (int i = 0; i < 2; i++)
+        proxy_cut(ways[i], false);
     proxy_delay(ways[2], PROXY_TO_CLIENT, 30); /* the others answer first */
     snprintf(will_wait, sizeof will_wait, "%s?timeout=1000", url);
     pawl_client *b = client_of(will_wait, 60000, NULL, NULL);
@@ -135,7 +148,8 @@ static void test_nothing_is_left_behind(void **state) {
     pawl_client *a = client_of(url, 600000, NULL, NULL); /* expiry cannot do the cleanup */
     pawl_lock *lock = NULL;
     must_release(must_acquire(a, "left"));
-    for (int i = 1; i < N; i++) free(server_redis(three[i].port, "SET pawl:left foreign"));
+    for (int i = 1; i < N; i++)
+        free(server_redis(three[i].port, "SET pawl:left foreign"));
     proxy_delay(ways[0], PROXY_TO_CLIENT, 3000);
     for (int held = 2; held >= 1; held--) { /* by somebody else at so many */
         assert_int_equal(take(a, "left", 0, &lock), PAWL_EBUSY);
@@ -143,27 +157,32 @@ static void test_nothing_is_left_behind(void **state) {
         int64_t there = 1;
         while (there && clock_now_ns() < end) {
             there = 0;
-            for (int i = 0; i < N - held; i++) there += server_redis_int(three[i].port, "EXISTS pawl:left");
+            for (int i = 0; i < N - held; i++)
+                there += server_redis_int(three[i].port, "EXISTS pawl:left");
         }
         assert_int_equal(there, 0);
         assert_elapsed_ms(active_elapsed_ms(start), 0, 1000);
-        for (int i = N - held; i < N; i++) assert_int_equal(server_redis_int(three[i].port, "EXISTS pawl:left"), 1);
+        for (int i = N - held; i < N; i++)
+            assert_int_equal(server_redis_int(three[i].port, "EXISTS pawl:left"), 1);
         free(server_redis(three[1].port, "DEL pawl:left"));
     }
     pawl_close(a);
 }
 
-/* One of the instances is slower than the time limit of one, which all of them must keep up with at a first start. */
+/* One of the instances is slower than the time limit of one, which all of them must keep up with at
+ * a first start. */
 static void test_a_slow_first_start(void **state) {
     (void)state;
     pawl_client *a = client_new();
     proxy_delay(ways[1], PROXY_TO_CLIENT, 200);
     must_release(must_acquire(a, "first"));
     proxy_delay(ways[1], PROXY_TO_CLIENT, 0);
-    for (int i = 0; i < N; i++) free(server_redis(three[i].port, "FLUSHALL"));
+    for (int i = 0; i < N; i++)
+        free(server_redis(three[i].port, "FLUSHALL"));
     pawl_client *b = client_new();
     if (pawl_connect(b, 10000, &error)) fail_msg("%s", error.message);
-    server_kill(&three[2], SIGSTOP); /* it was there, and does not answer: no quorum yet, and nothing is unsafe */
+    /* it was there, and does not answer: no quorum yet, and nothing is unsafe */
+    server_kill(&three[2], SIGSTOP);
     pawl_lock *lock;
     assert_int_equal(take(b, "first", 0, &lock), PAWL_EUNREACHABLE);
     server_kill(&three[2], SIGCONT);
@@ -178,7 +197,8 @@ static void test_too_late(void **state) {
     pawl_client *a = client_of(url, 1000, NULL, NULL);
     pawl_lock *lock = NULL;
     pawl_release(must_acquire(a, "late"), 10000, NULL); /* warm-up; it may expire */
-    for (int i = 0; i < N; i++) proxy_delay(ways[i], PROXY_TO_CLIENT, 1020);
+    for (int i = 0; i < N; i++)
+        proxy_delay(ways[i], PROXY_TO_CLIENT, 1020);
     assert_int_equal(take(a, "late", 0, &lock), PAWL_EUNREACHABLE);
     result("ttl of 1000 ms");
     result("margin");
@@ -186,7 +206,8 @@ static void test_too_late(void **state) {
     const char *took = strstr(error.message, "the answer took ");
     assert_non_null(took);
     assert_in_range(atoi(took + strlen("the answer took ")), 1020, 60000);
-    for (int i = 0; i < N; i++) proxy_delay(ways[i], PROXY_TO_CLIENT, 0);
+    for (int i = 0; i < N; i++)
+        proxy_delay(ways[i], PROXY_TO_CLIENT, 0);
     pawl_close(a);
 }
 
@@ -202,42 +223,48 @@ static void test_too_late_is_given_back(void **state) {
     options.margin_ms = 2000;
     if (pawl_open(url, &options, &a, &error)) fail_msg("%s", error.message);
     if (pawl_connect(a, 10000, &error)) fail_msg("%s", error.message);
-    for (int i = 0; i < N; i++) proxy_delay(ways[i], PROXY_TO_CLIENT, 2050);
+    for (int i = 0; i < N; i++)
+        proxy_delay(ways[i], PROXY_TO_CLIENT, 2050);
     int64_t start = active_clock_ns();
     assert_int_equal(take(a, "late", 0, &lock), PAWL_EUNREACHABLE);
     result("granted too late");
     for (int i = 0; i < N; i++)
-        while (server_redis_int(three[i].port, "EXISTS pawl:late")) continue;
+        while (server_redis_int(three[i].port, "EXISTS pawl:late"))
+            continue;
     assert_true(active_elapsed_ms(start) < 3500);
-    for (int i = 0; i < N; i++) proxy_delay(ways[i], PROXY_TO_CLIENT, 0);
+    for (int i = 0; i < N; i++)
+        proxy_delay(ways[i], PROXY_TO_CLIENT, 0);
     pawl_close(a);
 }
 
-/* What is given back is not heard of either, within so short a ttl: the reason is told all the same, and that it is the
- * ttl, not the service. */
+/* What is given back is not heard of either, within so short a ttl: the reason is told all the
+ * same, and that it is the ttl, not the service. */
 static void test_too_late_and_no_word_of_the_undo(void **state) {
     (void)state;
     pawl_client *a = client_of(url, 300, NULL, NULL);
     pawl_lock *lock = NULL;
     pawl_release(must_acquire(a, "late"), 10000, NULL); /* warm-up; it may expire */
-    for (int i = 0; i < N; i++) proxy_delay(ways[i], PROXY_TO_CLIENT, 500);
+    for (int i = 0; i < N; i++)
+        proxy_delay(ways[i], PROXY_TO_CLIENT, 500);
     assert_int_equal(take(a, "late", 4000, &lock), PAWL_EUNREACHABLE);
     result("granted too late");
     result("ttl of 300 ms");
     pawl_close(a);
 }
 
-/* What is left is less than a command may need to end: it is not started only to be ended at once. */
+/* What is left is less than a command may need to end: it is not started only to be ended at once.
+ */
 static void test_too_late_for_a_command(void **state) {
     (void)state;
     char command[600], file[128];
     pawl_client *a = client_new();
     must_release(must_acquire(a, "late"));
     pawl_close(a);
-    for (int i = 0; i < N; i++) proxy_delay(ways[i], PROXY_TO_CLIENT, 200);
+    for (int i = 0; i < N; i++)
+        proxy_delay(ways[i], PROXY_TO_CLIENT, 200);
     snprintf(file, sizeof file, "%s/started", three[0].dir);
-    snprintf(command, sizeof command, "'%s' run -n -t 320ms -u '%s' late -- touch %s 2>&1", getenv("PAWL_BIN"), url,
-             file);
+    snprintf(command, sizeof command, "'%s' run -n -t 320ms -u '%s' late -- touch %s 2>&1",
+             getenv("PAWL_BIN"), url, file);
     FILE *output = popen(command, "r");
     error.message[fread(error.message, 1, sizeof error.message - 1, output)] = 0;
     assert_int_equal(pclose(output), 120 << 8);
@@ -247,7 +274,8 @@ static void test_too_late_for_a_command(void **state) {
 
 static int64_t hundred_rounds(pawl_client *a) {
     int64_t start = active_clock_ns();
-    for (int i = 0; i < 100; i++) must_release(must_acquire(a, "hung"));
+    for (int i = 0; i < 100; i++)
+        must_release(must_acquire(a, "hung"));
     return active_elapsed_ms(start);
 }
 
@@ -282,11 +310,13 @@ static void test_hung_minority(void **state) {
 
 static bool all_at(const char *name, int64_t token) {
     bool all = true;
-    for (int i = 0; i < N; i++) all = all && server_redis_int(three[i].port, "GET pawl:%%c:%s", name) == token;
+    for (int i = 0; i < N; i++)
+        all = all && server_redis_int(three[i].port, "GET pawl:%%c:%s", name) == token;
     return all;
 }
 
-/* Decided by the first two of three: the third may lag behind, but it is heard, and asked, for ever. */
+/* Decided by the first two of three: the third may lag behind, but it is heard, and asked, for
+ * ever. */
 static void test_all_take_part(void **state) {
     (void)state;
     pawl_client *a = client_new();
@@ -305,7 +335,8 @@ static int64_t scripts_run(void) {
     int64_t n = 0;
     for (int i = 0; i < N; i++) {
         char *stats = server_redis(three[i].port, "INFO commandstats"), *at;
-        for (const char *const *word = (const char *const[]){"cmdstat_eval:calls=", "cmdstat_evalsha:calls=", NULL};
+        for (const char *const *word =
+                 (const char *const[]){"cmdstat_eval:calls=", "cmdstat_evalsha:calls=", NULL};
              *word; word++)
             if (stats && (at = strstr(stats, *word))) n += atoll(at + strlen(*word));
         free(stats);
@@ -318,26 +349,31 @@ static void test_one_round_trip(void **state) {
     (void)state;
     enum { TURNS = 500 };
     pawl_client *a[2] = {patient_client(60000, NULL, NULL), patient_client(60000, NULL, NULL)};
-    for (int i = 0; i < 2; i++) must_release(must_acquire(a[i], "trip"));
+    for (int i = 0; i < 2; i++)
+        must_release(must_acquire(a[i], "trip"));
     for (int clients = 1; clients <= 2; clients++) {
         int64_t before = scripts_run();
-        for (int i = 0; i < TURNS; i++) must_release(must_acquire(a[i % clients], "trip"));
+        for (int i = 0; i < TURNS; i++)
+            must_release(must_acquire(a[i % clients], "trip"));
         int64_t each = 2 * N, most = TURNS * each + TURNS * N / (clients == 1 ? 100 : 5);
         if (scripts_run() - before > most)
-            fail_msg("%d turns of %d clients took %lld scripts", TURNS, clients, (long long)(scripts_run() - before));
+            fail_msg("%d turns of %d clients took %lld scripts", TURNS, clients,
+                     (long long)(scripts_run() - before));
     }
-    for (int i = 0; i < 2; i++) pawl_close(a[i]);
+    for (int i = 0; i < 2; i++)
+        pawl_close(a[i]);
 }
 
 static int64_t stat_of(int i, const char *section, const char *word) {
-    char *stats = server_redis(three[i].port, "INFO %s", section), *at = stats ? strstr(stats, word) : NULL;
+    char *stats = server_redis(three[i].port, "INFO %s", section),
+         *at = stats ? strstr(stats, word) : NULL;
     int64_t n = at ? atoll(at + strlen(word)) : 0;
     free(stats);
     return n;
 }
 
-/* An instance forgot its scripts (SCRIPT FLUSH; by itself from 7.4 on), and nobody waits for what it says: it gives the
- * lock back all the same, and is told the scripts again. */
+/* An instance forgot its scripts (SCRIPT FLUSH; by itself from 7.4 on), and nobody waits for what
+ * it says: it gives the lock back all the same, and is told the scripts again. */
 static void test_scripts_forgotten(void **state) {
     (void)state;
     pawl_client *a = client_of(url, 600000, NULL, NULL);
@@ -349,18 +385,21 @@ static void test_scripts_forgotten(void **state) {
     }
     pawl_lock *lock = must_acquire(a, "forgotten");
     int64_t end = clock_after_ms(clock_now_ns(), 30000);
-    while (!server_redis_int(three[2].port, "EXISTS pawl:forgotten") && clock_now_ns() < end) poll(NULL, 0, 10);
+    while (!server_redis_int(three[2].port, "EXISTS pawl:forgotten") && clock_now_ns() < end)
+        poll(NULL, 0, 10);
     proxy_delay(ways[2], PROXY_TO_CLIENT, 1000);
     free(server_redis(three[2].port, "SCRIPT FLUSH"));
     int64_t before = stat_of(2, "commandstats", "cmdstat_eval:calls="), after = before;
-    for (end = clock_after_ms(clock_now_ns(), 30000); after == before && clock_now_ns() < end; poll(NULL, 0, 100)) {
+    for (end = clock_after_ms(clock_now_ns(), 30000); after == before && clock_now_ns() < end;
+         poll(NULL, 0, 100)) {
         if (pawl_verify(lock, 10000, &error)) fail_msg("%s", error.message);
         after = stat_of(2, "commandstats", "cmdstat_eval:calls=");
     }
     assert_true(after > before);
     free(server_redis(three[2].port, "SCRIPT FLUSH"));
     must_release(lock);
-    for (end = clock_after_ms(clock_now_ns(), 30000); there && clock_now_ns() < end; poll(NULL, 0, 10))
+    for (end = clock_after_ms(clock_now_ns(), 30000); there && clock_now_ns() < end;
+         poll(NULL, 0, 10))
         there = server_redis_int(three[2].port, "EXISTS pawl:forgotten");
     assert_int_equal(there, 0);
     proxy_delay(ways[2], PROXY_TO_CLIENT, 0);
@@ -373,7 +412,8 @@ static int count(const pawl_entry *entry, void *data) {
     return 0;
 }
 
-/* Nothing is asked for by the name of a script that the instance has not got, whatever is asked in whatever order. */
+/* Nothing is asked for by the name of a script that the instance has not got, whatever is asked in
+ * whatever order. */
 static void test_each_script_is_sent_first(void **state) {
     (void)state;
     int entries = 0;
@@ -386,7 +426,8 @@ static void test_each_script_is_sent_first(void **state) {
     if (pawl_verify(lock, 10000, &error)) fail_msg("%s", error.message);
     if (pawl_tokens_get(a, 10000, &tokens, &error)) fail_msg("%s", error.message);
     must_release(lock);
-    for (int i = 0; i < N; i++) assert_int_equal(stat_of(i, "errorstats", "errorstat_NOSCRIPT:count="), 0);
+    for (int i = 0; i < N; i++)
+        assert_int_equal(stat_of(i, "errorstats", "errorstat_NOSCRIPT:count="), 0);
     pawl_close(a);
 }
 
@@ -398,7 +439,8 @@ static void test_example(void **state) {
     snprintf(command, sizeof command, REDLOCK_EXAMPLE " %s 100", url);
     FILE *output = popen(command, "r");
     for (int i = 0; i < 2; i++)
-        if (fgets(line[i], sizeof line[i], output)) sscanf(line[i], "turn %*d: token %lld", &token[i]);
+        if (fgets(line[i], sizeof line[i], output))
+            sscanf(line[i], "turn %*d: token %lld", &token[i]);
     assert_int_equal(pclose(output), 0);
     assert_true(token[0] > 0 && token[1] > token[0]);
 }
@@ -433,8 +475,8 @@ static void *release_it(void *data) {
     return code;
 }
 
-/* Every instance did it, and no answer comes: asked again on other connections they have nothing any more, which is no
- * lock that was lost. */
+/* Every instance did it, and no answer comes: asked again on other connections they have nothing
+ * any more, which is no lock that was lost. */
 static void test_released_and_no_word_of_it(void **state) {
     (void)state;
     pthread_t thread;
@@ -442,7 +484,8 @@ static void test_released_and_no_word_of_it(void **state) {
     pawl_client *a = client_of(url, 600000, NULL, NULL);
     pawl_lock *lock = must_acquire(a, "unheard");
     await_key_everywhere("pawl:unheard");
-    for (int i = 0; i < N; i++) proxy_drop(ways[i], PROXY_TO_CLIENT, true);
+    for (int i = 0; i < N; i++)
+        proxy_drop(ways[i], PROXY_TO_CLIENT, true);
     assert_int_equal(pthread_create(&thread, NULL, release_it, lock), 0);
     int64_t start = clock_now_ns();
     for (int i = 0; i < N; i++)
@@ -450,8 +493,10 @@ static void test_released_and_no_word_of_it(void **state) {
             assert_true(ms_since(start) < 30000);
             poll(NULL, 0, 5);
         }
-    for (int i = 0; i < N; i++) proxy_drop(ways[i], PROXY_TO_CLIENT, false);
-    for (int i = 0; i < N; i++) proxy_cut(ways[i], false);
+    for (int i = 0; i < N; i++)
+        proxy_drop(ways[i], PROXY_TO_CLIENT, false);
+    for (int i = 0; i < N; i++)
+        proxy_cut(ways[i], false);
     assert_int_equal(pthread_join(thread, &code), 0);
     if (*(int *)code) fail_msg("%s", error.message);
     free(code);
@@ -459,20 +504,24 @@ static void test_released_and_no_word_of_it(void **state) {
     pawl_close(a);
 }
 
-/* The rights that docs/backends/redlock.md names are enough: first start, waiting, handing over, looking, seeding. */
+/* The rights that docs/backends/redlock.md names are enough: first start, waiting, handing over,
+ * looking, seeding. */
 static void test_rights(void **state) {
     (void)state;
-    static const char rights[] = "ACL SETUSER app on >secret ~pawl:* &pawl:* +info +evalsha +eval +time +get +mget "
-                                 "+getrange +set +setrange +del "
-                                 "+pexpire +pttl +zadd +zrem +zrange +zrank +publish +subscribe +scan";
+    static const char rights[] =
+        "ACL SETUSER app on >secret ~pawl:* &pawl:* +info +evalsha +eval +time +get +mget "
+        "+getrange +set +setrange +del "
+        "+pexpire +pttl +zadd +zrem +zrange +zrank +publish +subscribe +scan";
     char as_app[300];
     int entries = 0;
-    for (int i = 0; i < N; i++) free(server_redis(three[i].port, "%s", rights));
+    for (int i = 0; i < N; i++)
+        free(server_redis(three[i].port, "%s", rights));
     snprintf(as_app, sizeof as_app, "redlock://app:secret@%s", url + strlen("redlock://"));
     pawl_client *a = client_of(as_app, 5000, NULL, NULL), *b = client_of(as_app, 5000, NULL, NULL);
     pawl_lock *lock = must_acquire(a, "rights"), *next;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    if (pawl_acquire_async(b, "rights", &options, NULL, &next, &error)) fail_msg("%s", error.message);
+    if (pawl_acquire_async(b, "rights", &options, NULL, &next, &error))
+        fail_msg("%s", error.message);
     int64_t start = clock_now_ns();
     while (entries < 2 && ms_since(start) < 20000) {
         entries = 0;
@@ -493,7 +542,8 @@ static void test_rights(void **state) {
     server_restart(&three[2]);
     free(server_redis(three[2].port, "%s", rights));
     start = clock_now_ns();
-    while (!is_seeded(2) && ms_since(start) < 20000) must_release(must_acquire(a, "rights"));
+    while (!is_seeded(2) && ms_since(start) < 20000)
+        must_release(must_acquire(a, "rights"));
     assert_true(is_seeded(2));
     pawl_close(a);
     pawl_close(b);

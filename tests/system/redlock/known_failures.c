@@ -1,12 +1,13 @@
-/* known_failures.c: the examples by which Redlock is criticised, with their numbers, each as plain Redlock and as pawl: a clock
- * that jumps, a partition that heals, a holder that is paused. Where two believe that they hold the lock, tokens say
- * who is the later one, and a guard refuses the other. */
-#include "os/clock.h"
-#include "pawl_guard.h"
-#include "tests/system/redis/probe.h"
+/* known_failures.c: the examples by which Redlock is criticised, with their numbers, each as plain
+ * Redlock and as pawl: a clock that jumps, a partition that heals, a holder that is paused. Where
+ * two believe that they hold the lock, tokens say who is the later one, and a guard refuses the
+ * other. */
 #include "lab/harness/proxy.h"
 #include "lab/harness/server.h"
 #include "lab/harness/skew.h"
+#include "os/clock.h"
+#include "pawl_guard.h"
+#include "tests/system/redis/probe.h"
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -14,7 +15,8 @@
 
 enum { A, B, C, D, E, N };
 static struct server servers[N];
-static struct proxy *proxies[N]; /* one client's way there; the other one goes straight, or has a way of its own */
+/* one client's way there; the other one goes straight, or has a way of its own */
+static struct proxy *proxies[N];
 static char straight[300], far[300], guard_dir[] = "/tmp/pawl-worked-XXXXXX";
 static pawl_guard *guard;
 static pawl_error error = PAWL_ERROR_INIT;
@@ -48,13 +50,17 @@ static int stop(void **state) {
     (void)state;
     char command[64];
     pawl_guard_close(guard);
-    for (int i = 0; i < N; i++) proxy_stop(proxies[i]);
-    for (int i = 0; i < N; i++) server_stop(&servers[i]);
+    for (int i = 0; i < N; i++)
+        proxy_stop(proxies[i]);
+    for (int i = 0; i < N; i++)
+        server_stop(&servers[i]);
     snprintf(command, sizeof command, "rm -rf %s", guard_dir);
     return system(command);
 }
 
-static int64_t ms_since(int64_t start_ns) { return (clock_now_ns() - start_ns) / NS_PER_MS; }
+static int64_t ms_since(int64_t start_ns) {
+    return (clock_now_ns() - start_ns) / NS_PER_MS;
+}
 
 static int write_as(const char *resource, const char *who, uint64_t token) {
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
@@ -65,7 +71,8 @@ static int write_as(const char *resource, const char *who, uint64_t token) {
     return pawl_guard_put(guard, &write, who, strlen(who), &error);
 }
 
-/* Redlock as people write it: SET NX PX at those that it reaches, and a majority of all is enough. */
+/* Redlock as people write it: SET NX PX at those that it reaches, and a majority of all is enough.
+ */
 static bool plain_redlock(const int *reached, int n, const char *who) {
     int granted = 0;
     for (int i = 0; i < n; i++) {
@@ -76,11 +83,14 @@ static bool plain_redlock(const int *reached, int n, const char *who) {
     return granted > N / 2;
 }
 
-static bool gone(int i, const char *key) { return server_redis_int(servers[i].port, "EXISTS %s", key) == 0; }
+static bool gone(int i, const char *key) {
+    return server_redis_int(servers[i].port, "EXISTS %s", key) == 0;
+}
 
 static void await_gone(int i, const char *key) {
     int64_t end = clock_after_ms(clock_now_ns(), 15000);
-    while (!gone(i, key) && clock_now_ns() < end) poll(NULL, 0, 10);
+    while (!gone(i, key) && clock_now_ns() < end)
+        poll(NULL, 0, 10);
     assert_true(gone(i, key));
 }
 
@@ -108,7 +118,8 @@ static void finish(struct probe *p) {
     probe_close(p);
 }
 
-/* The clock of C steps 5 s ahead, ttl 10 s. The first client reached A, B and C; the second reaches C, D and E. */
+/* The clock of C steps 5 s ahead, ttl 10 s. The first client reached A, B and C; the second reaches
+ * C, D and E. */
 static void test_one_clock_ahead(void **state) {
     (void)state;
     const int first[] = {A, B, C}, second[] = {C, D, E};
@@ -133,18 +144,22 @@ static void test_one_clock_ahead(void **state) {
     probe_name(&two, "ahead");
     assert_int_equal(probe_acquire(&two, false), OP_REJECTED);
     assert_false(plain_redlock(second, 3, "two"));
-    for (int i = D; i <= E; i++) free(server_redis(servers[i].port, "DEL plain")); /* given back, as it has to */
+    /* given back, as it has to */
+    for (int i = D; i <= E; i++)
+        free(server_redis(servers[i].port, "DEL plain"));
     await_gone(C, "plain");
     await_gone(C, "pawl:ahead");
     assert_true(plain_redlock(second, 3, "two"));
     enum op_result result = OP_REJECTED;
-    for (int i = 0; i < 50 && result == OP_REJECTED; i++) { /* a voice that it lost is given back at once */
+    for (int i = 0; i < 50 && result == OP_REJECTED;
+         i++) { /* a voice that it lost is given back at once */
         probe_name(&two, "ahead");
         result = probe_acquire(&two, false);
     }
     assert_int_equal(result, OP_OK);
     if (ms_since(start_ns) >= 10000) skip(); /* a machine so slow shows nothing */
-    print_message("# plain Redlock: two holders %lld ms after the first grant of 10 s; pawl: tokens %llu and %llu\n",
+    print_message("# plain Redlock: two holders %lld ms after the first grant of 10 s; pawl: "
+                  "tokens %llu and %llu\n",
                   (long long)ms_since(start_ns), (unsigned long long)one.grant.token,
                   (unsigned long long)two.grant.token);
     assert_true(two.grant.token > one.grant.token);
@@ -154,7 +169,8 @@ static void test_one_clock_ahead(void **state) {
     refuse(A, B, false);
     assert_int_not_equal(probe_renew(&one), OP_OK);
     pawl_client *late = client_new(straight, 10000);
-    assert_int_equal(try_it(late, "kept", &other), PAWL_EBUSY); /* a lock that is renewed outlives the step */
+    /* a lock that is renewed outlives the step */
+    assert_int_equal(try_it(late, "kept", &other), PAWL_EBUSY);
     assert_int_equal(pawl_check(kept), PAWL_OK);
     pawl_close(late);
     pawl_close(renews);
@@ -163,21 +179,26 @@ static void test_one_clock_ahead(void **state) {
     skew_set(&servers[C], 0);
 }
 
-static bool has_parted_key(void *instance) { return !gone(*(int *)instance, "pawl:parted"); }
+static bool has_parted_key(void *instance) {
+    return !gone(*(int *)instance, "pawl:parted");
+}
 
-/* The holder keeps A, B and C; D and E are cut off until its lock has ended there, and come back. */
+/* The holder keeps A, B and C; D and E are cut off until its lock has ended there, and come back.
+ */
 static void test_partition_heals(void **state) {
     (void)state;
     pawl_client *holder = client_new(far, 4000), *other = client_new(straight, 4000);
     pawl_lock *lock, *next = NULL;
     assert_int_equal(try_it(holder, "parted", &lock), PAWL_OK);
-    for (int i = A; i < N; i++) assert_true(poll_until(has_parted_key, &i, 10000));
+    for (int i = A; i < N; i++)
+        assert_true(poll_until(has_parted_key, &i, 10000));
     refuse(D, E, true);
     await_gone(D, "pawl:parted");
     await_gone(E, "pawl:parted");
     refuse(D, E, false);
     assert_int_equal(pawl_check(lock), PAWL_OK);
-    assert_int_equal(try_it(other, "parted", &next), PAWL_EBUSY); /* two are not enough, and are given back */
+    /* two are not enough, and are given back */
+    assert_int_equal(try_it(other, "parted", &next), PAWL_EBUSY);
     int64_t token = pawl_token(lock);
     assert_int_equal(pawl_verify(lock, 5000, &error), PAWL_OK);
     assert_int_equal(write_as("parted", "holder", (uint64_t)token), PAWL_OK);
@@ -201,7 +222,8 @@ static void test_paused_holder(void **state) {
     probe_name(&two, "paused");
     one.request.ttl_ms = 1500;
     assert_int_equal(probe_acquire(&one, false), OP_OK);
-    for (int i = A; i < N; i++) await_gone(i, "pawl:paused");
+    for (int i = A; i < N; i++)
+        await_gone(i, "pawl:paused");
     assert_int_equal(probe_acquire(&two, false), OP_OK);
     assert_true(two.grant.token > one.grant.token);
     assert_int_equal(write_as("paused", "two", two.grant.token), PAWL_OK);
@@ -214,7 +236,8 @@ static void test_paused_holder(void **state) {
 }
 
 int main(void) {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_one_clock_ahead), cmocka_unit_test(test_partition_heals),
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_one_clock_ahead),
+                                       cmocka_unit_test(test_partition_heals),
                                        cmocka_unit_test(test_paused_holder)};
     return cmocka_run_group_tests(tests, start, stop);
 }

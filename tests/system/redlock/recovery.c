@@ -1,7 +1,7 @@
 /* recovery.c: instances that lost their memory, and how they come to vote again. */
 #include "os/clock.h"
-#include "tests/system/redlock/cluster.h"
 #include "tests/lib/timing.h"
+#include "tests/system/redlock/cluster.h"
 #include <poll.h>
 #include <pthread.h>
 #include <setjmp.h>
@@ -21,12 +21,13 @@ static void await_seeded(int i, pawl_client *client) {
     assert_true(is_seeded(i));
 }
 
-/* An empty instance gets its numbers back from the others, above all that they gave, and its vote when whatever it may
- * have forgotten has ended. */
+/* An empty instance gets its numbers back from the others, above all that they gave, and its vote
+ * when whatever it may have forgotten has ended. */
 static void test_wiped_instance_is_seeded(void **state) {
     (void)state;
     struct seen seen = {0};
-    pawl_client *a = client_of(url, 5000, observe, &seen), *b = client_of(url, 3000, observe, &seen);
+    pawl_client *a = client_of(url, 5000, observe, &seen),
+                *b = client_of(url, 3000, observe, &seen);
     pawl_lock *lock = must_acquire(a, "wiped"), *other = NULL;
     assert_non_null(strstr(seen.warning, "tokens begin at the clock"));
     int64_t token = pawl_token(lock);
@@ -52,7 +53,8 @@ static void test_wiped_instance_is_seeded(void **state) {
     pawl_close(b);
 }
 
-/* Who holds a lock goes on when an instance comes back empty: two others have it. Nobody else gets it, then or later.
+/* Who holds a lock goes on when an instance comes back empty: two others have it. Nobody else gets
+ * it, then or later.
  */
 static void test_hold_outlives_a_seeding(void **state) {
     (void)state;
@@ -63,12 +65,14 @@ static void test_hold_outlives_a_seeding(void **state) {
     server_restart(&three[1]);
     await_seeded(1, b);
     int64_t start = clock_now_ns();
-    while (server_redis_int(three[1].port, "EXISTS pawl:%%c:another") == 0 && ms_since(start) < 60000) {
+    while (server_redis_int(three[1].port, "EXISTS pawl:%%c:another") == 0 &&
+           ms_since(start) < 60000) {
         assert_int_not_equal(take(b, "held", 0, &other), PAWL_OK);
         must_release(must_acquire(b, "another"));
     }
     assert_int_equal(server_redis_int(three[1].port, "EXISTS pawl:%%c:another"), 1); /* it votes */
-    for (int i = 0; i < 20; i++) assert_int_not_equal(take(b, "held", 0, &other), PAWL_OK);
+    for (int i = 0; i < 20; i++)
+        assert_int_not_equal(take(b, "held", 0, &other), PAWL_OK);
     assert_int_equal(seen.lost, 0);
     if (pawl_verify(held, 5000, &error)) fail_msg("%s", error.message);
     must_release(held);
@@ -81,7 +85,8 @@ static void must_go_on_above(pawl_client *client, int64_t floor) {
     if (pawl_init_above(client, floor, 10000, &error)) fail_msg("%s", error.message);
 }
 
-/* More than a minority lost: an operator says where the numbers go on; with durable=yes data that came back counts. */
+/* More than a minority lost: an operator says where the numbers go on; with durable=yes data that
+ * came back counts. */
 static void test_majority_lost(void **state) {
     (void)state;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
@@ -90,7 +95,8 @@ static void test_majority_lost(void **state) {
     int64_t token = pawl_token(lock);
     must_release(lock);
     pawl_close(a);
-    for (int i = 0; i < 2; i++) server_restart(&three[i]);
+    for (int i = 0; i < 2; i++)
+        server_restart(&three[i]);
     a = patient_client(10000, NULL, NULL);
     assert_int_equal(take(a, "many", 0, &lock), PAWL_EUNSAFE);
     assert_int_equal(pawl_init(a, 5000, &error), PAWL_EUNSAFE);
@@ -123,8 +129,8 @@ static void test_majority_lost(void **state) {
     pawl_close(a);
 }
 
-/* An instance that was a replica for a while is the same process, but not as it was admitted: also who comes for one
- * lock only sees that at once, and seeds it. */
+/* An instance that was a replica for a while is the same process, but not as it was admitted: also
+ * who comes for one lock only sees that at once, and seeds it. */
 static void test_promoted_in_place(void **state) {
     (void)state;
     struct seen seen = {0};
@@ -144,7 +150,8 @@ static void test_seeded_beside_one_that_hangs(void **state) {
     (void)state;
     struct server more[2] = {{0}, {0}};
     char five[300];
-    for (int i = 0; i < 2; i++) server_start_redis(&more[i], NULL);
+    for (int i = 0; i < 2; i++)
+        server_start_redis(&more[i], NULL);
     snprintf(five, sizeof five, "%s,127.0.0.1:%d,127.0.0.1:%d", url, more[0].port, more[1].port);
     pawl_client *a = client_of(five, 10000, NULL, NULL);
     must_release(must_acquire(a, "beside"));
@@ -158,24 +165,29 @@ static void test_seeded_beside_one_that_hangs(void **state) {
     assert_true(is_seeded(1));
     server_kill(&more[0], SIGCONT);
     pawl_close(a);
-    for (int i = 0; i < 2; i++) server_stop(&more[i]);
+    for (int i = 0; i < 2; i++)
+        server_stop(&more[i]);
 }
 
-/* Nobody waits for an instance that is far away, while others will do; it is seeded all the same. */
+/* Nobody waits for an instance that is far away, while others will do; it is seeded all the same.
+ */
 static void test_far_one_is_seeded(void **state) {
     (void)state;
     pawl_client *a = client_of(url, 10000, NULL, NULL);
     must_release(must_acquire(a, "far"));
     proxy_delay(ways[2], PROXY_TO_CLIENT, 120);
-    for (int i = 0; i < 100; i++) must_release(must_acquire(a, "far")); /* it is known to be slow */
+    for (int i = 0; i < 100; i++)
+        must_release(must_acquire(a, "far")); /* it is known to be slow */
     free(server_redis(three[2].port, "FLUSHALL"));
-    for (int64_t start = clock_now_ns(); !is_seeded(2) && ms_since(start) < latency_limit_ms(15000);)
+    for (int64_t start = clock_now_ns();
+         !is_seeded(2) && ms_since(start) < latency_limit_ms(15000);)
         must_release(must_acquire(a, "far"));
     assert_true(is_seeded(2));
     pawl_close(a);
 }
 
-/* One that lost its memory hangs before anybody can seed it: it is not waited for again and again. */
+/* One that lost its memory hangs before anybody can seed it: it is not waited for again and again.
+ */
 static void test_lost_one_hangs(void **state) {
     (void)state;
     pawl_client *a = client_of(url, 10000, NULL, NULL), *b = client_of(url, 10000, NULL, NULL);
@@ -215,8 +227,8 @@ static void test_promoted_is_not_durable(void **state) {
     proxy_cut(ways[1], true);
     held = must_acquire(a, "acct");
     server_kill(&three[2], SIGKILL);
-    snprintf(with, sizeof with, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?durable=yes", three[0].port,
-             three[1].port, fourth.port);
+    snprintf(with, sizeof with, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?durable=yes",
+             three[0].port, three[1].port, fourth.port);
     pawl_client *b = client_of(with, 600000, NULL, NULL);
     assert_int_not_equal(take(b, "acct", 3000, &other), PAWL_OK);
     assert_int_equal(pawl_check(held), PAWL_OK);
@@ -234,7 +246,8 @@ static void test_all_empty(void **state) {
     int64_t token = pawl_token(lock);
     must_release(lock);
     pawl_close(a);
-    for (int i = 0; i < N; i++) free(server_redis(three[i].port, "FLUSHALL"));
+    for (int i = 0; i < N; i++)
+        free(server_redis(three[i].port, "FLUSHALL"));
     int64_t clock_us = clock_wall_us();
     b = client_of(url, 2000, observe, &seen);
     lock = must_acquire(b, "all");
@@ -248,7 +261,8 @@ static void test_all_empty(void **state) {
     pawl_close(b);
 }
 
-/* Who prepares an instance by hand is told for how long it does not vote, and why; as often as he asks. */
+/* Who prepares an instance by hand is told for how long it does not vote, and why; as often as he
+ * asks. */
 static void test_init_says_who_waits(void **state) {
     (void)state;
     char node[40];
@@ -275,7 +289,8 @@ static void test_init_says_who_waits(void **state) {
     pawl_close(a);
 }
 
-/* Whoever is away may know the numbers, and who holds what: nobody goes on without it, unless no quorum can know. */
+/* Whoever is away may know the numbers, and who holds what: nobody goes on without it, unless no
+ * quorum can know. */
 static void test_floor_and_who_is_away(void **state) {
     (void)state;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
@@ -301,7 +316,8 @@ static void test_floor_and_who_is_away(void **state) {
     pawl_close(a);
 }
 
-/* Two of three came back empty one after the other, with a ttl of a day: who knows that nothing is held ends the wait.
+/* Two of three came back empty one after the other, with a ttl of a day: who knows that nothing is
+ * held ends the wait.
  */
 static void test_floor_ends_the_wait(void **state) {
     (void)state;
@@ -334,8 +350,8 @@ static void *go_on_above(void *data) {
     return pawl_init_above(client, 1, 60000, &own) ? strdup(own.message) : NULL;
 }
 
-/* What an operator says is so of what was lost when he said it: an instance that is lost again while another one keeps
- * him waiting has to wait as any other. */
+/* What an operator says is so of what was lost when he said it: an instance that is lost again
+ * while another one keeps him waiting has to wait as any other. */
 static void test_floor_ends_no_later_wait(void **state) {
     (void)state;
     pthread_t thread;
@@ -346,7 +362,8 @@ static void test_floor_ends_no_later_wait(void **state) {
     server_kill(&three[2], SIGSTOP);
     assert_int_equal(pthread_create(&thread, NULL, go_on_above, operator), 0);
     int64_t start = clock_now_ns(), marked = 0;
-    while (!marked && ms_since(start) < 15000) marked = server_redis_int(three[0].port, "EXISTS pawl:%%r:mark");
+    while (!marked && ms_since(start) < 15000)
+        marked = server_redis_int(three[0].port, "EXISTS pawl:%%r:mark");
     free(server_redis(three[0].port, "FLUSHALL"));
     server_kill(&three[2], SIGCONT);
     assert_int_equal(pthread_join(thread, &fault), 0);
@@ -369,7 +386,8 @@ static int count_entry(const pawl_entry *entry, void *data) {
 
 static void must_not_know(pawl_client *client, const char *name) {
     int n = 0, said = pawl_inspect(client, name, 5000, count_entry, &n, &error);
-    if (said != PAWL_EUNREACHABLE) fail_msg("%s: said %d, and %d records", name ? name : "all", said, n);
+    if (said != PAWL_EUNREACHABLE)
+        fail_msg("%s: said %d, and %d records", name ? name : "all", said, n);
     assert_int_equal(n, 0);
 
     char command[400];
@@ -417,15 +435,18 @@ static void test_looking_begins_nothing(void **state) {
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     int entries = 0;
     for (int i = 0; i < 2; i++)
-        if (pawl_inspect(a, i ? "look" : NULL, 10000, count_entry, &entries, &error)) fail_msg("%s", error.message);
+        if (pawl_inspect(a, i ? "look" : NULL, 10000, count_entry, &entries, &error))
+            fail_msg("%s", error.message);
     if (pawl_tokens_get(a, 10000, &tokens, &error)) fail_msg("%s", error.message);
     assert_int_equal(entries, 0);
     assert_true(tokens.last == 0 && tokens.clock_us > 0);
-    for (int i = 0; i < N; i++) assert_int_equal(server_redis_int(three[i].port, "DBSIZE"), 0);
+    for (int i = 0; i < N; i++)
+        assert_int_equal(server_redis_int(three[i].port, "DBSIZE"), 0);
     error = (pawl_error)PAWL_ERROR_INIT;
     if (pawl_init(a, 10000, &error)) fail_msg("%s", error.message);
     result("tokens begin at the clock");
-    for (int i = 0; i < N; i++) free(server_redis(three[i].port, "FLUSHALL"));
+    for (int i = 0; i < N; i++)
+        free(server_redis(three[i].port, "FLUSHALL"));
     if (pawl_doctor(a, 10000, no_finding, NULL, &error)) fail_msg("%s", error.message);
     assert_non_null(strstr(seen.warning, "tokens begin at the clock"));
     pawl_close(a);
@@ -433,7 +454,8 @@ static void test_looking_begins_nothing(void **state) {
     a = client_new();
     free(server_redis(three[1].port, "FLUSHALL"));
     pawl_client *b = client_new();
-    if (pawl_inspect(b, "look", 10000, count_entry, &entries, &error)) fail_msg("%s", error.message);
+    if (pawl_inspect(b, "look", 10000, count_entry, &entries, &error))
+        fail_msg("%s", error.message);
     if (pawl_tokens_get(b, 10000, &tokens, &error)) fail_msg("%s", error.message);
     assert_true(tokens.last > 0);
     assert_int_equal(server_redis_int(three[1].port, "DBSIZE"), 0);
@@ -448,7 +470,8 @@ static void test_init_without_a_quorum_of_voters(void **state) {
     int64_t start = clock_now_ns();
     must_release(must_acquire(a, "seed"));
     free(server_redis(three[1].port, "FLUSHALL"));
-    while (!is_seeded(1) && ms_since(start) < 30000) must_release(must_acquire(a, "seed"));
+    while (!is_seeded(1) && ms_since(start) < 30000)
+        must_release(must_acquire(a, "seed"));
     pawl_close(a);
     server_kill(&three[2], SIGKILL);
     a = client_new();

@@ -1,6 +1,6 @@
 #include "tests/system/redlock/steps.h"
-#include "os/clock.h"
 #include "net/resp/script.h"
+#include "os/clock.h"
 #include <hiredis/hiredis.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -34,9 +34,12 @@ static redisReply *ask(int i, int n, const char *words[]) {
 /* EVAL; what it said is kept in steps_said. */
 static redisReply *eval(int i, const struct resp_script *script, int n, const char *arguments[]) {
     const char *words[20] = {"EVAL", script->text};
-    for (int k = 0; k < n; k++) words[2 + k] = arguments[k];
+    for (int k = 0; k < n; k++)
+        words[2 + k] = arguments[k];
     redisReply *r = ask(i, n + 2, words);
-    steps_said = r->type == REDIS_REPLY_STRING ? r->str[0] : r->type == REDIS_REPLY_ARRAY ? 'B' : '?';
+    steps_said = r->type == REDIS_REPLY_STRING  ? r->str[0]
+                 : r->type == REDIS_REPLY_ARRAY ? 'B'
+                                                : '?';
     return r;
 }
 
@@ -53,18 +56,30 @@ static const char *number(int64_t n, char ret[24]) {
 
 int64_t lock_at(int i, char owner, int64_t hint) {
     char value[80], ttl[24], at[24];
-    const char *words[] = {
-        "5", KEYS, value_of(owner, value), number(steps_ttl, ttl), number(hint ? FLOOR + hint : 0, at), steps_epoch};
+    const char *words[] = {"5",
+                           KEYS,
+                           value_of(owner, value),
+                           number(steps_ttl, ttl),
+                           number(hint ? FLOOR + hint : 0, at),
+                           steps_epoch};
     redisReply *r = eval(i, &script_acquire, sizeof words / sizeof *words, words);
-    int64_t n = steps_said == 'G' ? strtoll(r->str + 1, NULL, 10) - FLOOR : steps_said == 'B' ? BUSY : ABSTAINS;
+    int64_t n = steps_said == 'G'   ? strtoll(r->str + 1, NULL, 10) - FLOOR
+                : steps_said == 'B' ? BUSY
+                                    : ABSTAINS;
     freeReplyObject(r);
     return n;
 }
 
 static bool seal_in(int i, char owner, int64_t m, const char *epoch) {
     char value[80], ttl[24], most[24];
-    const char *words[] = {
-        "3", "s:%r", "s:a", "s:%c:a", epoch, value_of(owner, value), number(steps_ttl, ttl), number(FLOOR + m, most)};
+    const char *words[] = {"3",
+                           "s:%r",
+                           "s:a",
+                           "s:%c:a",
+                           epoch,
+                           value_of(owner, value),
+                           number(steps_ttl, ttl),
+                           number(FLOOR + m, most)};
     value[48] = 0;
     redisReply *r = eval(i, &script_commit, sizeof words / sizeof *words, words);
     bool sealed = steps_said == 'S' && strcmp(r->str, "S1") == 0;
@@ -72,9 +87,13 @@ static bool seal_in(int i, char owner, int64_t m, const char *epoch) {
     return sealed;
 }
 
-bool seal_at(int i, char owner, int64_t m) { return seal_in(i, owner, m, steps_epoch); }
+bool seal_at(int i, char owner, int64_t m) {
+    return seal_in(i, owner, m, steps_epoch);
+}
 
-bool renew_at(int i, char owner, int64_t m) { return seal_in(i, owner, m, ""); }
+bool renew_at(int i, char owner, int64_t m) {
+    return seal_in(i, owner, m, "");
+}
 
 void release_at(int i, char owner) {
     char value[80];
@@ -83,17 +102,24 @@ void release_at(int i, char owner) {
     freeReplyObject(eval(i, &script_release, sizeof words / sizeof *words, words));
 }
 
-void expire_at(int i) { free(server_redis(steps[i].port, "DEL s:a")); }
+void expire_at(int i) {
+    free(server_redis(steps[i].port, "DEL s:a"));
+}
 
 char owner_at(int i) {
-    char *value = server_redis(steps[i].port, "GET s:a"), owner = value && strlen(value) > 17 ? value[17] : 0;
+    char *value = server_redis(steps[i].port, "GET s:a"),
+         owner = value && strlen(value) > 17 ? value[17] : 0;
     free(value);
     return owner;
 }
 
-void wipe_at(int i) { free(server_redis(steps[i].port, "FLUSHALL")); }
+void wipe_at(int i) {
+    free(server_redis(steps[i].port, "FLUSHALL"));
+}
 
-void restart_at(int i) { server_restart(&steps[i]); }
+void restart_at(int i) {
+    server_restart(&steps[i]);
+}
 
 bool seed_at(int i, const char *what, const char *epoch, const char *mark, int64_t floor) {
     char wall[24], least[24], longest[24];
@@ -117,11 +143,13 @@ bool seed_at(int i, const char *what, const char *epoch, const char *mark, int64
 }
 
 void steps_start(void) {
-    for (int i = 0; i < STEPS_N; i++) server_start_redis(&steps[i], NULL);
+    for (int i = 0; i < STEPS_N; i++)
+        server_start_redis(&steps[i], NULL);
 }
 
 void steps_stop(void) {
-    for (int i = 0; i < STEPS_N; i++) server_stop(&steps[i]);
+    for (int i = 0; i < STEPS_N; i++)
+        server_stop(&steps[i]);
 }
 
 void steps_begin(void) {

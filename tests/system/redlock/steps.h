@@ -1,5 +1,6 @@
-/* steps.h: the shipped scripts on real instances, one message at a time, so that a test is the network: it chooses what
- * arrives where, when, and how often. Numbers are shown relative to where the instances began. */
+/* steps.h: the shipped scripts on real instances, one message at a time, so that a test is the
+ * network: it chooses what arrives where, when, and how often. Numbers are shown relative to where
+ * the instances began. */
 #ifndef PAWL_TESTS_SYSTEM_REDLOCK_STEPS_H
 #define PAWL_TESTS_SYSTEM_REDLOCK_STEPS_H
 #include "lab/harness/server.h"
@@ -29,8 +30,8 @@ extern char steps_said;
 void wipe_at(int i);      /* loses all */
 void restart_at(int i);   /* with nothing, or with its data if it was saved */
 extern int64_t steps_ttl; /* of LOCK and SEAL, in milliseconds */
-/* recover.lua; mark and floor as it wants them, and what the last one told as longest ttl. Whether it did it. steps_floor,
- * steps_longest: what the instance keeps. */
+/* recover.lua; mark and floor as it wants them, and what the last one told as longest ttl. Whether
+ * it did it. steps_floor, steps_longest: what the instance keeps. */
 bool seed_at(int i, const char *what, const char *epoch, const char *mark, int64_t floor);
 extern char steps_mark[192];
 extern int64_t steps_floor, steps_longest;

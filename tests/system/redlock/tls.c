@@ -1,10 +1,10 @@
-/* tls.c: redlocks: with real certificates: who is accepted, who is not, and that one instance which never finishes its
- * handshake holds nobody up. */
-#include "tests/lib/certificates.h"
+/* tls.c: redlocks: with real certificates: who is accepted, who is not, and that one instance which
+ * never finishes its handshake holds nobody up. */
 #include "os/clock.h"
 #include "tests/lib/active_clock.h"
-#include "tests/system/redlock/cluster.h"
+#include "tests/lib/certificates.h"
 #include "tests/lib/timing.h"
+#include "tests/system/redlock/cluster.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -28,10 +28,17 @@ static int start(void **state) {
         int tls_port = server_free_port();
         const char *names[] = {"server.crt", "server.key", "ca.crt"};
         snprintf(port, sizeof port, "%d", tls_port);
-        for (int k = 0; k < 3; k++) snprintf(file[k], sizeof file[k], "%s/%s", dir, names[k]);
-        const char *options[] = {
-            "--tls-port", port, "--tls-cert-file", file[0], "--tls-key-file", file[1], "--tls-ca-cert-file",
-            file[2],      NULL};
+        for (int k = 0; k < 3; k++)
+            snprintf(file[k], sizeof file[k], "%s/%s", dir, names[k]);
+        const char *options[] = {"--tls-port",
+                                 port,
+                                 "--tls-cert-file",
+                                 file[0],
+                                 "--tls-key-file",
+                                 file[1],
+                                 "--tls-ca-cert-file",
+                                 file[2],
+                                 NULL};
         server_start_redis(&secure[i], options);
         way[i] = proxy_start(tls_port);
     }
@@ -41,18 +48,22 @@ static int start(void **state) {
 static int stop(void **state) {
     (void)state;
     char line[80];
-    for (int i = 0; i < N; i++) proxy_stop(way[i]);
-    for (int i = 0; i < N; i++) server_stop(&secure[i]);
+    for (int i = 0; i < N; i++)
+        proxy_stop(way[i]);
+    for (int i = 0; i < N; i++)
+        server_stop(&secure[i]);
     snprintf(line, sizeof line, "rm -rf %s", dir);
     return system(line);
 }
 
 static pawl_client *client_with(const char *host, bool ca, bool cert, const char *more) {
     char text[900];
-    int n = snprintf(text, sizeof text, "redlocks://%s:%d,%s:%d,%s:%d?timeout=300%s", host, proxy_port(way[0]), host,
-                     proxy_port(way[1]), host, proxy_port(way[2]), more);
+    int n = snprintf(text, sizeof text, "redlocks://%s:%d,%s:%d,%s:%d?timeout=300%s", host,
+                     proxy_port(way[0]), host, proxy_port(way[1]), host, proxy_port(way[2]), more);
     if (ca) n += snprintf(text + n, sizeof text - (size_t)n, "&cacert=%s/ca.crt", dir);
-    if (cert) snprintf(text + n, sizeof text - (size_t)n, "&cert=%s/client.crt&key=%s/client.key", dir, dir);
+    if (cert)
+        snprintf(text + n, sizeof text - (size_t)n, "&cert=%s/client.crt&key=%s/client.key", dir,
+                 dir);
     return client_of(text, 10000, NULL, NULL);
 }
 
@@ -77,13 +88,15 @@ static void test_certificates(void **state) {
     must_release(lock);
     pawl_close(a);
     pawl_close(b);
-    must_fail(client_with("localhost", true, true, ""), PAWL_EDENIED, "was not accepted for 'localhost'");
+    must_fail(client_with("localhost", true, true, ""), PAWL_EDENIED,
+              "was not accepted for 'localhost'");
     must_fail(client_with("127.0.0.1", false, true, ""), PAWL_EDENIED, "was not accepted");
     must_fail(client_with("127.0.0.1", true, false, ""), PAWL_EUNREACHABLE,
               "no quorum: 0 of 3"); /* they want one of ours */
 }
 
-/* One that accepts and says nothing: the others shake hands meanwhile, and it costs one time limit, of 300 ms here. */
+/* One that accepts and says nothing: the others shake hands meanwhile, and it costs one time limit,
+ * of 300 ms here. */
 static void test_hung_handshake(void **state) {
     (void)state;
     for (int hung = 0; hung < N; hung++) {
@@ -124,7 +137,8 @@ static void test_hung_quorum(void **state) {
 }
 
 int main(void) {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_certificates), cmocka_unit_test(test_hung_handshake),
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_certificates),
+                                       cmocka_unit_test(test_hung_handshake),
                                        cmocka_unit_test(test_hung_quorum)};
     return cmocka_run_group_tests(tests, start, stop);
 }

@@ -1,6 +1,6 @@
-/* run_editor: as much of a full-screen editor as matters to a wrapper: raw mode, the alternate screen, its own way of
- * stopping (modes restored, then kill(0, SIGTSTP)), and the size of the window. Keys: ^Z stops, q ends, others are
- * shown. */
+/* run_editor: as much of a full-screen editor as matters to a wrapper: raw mode, the alternate
+ * screen, its own way of stopping (modes restored, then kill(0, SIGTSTP)), and the size of the
+ * window. Keys: ^Z stops, q ends, others are shown. */
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
@@ -47,9 +47,11 @@ static int count(void) {
     const int sigs[] = {SIGINT, SIGQUIT, SIGTERM, SIGHUP, SIGUSR1};
     struct sigaction action = {.sa_handler = on_signal, .sa_flags = SA_RESTART};
     char line[64];
-    for (size_t i = 0; i < sizeof sigs / sizeof *sigs; i++) sigaction(sigs[i], &action, NULL);
+    for (size_t i = 0; i < sizeof sigs / sizeof *sigs; i++)
+        sigaction(sigs[i], &action, NULL);
     dprintf(1, "READY\n");
-    while (fgets(line, sizeof line, stdin) && strcmp(line, "end\n") != 0) dprintf(1, "COUNT %d\n", (int)signals);
+    while (fgets(line, sizeof line, stdin) && strcmp(line, "end\n") != 0)
+        dprintf(1, "COUNT %d\n", (int)signals);
     return 5;
 }
 
@@ -61,7 +63,8 @@ int main(int argc, char **argv) {
     sigemptyset(&none);
     sigemptyset(&winch);
     sigaddset(&winch, SIGWINCH);
-    sigprocmask(SIG_BLOCK, &winch, NULL); /* it comes in ppoll only, or not at all before the next key */
+    /* it comes in ppoll only, or not at all before the next key */
+    sigprocmask(SIG_BLOCK, &winch, NULL);
     sigaction(SIGWINCH, &resize, NULL);
     enter();
     for (;;) {

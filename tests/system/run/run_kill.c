@@ -1,13 +1,14 @@
-/* run_kill: kill -9 of one of pawl run's two watchers, in every state: the last act of the old tree comes before the
- * first act of the next holder, whatever the tree does (run_worker.c).
+/* run_kill: kill -9 of one of pawl run's two watchers, in every state: the last act of the old tree
+ * comes before the first act of the next holder, whatever the tree does (run_worker.c).
  *
- *     run_kill [BACKEND]   PAWL_BIN and RUN_WORKER name the programs; PAWL_TEST_FULL=1: more rounds of each kind
+ *     run_kill [BACKEND]   PAWL_BIN and RUN_WORKER name the programs; PAWL_TEST_FULL=1: more rounds
+ * of each kind
  */
+#include "lab/harness/server.h"
 #include "os/clock.h"
 #include "pawl.h"
 #include "tests/lib/active_clock.h"
 #include "tests/system/run/run_worker.h"
-#include "lab/harness/server.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <linux/filter.h>
@@ -121,11 +122,14 @@ static bool all_act(void *data) {
     struct act acts[4096];
     bool seen[ACTS] = {false};
     ssize_t n = pread(r->log, acts, sizeof acts, 0);
-    for (ssize_t i = 0; i < n / (ssize_t)sizeof *acts; i++) seen[acts[i].kind] = true;
+    for (ssize_t i = 0; i < n / (ssize_t)sizeof *acts; i++)
+        seen[acts[i].kind] = true;
     return seen[ACT_LEADER] && seen[ACT_SESSION] && seen[ACT_ORPHAN] && seen[ACT_HOPPER];
 }
 
-static bool is_stopped(void *data) { return state_of(*(pid_t *)data) == 'T'; }
+static bool is_stopped(void *data) {
+    return state_of(*(pid_t *)data) == 'T';
+}
 
 static void stop(pid_t pid) {
     kill(pid, SIGSTOP);
@@ -136,8 +140,8 @@ static void stop(pid_t pid) {
 static void partition(const struct round *r) {
     struct sock_filter drop = {BPF_RET | BPF_K, 0, 0, 0};
     struct sock_fprog filter = {1, &drop};
-    char *pid = server_sql(server.port,
-                           "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted");
+    char *pid =
+        server_sql(server.port, "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted");
     assert_non_null(pid);
     int process = pidfd_open(atoi(pid), 0);
     free(pid);
@@ -159,20 +163,35 @@ static void partition(const struct round *r) {
 
 static void strike(const struct round *r, enum kind kind) {
     switch (kind) {
-    case KILL_STOPPED_FRONTEND: stop(r->first); __attribute__((fallthrough));
-    case KILL_FRONTEND: kill(r->first, SIGKILL); break;
-    case KILL_STOPPED_HOLDER: stop(r->holder); __attribute__((fallthrough));
-    case KILL_HOLDER: kill(r->holder, SIGKILL); break;
-    case STOP_HOLDER: stop(r->holder); break;
-    case KILL_COMMAND: kill(child_of(r->holder), SIGKILL); break;
-    case PARTITION: partition(r); break;
+    case KILL_STOPPED_FRONTEND:
+        stop(r->first);
+        __attribute__((fallthrough));
+    case KILL_FRONTEND:
+        kill(r->first, SIGKILL);
+        break;
+    case KILL_STOPPED_HOLDER:
+        stop(r->holder);
+        __attribute__((fallthrough));
+    case KILL_HOLDER:
+        kill(r->holder, SIGKILL);
+        break;
+    case STOP_HOLDER:
+        stop(r->holder);
+        break;
+    case KILL_COMMAND:
+        kill(child_of(r->holder), SIGKILL);
+        break;
+    case PARTITION:
+        partition(r);
+        break;
     }
 }
 
 /* The end of a process that must come within ms; its wait status. */
 static bool has_ended(void *data) {
     siginfo_t info = {0};
-    return waitid(P_PID, (id_t) * (pid_t *)data, &info, WEXITED | WNOHANG | WNOWAIT) == 0 && info.si_pid;
+    return waitid(P_PID, (id_t) * (pid_t *)data, &info, WEXITED | WNOHANG | WNOWAIT) == 0 &&
+           info.si_pid;
 }
 static int ended(pid_t pid, int ms) {
     int status;
@@ -200,7 +219,8 @@ static void check_log(const struct round *r, int64_t stalled_ms) {
         } else if (!next_started) {
             token = act.token;
         } else if (++late_acts[act.kind] > stalled_ms) {
-            fail_msg("the old job (kind %d, pid %d) acted after the next holder", act.kind, act.pid);
+            fail_msg("the old job (kind %d, pid %d) acted after the next holder", act.kind,
+                     act.pid);
         }
     }
     assert_true(next_started);
@@ -234,8 +254,10 @@ static void one_round(enum kind kind) {
     int64_t began_ns = clock_now_ns(), ran_began_ns = active_clock_ns();
     strike(&r, kind);
     int status = ended(r.first, TIMEOUT_MS);
-    if (kind == KILL_FRONTEND || kind == KILL_STOPPED_FRONTEND) assert_true(WIFSIGNALED(status));
-    else assert_int_equal(WEXITSTATUS(status), kind == KILL_COMMAND ? 128 + SIGKILL : 122);
+    if (kind == KILL_FRONTEND || kind == KILL_STOPPED_FRONTEND)
+        assert_true(WIFSIGNALED(status));
+    else
+        assert_int_equal(WEXITSTATUS(status), kind == KILL_COMMAND ? 128 + SIGKILL : 122);
     assert_int_equal(ended(r.second, TIMEOUT_MS), 0);
 
     int64_t stalled_ms = (clock_now_ns() - began_ns) / NS_PER_MS - active_elapsed_ms(ran_began_ns);
@@ -244,7 +266,8 @@ static void one_round(enum kind kind) {
 }
 
 static void many(enum kind kind) {
-    for (int i = 0; i < rounds; i++) one_round(kind);
+    for (int i = 0; i < rounds; i++)
+        one_round(kind);
 }
 
 static void test_front(void **state) {
@@ -322,14 +345,17 @@ struct kill_backend {
     void (*start)(void);
 };
 
-static void start_file(void) { snprintf(url, sizeof url, "file:%s", dir); }
+static void start_file(void) {
+    snprintf(url, sizeof url, "file:%s", dir);
+}
 static void start_redis(void) {
     server_start_redis(&server, NULL);
     snprintf(url, sizeof url, "%s", server.url);
 }
 static void start_redlock(void) {
     char command[512];
-    for (int i = 0; i < REDLOCK_NODES; i++) server_start_redis(&redlock_nodes[i], NULL);
+    for (int i = 0; i < REDLOCK_NODES; i++)
+        server_start_redis(&redlock_nodes[i], NULL);
     snprintf(url, sizeof url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d",
              redlock_nodes[0].port, redlock_nodes[1].port, redlock_nodes[2].port);
 
@@ -340,13 +366,14 @@ static void start_postgresql(void) {
     char command[512];
     server_start_postgres(&server, "");
     snprintf(command, sizeof command,
-             "psql -q -v ON_ERROR_STOP=1 -h 127.0.0.1 -p %d -U postgres -f '%s' >/dev/null 2>&1", server.port,
-             PAWL_SQL);
+             "psql -q -v ON_ERROR_STOP=1 -h 127.0.0.1 -p %d -U postgres -f '%s' >/dev/null 2>&1",
+             server.port, PAWL_SQL);
     if (system(command)) fail_msg("pawl.sql failed");
     snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/postgres", server.port);
 }
 static void start_etcd(void) {
-    server_start_etcd(&server, (const char *const[]){"--heartbeat-interval=50", "--election-timeout=500", NULL});
+    server_start_etcd(
+        &server, (const char *const[]){"--heartbeat-interval=50", "--election-timeout=500", NULL});
     snprintf(url, sizeof url, "%s", server.url);
 }
 
@@ -360,7 +387,8 @@ static const struct kill_backend places[] = {
 
 int main(int argc, char **argv) {
     const struct kill_backend *place = places, *end = places + sizeof places / sizeof *places;
-    while (argc > 1 && place < end && strcmp(place->name, argv[1]) != 0) place++;
+    while (argc > 1 && place < end && strcmp(place->name, argv[1]) != 0)
+        place++;
     if (place == end) return 2;
     if (access(place->needs, X_OK)) {
         printf("1..0 # SKIP no %s here\n", place->needs);

@@ -1,5 +1,5 @@
-/* run_pty: pawl run in an interactive bash on a terminal. What must be as without pawl is tried without pawl first,
- * with the very same expectations.
+/* run_pty: pawl run in an interactive bash on a terminal. What must be as without pawl is tried
+ * without pawl first, with the very same expectations.
  *
  * PAWL_BIN and RUN_EDITOR name the programs. */
 #include "lab/harness/server.h"
@@ -26,8 +26,10 @@ static void shell(const char *options) {
     pty_open(&t);
     pty_line(&t, "cd %s; PAWL=%s; E=%s", dir, getenv("PAWL_BIN"), getenv("RUN_EDITOR"));
     pty_prompt(&t);
-    if (options) pty_line(&t, "P=\"$PAWL run %s n\"", options);
-    else pty_line(&t, "P=");
+    if (options)
+        pty_line(&t, "P=\"$PAWL run %s n\"", options);
+    else
+        pty_line(&t, "P=");
     pty_prompt(&t);
 }
 
@@ -40,7 +42,8 @@ static void expect_code(int code) {
     pty_prompt(&t);
 }
 
-/* The number of times that text came after `from`, when nothing more is to come: another command has run since. */
+/* The number of times that text came after `from`, when nothing more is to come: another command
+ * has run since. */
 static int times(size_t from, const char *text) {
     pty_line(&t, "echo mark");
     pty_expect(&t, "mark\r\n");
@@ -86,7 +89,8 @@ static void interrupt(void) {
 
 /* A shell loop ends only if it sees that INT ended its command. */
 static void interrupt_ends_loop(void) {
-    pty_line(&t, "for i in 1 2 3; do $P sh -c 'echo READY$0; exec sleep 30' $i; done; echo not''here");
+    pty_line(&t,
+             "for i in 1 2 3; do $P sh -c 'echo READY$0; exec sleep 30' $i; done; echo not''here");
     pty_expect(&t, "READY1");
     size_t from = t.at;
     pty_type(&t, "\003");
@@ -108,8 +112,10 @@ static void kill_by_pid(void) {
     pty_expect(&t, "READY");
     pty_line(&t, "kill -USR1 $!; kill -TERM $!");
     int n = 0;
-    for (int tries = 0; n < 2 && tries < 200; tries++) n = ask_count();
-    for (int i = 0; i < 10; i++) assert_int_equal(ask_count(), 2);
+    for (int tries = 0; n < 2 && tries < 200; tries++)
+        n = ask_count();
+    for (int i = 0; i < 10; i++)
+        assert_int_equal(ask_count(), 2);
     pty_line(&t, "echo end >&8; wait $!");
     expect_code(5);
 }
@@ -143,7 +149,8 @@ static void fg_bg(void) {
         pty_line(&t, "fg");
         pty_type(&t, "hello%d\r", i);
         pty_expect(&t, "GOT-hello");
-        pty_idle(&t, 50); /* a ^Z that is typed while the shell is still at its fg can be undone by its CONT */
+        /* a ^Z that is typed while the shell is still at its fg can be undone by its CONT */
+        pty_idle(&t, 50);
     }
     pty_type(&t, "end\r");
     expect_code(0);
@@ -246,7 +253,8 @@ static void pipeline(void) {
 }
 
 static void hang_up(void) {
-    pty_line(&t, "rm -f hup; $P sh -c 'trap \"echo hup >>hup; exit 0\" HUP; echo READY; while :; do sleep 0.05; done'");
+    pty_line(&t, "rm -f hup; $P sh -c 'trap \"echo hup >>hup; exit 0\" HUP; echo READY; while :; "
+                 "do sleep 0.05; done'");
     pty_expect(&t, "READY");
     close(t.fd);
     t.fd = -1;
@@ -259,7 +267,9 @@ static bool hup_seen(void *data) {
 }
 
 static void nohup(void) {
-    pty_line(&t, "nohup $P sh -c 'kill -HUP $$; echo ALI\\VE; sed -n s/SigIgn/IGN/p /proc/$$/status' | cat");
+    pty_line(
+        &t,
+        "nohup $P sh -c 'kill -HUP $$; echo ALI\\VE; sed -n s/SigIgn/IGN/p /proc/$$/status' | cat");
     pty_expect(&t, "ALIVE");
     pty_prompt(&t);
     pty_line(&t, "sh -c \"$P grep SigIgn /proc/self/status & wait\"");
@@ -323,7 +333,8 @@ static void test_waiting(void **state) {
     (void)state;
     snprintf(options, sizeof options, "-u %s", url);
     shell(options);
-    pty_line(&t, "$P sh -c 'echo HELD; until [ -e free ] || [ ! -d locks ]; do sleep 0.05; done' &");
+    pty_line(&t,
+             "$P sh -c 'echo HELD; until [ -e free ] || [ ! -d locks ]; do sleep 0.05; done' &");
     pty_expect(&t, "HELD");
     pty_line(&t, "$P echo never");
     pty_expect(&t, "pawl: n: waiting ");
@@ -345,7 +356,8 @@ static void test_waiting(void **state) {
     pty_close(&t);
 }
 
-/* The hold goes on while the command is stopped: longer than the ttl, with and without tostop, and with messages. */
+/* The hold goes on while the command is stopped: longer than the ttl, with and without tostop, and
+ * with messages. */
 static void renewed_while_stopped(const char *prepare, const char *more) {
     char options[192];
     snprintf(options, sizeof options, "-u %s -t 4s --grace 0 %s", redis.url, more);
@@ -393,12 +405,15 @@ static void test_blocked_terminal(void **state) {
     if (!redis.pid) skip();
     snprintf(options, sizeof options, "-v -u %s -t 3s", redis.url);
     shell(options);
-    pty_line(&t, "rm -f pid; read x; $P sh -c 'echo $$ >pid; trap : TERM; while :; do sleep 0.05; done'");
+    pty_line(
+        &t,
+        "rm -f pid; read x; $P sh -c 'echo $$ >pid; trap : TERM; while :; do sleep 0.05; done'");
     pty_type(&t, "\023\r"); /* ^S: the -v message that it is held finds the terminal blocked */
     assert_true(poll_until(pid_written, NULL, 20000));
     free(server_redis(redis.port, "DEL pawl:n"));
     char command[256];
-    snprintf(command, sizeof command, "timeout 30 sh -c 'while kill -0 $(cat %s/pid) 2>/dev/null; do sleep 0.02; done'",
+    snprintf(command, sizeof command,
+             "timeout 30 sh -c 'while kill -0 $(cat %s/pid) 2>/dev/null; do sleep 0.02; done'",
              dir);
     assert_int_equal(system(command), 0);
     pty_type(&t, "\021"); /* ^Q */

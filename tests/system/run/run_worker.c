@@ -1,10 +1,10 @@
 /* run_worker: the command of the kill rounds: a tree that does all it can to survive its wrapper.
  *
- *     run_worker LOG     the leader ignores TERM; a child in a session of its own; a double-forked one without
- *                        descriptors; one that forks and exits for ever. Each writes a record a millisecond.
+ *     run_worker LOG     the leader ignores TERM; a child in a session of its own; a double-forked
+ * one without descriptors; one that forks and exits for ever. Each writes a record a millisecond.
  *
- * A record is one write to a file opened for appending, so the order in the file is the order of the acts, whatever the
- * clocks say. */
+ * A record is one write to a file opened for appending, so the order in the file is the order of
+ * the acts, whatever the clocks say. */
 #include "tests/system/run/run_worker.h"
 #include <errno.h>
 #include <fcntl.h>
@@ -33,7 +33,8 @@ static _Noreturn void act_for_ever(int kind) {
 
 static void deafen(void) {
     const int signals[] = {SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGPIPE};
-    for (size_t i = 0; i < sizeof signals / sizeof *signals; i++) signal(signals[i], SIG_IGN);
+    for (size_t i = 0; i < sizeof signals / sizeof *signals; i++)
+        signal(signals[i], SIG_IGN);
 }
 
 static _Noreturn void hop(void) {

@@ -31,7 +31,8 @@ void pty_open(struct pty *pty) {
         if (getppid() != parent) _exit(1);
         sigemptyset(&none);
         sigprocmask(SIG_SETMASK, &none, NULL);
-        for (int sig = 1; sig < NSIG; sig++) signal(sig, SIG_DFL);
+        for (int sig = 1; sig < NSIG; sig++)
+            signal(sig, SIG_DFL);
         setenv("PS1", "PS> ", 1);
         setenv("TERM", "dumb", 1);
         setenv("LC_ALL", "C", 1);
@@ -98,11 +99,15 @@ void pty_line(struct pty *pty, const char *format, ...) {
     pty_expect(pty, "# go\r\n");
 }
 
-void pty_prompt(struct pty *pty) { pty_expect(pty, "PS> "); }
+void pty_prompt(struct pty *pty) {
+    pty_expect(pty, "PS> ");
+}
 
 int pty_count(const struct pty *pty, size_t from, size_t to, const char *text) {
     int n = 0;
-    for (const char *at = pty->seen + from; (at = strstr(at, text)) && (size_t)(at - pty->seen) < to; at++) n++;
+    for (const char *at = pty->seen + from;
+         (at = strstr(at, text)) && (size_t)(at - pty->seen) < to; at++)
+        n++;
     return n;
 }
 

@@ -1,5 +1,5 @@
-/* terminal.h: an interactive bash on a pseudo terminal, driven like a person: type, and wait for text. Nothing here
- * sleeps.
+/* terminal.h: an interactive bash on a pseudo terminal, driven like a person: type, and wait for
+ * text. Nothing here sleeps.
  */
 #ifndef PAWL_TESTS_SYSTEM_RUN_TERMINAL_H
 #define PAWL_TESTS_SYSTEM_RUN_TERMINAL_H
@@ -20,7 +20,8 @@ void pty_open(struct pty *pty);
 void pty_close(struct pty *pty);
 /* Types text as it is: "ls\r", "\003". */
 void pty_type(struct pty *pty, const char *format, ...) __attribute__((format(printf, 2, 3)));
-/* Waits for text to appear behind what was waited for before; fails the test with the transcript after 8 s. */
+/* Waits for text to appear behind what was waited for before; fails the test with the transcript
+ * after 8 s. */
 void pty_expect(struct pty *pty, const char *text);
 /* Types a command line, and waits for the echo of it, so that what is expected next is output. */
 void pty_line(struct pty *pty, const char *format, ...) __attribute__((format(printf, 2, 3)));

@@ -1,7 +1,8 @@
-/* The decision of a guard, as a table: what the mark is, what comes, what is answered and what the mark becomes. */
-#include "guard/store.h"
-#include "guard/record_codec.h"
+/* The decision of a guard, as a table: what the mark is, what comes, what is answered and what the
+ * mark becomes. */
 #include "base/token.h"
+#include "guard/record_codec.h"
+#include "guard/store.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -39,7 +40,10 @@ static const struct row {
     {"no token", {GE, 5}, {W, 0}, PAWL_GNOTOKEN},
     {"no token, no record", {D}, {W, 0}, PAWL_GNOTOKEN},
     {"lower", {GE, 5, 0, true}, {W, 4}, PAWL_GSTALE},
-    {"lower by one at the top", {GE, (int64_t)TOKEN_MAX, 0, true}, {W, (int64_t)TOKEN_MAX - 1}, PAWL_GSTALE},
+    {"lower by one at the top",
+     {GE, (int64_t)TOKEN_MAX, 0, true},
+     {W, (int64_t)TOKEN_MAX - 1},
+     PAWL_GSTALE},
     {"equal at the top",
      {GE, (int64_t)TOKEN_MAX, 0, true},
      {W, (int64_t)TOKEN_MAX},
@@ -55,7 +59,13 @@ static const struct row {
     {"seal again after the write", {GE, 5, 0, true}, {S, 5}, PAWL_OK, 5, 0, true},
     {"gt: once", {GT, 5, 0, true}, {W, 5}, PAWL_GSTALE},
     {"gt: after its own seal", {GT, 5, 0, false}, {W, 5}, PAWL_OK, 5, 0, true},
-    {"gt: seal is repeatable, and gives no second write", {GT, 5, 0, true}, {S, 5}, PAWL_OK, 5, 0, true},
+    {"gt: seal is repeatable, and gives no second write",
+     {GT, 5, 0, true},
+     {S, 5},
+     PAWL_OK,
+     5,
+     0,
+     true},
     {"gt: higher", {GT, 5, 0, true}, {W, 6}, PAWL_OK, 6, 0, true},
     {"gt: lower", {GT, 5, 0, false}, {W, 4}, PAWL_GSTALE},
     {"seq: next", {SEQ, 5, 3, true}, {W, 5, 4}, PAWL_OK, 5, 4, true},
@@ -77,10 +87,25 @@ static const struct row {
     {"more than a day above the clock", {GE, 5}, {W, NOW + DAY + 1}, PAWL_GBADTOKEN},
     {"first write, more than a day above", {D}, {W, NOW + DAY + 1}, PAWL_GBADTOKEN},
     {"seal, more than a day above", {GE, 5}, {S, NOW + DAY + 1}, PAWL_GBADTOKEN},
-    {"the mark itself is ahead", {GE, NOW + 5 * DAY}, {W, NOW + 6 * DAY}, PAWL_OK, NOW + 6 * DAY, 0, true},
+    {"the mark itself is ahead",
+     {GE, NOW + 5 * DAY},
+     {W, NOW + 6 * DAY},
+     PAWL_OK,
+     NOW + 6 * DAY,
+     0,
+     true},
     {"far above a mark that is ahead", {GE, NOW + 5 * DAY}, {W, NOW + 6 * DAY + 1}, PAWL_GBADTOKEN},
-    {"jump accepted", {GE, 5}, {W, (int64_t)TOKEN_MAX, 0, D, true}, PAWL_OK, (int64_t)TOKEN_MAX, 0, true},
-    {"over the top, jump accepted", {GE, 5}, {W, (int64_t)TOKEN_MAX + 1, 0, D, true}, PAWL_GBADTOKEN},
+    {"jump accepted",
+     {GE, 5},
+     {W, (int64_t)TOKEN_MAX, 0, D, true},
+     PAWL_OK,
+     (int64_t)TOKEN_MAX,
+     0,
+     true},
+    {"over the top, jump accepted",
+     {GE, 5},
+     {W, (int64_t)TOKEN_MAX + 1, 0, D, true},
+     PAWL_GBADTOKEN},
     {"negative", {GE, 5}, {W, -5, 0, D, true}, PAWL_GBADTOKEN},
 };
 
@@ -94,8 +119,8 @@ static void test_table(void **data) {
                                              .used = r->was.used},
                                     .now_us = NOW};
         if (r->was.rule) strcpy(found.mark.lock, "acct");
-        struct guard_fence fence = {r->comes.lock ? r->comes.lock : "acct", r->comes.token, r->comes.seq, r->comes.rule,
-                                    r->comes.jump};
+        struct guard_fence fence = {r->comes.lock ? r->comes.lock : "acct", r->comes.token,
+                                    r->comes.seq, r->comes.rule, r->comes.jump};
         if (!r->was.rule && r->comes.seq) fence.rule = PAWL_RULE_SEQ;
         struct guard_mark mark = {.token = 77, .at_us = 77};
         int answer = guard_check(&found, &fence, (enum guard_operation)r->comes.intent, &mark);
@@ -126,8 +151,12 @@ static void test_first_write_takes_the_rule_of_the_set(void **data) {
 /* --- the file form --- */
 
 static struct guard_mark strange_mark(void) {
-    struct guard_mark mark = {
-        .rule = PAWL_RULE_SEQ, .used = true, .written = true, .token = TOKEN_MAX, .seq = 17, .at_us = NOW};
+    struct guard_mark mark = {.rule = PAWL_RULE_SEQ,
+                              .used = true,
+                              .written = true,
+                              .token = TOKEN_MAX,
+                              .seq = 17,
+                              .at_us = NOW};
     strcpy(mark.lock, "a\nlock with \"strange\" %41 characters \xC3\xA9");
     strcpy(mark.writer, "worker 1\nlength 9999\n\n");
     return mark;
@@ -187,8 +216,8 @@ static void test_record_forgets_the_oldest_resets(void **data) {
     free(text);
 }
 
-/* Cut short anywhere, or with any one byte of the head changed to something that matters, a record is refused or the
- * same. */
+/* Cut short anywhere, or with any one byte of the head changed to something that matters, a record
+ * is refused or the same. */
 static void test_record_damage_is_seen(void **data) {
     (void)data;
     struct guard_mark mark = strange_mark();
@@ -207,22 +236,26 @@ static void test_record_damage_is_seen(void **data) {
     for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) {
         char whole[2048];
         int n = snprintf(
-            whole, sizeof whole, "pawl guard 1\nresource r\nlock l\n%sat 1\nby b\nused 1\nwritten 1\n%s%s%s%s\n",
-            bad[i], strncmp(bad[i], "token", 5) ? "token 1\n" : "", strncmp(bad[i], "seq", 3) ? "seq 0\n" : "",
-            strncmp(bad[i], "rule", 4) ? "rule ge\n" : "", strncmp(bad[i], "length", 6) ? "length 0\n" : "");
+            whole, sizeof whole,
+            "pawl guard 1\nresource r\nlock l\n%sat 1\nby b\nused 1\nwritten 1\n%s%s%s%s\n", bad[i],
+            strncmp(bad[i], "token", 5) ? "token 1\n" : "",
+            strncmp(bad[i], "seq", 3) ? "seq 0\n" : "",
+            strncmp(bad[i], "rule", 4) ? "rule ge\n" : "",
+            strncmp(bad[i], "length", 6) ? "length 0\n" : "");
         if (!record_header_parse(whole, (size_t)n, &head, &at)) fail_msg("accepted: %s", bad[i]);
     }
-    char fine[] =
-        "pawl guard 1\nresource r\nlock l\ntoken 1\nseq 0\nrule ge\nused 1\nwritten 0\nat 1\nby b\nlength 0\n\n";
+    char fine[] = "pawl guard 1\nresource r\nlock l\ntoken 1\nseq 0\nrule ge\nused 1\nwritten "
+                  "0\nat 1\nby b\nlength 0\n\n";
     assert_null(record_header_parse(fine, sizeof fine - 1, &head, &at));
     free(text);
     free(copy);
 }
 
 int main(void) {
-    const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_table), cmocka_unit_test(test_first_write_takes_the_rule_of_the_set),
-        cmocka_unit_test(test_record_round_trip), cmocka_unit_test(test_record_forgets_the_oldest_resets),
-        cmocka_unit_test(test_record_damage_is_seen)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_table),
+                                       cmocka_unit_test(test_first_write_takes_the_rule_of_the_set),
+                                       cmocka_unit_test(test_record_round_trip),
+                                       cmocka_unit_test(test_record_forgets_the_oldest_resets),
+                                       cmocka_unit_test(test_record_damage_is_seen)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,4 +1,5 @@
-/* A module for test_module: KIND 1 is right, 2 was built for another contract, 3 says nothing of a contract. */
+/* A module for test_module: KIND 1 is right, 2 was built for another contract, 3 says nothing of a
+ * contract. */
 #include "module.h"
 
 static const struct backend_ops fake = {.caps = {.scheme = "fake"}};
