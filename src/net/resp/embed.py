@@ -1,26 +1,96 @@
-"""embed.py OUT FILE.lua...: writes the scripts into a C file with their SHA-1, as script.h declares them. A line
-"--@include FILE" is replaced by that file; comments and indentation are left out. The place of a script among them is its
-bit in what a connection knows."""
+"""Preprocesses Lua scripts and embeds them in C.
+
+    embed.py OUT.c SCRIPT.lua...   defines a struct resp_script (script.h) for each script
+    embed.py --print SCRIPT.lua    prints the text that is sent to the server
+
+Comments and indentation are removed. Scripts can use these directives:
+
+    --@include FILE       inserts another Lua file
+    --@define NAME VALUE  defines a constant
+    --@constants FILE.h   imports every one-line "#define NAME VALUE" of a C header
+
+A VALUE is a string or an integer expression, and may use earlier constants. NAME and tostring(NAME)
+are replaced by literals, because Redis would initialize Lua variables again on every call.
+"""
 import hashlib
-import os
+import json
 import re
 import sys
+from pathlib import Path
+
+C_COMMENT = re.compile(r"/\*.*?\*/", re.S)
+C_DEFINE = re.compile(r"^#define (\w+) +(\S.*)$", re.M)
+LUA_TOKEN = re.compile(
+    r"""  '(?:\\.|[^'\\])*' | "(?:\\.|[^"\\])*"
+        | (?P<comment>--.*)
+        | tostring\((?P<stringified>\w+)\)
+        | (?P<name>\w+)""",
+    re.X,
+)
 
 
-def lines(path):
-    for line in open(path, encoding="ascii"):
-        line = line.strip()
-        if line.startswith("--@include "):
-            yield from lines(os.path.join(os.path.dirname(path), line.split()[1]))
-        elif line and not line.startswith("--"):
-            yield re.sub(r"\s+-- .*$", "", line)
+def define(constants, name, expression):
+    value = eval(expression, {"__builtins__": {}}, constants)
+    if constants.setdefault(name, value) != value:
+        sys.exit(f"embed.py: {name} is defined twice with different values")
 
 
-with open(sys.argv[1], "w", encoding="ascii") as out:
-    out.write('#include "net/resp/script.h"\n#pragma GCC diagnostic ignored "-Woverlength-strings"\n') # ISO C asks for 4095 only
-    for bit, path in enumerate(sys.argv[2:]):
-        name = os.path.splitext(os.path.basename(path))[0]
-        text = "\n".join(lines(path))
-        quoted = "\n    ".join('"%s\\n"' % t.replace("\\", "\\\\").replace('"', '\\"') for t in text.split("\n"))
-        sha = hashlib.sha1((text + "\n").encode()).hexdigest()
-        out.write('const struct resp_script script_%s = {\n    "%s", %du,\n    %s};\n' % (name, sha, 1 << bit, quoted))
+def substitute(line, constants):
+    """Replaces constants and removes the comment. String literals are left unchanged."""
+
+    def replace(token):
+        if token["comment"]:
+            return ""
+        if token["stringified"] in constants:
+            return repr(str(constants[token["stringified"]]))
+        if token["name"] in constants:
+            literal = repr(constants[token["name"]])
+            # After a minus sign, a bare negative number would start a comment.
+            return f"({literal})" if literal.startswith("-") else literal
+        return token[0]
+
+    return LUA_TOKEN.sub(replace, line).strip()
+
+
+def expand(path, constants):
+    """Yields the preprocessed lines of a script."""
+    for line in path.read_text("ascii").splitlines():
+        directive, _, argument = line.strip().partition(" ")
+        if directive == "--@include":
+            yield from expand(path.parent / argument, constants)
+        elif directive == "--@define":
+            name, expression = argument.split(maxsplit=1)
+            define(constants, name, substitute(expression, {}))
+        elif directive == "--@constants":
+            header = C_COMMENT.sub("", (path.parent / argument).read_text("ascii"))
+            for name, expression in C_DEFINE.findall(header):
+                define(constants, name, expression)
+        elif directive.startswith("--@"):
+            sys.exit(f"{path}: unknown directive {directive}")
+        elif code := substitute(line, constants):
+            yield code + "\n"
+
+
+def write_c(out, paths):
+    out.write('#include "net/resp/script.h"\n')
+    # ISO C guarantees string literals of only 4095 characters.
+    out.write('#pragma GCC diagnostic ignored "-Woverlength-strings"\n')
+
+    for index, path in enumerate(paths):
+        lines = list(expand(path, {}))
+        sha = hashlib.sha1("".join(lines).encode()).hexdigest()
+        text = "\n    ".join(json.dumps(line) for line in lines)
+        out.write(f"const struct resp_script script_{path.stem} = {{\n")
+        out.write(f'    "{sha}", {1 << index}u,\n    {text}}};\n')
+
+
+def main(target, *scripts):
+    if target == "--print":
+        sys.stdout.writelines(expand(Path(scripts[0]), {}))
+    else:
+        with open(target, "w", encoding="ascii") as out:
+            write_c(out, map(Path, scripts))
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
