@@ -1,4 +1,4 @@
-/* measure.h: samples and their percentiles, medians, and how much of the machine was ours. */
+/* Latency samples, simple statistics and resource usage for benchmarks. */
 #ifndef PAWL_LAB_HARNESS_MEASURE_H
 #define PAWL_LAB_HARNESS_MEASURE_H
 #include <stddef.h>
@@ -6,28 +6,34 @@
 
 struct samples {
     int64_t *ns;
-    size_t n, size;
+    size_t n;
+    size_t size;
 };
-void samples_add(struct samples *s, int64_t ns);
-void samples_free(struct samples *s);
-/* In microseconds; part 0.5: the median. 0 if there are none. Sorts. */
-double samples_us(struct samples *s, double part);
 
-/* Of n <= 64 values; 0 for none. */
+void samples_add(struct samples *samples, int64_t ns);
+void samples_free(struct samples *samples);
+
+/* Sorts the samples and returns a quantile (0.5 is the median) in microseconds, or 0 if there are
+ * no samples. */
+double samples_us(struct samples *samples, double quantile);
+
+/* Returns the median of at most 64 values, or 0 if n is 0. */
 double median(const double *values, int n);
-/* (greatest - least) / median, in per cent. */
+
+/* Returns (maximum - minimum) / median as a percentage. */
 double spread_percent(const double *values, int n);
 
 struct noise {
-    double ours_percent; /* of all cores, got by one spinning thread a core */
-    double stall_ms;     /* longest time that one of them was kept from running */
+    double ours_percent; /* CPU share obtained by one spinning thread per core */
+    double stall_ms;     /* longest time that a spinning thread was descheduled */
     double load;         /* load average of the last minute */
 };
-/* Takes 0.2 s. */
+
+/* Measures how busy the machine is. Blocks for 0.2 s. */
 struct noise noise_probe(void);
 
-int64_t cpu_ns(void);       /* processor time of this process so far, all threads */
-long resident_bytes(void);  /* of this process */
-long anonymous_bytes(void); /* the same without mapped files, such as library code */
+int64_t cpu_ns(void);       /* CPU time used by all threads of this process */
+long resident_bytes(void);  /* resident memory of this process */
+long anonymous_bytes(void); /* resident memory, excluding mapped files */
 int count_sockets(void);
 #endif

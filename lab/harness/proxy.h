@@ -1,6 +1,5 @@
-/* proxy.h: a fault in the network on demand: a TCP relay on the loopback, run by a thread of its
- * own, whose directions can be slowed, silenced and cut, also for connections that stand already.
- */
+/* A TCP proxy on loopback that injects network faults. It runs in its own thread. Faults apply to
+ * both established and new connections. */
 #ifndef PAWL_LAB_HARNESS_PROXY_H
 #define PAWL_LAB_HARNESS_PROXY_H
 #include <stdbool.h>
@@ -10,30 +9,38 @@
 struct proxy;
 enum proxy_direction { PROXY_TO_SERVER, PROXY_TO_CLIENT };
 
-/* Relays 127.0.0.1:<a free port> to 127.0.0.1:port. ends the program if it cannot. */
+/* Listens on a free port and forwards to 127.0.0.1:port. Exits on failure. */
 struct proxy *proxy_start(int port);
-void proxy_stop(struct proxy *p);
-int proxy_port(const struct proxy *p);
+void proxy_stop(struct proxy *proxy);
+int proxy_port(const struct proxy *proxy);
 
-/* Each byte arrives so much later. */
-void proxy_delay(struct proxy *p, enum proxy_direction way, int64_t ms);
-/* Bytes of that direction vanish; the connection stands. */
-void proxy_drop(struct proxy *p, enum proxy_direction way, bool on);
-/* Both directions stand still, nothing is read or lost, and new connections are accepted only: a
- * frozen host. */
-void proxy_freeze(struct proxy *p, bool on);
-/* The same for the connections of one process, standing and new ones; 0: for none. */
-void proxy_freeze_process(struct proxy *p, pid_t pid);
-/* Connections stand on our side while the server's side is closed, and nothing is ever said: a host
- * that vanished. */
-void proxy_half_open(struct proxy *p);
-/* All connections are reset; new ones are refused while `refuse` is on. */
-void proxy_cut(struct proxy *p, bool refuse);
-/* The server gets the last request of a client once more, on another connection: a late duplicate.
- * false: there is none. */
-bool proxy_replay(struct proxy *p);
+/* Delays all data in one direction by `ms`. */
+void proxy_delay(struct proxy *proxy, enum proxy_direction direction, int64_t ms);
 
-/* What went through, for tests that count. */
-int64_t proxy_bytes(struct proxy *p, enum proxy_direction way);
-int proxy_connections(struct proxy *p); /* accepted so far */
+/* Discards all data in one direction and keeps the connections open. */
+void proxy_drop(struct proxy *proxy, enum proxy_direction direction, bool on);
+
+/* Emulates a frozen host. The proxy still accepts connections but stops forwarding. No data is
+ * lost. */
+void proxy_freeze(struct proxy *proxy, bool on);
+
+/* Like proxy_freeze, but only for the connections of one process. A pid of 0 unfreezes them. */
+void proxy_freeze_process(struct proxy *proxy, pid_t pid);
+
+/* Emulates a host that lost power. Closes the server side of every connection without notifying the
+ * client. */
+void proxy_half_open(struct proxy *proxy);
+
+/* Resets all connections. If `refuse` is true, new connections are reset as well. */
+void proxy_cut(struct proxy *proxy, bool refuse);
+
+/* Resends the most recent request on a new connection, to emulate a late duplicate. Returns false
+ * if there was no request or the server did not reply. */
+bool proxy_replay(struct proxy *proxy);
+
+/* Returns the number of bytes that the proxy has received in one direction. */
+int64_t proxy_bytes(struct proxy *proxy, enum proxy_direction direction);
+
+/* Returns the number of connections accepted so far. */
+int proxy_connections(struct proxy *proxy);
 #endif

@@ -1,7 +1,8 @@
-/* server.h: real servers for the lab and the tests: each in a temporary directory of its own, on a
- * free port of the loopback, ended by its pid, and killed by the kernel if whoever started it dies
- * (PR_SET_PDEATHSIG of the starting thread). A starter ends the program with a text on stderr if
- * its server does not come up: nothing can go on without it. */
+/* Starts real servers for the lab and the tests.
+ *
+ * Each server gets a temporary directory and a free loopback port. The kernel kills the server when
+ * the thread that started it exits (PR_SET_PDEATHSIG). If a server does not start, the
+ * server_start_* functions print an error and exit. */
 #ifndef PAWL_LAB_HARNESS_SERVER_H
 #define PAWL_LAB_HARNESS_SERVER_H
 #include <stdbool.h>
@@ -13,82 +14,108 @@
 struct server {
     pid_t pid; /* 0: not running */
     int port;
-    int stop_signal; /* the signal that ends it without a trace in the system; SIGKILL if not set */
-    char dir[64];    /* under $TMPDIR or /tmp; removed by server_stop */
-    char url[128];   /* what pawl -u takes */
-    uid_t user;      /* 0: as whoever runs it */
+    /* The signal that stops the server without leaking resources. The default is SIGKILL. */
+    int stop_signal;
+    char dir[64];  /* under $TMPDIR or /tmp; removed by server_stop */
+    char url[128]; /* the pawl URL of this server */
+    uid_t user;    /* 0: run as the current user */
     gid_t group;
-    const char *preload; /* a library to preload, set before the start (skew.h); NULL: none */
+    const char *preload; /* library for LD_PRELOAD (see skew.h), or NULL */
     char *argv[SERVER_ARGS];
     bool (*ready)(const struct server *);
 };
 
-/* --- for starters --- */
+/* --- building blocks of the server_start_* functions --- */
 
-/* A port of 127.0.0.1 that nobody uses now. */
+/* Reserves an unused port on 127.0.0.1. */
 int server_free_port(void);
-/* Makes s->dir. */
-void server_make_dir(struct server *s, const char *name);
-/* Appends a copy of an argument (printf form) to s->argv. */
-void server_arg(struct server *s, const char *format, ...) __attribute__((format(printf, 2, 3)));
-/* Runs s->argv in s->dir with its output in s->dir/log, and waits (60 s) until s->ready says true.
- */
-void server_run(struct server *s);
-void server_spawn(struct server *s);      /* the first half of it */
-void server_wait_ready(struct server *s); /* the second */
-/* A blocking connection to 127.0.0.1:port with 2 s time limits, or -1. */
+
+/* Creates server->dir. */
+void server_make_dir(struct server *server, const char *name);
+
+/* Formats an argument and appends it to server->argv. */
+void server_arg(struct server *server, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+
+/* Calls server_spawn and then server_wait_ready. */
+void server_run(struct server *server);
+
+/* Runs server->argv in server->dir. The output goes to the file "log" in that directory. */
+void server_spawn(struct server *server);
+
+/* Waits up to 60 s for server->ready to return true. Exits on failure. */
+void server_wait_ready(struct server *server);
+
+/* Returns a blocking socket connected to 127.0.0.1:port with 2 s timeouts, or -1. */
 int server_connect(int port);
 
-/* --- for users; a struct server is all zeros (but shim) before its start --- */
+/* Returns whether the server accepts TCP connections. */
+bool server_is_listening(const struct server *server);
 
-void server_kill(
-    struct server *s,
-    int signal); /* SIGSTOP, SIGCONT: sent only; others: also waited for, then pid is 0 */
-/* same port, directory and arguments; killed first if it runs */
-void server_restart(struct server *s);
-void server_stop(struct server *s); /* killed, the directory removed */
+/* --- starting and stopping; zero a struct server (except `preload`) before starting it --- */
 
-/* options: pairs as on the command line ("--appendonly", "yes"), ended by NULL; NULL: none. No
- * persistence by default.
- */
-void server_start_redis(struct server *s, const char *const options[]);
-/* A sentinel that watches 127.0.0.1:port as "mymaster" with quorum 2; lines: more configuration, or
- * "". */
-void server_start_sentinel(struct server *s, int port, const char *lines);
-/* Sends one command of words split at spaces and returns the reply's text (malloc): bulk and status
- * as they are, integers in decimal, arrays with one element a line, errors with a leading '-'; ""
- * for nil; NULL: no answer. */
+void server_kill(struct server *server,
+                 /* Sends a signal. Except for SIGSTOP and SIGCONT, it also waits for the exit and
+                  * clears `pid`. */
+                 int signal);
+
+/* Kills the server if it is running, and starts it with the same port, directory and arguments. */
+void server_restart(struct server *server);
+
+/* Kills the server and removes its directory. */
+void server_stop(struct server *server);
+
+/* Starts Redis, by default without persistence. `options` is NULL or a NULL-terminated list of
+ * arguments, such as "--appendonly", "yes". */
+void server_start_redis(struct server *server, const char *const options[]);
+
+/* Starts a sentinel that monitors 127.0.0.1:port as "mymaster" with quorum 2. `lines` is appended
+ * to its configuration. */
+void server_start_sentinel(struct server *server, int port, const char *lines);
+
+/* Sends a command, split at spaces, and returns the reply as text that the caller frees. An array
+ * has one element per line, an error starts with '-', and nil is "". Returns NULL if the server
+ * does not reply. */
 char *server_redis(int port, const char *format, ...) __attribute__((format(printf, 2, 3)));
-/* The same as a number; -1 for anything else. */
+
+/* Like server_redis, but returns the reply as an integer, or -1 if it is not an integer. */
 int64_t server_redis_int(int port, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-/* settings: lines for postgresql.conf, or "". Trusts everybody on the loopback; user and database
- * are "postgres". As root it runs as the user postgres. Restarts immediately after a kill. */
-void server_start_postgres(struct server *s, const char *settings);
+/* Starts PostgreSQL with trust authentication. The role and the database are both "postgres".
+ * `settings` is appended to the configuration. Under root, the server runs as the user postgres. */
+void server_start_postgres(struct server *server, const char *settings);
+
 /* Locates a PostgreSQL program: in $PAWL_LAB_PG_BINDIR, in Debian's newest version, or in PATH. */
 void server_postgres_program(const char *name, char ret[256]);
+
 /* Calls PQconnectdb with a pawl URL, without the parameters that only pawl knows. */
 struct pg_conn *server_connect_postgres(const char *url);
-/* A standby of `primary`, streaming. */
-void server_start_standby(struct server *s, const struct server *primary, const char *settings);
-/* PgBouncer before `postgres`. mode: "session", "transaction", "statement"; settings: more lines,
- * or "". Needs server_has_pgbouncer. */
-void server_start_pgbouncer(struct server *s, const struct server *postgres, const char *mode,
+
+/* Starts a streaming standby of `primary`. */
+void server_start_standby(struct server *server, const struct server *primary,
+                          const char *settings);
+
+/* Starts PgBouncer as a pooler for `postgres`. `mode` is "session", "transaction" or "statement".
+ * `settings` is appended to the configuration. Check server_has_pgbouncer first. */
+void server_start_pgbouncer(struct server *server, const struct server *postgres, const char *mode,
                             const char *settings);
 bool server_has_pgbouncer(void);
-/* Runs one SQL text as postgres and returns the first column of the first row (malloc); "" for
- * none; "-SQLSTATE text" for an error; NULL: no answer. */
+
+/* Runs SQL as postgres and returns the first value as text that the caller frees. Returns "" if
+ * there are no rows, "-SQLSTATE message" on error, and NULL if it cannot connect. */
 char *server_sql(int port, const char *format, ...) __attribute__((format(printf, 2, 3)));
 
-/* options: arguments of etcd, ended by NULL; NULL: none. */
-void server_start_etcd(struct server *s, const char *const options[]);
-/* n members of one cluster, each a server of its own. */
-void server_start_etcd_cluster(struct server members[], int n, const char *const options[]);
-/* The same; member i listens to the others at listen[i], and tells them that it does at tell[i]: a
- * proxy. */
-void server_start_etcd_proxied(struct server members[], int n, const int listen[],
-                               const int tell[]);
+/* Starts a single etcd member. `options` is NULL or a NULL-terminated list of arguments. */
+void server_start_etcd(struct server *server, const char *const options[]);
 
-/* Asks again each 10 ms until condition(data) is true; false: ms went by. */
+/* Starts an etcd cluster of n members. */
+void server_start_etcd_cluster(struct server members[], int n, const char *const options[]);
+
+/* Starts an etcd cluster whose peer traffic can pass through proxies. Member i listens on port
+ * listen[i] and advertises port advertise[i]. */
+void server_start_etcd_proxied(struct server members[], int n, const int listen[],
+                               const int advertise[]);
+
+/* Polls condition(data) every 10 ms. Returns false if it is not true within `ms`. */
 bool poll_until(bool (*condition)(void *), void *data, int ms);
 #endif

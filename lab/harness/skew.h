@@ -1,12 +1,15 @@
-/* skew.h: a server whose wall clock is wrong. Preloaded, skew.c adds an offset from a mapped file
- * to what gettimeofday, time and clock_gettime(CLOCK_REALTIME) say; monotonic clocks stay. A test
- * asserts first that its victim sees the shift. */
+/* Shifts the wall clock of a server.
+ *
+ * The preloaded library (skew.c) reads an offset from a mapped file and adds it to the results of
+ * gettimeofday, time and clock_gettime(CLOCK_REALTIME). Monotonic clocks are unaffected. A test
+ * should first assert that the server sees the shift. */
 #ifndef PAWL_LAB_HARNESS_SKEW_H
 #define PAWL_LAB_HARNESS_SKEW_H
 #include "lab/harness/server.h"
 
-/* The library to put into server.shim before the server is started. */
+/* Returns the path to store in server->preload before starting the server. */
 const char *skew_library(void);
-/* Shifts the clock of a running (or stopped) server from now on. */
-void skew_set(const struct server *s, int64_t ms);
+
+/* Sets the clock offset of a server. The change is immediate. */
+void skew_set(const struct server *server, int64_t ms);
 #endif
