@@ -1,21 +1,25 @@
-/* pawl.h: locks with fencing tokens.
+/* libpawl: distributed locks with fencing tokens. For Linux, C11 and C++.
  *
- * A lock is *held* until it is *released* or *lost*. Every grant carries a fencing token, a number
- * that only goes up for the name of the lock. Pass the token on to the resource that the lock
- * protects, and let the resource refuse a lower one (pawl_guard.h). A lock alone never protects a
- * resource that does not check the token.
+ * A lock is held until it is released or lost. Each grant carries a fencing token, which is higher
+ * than all earlier tokens for that lock name. Send the token with every write, and make the
+ * resource reject older tokens (see pawl_guard.h). A lock alone cannot stop a paused holder from
+ * writing after it has lost the lock.
  *
- * Platform     Linux; C11 and C++.
- * Times        int64_t, in milliseconds.
- * Results      PAWL_OK (0) or a positive PAWL_E... code. Arguments that begin with ret_ are
- * untouched on failure. Structs      Start with the INIT macro. NULL for options means the
- * defaults; NULL for an error means that you want no text. wait_ms      How long to wait for an
- * answer; 0 or less means 5 s. pawl_acquire and pawl_release have rules of their own. Threads Any
- * thread may call any function at any time, but nobody may use a lock once its pawl_release has
- * begun, nor a client or its locks once pawl_close or pawl_close_after_fork has begun. NULL
- * pawl_close, pawl_close_after_fork and pawl_release accept it and do nothing. A NULL url or name
- * is PAWL_EINVALID. Side effects None: no output, no signal handler, no environment variables (but
- * libpq, OpenSSL and the resolver read theirs). */
+ * These conventions apply unless a function's comment states otherwise.
+ *
+ * Results: Functions return PAWL_OK or a positive PAWL_E* code. On failure they fill `error`, which
+ * may be NULL, and leave the `ret` arguments unchanged. Any call that contacts the service can fail
+ * with PAWL_EUNREACHABLE, PAWL_EDENIED, PAWL_EUNSAFE or PAWL_EINTERNAL.
+ *
+ * Arguments: Initialize each struct with its INIT macro. NULL options select the defaults. The
+ * library copies the strings that it needs to keep. A `wait_ms` parameter is the timeout for the
+ * reply, and 0 or less selects 5 seconds.
+ *
+ * Threads: Thread-safe functions may run concurrently on the same client or lock. A handle must not
+ * be used once the call that frees it has started.
+ *
+ * Side effects: The library prints nothing, installs no signal handlers and reads no environment
+ * variables. libpq, OpenSSL and the resolver do read their own variables. */
 #ifndef PAWL_H
 #define PAWL_H
 #include <stddef.h>
@@ -24,63 +28,69 @@
 extern "C" {
 #endif
 
-#define PAWL_VERSION 0x000100 /* 0.1.0, when compiled; pawl_version() says which one runs */
+/* The version of this header, 0.1.0. pawl_version returns the version of the loaded library. */
+#define PAWL_VERSION 0x000100
 #define PAWL_FOREVER INT64_MAX
 
-/* a service, with one thread; one for each process and URL is enough */
+/* Owns the connections to one lock service and a background thread. One client per process and URL
+ * is enough for any number of locks. */
 typedef struct pawl_client pawl_client;
-typedef struct pawl_lock pawl_lock; /* a pending or held lock */
 
-/* the numbers never change */
+/* A lock that is pending, held, lost or failed. pawl_release frees it. */
+typedef struct pawl_lock pawl_lock;
+
+/* Result codes. Their values are stable across versions. */
 enum {
     PAWL_OK,
-    PAWL_EBUSY,    /* somebody else holds it, and wait_ms was 0 */
-    PAWL_ETIMEOUT, /* somebody else held it for all of wait_ms */
+    PAWL_EBUSY,    /* the lock is already held, and wait_ms was 0 */
+    PAWL_ETIMEOUT, /* the lock did not become free within wait_ms */
     /* the cancel descriptor became readable, or the lock was released while pending */
     PAWL_ECANCELLED,
-    PAWL_ELOST, /* it is no longer ours, or that cannot be confirmed */
-    /* the service does not answer, cannot serve now, or is too slow for the ttl */
+    PAWL_ELOST, /* the lock was lost, or could not be renewed in time */
+    /* the service is down, temporarily unavailable, or too slow for the ttl */
     PAWL_EUNREACHABLE,
     PAWL_EDENIED,      /* the service or the file system denies access */
-    PAWL_EUNSAFE,      /* this set-up cannot give what was asked for */
-    PAWL_EINVALID,     /* a wrong argument or URL, or a handle that cannot be used, as after fork */
-    PAWL_EUNSUPPORTED, /* this service or this build does not have it */
+    PAWL_EUNSAFE,      /* the configuration cannot provide the required guarantee */
+    PAWL_EINVALID,     /* invalid argument or URL, or a handle inherited through fork */
+    PAWL_EUNSUPPORTED, /* the backend or this build lacks the feature */
     PAWL_EINTERNAL     /* out of memory or descriptors, or a bug in pawl */
 };
 
 typedef struct {
     size_t size;
-    int code, sys_errno;
-    char node[128];    /* the file, host or instance; "" if none in particular */
-    char message[512]; /* what was tried, what came back, what to do; never a secret */
+    int code;          /* PAWL_E* */
+    int sys_errno;     /* errno of the failed system call, or 0 */
+    char node[128];    /* the file, host or instance that failed, or "" */
+    char message[512]; /* a description for people; never contains a secret */
 } pawl_error;
 #define PAWL_ERROR_INIT                                                                            \
     { sizeof(pawl_error), 0, 0, "", "" }
 
-/* pawl_next_event returns GRANTED, FAILED and LOST only. An observer sees all. */
+/* Event types. The observer receives all of them, and pawl_next_event only the first three. */
 enum {
-    PAWL_EVENT_GRANTED = 1,
-    PAWL_EVENT_FAILED,
-    PAWL_EVENT_LOST,
-    PAWL_EVENT_DEGRADED,
-    PAWL_EVENT_RECOVERED,
-    PAWL_EVENT_RELEASED,
-    PAWL_EVENT_WAITING,
-    PAWL_EVENT_RENEWED,
-    PAWL_EVENT_RENEWAL_LATE,
-    PAWL_EVENT_WARNING /* the ttl is below what the service advises, or was raised to its minimum;
-                   or a right is missing, so that a waiter has to poll */
+    PAWL_EVENT_GRANTED = 1,  /* the lock was acquired */
+    PAWL_EVENT_FAILED,       /* the lock could not be acquired */
+    PAWL_EVENT_LOST,         /* a held lock was lost */
+    PAWL_EVENT_DEGRADED,     /* a request failed and will be retried */
+    PAWL_EVENT_RECOVERED,    /* the service replies again after DEGRADED */
+    PAWL_EVENT_RELEASED,     /* the application released the lock */
+    PAWL_EVENT_WAITING,      /* the lock is busy, and the wait has started */
+    PAWL_EVENT_RENEWED,      /* the lease was renewed */
+    PAWL_EVENT_RENEWAL_LATE, /* a renewal started more than ttl/3 late */
+    PAWL_EVENT_WARNING       /* a non-fatal problem, such as a ttl that the service raised */
 };
-/* why a lock was lost */
+
+/* Reasons for losing a lock. */
 enum {
     PAWL_LOST_EXPIRED, /* no renewal was confirmed in time */
-    PAWL_LOST_REVOKED, /* the service says that it is no longer ours */
-    PAWL_LOST_SESSION, /* the connection that held it ended */
+    PAWL_LOST_REVOKED, /* the service no longer lists this client as the holder */
+    PAWL_LOST_SESSION, /* the connection that held the lock was closed */
     PAWL_LOST_MAX_HOLD /* max_hold_ms has passed */
 };
 typedef struct {
     size_t size;
-    int type, code; /* PAWL_EVENT_GRANTED and so on, and its PAWL_E... code */
+    int type; /* PAWL_EVENT_* */
+    int code; /* PAWL_OK or PAWL_E* */
     pawl_lock *lock;
     void *user; /* as given to pawl_acquire_async */
     int64_t token;
@@ -90,209 +100,323 @@ typedef struct {
 #define PAWL_EVENT_INIT                                                                            \
     { sizeof(pawl_event), 0, 0, NULL, NULL, 0, "", 0 }
 
-/* Sees every event as it happens, for logs and metrics. It is called in any thread, and must not
- * block or call pawl. The event and the name are valid only during the call. */
+/* Receives every event as it happens, for logging and metrics. `name` is the lock name, and `data`
+ * is pawl_options.observe_data. The callback can run in any thread and must not block or call pawl.
+ * `event` and `name` are valid only during the call. */
 typedef void pawl_observer(const pawl_event *event, const char *name, void *data);
 
 typedef struct {
     size_t size;
-    int for_correctness; /* not zero: refuse (PAWL_EUNSAFE) a service that may grant a lock twice */
-    /* how long a lock stays taken after its holder died: 100 ms to 24 h; not used by file: */
+    /* If nonzero, pawl_open rejects backends that can reassign the lock of a paused holder. */
+    int for_correctness;
+    /* How long a lock outlives a dead holder, from 100 ms to 24 h. The file backend ignores it. */
     int64_t ttl_ms;
-    /* safety margin before a lease ends; at most ttl/2; 0: max(ttl/100 + 2, 20) */
+    /* A lock counts as lost this long before its lease expires. The maximum is ttl/2, and 0 selects
+     * max(ttl/100 + 2, 20). */
     int64_t margin_ms;
-    const char *label; /* `pawl who` shows it to others; NULL: none */
-    unsigned flags;    /* 0 */
+    const char *label; /* optional text that `pawl who` shows */
+    unsigned flags;    /* reserved, must be 0 */
     pawl_observer *observe;
     void *observe_data;
-    int64_t pid; /* `pawl who` shows it to others, as the process to signal; 0: this process */
+    int64_t pid; /* the pid that `pawl who` shows, or 0 for this process */
 } pawl_options;
 #define PAWL_OPTIONS_INIT                                                                          \
     { sizeof(pawl_options), 0, 15000, 0, NULL, 0, NULL, NULL, 0 }
 
 typedef struct {
     size_t size;
-    int64_t wait_ms;     /* 0: try once; PAWL_FOREVER: no limit */
-    int64_t ttl_ms;      /* 0: the client's */
-    int64_t max_hold_ms; /* the lock counts as lost after this long; 0: no limit */
-    /* not zero: share it with other shared holders; PAWL_EUNSUPPORTED if the service cannot */
+    int64_t wait_ms;     /* 0 tries once, and PAWL_FOREVER waits indefinitely */
+    int64_t ttl_ms;      /* 0 selects the client's ttl */
+    int64_t max_hold_ms; /* the lock counts as lost after this time; 0 for no limit */
+    /* If nonzero, other shared holders can hold the lock at the same time. */
     int shared;
-    /* the wait ends when this is readable; a free lock may still be granted; pawl never reads it;
-     * -1: none */
+    /* A descriptor that cancels the wait when it becomes readable, or -1. pawl never reads from it.
+     * A free lock may still be granted. */
     int cancel_fd;
-    const char *label; /* NULL: the client's */
+    const char *label; /* NULL selects the client's label */
 } pawl_acquire_options;
 #define PAWL_ACQUIRE_INIT                                                                          \
     { sizeof(pawl_acquire_options), PAWL_FOREVER, 0, 0, 0, -1, NULL }
 
 /* --- client --- */
 
-/* Starts no thread and opens no socket; the first use does. url: "file:", "redis://host", ...; see
- * pawl-url(7). */
+/* Creates a client for `url`, such as "file:" or "redis://host" (see pawl-url(7)). Connections and
+ * the background thread are created on first use. Free *ret_client with pawl_close. Thread-safe.
+ *
+ * Errors:
+ *   PAWL_EINVALID      The URL is NULL or malformed, or an option is out of range.
+ *   PAWL_EUNSUPPORTED  The backend's module cannot be loaded.
+ *   PAWL_EUNSAFE       The backend does not satisfy options->for_correctness. */
 int pawl_open(const char *url, const pawl_options *options, pawl_client **ret_client,
               pawl_error *error);
-/* Optional: connects now, and checks address, rights and role. */
+
+/* Connects within `wait_ms`, to detect a configuration problem early. This call is optional,
+ * because other calls connect on demand. Thread-safe.
+ *
+ * Errors:
+ *   PAWL_EUNREACHABLE  No usable server replied in time.
+ *   PAWL_EDENIED       The service rejected the credentials. */
 int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *error);
-/* Releases all locks of the client, and frees it and them. This takes up to 1 s, or up to 5 s if a
- * request is under way. */
+
+/* Releases and frees all locks of `client`, then frees the client. NULL is ignored. Blocks for
+ * about 1 s at most, or 5 s if a request is in flight. No other thread may be using the client or
+ * its locks. */
 void pawl_close(pawl_client *client);
-/* Frees memory and descriptors, and sends nothing. After fork, this is the only call that the child
- * may make. */
+
+/* Frees a client that was inherited through fork, without releasing the parent's locks. This is the
+ * only call that a child may make on such a client. In the process that owns the client it equals
+ * pawl_close. NULL is ignored. No other thread may be using the client or its locks. */
 void pawl_close_after_fork(pawl_client *client);
 
-/* --- blocking --- */
+/* --- blocking API --- */
 
-/* Takes the lock `name` (1 to 512 bytes of UTF-8). It is not re-entrant: a process that takes the
- * same lock twice waits for itself. If the reply of the service is lost, the attempt is undone in
- * the background, or expires. With the URL "file:", a name that starts with "/", "./" or "../"
- * locks that file, as in flock(1). Use "file:DIR" for untrusted names. */
+/* Acquires the lock `name` (1 to 512 bytes of UTF-8), waiting up to options->wait_ms. The client
+ * renews the lock in the background. Free *ret_lock with pawl_release. Thread-safe.
+ *
+ * Locks are not reentrant, so acquiring the same lock twice waits for the first to be released. If
+ * the call fails after a lost reply, a possible grant is cancelled in the background or expires.
+ *
+ * With the URL "file:", a name that starts with "/", "./" or "../" locks that file, as in flock(1).
+ * Use "file:DIR" for untrusted names.
+ *
+ * Errors:
+ *   PAWL_EBUSY         The lock is held, and wait_ms is 0.
+ *   PAWL_ETIMEOUT      The lock did not become free within wait_ms.
+ *   PAWL_ECANCELLED    cancel_fd became readable.
+ *   PAWL_EINVALID      The name is NULL or invalid, or an option is out of range.
+ *   PAWL_EUNSUPPORTED  A shared lock was requested from a backend that has none. */
 int pawl_acquire(pawl_client *client, const char *name, const pawl_acquire_options *options,
                  pawl_lock **ret_lock, pawl_error *error);
-/* Releases a held lock or cancels a pending one, and always frees the handle. With wait_ms 0 it
- * returns at once, and the client's thread does the rest. PAWL_ELOST: it was no longer ours.
- * PAWL_EUNREACHABLE: no answer; it is free within the ttl. */
+
+/* Releases a held lock or cancels a pending one. Frees `lock` even if the release fails. NULL is
+ * ignored. Waits up to `wait_ms` for confirmation. With 0, the release finishes in the background.
+ * Any thread may release a lock, provided that no other thread is using it.
+ *
+ * Errors:
+ *   PAWL_ELOST         The lock had already been lost.
+ *   PAWL_EUNREACHABLE  The release was not confirmed. The lock expires within its ttl. */
 int pawl_release(pawl_lock *lock, int64_t wait_ms, pawl_error *error);
 
-/* --- event loop: one descriptor per client, whatever the number of locks --- */
+/* --- asynchronous API --- */
 
-/* Never blocks. One PAWL_EVENT_GRANTED or PAWL_EVENT_FAILED event follows, unless you release the
- * lock before. Release a failed lock, too. To cancel, call pawl_release; options->cancel_fd is not
- * used. */
+/* Starts to acquire a lock and returns without blocking. `name` and `options` are as for
+ * pawl_acquire, except that cancel_fd is not used. Thread-safe.
+ *
+ * One PAWL_EVENT_GRANTED or PAWL_EVENT_FAILED event follows and carries `user`. Free *ret_lock with
+ * pawl_release in both cases. Releasing it earlier cancels the attempt.
+ *
+ * Errors: PAWL_EINVALID and PAWL_EUNSUPPORTED as for pawl_acquire, and PAWL_EINTERNAL. All other
+ * failures are delivered as events. */
 int pawl_acquire_async(pawl_client *client, const char *name, const pawl_acquire_options *options,
                        void *user, pawl_lock **ret_lock, pawl_error *error);
-/* Readable while an event waits (level-triggered). Only poll it; do not read or close it. Negative:
- * out of descriptors, or after fork. */
+
+/* Returns a descriptor that is readable while any lock of `client` has a pending event. The client
+ * owns it, so poll it but do not read or close it. Returns -1 after fork or if no descriptor can be
+ * created. Thread-safe. */
 int pawl_event_fd(pawl_client *client);
-/* Returns 1 for an event, 0 for none. Only locks of pawl_acquire_async have events, and none comes
- * after their release. A lock that was lost before its PAWL_EVENT_GRANTED was read still gets that
- * event, then PAWL_EVENT_LOST. Call pawl_check before starting work. */
+
+/* Moves the next event into *ret_event and returns 1, or returns 0 if there is none. Only locks
+ * from pawl_acquire_async produce events, and none after their release. Thread-safe.
+ *
+ * A lock that is lost before its PAWL_EVENT_GRANTED is read still delivers that event, followed by
+ * PAWL_EVENT_LOST. Call pawl_check before starting work. */
 int pawl_next_event(pawl_client *client, pawl_event *ret_event);
 
 /* --- a held lock --- */
 
-/* 1 .. 2^53-1; rises with every grant of the name; 0 while pending */
+/* Returns the fencing token of `lock`, from 1 to 2^53-1, or 0 if it has not been granted.
+ * Thread-safe. */
 int64_t pawl_token(const pawl_lock *lock);
-/* PAWL_OK or PAWL_ELOST, by the local deadline; no I/O, async-signal-safe */
+
+/* Returns PAWL_OK if `lock` is held and its deadline has not passed, and PAWL_ELOST otherwise. Does
+ * no I/O. Thread-safe and async-signal-safe. */
 int pawl_check(const pawl_lock *lock);
-int64_t pawl_remaining_ms(
-    const pawl_lock *lock); /* until that deadline; 0 or less: lost; PAWL_FOREVER: a session or the
-                               kernel holds the lock */
+
+/* Returns the time until `lock` expires unless it is renewed, or 0 if it is not held. Returns
+ * PAWL_FOREVER if there is no deadline, as when a session or the kernel holds the lock. Does no
+ * I/O. Thread-safe. */
+int64_t pawl_remaining_ms(const pawl_lock *lock);
+
 /* Milliseconds for which the lock would stay held if the network failed now. Equals
  * pawl_remaining_ms, except on PostgreSQL, where it counts down from the last confirmed ping.
  * There, 0 or less does not mean that the lock is lost (after a wait or a pause, for example), and
  * a successful pawl_verify restarts the count. No I/O; thread-safe. */
 int64_t pawl_assured_ms(const pawl_lock *lock);
-int pawl_lost_fd(pawl_lock *lock); /* becomes readable when the lock is lost, and stays so, even if
-                                      all threads of pawl hang; belongs to the lock; negative: out
-                                      of descriptors, or after fork */
-/* Asks the service whether the lock is still ours. This is no guard: the reply is already old when
- * it arrives. A loss is final: after any call has returned PAWL_ELOST for a granted lock, every
- * call and descriptor reports it. */
+
+/* Returns a descriptor that becomes readable when `lock` is lost and then stays readable. It
+ * signals expiry even if pawl's threads hang. The lock owns it, so poll it but do not read or close
+ * it. Returns -1 after fork or if no descriptor can be created. Thread-safe. */
+int pawl_lost_fd(pawl_lock *lock);
+
+/* Checks with the service, within `wait_ms`, that `lock` is still held. This does not replace a
+ * guard, because the lock can be lost right after the reply. Thread-safe.
+ *
+ * Errors:
+ *   PAWL_ELOST         The lock is not held. Once any call has reported the loss of a granted lock,
+ *                      all calls and descriptors report it.
+ *   PAWL_EUNREACHABLE  There was no reply. The lock may still be held. */
 int pawl_verify(pawl_lock *lock, int64_t wait_ms, pawl_error *error);
-const char *pawl_name(const pawl_lock *lock); /* belongs to the lock */
-/* Stores at most `max` descriptors, and returns how many. A process that has duplicates of them
- * keeps the lock held even after this one died. 0 where only a ttl holds the lock. */
+
+/* Returns the name of `lock`. The string is valid until the lock is released. Thread-safe. */
+const char *pawl_name(const pawl_lock *lock);
+
+/* Stores up to `max` descriptors that keep `lock` held in `ret_fds`, and returns their number.
+ * Another process with duplicates of them keeps the lock held after this process dies. Returns 0 if
+ * only a lease holds the lock. Do not close the descriptors. Thread-safe. */
 int pawl_holding_fds(pawl_lock *lock, int *ret_fds, int max);
 
-/* --- look --- */
+/* --- inspection and administration --- */
 
+/* A holder or waiter. Unknown values are NULL or 0. */
 typedef struct {
     size_t size;
-    /* NULL: unknown; valid only during the call */
-    const char *name, *label, *host, *user, *command;
-    /* 0: unknown; since_ms: wall clock, milliseconds since 1970 */
-    int64_t pid, token, since_ms, remaining_ms;
-    int held, shared, position; /* place in the queue, from 1; 0 for a holder */
+    const char *name;
+    const char *label;
+    const char *host;
+    const char *user;
+    const char *command;
+    int64_t pid;
+    int64_t token;
+    int64_t since_ms; /* Unix time */
+    int64_t remaining_ms;
+    int held;
+    int shared;
+    int position; /* queue position starting at 1, or 0 for a holder */
 } pawl_entry;
-typedef int pawl_entry_fn(const pawl_entry *entry, void *data); /* returns not zero to stop */
 
-/* Calls fn for each holder and waiter of one name, or of all names (NULL). It never blocks a lock.
- */
+/* Returns nonzero to stop the listing. `entry` and its strings are valid only during the call. */
+typedef int pawl_entry_fn(const pawl_entry *entry, void *data);
+
+/* Calls `fn` with `data` for each holder and waiter of the lock `name`, or of all locks if `name`
+ * is NULL. The callback runs in the calling thread. Listing never blocks a lock. Thread-safe.
+ *
+ * Errors: PAWL_EINVALID if the name is invalid. */
 int pawl_inspect(pawl_client *client, const char *name, int64_t wait_ms, pawl_entry_fn *fn,
                  void *data, pawl_error *error);
-/* Takes a stuck lock away from its holder; see pawl-break(1). The old holder can no longer renew
- * it, and the next token is higher. Where a ttl holds the lock, it stays taken until the ttl of the
- * old holder is over, who has stopped by then. With PAWL_BREAK_IMMEDIATE it is free at once, and
- * only a guard keeps the old holder from doing harm. PAWL_EUNSUPPORTED: file: and redlock:, where
- * only the end of the holder frees the lock. PostgreSQL ends the session of the holder.
- * PAWL_ETIMEOUT: the session has not ended yet. PAWL_EBUSY: a prepared transaction holds the lock;
- * it has no session to end. */
+
 #define PAWL_BREAK_IMMEDIATE 1u
 typedef struct {
     size_t size;
-    int was_held;       /* 0: the lock was free, and nothing was done */
+    int was_held;       /* 0 if the lock was free and nothing changed */
     char holder[256];   /* "backup.sh (pid 4711, root@db1)" */
-    int64_t token;      /* of the old holder; 0: unknown */
-    int64_t free_in_ms; /* until somebody else can get the lock */
+    int64_t token;      /* the old holder's token, or 0 if unknown */
+    int64_t free_in_ms; /* time until the lock can be acquired again */
 } pawl_break_result;
 #define PAWL_BREAK_RESULT_INIT                                                                     \
     { sizeof(pawl_break_result), 0, "", 0, 0 }
+
+/* Revokes the lock `name` and describes its old holder in *ret (see pawl-break(1)). That holder can
+ * no longer renew the lock, and the next token is higher. Thread-safe.
+ *
+ * If `flags` is 0, a leased lock stays unavailable for the rest of its ttl, so that the old holder
+ * has time to stop. PAWL_BREAK_IMMEDIATE frees it at once, which is safe only with a guard. On
+ * PostgreSQL, the holder's session is terminated.
+ *
+ * Errors:
+ *   PAWL_EINVALID      The name or the flags are invalid.
+ *   PAWL_EUNSUPPORTED  The backend is file or Redlock. Stop the holder's process instead.
+ *   PAWL_ETIMEOUT      The PostgreSQL session has not ended yet.
+ *   PAWL_EBUSY         A prepared transaction holds the lock, so there is no session to end. */
 int pawl_break(pawl_client *client, const char *name, unsigned flags, int64_t wait_ms,
                pawl_break_result *ret, pawl_error *error);
 
-/* The token counter of a service; see pawl-token(1). Raise it when locks move to a service that was
- * used before, or that was restored while clocks were wrong. */
+/* The state of a service's token counter. See pawl-token(1). */
 typedef struct {
     size_t size;
-    int64_t last, since; /* the last token, and the first one of this count; 0: none yet */
-    int64_t clock_us;    /* the service's clock, microseconds since 1970 */
-    /* the identity stored with the counter, and that of the server that answers; "": none */
-    char stored_id[96], server_id[96];
+    int64_t last;       /* the most recent token, or 0 */
+    int64_t since;      /* the value at which the counter last restarted, or 0 */
+    int64_t clock_us;   /* the service's clock, microseconds since 1970 */
+    char stored_id[96]; /* the server identity stored with the counter, or "" */
+    char server_id[96]; /* the identity of the server that replied, or "" */
 } pawl_tokens;
 #define PAWL_TOKENS_INIT                                                                           \
     { sizeof(pawl_tokens), 0, 0, 0, "", "" }
+
+/* Reads the token counter into *ret within `wait_ms`, without changing it. Returns PAWL_OK or one
+ * of the common errors. Thread-safe. */
 int pawl_tokens_get(pawl_client *client, int64_t wait_ms, pawl_tokens *ret, pawl_error *error);
-/* Every later token is higher than `to`, than the service's clock, and than all tokens before. `to`
- * may be 0. PAWL_EINVALID: `to` is more than ten years ahead of this clock. PAWL_EBUSY
- * (PostgreSQL): an open transaction took a token. */
+
+/* Advances the token counter and stores its new state in *ret. Later tokens are higher than `to`
+ * (which may be 0), the service's clock and all earlier tokens. Use this after moving locks to
+ * another service, or after a restore while clocks were wrong. Thread-safe.
+ *
+ * Errors:
+ *   PAWL_EINVALID  `to` is negative, or more than ten years ahead of the local clock.
+ *   PAWL_EBUSY     An open PostgreSQL transaction has obtained a token. */
 int pawl_tokens_advance(pawl_client *client, int64_t to, int64_t wait_ms, pawl_tokens *ret,
                         pawl_error *error);
 
-/* Checks whether this set-up is good for locks; see pawl-doctor(1). It takes and releases a lock of
- * its own, and needs the same rights as a lock. fn gets each finding once, the good ones too; what
- * this user may not see is PAWL_CHECK_SKIPPED. There are several requests, each of which may take
- * wait_ms. */
+/* Levels of a finding. SKIPPED means that the check could not run, for example without
+ * permission. */
 enum { PAWL_CHECK_OK, PAWL_CHECK_WARNING, PAWL_CHECK_UNSAFE, PAWL_CHECK_SKIPPED };
 typedef struct {
     size_t size;
-    int level;
-    const char *id, *subject; /* such as "R04", "eviction"; an id never changes its meaning */
-    /* why and fix: "" if all is well; valid only during the call */
-    const char *observed, *reason, *fix;
+    int level;            /* PAWL_CHECK_* */
+    const char *id;       /* a stable identifier, such as "R04" */
+    const char *subject;  /* such as "eviction" */
+    const char *observed; /* what the check found */
+    const char *reason;   /* why that is a problem, or "" */
+    const char *fix;      /* how to correct it, or "" */
 } pawl_finding;
-/* returns not zero to get no more; the checks go on */
+
+/* Returns nonzero to suppress further findings, although the checks still run. `finding` and its
+ * strings are valid only during the call. */
 typedef int pawl_finding_fn(const pawl_finding *finding, void *data);
+
+/* Checks whether the service is configured safely (see pawl-doctor(1)). Calls `fn` with `data` for
+ * each finding, including passed checks. Acquires and releases a test lock, and needs no extra
+ * permissions. Each of its several requests may take `wait_ms`. Thread-safe.
+ *
+ * Returns PAWL_OK if the checks ran, even if they found problems. */
 int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_fn *fn, void *data,
                 pawl_error *error);
 
-/* Prepares a service that needs it, PostgreSQL or Redlock; see pawl-init(1). It is safe to repeat.
- * PAWL_EUNSUPPORTED: there is nothing to prepare. With PAWL_OK, error->message may have a remark,
- * such as which instances do not vote yet. */
+/* Initializes a PostgreSQL or Redlock service within `wait_ms` (see pawl-init(1)). Repeating it is
+ * safe. On success, error->message may contain a warning, such as a list of nodes that cannot vote
+ * yet. Thread-safe.
+ *
+ * Errors: PAWL_EUNSUPPORTED if the backend needs no initialization. */
 int pawl_init(pawl_client *client, int64_t wait_ms, pawl_error *error);
-/* Redlock only, after a majority of the instances lost their data, so that nobody knows the last
- * token. New tokens are above `floor`: give the highest one that any resource has seen. Make sure
- * that no older lock is held, since all instances that answer vote at once. PAWL_EUNSUPPORTED:
- * another service. PAWL_EINVALID: `floor` is more than ten years ahead of this clock. */
+
+/* Like pawl_init, but recovers Redlock after a majority of its nodes lost their data. New tokens
+ * are higher than `floor`, so pass the highest token that any resource has seen. Make sure that no
+ * older lock is still held, because all reachable nodes start voting immediately. Thread-safe.
+ *
+ * Errors:
+ *   PAWL_EUNSUPPORTED  The backend is not Redlock.
+ *   PAWL_EINVALID      `floor` is below 1, or more than ten years ahead of the local clock. */
 int pawl_init_above(pawl_client *client, int64_t floor, int64_t wait_ms, pawl_error *error);
-/* What pawl_init would do, as a text for the service's own tools. It is static; NULL: there is
- * none. */
+
+/* Returns the equivalent of pawl_init as a script for the service's own tools, or NULL if the
+ * backend has none. The string is static. Thread-safe. */
 const char *pawl_init_script(pawl_client *client);
 
-/* Writes the metrics of all clients of this process in the text format of Prometheus. As with
- * snprintf, the text is cut at `size` and ends with a NUL, and the result is the full length
- * without it; 0: out of memory. Metrics are by class of lock, not by name: order:1 and order:2 are
- * in class order. After 100 classes the rest is in class "other". */
+/* Writes the metrics of all clients in this process to `text`, in Prometheus text format. Like
+ * snprintf, it writes at most `size` bytes including the NUL and returns the untruncated length.
+ * Returns 0 if memory is exhausted. Thread-safe.
+ *
+ * Metrics are grouped by lock class. For example, order:1 and order:2 are in the class "order".
+ * Classes after the first 100 are counted as "other". */
 size_t pawl_metrics(char *text, size_t size);
 
-/* Writes what is guaranteed with this service, as JSON. PAWL_EINVALID: `size` is too small. */
+/* Writes the backend's guarantees to `json` as a NUL-terminated JSON object. Does no I/O.
+ * Thread-safe.
+ *
+ * Errors: PAWL_EINVALID if the text does not fit in `size` bytes. */
 int pawl_guarantees(pawl_client *client, char *json, size_t size, pawl_error *error);
 
+/* Returns a static description of a PAWL_E* or PAWL_G* code, or "unknown code". Thread-safe. */
 const char *pawl_strerror(int code);
-/* "0.1.0 file mem redis; layout 1"; a static buffer that each call writes again */
+
+/* Returns the library version and the available backends, as in "0.1.0 file mem redis; layout 1".
+ * Not thread-safe, because each call rewrites the same static buffer. */
 const char *pawl_version(void);
 
-/* The INIT macros, for languages without a preprocessor. */
+/* Sets *options to PAWL_OPTIONS_INIT, for languages that cannot use C macros. `size` is the size of
+ * the caller's struct. Thread-safe. */
 void pawl_options_init(pawl_options *options, size_t size);
+
+/* Like pawl_options_init, for PAWL_ACQUIRE_INIT. */
 void pawl_acquire_init(pawl_acquire_options *options, size_t size);
 
 #ifdef __cplusplus

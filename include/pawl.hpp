@@ -15,7 +15,7 @@
 
 namespace pawl {
 
-/* code: PAWL_E... of pawl.h, or PAWL_G... of pawl_guard.h. */
+/* Thrown when a call fails. `code` is a PAWL_E* or PAWL_G* value. */
 class error : public std::runtime_error {
   public:
     error(int code_, const char *text) : std::runtime_error(text), code(code_) {
@@ -24,26 +24,29 @@ class error : public std::runtime_error {
 };
 
 namespace detail {
-struct said : pawl_error {
-    said() : pawl_error(PAWL_ERROR_INIT) {
+struct call_status : pawl_error {
+    call_status() : pawl_error(PAWL_ERROR_INIT) {
     }
-    void must(int result) const {
+    void throw_if_failed(int result) const {
         if (result != PAWL_OK) throw error(result, message);
     }
 };
 } // namespace detail
 
+/* Owns a pawl_client. Threads may share it. The destructor calls pawl_close. */
 class client {
   public:
+    /* Opens a client for `url`. Throws the errors of pawl_open. */
     explicit client(const std::string &url, const pawl_options *options = nullptr) {
-        detail::said said;
-        said.must(pawl_open(url.c_str(), options, &handle, &said));
+        detail::call_status status;
+        status.throw_if_failed(pawl_open(url.c_str(), options, &handle, &status));
     }
     ~client() {
         pawl_close(handle);
     }
     client(const client &) = delete;
     client &operator=(const client &) = delete;
+    /* Returns the C handle, which this object still owns. */
     pawl_client *get() const {
         return handle;
     }
@@ -52,15 +55,17 @@ class client {
     pawl_client *handle = nullptr;
 };
 
-/* Held from its construction until release() or the end of its scope. After release() or a move it
- * is not held: its token is 0 and its name "". */
+/* Holds a lock from construction until release() or destruction. The const methods are
+ * thread-safe. */
 class lock {
   public:
+    /* Acquires `name`, waiting up to `wait_ms`. Throws the errors of pawl_acquire. */
     lock(const client &client, const std::string &name, int64_t wait_ms = PAWL_FOREVER) {
-        detail::said said;
+        detail::call_status status;
         pawl_acquire_options options = PAWL_ACQUIRE_INIT;
         options.wait_ms = wait_ms;
-        said.must(pawl_acquire(client.get(), name.c_str(), &options, &handle, &said));
+        status.throw_if_failed(
+            pawl_acquire(client.get(), name.c_str(), &options, &handle, &status));
     }
     lock(lock &&other) noexcept : handle(other.handle) {
         other.handle = nullptr;
@@ -68,40 +73,47 @@ class lock {
     lock(const lock &) = delete;
     lock &operator=(const lock &) = delete;
     ~lock() {
-        /* if the service does not answer, the ttl frees it */
+        /* Errors are ignored, because an unreleased lock expires after its ttl. */
         if (handle) pawl_release(handle, 2000, nullptr);
     }
+    /* Returns the fencing token, or 0 after release() or a move. */
     int64_t token() const {
         return handle ? pawl_token(handle) : 0;
     }
+    /* Returns the lock name, or "" after release() or a move. */
     std::string name() const {
         return handle ? pawl_name(handle) : "";
     }
+    /* Returns whether the lock is still held. Does no I/O. */
     bool held() const {
         return handle && pawl_check(handle) == PAWL_OK;
     }
+    /* Throws an error with the code PAWL_ELOST unless the lock is still held. */
     void check() const {
         if (!held())
-            throw error(PAWL_ELOST, handle ? "the lock was lost" : "the lock was given back");
+            throw error(PAWL_ELOST, handle ? "the lock was lost" : "the lock was released");
     }
-    /* Releases it now, and throws if that failed or the lock was lost. */
+    /* Releases the lock, waiting up to `wait_ms`. Throws the errors of pawl_release. Further calls
+     * do nothing. */
     void release(int64_t wait_ms = 2000) {
-        detail::said said;
-        pawl_lock *gone = handle;
+        detail::call_status status;
+        pawl_lock *released = handle;
         handle = nullptr;
-        if (gone) said.must(pawl_release(gone, wait_ms, &said));
+        if (released) status.throw_if_failed(pawl_release(released, wait_ms, &status));
     }
 
   private:
     pawl_lock *handle = nullptr;
 };
 
-/* The resource's side. One thread at a time. */
+/* Owns a pawl_guard, which rejects writes with stale tokens. Not thread-safe. Each method throws
+ * the errors of the pawl_guard_* function with the same name. */
 class guard {
   public:
+    /* Opens the store at `url`. */
     explicit guard(const std::string &url) {
-        detail::said said;
-        said.must(pawl_guard_open(url.c_str(), nullptr, &handle, &said));
+        detail::call_status status;
+        status.throw_if_failed(pawl_guard_open(url.c_str(), nullptr, &handle, &status));
     }
     ~guard() {
         pawl_guard_close(handle);
@@ -109,28 +121,31 @@ class guard {
     guard(const guard &) = delete;
     guard &operator=(const guard &) = delete;
 
+    /* Writes `data` to `resource` with the token of `lock`. */
     void put(const std::string &resource, const lock &lock, const std::string &data) {
         put(resource, lock.name(), lock.token(), data);
     }
+    /* Writes `data` to `resource` with an explicit lock name and token. */
     void put(const std::string &resource, const std::string &lock, int64_t token,
              const std::string &data) {
-        detail::said said;
-        pawl_guard_write write = of(resource, lock, token);
-        said.must(pawl_guard_put(handle, &write, data.data(), data.size(), &said));
+        detail::call_status status;
+        pawl_guard_write write = make_write(resource, lock, token);
+        status.throw_if_failed(pawl_guard_put(handle, &write, data.data(), data.size(), &status));
     }
+    /* Makes `resource` reject tokens older than that of `lock`, without changing its data. */
     void seal(const std::string &resource, const lock &lock) {
-        detail::said said;
+        detail::call_status status;
         const std::string name = lock.name();
-        pawl_guard_write write = of(resource, name, lock.token());
-        said.must(pawl_guard_seal(handle, &write, &said));
+        pawl_guard_write write = make_write(resource, name, lock.token());
+        status.throw_if_failed(pawl_guard_seal(handle, &write, &status));
     }
-    /* Stores the data in ret; false: nothing was written under that name yet. */
+    /* Reads `resource` into `ret`. Returns false if it has never been written. */
     bool get(const std::string &resource, std::string &ret) {
-        detail::said said;
+        detail::call_status status;
         pawl_guard_record *record = nullptr;
-        const int code = pawl_guard_get(handle, resource.c_str(), &record, &said);
+        const int code = pawl_guard_get(handle, resource.c_str(), &record, &status);
         if (code == PAWL_GNORECORD) return false;
-        said.must(code);
+        status.throw_if_failed(code);
         const bool written = record->written != 0;
         if (written) ret.assign(static_cast<const char *>(record->data), record->length);
         pawl_guard_free(record);
@@ -138,8 +153,8 @@ class guard {
     }
 
   private:
-    static pawl_guard_write of(const std::string &resource, const std::string &lock,
-                               int64_t token) {
+    static pawl_guard_write make_write(const std::string &resource, const std::string &lock,
+                                       int64_t token) {
         pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
         write.resource = resource.c_str();
         write.lock = lock.c_str();

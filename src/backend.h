@@ -1,14 +1,11 @@
-/* backend.h: the one contract between the core and a service that keeps locks.
+/* The interface between the core and a lock service. See docs/internals/backend.md.
  *
- * A backend turns questions into one round trip each and answers yes, no, unknown (it may have
- * happened) or fault (it surely did not). It decides nothing, never sleeps, never retries, reads no
- * clock for a decision of its own, and contains no mutex round its sessions: a session is used by
- * one thread at a time, and so is the hub; the core sees to both.
+ * A backend performs each request in one round trip and reports the result. The core decides when
+ * to wait and retry. The core also serializes access to each connection and to the notification
+ * channel, so a backend needs no mutex for them.
  *
- * Every question ends at `until`, or when its cancel descriptor is readable. A session that
- * answered UNKNOWN, or FAULT with PAWL_EUNREACHABLE, is dropped by the core and never used again
- * (but see beat). docs/internals/backend.md tells what a new backend owes.
- */
+ * After OP_INDETERMINATE, or OP_FAILED with PAWL_EUNREACHABLE, the core closes the connection.
+ * `ping` describes the one exception. */
 #ifndef PAWL_BACKEND_H
 #define PAWL_BACKEND_H
 #include "base/error.h"
@@ -16,39 +13,44 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-enum op_result { OP_OK, OP_REJECTED, OP_INDETERMINATE, OP_FAILED };
+enum op_result {
+    OP_OK,
+    OP_REJECTED,      /* the service declined, for example because the lock is busy */
+    OP_INDETERMINATE, /* an error; the request may have taken effect */
+    OP_FAILED         /* an error; the request certainly had no effect */
+};
 
-/* When a question must end. CLOCK_BOOTTIME nanoseconds; cancel_fd -1: none. */
+/* A request must return at `at_ns` (CLOCK_BOOTTIME), or when `cancel_fd` (-1 for none) is
+ * readable. */
 struct deadline {
     int64_t at_ns;
     int cancel_fd;
 };
 
-struct backend;      /* one URL, opened: parameters, hub */
-struct backend_conn; /* one connection */
+struct backend;      /* per-client state, defined by each backend */
+struct backend_conn; /* one connection, defined by each backend */
 
-/* One attempt: constant from its first send to grant, refusal or finished undo; the queue wait is
- * included. */
+/* One attempt to acquire a lock, including its retries, its wait and its cancellation. */
 struct lock_request {
     const char *name;
     size_t name_len;
-    unsigned char owner[16]; /* random, fresh for each attempt, the same in each repeat within it */
+    unsigned char owner[16]; /* random ID of the attempt, reused by its retries */
     bool shared;
-    bool will_wait; /* it will wait if it is busy: who holds it may be told later */
-    /* 1 ..: small, and that of no other attempt on this name which hangs on this life; 0: none */
+    bool will_wait; /* the caller will wait, so holder info may be deferred */
+    /* A small positive number that is unique among attempts with this name and lease, or 0. */
     int key_slot;
     int64_t ttl_ms;
-    /* for who: "host=web1&pid=4711&user=ana&command=backup&label=nightly%20run" (holder_info.h) */
+    /* Describes the caller for `pawl who`. See base/holder_info.h. */
     const char *holder_info;
-    /* the life that the grant will hang on; NULL where caps.lease_scope is LEASE_SCOPE_NONE */
+    /* The lease to attach the grant to. NULL with LEASE_SCOPE_NONE. */
     struct backend_lease *lease;
-    /* set by the backend while the claim waits in that very session; NULL: any session */
+    /* The backend sets this while the request waits on a specific connection. */
     struct backend_conn *pinned_conn;
-    /* the backend's while the claim waits; nothing to free after YES, or after forget said YES */
+    /* Backend state of a waiting request. A successful acquire or cancel frees it. */
     void *priv;
 };
 
-/* What is renewed. One a lock, or one a ttl that many grants hang on. */
+/* The unit of renewal. It covers one grant, or all grants with the same ttl. */
 struct backend_lease {
     int64_t ttl_ms;
     const struct lock_grant *grant; /* LEASE_SCOPE_LOCK: the grant to renew */
@@ -56,179 +58,194 @@ struct backend_lease {
 };
 
 struct lock_grant {
-    const struct lock_request *request; /* as it was taken; set by the core */
+    const struct lock_request *request; /* set by the core */
     uint64_t token;                     /* 1 .. 2^53-1 */
-    /* left when the reply was made; -1: as long as the session, or request->lease, lives */
+    /* Lease time remaining at the reply, or -1 if the grant lasts as long as its session or shared
+     * lease. */
     int64_t remaining_ms;
-    struct backend_conn *pinned_conn; /* session-bound: release only there; NULL: any session */
-    void *priv;                       /* the backend's; freed by end */
+    struct backend_conn *pinned_conn; /* the connection of a session-scoped grant, or NULL */
+    void *priv;                       /* backend state, freed by free_grant */
 };
 
 struct lock_busy_info {
-    /* when the state may change by itself, or when to look at the latest; the core adds jitter */
+    /* When to retry if no notification arrives. The core adds jitter. */
     int64_t retry_after_ms;
-    /* readable: ask again at once; belongs to the claim; -1: told through the hub, or not at all */
+    /* A descriptor that becomes readable when it is time to retry, or -1. The request owns it. */
     int wake_fd;
-    bool queued;          /* the service keeps our place: a wake-up will come */
+    bool queued;          /* the request is queued and will be notified */
     bool foreign;         /* held by a program that is not pawl */
-    bool holder_deferred; /* a patient claim: who holds it is told by a later answer */
-    char holder[256];     /* about of the holder, "" unknown */
+    bool holder_deferred; /* a later reply will identify the holder (see will_wait) */
+    char holder[256];     /* holder info, or "" if unknown */
 };
 
 struct lock_record {
-    const char *name, *holder_info; /* about "" unknown */
-    uint64_t token;                 /* 0 unknown */
-    /* wall clock since 1970, 0 unknown; left -1 unknown or without end */
-    int64_t since_ms, remaining_ms;
+    const char *name;
+    const char *holder_info; /* "" if unknown */
+    uint64_t token;          /* 0 if unknown */
+    int64_t since_ms;        /* Unix time, or 0 if unknown */
+    int64_t remaining_ms;    /* -1 if unknown or unlimited */
     bool shared;
-    int position; /* 0 holds, 1 .. waits */
+    int position; /* queue position starting at 1, or 0 for a holder */
 };
-typedef bool lock_record_fn(const struct lock_record *, void *data); /* false stops */
 
-/* What evict took away. */
+/* Returns false to stop the listing. */
+typedef bool lock_record_fn(const struct lock_record *, void *data);
+
+/* Describes the grant that break_lock revoked. */
 struct break_result {
-    char holder[256]; /* about of the holder, "" unknown */
-    uint64_t token;   /* 0 unknown */
-    /* for so long the lock stays taken, so that the old holder has stopped by itself before another
-     * begins */
+    char holder[256]; /* holder info, or "" if unknown */
+    uint64_t token;   /* 0 if unknown */
+    /* The lock stays unavailable for this time, so that the old holder can stop. */
     int64_t free_in_ms;
 };
 
-/* Where the numbers of a service stand (docs/internals/architecture.md, tokens). */
+/* The state of the token counter. The fields are those of pawl_tokens. */
 struct token_info {
-    uint64_t since, last;
-    int64_t clock_us; /* the service's */
-    /* identity kept beside the number, identity that answers now */
-    char stored_id[96], server_id[96];
+    uint64_t since;
+    uint64_t last;
+    int64_t clock_us;
+    char stored_id[96];
+    char server_id[96];
 };
 
-/* One thing that doctor looked at. */
+/* The result of one doctor check. The fields are those of pawl_finding. */
 struct doctor_finding {
-    const char *id; /* "R04": a letter of the service and a number that never changes its meaning */
-    int level;      /* PAWL_CHECK_... */
-    const char *subject;                 /* "eviction" */
-    const char *observed, *reason, *fix; /* why and fix: "" where all is well */
+    const char *id;
+    int level;
+    const char *subject;
+    const char *observed;
+    const char *reason;
+    const char *fix;
 };
 typedef void doctor_report_fn(const struct doctor_finding *, void *data);
 
-enum lease_scope { LEASE_SCOPE_NONE, LEASE_SCOPE_LOCK, LEASE_SCOPE_SHARED };
+enum lease_scope {
+    LEASE_SCOPE_NONE,  /* the kernel or a session holds the lock */
+    LEASE_SCOPE_LOCK,  /* each lock has its own lease */
+    LEASE_SCOPE_SHARED /* a client's locks with the same ttl share a lease */
+};
 
 struct backend_caps {
     const char *scheme;
     enum lease_scope lease_scope;
-    bool session_scoped; /* a grant lives no longer than its session, which pins it */
-    bool shared;         /* has shared mode */
+    bool session_scoped; /* a grant ends when its connection closes */
+    bool shared;         /* supports shared locks */
     bool fifo;           /* serves waiters in order */
     bool notifications;  /* wakes waiters through notify_fd */
-    /* one holder even if it is paused or cut off: good for correctness without a guard */
+    /* A paused or partitioned holder never loses its lock to another client. */
     bool safe_without_guard;
-    int renew_batch;         /* lives in one renew */
-    int max_grants_per_conn; /* session_scoped: grants on one session at the most */
-    int64_t ttl_min_ms, ttl_max_ms;
+    int renew_batch;         /* maximum number of leases per renew call */
+    int max_grants_per_conn; /* used only if session_scoped */
+    int64_t ttl_min_ms;
+    int64_t ttl_max_ms;
 };
 
-/* Ask again: the waiter with that owner value whether it has it, the holder whether it still has;
- * NULL: every waiter (messages may have been missed). false: nobody of that owner value waits or
- * holds any more. */
+/* Makes the waiter `owner` retry, or the holder `owner` verify its lock. Pass NULL to wake all
+ * waiters if notifications may have been missed. Returns false if `owner` is no longer waiting or
+ * holding. */
 typedef bool notify_wake_fn(const unsigned char owner[16], void *data);
 
+/* Conventions:
+ * - `forked` is true in a forked child. Close descriptors, but send nothing.
+ * - acquire, release, create_lease, init and init_above can return a warning without failing. They
+ * store it in the pawl_error with the code PAWL_OK. */
 struct backend_ops {
     struct backend_caps caps;
-    /* Parses parameters; no I/O. YES or FAULT. The url lives until close. */
+    /* Parses the URL, which stays valid until close. Does no I/O. Returns OP_OK or OP_FAILED. */
     enum op_result (*open)(const struct url *, struct backend **ret, pawl_error *);
     void (*close)(struct backend *, bool forked);
-    /* NULL, or called once after open: the client's ttl, by which a session-bound service bounds
-     * how long a lock outlives a host that vanished, and its about. */
+    /* Optional. Called once after open. A session-scoped backend uses the ttl to limit how long a
+     * lock outlives an unreachable client. */
     void (*configure)(struct backend *, int64_t ttl_ms, const char *holder_info);
     enum op_result (*connect)(struct backend *, struct deadline, struct backend_conn **ret,
                               pawl_error *);
-    /* forked: close descriptors only, say nothing */
     void (*disconnect)(struct backend_conn *, bool forked);
-    /* NULL, or where grants are session-bound: shows that the session still answers. Never blocks:
-     * asks what changes nothing, or looks whether an answer is there. YES: it is; NO: not yet;
-     * UNKNOWN: the session ended. A session that holds grants is kept after UNKNOWN, or FAULT, if
-     * its beat then says YES: what the unanswered question may have taken is given back by then,
-     * and a repeated release says what the first one did. */
+    /* Optional, for session-scoped backends. Sends a ping or checks for its reply, without
+     * blocking. Returns OP_OK if the reply has arrived, OP_REJECTED if it is pending, and
+     * OP_INDETERMINATE if the session has ended.
+     *
+     * A connection that holds grants survives a failed request if a later ping succeeds. By then,
+     * the backend must have released any lock that the failed request acquired. A repeated release
+     * must return the result of the first one. */
     enum op_result (*ping)(struct backend_conn *, pawl_error *);
-    /* Descriptors that show a hang-up (grant NULL), or that keep the grant while duplicates of them
-     * are open. */
+    /* Stores the descriptors that keep the grant alive, and returns their number. With a NULL
+     * grant, stores the descriptors to watch for a hang-up. */
     int (*fds)(struct backend_conn *, const struct lock_grant *, int *ret, int max);
 
-    /* YES: held. NO: busy; with queue also waiting, if the service keeps a queue. Repeating with
-     * the same owner is safe: a repeat of what was granted says YES with what is left now. ret_busy
-     * is filled on NO. FAULT with PAWL_ELOST: the service does not know request->lease any more.
-     * With YES or NO it may leave a remark in *error (code 0), as may release. */
+    /* Returns OP_OK and fills *ret if the lock was granted. Returns OP_REJECTED and fills *ret_busy
+     * if it is busy. With `queue`, a rejected request also joins the service's queue, if there is
+     * one.
+     *
+     * Repeating a granted request returns OP_OK with the current remaining time. OP_FAILED with
+     * PAWL_ELOST means that request->lease no longer exists. */
     enum op_result (*acquire)(struct backend_conn *, struct lock_request *, bool queue,
                               struct deadline, struct lock_grant *ret,
                               struct lock_busy_info *ret_busy, pawl_error *);
-    /* Undo and leave; what was handed to the claim is handed on. YES: it was there and is gone; NO:
-     * nothing was there.
-     */
+    /* Removes the request from the queue and releases any grant that it has received. Returns
+     * OP_REJECTED if there was nothing to remove. */
     enum op_result (*cancel)(struct backend_conn *, struct lock_request *, struct deadline,
                              pawl_error *);
-    /* For each grant YES: it was ours and is free; NO: it was not ours any more. A grant is still
-     * to be ended. */
+    /* Releases n grants. ret[i] is OP_OK, or OP_REJECTED if the grant was already lost. The core
+     * calls free_grant later. */
     enum op_result (*release)(struct backend_conn *, struct lock_grant *const[], int n,
                               struct deadline, enum op_result ret[], pawl_error *);
-    /* Never creates. For each life YES with what is left, NO: gone. A result other than YES holds
-     * for all. */
+    /* Renews n leases, but never recreates one. ret[i] is OP_OK, or OP_REJECTED if the lease is
+     * gone. The arrays are valid only if the call returns OP_OK. */
     enum op_result (*renew)(struct backend_conn *, struct backend_lease *const[], int n,
                             struct deadline, enum op_result ret[], int64_t ret_remaining_ms[],
                             pawl_error *);
-    /* The same grant, now? Changes nothing. */
+    /* Returns OP_OK if the grant still exists, and OP_REJECTED if it is gone. Changes nothing. */
     enum op_result (*verify)(struct backend_conn *, const struct lock_grant *, struct deadline,
                              pawl_error *);
     /* Optional, for local backends: false if the lock file is gone. The core polls this for each
      * held lock under the client's mutex, so it must not block. */
     bool (*is_intact)(const struct lock_grant *);
-    /* frees grant->priv; once for every YES of take; no I/O but close */
+    /* Frees grant->priv, once per successful acquire. May close descriptors, but does no other
+     * I/O. */
     void (*free_grant)(struct lock_grant *, bool forked);
-    /* NULL unless LEASE_SCOPE_SHARED. begin_life: grants the lease before the first claim hangs on
-     * it; repeating is safe. With YES it may leave a remark in *error (code 0): what the user
-     * should know about this ttl. revoke_lease: gives it back, with all that hangs on it.
-     * free_lease: frees lease->priv, no I/O. */
+    /* The next three are for LEASE_SCOPE_SHARED only. create_lease runs before the first acquire on
+     * the lease and must be idempotent. */
     enum op_result (*create_lease)(struct backend_conn *, struct backend_lease *, struct deadline,
                                    int64_t *ret_remaining_ms, pawl_error *);
+    /* Deletes the lease and all keys attached to it. */
     enum op_result (*revoke_lease)(struct backend_conn *, struct backend_lease *, struct deadline,
                                    pawl_error *);
+    /* Frees lease->priv without I/O. */
     void (*free_lease)(struct backend_lease *);
-    /* name NULL: all. */
+    /* Lists the holders and waiters of `name`, or of all locks if it is NULL. */
     enum op_result (*list)(struct backend_conn *, const char *name, lock_record_fn *, void *data,
                            struct deadline, pawl_error *);
-    /* Takes the lock away from whoever holds it: no renewal of that grant succeeds from here on,
-     * and the next token is higher. request->holder_info is shown as the holder for as long as the
-     * lock stays taken; immediate: not at all. YES: done. NO: it was free. NULL where nobody can be
-     * made to let go. */
+    /* Optional. Revokes the current grant, so that its renewals fail and the next token is higher.
+     * Unless `immediate` is set, request->holder_info is listed as the holder until the old lease
+     * would have expired. Returns OP_REJECTED if the lock was free. */
     enum op_result (*break_lock)(struct backend_conn *, const struct lock_request *, bool immediate,
                                  struct deadline, struct break_result *ret, pawl_error *);
-    /* NULL, or looks at the set-up with no more rights than a lock needs; what it may not see is
+    /* Optional. Checks the configuration. A check that lacks permission reports
      * PAWL_CHECK_SKIPPED. */
     enum op_result (*doctor)(struct backend_conn *, doctor_report_fn *, void *data, struct deadline,
                              pawl_error *);
-    /* advance: ADVANCE to at least `to` first (0: as if just restored); where the service lost its
-     * numbers, they begin above `to`. */
+    /* Reads the token counter. With `advance`, first raises it to at least `to`, even if the
+     * service has lost it. See base/token.h. */
     enum op_result (*tokens)(struct backend_conn *, bool advance, uint64_t to, struct deadline,
                              struct token_info *ret, pawl_error *);
-    /* NULL where a service needs no preparing. init: prepares it, idempotent, on a connection of
-     * its own; with YES it may leave a remark in *error (code 0), as may init_above. init_script:
-     * the same as a text for the service's own tools. */
+    /* Optional. Initializes the service over a separate connection. Must be idempotent. */
     enum op_result (*init)(struct backend *, struct deadline, pawl_error *);
+    /* Optional. Returns the equivalent of init as a script for the service's own tools. */
     const char *(*init_script)(void);
-    /* NULL, or the same where the service may have lost its numbers: they go on above the floor,
-     * and no lock of before is held. */
+    /* Optional. Like init, but restarts tokens above `floor` after a data loss. May assume that no
+     * older lock is held. */
     enum op_result (*init_above)(struct backend *, uint64_t floor, struct deadline, pawl_error *);
 
-    /* The hub (NULL without caps.notifications): one channel a client through which the service
-     * says "ask again". */
-    /* YES: whoever queues from now on is told */
+    /* The notify operations are used only with caps.notifications. Each client has one channel.
+     * Requests that join a queue after notify_open has succeeded receive notifications. */
     enum op_result (*notify_open)(struct backend *, struct deadline, pawl_error *);
-    int (*notify_fd)(struct backend *); /* -1: not open */
-    enum op_result (*notify_read)(struct backend *, notify_wake_fn *, void *data,
-                                  pawl_error *); /* never blocks; FAULT: it is closed now */
+    int (*notify_fd)(struct backend *); /* -1 if the channel is closed */
+    /* Delivers pending notifications without blocking. OP_FAILED means that the channel has
+     * closed. */
+    enum op_result (*notify_read)(struct backend *, notify_wake_fn *, void *data, pawl_error *);
     void (*notify_close)(struct backend *, bool forked);
-    /* NULL where a holder is told nothing. The holder of that grant is to be woken if the grant is
-     * gone, also if it went before this call. The keeper calls it at each renewal, and when the hub
-     * was opened anew: a repeat is cheap. No I/O. */
+    /* Optional. Requests a notification when the grant is deleted, or if it already has been. The
+     * worker calls this after each renewal and reconnect, so it must be cheap and do no I/O. */
     void (*notify_watch)(struct backend *, const struct lock_grant *);
 };
 #endif

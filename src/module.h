@@ -5,8 +5,8 @@
 
 /* A module exports one table under this name. */
 #define MODULE_BACKEND_SYMBOL "pawl_backend"
-/* Raised whenever backend.h changes: a module of another build is refused. Exported as int
- * pawl_backend_abi. */
+/* Increment this when the types in backend.h change. The loader rejects modules with another
+ * value. */
 #define MODULE_ABI 8
 #define MODULE_EXPORT_BACKEND(table)                                                               \
     __attribute__((visibility("default"))) extern const struct backend_ops *const pawl_backend;    \

@@ -1,14 +1,14 @@
-/* registry.h: which backend serves a scheme. file and mem are part of the library; the others are
- * modules beside it, loaded when first needed, so that nobody pays for a client library that he
- * does not use. */
+/* Maps URL schemes to backends. file and mem are built in. The others are modules that are loaded
+ * on first use, so a program loads only the client libraries that it needs. */
 #ifndef PAWL_API_REGISTRY_H
 #define PAWL_API_REGISTRY_H
 #include "module.h"
 
 int registry_find_backend(const char *scheme, const struct backend_ops **ret, pawl_error *error);
-/* Opens any module file "pawl-<name>.so" of this build and returns the address of `symbol` (guards
- * use it too). */
+
+/* Loads the module pawl-NAME.so and stores the address of `symbol` in *ret. */
 int registry_load_symbol(const char *name, const char *symbol, void **ret, pawl_error *error);
-/* "file mem redis": what this build has. */
+
+/* Writes the names of the available backends, such as "file mem redis". */
 void registry_list_schemes(char *ret, size_t size);
 #endif

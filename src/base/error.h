@@ -1,18 +1,21 @@
-/* error.h: one way to say what went wrong. A text goes from general to particular: what was
- * attempted, what came back, what to do. It never holds a secret. */
+/* Helpers that fill a pawl_error. Messages have the form "cannot X: reason; what to do" and never
+ * contain a secret. */
 #ifndef PAWL_BASE_ERROR_H
 #define PAWL_BASE_ERROR_H
 #include "pawl.h"
 
-/* Fills *error (NULL allowed) and returns code. node may be NULL. errno is not changed. */
+/* Fills *error and returns `code`. `error` and `node` may be NULL. Preserves errno. */
 int error_set(pawl_error *error, int code, const char *node, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
-/* The same with ": <strerror(errno)>" behind it, and errno in sys_errno. */
+
+/* Like error_set, but appends the description of errno and sets sys_errno. */
 int error_errno(pawl_error *error, int code, const char *node, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
-/* Copies src into *dst whatever the sizes with which both were compiled. */
+
+/* Copies an error. `dst` may be NULL or come from another version of pawl.h. */
 void error_copy(pawl_error *dst, const pawl_error *src);
-/* The same for the last of so many ("servers") that were tried in turn, in vain: says that it was
- * not the only one. */
+
+/* Like error_copy, but adds that all `tried` candidates failed. `what` is a plural, such as
+ * "servers". */
 void error_all_failed(pawl_error *dst, const pawl_error *last, size_t tried, const char *what);
 #endif

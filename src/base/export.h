@@ -1,4 +1,4 @@
-/* export.h: what libpawl.so shows. Everything else is hidden. */
+/* Marks the symbols that libpawl.so exports. All others are hidden. */
 #ifndef PAWL_BASE_EXPORT_H
 #define PAWL_BASE_EXPORT_H
 #define PAWL_EXPORT __attribute__((visibility("default")))

@@ -1,5 +1,5 @@
-/* heap.h: a binary heap of nodes ordered by time; each node knows its place, so that moving or
- * removing one is O(log n). */
+/* An intrusive min-heap ordered by time. Nodes store their index, so updates and removals take
+ * O(log n). */
 #ifndef PAWL_BASE_HEAP_H
 #define PAWL_BASE_HEAP_H
 #include <stdbool.h>
@@ -8,18 +8,24 @@
 
 struct heap_node {
     int64_t at_ns;
-    size_t index; /* 1 .. n; 0: in no heap */
+    size_t index; /* starts at 1; 0 if the node is not in a heap */
 };
 struct heap {
     struct heap_node **nodes;
-    size_t n, capacity;
+    size_t n;
+    size_t capacity;
 };
 
-/* Makes room for one node more than n; false: out of memory. heap_set of a node that is not in the
- * heap needs room. */
+/* Reserves capacity for n + 1 nodes. Returns false if memory is exhausted. */
 bool heap_reserve(struct heap *heap, size_t n);
-void heap_set(struct heap *heap, struct heap_node *node, int64_t at_ns); /* inserts or moves */
-void heap_remove(struct heap *heap, struct heap_node *node); /* a node in no heap is allowed */
-struct heap_node *heap_first(const struct heap *heap);       /* NULL: empty */
+
+/* Inserts or reschedules a node. Reserve capacity before inserting. */
+void heap_set(struct heap *heap, struct heap_node *node, int64_t at_ns);
+
+/* Does nothing if the node is not in a heap. */
+void heap_remove(struct heap *heap, struct heap_node *node);
+
+/* Returns the earliest node, or NULL if the heap is empty. */
+struct heap_node *heap_first(const struct heap *heap);
 void heap_free(struct heap *heap);
 #endif

@@ -12,16 +12,22 @@ struct map_node {
 };
 struct map {
     struct map_node **slots;
-    size_t n, n_slots; /* n_slots: a power of two, or 0 */
+    size_t n;
+    size_t n_slots; /* a power of two, or 0 */
 };
 
 uint64_t map_hash(const void *key, size_t size); /* FNV-1a, 64 bit */
-bool map_reserve(struct map *map);               /* room for one more; false: out of memory */
+/* Reserves capacity for one more node. Returns false if memory is exhausted. */
+bool map_reserve(struct map *map);
 void map_add(struct map *map, struct map_node *node, uint64_t hash);
-/* a node that is not in the map is allowed */
+
+/* Does nothing if the node is not in the map. */
 void map_remove(struct map *map, struct map_node *node);
-/* The first node with that hash, and the next one after it; NULL: none. */
+
+/* These iterate over the nodes with one hash, and return NULL at the end. */
 struct map_node *map_find(const struct map *map, uint64_t hash);
 struct map_node *map_next(const struct map_node *node);
-void map_free(struct map *map); /* the table only */
+
+/* Frees the table, but not its nodes. */
+void map_free(struct map *map);
 #endif

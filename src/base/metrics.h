@@ -1,9 +1,8 @@
-/* metrics.h: counters and histograms of locks, by class, as Prometheus reads them. Leaf: told what
- * happened and how long it took; no clock, no lock. The library keeps one set a process
- * (observer.c); `pawl run --metrics-dir` one a file.
+/* Prometheus counters and histograms for locks. The library keeps one set per process, and `pawl
+ * run --metrics-dir` keeps one per file.
  *
- * A class is the name of a lock up to its first ':' or '/', so that order:1 and order:2 are counted
- * together; the hundred first classes have names of their own, the rest is "other". */
+ * Locks are grouped by class, which is the name up to the first ':' or '/'. Classes after the first
+ * METRICS_CLASSES are counted as "other". */
 #ifndef PAWL_BASE_METRICS_H
 #define PAWL_BASE_METRICS_H
 #include "pawl.h"
@@ -20,7 +19,7 @@
 
 enum {
     METRICS_RESULTS = 11,
-    /* one of the watchers of `pawl run` died or hung */
+    /* a supervising process of `pawl run` died or hung */
     METRICS_LOST_SUPERVISOR = PAWL_LOST_MAX_HOLD + 1,
     METRICS_REASONS,
     METRICS_NODES = 16,
@@ -28,16 +27,23 @@ enum {
 };
 
 struct metrics_histogram {
-    /* bucket: not cumulative; what is above all is in count */
-    _Atomic uint64_t count, sum_us, bucket[METRICS_BUCKETS];
+    /* Buckets are not cumulative. Values above the last limit have no bucket. */
+    _Atomic uint64_t count;
+    _Atomic uint64_t sum_us;
+    _Atomic uint64_t bucket[METRICS_BUCKETS];
 };
 
 struct metrics_class {
     char name[METRICS_CLASS_NAME];
     uint32_t hash;
-    struct metrics_histogram acquisition, held;
-    _Atomic uint64_t acquire[METRICS_RESULTS], lost[METRICS_REASONS], stale;
-    _Atomic int64_t waiters, locks_held, renewal_lag_us;
+    struct metrics_histogram acquisition;
+    struct metrics_histogram held;
+    _Atomic uint64_t acquire[METRICS_RESULTS];
+    _Atomic uint64_t lost[METRICS_REASONS];
+    _Atomic uint64_t stale;
+    _Atomic int64_t waiters;
+    _Atomic int64_t locks_held;
+    _Atomic int64_t renewal_lag_us;
 };
 
 struct metrics_node {
@@ -46,34 +52,42 @@ struct metrics_node {
 };
 
 struct metrics {
-    pthread_mutex_t mutex; /* for new classes and nodes; counting takes no lock */
+    pthread_mutex_t mutex; /* protects new classes and nodes; counters are lock-free */
     _Atomic int n_classes;
     struct metrics_class classes[METRICS_CLASSES + 1];
     int n_nodes;
     struct metrics_node nodes[METRICS_NODES];
 };
-extern struct metrics process_metrics; /* observer.c */
+extern struct metrics process_metrics; /* defined in core/observer.c */
 #define METRICS_INIT                                                                               \
     { .mutex = PTHREAD_MUTEX_INITIALIZER }
 
-/* "order" of "order:42", cut at a character after 63 bytes. */
+/* Extracts the class, such as "order" from "order:42". Truncates at a character boundary. */
 void metrics_class_name(const char *lock, char ret[METRICS_CLASS_NAME]);
-/* Never fails: what has no room is "other". */
+
+/* Finds or creates the class of a lock name. Returns the class "other" if the table is full. */
 struct metrics_class *metrics_class(struct metrics *metrics, const char *lock);
 
 void metrics_observe(struct metrics_histogram *histogram, int64_t us);
-/* result: PAWL_OK: granted, or the PAWL_E... with which it was not. */
+
+/* Counts an attempt that ended with `result`, which is PAWL_OK or a PAWL_E* code. */
 void metrics_acquired(struct metrics_class *class, int result);
-/* reason: PAWL_LOST_..., or METRICS_LOST_SUPERVISOR. */
+
+/* Counts a lost lock. `reason` is PAWL_LOST_* or METRICS_LOST_SUPERVISOR. */
 void metrics_lost(struct metrics_class *class, int reason);
-/* A node's clock minus ours. */
+
+/* Records how far a node's clock is ahead of the local clock. */
 void metrics_skew(struct metrics *metrics, const char *node, int64_t skew_us);
 
-/* gauges: with what only a living process knows (waiters, locks held, lag, skew). */
+/* Writes the metrics as text. Set `gauges` to include the current state of a running process. */
 void metrics_write(struct metrics *metrics, bool gauges, FILE *file);
-/* METRIC{KEY="VALUE" with what must be escaped; the rest is the caller's. */
+
+/* Starts a sample by writing METRIC{KEY="VALUE" with the value escaped. The caller ends the
+ * line. */
 void metrics_label(FILE *file, const char *metric, const char *suffix, const char *key,
                    const char *value);
-/* One line that metrics_write made, added to what is there; false: it is not such a line. */
+
+/* Adds a counter or histogram line from metrics_write to `metrics`. Returns false for other
+ * lines. */
 bool metrics_read(struct metrics *metrics, const char *line);
 #endif

@@ -4,9 +4,9 @@
  * runs ahead of them. A service that lost data can therefore restart at the current time, above all
  * earlier tokens. See docs/internals/architecture.md; tests/sim/tokens.c simulates the rules.
  *
- *   ADMIT    on first use, or when the identity of the service has changed:
+ *   RESEED   on first use, or when the identity of the service has changed:
  *            since = last = now, or last + 2^20 if the counter is ahead of the clock
- *   ADVANCE  like ADMIT, but at least to a given number
+ *   ADVANCE  like RESEED, but at least to a given number
  *   GRANT    redis, postgresql:  last + 1
  *            file, mem:          max(last + 1, now)
  *            etcd:               the same, but the clock is read once per connection
@@ -26,26 +26,32 @@
 #define TOKEN_SKEW_US (12 * TOKEN_HOUR_US)
 
 struct token_state {
-    uint64_t since, last;
+    uint64_t since;
+    uint64_t last;
 };
 
 void token_reseed(struct token_state *state, int64_t now_us);
 void token_advance(struct token_state *state, int64_t now_us, uint64_t to);
-/* The same of the number alone. */
+
+/* Returns the value to which token_advance would set the counter. */
 uint64_t token_advanced_value(uint64_t last, int64_t now_us, uint64_t to);
-/* Whether somebody may lift numbers to that; else PAWL_EINVALID. */
+
+/* Returns PAWL_EINVALID unless `to` is a valid token at most ten years ahead of the clock. */
 int token_check_advance(int64_t to, int64_t now_us, pawl_error *error);
-/* The next token, also stored in state->last; 0: the number space is used up, nothing changed. */
+
+/* Issues the next token. Returns 0 and changes nothing if it would exceed TOKEN_MAX. */
 uint64_t token_grant(struct token_state *state, int64_t now_us);
 
 /* Whether two times are at most TOKEN_SKEW_US apart. */
 bool token_clocks_agree(int64_t a_us, int64_t b_us);
+
 /* Chooses the time that a counter follows: the service's, if the client agrees with it. Otherwise
  * the last token decides between them. Returns false if it supports neither. */
 bool token_choose_time(uint64_t last, int64_t service_us, int64_t client_us, int64_t *ret_us);
+
 /* Returns wall_us, or steady_us if the wall clock is far ahead of that unsettable clock. */
 int64_t token_limit_time(int64_t wall_us, int64_t steady_us);
 
-/* Decimal digits only, 1 .. TOKEN_MAX; false: not a token. */
+/* Parses a decimal number from 1 to TOKEN_MAX. Returns false for any other text. */
 bool token_parse(const char *text, uint64_t *ret);
 #endif

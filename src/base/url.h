@@ -1,6 +1,9 @@
-/* url.h: where a lock lives, taken apart. "scheme:rest", where rest may be
- * //[user[:password]@]host[:port][,host...]/path, with ?key=value&key=value behind it. Everything
- * is percent-decoded but `rest`. */
+/* Parses backend URLs, which have one of these forms:
+ *
+ *     scheme:path[?key=value&...]
+ *     scheme://[user[:password]@]host[:port][,host...][/path][?key=value&...]
+ *
+ * All components are percent-decoded, except `rest` and `redacted`. */
 #ifndef PAWL_BASE_URL_H
 #define PAWL_BASE_URL_H
 #include "base/error.h"
@@ -8,36 +11,44 @@
 
 struct url_host {
     char *host; /* without the brackets of IPv6 */
-    int port;   /* 0: not given */
+    int port;   /* 0 if absent */
 };
 struct url_param {
-    char *key, *value;
+    char *key;
+    char *value;
     bool read;
 };
 struct url {
-    char *redacted;        /* as given, but *** in place of secrets: for messages */
-    char *scheme, *rest;   /* rest: raw text behind "scheme:", secrets and parameters included */
-    char *user, *password; /* NULL: not given */
+    char *redacted; /* the URL with secrets replaced by ***, for messages */
+    char *scheme;
+    char *rest;     /* the raw text after "scheme:", including secrets */
+    char *user;     /* NULL if absent */
+    char *password; /* NULL if absent */
     struct url_host *hosts;
     size_t n_hosts;
-    char *path;     /* without a leading '/' after an authority; "" if none. file:DIR: DIR */
-    bool authority; /* had "//" */
+    char *path;     /* excludes the '/' that ends the host list; "" if absent */
+    bool authority; /* the scheme is followed by "//" */
     struct url_param *params;
     size_t n_params;
 };
 
-/* A text without a scheme is an error that says so. *ret is to be freed by url_free. */
+/* Returns PAWL_EINVALID if `text` is malformed or has no scheme. Free *ret with url_free. */
 int url_parse(const char *text, struct url **ret, pawl_error *error);
-void url_free(struct url *url); /* NULL allowed; overwrites the password */
-/* The value of a parameter, NULL if absent; marks it as known. Params are not const for that reason
- * alone. */
+
+/* Erases the secrets and frees the URL. NULL is ignored. */
+void url_free(struct url *url);
+
+/* Returns the value of a parameter and marks it as read. Returns NULL if it is absent. */
 const char *url_param(const struct url *url, const char *key);
-/* Names the first parameter that nobody asked for. */
+
+/* Returns PAWL_EINVALID if any parameter has not been read with url_param. */
 int url_reject_unknown_params(const struct url *url, pawl_error *error);
-/* Parses "key=value&key=value" into params (percent-decoded); used for about as well. */
+
+/* Parses and decodes "key=value&key=value". Free *ret with url_free_params. */
 int url_parse_params(const char *text, struct url_param **ret, size_t *ret_n);
 void url_free_params(struct url_param *params, size_t n);
-/* Appends text to buffer (of size, always ended by NUL) with every byte outside `keep` and
- * [A-Za-z0-9] as %XX. Returns false if it did not fit: then nothing was appended. */
+
+/* Appends `text` to the string in `buffer`. Percent-encodes all bytes except ASCII letters, digits
+ * and those in `keep`. Returns false and appends nothing if the result does not fit. */
 bool url_escape(char *buffer, size_t size, const char *text, size_t length, const char *keep);
 #endif

@@ -1,10 +1,8 @@
-/* mem.h: what tests may turn in the backend "mem:". */
+/* Test hooks of the mem backend. */
 #ifndef PAWL_BACKENDS_MEM_MEM_H
 #define PAWL_BACKENDS_MEM_MEM_H
 #include <stdint.h>
 
-/* The clock of the service, nanoseconds that never go back; clock_now_ns unless a test sets it
- * before the first client.
- */
+/* The store's monotonic clock, in nanoseconds. A test may replace it before opening any client. */
 extern int64_t (*mem_clock)(void);
 #endif
