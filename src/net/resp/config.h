@@ -7,6 +7,7 @@
  */
 #ifndef PAWL_NET_RESP_CONFIG_H
 #define PAWL_NET_RESP_CONFIG_H
+#include "net/resp/layout.h"
 #include "net/tls.h"
 
 #define RESP_PREFIX_MAX 128
@@ -48,10 +49,6 @@ bool resp_lock_name(const struct resp_config *place, const char *key, size_t len
                     char ret[NAME_MAX_BYTES + 1]);
 
 /* The value of a lock: number(16) ':' owner(48) wall clock(13) about. Is it of that form? */
-#define RESP_OWNER_LEN 48
-#define RESP_VALUE_TIME_OFFSET 65 /* where the wall clock stands, 13 digits */
-/* where about begins; without the clock in a member of the queue, at 48 */
-#define RESP_VALUE_INFO_OFFSET 78
 bool resp_value_is_lock(const char *value, size_t length);
 /* The number of `digits` digits at text. */
 uint64_t resp_parse_digits(const char *text, size_t digits);

@@ -30,7 +30,7 @@ LUA_TOKEN = re.compile(
 
 
 def define(constants, name, expression):
-    value = eval(expression, {"__builtins__": {}}, constants)
+    value = eval(expression, {"__builtins__": {}, "INT64_C": int, "UINT64_C": int}, constants)
     if constants.setdefault(name, value) != value:
         sys.exit(f"embed.py: {name} is defined twice with different values")
 
