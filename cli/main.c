@@ -1,6 +1,8 @@
 /* main.c: the table of verbs. A verb is one row here, one file, and one line in meson.build. */
+#include "cli/cmd/commands.h"
 #include "cli/common/output.h"
 #include "cli/common/secrets.h"
+#include "cli/common/suggestion.h"
 #include <fcntl.h>
 #include <stdio.h>
 #include <string.h>

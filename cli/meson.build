@@ -35,16 +35,20 @@ cli_supervisor = files(
   'supervisor/supervisor.c',
 )
 
-cli_common = files(
+# Tests and fuzz targets compile these files too.
+cli_output = files('common/format.c', 'common/jsonl.c', 'common/output.c', 'common/suggestion.c')
+
+cli_common = cli_output + files(
   'common/config.c',
   'common/hold_socket.c',
   'common/listing.c',
   'common/lock_name.c',
   'common/open.c',
   'common/options.c',
-  'common/output.c',
   'common/secrets.c',
 )
+
+jansson = dependency('jansson', version: '>=2.11')
 
 pawl = executable(
   'pawl',
@@ -52,7 +56,7 @@ pawl = executable(
   cli_commands,
   cli_supervisor,
   cli_common,
-  dependencies: [base_dep, libpawl_dep],
+  dependencies: [base_dep, libpawl_dep, jansson],
   install: true,
   install_rpath: get_option('prefix') / get_option('libdir'),
 )

@@ -1,6 +1,8 @@
 /* break.c: pawl break NAME: takes a stuck lock away from whoever holds it. */
+#include "cli/cmd/commands.h"
 #include "cli/cmd/doctor.h"
 #include "cli/common/listing.h"
+#include "cli/common/open.h"
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -120,7 +122,7 @@ int cmd_break(int argc, char **argv) {
         if (error.code == PAWL_EUNSUPPORTED) name_processes(client, name, wait_ms);
     } else {
         char *url = display_url(common.url);
-        const char *said = hint(setup_scheme(common.url), &broken);
+        const char *said = hint(backend_of_url(common.url), &broken);
         if (!log_settings.quiet && common.json)
             print_json(name, url, &broken, said);
         else if (!log_settings.quiet)

@@ -4,6 +4,7 @@
  * By default in memory: two clients of one mem: service in this process, which cannot stop only one
  * of them, so worker 1's renewals end with max_hold, as they would in a stopped process. With -u
  * each worker is a process, and worker 1 is really stopped (SIGSTOP) while it holds the lock. */
+#include "cli/cmd/commands.h"
 #include "cli/cmd/guard.h"
 #include "cli/common/options.h"
 #include "os/clock.h"

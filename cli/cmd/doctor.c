@@ -1,6 +1,8 @@
 /* doctor.c: pawl doctor URL: is this set-up good for locks, and for what? The verdict first, then
  * what is wrong, with the fix, then what is well in one line, and what could not be seen. */
 #include "cli/cmd/doctor.h"
+#include "cli/cmd/commands.h"
+#include "cli/common/open.h"
 #include "cli/supervisor/seal.h"
 #include <stdio.h>
 #include <stdlib.h>
@@ -197,7 +199,7 @@ static void print_all(const struct findings *all, const char *url, enum fence fe
 static void add_notes(struct findings *all, const struct common_options *common) {
     char text[SETUP_TEXT];
     pawl_finding note = {sizeof note, PAWL_CHECK_OK, "C06", "cost", text, "", ""};
-    setup_cost(setup_scheme(common->url), common->ttl_ms, text);
+    setup_cost(backend_of_url(common->url), common->ttl_ms, text);
     if (*text) collect(&note, all);
     note.id = "C07";
     note.subject = "rights";
@@ -209,7 +211,7 @@ static int print_permissions(const struct common_options *common) {
     char text[SETUP_TEXT];
     if (!setup_permissions(common->url, text))
         return log_error(EXIT_FAILED, NULL, "doctor: there are no rights to give for %s",
-                         *setup_scheme(common->url) ? setup_scheme(common->url) : "such a URL");
+                         *backend_of_url(common->url) ? backend_of_url(common->url) : "such a URL");
     for (char *save, *line = strtok_r(text, "\n", &save); line;
          line = strtok_r(NULL, "\n", &save)) {
         if (common->json) {
@@ -273,7 +275,7 @@ static int report(struct findings *all, const struct common_options *common, boo
         putchar('\n');
     }
     if (guarantees && !log_settings.quiet)
-        setup_guarantees(setup_scheme(common->url), all, common->json);
+        setup_guarantees(backend_of_url(common->url), all, common->json);
     else if (!common->json && !log_settings.quiet)
         print_all(all, url ? url : "?", fence);
     free(url);

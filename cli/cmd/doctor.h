@@ -2,7 +2,7 @@
  * findings (doctor_report.c). */
 #ifndef PAWL_CLI_CMD_DOCTOR_H
 #define PAWL_CLI_CMD_DOCTOR_H
-#include "cli/common/options.h"
+#include "cli/common/open.h"
 
 struct finding {
     int level; /* PAWL_CHECK_... */
@@ -17,8 +17,6 @@ struct findings {
 
 /* doctor_report.c */
 enum { SETUP_TEXT = 4096 };
-/* The kind of service: "redis" for rediss: and the like too; "" if it is not known. */
-const char *setup_scheme(const char *url);
 /* What one lock costs there, in words. */
 void setup_cost(const char *scheme, int64_t ttl_ms, char ret[SETUP_TEXT]);
 /* The smallest rights, as lines for the service's own tools. false: there are none to give. */

@@ -9,26 +9,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-const char *setup_scheme(const char *url) {
-    static const char *const schemes[][2] = {
-        {"file:", "file"},
-        {"mem:", "mem"},
-        {"redis:", "redis"},
-        {"rediss:", "redis"},
-        {"redis+", "redis"},
-        {"rediss+", "redis"},
-        {"redlock:", "redlock"},
-        {"redlocks:", "redlock"},
-        {"etcd:", "etcd"},
-        {"etcds:", "etcd"},
-        {"postgresql:", "postgresql"},
-        {"postgres:", "postgresql"},
-    };
-    for (size_t i = 0; i < sizeof schemes / sizeof *schemes; i++)
-        if (strncmp(url, schemes[i][0], strlen(schemes[i][0])) == 0) return schemes[i][1];
-    return "";
-}
-
 /* --- promises --- */
 
 enum promise {
@@ -338,7 +318,7 @@ static void file_permissions(const struct url *url, char ret[SETUP_TEXT]) {
 }
 
 bool setup_permissions(const char *text, char ret[SETUP_TEXT]) {
-    const char *scheme = setup_scheme(text);
+    const char *scheme = backend_of_url(text);
     struct url *url;
     *ret = 0;
     if (url_parse(text, &url, NULL)) return false;

@@ -1,8 +1,8 @@
 /* guard.c: pawl guard: the resource side, for shells and for whoever has no binding. */
 #include "cli/cmd/guard.h"
 #include "base/token.h"
-#include "cli/common/config.h"
-#include "cli/common/options.h"
+#include "cli/cmd/commands.h"
+#include "cli/common/suggestion.h"
 #include "os/fs.h"
 #include <errno.h>
 #include <inttypes.h>
@@ -13,46 +13,6 @@
 #include <unistd.h>
 
 #define DATA_MAX (INT64_C(256) << 20)
-
-void describe_process(pid_t pid, const char *command, char *ret, size_t size) {
-    char path[64], name[64] = "a program", host[65] = "?";
-    snprintf(path, sizeof path, "/proc/%d/comm", (int)pid);
-    FILE *file = command ? NULL : fopen(path, "re");
-    if (file && fgets(name, sizeof name, file)) name[strcspn(name, "\n")] = 0;
-    if (file) fclose(file);
-    if (command) {
-        const char *slash = strrchr(command, '/');
-        snprintf(name, sizeof name, "%s", slash ? slash + 1 : command);
-    }
-    gethostname(host, sizeof host - 1);
-    const struct passwd *user = getpwuid(geteuid());
-    snprintf(ret, size, "%s (pid %d, %s%s%s)", name, (int)pid, user ? user->pw_name : "",
-             user ? "@" : "", host);
-}
-
-int resolve_guard_url(const char *argument, struct config *config, const char **ret) {
-    if (*argument != '@') return reveal_url(argument, ret);
-
-    int code = config_read(argument + 1, config);
-    *ret = config->url;
-    return code;
-}
-
-int open_guard(const char *url, const char *name, pawl_guard **ret) {
-    pawl_error error = PAWL_ERROR_INIT;
-    pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
-    struct config config = CONFIG_INIT;
-    char by[256];
-    int code = reject_secret("the resource", name);
-    if (!code) code = resolve_guard_url(url, &config, &url);
-    if (code) return code;
-
-    describe_process(getppid(), NULL, by, sizeof by);
-    options.writer = by;
-    code = pawl_guard_open(url, &options, ret, &error) ? log_pawl_error(name, &error) : 0;
-    config_free(&config);
-    return code;
-}
 
 /* --- what the writing verbs share --- */
 

@@ -4,7 +4,9 @@
  * events, what its observer saw, signals, stdin, and `pawl release`.
  */
 #include "base/holder_info.h"
+#include "cli/cmd/commands.h"
 #include "cli/common/hold_socket.h"
+#include "cli/common/open.h"
 #include "cli/common/options.h"
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
@@ -85,33 +87,37 @@ static int64_t held_ms(const struct hold *h) {
     return h->held_since_ns ? (clock_now_ns() - h->held_since_ns) / NS_PER_MS : 0;
 }
 
-/* The JSON line, kept in h->result as well; printed at once unless detached. */
-static void emit(struct hold *h, const char *event, int code, const char *text) {
-    char when[40];
-    FILE *out = fmemopen(h->result.json, sizeof h->result.json, "w");
-    if (!out) return;
-    format_time(clock_wall_us() / 1000, when, sizeof when);
-    fprintf(out, "{\"event\":\"%s\",\"time\":\"%s\",\"name\":", event, when);
-    print_json_string(out, h->name);
-    if (h->token) fprintf(out, ",\"token\":\"%" PRId64 "\"", h->token);
+static json_t *event_to_json(struct hold *h, const char *event, int code, const char *text) {
+    json_t *object = json_object();
+    json_object_set_new(object, "event", json_string(event));
+    json_object_set_new(object, "time", jsonl_time(clock_wall_us() / 1000));
+    json_object_set_new(object, "name", jsonl_string(h->name));
+    if (h->token) json_object_set_new(object, "token", jsonl_token(h->token));
+
     if (strcmp(event, "held") == 0) {
-        int64_t left = pawl_remaining_ms(h->lock);
-        if (left == PAWL_FOREVER)
-            fputs(",\"remaining_ms\":null", out);
-        else
-            fprintf(out, ",\"remaining_ms\":%" PRId64, left);
-        fprintf(out, ",\"shared\":%s", h->acquire.shared ? "true" : "false");
+        int64_t remaining_ms = pawl_remaining_ms(h->lock);
+        json_object_set_new(object, "remaining_ms",
+                            remaining_ms == PAWL_FOREVER ? json_null()
+                                                         : json_integer(remaining_ms));
+        json_object_set_new(object, "shared", json_boolean(h->acquire.shared));
     }
-    if (strcmp(event, "lost") == 0 || strcmp(event, "released") == 0)
-        fprintf(out, ",\"held_ms\":%" PRId64, held_ms(h));
-    if (strcmp(event, "released") == 0) fprintf(out, ",\"proven\":%s", code ? "false" : "true");
-    if (code) fprintf(out, ",\"code\":\"%s\"", code_name(code));
-    if (text && *text) {
-        fputs(",\"text\":", out);
-        print_json_string(out, text);
-    }
-    fputc('}', out);
-    fclose(out);
+
+    bool released = strcmp(event, "released") == 0;
+    if (released || strcmp(event, "lost") == 0)
+        json_object_set_new(object, "held_ms", json_integer(held_ms(h)));
+    if (released) json_object_set_new(object, "proven", json_boolean(code == PAWL_OK));
+    if (code) json_object_set_new(object, "code", json_string(code_name(code)));
+    if (text && *text) json_object_set_new(object, "text", jsonl_string(text));
+    return object;
+}
+
+/* Saves an event for `pawl release`, and prints it unless the hold is detached. */
+static void emit(struct hold *h, const char *event, int code, const char *text) {
+    char *line = jsonl_encode(event_to_json(h, event, code, text));
+    if (!line) return;
+
+    snprintf(h->result.json, sizeof h->result.json, "%s", line);
+    free(line);
     if (h->detach) return;
 
     /* After "held" the caller is at work and may have stopped reading. A failed write must not
@@ -172,9 +178,8 @@ static int granted(struct hold *h) {
     emit(h, "held", 0, NULL);
     if (!h->detach) return 0;
     if (h->common.json) {
-        printf("{\"handle\":\"%s\",\"name\":", h->handle);
-        print_json_string(stdout, h->name);
-        printf(",\"token\":\"%" PRId64 "\"}\n", h->token);
+        print_json_line(json_pack("{s:s, s:o, s:o}", "handle", h->handle, "name",
+                                  jsonl_string(h->name), "token", jsonl_token(h->token)));
     } else {
         puts(h->handle);
     }

@@ -1,4 +1,6 @@
 /* init.c: pawl init: prepares a service, or prints what that would do. */
+#include "cli/cmd/commands.h"
+#include "cli/common/open.h"
 #include "cli/common/options.h"
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,4 +1,5 @@
 /* release.c: pawl release HANDLE: ends a `pawl hold -d` and tells how it ended. */
+#include "cli/cmd/commands.h"
 #include "cli/common/hold_socket.h"
 #include "cli/common/options.h"
 #include <stdio.h>

@@ -1,6 +1,8 @@
 /* run.c: pawl run: options, and the checks before anything is started. state.h tells how the rest
  * works. */
+#include "cli/cmd/commands.h"
 #include "cli/common/lock_name.h"
+#include "cli/common/open.h"
 #include "cli/supervisor/process_tree.h"
 #include "cli/supervisor/state.h"
 #include <errno.h>

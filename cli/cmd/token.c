@@ -1,5 +1,7 @@
 /* token.c: pawl token: where the numbers of a service stand, and lifting them before locks move to
  * it. */
+#include "cli/cmd/commands.h"
+#include "cli/common/open.h"
 #include "cli/common/options.h"
 #include <inttypes.h>
 #include <stdio.h>

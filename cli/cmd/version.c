@@ -1,5 +1,6 @@
 /* version.c: pawl version: the version, the services of this build, the layout of what is stored.
  */
+#include "cli/cmd/commands.h"
 #include "cli/common/options.h"
 #include <stdio.h>
 #include <string.h>

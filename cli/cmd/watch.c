@@ -1,7 +1,9 @@
 /* watch.c: pawl watch NAME: a line for each change of who holds a lock and who waits. The services
  * have no common way to be told of that, so it asks again and again, which blocks nobody and costs
  * a question each time. */
+#include "cli/cmd/commands.h"
 #include "cli/common/listing.h"
+#include "cli/common/open.h"
 #include "os/clock.h"
 #include <inttypes.h>
 #include <poll.h>

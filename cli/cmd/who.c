@@ -3,6 +3,7 @@
  * Looking never blocks a lock. */
 #include "base/percent.h"
 #include "base/utf8.h"
+#include "cli/cmd/commands.h"
 #include "cli/common/listing.h"
 #include "os/clock.h"
 #include <inttypes.h>

@@ -5,6 +5,7 @@
 #include "base/redact.h"
 #include "base/url.h"
 #include "cli/common/output.h"
+#include "cli/common/suggestion.h"
 #include <errno.h>
 #include <limits.h>
 #include <pwd.h>

@@ -1,30 +1,29 @@
-/* config.h: the configuration file: INI with profiles.
+/* The configuration file, an INI file with profiles. See pawl.conf(5).
  *
- *     url = file:/srv/locks          what holds without a profile stands above the first [section]
- *     [prod]                         pawl -u @prod
- *     url = rediss://app@10.0.0.5
- *     password = ...
- *
- * $PAWL_CONFIG, or else both ${XDG_CONFIG_HOME:-~/.config}/pawl/config and /etc/pawl/config, where
- * the first has the last word. An unknown key is an error; a file with a password must not be
- * readable by others. */
+ * If PAWL_CONFIG is set, only that file is read. Otherwise the user's file overrides
+ * /etc/pawl/config. Unknown keys are errors, and a file that contains a password must not be
+ * readable by other users. */
 #ifndef PAWL_CLI_COMMON_CONFIG_H
 #define PAWL_CLI_COMMON_CONFIG_H
 #include <stdbool.h>
 #include <stdint.h>
 
+enum { CONFIG_TTL_MIN_MS = 100, CONFIG_TTL_MAX_MS = 24 * 3600 * 1000 };
+
 struct config {
-    char *url;                     /* with password and TLS parameters in it; NULL: not said */
-    char *file;                    /* that said the url */
-    char *label;                   /* NULL: not said */
-    int64_t ttl_ms;                /* 0: not said */
-    int for_correctness, log_json; /* -1: not said */
+    char *url;           /* includes the password and TLS parameters, or NULL if unset */
+    char *file;          /* the file that set the URL */
+    char *label;         /* NULL if unset */
+    int64_t ttl_ms;      /* 0 if unset */
+    int for_correctness; /* -1 if unset */
+    int log_json;        /* -1 if unset */
 };
 #define CONFIG_INIT                                                                                \
     { .for_correctness = -1, .log_json = -1 }
 
-/* profile NULL: what stands above the first section. A profile has the last word over that, and
- * must exist and have a url. 0, or 125 and the file, line and key were named. */
+/* Reads the defaults above the first section, then applies `profile` unless it is NULL. The profile
+ * must exist and have a URL. Returns 0, or logs an error and returns the exit code. */
 int config_read(const char *profile, struct config *ret);
+
 void config_free(struct config *config);
 #endif

@@ -1,4 +1,5 @@
 #include "cli/common/listing.h"
+#include "cli/common/open.h"
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -1,8 +1,33 @@
-/* open.c: from the common options to a client of the library. */
-#include "cli/cmd/doctor.h"
+#include "cli/common/open.h"
 #include "cli/common/lock_name.h"
+#include <pwd.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
+
+const char *backend_of_url(const char *url) {
+    static const struct {
+        const char *prefix;
+        const char *backend;
+    } schemes[] = {
+        {"file:", "file"},
+        {"mem:", "mem"},
+        {"redis:", "redis"},
+        {"rediss:", "redis"},
+        {"redis+", "redis"},
+        {"rediss+", "redis"},
+        {"redlock:", "redlock"},
+        {"redlocks:", "redlock"},
+        {"etcd:", "etcd"},
+        {"etcds:", "etcd"},
+        {"postgresql:", "postgresql"},
+        {"postgres:", "postgresql"},
+    };
+    for (size_t i = 0; i < sizeof schemes / sizeof *schemes; i++)
+        if (strncmp(url, schemes[i].prefix, strlen(schemes[i].prefix)) == 0)
+            return schemes[i].backend;
+    return "";
+}
 
 void make_client_options(const struct common_options *common, pawl_options *ret) {
     *ret = (pawl_options)PAWL_OPTIONS_INIT;
@@ -12,9 +37,10 @@ void make_client_options(const struct common_options *common, pawl_options *ret)
 }
 
 int reject_url_as_name(const char *name) {
-    if (!strstr(name, "://") || !*setup_scheme(name)) return reject_secret("the name", name);
-    /* no password */
-    return log_error(EXIT_FAILED, NULL, "a URL stands in the place of the name: write -u URL NAME");
+    if (!strstr(name, "://") || !*backend_of_url(name)) return reject_secret("the name", name);
+
+    /* The message omits the URL, which may contain a password. */
+    return log_error(EXIT_FAILED, NULL, "cannot use a URL as the lock name; write -u URL NAME");
 }
 
 int open_client_with(const struct common_options *common, const pawl_options *options,
@@ -23,11 +49,12 @@ int open_client_with(const struct common_options *common, const pawl_options *op
     int code = name ? reject_url_as_name(name) : 0;
     if (name && !code) code = lock_name_check(common, name);
     if (code) return code;
+
     if (pawl_open(common->url, options, ret, &error)) return log_pawl_error(name, &error);
     if (log_settings.verbose) {
-        char *shown = display_url(common->url);
-        log_verbose(name, "url %s (from %s)", shown ? shown : "?", common->url_source);
-        free(shown);
+        char *url = display_url(common->url);
+        log_verbose(name, "url %s (from %s)", url ? url : "?", common->url_source);
+        free(url);
     }
     return 0;
 }
@@ -36,4 +63,48 @@ int open_client(const struct common_options *common, const char *name, pawl_clie
     pawl_options options;
     make_client_options(common, &options);
     return open_client_with(common, &options, name, ret);
+}
+
+void describe_process(pid_t pid, const char *command, char *ret, size_t size) {
+    char path[64];
+    char name[64] = "a program";
+    char host[65] = "?";
+
+    snprintf(path, sizeof path, "/proc/%d/comm", (int)pid);
+    FILE *file = command ? NULL : fopen(path, "re");
+    if (file && fgets(name, sizeof name, file)) name[strcspn(name, "\n")] = 0;
+    if (file) fclose(file);
+    if (command) {
+        const char *slash = strrchr(command, '/');
+        snprintf(name, sizeof name, "%s", slash ? slash + 1 : command);
+    }
+
+    gethostname(host, sizeof host - 1);
+    const struct passwd *user = getpwuid(geteuid());
+    snprintf(ret, size, "%s (pid %d, %s%s%s)", name, (int)pid, user ? user->pw_name : "",
+             user ? "@" : "", host);
+}
+
+int resolve_guard_url(const char *argument, struct config *config, const char **ret) {
+    if (*argument != '@') return reveal_url(argument, ret);
+
+    int code = config_read(argument + 1, config);
+    *ret = config->url;
+    return code;
+}
+
+int open_guard(const char *url, const char *name, pawl_guard **ret) {
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
+    struct config config = CONFIG_INIT;
+    char writer[256];
+    int code = reject_secret("the resource", name);
+    if (!code) code = resolve_guard_url(url, &config, &url);
+    if (code) return code;
+
+    describe_process(getppid(), NULL, writer, sizeof writer);
+    options.writer = writer;
+    code = pawl_guard_open(url, &options, ret, &error) ? log_pawl_error(name, &error) : 0;
+    config_free(&config);
+    return code;
 }

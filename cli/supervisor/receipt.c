@@ -86,39 +86,48 @@ static const char *outcome_word(const struct run_result *result) {
     }
 }
 
-static void field(FILE *file, const char *key, const char *value) {
-    fprintf(file, ",\"%s\":", key);
-    print_json_string(file, value);
+static json_t *receipt_to_json(const struct run *run, const struct run_result *result,
+                               int exit_code) {
+    char *url = display_url(run->options.common.url);
+    json_t *receipt = json_object();
+    json_object_set_new(receipt, "time", jsonl_time(clock_wall_us() / 1000));
+    json_object_set_new(receipt, "name", jsonl_string(run->options.name));
+    json_object_set_new(receipt, "url", jsonl_string(url));
+    free(url);
+
+    json_object_set_new(receipt, "outcome", jsonl_string(outcome_word(result)));
+    json_object_set_new(receipt, "exit", json_integer(exit_code));
+    if (result->token) json_object_set_new(receipt, "token", jsonl_token(result->token));
+    json_object_set_new(receipt, "waited_ms", json_integer(result->waited_ms));
+    if (result->token) json_object_set_new(receipt, "held_ms", json_integer(result->held_ms));
+
+    json_object_set_new(receipt, "command", jsonl_string(run->options.command[0]));
+    if (result->cmd && result->status >= 0 && result->outcome != OUTCOME_CANCELLED) {
+        if (WIFSIGNALED(result->status))
+            json_object_set_new(receipt, "signal", json_integer(WTERMSIG(result->status)));
+        else
+            json_object_set_new(receipt, "status", json_integer(WEXITSTATUS(result->status)));
+    }
+
+    if (*result->left_behind)
+        json_object_set_new(receipt, "left_behind", jsonl_string(result->left_behind));
+    if (result->outcome == OUTCOME_CANNOT_EXEC)
+        json_object_set_new(receipt, "reason", jsonl_string(strerror(result->exec_errno)));
+    else if (*result->text)
+        json_object_set_new(receipt, "reason", jsonl_string(result->text));
+    return receipt;
 }
 
 static void receipt_write(const struct run *run, const struct run_result *result, int exit_code) {
-    char *line = NULL, *shown, when[40];
-    size_t length;
     if (run->receipt_fd < 0) return;
-    FILE *file = open_memstream(&line, &length);
-    if (!file) return;
-    format_time(clock_wall_us() / 1000, when, sizeof when);
-    fprintf(file, "{\"time\":\"%s\"", when);
-    field(file, "name", run->options.name);
-    field(file, "url", shown = display_url(run->options.common.url));
-    field(file, "outcome", outcome_word(result));
-    fprintf(file, ",\"exit\":%d", exit_code);
-    if (result->token) fprintf(file, ",\"token\":\"%" PRId64 "\"", result->token);
-    fprintf(file, ",\"waited_ms\":%" PRId64, result->waited_ms);
-    if (result->token) fprintf(file, ",\"held_ms\":%" PRId64, result->held_ms);
-    field(file, "command", run->options.command[0]);
-    if (result->cmd && result->status >= 0 && result->outcome != OUTCOME_CANCELLED)
-        fprintf(file, WIFSIGNALED(result->status) ? ",\"signal\":%d" : ",\"status\":%d",
-                WIFSIGNALED(result->status) ? WTERMSIG(result->status)
-                                            : WEXITSTATUS(result->status));
-    if (*result->left_behind) field(file, "left_behind", result->left_behind);
-    if (result->outcome == OUTCOME_CANNOT_EXEC)
-        field(file, "reason", strerror(result->exec_errno));
-    else if (*result->text)
-        field(file, "reason", result->text);
-    fputs("}\n", file);
-    free(shown);
-    if (fclose(file) == 0 && write(run->receipt_fd, line, length) != (ssize_t)length)
+
+    char *line = jsonl_encode(receipt_to_json(run, result, exit_code));
+    if (!line) return;
+
+    /* The newline replaces the terminator, so that a single write appends the whole line. */
+    size_t length = strlen(line);
+    line[length++] = '\n';
+    if (write(run->receipt_fd, line, length) != (ssize_t)length)
         log_error(0, run->options.name, "cannot write the receipt %s: %s", run->options.receipt,
                   strerror(errno));
     free(line);

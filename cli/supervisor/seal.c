@@ -1,7 +1,7 @@
 #include "cli/supervisor/seal.h"
 #include "base/redact.h"
 #include "base/url.h"
-#include "cli/cmd/guard.h"
+#include "cli/common/open.h"
 #include "cli/common/options.h"
 #include "os/clock.h"
 #include <errno.h>

@@ -5,6 +5,7 @@
  * foreground group, what kill %1 sends, and SIGTTOU for a message from the background must never
  * stop or end the one who renews. */
 #include "cli/supervisor/supervisor.h"
+#include "cli/common/open.h"
 #include "cli/supervisor/process_tree.h"
 #include "os/clock.h"
 #include <errno.h>

@@ -51,7 +51,7 @@ END
     run --separate-stderr -125 pawl who -u @bare n
     assert_stderr_contains "the profile 'bare' has no url"
     run --separate-stderr -125 pawl who -u @ n
-    assert_stderr_contains "a profile is @NAME"
+    assert_stderr_contains "expected a profile name after @"
 }
 
 @test "XDG_CONFIG_HOME moves it, PAWL_CONFIG names it and must exist" {
@@ -198,7 +198,7 @@ leaves_no_secret() {
 @test "a child that finds the URL without its password is told so, and does not fall back" {
     for url in 'redis://app:***@h' 'redis://h?password=***' 'postgresql:host=h password = ***'; do
         PAWL_URL=$url run --separate-stderr -125 pawl who n
-        assert_stderr_contains "its password was kept from this process; use a profile"
+        assert_stderr_contains "its password was redacted; use a profile"
     done
 }
 

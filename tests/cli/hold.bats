@@ -255,7 +255,7 @@ close_stdin() { exec {in}>&-; }
     run --separate-stderr -125 pawl hold < <(:)
     assert_stderr_contains "hold: NAME is missing"
     run --separate-stderr -125 pawl hold a b < <(:)
-    assert_stderr_contains "one operand too many: 'b'"
+    assert_stderr_contains "extra operand 'b'"
     [ -z "$(ls -A "$BATS_TEST_TMPDIR/locks")" ]
 }
 

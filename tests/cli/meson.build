@@ -1,12 +1,12 @@
 # The command, driven from outside by bats; one file is one test.
-test('cli', executable('test_cli', 'test_output.c', files('../../cli/common/output.c'),
-    dependencies: [internal_dep, cmocka]),
+test('cli', executable('test_cli', 'test_output.c', cli_output,
+    dependencies: [internal_dep, jansson, cmocka]),
      suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)
 test('cli_nested', executable('test_nested', 'test_nested.c',
     files('../../cli/supervisor/nested.c', '../../cli/common/lock_name.c',
     '../../cli/common/options.c', '../../cli/common/secrets.c', '../../cli/common/config.c',
-    '../../cli/supervisor/process_tree.c', '../../cli/common/output.c'),
-                              dependencies: [internal_dep, cmocka]),
+    '../../cli/supervisor/process_tree.c'), cli_output,
+                              dependencies: [internal_dep, jansson, cmocka]),
      suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)
 test('cli_tokens', executable('test_tokens', 'test_tokens.c', dependencies: [libpawl_dep, cmocka]),
      suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)

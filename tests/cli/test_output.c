@@ -1,5 +1,6 @@
 /* What output.c reads and prints: durations, exit codes, times, JSON strings, the nearest word. */
 #include "cli/common/output.h"
+#include "cli/common/suggestion.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stdio.h>

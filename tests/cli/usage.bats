@@ -65,7 +65,7 @@ setup() { pawl_setup; }
     run --separate-stderr -125 pawl version --log=loud
     assert_stderr_contains "--log 'loud': must be text or json"
     run --separate-stderr -125 pawl version now
-    assert_stderr_contains "one operand too many: 'now'"
+    assert_stderr_contains "extra operand 'now'"
 }
 
 @test "control characters of an argument do not reach the terminal" {
@@ -85,7 +85,7 @@ setup() { pawl_setup; }
 
 @test "--log json makes each message an object" {
     run --separate-stderr -125 pawl version --log json now
-    jq -e '.level == "error" and .name == null and (.text | startswith("version: one operand")) and
+    jq -e '.level == "error" and .name == null and (.text | startswith("version: extra operand")) and
            (.time | test("^[0-9-]{10}T[0-9:]{8}[.][0-9]{3}Z$"))' <<<"$stderr"
 }
 

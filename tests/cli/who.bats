@@ -176,9 +176,9 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     run --separate-stderr -125 pawl who
     assert_stderr_contains "who: NAME is missing"
     run --separate-stderr -125 pawl who a b
-    assert_stderr_contains "one operand too many: 'b'"
+    assert_stderr_contains "extra operand 'b'"
     run --separate-stderr -125 pawl ls a
-    assert_stderr_contains "one operand too many: 'a'"
+    assert_stderr_contains "extra operand 'a'"
     run --separate-stderr -125 pawl who -u nonsense n
     assert_stderr_contains "'nonsense' has no scheme"
     run --separate-stderr -125 pawl who -u file:x?zebra=1 n

@@ -9,7 +9,7 @@ fuzz_targets = {
   'holder_info': [[], base_dep],
   'guard': [[], internal_dep],
   'file': [[], internal_dep],
-  'config': [files('../../cli/common/output.c', '../../cli/common/config.c'), internal_dep],
+  'config': [cli_output + files('../../cli/common/config.c'), [internal_dep, jansson]],
   'history': [[], history_json_dep],
   'lockfile': [fuzz_lockfile, base_dep], # includes token.c
   'url': [[], base_dep],

@@ -109,7 +109,11 @@ EOF
     run ldd "$PREFIX/bin/pawl"
     echo "$output"
     [[ "$output" == *libpawl.so.0* ]]
-    ! grep -E 'libpq|hiredis|libssl|libcrypto|nghttp2|protobuf|sqlite|jansson|not found' <<<"$output" || return 1
+    ! grep -E 'libpq|hiredis|libssl|libcrypto|nghttp2|protobuf|sqlite|not found' <<<"$output" || return 1
+
+    # Only the command needs jansson.
+    run ldd "$LIB/libpawl.so"
+    [[ "$output" == *libc.so* && "$output" != *jansson* ]]
 }
 
 @test "soname: libpawl.so.0" {

@@ -1,0 +1,33 @@
+/* Opens lock clients and guards from command-line arguments. The functions that return int return
+ * 0, or log an error and return the exit code. `name` is the lock or resource, or NULL. */
+#ifndef PAWL_CLI_COMMON_OPEN_H
+#define PAWL_CLI_COMMON_OPEN_H
+#include "cli/common/config.h"
+#include "cli/common/options.h"
+#include "pawl_guard.h"
+#include <sys/types.h>
+
+/* Returns the backend of a URL, such as "redis" for rediss://HOST, or "" if it is unknown. */
+const char *backend_of_url(const char *url);
+
+/* Rejects a lock name that is a service URL. The user probably forgot -u, and would get a local
+ * lock instead of a distributed one. */
+int reject_url_as_name(const char *name);
+
+int open_client(const struct common_options *common, const char *name, pawl_client **ret);
+
+/* These two split open_client in half, so that the caller can adjust the options. */
+void make_client_options(const struct common_options *common, pawl_options *ret);
+int open_client_with(const struct common_options *common, const pawl_options *options,
+                     const char *name, pawl_client **ret);
+
+/* Describes a local process of this user, as in "sh (pid 4790, ana@web1)". If `command` is NULL,
+ * the name is read from /proc. */
+void describe_process(pid_t pid, const char *command, char *ret, size_t size);
+
+/* Resolves a URL or @profile argument. *ret may point into *config, which the caller frees. */
+int resolve_guard_url(const char *argument, struct config *config, const char **ret);
+
+/* Opens a guard that records the parent process as the default writer. */
+int open_guard(const char *url, const char *name, pawl_guard **ret);
+#endif
