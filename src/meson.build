@@ -40,14 +40,13 @@ subdir('backends/mem')
 
 core = static_library(
   'core',
-  'api/break.c',
+  'api/admin.c',
   'api/client.c',
   'api/doctor.c',
+  'api/events.c',
   'api/guard.c',
-  'api/init.c',
   'api/lock.c',
   'api/registry.c',
-  'api/tokens.c',
   'core/event_queue.c',
   'core/lease.c',
   'core/local_queue.c',

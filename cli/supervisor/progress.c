@@ -104,20 +104,20 @@ static int see_successor(const pawl_entry *e, void *data) {
     size_t used = strlen(result->text);
     if (!e->held) return 0;
     if (!e->command && !e->pid) {
-        snprintf(result->text + used, sizeof result->text - used, ", but of another program");
+        snprintf(result->text + used, sizeof result->text - used, "; now held by another program");
         return 1;
     }
-    snprintf(result->text + used, sizeof result->text - used, ", but of %s (pid %lld, %s@%s%s%s%s)",
-             e->command ? e->command : "a program", (long long)e->pid, e->user ? e->user : "?",
-             e->host ? e->host : "?", e->label ? ", \"" : "", e->label ? e->label : "",
-             e->label ? "\"" : "");
+    snprintf(result->text + used, sizeof result->text - used,
+             "; now held by %s (pid %lld, %s@%s%s%s%s)", e->command ? e->command : "a program",
+             (long long)e->pid, e->user ? e->user : "?", e->host ? e->host : "?",
+             e->label ? ", \"" : "", e->label ? e->label : "", e->label ? "\"" : "");
     return 1;
 }
 
 void watch_name_successor(pawl_client *client, const struct run *run) {
     struct run_result *result = &run->shared->result;
-    const char *last = strstr(result->text, "not ours any more");
-    if (last && !last[strlen("not ours any more")])
+    const char *last = strstr(result->text, "this client as the holder");
+    if (last && !last[strlen("this client as the holder")])
         pawl_inspect(client, run->options.name, ASK_MS, see_successor, result, NULL);
 }
 

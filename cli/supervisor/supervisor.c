@@ -309,7 +309,7 @@ static void check_lease(struct holder *h) {
         handle_loss(h, METRICS_LOST_SUPERVISOR, text);
     } else if (!held) {
         handle_loss(h, holder_lost_reason(PAWL_LOST_REVOKED),
-                    *text ? text : "the lock is not ours any more");
+                    *text ? text : "the service no longer lists this client as the holder");
     } else if (expiring || frontend_gave_up) {
         handle_loss(h, PAWL_LOST_EXPIRED, *text ? text : "no renewal was confirmed in time");
     } else if (now >= h->max_hold_ns && !shutting_down(h)) {

@@ -1,5 +1,5 @@
-/* doctor.c: what is looked at wherever the lock lives: can it be taken, how long does that take, do
- * the clocks agree. What is special to a service is in its backend. */
+/* The doctor checks that apply to every backend: a test lock, its latency, the clocks and the token
+ * counter. Each backend adds its own checks. */
 #include "base/export.h"
 #include "base/token.h"
 #include "core/client.h"
@@ -9,7 +9,9 @@
 #include <stdio.h>
 #include <stdlib.h>
 
-enum { ROUNDS = 5, SKEW_MS = 1000, OWN_TTL_MS = 5000 };
+enum { ROUNDS = 5, MAX_SKEW_MS = 1000, TEST_LOCK_TTL_MS = 5000 };
+
+#define TEST_LOCK_NAME "pawl-doctor"
 
 struct report {
     pawl_finding_fn *fn;
@@ -17,152 +19,163 @@ struct report {
     bool stopped;
 };
 
-static void tell(const struct doctor_finding *f, void *data) {
+static void deliver_finding(const struct doctor_finding *source, void *data) {
     struct report *report = data;
-    const pawl_finding finding = {sizeof finding, f->level,  f->id, f->subject,
-                                  f->observed,    f->reason, f->fix};
+    const pawl_finding finding = {sizeof finding,   source->level,  source->id, source->subject,
+                                  source->observed, source->reason, source->fix};
     if (!report->stopped) report->stopped = report->fn(&finding, report->data) != 0;
 }
 
-static int by_value(const void *a, const void *b) {
-    const int64_t x = *(const int64_t *)a, y = *(const int64_t *)b;
-    return (x > y) - (x < y);
+static void report_problem(struct report *report, const char *id, int level, const char *subject,
+                           const char *observed, const char *reason, const char *fix) {
+    const struct doctor_finding finding = {id, level, subject, observed, reason, fix};
+    deliver_finding(&finding, report);
 }
 
-/* Takes and releases a lock of its own, some times. false: that failed, and was told. */
-static bool look_at_a_lock(pawl_client *c, int64_t deadline_ns, struct report *report) {
-    /* always the same for file:, since a file, once made, stays */
-    char seen[96], name[32] = "pawl-doctor";
+static void report_status(struct report *report, const char *id, int level, const char *subject,
+                          const char *observed) {
+    report_problem(report, id, level, subject, observed, "", "");
+}
+
+static int compare_durations(const void *a, const void *b) {
+    const int64_t left = *(const int64_t *)a;
+    const int64_t right = *(const int64_t *)b;
+    return (left > right) - (left < right);
+}
+
+/* Measures the median time to acquire and release a test lock. Returns false if that fails. */
+static bool check_test_lock(pawl_client *client, int64_t deadline_ns, struct report *report) {
+    char observed[96];
+    char name[32] = TEST_LOCK_NAME;
     unsigned char suffix[8];
-    int64_t took[ROUNDS];
+    int64_t durations_ns[ROUNDS];
     pawl_error error = PAWL_ERROR_INIT;
     random_bytes(suffix, sizeof suffix);
-    if (c->ops->caps.lease_scope != LEASE_SCOPE_NONE)
-        name[11] = '-', hex_encode(suffix, sizeof suffix, name + 12);
+    /* Lock files are never removed, so only leased locks get a random name. */
+    if (client->ops->caps.lease_scope != LEASE_SCOPE_NONE) {
+        size_t length = sizeof TEST_LOCK_NAME - 1;
+        name[length] = '-';
+        hex_encode(suffix, sizeof suffix, name + length + 1);
+    }
+
     for (int i = 0; i < ROUNDS; i++) {
         pawl_acquire_options options = PAWL_ACQUIRE_INIT;
         pawl_lock *lock;
-        int64_t from = client_now(c);
-        /* redlock: for the longest ttl that was asked for an instance that comes back empty does
-         * not vote */
-        if (c->ops->caps.lease_scope == LEASE_SCOPE_LOCK && c->options.ttl_ms > OWN_TTL_MS)
-            options.ttl_ms = OWN_TTL_MS;
-        options.wait_ms = from < deadline_ns ? (deadline_ns - from) / NS_PER_MS : 0;
-        int code = pawl_acquire(c, name, &options, &lock, &error);
+        int64_t started_ns = client_now(client);
+        /* Keep the ttl short. A Redlock node that restarts empty cannot vote for the longest ttl
+         * that has been used. */
+        if (client->ops->caps.lease_scope == LEASE_SCOPE_LOCK &&
+            client->options.ttl_ms > TEST_LOCK_TTL_MS)
+            options.ttl_ms = TEST_LOCK_TTL_MS;
+        options.wait_ms = started_ns < deadline_ns ? (deadline_ns - started_ns) / NS_PER_MS : 0;
+        int code = pawl_acquire(client, name, &options, &lock, &error);
         if (!code) code = pawl_release(lock, REQUEST_TIMEOUT_MS, &error);
-        took[i] = client_now(c) - from;
+        durations_ns[i] = client_now(client) - started_ns;
         if (!code) continue;
-        /* somebody else's: that says nothing of the service */
-        bool busy = code == PAWL_EBUSY || code == PAWL_ETIMEOUT;
-        struct doctor_finding bad = {"C01",
-                                     busy ? PAWL_CHECK_SKIPPED : PAWL_CHECK_UNSAFE,
-                                     "a lock",
-                                     error.message,
-                                     busy ? "" : "no lock can be taken and released here",
-                                     busy ? ""
-                                          : "as the message says; other findings may tell more"};
-        tell(&bad, report);
+        /* A busy test lock does not indicate a problem with the service. */
+        if (code == PAWL_EBUSY || code == PAWL_ETIMEOUT)
+            report_status(report, "C01", PAWL_CHECK_SKIPPED, "a lock", error.message);
+        else
+            report_problem(report, "C01", PAWL_CHECK_UNSAFE, "a lock", error.message,
+                           "a test lock could not be acquired and released",
+                           "correct this error; other findings may show its cause");
         return false;
     }
-    qsort(took, ROUNDS, sizeof *took, by_value);
-    int64_t us = took[ROUNDS / 2] / 1000, ttl_ms = c->options.ttl_ms;
-    snprintf(seen, sizeof seen, "taken and released in %" PRId64 ".%03d ms", us / 1000,
-             (int)(us % 1000));
-    bool slow = c->ops->caps.lease_scope != LEASE_SCOPE_NONE && us / 1000 > ttl_ms / 20;
-    struct doctor_finding f = {
-        "C01",
-        slow ? PAWL_CHECK_WARNING : PAWL_CHECK_OK,
-        "a lock",
-        seen,
-        slow ? "that is much of the ttl: a slow moment may lose a lock that is held" : "",
-        slow ? "use a longer ttl, or a service that is nearer" : ""};
-    tell(&f, report);
+
+    qsort(durations_ns, ROUNDS, sizeof *durations_ns, compare_durations);
+    int64_t median_us = durations_ns[ROUNDS / 2] / 1000;
+    int64_t ttl_ms = client->options.ttl_ms;
+    snprintf(observed, sizeof observed, "acquired and released in %" PRId64 ".%03d ms",
+             median_us / 1000, (int)(median_us % 1000));
+    bool slow = client->ops->caps.lease_scope != LEASE_SCOPE_NONE && median_us / 1000 > ttl_ms / 20;
+    if (slow)
+        report_problem(
+            report, "C01", PAWL_CHECK_WARNING, "a lock", observed,
+            "this is more than 5% of the ttl, so a latency spike could cause a lock to be lost",
+            "use a longer ttl, or a service with lower latency");
+    else
+        report_status(report, "C01", PAWL_CHECK_OK, "a lock", observed);
     return true;
 }
 
-static void look_at_clocks(pawl_client *c, int64_t wait_ms, struct report *report) {
-    pawl_tokens tokens = PAWL_TOKENS_INIT;
-    pawl_error error = PAWL_ERROR_INIT;
-    char seen[200];
-    if (pawl_tokens_get(c, wait_ms, &tokens, &error)) {
-        bool unsafe = error.code == PAWL_EUNSAFE; /* what is connected goes on counting beside it */
-        struct doctor_finding f = {
-            unsafe ? "C03" : "C02",
-            unsafe ? PAWL_CHECK_UNSAFE : PAWL_CHECK_SKIPPED,
-            unsafe ? "tokens" : "clocks and tokens",
-            error.message,
-            unsafe ? "after the next restart or failover no lock can be taken" : "",
-            unsafe ? "as the message says" : ""};
-        tell(&f, report);
+static void check_clock_skew(const pawl_tokens *tokens, struct report *report) {
+    char observed[200];
+    int64_t skew_ms = (tokens->clock_us - clock_wall_us()) / 1000;
+    snprintf(observed, sizeof observed,
+             "the service's clock is %" PRId64 " ms ahead of the local clock", skew_ms);
+
+    if (skew_ms > MAX_SKEW_MS || skew_ms < -MAX_SKEW_MS)
+        report_problem(report, "C02", PAWL_CHECK_WARNING, "clock", observed,
+                       "after a data loss, tokens restart from the service's clock",
+                       "synchronize both clocks with a time server (chrony, systemd-timesyncd)");
+    else
+        report_status(report, "C02", PAWL_CHECK_OK, "clock", observed);
+}
+
+static void check_last_token(const pawl_tokens *tokens, struct report *report) {
+    /* Reseeding can legitimately put the counter slightly ahead of the clock. */
+    int64_t ahead_ms = (tokens->last - tokens->clock_us) / 1000;
+    if (!tokens->last || ahead_ms <= MAX_SKEW_MS + (int64_t)TOKEN_RESEED_GAP / 1000) {
+        report_status(report, "C03", PAWL_CHECK_OK, "tokens", "the last token is behind the clock");
         return;
     }
-    int64_t skew_ms = (tokens.clock_us - clock_wall_us()) / 1000,
-            ahead_ms = (tokens.last - tokens.clock_us) / 1000;
-    bool skewed = skew_ms > SKEW_MS || skew_ms < -SKEW_MS;
-    snprintf(seen, sizeof seen, "the clock of the service is %" PRId64 " ms ahead of ours",
-             skew_ms);
-    struct doctor_finding f = {
-        "C02",
-        skewed ? PAWL_CHECK_WARNING : PAWL_CHECK_OK,
-        "clock",
-        seen,
-        skewed ? "tokens go on from the clock when the service loses its numbers" : "",
-        skewed ? "let both follow a time server (chrony, systemd-timesyncd)" : ""};
-    tell(&f, report);
-    /* an admission may put them ahead */
-    bool ahead = tokens.last && ahead_ms > SKEW_MS + (int64_t)TOKEN_RESEED_GAP / 1000;
-    snprintf(seen, sizeof seen,
-             ahead ? "the last token is %" PRId64 " ms ahead of the clock"
-                   : "the last token is behind the clock",
+
+    char observed[200];
+    snprintf(observed, sizeof observed, "the last token is %" PRId64 " ms ahead of the clock",
              ahead_ms);
-    struct doctor_finding t = {
-        "C03",
-        ahead ? PAWL_CHECK_WARNING : PAWL_CHECK_OK,
-        "tokens",
-        seen,
-        ahead ? "a clock was set back or was ahead; tokens would fall after a loss of data, and "
-                "guards refuse tokens that are more than a day ahead"
-              : "",
-        ahead ? "correct the clock; after a loss of data: pawl token advance URL --to N; if guards "
-                "refuse the tokens, see RECOVERY in pawl-token(1)"
-              : ""};
-    tell(&t, report);
+    report_problem(report, "C03", PAWL_CHECK_WARNING, "tokens", observed,
+                   "a clock was set back or ran ahead, so tokens would decrease after a data loss; "
+                   "guards also reject tokens that are more than a day ahead",
+                   "correct the clock, and run pawl token advance URL --to N after any data loss; "
+                   "if guards reject the tokens, see RECOVERY in pawl-token(1)");
 }
 
-static int look_at_the_service(pawl_client *c, int64_t deadline_ns, struct report *report,
-                               pawl_error *error) {
-    struct pool_conn *s;
-    pawl_error own = PAWL_ERROR_INIT;
+static void check_token_counter(pawl_client *client, int64_t wait_ms, struct report *report) {
+    pawl_tokens tokens = PAWL_TOKENS_INIT;
+    pawl_error error = PAWL_ERROR_INIT;
+
+    if (pawl_tokens_get(client, wait_ms, &tokens, &error) == PAWL_OK) {
+        check_clock_skew(&tokens, report);
+        check_last_token(&tokens, report);
+    } else if (error.code == PAWL_EUNSAFE) {
+        report_problem(report, "C03", PAWL_CHECK_UNSAFE, "tokens", error.message,
+                       "locks cannot be acquired after the next restart or failover",
+                       "follow the advice in this error");
+    } else {
+        report_status(report, "C02", PAWL_CHECK_SKIPPED, "clocks and tokens", error.message);
+    }
+}
+
+static int check_backend(pawl_client *client, int64_t deadline_ns, struct report *report,
+                         pawl_error *error) {
+    struct pool_conn *conn;
+    pawl_error op_error = PAWL_ERROR_INIT;
     const struct deadline deadline = {.at_ns = deadline_ns, .cancel_fd = -1};
-    if (!c->ops->doctor) {
-        struct doctor_finding f = {"C04",
-                                   PAWL_CHECK_SKIPPED,
-                                   "the service",
-                                   "nothing but the above is looked at with this service",
-                                   "",
-                                   ""};
-        tell(&f, report);
+    if (!client->ops->doctor) {
+        report_status(report, "C04", PAWL_CHECK_SKIPPED, "the service",
+                      "this backend has no checks of its own");
         return PAWL_OK;
     }
-    int code = pool_checkout(c, POOL_ANY, deadline, &s, error);
+
+    int code = pool_checkout(client, POOL_ANY, deadline, &conn, error);
     if (code) return code;
-    enum op_result result = c->ops->doctor(s->handle, tell, report, deadline, &own);
-    pool_checkin(
-        c, s, result == OP_INDETERMINATE || (result == OP_FAILED && own.code == PAWL_EUNREACHABLE));
+    enum op_result result =
+        client->ops->doctor(conn->handle, deliver_finding, report, deadline, &op_error);
+    pool_checkin(client, conn, request_broke_conn(result, &op_error));
     if (result == OP_OK) return PAWL_OK;
-    error_copy(error, &own);
-    return own.code ? own.code : PAWL_EUNREACHABLE;
+
+    return request_error(&op_error, error);
 }
 
-PAWL_EXPORT int pawl_doctor(pawl_client *c, int64_t wait_ms, pawl_finding_fn *fn, void *data,
+PAWL_EXPORT int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_fn *fn, void *data,
                             pawl_error *error) {
     struct report report = {.fn = fn, .data = data};
-    int code = pawl_connect(c, wait_ms, error);
+    int code = pawl_connect(client, wait_ms, error);
     if (code) return code;
-    int64_t now = client_now(c),
-            deadline_ns = clock_after_ms(now, wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS);
-    /* half of the time for a lock: if there is none, the service may say why */
-    if (look_at_a_lock(c, now + (deadline_ns - now) / 2, &report))
-        look_at_clocks(c, wait_ms, &report);
-    return look_at_the_service(c, deadline_ns, &report, error);
+    int64_t now = client_now(client);
+    int64_t deadline_ns = clock_after_ms(now, wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS);
+    /* Give the test lock half of the time. If it fails, the backend's checks may explain why. */
+    if (check_test_lock(client, now + (deadline_ns - now) / 2, &report))
+        check_token_counter(client, wait_ms, &report);
+    return check_backend(client, deadline_ns, &report, error);
 }

@@ -9,11 +9,12 @@
 
 extern const struct backend_ops file_backend, mem_backend;
 
-/* One row a scheme; `module` NULL: built in. Deleting a row and its folder removes a backend. */
-static const struct row {
-    const char *scheme, *module;
+/* Each scheme has either a module name or a built-in table. */
+static const struct scheme_entry {
+    const char *scheme;
+    const char *module;
     const struct backend_ops *builtin;
-} rows[] = {
+} schemes[] = {
     {"file", NULL, &file_backend},
     {"mem", NULL, &mem_backend},
     {"redis", "redis", NULL},
@@ -28,19 +29,20 @@ static const struct row {
     {"etcds", "etcd", NULL},
 };
 
-/* Beside libpawl.so: in the build tree as installed (there in pawl/). */
+/* Finds a module relative to libpawl.so. Installed modules are in the subdirectory pawl/. */
 static bool module_path(const char *name, char *ret, size_t size) {
     Dl_info info;
-    char self[PATH_MAX];
-    if (!dladdr((const void *)rows, &info) || !info.dli_fname || !realpath(info.dli_fname, self))
+    char library_path[PATH_MAX];
+    if (!dladdr((const void *)schemes, &info) || !info.dli_fname ||
+        !realpath(info.dli_fname, library_path))
         return false;
-    const char *folder = dirname(self);
-    snprintf(ret, size, "%s/pawl/pawl-%s.so", folder, name);
+    const char *directory = dirname(library_path);
+    snprintf(ret, size, "%s/pawl/pawl-%s.so", directory, name);
     if (access(ret, F_OK) == 0) return true;
 
     /* In the build tree, the modules NAME and guard-NAME are in backends/NAME. */
     const char *dash = strchr(name, '-');
-    snprintf(ret, size, "%s/backends/%s/pawl-%s.so", folder, dash ? dash + 1 : name, name);
+    snprintf(ret, size, "%s/backends/%s/pawl-%s.so", directory, dash ? dash + 1 : name, name);
     return access(ret, F_OK) == 0;
 }
 
@@ -54,28 +56,31 @@ int registry_load_symbol(const char *name, const char *symbol, void **ret, pawl_
     void *handle = dlopen(path, RTLD_NOW | RTLD_LOCAL | RTLD_NODELETE);
     if (!handle)
         return error_set(error, PAWL_EUNSUPPORTED, path, "cannot load %s: %s", path, dlerror());
+
     const int *abi = dlsym(handle, "pawl_backend_abi");
     if (!abi || *abi != MODULE_ABI)
         return error_set(error, PAWL_EUNSUPPORTED, path, "%s belongs to another version of pawl",
                          path);
     void *found = dlsym(handle, symbol);
     if (!found) return error_set(error, PAWL_EUNSUPPORTED, path, "%s has no %s", path, symbol);
+
     *ret = found;
     return PAWL_OK;
 }
 
 int registry_find_backend(const char *scheme, const struct backend_ops **ret, pawl_error *error) {
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        if (strcmp(rows[i].scheme, scheme) != 0) continue;
-        if (rows[i].builtin) {
-            *ret = rows[i].builtin;
+    for (size_t i = 0; i < sizeof schemes / sizeof *schemes; i++) {
+        if (strcmp(schemes[i].scheme, scheme) != 0) continue;
+        if (schemes[i].builtin) {
+            *ret = schemes[i].builtin;
             return PAWL_OK;
         }
         void *symbol;
-        int code = registry_load_symbol(rows[i].module, MODULE_BACKEND_SYMBOL, &symbol, error);
+        int code = registry_load_symbol(schemes[i].module, MODULE_BACKEND_SYMBOL, &symbol, error);
         if (code == PAWL_OK) *ret = *(const struct backend_ops *const *)symbol;
         return code;
     }
+
     char list[128];
     registry_list_schemes(list, sizeof list);
     return error_set(error, PAWL_EINVALID, NULL, "unknown scheme '%s:'; this build has %s", scheme,
@@ -85,15 +90,17 @@ int registry_find_backend(const char *scheme, const struct backend_ops **ret, pa
 void registry_list_schemes(char *ret, size_t size) {
     char path[PATH_MAX + 64];
     size_t used = 0;
-    const char *last = NULL;
+    const char *previous_module = NULL;
     *ret = 0;
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        if (rows[i].module && ((last && strcmp(last, rows[i].module) == 0) ||
-                               !module_path(rows[i].module, path, sizeof path)))
+
+    for (size_t i = 0; i < sizeof schemes / sizeof *schemes; i++) {
+        if (schemes[i].module &&
+            ((previous_module && strcmp(previous_module, schemes[i].module) == 0) ||
+             !module_path(schemes[i].module, path, sizeof path)))
             continue;
-        last = rows[i].module;
-        int n = snprintf(ret + used, size - used, "%s%s", used ? " " : "", rows[i].scheme);
+        previous_module = schemes[i].module;
+        int n = snprintf(ret + used, size - used, "%s%s", used ? " " : "", schemes[i].scheme);
         if (n > 0 && (size_t)n < size - used) used += (size_t)n;
-        ret[used] = 0; /* whole names only */
+        ret[used] = 0; /* drop a truncated name */
     }
 }

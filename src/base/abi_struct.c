@@ -2,34 +2,40 @@
 #include "base/error.h"
 #include <string.h>
 
-#define LARGEST 4096 /* no version's struct is larger */
+#define MAX_STRUCT_SIZE 4096 /* a larger size indicates an uninitialized struct */
 
-static size_t size_of(const void *of) {
+static size_t declared_size(const void *object) {
     size_t size;
-    memcpy(&size, of, sizeof size);
+    memcpy(&size, object, sizeof size);
     return size;
 }
 
 int abi_struct_read(void *ret, const void *given, const char *what, pawl_error *error) {
     if (!given) return PAWL_OK;
-    size_t known = size_of(ret), size = size_of(given);
+    size_t library_size = declared_size(ret);
+    size_t size = declared_size(given);
     const char *bytes = given;
-    if (size < known || size > LARGEST)
-        return error_set(error, PAWL_EINVALID, NULL,
-                         "the %s were not begun with their INIT: their size is %zu", what, size);
-    for (size_t i = known; i < size; i++)
+    if (size < library_size || size > MAX_STRUCT_SIZE)
+        return error_set(
+            error, PAWL_EINVALID, NULL,
+            "invalid %s: the size field is %zu; initialize the struct with its INIT macro", what,
+            size);
+
+    for (size_t i = library_size; i < size; i++)
         if (bytes[i])
-            return error_set(error, PAWL_EINVALID, NULL,
-                             "the %s want what this version of pawl does not have", what);
-    memcpy(ret, given, known);
-    memcpy(ret, &known, sizeof known);
+            return error_set(
+                error, PAWL_EINVALID, NULL,
+                "invalid %s: a field is set that this version of pawl does not support", what);
+    memcpy(ret, given, library_size);
+    memcpy(ret, &library_size, sizeof library_size);
     return PAWL_OK;
 }
 
 void abi_struct_write(void *ret, const void *from) {
-    size_t known = size_of(from), size = size_of(ret);
-    /* 0: it has no INIT, and the size of today */
-    memcpy(ret, from, size && size < known ? size : known);
+    size_t library_size = declared_size(from);
+    size_t size = declared_size(ret);
+    /* A zeroed struct is assumed to have the current size. */
+    memcpy(ret, from, size && size < library_size ? size : library_size);
     memcpy(ret, &size, sizeof size);
 }
 

@@ -6,37 +6,37 @@
 #include <stdio.h>
 #include <string.h>
 
-/* number: 0, or the errno that is told behind it. */
-static void fill(pawl_error *ret, int code, const char *node, const char *format, va_list arguments,
-                 int number) {
+/* Appends the description of `saved_errno` unless it is 0. */
+static void format_error(pawl_error *ret, int code, const char *node, const char *format,
+                         va_list arguments, int saved_errno) {
     if (!ret) return;
-    pawl_error error = {.size = sizeof error, .code = code, .sys_errno = number};
+    pawl_error error = {.size = sizeof error, .code = code, .sys_errno = saved_errno};
     char buffer[128];
     snprintf(error.node, sizeof error.node, "%s", node ? node : "");
     int n = vsnprintf(error.message, sizeof error.message, format, arguments);
-    if (number && n >= 0 && (size_t)n < sizeof error.message)
+    if (saved_errno && n >= 0 && (size_t)n < sizeof error.message)
         snprintf(error.message + n, sizeof error.message - (size_t)n, ": %s",
-                 strerror_r(number, buffer, sizeof buffer));
+                 strerror_r(saved_errno, buffer, sizeof buffer));
     abi_struct_write(ret, &error);
 }
 
 int error_set(pawl_error *error, int code, const char *node, const char *format, ...) {
-    int number = errno;
+    int saved_errno = errno;
     va_list arguments;
     va_start(arguments, format);
-    fill(error, code, node, format, arguments, 0);
+    format_error(error, code, node, format, arguments, 0);
     va_end(arguments);
-    errno = number;
+    errno = saved_errno;
     return code;
 }
 
 int error_errno(pawl_error *error, int code, const char *node, const char *format, ...) {
-    int number = errno;
+    int saved_errno = errno;
     va_list arguments;
     va_start(arguments, format);
-    fill(error, code, node, format, arguments, number);
+    format_error(error, code, node, format, arguments, saved_errno);
     va_end(arguments);
-    errno = number;
+    errno = saved_errno;
     return code;
 }
 

@@ -8,9 +8,10 @@
 #include <string.h>
 #include <unistd.h>
 
-/* As much of value as fits, never ending inside a UTF-8 character. */
-static void add(char *text, const char *key, const char *value, size_t most) {
-    size_t used = strlen(text), length = value ? strnlen(value, most) : 0;
+/* Appends key=value. Truncates the value at a character boundary if it does not fit. */
+static void append_field(char *text, const char *key, const char *value, size_t max_length) {
+    size_t used = strlen(text);
+    size_t length = value ? strnlen(value, max_length) : 0;
     if (snprintf(text + used, HOLDER_INFO_SIZE - used, "%s%s=", used ? "&" : "", key) <
         (int)(HOLDER_INFO_SIZE - used)) {
         for (; length > 0; length--) {
@@ -22,24 +23,28 @@ static void add(char *text, const char *key, const char *value, size_t most) {
 }
 
 void holder_info_encode(const char *label, int64_t shown_pid, char ret[HOLDER_INFO_SIZE]) {
-    char host[65] = "", pid[16], buffer[1024];
-    struct passwd entry, *found = NULL;
+    char host[65] = "";
+    char pid[16];
+    char buffer[1024];
+    struct passwd entry;
+    struct passwd *found = NULL;
     *ret = 0;
     gethostname(host, sizeof host - 1);
     snprintf(pid, sizeof pid, "%d", (int)(shown_pid ? shown_pid : getpid()));
-    add(ret, "host", host, 64);
-    add(ret, "pid", pid, 16);
+    append_field(ret, "host", host, 64);
+    append_field(ret, "pid", pid, 16);
     if (getpwuid_r(geteuid(), &entry, buffer, sizeof buffer, &found) == 0 && found)
-        add(ret, "user", found->pw_name, 32);
-    add(ret, "command", program_invocation_short_name, 32);
-    add(ret, "label", label, 64);
+        append_field(ret, "user", found->pw_name, 32);
+    append_field(ret, "command", program_invocation_short_name, 32);
+    append_field(ret, "label", label, 64);
 }
 
 void holder_info_parse(const char *text, struct holder_info *ret, pawl_entry *entry) {
     *ret = (struct holder_info){0};
     if (url_parse_params(text, &ret->params, &ret->n)) return;
     for (size_t i = 0; i < ret->n; i++) {
-        const char *key = ret->params[i].key, *value = ret->params[i].value;
+        const char *key = ret->params[i].key;
+        const char *value = ret->params[i].value;
         if (strcmp(key, "host") == 0)
             entry->host = value;
         else if (strcmp(key, "pid") == 0)
@@ -57,8 +62,8 @@ void holder_info_free(struct holder_info *holder_info) {
     url_free_params(holder_info->params, holder_info->n);
 }
 
-/* Others wrote it, and it goes to a terminal. */
-static void tame(char *text) {
+/* Holder info comes from other clients, so it must not be able to control a terminal. */
+static void replace_unprintable(char *text) {
     for (uint32_t code; *text;) {
         size_t n = utf8_next(text, &code);
         if (!utf8_is_printable(code)) memset(text, '?', n);
@@ -76,6 +81,6 @@ void holder_info_describe(const char *text, char *ret, size_t size) {
         snprintf(ret, size, "%s (pid %lld, %s%s%s)", entry.command ? entry.command : "a program",
                  (long long)entry.pid, entry.user ? entry.user : "", entry.user ? "@" : "",
                  entry.host ? entry.host : "?");
-    tame(ret);
+    replace_unprintable(ret);
     holder_info_free(&holder_info);
 }

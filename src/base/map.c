@@ -14,49 +14,50 @@ static struct map_node **slot(const struct map *map, uint64_t hash) {
 
 bool map_reserve(struct map *map) {
     if (map->n < map->n_slots) return true;
-    struct map bigger = {.n_slots = map->n_slots ? 2 * map->n_slots : 16};
-    bigger.slots = calloc(bigger.n_slots, sizeof(struct map_node *));
-    if (!bigger.slots) return false;
+    struct map grown = {.n_slots = map->n_slots ? 2 * map->n_slots : 16};
+    grown.slots = calloc(grown.n_slots, sizeof(struct map_node *));
+    if (!grown.slots) return false;
+
     for (size_t i = 0; i < map->n_slots; i++)
         for (struct map_node *node = map->slots[i], *next; node; node = next) {
             next = node->next;
-            map_add(&bigger, node, node->hash);
+            map_add(&grown, node, node->hash);
         }
     free(map->slots);
-    *map = bigger;
+    *map = grown;
     return true;
 }
 
 void map_add(struct map *map, struct map_node *node, uint64_t hash) {
-    struct map_node **at = slot(map, hash);
+    struct map_node **link = slot(map, hash);
     node->hash = hash;
-    node->next = *at;
-    *at = node;
+    node->next = *link;
+    *link = node;
     map->n++;
 }
 
 void map_remove(struct map *map, struct map_node *node) {
     if (!map->n_slots) return;
-    for (struct map_node **at = slot(map, node->hash); *at; at = &(*at)->next)
-        if (*at == node) {
-            *at = node->next;
+    for (struct map_node **link = slot(map, node->hash); *link; link = &(*link)->next)
+        if (*link == node) {
+            *link = node->next;
             map->n--;
             return;
         }
 }
 
-static struct map_node *first_of(struct map_node *node, uint64_t hash) {
+static struct map_node *skip_to_hash(struct map_node *node, uint64_t hash) {
     while (node && node->hash != hash)
         node = node->next;
     return node;
 }
 
 struct map_node *map_find(const struct map *map, uint64_t hash) {
-    return map->n_slots ? first_of(*slot(map, hash), hash) : NULL;
+    return map->n_slots ? skip_to_hash(*slot(map, hash), hash) : NULL;
 }
 
 struct map_node *map_next(const struct map_node *node) {
-    return first_of(node->next, node->hash);
+    return skip_to_hash(node->next, node->hash);
 }
 
 void map_free(struct map *map) {

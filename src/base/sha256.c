@@ -2,7 +2,7 @@
 #include <stdint.h>
 #include <string.h>
 
-static const uint32_t k[64] = {
+static const uint32_t round_constants[64] = {
     0x428a2f98, 0x71374491, 0xb5c0fbcf, 0xe9b5dba5, 0x3956c25b, 0x59f111f1, 0x923f82a4, 0xab1c5ed5,
     0xd807aa98, 0x12835b01, 0x243185be, 0x550c7dc3, 0x72be5d74, 0x80deb1fe, 0x9bdc06a7, 0xc19bf174,
     0xe49b69c1, 0xefbe4786, 0x0fc19dc6, 0x240ca1cc, 0x2de92c6f, 0x4a7484aa, 0x5cb0a9dc, 0x76f988da,
@@ -12,47 +12,61 @@ static const uint32_t k[64] = {
     0x19a4c116, 0x1e376c08, 0x2748774c, 0x34b0bcb5, 0x391c0cb3, 0x4ed8aa4a, 0x5b9cca4f, 0x682e6ff3,
     0x748f82ee, 0x78a5636f, 0x84c87814, 0x8cc70208, 0x90befffa, 0xa4506ceb, 0xbef9a3f7, 0xc67178f2};
 
-static uint32_t rotate(uint32_t x, int n) {
+static uint32_t rotate_right(uint32_t x, int n) {
     return x >> n | x << (32 - n);
 }
 
-static void block(uint32_t state[8], const unsigned char *p) {
-    uint32_t w[64], s[8];
+static void compress_block(uint32_t state[8], const unsigned char *block) {
+    uint32_t schedule[64];
+    uint32_t work[8];
     for (int i = 0; i < 16; i++)
-        w[i] = (uint32_t)p[4 * i] << 24 | (uint32_t)p[4 * i + 1] << 16 |
-               (uint32_t)p[4 * i + 2] << 8 | p[4 * i + 3];
+        schedule[i] = (uint32_t)block[4 * i] << 24 | (uint32_t)block[4 * i + 1] << 16 |
+                      (uint32_t)block[4 * i + 2] << 8 | block[4 * i + 3];
+
     for (int i = 16; i < 64; i++)
-        w[i] = w[i - 16] + (rotate(w[i - 15], 7) ^ rotate(w[i - 15], 18) ^ w[i - 15] >> 3) +
-               w[i - 7] + (rotate(w[i - 2], 17) ^ rotate(w[i - 2], 19) ^ w[i - 2] >> 10);
-    memcpy(s, state, sizeof s);
+        schedule[i] = schedule[i - 16] +
+                      (rotate_right(schedule[i - 15], 7) ^ rotate_right(schedule[i - 15], 18) ^
+                       schedule[i - 15] >> 3) +
+                      schedule[i - 7] +
+                      (rotate_right(schedule[i - 2], 17) ^ rotate_right(schedule[i - 2], 19) ^
+                       schedule[i - 2] >> 10);
+    memcpy(work, state, sizeof work);
+
     for (int i = 0; i < 64; i++) {
-        uint32_t a = s[7] + (rotate(s[4], 6) ^ rotate(s[4], 11) ^ rotate(s[4], 25)) +
-                     ((s[4] & s[5]) ^ (~s[4] & s[6])) + k[i] + w[i];
-        uint32_t b = (rotate(s[0], 2) ^ rotate(s[0], 13) ^ rotate(s[0], 22)) +
-                     ((s[0] & s[1]) ^ (s[0] & s[2]) ^ (s[1] & s[2]));
-        memmove(s + 1, s, 7 * sizeof *s);
-        s[4] += a;
-        s[0] = a + b;
+        uint32_t temp1 =
+            work[7] +
+            (rotate_right(work[4], 6) ^ rotate_right(work[4], 11) ^ rotate_right(work[4], 25)) +
+            ((work[4] & work[5]) ^ (~work[4] & work[6])) + round_constants[i] + schedule[i];
+        uint32_t temp2 =
+            (rotate_right(work[0], 2) ^ rotate_right(work[0], 13) ^ rotate_right(work[0], 22)) +
+            ((work[0] & work[1]) ^ (work[0] & work[2]) ^ (work[1] & work[2]));
+        memmove(work + 1, work, 7 * sizeof *work);
+        work[4] += temp1;
+        work[0] = temp1 + temp2;
     }
+
     for (int i = 0; i < 8; i++)
-        state[i] += s[i];
+        state[i] += work[i];
 }
 
 void sha256(const void *data, size_t length, unsigned char ret[32]) {
     uint32_t state[8] = {0x6a09e667, 0xbb67ae85, 0x3c6ef372, 0xa54ff53a,
                          0x510e527f, 0x9b05688c, 0x1f83d9ab, 0x5be0cd19};
-    const unsigned char *at = data;
-    unsigned char last[128] = {0};
-    size_t left = length;
-    for (; left >= 64; left -= 64, at += 64)
-        block(state, at);
-    if (left) memcpy(last, at, left);
-    last[left] = 0x80;
-    size_t end = left < 56 ? 64 : 128;
+    const unsigned char *input = data;
+    unsigned char tail[128] = {0};
+    size_t remaining = length;
+
+    for (; remaining >= 64; remaining -= 64, input += 64)
+        compress_block(state, input);
+    if (remaining) memcpy(tail, input, remaining);
+    tail[remaining] = 0x80;
+    size_t end = remaining < 56 ? 64 : 128;
+
     for (int i = 0; i < 8; i++)
-        last[end - 1 - (size_t)i] = (unsigned char)((uint64_t)length * 8 >> (8 * i));
-    block(state, last);
-    if (end == 128) block(state, last + 64);
+        tail[end - 1 - (size_t)i] = (unsigned char)((uint64_t)length * 8 >> (8 * i));
+    compress_block(state, tail);
+    if (end == 128) compress_block(state, tail + 64);
+
     for (int i = 0; i < 32; i++)
         ret[i] = (unsigned char)(state[i / 4] >> (24 - 8 * (i % 4)));
 }

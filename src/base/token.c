@@ -1,12 +1,13 @@
 #include "base/token.h"
 
-#define AHEAD_US (3653 * TOKEN_DAY_US) /* ten years */
+#define MAX_ADVANCE_US (3653 * TOKEN_DAY_US) /* ten years */
 
-static uint64_t higher(uint64_t a, uint64_t b) {
+static uint64_t max_u64(uint64_t a, uint64_t b) {
     return a > b ? a : b;
 }
-static uint64_t positive(int64_t n) {
-    return n > 0 ? (uint64_t)n : 0;
+
+static uint64_t clamp_to_unsigned(int64_t value) {
+    return value > 0 ? (uint64_t)value : 0;
 }
 
 void token_reseed(struct token_state *state, int64_t now_us) {
@@ -18,27 +19,27 @@ void token_advance(struct token_state *state, int64_t now_us, uint64_t to) {
 }
 
 uint64_t token_advanced_value(uint64_t last, int64_t now_us, uint64_t to) {
-    /* A clock that is behind the counter says nothing about lost grants, so skip a million. Always
-     * skipping would put the counter ahead of the clock, and the next data loss would lower it. */
-    uint64_t now = positive(now_us);
-    return higher(last > now ? last + TOKEN_RESEED_GAP : now, to);
+    /* If the counter is ahead of the clock, the clock cannot bound lost grants, so skip about a
+     * million tokens. Always skipping would push the counter ahead of the clock, and the next data
+     * loss would lower it. */
+    uint64_t now = clamp_to_unsigned(now_us);
+    return max_u64(last > now ? last + TOKEN_RESEED_GAP : now, to);
 }
 
 int token_check_advance(int64_t to, int64_t now_us, pawl_error *error) {
     if (to < 1 || (uint64_t)to > TOKEN_MAX)
-        return error_set(error, PAWL_EINVALID, NULL, "a token is a number from 1 to %llu",
+        return error_set(error, PAWL_EINVALID, NULL, "a token must be a number from 1 to %llu",
                          (unsigned long long)TOKEN_MAX);
-    if (to - now_us <= AHEAD_US) return PAWL_OK;
+    if (to - now_us <= MAX_ADVANCE_US) return PAWL_OK;
     return error_set(
         error, PAWL_EINVALID, NULL,
-        "%lld is more than ten years ahead of this clock: numbers cannot be taken back, and would "
-        "run out; "
-        "it is to be the last one that was given or seen (pawl token show, pawl guard get)",
+        "%lld is more than ten years ahead of this clock, and tokens can never be lowered again; "
+        "use the highest token issued so far (see pawl token show and pawl guard get)",
         (long long)to);
 }
 
 uint64_t token_grant(struct token_state *state, int64_t now_us) {
-    uint64_t next = higher(state->last + 1, positive(now_us));
+    uint64_t next = max_u64(state->last + 1, clamp_to_unsigned(now_us));
     if (next > TOKEN_MAX) return 0;
     return state->last = next;
 }
@@ -67,14 +68,15 @@ int64_t token_limit_time(int64_t wall_us, int64_t steady_us) {
 }
 
 bool token_parse(const char *text, uint64_t *ret) {
-    uint64_t n = 0;
+    uint64_t value = 0;
     if (!*text) return false;
-    for (const char *p = text; *p; p++) {
-        if (*p < '0' || *p > '9') return false;
-        n = n * 10 + (uint64_t)(*p - '0');
-        if (n > TOKEN_MAX) return false;
+    for (const char *digit = text; *digit; digit++) {
+        if (*digit < '0' || *digit > '9') return false;
+        value = value * 10 + (uint64_t)(*digit - '0');
+        if (value > TOKEN_MAX) return false;
     }
-    if (n == 0) return false;
-    *ret = n;
+
+    if (value == 0) return false;
+    *ret = value;
     return true;
 }

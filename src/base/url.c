@@ -1,5 +1,3 @@
-/* url.c: one pass from left to right; every piece is copied decoded, and the shown text is made
- * beside it. */
 #include "base/url.h"
 #include "base/percent.h"
 #include "base/redact.h"
@@ -9,9 +7,9 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* A decoded copy of [from, to); NULL: a bad escape or a %00 (errno EINVAL), or out of memory
- * (ENOMEM). */
-static char *decoded(const char *from, const char *to) {
+/* Returns a decoded copy of [from, to). On failure returns NULL and sets errno to ENOMEM, or to
+ * EINVAL for a malformed escape or %00. */
+static char *decode_range(const char *from, const char *to) {
     size_t length = (size_t)(to - from);
     char *copy = malloc(length + 1);
     if (!copy) return NULL;
@@ -22,15 +20,16 @@ static char *decoded(const char *from, const char *to) {
     return NULL;
 }
 
-/* Says why decoded gave nothing. */
-static int undecoded(const struct url *url, const char *where, pawl_error *error) {
+/* Reports a failure of decode_range, based on errno. */
+static int decode_error(const struct url *url, const char *component, pawl_error *error) {
     if (errno == ENOMEM) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    return error_set(error, PAWL_EINVALID, NULL, "url %s: bad %%XX in %s", url->redacted, where);
+    return error_set(error, PAWL_EINVALID, NULL, "url %s: bad %%XX in %s", url->redacted,
+                     component);
 }
 
-static const char *find(const char *from, const char *to, char c) {
-    const char *at = memchr(from, c, (size_t)(to - from));
-    return at ? at : to;
+static const char *find_or_end(const char *from, const char *to, char byte) {
+    const char *cursor = memchr(from, byte, (size_t)(to - from));
+    return cursor ? cursor : to;
 }
 
 void url_free_params(struct url_param *params, size_t n) {
@@ -46,16 +45,18 @@ void url_free_params(struct url_param *params, size_t n) {
 int url_parse_params(const char *text, struct url_param **ret, size_t *ret_n) {
     struct url_param *params = NULL;
     size_t n = 0;
-    for (const char *at = text, *end = text + strlen(text); at < end;) {
-        const char *stop = find(at, end, '&'), *equals = find(at, stop, '=');
-        struct url_param *more = realloc(params, (n + 1) * sizeof *params);
-        if (!more) {
+    for (const char *cursor = text, *end = text + strlen(text); cursor < end;) {
+        const char *stop = find_or_end(cursor, end, '&');
+        const char *equals = find_or_end(cursor, stop, '=');
+        struct url_param *grown = realloc(params, (n + 1) * sizeof *params);
+        if (!grown) {
             url_free_params(params, n);
             return PAWL_EINTERNAL;
         }
-        params = more;
-        params[n] = (struct url_param){.key = decoded(at, equals),
-                                       .value = decoded(equals < stop ? equals + 1 : stop, stop)};
+        params = grown;
+        params[n] =
+            (struct url_param){.key = decode_range(cursor, equals),
+                               .value = decode_range(equals < stop ? equals + 1 : stop, stop)};
         if (!params[n].key || !params[n].value || !*params[n].key) {
             int code = (!params[n].key || !params[n].value) && errno == ENOMEM ? PAWL_EINTERNAL
                                                                                : PAWL_EINVALID;
@@ -65,8 +66,9 @@ int url_parse_params(const char *text, struct url_param **ret, size_t *ret_n) {
             return code;
         }
         n++;
-        at = stop < end ? stop + 1 : end;
+        cursor = stop < end ? stop + 1 : end;
     }
+
     *ret = params;
     *ret_n = n;
     return PAWL_OK;
@@ -81,22 +83,25 @@ static int parse_port(const char *text, int *ret) {
 }
 
 static int add_host(struct url *url, const char *from, const char *to, pawl_error *error) {
-    const char *host_end, *port = NULL;
+    const char *host_end;
+    const char *port = NULL;
     if (from < to && *from == '[') {
-        host_end = find(from, to, ']');
+        host_end = find_or_end(from, to, ']');
         if (host_end == to)
             return error_set(error, PAWL_EINVALID, NULL, "url %s: '[' without ']'", url->redacted);
         from++;
         if (host_end + 1 < to && host_end[1] == ':')
             port = host_end + 2;
         else if (host_end + 1 < to)
-            return error_set(error, PAWL_EINVALID, NULL, "url %s: text behind ']'", url->redacted);
+            return error_set(error, PAWL_EINVALID, NULL, "url %s: unexpected text after ']'",
+                             url->redacted);
     } else {
-        host_end = find(from, to, ':');
+        host_end = find_or_end(from, to, ':');
         if (host_end < to) port = host_end + 1;
     }
-    struct url_host host = {.host = decoded(from, host_end)};
-    if (!host.host) return undecoded(url, "a host", error);
+
+    struct url_host host = {.host = decode_range(from, host_end)};
+    if (!host.host) return decode_error(url, "a host", error);
     if (port) {
         char text[8];
         if (to - port >= (long)sizeof text) port = to;
@@ -104,62 +109,68 @@ static int add_host(struct url *url, const char *from, const char *to, pawl_erro
         if (parse_port(text, &host.port)) {
             free(host.host);
             return error_set(error, PAWL_EINVALID, NULL,
-                             "url %s: a port is a number from 1 to 65535", url->redacted);
+                             "url %s: the port must be a number from 1 to 65535", url->redacted);
         }
     }
-    struct url_host *more = realloc(url->hosts, (url->n_hosts + 1) * sizeof *more);
-    if (!more) {
+
+    struct url_host *grown = realloc(url->hosts, (url->n_hosts + 1) * sizeof *grown);
+    if (!grown) {
         free(host.host);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
-    url->hosts = more;
+
+    url->hosts = grown;
     url->hosts[url->n_hosts++] = host;
     return PAWL_OK;
 }
 
-/* What is before the '@' is a list of hosts, of which the last has a user and password. A password
- * may have a raw ',' unless it could be a port. */
+/* Returns whether the text before the first comma is a host rather than credentials. A password may
+ * contain an unescaped comma, unless the part before it could be a port. */
 static bool begins_with_host(const char *from, const char *comma) {
-    const char *colon = find(from, comma, ':');
+    const char *colon = find_or_end(from, comma, ':');
     return *from == '[' || colon == comma || colon + 1 + strspn(colon + 1, "0123456789") == comma;
 }
 
-/* What stands raw in user:password and would end it, or the authority, for another reader of the
- * URL. */
+/* Rejects unescaped characters in user:password that other URL parsers would treat as
+ * delimiters. */
 static int check_userinfo(const struct url *url, const char *text, const char *from,
                           const char *at_sign, pawl_error *error) {
-    const char *raw = from + strcspn(from, "@/?#[]"), *comma = find(from, at_sign, ','),
-               *last = memrchr(from, ',', (size_t)(at_sign - from));
-    if (last && (find(from, last, '@') < last || begins_with_host(from, comma)))
-        return error_set(error, PAWL_EINVALID, NULL,
-                         "url %s: with character %d of it another user or password begins: they "
-                         "stand once, before the first host "
-                         "(within them, ',' is %%2C and '@' is %%40)",
-                         url->redacted, (int)(last - text) + 2);
-    if (raw >= at_sign) return PAWL_OK;
+    const char *delimiter = from + strcspn(from, "@/?#[]");
+    const char *comma = find_or_end(from, at_sign, ',');
+    const char *last_comma = memrchr(from, ',', (size_t)(at_sign - from));
+    if (last_comma &&
+        (find_or_end(from, last_comma, '@') < last_comma || begins_with_host(from, comma)))
+        return error_set(
+            error, PAWL_EINVALID, NULL,
+            "url %s: a second user or password starts at character %d; give them once, before the "
+            "first host (inside them, write ',' as %%2C and '@' as %%40)",
+            url->redacted, (int)(last_comma - text) + 2);
+    if (delimiter >= at_sign) return PAWL_OK;
     return error_set(
         error, PAWL_EINVALID, NULL,
-        "url %s: character %d of it, a raw '%c' in the user or password: write it as %%%02X%s",
-        url->redacted, (int)(raw - text) + 1, *raw, (unsigned)*raw,
-        find(from, at_sign, '/') < at_sign ? " (or write an '@' after the host as %40)" : "");
+        "url %s: character %d is an unescaped '%c' in the user or password; write it as %%%02X%s",
+        url->redacted, (int)(delimiter - text) + 1, *delimiter, (unsigned)*delimiter,
+        find_or_end(from, at_sign, '/') < at_sign ? " (or write an '@' after the host as %40)"
+                                                  : "");
 }
 
 static int parse_authority(struct url *url, const char *from, const char *to, pawl_error *error) {
     const char *at_sign = memrchr(from, '@', (size_t)(to - from));
     if (at_sign) {
-        const char *colon = find(from, at_sign, ':');
-        if (colon > from) url->user = decoded(from, colon);
-        if (colon < at_sign) url->password = decoded(colon + 1, at_sign);
+        const char *colon = find_or_end(from, at_sign, ':');
+        if (colon > from) url->user = decode_range(from, colon);
+        if (colon < at_sign) url->password = decode_range(colon + 1, at_sign);
         if ((colon > from && !url->user) || (colon < at_sign && !url->password))
-            return undecoded(url, "the user or password (write % as %25, @ as %40)", error);
+            return decode_error(url, "the user or password (write % as %25, @ as %40)", error);
         from = at_sign + 1;
     }
-    bool several = find(from, to, ',') < to;
-    for (int place = 1; from < to || (several && from == to); place++) {
-        const char *stop = find(from, to, ',');
-        if (several && (from == stop || *from == ':'))
+
+    bool is_list = find_or_end(from, to, ',') < to;
+    for (int position = 1; from < to || (is_list && from == to); position++) {
+        const char *stop = find_or_end(from, to, ',');
+        if (is_list && (from == stop || *from == ':'))
             return error_set(error, PAWL_EINVALID, NULL, "url %s: host %d of the list is empty",
-                             url->redacted, place);
+                             url->redacted, position);
         int code = add_host(url, from, stop, error);
         if (code) return code;
         if (stop == to) break;
@@ -195,8 +206,9 @@ static int refuse_misplaced_secret(const struct url *url, pawl_error *error) {
                      url->redacted, url->scheme);
 }
 
-static int parse(struct url *url, const char *text, pawl_error *error) {
-    const char *end = text + strlen(text), *colon = text;
+static int parse_components(struct url *url, const char *text, pawl_error *error) {
+    const char *end = text + strlen(text);
+    const char *colon = text;
     while (isalnum((unsigned char)*colon) || *colon == '+' || *colon == '-' || *colon == '.')
         colon++;
     if (colon == text || *colon != ':' || !isalpha((unsigned char)*text))
@@ -204,11 +216,12 @@ static int parse(struct url *url, const char *text, pawl_error *error) {
                          "url '%s' has no scheme: write file:DIR, redis://HOST, postgresql:%s, ...",
                          url->redacted, *colon == '=' ? "KEY=VALUE" : "//HOST");
     url->scheme = strndup(text, (size_t)(colon - text));
-    const char *from = colon + 1, *request = find(from, end, '?');
+    const char *from = colon + 1;
+    const char *query = find_or_end(from, end, '?');
     url->rest = strdup(from);
     if (!url->scheme || !url->rest) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     if (strncmp(from, "//", 2) == 0) {
-        const char *slash = find(from + 2, request, '/');
+        const char *slash = find_or_end(from + 2, query, '/');
         const char *at_sign = redact_userinfo_end(text, from + 2);
         url->authority = true;
         int code = at_sign ? check_userinfo(url, text, from + 2, at_sign, error) : PAWL_OK;
@@ -219,16 +232,18 @@ static int parse(struct url *url, const char *text, pawl_error *error) {
                 error, PAWL_EINVALID, NULL,
                 "url %s: invalid host name; write %s://USER:PASSWORD@HOST:PORT?KEY=VALUE",
                 url->redacted, url->scheme);
-        from = slash < request ? slash + 1 : request;
+        from = slash < query ? slash + 1 : query;
     }
-    url->path = decoded(from, request);
-    if (!url->path) return undecoded(url, "the path", error);
-    int code =
-        request < end ? url_parse_params(request + 1, &url->params, &url->n_params) : PAWL_OK;
+
+    url->path = decode_range(from, query);
+    if (!url->path) return decode_error(url, "the path", error);
+    int code = query < end ? url_parse_params(query + 1, &url->params, &url->n_params) : PAWL_OK;
     if (code == PAWL_EINTERNAL) return error_set(error, code, NULL, "out of memory");
     if (code)
-        return error_set(error, code, NULL, "url %s: parameters are key=value&key=value",
+        return error_set(error, code, NULL,
+                         "url %s: parameters must have the form key=value&key=value",
                          url->redacted);
+
     for (size_t i = 0; i < url->n_params; i++)
         for (size_t j = 0; j < i; j++)
             if (strcmp(url->params[i].key, url->params[j].key) == 0)
@@ -245,16 +260,18 @@ int url_parse(const char *text, struct url **ret, pawl_error *error) {
         free(url);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
-    int code = parse(url, text, error);
+
+    int code = parse_components(url, text, error);
     if (code) {
         url_free(url);
         return code;
     }
+
     *ret = url;
     return PAWL_OK;
 }
 
-static void wipe(char *secret) {
+static void free_secret(char *secret) {
     if (secret) explicit_bzero(secret, strlen(secret));
     free(secret);
 }
@@ -263,9 +280,10 @@ void url_free(struct url *url) {
     if (!url) return;
     free(url->redacted);
     free(url->scheme);
-    wipe(url->rest);
+    free_secret(url->rest);
     free(url->user);
-    wipe(url->password);
+    free_secret(url->password);
+
     for (size_t i = 0; i < url->n_hosts; i++)
         free(url->hosts[i].host);
     free(url->hosts);
@@ -286,25 +304,28 @@ const char *url_param(const struct url *url, const char *key) {
 int url_reject_unknown_params(const struct url *url, pawl_error *error) {
     for (size_t i = 0; i < url->n_params; i++)
         if (!url->params[i].read)
-            return error_set(error, PAWL_EINVALID, NULL, "url %s: %s: has no parameter '%s'",
-                             url->redacted, url->scheme, shown_key(url, url->params[i].key));
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "url %s: the %s backend has no parameter '%s'", url->redacted,
+                             url->scheme, shown_key(url, url->params[i].key));
     return PAWL_OK;
 }
 
 bool url_escape(char *buffer, size_t size, const char *text, size_t length, const char *keep) {
-    size_t used = strlen(buffer), at = used;
+    size_t used = strlen(buffer);
+    size_t cursor = used;
     for (size_t i = 0; i < length; i++) {
-        unsigned char c = (unsigned char)text[i];
-        bool plain = c < 128 && (isalnum(c) || (c && strchr(keep, c)));
-        if (at + (plain ? 1 : 3) >= size) {
+        unsigned char byte = (unsigned char)text[i];
+        bool literal = byte < 128 && (isalnum(byte) || (byte && strchr(keep, byte)));
+        if (cursor + (literal ? 1 : 3) >= size) {
             buffer[used] = 0;
             return false;
         }
-        if (plain)
-            buffer[at++] = (char)c;
+        if (literal)
+            buffer[cursor++] = (char)byte;
         else
-            at += percent_encode_byte(buffer + at, c);
+            cursor += percent_encode_byte(buffer + cursor, byte);
     }
-    buffer[at] = 0;
+
+    buffer[cursor] = 0;
     return true;
 }

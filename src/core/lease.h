@@ -1,6 +1,5 @@
-/* lease.h: what is renewed: a life with its place in the keeper's plan. Each lock has one of its
- * own (redis), or all locks of a client with one ttl hang on a shared one (etcd), or it never ends
- * by itself (file, postgresql). */
+/* Leases and their renewal. On Redis each lock has its own lease. On etcd, a client's locks with
+ * the same ttl share one. File and PostgreSQL locks have a lease that never expires. */
 #ifndef PAWL_CORE_LEASE_H
 #define PAWL_CORE_LEASE_H
 #include "backend.h"
@@ -10,41 +9,46 @@
 
 enum lease_state {
     LEASE_NEW,
-    LEASE_CREATING, /* shared: somebody is asking the service for it */
+    LEASE_CREATING, /* a thread is creating or checking this shared lease */
     LEASE_ALIVE,
-    LEASE_INDETERMINATE, /* shared: its deadline passed, and nobody holds what hangs on it */
-    LEASE_ENDED          /* lost, or given up; shared: out of the client's list */
+    LEASE_INDETERMINATE, /* this shared lease passed its deadline with no lock held */
+    LEASE_ENDED          /* lost or revoked */
 };
 
 struct lease {
     struct validity validity;
     struct backend_lease backend;
     enum lease_state state;
-    int users;              /* shared: locks that hang on it, the keeper while it asks */
-    bool closed;            /* shared: no lock joins it any more, so that it comes to an end */
+    int refs;               /* reference count of a shared lease */
+    bool closed;            /* accepts no new locks, so that it eventually ends */
     struct heap_node timer; /* in client->leases while alive */
     pawl_client *client;
-    pawl_lock *own;        /* NULL: shared */
-    LIST_LINK(lease) link; /* shared: of the client */
+    pawl_lock *sole_lock;  /* NULL for a shared lease */
+    LIST_LINK(lease) link; /* in client->shared_leases */
 };
 
-/* The lock's own lease, or the shared one of its ttl, made if there is none. false: out of memory.
- */
+/* Attaches the lock to its own lease or to a shared one. Returns false if memory is exhausted. */
 bool lease_attach_locked(pawl_lock *lock);
 void lease_detach_locked(pawl_lock *lock);
-/* Before a claim is sent: PAWL_OK; PAWL_EBUSY: somebody else is asking for the lease, the lock is
- * woken when that is over; else *ret_result and *error say why there is none. */
+
+/* Makes sure that a shared lease exists on the server before an acquire. PAWL_EBUSY means that the
+ * lock must retry when it is woken. PAWL_EUNREACHABLE means that the request failed, as described
+ * by *ret_result and *error. */
 int lease_ensure_created(pawl_lock *lock, struct backend_conn *conn, struct deadline deadline,
                          enum op_result *ret_result, pawl_error *error);
-/* The service does not know it any more: it is lost, with all that hangs on it. */
+
+/* Ends a lease that the service has deleted. All locks held on it are lost. */
 void lease_mark_revoked(pawl_lock *lock);
-/* The lock was granted: its own lease is planned; with one that ended, or is not known to live, the
- * lock is lost. */
+
+/* Schedules the renewal of a new grant, or marks the lock lost if its shared lease has expired. */
 void lease_on_grant_locked(pawl_lock *lock);
-/* A held lock hangs on it: plans the renewal. */
+
+/* Marks the lease as alive and schedules its next renewal. */
 void lease_schedule_locked(struct lease *lease);
-/* Renews all that is due, in batches; loses what is past its deadline. */
+
+/* Renews due leases in batches and ends expired ones. Unlocks the mutex during requests. */
 void lease_renew_due_locked(pawl_client *client);
-/* Ends shared leases at the service, as far as time allows, and frees them all. */
+
+/* Frees all shared leases. Also revokes them on the server until the deadline passes. */
 void lease_close(pawl_client *client, int64_t deadline_ns, bool forked);
 #endif

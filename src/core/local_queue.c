@@ -1,108 +1,116 @@
-/* local_queue.c: threads of this process that want the same name queue here, first come first
- * served, and one goes to the service; shared ones pass together. So a process does not compete
- * with itself, and its order is kept whatever the service does. */
+/* Queues a client's locks on the same name in FIFO order. Only the first one contacts the service,
+ * or the first several if they are shared. Threads of one client therefore never compete there. */
 #include "base/list.h"
 #include "core/client.h"
 #include <stdlib.h>
 #include <string.h>
 
-struct name {
+struct local_queue {
     struct map_node node;
     LIST_OF(pawl_lock) waiters;
-    int active;
-    bool exclusive; /* the one active lock is exclusive */
+    int n_admitted;
+    bool exclusive; /* the admitted lock is exclusive */
     size_t length;
-    char text[];
+    char name[];
 };
 
-static struct name *find_locked(const pawl_client *c, const struct lock_request *request,
-                                uint64_t hash) {
-    for (struct map_node *node = map_find(&c->names, hash); node; node = map_next(node)) {
-        struct name *n = container_of(node, struct name, node);
-        if (n->length == request->name_len && memcmp(n->text, request->name, n->length) == 0)
-            return n;
+static struct local_queue *find_locked(const pawl_client *client,
+                                       const struct lock_request *request, uint64_t hash) {
+    for (struct map_node *node = map_find(&client->local_queues, hash); node;
+         node = map_next(node)) {
+        struct local_queue *queue = container_of(node, struct local_queue, node);
+        if (queue->length == request->name_len &&
+            memcmp(queue->name, request->name, queue->length) == 0)
+            return queue;
     }
     return NULL;
 }
 
-static struct name *find_or_make_locked(pawl_client *c, const struct lock_request *request) {
+static struct local_queue *find_or_create_locked(pawl_client *client,
+                                                 const struct lock_request *request) {
     uint64_t hash = map_hash(request->name, request->name_len);
-    struct name *n = find_locked(c, request, hash);
-    if (n || !map_reserve(&c->names)) return n;
-    n = calloc(1, sizeof *n + request->name_len);
-    if (!n) return NULL;
-    n->length = request->name_len;
-    memcpy(n->text, request->name, n->length);
-    map_add(&c->names, &n->node, hash);
-    return n;
+    struct local_queue *queue = find_locked(client, request, hash);
+    if (queue || !map_reserve(&client->local_queues)) return queue;
+    queue = calloc(1, sizeof *queue + request->name_len);
+    if (!queue) return NULL;
+    queue->length = request->name_len;
+    memcpy(queue->name, request->name, queue->length);
+    map_add(&client->local_queues, &queue->node, hash);
+    return queue;
 }
 
-static bool fits(const struct name *n, const pawl_lock *l) {
-    return n->active == 0 || (l->request.shared && !n->exclusive);
+static bool can_admit(const struct local_queue *queue, const pawl_lock *lock) {
+    return queue->n_admitted == 0 || (lock->request.shared && !queue->exclusive);
 }
 
-static void admit(struct name *n, pawl_lock *l) {
-    n->active++;
-    n->exclusive = !l->request.shared;
-    atomic_store(&l->admitted, true);
+static void admit(struct local_queue *queue, pawl_lock *lock) {
+    queue->n_admitted++;
+    queue->exclusive = !lock->request.shared;
+    atomic_store(&lock->admitted, true);
 }
 
-int local_queue_enter_locked(pawl_lock *l) {
-    struct name *n = find_or_make_locked(l->client, &l->request);
-    if (!n) return PAWL_EINTERNAL;
-    if (list_is_empty(&n->waiters) && fits(n, l)) {
-        l->name_entry = n;
-        admit(n, l);
+int local_queue_enter_locked(pawl_lock *lock) {
+    struct local_queue *queue = find_or_create_locked(lock->client, &lock->request);
+    if (!queue) return PAWL_EINTERNAL;
+    if (list_is_empty(&queue->waiters) && can_admit(queue, lock)) {
+        lock->local_queue = queue;
+        admit(queue, lock);
         return PAWL_OK;
     }
-    if (l->is_try && !l->is_async) return PAWL_EBUSY; /* else its first step says so, as an event */
-    l->name_entry = n;
-    list_append(&n->waiters, l, name_link);
+
+    /* An asynchronous try is queued, and its first step reports the failure as an event. */
+    if (lock->is_try && !lock->is_async) return PAWL_EBUSY;
+    lock->local_queue = queue;
+    list_append(&queue->waiters, lock, local_link);
     return PAWL_OK;
 }
 
-void local_queue_leave_locked(pawl_lock *l) {
-    struct name *n = l->name_entry;
-    if (!n) return;
-    l->name_entry = NULL;
-    if (atomic_load(&l->admitted))
-        n->active--;
+void local_queue_leave_locked(pawl_lock *lock) {
+    struct local_queue *queue = lock->local_queue;
+    if (!queue) return;
+    lock->local_queue = NULL;
+    if (atomic_load(&lock->admitted))
+        queue->n_admitted--;
     else
-        list_remove(&n->waiters, l, name_link);
-    list_for_each_safe (next, &n->waiters, name_link) {
-        if (!fits(n, next)) break;
-        list_remove(&n->waiters, next, name_link);
-        admit(n, next);
+        list_remove(&queue->waiters, lock, local_link);
+
+    list_for_each_safe (next, &queue->waiters, local_link) {
+        if (!can_admit(queue, next)) break;
+        list_remove(&queue->waiters, next, local_link);
+        admit(queue, next);
         lock_wake_locked(next);
     }
-    if (n->active == 0) {
-        map_remove(&l->client->names, &n->node);
-        free(n);
+
+    if (queue->n_admitted == 0) {
+        map_remove(&lock->client->local_queues, &queue->node);
+        free(queue);
     }
 }
 
-/* Names may share a word: their places are then larger than they need be. */
-static uint64_t *places(const pawl_lock *l) {
-    return &l->client->key_slots[map_hash(l->request.name, l->request.name_len) % KEY_SLOT_BUCKETS];
+/* Names can share a bitmap. That is harmless and only makes slot numbers larger. */
+static uint64_t *slot_bitmap(const pawl_lock *lock) {
+    return &lock->client->key_slots[map_hash(lock->request.name, lock->request.name_len) %
+                                    KEY_SLOT_BUCKETS];
 }
 
-void local_queue_assign_slot_locked(pawl_lock *l) {
-    uint64_t *taken = places(l);
-    if (~*taken == 0) return;
-    l->request.key_slot = 1 + __builtin_ctzll(~*taken);
-    *taken |= UINT64_C(1) << (l->request.key_slot - 1);
+void local_queue_assign_slot_locked(pawl_lock *lock) {
+    uint64_t *used = slot_bitmap(lock);
+    if (~*used == 0) return;
+    lock->request.key_slot = 1 + __builtin_ctzll(~*used);
+    *used |= UINT64_C(1) << (lock->request.key_slot - 1);
 }
 
-void local_queue_free_slot_locked(pawl_lock *l) {
-    if (l->request.key_slot > 0) *places(l) &= ~(UINT64_C(1) << (l->request.key_slot - 1));
-    l->request.key_slot = 0;
+void local_queue_free_slot_locked(pawl_lock *lock) {
+    if (lock->request.key_slot > 0)
+        *slot_bitmap(lock) &= ~(UINT64_C(1) << (lock->request.key_slot - 1));
+    lock->request.key_slot = 0;
 }
 
-void local_queue_free(pawl_client *c) {
-    for (size_t i = 0; i < c->names.n_slots; i++)
-        for (struct map_node *node = c->names.slots[i], *next; node; node = next) {
+void local_queue_free(pawl_client *client) {
+    for (size_t i = 0; i < client->local_queues.n_slots; i++)
+        for (struct map_node *node = client->local_queues.slots[i], *next; node; node = next) {
             next = node->next;
-            free(container_of(node, struct name, node));
+            free(container_of(node, struct local_queue, node));
         }
-    map_free(&c->names);
+    map_free(&client->local_queues);
 }

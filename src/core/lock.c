@@ -1,10 +1,8 @@
-/* lock.c: one lock from its first question to its end. The same steps are taken by a calling thread
- * (blocking form) and by the keeper (event form): a step asks at most one question and says when to
- * come back.
+/* Acquires and releases one lock in steps. The calling thread runs the steps for pawl_acquire, and
+ * the worker runs them for pawl_acquire_async.
  *
- * An attempt is one owner value from its first send to grant, refusal or finished undo. A question
- * that ended unknown is repeated with the same owner value, which tells whether it had happened;
- * what cannot be told is undone. */
+ * Each attempt has a random owner ID. An indeterminate request is retried with the same ID, so the
+ * service can recognize a grant that it has already made. An abandoned attempt is cancelled. */
 #include "core/lock.h"
 #include "base/abi_struct.h"
 #include "base/backoff.h"
@@ -17,537 +15,589 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-#define BACKOFF_FIRST_MS 50
-#define BACKOFF_LAST_MS 2000
-/* who has not answered for so long is silent; until then the answer before counts */
-#define SILENT_MS 1000
-#define UNDO_TRIES 3
-#define NO_ROOM_MS 1000
-#define PATIENT_MS 2000
-/* so many grants with nothing usable left: the ttl is too short for this service */
-#define LATE_GRANTS 3
-#define ANSWER_GRACE_MS 50
+#define BACKOFF_INITIAL_MS 50
+#define BACKOFF_MAX_MS 2000
+/* If the wait ends during a request that is younger than this, report "busy" from the previous
+ * reply instead of "unreachable". */
+#define UNRESPONSIVE_MS 1000
+#define MIN_CLEANUP_ATTEMPTS 3
+#define FALLBACK_POLL_MS 1000
+#define LONG_WAIT_MS 2000
+/* After this many grants have arrived expired, the ttl is reported as too short. */
+#define MAX_LATE_GRANTS 3
+#define MIN_REQUEST_TIMEOUT_MS 50
 
-/* --- making and freeing --- */
+/* --- allocation --- */
 
-static int check_arguments(pawl_client *c, const char *name, const pawl_acquire_options *o,
-                           pawl_error *error) {
-    const struct backend_caps *caps = &c->ops->caps;
+static int check_arguments(pawl_client *client, const char *name,
+                           const pawl_acquire_options *options, pawl_error *error) {
+    const struct backend_caps *caps = &client->ops->caps;
     int code = client_check_name(name, error);
     if (code) return code;
-    if (o->wait_ms < 0 || o->max_hold_ms < 0)
+    if (options->wait_ms < 0 || options->max_hold_ms < 0)
         return error_set(error, PAWL_EINVALID, NULL,
-                         "a time to wait or to hold cannot be negative");
-    if (o->cancel_fd >= 0 && fcntl(o->cancel_fd, F_GETFD) < 0)
+                         "wait_ms and max_hold_ms must not be negative");
+    if (options->cancel_fd >= 0 && fcntl(options->cancel_fd, F_GETFD) < 0)
         return error_set(error, PAWL_EINVALID, NULL, "the cancel descriptor %d is not open",
-                         o->cancel_fd);
-    if (o->shared && !caps->shared)
-        return error_set(error, PAWL_EUNSUPPORTED, NULL,
-                         "%s: has no shared mode; file: and postgresql: have one", caps->scheme);
-    return client_check_ttl(c, o->ttl_ms, error);
+                         options->cancel_fd);
+    if (options->shared && !caps->shared)
+        return error_set(
+            error, PAWL_EUNSUPPORTED, NULL,
+            "the %s backend has no shared mode; use file: or postgresql:", caps->scheme);
+    return client_check_ttl(client, options->ttl_ms, error);
 }
 
-int lock_new(pawl_client *c, const char *name, const pawl_acquire_options *given, void *user,
-             pawl_lock **ret, pawl_error *error) {
-    pawl_acquire_options o = PAWL_ACQUIRE_INIT;
-    int code = abi_struct_read(&o, given, "acquire options", error);
-    if (code == PAWL_OK) code = check_arguments(c, name, &o, error);
+int lock_new(pawl_client *client, const char *name, const pawl_acquire_options *user_options,
+             void *user, pawl_lock **ret, pawl_error *error) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    int code = abi_struct_read(&options, user_options, "acquire options", error);
+    if (code == PAWL_OK) code = check_arguments(client, name, &options, error);
     if (code) return code;
+
     size_t length = strlen(name);
-    pawl_lock *l = malloc(sizeof *l + length + 1); /* calloc would not take the one freed last */
-    if (l) memset(l, 0, sizeof *l);
-    if (l && o.label && !(l->holder_info = malloc(HOLDER_INFO_SIZE))) {
-        free(l);
-        l = NULL;
+    pawl_lock *lock =
+        malloc(sizeof *lock + length + 1); /* unlike calloc, reuses the last freed block */
+    if (lock) memset(lock, 0, sizeof *lock);
+    if (lock && options.label && !(lock->holder_info = malloc(HOLDER_INFO_SIZE))) {
+        free(lock);
+        lock = NULL;
     }
-    if (!l) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    if (l->holder_info) holder_info_encode(o.label, c->options.pid, l->holder_info);
-    memcpy(l->name, name, length + 1);
-    l->client = c;
-    l->refs = 1;
-    l->user = user;
-    l->is_try = o.wait_ms == 0;
-    l->max_hold_ms = o.max_hold_ms;
-    l->cancel_fd = o.cancel_fd;
-    l->max_hold_deadline_ns = INT64_MAX;
-    l->wake_fd = l->backend_fd = l->lost_fd = -1;
-    int64_t ttl_ms = o.ttl_ms > 0 ? o.ttl_ms : c->options.ttl_ms;
-    l->request =
-        (struct lock_request){.name = l->name,
-                              .name_len = length,
-                              .shared = o.shared != 0,
-                              .ttl_ms = ttl_ms,
-                              .holder_info = l->holder_info ? l->holder_info : c->holder_info};
-    l->began_ns = l->retry_at_ns = l->last_sent_ns = client_now(c);
-    l->give_up_ns = clock_after_ms(l->began_ns, l->is_try ? REQUEST_TIMEOUT_MS : o.wait_ms);
-    random_bytes(l->request.owner, sizeof l->request.owner);
-    *ret = l;
+
+    if (!lock) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    if (lock->holder_info)
+        holder_info_encode(options.label, client->options.pid, lock->holder_info);
+    memcpy(lock->name, name, length + 1);
+    lock->client = client;
+    lock->refs = 1;
+    lock->user = user;
+    lock->is_try = options.wait_ms == 0;
+    lock->max_hold_ms = options.max_hold_ms;
+    lock->cancel_fd = options.cancel_fd;
+    lock->max_hold_deadline_ns = INT64_MAX;
+    lock->wake_fd = lock->backend_fd = lock->lost_fd = -1;
+    int64_t ttl_ms = options.ttl_ms > 0 ? options.ttl_ms : client->options.ttl_ms;
+    lock->request = (struct lock_request){.name = lock->name,
+                                          .name_len = length,
+                                          .shared = options.shared != 0,
+                                          .ttl_ms = ttl_ms,
+                                          .holder_info = lock->holder_info ? lock->holder_info
+                                                                           : client->holder_info};
+    lock->started_ns = lock->retry_at_ns = lock->last_sent_ns = client_now(client);
+    lock->wait_deadline_ns =
+        clock_after_ms(lock->started_ns, lock->is_try ? REQUEST_TIMEOUT_MS : options.wait_ms);
+    random_bytes(lock->request.owner, sizeof lock->request.owner);
+    *ret = lock;
     return PAWL_OK;
 }
 
-int lock_register_locked(pawl_lock *l, pawl_error *error) {
-    pawl_client *c = l->client;
-    /* Room is made now, so that nothing later on can fail for want of memory. */
-    if (!heap_reserve(&c->leases, c->n_locks + c->n_shared_leases) ||
-        !heap_reserve(&c->work, c->n_locks) ||
-        (c->ops->caps.notifications && !map_reserve(&c->waiters)))
+int lock_register_locked(pawl_lock *lock, pawl_error *error) {
+    pawl_client *client = lock->client;
+    /* Reserve capacity now, so that scheduling the lock later cannot fail. */
+    if (!heap_reserve(&client->leases, client->n_locks + client->n_shared_leases) ||
+        !heap_reserve(&client->work, client->n_locks) ||
+        (client->ops->caps.notifications && !map_reserve(&client->waiters)))
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    int code = local_queue_enter_locked(l);
-    if (code == PAWL_EBUSY) return lock_busy_error(l, true, error);
+
+    int code = local_queue_enter_locked(lock);
+    if (code == PAWL_EBUSY) return lock_busy_error(lock, true, error);
     if (code) return error_set(error, code, NULL, "out of memory");
-    local_queue_assign_slot_locked(l);
-    if (c->ops->caps.notifications && !l->is_try) notifier_add_locked(l);
-    list_prepend(&c->locks, l, link);
-    c->n_locks++;
-    l->linked = true;
-    return lease_attach_locked(l) ? PAWL_OK
-                                  : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    local_queue_assign_slot_locked(lock);
+    if (client->ops->caps.notifications && !lock->is_try) notifier_add_locked(lock);
+    list_prepend(&client->locks, lock, link);
+    client->n_locks++;
+    lock->linked = true;
+    return lease_attach_locked(lock) ? PAWL_OK
+                                     : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 }
 
-void lock_unregister_locked(pawl_lock *l) {
-    local_queue_leave_locked(l);
-    notifier_remove_locked(l);
-    heap_remove(&l->client->work, &l->timer);
+void lock_unregister_locked(pawl_lock *lock) {
+    local_queue_leave_locked(lock);
+    notifier_remove_locked(lock);
+    heap_remove(&lock->client->work, &lock->timer);
 }
 
-void lock_free(pawl_lock *l, bool forked) {
-    observe_end(l);
-    if (l->granted || l->released) l->client->ops->free_grant(&l->grant, forked);
-    int fds[] = {l->wake_fd, l->lost_fd};
-    for (int i = 0; i < 2; i++)
-        if (fds[i] >= 0) close(fds[i]);
-    free(l->holder);
-    free(l->end_text);
-    free(l->holder_info);
-    free(l);
+void lock_free(pawl_lock *lock, bool forked) {
+    observer_finish(lock);
+    if (lock->granted || lock->released) lock->client->ops->free_grant(&lock->grant, forked);
+    if (lock->wake_fd >= 0) close(lock->wake_fd);
+    if (lock->lost_fd >= 0) close(lock->lost_fd);
+    free(lock->holder);
+    free(lock->error_message);
+    free(lock->holder_info);
+    free(lock);
 }
 
-static void lock_let_go_locked(pawl_lock *l) {
-    struct pool_conn *s = l->conn;
-    l->conn = NULL;
-    if (s) pool_unpin_locked(l->client, s);
+static void unpin_conn_locked(pawl_lock *lock) {
+    struct pool_conn *conn = lock->conn;
+    lock->conn = NULL;
+    if (conn) pool_unpin_locked(lock->client, conn);
 }
 
-void lock_unref_locked(pawl_lock *l) {
-    pawl_client *c = l->client;
-    if (--l->refs > 0) return;
-    lock_unregister_locked(l);
-    local_queue_free_slot_locked(l);
-    lease_detach_locked(l);
-    event_discard_locked(l);
-    lock_let_go_locked(l);
-    if (l->linked) {
-        if (c->poll_cursor == l) c->poll_cursor = list_next(l, link);
-        list_remove(&c->locks, l, link);
-        c->n_locks--;
+void lock_unref_locked(pawl_lock *lock) {
+    pawl_client *client = lock->client;
+    if (--lock->refs > 0) return;
+    lock_unregister_locked(lock);
+    local_queue_free_slot_locked(lock);
+    lease_detach_locked(lock);
+    event_discard_locked(lock);
+    unpin_conn_locked(lock);
+    if (lock->linked) {
+        if (client->poll_cursor == lock) client->poll_cursor = list_next(lock, link);
+        list_remove(&client->locks, lock, link);
+        client->n_locks--;
     }
-    lock_free(l, false);
+    lock_free(lock, false);
 }
 
-/* --- waking and losing --- */
+/* --- state changes --- */
 
-void lock_wake_locked(pawl_lock *l) {
-    atomic_store(&l->woken, true);
-    if (l->wake_fd >= 0 && notifier_needs_signal_locked(l)) eventfd_write(l->wake_fd, 1);
-    if (l->is_async && l->state == LOCK_PENDING && !l->in_worker)
-        worker_schedule_locked(l, client_now(l->client));
+void lock_wake_locked(pawl_lock *lock) {
+    atomic_store(&lock->woken, true);
+    if (lock->wake_fd >= 0 && notifier_needs_signal_locked(lock)) eventfd_write(lock->wake_fd, 1);
+    if (lock->is_async && lock->state == LOCK_PENDING && !lock->in_worker)
+        worker_schedule_locked(lock, client_now(lock->client));
 }
 
-void lock_set_error(pawl_lock *l, int code, const char *text) {
-    l->end_code = code;
-    free(l->end_text);
-    l->end_text = text && *text ? strdup(text) : NULL;
+void lock_set_error(pawl_lock *lock, int code, const char *text) {
+    lock->error_code = code;
+    free(lock->error_message);
+    lock->error_message = text && *text ? strdup(text) : NULL;
 }
 
-void lock_mark_lost_locked(pawl_lock *l, int reason, const char *text) {
-    if (l->state != LOCK_HELD) return;
-    atomic_store_explicit(&l->max_hold_deadline_ns, INT64_MIN, memory_order_release);
-    if (l->lease->own) heap_remove(&l->client->leases, &l->lease->timer);
-    l->state = LOCK_LOST;
-    l->lost_reason = (unsigned char)reason;
-    lock_set_error(l, PAWL_ELOST, text);
-    lock_unregister_locked(l);
-    /* first: who is woken by the loss may want to say why */
-    observe(l, PAWL_EVENT_LOST, PAWL_ELOST, text);
-    event_post_loss_locked(l);
+void lock_mark_lost_locked(pawl_lock *lock, int reason, const char *text) {
+    if (lock->state != LOCK_HELD) return;
+    atomic_store_explicit(&lock->max_hold_deadline_ns, INT64_MIN, memory_order_release);
+    if (lock->lease->sole_lock) heap_remove(&lock->client->leases, &lock->lease->timer);
+    lock->state = LOCK_LOST;
+    lock->lost_reason = (unsigned char)reason;
+    lock_set_error(lock, PAWL_ELOST, text);
+    lock_unregister_locked(lock);
+
+    /* Call the observer first, so that it has the reason before the loss wakes another thread. */
+    observer_emit(lock, PAWL_EVENT_LOST, PAWL_ELOST, text);
+    event_post_loss_locked(lock);
 }
 
-void lock_expire_locked(pawl_lock *l) {
-    int64_t deadline = lock_valid_until(l);
-    if (l->state != LOCK_HELD || deadline == VALIDITY_UNLIMITED) return;
+void lock_expire_locked(pawl_lock *lock) {
+    int64_t deadline = lock_valid_until(lock);
+    if (lock->state != LOCK_HELD || deadline == VALIDITY_UNLIMITED) return;
 
-    int64_t now = client_now(l->client);
-    if (l->max_hold_deadline_ns <= now)
-        lock_mark_lost_locked(l, PAWL_LOST_MAX_HOLD, "held for the longest time allowed");
-    else if (deadline <= now || l->expiry_reported)
-        lock_mark_lost_locked(l, PAWL_LOST_EXPIRED, "no renewal was confirmed before the deadline");
+    int64_t now = client_now(lock->client);
+    if (lock->max_hold_deadline_ns <= now)
+        lock_mark_lost_locked(lock, PAWL_LOST_MAX_HOLD, "the maximum hold time was reached");
+    else if (deadline <= now || lock->expiry_reported)
+        lock_mark_lost_locked(lock, PAWL_LOST_EXPIRED,
+                              "no renewal was confirmed before the deadline");
 }
 
-void lock_mark_held_locked(pawl_lock *l) {
-    pawl_client *c = l->client;
-    l->state = LOCK_HELD;
-    l->published = true;
-    notifier_remove_locked(l);
-    heap_remove(&c->work, &l->timer);
-    lease_on_grant_locked(l);
-    event_arm_lost_fd_locked(l);
-    if (l->state == LOCK_LOST) return;
-    if (l->conn && l->conn->dead) {
-        lock_mark_lost_locked(l, PAWL_LOST_SESSION, "the connection that held the lock ended");
+void lock_mark_held_locked(pawl_lock *lock) {
+    pawl_client *client = lock->client;
+    lock->state = LOCK_HELD;
+    lock->published = true;
+    notifier_remove_locked(lock);
+    heap_remove(&client->work, &lock->timer);
+    lease_on_grant_locked(lock);
+    event_arm_lost_fd_locked(lock);
+    if (lock->state == LOCK_LOST) return;
+    if (lock->conn && lock->conn->dead) {
+        lock_mark_lost_locked(lock, PAWL_LOST_SESSION, "the connection that held the lock ended");
         return;
     }
-    worker_schedule_poll_locked(c);
-    if (l->max_hold_deadline_ns < INT64_MAX) worker_schedule_locked(l, l->max_hold_deadline_ns);
-    event_add_deadline_locked(c, lock_valid_until(l));
+
+    worker_schedule_poll_locked(client);
+    if (lock->max_hold_deadline_ns < INT64_MAX)
+        worker_schedule_locked(lock, lock->max_hold_deadline_ns);
+    event_add_deadline_locked(client, lock_valid_until(lock));
 }
 
-int64_t lock_valid_until(const pawl_lock *l) {
-    if (!atomic_load_explicit(&l->published, memory_order_acquire)) return INT64_MIN;
+int64_t lock_valid_until(const pawl_lock *lock) {
+    if (!atomic_load_explicit(&lock->published, memory_order_acquire)) return INT64_MIN;
     int64_t deadline =
-        atomic_load_explicit(&l->lease->validity.valid_until_ns, memory_order_acquire);
-    int64_t most = atomic_load_explicit(&l->max_hold_deadline_ns, memory_order_acquire);
-    return deadline < most ? deadline : most;
+        atomic_load_explicit(&lock->lease->validity.valid_until_ns, memory_order_acquire);
+    int64_t max_hold_deadline =
+        atomic_load_explicit(&lock->max_hold_deadline_ns, memory_order_acquire);
+    return min_i64(deadline, max_hold_deadline);
 }
 
-/* --- the attempt --- */
+/* --- acquiring --- */
 
-int lock_busy_error(pawl_lock *l, bool here, pawl_error *error) {
-    char holder[400], waited[64] = "";
-    int64_t ms = (client_now(l->client) - l->began_ns) / NS_PER_MS;
-    if (!l->is_try)
-        snprintf(waited, sizeof waited, " (waited %lld.%03lld s)", (long long)(ms / 1000),
-                 (long long)(ms % 1000));
-    if (here)
-        snprintf(holder, sizeof holder, "this very process");
+int lock_busy_error(pawl_lock *lock, bool held_locally, pawl_error *error) {
+    char holder[400];
+    char waited[64] = "";
+    int64_t waited_ms = (client_now(lock->client) - lock->started_ns) / NS_PER_MS;
+    if (!lock->is_try)
+        snprintf(waited, sizeof waited, " (waited %lld.%03lld s)", (long long)(waited_ms / 1000),
+                 (long long)(waited_ms % 1000));
+    if (held_locally)
+        snprintf(holder, sizeof holder, "this process");
     else
-        holder_info_describe(l->holder ? l->holder : "", holder, sizeof holder);
-    return error_set(error, l->is_try ? PAWL_EBUSY : PAWL_ETIMEOUT, NULL, "busy, held by %s%s",
+        holder_info_describe(lock->holder ? lock->holder : "", holder, sizeof holder);
+    return error_set(error, lock->is_try ? PAWL_EBUSY : PAWL_ETIMEOUT, NULL, "busy, held by %s%s",
                      holder, waited);
 }
 
-/* The question could not be asked, or nobody knows what became of it. */
-static int trouble(pawl_lock *l, bool fresh, bool unknown, pawl_error *error) {
-    pawl_client *c = l->client;
-    int64_t now = client_now(c);
+/* Returns STEP_WAIT if a failed request should be retried, and the final error otherwise. */
+static int handle_failure(pawl_lock *lock, bool fresh, bool indeterminate, pawl_error *error) {
+    pawl_client *client = lock->client;
+    int64_t now = client_now(client);
     int code = error->code ? error->code : PAWL_EUNREACHABLE;
-    bool answered = l->contact && !l->unanswered && now - l->last_sent_ns < SILENT_MS * NS_PER_MS;
-    l->unanswered = true;
+    bool recently_busy = lock->contact && !lock->last_request_failed &&
+                         now - lock->last_sent_ns < UNRESPONSIVE_MS * NS_PER_MS;
+    lock->last_request_failed = true;
     if (code != PAWL_EUNREACHABLE) return code;
-    if (now >= l->give_up_ns) return answered ? lock_busy_error(l, false, error) : code;
-    if (!fresh) { /* a connection that had gone stale says nothing of the service */
-        l->retry_at_ns = now;
+    if (now >= lock->wait_deadline_ns)
+        return recently_busy ? lock_busy_error(lock, false, error) : code;
+    if (!fresh) {
+        /* The pooled connection may have been stale, so retry immediately. */
+        lock->retry_at_ns = now;
         return STEP_WAIT;
     }
-    l->consecutive_failures++;
-    /* Who waits for a time waits for the service, too; who waits for ever, only for one that was
-     * there. */
-    if (!l->contact && (l->is_try || l->give_up_ns == INT64_MAX) &&
-        (!unknown || l->consecutive_failures >= MAX_ATTEMPTS ||
-         now - l->began_ns >= REQUEST_TIMEOUT_MS * NS_PER_MS))
+
+    lock->consecutive_failures++;
+    /* With a timeout, retry until it expires. Without one, give up if the server has never replied,
+     * so that a wrong address cannot hang the caller. */
+    if (!lock->contact && (lock->is_try || lock->wait_deadline_ns == INT64_MAX) &&
+        (!indeterminate || lock->consecutive_failures >= MAX_ATTEMPTS ||
+         now - lock->started_ns >= REQUEST_TIMEOUT_MS * NS_PER_MS))
         return code;
-    l->backoff_ms = backoff_next(l->backoff_ms, BACKOFF_FIRST_MS, BACKOFF_LAST_MS);
-    /* The last question is asked when time is up: without an answer there is no other word than its
-     * trouble. */
-    l->retry_at_ns = min_i64(clock_after_ms(now, backoff_jitter(l->backoff_ms)), l->give_up_ns);
-    observe(l, PAWL_EVENT_DEGRADED, code, error->message);
+
+    lock->backoff_ms = backoff_next(lock->backoff_ms, BACKOFF_INITIAL_MS, BACKOFF_MAX_MS);
+    /* Retry once more at the deadline, so that the caller gets a current error. */
+    lock->retry_at_ns =
+        min_i64(clock_after_ms(now, backoff_jitter(lock->backoff_ms)), lock->wait_deadline_ns);
+    observer_emit(lock, PAWL_EVENT_DEGRADED, code, error->message);
     return STEP_WAIT;
 }
 
-/* It is busy: have us told. Once the hub is open, all who wait ask again, and queue. */
-static void want_notifier(pawl_client *c) {
-    pthread_mutex_lock(&c->mutex);
-    if (!c->notifier_ready) {
-        c->notifier_wanted = true;
-        worker_wake_by_locked(c, c->notifier_retry_ns);
+/* Makes the worker open the notification channel. All waiters then retry and join the queue. */
+static void request_notifications(pawl_client *client) {
+    pthread_mutex_lock(&client->mutex);
+    if (!client->notifier_ready) {
+        client->notifier_requested = true;
+        worker_wake_by_locked(client, client->notifier_retry_ns);
     }
-    pthread_mutex_unlock(&c->mutex);
+    pthread_mutex_unlock(&client->mutex);
 }
 
-static int busy(pawl_lock *l, const struct lock_busy_info *b, pawl_error *error) {
-    pawl_client *c = l->client;
-    int64_t now = client_now(c);
-    bool first = !l->contact;
-    if (l->consecutive_failures) observe(l, PAWL_EVENT_RECOVERED, PAWL_OK, NULL);
-    l->contact = true;
-    l->unanswered = false;
-    l->consecutive_failures = 0;
-    l->backoff_ms = 0;
-    l->needs_cleanup = l->needs_cleanup || b->queued || l->request.priv || l->request.pinned_conn;
-    if (!l->holder || (strcmp(l->holder, b->holder) != 0 && (*b->holder || !b->queued))) {
-        free(l->holder);
-        l->holder = strdup(b->holder);
+static int handle_busy(pawl_lock *lock, const struct lock_busy_info *busy, pawl_error *error) {
+    pawl_client *client = lock->client;
+    int64_t now = client_now(client);
+    bool first_reply = !lock->contact;
+    if (lock->consecutive_failures) observer_emit(lock, PAWL_EVENT_RECOVERED, PAWL_OK, NULL);
+    lock->contact = true;
+    lock->last_request_failed = false;
+    lock->consecutive_failures = 0;
+    lock->backoff_ms = 0;
+    lock->needs_cleanup =
+        lock->needs_cleanup || busy->queued || lock->request.priv || lock->request.pinned_conn;
+    if (!lock->holder ||
+        (strcmp(lock->holder, busy->holder) != 0 && (*busy->holder || !busy->queued))) {
+        free(lock->holder);
+        lock->holder = strdup(busy->holder);
     }
-    l->backend_fd = b->wake_fd;
-    if (l->is_try || now >= l->give_up_ns) return lock_busy_error(l, false, error);
-    if (c->ops->caps.notifications && !b->queued) want_notifier(c);
-    if (!l->waiting_told && !b->holder_deferred) {
-        l->waiting_told = true;
-        observe(l, PAWL_EVENT_WAITING, PAWL_EBUSY, l->holder);
+
+    lock->backend_fd = busy->wake_fd;
+    if (lock->is_try || now >= lock->wait_deadline_ns) return lock_busy_error(lock, false, error);
+    if (client->ops->caps.notifications && !busy->queued) request_notifications(client);
+    if (!lock->waiting_reported && !busy->holder_deferred) {
+        lock->waiting_reported = true;
+        observer_emit(lock, PAWL_EVENT_WAITING, PAWL_EBUSY, lock->holder);
     }
-    int64_t ask_ms = max_i64(b->retry_after_ms, 1);
-    if (first && c->ops->caps.session_scoped) ask_ms = 0;
-    l->retry_at_ns = clock_after_ms(now, ask_ms + random_between(0, ask_ms / 8));
+
+    int64_t delay_ms = max_i64(busy->retry_after_ms, 1);
+    if (first_reply && client->ops->caps.session_scoped) delay_ms = 0;
+    lock->retry_at_ns = clock_after_ms(now, delay_ms + random_between(0, delay_ms / 8));
     return STEP_WAIT;
 }
 
-/* Gives up what this owner value has or may have, and makes the lock a new attempt with another
- * one. */
-static int begin_anew(pawl_lock *l, pawl_error *error) {
-    pawl_client *c = l->client;
-    int64_t now = client_now(c),
-            most_ms = l->is_async ? WORKER_REQUEST_TIMEOUT_MS : REQUEST_TIMEOUT_MS;
-    struct deadline deadline = {.at_ns = clock_after_ms(now, min_i64(l->request.ttl_ms, most_ms)),
-                                .cancel_fd = -1};
-    enum op_result result = l->needs_cleanup ? lock_cleanup(l, deadline, error) : OP_REJECTED;
-    if (result > OP_REJECTED) { /* it is tried again, if it goes on waiting */
-        if (l->granted) c->ops->free_grant(&l->grant, false); /* and undone as what may be there */
-        l->granted = false;
-        return trouble(l, true, result == OP_INDETERMINATE, error);
+/* Releases or cancels the current attempt, and starts another with a new owner ID. */
+static int restart_attempt(pawl_lock *lock, pawl_error *error) {
+    pawl_client *client = lock->client;
+    int64_t now = client_now(client);
+    int64_t timeout_ms = lock->is_async ? WORKER_REQUEST_TIMEOUT_MS : REQUEST_TIMEOUT_MS;
+    struct deadline deadline = {
+        .at_ns = clock_after_ms(now, min_i64(lock->request.ttl_ms, timeout_ms)), .cancel_fd = -1};
+    enum op_result result = lock->needs_cleanup ? lock_cleanup(lock, deadline, error) : OP_REJECTED;
+    if (!request_completed(result)) {
+        /* Drop the grant. The next cleanup cancels it by owner ID. */
+        if (lock->granted) client->ops->free_grant(&lock->grant, false);
+        lock->granted = false;
+        return handle_failure(lock, true, result == OP_INDETERMINATE, error);
     }
-    if (l->released) c->ops->free_grant(&l->grant, false); /* nobody has begun to renew it */
-    l->released = false;
-    pthread_mutex_lock(&c->mutex);
-    bool waits = l->in_waiters;
-    notifier_remove_locked(l);
-    /* and takes no other: what was sent with the old owner value may still come */
-    local_queue_free_slot_locked(l);
-    random_bytes(l->request.owner, sizeof l->request.owner);
-    if (waits) notifier_add_locked(l);
-    bool attached = lease_attach_locked(l); /* to another one */
-    pthread_mutex_unlock(&c->mutex);
-    l->needs_cleanup = false;
+
+    if (lock->released) client->ops->free_grant(&lock->grant, false); /* no renewal uses it */
+    lock->released = false;
+    pthread_mutex_lock(&client->mutex);
+    bool waiting = lock->in_waiters;
+    notifier_remove_locked(lock);
+
+    /* The new attempt gets no key slot, because requests of the old one may still arrive. */
+    local_queue_free_slot_locked(lock);
+    random_bytes(lock->request.owner, sizeof lock->request.owner);
+    if (waiting) notifier_add_locked(lock);
+    bool attached = lease_attach_locked(lock);
+    pthread_mutex_unlock(&client->mutex);
+
+    lock->needs_cleanup = false;
     if (!attached) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    l->in_flight_until_ns = 0;
-    l->retry_at_ns = now;
+    lock->in_flight_until_ns = 0;
+    lock->retry_at_ns = now;
     return STEP_WAIT;
 }
 
-/* Grants came, but nothing usable was left of them. Nobody is in the way: the service is too slow
- * for this ttl. That is told also if what was tried after that had no answer at all. */
-static int too_late(const pawl_lock *l, pawl_error *error) {
+/* Reports that the service is too slow for the ttl, because a grant had expired on arrival. */
+static int late_grant_error(const pawl_lock *lock, pawl_error *error) {
     return error_set(error, PAWL_EUNREACHABLE, NULL,
-                     "granted too late: the answer took %lld ms of a ttl of %lld ms, of which %lld "
-                     "ms are kept as a "
-                     "margin; use a larger ttl",
-                     (long long)l->late_ms, (long long)l->request.ttl_ms,
-                     (long long)(l->lease->validity.margin_ns / NS_PER_MS));
+                     "granted too late: the reply took %lld ms, and the ttl is %lld ms including a "
+                     "safety margin of %lld ms; use a larger ttl",
+                     (long long)lock->late_ms, (long long)lock->request.ttl_ms,
+                     (long long)(lock->lease->validity.margin_ns / NS_PER_MS));
 }
 
-static int granted(pawl_lock *l, pawl_error *error) {
-    /* A shared lease keeps its present deadline: the reply to this claim says nothing of it. */
-    if (l->lease->own)
-        validity_confirm(&l->lease->validity, l->last_sent_ns, l->grant.remaining_ms);
-    int64_t now = client_now(l->client);
-    if (validity_next_action(&l->lease->validity, now) == VALIDITY_EXPIRED) {
-        l->late_ms = (now - l->last_sent_ns) / NS_PER_MS;
-        bool again = ++l->late_grants < LATE_GRANTS && !l->is_try && now < l->give_up_ns;
-        return again ? begin_anew(l, error) : too_late(l, error);
+static int handle_grant(pawl_lock *lock, pawl_error *error) {
+    /* An acquire does not extend a shared lease. */
+    if (lock->lease->sole_lock)
+        validity_confirm(&lock->lease->validity, lock->last_sent_ns, lock->grant.remaining_ms);
+    int64_t now = client_now(lock->client);
+    if (validity_next_action(&lock->lease->validity, now) == VALIDITY_EXPIRED) {
+        lock->late_ms = (now - lock->last_sent_ns) / NS_PER_MS;
+        bool retry =
+            ++lock->late_grants < MAX_LATE_GRANTS && !lock->is_try && now < lock->wait_deadline_ns;
+        return retry ? restart_attempt(lock, error) : late_grant_error(lock, error);
     }
-    if (l->max_hold_ms > 0) l->max_hold_deadline_ns = clock_after_ms(now, l->max_hold_ms);
-    observe(l, PAWL_EVENT_GRANTED, PAWL_OK, NULL);
+
+    if (lock->max_hold_ms > 0) lock->max_hold_deadline_ns = clock_after_ms(now, lock->max_hold_ms);
+    observer_emit(lock, PAWL_EVENT_GRANTED, PAWL_OK, NULL);
     return PAWL_OK;
 }
 
-static bool wants_queue_locked(pawl_lock *l) {
-    pawl_client *c = l->client;
-    if (l->is_try) return false;
-    /* A wait may need a connection of its own: so it is tried first, in any. */
-    if (c->ops->caps.session_scoped) return l->contact;
-    return !c->ops->caps.notifications || c->notifier_ready;
+static bool should_queue_locked(pawl_lock *lock) {
+    pawl_client *client = lock->client;
+    if (lock->is_try) return false;
+    /* Waiting occupies a whole connection, so the first request only tries the lock. */
+    if (client->ops->caps.session_scoped) return lock->contact;
+    return !client->ops->caps.notifications || client->notifier_ready;
 }
 
-/* A session to ask with: the one where the grant lives or the claim waits already, or any. */
-static int borrow(pawl_lock *l, bool queue, struct deadline deadline, struct pool_conn **ret,
-                  pawl_error *error) {
-    pawl_client *c = l->client;
-    if (l->keeps_conn) {
-        *ret = l->conn;
+/* Checks out the connection that the lock is pinned to, or any connection if there is none. */
+static int checkout_conn(pawl_lock *lock, bool queue, struct deadline deadline,
+                         struct pool_conn **ret, pawl_error *error) {
+    pawl_client *client = lock->client;
+    if (lock->keeps_conn) {
+        *ret = lock->conn;
         return PAWL_OK;
     }
-    if (l->conn) {
-        *ret = l->conn;
-        return pool_checkout_conn(c, l->conn, deadline, error);
+
+    if (lock->conn) {
+        *ret = lock->conn;
+        return pool_checkout_conn(client, lock->conn, deadline, error);
     }
-    return pool_checkout(c, queue && c->ops->caps.session_scoped ? POOL_DEDICATED : POOL_ANY,
+    return pool_checkout(client,
+                         queue && client->ops->caps.session_scoped ? POOL_DEDICATED : POOL_ANY,
                          deadline, ret, error);
 }
 
-/* Gives the session back, unless the claim waits in it; a session-bound grant stays on it. */
-static void give_back(pawl_lock *l, struct pool_conn *s, bool waits, bool holds, bool broken) {
-    pawl_client *c = l->client;
-    l->keeps_conn = waits;
-    l->conn = waits || holds ? s : NULL;
-    if (waits) {
-        pthread_mutex_lock(&c->mutex);
-        pool_mark_waiting_locked(c, s);
-        pthread_mutex_unlock(&c->mutex);
+/* Checks the connection in unless the request waits on it. Pins a session-scoped grant to it. */
+static void finish_request(pawl_lock *lock, struct pool_conn *conn, bool waiting, bool holding,
+                           bool broken) {
+    pawl_client *client = lock->client;
+    lock->keeps_conn = waiting;
+    lock->conn = waiting || holding ? conn : NULL;
+    if (waiting) {
+        pthread_mutex_lock(&client->mutex);
+        pool_mark_waiting_locked(client, conn);
+        pthread_mutex_unlock(&client->mutex);
         return;
     }
+
     if (broken) {
-        l->request.pinned_conn = NULL;
-        l->backend_fd = -1;
+        lock->request.pinned_conn = NULL;
+        lock->backend_fd = -1;
     }
-    if (holds) {
-        pthread_mutex_lock(&c->mutex);
-        s->holds++;
-        pthread_mutex_unlock(&c->mutex);
+
+    if (holding) {
+        pthread_mutex_lock(&client->mutex);
+        conn->n_grants++;
+        pthread_mutex_unlock(&client->mutex);
     }
-    pool_checkin(c, s, broken);
+    pool_checkin(client, conn, broken);
 }
 
-static int ask(pawl_lock *l, int64_t now, int64_t request_timeout_ms, int cancel_fd,
-               pawl_error *error) {
-    pawl_client *c = l->client;
+static int send_acquire(pawl_lock *lock, int64_t now, int64_t request_timeout_ms, int cancel_fd,
+                        pawl_error *error) {
+    pawl_client *client = lock->client;
     struct deadline deadline = {
-        .at_ns = min_i64(clock_after_ms(now, request_timeout_ms),
-                         max_i64(l->give_up_ns, clock_after_ms(now, ANSWER_GRACE_MS))),
+        .at_ns =
+            min_i64(clock_after_ms(now, request_timeout_ms),
+                    max_i64(lock->wait_deadline_ns, clock_after_ms(now, MIN_REQUEST_TIMEOUT_MS))),
         .cancel_fd = cancel_fd};
-    pawl_error own = PAWL_ERROR_INIT;
-    struct lock_busy_info b = {.wake_fd = -1};
-    struct pool_conn *s;
-    pthread_mutex_lock(&c->mutex);
-    bool queue = wants_queue_locked(l), lease_ended = l->lease->state == LEASE_ENDED;
-    pthread_mutex_unlock(&c->mutex);
-    if (lease_ended) return begin_anew(l, error);
-    int code = borrow(l, queue, deadline, &s, &own);
-    bool no_room = code == PAWL_EUNREACHABLE && queue && c->ops->caps.session_scoped;
-    if (no_room)
-        code = borrow(l, queue = false, deadline, &s,
-                      &own); /* no connection to wait in: from time to time, then */
+    pawl_error op_error = PAWL_ERROR_INIT;
+    struct lock_busy_info busy = {.wake_fd = -1};
+    struct pool_conn *conn;
+
+    pthread_mutex_lock(&client->mutex);
+    bool queue = should_queue_locked(lock);
+    bool lease_ended = lock->lease->state == LEASE_ENDED;
+    pthread_mutex_unlock(&client->mutex);
+
+    if (lease_ended) return restart_attempt(lock, error);
+    int code = checkout_conn(lock, queue, deadline, &conn, &op_error);
+    bool must_poll = code == PAWL_EUNREACHABLE && queue && client->ops->caps.session_scoped;
+    if (must_poll) {
+        /* No connection is available for waiting, so fall back to polling. */
+        queue = false;
+        code = checkout_conn(lock, queue, deadline, &conn, &op_error);
+    }
     if (code) {
-        code = trouble(l, true, false, &own);
-        if (code != STEP_WAIT) error_copy(error, &own);
+        code = handle_failure(lock, true, false, &op_error);
+        if (code != STEP_WAIT) error_copy(error, &op_error);
         return code;
     }
-    bool fresh = s->fresh;
+
+    bool fresh = conn->fresh;
     enum op_result result = OP_FAILED;
-    code = lease_ensure_created(l, s->handle, deadline, &result, &own);
+    code = lease_ensure_created(lock, conn->handle, deadline, &result, &op_error);
     if (code == PAWL_EBUSY) {
-        pool_checkin(c, s, false);
-        if (now >= l->give_up_ns)
+        pool_checkin(client, conn, false);
+        if (now >= lock->wait_deadline_ns)
             return error_set(error, PAWL_EUNREACHABLE, NULL,
-                             "waited in vain for an answer about the lease");
-        l->retry_at_ns = min_i64(clock_after_ms(now, request_timeout_ms), l->give_up_ns);
+                             "cannot acquire the lock: timed out creating a lease");
+        lock->retry_at_ns =
+            min_i64(clock_after_ms(now, request_timeout_ms), lock->wait_deadline_ns);
         return STEP_WAIT;
     }
-    l->last_sent_ns = client_now(c);
-    l->request.will_wait =
-        !l->is_try && !l->contact && clock_after_ms(now, PATIENT_MS) < l->give_up_ns;
+
+    lock->last_sent_ns = client_now(client);
+    lock->request.will_wait = !lock->is_try && !lock->contact &&
+                              clock_after_ms(now, LONG_WAIT_MS) < lock->wait_deadline_ns;
     if (code == PAWL_OK)
-        result = c->ops->acquire(s->handle, &l->request, queue, deadline, &l->grant, &b, &own);
-    bool broken =
-        result == OP_INDETERMINATE || (result == OP_FAILED && own.code == PAWL_EUNREACHABLE);
-    if (result == OP_INDETERMINATE &&
-        code == PAWL_OK) { /* or it was the lease that nobody heard of: nothing hangs on that */
-        l->needs_cleanup = l->indeterminate = true;
-        l->in_flight_until_ns = clock_after_ms(client_now(c), l->request.ttl_ms);
-        pool_discard_on_close(c, s);
+        result = client->ops->acquire(conn->handle, &lock->request, queue, deadline, &lock->grant,
+                                      &busy, &op_error);
+    bool broken = request_broke_conn(result, &op_error);
+    /* If creating the lease failed, no acquire was sent and there is nothing to cancel. */
+    if (result == OP_INDETERMINATE && code == PAWL_OK) {
+        lock->needs_cleanup = lock->indeterminate = true;
+        lock->in_flight_until_ns = clock_after_ms(client_now(client), lock->request.ttl_ms);
+        pool_discard_on_close(client, conn);
     }
+
     if (result == OP_OK) {
-        l->granted = l->needs_cleanup = true;
-        l->grant.request = &l->request;
+        lock->granted = lock->needs_cleanup = true;
+        lock->grant.request = &lock->request;
         /* The reply to a waiting request may have been in transit or unread for any time. */
-        if (!l->keeps_conn) s->confirmed_ns = l->last_sent_ns;
+        if (!lock->keeps_conn) conn->confirmed_ns = lock->last_sent_ns;
     }
-    give_back(l, s, result == OP_REJECTED && l->request.pinned_conn,
-              result == OP_OK && c->ops->caps.session_scoped, broken);
-    if (result <= OP_REJECTED && own.code == PAWL_OK && *own.message)
-        observe(l, PAWL_EVENT_WARNING, PAWL_OK, own.message);
-    if (result == OP_OK) code = granted(l, &own);
-    if (result == OP_REJECTED && no_room) b.retry_after_ms = NO_ROOM_MS;
-    if (result == OP_REJECTED) code = busy(l, &b, &own);
-    if (result == OP_FAILED && own.code == PAWL_ELOST &&
-        !l->lease->own) { /* what it would hang on: with another one, then */
-        lease_mark_revoked(l);
-        l->retry_at_ns = now;
+
+    finish_request(lock, conn, result == OP_REJECTED && lock->request.pinned_conn,
+                   result == OP_OK && client->ops->caps.session_scoped, broken);
+    if (request_completed(result) && op_error.code == PAWL_OK && *op_error.message)
+        observer_emit(lock, PAWL_EVENT_WARNING, PAWL_OK, op_error.message);
+    if (result == OP_OK) code = handle_grant(lock, &op_error);
+    if (result == OP_REJECTED && must_poll) busy.retry_after_ms = FALLBACK_POLL_MS;
+    if (result == OP_REJECTED) code = handle_busy(lock, &busy, &op_error);
+    if (result == OP_FAILED && op_error.code == PAWL_ELOST && !lock->lease->sole_lock) {
+        /* The shared lease is gone. Retry with a new one. */
+        lease_mark_revoked(lock);
+        lock->retry_at_ns = now;
         return STEP_WAIT;
     }
-    if (broken || result == OP_FAILED) code = trouble(l, fresh, result == OP_INDETERMINATE, &own);
-    if (code > 0) error_copy(error, &own);
+
+    if (broken || result == OP_FAILED)
+        code = handle_failure(lock, fresh, result == OP_INDETERMINATE, &op_error);
+    if (code > 0) error_copy(error, &op_error);
     return code;
 }
 
-int lock_step(pawl_lock *l, int64_t request_timeout_ms, int cancel_fd, pawl_error *error) {
-    int64_t now = client_now(l->client);
-    bool woken = atomic_exchange(&l->woken, false);
-    if (!atomic_load(&l->admitted)) {
-        l->retry_at_ns = now;
-        return l->is_try || now >= l->give_up_ns ? lock_busy_error(l, true, error) : STEP_WAIT;
+int lock_step(pawl_lock *lock, int64_t request_timeout_ms, int cancel_fd, pawl_error *error) {
+    int64_t now = client_now(lock->client);
+    bool woken = atomic_exchange(&lock->woken, false);
+    if (!atomic_load(&lock->admitted)) {
+        lock->retry_at_ns = now;
+        return lock->is_try || now >= lock->wait_deadline_ns ? lock_busy_error(lock, true, error)
+                                                             : STEP_WAIT;
     }
-    if (now >= l->give_up_ns && l->contact && !l->unanswered)
-        return lock_busy_error(l, false, error);
-    if (!woken && now < l->retry_at_ns) return STEP_WAIT;
-    int code = ask(l, now, request_timeout_ms, cancel_fd, error);
-    return code == PAWL_EUNREACHABLE && l->late_grants ? too_late(l, error) : code;
+
+    if (now >= lock->wait_deadline_ns && lock->contact && !lock->last_request_failed)
+        return lock_busy_error(lock, false, error);
+    if (!woken && now < lock->retry_at_ns) return STEP_WAIT;
+
+    int code = send_acquire(lock, now, request_timeout_ms, cancel_fd, error);
+    return code == PAWL_EUNREACHABLE && lock->late_grants ? late_grant_error(lock, error) : code;
 }
 
-int64_t lock_next_step_ns(const pawl_lock *l) {
-    return l->is_try || atomic_load(&l->admitted) ? min_i64(l->retry_at_ns, l->give_up_ns)
-                                                  : l->give_up_ns;
+int64_t lock_next_step_ns(const pawl_lock *lock) {
+    return lock->is_try || atomic_load(&lock->admitted)
+               ? min_i64(lock->retry_at_ns, lock->wait_deadline_ns)
+               : lock->wait_deadline_ns;
 }
 
-/* --- release and undo --- */
+/* --- releasing and cancelling --- */
 
-enum op_result lock_cleanup(pawl_lock *l, struct deadline deadline, pawl_error *error) {
-    pawl_client *c = l->client;
-    pawl_error own = PAWL_ERROR_INIT;
-    struct pool_conn *s;
-    int code = borrow(l, false, deadline, &s, &own);
-    enum op_result result = OP_FAILED, each = OP_INDETERMINATE;
-    if (code == PAWL_ELOST) result = OP_REJECTED; /* the session is gone, and all that was in it */
+enum op_result lock_cleanup(pawl_lock *lock, struct deadline deadline, pawl_error *error) {
+    pawl_client *client = lock->client;
+    pawl_error op_error = PAWL_ERROR_INIT;
+    struct pool_conn *conn;
+    int code = checkout_conn(lock, false, deadline, &conn, &op_error);
+    enum op_result result = OP_FAILED;
+    enum op_result grant_result = OP_INDETERMINATE;
+    if (code == PAWL_ELOST) result = OP_REJECTED; /* the lock ended with its session */
     if (code == PAWL_OK) {
-        bool holds = l->granted && l->conn;
-        struct lock_grant *const one[] = {&l->grant};
-        if (!l->granted) {
-            result = c->ops->cancel(s->handle, &l->request, deadline, &own);
+        bool holding = lock->granted && lock->conn;
+        struct lock_grant *const grants[] = {&lock->grant};
+        if (!lock->granted) {
+            result = client->ops->cancel(conn->handle, &lock->request, deadline, &op_error);
         } else {
-            result = c->ops->release(s->handle, one, 1, deadline, &each, &own);
-            if (result == OP_OK) result = each;
+            result =
+                client->ops->release(conn->handle, grants, 1, deadline, &grant_result, &op_error);
+            if (result == OP_OK) result = grant_result;
         }
-        l->indeterminate = l->indeterminate || result == OP_INDETERMINATE;
-        l->keeps_conn = false;
-        if (!holds) l->conn = NULL;
-        pool_checkin(c, s,
-                     result == OP_INDETERMINATE ||
-                         (result == OP_FAILED && own.code == PAWL_EUNREACHABLE));
+        lock->indeterminate = lock->indeterminate || result == OP_INDETERMINATE;
+        lock->keeps_conn = false;
+        if (!holding) lock->conn = NULL;
+        pool_checkin(client, conn, request_broke_conn(result, &op_error));
     }
-    if (result <= OP_REJECTED && l->granted) {
-        l->granted = false;
-        l->released = true;
-        if (l->conn) {
-            pthread_mutex_lock(&c->mutex);
-            lock_let_go_locked(l);
-            pthread_mutex_unlock(&c->mutex);
+
+    if (request_completed(result) && lock->granted) {
+        lock->granted = false;
+        lock->released = true;
+        if (lock->conn) {
+            pthread_mutex_lock(&client->mutex);
+            unpin_conn_locked(lock);
+            pthread_mutex_unlock(&client->mutex);
         }
     }
-    if (result <= OP_REJECTED && own.code == PAWL_OK && *own.message)
-        observe(l, PAWL_EVENT_WARNING, PAWL_OK, own.message);
-    if (result > OP_REJECTED) error_copy(error, &own);
+
+    if (request_completed(result) && op_error.code == PAWL_OK && *op_error.message)
+        observer_emit(lock, PAWL_EVENT_WARNING, PAWL_OK, op_error.message);
+    if (!request_completed(result)) error_copy(error, &op_error);
     return result;
 }
 
-bool lock_cleanup_step(pawl_lock *l, int64_t request_timeout_ms, pawl_error *error) {
-    pawl_client *c = l->client;
-    if (!l->granted && !l->needs_cleanup) return true;
-    int64_t now = client_now(c);
-    if (l->cleanup_attempts++ == 0) l->cleanup_started_ns = now;
+bool lock_cleanup_step(pawl_lock *lock, int64_t request_timeout_ms, pawl_error *error) {
+    pawl_client *client = lock->client;
+    if (!lock->granted && !lock->needs_cleanup) return true;
+    int64_t now = client_now(client);
+    if (lock->cleanup_attempts++ == 0) lock->cleanup_started_ns = now;
     enum op_result result = lock_cleanup(
-        l, (struct deadline){.at_ns = clock_after_ms(now, request_timeout_ms), .cancel_fd = -1},
+        lock, (struct deadline){.at_ns = clock_after_ms(now, request_timeout_ms), .cancel_fd = -1},
         error);
-    now = client_now(c);
-    if (result <= OP_REJECTED && now >= l->in_flight_until_ns) return true;
-    /* What may still be there ends by itself one ttl after the last question that could have made
-     * or kept it; what hangs on a shared lease ends with that, which may outlast its deadline here
-     * by a ttl. A place in a queue does not, so it is left only after some tries, and a ttl of
-     * trying. */
-    int64_t since = max_i64(l->last_sent_ns, l->cleanup_started_ns);
-    pthread_mutex_lock(&c->mutex);
-    bool over = l->cleanup_attempts >= UNDO_TRIES &&
-                (l->lease->own ? now >= clock_after_ms(since, l->request.ttl_ms)
-                               : l->lease->state == LEASE_ENDED);
-    pthread_mutex_unlock(&c->mutex);
-    if (over) return true;
-    l->backoff_ms = backoff_next(l->backoff_ms, BACKOFF_FIRST_MS, BACKOFF_LAST_MS);
-    l->retry_at_ns = clock_after_ms(now, backoff_jitter(l->backoff_ms));
+    now = client_now(client);
+    if (request_completed(result) && now >= lock->in_flight_until_ns) return true;
+
+    /* Stop retrying once any leftover grant must have expired. That is one ttl after the last
+     * request, or when the shared lease ends. A queue entry does not expire that way, so always
+     * make several attempts. */
+    int64_t since = max_i64(lock->last_sent_ns, lock->cleanup_started_ns);
+
+    pthread_mutex_lock(&client->mutex);
+    bool done = lock->cleanup_attempts >= MIN_CLEANUP_ATTEMPTS &&
+                (lock->lease->sole_lock ? now >= clock_after_ms(since, lock->request.ttl_ms)
+                                        : lock->lease->state == LEASE_ENDED);
+    pthread_mutex_unlock(&client->mutex);
+
+    if (done) return true;
+    lock->backoff_ms = backoff_next(lock->backoff_ms, BACKOFF_INITIAL_MS, BACKOFF_MAX_MS);
+    lock->retry_at_ns = clock_after_ms(now, backoff_jitter(lock->backoff_ms));
     return false;
 }

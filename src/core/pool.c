@@ -1,7 +1,8 @@
-/* pool.c: connections, lent to one party at a time. One that ended a question without an answer is
- * dropped, unless it holds grants: they are not to be lost because somebody else's question had
- * little time. It is then asked whether it still answers, and a third of the ttl without an answer
- * is its end. */
+/* The connection pool. One thread at a time checks out a connection.
+ *
+ * A connection is normally closed when a request on it times out. If it holds session-scoped
+ * grants, closing it would lose unrelated locks. It is pinged instead, and declared dead only after
+ * a third of the ttl without a reply. */
 #include "core/client.h"
 #include "os/clock.h"
 #include <poll.h>
@@ -10,300 +11,324 @@
 #include <sys/epoll.h>
 #include <sys/socket.h>
 
-#define ANSWER_MS 50 /* in less time there is none */
-/* a session that rested longer is looked at for a hang-up before it is lent */
+#define MAX_CONN_FDS 8
+#define MAX_HANGUP_EVENTS 16
+#define MIN_RETRY_MS 50 /* a retry needs at least this much time */
+/* A connection that has been idle for this long is checked for a hang-up before reuse. */
 #define IDLE_CHECK_NS NS_PER_S
 
-/* Else nobody can hang up, and the time does not matter: reading it three times would be a
- * hundredth of a lock. */
-static bool connected(const pawl_client *c) {
-    return c->ops->caps.session_scoped || c->ops->caps.lease_scope != LEASE_SCOPE_NONE;
+/* Only a server can hang up. Other backends skip the idle timestamps, which saves about 1% per
+ * lock. */
+static bool has_server(const pawl_client *client) {
+    return client->ops->caps.session_scoped || client->ops->caps.lease_scope != LEASE_SCOPE_NONE;
 }
 
-static bool hung_up(pawl_client *c, const struct pool_conn *s) {
-    int fds[8];
-    int n = c->ops->fds(s->handle, NULL, fds, 8);
-    struct pollfd p[8];
+static bool has_hung_up(pawl_client *client, const struct pool_conn *conn) {
+    int fds[MAX_CONN_FDS];
+    int n = client->ops->fds(conn->handle, NULL, fds, MAX_CONN_FDS);
+    struct pollfd poll_fds[MAX_CONN_FDS];
     for (int i = 0; i < n; i++)
-        p[i] = (struct pollfd){.fd = fds[i], .events = POLLIN | POLLRDHUP};
-    return n > 0 && poll(p, (nfds_t)n, 0) > 0;
+        poll_fds[i] = (struct pollfd){.fd = fds[i], .events = POLLIN | POLLRDHUP};
+    return n > 0 && poll(poll_fds, (nfds_t)n, 0) > 0;
 }
 
-/* The keeper is told of a hang-up through one descriptor for all sessions, so that lending one
- * costs nothing. By number: where another process has copies of its descriptors (pawl_holding_fds,
- * fork), a session is told of behind its end. */
-static bool watch_locked(pawl_client *c, struct pool_conn *s) {
-    int fds[8], n = c->ops->caps.session_scoped ? c->ops->fds(s->handle, NULL, fds, 8) : 0;
-    if (n > 0 && c->hang_up_fd < 0) {
-        if ((c->hang_up_fd = epoll_create1(EPOLL_CLOEXEC)) < 0) return false;
-        worker_wake_by_locked(c, INT64_MIN + 1); /* it is to look at that one too */
+/* Adds the connection to the worker's hang-up set. Events carry an ID instead of a pointer. They
+ * can arrive after the connection is freed if another process has duplicates of its descriptors. */
+static bool watch_hangup_locked(pawl_client *client, struct pool_conn *conn) {
+    int fds[MAX_CONN_FDS];
+    int n = client->ops->caps.session_scoped
+                ? client->ops->fds(conn->handle, NULL, fds, MAX_CONN_FDS)
+                : 0;
+    if (n > 0 && client->hang_up_fd < 0) {
+        if ((client->hang_up_fd = epoll_create1(EPOLL_CLOEXEC)) < 0) return false;
+        worker_wake_by_locked(client, INT64_MIN + 1); /* the worker must poll the new set */
     }
-    struct epoll_event event = {.events = EPOLLRDHUP | EPOLLET,
-                                .data.u64 = s->number = ++c->last_conn_id};
+
+    conn->id = ++client->last_conn_id;
+    struct epoll_event event = {.events = EPOLLRDHUP | EPOLLET, .data.u64 = conn->id};
     for (int i = 0; i < n; i++)
-        if (epoll_ctl(c->hang_up_fd, EPOLL_CTL_ADD, fds[i], &event)) return false;
+        if (epoll_ctl(client->hang_up_fd, EPOLL_CTL_ADD, fds[i], &event)) return false;
     return true;
 }
 
-static void drop_locked(pawl_client *c, struct pool_conn *s) {
-    list_remove(&c->conns, s, link);
-    c->n_conns--;
-    c->ops->disconnect(s->handle, false);
-    free(s);
-    pthread_cond_broadcast(&c->conn_available);
+static void close_conn_locked(pawl_client *client, struct pool_conn *conn) {
+    list_remove(&client->conns, conn, link);
+    client->n_conns--;
+    client->ops->disconnect(conn->handle, false);
+    free(conn);
+    pthread_cond_broadcast(&client->conn_available);
 }
 
-static struct pool_conn *idle_locked(pawl_client *c, enum pool_purpose want) {
-    int64_t now = connected(c) ? client_now(c) : 0;
-    list_for_each_safe (s, &c->conns, link) {
-        if (s->busy || s->dead || s->needs_ping || s->wanted ||
-            (want == POOL_DEDICATED && s->holds > 0))
+static struct pool_conn *find_idle_locked(pawl_client *client, enum pool_purpose purpose) {
+    int64_t now = has_server(client) ? client_now(client) : 0;
+    list_for_each_safe (conn, &client->conns, link) {
+        if (conn->busy || conn->dead || conn->needs_ping || conn->n_reservations ||
+            (purpose == POOL_DEDICATED && conn->n_grants > 0))
             continue;
-        if (c->ops->caps.session_scoped && s->holds >= c->ops->caps.max_grants_per_conn) continue;
-        if (connected(c) && s->holds == 0 && now - s->idle_since_ns > IDLE_CHECK_NS &&
-            hung_up(c, s)) {
-            drop_locked(c, s);
+        if (client->ops->caps.session_scoped &&
+            conn->n_grants >= client->ops->caps.max_grants_per_conn)
+            continue;
+        if (has_server(client) && conn->n_grants == 0 &&
+            now - conn->idle_since_ns > IDLE_CHECK_NS && has_hung_up(client, conn)) {
+            close_conn_locked(client, conn);
             continue;
         }
-        return s;
+        return conn;
     }
     return NULL;
 }
 
-/* The deadline is looked at again each time; the wait itself is short. */
-bool client_wait_locked(pawl_client *c, pthread_cond_t *what, int64_t deadline_ns) {
-    int64_t now = client_now(c), left = deadline_ns - now;
-    if (left <= 0) return false;
-    if (left > NS_PER_S) left = NS_PER_S;
-    struct timespec at;
-    /* not the deadline: condition variables know no CLOCK_BOOTTIME */
-    clock_gettime(CLOCK_MONOTONIC, &at);
-    at.tv_sec += left / NS_PER_S;
-    at.tv_nsec += left % NS_PER_S;
-    if (at.tv_nsec >= NS_PER_S) at.tv_sec++, at.tv_nsec -= NS_PER_S;
-    pthread_cond_clockwait(what, &c->mutex, CLOCK_MONOTONIC, &at);
+/* Condition variables do not support CLOCK_BOOTTIME. Short waits limit the error after a
+ * suspend. */
+bool client_wait_locked(pawl_client *client, pthread_cond_t *condition, int64_t deadline_ns) {
+    int64_t now = client_now(client);
+    int64_t remaining_ns = deadline_ns - now;
+    if (remaining_ns <= 0) return false;
+    if (remaining_ns > NS_PER_S) remaining_ns = NS_PER_S;
+    struct timespec wake_time;
+
+    clock_gettime(CLOCK_MONOTONIC, &wake_time);
+    wake_time.tv_sec += remaining_ns / NS_PER_S;
+    wake_time.tv_nsec += remaining_ns % NS_PER_S;
+    if (wake_time.tv_nsec >= NS_PER_S) {
+        wake_time.tv_sec++;
+        wake_time.tv_nsec -= NS_PER_S;
+    }
+    pthread_cond_clockwait(condition, &client->mutex, CLOCK_MONOTONIC, &wake_time);
     return true;
 }
 
-static int too_busy(pawl_error *error) {
+static int pool_timeout_error(pawl_error *error) {
     return error_set(error, PAWL_EUNREACHABLE, NULL,
-                     "no connection became free in time: all of them wait for the service");
+                     "timed out waiting for a free connection; all are waiting for the service");
 }
 
-static int connect_new(pawl_client *c, struct deadline deadline, struct pool_conn **ret,
+static int connect_new(pawl_client *client, struct deadline deadline, struct pool_conn **ret,
                        pawl_error *error) {
-    struct pool_conn *s = calloc(1, sizeof *s);
+    struct pool_conn *conn = calloc(1, sizeof *conn);
     enum op_result result = OP_FAILED;
-    /* the caller's may be NULL, and the result needs the code */
+    /* The error code is needed even if `error` is NULL. */
     pawl_error failure = PAWL_ERROR_INIT;
-    if (!s)
+    if (!conn)
         error_set(&failure, PAWL_EINTERNAL, NULL, "out of memory");
     else
-        result = c->ops->connect(c->backend, deadline, &s->handle, &failure);
-    pthread_mutex_lock(&c->mutex);
-    if (result == OP_OK && !watch_locked(c, s)) {
+        result = client->ops->connect(client->backend, deadline, &conn->handle, &failure);
+
+    pthread_mutex_lock(&client->mutex);
+    if (result == OP_OK && !watch_hangup_locked(client, conn)) {
         error_errno(&failure, PAWL_EINTERNAL, NULL, "cannot watch a connection");
-        c->ops->disconnect(s->handle, false);
+        client->ops->disconnect(conn->handle, false);
         result = OP_FAILED;
     }
+
     if (result == OP_OK) {
-        s->busy = true;
-        s->fresh = true;
-        list_prepend(&c->conns, s, link);
+        conn->busy = true;
+        conn->fresh = true;
+        list_prepend(&client->conns, conn, link);
     } else {
-        c->n_conns--;
-        c->n_active--;
-        pthread_cond_signal(&c->conn_available);
-        free(s);
+        client->n_conns--;
+        client->n_active--;
+        pthread_cond_signal(&client->conn_available);
+        free(conn);
     }
-    pthread_mutex_unlock(&c->mutex);
+    pthread_mutex_unlock(&client->mutex);
+
     if (result != OP_OK) {
-        error_copy(error, &failure);
-        return failure.code ? failure.code : PAWL_EUNREACHABLE;
+        return request_error(&failure, error);
     }
-    *ret = s;
+
+    *ret = conn;
     return PAWL_OK;
 }
 
-int pool_checkout(pawl_client *c, enum pool_purpose want, struct deadline deadline,
+int pool_checkout(pawl_client *client, enum pool_purpose purpose, struct deadline deadline,
                   struct pool_conn **ret, pawl_error *error) {
-    pthread_mutex_lock(&c->mutex);
+    pthread_mutex_lock(&client->mutex);
     for (;;) {
-        struct pool_conn *s = idle_locked(c, want);
-        if (s) {
-            s->busy = true;
-            s->fresh = false;
-            c->n_active++;
-            pthread_mutex_unlock(&c->mutex);
-            *ret = s;
+        struct pool_conn *conn = find_idle_locked(client, purpose);
+        if (conn) {
+            conn->busy = true;
+            conn->fresh = false;
+            client->n_active++;
+            pthread_mutex_unlock(&client->mutex);
+            *ret = conn;
             return PAWL_OK;
         }
-        if ((c->ops->caps.session_scoped ? c->n_active : c->n_conns) < POOL_MAX_CONNS) {
-            c->n_conns++;
-            c->n_active++;
-            pthread_mutex_unlock(&c->mutex);
-            return connect_new(c, deadline, ret, error);
+        if ((client->ops->caps.session_scoped ? client->n_active : client->n_conns) <
+            POOL_MAX_CONNS) {
+            client->n_conns++;
+            client->n_active++;
+            pthread_mutex_unlock(&client->mutex);
+            return connect_new(client, deadline, ret, error);
         }
-        if (!client_wait_locked(c, &c->conn_available, deadline.at_ns)) {
-            pthread_mutex_unlock(&c->mutex);
-            return too_busy(error);
+        if (!client_wait_locked(client, &client->conn_available, deadline.at_ns)) {
+            pthread_mutex_unlock(&client->mutex);
+            return pool_timeout_error(error);
         }
     }
 }
 
-int pool_checkout_conn(pawl_client *c, struct pool_conn *s, struct deadline deadline,
+int pool_checkout_conn(pawl_client *client, struct pool_conn *conn, struct deadline deadline,
                        pawl_error *error) {
     bool in_time = true;
-    pthread_mutex_lock(&c->mutex);
-    s->wanted++;
-    while (s->busy && !s->dead && in_time)
-        in_time = client_wait_locked(c, &c->conn_available, deadline.at_ns);
-    s->wanted--;
-    bool dead = s->dead;
+    pthread_mutex_lock(&client->mutex);
+    conn->n_reservations++;
+
+    while (conn->busy && !conn->dead && in_time)
+        in_time = client_wait_locked(client, &client->conn_available, deadline.at_ns);
+    conn->n_reservations--;
+    bool dead = conn->dead;
     if (!dead && in_time) {
-        s->busy = true;
-        s->fresh = false;
-        c->n_active++;
+        conn->busy = true;
+        conn->fresh = false;
+        client->n_active++;
     }
-    pthread_mutex_unlock(&c->mutex);
-    if (!in_time) return too_busy(error);
+    pthread_mutex_unlock(&client->mutex);
+
+    if (!in_time) return pool_timeout_error(error);
     return dead ? error_set(error, PAWL_ELOST, NULL, "the connection that held the lock is gone")
                 : PAWL_OK;
 }
 
-static void answered(const pawl_client *c, struct pool_conn *s, int64_t now) {
-    s->asked_ns = 0;
-    s->needs_ping = false;
-    s->ping_ns = clock_after_ms(now, c->options.ttl_ms / 3);
+static void record_reply(const pawl_client *client, struct pool_conn *conn, int64_t now) {
+    conn->ping_sent_ns = 0;
+    conn->needs_ping = false;
+    conn->ping_ns = clock_after_ms(now, client->options.ttl_ms / 3);
 }
 
-void pool_mark_waiting_locked(pawl_client *c, struct pool_conn *s) {
-    if (s->waits) return;
-    s->waits = true;
-    c->n_active--;
-    pthread_cond_signal(&c->conn_available);
+void pool_mark_waiting_locked(pawl_client *client, struct pool_conn *conn) {
+    if (conn->has_waiter) return;
+    conn->has_waiter = true;
+    client->n_active--;
+    pthread_cond_signal(&client->conn_available);
 }
 
-/* A question for a lock that nobody waits for any more is not to arrive: of a connection that was
- * cut off, the kernel would go on sending it for minutes after its end. */
-void pool_discard_on_close(const pawl_client *c, const struct pool_conn *s) {
-    const struct linger none = {.l_onoff = 1};
-    int fds[8], n = c->ops->caps.session_scoped ? 0 : c->ops->fds(s->handle, NULL, fds, 8);
+void pool_discard_on_close(const pawl_client *client, const struct pool_conn *conn) {
+    const struct linger discard = {.l_onoff = 1};
+    int fds[MAX_CONN_FDS];
+    int n = client->ops->caps.session_scoped
+                ? 0
+                : client->ops->fds(conn->handle, NULL, fds, MAX_CONN_FDS);
     for (int i = 0; i < n; i++)
-        setsockopt(fds[i], SOL_SOCKET, SO_LINGER, &none, sizeof none);
+        setsockopt(fds[i], SOL_SOCKET, SO_LINGER, &discard, sizeof discard);
 }
 
-static void ping_locked(pawl_client *c, struct pool_conn *s, int64_t now);
+static void ping_locked(pawl_client *client, struct pool_conn *conn, int64_t now);
 
-void pool_checkin(pawl_client *c, struct pool_conn *s, bool broken) {
-    pthread_mutex_lock(&c->mutex);
-    if (!s->waits) c->n_active--;
-    s->busy = s->waits = false;
-    s->idle_since_ns = connected(c) ? client_now(c) : 0;
-    bool wanted = s->wanted > 0;
-    s->needs_ping = broken && s->holds > 0 && c->ops->ping;
-    if (broken && !s->needs_ping) s->dead = true;
-    if (!s->needs_ping)
-        answered(c, s, s->idle_since_ns);
-    else if (!s->asked_ns)
-        s->asked_ns = s->ping_ns = s->idle_since_ns;
+void pool_checkin(pawl_client *client, struct pool_conn *conn, bool broken) {
+    pthread_mutex_lock(&client->mutex);
+    if (!conn->has_waiter) client->n_active--;
+    conn->busy = conn->has_waiter = false;
+    conn->idle_since_ns = has_server(client) ? client_now(client) : 0;
+    bool reserved = conn->n_reservations > 0;
+    conn->needs_ping = broken && conn->n_grants > 0 && client->ops->ping;
+    if (broken && !conn->needs_ping) conn->dead = true;
+    if (!conn->needs_ping)
+        record_reply(client, conn, conn->idle_since_ns);
+    else if (!conn->ping_sent_ns)
+        conn->ping_sent_ns = conn->ping_ns = conn->idle_since_ns;
+
     /* If the request found the connection closed, its locks are lost before the call returns. */
-    if (s->needs_ping && !s->dead) ping_locked(c, s, s->idle_since_ns);
-    if (s->holds > 0 && !s->dead) {
-        c->lease_planned = true;
-        worker_wake_by_locked(c, s->ping_ns);
+    if (conn->needs_ping && !conn->dead) ping_locked(client, conn, conn->idle_since_ns);
+    if (conn->n_grants > 0 && !conn->dead) {
+        client->recently_active = true;
+        worker_wake_by_locked(client, conn->ping_ns);
     }
-    if (s->dead) pool_mark_dead_locked(c, s, "");
-    /* one signal might meet somebody else */
-    if (wanted)
-        pthread_cond_broadcast(&c->conn_available);
+
+    if (conn->dead) pool_mark_dead_locked(client, conn, "");
+    /* A single signal could miss the thread that needs this specific connection. */
+    if (reserved)
+        pthread_cond_broadcast(&client->conn_available);
     else
-        pthread_cond_signal(&c->conn_available);
-    pthread_mutex_unlock(&c->mutex);
+        pthread_cond_signal(&client->conn_available);
+    pthread_mutex_unlock(&client->mutex);
 }
 
-bool pool_checkin_should_retry(pawl_client *c, struct pool_conn *s, enum op_result result,
-                               const pawl_error *error, struct deadline deadline, int *tries) {
-    bool broken =
-        result == OP_INDETERMINATE || (result == OP_FAILED && error->code == PAWL_EUNREACHABLE);
-    *tries += s->fresh; /* a connection that had gone stale says nothing of the service */
-    pool_checkin(c, s, broken);
-    return broken && *tries < MAX_ATTEMPTS &&
-           clock_after_ms(client_now(c), ANSWER_MS) < deadline.at_ns;
+bool pool_checkin_should_retry(pawl_client *client, struct pool_conn *conn, enum op_result result,
+                               const pawl_error *error, struct deadline deadline, int *attempts) {
+    bool broken = request_broke_conn(result, error);
+    *attempts += conn->fresh; /* failures on possibly stale connections do not count */
+    pool_checkin(client, conn, broken);
+    return broken && *attempts < MAX_ATTEMPTS &&
+           clock_after_ms(client_now(client), MIN_RETRY_MS) < deadline.at_ns;
 }
 
-/* What the other end said before it hung up is read by asking. */
-static void hung_up_locked(pawl_client *c, struct pool_conn *s) {
+/* The ping reads any error message that the server sent before closing the connection. */
+static void handle_hangup_locked(pawl_client *client, struct pool_conn *conn) {
     pawl_error error = PAWL_ERROR_INIT;
-    if (c->ops->ping && !s->busy && !s->dead) c->ops->ping(s->handle, &error);
-    pool_mark_dead_locked(c, s, error.message);
+    if (client->ops->ping && !conn->busy && !conn->dead) client->ops->ping(conn->handle, &error);
+    pool_mark_dead_locked(client, conn, error.message);
 }
 
-void pool_handle_hangups_locked(pawl_client *c) {
-    struct epoll_event events[16];
-    for (int n; c->hang_up_fd >= 0 && (n = epoll_wait(c->hang_up_fd, events, 16, 0)) > 0;)
+void pool_handle_hangups_locked(pawl_client *client) {
+    struct epoll_event events[MAX_HANGUP_EVENTS];
+    for (int n; client->hang_up_fd >= 0 &&
+                (n = epoll_wait(client->hang_up_fd, events, MAX_HANGUP_EVENTS, 0)) > 0;)
         for (int i = 0; i < n; i++) {
-            struct pool_conn *s = list_first(&c->conns);
-            while (s && s->number != events[i].data.u64)
-                s = list_next(s, link);
-            if (s) hung_up_locked(c, s);
+            struct pool_conn *conn = list_first(&client->conns);
+            while (conn && conn->id != events[i].data.u64)
+                conn = list_next(conn, link);
+            if (conn) handle_hangup_locked(client, conn);
         }
 }
 
-/* Asks, or looks for the answer. */
-static void ping_locked(pawl_client *c, struct pool_conn *s, int64_t now) {
+/* Sends a ping, or checks for the reply to the outstanding one. */
+static void ping_locked(pawl_client *client, struct pool_conn *conn, int64_t now) {
     pawl_error error = PAWL_ERROR_INIT;
-    int64_t third_ms = c->options.ttl_ms / 3;
-    enum op_result result = c->ops->ping(s->handle, &error);
+    int64_t timeout_ms = client->options.ttl_ms / 3;
+    enum op_result result = client->ops->ping(conn->handle, &error);
     if (result == OP_OK) {
-        /* In doubt, the reply belongs to an earlier request whose send time is unknown. */
-        int64_t sent_ns = s->asked_ns ? s->asked_ns : now;
-        if (!s->needs_ping) s->confirmed_ns = sent_ns;
-        answered(c, s, sent_ns);
+        /* After a failure, the reply belongs to an earlier request whose send time is unknown. */
+        int64_t sent_ns = conn->ping_sent_ns ? conn->ping_sent_ns : now;
+        if (!conn->needs_ping) conn->confirmed_ns = sent_ns;
+        record_reply(client, conn, sent_ns);
     } else if (result == OP_REJECTED &&
-               (!s->asked_ns || now < clock_after_ms(s->asked_ns, third_ms))) {
-        if (!s->asked_ns) s->asked_ns = now;
-        s->ping_ns = clock_after_ms(now, third_ms / 16 + 1);
+               (!conn->ping_sent_ns || now < clock_after_ms(conn->ping_sent_ns, timeout_ms))) {
+        if (!conn->ping_sent_ns) conn->ping_sent_ns = now;
+        conn->ping_ns = clock_after_ms(now, timeout_ms / 16 + 1);
     } else {
-        pool_mark_dead_locked(c, s, error.message);
+        pool_mark_dead_locked(client, conn, error.message);
     }
 }
 
-int64_t pool_ping_locked(pawl_client *c) {
-    int64_t now = client_now(c), next = VALIDITY_UNLIMITED;
-    if (!c->ops->ping) return next;
+int64_t pool_ping_locked(pawl_client *client) {
+    int64_t now = client_now(client);
+    int64_t next = VALIDITY_UNLIMITED;
+    if (!client->ops->ping) return next;
 
-    list_for_each_safe (s, &c->conns, link) {
-        if (s->busy || s->dead || s->holds == 0) continue;
-        if (now >= s->ping_ns) ping_locked(c, s, now);
-        if (!s->dead && s->ping_ns < next) next = s->ping_ns;
+    list_for_each_safe (conn, &client->conns, link) {
+        if (conn->busy || conn->dead || conn->n_grants == 0) continue;
+        if (now >= conn->ping_ns) ping_locked(client, conn, now);
+        if (!conn->dead && conn->ping_ns < next) next = conn->ping_ns;
     }
     return next;
 }
 
-void pool_mark_dead_locked(pawl_client *c, struct pool_conn *s, const char *why) {
+void pool_mark_dead_locked(pawl_client *client, struct pool_conn *conn, const char *cause) {
     char text[600];
-    snprintf(text, sizeof text, "the connection that held the lock ended%s%s", *why ? ": " : "",
-             why);
-    s->dead = true;
-    for (pawl_lock *l = s->holds > 0 ? list_first(&c->locks) : NULL, *next; l; l = next) {
-        next = list_next(l, link);
-        if (l->conn == s && l->state == LOCK_HELD)
-            lock_mark_lost_locked(l, PAWL_LOST_SESSION, text);
+    snprintf(text, sizeof text, "the connection that held the lock ended%s%s", *cause ? ": " : "",
+             cause);
+    conn->dead = true;
+
+    for (pawl_lock *lock = conn->n_grants > 0 ? list_first(&client->locks) : NULL, *next; lock;
+         lock = next) {
+        next = list_next(lock, link);
+        if (lock->conn == conn && lock->state == LOCK_HELD)
+            lock_mark_lost_locked(lock, PAWL_LOST_SESSION, text);
     }
-    if (!s->busy && s->holds == 0) drop_locked(c, s);
+    if (!conn->busy && conn->n_grants == 0) close_conn_locked(client, conn);
 }
 
-void pool_unpin_locked(pawl_client *c, struct pool_conn *s) {
-    s->holds--;
-    if (s->dead && !s->busy && s->holds == 0) drop_locked(c, s);
+void pool_unpin_locked(pawl_client *client, struct pool_conn *conn) {
+    conn->n_grants--;
+    if (conn->dead && !conn->busy && conn->n_grants == 0) close_conn_locked(client, conn);
 }
 
-void pool_close_all(pawl_client *c, bool forked) {
-    list_for_each_safe (s, &c->conns, link) {
-        c->ops->disconnect(s->handle, forked);
-        free(s);
+void pool_close_all(pawl_client *client, bool forked) {
+    list_for_each_safe (conn, &client->conns, link) {
+        client->ops->disconnect(conn->handle, forked);
+        free(conn);
     }
-    list_reset(&c->conns);
-    c->n_conns = 0;
+    list_reset(&client->conns);
+    client->n_conns = 0;
 }

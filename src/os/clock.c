@@ -6,15 +6,15 @@
 #include <time.h>
 
 int64_t clock_now_ns(void) {
-    struct timespec t;
-    clock_gettime(CLOCK_BOOTTIME, &t);
-    return t.tv_sec * NS_PER_S + t.tv_nsec;
+    struct timespec now;
+    clock_gettime(CLOCK_BOOTTIME, &now);
+    return now.tv_sec * NS_PER_S + now.tv_nsec;
 }
 
 int64_t clock_wall_us(void) {
-    struct timespec t;
-    clock_gettime(CLOCK_REALTIME, &t);
-    return t.tv_sec * 1000000 + t.tv_nsec / 1000;
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    return now.tv_sec * 1000000 + now.tv_nsec / 1000;
 }
 
 int64_t clock_after_ms(int64_t now_ns, int64_t ms) {
@@ -29,19 +29,19 @@ int clock_poll_ms(int64_t now_ns, int64_t at_ns) {
 }
 
 void clock_arm_timer(int timer_fd, int64_t at_ns) {
-    struct itimerspec when = {0};
+    struct itimerspec timer = {0};
     at_ns = max_i64(at_ns, 1); /* 0 would disarm it */
     if (at_ns != INT64_MAX)
-        when.it_value = (struct timespec){.tv_sec = at_ns / NS_PER_S, .tv_nsec = at_ns % NS_PER_S};
-    timerfd_settime(timer_fd, TFD_TIMER_ABSTIME, &when, NULL);
+        timer.it_value = (struct timespec){.tv_sec = at_ns / NS_PER_S, .tv_nsec = at_ns % NS_PER_S};
+    timerfd_settime(timer_fd, TFD_TIMER_ABSTIME, &timer, NULL);
 }
 
 int clock_wait_fd(int fd, short events, int64_t at_ns, int cancel_fd) {
-    struct pollfd p[2] = {{.fd = fd, .events = events}, {.fd = cancel_fd, .events = POLLIN}};
+    struct pollfd fds[2] = {{.fd = fd, .events = events}, {.fd = cancel_fd, .events = POLLIN}};
     for (;;) {
-        int n = poll(p, 2, clock_poll_ms(clock_now_ns(), at_ns));
+        int n = poll(fds, 2, clock_poll_ms(clock_now_ns(), at_ns));
         if (n < 0 && errno != EINTR) return -2;
-        if (n > 0) return p[1].revents ? -1 : 1;
+        if (n > 0) return fds[1].revents ? -1 : 1;
         if (n == 0 && clock_now_ns() >= at_ns) return 0;
     }
 }

@@ -1,4 +1,3 @@
-/* fs.c: see fs.h. */
 #include "os/fs.h"
 #include "os/random.h"
 #include <errno.h>
@@ -62,7 +61,10 @@ static bool read_link(const char *path, char ret[PATH_MAX]) {
 }
 
 bool fs_resolve(const char *path, char ret[PATH_MAX]) {
-    char current[PATH_MAX], parent[PATH_MAX], real_parent[PATH_MAX], target[PATH_MAX];
+    char current[PATH_MAX];
+    char parent[PATH_MAX];
+    char real_parent[PATH_MAX];
+    char target[PATH_MAX];
     struct stat status;
     if (!fs_absolute(path, current)) return false;
 
@@ -89,7 +91,7 @@ static bool has_trusted_owner(const struct stat *dir, const struct stat *file) {
 int fs_check_directory(const char *path, const struct stat *dir, pawl_error *error) {
     if (!fs_is_public(dir) || (dir->st_mode & S_ISVTX)) return PAWL_OK;
     return error_set(error, PAWL_EUNSAFE, path,
-                     "anybody may remove files in %s (mode %04o); chmod o-w or +t it, or use a "
+                     "any user can remove files in %s (mode %04o); chmod o-w or +t it, or use a "
                      "subdirectory of your own",
                      path, (unsigned)dir->st_mode & 07777);
 }
@@ -104,19 +106,23 @@ int fs_check_file(const char *what, const char *dir_path, const char *name, cons
     else if (fs_is_public(dir) && file->st_nlink > 1)
         problem = "has more than one link";
     if (problem)
-        return error_set(error, PAWL_EUNSAFE, name, "the %s %s/%s %s; refused", what, dir_path,
-                         name, problem);
+        return error_set(error, PAWL_EUNSAFE, name, "cannot use the %s %s/%s: it %s", what,
+                         dir_path, name, problem);
 
     if (has_trusted_owner(dir, file)) return PAWL_OK;
-    return error_set(error, PAWL_EUNSAFE, name,
-                     "the %s %s/%s was made by user %u in a world-writable directory; refused "
-                     "(to share files between users, use a group directory with mode 2770)",
-                     what, dir_path, name, (unsigned)file->st_uid);
+    return error_set(
+        error, PAWL_EUNSAFE, name,
+        "cannot use the %s %s/%s: it was made by user %u in a world-writable directory; to share "
+        "files between users, use a group directory with mode 2770",
+        what, dir_path, name, (unsigned)file->st_uid);
 }
 
 int fs_check_symlink(const char *path, pawl_error *error) {
-    char current[PATH_MAX], parent[PATH_MAX], target[PATH_MAX];
-    struct stat link, dir;
+    char current[PATH_MAX];
+    char parent[PATH_MAX];
+    char target[PATH_MAX];
+    struct stat link;
+    struct stat dir;
     snprintf(current, sizeof current, "%s", path);
 
     for (int links = 0; links < MAX_SYMLINKS; links++) {

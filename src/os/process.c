@@ -4,33 +4,36 @@
 #include <sys/random.h>
 #include <unistd.h>
 
-struct page {
+struct process_cache {
     _Atomic pid_t pid;
     _Atomic uint64_t nonce;
 };
-static _Atomic(struct page *) page;
+static _Atomic(struct process_cache *) process_cache;
 
-/* A page that reads as zero in a forked child. Without one (an odd kernel) the system is asked each
- * time. */
-__attribute__((constructor)) static void make_page(void) {
-    void *made =
-        mmap(NULL, sizeof(struct page), PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
-    if (made == MAP_FAILED) return;
-    if (madvise(made, sizeof(struct page), MADV_WIPEONFORK) != 0)
-        munmap(made, sizeof(struct page));
+/* Maps a page that the kernel zeroes in a forked child. If that is unsupported, nothing is
+ * cached. */
+__attribute__((constructor)) static void map_cache(void) {
+    void *page = mmap(NULL, sizeof(struct process_cache), PROT_READ | PROT_WRITE,
+                      MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    if (page == MAP_FAILED) return;
+    if (madvise(page, sizeof(struct process_cache), MADV_WIPEONFORK) != 0)
+        munmap(page, sizeof(struct process_cache));
     else
-        atomic_store(&page, made);
+        atomic_store(&process_cache, page);
 }
 
 pid_t process_id(void) {
-    struct page *mine = atomic_load_explicit(&page, memory_order_acquire);
-    if (!mine) return getpid();
-    pid_t pid = atomic_load_explicit(&mine->pid, memory_order_relaxed);
-    if (pid == 0) atomic_store_explicit(&mine->pid, pid = getpid(), memory_order_relaxed);
+    struct process_cache *cache = atomic_load_explicit(&process_cache, memory_order_acquire);
+    if (!cache) return getpid();
+    pid_t pid = atomic_load_explicit(&cache->pid, memory_order_relaxed);
+    if (pid == 0) {
+        pid = getpid();
+        atomic_store_explicit(&cache->pid, pid, memory_order_relaxed);
+    }
     return pid;
 }
 
-static uint64_t draw(void) {
+static uint64_t generate_nonce(void) {
     uint64_t nonce = 0;
     while (nonce == 0)
         if (getrandom(&nonce, sizeof nonce, 0) != sizeof nonce) nonce = 0;
@@ -38,11 +41,14 @@ static uint64_t draw(void) {
 }
 
 uint64_t process_nonce(void) {
-    struct page *mine = atomic_load_explicit(&page, memory_order_acquire);
-    if (!mine) return draw(); /* never the same twice: nobody keeps anything */
-    uint64_t nonce = atomic_load_explicit(&mine->nonce, memory_order_acquire),
-             fresh = nonce ? 0 : draw();
-    if (nonce || atomic_compare_exchange_strong(&mine->nonce, &nonce, fresh))
-        return nonce ? nonce : fresh;
-    return nonce; /* another thread was first */
+    struct process_cache *cache = atomic_load_explicit(&process_cache, memory_order_acquire);
+    if (!cache)
+        return generate_nonce(); /* forks are undetectable, so always report a new process */
+
+    uint64_t nonce = atomic_load_explicit(&cache->nonce, memory_order_acquire);
+    if (nonce) return nonce;
+
+    /* If another thread wins the race, the exchange loads its value into `nonce`. */
+    uint64_t fresh = generate_nonce();
+    return atomic_compare_exchange_strong(&cache->nonce, &nonce, fresh) ? fresh : nonce;
 }

@@ -3,45 +3,48 @@
 #include <string.h>
 #include <sys/random.h>
 
-static void from_kernel(void *ret, size_t size) {
-    unsigned char *at = ret;
+static void read_kernel_random(void *ret, size_t size) {
+    unsigned char *cursor = ret;
     while (size > 0) {
-        ssize_t n = getrandom(at, size, 0);
-        if (n <= 0) continue; /* EINTR only: the pool is ready once, then for ever */
-        at += n;
+        ssize_t n = getrandom(cursor, size, 0);
+        if (n <= 0) continue; /* interrupted by a signal */
+        cursor += n;
         size -= (size_t)n;
     }
 }
 
-/* Owner values are small and many: fetched from the kernel by the hundred, used once. */
+/* Buffers the kernel's output, to avoid a system call for each owner ID. */
 void random_bytes(void *ret, size_t size) {
-    static _Thread_local unsigned char stock[512];
-    static _Thread_local size_t left;
-    /* process_nonce: a forked child must not hand out the same again */
-    static _Thread_local uint64_t stocked_by;
-    if (size > sizeof stock) {
-        from_kernel(ret, size);
+    static _Thread_local unsigned char buffer[512];
+    static _Thread_local size_t available;
+    /* A forked child must not reuse its parent's buffer. */
+    static _Thread_local uint64_t buffer_nonce;
+    if (size > sizeof buffer) {
+        read_kernel_random(ret, size);
         return;
     }
-    if (left < size || stocked_by != process_nonce()) {
-        from_kernel(stock, sizeof stock);
-        left = sizeof stock;
-        stocked_by = process_nonce();
+
+    if (available < size || buffer_nonce != process_nonce()) {
+        read_kernel_random(buffer, sizeof buffer);
+        available = sizeof buffer;
+        buffer_nonce = process_nonce();
     }
-    left -= size;
-    memcpy(ret, stock + left, size);
-    explicit_bzero(stock + left, size);
+
+    available -= size;
+    memcpy(ret, buffer + available, size);
+    explicit_bzero(buffer + available, size);
 }
 
 int64_t random_between(int64_t low, int64_t high) {
     static _Thread_local uint64_t state; /* xorshift64*, Vigna 2014 */
-    static _Thread_local uint64_t seeded_by;
-    if (seeded_by != process_nonce()) {
+    static _Thread_local uint64_t state_nonce;
+    if (state_nonce != process_nonce()) {
         do
             random_bytes(&state, sizeof state);
         while (state == 0);
-        seeded_by = process_nonce();
+        state_nonce = process_nonce();
     }
+
     if (high <= low) return low;
     state ^= state >> 12;
     state ^= state << 25;

@@ -36,7 +36,7 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     code=0
     wait "$pid" || code=$?
     [ "$code" = 122 ]
-    grep -qE 'not ours any more, but of pawl \(pid [0-9]+, .*@.*, "since noon"\); sh \(pid' stderr
+    grep -qE 'this client as the holder; now held by pawl \(pid [0-9]+, .*@.*, "since noon"\); sh \(pid' stderr
 }
 
 @test "break without a label: who says why the lock is not free yet" {
@@ -67,7 +67,7 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     mkdir locks
     start -u file:locks n sh -c 'touch up; exec sleep 60'
     run --separate-stderr -119 pawl break -u file:locks n
-    assert_stderr_contains "pawl: n: file: has no way to take a lock from its holder"
+    assert_stderr_contains "pawl: n: the file backend cannot break locks"
     assert_stderr_contains "pawl: n: held by sh: kill $pid on $(hostname)"
     run -0 pawl who -q -u file:locks n
     run --separate-stderr -125 pawl break
@@ -98,7 +98,7 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     [ -n "${PAWL_TEST_REDLOCK:-}" ] || skip "no redlock"
     start -u "$PAWL_TEST_REDLOCK" stuck sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
     run --separate-stderr -119 pawl break -u "$PAWL_TEST_REDLOCK" stuck
-    assert_stderr_contains "redlock: has no way to take a lock from its holder"
+    assert_stderr_contains "the redlock backend cannot break locks"
     assert_stderr_contains "kill $pid on $(hostname)"
     touch go
     wait "$pid"

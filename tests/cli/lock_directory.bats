@@ -98,7 +98,7 @@ EOF
 @test "a password with a raw @ / ? or # is refused where it stands, and not shown" {
     for raw in @ / '?' '#'; do
         run --separate-stderr -125 pawl run -u "redis://:SEC${raw}RET@127.0.0.1:1/0" n -- true
-        assert_stderr_contains "character 13 of it, a raw '$raw' in the user or password: write it as %"
+        assert_stderr_contains "character 13 is an unescaped '$raw' in the user or password; write it as %"
         [[ $stderr != *SEC* && $stderr != *RET* ]]
     done
 }

@@ -1,69 +1,155 @@
 #!/usr/bin/python3
-"""broken.py ID SOURCE OUT: writes a copy of SOURCE in which one rule is broken (see CORES), for tests/sim.
-broken.py --list: "id;source;law;rule" of each.
+"""Generates mutants: copies of a source file with one deliberate bug that the simulation must find.
+
+Usage: broken.py NAME SOURCE OUTPUT   writes the mutant NAME of SOURCE to OUTPUT
+       broken.py --list               prints "name;source;invariant;bug" for each mutant
 
 A pattern matches regardless of whitespace. The build fails unless it matches exactly once."""
 import re
 import sys
+from collections import namedtuple
 
-CORES = {
-    # id: (source, the law that must be seen to break, what is broken, words, other words)
-    "sent_take": ("core/lock.c", "held is held", "rule 3: the deadline of a grant counts from its reply",
-                  "validity_confirm(&l->lease->validity, l->last_sent_ns, l->grant.remaining_ms)",
-                  "validity_confirm(&l->lease->validity, client_now(l->client), l->grant.remaining_ms)"),
-    "sent_renew": ("core/lease.c", "held is held", "rule 3: the deadline of a renewal counts from its reply",
-                   "b.result[i], b.sent_ns,", "b.result[i], client_now(c),"),
-    "unknown_no": ("core/lease.c", "true loss", "rule 2: a renewal without an answer is a no",
-                   "    if (result != OP_OK)\n        for (int i = 0; i < b->n; i++) b->result[i] = OP_INDETERMINATE;",
-                   "    if (result != OP_OK)\n        for (int i = 0; i < b->n; i++) b->result[i] = OP_REJECTED;"),
-    "unknown_yes": ("core/lease.c", "held is held", "rule 2: a renewal without an answer is a yes",
-                    "    if (result != OP_OK)\n        for (int i = 0; i < b->n; i++) b->result[i] = OP_INDETERMINATE;",
-                    "    if (result != OP_OK)\n        for (int i = 0; i < b->n; i++)\n"
-                    "            b->result[i] = OP_OK, b->remaining_ms[i] = b->backend_leases[i]->ttl_ms;"),
-    "unknown_take": ("core/lock.c", "nothing left", "rule 2: a take without an answer is a no",
-                     "if (result == OP_INDETERMINATE && code == PAWL_OK) {", "if (0) {"),
-    "margin": ("core/validity.c", "held is held", "rule 4: no margin",
-               "clock_after_ms(sent_ns, remaining_ms) - validity->margin_ns", "clock_after_ms(sent_ns, remaining_ms)"),
-    "past_deadline": ("core/validity.c", "lost for good", "rule 4: renewals go on past the deadline",
-                      "if (end == INT64_MIN || now_ns >= end) return VALIDITY_EXPIRED;",
-                      "if (end == INT64_MIN) return VALIDITY_EXPIRED;"),
-    "renew_creates": ("backends/mem/store.c", "one holder", "rule 5: a renewal creates what is gone",
-                      "    int64_t left = -1;\n",
-                      "    int64_t left = -1;\n    struct entry *made = NULL;\n"
-                      "    if (ttl_ms && !by_grant(named, ours) && (made = new_entry(ours->request, 0))) {\n"
-                      "        made->token = ours->token;\n        list_append(&named->holders, made, link);\n    }\n"),
-    "owner_reused": ("core/lock.c", "held is held", "rule 6: each attempt of a client has the same owner value",
-                     "random_bytes(l->request.owner, sizeof l->request.owner);\n    *ret = l;",
-                     "memcpy(l->request.owner, &l->client, sizeof l->client);\n    *ret = l;"),
-    "no_undo": ("core/lock.c", "woken when free", "rule 6: nothing is undone",
-                "if (!l->granted && !l->needs_cleanup) return true;", "if (!l->granted) return true;"),
-    "loss_untold": ("core/event_queue.c", "loss is told", "rule 7: a loss makes no event",
-                    "l->loss_waits = true;\n    enqueue_locked(l);", ""),
-    "joined": ("core/lock.c", "loss is told", "rule 7: a lock that joins a lease does not bring its deadline",
-               "    event_add_deadline_locked(c, lock_valid_until(l));\n", ""),
-    "late_yes": ("core/lease.c", "lost for good", "rule 7: a renewal that comes behind the deadline makes a lost lock held again",
-                 "return validity_next_action(validity, client_now(c)) == VALIDITY_EXPIRED;", "return !c && !validity;"),
-    "no_local_queue": ("core/local_queue.c", "local order", "rule 8: all threads of a client go to the service",
-                       "return n->active == 0 || (l->request.shared && !n->exclusive);", "return n && l;"),
-    "local_wake": ("core/local_queue.c", "calls end", "rule 8: the next of the local queue is not woken",
-                   "lock_wake_locked(next);", "(void)next;"),
-    "lost_wake": ("core/notifier.c", "woken when free", "rule 9: what the hub says is not passed on",
-                  "else lock_wake_locked(l);", "else (void)l;"),
-    "nobody_listens": ("core/notifier.c", "woken when free", "notifier.c: whoever listened goes on, and nobody listens in its place",
-                       "if (c->listener) eventfd_write(c->listener->wake_fd, 1);", ";"),
+# `invariant` names the check in world.c that must detect the bug.
+Mutant = namedtuple("Mutant", "source invariant bug original replacement")
+
+EACH_FAILED_RENEWAL = "if (result != OP_OK) for (int i = 0; i < batch->n; i++) "
+
+MUTANTS = {
+    "grant_timed_from_reply": Mutant(
+        source="core/lock.c",
+        invariant="held is held",
+        bug="a grant's deadline counts from the reply instead of the request",
+        original="lock->last_sent_ns, lock->grant.remaining_ms)",
+        replacement="client_now(lock->client), lock->grant.remaining_ms)",
+    ),
+    "renewal_timed_from_reply": Mutant(
+        source="core/lease.c",
+        invariant="held is held",
+        bug="a renewal's deadline counts from the reply instead of the request",
+        original="batch.result[i], batch.sent_ns,",
+        replacement="batch.result[i], client_now(client),",
+    ),
+    "failed_renewal_rejected": Mutant(
+        source="core/lease.c",
+        invariant="true loss",
+        bug="a renewal without a reply counts as rejected",
+        original=EACH_FAILED_RENEWAL + "batch->result[i] = OP_INDETERMINATE;",
+        replacement=EACH_FAILED_RENEWAL + "batch->result[i] = OP_REJECTED;",
+    ),
+    "failed_renewal_confirmed": Mutant(
+        source="core/lease.c",
+        invariant="held is held",
+        bug="a renewal without a reply counts as confirmed",
+        original=EACH_FAILED_RENEWAL + "batch->result[i] = OP_INDETERMINATE;",
+        replacement=EACH_FAILED_RENEWAL + "{ batch->result[i] = OP_OK;\n"
+        "batch->remaining_ms[i] = batch->backend_leases[i]->ttl_ms; }",
+    ),
+    "indeterminate_acquire_ignored": Mutant(
+        source="core/lock.c",
+        invariant="nothing left",
+        bug="an acquire without a reply is assumed to have had no effect",
+        original="if (result == OP_INDETERMINATE && code == PAWL_OK) {",
+        replacement="if (0) {",
+    ),
+    "no_margin": Mutant(
+        source="core/validity.c",
+        invariant="held is held",
+        bug="the deadline has no safety margin",
+        original="clock_after_ms(sent_ns, remaining_ms) - validity->margin_ns",
+        replacement="clock_after_ms(sent_ns, remaining_ms)",
+    ),
+    "renewal_after_deadline": Mutant(
+        source="core/validity.c",
+        invariant="lost for good",
+        bug="renewals continue after the deadline",
+        original="if (deadline_ns == INT64_MIN || now_ns >= deadline_ns)",
+        replacement="if (deadline_ns == INT64_MIN)",
+    ),
+    "renewal_recreates_grant": Mutant(
+        source="backends/mem/store.c",
+        invariant="one holder",
+        bug="a renewal recreates an expired grant",
+        original="int64_t remaining_ms = -1;",
+        replacement="int64_t remaining_ms = -1; struct store_entry *entry = NULL;\n"
+        "if (ttl_ms && !find_by_grant(lock, grant)) entry = new_entry(grant->request, 0);\n"
+        "if (entry) { entry->token = grant->token; list_append(&lock->holders, entry, link); }",
+    ),
+    "owner_reused": Mutant(
+        source="core/lock.c",
+        invariant="held is held",
+        bug="all attempts of a client use the same owner ID",
+        original="random_bytes(lock->request.owner, sizeof lock->request.owner); *ret = lock;",
+        replacement="memcpy(lock->request.owner, &lock->client, sizeof lock->client); *ret = lock;",
+    ),
+    "no_cancel": Mutant(
+        source="core/lock.c",
+        invariant="woken when free",
+        bug="an abandoned attempt is not cancelled",
+        original="if (!lock->granted && !lock->needs_cleanup) return true;",
+        replacement="if (!lock->granted) return true;",
+    ),
+    "no_loss_event": Mutant(
+        source="core/event_queue.c",
+        invariant="loss is told",
+        bug="a lost lock produces no event",
+        original="lock->loss_pending = true; event_enqueue_locked(lock);",
+        replacement="",
+    ),
+    "no_deadline_timer": Mutant(
+        source="core/lock.c",
+        invariant="loss is told",
+        bug="a lock that joins a shared lease does not arm the deadline timer",
+        original="event_add_deadline_locked(client, lock_valid_until(lock));",
+        replacement="",
+    ),
+    "late_renewal_revives": Mutant(
+        source="core/lease.c",
+        invariant="lost for good",
+        bug="a renewal confirmed after the deadline revives a lost lock",
+        original="return validity_next_action(validity, client_now(client)) == VALIDITY_EXPIRED;",
+        replacement="return !client && !validity;",
+    ),
+    "no_local_queue": Mutant(
+        source="core/local_queue.c",
+        invariant="local order",
+        bug="threads of one client bypass the local queue",
+        original="return queue->n_admitted == 0 || (lock->request.shared && !queue->exclusive);",
+        replacement="return queue && lock;",
+    ),
+    "no_local_wake": Mutant(
+        source="core/local_queue.c",
+        invariant="calls end",
+        bug="the next lock in the local queue is not woken",
+        original="lock_wake_locked(next);",
+        replacement="(void)next;",
+    ),
+    "notification_dropped": Mutant(
+        source="core/notifier.c",
+        invariant="woken when free",
+        bug="a notification does not wake its waiter",
+        original="else lock_wake_locked(lock);",
+        replacement="else (void)lock;",
+    ),
+    "no_listener_handoff": Mutant(
+        source="core/notifier.c",
+        invariant="woken when free",
+        bug="no thread takes over the notification channel when the listener leaves",
+        original="if (client->listener) eventfd_write(client->listener->wake_fd, 1);",
+        replacement=";",
+    ),
 }
 
 if sys.argv[1] == "--list":
-    for name, (source, law, rule, _, _) in CORES.items():
-        print(f"{name};{source};{law};{rule}")
+    for name, mutant in MUTANTS.items():
+        print(f"{name};{mutant.source};{mutant.invariant};{mutant.bug}")
     sys.exit(0)
 
 name, source, output = sys.argv[1:]
-*_, original, replacement = CORES[name]
-pattern = r"\s*".join(map(re.escape, re.findall(r"\w+|\S", original)))
+mutant = MUTANTS[name]
+pattern = r"\s*".join(map(re.escape, re.findall(r"\w+|\S", mutant.original)))
 with open(source) as file:
-    mutant, matches = re.subn(pattern, lambda _: replacement.strip(), file.read())
+    text, matches = re.subn(pattern, lambda _: mutant.replacement, file.read())
 if matches != 1:
-    sys.exit(f"broken.py: {name}: expected 1 match in {source}, found {matches}: {original}")
+    sys.exit(f"broken.py: {name}: expected 1 match in {source}, found {matches}: {mutant.original}")
 with open(output, "w") as file:
-    file.write(mutant)
+    file.write(text)

@@ -86,11 +86,11 @@ static void test_who_may_lift(void **data) {
                 {NOW + 3653 * TOKEN_DAY_US, NULL},
                 {NOW + 3653 * TOKEN_DAY_US + 1, "is more than ten years ahead of this clock"},
                 {TOKEN_MAX, "9007199254740991 is more than ten years ahead of this clock"},
-                {TOKEN_MAX + 1, "a token is a number from 1 to 9007199254740991"},
-                {INT64_MAX, "a token is a number from 1 to 9007199254740991"},
-                {0, "a token is a number from 1 to 9007199254740991"},
-                {-1, "a token is a number from 1 to 9007199254740991"},
-                {INT64_MIN, "a token is a number from 1 to 9007199254740991"}};
+                {TOKEN_MAX + 1, "a token must be a number from 1 to 9007199254740991"},
+                {INT64_MAX, "a token must be a number from 1 to 9007199254740991"},
+                {0, "a token must be a number from 1 to 9007199254740991"},
+                {-1, "a token must be a number from 1 to 9007199254740991"},
+                {INT64_MIN, "a token must be a number from 1 to 9007199254740991"}};
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         pawl_error error = PAWL_ERROR_INIT;
         assert_int_equal(token_check_advance(rows[i].to, NOW, &error),

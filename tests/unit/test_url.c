@@ -116,7 +116,7 @@ static void test_refused(void **data) {
     refused("redis://h: 1", "port");
     refused("redis://h:123456789012345678901", "port");
     refused("redis://[::1", "']'");
-    refused("redis://[::1]x", "behind ']'");
+    refused("redis://[::1]x", "after ']'");
     refused("redlock://a,,c", "host 2 of the list is empty");
     refused("redlock://,b,c", "host 1 of the list is empty");
     refused("etcd://a,b,", "host 3 of the list is empty");
@@ -127,15 +127,15 @@ static void test_refused(void **data) {
     refused("file:/a%2", "%XX in the path");
     refused("redis://a%:b@h", "%XX in the user");
     refused("redis://a:b%@h", "%XX in the user");
-    refused("redis://:p@w@h", "url redis://:***@h: character 11 of it, a raw '@' in the user or "
-                              "password: write it as %40");
+    refused("redis://:p@w@h", "url redis://:***@h: character 11 is an unescaped '@' in the user or "
+                              "password; write it as %40");
     refused("redis://ana:p#w@h/1",
-            "character 14 of it, a raw '#' in the user or password: write it as %23");
+            "character 14 is an unescaped '#' in the user or password; write it as %23");
     refused("redis://:p/w@h/1",
-            "character 11 of it, a raw '/' in the user or password: write it as %2F");
+            "character 11 is an unescaped '/' in the user or password; write it as %2F");
     refused("redis://:p?w@h/1",
-            "character 11 of it, a raw '?' in the user or password: write it as %3F");
-    refused("postgresql://ana:p@w@h/db", "raw '@'");
+            "character 11 is an unescaped '?' in the user or password; write it as %3F");
+    refused("postgresql://ana:p@w@h/db", "unescaped '@'");
     refused("mem:?=x", "key=value");
     refused("mem:?a=1&&b=2", "key=value");
     refused("mem:?a=%", "key=value");
@@ -188,7 +188,7 @@ static void test_hosts_with_a_password_each(void **data) {
         char where[60];
         int code = url_parse(rows[i].text, &url, &error);
         const char *told = url ? url->redacted : error.message;
-        snprintf(where, sizeof where, "with character %d of it another user or password begins",
+        snprintf(where, sizeof where, "a second user or password starts at character %d;",
                  rows[i].character);
         if (strstr(told, "SECRET")) fail_msg("%s: the secret is shown: %s", rows[i].text, told);
         if (rows[i].character && (code != PAWL_EINVALID || !strstr(told, where)))

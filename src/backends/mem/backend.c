@@ -1,10 +1,7 @@
-/* backend.c: the backend "mem:": a service inside this process, for tests and demos. Clients that
- * name the same store
- * ("mem:NAME") meet in it.
+/* The mem backend, an in-process lock service for tests and demos. Clients that open the same
+ * "mem:NAME" share a store, and one mutex protects all stores.
  *
- * The one thing to know: the one mutex here belongs to the service, not to the sessions. Stores
- * live as long as the process, so that their tokens never fall; a forked child begins without any.
- */
+ * Stores are never freed, so their tokens never decrease. A forked child starts with no stores. */
 #include "backends/mem/mem.h"
 #include "backends/mem/store.h"
 #include "base/list.h"
@@ -19,14 +16,15 @@
 
 int64_t (*mem_clock)(void) = clock_now_ns;
 
-typedef unsigned char owner_value[16];
+typedef unsigned char owner_id[16];
 
 struct backend {
     struct store *store;
-    int wake_fd;        /* -1: the hub is not open */
-    owner_value *woken; /* not yet told through hub_io */
-    size_t n_woken, size_woken;
-    bool missed; /* some could not be noted: wake everybody */
+    int wake_fd;     /* -1 while the notification channel is closed */
+    owner_id *woken; /* notifications that have not been read */
+    size_t n_woken;
+    size_t woken_capacity;
+    bool missed; /* a notification was dropped, so wake all waiters */
 };
 
 struct backend_conn {
@@ -39,7 +37,9 @@ static LIST_OF(store) stores;
 static void unlock(pthread_mutex_t **held) {
     pthread_mutex_unlock(*held);
 }
-#define LOCKED                                                                                     \
+
+/* Holds the mutex until the end of the enclosing block. */
+#define LOCK_STORES                                                                                \
     __attribute__((cleanup(unlock), unused)) pthread_mutex_t *held = &mutex;                       \
     pthread_mutex_lock(held)
 
@@ -48,13 +48,13 @@ static void after_fork_in_child(void) {
     list_reset(&stores);
 }
 
-static void watch_forks(void) {
+static void register_fork_handler(void) {
     pthread_atfork(NULL, NULL, after_fork_in_child);
 }
 
 /* --- open --- */
 
-static struct store *find_store(const char *name) {
+static struct store *find_or_create_store(const char *name) {
     struct store *store = list_first(&stores);
     while (store && strcmp(store->name, name) != 0)
         store = list_next(store, link);
@@ -70,16 +70,18 @@ static enum op_result mem_open(const struct url *url, struct backend **ret, pawl
                   url->redacted);
         return OP_FAILED;
     }
+
     if (url_reject_unknown_params(url, error)) return OP_FAILED;
-    pthread_once(&once, watch_forks);
+    pthread_once(&once, register_fork_handler);
     struct backend *backend = calloc(1, sizeof *backend);
-    LOCKED;
-    struct store *store = backend ? find_store(url->path) : NULL;
+    LOCK_STORES;
+    struct store *store = backend ? find_or_create_store(url->path) : NULL;
     if (!store) {
         free(backend);
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return OP_FAILED;
     }
+
     *backend = (struct backend){.store = store, .wake_fd = -1};
     *ret = backend;
     return OP_OK;
@@ -90,15 +92,15 @@ static void close_notifier(struct backend *backend) {
     backend->wake_fd = -1;
     free(backend->woken);
     backend->woken = NULL;
-    backend->n_woken = backend->size_woken = 0;
+    backend->n_woken = backend->woken_capacity = 0;
 }
 
 static void mem_notify_close(struct backend *backend, bool forked) {
-    if (forked) { /* the stores that we came with are not this process's */
+    if (forked) { /* the store belongs to the parent */
         close_notifier(backend);
         return;
     }
-    LOCKED;
+    LOCK_STORES;
     if (backend->wake_fd >= 0) store_remove_listener(backend->store, backend);
     close_notifier(backend);
 }
@@ -121,30 +123,34 @@ static enum op_result mem_connect(struct backend *backend, struct deadline deadl
     return OP_OK;
 }
 
-static void mem_drop(struct backend_conn *conn, bool forked) {
+static void mem_disconnect(struct backend_conn *conn, bool forked) {
     (void)forked;
     free(conn);
 }
 
 static int mem_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max) {
-    (void)conn, (void)grant, (void)ret, (void)max;
+    (void)conn;
+    (void)grant;
+    (void)ret;
+    (void)max;
     return 0;
 }
 
-/* --- the hub --- */
+/* --- notifications --- */
 
 /* Called by the store, with the mutex held. */
-static void note_wake(void *listener, const unsigned char owner[16]) {
+static void queue_notification(void *listener, const unsigned char owner[16]) {
     struct backend *backend = listener;
-    if (backend->n_woken == backend->size_woken) {
-        size_t size = backend->size_woken ? 2 * backend->size_woken : 16;
-        owner_value *more = realloc(backend->woken, size * sizeof *more);
-        if (more) {
-            backend->woken = more;
-            backend->size_woken = size;
+    if (backend->n_woken == backend->woken_capacity) {
+        size_t size = backend->woken_capacity ? 2 * backend->woken_capacity : 16;
+        owner_id *grown = realloc(backend->woken, size * sizeof *grown);
+        if (grown) {
+            backend->woken = grown;
+            backend->woken_capacity = size;
         }
     }
-    if (backend->n_woken < backend->size_woken)
+
+    if (backend->n_woken < backend->woken_capacity)
         memcpy(backend->woken[backend->n_woken++], owner, 16);
     else
         backend->missed = true;
@@ -154,11 +160,10 @@ static void note_wake(void *listener, const unsigned char owner[16]) {
 static enum op_result mem_notify_open(struct backend *backend, struct deadline deadline,
                                       pawl_error *error) {
     (void)deadline;
-    LOCKED;
+    LOCK_STORES;
     if (backend->wake_fd < 0) backend->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     if (backend->wake_fd >= 0) return OP_OK;
-    error_errno(error, PAWL_EINTERNAL, "mem",
-                "cannot make the descriptor by which waiters are woken");
+    error_errno(error, PAWL_EINTERNAL, "mem", "cannot create the notification descriptor");
     return OP_FAILED;
 }
 
@@ -169,20 +174,21 @@ static int mem_notify_fd(struct backend *backend) {
 static enum op_result mem_notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
                                       pawl_error *error) {
     (void)error;
-    owner_value *woken;
+    owner_id *woken;
     size_t n;
     bool missed;
     {
-        LOCKED;
+        LOCK_STORES;
         eventfd_t count;
         if (backend->wake_fd >= 0) (void)!eventfd_read(backend->wake_fd, &count);
         woken = backend->woken;
         n = backend->n_woken;
         missed = backend->missed;
         backend->woken = NULL;
-        backend->n_woken = backend->size_woken = 0;
+        backend->n_woken = backend->woken_capacity = 0;
         backend->missed = false;
     }
+
     for (size_t i = 0; i < n; i++)
         wake(woken[i], data);
     if (missed) wake(NULL, data);
@@ -190,33 +196,36 @@ static enum op_result mem_notify_read(struct backend *backend, notify_wake_fn *w
     return OP_OK;
 }
 
-/* --- questions: all answer at once --- */
+/* --- lock operations --- */
 
 static enum op_result mem_acquire(struct backend_conn *conn, struct lock_request *request,
                                   bool queue, struct deadline deadline, struct lock_grant *ret,
                                   struct lock_busy_info *ret_busy, pawl_error *error) {
     (void)deadline;
     struct backend *backend = conn->backend;
-    LOCKED;
+    LOCK_STORES;
     return store_acquire(backend->store, request, queue, backend->wake_fd >= 0 ? backend : NULL,
-                         note_wake, mem_clock(), ret, ret_busy, error);
+                         queue_notification, mem_clock(), ret, ret_busy, error);
 }
 
 static enum op_result mem_cancel(struct backend_conn *conn, struct lock_request *request,
                                  struct deadline deadline, pawl_error *error) {
-    (void)deadline, (void)error;
-    LOCKED;
-    return store_cancel(conn->backend->store, request, note_wake, mem_clock()) ? OP_OK
-                                                                               : OP_REJECTED;
+    (void)deadline;
+    (void)error;
+    LOCK_STORES;
+    return store_cancel(conn->backend->store, request, queue_notification, mem_clock())
+               ? OP_OK
+               : OP_REJECTED;
 }
 
 static enum op_result mem_release(struct backend_conn *conn, struct lock_grant *const grants[],
                                   int n, struct deadline deadline, enum op_result ret[],
                                   pawl_error *error) {
-    (void)deadline, (void)error;
-    LOCKED;
+    (void)deadline;
+    (void)error;
+    LOCK_STORES;
     for (int i = 0; i < n; i++)
-        ret[i] = store_release(conn->backend->store, grants[i], note_wake, mem_clock())
+        ret[i] = store_release(conn->backend->store, grants[i], queue_notification, mem_clock())
                      ? OP_OK
                      : OP_REJECTED;
     return OP_OK;
@@ -225,52 +234,60 @@ static enum op_result mem_release(struct backend_conn *conn, struct lock_grant *
 static enum op_result mem_renew(struct backend_conn *conn, struct backend_lease *const leases[],
                                 int n, struct deadline deadline, enum op_result ret[],
                                 int64_t ret_remaining_ms[], pawl_error *error) {
-    (void)deadline, (void)error;
-    LOCKED;
+    (void)deadline;
+    (void)error;
+    LOCK_STORES;
+
     for (int i = 0; i < n; i++) {
-        int64_t left = store_renew(conn->backend->store, leases[i]->grant, leases[i]->ttl_ms,
-                                   note_wake, mem_clock());
-        ret[i] = left >= 0 ? OP_OK : OP_REJECTED;
-        if (left >= 0) ret_remaining_ms[i] = left;
+        int64_t remaining_ms = store_renew(conn->backend->store, leases[i]->grant,
+                                           leases[i]->ttl_ms, queue_notification, mem_clock());
+        ret[i] = remaining_ms >= 0 ? OP_OK : OP_REJECTED;
+        if (remaining_ms >= 0) ret_remaining_ms[i] = remaining_ms;
     }
     return OP_OK;
 }
 
 static enum op_result mem_verify(struct backend_conn *conn, const struct lock_grant *grant,
                                  struct deadline deadline, pawl_error *error) {
-    (void)deadline, (void)error;
-    LOCKED;
-    return store_renew(conn->backend->store, grant, 0, note_wake, mem_clock()) >= 0 ? OP_OK
-                                                                                    : OP_REJECTED;
+    (void)deadline;
+    (void)error;
+    LOCK_STORES;
+    return store_renew(conn->backend->store, grant, 0, queue_notification, mem_clock()) >= 0
+               ? OP_OK
+               : OP_REJECTED;
 }
 
 static enum op_result mem_break(struct backend_conn *conn, const struct lock_request *request,
                                 bool immediate, struct deadline deadline, struct break_result *ret,
                                 pawl_error *error) {
     (void)deadline;
-    LOCKED;
-    return store_break(conn->backend->store, request, immediate, note_wake, mem_clock(), ret,
-                       error);
+    LOCK_STORES;
+    return store_break(conn->backend->store, request, immediate, queue_notification, mem_clock(),
+                       ret, error);
 }
 
-static void mem_end(struct lock_grant *grant, bool forked) {
-    (void)grant, (void)forked;
+static void mem_free_grant(struct lock_grant *grant, bool forked) {
+    (void)grant;
+    (void)forked;
 }
 
-static enum op_result mem_records(struct backend_conn *conn, const char *name, lock_record_fn *each,
-                                  void *data, struct deadline deadline, pawl_error *error) {
+static enum op_result mem_list(struct backend_conn *conn, const char *name,
+                               lock_record_fn *callback, void *data, struct deadline deadline,
+                               pawl_error *error) {
     (void)deadline;
     struct lock_record *list;
     int n;
     {
-        LOCKED;
-        list = store_records(conn->backend->store, name, note_wake, mem_clock(), &n);
+        LOCK_STORES;
+        list = store_records(conn->backend->store, name, queue_notification, mem_clock(), &n);
     }
+
     if (n < 0) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return OP_FAILED;
     }
-    for (int i = 0; i < n && each(&list[i], data); i++)
+
+    for (int i = 0; i < n && callback(&list[i], data); i++)
         continue;
     store_free_records(list, n);
     return OP_OK;
@@ -279,8 +296,9 @@ static enum op_result mem_records(struct backend_conn *conn, const char *name, l
 static enum op_result mem_tokens(struct backend_conn *conn, bool advance, uint64_t to,
                                  struct deadline deadline, struct token_info *ret,
                                  pawl_error *error) {
-    (void)deadline, (void)error;
-    LOCKED;
+    (void)deadline;
+    (void)error;
+    LOCK_STORES;
     struct token_state *state = &conn->backend->store->tokens;
     int64_t now_us = clock_wall_us();
     if (advance) token_advance(state, now_us, to);
@@ -303,15 +321,15 @@ const struct backend_ops mem_backend = {
     .open = mem_open,
     .close = mem_close,
     .connect = mem_connect,
-    .disconnect = mem_drop,
+    .disconnect = mem_disconnect,
     .fds = mem_fds,
     .acquire = mem_acquire,
     .cancel = mem_cancel,
     .release = mem_release,
     .renew = mem_renew,
     .verify = mem_verify,
-    .free_grant = mem_end,
-    .list = mem_records,
+    .free_grant = mem_free_grant,
+    .list = mem_list,
     .break_lock = mem_break,
     .tokens = mem_tokens,
     .notify_open = mem_notify_open,

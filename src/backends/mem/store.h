@@ -1,58 +1,61 @@
-/* store.h: the service behind "mem:": names, their holders, and a queue of waiters in order.
+/* The in-memory lock table, with holders and a FIFO queue for each name.
  *
- * The one thing to know: nothing runs here by itself. Each question first settles its name: holders
- * whose time is over go, and the waiters who could be granted now (one exclusive, or all shared
- * ones at the head) get a turn: they are woken and have STORE_CLAIM_MS to ask again. Who does not
- * come loses the turn and his place. Nobody passes a waiter who has a turn.
+ * There is no timer. Each operation first removes the expired holders of its lock. It then gives a
+ * turn to the waiters at the head of the queue that could be granted the lock. They are woken, and
+ * must retry within STORE_TURN_MS or leave the queue. No request overtakes a waiter that has a
+ * turn.
  *
- * Not locked: the caller holds one mutex round every call. Times are nanoseconds of the service's
- * clock. */
+ * The caller must serialize all calls. Times come from mem_clock. */
 #ifndef PAWL_BACKENDS_MEM_STORE_H
 #define PAWL_BACKENDS_MEM_STORE_H
 #include "backend.h"
 #include "base/list.h"
 #include "base/token.h"
 
-#define STORE_CLAIM_MS 500
+#define STORE_TURN_MS 500
 
-struct entry; /* a holder or a waiter */
-struct named; /* a name that somebody holds or waits for */
+struct store_entry; /* a holder or a waiter */
+struct store_lock;  /* a lock with at least one holder or waiter */
 
-typedef LIST_OF(named) named_list;
+typedef LIST_OF(store_lock) store_lock_list;
 
 #define STORE_BUCKETS 1024
 struct store {
     LIST_LINK(store) link;
     char *name;
     struct token_state tokens;
-    named_list buckets[STORE_BUCKETS];
+    store_lock_list buckets[STORE_BUCKETS];
 };
 
-/* Tells the listener of a waiter that `owner` should ask again. */
+/* Notifies a listener that the waiter `owner` should retry. */
 typedef void store_wake(void *listener, const unsigned char owner[16]);
 
-/* NULL: out of memory. */
+/* Returns NULL if memory is exhausted. */
 struct store *store_new(const char *name, int64_t wall_us);
 
-/* As backend.h says of take. listener NULL: the waiter cannot be woken and is asked to look often.
- */
+/* Implements backend_ops.acquire. A waiter without a listener has to poll. */
 enum op_result store_acquire(struct store *, const struct lock_request *, bool queue,
                              void *listener, store_wake *, int64_t now_ns, struct lock_grant *ret,
                              struct lock_busy_info *ret_busy, pawl_error *);
-/* Whether there was anything. */
+
+/* These return whether an entry was removed. */
 bool store_cancel(struct store *, const struct lock_request *, store_wake *, int64_t now_ns);
 bool store_release(struct store *, const struct lock_grant *, store_wake *, int64_t now_ns);
-/* The holder's time left after it, in ms; negative: not held by this grant. ttl_ms 0 changes
- * nothing. */
+
+/* Returns the grant's remaining time in milliseconds, or -1 if it is gone. A ttl of 0 only reads
+ * it. */
 int64_t store_renew(struct store *, const struct lock_grant *, int64_t ttl_ms, store_wake *,
                     int64_t now_ns);
-/* As backend.h says of evict. */
+
+/* Implements backend_ops.break_lock. */
 enum op_result store_break(struct store *, const struct lock_request *, bool immediate,
                            store_wake *, int64_t now_ns, struct break_result *ret, pawl_error *);
-/* Waiters of this listener are no longer woken. */
+
+/* Stops notifications to `listener`. */
 void store_remove_listener(struct store *, const void *listener);
-/* Copies of the records of a name, or of all; free each with store_free_records. NULL with *ret_n
- * 0: none, -1: no memory. */
+
+/* Returns the records of one lock, or of all locks if `name` is NULL. Free them with
+ * store_free_records. Sets *ret_n to their number, or to -1 if memory is exhausted. */
 struct lock_record *store_records(struct store *, const char *name, store_wake *, int64_t now_ns,
                                   int *ret_n);
 void store_free_records(struct lock_record *, int n);

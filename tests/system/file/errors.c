@@ -1,5 +1,5 @@
 /* errors.c: what the backend must not lock, must not write, and must name: links, pipes, strangers'
- * files, content that is not pawl's, directories where anybody may remove files, mounts that hang,
+ * files, content that is not pawl's, directories where any user can remove files, mounts that hang,
  * full disks. */
 #include "backends/file/path.h"
 #include "os/clock.h"
@@ -165,7 +165,7 @@ static void directories(void **state) {
     write_file(in_dir("file"), "", 0);
     assert_int_equal(place_code(in_dir("file"), false, "Not a directory"), PAWL_EDENIED);
     assert_int_equal(chmod(dir, 0777), 0);
-    assert_int_equal(place_code(dir, false, "anybody may remove files"), PAWL_EUNSAFE);
+    assert_int_equal(place_code(dir, false, "any user can remove files"), PAWL_EUNSAFE);
     assert_int_equal(chmod(dir, 0700), 0);
     /* the default is made, with its parents */
     assert_int_equal(place_code(in_dir("a/b/c"), true, ""), PAWL_OK);

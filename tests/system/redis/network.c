@@ -228,7 +228,7 @@ static void test_a_ttl_shorter_than_the_round_trip(void **state) {
     proxy_delay(proxy, PROXY_TO_CLIENT, 200);
     for (int i = 0; i < 2; i++) {
         assert_int_equal(take(far, "n", i * 5000, &lock), PAWL_EUNREACHABLE);
-        if (!strstr(error.message, "granted too late: the answer took ") ||
+        if (!strstr(error.message, "granted too late: the reply took ") ||
             !strstr(error.message, "use a larger ttl"))
             fail_msg("%s", error.message);
     }

@@ -203,9 +203,9 @@ static void test_too_late(void **state) {
     result("ttl of 1000 ms");
     result("margin");
     result("use a larger ttl");
-    const char *took = strstr(error.message, "the answer took ");
+    const char *took = strstr(error.message, "the reply took ");
     assert_non_null(took);
-    assert_in_range(atoi(took + strlen("the answer took ")), 1020, 60000);
+    assert_in_range(atoi(took + strlen("the reply took ")), 1020, 60000);
     for (int i = 0; i < N; i++)
         proxy_delay(ways[i], PROXY_TO_CLIENT, 0);
     pawl_close(a);
