@@ -13,7 +13,7 @@
 
 struct scan {
     const char *text;
-    bool *hidden; /* one flag per byte of text; NULL if only `found` is wanted */
+    bool *hidden; /* one flag per byte of text; NULL if only `found` is needed */
     bool found;
 };
 
@@ -66,7 +66,8 @@ static const char *read_key(const char *at, char key[KEY_SIZE]) {
     return *at == '=' ? at + 1 : NULL;
 }
 
-/* The keys that count outside a URL too. The list is exact: "reset-password=7" is a lock name. */
+/* These keys are secret even outside a URL. They must match exactly, because "reset-password=7" is
+ * a valid lock name. */
 static bool is_password_key(const char *key) {
     static const char *const names[] = {"password",   "passwd",      "pwd",
                                         "pgpassword", "sslpassword", "sentinel-password"};
@@ -83,8 +84,8 @@ bool redact_is_secret_key(const char *key) {
     return is_password_key(key) || strcasecmp(key, "pass") == 0 || strcasecmp(key, "auth") == 0;
 }
 
-/* Tells a parameter from the rest of an unescaped password. A parameter that is not listed still
- * works, but it is hidden when it follows a password, and its value must spell '@' as %40. */
+/* Distinguishes a parameter from the rest of an unescaped password. A parameter that is not listed
+ * still works, but it is hidden when it follows a password, and its value must spell '@' as %40. */
 static bool starts_with_parameter(const char *at) {
     static const char *const prefixes[] = {
         "application_name",

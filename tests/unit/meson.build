@@ -1,5 +1,5 @@
-# No root, no network, no server. The leaf helpers come with base_dep, what is inside the core with
-# internal_dep.
+# Unit tests need no root access and no server. Tests of base/ and os/ link base_dep, and tests of
+# the core link internal_dep.
 unit_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
 subdir('pawl')
 subdir('guard')

@@ -1,5 +1,4 @@
-/* Error texts: bounded by what the caller has room for, errno kept, and copied between builds whose
- * structs differ in size. */
+/* Tests of formatting, truncating and copying a pawl_error. */
 #include "base/error.h"
 #include "pawl_guard.h"
 #include <errno.h>
@@ -9,23 +8,24 @@
 #include <string.h>
 #include <cmocka.h>
 
-static void test_set(void **data) {
+static void test_set_fills_fields_and_preserves_errno(void **data) {
     (void)data;
     pawl_error error = PAWL_ERROR_INIT;
     errno = ENOENT;
     assert_int_equal(error_set(&error, PAWL_EBUSY, "h:1", "%s is %d", "x", 7), PAWL_EBUSY);
     assert_int_equal(errno, ENOENT);
     assert_int_equal(error.code, PAWL_EBUSY);
-    assert_int_equal(error.sys_errno, 0); /* it was about something else */
+    assert_int_equal(error.sys_errno, 0); /* only error_errno records errno */
     assert_string_equal(error.node, "h:1");
     assert_string_equal(error.message, "x is 7");
+
     error_set(&error, PAWL_ELOST, NULL, "y");
     assert_string_equal(error.node, "");
     assert_int_equal(error_set(NULL, PAWL_ELOST, "n", "%d", 1), PAWL_ELOST);
     assert_int_equal(error_errno(NULL, PAWL_ELOST, "n", "%d", 1), PAWL_ELOST);
 }
 
-static void test_errno(void **data) {
+static void test_errno_description_is_appended(void **data) {
     (void)data;
     pawl_error error = PAWL_ERROR_INIT;
     errno = EACCES;
@@ -36,26 +36,27 @@ static void test_errno(void **data) {
     assert_int_equal(errno, EACCES);
 }
 
-static void test_too_long(void **data) {
+static void test_long_text_is_truncated(void **data) {
     (void)data;
     struct {
         pawl_error error;
-        char guard[16];
-    } both = {PAWL_ERROR_INIT, "untouched"};
-    char longer[2000];
-    memset(longer, 'x', sizeof longer - 1);
-    longer[sizeof longer - 1] = 0;
+        char canary[16];
+    } padded = {PAWL_ERROR_INIT, "untouched"};
+    char long_text[2000];
+    memset(long_text, 'x', sizeof long_text - 1);
+    long_text[sizeof long_text - 1] = 0;
     errno = EIO;
-    error_errno(&both.error, PAWL_EINTERNAL, longer, "%s", longer);
-    assert_int_equal(strlen(both.error.message), sizeof both.error.message - 1);
-    assert_int_equal(strlen(both.error.node), sizeof both.error.node - 1);
-    longer[sizeof both.error.message - 4] = 0; /* no room for all of strerror */
-    error_errno(&both.error, PAWL_EINTERNAL, "", "%s", longer);
-    assert_int_equal(strlen(both.error.message), sizeof both.error.message - 1);
-    assert_string_equal(both.guard, "untouched");
+    error_errno(&padded.error, PAWL_EINTERNAL, long_text, "%s", long_text);
+    assert_int_equal(strlen(padded.error.message), sizeof padded.error.message - 1);
+    assert_int_equal(strlen(padded.error.node), sizeof padded.error.node - 1);
+
+    long_text[sizeof padded.error.message - 4] = 0; /* the errno description fits only partly */
+    error_errno(&padded.error, PAWL_EINTERNAL, "", "%s", long_text);
+    assert_int_equal(strlen(padded.error.message), sizeof padded.error.message - 1);
+    assert_string_equal(padded.canary, "untouched");
 }
 
-static void test_a_shorter_struct(void **data) {
+static void test_smaller_struct_is_not_overrun(void **data) {
     (void)data;
     pawl_error shorter;
     size_t size = offsetof(pawl_error, message) + 8;
@@ -64,10 +65,12 @@ static void test_a_shorter_struct(void **data) {
     error_set(&shorter, PAWL_EINVALID, "node", "%s", "a long text");
     assert_int_equal(shorter.size, size);
     assert_string_equal(shorter.node, "node");
-    assert_memory_equal(shorter.message, "a long t!!", 10); /* nothing behind what the caller has */
+
+    /* Bytes past the declared size are unchanged. */
+    assert_memory_equal(shorter.message, "a long t!!", 10);
 }
 
-static void test_copy_between_sizes(void **data) {
+static void test_copy_respects_both_struct_sizes(void **data) {
     (void)data;
     struct {
         pawl_error error;
@@ -81,23 +84,25 @@ static void test_copy_between_sizes(void **data) {
     assert_int_equal(big.error.size, sizeof big);
     assert_int_equal(big.error.code, PAWL_EDENIED);
     assert_string_equal(big.error.message, "no");
-    assert_int_equal(big.newer_field[0], 0x5a); /* of a newer caller: left alone */
+    assert_int_equal(big.newer_field[0], 0x5a); /* unknown fields are unchanged */
     error_set(&big.error, PAWL_EBUSY, "m", "yes");
     error_copy(&small, &big.error);
     assert_int_equal(small.size, sizeof small);
     assert_string_equal(small.message, "yes");
+
     error_copy(NULL, &small);
     error_copy(&small, &small);
     assert_string_equal(small.message, "yes");
 }
 
-static void test_every_code_has_a_text(void **data) {
+static void test_every_code_has_a_distinct_description(void **data) {
     (void)data;
     for (int code = PAWL_OK; code <= PAWL_EINTERNAL; code++) {
         assert_string_not_equal(pawl_strerror(code), "unknown code");
         for (int other = PAWL_OK; other < code; other++)
             assert_string_not_equal(pawl_strerror(code), pawl_strerror(other));
     }
+
     assert_string_equal(pawl_strerror(PAWL_GSTALE), "stale token");
     assert_string_equal(pawl_strerror(PAWL_GNOTOKEN), "no token");
     assert_string_equal(pawl_strerror(PAWL_GNOTOKEN + 1), "unknown code");
@@ -107,12 +112,12 @@ static void test_every_code_has_a_text(void **data) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_set),
-        cmocka_unit_test(test_errno),
-        cmocka_unit_test(test_too_long),
-        cmocka_unit_test(test_a_shorter_struct),
-        cmocka_unit_test(test_copy_between_sizes),
-        cmocka_unit_test(test_every_code_has_a_text),
+        cmocka_unit_test(test_set_fills_fields_and_preserves_errno),
+        cmocka_unit_test(test_errno_description_is_appended),
+        cmocka_unit_test(test_long_text_is_truncated),
+        cmocka_unit_test(test_smaller_struct_is_not_overrun),
+        cmocka_unit_test(test_copy_respects_both_struct_sizes),
+        cmocka_unit_test(test_every_code_has_a_distinct_description),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,4 +1,5 @@
-/* The two containers of the core against plain models of themselves. */
+/* Applies random operations to the heap and the map, and compares the results with a linear
+ * search. */
 #include "base/heap.h"
 #include "base/map.h"
 #include "os/random.h"
@@ -8,15 +9,16 @@
 #include <string.h>
 #include <cmocka.h>
 
-#define N 300
+#define N_ITEMS 300
 
-static void test_heap_gives_the_earliest(void **data) {
+static void test_heap_returns_the_earliest_node(void **data) {
     (void)data;
     struct heap heap = {0};
-    static struct heap_node nodes[N];
+    static struct heap_node nodes[N_ITEMS];
     memset(nodes, 0, sizeof nodes);
+
     for (int step = 0; step < 20000; step++) {
-        struct heap_node *node = &nodes[random_between(0, N - 1)];
+        struct heap_node *node = &nodes[random_between(0, N_ITEMS - 1)];
         if (random_between(0, 2) == 0)
             heap_remove(&heap, node);
         else {
@@ -25,7 +27,7 @@ static void test_heap_gives_the_earliest(void **data) {
         }
         int64_t earliest = INT64_MAX;
         size_t n = 0;
-        for (int i = 0; i < N; i++) {
+        for (int i = 0; i < N_ITEMS; i++) {
             if (nodes[i].index == 0) continue;
             n++;
             assert_ptr_equal(heap.nodes[nodes[i].index - 1], &nodes[i]);
@@ -43,45 +45,47 @@ static void test_heap_gives_the_earliest(void **data) {
 struct entry {
     struct map_node node;
     int key;
-    int in;
+    int in_map;
 };
 
-static void test_map_finds_what_is_there(void **data) {
+static void test_map_finds_all_nodes_with_a_hash(void **data) {
     (void)data;
     struct map map = {0};
-    static struct entry entries[N];
+    static struct entry entries[N_ITEMS];
     memset(entries, 0, sizeof entries);
     assert_null(map_find(&map, 1));
-    map_remove(&map, &entries[0].node); /* of an empty map */
+
+    map_remove(&map, &entries[0].node); /* removing from an empty map is allowed */
     for (int step = 0; step < 20000; step++) {
-        int i = (int)random_between(0, N - 1);
-        struct entry *e = &entries[i];
-        e->key = i % 50; /* six entries share each hash */
-        uint64_t hash = map_hash(&e->key, sizeof e->key);
-        if (e->in) {
-            map_remove(&map, &e->node);
-            map_remove(&map, &e->node); /* twice is allowed */
+        int i = (int)random_between(0, N_ITEMS - 1);
+        struct entry *entry = &entries[i];
+        entry->key = i % 50; /* six entries share each hash */
+        uint64_t hash = map_hash(&entry->key, sizeof entry->key);
+        if (entry->in_map) {
+            map_remove(&map, &entry->node);
+            map_remove(&map, &entry->node); /* removing twice is allowed */
         } else {
             assert_true(map_reserve(&map));
-            map_add(&map, &e->node, hash);
+            map_add(&map, &entry->node, hash);
         }
-        e->in = !e->in;
-        size_t wanted = 0, found = 0;
-        for (int k = 0; k < N; k++)
-            wanted += entries[k].in && k % 50 == e->key;
+        entry->in_map = !entry->in_map;
+        size_t expected = 0;
+        size_t found = 0;
+        for (int k = 0; k < N_ITEMS; k++)
+            expected += entries[k].in_map && k % 50 == entry->key;
         for (struct map_node *node = map_find(&map, hash); node; node = map_next(node)) {
-            assert_int_equal(((struct entry *)(void *)node)->key, e->key);
+            assert_int_equal(((struct entry *)(void *)node)->key, entry->key);
             found++;
         }
-        assert_int_equal(found, wanted);
+        assert_int_equal(found, expected);
     }
     map_free(&map);
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_heap_gives_the_earliest),
-        cmocka_unit_test(test_map_finds_what_is_there),
+        cmocka_unit_test(test_heap_returns_the_earliest_node),
+        cmocka_unit_test(test_map_finds_all_nodes_with_a_hash),
     };
     return cmocka_run_group_tests_name("heap_map", tests, NULL, NULL);
 }

@@ -59,12 +59,14 @@ static void acquire(void) {
 
 static enum op_result verify_times_out(struct backend_conn *conn, const struct lock_grant *grant,
                                        struct deadline deadline, pawl_error *error) {
-    (void)conn, (void)grant, (void)deadline;
+    (void)conn;
+    (void)grant;
+    (void)deadline;
     error_set(error, PAWL_EUNREACHABLE, NULL, "timed out");
     return OP_INDETERMINATE;
 }
 
-static void verify_reports_expiry_when_the_server_is_unreachable(void **state) {
+static void test_verify_reports_expiry_when_the_server_is_unreachable(void **state) {
     (void)state;
     acquire();
     backend.verify = verify_times_out;
@@ -75,7 +77,7 @@ static void verify_reports_expiry_when_the_server_is_unreachable(void **state) {
     assert_int_equal(pawl_verify(lock, 0, NULL), PAWL_ELOST);
 }
 
-static void release_reports_expiry_before_the_worker_notices(void **state) {
+static void test_release_reports_expiry_before_the_worker_notices(void **state) {
     (void)state;
     for (int wait_ms = 10000; wait_ms >= 0; wait_ms -= 10000) {
         acquire();
@@ -94,11 +96,12 @@ static enum op_result renew_then_pause(struct backend_conn *conn,
 }
 
 static void assert_still_lost(const pawl_event *event, const char *name, void *data) {
-    (void)name, (void)data;
+    (void)name;
+    (void)data;
     if (event->type == PAWL_EVENT_RENEWED) assert_int_equal(pawl_check(lock), PAWL_ELOST);
 }
 
-static void paused_renewal_does_not_revive_a_lost_lock(void **state) {
+static void test_paused_renewal_does_not_revive_a_lost_lock(void **state) {
     (void)state;
     acquire();
     struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
@@ -115,12 +118,14 @@ static void paused_renewal_does_not_revive_a_lost_lock(void **state) {
 
 static enum op_result connect_is_denied(struct backend *handle, struct deadline deadline,
                                         struct backend_conn **conn, pawl_error *error) {
-    (void)handle, (void)deadline, (void)conn;
+    (void)handle;
+    (void)deadline;
+    (void)conn;
     error_set(error, PAWL_EDENIED, NULL, "wrong password");
     return OP_FAILED;
 }
 
-static void result_does_not_depend_on_the_error_argument(void **state) {
+static void test_result_does_not_depend_on_the_error_argument(void **state) {
     (void)state;
     pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
@@ -138,10 +143,10 @@ static void result_does_not_depend_on_the_error_argument(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        TEST(verify_reports_expiry_when_the_server_is_unreachable),
-        TEST(release_reports_expiry_before_the_worker_notices),
-        TEST(paused_renewal_does_not_revive_a_lost_lock),
-        TEST(result_does_not_depend_on_the_error_argument),
+        TEST(test_verify_reports_expiry_when_the_server_is_unreachable),
+        TEST(test_release_reports_expiry_before_the_worker_notices),
+        TEST(test_paused_renewal_does_not_revive_a_lost_lock),
+        TEST(test_result_does_not_depend_on_the_error_argument),
     };
     return cmocka_run_group_tests_name("loss", tests, NULL, NULL);
 }

@@ -1,4 +1,4 @@
-/* Owner values differ, also across fork; jitter keeps its bounds and reaches both of them. */
+/* Tests of random bytes, random ranges and hexadecimal encoding. */
 #include "os/random.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -9,60 +9,70 @@
 #include <unistd.h>
 #include <cmocka.h>
 
-static void test_bytes(void **data) {
+static void test_bytes_fill_the_whole_buffer(void **data) {
     (void)data;
-    unsigned char a[300], b[300], none[1] = {7};
-    memset(a, 0, sizeof a);
-    random_bytes(a, sizeof a);
-    random_bytes(b, sizeof b);
-    assert_memory_not_equal(a, b, sizeof a);
-    bool tail = false; /* getrandom may give less than asked for */
-    for (size_t i = 256; i < sizeof a; i++)
-        tail |= a[i] != 0;
-    assert_true(tail);
+    unsigned char first[300];
+    unsigned char second[300];
+    unsigned char none[1] = {7};
+    memset(first, 0, sizeof first);
+    random_bytes(first, sizeof first);
+    random_bytes(second, sizeof second);
+    assert_memory_not_equal(first, second, sizeof first);
+
+    bool tail_filled = false; /* getrandom may stop after 256 bytes */
+    for (size_t i = 256; i < sizeof first; i++)
+        tail_filled |= first[i] != 0;
+    assert_true(tail_filled);
+
     random_bytes(none, 0);
     assert_int_equal(none[0], 7);
 }
 
-static void test_between(void **data) {
+static void test_range_is_inclusive_and_uniform(void **data) {
     (void)data;
-    int seen[5] = {0};
+    int counts[5] = {0};
     for (int i = 0; i < 5000; i++) {
         int64_t n = random_between(-2, 2);
         assert_true(n >= -2 && n <= 2);
-        seen[n + 2]++;
+        counts[n + 2]++;
     }
-    /* 1000 expected, 28 deviation */
+
+    /* The expected count is 1000, with a standard deviation of 28. */
     for (int i = 0; i < 5; i++)
-        assert_true(seen[i] > 700 && seen[i] < 1300);
+        assert_true(counts[i] > 700 && counts[i] < 1300);
     assert_int_equal(random_between(9, 9), 9);
     assert_int_equal(random_between(9, 3), 9);
+
     for (int i = 0; i < 100; i++)
         assert_true(random_between(0, INT64_MAX) >= 0);
 }
 
-static void test_a_fork_does_not_repeat_its_parent(void **data) {
+static void test_forked_child_gets_a_different_sequence(void **data) {
     (void)data;
-    int64_t mine[8], its[8];
-    int ends[2];
-    random_between(0, 1); /* seeded before the fork */
-    assert_int_equal(pipe(ends), 0);
+    int64_t parent_values[8];
+    int64_t child_values[8];
+    int pipe_fds[2];
+    random_between(0, 1); /* initializes the generator before the fork */
+    assert_int_equal(pipe(pipe_fds), 0);
+
     pid_t child = fork();
     if (child == 0) {
         for (int i = 0; i < 8; i++)
-            its[i] = random_between(0, INT64_MAX);
-        _exit(write(ends[1], its, sizeof its) == sizeof its ? 0 : 1);
+            child_values[i] = random_between(0, INT64_MAX);
+        _exit(write(pipe_fds[1], child_values, sizeof child_values) == sizeof child_values ? 0 : 1);
     }
+
     for (int i = 0; i < 8; i++)
-        mine[i] = random_between(0, INT64_MAX);
-    assert_int_equal(read(ends[0], its, sizeof its), sizeof its);
-    assert_memory_not_equal(mine, its, sizeof its);
+        parent_values[i] = random_between(0, INT64_MAX);
+    assert_int_equal(read(pipe_fds[0], child_values, sizeof child_values), sizeof child_values);
+    assert_memory_not_equal(parent_values, child_values, sizeof child_values);
     assert_int_equal(waitpid(child, NULL, 0), child);
-    close(ends[0]);
-    close(ends[1]);
+
+    close(pipe_fds[0]);
+    close(pipe_fds[1]);
 }
 
-static void test_hex(void **data) {
+static void test_hex_uses_two_lowercase_digits_per_byte(void **data) {
     (void)data;
     char text[7];
     hex_encode((const unsigned char[]){0x00, 0xff, 0xa5}, 3, text);
@@ -73,10 +83,10 @@ static void test_hex(void **data) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_bytes),
-        cmocka_unit_test(test_between),
-        cmocka_unit_test(test_a_fork_does_not_repeat_its_parent),
-        cmocka_unit_test(test_hex),
+        cmocka_unit_test(test_bytes_fill_the_whole_buffer),
+        cmocka_unit_test(test_range_is_inclusive_and_uniform),
+        cmocka_unit_test(test_forked_child_gets_a_different_sequence),
+        cmocka_unit_test(test_hex_uses_two_lowercase_digits_per_byte),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,5 +1,4 @@
-/* Which backend serves a scheme, and what is said of a module that is missing, foreign or damaged.
- */
+/* Tests of finding backends and loading modules. */
 #include "api/registry.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -8,16 +7,17 @@
 #include <string.h>
 #include <cmocka.h>
 
-static void test_built_in(void **data) {
+static void test_builtin_backends_are_found(void **data) {
     (void)data;
-    const struct backend_ops *file = NULL, *mem = NULL;
+    const struct backend_ops *file = NULL;
+    const struct backend_ops *mem = NULL;
     assert_int_equal(registry_find_backend("file", &file, NULL), PAWL_OK);
     assert_int_equal(registry_find_backend("mem", &mem, NULL), PAWL_OK);
     assert_string_equal(file->caps.scheme, "file");
     assert_string_equal(mem->caps.scheme, "mem");
 }
 
-static void test_unknown_scheme(void **data) {
+static void test_unknown_scheme_error_lists_the_backends(void **data) {
     (void)data;
     static const char *const schemes[] = {"", "fil", "files", "FILE", "redi", "http", "fake"};
     for (size_t i = 0; i < sizeof schemes / sizeof *schemes; i++) {
@@ -32,24 +32,28 @@ static void test_unknown_scheme(void **data) {
     }
 }
 
-static void test_list(void **data) {
+static void test_list_names_each_backend_once(void **data) {
     (void)data;
-    char list[128], small[6] = "?????";
+    char list[128];
+    char small[6] = "?????";
     registry_list_schemes(list, sizeof list);
     assert_int_equal(strncmp(list, "file mem", 8), 0);
+
     const char *first = strstr(list, "redis");
-    /* a module is listed once, whatever its schemes */
+    /* A module with several schemes is listed only once. */
     assert_true(!first || !strstr(first + 1, "redis"));
+
     registry_list_schemes(small, sizeof small);
     assert_string_equal(small, "file");
 }
 
-static void test_a_good_module(void **data) {
+static void test_symbols_are_loaded_from_a_valid_module(void **data) {
     (void)data;
     void *symbol = NULL;
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(registry_load_symbol("fake", MODULE_BACKEND_SYMBOL, &symbol, &error), PAWL_OK);
     assert_string_equal((*(const struct backend_ops *const *)symbol)->caps.scheme, "fake");
+
     symbol = NULL;
     assert_int_equal(registry_load_symbol("fake", "nothing_here", &symbol, &error),
                      PAWL_EUNSUPPORTED);
@@ -57,7 +61,7 @@ static void test_a_good_module(void **data) {
     assert_null(symbol);
 }
 
-static void test_bad_modules(void **data) {
+static void test_missing_or_incompatible_modules_are_rejected(void **data) {
     (void)data;
     static const char *const pairs[][2] = {
         {"nosuch", "no module 'nosuch'"},
@@ -65,22 +69,25 @@ static void test_bad_modules(void **data) {
         {"bare", "another version"},
         {"broken", "cannot load"},
     };
+
     for (size_t i = 0; i < sizeof pairs / sizeof *pairs; i++) {
         void *symbol = NULL;
         pawl_error error = PAWL_ERROR_INIT;
         assert_int_equal(registry_load_symbol(pairs[i][0], MODULE_BACKEND_SYMBOL, &symbol, &error),
                          PAWL_EUNSUPPORTED);
         if (!strstr(error.message, pairs[i][1]))
-            fail_msg("'%s' does not say '%s'", error.message, pairs[i][1]);
+            fail_msg("'%s' does not contain '%s'", error.message, pairs[i][1]);
         assert_null(symbol);
     }
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_built_in),    cmocka_unit_test(test_unknown_scheme),
-        cmocka_unit_test(test_list),        cmocka_unit_test(test_a_good_module),
-        cmocka_unit_test(test_bad_modules),
+        cmocka_unit_test(test_builtin_backends_are_found),
+        cmocka_unit_test(test_unknown_scheme_error_lists_the_backends),
+        cmocka_unit_test(test_list_names_each_backend_once),
+        cmocka_unit_test(test_symbols_are_loaded_from_a_valid_module),
+        cmocka_unit_test(test_missing_or_incompatible_modules_are_rejected),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

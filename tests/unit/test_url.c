@@ -1,5 +1,4 @@
-/* URLs: every form of the table in README, what is refused and by which words, and that no text
- * ever shows a secret. */
+/* Tests of parsing, escaping and redacting URLs. */
 #include "base/url.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -9,33 +8,35 @@
 #include <string.h>
 #include <cmocka.h>
 
-static struct url *parsed(const char *text) {
+static struct url *must_parse(const char *text) {
     struct url *url = NULL;
     pawl_error error = PAWL_ERROR_INIT;
     if (url_parse(text, &url, &error) != PAWL_OK) fail_msg("%s: %s", text, error.message);
     return url;
 }
 
-static void refused(const char *text, const char *why) {
+static void assert_rejected(const char *text, const char *expected) {
     struct url *url = NULL;
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(url_parse(text, &url, &error), PAWL_EINVALID);
     assert_int_equal(error.code, PAWL_EINVALID);
     assert_null(url);
-    if (!strstr(error.message, why))
-        fail_msg("%s: '%s' does not say '%s'", text, error.message, why);
+    if (!strstr(error.message, expected))
+        fail_msg("%s: '%s' does not contain '%s'", text, error.message, expected);
 }
 
-static void test_file_forms(void **data) {
+static void test_file_urls_have_a_path_and_no_host(void **data) {
     (void)data;
     static const struct {
-        const char *text, *path;
+        const char *text;
+        const char *path;
     } forms[] = {
         {"file:", ""},           {"file:/srv/locks", "/srv/locks"}, {"file:locks", "locks"},
         {"file:a%20b", "a b"},   {"file:/a,b@c:d", "/a,b@c:d"},     {"file:///srv", "srv"},
         {"file:/x?mode=0", "/x"}};
+
     for (size_t i = 0; i < sizeof forms / sizeof *forms; i++) {
-        struct url *url = parsed(forms[i].text);
+        struct url *url = must_parse(forms[i].text);
         assert_string_equal(url->scheme, "file");
         assert_string_equal(url->path, forms[i].path);
         assert_string_equal(url->rest, forms[i].text + 5);
@@ -46,9 +47,9 @@ static void test_file_forms(void **data) {
     }
 }
 
-static void test_hosts(void **data) {
+static void test_credentials_hosts_and_ports_are_parsed(void **data) {
     (void)data;
-    struct url *url = parsed(
+    struct url *url = must_parse(
         "redis+sentinel://ana:s%40cret@h1:26379,[::1]:7000,h3/mymaster/2?prefix=a%3Ab:&ttl=5s");
     assert_string_equal(url->scheme, "redis+sentinel");
     assert_string_equal(url->user, "ana");
@@ -70,26 +71,26 @@ static void test_hosts(void **data) {
     assert_int_equal(url_reject_unknown_params(url, &error), PAWL_OK);
     url_free(url);
 
-    url = parsed("redis://:pw@[fe80::1]/0");
+    url = must_parse("redis://:pw@[fe80::1]/0");
     assert_null(url->user);
     assert_string_equal(url->password, "pw");
     assert_string_equal(url->hosts[0].host, "fe80::1");
     assert_int_equal(url->hosts[0].port, 0);
     url_free(url);
 
-    url = parsed("redis://u:@h");
+    url = must_parse("redis://u:@h");
     assert_string_equal(url->password, "");
     url_free(url);
 
-    url = parsed("etcd://h:65535");
+    url = must_parse("etcd://h:65535");
     assert_int_equal(url->hosts[0].port, 65535);
     assert_string_equal(url->path, "");
     url_free(url);
 }
 
-static void test_parameters(void **data) {
+static void test_parameters_are_decoded(void **data) {
     (void)data;
-    struct url *url = parsed("mem:?a&b=&c=%3d%26&d=x=y&");
+    struct url *url = must_parse("mem:?a&b=&c=%3d%26&d=x=y&");
     assert_int_equal(url->n_params, 4);
     assert_string_equal(url_param(url, "a"), "");
     assert_string_equal(url_param(url, "b"), "");
@@ -99,53 +100,54 @@ static void test_parameters(void **data) {
     url_free(url);
 }
 
-static void test_refused(void **data) {
+static void test_malformed_urls_are_rejected(void **data) {
     (void)data;
-    refused("", "no scheme");
-    refused("nightly", "no scheme");
-    refused("/srv/locks", "no scheme");
-    refused(":x", "no scheme");
-    refused("1file:x", "no scheme");
-    refused("10.0.0.5:6379", "no scheme");
-    refused("re dis://h", "no scheme");
-    refused("redis://h:0", "port");
-    refused("redis://h:65536", "port");
-    refused("redis://h:", "port");
-    refused("redis://h:6379x", "port");
-    refused("redis://h:+1", "port");
-    refused("redis://h: 1", "port");
-    refused("redis://h:123456789012345678901", "port");
-    refused("redis://[::1", "']'");
-    refused("redis://[::1]x", "after ']'");
-    refused("redlock://a,,c", "host 2 of the list is empty");
-    refused("redlock://,b,c", "host 1 of the list is empty");
-    refused("etcd://a,b,", "host 3 of the list is empty");
-    refused("redis+sentinel://u:p@a,:26379/m", "host 2 of the list is empty");
-    refused("redis://h%zz", "%XX");
-    refused("redis://h%0", "%XX");
-    refused("redis://h%00", "%XX");
-    refused("file:/a%2", "%XX in the path");
-    refused("redis://a%:b@h", "%XX in the user");
-    refused("redis://a:b%@h", "%XX in the user");
-    refused("redis://:p@w@h", "url redis://:***@h: character 11 is an unescaped '@' in the user or "
-                              "password; write it as %40");
-    refused("redis://ana:p#w@h/1",
-            "character 14 is an unescaped '#' in the user or password; write it as %23");
-    refused("redis://:p/w@h/1",
-            "character 11 is an unescaped '/' in the user or password; write it as %2F");
-    refused("redis://:p?w@h/1",
-            "character 11 is an unescaped '?' in the user or password; write it as %3F");
-    refused("postgresql://ana:p@w@h/db", "unescaped '@'");
-    refused("mem:?=x", "key=value");
-    refused("mem:?a=1&&b=2", "key=value");
-    refused("mem:?a=%", "key=value");
-    refused("mem:?a=1&a=2", "'a' is given twice");
-    refused("mem:?a=1&%61=2", "'a' is given twice");
+    assert_rejected("", "no scheme");
+    assert_rejected("nightly", "no scheme");
+    assert_rejected("/srv/locks", "no scheme");
+    assert_rejected(":x", "no scheme");
+    assert_rejected("1file:x", "no scheme");
+    assert_rejected("10.0.0.5:6379", "no scheme");
+    assert_rejected("re dis://h", "no scheme");
+    assert_rejected("redis://h:0", "port");
+    assert_rejected("redis://h:65536", "port");
+    assert_rejected("redis://h:", "port");
+    assert_rejected("redis://h:6379x", "port");
+    assert_rejected("redis://h:+1", "port");
+    assert_rejected("redis://h: 1", "port");
+    assert_rejected("redis://h:123456789012345678901", "port");
+    assert_rejected("redis://[::1", "']'");
+    assert_rejected("redis://[::1]x", "after ']'");
+    assert_rejected("redlock://a,,c", "host 2 of the list is empty");
+    assert_rejected("redlock://,b,c", "host 1 of the list is empty");
+    assert_rejected("etcd://a,b,", "host 3 of the list is empty");
+    assert_rejected("redis+sentinel://u:p@a,:26379/m", "host 2 of the list is empty");
+    assert_rejected("redis://h%zz", "%XX");
+    assert_rejected("redis://h%0", "%XX");
+    assert_rejected("redis://h%00", "%XX");
+    assert_rejected("file:/a%2", "%XX in the path");
+    assert_rejected("redis://a%:b@h", "%XX in the user");
+    assert_rejected("redis://a:b%@h", "%XX in the user");
+    assert_rejected("redis://:p@w@h",
+                    "url redis://:***@h: character 11 is an unescaped '@' in the user or "
+                    "password; write it as %40");
+    assert_rejected("redis://ana:p#w@h/1",
+                    "character 14 is an unescaped '#' in the user or password; write it as %23");
+    assert_rejected("redis://:p/w@h/1",
+                    "character 11 is an unescaped '/' in the user or password; write it as %2F");
+    assert_rejected("redis://:p?w@h/1",
+                    "character 11 is an unescaped '?' in the user or password; write it as %3F");
+    assert_rejected("postgresql://ana:p@w@h/db", "unescaped '@'");
+    assert_rejected("mem:?=x", "key=value");
+    assert_rejected("mem:?a=1&&b=2", "key=value");
+    assert_rejected("mem:?a=%", "key=value");
+    assert_rejected("mem:?a=1&a=2", "'a' is given twice");
+    assert_rejected("mem:?a=1&%61=2", "'a' is given twice");
 }
 
-/* A user and password of one host only, wherever it stands. The character is where the last of them
- * begins. */
-static void test_hosts_with_a_password_each(void **data) {
+/* `character` is the position at which the last credentials start. With 0, only redaction is
+ * checked. */
+static void test_per_host_credentials_are_rejected(void **data) {
     (void)data;
     static const struct {
         const char *text;
@@ -182,23 +184,23 @@ static void test_hosts_with_a_password_each(void **data) {
                 {"redis+sentinel://a:26379,u:SECRET@b/m", 26},
                 {"etcd://a,u:SECRET@b", 10},
                 {"postgresql://a,u:SECRET@b/db", 16}};
+
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
         struct url *url = NULL;
         pawl_error error = PAWL_ERROR_INIT;
-        char where[60];
+        char expected[60];
         int code = url_parse(rows[i].text, &url, &error);
-        const char *told = url ? url->redacted : error.message;
-        snprintf(where, sizeof where, "a second user or password starts at character %d;",
+        const char *output = url ? url->redacted : error.message;
+        snprintf(expected, sizeof expected, "a second user or password starts at character %d;",
                  rows[i].character);
-        if (strstr(told, "SECRET")) fail_msg("%s: the secret is shown: %s", rows[i].text, told);
-        if (rows[i].character && (code != PAWL_EINVALID || !strstr(told, where)))
-            fail_msg("%s: '%s' does not say '%s'", rows[i].text, told, where);
+        if (strstr(output, "SECRET")) fail_msg("%s: the secret is shown: %s", rows[i].text, output);
+        if (rows[i].character && (code != PAWL_EINVALID || !strstr(output, expected)))
+            fail_msg("%s: '%s' does not contain '%s'", rows[i].text, output, expected);
         url_free(url);
     }
 }
 
-/* Before the first host, and for all. */
-static void test_one_password_for_all_hosts(void **data) {
+static void test_leading_credentials_apply_to_all_hosts(void **data) {
     (void)data;
     static const char *const rows[][3] = {
         {"redlock://u:p@a,b,c", "u", "p"},           {"redlock://:p@a:1,b:2,c:3", NULL, "p"},
@@ -207,8 +209,9 @@ static void test_one_password_for_all_hosts(void **data) {
         {"redlock://u%3Av:p@a,b,c", "u:v", "p"},     {"redlock://u@a,b,c", "u", NULL},
         {"redlock://u:p@[::1]:1,[::2],c", "u", "p"},
     };
+
     for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        struct url *url = parsed(rows[i][0]);
+        struct url *url = must_parse(rows[i][0]);
         assert_int_equal(url->n_hosts, 3);
         assert_int_equal(url->user != NULL, rows[i][1] != NULL);
         assert_int_equal(url->password != NULL, rows[i][2] != NULL);
@@ -221,9 +224,9 @@ static void test_one_password_for_all_hosts(void **data) {
 static const char *const with_secret[] = {
     "redis://ana:SECRET@h",
     "redis://:SECRET@h:1,h2:2/0?prefix=x",
-    "redis://:SECRET@@h",    /* a raw @: refused, but not shown */
-    "redis://:a/SECRET@h/0", /* raw slash in a password: refused, but not shown */
-    "redis://:a?SECRET@h/0", /* raw question mark in a password */
+    "redis://:SECRET@@h",    /* unescaped '@' in the password */
+    "redis://:a/SECRET@h/0", /* unescaped '/' in the password */
+    "redis://:a?SECRET@h/0", /* unescaped '?' in the password */
     "redis://ana:a?SECRET@h/0?b=c",
     "redis://:SECRET%@h",
     "redis://u%3ASECRET@h",
@@ -272,7 +275,7 @@ static void test_no_secret_is_shown(void **data) {
     }
 }
 
-static void test_shown_keeps_the_rest(void **data) {
+static void test_redaction_changes_only_secrets(void **data) {
     (void)data;
     static const char *const pairs[][2] = {
         {"redis://ana:x@h:1/0?a=b", "redis://ana:***@h:1/0?a=b"},
@@ -289,35 +292,40 @@ static void test_shown_keeps_the_rest(void **data) {
         {"file:/a:b@c", "file:/a:b@c"},
         {"file:", "file:"},
     };
+
     for (size_t i = 0; i < sizeof pairs / sizeof *pairs; i++) {
-        struct url *url = parsed(pairs[i][0]);
+        struct url *url = must_parse(pairs[i][0]);
         assert_string_equal(url->redacted, pairs[i][1]);
         url_free(url);
     }
 }
 
-static void test_escape(void **data) {
+static void test_escape_appends_all_or_nothing(void **data) {
     (void)data;
     char text[16] = "";
     assert_true(url_escape(text, sizeof text, "a-b/\xc3\xa9", 6, "-"));
     assert_string_equal(text, "a-b%2F%C3%A9");
-    assert_false(url_escape(text, sizeof text, "xyz%", 4, "")); /* nothing of it is appended */
+    assert_false(url_escape(text, sizeof text, "xyz%", 4, "")); /* does not fit */
     assert_string_equal(text, "a-b%2F%C3%A9");
     assert_true(url_escape(text, sizeof text, "xyz", 3, ""));
     assert_string_equal(text, "a-b%2F%C3%A9xyz"); /* exactly full */
     assert_false(url_escape(text, sizeof text, "x", 1, ""));
+
     char nul[8] = "";
     assert_true(url_escape(nul, sizeof nul, "a\0b", 3, "-"));
     assert_string_equal(nul, "a%00b");
 }
 
-static void test_escape_and_parse_agree(void **data) {
+static void test_escaped_bytes_round_trip(void **data) {
     (void)data;
-    char text[2048] = "k=", raw[256];
+    char text[2048] = "k=";
+    char raw[256];
+
     for (int i = 1; i < 256; i++)
         raw[i - 1] = (char)i;
     raw[255] = 0;
     assert_true(url_escape(text, sizeof text, raw, 255, "-_."));
+
     struct url_param *params;
     size_t n;
     assert_int_equal(url_parse_params(text, &params, &n), PAWL_OK);
@@ -326,8 +334,7 @@ static void test_escape_and_parse_agree(void **data) {
     url_free_params(params, n);
 }
 
-/* Whatever was mistyped, a password is not repeated. */
-static void test_mistyped_secrets_are_not_shown(void **data) {
+static void test_mistyped_urls_do_not_leak_passwords(void **data) {
     (void)data;
     static const char *const texts[] = {
         "redis:/:s3cr3t@host",
@@ -337,6 +344,7 @@ static void test_mistyped_secrets_are_not_shown(void **data) {
         "postgresql:host=h password=s3cr3t",
         "redis//:s3cr3t@host?password=s3cr3t",
     };
+
     for (size_t i = 0; i < sizeof texts / sizeof *texts; i++) {
         struct url *url = NULL;
         pawl_error error = PAWL_ERROR_INIT;
@@ -350,17 +358,17 @@ static void test_mistyped_secrets_are_not_shown(void **data) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_file_forms),
-        cmocka_unit_test(test_hosts),
-        cmocka_unit_test(test_parameters),
-        cmocka_unit_test(test_refused),
-        cmocka_unit_test(test_hosts_with_a_password_each),
-        cmocka_unit_test(test_one_password_for_all_hosts),
+        cmocka_unit_test(test_file_urls_have_a_path_and_no_host),
+        cmocka_unit_test(test_credentials_hosts_and_ports_are_parsed),
+        cmocka_unit_test(test_parameters_are_decoded),
+        cmocka_unit_test(test_malformed_urls_are_rejected),
+        cmocka_unit_test(test_per_host_credentials_are_rejected),
+        cmocka_unit_test(test_leading_credentials_apply_to_all_hosts),
         cmocka_unit_test(test_no_secret_is_shown),
-        cmocka_unit_test(test_shown_keeps_the_rest),
-        cmocka_unit_test(test_escape),
-        cmocka_unit_test(test_escape_and_parse_agree),
-        cmocka_unit_test(test_mistyped_secrets_are_not_shown),
+        cmocka_unit_test(test_redaction_changes_only_secrets),
+        cmocka_unit_test(test_escape_appends_all_or_nothing),
+        cmocka_unit_test(test_escaped_bytes_round_trip),
+        cmocka_unit_test(test_mistyped_urls_do_not_leak_passwords),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

@@ -1,5 +1,4 @@
-/* The state machine of a held lock: its deadline follows confirmed answers only, and nobody sleeps
- * through it. */
+/* Tests of lease deadlines and renewal scheduling. */
 #include "core/validity.h"
 #include "os/clock.h"
 #include "os/random.h"
@@ -9,18 +8,18 @@
 #include <cmocka.h>
 
 #define MS NS_PER_MS
-#define T (INT64_C(1000) * NS_PER_S)
+#define START_NS (INT64_C(1000) * NS_PER_S)
 
-static struct validity started(int64_t ttl_ms, int64_t margin_ms, int64_t remaining_ms) {
+static struct validity confirmed_lease(int64_t ttl_ms, int64_t margin_ms, int64_t remaining_ms) {
     struct validity validity;
     validity_init(&validity, ttl_ms, margin_ms);
-    /* not before the first answer */
-    assert_int_equal(validity_next_action(&validity, T), VALIDITY_EXPIRED);
-    assert_false(validity_confirm(&validity, T, remaining_ms));
+    /* A lease is invalid until its first confirmation. */
+    assert_int_equal(validity_next_action(&validity, START_NS), VALIDITY_EXPIRED);
+    assert_false(validity_confirm(&validity, START_NS, remaining_ms));
     return validity;
 }
 
-static void test_margin(void **data) {
+static void test_default_margin_scales_with_the_ttl(void **data) {
     (void)data;
     struct validity validity;
     validity_init(&validity, 15000, 0);
@@ -31,94 +30,102 @@ static void test_margin(void **data) {
     assert_int_equal(validity.margin_ns, 700 * MS);
 }
 
-static void test_only_one_value_is_without_end(void **data) {
+static void test_only_minus_one_means_unlimited(void **data) {
     (void)data;
-    struct validity validity = started(3000, 100, -1);
+    struct validity validity = confirmed_lease(3000, 100, -1);
     assert_int_equal(validity.valid_until_ns, VALIDITY_UNLIMITED);
-    validity = started(3000, 100, -2); /* a rounding, or nonsense: never a false held */
-    assert_int_equal(validity_next_action(&validity, T), VALIDITY_EXPIRED);
+    validity = confirmed_lease(3000, 100, -2); /* other negative values mean expired */
+    assert_int_equal(validity_next_action(&validity, START_NS), VALIDITY_EXPIRED);
 }
 
 static void test_deadline_counts_from_the_send_time(void **data) {
     (void)data;
-    struct validity validity = started(3000, 100, 3000);
-    assert_int_equal(validity.valid_until_ns, T + 2900 * MS);
-    assert_int_equal(validity.next_ns, T + 1000 * MS);
-    assert_int_equal(validity_next_action(&validity, T + 999 * MS), VALIDITY_WAIT);
-    assert_int_equal(validity_next_action(&validity, T + 1000 * MS), VALIDITY_RENEW);
-    assert_int_equal(validity_next_action(&validity, T + 2900 * MS - 1), VALIDITY_RENEW);
-    assert_int_equal(validity_next_action(&validity, T + 2900 * MS), VALIDITY_EXPIRED);
+    struct validity validity = confirmed_lease(3000, 100, 3000);
+    assert_int_equal(validity.valid_until_ns, START_NS + 2900 * MS);
+    assert_int_equal(validity.next_ns, START_NS + 1000 * MS);
+    assert_int_equal(validity_next_action(&validity, START_NS + 999 * MS), VALIDITY_WAIT);
+    assert_int_equal(validity_next_action(&validity, START_NS + 1000 * MS), VALIDITY_RENEW);
+    assert_int_equal(validity_next_action(&validity, START_NS + 2900 * MS - 1), VALIDITY_RENEW);
+    assert_int_equal(validity_next_action(&validity, START_NS + 2900 * MS), VALIDITY_EXPIRED);
 }
 
-static void test_a_repeat_counts_what_is_left(void **data) {
+static void test_deadline_uses_the_reported_remaining_time(void **data) {
     (void)data;
-    /* the service says: 1.2 s of 3 s are left */
-    struct validity validity = started(3000, 100, 1200);
-    assert_int_equal(validity.valid_until_ns, T + 1100 * MS);
-    assert_int_equal(validity.next_ns, T); /* more than a third is gone: at once */
-    validity = started(3000, 100, 50);
-    assert_int_equal(validity_next_action(&validity, T), VALIDITY_EXPIRED); /* nothing usable */
+    /* The reply reports that 1.2 s of the 3 s remain. */
+    struct validity validity = confirmed_lease(3000, 100, 1200);
+    assert_int_equal(validity.valid_until_ns, START_NS + 1100 * MS);
+    assert_int_equal(validity.next_ns, START_NS); /* the renewal is already due */
+    validity = confirmed_lease(3000, 100, 50);
+    /* The remaining time is less than the margin. */
+    assert_int_equal(validity_next_action(&validity, START_NS), VALIDITY_EXPIRED);
 }
 
-static void test_endless(void **data) {
+static void test_unlimited_lease_needs_no_renewal(void **data) {
     (void)data;
-    struct validity validity = started(3000, 0, -1);
+    struct validity validity = confirmed_lease(3000, 0, -1);
     assert_int_equal(validity_next_action(&validity, INT64_MAX - 1), VALIDITY_WAIT);
     validity_end(&validity);
-    assert_int_equal(validity_next_action(&validity, T), VALIDITY_EXPIRED);
+    assert_int_equal(validity_next_action(&validity, START_NS), VALIDITY_EXPIRED);
 }
 
-static void test_doubt_moves_no_deadline(void **data) {
+static void test_failed_renewal_keeps_the_deadline(void **data) {
     (void)data;
-    struct validity validity = started(3000, 100, 3000);
-    int64_t now = T + 1000 * MS, end = validity.valid_until_ns;
-    assert_true(validity_mark_degraded(&validity, now)); /* begins once */
-    int tries = 1;
+    struct validity validity = confirmed_lease(3000, 100, 3000);
+    int64_t now = START_NS + 1000 * MS;
+    int64_t end = validity.valid_until_ns;
+    assert_true(validity_mark_degraded(&validity, now)); /* true only for the first failure */
+    int attempts = 1;
+
     while (validity_next_action(&validity, now) != VALIDITY_EXPIRED) {
         now = validity.next_ns;
         if (validity_next_action(&validity, now) != VALIDITY_RENEW) break;
         assert_false(validity_mark_degraded(&validity, now));
         assert_int_equal(validity.valid_until_ns, end);
         assert_true(validity.next_ns <= end);
-        tries++;
+        attempts++;
     }
+
     assert_int_equal(now, end);
-    assert_in_range(tries, 6, 40); /* tried often, not always */
-    struct validity again = started(3000, 100, 3000);
-    validity_mark_degraded(&again, T + 1000 * MS);
-    assert_true(validity_confirm(&again, T + 1100 * MS, 3000)); /* over */
-    assert_int_equal(again.next_ns, T + 2100 * MS);
+    assert_in_range(attempts, 6, 40); /* retries are frequent, but back off */
+    struct validity recovering = confirmed_lease(3000, 100, 3000);
+    validity_mark_degraded(&recovering, START_NS + 1000 * MS);
+    assert_true(
+        validity_confirm(&recovering, START_NS + 1100 * MS, 3000)); /* reports the recovery */
+    assert_int_equal(recovering.next_ns, START_NS + 2100 * MS);
 }
 
-static void test_lost_is_final(void **data) {
+static void test_loss_is_final(void **data) {
     (void)data;
-    struct validity validity = started(3000, 100, 3000);
+    struct validity validity = confirmed_lease(3000, 100, 3000);
     validity_end(&validity);
-    assert_false(validity_mark_degraded(&validity, T));
+    assert_false(validity_mark_degraded(&validity, START_NS));
     assert_int_equal(validity.valid_until_ns, INT64_MIN);
-    assert_int_equal(validity_next_action(&validity, T), VALIDITY_EXPIRED);
+    assert_int_equal(validity_next_action(&validity, START_NS), VALIDITY_EXPIRED);
 }
 
-/* Any order of answers: the deadline is that of the last confirmed one, and there is always a next
- * time before it. */
-static void test_random_walk(void **data) {
+/* After any sequence of results, the deadline comes from the last confirmation, and the next
+ * renewal is not later than the deadline. */
+static void test_invariants_hold_for_random_results(void **data) {
     (void)data;
     for (int round = 0; round < 2000; round++) {
-        int64_t ttl = random_between(100, 20000), now = T;
-        struct validity validity = started(ttl, 0, ttl);
-        int64_t sent = T, left = ttl;
+        int64_t ttl = random_between(100, 20000);
+        int64_t now = START_NS;
+        struct validity validity = confirmed_lease(ttl, 0, ttl);
+        int64_t sent_ns = START_NS;
+        int64_t remaining_ms = ttl;
         for (int step = 0; step < 50 && validity_next_action(&validity, now) != VALIDITY_EXPIRED;
              step++) {
             now = validity.next_ns > now ? validity.next_ns : now;
             if (random_between(0, 2)) {
                 validity_mark_degraded(&validity, now);
             } else {
-                sent = now;
-                left = random_between(0, ttl);
+                sent_ns = now;
+                remaining_ms = random_between(0, ttl);
                 now += random_between(0, 50 * MS);
-                validity_confirm(&validity, sent, left);
+                validity_confirm(&validity, sent_ns, remaining_ms);
             }
-            assert_int_equal(validity.valid_until_ns, sent + left * MS - validity.margin_ns);
+            assert_int_equal(validity.valid_until_ns,
+                             sent_ns + remaining_ms * MS - validity.margin_ns);
             assert_true(validity.next_ns <= validity.valid_until_ns);
         }
     }
@@ -126,14 +133,14 @@ static void test_random_walk(void **data) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_margin),
-        cmocka_unit_test(test_only_one_value_is_without_end),
+        cmocka_unit_test(test_default_margin_scales_with_the_ttl),
+        cmocka_unit_test(test_only_minus_one_means_unlimited),
         cmocka_unit_test(test_deadline_counts_from_the_send_time),
-        cmocka_unit_test(test_a_repeat_counts_what_is_left),
-        cmocka_unit_test(test_endless),
-        cmocka_unit_test(test_doubt_moves_no_deadline),
-        cmocka_unit_test(test_lost_is_final),
-        cmocka_unit_test(test_random_walk),
+        cmocka_unit_test(test_deadline_uses_the_reported_remaining_time),
+        cmocka_unit_test(test_unlimited_lease_needs_no_renewal),
+        cmocka_unit_test(test_failed_renewal_keeps_the_deadline),
+        cmocka_unit_test(test_loss_is_final),
+        cmocka_unit_test(test_invariants_hold_for_random_results),
     };
-    return cmocka_run_group_tests_name("life", tests, NULL, NULL);
+    return cmocka_run_group_tests_name("validity", tests, NULL, NULL);
 }

@@ -1,5 +1,4 @@
-/* A module for test_module: KIND 1 is right, 2 was built for another contract, 3 says nothing of a
- * contract. */
+/* Fake modules for test_registry. KIND 1 is valid, 2 has the wrong ABI version, and 3 has none. */
 #include "module.h"
 
 static const struct backend_ops fake = {.caps = {.scheme = "fake"}};

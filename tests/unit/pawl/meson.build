@@ -1,4 +1,4 @@
-# Modules for test_module, in the place where it looks for them: pawl/ beside itself.
+# Fake modules for test_registry. The loader searches the pawl/ directory next to the executable.
 foreach name, kind : {'fake': '1', 'old': '2', 'bare': '3'}
   shared_module('pawl-' + name, 'fake.c', name_prefix: '', c_args: '-DKIND=' + kind,
       dependencies: base_dep)
