@@ -61,7 +61,7 @@ PAWL_EXPORT int pawl_inspect(pawl_client *client, const char *name, int64_t wait
 
 /* --- breaking a lock --- */
 
-/* A grant of this client that preceded the break request has certainly ended. */
+/* Marks this client's locks on `name` as lost if they were granted before the break was sent. */
 static void mark_own_locks_lost(pawl_client *client, const char *name, int64_t sent_ns) {
     pthread_mutex_lock(&client->mutex);
     list_for_each (lock, &client->locks, link) {
@@ -99,10 +99,10 @@ PAWL_EXPORT int pawl_break(pawl_client *client, const char *name, unsigned flags
                                    .holder_info = client->holder_info,
                                    .ttl_ms = client->options.ttl_ms};
     random_bytes(request.owner, sizeof request.owner);
-    /* Retry only if the request certainly had no effect. Otherwise the retry could break the next
-     * holder's lock. */
     int64_t sent_ns = client_now(client);
 
+    /* Retry only if the request certainly had no effect. Otherwise the retry could break the next
+     * holder's lock. */
     do {
         /* The request must not travel on a connection that it terminates. */
         code = pool_checkout(client, POOL_DEDICATED, deadline, &conn, error);
@@ -111,9 +111,7 @@ PAWL_EXPORT int pawl_break(pawl_client *client, const char *name, unsigned flags
                                          deadline, &revoked, &op_error);
     } while (pool_checkin_should_retry(client, conn, result, &op_error, deadline, &attempts) &&
              result == OP_FAILED);
-    if (!request_completed(result)) {
-        return request_error(&op_error, error);
-    }
+    if (!request_completed(result)) return request_error(&op_error, error);
 
     mark_own_locks_lost(client, name, sent_ns);
     pawl_break_result broken = {.size = sizeof broken, .was_held = result == OP_OK};
@@ -145,9 +143,7 @@ static int request_tokens(pawl_client *client, bool advance, uint64_t to, int64_
         if (code) return code;
         result = client->ops->tokens(conn->handle, advance, to, deadline, &info, &op_error);
     } while (pool_checkin_should_retry(client, conn, result, &op_error, deadline, &attempts));
-    if (result != OP_OK) {
-        return request_error(&op_error, error);
-    }
+    if (result != OP_OK) return request_error(&op_error, error);
 
     int64_t skew_us = info.clock_us - clock_wall_us();
     if (info.clock_us && client->url->n_hosts)

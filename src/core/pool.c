@@ -133,9 +133,7 @@ static int connect_new(pawl_client *client, struct deadline deadline, struct poo
     }
     pthread_mutex_unlock(&client->mutex);
 
-    if (result != OP_OK) {
-        return request_error(&failure, error);
-    }
+    if (result != OP_OK) return request_error(&failure, error);
 
     *ret = conn;
     return PAWL_OK;
