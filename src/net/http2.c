@@ -11,72 +11,84 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#define BODY_MAX (64u << 20)      /* nothing that we ask for comes near */
-#define LAST_STREAM_ID 0x7ffffff0 /* ids end at 2^31: a new connection before that */
+#define BODY_MAX (64u << 20)      /* far larger than any expected reply */
+#define LAST_STREAM_ID 0x7ffffff0 /* Reconnect before the IDs run out at 2^31. */
 #define WINDOW (1 << 20)
 #define OUT_SIZE 4096
-/* A grpc-go server pings after what we send, to learn how much may be under way, and goes on doing
- * so as soon as it was answered: two more packets a request. So such a ping is answered with what
- * we send so much later. */
-#define PONG_NS (250 * NS_PER_MS)
+/* grpc-go estimates the bandwidth with a ping after each request, unless one is outstanding. That
+ * adds two packets per request. To avoid them, the acknowledgement is delayed by at least this time
+ * and sent together with a later request. */
+#define PING_ACK_DELAY_NS (250 * NS_PER_MS)
 
 struct http2 {
     int fd;
     struct tls *tls;
-    nghttp2_session *conn;
+    nghttp2_session *session;
     LIST_OF(http2_call) calls;
-    char authority[160], node[128], at[512];
-    const char *verb, *name;             /* what is being attempted; name NULL: it has none */
-    bool secure, broken, leaving, heard; /* leaving: GOAWAY came; heard: anything at all */
-    const char *strange;                 /* what came first is not HTTP/2; NULL: it is */
-    const uint8_t *frame;                /* bytes of nghttp2 that are not in out yet */
-    size_t frame_left;
-    /* frames in one piece, so that a request is one packet: from out_at on not sent yet */
+    char authority[160];
+    char node[128];
+    bool secure;
+    int events; /* the poll events that the last blocked send or receive needs */
+
+    struct http2_context context;
+    char error_prefix[512];
+
+    bool broken;
+    bool received_goaway;
+    bool received_data;
+    const char *wrong_protocol; /* the error text if the server does not use HTTP/2 */
+
+    /* Output from nghttp2 that has not been copied to `out` yet. */
+    const uint8_t *frame;
+    size_t frame_remaining;
+
+    /* Frames are collected here, so that a request is sent in one packet. */
     uint8_t out[OUT_SIZE];
-    size_t out_at, out_used;
-    int64_t sent_ns, pinged_ns; /* the last send; a ping that is not answered yet, 0: none */
+    size_t out_sent;
+    size_t out_used;
+    int64_t sent_ns;
+
+    int64_t pinged_ns; /* the arrival time of the unacknowledged ping, or 0 */
     uint8_t ping[8];
-    int events;
 };
 
-static struct http2_call *find(const struct http2 *h, int32_t id) {
-    struct http2_call *call = list_first(&h->calls);
+static struct http2_call *find_call(const struct http2 *http, int32_t id) {
+    struct http2_call *call = list_first(&http->calls);
     while (call && call->id != id)
         call = list_next(call, link);
     return call;
 }
 
-static bool room(unsigned char **bytes, size_t used, size_t *size, size_t more) {
+static bool reserve(unsigned char **bytes, size_t used, size_t *size, size_t more) {
     if (*size - used >= more) return true;
-    size_t bigger = (used + more) * 2;
-    unsigned char *made = realloc(*bytes, bigger);
-    if (!made) return false;
-    *bytes = made;
-    *size = bigger;
+    size_t new_size = (used + more) * 2;
+    unsigned char *grown = realloc(*bytes, new_size);
+    if (!grown) return false;
+    *bytes = grown;
+    *size = new_size;
     return true;
 }
 
-/* --- what nghttp2 calls --- */
-
-static void decode(const char *from, size_t n, char *to, size_t size) {
+static void decode_grpc_message(const char *from, size_t n, char *to, size_t size) {
     size_t used = 0;
     for (size_t i = 0; i < n && used + 1 < size; i++) {
-        char c = from[i];
+        char byte = from[i];
         int escaped = percent_decode_byte(from + i, n - i, PERCENT_ANY_CASE);
         if (escaped >= 0) {
-            c = (char)escaped;
+            byte = (char)escaped;
             i += 2;
         }
-        to[used++] = (unsigned char)c < 32 ? ' ' : c;
+        to[used++] = (unsigned char)byte < 32 ? ' ' : byte;
     }
+
     to[used] = 0;
 }
 
-static bool is(const uint8_t *name, size_t length, const char *wanted) {
-    return length == strlen(wanted) && memcmp(name, wanted, length) == 0;
+static bool header_is(const uint8_t *name, size_t length, const char *expected) {
+    return length == strlen(expected) && memcmp(name, expected, length) == 0;
 }
 
-static int number(const uint8_t *value, size_t length) {
+static int parse_status(const uint8_t *value, size_t length) {
     int n = 0;
     if (length == 0 || length > 5) return -1;
     for (size_t i = 0; i < length; i++) {
@@ -86,69 +98,78 @@ static int number(const uint8_t *value, size_t length) {
     return n;
 }
 
-static int on_header(nghttp2_session *conn, const nghttp2_frame *frame, const uint8_t *name,
+static int on_header(nghttp2_session *session, const nghttp2_frame *frame, const uint8_t *name,
                      size_t name_length, const uint8_t *value, size_t length, uint8_t flags,
                      void *data) {
-    (void)conn, (void)flags;
-    struct http2_call *call = find(data, frame->hd.stream_id);
+    (void)session;
+    (void)flags;
+    struct http2_call *call = find_call(data, frame->hd.stream_id);
+
     if (!call) return 0;
-    if (is(name, name_length, ":status"))
-        call->status = number(value, length);
-    else if (is(name, name_length, "grpc-status"))
-        call->grpc_status = number(value, length);
-    else if (is(name, name_length, "grpc-message"))
-        decode((const char *)value, length, call->grpc_message, sizeof call->grpc_message);
+    if (header_is(name, name_length, ":status"))
+        call->status = parse_status(value, length);
+    else if (header_is(name, name_length, "grpc-status"))
+        call->grpc_status = parse_status(value, length);
+    else if (header_is(name, name_length, "grpc-message"))
+        decode_grpc_message((const char *)value, length, call->grpc_message,
+                            sizeof call->grpc_message);
     return 0;
 }
 
-static int on_data(nghttp2_session *conn, uint8_t flags, int32_t id, const uint8_t *bytes,
+static int on_data(nghttp2_session *session, uint8_t flags, int32_t id, const uint8_t *bytes,
                    size_t length, void *data) {
-    (void)conn, (void)flags;
-    struct http2_call *call = find(data, id);
+    (void)session;
+    (void)flags;
+    struct http2_call *call = find_call(data, id);
+
     if (!call) return 0;
     if (call->in_used + length > BODY_MAX ||
-        !room(&call->in, call->in_used, &call->in_size, length))
+        !reserve(&call->in, call->in_used, &call->in_size, length))
         return NGHTTP2_ERR_CALLBACK_FAILURE;
+
     memcpy(call->in + call->in_used, bytes, length);
     call->in_used += length;
     return 0;
 }
 
-static int on_close(nghttp2_session *conn, int32_t id, uint32_t code, void *data) {
-    (void)conn;
-    struct http2_call *call = find(data, id);
+static int on_close(nghttp2_session *session, int32_t id, uint32_t code, void *data) {
+    (void)session;
+    struct http2_call *call = find_call(data, id);
     if (!call) return 0;
     call->closed = true;
     call->refused = code == NGHTTP2_REFUSED_STREAM;
     return 0;
 }
 
-static void on_ping(struct http2 *h, const uint8_t ping[8]) {
+static void on_ping(struct http2 *http, const uint8_t ping[8]) {
     int64_t now = clock_now_ns();
-    if (h->pinged_ns || now - h->sent_ns > PONG_NS) { /* asks whether we live */
-        nghttp2_submit_ping(h->conn, NGHTTP2_FLAG_ACK, ping);
+    /* A second ping, or one on an idle connection, is a liveness check. */
+    if (http->pinged_ns || now - http->sent_ns > PING_ACK_DELAY_NS) {
+        nghttp2_submit_ping(http->session, NGHTTP2_FLAG_ACK, ping);
         return;
     }
-    memcpy(h->ping, ping, sizeof h->ping);
-    h->pinged_ns = now;
+    memcpy(http->ping, ping, sizeof http->ping);
+    http->pinged_ns = now;
 }
 
-static int on_frame(nghttp2_session *conn, const nghttp2_frame *frame, void *data) {
-    struct http2 *h = data;
-    (void)conn;
-    /* streams above its last id are closed as refused */
-    if (frame->hd.type == NGHTTP2_GOAWAY) h->leaving = true;
+static int on_frame(nghttp2_session *session, const nghttp2_frame *frame, void *data) {
+    struct http2 *http = data;
+    (void)session;
+    /* After a GOAWAY, nghttp2 closes the unprocessed streams with REFUSED_STREAM. */
+    if (frame->hd.type == NGHTTP2_GOAWAY) http->received_goaway = true;
     if (frame->hd.type == NGHTTP2_PING && !(frame->hd.flags & NGHTTP2_FLAG_ACK))
-        on_ping(h, frame->ping.opaque_data);
+        on_ping(http, frame->ping.opaque_data);
     return 0;
 }
 
-static ssize_t give_body(nghttp2_session *conn, int32_t id, uint8_t *buffer, size_t size,
-                         uint32_t *flags, nghttp2_data_source *source, void *data) {
-    /* not source: a call may be done before its reset is sent */
-    struct http2_call *call = find(data, id);
-    (void)conn, (void)source;
+static ssize_t read_request_body(nghttp2_session *session, int32_t id, uint8_t *buffer, size_t size,
+                                 uint32_t *flags, nghttp2_data_source *source, void *data) {
+    /* Find the call by ID, because it may be freed before its RST_STREAM is sent. */
+    struct http2_call *call = find_call(data, id);
+    (void)session;
+    (void)source;
     if (!call) return NGHTTP2_ERR_DEFERRED;
+
     size_t n = call->out_used < size ? call->out_used : size;
     if (n == 0 && !call->out_ended) return NGHTTP2_ERR_DEFERRED;
     if (n > 0) memcpy(buffer, call->out, n);
@@ -158,142 +179,155 @@ static ssize_t give_body(nghttp2_session *conn, int32_t id, uint8_t *buffer, siz
     return (ssize_t)n;
 }
 
-/* --- the connection --- */
-
-static bool begin(struct http2 *h) {
+static bool create_session(struct http2 *http) {
     nghttp2_session_callbacks *callbacks;
     nghttp2_option *option;
     nghttp2_settings_entry settings[] = {{NGHTTP2_SETTINGS_ENABLE_PUSH, 0},
                                          {NGHTTP2_SETTINGS_INITIAL_WINDOW_SIZE, WINDOW}};
+
     if (nghttp2_option_new(&option)) return false;
     if (nghttp2_session_callbacks_new(&callbacks)) {
         nghttp2_option_del(option);
         return false;
     }
+
     nghttp2_option_set_no_auto_ping_ack(option, 1);
     nghttp2_session_callbacks_set_on_header_callback(callbacks, on_header);
     nghttp2_session_callbacks_set_on_data_chunk_recv_callback(callbacks, on_data);
     nghttp2_session_callbacks_set_on_stream_close_callback(callbacks, on_close);
     nghttp2_session_callbacks_set_on_frame_recv_callback(callbacks, on_frame);
-    int failed = nghttp2_session_client_new2(&h->conn, callbacks, h, option);
+    int failed = nghttp2_session_client_new2(&http->session, callbacks, http, option);
     nghttp2_session_callbacks_del(callbacks);
     nghttp2_option_del(option);
-    return !failed && !nghttp2_submit_settings(h->conn, NGHTTP2_FLAG_NONE, settings, 2) &&
-           !nghttp2_session_set_local_window_size(h->conn, NGHTTP2_FLAG_NONE, 0, 8 * WINDOW);
+    return !failed && !nghttp2_submit_settings(http->session, NGHTTP2_FLAG_NONE, settings, 2) &&
+           !nghttp2_session_set_local_window_size(http->session, NGHTTP2_FLAG_NONE, 0, 8 * WINDOW);
 }
 
 struct http2 *http2_open(int fd, struct tls *tls, const char *authority, bool secure,
                          const char *node) {
-    struct http2 *h = calloc(1, sizeof *h);
-    if (!h) {
+    struct http2 *http = calloc(1, sizeof *http);
+    if (!http) {
         tls_close(tls, true);
         close(fd);
         return NULL;
     }
-    *h = (struct http2){.fd = fd, .tls = tls, .secure = secure, .verb = "connecting"};
-    snprintf(h->authority, sizeof h->authority, "%s", authority);
-    snprintf(h->node, sizeof h->node, "%s", node);
-    if (begin(h)) return h;
-    http2_close(h, true);
+
+    *http = (struct http2){.fd = fd, .tls = tls, .secure = secure, .context.action = "connect"};
+    snprintf(http->authority, sizeof http->authority, "%s", authority);
+    snprintf(http->node, sizeof http->node, "%s", node);
+    if (create_session(http)) return http;
+
+    http2_close(http, true);
     return NULL;
 }
 
-void http2_close(struct http2 *h, bool quiet) {
-    if (!h) return;
-    if (h->conn) nghttp2_session_del(h->conn);
-    tls_close(h->tls, quiet);
-    close(h->fd);
-    free(h);
+void http2_close(struct http2 *http, bool quiet) {
+    if (!http) return;
+    if (http->session) nghttp2_session_del(http->session);
+    tls_close(http->tls, quiet);
+    close(http->fd);
+    free(http);
 }
 
-int http2_fd(const struct http2 *h) {
-    return h->fd;
-}
-const char *http2_node(const struct http2 *h) {
-    return h->node;
+int http2_fd(const struct http2 *http) {
+    return http->fd;
 }
 
-struct http2_context http2_set_context(struct http2 *h, const char *verb, const char *name) {
-    struct http2_context before = {h->verb, h->name};
-    h->verb = verb;
-    h->name = name;
-    return before;
+const char *http2_node(const struct http2 *http) {
+    return http->node;
 }
 
-const char *http2_error_prefix(struct http2 *h) {
-    snprintf(h->at, sizeof h->at, h->name ? "%s: %s '%s'" : "%s: %s", h->node, h->verb, h->name);
-    return h->at;
+struct http2_context http2_set_context(struct http2 *http, const char *action, const char *name) {
+    struct http2_context previous = http->context;
+    http->context = (struct http2_context){action, name};
+    return previous;
 }
 
-bool http2_wants_write(const struct http2 *h) {
-    return h->out_used > 0 || nghttp2_session_want_write(h->conn);
-}
-bool http2_is_unusable(const struct http2 *h) {
-    return h->broken || h->leaving || nghttp2_session_get_next_stream_id(h->conn) > LAST_STREAM_ID;
+const char *http2_error_prefix(struct http2 *http) {
+    snprintf(http->error_prefix, sizeof http->error_prefix,
+             http->context.name ? "%s: cannot %s '%s'" : "%s: cannot %s", http->node,
+             http->context.action, http->context.name);
+    return http->error_prefix;
 }
 
-static enum op_result broke(struct http2 *h, const char *what, pawl_error *error) {
-    const char *alert = h->tls ? tls_alert(h->tls) : "";
+bool http2_wants_write(const struct http2 *http) {
+    return http->out_used > 0 || nghttp2_session_want_write(http->session);
+}
+
+bool http2_is_unusable(const struct http2 *http) {
+    return http->broken || http->received_goaway ||
+           nghttp2_session_get_next_stream_id(http->session) > LAST_STREAM_ID;
+}
+
+static enum op_result fail_connection(struct http2 *http, const char *reason, pawl_error *error) {
+    const char *alert = http->tls ? tls_alert(http->tls) : "";
     if (*alert)
-        error_set(error, strstr(alert, "certificate") ? PAWL_EDENIED : PAWL_EUNREACHABLE, h->node,
-                  "%s: the server refuses the TLS connection: %s (see cert and key)",
-                  http2_error_prefix(h), alert);
-    else if (h->strange)
-        error_set(error, PAWL_EUNREACHABLE, h->node, "%s: what answers there %s",
-                  http2_error_prefix(h), h->strange);
-    else if (!h->heard && !h->tls)
-        error_set(error, PAWL_EUNREACHABLE, h->node,
-                  "%s: the server closed the connection without a word (is it etcd that listens "
-                  "there? if with TLS, "
-                  "write etcds://)",
-                  http2_error_prefix(h));
+        error_set(
+            error, strstr(alert, "certificate") ? PAWL_EDENIED : PAWL_EUNREACHABLE, http->node,
+            "%s: the server refused the TLS connection: %s; check the cert and key parameters",
+            http2_error_prefix(http), alert);
+    else if (http->wrong_protocol)
+        error_set(error, PAWL_EUNREACHABLE, http->node, "%s: %s", http2_error_prefix(http),
+                  http->wrong_protocol);
+    else if (!http->received_data && !http->tls)
+        error_set(error, PAWL_EUNREACHABLE, http->node,
+                  "%s: the server closed the connection without replying; check that it is etcd, "
+                  "and use etcds:// if it requires TLS",
+                  http2_error_prefix(http));
     else if (errno)
-        error_errno(error, PAWL_EUNREACHABLE, h->node, "%s: %s", http2_error_prefix(h), what);
+        error_errno(error, PAWL_EUNREACHABLE, http->node, "%s: %s", http2_error_prefix(http),
+                    reason);
     else
-        error_set(error, PAWL_EUNREACHABLE, h->node, "%s: %s", http2_error_prefix(h), what);
-    h->broken = true;
-    list_for_each (call, &h->calls, link)
+        error_set(error, PAWL_EUNREACHABLE, http->node, "%s: %s", http2_error_prefix(http), reason);
+    http->broken = true;
+    list_for_each (call, &http->calls, link)
         call->closed = true;
     return OP_FAILED;
 }
 
-static bool gather(struct http2 *h) {
-    while (h->out_used < sizeof h->out) {
-        if (h->frame_left == 0) {
-            ssize_t n = nghttp2_session_mem_send(h->conn, &h->frame);
+static bool collect_frames(struct http2 *http) {
+    while (http->out_used < sizeof http->out) {
+        if (http->frame_remaining == 0) {
+            ssize_t n = nghttp2_session_mem_send(http->session, &http->frame);
             if (n < 0) return false;
             if (n == 0) return true;
-            h->frame_left = (size_t)n;
+            http->frame_remaining = (size_t)n;
         }
-        size_t room = sizeof h->out - h->out_used, n = h->frame_left < room ? h->frame_left : room;
-        memcpy(h->out + h->out_used, h->frame, n);
-        h->out_used += n;
-        h->frame += n;
-        h->frame_left -= n;
+        size_t available = sizeof http->out - http->out_used;
+        size_t n = http->frame_remaining < available ? http->frame_remaining : available;
+        memcpy(http->out + http->out_used, http->frame, n);
+        http->out_used += n;
+        http->frame += n;
+        http->frame_remaining -= n;
     }
+
     return true;
 }
 
-/* 1: all is sent; 0: the socket takes no more now; -1: broken. */
-static int send_all(struct http2 *h, bool *moved) {
-    if (h->pinged_ns && nghttp2_session_want_write(h->conn) &&
-        clock_now_ns() - h->pinged_ns > PONG_NS) {
-        nghttp2_submit_ping(h->conn, NGHTTP2_FLAG_ACK, h->ping);
-        h->pinged_ns = 0;
+/* Returns 1 if everything was sent, 0 if the socket would block, and -1 on an error. */
+static int send_all(struct http2 *http, bool *progressed) {
+    if (http->pinged_ns && nghttp2_session_want_write(http->session) &&
+        clock_now_ns() - http->pinged_ns > PING_ACK_DELAY_NS) {
+        nghttp2_submit_ping(http->session, NGHTTP2_FLAG_ACK, http->ping);
+        http->pinged_ns = 0;
     }
+
     for (;;) {
-        if (!gather(h)) return errno = EPROTO, -1;
-        if (h->out_used == 0) return 1;
-        const uint8_t *from = h->out + h->out_at;
-        size_t left = h->out_used - h->out_at;
-        h->events = POLLOUT;
-        ssize_t n = h->tls ? tls_send(h->tls, from, left, &h->events)
-                           : send(h->fd, from, left, MSG_NOSIGNAL | MSG_DONTWAIT);
+        if (!collect_frames(http)) {
+            errno = EPROTO;
+            return -1;
+        }
+        if (http->out_used == 0) return 1;
+        const uint8_t *from = http->out + http->out_sent;
+        size_t remaining = http->out_used - http->out_sent;
+        http->events = POLLOUT;
+        ssize_t n = http->tls ? tls_send(http->tls, from, remaining, &http->events)
+                              : send(http->fd, from, remaining, MSG_NOSIGNAL | MSG_DONTWAIT);
         if (n > 0) {
-            h->out_at += (size_t)n;
-            if (h->out_at == h->out_used) h->out_at = h->out_used = 0;
-            h->sent_ns = clock_now_ns();
-            *moved = true;
+            http->out_sent += (size_t)n;
+            if (http->out_sent == http->out_used) http->out_sent = http->out_used = 0;
+            http->sent_ns = clock_now_ns();
+            *progressed = true;
         } else if (errno == EAGAIN) {
             return 0;
         } else if (errno != EINTR) {
@@ -302,115 +336,142 @@ static int send_all(struct http2 *h, bool *moved) {
     }
 }
 
-/* A server's first frame is its settings. */
-static const char *not_http2(const uint8_t *first, size_t n) {
-    if (n < 4 || first[3] == NGHTTP2_SETTINGS) return NULL;
-    if (first[0] == '-' || first[0] == '+') return "speaks as Redis does, not etcd: write redis://";
-    if (first[0] == 21 && first[1] == 3) return "speaks TLS: write etcds://"; /* an alert */
-    return "does not speak HTTP/2: is that a client URL of etcd?";
+/* Returns an error text unless the server's first bytes can start a SETTINGS frame. */
+static const char *detect_wrong_protocol(const uint8_t *first, size_t n) {
+    enum { FRAME_TYPE_OFFSET = 3, TLS_ALERT = 21, TLS_MAJOR_VERSION = 3 };
+
+    if (n <= FRAME_TYPE_OFFSET || first[FRAME_TYPE_OFFSET] == NGHTTP2_SETTINGS) return NULL;
+    if (first[0] == '-' || first[0] == '+') return "the server appears to be Redis; use redis://";
+    if (first[0] == TLS_ALERT && first[1] == TLS_MAJOR_VERSION)
+        return "the server requires TLS; use etcds://";
+    return "the server does not use HTTP/2; check that this is an etcd client port";
 }
 
-/* 0: nothing more is there; -1: broken, or closed (errno 0). */
-static int receive_all(struct http2 *h, bool *moved) {
+/* Returns 0 once all available data is read, or -1 on an error. At end of file, it returns -1 with
+ * errno 0. */
+static int receive_all(struct http2 *http, bool *progressed) {
     uint8_t buffer[16384];
     for (;;) {
-        h->events = POLLIN;
-        ssize_t n = h->tls ? tls_recv(h->tls, buffer, sizeof buffer, &h->events)
-                           : recv(h->fd, buffer, sizeof buffer, MSG_DONTWAIT);
+        http->events = POLLIN;
+        ssize_t n = http->tls ? tls_recv(http->tls, buffer, sizeof buffer, &http->events)
+                              : recv(http->fd, buffer, sizeof buffer, MSG_DONTWAIT);
         if (n < 0 && errno == EINTR) continue;
         if (n < 0 && errno == EAGAIN) return 0;
         if (n == 0) errno = 0;
         if (n <= 0) return -1;
-        if (!h->heard) h->strange = not_http2(buffer, (size_t)n);
-        *moved = h->heard = true;
-        if (h->strange) return errno = EPROTO, -1;
-        if (nghttp2_session_mem_recv(h->conn, buffer, (size_t)n) != n) return errno = EPROTO, -1;
-        if (!h->tls && (size_t)n < sizeof buffer) return 0; /* it is empty now */
+        if (!http->received_data) http->wrong_protocol = detect_wrong_protocol(buffer, (size_t)n);
+        *progressed = http->received_data = true;
+        if (http->wrong_protocol) {
+            errno = EPROTO;
+            return -1;
+        }
+        if (nghttp2_session_mem_recv(http->session, buffer, (size_t)n) != n) {
+            errno = EPROTO;
+            return -1;
+        }
+        if (!http->tls && (size_t)n < sizeof buffer) return 0; /* The socket is drained. */
     }
 }
 
-static bool wait_for_it(struct http2 *h, int events, struct deadline deadline, pawl_error *error) {
-    int ready = clock_wait_fd(h->fd, (short)(POLLIN | events), deadline.at_ns, deadline.cancel_fd);
+static bool wait_for_socket(struct http2 *http, int events, struct deadline deadline,
+                            pawl_error *error) {
+    int ready =
+        clock_wait_fd(http->fd, (short)(POLLIN | events), deadline.at_ns, deadline.cancel_fd);
+
     if (ready == 1) return true;
     if (ready == -1)
-        error_set(error, PAWL_ECANCELLED, h->node, "%s: cancelled", http2_error_prefix(h));
+        error_set(error, PAWL_ECANCELLED, http->node, "%s: cancelled", http2_error_prefix(http));
     else if (ready == 0)
-        error_set(error, PAWL_EUNREACHABLE, h->node,
-                  "%s: the server did not answer in time (%.1f s)", http2_error_prefix(h),
-                  h->sent_ns ? (double)(clock_now_ns() - h->sent_ns) / NS_PER_S : 0);
+        error_set(error, PAWL_EUNREACHABLE, http->node,
+                  "%s: the server did not reply in time (%.1f s)", http2_error_prefix(http),
+                  http->sent_ns ? (double)(clock_now_ns() - http->sent_ns) / NS_PER_S : 0);
     else
-        error_errno(error, PAWL_EINTERNAL, h->node, "%s: poll", http2_error_prefix(h));
+        error_errno(error, PAWL_EINTERNAL, http->node, "%s: poll failed", http2_error_prefix(http));
     return false;
 }
 
-enum op_result http2_run_io(struct http2 *h, bool would_wait, struct deadline deadline,
+enum op_result http2_run_io(struct http2 *http, bool may_block, struct deadline deadline,
                             pawl_error *error) {
-    bool moved = false;
+    bool progressed = false;
     errno = 0;
-    if (h->broken) return broke(h, "the connection is closed", error);
-    int sent = send_all(h, &moved), number = errno, events = sent == 0 ? h->events : 0;
-    /* All that had come was read before: what is waited for is yet to come. (TLS may keep bytes
-     * that poll cannot see.)
-     */
-    bool waits = would_wait && sent >= 0 && !h->tls;
-    if (waits && !wait_for_it(h, events, deadline, error)) return OP_REJECTED;
-    /* After a failed send a last word may still wait to be read: why the server hung up. */
-    if (receive_all(h, &moved) < 0)
-        return broke(h, errno ? "the connection broke" : "the server closed the connection", error);
-    if (sent < 0) return errno = number, broke(h, "the connection broke", error);
-    if (moved || waits) return OP_OK;
-    return would_wait && wait_for_it(h, events, deadline, error) ? OP_OK : OP_REJECTED;
+    if (http->broken) return fail_connection(http, "the connection is closed", error);
+
+    int sent = send_all(http, &progressed);
+    int send_errno = errno;
+    int events = sent == 0 ? http->events : 0;
+
+    /* The previous call drained the socket, so polling first saves a read. That is unsafe with TLS,
+     * which may buffer bytes that poll cannot see. */
+    bool wait_first = may_block && sent >= 0 && !http->tls;
+    if (wait_first && !wait_for_socket(http, events, deadline, error)) return OP_REJECTED;
+
+    /* Read even after a failed send, because the server may have sent its reason for closing. */
+    if (receive_all(http, &progressed) < 0)
+        return fail_connection(
+            http, errno ? "the connection was lost" : "the server closed the connection", error);
+    if (sent < 0) {
+        errno = send_errno;
+        return fail_connection(http, "the connection was lost", error);
+    }
+
+    if (progressed || wait_first) return OP_OK;
+    return may_block && wait_for_socket(http, events, deadline, error) ? OP_OK : OP_REJECTED;
 }
 
-/* --- calls --- */
-
-bool http2_start(struct http2 *h, struct http2_call *call, const char *path,
+bool http2_start(struct http2 *http, struct http2_call *call, const char *path,
                  const struct http2_header *headers, int n) {
-    nghttp2_nv all[16];
+    nghttp2_nv fields[16];
     const struct http2_header fixed[] = {{":method", "POST"},
-                                         {":scheme", h->secure ? "https" : "http"},
+                                         {":scheme", http->secure ? "https" : "http"},
                                          {":path", path},
-                                         {":authority", h->authority},
+                                         {":authority", http->authority},
                                          {"te", "trailers"},
                                          {"content-type", "application/grpc"},
                                          {"user-agent", "pawl/" PAWL_VERSION_TEXT}};
     const int n_fixed = sizeof fixed / sizeof *fixed;
+
     for (int i = 0; i < n_fixed + n; i++) {
         const struct http2_header *from = i < n_fixed ? &fixed[i] : &headers[i - n_fixed];
-        bool changes = strcmp(from->name, "grpc-timeout") == 0 || strcmp(from->name, "token") == 0;
-        all[i] = (nghttp2_nv){.name = (uint8_t *)(uintptr_t)from->name,
-                              .value = (uint8_t *)(uintptr_t)from->value,
-                              .namelen = strlen(from->name),
-                              .valuelen = strlen(from->value),
-                              .flags = changes ? NGHTTP2_NV_FLAG_NO_INDEX : NGHTTP2_NV_FLAG_NONE};
+        bool varies = strcmp(from->name, "grpc-timeout") == 0 || strcmp(from->name, "token") == 0;
+        fields[i] = (nghttp2_nv){.name = (uint8_t *)(uintptr_t)from->name,
+                                 .value = (uint8_t *)(uintptr_t)from->value,
+                                 .namelen = strlen(from->name),
+                                 .valuelen = strlen(from->value),
+                                 .flags = varies ? NGHTTP2_NV_FLAG_NO_INDEX : NGHTTP2_NV_FLAG_NONE};
     }
-    nghttp2_data_provider provider = {.read_callback = give_body};
+
+    nghttp2_data_provider provider = {.read_callback = read_request_body};
     call->grpc_status = -1;
-    if (http2_is_unusable(h)) return false;
-    call->id = nghttp2_submit_request(h->conn, NULL, all, (size_t)(n_fixed + n), &provider, NULL);
+    if (http2_is_unusable(http)) return false;
+
+    call->id =
+        nghttp2_submit_request(http->session, NULL, fields, (size_t)(n_fixed + n), &provider, NULL);
     if (call->id < 0) return false;
-    list_prepend(&h->calls, call, link);
+
+    list_prepend(&http->calls, call, link);
     return true;
 }
 
-bool http2_write(struct http2 *h, struct http2_call *call, const void *data, size_t size,
+bool http2_write(struct http2 *http, struct http2_call *call, const void *data, size_t size,
                  bool end) {
-    if (!room(&call->out, call->out_used, &call->out_size, size)) return false;
+    if (!reserve(&call->out, call->out_used, &call->out_size, size)) return false;
     if (size > 0) memcpy(call->out + call->out_used, data, size);
     call->out_used += size;
     call->out_ended = end;
-    nghttp2_session_resume_data(h->conn, call->id); /* fails harmlessly if it was not waiting */
+    /* This fails harmlessly if the stream was not deferred. */
+    nghttp2_session_resume_data(http->session, call->id);
     return true;
 }
 
-void http2_finish(struct http2 *h, struct http2_call *call) {
-    list_for_each (at, &h->calls, link)
-        if (at == call) {
-            list_remove(&h->calls, call, link);
-            if (!call->closed && !h->broken) {
-                nghttp2_submit_rst_stream(h->conn, NGHTTP2_FLAG_NONE, call->id, NGHTTP2_CANCEL);
-                bool moved;
-                if (send_all(h, &moved) < 0) h->broken = true;
+void http2_finish(struct http2 *http, struct http2_call *call) {
+    list_for_each (active, &http->calls, link)
+        if (active == call) {
+            list_remove(&http->calls, call, link);
+            if (!call->closed && !http->broken) {
+                nghttp2_submit_rst_stream(http->session, NGHTTP2_FLAG_NONE, call->id,
+                                          NGHTTP2_CANCEL);
+                bool progressed;
+                if (send_all(http, &progressed) < 0) http->broken = true;
             }
             break;
         }

@@ -1,5 +1,5 @@
-/* resolve.h: host names to addresses, with a deadline. getaddrinfo(3) cannot be interrupted, so it
- * runs in a thread that is left behind when time is up; literal addresses need none. */
+/* Host name resolution with a deadline. getaddrinfo(3) cannot be interrupted, so it runs in a
+ * detached thread. Numeric addresses are resolved without a thread. */
 #ifndef PAWL_NET_RESOLVE_H
 #define PAWL_NET_RESOLVE_H
 #include "backend.h"
@@ -12,18 +12,21 @@ struct address_list {
     int n;
 };
 
-/* YES, or FAULT with PAWL_EUNREACHABLE (the name is unknown, or nobody answered in time) or
- * PAWL_ECANCELLED. */
+/* Fails with PAWL_EUNREACHABLE if the name is unknown or the lookup times out, and with
+ * PAWL_ECANCELLED if it is cancelled. */
 enum op_result resolve(const char *host, int port, struct deadline deadline,
                        struct address_list *ret, pawl_error *error);
-/* A connected, non-blocking, close-on-exec TCP socket with TCP_NODELAY: the first address that
- * answers. */
+
+/* Connects to the first reachable address of the host. The socket is non-blocking and
+ * close-on-exec, and has TCP_NODELAY set. */
 enum op_result resolve_connect(const char *host, int port, struct deadline deadline, int *ret_fd,
                                pawl_error *error);
-/* A name or an address of this machine, as it is written: nothing is looked up. */
+
+/* Returns whether `host` is "localhost" or a loopback address. This does no DNS lookup. */
 bool resolve_is_loopback(const char *host);
-/* The host at the other end of a connected socket: its address, or THIS_MACHINE whichever of our
- * own addresses leads there; "" if there is none. */
+
+/* resolve_peer writes the remote address of a socket, or THIS_MACHINE if it is the same as the
+ * local address. It writes an empty string if the socket is not connected. */
 #define THIS_MACHINE "this machine"
 void resolve_peer(int fd, char ret[64]);
 #endif

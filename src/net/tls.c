@@ -15,9 +15,12 @@ struct tls {
     SSL_CTX *context;
     SSL *ssl;
     BIO_METHOD *method;
-    const char *alert, *alpn; /* alpn NULL: none asked for */
-    const char *service, *plain;
-    char host[256], node[288]; /* host: whose certificate it has to be */
+    const char *alert;
+    const char *alpn;
+    const char *service;
+    const char *plaintext_hint;
+    char host[256]; /* the name that the server's certificate must contain */
+    char node[288];
     int fd;
 };
 
@@ -36,9 +39,9 @@ static int bio_read(BIO *bio, char *data, int size) {
     return (int)n;
 }
 
-static long bio_control(BIO *bio, int command, long number, void *pointer) {
+static long bio_control(BIO *bio, int command, long argument, void *pointer) {
     (void)bio;
-    (void)number;
+    (void)argument;
     (void)pointer;
     return command == BIO_CTRL_FLUSH;
 }
@@ -50,101 +53,111 @@ void tls_close(struct tls *tls, bool quiet) {
         if (!quiet) SSL_shutdown(tls->ssl);
         SSL_free(tls->ssl);
     }
+
     SSL_CTX_free(tls->context);
     BIO_meth_free(tls->method);
     ERR_clear_error();
     free(tls);
 }
 
-static enum op_result refuse(const char *node, int code, const char *what, pawl_error *error) {
+static enum op_result fail_with_ssl_error(const char *node, int code, const char *what,
+                                          pawl_error *error) {
     char reason[160] = "";
-    unsigned long number = ERR_peek_last_error();
-    if (number) ERR_error_string_n(number, reason, sizeof reason);
+    unsigned long ssl_error = ERR_peek_last_error();
+    if (ssl_error) ERR_error_string_n(ssl_error, reason, sizeof reason);
     ERR_clear_error();
     error_set(error, code, node, "%s: %s%s%s", node, what, *reason ? ": " : "", reason);
     return OP_FAILED;
 }
 
-/* OpenSSL does not say that a file is missing. */
-static bool unreadable(const char *path, const char *what, pawl_error *error) {
+/* OpenSSL's own error does not mention that a file is missing. */
+static bool is_unreadable(const char *path, const char *what, pawl_error *error) {
     if (!path || access(path, R_OK) == 0) return false;
     error_errno(error, PAWL_EINVALID, NULL, "cannot read %s %s", what, path);
     return true;
 }
 
-static enum op_result configure(struct tls *tls, const struct tls_options *o, const char *node,
-                                pawl_error *error) {
+static enum op_result create_context(struct tls *tls, const struct tls_options *options,
+                                     const char *node, pawl_error *error) {
     tls->context = SSL_CTX_new(TLS_client_method());
     tls->method = BIO_meth_new(BIO_TYPE_SOURCE_SINK, "pawl socket");
     if (!tls->context || !tls->method)
-        return refuse(node, PAWL_EINTERNAL, "cannot start TLS", error);
-    if (unreadable(o->cacert, "the certificates of authorities,", error) ||
-        unreadable(o->cert, "the client certificate", error) ||
-        unreadable(o->key, "the private key", error))
+        return fail_with_ssl_error(node, PAWL_EINTERNAL, "cannot start TLS", error);
+    if (is_unreadable(options->cacert, "the CA certificates", error) ||
+        is_unreadable(options->cert, "the client certificate", error) ||
+        is_unreadable(options->key, "the private key", error))
         return OP_FAILED;
+
     BIO_meth_set_write(tls->method, bio_write);
     BIO_meth_set_read(tls->method, bio_read);
     BIO_meth_set_ctrl(tls->method, bio_control);
     SSL_CTX_set_min_proto_version(tls->context, TLS1_2_VERSION);
     SSL_CTX_set_verify(tls->context, SSL_VERIFY_PEER, NULL);
-    if (o->cacert ? !SSL_CTX_load_verify_locations(tls->context, o->cacert, NULL)
-                  : !SSL_CTX_set_default_verify_paths(tls->context))
-        return refuse(o->cacert ? o->cacert : node, PAWL_EINVALID,
-                      "cannot read the certificates of authorities", error);
-    if (o->cert && SSL_CTX_use_certificate_chain_file(tls->context, o->cert) != 1)
-        return refuse(o->cert, PAWL_EINVALID, "cannot read this client certificate", error);
-    if (o->cert &&
-        SSL_CTX_use_PrivateKey_file(tls->context, o->key ? o->key : o->cert, SSL_FILETYPE_PEM) != 1)
-        return refuse(o->key ? o->key : o->cert, PAWL_EINVALID, "cannot use this private key",
-                      error);
+    if (options->cacert ? !SSL_CTX_load_verify_locations(tls->context, options->cacert, NULL)
+                        : !SSL_CTX_set_default_verify_paths(tls->context))
+        return fail_with_ssl_error(options->cacert ? options->cacert : node, PAWL_EINVALID,
+                                   "cannot read the CA certificates", error);
+    if (options->cert && SSL_CTX_use_certificate_chain_file(tls->context, options->cert) != 1)
+        return fail_with_ssl_error(options->cert, PAWL_EINVALID,
+                                   "cannot read this client certificate", error);
+    if (options->cert &&
+        SSL_CTX_use_PrivateKey_file(tls->context, options->key ? options->key : options->cert,
+                                    SSL_FILETYPE_PEM) != 1)
+        return fail_with_ssl_error(options->key ? options->key : options->cert, PAWL_EINVALID,
+                                   "cannot use this private key", error);
     return OP_OK;
 }
 
-static enum op_result attach(struct tls *tls, const char *host, const char *node,
-                             pawl_error *error) {
+static enum op_result create_ssl(struct tls *tls, const char *host, const char *node,
+                                 pawl_error *error) {
     unsigned char address[16];
     BIO *bio = BIO_new(tls->method);
+
     tls->ssl = SSL_new(tls->context);
     if (!bio || !tls->ssl) {
         BIO_free(bio);
-        return refuse(node, PAWL_EINTERNAL, "cannot start TLS", error);
+        return fail_with_ssl_error(node, PAWL_EINTERNAL, "cannot start TLS", error);
     }
+
     BIO_set_data(bio, tls);
     BIO_set_init(bio, 1);
     SSL_set_bio(tls->ssl, bio, bio);
     SSL_set_mode(tls->ssl, SSL_MODE_ENABLE_PARTIAL_WRITE | SSL_MODE_ACCEPT_MOVING_WRITE_BUFFER);
     SSL_set_connect_state(tls->ssl);
-    bool literal =
+    bool is_ip_address =
         inet_pton(AF_INET, host, address) == 1 || inet_pton(AF_INET6, host, address) == 1;
-    int ok = literal ? X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(tls->ssl), host)
-                     : SSL_set1_host(tls->ssl, host) && SSL_set_tlsext_host_name(tls->ssl, host);
-    return ok ? OP_OK : refuse(node, PAWL_EINTERNAL, "cannot set the name to verify", error);
+    int ok = is_ip_address
+                 ? X509_VERIFY_PARAM_set1_ip_asc(SSL_get0_param(tls->ssl), host)
+                 : SSL_set1_host(tls->ssl, host) && SSL_set_tlsext_host_name(tls->ssl, host);
+    return ok ? OP_OK
+              : fail_with_ssl_error(node, PAWL_EINTERNAL, "cannot set the name to verify", error);
 }
 
-static enum op_result offer(struct tls *tls, const char *alpn, const char *node,
-                            pawl_error *error) {
+static enum op_result offer_alpn(struct tls *tls, const char *alpn, const char *node,
+                                 pawl_error *error) {
     unsigned char list[32];
     size_t length = strlen(alpn);
     list[0] = (unsigned char)length;
     memcpy(list + 1, alpn, length);
     if (SSL_set_alpn_protos(tls->ssl, list, (unsigned)length + 1) == 0) return OP_OK;
-    return refuse(node, PAWL_EINTERNAL, "cannot offer a protocol", error);
+    return fail_with_ssl_error(node, PAWL_EINTERNAL, "cannot set the ALPN protocol", error);
 }
 
-static enum op_result agreed(struct tls *tls, pawl_error *error) {
+static enum op_result check_alpn(struct tls *tls, pawl_error *error) {
     const unsigned char *chosen;
     unsigned length;
     SSL_get0_alpn_selected(tls->ssl, &chosen, &length);
     if (length == strlen(tls->alpn) && memcmp(chosen, tls->alpn, length) == 0) return OP_OK;
     error_set(error, PAWL_EUNREACHABLE, tls->node,
-              "%s: speaks TLS, but not the protocol '%s': is it %s that listens there?", tls->node,
-              tls->alpn, tls->service);
+              "%s: the TLS server does not support the protocol '%s'; check that it is %s",
+              tls->node, tls->alpn, tls->service);
     return OP_FAILED;
 }
 
-/* What SSL_get_error means: the events to wait for, or 0: failed, errno is set (0: closed). */
-static int wants(struct tls *tls, int result) {
-    int number = errno;
+/* Returns the poll events that OpenSSL needs. After a failure, it returns 0 and sets errno, which
+ * is 0 if the server closed the connection. */
+static int events_to_wait_for(struct tls *tls, int result) {
+    int saved_errno = errno;
     switch (SSL_get_error(tls->ssl, result)) {
     case SSL_ERROR_WANT_READ:
         return POLLIN;
@@ -154,7 +167,7 @@ static int wants(struct tls *tls, int result) {
         errno = 0;
         return 0;
     case SSL_ERROR_SYSCALL:
-        errno = number;
+        errno = saved_errno;
         return 0;
     default:
         errno = EPROTO;
@@ -165,55 +178,57 @@ static int wants(struct tls *tls, int result) {
 enum op_result tls_handshake(struct tls *tls, int *ret_events, pawl_error *error) {
     ERR_clear_error();
     int result = SSL_do_handshake(tls->ssl);
-    if (result == 1) return tls->alpn ? agreed(tls, error) : OP_OK;
-    *ret_events = wants(tls, result);
+    if (result == 1) return tls->alpn ? check_alpn(tls, error) : OP_OK;
+
+    *ret_events = events_to_wait_for(tls, result);
     if (*ret_events) return OP_REJECTED;
-    long resp_map_error = SSL_get_verify_result(tls->ssl);
-    unsigned long number = ERR_peek_last_error();
-    bool strange =
-        ERR_GET_LIB(number) == ERR_LIB_SSL && ERR_GET_REASON(number) == SSL_R_WRONG_VERSION_NUMBER;
-    if (resp_map_error == X509_V_OK &&
-        (strange || !number)) { /* its first bytes are no TLS; or none came */
+
+    long verify_result = SSL_get_verify_result(tls->ssl);
+    unsigned long ssl_error = ERR_peek_last_error();
+    bool not_tls = ERR_GET_LIB(ssl_error) == ERR_LIB_SSL &&
+                   ERR_GET_REASON(ssl_error) == SSL_R_WRONG_VERSION_NUMBER;
+    if (verify_result == X509_V_OK && (not_tls || !ssl_error)) {
         error_set(error, PAWL_EUNREACHABLE, tls->node,
-                  "%s: the TLS handshake failed, %s: is it %s that listens there, and with TLS? if "
-                  "without, write %s",
-                  tls->node,
-                  strange ? "what answers does not speak TLS" : "the server closed the connection",
-                  tls->service, tls->plain);
+                  "%s: the TLS handshake failed: %s; check that the server is %s with TLS enabled, "
+                  "or use %s",
+                  tls->node, not_tls ? "the reply is not TLS" : "the server closed the connection",
+                  tls->service, tls->plaintext_hint);
         ERR_clear_error();
         return OP_FAILED;
     }
-    if (resp_map_error == X509_V_OK)
-        return refuse(tls->node, PAWL_EUNREACHABLE, "the TLS handshake failed", error);
+
+    if (verify_result == X509_V_OK)
+        return fail_with_ssl_error(tls->node, PAWL_EUNREACHABLE, "the TLS handshake failed", error);
+
     error_set(error, PAWL_EDENIED, tls->node,
-              "%s: its certificate was not accepted for '%s': %s (see cacert and "
-              "server-name)",
-              tls->node, tls->host, X509_verify_cert_error_string(resp_map_error));
+              "%s: the server's certificate was not accepted for '%s': %s; check the cacert and "
+              "server-name parameters",
+              tls->node, tls->host, X509_verify_cert_error_string(verify_result));
     ERR_clear_error();
     return OP_FAILED;
 }
 
 void tls_timeout_error(const struct tls_options *options, const char *node, pawl_error *error) {
-    error_set(error, PAWL_EUNREACHABLE, node,
-              "%s: the TLS handshake did not end in time: is it %s that listens there, and with "
-              "TLS? if without, write "
-              "%s",
-              node, options->service, options->plaintext_hint);
+    error_set(
+        error, PAWL_EUNREACHABLE, node,
+        "%s: the TLS handshake timed out; check that the server is %s with TLS enabled, or use %s",
+        node, options->service, options->plaintext_hint);
 }
 
 enum op_result tls_open(int fd, const struct tls_options *options, const char *host,
                         const char *node, struct tls **ret, pawl_error *error) {
     struct tls *tls = calloc(1, sizeof *tls);
-    if (!tls) return refuse(node, PAWL_EINTERNAL, "out of memory", error);
+    if (!tls) return fail_with_ssl_error(node, PAWL_EINTERNAL, "out of memory", error);
+
     tls->fd = fd;
     tls->alpn = options->alpn;
     tls->service = options->service;
-    tls->plain = options->plaintext_hint;
+    tls->plaintext_hint = options->plaintext_hint;
     snprintf(tls->host, sizeof tls->host, "%s", options->server_name ? options->server_name : host);
     snprintf(tls->node, sizeof tls->node, "%s", node);
-    enum op_result result = configure(tls, options, node, error);
-    if (result == OP_OK) result = attach(tls, tls->host, node, error);
-    if (result == OP_OK && tls->alpn) result = offer(tls, tls->alpn, node, error);
+    enum op_result result = create_context(tls, options, node, error);
+    if (result == OP_OK) result = create_ssl(tls, tls->host, node, error);
+    if (result == OP_OK && tls->alpn) result = offer_alpn(tls, tls->alpn, node, error);
     if (result == OP_OK)
         *ret = tls;
     else
@@ -225,8 +240,10 @@ enum op_result tls_connect(int fd, const struct tls_options *options, const char
                            const char *node, struct deadline deadline, struct tls **ret,
                            pawl_error *error) {
     struct tls *tls;
-    int events, ready = 1;
+    int events;
+    int ready = 1;
     enum op_result result = tls_open(fd, options, host, node, &tls, error);
+
     if (result != OP_OK) return result;
     while (ready == 1 && (result = tls_handshake(tls, &events, error)) == OP_REJECTED)
         ready = clock_wait_fd(fd, (short)events, deadline.at_ns, deadline.cancel_fd);
@@ -238,22 +255,24 @@ enum op_result tls_connect(int fd, const struct tls_options *options, const char
         *ret = tls;
         return OP_OK;
     }
+
     tls_close(tls, true);
     return OP_FAILED;
 }
 
-static ssize_t outcome(struct tls *tls, int result, int *events) {
+static ssize_t map_io_result(struct tls *tls, int result, int *events) {
     if (result > 0) return result;
-    int waited = wants(tls, result);
-    if (waited) {
-        *events = waited;
+    int needed_events = events_to_wait_for(tls, result);
+    if (needed_events) {
+        *events = needed_events;
         errno = EAGAIN;
         return -1;
     }
-    /* With TLS 1.3 a server judges our certificate only after its own handshake is over. */
-    unsigned long number = ERR_peek_last_error();
-    if (ERR_GET_LIB(number) == ERR_LIB_SSL && ERR_GET_REASON(number) >= SSL_AD_REASON_OFFSET)
-        tls->alert = SSL_alert_desc_string_long(ERR_GET_REASON(number) - SSL_AD_REASON_OFFSET);
+
+    /* With TLS 1.3, a rejection of the client certificate arrives after the handshake. */
+    unsigned long ssl_error = ERR_peek_last_error();
+    if (ERR_GET_LIB(ssl_error) == ERR_LIB_SSL && ERR_GET_REASON(ssl_error) >= SSL_AD_REASON_OFFSET)
+        tls->alert = SSL_alert_desc_string_long(ERR_GET_REASON(ssl_error) - SSL_AD_REASON_OFFSET);
     ERR_clear_error();
     return errno ? -1 : 0;
 }
@@ -265,13 +284,13 @@ const char *tls_alert(const struct tls *tls) {
 ssize_t tls_recv(struct tls *tls, void *buffer, size_t size, int *events) {
     ERR_clear_error();
     errno = 0;
-    return outcome(tls, SSL_read(tls->ssl, buffer, (int)size), events);
+    return map_io_result(tls, SSL_read(tls->ssl, buffer, (int)size), events);
 }
 
 ssize_t tls_send(struct tls *tls, const void *buffer, size_t size, int *events) {
     ERR_clear_error();
     errno = 0;
-    ssize_t n = outcome(tls, SSL_write(tls->ssl, buffer, (int)size), events);
+    ssize_t n = map_io_result(tls, SSL_write(tls->ssl, buffer, (int)size), events);
     if (n == 0) errno = EPIPE;
     return n ? n : -1;
 }

@@ -1,7 +1,6 @@
-/* Any bytes as the bodies of etcd's answers, or as messages of its watch stream. The first byte
- * chooses the question; then each answer is a status byte, two bytes of length, and the body. Below
- * the recipe everything is a double. */
-#include "backends/etcd/notify.c" /* whose insides are needed: a hub without a server */
+/* Fuzzes the etcd backend with arbitrary replies and watch messages. The first byte selects the
+ * operation. Each reply then consists of a status byte, a two-byte length and a body. */
+#include "backends/etcd/notify.c" /* included to build a notifier without a server */
 #include "module.h"
 #include "tests/fuzz/fuzz.h"
 
@@ -10,115 +9,151 @@ extern const struct backend_ops *const pawl_backend;
 static const uint8_t *input;
 static size_t input_size;
 
-/* --- the double of http2.h and grpc.h --- */
+/* These stubs replace the transport and take their replies from the input. */
 
-int http2_fd(const struct http2 *h) {
-    return h ? 0 : -1;
+int http2_fd(const struct http2 *http) {
+    return http ? 0 : -1;
 }
-const char *http2_node(const struct http2 *h) {
-    return h ? "a" : "server";
+
+const char *http2_node(const struct http2 *http) {
+    return http ? "a" : "server";
 }
-struct http2_context http2_set_context(struct http2 *h, const char *verb, const char *name) {
-    (void)h;
-    return (struct http2_context){verb, name};
+
+struct http2_context http2_set_context(struct http2 *http, const char *action, const char *name) {
+    (void)http;
+    return (struct http2_context){action, name};
 }
-const char *http2_error_prefix(struct http2 *h) {
-    return http2_node(h);
+
+const char *http2_error_prefix(struct http2 *http) {
+    return http2_node(http);
 }
-bool http2_is_unusable(const struct http2 *h) {
-    return h != NULL;
+
+bool http2_is_unusable(const struct http2 *http) {
+    return http != NULL;
 }
-bool http2_wants_write(const struct http2 *h) {
-    return h != NULL;
+
+bool http2_wants_write(const struct http2 *http) {
+    return http != NULL;
 }
-void http2_close(struct http2 *h, bool quiet) {
-    (void)h, (void)quiet;
+
+void http2_close(struct http2 *http, bool quiet) {
+    (void)http;
+    (void)quiet;
 }
+
 struct http2 *http2_open(int fd, struct tls *tls, const char *authority, bool secure,
                          const char *node) {
-    (void)fd, (void)tls, (void)authority, (void)secure, (void)node;
+    (void)fd;
+    (void)tls;
+    (void)authority;
+    (void)secure;
+    (void)node;
     return NULL;
 }
-enum op_result http2_run_io(struct http2 *h, bool would_wait, struct deadline deadline,
+
+enum op_result http2_run_io(struct http2 *http, bool may_block, struct deadline deadline,
                             pawl_error *error) {
-    (void)h, (void)would_wait, (void)deadline, (void)error;
+    (void)http;
+    (void)may_block;
+    (void)deadline;
+    (void)error;
     return OP_REJECTED;
 }
 
-enum op_result date_read(struct backend_conn *s, struct deadline deadline, int64_t *ret_us,
-                         pawl_error *error) {
-    (void)s, (void)deadline, (void)error;
+enum op_result server_clock_read(struct backend_conn *conn, struct deadline deadline,
+                                 int64_t *ret_us, pawl_error *error) {
+    (void)conn;
+    (void)deadline;
+    (void)error;
     *ret_us = clock_wall_us();
     return input_size % 2 ? OP_OK : OP_REJECTED;
 }
 
-static bool next_answer(int *ret_status, unsigned char **ret, size_t *ret_size) {
+static bool next_reply(int *ret_status, unsigned char **ret, size_t *ret_size) {
     if (input_size < 3) return false;
     size_t length = (size_t)input[1] << 8 | input[2];
     *ret_status = input[0] % 20;
-    input += 3, input_size -= 3;
+    input += 3;
+    input_size -= 3;
     if (length > input_size) length = input_size;
     *ret = malloc(length + 1);
     MUST(*ret);
     memcpy(*ret, input, length);
     *ret_size = length;
-    input += length, input_size -= length;
+    input += length;
+    input_size -= length;
     return true;
 }
 
-enum op_result grpc_call(struct http2 *h, const char *path, const char *token, const void *message,
-                         size_t size, struct deadline deadline, struct grpc_reply *ret,
-                         pawl_error *error) {
-    (void)h, (void)path, (void)token, (void)deadline;
+enum op_result grpc_call(struct http2 *http, const char *path, const char *token,
+                         const void *message, size_t size, struct deadline deadline,
+                         struct grpc_reply *ret, pawl_error *error) {
+    (void)http;
+    (void)path;
+    (void)token;
+    (void)deadline;
+
     MUST(message && size < 100000);
     struct grpc_reply reply = {0};
-    if (!next_answer(&reply.status, &reply.body, &reply.size)) {
-        error_set(error, PAWL_EUNREACHABLE, "server", "no answer");
+    if (!next_reply(&reply.status, &reply.body, &reply.size)) {
+        error_set(error, PAWL_EUNREACHABLE, "server", "no reply");
         return OP_INDETERMINATE;
     }
+
     if (reply.status != GRPC_OK) {
         snprintf(reply.message, sizeof reply.message, "%.*s", (int)reply.size, (char *)reply.body);
         free(reply.body);
         reply.body = NULL;
     }
+
     *ret = reply;
     return OP_OK;
 }
 
-bool grpc_stream_open(struct http2 *h, struct grpc_stream *stream, const char *path,
+bool grpc_stream_open(struct http2 *http, struct grpc_stream *stream, const char *path,
                       const char *token) {
-    (void)h, (void)path, (void)token;
+    (void)http;
+    (void)path;
+    (void)token;
     memset(stream, 0, sizeof *stream);
     return true;
 }
-bool grpc_stream_send(struct http2 *h, struct grpc_stream *stream, const void *message,
+
+bool grpc_stream_send(struct http2 *http, struct grpc_stream *stream, const void *message,
                       size_t size) {
-    (void)h, (void)stream, (void)size;
+    (void)http;
+    (void)stream;
+    (void)size;
     return message != NULL;
 }
-enum op_result grpc_stream_next(struct http2 *h, struct grpc_stream *stream, unsigned char **ret,
+
+enum op_result grpc_stream_next(struct http2 *http, struct grpc_stream *stream, unsigned char **ret,
                                 size_t *ret_size, pawl_error *error) {
     int status;
-    (void)h, (void)stream, (void)error;
-    return next_answer(&status, ret, ret_size) ? OP_OK : OP_REJECTED;
-}
-void grpc_stream_close(struct http2 *h, struct grpc_stream *stream) {
-    (void)h, (void)stream;
+    (void)http;
+    (void)stream;
+    (void)error;
+    return next_reply(&status, ret, ret_size) ? OP_OK : OP_REJECTED;
 }
 
-/* --- the questions --- */
+void grpc_stream_close(struct http2 *http, struct grpc_stream *stream) {
+    (void)http;
+    (void)stream;
+}
 
-static bool each(const struct lock_record *r, void *data) {
+static bool check_record(const struct lock_record *record, void *data) {
     (void)data;
-    MUST(r->name && *r->name && r->holder_info && strlen(r->holder_info) <= 256);
+    MUST(record->name && *record->name && record->holder_info &&
+         strlen(record->holder_info) <= 256);
     return true;
 }
+
 static bool wake(const unsigned char owner[16], void *data) {
     MUST(owner);
     return ++*(int *)data % 2;
 }
 
-static struct backend *opened(void) {
+static struct backend *shared_backend(void) {
     static struct backend *backend;
     struct url *url = NULL;
     if (backend) return backend;
@@ -128,37 +163,59 @@ static struct backend *opened(void) {
     return backend;
 }
 
-static void listening(struct backend *backend) {
+static void fuzz_notifier(struct backend *backend) {
     int woken = 0;
     pawl_error error = PAWL_ERROR_INIT;
-    struct notifier *h = calloc(1, sizeof *h);
-    MUST(h);
-    h->epoll = -1;
-    h->timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-    h->turn = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-    h->room = OWN_AT_A_TIME;
-    backend->notifier = h;
-    backend->watch_id = 0;
+    struct notifier *notifier = calloc(1, sizeof *http);
+
+    MUST(notifier);
+    notifier->epoll = -1;
+    notifier->probe_timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
+    notifier->refill_timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
+    notifier->budget = HOLDER_WATCHES_PER_S;
+    backend->notifier = notifier;
+    backend->last_watch_id = 0;
     backend->revision = 0;
+
     for (int i = 1; i <= 3; i++) {
-        struct wish wish = {
-            .id = next_id(backend), .from = i == 3 ? 40 : 0, .seen = 30, .length = 9};
-        memcpy(wish.key, "/locks/n/", 9);
-        MUST(add_watch(h, &wish));
+        struct watch_request request = {.id = next_watch_id(backend),
+                                        .start_revision = i == 3 ? 40 : 0,
+                                        .seen_revision = 30,
+                                        .length = 9};
+        memcpy(request.key, "/locks/n/", 9);
+        MUST(add_watch(notifier, &request));
     }
-    begin_some(backend);
-    MUST(h->unsent == 0);
+
+    start_holder_watches(backend);
+    MUST(notifier->unsent == 0);
     if (notify_read(backend, wake, &woken, &error) == OP_FAILED)
         MUST(error.code && !backend->notifier);
     notify_close(backend, true);
 }
 
-static void ask(struct backend_conn *s, uint8_t request) {
+/* The corpus depends on these values. */
+enum {
+    TRY_LOCK,
+    JOIN_QUEUE,
+    RECHECK_QUEUE,
+    RENEW,
+    CREATE_LEASE,
+    REVOKE_LEASE,
+    INSPECT,
+    LIST,
+    ADVANCE_TOKENS,
+    GET_TOKENS,
+    N_OPERATIONS
+};
+
+static void fuzz_operation(struct backend_conn *conn, uint8_t operation) {
     const struct backend_ops *ops = pawl_backend;
     struct deadline deadline = {.at_ns = clock_after_ms(clock_now_ns(), 1000), .cancel_fd = -1};
-    int64_t lease = 77, left[2] = {0};
-    struct backend_lease backend_lease = {.ttl_ms = 6000, .priv = &lease}, fresh = {.ttl_ms = 6000},
-                         *leases[2] = {&backend_lease, &backend_lease};
+    int64_t lease = 77;
+    int64_t remaining_ms[2] = {0};
+    struct backend_lease backend_lease = {.ttl_ms = 6000, .priv = &lease};
+    struct backend_lease fresh = {.ttl_ms = 6000};
+    struct backend_lease *leases[2] = {&backend_lease, &backend_lease};
     struct lock_request lock_request = {.name = "n",
                                         .name_len = 1,
                                         .ttl_ms = 6000,
@@ -168,62 +225,67 @@ static void ask(struct backend_conn *s, uint8_t request) {
     struct lock_busy_info busy = {0};
     struct token_info tokens;
     pawl_error error = PAWL_ERROR_INIT;
-    enum op_result result = OP_OK, each_result[2];
-    switch (request) {
-    case 0:
-    case 1:
-    case 2:
-        result = ops->acquire(s, &lock_request, request > 0, deadline, &grant, &busy, &error);
-        if (result == OP_REJECTED && request == 2)
-            result = ops->acquire(s, &lock_request, true, deadline, &grant, &busy, &error);
+    enum op_result result = OP_OK;
+    enum op_result results[2];
+
+    switch (operation) {
+    case TRY_LOCK:
+    case JOIN_QUEUE:
+    case RECHECK_QUEUE:
+        result = ops->acquire(conn, &lock_request, operation != TRY_LOCK, deadline, &grant, &busy,
+                              &error);
+        if (result == OP_REJECTED && operation == RECHECK_QUEUE)
+            result = ops->acquire(conn, &lock_request, true, deadline, &grant, &busy, &error);
         if (result == OP_REJECTED) MUST(busy.retry_after_ms > 0 && busy.wake_fd == -1);
         if (result != OP_OK) {
             if (result != OP_REJECTED) MUST(error.code && error.message[0]);
-            result = ops->cancel(s, &lock_request, deadline, &error);
+            result = ops->cancel(conn, &lock_request, deadline, &error);
             break;
         }
         MUST(grant.token > 0 && grant.token < UINT64_C(1) << 53 && !lock_request.priv);
         grant.request = &lock_request;
-        ops->verify(s, &grant, deadline, &error);
+        ops->verify(conn, &grant, deadline, &error);
         result =
-            ops->release(s, (struct lock_grant *const[]){&grant}, 1, deadline, each_result, &error);
+            ops->release(conn, (struct lock_grant *const[]){&grant}, 1, deadline, results, &error);
         ops->free_grant(&grant, false);
         break;
-    case 3:
-        result = ops->renew(s, leases, 2, deadline, each_result, left, &error);
+    case RENEW:
+        result = ops->renew(conn, leases, 2, deadline, results, remaining_ms, &error);
         break;
-    case 4:
-        result = ops->create_lease(s, &fresh, deadline, left, &error);
-        if (result == OP_OK) MUST(left[0] > 0);
+    case CREATE_LEASE:
+        result = ops->create_lease(conn, &fresh, deadline, remaining_ms, &error);
+        if (result == OP_OK) MUST(remaining_ms[0] > 0);
         ops->free_lease(&fresh);
         break;
-    case 5:
-        result = ops->revoke_lease(s, &backend_lease, deadline, &error);
+    case REVOKE_LEASE:
+        result = ops->revoke_lease(conn, &backend_lease, deadline, &error);
         break;
-    case 6:
-        result = ops->list(s, "n", each, NULL, deadline, &error);
+    case INSPECT:
+        result = ops->list(conn, "n", check_record, NULL, deadline, &error);
         break;
-    case 7:
-        result = ops->list(s, NULL, each, NULL, deadline, &error);
+    case LIST:
+        result = ops->list(conn, NULL, check_record, NULL, deadline, &error);
         break;
     default:
-        result = ops->tokens(s, request == 8, 5, deadline, &tokens, &error);
+        result = ops->auth_tokens(conn, operation == ADVANCE_TOKENS, 5, deadline, &tokens, &error);
     }
+
     if (result == OP_FAILED || result == OP_INDETERMINATE) MUST(error.code && error.message[0]);
     free(lock_request.priv);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    struct backend *backend = opened();
+    struct backend *backend = shared_backend();
     if (size < 1 || size > 60000) return 0;
+
     input = data + 1;
     input_size = size - 1;
-    struct backend_conn s = {.backend = backend, .admitted = data[0] & 16};
-    for (char drained[4096]; read(backend->wish_read, drained, sizeof drained) > 0;)
+    struct backend_conn conn = {.backend = backend, .ready_to_grant = data[0] & 16};
+    for (char drained[4096]; read(backend->watch_pipe_read, drained, sizeof drained) > 0;)
         continue;
-    if (data[0] % 16 >= 10)
-        listening(backend);
+    if (data[0] % 16 >= N_OPERATIONS)
+        fuzz_notifier(backend);
     else
-        ask(&s, data[0] % 16);
+        fuzz_operation(&conn, data[0] % 16);
     return 0;
 }

@@ -1,5 +1,5 @@
-/* Any bytes as what an etcd server sends on its HTTP/2 connection. The first byte chooses: one
- * call, two calls, or a stream. */
+/* Fuzzes the HTTP/2 and gRPC client with arbitrary bytes from the server. The first byte selects
+ * one call, two calls or a stream. */
 #include "net/grpc.h"
 #include "os/clock.h"
 #include "tests/fuzz/fuzz.h"
@@ -7,13 +7,13 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-static void calls(struct http2 *h, int n) {
+static void fuzz_calls(struct http2 *http, int n) {
     struct deadline deadline = {.at_ns = clock_after_ms(clock_now_ns(), 1000), .cancel_fd = -1};
     for (int i = 0; i < n; i++) {
         struct grpc_reply reply = {.status = -2};
         pawl_error error = PAWL_ERROR_INIT;
-        enum op_result result = grpc_call(h, "/etcdserverpb.KV/Txn", i ? "token" : NULL, "question",
-                                          8, deadline, &reply, &error);
+        enum op_result result = grpc_call(http, "/etcdserverpb.KV/Txn", i ? "token" : NULL,
+                                          "request", 7, deadline, &reply, &error);
         MUST(result != OP_REJECTED);
         MUST(result == OP_OK ? reply.status >= 0 : error.code != 0 && error.message[0]);
         if (result == OP_OK) MUST((reply.status == GRPC_OK) == (reply.body != NULL));
@@ -21,38 +21,42 @@ static void calls(struct http2 *h, int n) {
     }
 }
 
-static void stream(struct http2 *h) {
+static void fuzz_stream(struct http2 *http) {
     struct deadline now = {.at_ns = 0, .cancel_fd = -1};
-    struct grpc_stream s;
+    struct grpc_stream stream;
     pawl_error error = PAWL_ERROR_INIT;
-    enum op_result result = OP_OK, moved = OP_OK;
-    if (!grpc_stream_open(h, &s, "/etcdserverpb.Watch/Watch", NULL)) return;
-    grpc_stream_send(h, &s, "watch", 5);
-    while (moved == OP_OK && result != OP_FAILED) {
+    enum op_result result = OP_OK;
+    enum op_result io_result = OP_OK;
+
+    if (!grpc_stream_open(http, &stream, "/etcdserverpb.Watch/Watch", NULL)) return;
+    grpc_stream_send(http, &stream, "watch", 5);
+    while (io_result == OP_OK && result != OP_FAILED) {
         unsigned char *body;
         size_t size;
-        moved = http2_run_io(h, false, now, &error);
-        while ((result = grpc_stream_next(h, &s, &body, &size, &error)) == OP_OK)
+        io_result = http2_run_io(http, false, now, &error);
+        while ((result = grpc_stream_next(http, &stream, &body, &size, &error)) == OP_OK)
             free(body);
-        if (result != OP_FAILED) grpc_stream_send(h, &s, "more", 4);
+        if (result != OP_FAILED) grpc_stream_send(http, &stream, "more", 4);
     }
-    MUST(error.code && error.message[0]); /* the other end closed, at the latest */
-    grpc_stream_close(h, &s);
+
+    MUST(error.code && error.message[0]); /* The end of the input always causes an error. */
+    grpc_stream_close(http, &stream);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    int ends[2];
+    int sockets[2];
     if (size < 1 || size > 60000) return 0;
-    MUST(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends) == 0);
-    MUST(write(ends[1], data + 1, size - 1) == (ssize_t)size - 1 &&
-         shutdown(ends[1], SHUT_WR) == 0);
-    struct http2 *h = http2_open(ends[0], NULL, "server:2379", false, "server:2379");
-    MUST(h);
+
+    MUST(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, sockets) == 0);
+    MUST(write(sockets[1], data + 1, size - 1) == (ssize_t)size - 1 &&
+         shutdown(sockets[1], SHUT_WR) == 0);
+    struct http2 *http = http2_open(sockets[0], NULL, "server:2379", false, "server:2379");
+    MUST(http);
     if (data[0] % 3 == 2)
-        stream(h);
+        fuzz_stream(http);
     else
-        calls(h, 1 + data[0] % 3);
-    http2_close(h, true);
-    close(ends[1]);
+        fuzz_calls(http, 1 + data[0] % 3);
+    http2_close(http, true);
+    close(sockets[1]);
     return 0;
 }

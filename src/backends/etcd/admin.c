@@ -1,82 +1,88 @@
-/* admin.c: who holds and who waits: all keys, the oldest of each lock first. */
+/* Listing and breaking locks. */
 #include "backends/etcd/etcd.h"
 #include "backends/etcd/txn.h"
 #include <stdlib.h>
 #include <string.h>
 
-#define LEASES_MAX 64 /* each is a question of its own */
-#define PASTS_MAX 64  /* so is each of these */
+/* Each lookup costs one request, so a listing limits their number. */
+#define MAX_LEASE_LOOKUPS 64
+#define MAX_HISTORY_LOOKUPS 64
 
-/* What is left of the leases of holders, of the first ones that are met. */
-struct lefts {
-    int64_t lease[LEASES_MAX], ms[LEASES_MAX];
+/* The positions of the two reads in this file's transactions. */
+enum { LOCK_KEYS, TOKEN_BASE };
+
+struct lease_ttls {
+    int64_t lease[MAX_LEASE_LOOKUPS];
+    int64_t remaining_ms[MAX_LEASE_LOOKUPS];
     int n;
 };
 
-static int64_t left_of(const struct lefts *lefts, int64_t lease) {
-    for (int i = 0; i < lefts->n; i++)
-        if (lefts->lease[i] == lease) return lefts->ms[i];
+static int64_t find_remaining_ms(const struct lease_ttls *ttls, int64_t lease) {
+    for (int i = 0; i < ttls->n; i++)
+        if (ttls->lease[i] == lease) return ttls->remaining_ms[i];
     return -1;
 }
 
-static bool is_known(const struct lefts *lefts, int64_t lease) {
-    for (int i = 0; i < lefts->n; i++)
-        if (lefts->lease[i] == lease) return true;
+static bool contains_lease(const struct lease_ttls *ttls, int64_t lease) {
+    for (int i = 0; i < ttls->n; i++)
+        if (ttls->lease[i] == lease) return true;
     return false;
 }
 
-/* The base as it was when the holder's key was put, if that put was the grant. NO: it had to wait,
- * or etcd has compacted what it knew of then. */
-static enum op_result past_base(struct backend_conn *s, const char *name, int64_t revision,
-                                struct deadline deadline, struct base *ret, pawl_error *error) {
-    char lock[LOCK_SIZE], end[LOCK_SIZE], base_text[PREFIX_MAX + 16];
-    struct asking a;
+/* Reads the base at the revision that created the holder's key. Returns OP_REJECTED if the lock was
+ * granted later than that, or if etcd has compacted the revision. */
+static enum op_result read_past_base(struct backend_conn *conn, const char *name, int64_t revision,
+                                     struct deadline deadline, struct token_base *ret,
+                                     pawl_error *error) {
+    struct lock_keys keys;
+    lock_keys_for_name(conn->backend, name, strlen(name), &keys);
+
+    struct txn txn;
+    txn_init(&txn);
+    txn_get_oldest(&txn, TXN_THEN, &keys)->revision = revision;
+    txn_get(&txn, TXN_THEN, keys.token_base)->revision = revision;
+
     struct grpc_reply reply;
-    pawl_error own = PAWL_ERROR_INIT;
+    pawl_error call_error = PAWL_ERROR_INIT;
     int status = GRPC_OK;
-    place_lock(&s->backend->place, name, strlen(name), lock);
-    strcpy(end, lock);
-    end[strlen(end) - 1]++;
-    base_key(&s->backend->place, base_text);
-    ask_begin(&a);
-    a.txn.n_compare = 0;
-    ask_range(&a, true, lock, end, 0);
-    ask_range(&a, true, base_text, NULL, 0);
-    a.ranges[0].revision = a.ranges[1].revision = revision;
-    enum op_result result =
-        call(s, "/etcdserverpb.KV/Txn", &a.txn.base, deadline, &reply, &status, &own);
-    if (result != OP_OK && status != GRPC_OK) return OP_REJECTED;
-    if (result != OP_OK) error_copy(error, &own);
-    if (result != OP_OK) return result;
-    AUTO_TXN answer = pb__txn_response__unpack(NULL, reply.size, reply.body);
-    free(reply.body);
-    const Pb__KeyValue *first = answer ? only(range_at(answer, 0)) : NULL;
-    return first && first->create_revision == revision && base_parse(range_at(answer, 1), ret)
-               ? OP_OK
-               : OP_REJECTED;
-}
-
-/* The token that the holder has, 0: not known. It was made with the base of that moment, which
- * others have lifted since if it is younger than the holder's key. Who came without pawl has none.
- */
-static enum op_result token_of(struct backend_conn *s, const Pb__KeyValue *holder, const char *name,
-                               struct base base, int *pasts, struct deadline deadline,
-                               uint64_t *ret, pawl_error *error) {
-    enum op_result result = OP_OK;
-    *ret = 0;
-    if (!s->backend->place.bare) {
-        if (base.mod_revision == 0 || holder->value.len == 0) return OP_OK;
-        if (base.mod_revision > holder->create_revision)
-            result = (*pasts)++ < PASTS_MAX
-                         ? past_base(s, name, holder->create_revision, deadline, &base, error)
-                         : OP_REJECTED;
+    enum op_result result = etcd_call(conn, "/etcdserverpb.KV/Txn", &txn.request.base, deadline,
+                                      &reply, &status, &call_error);
+    if (result != OP_OK) {
+        if (status != GRPC_OK) return OP_REJECTED;
+        error_copy(error, &call_error);
+        return result;
     }
-    if (result == OP_OK) *ret = (uint64_t)(base.base + holder->create_revision);
-    return result == OP_REJECTED ? OP_OK : result;
+
+    AUTO_TXN response = pb__txn_response__unpack(NULL, reply.size, reply.body);
+    free(reply.body);
+    const Pb__KeyValue *holder = response ? range_first(txn_range_at(response, LOCK_KEYS)) : NULL;
+    if (!holder || holder->create_revision != revision) return OP_REJECTED;
+    return token_base_parse(txn_range_at(response, TOKEN_BASE), ret) ? OP_OK : OP_REJECTED;
 }
 
-static bool show(const Pb__KeyValue *kv, uint64_t token, const char *name, int place,
-                 int64_t remaining_ms, lock_record_fn *each, void *data) {
+/* Stores the holder's token, or 0 if it is unknown or the holder is another program. */
+static enum op_result find_holder_token(struct backend_conn *conn, const Pb__KeyValue *holder,
+                                        const char *name, struct token_base base,
+                                        int *history_lookups, struct deadline deadline,
+                                        uint64_t *ret, pawl_error *error) {
+    bool uses_base = !conn->backend->config.revision_tokens;
+    *ret = 0;
+    if (uses_base && (base.mod_revision == 0 || holder->value.len == 0)) return OP_OK;
+
+    /* If the base is newer than the key, the token may come from an earlier base. */
+    if (uses_base && base.mod_revision > holder->create_revision) {
+        if ((*history_lookups)++ >= MAX_HISTORY_LOOKUPS) return OP_OK;
+        enum op_result result =
+            read_past_base(conn, name, holder->create_revision, deadline, &base, error);
+        if (result != OP_OK) return result == OP_REJECTED ? OP_OK : result;
+    }
+
+    *ret = (uint64_t)(base.base + holder->create_revision);
+    return OP_OK;
+}
+
+static bool emit_record(const Pb__KeyValue *kv, uint64_t token, const char *name, int position,
+                        int64_t remaining_ms, lock_record_fn *callback, void *data) {
     char holder_info[257] = "";
     if (kv->value.len > 0 && kv->value.len < sizeof holder_info)
         memcpy(holder_info, kv->value.data, kv->value.len);
@@ -84,135 +90,163 @@ static bool show(const Pb__KeyValue *kv, uint64_t token, const char *name, int p
                                  .holder_info = holder_info,
                                  .token = token,
                                  .remaining_ms = remaining_ms,
-                                 .position = place};
-    return each(&record, data);
+                                 .position = position};
+    return callback(&record, data);
 }
 
-/* The key's bytes up to the first '/' behind the prefix, with it: those of its lock, whoever wrote
- * what follows. */
-static size_t of_lock(const Pb__KeyValue *kv, size_t prefix) {
-    const uint8_t *slash =
-        kv->key.len > prefix ? memchr(kv->key.data + prefix, '/', kv->key.len - prefix) : NULL;
+/* Returns the length of the "PREFIX NAME /" part of a key, or 0 if it has no such part. */
+static size_t lock_prefix_length(const Pb__KeyValue *kv, size_t prefix_length) {
+    const uint8_t *slash = kv->key.len > prefix_length ? memchr(kv->key.data + prefix_length, '/',
+                                                                kv->key.len - prefix_length)
+                                                       : NULL;
     return slash ? (size_t)(slash - kv->key.data) + 1 : 0;
 }
 
-static int by_lock(const Pb__KeyValue *x, const Pb__KeyValue *y, size_t prefix) {
-    size_t n = of_lock(x, prefix), m = of_lock(y, prefix), both = n < m ? n : m;
-    int order = both ? memcmp(x->key.data, y->key.data, both) : 0;
-    return order ? order : (n > m) - (n < m);
+static int compare_lock(const Pb__KeyValue *left, const Pb__KeyValue *right, size_t prefix_length) {
+    size_t left_length = lock_prefix_length(left, prefix_length);
+    size_t right_length = lock_prefix_length(right, prefix_length);
+    size_t common = left_length < right_length ? left_length : right_length;
+
+    int order = common ? memcmp(left->key.data, right->key.data, common) : 0;
+    return order ? order : (left_length > right_length) - (left_length < right_length);
 }
 
-static int by_lock_and_age(const void *a, const void *b, void *prefix) {
-    const Pb__KeyValue *x = *(Pb__KeyValue *const *)a, *y = *(Pb__KeyValue *const *)b;
-    int order = by_lock(x, y, *(size_t *)prefix);
+static int compare_lock_and_age(const void *a, const void *b, void *prefix_length) {
+    const Pb__KeyValue *left = *(Pb__KeyValue *const *)a;
+    const Pb__KeyValue *right = *(Pb__KeyValue *const *)b;
+    int order = compare_lock(left, right, *(size_t *)prefix_length);
     return order ? order
-                 : (x->create_revision > y->create_revision) -
-                       (x->create_revision < y->create_revision);
+                 : (left->create_revision > right->create_revision) -
+                       (left->create_revision < right->create_revision);
 }
 
-static enum op_result ask_lefts(struct backend_conn *s, const Pb__RangeResponse *all, size_t prefix,
-                                struct deadline deadline, struct lefts *lefts, pawl_error *error) {
-    pawl_error denied = PAWL_ERROR_INIT;
-    for (size_t i = 0; i < all->n_kvs && lefts->n < LEASES_MAX; i++) {
+static enum op_result read_holder_ttls(struct backend_conn *conn, const Pb__RangeResponse *all,
+                                       size_t prefix_length, struct deadline deadline,
+                                       struct lease_ttls *ttls, pawl_error *error) {
+    pawl_error lookup_error = PAWL_ERROR_INIT;
+    for (size_t i = 0; i < all->n_kvs && ttls->n < MAX_LEASE_LOOKUPS; i++) {
         const Pb__KeyValue *kv = all->kvs[i];
-        if (!kv->lease || (i && by_lock(kv, all->kvs[i - 1], prefix) == 0) ||
-            is_known(lefts, kv->lease))
+        if (!kv->lease || (i && compare_lock(kv, all->kvs[i - 1], prefix_length) == 0) ||
+            contains_lease(ttls, kv->lease))
             continue;
-        lefts->lease[lefts->n] = kv->lease;
-        lefts->ms[lefts->n] = -1;
-        enum op_result result = lease_left(s, kv->lease, deadline, &lefts->ms[lefts->n], &denied);
-        if (result == OP_INDETERMINATE) error_copy(error, &denied);
+        ttls->lease[ttls->n] = kv->lease;
+        ttls->remaining_ms[ttls->n] = -1;
+        enum op_result result =
+            lease_read_ttl(conn, kv->lease, deadline, &ttls->remaining_ms[ttls->n], &lookup_error);
+        if (result == OP_INDETERMINATE) error_copy(error, &lookup_error);
         if (result == OP_INDETERMINATE) return result;
         if (result == OP_FAILED) break;
-        lefts->n++;
+        ttls->n++;
     }
+
     return OP_OK;
 }
 
-enum op_result look_records(struct backend_conn *s, const char *name, lock_record_fn *each,
-                            void *data, struct deadline deadline, pawl_error *error) {
-    char from[LOCK_SIZE], to[LOCK_SIZE], base_text[PREFIX_MAX + 16], shown[NAME_BYTES + 1],
-        last[NAME_BYTES + 1] = "";
-    struct asking a;
-    struct base base = {0};
-    struct lefts lefts = {.n = 0};
-    size_t prefix = strlen(s->backend->place.prefix);
-    AUTO_TXN answer = NULL;
-    if (place_check_name(&s->backend->place, name, error)) return OP_FAILED;
-    if (name)
-        place_lock(&s->backend->place, name, strlen(name), from);
-    else
-        strcpy(from, s->backend->place.prefix);
-    strcpy(to, from);
-    to[strlen(to) - 1]++;
-    base_key(&s->backend->place, base_text);
-    http2_set_context(s->h, name ? "looking at" : "listing the locks", name);
-    ask_begin(&a);
-    a.txn.n_compare = 0;
-    ask_range(&a, true, from, to, 0);
-    a.ranges[0].limit = 0;
-    ask_range(&a, true, base_text, NULL, 0);
-    enum op_result result = txn(s, &a.txn, deadline, &answer, error);
-    if (result != OP_OK) return result;
-    const Pb__RangeResponse *all = range_at(answer, 0);
-    if (!all || !answer->succeeded) return protocol_error(s, error);
-    if (!s->backend->place.bare) base_parse(range_at(answer, 1), &base);
-    if (all->n_kvs) qsort_r(all->kvs, all->n_kvs, sizeof(Pb__KeyValue *), by_lock_and_age, &prefix);
-    result = ask_lefts(s, all, prefix, deadline, &lefts, error);
-    if (result != OP_OK) return result;
-    int pasts = 0;
-    for (size_t i = 0, place = 0; i < all->n_kvs; i++) {
+/* Reports the keys in `all`, which must be sorted by lock and age. */
+static enum op_result emit_records(struct backend_conn *conn, const Pb__RangeResponse *all,
+                                   struct token_base base, const struct lease_ttls *ttls,
+                                   lock_record_fn *callback, void *data, struct deadline deadline,
+                                   pawl_error *error) {
+    char previous_name[NAME_BYTES + 1] = "";
+    int history_lookups = 0;
+    int position = 0;
+
+    for (size_t i = 0; i < all->n_kvs; i++) {
+        const Pb__KeyValue *kv = all->kvs[i];
+        char name[NAME_BYTES + 1];
+        if (!etcd_name_from_key(&conn->backend->config, kv->key.data, kv->key.len, name)) continue;
+        position = strcmp(name, previous_name) == 0 ? position + 1 : 0;
+        strcpy(previous_name, name);
+
         uint64_t token = 0;
-        if (!place_name(&s->backend->place, all->kvs[i]->key.data, all->kvs[i]->key.len, shown))
-            continue;
-        place = strcmp(shown, last) == 0 ? place + 1 : 0;
-        strcpy(last, shown);
-        int64_t remaining_ms = place ? -1 : left_of(&lefts, all->kvs[i]->lease);
-        if (!place) result = token_of(s, all->kvs[i], shown, base, &pasts, deadline, &token, error);
-        if (result != OP_OK) return result;
-        if (!show(all->kvs[i], token, shown, (int)place, remaining_ms, each, data)) break;
+        int64_t remaining_ms = -1;
+        if (position == 0) {
+            enum op_result result =
+                find_holder_token(conn, kv, name, base, &history_lookups, deadline, &token, error);
+            if (result != OP_OK) return result;
+            remaining_ms = find_remaining_ms(ttls, kv->lease);
+        }
+
+        if (!emit_record(kv, token, name, position, remaining_ms, callback, data)) break;
     }
+
     return OP_OK;
 }
 
-/* The holder's key goes; its watch tells him, and the next in line holds. */
-enum op_result admin_break(struct backend_conn *s, const struct lock_request *request,
+/* Reads the token base and the `limit` oldest keys of the range. The limit 0 reads all keys. */
+static enum op_result read_keys(struct backend_conn *conn, const struct lock_keys *keys, int limit,
+                                struct deadline deadline, Pb__TxnResponse **ret,
+                                struct token_base *ret_base, pawl_error *error) {
+    struct txn txn;
+    txn_init(&txn);
+    txn_get_oldest(&txn, TXN_THEN, keys)->limit = limit;
+    txn_get(&txn, TXN_THEN, keys->token_base);
+
+    enum op_result result = txn_execute(conn, &txn, deadline, ret, error);
+    if (result == OP_OK && !conn->backend->config.revision_tokens)
+        token_base_parse(txn_range_at(*ret, TOKEN_BASE), ret_base);
+    return result;
+}
+
+enum op_result admin_list(struct backend_conn *conn, const char *name, lock_record_fn *callback,
+                          void *data, struct deadline deadline, pawl_error *error) {
+    if (etcd_check_name(&conn->backend->config, name, error)) return OP_FAILED;
+
+    struct lock_keys keys;
+    lock_keys_for_name(conn->backend, name, name ? strlen(name) : 0, &keys);
+    http2_set_context(conn->http, name ? "inspect" : "list locks", name);
+
+    AUTO_TXN response = NULL;
+    struct token_base base = {0};
+    enum op_result result = read_keys(conn, &keys, 0, deadline, &response, &base, error);
+    if (result != OP_OK) return result;
+    const Pb__RangeResponse *all = txn_range_at(response, LOCK_KEYS);
+    if (!all || !response->succeeded) return etcd_protocol_error(conn, error);
+
+    size_t prefix_length = strlen(conn->backend->config.prefix);
+    if (all->n_kvs)
+        qsort_r(all->kvs, all->n_kvs, sizeof(Pb__KeyValue *), compare_lock_and_age, &prefix_length);
+
+    struct lease_ttls ttls = {.n = 0};
+    result = read_holder_ttls(conn, all, prefix_length, deadline, &ttls, error);
+    if (result != OP_OK) return result;
+    return emit_records(conn, all, base, &ttls, callback, data, deadline, error);
+}
+
+/* Deletes the holder's key. Watches then notify the holder and the next waiter. */
+enum op_result admin_break(struct backend_conn *conn, const struct lock_request *request,
                            bool immediate, struct deadline deadline, struct break_result *ret,
                            pawl_error *error) {
-    char lock[LOCK_SIZE], end[LOCK_SIZE], base_text[PREFIX_MAX + 16];
-    struct asking a;
-    struct base base = {0};
-    int pasts = 0;
     (void)immediate;
-    if (place_check_name(&s->backend->place, request->name, error)) return OP_FAILED;
-    http2_set_context(s->h, "breaking", request->name);
-    place_lock(&s->backend->place, request->name, request->name_len, lock);
-    strcpy(end, lock);
-    end[strlen(end) - 1]++;
-    base_key(&s->backend->place, base_text);
+    if (etcd_check_name(&conn->backend->config, request->name, error)) return OP_FAILED;
+
+    struct lock_keys keys;
+    lock_keys_for_name(conn->backend, request->name, request->name_len, &keys);
+    http2_set_context(conn->http, "break", request->name);
+
+    struct token_base base = {0};
+    int history_lookups = 0;
     for (;;) {
+        /* A failed read changes nothing, so its result is never indeterminate. */
         AUTO_TXN found = NULL;
-        AUTO_TXN gone = NULL;
-        ask_begin(&a);
-        a.txn.n_compare = 0;
-        ask_range(&a, true, lock, end, 0);
-        ask_range(&a, true, base_text, NULL, 0);
-        enum op_result result = txn(s, &a.txn, deadline, &found, error);
-        /* nothing was changed */
-        if (result != OP_OK) return result == OP_INDETERMINATE ? OP_FAILED : result;
-        const Pb__KeyValue *holder = only(range_at(found, 0));
+        if (read_keys(conn, &keys, 1, deadline, &found, &base, error) != OP_OK) return OP_FAILED;
+        const Pb__KeyValue *holder = range_first(txn_range_at(found, LOCK_KEYS));
         if (!holder) return OP_REJECTED;
-        if (!s->backend->place.bare) base_parse(range_at(found, 1), &base);
-        result = token_of(s, holder, request->name, base, &pasts, deadline, &ret->token, error);
+
+        enum op_result result = find_holder_token(conn, holder, request->name, base,
+                                                  &history_lookups, deadline, &ret->token, error);
         if (result != OP_OK) return OP_FAILED;
-        ask_begin(&a);
-        ask_if(&a, "", NULL, holder->create_revision);
-        ask_delete(&a, "");
-        /* another program's may be of any length, and hold any byte */
-        a.compare.key = a.delete.key = holder->key;
-        result = txn(s, &a.txn, deadline, &gone, error);
+
+        struct txn txn;
+        txn_init(&txn);
+        txn_if_created_at(&txn, holder->key, holder->create_revision);
+        txn_delete(&txn, holder->key);
+
+        AUTO_TXN deletion = NULL;
+        result = txn_execute(conn, &txn, deadline, &deletion, error);
         if (result != OP_OK) return result;
-        if (!gone->succeeded) continue; /* it let go by itself, and another holds */
+        if (!deletion->succeeded) continue; /* The holder changed after the read. */
+
         if (holder->value.len < sizeof ret->holder)
             memcpy(ret->holder, holder->value.data, holder->value.len);
         return OP_OK;

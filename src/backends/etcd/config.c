@@ -6,12 +6,12 @@
 
 #define DEFAULT_PORT 2379
 
-static enum op_result invalid(const struct url *url, pawl_error *error, const char *what) {
-    error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->redacted, what);
+static enum op_result reject_url(const struct url *url, pawl_error *error, const char *reason) {
+    error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->redacted, reason);
     return OP_FAILED;
 }
 
-static bool copy(const char *from, char **ret) {
+static bool copy_optional(const char *from, char **ret) {
     return !from || (*ret = strdup(from));
 }
 
@@ -20,115 +20,128 @@ static bool has_path_separator(const struct url *url) {
     return after_hosts && *after_hosts == '/';
 }
 
-static enum op_result prefix_of(const struct url *url, struct etcd_config *place,
-                                pawl_error *error) {
-    const char *given = url_param(url, "prefix");
-    int n = given        ? snprintf(place->prefix, sizeof place->prefix, "%s", given)
-            : *url->path ? snprintf(place->prefix, sizeof place->prefix, "/%s", url->path)
-                         : snprintf(place->prefix, sizeof place->prefix, "/pawl/");
-    if (given && *url->path) return invalid(url, error, "a path and prefix= say the same twice");
-    if (n >= (int)sizeof place->prefix - 1)
-        return invalid(url, error, "the prefix is longer than 255 bytes");
-    if (!given && !*url->path && has_path_separator(url))
-        return invalid(url, error,
-                       "the path is empty: remove the '/' for the default prefix /pawl/, or write "
-                       "?prefix= to share locks with etcdctl lock NAME");
-    if (!given && place->prefix[n - 1] != '/') strcat(place->prefix, "/");
+static enum op_result parse_prefix(const struct url *url, struct etcd_config *config,
+                                   pawl_error *error) {
+    const char *parameter = url_param(url, "prefix");
+    const char *path = *url->path ? url->path : "pawl/";
+    int n = parameter ? snprintf(config->prefix, sizeof config->prefix, "%s", parameter)
+                      : snprintf(config->prefix, sizeof config->prefix, "/%s", path);
+
+    if (parameter && *url->path)
+        return reject_url(url, error,
+                          "both the path and prefix= set the key prefix; remove one of them");
+    if (n >= (int)sizeof config->prefix - 1)
+        return reject_url(url, error, "the prefix is longer than 255 bytes");
+    if (!parameter && !*url->path && has_path_separator(url))
+        return reject_url(url, error,
+                          "the path is empty: remove the '/' for the default prefix /pawl/, or "
+                          "write ?prefix= to share locks with etcdctl lock NAME");
+    if (!parameter && config->prefix[n - 1] != '/') strcat(config->prefix, "/");
     return OP_OK;
 }
 
-static bool hosts_of(const struct url *url, struct etcd_config *place) {
-    place->n_hosts = url->n_hosts;
-    place->hosts = calloc(place->n_hosts, sizeof *place->hosts);
-    if (!place->hosts) return false;
-    for (size_t i = 0; i < place->n_hosts; i++) {
-        place->hosts[i].port = url->hosts[i].port ? url->hosts[i].port : DEFAULT_PORT;
-        if (!(place->hosts[i].host = strdup(url->hosts[i].host))) return false;
+static bool copy_hosts(const struct url *url, struct etcd_config *config) {
+    config->n_hosts = url->n_hosts;
+    config->hosts = calloc(config->n_hosts, sizeof *config->hosts);
+    if (!config->hosts) return false;
+    for (size_t i = 0; i < config->n_hosts; i++) {
+        config->hosts[i].port = url->hosts[i].port ? url->hosts[i].port : DEFAULT_PORT;
+        if (!(config->hosts[i].host = strdup(url->hosts[i].host))) return false;
     }
     return true;
 }
 
-enum op_result etcd_config_parse(const struct url *url, struct etcd_config *place,
+enum op_result etcd_config_parse(const struct url *url, struct etcd_config *config,
                                  pawl_error *error) {
     const char *token = url_param(url, "token");
-    struct tls_options *o = &place->tls_options;
-    place->tls = strcmp(url->scheme, "etcds") == 0;
-    if (!url->authority) return invalid(url, error, "write etcd://HOST");
+    struct tls_options *tls = &config->tls_options;
+
+    config->tls = strcmp(url->scheme, "etcds") == 0;
+    if (!url->authority) return reject_url(url, error, "write etcd://HOST");
     if (url->n_hosts == 0 || !*url->hosts[0].host)
-        return invalid(url, error, "the host is empty; write localhost for this machine");
+        return reject_url(url, error, "the host is empty; write localhost for this machine");
     if (token && strcmp(token, "revision") != 0)
-        return invalid(url, error, "token can only be 'revision'");
-    place->bare = token != NULL;
-    if (!hosts_of(url, place) || !copy(url->user, &place->user) ||
-        !copy(url->password, &place->password) || !copy(url_param(url, "cacert"), &o->cacert) ||
-        !copy(url_param(url, "cert"), &o->cert) || !copy(url_param(url, "key"), &o->key) ||
-        !copy(url_param(url, "server-name"), &o->server_name)) {
+        return reject_url(url, error, "token can only be 'revision'");
+
+    config->revision_tokens = token != NULL;
+    if (!copy_hosts(url, config) || !copy_optional(url->user, &config->user) ||
+        !copy_optional(url->password, &config->password) ||
+        !copy_optional(url_param(url, "cacert"), &tls->cacert) ||
+        !copy_optional(url_param(url, "cert"), &tls->cert) ||
+        !copy_optional(url_param(url, "key"), &tls->key) ||
+        !copy_optional(url_param(url, "server-name"), &tls->server_name)) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return OP_FAILED;
     }
-    o->alpn = "h2";
-    o->service = "etcd";
-    o->plaintext_hint = "etcd://";
-    if (!place->tls && (o->cacert || o->cert || o->key || o->server_name))
-        return invalid(url, error, "cacert, cert, key and server-name need TLS: write etcds://");
-    if (o->key && !o->cert) return invalid(url, error, "key needs cert");
-    if (!place->user != !place->password)
-        return invalid(url, error, "a user needs a password, and a password a user");
-    enum op_result result = prefix_of(url, place, error);
+
+    tls->alpn = "h2";
+    tls->service = "etcd";
+    tls->plaintext_hint = "etcd://";
+    if (!config->tls && (tls->cacert || tls->cert || tls->key || tls->server_name))
+        return reject_url(url, error, "cacert, cert, key and server-name need TLS: write etcds://");
+    if (tls->key && !tls->cert)
+        return reject_url(url, error, "the key parameter requires the cert parameter");
+    if (!config->user != !config->password)
+        return reject_url(url, error, "a user name and a password must be given together");
+
+    enum op_result result = parse_prefix(url, config, error);
     return result == OP_OK && url_reject_unknown_params(url, error) ? OP_FAILED : result;
 }
 
-void etcd_config_free(struct etcd_config *place) {
-    struct tls_options *o = &place->tls_options;
-    for (size_t i = 0; place->hosts && i < place->n_hosts; i++)
-        free(place->hosts[i].host);
-    free(place->hosts);
-    free(o->cacert);
-    free(o->cert);
-    free(o->key);
-    free(o->server_name);
-    free(place->user);
-    if (place->password) explicit_bzero(place->password, strlen(place->password));
-    free(place->password);
-    memset(place, 0, sizeof *place);
+void etcd_config_free(struct etcd_config *config) {
+    struct tls_options *tls = &config->tls_options;
+    for (size_t i = 0; config->hosts && i < config->n_hosts; i++)
+        free(config->hosts[i].host);
+    free(config->hosts);
+    free(tls->cacert);
+    free(tls->cert);
+    free(tls->key);
+    free(tls->server_name);
+    free(config->user);
+    if (config->password) explicit_bzero(config->password, strlen(config->password));
+    free(config->password);
+    memset(config, 0, sizeof *config);
 }
 
-void place_lock(const struct etcd_config *place, const char *name, size_t length,
-                char ret[LOCK_SIZE]) {
-    char *to = ret + sprintf(ret, "%s", place->prefix);
-    to += percent_encode(to, name, length, " /");
-    strcpy(to, "/");
+void etcd_lock_prefix(const struct etcd_config *config, const char *name, size_t length,
+                      char ret[LOCK_PREFIX_SIZE]) {
+    char *end = ret + sprintf(ret, "%s", config->prefix);
+    end += percent_encode(end, name, length, " /");
+    strcpy(end, "/");
 }
 
-int place_check_name(const struct etcd_config *place, const char *name, pawl_error *error) {
-    char key[LOCK_SIZE];
-    if (*place->prefix) return PAWL_OK;
+int etcd_check_name(const struct etcd_config *config, const char *name, pawl_error *error) {
+    char key[LOCK_PREFIX_SIZE];
+    if (*config->prefix) return PAWL_OK;
     if (!name)
-        return error_set(
-            error, PAWL_EUNSUPPORTED, NULL,
-            "cannot list locks with an empty prefix, because that would read every key "
-            "in etcd; use pawl who NAME");
+        return error_set(error, PAWL_EUNSUPPORTED, NULL,
+                         "cannot list locks with an empty prefix, because that would read every "
+                         "key in etcd; use pawl who NAME");
 
-    place_lock(place, name, strlen(name), key);
+    etcd_lock_prefix(config, name, strlen(name), key);
     if (!strchr(key, '%')) return PAWL_OK;
     return error_set(
         error, PAWL_EINVALID, NULL,
-        "pawl encodes '/', '%%' and spaces in a name, so this is not the lock of etcdctl; "
-        "move that part into the prefix: for a/b, write ?prefix=a/ and the name b");
+        "pawl encodes '/', '%%' and spaces in a name, so etcdctl would use a different lock; move "
+        "that part into the prefix: for a/b, write ?prefix=a/ and the name b");
 }
 
-bool place_name(const struct etcd_config *place, const unsigned char *key, size_t length,
-                char ret[NAME_BYTES + 1]) {
-    size_t skip = strlen(place->prefix), used = 0;
-    if (length <= skip || memcmp(key, place->prefix, skip) != 0) return false;
-    bool coded =
-        percent_decode_byte((const char *)key + skip, length - skip, PERCENT_UPPER_CASE) >= 0;
-    /* %guard/..., %token: pawl's own; a lock's name has %25 there */
-    if (key[skip] == '%' && !coded) return false;
-    for (size_t i = skip; i < length; i++) {
+bool etcd_name_from_key(const struct etcd_config *config, const unsigned char *key, size_t length,
+                        char ret[NAME_BYTES + 1]) {
+    size_t prefix_length = strlen(config->prefix);
+    size_t used = 0;
+
+    if (length <= prefix_length || memcmp(key, config->prefix, prefix_length) != 0) return false;
+    bool starts_with_escape = percent_decode_byte((const char *)key + prefix_length,
+                                                  length - prefix_length, PERCENT_UPPER_CASE) >= 0;
+
+    /* Skip the internal keys %guard and %token. In a lock name, '%' is encoded as %25. */
+    if (key[prefix_length] == '%' && !starts_with_escape) return false;
+
+    for (size_t i = prefix_length; i < length; i++) {
         if (key[i] == '/') {
             ret[used] = 0;
-            /* also if nothing follows: another program's, which holds as any other does */
+            /* Another program may write a key that ends here. That key also holds the lock. */
             return used > 0;
         }
         if (used == NAME_BYTES) return false;
@@ -139,7 +152,8 @@ bool place_name(const struct etcd_config *place, const unsigned char *key, size_
         } else {
             ret[used++] = (char)key[i];
         }
-        if (ret[used - 1] == 0) return false; /* no name has a NUL */
+        if (ret[used - 1] == 0) return false; /* Names cannot contain NUL. */
     }
+
     return false;
 }

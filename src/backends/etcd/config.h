@@ -1,41 +1,45 @@
-/* config.h: an etcd URL understood.
+/* Parsing of etcd URLs, and the mapping between lock names and keys.
  *
- *   etcd://[user:password@]host[:port][,host...][/prefix]   etcds:// the same over TLS
- *   ?prefix=TEXT (the path, else /pawl/)  token=revision  cacert= cert= key= server-name=
+ *   etcd[s]://[user:password@]host[:port][,host...][/prefix][?parameters]
  *
- * A lock's keys stand under prefix enc(name) '/', one for each who holds or waits, as etcd's own
- * clients do it: so locks of `etcdctl lock` and ours exclude each other if the prefix is that of
- * theirs. In a name '/', '%' and control characters are written as %XX, so that no name's keys lie
- * under another's. */
+ * The keys of a lock start with PREFIX + NAME + '/'. `etcdctl lock` uses the same layout, so it can
+ * share locks with pawl. Names are percent-encoded, so the key ranges of two locks never overlap.
+ */
 #ifndef PAWL_BACKENDS_ETCD_CONFIG_H
 #define PAWL_BACKENDS_ETCD_CONFIG_H
 #include "net/tls.h"
 
 #define PREFIX_MAX 256
 #define NAME_BYTES 512
-#define LOCK_SIZE (PREFIX_MAX + 3 * NAME_BYTES + 2) /* the prefix of one lock's keys */
-#define KEY_SIZE (LOCK_SIZE + 64)
+#define LOCK_PREFIX_SIZE (PREFIX_MAX + 3 * NAME_BYTES + 2)
+#define KEY_SIZE (LOCK_PREFIX_SIZE + 64)
+#define INTERNAL_KEY_SIZE (PREFIX_MAX + 16) /* PREFIX + "%token" or "%guard" */
 
 struct etcd_config {
     struct url_host *hosts;
     size_t n_hosts;
-    bool tls, bare; /* bare: tokens are create revisions, nothing added */
+    bool tls;
+    bool revision_tokens; /* Tokens are create revisions without a base (token=revision). */
     struct tls_options tls_options;
-    char *user, *password;
+    char *user;
+    char *password;
     char prefix[PREFIX_MAX + 1];
 };
-/* FAULT: the culprit is named. etcd_config_free is needed after FAULT too. */
-enum op_result etcd_config_parse(const struct url *url, struct etcd_config *place,
+
+/* The caller must call etcd_config_free even if this fails. */
+enum op_result etcd_config_parse(const struct url *url, struct etcd_config *config,
                                  pawl_error *error);
-void etcd_config_free(struct etcd_config *place);
+void etcd_config_free(struct etcd_config *config);
+
 /* The empty prefix exists to share locks with etcdctl. With it, this refuses a name that needs
  * encoding, and a listing of all locks (`name` is NULL). */
-int place_check_name(const struct etcd_config *place, const char *name, pawl_error *error);
-/* prefix enc(name) '/'. */
-void place_lock(const struct etcd_config *place, const char *name, size_t length,
-                char ret[LOCK_SIZE]);
-/* The name of a lock's key, decoded, or false: it is none, as what pawl keeps beside the locks
- * (%guard/..., %token). */
-bool place_name(const struct etcd_config *place, const unsigned char *key, size_t length,
-                char ret[NAME_BYTES + 1]);
+int etcd_check_name(const struct etcd_config *config, const char *name, pawl_error *error);
+
+/* Writes the prefix that all keys of the lock share. */
+void etcd_lock_prefix(const struct etcd_config *config, const char *name, size_t length,
+                      char ret[LOCK_PREFIX_SIZE]);
+
+/* Decodes the lock name in `key`. Returns false for other keys, such as %token and %guard. */
+bool etcd_name_from_key(const struct etcd_config *config, const unsigned char *key, size_t length,
+                        char ret[NAME_BYTES + 1]);
 #endif

@@ -1,5 +1,4 @@
-/* doctor.c: is this etcd good for locks? What each endpoint of the URL says of itself and of the
- * cluster: no question here needs a right beyond those of a lock. */
+/* The etcd checks of `pawl doctor`. They need no more permissions than locking does. */
 #include "backends/etcd/etcd.h"
 #include "backends/etcd/txn.h"
 #include "net/resolve.h"
@@ -10,453 +9,541 @@
 #include <string.h>
 
 enum {
-    ADVISED_TTL_S = 5,
-    ANSWER_MS = 2000, /* for one endpoint: who needs longer is as good as down */
+    ENDPOINT_TIMEOUT_MS = 2000, /* A slower endpoint counts as unreachable. */
+    DEFAULT_TTL_MS = 15000,
     MEMBERS_MAX = 32,
-    TEXT = 200
+    TEXT_SIZE = 200
 };
 
-struct looking {
-    struct backend_conn *s;
-    doctor_report_fn *find;
+struct doctor {
+    struct backend_conn *conn;
+    doctor_report_fn *callback;
     void *data;
 };
 
-/* What the endpoints said, together. */
+/* The combined status of all endpoints. */
 struct health {
-    uint64_t members[MEMBERS_MAX]; /* that answered */
-    int n_members, n_voters;       /* n_voters: of the cluster; 0: not told */
-    int n_led;                     /* answers that knew a leader */
-    bool mixed, learner, wakes;    /* wakes: badly */
-    char cut_off[TEXT];            /* endpoints that know none */
-    uint64_t cluster;              /* of the first that answered */
-    char other[TEXT];              /* endpoints of another one */
-    char version[32], silent[TEXT], alarms[TEXT];
-    int n_silent;
-    pawl_error why_silent;       /* of the last one */
-    char where[MEMBERS_MAX][64]; /* the host behind each endpoint */
-    uint64_t who[MEMBERS_MAX];   /* the member behind each endpoint; 0: silent */
+    uint64_t members[MEMBERS_MAX]; /* the distinct IDs of the members that replied */
+    int n_members;
+    int n_voters; /* 0 if the member list is unavailable */
+    int n_with_leader;
+    int n_unreachable;
+    bool has_learner;
+    pawl_error last_error;
+
+    uint64_t cluster; /* The cluster ID and the version come from the first reply. */
+    char version[32];
+    bool mixed_versions;
+    bool stale_leader_bug;
+
+    /* Comma-separated lists for the report. */
+    char leaderless[TEXT_SIZE];
+    char in_other_cluster[TEXT_SIZE];
+    char unreachable[TEXT_SIZE];
+    char alarms[TEXT_SIZE];
+
+    /* These are indexed by endpoint. An unreachable endpoint has the member ID 0. */
+    char address[MEMBERS_MAX][64];
+    uint64_t member_id[MEMBERS_MAX];
+
     int64_t slowest_us;
-    uint64_t first_term, last_term;
+    uint64_t first_term;
+    uint64_t last_term;
 };
 
-static void tell(const struct looking *l, const char *id, int level, const char *subject,
-                 const char *seen, const char *why, const char *fix) {
+static void report(const struct doctor *doctor, const char *id, int level, const char *subject,
+                   const char *observed, const char *reason, const char *fix) {
     bool quiet = level == PAWL_CHECK_OK || level == PAWL_CHECK_SKIPPED;
-    struct doctor_finding f = {id, level, subject, seen, quiet ? "" : why, quiet ? "" : fix};
-    l->find(&f, l->data);
+    struct doctor_finding finding = {
+        id, level, subject, observed, quiet ? "" : reason, quiet ? "" : fix};
+    doctor->callback(&finding, doctor->data);
 }
 
-static int bad(bool is, int level) {
-    return is ? level : PAWL_CHECK_OK;
+static int level_if(bool condition, int level) {
+    return condition ? level : PAWL_CHECK_OK;
 }
 
-static void append(char *to, const char *text) {
-    size_t n = strlen(to);
-    if (!strstr(to, text)) snprintf(to + n, TEXT - n, n ? ", %s" : "%s", text);
+static void append_unique(char *list, const char *text) {
+    size_t n = strlen(list);
+    if (!strstr(list, text)) snprintf(list + n, TEXT_SIZE - n, n ? ", %s" : "%s", text);
 }
 
-/* --- the endpoints --- */
-
-/* true: "no leader" is among them. */
-static bool note_alarms(struct health *h, const Pb__StatusResponse *status) {
+/* Returns whether the member reports that it has no leader. */
+static bool record_alarms(struct health *health, const Pb__StatusResponse *status) {
     bool leaderless = false;
     for (size_t i = 0; i < status->n_errors; i++) {
         if (strstr(status->errors[i], "NOSPACE"))
-            append(h->alarms, "NOSPACE");
+            append_unique(health->alarms, "NOSPACE");
         else if (strstr(status->errors[i], "CORRUPT"))
-            append(h->alarms, "CORRUPT");
+            append_unique(health->alarms, "CORRUPT");
         else if (strstr(status->errors[i], "no leader"))
             leaderless = true;
         else
-            append(h->alarms, "another one");
+            append_unique(health->alarms, "an unknown alarm");
     }
+
     return leaderless;
 }
 
-/* etcd-io/etcd issue 15247: a leader that was stopped, or whose disk hung, ends leases that live
- * on. */
-static bool wakes_badly(const char *version) {
-    int major = 0, minor = 0, patch = 0;
+/* A leader that resumes after a pause can revoke valid leases (etcd issue 15247). */
+static bool has_stale_leader_bug(const char *version) {
+    int major = 0;
+    int minor = 0;
+    int patch = 0;
     sscanf(version, "%d.%d.%d", &major, &minor, &patch);
     return major == 3 && (minor < 4 || (minor == 4 && patch < 31) || (minor == 5 && patch < 13));
 }
 
-static void note_status(struct health *h, const Pb__StatusResponse *status, const char *node,
-                        int64_t took_us) {
+static void record_status(struct health *health, const Pb__StatusResponse *status, const char *node,
+                          int64_t latency_us) {
     int i = 0;
-    if (!h->cluster)
-        h->cluster = status->header->cluster_id;
-    else if (h->cluster != status->header->cluster_id)
-        append(h->other, node);
-    h->wakes |= wakes_badly(status->version);
-    while (i < h->n_members && h->members[i] != status->header->member_id)
+    if (!health->cluster)
+        health->cluster = status->header->cluster_id;
+    else if (health->cluster != status->header->cluster_id)
+        append_unique(health->in_other_cluster, node);
+    health->stale_leader_bug |= has_stale_leader_bug(status->version);
+    while (i < health->n_members && health->members[i] != status->header->member_id)
         i++;
-    if (i == h->n_members && i < MEMBERS_MAX)
-        h->members[h->n_members++] = status->header->member_id;
-    if (!*h->version) snprintf(h->version, sizeof h->version, "%s", status->version);
-    h->mixed |= strncmp(h->version, status->version, sizeof h->version - 1) != 0;
-    h->learner |= status->is_learner;
-    if (!h->first_term) h->first_term = status->header->raft_term;
-    h->last_term = status->header->raft_term;
-    if (took_us > h->slowest_us) h->slowest_us = took_us;
-    if (note_alarms(h, status) || status->leader == 0)
-        append(h->cut_off, node);
+    if (i == health->n_members && i < MEMBERS_MAX)
+        health->members[health->n_members++] = status->header->member_id;
+    if (!*health->version) snprintf(health->version, sizeof health->version, "%s", status->version);
+    health->mixed_versions |=
+        strncmp(health->version, status->version, sizeof health->version - 1) != 0;
+    health->has_learner |= status->is_learner;
+    if (!health->first_term) health->first_term = status->header->raft_term;
+    health->last_term = status->header->raft_term;
+    if (latency_us > health->slowest_us) health->slowest_us = latency_us;
+    if (record_alarms(health, status) || status->leader == 0)
+        append_unique(health->leaderless, node);
     else
-        h->n_led++;
+        health->n_with_leader++;
 }
 
-/* *ret_who: the member that answered. */
-static enum op_result ask_status(struct backend_conn *s, struct deadline deadline, struct health *h,
-                                 uint64_t *ret_who, pawl_error *error) {
+static enum op_result query_status(struct backend_conn *conn, struct deadline deadline,
+                                   struct health *health, uint64_t *ret_member_id,
+                                   pawl_error *error) {
     Pb__StatusRequest request = PB__STATUS_REQUEST__INIT;
     struct grpc_reply reply;
-    int64_t from = clock_now_ns();
-    http2_set_context(s->h, "asking for its state", NULL);
-    enum op_result result =
-        call(s, "/etcdserverpb.Maintenance/Status", &request.base, deadline, &reply, NULL, error);
+    int64_t started_ns = clock_now_ns();
+
+    http2_set_context(conn->http, "read the member's status", NULL);
+    enum op_result result = etcd_call(conn, "/etcdserverpb.Maintenance/Status", &request.base,
+                                      deadline, &reply, NULL, error);
     if (result != OP_OK) return result;
+
     Pb__StatusResponse *status = pb__status_response__unpack(NULL, reply.size, reply.body);
     free(reply.body);
-    bool fits = status && status->header;
-    if (fits) {
-        note_status(h, status, http2_node(s->h), (clock_now_ns() - from) / 1000);
-        *ret_who = status->header->member_id;
+    bool is_valid = status && status->header;
+    if (is_valid) {
+        record_status(health, status, http2_node(conn->http), (clock_now_ns() - started_ns) / 1000);
+        *ret_member_id = status->header->member_id;
     }
+
     pb__status_response__free_unpacked(status, NULL);
-    return fits ? OP_OK : protocol_error(s, error);
+    return is_valid ? OP_OK : etcd_protocol_error(conn, error);
 }
 
-static void note_address(struct health *h, size_t i, const char *host, const struct http2 *way) {
-    *h->where[i] = 0;
-    if (way) resolve_peer(http2_fd(way), h->where[i]);
-    if (!*h->where[i]) snprintf(h->where[i], sizeof h->where[i], "%.60s", host);
+static void record_address(struct health *health, size_t i, const char *host,
+                           const struct http2 *http) {
+    *health->address[i] = 0;
+    if (http) resolve_peer(http2_fd(http), health->address[i]);
+    if (!*health->address[i])
+        snprintf(health->address[i], sizeof health->address[i], "%.60s", host);
 }
 
-static void ask_endpoints(const struct looking *l, struct deadline deadline, struct health *h) {
-    struct backend *backend = l->s->backend;
-    for (size_t i = 0; i < backend->place.n_hosts; i++) {
-        struct backend_conn s = {.backend = backend};
+static void query_endpoints(const struct doctor *doctor, struct deadline deadline,
+                            struct health *health) {
+    struct backend *backend = doctor->conn->backend;
+    for (size_t i = 0; i < backend->config.n_hosts; i++) {
+        struct backend_conn conn = {.backend = backend};
         uint64_t ignored;
         pawl_error error = PAWL_ERROR_INIT;
-        int64_t end = clock_after_ms(clock_now_ns(), ANSWER_MS);
-        struct deadline soon = {.at_ns = end < deadline.at_ns ? end : deadline.at_ns,
-                                .cancel_fd = deadline.cancel_fd};
-        enum op_result result = connect_member(backend, i, true, soon, &s, &error);
-        note_address(h, i, backend->place.hosts[i].host, result == OP_OK ? s.h : NULL);
+        int64_t end = clock_after_ms(clock_now_ns(), ENDPOINT_TIMEOUT_MS);
+        struct deadline endpoint_deadline = {.at_ns = end < deadline.at_ns ? end : deadline.at_ns,
+                                             .cancel_fd = deadline.cancel_fd};
+        enum op_result result =
+            etcd_connect_member(backend, i, true, endpoint_deadline, &conn, &error);
+        record_address(health, i, backend->config.hosts[i].host,
+                       result == OP_OK ? conn.http : NULL);
         if (result == OP_OK)
-            result = ask_status(&s, soon, h, i < MEMBERS_MAX ? &h->who[i] : &ignored, &error);
+            result = query_status(&conn, endpoint_deadline, health,
+                                  i < MEMBERS_MAX ? &health->member_id[i] : &ignored, &error);
         if (result != OP_OK) {
             char node[160];
-            snprintf(node, sizeof node, "%.120s:%d", backend->place.hosts[i].host,
-                     backend->place.hosts[i].port);
-            append(h->silent, node);
-            h->n_silent++;
-            h->why_silent = error;
+            snprintf(node, sizeof node, "%.120s:%d", backend->config.hosts[i].host,
+                     backend->config.hosts[i].port);
+            append_unique(health->unreachable, node);
+            health->n_unreachable++;
+            health->last_error = error;
         }
-        http2_close(s.h, true);
+        http2_close(conn.http, true);
     }
 }
 
-static void ask_members(const struct looking *l, struct deadline deadline, struct health *h,
-                        pawl_error *error) {
+static void count_voters(const struct doctor *doctor, struct deadline deadline,
+                         struct health *health, pawl_error *error) {
     Pb__MemberListRequest request = PB__MEMBER_LIST_REQUEST__INIT;
     struct grpc_reply reply;
-    if (call(l->s, "/etcdserverpb.Cluster/MemberList", &request.base, deadline, &reply, NULL,
-             error) != OP_OK)
+
+    if (etcd_call(doctor->conn, "/etcdserverpb.Cluster/MemberList", &request.base, deadline, &reply,
+                  NULL, error) != OP_OK)
         return;
+
     Pb__MemberListResponse *list = pb__member_list_response__unpack(NULL, reply.size, reply.body);
     free(reply.body);
     for (size_t i = 0; list && i < list->n_members; i++)
-        h->n_voters += !list->members[i]->is_learner;
+        health->n_voters += !list->members[i]->is_learner;
     pb__member_list_response__free_unpacked(list, NULL);
 }
 
-/* --- what follows from it --- */
+static void check_version(const struct doctor *doctor, const struct health *health) {
+    char observed[TEXT_SIZE];
+    int major = 0;
+    int minor = 0;
+    sscanf(health->version, "%d.%d", &major, &minor);
 
-static void server(const struct looking *l, const struct health *h) {
-    char seen[TEXT];
-    int major = 0, minor = 0;
-    sscanf(h->version, "%d.%d", &major, &minor);
-    bool old = major < 3 || (major == 3 && minor < 4), wakes = h->wakes;
-    snprintf(seen, sizeof seen, "etcd %s%s", h->version,
-             h->mixed ? ", and another version at other endpoints" : "");
-    tell(l, "E01", bad(old || wakes || h->mixed, PAWL_CHECK_WARNING), "version", seen,
-         old     ? "pawl was never tried on it"
-         : wakes ? "a leader that was stopped, or whose disk hung, may end live leases when it "
-                   "wakes up: their holders "
-                   "lose their locks, and are told"
-                 : "an upgrade that stopped half way",
-         wakes ? "etcd 3.4.31, 3.5.13 or newer" : "finish the upgrade");
+    bool too_old = major < 3 || (major == 3 && minor < 4);
+    const char *reason = "an upgrade is incomplete";
+    if (too_old)
+        reason = "pawl has not been tested with this version";
+    else if (health->stale_leader_bug)
+        reason = "a leader that resumes after a pause or a disk stall may revoke valid leases, so "
+                 "holders lose their locks (pawl notifies them)";
+
+    snprintf(observed, sizeof observed, "etcd %s%s", health->version,
+             health->mixed_versions ? ", but some endpoints run another version" : "");
+    report(
+        doctor, "E01",
+        level_if(too_old || health->stale_leader_bug || health->mixed_versions, PAWL_CHECK_WARNING),
+        "version", observed, reason,
+        health->stale_leader_bug ? "upgrade to etcd 3.4.31, 3.5.13 or newer"
+                                 : "finish the upgrade");
 }
 
-/* Locks of one do not exclude those of the other. */
-static void one_cluster(const struct looking *l, const struct health *h) {
-    char seen[2 * TEXT];
-    if (l->s->backend->place.n_hosts < 2) return;
-    snprintf(seen, sizeof seen,
-             *h->other ? "another one at %s" : "the same at each endpoint that answers", h->other);
-    tell(l, "E13", bad(*h->other, PAWL_CHECK_UNSAFE), "cluster", seen,
-         "locks of two clusters do not exclude each other: two hold the same one",
-         "name the members of one cluster: etcdctl endpoint status shows who is of which");
+static void check_single_cluster(const struct doctor *doctor, const struct health *health) {
+    char observed[2 * TEXT_SIZE];
+    if (doctor->conn->backend->config.n_hosts < 2) return;
+
+    snprintf(observed, sizeof observed,
+             *health->in_other_cluster ? "found a different cluster at %s"
+                                       : "all reachable endpoints belong to one cluster",
+             health->in_other_cluster);
+    report(doctor, "E13", level_if(*health->in_other_cluster, PAWL_CHECK_UNSAFE), "cluster",
+           observed, "each cluster can grant the same lock to a different client",
+           "list the members of only one cluster; 'etcdctl endpoint status -w json' shows cluster "
+           "IDs");
 }
 
-static void members(const struct looking *l, struct deadline deadline, struct health *h) {
+static void check_members(const struct doctor *doctor, struct deadline deadline,
+                          struct health *health) {
     pawl_error error = PAWL_ERROR_INIT;
-    char seen[TEXT];
-    ask_members(l, deadline, h, &error);
-    snprintf(seen, sizeof seen, "%d voting member%s", h->n_voters, h->n_voters == 1 ? "" : "s");
-    if (!h->n_voters)
-        tell(l, "E02", PAWL_CHECK_SKIPPED, "members", error.message, "", "");
-    else if (h->n_voters == 1)
-        tell(l, "E02", PAWL_CHECK_WARNING, "members", seen,
-             "when it is down no lock can be taken or kept, and its disk is the only copy",
-             "three members, or five, on different machines");
+    char observed[TEXT_SIZE];
+
+    count_voters(doctor, deadline, health, &error);
+    snprintf(observed, sizeof observed, "%d voting member%s", health->n_voters,
+             health->n_voters == 1 ? "" : "s");
+    if (!health->n_voters)
+        report(doctor, "E02", PAWL_CHECK_SKIPPED, "members", error.message, "", "");
+    else if (health->n_voters == 1)
+        report(doctor, "E02", PAWL_CHECK_WARNING, "members", observed,
+               "locks cannot be acquired or renewed while this member is down, and its data is not "
+               "replicated",
+               "run three or five members on different machines");
     else
-        tell(l, "E02", bad(h->n_voters % 2 == 0, PAWL_CHECK_WARNING), "members", seen,
-             "an even number survives no more failures than one less, and has one more that can "
-             "fail",
-             "three members, or five");
+        report(doctor, "E02", level_if(health->n_voters % 2 == 0, PAWL_CHECK_WARNING), "members",
+               observed,
+               "a cluster with one member fewer would tolerate the same number of failures",
+               "run three or five members");
 }
 
-static bool no_majority(const struct health *h) {
-    return h->n_led == 0 || (h->n_voters && h->n_members <= h->n_voters / 2 &&
-                             h->n_members + h->n_silent > h->n_voters / 2);
+static bool no_majority(const struct health *health) {
+    return health->n_with_leader == 0 ||
+           (health->n_voters && health->n_members <= health->n_voters / 2 &&
+            health->n_members + health->n_unreachable > health->n_voters / 2);
 }
 
-static void quorum(const struct looking *l, const struct health *h) {
-    char seen[3 * TEXT];
-    bool none = no_majority(h);
-    size_t n = l->s->backend->place.n_hosts;
-    snprintf(seen, sizeof seen, "%zu of %zu endpoints answer%s%s%s%s", n - (size_t)h->n_silent, n,
-             h->n_silent ? "; silent: " : "", h->silent, *h->cut_off ? "; no leader at " : "",
-             h->cut_off);
-    tell(l, "E03",
-         none ? PAWL_CHECK_UNSAFE : bad(h->n_silent > 0 || *h->cut_off, PAWL_CHECK_WARNING),
-         "quorum", seen,
-         none ? "without a majority no lock can be taken or renewed"
-              : "one more, and there may be no majority",
-         "bring them back, or replace them: etcdctl endpoint status");
+static void check_quorum(const struct doctor *doctor, const struct health *health) {
+    char observed[3 * TEXT_SIZE];
+    bool lost = no_majority(health);
+    size_t n = doctor->conn->backend->config.n_hosts;
+
+    snprintf(observed, sizeof observed, "%zu of %zu endpoints replied%s%s%s%s",
+             n - (size_t)health->n_unreachable, n, health->n_unreachable ? "; unreachable: " : "",
+             health->unreachable, *health->leaderless ? "; no leader at " : "", health->leaderless);
+    report(doctor, "E03",
+           lost ? PAWL_CHECK_UNSAFE
+                : level_if(health->n_unreachable > 0 || *health->leaderless, PAWL_CHECK_WARNING),
+           "quorum", observed,
+           lost ? "without a majority no lock can be acquired or renewed"
+                : "the cluster may lose its quorum if another member fails",
+           "restart or replace the failed members; see 'etcdctl endpoint status'");
 }
 
-static void endpoints(const struct looking *l, const struct health *h) {
-    char seen[TEXT];
-    int named = h->n_members + h->n_silent; /* one that is named twice is one */
-    if (!h->n_voters) return;
-    snprintf(seen, sizeof seen, "the URL names %d, the cluster has %d%s", named, h->n_voters,
-             h->learner ? "; one of them does not vote" : "");
-    tell(l, "E04", bad(named < h->n_voters || h->learner, PAWL_CHECK_WARNING), "endpoints", seen,
-         h->learner
-             ? "a member that does not vote serves no locks"
-             : "when those that are named are down, the others are not found, and the lock is lost",
-         "name every voting member: etcd://e1,e2,e3");
+static void check_endpoints(const struct doctor *doctor, const struct health *health) {
+    char observed[TEXT_SIZE];
+    /* A member that is listed twice counts once. */
+    int listed = health->n_members + health->n_unreachable;
+    if (!health->n_voters) return;
+
+    snprintf(observed, sizeof observed, "the URL lists %d member(s), and the cluster has %d%s",
+             listed, health->n_voters, health->has_learner ? "; the URL includes a learner" : "");
+    report(doctor, "E04",
+           level_if(listed < health->n_voters || health->has_learner, PAWL_CHECK_WARNING),
+           "endpoints", observed,
+           health->has_learner
+               ? "a learner cannot serve lock requests"
+               : "pawl does not discover other members, so locks are lost if the listed ones fail",
+           "list every voting member: etcd://e1,e2,e3");
 }
 
-static bool one_member(const struct health *h, int i, int j) {
-    return h->who[i] && h->who[i] == h->who[j];
-}
-static bool one_host(const struct health *h, int i, int j) {
-    return one_member(h, i, j) || strcmp(h->where[i], h->where[j]) == 0;
+static bool same_member(const struct health *health, int i, int j) {
+    return health->member_id[i] && health->member_id[i] == health->member_id[j];
 }
 
-/* How many endpoints, at the most, are alike; *ret_at: one of them. */
-static int most_alike(const struct health *h, int n, bool (*alike)(const struct health *, int, int),
-                      int *ret_at) {
-    int most = 0;
+static bool same_host(const struct health *health, int i, int j) {
+    return same_member(health, i, j) || strcmp(health->address[i], health->address[j]) == 0;
+}
+
+/* Returns the size of the largest group of endpoints, and stores the index of one of them. */
+static int largest_group(const struct health *health, int n,
+                         bool (*in_same_group)(const struct health *, int, int),
+                         int *ret_endpoint) {
+    int largest = 0;
     for (int i = 0; i < n; i++) {
         int same = 0;
         for (int j = 0; j < n; j++)
-            same += i == j || alike(h, i, j);
-        if (same > most) most = same, *ret_at = i;
+            same += i == j || in_same_group(health, i, j);
+        if (same > largest) {
+            largest = same;
+            *ret_endpoint = i;
+        }
     }
-    return most;
+
+    return largest;
 }
 
-/* Only you know about power and racks; a member that is named twice, and a host that endpoints have
- * in common, are known here. */
-static void independence(const struct looking *l, const struct health *h) {
-    char seen[TEXT];
-    int at = 0, n = (int)l->s->backend->place.n_hosts;
+/* Detects endpoints that share a member or a host. pawl cannot detect other shared hardware. */
+static void check_independence(const struct doctor *doctor, const struct health *health) {
+    char observed[TEXT_SIZE];
+    int endpoint = 0;
+    int n = (int)doctor->conn->backend->config.n_hosts;
+
     if (n > MEMBERS_MAX) n = MEMBERS_MAX;
     if (n < 2) return;
-    int twice = most_alike(h, n, one_member, &at), most = most_alike(h, n, one_host, &at);
-    if (twice == most && most > 1)
-        snprintf(seen, sizeof seen, "%d of %d endpoints are one member", most, n);
-    else if (most > 1)
-        snprintf(seen, sizeof seen, "%d of %d endpoints are %s %s", most, n,
-                 strcmp(h->where[at], THIS_MACHINE) == 0 ? "on" : "at", h->where[at]);
+
+    int most_per_member = largest_group(health, n, same_member, &endpoint);
+    int largest = largest_group(health, n, same_host, &endpoint);
+    if (most_per_member == largest && largest > 1)
+        snprintf(observed, sizeof observed, "%d of %d endpoints are the same member", largest, n);
+    else if (largest > 1)
+        snprintf(observed, sizeof observed, "%d of %d endpoints are %s %s", largest, n,
+                 strcmp(health->address[endpoint], THIS_MACHINE) == 0 ? "on" : "at",
+                 health->address[endpoint]);
     else
-        snprintf(seen, sizeof seen, "%d of %d endpoints at each address", most, n);
-    tell(l, "E12", bad(most > 1, PAWL_CHECK_WARNING), "independence", seen,
-         most > (n - 1) / 2 ? "one host down, and there is no majority: one member is as good"
-                            : "they fail together",
-         "a host of its own for each member, and each named once");
+        snprintf(observed, sizeof observed, "all %d endpoints have different addresses", n);
+    report(doctor, "E12", level_if(largest > 1, PAWL_CHECK_WARNING), "independence", observed,
+           largest > (n - 1) / 2 ? "the cluster loses its quorum if this host fails"
+                                 : "these endpoints fail together",
+           "run each member on its own host, and list it only once");
 }
 
-static void alarms(const struct looking *l, const struct health *h) {
-    tell(l, "E05", bad(*h->alarms, PAWL_CHECK_UNSAFE), "alarms", *h->alarms ? h->alarms : "none",
-         strstr(h->alarms, "CORRUPT") ? "a member's data differs from the others'"
-                                      : "no new lock can be taken",
-         strstr(h->alarms, "CORRUPT") ? "replace that member"
-                                      : "compact, defragment, then etcdctl alarm disarm");
+static void check_alarms(const struct doctor *doctor, const struct health *health) {
+    report(doctor, "E05", level_if(*health->alarms, PAWL_CHECK_UNSAFE), "alarms",
+           *health->alarms ? health->alarms : "none",
+           strstr(health->alarms, "CORRUPT") ? "a member's data differs from the others'"
+                                             : "no new lock can be acquired",
+           strstr(health->alarms, "CORRUPT")
+               ? "replace that member"
+               : "compact, defragment, then run 'etcdctl alarm disarm'");
 }
 
-/* What could not be asked is no reason to keep the rest back. */
-static void unseen(const struct looking *l, const char *id, const char *subject,
-                   const pawl_error *error) {
-    tell(l, id, PAWL_CHECK_SKIPPED, subject, error->message, "", "");
+static void report_skipped(const struct doctor *doctor, const char *id, const char *subject,
+                           const pawl_error *error) {
+    report(doctor, id, PAWL_CHECK_SKIPPED, subject, error->message, "", "");
 }
 
-/* What grants may not carry renewals: a grpc-proxy does not. */
-static void renewal(const struct looking *l, struct backend_lease *lease,
-                    struct deadline deadline) {
-    struct backend_lease *const one[] = {lease};
-    enum op_result each = OP_INDETERMINATE;
+/* A grpc-proxy can create leases, but it does not forward pawl's renewals. */
+static void check_renewal(const struct doctor *doctor, struct backend_lease *lease,
+                          struct deadline deadline) {
+    struct backend_lease *const leases[] = {lease};
+    enum op_result lease_result = OP_INDETERMINATE;
     int64_t remaining_ms;
     pawl_error error = PAWL_ERROR_INIT;
-    bool renewed =
-        lease_renew(l->s, one, 1, deadline, &each, &remaining_ms, &error) == OP_OK && each == OP_OK;
-    tell(l, "E14", bad(!renewed, PAWL_CHECK_UNSAFE), "renewal",
-         renewed          ? "a lease was renewed"
-         : *error.message ? error.message
-                          : "a lease was gone as soon as it was made",
-         "whatever is taken here is lost when its ttl is over",
-         "name the members themselves; an etcd grpc-proxy carries no renewals of ours");
+    bool renewed = lease_renew(doctor->conn, leases, 1, deadline, &lease_result, &remaining_ms,
+                               &error) == OP_OK &&
+                   lease_result == OP_OK;
+    const char *failure = *error.message ? error.message : "a new lease disappeared immediately";
+    report(doctor, "E14", level_if(!renewed, PAWL_CHECK_UNSAFE), "renewal",
+           renewed ? "a lease was renewed" : failure, "every lock will be lost after one TTL",
+           "connect directly to the members, because a grpc-proxy cannot renew pawl's leases");
 }
 
-static void least_ttl(const struct looking *l, struct deadline deadline) {
-    char seen[TEXT];
-    int64_t remaining_ms = 0, wanted_ms = l->s->backend->ttl_ms;
+static void check_ttl(const struct doctor *doctor, struct deadline deadline) {
+    char observed[TEXT_SIZE];
+    int64_t remaining_ms = 0;
+    int64_t requested_ms = doctor->conn->backend->ttl_ms;
     struct backend_lease lease = {.ttl_ms = 1000};
     pawl_error error = PAWL_ERROR_INIT;
-    enum op_result result = lease_ensure_created(l->s, &lease, deadline, &remaining_ms, &error);
-    if (result == OP_OK) renewal(l, &lease, deadline);
-    if (result == OP_OK) lease_end(l->s, &lease, deadline, NULL);
+    enum op_result result =
+        lease_ensure_created(doctor->conn, &lease, deadline, &remaining_ms, &error);
+
+    if (result == OP_OK) check_renewal(doctor, &lease, deadline);
+    if (result == OP_OK) lease_revoke(doctor->conn, &lease, deadline, NULL);
     lease_free(&lease);
     if (result != OP_OK) {
-        unseen(l, "E06", "ttl", &error);
+        report_skipped(doctor, "E06", "ttl", &error);
         return;
     }
-    bool raised = wanted_ms && wanted_ms < remaining_ms,
-         brief = wanted_ms && wanted_ms < ADVISED_TTL_S * 1000;
-    snprintf(seen, sizeof seen,
-             "%" PRId64 " ms; this cluster keeps a lease for %" PRId64 " s at the least", wanted_ms,
-             remaining_ms / 1000);
-    tell(l, "E06", bad(raised || brief, PAWL_CHECK_WARNING), "ttl", seen,
-         raised ? "the ttl is raised to that: a dead holder keeps the lock for longer than you said"
-                : "a change of leader takes 2 to 3 s, in which nothing is renewed: the lock may be "
-                  "lost",
-         raised ? "a shorter --election-timeout, or a ttl that says what is true"
-                : "a ttl of 5 s or more");
+
+    bool raised = requested_ms && requested_ms < remaining_ms;
+    bool too_short = requested_ms && requested_ms < RECOMMENDED_TTL_MS;
+    snprintf(observed, sizeof observed, "%" PRId64 " ms; the cluster's minimum is %" PRId64 " s",
+             requested_ms, remaining_ms / 1000);
+    report(doctor, "E06", level_if(raised || too_short, PAWL_CHECK_WARNING), "ttl", observed,
+           raised ? "etcd raises the TTL to its minimum, so a crashed holder blocks the lock for "
+                    "longer than configured"
+                  : "a leader election blocks renewals for 2 to 3 s, so locks may expire",
+           raised ? "lower etcd's --election-timeout, or raise the TTL to the minimum"
+                  : "use a TTL of 5 s or more");
 }
 
-/* How often leaders changed in the past is told to nobody without the metrics of the members; what
- * is seen is a change between the first question and the last. */
-static void leader(const struct looking *l, struct deadline deadline, const struct health *h) {
-    char seen[TEXT];
-    struct health again = {0};
-    uint64_t who;
+/* Detects only elections during this run. Earlier ones are visible in the members' metrics. */
+static void check_leader(const struct doctor *doctor, struct deadline deadline,
+                         const struct health *health) {
+    char observed[TEXT_SIZE];
+    struct health latest = {0};
+    uint64_t member_id;
     pawl_error error = PAWL_ERROR_INIT;
-    if (ask_status(l->s, deadline, &again, &who, &error) != OP_OK || !h->first_term) {
-        unseen(l, "E07", "leader", &error);
+
+    if (query_status(doctor->conn, deadline, &latest, &member_id, &error) != OP_OK ||
+        !health->first_term) {
+        report_skipped(doctor, "E07", "leader", &error);
         return;
     }
-    if (no_majority(h) || again.n_led == 0) {
-        tell(l, "E07", PAWL_CHECK_UNSAFE, "leader", "none that a majority follows",
-             "nothing can be taken or renewed", "bring the members back (E03)");
+
+    if (no_majority(health) || latest.n_with_leader == 0) {
+        report(doctor, "E07", PAWL_CHECK_UNSAFE, "leader", "no leader has a quorum",
+               "locks cannot be acquired or renewed", "restart the failed members (see E03)");
         return;
     }
-    uint64_t elections = again.last_term > h->first_term ? again.last_term - h->first_term : 0;
-    snprintf(seen, sizeof seen, "term %" PRIu64 ", %" PRIu64 " elections while we looked",
-             again.last_term, elections);
-    tell(l, "E07", bad(elections > 0, PAWL_CHECK_WARNING), "leader", seen,
-         "it changes often, to be seen so: in each election nothing is renewed for 1 to 3 s",
-         "slow disks or a slow network: etcd_disk_wal_fsync_duration_seconds; a longer "
-         "--election-timeout");
+
+    uint64_t elections =
+        latest.last_term > health->first_term ? latest.last_term - health->first_term : 0;
+    snprintf(observed, sizeof observed, "term %" PRIu64 ", %" PRIu64 " elections during this check",
+             latest.last_term, elections);
+    report(doctor, "E07", level_if(elections > 0, PAWL_CHECK_WARNING), "leader", observed,
+           "the leader is probably unstable, and each election blocks renewals for 1 to 3 s",
+           "check the network and the disks (etcd_disk_wal_fsync_duration_seconds), or raise "
+           "--election-timeout");
 }
 
-/* --- the way there --- */
+static bool lacks_required_login(const struct doctor *doctor, struct deadline deadline) {
+    const struct etcd_config *config = &doctor->conn->backend->config;
+    if (config->user || config->tls_options.cert) return false;
 
-/* Whether nothing is told to who does not log in. */
-static bool wants_login(const struct looking *l, struct deadline deadline) {
-    AUTO_TXN found = NULL;
-    char base[PREFIX_MAX + 16];
-    struct asking a;
+    char key[INTERNAL_KEY_SIZE];
+    token_base_key(config, key);
+
+    struct txn txn;
+    txn_init(&txn);
+    txn_if_created_at(&txn, text_bytes(key), 0);
+    txn_get(&txn, TXN_THEN, key);
+
+    AUTO_TXN response = NULL;
     pawl_error error = PAWL_ERROR_INIT;
-    if (l->s->backend->place.user || l->s->backend->place.tls_options.cert) return false;
-    base_key(&l->s->backend->place, base);
-    ask_begin(&a);
-    ask_if(&a, base, NULL, 0);
-    ask_range(&a, true, base, NULL, 0);
-    return txn(l->s, &a.txn, deadline, &found, &error) != OP_OK && error.code == PAWL_EDENIED;
+    return txn_execute(doctor->conn, &txn, deadline, &response, &error) != OP_OK &&
+           error.code == PAWL_EDENIED;
 }
 
-static void access_to(const struct looking *l, struct deadline deadline) {
-    const struct etcd_config *place = &l->s->backend->place;
-    const char *far = NULL;
-    for (size_t i = 0; i < place->n_hosts; i++)
-        if (!resolve_is_loopback(place->hosts[i].host)) far = place->hosts[i].host;
-    char seen[TEXT];
-    snprintf(seen, sizeof seen, "none, and the network is between: %.120s", far ? far : "");
-    tell(l, "E09", bad(far && !place->tls, PAWL_CHECK_WARNING), "encryption",
-         place->tls ? "TLS, the server's certificate is verified"
-         : far      ? seen
-                    : "none, on this machine",
-         "whoever is on the way reads the password and can answer in etcd's place",
-         "etcds://, and cacert=");
-    if (wants_login(l, deadline)) {
-        tell(l, "E10", PAWL_CHECK_UNSAFE, "login", "none, and it wants one",
-             "it tells and gives nothing without",
-             "etcd://user:password@host, or a client certificate");
+static const char *find_remote_host(const struct etcd_config *config) {
+    for (size_t i = config->n_hosts; i-- > 0;)
+        if (!resolve_is_loopback(config->hosts[i].host)) return config->hosts[i].host;
+    return NULL;
+}
+
+static void check_encryption(const struct doctor *doctor) {
+    const struct etcd_config *config = &doctor->conn->backend->config;
+    const char *remote = find_remote_host(config);
+
+    char observed[TEXT_SIZE] = "no TLS, but all endpoints are local";
+    if (config->tls)
+        strcpy(observed, "TLS with a verified server certificate");
+    else if (remote)
+        snprintf(observed, sizeof observed, "no TLS to the remote host %.120s", remote);
+
+    report(doctor, "E09", level_if(remote && !config->tls, PAWL_CHECK_WARNING), "encryption",
+           observed, "an attacker on the network can read the password and impersonate the server",
+           "use etcds:// and set cacert=");
+}
+
+static void check_login(const struct doctor *doctor, struct deadline deadline) {
+    if (lacks_required_login(doctor, deadline)) {
+        report(doctor, "E10", PAWL_CHECK_UNSAFE, "login",
+               "the server requires credentials, but the URL has none",
+               "the server denies all lock requests",
+               "use etcd://user:password@host or a client certificate");
         return;
     }
-    bool idle = place->user && !*l->s->token,
-         open = !place->user && !place->tls_options.cert && far;
-    tell(l, "E10", bad(idle || open, PAWL_CHECK_WARNING), "login",
-         *l->s->token  ? "as a user of etcd's"
-         : idle        ? "a user is given, but authentication is not enabled there"
-         : place->user ? "not needed"
-                       : "none",
-         "whoever reaches it can remove any lock",
-         "etcdctl auth enable, with the role of pawl doctor --acl");
+
+    const struct etcd_config *config = &doctor->conn->backend->config;
+    bool logged_in = *doctor->conn->auth_token;
+    bool auth_disabled = config->user && !logged_in;
+    bool exposed = !config->user && !config->tls_options.cert && find_remote_host(config);
+
+    const char *observed = logged_in ? "logged in as an etcd user" : "none";
+    if (auth_disabled) observed = "the URL has a user, but authentication is disabled";
+
+    report(doctor, "E10", level_if(auth_disabled || exposed, PAWL_CHECK_WARNING), "login", observed,
+           "any client that can reach the server can delete any lock",
+           "create the role that 'pawl doctor --acl' prints, then run 'etcdctl auth enable'");
 }
 
-static void tokens(const struct looking *l) {
-    bool bare = l->s->backend->place.bare;
-    tell(l, "E08", bad(bare, PAWL_CHECK_WARNING), "numbers",
-         bare ? "token=revision" : "revisions, raised by a base",
-         "after a restored snapshot, or in a new cluster, tokens fall below those that guards have "
-         "seen",
-         "without token=revision; or reset the guards after a restore");
+static void check_latency(const struct doctor *doctor, const struct health *health) {
+    const struct backend *backend = doctor->conn->backend;
+    int64_t ttl_ms = backend->ttl_ms ? backend->ttl_ms : DEFAULT_TTL_MS;
+    int64_t slowest_ms = health->slowest_us / 1000;
+
+    char observed[TEXT_SIZE];
+    snprintf(observed, sizeof observed, "the slowest endpoint took %" PRId64 " ms", slowest_ms);
+    report(doctor, "E11", level_if(slowest_ms > ttl_ms / 20, PAWL_CHECK_WARNING), "latency",
+           observed, "the latency exceeds 5% of the TTL, so a slow renewal may let a lock expire",
+           "raise the TTL, or use members that are closer to the client");
 }
 
-enum op_result look_doctor(struct backend_conn *s, doctor_report_fn *find, void *data,
-                           struct deadline deadline, pawl_error *error) {
-    const struct looking l = {s, find, data};
-    struct health h = {.why_silent = PAWL_ERROR_INIT};
-    http2_set_context(s->h, "looking at the service", NULL);
-    ask_endpoints(&l, deadline, &h);
-    if (h.n_members == 0) { /* what nobody was asked is neither well nor not */
-        quorum(&l, &h);
-        error_copy(error, &h.why_silent);
+static void check_tokens(const struct doctor *doctor) {
+    bool revision_tokens = doctor->conn->backend->config.revision_tokens;
+    report(doctor, "E08", level_if(revision_tokens, PAWL_CHECK_WARNING), "tokens",
+           revision_tokens ? "token=revision" : "create revision plus a stored base",
+           "after a restored snapshot, or in a new cluster, tokens fall below those that guards "
+           "have seen",
+           "remove token=revision, or reset the guards after a restore");
+}
+
+enum op_result doctor_run(struct backend_conn *conn, doctor_report_fn *callback, void *data,
+                          struct deadline deadline, pawl_error *error) {
+    const struct doctor doctor = {conn, callback, data};
+    struct health health = {.last_error = PAWL_ERROR_INIT};
+
+    http2_set_context(conn->http, "check the cluster", NULL);
+    query_endpoints(&doctor, deadline, &health);
+    if (health.n_members == 0) { /* The other checks need a reply from at least one member. */
+        check_quorum(&doctor, &health);
+        error_copy(error, &health.last_error);
         return OP_FAILED;
     }
-    server(&l, &h);
-    members(&l, deadline, &h);
-    one_cluster(&l, &h);
-    quorum(&l, &h);
-    endpoints(&l, &h);
-    independence(&l, &h);
-    alarms(&l, &h);
-    least_ttl(&l, deadline);
-    leader(&l, deadline, &h);
-    tokens(&l);
-    access_to(&l, deadline);
-    char seen[TEXT];
-    int64_t ttl_ms = s->backend->ttl_ms ? s->backend->ttl_ms : 15000;
-    snprintf(seen, sizeof seen, "the slowest endpoint took %" PRId64 " ms", h.slowest_us / 1000);
-    tell(&l, "E11", bad(h.slowest_us / 1000 > ttl_ms / 20, PAWL_CHECK_WARNING), "latency", seen,
-         "that is much of the ttl: a slow moment may lose a lock that is held",
-         "a longer ttl, or members that are nearer");
+
+    check_version(&doctor, &health);
+    check_members(&doctor, deadline, &health);
+    check_single_cluster(&doctor, &health);
+    check_quorum(&doctor, &health);
+    check_endpoints(&doctor, &health);
+    check_independence(&doctor, &health);
+    check_alarms(&doctor, &health);
+    check_ttl(&doctor, deadline);
+    check_leader(&doctor, deadline, &health);
+    check_tokens(&doctor);
+    check_encryption(&doctor);
+    check_login(&doctor, deadline);
+    check_latency(&doctor, &health);
     return OP_OK;
 }

@@ -24,6 +24,7 @@ etcd_lock_sources = files(
   'conn.c',
   'doctor.c',
   'lease.c',
+  'lock.c',
   'token.c',
   'txn.c',
 )

@@ -1,12 +1,13 @@
-/* notify.c: one watch stream a client, on a connection of its own. Two kinds of keys are
- * watched, each by its own watch on that stream:
- *   - the key just before a waiter's, from now on. Waiters tell of it through a pipe; they are told
- * when it is deleted, and when the watch stands, if anything was written since they saw the key:
- * then they look once more;
- *   - a holder's own key, from the revision at which it was granted, so that nothing needs a second
- * look. Some at a time, for each costs the server as much as a lock does, and those who wait for
- * one come first. If the stream ends, everybody looks for himself and says anew what is to be
- * watched. */
+/* Notifications. Each client has one watch stream, on a dedicated connection.
+ *
+ * A waiter watches the key that precedes its own. The watch starts at the current revision,
+ * because etcd 3.4 serves watches on past revisions only every 100 ms. If the store has changed
+ * since the waiter read the key, the waiter is woken once to check it again.
+ *
+ * A holder watches its own key from the revision of the grant, so it cannot miss a deletion.
+ * These watches are rate limited, because each costs the server as much as an acquisition.
+ *
+ * If the stream ends, holders and waiters check their locks and request new watches. */
 #include "backends/etcd/etcd.h"
 #include "backends/etcd/txn.h"
 #include "base/map.h"
@@ -21,82 +22,98 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
-#define WISHES_BYTES (1 << 20) /* 256 packets, a page each; more needs a privilege */
-/* a sign of life is asked for so often; it is dead if none came until the next one is due */
-#define SIGN_S 4
-#define OVER_MAX 16
-#define OWN_AT_A_TIME 256 /* holders' keys in a second: some 20 ms of the server's time */
-/* Revisions. For watches that begin in the past the server reads all that was written since, while
- * others wait. */
-#define FAR_BACK 10000
+/* The largest pipe that needs no privileges. It holds 256 packets of one page each. */
+#define WATCH_PIPE_SIZE (1 << 20)
 
-struct wish { /* one packet of the pipe */
-    int64_t id, from, seen;
+/* The connection is considered dead if a probe gets no reply before the next one is due. */
+#define PROBE_INTERVAL_S 4
+
+#define MAX_PENDING_CANCELS 16
+
+/* Creating this many watches costs the server about 20 ms. */
+#define HOLDER_WATCHES_PER_S 256
+
+/* To start a watch in the past, the server reads all later revisions and delays other clients. */
+#define MAX_REPLAYED_REVISIONS 10000
+
+/* One packet in the pipe from the waiting threads to the notifier. */
+struct watch_request {
+    int64_t id;
+    int64_t start_revision;
+    int64_t seen_revision;
     unsigned char owner[16];
-    uint16_t length; /* 0: never mind */
+    uint16_t length; /* the length of the key, or 0 to cancel the watch */
     unsigned char key[KEY_SIZE];
 };
 
 struct watch {
-    struct map_node node; /* hash: the id */
-    int64_t from, seen;   /* from 0: now; seen: the key was there at that revision */
+    struct map_node node;   /* Must be first. Its hash is the watch ID. */
+    int64_t start_revision; /* 0 means the current revision. */
+    int64_t seen_revision;  /* The key existed at this revision. */
     unsigned char owner[16];
     uint16_t length;
-    bool sent; /* or it is its turn when hub->sent_to comes there */
+    bool sent;
     unsigned char key[];
 };
 
 struct notifier {
-    struct http2 *h;
-    size_t at; /* the endpoint */
-    /* sign: a question whose answer shows that somebody is there */
-    struct grpc_stream stream, sign;
-    int epoll, timer, turn;
-    bool heard; /* since the timer's last tick */
+    struct http2 *http;
+    size_t endpoint;
+    struct grpc_stream stream;
     struct map watches;
-    int unsent;      /* watches of holders' keys that are still to be sent */
-    int64_t sent_to; /* all up to this id were */
-    int room;        /* how many more until `turn` ticks; it does while there is less than all */
-    /* watches of keys that are gone: cancelled when something else is sent */
-    int64_t over[OVER_MAX];
-    int n_over;
+    int epoll;
+
+    /* Probes detect a server that has stopped replying. */
+    struct grpc_stream probe;
+    int probe_timer;
+    bool received_since_probe;
+
+    /* Holder watches are sent in ID order, within a budget that refill_timer resets. */
+    int unsent;
+    int64_t last_sent_id;
+    int budget;
+    int refill_timer;
+
+    /* Cancellations are delayed so that they share a packet with the next request. */
+    int64_t pending_cancels[MAX_PENDING_CANCELS];
+    int n_pending_cancels;
 };
 
-static int64_t next_id(struct backend *backend) {
-    return atomic_fetch_add(&backend->watch_id, 1) + 1;
+static int64_t next_watch_id(struct backend *backend) {
+    return atomic_fetch_add(&backend->last_watch_id, 1) + 1;
 }
 
-/* A pipe has room for 16 packets; it is made larger when more wishes come at once than the keeper
- * reads, no sooner, as what a user's pipes may have together is bounded. */
-static bool tell(struct backend *backend, const struct wish *wish) {
-    size_t size = offsetof(struct wish, key) + wish->length;
-    if (write(backend->wish_write, wish, size) >= 0) return true;
-    fcntl(backend->wish_write, F_SETPIPE_SZ, WISHES_BYTES);
-    bool told = write(backend->wish_write, wish, size) >= 0;
+/* A pipe holds 16 packets by default. It is enlarged only when it is full, because the kernel
+ * limits the total pipe memory of each user. */
+static bool enqueue_request(struct backend *backend, const struct watch_request *request) {
+    size_t size = offsetof(struct watch_request, key) + request->length;
+    if (write(backend->watch_pipe_write, request, size) >= 0) return true;
+    fcntl(backend->watch_pipe_write, F_SETPIPE_SZ, WATCH_PIPE_SIZE);
+    bool written = write(backend->watch_pipe_write, request, size) >= 0;
     errno = 0;
-    return told;
+    return written;
 }
 
 int64_t notify_add_watch(struct backend *backend, const unsigned char owner[16],
-                         const unsigned char *key, size_t length, int64_t seen) {
-    struct wish wish = {.id = next_id(backend), .seen = seen, .length = (uint16_t)length};
-    if (length == 0 || length > sizeof wish.key) return 0; /* somebody else's long key */
-    memcpy(wish.owner, owner, 16);
-    memcpy(wish.key, key, length);
-    return tell(backend, &wish) ? wish.id : 0;
+                         const unsigned char *key, size_t length, int64_t seen_revision) {
+    struct watch_request request = {
+        .id = next_watch_id(backend), .seen_revision = seen_revision, .length = (uint16_t)length};
+    /* Keys of other programs can be too long for a packet. */
+    if (length == 0 || length > sizeof request.key) return 0;
+    memcpy(request.owner, owner, 16);
+    memcpy(request.key, key, length);
+    return enqueue_request(backend, &request) ? request.id : 0;
 }
 
 void notify_cancel_watch(struct backend *backend, int64_t watch_id) {
-    struct wish wish = {.id = watch_id};
-    tell(backend, &wish);
+    struct watch_request request = {.id = watch_id};
+    enqueue_request(backend, &request);
 }
-
-/* --- what is said on the stream --- */
 
 static bool send_request(struct notifier *notifier, const Pb__WatchRequest *request) {
     unsigned char packed[KEY_SIZE + 64];
     if (pb__watch_request__get_packed_size(request) > sizeof packed) return false;
-    return grpc_stream_send(notifier->h, &notifier->stream, packed,
+    return grpc_stream_send(notifier->http, &notifier->stream, packed,
                             pb__watch_request__pack(request, packed));
 }
 
@@ -109,9 +126,9 @@ static void send_cancel(struct notifier *notifier, int64_t id) {
     send_request(notifier, &request);
 }
 
-static void cancel_what_is_over(struct notifier *notifier) {
-    while (notifier->n_over > 0)
-        send_cancel(notifier, notifier->over[--notifier->n_over]);
+static void flush_cancels(struct notifier *notifier) {
+    while (notifier->n_pending_cancels > 0)
+        send_cancel(notifier, notifier->pending_cancels[--notifier->n_pending_cancels]);
 }
 
 static bool send_create(struct notifier *notifier, const struct watch *watch) {
@@ -119,224 +136,250 @@ static bool send_create(struct notifier *notifier, const struct watch *watch) {
         PB__WATCH_CREATE_REQUEST__FILTER__NOPUT};
     Pb__WatchCreateRequest create = PB__WATCH_CREATE_REQUEST__INIT;
     Pb__WatchRequest request = PB__WATCH_REQUEST__INIT;
-    cancel_what_is_over(notifier);
-    create.key =
-        (ProtobufCBinaryData){.data = (uint8_t *)(uintptr_t)watch->key, .len = watch->length};
+
+    flush_cancels(notifier);
+    create.key = binary_bytes(watch->key, watch->length);
     create.filters = only_deletes;
     create.n_filters = 1;
     create.watch_id = (int64_t)watch->node.hash;
-    create.start_revision = watch->from;
+    create.start_revision = watch->start_revision;
     request.request_union_case = PB__WATCH_REQUEST__REQUEST_UNION_CREATE_REQUEST;
     request.create_request = &create;
     return send_request(notifier, &request);
 }
 
-/* By a question that wants no login. What the stream has for it, a request for progress, newer
- * servers leave unanswered where there is no watch, or one that begins in the future: that of a
- * lock after which nothing was written. */
-static bool ask_for_a_sign(struct notifier *notifier) {
-    cancel_what_is_over(notifier);
-    grpc_stream_close(notifier->h, &notifier->sign);
-    return grpc_stream_open(notifier->h, &notifier->sign, "/etcdserverpb.Maintenance/Status",
+/* The probe is a Status request, which needs no login. A watch progress request would not work,
+ * because newer servers ignore it if there are no watches or one starts at a future revision. */
+static bool send_probe(struct notifier *notifier) {
+    flush_cancels(notifier);
+    grpc_stream_close(notifier->http, &notifier->probe);
+    return grpc_stream_open(notifier->http, &notifier->probe, "/etcdserverpb.Maintenance/Status",
                             NULL) &&
-           grpc_stream_send(notifier->h, &notifier->sign, "", 0);
+           grpc_stream_send(notifier->http, &notifier->probe, "", 0);
 }
 
-/* --- watches --- */
-
-static struct watch *by_id(const struct notifier *notifier,
-                           int64_t id) { /* the node is its first member */
+static struct watch *find_watch(const struct notifier *notifier, int64_t id) {
     return (struct watch *)(void *)map_find(&notifier->watches, (uint64_t)id);
 }
 
-static void unwatch(struct notifier *notifier, struct watch *gone) {
-    if (notifier->n_over == OVER_MAX) cancel_what_is_over(notifier);
-    if (gone->sent)
-        notifier->over[notifier->n_over++] = (int64_t)gone->node.hash;
+static void remove_watch(struct notifier *notifier, struct watch *watch) {
+    if (notifier->n_pending_cancels == MAX_PENDING_CANCELS) flush_cancels(notifier);
+    if (watch->sent)
+        notifier->pending_cancels[notifier->n_pending_cancels++] = (int64_t)watch->node.hash;
     else
         notifier->unsent--;
-    map_remove(&notifier->watches, &gone->node);
-    free(gone);
+    map_remove(&notifier->watches, &watch->node);
+    free(watch);
 }
 
-static struct watch *add_watch(struct notifier *notifier, const struct wish *wish) {
+static struct watch *add_watch(struct notifier *notifier, const struct watch_request *request) {
     struct watch *watch =
-        map_reserve(&notifier->watches) ? malloc(sizeof *watch + wish->length) : NULL;
+        map_reserve(&notifier->watches) ? malloc(sizeof *watch + request->length) : NULL;
+
     if (!watch) return NULL;
-    watch->from = wish->from;
-    watch->seen = wish->seen;
-    watch->length = wish->length;
+    watch->start_revision = request->start_revision;
+    watch->seen_revision = request->seen_revision;
+    watch->length = request->length;
     watch->sent = false;
     notifier->unsent++;
-    memcpy(watch->owner, wish->owner, 16);
-    memcpy(watch->key, wish->key, wish->length);
-    map_add(&notifier->watches, &watch->node, (uint64_t)wish->id);
+    memcpy(watch->owner, request->owner, 16);
+    memcpy(watch->key, request->key, request->length);
+    map_add(&notifier->watches, &watch->node, (uint64_t)request->id);
     return watch;
 }
 
-static void begin_watch(struct notifier *notifier, struct watch *watch) {
+static void start_watch(struct notifier *notifier, struct watch *watch) {
     notifier->unsent--;
     watch->sent = true;
-    if (!send_create(notifier, watch)) unwatch(notifier, watch);
+    if (!send_create(notifier, watch)) remove_watch(notifier, watch);
 }
 
-/* The oldest first; the others when the timer ticks. */
-static void begin_some(struct backend *backend) {
+/* Starts as many unsent watches as the budget allows, oldest first. */
+static void start_holder_watches(struct backend *backend) {
     struct notifier *notifier = backend->notifier;
-    int64_t last = atomic_load(&backend->watch_id), known = atomic_load(&backend->revision);
+    int64_t last_id = atomic_load(&backend->last_watch_id);
+    int64_t revision = atomic_load(&backend->revision);
     struct itimerspec once = {.it_value.tv_sec = 1};
-    while (notifier->unsent > 0 && notifier->room > 0 && notifier->sent_to < last) {
-        struct watch *watch = by_id(notifier, ++notifier->sent_to);
+
+    while (notifier->unsent > 0 && notifier->budget > 0 && notifier->last_sent_id < last_id) {
+        struct watch *watch = find_watch(notifier, ++notifier->last_sent_id);
         if (!watch || watch->sent) continue;
-        if (notifier->room-- == OWN_AT_A_TIME) timerfd_settime(notifier->turn, 0, &once, NULL);
-        if (known - watch->seen > FAR_BACK) watch->from = 0; /* and whoever it is for looks once */
-        begin_watch(notifier, watch);
+        if (notifier->budget-- == HOLDER_WATCHES_PER_S)
+            timerfd_settime(notifier->refill_timer, 0, &once, NULL);
+        /* Avoid a long replay. The holder is woken to verify its lock instead. */
+        if (revision - watch->seen_revision > MAX_REPLAYED_REVISIONS) watch->start_revision = 0;
+        start_watch(notifier, watch);
     }
 }
 
-/* The server ended it, as by compaction, or would begin it in a future that a restored store may
- * never reach: it begins now, and whoever it is for looks once more. */
-static void begin_anew(struct backend *backend, struct watch *watch) {
-    if (!watch->sent) return; /* then that is no answer to anything */
+/* Restarts a watch at the current revision, which also makes its owner check the lock. This is
+ * needed after a compaction, or when a restore has moved the store back before the start revision.
+ */
+static void restart_watch(struct backend *backend, struct watch *watch) {
+    if (!watch->sent) return; /* Ignore replies about watches that were never sent. */
     send_cancel(backend->notifier, (int64_t)watch->node.hash);
     map_remove(&backend->notifier->watches, &watch->node);
-    watch->from = watch->seen = 0;
-    map_add(&backend->notifier->watches, &watch->node, (uint64_t)next_id(backend));
+    watch->start_revision = watch->seen_revision = 0;
+    map_add(&backend->notifier->watches, &watch->node, (uint64_t)next_watch_id(backend));
     send_create(backend->notifier, watch);
 }
 
 void notify_watch(struct backend *backend, const struct lock_grant *grant) {
-    struct place_in_line *line = grant->priv;
-    unsigned notifier = atomic_load(&backend->notifier_number);
-    struct wish wish = {.from = line->seen + 1, .seen = line->seen};
-    struct keys k;
-    if (!backend->notifier || (line->notifier == notifier && line->watch_id)) return;
-    keys_of(backend, grant->request, &k);
-    line->notifier = notifier;
-    line->watch_id = wish.id = next_id(backend);
-    if (backend->notifier->unsent == 0) backend->notifier->sent_to = wish.id - 1;
-    wish.length = (uint16_t)strlen(k.own);
-    memcpy(wish.owner, grant->request->owner, 16);
-    memcpy(wish.key, k.own, wish.length);
-    if (add_watch(backend->notifier, &wish)) begin_some(backend);
+    struct queue_entry *entry = grant->priv;
+    unsigned generation = atomic_load(&backend->notifier_generation);
+    struct watch_request request = {.start_revision = entry->seen_revision + 1,
+                                    .seen_revision = entry->seen_revision};
+    struct lock_keys keys;
+
+    if (!backend->notifier || (entry->notifier_generation == generation && entry->watch_id)) return;
+    lock_keys_for_request(backend, grant->request, &keys);
+    entry->notifier_generation = generation;
+    entry->watch_id = request.id = next_watch_id(backend);
+    if (backend->notifier->unsent == 0) backend->notifier->last_sent_id = request.id - 1;
+    request.length = (uint16_t)strlen(keys.own);
+    memcpy(request.owner, grant->request->owner, 16);
+    memcpy(request.key, keys.own, request.length);
+    if (add_watch(backend->notifier, &request)) start_holder_watches(backend);
 }
 
-static void read_wishes(struct backend *backend) {
-    const ssize_t head = offsetof(struct wish, key);
-    struct wish wish;
-    for (ssize_t n; (n = read(backend->wish_read, &wish, sizeof wish)) >= head;) {
-        struct watch *known = by_id(backend->notifier, wish.id);
-        if (n != head + wish.length) continue;
-        if (known)
-            unwatch(backend->notifier, known);
-        else if (wish.length > 0 && (known = add_watch(backend->notifier, &wish)))
-            begin_watch(backend->notifier, known);
+static void read_watch_requests(struct backend *backend) {
+    const ssize_t header_size = offsetof(struct watch_request, key);
+    struct watch_request request;
+
+    for (ssize_t n;
+         (n = read(backend->watch_pipe_read, &request, sizeof request)) >= header_size;) {
+        struct watch *watch = find_watch(backend->notifier, request.id);
+        if (n != header_size + request.length) continue;
+        if (watch)
+            remove_watch(backend->notifier, watch);
+        else if (request.length > 0 && (watch = add_watch(backend->notifier, &request)))
+            start_watch(backend->notifier, watch);
     }
 }
 
-/* --- what is heard --- */
+static void update_watch(struct backend *backend, struct watch *watch,
+                         const Pb__WatchResponse *response, notify_wake_fn *wake, void *data) {
+    const Pb__Header *header = response->header;
+    bool store_rolled_back = header && header->revision + 1 < watch->start_revision;
+    bool store_unchanged = header && header->revision <= watch->seen_revision;
 
-/* false: the stream as a whole is of no use any more. */
-static bool hear(struct backend *backend, const unsigned char *body, size_t size,
-                 notify_wake_fn *wake, void *data, pawl_error *error) {
-    struct notifier *notifier = backend->notifier;
-    Pb__WatchResponse *r = pb__watch_response__unpack(NULL, size, body);
-    bool good = r != NULL;
-    struct watch *watch = good ? by_id(notifier, r->watch_id) : NULL;
-    notifier->heard = true;
-    if (good && r->header) heard_revision(backend, r->header->revision);
-    if (!good) {
-        error_set(error, PAWL_EUNREACHABLE, http2_node(notifier->h),
-                  "%s: the answer is not a watch's", http2_error_prefix(notifier->h));
-    } else if (r->canceled && (r->created || r->watch_id < 0)) { /* as when the login ran out */
-        error_set(error, PAWL_EUNREACHABLE, http2_node(notifier->h), "%s: etcd refuses: %.200s",
-                  http2_error_prefix(notifier->h), r->cancel_reason);
-        good = false;
-    } else if (watch && (r->canceled ||
-                         (r->created && r->header && r->header->revision + 1 < watch->from))) {
-        begin_anew(backend, watch);
-    } else if (watch && r->n_events > 0) {
+    if (response->canceled || (response->created && store_rolled_back)) {
+        restart_watch(backend, watch);
+    } else if (response->n_events > 0) {
+        /* The watch reports only deletions, so the key no longer exists. */
         wake(watch->owner, data);
-        unwatch(notifier, watch); /* it was deleted; only a key of that name could come again */
-    } else if (watch && r->created && watch->from == 0 &&
-               !(r->header && r->header->revision <= watch->seen)) {
-        /* it was released before the watch began */
-        if (!wake(watch->owner, data)) unwatch(notifier, watch);
+        remove_watch(backend->notifier, watch);
+    } else if (response->created && watch->start_revision == 0 && !store_unchanged) {
+        /* The key may have been deleted before the watch started. */
+        if (!wake(watch->owner, data)) remove_watch(backend->notifier, watch);
     }
-    pb__watch_response__free_unpacked(r, NULL);
-    return good;
 }
 
-static bool tick(struct notifier *notifier, pawl_error *error) {
-    uint64_t ticks;
-    if (read(notifier->timer, &ticks, sizeof ticks) < 0) return true; /* not yet */
-    if (!notifier->heard && !notifier->sign.call.status) {
-        error_set(error, PAWL_EUNREACHABLE, http2_node(notifier->h),
-                  "%s: the server did not answer in time", http2_error_prefix(notifier->h));
+/* Returns false if the stream has become unusable. */
+static bool handle_response(struct backend *backend, const unsigned char *body, size_t size,
+                            notify_wake_fn *wake, void *data, pawl_error *error) {
+    struct notifier *notifier = backend->notifier;
+    notifier->received_since_probe = true;
+
+    Pb__WatchResponse *response = pb__watch_response__unpack(NULL, size, body);
+    if (!response) {
+        error_set(error, PAWL_EUNREACHABLE, http2_node(notifier->http),
+                  "%s: the server sent a malformed watch reply",
+                  http2_error_prefix(notifier->http));
         return false;
     }
-    notifier->heard = false;
-    return ask_for_a_sign(notifier);
+
+    if (response->header) etcd_record_revision(backend, response->header->revision);
+
+    /* The server refuses new watches when, for example, the login has expired. */
+    bool refused = response->canceled && (response->created || response->watch_id < 0);
+    struct watch *watch = find_watch(notifier, response->watch_id);
+    if (refused)
+        error_set(error, PAWL_EUNREACHABLE, http2_node(notifier->http), "%s: %.200s",
+                  http2_error_prefix(notifier->http), response->cancel_reason);
+    else if (watch)
+        update_watch(backend, watch, response, wake, data);
+
+    pb__watch_response__free_unpacked(response, NULL);
+    return !refused;
 }
 
-static void next_turn(struct backend *backend) {
+static bool on_probe_timer(struct notifier *notifier, pawl_error *error) {
     uint64_t ticks;
-    if (read(backend->notifier->turn, &ticks, sizeof ticks) < 0) return;
-    backend->notifier->room = OWN_AT_A_TIME;
-    begin_some(backend);
+    if (read(notifier->probe_timer, &ticks, sizeof ticks) < 0) return true;
+    if (!notifier->received_since_probe && !notifier->probe.call.status) {
+        error_set(error, PAWL_EUNREACHABLE, http2_node(notifier->http),
+                  "%s: the server did not reply in time", http2_error_prefix(notifier->http));
+        return false;
+    }
+
+    notifier->received_since_probe = false;
+    return send_probe(notifier);
 }
 
-/* --- the stream --- */
-
-static bool listen_to(struct notifier *notifier, int fd) {
-    struct epoll_event in = {.events = EPOLLIN, .data.fd = fd};
-    return epoll_ctl(notifier->epoll, EPOLL_CTL_ADD, fd, &in) == 0;
+static void on_refill_timer(struct backend *backend) {
+    uint64_t ticks;
+    if (read(backend->notifier->refill_timer, &ticks, sizeof ticks) < 0) return;
+    backend->notifier->budget = HOLDER_WATCHES_PER_S;
+    start_holder_watches(backend);
 }
 
-static bool begin(struct backend *backend, struct notifier *notifier, const char *token,
-                  struct deadline deadline, pawl_error *error) {
-    struct itimerspec each = {.it_interval.tv_sec = SIGN_S, .it_value.tv_sec = SIGN_S};
+static bool add_to_epoll(struct notifier *notifier, int fd) {
+    struct epoll_event event = {.events = EPOLLIN, .data.fd = fd};
+    return epoll_ctl(notifier->epoll, EPOLL_CTL_ADD, fd, &event) == 0;
+}
+
+static bool open_stream(struct backend *backend, struct notifier *notifier, const char *token,
+                        struct deadline deadline, pawl_error *error) {
+    struct itimerspec interval = {.it_interval.tv_sec = PROBE_INTERVAL_S,
+                                  .it_value.tv_sec = PROBE_INTERVAL_S};
+
     notifier->epoll = epoll_create1(EPOLL_CLOEXEC);
-    notifier->timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-    notifier->turn = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-    if (notifier->epoll < 0 || notifier->timer < 0 || notifier->turn < 0 ||
-        timerfd_settime(notifier->timer, 0, &each, NULL) || !listen_to(notifier, notifier->timer) ||
-        !listen_to(notifier, notifier->turn) || !listen_to(notifier, backend->wish_read) ||
-        !listen_to(notifier, http2_fd(notifier->h))) {
-        error_errno(error, PAWL_EINTERNAL, http2_node(notifier->h), "cannot watch descriptors");
+    notifier->probe_timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
+    notifier->refill_timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
+    if (notifier->epoll < 0 || notifier->probe_timer < 0 || notifier->refill_timer < 0 ||
+        timerfd_settime(notifier->probe_timer, 0, &interval, NULL) ||
+        !add_to_epoll(notifier, notifier->probe_timer) ||
+        !add_to_epoll(notifier, notifier->refill_timer) ||
+        !add_to_epoll(notifier, backend->watch_pipe_read) ||
+        !add_to_epoll(notifier, http2_fd(notifier->http))) {
+        error_errno(error, PAWL_EINTERNAL, http2_node(notifier->http),
+                    "cannot set up polling for lock notifications");
         return false;
     }
-    if (grpc_stream_open(notifier->h, &notifier->stream, "/etcdserverpb.Watch/Watch",
+
+    if (grpc_stream_open(notifier->http, &notifier->stream, "/etcdserverpb.Watch/Watch",
                          *token ? token : NULL))
-        return http2_run_io(notifier->h, false, deadline, error) != OP_FAILED;
-    error_set(error, PAWL_EUNREACHABLE, http2_node(notifier->h), "%s: the connection is closed",
-              http2_error_prefix(notifier->h));
+        return http2_run_io(notifier->http, false, deadline, error) != OP_FAILED;
+
+    error_set(error, PAWL_EUNREACHABLE, http2_node(notifier->http), "%s: the connection is closed",
+              http2_error_prefix(notifier->http));
     return false;
 }
 
 enum op_result notify_open(struct backend *backend, struct deadline deadline, pawl_error *error) {
-    struct backend_conn way = {0};
+    struct backend_conn conn = {0};
     struct notifier *notifier = calloc(1, sizeof *notifier);
-    if (!notifier) {
-        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return OP_FAILED;
-    }
-    notifier->epoll = notifier->timer = notifier->turn = -1;
-    notifier->heard = true;
-    notifier->room = OWN_AT_A_TIME;
-    enum op_result result = etcd_connect_any(backend, true, deadline, &way, error);
+
+    if (!notifier) return etcd_out_of_memory(error);
+    notifier->epoll = notifier->probe_timer = notifier->refill_timer = -1;
+    notifier->received_since_probe = true;
+    notifier->budget = HOLDER_WATCHES_PER_S;
+    enum op_result result = etcd_connect_any(backend, true, deadline, &conn, error);
     if (result != OP_OK) {
         free(notifier);
         return result;
     }
-    notifier->h = way.h;
-    notifier->at = way.at;
-    http2_set_context(notifier->h, "watching keys", NULL);
+
+    notifier->http = conn.http;
+    notifier->endpoint = conn.endpoint;
+    http2_set_context(notifier->http, "watch keys", NULL);
     backend->notifier = notifier;
-    if (begin(backend, notifier, way.token, deadline, error)) {
-        atomic_fetch_add(&backend->notifier_number, 1);
+    if (open_stream(backend, notifier, conn.auth_token, deadline, error)) {
+        atomic_fetch_add(&backend->notifier_generation, 1);
         return OP_OK;
     }
+
     notify_close(backend, false);
     return OP_FAILED;
 }
@@ -345,17 +388,18 @@ int notify_fd(struct backend *backend) {
     return backend->notifier ? backend->notifier->epoll : -1;
 }
 
-/* All messages that are complete. false: the stream is of no use any more. */
-static bool hear_all(struct backend *backend, notify_wake_fn *wake, void *data, pawl_error *error) {
+/* Handles all complete messages. Returns false if the stream has become unusable. */
+static bool handle_responses(struct backend *backend, notify_wake_fn *wake, void *data,
+                             pawl_error *error) {
     for (unsigned char *body;;) {
         size_t size;
-        enum op_result result =
-            grpc_stream_next(backend->notifier->h, &backend->notifier->stream, &body, &size, error);
+        enum op_result result = grpc_stream_next(backend->notifier->http,
+                                                 &backend->notifier->stream, &body, &size, error);
         if (result == OP_REJECTED) return true;
         if (result != OP_OK) return false;
-        bool good = hear(backend, body, size, wake, data, error);
+        bool ok = handle_response(backend, body, size, wake, data, error);
         free(body);
-        if (!good) return false;
+        if (!ok) return false;
     }
 }
 
@@ -363,26 +407,31 @@ enum op_result notify_read(struct backend *backend, notify_wake_fn *wake, void *
                            pawl_error *error) {
     struct deadline now = {.at_ns = 0, .cancel_fd = -1};
     struct epoll_event ready[4];
+
     if (!backend->notifier) return OP_FAILED;
-    bool good = true, due = false;
+    bool ok = true;
+    bool probe_due = false;
     for (int i = epoll_wait(backend->notifier->epoll, ready, 4, 0) - 1; i >= 0; i--) {
-        if (ready[i].data.fd == backend->wish_read) read_wishes(backend);
-        if (ready[i].data.fd == backend->notifier->timer) due = true;
-        if (ready[i].data.fd == backend->notifier->turn) next_turn(backend);
+        if (ready[i].data.fd == backend->watch_pipe_read) read_watch_requests(backend);
+        if (ready[i].data.fd == backend->notifier->probe_timer) probe_due = true;
+        if (ready[i].data.fd == backend->notifier->refill_timer) on_refill_timer(backend);
     }
-    /* What is heard may be answered, and what is answered is sent at once. */
-    for (enum op_result moved = OP_OK; good && moved == OP_OK;) {
-        moved = http2_run_io(backend->notifier->h, false, now, error);
-        good = hear_all(backend, wake, data, error) && moved != OP_FAILED;
-        if (good && due) { /* what came while nobody listened was heard now */
-            good = tick(backend->notifier, error);
-            due = false;
-            moved = OP_OK;
+
+    /* Handling a response can queue new requests. Loop until they have been sent. */
+    for (enum op_result io_result = OP_OK; ok && io_result == OP_OK;) {
+        io_result = http2_run_io(backend->notifier->http, false, now, error);
+        ok = handle_responses(backend, wake, data, error) && io_result != OP_FAILED;
+        /* Check the probe only after reading, because its reply may have been in the socket. */
+        if (ok && probe_due) {
+            ok = on_probe_timer(backend->notifier, error);
+            probe_due = false;
+            io_result = OP_OK;
         }
-        if (!http2_wants_write(backend->notifier->h)) break;
+        if (!http2_wants_write(backend->notifier->http)) break;
     }
-    if (good && !http2_is_unusable(backend->notifier->h)) return OP_OK;
-    pass_over(backend, backend->notifier->at);
+
+    if (ok && !http2_is_unusable(backend->notifier->http)) return OP_OK;
+    etcd_skip_endpoint(backend, backend->notifier->endpoint);
     notify_close(backend, false);
     return OP_FAILED;
 }
@@ -390,14 +439,15 @@ enum op_result notify_read(struct backend *backend, notify_wake_fn *wake, void *
 void notify_close(struct backend *backend, bool forked) {
     struct notifier *notifier = backend->notifier;
     if (!notifier) return;
+
     backend->notifier = NULL;
-    atomic_fetch_add(&backend->notifier_number, 1);
-    grpc_stream_close(notifier->h, &notifier->stream);
-    grpc_stream_close(notifier->h, &notifier->sign);
-    http2_close(notifier->h, forked);
+    atomic_fetch_add(&backend->notifier_generation, 1);
+    grpc_stream_close(notifier->http, &notifier->stream);
+    grpc_stream_close(notifier->http, &notifier->probe);
+    http2_close(notifier->http, forked);
     if (notifier->epoll >= 0) close(notifier->epoll);
-    if (notifier->timer >= 0) close(notifier->timer);
-    if (notifier->turn >= 0) close(notifier->turn);
+    if (notifier->probe_timer >= 0) close(notifier->probe_timer);
+    if (notifier->refill_timer >= 0) close(notifier->refill_timer);
     for (size_t i = 0; i < notifier->watches.n_slots; i++)
         for (struct map_node *node = notifier->watches.slots[i], *next; node; node = next) {
             next = node->next;

@@ -1,4 +1,4 @@
-/* server_clock.c: reads the wall clock of an etcd member.
+/* Reads the wall clock of an etcd member.
  *
  * The gRPC API reports no time. The client port also serves HTTP, though, and every HTTP reply has
  * a Date header. /version needs no permission. The request needs a connection of its own, because
@@ -42,15 +42,15 @@ static int64_t request_date_us(int fd, struct tls *tls, const char *node,
     size_t used = 0;
     int events = POLLIN;
 
-    /* The send buffer of a new connection has room for the whole request. */
+    /* The send buffer of a new connection can hold the whole request. */
     ssize_t n = tls ? tls_send(tls, request, length, &events)
                     : send(fd, request, length, MSG_NOSIGNAL | MSG_DONTWAIT);
     if (n != (ssize_t)length) return 0;
 
     while (!strstr(reply, "\r\n\r\n") && used < sizeof reply - 1) {
-        size_t room = sizeof reply - 1 - used;
-        n = tls ? tls_recv(tls, reply + used, room, &events)
-                : recv(fd, reply + used, room, MSG_DONTWAIT);
+        size_t available = sizeof reply - 1 - used;
+        n = tls ? tls_recv(tls, reply + used, available, &events)
+                : recv(fd, reply + used, available, MSG_DONTWAIT);
         if (n > 0) {
             if (reply[0] != 'H') return 0; /* a port that only speaks HTTP/2 */
             used += (size_t)n;
@@ -62,12 +62,12 @@ static int64_t request_date_us(int fd, struct tls *tls, const char *node,
     return parse_date_us(reply);
 }
 
-enum op_result date_read(struct backend_conn *s, struct deadline deadline, int64_t *ret_us,
-                         pawl_error *error) {
-    const struct etcd_config *place = &s->backend->place;
-    const struct url_host *host = &place->hosts[s->at];
-    const char *node = http2_node(s->h);
-    struct tls_options options = place->tls_options;
+enum op_result server_clock_read(struct backend_conn *conn, struct deadline deadline,
+                                 int64_t *ret_us, pawl_error *error) {
+    const struct etcd_config *config = &conn->backend->config;
+    const struct url_host *host = &config->hosts[conn->endpoint];
+    const char *node = http2_node(conn->http);
+    struct tls_options options = config->tls_options;
     struct tls *tls = NULL;
     int fd;
 
@@ -75,7 +75,7 @@ enum op_result date_read(struct backend_conn *s, struct deadline deadline, int64
     options.alpn = NULL;
     if (resolve_connect(host->host, host->port, deadline, &fd, error) != OP_OK)
         return OP_INDETERMINATE;
-    if (!place->tls || tls_connect(fd, &options, host->host, node, deadline, &tls, NULL) == OP_OK)
+    if (!config->tls || tls_connect(fd, &options, host->host, node, deadline, &tls, NULL) == OP_OK)
         *ret_us = request_date_us(fd, tls, node, deadline);
     tls_close(tls, false);
     close(fd);
@@ -83,12 +83,12 @@ enum op_result date_read(struct backend_conn *s, struct deadline deadline, int64
 
     /* A slow member must not be mistaken for one that serves no HTTP. */
     if (clock_wait_fd(-1, 0, 0, deadline.cancel_fd) == -1) {
-        error_set(error, PAWL_ECANCELLED, node, "%s: cancelled", http2_error_prefix(s->h));
+        error_set(error, PAWL_ECANCELLED, node, "%s: cancelled", http2_error_prefix(conn->http));
         return OP_FAILED;
     }
     if (clock_now_ns() < deadline.at_ns) return OP_REJECTED;
     error_set(error, PAWL_EUNREACHABLE, node,
-              "%s: cannot read the server's clock: it did not answer GET /version in time",
-              http2_error_prefix(s->h));
+              "%s: timed out reading the server's clock (GET /version)",
+              http2_error_prefix(conn->http));
     return OP_INDETERMINATE;
 }

@@ -1,45 +1,81 @@
-/* txn.h: a transaction, made piece by piece: one condition, and what is asked if it is true, or if
- * it is not. */
+/* A builder for etcd transactions. If all conditions are true, or there are none, etcd runs the
+ * TXN_THEN operations. Otherwise it runs the TXN_ELSE operations. */
 #ifndef PAWL_BACKENDS_ETCD_TXN_H
 #define PAWL_BACKENDS_ETCD_TXN_H
 #include "backends/etcd/etcd.h"
 #include <string.h>
 
-/* The keys of one claim: those of its lock are from lock up to end, without end. Its own is used
- * again by a later attempt if the earlier one is surely over: etcd keeps every key that was ever
- * there in its index until it compacts, and each look at the lock's keys passes them all. */
-struct keys {
-    char lock[LOCK_SIZE], end[LOCK_SIZE], own[KEY_SIZE], base[PREFIX_MAX + 16];
-};
-void keys_of(const struct backend *backend, const struct lock_request *request, struct keys *ret);
+#define TXN_MAX_CONDITIONS 3
+#define TXN_MAX_OPS 5
+#define NO_LEASE 0
 
-/* The pieces live in it; it points at the keys that it was given. */
-struct asking {
-    Pb__TxnRequest txn;
-    Pb__Compare compare, *compares[1];
-    Pb__RangeRequest ranges[6];
+struct lock_keys {
+    char start[LOCK_PREFIX_SIZE]; /* The lock's keys are in the range [start, end). */
+    char end[LOCK_PREFIX_SIZE];
+    char own[KEY_SIZE]; /* Only lock_keys_for_request sets this key. */
+    char token_base[INTERNAL_KEY_SIZE];
+};
+
+/* If `name` is NULL, the range covers all locks. */
+void lock_keys_for_name(const struct backend *backend, const char *name, size_t length,
+                        struct lock_keys *ret);
+void lock_keys_for_request(const struct backend *backend, const struct lock_request *request,
+                           struct lock_keys *ret);
+
+enum txn_branch { TXN_THEN, TXN_ELSE };
+
+/* Keys and values are not copied, so they must outlive the transaction. */
+struct txn {
+    Pb__TxnRequest request;
+    Pb__Compare conditions[TXN_MAX_CONDITIONS];
+    Pb__Compare *condition_list[TXN_MAX_CONDITIONS];
+    Pb__RequestOp ops[TXN_MAX_OPS];
+    Pb__RequestOp *then_list[TXN_MAX_OPS];
+    Pb__RequestOp *else_list[TXN_MAX_OPS];
+    Pb__RangeRequest ranges[TXN_MAX_OPS];
     Pb__PutRequest put;
-    Pb__DeleteRangeRequest delete;
-    Pb__RequestOp ops[8], *success[4], *failure[4];
-    int n_ranges, n_ops;
+    Pb__DeleteRangeRequest deletion;
 };
 
-void ask_begin(struct asking *a);
-/* The condition: the key (with end: every key of the range) has that create revision; 0: it is not
- * there. */
-void ask_if(struct asking *a, const char *key, const char *end, int64_t create_revision);
-/* end NULL: one key. Else of the range the first by create revision, or, with before > 0, the last
- * that is older than that. */
-void ask_range(struct asking *a, bool then, const char *key, const char *end, int64_t before);
-void ask_put(struct asking *a, const struct keys *k, const struct lock_request *request);
-void ask_delete(struct asking *a, const char *key);
+void txn_init(struct txn *txn);
 
-static inline ProtobufCBinaryData bytes(const char *text) {
-    return (ProtobufCBinaryData){.data = (uint8_t *)(uintptr_t)text, .len = strlen(text)};
+/* These add a condition. The revision 0 requires that the key does not exist. */
+void txn_if_created_at(struct txn *txn, ProtobufCBinaryData key, int64_t revision);
+void txn_if_modified_at(struct txn *txn, ProtobufCBinaryData key, int64_t revision);
+void txn_if_lock_is_free(struct txn *txn, const struct lock_keys *keys);
+
+/* These add a read of one key. The caller may adjust the returned request. */
+Pb__RangeRequest *txn_get(struct txn *txn, enum txn_branch branch, const char *key);
+Pb__RangeRequest *txn_get_oldest(struct txn *txn, enum txn_branch branch,
+                                 const struct lock_keys *keys);
+Pb__RangeRequest *txn_get_newest_before(struct txn *txn, const struct lock_keys *keys,
+                                        int64_t revision);
+
+/* These add a write to the TXN_THEN branch. Each may be called once per transaction. */
+void txn_put(struct txn *txn, const char *key, ProtobufCBinaryData value, int64_t lease);
+void txn_delete(struct txn *txn, ProtobufCBinaryData key);
+
+/* Declare the response with AUTO_TXN, because it must be freed even after a failure. */
+enum op_result txn_execute(struct backend_conn *conn, const struct txn *txn,
+                           struct deadline deadline, Pb__TxnResponse **ret, pawl_error *error);
+
+static inline void txn_free_response(Pb__TxnResponse **response) {
+    pb__txn_response__free_unpacked(*response, NULL);
+}
+#define AUTO_TXN __attribute__((cleanup(txn_free_response))) Pb__TxnResponse *
+
+/* Returns the result of operation `i` in the branch that ran, or NULL if that was not a read. */
+const Pb__RangeResponse *txn_range_at(const Pb__TxnResponse *response, size_t i);
+
+static inline const Pb__KeyValue *range_first(const Pb__RangeResponse *range) {
+    return range && range->n_kvs > 0 ? range->kvs[0] : NULL;
 }
 
-/* The only key of an answer, NULL: none. */
-static inline const Pb__KeyValue *only(const Pb__RangeResponse *range) {
-    return range && range->n_kvs > 0 ? range->kvs[0] : NULL;
+static inline ProtobufCBinaryData binary_bytes(const void *data, size_t length) {
+    return (ProtobufCBinaryData){.data = (uint8_t *)(uintptr_t)data, .len = length};
+}
+
+static inline ProtobufCBinaryData text_bytes(const char *text) {
+    return binary_bytes(text, strlen(text));
 }
 #endif

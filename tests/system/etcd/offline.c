@@ -39,7 +39,7 @@ static void test_a_wish_is_kept_or_that_is_said(void **state) {
     int kept = 0, read_back = 0, probe[2];
     for (int i = 0; i < 1000; i++)
         kept += notify_add_watch(backend, owner, key, sizeof key - 1, 1) != 0;
-    while (read(backend->wish_read, packet, sizeof packet) > 0)
+    while (read(backend->watch_pipe_read, packet, sizeof packet) > 0)
         read_back++;
     assert_int_equal(kept, read_back);
     assert_int_equal(pipe(probe), 0);
@@ -64,20 +64,20 @@ static void test_a_release_that_breaks_off_is_unknown_for_the_rest(void **state)
     struct backend_lease backend_lease = {.ttl_ms = 6000, .priv = &lease};
     struct lock_request request = {
         .name = "n", .name_len = 1, .ttl_ms = 6000, .lease = &backend_lease};
-    struct place_in_line line = {.revision = 5, .token = 5};
+    struct queue_entry line = {.revision = 5, .token = 5};
     struct lock_grant one = {.request = &request, .token = 5, .priv = &line}, two = one;
     enum op_result each[2] = {OP_OK, OP_OK};
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends), 0);
     close(ends[1]);
-    struct backend_conn s = {.backend = backend,
-                             .h = http2_open(ends[0], NULL, "server:2379", false, "server:2379")};
-    assert_non_null(s.h);
-    assert_true(pawl_backend->release(&s, (struct lock_grant *const[]){&one, &two}, 2, deadline,
+    struct backend_conn conn = {.backend = backend,
+                             .http = http2_open(ends[0], NULL, "server:2379", false, "server:2379")};
+    assert_non_null(conn.http);
+    assert_true(pawl_backend->release(&conn, (struct lock_grant *const[]){&one, &two}, 2, deadline,
                                       each, &error) > OP_REJECTED);
     assert_true(each[0] > OP_REJECTED);
     assert_int_equal(each[1], OP_INDETERMINATE);
-    http2_close(s.h, true);
+    http2_close(conn.http, true);
     pawl_backend->close(backend, false);
     url_free(url);
 }
@@ -88,12 +88,12 @@ static void test_a_release_that_breaks_off_is_unknown_for_the_rest(void **state)
 static int on_path(nghttp2_session *conn, const nghttp2_frame *frame, const uint8_t *name,
                    size_t name_length, const uint8_t *value, size_t length, uint8_t flags,
                    void *data) {
-    nghttp2_nv answer[] = {
+    nghttp2_nv response[] = {
         {(uint8_t *)(uintptr_t) ":status", (uint8_t *)(uintptr_t) "200", 7, 3, 0},
         {(uint8_t *)(uintptr_t) "grpc-status", (uint8_t *)(uintptr_t) "0", 11, 1, 0}};
     (void)flags, (void)data;
     if (name_length == 5 && memcmp(name, ":path", 5) == 0 && !memmem(value, length, "/Watch", 6))
-        nghttp2_submit_response(conn, frame->hd.stream_id, answer, 2, NULL);
+        nghttp2_submit_response(conn, frame->hd.stream_id, response, 2, NULL);
     return 0;
 }
 
