@@ -1,4 +1,4 @@
-# Tokens and wrong clocks, on every backend.
+# Tests that wrong client or server clocks do not corrupt tokens, on every backend.
 load helper
 
 HOUR=3600 DAY=86400 MONTH=2592000 YEAR=31536000
@@ -8,10 +8,10 @@ setup() {
     cd "$BATS_TEST_TMPDIR"
     mkdir locks
     pids=()
-    if ldd "$PAWL_BIN" | grep -q 'lib[at]san'; then skip "a sanitizer must be loaded first"; fi
+    if ldd "$PAWL_BIN" | grep -q 'lib[at]san'; then skip "cannot preload the clock library into a sanitizer build"; fi
     ETCD=etcd://127.0.0.1:$PAWL_TEST_ETCD_PORT
     URLS=("file:$PWD/locks" "$ETCD" "$PAWL_TEST_REDIS" "$PAWL_TEST_REDLOCK" "$PAWL_TEST_POSTGRESQL")
-    erase "$ETCD"
+    erase_counter "$ETCD"
 }
 
 teardown() {
@@ -23,12 +23,12 @@ ctl() { ETCDCTL_API=3 etcdctl --command-timeout 30s --endpoints "${ETCD#etcd://}
 token() { pawl run -q -w 30s -u "$1" "${@:2}" job printenv PAWL_TOKEN; } # URL [OPTION...]
 set_offset() { perl -e 'print pack("q", 1000 * $ARGV[0])' -- "$1" 1<>offset; } # SECONDS
 
-shifted() { # SECONDS COMMAND...
+with_clock_offset() { # SECONDS COMMAND...
     set_offset "$1"
     LD_PRELOAD=$SKEW_LIBRARY PAWL_TEST_SKEW=$PWD/offset "${@:2}"
 }
 
-erase() { # URL: the service loses its token counter
+erase_counter() { # URL: deletes the token counter.
     case $1 in
     file:*) rm -f locks/.pawl.tokens ;;
     etcd:*) ctl del /pawl/%token ;;
@@ -46,7 +46,7 @@ age_etcd() {
     ctl put /pawl/%token "$((since - $1 * 1000000)) $((base - $1 * 1000000)) $identity"
 }
 
-relay() { # SECONDS|none: sets $relay to the URL of an etcd endpoint with that clock error
+start_relay() { # SECONDS|none: sets $relay to the URL of an etcd endpoint with that clock error
     local port
     port=$(free_port)
     python3 "$BATS_TEST_DIRNAME/etcd_clock_relay.py" "$port" "$PAWL_TEST_ETCD_PORT" "$1" \
@@ -73,11 +73,11 @@ succeeds_or_blames_clock() {
 
 @test "tokens rise if the counter is lost right after first use and advance" {
     for url in "${URLS[@]}"; do
-        erase "$url"
+        erase_counter "$url"
         last=$(token "$url")
         for _ in 1 2 3; do pawl token advance "$url"; done
         assert_healthy "$url"
-        erase "$url"
+        erase_counter "$url"
         assert_healthy "$url"
     done
 }
@@ -86,15 +86,15 @@ succeeds_or_blames_clock() {
     for url in "${URLS[@]}"; do
         last=$(now_us)
         for offset in $MONTH -$MONTH; do
-            erase "$url"
-            succeeds_or_blames_clock shifted "$offset" pawl init "$url"
-            succeeds_or_blames_clock shifted "$offset" pawl run -n -u "$url" other true
+            erase_counter "$url"
+            succeeds_or_blames_clock with_clock_offset "$offset" pawl init "$url"
+            succeeds_or_blames_clock with_clock_offset "$offset" pawl run -n -u "$url" other true
             assert_healthy "$url"
 
-            shifted "$offset" pawl run -u "$url" other true
+            with_clock_offset "$offset" pawl run -u "$url" other true
             assert_healthy "$url"
 
-            run --separate-stderr -119 shifted "$offset" pawl token advance "$url"
+            run --separate-stderr -119 with_clock_offset "$offset" pawl token advance "$url"
             assert_stderr_contains clock
             assert_healthy "$url"
         done
@@ -104,9 +104,9 @@ succeeds_or_blames_clock() {
 @test "a new counter starts at the server's clock, not the client's" {
     for url in "${URLS[@]:1}"; do
         for offset in $HOUR -$HOUR; do
-            erase "$url"
+            erase_counter "$url"
             last=$(($(now_us) - 1000000)) # etcd reports whole seconds
-            first=$(shifted "$offset" token "$url")
+            first=$(with_clock_offset "$offset" token "$url")
             [ "$first" -gt "$last" ]
             assert_healthy "$url"
         done
@@ -117,8 +117,8 @@ succeeds_or_blames_clock() {
     mkdir guard
     token "$PAWL_URL"
     for guard in "dir:$PWD/guard" "sqlite:$PWD/guard.db" "$ETCD"; do
-        shifted $MONTH token "$PAWL_URL" --seal "$guard"
-        run shifted $MONTH pawl doctor --seal "$guard"
+        with_clock_offset $MONTH token "$PAWL_URL" --seal "$guard"
+        run with_clock_offset $MONTH pawl doctor --seal "$guard"
         token "$PAWL_URL" --seal "$guard"
         [ "$(pawl guard get --json "$guard" pawl-doctor | jq -r .token)" -le "$(now_us)" ]
     done
@@ -127,9 +127,9 @@ succeeds_or_blames_clock() {
 @test "etcd: after a year of idleness a wrong clock is refused and a correct one works" {
     last=$(token "$ETCD")
     age_etcd $YEAR
-    run --separate-stderr -119 shifted $MONTH token "$ETCD"
+    run --separate-stderr -119 with_clock_offset $MONTH token "$ETCD"
     assert_stderr_contains "720 hours ahead of the server's"
-    run --separate-stderr -119 shifted -$MONTH token "$ETCD"
+    run --separate-stderr -119 with_clock_offset -$MONTH token "$ETCD"
     assert_stderr_contains "720 hours behind the server's"
     assert_healthy "$ETCD"
 }
@@ -139,7 +139,7 @@ succeeds_or_blames_clock() {
     for offset in $MONTH -$MONTH $HOUR -$HOUR; do
         last=$(($(now_us) - 1000000)) # the highest token before a second of downtime
         age_etcd $((2 * HOUR))
-        [ "$(shifted "$offset" token "$ETCD")" -gt "$last" ]
+        [ "$(with_clock_offset "$offset" token "$ETCD")" -gt "$last" ]
         assert_healthy "$ETCD"
     done
 }
@@ -147,7 +147,7 @@ succeeds_or_blames_clock() {
 @test "etcd: a member with a wrong clock does not affect tokens, and doctor reports it" {
     last=$(token "$ETCD")
     for offset in $MONTH -$MONTH; do
-        relay "$offset"
+        start_relay "$offset"
         age_etcd $HOUR
         assert_healthy "$relay"
         run -119 pawl token advance "$relay"
@@ -156,22 +156,22 @@ succeeds_or_blames_clock() {
 }
 
 @test "etcd: without HTTP, tokens rise to the member's start time" {
-    relay none
+    start_relay none
     token "$relay"
     age_etcd $YEAR
-    run -119 shifted -$MONTH token "$relay"
-    last=$(shifted $MONTH token "$relay")
+    run -119 with_clock_offset -$MONTH token "$relay"
+    last=$(with_clock_offset $MONTH token "$relay")
     [ "$last" -gt $(($(now_us) - HOUR * 1000000)) ]
     assert_healthy "$relay"
 }
 
 @test "etcd: a holder keeps its lock while client clocks jump" {
-    shifted 0 pawl run -t 9s -u "$ETCD" job \
+    with_clock_offset 0 pawl run -t 9s -u "$ETCD" job \
         timeout 120 sh -c 'touch held; until [ -e finish ]; do sleep 0.1; done' 3>&- &
     holder=$!
     wait_until 30 test -e held
-    for offset in $DAY -$DAY; do # together longer than the TTL
-        run -124 shifted "$offset" pawl run -w 5s -u "$ETCD" job true
+    for offset in $DAY -$DAY; do # The two waits together exceed the TTL.
+        run -124 with_clock_offset "$offset" pawl run -w 5s -u "$ETCD" job true
     done
     touch finish
     wait "$holder"
@@ -186,7 +186,7 @@ succeeds_or_blames_clock() {
         pawl run -u "$url" job "$PAWL_BIN" guard seal "$guard" job --accept-jump
         token "$url" --seal "$guard"
 
-        erase "$url"
+        erase_counter "$url"
         pawl guard reset "$guard" job --to 1 --why "the counter was ahead"
         token "$url" --seal "$guard"
     done

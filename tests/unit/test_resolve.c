@@ -294,7 +294,7 @@ static void test_blocked_connect_times_out_or_is_cancelled(void **data) {
     int64_t elapsed_ns = clock_now_ns() - started_ns;
     assert_elapsed_ms(elapsed_ns / NS_PER_MS, 50, 150);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
-    assert_non_null(strstr(error.message, "does not answer"));
+    assert_non_null(strstr(error.message, "timed out"));
     assert_int_equal(resolve_connect("127.0.0.1", port, within(60000, cancel), &fd, &error),
                      OP_FAILED);
     assert_int_equal(error.code, PAWL_ECANCELLED);

@@ -163,8 +163,9 @@ static void query_endpoints(const struct doctor *doctor, struct deadline deadlin
                                              .cancel_fd = deadline.cancel_fd};
         enum op_result result =
             etcd_connect_member(backend, i, true, endpoint_deadline, &conn, &error);
-        record_address(health, i, backend->config.hosts[i].host,
-                       result == OP_OK ? conn.http : NULL);
+        if (i < MEMBERS_MAX)
+            record_address(health, i, backend->config.hosts[i].host,
+                           result == OP_OK ? conn.http : NULL);
         if (result == OP_OK)
             result = query_status(&conn, endpoint_deadline, health,
                                   i < MEMBERS_MAX ? &health->member_id[i] : &ignored, &error);

@@ -1,4 +1,4 @@
-/* cluster.c: three members, some of them killed, stopped, cut off, or too few. */
+/* Tests on a three-member cluster whose members are killed, paused or partitioned. */
 #include "tests/system/etcd/common.h"
 #include <poll.h>
 
@@ -9,52 +9,54 @@ static bool find_leader(void *data) {
     return false;
 }
 
-static int leader(void) {
+static int wait_for_leader(void) {
     int index;
     assert_true(poll_until(find_leader, &index, 60000));
     return index;
 }
 
-/* The member that our clients ask first. */
-static void ask_first(int i) {
+/* Reorders the URL so that clients connect to member `i` first. */
+static void list_member_first(int i) {
     snprintf(url, sizeof url, "etcd://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d/locks/",
              members[i].port, members[(i + 1) % 3].port, members[(i + 2) % 3].port);
 }
 
-static int waits;
-static bool in_line(void *data) {
+static int ignore_entry(const pawl_entry *entry, void *data) {
+    (void)entry;
     (void)data;
-    return locks_keys("/locks/n/") == waits;
-}
-
-static void served(pawl_client *c) {
-    pawl_event event = PAWL_EVENT_INIT;
-    struct pollfd p = {.fd = pawl_event_fd(c), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 60000), 1);
-    assert_int_equal(pawl_next_event(c, &event), 1);
-    if (event.type != PAWL_EVENT_GRANTED) fail_msg("%s", event.message);
-}
-
-static int see(const pawl_entry *entry, void *data) {
-    (void)entry, (void)data;
     return 0;
 }
 
-/* The member that is asked first is of no use; the others are, to each who comes anew. */
-static void another_one_answers(void) {
-    pawl_error e = PAWL_ERROR_INIT;
+enum operation { ACQUIRE, INSPECT, LIST, GET_TOKENS, ADVANCE_TOKENS, BREAK, N_OPERATIONS };
+
+static int run_operation(pawl_client *client, enum operation operation, pawl_error *error) {
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
-    for (int i = 0; i < 6; i++) {
-        pawl_client *c = client(url, TTL_MS);
-        int code = i == 0   ? try_it(c, "m", &e)
-                   : i == 1 ? pawl_inspect(c, "n", 20000, see, NULL, &e)
-                   : i == 2 ? pawl_inspect(c, NULL, 20000, see, NULL, &e)
-                   : i == 3 ? pawl_tokens_get(c, 20000, &tokens, &e)
-                   : i == 4 ? pawl_tokens_advance(c, 0, 20000, &tokens, &e)
-                            : pawl_break(c, "m", 0, 20000, &broken, &e);
-        if (code) fail_msg("question %d: %s", i, e.message);
-        pawl_close(c);
+
+    switch (operation) {
+    case ACQUIRE:
+        return try_and_release(client, "m", error);
+    case INSPECT:
+        return pawl_inspect(client, "n", 20000, ignore_entry, NULL, error);
+    case LIST:
+        return pawl_inspect(client, NULL, 20000, ignore_entry, NULL, error);
+    case GET_TOKENS:
+        return pawl_tokens_get(client, 20000, &tokens, error);
+    case ADVANCE_TOKENS:
+        return pawl_tokens_advance(client, 0, 20000, &tokens, error);
+    default:
+        return pawl_break(client, "m", 0, 20000, &broken, error);
+    }
+}
+
+/* Every operation must work on a new client, although the first endpoint has failed. */
+static void assert_new_clients_fail_over(void) {
+    for (enum operation operation = ACQUIRE; operation < N_OPERATIONS; operation++) {
+        pawl_error error = PAWL_ERROR_INIT;
+        pawl_client *client = open_client(url, TTL_MS);
+        if (run_operation(client, operation, &error))
+            fail_msg("operation %d failed: %s", (int)operation, error.message);
+        pawl_close(client);
     }
 }
 
@@ -66,211 +68,239 @@ static void assert_no_event(pawl_client *waiter) {
 /* The member that holder and waiter use fails. The holder keeps the lock for longer than a TTL, the
  * waiter gets it only after the release, and new clients are served. */
 static void survive_member_failure(int i, int signal) {
-    ask_first(i);
-    pawl_client *a = client(url, TTL_MS), *b = client(url, TTL_MS);
-    pawl_lock *lock = take(a, "n", 60000), *next;
+    list_member_first(i);
+    pawl_client *holder = open_client(url, TTL_MS);
+    pawl_client *waiter = open_client(url, TTL_MS);
+    pawl_lock *lock = must_acquire(holder, "n", 60000);
+    pawl_lock *next;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_async(b, "n", NULL, NULL, &next, &error), PAWL_OK);
-    waits = 2;
-    assert_true(poll_until(in_line, NULL, 30000));
+    assert_int_equal(pawl_acquire_async(waiter, "n", NULL, NULL, &next, &error), PAWL_OK);
+    wait_for_keys(2);
+
     int64_t token = pawl_token(lock);
     server_kill(&members[i], signal);
     assert_true(stays_held(lock, TTL_MS + 1000));
-    assert_no_event(b);
+    assert_no_event(waiter);
     if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.message);
-    served(b);
+
+    wait_for_grant(waiter, 60000);
     assert_true(pawl_token(next) > token);
-    another_one_answers();
+    assert_new_clients_fail_over();
     if (signal == SIGKILL) server_run(&members[i]);
     assert_true(stays_held(next, 1000));
     if (pawl_release(next, 60000, &error)) fail_msg("%s", error.message);
     if (signal == SIGSTOP) server_kill(&members[i], SIGCONT);
-    pawl_close(a);
-    pawl_close(b);
+    pawl_close(holder);
+    pawl_close(waiter);
 }
 
-static void test_the_leader_is_killed(void **state) {
+static void test_lock_survives_killed_leader(void **state) {
     (void)state;
-    survive_member_failure(leader(), SIGKILL);
+    survive_member_failure(wait_for_leader(), SIGKILL);
 }
 
-static void test_the_leader_is_stopped(void **state) {
+static void test_lock_survives_paused_leader(void **state) {
     (void)state;
-    survive_member_failure(leader(), SIGSTOP);
+    survive_member_failure(wait_for_leader(), SIGSTOP);
 }
 
 static pawl_lock *watched;
-static bool both_know(void *data) {
+static bool client_agrees_with_server(void *data) {
     (void)data;
-    return (locks_keys("/locks/n/") == 1) == (pawl_check(watched) == PAWL_OK);
+    return (count_lock_keys("/locks/n/") == 1) == (pawl_check(watched) == PAWL_OK);
 }
 
-/* etcd before 3.4.31 and 3.5.13 (etcd-io/etcd issue 15247): a leader that wakes up after others
- * have a new one may end leases that live on. It does so or not; the holder is told. */
-static void test_a_leader_that_wakes_up_may_end_leases_and_it_is_told(void **state) {
+/* Before etcd 3.4.31 and 3.5.13, a former leader that resumes may revoke valid leases (etcd issue
+ * 15247). If that happens, the holder must notice it. */
+static void test_holder_notices_if_resumed_leader_revokes_lease(void **state) {
     (void)state;
     int version = etcd_version();
     bool is_fixed = version >= 30513 || (version >= 30431 && version < 30500);
-    int i = leader();
-    ask_first((i + 1) % 3);
-    pawl_client *a = client(url, TTL_MS);
-    watched = take(a, "n", 60000);
+    int i = wait_for_leader();
+
+    list_member_first((i + 1) % 3);
+    pawl_client *holder = open_client(url, TTL_MS);
+    watched = must_acquire(holder, "n", 60000);
     server_kill(&members[i], SIGSTOP);
-    /* it has run out as the one that sleeps sees it */
+
+    /* Wait until the lease has expired from the paused leader's point of view. */
     bool held = stays_held(watched, TTL_MS + 1000);
     server_kill(&members[i], SIGCONT);
     assert_true(held);
+
     held = stays_held(watched, 2000);
     if (is_fixed) assert_true(held);
-    assert_true(poll_until(both_know, NULL, 60000));
+    assert_true(poll_until(client_agrees_with_server, NULL, 60000));
+
     int64_t token = pawl_token(watched);
     pawl_release(watched, 20000, NULL);
-    pawl_lock *next = take(a, "n", 60000);
+    pawl_lock *next = must_acquire(holder, "n", 60000);
     assert_true(pawl_token(next) > token);
+
     pawl_release(next, 20000, NULL);
-    pawl_close(a);
+    pawl_close(holder);
 }
 
-static void test_a_follower_is_killed(void **state) {
+static void test_lock_survives_killed_follower(void **state) {
     (void)state;
-    survive_member_failure((leader() + 1) % 3, SIGKILL);
+    survive_member_failure((wait_for_leader() + 1) % 3, SIGKILL);
 }
 
-static void test_a_follower_is_stopped(void **state) {
+static void test_lock_survives_paused_follower(void **state) {
     (void)state;
-    survive_member_failure((leader() + 1) % 3, SIGSTOP);
+    survive_member_failure((wait_for_leader() + 1) % 3, SIGSTOP);
 }
 
-static void test_without_a_quorum_the_loss_is_told_in_time(void **state) {
+static void test_quorum_loss_is_reported_before_lease_expires(void **state) {
     (void)state;
-    pawl_client *c = client(url, TTL_MS), *d = client(url, TTL_MS);
-    pawl_lock *lock = take(c, "n", 60000), *next;
+    pawl_client *client = open_client(url, TTL_MS);
+    pawl_client *other_client = open_client(url, TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 60000);
+    pawl_lock *next;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
-    waits = 2;
-    assert_true(poll_until(in_line, NULL, 30000));
+
+    assert_int_equal(pawl_acquire_async(other_client, "n", NULL, NULL, &next, &error), PAWL_OK);
+    wait_for_keys(2);
+
     /* A leader would renew leases until it notices that it is alone. */
-    int first = leader();
+    int first = wait_for_leader();
     int second = (first + 1) % 3;
     server_kill(&members[first], SIGKILL);
     server_kill(&members[second], SIGKILL);
-    (void)lost_within(lock, TTL_MS); /* after that, the lease may have expired */
+    (void)lost_within(lock, TTL_MS); /* After this, the lease may have expired. */
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     assert_true(lost_within(lock, 20000));
+
     pawl_release(lock, 0, NULL);
-    assert_int_equal(try_it(c, "n", &error), PAWL_EUNREACHABLE);
+    assert_int_equal(try_and_release(client, "n", &error), PAWL_EUNREACHABLE);
     server_run(&members[first]);
     server_run(&members[second]);
-    served(d); /* it waits on */
+    wait_for_grant(other_client, 60000); /* The waiter kept waiting during the outage. */
+
     pawl_release(next, 20000, NULL);
-    lock = take(c, "n", 30000);
+    lock = must_acquire(client, "n", 30000);
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
-    pawl_close(d);
+    pawl_close(client);
+    pawl_close(other_client);
 }
 
-/* Nobody's lease ends in etcd while it has no majority, and whoever waits has no deadline: the line
- * stays as it was. */
-static void test_the_line_outlasts_a_stop_longer_than_a_ttl(void **state) {
+/* etcd does not expire leases while it has no quorum, so the waiters keep their positions. */
+static void test_queue_order_survives_outage_longer_than_ttl(void **state) {
     (void)state;
-    pawl_client *a = client(url, LONG_TTL_MS), *b = client(url, TTL_MS),
-                *c = client(url, LONG_TTL_MS);
-    pawl_lock *lock = take(a, "n", 60000), *second, *third;
+    pawl_client *holder = open_client(url, LONG_TTL_MS);
+    pawl_client *waiter = open_client(url, TTL_MS);
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_lock *lock = must_acquire(holder, "n", 60000);
+    pawl_lock *second;
+    pawl_lock *third;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_async(b, "n", NULL, NULL, &second, &error), PAWL_OK);
-    waits = 2;
-    assert_true(poll_until(in_line, NULL, 30000));
-    assert_int_equal(pawl_acquire_async(c, "n", NULL, NULL, &third, &error), PAWL_OK);
-    waits = 3;
-    assert_true(poll_until(in_line, NULL, 30000));
+
+    assert_int_equal(pawl_acquire_async(waiter, "n", NULL, NULL, &second, &error), PAWL_OK);
+    wait_for_keys(2);
+    assert_int_equal(pawl_acquire_async(client, "n", NULL, NULL, &third, &error), PAWL_OK);
+    wait_for_keys(3);
+
     for (int i = 0; i < 2; i++)
         server_kill(&members[i], SIGKILL);
     assert_true(stays_held(lock, TTL_MS + 2000));
+
     for (int i = 0; i < 2; i++)
         server_run(&members[i]);
-    assert_true(stays_held(lock, TTL_MS + 2000)); /* a lease that nobody renews would end now */
+
+    /* A lease that was no longer renewed would expire during this time. */
+    assert_true(stays_held(lock, TTL_MS + 2000));
     if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.message);
-    served(b);
-    assert_no_event(c);
+
+    wait_for_grant(waiter, 60000);
+    assert_no_event(client);
     pawl_release(second, 20000, NULL);
-    served(c);
+    wait_for_grant(client, 60000);
+
     pawl_release(third, 20000, NULL);
-    pawl_close(a);
-    pawl_close(b);
-    pawl_close(c);
+    pawl_close(holder);
+    pawl_close(waiter);
+    pawl_close(client);
 }
 
-/* --- a leader that clients reach and its peers do not: it runs in a network of its own, behind two
- * cables --- */
+/* Member 2 runs in a network namespace, with separate links for peers ("p") and clients ("c").
+ * Disabling the peer link partitions it from the cluster while clients can still reach it. */
+static char netns[16];
 
-static char net[16];
-
-static bool far_ready(const struct server *s) {
-    (void)s;
-    return true; /* it is not on the loopback: the others tell whether they have a quorum */
+static bool assume_ready(const struct server *server) {
+    (void)server;
+    return true; /* The test itself waits until the cluster is healthy. */
 }
 
-static int apart(void **state) {
+static int start_partitionable_cluster(void **state) {
     (void)state;
     char cluster[256];
     int peer[3];
-    snprintf(net, sizeof net, "pawl%d", (int)getpid() % 100000);
+
+    snprintf(netns, sizeof netns, "pawl%d", (int)getpid() % 100000);
     char command[1024];
-    snprintf(
-        command, sizeof command,
-        "exec 2>/dev/null; ip netns add %s && ip link add %sp type veth peer name p netns %s && "
-        "ip link add %sc type veth peer name c netns %s && ip addr add 10.213.17.1/30 dev %sp && "
-        "ip addr add 10.213.17.5/30 dev %sc && ip link set %sp up && ip link set %sc up && "
-        "ip -n %s addr add 10.213.17.2/30 dev p && ip -n %s addr add 10.213.17.6/30 dev c && "
-        "ip -n %s link set p up && ip -n %s link set c up && ip -n %s link set lo up",
-        net, net, net, net, net, net, net, net, net, net, net, net, net, net);
+    snprintf(command, sizeof command,
+             "set -e; exec 2>/dev/null; ns=%s\n"
+             "ip netns add $ns\n"
+             "ip link add ${ns}p type veth peer name p netns $ns\n"
+             "ip link add ${ns}c type veth peer name c netns $ns\n"
+             "ip addr add 10.213.17.1/30 dev ${ns}p\n"
+             "ip addr add 10.213.17.5/30 dev ${ns}c\n"
+             "for link in p c; do ip link set $ns$link up; done\n"
+             "ip -n $ns addr add 10.213.17.2/30 dev p\n"
+             "ip -n $ns addr add 10.213.17.6/30 dev c\n"
+             "for link in p c lo; do ip -n $ns link set $link up; done",
+             netns);
     if (system(command)) {
-        *net = 0;
+        *netns = 0;
         return 0;
     }
+
     for (int i = 0; i < 3; i++) {
         members[i].port = server_free_port();
         peer[i] = server_free_port();
     }
+
     snprintf(cluster, sizeof cluster,
              "m0=http://10.213.17.1:%d,m1=http://10.213.17.1:%d,m2=http://10.213.17.2:%d", peer[0],
              peer[1], peer[2]);
     for (int i = 0; i < 3; i++) {
-        struct server *s = &members[i];
-        const char *host = i == 2 ? "10.213.17.6" : "127.0.0.1",
-                   *peer_host = i == 2 ? "10.213.17.2" : "10.213.17.1";
-        server_make_dir(s, "etcd");
-        s->ready = far_ready;
+        struct server *server = &members[i];
+        const char *host = i == 2 ? "10.213.17.6" : "127.0.0.1";
+        const char *peer_host = i == 2 ? "10.213.17.2" : "10.213.17.1";
+        server_make_dir(server, "etcd");
+        server->ready = assume_ready;
         if (i == 2)
-            for (const char *const *word = (const char *const[]){"ip", "netns", "exec", net, NULL};
-                 *word; word++)
-                server_arg(s, "%s", *word);
-        server_arg(s, "etcd");
-        server_arg(s, "--name=m%d", i);
-        server_arg(s, "--data-dir=%s/data", s->dir);
-        server_arg(s, "--listen-client-urls=http://%s:%d", host, s->port);
-        server_arg(s, "--advertise-client-urls=http://%s:%d", host, s->port);
-        server_arg(s, "--listen-peer-urls=http://%s:%d", peer_host, peer[i]);
-        server_arg(s, "--initial-advertise-peer-urls=http://%s:%d", peer_host, peer[i]);
-        server_arg(s, "--initial-cluster=%s", cluster);
-        for (const char *const *o = quick; *o; o++)
-            server_arg(s, "%s", *o);
-        server_run(s);
+            for (const char *const *argument =
+                     (const char *const[]){"ip", "netns", "exec", netns, NULL};
+                 *argument; argument++)
+                server_arg(server, "%s", *argument);
+        server_arg(server, "etcd");
+        server_arg(server, "--name=m%d", i);
+        server_arg(server, "--data-dir=%s/data", server->dir);
+        server_arg(server, "--listen-client-urls=http://%s:%d", host, server->port);
+        server_arg(server, "--advertise-client-urls=http://%s:%d", host, server->port);
+        server_arg(server, "--listen-peer-urls=http://%s:%d", peer_host, peer[i]);
+        server_arg(server, "--initial-advertise-peer-urls=http://%s:%d", peer_host, peer[i]);
+        server_arg(server, "--initial-cluster=%s", cluster);
+        for (const char *const *option = fast_election_options; *option; option++)
+            server_arg(server, "%s", *option);
+        server_run(server);
     }
+
     snprintf(url, sizeof url, "etcd://10.213.17.6:%d,127.0.0.1:%d,127.0.0.1:%d/locks/",
              members[2].port, members[0].port, members[1].port);
     return 0;
 }
 
-static int together(void **state) {
-    teardown(state);
-    if (*net)
+static int stop_partitionable_cluster(void **state) {
+    stop_members(state);
+    if (*netns)
         shell("ip netns del %s; ip link del %sp 2>/dev/null; ip link del %sc 2>/dev/null; true",
-              net, net, net);
+              netns, netns, netns);
     return 0;
 }
 
-static bool answers(void *data) {
+static bool is_healthy(void *data) {
     (void)data;
     char command[256];
     snprintf(command, sizeof command,
@@ -278,90 +308,100 @@ static bool answers(void *data) {
     return system(command) == 0;
 }
 
-static bool it_leads(void *data) {
+static bool move_leader_to_namespace(void *data) {
     (void)data;
     char command[512];
-    snprintf(command, sizeof command,
-             "id=$(ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d member list | sed -n 's/, "
-             ".*m2.*//p'); "
-             "ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d,127.0.0.1:%d,10.213.17.6:%d "
-             "move-leader $id 2>/dev/null | "
-             "grep -q 'transferred' || ETCDCTL_API=3 etcdctl --endpoints=10.213.17.6:%d endpoint "
-             "status | grep -q ', true,'",
-             members[0].port, members[0].port, members[1].port, members[2].port, members[2].port);
+
+    snprintf(
+        command, sizeof command,
+        "id=$(ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d member list | sed -n 's/, "
+        ".*m2.*//p'); ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d,127.0.0.1:%d,10.213.17.6:%d "
+        "move-leader $id 2>/dev/null | grep -q 'transferred' || ETCDCTL_API=3 etcdctl "
+        "--endpoints=10.213.17.6:%d endpoint status | grep -q ', true,'",
+        members[0].port, members[0].port, members[1].port, members[2].port, members[2].port);
     return system(command) == 0;
 }
 
-static int note_quorum(const pawl_finding *f, void *data) {
-    if (strcmp(f->id, "E03") == 0) *(int *)data = f->level;
+static int record_quorum_level(const pawl_finding *finding, void *data) {
+    if (strcmp(finding->id, "E03") == 0) *(int *)data = finding->level;
     return 0;
 }
 
-static void test_a_leader_cut_off_from_its_peers(void **state) {
+static void test_lock_survives_partitioned_leader(void **state) {
     (void)state;
-    skip_unless(*net, "cannot create a network namespace");
-    assert_true(poll_until(answers, NULL, 60000));
-    assert_true(poll_until(it_leads, NULL, 60000));
-    pawl_client *a = client(url, TTL_MS), *b = client(url, TTL_MS);
-    pawl_lock *lock = take(a, "n", 60000), *next;
+    skip_unless(*netns, "cannot create a network namespace");
+    assert_true(poll_until(is_healthy, NULL, 60000));
+    assert_true(poll_until(move_leader_to_namespace, NULL, 60000));
+
+    pawl_client *holder = open_client(url, TTL_MS);
+    pawl_client *waiter = open_client(url, TTL_MS);
+    pawl_lock *lock = must_acquire(holder, "n", 60000);
+    pawl_lock *next;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_async(b, "n", NULL, NULL, &next, &error), PAWL_OK);
-    waits = 2;
-    assert_true(poll_until(in_line, NULL, 30000));
+    assert_int_equal(pawl_acquire_async(waiter, "n", NULL, NULL, &next, &error), PAWL_OK);
+    wait_for_keys(2);
+
     int64_t token = pawl_token(lock);
-    shell("ip link set %sp down", net);
+    shell("ip link set %sp down", netns);
     assert_true(stays_held(lock, TTL_MS + 1000));
-    assert_no_event(b);
+    assert_no_event(waiter);
     if (pawl_release(lock, 60000, &error)) fail_msg("%s", error.message);
-    served(b);
+
+    wait_for_grant(waiter, 60000);
     assert_true(pawl_token(next) > token);
-    another_one_answers();
+    assert_new_clients_fail_over();
+
     int level = -1;
-    if (pawl_doctor(b, 20000, note_quorum, &level, &error)) fail_msg("%s", error.message);
-    assert_int_equal(level, PAWL_CHECK_WARNING); /* the others have a majority */
-    shell("ip link set %sp up", net);
+    if (pawl_doctor(waiter, 20000, record_quorum_level, &level, &error))
+        fail_msg("%s", error.message);
+
+    assert_int_equal(level, PAWL_CHECK_WARNING); /* The other members still have a quorum. */
+    shell("ip link set %sp up", netns);
     assert_true(stays_held(next, 2000));
     if (pawl_release(next, 60000, &error)) fail_msg("%s", error.message);
-    pawl_close(a);
-    pawl_close(b);
+
+    pawl_close(holder);
+    pawl_close(waiter);
 }
 
-/* Renewals fall into the change; the command that runs under the lock and who reads its messages
- * see nothing of it. */
-static void test_a_change_of_leader_says_nothing(void **state) {
+/* `pawl run` prints nothing when a renewal coincides with a leader election. */
+static void test_leader_change_prints_no_warning(void **state) {
     (void)state;
     FULL_ONLY();
-    char line[512] = "", command[1024];
-    server_stop(&members[0]), server_stop(&members[1]), server_stop(&members[2]);
-    /* heartbeats and elections as etcd has them by itself */
+    char line[512] = "";
+    char command[1024];
+    stop_members(state);
+
+    /* Use etcd's default heartbeat and election timeouts. */
     server_start_etcd_cluster(members, 3, NULL);
-    int i = leader();
-    ask_first(i);
+    int i = wait_for_leader();
+    list_member_first(i);
     snprintf(command, sizeof command, "%s run --ttl 15s -u '%s' n -- sleep 12 2>&1; echo $?",
              getenv("PAWL_BIN"), url);
     FILE *run = popen(command, "r");
     assert_non_null(run);
+
     poll(NULL, 0, 4800);
-    server_kill(&members[i], SIGKILL); /* the first renewal is due at 5 s */
+    server_kill(&members[i], SIGKILL); /* The first renewal is due after 5 s. */
     assert_non_null(fgets(line, sizeof line, run));
+
     pclose(run);
-    assert_string_equal(line, "0\n"); /* no message before it */
+    assert_string_equal(line, "0\n"); /* The exit code is the only output. */
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(test_the_leader_is_killed, three, teardown),
-        cmocka_unit_test_setup_teardown(test_the_leader_is_stopped, three, teardown),
-        cmocka_unit_test_setup_teardown(test_a_leader_that_wakes_up_may_end_leases_and_it_is_told,
-                                        three, teardown),
-        cmocka_unit_test_setup_teardown(test_a_leader_cut_off_from_its_peers, apart, together),
-        cmocka_unit_test_setup_teardown(test_a_follower_is_killed, three, teardown),
-        cmocka_unit_test_setup_teardown(test_a_follower_is_stopped, three, teardown),
-        cmocka_unit_test_setup_teardown(test_without_a_quorum_the_loss_is_told_in_time, three,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_the_line_outlasts_a_stop_longer_than_a_ttl, three,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_a_change_of_leader_says_nothing, three, teardown),
+        WITH_THREE_MEMBERS(test_lock_survives_killed_leader),
+        WITH_THREE_MEMBERS(test_lock_survives_paused_leader),
+        WITH_THREE_MEMBERS(test_holder_notices_if_resumed_leader_revokes_lease),
+        cmocka_unit_test_setup_teardown(test_lock_survives_partitioned_leader,
+                                        start_partitionable_cluster, stop_partitionable_cluster),
+        WITH_THREE_MEMBERS(test_lock_survives_killed_follower),
+        WITH_THREE_MEMBERS(test_lock_survives_paused_follower),
+        WITH_THREE_MEMBERS(test_quorum_loss_is_reported_before_lease_expires),
+        WITH_THREE_MEMBERS(test_queue_order_survives_outage_longer_than_ttl),
+        WITH_THREE_MEMBERS(test_leader_change_prints_no_warning),
     };
+
     return RUN("etcd: cluster", tests);
 }

@@ -1,4 +1,4 @@
-/* common.h: what the tests of etcd share: servers, clients, etcdctl. */
+/* Fixtures and helpers for the etcd system tests. */
 #ifndef PAWL_TESTS_SYSTEM_ETCD_COMMON_H
 #define PAWL_TESTS_SYSTEM_ETCD_COMMON_H
 #include "lab/harness/proxy.h"
@@ -17,34 +17,50 @@
 
 #include <cmocka.h>
 
-#define TTL_MS 9000        /* a renewal may be six seconds late */
+#define TTL_MS 9000        /* tolerates a renewal that is six seconds late */
 #define LONG_TTL_MS 120000 /* longer than any wait of a test */
 extern struct server members[3];
-extern char url[512];             /* of the member or members, prefix /locks/ */
-extern const char *const quick[]; /* options: an election within half a second */
+extern char url[512]; /* lists all started members and has the prefix /locks/ */
+/* etcd options for an election timeout of 500 ms */
+extern const char *const fast_election_options[];
 
-/* Fixtures: one member, three. */
-int one(void **state);
-int three(void **state);
-int teardown(void **state);
+int start_one_member(void **state);
+int start_three_members(void **state);
+int stop_members(void **state);
+#define WITH_ONE_MEMBER(test) cmocka_unit_test_setup_teardown(test, start_one_member, stop_members)
+#define WITH_THREE_MEMBERS(test)                                                                   \
+    cmocka_unit_test_setup_teardown(test, start_three_members, stop_members)
 
-pawl_client *client(const char *url, int64_t ttl_ms);
-pawl_lock *take(pawl_client *c, const char *name, int64_t wait_ms); /* must succeed */
-int try_it(pawl_client *c, const char *name, pawl_error *error);    /* free again at once */
-/* Waits for so long, or until the lock is lost. */
+pawl_client *open_client(const char *url, int64_t ttl_ms);
+pawl_client *open_client_via(struct proxy *proxy, int64_t ttl_ms);
+pawl_lock *must_acquire(pawl_client *client, const char *name, int64_t wait_ms);
+
+/* Tries to acquire the lock without waiting, releases it, and returns the acquire's code. */
+int try_and_release(pawl_client *client, const char *name, pawl_error *error);
+/* Asserts that the client's next event is a grant, and returns its token. */
+int64_t wait_for_grant(pawl_client *client, int timeout_ms);
+
+/* Waits until the lock "n" has `count` keys, including the holder's. */
+void wait_for_keys(int count);
+
+/* Both functions wait for `ms` milliseconds, or until the lock is lost. */
 bool stays_held(pawl_lock *lock, int ms);
 bool lost_within(pawl_lock *lock, int ms);
-/* A shell command (printf form); must exit with 0. */
+
+/* Runs a shell command and asserts that it succeeds. */
 void shell(const char *format, ...) __attribute__((format(printf, 1, 2)));
-/* What etcdctl prints at the first member; static. options and arguments in printf form. */
+
+/* Runs etcdctl against the first member and returns its output in a static buffer. */
 const char *etcdctl(const char *format, ...) __attribute__((format(printf, 1, 2)));
-/* how many keys there are under it, without pawl's own %token */
-int locks_keys(const char *prefix);
-/* A counter of the first member's /metrics page, summed over its lines; words: text that a line
- * must contain. */
-double metric(const char *name, const char *words);
-double metric_at(const struct server *s, const char *name, const char *words);
-/* The version of the first member: 30423 for 3.4.23. */
+
+/* Counts the keys under `prefix`, except for %token. */
+int count_lock_keys(const char *prefix);
+
+/* Sums the samples of a Prometheus metric that contain `label`. metric() uses the first member. */
+double metric(const char *name, const char *label);
+double metric_at(const struct server *server, const char *name, const char *label);
+
+/* Returns the version of the first member, such as 30423 for 3.4.23. */
 int etcd_version(void);
 #define FULL_ONLY() skip_unless(getenv("PAWL_TEST_FULL"), "runs only with PAWL_TEST_FULL=1")
 int run_group(const char *name, const struct CMUnitTest tests[], size_t n);

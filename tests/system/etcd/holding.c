@@ -1,196 +1,225 @@
-/* holding.c: one member: what is held is kept, its loss is noticed, and nothing is left behind. */
+/* Tests for renewal, loss detection and cleanup of held locks on a single member. */
 #include "tests/lib/active_clock.h"
 #include "tests/system/etcd/common.h"
 #include <poll.h>
 
-#define SHORT_MS 6000
+#define SHORT_TTL_MS 6000
 
-static void test_the_lease_is_kept_and_given_back(void **state) {
+static void test_lease_is_renewed_and_revoked_on_close(void **state) {
     (void)state;
-    pawl_client *c = client(url, SHORT_MS), *d = client(url, SHORT_MS);
-    pawl_lock *lock = take(c, "n", 0);
+    pawl_client *client = open_client(url, SHORT_TTL_MS);
+    pawl_client *other_client = open_client(url, SHORT_TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 0);
     pawl_error error = PAWL_ERROR_INIT;
-    assert_true(stays_held(lock, SHORT_MS + 1000));
-    assert_int_equal(try_it(d, "n", &error), PAWL_EBUSY);
+
+    assert_true(stays_held(lock, SHORT_TTL_MS + 1000));
+    assert_int_equal(try_and_release(other_client, "n", &error), PAWL_EBUSY);
     assert_int_equal(pawl_verify(lock, 20000, &error), PAWL_OK);
     assert_int_equal(pawl_release(lock, 20000, &error), PAWL_OK);
-    pawl_close(c);
-    pawl_close(d);
+
+    pawl_close(client);
+    pawl_close(other_client);
     assert_string_equal(etcdctl("lease list"), "found 0 leases\n");
 }
 
 static void test_closing_the_client_frees_its_locks(void **state) {
     (void)state;
-    pawl_client *holder = client(url, LONG_TTL_MS);
-    pawl_client *other = client(url, LONG_TTL_MS);
-    take(holder, "n", 20000);
+    pawl_client *holder = open_client(url, LONG_TTL_MS);
+    pawl_client *other = open_client(url, LONG_TTL_MS);
+    must_acquire(holder, "n", 20000);
     pawl_close(holder);
-    take(other, "n", 20000); /* long before the lease would expire */
+    /* The timeout is much shorter than the TTL, so expiry cannot cause this result. */
+    must_acquire(other, "n", 20000);
     pawl_close(other);
 }
 
-static void test_a_lock_removed_by_hand_is_lost_at_once(void **state) {
+static void test_holder_notices_deleted_key(void **state) {
     (void)state;
-    pawl_client *c = client(url, SHORT_MS);
-    pawl_lock *lock = take(c, "n", 0), *other = take(c, "other", 0);
+    pawl_client *client = open_client(url, SHORT_TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 0);
+    pawl_lock *other = must_acquire(client, "other", 0);
     pawl_error error = PAWL_ERROR_INIT;
-    assert_true(stays_held(lock, SHORT_MS / 3 + 500)); /* it is watched from the first renewal on */
+
+    /* The holder starts to watch its key at the first renewal. */
+    assert_true(stays_held(lock, SHORT_TTL_MS / 3 + 500));
     etcdctl("del --prefix /locks/n/");
-    assert_true(lost_within(lock, 20000)); /* renewals would not tell */
+
+    /* The lease is still valid, so a renewal would not detect the deletion. */
+    assert_true(lost_within(lock, 20000));
     assert_int_equal(pawl_release(lock, 20000, &error), PAWL_ELOST);
     assert_non_null(strstr(error.message, "removed from the service"));
-    assert_true(stays_held(other, 100)); /* on the same lease */
-    lock = take(c, "n", 0);
-    etcdctl("del --prefix /locks/n/");     /* before it is watched: */
-    assert_true(lost_within(lock, 20000)); /* the watch begins where the grant was */
+    assert_true(stays_held(other, 100)); /* This lock shares the lease. */
+
+    lock = must_acquire(client, "n", 0);
+    /* Delete the key before it is watched. The watch starts at the grant's revision and reports it.
+     */
+    etcdctl("del --prefix /locks/n/");
+    assert_true(lost_within(lock, 20000));
+
     pawl_release(lock, 20000, NULL);
     assert_int_equal(pawl_release(other, 20000, &error), PAWL_OK);
-    pawl_close(c);
+    pawl_close(client);
 }
 
-static void test_a_lock_removed_while_nobody_listens_is_lost(void **state) {
+static void test_holder_notices_key_deleted_while_disconnected(void **state) {
     (void)state;
-    char at[64];
-    struct proxy *p = proxy_start(members[0].port);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(p));
-    pawl_client *c = client(at, SHORT_MS);
-    pawl_lock *lock = take(c, "n", 0);
-    assert_true(stays_held(lock, SHORT_MS / 3 + 500));
-    proxy_cut(p, true);
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, SHORT_TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 0);
+
+    assert_true(stays_held(lock, SHORT_TTL_MS / 3 + 500));
+    proxy_cut(proxy, true);
     etcdctl("del --prefix /locks/n/");
-    proxy_cut(p, false);
-    /* the stream is opened anew, and begins where it had ended */
+    proxy_cut(proxy, false);
+
+    /* The new watch replays the deletion that the client missed. */
     assert_true(lost_within(lock, 20000));
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
-    proxy_stop(p);
+    pawl_close(client);
+    proxy_stop(proxy);
 }
 
-static double received(const char *method) {
+static double request_count(const char *method) {
     return metric("grpc_server_msg_received_total", method);
 }
 
-static void reaches(const char *method, double n, pawl_lock *held) {
-    for (int i = 0; received(method) < n; i++) {
+static void wait_for_requests(const char *method, double n, pawl_lock *held) {
+    for (int i = 0; request_count(method) < n; i++) {
         assert_true(i < 300);
         assert_true(stays_held(held, 100));
     }
 }
 
-/* For a watch that begins far back the server reads all that was written since: it begins now, and
- * the holder asks. */
-static void test_a_watch_begins_where_the_server_need_not_read_much(void **state) {
+/* Replaying many revisions is expensive for the server. The holder must start its watch at the
+ * current revision and verify the lock instead. */
+static void test_reconnected_watch_does_not_replay_long_history(void **state) {
     (void)state;
-    char at[64];
-    struct proxy *p = proxy_start(members[0].port);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(p));
-    pawl_client *c = client(at, 2 * TTL_MS), *d = client(url, TTL_MS);
-    pawl_lock *kept = take(c, "kept", 0), *removed = take(c, "removed", 0);
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, 2 * TTL_MS);
+    pawl_client *other_client = open_client(url, TTL_MS);
+    pawl_lock *kept = must_acquire(client, "kept", 0);
+    pawl_lock *removed = must_acquire(client, "removed", 0);
     pawl_error error = PAWL_ERROR_INIT;
-    reaches("\"Watch\"", 2, kept);
-    /* two revisions each */
+
+    wait_for_requests("\"Watch\"", 2, kept);
+    /* Each cycle adds two revisions, so the total exceeds MAX_REPLAYED_REVISIONS. */
     for (int i = 0; i < 5001; i++)
-        assert_int_equal(try_it(d, "busy", &error), PAWL_OK);
-    pawl_close(d);
-    /* so the client knows how far the store is */
+        assert_int_equal(try_and_release(other_client, "busy", &error), PAWL_OK);
+    pawl_close(other_client);
+
+    /* The reply gives the client the current revision. */
     assert_int_equal(pawl_verify(kept, 20000, &error), PAWL_OK);
-    double before = received("\"Txn\"");
-    proxy_cut(p, true);
+    double before = request_count("\"Txn\"");
+    proxy_cut(proxy, true);
     etcdctl("del --prefix /locks/removed/");
-    proxy_cut(p, false);
-    assert_true(lost_within(removed, 20000)); /* renewals would not tell */
-    reaches("\"Txn\"", before + 2,
-            kept); /* one for each: a watch that begins in the past asks for none that is there */
+    proxy_cut(proxy, false);
+
+    /* The lease is still valid, so a renewal would not detect the deletion. */
+    assert_true(lost_within(removed, 20000));
+
+    /* Both locks are verified. With a replay, only the deleted one would be. */
+    wait_for_requests("\"Txn\"", before + 2, kept);
     pawl_release(removed, 20000, NULL);
     etcdctl("del --prefix /locks/kept/");
     assert_true(lost_within(kept, 20000));
+
     pawl_release(kept, 20000, NULL);
-    pawl_close(c);
-    proxy_stop(p);
+    pawl_close(client);
+    proxy_stop(proxy);
 }
 
-static void test_what_is_taken_away_is_free_and_that_is_said(void **state) {
+static void test_break_frees_lock_and_notifies_holder(void **state) {
     (void)state;
-    pawl_client *c = client(url, SHORT_MS);
-    pawl_lock *lock = take(c, "n", 0);
+    pawl_client *client = open_client(url, SHORT_TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 0);
+
     shell("\"$PAWL_BIN\" break --json -u '%s' n | grep -q '\"free_in_ms\":0,\"hint\":\"its holder "
           "is told at once, or'",
           url);
     shell("\"$PAWL_BIN\" run -u '%s' n true", url);
-    assert_true(lost_within(lock, 20000)); /* at its first renewal */
-    lock = take(c, "n", 0);
+    assert_true(lost_within(lock, 20000)); /* The holder notices at its first renewal. */
+
+    lock = must_acquire(client, "n", 0);
     shell("\"$PAWL_BIN\" break -u '%s' n | grep -q 'free now; its holder is told at once, or'",
           url);
     shell("\"$PAWL_BIN\" break --json -u '%s' n | grep -q '\"broken\":false,.*\"hint\":null'", url);
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
+    pawl_close(client);
 }
 
-static void test_a_revoked_lease_is_lost_at_once(void **state) {
+static void test_holder_notices_revoked_lease_before_next_renewal(void **state) {
     (void)state;
     char id[32] = "";
-    pawl_client *c = client(url, 24000);
-    pawl_lock *lock = take(c, "n", 0);
-    reaches("\"Watch\"", 1, lock);
+    pawl_client *client = open_client(url, 24000);
+    pawl_lock *lock = must_acquire(client, "n", 0);
+
+    wait_for_requests("\"Watch\"", 1, lock);
     assert_int_equal(sscanf(etcdctl("lease list"), "found 1 leases %31s", id), 1);
     etcdctl("lease revoke %s", id);
     assert_true(lost_within(lock, 20000));
-    assert_true(received("\"LeaseKeepAlive\"") <= 1); /* the watch reported it, not a renewal */
+
+    /* The watch must have reported the loss before the second renewal. */
+    assert_true(request_count("\"LeaseKeepAlive\"") <= 1);
     pawl_release(lock, 20000, NULL);
-    lock = take(c, "n", 0); /* a new lease */
+    lock = must_acquire(client, "n", 0); /* This creates a new lease. */
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
+    pawl_close(client);
 }
 
-/* A shared lease keeps its deadline: a grant proves nothing about when the lease ends. */
-static void test_a_lock_gets_the_deadline_that_its_lease_has(void **state) {
+/* Acquiring a lock does not renew the shared lease, so it must not extend the deadline. */
+static void test_lock_inherits_deadline_of_shared_lease(void **state) {
     (void)state;
-    pawl_client *c = client(url, LONG_TTL_MS);
-    pawl_lock *first = take(c, "first", 0);
-    poll(NULL, 0, 1500);
-    pawl_lock *second = take(c, "second", 0);
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_lock *first = must_acquire(client, "first", 0);
+
+    assert_true(stays_held(first, 1500));
+    pawl_lock *second = must_acquire(client, "second", 0);
     assert_in_range(pawl_remaining_ms(second), 1, LONG_TTL_MS - 1400);
+
     int64_t first_ms = pawl_remaining_ms(first);
     assert_true(pawl_remaining_ms(second) <= first_ms + 1);
     pawl_release(first, 20000, NULL);
     pawl_release(second, 20000, NULL);
-    pawl_close(c);
+    pawl_close(client);
 }
 
-static int64_t revision(void) {
-    const char *at = strstr(etcdctl("get x -w json"), "\"revision\":");
-    return at ? atoll(at + strlen("\"revision\":")) : -1;
+static int64_t store_revision(void) {
+    const char *field = strstr(etcdctl("get x -w json"), "\"revision\":");
+    return field ? atoll(field + strlen("\"revision\":")) : -1;
 }
 
-static bool nothing_is_left(void *data) {
+static bool has_no_lock_keys(void *data) {
     (void)data;
-    return locks_keys("/locks/") == 0;
+    return count_lock_keys("/locks/") == 0;
 }
 
-static void test_an_attempt_that_nobody_heard_the_end_of_leaves_nothing(void **state) {
+static void test_acquire_with_lost_reply_is_cleaned_up(void **state) {
     (void)state;
-    char at[64];
-    struct proxy *p = proxy_start(members[0].port);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(p));
-    pawl_client *c = client(at, LONG_TTL_MS), *d = client(url, LONG_TTL_MS);
-    pawl_lock *lock = take(c, "other", 0);
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, LONG_TTL_MS);
+    pawl_client *other_client = open_client(url, LONG_TTL_MS);
+    pawl_lock *lock = must_acquire(client, "other", 0);
     pawl_error error = PAWL_ERROR_INIT;
-    pawl_acquire_options o = PAWL_ACQUIRE_INIT;
-    pawl_lock *never;
-    o.wait_ms = 900;
-    int64_t before = revision();
-    proxy_drop(p, PROXY_TO_CLIENT, true);
-    assert_int_equal(pawl_acquire(c, "n", &o, &never, &error), PAWL_EUNREACHABLE);
-    assert_true(revision() > before); /* the request was executed */
-    proxy_drop(p, PROXY_TO_CLIENT, false);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *not_granted;
+
+    options.wait_ms = 900;
+    int64_t before = store_revision();
+    proxy_drop(proxy, PROXY_TO_CLIENT, true);
+    assert_int_equal(pawl_acquire(client, "n", &options, &not_granted, &error), PAWL_EUNREACHABLE);
+    assert_true(store_revision() > before); /* The server executed the request. */
+
+    proxy_drop(proxy, PROXY_TO_CLIENT, false);
     assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
-    assert_true(poll_until(nothing_is_left, NULL, 30000)); /* long before the lease ends */
-    lock = take(d, "n", 0);
+
+    /* The timeout is much shorter than the TTL, so expiry cannot cause this result. */
+    assert_true(poll_until(has_no_lock_keys, NULL, 30000));
+    lock = must_acquire(other_client, "n", 0);
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
-    pawl_close(d);
+    pawl_close(client);
+    pawl_close(other_client);
     assert_string_equal(etcdctl("lease list"), "found 0 leases\n");
-    proxy_stop(p);
+    proxy_stop(proxy);
 }
 
 static bool key_ends_with(const char *suffix) {
@@ -200,233 +229,246 @@ static bool key_ends_with(const char *suffix) {
     return strlen(key) > strlen(suffix) && strcmp(key + strlen(key) - strlen(suffix), suffix) == 0;
 }
 
-/* etcd's index keeps each key that ever was until it compacts, and who asks for a lock passes all
- * of its keys. */
-static void test_a_lock_that_is_taken_again_uses_its_key_again(void **state) {
+/* Deleted keys stay in etcd's index until compaction, so new key names would slow down the lock. */
+static void test_reacquired_lock_reuses_its_key(void **state) {
     (void)state;
-    char at[64];
-    struct proxy *p = proxy_start(members[0].port);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(p));
-    pawl_client *c = client(at, TTL_MS), *d = client(url, TTL_MS);
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, TTL_MS);
+    pawl_client *other_client = open_client(url, TTL_MS);
     pawl_error error = PAWL_ERROR_INIT;
-    pawl_acquire_options o = PAWL_ACQUIRE_INIT;
-    pawl_lock *lock, *never;
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock;
+    pawl_lock *not_granted;
     int64_t token = 0;
+
     for (int i = 0; i < 3; i++) {
-        lock = take(c, "n", 0);
+        lock = must_acquire(client, "n", 0);
         assert_true(key_ends_with("-1"));
         assert_true(pawl_token(lock) > token);
         token = pawl_token(lock);
         assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
-        assert_int_equal(try_it(d, "n", &error), PAWL_OK);
+        assert_int_equal(try_and_release(other_client, "n", &error), PAWL_OK);
     }
-    o.wait_ms = 300;
-    proxy_drop(p, PROXY_TO_CLIENT, true);
-    assert_int_equal(pawl_acquire(c, "n", &o, &never, &error), PAWL_EUNREACHABLE);
-    proxy_drop(p, PROXY_TO_CLIENT, false);
-    lock = take(c, "n", 10000); /* something of that attempt may still come: not under its key */
+
+    options.wait_ms = 300;
+    proxy_drop(proxy, PROXY_TO_CLIENT, true);
+    assert_int_equal(pawl_acquire(client, "n", &options, &not_granted, &error), PAWL_EUNREACHABLE);
+
+    proxy_drop(proxy, PROXY_TO_CLIENT, false);
+    /* A request of the failed attempt may still arrive, so this grant needs a different key. */
+    lock = must_acquire(client, "n", 10000);
     assert_true(key_ends_with("-2"));
     assert_true(pawl_token(lock) > token);
+
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
-    pawl_close(d);
-    proxy_stop(p);
+    pawl_close(client);
+    pawl_close(other_client);
+    proxy_stop(proxy);
 }
 
-static void test_a_failed_try_leaves_no_key_and_no_lease(void **state) {
+static void test_failed_try_leaves_no_key_or_lease(void **state) {
     (void)state;
-    pawl_client *c = client(url, TTL_MS);
-    pawl_lock *lock = take(c, "n", 0);
+    pawl_client *client = open_client(url, TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 0);
     pawl_error error = PAWL_ERROR_INIT;
+
     for (int i = 0; i < 5; i++) {
-        pawl_client *d = client(url, TTL_MS);
-        assert_int_equal(try_it(d, "n", &error), PAWL_EBUSY);
-        pawl_close(d);
+        pawl_client *other_client = open_client(url, TTL_MS);
+        assert_int_equal(try_and_release(other_client, "n", &error), PAWL_EBUSY);
+        pawl_close(other_client);
     }
-    assert_int_equal(locks_keys("/locks/"), 1);
+
+    assert_int_equal(count_lock_keys("/locks/"), 1);
     assert_non_null(strstr(etcdctl("lease list"), "found 1 leases"));
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
+    pawl_close(client);
 }
 
-static char remarked[512];
-static void observe(const pawl_event *event, const char *name, void *data) {
-    (void)name, (void)data;
+static char last_warning[512];
+static void record_warning(const pawl_event *event, const char *name, void *data) {
+    (void)name;
+    (void)data;
     if (event->type == PAWL_EVENT_WARNING)
-        snprintf(remarked, sizeof remarked, "%s", event->message);
+        snprintf(last_warning, sizeof last_warning, "%s", event->message);
 }
 
-static pawl_lock *take_observed(int64_t ttl_ms, pawl_client **ret) {
-    pawl_options o = PAWL_OPTIONS_INIT;
+static pawl_lock *acquire_with_observer(int64_t ttl_ms, pawl_client **ret) {
+    pawl_options options = PAWL_OPTIONS_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    o.ttl_ms = ttl_ms;
-    o.observe = observe;
-    *remarked = 0;
-    if (pawl_open(url, &o, ret, &error)) fail_msg("%s", error.message);
-    return take(*ret, "n", 0);
+    options.ttl_ms = ttl_ms;
+    options.observe = record_warning;
+    *last_warning = 0;
+    if (pawl_open(url, &options, ret, &error)) fail_msg("%s", error.message);
+    return must_acquire(*ret, "n", 0);
 }
 
-static void test_a_larger_least_ttl_is_used_and_told(void **state) {
+static void test_ttl_is_raised_to_server_minimum_with_warning(void **state) {
     (void)state;
-    pawl_client *c;
+    pawl_client *client;
+
     server_stop(&members[0]);
     server_start_etcd(&members[0], (const char *const[]){"--heartbeat-interval=200",
                                                          "--election-timeout=4000", NULL});
     snprintf(url, sizeof url, "etcd://127.0.0.1:%d/locks/", members[0].port);
     int64_t started_ns = clock_now_ns();
-    pawl_lock *lock = take_observed(5000, &c);
-    assert_non_null(strstr(remarked, "for 6 s at the least"));
+    pawl_lock *lock = acquire_with_observer(5000, &client);
+    assert_non_null(strstr(last_warning, "the server's minimum of 6 s"));
+
     int64_t remaining_ms = pawl_remaining_ms(lock);
     assert_true(remaining_ms <= 6000);
     assert_true(remaining_ms + (clock_now_ns() - started_ns) / NS_PER_MS > 5100);
+
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
-    lock = take_observed(15000, &c);
-    assert_string_equal(remarked, "");
+    pawl_close(client);
+    lock = acquire_with_observer(15000, &client);
+    assert_string_equal(last_warning, "");
+
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
+    pawl_close(client);
 }
 
-static void test_a_short_ttl_is_remarked(void **state) {
+static void test_short_ttl_causes_warning(void **state) {
     (void)state;
-    pawl_client *c;
-    pawl_lock *lock = take_observed(4000, &c);
-    assert_non_null(strstr(remarked, "5 s or more is advised"));
+    pawl_client *client;
+    pawl_lock *lock = acquire_with_observer(4000, &client);
+
+    assert_non_null(strstr(last_warning, "use 5 s or more"));
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
-    lock = take_observed(5000, &c);
-    assert_string_equal(remarked, "");
+    pawl_close(client);
+    lock = acquire_with_observer(5000, &client);
+    assert_string_equal(last_warning, "");
+
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
+    pawl_close(client);
 }
 
-static bool it_works(void *data) {
+static bool file_exists(void *data) {
     return access(data, R_OK) == 0;
 }
 
-/* The command hears nothing of TERM, and is dead all the same before its lease can have ended. */
-static void test_a_frozen_service_never_lets_the_command_outlive_the_lease(void **state) {
+/* The command ignores SIGTERM, so pawl must use SIGKILL before the lease can expire. */
+static void test_command_is_killed_before_expiry_if_server_hangs(void **state) {
     (void)state;
-    char acts[96], text[1024] = "", act[32] = "", last[32] = "";
-    snprintf(acts, sizeof acts, "%s/acts", members[0].dir);
+    char log_path[96];
+    char text[1024] = "";
+    char line[32] = "";
+    char last[32] = "";
+    snprintf(log_path, sizeof log_path, "%s/timestamps", members[0].dir);
     snprintf(text, sizeof text,
              "%s run -t 9s -u '%s' n -- sh -c 'trap \"\" TERM; while :; do date +%%s%%6N >>%s; "
-             "sleep 0.1; done' "
-             "2>/dev/null; echo $?",
-             getenv("PAWL_BIN"), url, acts);
+             "sleep 0.1; done' 2>/dev/null; echo $?",
+             getenv("PAWL_BIN"), url, log_path);
     FILE *run = popen(text, "r");
     assert_non_null(run);
-    assert_true(poll_until(it_works, acts, 20000));
-    poll(NULL, 0, 1500); /* into the time between two renewals */
-    int64_t froze_us = clock_wall_us(), since = clock_now_ns(), ran = active_clock_ns();
+    assert_true(poll_until(file_exists, log_path, 20000));
+    poll(NULL, 0, 1500); /* Pause the server between two renewals. */
+    int64_t paused_at_us = clock_wall_us();
+    int64_t started_ns = clock_now_ns();
+    int64_t active_started_ns = active_clock_ns();
     server_kill(&members[0], SIGSTOP);
     assert_non_null(fgets(text, sizeof text, run));
     pclose(run);
     server_kill(&members[0], SIGCONT);
-    FILE *file = fopen(acts, "r");
+    FILE *file = fopen(log_path, "r");
     assert_non_null(file);
-    while (fgets(act, sizeof act, file))
-        strcpy(last,
-               act); /* added to, line by line: whoever is killed in between leaves it whole */
+    while (fgets(line, sizeof line, file))
+        strcpy(last, line);
     fclose(file);
     assert_string_equal(text, "122\n");
-    /* the machine: it could not kill then */
-    int64_t stood_us = (clock_now_ns() - since - (active_clock_ns() - ran)) / 1000;
-    assert_in_range(atoll(last), froze_us, froze_us + 9000000 + stood_us);
+    /* Allow for time in which the whole machine was stalled. */
+    int64_t stalled_us =
+        (clock_now_ns() - started_ns - (active_clock_ns() - active_started_ns)) / 1000;
+    assert_in_range(atoll(last), paused_at_us, paused_at_us + 9000000 + stalled_us);
 
-    pawl_client *next = client(url, TTL_MS);
-    take(next, "n", 60000);
+    pawl_client *next = open_client(url, TTL_MS);
+    must_acquire(next, "n", 60000);
     pawl_close(next);
 }
 
-/* Longer than any key of ours: another program may have written it. */
-static void test_a_long_key_of_another_program_is_broken(void **state) {
+/* Another program can write a key that is longer than pawl's key buffers. */
+static void test_break_deletes_long_foreign_key(void **state) {
     (void)state;
-    pawl_client *c = client(url, TTL_MS);
+    pawl_client *client = open_client(url, TTL_MS);
     pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_error error = PAWL_ERROR_INIT;
+
     shell("ETCDCTL_API=3 etcdctl --endpoints=127.0.0.1:%d put \"/locks/n/$(head -c 3000 /dev/zero "
-          "| tr '\\0' k)\" v "
-          ">/dev/null",
+          "| tr '\\0' k)\" v >/dev/null",
           members[0].port);
-    assert_int_equal(try_it(c, "n", &error), PAWL_EBUSY);
-    if (pawl_break(c, "n", 0, 20000, &broken, &error)) fail_msg("%s", error.message);
+    assert_int_equal(try_and_release(client, "n", &error), PAWL_EBUSY);
+    if (pawl_break(client, "n", 0, 20000, &broken, &error)) fail_msg("%s", error.message);
+
     assert_true(broken.was_held);
-    assert_int_equal(try_it(c, "n", &error), PAWL_OK);
-    pawl_close(c);
+    assert_int_equal(try_and_release(client, "n", &error), PAWL_OK);
+    pawl_close(client);
 }
 
-static int write_down(const pawl_entry *entry, void *data) {
+static int append_entry(const pawl_entry *entry, void *data) {
     char *text = data;
     sprintf(text + strlen(text), "%s %s, ", entry->name, entry->held ? "held" : "waits");
     return 0;
 }
 
-static const char *inspected(pawl_client *c, const char *name) {
+static const char *describe_locks(pawl_client *client, const char *name) {
     static char text[1024];
     pawl_error error = PAWL_ERROR_INIT;
     *text = 0;
-    if (pawl_inspect(c, name, 20000, write_down, text, &error)) fail_msg("%s", error.message);
+    if (pawl_inspect(client, name, 20000, append_entry, text, &error))
+        fail_msg("%s", error.message);
     return text;
 }
 
-static void break_it(pawl_client *c, const char *name) {
+static void must_break(pawl_client *client, const char *name) {
     pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_break(c, name, 0, 20000, &broken, &error)) fail_msg("%s", error.message);
+    if (pawl_break(client, name, 0, 20000, &broken, &error)) fail_msg("%s", error.message);
     assert_true(broken.was_held);
 }
 
-/* Whatever keeps a lock from being taken is shown, and can be broken: with no name of its own, or
- * with more '/' in it; between such keys another lock's name may stand. A key that is no lock's is
- * passed over. */
-static void test_keys_put_by_hand_are_seen_as_they_hold(void **state) {
+/* Any key under a lock's prefix blocks it, even if the rest of the key is empty or contains '/'.
+ * Listings must group such keys by lock, and skip keys that belong to no lock. */
+static void test_foreign_keys_are_listed_and_can_be_broken(void **state) {
     (void)state;
-    pawl_client *c = client(url, TTL_MS);
+    pawl_client *client = open_client(url, TTL_MS);
     pawl_error error = PAWL_ERROR_INIT;
-    etcdctl("put /locks/ hand");
-    etcdctl("put /locks/nightly/ hand");
-    assert_int_equal(try_it(c, "nightly", &error), PAWL_EBUSY);
-    assert_string_equal(inspected(c, "nightly"), "nightly held, ");
-    assert_string_equal(inspected(c, NULL), "nightly held, ");
-    break_it(c, "nightly");
-    assert_int_equal(try_it(c, "nightly", &error), PAWL_OK);
-    etcdctl("put /locks/n/sub/x hand");
-    etcdctl("put /locks/n!a/x hand");
-    etcdctl("put /locks/n/a hand");
-    assert_string_equal(inspected(c, NULL), "n!a held, n held, n waits, ");
-    break_it(c, "n");
+
+    etcdctl("put /locks/ foreign");
+    etcdctl("put /locks/nightly/ foreign");
+    assert_int_equal(try_and_release(client, "nightly", &error), PAWL_EBUSY);
+    assert_string_equal(describe_locks(client, "nightly"), "nightly held, ");
+    assert_string_equal(describe_locks(client, NULL), "nightly held, ");
+
+    must_break(client, "nightly");
+    assert_int_equal(try_and_release(client, "nightly", &error), PAWL_OK);
+    etcdctl("put /locks/n/sub/x foreign");
+    etcdctl("put /locks/n!a/x foreign");
+    etcdctl("put /locks/n/a foreign");
+    assert_string_equal(describe_locks(client, NULL), "n!a held, n held, n waits, ");
+
+    must_break(client, "n");
     assert_string_equal(etcdctl("get --prefix --keys-only /locks/n/"), "/locks/n/a\n\n");
-    pawl_close(c);
+    pawl_close(client);
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(test_a_long_key_of_another_program_is_broken, one,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_keys_put_by_hand_are_seen_as_they_hold, one, teardown),
-        cmocka_unit_test_setup_teardown(test_the_lease_is_kept_and_given_back, one, teardown),
-        cmocka_unit_test_setup_teardown(test_closing_the_client_frees_its_locks, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_lock_removed_by_hand_is_lost_at_once, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_lock_removed_while_nobody_listens_is_lost, one,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_a_watch_begins_where_the_server_need_not_read_much,
-                                        one, teardown),
-        cmocka_unit_test_setup_teardown(test_what_is_taken_away_is_free_and_that_is_said, one,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_a_revoked_lease_is_lost_at_once, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_lock_gets_the_deadline_that_its_lease_has, one,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_an_attempt_that_nobody_heard_the_end_of_leaves_nothing,
-                                        one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_lock_that_is_taken_again_uses_its_key_again, one,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_a_failed_try_leaves_no_key_and_no_lease, one,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(
-            test_a_frozen_service_never_lets_the_command_outlive_the_lease, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_larger_least_ttl_is_used_and_told, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_short_ttl_is_remarked, one, teardown),
+        WITH_ONE_MEMBER(test_break_deletes_long_foreign_key),
+        WITH_ONE_MEMBER(test_foreign_keys_are_listed_and_can_be_broken),
+        WITH_ONE_MEMBER(test_lease_is_renewed_and_revoked_on_close),
+        WITH_ONE_MEMBER(test_closing_the_client_frees_its_locks),
+        WITH_ONE_MEMBER(test_holder_notices_deleted_key),
+        WITH_ONE_MEMBER(test_holder_notices_key_deleted_while_disconnected),
+        WITH_ONE_MEMBER(test_reconnected_watch_does_not_replay_long_history),
+        WITH_ONE_MEMBER(test_break_frees_lock_and_notifies_holder),
+        WITH_ONE_MEMBER(test_holder_notices_revoked_lease_before_next_renewal),
+        WITH_ONE_MEMBER(test_lock_inherits_deadline_of_shared_lease),
+        WITH_ONE_MEMBER(test_acquire_with_lost_reply_is_cleaned_up),
+        WITH_ONE_MEMBER(test_reacquired_lock_reuses_its_key),
+        WITH_ONE_MEMBER(test_failed_try_leaves_no_key_or_lease),
+        WITH_ONE_MEMBER(test_command_is_killed_before_expiry_if_server_hangs),
+        WITH_ONE_MEMBER(test_ttl_is_raised_to_server_minimum_with_warning),
+        WITH_ONE_MEMBER(test_short_ttl_causes_warning),
     };
+
     return RUN("etcd: holding", tests);
 }

@@ -1,4 +1,4 @@
-# etcd: real servers for each test, through pawl.h; one test runs pawl.
+# Most of these tests start their own etcd servers. The transport and offline tests need none.
 if 'etcd' in get_option('backends')
   foreach name, timeout : {'access': 600, 'cluster': 600, 'cleanup': 300, 'holding': 600,
       'queue': 600, 'restore': 600, 'scale': 600}

@@ -1,5 +1,4 @@
-/* queue.c: the line of waiters: with etcdctl and etcd's own lock service in it, long, and next to
- * other names. */
+/* Tests for the queue of waiters, including queues shared with etcd's own lock clients. */
 #include "tests/lib/active_clock.h"
 #include "tests/system/etcd/common.h"
 #include <poll.h>
@@ -8,43 +7,31 @@
 #include <sys/resource.h>
 #include <sys/wait.h>
 
-static int wanted_keys;
-static bool as_many_keys(void *data) {
-    (void)data;
-    return locks_keys("/locks/n/") == wanted_keys;
-}
-
-static void await_keys(int n) {
-    wanted_keys = n;
-    assert_true(poll_until(as_many_keys, NULL, 60000));
-}
-
-/* Writes `word` into the file "order" when its turn comes, and stays until the file "go" is there.
- */
-static pid_t in_line(const char *how, const char *word) {
+/* Starts another program that acquires the lock, appends `label` to the file "order", and holds the
+ * lock until the file "go" exists. */
+static pid_t spawn_foreign_waiter(const char *tool, const char *label) {
     char script[2048];
-    const char *d = members[0].dir;
+    const char *dir = members[0].dir;
     int port = members[0].port;
-    if (strcmp(how, "etcdctl") == 0)
+
+    if (strcmp(tool, "etcdctl") == 0)
         snprintf(script, sizeof script,
-                 "ETCDCTL_API=3 exec etcdctl --endpoints=127.0.0.1:%d lock --ttl 60 -- /locks/n "
-                 "sh -c 'echo %s >>%s/order; while [ ! -e %s/go ]; do sleep 0.02; done'",
-                 port, word, d, d);
-    else /* a call of etcd's own lock service, which keeps the key of whoever called; L2xvY2tzL24=
-            is /locks/n */
-        snprintf(
-            script, sizeof script,
-            "key=$(curl -s http://127.0.0.1:%d/v3/lock/lock -d '{\"name\":\"L2xvY2tzL24=\"}' | "
-            "sed 's/.*\"key\":\"\\([^\"]*\\)\".*/\\1/'); echo %s >>%s/order; "
-            "while [ ! -e %s/go ]; do sleep 0.02; done; "
-            "exec curl -s http://127.0.0.1:%d/v3/lock/unlock -d \"{\\\"key\\\":\\\"$key\\\"}\" "
-            ">/dev/null",
-            port, word, d, d, port);
+                 "ETCDCTL_API=3 exec etcdctl --endpoints=127.0.0.1:%d lock --ttl 60 -- /locks/n sh "
+                 "-c 'echo %s >>%s/order; while [ ! -e %s/go ]; do sleep 0.02; done'",
+                 port, label, dir, dir);
+    else /* Use etcd's lock service. L2xvY2tzL24= is "/locks/n" in base64. */
+        snprintf(script, sizeof script,
+                 "key=$(curl -s http://127.0.0.1:%d/v3/lock/lock -d '{\"name\":\"L2xvY2tzL24=\"}' "
+                 "| sed 's/.*\"key\":\"\\([^\"]*\\)\".*/\\1/'); echo %s >>%s/order; while [ ! -e "
+                 "%s/go ]; do sleep 0.02; done; exec curl -s http://127.0.0.1:%d/v3/lock/unlock -d "
+                 "\"{\\\"key\\\":\\\"$key\\\"}\" >/dev/null",
+                 port, label, dir, dir, port);
     pid_t pid = fork();
     if (pid == 0) {
         execl("/bin/sh", "sh", "-c", script, NULL);
         _exit(127);
     }
+
     return pid;
 }
 
@@ -59,298 +46,317 @@ static bool order_is(void *data) {
     return strcmp(order, data) == 0;
 }
 
-static void await_order(char *words) {
-    if (!poll_until(order_is, words, 30000)) fail_msg("%s", order);
+static void wait_for_order(char *expected) {
+    if (!poll_until(order_is, expected, 30000)) fail_msg("unexpected order of holders: %s", order);
 }
 
-static void test_one_line_with_etcdctl_and_the_lock_service(void **state) {
+static void test_queue_is_shared_with_etcdctl_and_lock_service(void **state) {
     (void)state;
-    pawl_client *c = client(url, TTL_MS), *d = client(url, TTL_MS);
-    pawl_lock *first = take(c, "n", 0), *ours;
+    pawl_client *client = open_client(url, TTL_MS);
+    pawl_client *other_client = open_client(url, TTL_MS);
+    pawl_lock *first = must_acquire(client, "n", 0);
+    pawl_lock *queued;
     pawl_error error = PAWL_ERROR_INIT;
-    pawl_event event = PAWL_EVENT_INIT;
     pid_t pids[3];
-    pids[0] = in_line("etcdctl", "etcdctl");
-    await_keys(2);
-    pids[1] = in_line("v3lock", "v3lock");
-    await_keys(3);
-    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &ours, &error), PAWL_OK);
-    await_keys(4);
-    pids[2] = in_line("etcdctl", "last");
-    await_keys(5);
+
+    pids[0] = spawn_foreign_waiter("etcdctl", "etcdctl");
+    wait_for_keys(2);
+    pids[1] = spawn_foreign_waiter("v3lock", "v3lock");
+    wait_for_keys(3);
+    assert_int_equal(pawl_acquire_async(other_client, "n", NULL, NULL, &queued, &error), PAWL_OK);
+    wait_for_keys(4);
+
+    pids[2] = spawn_foreign_waiter("etcdctl", "last");
+    wait_for_keys(5);
     assert_false(order_is((char *)"etcdctl\n"));
+
     pawl_release(first, 20000, NULL);
-    await_order((char *)"etcdctl\n");
-    assert_int_equal(try_it(c, "n", &error), PAWL_EBUSY);
+    wait_for_order((char *)"etcdctl\n");
+    assert_int_equal(try_and_release(client, "n", &error), PAWL_EBUSY);
     assert_non_null(strstr(error.message, "another program"));
+
     shell("touch %s/go", members[0].dir);
-    struct pollfd p = {.fd = pawl_event_fd(d), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 20000), 1);
-    assert_int_equal(pawl_next_event(d, &event), 1);
-    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
-    await_order((char *)"etcdctl\nv3lock\n");
-    pawl_release(ours, 20000, NULL);
-    await_order((char *)"etcdctl\nv3lock\nlast\n");
+    wait_for_grant(other_client, 20000);
+    wait_for_order((char *)"etcdctl\nv3lock\n");
+
+    pawl_release(queued, 20000, NULL);
+    wait_for_order((char *)"etcdctl\nv3lock\nlast\n");
     for (int i = 0, status; i < 3; i++)
         assert_int_equal(waitpid(pids[i], &status, 0), pids[i]);
-    first = take(c, "n", 5000);
+    first = must_acquire(client, "n", 5000);
     pawl_release(first, 20000, NULL);
-    pawl_close(c);
-    pawl_close(d);
+    pawl_close(client);
+    pawl_close(other_client);
 }
 
-static void test_the_prefix_of_another_program(void **state) {
+static void test_prefix_parameter_is_used_verbatim(void **state) {
     (void)state;
-    char at[128];
+    char client_url[128];
     pawl_error error = PAWL_ERROR_INIT;
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d?prefix=/locks/orders-", members[0].port);
-    pawl_client *c = client(at, TTL_MS), *d = client(url, TTL_MS);
-    pawl_lock *lock = take(c, "7", 0);
-    assert_int_equal(locks_keys("/locks/orders-7/"), 1);
-    /* the same lock, written in another way */
-    assert_int_equal(try_it(d, "orders-7", &error), PAWL_EBUSY);
+
+    snprintf(client_url, sizeof client_url, "etcd://127.0.0.1:%d?prefix=/locks/orders-",
+             members[0].port);
+    pawl_client *client = open_client(client_url, TTL_MS);
+    pawl_client *other_client = open_client(url, TTL_MS);
+    pawl_lock *lock = must_acquire(client, "7", 0);
+    assert_int_equal(count_lock_keys("/locks/orders-7/"), 1);
+
+    /* A different split of prefix and name refers to the same lock. */
+    assert_int_equal(try_and_release(other_client, "orders-7", &error), PAWL_EBUSY);
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
-    pawl_close(d);
+    pawl_close(client);
+    pawl_close(other_client);
 }
 
-/* The create revision of one's own key, as the service tells it. */
-static int64_t created(void) {
-    const char *at = strstr(etcdctl("get --prefix /locks/n/ -w json"), "\"create_revision\":");
-    return at ? atoll(at + strlen("\"create_revision\":")) : -1;
+static int64_t holder_create_revision(void) {
+    const char *field = strstr(etcdctl("get --prefix /locks/n/ -w json"), "\"create_revision\":");
+    return field ? atoll(field + strlen("\"create_revision\":")) : -1;
 }
 
-/* Not that of the read or the release that ended a wait. */
-static void test_a_token_is_the_revision_of_ones_own_key(void **state) {
+/* A waiter's token must not depend on the revision at which its wait ended. */
+static void test_token_derives_from_create_revision(void **state) {
     (void)state;
-    char at[sizeof url + 16];
-    snprintf(at, sizeof at, "%s?token=revision", url);
-    pawl_client *c = client(at, TTL_MS), *d = client(at, TTL_MS), *based = client(url, TTL_MS);
-    pawl_lock *lock = take(c, "n", 0), *next;
+    char client_url[sizeof url + 16];
+
+    snprintf(client_url, sizeof client_url, "%s?token=revision", url);
+    pawl_client *client = open_client(client_url, TTL_MS);
+    pawl_client *other_client = open_client(client_url, TTL_MS);
+    pawl_client *default_client = open_client(url, TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 0);
+    pawl_lock *next;
     pawl_error error = PAWL_ERROR_INIT;
-    pawl_event event = PAWL_EVENT_INIT;
-    assert_int_equal(pawl_token(lock), created());
-    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
-    await_keys(2);
+    assert_int_equal(pawl_token(lock), holder_create_revision());
+    assert_int_equal(pawl_acquire_async(other_client, "n", NULL, NULL, &next, &error), PAWL_OK);
+    wait_for_keys(2);
+
     for (int i = 0; i < 5; i++)
-        etcdctl("put elsewhere %d", i); /* revisions go on meanwhile */
+        etcdctl("put elsewhere %d", i); /* Advance the store's revision. */
     pawl_release(lock, 20000, NULL);
-    struct pollfd p = {.fd = pawl_event_fd(d), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 20000), 1);
-    assert_int_equal(pawl_next_event(d, &event), 1);
-    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
-    await_keys(1);
-    assert_int_equal(event.token, created());
+    int64_t token = wait_for_grant(other_client, 20000);
+    wait_for_keys(1);
+    assert_int_equal(token, holder_create_revision());
+
     pawl_release(next, 20000, NULL);
-    lock = take(based, "n", 5000); /* by itself a base is added, one for all */
+    /* Without token=revision, the stored base is added to the revision. */
+    lock = must_acquire(default_client, "n", 5000);
     long long base;
     assert_int_equal(sscanf(etcdctl("get --print-value-only /locks/%%token"), "%*s %lld", &base),
                      1);
     assert_true(base > INT64_C(1700000000000000));
-    assert_int_equal(pawl_token(lock), base + created());
+    assert_int_equal(pawl_token(lock), base + holder_create_revision());
+
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
-    pawl_close(d);
-    pawl_close(based);
+    pawl_close(client);
+    pawl_close(other_client);
+    pawl_close(default_client);
 }
 
-static int note_tokens(const pawl_entry *entry, void *data) {
+static int record_tokens(const pawl_entry *entry, void *data) {
     ((int64_t *)data)[entry->held ? 0 : 1] = entry->token;
     return 0;
 }
 
-/* Others lift the base while the lock is held: whoever looks is shown the number that the holder
- * has, or none. */
-static void test_a_holder_is_shown_with_the_token_that_it_got(void **state) {
+/* If the base is raised while a lock is held, inspection must show the original token or none. */
+static void test_inspect_shows_granted_token_after_advance(void **state) {
     (void)state;
-    pawl_client *c = client(url, TTL_MS), *d = client(url, TTL_MS);
-    pawl_lock *lock = take(c, "n", 0), *next;
+    pawl_client *client = open_client(url, TTL_MS);
+    pawl_client *other_client = open_client(url, TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 0);
+    pawl_lock *next;
     pawl_error error = PAWL_ERROR_INIT;
-    pawl_event event = PAWL_EVENT_INIT;
     pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
-    int64_t shown[2] = {0}, token = pawl_token(lock);
-    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
-    await_keys(2);
+    int64_t shown[2] = {0};
+    int64_t token = pawl_token(lock);
+
+    assert_int_equal(pawl_acquire_async(other_client, "n", NULL, NULL, &next, &error), PAWL_OK);
+    wait_for_keys(2);
     for (int i = 0; i < 2; i++) {
-        assert_int_equal(pawl_inspect(d, i ? NULL : "n", 20000, note_tokens, shown, &error),
-                         PAWL_OK);
+        assert_int_equal(
+            pawl_inspect(other_client, i ? NULL : "n", 20000, record_tokens, shown, &error),
+            PAWL_OK);
         assert_int_equal(shown[0], token);
-        assert_int_equal(shown[1], 0); /* who waits has none yet */
-        assert_int_equal(pawl_tokens_advance(c, 0, 20000, &tokens, &error), PAWL_OK);
+        assert_int_equal(shown[1], 0); /* A waiter has no token yet. */
+        assert_int_equal(pawl_tokens_advance(client, 0, 20000, &tokens, &error), PAWL_OK);
     }
-    assert_int_equal(pawl_break(c, "n", 0, 20000, &broken, &error), PAWL_OK);
+
+    assert_int_equal(pawl_break(client, "n", 0, 20000, &broken, &error), PAWL_OK);
     assert_int_equal(broken.token, token);
-    struct pollfd p = {.fd = pawl_event_fd(d), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 20000), 1);
-    assert_int_equal(pawl_next_event(d, &event), 1);
-    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
-    assert_int_equal(pawl_inspect(c, "n", 20000, note_tokens, shown, &error), PAWL_OK);
-    /* it had to wait, and the base was lifted meanwhile: not known */
+    wait_for_grant(other_client, 20000);
+    assert_int_equal(pawl_inspect(client, "n", 20000, record_tokens, shown, &error), PAWL_OK);
+
+    /* The base changed while this holder waited, so its token cannot be reconstructed. */
     assert_int_equal(shown[0], 0);
     pawl_release(lock, 20000, NULL);
     pawl_release(next, 20000, NULL);
-    pawl_close(c);
-    pawl_close(d);
+    pawl_close(client);
+    pawl_close(other_client);
 }
 
-static void test_names_that_begin_alike_do_not_meet(void **state) {
+static void test_names_with_common_prefix_are_independent(void **state) {
     (void)state;
     static const char *const names[] = {"a",    "a/b", "a/b/c", "a0",     "a%2Fb",
                                         "a%2F", "a/",  "/",     "%token", "0"};
     const size_t n = sizeof names / sizeof *names;
-    pawl_client *c = client(url, TTL_MS);
+    pawl_client *client = open_client(url, TTL_MS);
     pawl_lock *locks[16];
     for (size_t i = 0; i < n; i++)
-        locks[i] = take(c, names[i], 0);
+        locks[i] = must_acquire(client, names[i], 0);
     for (size_t i = 0; i < n; i++)
         assert_int_equal(pawl_release(locks[i], 20000, NULL), PAWL_OK);
     for (size_t i = n; i-- > 0;)
-        locks[i] = take(c, names[i], 0);
+        locks[i] = must_acquire(client, names[i], 0);
     for (size_t i = 0; i < n; i++)
         assert_int_equal(pawl_release(locks[i], 20000, NULL), PAWL_OK);
-    pawl_close(c);
+    pawl_close(client);
 }
-
-/* --- one that waits --- */
 
 static int count_waiting(const pawl_entry *entry, void *data) {
     *(int *)data += !entry->held;
     return 0;
 }
 
-static bool somebody_waits(void *client) {
+static bool has_one_waiter(void *client) {
     int n = 0;
     return pawl_inspect(client, "n", 10000, count_waiting, &n, NULL) == PAWL_OK && n == 1;
 }
 
-static struct proxy *way;
-static bool asked_anew(void *connections) {
-    return proxy_connections(way) > *(int *)connections;
+struct reconnect {
+    struct proxy *proxy;
+    int previous_connections;
+};
+
+static bool has_reconnected(void *data) {
+    const struct reconnect *reconnect = data;
+    return proxy_connections(reconnect->proxy) > reconnect->previous_connections;
 }
 
-static void must_be_granted(pawl_client *c, pawl_lock *lock) {
-    pawl_event event = PAWL_EVENT_INIT;
-    struct pollfd p = {.fd = pawl_event_fd(c), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 30000), 1);
-    assert_int_equal(pawl_next_event(c, &event), 1);
-    if (event.type != PAWL_EVENT_GRANTED) fail_msg("event %d: %s", event.type, event.message);
+static void wait_and_release(pawl_client *client, pawl_lock *lock) {
+    wait_for_grant(client, 30000);
     assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
 }
 
-/* Queueing up whose reply comes late makes no second key, and the one that there is leads. */
-static void test_queued_twice(void **state) {
+/* The reply to the first request is lost. The retry must reuse the key that it created. */
+static void test_retried_request_queues_only_once(void **state) {
     (void)state;
-    char at[64];
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *waiting;
-    way = proxy_start(members[0].port);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(way));
-    pawl_client *c = client(at, 60000), *d = client(url, 60000);
-    pawl_release(take(c, "warm", 5000), 5000, NULL);
-    pawl_lock *lock = take(d, "n", 5000);
-    int connections = proxy_connections(way);
-    proxy_delay(way, PROXY_TO_CLIENT, 200);
-    assert_int_equal(pawl_acquire_async(c, "n", NULL, NULL, &waiting, &error), PAWL_OK);
-    assert_true(poll_until(somebody_waits, d, 30000)); /* and does not know it yet */
-    proxy_cut(way, false);
-    proxy_delay(way, PROXY_TO_CLIENT, 0);
-    assert_true(poll_until(asked_anew, &connections, 30000));
-    await_keys(2);
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, 60000);
+    pawl_client *other_client = open_client(url, 60000);
+
+    pawl_release(must_acquire(client, "warm", 5000), 5000, NULL);
+    pawl_lock *lock = must_acquire(other_client, "n", 5000);
+    struct reconnect reconnect = {proxy, proxy_connections(proxy)};
+    proxy_delay(proxy, PROXY_TO_CLIENT, 200);
+    assert_int_equal(pawl_acquire_async(client, "n", NULL, NULL, &waiting, &error), PAWL_OK);
+
+    /* The key now exists, but the proxy is still delaying the reply. */
+    assert_true(poll_until(has_one_waiter, other_client, 30000));
+    proxy_cut(proxy, false);
+    proxy_delay(proxy, PROXY_TO_CLIENT, 0);
+    assert_true(poll_until(has_reconnected, &reconnect, 30000));
+    wait_for_keys(2);
     assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
-    must_be_granted(c, waiting);
-    assert_int_equal(locks_keys("/locks/n/"), 0);
-    pawl_close(c);
-    pawl_close(d);
-    proxy_stop(way);
+
+    wait_and_release(client, waiting);
+    assert_int_equal(count_lock_keys("/locks/n/"), 0);
+    pawl_close(client);
+    pawl_close(other_client);
+    proxy_stop(proxy);
 }
 
-/* Its own key is looked at while it waits: who loses it queues up again. */
-static void test_a_place_in_line_that_is_removed(void **state) {
+static void test_waiter_requeues_after_its_key_is_deleted(void **state) {
     (void)state;
     char key[256];
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *waiting;
-    pawl_client *c = client(url, 60000), *d = client(url, 60000);
-    pawl_lock *lock = take(d, "n", 5000);
-    assert_int_equal(pawl_acquire_async(c, "n", NULL, NULL, &waiting, &error), PAWL_OK);
-    await_keys(2);
+    pawl_client *client = open_client(url, 60000);
+    pawl_client *other_client = open_client(url, 60000);
+    pawl_lock *lock = must_acquire(other_client, "n", 5000);
+
+    assert_int_equal(pawl_acquire_async(client, "n", NULL, NULL, &waiting, &error), PAWL_OK);
+    wait_for_keys(2);
     snprintf(
         key, sizeof key, "%s",
         etcdctl("get --prefix --keys-only --sort-by CREATE --order DESCEND --limit 1 /locks/n/"));
     key[strcspn(key, "\n")] = 0;
-    shell("ETCDCTL_API=3 etcdctl --endpoints 127.0.0.1:%d del '%s' >/dev/null", members[0].port,
-          key);
+    etcdctl("del '%s'", key);
     assert_int_equal(pawl_release(lock, 20000, NULL), PAWL_OK);
-    must_be_granted(c, waiting);
-    pawl_close(c);
-    pawl_close(d);
+
+    wait_and_release(client, waiting);
+    pawl_close(client);
+    pawl_close(other_client);
 }
 
-/* A key of another program that is longer than what the watch can be told of: who waits behind it
- * looks himself. */
-static void test_who_waits_behind_a_long_key_looks_himself(void **state) {
+static void test_waiter_polls_if_key_is_too_long_to_watch(void **state) {
     (void)state;
     char key[2000];
-    pawl_acquire_options o = PAWL_ACQUIRE_INIT;
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *waiting;
-    pawl_client *c = client(url, 60000);
-    o.wait_ms = 60000;
+    pawl_client *client = open_client(url, 60000);
+
+    options.wait_ms = 60000;
     snprintf(key, sizeof key, "/locks/n/%01880d", 0);
     etcdctl("put %s other", key);
-    assert_int_equal(pawl_acquire_async(c, "n", &o, NULL, &waiting, &error), PAWL_OK);
-    await_keys(2);
+    assert_int_equal(pawl_acquire_async(client, "n", &options, NULL, &waiting, &error), PAWL_OK);
+    wait_for_keys(2);
+
     etcdctl("del %s", key);
     int64_t removed = active_clock_ns();
-    must_be_granted(c, waiting);
-    /* not the half minute of one that is told */
+    wait_and_release(client, waiting);
+
+    /* A waiter that relied on a watch would check only after 30 s. */
     assert_in_range(active_elapsed_ms(removed), 0, 10000);
-    pawl_close(c);
+    pawl_close(client);
 }
 
-/* --- many --- */
-
-static double asked(void) {
+static double lock_request_count(void) {
     return metric("grpc_server_started_total", "grpc_method=\"Txn\"") +
            metric("grpc_server_started_total", "grpc_method=\"DeleteRange\"");
 }
 
-static void test_each_release_wakes_one(void **state) {
+static void test_release_wakes_one_waiter(void **state) {
     (void)state;
     const int n = getenv("PAWL_TEST_FULL") ? 1000 : 100;
     struct rlimit limit;
+
     getrlimit(RLIMIT_NOFILE, &limit);
     limit.rlim_cur = limit.rlim_max;
     setrlimit(RLIMIT_NOFILE, &limit);
     pawl_client **clients = calloc((size_t)n, sizeof *clients);
     pawl_lock **locks = calloc((size_t)n, sizeof *locks);
     pawl_error error = PAWL_ERROR_INIT;
-    for (int i = 0; i < n; i++) { /* each a program of its own, as far as the service can tell */
-        clients[i] = client(url, 60000);
+    for (int i = 0; i < n; i++) { /* Separate clients simulate separate processes. */
+        clients[i] = open_client(url, 60000);
         if (i == 0)
-            locks[0] = take(clients[0], "n", 0);
+            locks[0] = must_acquire(clients[0], "n", 0);
         else
             assert_int_equal(pawl_acquire_async(clients[i], "n", NULL, NULL, &locks[i], &error),
                              PAWL_OK);
-        if (i % 20 == 0 || i == n - 1) await_keys(i + 1);
+        if (i % 20 == 0 || i == n - 1) wait_for_keys(i + 1);
     }
-    int64_t slowest = 0, token = pawl_token(locks[0]);
-    double before = asked();
-    /* until all of them rest */
-    for (double now; (now = asked()) > before; before = now)
+
+    int64_t slowest = 0;
+    int64_t token = pawl_token(locks[0]);
+    double before = lock_request_count();
+
+    /* Wait until the waiters have stopped sending requests. */
+    for (double now; (now = lock_request_count()) > before; before = now)
         poll(NULL, 0, 200);
     bool *served = calloc((size_t)n, sizeof *served);
-    struct pollfd *p = calloc((size_t)n, sizeof *p);
+    struct pollfd *event_fds = calloc((size_t)n, sizeof *event_fds);
     for (int i = 1; i < n; i++)
-        p[i] = (struct pollfd){.fd = pawl_event_fd(clients[i]), .events = POLLIN};
-    p[0].fd = -1;
+        event_fds[i] = (struct pollfd){.fd = pawl_event_fd(clients[i]), .events = POLLIN};
+    event_fds[0].fd = -1;
+
     for (int holder = 0, turns = 1; turns < n; turns++) {
-        int64_t began = active_clock_ns();
+        int64_t started_ns = active_clock_ns();
         assert_int_equal(pawl_release(locks[holder], 20000, NULL), PAWL_OK);
-        assert_int_equal(poll(p, (nfds_t)n, 20000), 1);
+        assert_int_equal(poll(event_fds, (nfds_t)n, 20000), 1);
         int next = 0;
-        while (!p[next].revents)
+        while (!event_fds[next].revents)
             next++;
         pawl_event event = PAWL_EVENT_INIT;
         assert_int_equal(pawl_next_event(clients[next], &event), 1);
@@ -359,137 +365,147 @@ static void test_each_release_wakes_one(void **state) {
         assert_false(served[next]);
         token = pawl_token(locks[next]);
         served[next] = true;
-        p[next].fd = -1;
+        event_fds[next].fd = -1;
         holder = next;
-        int64_t took = active_clock_ns() - began;
-        if (took > slowest) slowest = took;
+        int64_t elapsed_ns = active_clock_ns() - started_ns;
+        if (elapsed_ns > slowest) slowest = elapsed_ns;
         if (turns == n - 1) pawl_release(locks[holder], 20000, NULL);
     }
-    double each = (asked() - before) / n;
-    print_message("# %d waiters: %.2f questions for each hand-over, the slowest took %.1f ms\n", n,
-                  each, (double)slowest / 1e6);
-    /* One release and one request, plus a poll per waiter every 30 s. Waking all would cost n / 2.
-     */
-    assert_true(each < (benchmark_mode() ? 2.2 : 6));
+
+    double requests_per_handover = (lock_request_count() - before) / n;
+    print_message("# %d waiters: %.2f requests per handover, the slowest took %.1f ms\n", n,
+                  requests_per_handover, (double)slowest / 1e6);
+
+    /* A handover costs two requests, and each waiter polls every 30 s. Waking all waiters would
+     * cost n / 2 requests. */
+    assert_true(requests_per_handover < (benchmark_mode() ? 2.2 : 6));
     assert_elapsed_ms(slowest / NS_PER_MS, 0, 5000);
+
     for (int i = 0; i < n; i++)
         pawl_close(clients[i]);
     free(clients);
     free(locks);
     free(served);
-    free(p);
+    free(event_fds);
 }
 
 static atomic_llong slowest_ns;
 
-static void *take_turns(void *data) {
-    pawl_client *c = client(url, TTL_MS);
+static void *contend(void *data) {
+    pawl_client *client = open_client(url, TTL_MS);
     int turns = getenv("PAWL_TEST_FULL") ? 2000 : 300;
     (void)data;
+
     for (int i = 0; i < turns; i++) {
-        int64_t began = active_clock_ns();
-        pawl_lock *lock = take(c, "n", 20000);
-        int64_t waited = active_clock_ns() - began;
+        int64_t started_ns = active_clock_ns();
+        pawl_lock *lock = must_acquire(client, "n", 20000);
+        int64_t waited = active_clock_ns() - started_ns;
         if (waited > atomic_load(&slowest_ns)) atomic_store(&slowest_ns, waited);
         pawl_release(lock, 20000, NULL);
     }
-    pawl_close(c);
+
+    pawl_close(client);
     return NULL;
 }
 
-static void take_turns_in_three(void) {
+static void run_three_contenders(void) {
     pthread_t threads[3];
     atomic_store(&slowest_ns, 0);
     for (int i = 0; i < 3; i++)
-        assert_int_equal(pthread_create(&threads[i], NULL, take_turns, NULL), 0);
+        assert_int_equal(pthread_create(&threads[i], NULL, contend, NULL), 0);
     for (int i = 0; i < 3; i++)
         pthread_join(threads[i], NULL);
-    print_message("# the slowest of all turns waited %.0f ms\n", (double)slowest_ns / 1e6);
+    print_message("# the longest wait took %.0f ms\n", (double)slowest_ns / 1e6);
 }
 
 /* A waiter must not miss a release that happens just before its watch starts. It would then wait
  * for 30 s. */
-static void test_no_hand_over_stalls(void **state) {
+static void test_waiter_never_misses_a_release(void **state) {
     (void)state;
-    take_turns_in_three();
+    run_three_contenders();
     assert_elapsed_ms(slowest_ns / NS_PER_MS, 0, 1000);
 }
 
-/* Cut off for longer than its ttl while it waits: what it had there is gone, and it begins anew. */
-static void test_a_waiter_whose_lease_ended_is_not_served_with_it(void **state) {
+/* The waiter is disconnected for longer than its TTL, so etcd deletes its key. */
+static void test_waiter_requeues_after_its_lease_expires(void **state) {
     (void)state;
-    char at[64];
-    struct proxy *p = proxy_start(members[0].port);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(p));
-    pawl_client *c = client(url, TTL_MS), *d = client(at, 6000);
-    pawl_lock *lock = take(c, "n", 0), *next;
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client(url, TTL_MS);
+    pawl_client *other_client = open_client_via(proxy, 6000);
+    pawl_lock *lock = must_acquire(client, "n", 0);
+    pawl_lock *next;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_event event = PAWL_EVENT_INIT;
-    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
-    await_keys(2);
-    proxy_freeze(p, true);
-    await_keys(1); /* its lease ended */
+
+    assert_int_equal(pawl_acquire_async(other_client, "n", NULL, NULL, &next, &error), PAWL_OK);
+    wait_for_keys(2);
+    proxy_freeze(proxy, true);
+    wait_for_keys(1); /* The waiter's lease has expired. */
+
     pawl_release(lock, 20000, NULL);
-    lock = take(c, "n", 10000); /* nobody stands in line */
-    proxy_freeze(p, false);
-    await_keys(2);
-    struct pollfd f = {.fd = pawl_event_fd(d), .events = POLLIN};
-    assert_int_equal(poll(&f, 1, 0), 0);
+    lock = must_acquire(client, "n", 10000); /* The queue is empty. */
+    proxy_freeze(proxy, false);
+    wait_for_keys(2);
+
+    struct pollfd events = {.fd = pawl_event_fd(other_client), .events = POLLIN};
+    assert_int_equal(poll(&events, 1, 0), 0);
     pawl_release(lock, 20000, NULL);
-    assert_int_equal(poll(&f, 1, 20000), 1);
-    assert_int_equal(pawl_next_event(d, &event), 1);
+    assert_int_equal(poll(&events, 1, 20000), 1);
+    assert_int_equal(pawl_next_event(other_client, &event), 1);
     assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     if (pawl_verify(next, 20000, &error)) fail_msg("%s", error.message);
+
     pawl_release(next, 20000, NULL);
-    pawl_close(c);
-    pawl_close(d);
-    proxy_stop(p);
+    pawl_close(client);
+    pawl_close(other_client);
+    proxy_stop(proxy);
 }
 
-/* A stream that nobody answers any more is noticed, though nothing on it ever ended. */
-static void test_a_deaf_stream_is_noticed(void **state) {
+static void test_half_open_watch_stream_is_detected(void **state) {
     (void)state;
-    char at[96];
-    struct proxy *p = proxy_start(members[0].port);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d,127.0.0.1:%d/locks/", proxy_port(p),
-             members[0].port);
-    pawl_client *c = client(url, TTL_MS), *d = client(at, TTL_MS);
-    pawl_lock *lock = take(c, "n", 0), *next;
+    char client_url[96];
+    struct proxy *proxy = proxy_start(members[0].port);
+
+    snprintf(client_url, sizeof client_url, "etcd://127.0.0.1:%d,127.0.0.1:%d/locks/",
+             proxy_port(proxy), members[0].port);
+    pawl_client *client = open_client(url, TTL_MS);
+    pawl_client *other_client = open_client(client_url, TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 0);
+    pawl_lock *next;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_async(d, "n", NULL, NULL, &next, &error), PAWL_OK);
-    await_keys(2);
+    assert_int_equal(pawl_acquire_async(other_client, "n", NULL, NULL, &next, &error), PAWL_OK);
+    wait_for_keys(2);
     assert_true(stays_held(lock, 300));
-    proxy_half_open(p); /* all that stood is silent for ever */
-    int64_t began = clock_now_ns();
+
+    proxy_half_open(proxy); /* Existing connections stay open but deliver nothing. */
+    int64_t started_ns = clock_now_ns();
     pawl_release(lock, 20000, NULL);
-    struct pollfd f = {.fd = pawl_event_fd(d), .events = POLLIN};
-    assert_int_equal(poll(&f, 1, 25000), 1); /* by itself it would look after 30 s */
-    print_message("# served after %.1f s\n", (double)(clock_now_ns() - began) / 1e9);
+    struct pollfd events = {.fd = pawl_event_fd(other_client), .events = POLLIN};
+    assert_int_equal(poll(&events, 1, 25000), 1); /* The fallback poll would take 30 s. */
+
+    print_message("# the lock was granted after %.1f s\n",
+                  (double)(clock_now_ns() - started_ns) / 1e9);
     pawl_release(next, 20000, NULL);
-    pawl_close(c);
-    pawl_close(d);
-    proxy_stop(p);
+    pawl_close(client);
+    pawl_close(other_client);
+    proxy_stop(proxy);
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(test_one_line_with_etcdctl_and_the_lock_service, one,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_the_prefix_of_another_program, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_token_is_the_revision_of_ones_own_key, one,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_a_holder_is_shown_with_the_token_that_it_got, one,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_names_that_begin_alike_do_not_meet, one, teardown),
-        cmocka_unit_test_setup_teardown(test_queued_twice, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_place_in_line_that_is_removed, one, teardown),
-        cmocka_unit_test_setup_teardown(test_who_waits_behind_a_long_key_looks_himself, one,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_each_release_wakes_one, one, teardown),
-        cmocka_unit_test_setup_teardown(test_no_hand_over_stalls, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_waiter_whose_lease_ended_is_not_served_with_it, one,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_a_deaf_stream_is_noticed, one, teardown),
+        WITH_ONE_MEMBER(test_queue_is_shared_with_etcdctl_and_lock_service),
+        WITH_ONE_MEMBER(test_prefix_parameter_is_used_verbatim),
+        WITH_ONE_MEMBER(test_token_derives_from_create_revision),
+        WITH_ONE_MEMBER(test_inspect_shows_granted_token_after_advance),
+        WITH_ONE_MEMBER(test_names_with_common_prefix_are_independent),
+        WITH_ONE_MEMBER(test_retried_request_queues_only_once),
+        WITH_ONE_MEMBER(test_waiter_requeues_after_its_key_is_deleted),
+        WITH_ONE_MEMBER(test_waiter_polls_if_key_is_too_long_to_watch),
+        WITH_ONE_MEMBER(test_release_wakes_one_waiter),
+        WITH_ONE_MEMBER(test_waiter_never_misses_a_release),
+        WITH_ONE_MEMBER(test_waiter_requeues_after_its_lease_expires),
+        WITH_ONE_MEMBER(test_half_open_watch_stream_is_detected),
     };
+
     return RUN("etcd: queue", tests);
 }

@@ -1,196 +1,198 @@
-/* restore.c: what happens to the store: emptied, restored from a snapshot, compacted, full. */
+/* Tests for a store that is wiped, restored from a snapshot, compacted or full. */
 #include "tests/system/etcd/common.h"
 #include <poll.h>
 
-#define HELD_MS 18000 /* a lease must outlast a restore */
+#define RESTORE_TTL_MS 18000 /* A lease must outlast a restore. */
 
-static void test_tokens_rise_over_an_emptied_cluster(void **state) {
+static void test_tokens_increase_after_data_loss(void **state) {
     (void)state;
-    pawl_client *c = client(url, TTL_MS);
-    pawl_lock *lock = take(c, "n", 0);
+    pawl_client *client = open_client(url, TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 0);
     int64_t before = pawl_token(lock);
+
     pawl_release(lock, 20000, NULL);
-    lock = take(c, "n", 0);
+    lock = must_acquire(client, "n", 0);
     assert_true(pawl_token(lock) > before);
+
     before = pawl_token(lock);
     pawl_release(lock, 20000, NULL);
     server_kill(&members[0], SIGKILL);
     shell("rm -rf '%s/data'", members[0].dir);
-    server_run(&members[0]);   /* empty: revisions begin again, under the same cluster id */
-    lock = take(c, "n", 5000); /* by the same client: its lease is gone, too */
+    server_run(&members[0]); /* Revisions restart, but the cluster ID stays the same. */
+    lock = must_acquire(client, "n", 5000); /* The client must also replace its lease. */
     assert_true(pawl_token(lock) > before);
+
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
+    pawl_close(client);
 }
 
 static const char *peer_url(void) {
     const char flag[] = "--listen-peer-urls=";
-    for (char **a = members[0].argv; *a; a++)
-        if (strncmp(*a, flag, sizeof flag - 1) == 0) return *a + sizeof flag - 1;
-    fail_msg("no peer URL");
+    for (char **arg = members[0].argv; *arg; arg++)
+        if (strncmp(*arg, flag, sizeof flag - 1) == 0) return *arg + sizeof flag - 1;
+    fail_msg("the member has no --listen-peer-urls option");
     return NULL;
 }
 
-/* A lock of before the snapshot lives on; one that was taken after it is lost, even if its lease is
- * of before; and whoever takes it then gets a higher token. */
-static void restored(const char *cluster_token) {
-    const char *d = members[0].dir;
-    pawl_client *a = client(url, HELD_MS), *b = client(url, HELD_MS);
-    pawl_lock *kept = take(a, "kept", 0);
-    etcdctl("snapshot save %s/snapshot 2>/dev/null", d);
+/* A lock in the snapshot stays held. A lock that was acquired later is lost, even if its lease is
+ * in the snapshot. The next holder gets a higher token. */
+static void check_snapshot_restore(const char *cluster_token) {
+    const char *dir = members[0].dir;
+    pawl_client *holder = open_client(url, RESTORE_TTL_MS);
+    pawl_client *contender = open_client(url, RESTORE_TTL_MS);
+    pawl_lock *kept = must_acquire(holder, "kept", 0);
+
+    etcdctl("snapshot save %s/snapshot 2>/dev/null", dir);
     pawl_tokens tokens = PAWL_TOKENS_INIT;
-    for (int i = 0; i < 3; i++) /* the restore undoes these as well */
-        assert_int_equal(pawl_tokens_advance(a, 0, 20000, &tokens, NULL), PAWL_OK);
-    pawl_lock *later = take(a, "later", 0), *gone = take(b, "gone", 0);
+    for (int i = 0; i < 3; i++) /* The restore also undoes these advances. */
+        assert_int_equal(pawl_tokens_advance(holder, 0, 20000, &tokens, NULL), PAWL_OK);
+    pawl_lock *later = must_acquire(holder, "later", 0);
+    pawl_lock *gone = must_acquire(contender, "gone", 0);
     int64_t token = pawl_token(gone);
     assert_true(token > pawl_token(kept));
+
     server_kill(&members[0], SIGKILL);
     shell("cd '%s' && rm -rf data && ETCDCTL_API=3 etcdctl snapshot restore snapshot --data-dir "
-          "data %s "
-          "--initial-cluster default=%s --initial-advertise-peer-urls %s >/dev/null 2>&1",
-          d, cluster_token, peer_url(), peer_url());
+          "data %s --initial-cluster default=%s --initial-advertise-peer-urls %s >/dev/null 2>&1",
+          dir, cluster_token, peer_url(), peer_url());
     server_run(&members[0]);
-    assert_true(lost_within(later, HELD_MS));
-    assert_true(lost_within(gone, HELD_MS));
+    assert_true(lost_within(later, RESTORE_TTL_MS));
+    assert_true(lost_within(gone, RESTORE_TTL_MS));
+
     pawl_release(later, 20000, NULL);
     pawl_release(gone, 20000, NULL);
     assert_true(stays_held(kept, 100));
+
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(try_it(b, "kept", &error), PAWL_EBUSY);
-    pawl_lock *after = take(b, "later", 0);
+    assert_int_equal(try_and_release(contender, "kept", &error), PAWL_EBUSY);
+    pawl_lock *after = must_acquire(contender, "later", 0);
     assert_true(pawl_token(after) > token);
+
     pawl_release(after, 20000, NULL);
     if (pawl_release(kept, 20000, &error)) fail_msg("%s", error.message);
-    pawl_close(a);
-    pawl_close(b);
+
+    pawl_close(holder);
+    pawl_close(contender);
 }
 
-static void test_restored_under_the_same_cluster_token(void **state) {
+static void test_restore_with_same_cluster_id_is_safe(void **state) {
     (void)state;
-    restored("");
+    check_snapshot_restore("");
 }
 
-static void test_restored_under_a_new_cluster_token(void **state) {
+static void test_restore_with_new_cluster_id_is_safe(void **state) {
     (void)state;
-    restored("--initial-cluster-token new");
-}
-
-static void granted(pawl_client *c) {
-    pawl_event event = PAWL_EVENT_INIT;
-    struct pollfd p = {.fd = pawl_event_fd(c), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 20000), 1);
-    assert_int_equal(pawl_next_event(c, &event), 1);
-    assert_int_equal(event.type, PAWL_EVENT_GRANTED);
-}
-
-static bool is_queued(void *data) {
-    return locks_keys(data) == 2;
+    check_snapshot_restore("--initial-cluster-token new");
 }
 
 static void test_advance_applies_to_a_queued_waiter(void **state) {
     (void)state;
-    pawl_client *holder = client(url, LONG_TTL_MS);
-    pawl_client *waiter = client(url, LONG_TTL_MS);
+    pawl_client *holder = open_client(url, LONG_TTL_MS);
+    pawl_client *waiter = open_client(url, LONG_TTL_MS);
     pawl_tokens tokens = PAWL_TOKENS_INIT;
-    pawl_lock *lock = take(holder, "n", 20000);
+    pawl_lock *lock = must_acquire(holder, "n", 20000);
     pawl_lock *next;
     int64_t to = pawl_token(lock) + INT64_C(3600000000);
 
     assert_int_equal(pawl_acquire_async(waiter, "n", NULL, NULL, &next, NULL), PAWL_OK);
-    assert_true(poll_until(is_queued, (char *)"/locks/n/", 30000));
+    wait_for_keys(2);
     etcdctl("put elsewhere 1");
     assert_int_equal(pawl_tokens_advance(holder, to, 20000, &tokens, NULL), PAWL_OK);
     pawl_release(lock, 20000, NULL);
 
-    granted(waiter);
+    wait_for_grant(waiter, 20000);
     assert_true(pawl_token(next) > to);
     pawl_release(next, 20000, NULL);
     pawl_close(holder);
     pawl_close(waiter);
 }
 
-/* Locks of one do not exclude those of the other: a client that saw one of them takes none in the
- * other. */
-static void test_two_clusters_in_one_url(void **state) {
+/* Two clusters could both grant a lock, so a client that has used one must refuse the other. */
+static void test_url_with_two_clusters_is_refused(void **state) {
     (void)state;
-    char at[128];
+    char mixed_url[128];
     pawl_error error = PAWL_ERROR_INIT;
-    server_start_etcd(&members[1], quick);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d,127.0.0.1:%d/locks/", members[0].port,
-             members[1].port);
-    pawl_client *c = client(at, TTL_MS);
-    assert_int_equal(try_it(c, "n", &error), PAWL_OK);
+
+    server_start_etcd(&members[1], fast_election_options);
+    snprintf(mixed_url, sizeof mixed_url, "etcd://127.0.0.1:%d,127.0.0.1:%d/locks/",
+             members[0].port, members[1].port);
+    pawl_client *client = open_client(mixed_url, TTL_MS);
+    assert_int_equal(try_and_release(client, "n", &error), PAWL_OK);
+
     server_kill(&members[0], SIGSTOP);
     int code;
     do
-        code = try_it(c, "n", &error); /* the first fails on the old connection */
+        /* The first attempt fails on the old connection. */
+        code = try_and_release(client, "n", &error);
     while (code == PAWL_EUNREACHABLE && !strstr(error.message, "another cluster"));
     server_kill(&members[0], SIGCONT);
     assert_int_equal(code, PAWL_EUNREACHABLE);
-    assert_int_equal(try_it(c, "n", &error), PAWL_EUNSAFE);
+    assert_int_equal(try_and_release(client, "n", &error), PAWL_EUNSAFE);
     if (!strstr(error.message, "two clusters")) fail_msg("%s", error.message);
-    pawl_close(c);
+
+    pawl_close(client);
 }
 
 static void write_and_compact(void) {
     long revision = 0;
     for (int i = 0; i < 5; i++) {
         etcdctl("put x %d", i);
-        const char *at = strstr(etcdctl("get x -w json"), "\"revision\":");
-        revision = at ? atol(at + strlen("\"revision\":")) : 0;
+        const char *field = strstr(etcdctl("get x -w json"), "\"revision\":");
+        revision = field ? atol(field + strlen("\"revision\":")) : 0;
     }
     etcdctl("compact --physical %ld", revision);
 }
 
-static bool two_wait(void *data) {
-    (void)data;
-    return locks_keys("/locks/n/") == 3;
-}
-
-static void test_compaction_disturbs_no_waiter(void **state) {
+static void test_waiters_survive_compaction(void **state) {
     (void)state;
-    char at[64];
-    struct proxy *p = proxy_start(members[0].port);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(p));
-    pawl_client *a = client(url, LONG_TTL_MS), *b = client(at, LONG_TTL_MS),
-                *c = client(url, LONG_TTL_MS);
-    pawl_lock *lock = take(a, "n", 0), *second, *third;
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *holder = open_client(url, LONG_TTL_MS);
+    pawl_client *contender = open_client_via(proxy, LONG_TTL_MS);
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_lock *lock = must_acquire(holder, "n", 0);
+    pawl_lock *second;
+    pawl_lock *third;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire_async(b, "n", NULL, NULL, &second, &error), PAWL_OK);
-    assert_int_equal(pawl_acquire_async(c, "n", NULL, NULL, &third, &error), PAWL_OK);
-    assert_true(poll_until(two_wait, NULL, 30000));
+
+    assert_int_equal(pawl_acquire_async(contender, "n", NULL, NULL, &second, &error), PAWL_OK);
+    assert_int_equal(pawl_acquire_async(client, "n", NULL, NULL, &third, &error), PAWL_OK);
+    wait_for_keys(3);
+
     write_and_compact();
-    proxy_cut(p, true); /* the stream is cut, and opened anew behind a compaction */
+    proxy_cut(proxy, true); /* Force the watch stream to reconnect after a compaction. */
     write_and_compact();
-    proxy_cut(p, false);
+    proxy_cut(proxy, false);
     write_and_compact();
     pawl_release(lock, 20000, NULL);
-    for (int i = 0; i < 2; i++) { /* whoever came first */
-        struct pollfd both[] = {{.fd = pawl_event_fd(b), .events = POLLIN},
-                                {.fd = pawl_event_fd(c), .events = POLLIN}};
+    for (int i = 0; i < 2; i++) { /* Either waiter may have queued first. */
+        struct pollfd both[] = {{.fd = pawl_event_fd(contender), .events = POLLIN},
+                                {.fd = pawl_event_fd(client), .events = POLLIN}};
         assert_int_equal(poll(both, 2, 20000), 1);
-        granted(both[0].revents ? b : c);
+        wait_for_grant(both[0].revents ? contender : client, 20000);
         pawl_release(both[0].revents ? second : third, 5000, NULL);
     }
-    pawl_close(a);
-    pawl_close(b);
-    pawl_close(c);
-    proxy_stop(p);
+
+    pawl_close(holder);
+    pawl_close(contender);
+    pawl_close(client);
+    proxy_stop(proxy);
 }
 
-static void test_a_watch_of_ones_own_key_survives_compaction(void **state) {
+static void test_holder_watch_survives_compaction(void **state) {
     (void)state;
-    pawl_client *c = client(url, TTL_MS);
-    pawl_lock *lock = take(c, "n", 0);
-    write_and_compact(); /* before it is watched: from a revision that is no more */
+    pawl_client *client = open_client(url, TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 0);
+
+    write_and_compact(); /* Compact the revision at which the watch will start. */
     assert_true(stays_held(lock, TTL_MS / 3 + 500));
     etcdctl("del --prefix /locks/n/");
     assert_true(lost_within(lock, 20000));
+
     pawl_release(lock, 20000, NULL);
-    pawl_close(c);
+    pawl_close(client);
 }
 
-static int small(void **state) {
+static int start_with_small_quota(void **state) {
     (void)state;
     server_start_etcd(&members[0],
                       (const char *const[]){"--heartbeat-interval=50", "--election-timeout=500",
@@ -199,44 +201,45 @@ static int small(void **state) {
     return 0;
 }
 
-static void test_a_full_store_takes_no_lock_and_keeps_what_is_held(void **state) {
+static void test_full_store_refuses_new_locks_but_keeps_held_ones(void **state) {
     (void)state;
-    char at[64];
-    struct proxy *p = proxy_start(members[0].port);
-    snprintf(at, sizeof at, "etcd://127.0.0.1:%d/locks/", proxy_port(p));
-    pawl_client *c = client(at, TTL_MS), *d = client(url, TTL_MS);
-    pawl_lock *lock = take(c, "held", 0);
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client_via(proxy, TTL_MS);
+    pawl_client *other_client = open_client(url, TTL_MS);
+    pawl_lock *lock = must_acquire(client, "held", 0);
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(try_it(d, "warm", &error), PAWL_OK);
+
+    assert_int_equal(try_and_release(other_client, "warm", &error), PAWL_OK);
     shell("head -c 1000000 /dev/zero | tr '\\0' x >'%s/big'; i=0; while ETCDCTL_API=3 etcdctl "
-          "--endpoints=127.0.0.1:%d "
-          "put k$i "
-          "<'%s/big' >/dev/null 2>&1 && [ $i -lt 40 ]; do i=$((i+1)); done",
+          "--endpoints=127.0.0.1:%d put k$i <'%s/big' >/dev/null 2>&1 && [ $i -lt 40 ]; do "
+          "i=$((i+1)); done",
           members[0].dir, members[0].port, members[0].dir);
     assert_non_null(strstr(etcdctl("alarm list"), "NOSPACE"));
-    assert_int_equal(try_it(d, "n", &error), PAWL_EUNREACHABLE);
+    assert_int_equal(try_and_release(other_client, "n", &error), PAWL_EUNREACHABLE);
     if (!strstr(error.message, "database space exceeded") || !strstr(error.message, "alarm disarm"))
         fail_msg("%s", error.message);
-    proxy_cut(p, false); /* also on a new connection */
+
+    proxy_cut(proxy, false); /* Renewal must also work on a new connection. */
     assert_true(stays_held(lock, TTL_MS + 500));
     if (pawl_release(lock, 20000, &error)) fail_msg("%s", error.message);
-    pawl_close(c);
-    pawl_close(d);
-    proxy_stop(p);
+
+    pawl_close(client);
+    pawl_close(other_client);
+    proxy_stop(proxy);
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test_setup_teardown(test_tokens_rise_over_an_emptied_cluster, one, teardown),
-        cmocka_unit_test_setup_teardown(test_restored_under_the_same_cluster_token, one, teardown),
-        cmocka_unit_test_setup_teardown(test_restored_under_a_new_cluster_token, one, teardown),
-        cmocka_unit_test_setup_teardown(test_advance_applies_to_a_queued_waiter, one, teardown),
-        cmocka_unit_test_setup_teardown(test_two_clusters_in_one_url, one, teardown),
-        cmocka_unit_test_setup_teardown(test_compaction_disturbs_no_waiter, one, teardown),
-        cmocka_unit_test_setup_teardown(test_a_watch_of_ones_own_key_survives_compaction, one,
-                                        teardown),
-        cmocka_unit_test_setup_teardown(test_a_full_store_takes_no_lock_and_keeps_what_is_held,
-                                        small, teardown),
+        WITH_ONE_MEMBER(test_tokens_increase_after_data_loss),
+        WITH_ONE_MEMBER(test_restore_with_same_cluster_id_is_safe),
+        WITH_ONE_MEMBER(test_restore_with_new_cluster_id_is_safe),
+        WITH_ONE_MEMBER(test_advance_applies_to_a_queued_waiter),
+        WITH_ONE_MEMBER(test_url_with_two_clusters_is_refused),
+        WITH_ONE_MEMBER(test_waiters_survive_compaction),
+        WITH_ONE_MEMBER(test_holder_watch_survives_compaction),
+        cmocka_unit_test_setup_teardown(test_full_store_refuses_new_locks_but_keeps_held_ones,
+                                        start_with_small_quota, stop_members),
     };
+
     return RUN("etcd: restore", tests);
 }
