@@ -166,7 +166,7 @@ static struct backend *shared_backend(void) {
 static void fuzz_notifier(struct backend *backend) {
     int woken = 0;
     pawl_error error = PAWL_ERROR_INIT;
-    struct notifier *notifier = calloc(1, sizeof *http);
+    struct notifier *notifier = calloc(1, sizeof *notifier);
 
     MUST(notifier);
     notifier->epoll = -1;
@@ -267,7 +267,7 @@ static void fuzz_operation(struct backend_conn *conn, uint8_t operation) {
         result = ops->list(conn, NULL, check_record, NULL, deadline, &error);
         break;
     default:
-        result = ops->auth_tokens(conn, operation == ADVANCE_TOKENS, 5, deadline, &tokens, &error);
+        result = ops->tokens(conn, operation == ADVANCE_TOKENS, 5, deadline, &tokens, &error);
     }
 
     if (result == OP_FAILED || result == OP_INDETERMINATE) MUST(error.code && error.message[0]);
