@@ -120,7 +120,7 @@ setup() {
     run --separate-stderr -121 pawl guard put "$url" held --token 7 <<<two
     [ "$(pawl guard get "$url" held)" = one ]
     run --separate-stderr -125 pawl guard put "$PAWL_TEST_ETCD?while=lock/a" held --token 7 <<<two
-    [[ $stderr == *"while is KEY@REVISION"* ]]
+    [[ $stderr == *"must be KEY@REVISION"* ]]
 }
 
 @test "postgresql: run --seal fences a protected table, and reset --lock repairs a row" {
