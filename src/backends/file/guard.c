@@ -112,7 +112,7 @@ static void encode(const char *resource, char ret[NAME_LONGEST + 1]) {
     url_escape(whole, sizeof whole, resource + (*resource == '.'), length - (*resource == '.'),
                "._-");
     if (strlen(whole) <= NAME_LONGEST) {
-        snprintf(ret, NAME_LONGEST + 1, "%s", whole);
+        strcpy(ret, whole);
         return;
     }
     unsigned char digest[32];
