@@ -1,8 +1,9 @@
-/* admin.c: see admin.h. Pawl's own are the slots whose byte is locked (lockfile.h). The rest of
- * what the kernel's table of locks shows for a file came by flock(2): there only the pid is known,
- * and without /proc nothing. */
+/* pawl's own holders and waiters are read from the lock file (see lockfile.h). Any other entry
+ * in /proc/locks belongs to a foreign process, which called flock(2) directly. Only its pid is
+ * known. */
 #include "backends/file/admin.h"
 #include "backends/file/path.h"
+#include "backends/file/proc_locks.h"
 #include "os/clock.h"
 #include <dirent.h>
 #include <errno.h>
@@ -11,114 +12,43 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/sysmacros.h>
 #include <unistd.h>
 
-/* One flock(2) in /proc/locks. */
-struct kernel_lock {
-    bool waits, shared;
-    int64_t pid;
-    dev_t dev;
-    ino_t ino;
-};
-struct kernel_locks {
-    struct kernel_lock *all;
-    size_t n;
-    dev_t dev; /* of the directory, as that table names it */
-};
-struct found {
-    struct slot *all;
-    size_t n;
+struct slot_list {
+    struct slot *items;
+    size_t count;
 };
 
-static int by_file(const void *a, const void *b) {
-    const struct kernel_lock *x = a, *y = b;
-    if (x->ino != y->ino) return x->ino < y->ino ? -1 : 1;
-    if (x->dev != y->dev) return x->dev < y->dev ? -1 : 1;
-    if (x->pid != y->pid) return x->pid < y->pid ? -1 : 1;
-    return (x->waits - y->waits) * 2 + (x->shared - y->shared);
+static void append_slot(struct slot_list *slots, const struct slot *slot) {
+    struct slot *grown = realloc(slots->items, (slots->count + 1) * sizeof *grown);
+    if (!grown) return;
+    slots->items = grown;
+    slots->items[slots->count++] = *slot;
 }
 
-/* The kernel writes its table a page at a time and goes on by position, so while others lock, a
- * line may come again. */
-static void sort_once_each(struct kernel_locks *locks) {
-    size_t n = 0;
-    if (locks->n) qsort(locks->all, locks->n, sizeof *locks->all, by_file);
-    for (size_t i = 0; i < locks->n; i++)
-        if (n == 0 || by_file(&locks->all[n - 1], &locks->all[i]) != 0)
-            locks->all[n++] = locks->all[i];
-    locks->n = n;
-}
-
-/* The first lock of that file, or where it would stand. */
-static size_t first_of(const struct kernel_locks *locks, ino_t ino) {
-    size_t from = 0, to = locks->n;
-    while (from < to) {
-        size_t middle = from + (to - from) / 2;
-        if (locks->all[middle].ino < ino)
-            from = middle + 1;
-        else
-            to = middle;
-    }
-    return from;
-}
-
-static void read_kernel_locks(struct kernel_locks *ret) {
-    FILE *file = fopen("/proc/locks", "re");
-    char line[256];
-    size_t room = 0;
-    if (!file) return;
-    setvbuf(file, NULL, _IOFBF, 65536); /* each read walks all locks from the first */
-    while (fgets(line, sizeof line, file)) {
-        unsigned major, minor;
-        uint64_t ino;
-        char mode[16];
-        struct kernel_lock lock = {.waits = strstr(line, "->") != NULL};
-        const char *at = strstr(line, "FLOCK");
-        if (!at || sscanf(at, "FLOCK %*s %15s %" SCNd64 " %x:%x:%" SCNu64, mode, &lock.pid, &major,
-                          &minor, &ino) != 5)
-            continue;
-        lock.shared = strcmp(mode, "READ") == 0;
-        lock.dev = makedev(major, minor);
-        lock.ino = ino;
-        if (ret->n == room) {
-            struct kernel_lock *more = realloc(ret->all, (room = 2 * room + 64) * sizeof *more);
-            if (!more) break;
-            ret->all = more;
-        }
-        ret->all[ret->n++] = lock;
-    }
-    fclose(file);
-    sort_once_each(ret);
-}
-
-static void add(struct found *found, const struct slot *slot) {
-    struct slot *more = realloc(found->all, (found->n + 1) * sizeof *more);
-    if (!more) return;
-    found->all = more;
-    found->all[found->n++] = *slot;
-}
-
-static bool waits(const struct slot *slot) {
-    return slot->kind == 'w' || slot->kind == 'r';
-}
-
-static int in_order(const void *a, const void *b) {
-    const struct slot *x = a, *y = b;
-    if (waits(x) != waits(y)) return waits(x) ? 1 : -1;
-    return x->order < y->order ? -1 : x->order > y->order;
+/* Sorts holders first, then waiters by arrival. */
+static int compare_slots(const void *a, const void *b) {
+    const struct slot *left = a;
+    const struct slot *right = b;
+    if (slot_is_waiter(left) != slot_is_waiter(right)) return slot_is_waiter(left) ? 1 : -1;
+    return (left->arrival > right->arrival) - (left->arrival < right->arrival);
 }
 
 static void describe_pid(int64_t pid, char ret[HOLDER_INFO_SIZE]) {
-    char path[64], command[32] = "", host[65] = "";
+    char path[64];
+    char command[32] = "";
+    char host[65] = "";
+
     *ret = 0;
     if (pid <= 0) return;
+
     snprintf(path, sizeof path, "/proc/%" PRId64 "/comm", pid);
     FILE *file = fopen(path, "re");
     if (file) {
         if (fgets(command, sizeof command, file)) command[strcspn(command, "\n")] = 0;
         fclose(file);
     }
+
     gethostname(host, sizeof host - 1);
     int n = snprintf(ret, HOLDER_INFO_SIZE, "host=%s&pid=%" PRId64, host, pid);
     if (*command && n > 0 && n < HOLDER_INFO_SIZE - 128) {
@@ -127,184 +57,197 @@ static void describe_pid(int64_t pid, char ret[HOLDER_INFO_SIZE]) {
     }
 }
 
-static bool has_pid(const struct found *found, bool waiting, int64_t pid) {
+static bool has_pid(const struct slot_list *slots, bool waiting, int64_t pid) {
     char key[32];
     snprintf(key, sizeof key, "pid=%" PRId64 "&", pid);
-    for (size_t i = 0; i < found->n; i++)
-        if (waits(found->all + i) == waiting && strstr(found->all[i].holder_info, key)) return true;
+    for (size_t i = 0; i < slots->count; i++)
+        if (slot_is_waiter(slots->items + i) == waiting && strstr(slots->items[i].holder_info, key))
+            return true;
     return false;
 }
 
-/* The holder who keeps his place in the queue, or NULL. */
-static const struct slot *first_of_queue(const struct found *found) {
-    for (size_t i = 0; i < found->n; i++)
-        if (found->all[i].kind == 'x' && found->all[i].order) return found->all + i;
+/* Returns the exclusive holder if it waited for the lock and so still has a queue byte, or NULL. */
+static const struct slot *find_queued_holder(const struct slot_list *slots) {
+    for (size_t i = 0; i < slots->count; i++)
+        if (slots->items[i].kind == SLOT_EXCLUSIVE_HOLDER && slots->items[i].arrival)
+            return slots->items + i;
     return NULL;
 }
 
-/* Drops what a holder wrote as a waiter. */
-static void drop_former(struct found *found) {
-    const struct slot *holder = first_of_queue(found);
-    int64_t order = holder ? holder->order : 0;
+/* Removes the record that the current holder wrote while it was waiting. */
+static void remove_holder_from_waiters(struct slot_list *slots) {
+    const struct slot *holder = find_queued_holder(slots);
+    int64_t arrival = holder ? holder->arrival : 0;
     size_t n = 0;
-    for (size_t i = 0; i < found->n; i++)
-        if (!order || !waits(found->all + i) || found->all[i].order != order)
-            found->all[n++] = found->all[i];
-    found->n = n;
+    for (size_t i = 0; i < slots->count; i++)
+        if (!arrival || !slot_is_waiter(slots->items + i) || slots->items[i].arrival != arrival)
+            slots->items[n++] = slots->items[i];
+    slots->count = n;
 }
 
-/* Adds what came without pawl: as many as the kernel counts beyond ours. Ours stand once in the
- * table for each holder, and of all our waiters only the one that is in flock does: the first,
- * unless it waits for the holder's place. */
-static void add_foreign(const struct kernel_locks *locks, const struct stat *st,
-                        struct found *found) {
-    size_t spare[2] = {0, 0};
-    for (size_t i = 0; i < found->n; i++)
-        spare[waits(found->all + i)]++;
-    if (spare[1] > 1) spare[1] = 1;
-    if (first_of_queue(found)) spare[1] = 0;
-    struct found ours = {.all = found->all, .n = found->n}, others = {NULL, 0};
-    for (size_t i = first_of(locks, st->st_ino); i < locks->n && locks->all[i].ino == st->st_ino;
-         i++) {
-        const struct kernel_lock *lock = locks->all + i;
-        if (lock->dev != locks->dev) continue;
-        if (has_pid(&ours, lock->waits, lock->pid) && spare[lock->waits] > 0) {
-            spare[lock->waits]--;
+/* Adds the entries of /proc/locks that no record accounts for. Each pawl holder has one entry.
+ * Only the first pawl waiter has one, and not while it is blocked on the holder's queue byte. */
+static void add_foreign(const struct proc_locks *locks, const struct stat *status,
+                        struct slot_list *slots) {
+    enum { HOLDERS, WAITERS };
+    size_t unmatched[] = {[HOLDERS] = 0, [WAITERS] = 0};
+    for (size_t i = 0; i < slots->count; i++)
+        unmatched[slot_is_waiter(slots->items + i)]++;
+    if (unmatched[WAITERS] > 1) unmatched[WAITERS] = 1;
+    if (find_queued_holder(slots)) unmatched[WAITERS] = 0;
+    struct slot_list recorded = {.items = slots->items, .count = slots->count};
+    struct slot_list foreign = {NULL, 0};
+
+    for (size_t i = proc_locks_find(locks, status->st_ino);
+         i < locks->count && locks->items[i].ino == status->st_ino; i++) {
+        const struct proc_lock *lock = locks->items + i;
+        if (has_pid(&recorded, lock->waiting, lock->pid) && unmatched[lock->waiting] > 0) {
+            unmatched[lock->waiting]--;
             continue;
         }
-        /* a waiter granted in this moment */
-        if (!lock->waits && has_pid(&ours, true, lock->pid)) continue;
-        struct slot slot = {.kind = lock->waits ? (lock->shared ? 'r' : 'w')
-                                                : (lock->shared ? 's' : 'x'),
-                            .order = INT64_MAX};
+        /* Skip a waiter that has just acquired the lock and has not updated its record yet. */
+        if (!lock->waiting && has_pid(&recorded, true, lock->pid)) continue;
+        struct slot slot = {.kind = slot_kind(lock->waiting, lock->shared), .arrival = INT64_MAX};
         describe_pid(lock->pid, slot.holder_info);
-        add(&others, &slot);
+        append_slot(&foreign, &slot);
     }
-    /* a holder whose record names another process than the one that locked: one of the others is it
-     */
-    for (size_t i = 0; i < others.n; i++) {
-        bool waiting = waits(others.all + i);
-        if (spare[waiting] > 0)
-            spare[waiting]--;
+
+    /* A record may contain a different pid from the one that called flock. Each unmatched record
+     * therefore accounts for one remaining entry. */
+    for (size_t i = 0; i < foreign.count; i++) {
+        bool waiting = slot_is_waiter(foreign.items + i);
+        if (unmatched[waiting] > 0)
+            unmatched[waiting]--;
         else
-            add(found, others.all + i);
+            append_slot(slots, foreign.items + i);
     }
-    free(others.all);
+    free(foreign.items);
 }
 
-/* false: the caller has seen enough. */
-static bool show(const char *name, struct found *found, lock_record_fn *each, void *data) {
-    int place = 0;
-    if (found->n) qsort(found->all, found->n, sizeof *found->all, in_order);
-    for (size_t i = 0; i < found->n; i++) {
-        const struct slot *slot = found->all + i;
+/* Passes the records to the callback in order. Returns false if the callback stops the listing. */
+static bool report_slots(const char *name, struct slot_list *slots, lock_record_fn *callback,
+                         void *data) {
+    int position = 0;
+    if (slots->count) qsort(slots->items, slots->count, sizeof *slots->items, compare_slots);
+    for (size_t i = 0; i < slots->count; i++) {
+        const struct slot *slot = slots->items + i;
         struct lock_record record = {.name = name,
                                      .holder_info = slot->holder_info,
                                      .token = slot->token,
                                      .since_ms = slot->since_ms,
                                      .remaining_ms = -1,
-                                     .shared = slot->kind == 's' || slot->kind == 'r',
-                                     .position = waits(slot) ? ++place : 0};
-        if (!each(&record, data)) return false;
+                                     .shared = slot->kind == SLOT_SHARED_HOLDER ||
+                                               slot->kind == SLOT_SHARED_WAITER,
+                                     .position = slot_is_waiter(slot) ? ++position : 0};
+        if (!callback(&record, data)) return false;
     }
     return true;
 }
 
 /* Adds the live holders and waiters that are recorded in a lock file. */
-static void add_recorded(int fd, int64_t size, struct found *found) {
+static void add_recorded(int fd, int64_t size, struct slot_list *slots) {
     struct slot slot;
     for (int i = 0; i < lockfile_slots(size); i++)
-        if (lockfile_read(fd, i, &slot) && lockfile_living(fd, &slot)) add(found, &slot);
-    drop_former(found);
+        if (lockfile_read(fd, i, &slot) && lockfile_living(fd, &slot)) append_slot(slots, &slot);
+    remove_holder_from_waiters(slots);
 }
 
-/* name NULL: to be found out from the file. */
-static bool look(struct file_directory *place, const char *file, const char *name,
-                 const struct kernel_locks *locks, lock_record_fn *each, void *data) {
-    struct stat st;
-    struct found found = {NULL, 0};
-    char own_name[NAME_MAX_LOCK + 1] = "";
-    bool go_on = true;
-    int fd = openat(place->fd, file, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
-    /* Who may not read it can still be told what the kernel knows. */
+/* Lists one lock file. If `name` is NULL, it is derived from the file. Returns false to stop. */
+static bool list_file(struct file_directory *dir, const char *file, const char *name,
+                      const struct proc_locks *locks, lock_record_fn *callback, void *data) {
+    struct stat status;
+    struct slot_list slots = {NULL, 0};
+    char decoded_name[NAME_MAX_LOCK + 1] = "";
+    bool keep_going = true;
+    int fd = openat(dir->fd, file, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC);
+
+    /* Without read permission, /proc/locks still shows the holders. */
     if (fd < 0 && (errno == EACCES || errno == EPERM) &&
-        fstatat(place->fd, file, &st, AT_SYMLINK_NOFOLLOW) == 0 && S_ISREG(st.st_mode)) {
-        if (!name && name_decode(file, own_name)) name = own_name;
-        add_foreign(locks, &st, &found);
-        if (name) go_on = show(name, &found, each, data);
+        fstatat(dir->fd, file, &status, AT_SYMLINK_NOFOLLOW) == 0 && S_ISREG(status.st_mode)) {
+        if (!name && name_decode(file, decoded_name)) name = decoded_name;
+        add_foreign(locks, &status, &slots);
+        if (name) keep_going = report_slots(name, &slots, callback, data);
     }
-    if (fd >= 0 && fstat(fd, &st) == 0 && S_ISREG(st.st_mode)) {
-        bool headed = lockfile_headed(fd) > 0; /* else only the kernel knows who locks it */
-        if (!name && headed && name_is_short(file) && lockfile_name(fd, own_name)) name = own_name;
-        if (!name && name_decode(file, own_name)) name = own_name;
-        if (headed) add_recorded(fd, st.st_size, &found);
-        add_foreign(locks, &st, &found);
-        if (name) go_on = show(name, &found, each, data);
+
+    if (fd >= 0 && fstat(fd, &status) == 0 && S_ISREG(status.st_mode)) {
+        bool has_header = lockfile_headed(fd) > 0;
+        if (!name && has_header && name_is_short(file) && lockfile_name(fd, decoded_name))
+            name = decoded_name;
+        if (!name && name_decode(file, decoded_name)) name = decoded_name;
+        if (has_header) add_recorded(fd, status.st_size, &slots);
+        add_foreign(locks, &status, &slots);
+        if (name) keep_going = report_slots(name, &slots, callback, data);
     }
+
     if (fd >= 0) close(fd);
-    free(found.all);
-    return go_on;
+    free(slots.items);
+    return keep_going;
 }
 
-static enum op_result look_at_all(struct file_directory *place, const struct kernel_locks *locks,
-                                  lock_record_fn *each, void *data, struct deadline deadline,
-                                  pawl_error *error) {
-    int fd = openat(place->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    DIR *dir = fd < 0 ? NULL : fdopendir(fd);
-    if (!dir) {
-        directory_errno(place, NULL, "list the directory", error);
+static enum op_result list_directory(struct file_directory *dir, const struct proc_locks *locks,
+                                     lock_record_fn *callback, void *data, struct deadline deadline,
+                                     pawl_error *error) {
+    int fd = openat(dir->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    DIR *listing = fd < 0 ? NULL : fdopendir(fd);
+    if (!listing) {
+        directory_errno(dir, NULL, "list the directory", error);
         if (fd >= 0) close(fd);
         return OP_FAILED;
     }
+
     enum op_result result = OP_OK;
-    for (struct dirent *entry; (entry = readdir(dir));) {
+    for (struct dirent *entry; (entry = readdir(listing));) {
         if (*entry->d_name == '.') continue;
         if (clock_now_ns() >= deadline.at_ns) {
-            error_set(error, PAWL_EUNREACHABLE, place->dir,
-                      "%s: not all of its files could be looked at in the time given", place->dir);
+            error_set(error, PAWL_EUNREACHABLE, dir->path, "cannot list all locks in %s: timed out",
+                      dir->path);
             result = OP_FAILED;
             break;
         }
-        if (!look(place, entry->d_name, NULL, locks, each, data)) break;
+        if (!list_file(dir, entry->d_name, NULL, locks, callback, data)) break;
     }
-    closedir(dir);
+
+    closedir(listing);
     return result;
 }
 
-enum op_result records_of(struct file_directory *place, const char *name, lock_record_fn *each,
-                          void *data, struct deadline deadline, pawl_error *error) {
+enum op_result file_list_locks(struct file_directory *dir, const char *name,
+                               lock_record_fn *callback, void *data, struct deadline deadline,
+                               pawl_error *error) {
     char file[NAME_FILE_SIZE];
     if (name && !name_encode(name, strlen(name), file)) {
-        error_set(error, PAWL_EINVALID, NULL, "the name of a lock has 1 to %d bytes and no NUL",
-                  NAME_MAX_LOCK);
+        error_set(error, PAWL_EINVALID, NULL,
+                  "a lock name must have 1 to %d bytes and contain no NUL", NAME_MAX_LOCK);
         return OP_FAILED;
     }
-    if (directory_refresh(place, error)) return OP_FAILED;
-    if (name && lockfile_check_name(place, name, error)) return OP_FAILED;
-    struct kernel_locks locks = {.dev = directory_kernel_dev(place->fd)};
+
+    if (directory_refresh(dir, error)) return OP_FAILED;
+    if (name && lockfile_check_name(dir, name, error)) return OP_FAILED;
+
+    struct proc_locks locks = {.dev = directory_kernel_dev(dir->fd)};
     enum op_result result = OP_OK;
-    read_kernel_locks(&locks);
+    proc_locks_read(&locks);
     if (name)
-        look(place, file, name, &locks, each, data);
+        list_file(dir, file, name, &locks, callback, data);
     else
-        result = look_at_all(place, &locks, each, data, deadline, error);
-    free(locks.all);
+        result = list_directory(dir, &locks, callback, data, deadline, error);
+    free(locks.items);
     return result;
 }
 
-static void add_from_companion(const struct file_directory *place, const char *path,
-                               struct found *found) {
+static void add_from_companion(const struct file_directory *dir, const char *path,
+                               struct slot_list *slots) {
     char file[NAME_FILE_SIZE];
     struct stat status;
-    int fd = name_encode(path, strlen(path), file) ? directory_openat(place, file, 0) : -1;
+    int fd = name_encode(path, strlen(path), file) ? directory_openat(dir, file, 0) : -1;
     if (fd < 0) return;
 
-    if (fstat(fd, &status) == 0) add_recorded(fd, status.st_size, found);
+    if (fstat(fd, &status) == 0) add_recorded(fd, status.st_size, slots);
     close(fd);
 }
 
-enum op_result records_of_path(struct file_directory *place, const char *name, lock_record_fn *each,
-                               void *data, pawl_error *error) {
+enum op_result file_list_path_lock(struct file_directory *dir, const char *name,
+                                   lock_record_fn *callback, void *data, pawl_error *error) {
     char resolved[PATH_MAX];
     struct stat status;
     if (path_resolve(name, resolved, error)) return OP_FAILED;
@@ -316,16 +259,17 @@ enum op_result records_of_path(struct file_directory *place, const char *name, l
         if (fd >= 0) close(fd);
         return OP_FAILED;
     }
-    struct kernel_locks locks = {.dev = directory_kernel_dev(fd)};
+
+    struct proc_locks locks = {.dev = directory_kernel_dev(fd)};
     close(fd);
 
-    struct found found = {0};
-    read_kernel_locks(&locks);
-    if (place) add_from_companion(place, resolved, &found);
-    add_foreign(&locks, &status, &found);
-    show(name, &found, each, data);
+    struct slot_list slots = {0};
+    proc_locks_read(&locks);
+    if (dir) add_from_companion(dir, resolved, &slots);
+    add_foreign(&locks, &status, &slots);
+    report_slots(name, &slots, callback, data);
 
-    free(found.all);
-    free(locks.all);
+    free(slots.items);
+    free(locks.items);
     return OP_OK;
 }

@@ -1,14 +1,16 @@
-/* admin.h: who holds and who waits, read without disturbing any lock. */
+/* Lists holders and waiters without acquiring any lock. */
 #ifndef PAWL_BACKENDS_FILE_ADMIN_H
 #define PAWL_BACKENDS_FILE_ADMIN_H
 #include "backend.h"
 #include "backends/file/directory.h"
 
-/* Holders, then waiters in order, of one lock or of all (NULL), those included that came by
- * flock(2) without pawl. */
-enum op_result records_of(struct file_directory *place, const char *name, lock_record_fn *each,
-                          void *data, struct deadline deadline, pawl_error *error);
-/* The same for a path lock. Does not create the file. `place` may be NULL. */
-enum op_result records_of_path(struct file_directory *place, const char *name, lock_record_fn *each,
-                               void *data, pawl_error *error);
+/* Reports the holders and then the waiters, in order, of one lock or of all locks (`name` is
+ * NULL). Includes processes that call flock(2) without pawl. */
+enum op_result file_list_locks(struct file_directory *dir, const char *name,
+                               lock_record_fn *callback, void *data, struct deadline deadline,
+                               pawl_error *error);
+
+/* Like file_list_locks, for a path lock. Does not create the file. `dir` may be NULL. */
+enum op_result file_list_path_lock(struct file_directory *dir, const char *name,
+                                   lock_record_fn *callback, void *data, pawl_error *error);
 #endif

@@ -1,20 +1,23 @@
-/* digits.h: text of fixed shape by hand, because snprintf would cost a tenth of an uncontended
- * lock. Each appends at *at and moves it on. */
+/* Fixed-width formatting. snprintf would add a tenth to the cost of an uncontended lock. Each
+ * function writes at *cursor and advances it. */
 #ifndef PAWL_BACKENDS_FILE_DIGITS_H
 #define PAWL_BACKENDS_FILE_DIGITS_H
 #include <stdint.h>
 #include <string.h>
 
-static inline void put_text(char **at, const char *text, size_t length) {
-    memcpy(*at, text, length);
-    *at += length;
+enum { TOKEN_DIGITS = 16 };
+
+static inline void put_text(char **cursor, const char *text, size_t length) {
+    memcpy(*cursor, text, length);
+    *cursor += length;
 }
 
-/* The literal, then n in so many digits. */
-static inline void put_number(char **at, const char *literal, int digits, uint64_t n) {
-    put_text(at, literal, strlen(literal));
+/* Writes `prefix`, then `n` padded with zeros to `digits` digits. */
+static inline void put_number(char **cursor, const char *prefix, int digits, uint64_t n) {
+    put_text(cursor, prefix, strlen(prefix));
     for (int i = digits - 1; i >= 0; i--, n /= 10)
-        (*at)[i] = (char)('0' + n % 10);
-    *at += digits;
+        (*cursor)[i] = (char)('0' + n % 10);
+    *cursor += digits;
 }
+
 #endif

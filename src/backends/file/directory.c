@@ -1,7 +1,5 @@
-/* directory.c: see directory.h. The one thing to know: network and FUSE mounts are refused by their
- * type, which is read from the kernel's mount table before the path is touched, because touching a
- * dead one hangs beyond the reach of SIGKILL.
- */
+/* Network and FUSE mounts are detected in the mount table before the path is accessed. Accessing
+ * an unresponsive mount can hang a process so that even SIGKILL does not end it. */
 #include "backends/file/directory.h"
 #include "backends/file/token.h"
 #include <dirent.h>
@@ -18,37 +16,38 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
-enum { LARGEST_FILE = 256 * 1024 }; /* more than lockfile.c ever writes */
+enum { MAX_FILE_SIZE = 256 * 1024 }; /* more than lockfile.c ever writes */
 
 int directory_default(char *ret, size_t size, pawl_error *error) {
     if (geteuid() == 0) {
         snprintf(ret, size, "/var/lib/pawl");
         return PAWL_OK;
     }
+
     char buffer[4096];
-    struct passwd entry, *found = NULL;
-    int number = getpwuid_r(geteuid(), &entry, buffer, sizeof buffer, &found);
-    if (number || !found || found->pw_dir[0] != '/')
+    struct passwd entry;
+    struct passwd *found = NULL;
+    int errnum = getpwuid_r(geteuid(), &entry, buffer, sizeof buffer, &found);
+    if (errnum || !found || found->pw_dir[0] != '/')
         return error_set(error, PAWL_EDENIED, NULL,
-                         "file: is a directory in the home of user %d, but passwd has no home for "
-                         "that user; name a "
-                         "directory: file:DIR",
+                         "cannot find the default lock directory: user %d has no home directory in "
+                         "passwd; specify one with file:DIR",
                          (int)geteuid());
     if ((size_t)snprintf(ret, size, "%s/.local/state/pawl", found->pw_dir) >= size)
         return error_set(error, PAWL_EINVALID, NULL, "the home directory in passwd is too long");
     return PAWL_OK;
 }
 
-/* --- mounts --- */
+/* --- Mounts --- */
 
-static const char *const bad_types[] = {
+static const char *const unsupported_types[] = {
     "nfs", "nfs4", "cifs",   "smb3", "smbfs", "fuse", "fuseblk", "9p",       "virtiofs", "ceph",
     "afs", "coda", "lustre", "gfs2", "ocfs2", "gpfs", "beegfs",  "orangefs", "ncpfs"};
 
 static const struct {
     unsigned long magic;
     const char *type;
-} bad_magic[] = {
+} unsupported_magic[] = {
     {NFS_SUPER_MAGIC, "nfs"},     {SMB_SUPER_MAGIC, "smbfs"}, {0xFF534D42, "cifs"},
     {0xFE534D42, "smb3"},         {0x65735546, "fuse"},       {V9FS_MAGIC, "9p"},
     {0x00C36400, "ceph"},         {AFS_SUPER_MAGIC, "afs"},   {0x6B414653, "afs"},
@@ -60,39 +59,39 @@ static const struct {
 /* mountinfo writes space, tab, newline and backslash as \ooo. */
 static void unescape(char *text) {
     char *to = text;
-    for (const char *p = text; *p; p++)
-        if (p[0] == '\\' && p[1] && p[2] && p[3]) {
-            *to++ = (char)((p[1] - '0') * 64 + (p[2] - '0') * 8 + (p[3] - '0'));
-            p += 3;
+    for (const char *from = text; *from; from++)
+        if (from[0] == '\\' && from[1] && from[2] && from[3]) {
+            *to++ = (char)((from[1] - '0') * 64 + (from[2] - '0') * 8 + (from[3] - '0'));
+            from += 3;
         } else
-            *to++ = *p;
+            *to++ = *from;
     *to = 0;
 }
 
-static bool is_under(const char *dir, const char *mount) {
+static bool is_under(const char *path, const char *mount) {
     size_t n = strlen(mount);
     if (strcmp(mount, "/") == 0) return true;
-    return strncmp(dir, mount, n) == 0 && (dir[n] == '/' || dir[n] == 0);
+    return strncmp(path, mount, n) == 0 && (path[n] == '/' || path[n] == 0);
 }
 
-const char *directory_bad_mount(const char *mountinfo, const char *dir, char *ret_mount,
-                                size_t size) {
+const char *directory_find_unsupported_mount(const char *mountinfo, const char *path,
+                                             char *ret_mount, size_t size) {
     const char *found = NULL;
     size_t longest = 0;
     for (const char *line = mountinfo; *line;) {
-        const char *end = strchrnul(line, '\n'),
-                   *dash = memmem(line, (size_t)(end - line), " - ", 3);
+        const char *end = strchrnul(line, '\n');
+        const char *dash = memmem(line, (size_t)(end - line), " - ", 3);
         char mount[PATH_MAX], type[64];
         if (dash && sscanf(line, "%*d %*d %*s %*s %4095s", mount) == 1 &&
             sscanf(dash + 3, "%63s", type) == 1) {
             unescape(mount);
-            if (is_under(dir, mount) && strlen(mount) >= longest) {
+            if (is_under(path, mount) && strlen(mount) >= longest) {
                 longest = strlen(mount);
                 found = NULL;
-                char *dot = strchr(type, '.'); /* fuse.sshfs */
+                char *dot = strchr(type, '.'); /* ignore a subtype, as in fuse.sshfs */
                 if (dot) *dot = 0;
-                for (size_t i = 0; i < sizeof bad_types / sizeof *bad_types; i++)
-                    if (strcmp(type, bad_types[i]) == 0) found = bad_types[i];
+                for (size_t i = 0; i < sizeof unsupported_types / sizeof *unsupported_types; i++)
+                    if (strcmp(type, unsupported_types[i]) == 0) found = unsupported_types[i];
                 if (found) snprintf(ret_mount, size, "%s", mount);
             }
         }
@@ -101,21 +100,25 @@ const char *directory_bad_mount(const char *mountinfo, const char *dir, char *re
     return found;
 }
 
-/* The whole file, or NULL. */
-static char *slurp(const char *path) {
+/* Returns the contents of a file as a string that the caller frees, or NULL on failure. */
+static char *read_text_file(const char *path) {
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0) return NULL;
-    size_t used = 0, room = 16384;
-    char *text = malloc(room);
+
+    size_t used = 0;
+    size_t capacity = 16384;
+    char *text = malloc(capacity);
+
     for (ssize_t n = 1; text && n > 0; used += (size_t)n) {
-        if (room - used < 4096) {
-            char *more = realloc(text, room *= 2);
-            if (!more) break;
-            text = more;
+        if (capacity - used < 4096) {
+            char *grown = realloc(text, capacity *= 2);
+            if (!grown) break;
+            text = grown;
         }
-        n = read(fd, text + used, room - used - 1);
+        n = read(fd, text + used, capacity - used - 1);
         if (n <= 0) break;
     }
+
     close(fd);
     if (text) text[used] = 0;
     return text;
@@ -123,52 +126,57 @@ static char *slurp(const char *path) {
 
 dev_t directory_kernel_dev(int fd) {
     char path[64];
-    unsigned mount = 0, id, major, minor;
+    unsigned mount_id = 0, id, major, minor;
     dev_t found = 0;
+
     snprintf(path, sizeof path, "/proc/self/fdinfo/%d", fd);
-    char *info = slurp(path), *table = slurp("/proc/self/mountinfo");
-    const char *at = info ? strstr(info, "mnt_id:") : NULL;
-    if (table && at && sscanf(at, "mnt_id: %u", &mount) == 1)
-        for (const char *line = table; line && *line && !found;
-             line = (line = strchr(line, '\n')) ? line + 1 : NULL)
-            if (sscanf(line, "%u %*u %u:%u", &id, &major, &minor) == 3 && id == mount)
-                found = makedev(major, minor);
+    char *info = read_text_file(path);
+    char *table = read_text_file("/proc/self/mountinfo");
+    const char *id_field = info ? strstr(info, "mnt_id:") : NULL;
+    bool has_id = id_field && sscanf(id_field, "mnt_id: %u", &mount_id) == 1;
+
+    for (char *rest = table; has_id && rest && !found;) {
+        const char *line = strsep(&rest, "\n");
+        if (sscanf(line, "%u %*u %u:%u", &id, &major, &minor) == 3 && id == mount_id)
+            found = makedev(major, minor);
+    }
+
     free(info);
     free(table);
     return found;
 }
 
-static int refuse_mount(const char *dir, const char *type, const char *mount, pawl_error *error) {
-    return error_set(error, PAWL_EUNSAFE, dir,
-                     "%s is on a %s mount%s%s, where flock may hang, or not exclude other "
-                     "machines; name a directory on a "
-                     "local file system, or use a service (redis://, postgresql://, etcd://)",
-                     dir, type, *mount ? " at " : "", mount);
+static int refuse_mount(const char *path, const char *type, const char *mount, pawl_error *error) {
+    return error_set(
+        error, PAWL_EUNSAFE, path,
+        "cannot use %s: it is on a %s mount%s%s, where flock may hang or fail to exclude other "
+        "machines; use a local file system or a lock server (redis://, postgresql://, etcd://)",
+        path, type, *mount ? " at " : "", mount);
 }
 
-int directory_check_mount(const char *dir, pawl_error *error) {
+int directory_check_mount(const char *path, pawl_error *error) {
     char mount[PATH_MAX] = "";
-    char *table = slurp("/proc/self/mountinfo");
-    if (!table) return PAWL_OK; /* no /proc: the magic number decides, after opening */
-    const char *type = directory_bad_mount(table, dir, mount, sizeof mount);
+    char *table = read_text_file("/proc/self/mountinfo");
+    /* Without /proc, directory_check_filesystem detects the type after the path is opened. */
+    if (!table) return PAWL_OK;
+    const char *type = directory_find_unsupported_mount(table, path, mount, sizeof mount);
     free(table);
-    return type ? refuse_mount(dir, type, mount, error) : PAWL_OK;
+    return type ? refuse_mount(path, type, mount, error) : PAWL_OK;
 }
 
 int directory_check_filesystem(int fd, const char *path, pawl_error *error) {
     struct statfs fs;
     if (fstatfs(fd, &fs) != 0) return directory_errno(NULL, path, "inspect", error);
 
-    for (size_t i = 0; i < sizeof bad_magic / sizeof *bad_magic; i++)
-        if ((unsigned long)fs.f_type == bad_magic[i].magic)
-            return refuse_mount(path, bad_magic[i].type, "", error);
+    for (size_t i = 0; i < sizeof unsupported_magic / sizeof *unsupported_magic; i++)
+        if ((unsigned long)fs.f_type == unsupported_magic[i].magic)
+            return refuse_mount(path, unsupported_magic[i].type, "", error);
     return PAWL_OK;
 }
 
-/* --- opening --- */
+/* --- Opening the directory --- */
 
-/* "cannot ATTEMPTED DIR/FILE: why", with advice where there is any. */
-int directory_errno(const struct file_directory *place, const char *file, const char *attempted,
+int directory_errno(const struct file_directory *dir, const char *file, const char *action,
                     pawl_error *error) {
     const char *advice = "";
     int code = PAWL_EUNREACHABLE;
@@ -176,8 +184,8 @@ int directory_errno(const struct file_directory *place, const char *file, const 
     case EACCES:
     case EPERM:
         code = PAWL_EDENIED;
-        if (place && !fs_is_group(&place->status))
-            advice = "; users share locks in a directory of their group with mode 2770";
+        if (dir && !fs_is_group(&dir->status))
+            advice = "; to share locks between users, use a group directory with mode 2770";
         break;
     case EROFS:
     case ENOSPC:
@@ -201,256 +209,276 @@ int directory_errno(const struct file_directory *place, const char *file, const 
     default:
         break;
     }
-    char path[PATH_MAX], why[128];
-    if (!place)
+
+    char path[PATH_MAX], reason[128];
+    if (!dir)
         snprintf(path, sizeof path, "%s", file);
     else
-        snprintf(path, sizeof path, "%s%s%s", place->dir, file ? "/" : "", file ? file : "");
-    return error_set(error, code, path, "cannot %s %s: %s%s", attempted, path,
-                     strerror_r(errno, why, sizeof why), advice);
+        snprintf(path, sizeof path, "%s%s%s", dir->path, file ? "/" : "", file ? file : "");
+    return error_set(error, code, path, "cannot %s %s: %s%s", action, path,
+                     strerror_r(errno, reason, sizeof reason), advice);
 }
 
-static int make_parents(const char *dir, pawl_error *error) {
-    char path[PATH_MAX];
-    if ((size_t)snprintf(path, sizeof path, "%s", dir) >= sizeof path)
+static int create_with_parents(const char *path, pawl_error *error) {
+    char prefix[PATH_MAX];
+    if ((size_t)snprintf(prefix, sizeof prefix, "%s", path) >= sizeof prefix)
         return error_set(error, PAWL_EINVALID, NULL, "the path of the lock directory is too long");
-    for (char *slash = strchr(path + 1, '/');; slash = strchr(slash + 1, '/')) {
+
+    for (char *slash = strchr(prefix + 1, '/');; slash = strchr(slash + 1, '/')) {
         if (slash) *slash = 0;
-        if (mkdir(path, 0700) != 0 && errno != EEXIST)
-            return error_errno(error, errno == ENOMEM ? PAWL_EINTERNAL : PAWL_EDENIED, dir,
-                               "cannot make %s for the locks of file: (name another directory: "
-                               "file:DIR): mkdir %s",
-                               dir, path);
+        if (mkdir(prefix, 0700) != 0 && errno != EEXIST)
+            return error_errno(
+                error, errno == ENOMEM ? PAWL_EINTERNAL : PAWL_EDENIED, path,
+                "cannot create the default lock directory %s (file:DIR selects another): mkdir %s",
+                path, prefix);
         if (!slash) return PAWL_OK;
         *slash = '/';
     }
 }
 
-static int open_dir(struct file_directory *place, int *ret_fd, struct stat *ret_st,
-                    pawl_error *error) {
-    int code = fs_check_symlink(place->dir, error);
+static int open_and_check(struct file_directory *dir, int *ret_fd, struct stat *ret_status,
+                          pawl_error *error) {
+    int code = fs_check_symlink(dir->path, error);
     if (code) return code;
 
-    int fd = directory_above_two(open(place->dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC));
+    int fd = fd_move_above_stdio(open(dir->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC));
     if (fd < 0) {
         if (errno == ENOENT)
-            return error_set(error, PAWL_EDENIED, place->dir,
-                             "the directory %s does not exist; make it first", place->dir);
-        return directory_errno(place, NULL, "open the directory", error);
+            return error_set(error, PAWL_EDENIED, dir->path,
+                             "the directory %s does not exist; create it first", dir->path);
+        return directory_errno(dir, NULL, "open the directory", error);
     }
 
-    code = directory_check_filesystem(fd, place->dir, error);
-    if (code == PAWL_OK && fstat(fd, ret_st) != 0)
-        code = directory_errno(place, NULL, "inspect", error);
-    if (code == PAWL_OK) code = fs_check_directory(place->dir, ret_st, error);
+    code = directory_check_filesystem(fd, dir->path, error);
+    if (code == PAWL_OK && fstat(fd, ret_status) != 0)
+        code = directory_errno(dir, NULL, "inspect", error);
+    if (code == PAWL_OK) code = fs_check_directory(dir->path, ret_status, error);
     if (code) {
         close(fd);
         return code;
     }
+
     *ret_fd = fd;
     return PAWL_OK;
 }
 
-static bool is_own_file(const struct file_directory *place, const char *name) {
+static bool is_own_file(const struct file_directory *dir, const char *name) {
     struct stat file;
-    return fstatat(place->fd, name, &file, AT_SYMLINK_NOFOLLOW) == 0 && S_ISREG(file.st_mode) &&
+    return fstatat(dir->fd, name, &file, AT_SYMLINK_NOFOLLOW) == 0 && S_ISREG(file.st_mode) &&
            file.st_uid == geteuid() && file.st_nlink == 1;
 }
 
 /* Users of a public directory cannot trust a common counter, so each user has one. The clock orders
  * their tokens. If another user has occupied the usual name, the counter gets a random suffix. */
-static void choose_user_counter(struct file_directory *place) {
-    char *name = place->counter_file;
-    size_t size = sizeof place->counter_file;
+static void choose_user_counter(struct file_directory *dir) {
+    char *name = dir->counter_file;
+    size_t size = sizeof dir->counter_file;
     size_t length = (size_t)snprintf(name, size, COUNTER_FILE ".%u", geteuid());
     struct stat existing;
-    if (fstatat(place->fd, name, &existing, AT_SYMLINK_NOFOLLOW) != 0) return;
-    if (is_own_file(place, name)) return;
+    if (fstatat(dir->fd, name, &existing, AT_SYMLINK_NOFOLLOW) != 0) return;
+    if (is_own_file(dir, name)) return;
 
     fs_append_random(name, size);
-    DIR *listing = opendir(place->dir);
+    DIR *listing = opendir(dir->path);
     if (!listing) return;
 
     for (const struct dirent *entry; (entry = readdir(listing));) {
         const char *found = entry->d_name;
         bool matches = strlen(found) == strlen(name) && strncmp(found, name, length + 1) == 0;
-        if (matches && is_own_file(place, found)) memcpy(name, found, strlen(name));
+        if (matches && is_own_file(dir, found)) memcpy(name, found, strlen(name));
     }
     closedir(listing);
 }
 
-static void adopt(struct file_directory *place, int fd, const struct stat *st) {
-    if (place->fd >= 0) close(place->fd);
-    if (place->counter.fd >= 0) close(place->counter.fd);
-    place->counter.fd = -1;
-    place->fd = fd;
-    place->status = *st;
-    if (fs_is_public(st))
-        choose_user_counter(place);
+static void set_descriptor(struct file_directory *dir, int fd, const struct stat *status) {
+    if (dir->fd >= 0) close(dir->fd);
+    if (dir->counter.fd >= 0) close(dir->counter.fd);
+    dir->counter.fd = -1;
+    dir->fd = fd;
+    dir->status = *status;
+    if (fs_is_public(status))
+        choose_user_counter(dir);
     else
-        strcpy(place->counter_file, COUNTER_FILE);
+        strcpy(dir->counter_file, COUNTER_FILE);
 }
 
 /* A write beyond the limit would raise SIGXFSZ, which ends the program. */
-static int check_limit(const char *dir, pawl_error *error) {
+static int check_file_size_limit(const char *path, pawl_error *error) {
     struct rlimit limit;
     if (getrlimit(RLIMIT_FSIZE, &limit) != 0 || limit.rlim_cur == RLIM_INFINITY ||
-        limit.rlim_cur >= LARGEST_FILE)
+        limit.rlim_cur >= MAX_FILE_SIZE)
         return PAWL_OK;
-    return error_set(error, PAWL_EDENIED, dir,
-                     "the limit of file sizes (ulimit -f) is %llu bytes, a lock file may need %d",
-                     (unsigned long long)limit.rlim_cur, LARGEST_FILE);
+    return error_set(error, PAWL_EDENIED, path,
+                     "cannot use lock files: the file size limit (ulimit -f) is %llu bytes; raise "
+                     "it to at least %d",
+                     (unsigned long long)limit.rlim_cur, MAX_FILE_SIZE);
 }
 
-static int fill(struct file_directory *place, bool make, pawl_error *error) {
-    struct stat st;
-    int fd, code = directory_check_mount(place->dir, error);
-    if (code == PAWL_OK) code = check_limit(place->dir, error);
-    if (code == PAWL_OK && make) code = make_parents(place->dir, error);
-    if (code == PAWL_OK) code = open_dir(place, &fd, &st, error);
+static int initialize(struct file_directory *dir, bool create, pawl_error *error) {
+    struct stat status;
+    int fd;
+    int code = directory_check_mount(dir->path, error);
+    if (code == PAWL_OK) code = check_file_size_limit(dir->path, error);
+    if (code == PAWL_OK && create) code = create_with_parents(dir->path, error);
+    if (code == PAWL_OK) code = open_and_check(dir, &fd, &status, error);
     if (code) return code;
-    adopt(place, fd, &st);
-    if (make && st.st_uid != geteuid())
-        return error_set(error, PAWL_EUNSAFE, place->dir, "%s belongs to user %d, not to us (%d)",
-                         place->dir, (int)st.st_uid, (int)geteuid());
-    char *boot = slurp("/proc/sys/kernel/random/boot_id");
-    if (!boot || strlen(boot) < 36) {
-        free(boot);
-        return error_set(error, PAWL_EUNSAFE, "/proc/sys/kernel/random/boot_id",
-                         "cannot read the boot id of this kernel from "
-                         "/proc/sys/kernel/random/boot_id; is /proc mounted?");
+
+    set_descriptor(dir, fd, &status);
+    if (create && status.st_uid != geteuid())
+        return error_set(error, PAWL_EUNSAFE, dir->path,
+                         "cannot use %s: it belongs to user %d, but pawl runs as user %d",
+                         dir->path, (int)status.st_uid, (int)geteuid());
+
+    char *boot_id = read_text_file("/proc/sys/kernel/random/boot_id");
+    if (!boot_id || strlen(boot_id) < BOOT_ID_LENGTH) {
+        free(boot_id);
+        return error_set(
+            error, PAWL_EUNSAFE, "/proc/sys/kernel/random/boot_id",
+            "cannot read /proc/sys/kernel/random/boot_id; check that /proc is mounted");
     }
-    memcpy(place->boot, boot, 36);
-    free(boot);
+
+    memcpy(dir->boot_id, boot_id, BOOT_ID_LENGTH);
+    free(boot_id);
     return PAWL_OK;
 }
 
-int directory_open(const char *dir, bool make, struct file_directory **ret, pawl_error *error) {
-    if (strlen(dir) >= PATH_MAX - NAME_FILE_SIZE - 1)
+int directory_open(const char *path, bool create, struct file_directory **ret, pawl_error *error) {
+    if (strlen(path) >= PATH_MAX - NAME_FILE_SIZE - 1)
         return error_set(error, PAWL_EINVALID, NULL, "the path of the lock directory is too long");
-    struct file_directory *place = calloc(1, sizeof *place);
-    if (!place || !(place->dir = strdup(dir))) {
-        free(place);
+
+    struct file_directory *dir = calloc(1, sizeof *dir);
+    if (!dir || !(dir->path = strdup(path))) {
+        free(dir);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
-    place->references = 1;
-    place->fd = place->counter.fd = -1;
-    int code = fill(place, make, error);
+
+    dir->references = 1;
+    dir->fd = dir->counter.fd = -1;
+    int code = initialize(dir, create, error);
     if (code) {
-        directory_close(place);
+        directory_close(dir);
         return code;
     }
-    *ret = place;
+
+    *ret = dir;
     return PAWL_OK;
 }
 
-void directory_close(struct file_directory *place) {
-    if (place->fd >= 0) close(place->fd);
-    if (place->counter.fd >= 0) close(place->counter.fd);
-    directory_unref(place);
+void directory_close(struct file_directory *dir) {
+    if (dir->fd >= 0) close(dir->fd);
+    if (dir->counter.fd >= 0) close(dir->counter.fd);
+    directory_unref(dir);
 }
 
-struct file_directory *directory_ref(struct file_directory *place) {
-    place->references++;
-    return place;
+struct file_directory *directory_ref(struct file_directory *dir) {
+    dir->references++;
+    return dir;
 }
 
-void directory_unref(struct file_directory *place) {
-    if (--place->references > 0) return;
-    free(place->dir);
-    free(place);
+void directory_unref(struct file_directory *dir) {
+    if (--dir->references > 0) return;
+    free(dir->path);
+    free(dir);
 }
 
-int directory_refresh(struct file_directory *place, pawl_error *error) {
-    struct stat st;
-    if (stat(place->dir, &st) == 0 && st.st_dev == place->status.st_dev &&
-        st.st_ino == place->status.st_ino)
+int directory_refresh(struct file_directory *dir, pawl_error *error) {
+    struct stat status;
+    if (stat(dir->path, &status) == 0 && status.st_dev == dir->status.st_dev &&
+        status.st_ino == dir->status.st_ino)
         return PAWL_OK;
-    int fd, code = open_dir(place, &fd, &st, error);
+
+    int fd;
+    int code = open_and_check(dir, &fd, &status, error);
     if (code) return code;
-    adopt(place, fd, &st);
+
+    set_descriptor(dir, fd, &status);
     return PAWL_OK;
 }
 
-/* --- files --- */
+/* --- Files in the directory --- */
 
-int directory_above_two(int fd) {
-    if (fd < 0 || fd > 2) return fd;
-    int higher = fcntl(fd, F_DUPFD_CLOEXEC, 3), number = errno;
+int fd_move_above_stdio(int fd) {
+    if (fd < 0 || fd > STDERR_FILENO) return fd;
+    int higher = fcntl(fd, F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
+    int errnum = errno;
     close(fd);
-    errno = number;
+    errno = errnum;
     return higher;
 }
 
-int directory_openat(const struct file_directory *place, const char *file, int flags) {
-    return directory_above_two(openat(
-        place->fd, file, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC | flags, 0600));
+int directory_openat(const struct file_directory *dir, const char *file, int flags) {
+    return fd_move_above_stdio(openat(
+        dir->fd, file, O_RDWR | O_NOFOLLOW | O_NONBLOCK | O_NOCTTY | O_CLOEXEC | flags, 0600));
 }
 
-int directory_unopened(const struct file_directory *place, const char *file, const char *what,
-                       pawl_error *error) {
-    const char *why = errno == ELOOP                      ? "is a symbolic link"
-                      : errno == EISDIR                   ? "is a directory"
-                      : errno == ENXIO || errno == ENODEV ? "is not a regular file"
-                      : errno == ETXTBSY                  ? "is a running program"
-                                                          : NULL;
-    if (why)
-        return error_set(error, PAWL_EUNSAFE, file, "the %s %s/%s %s; refused", what, place->dir,
-                         file, why);
-    char attempted[64];
-    snprintf(attempted, sizeof attempted, "open the %s", what);
-    return directory_errno(place, file, attempted, error);
+int directory_open_error(const struct file_directory *dir, const char *file, const char *what,
+                         pawl_error *error) {
+    const char *reason = NULL;
+    if (errno == ELOOP) reason = "is a symbolic link";
+    if (errno == EISDIR) reason = "is a directory";
+    if (errno == ENXIO || errno == ENODEV) reason = "is not a regular file";
+    if (errno == ETXTBSY) reason = "is a running program";
+    if (reason)
+        return error_set(error, PAWL_EUNSAFE, file, "cannot use the %s %s/%s: it %s", what,
+                         dir->path, file, reason);
+
+    char action[64];
+    snprintf(action, sizeof action, "open the %s", what);
+    return directory_errno(dir, file, action, error);
 }
 
-bool directory_inode(int fd, const char *path, dev_t *ret_dev, ino_t *ret_ino, int64_t *ret_size) {
-    struct statx st;
-    if (statx(fd, path, AT_SYMLINK_NOFOLLOW, STATX_INO | STATX_SIZE, &st) != 0) return false;
-    *ret_dev = makedev(st.stx_dev_major, st.stx_dev_minor);
-    *ret_ino = st.stx_ino;
-    *ret_size = (int64_t)st.stx_size;
+bool directory_stat_inode(int fd, const char *path, dev_t *ret_dev, ino_t *ret_ino,
+                          int64_t *ret_size) {
+    struct statx status;
+    if (statx(fd, path, AT_SYMLINK_NOFOLLOW, STATX_INO | STATX_SIZE, &status) != 0) return false;
+    *ret_dev = makedev(status.stx_dev_major, status.stx_dev_minor);
+    *ret_ino = status.stx_ino;
+    *ret_size = (int64_t)status.stx_size;
     return true;
 }
 
-bool directory_linked(int fd, int64_t *ret_size) {
-    struct statx st;
-    if (statx(fd, "", AT_EMPTY_PATH, STATX_NLINK | STATX_SIZE, &st) != 0) return false;
-    *ret_size = (int64_t)st.stx_size;
-    return st.stx_nlink > 0;
+bool fd_is_linked(int fd, int64_t *ret_size) {
+    struct statx status;
+    if (statx(fd, "", AT_EMPTY_PATH, STATX_NLINK | STATX_SIZE, &status) != 0) return false;
+    *ret_size = (int64_t)status.stx_size;
+    return status.stx_nlink > 0;
 }
 
-int directory_trusts(const struct file_directory *place, const char *file, const char *what,
-                     const struct stat *st, pawl_error *error) {
+int directory_check_file(const struct file_directory *dir, const char *file, const char *what,
+                         const struct stat *status, pawl_error *error) {
     /* These files are written in place, so a hard link is unsafe in any directory. */
-    if (S_ISREG(st->st_mode) && st->st_nlink > 1)
-        return error_set(error, PAWL_EUNSAFE, file, "the %s %s/%s has more than one link; refused",
-                         what, place->dir, file);
-    return fs_check_file(what, place->dir, file, &place->status, st, error);
+    if (S_ISREG(status->st_mode) && status->st_nlink > 1)
+        return error_set(error, PAWL_EUNSAFE, file,
+                         "cannot use the %s %s/%s: it has more than one link", what, dir->path,
+                         file);
+    return fs_check_file(what, dir->path, file, &dir->status, status, error);
 }
 
-static int fill_new(const struct file_directory *place, int fd, const void *content, size_t size,
-                    bool sync) {
-    /* fchmod, because the umask may have taken away what the group needs */
-    if (fchmod(fd, fs_is_group(&place->status) ? 0660 : 0600) != 0) return -1;
+static int write_new_file(const struct file_directory *dir, int fd, const void *content,
+                          size_t size, bool sync) {
+    /* Set the mode explicitly, because the umask may have removed the group's permissions. */
+    if (fchmod(fd, fs_is_group(&dir->status) ? 0660 : 0600) != 0) return -1;
     ssize_t n = pwrite(fd, content, size, 0);
     if (n >= 0 && (size_t)n < size) errno = ENOSPC;
     if (n < 0 || (size_t)n < size) return -1;
     return sync ? fsync(fd) : 0;
 }
 
-int directory_create(struct file_directory *place, const char *file, const void *content,
-                     size_t size, bool sync, pawl_error *error) {
-    char draft[32] = ".pawl.new";
-    fs_append_random(draft, sizeof draft);
-    int fd = directory_openat(place, draft, O_CREAT | O_EXCL);
-    if (fd < 0) return directory_errno(place, file, "create", error);
-    int made = fill_new(place, fd, content, size, sync);
-    if (made == 0) made = renameat2(place->fd, draft, place->fd, file, RENAME_NOREPLACE);
+int directory_create_file(struct file_directory *dir, const char *file, const void *content,
+                          size_t size, bool sync, pawl_error *error) {
+    char temporary[32] = ".pawl.new";
+    fs_append_random(temporary, sizeof temporary);
+    int fd = directory_openat(dir, temporary, O_CREAT | O_EXCL);
+    if (fd < 0) return directory_errno(dir, file, "create", error);
+
+    int result = write_new_file(dir, fd, content, size, sync);
+    if (result == 0) result = renameat2(dir->fd, temporary, dir->fd, file, RENAME_NOREPLACE);
     int code = PAWL_OK;
-    if (made != 0) {
-        if (errno != EEXIST) code = directory_errno(place, file, "create", error);
-        unlinkat(place->fd, draft, 0);
-    } else if (sync && fsync(place->fd) != 0)
-        code = directory_errno(place, file, "sync the directory of", error);
+    if (result != 0) {
+        if (errno != EEXIST) code = directory_errno(dir, file, "create", error);
+        unlinkat(dir->fd, temporary, 0);
+    } else if (sync && fsync(dir->fd) != 0)
+        code = directory_errno(dir, file, "sync the directory of", error);
     close(fd);
     return code;
 }

@@ -1,5 +1,4 @@
-/* doctor.c: is this directory good for locks? Network and FUSE mounts never come so far:
- * directory.c refuses them. */
+/* Network and FUSE file systems need no check here, because directory_open refuses them. */
 #include "backends/file/doctor.h"
 #include "pawl.h"
 #include <dirent.h>
@@ -11,136 +10,149 @@
 #include <sys/vfs.h>
 #include <unistd.h>
 
-enum { MANY_FILES = 50000, FEW_BYTES = 1 << 20, FEW_INODES = 100 };
+enum { MAX_FILES = 50000, MIN_FREE_BYTES = 1 << 20, MIN_FREE_INODES = 100 };
 
-struct looking {
-    const struct file_directory *place;
-    struct stat st;
-    doctor_report_fn *find;
+struct doctor_context {
+    const struct file_directory *dir;
+    struct stat status;
+    doctor_report_fn *report;
     void *data;
 };
 
-static void tell(const struct looking *l, const char *id, int level, const char *subject,
-                 const char *seen, const char *why, const char *fix) {
-    bool fine = level == PAWL_CHECK_OK;
-    struct doctor_finding f = {id, level, subject, seen, fine ? "" : why, fine ? "" : fix};
-    l->find(&f, l->data);
+static void report_finding(const struct doctor_context *context, const char *id, int level,
+                           const char *subject, const char *observed, const char *reason,
+                           const char *fix) {
+    bool ok = level == PAWL_CHECK_OK;
+    struct doctor_finding finding = {id, level, subject, observed, ok ? "" : reason, ok ? "" : fix};
+    context->report(&finding, context->data);
 }
 
-static void file_system(const struct looking *l) {
+static void check_file_system(const struct doctor_context *context) {
     static const struct {
         unsigned long magic;
         const char *name;
         int level;
-        const char *why, *fix;
-    } rows[] = {
+        const char *reason;
+        const char *fix;
+    } types[] = {
         {TMPFS_MAGIC, "tmpfs", PAWL_CHECK_WARNING,
-         "after a reboot the tokens go on from the clock alone",
-         "a directory on a disk, as /var/lib/pawl"},
+         "a reboot erases the token counter, so token order then depends on the clock",
+         "use a directory on disk, such as /var/lib/pawl"},
         {RAMFS_MAGIC, "ramfs", PAWL_CHECK_WARNING,
-         "after a reboot the tokens go on from the clock alone",
-         "a directory on a disk, as /var/lib/pawl"},
+         "a reboot erases the token counter, so token order then depends on the clock",
+         "use a directory on disk, such as /var/lib/pawl"},
         {OVERLAYFS_SUPER_MAGIC, "overlay", PAWL_CHECK_WARNING,
-         "the layer of a container: nobody outside of it meets in these locks, and they go with it",
-         "a volume or a bind mount that all who want the lock see"},
+         "locks in a container's layer are invisible outside it and are deleted with it",
+         "use a volume or bind mount that all clients share"},
         {EXT4_SUPER_MAGIC, "ext4", PAWL_CHECK_OK, "", ""},
         {XFS_SUPER_MAGIC, "xfs", PAWL_CHECK_OK, "", ""},
         {BTRFS_SUPER_MAGIC, "btrfs", PAWL_CHECK_OK, "", ""},
     };
     struct statfs fs;
-    char seen[64];
-    if (fstatfs(l->place->fd, &fs) != 0) return;
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++)
-        if ((unsigned long)fs.f_type == rows[i].magic) {
-            tell(l, "F01", rows[i].level, "file system", rows[i].name, rows[i].why, rows[i].fix);
+    char observed[64];
+    if (fstatfs(context->dir->fd, &fs) != 0) return;
+
+    for (size_t i = 0; i < sizeof types / sizeof *types; i++)
+        if ((unsigned long)fs.f_type == types[i].magic) {
+            report_finding(context, "F01", types[i].level, "file system", types[i].name,
+                           types[i].reason, types[i].fix);
             return;
         }
-    snprintf(seen, sizeof seen, "a local file system (type %lx)", (unsigned long)fs.f_type);
-    tell(l, "F01", PAWL_CHECK_OK, "file system", seen, "", "");
+    snprintf(observed, sizeof observed, "a local file system (type %lx)", (unsigned long)fs.f_type);
+    report_finding(context, "F01", PAWL_CHECK_OK, "file system", observed, "", "");
 }
 
-static void permissions(const struct looking *l) {
-    mode_t mode = l->st.st_mode & 07777;
-    char seen[64];
-    snprintf(seen, sizeof seen, "mode %04o, user %d, group %d", (unsigned)mode, (int)l->st.st_uid,
-             (int)l->st.st_gid);
-    if (mode & S_IWOTH) /* sticky: without that it is refused */
-        tell(l, "F02", PAWL_CHECK_WARNING, "permissions", seen,
-             "every user may make lock files, and each is private to the one who made it: all "
-             "others are refused that "
-             "lock",
-             "a directory of your own, or of a group with mode 2770");
+static void check_permissions(const struct doctor_context *context) {
+    mode_t mode = context->status.st_mode & 07777;
+    char observed[64];
+    snprintf(observed, sizeof observed, "mode %04o, user %d, group %d", (unsigned)mode,
+             (int)context->status.st_uid, (int)context->status.st_gid);
+
+    /* A world-writable directory without the sticky bit has already been refused. */
+    if (mode & S_IWOTH)
+        report_finding(
+            context, "F02", PAWL_CHECK_WARNING, "permissions", observed,
+            "any user can create a lock file first, and other users then cannot use that lock",
+            "use a private directory, or a group directory with mode 2770");
     else if ((mode & S_IWGRP) && !(mode & S_ISGID))
-        tell(l, "F02", PAWL_CHECK_WARNING, "permissions", seen,
-             "the group may make lock files, but each is private to the one who made it: the "
-             "others are denied",
-             "chmod g+s on the directory");
-    else if (!(mode & S_IWGRP) && l->st.st_uid != geteuid())
-        tell(l, "F02", PAWL_CHECK_WARNING, "permissions", seen,
-             "the directory belongs to another user, who can take locks away",
-             "a directory of your own, or of a group with mode 2770");
+        report_finding(
+            context, "F02", PAWL_CHECK_WARNING, "permissions", observed,
+            "new lock files are private to their creator, so other group members cannot use them",
+            "run chmod g+s on the directory");
+    else if (!(mode & S_IWGRP) && context->status.st_uid != geteuid())
+        report_finding(context, "F02", PAWL_CHECK_WARNING, "permissions", observed,
+                       "the directory belongs to another user, who can remove lock files",
+                       "use a private directory, or a group directory with mode 2770");
     else
-        tell(l, "F02", PAWL_CHECK_OK, "permissions", seen, "", "");
+        report_finding(context, "F02", PAWL_CHECK_OK, "permissions", observed, "", "");
 }
 
-static void room(const struct looking *l) {
+static void check_free_space(const struct doctor_context *context) {
     struct statvfs vfs;
-    char seen[96];
-    if (fstatvfs(l->place->fd, &vfs) != 0) return;
+    char observed[96];
+    if (fstatvfs(context->dir->fd, &vfs) != 0) return;
+
     unsigned long long bytes = (unsigned long long)vfs.f_bavail * vfs.f_frsize;
-    bool few = bytes < FEW_BYTES, full = vfs.f_files && vfs.f_favail < FEW_INODES;
-    snprintf(seen, sizeof seen, "%llu MiB and %llu files are free", bytes >> 20,
+    bool low_space = bytes < MIN_FREE_BYTES;
+    bool low_inodes = vfs.f_files && vfs.f_favail < MIN_FREE_INODES;
+
+    snprintf(observed, sizeof observed, "%llu MiB and %llu inodes are free", bytes >> 20,
              (unsigned long long)vfs.f_favail);
-    tell(l, "F03", few || full ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK, "room", seen,
-         "a new lock needs a file, and a token a write", "make room");
+    report_finding(context, "F03", low_space || low_inodes ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK,
+                   "free space", observed,
+                   "pawl needs disk space to create lock files and update the token counter",
+                   "free some space on this file system");
 }
 
-static void whereabouts(const struct looking *l) {
+static void check_location(const struct doctor_context *context) {
     static const char *const temporary[] = {"/tmp", "/var/tmp", "/dev/shm"};
-    const char *dir = l->place->dir;
+    const char *path = context->dir->path;
     for (size_t i = 0; i < sizeof temporary / sizeof *temporary; i++) {
         size_t n = strlen(temporary[i]);
-        if (strncmp(dir, temporary[i], n) != 0 || (dir[n] && dir[n] != '/')) continue;
-        tell(l, "F04", PAWL_CHECK_WARNING, "place", dir,
-             "a service with PrivateTmp= sees another one, and cleaners remove old files, with "
-             "them the locks",
-             "file: without a directory, or one below /var/lib");
+        if (strncmp(path, temporary[i], n) != 0 || (path[n] && path[n] != '/')) continue;
+        report_finding(context, "F04", PAWL_CHECK_WARNING, "location", path,
+                       "services with PrivateTmp= see a different directory, and cleanup jobs may "
+                       "delete lock files",
+                       "use the default directory (file:) or one under /var/lib");
         return;
     }
-    tell(l, "F04", PAWL_CHECK_OK, "place", dir, "", "");
+    report_finding(context, "F04", PAWL_CHECK_OK, "location", path, "", "");
 }
 
-static void many_files(const struct looking *l) {
-    int fd = openat(l->place->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+static void check_file_count(const struct doctor_context *context) {
+    int fd = openat(context->dir->fd, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *listing = fd < 0 ? NULL : fdopendir(fd);
-    char seen[64];
+    char observed[64];
     int n = 0;
     if (!listing) {
         if (fd >= 0) close(fd);
-        tell(l, "F05", PAWL_CHECK_SKIPPED, "lock files", "the directory cannot be listed", "", "");
+        report_finding(context, "F05", PAWL_CHECK_SKIPPED, "lock files",
+                       "the directory cannot be listed", "", "");
         return;
     }
+
     while (readdir(listing))
         n++;
     closedir(listing);
-    snprintf(seen, sizeof seen, "%d files", n);
-    tell(l, "F05", n > MANY_FILES ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, "lock files", seen,
-         "a file is kept for each name that was ever locked: pawl ls gets slow",
-         "fewer names, or another directory for each kind");
+    snprintf(observed, sizeof observed, "%d files", n);
+    report_finding(context, "F05", n > MAX_FILES ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, "lock files",
+                   observed, "every lock name leaves a file, and many files slow down pawl ls",
+                   "use fewer lock names, or spread them over several directories");
 }
 
-enum op_result doctor_of(struct file_directory *place, doctor_report_fn *find, void *data,
-                         pawl_error *error) {
-    struct looking l = {.place = place, .find = find, .data = data};
-    if (directory_refresh(place, error)) return OP_FAILED;
-    if (fstat(place->fd, &l.st) != 0) {
-        directory_errno(place, NULL, "look at the directory", error);
+enum op_result file_check_directory(struct file_directory *dir, doctor_report_fn *report,
+                                    void *data, pawl_error *error) {
+    struct doctor_context context = {.dir = dir, .report = report, .data = data};
+    if (directory_refresh(dir, error)) return OP_FAILED;
+    if (fstat(dir->fd, &context.status) != 0) {
+        directory_errno(dir, NULL, "inspect the directory", error);
         return OP_FAILED;
     }
-    file_system(&l);
-    permissions(&l);
-    room(&l);
-    whereabouts(&l);
-    many_files(&l);
+
+    check_file_system(&context);
+    check_permissions(&context);
+    check_free_space(&context);
+    check_location(&context);
+    check_file_count(&context);
     return OP_OK;
 }

@@ -1,4 +1,3 @@
-/* lockfile.c: see lockfile.h. */
 #include "backends/file/lockfile.h"
 #include "backends/file/digits.h"
 #include "backends/file/token.h"
@@ -17,20 +16,30 @@
 #include <unistd.h>
 
 #define MAGIC "pawl lock 1\n"
-enum { MAGIC_SIZE = sizeof MAGIC - 1, HEAD_SIZE = 2048, TAIL = 2032, SLOT_SIZE = 512, SLOTS = 257 };
-/* Byte locks: the queue from 2^61, two bytes a nanosecond (with a gap between neighbours, so that
- * the kernel need not merge and split them), the signs of life of holders from 2^62. */
-#define QUEUE (INT64_C(1) << 61)
-#define QUEUE_END (INT64_C(1) << 62)
-#define PLACE(arrival) (QUEUE + (arrival))
-#define LIVES QUEUE_END
+enum {
+    MAGIC_SIZE = sizeof MAGIC - 1,
+    HEADER_SIZE = 2048,
+    TAIL_OFFSET = 2032,
+    SLOT_SIZE = 512,
+    MAX_SLOTS = 257,
+    MAX_SLOT_PROBES = 8,
+    TIME_DIGITS = 13,
+    ARRIVAL_DIGITS = 19,
+};
 
-static int byte_lock(int fd, int command, short type, int64_t at, int64_t length) {
-    struct flock lock = {.l_type = type, .l_whence = SEEK_SET, .l_start = at, .l_len = length};
+/* The offsets of the byte locks. The queue starts at 2^61 and has one byte per nanosecond. Each
+ * holder also locks the byte at 2^62 + token, which marks its record as valid. */
+#define QUEUE_START (INT64_C(1) << 61)
+#define QUEUE_END (INT64_C(1) << 62)
+#define QUEUE_BYTE(arrival) (QUEUE_START + (arrival))
+#define HOLDERS_START QUEUE_END
+
+static int byte_lock(int fd, int command, short type, int64_t offset, int64_t length) {
+    struct flock lock = {.l_type = type, .l_whence = SEEK_SET, .l_start = offset, .l_len = length};
     return fcntl(fd, command, &lock);
 }
 
-/* --- the file --- */
+/* --- Opening and validation --- */
 
 int lockfile_headed(int fd) {
     char magic[MAGIC_SIZE];
@@ -39,39 +48,43 @@ int lockfile_headed(int fd) {
     return n == (ssize_t)sizeof magic && memcmp(magic, MAGIC, sizeof magic) == 0;
 }
 
-static int foreign(const struct file_directory *place, const char *file, pawl_error *error) {
+static int foreign_content_error(const struct file_directory *dir, const char *file,
+                                 pawl_error *error) {
     return error_set(
         error, PAWL_EUNSAFE, file,
         "%s/%s is not a lock file: it has content that pawl did not write; nothing was changed. "
         "To lock it as flock(1) does, write -u file: %s/%s",
-        place->dir, file, place->dir, file);
+        dir->path, file, dir->path, file);
 }
 
-static void head_of(const char *name, size_t length, char ret[HEAD_SIZE]) {
-    memset(ret, 0, HEAD_SIZE);
+static void format_header(const char *name, size_t length, char ret[HEADER_SIZE]) {
+    memset(ret, 0, HEADER_SIZE);
     strcpy(ret, MAGIC "name=");
-    url_escape(ret, HEAD_SIZE - 1, name, length, "._-/:");
+    url_escape(ret, HEADER_SIZE - 1, name, length, "._-/:");
     strcat(ret, "\n");
 }
 
-static int inspect(const struct file_directory *place, struct lockfile *file, pawl_error *error) {
-    struct stat st;
-    if (fstat(file->fd, &st) != 0)
-        return directory_errno(place, file->file, "look at the lock file", error);
-    int code = directory_trusts(place, file->file, "lock file", &st, error);
+static int validate(const struct file_directory *dir, struct lockfile *file, pawl_error *error) {
+    struct stat status;
+    if (fstat(file->fd, &status) != 0)
+        return directory_errno(dir, file->file, "inspect the lock file", error);
+
+    int code = directory_check_file(dir, file->file, "lock file", &status, error);
     if (code) return code;
-    file->dev = st.st_dev;
-    file->ino = st.st_ino;
-    file->size = st.st_size;
-    file->headed = st.st_size > 0;
-    if (file->headed && !lockfile_headed(file->fd))
-        return errno ? directory_errno(place, file->file, "read the lock file", error)
-                     : foreign(place, file->file, error);
-    file->seen = file->headed;
+
+    file->dev = status.st_dev;
+    file->ino = status.st_ino;
+    file->size = status.st_size;
+    file->has_header = status.st_size > 0;
+    if (file->has_header && !lockfile_headed(file->fd))
+        return errno ? directory_errno(dir, file->file, "read the lock file", error)
+                     : foreign_content_error(dir, file->file, error);
+
+    file->header_checked = file->has_header;
     return PAWL_OK;
 }
 
-int lockfile_check_name(const struct file_directory *place, const char *name, pawl_error *error) {
+int lockfile_check_name(const struct file_directory *dir, const char *name, pawl_error *error) {
     char decoded[NAME_MAX_LOCK + 1];
     struct stat status;
 
@@ -80,45 +93,49 @@ int lockfile_check_name(const struct file_directory *place, const char *name, pa
     if (strncmp(name, ".pawl.", 6) == 0 || name_is_short(name) || name_decode(name, decoded))
         return PAWL_OK;
 
-    if (fstatat(place->fd, name, &status, AT_SYMLINK_NOFOLLOW) != 0) return PAWL_OK;
-    return error_set(error, PAWL_EUNSAFE, place->dir,
+    if (fstatat(dir->fd, name, &status, AT_SYMLINK_NOFOLLOW) != 0) return PAWL_OK;
+    return error_set(error, PAWL_EUNSAFE, dir->path,
                      "%s/%s exists, but pawl encodes this name and would lock a different file. "
                      "To lock the existing file, write -u file: %s/%s",
-                     place->dir, name, place->dir, name);
+                     dir->path, name, dir->path, name);
 }
 
-int lockfile_open(struct file_directory *place, const char *name, size_t length,
-                  struct lockfile *ret, pawl_error *error) {
+int lockfile_open(struct file_directory *dir, const char *name, size_t length, struct lockfile *ret,
+                  pawl_error *error) {
     struct lockfile file = {0};
     if (!name_encode(name, length, file.file))
         return error_set(error, PAWL_EINVALID, NULL,
-                         "the name of a lock has 1 to %d bytes and no NUL", NAME_MAX_LOCK);
-    for (int made = 0;; made++) {
-        file.fd = directory_openat(place, file.file, 0);
+                         "a lock name must have 1 to %d bytes and contain no NUL", NAME_MAX_LOCK);
+
+    for (int tries = 0;; tries++) {
+        file.fd = directory_openat(dir, file.file, 0);
         if (file.fd >= 0) break;
-        if (errno != ENOENT || made == 100)
-            return directory_unopened(place, file.file, "lock file", error);
-        char head[HEAD_SIZE];
-        head_of(name, length, head);
-        int code = directory_refresh(place, error);
-        if (code == PAWL_OK && fs_is_public(&place->status)) code = counter_ready(place, error);
+        if (errno != ENOENT || tries == MAX_REOPENS)
+            return directory_open_error(dir, file.file, "lock file", error);
+        char header[HEADER_SIZE];
+        format_header(name, length, header);
+        int code = directory_refresh(dir, error);
+        if (code == PAWL_OK && fs_is_public(&dir->status)) code = counter_ensure_open(dir, error);
         if (code == PAWL_OK)
-            code = directory_create(place, file.file, head, sizeof head, false, error);
+            code = directory_create_file(dir, file.file, header, sizeof header, false, error);
         if (code) return code;
     }
+
     file.lock_fd = file.fd;
-    int code = inspect(place, &file, error);
-    if (code == PAWL_OK) file.parent = directory_ref(place);
+    int code = validate(dir, &file, error);
+    if (code == PAWL_OK) file.parent = directory_ref(dir);
     if (code) {
         close(file.fd);
         return code;
     }
+
     *ret = file;
     return PAWL_OK;
 }
 
 void lockfile_unlock(struct lockfile *file) {
-    flock(file->lock_fd, LOCK_UN); /* first, because somebody is waiting for this one only */
+    /* Release the flock first, so that it is free when the next waiter wakes. */
+    flock(file->lock_fd, LOCK_UN);
     byte_lock(file->fd, F_OFD_SETLK, F_UNLCK, 0, 0);
     file->slot = 0;
     file->arrival = 0;
@@ -138,13 +155,13 @@ const char *lockfile_path(const struct lockfile *file, char buffer[PATH_MAX]) {
     if (file->by_path) return file->path;
 
     /* directory_open has checked that every file name fits. */
-    char *end = stpcpy(buffer, file->parent->dir);
+    char *end = stpcpy(buffer, file->parent->path);
     *end++ = '/';
     strcpy(end, file->file);
     return buffer;
 }
 
-bool lockfile_intact(const struct lockfile *file) {
+bool lockfile_is_intact(const struct lockfile *file) {
     char buffer[PATH_MAX];
     const char *path = lockfile_path(file, buffer);
     struct stat found;
@@ -154,231 +171,253 @@ bool lockfile_intact(const struct lockfile *file) {
     if (errno == ENOENT || errno == ENOTDIR || errno == ELOOP) return false;
 
     /* A process that has dropped its privileges cannot see the path, but still holds the lock. */
-    return directory_linked(file->lock_fd, &size);
+    return fd_is_linked(file->lock_fd, &size);
 }
 
-bool lockfile_current(struct lockfile *file) {
+bool lockfile_is_current(struct lockfile *file) {
     dev_t dev;
     ino_t ino;
-    if (file->by_path) return lockfile_intact(file);
+    if (file->by_path) return lockfile_is_intact(file);
 
     char buffer[PATH_MAX];
     bool current =
-        directory_inode(AT_FDCWD, lockfile_path(file, buffer), &dev, &ino, &file->size) &&
+        directory_stat_inode(AT_FDCWD, lockfile_path(file, buffer), &dev, &ino, &file->size) &&
         dev == file->dev && ino == file->ino;
-    file->looked_ns = current ? clock_now_ns() : 0;
+    file->path_checked_ns = current ? clock_now_ns() : 0;
     return current;
 }
 
-bool lockfile_still(struct lockfile *file) {
-    if (clock_now_ns() - file->looked_ns < NS_PER_MS)
-        return directory_linked(file->fd, &file->size);
-    return lockfile_current(file) || lockfile_intact(file);
+bool lockfile_is_still_current(struct lockfile *file) {
+    if (clock_now_ns() - file->path_checked_ns < NS_PER_MS)
+        return fd_is_linked(file->fd, &file->size);
+    return lockfile_is_current(file) || lockfile_is_intact(file);
 }
 
-int lockfile_recheck(const struct file_directory *place, struct lockfile *file, pawl_error *error) {
+int lockfile_recheck(const struct file_directory *dir, struct lockfile *file, pawl_error *error) {
     if (file->by_path) return PAWL_OK;
-    /* the same file, so trusted as before */
-    if (file->headed && lockfile_headed(file->fd)) return PAWL_OK;
-    return inspect(place, file, error);
+    /* The inode has not changed, so the ownership check need not be repeated. */
+    if (file->has_header && lockfile_headed(file->fd)) return PAWL_OK;
+    return validate(dir, file, error);
 }
 
-/* --- locks --- */
+/* --- Locking and queueing --- */
 
-int lockfile_try(struct lockfile *file, bool shared) {
-    struct flock queue = {
-        .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = QUEUE, .l_len = QUEUE_END - QUEUE};
-    /* nobody has ever waited for it */
-    bool alone = file->headed && file->size <= HEAD_SIZE + SLOT_SIZE;
-    if (file->by_path) alone = file->fd < 0;
-    if (!alone && fcntl(file->fd, F_OFD_GETLK, &queue) != 0) return -1;
-    if (!alone && queue.l_type != F_UNLCK) return 1;
+int lockfile_try_lock(struct lockfile *file, bool shared) {
+    struct flock queue = {.l_type = F_WRLCK,
+                          .l_whence = SEEK_SET,
+                          .l_start = QUEUE_START,
+                          .l_len = QUEUE_END - QUEUE_START};
+
+    /* A file without ring slots has never had a waiter, so the queue check can be skipped. */
+    bool skip_queue = file->has_header && file->size <= HEADER_SIZE + SLOT_SIZE;
+    if (file->by_path) skip_queue = file->fd < 0;
+    if (!skip_queue && fcntl(file->fd, F_OFD_GETLK, &queue) != 0) return -1;
+    if (!skip_queue && queue.l_type != F_UNLCK) return 1;
     if (flock(file->lock_fd, (shared ? LOCK_SH : LOCK_EX) | LOCK_NB) == 0) return 0;
     return errno == EWOULDBLOCK ? 1 : -1;
 }
 
 static int next_slot(int fd, int last);
 
-/* In the head: the last arrival, and the last slot of the ring that was given out. Nobody relies on
- * it. */
-struct tail {
-    int64_t arrival, slot;
+/* The latest arrival and the latest ring slot, stored at the end of the header. Both are only
+ * hints. */
+struct queue_tail {
+    int64_t arrival;
+    int64_t slot;
 };
 
-static struct tail read_tail(const struct lockfile *file) {
-    struct tail tail;
-    if (!file->headed || pread(file->fd, &tail, sizeof tail, TAIL) != (ssize_t)sizeof tail)
-        return (struct tail){0};
+static struct queue_tail read_tail(const struct lockfile *file) {
+    struct queue_tail tail;
+    if (!file->has_header ||
+        pread(file->fd, &tail, sizeof tail, TAIL_OFFSET) != (ssize_t)sizeof tail)
+        return (struct queue_tail){0};
     if (tail.arrival < 0) tail.arrival = 0;
-    if (tail.slot < 0 || tail.slot >= SLOTS) tail.slot = 0;
+    if (tail.slot < 0 || tail.slot >= MAX_SLOTS) tail.slot = 0;
     return tail;
 }
 
-static bool write_tail(const struct lockfile *file, const struct tail *tail) {
-    return file->headed && pwrite(file->fd, tail, sizeof *tail, TAIL) == (ssize_t)sizeof *tail;
+static bool write_tail(const struct lockfile *file, const struct queue_tail *tail) {
+    return file->has_header &&
+           pwrite(file->fd, tail, sizeof *tail, TAIL_OFFSET) == (ssize_t)sizeof *tail;
 }
 
-int lockfile_queue(struct lockfile *file) {
+int lockfile_join_queue(struct lockfile *file) {
     if (file->fd < 0) return 0;
-    struct tail tail = read_tail(file);
+    struct queue_tail tail = read_tail(file);
     int64_t arrival = clock_now_ns();
-    /* two that arrive in the same nanosecond: one stands behind the other */
-    while (byte_lock(file->fd, F_OFD_SETLK, F_WRLCK, PLACE(arrival), 1) != 0) {
+
+    /* If another waiter arrived in the same nanosecond, use the next byte. */
+    while (byte_lock(file->fd, F_OFD_SETLK, F_WRLCK, QUEUE_BYTE(arrival), 1) != 0) {
         if (errno != EAGAIN && errno != EACCES) return errno;
         arrival++;
     }
+
     file->arrival = arrival;
-    file->before = tail.arrival < arrival ? tail.arrival : 0;
+    file->predecessor = tail.arrival < arrival ? tail.arrival : 0;
     file->slot = next_slot(file->fd, (int)tail.slot);
-    /* if it fails, the next one takes longer to find us */
-    write_tail(file, &(struct tail){arrival, file->slot});
+
+    /* If this write fails, the next waiter only needs longer to find its predecessor. */
+    write_tail(file, &(struct queue_tail){arrival, file->slot});
     return 0;
 }
 
-/* Blocks until nobody holds the byte. Kept, it would be taken for its former owner by those between
- * him and us. */
-static int await_byte(int fd, int64_t at) {
-    while (byte_lock(fd, F_OFD_SETLKW, F_WRLCK, at, 1) != 0)
+/* Blocks until the byte is unlocked. The byte must not stay locked afterwards, or earlier
+ * waiters would mistake this thread for their predecessor. */
+static int await_byte(int fd, int64_t offset) {
+    while (byte_lock(fd, F_OFD_SETLKW, F_WRLCK, offset, 1) != 0)
         if (errno != EINTR) return errno;
-    return byte_lock(fd, F_OFD_SETLK, F_UNLCK, at, 1) == 0 ? 0 : errno;
+    return byte_lock(fd, F_OFD_SETLK, F_UNLCK, offset, 1) == 0 ? 0 : errno;
 }
 
-int lockfile_turn(struct lockfile *file) {
+int lockfile_wait_for_turn(struct lockfile *file) {
     if (file->fd < 0) return 0;
-    int number = file->before ? await_byte(file->fd, PLACE(file->before)) : 0;
-    while (number == 0) {
-        struct flock earlier = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = QUEUE};
-        earlier.l_len = PLACE(file->arrival) - QUEUE;
+    int errnum = file->predecessor ? await_byte(file->fd, QUEUE_BYTE(file->predecessor)) : 0;
+    while (errnum == 0) {
+        struct flock earlier = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = QUEUE_START};
+        earlier.l_len = QUEUE_BYTE(file->arrival) - QUEUE_START;
         if (fcntl(file->fd, F_OFD_GETLK, &earlier) != 0) return errno;
         if (earlier.l_type == F_UNLCK) return 0;
-        number = await_byte(file->fd, earlier.l_start);
+        errnum = await_byte(file->fd, earlier.l_start);
     }
-    return number;
+    return errnum;
 }
 
-int lockfile_wait(struct lockfile *file, bool shared) {
-    int fd = file->lock_fd, result, before;
+int lockfile_wait_for_lock(struct lockfile *file, bool shared) {
+    int fd = file->lock_fd;
+    int result;
+    int old_type;
+
     do {
-        /* flock is no cancellation point; nothing but the call itself stands between the two lines
-         */
-        pthread_setcanceltype(PTHREAD_CANCEL_ASYNCHRONOUS, &before);
+        /* flock is not a cancellation point, so allow asynchronous cancellation for this call
+         * only. */
+        pthread_setcanceltype(PTHREAD_CANCEL_ASYNCHRONOUS, &old_type);
         result = flock(fd, shared ? LOCK_SH : LOCK_EX);
-        pthread_setcanceltype(PTHREAD_CANCEL_DEFERRED, &before);
+        pthread_setcanceltype(PTHREAD_CANCEL_DEFERRED, &old_type);
     } while (result != 0 && errno == EINTR);
     return result == 0 ? 0 : errno;
 }
 
-void lockfile_leave(struct lockfile *file) {
-    if (file->arrival) byte_lock(file->fd, F_OFD_SETLK, F_UNLCK, PLACE(file->arrival), 1);
+void lockfile_leave_queue(struct lockfile *file) {
+    if (file->arrival) byte_lock(file->fd, F_OFD_SETLK, F_UNLCK, QUEUE_BYTE(file->arrival), 1);
     file->arrival = 0;
 }
 
-/* --- records --- */
+/* --- Holder and waiter records --- */
 
-static off_t offset_of(int slot) {
-    return HEAD_SIZE + (off_t)slot * SLOT_SIZE;
+static off_t slot_offset(int slot) {
+    return HEADER_SIZE + (off_t)slot * SLOT_SIZE;
 }
 
-/* The byte whose lock says that the one of this record lives: of a waiter its place in the queue,
- * of a holder one of its own, so that a new holder need not wait for the old one's. */
-static int64_t life_byte(const struct slot *slot) {
-    return slot->kind == 'x' || slot->kind == 's' ? LIVES + (int64_t)slot->token
-                                                  : PLACE(slot->order);
+/* Returns the byte that is locked while the record is valid. A waiter uses its queue byte. A
+ * holder's byte depends on its token, so it never conflicts with that of the previous holder. */
+static int64_t liveness_byte(const struct slot *slot) {
+    return slot_is_waiter(slot) ? QUEUE_BYTE(slot->arrival) : HOLDERS_START + (int64_t)slot->token;
 }
 
 bool lockfile_living(int fd, const struct slot *slot) {
     struct flock lock = {
-        .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = life_byte(slot), .l_len = 1};
+        .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = liveness_byte(slot), .l_len = 1};
     return fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
 }
 
-/* The next of the ring, but for slots of readers who hold the lock: waiters come and go, and a
- * reader may stay for long. */
+/* Returns the next ring slot. Skips the slots of current shared holders, which may outlast many
+ * waiters. */
 static int next_slot(int fd, int last) {
     struct slot slot;
     int next = last;
-    for (int tries = 0; tries < 8; tries++) {
-        next = next % (SLOTS - 1) + 1;
-        if (!lockfile_read(fd, next, &slot) || slot.kind != 's' || !lockfile_living(fd, &slot))
+    for (int tries = 0; tries < MAX_SLOT_PROBES; tries++) {
+        next = next % (MAX_SLOTS - 1) + 1;
+        if (!lockfile_read(fd, next, &slot) || slot.kind != SLOT_SHARED_HOLDER ||
+            !lockfile_living(fd, &slot))
             break;
     }
     return next;
 }
 
-static void write_head(struct lockfile *file, const char *name, size_t length) {
-    char head[HEAD_SIZE];
-    head_of(name, length, head);
-    file->headed = pwrite(file->fd, head, sizeof head, 0) == (ssize_t)sizeof head;
+static void write_header(struct lockfile *file, const char *name, size_t length) {
+    char header[HEADER_SIZE];
+    format_header(name, length, header);
+    file->has_header = pwrite(file->fd, header, sizeof header, 0) == (ssize_t)sizeof header;
 }
 
-void lockfile_record(struct lockfile *file, const char *name, size_t length,
-                     const struct slot *slot) {
-    char text[SLOT_SIZE] = {0}, *to = text;
-    bool waits = slot->kind == 'w' || slot->kind == 'r';
-    /* for a waiter the file is its holder's */
-    if (!file->headed && !waits) write_head(file, name, length);
-    if (!file->headed) return;
-    if (slot->kind == 's' && file->slot == 0) {
-        struct tail tail = read_tail(file);
+void lockfile_write_record(struct lockfile *file, const char *name, size_t length,
+                           const struct slot *slot) {
+    char text[SLOT_SIZE] = {0};
+    char *cursor = text;
+    bool waiting = slot_is_waiter(slot);
+
+    /* A waiter must not write to an empty file, because the holder may be another program that
+     * uses it. */
+    if (!file->has_header && !waiting) write_header(file, name, length);
+    if (!file->has_header) return;
+    if (slot->kind == SLOT_SHARED_HOLDER && file->slot == 0) {
+        struct queue_tail tail = read_tail(file);
         tail.slot = file->slot = next_slot(file->fd, (int)tail.slot);
         if (!write_tail(file, &tail)) return;
     }
-    *to++ = slot->kind;
-    put_number(&to, " ", 16, slot->token);
-    put_number(&to, " ", 13, (uint64_t)slot->since_ms);
-    put_number(&to, " ", 19, (uint64_t)slot->order);
-    *to++ = ' ';
-    put_text(&to, slot->holder_info, strnlen(slot->holder_info, HOLDER_INFO_SIZE - 1));
-    *to = '\n';
-    /* written before it counts; what did not get there must not count, or an old record would be
-     * shown as ours */
-    int at = slot->kind == 'x' ? 0 : file->slot;
-    if (pwrite(file->fd, text, sizeof text, offset_of(at)) == (ssize_t)sizeof text && !waits)
-        byte_lock(file->fd, F_OFD_SETLK, F_WRLCK, life_byte(slot), 1);
+
+    *cursor++ = slot->kind;
+    put_number(&cursor, " ", TOKEN_DIGITS, slot->token);
+    put_number(&cursor, " ", TIME_DIGITS, (uint64_t)slot->since_ms);
+    put_number(&cursor, " ", ARRIVAL_DIGITS, (uint64_t)slot->arrival);
+    *cursor++ = ' ';
+    put_text(&cursor, slot->holder_info, strnlen(slot->holder_info, HOLDER_INFO_SIZE - 1));
+    *cursor = '\n';
+
+    /* Lock the liveness byte only after a complete write. Otherwise an old record could appear
+     * valid. */
+    int index = slot->kind == SLOT_EXCLUSIVE_HOLDER ? 0 : file->slot;
+    if (pwrite(file->fd, text, sizeof text, slot_offset(index)) == (ssize_t)sizeof text && !waiting)
+        byte_lock(file->fd, F_OFD_SETLK, F_WRLCK, liveness_byte(slot), 1);
 }
 
-/* Others may have written it: nothing but printable ASCII passes. */
+/* Another user may have written the record, so only printable ASCII is accepted. */
 static bool parse_slot(char text[SLOT_SIZE + 1], struct slot *ret) {
     struct slot slot = {0};
-    int at = 0;
+    int offset = 0;
     text[SLOT_SIZE] = 0;
     char *end = strchr(text, '\n');
     if (!end) return false;
+
     *end = 0;
     if (sscanf(text, "%c %" SCNu64 " %" SCNd64 " %" SCNd64 "%n", &slot.kind, &slot.token,
-               &slot.since_ms, &slot.order, &at) != 4 ||
-        text[at] != ' ' || strlen(text + at + 1) >= HOLDER_INFO_SIZE || !strchr("xswr", slot.kind))
+               &slot.since_ms, &slot.arrival, &offset) != 4 ||
+        text[offset] != ' ' || strlen(text + offset + 1) >= HOLDER_INFO_SIZE ||
+        !strchr("xswr", slot.kind))
         return false;
-    if (slot.token > TOKEN_MAX || slot.since_ms < 0 || slot.order < 0 || slot.order >= QUEUE)
+    if (slot.token > TOKEN_MAX || slot.since_ms < 0 || slot.arrival < 0 ||
+        slot.arrival >= QUEUE_START)
         return false;
-    for (const char *p = text + at + 1; *p; p++)
-        if (*p < '!' || *p > '~') return false;
-    strcpy(slot.holder_info, text + at + 1);
+
+    for (const char *cursor = text + offset + 1; *cursor; cursor++)
+        if (*cursor < '!' || *cursor > '~') return false;
+    strcpy(slot.holder_info, text + offset + 1);
     *ret = slot;
     return true;
 }
 
-bool lockfile_read(int fd, int number, struct slot *ret) {
+bool lockfile_read(int fd, int index, struct slot *ret) {
     char text[SLOT_SIZE + 1];
-    return pread(fd, text, SLOT_SIZE, offset_of(number)) == SLOT_SIZE && parse_slot(text, ret) &&
-           (number == 0) == (ret->kind == 'x');
+    return pread(fd, text, SLOT_SIZE, slot_offset(index)) == SLOT_SIZE && parse_slot(text, ret) &&
+           (index == 0) == (ret->kind == SLOT_EXCLUSIVE_HOLDER);
 }
 
-/* False also at the moment of a hand-over, when the new holder has not yet written its record. */
-static bool any_holder_lives(int fd) {
-    struct flock leases = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = LIVES};
-    return fcntl(fd, F_OFD_GETLK, &leases) == 0 && leases.l_type != F_UNLCK;
+/* Returns false during a handover, until the new holder has written its record. */
+static bool has_live_holder(int fd) {
+    struct flock holders = {.l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = HOLDERS_START};
+    return fcntl(fd, F_OFD_GETLK, &holders) == 0 && holders.l_type != F_UNLCK;
 }
 
 bool lockfile_holder(int fd, struct slot *ret) {
-    enum { CHUNK = 16 };
-    char text[CHUNK * SLOT_SIZE];
-    if (!any_holder_lives(fd)) return false;
+    enum { SLOTS_PER_READ = 16 };
+    char text[SLOTS_PER_READ * SLOT_SIZE];
+    if (!has_live_holder(fd)) return false;
     if (lockfile_read(fd, 0, ret) && lockfile_living(fd, ret)) return true;
-    for (int first = 1; first < SLOTS; first += CHUNK) {
-        ssize_t n = pread(fd, text, sizeof text, offset_of(first));
-        for (int i = 0; i < CHUNK && n >= (i + 1) * SLOT_SIZE; i++)
-            if (text[i * SLOT_SIZE] == 's' && lockfile_read(fd, first + i, ret) &&
+
+    for (int first = 1; first < MAX_SLOTS; first += SLOTS_PER_READ) {
+        ssize_t n = pread(fd, text, sizeof text, slot_offset(first));
+        for (int i = 0; i < SLOTS_PER_READ && n >= (i + 1) * SLOT_SIZE; i++)
+            if (text[i * SLOT_SIZE] == SLOT_SHARED_HOLDER && lockfile_read(fd, first + i, ret) &&
                 lockfile_living(fd, ret))
                 return true;
         if (n < (ssize_t)sizeof text) return false;
@@ -387,26 +426,31 @@ bool lockfile_holder(int fd, struct slot *ret) {
 }
 
 int lockfile_slots(int64_t file_size) {
-    int64_t n = (file_size - HEAD_SIZE) / SLOT_SIZE;
-    return n < 0 ? 0 : n > SLOTS ? SLOTS : (int)n;
+    int64_t n = (file_size - HEADER_SIZE) / SLOT_SIZE;
+    if (n < 0) return 0;
+    return n > MAX_SLOTS ? MAX_SLOTS : (int)n;
 }
 
 bool lockfile_name(int fd, char ret[NAME_MAX_LOCK + 1]) {
-    char head[HEAD_SIZE + 1];
-    ssize_t n = pread(fd, head, HEAD_SIZE, 0);
-    if (n != HEAD_SIZE) return false;
-    head[n] = 0;
-    char *name = head + MAGIC_SIZE, *end = strchr(name, '\n');
-    if (strncmp(head, MAGIC "name=", MAGIC_SIZE + 5) != 0 || !end) return false;
+    char header[HEADER_SIZE + 1];
+    ssize_t n = pread(fd, header, HEADER_SIZE, 0);
+    if (n != HEADER_SIZE) return false;
+
+    header[n] = 0;
+    char *name = header + MAGIC_SIZE;
+    char *end = strchr(name, '\n');
+    if (strncmp(header, MAGIC "name=", MAGIC_SIZE + 5) != 0 || !end) return false;
+
     *end = 0;
     struct url_param *params = NULL;
     size_t count = 0;
-    bool good = false;
+    bool valid = false;
     if (url_parse_params(name, &params, &count) == PAWL_OK && count == 1 &&
         strlen(params[0].value) <= NAME_MAX_LOCK) {
         strcpy(ret, params[0].value);
-        good = true;
+        valid = true;
     }
+
     url_free_params(params, count);
-    return good;
+    return valid;
 }

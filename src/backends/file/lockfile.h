@@ -1,23 +1,24 @@
-/* lockfile.h: one lock file: its two kinds of locks, and who is written into it.
+/* A lock file, with its queue of waiters and its holder records.
  *
- * flock(2) on the file is the lock, so that util-linux flock and pawl exclude each other. In front
- * of it stands a queue made of byte locks far behind the end of the file, held through the open
- * file description (OFD): a waiter locks a byte whose offset is the time of its arrival, blocks
- * until no earlier byte is locked, then in flock. It keeps its byte until it releases the lock, so
- * a hand-over wakes one thread once; a reader frees it when it has got the lock, to let the next
- * one in beside it. One that dies leaves the queue with its descriptor, and nothing is shared but
- * the kernel's own table. Who only tries asks first whether any byte is locked (F_OFD_GETLK locks
- * nothing), so nobody barges in, readers included, and those who try never disturb one another.
+ * The lock itself is flock(2) on the file, so pawl and flock(1) exclude each other.
  *
- * To wake one waiter at a time, each blocks on the byte of the one before it. Who that is stands in
- * the file as a mere hint: after each wait the kernel is asked whether an earlier byte is locked,
- * and if so, that one is waited for.
+ * Queue. A waiter locks one byte far past the end of the file, at an offset given by its arrival
+ * time. It blocks until no earlier byte is locked, and then blocks in flock. These byte locks
+ * are open file description (OFD) locks, so the kernel removes a dead waiter from the queue.
  *
- * The file: a head of 2048 bytes ("pawl lock 1", the name of the lock), then slots of 512 bytes,
- * one line each. Slot 0 is the exclusive holder; the others are a ring for shared holders and
- * waiters. A record counts only while a byte that it names is locked (a waiter's is its place in
- * the queue): that lock dies with its process, so a record of the dead is never shown, and looking
- * disturbs nobody. Whatever goes wrong with records never fails a lock. */
+ * An exclusive holder keeps its byte until it releases the lock, so a handover wakes one thread
+ * once. A shared holder unlocks its byte immediately, which admits the next reader. A
+ * non-blocking acquire fails if the queue is not empty. It tests the queue with F_OFD_GETLK,
+ * which locks nothing.
+ *
+ * To wake only one waiter at a time, each waiter blocks on its predecessor's byte. The header
+ * stores the latest arrival as a hint. After each wakeup, the waiter checks for other earlier
+ * bytes.
+ *
+ * Layout. A 2048-byte header ("pawl lock 1" and the lock name) is followed by 512-byte slots
+ * with one record each. Slot 0 describes the exclusive holder. The others form a ring for shared
+ * holders and waiters. A record is valid only while a corresponding byte is locked, so dead
+ * processes are never listed. A failure to write a record does not fail the acquire. */
 #ifndef PAWL_BACKENDS_FILE_LOCKFILE_H
 #define PAWL_BACKENDS_FILE_LOCKFILE_H
 #include "backends/file/directory.h"
@@ -33,74 +34,114 @@ struct lockfile {
     struct file_directory *parent; /* a reference to the lock directory; NULL if by_path */
     dev_t dev;
     ino_t ino;
-    int64_t size;      /* when it was looked at last */
-    int64_t looked_ns; /* when its path led to it */
-    bool headed;       /* has pawl's head; otherwise it is empty */
-    bool by_path;      /* see path.h */
-    int slot;          /* ours in the ring; 0: none */
-    bool seen;         /* to have pawl's head, a moment ago */
-    bool lent;         /* copies of the descriptor may be kept elsewhere */
-    int64_t arrival;   /* ours in the queue, also of an exclusive holder who waited; 0: not in it */
-    int64_t before;    /* whose arrival was before ours: a hint, 0 none */
+    int64_t size;            /* as of the last check */
+    int64_t path_checked_ns; /* when the path was last confirmed to refer to this file */
+    bool has_header;         /* false if the file is empty */
+    bool by_path;            /* see path.h */
+    int slot;                /* the ring slot in use, or 0 */
+    bool header_checked;     /* the header was just verified and need not be read again */
+    bool fd_exported;        /* other processes may have duplicates of the descriptor */
+    int64_t arrival;         /* the arrival time if a queue byte is locked, otherwise 0 */
+    int64_t predecessor;     /* a hint: the previous waiter's arrival time, or 0 */
     char file[NAME_FILE_SIZE];
 };
 
+/* The first character of a record. */
+enum {
+    SLOT_EXCLUSIVE_HOLDER = 'x',
+    SLOT_SHARED_HOLDER = 's',
+    SLOT_EXCLUSIVE_WAITER = 'w',
+    SLOT_SHARED_WAITER = 'r',
+};
+
+/* The record of one holder or waiter. */
 struct slot {
-    /* 'x' 's': exclusive, shared holder; 'w' 'r': waiter for an exclusive, shared lock */
     char kind;
-    uint64_t token;   /* 0 of a waiter */
+    uint64_t token;   /* 0 for a waiter */
     int64_t since_ms; /* wall clock */
-    int64_t order;    /* the arrival of a waiter, or of an exclusive holder who was one; else 0 */
+    int64_t arrival;  /* 0 if the process has no queue byte */
     char holder_info[HOLDER_INFO_SIZE];
 };
 
-/* Opens the file of that lock, made if need be. PAWL_EUNSAFE if it is somebody else's content, or
- * not to be trusted. */
-int lockfile_open(struct file_directory *place, const char *name, size_t length,
-                  struct lockfile *ret, pawl_error *error);
+static inline char slot_kind(bool waiting, bool shared) {
+    if (waiting) return shared ? SLOT_SHARED_WAITER : SLOT_EXCLUSIVE_WAITER;
+    return shared ? SLOT_SHARED_HOLDER : SLOT_EXCLUSIVE_HOLDER;
+}
+
+static inline bool slot_is_waiter(const struct slot *slot) {
+    return slot->kind == SLOT_EXCLUSIVE_WAITER || slot->kind == SLOT_SHARED_WAITER;
+}
+
+/* Opens or creates the file of a lock. Returns PAWL_EUNSAFE if the file is untrusted or has
+ * content that pawl did not write. */
+int lockfile_open(struct file_directory *dir, const char *name, size_t length, struct lockfile *ret,
+                  pawl_error *error);
+
 /* Refuses a name that needs encoding if the directory has a file with the unencoded name. */
-int lockfile_check_name(const struct file_directory *place, const char *name, pawl_error *error);
-/* What of it is in use: most names are short, and a program may hold many locks. */
+int lockfile_check_name(const struct file_directory *dir, const char *name, pawl_error *error);
+
+/* Returns the size of the struct up to the end of the file name. Held locks allocate only this
+ * much, because most names are short. */
 static inline size_t lockfile_size(const struct lockfile *file) {
     return offsetof(struct lockfile, file) + strlen(file->file) + 1;
 }
+
 /* Returns the absolute path of the locked file, which may be stored in `buffer`. */
 const char *lockfile_path(const struct lockfile *file, char buffer[PATH_MAX]);
-/* Releases whatever is locked, also for copies of the descriptor in other processes. */
+
+/* Releases the flock and all byte locks, even if other processes have duplicates of the
+ * descriptor. */
 void lockfile_unlock(struct lockfile *file);
-/* does not unlock while copies of the descriptor are open elsewhere */
+
+/* Closes the file. It stays locked while a duplicate of the descriptor is open. */
 void lockfile_close(struct lockfile *file);
 
-/* 0: locked. 1: busy. -1: errno. Never blocks. */
-int lockfile_try(struct lockfile *file, bool shared);
-/* Joins the queue; never blocks. 0 or errno. */
-int lockfile_queue(struct lockfile *file);
-/* The two blocking steps of a waiter; 0 or errno. Both are made to be cancelled: lockfile_unlock
- * cleans up whatever was reached. */
-int lockfile_turn(struct lockfile *file);
-int lockfile_wait(struct lockfile *file, bool shared);
-void lockfile_leave(struct lockfile *file); /* leaves the queue */
+/* Tries to lock without blocking. Returns 0 on success, 1 if the lock is busy, or -1 with errno
+ * set. */
+int lockfile_try_lock(struct lockfile *file, bool shared);
 
-/* Still the file that its path leads to? */
-bool lockfile_current(struct lockfile *file); /* looks at its size, too */
-/* The same at the end of a hold: a file that is moved away within a millisecond is not seen. */
-bool lockfile_still(struct lockfile *file);
-/* False if the file was removed, renamed or replaced. Safe to call from any thread. */
-bool lockfile_intact(const struct lockfile *file);
-/* After locking: the file may have been written, or given away, since it was opened. */
-int lockfile_recheck(const struct file_directory *place, struct lockfile *file, pawl_error *error);
+/* Joins the queue without blocking. Returns 0 or an errno value. */
+int lockfile_join_queue(struct lockfile *file);
+
+/* A waiter calls these two blocking functions in order. They return 0 or an errno value. The
+ * thread may be cancelled in either one, and lockfile_unlock then cleans up. */
+int lockfile_wait_for_turn(struct lockfile *file);
+int lockfile_wait_for_lock(struct lockfile *file, bool shared);
+
+void lockfile_leave_queue(struct lockfile *file);
+
+/* Returns whether the path still refers to the open file. Updates file->size. */
+bool lockfile_is_current(struct lockfile *file);
+
+/* A cheaper lockfile_is_current for use at release. It misses a rename if the path was checked
+ * less than a millisecond ago. */
+bool lockfile_is_still_current(struct lockfile *file);
+
+/* Returns false if the file was removed, renamed or replaced. Safe to call from any thread. */
+bool lockfile_is_intact(const struct lockfile *file);
+
+/* Validates the file again after locking it, because it may have changed since it was opened. */
+int lockfile_recheck(const struct file_directory *dir, struct lockfile *file, pawl_error *error);
 
 /* Writes the record of a holder, or of a waiter in the queue. */
-void lockfile_record(struct lockfile *file, const char *name, size_t length,
-                     const struct slot *slot);
-/* The record in the slot of that number, of the living or of the dead. */
-bool lockfile_read(int fd, int number, struct slot *ret);
+void lockfile_write_record(struct lockfile *file, const char *name, size_t length,
+                           const struct slot *slot);
+
+/* Reads the record in a slot. The record may be stale. */
+bool lockfile_read(int fd, int index, struct slot *ret);
+
+/* Returns whether the record's process still holds or waits for the lock. */
 bool lockfile_living(int fd, const struct slot *slot);
-/* A living holder; false: none that is known. *ret may have been written. */
+
+/* Finds the record of a current holder. Returns false, and may overwrite *ret, if there is none. */
 bool lockfile_holder(int fd, struct slot *ret);
-int lockfile_slots(int64_t file_size); /* numbers below are worth reading */
-/* The name in the head, for shortened file names. */
+
+/* Returns the number of slots in a file of this size. */
+int lockfile_slots(int64_t file_size);
+
+/* Reads the lock name from the header. This is needed if the file name is shortened. */
 bool lockfile_name(int fd, char ret[NAME_MAX_LOCK + 1]);
-/* Whether the file has pawl's head. errno is set if it cannot be read. */
+
+/* Returns whether the file starts with pawl's header. Sets errno if it cannot be read. */
 int lockfile_headed(int fd);
 #endif

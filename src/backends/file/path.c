@@ -1,4 +1,3 @@
-/* path.c: see path.h. */
 #include "backends/file/path.h"
 #include "backends/file/token.h"
 #include "os/clock.h"
@@ -14,6 +13,7 @@ int path_resolve(const char *name, char ret[PATH_MAX], pawl_error *error) {
 
     if (fs_resolve(name, ret)) return PAWL_OK;
     if (errno != ENOENT) return directory_errno(NULL, name, "open the lock file", error);
+
     return error_set(error, PAWL_EDENIED, name,
                      "the directory of the lock file %s does not exist; create it, or use a lock "
                      "name that does not start with /, ./ or ../",
@@ -40,11 +40,12 @@ static int open_target(const char *name, struct lockfile *file, pawl_error *erro
     char absolute[PATH_MAX];
     struct stat status;
 
-    file->lock_fd = directory_above_two(open_or_create(name));
+    file->lock_fd = fd_move_above_stdio(open_or_create(name));
     if (file->lock_fd < 0 || fstat(file->lock_fd, &status) != 0)
         return directory_errno(NULL, name, "open the lock file", error);
     if (S_ISFIFO(status.st_mode))
-        return error_set(error, PAWL_EUNSAFE, name, "the lock file %s is a FIFO; refused", name);
+        return error_set(error, PAWL_EUNSAFE, name, "cannot lock %s: it is a FIFO", name);
+
     file->dev = status.st_dev;
     file->ino = status.st_ino;
 
@@ -54,7 +55,7 @@ static int open_target(const char *name, struct lockfile *file, pawl_error *erro
     return directory_check_filesystem(file->lock_fd, name, error);
 }
 
-int path_open(struct file_directory *place, const char *name, struct lockfile *ret,
+int path_open(struct file_directory *dir, const char *name, struct lockfile *ret,
               pawl_error *error) {
     char resolved[PATH_MAX];
     struct lockfile file = {.fd = -1, .lock_fd = -1, .by_path = true};
@@ -68,23 +69,24 @@ int path_open(struct file_directory *place, const char *name, struct lockfile *r
     }
 
     struct lockfile companion;
-    if (place && lockfile_open(place, resolved, strlen(resolved), &companion, NULL) == PAWL_OK) {
+    if (dir && lockfile_open(dir, resolved, strlen(resolved), &companion, NULL) == PAWL_OK) {
         file.fd = companion.fd;
-        file.headed = companion.headed;
+        file.has_header = companion.has_header;
         companion.fd = -1;
         lockfile_close(&companion);
     }
+
     *ret = file;
     return PAWL_OK;
 }
 
-enum op_result path_issue_token(struct file_directory *place, struct deadline deadline,
-                                uint64_t *ret, pawl_error *error) {
+enum op_result path_issue_token(struct file_directory *dir, struct deadline deadline, uint64_t *ret,
+                                pawl_error *error) {
     pawl_error failure = PAWL_ERROR_INIT;
-    if (place && counter_draw(place, deadline, ret, &failure) == OP_OK) return OP_OK;
+    if (dir && counter_next_token(dir, deadline, ret, &failure) == OP_OK) return OP_OK;
 
     /* flock(1) works without a home directory and on a full disk, so a path lock must too. */
-    if (place && failure.code != PAWL_EDENIED) {
+    if (dir && failure.code != PAWL_EDENIED) {
         error_copy(error, &failure);
         return OP_FAILED;
     }

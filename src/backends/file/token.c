@@ -1,6 +1,5 @@
-/* token.c: see token.h. The file is text of fixed width, so that people can read it and a draw need
- * not print it anew; it fits a sector and carries a check sum, so it is whole or known to be
- * damaged. */
+/* The counter file is fixed-width text, so it is readable and one field can be updated without
+ * formatting the rest. It fits in one disk sector, and a checksum detects damage. */
 #include "backends/file/token.h"
 #include "backends/file/digits.h"
 #include "base/token.h"
@@ -18,213 +17,250 @@
 struct counter_io counter_io = {pwrite, fdatasync, clock_wall_us, clock_now_ns,
                                 counter_corrected_us};
 
-#define HEAD "pawl tokens 1\nlast "
-enum { SUMMED = 200, TOKEN_DIGITS = 16 };
+#define FILE_PREFIX "pawl tokens 1\nlast "
+#define BOOT_PREFIX "\nboot "
 
-/* --- the text --- */
+enum {
+    CHECKSUM_OFFSET = 200,
+    INODE_DIGITS = 20,
+    BIRTH_DIGITS = 25,
+};
 
-static uint64_t sum_of(const char *text) {
-    uint64_t h = UINT64_C(0xcbf29ce484222325), word;
-    for (size_t i = 0; i < SUMMED; i += sizeof word) {
+/* A process that finds the counter locked first yields, then sleeps briefly, then sleeps longer. */
+enum {
+    YIELD_TRIES = 20,
+    SHORT_SLEEP_TRIES = 40,
+    SHORT_SLEEP_NS = 50000,
+    LONG_SLEEP_NS = 1000000,
+};
+
+/* --- File format --- */
+
+static uint64_t checksum(const char *text) {
+    uint64_t hash = UINT64_C(0xcbf29ce484222325);
+    uint64_t word;
+    for (size_t i = 0; i < CHECKSUM_OFFSET; i += sizeof word) {
         memcpy(&word, text + i, sizeof word);
-        h = (h ^ word) * UINT64_C(0x9E3779B97F4A7C15);
-        h ^= h >> 32;
+        hash = (hash ^ word) * UINT64_C(0x9E3779B97F4A7C15);
+        hash ^= hash >> 32;
     }
-    return h;
+    return hash;
 }
 
-static void put_sum(char **at, const char *text) {
-    uint64_t sum = sum_of(text);
-    put_text(at, "check ", 6);
+static void put_checksum(char **cursor, const char *text) {
+    uint64_t sum = checksum(text);
+    put_text(cursor, "check ", 6);
     for (int i = 60; i >= 0; i -= 4)
-        *(*at)++ = "0123456789abcdef"[sum >> i & 15];
-    put_text(at, "\n\n", 2);
+        *(*cursor)++ = "0123456789abcdef"[sum >> i & 15];
+    put_text(cursor, "\n\n", 2);
 }
 
-static void print_state(const struct counter_state *s, char ret[COUNTER_SIZE]) {
-    char *at = ret;
-    put_number(&at, HEAD, TOKEN_DIGITS, s->last);
-    put_number(&at, "\nsince ", TOKEN_DIGITS, s->since);
-    put_number(&at, "\nbound ", TOKEN_DIGITS, s->bound);
-    put_number(&at, "\nsynced ", TOKEN_DIGITS, s->synced);
-    put_text(&at, "\nboot ", 6);
-    put_text(&at, s->boot, 36);
-    put_number(&at, "\nfile ", 20, s->ino);
-    put_number(&at, " ", 25, s->birth_ns);
-    put_text(&at, "\n", 1);
-    put_sum(&at, ret);
+static void print_state(const struct counter_state *state, char ret[COUNTER_SIZE]) {
+    char *cursor = ret;
+    put_number(&cursor, FILE_PREFIX, TOKEN_DIGITS, state->last);
+    put_number(&cursor, "\nsince ", TOKEN_DIGITS, state->since);
+    put_number(&cursor, "\nbound ", TOKEN_DIGITS, state->bound);
+    put_number(&cursor, "\nsynced ", TOKEN_DIGITS, state->synced);
+    put_text(&cursor, BOOT_PREFIX, strlen(BOOT_PREFIX));
+    put_text(&cursor, state->boot_id, BOOT_ID_LENGTH);
+    put_number(&cursor, "\nfile ", INODE_DIGITS, state->ino);
+    put_number(&cursor, " ", BIRTH_DIGITS, state->birth_ns);
+    put_text(&cursor, "\n", 1);
+    put_checksum(&cursor, ret);
 }
 
-/* The same text with another last token. */
+/* Updates only the last token and the checksum in `text`. */
 static void print_last(uint64_t last, char text[COUNTER_SIZE]) {
-    char *at = text, *sum = text + SUMMED;
-    put_number(&at, HEAD, TOKEN_DIGITS, last);
-    put_sum(&sum, text);
+    char *cursor = text;
+    char *sum = text + CHECKSUM_OFFSET;
+    put_number(&cursor, FILE_PREFIX, TOKEN_DIGITS, last);
+    put_checksum(&sum, text);
 }
 
-/* Walks over the text: the literal, then a number of that many digits. */
-static bool number(const char **at, const char *literal, int digits, uint64_t *ret) {
-    size_t length = strlen(literal);
+/* Parses `prefix` followed by exactly `digits` digits, and advances *cursor. */
+static bool parse_number(const char **cursor, const char *prefix, int digits, uint64_t *ret) {
+    size_t length = strlen(prefix);
     uint64_t n = 0;
-    if (memcmp(*at, literal, length) != 0) return false;
-    *at += length;
-    for (int i = 0; i < digits; i++, (*at)++) {
-        if (**at < '0' || **at > '9') return false;
-        n = n * 10 + (uint64_t)(**at - '0');
+    if (memcmp(*cursor, prefix, length) != 0) return false;
+
+    *cursor += length;
+    for (int i = 0; i < digits; i++, (*cursor)++) {
+        if (**cursor < '0' || **cursor > '9') return false;
+        n = n * 10 + (uint64_t)(**cursor - '0');
     }
+
     *ret = n;
     return true;
 }
 
 static bool parse_state(const char text[COUNTER_SIZE], struct counter_state *ret) {
-    struct counter_state s = {0};
-    const char *at = text;
-    char check[COUNTER_SIZE - SUMMED], *end = check;
-    if (!number(&at, HEAD, TOKEN_DIGITS, &s.last) ||
-        !number(&at, "\nsince ", TOKEN_DIGITS, &s.since) ||
-        !number(&at, "\nbound ", TOKEN_DIGITS, &s.bound) ||
-        !number(&at, "\nsynced ", TOKEN_DIGITS, &s.synced) || memcmp(at, "\nboot ", 6) != 0)
+    struct counter_state state = {0};
+    const char *cursor = text;
+    char expected[COUNTER_SIZE - CHECKSUM_OFFSET];
+    char *end = expected;
+    if (!parse_number(&cursor, FILE_PREFIX, TOKEN_DIGITS, &state.last) ||
+        !parse_number(&cursor, "\nsince ", TOKEN_DIGITS, &state.since) ||
+        !parse_number(&cursor, "\nbound ", TOKEN_DIGITS, &state.bound) ||
+        !parse_number(&cursor, "\nsynced ", TOKEN_DIGITS, &state.synced) ||
+        memcmp(cursor, BOOT_PREFIX, strlen(BOOT_PREFIX)) != 0)
         return false;
-    memcpy(s.boot, at + 6, 36);
-    s.boot[36] = 0;
-    at += 42;
-    if (!number(&at, "\nfile ", 20, &s.ino) || !number(&at, " ", 25, &s.birth_ns)) return false;
-    put_sum(&end, text);
-    if (memcmp(text + SUMMED, check, sizeof check) != 0) return false;
-    if (s.since > s.last || s.last > s.bound || s.synced > s.bound ||
-        s.bound > TOKEN_MAX + COUNTER_AHEAD)
+
+    cursor += strlen(BOOT_PREFIX);
+    memcpy(state.boot_id, cursor, BOOT_ID_LENGTH);
+    cursor += BOOT_ID_LENGTH;
+    if (!parse_number(&cursor, "\nfile ", INODE_DIGITS, &state.ino) ||
+        !parse_number(&cursor, " ", BIRTH_DIGITS, &state.birth_ns))
         return false;
-    *ret = s;
+
+    put_checksum(&end, text);
+    if (memcmp(text + CHECKSUM_OFFSET, expected, sizeof expected) != 0) return false;
+    if (state.since > state.last || state.last > state.bound || state.synced > state.bound ||
+        state.bound > TOKEN_MAX + COUNTER_RESERVATION)
+        return false;
+
+    *ret = state;
     return true;
 }
 
-/* --- the file --- */
+/* --- Opening and locking --- */
 
-static int failed(const struct file_directory *place, const char *attempted, pawl_error *error) {
-    return directory_errno(place, place->counter_file, attempted, error);
+static int counter_error(const struct file_directory *dir, const char *action, pawl_error *error) {
+    return directory_errno(dir, dir->counter_file, action, error);
 }
 
-static int create(struct file_directory *place, pawl_error *error) {
-    struct counter_state empty = {.boot = "------------------------------------"};
+static int create_counter(struct file_directory *dir, pawl_error *error) {
+    struct counter_state empty = {.boot_id = "------------------------------------"};
     char text[COUNTER_SIZE];
     print_state(&empty, text);
-    return directory_create(place, place->counter_file, text, COUNTER_SIZE, true, error);
+    return directory_create_file(dir, dir->counter_file, text, COUNTER_SIZE, true, error);
 }
 
-static int open_counter(struct file_directory *place, pawl_error *error) {
-    struct stat st;
+static int open_counter(struct file_directory *dir, pawl_error *error) {
+    struct stat status;
     struct statx birth;
     int fd;
-    for (int made = 0;; made++) {
-        fd = directory_openat(place, place->counter_file, 0);
+
+    for (int tries = 0;; tries++) {
+        fd = directory_openat(dir, dir->counter_file, 0);
         if (fd >= 0) break;
-        if (errno != ENOENT || made == 100)
-            return directory_unopened(place, place->counter_file, "token counter", error);
-        int code = create(place, error);
+        if (errno != ENOENT || tries == MAX_REOPENS)
+            return directory_open_error(dir, dir->counter_file, "token counter", error);
+        int code = create_counter(dir, error);
         if (code) return code;
     }
+
     int code = PAWL_OK;
-    if (fstat(fd, &st) != 0 || statx(fd, "", AT_EMPTY_PATH, STATX_INO | STATX_BTIME, &birth) != 0)
-        code = failed(place, "look at the token counter", error);
+    if (fstat(fd, &status) != 0 ||
+        statx(fd, "", AT_EMPTY_PATH, STATX_INO | STATX_BTIME, &birth) != 0)
+        code = counter_error(dir, "inspect the token counter", error);
     else
-        code = directory_trusts(place, place->counter_file, "token counter", &st, error);
+        code = directory_check_file(dir, dir->counter_file, "token counter", &status, error);
     if (code) {
         close(fd);
         return code;
     }
-    place->counter = (struct counter){.fd = fd, .dev = st.st_dev, .ino = st.st_ino};
+
+    dir->counter = (struct counter){.fd = fd, .dev = status.st_dev, .ino = status.st_ino};
     if (birth.stx_mask & STATX_BTIME)
-        place->counter.birth_ns =
+        dir->counter.birth_ns =
             (uint64_t)birth.stx_btime.tv_sec * 1000000000u + birth.stx_btime.tv_nsec;
     return PAWL_OK;
 }
 
-int counter_ready(struct file_directory *place, pawl_error *error) {
-    return place->counter.fd < 0 ? open_counter(place, error) : PAWL_OK;
+int counter_ensure_open(struct file_directory *dir, pawl_error *error) {
+    return dir->counter.fd < 0 ? open_counter(dir, error) : PAWL_OK;
 }
 
-static void unlock(struct file_directory *place) {
-    flock(place->counter.fd, LOCK_UN);
+static void unlock_counter(struct file_directory *dir) {
+    flock(dir->counter.fd, LOCK_UN);
 }
 
-static void forget_counter(struct file_directory *place) {
-    unlock(place);
-    close(place->counter.fd);
-    place->counter.fd = -1;
+static void close_counter(struct file_directory *dir) {
+    unlock_counter(dir);
+    close(dir->counter.fd);
+    dir->counter.fd = -1;
 }
 
-/* Others hold it for microseconds; only one who was stopped in the middle makes us wait. */
-static int lock(struct file_directory *place, struct deadline deadline, pawl_error *error) {
-    for (int tries = 0; flock(place->counter.fd, LOCK_EX | LOCK_NB) != 0; tries++) {
+/* The counter is normally locked for microseconds. A long wait means that its holder was
+ * stopped. */
+static int lock_counter(struct file_directory *dir, struct deadline deadline, pawl_error *error) {
+    for (int tries = 0; flock(dir->counter.fd, LOCK_EX | LOCK_NB) != 0; tries++) {
         if (errno != EWOULDBLOCK && errno != EINTR)
-            return failed(place, "lock the token counter", error);
-        if (tries < 20) {
+            return counter_error(dir, "lock the token counter", error);
+        if (tries < YIELD_TRIES) {
             sched_yield();
             continue;
         }
         if (clock_now_ns() >= deadline.at_ns)
-            return error_set(error, PAWL_EUNREACHABLE, place->counter_file,
-                             "the token counter %s/%s stays locked by another process; one that "
-                             "was stopped? (lslocks)",
-                             place->dir, place->counter_file);
+            return error_set(error, PAWL_EUNREACHABLE, dir->counter_file,
+                             "cannot lock the token counter %s/%s: timed out; use lslocks to check "
+                             "whether a stopped process holds it",
+                             dir->path, dir->counter_file);
         struct pollfd cancel = {.fd = deadline.cancel_fd, .events = POLLIN};
-        struct timespec nap = {.tv_nsec = tries < 40 ? 50000 : 1000000};
-        if (ppoll(&cancel, 1, &nap, NULL) > 0)
-            return error_set(error, PAWL_ECANCELLED, place->counter_file,
+        struct timespec delay = {.tv_nsec =
+                                     tries < SHORT_SLEEP_TRIES ? SHORT_SLEEP_NS : LONG_SLEEP_NS};
+        if (ppoll(&cancel, 1, &delay, NULL) > 0)
+            return error_set(error, PAWL_ECANCELLED, dir->counter_file,
                              "cancelled while waiting for the token counter");
     }
     return PAWL_OK;
 }
 
-/* Still the file that its name leads to? Removed or replaced is seen at once, moved away within a
- * millisecond. */
-static bool current(struct file_directory *place) {
-    struct counter *counter = &place->counter;
+/* Returns whether the counter's path still refers to the open file. Detects removal and
+ * replacement immediately, and a rename within a millisecond. */
+static bool is_current(struct file_directory *dir) {
+    struct counter *counter = &dir->counter;
     dev_t dev;
     ino_t ino;
-    int64_t size, now = clock_now_ns();
-    if (now - counter->looked_ns < NS_PER_MS) return directory_linked(counter->fd, &size);
-    counter->looked_ns = now;
-    return directory_inode(place->fd, place->counter_file, &dev, &ino, &size) &&
+    int64_t size;
+    int64_t now = clock_now_ns();
+    if (now - counter->path_checked_ns < NS_PER_MS) return fd_is_linked(counter->fd, &size);
+
+    counter->path_checked_ns = now;
+    return directory_stat_inode(dir->fd, dir->counter_file, &dev, &ino, &size) &&
            ino == counter->ino && dev == counter->dev;
 }
 
-/* Locks the file that the name leads to now, and reads it. */
-static int enter(struct file_directory *place, struct deadline deadline, struct counter_state *ret,
-                 pawl_error *error) {
-    struct counter *counter = &place->counter;
+/* Locks and reads the counter. On success the caller must unlock it. */
+static int lock_and_read(struct file_directory *dir, struct deadline deadline,
+                         struct counter_state *ret, pawl_error *error) {
+    struct counter *counter = &dir->counter;
     for (int tries = 0;; tries++) {
-        int code = counter->fd < 0 ? open_counter(place, error) : PAWL_OK;
-        if (code == PAWL_OK) code = lock(place, deadline, error);
+        int code = counter->fd < 0 ? open_counter(dir, error) : PAWL_OK;
+        if (code == PAWL_OK) code = lock_counter(dir, deadline, error);
         if (code) return code;
-        if (current(place)) break;
-        forget_counter(place); /* replaced by another, as by a restore: that one counts */
-        if (tries == 100)
-            return error_set(error, PAWL_EUNREACHABLE, place->counter_file,
-                             "%s/%s is replaced all the time", place->dir, place->counter_file);
+        if (is_current(dir)) break;
+        /* The file was replaced, for example by a restore. Open the new one. */
+        close_counter(dir);
+        if (tries == MAX_REOPENS)
+            return error_set(
+                error, PAWL_EUNREACHABLE, dir->counter_file,
+                "cannot lock the token counter %s/%s: another process keeps replacing it",
+                dir->path, dir->counter_file);
     }
+
     char text[COUNTER_SIZE];
     ssize_t n = pread(counter->fd, text, COUNTER_SIZE, 0);
     int code = PAWL_OK;
     if (n == COUNTER_SIZE && memcmp(text, counter->text, COUNTER_SIZE) == 0)
         *ret = counter->state;
     else if (n < 0)
-        code = failed(place, "read the token counter", error);
+        code = counter_error(dir, "read the token counter", error);
     else if (n != COUNTER_SIZE || !parse_state(text, ret))
-        code = error_set(error, PAWL_EUNSAFE, place->counter_file,
-                         "the token counter %s/%s is damaged, nothing was changed: restore it from "
-                         "a backup; or, if the "
-                         "clock of this machine is right, remove it, and tokens start at the clock",
-                         place->dir, place->counter_file);
-    if (code) unlock(place);
+        code =
+            error_set(error, PAWL_EUNSAFE, dir->counter_file,
+                      "the token counter %s/%s is damaged; restore it from a backup, or check the "
+                      "system clock and remove the file to restart tokens from the current time",
+                      dir->path, dir->counter_file);
+    if (code) unlock_counter(dir);
     return code;
 }
 
-/* --- the rule --- */
+/* --- Issuing tokens --- */
 
-static int store(struct file_directory *place, const struct counter_state *state,
-                 pawl_error *error) {
-    struct counter *counter = &place->counter;
+static int write_state(struct file_directory *dir, const struct counter_state *state,
+                       pawl_error *error) {
+    struct counter *counter = &dir->counter;
     counter->state.last = state->last;
     if (counter->text[0] && memcmp(&counter->state, state, sizeof *state) == 0) {
         print_last(state->last, counter->text);
@@ -232,111 +268,124 @@ static int store(struct file_directory *place, const struct counter_state *state
         counter->state = *state;
         print_state(state, counter->text);
     }
+
     ssize_t n = counter_io.write(counter->fd, counter->text, COUNTER_SIZE, 0);
     if (n >= 0 && n != COUNTER_SIZE) errno = ENOSPC;
-    return n == COUNTER_SIZE ? PAWL_OK : failed(place, "write the token counter", error);
+    return n == COUNTER_SIZE ? PAWL_OK : counter_error(dir, "write the token counter", error);
 }
 
-/* Makes `last` safe against a power cut: the bound on disk first, then the note that it is there.
- */
-static int reserve(struct file_directory *place, struct counter_state *state, pawl_error *error) {
-    state->bound = state->last + COUNTER_AHEAD;
-    int code = store(place, state, error);
-    if (code == PAWL_OK && counter_io.sync(place->counter.fd) != 0)
-        code = failed(place, "sync the token counter", error);
+/* Reserves a range above `last`. The bound is flushed to disk before it is marked as synced. */
+static int reserve_range(struct file_directory *dir, struct counter_state *state,
+                         pawl_error *error) {
+    state->bound = state->last + COUNTER_RESERVATION;
+    int code = write_state(dir, state, error);
+    if (code == PAWL_OK && counter_io.sync(dir->counter.fd) != 0)
+        code = counter_error(dir, "sync the token counter", error);
     if (code) return code;
     state->synced = state->bound;
-    return store(place, state, error);
+    return write_state(dir, state, error);
 }
 
-static int need_clock(const struct file_directory *place, int64_t now_us, pawl_error *error) {
+static int check_clock_is_set(const struct file_directory *dir, int64_t now_us, pawl_error *error) {
     if (now_us >= COUNTER_EARLIEST_US) return PAWL_OK;
-    return error_set(error, PAWL_EUNSAFE, place->counter_file,
-                     "the token counter %s/%s is new, or was restored, and must start at the "
-                     "clock, but the clock of this "
-                     "machine says a time before 2020; set it first",
-                     place->dir, place->counter_file);
+    return error_set(error, PAWL_EUNSAFE, dir->counter_file,
+                     "cannot set the token counter %s/%s from the clock: the system time is before "
+                     "2020; set the clock first",
+                     dir->path, dir->counter_file);
 }
 
-/* False for a new counter, and for one that was copied from a backup. */
-static bool is_same_file(const struct file_directory *place, const struct counter_state *state) {
-    return state->ino == place->counter.ino && state->birth_ns == place->counter.birth_ns;
+/* Returns false for a new counter, and for one that was copied from a backup. */
+static bool is_same_file(const struct file_directory *dir, const struct counter_state *state) {
+    return state->ino == dir->counter.ino && state->birth_ns == dir->counter.birth_ns;
 }
 
-/* Whether the file is the one that its content says, and of this boot; if not, the state starts
- * anew. */
-static int identify(const struct file_directory *place, struct counter_state *state, int64_t now_us,
-                    pawl_error *error) {
-    bool same_file = is_same_file(place, state);
-    bool same_boot = memcmp(state->boot, place->boot, 36) == 0;
+/* Raises the counter above any lost tokens if the machine has rebooted or the file is new or
+ * restored. */
+static int recover_state(const struct file_directory *dir, struct counter_state *state,
+                         int64_t now_us, pawl_error *error) {
+    bool same_file = is_same_file(dir, state);
+    bool same_boot = memcmp(state->boot_id, dir->boot_id, BOOT_ID_LENGTH) == 0;
     if (same_file && same_boot) return PAWL_OK;
-    struct token_state t = {.since = state->since, .last = same_boot ? state->last : state->bound};
+
+    struct token_state tokens = {.since = state->since,
+                                 .last = same_boot ? state->last : state->bound};
     if (!same_file) {
-        int code = need_clock(place, now_us, error);
+        int code = check_clock_is_set(dir, now_us, error);
         if (code) return code;
-        token_reseed(&t, now_us);
+        token_reseed(&tokens, now_us);
     }
-    state->since = t.since;
-    state->last = t.last;
-    state->synced = 0; /* nothing more is given out before the new state is on disk */
-    state->ino = place->counter.ino;
-    state->birth_ns = place->counter.birth_ns;
-    memcpy(state->boot, place->boot, sizeof place->boot);
+
+    state->since = tokens.since;
+    state->last = tokens.last;
+    state->synced = 0; /* forces a flush before the next token is issued */
+    state->ino = dir->counter.ino;
+    state->birth_ns = dir->counter.birth_ns;
+    memcpy(state->boot_id, dir->boot_id, sizeof dir->boot_id);
     return PAWL_OK;
 }
 
-static int exhausted(const struct file_directory *place, pawl_error *error) {
-    return error_set(error, PAWL_EUNSAFE, place->counter_file,
-                     "the numbers of %s/%s are used up (2^53)", place->dir, place->counter_file);
+static int exhausted_error(const struct file_directory *dir, pawl_error *error) {
+    return error_set(error, PAWL_EUNSAFE, dir->counter_file,
+                     "cannot issue a token: the counter %s/%s has reached its limit of 2^53",
+                     dir->path, dir->counter_file);
 }
 
-enum op_result counter_draw(struct file_directory *place, struct deadline deadline, uint64_t *ret,
-                            pawl_error *error) {
+enum op_result counter_next_token(struct file_directory *dir, struct deadline deadline,
+                                  uint64_t *ret, pawl_error *error) {
     struct counter_state state;
     int64_t now;
-    if (enter(place, deadline, &state, error)) return OP_FAILED;
-    int code = counter_time(place, state.last, !is_same_file(place, &state), 0, &now, error);
-    if (code == PAWL_OK) code = identify(place, &state, now, error);
-    struct token_state t = {.since = state.since, .last = state.last};
-    if (code == PAWL_OK && token_grant(&t, now) == 0) code = exhausted(place, error);
+    if (lock_and_read(dir, deadline, &state, error)) return OP_FAILED;
+
+    int code = counter_time(dir, state.last, !is_same_file(dir, &state), 0, &now, error);
+    if (code == PAWL_OK) code = recover_state(dir, &state, now, error);
+    struct token_state tokens = {.since = state.since, .last = state.last};
+    if (code == PAWL_OK && token_grant(&tokens, now) == 0) code = exhausted_error(dir, error);
     if (code == PAWL_OK) {
-        state.last = t.last;
-        code = t.last > state.synced ? reserve(place, &state, error) : store(place, &state, error);
+        state.last = tokens.last;
+        code = tokens.last > state.synced ? reserve_range(dir, &state, error)
+                                          : write_state(dir, &state, error);
     }
-    unlock(place);
+
+    unlock_counter(dir);
     if (code) return OP_FAILED;
-    *ret = t.last;
+
+    *ret = tokens.last;
     return OP_OK;
 }
 
-static int advance_to(struct file_directory *place, struct counter_state *state, uint64_t to,
+static int advance_to(struct file_directory *dir, struct counter_state *state, uint64_t to,
                       pawl_error *error) {
     int64_t now;
-    int code = counter_time(place, state->last, true, to, &now, error);
-    if (code == PAWL_OK) code = need_clock(place, now, error);
-    if (code == PAWL_OK) code = identify(place, state, now, error);
-    struct token_state t = {.since = state->since, .last = state->last};
+    int code = counter_time(dir, state->last, true, to, &now, error);
+    if (code == PAWL_OK) code = check_clock_is_set(dir, now, error);
+    if (code == PAWL_OK) code = recover_state(dir, state, now, error);
+    struct token_state tokens = {.since = state->since, .last = state->last};
     if (code) return code;
-    token_advance(&t, now, to);
-    if (t.last > TOKEN_MAX) return exhausted(place, error);
-    state->since = t.since;
-    state->last = t.last;
-    return reserve(place, state, error);
+
+    token_advance(&tokens, now, to);
+    if (tokens.last > TOKEN_MAX) return exhausted_error(dir, error);
+
+    state->since = tokens.since;
+    state->last = tokens.last;
+    return reserve_range(dir, state, error);
 }
 
-enum op_result counter_stand(struct file_directory *place, bool advance, uint64_t to,
-                             struct deadline deadline, struct token_info *ret, pawl_error *error) {
+enum op_result counter_get_or_advance(struct file_directory *dir, bool advance, uint64_t to,
+                                      struct deadline deadline, struct token_info *ret,
+                                      pawl_error *error) {
     struct counter_state state;
-    if (enter(place, deadline, &state, error)) return OP_FAILED;
-    int code = advance ? advance_to(place, &state, to, error) : PAWL_OK;
-    unlock(place);
+    if (lock_and_read(dir, deadline, &state, error)) return OP_FAILED;
+
+    int code = advance ? advance_to(dir, &state, to, error) : PAWL_OK;
+    unlock_counter(dir);
     if (code) return OP_FAILED;
+
     *ret = (struct token_info){
         .since = state.since, .last = state.last, .clock_us = counter_io.wall_us()};
     if (state.ino)
-        snprintf(ret->stored_id, sizeof ret->stored_id, "%s %" PRIu64 " %" PRIu64, state.boot,
+        snprintf(ret->stored_id, sizeof ret->stored_id, "%s %" PRIu64 " %" PRIu64, state.boot_id,
                  state.ino, state.birth_ns);
-    snprintf(ret->server_id, sizeof ret->server_id, "%s %" PRIu64 " %" PRIu64, place->boot,
-             (uint64_t)place->counter.ino, place->counter.birth_ns);
+    snprintf(ret->server_id, sizeof ret->server_id, "%s %" PRIu64 " %" PRIu64, dir->boot_id,
+             (uint64_t)dir->counter.ino, dir->counter.birth_ns);
     return OP_OK;
 }

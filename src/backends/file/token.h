@@ -1,51 +1,58 @@
-/* token.h: the fencing tokens of a directory: a file beside the locks (no lock's file name begins
- * with a dot).
+/* The token counter of a lock directory. It follows the rules in base/token.h.
  *
- * The state is since, last, bound, synced; the boot id, inode and birth time of the file itself. To
- * draw is GRANT of token.h. A token is given out only if it is not above `synced`; else bound =
- * token + 2^22 is written, brought to disk, and noted as synced. Under another boot id, last =
- * bound: the power may have gone with `last` in the page cache. With another inode or birth time
- * (copied back from a backup), or new, it is ADMIT: at the clock.
+ * To avoid a disk flush for every token, the counter reserves ranges. A token is issued only if
+ * it is at most `synced`. Otherwise the counter first writes bound = token + 2^22, flushes the
+ * file, and sets synced = bound. Both fields are needed because a process can die between the
+ * write and the flush.
  *
- * `bound` may be in the page cache only (its writer was killed before the disk had it), so nobody
- * believes it: `synced` says what is on the disk. A damaged file is refused, never written. A file
- * that is restored in place cannot be detected. Tokens still rise then, because they follow the
- * clock. */
+ * The file also records the boot ID and its own inode and creation time:
+ *
+ *   - After a reboot, the counter continues from `bound`, because `last` may have been lost.
+ *   - A new file, or a copy from a backup, is reseeded from the clock.
+ *   - A restore in place cannot be detected. Tokens still rise, because they follow the clock.
+ *
+ * A damaged file is refused and never overwritten. */
 #ifndef PAWL_BACKENDS_FILE_TOKEN_H
 #define PAWL_BACKENDS_FILE_TOKEN_H
 #include "backend.h"
 #include "backends/file/directory.h"
 
-/* where anybody makes files, each user has one of his own, .UID behind it */
+/* In a world-writable directory, each user has a separate counter with the suffix ".UID". */
 #define COUNTER_FILE ".pawl.tokens"
-#define COUNTER_AHEAD (UINT64_C(1) << 22)
+#define COUNTER_RESERVATION (UINT64_C(1) << 22)
 #define COUNTER_EARLIEST_US INT64_C(1577836800000000) /* 2020-01-01: an earlier clock is unset */
-/* Opens it, made if need be: where strangers make files, before a lock file is made, or who gets no
- * token here would leave one behind that nobody else may use. */
-int counter_ready(struct file_directory *place, pawl_error *error);
-/* The next token, on disk as far as it must be. FAULT: none was given out. */
-enum op_result counter_draw(struct file_directory *place, struct deadline deadline, uint64_t *ret,
-                            pawl_error *error);
-/* Where the numbers stand; with advance, after ADVANCE to at least `to`. */
-enum op_result counter_stand(struct file_directory *place, bool advance, uint64_t to,
-                             struct deadline deadline, struct token_info *ret, pawl_error *error);
+/* Opens or creates the counter. In a world-writable directory, call this before creating a lock
+ * file. Otherwise a user who cannot get a token would leave a file that blocks all other users. */
+int counter_ensure_open(struct file_directory *dir, pawl_error *error);
 
-/* Returns the time that the locked counter may follow. If the wall clock is implausible, a second
- * clock replaces it; with `exact`, the call fails with PAWL_EUNSAFE instead. An operator confirms
- * the wall clock by advancing to a number near it: `confirmed`, otherwise 0. */
-int counter_time(struct file_directory *place, uint64_t last, bool exact, uint64_t confirmed,
+/* Issues the next token. Later tokens are higher, even after a power failure. */
+enum op_result counter_next_token(struct file_directory *dir, struct deadline deadline,
+                                  uint64_t *ret, pawl_error *error);
+
+/* Reports the state of the counter. With `advance`, first raises it to at least `to`. */
+enum op_result counter_get_or_advance(struct file_directory *dir, bool advance, uint64_t to,
+                                      struct deadline deadline, struct token_info *ret,
+                                      pawl_error *error);
+
+/* Gets the time that the counter may follow. The counter must be locked. If the wall clock is
+ * implausible, a second clock replaces it, or with `exact` the call fails with PAWL_EUNSAFE.
+ * `confirmed` is the target of `pawl token advance`, or 0. A target near the wall clock confirms
+ * that clock. */
+int counter_time(struct file_directory *dir, uint64_t last, bool exact, uint64_t confirmed,
                  int64_t *ret_us, pawl_error *error);
+
 /* Returns the system time if this process's clock is over a second off, otherwise 0. A preloaded
  * library such as libfaketime shifts the clocks of one process, but not the kernel's timestamps. */
 int64_t counter_corrected_us(void);
 
-/* How it meets the world: replaced in tests that cut the power and turn clocks. */
+/* Tests replace these functions to simulate power failures and clock changes. */
 struct counter_io {
-    ssize_t (*write)(int fd, const void *data, size_t size, off_t at);
+    ssize_t (*write)(int fd, const void *data, size_t size, off_t offset);
     int (*sync)(int fd);
     int64_t (*wall_us)(void);
     int64_t (*uptime_ns)(void);
     int64_t (*corrected_us)(void);
 };
+
 extern struct counter_io counter_io;
 #endif

@@ -1,12 +1,11 @@
-/* waiter.c: see waiter.h. The one thing to know: the thread owns nothing. Descriptor and memory
- * belong to the claim, so however a cancellation meets a grant, unlocking the descriptor after the
- * thread has ended leaves nothing behind.
+/* A waiter thread owns no resources. The descriptor and memory belong to the lock request. If a
+ * cancellation races with a grant, it is therefore enough to join the thread and unlock the
+ * file.
  *
- * A thread that has got a lock rests until the next wait: the new holder need not share its
- * processor with the end of a thread, nor the next waiter with the beginning of one.
+ * Threads are reused, so that creating and ending them does not slow down a handover.
  *
- * Only a signal ends a blocked flock, and a library installs no handlers; pthread_cancel uses
- * glibc's own. */
+ * Only a signal can interrupt flock, and a library must not install signal handlers.
+ * pthread_cancel uses glibc's internal signal. */
 #include "backends/file/waiter.h"
 #include "base/list.h"
 #include <dlfcn.h>
@@ -19,213 +18,223 @@
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-enum { STACK = 64 * 1024, RESTING_MOST = 8 };
+enum { STACK_SIZE = 64 * 1024, MAX_IDLE_THREADS = 8 };
 
-struct wait {
-    struct lockfile file; /* lock_fd -1: none, it rests */
+struct file_waiter {
+    struct lockfile file; /* lock_fd is -1 while the thread is idle */
     bool shared;
-    int fd;           /* eventfd; drained when the next wait begins */
-    int error;        /* written before over */
-    atomic_bool over; /* set before the eventfd is written */
-    sem_t begin;      /* posted once a wait, and once to quit */
+    int fd;               /* eventfd; drained when the next wait begins */
+    int error;            /* an errno value; valid once `finished` is set */
+    atomic_bool finished; /* set before the eventfd is written */
+    sem_t wakeup;         /* posted to start each wait, and to stop the thread */
     bool quit;
     pthread_t thread;
-    struct waits *all;
-    LIST_LINK(wait) link;
+    struct waiter_pool *pool;
+    LIST_LINK(file_waiter) link;
 };
 
-static pthread_mutex_t lists = PTHREAD_MUTEX_INITIALIZER; /* of the links only */
+/* Protects the lists of all pools. */
+static pthread_mutex_t pools_mutex = PTHREAD_MUTEX_INITIALIZER;
 
-void wait_fork_begins(void) {
-    pthread_mutex_lock(&lists);
-}
-void wait_fork_ends(void) {
-    pthread_mutex_unlock(&lists);
+void waiter_before_fork(void) {
+    pthread_mutex_lock(&pools_mutex);
 }
 
-/* --- the thread --- */
-
-static void wait_for(struct wait *wait) {
-    int before;
-    pthread_setcancelstate(PTHREAD_CANCEL_ENABLE, &before);
-    wait->error = lockfile_turn(&wait->file);
-    if (wait->error == 0) wait->error = lockfile_wait(&wait->file, wait->shared);
-    /* the next reader may pass before this one has noticed */
-    if (wait->shared) lockfile_leave(&wait->file);
-    pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &before);
+void waiter_after_fork(void) {
+    pthread_mutex_unlock(&pools_mutex);
 }
 
-static void *run(void *data) {
-    struct wait *wait = data;
-    int before;
-    pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &before);
+/* --- Threads --- */
+
+static void block_until_locked(struct file_waiter *waiter) {
+    int old_state;
+    pthread_setcancelstate(PTHREAD_CANCEL_ENABLE, &old_state);
+    waiter->error = lockfile_wait_for_turn(&waiter->file);
+    if (waiter->error == 0) waiter->error = lockfile_wait_for_lock(&waiter->file, waiter->shared);
+    /* Admit the next reader now, without waiting for the caller to collect the result. */
+    if (waiter->shared) lockfile_leave_queue(&waiter->file);
+    pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &old_state);
+}
+
+static void *thread_main(void *data) {
+    struct file_waiter *waiter = data;
+    int old_state;
+    pthread_setcancelstate(PTHREAD_CANCEL_DISABLE, &old_state);
+
     for (;;) {
-        while (sem_wait(&wait->begin) != 0)
+        while (sem_wait(&waiter->wakeup) != 0)
             continue;
-        if (wait->quit) return NULL;
-        wait_for(wait);
-        atomic_store(&wait->over, true);
-        eventfd_write(wait->fd, 1);
+        if (waiter->quit) return NULL;
+        block_until_locked(waiter);
+        atomic_store(&waiter->finished, true);
+        eventfd_write(waiter->fd, 1);
     }
 }
 
 static bool cancellable;
-static void find_unwinder(void) {
+static void load_unwinder(void) {
     cancellable = dlopen("libgcc_s.so.1", RTLD_NOW | RTLD_LOCAL | RTLD_NODELETE) != NULL;
 }
 
-/* glibc ends the process if it cannot load the unwinder when a thread is cancelled (after a chroot,
- * say): so it is loaded before the first one is started. */
-bool wait_possible(void) {
+/* glibc aborts if pthread_cancel cannot load the unwinder, for example after a chroot. Load it
+ * before starting the first thread. */
+bool waiter_is_supported(void) {
     static pthread_once_t once = PTHREAD_ONCE_INIT;
-    pthread_once(&once, find_unwinder);
+    pthread_once(&once, load_unwinder);
     return cancellable;
 }
 
-/* All signals blocked: they belong to the application's threads. */
-static int start_thread(struct wait *wait) {
-    sigset_t all, before;
+/* The thread blocks all signals, so that they are delivered to the application's threads. */
+static int start_thread(struct file_waiter *waiter) {
+    sigset_t all_signals;
+    sigset_t old_mask;
     pthread_attr_t attributes;
-    int number = pthread_attr_init(&attributes);
-    if (number) return number;
-    pthread_attr_setstacksize(&attributes, STACK);
-    sigfillset(&all);
-    pthread_sigmask(SIG_SETMASK, &all, &before);
-    number = pthread_create(&wait->thread, &attributes, run, wait);
-    pthread_sigmask(SIG_SETMASK, &before, NULL);
+    int errnum = pthread_attr_init(&attributes);
+    if (errnum) return errnum;
+
+    pthread_attr_setstacksize(&attributes, STACK_SIZE);
+    sigfillset(&all_signals);
+    pthread_sigmask(SIG_SETMASK, &all_signals, &old_mask);
+    errnum = pthread_create(&waiter->thread, &attributes, thread_main, waiter);
+    pthread_sigmask(SIG_SETMASK, &old_mask, NULL);
     pthread_attr_destroy(&attributes);
-    return number;
+    return errnum;
 }
 
-/* Returns errno. */
-static int make(struct wait **ret) {
-    struct wait *wait = calloc(1, sizeof *wait);
-    if (!wait) return ENOMEM;
-    sem_init(&wait->begin, 0, 0);
-    wait->fd = directory_above_two(eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK));
-    int number = wait->fd < 0 ? errno : start_thread(wait);
-    if (number) {
-        if (wait->fd >= 0) close(wait->fd);
-        free(wait);
-        return number;
+/* Returns 0 or an errno value. */
+static int create_waiter(struct file_waiter **ret) {
+    struct file_waiter *waiter = calloc(1, sizeof *waiter);
+    if (!waiter) return ENOMEM;
+
+    sem_init(&waiter->wakeup, 0, 0);
+    waiter->fd = fd_move_above_stdio(eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK));
+    int errnum = waiter->fd < 0 ? errno : start_thread(waiter);
+    if (errnum) {
+        if (waiter->fd >= 0) close(waiter->fd);
+        free(waiter);
+        return errnum;
     }
-    *ret = wait;
+
+    *ret = waiter;
     return 0;
 }
 
-static void free_wait(struct wait *wait) {
-    close(wait->fd);
-    sem_destroy(&wait->begin);
-    free(wait);
+static void free_waiter(struct file_waiter *waiter) {
+    close(waiter->fd);
+    sem_destroy(&waiter->wakeup);
+    free(waiter);
 }
 
-/* The thread rests, or is to be cancelled: it may have come to rest meanwhile, where no
- * cancellation reaches it. */
-static void end(struct wait *wait, bool cancel) {
-    wait->quit = true;
-    sem_post(&wait->begin);
-    if (cancel) pthread_cancel(wait->thread);
-    pthread_join(wait->thread, NULL);
+/* Stops and joins the thread. `quit` is needed even with `cancel`, because the thread may have
+ * become idle, and an idle thread cannot be cancelled. */
+static void stop_thread(struct file_waiter *waiter, bool cancel) {
+    waiter->quit = true;
+    sem_post(&waiter->wakeup);
+    if (cancel) pthread_cancel(waiter->thread);
+    pthread_join(waiter->thread, NULL);
 }
 
-/* --- one wait --- */
+/* --- Waiting --- */
 
-static struct wait *wake_one(struct waits *all) {
-    pthread_mutex_lock(&lists);
-    struct wait *wait = list_first(&all->resting);
-    if (wait) {
-        list_remove(&all->resting, wait, link);
-        all->n_resting--;
+static struct file_waiter *pop_idle(struct waiter_pool *pool) {
+    pthread_mutex_lock(&pools_mutex);
+    struct file_waiter *waiter = list_first(&pool->idle);
+    if (waiter) {
+        list_remove(&pool->idle, waiter, link);
+        pool->n_idle--;
     }
-    pthread_mutex_unlock(&lists);
-    return wait;
+    pthread_mutex_unlock(&pools_mutex);
+    return waiter;
 }
 
-int wait_start(struct waits *all, const struct lockfile *file, bool shared, struct wait **ret,
-               pawl_error *error) {
+int waiter_start(struct waiter_pool *pool, const struct lockfile *file, bool shared,
+                 struct file_waiter **ret, pawl_error *error) {
     struct lockfile copy = *file;
-    copy.seen = false;
-    struct wait *wait = wake_one(all);
-    errno = wait ? 0 : make(&wait);
-    if (!wait) {
+    copy.header_checked = false;
+    struct file_waiter *waiter = pop_idle(pool);
+    errno = waiter ? 0 : create_waiter(&waiter);
+    if (!waiter) {
         char buffer[PATH_MAX];
-        int code =
-            error_errno(error, PAWL_EINTERNAL, copy.file,
-                        "cannot start to wait for the lock file %s", lockfile_path(&copy, buffer));
+        int code = error_errno(error, PAWL_EINTERNAL, copy.file,
+                               "cannot start a thread to wait for the lock file %s",
+                               lockfile_path(&copy, buffer));
         lockfile_unlock(&copy);
         lockfile_close(&copy);
         return code;
     }
-    eventfd_t last;
-    eventfd_read(wait->fd, &last);
-    wait->over = false;
-    wait->file = copy;
-    wait->shared = shared;
-    wait->all = all;
-    pthread_mutex_lock(&lists);
-    list_prepend(&all->active, wait, link);
-    pthread_mutex_unlock(&lists);
-    sem_post(&wait->begin);
-    *ret = wait;
+
+    eventfd_t discarded;
+    eventfd_read(waiter->fd, &discarded);
+    waiter->finished = false;
+    waiter->file = copy;
+    waiter->shared = shared;
+    waiter->pool = pool;
+    pthread_mutex_lock(&pools_mutex);
+    list_prepend(&pool->active, waiter, link);
+    pthread_mutex_unlock(&pools_mutex);
+    sem_post(&waiter->wakeup);
+    *ret = waiter;
     return PAWL_OK;
 }
 
-int wait_fd(const struct wait *wait) {
-    return wait->fd;
+int waiter_fd(const struct file_waiter *waiter) {
+    return waiter->fd;
 }
 
-struct lockfile *wait_file(struct wait *wait) {
-    return &wait->file;
+struct lockfile *waiter_file(struct file_waiter *waiter) {
+    return &waiter->file;
 }
 
-bool wait_collect(struct wait *wait, struct lockfile *ret, int *ret_errno) {
-    struct waits *all = wait->all;
-    if (!atomic_load(&wait->over)) return false;
-    *ret = wait->file;
-    *ret_errno = wait->error;
-    wait->file.lock_fd = -1;
-    pthread_mutex_lock(&lists);
-    list_remove(&wait->all->active, wait, link);
-    bool rests = all->n_resting < RESTING_MOST;
-    if (rests) {
-        list_prepend(&all->resting, wait, link);
-        all->n_resting++;
+bool waiter_collect(struct file_waiter *waiter, struct lockfile *ret, int *ret_errno) {
+    struct waiter_pool *pool = waiter->pool;
+    if (!atomic_load(&waiter->finished)) return false;
+
+    *ret = waiter->file;
+    *ret_errno = waiter->error;
+    waiter->file.lock_fd = -1;
+    pthread_mutex_lock(&pools_mutex);
+    list_remove(&waiter->pool->active, waiter, link);
+    bool keep_thread = pool->n_idle < MAX_IDLE_THREADS;
+    if (keep_thread) {
+        list_prepend(&pool->idle, waiter, link);
+        pool->n_idle++;
     }
-    pthread_mutex_unlock(&lists);
-    if (!rests) {
-        end(wait, false);
-        free_wait(wait);
+
+    pthread_mutex_unlock(&pools_mutex);
+    if (!keep_thread) {
+        stop_thread(waiter, false);
+        free_waiter(waiter);
     }
     return true;
 }
 
-void wait_cancel(struct wait *wait) {
-    end(wait, true);
-    lockfile_unlock(&wait->file);
-    lockfile_close(&wait->file);
-    pthread_mutex_lock(&lists);
-    list_remove(&wait->all->active, wait, link);
-    pthread_mutex_unlock(&lists);
-    free_wait(wait);
+void waiter_cancel(struct file_waiter *waiter) {
+    stop_thread(waiter, true);
+    lockfile_unlock(&waiter->file);
+    lockfile_close(&waiter->file);
+    pthread_mutex_lock(&pools_mutex);
+    list_remove(&waiter->pool->active, waiter, link);
+    pthread_mutex_unlock(&pools_mutex);
+    free_waiter(waiter);
 }
 
-void wait_end_resting(struct waits *all) {
-    for (struct wait *wait; (wait = wake_one(all));) {
-        end(wait, false);
-        free_wait(wait);
+void waiter_pool_close(struct waiter_pool *pool) {
+    for (struct file_waiter *waiter; (waiter = pop_idle(pool));) {
+        stop_thread(waiter, false);
+        free_waiter(waiter);
     }
 }
 
-static void forget(struct wait *wait) {
-    if (wait->file.lock_fd >= 0) lockfile_close(&wait->file);
-    close(wait->fd);
-    free(wait);
+static void free_after_fork(struct file_waiter *waiter) {
+    if (waiter->file.lock_fd >= 0) lockfile_close(&waiter->file);
+    close(waiter->fd);
+    free(waiter);
 }
 
-void wait_forget_all(struct waits *all) {
-    list_for_each_safe (wait, &all->active, link)
-        forget(wait);
-    list_for_each_safe (wait, &all->resting, link)
-        forget(wait);
-    *all = (struct waits){0};
+void waiter_pool_close_after_fork(struct waiter_pool *pool) {
+    list_for_each_safe (waiter, &pool->active, link)
+        free_after_fork(waiter);
+    list_for_each_safe (waiter, &pool->idle, link)
+        free_after_fork(waiter);
+    *pool = (struct waiter_pool){0};
 }

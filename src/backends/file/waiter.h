@@ -1,34 +1,45 @@
-/* waiter.h: a waiter: a thread that blocks in the kernel for one claim, which is in the queue
- * already (lockfile.h). */
+/* Waiter threads. Each one blocks in the kernel for one queued lock request (see lockfile.h). */
 #ifndef PAWL_BACKENDS_FILE_WAITER_H
 #define PAWL_BACKENDS_FILE_WAITER_H
 #include "backends/file/lockfile.h"
 #include "base/list.h"
 
-struct wait;
-struct waits { /* those of one client */
-    LIST_OF(wait) active;
-    LIST_OF(wait) resting; /* threads without a wait */
-    int n_resting;
+struct file_waiter;
+
+/* The waiter threads of one client. */
+struct waiter_pool {
+    LIST_OF(file_waiter) active;
+    LIST_OF(file_waiter) idle;
+    int n_idle;
 };
 
-/* False: this process cannot have waiters (no libgcc_s), it must ask again and again. */
-bool wait_possible(void);
-/* Begins to wait; the wait owns *file from now on, also on failure. */
-int wait_start(struct waits *all, const struct lockfile *file, bool shared, struct wait **ret,
-               pawl_error *error);
-int wait_fd(const struct wait *wait); /* readable when it is over */
-struct lockfile *wait_file(struct wait *wait);
-/* False: not over. Otherwise the wait is gone: *ret_errno 0 and *ret locked, or why not. */
-bool wait_collect(struct wait *wait, struct lockfile *ret, int *ret_errno);
-/* Ends it whatever it has reached, and gives up what it may have got in this very moment. */
-void wait_cancel(struct wait *wait);
-/* When no wait is left. */
-void wait_end_resting(struct waits *all);
-/* In a forked child: closes the copies of what the parent waits with, or the child would keep the
- * lock after the parent. */
-void wait_forget_all(struct waits *all);
-/* Forks wait until no list of waits is being changed. Call them round fork. */
-void wait_fork_begins(void);
-void wait_fork_ends(void);
+/* Returns false if libgcc_s, which thread cancellation requires, is missing. The caller must
+ * then poll. */
+bool waiter_is_supported(void);
+
+/* Starts waiting for the lock. Takes ownership of *file, even on failure. */
+int waiter_start(struct waiter_pool *pool, const struct lockfile *file, bool shared,
+                 struct file_waiter **ret, pawl_error *error);
+
+/* Returns a descriptor that becomes readable when the wait has finished. */
+int waiter_fd(const struct file_waiter *waiter);
+struct lockfile *waiter_file(struct file_waiter *waiter);
+
+/* Returns false if the wait has not finished. Otherwise recycles the waiter and moves the file
+ * to *ret. The file is locked if *ret_errno is 0. */
+bool waiter_collect(struct file_waiter *waiter, struct lockfile *ret, int *ret_errno);
+
+/* Stops and frees the waiter. Releases the lock if it has just been acquired. */
+void waiter_cancel(struct file_waiter *waiter);
+
+/* Stops the idle threads. No waiter may be active. */
+void waiter_pool_close(struct waiter_pool *pool);
+
+/* Closes the waiters' descriptors in a forked child, which would otherwise keep the lock after
+ * its parent has died. */
+void waiter_pool_close_after_fork(struct waiter_pool *pool);
+
+/* These pthread_atfork handlers keep the waiter lists consistent across fork. */
+void waiter_before_fork(void);
+void waiter_after_fork(void);
 #endif

@@ -54,7 +54,7 @@ static void not_a_regular_file(void **state) {
     assert_int_equal(shell("rm -f %s/.pawl.tokens; ln -s target %s/.pawl.tokens", dir, dir), 0);
     refused("x", PAWL_EUNSAFE, "the token counter");
     assert_int_equal(shell("rm %s/.pawl.tokens; mkdir %s/.pawl.tokens", dir, dir), 0);
-    refused("x", PAWL_EUNSAFE, "is a directory; refused");
+    refused("x", PAWL_EUNSAFE, "it is a directory");
     assert_int_equal(shell("rmdir %s/.pawl.tokens", dir), 0);
 }
 
@@ -361,15 +361,15 @@ static void mounts_by_their_table(void **state) {
                                 "33 21 0:43 / /over rw - cifs //host/x rw\n"
                                 "34 33 0:44 / /over rw - ext4 /dev/vdb rw\n";
     char mount[100] = "";
-    assert_null(directory_bad_mount(table, "/var/lib/pawl", mount, sizeof mount));
-    assert_string_equal(directory_bad_mount(table, "/mnt/nas/locks", mount, sizeof mount), "nfs4");
+    assert_null(directory_find_unsupported_mount(table, "/var/lib/pawl", mount, sizeof mount));
+    assert_string_equal(directory_find_unsupported_mount(table, "/mnt/nas/locks", mount, sizeof mount), "nfs4");
     assert_string_equal(mount, "/mnt/nas");
-    assert_string_equal(directory_bad_mount(table, "/mnt/nas", mount, sizeof mount), "nfs4");
-    assert_null(directory_bad_mount(table, "/mnt/nasty", mount, sizeof mount));
-    assert_null(directory_bad_mount(table, "/mnt/nas/local/x", mount, sizeof mount));
-    assert_string_equal(directory_bad_mount(table, "/home/my dir/x", mount, sizeof mount), "fuse");
+    assert_string_equal(directory_find_unsupported_mount(table, "/mnt/nas", mount, sizeof mount), "nfs4");
+    assert_null(directory_find_unsupported_mount(table, "/mnt/nasty", mount, sizeof mount));
+    assert_null(directory_find_unsupported_mount(table, "/mnt/nas/local/x", mount, sizeof mount));
+    assert_string_equal(directory_find_unsupported_mount(table, "/home/my dir/x", mount, sizeof mount), "fuse");
     /* covered by a later mount */
-    assert_null(directory_bad_mount(table, "/over/x", mount, sizeof mount));
+    assert_null(directory_find_unsupported_mount(table, "/over/x", mount, sizeof mount));
 }
 
 /* In a private mount namespace, replaces /proc by a table that lists the directory as `type`. */

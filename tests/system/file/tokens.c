@@ -109,14 +109,14 @@ static struct file_directory *open_place(int boot) {
     struct file_directory *place;
     pawl_error error = PAWL_ERROR_INIT;
     if (directory_open(dir, false, &place, &error)) fail_msg("%s", error.message);
-    if (boot) snprintf(place->boot, sizeof place->boot, "00000000-0000-0000-0000-%012d", boot);
+    if (boot) snprintf(place->boot_id, sizeof place->boot_id, "00000000-0000-0000-0000-%012d", boot);
     return place;
 }
 
 static uint64_t draw(struct file_directory *place) {
     uint64_t token = 0;
     pawl_error error = PAWL_ERROR_INIT;
-    if (counter_draw(place, soon(), &token, &error) != OP_OK) fail_msg("%s", error.message);
+    if (counter_next_token(place, soon(), &token, &error) != OP_OK) fail_msg("%s", error.message);
     return token;
 }
 
@@ -151,7 +151,7 @@ static void new_world(void) {
         pawl_error error = PAWL_ERROR_INIT;
         struct token_info tokens;
         /* makes the file */
-        assert_int_equal(counter_stand(place, false, 0, soon(), &tokens, &error), OP_OK);
+        assert_int_equal(counter_get_or_advance(place, false, 0, soon(), &tokens, &error), OP_OK);
         assert_int_equal(pread(place->counter.fd, unused, COUNTER_SIZE, 0), COUNTER_SIZE);
         directory_close(place);
     } else
@@ -180,7 +180,7 @@ static bool history(uint64_t seed) {
             break;
         case 1: /* a process is killed after its write, before its sync */
             world.sync_fails = true;
-            if (counter_draw(place, soon(), &token, &error) == OP_OK)
+            if (counter_next_token(place, soon(), &token, &error) == OP_OK)
                 good = token > last, last = token;
             world.sync_fails = false;
             directory_close(place);
@@ -232,13 +232,13 @@ static void bound_is_synced_before_it_is_used(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     uint64_t token;
     world.sync_fails = true;
-    assert_int_equal(counter_draw(place, soon(), &token, &error), OP_FAILED);
+    assert_int_equal(counter_next_token(place, soon(), &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
     assert_non_null(strstr(error.message, COUNTER_FILE));
     /* the first did not pretend */
-    assert_int_equal(counter_draw(place, soon(), &token, &error), OP_FAILED);
+    assert_int_equal(counter_next_token(place, soon(), &token, &error), OP_FAILED);
     world.sync_fails = false;
-    assert_int_equal(counter_draw(place, soon(), &token, &error), OP_OK);
+    assert_int_equal(counter_next_token(place, soon(), &token, &error), OP_OK);
     directory_close(place);
 }
 
@@ -262,10 +262,10 @@ static void an_absurd_clock_is_refused_at_the_start(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     struct token_info tokens;
     uint64_t token;
-    assert_int_equal(counter_draw(place, soon(), &token, &error), OP_FAILED);
+    assert_int_equal(counter_next_token(place, soon(), &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNSAFE);
     assert_non_null(strstr(error.message, "2020"));
-    assert_int_equal(counter_stand(place, true, 0, soon(), &tokens, &error), OP_FAILED);
+    assert_int_equal(counter_get_or_advance(place, true, 0, soon(), &tokens, &error), OP_FAILED);
     world.wall_us = START_US;
     assert_in_range(draw(place), START_US, START_US + 2);
     directory_close(place);
@@ -288,7 +288,7 @@ static void tokens_are_never_far_ahead_of_the_clock(void **state) {
 static int advance(struct file_directory *place, uint64_t to) {
     pawl_error error = PAWL_ERROR_INIT;
     struct token_info tokens;
-    return counter_stand(place, true, to, soon(), &tokens, &error) == OP_OK ? PAWL_OK : error.code;
+    return counter_get_or_advance(place, true, to, soon(), &tokens, &error) == OP_OK ? PAWL_OK : error.code;
 }
 
 static void a_clock_excursion_is_not_followed(void **state) {
@@ -370,7 +370,7 @@ static void copied_back_from_a_backup(void **state) {
                      (unsigned long long)last);
         last = token;
         directory_close(fresh);
-        place->counter.looked_ns = 0; /* the millisecond is over */
+        place->counter.path_checked_ns = 0; /* the millisecond is over */
         assert_int_equal(directory_refresh(place, &error), PAWL_OK);
         token = draw(place); /* one that had the old files open */
         if (token <= last)
@@ -412,11 +412,11 @@ static void refused_and_unchanged(struct file_directory *place, const char *path
     struct token_info tokens;
     pawl_error error = PAWL_ERROR_INIT;
     write_file(path, content, size);
-    if (counter_draw(place, soon(), &token, &error) != OP_FAILED)
+    if (counter_next_token(place, soon(), &token, &error) != OP_FAILED)
         fail_msg("%zu: a damaged counter is believed", at);
     assert_int_equal(error.code, PAWL_EUNSAFE);
     assert_non_null(strstr(error.message, "damaged"));
-    assert_int_equal(counter_stand(place, true, 0, soon(), &tokens, &error), OP_FAILED);
+    assert_int_equal(counter_get_or_advance(place, true, 0, soon(), &tokens, &error), OP_FAILED);
     size_t after_size;
     char *after = read_file(path, &after_size);
     assert_int_equal(after_size, size);
@@ -454,7 +454,7 @@ static void a_full_disk_is_named(void **state) {
     uint64_t before = draw(place), token;
     pawl_error error = PAWL_ERROR_INIT;
     world.write_errno = ENOSPC;
-    assert_int_equal(counter_draw(place, soon(), &token, &error), OP_FAILED);
+    assert_int_equal(counter_next_token(place, soon(), &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EDENIED);
     assert_non_null(strstr(error.message, COUNTER_FILE));
     assert_non_null(strstr(error.message, "No space"));
@@ -476,10 +476,10 @@ static void a_stopped_process_is_no_end_of_waiting(void **state) {
     assert_int_equal(pipe2(cancel, O_CLOEXEC), 0);
     assert_int_equal(flock(fd, LOCK_EX), 0);
     struct deadline deadline = {clock_after_ms(clock_now_ns(), 50), -1};
-    assert_int_equal(counter_draw(place, deadline, &token, &error), OP_FAILED);
+    assert_int_equal(counter_next_token(place, deadline, &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
     assert_int_equal(write(cancel[1], "x", 1), 1);
-    assert_int_equal(counter_draw(place, (struct deadline){INT64_MAX, cancel[0]}, &token, &error),
+    assert_int_equal(counter_next_token(place, (struct deadline){INT64_MAX, cancel[0]}, &token, &error),
                      OP_FAILED);
     assert_int_equal(error.code, PAWL_ECANCELLED);
     close(fd);

@@ -1,0 +1,287 @@
+#include "backends/file/lock.h"
+#include "backends/file/path.h"
+#include "backends/file/token.h"
+#include "os/clock.h"
+#include <errno.h>
+#include <pthread.h>
+#include <stdatomic.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+enum {
+    PATH_CHECK_INTERVAL_MS = 2000, /* how often a waiter checks whether its file was replaced */
+    POLL_INTERVAL_MS = 10,         /* used when there is no waiter thread */
+};
+
+/* A fork invalidates cached files. The child inherits their descriptors, and would keep a lock
+ * that the parent later acquired through one of them. */
+static atomic_uint fork_count;
+
+static void before_fork(void) {
+    waiter_before_fork();
+    atomic_fetch_add(&fork_count, 1);
+}
+
+static void register_fork_handlers(void) {
+    pthread_atfork(before_fork, waiter_after_fork, waiter_after_fork);
+}
+
+void file_install_fork_handlers(void) {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, register_fork_handlers);
+}
+
+bool file_is_path_lock(const struct backend_conn *conn, const char *name) {
+    return name && !conn->backend->path && fs_is_path(name);
+}
+
+int file_open_directory(struct backend_conn *conn, const char *name, pawl_error *error) {
+    if (conn->dir) return PAWL_OK;
+
+    char path[PATH_MAX];
+    pawl_error failure = PAWL_ERROR_INIT;
+    int code = directory_default(path, sizeof path, &failure);
+    if (code == PAWL_OK) code = directory_open(path, true, &conn->dir, &failure);
+    if (code == PAWL_OK || (code != PAWL_EINTERNAL && file_is_path_lock(conn, name)))
+        return PAWL_OK;
+
+    error_copy(error, &failure);
+    return code;
+}
+
+/* --- Acquiring --- */
+
+static void unlock_and_close(struct lockfile *file) {
+    lockfile_unlock(file);
+    lockfile_close(file);
+}
+
+/* Writes a holder record, or a waiter record if `token` is 0. */
+static void write_record(struct lockfile *file, const struct lock_request *request,
+                         uint64_t token) {
+    struct slot slot = {.kind = slot_kind(token == 0, request->shared),
+                        .token = token,
+                        .since_ms = clock_wall_us() / 1000,
+                        .arrival = file->arrival};
+    if (request->holder_info)
+        memcpy(slot.holder_info, request->holder_info,
+               strnlen(request->holder_info, sizeof slot.holder_info - 1));
+    lockfile_write_record(file, request->name, request->name_len, &slot);
+}
+
+/* Moves an unlocked file into the connection's cache, replacing the previous one. */
+static void cache_file(struct backend_conn *conn, struct lockfile *file) {
+    if (conn->cached.fd >= 0) lockfile_close(&conn->cached);
+    memcpy(&conn->cached, file, lockfile_size(file)); /* *file is not allocated in full */
+    conn->cached.header_checked =
+        false; /* other processes may change the file while it is cached */
+    conn->cached_fork_count = atomic_load(&fork_count);
+    file->fd = file->lock_fd = -1;
+}
+
+static bool reuse_cached_file(struct backend_conn *conn, const struct lock_request *request,
+                              struct lockfile *ret) {
+    char file[NAME_FILE_SIZE];
+    if (conn->cached.fd < 0 || conn->cached_fork_count != atomic_load(&fork_count) ||
+        !name_encode(request->name, request->name_len, file) ||
+        strcmp(file, conn->cached.file) != 0)
+        return false;
+    *ret = conn->cached;
+    conn->cached.fd = -1;
+    return true;
+}
+
+static int open_lock_file(struct backend_conn *conn, const struct lock_request *request,
+                          struct lockfile *ret, pawl_error *error) {
+    if (reuse_cached_file(conn, request, ret)) return PAWL_OK;
+
+    if (file_is_path_lock(conn, request->name))
+        return path_open(conn->dir, request->name, ret, error);
+
+    int code = lockfile_check_name(conn->dir, request->name, error);
+    return code ? code : lockfile_open(conn->dir, request->name, request->name_len, ret, error);
+}
+
+static bool issue_token(struct backend_conn *conn, const struct lockfile *file,
+                        struct deadline deadline, uint64_t *ret, pawl_error *error) {
+    if (file->by_path) return path_issue_token(conn->dir, deadline, ret, error) == OP_OK;
+    return counter_next_token(conn->dir, deadline, ret, error) == OP_OK;
+}
+
+/* Turns a locked file into a grant. On failure, unlocks and closes it. */
+static enum op_result complete_grant(struct backend_conn *conn, struct lock_request *request,
+                                     struct lockfile *file, struct deadline deadline,
+                                     struct lock_grant *ret, pawl_error *error) {
+    uint64_t token;
+    struct lockfile *held = malloc(lockfile_size(file));
+    if (!held) error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    if (!held || (!file->header_checked && lockfile_recheck(conn->dir, file, error)) ||
+        !issue_token(conn, file, deadline, &token, error)) {
+        unlock_and_close(file);
+        free(held);
+        return OP_FAILED;
+    }
+
+    if (request->shared) lockfile_leave_queue(file);
+    write_record(file, request, token);
+    memcpy(held, file, lockfile_size(file));
+    ret->token = token;
+    ret->remaining_ms = -1;
+    ret->pinned_conn = NULL;
+    ret->priv = held;
+    return OP_OK;
+}
+
+static void describe_holder(int fd, struct lock_busy_info *busy) {
+    struct slot slot;
+    busy->foreign = !lockfile_holder(fd, &slot);
+    if (!busy->foreign) snprintf(busy->holder, sizeof busy->holder, "%s", slot.holder_info);
+}
+
+static enum op_result fail_acquire(struct lockfile *file, int errnum, pawl_error *error) {
+    char buffer[PATH_MAX];
+    errno = errnum;
+    directory_errno(NULL, lockfile_path(file, buffer), "lock", error);
+    unlock_and_close(file);
+    return OP_FAILED;
+}
+
+/* Handles a busy lock. With `queue`, starts a waiter unless request->priv already has one. */
+static enum op_result handle_busy(const struct backend_conn *conn, struct lock_request *request,
+                                  struct lockfile *file, bool queue,
+                                  struct lock_busy_info *ret_busy, pawl_error *error) {
+    struct file_waiter *waiter = request->priv;
+    queue = queue && (waiter || waiter_is_supported());
+    struct lock_busy_info busy = {.retry_after_ms =
+                                      queue ? PATH_CHECK_INTERVAL_MS : POLL_INTERVAL_MS,
+                                  .wake_fd = -1,
+                                  .queued = queue};
+    describe_holder(file->fd, &busy);
+    if (queue && !waiter) {
+        int errnum = lockfile_join_queue(file);
+        if (errnum) return fail_acquire(file, errnum, error);
+        write_record(file, request, 0);
+        if (waiter_start(&conn->backend->waiters, file, request->shared, &waiter, error))
+            return OP_FAILED;
+        request->priv = waiter;
+    } else if (!waiter)
+        lockfile_close(file);
+    if (waiter) busy.wake_fd = waiter_fd(waiter);
+    *ret_busy = busy;
+    return OP_REJECTED;
+}
+
+/* Opens the file and tries to lock it. Starts again if the file was replaced in the meantime. */
+static enum op_result try_acquire(struct backend_conn *conn, struct lock_request *request,
+                                  bool queue, struct deadline deadline, struct lock_grant *ret,
+                                  struct lock_busy_info *ret_busy, pawl_error *error) {
+    struct lockfile file;
+    for (int tries = 0; tries < MAX_REOPENS; tries++) {
+        if (open_lock_file(conn, request, &file, error)) return OP_FAILED;
+        int64_t size = file.size;
+        int busy = lockfile_try_lock(&file, request->shared);
+        if (busy < 0) return fail_acquire(&file, errno, error);
+        bool current = lockfile_is_current(&file);
+        /* Overwriting the file would change its size, so the header need not be read again. */
+        if (file.has_header && file.size == size) file.header_checked = true;
+        if (current)
+            return busy ? handle_busy(conn, request, &file, queue, ret_busy, error)
+                        : complete_grant(conn, request, &file, deadline, ret, error);
+        unlock_and_close(&file);
+        if (!file.by_path && directory_refresh(conn->dir, error)) return OP_FAILED;
+    }
+
+    error_set(error, PAWL_EUNREACHABLE, NULL,
+              "cannot acquire '%s': another process keeps replacing its lock file", request->name);
+    return OP_FAILED;
+}
+
+enum op_result file_acquire(struct backend_conn *conn, struct lock_request *request, bool queue,
+                            struct deadline deadline, struct lock_grant *ret,
+                            struct lock_busy_info *ret_busy, pawl_error *error) {
+    struct file_waiter *waiter = request->priv;
+    struct lockfile file;
+    int errnum;
+    if (file_open_directory(conn, request->name, error)) return OP_FAILED;
+    if (!waiter) return try_acquire(conn, request, queue, deadline, ret, ret_busy, error);
+    if (!waiter_collect(waiter, &file, &errnum)) {
+        if (lockfile_is_current(waiter_file(waiter)))
+            return handle_busy(conn, request, waiter_file(waiter), true, ret_busy, error);
+        /* The file was removed or replaced, so other clients now lock a different one. */
+        waiter_cancel(waiter);
+        request->priv = NULL;
+        return try_acquire(conn, request, queue, deadline, ret, ret_busy, error);
+    }
+
+    request->priv = NULL;
+    if (errnum) return fail_acquire(&file, errnum, error);
+    if (lockfile_is_current(&file))
+        return complete_grant(conn, request, &file, deadline, ret, error);
+
+    unlock_and_close(&file);
+    return try_acquire(conn, request, queue, deadline, ret, ret_busy, error);
+}
+
+enum op_result file_cancel(struct backend_conn *conn, struct lock_request *request,
+                           struct deadline deadline, pawl_error *error) {
+    (void)conn;
+    (void)deadline;
+    (void)error;
+    if (request->priv) waiter_cancel(request->priv);
+    request->priv = NULL;
+    return OP_OK;
+}
+
+/* --- Holding and releasing --- */
+
+enum op_result file_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
+                            struct deadline deadline, enum op_result ret[], pawl_error *error) {
+    (void)deadline;
+    (void)error;
+    for (int i = 0; i < n; i++) {
+        struct lockfile *file = grants[i]->priv;
+        if (file->lock_fd < 0) { /* already released */
+            ret[i] = OP_REJECTED;
+            continue;
+        }
+        /* If the file was removed, renamed or replaced, another client may have held the lock
+         * too. */
+        ret[i] = lockfile_is_still_current(file) ? OP_OK : OP_REJECTED;
+        lockfile_unlock(file);
+        if (ret[i] == OP_OK && !file->fd_exported && !file->by_path) cache_file(conn, file);
+    }
+    return OP_OK;
+}
+
+bool file_is_intact(const struct lock_grant *held) {
+    const struct lockfile *file = held->priv;
+    return file->lock_fd >= 0 && lockfile_is_intact(file);
+}
+
+enum op_result file_verify(struct backend_conn *conn, const struct lock_grant *held,
+                           struct deadline deadline, pawl_error *error) {
+    (void)conn;
+    (void)deadline;
+    (void)error;
+    return file_is_intact(held) ? OP_OK : OP_REJECTED;
+}
+
+/* Closes the file without unlocking it, so that a forked child does not release its parent's
+ * lock. */
+void file_free_grant(struct lock_grant *held, bool forked) {
+    (void)forked;
+    struct lockfile *file = held->priv;
+    if (file->lock_fd >= 0) lockfile_close(file);
+    free(file);
+    held->priv = NULL;
+}
+
+int file_grant_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max) {
+    (void)conn;
+    if (!grant || max < 1) return 0;
+    struct lockfile *file = grant->priv;
+    file->fd_exported = true;
+    *ret = file->lock_fd;
+    return 1;
+}
