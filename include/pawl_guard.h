@@ -1,16 +1,30 @@
-/* pawl_guard.h: the resource's side of a fencing token.
+/* Guards check fencing tokens at the resource.
  *
- * A guard stores the highest token beside the data of a resource, and refuses a write with a lower
- * one. So a holder that lost its lock without noticing does no harm.
+ * A guard stores the highest token that it has accepted together with a resource's data, and
+ * refuses writes with a lower token. A holder that has lost its lock without noticing therefore
+ * cannot overwrite newer data. See docs/concepts.md.
  *
- * It knows resources and tokens, but no locks. docs/concepts.md says what a guard can do and what
- * it cannot.
+ * These rules apply to every function, unless its comment states otherwise.
  *
- * Atomic   Each call is one atomic, durable step. After a crash the record is either the old one or
- * the new one. Results  PAWL_OK; a refusal (PAWL_G...), after which nothing was changed; or an
- * error (PAWL_E... of pawl.h), after which nothing was changed either. Only after PAWL_EUNREACHABLE
- * a write may have happened. Threads  One thread at a time may use a handle. After fork, the child
- * must open its own. */
+ * Atomicity: Each change is atomic and durable. After a crash, a record is either old or new.
+ *
+ * Results: A function with an `error` parameter returns PAWL_OK, a refusal (PAWL_G...) or an error
+ * (PAWL_E..., see pawl.h). On failure it fills *error, unless `error` is NULL. A failed call
+ * changes nothing, except that the outcome of a write is unknown after PAWL_EUNREACHABLE.
+ *
+ * Errors: Every function that accesses the store may return:
+ *
+ *   PAWL_EINVALID      an argument is invalid, or the handle is misused
+ *   PAWL_ETIMEOUT      other writers kept the resource busy for wait_ms
+ *   PAWL_EUNREACHABLE  a network or I/O error occurred
+ *   PAWL_EDENIED       permission was denied
+ *   PAWL_EUNSAFE       the store is damaged or cannot be trusted
+ *   PAWL_EINTERNAL     the process ran out of memory or file descriptors
+ *
+ * Ownership: Strings, structs and data that you pass in need only be valid during the call.
+ *
+ * Thread safety: Only one thread at a time may use a handle. Different handles are independent.
+ * A forked child must open its own handle. */
 #ifndef PAWL_GUARD_H
 #define PAWL_GUARD_H
 #include "pawl.h"
@@ -18,127 +32,188 @@
 extern "C" {
 #endif
 
-/* the place of a set of resources, by its URL (docs/concepts.md) */
+/* A handle to a store of guarded resources. */
 typedef struct pawl_guard pawl_guard;
 
-/* refusals; the numbers never change */
+/* Refusals. The values are stable. */
 enum {
-    PAWL_GSTALE = 101, /* a later holder has written or sealed: the writer has lost the lock */
-    PAWL_GWRONGLOCK,   /* the resource belongs to another lock, whose tokens cannot be compared */
-    /* the token is more than a day ahead of both the last one and the guard's clock */
-    PAWL_GBADTOKEN,
-    PAWL_GNORECORD, /* nothing was ever written or sealed under this name */
-    PAWL_GNOTOKEN   /* the writer gave no token */
+    PAWL_GSTALE = 101, /* a later holder has written or sealed, or the rule forbids a repeat */
+    PAWL_GWRONGLOCK,   /* the resource is bound to a different lock */
+    PAWL_GBADTOKEN,    /* the token is out of range or too far ahead; see PAWL_GUARD_ACCEPT_JUMP */
+    PAWL_GNORECORD,    /* the resource has never been written or sealed */
+    PAWL_GNOTOKEN      /* the token is 0 */
 };
 
-/* when a token is new enough; the first write or seal of a resource fixes its rule */
+/* Rules for accepting a write. The first write or seal of a resource sets its rule permanently. */
 enum {
-    PAWL_RULE_DEFAULT, /* the rule of pawl_guard_install, or else PAWL_RULE_GE */
-    PAWL_RULE_GE,      /* token >= last: a holder may write many times */
-    PAWL_RULE_GT,      /* token > last: one write for each grant */
-    PAWL_RULE_SEQ      /* token > last, or the same token with a higher seq: a repeated request is
-                          refused */
+    PAWL_RULE_DEFAULT, /* the rule given to pawl_guard_install, or else PAWL_RULE_GE */
+    PAWL_RULE_GE,      /* token >= stored token: a holder may write many times */
+    PAWL_RULE_GT,      /* like PAWL_RULE_GE, but each token may write only once */
+    PAWL_RULE_SEQ      /* like PAWL_RULE_GE, but `seq` must rise between writes with one token */
 };
 
-#define PAWL_GUARD_ACCEPT_JUMP 1u /* never answer PAWL_GBADTOKEN because of a high token */
+/* Accepts a token that is more than a day ahead of both the stored token and the guard's clock.
+ * Without this flag, such a token is refused with PAWL_GBADTOKEN. */
+#define PAWL_GUARD_ACCEPT_JUMP 1u
 
+/* Options for pawl_guard_open. Initialize with PAWL_GUARD_OPTIONS_INIT. */
 typedef struct {
     size_t size;
-    int64_t wait_ms; /* how long to wait for other writers of the same resource */
-    /* who writes, if a write does not say; NULL: this process, as "command (pid 4711, ana@web1)" */
+    int64_t wait_ms; /* how long a call waits for other writers or for the server */
+
+    /* The default writer name, 1 to 255 bytes. NULL describes this process, as in
+     * "command (pid 4711, ana@web1)". */
     const char *writer;
 } pawl_guard_options;
 #define PAWL_GUARD_OPTIONS_INIT                                                                    \
     { sizeof(pawl_guard_options), 10000, NULL }
 
+/* Describes a write or seal. Initialize with PAWL_GUARD_WRITE_INIT. */
 typedef struct {
     size_t size;
     const char *resource; /* 1 to 512 bytes of UTF-8 */
-    const char *lock;
-    int64_t token; /* from pawl_token: 1 .. 2^53-1; 0: none */
-    /* the worker, at most 255 bytes; a refusal shows it to others; NULL: that of the handle */
-    const char *writer;
-    int64_t seq; /* PAWL_RULE_SEQ: the number of this write, from 1; otherwise 0 */
-    int rule;    /* PAWL_RULE_DEFAULT: the rule that the resource has */
-    unsigned flags;
-    /* scheme of the lock's service, such as "redis"; a refusal shows it; NULL: none */
-    const char *service;
+    const char *lock;     /* the name of the lock that issued the token; same limits */
+    int64_t token;        /* from pawl_token: 1 to 2^53-1 */
+    const char *writer;   /* shown in refusals; 1 to 255 bytes, or NULL for the default */
+    int64_t seq;          /* 1 or more for a write under PAWL_RULE_SEQ, otherwise 0 */
+    int rule;             /* PAWL_RULE_DEFAULT accepts the resource's existing rule */
+    unsigned flags;       /* 0 or PAWL_GUARD_ACCEPT_JUMP */
+    const char *service;  /* the lock's URL scheme, such as "redis", for refusals; may be NULL */
 } pawl_guard_write;
 #define PAWL_GUARD_WRITE_INIT                                                                      \
     { sizeof(pawl_guard_write), NULL, NULL, 0, NULL, 0, PAWL_RULE_DEFAULT, 0, NULL }
 
+/* The audit entry of one pawl_guard_reset or pawl_guard_rebind. */
 typedef struct {
-    const char *writer, *reason;
-    int64_t from, to, at_ms;
+    const char *writer;
+    const char *reason;
+    int64_t from;  /* the token before the reset */
+    int64_t to;    /* the token after the reset */
+    int64_t at_ms; /* milliseconds since 1970 */
 } pawl_guard_reset_entry;
 
+/* The stored state of a resource. All pointers are valid until pawl_guard_free. */
 typedef struct {
-    const char *resource, *lock, *writer; /* by: the last one who wrote or sealed */
-    int64_t token, seq, at_ms;            /* at_ms: wall clock, milliseconds since 1970 */
+    const char *resource;
+    const char *lock;
+    const char *writer; /* the author of the last change */
+    int64_t token;
+    int64_t seq;
+    int64_t at_ms; /* the time of the last change, in milliseconds since 1970 */
     int rule;
-    int written; /* 0: only sealed; there is no data */
+    int written; /* 0 if no data has been stored yet */
     const void *data;
     size_t length;
     const pawl_guard_reset_entry *resets; /* oldest first */
     size_t n_resets;
-    const char *service; /* of the lock of the last write or seal; "": unknown */
+    const char *service; /* the lock's URL scheme, or "" if unknown */
 } pawl_guard_record;
 
-/* Does no I/O. PAWL_EUNSUPPORTED: this build lacks the kind of guard. */
+/* Creates a handle for the store at `url`, such as "dir:/srv/guard" (see pawl-guard(1)). The store
+ * is not accessed until it is used. `options` may be NULL. The caller must close *ret_guard with
+ * pawl_guard_close. Thread-safe.
+ *
+ * Errors: PAWL_EINVALID for a bad URL or option, PAWL_EUNSUPPORTED if the store's module is not
+ * installed. */
 int pawl_guard_open(const char *url, const pawl_guard_options *options, pawl_guard **ret_guard,
                     pawl_error *error);
-void pawl_guard_close(pawl_guard *guard); /* NULL is allowed */
 
-/* Prepares the place and sets the rule for new resources. Only postgresql: needs it (or pawl_init);
- * elsewhere the first write does it, with PAWL_RULE_GE. It is safe to repeat with the same rule;
- * with another one it is PAWL_EINVALID. */
+/* Calls pawl_guard_leave and frees the handle. `guard` may be NULL. Records remain valid. */
+void pawl_guard_close(pawl_guard *guard);
+
+/* Prepares the store and sets the default `rule` for new resources. Repeating the call with the
+ * same rule is safe. PostgreSQL requires this call or pawl_init. Other stores are prepared by their
+ * first write, and default to PAWL_RULE_GE.
+ *
+ * Errors: PAWL_EINVALID if the store was installed with a different rule. */
 int pawl_guard_install(pawl_guard *guard, int rule, pawl_error *error);
-/* What pawl_guard_install would do, in SQL. NULL: not a database. It is valid as long as the
- * handle. */
+
+/* Returns the SQL that pawl_guard_install runs on PostgreSQL, or NULL for other stores. The string
+ * belongs to the library and is valid until the handle is closed. */
 const char *pawl_guard_install_script(pawl_guard *guard);
-/* postgresql: only, after an install. Each INSERT, UPDATE and DELETE of the table then needs a
- * current token, which the transaction gives with SET LOCAL pawl.lock and pawl.token. `expression`
- * is SQL over the columns of a row that gives the name of its resource; NULL: "TABLE:" and the
- * primary key. A repeated call replaces the expression. This stops programs that forget the token,
- * not a role that invents one. */
+
+/* Makes every INSERT, UPDATE and DELETE on a PostgreSQL `table` require a current token. A
+ * transaction supplies it with SET LOCAL pawl.lock and pawl.token. This stops programs that omit
+ * the token, but not a role that forges one. The store must be installed.
+ *
+ * `expression` is SQL that computes a row's resource name from its columns. NULL selects "TABLE:"
+ * followed by the primary key. Calling the function again replaces the expression.
+ *
+ * Errors: PAWL_EUNSUPPORTED for other stores. */
 int pawl_guard_protect(pawl_guard *guard, const char *table, const char *expression,
                        pawl_error *error);
+
 /* Grants (allow != 0) or revokes a PostgreSQL role's access to all guarded resources of the
  * database. `role` is the unquoted name. Installs or upgrades the schema first, as pawl_init does.
+ *
  * Errors: PAWL_EUNSAFE if the caller does not own the schema, PAWL_EINVALID for an unknown role,
  * PAWL_EUNSUPPORTED for other stores. */
 int pawl_guard_set_access(pawl_guard *guard, const char *role, int allow, pawl_error *error);
-/* Replaces the data, if the token is new enough. The text of a refusal names both workers and both
- * tokens. */
+
+/* Checks the token in `write`, then stores it and replaces the resource's data with `length` bytes
+ * from `data`. If `data` is NULL, the new data is empty. The first write or seal creates the
+ * resource and binds it to write->lock.
+ *
+ * Errors: PAWL_GSTALE, PAWL_GWRONGLOCK, PAWL_GBADTOKEN or PAWL_GNOTOKEN if the token is refused.
+ * PAWL_EINVALID if write->rule or write->seq conflicts with the resource's rule. */
 int pawl_guard_put(pawl_guard *guard, const pawl_guard_write *write, const void *data,
                    size_t length, pawl_error *error);
-/* Stores the token without a write: earlier holders are refused from now on. It may be repeated
- * with the same token, whatever the rule. */
+
+/* Stores the token in `write` without changing the data, so that earlier holders are refused from
+ * now on. Every rule allows a repeated seal with the same token. write->seq must be 0.
+ *
+ * Errors: as for pawl_guard_put. */
 int pawl_guard_seal(pawl_guard *guard, const pawl_guard_write *write, pawl_error *error);
-/* Stores the token, and keeps every other writer of the resource out until pawl_guard_leave. Use it
- * to change data that is kept elsewhere. Until pawl_guard_leave, no other call but pawl_guard_fd
- * may use the handle. PAWL_EUNSUPPORTED: redis:, postgresql: and etcd:, which cannot know whether
- * the caller still works. */
+
+/* Checks and stores the token in `write`, then blocks all other writers of the resource until
+ * pawl_guard_leave. Use it to change data that is stored elsewhere. In the meantime, calls that
+ * access the store through this handle fail with PAWL_EINVALID.
+ *
+ * Errors: as for pawl_guard_put, but the token may have been stored. PAWL_EUNSUPPORTED on Redis,
+ * PostgreSQL and etcd, because a server cannot detect whether the caller is still writing. */
 int pawl_guard_enter(pawl_guard *guard, const pawl_guard_write *write, pawl_error *error);
+
+/* Unblocks other writers after pawl_guard_enter. Does nothing if no resource is entered. */
 void pawl_guard_leave(pawl_guard *guard);
-/* After pawl_guard_enter: a descriptor. A process that has a duplicate of it keeps other writers
- * out even after this process died. -1: there is none. */
+
+/* Returns the descriptor that locks the entered resource. A process with a duplicate of it keeps
+ * other writers blocked, even after the caller has died. The handle owns the descriptor, and
+ * pawl_guard_leave closes it. Returns -1 if no resource is entered or the store is not dir:. */
 int pawl_guard_fd(pawl_guard *guard);
-/* Returns the whole record, with its resets. Free it with pawl_guard_free. */
+
+/* Reads the token, data and reset history of `resource`. The caller must free *ret_record with
+ * pawl_guard_free.
+ *
+ * Errors: PAWL_GNORECORD if the resource does not exist. */
 int pawl_guard_get(pawl_guard *guard, const char *resource, pawl_guard_record **ret_record,
                    pawl_error *error);
-void pawl_guard_free(pawl_guard_record *record); /* NULL is allowed */
-/* Sets the stored token to another value, after the tokens of a service were lost for good. Data,
- * lock and rule stay. The record keeps the reset with `by` and `why`, 1 to 255 bytes each. */
+
+/* Frees a record and everything that it points to. `record` may be NULL. Any thread may call it. */
+void pawl_guard_free(pawl_guard_record *record);
+
+/* Sets the stored token of `resource` to `to` (1 to 2^53-1), even if that is lower. Use it after a
+ * lock service has permanently lost its token counter. The data, lock and rule do not change.
+ *
+ * `writer` and `reason` are added to the reset history and have 1 to 255 bytes each. `writer` may
+ * be NULL for the default. `reason` must be a single line.
+ *
+ * Errors: PAWL_GNORECORD if the resource does not exist. */
 int pawl_guard_reset(pawl_guard *guard, const char *resource, int64_t to, const char *writer,
                      const char *reason, pawl_error *error);
-/* Like pawl_guard_reset, and in the same step binds the resource to `lock` (1 to 512 bytes of
- * UTF-8; NULL keeps the current lock). Returns PAWL_GNORECORD if the resource does not exist. */
+
+/* Like pawl_guard_reset, and atomically binds the resource to `lock` (1 to 512 bytes of UTF-8).
+ * NULL keeps the current lock. */
 int pawl_guard_rebind(pawl_guard *guard, const char *resource, const char *lock, int64_t to,
                       const char *writer, const char *reason, pawl_error *error);
 
-const char *pawl_guard_rule_name(int rule); /* "ge"; NULL: no such rule */
+/* Returns the static string "ge", "gt" or "seq", or NULL for any other `rule`. Thread-safe. */
+const char *pawl_guard_rule_name(int rule);
+
+/* Sets *options to PAWL_GUARD_OPTIONS_INIT, for languages that cannot use C macros. `size` is the
+ * size of the caller's struct. Thread-safe. */
 void pawl_guard_options_init(pawl_guard_options *options, size_t size);
+
+/* Like pawl_guard_options_init, for PAWL_GUARD_WRITE_INIT. */
 void pawl_guard_write_init(pawl_guard_write *write, size_t size);
 
 #ifdef __cplusplus

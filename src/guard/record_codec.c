@@ -9,15 +9,15 @@
 #include <string.h>
 #include <unistd.h>
 
-#define HEAD_MAX (1 << 20)
-#define KEEP "._-"
+#define MAX_HEADER_SIZE (1 << 20)
+#define UNESCAPED "._-"
 
 bool write_all(int fd, const void *data, size_t length) {
-    for (const char *at = data; length > 0;) {
-        ssize_t n = write(fd, at, length);
+    for (const char *cursor = data; length > 0;) {
+        ssize_t n = write(fd, cursor, length);
         if (n < 0 && errno != EINTR) return false;
         if (n > 0) {
-            at += n;
+            cursor += n;
             length -= (size_t)n;
         }
     }
@@ -25,12 +25,12 @@ bool write_all(int fd, const void *data, size_t length) {
 }
 
 bool read_all(int fd, void *ret, size_t length) {
-    for (char *at = ret; length > 0;) {
-        ssize_t n = read(fd, at, length);
+    for (char *cursor = ret; length > 0;) {
+        ssize_t n = read(fd, cursor, length);
         if (n == 0) errno = EIO;
         if (n == 0 || (n < 0 && errno != EINTR)) return false;
         if (n > 0) {
-            at += n;
+            cursor += n;
             length -= (size_t)n;
         }
     }
@@ -47,14 +47,16 @@ bool copy_to_eof(int from_fd, int to_fd) {
     }
 }
 
-/* --- parsing --- */
+/* --- Parsing --- */
 
-/* Cuts the next word, ended by `stop`, off *at; NULL: there is none. */
-static char *cut(char **at, char stop) {
-    char *word = *at, *end = word ? strchr(word, stop) : NULL;
+/* Returns the text up to `delimiter` and advances *cursor past it. Returns NULL if it is
+ * missing. */
+static char *next_word(char **cursor, char delimiter) {
+    char *word = *cursor;
+    char *end = word ? strchr(word, delimiter) : NULL;
     if (!end) return NULL;
     *end = 0;
-    *at = end + 1;
+    *cursor = end + 1;
     return word;
 }
 
@@ -64,7 +66,7 @@ static bool unescape(char *text) {
     return percent_decode(text, length + 1, text, length, PERCENT_ANY_CASE);
 }
 
-static bool number(const char *text, int64_t *ret) {
+static bool parse_number(const char *text, int64_t *ret) {
     char *end;
     errno = 0;
     long long n = strtoll(text, &end, 10);
@@ -73,132 +75,187 @@ static bool number(const char *text, int64_t *ret) {
     return true;
 }
 
-static bool into(char *ret, size_t size, char *word) {
+static bool parse_string(char *ret, size_t size, char *word) {
     if (!unescape(word) || !*word || strlen(word) >= size) return false;
     strcpy(ret, word);
     return true;
 }
 
-static bool parse_reset(struct record_header *head, char *line) {
-    pawl_guard_reset_entry *more = realloc(head->resets, (head->n_resets + 1) * sizeof *more);
-    if (!more) return false;
-    head->resets = more;
-    char *at = cut(&line, ' '), *from = cut(&line, ' '), *to = cut(&line, ' '),
-         *by = cut(&line, ' ');
+static bool parse_reset(struct record_header *header, char *line) {
+    pawl_guard_reset_entry *grown = realloc(header->resets, (header->n_resets + 1) * sizeof *grown);
+    if (!grown) return false;
+
+    header->resets = grown;
+    char *timestamp = next_word(&line, ' ');
+    char *from = next_word(&line, ' ');
+    char *to = next_word(&line, ' ');
+    char *writer = next_word(&line, ' ');
     int64_t at_us;
-    pawl_guard_reset_entry entry = {.writer = by, .reason = line};
-    if (!by || !number(at, &at_us) || !number(from, &entry.from) || !number(to, &entry.to) ||
-        !unescape(by) || !unescape(line) || strlen(by) > GUARD_WRITER_MAX ||
-        strlen(line) > GUARD_WRITER_MAX) /* RESET_MOST relies on it */
+    pawl_guard_reset_entry entry = {.writer = writer, .reason = line};
+    if (!writer || !parse_number(timestamp, &at_us) || !parse_number(from, &entry.from) ||
+        !parse_number(to, &entry.to) || !unescape(writer) || !unescape(line) ||
+        strlen(writer) > GUARD_WRITER_MAX ||
+        strlen(line) > GUARD_WRITER_MAX) /* MAX_RESET_SIZE relies on these limits */
         return false;
+
     entry.at_ms = at_us / 1000;
-    head->resets[head->n_resets++] = entry;
+    header->resets[header->n_resets++] = entry;
     return true;
 }
 
-/* One bit for each line that must be there. */
+/* The results of parse_line. Each required field has its own bit. */
 enum {
-    RESOURCE = 1,
-    LOCK = 2,
-    TOKEN = 4,
-    SEQ = 8,
-    RULE = 16,
-    USED = 32,
-    WRITTEN = 64,
-    AT = 128,
-    BY = 256,
-    LENGTH = 512,
-    ALL = 1023
+    FIELD_INVALID = -1,
+    FIELD_OPTIONAL = 0,
+    FIELD_RESOURCE = 1,
+    FIELD_LOCK = 2,
+    FIELD_TOKEN = 4,
+    FIELD_SEQ = 8,
+    FIELD_RULE = 16,
+    FIELD_USED = 32,
+    FIELD_WRITTEN = 64,
+    FIELD_AT = 128,
+    FIELD_WRITER = 256,
+    FIELD_LENGTH = 512,
+    REQUIRED_FIELDS = 1023
 };
 
-static int parse_line(struct record_header *head, const char *key, char *value) {
-    struct guard_mark *mark = &head->mark;
-    int64_t n = 0;
+static int parse_numeric_field(struct record_header *header, const char *key, const char *value) {
+    int64_t n;
+    if (!parse_number(value, &n)) return FIELD_INVALID;
+
+    if (strcmp(key, "seq") == 0) {
+        header->mark.seq = (uint64_t)n;
+        return FIELD_SEQ;
+    }
+
+    if (strcmp(key, "used") == 0 && n <= 1) {
+        header->mark.used = n;
+        return FIELD_USED;
+    }
+
+    if (strcmp(key, "written") == 0 && n <= 1) {
+        header->mark.written = n;
+        return FIELD_WRITTEN;
+    }
+
+    if (strcmp(key, "at") == 0) {
+        header->mark.at_us = n;
+        return FIELD_AT;
+    }
+
+    if (strcmp(key, "length") == 0) {
+        header->length = (size_t)n;
+        return FIELD_LENGTH;
+    }
+    return FIELD_INVALID;
+}
+
+static int parse_line(struct record_header *header, const char *key, char *value) {
+    struct guard_mark *mark = &header->mark;
+
     if (strcmp(key, "resource") == 0)
-        return into(head->resource, sizeof head->resource, value) ? RESOURCE : -1;
-    if (strcmp(key, "lock") == 0) return into(mark->lock, sizeof mark->lock, value) ? LOCK : -1;
-    if (strcmp(key, "by") == 0) return into(mark->writer, sizeof mark->writer, value) ? BY : -1;
+        return parse_string(header->resource, sizeof header->resource, value) ? FIELD_RESOURCE
+                                                                              : FIELD_INVALID;
+    if (strcmp(key, "lock") == 0)
+        return parse_string(mark->lock, sizeof mark->lock, value) ? FIELD_LOCK : FIELD_INVALID;
+    if (strcmp(key, "by") == 0)
+        return parse_string(mark->writer, sizeof mark->writer, value) ? FIELD_WRITER
+                                                                      : FIELD_INVALID;
     if (strcmp(key, "service") == 0)
-        return into(mark->service, sizeof mark->service, value) ? 0 : -1;
-    if (strcmp(key, "token") == 0) return token_parse(value, &mark->token) ? TOKEN : -1;
-    if (strcmp(key, "rule") == 0) return (mark->rule = guard_rule_by_name(value)) ? RULE : -1;
-    if (strcmp(key, "reset") == 0) return parse_reset(head, value) ? 0 : -1;
-    if (!number(value, &n)) return -1;
-    if (strcmp(key, "seq") == 0) return mark->seq = (uint64_t)n, SEQ;
-    if (strcmp(key, "used") == 0 && n <= 1) return mark->used = n, USED;
-    if (strcmp(key, "written") == 0 && n <= 1) return mark->written = n, WRITTEN;
-    if (strcmp(key, "at") == 0) return mark->at_us = n, AT;
-    if (strcmp(key, "length") == 0) return head->length = (size_t)n, LENGTH;
-    return -1;
+        return parse_string(mark->service, sizeof mark->service, value) ? FIELD_OPTIONAL
+                                                                        : FIELD_INVALID;
+    if (strcmp(key, "token") == 0)
+        return token_parse(value, &mark->token) ? FIELD_TOKEN : FIELD_INVALID;
+    if (strcmp(key, "rule") == 0)
+        return (mark->rule = guard_rule_by_name(value)) ? FIELD_RULE : FIELD_INVALID;
+    if (strcmp(key, "reset") == 0)
+        return parse_reset(header, value) ? FIELD_OPTIONAL : FIELD_INVALID;
+    return parse_numeric_field(header, key, value);
 }
 
 const char *record_header_parse(char *text, size_t size, struct record_header *ret,
-                                size_t *ret_data_at) {
-    static const char first[] = "pawl guard 1\n";
-    struct record_header head = {0};
-    if (!text || size < sizeof first - 1 || memcmp(text, first, sizeof first - 1) != 0)
+                                size_t *ret_data_offset) {
+    static const char magic[] = "pawl guard 1\n";
+    struct record_header header = {0};
+    if (!text || size < sizeof magic - 1 || memcmp(text, magic, sizeof magic - 1) != 0)
         return "it does not begin with 'pawl guard 1'";
-    char *end = memmem(text, size, "\n\n", 2), *at = text + sizeof first - 1;
-    if (!end || memchr(text, 0, (size_t)(end - text))) return "its head is damaged";
+
+    char *end = memmem(text, size, "\n\n", 2);
+    char *cursor = text + sizeof magic - 1;
+    if (!end || memchr(text, 0, (size_t)(end - text))) return "its header is damaged";
+
     end[1] = 0;
-    int seen = 0, now = 0;
-    while (now >= 0 && *at) {
-        char *line = cut(&at, '\n'), *key = line ? cut(&line, ' ') : NULL;
-        now = key ? parse_line(&head, key, line) : -1;
-        if (now > 0 && seen & now) now = -1;
-        if (now > 0) seen |= now;
+    int seen = 0;
+    int field = 0;
+
+    while (field >= 0 && *cursor) {
+        char *line = next_word(&cursor, '\n');
+        char *key = line ? next_word(&line, ' ') : NULL;
+        field = key ? parse_line(&header, key, line) : FIELD_INVALID;
+        if (field > 0 && seen & field) field = FIELD_INVALID; /* a duplicate */
+        if (field > 0) seen |= field;
     }
-    if (now < 0 || seen != ALL) {
-        record_header_free(&head);
-        return "its head is damaged";
+
+    if (field < 0 || seen != REQUIRED_FIELDS) {
+        record_header_free(&header);
+        return "its header is damaged";
     }
-    *ret = head;
-    *ret_data_at = (size_t)(end - text) + 2;
+
+    *ret = header;
+    *ret_data_offset = (size_t)(end - text) + 2;
     return NULL;
 }
 
 const char *record_header_read(int fd, char **ret_text, struct record_header *ret,
-                               off_t *ret_data_at) {
+                               off_t *ret_data_offset) {
     char *text = NULL;
-    size_t used = 0, size = 0, data_at;
-    while (size < HEAD_MAX && !memmem(text ? text : "", used, "\n\n", 2)) {
+    size_t used = 0;
+    size_t size = 0;
+    size_t data_offset;
+
+    while (size < MAX_HEADER_SIZE && !memmem(text ? text : "", used, "\n\n", 2)) {
         if (used == size) {
-            char *more = realloc(text, size = size ? 2 * size : 4096);
-            if (!more) {
+            char *grown = realloc(text, size = size ? 2 * size : 4096);
+            if (!grown) {
                 free(text);
                 return "out of memory";
             }
-            text = more;
+            text = grown;
         }
         ssize_t n = pread(fd, text + used, size - used, (off_t)used);
         if (n < 0 && errno == EINTR) continue;
         if (n <= 0) break;
         used += (size_t)n;
     }
-    const char *why = record_header_parse(text, used, ret, &data_at);
-    if (why) {
+
+    const char *problem = record_header_parse(text, used, ret, &data_offset);
+    if (problem) {
         free(text);
-        return why;
+        return problem;
     }
+
     *ret_text = text;
-    *ret_data_at = (off_t)data_at;
+    *ret_data_offset = (off_t)data_offset;
     return NULL;
 }
 
-void record_header_free(struct record_header *head) {
-    free(head->resets);
-    head->resets = NULL;
-    head->n_resets = 0;
+void record_header_free(struct record_header *header) {
+    free(header->resets);
+    header->resets = NULL;
+    header->n_resets = 0;
 }
 
-/* --- writing --- */
+/* --- Formatting --- */
 
-struct text {
-    char *bytes; /* NULL: out of memory */
-    size_t used, size;
+struct text_buffer {
+    char *bytes; /* NULL if the allocation failed */
+    size_t used;
+    size_t size;
 };
 
-__attribute__((format(printf, 2, 3))) static void add(struct text *text, const char *format, ...) {
+__attribute__((format(printf, 2, 3))) static void append(struct text_buffer *text,
+                                                         const char *format, ...) {
     va_list arguments;
     if (!text->bytes) return;
     va_start(arguments, format);
@@ -207,45 +264,47 @@ __attribute__((format(printf, 2, 3))) static void add(struct text *text, const c
     text->used += (size_t)n;
 }
 
-static void add_word(struct text *text, const char *before, const char *word) {
+static void append_escaped(struct text_buffer *text, const char *prefix, const char *word) {
     char escaped[3 * GUARD_NAME_MAX + 1] = "";
-    url_escape(escaped, sizeof escaped, word, strlen(word), KEEP);
-    add(text, "%s%s", before, escaped);
+    url_escape(escaped, sizeof escaped, word, strlen(word), UNESCAPED);
+    append(text, "%s%s", prefix, escaped);
 }
 
-static void add_reset(struct text *text, const pawl_guard_reset_entry *entry) {
-    add(text, "reset %" PRId64 " %" PRId64 " %" PRId64, entry->at_ms * 1000, entry->from,
-        entry->to);
-    add_word(text, " ", entry->writer);
-    add_word(text, " ", entry->reason);
-    add(text, "\n");
+static void append_reset(struct text_buffer *text, const pawl_guard_reset_entry *entry) {
+    append(text, "reset %" PRId64 " %" PRId64 " %" PRId64, entry->at_ms * 1000, entry->from,
+           entry->to);
+    append_escaped(text, " ", entry->writer);
+    append_escaped(text, " ", entry->reason);
+    append(text, "\n");
 }
 
-/* A resource and a lock, escaped, and what is of fixed length; then what one reset may take. */
-#define LINES_MOST (8 * GUARD_NAME_MAX + 1024)
-#define RESET_MOST (6 * GUARD_WRITER_MAX + 128)
-_Static_assert(LINES_MOST + RECORD_MAX_RESETS * RESET_MOST < HEAD_MAX,
-               "what is written can be read");
+/* Upper bounds for the size of a header without resets, and of one reset line. */
+#define MAX_FIELDS_SIZE (8 * GUARD_NAME_MAX + 1024)
+#define MAX_RESET_SIZE (6 * GUARD_WRITER_MAX + 128)
+_Static_assert(MAX_FIELDS_SIZE + RECORD_MAX_RESETS * MAX_RESET_SIZE < MAX_HEADER_SIZE,
+               "the largest header must fit in the read buffer");
 
 char *record_header_format(const char *resource, const struct guard_mark *mark,
                            const struct record_header *old, const pawl_guard_reset_entry *reset,
                            size_t length, size_t *ret_size) {
-    size_t all = old->n_resets + (reset ? 1 : 0),
-           forgotten = all > RECORD_MAX_RESETS ? all - RECORD_MAX_RESETS : 0;
-    struct text text = {.size = LINES_MOST + (all - forgotten) * RESET_MOST};
+    size_t total = old->n_resets + (reset ? 1 : 0);
+    size_t dropped = total > RECORD_MAX_RESETS ? total - RECORD_MAX_RESETS : 0;
+    struct text_buffer text = {.size = MAX_FIELDS_SIZE + (total - dropped) * MAX_RESET_SIZE};
+
     text.bytes = malloc(text.size);
-    add_word(&text, "pawl guard 1\nresource ", resource);
-    add_word(&text, "\nlock ", mark->lock);
-    add(&text, "\ntoken %" PRIu64 "\nseq %" PRIu64 "\nrule %s\nused %d\nwritten %d\nat %" PRId64,
-        mark->token, mark->seq, guard_rule_name(mark->rule), mark->used, mark->written,
-        mark->at_us);
-    add_word(&text, "\nby ", mark->writer);
-    if (*mark->service) add_word(&text, "\nservice ", mark->service);
-    add(&text, "\n");
-    for (size_t i = forgotten; i < old->n_resets; i++)
-        add_reset(&text, &old->resets[i]);
-    if (reset) add_reset(&text, reset);
-    add(&text, "length %zu\n\n", length);
+    append_escaped(&text, "pawl guard 1\nresource ", resource);
+    append_escaped(&text, "\nlock ", mark->lock);
+    append(&text, "\ntoken %" PRIu64 "\nseq %" PRIu64 "\nrule %s\nused %d\nwritten %d\nat %" PRId64,
+           mark->token, mark->seq, guard_rule_name(mark->rule), mark->used, mark->written,
+           mark->at_us);
+    append_escaped(&text, "\nby ", mark->writer);
+    if (*mark->service) append_escaped(&text, "\nservice ", mark->service);
+    append(&text, "\n");
+
+    for (size_t i = dropped; i < old->n_resets; i++)
+        append_reset(&text, &old->resets[i]);
+    if (reset) append_reset(&text, reset);
+    append(&text, "length %zu\n\n", length);
     *ret_size = text.used;
     return text.bytes;
 }

@@ -1,72 +1,77 @@
-/* rule.c: is this token new enough? The one place where guards of every kind decide. Pure: no I/O,
- * no clock. */
+/* Decides whether a guard accepts a token. These functions do no I/O and read no clock. */
 #include "base/token.h"
 #include "guard/store.h"
 #include <stdio.h>
 #include <string.h>
 
-/* Tokens never run ahead of the clocks that made them, so one far above both the mark and the
- * guard's clock is a damaged number; accepted, it would shut out every honest holder. */
-static bool damaged(const struct guard_state *found, const struct guard_fence *fence) {
+/* Tokens follow the clock, so a token far above both the stored token and the guard's clock is
+ * probably corrupt. Accepting it would lock out every later holder. */
+static bool is_implausible(const struct guard_state *state, const struct guard_fence *fence) {
     if (fence->token < 0 || (uint64_t)fence->token > TOKEN_MAX) return true;
     if (fence->accept_jump) return false;
-    uint64_t clock = found->now_us > 0 ? (uint64_t)found->now_us : 0;
-    uint64_t top = found->mark.token > clock ? found->mark.token : clock;
-    return (uint64_t)fence->token > top + TOKEN_DAY_US;
+    uint64_t clock = state->now_us > 0 ? (uint64_t)state->now_us : 0;
+    uint64_t highest = state->mark.token > clock ? state->mark.token : clock;
+    return (uint64_t)fence->token > highest + TOKEN_DAY_US;
 }
 
-static bool fresh(const struct guard_mark *mark, uint64_t token, uint64_t seq,
-                  enum guard_operation intent) {
+static bool is_current(const struct guard_mark *mark, uint64_t token, uint64_t seq,
+                       enum guard_operation intent) {
     if (token != mark->token) return token > mark->token;
     if (intent == GUARD_SEAL || mark->rule == PAWL_RULE_GE) return true;
     return mark->rule == PAWL_RULE_GT ? !mark->used : seq > mark->seq;
 }
 
-int guard_check(const struct guard_state *found, const struct guard_fence *fence,
+static int rule_for_new_resource(const struct guard_state *state, const struct guard_fence *fence) {
+    if (fence->rule) return fence->rule;
+    return state->default_rule ? state->default_rule : PAWL_RULE_GE;
+}
+
+int guard_check(const struct guard_state *state, const struct guard_fence *fence,
                 enum guard_operation intent, struct guard_mark *ret) {
-    bool exists = found->mark.rule != PAWL_RULE_DEFAULT;
-    struct guard_mark mark = found->mark;
+    bool exists = state->mark.rule != PAWL_RULE_DEFAULT;
+    struct guard_mark mark = state->mark;
     if (fence->token == 0) return PAWL_GNOTOKEN;
     if (exists && strcmp(mark.lock, fence->lock) != 0) return PAWL_GWRONGLOCK;
     if (!exists)
-        mark.rule = fence->rule           ? fence->rule
-                    : found->default_rule ? found->default_rule
-                                          : PAWL_RULE_GE;
+        mark.rule = rule_for_new_resource(state, fence);
     else if (fence->rule && fence->rule != mark.rule)
         return PAWL_EINVALID;
-    bool counts = mark.rule == PAWL_RULE_SEQ && intent == GUARD_WRITE;
-    if (counts ? fence->seq < 1 : fence->seq != 0) return PAWL_EINVALID;
-    if (damaged(found, fence)) return PAWL_GBADTOKEN;
-    uint64_t token = (uint64_t)fence->token, seq = (uint64_t)fence->seq;
-    if (exists && !fresh(&mark, token, seq, intent)) return PAWL_GSTALE;
-    bool same = exists && token == mark.token;
+    bool needs_seq = mark.rule == PAWL_RULE_SEQ && intent == GUARD_WRITE;
+    if (needs_seq ? fence->seq < 1 : fence->seq != 0) return PAWL_EINVALID;
+    if (is_implausible(state, fence)) return PAWL_GBADTOKEN;
+
+    uint64_t token = (uint64_t)fence->token;
+    uint64_t seq = (uint64_t)fence->seq;
+    if (exists && !is_current(&mark, token, seq, intent)) return PAWL_GSTALE;
+
+    bool same_token = exists && token == mark.token;
     if (intent == GUARD_WRITE)
         mark.used = true;
-    else if (!same)
+    else if (!same_token)
         mark.used = false;
-    if (counts || !same) mark.seq = seq;
+    if (needs_seq || !same_token) mark.seq = seq;
     mark.token = token;
-    mark.at_us = found->now_us;
+    mark.at_us = state->now_us;
     snprintf(mark.lock, sizeof mark.lock, "%s", fence->lock);
-    if (fence->service || !same)
+    if (fence->service || !same_token)
         snprintf(mark.service, sizeof mark.service, "%s", fence->service ? fence->service : "");
     *ret = mark;
     return PAWL_OK;
 }
 
-void guard_reset_mark(const struct guard_state *found, const struct guard_request *request,
+void guard_reset_mark(const struct guard_state *state, const struct guard_request *request,
                       struct guard_mark *ret, pawl_guard_reset_entry *ret_entry) {
     const struct guard_fence *fence = &request->fence;
     *ret_entry =
-        (pawl_guard_reset_entry){request->writer, request->reason, (int64_t)found->mark.token,
-                                 fence->token, found->now_us / 1000};
+        (pawl_guard_reset_entry){request->writer, request->reason, (int64_t)state->mark.token,
+                                 fence->token, state->now_us / 1000};
 
-    *ret = found->mark;
+    *ret = state->mark;
     if (*fence->lock) snprintf(ret->lock, sizeof ret->lock, "%s", fence->lock);
     ret->token = (uint64_t)fence->token;
     ret->seq = 0;
     ret->used = false;
-    ret->at_us = found->now_us;
+    ret->at_us = state->now_us;
     *ret->service = 0;
     snprintf(ret->writer, sizeof ret->writer, "%s", request->writer);
 }

@@ -1,10 +1,10 @@
-/* store.h: the contract between the guard API and a kind of guard (dir, sqlite, ...).
+/* The interface between the guard API and the stores (dir, sqlite, redis, postgresql, etcd).
  *
- * A kind stores records and makes a step atomic and durable; it decides nothing. The decision is
- * one pure function, guard_check, so that every kind has the same rules. A step is: begin (locks
- * the resource, reads its mark), judge, commit (replaces the record, durably), end (unlocks; undoes
- * what was not committed). A service that cannot be kept locked while we think has `ask` instead:
- * the whole step at once. */
+ * A store makes updates atomic and durable. The pure function guard_check defines which tokens
+ * are accepted, so the rules are the same for all stores.
+ *
+ * A local store implements begin, commit and end, and the API calls guard_check after begin. A
+ * remote store cannot stay locked between calls, so it implements execute instead. */
 #ifndef PAWL_GUARD_STORE_H
 #define PAWL_GUARD_STORE_H
 #include "base/error.h"
@@ -16,51 +16,58 @@
 #define GUARD_WRITER_MAX 255
 #define GUARD_SERVICE_MAX 31
 
-/* The mark of a resource: its record without the data. */
+/* The high-water mark of a resource, which is its record without the data. */
 struct guard_mark {
-    int rule;     /* PAWL_RULE_DEFAULT: there is no record */
-    bool used;    /* written under this very token (rule gt: no second time) */
-    bool written; /* has data */
-    uint64_t token, seq;
+    int rule;     /* PAWL_RULE_DEFAULT if the resource has no record */
+    bool used;    /* this token has written, and not only sealed */
+    bool written; /* the record has data */
+    uint64_t token;
+    uint64_t seq;
     int64_t at_us; /* wall clock */
-    char lock[GUARD_NAME_MAX + 1], writer[GUARD_WRITER_MAX + 1];
-    char service[GUARD_SERVICE_MAX + 1]; /* scheme of the lock's service; "" unknown */
+    char lock[GUARD_NAME_MAX + 1];
+    char writer[GUARD_WRITER_MAX + 1];
+    char service[GUARD_SERVICE_MAX + 1]; /* the lock's URL scheme, or "" if unknown */
 };
 
-struct guard_store; /* one URL, opened */
+struct guard_store; /* defined by each store */
 
 struct guard_target {
     const char *resource;
     int64_t deadline_ns; /* CLOCK_BOOTTIME */
-    bool is_seal;        /* goes ahead of other waiting writers */
+    bool is_seal;        /* a seal has priority over waiting writes */
 };
+
 struct guard_state {
     struct guard_mark mark;
-    int default_rule;   /* of the set; PAWL_RULE_DEFAULT: not installed */
+    int default_rule;   /* PAWL_RULE_DEFAULT if the store is not installed */
     int64_t now_us;     /* the guard's clock */
-    bool checked;       /* ask: what was returned is a judgement over this mark */
-    bool lock_released; /* ask: stale because the service says that the lock is not held any more */
+    bool checked;       /* execute only: the result comes from checking the token against `mark` */
+    bool lock_released; /* execute only: the token is stale because its lock is no longer held */
 };
+
 struct guard_change {
     const struct guard_mark *mark;
-    const void *data; /* NULL: the data stays as it is */
+    const void *data; /* NULL keeps the current data */
     size_t length;
-    const pawl_guard_reset_entry *reset; /* added to the record; NULL: none */
+    const pawl_guard_reset_entry *reset; /* appended to the reset history; may be NULL */
 };
 
 enum guard_operation { GUARD_SEAL, GUARD_WRITE, GUARD_RESET };
 struct guard_fence {
     const char *lock;
-    int64_t token, seq;
+    int64_t token;
+    int64_t seq;
     int rule;
     bool accept_jump;
-    const char *service; /* scheme; NULL: unknown */
+    const char *service; /* the lock's URL scheme, or NULL if unknown */
 };
+
 struct guard_request {
     enum guard_operation intent;
-    struct guard_fence fence;    /* of a reset: the token, and the new lock or "" */
-    const char *writer, *reason; /* why: of a reset */
-    const void *data;            /* of a write */
+    struct guard_fence fence; /* for a reset, the new token and the new lock or "" */
+    const char *writer;
+    const char *reason; /* resets only */
+    const void *data;   /* writes only */
     size_t length;
 };
 
@@ -68,22 +75,33 @@ struct guard_store_ops {
     const char *scheme;
     int (*open)(const struct url *, struct guard_store **ret, pawl_error *); /* no I/O */
     void (*close)(struct guard_store *);
+
+    /* Locks the resource and reads its mark. */
     int (*begin)(struct guard_store *, const struct guard_target *, struct guard_state *ret,
                  pawl_error *);
+
+    /* Replaces the record durably. */
     int (*commit)(struct guard_store *, const struct guard_change *, pawl_error *);
+
+    /* Unlocks the resource and discards uncommitted changes. */
     void (*end)(struct guard_store *);
     int (*fd)(struct guard_store *); /* see pawl_guard_fd */
-    /* In place of these four, which are NULL then: PAWL_OK; with ret->judged what guard_check says;
-     * PAWL_GNORECORD of a reset; or another code, with its error. Nothing can be entered. */
+
+    /* Checks and applies a request atomically. Replaces begin, commit, end and fd. If the token
+     * is refused, returns the same code as guard_check and sets ret->checked. A reset may return
+     * PAWL_GNORECORD. Any other failure sets the error. */
     int (*execute)(struct guard_store *, const struct guard_target *, const struct guard_request *,
                    struct guard_state *ret, pawl_error *);
-    /* The whole record, without a lock; PAWL_GNORECORD. One block of memory for free(3):
+
+    /* Reads a record without locking it, or returns PAWL_GNORECORD. Allocates with
      * guard_record_new. */
     int (*read)(struct guard_store *, const struct guard_target *, pawl_guard_record **ret,
                 pawl_error *);
-    /* rule ge, gt or seq; durable */
+
+    /* Stores the default rule durably. `rule` is never PAWL_RULE_DEFAULT. */
     int (*install)(struct guard_store *, int rule, int64_t deadline_ns, pawl_error *);
-    /* NULL but for databases: see pawl_guard_protect and pawl_guard_install_script. */
+
+    /* The remaining members are optional. See the corresponding functions in pawl_guard.h. */
     int (*protect)(struct guard_store *, const char *table, const char *expression,
                    int64_t deadline_ns, pawl_error *);
     int (*set_access)(struct guard_store *, const char *role, bool allow, int64_t deadline_ns,
@@ -94,21 +112,25 @@ struct guard_store_ops {
 /* A module exports one table under this name, and pawl_backend_abi (module.h). */
 #define GUARD_STORE_SYMBOL "pawl_guard_store"
 
-/* Builds a record in one block; data and the texts of resets are copied. NULL: out of memory. */
+/* Copies the arguments into a record that a single free() releases. Returns NULL if out of
+ * memory. */
 pawl_guard_record *guard_record_new(const char *resource, const struct guard_mark *mark,
                                     const void *data, size_t length,
                                     const pawl_guard_reset_entry *resets, size_t n_resets);
-const char *guard_rule_name(int rule); /* "ge"; NULL: no such rule */
-/* PAWL_RULE_...; PAWL_RULE_DEFAULT: no rule has this name. */
+
+/* Returns "ge", "gt" or "seq", or NULL for any other value. */
+const char *guard_rule_name(int rule);
+
+/* Returns PAWL_RULE_DEFAULT if the name is unknown. */
 int guard_rule_by_name(const char *name);
 
-/* --- the decision, pure --- */
-
-/* PAWL_OK with what the mark becomes (by is left to the caller), PAWL_G..., or PAWL_EINVALID: the
- * rule is another, or seq does not go with it. */
-int guard_check(const struct guard_state *found, const struct guard_fence *fence,
+/* Checks a write or seal. On success, *ret is the new mark, except that the caller sets `writer`
+ * and `written`. Otherwise returns a PAWL_G... refusal, or PAWL_EINVALID if the requested rule
+ * or sequence number conflicts with the resource's rule. */
+int guard_check(const struct guard_state *state, const struct guard_fence *fence,
                 enum guard_operation intent, struct guard_mark *ret);
+
 /* Computes the mark after a reset, and the audit entry, which points into the request. */
-void guard_reset_mark(const struct guard_state *found, const struct guard_request *request,
+void guard_reset_mark(const struct guard_state *state, const struct guard_request *request,
                       struct guard_mark *ret, pawl_guard_reset_entry *ret_entry);
 #endif

@@ -1,4 +1,4 @@
-/* wait_queue.c: each half-second period has its own range of bytes, with one byte per ticket.
+/* Each half-second period has its own range of bytes, with one byte per ticket.
  * Waiters move their lock into the current range. The wall clock is used because hosts share it. */
 #include "guard/wait_queue.h"
 #include "os/clock.h"
@@ -26,9 +26,9 @@ static bool set_byte(int fd, int64_t offset, short type) {
     return fcntl(fd, F_OFD_SETLK, &byte) == 0;
 }
 
-struct waiter wait_queue_arrive(const struct guard_target *step) {
-    int64_t ticket = clock_wall_us() / 1000 + (step->is_seal ? 0 : SEAL_HEAD_START_MS);
-    return (struct waiter){.ticket = ticket, .deadline_ns = step->deadline_ns};
+struct waiter wait_queue_arrive(const struct guard_target *target) {
+    int64_t ticket = clock_wall_us() / 1000 + (target->is_seal ? 0 : SEAL_HEAD_START_MS);
+    return (struct waiter){.ticket = ticket, .deadline_ns = target->deadline_ns};
 }
 
 bool wait_queue_is_first(const struct waiter *waiter, int fd) {

@@ -1,7 +1,7 @@
-/* wait_queue.h: orders the writers that poll for a file lock.
+/* Orders the writers that poll for a file lock.
  *
  * Polling alone is unfair: a busy writer locks again microseconds after it unlocks. So a waiter
- * publishes a ticket, and nobody tries the lock while an earlier ticket exists. Seals go first.
+ * publishes a ticket, and tries the lock only when no earlier ticket exists. Seals go first.
  *
  * A ticket is a shared lock on one byte after byte 0, so it disappears with its process. It must be
  * renewed, so a stopped waiter delays the others for one second at most. The queue affects only
@@ -16,7 +16,7 @@ struct waiter {
     int64_t offset; /* the byte that is locked; 0 if the ticket is not published */
 };
 
-struct waiter wait_queue_arrive(const struct guard_target *step);
+struct waiter wait_queue_arrive(const struct guard_target *target);
 
 /* `fd` is the file that carries the tickets, or -1 if there is none. */
 bool wait_queue_is_first(const struct waiter *waiter, int fd);

@@ -122,9 +122,9 @@ put() {
         assert_stderr_contains "installed with rule gt, not ge"
         put "$url" 7 a
         run --separate-stderr -121 put "$url" 7 b
-        assert_stderr_contains "has written already"
+        assert_stderr_contains "allows one write per token"
         run --separate-stderr -125 put "$url" 8 b --rule ge
-        assert_stderr_contains "is gt since its first write, not ge"
+        assert_stderr_contains "rule of this resource from gt to ge"
         printf 1 | pawl guard put "$url" counted --token 7 --rule seq --seq 1
         printf 2 | pawl guard put "$url" counted --token 7 --seq 2
         run --separate-stderr -121 bash -c 'printf 2 | "$0" guard put "$1" counted --token 7 --seq 2' "$bin" "$url"
@@ -237,7 +237,7 @@ put() {
     PAWL_SERVICE=redis PAWL_TOKEN=$token pawl guard seal "$url" balance --by "$long"
     cp "$(type -P true)" "nightly-backup-of-all-the-databases-and-their-logs"
     run --separate-stderr -121 pawl run --seal "$url#balance" acct "./nightly-backup-of-all-the-databases-and-their-logs"
-    assert_stderr_contains "Moved from another service: that one is of redis:, this one of file:"
+    assert_stderr_contains "moved from another service (redis: to file:)"
     assert_stderr_contains "pawl token advance URL --to $token."
 }
 

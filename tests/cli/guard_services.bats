@@ -56,7 +56,7 @@ setup() {
     pawl run -u "$url" --seal "$url#moved" acct -- true
     token=$(pawl guard get "$url" moved --json | jq -r .token)
     run --separate-stderr -121 env PAWL_SERVICE=file PAWL_TOKEN=$((token - 5)) "$PAWL_BIN" guard put "$url" moved <<<x
-    [[ $stderr == *"Moved from another service: that one is of ${url%%:*}:, this one of file:"*"pawl token advance URL --to $token"* ]]
+    [[ $stderr == *"moved from another service (${url%%:*}: to file:)"*"pawl token advance URL --to $token"* ]]
 }
 
 @test "reset is audited; exec is refused" {
@@ -68,7 +68,7 @@ setup() {
         [[ $output == *100*50*ana*"counter lost"* ]]
         [ "$(pawl guard get "$url" r)" = a ]
         run --separate-stderr -119 pawl guard exec "$url" r --token 101 -- true
-        [[ $stderr == *"cannot keep others out"* ]]
+        [[ $stderr == *"cannot block other writers"* ]]
     done
 }
 
@@ -115,7 +115,7 @@ setup() {
     echo one | pawl guard put "$url" held --token 7
     etcd del lock/a >/dev/null
     run --separate-stderr -121 pawl guard put "$url" held --token 7 <<<two
-    [[ $stderr == *"lock 'acct' is not held under it any more. Nothing was changed."* ]]
+    [[ $stderr == *"lock 'acct' is no longer held with this token. Nothing was changed."* ]]
     etcd put lock/a y >/dev/null # the same key of another grant
     run --separate-stderr -121 pawl guard put "$url" held --token 7 <<<two
     [ "$(pawl guard get "$url" held)" = one ]

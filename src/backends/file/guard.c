@@ -1,13 +1,13 @@
-/* guard.c: guard in a directory: one file a resource, mark and data together, replaced by rename.
+/* The dir: guard store. Each resource has one record file, which is replaced by rename.
  *
- *   NAME.record   the record, described in record_codec.h; never changed in place
- *   NAME.new      the next record, until it is renamed over the old one; with a random suffix in a
- * sticky directory NAME.lock     locked (open file description lock) during a step; empty, never
- * removed by pawl .pawl-guard   the rule of the set
+ *   NAME.record   the token and data (see record_codec.h); never changed in place
+ *   NAME.new      the next record before the rename; has a random suffix in a sticky directory
+ *   NAME.lock     an empty file that is locked during an update; pawl never removes it
+ *   .pawl-guard   the default rule
  *
- * NAME is the resource with everything but [A-Za-z0-9._-] as %XX, a leading dot too, so no name
- * leaves the directory. A step is durable when commit returns: the file is flushed before the
- * rename, the directory after it. */
+ * NAME is the resource name. Bytes other than [A-Za-z0-9._-], and a leading dot, are written as
+ * %XX, so a name cannot escape the directory. A commit flushes the file before the rename and
+ * the directory after it. */
 #include "base/sha256.h"
 #include "guard/record_codec.h"
 #include "guard/store.h"
@@ -23,36 +23,43 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-#define NAME_LONGEST 200 /* bytes of an encoded name; what is longer ends in a digest instead */
-#define SET_FILE ".pawl-guard"
-#define SHARE_WAIT_MS 1000 /* for the creator of a lock file to share it with the group */
+#define MAX_STEM_LENGTH 200 /* longer encoded names are shortened and end in a hash */
+#define FILE_NAME_SIZE (MAX_STEM_LENGTH + 16)
+#define HASH_SUFFIX_LENGTH (2 + 64)
+#define RULE_FILE ".pawl-guard"
+#define SHARE_WAIT_MS 1000 /* how long to wait for a new lock file to become group-writable */
 
 struct guard_store {
     char *path;
-    int dir_fd; /* -1: not opened yet */
+    int dir_fd; /* -1 until first use */
     struct stat dir_status;
-    int lock_fd; /* -1: no step */
+    int lock_fd; /* -1 unless a resource is locked */
     char resource[GUARD_NAME_MAX + 1];
-    char encoded[NAME_LONGEST + 1];
+    char encoded[MAX_STEM_LENGTH + 1];
 };
 
 static void free_bytes(char **bytes) {
     free(*bytes);
 }
+
 static void close_fd(int *fd) {
     if (*fd >= 0) close(*fd);
 }
+
 #define AUTO_FREE __attribute__((cleanup(free_bytes)))
 #define AUTO_CLOSE __attribute__((cleanup(close_fd)))
 
 static int dir_open(const struct url *url, struct guard_store **ret, pawl_error *error) {
     if (url->authority || !*url->path)
-        return error_set(error, PAWL_EINVALID, NULL, "url %s: write dir:DIRECTORY", url->redacted);
+        return error_set(error, PAWL_EINVALID, NULL, "url %s: expected dir:DIRECTORY",
+                         url->redacted);
+
     struct guard_store *store = calloc(1, sizeof *store);
     if (!store || !(store->path = strdup(url->path))) {
         free(store);
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
+
     store->dir_fd = store->lock_fd = -1;
     *ret = store;
     return PAWL_OK;
@@ -64,18 +71,18 @@ static void dir_close(struct guard_store *store) {
     free(store);
 }
 
-static int system_error(const struct guard_store *store, pawl_error *error, const char *what,
+static int system_error(const struct guard_store *store, pawl_error *error, const char *action,
                         const char *name) {
-    int code = errno == EACCES || errno == EPERM || errno == EROFS     ? PAWL_EDENIED
-               : errno == EMFILE || errno == ENFILE || errno == ENOMEM ? PAWL_EINTERNAL
-                                                                       : PAWL_EUNREACHABLE;
-    return error_errno(error, code, store->path, "cannot %s %s/%s", what, store->path, name);
+    int code = PAWL_EUNREACHABLE;
+    if (errno == EACCES || errno == EPERM || errno == EROFS) code = PAWL_EDENIED;
+    if (errno == EMFILE || errno == ENFILE || errno == ENOMEM) code = PAWL_EINTERNAL;
+    return error_errno(error, code, store->path, "cannot %s %s/%s", action, store->path, name);
 }
 
 static int create_directory(struct guard_store *store, pawl_error *error) {
     struct stat parent_status;
     bool created = mkdir(store->path, 0775) == 0;
-    if (!created && errno != EEXIST) return system_error(store, error, "make", "");
+    if (!created && errno != EEXIST) return system_error(store, error, "create", "");
 
     AUTO_CLOSE int fd = open(store->path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0) return system_error(store, error, "open", "");
@@ -90,7 +97,7 @@ static int create_directory(struct guard_store *store, pawl_error *error) {
 }
 
 /* Opens and checks the directory. If it is missing, creates it or returns PAWL_GNORECORD. */
-static int enter_directory(struct guard_store *store, bool create, pawl_error *error) {
+static int open_directory(struct guard_store *store, bool create, pawl_error *error) {
     if (store->dir_fd < 0) {
         int code = fs_check_symlink(store->path, error);
         if (code == PAWL_OK && access(store->path, F_OK) < 0 && errno == ENOENT)
@@ -104,27 +111,30 @@ static int enter_directory(struct guard_store *store, bool create, pawl_error *e
     return fs_check_directory(store->path, &store->dir_status, error);
 }
 
-/* The file name without its ending; different for different resources. */
-static void encode(const char *resource, char ret[NAME_LONGEST + 1]) {
+/* Computes the resource's unique file name, without a suffix. */
+static void encode_name(const char *resource, char ret[MAX_STEM_LENGTH + 1]) {
     size_t length = strlen(resource);
-    char whole[3 * GUARD_NAME_MAX + 1] = "";
-    if (*resource == '.') snprintf(whole, sizeof whole, "%%2E");
-    url_escape(whole, sizeof whole, resource + (*resource == '.'), length - (*resource == '.'),
+    char escaped[3 * GUARD_NAME_MAX + 1] = "";
+    if (*resource == '.') snprintf(escaped, sizeof escaped, "%%2E");
+    url_escape(escaped, sizeof escaped, resource + (*resource == '.'), length - (*resource == '.'),
                "._-");
-    if (strlen(whole) <= NAME_LONGEST) {
-        strcpy(ret, whole);
+    if (strlen(escaped) <= MAX_STEM_LENGTH) {
+        strcpy(ret, escaped);
         return;
     }
+
     unsigned char digest[32];
     char hex[65];
     sha256(resource, length, digest);
     hex_encode(digest, sizeof digest, hex);
-    /* "%%" cannot come out of the escape, so a shortened name never meets a whole one. */
-    snprintf(ret, NAME_LONGEST + 1, "%.*s%%%%%s", NAME_LONGEST - 66, whole, hex);
+
+    /* Escaping never produces "%%", so shortened and full names cannot collide. */
+    snprintf(ret, MAX_STEM_LENGTH + 1, "%.*s%%%%%s", MAX_STEM_LENGTH - HASH_SUFFIX_LENGTH, escaped,
+             hex);
 }
 
-static void with_ending(const char *encoded, const char *ending, char ret[NAME_LONGEST + 16]) {
-    snprintf(ret, NAME_LONGEST + 16, "%s%s", encoded, ending);
+static void add_suffix(const char *encoded, const char *suffix, char ret[FILE_NAME_SIZE]) {
+    snprintf(ret, FILE_NAME_SIZE, "%s%s", encoded, suffix);
 }
 
 /* Opens and checks an existing file. Sets *ret_fd to -1 if there is none. */
@@ -136,7 +146,8 @@ static int open_file(struct guard_store *store, const char *name, int flags, int
     if (fd < 0 && errno == ENOENT) return PAWL_OK;
     if (fd < 0 && (errno == ELOOP || errno == EISDIR || errno == ENXIO))
         return error_set(error, PAWL_EUNSAFE, store->path,
-                         "the guard file %s/%s is not a regular file; refused", store->path, name);
+                         "cannot use the guard file %s/%s: it is not a regular file", store->path,
+                         name);
     if (fd < 0) return system_error(store, error, "open", name);
 
     int code;
@@ -157,39 +168,40 @@ static int create_file(const struct guard_store *store, const char *name, mode_t
     return openat(store->dir_fd, name, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, mode);
 }
 
-struct content {
-    const char *head;
-    size_t head_length;
-    const void *data; /* NULL: keep the data of the old file */
+struct file_content {
+    const char *header;
+    size_t header_length;
+    const void *data; /* NULL keeps the data of the old file */
     size_t data_length;
-    int old_fd; /* the file being replaced, positioned at its data; -1: none */
+    int old_fd; /* the file being replaced, positioned at its data, or -1 */
 };
 
-static bool write_content(const struct guard_store *store, int fd, const struct content *content) {
+static bool write_content(const struct guard_store *store, int fd,
+                          const struct file_content *content) {
     bool is_new = content->old_fd < 0;
     if (is_new && !fs_share_with_group(fd, &store->dir_status)) return false;
     if (!is_new && !fs_copy_access(content->old_fd, fd)) return false;
 
-    if (!write_all(fd, content->head, content->head_length)) return false;
+    if (!write_all(fd, content->header, content->header_length)) return false;
     if (content->data) return write_all(fd, content->data, content->data_length);
     return is_new || copy_to_eof(content->old_fd, fd);
 }
 
 /* Replaces `name` atomically and durably, through the temporary file STEM.new. */
-static int replace(struct guard_store *store, const char *name, const char *stem,
-                   const struct content *content, pawl_error *error) {
-    char temporary[NAME_LONGEST + 16 + FS_RANDOM_SUFFIX_SIZE];
-    with_ending(stem, ".new", temporary);
+static int replace_file(struct guard_store *store, const char *name, const char *stem,
+                        const struct file_content *content, pawl_error *error) {
+    char temporary[FILE_NAME_SIZE + FS_RANDOM_SUFFIX_SIZE];
+    add_suffix(stem, ".new", temporary);
 
-    /* A crashed writer may have left the file. In a sticky directory only its owner can remove it.
-     */
+    /* A crashed writer may have left the temporary file. In a sticky directory only its owner
+     * can remove it, so use a random name there. */
     if (store->dir_status.st_mode & S_ISVTX)
         fs_append_random(temporary, sizeof temporary);
     else
         unlinkat(store->dir_fd, temporary, 0);
 
     AUTO_CLOSE int fd = create_file(store, temporary, content->old_fd < 0 ? 0664 : 0600);
-    if (fd < 0) return system_error(store, error, "make", temporary);
+    if (fd < 0) return system_error(store, error, "create", temporary);
 
     int code = PAWL_OK;
     if (!write_content(store, fd, content) || fsync(fd) < 0)
@@ -205,14 +217,15 @@ static int replace(struct guard_store *store, const char *name, const char *stem
     return PAWL_OK;
 }
 
-/* --- the lock of a resource --- */
+/* --- Locking a resource --- */
 
-/* Is the locked file still the one at this path? A cleaner may have removed it. */
-static bool still_there(const struct guard_store *store, int fd, const char *name) {
-    struct stat ours, there;
-    return fstat(fd, &ours) == 0 &&
-           fstatat(store->dir_fd, name, &there, AT_SYMLINK_NOFOLLOW) == 0 &&
-           ours.st_dev == there.st_dev && ours.st_ino == there.st_ino;
+/* Returns whether `name` still refers to the open file. A cleanup job may have removed it. */
+static bool is_current(const struct guard_store *store, int fd, const char *name) {
+    struct stat opened;
+    struct stat at_path;
+    return fstat(fd, &opened) == 0 &&
+           fstatat(store->dir_fd, name, &at_path, AT_SYMLINK_NOFOLLOW) == 0 &&
+           opened.st_dev == at_path.st_dev && opened.st_ino == at_path.st_ino;
 }
 
 /* Only writers get access to a lock file, because a read lock would block them. */
@@ -235,21 +248,21 @@ static int open_lock_file(struct guard_store *store, const char *name, int *ret_
         AUTO_CLOSE int fd = create_file(store, name, group_writes ? 0660 : 0600);
         if (fd < 0 && errno == EEXIST) continue;
         if (fd < 0 || !fs_share_with_group(fd, &store->dir_status))
-            return system_error(store, error, "make", name);
+            return system_error(store, error, "create", name);
     }
 }
 
-static int lock_timeout(const struct guard_store *store, const char *name, pawl_error *error) {
+static int timeout_error(const struct guard_store *store, const char *name, pawl_error *error) {
     return error_set(error, PAWL_ETIMEOUT, store->path,
-                     "another writer kept '%s' locked all the time (%s/%s)", store->resource,
-                     store->path, name);
+                     "cannot lock '%s': timed out waiting for another writer (%s/%s)",
+                     store->resource, store->path, name);
 }
 
 /* Locks byte 0; the other bytes carry the wait queue. The kernel has no timed wait, so it polls. */
-static int lock_file(struct guard_store *store, const char *name, const struct guard_target *step,
+static int lock_file(struct guard_store *store, const char *name, const struct guard_target *target,
                      pawl_error *error) {
     struct flock first_byte = {.l_type = F_WRLCK, .l_len = 1};
-    struct waiter waiter = wait_queue_arrive(step);
+    struct waiter waiter = wait_queue_arrive(target);
 
     do {
         AUTO_CLOSE int fd = -1;
@@ -260,51 +273,55 @@ static int lock_file(struct guard_store *store, const char *name, const struct g
             if (first && fcntl(fd, F_OFD_SETLK, &first_byte) == 0) break;
             if (first && errno != EAGAIN && errno != EACCES && errno != EINTR)
                 return system_error(store, error, "lock", name);
-            if (!wait_queue_wait(&waiter, fd)) return lock_timeout(store, name, error);
+            if (!wait_queue_wait(&waiter, fd)) return timeout_error(store, name, error);
         }
         wait_queue_leave(&waiter, fd);
 
-        if (still_there(store, fd, name)) {
+        if (is_current(store, fd, name)) {
             store->lock_fd = fd;
             fd = -1;
             return PAWL_OK;
         }
-    } while (clock_now_ns() < step->deadline_ns);
-    return lock_timeout(store, name, error);
+    } while (clock_now_ns() < target->deadline_ns);
+    return timeout_error(store, name, error);
 }
 
-/* --- reading --- */
+/* --- Reading --- */
 
-static int not_a_record(const struct guard_store *store, const char *name, const char *why,
-                        pawl_error *error) {
-    return error_set(error, PAWL_EUNSAFE, store->path,
-                     "%s/%s is not a record of this guard (%s); it is left alone: look at it, "
-                     "restore or remove it",
-                     store->path, name, why);
+static int invalid_record_error(const struct guard_store *store, const char *name,
+                                const char *problem, pawl_error *error) {
+    return error_set(
+        error, PAWL_EUNSAFE, store->path,
+        "%s/%s is not a valid guard record (%s); inspect it, then restore or remove it",
+        store->path, name, problem);
 }
 
-/* Reads and checks a record's head. *ret_fd stands at the data; -1: no record. *ret_text owns the
- * resets' texts. */
-static int read_head(struct guard_store *store, const char *resource, const char *encoded,
-                     struct record_header *ret, char **ret_text, int *ret_fd, pawl_error *error) {
-    char name[NAME_LONGEST + 16];
-    with_ending(encoded, ".record", name);
+/* Reads and validates a record's header. *ret_fd is positioned at the data, or is -1 if there is
+ * no record. *ret points into *ret_text, which the caller frees. */
+static int read_header(struct guard_store *store, const char *resource, const char *encoded,
+                       struct record_header *ret, char **ret_text, int *ret_fd, pawl_error *error) {
+    char name[FILE_NAME_SIZE];
+    add_suffix(encoded, ".record", name);
     AUTO_CLOSE int fd = -1;
     int code = open_file(store, name, O_RDONLY, &fd, error);
     if (code || fd < 0) {
         *ret_fd = -1;
         return code;
     }
+
     AUTO_FREE char *text = NULL;
-    off_t data_at, size = lseek(fd, 0, SEEK_END);
-    const char *why = record_header_read(fd, &text, ret, &data_at);
-    if (!why && strcmp(ret->resource, resource) != 0) why = "it is of another resource";
-    if (!why && data_at + (off_t)ret->length != size) why = "its length is wrong";
-    if (!why && lseek(fd, data_at, SEEK_SET) < 0) why = "it cannot be read";
-    if (why) {
+    off_t data_offset;
+    off_t size = lseek(fd, 0, SEEK_END);
+    const char *problem = record_header_read(fd, &text, ret, &data_offset);
+    if (!problem && strcmp(ret->resource, resource) != 0)
+        problem = "it belongs to another resource";
+    if (!problem && data_offset + (off_t)ret->length != size) problem = "its length is wrong";
+    if (!problem && lseek(fd, data_offset, SEEK_SET) < 0) problem = "it cannot be read";
+    if (problem) {
         record_header_free(ret);
-        return not_a_record(store, name, why, error);
+        return invalid_record_error(store, name, problem, error);
     }
+
     *ret_fd = fd;
     *ret_text = text;
     fd = -1;
@@ -312,102 +329,118 @@ static int read_head(struct guard_store *store, const char *resource, const char
     return PAWL_OK;
 }
 
-/* The rule of the set; PAWL_RULE_DEFAULT: not installed. */
-static int read_set(struct guard_store *store, int *ret_rule, pawl_error *error) {
+/* Reads the default rule, which is PAWL_RULE_DEFAULT if the store is not installed. */
+static int read_default_rule(struct guard_store *store, int *ret_rule, pawl_error *error) {
     AUTO_CLOSE int fd = -1;
-    char text[64] = "", name[16];
-    int code = open_file(store, SET_FILE, O_RDONLY, &fd, error);
+    char text[64] = "";
+    char name[16];
+    int code = open_file(store, RULE_FILE, O_RDONLY, &fd, error);
     if (code) return code;
+
     *ret_rule = PAWL_RULE_DEFAULT;
     if (fd < 0) return PAWL_OK;
-    if (read(fd, text, sizeof text - 1) < 0) return system_error(store, error, "read", SET_FILE);
+    if (read(fd, text, sizeof text - 1) < 0) return system_error(store, error, "read", RULE_FILE);
     if (sscanf(text, "pawl guard set 1\nrule %15s", name) == 1)
         *ret_rule = guard_rule_by_name(name);
-    return *ret_rule ? PAWL_OK : not_a_record(store, SET_FILE, "it names no rule", error);
+    return *ret_rule ? PAWL_OK
+                     : invalid_record_error(store, RULE_FILE, "it contains no valid rule", error);
 }
 
-/* --- the contract --- */
+/* --- Store operations --- */
 
 static void dir_end(struct guard_store *store) {
     if (store->lock_fd >= 0) close(store->lock_fd);
     store->lock_fd = -1;
 }
 
-static int dir_begin(struct guard_store *store, const struct guard_target *step,
+static int dir_begin(struct guard_store *store, const struct guard_target *target,
                      struct guard_state *ret, pawl_error *error) {
-    char name[NAME_LONGEST + 16];
-    int code = enter_directory(store, true, error);
+    char name[FILE_NAME_SIZE];
+    int code = open_directory(store, true, error);
     if (code) return code;
-    snprintf(store->resource, sizeof store->resource, "%s", step->resource);
-    encode(step->resource, store->encoded);
-    with_ending(store->encoded, ".lock", name);
-    if ((code = lock_file(store, name, step, error))) return code;
-    struct guard_state found = {.now_us = clock_wall_us()};
-    struct record_header head = {0};
+
+    snprintf(store->resource, sizeof store->resource, "%s", target->resource);
+    encode_name(target->resource, store->encoded);
+    add_suffix(store->encoded, ".lock", name);
+    code = lock_file(store, name, target, error);
+    if (code) return code;
+
+    struct guard_state state = {.now_us = clock_wall_us()};
+    struct record_header header = {0};
     AUTO_FREE char *text = NULL;
     AUTO_CLOSE int fd = -1;
-    if ((code = read_head(store, step->resource, store->encoded, &head, &text, &fd, error)) ==
-        PAWL_OK)
-        code = fd >= 0 ? PAWL_OK : read_set(store, &found.default_rule, error);
+
+    code = read_header(store, target->resource, store->encoded, &header, &text, &fd, error);
+    if (code == PAWL_OK && fd < 0) code = read_default_rule(store, &state.default_rule, error);
     if (code)
         dir_end(store);
     else {
-        found.mark = head.mark;
-        *ret = found;
+        state.mark = header.mark;
+        *ret = state;
     }
-    record_header_free(&head);
+
+    record_header_free(&header);
     return code;
 }
 
 static int dir_commit(struct guard_store *store, const struct guard_change *change,
                       pawl_error *error) {
-    char name[NAME_LONGEST + 16];
-    struct record_header head = {0};
-    AUTO_FREE char *text = NULL, *lines = NULL;
+    char name[FILE_NAME_SIZE];
+    struct record_header header = {0};
+    AUTO_FREE char *text = NULL;
+    AUTO_FREE char *new_header = NULL;
     AUTO_CLOSE int fd = -1;
-    int code = read_head(store, store->resource, store->encoded, &head, &text, &fd, error);
+    int code = read_header(store, store->resource, store->encoded, &header, &text, &fd, error);
     if (code) return code;
-    size_t length = change->data ? change->length : head.length, lines_length;
-    lines = record_header_format(store->resource, change->mark, &head, change->reset, length,
-                                 &lines_length);
-    record_header_free(&head);
-    if (!lines) return error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
-    with_ending(store->encoded, ".record", name);
-    struct content content = {.head = lines,
-                              .head_length = lines_length,
-                              .data = change->data,
-                              .data_length = change->length,
-                              .old_fd = fd};
-    return replace(store, name, store->encoded, &content, error);
+
+    size_t length = change->data ? change->length : header.length;
+    size_t new_header_length;
+    new_header = record_header_format(store->resource, change->mark, &header, change->reset, length,
+                                      &new_header_length);
+    record_header_free(&header);
+    if (!new_header) return error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
+
+    add_suffix(store->encoded, ".record", name);
+    struct file_content content = {.header = new_header,
+                                   .header_length = new_header_length,
+                                   .data = change->data,
+                                   .data_length = change->length,
+                                   .old_fd = fd};
+    return replace_file(store, name, store->encoded, &content, error);
 }
 
 static int dir_fd(struct guard_store *store) {
     return store->lock_fd;
 }
 
-static int dir_read(struct guard_store *store, const struct guard_target *step,
+static int dir_read(struct guard_store *store, const struct guard_target *target,
                     pawl_guard_record **ret, pawl_error *error) {
-    char encoded[NAME_LONGEST + 1];
-    int code = enter_directory(store, false, error);
+    char encoded[MAX_STEM_LENGTH + 1];
+    int code = open_directory(store, false, error);
     if (code) return code;
-    encode(step->resource, encoded);
-    struct record_header head = {0};
-    AUTO_FREE char *text = NULL, *data = NULL;
+
+    encode_name(target->resource, encoded);
+    struct record_header header = {0};
+    AUTO_FREE char *text = NULL;
+    AUTO_FREE char *data = NULL;
     AUTO_CLOSE int fd = -1;
-    if ((code = read_head(store, step->resource, encoded, &head, &text, &fd, error))) return code;
+    code = read_header(store, target->resource, encoded, &header, &text, &fd, error);
+    if (code) return code;
     if (fd < 0) return PAWL_GNORECORD;
-    data = malloc(head.length + 1);
+
+    data = malloc(header.length + 1);
     if (!data)
         code = error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
-    else if (!read_all(fd, data, head.length))
+    else if (!read_all(fd, data, header.length))
         code = system_error(store, error, "read", encoded);
     pawl_guard_record *record = NULL;
     if (!code) {
-        record = guard_record_new(step->resource, &head.mark, data, head.length, head.resets,
-                                  head.n_resets);
+        record = guard_record_new(target->resource, &header.mark, data, header.length,
+                                  header.resets, header.n_resets);
         if (!record) code = error_set(error, PAWL_EINTERNAL, store->path, "out of memory");
     }
-    record_header_free(&head);
+
+    record_header_free(&header);
     if (!code) *ret = record;
     return code;
 }
@@ -415,19 +448,23 @@ static int dir_read(struct guard_store *store, const struct guard_target *step,
 static int dir_install(struct guard_store *store, int rule, int64_t deadline_ns,
                        pawl_error *error) {
     char text[64];
-    int code = enter_directory(store, true, error), there = PAWL_RULE_DEFAULT;
+    int code = open_directory(store, true, error);
+    int installed = PAWL_RULE_DEFAULT;
     if (code) return code;
-    snprintf(store->resource, sizeof store->resource, "%s", SET_FILE);
-    struct guard_target step = {.deadline_ns = deadline_ns};
-    if ((code = lock_file(store, SET_FILE ".lock", &step, error))) return code;
-    code = read_set(store, &there, error);
-    if (!code && there == PAWL_RULE_DEFAULT) {
+
+    snprintf(store->resource, sizeof store->resource, "%s", RULE_FILE);
+    struct guard_target target = {.deadline_ns = deadline_ns};
+    code = lock_file(store, RULE_FILE ".lock", &target, error);
+    if (code) return code;
+
+    code = read_default_rule(store, &installed, error);
+    if (!code && installed == PAWL_RULE_DEFAULT) {
         int n = snprintf(text, sizeof text, "pawl guard set 1\nrule %s\n", guard_rule_name(rule));
-        struct content content = {.head = text, .head_length = (size_t)n, .old_fd = -1};
-        code = replace(store, SET_FILE, SET_FILE, &content, error);
-    } else if (!code && there != rule)
+        struct file_content content = {.header = text, .header_length = (size_t)n, .old_fd = -1};
+        code = replace_file(store, RULE_FILE, RULE_FILE, &content, error);
+    } else if (!code && installed != rule)
         code = error_set(error, PAWL_EINVALID, store->path, "%s was installed with rule %s, not %s",
-                         store->path, guard_rule_name(there), guard_rule_name(rule));
+                         store->path, guard_rule_name(installed), guard_rule_name(rule));
     dir_end(store);
     return code;
 }

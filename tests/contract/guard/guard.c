@@ -200,12 +200,12 @@ static void test_rules(void **data) {
     assert_int_equal(pawl_guard_seal(guard, &write, &error), PAWL_OK);
     assert_int_equal(put("once", 7, "a"), PAWL_OK);
     assert_int_equal(put("once", 7, "b"), PAWL_GSTALE);
-    result("has written already");
+    result("allows one write per token");
     is("once", 7, "a");
     write.rule = PAWL_RULE_GE;
     write.token = 9;
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_EINVALID);
-    result("is gt since its first write, not ge");
+    result("rule of this resource from gt to ge");
     write = of("counted", 7);
     write.rule = PAWL_RULE_SEQ;
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_EINVALID);
@@ -304,7 +304,7 @@ static void test_enter_keeps_others_out(void **data) {
     pawl_guard_write write = of("r", 6), later = of("r", 9);
     if (is_service()) {
         assert_int_equal(pawl_guard_enter(guard, &write, &error), PAWL_EUNSUPPORTED);
-        result("cannot know whether you are still at it");
+        result("cannot block other writers");
         assert_int_equal(pawl_guard_fd(guard), -1);
         pawl_guard_leave(guard);
         is("r", 7, "a");
@@ -375,7 +375,7 @@ static void test_moved_from_another_service(void **data) {
     if (strstr(error.message, "another service")) fail_msg("%s", error.message);
     write.service = "etcd";
     assert_int_equal(pawl_guard_put(guard, &write, "b", 1, &error), PAWL_GSTALE);
-    result("Moved from another service: that one is of redis:, this one of etcd:");
+    result("moved from another service (redis: to etcd:)");
     result("pawl token advance URL --to 9");
     pawl_guard_record *record = NULL;
     assert_int_equal(pawl_guard_get(guard, "r", &record, &error), PAWL_OK);

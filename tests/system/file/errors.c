@@ -362,12 +362,15 @@ static void mounts_by_their_table(void **state) {
                                 "34 33 0:44 / /over rw - ext4 /dev/vdb rw\n";
     char mount[100] = "";
     assert_null(directory_find_unsupported_mount(table, "/var/lib/pawl", mount, sizeof mount));
-    assert_string_equal(directory_find_unsupported_mount(table, "/mnt/nas/locks", mount, sizeof mount), "nfs4");
+    assert_string_equal(
+        directory_find_unsupported_mount(table, "/mnt/nas/locks", mount, sizeof mount), "nfs4");
     assert_string_equal(mount, "/mnt/nas");
-    assert_string_equal(directory_find_unsupported_mount(table, "/mnt/nas", mount, sizeof mount), "nfs4");
+    assert_string_equal(directory_find_unsupported_mount(table, "/mnt/nas", mount, sizeof mount),
+                        "nfs4");
     assert_null(directory_find_unsupported_mount(table, "/mnt/nasty", mount, sizeof mount));
     assert_null(directory_find_unsupported_mount(table, "/mnt/nas/local/x", mount, sizeof mount));
-    assert_string_equal(directory_find_unsupported_mount(table, "/home/my dir/x", mount, sizeof mount), "fuse");
+    assert_string_equal(
+        directory_find_unsupported_mount(table, "/home/my dir/x", mount, sizeof mount), "fuse");
     /* covered by a later mount */
     assert_null(directory_find_unsupported_mount(table, "/over/x", mount, sizeof mount));
 }

@@ -109,7 +109,8 @@ static struct file_directory *open_place(int boot) {
     struct file_directory *place;
     pawl_error error = PAWL_ERROR_INIT;
     if (directory_open(dir, false, &place, &error)) fail_msg("%s", error.message);
-    if (boot) snprintf(place->boot_id, sizeof place->boot_id, "00000000-0000-0000-0000-%012d", boot);
+    if (boot)
+        snprintf(place->boot_id, sizeof place->boot_id, "00000000-0000-0000-0000-%012d", boot);
     return place;
 }
 
@@ -288,7 +289,8 @@ static void tokens_are_never_far_ahead_of_the_clock(void **state) {
 static int advance(struct file_directory *place, uint64_t to) {
     pawl_error error = PAWL_ERROR_INIT;
     struct token_info tokens;
-    return counter_get_or_advance(place, true, to, soon(), &tokens, &error) == OP_OK ? PAWL_OK : error.code;
+    return counter_get_or_advance(place, true, to, soon(), &tokens, &error) == OP_OK ? PAWL_OK
+                                                                                     : error.code;
 }
 
 static void a_clock_excursion_is_not_followed(void **state) {
@@ -479,8 +481,9 @@ static void a_stopped_process_is_no_end_of_waiting(void **state) {
     assert_int_equal(counter_next_token(place, deadline, &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
     assert_int_equal(write(cancel[1], "x", 1), 1);
-    assert_int_equal(counter_next_token(place, (struct deadline){INT64_MAX, cancel[0]}, &token, &error),
-                     OP_FAILED);
+    assert_int_equal(
+        counter_next_token(place, (struct deadline){INT64_MAX, cancel[0]}, &token, &error),
+        OP_FAILED);
     assert_int_equal(error.code, PAWL_ECANCELLED);
     close(fd);
     draw(place);
