@@ -109,7 +109,7 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     pids+=($!)
     wait_until 10 pawl who -q n
     redis-cli -p "$PAWL_TEST_REDIS_PORT" SET pawl:n theirs PX 600000
-    wait_until 30 grep 'but of another program; ' stderr
+    wait_until 30 grep 'now held by another program; ' stderr
 }
 
 @test "watch: a line for each change, and none without" {
