@@ -1,4 +1,4 @@
-/* main.c: the table of verbs. A verb is one row here, one file, and one line in meson.build. */
+/* The entry point of the pawl command and the table of its subcommands. */
 #include "cli/cmd/commands.h"
 #include "cli/common/output.h"
 #include "cli/common/secrets.h"
@@ -10,97 +10,103 @@
 
 static int cmd_help(int argc, char **argv);
 
-static const struct row {
+static const struct command {
     const char *name;
     int (*run)(int argc, char **argv);
-    const char *operands, *what;
-} rows[] = {
-    {"run", cmd_run, "[options] NAME CMD...", "hold the lock while CMD runs"},
-    {"hold", cmd_hold, "[-d] NAME", "hold it for a script; print each event as JSON"},
-    {"release", cmd_release, "HANDLE", "end a hold -d"},
-    {"who", cmd_who, "NAME", "who holds it, and who waits"},
+    const char *operands;
+    const char *summary;
+} commands[] = {
+    {"run", cmd_run, "[options] NAME CMD...", "hold a lock while CMD runs"},
+    {"hold", cmd_hold, "[-d] NAME", "hold a lock for a script and print events as JSON"},
+    {"release", cmd_release, "HANDLE", "release a lock acquired with hold -d"},
+    {"who", cmd_who, "NAME", "show the holders and waiters of a lock"},
     {"ls", cmd_ls, "", "list all locks"},
-    {"watch", cmd_watch, "NAME", "the same, at each change"},
-    {"break", cmd_break, "NAME", "take a stuck lock away from its holder"},
-    {"doctor", cmd_doctor, "[URL]", "check whether this set-up is good for locks"},
-    {"init", cmd_init, "[URL] [--print]", "prepare a service (PostgreSQL, Redlock)"},
-    {"token", cmd_token, "show|advance [URL]", "show or raise the last token of a service"},
-    {"guard", cmd_guard, "put|get|seal|exec|...",
-     "the resource's side: refuse whoever lost the lock"},
-    {"demo", cmd_demo, "[zombie]", "see a lost lock do harm, then see it refused"},
-    {"version", cmd_version, "", "the version, and the services it can use"},
-    {"help", cmd_help, "[VERB]", "help for a verb"},
+    {"watch", cmd_watch, "NAME", "show each change of holders and waiters"},
+    {"break", cmd_break, "NAME", "revoke a stuck lock from its holder"},
+    {"doctor", cmd_doctor, "[URL]", "check whether a service is safe for locks"},
+    {"init", cmd_init, "[URL] [--print]", "initialize a service (PostgreSQL, Redlock)"},
+    {"token", cmd_token, "show|advance [URL]", "show or advance the token counter"},
+    {"guard", cmd_guard, "put|get|seal|exec|...", "protect a resource from stale lock holders"},
+    {"demo", cmd_demo, "[zombie]", "show how a fencing token stops a stale write"},
+    {"version", cmd_version, "", "print the version and the available backends"},
+    {"help", cmd_help, "[SUBCOMMAND]", "show help for a subcommand"},
 };
 
-enum { N_ROWS = sizeof rows / sizeof *rows };
+enum { N_COMMANDS = sizeof commands / sizeof *commands, SYNOPSIS_WIDTH = 30 };
 
 static void print_help(void) {
-    const char *bold = use_color(1) ? "\033[1m" : "", *plain = *bold ? "\033[0m" : "";
+    const char *bold = use_color(STDOUT_FILENO) ? "\033[1m" : "";
+    const char *normal = *bold ? "\033[0m" : "";
     printf("%spawl%s: locks with fencing tokens, on this machine or over Redis, PostgreSQL and "
            "etcd.\n\n",
-           bold, plain);
-    for (int i = 0; i < N_ROWS; i++) {
-        int width = printf("  pawl %s%s%s %s", bold, rows[i].name, plain, rows[i].operands);
-        width -= (int)(strlen(bold) + strlen(plain));
-        printf("%*s%s\n", width < 46 ? 46 - width : 2, "", rows[i].what);
+           bold, normal);
+
+    for (int i = 0; i < N_COMMANDS; i++) {
+        const struct command *command = &commands[i];
+        int width = SYNOPSIS_WIDTH - (int)strlen(command->name);
+        printf("  pawl %s%s%s %-*s%s\n", bold, command->name, normal, width, command->operands,
+               command->summary);
     }
+
     puts("\n"
-         "  -u, --url URL      where the lock lives: file:DIR (default file:), redis://HOST, "
-         "@PROFILE; pawl-url(7)\n"
-         "  -t, --ttl 15s      how long a lock stays taken after its holder died (not for file:)\n"
-         "  -v  -q             more or fewer messages;  --log json: as JSON\n"
+         "  -u, --url URL   lock service: file:DIR (default file:), redis://HOST, @PROFILE\n"
+         "  -t, --ttl 15s   how long a lock outlives a crashed holder (not for file:)\n"
+         "  -v, -q          print more or fewer messages\n"
+         "  --log json      print messages as JSON\n"
          "\n"
-         "More: pawl VERB --help, man pawl, pawl-url(7), pawl.conf(5).");
+         "See also: pawl SUBCOMMAND --help, pawl(1), pawl-url(7), pawl.conf(5).");
 }
 
-static const struct row *find_verb(const char *name) {
-    for (int i = 0; i < N_ROWS; i++)
-        if (strcmp(name, rows[i].name) == 0) return &rows[i];
+static const struct command *find_command(const char *name) {
+    for (int i = 0; i < N_COMMANDS; i++)
+        if (strcmp(name, commands[i].name) == 0) return &commands[i];
     return NULL;
 }
 
-static int unknown_verb(const char *name) {
-    struct suggestion nearest = {.text = name};
-    for (int i = 0; i < N_ROWS; i++)
-        suggestion_consider(&nearest, rows[i].name);
-    bool option = *name == '-';
-    return log_error(EXIT_FAILED, NULL, "unknown %s '%s'%s%s%s (try: pawl --help)",
-                     option ? "option" : "verb", name, nearest.word ? "; did you mean '" : "",
-                     nearest.word ? nearest.word : "",
-                     nearest.word ? "'?"
-                     : option     ? "; options stand behind the verb"
-                                  : "");
+static int unknown_command(const char *name) {
+    struct suggestion suggestion = {.text = name};
+    for (int i = 0; i < N_COMMANDS; i++)
+        suggestion_consider(&suggestion, commands[i].name);
+
+    bool is_option = *name == '-';
+    const char *hint = suggestion.hint;
+    if (is_option && !suggestion.word) hint = "; put options after the subcommand";
+    return log_error(EXIT_FAILED, NULL, "unknown %s '%s'%s (try: pawl --help)",
+                     is_option ? "option" : "subcommand", name, hint);
 }
 
 static int cmd_help(int argc, char **argv) {
-    char *help[] = {NULL, (char[]){"--help"}, NULL};
-    if (argc < 2 || argv[1][0] == '-') {
+    if (argc < 2 || argv[1][0] == '-' || strcmp(argv[1], "help") == 0) {
         print_help();
         return 0;
     }
-    const struct row *row = find_verb(argv[1]);
-    if (!row) return unknown_verb(argv[1]);
-    if (row->run == cmd_help) return cmd_help(1, help);
-    help[0] = argv[1];
-    return row->run(2, help);
+
+    const struct command *command = find_command(argv[1]);
+    if (!command) return unknown_command(argv[1]);
+
+    char *arguments[] = {argv[1], (char[]){"--help"}, NULL};
+    return command->run(2, arguments);
 }
 
-/* A descriptor that we open must never become 0, 1 or 2; a word for a stdout that is closed fails.
- * A command that we run finds closed what was closed. */
-static void open_standard_descriptors(void) {
-    for (int fd = 0; fd < 3; fd++)
-        if (fcntl(fd, F_GETFD) < 0) open("/dev/null", (fd == 2 ? O_WRONLY : O_RDONLY) | O_CLOEXEC);
+/* Fills closed standard descriptors, so that no lock file or socket gets their numbers. Writes to a
+ * closed stdout still fail, and child processes still see the descriptors as closed. */
+static void reserve_standard_descriptors(void) {
+    for (int fd = STDIN_FILENO; fd <= STDERR_FILENO; fd++)
+        if (fcntl(fd, F_GETFD) < 0)
+            open("/dev/null", (fd == STDERR_FILENO ? O_WRONLY : O_RDONLY) | O_CLOEXEC);
 }
 
 int main(int argc, char **argv) {
-    open_standard_descriptors();
+    reserve_standard_descriptors();
     if (!secrets_hide(argc, argv)) return log_error(EXIT_FAILED, NULL, "out of memory");
-    if (argc < 2) return log_error(EXIT_FAILED, NULL, "a verb is missing (try: pawl --help)");
+    if (argc < 2) return log_error(EXIT_FAILED, NULL, "a subcommand is missing (try: pawl --help)");
+
     const char *name = argv[1];
     if (strcmp(name, "--help") == 0 || strcmp(name, "-h") == 0) name = "help";
     if (strcmp(name, "--version") == 0 || strcmp(name, "-V") == 0) name = "version";
-    const struct row *row = find_verb(name);
-    if (!row) return unknown_verb(name);
-    int code = row->run(argc - 1, argv + 1);
-    return flush_stdout(NULL) ? code : EXIT_FAILED; /* nobody got the answer, whatever it was */
+    const struct command *command = find_command(name);
+    if (!command) return unknown_command(name);
+
+    int code = command->run(argc - 1, argv + 1);
+    return flush_stdout(NULL) ? code : EXIT_FAILED;
 }

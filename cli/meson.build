@@ -11,6 +11,7 @@ cli_commands = files(
   'cmd/guard_test.c',
   'cmd/hold.c',
   'cmd/init.c',
+  'cmd/ls.c',
   'cmd/release.c',
   'cmd/run.c',
   'cmd/token.c',

@@ -1,135 +1,138 @@
-/* break.c: pawl break NAME: takes a stuck lock away from whoever holds it. */
+/* pawl break: revokes a stuck lock from its holder. */
 #include "cli/cmd/commands.h"
-#include "cli/cmd/doctor.h"
 #include "cli/common/listing.h"
-#include "cli/common/open.h"
 #include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 static const char usage[] =
     "pawl break [options] NAME\n"
     "\n"
-    "Takes the lock away from its holder. If you can reach the holder, end it instead.\n"
-    "The old holder can no longer renew the lock, and the next token is higher.\n"
+    "Revokes a lock. The old holder can no longer renew it, and the next token is higher.\n"
+    "If you can reach the holder, stop that process instead.\n"
     "\n"
-    "  redis:       the lock stays taken until the ttl of the old holder is over, who has stopped "
-    "by then\n"
-    "  etcd:        the lock is free at once, and the old holder is told\n"
-    "  postgresql:  the session of the holder is ended\n"
-    "  file:, redlock:  not possible; end the holder (redlock: the lock is then free within the "
-    "ttl)\n"
+    "  redis:       the lock stays reserved until the old holder's lease expires\n"
+    "  etcd:        the lock is freed immediately, and the old holder is notified\n"
+    "  postgresql:  the holder's session is terminated\n"
+    "  file:        not supported; stop the holder\n"
+    "  redlock:     not supported; stop the holder, and the lock expires within its TTL\n"
     "\n"
-    "      --now         free the lock at once; until the old holder notices, only a guard keeps "
-    "it from doing harm\n"
-    "      --label TEXT  the reason; shown by pawl who and to the old holder (redis:)\n"
+    "      --now         free the lock immediately; only a guard can then stop late writes\n"
+    "      --label TEXT  the reason, shown by pawl who and to the old holder (Redis)\n"
     "      --json        print the result as JSON\n"
-    "  -w, --wait 5s     how long to wait for the service to answer\n"
+    "  -w, --wait 5s     how long to wait for the service to reply\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 0 taken away; 1 it was free; 119 not possible with this service; 120 the service does "
-    "not answer, or\n"
-    "denies access; 123 or 124 still held (PostgreSQL: by a prepared transaction, or a session "
-    "that did not end);\n"
-    "125 failed.\n";
+    "Exit: 0 revoked; 1 already free; 119 unsupported; 120 unreachable or denied; 123 or 124\n"
+    "still held by a prepared transaction or a surviving session (PostgreSQL); 125 failed.\n";
 
-/* Of etcd what is taken is free before its holder may know. NULL: nothing to say. */
-static const char *hint(const char *scheme, const pawl_break_result *broken) {
-    if (!broken->was_held || broken->free_in_ms || strcmp(scheme, "etcd") != 0) return NULL;
-    return "its holder is told at once, or at its first renewal if it has had the lock for less "
-           "than a third of its "
-           "ttl; until it is told, only a guard keeps it from doing harm";
+/* etcd frees the lock before the old holder notices. Returns a warning about that, or NULL. */
+static const char *notification_hint(const char *url, const pawl_break_result *result) {
+    if (!result->was_held || result->free_in_ms || strcmp(backend_of_url(url), "etcd") != 0)
+        return NULL;
+    return "the old holder is notified immediately, or at its first renewal if it held the lock "
+           "for less than a third of the TTL. Until then, only a guard can stop its writes";
 }
 
-static void print_json(const char *name, const char *url, const pawl_break_result *broken,
+static void print_json(const char *name, const char *url, const pawl_break_result *result,
                        const char *hint) {
-    fputs("{\"name\":", stdout);
-    print_json_string(stdout, name);
-    fputs(",\"url\":", stdout);
-    print_json_string(stdout, url);
-    printf(",\"broken\":%s,\"holder\":", broken->was_held ? "true" : "false");
-    print_json_string(stdout, broken->was_held ? broken->holder : NULL);
-    if (broken->token)
-        printf(",\"token\":\"%" PRId64 "\"", broken->token);
-    else
-        fputs(",\"token\":null", stdout);
-    printf(",\"free_in_ms\":%" PRId64 ",\"hint\":", broken->free_in_ms);
-    print_json_string(stdout, hint);
-    puts("}");
+    json_t *object = json_object();
+    json_object_set_new(object, "name", jsonl_string(name));
+    json_object_set_new(object, "url", jsonl_string(url));
+    json_object_set_new(object, "broken", json_boolean(result->was_held));
+    json_object_set_new(object, "holder", jsonl_string(result->was_held ? result->holder : NULL));
+    json_object_set_new(object, "token", jsonl_token(result->token));
+    json_object_set_new(object, "free_in_ms", json_integer(result->free_in_ms));
+    json_object_set_new(object, "hint", jsonl_string(hint));
+    print_json_line(object);
 }
 
-static void print_text(const char *name, const pawl_break_result *broken, const char *hint) {
-    char duration[40], token[40] = "";
+static void print_text(const char *name, const pawl_break_result *result, const char *hint) {
+    char duration[FORMAT_SIZE], token[FORMAT_SIZE] = "";
     print_escaped(stdout, name);
-    if (!broken->was_held) {
+    if (!result->was_held) {
         puts(" is free");
         return;
     }
-    format_duration(broken->free_in_ms, duration, sizeof duration);
-    if (broken->token) snprintf(token, sizeof token, ", token %" PRId64, broken->token);
-    fputs(": taken from ", stdout);
-    print_escaped(stdout, broken->holder);
-    if (broken->free_in_ms)
-        printf("%s; free in %s, when that has stopped\n", token, duration);
+
+    format_duration(result->free_in_ms, duration, sizeof duration);
+    if (result->token) snprintf(token, sizeof token, ", token %" PRId64, result->token);
+    fputs(": revoked from ", stdout);
+    print_escaped(stdout, result->holder);
+    if (result->free_in_ms)
+        printf("%s; free in %s, when the old lease expires\n", token, duration);
     else
         printf("%s; free now%s%s\n", token, hint ? "; " : "", hint ? hint : "");
 }
 
-/* Where nobody can be made to let go: which process to end. */
-static void name_processes(pawl_client *client, const char *name, int64_t wait_ms) {
-    struct listing listing = {0};
+/* Lists the processes to kill when the backend cannot revoke a lock. */
+static void log_holders(pawl_client *client, const char *name, int64_t wait_ms) {
+    struct listing lock = {0};
     pawl_error error = PAWL_ERROR_INIT;
-    if (listing_fetch(client, name, wait_ms, &listing, &error) == PAWL_OK)
-        for (size_t i = 0; i < listing.n; i++) {
-            const pawl_entry *e = &listing.items[i].entry;
-            if (e->held && e->pid)
-                log_error(0, name, "held by %s: kill %" PRId64 "%s%s",
-                          e->command ? e->command : "a program", e->pid, e->host ? " on " : "",
-                          e->host ? e->host : "");
-        }
-    listing_free(&listing);
+    int code = listing_fetch(client, name, wait_ms, &lock, &error);
+
+    for (size_t i = 0; code == PAWL_OK && i < lock.count; i++) {
+        const pawl_entry *entry = &lock.entries[i];
+        if (!entry->held || !entry->pid) continue;
+        log_error(0, name, "held by %s: kill %" PRId64 "%s%s",
+                  entry->command ? entry->command : "a program", entry->pid,
+                  entry->host ? " on " : "", entry->host ? entry->host : "");
+    }
+
+    listing_free(&lock);
+}
+
+static int break_lock(pawl_client *client, const struct common_options *common, const char *name,
+                      bool immediate) {
+    pawl_break_result result = PAWL_BREAK_RESULT_INIT;
+    pawl_error error = PAWL_ERROR_INIT;
+    if (pawl_break(client, name, immediate ? PAWL_BREAK_IMMEDIATE : 0, common->timeout_ms, &result,
+                   &error)) {
+        int code = log_pawl_error(name, &error);
+        if (error.code == PAWL_EUNSUPPORTED) log_holders(client, name, common->timeout_ms);
+        return code;
+    }
+
+    if (!log_settings.quiet) {
+        char *url = display_url(common->url);
+        const char *hint = notification_hint(common->url, &result);
+        if (common->json)
+            print_json(name, url, &result, hint);
+        else
+            print_text(name, &result, hint);
+        free(url);
+    }
+    return result.was_held ? 0 : EXIT_LOCK_FREE;
 }
 
 int cmd_break(int argc, char **argv) {
-    struct common_options common = COMMON_INIT;
-    bool now = false;
-    /* what pawl who shows beside our name, which is the holder's now */
+    /* On Redis, `pawl who` shows this process and its label until the old lease expires. */
     const char *label = "kept after a break";
-    int64_t wait_ms = 5000;
-    const struct option_spec rows[] = {{"now", OPT_ON, &now},
-                                       {"label", OPT_TEXT, &label},
-                                       {"w wait timeout", OPT_DURATION, &wait_ms, 1},
-                                       {NULL}};
-    const struct subcommand subcommand = {.name = "break",
-                                          .usage = usage,
-                                          .options = rows,
-                                          .common = COMMON_URL | COMMON_JSON,
-                                          .interleaved = true,
-                                          .min_operands = 1,
-                                          .max_operands = 1,
-                                          .operands = "NAME"};
-    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
-    if (code >= 0) return code;
-    pawl_client *client;
-    pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
-    pawl_error error = PAWL_ERROR_INIT;
-    const char *name = argv[1];
+    bool immediate = false;
+    const struct option_spec options[] = {
+        {"now", OPT_ON, &immediate}, {"label", OPT_TEXT, &label}, {NULL}};
+    const struct subcommand subcommand = {
+        .name = "break",
+        .usage = usage,
+        .options = options,
+        .common = COMMON_URL | COMMON_JSON,
+        .default_timeout_ms = DEFAULT_TIMEOUT_MS,
+        .interleaved = true,
+        .min_operands = 1,
+        .max_operands = 1,
+        .operands = "NAME",
+    };
+    struct common_options common = COMMON_INIT;
+    int code = parse_options(&subcommand, argc, argv, &common, NULL);
+    if (code != PARSE_CONTINUE) return code;
+
     common.label = label;
-    if ((code = open_client(&common, name, &client))) return code;
-    if (pawl_break(client, name, now ? PAWL_BREAK_IMMEDIATE : 0, wait_ms, &broken, &error)) {
-        code = log_pawl_error(name, &error);
-        if (error.code == PAWL_EUNSUPPORTED) name_processes(client, name, wait_ms);
-    } else {
-        char *url = display_url(common.url);
-        const char *said = hint(backend_of_url(common.url), &broken);
-        if (!log_settings.quiet && common.json)
-            print_json(name, url, &broken, said);
-        else if (!log_settings.quiet)
-            print_text(name, &broken, said);
-        code = broken.was_held ? 0 : 1;
-        free(url);
-    }
+
+    pawl_client *client;
+    code = open_client(&common, argv[1], &client);
+    if (code) return code;
+
+    code = break_lock(client, &common, argv[1], immediate);
     pawl_close(client);
     return code;
 }

@@ -1,5 +1,5 @@
-/* doctor.c: pawl doctor URL: is this set-up good for locks, and for what? The verdict first, then
- * what is wrong, with the fix, then what is well in one line, and what could not be seen. */
+/* pawl doctor: checks whether a service is safe for locks. The report shows a summary, then the
+ * problems, the passed checks and the skipped checks. */
 #include "cli/cmd/doctor.h"
 #include "cli/cmd/commands.h"
 #include "cli/common/open.h"
@@ -11,330 +11,385 @@
 static const char usage[] =
     "pawl doctor [options] [URL]\n"
     "\n"
-    "Checks whether this set-up is good for locks. It takes and releases a lock of its own, and "
-    "looks at the\n"
-    "service. For each problem it prints an id, what was seen, why it matters, and what to do.\n"
+    "Checks whether a service is safe for locks. It acquires and releases a test lock and\n"
+    "inspects the service's settings. Each problem is printed with an ID, a reason and a fix.\n"
     "\n"
-    "      --for correctness  a service that may grant a lock twice is unsafe, unless --seal names "
-    "a guard\n"
-    "      --for efficiency   no warning for what only matters if work must never be done twice\n"
+    "      --for correctness  require a guard (--seal) if the service can grant a lock twice\n"
+    "      --for efficiency   ignore problems that only cause occasional duplicate work\n"
     "      --seal GUARD[#RESOURCE]  also check the guard that you will use with pawl run --seal;\n"
-    "                         this leaves a record of its own there, pawl-doctor\n"
-    "      --guarantees       print what is guaranteed with this set-up, and what is not\n"
-    "      --acl              print only the rights that a lock needs; works without a connection\n"
-    "      --json             one JSON object for each finding, guarantee or line\n"
-    "  -t, --ttl 15s          the ttl that the locks will have\n"
-    "  -w, --wait 10s         how long to wait for the service to answer\n"
+    "                         this leaves a record named pawl-doctor in the guard\n"
+    "      --guarantees       print which guarantees hold in this setup\n"
+    "      --acl              print the permissions that locks need, without connecting\n"
+    "      --json             print one JSON object per finding, guarantee or line\n"
+    "  -t, --ttl 15s          the TTL that your locks will use\n"
+    "  -w, --wait 10s         how long to wait for the service to reply\n"
     "  -u, --url URL   -v   -q   --label TEXT   --log text|json\n"
     "\n"
-    "Exit: 0 fine; 1 warnings; 2 unsafe; 119 refused; 120 the service does not answer, or denies "
-    "access;\n"
+    "Exit: 0 no problems; 1 warnings; 2 unsafe; 119 refused; 120 unreachable or denied;\n"
     "125 failed.\n";
 
-static const char *const levels[] = {"ok", "warn", "UNSAFE", "unseen"};
-static const char *const level_words[] = {"ok", "warning", "unsafe", "unseen"};
+/* The findings that the command adds to those of the library. */
+#define ID_GUARD "C05"
+#define ID_COST "C06"
+#define ID_PERMISSIONS "C07"
 
-/* What may grant a lock twice now and then, or lower its numbers, and costs no lock otherwise. */
-static bool efficiency_needs(const pawl_finding *f) {
-    static const char *const others[] = {"C05", "R02", "R10", "L02", "L05",
-                                         "E08", "P05", "P11", "P12"};
-    for (size_t i = 0; i < sizeof others / sizeof *others; i++)
-        if (strcmp(f->id, others[i]) == 0) return false;
-    /* unsafe: a standby that is waited for; numbers without which no lock is had after a restart */
-    return (strcmp(f->id, "P02") != 0 && strcmp(f->id, "C03") != 0) ||
-           f->level == PAWL_CHECK_UNSAFE;
+static const char *const text_levels[] = {"ok", "warn", "UNSAFE", "unseen"};
+static const char *const json_levels[] = {"ok", "warning", "unsafe", "unseen"};
+
+/* Returns false for findings whose only effect is an occasional double grant or a lower token. */
+static bool affects_efficiency(const char *id, int level) {
+    static const char *const correctness_only[] = {ID_GUARD, "R02", "R10", "L02", "L05",
+                                                   "E08",    "P05", "P11", "P12"};
+    for (size_t i = 0; i < sizeof correctness_only / sizeof *correctness_only; i++)
+        if (strcmp(id, correctness_only[i]) == 0) return false;
+
+    /* At the unsafe level, a standby (P02) or the token counter (C03) can block all grants. */
+    if (strcmp(id, "P02") == 0 || strcmp(id, "C03") == 0) return level == PAWL_CHECK_UNSAFE;
+    return true;
 }
 
-static int collect(const pawl_finding *f, void *data) {
-    struct findings *all = data;
-    if (all->n == sizeof all->list / sizeof *all->list) return 1;
-    all->list[all->n++] =
-        (struct finding){f->level,          strdup(f->id), strdup(f->subject), strdup(f->observed),
-                         strdup(f->reason), strdup(f->fix)};
-    if (f->level == PAWL_CHECK_SKIPPED) return 0;
-    if (f->level > all->worst) all->worst = f->level;
-    if (f->level > all->worst_of_service && strcmp(f->id, "C05") != 0)
-        all->worst_of_service = f->level;
-    if (f->level > all->worst_efficiency && efficiency_needs(f)) all->worst_efficiency = f->level;
+static int add_finding(const pawl_finding *finding, void *data) {
+    struct findings *findings = data;
+    if (findings->count == DOCTOR_FINDINGS_MAX) return 1;
+
+    findings->items[findings->count++] =
+        (struct finding){finding->level,           strdup(finding->id),
+                         strdup(finding->subject), strdup(finding->observed),
+                         strdup(finding->reason),  strdup(finding->fix)};
+    if (finding->level == PAWL_CHECK_SKIPPED) return 0;
+    if (finding->level > findings->worst) findings->worst = finding->level;
+    if (finding->level > findings->worst_of_service && strcmp(finding->id, ID_GUARD) != 0)
+        findings->worst_of_service = finding->level;
+    if (finding->level > findings->worst_efficiency &&
+        affects_efficiency(finding->id, finding->level))
+        findings->worst_efficiency = finding->level;
     return 0;
 }
 
-static void free_findings(struct findings *all) {
-    for (int i = 0; i < all->n; i++) {
-        struct finding *f = &all->list[i];
-        char *const texts[] = {f->id, f->subject, f->seen, f->why, f->fix};
+static void free_findings(struct findings *findings) {
+    for (int i = 0; i < findings->count; i++) {
+        struct finding *finding = &findings->items[i];
+        char *const texts[] = {finding->id, finding->subject, finding->observed, finding->reason,
+                               finding->fix};
         for (size_t j = 0; j < sizeof texts / sizeof *texts; j++)
             free(texts[j]);
     }
 }
 
-static void print_json(const struct finding *f) {
-    const char *const keys[] = {"id", "level", "about", "seen", "why", "fix"};
-    const char *const values[] = {f->id, level_words[f->level], f->subject, f->seen, f->why,
-                                  f->fix};
-    for (int i = 0; i < 6; i++) {
-        printf("%c\"%s\":", i ? ',' : '{', keys[i]);
-        print_json_string(stdout, values[i] && *values[i] ? values[i] : NULL);
-    }
-    puts("}");
+static void print_json(const struct finding *finding) {
+    json_t *object = json_object();
+    json_object_set_new(object, "id", jsonl_nonempty(finding->id));
+    json_object_set_new(object, "level", json_string(json_levels[finding->level]));
+    json_object_set_new(object, "about", jsonl_nonempty(finding->subject));
+    json_object_set_new(object, "seen", jsonl_nonempty(finding->observed));
+    json_object_set_new(object, "why", jsonl_nonempty(finding->reason));
+    json_object_set_new(object, "fix", jsonl_nonempty(finding->fix));
+    print_json_line(object);
 }
 
-static void print_line(const char *head, const char *text) {
-    char *plain = NULL;
+static void print_line(const char *prefix, const char *text) {
+    char *escaped = NULL;
     size_t length = 0;
-    FILE *memory = open_memstream(&plain, &length);
-    if (!memory) return;
-    print_escaped(memory, text ? text : "");
-    if (fclose(memory) == 0) print_wrapped(head, plain, " ");
-    free(plain);
+    FILE *out = open_memstream(&escaped, &length);
+    if (!out) return;
+
+    print_escaped(out, text ? text : "");
+    if (fclose(out) == 0) print_wrapped(prefix, escaped, " ");
+    free(escaped);
 }
 
-static void print_finding(const struct finding *f) {
-    char head[160];
-    snprintf(head, sizeof head, "%-6s  %s  %s: ", levels[f->level], f->id, f->subject);
-    print_line(head, f->seen);
-    if (f->why && *f->why) print_line("             why: ", f->why);
-    if (f->fix && *f->fix) print_line("             fix: ", f->fix);
+static void print_finding(const struct finding *finding) {
+    char prefix[160];
+    snprintf(prefix, sizeof prefix, "%-6s  %s  %s: ", text_levels[finding->level], finding->id,
+             finding->subject);
+    print_line(prefix, finding->observed);
+    if (finding->reason && *finding->reason) print_line("             why: ", finding->reason);
+    if (finding->fix && *finding->fix) print_line("             fix: ", finding->fix);
 }
 
-/* What keeps a stale holder from doing harm. */
-enum fence { FENCED_NOT, FENCED_ALONE, FENCED_GUARD };
+/* The mechanism that prevents writes by a stale holder. */
+enum fence { FENCE_NONE, FENCE_BACKEND, FENCE_GUARD };
 
-/* What is no verdict: printed below the findings, whole. */
-static bool is_note(const struct finding *f) {
-    return strcmp(f->id, "C06") == 0 || strcmp(f->id, "C07") == 0;
+/* Notes are informational, and are printed in full after the findings. */
+static bool is_note(const struct finding *finding) {
+    return strcmp(finding->id, ID_COST) == 0 || strcmp(finding->id, ID_PERMISSIONS) == 0;
 }
 
-static void print_level(const struct findings *all, int level) {
-    for (int i = 0; i < all->n; i++)
-        if (all->list[i].level == level) print_finding(&all->list[i]);
+static void print_level(const struct findings *findings, int level) {
+    for (int i = 0; i < findings->count; i++)
+        if (findings->items[i].level == level) print_finding(&findings->items[i]);
 }
 
-/* How many good findings have the id of the i-th, which has to be good; 0: it is not, or not the
- * first of them. */
-static int good_alike(const struct findings *all, int i) {
-    int n = 0;
-    for (int k = 0; k < all->n; k++) {
-        if (all->list[k].level != PAWL_CHECK_OK || strcmp(all->list[k].id, all->list[i].id) != 0)
+/* Counts the instances that passed the check of this finding. Returns 0 unless the finding is the
+ * first such pass, so that each check is listed once. */
+static int count_passes(const struct findings *findings, int index) {
+    const struct finding *finding = &findings->items[index];
+    if (finding->level != PAWL_CHECK_OK || is_note(finding)) return 0;
+
+    int passes = 0;
+    for (int i = 0; i < findings->count; i++) {
+        if (findings->items[i].level != PAWL_CHECK_OK ||
+            strcmp(findings->items[i].id, finding->id) != 0)
             continue;
-        if (n++ == 0 && k != i) return 0;
+        if (i < index) return 0;
+        passes++;
     }
-    return is_note(&all->list[i]) || all->list[i].level != PAWL_CHECK_OK ? 0 : n;
+    return passes;
 }
 
-static bool follows(const char *id, const char *other) {
-    return *id == *other && atoi(id + 1) == atoi(other + 1) + 1;
+static bool is_next_id(const char *id, const char *previous) {
+    return *id == *previous && atoi(id + 1) == atoi(previous + 1) + 1;
 }
 
-/* What there is of each instance is told once: "L01-L06 on 5 instances". */
-static void print_fine(const struct findings *all) {
-    const char *before = "", *from = NULL, *to = NULL;
+/* Returns the index of the last consecutive check that passed on the same number of instances. */
+static int find_range_end(const struct findings *findings, int first, int instances) {
+    int last = first;
+    for (int i = first + 1; i < findings->count; i++) {
+        int passes = count_passes(findings, i);
+        if (passes == 0) continue;
+        if (passes != instances || !is_next_id(findings->items[i].id, findings->items[last].id))
+            break;
+        last = i;
+    }
+    return last;
+}
+
+/* Prints the passed checks on one line. Repeated checks are merged: "L01-L06 on 5 instances". */
+static void print_passed(const struct findings *findings) {
     char *line = NULL;
     size_t length = 0;
-    FILE *memory = open_memstream(&line, &length);
-    if (!memory) return;
-    for (int i = 0, each = 0; i <= all->n; i++) {
-        const struct finding *f = &all->list[i];
-        int n = i < all->n ? good_alike(all, i) : 0;
-        if (i < all->n && n == 0) continue;
-        if (from && (n != each || !follows(f->id, to ? to : from))) {
-            fprintf(memory, "%s%s%s%s on %d instances", before, from, to ? "-" : "", to ? to : "",
-                    each);
-            before = "  ";
-            from = to = NULL;
+    FILE *out = open_memstream(&line, &length);
+    if (!out) return;
+
+    const char *separator = "";
+    for (int i = 0; i < findings->count; i++) {
+        int instances = count_passes(findings, i);
+        if (instances == 0) continue;
+
+        fprintf(out, "%s%s", separator, findings->items[i].id);
+        separator = "  ";
+        if (instances == 1) {
+            fprintf(out, " %s", findings->items[i].subject);
+            continue;
         }
-        if (n == 1) {
-            fprintf(memory, "%s%s %s", before, f->id, f->subject);
-            before = "  ";
-        } else if (n > 1) {
-            *(from ? &to : &from) = f->id;
-            each = n;
-        }
+
+        int last = find_range_end(findings, i, instances);
+        if (last != i) fprintf(out, "-%s", findings->items[last].id);
+        fprintf(out, " on %d instances", instances);
+        i = last;
     }
-    if (fclose(memory) == 0) print_wrapped("ok      ", line, "  ");
+
+    if (fclose(out) == 0) print_wrapped("ok      ", line, "  ");
     free(line);
 }
 
-/* Rights are commands, to be copied as they stand. */
-static void print_note(const struct finding *f) {
-    if (strcmp(f->id, "C07") != 0) {
-        print_line("cost    ", f->seen);
+/* Permission commands are not wrapped, so that the user can copy them. */
+static void print_note(const struct finding *finding) {
+    if (strcmp(finding->id, ID_PERMISSIONS) != 0) {
+        print_line("cost    ", finding->observed);
         return;
     }
-    printf("%-8s", f->subject);
-    for (const char *at = f->seen; *at; at++)
-        if (*at == '\n')
+
+    printf("%-8s", finding->subject);
+    for (const char *cursor = finding->observed; *cursor; cursor++)
+        if (*cursor == '\n')
             fputs("\n        ", stdout);
         else
-            putchar(*at);
+            putchar(*cursor);
     putchar('\n');
 }
 
-static const char *correctness(const struct findings *all, enum fence fence) {
-    if (all->worst_of_service >= PAWL_CHECK_UNSAFE) return "NO";
-    return fence == FENCED_ALONE ? "yes"
-           : fence == FENCED_GUARD
-               ? "yes, with that guard"
-               : "with a guard only: a holder that is paused or cut off may not know that it lost "
-                 "the lock";
+static const char *correctness_summary(const struct findings *findings, enum fence fence) {
+    if (findings->worst_of_service >= PAWL_CHECK_UNSAFE) return "NO";
+    if (fence == FENCE_BACKEND) return "yes";
+    if (fence == FENCE_GUARD) return "yes, with that guard";
+    return "with a guard only (a paused or partitioned holder may not notice a lost lock)";
 }
 
-static void print_all(const struct findings *all, const char *url, enum fence fence) {
-    char good[240];
-    snprintf(good, sizeof good, "efficiency: %s        correctness: %s",
-             all->worst_efficiency < PAWL_CHECK_UNSAFE ? "yes" : "NO", correctness(all, fence));
-    print_escaped(stdout, url);
+static void print_findings(const struct findings *findings, enum fence fence) {
+    char summary[240];
+    snprintf(summary, sizeof summary, "efficiency: %s        correctness: %s",
+             findings->worst_efficiency < PAWL_CHECK_UNSAFE ? "yes" : "NO",
+             correctness_summary(findings, fence));
+    print_line("good for   ", summary);
     putchar('\n');
-    print_line("good for   ", good);
-    putchar('\n');
-    print_level(all, PAWL_CHECK_UNSAFE);
-    print_level(all, PAWL_CHECK_WARNING);
-    print_fine(all);
-    print_level(all, PAWL_CHECK_SKIPPED);
+    print_level(findings, PAWL_CHECK_UNSAFE);
+    print_level(findings, PAWL_CHECK_WARNING);
+    print_passed(findings);
+    print_level(findings, PAWL_CHECK_SKIPPED);
     puts("");
-    for (int i = 0; i < all->n; i++)
-        if (is_note(&all->list[i])) print_note(&all->list[i]);
+    for (int i = 0; i < findings->count; i++)
+        if (is_note(&findings->items[i])) print_note(&findings->items[i]);
 }
 
-static void add_notes(struct findings *all, const struct common_options *common) {
-    char text[SETUP_TEXT];
-    pawl_finding note = {sizeof note, PAWL_CHECK_OK, "C06", "cost", text, "", ""};
-    setup_cost(backend_of_url(common->url), common->ttl_ms, text);
-    if (*text) collect(&note, all);
-    note.id = "C07";
-    note.subject = "rights";
-    if (setup_permissions(common->url, text)) collect(&note, all);
+static void add_notes(struct findings *findings, const struct common_options *common) {
+    char text[DOCTOR_TEXT_SIZE];
+    pawl_finding note = {sizeof note, PAWL_CHECK_OK, ID_COST, "cost", text, "", ""};
+    doctor_format_cost(backend_of_url(common->url), common->ttl_ms, text);
+    if (*text) add_finding(&note, findings);
+    note.id = ID_PERMISSIONS;
+    note.subject = "acl";
+    if (doctor_format_permissions(common->url, text)) add_finding(&note, findings);
 }
 
-/* --acl: nobody is asked, for the rights may be what is missing. */
+/* This does not connect, because the missing permissions may prevent that. */
 static int print_permissions(const struct common_options *common) {
-    char text[SETUP_TEXT];
-    if (!setup_permissions(common->url, text))
-        return log_error(EXIT_FAILED, NULL, "doctor: there are no rights to give for %s",
-                         *backend_of_url(common->url) ? backend_of_url(common->url) : "such a URL");
+    char text[DOCTOR_TEXT_SIZE];
+    if (!doctor_format_permissions(common->url, text))
+        return log_error(EXIT_FAILED, NULL, "doctor: cannot list permissions for %s",
+                         *backend_of_url(common->url) ? backend_of_url(common->url) : "this URL");
+
     for (char *save, *line = strtok_r(text, "\n", &save); line;
          line = strtok_r(NULL, "\n", &save)) {
-        if (common->json) {
-            fputs("{\"line\":", stdout);
-            print_json_string(stdout, line);
-            puts("}");
-        } else
+        if (common->json)
+            print_json_line(json_pack("{s:o}", "line", jsonl_string(line)));
+        else
             puts(line);
     }
     return 0;
 }
 
-/* true: one holder even if it is paused or cut off. */
+/* Returns whether mutual exclusion holds even if the holder is paused or partitioned. */
 static bool safe_without_guard(pawl_client *client) {
     char json[2048];
     return pawl_guarantees(client, json, sizeof json, NULL) == PAWL_OK &&
            strstr(json, "\"one_holder_if_paused\":true") != NULL;
 }
 
-static void add_correctness(struct findings *all, enum fence fence, const char *why_not) {
-    bool guarded = fence == FENCED_GUARD;
-    const pawl_finding f = {
-        sizeof f,
-        guarded ? PAWL_CHECK_OK : PAWL_CHECK_UNSAFE,
-        "C05",
-        "correctness",
-        guarded    ? "the guard can be written, or will be made by the first write"
-        : *why_not ? why_not
-                   : "the service may grant a lock twice, and no guard is named",
-        guarded ? ""
-        : *why_not
-            ? "with that guard pawl run --seal fails, and starts nothing"
-            : "a holder that is paused or cut off for longer than the ttl may not know that it "
-              "lost the lock",
-        guarded    ? ""
-        : *why_not ? "a guard that can be reached and written from here"
-                   : "a guard at the resource: --seal GUARD#RESOURCE here and for pawl run; or, on "
-                     "one machine, file:"};
-    collect(&f, all);
-}
-
-/* --for efficiency: what that does not need is told as well, but judged by nobody. */
-static void forgive(struct findings *all) {
-    for (int i = 0; i < all->n; i++) {
-        struct finding *f = &all->list[i];
-        const pawl_finding as = {.level = f->level, .id = f->id};
-        if (f->level != PAWL_CHECK_SKIPPED && !efficiency_needs(&as)) f->level = PAWL_CHECK_OK;
+static void add_guard_finding(struct findings *findings, enum fence fence,
+                              const char *guard_error) {
+    pawl_finding finding = {sizeof finding, PAWL_CHECK_UNSAFE, ID_GUARD, "correctness", "", "", ""};
+    if (fence == FENCE_GUARD) {
+        finding.level = PAWL_CHECK_OK;
+        finding.observed = "the guard is writable, or the first write will create it";
+    } else if (*guard_error) {
+        finding.observed = guard_error;
+        finding.reason = "pawl run --seal will fail with this guard and will not start the command";
+        finding.fix = "use a guard that is reachable and writable from this host";
+    } else {
+        finding.observed = "the service may grant a lock twice, and no guard is specified";
+        finding.reason = "a holder that is paused or partitioned for longer than the TTL may not "
+                         "notice that it lost the lock";
+        finding.fix =
+            "pass --seal GUARD#RESOURCE to doctor and run, or use file: on a single machine";
     }
-    all->worst = all->worst_efficiency;
+
+    add_finding(&finding, findings);
 }
 
-static int report(struct findings *all, const struct common_options *common, bool guarantees,
-                  enum fence fence) {
-    char *url = display_url(common->url);
-    add_notes(all, common);
-    if (common->for_efficiency && !guarantees) forgive(all);
-    for (int i = 0; common->json && !guarantees && i < all->n; i++)
-        print_json(&all->list[i]);
-    if (!common->json && !log_settings.quiet && guarantees) {
+/* With --for efficiency, findings that affect only correctness count as passed. */
+static void ignore_correctness_findings(struct findings *findings) {
+    for (int i = 0; i < findings->count; i++) {
+        struct finding *finding = &findings->items[i];
+        if (finding->level != PAWL_CHECK_SKIPPED &&
+            !affects_efficiency(finding->id, finding->level))
+            finding->level = PAWL_CHECK_OK;
+    }
+
+    findings->worst = findings->worst_efficiency;
+}
+
+static void print_report(const struct findings *findings, const struct common_options *common,
+                         bool guarantees, enum fence fence) {
+    if (common->json && !guarantees) {
+        for (int i = 0; i < findings->count; i++)
+            print_json(&findings->items[i]);
+        return;
+    }
+
+    if (log_settings.quiet) return;
+
+    if (!common->json) {
+        char *url = display_url(common->url);
         print_escaped(stdout, url ? url : "?");
         putchar('\n');
+        free(url);
     }
-    if (guarantees && !log_settings.quiet)
-        setup_guarantees(backend_of_url(common->url), all, common->json);
-    else if (!common->json && !log_settings.quiet)
-        print_all(all, url ? url : "?", fence);
-    free(url);
-    return all->worst;
+
+    if (guarantees)
+        doctor_print_guarantees(backend_of_url(common->url), findings, common->json);
+    else
+        print_findings(findings, fence);
 }
 
-/* Such as: the lock that was taken was the first ever. */
-static void warning(const pawl_event *event, const char *name, void *data) {
-    (void)name, (void)data;
+/* Logs the warnings that acquiring the test lock causes. */
+static void on_event(const pawl_event *event, const char *name, void *data) {
+    (void)name;
+    (void)data;
     if (event->type == PAWL_EVENT_WARNING) log_warning(NULL, "%s", event->message);
 }
 
-int cmd_doctor(int argc, char **argv) {
-    struct common_options common = COMMON_INIT;
-    int64_t wait_ms = 10000;
-    bool guarantees = false, acl = false;
-    const char *guard = NULL;
-    struct seal *seal = NULL;
-    const struct option_spec rows[] = {{"w wait timeout", OPT_DURATION, &wait_ms, 1},
-                                       {"guarantees", OPT_ON, &guarantees},
-                                       {"acl", OPT_ON, &acl},
-                                       {"seal", OPT_ONCE, &guard},
-                                       {NULL}};
-    const struct subcommand subcommand = {.name = "doctor",
-                                          .usage = usage,
-                                          .options = rows,
-                                          .common = COMMON_URL | COMMON_LOCK | COMMON_JSON,
-                                          .interleaved = true,
-                                          .min_operands = 0,
-                                          .max_operands = 1,
-                                          .operands = "URL",
-                                          .url_operand = 1};
-    struct findings all = {.n = 0};
+/* `seal` is NULL if no guard was specified. */
+static enum fence check_fencing(pawl_client *client, struct seal *seal, bool for_correctness,
+                                struct findings *findings) {
     pawl_error error = PAWL_ERROR_INIT;
-    pawl_client *client;
-    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
-    if (code >= 0) return code;
-    if (acl && guarantees)
-        return log_error(EXIT_FAILED, NULL, "doctor: --acl or --guarantees, not both");
-    if (acl) return print_permissions(&common);
-    if (guard && (code = seal_open(guard, "pawl-doctor", common.url, &seal))) return code;
+    bool guard_works = seal && seal_look(seal, &error) == PAWL_OK;
+    enum fence fence = guard_works ? FENCE_GUARD : FENCE_NONE;
+    if (safe_without_guard(client)) fence = FENCE_BACKEND;
+
+    bool guard_matters = fence != FENCE_BACKEND && (for_correctness || seal);
+    if (guard_matters || (seal && !guard_works)) add_guard_finding(findings, fence, error.message);
+    return fence;
+}
+
+static int run_checks(const struct common_options *common, struct seal *seal, bool guarantees) {
     pawl_options options;
-    make_client_options(&common, &options);
-    options.for_correctness = 0; /* that is what we are to find out */
-    options.observe = warning;
-    if ((code = open_client_with(&common, &options, NULL, &client)) == 0) {
-        if (pawl_doctor(client, wait_ms, collect, &all, &error))
-            code = log_pawl_error(NULL, &error);
-        else {
-            enum fence fence = safe_without_guard(client) ? FENCED_ALONE : FENCED_NOT;
-            bool answers = seal && seal_look(seal, &error) == PAWL_OK;
-            if (fence == FENCED_NOT && answers) fence = FENCED_GUARD;
-            if ((seal && !answers) || (fence != FENCED_ALONE && (common.for_correctness || seal)))
-                add_correctness(&all, fence, error.message);
-            code = report(&all, &common, guarantees, fence);
-        }
-        free_findings(&all);
-        pawl_close(client);
+    make_client_options(common, &options);
+    options.for_correctness = 0; /* report an unsafe service instead of refusing to open it */
+    options.observe = on_event;
+
+    pawl_client *client;
+    int code = open_client_with(common, &options, NULL, &client);
+    if (code) return code;
+
+    struct findings findings = {.count = 0};
+    pawl_error error = PAWL_ERROR_INIT;
+    if (pawl_doctor(client, common->timeout_ms, add_finding, &findings, &error)) {
+        code = log_pawl_error(NULL, &error);
+    } else {
+        enum fence fence = check_fencing(client, seal, common->for_correctness, &findings);
+        add_notes(&findings, common);
+        if (common->for_efficiency && !guarantees) ignore_correctness_findings(&findings);
+        print_report(&findings, common, guarantees, fence);
+        code = findings.worst;
     }
+
+    free_findings(&findings);
+    pawl_close(client);
+    return code;
+}
+
+int cmd_doctor(int argc, char **argv) {
+    bool guarantees = false;
+    bool acl = false;
+    const char *guard = NULL;
+    const struct option_spec options[] = {{"guarantees", OPT_ON, &guarantees},
+                                          {"acl", OPT_ON, &acl},
+                                          {"seal", OPT_ONCE, &guard},
+                                          {NULL}};
+    const struct subcommand subcommand = {
+        .name = "doctor",
+        .usage = usage,
+        .options = options,
+        .common = COMMON_URL | COMMON_LOCK | COMMON_JSON,
+        .default_timeout_ms = 10000,
+        .interleaved = true,
+        .max_operands = 1,
+        .url_operand = 1,
+    };
+    struct common_options common = COMMON_INIT;
+    int code = parse_options(&subcommand, argc, argv, &common, NULL);
+    if (code != PARSE_CONTINUE) return code;
+
+    if (acl && guarantees)
+        return log_error(EXIT_FAILED, NULL, "doctor: use --acl or --guarantees, not both");
+    if (acl) return print_permissions(&common);
+
+    struct seal *seal = NULL;
+    code = guard ? seal_open(guard, "pawl-doctor", common.url, &seal) : 0;
+    if (code) return code;
+
+    code = run_checks(&common, seal, guarantees);
     seal_close(seal);
     return code;
 }

@@ -1,26 +1,37 @@
-/* doctor.h: what pawl doctor found, shared by the verb (doctor.c) and by what it says beside the
- * findings (doctor_report.c). */
+/* Declarations shared by doctor.c and doctor_report.c. */
 #ifndef PAWL_CLI_CMD_DOCTOR_H
 #define PAWL_CLI_CMD_DOCTOR_H
 #include "cli/common/open.h"
 
-struct finding {
-    int level; /* PAWL_CHECK_... */
-    char *id, *subject, *seen, *why, *fix;
-};
-struct findings {
-    struct finding list[256]; /* a majority of many instances tells much */
-    int n;
-    /* of all; of all but C05; of what efficiency needs */
-    int worst, worst_of_service, worst_efficiency;
+enum {
+    DOCTOR_FINDINGS_MAX = 256, /* Redlock reports several findings per instance */
+    DOCTOR_TEXT_SIZE = 4096,
 };
 
-/* doctor_report.c */
-enum { SETUP_TEXT = 4096 };
-/* What one lock costs there, in words. */
-void setup_cost(const char *scheme, int64_t ttl_ms, char ret[SETUP_TEXT]);
-/* The smallest rights, as lines for the service's own tools. false: there are none to give. */
-bool setup_permissions(const char *url, char ret[SETUP_TEXT]);
-/* What is promised here, given what was found; one line, or one JSON object, each. */
-void setup_guarantees(const char *scheme, const struct findings *all, bool json);
+/* A copy of a pawl_finding that owns its strings. */
+struct finding {
+    int level; /* PAWL_CHECK_* */
+    char *id;
+    char *subject;
+    char *observed;
+    char *reason;
+    char *fix;
+};
+
+struct findings {
+    struct finding items[DOCTOR_FINDINGS_MAX];
+    int count;
+    int worst;            /* the highest level, ignoring skipped checks */
+    int worst_of_service; /* like `worst`, but ignores the guard check */
+    int worst_efficiency; /* like `worst`, but ignores findings that affect only correctness */
+};
+
+/* Describes the resources that a lock and a client use. The text is empty for mem:. */
+void doctor_format_cost(const char *backend, int64_t ttl_ms, char ret[DOCTOR_TEXT_SIZE]);
+
+/* Formats the commands that grant the minimum permissions. Returns false if there are none. */
+bool doctor_format_permissions(const char *url, char ret[DOCTOR_TEXT_SIZE]);
+
+/* Prints whether each guarantee holds, given the findings. */
+void doctor_print_guarantees(const char *backend, const struct findings *findings, bool json);
 #endif

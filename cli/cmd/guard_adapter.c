@@ -18,48 +18,57 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-enum { ANSWER_WITHIN_MS = 30000, ARGUMENTS_MAX = 32, REPLY_MAX = 4 << 20 };
+enum {
+    REPLY_TIMEOUT_MS = 30000,
+    ARGUMENTS_MAX = 32,
+    REQUEST_ARGUMENTS_MAX = 8,
+    READ_SIZE = 65536,
+    REPLY_MAX = 4 << 20,
+};
 
-const char *answer_name(enum answer answer) {
+const char *adapter_result_name(enum adapter_result result) {
     static const char *const names[] = {"accepted", "stale",          "wrong lock", "damaged",
-                                        "no token", "no such record", "broken",     "not reached"};
-    return names[answer];
+                                        "no token", "no such record", "error",      "unreachable"};
+    return names[result];
 }
 
-void reply_free(struct reply *reply) {
-    free(reply->block);
-    *reply = (struct reply){0};
+void adapter_reply_free(struct adapter_reply *reply) {
+    free(reply->buffer);
+    *reply = (struct adapter_reply){0};
 }
 
-/* --- a program --- */
+/* --- External programs --- */
 
-struct run_of {
+struct program_run {
     pid_t pid;
-    int in, out; /* -1: closed */
-    const char *data;
-    size_t left;
-    char *text;
+    int in;           /* pipe to the program's stdin, or -1 once closed */
+    int out;          /* pipe from its stdout, or -1 once closed */
+    const char *data; /* input that has not been written yet */
+    size_t remaining;
+    char *text; /* output read so far */
     size_t used;
 };
 
-static enum answer broken(struct subject *subject, const char *what, const char *detail) {
-    snprintf(subject->broken, sizeof subject->broken, "%s%s%.400s", what, detail ? ": " : "",
+static enum adapter_result record_error(struct adapter *adapter, const char *message,
+                                        const char *detail) {
+    snprintf(adapter->error, sizeof adapter->error, "%s%s%.400s", message, detail ? ": " : "",
              detail ? detail : "");
-    return BROKEN;
+    return FAILED;
 }
 
-/* Whatever is wrong there, it is no promise that was broken. */
-static enum answer away(struct subject *subject, const char *text) {
-    snprintf(subject->broken, sizeof subject->broken, "%.500s", text);
-    subject->away = true;
-    return AWAY;
+/* An unreachable service does not count as a faulty guard. */
+static enum adapter_result record_unreachable(struct adapter *adapter, const char *text) {
+    snprintf(adapter->error, sizeof adapter->error, "%.500s", text);
+    adapter->unreachable = true;
+    return UNREACHABLE;
 }
 
-static bool launch(struct subject *subject, const char *const *arguments, struct run_of *ret) {
+static bool start_program(struct adapter *adapter, const char *const *arguments,
+                          struct program_run *ret) {
     char *argv[ARGUMENTS_MAX];
     int n = 0, in[2], out[2];
-    for (; subject->program[n] && n < ARGUMENTS_MAX - 8; n++)
-        argv[n] = subject->program[n];
+    for (; adapter->program[n] && n < ARGUMENTS_MAX - REQUEST_ARGUMENTS_MAX; n++)
+        argv[n] = adapter->program[n];
     for (; *arguments; arguments++)
         argv[n++] = (char *)*arguments;
     argv[n] = NULL;
@@ -69,14 +78,16 @@ static bool launch(struct subject *subject, const char *const *arguments, struct
         close(in[1]);
         return false;
     }
+
     ret->pid = fork();
     if (ret->pid == 0) {
         dup2(in[0], 0);
         dup2(out[1], 1);
         signal(SIGPIPE, SIG_DFL);
         secrets_execvp(argv);
-        _exit(127);
+        _exit(EXIT_NOT_FOUND);
     }
+
     close(in[0]);
     close(out[1]);
     fcntl(in[1], F_SETFL, O_NONBLOCK);
@@ -85,124 +96,135 @@ static bool launch(struct subject *subject, const char *const *arguments, struct
     return ret->pid > 0;
 }
 
-static void shut(int *fd) {
+static void close_fd(int *fd) {
     if (*fd >= 0) close(*fd);
     *fd = -1;
 }
 
-/* Feeds and reads until the program closes its stdout. false: too late or too much. */
-static bool converse(struct run_of *run) {
-    int64_t deadline = clock_after_ms(clock_now_ns(), ANSWER_WITHIN_MS);
+/* Writes the input and reads the output until the program closes stdout. Returns false on a timeout
+ * or if the output is too large. */
+static bool exchange_data(struct program_run *run) {
+    int64_t deadline = clock_after_ms(clock_now_ns(), REPLY_TIMEOUT_MS);
     while (run->out >= 0) {
-        if (run->left == 0) shut(&run->in);
-        struct pollfd p[2] = {{.fd = run->out, .events = POLLIN},
-                              {.fd = run->in, .events = POLLOUT}};
-        if (poll(p, 2, clock_poll_ms(clock_now_ns(), deadline)) <= 0) return false;
-        if (p[1].revents) {
-            ssize_t n = write(run->in, run->data, run->left);
+        if (run->remaining == 0) close_fd(&run->in);
+        struct pollfd fds[2] = {{.fd = run->out, .events = POLLIN},
+                                {.fd = run->in, .events = POLLOUT}};
+        if (poll(fds, 2, clock_poll_ms(clock_now_ns(), deadline)) <= 0) return false;
+        if (fds[1].revents) {
+            ssize_t n = write(run->in, run->data, run->remaining);
             if (n > 0) {
                 run->data += n;
-                run->left -= (size_t)n;
+                run->remaining -= (size_t)n;
             } else if (errno != EAGAIN && errno != EINTR)
-                run->left = 0; /* it does not want to read: its business */
+                run->remaining = 0; /* the program may ignore its input */
         }
-        if (p[0].revents) {
-            char *more = run->used < REPLY_MAX ? realloc(run->text, run->used + 65537) : NULL;
-            if (!more) return false;
-            run->text = more;
-            ssize_t n = read(run->out, run->text + run->used, 65536);
+        if (fds[0].revents) {
+            char *grown =
+                run->used < REPLY_MAX ? realloc(run->text, run->used + READ_SIZE + 1) : NULL;
+            if (!grown) return false;
+            run->text = grown;
+            ssize_t n = read(run->out, run->text + run->used, READ_SIZE);
             if (n > 0) run->used += (size_t)n;
-            if (n == 0 || (n < 0 && errno != EINTR)) shut(&run->out);
+            if (n == 0 || (n < 0 && errno != EINTR)) close_fd(&run->out);
             run->text[run->used] = 0;
         }
     }
     return true;
 }
 
-static enum answer verdict(struct subject *subject, int status, const char *text) {
+static enum adapter_result map_exit_status(struct adapter *adapter, int status, const char *text) {
     char detail[128];
     int code = WIFEXITED(status) ? WEXITSTATUS(status) : -1;
     if (code == 0) return ACCEPTED;
-    if (code == 1) return NO_RECORD;
-    if (code == 121) return STALE;
-    if (code == 119 && strncmp(text, "wrong-lock", 10) == 0) return WRONG_LOCK;
-    if (code == 119 && strncmp(text, "damaged", 7) == 0) return DAMAGED;
-    if (code == 119 && strncmp(text, "no-token", 8) == 0) return NO_TOKEN;
+    if (code == EXIT_NO_RECORD) return NO_RECORD;
+    if (code == EXIT_STALE) return STALE;
+    if (code == EXIT_REFUSED && strncmp(text, "wrong-lock", 10) == 0) return WRONG_LOCK;
+    if (code == EXIT_REFUSED && strncmp(text, "damaged", 7) == 0) return BAD_TOKEN;
+    if (code == EXIT_REFUSED && strncmp(text, "no-token", 8) == 0) return NO_TOKEN;
     if (code < 0)
         snprintf(detail, sizeof detail, "signal %d", WTERMSIG(status));
     else
-        snprintf(detail, sizeof detail, "exit code %d, and on stdout '%.60s'", code, text);
-    return broken(subject, "the program ended with", detail);
+        snprintf(detail, sizeof detail, "exit code %d, output '%.60s'", code, text);
+    return record_error(adapter, "unexpected result from the program", detail);
 }
 
-/* *ret_text (NULL: not wanted) is to be freed. */
-static enum answer ask(struct subject *subject, const char *const *arguments, const char *data,
-                       size_t length, char **ret_text, size_t *ret_used) {
-    struct run_of run = {.in = -1, .out = -1, .data = data, .left = length};
+/* Runs the program once. On success, the caller frees *ret_text unless ret_text is NULL. */
+static enum adapter_result run_program(struct adapter *adapter, const char *const *arguments,
+                                       const char *data, size_t length, char **ret_text,
+                                       size_t *ret_used) {
+    struct program_run run = {.in = -1, .out = -1, .data = data, .remaining = length};
     int status = 0;
-    if (!launch(subject, arguments, &run))
-        return broken(subject, "cannot start the program", strerror(errno));
-    bool done = converse(&run);
+    if (!start_program(adapter, arguments, &run))
+        return record_error(adapter, "cannot start the program", strerror(errno));
+
+    bool done = exchange_data(&run);
     int pidfd = done ? pidfd_open(run.pid, 0) : -1;
     if (pidfd >= 0)
         done =
-            clock_wait_fd(pidfd, POLLIN, clock_after_ms(clock_now_ns(), ANSWER_WITHIN_MS), -1) == 1;
+            clock_wait_fd(pidfd, POLLIN, clock_after_ms(clock_now_ns(), REPLY_TIMEOUT_MS), -1) == 1;
     if (!done) kill(run.pid, SIGKILL);
     waitpid(run.pid, &status, 0);
-    shut(&pidfd);
-    shut(&run.in);
-    shut(&run.out);
-    enum answer answer = done ? verdict(subject, status, run.text ? run.text : "")
-                              : broken(subject, "no end within 30 s", arguments[0]);
-    if (ret_text && answer == ACCEPTED) {
+    close_fd(&pidfd);
+    close_fd(&run.in);
+    close_fd(&run.out);
+    enum adapter_result result =
+        done ? map_exit_status(adapter, status, run.text ? run.text : "")
+             : record_error(adapter, "the program did not finish within 30 s", arguments[0]);
+    if (ret_text && result == ACCEPTED) {
         *ret_text = run.text;
         *ret_used = run.used;
     } else
         free(run.text);
-    return answer;
+    return result;
 }
 
-static enum answer program_write(struct subject *subject, const char *subcommand,
-                                 const struct request *q) {
+static enum adapter_result program_write(struct adapter *adapter, const char *subcommand,
+                                         const struct adapter_request *request) {
     char token[24] = "";
-    if (q->token) snprintf(token, sizeof token, "%" PRId64, q->token);
-    const char *arguments[] = {subcommand, q->resource, q->lock,
-                               token,      q->by,       q->accept_jump ? "accept-jump" : NULL,
-                               NULL};
-    return ask(subject, arguments, q->data, q->length, NULL, NULL);
+    if (request->token) snprintf(token, sizeof token, "%" PRId64, request->token);
+    const char *arguments[] = {
+        subcommand, request->resource, request->lock,
+        token,      request->writer,   request->accept_jump ? "accept-jump" : NULL,
+        NULL};
+    return run_program(adapter, arguments, request->data, request->length, NULL, NULL);
 }
 
-static char *cut_line(char **at) {
-    char *line = *at, *end = line ? strchr(line, '\n') : NULL;
+static char *next_line(char **cursor) {
+    char *line = *cursor, *end = line ? strchr(line, '\n') : NULL;
     if (!end) return NULL;
+
     *end = 0;
-    *at = end + 1;
+    *cursor = end + 1;
     return line;
 }
 
-static enum answer program_get(struct subject *subject, const char *resource, struct reply *ret) {
+static enum adapter_result program_get(struct adapter *adapter, const char *resource,
+                                       struct adapter_reply *ret) {
     const char *arguments[] = {"get", resource, NULL};
-    struct reply reply = {0};
+    struct adapter_reply reply = {0};
     size_t used = 0;
-    enum answer answer = ask(subject, arguments, "", 0, &reply.block, &used);
-    if (answer != ACCEPTED) return answer;
-    char *at = reply.block;
-    reply.token = cut_line(&at);
-    reply.lock = cut_line(&at);
-    reply.by = cut_line(&at);
-    if (!reply.by) {
-        reply_free(&reply);
-        return broken(subject, "get", "three lines were expected: token, lock, writer");
+    enum adapter_result result = run_program(adapter, arguments, "", 0, &reply.buffer, &used);
+    if (result != ACCEPTED) return result;
+
+    char *cursor = reply.buffer;
+    reply.token = next_line(&cursor);
+    reply.lock = next_line(&cursor);
+    reply.writer = next_line(&cursor);
+    if (!reply.writer) {
+        adapter_reply_free(&reply);
+        return record_error(adapter, "get", "expected three lines: token, lock, writer");
     }
-    reply.data = at;
-    reply.length = used - (size_t)(at - reply.block);
+
+    reply.data = cursor;
+    reply.length = used - (size_t)(cursor - reply.buffer);
     *ret = reply;
-    return answer;
+    return result;
 }
 
-/* --- a URL --- */
+/* --- Built-in guards --- */
 
-static enum answer of_code(struct subject *subject, int code, const pawl_error *error) {
+static enum adapter_result map_pawl_code(struct adapter *adapter, int code,
+                                         const pawl_error *error) {
     switch (code) {
     case PAWL_OK:
         return ACCEPTED;
@@ -211,70 +233,75 @@ static enum answer of_code(struct subject *subject, int code, const pawl_error *
     case PAWL_GWRONGLOCK:
         return WRONG_LOCK;
     case PAWL_GBADTOKEN:
-        return DAMAGED;
+        return BAD_TOKEN;
     case PAWL_GNORECORD:
         return NO_RECORD;
     case PAWL_GNOTOKEN:
         return NO_TOKEN;
     case PAWL_EUNREACHABLE:
     case PAWL_EDENIED:
-        return away(subject, error->message);
+        return record_unreachable(adapter, error->message);
     default:
-        return broken(subject, pawl_strerror(code), error->message);
+        return record_error(adapter, pawl_strerror(code), error->message);
     }
 }
 
-/* A handle for each question, as a program would have; NULL: it cannot be opened. */
-static pawl_guard *open_subject(struct subject *subject) {
+/* Opens the guard for a single request, as an external program would. Returns NULL on failure. */
+static pawl_guard *open_tested_guard(struct adapter *adapter) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
     pawl_guard *guard = NULL;
-    options.wait_ms = ANSWER_WITHIN_MS;
-    if (pawl_guard_open(subject->url, &options, &guard, &error))
-        broken(subject, "open", error.message);
+    options.wait_ms = REPLY_TIMEOUT_MS;
+    if (pawl_guard_open(adapter->url, &options, &guard, &error))
+        record_error(adapter, "open", error.message);
     return guard;
 }
 
-static enum answer url_write(struct subject *subject, bool seal, const struct request *q) {
+static enum adapter_result url_write(struct adapter *adapter, bool seal,
+                                     const struct adapter_request *request) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
-    pawl_guard *guard = open_subject(subject);
-    if (!guard) return BROKEN;
-    write.resource = q->resource;
-    write.lock = q->lock;
-    write.token = q->token;
-    write.writer = q->by;
-    write.rule = q->rule;
-    write.seq = q->seq;
-    write.flags = q->accept_jump ? PAWL_GUARD_ACCEPT_JUMP : 0;
+    pawl_guard *guard = open_tested_guard(adapter);
+    if (!guard) return FAILED;
+
+    write.resource = request->resource;
+    write.lock = request->lock;
+    write.token = request->token;
+    write.writer = request->writer;
+    write.rule = request->rule;
+    write.seq = request->seq;
+    write.flags = request->accept_jump ? PAWL_GUARD_ACCEPT_JUMP : 0;
     int code = seal ? pawl_guard_seal(guard, &write, &error)
-                    : pawl_guard_put(guard, &write, q->data, q->length, &error);
+                    : pawl_guard_put(guard, &write, request->data, request->length, &error);
     pawl_guard_close(guard);
-    return of_code(subject, code, &error);
+    return map_pawl_code(adapter, code, &error);
 }
 
-static enum answer url_get(struct subject *subject, const char *resource, bool audit,
-                           struct reply *ret) {
+static enum adapter_result url_get(struct adapter *adapter, const char *resource, bool audit,
+                                   struct adapter_reply *ret) {
     pawl_error error = PAWL_ERROR_INIT;
-    pawl_guard *guard = open_subject(subject);
+    pawl_guard *guard = open_tested_guard(adapter);
     pawl_guard_record *record = NULL;
-    if (!guard) return BROKEN;
+    if (!guard) return FAILED;
+
     int code = pawl_guard_get(guard, resource, &record, &error);
     pawl_guard_close(guard);
-    if (code) return of_code(subject, code, &error);
-    char *block = NULL;
-    size_t size = 0, at[3], n = 0;
-    FILE *file = open_memstream(&block, &size);
+    if (code) return map_pawl_code(adapter, code, &error);
+
+    char *buffer = NULL;
+    size_t size = 0, offsets[3], n = 0;
+    FILE *file = open_memstream(&buffer, &size);
     if (!file) {
         pawl_guard_free(record);
-        return broken(subject, "out of memory", NULL);
+        return record_error(adapter, "out of memory", NULL);
     }
+
     fprintf(file, "%" PRId64 "%c", record->token, 0);
-    at[n++] = (size_t)ftell(file);
+    offsets[n++] = (size_t)ftell(file);
     fprintf(file, "%s%c", record->lock, 0);
-    at[n++] = (size_t)ftell(file);
+    offsets[n++] = (size_t)ftell(file);
     fprintf(file, "%s%c", record->writer, 0);
-    at[n++] = (size_t)ftell(file);
+    offsets[n++] = (size_t)ftell(file);
     for (size_t i = 0; audit && i < record->n_resets; i++)
         fprintf(file, "%" PRId64 " %" PRId64 " %s %s\n", record->resets[i].from,
                 record->resets[i].to, record->resets[i].writer, record->resets[i].reason);
@@ -282,91 +309,105 @@ static enum answer url_get(struct subject *subject, const char *resource, bool a
     fputc(0, file);
     pawl_guard_free(record);
     if (fclose(file) != 0) {
-        free(block);
-        return broken(subject, "out of memory", NULL);
+        free(buffer);
+        return record_error(adapter, "out of memory", NULL);
     }
-    *ret =
-        (struct reply){block, block + at[0], block + at[1], block + at[2], size - at[2] - 1, block};
+
+    *ret = (struct adapter_reply){buffer,
+                                  buffer + offsets[0],
+                                  buffer + offsets[1],
+                                  buffer + offsets[2],
+                                  size - offsets[2] - 1,
+                                  buffer};
     return ACCEPTED;
 }
 
-/* --- either --- */
+/* --- Common interface --- */
 
-enum answer subject_put(struct subject *subject, const struct request *request) {
-    return subject->program ? program_write(subject, "put", request)
-                            : url_write(subject, false, request);
+enum adapter_result adapter_put(struct adapter *adapter, const struct adapter_request *request) {
+    return adapter->program ? program_write(adapter, "put", request)
+                            : url_write(adapter, false, request);
 }
 
-enum answer subject_seal(struct subject *subject, const struct request *request) {
-    return subject->program ? program_write(subject, "seal", request)
-                            : url_write(subject, true, request);
+enum adapter_result adapter_seal(struct adapter *adapter, const struct adapter_request *request) {
+    return adapter->program ? program_write(adapter, "seal", request)
+                            : url_write(adapter, true, request);
 }
 
-enum answer subject_get(struct subject *subject, const char *resource, struct reply *ret) {
-    return subject->program ? program_get(subject, resource, ret)
-                            : url_get(subject, resource, false, ret);
+enum adapter_result adapter_get(struct adapter *adapter, const char *resource,
+                                struct adapter_reply *ret) {
+    return adapter->program ? program_get(adapter, resource, ret)
+                            : url_get(adapter, resource, false, ret);
 }
 
-enum answer subject_audit(struct subject *subject, const char *resource, struct reply *ret) {
-    if (!subject->program) return url_get(subject, resource, true, ret);
+enum adapter_result adapter_audit(struct adapter *adapter, const char *resource,
+                                  struct adapter_reply *ret) {
+    if (!adapter->program) return url_get(adapter, resource, true, ret);
+
     const char *arguments[] = {"audit", resource, NULL};
-    struct reply reply = {0};
-    enum answer answer = ask(subject, arguments, "", 0, &reply.block, &reply.length);
-    reply.data = reply.block;
-    if (answer == ACCEPTED) *ret = reply;
-    return answer;
+    struct adapter_reply reply = {0};
+    enum adapter_result result =
+        run_program(adapter, arguments, "", 0, &reply.buffer, &reply.length);
+    reply.data = reply.buffer;
+    if (result == ACCEPTED) *ret = reply;
+    return result;
 }
 
-enum answer subject_reset(struct subject *subject, const char *resource, int64_t to, const char *by,
-                          const char *why) {
-    if (subject->program) {
+enum adapter_result adapter_reset(struct adapter *adapter, const char *resource, int64_t to,
+                                  const char *writer, const char *reason) {
+    if (adapter->program) {
         char number[24];
         snprintf(number, sizeof number, "%" PRId64, to);
-        const char *arguments[] = {"reset", resource, number, by, why, NULL};
-        return ask(subject, arguments, "", 0, NULL, NULL);
+        const char *arguments[] = {"reset", resource, number, writer, reason, NULL};
+        return run_program(adapter, arguments, "", 0, NULL, NULL);
     }
+
     pawl_error error = PAWL_ERROR_INIT;
-    pawl_guard *guard = open_subject(subject);
-    if (!guard) return BROKEN;
-    int code = pawl_guard_reset(guard, resource, to, by, why, &error);
+    pawl_guard *guard = open_tested_guard(adapter);
+    if (!guard) return FAILED;
+
+    int code = pawl_guard_reset(guard, resource, to, writer, reason, &error);
     pawl_guard_close(guard);
-    return of_code(subject, code, &error);
+    return map_pawl_code(adapter, code, &error);
 }
 
-/* --- a set of its own --- */
+/* --- Temporary directory --- */
 
-int scratch_make(const char *url, struct scratch *ret) {
+int scratch_create(const char *url, struct scratch *ret) {
     struct url *parsed;
     char escaped[3 * PATH_MAX] = "";
     if (strncmp(url, "dir:", 4) != 0 || url_parse(url, &parsed, NULL)) return 0;
-    /* else open_guard says what is wrong */
-    bool right = *parsed->path && !parsed->authority && !parsed->n_params;
-    if (right) ret->parent = strdup(parsed->path);
+
+    /* open_guard reports an invalid URL. */
+    bool valid = *parsed->path && !parsed->authority && !parsed->n_params;
+    if (valid) ret->parent = strdup(parsed->path);
     url_free(parsed);
-    if (!right) return 0;
-    ret->made_parent = ret->parent && mkdir(ret->parent, 0775) == 0;
-    if (!ret->parent || asprintf(&ret->folder, "%s/.pawl-test-XXXXXX", ret->parent) < 0)
-        ret->folder = NULL;
-    if (!ret->folder || !mkdtemp(ret->folder)) {
-        int code = log_error(EXIT_UNREACHABLE, NULL, "cannot make a folder in %s: %s", url,
+    if (!valid) return 0;
+
+    ret->created_parent = ret->parent && mkdir(ret->parent, 0775) == 0;
+    if (!ret->parent || asprintf(&ret->directory, "%s/.pawl-test-XXXXXX", ret->parent) < 0)
+        ret->directory = NULL;
+    if (!ret->directory || !mkdtemp(ret->directory)) {
+        int code = log_error(EXIT_UNREACHABLE, NULL, "cannot create a directory in %s: %s", url,
                              strerror(errno));
-        free(ret->folder);
-        ret->folder = NULL;
+        free(ret->directory);
+        ret->directory = NULL;
         return code;
     }
-    url_escape(escaped, sizeof escaped, ret->folder, strlen(ret->folder), "/._-");
+
+    url_escape(escaped, sizeof escaped, ret->directory, strlen(ret->directory), "/._-");
     if (asprintf(&ret->url, "dir:%s", escaped) < 0) ret->url = NULL;
     return ret->url ? 0 : log_error(EXIT_FAILED, NULL, "out of memory");
 }
 
 void scratch_remove(struct scratch *scratch) {
-    DIR *listing = scratch->folder ? opendir(scratch->folder) : NULL;
+    DIR *listing = scratch->directory ? opendir(scratch->directory) : NULL;
     for (const struct dirent *entry; listing && (entry = readdir(listing));)
-        unlinkat(dirfd(listing), entry->d_name, 0); /* not "." and ".." */
+        unlinkat(dirfd(listing), entry->d_name, 0); /* fails harmlessly for "." and ".." */
     if (listing) closedir(listing);
-    if (scratch->folder) rmdir(scratch->folder);
-    if (scratch->made_parent) rmdir(scratch->parent);
-    free(scratch->folder);
+    if (scratch->directory) rmdir(scratch->directory);
+    if (scratch->created_parent) rmdir(scratch->parent);
+    free(scratch->directory);
     free(scratch->parent);
     free(scratch->url);
 }

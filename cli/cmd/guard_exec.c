@@ -1,4 +1,4 @@
-/* guard_exec.c: runs a command inside a guard. The processes of `pawl run` supervise it (state.h),
+/* Runs a command inside a guard. The processes of `pawl run` supervise it (state.h),
  * so other writers wait until the job is gone, however it ends. */
 #include "cli/cmd/guard.h"
 #include "cli/supervisor/state.h"

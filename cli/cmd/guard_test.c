@@ -1,6 +1,6 @@
-/* guard_test.c: pawl guard test: does a guard keep the promises of docs/concepts.md? Each check is
- * one function that returns what went wrong, in records of its own; a wrong guard fails the check
- * of the promise that it breaks. */
+/* pawl guard test: checks that a guard follows the rules in docs/concepts.md. Each check uses its
+ * own records and returns a failure message, or NULL if it passed. */
+#include "base/token.h"
 #include "cli/cmd/guard_adapter.h"
 #include "cli/common/options.h"
 #include "os/clock.h"
@@ -16,290 +16,307 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-#define TOP ((INT64_C(1) << 53) - 1)
-#define DAY INT64_C(86400000000)
+#define HIGHEST_TOKEN ((int64_t)TOKEN_MAX)
+#define DAY_US ((int64_t)TOKEN_DAY_US)
 enum { RACERS = 8 };
 
 struct test {
-    struct subject subject;
-    char prefix[32]; /* of this run's resources */
-    char why[700];   /* of the check that failed */
-    int64_t now;     /* a token of today */
+    struct adapter adapter;
+    char prefix[32];   /* makes the resource names unique to this run */
+    char failure[700]; /* the message of the last failed check */
+    int64_t now;       /* a plausible token, taken from the clock */
     int rounds;
 };
 
-typedef const char *check_fn(struct test *t);
+typedef const char *check_fn(struct test *test);
 
-__attribute__((format(printf, 2, 3))) static const char *fail(struct test *t, const char *format,
+__attribute__((format(printf, 2, 3))) static const char *fail(struct test *test, const char *format,
                                                               ...) {
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(t->why, sizeof t->why, format, arguments);
+    vsnprintf(test->failure, sizeof test->failure, format, arguments);
     va_end(arguments);
-    return t->why;
+    return test->failure;
 }
 
-/* --- small questions --- */
+/* --- Assertions --- */
 
 struct name {
     char text[512];
 };
-static struct name named(const struct test *t, const char *what) {
+
+static struct name resource_name(const struct test *test, const char *description) {
     struct name name;
-    snprintf(name.text, sizeof name.text, "%s:%s", t->prefix, what);
+    snprintf(name.text, sizeof name.text, "%s:%s", test->prefix, description);
     return name;
 }
 
 /* Each resource has a lock of its own, because a seal may fence every resource of its lock. */
-static struct request with(const struct name *name, int64_t token, const char *data) {
-    return (struct request){name->text,   name->text, "worker 1", data, token,
-                            strlen(data), false,      0,          0};
+static struct adapter_request make_request(const struct name *name, int64_t token,
+                                           const char *data) {
+    return (struct adapter_request){
+        .resource = name->text,
+        .lock = name->text,
+        .writer = "worker 1",
+        .data = data,
+        .length = strlen(data),
+        .token = token,
+    };
 }
 
-/* NULL if the answer is the wanted one. */
-static const char *expect(struct test *t, enum answer wanted, enum answer got, const char *what,
-                          int64_t token) {
-    if (got == wanted) return NULL;
-    return fail(t, "%s with token %" PRId64 " must be answered '%s', but was '%s'%s%s", what, token,
-                answer_name(wanted), answer_name(got), got >= BROKEN ? ": " : "",
-                got >= BROKEN ? t->subject.broken : "");
+static const char *expect(struct test *test, enum adapter_result expected,
+                          enum adapter_result actual, const char *description, int64_t token) {
+    if (actual == expected) return NULL;
+    return fail(test, "%s with token %" PRId64 ": expected '%s', got '%s'%s%s", description, token,
+                adapter_result_name(expected), adapter_result_name(actual),
+                actual >= FAILED ? ": " : "", actual >= FAILED ? test->adapter.error : "");
 }
 
-static const char *put(struct test *t, enum answer wanted, const struct name *name, int64_t token,
-                       const char *data) {
-    struct request q = with(name, token, data);
-    return expect(t, wanted, subject_put(&t->subject, &q), "put", token);
+static const char *expect_put(struct test *test, enum adapter_result expected,
+                              const struct name *name, int64_t token, const char *data) {
+    struct adapter_request request = make_request(name, token, data);
+    return expect(test, expected, adapter_put(&test->adapter, &request), "put", token);
 }
 
-static const char *put_as(struct test *t, enum answer wanted, struct request q) {
-    return expect(t, wanted, subject_put(&t->subject, &q),
-                  q.accept_jump ? "put, jump accepted," : "put", q.token);
+static const char *expect_request(struct test *test, enum adapter_result expected,
+                                  struct adapter_request request) {
+    return expect(test, expected, adapter_put(&test->adapter, &request),
+                  request.accept_jump ? "put (accept-jump)" : "put", request.token);
 }
 
-static const char *seal(struct test *t, enum answer wanted, const struct name *name,
-                        int64_t token) {
-    struct request q = with(name, token, "");
-    return expect(t, wanted, subject_seal(&t->subject, &q), "seal", token);
+static const char *expect_seal(struct test *test, enum adapter_result expected,
+                               const struct name *name, int64_t token) {
+    struct adapter_request request = make_request(name, token, "");
+    return expect(test, expected, adapter_seal(&test->adapter, &request), "seal", token);
 }
 
-/* The record is exactly this. */
-static const char *is(struct test *t, const struct name *name, int64_t token, const char *data,
-                      size_t length) {
-    struct reply reply;
+/* Reads the record and compares its token, lock and data. */
+static const char *expect_record(struct test *test, const struct name *name, int64_t token,
+                                 const char *data, size_t length) {
+    struct adapter_reply reply;
     char digits[24];
-    enum answer got = subject_get(&t->subject, name->text, &reply);
-    if (got != ACCEPTED) return expect(t, ACCEPTED, got, "get of a record", token);
+    enum adapter_result actual = adapter_get(&test->adapter, name->text, &reply);
+    if (actual != ACCEPTED) return expect(test, ACCEPTED, actual, "get of a record", token);
+
     snprintf(digits, sizeof digits, "%" PRId64, token);
-    const char *why = NULL;
+    const char *failure = NULL;
     if (strcmp(reply.token, digits) != 0)
-        why = fail(t, "the token must read %s, but reads %.40s", digits, reply.token);
+        failure = fail(test, "expected token %s, got %.40s", digits, reply.token);
     else if (strcmp(reply.lock, name->text) != 0)
-        why = fail(t, "the lock must read %.80s, but reads %.80s", name->text, reply.lock);
+        failure = fail(test, "expected lock %.80s, got %.80s", name->text, reply.lock);
     else if (reply.length != length || memcmp(reply.data, data, length) != 0)
-        why = fail(t, "the data must be '%.40s' (%zu bytes), but is '%.40s' (%zu bytes)", data,
-                   length, reply.data, reply.length);
-    reply_free(&reply);
-    return why;
+        failure = fail(test, "expected data '%.40s' (%zu bytes), got '%.40s' (%zu bytes)", data,
+                       length, reply.data, reply.length);
+    adapter_reply_free(&reply);
+    return failure;
 }
 
-static const char *is_text(struct test *t, const struct name *name, int64_t token,
-                           const char *data) {
-    return is(t, name, token, data, strlen(data));
+static const char *expect_text(struct test *test, const struct name *name, int64_t token,
+                               const char *data) {
+    return expect_record(test, name, token, data, strlen(data));
 }
 
 #define TRY(call)                                                                                  \
     do {                                                                                           \
-        const char *why_ = (call);                                                                 \
-        if (why_) return why_;                                                                     \
+        const char *failure_ = (call);                                                             \
+        if (failure_) return failure_;                                                             \
     } while (0)
 
-/* --- the checks --- */
+/* --- Sequential checks --- */
 
-static const char *check_read_back(struct test *t) {
-    struct name r = named(t, "read-back");
-    TRY(put(t, ACCEPTED, &r, t->now, "1000"));
-    TRY(is_text(t, &r, t->now, "1000"));
-    struct reply reply;
-    if (subject_get(&t->subject, r.text, &reply) != ACCEPTED) return fail(t, "get failed");
-    bool named_right = strcmp(reply.by, "worker 1") == 0;
-    reply_free(&reply);
-    return named_right ? NULL : fail(t, "the writer must read 'worker 1'");
+static const char *check_read_back(struct test *test) {
+    struct name resource = resource_name(test, "read-back");
+    TRY(expect_put(test, ACCEPTED, &resource, test->now, "1000"));
+    TRY(expect_text(test, &resource, test->now, "1000"));
+    struct adapter_reply reply;
+    if (adapter_get(&test->adapter, resource.text, &reply) != ACCEPTED)
+        return fail(test, "get failed");
+
+    bool writer_matches = strcmp(reply.writer, "worker 1") == 0;
+    adapter_reply_free(&reply);
+    return writer_matches ? NULL : fail(test, "expected writer 'worker 1'");
 }
 
-static const char *check_no_record(struct test *t) {
-    struct name r = named(t, "absent");
-    struct reply reply;
-    enum answer got = subject_get(&t->subject, r.text, &reply);
-    if (got == ACCEPTED) reply_free(&reply);
-    TRY(expect(t, NO_RECORD, got, "get of nothing", 0));
-    return expect(t, NO_RECORD, subject_reset(&t->subject, r.text, 5, "ana", "test"),
-                  "reset of nothing", 5);
+static const char *check_no_record(struct test *test) {
+    struct name resource = resource_name(test, "absent");
+    struct adapter_reply reply;
+    enum adapter_result actual = adapter_get(&test->adapter, resource.text, &reply);
+    if (actual == ACCEPTED) adapter_reply_free(&reply);
+    TRY(expect(test, NO_RECORD, actual, "get of a missing record", 0));
+    return expect(test, NO_RECORD, adapter_reset(&test->adapter, resource.text, 5, "ana", "test"),
+                  "reset of a missing record", 5);
 }
 
-static const char *check_same_holder(struct test *t) {
-    struct name r = named(t, "same-holder");
-    TRY(put(t, ACCEPTED, &r, t->now, "first"));
-    TRY(put(t, ACCEPTED, &r, t->now, "second"));
-    return is_text(t, &r, t->now, "second");
+static const char *check_same_holder(struct test *test) {
+    struct name resource = resource_name(test, "same-holder");
+    TRY(expect_put(test, ACCEPTED, &resource, test->now, "first"));
+    TRY(expect_put(test, ACCEPTED, &resource, test->now, "second"));
+    return expect_text(test, &resource, test->now, "second");
 }
 
-static const char *check_stale(struct test *t) {
-    struct name r = named(t, "stale");
-    TRY(put(t, ACCEPTED, &r, t->now, "1000"));
-    TRY(put(t, ACCEPTED, &r, t->now + 10, "2500"));
-    TRY(put(t, STALE, &r, t->now + 9, "1500"));
-    TRY(put(t, STALE, &r, 1, "1500"));
-    TRY(is_text(t, &r, t->now + 10, "2500"));
-    return put(t, ACCEPTED, &r, t->now + 10, "2501");
+static const char *check_stale(struct test *test) {
+    struct name resource = resource_name(test, "stale");
+    TRY(expect_put(test, ACCEPTED, &resource, test->now, "1000"));
+    TRY(expect_put(test, ACCEPTED, &resource, test->now + 10, "2500"));
+    TRY(expect_put(test, STALE, &resource, test->now + 9, "1500"));
+    TRY(expect_put(test, STALE, &resource, 1, "1500"));
+    TRY(expect_text(test, &resource, test->now + 10, "2500"));
+    return expect_put(test, ACCEPTED, &resource, test->now + 10, "2501");
 }
 
-static const char *check_last_digit(struct test *t) {
-    struct name r = named(t, "last-digit"), top = named(t, "top");
-    TRY(put(t, ACCEPTED, &r, t->now + 1, "new"));
-    TRY(put(t, STALE, &r, t->now, "old"));
-    TRY(is_text(t, &r, t->now + 1, "new"));
-    struct request q = with(&top, TOP - 1, "a");
-    q.accept_jump = true;
-    TRY(put_as(t, ACCEPTED, q));
-    TRY(is_text(t, &top, TOP - 1, "a"));
-    TRY(put(t, STALE, &top, TOP - 2, "b"));
-    TRY(put(t, ACCEPTED, &top, TOP, "c"));
-    TRY(put(t, STALE, &top, TOP - 1, "d"));
-    return is_text(t, &top, TOP, "c");
+static const char *check_last_digit(struct test *test) {
+    struct name resource = resource_name(test, "last-digit"), top = resource_name(test, "top");
+    TRY(expect_put(test, ACCEPTED, &resource, test->now + 1, "new"));
+    TRY(expect_put(test, STALE, &resource, test->now, "old"));
+    TRY(expect_text(test, &resource, test->now + 1, "new"));
+    struct adapter_request request = make_request(&top, HIGHEST_TOKEN - 1, "a");
+    request.accept_jump = true;
+    TRY(expect_request(test, ACCEPTED, request));
+    TRY(expect_text(test, &top, HIGHEST_TOKEN - 1, "a"));
+    TRY(expect_put(test, STALE, &top, HIGHEST_TOKEN - 2, "b"));
+    TRY(expect_put(test, ACCEPTED, &top, HIGHEST_TOKEN, "c"));
+    TRY(expect_put(test, STALE, &top, HIGHEST_TOKEN - 1, "d"));
+    return expect_text(test, &top, HIGHEST_TOKEN, "c");
 }
 
-static const char *check_wrong_lock(struct test *t) {
-    struct name r = named(t, "wrong-lock");
-    TRY(put(t, ACCEPTED, &r, t->now, "mine"));
-    struct request q = with(&r, t->now + 5, "theirs");
-    q.lock = "another-lock";
-    TRY(put_as(t, WRONG_LOCK, q));
-    q.token = t->now - 5;
-    TRY(put_as(t, WRONG_LOCK, q));
-    TRY(expect(t, WRONG_LOCK, subject_seal(&t->subject, &q), "seal", q.token));
-    return is_text(t, &r, t->now, "mine");
+static const char *check_wrong_lock(struct test *test) {
+    struct name resource = resource_name(test, "wrong-lock");
+    TRY(expect_put(test, ACCEPTED, &resource, test->now, "mine"));
+    struct adapter_request request = make_request(&resource, test->now + 5, "theirs");
+    request.lock = "another-lock";
+    TRY(expect_request(test, WRONG_LOCK, request));
+    request.token = test->now - 5;
+    TRY(expect_request(test, WRONG_LOCK, request));
+    TRY(expect(test, WRONG_LOCK, adapter_seal(&test->adapter, &request), "seal", request.token));
+    return expect_text(test, &resource, test->now, "mine");
 }
 
-static const char *check_damaged(struct test *t) {
-    struct name r = named(t, "damaged");
-    TRY(put(t, ACCEPTED, &r, t->now, "1"));
-    TRY(put(t, DAMAGED, &r, t->now + 2 * DAY, "2"));
-    TRY(put(t, DAMAGED, &r, TOP, "2"));
-    TRY(seal(t, DAMAGED, &r, t->now + 2 * DAY));
-    TRY(is_text(t, &r, t->now, "1"));
-    TRY(put(t, ACCEPTED, &r, t->now + 1, "3"));
-    struct request q = with(&r, t->now + 2 * DAY, "4");
-    q.accept_jump = true;
-    TRY(put_as(t, ACCEPTED, q));
-    return is_text(t, &r, t->now + 2 * DAY, "4");
+static const char *check_damaged(struct test *test) {
+    struct name resource = resource_name(test, "damaged");
+    TRY(expect_put(test, ACCEPTED, &resource, test->now, "1"));
+    TRY(expect_put(test, BAD_TOKEN, &resource, test->now + 2 * DAY_US, "2"));
+    TRY(expect_put(test, BAD_TOKEN, &resource, HIGHEST_TOKEN, "2"));
+    TRY(expect_seal(test, BAD_TOKEN, &resource, test->now + 2 * DAY_US));
+    TRY(expect_text(test, &resource, test->now, "1"));
+    TRY(expect_put(test, ACCEPTED, &resource, test->now + 1, "3"));
+    struct adapter_request request = make_request(&resource, test->now + 2 * DAY_US, "4");
+    request.accept_jump = true;
+    TRY(expect_request(test, ACCEPTED, request));
+    return expect_text(test, &resource, test->now + 2 * DAY_US, "4");
 }
 
-static const char *check_no_token(struct test *t) {
-    struct name r = named(t, "no-token"), fresh = named(t, "no-token-fresh");
-    TRY(put(t, ACCEPTED, &r, t->now, "1"));
-    TRY(put(t, NO_TOKEN, &r, 0, "2"));
-    TRY(put(t, NO_TOKEN, &fresh, 0, "2"));
-    return is_text(t, &r, t->now, "1");
+static const char *check_no_token(struct test *test) {
+    struct name resource = resource_name(test, "no-token"),
+                fresh = resource_name(test, "no-token-fresh");
+    TRY(expect_put(test, ACCEPTED, &resource, test->now, "1"));
+    TRY(expect_put(test, NO_TOKEN, &resource, 0, "2"));
+    TRY(expect_put(test, NO_TOKEN, &fresh, 0, "2"));
+    return expect_text(test, &resource, test->now, "1");
 }
 
-static const char *check_seal(struct test *t) {
-    struct name r = named(t, "seal"), fresh = named(t, "seal-fresh");
-    TRY(put(t, ACCEPTED, &r, t->now, "old"));
-    TRY(seal(t, ACCEPTED, &r, t->now + 1));
-    TRY(is_text(t, &r, t->now + 1, "old"));
-    TRY(put(t, STALE, &r, t->now, "zombie"));
-    TRY(put(t, ACCEPTED, &r, t->now + 1, "new"));
-    TRY(seal(t, ACCEPTED, &r, t->now + 1));
-    TRY(seal(t, STALE, &r, t->now));
-    TRY(is_text(t, &r, t->now + 1, "new"));
-    TRY(seal(t, ACCEPTED, &fresh, t->now));
-    return put(t, STALE, &fresh, t->now - 1, "zombie");
+static const char *check_seal(struct test *test) {
+    struct name resource = resource_name(test, "seal"), fresh = resource_name(test, "seal-fresh");
+    TRY(expect_put(test, ACCEPTED, &resource, test->now, "old"));
+    TRY(expect_seal(test, ACCEPTED, &resource, test->now + 1));
+    TRY(expect_text(test, &resource, test->now + 1, "old"));
+    TRY(expect_put(test, STALE, &resource, test->now, "zombie"));
+    TRY(expect_put(test, ACCEPTED, &resource, test->now + 1, "new"));
+    TRY(expect_seal(test, ACCEPTED, &resource, test->now + 1));
+    TRY(expect_seal(test, STALE, &resource, test->now));
+    TRY(expect_text(test, &resource, test->now + 1, "new"));
+    TRY(expect_seal(test, ACCEPTED, &fresh, test->now));
+    return expect_put(test, STALE, &fresh, test->now - 1, "zombie");
 }
 
-static const char *check_reset(struct test *t) {
-    struct name r = named(t, "reset");
-    static const char why[] = "the counter was lost with its disk";
+static const char *check_reset(struct test *test) {
+    struct name resource = resource_name(test, "reset");
+    static const char reason[] = "the counter was lost with its disk";
     char from[24], to[24];
-    TRY(put(t, ACCEPTED, &r, t->now, "kept"));
-    TRY(expect(t, ACCEPTED, subject_reset(&t->subject, r.text, 50, "ana", why), "reset", 50));
-    TRY(is_text(t, &r, 50, "kept"));
-    TRY(put(t, STALE, &r, 49, "zombie"));
-    struct request q = with(&r, 60, "theirs");
-    q.lock = "another-lock";
-    TRY(put_as(t, WRONG_LOCK, q));
-    TRY(put(t, ACCEPTED, &r, 50, "new"));
-    struct reply reply;
-    TRY(expect(t, ACCEPTED, subject_audit(&t->subject, r.text, &reply), "audit", 50));
-    snprintf(from, sizeof from, "%" PRId64, t->now);
+    TRY(expect_put(test, ACCEPTED, &resource, test->now, "kept"));
+    TRY(expect(test, ACCEPTED, adapter_reset(&test->adapter, resource.text, 50, "ana", reason),
+               "reset", 50));
+    TRY(expect_text(test, &resource, 50, "kept"));
+    TRY(expect_put(test, STALE, &resource, 49, "zombie"));
+    struct adapter_request request = make_request(&resource, 60, "theirs");
+    request.lock = "another-lock";
+    TRY(expect_request(test, WRONG_LOCK, request));
+    TRY(expect_put(test, ACCEPTED, &resource, 50, "new"));
+    struct adapter_reply reply;
+    TRY(expect(test, ACCEPTED, adapter_audit(&test->adapter, resource.text, &reply), "audit", 50));
+    snprintf(from, sizeof from, "%" PRId64, test->now);
     snprintf(to, sizeof to, "50");
     bool listed = reply.data && strstr(reply.data, from) && strstr(reply.data, to) &&
-                  strstr(reply.data, "ana") && strstr(reply.data, why);
+                  strstr(reply.data, "ana") && strstr(reply.data, reason);
     if (!listed)
-        fail(t, "audit must list the reset from %s to 50 by ana with its reason, but says '%.200s'",
+        fail(test,
+             "audit must list the reset from %s to 50 by ana with its reason, but printed '%.200s'",
              from, reply.data ? reply.data : "");
-    reply_free(&reply);
-    return listed ? NULL : t->why;
+    adapter_reply_free(&reply);
+    return listed ? NULL : test->failure;
 }
 
-static const char *check_names(struct test *t) {
+static const char *check_names(struct test *test) {
     static const char *const names[] = {"a/b", "a%2Fb",    "a",  "A", "../../a",
                                         "a b", "\xC3\xA9", "a.", "'a"};
     int n = sizeof names / sizeof *names;
     for (int i = 0; i < n; i++) {
-        struct name r = named(t, names[i]);
-        TRY(put(t, ACCEPTED, &r, t->now + i, names[i]));
+        struct name resource = resource_name(test, names[i]);
+        TRY(expect_put(test, ACCEPTED, &resource, test->now + i, names[i]));
     }
+
     for (int i = 0; i < n; i++) {
-        struct name r = named(t, names[i]);
-        TRY(is_text(t, &r, t->now + i, names[i]));
+        struct name resource = resource_name(test, names[i]);
+        TRY(expect_text(test, &resource, test->now + i, names[i]));
     }
     return NULL;
 }
 
-static const char *check_data(struct test *t) {
-    struct name r = named(t, "data");
+static const char *check_data(struct test *test) {
+    struct name resource = resource_name(test, "data");
     static char large[300000];
     for (size_t i = 0; i < sizeof large; i++)
         large[i] = (char)(i * 31 + i / 251);
-    struct request q = with(&r, t->now, "");
-    TRY(put_as(t, ACCEPTED, q));
-    TRY(is(t, &r, t->now, "", 0));
-    q.data = large;
-    q.length = sizeof large;
-    TRY(put_as(t, ACCEPTED, q));
-    return is(t, &r, t->now, large, sizeof large);
+    struct adapter_request request = make_request(&resource, test->now, "");
+    TRY(expect_request(test, ACCEPTED, request));
+    TRY(expect_record(test, &resource, test->now, "", 0));
+    request.data = large;
+    request.length = sizeof large;
+    TRY(expect_request(test, ACCEPTED, request));
+    return expect_record(test, &resource, test->now, large, sizeof large);
 }
 
-/* --- at the same time --- */
+/* --- Concurrent checks --- */
 
 struct race {
-    _Atomic int64_t accepted; /* the highest one that was acknowledged */
-    _Atomic int fell;
-    enum answer answers[RACERS];
-    char broken[512];
+    _Atomic int64_t accepted; /* the highest token accepted so far */
+    _Atomic int token_decreased;
+    enum adapter_result results[RACERS];
+    char error[512];
 };
 
-static void race_one(struct test *t, struct race *race, const struct name *r, int64_t token,
-                     int start, int i) {
+static void run_racer(struct test *test, struct race *race, const struct name *resource,
+                      int64_t token, int start, int i) {
     char data[24], go;
     snprintf(data, sizeof data, "%" PRId64, token);
-    /* ends when the parent closes its end: all start at once */
+
+    /* The read returns when the parent closes the pipe, so all writers start together. */
     if (read(start, &go, 1) < 0) _exit(1);
-    struct request q = with(r, token, data);
+    struct adapter_request request = make_request(resource, token, data);
     int64_t before = atomic_load(&race->accepted);
-    race->answers[i] = subject_put(&t->subject, &q);
-    if (race->answers[i] >= BROKEN) memcpy(race->broken, t->subject.broken, sizeof race->broken);
-    if (race->answers[i] == ACCEPTED) {
-        if (token < before) atomic_store(&race->fell, 1);
-        int64_t was = before;
-        while (was < token && !atomic_compare_exchange_weak(&race->accepted, &was, token)) {
+    race->results[i] = adapter_put(&test->adapter, &request);
+    if (race->results[i] >= FAILED) memcpy(race->error, test->adapter.error, sizeof race->error);
+    if (race->results[i] == ACCEPTED) {
+        if (token < before) atomic_store(&race->token_decreased, 1);
+        int64_t highest = before;
+        while (highest < token && !atomic_compare_exchange_weak(&race->accepted, &highest, token)) {
         }
     }
+
     _exit(0);
 }
 
-/* One write each, at once; the tokens are shuffled. */
-static const char *race_round(struct test *t, struct race *race, const struct name *r,
+/* Starts concurrent writers that each put once, with tokens in random order. */
+static const char *race_round(struct test *test, struct race *race, const struct name *resource,
                               int64_t base) {
     pid_t pids[RACERS];
     int start[2], order[RACERS];
@@ -311,231 +328,250 @@ static const char *race_round(struct test *t, struct race *race, const struct na
         order[i] = order[j];
         order[j] = other;
     }
-    if (pipe(start) < 0) return fail(t, "cannot make a pipe");
+
+    if (pipe(start) < 0) return fail(test, "cannot create a pipe");
+
     for (int i = 0; i < RACERS; i++) {
         pids[i] = fork();
-        if (pids[i] < 0) race->answers[i] = BROKEN;
+        if (pids[i] < 0) race->results[i] = FAILED;
         if (pids[i] != 0) continue;
         close(start[1]);
-        race_one(t, race, r, base + order[i], start[0], i);
+        run_racer(test, race, resource, base + order[i], start[0], i);
     }
+
     close(start[0]);
     close(start[1]);
     for (int i = 0; i < RACERS; i++)
         if (pids[i] > 0) waitpid(pids[i], NULL, 0);
     for (int i = 0; i < RACERS; i++) {
-        if (race->answers[i] == AWAY) {
-            memcpy(t->subject.broken, race->broken, sizeof race->broken);
-            t->subject.away = true;
+        if (race->results[i] == UNREACHABLE) {
+            memcpy(test->adapter.error, race->error, sizeof race->error);
+            test->adapter.unreachable = true;
         }
-        if (race->answers[i] != ACCEPTED && race->answers[i] != STALE)
-            return fail(t, "put was answered '%s' %s", answer_name(race->answers[i]), race->broken);
+        if (race->results[i] != ACCEPTED && race->results[i] != STALE)
+            return fail(test, "put returned '%s' %s", adapter_result_name(race->results[i]),
+                        race->error);
         if (order[i] == RACERS - 1)
-            TRY(expect(t, ACCEPTED, race->answers[i], "put of the highest one", base + RACERS - 1));
+            TRY(expect(test, ACCEPTED, race->results[i], "the newest holder's put",
+                       base + RACERS - 1));
     }
-    if (race->fell) return fail(t, "a token was accepted after a higher one had been accepted");
+
+    if (race->token_decreased)
+        return fail(test, "a token was accepted after a higher one had been accepted");
+
     char data[24];
     snprintf(data, sizeof data, "%" PRId64, base + RACERS - 1);
-    return is_text(t, r, base + RACERS - 1, data);
+    return expect_text(test, resource, base + RACERS - 1, data);
 }
 
-static const char *check_race(struct test *t) {
-    struct name r = named(t, "race");
+static const char *check_race(struct test *test) {
+    struct name resource = resource_name(test, "race");
     struct race *race =
         mmap(NULL, sizeof *race, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    if (race == MAP_FAILED) return fail(t, "out of memory");
-    const char *why = NULL;
-    for (int i = 0; i < t->rounds && !why; i++) {
-        why = race_round(t, race, &r, t->now + (int64_t)i * RACERS);
-        if (!why) continue;
+    if (race == MAP_FAILED) return fail(test, "out of memory");
+
+    const char *failure = NULL;
+    for (int i = 0; i < test->rounds && !failure; i++) {
+        failure = race_round(test, race, &resource, test->now + (int64_t)i * RACERS);
+        if (!failure) continue;
         char text[512];
-        snprintf(text, sizeof text, "%s", why);
-        why = fail(t, "round %d of %d writers: %s", i + 1, RACERS, text);
+        snprintf(text, sizeof text, "%s", failure);
+        failure = fail(test, "round %d with %d writers: %s", i + 1, RACERS, text);
     }
+
     munmap(race, sizeof *race);
-    return why;
+    return failure;
 }
 
 /* Puts twice with the old token. The data never changes, so a guard that detects conflicts by a
  * hash of the data (an S3 ETag) sees none. The number of puts is bounded, so the seal can finish.
  */
-static enum answer put_as_old_holder(struct test *t, const struct name *resource, int64_t token) {
-    struct request request = with(resource, token, "same");
-    enum answer answer = subject_put(&t->subject, &request);
-    return answer == ACCEPTED ? subject_put(&t->subject, &request) : answer;
+static enum adapter_result put_as_old_holder(struct test *test, const struct name *resource,
+                                             int64_t token) {
+    struct adapter_request request = make_request(resource, token, "same");
+    enum adapter_result result = adapter_put(&test->adapter, &request);
+    return result == ACCEPTED ? adapter_put(&test->adapter, &request) : result;
 }
 
 /* Seals with the next token while RACERS processes put with the old one. */
-static const char *seal_race_round(struct test *t, const struct name *resource, int64_t old_token) {
+static const char *seal_race_round(struct test *test, const struct name *resource,
+                                   int64_t old_token) {
     pid_t writers[RACERS];
     for (int i = 0; i < RACERS; i++) {
         writers[i] = fork();
-        if (writers[i] == 0) _exit((int)put_as_old_holder(t, resource, old_token));
+        if (writers[i] == 0) _exit((int)put_as_old_holder(test, resource, old_token));
     }
 
     /* In every other round, one put delays the seal until the writers are all active. */
-    const char *failure = old_token % 2 ? put(t, ACCEPTED, resource, old_token, "same") : NULL;
-    if (!failure) failure = seal(t, ACCEPTED, resource, old_token + 1);
+    const char *failure =
+        old_token % 2 ? expect_put(test, ACCEPTED, resource, old_token, "same") : NULL;
+    if (!failure) failure = expect_seal(test, ACCEPTED, resource, old_token + 1);
 
     for (int i = 0; i < RACERS; i++) {
         int status;
         bool exited = writers[i] > 0 && waitpid(writers[i], &status, 0) > 0 && WIFEXITED(status);
-        enum answer answer = exited ? (enum answer)WEXITSTATUS(status) : BROKEN;
-        if (failure || answer == ACCEPTED || answer == STALE) continue;
+        enum adapter_result result = exited ? (enum adapter_result)WEXITSTATUS(status) : FAILED;
+        if (failure || result == ACCEPTED || result == STALE) continue;
 
-        failure = fail(t, "a concurrent put was answered '%s'", answer_name(answer));
-        t->subject.away = answer == AWAY;
-        snprintf(t->subject.broken, sizeof t->subject.broken, "%.200s", failure);
+        failure = fail(test, "a concurrent put returned '%s'", adapter_result_name(result));
+        test->adapter.unreachable = result == UNREACHABLE;
+        snprintf(test->adapter.error, sizeof test->adapter.error, "%.200s", failure);
     }
-    return failure ? failure : is_text(t, resource, old_token + 1, "same");
+    return failure ? failure : expect_text(test, resource, old_token + 1, "same");
 }
 
-static const char *check_seal_race(struct test *t) {
-    struct name resource = named(t, "seal-race");
-    TRY(put(t, ACCEPTED, &resource, t->now, "same"));
-    for (int i = 0; i < t->rounds; i++)
-        TRY(seal_race_round(t, &resource, t->now + i));
+static const char *check_seal_race(struct test *test) {
+    struct name resource = resource_name(test, "seal-race");
+    TRY(expect_put(test, ACCEPTED, &resource, test->now, "same"));
+    for (int i = 0; i < test->rounds; i++)
+        TRY(seal_race_round(test, &resource, test->now + i));
     return NULL;
 }
 
-/* --- rules, of a URL --- */
+/* --- Rules that only built-in guards support --- */
 
-static const char *check_gt(struct test *t) {
-    struct name r = named(t, "gt");
-    struct request q = with(&r, t->now, "1");
-    q.rule = PAWL_RULE_GT;
-    TRY(put_as(t, ACCEPTED, q));
-    TRY(put(t, STALE, &r, t->now, "2"));
-    TRY(seal(t, ACCEPTED, &r, t->now + 1));
-    TRY(put(t, ACCEPTED, &r, t->now + 1, "3"));
-    TRY(put(t, STALE, &r, t->now + 1, "4"));
-    return is_text(t, &r, t->now + 1, "3");
+static const char *check_gt(struct test *test) {
+    struct name resource = resource_name(test, "gt");
+    struct adapter_request request = make_request(&resource, test->now, "1");
+    request.rule = PAWL_RULE_GT;
+    TRY(expect_request(test, ACCEPTED, request));
+    TRY(expect_put(test, STALE, &resource, test->now, "2"));
+    TRY(expect_seal(test, ACCEPTED, &resource, test->now + 1));
+    TRY(expect_put(test, ACCEPTED, &resource, test->now + 1, "3"));
+    TRY(expect_put(test, STALE, &resource, test->now + 1, "4"));
+    return expect_text(test, &resource, test->now + 1, "3");
 }
 
-static const char *check_seq(struct test *t) {
-    struct name r = named(t, "seq");
-    struct request q = with(&r, t->now, "1");
-    q.rule = PAWL_RULE_SEQ;
-    q.seq = 1;
-    TRY(put_as(t, ACCEPTED, q));
-    TRY(put_as(t, STALE, q));
-    q.seq = 2;
-    TRY(put_as(t, ACCEPTED, q));
-    q.token = t->now - 1;
-    q.seq = 3;
-    TRY(put_as(t, STALE, q));
-    q.token = t->now + 1;
-    q.seq = 1;
-    return put_as(t, ACCEPTED, q);
+static const char *check_seq(struct test *test) {
+    struct name resource = resource_name(test, "seq");
+    struct adapter_request request = make_request(&resource, test->now, "1");
+    request.rule = PAWL_RULE_SEQ;
+    request.seq = 1;
+    TRY(expect_request(test, ACCEPTED, request));
+    TRY(expect_request(test, STALE, request));
+    request.seq = 2;
+    TRY(expect_request(test, ACCEPTED, request));
+    request.token = test->now - 1;
+    request.seq = 3;
+    TRY(expect_request(test, STALE, request));
+    request.token = test->now + 1;
+    request.seq = 1;
+    return expect_request(test, ACCEPTED, request);
 }
 
-/* --- the verb --- */
+/* --- Command --- */
 
 static const struct {
-    const char *what;
-    check_fn *fn;
+    const char *description;
+    check_fn *run;
     bool url_only;
 } checks[] = {
-    {"what is written is read back: data, token, lock, writer", check_read_back, false},
-    {"no such record has an answer of its own", check_no_record, false},
+    {"get returns the data, token, lock and writer of the last put", check_read_back, false},
+    {"a missing record is reported as missing", check_no_record, false},
     {"the same holder may write again", check_same_holder, false},
     {"a lower token is stale and changes nothing", check_stale, false},
     {"tokens keep their last digit, up to 2^53-1", check_last_digit, false},
-    {"another lock's token is refused as such, whatever its number", check_wrong_lock, false},
-    {"a damaged token is refused, unless the jump is accepted", check_damaged, false},
-    {"no token is no permission", check_no_token, false},
+    {"a token for another lock is rejected, whether higher or lower", check_wrong_lock, false},
+    {"a token far in the future is rejected without accept-jump", check_damaged, false},
+    {"a write without a token is rejected", check_no_token, false},
     {"a seal stops the old holder before the new one writes", check_seal, false},
     {"a reset keeps data and lock, and is listed with its reason", check_reset, false},
-    {"names stay apart", check_names, false},
-    {"empty, binary and large data", check_data, false},
-    {"writers at the same time: the highest token stays", check_race, false},
+    {"similar resource names do not collide", check_names, false},
+    {"empty, binary and large data is preserved", check_data, false},
+    {"the highest token wins among concurrent writers", check_race, false},
     {"a concurrent put of the old holder cannot undo a seal", check_seal_race, false},
-    {"rule gt: one write a grant", check_gt, true},
-    {"rule seq: a repeated request is refused", check_seq, true},
+    {"rule gt allows one write per grant", check_gt, true},
+    {"rule seq rejects a repeated request", check_seq, true},
 };
 
-static int run_checks(struct test *t) {
+static int run_checks(struct test *test) {
     unsigned char bytes[6];
     char hex[13];
     int ran = 0, failed = 0;
     random_bytes(bytes, sizeof bytes);
     hex_encode(bytes, sizeof bytes, hex);
-    snprintf(t->prefix, sizeof t->prefix, "pawl-test-%s", hex);
-    t->now = clock_wall_us();
+    snprintf(test->prefix, sizeof test->prefix, "pawl-test-%s", hex);
+    test->now = clock_wall_us();
     for (size_t i = 0; i < sizeof checks / sizeof *checks; i++) {
-        if (checks[i].url_only && t->subject.program) continue;
-        const char *why = checks[i].fn(t);
-        if (t->subject.away)
+        if (checks[i].url_only && test->adapter.program) continue;
+        const char *failure = checks[i].run(test);
+        if (test->adapter.unreachable)
             return log_error(EXIT_UNREACHABLE, NULL,
-                             "guard test: %s. Not tested: '%s', and what follows",
-                             t->subject.broken, checks[i].what);
+                             "guard test: %s. Not tested: '%s' and all later checks",
+                             test->adapter.error, checks[i].description);
         ran++;
-        if (why) failed++;
-        printf("%s  %s\n", why ? "FAIL" : "ok  ", checks[i].what);
-        if (why) {
+        if (failure) failed++;
+        printf("%s  %s\n", failure ? "FAIL" : "ok  ", checks[i].description);
+        if (failure) {
             fputs("      ", stdout);
-            print_escaped(stdout, why);
+            print_escaped(stdout, failure);
             putchar('\n');
         }
         fflush(stdout);
     }
+
     if (failed)
-        printf("%d of %d promises are broken: this guard does not protect its resources\n", failed,
-               ran);
+        printf("%d of %d checks failed: this guard does not protect its resources\n", failed, ran);
     else
-        printf("all %d promises are kept\n", ran);
+        printf("all %d checks passed\n", ran);
     return failed ? 1 : 0;
 }
 
 int cmd_guard_test(int argc, char **argv) {
     bool exec = false;
     int64_t rounds = 30;
-    const struct option_spec rows[] = {
+    const struct option_spec options[] = {
         {"exec", OPT_ON, &exec}, {"rounds", OPT_NUMBER, &rounds, 1, 100000}, {0}};
     const struct subcommand subcommand = {
         .name = "guard test",
         .usage = "pawl guard test URL\n"
                  "pawl guard test --exec PROGRAM [ARG...]\n\n"
-                 "Tests whether a guard keeps its promises (docs/concepts.md). It writes records "
-                 "named pawl-test-...,\n"
-                 "which stay there except with dir:, so use an empty place.\n\n"
-                 "With --exec it tests a guard of yours. PROGRAM is run once for each step:\n\n"
+                 "Checks that a guard works correctly. It writes records named pawl-test-...,\n"
+                 "and removes them only from dir: guards, so use a scratch database.\n"
+                 "\n"
+                 "With --exec it tests your own guard. PROGRAM is run once per request:\n"
+                 "\n"
                  "  PROGRAM put RESOURCE LOCK TOKEN BY [accept-jump] < DATA\n"
                  "  PROGRAM seal RESOURCE LOCK TOKEN BY\n"
-                 "  PROGRAM get RESOURCE         prints token, lock and writer, one a line, then "
-                 "the data\n"
+                 "  PROGRAM get RESOURCE     prints lines for token, lock, writer, then the data\n"
                  "  PROGRAM reset RESOURCE TO BY WHY\n"
-                 "  PROGRAM audit RESOURCE       prints a line for each reset: from, to, by whom, "
-                 "why\n\n"
-                 "PROGRAM exits with 0 done; 1 no such record; 121 stale; or 119 after it printed "
-                 "wrong-lock,\n"
-                 "damaged or no-token. TOKEN may be empty.\n\n"
-                 "  --rounds N   rounds with eight writers at the same time (30)\n\n"
-                 "Exit: 0 all promises are kept; 1 one is broken; 120 unreachable or denied; 125 "
-                 "failed.\n",
-        .options = rows,
+                 "  PROGRAM audit RESOURCE   prints FROM TO BY WHY for each reset\n"
+                 "\n"
+                 "PROGRAM exits with 0 (done), 1 (no such record) or 121 (stale). It can also\n"
+                 "print wrong-lock, damaged or no-token and exit with 119. TOKEN may be empty.\n"
+                 "\n"
+                 "  --rounds N   number of rounds with eight concurrent writers (default: 30)\n"
+                 "\n"
+                 "Exit: 0 passed; 1 a check failed; 120 unreachable or denied; 125 other error.\n",
+        .options = options,
         .min_operands = 1,
         .max_operands = -1,
-        .operands = "URL"};
+        .operands = "URL",
+    };
     struct common_options common = COMMON_INIT;
-    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
-    if (code >= 0) return code;
+    int n;
+    int code = parse_options(&subcommand, argc, argv, &common, &n);
+    if (code != PARSE_CONTINUE) return code;
     if (!exec && n > 1)
         return log_error(EXIT_FAILED, NULL,
-                         "guard test: '%s' is too much (--exec stands before PROGRAM)", argv[2]);
-    struct test t = {.rounds = (int)rounds,
-                     .subject = {.program = exec ? argv + 1 : NULL, .url = argv[1]}};
+                         "guard test: extra operand '%s'; to test a program, put --exec before it",
+                         argv[2]);
+
+    struct test test = {.rounds = (int)rounds,
+                        .adapter = {.program = exec ? argv + 1 : NULL, .url = argv[1]}};
     struct scratch scratch = {0};
     signal(SIGPIPE, SIG_IGN);
     pawl_guard *guard = NULL;
-    /* a bad URL is no broken promise */
+
+    /* Open the guard once, so that an invalid URL is not reported as a failed check. */
     if (!exec && (code = open_guard(argv[1], NULL, &guard))) return code;
+
     pawl_guard_close(guard);
     struct config config = CONFIG_INIT;
-    code = exec ? 0 : resolve_guard_url(argv[1], &config, &t.subject.url);
-    if (!exec && !code) code = scratch_make(t.subject.url, &scratch);
-    if (scratch.url) t.subject.url = scratch.url;
-    if (!code) code = run_checks(&t);
+    code = exec ? 0 : resolve_guard_url(argv[1], &config, &test.adapter.url);
+    if (!exec && !code) code = scratch_create(test.adapter.url, &scratch);
+    if (scratch.url) test.adapter.url = scratch.url;
+    if (!code) code = run_checks(&test);
     scratch_remove(&scratch);
     config_free(&config);
     return code;

@@ -1,6 +1,5 @@
-/* watch.c: pawl watch NAME: a line for each change of who holds a lock and who waits. The services
- * have no common way to be told of that, so it asks again and again, which blocks nobody and costs
- * a question each time. */
+/* pawl watch: prints a line whenever the holders or waiters of a lock change. It polls, because the
+ * backends have no common notification for these changes. */
 #include "cli/cmd/commands.h"
 #include "cli/common/listing.h"
 #include "cli/common/open.h"
@@ -16,149 +15,142 @@
 static const char usage[] =
     "pawl watch [options] NAME\n"
     "\n"
-    "Prints who holds the lock and who waits, and a new line whenever that changes, until it is "
-    "interrupted.\n"
+    "Prints the holders and waiters of a lock whenever they change, until it is interrupted.\n"
+    "If the service is unreachable, watch reports the state as unknown and continues.\n"
     "\n"
-    "      --every 500ms time between two questions to the service\n"
-    "      --json        like pawl who --json, with the time; held is null while the state is "
-    "unknown\n"
-    "  -w, --wait 5s     how long to wait for each answer\n"
+    "      --every 500ms polling interval\n"
+    "      --json        like pawl who --json, plus the time; held is null if it is unknown\n"
+    "  -w, --wait 5s     how long to wait for each reply\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 119 this place cannot keep locks; 120 the service denies access; 125 failed; 128+N "
-    "ended by signal N.\n"
-    "If the service does not answer, the line says so, and watch goes on.\n";
+    "Exit: 119 unsafe or unsupported; 120 access denied; 125 failed; 128+N ended by signal N.\n";
 
-enum { NAMED_WAITERS = 3 };
+/* Text output shows only the number of waiters if there are more than this. */
+enum { LISTED_WAITERS_MAX = 3 };
 
-struct view {
+struct watch {
     const struct common_options *common;
-    const char *name, *url;
-    bool known;
-    struct listing listing;
-    char *shown; /* what the last line showed */
+    const char *name;
+    const char *url;
+    bool reachable;
+    struct listing lock;
+    char *description; /* the state that was printed last */
 };
 
-static void describe(const pawl_entry *e, FILE *file) {
-    if (!e->command && !e->pid) {
-        fputs("another program", file);
+static void describe_entry(FILE *out, const pawl_entry *entry) {
+    if (!entry->command && !entry->pid) {
+        fputs("another program", out);
         return;
     }
-    print_escaped(file, e->command ? e->command : "a program");
-    fprintf(file, " (pid %" PRId64, e->pid);
-    if (e->user || e->host) fputs(", ", file);
-    if (e->user) print_escaped(file, e->user);
-    if (e->user && e->host) fputc('@', file);
-    if (e->host) print_escaped(file, e->host);
-    if (e->label) {
-        fputs(", \"", file);
-        print_escaped(file, e->label);
-        fputc('"', file);
-    }
-    fputc(')', file);
-    if (e->token) fprintf(file, ", token %" PRId64, e->token);
+
+    print_escaped(out, entry->command ? entry->command : "a program");
+    fputs(" (", out);
+    listing_print_process(out, entry);
+    fputc(')', out);
+    if (entry->token) fprintf(out, ", token %" PRId64, entry->token);
 }
 
-/* "held by backup.sh (pid 4711, root@db1), token 17..; waiting: sh (pid 5, ..)": whatever is in it
- * is a change. Many waiters are only counted, except for --json. */
-static char *describe_all(const struct view *view) {
+/* Returns the state as text, which is also used to detect changes. The caller frees it. */
+static char *describe_lock(const struct watch *watch) {
+    if (!watch->reachable) return strdup("unknown: the service is unreachable");
+
     char *text = NULL;
-    size_t length = 0, n = view->known ? view->listing.n : 0, holders = 0;
-    FILE *file = open_memstream(&text, &length);
-    if (!file) return NULL;
-    while (holders < n && view->listing.items[holders].entry.held)
-        holders++;
-    bool count = !view->common->json && n - holders > NAMED_WAITERS;
-    const char *before = "held by ";
-    if (!view->known)
-        fputs("unknown: the service does not answer", file);
-    else if (!holders)
-        fputs("free", file);
-    for (size_t i = 0; i < (count ? holders : n); i++) {
-        fputs(i == holders ? "; waiting: " : before, file);
-        describe(&view->listing.items[i].entry, file);
-        before = ", ";
+    size_t length = 0;
+    FILE *out = open_memstream(&text, &length);
+    if (!out) return NULL;
+
+    size_t holders = listing_count_holders(&watch->lock);
+    size_t waiters = watch->lock.count - holders;
+    bool summarize = !watch->common->json && waiters > LISTED_WAITERS_MAX;
+    size_t listed = summarize ? holders : watch->lock.count;
+
+    fputs(holders ? "held by " : "free", out);
+    for (size_t i = 0; i < listed; i++) {
+        if (i == holders)
+            fputs("; waiting: ", out);
+        else if (i > 0)
+            fputs(", ", out);
+        describe_entry(out, &watch->lock.entries[i]);
     }
-    if (count) fprintf(file, "; %zu waiting", n - holders);
-    if (fclose(file) == 0) return text;
+    if (summarize) fprintf(out, "; %zu waiting", waiters);
+
+    if (fclose(out) == 0) return text;
     free(text);
     return NULL;
 }
 
-static void print_unknown(const struct view *view, const char *when) {
-    printf("{\"time\":\"%s\",\"name\":", when);
-    print_json_string(stdout, view->name);
-    fputs(",\"url\":", stdout);
-    print_json_string(stdout, view->url);
-    puts(",\"held\":null,\"holders\":[],\"waiting\":[]}");
-}
-
-/* false: stdout cannot be written. */
-static bool print(const struct view *view) {
-    char when[40];
+static void print_state(const struct watch *watch) {
     int64_t now_ms = clock_wall_us() / 1000;
-    if (!view->common->json) {
-        format_clock(now_ms, when, sizeof when);
-        printf("%s  ", when);
-        print_escaped(stdout, view->name);
-        printf(" %s\n", view->shown);
-        return flush_stdout(view->name);
+    if (watch->common->json) {
+        listing_print_json(watch->reachable ? &watch->lock : NULL, watch->name, watch->url, now_ms);
+        return;
     }
-    format_time(now_ms, when, sizeof when);
-    if (view->known)
-        listing_print_json(when, view->name, view->url, view->listing.items, view->listing.n);
-    else
-        print_unknown(view, when);
-    return flush_stdout(view->name);
+
+    char when[FORMAT_SIZE];
+    format_clock(now_ms, when, sizeof when);
+    printf("%s  ", when);
+    print_escaped(stdout, watch->name);
+    printf(" %s\n", watch->description);
 }
 
-static int follow(struct view *view, pawl_client *client, int64_t every_ms, int64_t wait_ms) {
+static int poll_lock(struct watch *watch, pawl_client *client, int64_t interval_ms) {
     for (;;) {
         pawl_error error = PAWL_ERROR_INIT;
-        int code = listing_fetch(client, view->name, wait_ms, &view->listing, &error);
-        if (code && code != PAWL_EUNREACHABLE) return log_pawl_error(view->name, &error);
-        if (code && view->known) log_pawl_error(view->name, &error);
-        view->known = !code;
-        char *shown = describe_all(view);
-        if (!shown) return log_error(EXIT_FAILED, view->name, "out of memory");
-        bool changed = !view->shown || strcmp(shown, view->shown) != 0;
-        free(view->shown);
-        view->shown = shown;
-        if (changed && !print(view)) return EXIT_FAILED;
-        listing_free(&view->listing);
-        view->listing = (struct listing){0};
-        /* a pipe that nobody reads any more tells it by itself */
-        struct pollfd reader = {.fd = STDOUT_FILENO};
-        if (poll(&reader, 1, (int)every_ms) > 0) {
-            raise(SIGPIPE); /* as the next line would */
-            return log_error(EXIT_FAILED, view->name, "nobody reads stdout any more");
+        int code =
+            listing_fetch(client, watch->name, watch->common->timeout_ms, &watch->lock, &error);
+        if (code && code != PAWL_EUNREACHABLE) return log_pawl_error(watch->name, &error);
+        if (code && watch->reachable) log_pawl_error(watch->name, &error);
+        watch->reachable = code == PAWL_OK;
+
+        char *description = describe_lock(watch);
+        if (!description) return log_error(EXIT_FAILED, watch->name, "out of memory");
+        bool changed = !watch->description || strcmp(description, watch->description) != 0;
+        free(watch->description);
+        watch->description = description;
+
+        if (changed) print_state(watch);
+        if (!flush_stdout(watch->name)) return EXIT_FAILED;
+        listing_free(&watch->lock);
+
+        /* If the reader closes the pipe, exit now rather than at the next change. */
+        struct pollfd output = {.fd = STDOUT_FILENO};
+        if (poll(&output, 1, (int)interval_ms) > 0) {
+            raise(SIGPIPE);
+            return log_error(EXIT_FAILED, watch->name,
+                             "cannot write to stdout: the reader closed it");
         }
     }
 }
 
 int cmd_watch(int argc, char **argv) {
+    int64_t interval_ms = 500;
+    const struct option_spec options[] = {{"every", OPT_DURATION, &interval_ms, 10, 3600000},
+                                          {NULL}};
+    const struct subcommand subcommand = {
+        .name = "watch",
+        .usage = usage,
+        .options = options,
+        .common = COMMON_URL | COMMON_JSON,
+        .default_timeout_ms = DEFAULT_TIMEOUT_MS,
+        .interleaved = true,
+        .min_operands = 1,
+        .max_operands = 1,
+        .operands = "NAME",
+    };
     struct common_options common = COMMON_INIT;
-    int64_t wait_ms = 5000, every_ms = 500;
-    const struct option_spec rows[] = {{"every", OPT_DURATION, &every_ms, 10, 3600000},
-                                       {"w wait timeout", OPT_DURATION, &wait_ms, 1},
-                                       {NULL}};
-    const struct subcommand subcommand = {.name = "watch",
-                                          .usage = usage,
-                                          .options = rows,
-                                          .common = COMMON_URL | COMMON_JSON,
-                                          .interleaved = true,
-                                          .min_operands = 1,
-                                          .max_operands = 1,
-                                          .operands = "NAME"};
-    int n, code = parse_options(&subcommand, argc, argv, &common, &n);
-    if (code >= 0) return code;
+    int code = parse_options(&subcommand, argc, argv, &common, NULL);
+    if (code != PARSE_CONTINUE) return code;
+
     pawl_client *client;
-    if ((code = open_client(&common, argv[1], &client))) return code;
+    code = open_client(&common, argv[1], &client);
+    if (code) return code;
+
     char *url = display_url(common.url);
-    struct view view = {.common = &common, .name = argv[1], .url = url, .known = true};
-    code = follow(&view, client, every_ms, wait_ms);
-    listing_free(&view.listing);
-    free(view.shown);
+    struct watch watch = {.common = &common, .name = argv[1], .url = url, .reachable = true};
+    code = poll_lock(&watch, client, interval_ms);
+
+    listing_free(&watch.lock);
+    free(watch.description);
     free(url);
     pawl_close(client);
     return code;

@@ -1,6 +1,5 @@
-/* config.c: each file is read line by line, once for what stands above the first section and once
- * for the profile; the later word wins, but what belongs to a connection (url, password, TLS files)
- * is replaced as a whole. */
+/* Each file is read once for the defaults and once for the profile. Later values override earlier
+ * ones, but the URL, password and TLS settings are always replaced together. */
 #include "cli/common/config.h"
 #include "base/redact.h"
 #include "base/url.h"
@@ -28,10 +27,11 @@ enum key {
     KEY_LOG,
     N_KEYS
 };
+
 static const char *const key_names[N_KEYS] = {"url",         "password", "cacert", "cert", "key",
                                               "server-name", "ttl",      "label",  "for",  "log"};
 
-/* One section of one file: the raw values and their lines. */
+/* The raw values of one section, with their line numbers. */
 struct section {
     const char *file;
     char *value[N_KEYS];
@@ -56,7 +56,7 @@ void config_free(struct config *config) {
     *config = (struct config)CONFIG_INIT;
 }
 
-/* --- reading --- */
+/* --- Syntax --- */
 
 static char *trim(char *text) {
     while (*text == ' ' || *text == '\t')
@@ -69,114 +69,130 @@ static char *trim(char *text) {
 }
 
 static int unknown_key(const char *file, int line, const char *key) {
-    struct suggestion nearest = {.text = key};
+    struct suggestion suggestion = {.text = key};
     for (int i = 0; i < N_KEYS; i++)
-        suggestion_consider(&nearest, key_names[i]);
-    return log_error(EXIT_FAILED, NULL, "%s line %d: unknown key '%s'%s%s%s", file, line, key,
-                     nearest.word ? "; did you mean '" : "", nearest.word ? nearest.word : "",
-                     nearest.word ? "'?" : "");
+        suggestion_consider(&suggestion, key_names[i]);
+    return log_error(EXIT_FAILED, NULL, "%s line %d: unknown key '%s'%s", file, line, key,
+                     suggestion.hint);
 }
 
-/* "key = value" into the section. */
-static int read_pair(struct section *into, char *text, int line, bool *secret) {
+/* Parses a "key = value" line. Sets *has_secret if the value contains a password. */
+static int read_pair(struct section *section, char *text, int line, bool *has_secret) {
     char *equals = strchr(text, '=');
     if (!equals)
-        return log_error(EXIT_FAILED, NULL, "%s line %d: neither key = value nor [profile]",
-                         into->file, line);
+        return log_error(EXIT_FAILED, NULL, "%s line %d: expected key = value or [profile]",
+                         section->file, line);
+
     *equals = 0;
-    const char *key = trim(text), *value = trim(equals + 1);
+    const char *key = trim(text);
+    const char *value = trim(equals + 1);
     int i = 0;
     while (i < N_KEYS && strcmp(key, key_names[i]) != 0)
         i++;
+
     /* A stray URL or password may contain '=' too, and must not be quoted as a key. */
     bool plausible_key =
         *value && *value != '=' && !key[strspn(key, "abcdefghijklmnopqrstuvwxyz-_")];
     if (i == N_KEYS && !plausible_key)
-        return log_error(EXIT_FAILED, NULL, "%s line %d: unknown key; see pawl.conf(5)", into->file,
-                         line);
-    if (i == N_KEYS) return unknown_key(into->file, line, key);
+        return log_error(EXIT_FAILED, NULL, "%s line %d: unknown key; see pawl.conf(5)",
+                         section->file, line);
+    if (i == N_KEYS) return unknown_key(section->file, line, key);
     if (!*value)
-        return log_error(EXIT_FAILED, NULL, "%s line %d: %s has no value", into->file, line, key);
-    if (i == KEY_PASSWORD) *secret = true;
+        return log_error(EXIT_FAILED, NULL, "%s line %d: %s has no value", section->file, line,
+                         key);
+    if (i == KEY_PASSWORD) *has_secret = true;
     if (i == KEY_URL) {
-        char *shown = redact_url(value);
-        if (shown && strcmp(shown, value) != 0) *secret = true;
-        free(shown);
+        char *redacted = redact_url(value);
+        if (redacted && strcmp(redacted, value) != 0) *has_secret = true;
+        free(redacted);
     }
-    if (into->value[i])
+
+    if (section->value[i])
         return log_error(EXIT_FAILED, NULL, "%s line %d: %s is already given in line %d",
-                         into->file, line, key, into->line[i]);
-    into->line[i] = line;
-    into->value[i] = strdup(value);
-    return into->value[i] ? 0 : log_error(EXIT_FAILED, NULL, "out of memory");
+                         section->file, line, key, section->line[i]);
+
+    section->line[i] = line;
+    section->value[i] = strdup(value);
+    return section->value[i] ? 0 : log_error(EXIT_FAILED, NULL, "out of memory");
 }
 
 static int check_mode(FILE *in, const char *file) {
-    struct stat st;
-    if (fstat(fileno(in), &st))
+    struct stat status;
+    if (fstat(fileno(in), &status))
         return log_error(EXIT_FAILED, NULL, "%s: %s", file, strerror(errno));
-    mode_t refused = st.st_uid == 0 ? S_IRWXO : S_IRWXO | S_IRWXG;
-    if (st.st_mode & refused)
+
+    mode_t forbidden = status.st_uid == 0 ? S_IRWXO : S_IRWXO | S_IRWXG;
+    if (status.st_mode & forbidden)
         return log_error(EXIT_FAILED, NULL,
                          "%s has a password and others can read it (mode %03o): chmod 600 %s", file,
-                         (unsigned)(st.st_mode & 0777), file);
+                         (unsigned)(status.st_mode & 0777), file);
     return 0;
 }
 
-/* --- meaning --- */
+/* --- Values --- */
 
-/* The URL with password and TLS files put in; NULL: out of memory, or no room for them (*ret_why).
- */
-static char *complete_url(const struct section *section, const char **ret_why) {
-    const char *url = section->value[KEY_URL], *password = section->value[KEY_PASSWORD];
-    const char *authority = strstr(url, "://"), *request = strchr(url, '?');
-    size_t room = strlen(url) + 8, used = 0;
+/* Returns the URL with the section's password and TLS settings added. On failure it returns NULL,
+ * and sets *ret_reason unless memory is exhausted. */
+static char *complete_url(const struct section *section, const char **ret_reason) {
+    const char *url = section->value[KEY_URL];
+    const char *password = section->value[KEY_PASSWORD];
+    const char *authority = strstr(url, "://");
+    bool has_query = strchr(url, '?') != NULL;
+
+    size_t capacity = strlen(url) + 8, used = 0;
     for (int i = KEY_PASSWORD; i <= KEY_SERVER_NAME; i++)
-        if (section->value[i]) room += strlen(key_names[i]) + 2 + 3 * strlen(section->value[i]);
-    char *whole = calloc(1, room);
-    if (!whole) return NULL;
+        if (section->value[i]) capacity += strlen(key_names[i]) + 2 + 3 * strlen(section->value[i]);
+    char *result = calloc(1, capacity);
+    if (!result) return NULL;
     if (password) {
-        const char *start = authority ? authority + 3 : url, *stop = start + strcspn(start, "/?");
+        const char *start = authority ? authority + 3 : url;
+        const char *stop = start + strcspn(start, "/?");
         const char *at_sign = memrchr(start, '@', (size_t)(stop - start));
         if (!authority || (at_sign && memchr(start, ':', (size_t)(at_sign - start)))) {
-            *ret_why = authority ? "the url has a password already" : "the url names no server";
-            free(whole);
+            *ret_reason = authority ? "the url already contains a password" : "the url has no host";
+            free(result);
             return NULL;
         }
         if (!at_sign) at_sign = start;
         used = (size_t)(at_sign - url);
-        memcpy(whole, url, used);
-        strcat(whole, ":");
-        url_escape(whole, room, password, strlen(password), "");
-        if (*at_sign != '@') strcat(whole, "@");
+        memcpy(result, url, used);
+        strcat(result, ":");
+        url_escape(result, capacity, password, strlen(password), "");
+        if (*at_sign != '@') strcat(result, "@");
     }
-    strcat(whole, url + used);
+
+    strcat(result, url + used);
     for (int i = KEY_CACERT; i <= KEY_SERVER_NAME; i++) {
         if (!section->value[i]) continue;
-        strcat(strcat(strcat(whole, request ? "&" : "?"), key_names[i]), "=");
-        url_escape(whole, room, section->value[i], strlen(section->value[i]), "-_./");
-        request = whole;
+        strcat(result, has_query ? "&" : "?");
+        strcat(result, key_names[i]);
+        strcat(result, "=");
+        url_escape(result, capacity, section->value[i], strlen(section->value[i]), "-_./");
+        has_query = true;
     }
-    return whole;
+    return result;
 }
 
-static int bad_value(const struct section *section, enum key key, const char *why) {
+static int value_error(const struct section *section, enum key key, const char *reason) {
     return log_error(EXIT_FAILED, NULL, "%s line %d: %s: %s", section->file, section->line[key],
-                     key_names[key], why);
+                     key_names[key], reason);
 }
 
 static int merge_connection(const struct section *section, struct config *config) {
-    const char *why = "out of memory";
+    const char *reason = "out of memory";
     if (!section->value[KEY_URL]) {
         for (int i = KEY_PASSWORD; i <= KEY_SERVER_NAME; i++)
             if (section->value[i])
-                return bad_value(section, (enum key)i, "there is no url beside it");
+                return value_error(section, (enum key)i, "requires a url in the same section");
         return 0;
     }
+
     if (*section->value[KEY_URL] == '@')
-        return bad_value(section, KEY_URL, "a profile cannot name another");
-    char *url = complete_url(section, &why);
-    if (!url) return bad_value(section, KEY_PASSWORD, why);
+        return value_error(section, KEY_URL, "cannot refer to another profile");
+
+    char *url = complete_url(section, &reason);
+    if (!url) return value_error(section, KEY_PASSWORD, reason);
+
     wipe(config->url);
     free(config->file);
     config->url = url;
@@ -184,140 +200,166 @@ static int merge_connection(const struct section *section, struct config *config
     return 0;
 }
 
-/* One of two words as 0 or 1. */
-static int either(const struct section *section, enum key key, const char *no, const char *yes,
-                  int *ret) {
+/* Stores 0 for the word `no` and 1 for the word `yes`. An absent key leaves *ret unchanged. */
+static int parse_choice(const struct section *section, enum key key, const char *no,
+                        const char *yes, int *ret) {
     const char *value = section->value[key];
     if (!value) return 0;
     if (strcmp(value, no) != 0 && strcmp(value, yes) != 0) {
-        char why[64];
-        snprintf(why, sizeof why, "must be %s or %s", no, yes);
-        return bad_value(section, key, why);
+        char reason[64];
+        snprintf(reason, sizeof reason, "must be %s or %s", no, yes);
+        return value_error(section, key, reason);
     }
+
     *ret = strcmp(value, yes) == 0;
     return 0;
 }
 
-static int merge(const struct section *section, struct config *config) {
-    const char *ttl = section->value[KEY_TTL], *label = section->value[KEY_LABEL];
+static int merge_section(const struct section *section, struct config *config) {
+    const char *ttl = section->value[KEY_TTL];
+    const char *label = section->value[KEY_LABEL];
     int64_t ttl_ms;
     int code = merge_connection(section, config);
     if (code == 0 && ttl) {
-        if (!parse_duration(ttl, &ttl_ms) || ttl_ms < 100 || ttl_ms > 86400000)
-            return bad_value(section, KEY_TTL, "must be a duration from 100ms to 24h, as in 15s");
+        if (!parse_duration(ttl, &ttl_ms) || ttl_ms < CONFIG_TTL_MIN_MS ||
+            ttl_ms > CONFIG_TTL_MAX_MS)
+            return value_error(section, KEY_TTL, "must be a duration from 100ms to 24h, as in 15s");
         config->ttl_ms = ttl_ms;
     }
+
     if (code == 0 && label) {
         free(config->label);
         config->label = strdup(label);
     }
+
     if (code == 0)
-        code = either(section, KEY_FOR, "efficiency", "correctness", &config->for_correctness);
-    return code ? code : either(section, KEY_LOG, "text", "json", &config->log_json);
+        code =
+            parse_choice(section, KEY_FOR, "efficiency", "correctness", &config->for_correctness);
+    return code ? code : parse_choice(section, KEY_LOG, "text", "json", &config->log_json);
 }
 
-/* What was read of a section goes into *config, if it is the one that is wanted; it must be right
- * in any case. */
-static int end_section(struct section *section, bool wanted, struct config *config) {
+/* Validates a section, and merges it into *config if it is the selected one. */
+static int end_section(struct section *section, bool selected, struct config *config) {
     struct config unused = CONFIG_INIT;
-    int code = merge(section, wanted ? config : &unused);
+    int code = merge_section(section, selected ? config : &unused);
     config_free(&unused);
     section_clear(section);
     return code;
 }
 
-/* *ret_found is set if the file has the section. */
+/* Sets *ret_found if the file contains the profile. */
 static int read_lines(FILE *in, const char *profile, const char *file, struct config *config,
-                      bool *secret, bool *ret_found) {
+                      bool *has_secret, bool *ret_found) {
     struct section section = {.file = file};
     char *text = NULL;
     size_t size = 0;
-    bool wanted = !profile;
+    bool selected = !profile;
     int line = 0, code = 0;
     while (code == 0 && getline(&text, &size, in) >= 0) {
-        char *at = trim(text);
+        char *content = trim(text);
         line++;
-        if (!*at || *at == '#' || *at == ';') continue;
-        if (*at == '[') {
-            size_t n = strlen(at);
-            code = end_section(&section, wanted, config);
-            if (code == 0 && (n < 3 || at[n - 1] != ']'))
-                code = log_error(EXIT_FAILED, NULL, "%s line %d: a profile is [name]", file, line);
+        if (!*content || *content == '#' || *content == ';') continue;
+        if (*content == '[') {
+            size_t n = strlen(content);
+            code = end_section(&section, selected, config);
+            if (code == 0 && (n < 3 || content[n - 1] != ']'))
+                code = log_error(EXIT_FAILED, NULL, "%s line %d: expected [profile]", file, line);
             if (code) break;
-            at[n - 1] = 0;
-            wanted = profile && strcmp(trim(at + 1), profile) == 0;
-            *ret_found = *ret_found || wanted;
+            content[n - 1] = 0;
+            selected = profile && strcmp(trim(content + 1), profile) == 0;
+            *ret_found = *ret_found || selected;
         } else {
-            code = read_pair(&section, at, line, secret);
+            code = read_pair(&section, content, line, has_secret);
         }
     }
-    if (code == 0) code = end_section(&section, wanted, config);
+
+    if (code == 0) code = end_section(&section, selected, config);
     section_clear(&section);
-    if (text)
-        explicit_bzero(text, size); /* all of it: an empty file leaves it without an end, a long
-                                       line behind others */
+
+    /* Wipe the whole buffer. It may be unterminated, or contain the end of an earlier line. */
+    if (text) explicit_bzero(text, size);
     free(text);
     return code;
 }
 
-/* A file that is not there is 0, unless it must be. */
-static int read_file(const char *file, const char *profile, bool must, struct config *config,
+/* A missing file is an error only if `required` is set. */
+static int read_file(const char *file, const char *profile, bool required, struct config *config,
                      bool *ret_found) {
-    bool secret = false;
+    bool has_secret = false;
     FILE *in = fopen(file, "re");
-    if (!in && !must && (errno == ENOENT || errno == ENOTDIR)) return 0;
+    if (!in && !required && (errno == ENOENT || errno == ENOTDIR)) return 0;
     if (!in)
         return log_error(EXIT_FAILED, NULL,
-                         "cannot read the configuration %s: %s (HOME or PAWL_CONFIG names it)",
-                         file, strerror(errno));
-    int code = read_lines(in, profile, file, config, &secret, ret_found);
+                         "cannot read the configuration %s: %s (check HOME and PAWL_CONFIG)", file,
+                         strerror(errno));
+
+    int code = read_lines(in, profile, file, config, &has_secret, ret_found);
     if (code == 0 && ferror(in))
         code = log_error(EXIT_FAILED, NULL, "cannot read the configuration %s: %s", file,
                          strerror(errno));
-    if (code == 0 && secret) code = check_mode(in, file);
+    if (code == 0 && has_secret) code = check_mode(in, file);
     fclose(in);
     return code;
 }
 
-static void user_file(char ret[PATH_MAX]) {
-    const char *folder = getenv("XDG_CONFIG_HOME"), *home = getenv("HOME");
-    if (folder && *folder == '/') {
-        snprintf(ret, PATH_MAX, "%s/pawl/config", folder);
+static void user_config_path(char ret[PATH_MAX]) {
+    const char *directory = getenv("XDG_CONFIG_HOME");
+    const char *home = getenv("HOME");
+    if (directory && *directory == '/') {
+        snprintf(ret, PATH_MAX, "%s/pawl/config", directory);
         return;
     }
+
     if (!home || !*home) {
         const struct passwd *entry = getpwuid(geteuid());
         home = entry ? entry->pw_dir : "/nonexistent";
     }
+
     snprintf(ret, PATH_MAX, "%s/.config/pawl/config", home);
 }
 
+/* Reads the first file, then the second unless it is NULL. A single file must exist. */
+static int read_files(const char *const files[2], const char *profile, struct config *config,
+                      bool *ret_found) {
+    int code = read_file(files[0], profile, files[1] == NULL, config, ret_found);
+    if (!code && files[1]) code = read_file(files[1], profile, false, config, ret_found);
+    return code;
+}
+
+static int apply_profile(const char *const files[2], const char *profile, struct config *config) {
+    /* A profile never inherits the default URL. */
+    wipe(config->url);
+    config->url = NULL;
+
+    bool found = false;
+    int code = read_files(files, profile, config, &found);
+    if (code || config->url) return code;
+
+    return log_error(EXIT_FAILED, NULL,
+                     found ? "the profile '%s' has no url (%s%s%s)"
+                           : "there is no profile '%s' in %s%s%s",
+                     profile, files[1] ? files[1] : "", files[1] ? " or " : "", files[0]);
+}
+
 int config_read(const char *profile, struct config *ret) {
-    const char *only = getenv("PAWL_CONFIG"), *files[2] = {"/etc/pawl/config", NULL};
-    char user[PATH_MAX];
-    if (only && !*only)
+    const char *files[2] = {getenv("PAWL_CONFIG"), NULL};
+    if (files[0] && !*files[0])
         return log_error(
             EXIT_FAILED, NULL,
             "PAWL_CONFIG is set but empty: set it to a file or /dev/null, or unset it");
-    bool must = only != NULL, found = false;
-    if (must)
-        files[0] = only;
-    else
-        user_file(user), files[1] = user;
+
+    char user_path[PATH_MAX];
+    if (!files[0]) {
+        user_config_path(user_path);
+        files[0] = "/etc/pawl/config";
+        files[1] = user_path;
+    }
+
     struct config config = CONFIG_INIT;
-    int code = 0;
-    for (int pass = 0; pass < (profile ? 2 : 1) && code == 0; pass++)
-        for (int i = 0; i < 2 && files[i] && code == 0; i++) {
-            /* the profile's own or none */
-            if (pass == 1 && i == 0) wipe(config.url), config.url = NULL;
-            code = read_file(files[i], pass ? profile : NULL, must, &config, &found);
-        }
-    if (code == 0 && profile && (!found || !config.url))
-        code = log_error(EXIT_FAILED, NULL,
-                         found ? "the profile '%s' has no url (%s%s%s)"
-                               : "there is no profile '%s' in %s%s%s",
-                         profile, files[1] ? files[1] : files[0], files[1] ? " or " : "",
-                         files[1] ? files[0] : "");
+    bool found = false;
+    int code = read_files(files, NULL, &config, &found);
+    if (!code && profile) code = apply_profile(files, profile, &config);
+
     if (code)
         config_free(&config);
     else

@@ -1,5 +1,3 @@
-/* hold_socket.c: the directory of holds. Paths go through /proc/self/fd, because a socket's path
- * has room for 107 bytes only. */
 #include "cli/common/hold_socket.h"
 #include "cli/common/output.h"
 #include "os/clock.h"
@@ -20,39 +18,45 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-#define KEEP_RESULTS_S 86400
+#define REQUEST "release\n"
+
+enum { REQUEST_LENGTH = sizeof REQUEST - 1, RETRIES_MAX = 3, KEEP_RESULTS_S = 86400 };
 
 static bool directory_path(char ret[PATH_MAX]) {
     if (geteuid() == 0) return snprintf(ret, PATH_MAX, "/run/pawl-hold") > 0;
+
     const struct passwd *entry = getpwuid(geteuid());
     if (!entry || !entry->pw_dir || *entry->pw_dir != '/') return false;
     return snprintf(ret, PATH_MAX, "%s/.local/state/pawl-hold", entry->pw_dir) < PATH_MAX;
 }
 
-/* Every missing folder of the path, each for this user only. */
-static void make_folders(char *path) {
-    for (char *at = strchr(path + 1, '/'); at; at = strchr(at + 1, '/')) {
-        *at = 0;
+/* Creates the directory and its missing parents with mode 0700. */
+static void make_directories(char *path) {
+    for (char *slash = strchr(path + 1, '/'); slash; slash = strchr(slash + 1, '/')) {
+        *slash = 0;
         mkdir(path, 0700);
-        *at = '/';
+        *slash = '/';
     }
+
     mkdir(path, 0700);
 }
 
-/* -1: *ret_path says which, errno why. */
+/* Returns a descriptor, or -1 with errno set. ret_path is filled in both cases. */
 static int open_directory(bool create, char ret_path[PATH_MAX]) {
-    struct stat st;
+    struct stat status;
     if (!directory_path(ret_path)) {
         snprintf(ret_path, PATH_MAX,
-                 ".local/state/pawl-hold in the home of user %d, who has none in passwd",
+                 "~/.local/state/pawl-hold (passwd lists no home directory for user %d)",
                  (int)geteuid());
         errno = ENOENT;
         return -1;
     }
-    if (create) make_folders(ret_path);
+
+    if (create) make_directories(ret_path);
     int fd = open(ret_path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (fd < 0) return -1;
-    if (fstat(fd, &st) || st.st_uid != geteuid() || (st.st_mode & (S_IRWXG | S_IRWXO))) {
+    if (fstat(fd, &status) || status.st_uid != geteuid() ||
+        (status.st_mode & (S_IRWXG | S_IRWXO))) {
         close(fd);
         errno = EPERM;
         return -1;
@@ -60,24 +64,28 @@ static int open_directory(bool create, char ret_path[PATH_MAX]) {
     return fd;
 }
 
-/* Results that nobody asked for, and sockets of holds that died, go after a day. */
-static void sweep(int directory) {
+/* Removes uncollected results and the sockets of dead holds after one day. */
+static void remove_expired(int directory) {
     int copy = openat(directory, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     DIR *listing = copy < 0 ? NULL : fdopendir(copy);
     if (!listing) return;
+
     time_t now = clock_wall_us() / 1000000;
     for (const struct dirent *entry; (entry = readdir(listing));) {
-        struct stat st;
+        struct stat status;
         char *end;
         long pid = strtol(entry->d_name, &end, 10);
-        if (pid <= 0 || *end != '-' || fstatat(directory, entry->d_name, &st, AT_SYMLINK_NOFOLLOW))
+        if (pid <= 0 || *end != '-' ||
+            fstatat(directory, entry->d_name, &status, AT_SYMLINK_NOFOLLOW))
             continue;
-        bool gone = S_ISREG(st.st_mode) || (kill((pid_t)pid, 0) && errno == ESRCH);
-        if (gone && now - st.st_mtime > KEEP_RESULTS_S) unlinkat(directory, entry->d_name, 0);
+        bool gone = S_ISREG(status.st_mode) || (kill((pid_t)pid, 0) && errno == ESRCH);
+        if (gone && now - status.st_mtime > KEEP_RESULTS_S) unlinkat(directory, entry->d_name, 0);
     }
+
     closedir(listing);
 }
 
+/* The address goes through /proc/self/fd, because a socket path is limited to 107 bytes. */
 static void socket_address(int directory, const char *handle, struct sockaddr_un *ret) {
     ret->sun_family = AF_UNIX;
     snprintf(ret->sun_path, sizeof ret->sun_path, "/proc/self/fd/%d/%s.sock", directory, handle);
@@ -96,11 +104,12 @@ int hold_socket_listen(char ret[HOLD_HANDLE_SIZE]) {
     int directory = open_directory(true, path);
     if (directory < 0) {
         log_error(EXIT_FAILED, NULL,
-                  "hold -d needs the directory %s, of this user and mode 0700: %s", path,
-                  strerror(errno));
+                  "cannot use the directory %s: %s; it must belong to this user and have mode 0700",
+                  path, strerror(errno));
         return -1;
     }
-    sweep(directory);
+
+    remove_expired(directory);
     random_bytes(bytes, sizeof bytes);
     char hex[2 * sizeof bytes + 1];
     hex_encode(bytes, sizeof bytes, hex);
@@ -112,12 +121,13 @@ int hold_socket_listen(char ret[HOLD_HANDLE_SIZE]) {
         if (fd >= 0) close(fd);
         fd = -1;
     }
+
     close(directory);
     if (fd >= 0) memcpy(ret, handle, sizeof handle);
     return fd;
 }
 
-/* --- results --- */
+/* --- Results --- */
 
 static void write_result(int fd, const struct hold_result *result) {
     dprintf(fd, "%d\n%s\n%s\n", result->code, result->json, result->text);
@@ -133,11 +143,14 @@ static bool read_result(int fd, struct hold_result *ret) {
         if (n < 0) return false;
         used += (size_t)n;
     }
+
     buffer[used] = 0;
     char *rest = buffer;
-    const char *code = strsep(&rest, "\n"), *json = strsep(&rest, "\n"),
-               *text = strsep(&rest, "\n");
+    const char *code = strsep(&rest, "\n");
+    const char *json = strsep(&rest, "\n");
+    const char *text = strsep(&rest, "\n");
     if (!code || !json || !text || !rest || !parse_exit_code(code, &ret->code)) return false;
+
     snprintf(ret->json, sizeof ret->json, "%s", json);
     snprintf(ret->text, sizeof ret->text, "%s", text);
     return true;
@@ -147,7 +160,9 @@ void hold_socket_remove(const char *handle, const struct hold_result *result) {
     char path[PATH_MAX], name[HOLD_HANDLE_SIZE + 8];
     int directory = open_directory(false, path);
     if (directory < 0) return;
-    if (result) { /* first: whoever finds no socket must find the result */
+
+    /* Save the result first, so that a concurrent release finds either it or the socket. */
+    if (result) {
         snprintf(name, sizeof name, "%s.end", handle);
         int fd =
             openat(directory, name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0600);
@@ -156,17 +171,19 @@ void hold_socket_remove(const char *handle, const struct hold_result *result) {
             close(fd);
         }
     }
+
     snprintf(name, sizeof name, "%s.sock", handle);
     unlinkat(directory, name, 0);
     close(directory);
 }
 
-/* The result that an ended hold left; it is told once. */
-static bool take_result(int directory, const char *handle, struct hold_result *ret) {
+/* Reads and deletes the result that an ended hold saved. */
+static bool collect_result(int directory, const char *handle, struct hold_result *ret) {
     char name[HOLD_HANDLE_SIZE + 8];
     snprintf(name, sizeof name, "%s.end", handle);
     int fd = openat(directory, name, O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
     if (fd < 0) return false;
+
     bool ok = read_result(fd, ret);
     close(fd);
     unlinkat(directory, name, 0);
@@ -180,37 +197,44 @@ static bool same_user(int fd) {
            (peer.uid == geteuid() || peer.uid == 0);
 }
 
-static bool talk(int fd, const struct sockaddr_un *address, struct hold_result *ret) {
-    const struct timeval patience = {.tv_sec = 10}; /* twice what a release may take */
-    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
-    /* for connect: others may wait before us */
-    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience);
+static bool exchange(int fd, const struct sockaddr_un *address, struct hold_result *ret) {
+    /* Allow twice the time that the hold may spend on releasing the lock. */
+    const struct timeval timeout = {.tv_sec = 10};
+    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
+
+    /* The send timeout also limits connect(), which blocks while the backlog is full. */
+    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout);
     if (connect(fd, (const struct sockaddr *)address, sizeof *address)) return false;
+
     errno = EPERM;
-    if (!same_user(fd) || send(fd, "release\n", 8, MSG_NOSIGNAL) != 8) return false;
-    errno = ECONNRESET; /* when it ends before the result is whole */
+    if (!same_user(fd) || send(fd, REQUEST, REQUEST_LENGTH, MSG_NOSIGNAL) != REQUEST_LENGTH)
+        return false;
+
+    /* Report a truncated result as a reset connection. */
+    errno = ECONNRESET;
     return read_result(fd, ret);
 }
 
-/* Dead is only one whose socket nobody listens on. */
-static enum hold_state ask(int directory, const char *handle, struct hold_result *ret) {
+/* A hold counts as dead only if its socket refuses connections. */
+static enum hold_state request_release(int directory, const char *handle, struct hold_result *ret) {
     struct sockaddr_un address;
     socket_address(directory, handle, &address);
-    for (int tries = 0;; tries++) {
+    for (int retries = 0;; retries++) {
         int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
-        bool ok = fd >= 0 && talk(fd, &address, ret);
+        bool ok = fd >= 0 && exchange(fd, &address, ret);
         int error = errno;
         if (fd >= 0) close(fd);
         if (ok) return HOLD_REPLIED;
         if (error == ENOENT) return HOLD_NOT_FOUND;
         if (error == ECONNREFUSED) return HOLD_DIED;
-        /* it ended meanwhile: now that shows */
-        if ((error == EPIPE || error == ECONNRESET) && tries < 3) continue;
+        /* The hold exited during the request. The next attempt will detect that. */
+        if ((error == EPIPE || error == ECONNRESET) && retries < RETRIES_MAX) continue;
         if (error == EAGAIN)
             log_error(EXIT_FAILED, NULL,
-                      "release: the hold %s does not answer: is its process stopped?", handle);
+                      "release: the hold %s does not respond; check whether its process is stopped",
+                      handle);
         else
-            log_error(EXIT_FAILED, NULL, "release: cannot ask the hold %s: %s", handle,
+            log_error(EXIT_FAILED, NULL, "release: cannot contact the hold %s: %s", handle,
                       strerror(error));
         return HOLD_ERROR;
     }
@@ -224,28 +248,32 @@ enum hold_state hold_socket_release(const char *handle, struct hold_result *ret)
         log_error(EXIT_FAILED, NULL, "cannot use the directory %s: %s", path, strerror(errno));
         return HOLD_ERROR;
     }
-    enum hold_state state = ask(directory, handle, ret);
+
+    enum hold_state state = request_release(directory, handle, ret);
     if (state == HOLD_DIED || state == HOLD_NOT_FOUND) {
-        if (take_result(directory, handle, ret))
+        if (collect_result(directory, handle, ret))
             state = HOLD_ENDED;
         else if (state == HOLD_DIED)
             hold_socket_remove(handle, NULL);
     }
-    sweep(directory);
+
+    remove_expired(directory);
     close(directory);
     return state;
 }
 
 int hold_socket_accept(int listener) {
     char request[16];
-    const struct timeval patience = {.tv_sec = 1};
+    const struct timeval timeout = {.tv_sec = 1};
     int fd = accept4(listener, NULL, NULL, SOCK_CLOEXEC);
     if (fd < 0) return -1;
-    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
-    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience);
-    if (same_user(fd) && recv(fd, request, sizeof request, 0) == 8 &&
-        memcmp(request, "release\n", 8) == 0)
+
+    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
+    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout);
+    if (same_user(fd) && recv(fd, request, sizeof request, 0) == REQUEST_LENGTH &&
+        memcmp(request, REQUEST, REQUEST_LENGTH) == 0)
         return fd;
+
     close(fd);
     return -1;
 }

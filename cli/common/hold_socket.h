@@ -1,10 +1,11 @@
-/* hold_socket.h: how `pawl release` finds a `pawl hold -d`: a socket in a directory of the user,
- * which depends on no environment (root: /run/pawl-hold; others: <home from
- * passwd>/.local/state/pawl-hold, both 0700).
+/* The Unix socket through which `pawl release` reaches a `pawl hold -d`.
  *
- * A handle is "<pid>-<16 hex digits>". HANDLE.sock is where the hold listens; a hold that ended by
- * itself leaves its result in HANDLE.end, so that a release that comes later can still tell. A
- * result is three lines: the exit code, the JSON event, and the text for people. */
+ * Sockets are in /run/pawl-hold for root and in ~/.local/state/pawl-hold for other users. The home
+ * directory comes from passwd, so the environment cannot change it.
+ *
+ * A handle is "<pid>-<16 hex digits>", and the hold listens on HANDLE.sock. A hold that ends on its
+ * own saves its result in HANDLE.end for a later release. A result has three lines: the exit code,
+ * the JSON event and the message. */
 #ifndef PAWL_CLI_COMMON_HOLD_SOCKET_H
 #define PAWL_CLI_COMMON_HOLD_SOCKET_H
 #include <stdbool.h>
@@ -14,23 +15,34 @@
 
 struct hold_result {
     int code;
-    char json[8192], text[4096];
+    char json[8192];
+    char text[4096];
 };
 
-/* Makes a handle of this process and listens on it. The descriptor, or -1 and the reason was
- * printed. */
-int hold_socket_listen(char ret[HOLD_HANDLE_SIZE]);
-/* Takes the socket away; with result, leaves that behind. */
-void hold_socket_remove(const char *handle, const struct hold_result *result);
+enum hold_state {
+    HOLD_REPLIED, /* the hold handled the request */
+    HOLD_ENDED,   /* the hold had ended earlier and saved its result */
+    HOLD_DIED,    /* the process exited without a result */
+    HOLD_NOT_FOUND,
+    HOLD_ERROR /* an error was logged */
+};
 
 bool hold_handle_is_valid(const char *text);
-enum hold_state { HOLD_REPLIED, HOLD_ENDED, HOLD_DIED, HOLD_NOT_FOUND, HOLD_ERROR };
-/* Asks the hold to release and waits for its result; one that ended before, or died, is cleared
- * away. HOLD_ERROR: the reason was printed. TALKS and ENDED fill *ret. */
-enum hold_state hold_socket_release(const char *handle, struct hold_result *ret);
 
-/* The other end: takes one connection of the same user (or root) and reads its request; -1: not a
- * request. */
+/* Creates a handle for this process and returns its listening socket. On failure it logs an error
+ * and returns -1. */
+int hold_socket_listen(char ret[HOLD_HANDLE_SIZE]);
+
+/* Accepts a connection. Returns -1 unless it carries a release request from this user or root. */
 int hold_socket_accept(int listener);
+
+/* Sends the result and closes `fd`. */
 void hold_socket_reply(int fd, const struct hold_result *result);
+
+/* Removes the socket, and saves `result` for a later release unless it is NULL. */
+void hold_socket_remove(const char *handle, const struct hold_result *result);
+
+/* Sends a release request and waits for the result. Removes the files of a hold that has exited.
+ * *ret is filled for HOLD_REPLIED and HOLD_ENDED. */
+enum hold_state hold_socket_release(const char *handle, struct hold_result *ret);
 #endif

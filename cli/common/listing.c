@@ -1,136 +1,148 @@
 #include "cli/common/listing.h"
-#include "cli/common/open.h"
 #include <inttypes.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 void listing_free(struct listing *listing) {
-    for (size_t i = 0; i < listing->n; i++) {
-        const pawl_entry *e = &listing->items[i].entry;
-        const char *strings[] = {e->name, e->label, e->host, e->user, e->command};
-        for (size_t j = 0; j < sizeof strings / sizeof *strings; j++)
-            free((char *)strings[j]);
+    for (size_t i = 0; i < listing->count; i++) {
+        const pawl_entry *entry = &listing->entries[i];
+        free((char *)entry->name);
+        free((char *)entry->label);
+        free((char *)entry->host);
+        free((char *)entry->user);
+        free((char *)entry->command);
     }
-    free(listing->items);
+    free(listing->entries);
+    *listing = (struct listing){0};
 }
 
-static const char *copy(const char *text) {
+static const char *copy_nonempty(const char *text) {
     return text && *text ? strdup(text) : NULL;
 }
 
-static int collect(const pawl_entry *entry, void *data) {
+static int append_entry(const pawl_entry *entry, void *data) {
     struct listing *listing = data;
-    struct listing_item *more = realloc(listing->items, (listing->n + 1) * sizeof *more);
-    if (!more) {
-        listing->no_memory = true;
+    char *name = strdup(entry->name ? entry->name : "");
+    pawl_entry *entries =
+        name ? reallocarray(listing->entries, listing->count + 1, sizeof *entries) : NULL;
+    if (!entries) {
+        free(name);
+        listing->out_of_memory = true;
         return 1;
     }
-    listing->items = more;
-    pawl_entry *e = &more[listing->n++].entry;
-    *e = *entry;
-    e->name = strdup(entry->name ? entry->name : "");
-    e->label = copy(entry->label);
-    e->host = copy(entry->host);
-    e->user = copy(entry->user);
-    e->command = copy(entry->command);
-    if (e->name) return 0;
-    listing->no_memory = true;
-    listing->n--;
-    return 1;
+    listing->entries = entries;
+
+    pawl_entry *copy = &entries[listing->count++];
+    *copy = *entry;
+    copy->name = name;
+    copy->label = copy_nonempty(entry->label);
+    copy->host = copy_nonempty(entry->host);
+    copy->user = copy_nonempty(entry->user);
+    copy->command = copy_nonempty(entry->command);
+    return 0;
 }
 
-/* By name, holders first, then in the order of the queue. */
-static int by_name(const void *a, const void *b) {
-    const pawl_entry *x = &((const struct listing_item *)a)->entry,
-                     *y = &((const struct listing_item *)b)->entry;
-    int order = strcmp(x->name, y->name);
-    return order ? order : (x->position > y->position) - (x->position < y->position);
+static int compare_entries(const void *first, const void *second) {
+    const pawl_entry *left = first;
+    const pawl_entry *right = second;
+    int order = strcmp(left->name, right->name);
+    return order ? order : (left->position > right->position) - (left->position < right->position);
 }
 
 int listing_fetch(pawl_client *client, const char *name, int64_t wait_ms, struct listing *ret,
                   pawl_error *error) {
-    int code = pawl_inspect(client, name, wait_ms, collect, ret, error);
-    if (!code && ret->no_memory) {
+    int code = pawl_inspect(client, name, wait_ms, append_entry, ret, error);
+    if (!code && ret->out_of_memory) {
         snprintf(error->message, sizeof error->message, "out of memory");
         code = error->code = PAWL_EINTERNAL;
     }
-    if (ret->n > 1) qsort(ret->items, ret->n, sizeof *ret->items, by_name);
+
+    if (ret->count > 1) qsort(ret->entries, ret->count, sizeof *ret->entries, compare_entries);
     return code;
 }
 
-int listing_open_and_fetch(const struct common_options *common, const char *name, int64_t wait_ms,
+int listing_open_and_fetch(const struct common_options *common, const char *name,
                            struct listing *ret) {
-    pawl_error error = PAWL_ERROR_INIT;
     pawl_client *client;
     int code = open_client(common, name, &client);
     if (code) return code;
-    if (listing_fetch(client, name, wait_ms, ret, &error)) code = log_pawl_error(name, &error);
+
+    pawl_error error = PAWL_ERROR_INIT;
+    if (listing_fetch(client, name, common->timeout_ms, ret, &error))
+        code = log_pawl_error(name, &error);
     pawl_close(client);
     return code;
 }
 
-size_t listing_group_size(const struct listing *listing, size_t from) {
-    size_t to = from + 1;
-    while (to < listing->n &&
-           strcmp(listing->items[from].entry.name, listing->items[to].entry.name) == 0)
-        to++;
-    return to - from;
+struct listing listing_lock_at(const struct listing *listing, size_t first) {
+    size_t end = first + 1;
+    while (end < listing->count &&
+           strcmp(listing->entries[first].name, listing->entries[end].name) == 0)
+        end++;
+    return (struct listing){.entries = listing->entries + first, .count = end - first};
 }
 
-/* --- for programs --- */
-
-static void print_json_person(const pawl_entry *e) {
-    char when[40];
-    fputs("{\"command\":", stdout);
-    print_json_string(stdout, e->command);
-    if (e->pid)
-        printf(",\"pid\":%" PRId64, e->pid);
-    else
-        fputs(",\"pid\":null", stdout);
-    fputs(",\"user\":", stdout);
-    print_json_string(stdout, e->user);
-    fputs(",\"host\":", stdout);
-    print_json_string(stdout, e->host);
-    fputs(",\"label\":", stdout);
-    print_json_string(stdout, e->label);
-    if (e->token)
-        printf(",\"token\":\"%" PRId64 "\"", e->token);
-    else
-        fputs(",\"token\":null", stdout);
-    printf(",\"shared\":%s", e->shared ? "true" : "false");
-    if (e->since_ms) {
-        format_time(e->since_ms, when, sizeof when);
-        printf(",\"since\":\"%s\"", when);
-    } else {
-        fputs(",\"since\":null", stdout);
-    }
-    if (e->remaining_ms > 0)
-        printf(",\"left_ms\":%" PRId64 "}", e->remaining_ms);
-    else
-        fputs(",\"left_ms\":null}", stdout);
+size_t listing_count_holders(const struct listing *lock) {
+    size_t holders = 0;
+    for (size_t i = 0; i < lock->count; i++)
+        holders += lock->entries[i].held != 0;
+    return holders;
 }
 
-void listing_print_json(const char *time, const char *name, const char *url,
-                        const struct listing_item *list, size_t n) {
-    bool held = n > 0 && list[0].entry.held;
-    putchar('{');
-    if (time) printf("\"time\":\"%s\",", time);
-    fputs("\"name\":", stdout);
-    print_json_string(stdout, name);
-    fputs(",\"url\":", stdout);
-    print_json_string(stdout, url);
-    printf(",\"held\":%s", held ? "true" : "false");
-    for (int waiting = 0; waiting < 2; waiting++) {
-        const char *comma = "";
-        fputs(waiting ? ",\"waiting\":[" : ",\"holders\":[", stdout);
-        for (size_t i = 0; i < n; i++) {
-            if (list[i].entry.held == waiting) continue;
-            fputs(comma, stdout);
-            print_json_person(&list[i].entry);
-            comma = ",";
-        }
-        fputs("]", stdout);
+void listing_print_process(FILE *file, const pawl_entry *entry) {
+    const char *separator = "";
+    if (entry->pid) {
+        fprintf(file, "pid %" PRId64, entry->pid);
+        separator = ", ";
     }
-    puts("}");
+
+    if (entry->user || entry->host) {
+        fputs(separator, file);
+        if (entry->user) print_escaped(file, entry->user);
+        if (entry->user && entry->host) fputc('@', file);
+        if (entry->host) print_escaped(file, entry->host);
+        separator = ", ";
+    }
+
+    if (entry->label) {
+        fprintf(file, "%s\"", separator);
+        print_escaped(file, entry->label);
+        fputc('"', file);
+    }
+}
+
+static json_t *entry_to_json(const pawl_entry *entry) {
+    json_t *object = json_object();
+    json_object_set_new(object, "command", jsonl_string(entry->command));
+    json_object_set_new(object, "pid", entry->pid ? json_integer(entry->pid) : json_null());
+    json_object_set_new(object, "user", jsonl_string(entry->user));
+    json_object_set_new(object, "host", jsonl_string(entry->host));
+    json_object_set_new(object, "label", jsonl_string(entry->label));
+    json_object_set_new(object, "token", jsonl_token(entry->token));
+    json_object_set_new(object, "shared", json_boolean(entry->shared));
+    json_object_set_new(object, "since",
+                        entry->since_ms ? jsonl_time(entry->since_ms) : json_null());
+    json_object_set_new(object, "left_ms",
+                        entry->remaining_ms > 0 ? json_integer(entry->remaining_ms) : json_null());
+    return object;
+}
+
+void listing_print_json(const struct listing *lock, const char *name, const char *url,
+                        int64_t time_ms) {
+    json_t *holders = json_array();
+    json_t *waiters = json_array();
+    for (size_t i = 0; lock && i < lock->count; i++) {
+        const pawl_entry *entry = &lock->entries[i];
+        json_array_append_new(entry->held ? holders : waiters, entry_to_json(entry));
+    }
+
+    json_t *object = json_object();
+    if (time_ms) json_object_set_new(object, "time", jsonl_time(time_ms));
+    json_object_set_new(object, "name", jsonl_string(name));
+    json_object_set_new(object, "url", jsonl_string(url));
+    json_object_set_new(object, "held",
+                        lock ? json_boolean(listing_count_holders(lock)) : json_null());
+    json_object_set_new(object, "holders", holders);
+    json_object_set_new(object, "waiting", waiters);
+    print_json_line(object);
 }

@@ -1,30 +1,41 @@
-/* listing.h: who holds a lock and who waits, as who, ls and watch show it: copied out of the
- * library's callback, sorted by name, holders first, then in the order of the queue. What is
- * unknown is null or "-", never a guess; looking never blocks a lock. */
+/* A snapshot of holders and waiters for `pawl who`, `ls`, `watch` and `break`. */
 #ifndef PAWL_CLI_COMMON_LISTING_H
 #define PAWL_CLI_COMMON_LISTING_H
-#include "cli/common/options.h"
+#include "cli/common/open.h"
 
-struct listing_item {
-    pawl_entry entry; /* the strings are our copies */
-};
-struct listing { /* begin with {0} */
-    struct listing_item *items;
-    size_t n;
-    bool no_memory;
+enum { EXIT_LOCK_FREE = 1 };
+
+/* Entries are sorted by lock name. Within a lock, the holders come first, followed by the waiters
+ * in queue order. Unknown strings are NULL. */
+struct listing {
+    pawl_entry *entries;
+    size_t count;
+    bool out_of_memory;
 };
 
-/* name NULL: all locks. PAWL_OK, or the code, with *error filled. listing_free is due in both
- * cases. */
+/* Fills the zeroed *ret with one lock, or with all locks if `name` is NULL. Returns a PAWL_* code.
+ * Call listing_free even after a failure. */
 int listing_fetch(pawl_client *client, const char *name, int64_t wait_ms, struct listing *ret,
                   pawl_error *error);
-/* The same with a client of its own. 0, or the exit code and the reason was printed. */
-int listing_open_and_fetch(const struct common_options *common, const char *name, int64_t wait_ms,
+
+/* Like listing_fetch, but opens its own client, logs errors and returns an exit code. */
+int listing_open_and_fetch(const struct common_options *common, const char *name,
                            struct listing *ret);
+
+/* Frees the entries and leaves the listing empty. */
 void listing_free(struct listing *listing);
-/* How many entries from `from` on have its name. */
-size_t listing_group_size(const struct listing *listing, size_t from);
-/* One lock as one JSON object and a newline; time NULL: none. The same for every service. */
-void listing_print_json(const char *time, const char *name, const char *url,
-                        const struct listing_item *list, size_t n);
+
+/* Returns the entries of the lock that starts at index `first`. The result points into `listing`.
+ */
+struct listing listing_lock_at(const struct listing *listing, size_t first);
+
+size_t listing_count_holders(const struct listing *lock);
+
+/* Prints the known parts of `pid 4711, ana@web1, "label"`. */
+void listing_print_process(FILE *file, const pawl_entry *entry);
+
+/* Prints one lock as a line of JSON. `lock` is NULL if its state is unknown. The time is omitted if
+ * `time_ms` is 0. */
+void listing_print_json(const struct listing *lock, const char *name, const char *url,
+                        int64_t time_ms);
 #endif

@@ -1,4 +1,3 @@
-/* lock_name.c: see lock_name.h. */
 #include "cli/common/lock_name.h"
 #include <stdio.h>
 #include <stdlib.h>
@@ -37,7 +36,7 @@ static bool is_flocked(const struct stat *file) {
     return found;
 }
 
-/* Whether `name` starts with a directory that exists, other than the root directory. */
+/* Returns whether `name` starts with a directory that exists, other than the root directory. */
 static bool has_existing_directory(const char *name) {
     char parent[PATH_MAX];
     struct stat status;
@@ -45,7 +44,7 @@ static bool has_existing_directory(const char *name) {
            strcmp(parent, "/") != 0;
 }
 
-/* That a file exists is not enough: `pawl run backup ./backup` must keep working. */
+/* An existing file alone is not suspicious, because `pawl run backup ./backup` must work. */
 static bool looks_like_lock_file(const char *name) {
     struct stat file;
     if (stat(name, &file) != 0) return has_lock_suffix(name) && has_existing_directory(name);
@@ -73,14 +72,14 @@ int lock_name_check(const struct common_options *common, const char *name) {
     if (strcmp(common->url, "file:") == 0) return check_default_url(name);
     if (!fs_is_path(name)) return 0;
 
-    /* A server that is named on the same command line leaves no doubt. */
+    /* The name is not ambiguous if the command line also names a server. */
     bool server = strncmp(common->url, "file:", 5) != 0;
     if (server && common->url_is_explicit) return 0;
     if (!has_existing_directory(name) && access(name, F_OK) != 0) return 0;
 
     return log_error(EXIT_FAILED, name,
-                     "the URL from %s would make this path a plain name, which does not lock the "
-                     "file: write -u file: %s to lock the file, or %s",
+                     "with the URL from %s, this path is only a name and does not lock the file; "
+                     "write -u file: %s to lock the file, or %s",
                      common->url_source, name,
                      server ? "name the server with -u" : "use a name that is not a path");
 }

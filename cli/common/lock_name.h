@@ -1,14 +1,14 @@
-/* lock_name.h: what the NAME operand means, and which spellings are refused as ambiguous. */
+/* Interprets the NAME operand and rejects ambiguous spellings. */
 #ifndef PAWL_CLI_COMMON_LOCK_NAME_H
 #define PAWL_CLI_COMMON_LOCK_NAME_H
 #include "cli/common/options.h"
 #include "os/fs.h"
 
-/* Whether NAME is a file to lock, as in flock(1). */
+/* Returns whether NAME is a file to lock, as in flock(1). */
 bool lock_name_is_file(const struct common_options *common, const char *name);
 
-/* The name that guards see, which is the same for all spellings of a path. Returns `name` or
- * `buffer`. */
+/* Returns the lock name for guards, which is the same for all spellings of a path. The result is
+ * either `name` or `buffer`. */
 const char *lock_name_canonical(const struct common_options *common, const char *name,
                                 char buffer[PATH_MAX]);
 

@@ -68,7 +68,7 @@ struct subcommand {
     int url_operand;      /* position of an operand that can replace -u, or 0 */
 };
 
-enum { PARSE_CONTINUE = -1 };
+enum { PARSE_CONTINUE = -1, DEFAULT_TIMEOUT_MS = 5000 };
 
 /* Parses the arguments, moves the operands to argv[1..n] and terminates them with NULL. Stores n in
  * *ret_operands unless that is NULL. Returns PARSE_CONTINUE on success. Any other result is the

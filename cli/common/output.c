@@ -107,12 +107,6 @@ void print_json_line(json_t *value) {
     output_lost = true;
 }
 
-void print_json_string(FILE *file, const char *text) {
-    char *encoded = jsonl_encode(jsonl_string(text));
-    if (encoded) fputs(encoded, file);
-    free(encoded);
-}
-
 static void print_message(const char *level, const char *name, const char *format,
                           va_list arguments) {
     char text[MESSAGE_SIZE];

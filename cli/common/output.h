@@ -50,7 +50,6 @@ void log_verbose(const char *name, const char *format, ...) __attribute__((forma
 
 /* Consumes `value` and prints it as one line on stdout. After a failure, flush_stdout fails too. */
 void print_json_line(json_t *value);
-void print_json_string(FILE *file, const char *text);
 
 /* Prints untrusted text. Bytes that are unsafe on a terminal are written as \xNN. */
 void print_escaped(FILE *file, const char *text);

@@ -1,8 +1,8 @@
-/* secrets.h: removes secrets from the arguments and from PAWL_URL before anything else runs.
+/* Removes secrets from the arguments and from PAWL_URL before anything else runs.
  *
  * The rest of the program sees only redacted text. It therefore cannot leak a password into a
  * message, a file, a server or a child's environment, wherever the user put the URL. Code that
- * opens a connection or starts a command asks for the original. */
+ * opens a connection or starts a command calls secrets_reveal. */
 #ifndef PAWL_CLI_COMMON_SECRETS_H
 #define PAWL_CLI_COMMON_SECRETS_H
 #include <stdbool.h>

@@ -28,7 +28,7 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     start -t 3s stuck sh -c 'echo $PAWL_TOKEN >token; touch up; exec sleep 60'
     read -r old <token
     run -0 pawl break --label 'since noon' stuck
-    [[ $output =~ ^"stuck: taken from sh (pid $pid, $(id -un)@$(hostname)), token $old; free in "([0-9]+)" "(s|ms)", when that has stopped"$ ]]
+    [[ $output =~ ^"stuck: revoked from sh (pid $pid, $(id -un)@$(hostname)), token $old; free in "([0-9]+)" "(s|ms)", when the old lease expires"$ ]]
     run -0 pawl who --json stuck
     jq -e --arg old "$old" '.holders[0] | .label == "since noon" and .command == "pawl" and (.token | tonumber) > ($old | tonumber)' <<<"$output"
     next=$(pawl run -w 10s stuck sh -c 'echo $PAWL_TOKEN $(jobs -p)')
@@ -62,7 +62,7 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     [ "$output" = "n is free" ]
     redis-cli -p "$PAWL_TEST_REDIS_PORT" SET pawl:n something
     run -0 pawl break n
-    [ "$output" = "n: taken from another program; free now" ]
+    [ "$output" = "n: revoked from another program; free now" ]
     run -1 pawl who n
     mkdir locks
     start -u file:locks n sh -c 'touch up; exec sleep 60'
@@ -82,7 +82,7 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
         start -u "$url" stuck sh -c 'echo $PAWL_TOKEN >token; touch up; exec sleep 600'
         read -r old <token
         run -0 pawl break -u "$url" stuck
-        assert_output_contains "stuck: taken from sh (pid $pid, "
+        assert_output_contains "stuck: revoked from sh (pid $pid, "
         next=$(pawl run -u "$url" -w 60s stuck sh -c 'echo $PAWL_TOKEN')
         [ "$next" -gt "$old" ]
         code=0

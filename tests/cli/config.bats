@@ -97,9 +97,9 @@ END
     for pair in "zebra = 1|unknown key 'zebra'" "pasword = x|unknown key 'pasword'; did you mean 'password'?" \
         'ttl = soon|ttl: must be a duration' 'ttl = 1ms|ttl: must be a duration from 100ms to 24h' \
         'log = loud|log: must be text or json' 'for = fun|for: must be efficiency or correctness' \
-        'novalue|neither key = value nor [profile]' '[|a profile is [name]' '[]|a profile is [name]' \
-        'url =|url has no value' 'url = @other|url: a profile cannot name another' \
-        'password = x|password: there is no url beside it' 'cacert = x|cacert: there is no url beside it'; do
+        'novalue|expected key = value or [profile]' '[|expected [profile]' '[]|expected [profile]' \
+        'url =|url has no value' 'url = @other|url: cannot refer to another profile' \
+        'password = x|password: requires a url in the same section' 'cacert = x|cacert: requires a url in the same section'; do
         printf '\n%s\n' "${pair%%|*}" | configure
         run --separate-stderr -125 pawl who n
         assert_stderr_contains "pawl: $config line 2: ${pair#*|}"
@@ -141,10 +141,10 @@ END
     [[ $stderr != *h/u* && $stderr != *h%2Fu* ]]
     printf 'url = redis://app:x@127.0.0.1:1/0\npassword = hush\n' | configure
     run --separate-stderr -125 pawl who n
-    assert_stderr_contains "line 2: password: the url has a password already"
+    assert_stderr_contains "line 2: password: the url already contains a password"
     printf 'url = file:x\npassword = hush\n' | configure
     run --separate-stderr -125 pawl who n
-    assert_stderr_contains "line 2: password: the url names no server"
+    assert_stderr_contains "line 2: password: the url has no host"
 }
 
 # A hold in the background that waits for its configuration, a fifo; it has hidden its secrets by then.

@@ -52,8 +52,8 @@ masked() {
     for url in "$PAWL_URL" ${PAWL_TEST_POSTGRESQL:+"$PAWL_TEST_POSTGRESQL"}; do
         run --separate-stderr -119 pawl demo -u "$url"
         [ -z "$output" ]
-        assert_stderr_contains "cannot show it"
-        assert_stderr_contains "no -u"
+        assert_stderr_contains "does not lose its lock"
+        assert_stderr_contains "omit -u"
     done
 }
 

@@ -145,7 +145,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     kill -STOP "${handle%-*}"
     run --separate-stderr -125 pawl release "$handle"
     kill -CONT "${handle%-*}"
-    assert_stderr_contains "the hold $handle does not answer"
+    assert_stderr_contains "the hold $handle does not respond"
 }
 
 @test "nor do more askers than its queue has room for hang, or take it for dead" {
@@ -159,7 +159,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     for i in 1 2 3 4 5 6 7 8; do
         wait "${askers[i]}" && code=0 || code=$?
         [ "$code" = 125 ]
-        grep "the hold $handle does not answer" "$BATS_TEST_TMPDIR/said$i"
+        grep "the hold $handle does not respond" "$BATS_TEST_TMPDIR/said$i"
     done
     [ -S "$(handles)/$handle.sock" ]
     kill -CONT "${handle%-*}"
@@ -214,5 +214,5 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     stranger=(setpriv --reuid=64999 --clear-groups env -u PAWL_CONFIG HOME=/)
     "${stranger[@]}" test -x "$bin" || skip "needs root, and a build that others may run"
     run --separate-stderr -125 "${stranger[@]}" "$bin" hold -d n
-    assert_stderr_contains "the home of user 64999, who has none in passwd"
+    assert_stderr_contains "passwd lists no home directory for user 64999"
 }

@@ -69,7 +69,7 @@ EOF
     while IFS=$'\t' read -r verb option path; do
         # shellcheck disable=SC2086
         run --separate-stderr pawl $verb "$option"
-        [[ $stderr != *"unknown option"* && $stderr != *"unknown verb"* ]] || { echo "$path: pawl $verb $option: $stderr" && return 1; }
+        [[ $stderr != *"unknown option"* && $stderr != *"unknown subcommand"* ]] || { echo "$path: pawl $verb $option: $stderr" && return 1; }
         n=$((n + 1))
     done < <(python3 "$BATS_TEST_TMPDIR/words.py" "$top" | sort -u -t $'\t' -k 1,2)
     [ "$n" -gt 40 ]

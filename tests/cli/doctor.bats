@@ -82,11 +82,11 @@ EOF
     command -v script >/dev/null || skip "no script(1)"
     for view in doctor "doctor --guarantees"; do
         run script -qec "stty cols 76; '$PAWL' $view file:locks" /dev/null
-        folded=$(tr -d '\r' <<<"$output" | grep -v '^file:\|^rights')
+        folded=$(tr -d '\r' <<<"$output" | grep -v '^file:\|^acl')
         [ "$(awk '{ if (length > most) most = length } END { print most }' <<<"$folded")" -le 76 ]
         run pawl $view file:locks
-        [ "$(tr -s ' \n' ' ' <<<"$folded")" = "$(grep -v '^file:\|^rights' <<<"$output" | tr -s ' \n' ' ')" ]
-        [ "$(grep -v '^file:\|^rights' <<<"$output" | wc -l)" -lt "$(wc -l <<<"$folded")" ]
+        [ "$(tr -s ' \n' ' ' <<<"$folded")" = "$(grep -v '^file:\|^acl' <<<"$output" | tr -s ' \n' ' ')" ]
+        [ "$(grep -v '^file:\|^acl' <<<"$output" | wc -l)" -lt "$(wc -l <<<"$folded")" ]
     done
 }
 
@@ -117,7 +117,7 @@ EOF
     [[ $(doctor_problems file:locks --for correctness) != *C05* ]]
     run -2 pawl doctor --for correctness
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: with a guard only"* ]]
-    assert_output_contains "no guard is named"
+    assert_output_contains "no guard is specified"
     [[ $output != *postgresql:* ]]
     mkdir data
     printf a | pawl guard put --lock n --token 2000000000000 dir:data a
@@ -156,8 +156,8 @@ EOF
     [[ ${lines[0]} == redis://* ]]
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: with a guard only"* ]]
     [[ ${lines[2]} == "ok      C01 a lock  C02 clock"*"R12 rights"* ]]
-    [[ ${lines[3]} == "cost    a lock: 1 key"*"1 more each 5s"* ]]
-    [[ ${lines[4]} == "rights  ACL SETUSER app on >PASSWORD ~pawl:* &pawl:* +info"* ]]
+    [[ ${lines[3]} == "cost    per lock: 1 key"*"1 renewal every 5s"* ]]
+    [[ ${lines[4]} == "acl     ACL SETUSER app on >PASSWORD ~pawl:* &pawl:* +info"* ]]
     [ "${#lines[@]}" = 5 ]
     redis SET pawl:%n 7 # what is connected counts on, and the next restart ends that
     assert_doctor_finds "redis: the counter of the tokens was overwritten" "C03 unsafe"
@@ -168,7 +168,7 @@ EOF
     redis CONFIG SET maxmemory 500mb
     assert_doctor_finds "redis: maxmemory-policy allkeys-lru" "R03 unsafe"
     run -2 pawl doctor --guarantees
-    [[ ${lines[1]} == "one holder, nothing failing "*" NO   Redis may remove locks when its memory is full (R03)" ]]
+    [[ ${lines[1]} == "one holder, nothing failing "*" NO   Redis may evict locks when its memory is full (R03)" ]]
     redis CONFIG SET maxmemory-policy volatile-ttl
     assert_doctor_finds "redis: maxmemory-policy volatile-ttl" "R03 unsafe"
     run -2 pawl doctor

@@ -50,7 +50,7 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     # A slow machine can add a latency warning, so compare the exit code with this run's findings.
     if grep -q '^warn' <<<"$output"; then [ "$status" = 1 ]; else [ "$status" = 0 ]; fi
     assert_output_contains "E14 renewal"
-    assert_output_contains "cost    a lock: 1 key"
+    assert_output_contains "cost    per lock: 1 key"
     assert_output_contains "        etcdctl role grant-permission locks readwrite --prefix=true /pawl/"
     run pawl doctor --guarantees --json "$url"
     survives_failover=yes
@@ -86,7 +86,7 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     start_cluster 1
     handle=$(pawl hold -d -u "$url" broken)
     run -0 pawl break -u "$url" broken
-    assert_output_contains "free now; its holder is told at once, or at its first renewal if"
+    assert_output_contains "free now; the old holder is notified immediately, or at its first renewal if"
     pawl release "$handle" || true
     assert_doctor_finds "etcd: one member" "E02 warning" -w 60s "$url"
     assert_doctor_finds "etcd: ttl 2 s" "+E06 warning" -w 60s -t 2s "$url"

@@ -50,12 +50,12 @@ reload() { # SETTING VALUE
     reload full_page_writes off
     assert_doctor_finds "postgresql: full_page_writes off" "P05 unsafe"
     run -2 pawl doctor --guarantees
-    assert_output_contains "NO   a crash may lose what was committed, the numbers too (P05)"
+    assert_output_contains "NO   a crash may lose committed data, including tokens (P05)"
     reload full_page_writes on
     sql "ALTER SEQUENCE pawl.token CACHE 100" # as some services do to every sequence
     assert_doctor_finds "postgresql: sessions keep token numbers for later" "P11 unsafe"
     run -2 pawl doctor --guarantees
-    assert_output_contains "NO   each session keeps numbers for later (P11)"
+    assert_output_contains "NO   each session caches a range of tokens (P11)"
     sql "$(pawl doctor --json | jq -r 'select(.id == "P11").fix')"
     sql "ALTER ROLE app SET idle_in_transaction_session_timeout = '10s'"
     assert_doctor_finds "postgresql: the role ends transactions that rest" "P06 warning"

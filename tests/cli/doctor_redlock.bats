@@ -23,7 +23,7 @@ teardown() {
 at() { redis-cli -p "${port[$1]}" "${@:2}"; } # INSTANCE WORD...
 each() { for i in "${!port[@]}"; do at "$i" "$@"; done; }
 
-guarded="with a guard only: a holder that is paused or cut off may not know that it lost the lock"
+guarded="with a guard only (a paused or partitioned holder may not notice a lost lock)"
 # verdict WHAT EXIT EFFICIENCY CORRECTNESS LEVELS [OPTION...]; all are on one host, which is L08.
 usual="L08 warning"
 verdict() {

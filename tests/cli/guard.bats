@@ -58,7 +58,7 @@ put() {
         PAWL_TOKEN=9 run --separate-stderr -119 bash -c '"$0" guard put "$1" fresh --lock other </dev/null' "$bin" "$url"
         assert_stderr_contains "no token" # PAWL_TOKEN is of acct
         run --separate-stderr -125 env -u PAWL_NAME bash -c '"$0" guard put "$1" balance --token 9 </dev/null' "$bin" "$url"
-        assert_stderr_contains "which lock?"
+        assert_stderr_contains "no lock specified"
         [ "$(pawl guard get "$url" balance)" = a ]
     done
 }

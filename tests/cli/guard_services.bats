@@ -12,10 +12,10 @@ setup() {
     [ ${#kinds[@]} -gt 0 ] || skip "no server"
 }
 
-@test "the promises are kept" {
+@test "the checks passed" {
     for url in "${kinds[@]}"; do
         run -0 pawl guard test --rounds 2 "$url"
-        [[ $output == *"promises are kept" ]]
+        [[ $output == *"checks passed" ]]
     done
 }
 
@@ -226,7 +226,7 @@ SQL
 @test "a service that is away is no broken promise: 120" {
     for url in redis://127.0.0.1:1 etcd://127.0.0.1:1 postgresql://127.0.0.1:1/x; do
         run --separate-stderr -120 pawl guard test "$url"
-        [[ $stderr == *"refused"*"Not tested"* && $output != *"broken"* ]]
+        [[ $stderr == *"refused"*"Not tested"* && $output != *FAIL* && $output != *"checks failed"* ]]
     done
 }
 

@@ -15,26 +15,26 @@ caught() {
     run --separate-stderr -1 pawl guard test --rounds "$rounds" --exec "$wrong" "$mode" "$BATS_TEST_TMPDIR/set"
     echo "$output"
     [ "$(grep '^FAIL' <<<"$output")" = "$(printf 'FAIL  %s\n' "$@")" ]
-    assert_output_contains "$# of 14 promises are broken"
+    assert_output_contains "$# of 14 checks failed"
 }
 
 @test "dir and sqlite keep all promises" {
     for url in "dir:$BATS_TEST_TMPDIR/set" "sqlite:$BATS_TEST_TMPDIR/set.db"; do
         pawl guard audit "$url" x 2>&1 | grep -q "no module" && skip "this build has no SQLite"
         run --separate-stderr -0 pawl guard test --rounds 10 "$url"
-        assert_output_contains "all 16 promises are kept"
+        assert_output_contains "all 16 checks passed"
         [ -z "$stderr" ]
     done
     [ -z "$(ls -A "$BATS_TEST_TMPDIR/set")" ] # the records of a test in a directory go with it
     run -0 pawl guard test --rounds 1 "dir:$BATS_TEST_TMPDIR/a%20new%25set"
     [ ! -e "$BATS_TEST_TMPDIR/a new%set" ]
     run --separate-stderr -120 pawl guard test "dir:$BATS_TEST_TMPDIR/no/where"
-    assert_stderr_contains "cannot make a folder in dir:"
+    assert_stderr_contains "cannot create a directory in dir:"
 }
 
 @test "a right guard behind a program keeps all promises" {
     run --separate-stderr -0 pawl guard test --rounds 30 --exec "$wrong" right "$BATS_TEST_TMPDIR/set"
-    assert_output_contains "all 14 promises are kept"
+    assert_output_contains "all 14 checks passed"
 }
 
 @test "pawl itself, behind a program of a few lines" {
@@ -53,11 +53,11 @@ exit \$code
 EOF
     chmod +x "$BATS_TEST_TMPDIR/adapter"
     run --separate-stderr -0 pawl guard test --rounds 3 --exec "$BATS_TEST_TMPDIR/adapter"
-    assert_output_contains "all 14 promises are kept"
+    assert_output_contains "all 14 checks passed"
 }
 
 @test "caught: read, compare, write" {
-    caught read-then-write 1000 "writers at the same time: the highest token stays" \
+    caught read-then-write 1000 "the highest token wins among concurrent writers" \
         "a concurrent put of the old holder cannot undo a seal"
     assert_output_contains "writers: "
 }
@@ -70,7 +70,7 @@ EOF
     run --separate-stderr -1 pawl guard test --rounds 1 --exec "$wrong" once "$BATS_TEST_TMPDIR/set"
     echo "$output"
     assert_output_contains "FAIL  the same holder may write again"
-    assert_output_contains "must be answered 'accepted', but was 'stale'"
+    assert_output_contains "expected 'accepted', got 'stale'"
 }
 
 @test "caught: the token as a float" {
@@ -85,7 +85,7 @@ EOF
 
 @test "a program that does not speak the protocol is not taken for a guard" {
     run --separate-stderr -1 pawl guard test --rounds 1 --exec /bin/true
-    assert_output_contains "14 of 14 promises are broken"
+    assert_output_contains "14 of 14 checks failed"
     run --separate-stderr -1 pawl guard test --rounds 1 --exec /nonesuch
     assert_output_contains "exit code 127"
     run --separate-stderr -125 pawl guard test redis:x

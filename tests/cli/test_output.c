@@ -121,11 +121,9 @@ static void times(void **state) {
 }
 
 static void assert_json(const char *text, const char *expected) {
-    char buffer[256];
-    FILE *out = fmemopen(buffer, sizeof buffer, "w");
-    print_json_string(out, text);
-    fclose(out);
-    assert_string_equal(buffer, expected);
+    char *encoded = jsonl_encode(jsonl_string(text));
+    assert_string_equal(encoded, expected);
+    free(encoded);
 }
 
 static void json_strings(void **state) {

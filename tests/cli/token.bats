@@ -45,7 +45,7 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
     run --separate-stderr -125 pawl token sho
     assert_stderr_contains "'sho' is neither show nor advance"
     run --separate-stderr -125 pawl token show --to 5
-    assert_stderr_contains "--to is for advance"
+    assert_stderr_contains "--to applies only to advance"
     for bad in 0 -5 x 9007199254740992 99999999999999999999 1.5; do
         run --separate-stderr -125 pawl token advance "--to=$bad"
         assert_stderr_contains "--to '$bad': must be a number from 1 to 9007199254740991"
@@ -53,16 +53,16 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
     run --separate-stderr -120 pawl token show "file:$BATS_TEST_TMPDIR/nowhere"
 }
 
-@test "init: what needs no preparing says so, and nothing is done" {
+@test "init: what needs no initialization says so, and nothing is done" {
     run --separate-stderr -0 pawl init file:
     [ -z "$output" ]
-    assert_stderr_contains "needs no preparing"
+    assert_stderr_contains "needs no initialization"
     run --separate-stderr -120 pawl init "file:$BATS_TEST_TMPDIR/nowhere" # as any use of it would say
     assert_stderr_contains "does not exist"
     run --separate-stderr -0 pawl init -q file:
     [ -z "$output$stderr" ]
     run --separate-stderr -0 pawl init --log json file:
-    jq -e '.level == "info" and (.text | endswith("needs no preparing"))' <<<"$stderr"
+    jq -e '.level == "info" and (.text | endswith("needs no initialization"))' <<<"$stderr"
 }
 
 @test "init: what there is no text of is not done instead of printed, and a floor is for redlock" {

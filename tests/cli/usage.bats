@@ -32,23 +32,23 @@ setup() { pawl_setup; }
     [[ $output != *$'\e'* ]]
 }
 
-@test "no verb, an unknown verb, and the nearest one" {
+@test "no verb, an unknown subcommand, and the nearest one" {
     run --separate-stderr -125 pawl
-    assert_stderr_contains "a verb is missing"
+    assert_stderr_contains "a subcommand is missing"
     run --separate-stderr -125 pawl frobnicate
-    assert_stderr_contains "unknown verb 'frobnicate' (try: pawl --help)"
+    assert_stderr_contains "unknown subcommand 'frobnicate' (try: pawl --help)"
     [ -z "$output" ]
     run --separate-stderr -125 pawl verison
     assert_stderr_contains "did you mean 'version'?"
     run --separate-stderr -125 pawl vers
     assert_stderr_contains "did you mean 'version'?"
     run --separate-stderr -125 pawl help frobnicate
-    assert_stderr_contains "unknown verb 'frobnicate'"
+    assert_stderr_contains "unknown subcommand 'frobnicate'"
 }
 
 @test "an option in front of the verb" {
     run --separate-stderr -125 pawl -u file: version
-    assert_stderr_contains "unknown option '-u'; options stand behind the verb"
+    assert_stderr_contains "unknown option '-u'; put options after the subcommand"
 }
 
 @test "an unknown option is named, with the nearest one" {
