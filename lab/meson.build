@@ -59,7 +59,9 @@ lab_sources = files(
   'bench/driver_redlock.c',
   'bench/histogram.c',
   'bench/many_locks.c',
+  'bench/redis_baseline.c',
   'bench/uncontended.c',
+  'harness/command.c',
   'harness/measure.c',
   'harness/sandbox.c',
   'harness/up.c',
@@ -118,6 +120,7 @@ pawl_lab = executable(
 peer_worker = executable(
   'peer_worker',
   'bench/peer_worker.c',
+  'harness/command.c',
   'harness/measure.c',
-  dependencies: [libpawl_dep, base_dep, threads],
+  dependencies: [libpawl_dep, base_dep, jansson, threads],
 )

@@ -1,6 +1,7 @@
-/* bench.h: what a measurement is asked for and what it yields. Each scenario measures pawl and the
- * floor in turns within one run, several times; what counts is the ratio within a try, and of those
- * the median. */
+/* Benchmark parameters and results.
+ *
+ * A scenario runs several trials. Each trial measures both pawl and a baseline that uses the
+ * service directly. The reported ratio is the median of the per-trial ratios. */
 #ifndef PAWL_LAB_BENCH_BENCH_H
 #define PAWL_LAB_BENCH_BENCH_H
 #include "lab/bench/driver.h"
@@ -8,48 +9,65 @@
 #include "lab/harness/measure.h"
 #include <stdint.h>
 
-enum { TRIES_MOST = 15 };
+enum { MAX_TRIALS = 15 };
 
-struct plan {
+struct bench_plan {
     const char *key;
-    bool raw;        /* measure the floor too */
-    uint64_t random; /* advances; decides who goes first */
-    int clients, tries;
-    double seconds; /* of each side in each try */
+    bool raw;        /* also measure the baseline */
+    uint64_t random; /* generator state, which decides the order of pawl and baseline */
+    int clients;
+    int trials;
+    double seconds; /* duration of a trial, for pawl and for the baseline */
     int64_t hold_ns;
-    bool rest; /* relay: each client rests clients x hold after its turn */
+    bool pauses; /* relay: pause for about clients * hold_ns after each release */
     long locks;
-    uint64_t rounds; /* of cycle: so many of each side in each try; 0: for so long as seconds say */
+    uint64_t rounds; /* cycles per trial, or 0 to run for `seconds` */
 };
 
-struct side { /* pawl or the floor, in one try */
+/* The measurements of pawl or of the baseline in one trial. */
+struct trial {
     uint64_t n;
-    double ops_s, p50_us, p99_us; /* of turns: from one hold to the next one, of another client */
-    double cpu_us;                /* cycle: processor time of this process for one round */
-    double handoffs_s, wait_p99_us, requests;
-    uint64_t grants_max, grants_min;
-    uint32_t histogram[HISTOGRAM_BARS]; /* of what p50_us is of */
+    double ops_s;
+    double p50_us; /* cycle time, or handoff gap in the contended scenarios */
+    double p99_us;
+    double cpu_us; /* client CPU time per uncontended cycle */
+    double handoffs_s;
+    double wait_p99_us;
+    double requests;
+    uint64_t grants_max;
+    uint64_t grants_min;
+    uint32_t histogram[HISTOGRAM_BARS]; /* distribution of the latency samples */
 };
 
-struct row {
-    int tries;
+struct bench_row {
+    int trials;
     bool raw;
-    struct side pawl[TRIES_MOST], floor[TRIES_MOST];
-    double ratio[TRIES_MOST]; /* 1: as fast as the floor; more is better */
-    uint64_t faults;          /* found by the history checker */
-    long locks, bytes_per_lock;
+    struct trial pawl[MAX_TRIALS];
+    struct trial baseline[MAX_TRIALS];
+    double ratio[MAX_TRIALS]; /* speed relative to the baseline; higher is better */
+    uint64_t faults;          /* violations found by the history checker */
+    long locks;
+    long bytes_per_lock;
     int sockets;
-    double step_ms; /* longest time that the event loop was kept busy by one call */
-    int code;       /* not 0: it failed, and why */
+    double step_ms; /* longest time that one call blocked the event loop */
+    int code;       /* PAWL_OK, or the error that ended the measurement */
     char text[600];
 };
 
-/* Each in a process of its own, which is fresh and has no threads. ret->code tells whether it
- * worked. */
-typedef void scenario_fn(struct plan *plan, const char *url, struct row *ret);
-scenario_fn scenario_cycle, scenario_turns, scenario_many;
+/* A scenario must run in a new process without threads. It reports failure in ret->code. */
+typedef void scenario_fn(struct bench_plan *plan, const char *url, struct bench_row *ret);
+scenario_fn bench_uncontended, bench_contended, bench_many_locks;
 
-int row_fail(struct row *row, const pawl_error *error); /* returns error->code */
-uint64_t plan_random(struct plan *plan);
-double row_ratio(const struct row *row); /* median; 0: none */
+/* Records an error in the row and returns its code. */
+int row_fail(struct bench_row *row, const pawl_error *error);
+
+uint64_t plan_random(struct bench_plan *plan);
+
+/* Returns the median ratio of the trials, or 0 if there is no baseline. */
+double row_ratio(const struct bench_row *row);
+
+/* The median over the trials of one field. `side` is `pawl` or `baseline`. */
+#define ROW_MEDIAN(row, side, field)                                                               \
+    trials_median((row)->side, (row)->trials, offsetof(struct trial, field))
+double trials_median(const struct trial *trials, int count, size_t field_offset);
 #endif

@@ -1,9 +1,7 @@
-/* bench_report.c: the rows of a bench as one page: for each scenario a table, and for each service
- * a histogram, all of one scenario on the same axis. No script, nothing fetched; follows the
- * reader's light or dark, fits a phone, prints.
- */
+/* The HTML benchmark report has a table per scenario and a histogram per service. It uses no
+ * scripts or external resources, and supports dark mode, narrow screens and printing. */
 #include "lab/bench/bench_report.h"
-#include "lab/lab.h"
+#include "lab/harness/command.h"
 #include "lab/scenarios/timeline.h"
 #include "os/clock.h"
 #include <errno.h>
@@ -15,238 +13,254 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { HEIGHT = 120, BASE = 96 }; /* of a histogram; below BASE stand the numbers */
+/* The height of a histogram and the y position of its axis, in pixels. */
+enum { HEIGHT = 120, AXIS_Y = 96 };
 
-#define LIGHT "--page:#fff;--ink:#1b1f24;--mute:#626b76;--line:#e3e6ea;--ours:#2f6fd8;--raw:#c2650a"
+#define LIGHT "--page:#fff;--ink:#1b1f24;--mute:#626b76;--line:#e3e6ea;--pawl:#2f6fd8;--raw:#c2650a"
 #define DARK                                                                                       \
-    "--page:#14171b;--ink:#e8eaed;--mute:#98a1ac;--line:#2b3138;--ours:#6aa3ff;--raw:#f0964a"
+    "--page:#14171b;--ink:#e8eaed;--mute:#98a1ac;--line:#2b3138;--pawl:#6aa3ff;--raw:#f0964a"
 
 static const char head[] =
-    "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" "
-    "content=\"width=device-width,initial-scale=1\"><title>pawl-lab bench</title><style>"
-    ":root{color-scheme:light dark;" LIGHT "}@media(prefers-color-scheme:dark){:root{" DARK "}}"
-    "*{box-sizing:border-box}body{margin:0 auto;max-width:60rem;padding:1.5rem 1rem "
-    "3rem;background:var(--page);"
-    "color:var(--ink);font:16px/1.5 system-ui,sans-serif;-webkit-text-size-adjust:100%}"
-    "h1{font-size:1.6rem;margin:.4rem 0}h2{font-size:1.2rem;margin:2.6rem 0 "
-    ".4rem}p{max-width:44rem;margin:.4rem 0}"
-    ".mute{color:var(--mute);font-size:.9rem}code{font-size:.85rem;overflow-wrap:anywhere}"
-    ".scroll{overflow-x:auto}table{border-collapse:collapse;width:100%;font-size:.9rem;"
-    "font-variant-numeric:tabular-nums;margin:.6rem 0 1rem}th,td{padding:.3rem "
-    ".6rem;text-align:right;white-space:nowrap;"
-    "border-bottom:1px solid "
-    "var(--line)}th{color:var(--mute);font-weight:600}tr>:first-child{text-align:left;"
-    "padding-left:0}figure{margin:0 0 "
-    "1rem;break-inside:avoid}figcaption{font-size:.9rem}figcaption b{font-weight:600}"
-    "svg{display:block;width:100%;overflow:visible;font:11px/1 system-ui,sans-serif}svg "
-    "text{fill:var(--mute)}"
-    ".ours{fill:var(--ours)}.raw{fill:none;stroke:var(--raw);stroke-width:1.5;vector-effect:non-"
-    "scaling-stroke}"
-    ".axis{stroke:var(--line)}.key{display:inline-block;width:1em;height:.8em;border:2px solid}"
-    ".key.o{background:var(--ours);border-color:var(--ours)}.key.r{border-color:var(--raw)}"
-    "@media(max-width:36rem){table{font-size:.75rem}th,td{padding:.3rem "
-    ".25rem}th{white-space:normal;"
-    "vertical-align:bottom}}"
-    "@media print{:root{" LIGHT "}body{max-width:none;font-size:10pt;padding:0}"
-    "*{print-color-adjust:exact;-webkit-print-color-adjust:exact}h2{break-after:avoid}}"
-    "</style></head><body>\n<h1>pawl-lab bench</h1>\n";
+    "<!DOCTYPE html>\n"
+    "<html lang=\"en\"><head><meta charset=\"utf-8\">"
+    "<meta name=\"viewport\" content=\"width=device-width,initial-scale=1\">"
+    "<title>pawl-lab bench</title><style>:root{color-scheme:light dark;" LIGHT
+    "}@media(prefers-color-scheme:dark){:root{" DARK "}}"
+    "*{box-sizing:border-box}"
+    "body{margin:0 auto;max-width:60rem;padding:1.5rem 1rem 3rem;"
+    "background:var(--page);color:var(--ink);font:16px/1.5 system-ui,sans-serif;"
+    "-webkit-text-size-adjust:100%}"
+    "h1{font-size:1.6rem;margin:.4rem 0}"
+    "h2{font-size:1.2rem;margin:2.6rem 0 .4rem}"
+    "p{max-width:44rem;margin:.4rem 0}"
+    ".mute{color:var(--mute);font-size:.9rem}"
+    "code{font-size:.85rem;overflow-wrap:anywhere}"
+    ".scroll{overflow-x:auto}"
+    "table{border-collapse:collapse;width:100%;font-size:.9rem;"
+    "font-variant-numeric:tabular-nums;margin:.6rem 0 1rem}"
+    "th,td{padding:.3rem .6rem;text-align:right;white-space:nowrap;"
+    "border-bottom:1px solid var(--line)}"
+    "th{color:var(--mute);font-weight:600}"
+    "tr>:first-child{text-align:left;padding-left:0}"
+    "figure{margin:0 0 1rem;break-inside:avoid}"
+    "figcaption{font-size:.9rem}"
+    "figcaption b{font-weight:600}"
+    "svg{display:block;width:100%;overflow:visible;font:11px/1 system-ui,sans-serif}"
+    "svg text{fill:var(--mute)}"
+    ".pawl{fill:var(--pawl)}"
+    ".raw{fill:none;stroke:var(--raw);stroke-width:1.5;"
+    "vector-effect:non-scaling-stroke}"
+    ".axis{stroke:var(--line)}"
+    ".key{display:inline-block;width:1em;height:.8em;border:2px solid}"
+    ".key.o{background:var(--pawl);border-color:var(--pawl)}"
+    ".key.r{border-color:var(--raw)}"
+    "@media(max-width:36rem){table{font-size:.75rem}"
+    "th,td{padding:.3rem .25rem}"
+    "th{white-space:normal;vertical-align:bottom}}"
+    "@media print{:root{" LIGHT "}"
+    "body{max-width:none;font-size:10pt;padding:0}"
+    "*{print-color-adjust:exact;-webkit-print-color-adjust:exact}"
+    "h2{break-after:avoid}}"
+    "</style></head><body>\n"
+    "<h1>pawl-lab bench</h1>\n";
 
-static const char *const words[SCENARIOS] = {
-    [CYCLE] = "One client takes and frees one free lock, again and again. A round is an acquire "
-              "and a release.",
-    [THOUSAND] = "One client takes and frees one free lock a thousand times.",
-    [HANDOFF] = "Clients hold one lock in turn and ask again at once. A gap lies between the end "
-                "of a hold and the "
-                "begin of the next one, by another client.",
-    [RELAY] = "As handoff, but each rests about as long as all others hold it.",
-    [MANY] = "One client takes many locks, in one loop.",
+static const char *const descriptions[SCENARIOS] = {
+    [CYCLE] = "One client repeatedly acquires and releases an uncontended lock.",
+    [THOUSAND] = "One client acquires and releases an uncontended lock 1,000 times.",
+    [HANDOFF] = "Clients compete for one lock and request it again right after each release. The "
+                "latency is the gap between one client's release and the next client's grant.",
+    [RELAY] = "Like handoff, but each client pauses after a release for about as long as the other "
+              "clients need the lock.",
+    [MANY] = "One client acquires many locks from a single event loop.",
 };
 
 /* --- the histogram --- */
 
-/* The bars that any entry of the scenario uses: all have one axis. */
-static void axis_of(const struct bench_page *page, enum scenario s, int *ret_from, int *ret_to) {
+/* Finds the range of buckets in use, so that all histograms of a scenario share an axis. */
+static void find_axis_range(const struct bench_page *page, enum bench_scenario scenario,
+                            int *ret_from, int *ret_to) {
     *ret_from = HISTOGRAM_BARS;
     *ret_to = 0;
-    for (int e = 0; e < page->n; e++) {
-        const struct row *row = &page->entries[e].row;
-        if (page->entries[e].scenario != s || row->code) continue;
+    for (int index = 0; index < page->n; index++) {
+        const struct bench_row *row = &page->entries[index].row;
+        if (page->entries[index].scenario != scenario || row->code) continue;
         for (int bar = 0; bar < HISTOGRAM_BARS; bar++)
-            for (int i = 0; i < row->tries; i++)
-                if (row->pawl[i].histogram[bar] || row->floor[i].histogram[bar]) {
+            for (int i = 0; i < row->trials; i++)
+                if (row->pawl[i].histogram[bar] || row->baseline[i].histogram[bar]) {
                     if (bar < *ret_from) *ret_from = bar;
                     if (bar >= *ret_to) *ret_to = bar + 1;
                 }
     }
 }
 
-/* Over all tries, each bar as a part of the highest; 0: there are none. */
-static bool heights(const struct row *row, bool raw, double ret[HISTOGRAM_BARS]) {
-    double most = 0;
+/* Sums the buckets of all trials and scales the highest to 1. Returns false if there are no
+ * samples. */
+static bool bar_heights(const struct bench_row *row, bool raw, double ret[HISTOGRAM_BARS]) {
+    double highest = 0;
     for (int bar = 0; bar < HISTOGRAM_BARS; bar++) {
         ret[bar] = 0;
-        for (int i = 0; i < row->tries; i++)
-            ret[bar] += raw ? row->floor[i].histogram[bar] : row->pawl[i].histogram[bar];
-        if (ret[bar] > most) most = ret[bar];
+        for (int i = 0; i < row->trials; i++)
+            ret[bar] += raw ? row->baseline[i].histogram[bar] : row->pawl[i].histogram[bar];
+        if (ret[bar] > highest) highest = ret[bar];
     }
-    for (int bar = 0; bar < HISTOGRAM_BARS && most > 0; bar++)
-        ret[bar] /= most;
-    return most > 0;
+
+    for (int bar = 0; bar < HISTOGRAM_BARS && highest > 0; bar++)
+        ret[bar] /= highest;
+    return highest > 0;
 }
 
-/* A tick at each power of ten, in the unit that fits. */
-static void draw_axis(FILE *to, int from, int bars) {
+/* Draws a labeled tick at each power of ten. */
+static void draw_axis(FILE *out, int from, int bars) {
     static const char *const names[] = {"100 ns", "1 us",   "10 us", "100 us", "1 ms",
                                         "10 ms",  "100 ms", "1 s",   "10 s"};
-    fprintf(to, "<line class=\"axis\" x1=\"0\" x2=\"100%%\" y1=\"%d\" y2=\"%d\"/>", BASE, BASE);
+
+    fprintf(out, "<line class=\"axis\" x1=\"0\" x2=\"100%%\" y1=\"%d\" y2=\"%d\"/>", AXIS_Y,
+            AXIS_Y);
     for (int i = 0; i < 9; i++) {
-        double at = (histogram_bar(pow(10, i - 1)) - from) / bars * 100;
-        if (at < 0 || at > 97) continue;
-        fprintf(to, "<line class=\"axis\" x1=\"%.2f%%\" x2=\"%.2f%%\" y1=\"0\" y2=\"%d\"/>", at, at,
-                BASE + 4);
-        if (at > 88) continue; /* the number would not fit */
-        fprintf(to, "<text x=\"%.2f%%\" y=\"%d\" dx=\"3\">%s</text>", at, BASE + 16, names[i]);
+        double x = (histogram_bar(pow(10, i - 1)) - from) / bars * 100;
+        if (x < 0 || x > 97) continue;
+        fprintf(out, "<line class=\"axis\" x1=\"%.2f%%\" x2=\"%.2f%%\" y1=\"0\" y2=\"%d\"/>", x, x,
+                AXIS_Y + 4);
+        if (x > 88) continue; /* the label would not fit */
+        fprintf(out, "<text x=\"%.2f%%\" y=\"%d\" dx=\"3\">%s</text>", x, AXIS_Y + 16, names[i]);
     }
 }
 
-static void draw_raw(FILE *to, const double raw[HISTOGRAM_BARS], int from, int bars) {
-    fprintf(to,
+static void draw_baseline(FILE *out, const double raw[HISTOGRAM_BARS], int from, int bars) {
+    fprintf(out,
             "<svg x=\"0\" y=\"0\" width=\"100%%\" height=\"%d\" viewBox=\"0 0 %d %d\" "
             "preserveAspectRatio=\"none\">"
             "<path class=\"raw\" d=\"M0 %d",
-            BASE, bars, BASE, BASE);
+            AXIS_Y, bars, AXIS_Y, AXIS_Y);
     for (int bar = 0; bar < bars; bar++)
-        fprintf(to, "V%.1fH%d", BASE - raw[from + bar] * (BASE - 6), bar + 1);
-    fprintf(to, "V%d\"/></svg>", BASE);
+        fprintf(out, "V%.1fH%d", AXIS_Y - raw[from + bar] * (AXIS_Y - 6), bar + 1);
+    fprintf(out, "V%d\"/></svg>", AXIS_Y);
 }
 
-static void draw(FILE *to, const struct bench_entry *e, int from, int bars) {
-    double ours[HISTOGRAM_BARS], raw[HISTOGRAM_BARS];
-    if (!heights(&e->row, false, ours)) return;
-    fputs("<figure><figcaption><b>", to);
-    picture_text(to, e->service);
-    fprintf(to,
-            "</b></figcaption><svg role=\"img\" height=\"%d\" aria-label=\"how long it took, on a "
-            "logarithmic axis\">",
-            HEIGHT);
-    draw_axis(to, from, bars);
+static void draw_histogram(FILE *out, const struct bench_entry *entry, int from, int bars) {
+    double pawl[HISTOGRAM_BARS];
+    double raw[HISTOGRAM_BARS];
+    if (!bar_heights(&entry->row, false, pawl)) return;
+
+    fputs("<figure><figcaption><b>", out);
+    html_write_escaped(out, entry->service);
+    fprintf(
+        out,
+        "</b></figcaption>"
+        "<svg role=\"img\" height=\"%d\" aria-label=\"latency histogram with a logarithmic axis\">",
+        HEIGHT);
+    draw_axis(out, from, bars);
+
     for (int bar = 0; bar < bars; bar++) {
-        double height = ours[from + bar] * (BASE - 6);
+        double height = pawl[from + bar] * (AXIS_Y - 6);
         if (height <= 0) continue;
-        if (height < 1) height = 1; /* one out of many is to be seen */
-        fprintf(to,
-                "<rect class=\"ours\" x=\"%.3f%%\" width=\"%.3f%%\" y=\"%.1f\" height=\"%.1f\"/>",
-                bar * 100. / bars, 92. / bars, BASE - height, height);
+        if (height < 1) height = 1; /* keep rare outliers visible */
+        fprintf(out,
+                "<rect class=\"pawl\" x=\"%.3f%%\" width=\"%.3f%%\" y=\"%.1f\" height=\"%.1f\"/>",
+                bar * 100. / bars, 92. / bars, AXIS_Y - height, height);
     }
-    if (e->row.raw && heights(&e->row, true, raw)) draw_raw(to, raw, from, bars);
-    fputs("</svg></figure>\n", to);
+    if (entry->row.raw && bar_heights(&entry->row, true, raw)) draw_baseline(out, raw, from, bars);
+    fputs("</svg></figure>\n", out);
 }
 
 /* --- the page --- */
 
-static double over_tries(const struct row *row, bool raw, double (*field)(const struct side *)) {
-    double values[TRIES_MOST];
-    for (int i = 0; i < row->tries; i++)
-        values[i] = field(raw ? &row->floor[i] : &row->pawl[i]);
-    return median(values, row->tries);
-}
-static double ops(const struct side *s) {
-    return s->ops_s;
-}
-static double p50(const struct side *s) {
-    return s->p50_us;
-}
-static double p99(const struct side *s) {
-    return s->p99_us;
-}
-
-static void cell(FILE *to, double value, bool known) {
+static void write_cell(FILE *out, double value, bool known) {
     if (!known)
-        fputs("<td>-</td>", to);
+        fputs("<td>-</td>", out);
     else
-        fprintf(to, value < 100 ? "<td>%.1f</td>" : "<td>%.0f</td>", value);
+        fprintf(out, value < 100 ? "<td>%.1f</td>" : "<td>%.0f</td>", value);
 }
 
-static void table_row(FILE *to, const struct bench_entry *e) {
-    const struct row *row = &e->row;
-    fputs("<tr><td>", to);
-    picture_text(to, e->service);
+static void write_row(FILE *out, const struct bench_entry *entry) {
+    const struct bench_row *row = &entry->row;
+    fputs("<tr><td>", out);
+    html_write_escaped(out, entry->service);
     if (row->code) {
-        fputs("</td><td colspan=\"6\">failed: ", to);
-        picture_text(to, row->text);
-        fputs("</td></tr>\n", to);
+        fputs("</td><td colspan=\"6\">failed: ", out);
+        html_write_escaped(out, row->text);
+        fputs("</td></tr>\n", out);
         return;
     }
+
     if (row->raw)
-        fprintf(to, "</td><td><b>%.2f</b></td>", row_ratio(row));
+        fprintf(out, "</td><td><b>%.2f</b></td>", row_ratio(row));
     else
-        fputs("</td><td>-</td>", to);
-    bool times = e->scenario != MANY;
-    cell(to, over_tries(row, false, ops), true);
-    cell(to, over_tries(row, false, p50), times);
-    cell(to, over_tries(row, false, p99), times);
-    cell(to, over_tries(row, true, ops), row->raw);
-    cell(to, over_tries(row, true, p50), row->raw && times);
-    fputs("</tr>\n", to);
+        fputs("</td><td>-</td>", out);
+
+    bool has_latency = entry->scenario != MANY;
+    write_cell(out, ROW_MEDIAN(row, pawl, ops_s), true);
+    write_cell(out, ROW_MEDIAN(row, pawl, p50_us), has_latency);
+    write_cell(out, ROW_MEDIAN(row, pawl, p99_us), has_latency);
+    write_cell(out, ROW_MEDIAN(row, baseline, ops_s), row->raw);
+    write_cell(out, ROW_MEDIAN(row, baseline, p50_us), row->raw && has_latency);
+    fputs("</tr>\n", out);
 }
 
-static void section(FILE *to, const struct bench_page *page, enum scenario s) {
-    int from, deadline, found = 0;
+static void write_section(FILE *out, const struct bench_page *page, enum bench_scenario scenario) {
+    int from;
+    int end;
+    int found = 0;
+
     for (int i = 0; i < page->n; i++)
-        found += page->entries[i].scenario == s;
+        found += page->entries[i].scenario == scenario;
     if (!found) return;
-    fprintf(to,
-            "<h2>%s</h2><p>%s</p>\n<div "
-            "class=\"scroll\"><table><tr><th>service</th><th>ratio</th><th>a "
-            "second</th><th>p50 us</th>"
-            "<th>p99 us</th><th>bare: a second</th><th>p50 us</th></tr>\n",
-            scenario_names[s], words[s]);
+
+    fprintf(out,
+            "<h2>%s</h2><p>%s</p>\n"
+            "<div class=\"scroll\"><table><tr><th>service</th><th>ratio</th><th>ops/s</th>"
+            "<th>p50 us</th><th>p99 us</th><th>baseline ops/s</th><th>p50 us</th></tr>\n",
+            scenario_names[scenario], descriptions[scenario]);
     for (int i = 0; i < page->n; i++)
-        if (page->entries[i].scenario == s) table_row(to, &page->entries[i]);
-    fputs("</table></div>\n", to);
-    axis_of(page, s, &from, &deadline);
+        if (page->entries[i].scenario == scenario) write_row(out, &page->entries[i]);
+
+    fputs("</table></div>\n", out);
+    find_axis_range(page, scenario, &from, &end);
     for (int i = 0; i < page->n; i++)
-        if (page->entries[i].scenario == s && !page->entries[i].row.code && deadline > from)
-            draw(to, &page->entries[i], from, deadline - from);
+        if (page->entries[i].scenario == scenario && !page->entries[i].row.code && end > from)
+            draw_histogram(out, &page->entries[i], from, end - from);
 }
 
-static void machine(FILE *to, const struct bench_page *page) {
+static void write_machine(FILE *out, const struct bench_page *page) {
     struct utsname name;
     char when[32];
     time_t now = (time_t)(clock_wall_us() / 1000000);
+
     uname(&name);
     strftime(when, sizeof when, "%Y-%m-%d %H:%M UTC", gmtime(&now));
-    fprintf(to, "<p class=\"mute\">%s, %ld cores, Linux %s", when, sysconf(_SC_NPROCESSORS_ONLN),
+    fprintf(out, "<p class=\"mute\">%s, %ld cores, Linux %s", when, sysconf(_SC_NPROCESSORS_ONLN),
             name.release);
-    if (*page->version) fputs(", ", to);
-    picture_text(to, page->version);
-    fprintf(to,
-            ", loopback. %.0f %% of the cores were ours before, %.0f %% after; longest stall %.1f "
-            "and %.1f ms; load %.1f "
-            "and %.1f; the tries lie up to %.0f %% apart.</p>\n<p class=\"mute\"><code>",
+    if (*page->version) fputs(", ", out);
+    html_write_escaped(out, page->version);
+    fprintf(out,
+            ", loopback. CPU %.0f %% available before the run and %.0f %% after; longest stall "
+            "%.1f and %.1f ms; load %.1f and %.1f; spread between trials up to %.0f %%.</p>\n"
+            "<p class=\"mute\"><code>",
             page->before.ours_percent, page->after.ours_percent, page->before.stall_ms,
             page->after.stall_ms, page->before.load, page->after.load, page->spread);
-    picture_text(to, page->command);
-    fputs("</code></p>\n", to);
+    html_write_escaped(out, page->command);
+    fputs("</code></p>\n", out);
 }
 
 int bench_report(const char *path, const struct bench_page *page) {
-    FILE *to = fopen(path, "w");
-    if (!to) return lab_complain("cannot write %s: %s", path, strerror(errno));
-    fputs(head, to);
-    fputs("<p>pawl beside the bare service, measured in turns within one run. Read the ratio (1: "
-          "as fast as the bare "
-          "service; more is better), and the shapes; the absolute numbers are this machine's.</p>\n"
-          "<p class=\"mute\"><span class=\"key o\"></span> pawl &nbsp; <span class=\"key "
-          "r\"></span> the bare service. "
-          "Each histogram is as high as its highest bar; all of a scenario have one logarithmic "
-          "axis.</p>\n",
-          to);
-    machine(to, page);
-    for (int s = 0; s < SCENARIOS; s++)
-        section(to, page, (enum scenario)s);
-    fputs("</body></html>\n", to);
-    bool failed = ferror(to);
-    if (fclose(to) || failed) return lab_complain("cannot write %s: %s", path, strerror(errno));
+    FILE *out = fopen(path, "w");
+    if (!out) return lab_error("cannot write %s: %s", path, strerror(errno));
+
+    fputs(head, out);
+    fputs("<p>This report compares pawl with a baseline that uses the service directly. Both were "
+          "measured alternately in one run. A ratio of 1 means that pawl is as fast as the "
+          "baseline, and higher is better. Absolute values depend on the machine.</p>\n"
+          "<p class=\"mute\">"
+          "<span class=\"key o\"></span> pawl &nbsp; <span class=\"key r\"></span> baseline. Each "
+          "histogram is scaled to its highest bar. The histograms of a scenario share a "
+          "logarithmic axis.</p>\n",
+          out);
+    write_machine(out, page);
+    for (int scenario = 0; scenario < SCENARIOS; scenario++)
+        write_section(out, page, (enum bench_scenario)scenario);
+
+    fputs("</body></html>\n", out);
+    bool failed = ferror(out);
+    if (fclose(out) || failed) return lab_error("cannot write %s: %s", path, strerror(errno));
     return LAB_OK;
 }

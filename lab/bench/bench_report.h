@@ -1,22 +1,25 @@
-/* bench_report.h: the rows of a bench as one page of HTML with histograms, that needs nothing else.
- */
+/* Writes benchmark results as a self-contained HTML page with histograms. */
 #ifndef PAWL_LAB_BENCH_BENCH_REPORT_H
 #define PAWL_LAB_BENCH_BENCH_REPORT_H
 #include "lab/bench/bench_print.h"
 
 struct bench_entry {
-    enum scenario scenario;
+    enum bench_scenario scenario;
     char service[32];
-    struct plan plan;
-    struct row row;
+    struct bench_plan plan;
+    struct bench_row row;
 };
+
 struct bench_page {
     const struct bench_entry *entries;
     int n;
-    struct noise before, after;
+    struct noise before;
+    struct noise after;
     double spread;
-    const char *version, *command;
+    const char *version;
+    const char *command;
 };
-/* LAB_OK, or LAB_FAILED and says why. */
+
+/* Returns LAB_OK, or prints an error and returns LAB_FAILED. */
 int bench_report(const char *path, const struct bench_page *page);
 #endif

@@ -1,11 +1,10 @@
-/* contended.c: several processes hold one lock in turn. handoff: each asks again at once. relay:
- * each rests about as long as all the others need, so that the lock is asked for as often as it can
- * be served.
+/* The handoff and relay benchmarks, in which several processes compete for one lock. In handoff, a
+ * process requests the lock again immediately. In relay, it first pauses for about as long as the
+ * others need the lock.
  *
- * A gap lies between the end of one hold (just before the release is called), or the moment at
- * which somebody first asked, if nobody waited, and the begin of the next one (just after the
- * acquire returned), of another process. Every turn is an event of a history, which is checked: a
- * bench that finds an overlap says so. */
+ * The gap is the time from one process's release call until another process's acquire returns. If
+ * no process was waiting, the gap starts at the first request. All holds also go through the
+ * history checker. */
 #include "base/error.h"
 #include "lab/bench/bench.h"
 #include "lab/history/history.h"
@@ -21,101 +20,115 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { TURNS_MOST = 1 << 17 };
+enum { MAX_TURNS = 1 << 17 };
 
 struct turn {
-    int64_t asked, begin, end, token;
+    int64_t requested;
+    int64_t begin;
+    int64_t end;
+    int64_t token;
 };
+
 struct worker { /* in memory shared with the parent */
     pawl_error error;
     size_t n;
-    struct turn turns[TURNS_MOST];
+    struct turn turns[MAX_TURNS];
 };
-struct race {
-    struct plan *plan;
+
+struct contention {
+    struct bench_plan *plan;
     const char *url;
     const struct driver *driver;
     struct worker *workers;
     pid_t *pids;
-    int ready[2], go[2]; /* pipes: a byte from each worker; start and stop to each */
-    int64_t start, stop;
+    int ready[2]; /* pipe on which each worker reports that it has connected */
+    int go[2];    /* pipe that carries the start and stop times to the workers */
+    int64_t start;
+    int64_t stop;
 };
 
 static void sleep_until(int64_t at_ns) {
-    struct timespec t = {.tv_sec = at_ns / NS_PER_S, .tv_nsec = at_ns % NS_PER_S};
-    while (clock_nanosleep(CLOCK_BOOTTIME, TIMER_ABSTIME, &t, NULL) == EINTR)
+    struct timespec deadline = {.tv_sec = at_ns / NS_PER_S, .tv_nsec = at_ns % NS_PER_S};
+    while (clock_nanosleep(CLOCK_BOOTTIME, TIMER_ABSTIME, &deadline, NULL) == EINTR)
         continue;
 }
 
-static int take_turns(struct race *race, struct worker *w, void *client, uint64_t random) {
-    const struct driver *d = race->driver;
-    int64_t hold = race->plan->hold_ns, rest = race->plan->rest ? hold * race->plan->clients : 0;
-    while (w->n < TURNS_MOST) {
-        struct turn *t = &w->turns[w->n];
-        t->asked = clock_now_ns();
-        if (t->asked >= race->stop) return PAWL_OK;
-        int r = d->acquire(client, &w->error);
-        if (r) return r;
-        t->begin = clock_now_ns();
-        t->token = d->token(client);
-        if (hold && t->begin < race->stop) sleep_until(t->begin + hold);
-        t->end = clock_now_ns();
-        r = d->release(client, &w->error);
-        if (r) return r;
-        w->n++;
+static int run_turns(struct contention *run, struct worker *worker, void *client, uint64_t random) {
+    const struct driver *driver = run->driver;
+    int64_t hold = run->plan->hold_ns;
+    int64_t pause_ns = run->plan->pauses ? hold * run->plan->clients : 0;
+
+    while (worker->n < MAX_TURNS) {
+        struct turn *turn = &worker->turns[worker->n];
+        turn->requested = clock_now_ns();
+        if (turn->requested >= run->stop) return PAWL_OK;
+        int code = driver->acquire(client, &worker->error);
+        if (code) return code;
+        turn->begin = clock_now_ns();
+        turn->token = driver->token ? driver->token(client) : 0;
+        if (hold && turn->begin < run->stop) sleep_until(turn->begin + hold);
+        turn->end = clock_now_ns();
+        code = driver->release(client, &worker->error);
+        if (code) return code;
+        worker->n++;
         random = random * UINT64_C(6364136223846793005) + 1442695040888963407;
-        if (rest)
-            sleep_until(clock_now_ns() + rest / 2 + (int64_t)((random >> 33) % (uint64_t)rest));
+        if (pause_ns)
+            sleep_until(clock_now_ns() + pause_ns / 2 +
+                        (int64_t)((random >> 33) % (uint64_t)pause_ns));
     }
     return PAWL_OK;
 }
 
-static void work(struct race *race, int number, uint64_t random) {
-    struct worker *w = &race->workers[number];
+static void worker_main(struct contention *run, int index, uint64_t random) {
+    struct worker *worker = &run->workers[index];
     void *client;
     int64_t times[2];
+
     prctl(PR_SET_PDEATHSIG, SIGKILL);
-    prctl(PR_SET_TIMERSLACK, 1000UL); /* ns: a hold of 1 ms should last 1 ms */
-    close(race->ready[0]);
-    close(race->go[1]);
-    if (race->driver->open(race->url, race->plan->key, true, &client, &w->error)) return;
-    if (write(race->ready[1], "", 1) != 1 || read(race->go[0], times, sizeof times) != sizeof times)
+    prctl(PR_SET_TIMERSLACK, 1000UL); /* 1 us, to keep short holds accurate */
+    close(run->ready[0]);
+    close(run->go[1]);
+    if (run->driver->open(run->url, run->plan->key, true, &client, &worker->error)) return;
+    if (write(run->ready[1], "", 1) != 1 || read(run->go[0], times, sizeof times) != sizeof times)
         return;
-    race->start = times[0];
-    race->stop = times[1];
-    sleep_until(race->start);
-    take_turns(race, w, client, random);
-    race->driver->close(client, false);
+
+    run->start = times[0];
+    run->stop = times[1];
+    sleep_until(run->start);
+    run_turns(run, worker, client, random);
+    run->driver->close(client, false);
 }
 
-/* 0: all are ready. */
-static int start(struct race *race) {
-    struct pollfd p = {.fd = race->ready[0], .events = POLLIN};
+/* Waits for all workers to connect and sends them the start and stop times. Returns 0 on
+ * success. */
+static int start_workers(struct contention *run) {
+    struct pollfd ready_fd = {.fd = run->ready[0], .events = POLLIN};
     int64_t deadline = clock_now_ns() + 30 * NS_PER_S;
     char byte;
-    for (int ready = 0; ready < race->plan->clients;
-         ready++) /* the pipe's end: some worker ended before */
-        if (poll(&p, 1, clock_poll_ms(clock_now_ns(), deadline)) <= 0 ||
-            read(race->ready[0], &byte, 1) != 1)
+
+    for (int ready = 0; ready < run->plan->clients; ready++)
+        if (poll(&ready_fd, 1, clock_poll_ms(clock_now_ns(), deadline)) <= 0 ||
+            read(run->ready[0], &byte, 1) != 1)
             return -1;
+
     int64_t times[2] = {clock_now_ns() + 20 * NS_PER_MS, 0};
-    race->start = times[0];
-    race->stop = times[1] = times[0] + (int64_t)(race->plan->seconds * 1e9);
-    for (int i = 0; i < race->plan->clients; i++)
-        if (write(race->go[1], times, sizeof times) != sizeof times) return -1;
+    run->start = times[0];
+    run->stop = times[1] = times[0] + (int64_t)(run->plan->seconds * 1e9);
+    for (int i = 0; i < run->plan->clients; i++)
+        if (write(run->go[1], times, sizeof times) != sizeof times) return -1;
     return 0;
 }
 
-/* Ends those that do not end by themselves. Returns how many did not. */
-static int gather(struct race *race, int64_t deadline) {
+/* Reaps the workers, killing any that run past the deadline. Returns the number that failed. */
+static int reap_workers(struct contention *run, int64_t deadline) {
     int stuck = 0;
-    for (int i = 0; i < race->plan->clients; i++) {
+    for (int i = 0; i < run->plan->clients; i++) {
         int status;
-        pid_t ended = race->pids[i] < 0 ? -1 : 0;
-        while (ended == 0 && (ended = waitpid(race->pids[i], &status, WNOHANG)) == 0) {
+        pid_t ended = run->pids[i] < 0 ? -1 : 0;
+        while (ended == 0 && (ended = waitpid(run->pids[i], &status, WNOHANG)) == 0) {
             if (clock_now_ns() >= deadline) {
-                kill(race->pids[i], SIGKILL);
-                ended = waitpid(race->pids[i], &status, 0);
+                kill(run->pids[i], SIGKILL);
+                ended = waitpid(run->pids[i], &status, 0);
             } else {
                 poll(NULL, 0, 2);
             }
@@ -125,77 +138,90 @@ static int gather(struct race *race, int64_t deadline) {
     return stuck;
 }
 
-static int run_race(struct race *race, pawl_error *error) {
-    int n = race->plan->clients;
-    if (pipe(race->ready) || pipe(race->go))
-        return error_errno(error, PAWL_EINTERNAL, NULL, "pipe");
+static int run_workers(struct contention *run, pawl_error *error) {
+    int n = run->plan->clients;
+    if (pipe(run->ready) || pipe(run->go))
+        return error_errno(error, PAWL_EINTERNAL, NULL, "cannot create a pipe");
+
     for (int i = 0; i < n; i++) {
-        uint64_t random = plan_random(race->plan);
-        race->pids[i] = fork();
-        if (race->pids[i] == 0) {
-            work(race, i, random);
-            _exit(race->workers[i].error.code != 0);
+        uint64_t random = plan_random(run->plan);
+        run->pids[i] = fork();
+        if (run->pids[i] == 0) {
+            worker_main(run, i, random);
+            _exit(run->workers[i].error.code != 0);
         }
     }
-    close(race->ready[1]);
-    close(race->go[0]);
-    int r = start(race);
-    if (r) close(race->go[1]), race->go[1] = -1;
-    int stuck = gather(race, r ? clock_now_ns() : race->stop + 20 * NS_PER_S);
-    close(race->ready[0]);
-    if (race->go[1] >= 0) close(race->go[1]);
+
+    close(run->ready[1]);
+    close(run->go[0]);
+    int code = start_workers(run);
+    if (code) {
+        close(run->go[1]);
+        run->go[1] = -1;
+    }
+
+    int stuck = reap_workers(run, code ? clock_now_ns() : run->stop + 20 * NS_PER_S);
+    close(run->ready[0]);
+    if (run->go[1] >= 0) close(run->go[1]);
+
     for (int i = 0; i < n; i++)
-        if (race->workers[i].error.code) {
-            error_copy(error, &race->workers[i].error);
+        if (run->workers[i].error.code) {
+            error_copy(error, &run->workers[i].error);
             return error->code;
         }
-    if (r || stuck)
-        return error_set(error, PAWL_EINTERNAL, NULL, "%d of %d workers did not end", stuck, n);
+    if (code || stuck)
+        return error_set(error, PAWL_EINTERNAL, NULL, "%d of %d workers did not finish", stuck, n);
     return PAWL_OK;
 }
 
-struct flat { /* a turn with its worker */
-    struct turn t;
-    int who;
+struct worker_turn {
+    struct turn turn;
+    int worker;
 };
 
 static int by_begin(const void *x, const void *y) {
-    const struct flat *a = x, *b = y;
-    return (a->t.begin > b->t.begin) - (a->t.begin < b->t.begin);
+    const struct worker_turn *a = x;
+    const struct worker_turn *b = y;
+    return (a->turn.begin > b->turn.begin) - (a->turn.begin < b->turn.begin);
 }
 
-static struct flat *flatten(const struct race *race, size_t *ret_n) {
+static struct worker_turn *merge_turns(const struct contention *run, size_t *ret_n) {
     size_t n = 0;
-    for (int i = 0; i < race->plan->clients; i++)
-        n += race->workers[i].n;
-    struct flat *all = calloc(n ? n : 1, sizeof *all);
-    if (!all) abort();
+    for (int i = 0; i < run->plan->clients; i++)
+        n += run->workers[i].n;
+    struct worker_turn *turns = calloc(n ? n : 1, sizeof *turns);
+    if (!turns) abort();
+
     *ret_n = 0;
-    for (int i = 0; i < race->plan->clients; i++)
-        for (size_t k = 0; k < race->workers[i].n; k++)
-            all[(*ret_n)++] = (struct flat){.t = race->workers[i].turns[k], .who = i};
-    qsort(all, n, sizeof *all, by_begin);
-    return all;
+    for (int i = 0; i < run->plan->clients; i++)
+        for (size_t k = 0; k < run->workers[i].n; k++)
+            turns[(*ret_n)++] = (struct worker_turn){.turn = run->workers[i].turns[k], .worker = i};
+    qsort(turns, n, sizeof *turns, by_begin);
+    return turns;
 }
 
-static void measure_gaps(const struct race *race, const struct flat *all, size_t n,
-                         struct side *ret) {
-    struct samples gaps = {0}, waits = {0};
-    /* earliest request among this turn and all later ones */
+static void measure_gaps(const struct contention *run, const struct worker_turn *turns, size_t n,
+                         struct trial *ret) {
+    struct samples gaps = {0};
+    struct samples waits = {0};
+
+    /* first[i] is the earliest request time of turn i and all later turns. */
     int64_t *first = calloc(n + 1, sizeof *first);
     if (!first) abort();
+
     first[n] = INT64_MAX;
     for (size_t i = n; i-- > 0;)
-        first[i] = all[i].t.asked < first[i + 1] ? all[i].t.asked : first[i + 1];
-    for (size_t i = 0; i < n && all[i].t.begin < race->stop; i++) {
+        first[i] = turns[i].turn.requested < first[i + 1] ? turns[i].turn.requested : first[i + 1];
+    for (size_t i = 0; i < n && turns[i].turn.begin < run->stop; i++) {
         ret->n++;
-        samples_add(&waits, all[i].t.begin - all[i].t.asked);
-        if (i == 0 || all[i].who == all[i - 1].who) continue;
-        int64_t free_from = all[i - 1].t.end > first[i] ? all[i - 1].t.end : first[i];
-        samples_add(&gaps, all[i].t.begin - free_from);
+        samples_add(&waits, turns[i].turn.begin - turns[i].turn.requested);
+        if (i == 0 || turns[i].worker == turns[i - 1].worker) continue;
+        int64_t free_from = turns[i - 1].turn.end > first[i] ? turns[i - 1].turn.end : first[i];
+        samples_add(&gaps, turns[i].turn.begin - free_from);
     }
-    ret->ops_s = (double)ret->n / race->plan->seconds;
-    ret->handoffs_s = (double)gaps.n / race->plan->seconds;
+
+    ret->ops_s = (double)ret->n / run->plan->seconds;
+    ret->handoffs_s = (double)gaps.n / run->plan->seconds;
     ret->p50_us = samples_us(&gaps, .5);
     samples_histogram(&gaps, ret->histogram);
     ret->p99_us = samples_us(&gaps, .99);
@@ -205,82 +231,92 @@ static void measure_gaps(const struct race *race, const struct flat *all, size_t
     free(first);
 }
 
-/* Grants of each worker, and what the history checker says of all of them. */
-static uint64_t judge(const struct race *race, const struct flat *all, size_t n, struct side *ret,
-                      char *example, size_t size) {
-    struct history *h = history_new();
-    struct history_verdict v;
-    char who[16];
+/* Runs the history checker, stores the grant counts, and returns the number of violations. */
+static uint64_t check_turns(const struct contention *run, const struct worker_turn *turns, size_t n,
+                            struct trial *ret, char *example, size_t size) {
+    struct history *history = history_new();
+    struct history_verdict result;
+    char name[16];
+
     for (size_t i = 0; i < n; i++) {
-        snprintf(who, sizeof who, "%d", all[i].who);
-        history_add(h, &(struct history_event){.what = HISTORY_HOLD,
-                                               .outcome = HISTORY_RELEASED,
-                                               .who = who,
-                                               .lock = race->plan->key,
-                                               .token = (uint64_t)all[i].t.token,
-                                               .start = all[i].t.begin,
-                                               .end = all[i].t.end,
-                                               .asked = all[i].t.asked});
+        snprintf(name, sizeof name, "%d", turns[i].worker);
+        history_add(history, &(struct history_event){.type = HISTORY_HOLD,
+                                                     .outcome = HISTORY_RELEASED,
+                                                     .worker = name,
+                                                     .lock = run->plan->key,
+                                                     .token = (uint64_t)turns[i].turn.token,
+                                                     .start = turns[i].turn.begin,
+                                                     .end = turns[i].turn.end,
+                                                     .requested = turns[i].turn.requested});
     }
-    history_check(h, NULL, &v);
-    history_free(h);
-    ret->grants_max = v.grants_max;
-    ret->grants_min = v.workers == (uint64_t)race->plan->clients ? v.grants_min : 0;
-    for (int f = 0; f < HISTORY_FAULTS; f++)
-        if (v.faults[f])
-            snprintf(example, size, "%s: %.500s", history_fault_name((enum history_fault)f),
-                     v.examples[f][0]);
-    return v.all_faults;
+
+    history_check(history, NULL, &result);
+    history_free(history);
+    ret->grants_max = result.grants_max;
+    ret->grants_min = result.workers == (uint64_t)run->plan->clients ? result.grants_min : 0;
+
+    for (int fault = 0; fault < HISTORY_FAULTS; fault++)
+        if (result.faults[fault])
+            snprintf(example, size, "%s: %.500s", history_fault_name((enum history_fault)fault),
+                     result.examples[fault][0]);
+    return result.all_faults;
 }
 
-static int run_side(struct plan *plan, const char *url, const struct driver *driver,
-                    struct side *ret, struct row *row, pawl_error *error) {
-    struct race race = {.plan = plan, .url = url, .driver = driver};
-    size_t size = sizeof(struct worker) * (size_t)plan->clients, n;
+static int run_trial(struct bench_plan *plan, const char *url, const struct driver *driver,
+                     struct trial *ret, struct bench_row *row, pawl_error *error) {
+    struct contention run = {.plan = plan, .url = url, .driver = driver};
+    size_t size = sizeof(struct worker) * (size_t)plan->clients;
+    size_t n;
     char version[32];
-    uint64_t before, after;
-    race.workers =
+    uint64_t before;
+    uint64_t after;
+
+    run.workers =
         mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
-    race.pids = calloc((size_t)plan->clients, sizeof *race.pids);
-    if (race.workers == MAP_FAILED || !race.pids) abort();
+    run.pids = calloc((size_t)plan->clients, sizeof *run.pids);
+    if (run.workers == MAP_FAILED || !run.pids) abort();
+
     for (int i = 0; i < plan->clients; i++)
-        race.workers[i].error.size = sizeof(pawl_error);
-    driver_about(url, version, sizeof version, &before);
-    int r = run_race(&race, error);
-    driver_about(url, version, sizeof version, &after);
-    if (r == PAWL_OK) {
-        struct flat *all = flatten(&race, &n);
-        *ret = (struct side){0};
-        measure_gaps(&race, all, n, ret);
+        run.workers[i].error.size = sizeof(pawl_error);
+    driver_server_info(url, version, sizeof version, &before);
+
+    int code = run_workers(&run, error);
+    driver_server_info(url, version, sizeof version, &after);
+    if (code == PAWL_OK) {
+        struct worker_turn *turns = merge_turns(&run, &n);
+        *ret = (struct trial){0};
+        measure_gaps(&run, turns, n, ret);
         ret->requests = n ? (double)(after - before) / (double)n : 0;
-        row->faults += judge(&race, all, n, ret, row->text, sizeof row->text);
-        free(all);
+        row->faults += check_turns(&run, turns, n, ret, row->text, sizeof row->text);
+        free(turns);
     }
+
     void *client;
     if (driver != &driver_pawl && driver->open(url, plan->key, true, &client, NULL) == PAWL_OK)
         driver->close(client, true);
-    munmap(race.workers, size);
-    free(race.pids);
-    return r;
+    munmap(run.workers, size);
+    free(run.pids);
+    return code;
 }
 
-void scenario_turns(struct plan *plan, const char *url, struct row *ret) {
+void bench_contended(struct bench_plan *plan, const char *url, struct bench_row *ret) {
     pawl_error error = PAWL_ERROR_INIT;
     ret->raw = plan->raw;
-    for (; ret->tries < plan->tries; ret->tries++) {
-        struct side *pawl = &ret->pawl[ret->tries], *floor = &ret->floor[ret->tries];
+    for (; ret->trials < plan->trials; ret->trials++) {
+        struct trial *pawl = &ret->pawl[ret->trials];
+        struct trial *baseline = &ret->baseline[ret->trials];
         int first = plan_random(plan) % 2;
         for (int i = 0; i < 2; i++) {
             bool raw = i ^ first;
             if (raw && !plan->raw) continue;
-            if (run_side(plan, url, raw ? driver_raw(url) : &driver_pawl, raw ? floor : pawl, ret,
-                         &error)) {
+            if (run_trial(plan, url, raw ? driver_baseline(url) : &driver_pawl,
+                          raw ? baseline : pawl, ret, &error)) {
                 row_fail(ret, &error);
                 return;
             }
         }
         if (!plan->raw) continue;
-        ret->ratio[ret->tries] =
-            plan->rest ? pawl->ops_s / floor->ops_s : floor->p50_us / pawl->p50_us;
+        ret->ratio[ret->trials] =
+            plan->pauses ? pawl->ops_s / baseline->ops_s : baseline->p50_us / pawl->p50_us;
     }
 }

@@ -1,4 +1,4 @@
-/* driver.c: pawl as the bench drives it, and which floor belongs to a URL. */
+/* The pawl driver, and the selection of a baseline driver by URL. */
 #include "lab/bench/driver.h"
 #include "base/error.h"
 #include <stdio.h>
@@ -12,63 +12,66 @@ struct client {
     char key[200];
 };
 
-static void close_client(void *of, bool sweep) {
-    (void)sweep;
-    struct client *c = of;
-    if (c->lock) pawl_release(c->lock, 1000, NULL);
-    pawl_close(c->pawl);
-    free(c);
+static void close_client(void *data, bool remove_files) {
+    (void)remove_files;
+    struct client *client = data;
+    if (client->lock) pawl_release(client->lock, 1000, NULL);
+    pawl_close(client->pawl);
+    free(client);
 }
 
 static int open_client(const char *url, const char *key, bool contended, void **ret,
                        pawl_error *error) {
     (void)contended;
-    struct client *c = calloc(1, sizeof *c);
-    if (!c) return error_errno(error, PAWL_EINTERNAL, NULL, "opening %s", url);
-    snprintf(c->key, sizeof c->key, "%s", key);
+    struct client *client = calloc(1, sizeof *client);
+    if (!client) return error_errno(error, PAWL_EINTERNAL, NULL, "cannot open %s", url);
+
+    snprintf(client->key, sizeof client->key, "%s", key);
     pawl_options options = PAWL_OPTIONS_INIT;
     options.label = "pawl-lab";
-    int r = pawl_open(url, &options, &c->pawl, error);
-    if (r == PAWL_OK) r = pawl_connect(c->pawl, 5000, error);
-    if (r) {
-        close_client(c, false);
-        return r;
+
+    int code = pawl_open(url, &options, &client->pawl, error);
+    if (code == PAWL_OK) code = pawl_connect(client->pawl, 5000, error);
+    if (code) {
+        close_client(client, false);
+        return code;
     }
-    *ret = c;
+
+    *ret = client;
     return PAWL_OK;
 }
 
-static int acquire(void *of, pawl_error *error) {
-    struct client *c = of;
-    int r = pawl_acquire(c->pawl, c->key, NULL, &c->lock, error);
-    if (r == PAWL_OK) c->token = pawl_token(c->lock);
-    return r;
+static int acquire(void *data, pawl_error *error) {
+    struct client *client = data;
+    int code = pawl_acquire(client->pawl, client->key, NULL, &client->lock, error);
+    if (code == PAWL_OK) client->token = pawl_token(client->lock);
+    return code;
 }
 
-static int release(void *of, pawl_error *error) {
-    struct client *c = of;
-    pawl_lock *lock = c->lock;
-    c->lock = NULL;
+static int release(void *data, pawl_error *error) {
+    struct client *client = data;
+    pawl_lock *lock = client->lock;
+    client->lock = NULL;
     return pawl_release(lock, 5000, error);
 }
 
-static int64_t token(const void *of) {
-    return ((const struct client *)of)->token;
+static int64_t token(const void *data) {
+    return ((const struct client *)data)->token;
 }
 
-const struct driver driver_pawl = {.name = "pawl",
-                                   .does = "pawl_acquire, pawl_release",
-                                   .open = open_client,
-                                   .acquire = acquire,
-                                   .release = release,
-                                   .token = token,
-                                   .close = close_client};
+const struct driver driver_pawl = {
+    .open = open_client,
+    .acquire = acquire,
+    .release = release,
+    .token = token,
+    .close = close_client,
+};
 
-const struct driver *driver_raw(const char *url) {
+const struct driver *driver_baseline(const char *url) {
     static const struct {
         const char *scheme;
         const struct driver *driver;
-    } floors[] = {
+    } baselines[] = {
         {"file:", &driver_file},
         {"redis:", &driver_redis},
         {"redis+unix:", &driver_redis},
@@ -79,19 +82,16 @@ const struct driver *driver_raw(const char *url) {
         {"etcd:", &driver_etcd},
 #endif
     };
-    for (size_t i = 0; i < sizeof floors / sizeof *floors; i++)
-        if (strncmp(url, floors[i].scheme, strlen(floors[i].scheme)) == 0) return floors[i].driver;
+    for (size_t i = 0; i < sizeof baselines / sizeof *baselines; i++)
+        if (strncmp(url, baselines[i].scheme, strlen(baselines[i].scheme)) == 0)
+            return baselines[i].driver;
     return NULL;
 }
 
-void driver_about(const char *url, char *ret_version, size_t size, uint64_t *ret_requests) {
-    const struct driver *floor = driver_raw(url);
+void driver_server_info(const char *url, char *ret_version, size_t size, uint64_t *ret_requests) {
+    const struct driver *baseline = driver_baseline(url);
     *ret_version = 0;
     *ret_requests = 0;
-    if (floor == &driver_redis) driver_redis_about(url, ret_version, size, ret_requests);
-    if (floor == &driver_redlock) driver_redlock_about(url, ret_version, size, ret_requests);
-    if (floor == &driver_postgresql) driver_postgresql_about(url, ret_version, size, ret_requests);
-#ifdef LAB_ETCD
-    if (floor == &driver_etcd) driver_etcd_about(url, ret_version, size, ret_requests);
-#endif
+    if (baseline && baseline->server_info)
+        baseline->server_info(url, ret_version, size, ret_requests);
 }

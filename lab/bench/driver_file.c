@@ -1,5 +1,4 @@
-/* driver_file.c: the floor of file locks: open, flock, close on one path, which is what a program
- * without a library does. */
+/* The file baseline: open, flock and close. */
 #include "base/error.h"
 #include "base/url.h"
 #include "lab/bench/driver.h"
@@ -21,75 +20,75 @@ static int open_client(const char *text, const char *key, bool contended, void *
                        pawl_error *error) {
     (void)contended;
     struct url *url;
-    int r = url_parse(text, &url, error);
-    if (r) return r;
-    struct client *c = calloc(1, sizeof *c);
-    if (!c) abort();
-    snprintf(c->path, sizeof c->path, "%s/%s.raw", url->path, key);
+    int code = url_parse(text, &url, error);
+    if (code) return code;
+
+    struct client *client = calloc(1, sizeof *client);
+    if (!client) abort();
+
+    snprintf(client->path, sizeof client->path, "%s/%s.raw", url->path, key);
     url_free(url);
-    *ret = c;
+    *ret = client;
     return PAWL_OK;
 }
 
-static int lock(const char *path, int *ret, pawl_error *error) {
+static int lock_file(const char *path, int *ret, pawl_error *error) {
     int fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-    if (fd < 0) return error_errno(error, PAWL_EDENIED, path, "opening %s", path);
+    if (fd < 0) return error_errno(error, PAWL_EDENIED, path, "cannot open %s", path);
+
     while (flock(fd, LOCK_EX))
         if (errno != EINTR) {
             close(fd);
-            return error_errno(error, PAWL_EINTERNAL, path, "locking %s", path);
+            return error_errno(error, PAWL_EINTERNAL, path, "cannot lock %s", path);
         }
     *ret = fd;
     return PAWL_OK;
 }
 
-static int acquire(void *of, pawl_error *error) {
-    struct client *c = of;
-    return lock(c->path, &c->fd, error);
+static int acquire(void *data, pawl_error *error) {
+    struct client *client = data;
+    return lock_file(client->path, &client->fd, error);
 }
 
-static int release(void *of, pawl_error *error) {
-    struct client *c = of;
-    return close(c->fd) ? error_errno(error, PAWL_EINTERNAL, c->path, "closing %s", c->path)
-                        : PAWL_OK;
+static int release(void *data, pawl_error *error) {
+    struct client *client = data;
+    return close(client->fd)
+               ? error_errno(error, PAWL_EINTERNAL, client->path, "cannot close %s", client->path)
+               : PAWL_OK;
 }
 
-static int64_t token(const void *of) {
-    (void)of;
-    return 0;
-}
+static int acquire_many(void *data, long n, pawl_error *error) {
+    struct client *client = data;
+    client->fds = calloc((size_t)n, sizeof *client->fds);
+    if (!client->fds) abort();
 
-static int take_many(void *of, long n, pawl_error *error) {
-    struct client *c = of;
-    c->fds = calloc((size_t)n, sizeof *c->fds);
-    if (!c->fds) abort();
-    for (; c->n_fds < n; c->n_fds++) {
+    for (; client->n_fds < n; client->n_fds++) {
         char path[440];
-        snprintf(path, sizeof path, "%s.%ld", c->path, c->n_fds);
-        int r = lock(path, &c->fds[c->n_fds], error);
-        if (r) return r;
+        snprintf(path, sizeof path, "%s.%ld", client->path, client->n_fds);
+        int code = lock_file(path, &client->fds[client->n_fds], error);
+        if (code) return code;
     }
     return PAWL_OK;
 }
 
-static void close_client(void *of, bool sweep) {
-    struct client *c = of;
-    for (long i = 0; i < c->n_fds; i++) {
+static void close_client(void *data, bool remove_files) {
+    struct client *client = data;
+    for (long i = 0; i < client->n_fds; i++) {
         char path[440];
-        snprintf(path, sizeof path, "%s.%ld", c->path, i);
-        close(c->fds[i]);
-        if (sweep) unlink(path);
+        snprintf(path, sizeof path, "%s.%ld", client->path, i);
+        close(client->fds[i]);
+        if (remove_files) unlink(path);
     }
-    free(c->fds);
-    if (sweep) unlink(c->path);
-    free(c);
+
+    free(client->fds);
+    if (remove_files) unlink(client->path);
+    free(client);
 }
 
-const struct driver driver_file = {.name = "raw",
-                                   .does = "open, flock, close",
-                                   .open = open_client,
-                                   .acquire = acquire,
-                                   .release = release,
-                                   .token = token,
-                                   .close = close_client,
-                                   .take_many = take_many};
+const struct driver driver_file = {
+    .open = open_client,
+    .acquire = acquire,
+    .release = release,
+    .close = close_client,
+    .acquire_many = acquire_many,
+};

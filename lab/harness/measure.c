@@ -9,113 +9,128 @@
 #include <sys/resource.h>
 #include <unistd.h>
 
-void samples_add(struct samples *s, int64_t ns) {
-    if (s->n == s->size) {
-        s->size = s->size ? s->size * 2 : 1 << 16;
-        s->ns = reallocarray(s->ns, s->size, sizeof *s->ns);
-        if (!s->ns) abort();
+enum { MAX_VALUES = 64 };
+
+void samples_add(struct samples *samples, int64_t ns) {
+    if (samples->n == samples->size) {
+        samples->size = samples->size ? samples->size * 2 : 1 << 16;
+        samples->ns = reallocarray(samples->ns, samples->size, sizeof *samples->ns);
+        if (!samples->ns) abort();
     }
-    s->ns[s->n++] = ns;
+    samples->ns[samples->n++] = ns;
 }
 
-void samples_free(struct samples *s) {
-    free(s->ns);
-    *s = (struct samples){0};
+void samples_free(struct samples *samples) {
+    free(samples->ns);
+    *samples = (struct samples){0};
 }
 
 static int compare_ns(const void *x, const void *y) {
-    const int64_t *a = x, *b = y;
+    const int64_t *a = x;
+    const int64_t *b = y;
     return (*a > *b) - (*a < *b);
 }
 
-double samples_us(struct samples *s, double part) {
-    if (!s->n) return 0;
-    qsort(s->ns, s->n, sizeof *s->ns, compare_ns);
-    size_t i = (size_t)(part * (double)s->n);
-    return (double)s->ns[i < s->n ? i : s->n - 1] / 1e3;
+double samples_us(struct samples *samples, double quantile) {
+    if (!samples->n) return 0;
+    qsort(samples->ns, samples->n, sizeof *samples->ns, compare_ns);
+    size_t i = (size_t)(quantile * (double)samples->n);
+    return (double)samples->ns[i < samples->n ? i : samples->n - 1] / 1e3;
 }
 
 static int compare_double(const void *x, const void *y) {
-    const double *a = x, *b = y;
+    const double *a = x;
+    const double *b = y;
     return (*a > *b) - (*a < *b);
 }
 
-static int sorted(const double *values, int n, double ret[64]) {
-    if (n > 64) n = 64;
+static int copy_sorted(const double *values, int n, double ret[MAX_VALUES]) {
+    if (n > MAX_VALUES) n = MAX_VALUES;
     if (n > 0) memcpy(ret, values, (size_t)n * sizeof *ret);
     qsort(ret, (size_t)n, sizeof *ret, compare_double);
     return n;
 }
 
 double median(const double *values, int n) {
-    double v[64];
-    n = sorted(values, n, v);
+    double sorted[MAX_VALUES];
+    n = copy_sorted(values, n, sorted);
     if (n < 1) return 0;
-    return n % 2 ? v[n / 2] : (v[n / 2 - 1] + v[n / 2]) / 2;
+    return n % 2 ? sorted[n / 2] : (sorted[n / 2 - 1] + sorted[n / 2]) / 2;
 }
 
 double spread_percent(const double *values, int n) {
-    double v[64];
-    n = sorted(values, n, v);
+    double sorted[MAX_VALUES];
+    n = copy_sorted(values, n, sorted);
     double middle = median(values, n);
-    return n && middle > 0 ? (v[n - 1] - v[0]) / middle * 100 : 0;
+    return n && middle > 0 ? (sorted[n - 1] - sorted[0]) / middle * 100 : 0;
 }
 
-static int64_t cpu_of(int who) {
-    struct rusage used;
-    getrusage(who, &used);
-    return (used.ru_utime.tv_sec + used.ru_stime.tv_sec) * NS_PER_S +
-           (used.ru_utime.tv_usec + used.ru_stime.tv_usec) * 1000;
+static int64_t cpu_time_ns(int scope) {
+    struct rusage usage;
+    getrusage(scope, &usage);
+    return (usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) * NS_PER_S +
+           (usage.ru_utime.tv_usec + usage.ru_stime.tv_usec) * 1000;
 }
 
 int64_t cpu_ns(void) {
-    return cpu_of(RUSAGE_SELF);
+    return cpu_time_ns(RUSAGE_SELF);
 }
 
-struct spin {
+struct spinner {
     pthread_t thread;
-    int64_t deadline, worst, cpu;
+    int64_t deadline;
+    int64_t max_stall_ns;
+    int64_t cpu;
 };
 
-static void *spin(void *of) {
-    struct spin *s = of;
-    for (int64_t t = clock_now_ns(), next; t < s->deadline; t = next) {
+static void *spin(void *data) {
+    struct spinner *spinner = data;
+    for (int64_t now = clock_now_ns(), next; now < spinner->deadline; now = next) {
         next = clock_now_ns();
-        if (next - t > s->worst) s->worst = next - t;
+        if (next - now > spinner->max_stall_ns) spinner->max_stall_ns = next - now;
     }
-    s->cpu = cpu_of(RUSAGE_THREAD);
+    spinner->cpu = cpu_time_ns(RUSAGE_THREAD);
     return NULL;
 }
 
 struct noise noise_probe(void) {
-    enum { MOST = 64 };
-    struct spin spins[MOST] = {0};
+    enum { MAX_THREADS = 64 };
+    struct spinner spinners[MAX_THREADS] = {0};
     struct noise noise = {0};
-    int n = (int)sysconf(_SC_NPROCESSORS_ONLN), started = 0;
-    if (n > MOST) n = MOST;
-    int64_t begin = clock_now_ns(), worst = 0, cpu = 0;
+    int n = (int)sysconf(_SC_NPROCESSORS_ONLN);
+    int started = 0;
+    if (n > MAX_THREADS) n = MAX_THREADS;
+
+    int64_t begin = clock_now_ns();
+    int64_t max_stall_ns = 0;
+    int64_t cpu = 0;
     for (; started < n; started++) {
-        spins[started].deadline = begin + 200 * NS_PER_MS;
-        if (pthread_create(&spins[started].thread, NULL, spin, &spins[started])) break;
+        spinners[started].deadline = begin + 200 * NS_PER_MS;
+        if (pthread_create(&spinners[started].thread, NULL, spin, &spinners[started])) break;
     }
+
     for (int i = 0; i < started; i++) {
-        pthread_join(spins[i].thread, NULL);
-        cpu += spins[i].cpu;
-        if (spins[i].worst > worst) worst = spins[i].worst;
+        pthread_join(spinners[i].thread, NULL);
+        cpu += spinners[i].cpu;
+        if (spinners[i].max_stall_ns > max_stall_ns) max_stall_ns = spinners[i].max_stall_ns;
     }
+
     noise.ours_percent =
         started ? 100.0 * (double)cpu / (double)(clock_now_ns() - begin) / started : 0;
-    noise.stall_ms = (double)worst / 1e6;
+    noise.stall_ms = (double)max_stall_ns / 1e6;
     getloadavg(&noise.load, 1);
     return noise;
 }
 
 static long memory_bytes(bool with_files) {
-    long size, pages, file_pages;
-    FILE *f = fopen("/proc/self/statm", "re");
-    if (!f) return 0;
-    if (fscanf(f, "%ld %ld %ld", &size, &pages, &file_pages) != 3) pages = file_pages = 0;
-    fclose(f);
+    long size;
+    long pages;
+    long file_pages;
+    FILE *file = fopen("/proc/self/statm", "re");
+    if (!file) return 0;
+
+    if (fscanf(file, "%ld %ld %ld", &size, &pages, &file_pages) != 3) pages = file_pages = 0;
+    fclose(file);
     return (with_files ? pages : pages - file_pages) * sysconf(_SC_PAGESIZE);
 }
 
@@ -128,13 +143,14 @@ long anonymous_bytes(void) {
 }
 
 int count_sockets(void) {
-    DIR *d = opendir("/proc/self/fd");
+    DIR *dir = opendir("/proc/self/fd");
     int n = 0;
-    for (struct dirent *e; d && (e = readdir(d));) {
+
+    for (struct dirent *entry; dir && (entry = readdir(dir));) {
         char target[64];
-        ssize_t length = readlinkat(dirfd(d), e->d_name, target, sizeof target - 1);
+        ssize_t length = readlinkat(dirfd(dir), entry->d_name, target, sizeof target - 1);
         n += length > 7 && strncmp(target, "socket:", 7) == 0;
     }
-    if (d) closedir(d);
+    if (dir) closedir(dir);
     return n;
 }

@@ -17,74 +17,89 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-#define PAIRS 512
-#define REQUEST 8192
+#define MAX_PAIRS 512
+#define MAX_REQUEST 8192
 
 struct chunk {
     LIST_LINK(chunk) link;
     int64_t due_ns;
-    size_t size, sent;
+    size_t size;
+    size_t sent;
     char data[];
 };
-struct stream { /* one direction of one connection */
-    int from, to;
+
+/* One direction of a connection. */
+struct stream {
+    int from;
+    int to;
     LIST_OF(chunk) chunks;
-    bool ended; /* `from` will send no more */
+    bool ended; /* `from` has reached EOF */
 };
+
 struct pair {
-    int client, server; /* client -1: the slot is free; server -1: half open */
-    bool shunned;
-    struct stream way[2];
+    int client; /* -1: the slot is free */
+    int server; /* -1: the connection is half-open */
+    bool frozen;
+    struct stream streams[2];
 };
+
 struct proxy {
     pthread_t thread;
     pthread_mutex_t mutex;
-    int listener, worker_wake_fd, port, target;
-    bool stop, frozen, refuse, drop[2];
-    int64_t delay_ms[2], bytes[2];
+    int listener;
+    int wake_fd;
+    int port;
+    int server_port;
+    bool stop;
+    bool frozen;
+    bool refuse;
+    bool drop[2];
+    int64_t delay_ms[2];
+    int64_t bytes[2];
     int connections;
-    pid_t shunned;
-    char request[REQUEST];
+    pid_t frozen_pid;
+    char request[MAX_REQUEST];
     size_t request_size;
-    struct pair pairs[PAIRS];
+    struct pair pairs[MAX_PAIRS];
 };
 
-static void fail(const char *what) {
-    fprintf(stderr, "proxy: %s: %s\n", what, strerror(errno));
+static void fail(const char *message) {
+    fprintf(stderr, "proxy: %s: %s\n", message, strerror(errno));
     exit(1);
 }
 
-static void poke(struct proxy *p) {
-    eventfd_write(p->worker_wake_fd, 1);
+static void wake_thread(struct proxy *proxy) {
+    eventfd_write(proxy->wake_fd, 1);
 }
 
-static int open_connection(const struct proxy *p) {
-    int fd = server_connect(p->target), on = 1;
+static int open_connection(const struct proxy *proxy) {
+    int fd = server_connect(proxy->server_port);
+    int on = 1;
     if (fd < 0) return -1;
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
     fcntl(fd, F_SETFL, O_NONBLOCK);
     return fd;
 }
 
-static void free_chunks(struct stream *s) {
-    list_for_each_safe (c, &s->chunks, link)
-        free(c);
-    list_reset(&s->chunks);
+static void free_chunks(struct stream *stream) {
+    list_for_each_safe (chunk, &stream->chunks, link)
+        free(chunk);
+    list_reset(&stream->chunks);
 }
 
-static void reset(int fd) {
+static void reset_socket(int fd) {
     struct linger now = {.l_onoff = 1, .l_linger = 0};
     if (fd < 0) return;
     setsockopt(fd, SOL_SOCKET, SO_LINGER, &now, sizeof now);
     close(fd);
 }
 
-static void end_pair(struct pair *pair, bool hard) {
-    free_chunks(&pair->way[0]);
-    free_chunks(&pair->way[1]);
-    if (hard) {
-        reset(pair->client);
-        reset(pair->server);
+static void close_pair(struct pair *pair, bool with_reset) {
+    free_chunks(&pair->streams[0]);
+    free_chunks(&pair->streams[1]);
+    if (with_reset) {
+        reset_socket(pair->client);
+        reset_socket(pair->server);
     } else {
         close(pair->client);
         if (pair->server >= 0) close(pair->server);
@@ -92,238 +107,264 @@ static void end_pair(struct pair *pair, bool hard) {
     pair->client = pair->server = -1;
 }
 
-static void accept_one(struct proxy *p) {
-    int on = 1, fd = accept4(p->listener, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
+static void accept_one(struct proxy *proxy) {
+    int on = 1;
+    int fd = accept4(proxy->listener, NULL, NULL, SOCK_NONBLOCK | SOCK_CLOEXEC);
     if (fd < 0) return;
-    if (p->refuse) {
-        reset(fd);
+    if (proxy->refuse) {
+        reset_socket(fd);
         return;
     }
+
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
-    for (int i = 0; i < PAIRS; i++) {
-        struct pair *pair = &p->pairs[i];
+    for (int i = 0; i < MAX_PAIRS; i++) {
+        struct pair *pair = &proxy->pairs[i];
         if (pair->client >= 0) continue;
-        int server = open_connection(p);
+        int server = open_connection(proxy);
         if (server < 0) break;
         pair->client = fd;
         pair->server = server;
-        pair->shunned = p->shunned && socket_peer_is_process(fd, p->shunned);
-        pair->way[PROXY_TO_SERVER] = (struct stream){.from = fd, .to = server};
-        pair->way[PROXY_TO_CLIENT] = (struct stream){.from = server, .to = fd};
-        p->connections++;
+        pair->frozen = proxy->frozen_pid && socket_peer_is_process(fd, proxy->frozen_pid);
+        pair->streams[PROXY_TO_SERVER] = (struct stream){.from = fd, .to = server};
+        pair->streams[PROXY_TO_CLIENT] = (struct stream){.from = server, .to = fd};
+        proxy->connections++;
         return;
     }
-    reset(fd);
+    reset_socket(fd);
 }
 
-/* false: the connection is over. */
-static bool take_in(struct proxy *p, struct stream *s, enum proxy_direction way) {
+/* Reads available data into the stream's queue. Returns false if the connection failed. */
+static bool receive_data(struct proxy *proxy, struct stream *stream,
+                         enum proxy_direction direction) {
     char data[16384];
-    ssize_t n = recv(s->from, data, sizeof data, 0);
+    ssize_t n = recv(stream->from, data, sizeof data, 0);
     if (n < 0) return errno == EAGAIN || errno == EINTR;
     if (n == 0) {
-        s->ended = true;
+        stream->ended = true;
         return true;
     }
-    p->bytes[way] += n;
-    if (way == PROXY_TO_SERVER && n <= REQUEST) {
-        memcpy(p->request, data, (size_t)n);
-        p->request_size = (size_t)n;
+
+    proxy->bytes[direction] += n;
+    if (direction == PROXY_TO_SERVER && n <= MAX_REQUEST) {
+        memcpy(proxy->request, data, (size_t)n);
+        proxy->request_size = (size_t)n;
     }
-    if (p->drop[way]) return true;
-    struct chunk *c = malloc(sizeof *c + (size_t)n);
-    if (!c) fail("out of memory");
-    *c = (struct chunk){.due_ns = clock_after_ms(clock_now_ns(), p->delay_ms[way]),
-                        .size = (size_t)n};
-    memcpy(c->data, data, (size_t)n);
-    list_append(&s->chunks, c, link);
+    if (proxy->drop[direction]) return true;
+
+    struct chunk *chunk = malloc(sizeof *chunk + (size_t)n);
+    if (!chunk) fail("out of memory");
+
+    *chunk = (struct chunk){.due_ns = clock_after_ms(clock_now_ns(), proxy->delay_ms[direction]),
+                            .size = (size_t)n};
+    memcpy(chunk->data, data, (size_t)n);
+    list_append(&stream->chunks, chunk, link);
     return true;
 }
 
-static bool give_out(struct stream *s, int64_t now) {
-    for (struct chunk *c; (c = list_first(&s->chunks)) && c->due_ns <= now;) {
-        ssize_t n = send(s->to, c->data + c->sent, c->size - c->sent, MSG_NOSIGNAL);
+/* Sends the queued data that is due. Returns false if the connection should be closed. */
+static bool send_due_data(struct stream *stream, int64_t now) {
+    for (struct chunk *chunk; (chunk = list_first(&stream->chunks)) && chunk->due_ns <= now;) {
+        ssize_t n =
+            send(stream->to, chunk->data + chunk->sent, chunk->size - chunk->sent, MSG_NOSIGNAL);
         if (n < 0) return errno == EAGAIN || errno == EINTR;
-        c->sent += (size_t)n;
-        if (c->sent < c->size) return true;
-        list_remove(&s->chunks, c, link);
-        free(c);
+        chunk->sent += (size_t)n;
+        if (chunk->sent < chunk->size) return true;
+        list_remove(&stream->chunks, chunk, link);
+        free(chunk);
     }
-    return !s->ended || !list_is_empty(&s->chunks);
+    return !stream->ended || !list_is_empty(&stream->chunks);
 }
 
-static void serve(struct proxy *p, struct pair *pair, short client_events, short server_events) {
+static void serve(struct proxy *proxy, struct pair *pair, short client_events,
+                  short server_events) {
     int64_t now = clock_now_ns();
     short events[2] = {client_events, server_events};
-    if (pair->server < 0) { /* half open: what the client says vanishes, until it hangs up */
+
+    /* On a half-open connection, discard the client's data until the client disconnects. */
+    if (pair->server < 0) {
         char data[4096];
         ssize_t n = client_events ? recv(pair->client, data, sizeof data, 0) : 1;
-        if (n == 0 || (n < 0 && errno != EAGAIN)) end_pair(pair, false);
+        if (n == 0 || (n < 0 && errno != EAGAIN)) close_pair(pair, false);
         return;
     }
-    for (enum proxy_direction way = 0; way < 2; way++) {
-        struct stream *s = &pair->way[way];
-        if ((events[way] && !s->ended && !take_in(p, s, way)) || !give_out(s, now)) {
-            end_pair(pair, false);
+
+    for (enum proxy_direction direction = 0; direction < 2; direction++) {
+        struct stream *stream = &pair->streams[direction];
+        if ((events[direction] && !stream->ended && !receive_data(proxy, stream, direction)) ||
+            !send_due_data(stream, now)) {
+            close_pair(pair, false);
             return;
         }
     }
 }
 
-/* Fills p and returns the time when delayed bytes are due. */
-static int64_t prepare(struct proxy *p, struct pollfd *fds) {
+/* Fills the poll set and returns the time at which the next delayed chunk is due. */
+static int64_t prepare_poll(struct proxy *proxy, struct pollfd *fds) {
     int64_t due = INT64_MAX;
-    fds[0] = (struct pollfd){.fd = p->worker_wake_fd, .events = POLLIN};
-    fds[1] = (struct pollfd){.fd = p->listener, .events = POLLIN};
-    for (int i = 0; i < PAIRS; i++) {
-        struct pair *pair = &p->pairs[i];
+    fds[0] = (struct pollfd){.fd = proxy->wake_fd, .events = POLLIN};
+    fds[1] = (struct pollfd){.fd = proxy->listener, .events = POLLIN};
+
+    for (int i = 0; i < MAX_PAIRS; i++) {
+        struct pair *pair = &proxy->pairs[i];
         fds[2 + 2 * i] = fds[3 + 2 * i] = (struct pollfd){.fd = -1};
-        if (pair->client < 0 || pair->shunned || p->frozen) continue;
+        if (pair->client < 0 || pair->frozen || proxy->frozen) continue;
         fds[2 + 2 * i] =
-            (struct pollfd){.fd = pair->way[0].ended ? -1 : pair->client, .events = POLLIN};
+            (struct pollfd){.fd = pair->streams[0].ended ? -1 : pair->client, .events = POLLIN};
         if (pair->server < 0) continue;
         fds[3 + 2 * i] =
-            (struct pollfd){.fd = pair->way[1].ended ? -1 : pair->server, .events = POLLIN};
-        for (int way = 0; way < 2; way++) {
-            const struct chunk *first = list_first(&pair->way[way].chunks);
+            (struct pollfd){.fd = pair->streams[1].ended ? -1 : pair->server, .events = POLLIN};
+        for (int direction = 0; direction < 2; direction++) {
+            const struct chunk *first = list_first(&pair->streams[direction].chunks);
             if (first && first->due_ns < due) due = first->due_ns;
         }
     }
     return due;
 }
 
-static void *run(void *data) {
-    struct proxy *p = data;
-    static _Thread_local struct pollfd fds[2 + 2 * PAIRS];
-    pthread_mutex_lock(&p->mutex);
-    while (!p->stop) {
+static void *proxy_main(void *data) {
+    struct proxy *proxy = data;
+    static _Thread_local struct pollfd fds[2 + 2 * MAX_PAIRS];
+    pthread_mutex_lock(&proxy->mutex);
+
+    while (!proxy->stop) {
         eventfd_t drained;
-        int64_t due = prepare(p, fds);
-        pthread_mutex_unlock(&p->mutex);
-        poll(fds, 2 + 2 * PAIRS, clock_poll_ms(clock_now_ns(), due));
-        pthread_mutex_lock(&p->mutex);
-        eventfd_read(p->worker_wake_fd, &drained);
-        for (int i = 0; i < PAIRS && !p->frozen; i++)
-            if (p->pairs[i].client >= 0 && !p->pairs[i].shunned)
-                serve(p, &p->pairs[i], fds[2 + 2 * i].revents, fds[3 + 2 * i].revents);
-        if (fds[1].revents) accept_one(p);
+        int64_t due = prepare_poll(proxy, fds);
+        pthread_mutex_unlock(&proxy->mutex);
+        poll(fds, 2 + 2 * MAX_PAIRS, clock_poll_ms(clock_now_ns(), due));
+        pthread_mutex_lock(&proxy->mutex);
+        eventfd_read(proxy->wake_fd, &drained);
+        for (int i = 0; i < MAX_PAIRS && !proxy->frozen; i++)
+            if (proxy->pairs[i].client >= 0 && !proxy->pairs[i].frozen)
+                serve(proxy, &proxy->pairs[i], fds[2 + 2 * i].revents, fds[3 + 2 * i].revents);
+        if (fds[1].revents) accept_one(proxy);
     }
-    pthread_mutex_unlock(&p->mutex);
+    pthread_mutex_unlock(&proxy->mutex);
     return NULL;
 }
 
 struct proxy *proxy_start(int port) {
-    struct proxy *p = calloc(1, sizeof *p);
+    struct proxy *proxy = calloc(1, sizeof *proxy);
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t size = sizeof address;
-    if (!p) fail("out of memory");
-    for (int i = 0; i < PAIRS; i++)
-        p->pairs[i].client = p->pairs[i].server = -1;
-    p->target = port;
-    p->worker_wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    p->listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    if (p->worker_wake_fd < 0 || p->listener < 0 ||
-        bind(p->listener, (struct sockaddr *)&address, size) || listen(p->listener, 512) ||
-        getsockname(p->listener, (struct sockaddr *)&address, &size))
+    if (!proxy) fail("out of memory");
+
+    for (int i = 0; i < MAX_PAIRS; i++)
+        proxy->pairs[i].client = proxy->pairs[i].server = -1;
+    proxy->server_port = port;
+    proxy->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    proxy->listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    if (proxy->wake_fd < 0 || proxy->listener < 0 ||
+        bind(proxy->listener, (struct sockaddr *)&address, size) || listen(proxy->listener, 512) ||
+        getsockname(proxy->listener, (struct sockaddr *)&address, &size))
         fail("cannot listen");
-    p->port = ntohs(address.sin_port);
-    pthread_mutex_init(&p->mutex, NULL);
-    if (pthread_create(&p->thread, NULL, run, p)) fail("no thread");
-    return p;
+
+    proxy->port = ntohs(address.sin_port);
+    pthread_mutex_init(&proxy->mutex, NULL);
+    if (pthread_create(&proxy->thread, NULL, proxy_main, proxy)) fail("cannot start a thread");
+    return proxy;
 }
 
-void proxy_stop(struct proxy *p) {
-    if (!p) return;
-    pthread_mutex_lock(&p->mutex);
-    p->stop = true;
-    poke(p);
-    pthread_mutex_unlock(&p->mutex);
-    pthread_join(p->thread, NULL);
-    for (int i = 0; i < PAIRS; i++)
-        if (p->pairs[i].client >= 0) end_pair(&p->pairs[i], true);
-    close(p->listener);
-    close(p->worker_wake_fd);
-    free(p);
+void proxy_stop(struct proxy *proxy) {
+    if (!proxy) return;
+    pthread_mutex_lock(&proxy->mutex);
+    proxy->stop = true;
+    wake_thread(proxy);
+    pthread_mutex_unlock(&proxy->mutex);
+    pthread_join(proxy->thread, NULL);
+    for (int i = 0; i < MAX_PAIRS; i++)
+        if (proxy->pairs[i].client >= 0) close_pair(&proxy->pairs[i], true);
+
+    close(proxy->listener);
+    close(proxy->wake_fd);
+    free(proxy);
 }
 
-int proxy_port(const struct proxy *p) {
-    return p->port;
+int proxy_port(const struct proxy *proxy) {
+    return proxy->port;
 }
 
 #define LOCKED(statement)                                                                          \
     do {                                                                                           \
-        pthread_mutex_lock(&p->mutex);                                                             \
+        pthread_mutex_lock(&proxy->mutex);                                                         \
         statement;                                                                                 \
-        poke(p);                                                                                   \
-        pthread_mutex_unlock(&p->mutex);                                                           \
+        wake_thread(proxy);                                                                        \
+        pthread_mutex_unlock(&proxy->mutex);                                                       \
     } while (0)
 
-void proxy_delay(struct proxy *p, enum proxy_direction way, int64_t ms) {
-    LOCKED(p->delay_ms[way] = ms);
-}
-void proxy_drop(struct proxy *p, enum proxy_direction way, bool on) {
-    LOCKED(p->drop[way] = on);
-}
-void proxy_freeze(struct proxy *p, bool on) {
-    LOCKED(p->frozen = on);
+void proxy_delay(struct proxy *proxy, enum proxy_direction direction, int64_t ms) {
+    LOCKED(proxy->delay_ms[direction] = ms);
 }
 
-static void shun(struct proxy *p, pid_t pid) {
-    p->shunned = pid;
-    for (int i = 0; i < PAIRS; i++)
-        p->pairs[i].shunned =
-            pid && p->pairs[i].client >= 0 && socket_peer_is_process(p->pairs[i].client, pid);
+void proxy_drop(struct proxy *proxy, enum proxy_direction direction, bool on) {
+    LOCKED(proxy->drop[direction] = on);
 }
 
-static void half_open(struct proxy *p) {
-    for (int i = 0; i < PAIRS; i++) {
-        struct pair *pair = &p->pairs[i];
+void proxy_freeze(struct proxy *proxy, bool on) {
+    LOCKED(proxy->frozen = on);
+}
+
+static void freeze_process(struct proxy *proxy, pid_t pid) {
+    proxy->frozen_pid = pid;
+    for (int i = 0; i < MAX_PAIRS; i++)
+        proxy->pairs[i].frozen = pid && proxy->pairs[i].client >= 0 &&
+                                 socket_peer_is_process(proxy->pairs[i].client, pid);
+}
+
+static void half_open(struct proxy *proxy) {
+    for (int i = 0; i < MAX_PAIRS; i++) {
+        struct pair *pair = &proxy->pairs[i];
         if (pair->client < 0 || pair->server < 0) continue;
-        free_chunks(&pair->way[0]);
-        free_chunks(&pair->way[1]);
+        free_chunks(&pair->streams[0]);
+        free_chunks(&pair->streams[1]);
         close(pair->server);
         pair->server = -1;
     }
 }
 
-static void cut(struct proxy *p, bool refuse) {
-    p->refuse = refuse;
-    for (int i = 0; i < PAIRS; i++)
-        if (p->pairs[i].client >= 0) end_pair(&p->pairs[i], true);
+static void cut(struct proxy *proxy, bool refuse) {
+    proxy->refuse = refuse;
+    for (int i = 0; i < MAX_PAIRS; i++)
+        if (proxy->pairs[i].client >= 0) close_pair(&proxy->pairs[i], true);
 }
 
-void proxy_freeze_process(struct proxy *p, pid_t pid) {
-    LOCKED(shun(p, pid));
-}
-void proxy_half_open(struct proxy *p) {
-    LOCKED(half_open(p));
-}
-void proxy_cut(struct proxy *p, bool refuse) {
-    LOCKED(cut(p, refuse));
+void proxy_freeze_process(struct proxy *proxy, pid_t pid) {
+    LOCKED(freeze_process(proxy, pid));
 }
 
-bool proxy_replay(struct proxy *p) {
-    char request[REQUEST], reply[4096];
-    pthread_mutex_lock(&p->mutex);
-    size_t size = p->request_size;
-    memcpy(request, p->request, size);
-    pthread_mutex_unlock(&p->mutex);
-    int fd = size ? server_connect(p->target) : -1;
+void proxy_half_open(struct proxy *proxy) {
+    LOCKED(half_open(proxy));
+}
+
+void proxy_cut(struct proxy *proxy, bool refuse) {
+    LOCKED(cut(proxy, refuse));
+}
+
+bool proxy_replay(struct proxy *proxy) {
+    char request[MAX_REQUEST];
+    char reply[4096];
+
+    pthread_mutex_lock(&proxy->mutex);
+    size_t size = proxy->request_size;
+    memcpy(request, proxy->request, size);
+    pthread_mutex_unlock(&proxy->mutex);
+
+    int fd = size ? server_connect(proxy->server_port) : -1;
     if (fd < 0) return false;
+
     bool done = send(fd, request, size, MSG_NOSIGNAL) == (ssize_t)size &&
                 recv(fd, reply, sizeof reply, 0) > 0;
     close(fd);
     return done;
 }
 
-int64_t proxy_bytes(struct proxy *p, enum proxy_direction way) {
+int64_t proxy_bytes(struct proxy *proxy, enum proxy_direction direction) {
     int64_t n;
-    LOCKED(n = p->bytes[way]);
+    LOCKED(n = proxy->bytes[direction]);
     return n;
 }
 
-int proxy_connections(struct proxy *p) {
+int proxy_connections(struct proxy *proxy) {
     int n;
-    LOCKED(n = p->connections);
+    LOCKED(n = proxy->connections);
     return n;
 }

@@ -1,25 +1,28 @@
-/* sandbox.h: a verb that starts servers or processes: in a process of its own, below one temporary
- * directory, which is $TMPDIR meanwhile. That process and its parent, the keeper, are subreapers,
- * and each ends and removes what is left if the other one is killed; what is left if both are, the
- * next one removes. */
+/* Runs a subcommand so that it leaks no processes or files.
+ *
+ * The subcommand runs in a child process, with $TMPDIR set to a new directory. Parent and child are
+ * both subreapers. If one is killed, the other cleans up. If both are killed, the next run removes
+ * the directory. */
 #ifndef PAWL_LAB_HARNESS_SANDBOX_H
 #define PAWL_LAB_HARNESS_SANDBOX_H
 #include <signal.h>
 #include <stdbool.h>
 #include <stdint.h>
 
-extern volatile sig_atomic_t lab_interrupted; /* the signal; 0: none */
+extern volatile sig_atomic_t lab_interrupted; /* the signal received, or 0 */
 
-/* what fn returns then; the keeper knows by which signal */
+/* The result of an interrupted subcommand. sandbox_run replaces it with 128 + the actual signal. */
 enum { LAB_INTERRUPTED = 128 + SIGTERM };
 
-/* Runs fn(data) there and removes the directory; returns what fn does; 128 + the signal; or
- * LAB_FAILED, also where fn ended the process. servers: it starts some, whose directories may not
- * have long names. INT, TERM, HUP and QUIT only set lab_interrupted: fn is to end then, within
- * three seconds, or is ended. */
-int lab_in_folder(int (*fn)(const void *data), const void *data, bool servers);
+/* Runs fn(data) in the sandbox. Returns the result of fn, 128 + the signal if it was interrupted,
+ * or LAB_FAILED if it exited without returning. Set `starts_servers` to get a path that is short
+ * enough for Unix sockets.
+ *
+ * SIGINT, SIGTERM, SIGHUP and SIGQUIT set lab_interrupted. fn must then return within three
+ * seconds, or its process is terminated. */
+int sandbox_run(int (*fn)(const void *data), const void *data, bool starts_servers);
 
-/* Ends and reaps the children of this process, and, if it is a subreaper, whatever is below them:
- * as long as it takes, but no longer than `ms`. Async-signal-safe. */
-void folder_end_below(int64_t ms);
+/* Kills and reaps the children of this process, or all descendants if it is a subreaper. Gives up
+ * after `ms`. Async-signal-safe. */
+void sandbox_kill_children(int64_t ms);
 #endif

@@ -35,10 +35,9 @@ static struct sockaddr_in loopback(int port) {
                                 .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
 }
 
-/* Below the kernel's ephemeral range, so that no client's connection takes the port before the
- * server does. It stays bound to a socket of ours as long as we live, so that nobody else who asks
- * so gets it; a server that sets SO_REUSEADDR, as all of ours do, can have it beside a socket that
- * sets it and does not listen. */
+/* The port is below the ephemeral range, so an outgoing connection cannot use it first. A socket
+ * stays bound to it until this process exits, which keeps other test programs from choosing it. The
+ * server can still bind it, because both sockets set SO_REUSEADDR and this one never listens. */
 int server_free_port(void) {
     for (int i = 0; i < 200; i++) {
         struct sockaddr_in address = loopback((int)random_between(10000, 32000));
@@ -48,35 +47,42 @@ int server_free_port(void) {
             return ntohs(address.sin_port);
         if (fd >= 0) close(fd);
     }
-    die("no free port: %s", strerror(errno));
+    die("cannot find a free port: %s", strerror(errno));
 }
 
 int server_connect(int port) {
     struct sockaddr_in address = loopback(port);
-    struct timeval limit = {.tv_sec = 2};
+    struct timeval timeout = {.tv_sec = 2};
     int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0) return -1;
-    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof limit);
-    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &limit, sizeof limit);
+
+    setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
+    setsockopt(fd, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout);
     if (connect(fd, (struct sockaddr *)&address, sizeof address) == 0) return fd;
+
     close(fd);
     return -1;
 }
 
-/* What a program that ends by exit() has left standing, as one does whose test failed: ended, and
- * its folder removed.
- */
-static struct standing {
+bool server_is_listening(const struct server *server) {
+    int fd = server_connect(server->port);
+    if (fd >= 0) close(fd);
+    return fd >= 0;
+}
+
+/* The servers that have not been stopped yet. An atexit handler stops them and removes their
+ * directories, for example after a failed test. */
+static struct registration {
     char dir[sizeof((struct server *)0)->dir];
     pid_t pid;
-    int quit;
-} standing[64];
-static pid_t owner; /* not its children */
+    int stop_signal;
+} registry[64];
+static pid_t owner; /* forked children must not run the atexit handler */
 
-static struct standing *standing_at(const char *dir) {
-    struct standing *end = standing + sizeof standing / sizeof *standing;
-    for (struct standing *at = standing; at < end; at++)
-        if (strcmp(at->dir, dir) == 0) return at;
+static struct registration *find_registration(const char *dir) {
+    struct registration *end = registry + sizeof registry / sizeof *registry;
+    for (struct registration *entry = registry; entry < end; entry++)
+        if (strcmp(entry->dir, dir) == 0) return entry;
     return NULL;
 }
 
@@ -86,171 +92,192 @@ static void remove_dir(const char *dir) {
     if (system(command)) fprintf(stderr, "server: cannot remove %s\n", dir);
 }
 
-static void sweep(void) {
+static void stop_all_at_exit(void) {
     if (getpid() != owner) return;
-    for (size_t i = 0; i < sizeof standing / sizeof *standing; i++) {
-        struct server s = {.pid = standing[i].pid};
-        if (!*standing[i].dir) continue;
-        if (s.pid && waitpid(s.pid, NULL, WNOHANG) ==
-                         0) { /* else the number may be another process by now */
-            kill(s.pid, SIGCONT);
-            server_kill(&s, standing[i].quit ? standing[i].quit : SIGKILL);
+    for (size_t i = 0; i < sizeof registry / sizeof *registry; i++) {
+        struct server server = {.pid = registry[i].pid};
+        if (!*registry[i].dir) continue;
+        /* Signal only a running child. The pid of a reaped one may have been reused. */
+        if (server.pid && waitpid(server.pid, NULL, WNOHANG) == 0) {
+            kill(server.pid, SIGCONT);
+            server_kill(&server, registry[i].stop_signal ? registry[i].stop_signal : SIGKILL);
         }
-        remove_dir(standing[i].dir);
+        remove_dir(registry[i].dir);
     }
 }
 
-static void note(const struct server *s) {
-    struct standing *at = standing_at(s->dir);
-    if (!at && (at = standing_at(""))) memcpy(at->dir, s->dir, sizeof at->dir);
-    if (at) at->pid = s->pid, at->quit = s->stop_signal;
-    if (!owner && atexit(sweep) == 0) owner = getpid();
+static void register_server(const struct server *server) {
+    struct registration *entry = find_registration(server->dir);
+    if (!entry && (entry = find_registration("")))
+        memcpy(entry->dir, server->dir, sizeof entry->dir);
+    if (entry) {
+        entry->pid = server->pid;
+        entry->stop_signal = server->stop_signal;
+    }
+    if (!owner && atexit(stop_all_at_exit) == 0) owner = getpid();
 }
 
-void server_make_dir(struct server *s, const char *name) {
+void server_make_dir(struct server *server, const char *name) {
     const char *base = getenv("TMPDIR");
-    snprintf(s->dir, sizeof s->dir, "%.30s/pawl-%s-XXXXXX", base ? base : "/tmp", name);
-    if (!mkdtemp(s->dir)) die("cannot make %s: %s", s->dir, strerror(errno));
-    note(s);
+    snprintf(server->dir, sizeof server->dir, "%.30s/pawl-%s-XXXXXX", base ? base : "/tmp", name);
+    if (!mkdtemp(server->dir)) die("cannot create %s: %s", server->dir, strerror(errno));
+    register_server(server);
 }
 
-void server_arg(struct server *s, const char *format, ...) {
+void server_arg(struct server *server, const char *format, ...) {
     va_list arguments;
     int i = 0;
-    while (s->argv[i])
+
+    while (server->argv[i])
         i++;
     if (i + 1 >= SERVER_ARGS) die("too many arguments");
+
     va_start(arguments, format);
-    if (vasprintf(&s->argv[i], format, arguments) < 0) die("out of memory");
+    if (vasprintf(&server->argv[i], format, arguments) < 0) die("out of memory");
     va_end(arguments);
 }
 
-/* Another user cannot read what is in the build tree of this one. */
-static void lend_shim(const struct server *s) {
+/* The server may run as a user that cannot read the build tree. */
+static void copy_preload_library(const struct server *server) {
     char command[1024];
-    snprintf(command, sizeof command, "install -m 644 '%s' '%s/skew.so'", s->preload, s->dir);
-    if (system(command)) die("cannot copy %s to %s", s->preload, s->dir);
+    snprintf(command, sizeof command, "install -m 644 '%s' '%s/skew.so'", server->preload,
+             server->dir);
+    if (system(command)) die("cannot copy %s to %s", server->preload, server->dir);
 }
 
-static void child(const struct server *s, pid_t parent) {
-    char path[sizeof s->dir + 16];
+static void exec_server(const struct server *server, pid_t parent) {
+    char path[sizeof server->dir + 16];
     sigset_t none;
-    if (s->user && (setgroups(0, NULL) || setgid(s->group) || setuid(s->user))) _exit(1);
-    prctl(PR_SET_PDEATHSIG, SIGKILL); /* after the change of user, which clears it */
+    if (server->user && (setgroups(0, NULL) || setgid(server->group) || setuid(server->user)))
+        _exit(1);
+
+    prctl(PR_SET_PDEATHSIG, SIGKILL); /* must follow setuid, which clears it */
     if (getppid() != parent) _exit(1);
+
     sigemptyset(&none);
     sigprocmask(SIG_SETMASK, &none, NULL);
-    setpgid(0, 0); /* an interrupt typed at the terminal is for the test, which ends its servers */
-    snprintf(path, sizeof path, "%s/log", s->dir);
-    int log = open(path, O_WRONLY | O_CREAT | O_APPEND, 0600), null = open("/dev/null", O_RDONLY);
-    if (log < 0 || null < 0 || chdir(s->dir)) _exit(1);
+    setpgid(0, 0); /* Ctrl-C should reach only the test, which then stops its servers */
+    snprintf(path, sizeof path, "%s/log", server->dir);
+
+    int log = open(path, O_WRONLY | O_CREAT | O_APPEND, 0600);
+    int null = open("/dev/null", O_RDONLY);
+    if (log < 0 || null < 0 || chdir(server->dir)) _exit(1);
+
     dup2(null, 0);
     dup2(log, 1);
     dup2(log, 2);
-    if (s->preload) {
-        snprintf(path, sizeof path, "%s/skew", s->dir);
+
+    if (server->preload) {
+        snprintf(path, sizeof path, "%s/skew", server->dir);
         setenv("PAWL_TEST_SKEW", path, 1);
-        snprintf(path, sizeof path, "%s/skew.so", s->dir);
+        snprintf(path, sizeof path, "%s/skew.so", server->dir);
         setenv("LD_PRELOAD", path, 1);
     }
-    execvp(s->argv[0], s->argv);
-    dprintf(2, "cannot run %s: %s\n", s->argv[0], strerror(errno));
+
+    execvp(server->argv[0], server->argv);
+    dprintf(2, "cannot run %s: %s\n", server->argv[0], strerror(errno));
     _exit(127);
 }
 
-/* A PostgreSQL whose postmaster was killed a moment ago: its other processes have not noticed yet.
- */
-static bool too_early(const struct server *s) {
+/* PostgreSQL refuses to start while processes of a killed postmaster are still running. */
+static bool restarted_too_early(const struct server *server) {
     char command[160];
     snprintf(command, sizeof command, "tail -2 %s/log | grep -q 'pre-existing shared memory block'",
-             s->dir);
+             server->dir);
     return system(command) == 0;
 }
 
-void server_wait_ready(struct server *s) {
+void server_wait_ready(struct server *server) {
     int64_t end = clock_after_ms(clock_now_ns(), 60000);
     int status;
-    while (!s->ready(s)) {
-        bool ended = waitpid(s->pid, &status, WNOHANG) == s->pid;
+
+    while (!server->ready(server)) {
+        bool ended = waitpid(server->pid, &status, WNOHANG) == server->pid;
         if (ended && WIFEXITED(status) && WEXITSTATUS(status) == 127)
-            die("%s cannot be run: is it installed, and in PATH?", s->argv[0]);
-        if (ended && clock_now_ns() < end && too_early(s)) {
+            die("cannot run %s; check that it is installed and in PATH", server->argv[0]);
+        if (ended && clock_now_ns() < end && restarted_too_early(server)) {
             poll(NULL, 0, 20);
-            server_spawn(s);
+            server_spawn(server);
         } else if (ended || clock_now_ns() > end) {
-            fprintf(stderr, "server: %s did not come up; the last lines of its log:\n", s->argv[0]);
+            fprintf(stderr, "server: %s did not start; the last lines of its log:\n",
+                    server->argv[0]);
             char command[128];
-            snprintf(command, sizeof command, "tail -5 %s/log >&2", s->dir);
-            if (system(command)) fputs("(it has none)\n", stderr);
-            kill(s->pid, SIGKILL);
+            snprintf(command, sizeof command, "tail -5 %s/log >&2", server->dir);
+            if (system(command)) fputs("(no log)\n", stderr);
+            kill(server->pid, SIGKILL);
             exit(1);
         }
         poll(NULL, 0, 10);
     }
 }
 
-void server_spawn(struct server *s) {
+void server_spawn(struct server *server) {
     pid_t parent = getpid();
-    if (s->preload) {
-        skew_set(s, 0);
-        lend_shim(s);
+    if (server->preload) {
+        skew_set(server, 0);
+        copy_preload_library(server);
     }
-    if (!s->stop_signal) s->stop_signal = SIGKILL;
-    s->pid = fork();
-    if (s->pid < 0) die("fork: %s", strerror(errno));
-    if (s->pid == 0) child(s, parent);
-    note(s);
+
+    if (!server->stop_signal) server->stop_signal = SIGKILL;
+    server->pid = fork();
+    if (server->pid < 0) die("cannot fork: %s", strerror(errno));
+
+    if (server->pid == 0) exec_server(server, parent);
+    register_server(server);
 }
 
-void server_run(struct server *s) {
-    server_spawn(s);
-    server_wait_ready(s);
+void server_run(struct server *server) {
+    server_spawn(server);
+    server_wait_ready(server);
 }
 
-/* In the build tree, or installed beside the modules. */
+/* Prefers the library in the build tree to the installed one. */
 const char *skew_library(void) {
     return access(SKEW_BUILT, R_OK) == 0 ? SKEW_BUILT : SKEW_INSTALLED;
 }
 
-void skew_set(const struct server *s, int64_t ms) {
-    char path[sizeof s->dir + 8];
-    snprintf(path, sizeof path, "%s/skew", s->dir);
+void skew_set(const struct server *server, int64_t ms) {
+    char path[sizeof server->dir + 8];
+    snprintf(path, sizeof path, "%s/skew", server->dir);
     int fd = open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
     if (fd < 0 || pwrite(fd, &ms, sizeof ms, 0) != sizeof ms)
         die("cannot write %s: %s", path, strerror(errno));
     close(fd);
 }
 
-void server_kill(struct server *s, int signal) {
-    if (!s->pid) return;
-    kill(s->pid, signal);
+void server_kill(struct server *server, int signal) {
+    if (!server->pid) return;
+    kill(server->pid, signal);
     int64_t end = clock_after_ms(clock_now_ns(), signal == SIGSTOP ? 1000 : 5000);
-    if (signal == SIGSTOP) /* until its last thread stands still; if it did before, nothing tells */
-        while (waitpid(s->pid, NULL, WUNTRACED | WNOHANG) == 0 && clock_now_ns() < end)
+
+    /* Wait until all threads have stopped. This times out if the server was already stopped. */
+    if (signal == SIGSTOP)
+        while (waitpid(server->pid, NULL, WUNTRACED | WNOHANG) == 0 && clock_now_ns() < end)
             poll(NULL, 0, 1);
     if (signal == SIGSTOP || signal == SIGCONT) return;
-    while (waitpid(s->pid, NULL, WNOHANG) ==
-           0) { /* PostgreSQL may miss a SIGQUIT while it starts */
-        if (clock_now_ns() > end) kill(s->pid, SIGKILL);
+
+    while (waitpid(server->pid, NULL, WNOHANG) == 0) {
+        /* PostgreSQL can miss a SIGQUIT during startup. */
+        if (clock_now_ns() > end) kill(server->pid, SIGKILL);
         poll(NULL, 0, 2);
     }
-    s->pid = 0;
+    server->pid = 0;
 }
 
-void server_restart(struct server *s) {
-    server_kill(s, SIGKILL);
-    server_run(s);
+void server_restart(struct server *server) {
+    server_kill(server, SIGKILL);
+    server_run(server);
 }
 
-void server_stop(struct server *s) {
-    struct standing *at = s->dir[0] ? standing_at(s->dir) : NULL;
-    if (s->pid) kill(s->pid, SIGCONT);
-    server_kill(s, s->stop_signal ? s->stop_signal : SIGKILL);
-    if (s->dir[0]) remove_dir(s->dir);
-    if (at) *at->dir = 0;
-    for (int i = 0; s->argv[i]; i++)
-        free(s->argv[i]);
-    memset(s, 0, sizeof *s);
+void server_stop(struct server *server) {
+    struct registration *entry = server->dir[0] ? find_registration(server->dir) : NULL;
+    if (server->pid) kill(server->pid, SIGCONT);
+    server_kill(server, server->stop_signal ? server->stop_signal : SIGKILL);
+    if (server->dir[0]) remove_dir(server->dir);
+    if (entry) *entry->dir = 0;
+    for (int i = 0; server->argv[i]; i++)
+        free(server->argv[i]);
+    memset(server, 0, sizeof *server);
 }
 
 bool poll_until(bool (*condition)(void *), void *data, int ms) {

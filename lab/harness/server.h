@@ -54,10 +54,8 @@ bool server_is_listening(const struct server *server);
 
 /* --- starting and stopping; zero a struct server (except `preload`) before starting it --- */
 
-void server_kill(struct server *server,
-                 /* Sends a signal. Except for SIGSTOP and SIGCONT, it also waits for the exit and
-                  * clears `pid`. */
-                 int signal);
+/* Sends a signal. Except for SIGSTOP and SIGCONT, it also waits for the exit and clears `pid`. */
+void server_kill(struct server *server, int signal);
 
 /* Kills the server if it is running, and starts it with the same port, directory and arguments. */
 void server_restart(struct server *server);

@@ -1,5 +1,4 @@
-/* server_postgres.c: starts PostgreSQL, which refuses to run as root, and asks it things beside the
- * code under test. */
+/* Starts PostgreSQL and PgBouncer, and runs SQL independently of the code under test. */
 #include "lab/harness/server.h"
 #include "net/pg_conninfo.h"
 #include <glob.h>
@@ -17,6 +16,7 @@
 void server_postgres_program(const char *name, char ret[256]) {
     const char *chosen = getenv("PAWL_LAB_PG_BINDIR");
     glob_t found;
+
     if (chosen && *chosen) {
         snprintf(ret, 256, "%s/%s", chosen, name);
     } else if (glob("/usr/lib/postgresql/*/bin/initdb", 0, NULL, &found) == 0) {
@@ -35,50 +35,59 @@ static void clear_libpq_environment(void) {
     PQconninfoFree(options);
 }
 
-static void fail(const struct server *s, const char *what) {
-    char command[128]; /* the folder goes with this program */
-    fprintf(stderr, "server: %s failed; the last lines of what it said:\n", what);
-    snprintf(command, sizeof command, "tail -5 %s/setup.log >&2", s->dir);
-    if (system(command)) fputs("(nothing)\n", stderr);
+/* Prints the end of the setup log, because the log is removed at exit. */
+static void fail(const struct server *server, const char *step) {
+    char command[128];
+    fprintf(stderr, "server: %s failed; the last lines of the setup log:\n", step);
+    snprintf(command, sizeof command, "tail -5 %s/setup.log >&2", server->dir);
+    if (system(command)) fputs("(no log)\n", stderr);
     exit(1);
 }
 
-/* As root everything is done as the user postgres, to whom the folder is given. */
-static void run(const struct server *s, const char *what, const char *command) {
+/* PostgreSQL refuses to run as root, so root runs the command as the user postgres. */
+static void run_setup_step(const struct server *server, const char *step, const char *command) {
     char line[1024];
     snprintf(line, sizeof line, "%s%s >>%s/setup.log 2>&1",
-             s->user ? "setpriv --reuid=postgres --regid=postgres --clear-groups " : "", command,
-             s->dir);
-    if (system(line)) fail(s, what);
+             server->user ? "setpriv --reuid=postgres --regid=postgres --clear-groups " : "",
+             command, server->dir);
+    if (system(line)) fail(server, step);
 }
 
-static void prepare(struct server *s, const char *name) {
+static void prepare(struct server *server, const char *name) {
     struct passwd *postgres = geteuid() == 0 ? getpwnam("postgres") : NULL;
     clear_libpq_environment();
-    server_make_dir(s, name);
-    s->port = server_free_port();
-    if (geteuid() == 0 && !postgres) fail(s, "looking for the user postgres");
+    server_make_dir(server, name);
+    server->port = server_free_port();
+    if (geteuid() == 0 && !postgres) fail(server, "finding the user postgres");
     if (postgres) {
-        s->user = postgres->pw_uid;
-        s->group = postgres->pw_gid;
-        if (chown(s->dir, s->user, s->group)) fail(s, "chown");
+        server->user = postgres->pw_uid;
+        server->group = postgres->pw_gid;
+        if (chown(server->dir, server->user, server->group)) fail(server, "chown");
     }
-    snprintf(s->url, sizeof s->url, "postgresql://postgres@127.0.0.1:%d/postgres", s->port);
+
+    snprintf(server->url, sizeof server->url, "postgresql://postgres@127.0.0.1:%d/postgres",
+             server->port);
 }
 
-static void configure(const struct server *s, const char *settings) {
+static void configure(const struct server *server, const char *settings) {
     char path[128];
-    snprintf(path, sizeof path, "%s/data/postgresql.auto.conf", s->dir);
+    snprintf(path, sizeof path, "%s/data/postgresql.auto.conf", server->dir);
     FILE *file = fopen(path, "a");
     if (!file ||
         fprintf(file,
-                "\nport = %d\nlisten_addresses = '127.0.0.1'\nunix_socket_directories = "
-                "'%s'\nfsync = off\n"
-                "max_wal_senders = 4\nwal_level = replica\nmax_connections = 100\nshared_buffers = "
-                "16MB\n%s\n",
-                s->port, s->dir, settings) < 0 ||
+                "\n"
+                "port = %d\n"
+                "listen_addresses = '127.0.0.1'\n"
+                "unix_socket_directories = '%s'\n"
+                "fsync = off\n"
+                "max_wal_senders = 4\n"
+                "wal_level = replica\n"
+                "max_connections = 100\n"
+                "shared_buffers = 16MB\n"
+                "%s\n",
+                server->port, server->dir, settings) < 0 ||
         fclose(file))
-        fail(s, "writing its configuration");
+        fail(server, "writing the configuration");
 }
 
 PGconn *server_connect_postgres(const char *url) {
@@ -90,15 +99,19 @@ PGconn *server_connect_postgres(const char *url) {
 }
 
 char *server_sql(int port, const char *format, ...) {
-    char *sql, where[128], *text = NULL;
+    char *sql;
+    char conninfo[128];
+    char *text = NULL;
     va_list arguments;
+
     va_start(arguments, format);
     if (vasprintf(&sql, format, arguments) < 0) sql = NULL;
     va_end(arguments);
     if (!sql) return NULL;
-    snprintf(where, sizeof where,
+
+    snprintf(conninfo, sizeof conninfo,
              "host=127.0.0.1 port=%d user=postgres dbname=postgres connect_timeout=8", port);
-    PGconn *conn = PQconnectdb(where);
+    PGconn *conn = PQconnectdb(conninfo);
     if (PQstatus(conn) == CONNECTION_OK) {
         PGresult *result = PQexec(conn, sql);
         ExecStatusType status = PQresultStatus(result);
@@ -111,78 +124,86 @@ char *server_sql(int port, const char *format, ...) {
             text = NULL;
         PQclear(result);
     }
+
     PQfinish(conn);
     free(sql);
     return text;
 }
 
-static bool answers(const struct server *s) {
-    char *text = server_sql(s->port, "SELECT 1");
+static bool is_ready(const struct server *server) {
+    char *text = server_sql(server->port, "SELECT 1");
     bool up = text && strcmp(text, "1") == 0;
     free(text);
     return up;
 }
 
-static void start(struct server *s) {
+static void start(struct server *server) {
     char path[256];
     server_postgres_program("postgres", path);
-    s->ready = answers;
-    s->stop_signal = SIGQUIT; /* killed, it leaves its shared memory behind */
-    server_arg(s, "%s", path);
-    server_arg(s, "-D");
-    server_arg(s, "%s/data", s->dir);
-    server_run(s);
+    server->ready = is_ready;
+    server->stop_signal = SIGQUIT; /* SIGKILL would leak its shared memory */
+    server_arg(server, "%s", path);
+    server_arg(server, "-D");
+    server_arg(server, "%s/data", server->dir);
+    server_run(server);
 }
 
-void server_start_postgres(struct server *s, const char *settings) {
-    char path[256], command[512];
-    prepare(s, "postgres");
+void server_start_postgres(struct server *server, const char *settings) {
+    char path[256];
+    char command[512];
+
+    prepare(server, "postgres");
     server_postgres_program("initdb", path);
     snprintf(command, sizeof command,
-             "%s -D %s/data -U postgres -A trust -E UTF8 --locale=C --no-sync", path, s->dir);
-    run(s, "initdb", command);
-    configure(s, settings);
-    start(s);
+             "%s -D %s/data -U postgres -A trust -E UTF8 --locale=C --no-sync", path, server->dir);
+    run_setup_step(server, "initdb", command);
+    configure(server, settings);
+    start(server);
 }
 
-void server_start_standby(struct server *s, const struct server *primary, const char *settings) {
-    char path[256], command[512];
-    prepare(s, "standby");
+void server_start_standby(struct server *server, const struct server *primary,
+                          const char *settings) {
+    char path[256];
+    char command[512];
+
+    prepare(server, "standby");
     server_postgres_program("pg_basebackup", path);
     snprintf(command, sizeof command,
              "%s -D %s/data -h 127.0.0.1 -p %d -U postgres -R -X stream --no-sync -c fast", path,
-             s->dir, primary->port);
-    run(s, "pg_basebackup", command);
-    configure(s, settings);
-    start(s);
+             server->dir, primary->port);
+    run_setup_step(server, "pg_basebackup", command);
+    configure(server, settings);
+    start(server);
 }
 
 bool server_has_pgbouncer(void) {
     return access("/usr/sbin/pgbouncer", X_OK) == 0;
 }
 
-static bool listens(const struct server *s) {
-    int fd = server_connect(s->port);
-    if (fd >= 0) close(fd);
-    return fd >= 0;
-}
-
-void server_start_pgbouncer(struct server *s, const struct server *postgres, const char *mode,
+void server_start_pgbouncer(struct server *server, const struct server *postgres, const char *mode,
                             const char *settings) {
     char path[128];
-    prepare(s, "pgbouncer");
-    s->ready = listens;
-    snprintf(path, sizeof path, "%s/ini", s->dir);
+    prepare(server, "pgbouncer");
+    server->ready = server_is_listening;
+    snprintf(path, sizeof path, "%s/ini", server->dir);
+
     FILE *file = fopen(path, "w");
     if (!file ||
         fprintf(file,
-                "[databases]\n* = host=127.0.0.1 port=%d user=postgres\n[pgbouncer]\nlisten_addr = "
-                "127.0.0.1\n"
-                "listen_port = %d\nunix_socket_dir =\nauth_type = any\npool_mode = %s\n%s\n",
-                postgres->port, s->port, mode, settings) < 0 ||
-        fclose(file) || (s->user && chown(path, s->user, s->group)))
-        fail(s, "writing its configuration");
-    server_arg(s, "/usr/sbin/pgbouncer");
-    server_arg(s, "%s", path);
-    server_run(s);
+                "[databases]\n"
+                "* = host=127.0.0.1 port=%d user=postgres\n"
+                "[pgbouncer]\n"
+                "listen_addr = 127.0.0.1\n"
+                "listen_port = %d\n"
+                "unix_socket_dir =\n"
+                "auth_type = any\n"
+                "pool_mode = %s\n"
+                "%s\n",
+                postgres->port, server->port, mode, settings) < 0 ||
+        fclose(file) || (server->user && chown(path, server->user, server->group)))
+        fail(server, "writing the configuration");
+
+    server_arg(server, "/usr/sbin/pgbouncer");
+    server_arg(server, "%s", path);
+    server_run(server);
 }

@@ -1,4 +1,4 @@
-/* skew.c: the preloaded half of skew.h. */
+/* The LD_PRELOAD library that shifts the wall clock. See skew.h. */
 #include <dlfcn.h>
 #include <fcntl.h>
 #include <stdint.h>
@@ -9,13 +9,13 @@
 #include <time.h>
 #include <unistd.h>
 
-#define SHIM __attribute__((visibility("default")))
+#define EXPORT __attribute__((visibility("default")))
 
-SHIM int clock_gettime(clockid_t clock, struct timespec *ret);
-SHIM int gettimeofday(struct timeval *ret, void *zone);
-SHIM time_t time(time_t *ret);
+EXPORT int clock_gettime(clockid_t clock, struct timespec *ret);
+EXPORT int gettimeofday(struct timeval *ret, void *zone);
+EXPORT time_t time(time_t *ret);
 
-static const volatile int64_t *offset_ms; /* NULL: no file */
+static const volatile int64_t *offset_ms; /* NULL if the offset file is not mapped */
 
 __attribute__((constructor)) static void map_file(void) {
     const char *path = getenv("PAWL_TEST_SKEW");

@@ -1,4 +1,4 @@
-/* socket_owner.h: which process is at the other end of a connection on the loopback, by /proc. */
+/* Uses /proc to identify the process at the other end of a loopback connection. */
 #ifndef PAWL_LAB_HARNESS_SOCKET_OWNER_H
 #define PAWL_LAB_HARNESS_SOCKET_OWNER_H
 #include <stdbool.h>

@@ -1,54 +1,67 @@
-/* worker.h: a lock user in a process of its own, which does what it is told and can be stopped and
- * killed. It takes the lock with pawl, or with a plain recipe, and writes to the resource through a
- * guard, or without. */
+/* A lock client in a child process, which executes requests and can be paused or killed.
+ * It locks with pawl or with a naive recipe, and writes to a resource with or without a guard. */
 #ifndef PAWL_LAB_HARNESS_WORKER_H
 #define PAWL_LAB_HARNESS_WORKER_H
 #include "lab/naive/naive.h"
 #include <stdint.h>
 #include <sys/types.h>
 
-enum worker_does {
-    WORKER_TAKE,
-    WORKER_CHECK, /* do I still have it? Plain recipes do not ask */
-    WORKER_WRITE, /* without asking */
+enum worker_op {
+    WORKER_ACQUIRE,
+    WORKER_CHECK, /* checks that the lock is held; always succeeds for a naive lock */
+    WORKER_WRITE, /* writes without checking the lock */
     WORKER_RELEASE,
-    WORKER_VANISH /* the host is gone: no word to anybody, not even from the kernel */
+    WORKER_VANISH /* exits without sending FIN or RST, as if the host had lost power */
 };
-struct order {
-    enum worker_does does;
-    int64_t wait_ms; /* of a take */
-    char lock[24];   /* of a take and a write; "": the part's */
-    char data[64];   /* of a write */
+
+struct worker_request {
+    enum worker_op op;
+    int64_t wait_ms; /* timeout of WORKER_ACQUIRE */
+    char lock[24];   /* empty for the default lock of the worker_config */
+    char data[64];   /* value for WORKER_WRITE */
 };
-struct answer {
-    int code; /* PAWL_OK, PAWL_E..., PAWL_G... */
-    int64_t token, began_ns, done_ns;
+
+struct worker_reply {
+    int code; /* a pawl or guard result code */
+    int64_t token;
+    int64_t began_ns;
+    int64_t done_ns;
     char text[400];
 };
-struct part {         /* what a worker is given; all strings are copied */
-    const char *name; /* "A" */
+
+struct worker_config {
+    const char *name;
     const char *url;
-    const struct naive *naive; /* NULL: pawl */
+    const struct naive *naive; /* NULL to use pawl */
     int64_t ttl_ms;
     const char *lock;
-    const char *guard;     /* URL; NULL: none */
-    int64_t guard_wait_ms; /* 0: as usual */
-    const char *file;      /* written where there is no guard */
+    const char *guard;     /* guard URL, or NULL */
+    int64_t guard_wait_ms; /* 0 for the default */
+    const char *file;      /* the resource, if there is no guard */
 };
+
 struct worker {
     char name[24];
-    pid_t pid; /* 0: dead */
+    pid_t pid; /* 0: not running */
     int sock;
     struct worker_shared *shared;
 };
 
-void worker_start(struct worker *w, const struct part *part);
-void worker_send(struct worker *w, const struct order *order);
-/* false: no answer within ms, or it is dead. */
-bool worker_answer(struct worker *w, int64_t ms, struct answer *ret);
-/* When the worker's hold ended by itself, as far as it can know: the deadline that it last saw, or
- * the time it learned of its loss. INT64_MAX: it believes in it. */
-int64_t worker_hold_end(const struct worker *w, int64_t now_ns);
-void worker_signal(struct worker *w, int signal); /* SIGKILL: also reaped */
-void worker_end(struct worker *w);                /* killed */
+/* Forks the worker, which gets its own copy of `config`. Exits on failure. */
+void worker_start(struct worker *worker, const struct worker_config *config);
+
+void worker_send(struct worker *worker, const struct worker_request *request);
+
+/* Waits for a reply. Returns false after `ms` or if the worker has exited. */
+bool worker_receive(struct worker *worker, int64_t ms, struct worker_reply *ret);
+
+/* Returns the time at which the worker's lease expired locally or the worker detected a loss.
+ * Returns INT64_MAX if neither has happened. */
+int64_t worker_hold_end(const struct worker *worker, int64_t now_ns);
+
+/* Sends a signal. After SIGKILL, it also reaps the process. */
+void worker_signal(struct worker *worker, int signal);
+
+/* Kills the worker and frees its resources. */
+void worker_destroy(struct worker *worker);
 #endif

@@ -1,13 +1,13 @@
-/* history.h: what some workers did with some locks, on one clock, and whether that was right.
+/* Records lock operations and checks them for violations.
  *
- * A history is a bag of events in any order. history_check sorts and judges it: exclusive holds
- * that overlap, tokens that fall or repeat, acts after the end of the hold, stale writes that a
- * resource accepted, starvation. It reports only what the times prove: events whose order cannot be
- * told from their times are never called wrong.
+ * Events can be added in any order. history_check finds overlapping holds, tokens that decrease or
+ * repeat, actions after the end of a hold, accepted stale writes, and starvation. It never reports
+ * events whose order is ambiguous.
  *
- * Times are nanoseconds on one clock of the caller's choice (clock_now_ns, or a virtual one). A
- * hold begins after the acquire returned and ends before the release is called, so that what is
- * reported as overlap did overlap. */
+ * Times are nanoseconds on a single clock. Record the start of a hold after the acquire returns and
+ * its end before calling release, so that every reported overlap is real.
+ *
+ * This is test code: the functions abort when they run out of memory. */
 #ifndef PAWL_LAB_HISTORY_HISTORY_H
 #define PAWL_LAB_HISTORY_HISTORY_H
 #include "pawl.h"
@@ -16,18 +16,17 @@
 #include <stdint.h>
 #include <stdio.h>
 
-#define HISTORY_OPEN INT64_MAX  /* end of a hold whose end nobody saw */
-#define HISTORY_NEVER INT64_MIN /* asked: not known */
+#define HISTORY_OPEN INT64_MAX  /* `end` of a hold that was never seen to end */
+#define HISTORY_NEVER INT64_MIN /* `requested` is unknown */
 
-enum history_what {
-    /* start: granted; end: about to release, or known as lost; asked: when the acquire was called
-     */
-    HISTORY_HOLD,
-    HISTORY_WAIT,  /* a request that was not granted; start: asked; end: given up */
-    HISTORY_ACT,   /* something done under the lock */
-    HISTORY_WRITE, /* something done to a resource that checks tokens */
-    HISTORY_WHATS
+enum history_type {
+    HISTORY_HOLD,  /* from the grant to the release or the detected loss */
+    HISTORY_WAIT,  /* an acquire call that ended without a grant */
+    HISTORY_ACT,   /* an action performed under the lock */
+    HISTORY_WRITE, /* a write to a resource that checks tokens */
+    HISTORY_TYPES
 };
+
 enum history_outcome {
     HISTORY_RELEASED,
     HISTORY_LOST,
@@ -41,64 +40,80 @@ enum history_outcome {
     HISTORY_REFUSED,
     HISTORY_OUTCOMES
 };
+
 struct history_event {
-    enum history_what what;
+    enum history_type type;
     enum history_outcome outcome;
-    const char *who, *lock; /* copied; a write's lock names the resource */
-    uint64_t token;         /* 0: none; then the rules about tokens pass it over */
-    int64_t start, end, asked;
+    const char *worker; /* name of the worker */
+    const char *lock;   /* name of the lock, or of the resource for a write */
+    uint64_t token;     /* 0 exempts the event from the token checks */
+    int64_t start;
+    int64_t end;
+    int64_t requested; /* for a hold, the time of the acquire call */
     bool shared;
 };
 
-/* What is looked for. The names are in history_fault_name. */
+/* The kinds of violation. */
 enum history_fault {
     HISTORY_OVERLAP,        /* an exclusive hold began during another exclusive hold */
     HISTORY_SHARED_OVERLAP, /* a shared and an exclusive hold overlap */
-    HISTORY_TOKEN_FELL,     /* granted later, with a lower token */
-    HISTORY_TOKEN_REPEATED, /* two grants of one lock with one token */
-    /* an act after the end of its hold, or after the begin of a later one that excludes it */
-    HISTORY_LATE_ACT,
-    HISTORY_STALE_WRITE, /* accepted although a higher token had been accepted before */
-    HISTORY_STARVED,     /* beyond a limit of struct history_limits */
+    HISTORY_TOKEN_FELL,     /* a later grant has a lower token */
+    HISTORY_TOKEN_REPEATED, /* two grants of a lock have the same token */
+    HISTORY_LATE_ACT,       /* an action outlasted its hold or overlapped a later grant */
+    HISTORY_STALE_WRITE,    /* a write was accepted after one with a higher token */
+    HISTORY_STARVED,        /* a limit in struct history_limits was exceeded */
     HISTORY_FAULTS
 };
-struct history_limits { /* 0: no limit */
-    double max_ratio;   /* grants of the luckiest worker of a lock by those of the unluckiest */
+
+/* Starvation limits. A value of 0 disables a limit. */
+struct history_limits {
+    double max_ratio; /* highest / lowest grant count among the workers of a lock */
     int64_t max_wait_ns;
-    uint64_t min_grants; /* of each worker that asked, each lock */
+    uint64_t min_grants; /* per lock, for each worker that requested it */
 };
 #define HISTORY_EXAMPLES 3
 struct history_verdict {
-    uint64_t events, holds, waits, acts, writes, locks, workers;
+    uint64_t events;
+    uint64_t holds;
+    uint64_t waits;
+    uint64_t acts;
+    uint64_t writes;
+    uint64_t locks;
+    uint64_t workers;
     uint64_t lost;      /* holds that ended as lost */
-    uint64_t handovers; /* exclusive holds that followed one of another worker */
+    uint64_t handovers; /* exclusive holds that followed a different worker's hold */
     uint64_t faults[HISTORY_FAULTS];
     uint64_t all_faults;
-    uint64_t grants_max, grants_min; /* of the lock with the greatest ratio of the two */
-    int64_t wait_max_ns;             /* longest, granted or not */
-    char examples[HISTORY_FAULTS][HISTORY_EXAMPLES][320]; /* the first ones found, for people */
+    /* The highest and lowest grant count per worker, for the least fair lock. */
+    uint64_t grants_max;
+    uint64_t grants_min;
+    int64_t wait_max_ns; /* longest wait, whether or not it succeeded */
+    char examples[HISTORY_FAULTS][HISTORY_EXAMPLES][320]; /* describes the first violations */
 };
 
 struct history;
-/* aborts when out of memory, as everything here: it is for tests */
 struct history *history_new(void);
-void history_free(struct history *h);
-/* Line numbers in examples count the calls, from 1. */
-void history_add(struct history *h, const struct history_event *event);
-void history_clear(struct history *h); /* as new, with its memory kept */
-/* limits may be NULL. May be called again after more events. */
-void history_check(struct history *h, const struct history_limits *limits,
+void history_free(struct history *history);
+
+/* Copies an event into the history. Examples refer to the nth added event as line n. */
+void history_add(struct history *history, const struct history_event *event);
+
+/* Removes all events and keeps the allocated capacity. */
+void history_clear(struct history *history);
+
+/* Checks the history. `limits` may be NULL. More events can be added and checked afterwards. */
+void history_check(struct history *history, const struct history_limits *limits,
                    struct history_verdict *ret);
 
 const char *history_fault_name(enum history_fault fault); /* "overlap", "token_fell", ... */
-const char *history_what_name(enum history_what what);
+const char *history_type_name(enum history_type type);
 const char *history_outcome_name(enum history_outcome outcome);
 
-/* One event as a line of JSON with its newline, as history_read wants it; the length, or 0 if size
- * is too small. To be written by one write(2) to a file opened with O_APPEND, many processes may
- * share a history. */
+/* Formats an event as a line of JSON for history_read. Returns its length including the newline, or
+ * 0 if it does not fit. Requires history_json.c. */
 size_t history_line(const struct history_event *event, char *ret, size_t size);
-/* Adds all lines of a file. PAWL_EINVALID names the line and what is wrong with it.
- * (history_json.c; needs jansson.) */
-int history_read(struct history *h, FILE *file, const char *name, pawl_error *error);
+
+/* Adds all events of a file. For a malformed line, it returns PAWL_EINVALID with the line number in
+ * the error message. Requires history_json.c. */
+int history_read(struct history *history, FILE *file, const char *name, pawl_error *error);
 #endif

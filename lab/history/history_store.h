@@ -1,32 +1,42 @@
-/* history_store.h: how history.c keeps what history_check.c judges: 48 bytes an event, names as
- * numbers. */
+/* The internal representation of a history. Names are interned, so an event needs 48 bytes. */
 #ifndef PAWL_LAB_HISTORY_HISTORY_STORE_H
 #define PAWL_LAB_HISTORY_HISTORY_STORE_H
 #include "lab/history/history.h"
 
 struct record {
-    int64_t start, end, asked;
+    int64_t start;
+    int64_t end;
+    int64_t requested;
     uint64_t token;
-    uint32_t who, lock; /* numbers of names */
+    uint32_t worker; /* index into history.names */
+    uint32_t lock;   /* index into history.names */
     uint32_t line;
-    uint8_t what, outcome, shared;
+    uint8_t type;
+    uint8_t outcome;
+    uint8_t shared;
 };
+
 struct records {
-    struct record *at;
-    size_t n, size;
+    struct record *items;
+    size_t n;
+    size_t capacity;
 };
+
 struct name {
     char *text;
     uint64_t hash;
 };
+
 struct history {
-    struct records of[HISTORY_WHATS];
+    struct records by_type[HISTORY_TYPES];
     struct name *names; /* in order of appearance */
-    size_t n_names, names_size;
-    uint32_t *slots; /* open addressing: 1 + number of the name, 0 free */
+    size_t n_names;
+    size_t names_capacity;
+    uint32_t *slots; /* open-addressing hash table of name index + 1; 0 marks a free slot */
     size_t n_slots;
     uint32_t lines;
 };
 
-void *history_alloc(void *old, size_t count, size_t each); /* realloc that aborts */
+/* Like reallocarray, but aborts on failure. */
+void *history_alloc(void *old, size_t count, size_t item_size);
 #endif

@@ -1,5 +1,4 @@
-/* postgresql.c: pg_advisory_lock in a session, as the manual shows it: no settings, no look at what
- * answers. */
+/* A naive session-level advisory lock. It uses the default settings and does not detect poolers. */
 #include "base/error.h"
 #include "lab/harness/server.h"
 #include "lab/naive/naive.h"
@@ -22,47 +21,45 @@ static int open_client(const char *url, int64_t ttl_ms, void **ret, pawl_error *
         PQfinish(conn);
         return code;
     }
-    struct client *c = calloc(1, sizeof *c);
-    if (!c) abort();
-    c->conn = conn;
-    *ret = c;
+
+    struct client *client = calloc(1, sizeof *client);
+    if (!client) abort();
+
+    client->conn = conn;
+    *ret = client;
     return PAWL_OK;
 }
 
-static void close_client(void *of) {
-    struct client *c = of;
-    PQfinish(c->conn);
-    free(c);
+static void close_client(void *data) {
+    struct client *client = data;
+    PQfinish(client->conn);
+    free(client);
 }
 
-static int ask(struct client *c, const char *sql, pawl_error *error) {
+static int query_bool(struct client *client, const char *sql, pawl_error *error) {
     char text[256];
-    snprintf(text, sizeof text, sql, c->name);
-    PGresult *result = PQexec(c->conn, text);
-    bool rows = PQresultStatus(result) == PGRES_TUPLES_OK,
-         yes = rows && strcmp(PQgetvalue(result, 0, 0), "t") == 0;
+    snprintf(text, sizeof text, sql, client->name);
+    PGresult *result = PQexec(client->conn, text);
+    bool has_rows = PQresultStatus(result) == PGRES_TUPLES_OK;
+    bool succeeded = has_rows && strcmp(PQgetvalue(result, 0, 0), "t") == 0;
     PQclear(result);
-    if (yes) return PAWL_OK;
-    return rows ? error_set(error, PAWL_EBUSY, NULL, "the answer is false")
-                : error_set(error, PAWL_EUNREACHABLE, NULL, "%.300s", PQerrorMessage(c->conn));
+    if (succeeded) return PAWL_OK;
+
+    return has_rows
+               ? error_set(error, PAWL_EBUSY, NULL, "the advisory lock function returned false")
+               : error_set(error, PAWL_EUNREACHABLE, NULL, "%.300s", PQerrorMessage(client->conn));
 }
 
-static int once(void *of, const char *name, int64_t *ret_token, pawl_error *error) {
-    struct client *c = of;
-    snprintf(c->name, sizeof c->name, "%s", name);
+static int try_acquire(void *data, const char *name, int64_t *ret_token, pawl_error *error) {
+    struct client *client = data;
+    snprintf(client->name, sizeof client->name, "%s", name);
     *ret_token = 0;
-    return ask(c, "SELECT pg_try_advisory_lock(hashtextextended('%s', 0))", error);
+    return query_bool(client, "SELECT pg_try_advisory_lock(hashtextextended('%s', 0))", error);
 }
 
-static int take(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
-                pawl_error *error) {
-    return naive_poll(once, client, name, wait_ms, ret_token, error);
+static int release(void *data, pawl_error *error) {
+    return query_bool(data, "SELECT pg_advisory_unlock(hashtextextended('%s', 0))", error);
 }
 
-static int release(void *of, pawl_error *error) {
-    return ask(of, "SELECT pg_advisory_unlock(hashtextextended('%s', 0))", error);
-}
-
-const struct naive naive_postgresql = {
-    "pg_try_advisory_lock every 50 ms in a session; pg_advisory_unlock", open_client, take, release,
-    close_client};
+const struct naive naive_postgresql = {"session-level pg_try_advisory_lock, retried every 50 ms",
+                                       open_client, try_acquire, release, close_client};

@@ -1,6 +1,5 @@
-/* redis.c: the recipes for one Redis, found directly or through Sentinel, and for several
- * (Redlock), as they stand in a hundred tutorials. Nobody renews; the random value keeps one from
- * deleting another one's lock. */
+/* Naive locks for Redis, Sentinel and Redlock, as tutorials describe them. They are never
+ * renewed. */
 #include "base/error.h"
 #include "base/url.h"
 #include "lab/naive/naive.h"
@@ -10,38 +9,41 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define DELETE_IF_OURS                                                                             \
+#define COMPARE_AND_DELETE                                                                         \
     "if redis.call('get',KEYS[1])==ARGV[1] then return redis.call('del',KEYS[1]) else return 0 "   \
     "end"
 
-enum { HOSTS = 9 };
+enum { MAX_NODES = 9 };
 struct client {
     struct url *url;
-    redisContext *redis[HOSTS];
-    int n;
+    redisContext *redis[MAX_NODES];
+    int n_nodes;
     int64_t ttl_ms;
-    char name[64], value[33];
+    char name[64];
+    char value[33];
 };
 
 static redisContext *open_connection(const char *host, int port) {
-    struct timeval limit = {.tv_usec = 500000};
-    redisContext *redis = redisConnectWithTimeout(host, port, limit);
+    struct timeval timeout = {.tv_usec = 500000};
+    redisContext *redis = redisConnectWithTimeout(host, port, timeout);
     if (redis && !redis->err) {
-        redisSetTimeout(redis, limit);
+        redisSetTimeout(redis, timeout);
         return redis;
     }
+
     if (redis) redisFree(redis);
     return NULL;
 }
 
-/* The primary that the first sentinel that answers names. */
-static redisContext *connect_primary(const struct client *c) {
+/* Queries the sentinels in order and connects to the primary that they report. */
+static redisContext *connect_primary(const struct client *client) {
     redisContext *found = NULL;
-    for (size_t i = 0; i < c->url->n_hosts && !found; i++) {
-        redisContext *sentinel = open_connection(c->url->hosts[i].host, c->url->hosts[i].port);
-        redisReply *reply =
-            sentinel ? redisCommand(sentinel, "SENTINEL get-master-addr-by-name %s", c->url->path)
-                     : NULL;
+    for (size_t i = 0; i < client->url->n_hosts && !found; i++) {
+        redisContext *sentinel =
+            open_connection(client->url->hosts[i].host, client->url->hosts[i].port);
+        redisReply *reply = sentinel ? redisCommand(sentinel, "SENTINEL get-master-addr-by-name %s",
+                                                    client->url->path)
+                                     : NULL;
         if (reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == 2)
             found = open_connection(reply->element[0]->str, atoi(reply->element[1]->str));
         freeReplyObject(reply);
@@ -50,160 +52,169 @@ static redisContext *connect_primary(const struct client *c) {
     return found;
 }
 
-static redisReply *command(struct client *c, int i, const char *format, ...) {
+static redisReply *command(struct client *client, int i, const char *format, ...) {
     va_list arguments;
-    const struct url_host *host = &c->url->hosts[i];
-    if (c->redis[i] && c->redis[i]->err) {
-        redisFree(c->redis[i]);
-        c->redis[i] = NULL;
+    const struct url_host *host = &client->url->hosts[i];
+
+    if (client->redis[i] && client->redis[i]->err) {
+        redisFree(client->redis[i]);
+        client->redis[i] = NULL;
     }
-    if (!c->redis[i])
-        c->redis[i] = strcmp(c->url->scheme, "redis+sentinel") == 0
-                          ? connect_primary(c)
-                          : open_connection(host->host, host->port);
-    if (!c->redis[i]) return NULL;
+
+    if (!client->redis[i])
+        client->redis[i] = strcmp(client->url->scheme, "redis+sentinel") == 0
+                               ? connect_primary(client)
+                               : open_connection(host->host, host->port);
+    if (!client->redis[i]) return NULL;
+
     va_start(arguments, format);
-    redisReply *reply = redisvCommand(c->redis[i], format, arguments);
+    redisReply *reply = redisvCommand(client->redis[i], format, arguments);
     va_end(arguments);
     return reply;
 }
 
 static int open_client(const char *url, int64_t ttl_ms, void **ret, pawl_error *error) {
-    struct client *c = calloc(1, sizeof *c);
-    if (!c) abort();
-    int code = url_parse(url, &c->url, error);
+    struct client *client = calloc(1, sizeof *client);
+    if (!client) abort();
+
+    int code = url_parse(url, &client->url, error);
     if (code) {
-        free(c);
+        free(client);
         return code;
     }
-    c->n = strcmp(c->url->scheme, "redlock") == 0 ? (int)c->url->n_hosts : 1;
-    c->ttl_ms = ttl_ms;
-    *ret = c;
+
+    client->n_nodes = strcmp(client->url->scheme, "redlock") == 0 ? (int)client->url->n_hosts : 1;
+    client->ttl_ms = ttl_ms;
+    *ret = client;
     return PAWL_OK;
 }
 
-static void close_client(void *of) {
-    struct client *c = of;
-    for (int i = 0; i < c->n; i++)
-        if (c->redis[i]) redisFree(c->redis[i]);
-    url_free(c->url);
-    free(c);
+static void close_client(void *data) {
+    struct client *client = data;
+    for (int i = 0; i < client->n_nodes; i++)
+        if (client->redis[i]) redisFree(client->redis[i]);
+    url_free(client->url);
+    free(client);
 }
 
-static void new_value(struct client *c, const char *name) {
+static void new_value(struct client *client, const char *name) {
     unsigned char bytes[16];
     random_bytes(bytes, sizeof bytes);
-    hex_encode(bytes, sizeof bytes, c->value);
-    snprintf(c->name, sizeof c->name, "%s", name);
+    hex_encode(bytes, sizeof bytes, client->value);
+    snprintf(client->name, sizeof client->name, "%s", name);
 }
 
-/* 1 done, 0 refused, -1 no answer. */
-static int said(redisReply *reply) {
-    int r = !reply || reply->type == REDIS_REPLY_ERROR ? -1
-            : reply->type == REDIS_REPLY_STATUS        ? 1
-            : reply->type == REDIS_REPLY_INTEGER       ? reply->integer > 0
-                                                       : 0;
+enum reply_status { REPLY_OK, REPLY_REJECTED, REPLY_FAILED };
+
+/* Classifies a reply and frees it. */
+static enum reply_status consume_reply(redisReply *reply) {
+    enum reply_status status = REPLY_REJECTED;
+    if (!reply || reply->type == REDIS_REPLY_ERROR)
+        status = REPLY_FAILED;
+    else if (reply->type == REDIS_REPLY_STATUS ||
+             (reply->type == REDIS_REPLY_INTEGER && reply->integer > 0))
+        status = REPLY_OK;
+
     freeReplyObject(reply);
-    return r;
+    return status;
 }
 
-static int outcome(int said, pawl_error *error) {
-    if (said == 1) return PAWL_OK;
-    return said == 0 ? error_set(error, PAWL_EBUSY, NULL, "the key is there")
-                     : error_set(error, PAWL_EUNREACHABLE, NULL, "Redis does not answer");
+static int status_to_code(enum reply_status status, pawl_error *error) {
+    if (status == REPLY_OK) return PAWL_OK;
+    if (status == REPLY_REJECTED)
+        return error_set(error, PAWL_EBUSY, NULL, "the key already exists");
+    return error_set(error, PAWL_EUNREACHABLE, NULL, "the Redis command failed");
 }
 
-static int set(struct client *c, int i) {
-    return said(command(c, i, "SET %s %s NX PX %lld", c->name, c->value, (long long)c->ttl_ms));
+static enum reply_status set_key(struct client *client, int i) {
+    return consume_reply(command(client, i, "SET %s %s NX PX %lld", client->name, client->value,
+                                 (long long)client->ttl_ms));
 }
 
-static int once(void *of, const char *name, int64_t *ret_token, pawl_error *error) {
-    struct client *c = of;
-    new_value(c, name);
+static int try_acquire(void *data, const char *name, int64_t *ret_token, pawl_error *error) {
+    struct client *client = data;
+    new_value(client, name);
     *ret_token = 0;
-    return outcome(set(c, 0), error);
+    return status_to_code(set_key(client, 0), error);
 }
 
-static int take(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
-                pawl_error *error) {
-    return naive_poll(once, client, name, wait_ms, ret_token, error);
-}
+static int release(void *data, pawl_error *error) {
+    struct client *client = data;
+    int released = 0;
 
-static int release(void *of, pawl_error *error) {
-    struct client *c = of;
-    int good = 0;
-    for (int i = 0; i < c->n; i++)
-        good |= said(command(c, i, "EVAL %s 1 %s %s", DELETE_IF_OURS, c->name, c->value)) == 1;
-    return good ? PAWL_OK : error_set(error, PAWL_ELOST, NULL, "the key was not ours any more");
+    for (int i = 0; i < client->n_nodes; i++)
+        released |= consume_reply(command(client, i, "EVAL %s 1 %s %s", COMPARE_AND_DELETE,
+                                          client->name, client->value)) == REPLY_OK;
+    return released ? PAWL_OK
+                    : error_set(error, PAWL_ELOST, NULL,
+                                "the key has expired or belongs to another client");
 }
 
 const struct naive naive_redis = {
-    "SET NX PX with a random value, tried again every 50 ms; compare-and-delete", open_client, take,
+    "SET NX PX, retried every 50 ms and released with compare-and-delete", open_client, try_acquire,
     release, close_client};
 
-static int release_del(void *of, pawl_error *error) {
-    struct client *c = of;
-    return outcome(said(command(c, 0, "DEL %s", c->name)), error);
+static int release_del(void *data, pawl_error *error) {
+    struct client *client = data;
+    return status_to_code(consume_reply(command(client, 0, "DEL %s", client->name)), error);
 }
 
-const struct naive naive_del = {"SET NX PX; DEL", open_client, take, release_del, close_client};
+const struct naive naive_del = {"SET NX PX, released with DEL", open_client, try_acquire,
+                                release_del, close_client};
 
-static int once_setnx(void *of, const char *name, int64_t *ret_token, pawl_error *error) {
-    struct client *c = of;
-    new_value(c, name);
+static int try_setnx(void *data, const char *name, int64_t *ret_token, pawl_error *error) {
+    struct client *client = data;
+    new_value(client, name);
     *ret_token = 0;
-    int r = said(command(c, 0, "SETNX %s %s", c->name, c->value));
-    if (r == 1) r = said(command(c, 0, "PEXPIRE %s %lld", c->name, (long long)c->ttl_ms));
-    return outcome(r, error);
+
+    enum reply_status status =
+        consume_reply(command(client, 0, "SETNX %s %s", client->name, client->value));
+    if (status == REPLY_OK)
+        status = consume_reply(
+            command(client, 0, "PEXPIRE %s %lld", client->name, (long long)client->ttl_ms));
+    return status_to_code(status, error);
 }
 
-static int take_setnx(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
-                      pawl_error *error) {
-    return naive_poll(once_setnx, client, name, wait_ms, ret_token, error);
-}
-
-const struct naive naive_setnx = {"SETNX, then EXPIRE", open_client, take_setnx, release,
+const struct naive naive_setnx = {"SETNX, then EXPIRE", open_client, try_setnx, release,
                                   close_client};
 
-static int once_wait(void *of, const char *name, int64_t *ret_token, pawl_error *error) {
-    struct client *c = of;
-    new_value(c, name);
+static int try_replicated(void *data, const char *name, int64_t *ret_token, pawl_error *error) {
+    struct client *client = data;
+    new_value(client, name);
     *ret_token = 0;
-    int r = set(c, 0);
-    if (r != 1 || said(command(c, 0, "WAIT 1 300")) == 1) return outcome(r, error);
-    release(c, NULL);
-    return error_set(error, PAWL_EUNREACHABLE, NULL, "no replica has it");
+
+    enum reply_status status = set_key(client, 0);
+    if (status != REPLY_OK || consume_reply(command(client, 0, "WAIT 1 300")) == REPLY_OK)
+        return status_to_code(status, error);
+
+    release(client, NULL);
+    return error_set(error, PAWL_EUNREACHABLE, NULL, "no replica acknowledged the lock");
 }
 
-static int take_wait(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
-                     pawl_error *error) {
-    return naive_poll(once_wait, client, name, wait_ms, ret_token, error);
-}
+const struct naive naive_wait = {"SET NX PX, then WAIT for one replica", open_client,
+                                 try_replicated, release, close_client};
 
-const struct naive naive_wait = {"SET NX PX, then WAIT 1: not held unless a replica has it",
-                                 open_client, take_wait, release, close_client};
-
-/* A majority within the time that is left, minus the drift that the algorithm allows for; else undo
- * everywhere. */
-static int once_redlock(void *of, const char *name, int64_t *ret_token, pawl_error *error) {
-    struct client *c = of;
+/* Succeeds if a majority grants the lock and the lease is still valid after allowing for clock
+ * drift. Otherwise it releases the lock on all nodes. */
+static int try_redlock(void *data, const char *name, int64_t *ret_token, pawl_error *error) {
+    struct client *client = data;
     int64_t start = clock_now_ns();
-    int got = 0;
-    new_value(c, name);
-    *ret_token = 0;
-    for (int i = 0; i < c->n; i++)
-        got += set(c, i) == 1;
-    int64_t validity = c->ttl_ms - (clock_now_ns() - start) / NS_PER_MS - (c->ttl_ms / 100 + 2);
-    if (got > c->n / 2 && validity > 0) return PAWL_OK;
-    release(c, NULL);
-    return error_set(error, PAWL_EBUSY, NULL, "%d of %d instances", got, c->n);
-}
+    int granted = 0;
 
-static int take_redlock(void *client, const char *name, int64_t wait_ms, int64_t *ret_token,
-                        pawl_error *error) {
-    return naive_poll(once_redlock, client, name, wait_ms, ret_token, error);
+    new_value(client, name);
+    *ret_token = 0;
+    for (int i = 0; i < client->n_nodes; i++)
+        granted += set_key(client, i) == REPLY_OK;
+
+    int64_t validity =
+        client->ttl_ms - (clock_now_ns() - start) / NS_PER_MS - (client->ttl_ms / 100 + 2);
+    if (granted > client->n_nodes / 2 && validity > 0) return PAWL_OK;
+
+    release(client, NULL);
+    return error_set(error, PAWL_EBUSY, NULL, "only %d of %d nodes granted the lock", granted,
+                     client->n_nodes);
 }
 
 const struct naive naive_redlock = {
-    "Redlock: SET NX PX on a majority of instances, validity = ttl - elapsed - drift", open_client,
-    take_redlock, release, close_client};
+    "SET NX PX on a majority of the nodes, with an allowance for clock drift", open_client,
+    try_redlock, release, close_client};

@@ -12,424 +12,485 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-enum { SERVERS = 16, PROXIES = 8, WORKERS = 16, ANSWER_MS = 25000 };
+enum { MAX_SERVERS = 16, MAX_PROXIES = 8, MAX_WORKERS = 16, REPLY_TIMEOUT_MS = 25000 };
 
-struct actor { /* a worker and its record; the worker is first, so that one is found from the other
-                */
+/* A worker and its spans in the trace. `worker` must be the first member (see actor_of). */
+struct actor {
     struct worker worker;
-    int hold, wait, pause; /* indices of open spans; -1: none */
-    int last_hold;         /* what its writes belong to */
+    /* Indexes of the open spans, or -1. */
+    int hold;
+    int wait;
+    int pause;
+    int last_hold; /* the span to which writes are attributed */
     int writes;
-    int64_t ask_until_ns;
+    int64_t wait_deadline_ns;
 };
+
 struct fixture {
     const struct scenario *scenario;
     struct trace trace;
-    jmp_buf out;
+    jmp_buf exit_point;
     int64_t ttl_ms;
-    char dir[64], file[96], guard[96];
-    struct server servers[SERVERS];
-    struct proxy *proxies[PROXIES];
-    struct actor actors[WORKERS];
-    int n_servers, n_proxies, n_actors;
+    char dir[64];
+    char file[96];
+    char guard[96];
+    struct server servers[MAX_SERVERS];
+    struct proxy *proxies[MAX_PROXIES];
+    struct actor actors[MAX_WORKERS];
+    int n_servers;
+    int n_proxies;
+    int n_actors;
 };
 
-static struct fixture fixture; /* one a process */
+static struct fixture instance; /* static, so that it stays valid after longjmp */
 
-enum variant fixture_variant(const struct fixture *s) {
-    return s->trace.variant;
-}
-bool fixture_has_pawl(const struct fixture *s) {
-    return s->trace.variant != VARIANT_NAIVE;
-}
-void fixture_ttl(struct fixture *s, int64_t ms) {
-    s->ttl_ms = ms;
-}
-const char *fixture_dir(const struct fixture *s) {
-    return s->dir;
-}
-struct trace *fixture_trace(struct fixture *s) {
-    return &s->trace;
+enum variant fixture_variant(const struct fixture *fixture) {
+    return fixture->trace.variant;
 }
 
-bool fixture_planted(const char *what) {
+bool fixture_has_pawl(const struct fixture *fixture) {
+    return fixture->trace.variant != VARIANT_NAIVE;
+}
+
+void fixture_set_ttl(struct fixture *fixture, int64_t ms) {
+    fixture->ttl_ms = ms;
+}
+
+const char *fixture_dir(const struct fixture *fixture) {
+    return fixture->dir;
+}
+
+struct trace *fixture_trace(struct fixture *fixture) {
+    return &fixture->trace;
+}
+
+bool fixture_bug_enabled(const char *bug) {
     const char *planted = getenv("PAWL_LAB_PLANT");
-    return planted && strcmp(planted, what) == 0;
+    return planted && strcmp(planted, bug) == 0;
 }
 
-/* --- the record --- */
+/* --- the trace --- */
 
-static void say(struct fixture *s, int64_t at, const char *format, va_list arguments) {
+static void add_step(struct fixture *fixture, int64_t at, const char *format, va_list arguments) {
     char text[240];
     vsnprintf(text, sizeof text, format, arguments);
-    trace_step(&s->trace, at, text);
+    trace_add_step(&fixture->trace, at, text);
 }
 
-#define SAY(s, format)                                                                             \
+#define ADD_STEP(fixture, format)                                                                  \
     do {                                                                                           \
         va_list arguments_;                                                                        \
         va_start(arguments_, format);                                                              \
-        say(s, clock_now_ns(), format, arguments_);                                                \
+        add_step(fixture, clock_now_ns(), format, arguments_);                                     \
         va_end(arguments_);                                                                        \
     } while (0)
 
-void fixture_say(struct fixture *s, const char *format, ...) {
-    SAY(s, format);
+void fixture_log(struct fixture *fixture, const char *format, ...) {
+    ADD_STEP(fixture, format);
 }
 
-__attribute__((format(printf, 3, 4))) static void say_at(struct fixture *s, int64_t at,
+__attribute__((format(printf, 3, 4))) static void log_at(struct fixture *fixture, int64_t at,
                                                          const char *format, ...) {
     va_list arguments;
     va_start(arguments, format);
-    say(s, at, format, arguments);
+    add_step(fixture, at, format, arguments);
     va_end(arguments);
 }
 
-void fixture_fault(struct fixture *s, const char *what, const char *format, ...) {
-    SAY(s, format);
-    struct span *span = trace_span(&s->trace, SPAN_FAULT, what, clock_now_ns());
-    snprintf(span->text, sizeof span->text, "%.95s", s->trace.steps[s->trace.n_steps - 1].text);
+void fixture_fault(struct fixture *fixture, const char *component, const char *format, ...) {
+    ADD_STEP(fixture, format);
+    struct span *span = trace_add_span(&fixture->trace, SPAN_FAULT, component, clock_now_ns());
+    snprintf(span->text, sizeof span->text, "%.95s",
+             fixture->trace.steps[fixture->trace.n_steps - 1].text);
 }
 
-void fixture_fault_over(struct fixture *s, const char *what, const char *format, ...) {
-    SAY(s, format);
-    for (int i = 0; i < s->trace.n_spans; i++) {
-        struct span *span = &s->trace.spans[i];
-        if (span->kind == SPAN_FAULT && span->to == INT64_MAX && strcmp(span->who, what) == 0)
+void fixture_fault_end(struct fixture *fixture, const char *component, const char *format, ...) {
+    ADD_STEP(fixture, format);
+    for (int i = 0; i < fixture->trace.n_spans; i++) {
+        struct span *span = &fixture->trace.spans[i];
+        if (span->kind == SPAN_FAULT && span->to == INT64_MAX &&
+            strcmp(span->actor, component) == 0)
             span->to = clock_now_ns();
     }
 }
 
-static void why(struct fixture *s, const char *format, va_list arguments) {
-    vsnprintf(s->trace.why, sizeof s->trace.why, format, arguments);
+static void set_reason(struct fixture *fixture, const char *format, va_list arguments) {
+    vsnprintf(fixture->trace.reason, sizeof fixture->trace.reason, format, arguments);
 }
 
-void fixture_broke(struct fixture *s, const char *format, ...) {
+void fixture_violation(struct fixture *fixture, const char *format, ...) {
     va_list arguments;
     va_start(arguments, format);
-    why(s, format, arguments);
+    set_reason(fixture, format, arguments);
     va_end(arguments);
-    trace_step(&s->trace, clock_now_ns(), s->trace.why);
+    trace_add_step(&fixture->trace, clock_now_ns(), fixture->trace.reason);
 }
 
-void fixture_fail(struct fixture *s, const char *format, ...) {
+void fixture_fail(struct fixture *fixture, const char *format, ...) {
     va_list arguments;
     va_start(arguments, format);
-    why(s, format, arguments);
+    set_reason(fixture, format, arguments);
     va_end(arguments);
-    s->trace.verdict = VERDICT_FAILED;
-    longjmp(s->out, 1);
+    fixture->trace.verdict = VERDICT_FAILED;
+    longjmp(fixture->exit_point, 1);
 }
 
-void fixture_skip(struct fixture *s, const char *format, ...) {
+void fixture_skip(struct fixture *fixture, const char *format, ...) {
     va_list arguments;
     va_start(arguments, format);
-    why(s, format, arguments);
+    set_reason(fixture, format, arguments);
     va_end(arguments);
-    s->trace.verdict = VERDICT_SKIPPED;
-    longjmp(s->out, 1);
+    fixture->trace.verdict = VERDICT_SKIPPED;
+    longjmp(fixture->exit_point, 1);
 }
 
-/* --- parts of the stage --- */
+/* --- servers, proxies and workers --- */
 
-struct server *fixture_server(struct fixture *s) {
-    if (s->n_servers == SERVERS) fixture_fail(s, "too many servers");
-    return &s->servers[s->n_servers++];
+struct server *fixture_server(struct fixture *fixture) {
+    if (fixture->n_servers == MAX_SERVERS) fixture_fail(fixture, "too many servers");
+    return &fixture->servers[fixture->n_servers++];
 }
 
-struct proxy *fixture_proxy(struct fixture *s, int port) {
-    if (s->n_proxies == PROXIES) fixture_fail(s, "too many proxies");
-    return s->proxies[s->n_proxies++] = proxy_start(port);
+struct proxy *fixture_proxy(struct fixture *fixture, int port) {
+    if (fixture->n_proxies == MAX_PROXIES) fixture_fail(fixture, "too many proxies");
+    return fixture->proxies[fixture->n_proxies++] = proxy_start(port);
 }
 
 const char *fixture_pawl(void) {
     static char path[512];
-    const char *named = getenv("PAWL_BIN"), *const places[] = {"pawl", "../cli/pawl"};
+    const char *configured = getenv("PAWL_BIN");
+    const char *const candidates[] = {"pawl", "../cli/pawl"};
     char self[400];
     ssize_t n = readlink("/proc/self/exe", self, sizeof self - 1);
-    if (named && *named) return named;
+    if (configured && *configured) return configured;
+
     self[n > 0 ? n : 0] = 0;
     char *slash = strrchr(self, '/');
     if (slash) *slash = 0;
+
     for (int i = 0; i < 2 && slash; i++) {
-        snprintf(path, sizeof path, "%s/%s", self, places[i]);
+        snprintf(path, sizeof path, "%s/%s", self, candidates[i]);
         if (access(path, X_OK) == 0) return path;
     }
     return "pawl";
 }
 
-void fixture_init(struct fixture *s, const char *url) {
+void fixture_init(struct fixture *fixture, const char *url) {
     pawl_client *client;
     pawl_error error = PAWL_ERROR_INIT;
-    if (!fixture_has_pawl(s)) return;
+    if (!fixture_has_pawl(fixture)) return;
+
     int code = pawl_open(url, NULL, &client, &error);
     if (code == PAWL_EUNSUPPORTED || code == PAWL_EINVALID)
-        fixture_skip(s, "%.200s", error.message);
+        fixture_skip(fixture, "%.200s", error.message);
     int64_t end = clock_after_ms(clock_now_ns(), 60000);
-    if (!code) do /* a first start on a slow machine may be half done, which is not what is shown */
+    if (!code) {
+        /* On a slow machine, the first attempt can time out halfway. */
+        do
             code = pawl_init(client, 10000, &error);
         while ((code == PAWL_EUNREACHABLE || code == PAWL_EUNSAFE) && clock_now_ns() < end);
+    }
     if (!code || code == PAWL_EUNSUPPORTED)
         pawl_close(client);
     else
-        fixture_fail(s, "pawl init: %.200s", error.message);
+        fixture_fail(fixture, "pawl init: %.200s", error.message);
 }
 
-void fixture_wait(struct fixture *s, int64_t ms) {
-    (void)s;
+void fixture_sleep(int64_t ms) {
     clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), ms), -1);
 }
 
-void fixture_until(struct fixture *s, bool (*condition)(void *), void *data, int ms,
-                   const char *what) {
-    if (!poll_until(condition, data, ms)) fixture_fail(s, "waited %d ms for nothing: %s", ms, what);
+void fixture_wait_until(struct fixture *fixture, bool (*condition)(void *), void *data, int ms,
+                        const char *description) {
+    if (!poll_until(condition, data, ms))
+        fixture_fail(fixture, "timed out after %d ms waiting for %s", ms, description);
 }
 
-static struct actor *actor_of(struct worker *w) {
-    return (struct actor *)w;
+static struct actor *actor_of(struct worker *worker) {
+    return (struct actor *)worker;
 }
 
-struct worker *fixture_worker(struct fixture *s, const char *name, const char *url) {
-    if (s->n_actors == WORKERS) fixture_fail(s, "too many workers");
-    struct actor *a = &s->actors[s->n_actors++];
-    bool naive = !fixture_has_pawl(s),
-         guard = naive ? s->scenario->naive_is_checked : s->trace.variant == VARIANT_GUARDED;
-    *a = (struct actor){.hold = -1, .wait = -1, .pause = -1, .last_hold = -1};
-    struct part part = {.name = name,
-                        .url = url,
-                        .naive = naive ? s->scenario->naive : NULL,
-                        .ttl_ms = s->ttl_ms,
-                        .lock = "lock",
-                        .guard = guard ? s->guard : NULL,
-                        .file = s->file};
-    if (fixture_planted("open-guard")) part.guard = NULL;
-    worker_start(&a->worker, &part);
-    return &a->worker;
+struct worker *fixture_worker(struct fixture *fixture, const char *name, const char *url) {
+    if (fixture->n_actors == MAX_WORKERS) fixture_fail(fixture, "too many workers");
+    struct actor *actor = &fixture->actors[fixture->n_actors++];
+    bool naive = !fixture_has_pawl(fixture);
+    bool guard =
+        naive ? fixture->scenario->naive_uses_guard : fixture->trace.variant == VARIANT_GUARDED;
+    *actor = (struct actor){.hold = -1, .wait = -1, .pause = -1, .last_hold = -1};
+
+    struct worker_config config = {.name = name,
+                                   .url = url,
+                                   .naive = naive ? fixture->scenario->naive : NULL,
+                                   .ttl_ms = fixture->ttl_ms,
+                                   .lock = "lock",
+                                   .guard = guard ? fixture->guard : NULL,
+                                   .file = fixture->file};
+    if (fixture_bug_enabled("open-guard")) config.guard = NULL;
+    worker_start(&actor->worker, &config);
+    return &actor->worker;
 }
 
-/* --- what workers do --- */
+/* --- worker operations --- */
 
-static struct answer answer_of(struct fixture *s, struct worker *w, int64_t ms) {
-    struct answer answer;
-    if (!worker_answer(w, ms, &answer)) fixture_fail(s, "%s does not answer", w->name);
-    return answer;
+static struct worker_reply receive_reply(struct fixture *fixture, struct worker *worker,
+                                         int64_t ms) {
+    struct worker_reply reply;
+    if (!worker_receive(worker, ms, &reply))
+        fixture_fail(fixture, "worker %s did not reply", worker->name);
+    return reply;
 }
 
-static struct answer ask(struct fixture *s, struct worker *w, const struct order *order) {
-    worker_send(w, order);
-    return answer_of(s, w, ANSWER_MS);
+static struct worker_reply call_worker(struct fixture *fixture, struct worker *worker,
+                                       const struct worker_request *request) {
+    worker_send(worker, request);
+    return receive_reply(fixture, worker, REPLY_TIMEOUT_MS);
 }
 
-/* The hold ended at `at`, or before, if the worker knew of it. */
-static void end_hold(struct fixture *s, struct actor *a, int64_t at, enum history_outcome outcome) {
-    if (a->hold < 0) return;
-    struct span *hold = &s->trace.spans[a->hold];
-    int64_t lost = worker_hold_end(&a->worker, at);
+/* Closes the hold at time `at`, or earlier if the worker had already lost the lock. */
+static void end_hold(struct fixture *fixture, struct actor *actor, int64_t at,
+                     enum history_outcome outcome) {
+    if (actor->hold < 0) return;
+    struct span *hold = &fixture->trace.spans[actor->hold];
+    int64_t lost = worker_hold_end(&actor->worker, at);
     hold->to = lost < at ? lost : at;
     hold->outcome = lost < at ? HISTORY_LOST : outcome;
     if (hold->to < hold->from) hold->to = hold->from;
-    if (lost < at) trace_point(&s->trace, POINT_LOST, a->worker.name, hold->to);
-    a->hold = -1;
+    if (lost < at) trace_add_point(&fixture->trace, POINT_LOST, actor->worker.name, hold->to);
+    actor->hold = -1;
 }
 
-void worker_take_start(struct fixture *s, struct worker *w, int64_t wait_ms) {
-    struct actor *a = actor_of(w);
-    end_hold(s, a, clock_now_ns(), HISTORY_LOST);
-    fixture_say(s, wait_ms ? "%s asks for the lock" : "%s asks for the lock, once", w->name);
-    trace_span(&s->trace, SPAN_WAIT, w->name, clock_now_ns());
-    a->wait = s->trace.n_spans - 1;
-    a->ask_until_ns = clock_after_ms(clock_now_ns(), wait_ms);
-    worker_send(w, &(struct order){.does = WORKER_TAKE, .wait_ms = wait_ms});
+void worker_acquire_begin(struct fixture *fixture, struct worker *worker, int64_t wait_ms) {
+    struct actor *actor = actor_of(worker);
+    end_hold(fixture, actor, clock_now_ns(), HISTORY_LOST);
+    fixture_log(fixture, wait_ms ? "%s requests the lock" : "%s tries to acquire the lock",
+                worker->name);
+    trace_add_span(&fixture->trace, SPAN_WAIT, worker->name, clock_now_ns());
+    actor->wait = fixture->trace.n_spans - 1;
+    actor->wait_deadline_ns = clock_after_ms(clock_now_ns(), wait_ms);
+    worker_send(worker, &(struct worker_request){.op = WORKER_ACQUIRE, .wait_ms = wait_ms});
 }
 
-/* A service that is away for a while is asked again, as everybody does. */
-static struct answer take_answer(struct fixture *s, struct actor *a) {
+/* Waits for the result of an acquire. Retries while the service is unreachable, as an application
+ * would. */
+static struct worker_reply receive_acquire_reply(struct fixture *fixture, struct actor *actor) {
     for (;;) {
-        struct answer answer = answer_of(s, &a->worker, 40000);
-        int64_t left = (a->ask_until_ns - clock_now_ns()) / NS_PER_MS;
-        if (answer.code != PAWL_EUNREACHABLE || left < 100) return answer;
-        fixture_wait(s, 100);
-        worker_send(&a->worker, &(struct order){.does = WORKER_TAKE, .wait_ms = left - 100});
+        struct worker_reply reply = receive_reply(fixture, &actor->worker, 40000);
+        int64_t remaining_ms = (actor->wait_deadline_ns - clock_now_ns()) / NS_PER_MS;
+        if (reply.code != PAWL_EUNREACHABLE || remaining_ms < 100) return reply;
+        fixture_sleep(100);
+        worker_send(&actor->worker,
+                    &(struct worker_request){.op = WORKER_ACQUIRE, .wait_ms = remaining_ms - 100});
     }
 }
 
-bool worker_take_end(struct fixture *s, struct worker *w) {
-    struct actor *a = actor_of(w);
-    struct answer answer = take_answer(s, a);
-    struct span *wait = &s->trace.spans[a->wait];
-    a->wait = -1;
-    wait->to = answer.done_ns;
-    if (answer.code) {
-        wait->outcome = answer.code == PAWL_EBUSY      ? HISTORY_BUSY
-                        : answer.code == PAWL_ETIMEOUT ? HISTORY_TIMEOUT
-                                                       : HISTORY_FAILED;
-        say_at(s, answer.done_ns, "%s does not get it: %s", w->name,
-               *answer.text ? answer.text : pawl_strerror(answer.code));
-        if (answer.code == PAWL_EUNSUPPORTED || answer.code == PAWL_EINVALID)
-            fixture_skip(s, "%.200s", answer.text);
+static enum history_outcome wait_outcome(int code) {
+    if (code == PAWL_EBUSY) return HISTORY_BUSY;
+    return code == PAWL_ETIMEOUT ? HISTORY_TIMEOUT : HISTORY_FAILED;
+}
+
+bool worker_acquire_finish(struct fixture *fixture, struct worker *worker) {
+    struct actor *actor = actor_of(worker);
+    struct worker_reply reply = receive_acquire_reply(fixture, actor);
+    struct span *wait = &fixture->trace.spans[actor->wait];
+
+    actor->wait = -1;
+    wait->to = reply.done_ns;
+    if (reply.code) {
+        wait->outcome = wait_outcome(reply.code);
+        log_at(fixture, reply.done_ns, "%s fails to acquire the lock: %s", worker->name,
+               *reply.text ? reply.text : pawl_strerror(reply.code));
+        if (reply.code == PAWL_EUNSUPPORTED || reply.code == PAWL_EINVALID)
+            fixture_skip(fixture, "%.200s", reply.text);
         return false;
     }
-    wait->kind = SPAN_HOLD; /* asked stays; what came before is the wait */
-    wait->from = answer.done_ns;
+
+    /* Turn the wait into a hold. `requested` still records when the wait began. */
+    wait->kind = SPAN_HOLD;
+    wait->from = reply.done_ns;
     wait->to = INT64_MAX;
-    wait->token = fixture_planted("old-token") ? (INT64_C(1) << 53) - answer.token : answer.token;
+    wait->token = fixture_bug_enabled("old-token") ? (INT64_C(1) << 53) - reply.token : reply.token;
     wait->outcome = HISTORY_RELEASED;
-    a->hold = a->last_hold = (int)(wait - s->trace.spans);
-    if (answer.token)
-        say_at(s, answer.done_ns, "%s has it, token %lld", w->name, (long long)answer.token);
+    actor->hold = actor->last_hold = (int)(wait - fixture->trace.spans);
+
+    if (reply.token)
+        log_at(fixture, reply.done_ns, "%s acquires the lock with token %lld", worker->name,
+               (long long)reply.token);
     else
-        say_at(s, answer.done_ns, "%s has it", w->name);
+        log_at(fixture, reply.done_ns, "%s acquires the lock", worker->name);
     return true;
 }
 
-bool worker_acquire(struct fixture *s, struct worker *w, int64_t wait_ms) {
-    worker_take_start(s, w, wait_ms);
-    return worker_take_end(s, w);
-}
-bool worker_try(struct fixture *s, struct worker *w) {
-    return worker_acquire(s, w, 0);
+bool worker_acquire(struct fixture *fixture, struct worker *worker, int64_t wait_ms) {
+    worker_acquire_begin(fixture, worker, wait_ms);
+    return worker_acquire_finish(fixture, worker);
 }
 
-void worker_must_acquire(struct fixture *s, struct worker *w, int64_t wait_ms) {
-    if (!worker_acquire(s, w, wait_ms))
-        fixture_fail(s, "%s", s->trace.steps[s->trace.n_steps - 1].text);
+bool worker_try(struct fixture *fixture, struct worker *worker) {
+    return worker_acquire(fixture, worker, 0);
 }
 
-bool worker_write_late(struct fixture *s, struct worker *w) {
-    struct actor *a = actor_of(w);
-    struct order order = {.does = WORKER_WRITE};
-    snprintf(order.data, sizeof order.data, "%s's value %d", w->name, ++a->writes);
-    struct answer answer = ask(s, w, &order);
-    if (answer.code && answer.code < 100)
-        fixture_fail(s, "%s cannot write: %.150s", w->name, answer.text);
-    struct point *p = trace_point(&s->trace, answer.code ? POINT_REFUSED : POINT_ACCEPTED, w->name,
-                                  answer.done_ns);
-    p->hold = a->last_hold;
-    snprintf(p->text, sizeof p->text, "%.159s", answer.code ? answer.text : order.data);
-    fixture_say(s, answer.code ? "%s writes: REFUSED: %.150s" : "%s writes%s", w->name,
-                answer.code ? answer.text : "");
-    return answer.code == PAWL_OK;
+void worker_must_acquire(struct fixture *fixture, struct worker *worker, int64_t wait_ms) {
+    if (!worker_acquire(fixture, worker, wait_ms))
+        fixture_fail(fixture, "%s", fixture->trace.steps[fixture->trace.n_steps - 1].text);
 }
 
-bool worker_write(struct fixture *s, struct worker *w) {
-    if (s->trace.variant == VARIANT_PAWL) {
-        struct answer answer = ask(s, w, &(struct order){.does = WORKER_CHECK});
-        if (answer.code) {
-            fixture_say(s, "%s knows that it has lost the lock, and does not write", w->name);
-            end_hold(s, actor_of(w), answer.done_ns, HISTORY_LOST);
+bool worker_write_unchecked(struct fixture *fixture, struct worker *worker) {
+    struct actor *actor = actor_of(worker);
+    struct worker_request request = {.op = WORKER_WRITE};
+
+    snprintf(request.data, sizeof request.data, "%s's value %d", worker->name, ++actor->writes);
+    struct worker_reply reply = call_worker(fixture, worker, &request);
+    if (reply.code && reply.code < 100)
+        fixture_fail(fixture, "%s cannot write: %.150s", worker->name, reply.text);
+
+    struct point *point = trace_add_point(
+        &fixture->trace, reply.code ? POINT_REFUSED : POINT_ACCEPTED, worker->name, reply.done_ns);
+    point->hold = actor->last_hold;
+    snprintf(point->text, sizeof point->text, "%.159s", reply.code ? reply.text : request.data);
+    fixture_log(fixture, reply.code ? "%s writes: REFUSED: %.150s" : "%s writes%s", worker->name,
+                reply.code ? reply.text : "");
+    return reply.code == PAWL_OK;
+}
+
+bool worker_write(struct fixture *fixture, struct worker *worker) {
+    if (fixture->trace.variant == VARIANT_PAWL) {
+        struct worker_reply reply =
+            call_worker(fixture, worker, &(struct worker_request){.op = WORKER_CHECK});
+        if (reply.code) {
+            fixture_log(fixture, "%s detects that the lock is lost and does not write",
+                        worker->name);
+            end_hold(fixture, actor_of(worker), reply.done_ns, HISTORY_LOST);
             return false;
         }
     }
-    return worker_write_late(s, w);
+    return worker_write_unchecked(fixture, worker);
 }
 
-void worker_release(struct fixture *s, struct worker *w) {
-    end_hold(s, actor_of(w), clock_now_ns(), HISTORY_RELEASED);
-    struct answer answer = ask(s, w, &(struct order){.does = WORKER_RELEASE});
-    fixture_say(s, answer.code ? "%s releases: %s" : "%s releases%s", w->name,
-                answer.code ? answer.text : "");
+void worker_release(struct fixture *fixture, struct worker *worker) {
+    end_hold(fixture, actor_of(worker), clock_now_ns(), HISTORY_RELEASED);
+    struct worker_reply reply =
+        call_worker(fixture, worker, &(struct worker_request){.op = WORKER_RELEASE});
+    fixture_log(fixture, reply.code ? "%s releases the lock: %s" : "%s releases the lock%s",
+                worker->name, reply.code ? reply.text : "");
 }
 
-void worker_pause(struct fixture *s, struct worker *w) {
-    worker_signal(w, SIGSTOP);
-    waitid(P_PID, (id_t)w->pid, &(siginfo_t){0}, WSTOPPED);
-    fixture_say(s, "%s is stopped (SIGSTOP)", w->name);
-    trace_span(&s->trace, SPAN_PAUSE, w->name, clock_now_ns());
-    actor_of(w)->pause = s->trace.n_spans - 1;
+void worker_pause(struct fixture *fixture, struct worker *worker) {
+    worker_signal(worker, SIGSTOP);
+    waitid(P_PID, (id_t)worker->pid, &(siginfo_t){0}, WSTOPPED);
+    fixture_log(fixture, "%s is paused (SIGSTOP)", worker->name);
+    trace_add_span(&fixture->trace, SPAN_PAUSE, worker->name, clock_now_ns());
+    actor_of(worker)->pause = fixture->trace.n_spans - 1;
 }
 
-void worker_resume(struct fixture *s, struct worker *w) {
-    struct actor *a = actor_of(w);
-    s->trace.spans[a->pause].to = clock_now_ns();
-    a->pause = -1;
-    fixture_say(s, "%s goes on", w->name);
-    worker_signal(w, SIGCONT);
+void worker_resume(struct fixture *fixture, struct worker *worker) {
+    struct actor *actor = actor_of(worker);
+    fixture->trace.spans[actor->pause].to = clock_now_ns();
+    actor->pause = -1;
+    fixture_log(fixture, "%s resumes", worker->name);
+    worker_signal(worker, SIGCONT);
 }
 
-/* at: before it was killed, since the kernel may free its lock at once. */
-static void dead(struct fixture *s, struct worker *w, int64_t at, const char *how) {
-    struct actor *a = actor_of(w);
-    if (a->wait >= 0)
-        s->trace.spans[a->wait].to = at, s->trace.spans[a->wait].outcome = HISTORY_CANCELLED;
-    a->wait = -1;
-    end_hold(s, a, at, HISTORY_KILLED);
-    snprintf(trace_point(&s->trace, POINT_KILLED, w->name, at)->text, 160, "%s", how);
-    fixture_say(s, "%s %s", w->name, how);
+/* `at` must be read before the kill, because the kernel may release the lock immediately. */
+static void record_death(struct fixture *fixture, struct worker *worker, int64_t at,
+                         const char *cause) {
+    struct actor *actor = actor_of(worker);
+    if (actor->wait >= 0) {
+        fixture->trace.spans[actor->wait].to = at;
+        fixture->trace.spans[actor->wait].outcome = HISTORY_CANCELLED;
+    }
+
+    actor->wait = -1;
+    end_hold(fixture, actor, at, HISTORY_KILLED);
+    snprintf(trace_add_point(&fixture->trace, POINT_KILLED, worker->name, at)->text, 160, "%s",
+             cause);
+    fixture_log(fixture, "%s %s", worker->name, cause);
 }
 
-void worker_kill(struct fixture *s, struct worker *w) {
+void worker_kill(struct fixture *fixture, struct worker *worker) {
     int64_t at = clock_now_ns();
-    worker_signal(w, SIGKILL);
-    dead(s, w, at, "is killed (SIGKILL)");
+    worker_signal(worker, SIGKILL);
+    record_death(fixture, worker, at, "is killed (SIGKILL)");
 }
 
-void worker_vanish(struct fixture *s, struct worker *w) {
-    struct answer answer;
-    /* Until the last acknowledgement has gone: else the server would send its answer again, and be
-     * told. */
-    fixture_wait(s, 600);
+void worker_vanish(struct fixture *fixture, struct worker *worker) {
+    struct worker_reply reply;
+    /* Wait for the delayed ACK. Otherwise the server would retransmit, receive a RST and notice the
+     * disconnect. */
+    fixture_sleep(600);
+
     int64_t at = clock_now_ns();
-    worker_send(w, &(struct order){.does = WORKER_VANISH});
-    if (worker_answer(w, 5000, &answer))
-        fixture_skip(s, "%s cannot vanish: %s", w->name, answer.text);
-    worker_signal(w, SIGKILL);
-    dead(s, w, at, "vanishes with its host: nobody is told");
+    worker_send(worker, &(struct worker_request){.op = WORKER_VANISH});
+    if (worker_receive(worker, 5000, &reply))
+        fixture_skip(fixture, "cannot emulate a power failure of %s: %s", worker->name, reply.text);
+    worker_signal(worker, SIGKILL);
+    record_death(fixture, worker, at, "loses power without closing its connections");
 }
 
-/* --- the play --- */
+/* --- running a variant --- */
 
-static void end_all(struct fixture *s) {
+static void tear_down(struct fixture *fixture) {
     int64_t now = clock_now_ns();
-    for (int i = 0; i < s->n_actors; i++) {
-        if (s->actors[i].wait >= 0) s->trace.spans[s->actors[i].wait].outcome = HISTORY_CANCELLED;
-        end_hold(s, &s->actors[i], now, HISTORY_RELEASED);
-        worker_end(&s->actors[i].worker);
+    for (int i = 0; i < fixture->n_actors; i++) {
+        if (fixture->actors[i].wait >= 0)
+            fixture->trace.spans[fixture->actors[i].wait].outcome = HISTORY_CANCELLED;
+        end_hold(fixture, &fixture->actors[i], now, HISTORY_RELEASED);
+        worker_destroy(&fixture->actors[i].worker);
     }
-    s->trace.ended = now;
-    for (int i = 0; i < s->n_proxies; i++)
-        proxy_stop(s->proxies[i]);
-    for (int i = 0; i < s->n_servers; i++)
-        server_stop(&s->servers[i]);
+
+    fixture->trace.ended = now;
+    for (int i = 0; i < fixture->n_proxies; i++)
+        proxy_stop(fixture->proxies[i]);
+    for (int i = 0; i < fixture->n_servers; i++)
+        server_stop(&fixture->servers[i]);
 }
 
-static void set_up(struct fixture *s) {
+static void set_up(struct fixture *fixture) {
     const char *base = getenv("TMPDIR");
-    snprintf(s->dir, sizeof s->dir, "%.40s/stage-XXXXXX", base ? base : "/tmp");
-    if (!mkdtemp(s->dir)) fixture_fail(s, "cannot make %s: %s", s->dir, strerror(errno));
-    snprintf(s->file, sizeof s->file, "%s/resource", s->dir);
-    snprintf(s->guard, sizeof s->guard, "dir:%s/guard", s->dir);
-    if (mkdir(s->guard + 4, 0700))
-        fixture_fail(s, "cannot make %s: %s", s->guard + 4, strerror(errno));
+    snprintf(fixture->dir, sizeof fixture->dir, "%.40s/fixture-XXXXXX", base ? base : "/tmp");
+    if (!mkdtemp(fixture->dir))
+        fixture_fail(fixture, "cannot create %s: %s", fixture->dir, strerror(errno));
+
+    snprintf(fixture->file, sizeof fixture->file, "%s/resource", fixture->dir);
+    snprintf(fixture->guard, sizeof fixture->guard, "dir:%s/guard", fixture->dir);
+    if (mkdir(fixture->guard + 4, 0700))
+        fixture_fail(fixture, "cannot create %s: %s", fixture->guard + 4, strerror(errno));
 }
 
-void fixture_play(const struct scenario *scenario, enum variant variant, struct trace *ret) {
-    struct fixture *s = &fixture;
-    *s = (struct fixture){.scenario = scenario, .ttl_ms = 2000};
-    s->trace.variant = variant;
-    s->trace.verdict = VERDICTS;
-    snprintf(s->trace.scenario, sizeof s->trace.scenario, "%s", scenario->name);
-    s->trace.began = clock_now_ns();
-    if (setjmp(s->out) == 0) {
-        set_up(s);
-        scenario->play(s);
-        fixture_wait(s, (clock_now_ns() - s->trace.began) / NS_PER_MS /
-                            16); /* room behind the last event, in the picture */
+void fixture_run(const struct scenario *scenario, enum variant variant, struct trace *ret) {
+    struct fixture *fixture = &instance;
+    *fixture = (struct fixture){.scenario = scenario, .ttl_ms = 2000};
+    fixture->trace.variant = variant;
+    fixture->trace.verdict = VERDICTS;
+    snprintf(fixture->trace.scenario, sizeof fixture->trace.scenario, "%s", scenario->name);
+    fixture->trace.began = clock_now_ns();
+
+    if (setjmp(fixture->exit_point) == 0) {
+        set_up(fixture);
+        scenario->run(fixture);
+        /* Leave a margin after the last event in the timeline. */
+        fixture_sleep((clock_now_ns() - fixture->trace.began) / NS_PER_MS / 16);
     }
-    end_all(s);
-    enum verdict early = s->trace.verdict;
-    char reason[sizeof s->trace.why];
-    memcpy(reason, s->trace.why, sizeof reason);
-    /* the servers' start is not part of it */
-    if (s->trace.n_steps) s->trace.began = s->trace.steps[0].at;
-    trace_judge(&s->trace);
+
+    tear_down(fixture);
+    enum verdict early = fixture->trace.verdict;
+    char reason[sizeof fixture->trace.reason];
+    memcpy(reason, fixture->trace.reason, sizeof reason);
+
+    /* Exclude the server startup from the timeline. */
+    if (fixture->trace.n_steps) fixture->trace.began = fixture->trace.steps[0].at;
+    trace_summarize(&fixture->trace);
+
     if (early != VERDICTS) {
-        s->trace.verdict = early;
-        memcpy(s->trace.why, reason, sizeof reason);
+        fixture->trace.verdict = early;
+        memcpy(fixture->trace.reason, reason, sizeof reason);
     }
-    enum variant played = s->trace.variant; /* the argument may not survive the jump */
-    bool breaks = played == VARIANT_NAIVE ? scenario->naive_breaks
-                                          : played == VARIANT_PAWL && scenario->pawl_breaks;
-    s->trace.expected = s->trace.verdict == (breaks ? VERDICT_BROKE : VERDICT_HELD) ||
-                        s->trace.verdict == VERDICT_SKIPPED;
-    *ret = s->trace;
+
+    enum variant saved_variant =
+        fixture->trace.variant; /* longjmp may have clobbered the argument */
+    bool breaks = saved_variant == VARIANT_NAIVE
+                      ? scenario->naive_breaks
+                      : saved_variant == VARIANT_PAWL && scenario->pawl_breaks;
+    fixture->trace.expected = fixture->trace.verdict == (breaks ? VERDICT_BROKE : VERDICT_HELD) ||
+                              fixture->trace.verdict == VERDICT_SKIPPED;
+    *ret = fixture->trace;
 }

@@ -1,11 +1,8 @@
-/* fixture.h: where one variant of a scenario is played, in a process of its own: servers, proxies,
- * workers, and the record of what happens. Whatever a scenario does goes through here, so that it
- * is recorded and ended with the stage.
+/* The environment in which one variant of a scenario runs. The fixture owns the servers, proxies
+ * and workers, records a trace, and cleans up afterwards.
  *
- * A scenario is one file in scenarios/ with one struct scenario and a line in table.c. Its play is
- * told once and runs three times: the stage gives each worker the plain recipe or pawl, and the
- * resource a guard or none. What cannot go on (a server that does not start, a worker that does not
- * answer in time) ends the stage as failed. */
+ * To add a scenario, define a struct scenario and list it in table.c. Its `run` function is called
+ * once per variant. The fixture chooses the lock implementation and the guard. */
 #ifndef PAWL_LAB_SCENARIOS_FIXTURE_H
 #define PAWL_LAB_SCENARIOS_FIXTURE_H
 #include "lab/harness/proxy.h"
@@ -18,77 +15,114 @@
 struct fixture;
 
 struct scenario {
-    const char *name, *title;
-    const char *happens, *believed, *truth; /* a sentence or two each */
-    const char *service;                    /* redis, redlock, postgresql, etcd, file */
-    const char *needs;                      /* programs, separated by spaces */
+    const char *name;
+    const char *title;
+    const char *summary;     /* the sequence of events */
+    const char *assumption;  /* the common but false assumption */
+    const char *explanation; /* why the assumption is false, and what pawl does */
+    const char *service;     /* redis, redlock, postgresql, etcd, file */
+    const char *needs;       /* required programs, separated by spaces */
     const struct naive *naive;
-    const char *naive_does;         /* where it is not plain->does */
-    bool naive_is_checked;          /* the plain resource compares the recipe's own tokens */
-    bool naive_breaks, pawl_breaks; /* what theory says; guarded never does */
-    bool quick;                     /* in the short set of ./check */
-    void (*play)(struct fixture *s);
+    const char *naive_description; /* overrides naive->description */
+    bool naive_uses_guard;         /* the naive variant also uses a guard, with its own tokens */
+    bool naive_breaks;             /* the naive lock is expected to break */
+    bool pawl_breaks;              /* pawl without a guard is expected to break */
+    bool quick;                    /* included in --quick */
+    void (*run)(struct fixture *s);
 };
+
 extern const struct scenario *const scenarios[]; /* ends with NULL */
 const struct scenario *scenario_find(const char *name);
-const char *scenario_recipe(const struct scenario *scenario); /* what its plain variant does */
 
-/* Plays; never returns NULL. In a process that is exited afterwards: its servers are children of
- * the caller. */
-void fixture_play(const struct scenario *scenario, enum variant variant, struct trace *ret);
-/* For the test of the lab: a guard that checks nothing ("open-guard"), tokens that fall
- * ("old-token"), a torture of the plain lock ("plain"), when PAWL_LAB_PLANT names it. */
-bool fixture_planted(const char *what);
+/* Returns a description of the scenario's naive lock. */
+const char *scenario_recipe(const struct scenario *scenario);
+
+/* Runs one variant and returns its trace. Call it in a dedicated process that exits afterwards. */
+void fixture_run(const struct scenario *scenario, enum variant variant, struct trace *ret);
+
+/* Returns whether PAWL_LAB_PLANT selects this deliberate bug for the lab's self-tests. "open-guard"
+ * disables the guard, "old-token" makes tokens decrease, and "plain" makes torture use the naive
+ * lock. */
+bool fixture_bug_enabled(const char *bug);
 
 /* --- for scenarios --- */
 
-enum variant fixture_variant(const struct fixture *s);
-bool fixture_has_pawl(const struct fixture *s);
+enum variant fixture_variant(const struct fixture *fixture);
+bool fixture_has_pawl(const struct fixture *fixture);
 
-/* The ttl of every lock taken from now on; 2000 ms if not said. */
-void fixture_ttl(struct fixture *s, int64_t ms);
-struct server *fixture_server(struct fixture *s); /* zeroed; to be started by server_start_... */
-struct proxy *fixture_proxy(struct fixture *s, int port);
-/* Where pawl needs it (postgresql, redlock): pawl init. */
-void fixture_init(struct fixture *s, const char *url);
-const char *fixture_dir(const struct fixture *s); /* a temporary directory */
-const char *fixture_pawl(void); /* the command: $PAWL_BIN, beside this program, or in PATH */
-/* A name for the picture: "redis 1". Of servers, proxies and the like. */
-void fixture_fault(struct fixture *s, const char *what, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
-void fixture_fault_over(struct fixture *s, const char *what, const char *format, ...)
-    __attribute__((format(printf, 3, 4)));
-/* One line of the steps. */
-void fixture_say(struct fixture *s, const char *format, ...) __attribute__((format(printf, 2, 3)));
-void fixture_wait(struct fixture *s, int64_t ms); /* lets time pass, as the scenario says it does */
-/* A break that neither overlap nor token shows. */
-void fixture_broke(struct fixture *s, const char *format, ...)
-    __attribute__((format(printf, 2, 3)));
-_Noreturn void fixture_fail(struct fixture *s, const char *format, ...)
-    __attribute__((format(printf, 2, 3)));
-_Noreturn void fixture_skip(struct fixture *s, const char *format, ...)
-    __attribute__((format(printf, 2, 3)));
-/* Waits until condition(data), else fails with `what`. */
-void fixture_until(struct fixture *s, bool (*condition)(void *), void *data, int ms,
-                   const char *what);
-struct trace *fixture_trace(struct fixture *s);
+/* Sets the TTL for workers that are created afterwards. The default is 2000 ms. */
+void fixture_set_ttl(struct fixture *fixture, int64_t ms);
 
-/* A worker; url is where it finds the lock. */
-struct worker *fixture_worker(struct fixture *s, const char *name, const char *url);
-bool worker_try(struct fixture *s, struct worker *w);                      /* once; true: has it */
-bool worker_acquire(struct fixture *s, struct worker *w, int64_t wait_ms); /* waits; true: has it */
-void worker_must_acquire(struct fixture *s, struct worker *w, int64_t wait_ms);
-void worker_take_start(struct fixture *s, struct worker *w, int64_t wait_ms);
-bool worker_take_end(struct fixture *s, struct worker *w); /* of the take just begun */
-/* Asks itself first, if it uses pawl without a guard: careful users do. False: it knew that it had
- * lost the lock, or was refused. */
-bool worker_write(struct fixture *s, struct worker *w);
-/* Does not ask: it asked before, and was interrupted between question and write. */
-bool worker_write_late(struct fixture *s, struct worker *w);
-void worker_release(struct fixture *s, struct worker *w);
-/* SIGSTOP: a long collection, a paused machine, a swap storm */
-void worker_pause(struct fixture *s, struct worker *w);
-void worker_resume(struct fixture *s, struct worker *w);
-void worker_kill(struct fixture *s, struct worker *w);
-void worker_vanish(struct fixture *s, struct worker *w);
+/* Returns a zeroed server to pass to a server_start_* function. */
+struct server *fixture_server(struct fixture *fixture);
+
+struct proxy *fixture_proxy(struct fixture *fixture, int port);
+
+/* Calls pawl_init on the service, except in the naive variant. */
+void fixture_init(struct fixture *fixture, const char *url);
+
+/* Returns the fixture's temporary directory. */
+const char *fixture_dir(const struct fixture *fixture);
+
+/* Locates the pawl executable through $PAWL_BIN, this program's directory or PATH. */
+const char *fixture_pawl(void);
+
+/* These record the start and end of a fault. `component` labels its lane in the timeline. */
+void fixture_fault(struct fixture *fixture, const char *component, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+void fixture_fault_end(struct fixture *fixture, const char *component, const char *format, ...)
+    __attribute__((format(printf, 3, 4)));
+
+/* Adds a step to the trace. */
+void fixture_log(struct fixture *fixture, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+
+void fixture_sleep(int64_t ms);
+
+/* Records a violation that the history checker cannot detect, such as a lock that is never
+ * freed. */
+void fixture_violation(struct fixture *fixture, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+
+/* These end the variant immediately, as failed or as skipped. */
+_Noreturn void fixture_fail(struct fixture *fixture, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+_Noreturn void fixture_skip(struct fixture *fixture, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+
+/* Waits up to `ms` for condition(data). On timeout, the variant fails with `description`. */
+void fixture_wait_until(struct fixture *fixture, bool (*condition)(void *), void *data, int ms,
+                        const char *description);
+struct trace *fixture_trace(struct fixture *fixture);
+
+/* Starts a worker that uses the lock service at `url`. */
+struct worker *fixture_worker(struct fixture *fixture, const char *name, const char *url);
+
+/* Makes one attempt and returns whether the worker acquired the lock. */
+bool worker_try(struct fixture *fixture, struct worker *worker);
+
+/* Waits up to `wait_ms` and returns whether the worker acquired the lock. */
+bool worker_acquire(struct fixture *fixture, struct worker *worker, int64_t wait_ms);
+
+/* Like worker_acquire, but the variant fails if the lock is not acquired. */
+void worker_must_acquire(struct fixture *fixture, struct worker *worker, int64_t wait_ms);
+
+/* The two halves of worker_acquire, for scenarios that act while the worker waits. */
+void worker_acquire_begin(struct fixture *fixture, struct worker *worker, int64_t wait_ms);
+bool worker_acquire_finish(struct fixture *fixture, struct worker *worker);
+
+/* Writes to the resource and returns whether the write was accepted. In the variant with pawl and
+ * no guard, the worker first checks its lock and does not write if the lock is lost. */
+bool worker_write(struct fixture *fixture, struct worker *worker);
+
+/* Writes without checking the lock, like a process that was delayed after its check. */
+bool worker_write_unchecked(struct fixture *fixture, struct worker *worker);
+
+void worker_release(struct fixture *fixture, struct worker *worker);
+
+/* Sends SIGSTOP, to emulate a long garbage collection, a suspended VM or heavy swapping. */
+void worker_pause(struct fixture *fixture, struct worker *worker);
+void worker_resume(struct fixture *fixture, struct worker *worker);
+void worker_kill(struct fixture *fixture, struct worker *worker);
+void worker_vanish(struct fixture *fixture, struct worker *worker);
 #endif

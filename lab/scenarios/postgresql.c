@@ -1,117 +1,134 @@
-/* Three failures of session locks in PostgreSQL. */
+/* Scenarios for session-level advisory locks in PostgreSQL. */
 #include "lab/scenarios/fixture.h"
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
 
-static void play_leak(struct fixture *s) {
-    struct server *postgres = fixture_server(s), *pooler = fixture_server(s);
+static void run_leak(struct fixture *fixture) {
+    struct server *postgres = fixture_server(fixture);
+    struct server *pooler = fixture_server(fixture);
+
     server_start_postgres(postgres, "");
-    fixture_init(s, postgres->url);
+    fixture_init(fixture, postgres->url);
     server_start_pgbouncer(pooler, postgres, "transaction", "default_pool_size = 1");
-    fixture_say(s, "A and B connect through PgBouncer, pool_mode = transaction");
-    struct worker *a = fixture_worker(s, "A", pooler->url),
-                  *b = fixture_worker(s, "B", pooler->url);
-    bool first = worker_try(s, a);
-    if (first && worker_try(s, b)) {
-        worker_write(s, b);
-        fixture_wait(s, 300);
-        worker_write(s, a);
+    fixture_log(fixture, "A and B connect through PgBouncer, pool_mode = transaction");
+
+    struct worker *a = fixture_worker(fixture, "A", pooler->url);
+    struct worker *b = fixture_worker(fixture, "B", pooler->url);
+
+    bool acquired = worker_try(fixture, a);
+    if (acquired && worker_try(fixture, b)) {
+        worker_write(fixture, b);
+        fixture_sleep(300);
+        worker_write(fixture, a);
     }
-    if (first) return;
-    fixture_say(s, "pawl refuses a session lock behind a pooler. Both connect directly");
-    a = fixture_worker(s, "A2", postgres->url);
-    b = fixture_worker(s, "B2", postgres->url);
-    worker_must_acquire(s, a, 5000);
-    if (worker_try(s, b)) worker_write(s, b);
-    fixture_wait(s, 300);
-    worker_write(s, a);
+    if (acquired) return;
+
+    fixture_log(fixture,
+                "pawl refuses session locks through a pooler, so both clients connect directly");
+    a = fixture_worker(fixture, "A2", postgres->url);
+    b = fixture_worker(fixture, "B2", postgres->url);
+
+    worker_must_acquire(fixture, a, 5000);
+    if (worker_try(fixture, b)) worker_write(fixture, b);
+    fixture_sleep(300);
+    worker_write(fixture, a);
 }
 
-static bool promoted(void *data) {
+static bool is_promoted(void *data) {
     char *text = server_sql(*(int *)data, "SELECT NOT pg_is_in_recovery()");
-    bool yes = text && strcmp(text, "t") == 0;
+    bool promoted = text && strcmp(text, "t") == 0;
     free(text);
-    return yes;
+    return promoted;
 }
 
-static void play_promotion(struct fixture *s) {
-    struct server *old = fixture_server(s), *standby = fixture_server(s);
-    server_start_postgres(old, "");
-    fixture_init(s, old->url);
-    server_start_standby(standby, old, "");
-    struct worker *a = fixture_worker(s, "A", old->url), *b = fixture_worker(s, "B", standby->url);
-    worker_must_acquire(s, a, 5000);
-    worker_write(s, a);
-    fixture_fault(s, "old primary",
-                  "cut off from the cluster manager, but alive, and A is still connected to it");
+static void run_promotion(struct fixture *fixture) {
+    struct server *primary = fixture_server(fixture);
+    struct server *standby = fixture_server(fixture);
+
+    server_start_postgres(primary, "");
+    fixture_init(fixture, primary->url);
+    server_start_standby(standby, primary, "");
+
+    struct worker *a = fixture_worker(fixture, "A", primary->url);
+    struct worker *b = fixture_worker(fixture, "B", standby->url);
+
+    worker_must_acquire(fixture, a, 5000);
+    worker_write(fixture, a);
+    fixture_fault(fixture, "old primary",
+                  "the primary is partitioned from the cluster manager, but A is still connected");
+
     free(server_sql(standby->port, "SELECT pg_promote()"));
-    fixture_until(s, promoted, &standby->port, 20000, "the standby to be promoted");
-    fixture_say(s, "the standby is promoted; its lock table is empty");
-    worker_must_acquire(s, b, 10000);
-    worker_write(s, b);
-    fixture_wait(s, 300);
-    worker_write(s, a);
+    fixture_wait_until(fixture, is_promoted, &standby->port, 20000, "the standby to be promoted");
+    fixture_log(fixture, "the standby is promoted; its lock table is empty");
+    worker_must_acquire(fixture, b, 10000);
+    worker_write(fixture, b);
+    fixture_sleep(300);
+    worker_write(fixture, a);
 }
 
-static void play_vanishes(struct fixture *s) {
-    struct server *postgres = fixture_server(s);
+static void run_vanishes(struct fixture *fixture) {
+    struct server *postgres = fixture_server(fixture);
     server_start_postgres(postgres, "");
-    fixture_init(s, postgres->url);
-    fixture_ttl(s, 3000);
-    struct worker *a = fixture_worker(s, "A", postgres->url),
-                  *b = fixture_worker(s, "B", postgres->url);
-    worker_must_acquire(s, a, 5000);
-    worker_vanish(s, a);
-    if (!worker_acquire(s, b, 12000))
-        fixture_broke(s, "after 12 s the lock of a host that is gone is still taken; by default it "
-                         "is for more than 2 hours");
+    fixture_init(fixture, postgres->url);
+    fixture_set_ttl(fixture, 3000);
+
+    struct worker *a = fixture_worker(fixture, "A", postgres->url);
+    struct worker *b = fixture_worker(fixture, "B", postgres->url);
+
+    worker_must_acquire(fixture, a, 5000);
+    worker_vanish(fixture, a);
+    if (!worker_acquire(fixture, b, 12000))
+        fixture_violation(
+            fixture,
+            "the dead host still holds the lock after 12 s (the default timeout is over 2 hours)");
     else
-        worker_write(s, b);
+        worker_write(fixture, b);
 }
 
 const struct scenario scenario_pooler_leak = {
     .name = "pooler-leak",
-    .title = "PgBouncer in transaction mode hands a session lock to somebody else",
-    .happens = "A takes a session lock through the pooler, which gives A's "
-               "server connection to B after the statement. B takes the "
-               "same lock in the same session: granted.",
-    .believed = "A session lock belongs to my session.",
-    .truth = "It belongs to the server's session, and behind such a pooler "
-             "that is nobody's. pawl notices and refuses; transaction "
-             "scope works there.",
+    .title = "PgBouncer in transaction mode gives a session lock to two clients",
+    .summary =
+        "A acquires a session lock through the pooler. The pooler then assigns the same server "
+        "connection to B. B's request succeeds, because that session already holds the lock.",
+    .assumption = "A session lock belongs to the client that acquired it.",
+    .explanation = "The lock belongs to the server session, which the pooler shares between "
+                   "clients. pawl detects the pooler and refuses session locks. Transaction-scoped "
+                   "locks work through a pooler.",
     .service = "postgresql",
     .needs = "initdb pgbouncer",
     .naive = &naive_postgresql,
     .naive_breaks = true,
-    .play = play_leak};
+    .run = run_leak};
+
 const struct scenario scenario_pg_promotion = {
     .name = "pg-promotion",
-    .title = "a standby is promoted while the old primary lives on",
-    .happens = "A holds a session lock. The cluster manager promotes the "
-               "standby, where the lock table is empty. B gets the lock "
-               "there. A's session on the old primary is as good as ever.",
-    .believed = "PostgreSQL is consistent, so its locks are.",
-    .truth = "Advisory locks are in the memory of one server and are not "
-             "replicated. The token's identity row makes the tokens of the "
-             "promoted server higher, so a guard refuses A.",
+    .title = "a standby is promoted while the old primary is still running",
+    .summary = "A holds a session lock. The cluster manager promotes the standby, which has no "
+               "locks. B acquires the lock there, while A still holds it on the old primary.",
+    .assumption = "PostgreSQL is consistent, so its locks are too.",
+    .explanation =
+        "Advisory locks exist only on one server and are not replicated. pawl detects the "
+        "promotion and issues higher tokens on the new primary, so a guard rejects A's write.",
     .service = "postgresql",
     .needs = "initdb",
     .naive = &naive_postgresql,
     .naive_breaks = true,
     .pawl_breaks = true,
-    .play = play_promotion};
+    .run = run_promotion};
+
 const struct scenario scenario_host_vanishes = {
     .name = "host-vanishes",
-    .title = "the holder's host vanishes without a word",
-    .happens = "A's machine loses power. No FIN reaches the server, so its session goes on, and "
-               "the lock with it. B waits.",
-    .believed = "If the connection dies, the lock is freed.",
-    .truth = "The server must notice first: two hours by default. pawl sets keepalives and time "
-             "limits from the ttl on "
-             "both ends.",
+    .title = "the holder's host loses power",
+    .summary = "A's host loses power. The server receives no FIN, so it keeps the session and the "
+               "lock. B waits.",
+    .assumption = "If the connection dies, the lock is freed.",
+    .explanation =
+        "The server must first detect the dead connection, which needs two hours by default. pawl "
+        "derives keepalives and timeouts from the TTL and sets them on both ends.",
     .service = "postgresql",
     .needs = "initdb",
     .naive = &naive_postgresql,
     .naive_breaks = true,
-    .play = play_vanishes};
+    .run = run_vanishes};

@@ -1,104 +1,134 @@
-/* Three failures of Redlock: A has three of five instances, and one or two of them forget it. */
+/* Redlock scenarios. A holds the lock on three of five nodes, and some of them lose it. */
 #include "lab/scenarios/fixture.h"
 #include <signal.h>
 #include <string.h>
 
-struct five {
+struct cluster {
     struct server *redis[5];
-    struct proxy *way_a[5], *way_b[5]; /* NULL: none */
-    char url_a[160], url_b[160];
+    /* The proxies between each worker and the nodes. NULL means a direct connection. */
+    struct proxy *proxy_a[5];
+    struct proxy *proxy_b[5];
+    char url_a[160];
+    char url_b[160];
 };
 
-static void urls(struct five *f) {
-    strcpy(f->url_a, "redlock://");
-    strcpy(f->url_b, "redlock://");
+static void format_urls(struct cluster *cluster) {
+    strcpy(cluster->url_a, "redlock://");
+    strcpy(cluster->url_b, "redlock://");
     for (int i = 0; i < 5; i++) {
-        char *a = f->url_a + strlen(f->url_a), *b = f->url_b + strlen(f->url_b);
+        char *a = cluster->url_a + strlen(cluster->url_a);
+        char *b = cluster->url_b + strlen(cluster->url_b);
         snprintf(a, 24, "%s127.0.0.1:%d", i ? "," : "",
-                 f->way_a[i] ? proxy_port(f->way_a[i]) : f->redis[i]->port);
+                 cluster->proxy_a[i] ? proxy_port(cluster->proxy_a[i]) : cluster->redis[i]->port);
         snprintf(b, 24, "%s127.0.0.1:%d", i ? "," : "",
-                 f->way_b[i] ? proxy_port(f->way_b[i]) : f->redis[i]->port);
+                 cluster->proxy_b[i] ? proxy_port(cluster->proxy_b[i]) : cluster->redis[i]->port);
     }
 }
 
-/* Five instances; A reaches the last two, and B the first two, through proxies. */
-static void start(struct fixture *s, struct five *f, const char *shim) {
-    *f = (struct five){0};
+/* Starts five nodes. A reaches the last two through proxies, and B the first two. */
+static void start_cluster(struct fixture *fixture, struct cluster *cluster, const char *preload) {
+    *cluster = (struct cluster){0};
     for (int i = 0; i < 5; i++) {
-        f->redis[i] = fixture_server(s);
-        f->redis[i]->preload = shim;
-        server_start_redis(f->redis[i], NULL);
+        cluster->redis[i] = fixture_server(fixture);
+        cluster->redis[i]->preload = preload;
+        server_start_redis(cluster->redis[i], NULL);
     }
+
     for (int i = 3; i < 5; i++)
-        f->way_a[i] = fixture_proxy(s, f->redis[i]->port);
+        cluster->proxy_a[i] = fixture_proxy(fixture, cluster->redis[i]->port);
     for (int i = 0; i < 2; i++)
-        f->way_b[i] = fixture_proxy(s, f->redis[i]->port);
+        cluster->proxy_b[i] = fixture_proxy(fixture, cluster->redis[i]->port);
+
     char direct[160] = "redlock://";
     for (int i = 0; i < 5; i++)
-        snprintf(direct + strlen(direct), 24, "%s127.0.0.1:%d", i ? "," : "", f->redis[i]->port);
-    fixture_init(s, direct);
-    urls(f);
+        snprintf(direct + strlen(direct), 24, "%s127.0.0.1:%d", i ? "," : "",
+                 cluster->redis[i]->port);
+    fixture_init(fixture, direct);
+    format_urls(cluster);
 }
 
-static void play_clock(struct fixture *s) {
-    struct five f;
-    start(s, &f, skew_library());
-    fixture_ttl(s, 10000);
-    struct worker *a = fixture_worker(s, "A", f.url_a), *b = fixture_worker(s, "B", f.url_b);
+static void run_clock(struct fixture *fixture) {
+    struct cluster cluster;
+    start_cluster(fixture, &cluster, skew_library());
+    fixture_set_ttl(fixture, 10000);
+
+    struct worker *a = fixture_worker(fixture, "A", cluster.url_a);
+    struct worker *b = fixture_worker(fixture, "B", cluster.url_b);
+
     for (int i = 3; i < 5; i++)
-        proxy_cut(f.way_a[i], true);
-    fixture_fault(s, "network of A", "A cannot reach instances 4 and 5");
-    worker_must_acquire(s, a, 5000);
-    skew_set(f.redis[2], 5000);
-    fixture_fault(s, "redis 3", "the clock of instance 3 is set 5 s ahead");
-    if (worker_acquire(s, b, 7000)) worker_write(s, b);
-    fixture_wait(s, 300);
-    worker_write(s, a);
+        proxy_cut(cluster.proxy_a[i], true);
+    fixture_fault(fixture, "network of A", "A cannot reach nodes 4 and 5");
+
+    worker_must_acquire(fixture, a, 5000);
+    skew_set(cluster.redis[2], 5000);
+    fixture_fault(fixture, "redis 3", "the clock of node 3 is set 5 s ahead");
+
+    if (worker_acquire(fixture, b, 7000)) worker_write(fixture, b);
+    fixture_sleep(300);
+    worker_write(fixture, a);
 }
 
-static void play_partition(struct fixture *s) {
-    struct five f;
-    start(s, &f, NULL);
-    fixture_ttl(s, 2000);
+static void run_partition(struct fixture *fixture) {
+    struct cluster cluster;
+    start_cluster(fixture, &cluster, NULL);
+    fixture_set_ttl(fixture, 2000);
     for (int i = 0; i < 2; i++)
-        f.way_a[i] = fixture_proxy(s, f.redis[i]->port);
-    urls(&f);
-    struct worker *a = fixture_worker(s, "A", f.url_a), *b = fixture_worker(s, "B", f.url_b);
+        cluster.proxy_a[i] = fixture_proxy(fixture, cluster.redis[i]->port);
+
+    format_urls(&cluster);
+    struct worker *a = fixture_worker(fixture, "A", cluster.url_a);
+    struct worker *b = fixture_worker(fixture, "B", cluster.url_b);
+
     for (int i = 3; i < 5; i++)
-        proxy_cut(f.way_a[i], true);
-    fixture_fault(s, "network of A", "A cannot reach instances 4 and 5");
-    worker_must_acquire(s, a, 5000);
-    worker_write(s, a);
-    for (int i = 0; i < 2; i++)
-        proxy_freeze(f.way_a[i], true), proxy_cut(f.way_b[i], true);
-    fixture_fault(s, "redis 1, 2", "instances 1 and 2 are cut off from everybody");
-    worker_try(s, b);
-    fixture_wait(s, 2500);
-    for (int i = 0; i < 2; i++)
-        proxy_freeze(f.way_a[i], false), proxy_cut(f.way_b[i], false);
-    fixture_fault_over(s, "redis 1, 2",
-                       "the partition heals; the keys on 1 and 2 have expired meanwhile");
-    if (worker_acquire(s, b, 10000)) worker_write(s, b);
-    fixture_wait(s, 300);
-    worker_write(s, a);
+        proxy_cut(cluster.proxy_a[i], true);
+    fixture_fault(fixture, "network of A", "A cannot reach nodes 4 and 5");
+
+    worker_must_acquire(fixture, a, 5000);
+    worker_write(fixture, a);
+    for (int i = 0; i < 2; i++) {
+        proxy_freeze(cluster.proxy_a[i], true);
+        proxy_cut(cluster.proxy_b[i], true);
+    }
+
+    fixture_fault(fixture, "redis 1, 2", "nodes 1 and 2 are partitioned from both clients");
+    worker_try(fixture, b);
+    fixture_sleep(2500);
+
+    for (int i = 0; i < 2; i++) {
+        proxy_freeze(cluster.proxy_a[i], false);
+        proxy_cut(cluster.proxy_b[i], false);
+    }
+
+    fixture_fault_end(fixture, "redis 1, 2",
+                      "the partition heals after the keys on nodes 1 and 2 have expired");
+
+    if (worker_acquire(fixture, b, 10000)) worker_write(fixture, b);
+    fixture_sleep(300);
+    worker_write(fixture, a);
 }
 
-static void play_restart(struct fixture *s) {
-    struct five f;
-    start(s, &f, NULL);
-    fixture_ttl(s, 10000);
-    struct worker *a = fixture_worker(s, "A", f.url_a), *b = fixture_worker(s, "B", f.url_b);
+static void run_restart(struct fixture *fixture) {
+    struct cluster cluster;
+    start_cluster(fixture, &cluster, NULL);
+    fixture_set_ttl(fixture, 10000);
+
+    struct worker *a = fixture_worker(fixture, "A", cluster.url_a);
+    struct worker *b = fixture_worker(fixture, "B", cluster.url_b);
+
     for (int i = 3; i < 5; i++)
-        proxy_cut(f.way_a[i], true);
-    fixture_fault(s, "network of A", "A cannot reach instances 4 and 5");
-    worker_must_acquire(s, a, 5000);
-    server_kill(f.redis[2], SIGKILL);
-    fixture_fault(s, "redis 3", "instance 3 dies");
-    server_restart(f.redis[2]);
-    fixture_fault_over(s, "redis 3", "instance 3 is back, and empty");
-    if (worker_acquire(s, b, 3000)) worker_write(s, b);
-    fixture_wait(s, 300);
-    worker_write(s, a);
+        proxy_cut(cluster.proxy_a[i], true);
+    fixture_fault(fixture, "network of A", "A cannot reach nodes 4 and 5");
+
+    worker_must_acquire(fixture, a, 5000);
+    server_kill(cluster.redis[2], SIGKILL);
+    fixture_fault(fixture, "redis 3", "node 3 dies");
+
+    server_restart(cluster.redis[2]);
+    fixture_fault_end(fixture, "redis 3", "node 3 restarts without its data");
+
+    if (worker_acquire(fixture, b, 3000)) worker_write(fixture, b);
+    fixture_sleep(300);
+    worker_write(fixture, a);
 }
 
 #define REDLOCK                                                                                    \
@@ -106,40 +136,37 @@ static void play_restart(struct fixture *s) {
 
 const struct scenario scenario_redlock_clock = {
     .name = "redlock-clock",
-    .title = "the clock of one of five instances jumps 5 s ahead (ttl 10 s)",
-    .happens = "A holds the lock on instances 1, 2 and 3. The clock of 3 jumps; its key expires 5 "
-               "s early. B gets 3, 4 "
-               "and 5: two "
-               "majorities.",
-    .believed = "The drift term of the algorithm takes care of clocks.",
-    .truth = "It takes care of slow drift, not of a step. pawl renews at a third of the ttl, which "
-             "survives this one; "
-             "a step beyond "
-             "what is left of the lease it cannot survive, and a guard can.",
+    .title = "the clock of one of five nodes jumps 5 s ahead (TTL 10 s)",
+    .summary =
+        "A holds the lock on nodes 1, 2 and 3. The clock of node 3 jumps forward, and its key "
+        "expires 5 s early. B acquires nodes 3, 4 and 5, so both clients have counted a majority.",
+    .assumption = "Redlock's drift allowance covers clock errors.",
+    .explanation = "The allowance covers slow drift, but not jumps. pawl renews after a third of "
+                   "the TTL, so it survives this jump. Only a guard protects against a jump that "
+                   "exceeds the remaining lease.",
     REDLOCK,
-    .play = play_clock};
+    .run = run_clock};
+
 const struct scenario scenario_redlock_partition = {
     .name = "redlock-partition",
-    .title = "two of the holder's three instances are cut off, expire, and come back",
-    .happens = "A holds 1, 2 and 3. 1 and 2 are cut off; their keys expire there. After the "
-               "partition B gets a majority.",
-    .believed = "A majority is a majority.",
-    .truth = "It was one when the lock was taken. Whoever holds must keep proving it: pawl's "
-             "holder loses the lock "
-             "when fewer than "
-             "three instances renew it, and knows before B can have it.",
+    .title = "two of the holder's three nodes are partitioned until their keys expire",
+    .summary = "A holds the lock on nodes 1, 2 and 3. Nodes 1 and 2 become unreachable, and their "
+               "keys expire. After the partition heals, B acquires a majority.",
+    .assumption = "A client that has acquired a majority keeps it.",
+    .explanation = "The holder must keep renewing its majority. If fewer than three nodes renew "
+                   "the lock, pawl reports the loss before B can acquire it.",
     REDLOCK,
-    .play = play_partition};
+    .run = run_partition};
+
 const struct scenario scenario_redlock_restart = {
     .name = "redlock-restart",
-    .title = "one of five instances restarts empty",
-    .happens = "A holds 1, 2 and 3. Instance 3 crashes and comes back without its data. B gets 3, "
-               "4 and 5.",
-    .believed = "Redlock survives the loss of a minority of instances.",
-    .truth = "It survives instances that are away, not instances that forget. pawl notices the "
-             "loss, gives the instance "
-             "its numbers back, so that tokens rise, and lets it vote only when the longest ttl "
-             "has passed: whatever it "
-             "forgot has ended then, or was renewed by the others.",
+    .title = "one of five nodes restarts empty",
+    .summary = "A holds the lock on nodes 1, 2 and 3. Node 3 crashes and restarts without its "
+               "data. B acquires nodes 3, 4 and 5.",
+    .assumption = "Redlock survives the loss of a minority of nodes.",
+    .explanation =
+        "Redlock tolerates unreachable nodes, but not nodes that lose data. pawl detects the data "
+        "loss and restores the node's token counter. The node may vote again only after the "
+        "longest TTL, when each lost lock has either expired or been renewed on other nodes.",
     REDLOCK,
-    .play = play_restart};
+    .run = run_restart};

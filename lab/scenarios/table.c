@@ -1,4 +1,4 @@
-/* table.c: the table of all scenarios, in the order in which they are told. */
+/* All scenarios, in the order in which they are listed and run. */
 #include "lab/scenarios/fixture.h"
 #include <string.h>
 
@@ -32,9 +32,9 @@
     X(full_disk)
 
 #define DECLARE(name) extern const struct scenario scenario_##name;
-#define POINT(name) &scenario_##name,
+#define ADDRESS(name) &scenario_##name,
 SCENARIOS(DECLARE)
-const struct scenario *const scenarios[] = {SCENARIOS(POINT) NULL};
+const struct scenario *const scenarios[] = {SCENARIOS(ADDRESS) NULL};
 
 const struct scenario *scenario_find(const char *name) {
     for (int i = 0; scenarios[i]; i++)
@@ -43,5 +43,5 @@ const struct scenario *scenario_find(const char *name) {
 }
 
 const char *scenario_recipe(const struct scenario *scenario) {
-    return scenario->naive_does ? scenario->naive_does : scenario->naive->does;
+    return scenario->naive_description ? scenario->naive_description : scenario->naive->description;
 }

@@ -1,18 +1,21 @@
-/* timeline.h: a story as SVG. Every place on the time axis is a percentage, so a picture fits any
- * width with letters of constant size; colours are classes, so that they follow the reader's light
- * or dark. */
+/* Draws a trace as an SVG timeline. Horizontal positions are percentages, so the image fits any
+ * width without scaling its text. Colors come from CSS, which allows a dark mode. */
 #ifndef PAWL_LAB_SCENARIOS_TIMELINE_H
 #define PAWL_LAB_SCENARIOS_TIMELINE_H
 #include "lab/scenarios/trace.h"
 #include <stdio.h>
 
-extern const char picture_style[]; /* CSS of the classes */
-extern const char picture_defs[];  /* patterns; once in a page, before the pictures */
+extern const char timeline_style[]; /* CSS rules for the timelines */
+extern const char timeline_defs[];  /* SVG patterns; write them once, before the timelines */
 
-int picture_height(const struct trace *t);
-/* scale_ns: the time from the left to the right edge, the same for stories to be compared.
- * attributes: of the svg. */
-void picture_draw(FILE *to, const struct trace *t, int64_t scale_ns, const char *attributes);
-void picture_text(FILE *to, const char *text); /* with < > & " escaped */
-int64_t picture_scale(const struct trace *stories, int n);
+int timeline_height(const struct trace *trace);
+
+/* Draws a timeline whose full width represents `scale_ns`. */
+void timeline_draw(FILE *out, const struct trace *trace, int64_t scale_ns);
+
+/* Writes text with the special characters of HTML escaped. */
+void html_write_escaped(FILE *out, const char *text);
+
+/* Returns the duration of the longest trace, for use as a common scale. */
+int64_t timeline_scale(const struct trace *traces, int n);
 #endif

@@ -1,6 +1,5 @@
-/* trace.h: what happened in one variant of a scenario: who held the lock when, what was written,
- * what was broken, in what order; and the row of numbers that comes of it. Times are ns on the
- * clock of clock.h. */
+/* The record of one variant of a scenario: its holds, writes and faults, and a summary. Times come
+ * from clock_now_ns. */
 #ifndef PAWL_LAB_SCENARIOS_TRACE_H
 #define PAWL_LAB_SCENARIOS_TRACE_H
 #include "lab/history/history.h"
@@ -18,57 +17,78 @@ enum point_kind {
     POINT_LOST,
     POINT_KINDS
 };
+
 enum verdict { VERDICT_HELD, VERDICT_BROKE, VERDICT_SKIPPED, VERDICT_FAILED, VERDICTS };
 
-struct span { /* of a lane of the picture */
+/* An interval in one lane of the timeline. */
+struct span {
     enum span_kind kind;
-    char who[24];                 /* a worker, or a part of the service */
-    int64_t from, to, asked;      /* to: INT64_MAX while it lasts. asked: of a hold */
-    int64_t token;                /* of a hold; 0: none */
-    enum history_outcome outcome; /* of a hold or a wait */
-    bool overlap; /* a hold that began during another one, or during which one began */
+    char actor[24]; /* a worker, or a part of the service */
+    int64_t from;
+    int64_t to;                   /* INT64_MAX while the span is open */
+    int64_t requested;            /* for a hold, the time of the acquire call */
+    int64_t token;                /* the token of a hold, or 0 */
+    enum history_outcome outcome; /* how a hold or a wait ended */
+    bool overlap;                 /* this hold overlaps another hold */
     char text[96];
 };
+
 struct point {
     enum point_kind kind;
-    char who[24];
+    char actor[24];
     int64_t at;
-    int hold; /* of a write: index of its hold among the spans */
+    int hold; /* for a write, the index of its hold in `spans` */
     char text[160];
 };
+
 struct step {
     int64_t at;
     char text[240];
 };
+
 struct trace {
     char scenario[40];
     enum variant variant;
     struct span *spans;
     struct point *points;
     struct step *steps;
-    int n_spans, n_points, n_steps;
-    int64_t began, ended;
+    int n_spans;
+    int n_points;
+    int n_steps;
+    int64_t began;
+    int64_t ended;
 
-    /* The row. */
-    uint64_t holds, overlaps, stale_accepted, stale_refused, token_regressions;
-    double max_gap_ms; /* longest time in which somebody wanted the lock and nobody had it */
+    /* The summary. */
+    uint64_t holds;
+    uint64_t overlaps;
+    uint64_t stale_accepted;
+    uint64_t stale_refused;
+    uint64_t token_regressions;
+    double max_gap_ms; /* longest time that the lock was free while a worker waited */
     enum verdict verdict;
-    bool expected; /* as theory says */
-    char why[240]; /* broke, skipped, failed: in what way */
+    bool expected;    /* the verdict is the one that the scenario predicts */
+    char reason[240]; /* explains any verdict other than VERDICT_HELD */
 };
 
-struct span *trace_span(struct trace *t, enum span_kind kind, const char *who, int64_t from);
-struct point *trace_point(struct trace *t, enum point_kind kind, const char *who, int64_t at);
-void trace_step(struct trace *t, int64_t at, const char *text);
-/* Fills the row from spans and points. t->why, if set before, is a break of the scenario's own
- * kind. */
-void trace_judge(struct trace *t);
-void trace_free(struct trace *t);
+struct span *trace_add_span(struct trace *trace, enum span_kind kind, const char *actor,
+                            int64_t from);
+struct point *trace_add_point(struct trace *trace, enum point_kind kind, const char *actor,
+                              int64_t at);
+void trace_add_step(struct trace *trace, int64_t at, const char *text);
 
-json_t *trace_row(const struct trace *t);  /* what --json prints */
-json_t *trace_json(const struct trace *t); /* all of it */
-/* false: no such story; ret->why says what is wrong. */
-bool trace_read(json_t *from, struct trace *ret);
+/* Computes the summary from the spans and points. If the scenario has already set `reason`, that
+ * counts as a violation. */
+void trace_summarize(struct trace *trace);
+void trace_free(struct trace *trace);
+
+/* Returns the summary, which --json prints. */
+json_t *trace_summary_json(const struct trace *trace);
+
+/* Returns the complete trace, which --save writes. */
+json_t *trace_to_json(const struct trace *trace);
+
+/* Parses the result of trace_to_json. Returns false if it is malformed. */
+bool trace_from_json(json_t *from, struct trace *ret);
 
 const char *variant_name(enum variant variant);
 const char *verdict_name(enum verdict verdict);

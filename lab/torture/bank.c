@@ -1,8 +1,8 @@
 /* The controller of the bank workload. Two emulated hosts take turns. In each round one holds the
  * lock and suffers a fault, and the other takes over. */
 #include "lab/torture/bank.h"
+#include "lab/harness/command.h"
 #include "lab/harness/sandbox.h"
-#include "lab/lab.h"
 #include "lab/scenarios/fixture.h"
 #include "os/clock.h"
 #include <errno.h>
@@ -26,10 +26,17 @@ enum {
     PROGRESS_INTERVAL_MS = 10000,
 };
 
-enum fault { FAULT_PAUSE, FAULT_TERMINATE, FAULT_KILL, FAULT_PARTITION, FAULT_RESTORE, FAULTS };
+enum bank_fault {
+    BANK_PAUSE,
+    BANK_TERMINATE,
+    BANK_KILL,
+    BANK_PARTITION,
+    BANK_RESTORE,
+    BANK_FAULTS
+};
 
-static const char *const fault_names[FAULTS] = {"pause", "terminate", "kill", "partition",
-                                                "restore"};
+static const char *const fault_names[BANK_FAULTS] = {"pause", "terminate", "kill", "partition",
+                                                     "restore"};
 
 struct host {
     int index;
@@ -39,7 +46,7 @@ struct host {
 };
 
 struct bank {
-    const struct torture *options;
+    const struct torture_options *options;
     const char *directory;
     char shared_path[128];
     char log_path[128];
@@ -48,16 +55,16 @@ struct bank {
     struct server separate_database;
     struct server *database; /* the lock server, if that is PostgreSQL */
     struct host hosts[BANK_HOSTS];
-    int fault_counts[FAULTS];
+    int fault_counts[BANK_FAULTS];
 };
 
 /* --- processes --- */
 
-/* Ends the run without a verdict. lab_in_folder stops the remaining processes. */
+/* Ends the run without a result. sandbox_run stops the remaining processes. */
 static _Noreturn void fail(const struct bank *bank, const char *step) {
     if (lab_interrupted) exit(LAB_INTERRUPTED);
 
-    lab_complain("bank: cannot %s; the last messages were:", step);
+    lab_error("bank: cannot %s; the last messages were:", step);
     char command[160];
     snprintf(command, sizeof command, "tail '%s' >&2", bank->log_path);
     if (system(command)) fputs("(none)\n", stderr);
@@ -97,12 +104,15 @@ static void send_signal(pid_t pid, int signal) {
 /* --- hosts --- */
 
 static void host_start(struct bank *bank, struct host *host) {
-    const struct victim *service = bank->options->victim;
+    const struct torture_target *service = bank->options->target;
     for (int i = 0; i < service->servers; i++)
         host->proxies[i] = proxy_start(bank->lock_servers[i].port);
 
-    char url[256], ttl[32], index[16], self[PATH_MAX];
-    victim_url(service, bank->lock_servers, host->proxies, bank->directory, url, sizeof url);
+    char url[256];
+    char ttl[32];
+    char index[16];
+    char self[PATH_MAX];
+    target_lock_url(service, bank->lock_servers, host->proxies, bank->directory, url, sizeof url);
     snprintf(ttl, sizeof ttl, "%" PRId64 "ms", service->ttl_ms);
     snprintf(index, sizeof index, "%d", host->index);
     if (!realpath("/proc/self/exe", self)) fail(bank, "find pawl-lab");
@@ -186,7 +196,7 @@ static void host_resume_job(const struct host *host) {
 static int64_t query(const struct bank *bank, const char *sql) {
     char *reply = server_sql(bank->database->port, "%s", sql);
     if (!reply || *reply == '-') {
-        lab_complain("%s: %s", sql, reply ? reply : "no reply");
+        lab_error("%s: %s", sql, reply ? reply : "no reply");
         fail(bank, "query the database");
     }
 
@@ -198,9 +208,9 @@ static int64_t query(const struct bank *bank, const char *sql) {
 static void create_accounts(struct bank *bank) {
     char sql[320];
     snprintf(sql, sizeof sql,
-             "CREATE TABLE account (id int PRIMARY KEY, balance bigint NOT NULL);"
-             "INSERT INTO account SELECT generate_series(0, %d), %d;"
-             "CREATE ROLE teller LOGIN; GRANT SELECT, UPDATE ON account TO teller",
+             "CREATE TABLE account (id int PRIMARY KEY, balance bigint NOT NULL);INSERT INTO "
+             "account SELECT generate_series(0, %d), %d;CREATE ROLE teller LOGIN; GRANT SELECT, "
+             "UPDATE ON account TO teller",
              BANK_ACCOUNTS - 1, OPENING_BALANCE);
     query(bank, sql);
     bank->shared->database_port = bank->database->port;
@@ -213,7 +223,8 @@ static void create_accounts(struct bank *bank) {
 }
 
 static void restore_into_new_cluster(struct bank *bank) {
-    char dump[128], program[256];
+    char dump[128];
+    char program[256];
     snprintf(dump, sizeof dump, "%s/bank.dump", bank->directory);
 
     server_postgres_program("pg_dump", program);
@@ -231,20 +242,21 @@ static void restore_into_new_cluster(struct bank *bank) {
 
 /* --- the run --- */
 
-static void run_round(struct bank *bank, enum fault fault, struct host *holder, struct host *next) {
-    bool paused = fault == FAULT_PAUSE || fault == FAULT_RESTORE;
+static void run_round(struct bank *bank, enum bank_fault fault, struct host *holder,
+                      struct host *next) {
+    bool paused = fault == BANK_PAUSE || fault == BANK_RESTORE;
 
     host_await_turn(bank, holder);
     host_start(bank, next);
 
     if (paused) host_signal_all(holder, SIGSTOP);
-    if (paused || fault == FAULT_PARTITION) host_partition(holder);
-    if (fault == FAULT_TERMINATE) send_signal(holder->pawl_pid, SIGTERM);
-    if (fault == FAULT_KILL) send_signal(holder->pawl_pid, SIGKILL);
+    if (paused || fault == BANK_PARTITION) host_partition(holder);
+    if (fault == BANK_TERMINATE) send_signal(holder->pawl_pid, SIGTERM);
+    if (fault == BANK_KILL) send_signal(holder->pawl_pid, SIGKILL);
     host_await_turn(bank, next);
 
     /* The stale job is the first writer after the restore. Only restored marks can reject it. */
-    if (fault == FAULT_RESTORE) {
+    if (fault == BANK_RESTORE) {
         host_stop(bank, next);
         restore_into_new_cluster(bank);
     }
@@ -261,9 +273,10 @@ static void run_rounds(struct bank *bank) {
     int64_t end = clock_after_ms(start, torture_length_ms(bank->options));
     int64_t next_progress = clock_after_ms(start, PROGRESS_INTERVAL_MS);
 
-    for (int round = 0; round <= FAULTS || clock_now_ns() < end; round++) {
-        uint64_t fault = round < FAULTS ? (uint64_t)round : torture_random(&random) % FAULTS;
-        run_round(bank, (enum fault)fault, &bank->hosts[round % BANK_HOSTS],
+    for (int round = 0; round <= BANK_FAULTS || clock_now_ns() < end; round++) {
+        uint64_t fault =
+            round < BANK_FAULTS ? (uint64_t)round : torture_random(&random) % BANK_FAULTS;
+        run_round(bank, (enum bank_fault)fault, &bank->hosts[round % BANK_HOSTS],
                   &bank->hosts[(round + 1) % BANK_HOSTS]);
 
         int64_t now = clock_now_ns();
@@ -277,12 +290,12 @@ static void run_rounds(struct bank *bank) {
 
 static void print_json(const struct bank *bank, int64_t money_lost, bool violated) {
     json_t *faults = json_object();
-    for (int i = 0; i < FAULTS; i++)
+    for (int i = 0; i < BANK_FAULTS; i++)
         json_object_set_new(faults, fault_names[i], json_integer(bank->fault_counts[i]));
 
     json_t *report = json_object();
     json_object_set_new(report, "workload", json_string("bank"));
-    json_object_set_new(report, "backend", json_string(bank->options->victim->name));
+    json_object_set_new(report, "backend", json_string(bank->options->target->name));
     json_object_set_new(report, "guard", json_string(bank->options->unguarded ? "none" : "table"));
     json_object_set_new(report, "seed", json_integer(bank->options->seed));
     json_object_set_new(report, "libpq", json_integer(PQlibVersion() / 10000));
@@ -294,18 +307,17 @@ static void print_json(const struct bank *bank, int64_t money_lost, bool violate
     json_object_set_new(report, "money_lost", json_integer(money_lost));
     json_object_set_new(report, "verdict", json_string(violated ? "violated" : "ok"));
 
-    json_dumpf(report, stdout, JSON_COMPACT);
-    putchar('\n');
-    json_decref(report);
+    lab_print_json(report, 0);
 }
 
 static void print_text(const struct bank *bank, int64_t money_lost, bool violated) {
     printf("bank workload: locks on %s, %s table, libpq %d, seed %" PRId64 "\n",
-           bank->options->victim->name, bank->options->unguarded ? "unprotected" : "protected",
+           bank->options->target->name, bank->options->unguarded ? "unprotected" : "protected",
            PQlibVersion() / 10000, bank->options->seed);
     printf("  faults                ");
-    for (int i = 0; i < FAULTS; i++)
+    for (int i = 0; i < BANK_FAULTS; i++)
         printf("%s %s %d", i ? "," : "", fault_names[i], bank->fault_counts[i]);
+
     printf("\n  transfers committed    %" PRId64 "\n", bank->shared->committed);
     printf("  stale writes rejected  %" PRId64 "\n", bank->shared->stale_rejected);
     printf("  stale writes accepted  %" PRId64 "\n", bank->shared->stale_accepted);
@@ -323,7 +335,7 @@ static int report(const struct bank *bank) {
         print_json(bank, money_lost, violated);
     else
         print_text(bank, money_lost, violated);
-    return violated ? LAB_FOUND : LAB_OK;
+    return violated ? LAB_VIOLATION : LAB_OK;
 }
 
 int bank_run(const void *options) {
@@ -334,9 +346,9 @@ int bank_run(const void *options) {
     for (int i = 0; i < BANK_HOSTS; i++)
         bank.hosts[i] = (struct host){.index = i, .job = &bank.shared->jobs[i]};
 
-    bank.options->victim->start(bank.lock_servers);
+    bank.options->target->start(bank.lock_servers);
     bank.database = &bank.lock_servers[0];
-    if (strcmp(bank.options->victim->name, "postgresql") != 0) {
+    if (strcmp(bank.options->target->name, "postgresql") != 0) {
         bank.database = &bank.separate_database;
         server_start_postgres(bank.database, "");
     }
@@ -345,10 +357,10 @@ int bank_run(const void *options) {
     run_rounds(&bank);
     for (int i = 0; i < BANK_HOSTS; i++)
         host_stop(&bank, &bank.hosts[i]);
-    int verdict = report(&bank);
+    int status = report(&bank);
 
     server_stop(&bank.separate_database);
     for (int i = 0; i < TORTURE_SERVERS; i++)
         server_stop(&bank.lock_servers[i]);
-    return verdict;
+    return status;
 }

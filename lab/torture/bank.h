@@ -34,7 +34,8 @@ struct bank_shared {
 /* Maps the file, and creates it if necessary. Exits on failure. */
 struct bank_shared *bank_map(const char *path);
 
-/* Runs the workload for a struct torture. Returns LAB_OK or LAB_FOUND; exits on failure. */
+/* Runs the workload for a struct torture_options. Returns LAB_OK or LAB_VIOLATION, or exits on
+ * failure. */
 int bank_run(const void *options);
 
 /* The internal subcommand `pawl-lab bank-job FILE HOST`, which the controller runs under the lock.

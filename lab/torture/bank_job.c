@@ -1,6 +1,6 @@
 /* The job of the bank workload. It is careless on purpose: it continues after a rejected write, and
  * for a moment after SIGTERM. */
-#include "lab/lab.h"
+#include "lab/harness/command.h"
 #include "lab/torture/bank.h"
 #include <errno.h>
 #include <fcntl.h>
@@ -38,7 +38,7 @@ struct bank_shared *bank_map(const char *path) {
 
     if (fd >= 0 && posix_fallocate(fd, 0, sizeof *shared) == 0)
         shared = mmap(NULL, sizeof *shared, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
-    if (shared == MAP_FAILED) exit(lab_complain("cannot map %s: %s", path, strerror(errno)));
+    if (shared == MAP_FAILED) exit(lab_error("cannot map %s: %s", path, strerror(errno)));
 
     close(fd);
     return shared;
@@ -73,9 +73,9 @@ static bool transfer(struct job *job) {
     /* One query string is one transaction. */
     char sql[320];
     snprintf(sql, sizeof sql,
-             "SET LOCAL pawl.lock = 'bank'; SET LOCAL pawl.token = '%" PRId64 "';"
-             "UPDATE account SET balance = balance - %d WHERE id = %d;"
-             "UPDATE account SET balance = %" PRId64 " WHERE id = %d",
+             "SET LOCAL pawl.lock = 'bank'; SET LOCAL pawl.token = '%" PRId64
+             "';UPDATE account SET balance = balance - %d WHERE id = %d;UPDATE account SET balance "
+             "= %" PRId64 " WHERE id = %d",
              job->token, amount, customer, job->balances[merchant] + amount, merchant);
     PGresult *result = PQexec(job->conn, sql);
     const char *sqlstate = PQresultErrorField(result, PG_DIAG_SQLSTATE);
@@ -90,7 +90,7 @@ static bool transfer(struct job *job) {
     } else if (rejected) {
         job->shared->stale_rejected++;
     } else {
-        lab_complain("transfer failed: %s", PQerrorMessage(job->conn));
+        lab_error("transfer failed: %s", PQerrorMessage(job->conn));
         return false;
     }
     job->status->attempts++;
@@ -101,9 +101,9 @@ int bank_job_main(int argc, char **argv) {
     struct job job = {0};
     const char *token = getenv("PAWL_TOKEN");
     int64_t host;
-    if (argc != 3 || !lab_number(argv[2], 0, BANK_HOSTS - 1, &host) || !token ||
-        !lab_number(token, 1, INT64_MAX, &job.token))
-        return lab_complain("bank-job is internal; use pawl-lab torture --workload bank");
+    if (argc != 3 || !lab_parse_int(argv[2], 0, BANK_HOSTS - 1, &host) || !token ||
+        !lab_parse_int(token, 1, INT64_MAX, &job.token))
+        return lab_error("bank-job is internal; use pawl-lab torture --workload bank");
 
     job.random = (uint64_t)job.token;
     job.shared = bank_map(argv[1]);

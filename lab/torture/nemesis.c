@@ -3,17 +3,17 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define BIT(kind) (1u << WRONG_##kind)
-#define NETWORK (BIT(SILENCE) | BIT(CUT) | BIT(DELAY))
-#define WORKERS (BIT(PAUSE) | BIT(KILL))
+#define BIT(kind) (1u << FAULT_##kind)
+#define NETWORK_FAULTS (BIT(FREEZE) | BIT(CUT) | BIT(DELAY))
+#define WORKER_FAULTS (BIT(PAUSE) | BIT(KILL))
 
-static const char *const names[WRONGS] = {"pause", "kill", "silence", "cut",
-                                          "delay", "stop", "restart", "forget"};
-const char *wrong_name(enum wrong_kind kind) {
+static const char *const names[FAULT_KINDS] = {"pause", "kill", "silence", "cut",
+                                               "delay", "stop", "restart", "forget"};
+const char *fault_name(enum fault_kind kind) {
     return names[kind];
 }
 
-/* splitmix64: the same everywhere, for ever. */
+/* SplitMix64, so that --seed produces the same schedule on every platform. */
 uint64_t torture_random(uint64_t *state) {
     uint64_t z = *state += UINT64_C(0x9e3779b97f4a7c15);
     z = (z ^ z >> 30) * UINT64_C(0xbf58476d1ce4e5b9);
@@ -27,13 +27,13 @@ static void start_nothing(struct server servers[]) {
     (void)servers;
 }
 
-/* Processes are killed, not machines: what was written is there, synced or not. */
+/* The run kills only processes, so written data survives without fsync. */
 static void start_redis(struct server servers[]) {
     server_start_redis(&servers[0],
                        (const char *[]){"--appendonly", "yes", "--appendfsync", "no", NULL});
 }
 
-static void start_five(struct server servers[]) {
+static void start_redlock(struct server servers[]) {
     for (int i = 0; i < 5; i++)
         start_redis(&servers[i]);
 }
@@ -41,63 +41,69 @@ static void start_five(struct server servers[]) {
 static void start_postgres(struct server servers[]) {
     server_start_postgres(&servers[0], "max_connections = 200\nfsync = off");
 }
+
 static void start_etcd(struct server servers[]) {
     server_start_etcd_cluster(servers, 3, NULL);
 }
 
-static void forget_redis(struct server *server) {
+static void flush_redis(struct server *server) {
     free(server_redis(server->port, "FLUSHDB"));
 }
 
-static const struct victim file = {
-    .name = "file", .ttl_ms = 2000, .wrongs = WORKERS, .start = start_nothing};
-static const struct victim redis = {.name = "redis",
-                                    .servers = 1,
-                                    .fragile = 1,
-                                    .ttl_ms = 1000,
-                                    .wrongs =
-                                        WORKERS | NETWORK | BIT(STOP) | BIT(RESTART) | BIT(FORGET),
-                                    .admitted = BIT(FORGET),
-                                    .start = start_redis,
-                                    .forget = forget_redis,
-                                    .naive = &naive_redis};
-static const struct victim redlock = {
+static const struct torture_target file = {
+    .name = "file", .ttl_ms = 2000, .faults = WORKER_FAULTS, .start = start_nothing};
+static const struct torture_target redis = {.name = "redis",
+                                            .servers = 1,
+                                            .restartable = 1,
+                                            .ttl_ms = 1000,
+                                            .faults = WORKER_FAULTS | NETWORK_FAULTS | BIT(STOP) |
+                                                      BIT(RESTART) | BIT(DATA_LOSS),
+                                            .permitted = BIT(DATA_LOSS),
+                                            .start = start_redis,
+                                            .erase_data = flush_redis,
+                                            .naive = &naive_redis};
+static const struct torture_target redlock = {
     .name = "redlock",
     .servers = 5,
-    .fragile = 2, /* a majority without its memory waits for pawl init --floor */
+    .restartable = 2, /* data loss on a majority would require pawl init --floor */
     .ttl_ms = 1500,
-    .wrongs = WORKERS | NETWORK | BIT(STOP) | BIT(RESTART) | BIT(FORGET),
-    .start = start_five,
-    .forget = forget_redis,
+    .faults = WORKER_FAULTS | NETWORK_FAULTS | BIT(STOP) | BIT(RESTART) | BIT(DATA_LOSS),
+    .start = start_redlock,
+    .erase_data = flush_redis,
     .naive = &naive_redlock};
-/* a lock lives as long as its session */
-static const struct victim postgresql = {.name = "postgresql",
-                                         .servers = 1,
-                                         .fragile = 1,
-                                         .ttl_ms = 2000,
-                                         .wrongs = WORKERS | NETWORK | BIT(STOP) | BIT(RESTART),
-                                         .admitted =
-                                             BIT(CUT) | BIT(SILENCE) | BIT(RESTART) | BIT(STOP),
-                                         .start = start_postgres,
-                                         .naive = &naive_postgresql};
-static const struct victim etcd = {.name = "etcd",
-                                   .servers = 3,
-                                   .fragile = 3,
-                                   .ttl_ms = 5000,
-                                   .wrongs = WORKERS | NETWORK | BIT(STOP) | BIT(RESTART),
-                                   .start = start_etcd,
-                                   .naive = &naive_etcd};
-const struct victim *const victims[] = {&file, &redis, &redlock, &postgresql, &etcd, NULL};
 
-void victim_url(const struct victim *victim, const struct server servers[],
-                struct proxy *const proxies[], const char *dir, char *ret, size_t size) {
-    if (victim->servers == 0) {
+/* A PostgreSQL lock ends with its session, so any fault that ends a session can cause an
+ * overlap. */
+static const struct torture_target postgresql = {
+    .name = "postgresql",
+    .servers = 1,
+    .restartable = 1,
+    .ttl_ms = 2000,
+    .faults = WORKER_FAULTS | NETWORK_FAULTS | BIT(STOP) | BIT(RESTART),
+    .permitted = BIT(CUT) | BIT(FREEZE) | BIT(RESTART) | BIT(STOP),
+    .start = start_postgres,
+    .naive = &naive_postgresql};
+static const struct torture_target etcd = {.name = "etcd",
+                                           .servers = 3,
+                                           .restartable = 3,
+                                           .ttl_ms = 5000,
+                                           .faults = WORKER_FAULTS | NETWORK_FAULTS | BIT(STOP) |
+                                                     BIT(RESTART),
+                                           .start = start_etcd,
+                                           .naive = &naive_etcd};
+const struct torture_target *const torture_targets[] = {&file,       &redis, &redlock,
+                                                        &postgresql, &etcd,  NULL};
+
+void target_lock_url(const struct torture_target *target, const struct server servers[],
+                     struct proxy *const proxies[], const char *dir, char *ret, size_t size) {
+    if (target->servers == 0) {
         snprintf(ret, size, "file:%s/locks", dir);
         return;
     }
-    bool database = strcmp(victim->name, "postgresql") == 0;
-    snprintf(ret, size, "%s://%s", victim->name, database ? "postgres@" : "");
-    for (int i = 0; i < victim->servers; i++) {
+
+    bool database = strcmp(target->name, "postgresql") == 0;
+    snprintf(ret, size, "%s://%s", target->name, database ? "postgres@" : "");
+    for (int i = 0; i < target->servers; i++) {
         size_t used = strlen(ret);
         snprintf(ret + used, size - used, "%s127.0.0.1:%d", i ? "," : "",
                  proxies ? proxy_port(proxies[i]) : servers[i].port);
@@ -105,45 +111,52 @@ void victim_url(const struct victim *victim, const struct server servers[],
     if (database) strncat(ret, "/postgres", size - strlen(ret) - 1);
 }
 
-void victim_guard(const struct victim *victim, const struct server servers[],
-                  struct proxy *const proxies[], const char *dir, char *ret, size_t size) {
-    int last = victim->servers - 1;
-    if (victim->servers == 0)
+void target_guard_url(const struct torture_target *target, const struct server servers[],
+                      struct proxy *const proxies[], const char *dir, char *ret, size_t size) {
+    int last = target->servers - 1;
+    if (target->servers == 0)
         snprintf(ret, size, "sqlite:%s/guard.db", dir);
-    else if (victim->forget) /* database 1: what is forgotten is the locks' */
+    else if (target->erase_data) /* use database 1, because data loss flushes database 0 */
         snprintf(ret, size, "redis://127.0.0.1:%d/1",
                  proxies ? proxy_port(proxies[last]) : servers[last].port);
     else
-        victim_url(victim, servers, proxies, dir, ret, size);
+        target_lock_url(target, servers, proxies, dir, ret, size);
 }
 
 /* --- the schedule --- */
 
-static int64_t between(uint64_t *state, int64_t low, int64_t high) {
+int64_t torture_random_between(uint64_t *state, int64_t low, int64_t high) {
     return low + (int64_t)(torture_random(state) % (uint64_t)(high - low + 1));
 }
 
-int torture_schedule(const struct victim *victim, uint64_t seed, int64_t ms, int64_t calm_ms,
-                     struct wrong **ret) {
+/* Returns the number of valid values of fault.index. */
+static int count_choices(const struct torture_target *target, enum fault_kind kind) {
+    if (WORKER_FAULTS & 1u << kind) return TORTURE_WORKERS;
+    if (NETWORK_FAULTS & 1u << kind) return target->servers + 1;
+    return kind == FAULT_STOP ? target->servers : target->restartable;
+}
+
+int torture_schedule(const struct torture_target *target, uint64_t seed, int64_t ms,
+                     int64_t recovery_ms, struct fault **ret) {
     uint64_t state = seed;
     int n = 0;
-    struct wrong *all = NULL;
+    struct fault *schedule = NULL;
+
     for (int64_t at = 500;;) {
-        struct wrong w = {.at_ms = at += between(&state, 100, 1800)};
+        at += torture_random_between(&state, 100, 1800);
+        struct fault fault = {.at_ms = at};
         do
-            w.kind = (enum wrong_kind)(torture_random(&state) % WRONGS);
-        while (!(victim->wrongs & 1u << w.kind));
-        w.for_ms = between(&state, 20, w.kind == WRONG_DELAY ? 400 : victim->ttl_ms * 2);
-        bool network = NETWORK & 1u << w.kind;
-        int targets = w.kind <= WRONG_KILL      ? TORTURE_WORKERS
-                      : w.kind >= WRONG_RESTART ? victim->fragile
-                                                : victim->servers + network;
-        w.target = (int)(torture_random(&state) % (uint64_t)targets);
-        if (at + w.for_ms > ms - calm_ms) break;
-        all = realloc(all, ((size_t)n + 1) * sizeof *all);
-        if (!all) abort();
-        all[n++] = w;
+            fault.kind = (enum fault_kind)(torture_random(&state) % FAULT_KINDS);
+        while (!(target->faults & 1u << fault.kind));
+        fault.duration_ms = torture_random_between(
+            &state, 20, fault.kind == FAULT_DELAY ? 400 : target->ttl_ms * 2);
+        int choices = count_choices(target, fault.kind);
+        fault.index = (int)(torture_random(&state) % (uint64_t)choices);
+        if (at + fault.duration_ms > ms - recovery_ms) break;
+        schedule = realloc(schedule, ((size_t)n + 1) * sizeof *schedule);
+        if (!schedule) abort();
+        schedule[n++] = fault;
     }
-    *ret = all;
+    *ret = schedule;
     return n;
 }

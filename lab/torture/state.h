@@ -1,58 +1,74 @@
-/* state.h: a torture while it lasts: the workers, what is done to them, and what they did. */
+/* The options and the state of a torture run. */
 #ifndef PAWL_LAB_TORTURE_STATE_H
 #define PAWL_LAB_TORTURE_STATE_H
 #include "lab/harness/worker.h"
 #include "lab/history/history.h"
 #include "lab/torture/torture.h"
 
-struct torture {
-    const struct victim *victim;
+struct torture_options {
+    const struct torture_target *target;
     double minutes;
     int64_t seed;
-    bool schedule, json, own_guard;
+    bool schedule;
+    bool json;
+    bool guard_on_service;
     bool bank;      /* --workload bank */
     bool unguarded; /* --guard none */
     const char *save;
 };
 
-enum soul_state { IDLE, TAKING, HOLDING, WRITING, RELEASING };
-struct soul { /* a worker and what it is about */
-    struct worker worker;
-    struct part part;
-    char name[24], url[256], guard[256];
+enum worker_state { IDLE, ACQUIRING, HOLDING, WRITING, RELEASING };
+struct torture_worker {
+    struct worker process;
+    struct worker_config config;
+    char name[24];
+    char url[256];
+    char guard[256];
     uint64_t random;
     int incarnation;
-    enum soul_state state;
-    int64_t due_ns, asked_ns, last_grant_ns;
-    struct history_event hold; /* what: HISTORY_HOLD while one is open, else HISTORY_WHATS */
+    enum worker_state state;
+    int64_t due_ns;
+    int64_t requested_ns;
+    int64_t last_grant_ns;
+    struct history_event hold; /* its type is HISTORY_HOLD only while the lock is held */
     char lock[24];
-    int64_t stopped_until_ns; /* 0: it runs */
+    int64_t stopped_until_ns; /* 0: not paused */
 };
 
-struct rack {
-    const struct torture *o;
-    char dir[64], file[96];
+struct torture_run {
+    const struct torture_options *options;
+    char dir[64];
+    char file[96];
     struct server servers[TORTURE_SERVERS];
     struct proxy *proxies[TORTURE_SERVERS];
-    int64_t heal_ns[TORTURE_SERVERS][WRONGS]; /* 0: whole */
-    struct soul souls[TORTURE_WORKERS];
-    struct wrong *wrongs;
-    int n_wrongs, next_wrong, done[WRONGS];
+    int64_t heal_ns[TORTURE_SERVERS][FAULT_KINDS]; /* end of each active fault, or 0 */
+    struct torture_worker workers[TORTURE_WORKERS];
+    struct fault *faults;
+    int n_faults;
+    int next_fault;
+    int fault_counts[FAULT_KINDS];
     int64_t began_ns;
     struct history *history;
     FILE *save;
-    struct history_event *holds; /* once more, to tell which overlaps are admitted */
+    struct history_event *holds; /* a copy of the holds, used to classify overlaps */
     int n_holds;
-    uint64_t grants, busy, failed, lost, accepted, refused, unclear;
+    uint64_t grants;
+    uint64_t busy;
+    uint64_t failed;
+    uint64_t lost;
+    uint64_t accepted;
+    uint64_t refused;
+    uint64_t indeterminate;
     char last_failure[300];
 };
 
-/* At the end nothing goes wrong for a while, and everybody must be served. */
-int64_t torture_calm_ms(const struct torture *o);
-int64_t torture_length_ms(const struct torture *o);
-/* Workers that nobody served when nothing went wrong any more. */
-uint64_t rack_stuck(const struct rack *r);
+/* Returns the length of the final period without faults, in which every worker must get a lock. */
+int64_t torture_recovery_ms(const struct torture_options *options);
+int64_t torture_length_ms(const struct torture_options *options);
 
-/* Judges what was recorded, and prints the verdict: LAB_OK or LAB_FOUND. */
-int rack_judge(struct rack *r);
+/* Counts the workers that have not acquired a lock since the faults ended. */
+uint64_t torture_count_stuck(const struct torture_run *run);
+
+/* Checks the recorded history and prints the result. Returns LAB_OK or LAB_VIOLATION. */
+int torture_check(struct torture_run *run);
 #endif

@@ -1,6 +1,6 @@
-/* torture.c: pawl-lab torture: workers that take locks and write, while processes, networks and
- * servers go wrong by a schedule; then the history is judged against what docs/guarantees.md
- * promises. One thread drives all. */
+/* pawl-lab torture: workers acquire locks and write while scheduled faults hit processes, networks
+ * and servers. A single thread drives the workers and the faults, and check.c checks the
+ * history. */
 #include "lab/harness/sandbox.h"
 #include "lab/lab.h"
 #include "lab/scenarios/fixture.h"
@@ -21,507 +21,554 @@
 
 static const char help[] =
     "usage: pawl-lab torture --backend NAME [options]\n"
-    "  --backend NAME   file, redis, redlock, postgresql, etcd\n"
-    "  --workload NAME  locks (default): library clients; bank: transfers under pawl run --seal\n"
-    "  --minutes N      how long, 0.3 to 10000; 1 if not said\n"
-    "  --seed S         decides what goes wrong when; 0 to 9223372036854775807, drawn if not said\n"
-    "  --schedule       print that, and do nothing\n"
-    "  --guard WHERE    dir: in a directory, if not said; service: where the locks are, too\n"
+    "  --backend NAME   file, redis, redlock, postgresql or etcd\n"
+    "  --workload NAME  locks (library clients, default) or bank (jobs under pawl run --seal)\n"
+    "  --minutes N      duration, from 0.3 to 10000 (default: 1)\n"
+    "  --seed S         random seed for the fault schedule (default: chosen at random)\n"
+    "  --schedule       print the fault schedule and exit\n"
+    "  --guard WHERE    dir (a local directory, default) or service (the lock service)\n"
     "                   for the bank workload: table (default) or none\n"
-    "  --save FILE      the history, for pawl-lab check\n"
-    "  --json           the verdict as one JSON object\n"
-    "exit: 0 every promise was kept, 1 one was not, 125 nothing can be said, 130 interrupted, 143 "
-    "terminated\n";
+    "  --save FILE      save the history for pawl-lab check\n"
+    "  --json           print the result as a JSON object\n"
+    "Exit status: 0 no violation, 1 violation, 125 error, 130 interrupted, 143 terminated.\n";
 
-/* --- the record --- */
+/* --- the history --- */
 
-static void add(struct rack *r, const struct history_event *event) {
+static void record_event(struct torture_run *run, const struct history_event *event) {
     char line[512];
-    history_add(r->history, event);
-    size_t n = r->save ? history_line(event, line, sizeof line) : 0;
-    if (n) fwrite(line, 1, n, r->save);
-    if (event->what != HISTORY_HOLD) return;
-    r->holds = realloc(r->holds, ((size_t)r->n_holds + 1) * sizeof *r->holds);
-    if (!r->holds) abort();
-    r->holds[r->n_holds] = *event;
-    r->holds[r->n_holds].lock = strdup(event->lock);
-    r->holds[r->n_holds++].who = NULL;
+    history_add(run->history, event);
+    size_t n = run->save ? history_line(event, line, sizeof line) : 0;
+    if (n) fwrite(line, 1, n, run->save);
+    if (event->type != HISTORY_HOLD) return;
+
+    run->holds = realloc(run->holds, ((size_t)run->n_holds + 1) * sizeof *run->holds);
+    if (!run->holds) abort();
+
+    run->holds[run->n_holds] = *event;
+    run->holds[run->n_holds].lock = strdup(event->lock);
+    run->holds[run->n_holds++].worker = NULL;
 }
 
-static void end_hold(struct rack *r, struct soul *s, int64_t at, enum history_outcome outcome) {
-    if (s->hold.what != HISTORY_HOLD) return;
-    int64_t knew = worker_hold_end(&s->worker, at);
-    s->hold.end = knew < at ? knew : at;
-    if (s->hold.end < s->hold.start) s->hold.end = s->hold.start;
-    s->hold.outcome = knew < at ? HISTORY_LOST : outcome;
-    r->lost += knew < at;
-    add(r, &s->hold);
-    s->hold.what = HISTORY_WHATS;
+static void end_hold(struct torture_run *run, struct torture_worker *worker, int64_t at,
+                     enum history_outcome outcome) {
+    if (worker->hold.type != HISTORY_HOLD) return;
+    int64_t lost_ns = worker_hold_end(&worker->process, at);
+    worker->hold.end = lost_ns < at ? lost_ns : at;
+    if (worker->hold.end < worker->hold.start) worker->hold.end = worker->hold.start;
+    worker->hold.outcome = lost_ns < at ? HISTORY_LOST : outcome;
+    run->lost += lost_ns < at;
+    record_event(run, &worker->hold);
+    worker->hold.type = HISTORY_TYPES;
 }
 
 /* --- the workers --- */
 
-static int64_t draw(struct soul *s, int64_t low, int64_t high) {
-    return low + (int64_t)(torture_random(&s->random) % (uint64_t)(high - low + 1));
+static int64_t pick_random(struct torture_worker *worker, int64_t low, int64_t high) {
+    return torture_random_between(&worker->random, low, high);
 }
 
-static void born(struct rack *r, struct soul *s) {
-    int index = (int)(s - r->souls);
-    snprintf(s->name, sizeof s->name, "w%d.%d", index, s->incarnation);
-    s->random = (uint64_t)r->o->seed * 1000003 + (uint64_t)(index * 1009 + s->incarnation++);
-    s->part.name = s->name;
-    s->state = IDLE;
-    s->hold.what = HISTORY_WHATS;
-    s->due_ns = clock_now_ns();
-    s->stopped_until_ns = 0;
-    worker_start(&s->worker, &s->part);
+static void start_worker(struct torture_run *run, struct torture_worker *worker) {
+    int index = (int)(worker - run->workers);
+    snprintf(worker->name, sizeof worker->name, "w%d.%d", index, worker->incarnation);
+    worker->random =
+        (uint64_t)run->options->seed * 1000003 + (uint64_t)(index * 1009 + worker->incarnation++);
+    worker->config.name = worker->name;
+    worker->state = IDLE;
+    worker->hold.type = HISTORY_TYPES;
+    worker->due_ns = clock_now_ns();
+    worker->stopped_until_ns = 0;
+    worker_start(&worker->process, &worker->config);
 }
 
-static void order(struct soul *s, enum worker_does does, int64_t wait_ms, enum soul_state state) {
-    struct order o = {.does = does, .wait_ms = wait_ms};
-    snprintf(o.lock, sizeof o.lock, "%s", s->lock);
-    snprintf(o.data, sizeof o.data, "%s", s->name);
-    s->state = state;
-    worker_send(&s->worker, &o);
+static void send_request(struct torture_worker *worker, enum worker_op op, int64_t wait_ms,
+                         enum worker_state state) {
+    struct worker_request request = {.op = op, .wait_ms = wait_ms};
+    snprintf(request.lock, sizeof request.lock, "%s", worker->lock);
+    snprintf(request.data, sizeof request.data, "%s", worker->name);
+    worker->state = state;
+    worker_send(&worker->process, &request);
 }
 
-/* Its time has come. */
-static void next(struct rack *r, struct soul *s, int64_t now) {
-    if (s->state == IDLE) {
-        int64_t dice = draw(s, 0, 9);
-        snprintf(s->lock, sizeof s->lock, "lock%d", (int)draw(s, 1, TORTURE_LOCKS));
-        s->asked_ns = now;
-        order(s, WORKER_TAKE, dice == 0 ? 0 : draw(s, 50, 6000), TAKING);
-    } else if (s->state == HOLDING) {
-        if (draw(s, 0, 3) > 0)
-            order(s, WORKER_WRITE, 0, WRITING);
+/* Sends the worker its next random request. */
+static void send_next_request(struct torture_run *run, struct torture_worker *worker, int64_t now) {
+    if (worker->state == IDLE) {
+        int64_t dice = pick_random(worker, 0, 9);
+        snprintf(worker->lock, sizeof worker->lock, "lock%d",
+                 (int)pick_random(worker, 1, TORTURE_LOCKS));
+        worker->requested_ns = now;
+        send_request(worker, WORKER_ACQUIRE, dice == 0 ? 0 : pick_random(worker, 50, 6000),
+                     ACQUIRING);
+    } else if (worker->state == HOLDING) {
+        if (pick_random(worker, 0, 3) > 0)
+            send_request(worker, WORKER_WRITE, 0, WRITING);
         else {
-            end_hold(r, s, now, HISTORY_RELEASED);
-            order(s, WORKER_RELEASE, 0, RELEASING);
+            end_hold(run, worker, now, HISTORY_RELEASED);
+            send_request(worker, WORKER_RELEASE, 0, RELEASING);
         }
     }
 }
 
-static bool is_calm(const struct rack *r, int64_t now) {
-    return now > r->began_ns + (torture_length_ms(r->o) - torture_calm_ms(r->o)) * NS_PER_MS;
+static bool is_recovering(const struct torture_run *run, int64_t now) {
+    return now >
+           run->began_ns +
+               (torture_length_ms(run->options) - torture_recovery_ms(run->options)) * NS_PER_MS;
 }
 
-static void took(struct rack *r, struct soul *s, const struct answer *a) {
-    if (a->code) {
-        r->busy += a->code == PAWL_EBUSY || a->code == PAWL_ETIMEOUT;
-        r->failed += a->code != PAWL_EBUSY && a->code != PAWL_ETIMEOUT;
-        if (a->code != PAWL_EBUSY && a->code != PAWL_ETIMEOUT)
-            snprintf(r->last_failure, sizeof r->last_failure, "%.299s", a->text);
-        add(r, &(struct history_event){.what = HISTORY_WAIT,
-                                       .outcome = HISTORY_FAILED,
-                                       .who = s->name,
-                                       .lock = s->lock,
-                                       .start = s->asked_ns,
-                                       .end = a->done_ns,
-                                       .asked = HISTORY_NEVER});
-        s->state = IDLE;
-        s->due_ns = a->done_ns + draw(s, 1, 50) * NS_PER_MS;
+static void on_acquire_reply(struct torture_run *run, struct torture_worker *worker,
+                             const struct worker_reply *reply) {
+    if (reply->code) {
+        run->busy += reply->code == PAWL_EBUSY || reply->code == PAWL_ETIMEOUT;
+        run->failed += reply->code != PAWL_EBUSY && reply->code != PAWL_ETIMEOUT;
+        if (reply->code != PAWL_EBUSY && reply->code != PAWL_ETIMEOUT)
+            snprintf(run->last_failure, sizeof run->last_failure, "%.299s", reply->text);
+        record_event(run, &(struct history_event){.type = HISTORY_WAIT,
+                                                  .outcome = HISTORY_FAILED,
+                                                  .worker = worker->name,
+                                                  .lock = worker->lock,
+                                                  .start = worker->requested_ns,
+                                                  .end = reply->done_ns,
+                                                  .requested = HISTORY_NEVER});
+        worker->state = IDLE;
+        worker->due_ns = reply->done_ns + pick_random(worker, 1, 50) * NS_PER_MS;
         return;
     }
-    r->grants++;
-    s->last_grant_ns = a->done_ns;
-    s->hold = (struct history_event){.what = HISTORY_HOLD,
-                                     .who = s->name,
-                                     .lock = s->lock,
-                                     .token = (uint64_t)a->token,
-                                     .start = a->done_ns,
-                                     .asked = s->asked_ns};
-    if (fixture_planted("old-token")) s->hold.token = (UINT64_C(1) << 53) - s->hold.token;
-    s->state = HOLDING;
-    /* mostly short; some outlive several renewals */
-    s->due_ns = a->done_ns + (draw(s, 0, 9) || is_calm(r, a->done_ns)
-                                  ? draw(s, 0, 40)
-                                  : draw(s, 0, 2 * r->o->victim->ttl_ms)) *
-                                 NS_PER_MS;
+
+    run->grants++;
+    worker->last_grant_ns = reply->done_ns;
+    worker->hold = (struct history_event){.type = HISTORY_HOLD,
+                                          .worker = worker->name,
+                                          .lock = worker->lock,
+                                          .token = (uint64_t)reply->token,
+                                          .start = reply->done_ns,
+                                          .requested = worker->requested_ns};
+    if (fixture_bug_enabled("old-token"))
+        worker->hold.token = (UINT64_C(1) << 53) - worker->hold.token;
+
+    worker->state = HOLDING;
+    /* Most holds are short. One in ten may last long enough to need renewals. */
+    bool is_short = pick_random(worker, 0, 9) || is_recovering(run, reply->done_ns);
+    int64_t max_hold_ms = is_short ? 40 : 2 * run->options->target->ttl_ms;
+    worker->due_ns = reply->done_ns + pick_random(worker, 0, max_hold_ms) * NS_PER_MS;
 }
 
-static void wrote(struct rack *r, struct soul *s, const struct answer *a) {
-    bool accepted = a->code == PAWL_OK;
-    r->accepted += accepted;
-    r->refused += a->code == PAWL_GSTALE;
-    r->unclear += !accepted && a->code != PAWL_GSTALE;
-    if (!accepted && a->code != PAWL_GSTALE)
-        snprintf(r->last_failure, sizeof r->last_failure, "write: %.280s", a->text);
-    if (accepted || a->code == PAWL_GSTALE)
-        add(r, &(struct history_event){.what = HISTORY_WRITE,
-                                       .outcome = accepted ? HISTORY_ACCEPTED : HISTORY_REFUSED,
-                                       .who = s->name,
-                                       .lock = s->lock,
-                                       .token = (uint64_t)a->token,
-                                       .start = a->began_ns,
-                                       .end = a->done_ns,
-                                       .asked = HISTORY_NEVER});
-    s->state = HOLDING;
-    s->due_ns = a->done_ns + draw(s, 0, 20) * NS_PER_MS;
+static void on_write_reply(struct torture_run *run, struct torture_worker *worker,
+                           const struct worker_reply *reply) {
+    bool accepted = reply->code == PAWL_OK;
+    run->accepted += accepted;
+    run->refused += reply->code == PAWL_GSTALE;
+    run->indeterminate += !accepted && reply->code != PAWL_GSTALE;
+    if (!accepted && reply->code != PAWL_GSTALE)
+        snprintf(run->last_failure, sizeof run->last_failure, "write: %.280s", reply->text);
+
+    if (accepted || reply->code == PAWL_GSTALE)
+        record_event(
+            run, &(struct history_event){.type = HISTORY_WRITE,
+                                         .outcome = accepted ? HISTORY_ACCEPTED : HISTORY_REFUSED,
+                                         .worker = worker->name,
+                                         .lock = worker->lock,
+                                         .token = (uint64_t)reply->token,
+                                         .start = reply->began_ns,
+                                         .end = reply->done_ns,
+                                         .requested = HISTORY_NEVER});
+    worker->state = HOLDING;
+    worker->due_ns = reply->done_ns + pick_random(worker, 0, 20) * NS_PER_MS;
 }
 
-static void hear(struct rack *r, struct soul *s) {
-    struct answer a;
-    if (!worker_answer(&s->worker, 0, &a)) return;
-    switch (s->state) {
-    case TAKING:
-        took(r, s, &a);
+static void receive_reply(struct torture_run *run, struct torture_worker *worker) {
+    struct worker_reply reply;
+    if (!worker_receive(&worker->process, 0, &reply)) return;
+
+    switch (worker->state) {
+    case ACQUIRING:
+        on_acquire_reply(run, worker, &reply);
         break;
     case WRITING:
-        wrote(r, s, &a);
+        on_write_reply(run, worker, &reply);
         break;
     case RELEASING:
-        s->state = IDLE;
-        s->due_ns = a.done_ns + draw(s, 0, 30) * NS_PER_MS;
+        worker->state = IDLE;
+        worker->due_ns = reply.done_ns + pick_random(worker, 0, 30) * NS_PER_MS;
         break;
     default:
         break;
     }
 }
 
-/* --- what goes wrong --- */
+/* --- fault injection --- */
 
-static void network(struct rack *r, enum wrong_kind kind, int i, bool on, int64_t ms) {
-    if (kind == WRONG_SILENCE) proxy_freeze(r->proxies[i], on);
-    if (kind == WRONG_CUT) proxy_cut(r->proxies[i], on);
-    if (kind == WRONG_DELAY) proxy_delay(r->proxies[i], PROXY_TO_CLIENT, on ? ms : 0);
+static void set_network_fault(struct torture_run *run, enum fault_kind kind, int i, bool on,
+                              int64_t ms) {
+    if (kind == FAULT_FREEZE) proxy_freeze(run->proxies[i], on);
+    if (kind == FAULT_CUT) proxy_cut(run->proxies[i], on);
+    if (kind == FAULT_DELAY) proxy_delay(run->proxies[i], PROXY_TO_CLIENT, on ? ms : 0);
 }
 
-static void do_network(struct rack *r, struct wrong *w, int64_t deadline_ns) {
-    int servers = r->o->victim->servers;
+static void inject_network_fault(struct torture_run *run, struct fault *fault,
+                                 int64_t deadline_ns) {
+    int servers = run->options->target->servers;
     for (int i = 0; i < servers; i++) {
-        if (w->target != i && w->target != servers) continue;
-        network(r, w->kind, i, true, w->for_ms);
-        if (r->heal_ns[i][w->kind] < deadline_ns) r->heal_ns[i][w->kind] = deadline_ns;
+        if (fault->index != i && fault->index != servers) continue;
+        set_network_fault(run, fault->kind, i, true, fault->duration_ms);
+        if (run->heal_ns[i][fault->kind] < deadline_ns) run->heal_ns[i][fault->kind] = deadline_ns;
     }
-    w->ended_ns = 0;
+    fault->ended_ns = 0;
 }
 
-static void do_wrong(struct rack *r, struct wrong *w, int64_t now) {
-    struct soul *s = &r->souls[w->target % TORTURE_WORKERS];
-    struct server *server = &r->servers[w->target % TORTURE_SERVERS];
-    int64_t deadline = now + w->for_ms * NS_PER_MS,
-            *heal = &r->heal_ns[w->target % TORTURE_SERVERS][w->kind];
-    r->done[w->kind]++;
-    w->began_ns = w->ended_ns = now;
-    switch (w->kind) {
-    case WRONG_PAUSE:
-        if (s->stopped_until_ns) return;
-        worker_signal(&s->worker, SIGSTOP);
-        s->stopped_until_ns = deadline;
+static void inject_fault(struct torture_run *run, struct fault *fault, int64_t now) {
+    struct torture_worker *worker = &run->workers[fault->index % TORTURE_WORKERS];
+    struct server *server = &run->servers[fault->index % TORTURE_SERVERS];
+    int64_t deadline = now + fault->duration_ms * NS_PER_MS;
+    int64_t *heal_ns = &run->heal_ns[fault->index % TORTURE_SERVERS][fault->kind];
+
+    run->fault_counts[fault->kind]++;
+    fault->began_ns = fault->ended_ns = now;
+    switch (fault->kind) {
+    case FAULT_PAUSE:
+        if (worker->stopped_until_ns) return;
+        worker_signal(&worker->process, SIGSTOP);
+        worker->stopped_until_ns = deadline;
         return;
-    case WRONG_KILL:
-        end_hold(r, s, clock_now_ns(),
-                 HISTORY_KILLED); /* before: the kernel may free its lock at once */
-        worker_signal(&s->worker, SIGKILL);
-        worker_end(&s->worker);
-        born(r, s);
+    case FAULT_KILL:
+        /* End the hold first, because the kernel may release the lock as soon as the worker
+         * dies. */
+        end_hold(run, worker, clock_now_ns(), HISTORY_KILLED);
+        worker_signal(&worker->process, SIGKILL);
+        worker_destroy(&worker->process);
+        start_worker(run, worker);
         return;
-    case WRONG_STOP:
+    case FAULT_STOP:
         if (server->pid) server_kill(server, SIGSTOP);
         break;
-    case WRONG_RESTART:
-        if (r->heal_ns[w->target][WRONG_STOP]) return;
+    case FAULT_RESTART:
+        if (run->heal_ns[fault->index][FAULT_STOP]) return;
         server_kill(server, server->stop_signal);
         break;
-    case WRONG_FORGET:
-        if (server->pid && !r->heal_ns[w->target][WRONG_STOP]) r->o->victim->forget(server);
-        w->ended_ns = clock_now_ns(); /* a busy machine is late */
+    case FAULT_DATA_LOSS:
+        if (server->pid && !run->heal_ns[fault->index][FAULT_STOP])
+            run->options->target->erase_data(server);
+        fault->ended_ns = clock_now_ns(); /* the flush can be slow on a busy machine */
         return;
     default:
-        do_network(r, w, deadline);
+        inject_network_fault(run, fault, deadline);
         return;
     }
-    if (*heal < deadline) *heal = deadline;
-    w->ended_ns = 0;
+    if (*heal_ns < deadline) *heal_ns = deadline;
+    fault->ended_ns = 0;
 }
 
-static void heal(struct rack *r, int i, enum wrong_kind kind) {
-    r->heal_ns[i][kind] = 0;
-    for (int n = 0; n < r->next_wrong; n++) {
-        struct wrong *w = &r->wrongs[n];
-        bool open = w->began_ns && !w->ended_ns;
-        if (open && w->kind == kind && (w->target == i || w->target == r->o->victim->servers))
-            w->ended_ns = clock_now_ns();
+static void heal_fault(struct torture_run *run, int i, enum fault_kind kind) {
+    run->heal_ns[i][kind] = 0;
+    for (int n = 0; n < run->next_fault; n++) {
+        struct fault *fault = &run->faults[n];
+        bool open = fault->began_ns && !fault->ended_ns;
+        if (open && fault->kind == kind &&
+            (fault->index == i || fault->index == run->options->target->servers))
+            fault->ended_ns = clock_now_ns();
     }
-    if (kind == WRONG_STOP)
-        server_kill(&r->servers[i], SIGCONT);
-    else if (kind == WRONG_RESTART && !r->servers[i].pid)
-        server_spawn(&r->servers[i]);
-    else if (kind != WRONG_RESTART)
-        network(r, kind, i, false, 0);
+
+    if (kind == FAULT_STOP)
+        server_kill(&run->servers[i], SIGCONT);
+    else if (kind == FAULT_RESTART && !run->servers[i].pid)
+        server_spawn(&run->servers[i]);
+    else if (kind != FAULT_RESTART)
+        set_network_fault(run, kind, i, false, 0);
 }
 
-/* PostgreSQL gives up where a process of its predecessor is not gone yet: again, as whoever
- * supervises it would. */
-static void revive(struct rack *r) {
-    for (int i = 0; i < r->o->victim->servers; i++) {
-        struct server *s = &r->servers[i];
-        if (s->pid && waitpid(s->pid, NULL, WNOHANG) == s->pid) server_spawn(s);
+/* Restarts servers that have exited, as a service manager would. PostgreSQL exits at startup if
+ * processes of the previous instance are still running. */
+static void restart_exited_servers(struct torture_run *run) {
+    for (int i = 0; i < run->options->target->servers; i++) {
+        struct server *server = &run->servers[i];
+        if (server->pid && waitpid(server->pid, NULL, WNOHANG) == server->pid) server_spawn(server);
     }
 }
 
-/* Does what is due; returns when the next thing is. */
-static int64_t turn_wheel(struct rack *r, int64_t now) {
+/* Runs the faults, repairs and worker requests that are due. Returns the time of the next one. */
+static int64_t run_due_events(struct torture_run *run, int64_t now) {
     int64_t due = INT64_MAX;
-    for (; r->next_wrong < r->n_wrongs; r->next_wrong++) {
-        int64_t at = r->began_ns + r->wrongs[r->next_wrong].at_ms * NS_PER_MS;
+    for (; run->next_fault < run->n_faults; run->next_fault++) {
+        int64_t at = run->began_ns + run->faults[run->next_fault].at_ms * NS_PER_MS;
         if (at > now) {
             due = at;
             break;
         }
-        do_wrong(r, &r->wrongs[r->next_wrong], now);
+        inject_fault(run, &run->faults[run->next_fault], now);
     }
+
     for (int i = 0; i < TORTURE_SERVERS; i++)
-        for (int k = 0; k < WRONGS; k++) {
-            int64_t at = r->heal_ns[i][k];
+        for (int kind = 0; kind < FAULT_KINDS; kind++) {
+            int64_t at = run->heal_ns[i][kind];
             if (at && at <= now)
-                heal(r, i, (enum wrong_kind)k);
+                heal_fault(run, i, (enum fault_kind)kind);
             else if (at && at < due)
                 due = at;
         }
+
     for (int i = 0; i < TORTURE_WORKERS; i++) {
-        struct soul *s = &r->souls[i];
-        if (s->stopped_until_ns && s->stopped_until_ns <= now) {
-            s->stopped_until_ns = 0;
-            worker_signal(&s->worker, SIGCONT);
-        } else if (s->stopped_until_ns && s->stopped_until_ns < due)
-            due = s->stopped_until_ns;
-        if (s->state != IDLE && s->state != HOLDING) continue;
-        if (s->due_ns <= now)
-            next(r, s, now);
-        else if (s->due_ns < due)
-            due = s->due_ns;
+        struct torture_worker *worker = &run->workers[i];
+        if (worker->stopped_until_ns && worker->stopped_until_ns <= now) {
+            worker->stopped_until_ns = 0;
+            worker_signal(&worker->process, SIGCONT);
+        } else if (worker->stopped_until_ns && worker->stopped_until_ns < due)
+            due = worker->stopped_until_ns;
+        if (worker->state != IDLE && worker->state != HOLDING) continue;
+        if (worker->due_ns <= now)
+            send_next_request(run, worker, now);
+        else if (worker->due_ns < due)
+            due = worker->due_ns;
     }
     return due;
 }
 
-static void progress(const struct rack *r, int64_t now, int64_t end_ns) {
+static void print_progress(const struct torture_run *run, int64_t now, int64_t end_ns) {
     fprintf(stderr,
             "torture %s: %" PRId64 " s of %" PRId64 ": %" PRIu64 " grants, %" PRIu64
-            " lost, %" PRIu64 " writes, %" PRIu64 " refused, %d things went wrong (seed %" PRId64
+            " lost, %" PRIu64 " writes, %" PRIu64 " rejected, %d faults injected (seed %" PRId64
             ")\n",
-            r->o->victim->name, (now - r->began_ns) / NS_PER_S, (end_ns - r->began_ns) / NS_PER_S,
-            r->grants, r->lost, r->accepted, r->refused, r->next_wrong, r->o->seed);
+            run->options->target->name, (now - run->began_ns) / NS_PER_S,
+            (end_ns - run->began_ns) / NS_PER_S, run->grants, run->lost, run->accepted,
+            run->refused, run->next_fault, run->options->seed);
 }
 
-/* All were, or they are not going to be: a slow machine is given a minute more. */
-static bool is_over(const struct rack *r, int64_t now, int64_t end) {
-    return now >= end && (rack_stuck(r) == 0 || now >= end + 60 * NS_PER_S);
+/* The run is extended by up to a minute for stuck workers, in case the machine is merely slow. */
+static bool is_over(const struct torture_run *run, int64_t now, int64_t end) {
+    return now >= end && (torture_count_stuck(run) == 0 || now >= end + 60 * NS_PER_S);
 }
 
-static void rack_run(struct rack *r) {
-    int64_t end = r->began_ns + torture_length_ms(r->o) * NS_PER_MS,
-            report = r->began_ns + 10 * NS_PER_S, check = 0;
-    for (int64_t now; !is_over(r, now = clock_now_ns(), end) && !lab_interrupted;) {
+static void run_workload(struct torture_run *run) {
+    int64_t end = run->began_ns + torture_length_ms(run->options) * NS_PER_MS;
+    int64_t report = run->began_ns + 10 * NS_PER_S;
+    int64_t check = 0;
+
+    for (int64_t now; !is_over(run, now = clock_now_ns(), end) && !lab_interrupted;) {
         struct pollfd fds[TORTURE_WORKERS];
-        int64_t due = turn_wheel(r, now);
+        int64_t due = run_due_events(run, now);
         if (check < now) {
-            revive(r);
+            restart_exited_servers(run);
             check = now + 200 * NS_PER_MS;
         }
         if (check < due) due = check;
         if (report < now) {
-            progress(r, now, end);
+            print_progress(run, now, end);
             report += 10 * NS_PER_S;
         }
         if (report < due) due = report;
         if (now < end && end < due) due = end;
         for (int i = 0; i < TORTURE_WORKERS; i++)
-            fds[i] = (struct pollfd){.fd = r->souls[i].worker.sock, .events = POLLIN};
+            fds[i] = (struct pollfd){.fd = run->workers[i].process.sock, .events = POLLIN};
         if (poll(fds, TORTURE_WORKERS, clock_poll_ms(clock_now_ns(), due)) <= 0) continue;
         for (int i = 0; i < TORTURE_WORKERS; i++)
-            if (fds[i].revents) hear(r, &r->souls[i]);
+            if (fds[i].revents) receive_reply(run, &run->workers[i]);
     }
 }
 
 /* --- set up and tear down --- */
 
-/* What the workers are given: the second half of them goes through the proxies. */
-static void cast(struct rack *r) {
-    const struct victim *v = r->o->victim;
-    bool naive = fixture_planted("plain"), open = naive || fixture_planted("open-guard");
-    snprintf(r->file, sizeof r->file, "%s/resource", r->dir);
+/* Half of the workers connect directly, and the other half through the proxies. */
+static void configure_workers(struct torture_run *run) {
+    const struct torture_target *target = run->options->target;
+    bool naive = fixture_bug_enabled("plain");
+    bool open = naive || fixture_bug_enabled("open-guard");
+    snprintf(run->file, sizeof run->file, "%s/resource", run->dir);
     for (int i = 0; i < TORTURE_WORKERS; i++) {
-        struct soul *s = &r->souls[i];
-        struct proxy *const *proxies = i >= TORTURE_WORKERS / 2 ? r->proxies : NULL;
-        victim_url(v, r->servers, proxies, r->dir, s->url, sizeof s->url);
-        if (r->o->own_guard)
-            victim_guard(v, r->servers, proxies, r->dir, s->guard, sizeof s->guard);
+        struct torture_worker *worker = &run->workers[i];
+        struct proxy *const *proxies = i >= TORTURE_WORKERS / 2 ? run->proxies : NULL;
+        target_lock_url(target, run->servers, proxies, run->dir, worker->url, sizeof worker->url);
+        if (run->options->guard_on_service)
+            target_guard_url(target, run->servers, proxies, run->dir, worker->guard,
+                             sizeof worker->guard);
         else
-            snprintf(s->guard, sizeof s->guard, "dir:%s/guard", r->dir);
-        s->part = (struct part){.url = s->url,
-                                .naive = naive ? v->naive : NULL,
-                                .ttl_ms = v->ttl_ms,
-                                .lock = "lock",
-                                .guard = open ? NULL : s->guard,
-                                .guard_wait_ms =
-                                    2 * v->ttl_ms, /* else it may outlast the calm at the end */
-                                .file = r->file};
+            snprintf(worker->guard, sizeof worker->guard, "dir:%s/guard", run->dir);
+
+        /* The default guard timeout could outlast the final recovery period. */
+        worker->config = (struct worker_config){.url = worker->url,
+                                                .naive = naive ? target->naive : NULL,
+                                                .ttl_ms = target->ttl_ms,
+                                                .lock = "lock",
+                                                .guard = open ? NULL : worker->guard,
+                                                .guard_wait_ms = 2 * target->ttl_ms,
+                                                .file = run->file};
     }
 }
 
-static int prepare(const char *url) {
+static int init_service(const char *url) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_client *client;
     int code = pawl_open(url, NULL, &client, &error);
-    if (code) return lab_complain("%s", error.message);
+    if (code) return lab_error("%s", error.message);
+
     int64_t end = clock_after_ms(clock_now_ns(), 60000);
     do
         code = pawl_init(client, 20000, &error);
     while ((code == PAWL_EUNREACHABLE || code == PAWL_EUNSAFE) && clock_now_ns() < end &&
            !lab_interrupted);
     pawl_close(client);
-    return code && code != PAWL_EUNSUPPORTED ? lab_complain("%s", error.message) : LAB_OK;
+    return code && code != PAWL_EUNSUPPORTED ? lab_error("%s", error.message) : LAB_OK;
 }
 
-static int rack_start(struct rack *r) {
-    const struct victim *v = r->o->victim;
-    char guard[96], locks[96];
-    snprintf(r->dir, sizeof r->dir, "%.40s/rack", getenv("TMPDIR"));
-    snprintf(guard, sizeof guard, "%s/guard", r->dir);
-    snprintf(locks, sizeof locks, "%s/locks", r->dir);
-    if (mkdir(r->dir, 0700) || mkdir(guard, 0700) || mkdir(locks, 0700))
-        return lab_complain("cannot make %s: %s", r->dir, strerror(errno));
-    v->start(r->servers);
-    for (int i = 0; i < v->servers; i++)
-        r->proxies[i] = proxy_start(r->servers[i].port);
-    cast(r);
-    int code = prepare(r->souls[0].url);
+static int set_up(struct torture_run *run) {
+    const struct torture_target *target = run->options->target;
+    char guard[96];
+    char locks[96];
+
+    snprintf(run->dir, sizeof run->dir, "%.40s/run", getenv("TMPDIR"));
+    snprintf(guard, sizeof guard, "%s/guard", run->dir);
+    snprintf(locks, sizeof locks, "%s/locks", run->dir);
+    if (mkdir(run->dir, 0700) || mkdir(guard, 0700) || mkdir(locks, 0700))
+        return lab_error("cannot create %s: %s", run->dir, strerror(errno));
+
+    target->start(run->servers);
+    for (int i = 0; i < target->servers; i++)
+        run->proxies[i] = proxy_start(run->servers[i].port);
+    configure_workers(run);
+
+    int code = init_service(run->workers[0].url);
     if (code) return code;
-    r->began_ns = clock_now_ns();
+
+    run->began_ns = clock_now_ns();
     for (int i = 0; i < TORTURE_WORKERS; i++)
-        born(r, &r->souls[i]);
+        start_worker(run, &run->workers[i]);
     return LAB_OK;
 }
 
-static void rack_stop(struct rack *r) {
+static void tear_down(struct torture_run *run) {
     int64_t now = clock_now_ns();
     for (int i = 0; i < TORTURE_WORKERS; i++) {
-        if (!r->souls[i].worker.pid) continue;
-        end_hold(r, &r->souls[i], now, HISTORY_RELEASED);
-        worker_end(&r->souls[i].worker);
+        if (!run->workers[i].process.pid) continue;
+        end_hold(run, &run->workers[i], now, HISTORY_RELEASED);
+        worker_destroy(&run->workers[i].process);
     }
+
     for (int i = 0; i < TORTURE_SERVERS; i++) {
-        proxy_stop(r->proxies[i]);
-        if (r->servers[i].dir[0]) server_stop(&r->servers[i]);
+        proxy_stop(run->proxies[i]);
+        if (run->servers[i].dir[0]) server_stop(&run->servers[i]);
     }
 }
 
-/* --- the verb --- */
+/* --- the subcommand --- */
 
-static int print_schedule(const struct torture *o) {
-    struct wrong *wrongs;
-    int n = torture_schedule(o->victim, (uint64_t)o->seed, torture_length_ms(o), torture_calm_ms(o),
-                             &wrongs);
-    printf("torture %s, %g minutes, seed %" PRId64 "\n", o->victim->name, o->minutes, o->seed);
+static int print_schedule(const struct torture_options *options) {
+    struct fault *faults;
+    int n = torture_schedule(options->target, (uint64_t)options->seed, torture_length_ms(options),
+                             torture_recovery_ms(options), &faults);
+
+    printf("torture %s, %g minutes, seed %" PRId64 "\n", options->target->name, options->minutes,
+           options->seed);
     for (int i = 0; i < n; i++)
-        printf("%9.3f s  %-8s %d  %" PRId64 " ms\n", (double)wrongs[i].at_ms / 1e3,
-               wrong_name(wrongs[i].kind), wrongs[i].target, wrongs[i].for_ms);
-    free(wrongs);
+        printf("%9.3f s  %-8s %d  %" PRId64 " ms\n", (double)faults[i].at_ms / 1e3,
+               fault_name(faults[i].kind), faults[i].index, faults[i].duration_ms);
+    free(faults);
     return LAB_OK;
 }
 
-static int torture(const void *options) {
-    static struct rack r;
-    const struct torture *o = options;
-    r.o = o;
-    r.history = history_new();
-    r.n_wrongs = torture_schedule(o->victim, (uint64_t)o->seed, torture_length_ms(o),
-                                  torture_calm_ms(o), &r.wrongs);
-    if (o->save && !(r.save = fopen(o->save, "we")))
-        return lab_complain("cannot write %s: %s", o->save, strerror(errno));
-    int code = rack_start(&r);
-    if (code == LAB_OK) rack_run(&r);
-    rack_stop(&r);
-    if (r.save && fclose(r.save))
-        code = lab_complain("cannot write %s: %s", o->save, strerror(errno));
+static int run_torture(const void *data) {
+    static struct torture_run run;
+    const struct torture_options *options = data;
+
+    run.options = options;
+    run.history = history_new();
+    run.n_faults =
+        torture_schedule(options->target, (uint64_t)options->seed, torture_length_ms(options),
+                         torture_recovery_ms(options), &run.faults);
+    if (options->save && !(run.save = fopen(options->save, "we")))
+        return lab_error("cannot write %s: %s", options->save, strerror(errno));
+
+    int code = set_up(&run);
+    if (code == LAB_OK) run_workload(&run);
+    tear_down(&run);
+    if (run.save && fclose(run.save))
+        code = lab_error("cannot write %s: %s", options->save, strerror(errno));
     if (lab_interrupted) return LAB_INTERRUPTED;
     if (code) return code;
-    code = rack_judge(&r);
-    history_free(r.history);
+
+    code = torture_check(&run);
+    history_free(run.history);
     return code;
 }
 
-static int check_bank_options(struct torture *o, const char *guard) {
-    o->unguarded = strcmp(guard, "none") == 0;
-    if (!o->unguarded && strcmp(guard, "table") != 0)
-        return lab_complain("--guard must be table or none for the bank workload, not %s", guard);
-    if (o->schedule || o->save)
-        return lab_complain("the bank workload does not support --schedule or --save");
-    if (o->victim->servers == 0)
-        return lab_complain("the bank workload needs a network backend: a file lock cannot expire");
+static int check_bank_options(struct torture_options *options, const char *guard) {
+    options->unguarded = strcmp(guard, "none") == 0;
+    if (!options->unguarded && strcmp(guard, "table") != 0)
+        return lab_error("--guard must be table or none for the bank workload, not %s", guard);
+    if (options->schedule || options->save)
+        return lab_error("the bank workload does not support --schedule or --save");
+    if (options->target->servers == 0)
+        return lab_error("the bank workload needs a network backend: a file lock cannot expire");
     return LAB_OK;
 }
 
-static int parse(int argc, char **argv, struct torture *o) {
+static int parse_options(int argc, char **argv, struct torture_options *options) {
     enum { BACKEND = 256, WORKLOAD, MINUTES, SEED, SCHEDULE, GUARD, SAVE, JSON };
-    static const struct option longs[] = {
-        {"backend", 1, NULL, BACKEND},   {"minutes", 1, NULL, MINUTES},
-        {"seed", 1, NULL, SEED},         {"schedule", 0, NULL, SCHEDULE},
-        {"guard", 1, NULL, GUARD},       {"save", 1, NULL, SAVE},
-        {"json", 0, NULL, JSON},         {"help", 0, NULL, 'h'},
-        {"workload", 1, NULL, WORKLOAD}, {0}};
+    static const struct option long_options[] = {{"backend", required_argument, NULL, BACKEND},
+                                                 {"minutes", required_argument, NULL, MINUTES},
+                                                 {"seed", required_argument, NULL, SEED},
+                                                 {"schedule", no_argument, NULL, SCHEDULE},
+                                                 {"guard", required_argument, NULL, GUARD},
+                                                 {"save", required_argument, NULL, SAVE},
+                                                 {"json", no_argument, NULL, JSON},
+                                                 {"help", no_argument, NULL, 'h'},
+                                                 {"workload", required_argument, NULL, WORKLOAD},
+                                                 {0}};
     const char *guard = NULL;
-    int c;
+    int option;
     char *end;
     opterr = 0;
-    while ((c = getopt_long(argc, argv, ":h", longs, NULL)) != -1)
-        switch (c) {
+    while ((option = getopt_long(argc, argv, ":h", long_options, NULL)) != -1)
+        switch (option) {
         case BACKEND:
-            for (int i = 0; victims[i]; i++)
-                if (strcmp(victims[i]->name, optarg) == 0) o->victim = victims[i];
-            if (!o->victim)
-                return lab_complain(
-                    "--backend wants file, redis, redlock, postgresql or etcd, not %s", optarg);
+            for (int i = 0; torture_targets[i]; i++)
+                if (strcmp(torture_targets[i]->name, optarg) == 0)
+                    options->target = torture_targets[i];
+            if (!options->target)
+                return lab_error(
+                    "--backend must be file, redis, redlock, postgresql or etcd, not %s", optarg);
             break;
         case MINUTES:
-            o->minutes = strtod(optarg, &end);
-            if (*end || !(o->minutes >= .3 && o->minutes <= 10000))
-                return lab_complain("--minutes wants a number from 0.3 to 10000, not %s", optarg);
+            options->minutes = strtod(optarg, &end);
+            if (*end || !(options->minutes >= .3 && options->minutes <= 10000))
+                return lab_error("--minutes must be a number from 0.3 to 10000, not %s", optarg);
             break;
         case SEED:
-            if (!lab_number(optarg, 0, INT64_MAX, &o->seed))
-                return lab_complain("--seed wants a whole number from 0 to %" PRId64 ", not %s",
-                                    (int64_t)INT64_MAX, optarg);
+            if (!lab_parse_int(optarg, 0, INT64_MAX, &options->seed))
+                return lab_error("--seed must be an integer from 0 to %" PRId64 ", not %s",
+                                 (int64_t)INT64_MAX, optarg);
             break;
         case SCHEDULE:
-            o->schedule = true;
+            options->schedule = true;
             break;
         case GUARD:
             guard = optarg;
             break;
         case WORKLOAD:
-            o->bank = strcmp(optarg, "bank") == 0;
-            if (!o->bank && strcmp(optarg, "locks") != 0)
-                return lab_complain("--workload must be locks or bank, not %s", optarg);
+            options->bank = strcmp(optarg, "bank") == 0;
+            if (!options->bank && strcmp(optarg, "locks") != 0)
+                return lab_error("--workload must be locks or bank, not %s", optarg);
             break;
         case SAVE:
-            o->save = optarg;
+            options->save = optarg;
             break;
         case JSON:
-            o->json = true;
+            options->json = true;
             break;
         case 'h':
             fputs(help, stdout);
             exit(LAB_OK);
-        case ':':
-            return lab_complain("%s wants a value", argv[optind - 1]);
         default:
-            return lab_complain("unknown option: %s", argv[optind - 1]);
+            return lab_option_error(option, argv[optind - 1]);
         }
-    if (optind != argc || !o->victim) return lab_complain("torture wants --backend\n%s", help);
-    if (o->bank) return check_bank_options(o, guard ? guard : "table");
+    if (optind != argc || !options->target)
+        return lab_error("torture requires --backend\n%s", help);
+    if (options->bank) return check_bank_options(options, guard ? guard : "table");
 
-    o->own_guard = guard && strcmp(guard, "service") == 0;
-    if (guard && !o->own_guard && strcmp(guard, "dir") != 0)
-        return lab_complain("--guard wants dir or service, not %s", guard);
+    options->guard_on_service = guard && strcmp(guard, "service") == 0;
+    if (guard && !options->guard_on_service && strcmp(guard, "dir") != 0)
+        return lab_error("--guard must be dir or service, not %s", guard);
     return LAB_OK;
 }
 
 int lab_torture(int argc, char **argv) {
-    struct torture o = {.minutes = 1, .seed = clock_wall_us() % 1000000};
-    int code = parse(argc, argv, &o);
-    if (code || o.schedule) return code ? code : print_schedule(&o);
-    return lab_in_folder(o.bank ? bank_run : torture, &o, true);
+    struct torture_options options = {.minutes = 1, .seed = clock_wall_us() % 1000000};
+    int code = parse_options(argc, argv, &options);
+    if (code || options.schedule) return code ? code : print_schedule(&options);
+    return sandbox_run(options.bank ? bank_run : run_torture, &options, true);
 }

@@ -1,4 +1,4 @@
-/* torture.h: what goes wrong during a torture, and when: drawn from a seed before it begins. */
+/* The targets of a torture run and the fault schedule, which is generated in advance. */
 #ifndef PAWL_LAB_TORTURE_TORTURE_H
 #define PAWL_LAB_TORTURE_TORTURE_H
 #include "lab/harness/proxy.h"
@@ -10,48 +10,61 @@
 
 enum { TORTURE_WORKERS = 6, TORTURE_LOCKS = 3, TORTURE_SERVERS = 5 };
 
-enum wrong_kind {
-    WRONG_PAUSE,   /* of a worker */
-    WRONG_KILL,    /* of a worker; another one takes its place */
-    WRONG_SILENCE, /* between the workers of the second half and a server: nothing passes */
-    WRONG_CUT,     /* their connections to a server are reset, and refused for a while */
-    WRONG_DELAY,   /* what the server says to them is late */
-    WRONG_STOP,    /* a server is stopped for a while */
-    WRONG_RESTART, /* a server is killed, and started again with its data */
-    WRONG_FORGET,  /* a server loses its data */
-    WRONGS
-};
-struct wrong {
-    enum wrong_kind kind;
-    int64_t at_ms, for_ms;
-    int target; /* a worker or a server; for the network also the number of servers: all of them */
-    int64_t began_ns, ended_ns; /* as it was done; ended 0: it lasts */
+enum fault_kind {
+    FAULT_PAUSE,     /* a worker is paused */
+    FAULT_KILL,      /* a worker is killed and replaced */
+    FAULT_FREEZE,    /* a proxy stops forwarding */
+    FAULT_CUT,       /* a proxy resets its connections and refuses new ones */
+    FAULT_DELAY,     /* a proxy delays the server's replies */
+    FAULT_STOP,      /* a server is paused */
+    FAULT_RESTART,   /* a server is killed, and started again with its data */
+    FAULT_DATA_LOSS, /* a server loses its data */
+    FAULT_KINDS
 };
 
-/* One service with everything that may go wrong with it. */
-struct victim {
+struct fault {
+    enum fault_kind kind;
+    int64_t at_ms;
+    int64_t duration_ms;
+    /* The index of a worker or server. For a network fault, the server count selects all
+     * servers. */
+    int index;
+    int64_t began_ns;
+    int64_t ended_ns; /* 0 while the fault is active */
+};
+
+/* A lock service and the faults that apply to it. */
+struct torture_target {
     const char *name;
     int servers;
-    int fragile; /* so many of them, the first ones, are restarted and lose their memory */
+    int restartable; /* restarts and data loss affect only the first `restartable` servers */
     int64_t ttl_ms;
-    unsigned wrongs;   /* bits: what is done */
-    unsigned admitted; /* bits: what may let two hold a lock, as docs/guarantees.md says */
+    unsigned faults;    /* bit mask of the faults to inject */
+    unsigned permitted; /* faults that may cause overlaps (docs/guarantees.md) */
     void (*start)(struct server servers[]);
-    void (*forget)(struct server *server);
-    const struct naive *naive; /* what it is compared with, when that is planted */
+    void (*erase_data)(struct server *server);
+    const struct naive *naive; /* replaces pawl in the lab's self-test */
 };
-extern const struct victim *const victims[]; /* ends with NULL */
 
-/* The schedule of `ms`: times rise. The last `calm_ms` are free of it. Returns the number;
- * free(*ret). */
-int torture_schedule(const struct victim *victim, uint64_t seed, int64_t ms, int64_t calm_ms,
-                     struct wrong **ret);
-const char *wrong_name(enum wrong_kind kind);
-/* "etcd://127.0.0.1:1,127.0.0.1:2": through the proxies, where given (not NULL). */
-void victim_url(const struct victim *victim, const struct server servers[],
-                struct proxy *const proxies[], const char *dir, char *ret, size_t size);
-/* A guard that the service itself keeps, out of reach of `forget`; of file: an SQLite file. */
-void victim_guard(const struct victim *victim, const struct server servers[],
-                  struct proxy *const proxies[], const char *dir, char *ret, size_t size);
+extern const struct torture_target *const torture_targets[]; /* ends with NULL */
+
+/* Generates the faults for a run of `ms`, in time order. The last `recovery_ms` have no faults.
+ * Returns the number of faults. The caller frees *ret. */
+int torture_schedule(const struct torture_target *target, uint64_t seed, int64_t ms,
+                     int64_t recovery_ms, struct fault **ret);
+const char *fault_name(enum fault_kind kind);
+
+/* Formats the lock URL. It points to the proxies unless `proxies` is NULL. */
+void target_lock_url(const struct torture_target *target, const struct server servers[],
+                     struct proxy *const proxies[], const char *dir, char *ret, size_t size);
+
+/* Formats the URL of a guard on the lock service. Injected data loss does not affect it. The file
+ * backend uses an SQLite guard. */
+void target_guard_url(const struct torture_target *target, const struct server servers[],
+                      struct proxy *const proxies[], const char *dir, char *ret, size_t size);
+
 uint64_t torture_random(uint64_t *state);
+
+/* Returns a pseudorandom integer between `low` and `high`, inclusive. */
+int64_t torture_random_between(uint64_t *state, int64_t low, int64_t high);
 #endif

@@ -69,7 +69,7 @@ masked() {
     [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
     run --separate-stderr -0 pawl demo stale-release
     assert_output_contains "Release in a finally block"
-    assert_output_contains "B has it"
+    assert_output_contains "B acquires the lock"
     [[ $output != *$'\e['* ]]
     grep -qE "^stale-release +plain .* broke" <<<"$output"
     grep -qE "^ +guarded .* held|^stale-release +guarded .* held" <<<"$output"

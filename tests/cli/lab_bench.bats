@@ -1,44 +1,46 @@
-# pawl-lab bench from outside: short runs; the numbers mean nothing here, their shape does.
+# Tests of pawl-lab bench. The runs are short, so they check the output format and not the speed.
 load helper
 
-lab() { "${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}" "$@"; }
+PAWL_LAB=${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}
+
+lab() { "$PAWL_LAB" "$@"; }
 setup() { pawl_setup; }
 
-@test "cycle, handoff and relay on file: the ratio beside the number, the noise, the command" {
+@test "bench prints ratios, machine load and a command to repeat the run" {
     run --separate-stderr -0 lab bench --raw --seconds 0.05 --tries 2 --seed 7 -u file:
     [[ $output =~ cycle:\ acquire\ \+\ release.*file\ +[0-9,]+.*[01]\.[0-9][0-9]\ +\|#* ]]
     [[ $output =~ handoff:\ 2\ clients,\ hold\ 1\ ms.*relay:\ 8\ clients ]]
     assert_output_contains "machine: $(getconf _NPROCESSORS_ONLN) cores, Linux $(uname -r)"
     assert_output_contains "noise: "
     [ "${lines[-1]}" = "rerun: pawl-lab bench --raw --seconds 0.05 --tries 2 --seed 7 -u file:" ]
-    [[ $output != *WRONG* ]]
+    [[ $output != *VIOLATED* ]]
     [ -z "$stderr" ]
 }
 
-@test "--json: every row has its ratio, its floor and the state of the machine" {
+@test "--json includes the baseline, the ratio and the machine load" {
     run --separate-stderr -0 lab bench --raw --json --seconds 0.05 --tries 3 --scenario cycle --scenario handoff -u file:
     [ "${#lines[@]}" -eq 2 ]
     jq -se 'map(.scenario) == ["cycle", "handoff"] and all(.backend == "file" and .n > 0 and .ops_s > 0 and .p50_us > 0
         and .p99_us >= .p50_us and .raw_p50_us > 0 and .ratio > 0 and (.tries | length) == 3 and .load >= 0)' <<<"$output"
     jq -se '.[1] | .clients == 2 and .faults == 0 and .handoffs_s > 0' <<<"$output"
-    # the ratio is the median of the tries' ratios
+    # The reported ratio is the median of the per-trial ratios.
     jq -se '.[0] | .ratio == ([.tries[].ratio] | sort | .[1])' <<<"$output"
 }
 
-@test "without --raw there is no ratio; a service without a floor says -" {
+@test "the ratio is omitted without --raw or without a baseline" {
     run --separate-stderr -0 lab bench --json --seconds 0.02 --tries 1 --scenario cycle -u mem:
     jq -e '.ratio == null and .raw_p50_us == null' <<<"$output"
     run --separate-stderr -0 lab bench --raw --seconds .02 --tries 1 --scenario cycle -u mem:
     [[ $output =~ mem\ +[0-9,]+.*\ -$'\n' ]]
 }
 
-@test "1000: a thousand rounds of each side in each try" {
+@test "the 1000 scenario runs 1,000 cycles per trial" {
     run --separate-stderr -0 lab bench --raw --json --tries 2 --scenario 1000 -u file:
     jq -e '.backend == "file" and .scenario == "1000" and .n == 2000 and .ops_s > 0 and .p50_us > 0 and .p99_us >= .p50_us
         and .raw_p50_us > 0 and .ratio > 0' <<<"$output"
 }
 
-@test "--report: a page that needs nothing else, with a histogram for each service that counts every round" {
+@test "--report writes a self-contained page with a histogram per service" {
     page=$BATS_TEST_TMPDIR/page.html
     run --separate-stderr -0 lab bench --raw --seconds 0.05 --tries 2 --scenario 1000 --scenario handoff --report "$page" -u file: -u mem:
     python3 - "$page" <<'END'
@@ -62,22 +64,22 @@ END
     ! grep secret "$page" || return 1
 }
 
-@test "many: every lock is held, and costs less than a kilobyte" {
+@test "the many scenario holds every lock in under 1 KB each" {
     run --separate-stderr -0 lab bench --json --scenario many --locks 2000 --tries 1 -u file:
-    most=1024
-    ! ldd "${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}" | grep -q 'lib[at]san' || most=100000
-    jq -e ".locks == 2000 and .bytes_per_lock < $most and .ops_s > 0" <<<"$output"
+    max_bytes=1024
+    ! ldd "$PAWL_LAB" | grep -q 'lib[at]san' || max_bytes=100000
+    jq -e ".locks == 2000 and .bytes_per_lock < $max_bytes and .ops_s > 0" <<<"$output"
     assert_stderr_contains "many on file"
 }
 
-@test "nothing is left in the temporary directory" {
+@test "bench removes its temporary files" {
     export TMPDIR=$BATS_TEST_TMPDIR/temporary
     mkdir "$TMPDIR"
     run -0 lab bench --raw --seconds 0.02 --tries 1 --scenario cycle
     [ -z "$(ls -A "$TMPDIR")" ]
 }
 
-@test "mistakes name the culprit: exit 125" {
+@test "invalid arguments exit 125 and are named in the error" {
     run --separate-stderr -125 lab bench --scenario sprint
     assert_stderr_contains "sprint"
     run --separate-stderr -125 lab bench --clients 1

@@ -1,8 +1,10 @@
-# pawl-lab check: the judge from outside; what it finds is tested in tests/unit/lab_history.c.
+# Tests of the pawl-lab check command. tests/unit/lab_history.c tests the individual rules.
 load helper
 
-lab() { "${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}" "$@"; }
-hold() { # WHO TOKEN START END
+PAWL_LAB=${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}
+
+lab() { "$PAWL_LAB" "$@"; }
+hold() { # WORKER TOKEN START END
     printf '{"who":"%s","what":"hold","lock":"nightly","token":"%s","start":%s,"end":%s,"outcome":"released"}\n' "$@"
 }
 setup() {
@@ -12,29 +14,29 @@ setup() {
     { hold a 11 1000 2000; hold b 10 1999 3000; } >overlap
 }
 
-@test "a clean history: exit 0, counts, ok" {
+@test "a valid history exits 0 and prints its counts" {
     run --separate-stderr -0 lab check clean
     assert_output_contains "clean: 2 holds (0 lost)"
-    assert_output_contains "hand-overs 1, grants max/min 1/1"
+    assert_output_contains "handoffs 1, grants max/min 1/1"
     [ "${lines[-1]}" = "  ok" ]
     [ -z "$stderr" ]
 }
 
-@test "a violation: exit 1, the fault and the lines that prove it" {
+@test "a violation exits 1 and cites the conflicting lines" {
     run --separate-stderr -1 lab check overlap
     assert_output_contains "overlap: 1"
-    assert_output_contains "nightly: b held it from 0.000001 s (line 2) while a held it until 0.000001 s (line 1)"
+    assert_output_contains "nightly: b held the lock from 0.000001 s (line 2) while a held it until 0.000001 s (line 1)"
     [ "${lines[-1]}" = "  violated" ]
 }
 
-@test "--json: one object, whatever was found" {
+@test "--json prints one object for both valid and invalid histories" {
     run --separate-stderr -1 lab check --json overlap
     [ "$(jq -r '.verdict, .holds, .faults.overlap, .faults.token_fell, .examples[0].fault' <<<"$output" | tr '\n' ' ')" = "violated 2 1 0 overlap " ]
     run --separate-stderr -0 lab check --json - <clean
     [ "$(jq -r '.verdict, .handovers, (.faults | add)' <<<"$output" | tr '\n' ' ')" = "ok 1 0 " ]
 }
 
-@test "limits of starvation" {
+@test "--max-ratio and --min-grants detect starvation" {
     for i in 1 2 3; do hold a $((20 + i)) $((4000 + i * 10)) $((4009 + i * 10)); done >>clean
     run -0 lab check --max-ratio 4 --min-grants 1 clean
     run -1 lab check --max-ratio 3.9 clean
@@ -42,7 +44,7 @@ setup() {
     run -1 lab check --min-grants 2 clean
 }
 
-@test "nothing can be said: exit 125, and the culprit" {
+@test "bad input or arguments exit 125 and are named in the error" {
     : >empty
     run --separate-stderr -125 lab check empty
     assert_stderr_contains "empty"
@@ -58,11 +60,11 @@ setup() {
     run --separate-stderr -125 lab check clean overlap
     run --separate-stderr -125 lab chekc clean
     assert_stderr_contains "chekc"
-    run -125 bash -c "'${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}' check clean >/dev/full"
+    run -125 bash -c "'$PAWL_LAB' check clean >/dev/full"
 }
 
-@test "a million lines in seconds" {
-    [ -n "${PAWL_TEST_FULL:-}" ] || skip "PAWL_TEST_FULL=1"
+@test "check handles a million events" {
+    full_only
     awk 'BEGIN { for (i = 0; i < 1000000; i++) printf "{\"who\":\"w%d\",\"what\":\"hold\",\"lock\":\"l%d\",\"token\":\"%d\",\"start\":%d,\"end\":%d,\"outcome\":\"released\"}\n", i % 50, i % 20, i + 1, i * 1000, i * 1000 + 15000 }' >big
     SECONDS=0
     run -0 lab check big
@@ -70,19 +72,19 @@ setup() {
     bench_assert "$SECONDS" -le 30
 }
 
-@test "the man page has every option and every fault, and its example is true" {
+@test "the man page covers bench, check and all violations, and its example works" {
     page=$BATS_TEST_DIRNAME/../../man/pawl-lab.1
-    for verb in bench check; do
-        options=$(lab $verb --help | grep -oE '^  --?[a-z-]*|, --[a-z-]*' | tr -d ' ,')
+    for subcommand in bench check; do
+        options=$(lab $subcommand --help | grep -oE '^  --?[a-z-]*|, --[a-z-]*' | tr -d ' ,')
         [ -n "$options" ]
         for option in $options; do
-            grep -qE "^\.It Fl (. , )?${option#-}\b|^\.It Fl ${option#-} ,| , ${option#-} " "$page" || { echo "$verb: $option is not in the page" && return 1; }
+            grep -qE "^\.It Fl (. , )?${option#-}\b|^\.It Fl ${option#-} ,| , ${option#-} " "$page" || { echo "$subcommand: $option is missing from the man page" && return 1; }
         done
     done
     faults=$(lab check --json clean | jq -r '.faults | keys[]')
     [ -n "$faults" ]
     for fault in $faults; do grep -q "^\.It $fault\$" "$page"; done
     sed -n '/^\$ cat history/,/^\$/{/^{/p}' "$page" >history
-    run -1 bash -c "'${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}' check --json history | jq -e '.faults.overlap == 2'"
-    run -0 bash -c "'${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}' check --json history | jq -e '.faults.overlap == 1'"
+    run -1 bash -c "'$PAWL_LAB' check --json history | jq -e '.faults.overlap == 2'"
+    run -0 bash -c "'$PAWL_LAB' check --json history | jq -e '.faults.overlap == 1'"
 }

@@ -1,11 +1,14 @@
-# pawl-lab list, run and report: each plain lock breaks where theory says so, each guarded one holds, on real servers.
+# Tests of pawl-lab list, run, report, up and torture against real servers.
 load helper
+
+PAWL_LAB=${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}
+
 setup() { pawl_setup && cd "$BATS_TEST_TMPDIR"; }
 teardown() { [ -z "${pid:-}" ] || kill -INT "$pid" 2>/dev/null || :; }
-lab() { "${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}" "$@"; }
+lab() { "$PAWL_LAB" "$@"; }
 
-# The rows of --json: as theory says, and what no guarded variant may ever do.
-judge() {
+# Asserts that every --json row has its expected verdict and that no guarded variant was violated.
+assert_expected_results() {
     jq -e 'select(.verdict == "failed")' <<<"$1" && return 1
     jq -se 'all(.expected)' <<<"$1" >/dev/null || { jq -c 'select(.expected | not)' <<<"$1" && return 1; }
     jq -se 'all(.variant != "guarded" or (.stale_accepted == 0 and .token_regressions == 0))' <<<"$1" >/dev/null
@@ -13,28 +16,28 @@ judge() {
         has("stale_refused") and has("token_regressions") and has("max_gap_ms") and has("verdict"))' <<<"$1" >/dev/null
 }
 
-@test "the short set: plain locks break, guarded ones hold" {
-    command -v redis-server >/dev/null || skip "no redis-server"
+@test "naive locks break and guarded locks hold in the quick scenarios" {
+    command -v redis-server >/dev/null || skip "redis-server is not installed"
     SECONDS=0
-    run --separate-stderr -0 lab run --quick --json --save story --report page.html
+    run --separate-stderr -0 lab run --quick --json --save traces --report page.html
     [ -z "${PAWL_TEST_BENCH:-}" ] || [ "$SECONDS" -lt 60 ]
-    judge "$output"
+    assert_expected_results "$output"
     [ "$(jq -s 'map(select(.variant == "plain" and .verdict == "broke")) | length' <<<"$output")" = 7 ]
     [ "$(jq -s 'map(select(.variant == "guarded" and .verdict == "held")) | length' <<<"$output")" = 7 ]
     [ "$(jq -s 'map(select(.variant == "guarded") | .stale_refused) | add' <<<"$output")" -ge 6 ]
-    # the page: by itself, a picture of each variant, nothing that is fetched or runs
+    # The page has a timeline per variant and no scripts or external resources.
     [ "$(grep -c 'role="img"' page.html)" = 21 ]
     ! grep -qE '<script|<link|src=|@import|url\(http' page.html || return 1
-    # what was saved makes the same page, but for the time of day
-    run -0 lab report story -o again.html
+    # The saved traces produce the same page, except for the timestamp.
+    run -0 lab report traces -o again.html
     diff <(sed 's/<p class="lead">.*//' page.html) <(sed 's/<p class="lead">.*//' again.html)
-    run -0 lab report story --svg .
+    run -0 lab report traces --svg .
     python3 -c 'import sys, xml.dom.minidom as m; [m.parse(p) for p in sys.argv[1:]]' ./*.svg
     [ "$(ls ./*.svg | wc -l)" = 7 ]
 }
 
-@test "all scenarios" {
-    [ -n "${PAWL_TEST_FULL:-}" ] || skip "PAWL_TEST_FULL=1"
+@test "every scenario has its expected result" {
+    full_only
     names=$(lab list | awk '{ print $1 }')
     [ -n "$names" ]
     for name in $names; do
@@ -42,24 +45,25 @@ judge() {
         run --separate-stderr lab run --json "$name"
         [ "$status" = 0 ] || jq -se 'all(.verdict == "skipped")' <<<"$output"
         [ -z "${PAWL_TEST_BENCH:-}" ] || [ "$SECONDS" -lt 40 ]
-        judge "$output"
+        assert_expected_results "$output"
     done
 }
 
-@test "a guard that does not guard is caught" {
-    command -v redis-server >/dev/null || skip "no redis-server"
-    run --separate-stderr -1 env PAWL_LAB_PLANT=open-guard "${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}" run --json --variant guarded zombie
+@test "run detects a disabled guard and decreasing tokens" {
+    command -v redis-server >/dev/null || skip "redis-server is not installed"
+    run --separate-stderr -1 env PAWL_LAB_PLANT=open-guard "$PAWL_LAB" run --json --variant guarded zombie
     [ "$(jq -r '.verdict, .stale_accepted, .expected' <<<"$output" | tr '\n' ' ')" = "broke 1 false " ]
-    run --separate-stderr -1 env PAWL_LAB_PLANT=old-token "${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}" run --json --variant pawl partition
+    run --separate-stderr -1 env PAWL_LAB_PLANT=old-token "$PAWL_LAB" run --json --variant pawl partition
     [ "$(jq -r '.verdict, (.token_regressions > 0)' <<<"$output" | tr '\n' ' ')" = "broke true " ]
 }
 
-# interrupted SCENARIO SERVER: an interrupt as soon as SERVER runs.
-interrupted() {
-    "${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}" run "$1" >out 2>err 3>&- &
+# assert_interrupt_cleans_up SCENARIO SERVER
+# Sends SIGINT as soon as SERVER is running.
+assert_interrupt_cleans_up() {
+    "$PAWL_LAB" run "$1" >out 2>err 3>&- &
     pid=$!
-    server() { # the pid of the first server below our stages
-        for stage in $(pgrep -P "$(pgrep -P $pid)"); do pgrep -P "$stage" "$name"; done | grep -m1 .
+    server() { # prints the pid of the first server that a variant has started
+        for variant in $(pgrep -P "$(pgrep -P $pid)"); do pgrep -P "$variant" "$name"; done | grep -m1 .
     }
     name=$2
     wait_until 60 server
@@ -73,27 +77,27 @@ interrupted() {
     [ -z "$(grep -la "$dir" /proc/[0-9]*/cmdline 2>/dev/null || true)" ]
 }
 
-@test "an interrupt leaves nothing behind" {
-    command -v redis-server >/dev/null || skip "no redis-server"
-    interrupted zombie-long redis-server
+@test "SIGINT stops Redis and removes its files" {
+    command -v redis-server >/dev/null || skip "redis-server is not installed"
+    assert_interrupt_cleans_up zombie-long redis-server
 }
 
-@test "an interrupt leaves nothing of PostgreSQL, etcd, and a Redlock of five behind" {
-    [ -n "${PAWL_TEST_FULL:-}" ] || skip "PAWL_TEST_FULL=1"
-    interrupted redlock-restart redis-server
-    interrupted etcd-leader-cut etcd
-    interrupted host-vanishes postgres
+@test "SIGINT stops Redlock, etcd and PostgreSQL and removes their files" {
+    full_only
+    assert_interrupt_cleans_up redlock-restart redis-server
+    assert_interrupt_cleans_up etcd-leader-cut etcd
+    assert_interrupt_cleans_up host-vanishes postgres
 }
 
-@test "up: a service to play with, gone after an interrupt" {
-    command -v redis-server >/dev/null || skip "no redis-server"
-    "${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}" up redlock --json >out 3>&- &
+@test "up starts a usable service and stops it on SIGINT" {
+    command -v redis-server >/dev/null || skip "redis-server is not installed"
+    "$PAWL_LAB" up redlock --json >out 3>&- &
     pid=$!
     wait_until 30 test -s out
     url=$(jq -r .url out)
     [[ $url == redlock://* ]]
     run -0 pawl run -u "$url" job -- true
-    run pawl doctor "$url" # what is good of each instance is told once
+    run pawl doctor "$url" # passing checks are summarized across the nodes
     grep -qE '^ok .*  L01-L06 on 5 instances  L07 quorum' <<<"$output"
     servers=$(pgrep -P "$(pgrep -P $pid)" redis-server)
     [ "$(wc -l <<<"$servers")" = 5 ]
@@ -104,9 +108,9 @@ interrupted() {
     assert_stderr_contains "not mysql"
 }
 
-@test "what is not there is said" {
+@test "unknown scenarios, options and files are named in the error" {
     run --separate-stderr -125 lab run vampire
-    assert_stderr_contains "there is no scenario vampire"
+    assert_stderr_contains "unknown scenario: vampire"
     run --separate-stderr -125 lab run --variant holy
     assert_stderr_contains "holy"
     run --separate-stderr -125 lab run --jsno
@@ -118,25 +122,25 @@ interrupted() {
     assert_stderr_contains "cannot open missing"
 }
 
-@test "the man page has every option" {
+@test "the man page covers the options of list, run, report, torture and up" {
     page=$BATS_TEST_DIRNAME/../../man/pawl-lab.1
-    for verb in list run report torture up; do
-        options=$(lab $verb --help | grep -oE '^  --?[a-z-]*|, --[a-z-]*' | tr -d ' ,')
+    for subcommand in list run report torture up; do
+        options=$(lab $subcommand --help | grep -oE '^  --?[a-z-]*|, --[a-z-]*' | tr -d ' ,')
         [ -n "$options" ]
         for option in $options; do
-            grep -qE "^\.It Fl (. , )?${option#-}\b|^\.It Fl ${option#-} ,| , ${option#-} " "$page" || { echo "$verb: $option is not in the page" && return 1; }
+            grep -qE "^\.It Fl (. , )?${option#-}\b|^\.It Fl ${option#-} ,| , ${option#-} " "$page" || { echo "$subcommand: $option is missing from the man page" && return 1; }
         done
     done
 }
 
-@test "torture: a backend that is not there, and a guard nobody knows, are said at once" {
+@test "torture rejects an unknown backend or guard" {
     run --separate-stderr -125 lab torture --backend mysql
     assert_stderr_contains "not mysql"
     run --separate-stderr -125 lab torture --backend redis --guard dog
     assert_stderr_contains "not dog"
 }
 
-@test "torture: the schedule comes of the seed alone" {
+@test "the same --seed produces the same fault schedule" {
     lab torture --backend etcd --minutes 5 --seed 4 --schedule >one
     lab torture --backend etcd --minutes 5 --seed 4 --schedule >two
     lab torture --backend etcd --minutes 5 --seed 5 --schedule >three
@@ -145,23 +149,23 @@ interrupted() {
     ! cmp -s one three || return 1
 }
 
-@test "torture: promises are kept, and what is planted is caught" {
-    command -v redis-server >/dev/null || skip "no redis-server"
+@test "torture passes with pawl and detects injected token regressions" {
+    command -v redis-server >/dev/null || skip "redis-server is not installed"
     PAWL_LAB_PLANT=old-token lab torture --backend file --minutes 0.3 --seed 1 --json >planted 2>log 3>&- &
     run --separate-stderr -0 lab torture --backend redis --minutes 0.3 --seed 1 --guard service --save history --json
     [ "$(jq -r '.verdict, .overlaps, .stale_accepted, .token_regressions, .stuck' <<<"$output" | tr '\n' ' ')" = "ok 0 0 0 0 " ]
     jq -e '.grants > 20 and .accepted > 20 and .wrongs > 3' <<<"$output"
-    # the history says the same, but it does not know that a memory was lost on purpose
+    # The saved history agrees. Overlaps are excluded, because the injected data loss permits them.
     [ "$(lab check --json history | jq '.faults | .token_fell + .token_repeated + .stale_write')" = 0 ]
     wait %1 && status=0 || status=$?
     [ "$status" = 1 ]
     [ "$(jq -r '.verdict, (.token_regressions > 0)' planted | tr '\n' ' ')" = "violated true " ]
 }
 
-# Where there is something to find it is found: the plain lock overlaps, an open guard takes stale writes, tokens fall.
-@test "torture: each kind of violation is caught on a real server" {
-    [ -n "${PAWL_TEST_FULL:-}" ] || skip "PAWL_TEST_FULL=1"
-    command -v redis-server >/dev/null || skip "no redis-server"
+# Each deliberate bug must cause its own kind of violation.
+@test "torture detects each kind of violation on a real server" {
+    full_only
+    command -v redis-server >/dev/null || skip "redis-server is not installed"
     for plant in plain open-guard old-token; do
         PAWL_LAB_PLANT=$plant lab torture --backend redis --minutes 2 --seed 3 --json >$plant 2>>log 3>&- &
     done
@@ -173,10 +177,10 @@ interrupted() {
     jq -e '.token_regressions > 0 and .overlaps == 0' old-token
 }
 
-@test "docs/failures.md has each scenario, in the words of the program, and its picture" {
+@test "docs/failures.md matches list --markdown and has an image per scenario" {
     docs=$BATS_TEST_DIRNAME/../../docs
-    lab list --markdown >words
-    diff words <(sed -n '/^## /,$p' "$docs/failures.md" | sed '1i\\')
+    lab list --markdown >generated
+    diff generated <(sed -n '/^## /,$p' "$docs/failures.md" | sed '1i\\')
     names=$(lab list | awk '{ print $1 }')
     [ -n "$names" ]
     for name in $names; do
@@ -184,19 +188,19 @@ interrupted() {
     done
 }
 
-@test "the page in a browser: no wider than a phone, and it prints" {
-    [ -n "${PAWL_TEST_FULL:-}" ] || skip "PAWL_TEST_FULL=1"
-    command -v chromium >/dev/null || skip "no chromium"
+@test "the report fits a narrow browser window and prints to PDF" {
+    full_only
+    command -v chromium >/dev/null || skip "chromium is not installed"
     lab run --quick --report page.html >/dev/null
-    look() { timeout 60 chromium --headless --no-sandbox --disable-gpu --hide-scrollbars --user-data-dir="$PWD/profile" "$@" 2>/dev/null; }
-    sed 's#</body>#<script>document.title = document.documentElement.scrollWidth + " of " + innerWidth</script></body>#' page.html >ask.html
+    browser() { timeout 60 chromium --headless --no-sandbox --disable-gpu --hide-scrollbars --user-data-dir="$PWD/profile" "$@" 2>/dev/null; }
+    sed 's#</body>#<script>document.title = document.documentElement.scrollWidth + " of " + innerWidth</script></body>#' page.html >measure.html
     for width in 500 1000; do
-        look --window-size=$width,900 --dump-dom "file://$PWD/ask.html" >dom
+        browser --window-size=$width,900 --dump-dom "file://$PWD/measure.html" >dom
         grep -o '<title>[0-9]* of [0-9]*' dom | head -1
         grep -qE "<title>([0-9]+) of \\1<" dom
     done
-    look --print-to-pdf="$PWD/page.pdf" "file://$PWD/page.html"
+    browser --print-to-pdf="$PWD/page.pdf" "file://$PWD/page.html"
     [ "$(head -c 5 page.pdf)" = %PDF- ]
-    look --window-size=500,2000 --screenshot="$PWD/page.png" "file://$PWD/page.html"
+    browser --window-size=500,2000 --screenshot="$PWD/page.png" "file://$PWD/page.html"
     [ "$(stat -c %s page.png)" -gt 50000 ]
 }

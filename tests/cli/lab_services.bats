@@ -1,12 +1,14 @@
-# pawl-lab bench on every service: each scenario has its floor there. Runs under `with-server` of redis, etcd, postgresql and redlock,
-# as far as they are there.
+# Runs every benchmark scenario and its baseline on each backend.
+# `with-server` provides the servers that are installed.
 load helper
 
-lab() { "${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}" "$@"; }
+PAWL_LAB=${PAWL_LAB:-$BATS_TEST_DIRNAME/../../build/lab/pawl-lab}
+
+lab() { "$PAWL_LAB" "$@"; }
 setup() { pawl_setup; }
 
-every_scenario_of() { # every_scenario_of BACKEND URL
-    [ -n "$2" ] || skip "no $1 here"
+assert_all_scenarios_run() { # BACKEND URL
+    [ -n "$2" ] || skip "$1 is not available"
     [ "$1" != postgresql ] || pawl init -q "$2"
     run --separate-stderr -0 lab bench --raw --json --seconds 1 --tries 1 --locks 600 -u "$2" \
         --scenario cycle --scenario 1000 --scenario handoff --scenario relay --scenario many
@@ -15,8 +17,22 @@ every_scenario_of() { # every_scenario_of BACKEND URL
         and all(.[:4][]; .p50_us > 0 and .p99_us >= .p50_us and .raw_p50_us > 0)' <<<"$output"
 }
 
-@test "bench on file" { every_scenario_of file "file:$BATS_TEST_TMPDIR"; }
-@test "bench on redis" { every_scenario_of redis "${PAWL_TEST_REDIS-}"; }
-@test "bench on postgresql" { every_scenario_of postgresql "${PAWL_TEST_POSTGRESQL-}"; }
-@test "bench on etcd" { every_scenario_of etcd "${PAWL_TEST_ETCD-}"; }
-@test "bench on redlock" { every_scenario_of redlock "${PAWL_TEST_REDLOCK:+$PAWL_TEST_REDLOCK?timeout=10000}"; } # the machine may be busy
+@test "every benchmark scenario runs on file" {
+    assert_all_scenarios_run file "file:$BATS_TEST_TMPDIR"
+}
+
+@test "every benchmark scenario runs on Redis" {
+    assert_all_scenarios_run redis "${PAWL_TEST_REDIS-}"
+}
+
+@test "every benchmark scenario runs on PostgreSQL" {
+    assert_all_scenarios_run postgresql "${PAWL_TEST_POSTGRESQL-}"
+}
+
+@test "every benchmark scenario runs on etcd" {
+    assert_all_scenarios_run etcd "${PAWL_TEST_ETCD-}"
+}
+
+@test "every benchmark scenario runs on Redlock" {
+    assert_all_scenarios_run redlock "${PAWL_TEST_REDLOCK:+$PAWL_TEST_REDLOCK?timeout=10000}" # tolerate a busy machine
+}
