@@ -1,24 +1,24 @@
-# Files that pawl creates in directories that it shares with other users.
+# Tests the safety of files that pawl creates in directories that it shares with other users.
 load helper
 load users
 setup() {
     users_setup
     mkdir -m 1777 public
     install -d -m 2770 -g 4000 group
-    echo precious >victim
+    echo precious >protected
 }
 teardown() { users_teardown; }
 
 put() { as-user "$1" timeout 30 pawl guard put --lock job --token 7 "$2" r <<<data; }
 
-# plant KIND PATH: what another user can leave in a public directory.
+# plant KIND PATH: creates a file or link as an attacker could in a shared directory.
 plant() {
     rm -f "$2"
     case $1 in
     file) as-user 4001 touch "$2" ;;
     fifo) as-user 4001 mkfifo "$2" ;;
-    symlink) as-user 4001 ln -s "$PWD/victim" "$2" ;;
-    hardlink) ln victim "$2" ;;
+    symlink) as-user 4001 ln -s "$PWD/protected" "$2" ;;
+    hardlink) ln protected "$2" ;;
     esac
 }
 
@@ -40,7 +40,7 @@ plant() {
             [ "$(stat -c '%u %h' $dir/r.record)" = "0 1" ]
         done
     done
-    [ "$(<victim)" = precious ]
+    [ "$(<protected)" = precious ]
 }
 
 @test "guards and receipts refuse files that another user planted" {
@@ -53,7 +53,7 @@ plant() {
         plant $kind public/receipt
         run -119 as-user 0 timeout 30 pawl run --receipt public/receipt job true
     done
-    [ "$(<victim)" = precious ]
+    [ "$(<protected)" = precious ]
 }
 
 @test "guards refuse a directory in which anyone can remove files" {
@@ -100,12 +100,12 @@ plant() {
     sort -cnu tokens
 }
 
-@test "occupying another user's counter name blocks no lock" {
+@test "a file planted at a user's counter path does not block that user" {
     for kind in file fifo symlink hardlink; do
         plant $kind public/.pawl.tokens.0
         pawl run -u file:public job printenv PAWL_TOKEN
     done >tokens
     sort -cnu tokens
     [ "$(ls public/.pawl.tokens.0.* | wc -l)" = 1 ]
-    [ "$(<victim)" = precious ]
+    [ "$(<protected)" = precious ]
 }

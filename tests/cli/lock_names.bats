@@ -1,4 +1,4 @@
-# Two jobs that mean the same lock exclude each other, or get an error.
+# Tests lock names and paths. Two spellings of one lock must exclude each other or be refused.
 load helper
 load users
 setup() { users_setup; }
@@ -65,7 +65,7 @@ teardown() { users_teardown; }
 }
 
 @test "one process with a wrong clock does not disturb the tokens of other users" {
-    if ldd "$PAWL_BIN" | grep -q 'lib[at]san'; then skip "a sanitizer must be loaded first"; fi
+    if ldd "$PAWL_BIN" | grep -q 'lib[at]san'; then skip "LD_PRELOAD conflicts with the sanitizer runtime"; fi
     install -m 755 "$SKEW_LIBRARY" skew.so
     pawl run ./job true
     for hours in 10 720 -10 -720 -200000; do
@@ -102,7 +102,7 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     [ "$(xargs <order)" = "1 2 3" ]
 }
 
-@test "guards and the nesting check see one lock behind all spellings of a path" {
+@test "guards and the nesting check treat all spellings of a path as one lock" {
     mkdir locks
     ln -s locks alias
     old=$(pawl run --seal dir:guard#r ./alias/job printenv PAWL_TOKEN)
@@ -124,14 +124,14 @@ has_waiters() { pawl who --json ./job | jq -e ".waiting | length == $1"; }
     assert_output_contains "does not start with /"
 
     mkdir -m 1777 public
-    as-user 4001 ln -s ../victim public/job
+    as-user 4001 ln -s ../protected public/job
     run -119 pawl run ./public/job true
     ln -s public/job indirect
     run -119 pawl run ./indirect true
-    [ ! -e victim ]
+    [ ! -e protected ]
 }
 
-@test "a name that may mean a file is refused with the right spelling" {
+@test "a name that looks like a file is refused, and the error suggests a path" {
     mkdir sub
     touch job.lock lockfile
     echo data >backup

@@ -1,5 +1,4 @@
-/* Names of locks as names of files: none leaves the directory, none meets another, and all come
- * back. */
+/* Tests the conversion between lock names and file names. */
 #include "backends/file/name.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -9,11 +8,12 @@
 
 #include <cmocka.h>
 
-static void as_written(void **state) {
+static void test_names_round_trip(void **state) {
     (void)state;
     static const struct {
-        const char *name, *file;
-    } rows[] = {
+        const char *name;
+        const char *file;
+    } cases[] = {
         {"nightly", "nightly"},
         {"report.lock", "report.lock"},
         {"a b/c", "a%20b%2Fc"},
@@ -27,26 +27,28 @@ static void as_written(void **state) {
         {"-rf", "-rf"},
         {"%-", "%25-"},
     };
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        char file[NAME_FILE_SIZE], back[NAME_MAX_LOCK + 1];
-        assert_true(name_encode(rows[i].name, strlen(rows[i].name), file));
-        assert_string_equal(file, rows[i].file);
-        assert_true(name_decode(file, back));
-        assert_string_equal(back, rows[i].name);
+
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        char file[NAME_FILE_SIZE], decoded[NAME_MAX_LOCK + 1];
+        assert_true(name_encode(cases[i].name, strlen(cases[i].name), file));
+        assert_string_equal(file, cases[i].file);
+        assert_true(name_decode(file, decoded));
+        assert_string_equal(decoded, cases[i].name);
         assert_false(name_is_short(file));
     }
 }
 
-static void not_written_by_us(void **state) {
+static void test_decode_rejects_noncanonical_file_names(void **state) {
     (void)state;
     static const char *const files[] = {"a b", "%41", "%2f", "%2",   "%",       "%ZZ",
                                         ".x",  "",    "%00", "a%2E", "\xc3\xa4"};
-    char back[NAME_MAX_LOCK + 1];
+    char decoded[NAME_MAX_LOCK + 1];
     for (size_t i = 0; i < sizeof files / sizeof *files; i++)
-        if (name_decode(files[i], back)) fail_msg("'%s' is taken for '%s'", files[i], back);
+        if (name_decode(files[i], decoded))
+            fail_msg("'%s' should be rejected, but was decoded as '%s'", files[i], decoded);
 }
 
-static void refused(void **state) {
+static void test_encode_rejects_invalid_names(void **state) {
     (void)state;
     char name[NAME_MAX_LOCK + 2], file[NAME_FILE_SIZE];
     memset(name, 'n', sizeof name);
@@ -55,26 +57,28 @@ static void refused(void **state) {
     assert_false(name_encode("a\0b", 3, file));
 }
 
-/* From the longest that is kept to the longest there is; bytes that take one place and three. */
-static void long_names(void **state) {
+/* Covers lengths on both sides of the limit, with escaped and unescaped bytes. */
+static void test_long_names_are_shortened_and_stay_distinct(void **state) {
     (void)state;
     char name[NAME_MAX_LOCK + 1], file[NAME_FILE_SIZE], other[NAME_FILE_SIZE],
-        back[NAME_MAX_LOCK + 1];
+        decoded[NAME_MAX_LOCK + 1];
+
     for (size_t length = 60; length <= NAME_MAX_LOCK; length++)
-        for (int wide = 0; wide < 2; wide++) {
-            size_t full = length * (wide ? 3 : 1);
-            memset(name, wide ? '/' : 'n', length);
+        for (int escaped = 0; escaped < 2; escaped++) {
+            size_t encoded_length = length * (escaped ? 3 : 1);
+            memset(name, escaped ? '/' : 'n', length);
             name[length] = 0;
             assert_true(name_encode(name, length, file));
             assert_true(strlen(file) < NAME_FILE_SIZE && !strchr(file, '/'));
-            assert_int_equal(name_is_short(file), full >= NAME_FILE_SIZE);
-            assert_int_equal(name_decode(file, back), full < NAME_FILE_SIZE);
+            assert_int_equal(name_is_short(file), encoded_length >= NAME_FILE_SIZE);
+            assert_int_equal(name_decode(file, decoded), encoded_length < NAME_FILE_SIZE);
             name[length - 1] = 'm';
             assert_true(name_encode(name, length, other));
             assert_string_not_equal(file, other);
         }
     memset(name, 'n', 300);
     assert_true(name_encode(name, 300, file));
+
     /* printf 'n%.0s' $(seq 300) | sha256sum */
     assert_string_equal(file + 128,
                         "%-230b077491957fb486227d8d66cc84eb751bc5475cc5c41e99d9b1caf847732f");
@@ -82,10 +86,10 @@ static void long_names(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(as_written),
-        cmocka_unit_test(not_written_by_us),
-        cmocka_unit_test(refused),
-        cmocka_unit_test(long_names),
+        cmocka_unit_test(test_names_round_trip),
+        cmocka_unit_test(test_decode_rejects_noncanonical_file_names),
+        cmocka_unit_test(test_encode_rejects_invalid_names),
+        cmocka_unit_test(test_long_names_are_shortened_and_stay_distinct),
     };
     return cmocka_run_group_tests_name("file_name", tests, NULL, NULL);
 }

@@ -1,5 +1,4 @@
-/* flock.c: pawl and util-linux flock on the same file exclude each other, wait for each other, and
- * share with each other. */
+/* Tests pawl and util-linux flock(1) on the same lock file. */
 #include "os/clock.h"
 #include "tests/system/file/contenders.h"
 #include <fcntl.h>
@@ -18,168 +17,185 @@
 
 #include <cmocka.h>
 
-/* `flock OPTION DIR/x cat`: what is written to `in` comes back from `out` while the lock is held.
- */
+/* A running `flock OPTION DIR/x cat`. It echoes `in` to `out` once it holds the lock. */
 struct flock_process {
     pid_t pid;
-    int in, out;
+    int in;
+    int out;
 };
 
 static struct flock_process start_flock(const char *option) {
     int in[2], out[2];
     char path[100];
-    struct flock_process p;
+    struct flock_process process;
+
     snprintf(path, sizeof path, "%s/x", dir);
     assert_int_equal(pipe2(in, O_CLOEXEC) | pipe2(out, O_CLOEXEC), 0);
-    p.pid = fork();
-    if (p.pid == 0) {
+    process.pid = fork();
+    if (process.pid == 0) {
         dup2(in[0], 0);
         dup2(out[1], 1);
         execlp("flock", "flock", option, path, "cat", (char *)NULL);
         _exit(127);
     }
+
     close(in[0]);
     close(out[1]);
-    p.in = in[1];
-    p.out = out[0];
-    assert_int_equal(write(p.in, "x", 1), 1);
-    return p;
+    process.in = in[1];
+    process.out = out[0];
+    assert_int_equal(write(process.in, "x", 1), 1);
+    return process;
 }
 
-/* Whether it has the lock, within ms. */
-static bool flock_has(struct flock_process *p, int64_t ms) {
-    return clock_wait_fd(p->out, POLLIN, clock_after_ms(clock_now_ns(), ms), -1) == 1;
+/* Returns whether the process acquires the lock within `ms` milliseconds. */
+static bool flock_acquires(struct flock_process *process, int64_t ms) {
+    return clock_wait_fd(process->out, POLLIN, clock_after_ms(clock_now_ns(), ms), -1) == 1;
 }
 
-static void end_flock(struct flock_process *p) {
+static void stop_flock(struct flock_process *process) {
     int status;
-    close(p->in);
-    assert_int_equal(waitpid(p->pid, &status, 0), p->pid);
+    close(process->in);
+    assert_int_equal(waitpid(process->pid, &status, 0), process->pid);
     assert_int_equal(status, 0);
-    close(p->out);
+    close(process->out);
 }
 
 static int try_flock(const char *option) {
     return shell("flock -n %s %s/x true", option, dir);
 }
 
-static void each_excludes_the_other(void **state) {
+static void test_pawl_and_flock_exclude_each_other(void **state) {
     (void)state;
-    struct party party;
-    party_open(&party, dir, "x");
-    assert_int_equal(contender_acquire(&party, false), OP_OK);
+    struct contender contender;
+    contender_open(&contender, dir, "x");
+    assert_int_equal(contender_acquire(&contender, false), OP_OK);
     assert_int_equal(try_flock("-x"), 1);
     assert_int_equal(try_flock("-s"), 1);
-    party_release(&party);
+
+    contender_release(&contender);
     assert_int_equal(try_flock("-x"), 0);
     struct flock_process other = start_flock("-x");
-    assert_true(flock_has(&other, 10000));
-    assert_int_equal(contender_acquire(&party, false), OP_REJECTED);
-    assert_true(party.busy.foreign);
-    party.request.shared = true;
-    assert_int_equal(contender_acquire(&party, false), OP_REJECTED);
-    end_flock(&other);
-    assert_int_equal(contender_acquire(&party, false), OP_OK);
-    party_close(&party);
+    assert_true(flock_acquires(&other, 10000));
+    assert_int_equal(contender_acquire(&contender, false), OP_REJECTED);
+    assert_true(contender.busy.foreign);
+
+    contender.request.shared = true;
+    assert_int_equal(contender_acquire(&contender, false), OP_REJECTED);
+    stop_flock(&other);
+    assert_int_equal(contender_acquire(&contender, false), OP_OK);
+    contender_close(&contender);
 }
 
-static void they_share(void **state) {
+static void test_pawl_and_flock_share_a_read_lock(void **state) {
     (void)state;
-    struct party party;
-    party_open(&party, dir, "x");
-    party.request.shared = true;
+    struct contender contender;
+    contender_open(&contender, dir, "x");
+    contender.request.shared = true;
     struct flock_process other = start_flock("-s");
-    assert_true(flock_has(&other, 10000));
-    assert_int_equal(contender_acquire(&party, false), OP_OK);
-    end_flock(&other);
+    assert_true(flock_acquires(&other, 10000));
+    assert_int_equal(contender_acquire(&contender, false), OP_OK);
+
+    stop_flock(&other);
     assert_int_equal(try_flock("-s"), 0);
     assert_int_equal(try_flock("-x"), 1);
-    party_release(&party);
+
+    contender_release(&contender);
     assert_int_equal(try_flock("-x"), 0);
-    party_close(&party);
+    contender_close(&contender);
 }
 
-static const char *in_job(void) {
+static const char *job_path(void) {
     static char path[100];
     snprintf(path, sizeof path, "%s/job.sh", dir);
     return path;
 }
 
-/* Until a waiter is in the kernel's queue. */
-static void until_two_records(struct party *party, struct seen *seen) {
+/* Waits until both the holder and a waiter are listed. */
+static void await_waiter(struct contender *contender, struct listed_record *listed) {
     for (int64_t end = clock_after_ms(clock_now_ns(), 10000);
-         party_records(party, "x", seen, 4) < 2;)
+         contender_list(contender, "x", listed, 4) < 2;)
         assert_true(clock_now_ns() < end);
 }
 
-static void each_waits_for_the_other(void **state) {
+static void test_pawl_and_flock_wait_for_each_other(void **state) {
     (void)state;
-    struct party party;
-    party_open(&party, dir, "x");
+    struct contender contender;
+    contender_open(&contender, dir, "x");
     struct flock_process other = start_flock("-x");
-    assert_true(flock_has(&other, 10000));
-    assert_int_equal(contender_acquire(&party, true), OP_REJECTED);
-    end_flock(&other);
-    assert_true(party_wait(&party));
+    assert_true(flock_acquires(&other, 10000));
+    assert_int_equal(contender_acquire(&contender, true), OP_REJECTED);
+
+    stop_flock(&other);
+    assert_true(contender_wait(&contender));
     other = start_flock("-x");
-    struct seen seen[4];
-    until_two_records(&party, seen);
-    assert_int_equal(seen[1].record.position, 1);
-    assert_non_null(strstr(seen[1].holder_info, "command=flock"));
-    assert_false(flock_has(&other, 0));
-    party_release(&party);
-    assert_true(flock_has(&other, 10000));
-    end_flock(&other);
-    party_close(&party);
+    struct listed_record listed[4];
+    await_waiter(&contender, listed);
+    assert_int_equal(listed[1].record.position, 1);
+    assert_non_null(strstr(listed[1].holder_info, "command=flock"));
+    assert_false(flock_acquires(&other, 0));
+
+    contender_release(&contender);
+    assert_true(flock_acquires(&other, 10000));
+    stop_flock(&other);
+    contender_close(&contender);
 }
 
-static void flocks_file_is_used_as_it_is(void **state) {
+static void test_file_created_by_flock_keeps_inode_and_mode(void **state) {
     (void)state;
     char path[100];
     struct stat before, after;
-    struct party party;
+    struct contender contender;
+
     snprintf(path, sizeof path, "%s/x", dir);
     mode_t mask = umask(022);
     assert_int_equal(try_flock("-x"), 0);
+
     umask(mask);
     assert_int_equal(stat(path, &before), 0);
-    party_open(&party, dir, "x");
-    assert_int_equal(contender_acquire(&party, false), OP_OK);
+    contender_open(&contender, dir, "x");
+    assert_int_equal(contender_acquire(&contender, false), OP_OK);
     assert_int_equal(try_flock("-x"), 1);
-    party_release(&party);
+
+    contender_release(&contender);
     assert_int_equal(stat(path, &after), 0);
     assert_int_equal(after.st_ino, before.st_ino);
     assert_int_equal(after.st_mode, before.st_mode);
-    assert_int_equal(try_flock("-x"), 0); /* with pawl's records in it */
-    party_close(&party);
+    assert_int_equal(try_flock("-x"), 0); /* the file now contains pawl's records */
+    contender_close(&contender);
 }
 
-static void who_names_flock(void **state) {
+static void test_list_shows_flock_holder(void **state) {
     (void)state;
     char pid[32];
-    struct seen seen[4];
-    struct party party;
+    struct listed_record listed[4];
+    struct contender contender;
     struct flock_process other = start_flock("-x");
-    assert_true(flock_has(&other, 10000));
-    party_open(&party, dir, "x");
-    assert_int_equal(party_records(&party, "x", seen, 4), 1);
+
+    assert_true(flock_acquires(&other, 10000));
+    contender_open(&contender, dir, "x");
+    assert_int_equal(contender_list(&contender, "x", listed, 4), 1);
+
     snprintf(pid, sizeof pid, "pid=%d&", (int)other.pid);
-    assert_non_null(strstr(seen[0].holder_info, pid));
-    assert_non_null(strstr(seen[0].holder_info, "command=flock"));
-    assert_int_equal(seen[0].record.token, 0);
-    assert_int_equal(contender_acquire(&party, true), OP_REJECTED);
-    until_two_records(&party, seen); /* nothing is written into flock's file while flock has it: the
-                                        kernel's table tells */
-    assert_int_equal(seen[1].record.position, 1);
-    end_flock(&other);
-    party_close(&party);
+    assert_non_null(strstr(listed[0].holder_info, pid));
+    assert_non_null(strstr(listed[0].holder_info, "command=flock"));
+    assert_int_equal(listed[0].record.token, 0);
+    assert_int_equal(contender_acquire(&contender, true), OP_REJECTED);
+
+    /* pawl does not write to the empty file while flock holds it, so this waiter is found in
+     * /proc/locks. */
+    await_waiter(&contender, listed);
+    assert_int_equal(listed[1].record.position, 1);
+
+    stop_flock(&other);
+    contender_close(&contender);
 }
 
-/* Both in a loop; mkdir fails if somebody is in. */
-static void mixed_they_never_overlap(void **state) {
+/* pawl and flock acquire the lock in loops. mkdir fails if two holders overlap. */
+static void test_pawl_and_flock_never_overlap_under_contention(void **state) {
     (void)state;
     enum { ROUNDS = 60 };
     int status;
+
     for (int i = 0; i < 4; i++) {
         if (fork() > 0) continue;
         if (i % 2)
@@ -187,81 +203,88 @@ static void mixed_they_never_overlap(void **state) {
                         "%s/in' || exit 1; "
                         "i=$((i+1)); done",
                         ROUNDS, dir, dir, dir));
-        char in[100];
-        struct party party;
-        snprintf(in, sizeof in, "%s/in", dir);
-        party_open(&party, dir, "x");
+        char marker[100];
+        struct contender contender;
+        snprintf(marker, sizeof marker, "%s/in", dir);
+        contender_open(&contender, dir, "x");
         for (int round = 0; round < 3 * ROUNDS; round++) {
-            if (!party_wait(&party) || mkdir(in, 0700) != 0 || rmdir(in) != 0) _exit(1);
-            party_release(&party);
+            if (!contender_wait(&contender) || mkdir(marker, 0700) != 0 || rmdir(marker) != 0)
+                _exit(1);
+            contender_release(&contender);
         }
         _exit(0);
     }
+
     for (int i = 0; i < 4; i++) {
         assert_true(wait(&status) > 0);
         assert_int_equal(status, 0);
     }
 }
 
-/* Takes and releases until the file is there. */
-static void take_until(const char *stop) {
-    char in[100];
-    struct party party;
-    snprintf(in, sizeof in, "%s/.in", dir);
-    party_open(&party, dir, "x");
+/* Acquires and releases the lock until the file `stop` exists. */
+static void acquire_until_stopped(const char *stop) {
+    char marker[100];
+    struct contender contender;
+    snprintf(marker, sizeof marker, "%s/.in", dir);
+    contender_open(&contender, dir, "x");
+
     while (access(stop, F_OK) != 0) {
-        if (!party_wait(&party) || mkdir(in, 0700) != 0 || rmdir(in) != 0) _exit(1);
-        party_release(&party);
-        poll(NULL, 0, 3); /* so that the collector finds it free now and then */
+        if (!contender_wait(&contender) || mkdir(marker, 0700) != 0 || rmdir(marker) != 0) _exit(1);
+        contender_release(&contender);
+        poll(NULL, 0, 3); /* leave the lock free for the cleanup script */
     }
     _exit(0);
 }
 
-/* examples/collect-locks.sh, as it is documented. */
-static void the_collector_lets_no_two_in(void **state) {
+/* Runs two copies of examples/collect-locks.sh while other processes use the lock. */
+static void test_cleanup_script_preserves_mutual_exclusion(void **state) {
     (void)state;
-    enum { TAKERS = 2, ENOUGH = 3 };
+    enum { WORKERS = 2, REMOVALS = 3 };
     char file[100], stop[100];
-    int removed = 0, status;
+    int removed = 0;
+    int status;
     const char *script = getenv("COLLECT_LOCKS");
     if (!script) skip();
     snprintf(file, sizeof file, "%s/x", dir);
     snprintf(stop, sizeof stop, "%s/.stop", dir);
-    write_file(in_job(), "content", 7);
-    for (int i = 0; i < TAKERS; i++)
-        if (fork() == 0) take_until(stop);
+    write_file(job_path(), "content", 7);
+
+    for (int i = 0; i < WORKERS; i++)
+        if (fork() == 0) acquire_until_stopped(stop);
     for (int64_t end = clock_after_ms(clock_now_ns(), 30000);
-         removed < ENOUGH && clock_now_ns() < end;) {
+         removed < REMOVALS && clock_now_ns() < end;) {
         struct stat before, after;
-        bool there = stat(file, &before) == 0;
+        bool existed = stat(file, &before) == 0;
         assert_int_equal(
             shell("%s %s 0 2>/dev/null & %s %s 0 2>/dev/null; wait", script, dir, script, dir), 0);
-        removed += there && (stat(file, &after) != 0 || after.st_ino != before.st_ino);
+        removed += existed && (stat(file, &after) != 0 || after.st_ino != before.st_ino);
     }
+
     write_file(stop, "", 0);
-    for (int i = 0; i < TAKERS; i++) {
+    for (int i = 0; i < WORKERS; i++) {
         assert_true(wait(&status) > 0);
         assert_int_equal(status, 0);
     }
-    assert_int_equal(removed, ENOUGH);
-    assert_int_equal(access(in_job(), F_OK), 0); /* not a lock file */
+
+    assert_int_equal(removed, REMOVALS);
+    assert_int_equal(access(job_path(), F_OK), 0); /* other files are not removed */
 }
 
-/* Neither a file whose lock is held, nor one that took the place of the file that the collector has
- * locked. */
-static void the_collector_leaves_what_is_used(void **state) {
+/* The script must keep a locked file, and also a file that has replaced the one it opened. */
+static void test_cleanup_script_keeps_files_in_use(void **state) {
     (void)state;
-    struct party party;
+    struct contender contender;
     char file[100];
     const char *script = getenv("COLLECT_LOCKS");
     if (!script) skip();
     snprintf(file, sizeof file, "%s/x", dir);
-    party_open(&party, dir, "x");
-    assert_int_equal(contender_acquire(&party, false), OP_OK);
+    contender_open(&contender, dir, "x");
+    assert_int_equal(contender_acquire(&contender, false), OP_OK);
     assert_int_equal(shell("%s %s 0", script, dir), 0);
     assert_int_equal(access(file, F_OK), 0);
-    party_release(&party);
-    party_close(&party);
+
+    contender_release(&contender);
+    contender_close(&contender);
     assert_int_equal(
         shell("cd %s && mkdir .bin && cp x .new && echo 'mv %s/.new %s/x; exec '$(command -v "
               "flock)' \"$@\"'"
@@ -276,17 +299,17 @@ static void the_collector_leaves_what_is_used(void **state) {
 int main(void) {
 #define TEST(f) cmocka_unit_test_setup_teardown(f, dir_setup, dir_teardown)
     const struct CMUnitTest tests[] = {
-        TEST(each_excludes_the_other),
-        TEST(they_share),
-        TEST(each_waits_for_the_other),
-        TEST(flocks_file_is_used_as_it_is),
-        TEST(who_names_flock),
-        TEST(mixed_they_never_overlap),
-        TEST(the_collector_lets_no_two_in),
-        TEST(the_collector_leaves_what_is_used),
+        TEST(test_pawl_and_flock_exclude_each_other),
+        TEST(test_pawl_and_flock_share_a_read_lock),
+        TEST(test_pawl_and_flock_wait_for_each_other),
+        TEST(test_file_created_by_flock_keeps_inode_and_mode),
+        TEST(test_list_shows_flock_holder),
+        TEST(test_pawl_and_flock_never_overlap_under_contention),
+        TEST(test_cleanup_script_preserves_mutual_exclusion),
+        TEST(test_cleanup_script_keeps_files_in_use),
     };
     if (shell("flock --version >/dev/null 2>&1") != 0) {
-        printf("1..0 # SKIP no flock here\n");
+        printf("1..0 # SKIP flock is not installed\n");
         return 0;
     }
     return cmocka_run_group_tests_name("flock", tests, NULL, NULL);

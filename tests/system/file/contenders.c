@@ -12,12 +12,12 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-static _Noreturn void die(const char *what, const char *why) {
-    fprintf(stderr, "%s: %s\n", what, why);
+static _Noreturn void die(const char *what, const char *detail) {
+    fprintf(stderr, "%s: %s\n", what, detail);
     _exit(99);
 }
 
-const char *new_dir(char ret[64]) {
+const char *create_temp_dir(char ret[64]) {
     strcpy(ret, "/tmp/pawl-file-XXXXXX");
     if (!mkdtemp(ret)) die("mkdtemp", ret);
     return ret;
@@ -26,11 +26,12 @@ const char *new_dir(char ret[64]) {
 void remove_dir(const char *path) {
     DIR *listing = opendir(path);
     for (struct dirent *entry; listing && (entry = readdir(listing));) {
-        char inner[600];
+        char child[600];
         if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0) continue;
-        snprintf(inner, sizeof inner, "%s/%s", path, entry->d_name);
-        if (unlink(inner) != 0) remove_dir(inner);
+        snprintf(child, sizeof child, "%s/%s", path, entry->d_name);
+        if (unlink(child) != 0) remove_dir(child);
     }
+
     if (listing) closedir(listing);
     rmdir(path);
 }
@@ -39,7 +40,7 @@ char dir[64];
 
 int dir_setup(void **state) {
     (void)state;
-    new_dir(dir);
+    create_temp_dir(dir);
     return 0;
 }
 
@@ -56,12 +57,12 @@ const char *in_dir(const char *file) {
 }
 
 char *read_file(const char *path, size_t *ret_size) {
-    struct stat st;
+    struct stat info;
     int fd = open(path, O_RDONLY | O_CLOEXEC);
-    if (fd < 0 || fstat(fd, &st) != 0) die("read", path);
-    char *data = malloc((size_t)st.st_size + 1);
-    ssize_t n = data ? read(fd, data, (size_t)st.st_size) : -1;
-    if (n != st.st_size) die("read", path);
+    if (fd < 0 || fstat(fd, &info) != 0) die("cannot read", path);
+    char *data = malloc((size_t)info.st_size + 1);
+    ssize_t n = data ? read(fd, data, (size_t)info.st_size) : -1;
+    if (n != info.st_size) die("cannot read", path);
     data[n] = 0;
     close(fd);
     if (ret_size) *ret_size = (size_t)n;
@@ -70,95 +71,103 @@ char *read_file(const char *path, size_t *ret_size) {
 
 void write_file(const char *path, const void *data, size_t size) {
     int fd = open(path, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
-    if (fd < 0 || write(fd, data, size) != (ssize_t)size) die("write", path);
+    if (fd < 0 || write(fd, data, size) != (ssize_t)size) die("cannot write", path);
     close(fd);
 }
 
-void party_open(struct party *ret, const char *path, const char *name) {
+void contender_open(struct contender *ret, const char *path, const char *name) {
     char text[600];
     struct url *url;
-    *ret = (struct party){.error = PAWL_ERROR_INIT,
-                          .request = {.name = name,
-                                      .name_len = strlen(name),
-                                      .ttl_ms = 15000,
-                                      .holder_info = "pid=1&command=test"}};
+    *ret = (struct contender){.error = PAWL_ERROR_INIT,
+                              .request = {.name = name,
+                                          .name_len = strlen(name),
+                                          .ttl_ms = 15000,
+                                          .holder_info = "pid=1&command=test"}};
     random_bytes(ret->request.owner, sizeof ret->request.owner);
     snprintf(text, sizeof text, "file:%s", path);
     if (url_parse(text, &url, &ret->error)) die(text, ret->error.message);
     if (file_backend.open(url, &ret->backend, &ret->error) != OP_OK) die(text, ret->error.message);
     url_free(url);
-    if (file_backend.connect(ret->backend, soon(), &ret->conn, &ret->error) != OP_OK)
+    if (file_backend.connect(ret->backend, default_deadline(), &ret->conn, &ret->error) != OP_OK)
         die(text, ret->error.message);
 }
 
-void party_close(struct party *party) {
-    contender_cancel(party);
-    if (party->held) party_release(party);
-    file_backend.disconnect(party->conn, false);
-    file_backend.close(party->backend, false);
+void contender_close(struct contender *contender) {
+    contender_cancel(contender);
+    if (contender->held) contender_release(contender);
+    file_backend.disconnect(contender->conn, false);
+    file_backend.close(contender->backend, false);
 }
 
-struct deadline soon(void) {
+struct deadline default_deadline(void) {
     return (struct deadline){clock_after_ms(clock_now_ns(), 10000), -1};
 }
 
-enum op_result contender_acquire(struct party *party, bool queue) {
+enum op_result contender_acquire(struct contender *contender, bool queue) {
     struct lock_grant grant = {0};
-    enum op_result result = file_backend.acquire(party->conn, &party->request, queue, soon(),
-                                                 &grant, &party->busy, &party->error);
+    enum op_result result =
+        file_backend.acquire(contender->conn, &contender->request, queue, default_deadline(),
+                             &grant, &contender->busy, &contender->error);
     if (result == OP_OK) {
-        party->grant = grant;
-        party->grant.request = &party->request;
-        party->held = true;
+        contender->grant = grant;
+        contender->grant.request = &contender->request;
+        contender->held = true;
     }
     return result;
 }
 
-bool party_wait(struct party *party) {
-    int64_t end = clock_after_ms(clock_now_ns(), 20000);
+bool contender_wait(struct contender *contender) {
+    int64_t deadline_ns = clock_after_ms(clock_now_ns(), 20000);
     enum op_result result;
-    while ((result = contender_acquire(party, true)) == OP_REJECTED) {
-        int64_t again = clock_after_ms(clock_now_ns(), party->busy.retry_after_ms);
-        if (clock_now_ns() >= end) return false;
-        clock_wait_fd(party->busy.wake_fd, POLLIN, again < end ? again : end, -1);
+    while ((result = contender_acquire(contender, true)) == OP_REJECTED) {
+        int64_t retry_ns = clock_after_ms(clock_now_ns(), contender->busy.retry_after_ms);
+        if (clock_now_ns() >= deadline_ns) return false;
+        clock_wait_fd(contender->busy.wake_fd, POLLIN,
+                      retry_ns < deadline_ns ? retry_ns : deadline_ns, -1);
     }
     return result == OP_OK;
 }
 
-void party_release(struct party *party) {
-    struct lock_grant *one = &party->grant;
+void contender_release(struct contender *contender) {
+    struct lock_grant *grant = &contender->grant;
     enum op_result result;
-    file_backend.release(party->conn, &one, 1, soon(), &result, &party->error);
-    file_backend.free_grant(&party->grant, false);
-    party->held = false;
+    file_backend.release(contender->conn, &grant, 1, default_deadline(), &result,
+                         &contender->error);
+    file_backend.free_grant(&contender->grant, false);
+    contender->held = false;
 }
 
-void contender_cancel(struct party *party) {
-    file_backend.cancel(party->conn, &party->request, soon(), &party->error);
+void contender_cancel(struct contender *contender) {
+    file_backend.cancel(contender->conn, &contender->request, default_deadline(),
+                        &contender->error);
 }
 
-struct collect {
-    struct seen *to;
-    int n, most;
+struct record_list {
+    struct listed_record *records;
+    int n;
+    int capacity;
 };
 
-static bool collect(const struct lock_record *record, void *data) {
-    struct collect *all = data;
-    if (all->n < all->most) {
-        struct seen *seen = all->to + all->n;
-        seen->record = *record;
-        snprintf(seen->name, sizeof seen->name, "%s", record->name);
-        snprintf(seen->holder_info, sizeof seen->holder_info, "%s", record->holder_info);
+static bool collect_record(const struct lock_record *record, void *data) {
+    struct record_list *list = data;
+    if (list->n < list->capacity) {
+        struct listed_record *listed = list->records + list->n;
+        listed->record = *record;
+        snprintf(listed->name, sizeof listed->name, "%s", record->name);
+        snprintf(listed->holder_info, sizeof listed->holder_info, "%s", record->holder_info);
     }
-    all->n++;
+
+    list->n++;
     return true;
 }
 
-int party_records(struct party *party, const char *name, struct seen *ret, int most) {
-    struct collect all = {ret, 0, most};
-    if (file_backend.list(party->conn, name, collect, &all, soon(), &party->error) != OP_OK)
-        die("records", party->error.message);
-    return all.n;
+int contender_list(struct contender *contender, const char *name, struct listed_record *ret,
+                   int capacity) {
+    struct record_list list = {ret, 0, capacity};
+    if (file_backend.list(contender->conn, name, collect_record, &list, default_deadline(),
+                          &contender->error) != OP_OK)
+        die("cannot list locks", contender->error.message);
+    return list.n;
 }
 
 int shell(const char *format, ...) {

@@ -1,6 +1,5 @@
-/* contenders.h: clients of file: in the tests: a backend, a session and one claim each, in a
- * directory of their own.
- */
+/* Helpers for tests of the file: backend. A contender is a client that calls the backend
+ * directly, with one connection and one lock request. */
 #ifndef PAWL_TESTS_SYSTEM_FILE_CONTENDERS_H
 #define PAWL_TESTS_SYSTEM_FILE_CONTENDERS_H
 #include "backend.h"
@@ -8,7 +7,7 @@
 
 extern const struct backend_ops file_backend;
 
-struct party {
+struct contender {
     struct backend *backend;
     struct backend_conn *conn;
     struct lock_request request;
@@ -18,37 +17,45 @@ struct party {
     bool held;
 };
 
-/* A new empty directory, mode 0700, below /tmp. */
-const char *new_dir(char ret[64]);
-/* Removes the files of a directory, those in the directories in it as well, and the directory. */
+/* Creates an empty directory with mode 0700 under /tmp. */
+const char *create_temp_dir(char ret[64]);
+
+/* Removes a directory recursively. */
 void remove_dir(const char *path);
-/* For cmocka: such a directory for each test. */
+
+/* These cmocka fixtures create and remove the temporary directory `dir`. */
 extern char dir[64];
 int dir_setup(void **state);
 int dir_teardown(void **state);
-/* "DIR/FILE"; good until the next call. */
+
+/* Returns "DIR/FILE" in a buffer that the next call overwrites. */
 const char *in_dir(const char *file);
-/* The whole file; its size in *ret_size; to be freed. */
+
+/* Returns the contents of a file, which the caller frees. `ret_size` may be NULL. */
 char *read_file(const char *path, size_t *ret_size);
 void write_file(const char *path, const void *data, size_t size);
 
-/* Ends the process with the error's text if that fails. `path` as in file:PATH. */
-void party_open(struct party *ret, const char *path, const char *name);
-void party_close(struct party *party);
-enum op_result contender_acquire(struct party *party, bool queue);
-/* Queues and waits until it is granted; false: not within 20 s, or FAULT. */
-bool party_wait(struct party *party);
-void party_release(struct party *party); /* release and end */
-void contender_cancel(struct party *party);
-struct deadline soon(void); /* in 10 s */
+/* Connects to file:PATH and prepares a request for the lock `name`. Exits on failure. */
+void contender_open(struct contender *ret, const char *path, const char *name);
+void contender_close(struct contender *contender);
+enum op_result contender_acquire(struct contender *contender, bool queue);
 
-struct seen {
+/* Waits for the lock. Returns false on an error or after 20 seconds. */
+bool contender_wait(struct contender *contender);
+void contender_release(struct contender *contender); /* also frees the grant */
+void contender_cancel(struct contender *contender);
+struct deadline default_deadline(void); /* 10 seconds from now */
+
+struct listed_record {
     struct lock_record record;
-    char name[520], holder_info[256];
+    char name[520];
+    char holder_info[256];
 };
-/* What records say, at most `most`; returns how many. */
-int party_records(struct party *party, const char *name, struct seen *ret, int most);
 
-/* Runs COMMAND in /bin/sh; its status. */
+/* Lists holders and waiters. Stores up to `capacity` records and returns the total number. */
+int contender_list(struct contender *contender, const char *name, struct listed_record *ret,
+                   int capacity);
+
+/* Runs a command with /bin/sh and returns its exit status. */
 int shell(const char *format, ...) __attribute__((format(printf, 1, 2)));
 #endif

@@ -1,4 +1,5 @@
-/* loss.c: a holder learns that its lock file is gone without having to verify or release. */
+/* Tests that a holder is notified when its lock file disappears, without calling verify or
+ * release. */
 #include "pawl.h"
 #include "tests/system/file/contenders.h"
 #include <poll.h>
@@ -29,12 +30,13 @@ static pawl_event await_event(pawl_client *client) {
     return event;
 }
 
-static void every_interface_reports_a_missing_lock_file(void **state) {
+static void test_every_interface_reports_a_missing_lock_file(void **state) {
     (void)state;
     static const char *const changes[] = {
         "rm locks/job", "mv locks/job locks/old",      "touch new && mv new locks/job",
         "rm -r locks",  "mv locks old && mkdir locks", "mv ../parent ../old",
     };
+
     for (size_t i = 0; i < sizeof changes / sizeof *changes; i++) {
         pawl_client *client = open_client();
         pawl_lock *lock;
@@ -50,11 +52,12 @@ static void every_interface_reports_a_missing_lock_file(void **state) {
     }
 }
 
-static void only_the_affected_lock_of_many_is_lost(void **state) {
+static void test_removing_one_file_loses_only_that_lock(void **state) {
     (void)state;
-    enum { LOCKS = 600 }; /* several polling batches */
+    enum { LOCKS = 600 }; /* enough for several polling batches */
     pawl_client *client = open_client();
     pawl_lock *locks[LOCKS];
+
     for (int i = 0; i < LOCKS; i++) {
         char name[16];
         snprintf(name, sizeof name, "%d", i);
@@ -70,8 +73,8 @@ static void only_the_affected_lock_of_many_is_lost(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(every_interface_reports_a_missing_lock_file),
-        cmocka_unit_test(only_the_affected_lock_of_many_is_lost),
+        cmocka_unit_test(test_every_interface_reports_a_missing_lock_file),
+        cmocka_unit_test(test_removing_one_file_loses_only_that_lock),
     };
     return cmocka_run_group_tests_name("file_loss", tests, dir_setup, dir_teardown);
 }

@@ -1,4 +1,4 @@
-# file: in one process, against power cuts and restores, and with many.
+# Tests of the file: backend. They need no server.
 file_contenders = static_library('file_contenders', 'contenders.c', dependencies: internal_dep)
 file_contenders_inc = include_directories('.')
 foreach name : ['holding', 'loss', 'errors', 'speed', 'tokens', 'waiting']

@@ -1,9 +1,8 @@
-/* tokens.c: the token counter against power cuts, other boots, kills, clocks, restores, damage and
- * full disks.
+/* Tests the token counter against power failures, reboots, clock changes, restores and damage.
  *
- * Power cuts: counter_io is replaced by a layer that knows what the disk has. At a cut the file
- * becomes what the disk may have at that time: any state from the last sync on, since the kernel
- * writes pages back when it likes. That the layer finds a missing sync is a test of its own. */
+ * To simulate a power failure, the tests replace counter_io and record every write since the
+ * last sync. The file is then reset to any one of those states, because the kernel may write a
+ * page back at any time. */
 #include "backends/file/token.h"
 #include "base/token.h"
 #include "os/clock.h"
@@ -24,51 +23,52 @@
 
 #include <cmocka.h>
 
-enum { PENDING = 64 };
+enum { MAX_PENDING = 64 };
 
 static struct {
-    char disk[COUNTER_SIZE];             /* as of the last sync */
-    char pending[PENDING][COUNTER_SIZE]; /* written since, oldest first */
+    char disk[COUNTER_SIZE];                 /* the contents at the last sync */
+    char pending[MAX_PENDING][COUNTER_SIZE]; /* later writes, oldest first */
     int n_pending;
     int64_t wall_us;
     int64_t uptime_us;
-    bool sync_lies, sync_fails;
+    bool skip_sync;
+    bool sync_fails;
     int write_errno;
     uint64_t random;
-} world;
+} sim;
 
-static uint64_t draw_number(uint64_t below) {
-    world.random = world.random * UINT64_C(6364136223846793005) + UINT64_C(1442695040888963407);
-    return (world.random >> 33) % below;
+static uint64_t random_below(uint64_t limit) {
+    sim.random = sim.random * UINT64_C(6364136223846793005) + UINT64_C(1442695040888963407);
+    return (sim.random >> 33) % limit;
 }
 
-static ssize_t note_write(int fd, const void *data, size_t size, off_t at) {
-    if (world.write_errno) {
-        errno = world.write_errno;
+static ssize_t simulated_write(int fd, const void *data, size_t size, off_t offset) {
+    if (sim.write_errno) {
+        errno = sim.write_errno;
         return -1;
     }
-    assert_true(at == 0 && size == COUNTER_SIZE && world.n_pending < PENDING);
-    memcpy(world.pending[world.n_pending++], data, size);
-    return pwrite(fd, data, size, at);
+    assert_true(offset == 0 && size == COUNTER_SIZE && sim.n_pending < MAX_PENDING);
+    memcpy(sim.pending[sim.n_pending++], data, size);
+    return pwrite(fd, data, size, offset);
 }
 
-static int note_sync(int fd) {
-    if (world.sync_fails) {
+static int simulated_sync(int fd) {
+    if (sim.sync_fails) {
         errno = EIO;
         return -1;
     }
-    if (world.sync_lies) return 0;
-    assert_int_equal(pread(fd, world.disk, COUNTER_SIZE, 0), COUNTER_SIZE);
-    world.n_pending = 0;
+    if (sim.skip_sync) return 0;
+    assert_int_equal(pread(fd, sim.disk, COUNTER_SIZE, 0), COUNTER_SIZE);
+    sim.n_pending = 0;
     return 0;
 }
 
 static int64_t virtual_wall(void) {
-    return world.wall_us;
+    return sim.wall_us;
 }
 
 static int64_t virtual_uptime(void) {
-    return world.uptime_us * 1000;
+    return sim.uptime_us * 1000;
 }
 
 static int64_t no_correction(void) {
@@ -76,12 +76,12 @@ static int64_t no_correction(void) {
 }
 
 static void pass_time(int64_t us) {
-    world.wall_us += us;
-    world.uptime_us += us;
+    sim.wall_us += us;
+    sim.uptime_us += us;
 }
 
-static const struct counter_io layer = {note_write, note_sync, virtual_wall, virtual_uptime,
-                                        no_correction};
+static const struct counter_io simulated_disk = {simulated_write, simulated_sync, virtual_wall,
+                                                 virtual_uptime, no_correction};
 static const struct counter_io virtual_clocks = {pwrite, fdatasync, virtual_wall, virtual_uptime,
                                                  no_correction};
 static struct counter_io real_io;
@@ -91,10 +91,10 @@ static struct counter_io real_io;
 static int setup(void **state) {
     (void)state;
     real_io = counter_io;
-    memset(&world, 0, sizeof world);
-    world.wall_us = START_US;
-    world.random = 7;
-    new_dir(dir);
+    memset(&sim, 0, sizeof sim);
+    sim.wall_us = START_US;
+    sim.random = 7;
+    create_temp_dir(dir);
     return 0;
 }
 
@@ -105,19 +105,22 @@ static int teardown(void **state) {
     return 0;
 }
 
-static struct file_directory *open_place(int boot) {
-    struct file_directory *place;
+/* A nonzero `boot` selects a fake boot ID. */
+static struct file_directory *open_directory(int boot) {
+    struct file_directory *directory;
     pawl_error error = PAWL_ERROR_INIT;
-    if (directory_open(dir, false, &place, &error)) fail_msg("%s", error.message);
+    if (directory_open(dir, false, &directory, &error)) fail_msg("%s", error.message);
     if (boot)
-        snprintf(place->boot_id, sizeof place->boot_id, "00000000-0000-0000-0000-%012d", boot);
-    return place;
+        snprintf(directory->boot_id, sizeof directory->boot_id, "00000000-0000-0000-0000-%012d",
+                 boot);
+    return directory;
 }
 
-static uint64_t draw(struct file_directory *place) {
+static uint64_t next_token(struct file_directory *directory) {
     uint64_t token = 0;
     pawl_error error = PAWL_ERROR_INIT;
-    if (counter_next_token(place, soon(), &token, &error) != OP_OK) fail_msg("%s", error.message);
+    if (counter_next_token(directory, default_deadline(), &token, &error) != OP_OK)
+        fail_msg("%s", error.message);
     return token;
 }
 
@@ -125,300 +128,335 @@ static void counter_path(char ret[100]) {
     snprintf(ret, 100, "%s/%s", dir, COUNTER_FILE);
 }
 
-/* The disk may have any state from the last sync on. */
+/* Resets the file to the last synced state or to a random later one. */
 static void cut_power(void) {
     char path[100];
-    int keep = (int)draw_number((uint64_t)world.n_pending + 1);
-    const char *content = keep ? world.pending[keep - 1] : world.disk;
+    int keep = (int)random_below((uint64_t)sim.n_pending + 1);
+    const char *content = keep ? sim.pending[keep - 1] : sim.disk;
+
     counter_path(path);
     int fd = open(path, O_WRONLY | O_CLOEXEC);
     assert_true(fd >= 0);
     assert_int_equal(pwrite(fd, content, COUNTER_SIZE, 0), COUNTER_SIZE);
+
     close(fd);
-    memmove(world.disk, content, COUNTER_SIZE);
-    world.n_pending = 0;
+    memmove(sim.disk, content, COUNTER_SIZE);
+    sim.n_pending = 0;
 }
 
-/* A counter that nobody has used. */
-static void new_world(void) {
+/* Resets the counter to its unused state and installs the simulated disk. */
+static void reset_simulation(void) {
     static char unused[COUNTER_SIZE];
     char path[100];
     counter_path(path);
-    world.n_pending = 0;
-    world.sync_fails = false;
+    sim.n_pending = 0;
+    sim.sync_fails = false;
     counter_io = real_io;
     if (access(path, F_OK) != 0) {
-        struct file_directory *place = open_place(1);
+        struct file_directory *directory = open_directory(1);
         pawl_error error = PAWL_ERROR_INIT;
         struct token_info tokens;
-        /* makes the file */
-        assert_int_equal(counter_get_or_advance(place, false, 0, soon(), &tokens, &error), OP_OK);
-        assert_int_equal(pread(place->counter.fd, unused, COUNTER_SIZE, 0), COUNTER_SIZE);
-        directory_close(place);
+        /* Reading the counter creates its file. */
+        assert_int_equal(
+            counter_get_or_advance(directory, false, 0, default_deadline(), &tokens, &error),
+            OP_OK);
+        assert_int_equal(pread(directory->counter.fd, unused, COUNTER_SIZE, 0), COUNTER_SIZE);
+        directory_close(directory);
     } else
         write_file(path, unused, COUNTER_SIZE);
-    memcpy(world.disk, unused, COUNTER_SIZE);
-    counter_io = layer;
+    memcpy(sim.disk, unused, COUNTER_SIZE);
+    counter_io = simulated_disk;
 }
 
-/* One random history; true: every token was above all before it. */
-static bool history(uint64_t seed) {
-    world.random = seed * 2654435761u + 1;
-    world.wall_us = START_US;
-    new_world();
+/* Runs a random sequence of faults. Returns whether the tokens rose throughout. */
+static bool run_history(uint64_t seed) {
+    enum { POWER_FAILURE, KILL_BEFORE_SYNC, CLOCK_FORWARD, CLOCK_BACK };
+    sim.random = seed * 2654435761u + 1;
+    sim.wall_us = START_US;
+    reset_simulation();
     int boot = 1;
-    uint64_t last = 0, token;
-    struct file_directory *place = open_place(boot);
-    bool good = true;
-    for (int i = 0; i < 40 && good; i++) {
+    uint64_t last = 0;
+    uint64_t token;
+    struct file_directory *directory = open_directory(boot);
+    bool rising = true;
+
+    for (int i = 0; i < 40 && rising; i++) {
         pawl_error error = PAWL_ERROR_INIT;
-        switch (draw_number(8)) {
-        case 0: /* the power goes, at any moment; the clock of the next boot may be wrong */
+        switch (random_below(8)) {
+        case POWER_FAILURE: /* the clock may be set back after the reboot */
             cut_power();
-            directory_close(place);
-            place = open_place(++boot);
-            if (draw_number(4) == 0) world.wall_us -= (int64_t)draw_number(7200) * 1000000;
+            directory_close(directory);
+            directory = open_directory(++boot);
+            if (random_below(4) == 0) sim.wall_us -= (int64_t)random_below(7200) * 1000000;
             break;
-        case 1: /* a process is killed after its write, before its sync */
-            world.sync_fails = true;
-            if (counter_next_token(place, soon(), &token, &error) == OP_OK)
-                good = token > last, last = token;
-            world.sync_fails = false;
-            directory_close(place);
-            place = open_place(boot);
+        case KILL_BEFORE_SYNC:
+            sim.sync_fails = true;
+            if (counter_next_token(directory, default_deadline(), &token, &error) == OP_OK) {
+                rising = token > last;
+                last = token;
+            }
+            sim.sync_fails = false;
+            directory_close(directory);
+            directory = open_directory(boot);
             break;
-        case 2:
-            world.wall_us += (int64_t)draw_number(UINT64_C(600000000));
+        case CLOCK_FORWARD:
+            sim.wall_us += (int64_t)random_below(UINT64_C(600000000));
             break;
-        case 3:
-            world.wall_us -= (int64_t)draw_number(3600) * 1000000;
+        case CLOCK_BACK:
+            sim.wall_us -= (int64_t)random_below(3600) * 1000000;
             break;
-        default: /* writes are few enough for the list of pending ones, though there are syncs too
-                    rarely to empty it */
-            if (world.n_pending > PENDING - 4) break;
-            token = draw(place);
-            good = token > last;
+        default:
+            /* Syncs are rare, so the list of pending writes could overflow. */
+            if (sim.n_pending > MAX_PENDING - 4) break;
+            token = next_token(directory);
+            rising = token > last;
             last = token;
-            world.wall_us += (int64_t)draw_number(1000);
+            sim.wall_us += (int64_t)random_below(1000);
         }
     }
-    directory_close(place);
-    return good;
+
+    directory_close(directory);
+    return rising;
 }
 
-static int histories(void) {
+static int history_count(void) {
     return getenv("PAWL_TEST_FULL") ? 10000 : 1000;
 }
 
-static void tokens_rise_over_power_cuts(void **state) {
+static void test_tokens_rise_across_power_failures(void **state) {
     (void)state;
-    for (int i = 0; i < histories(); i++)
-        if (!history((uint64_t)i)) fail_msg("seed %d: a token did not rise", i);
+    for (int i = 0; i < history_count(); i++)
+        if (!run_history((uint64_t)i)) fail_msg("seed %d: a token did not rise", i);
 }
 
-static void a_missing_sync_is_found(void **state) {
+static void test_simulation_detects_a_missing_sync(void **state) {
     (void)state;
-    int found = 0, n = histories() / 4;
-    world.sync_lies = true;
+    int found = 0;
+    int n = history_count() / 4;
+    sim.skip_sync = true;
     for (int i = 0; i < n; i++)
-        found += !history((uint64_t)i);
-    printf("# %d of %d histories fall without the sync\n", found, n);
+        found += !run_history((uint64_t)i);
+    printf("# %d of %d histories fail without the sync\n", found, n);
     assert_true(found > n / 100);
 }
 
-static void bound_is_synced_before_it_is_used(void **state) {
+static void test_no_token_is_issued_until_sync_succeeds(void **state) {
     (void)state;
-    new_world();
-    struct file_directory *place = open_place(1);
+    reset_simulation();
+    struct file_directory *directory = open_directory(1);
     pawl_error error = PAWL_ERROR_INIT;
     uint64_t token;
-    world.sync_fails = true;
-    assert_int_equal(counter_next_token(place, soon(), &token, &error), OP_FAILED);
+
+    sim.sync_fails = true;
+    assert_int_equal(counter_next_token(directory, default_deadline(), &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
     assert_non_null(strstr(error.message, COUNTER_FILE));
-    /* the first did not pretend */
-    assert_int_equal(counter_next_token(place, soon(), &token, &error), OP_FAILED);
-    world.sync_fails = false;
-    assert_int_equal(counter_next_token(place, soon(), &token, &error), OP_OK);
-    directory_close(place);
+
+    /* The failed call must not have marked its bound as synced. */
+    assert_int_equal(counter_next_token(directory, default_deadline(), &token, &error), OP_FAILED);
+    sim.sync_fails = false;
+    assert_int_equal(counter_next_token(directory, default_deadline(), &token, &error), OP_OK);
+    directory_close(directory);
 }
 
-static void clock_steps_back(void **state) {
+static void test_tokens_rise_when_clock_steps_back(void **state) {
     (void)state;
     counter_io = virtual_clocks;
-    struct file_directory *place = open_place(0);
-    uint64_t first = draw(place), second;
-    world.wall_us -= INT64_C(86400) * 365 * 1000000;
-    assert_true((second = draw(place)) > first);
-    world.wall_us = 1000000; /* 1970: nothing starts at the clock here, so it does not matter */
-    assert_true(draw(place) > second);
-    directory_close(place);
+    struct file_directory *directory = open_directory(0);
+    uint64_t first = next_token(directory);
+    uint64_t second;
+
+    sim.wall_us -= INT64_C(86400) * 365 * 1000000;
+    assert_true((second = next_token(directory)) > first);
+
+    /* Even a clock in 1970 is harmless once the counter exists. */
+    sim.wall_us = 1000000;
+    assert_true(next_token(directory) > second);
+    directory_close(directory);
 }
 
-static void an_absurd_clock_is_refused_at_the_start(void **state) {
+static void test_new_counter_refuses_clock_before_2020(void **state) {
     (void)state;
     counter_io = virtual_clocks;
-    world.wall_us = INT64_C(946684800000000); /* 2000-01-01 */
-    struct file_directory *place = open_place(0);
+    sim.wall_us = INT64_C(946684800000000); /* 2000-01-01 */
+    struct file_directory *directory = open_directory(0);
     pawl_error error = PAWL_ERROR_INIT;
     struct token_info tokens;
     uint64_t token;
-    assert_int_equal(counter_next_token(place, soon(), &token, &error), OP_FAILED);
+
+    assert_int_equal(counter_next_token(directory, default_deadline(), &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNSAFE);
     assert_non_null(strstr(error.message, "2020"));
-    assert_int_equal(counter_get_or_advance(place, true, 0, soon(), &tokens, &error), OP_FAILED);
-    world.wall_us = START_US;
-    assert_in_range(draw(place), START_US, START_US + 2);
-    directory_close(place);
+    assert_int_equal(
+        counter_get_or_advance(directory, true, 0, default_deadline(), &tokens, &error), OP_FAILED);
+
+    sim.wall_us = START_US;
+    assert_in_range(next_token(directory), START_US, START_US + 2);
+    directory_close(directory);
 }
 
-static void tokens_are_never_far_ahead_of_the_clock(void **state) {
+static void test_reboots_do_not_push_tokens_ahead_of_clock(void **state) {
     (void)state;
-    new_world();
-    struct file_directory *place = open_place(1);
+    reset_simulation();
+    struct file_directory *directory = open_directory(1);
+
     for (int i = 0; i < 200; i++) {
-        world.n_pending = 0;
-        world.wall_us += 600000000;
-        assert_in_range(draw(place), START_US, world.wall_us + 1);
-        directory_close(place);
-        place = open_place(i + 2); /* a boot each ten minutes */
+        sim.n_pending = 0;
+        sim.wall_us += 600000000;
+        assert_in_range(next_token(directory), START_US, sim.wall_us + 1);
+        directory_close(directory);
+        directory = open_directory(i + 2); /* reboot every ten minutes */
     }
-    directory_close(place);
+    directory_close(directory);
 }
 
-static int advance(struct file_directory *place, uint64_t to) {
+static int advance(struct file_directory *directory, uint64_t to) {
     pawl_error error = PAWL_ERROR_INIT;
     struct token_info tokens;
-    return counter_get_or_advance(place, true, to, soon(), &tokens, &error) == OP_OK ? PAWL_OK
-                                                                                     : error.code;
+    return counter_get_or_advance(directory, true, to, default_deadline(), &tokens, &error) == OP_OK
+               ? PAWL_OK
+               : error.code;
 }
 
-static void a_clock_excursion_is_not_followed(void **state) {
+static void test_counter_ignores_large_clock_jump(void **state) {
     (void)state;
     counter_io = virtual_clocks;
-    struct file_directory *place = open_place(1);
-    draw(place);
+    struct file_directory *directory = open_directory(1);
+    next_token(directory);
 
     pass_time(365 * TOKEN_DAY_US);
-    int64_t true_us = world.wall_us;
-    world.wall_us += 30 * TOKEN_DAY_US;
-    assert_in_range(draw(place), true_us, true_us + 1);
-    assert_int_equal(advance(place, 0), PAWL_EUNSAFE);
+    int64_t true_us = sim.wall_us;
+    sim.wall_us += 30 * TOKEN_DAY_US;
+    assert_in_range(next_token(directory), true_us, true_us + 1);
+    assert_int_equal(advance(directory, 0), PAWL_EUNSAFE);
 
-    world.wall_us = true_us;
+    sim.wall_us = true_us;
     pass_time(365 * TOKEN_DAY_US);
-    assert_int_equal(draw(place), world.wall_us);
-    directory_close(place);
+    assert_int_equal(next_token(directory), sim.wall_us);
+    directory_close(directory);
 }
 
-static void an_operator_can_confirm_a_clock_jump(void **state) {
+static void test_operator_can_confirm_clock_jump(void **state) {
     (void)state;
     counter_io = virtual_clocks;
-    struct file_directory *place = open_place(1);
-    draw(place);
+    struct file_directory *directory = open_directory(1);
+    next_token(directory);
 
-    world.wall_us += 30 * TOKEN_DAY_US;
-    assert_int_equal(advance(place, (uint64_t)world.wall_us), PAWL_OK);
+    sim.wall_us += 30 * TOKEN_DAY_US;
+    assert_int_equal(advance(directory, (uint64_t)sim.wall_us), PAWL_OK);
     pass_time(TOKEN_DAY_US);
-    assert_int_equal(draw(place), world.wall_us);
-    directory_close(place);
+    assert_int_equal(next_token(directory), sim.wall_us);
+    directory_close(directory);
 }
 
 /* Version 0.1 wrote no boot time, and may have left the counter ahead of the clock. */
-static void a_counter_of_the_previous_version_is_continued(void **state) {
+static void test_counter_from_previous_version_continues(void **state) {
     (void)state;
     char path[100];
     counter_io = virtual_clocks;
-    struct file_directory *place = open_place(1);
-    assert_int_equal(advance(place, START_US + 4 * TOKEN_DAY_US), PAWL_OK);
-    uint64_t last = draw(place);
-    directory_close(place);
+    struct file_directory *directory = open_directory(1);
+    assert_int_equal(advance(directory, START_US + 4 * TOKEN_DAY_US), PAWL_OK);
+
+    uint64_t last = next_token(directory);
+    directory_close(directory);
 
     counter_path(path);
     assert_int_equal(truncate(path, COUNTER_SIZE), 0);
-    place = open_place(1);
-    assert_int_equal(draw(place), last + 1);
-    directory_close(place);
+    directory = open_directory(1);
+    assert_int_equal(next_token(directory), last + 1);
+    directory_close(directory);
 }
 
-/* --- restores --- */
+/* --- Restores --- */
 
-static void copied_back_from_a_backup(void **state) {
+static void test_tokens_rise_after_restore_from_backup(void **state) {
     (void)state;
     counter_io = virtual_clocks;
-    struct file_directory *place = open_place(0);
-    draw(place);
+    struct file_directory *directory = open_directory(0);
+    next_token(directory);
     assert_int_equal(shell("cp -a %s %s.backup", dir, dir), 0);
+
     uint64_t last = 0;
     for (int i = 0; i < 1000; i++)
-        last = draw(place);
-    const char *const ways[] = {
-        "rm -r %1$s && cp -a %1$s.backup %1$s",                      /* the directory is new */
-        "cp -a --remove-destination %1$s.backup/.pawl.tokens %1$s/", /* the file is */
-        "mv %1$s/.pawl.tokens %1$s/.old && cp -a %1$s.backup/.pawl.tokens %1$s/", /* the old one
-                                                                                     lives on */
+        last = next_token(directory);
+    const char *const commands[] = {
+        /* Replace the directory. */
+        "rm -r %1$s && cp -a %1$s.backup %1$s",
+        /* Replace only the counter file. */
+        "cp -a --remove-destination %1$s.backup/.pawl.tokens %1$s/",
+        /* Replace the counter file and keep the old one under another name. */
+        "mv %1$s/.pawl.tokens %1$s/.old && cp -a %1$s.backup/.pawl.tokens %1$s/",
         "mv %1$s %1$s.old && cp -a %1$s.backup %1$s && rm -r %1$s.old",
     };
-    for (size_t i = 0; i < sizeof ways / sizeof *ways; i++) {
+
+    for (size_t i = 0; i < sizeof commands / sizeof *commands; i++) {
         char command[600];
         pawl_error error = PAWL_ERROR_INIT;
-        snprintf(command, sizeof command, ways[i], dir);
+        snprintf(command, sizeof command, commands[i], dir);
         assert_int_equal(shell("%s", command), 0);
-        world.wall_us += 2000000;
-        struct file_directory *fresh = open_place(0);
-        uint64_t token = draw(fresh);
+        sim.wall_us += 2000000;
+        struct file_directory *fresh = open_directory(0);
+        uint64_t token = next_token(fresh);
         if (token <= last)
-            fail_msg("way %zu: %llu after %llu", i, (unsigned long long)token,
+            fail_msg("restore %zu: token %llu is not above %llu", i, (unsigned long long)token,
                      (unsigned long long)last);
         last = token;
         directory_close(fresh);
-        place->counter.path_checked_ns = 0; /* the millisecond is over */
-        assert_int_equal(directory_refresh(place, &error), PAWL_OK);
-        token = draw(place); /* one that had the old files open */
+        directory->counter.path_checked_ns = 0; /* force a path check */
+        assert_int_equal(directory_refresh(directory, &error), PAWL_OK);
+        token = next_token(directory); /* this connection had the old files open */
         if (token <= last)
-            fail_msg("way %zu, old session: %llu after %llu", i, (unsigned long long)token,
-                     (unsigned long long)last);
+            fail_msg("restore %zu, existing connection: token %llu is not above %llu", i,
+                     (unsigned long long)token, (unsigned long long)last);
         last = token;
     }
-    directory_close(place);
+
+    directory_close(directory);
     shell("rm -r %s.backup", dir);
 }
 
-static void put_back_in_place(void **state) {
+static void test_tokens_rise_after_restore_in_place(void **state) {
     (void)state;
     char path[100];
     size_t size;
+
     counter_io = virtual_clocks;
-    struct file_directory *place = open_place(0);
-    draw(place);
+    struct file_directory *directory = open_directory(0);
+    next_token(directory);
     counter_path(path);
     char *backup = read_file(path, &size);
     uint64_t last = 0;
+
     for (int i = 0; i < 1000; i++) {
         pass_time(20);
-        if (i == 500) assert_int_equal(advance(place, 0), PAWL_OK);
-        last = draw(place);
+        if (i == 500) assert_int_equal(advance(directory, 0), PAWL_OK);
+        last = next_token(directory);
     }
+
     write_file(path, backup, size);
-    world.wall_us += 20;
-    assert_true(draw(place) > last);
-    directory_close(place);
+    sim.wall_us += 20;
+    assert_true(next_token(directory) > last);
+
+    directory_close(directory);
     free(backup);
 }
 
-/* --- damage --- */
+/* --- Damage and I/O errors --- */
 
-static void refused_and_unchanged(struct file_directory *place, const char *path,
-                                  const char *content, size_t size, size_t at) {
+static void assert_refused_unchanged(struct file_directory *directory, const char *path,
+                                     const char *content, size_t size, size_t offset) {
     uint64_t token;
     struct token_info tokens;
     pawl_error error = PAWL_ERROR_INIT;
+
     write_file(path, content, size);
-    if (counter_next_token(place, soon(), &token, &error) != OP_FAILED)
-        fail_msg("%zu: a damaged counter is believed", at);
+    if (counter_next_token(directory, default_deadline(), &token, &error) != OP_FAILED)
+        fail_msg("a counter that is damaged at byte %zu was accepted", offset);
     assert_int_equal(error.code, PAWL_EUNSAFE);
     assert_non_null(strstr(error.message, "damaged"));
-    assert_int_equal(counter_get_or_advance(place, true, 0, soon(), &tokens, &error), OP_FAILED);
+    assert_int_equal(
+        counter_get_or_advance(directory, true, 0, default_deadline(), &tokens, &error), OP_FAILED);
+
     size_t after_size;
     char *after = read_file(path, &after_size);
     assert_int_equal(after_size, size);
@@ -426,126 +464,142 @@ static void refused_and_unchanged(struct file_directory *place, const char *path
     free(after);
 }
 
-static void a_damaged_file_is_refused(void **state) {
+static void test_damaged_counter_is_refused_unchanged(void **state) {
     (void)state;
     char path[100];
     size_t size;
-    struct file_directory *place = open_place(0);
-    draw(place);
+    struct file_directory *directory = open_directory(0);
+
+    next_token(directory);
     counter_path(path);
     char *good = read_file(path, &size);
     assert_true(size >= COUNTER_SIZE);
+
     size = COUNTER_SIZE; /* the part that the checksum covers */
     for (size_t i = 0; i < size; i++) {
         char bad[COUNTER_SIZE];
         memcpy(bad, good, size);
         bad[i] ^= 1;
-        refused_and_unchanged(place, path, bad, size, i);
-        refused_and_unchanged(place, path, good, i, i); /* cut off there; 0: emptied */
+        assert_refused_unchanged(directory, path, bad, size, i);
+        assert_refused_unchanged(directory, path, good, i, i); /* truncated to i bytes */
     }
+
     write_file(path, good, size);
-    draw(place);
-    directory_close(place);
+    next_token(directory);
+    directory_close(directory);
     free(good);
 }
 
-static void a_full_disk_is_named(void **state) {
+static void test_full_disk_is_reported(void **state) {
     (void)state;
-    new_world();
-    struct file_directory *place = open_place(1);
-    uint64_t before = draw(place), token;
+    reset_simulation();
+    struct file_directory *directory = open_directory(1);
+    uint64_t before = next_token(directory);
+    uint64_t token;
     pawl_error error = PAWL_ERROR_INIT;
-    world.write_errno = ENOSPC;
-    assert_int_equal(counter_next_token(place, soon(), &token, &error), OP_FAILED);
+
+    sim.write_errno = ENOSPC;
+    assert_int_equal(counter_next_token(directory, default_deadline(), &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EDENIED);
     assert_non_null(strstr(error.message, COUNTER_FILE));
     assert_non_null(strstr(error.message, "No space"));
-    world.write_errno = 0;
-    assert_true(draw(place) > before);
-    directory_close(place);
+
+    sim.write_errno = 0;
+    assert_true(next_token(directory) > before);
+    directory_close(directory);
 }
 
-static void a_stopped_process_is_no_end_of_waiting(void **state) {
+static void test_wait_for_locked_counter_times_out_or_is_cancelled(void **state) {
     (void)state;
     char path[100];
-    struct file_directory *place = open_place(0);
+    struct file_directory *directory = open_directory(0);
     uint64_t token;
     pawl_error error = PAWL_ERROR_INIT;
-    draw(place);
+
+    next_token(directory);
     counter_path(path);
     assert_int_equal(shell("true"), 0);
-    int cancel[2], fd = open(path, O_RDWR | O_CLOEXEC);
+
+    int cancel[2];
+    int fd = open(path, O_RDWR | O_CLOEXEC);
     assert_int_equal(pipe2(cancel, O_CLOEXEC), 0);
     assert_int_equal(flock(fd, LOCK_EX), 0);
+
     struct deadline deadline = {clock_after_ms(clock_now_ns(), 50), -1};
-    assert_int_equal(counter_next_token(place, deadline, &token, &error), OP_FAILED);
+    assert_int_equal(counter_next_token(directory, deadline, &token, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EUNREACHABLE);
     assert_int_equal(write(cancel[1], "x", 1), 1);
     assert_int_equal(
-        counter_next_token(place, (struct deadline){INT64_MAX, cancel[0]}, &token, &error),
+        counter_next_token(directory, (struct deadline){INT64_MAX, cancel[0]}, &token, &error),
         OP_FAILED);
     assert_int_equal(error.code, PAWL_ECANCELLED);
+
     close(fd);
-    draw(place);
+    next_token(directory);
     close(cancel[0]);
     close(cancel[1]);
-    directory_close(place);
+    directory_close(directory);
 }
 
-/* --- many processes --- */
+/* --- Concurrency --- */
 
-enum { PROCESSES = 4, DRAWS = 5000 };
+enum { PROCESSES = 4, TOKENS_EACH = 5000 };
 
-static int by_value(const void *a, const void *b) {
-    uint64_t x = *(const uint64_t *)a, y = *(const uint64_t *)b;
-    return x < y ? -1 : x > y;
+static int compare_tokens(const void *a, const void *b) {
+    uint64_t left = *(const uint64_t *)a;
+    uint64_t right = *(const uint64_t *)b;
+    return left < right ? -1 : left > right;
 }
 
-static void no_token_twice(void **state) {
+static void test_concurrent_processes_get_unique_tokens(void **state) {
     (void)state;
-    size_t bytes = PROCESSES * DRAWS * sizeof(uint64_t);
-    uint64_t *all = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    assert_true(all != MAP_FAILED);
-    for (int p = 0; p < PROCESSES; p++) {
+    size_t bytes = PROCESSES * TOKENS_EACH * sizeof(uint64_t);
+    uint64_t *tokens = mmap(NULL, bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+
+    assert_true(tokens != MAP_FAILED);
+    for (int worker = 0; worker < PROCESSES; worker++) {
         if (fork() > 0) continue;
-        struct file_directory *place = open_place(0);
-        uint64_t *mine = all + p * DRAWS, last = 0;
-        for (int i = 0; i < DRAWS; i++) {
-            mine[i] = draw(place);
-            if (mine[i] <= last) _exit(1);
-            last = mine[i];
+        struct file_directory *directory = open_directory(0);
+        uint64_t *own_tokens = tokens + worker * TOKENS_EACH;
+        uint64_t last = 0;
+        for (int i = 0; i < TOKENS_EACH; i++) {
+            own_tokens[i] = next_token(directory);
+            if (own_tokens[i] <= last) _exit(1);
+            last = own_tokens[i];
         }
         _exit(0);
     }
-    for (int p = 0; p < PROCESSES; p++) {
+
+    for (int worker = 0; worker < PROCESSES; worker++) {
         int status;
         assert_true(wait(&status) > 0);
         assert_int_equal(status, 0);
     }
-    qsort(all, PROCESSES * DRAWS, sizeof *all, by_value);
-    for (int i = 1; i < PROCESSES * DRAWS; i++)
-        assert_true(all[i] > all[i - 1]);
-    munmap(all, bytes);
+
+    qsort(tokens, PROCESSES * TOKENS_EACH, sizeof *tokens, compare_tokens);
+    for (int i = 1; i < PROCESSES * TOKENS_EACH; i++)
+        assert_true(tokens[i] > tokens[i - 1]);
+    munmap(tokens, bytes);
 }
 
 int main(void) {
 #define TEST(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
     const struct CMUnitTest tests[] = {
-        TEST(tokens_rise_over_power_cuts),
-        TEST(a_missing_sync_is_found),
-        TEST(bound_is_synced_before_it_is_used),
-        TEST(clock_steps_back),
-        TEST(an_absurd_clock_is_refused_at_the_start),
-        TEST(tokens_are_never_far_ahead_of_the_clock),
-        TEST(a_clock_excursion_is_not_followed),
-        TEST(an_operator_can_confirm_a_clock_jump),
-        TEST(a_counter_of_the_previous_version_is_continued),
-        TEST(copied_back_from_a_backup),
-        TEST(put_back_in_place),
-        TEST(a_damaged_file_is_refused),
-        TEST(a_full_disk_is_named),
-        TEST(a_stopped_process_is_no_end_of_waiting),
-        TEST(no_token_twice),
+        TEST(test_tokens_rise_across_power_failures),
+        TEST(test_simulation_detects_a_missing_sync),
+        TEST(test_no_token_is_issued_until_sync_succeeds),
+        TEST(test_tokens_rise_when_clock_steps_back),
+        TEST(test_new_counter_refuses_clock_before_2020),
+        TEST(test_reboots_do_not_push_tokens_ahead_of_clock),
+        TEST(test_counter_ignores_large_clock_jump),
+        TEST(test_operator_can_confirm_clock_jump),
+        TEST(test_counter_from_previous_version_continues),
+        TEST(test_tokens_rise_after_restore_from_backup),
+        TEST(test_tokens_rise_after_restore_in_place),
+        TEST(test_damaged_counter_is_refused_unchanged),
+        TEST(test_full_disk_is_reported),
+        TEST(test_wait_for_locked_counter_times_out_or_is_cancelled),
+        TEST(test_concurrent_processes_get_unique_tokens),
     };
     return cmocka_run_group_tests_name("file_tokens", tests, NULL, NULL);
 }

@@ -1,6 +1,5 @@
-/* waiting.c: many processes that want one lock; waiters that give up in the very moment of the
- * grant, or die; readers and writers. PAWL_TEST_FULL: 20 s of contention, and compared with
- * processes that wait by inotify. */
+/* Tests of waiting: fairness under contention, cancellation, dead waiters and shared locks.
+ * PAWL_TEST_FULL makes them run longer. */
 #include "os/clock.h"
 #include "os/random.h"
 #include "tests/system/file/contenders.h"
@@ -28,89 +27,103 @@
 
 #include "tests/lib/timing.h"
 
-enum { PROCESSES = 200, GAPS = 100000 };
+enum { PROCESSES = 200, MAX_GAPS = 100000 };
 
-static bool full(void) {
+static bool is_full_run(void) {
     return getenv("PAWL_TEST_FULL") != NULL;
 }
 
-/* --- contention --- */
+/* --- Contention --- */
 
-static struct crowd {
-    atomic_int ready, inside, overlaps, falls, failed, handovers, n_gaps;
-    _Atomic int64_t stop_ns, released_ns;
+static struct shared_stats {
+    atomic_int ready;
+    atomic_int inside;
+    atomic_int overlaps;
+    atomic_int token_regressions;
+    atomic_int failed;
+    atomic_int handovers;
+    atomic_int n_gaps;
+    _Atomic int64_t stop_ns;
+    _Atomic int64_t released_ns;
     _Atomic uint64_t token;
-    int last; /* who held it last */
-    int64_t gaps[GAPS];
+    int last_holder; /* the index of the previous holder */
+    int64_t gaps[MAX_GAPS];
     int grants[PROCESSES];
-} * crowd;
+} * stats;
 
-static void hold(int self, uint64_t token) {
-    int64_t now = clock_now_ns(), released = crowd->released_ns;
-    if (atomic_fetch_add(&crowd->inside, 1) != 0) crowd->overlaps++;
-    if (token && token <= crowd->token) crowd->falls++;
-    if (token) crowd->token = token;
-    if (now < crowd->stop_ns) {
-        crowd->grants[self]++;
-        if (crowd->last != self && released) {
-            int at = crowd->n_gaps;
-            crowd->handovers++;
-            if (at < GAPS) crowd->gaps[crowd->n_gaps++] = now - released;
+static void critical_section(int self, uint64_t token) {
+    int64_t now = clock_now_ns();
+    int64_t released = stats->released_ns;
+    if (atomic_fetch_add(&stats->inside, 1) != 0) stats->overlaps++;
+    if (token && token <= stats->token) stats->token_regressions++;
+    if (token) stats->token = token;
+    if (now < stats->stop_ns) {
+        stats->grants[self]++;
+        if (stats->last_holder != self && released) {
+            int index = stats->n_gaps;
+            stats->handovers++;
+            if (index < MAX_GAPS) stats->gaps[stats->n_gaps++] = now - released;
         }
     }
-    crowd->last = self;
-    poll(NULL, 0, 1);
-    atomic_fetch_sub(&crowd->inside, 1);
-    crowd->released_ns = clock_now_ns();
+
+    stats->last_holder = self;
+    poll(NULL, 0, 1); /* simulated work */
+    atomic_fetch_sub(&stats->inside, 1);
+    stats->released_ns = clock_now_ns();
 }
 
-static void pawl_way(int self) {
-    struct party party;
-    party_open(&party, dir, "crowd");
-    crowd->ready++;
-    while (clock_now_ns() < crowd->stop_ns) {
-        if (!party_wait(&party)) {
-            crowd->failed++;
+static void backend_worker(int self) {
+    struct contender contender;
+    contender_open(&contender, dir, "backend");
+    stats->ready++;
+
+    while (clock_now_ns() < stats->stop_ns) {
+        if (!contender_wait(&contender)) {
+            stats->failed++;
             return;
         }
-        hold(self, party.grant.token);
-        party_release(&party);
+        critical_section(self, contender.grant.token);
+        contender_release(&contender);
     }
 }
 
-static void library_way(int self) {
+static void library_worker(int self) {
     char url[100];
     pawl_error error = PAWL_ERROR_INIT;
     pawl_client *client;
     pawl_lock *lock;
+
     snprintf(url, sizeof url, "file:%s", dir);
-    if (pawl_open(url, NULL, &client, &error)) crowd->failed++;
-    crowd->ready++;
-    while (!crowd->failed && clock_now_ns() < crowd->stop_ns) {
+    if (pawl_open(url, NULL, &client, &error)) stats->failed++;
+    stats->ready++;
+
+    while (!stats->failed && clock_now_ns() < stats->stop_ns) {
         if (pawl_acquire(client, "library", NULL, &lock, &error)) {
             fprintf(stderr, "# %s\n", error.message);
-            crowd->failed++;
+            stats->failed++;
             return;
         }
-        hold(self, (uint64_t)pawl_token(lock));
-        if (pawl_release(lock, 10000, &error)) crowd->failed++;
+        critical_section(self, (uint64_t)pawl_token(lock));
+        if (pawl_release(lock, 10000, &error)) stats->failed++;
     }
     pawl_close(client);
 }
 
-/* What others do: try, and watch for the close of the file. (A user has 128 inotify instances.) */
-static void inotify_way(int self) {
+/* A baseline that retries whenever inotify reports a close. By default a user can have only 128
+ * inotify instances. */
+static void inotify_worker(int self) {
     char path[100];
     snprintf(path, sizeof path, "%s/inotify", dir);
     int watch = inotify_init1(IN_CLOEXEC | IN_NONBLOCK);
     close(open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600));
-    if (inotify_add_watch(watch, path, IN_CLOSE_WRITE) < 0) crowd->failed++;
-    crowd->ready++;
-    while (clock_now_ns() < crowd->stop_ns) {
+    if (inotify_add_watch(watch, path, IN_CLOSE_WRITE) < 0) stats->failed++;
+    stats->ready++;
+
+    while (clock_now_ns() < stats->stop_ns) {
         char events[4096];
         int fd = open(path, O_RDWR | O_CLOEXEC);
         if (flock(fd, LOCK_EX | LOCK_NB) == 0) {
-            hold(self, 0);
+            critical_section(self, 0);
             close(fd);
             continue;
         }
@@ -119,119 +132,134 @@ static void inotify_way(int self) {
             continue;
         close(fd);
         while (read(watch, events, sizeof events) > 0)
-            continue; /* its own close */
+            continue; /* discard the event for this process's own close */
     }
 }
 
-/* Nothing but the kernel: unfair, but nobody is faster. */
-static void flock_way(int self) {
+/* A baseline that blocks in flock(2), which is fast but unfair. */
+static void flock_worker(int self) {
     char path[100];
     snprintf(path, sizeof path, "%s/flock", dir);
     int fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
-    crowd->ready++;
-    while (clock_now_ns() < crowd->stop_ns && flock(fd, LOCK_EX) == 0) {
-        hold(self, 0);
+    stats->ready++;
+    while (clock_now_ns() < stats->stop_ns && flock(fd, LOCK_EX) == 0) {
+        critical_section(self, 0);
         flock(fd, LOCK_UN);
     }
 }
 
-static int by_value(const void *a, const void *b) {
-    int64_t x = *(const int64_t *)a, y = *(const int64_t *)b;
-    return x < y ? -1 : x > y;
+static int compare_gaps(const void *a, const void *b) {
+    int64_t left = *(const int64_t *)a;
+    int64_t right = *(const int64_t *)b;
+    return left < right ? -1 : left > right;
 }
 
 struct result {
-    int grants, least, most, handovers;
-    double gap_us, cpu_us; /* median; of a grant */
+    int grants;
+    int min_grants;
+    int max_grants;
+    int handovers;
+    double gap_us; /* the median time from a release to the next grant */
+    double cpu_us; /* CPU time per grant */
 };
 
-static int64_t children_us(void) {
+static int64_t children_cpu_us(void) {
     struct rusage usage;
     getrusage(RUSAGE_CHILDREN, &usage);
     return (usage.ru_utime.tv_sec + usage.ru_stime.tv_sec) * INT64_C(1000000) +
            usage.ru_utime.tv_usec + usage.ru_stime.tv_usec;
 }
 
-static struct result contend(void (*way)(int), int processes, int64_t ms) {
-    crowd = mmap(NULL, sizeof *crowd, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    assert_true(crowd != MAP_FAILED);
-    crowd->last = -1;
-    crowd->stop_ns = INT64_MAX;
-    int64_t before = children_us();
+static struct result contend(void (*worker)(int), int processes, int64_t ms) {
+    stats = mmap(NULL, sizeof *stats, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+    assert_true(stats != MAP_FAILED);
+    stats->last_holder = -1;
+    stats->stop_ns = INT64_MAX;
+    int64_t before = children_cpu_us();
+
     for (int i = 0; i < processes; i++)
         if (fork() == 0) {
-            way(i);
+            worker(i);
             _exit(0);
         }
-    while (crowd->ready < processes)
+
+    while (stats->ready < processes)
         sched_yield();
-    memset(crowd->grants, 0, sizeof crowd->grants);
-    crowd->n_gaps = crowd->handovers = 0;
-    crowd->stop_ns = clock_after_ms(clock_now_ns(), ms);
+    memset(stats->grants, 0, sizeof stats->grants);
+    stats->n_gaps = stats->handovers = 0;
+    stats->stop_ns = clock_after_ms(clock_now_ns(), ms);
+
     for (int i = 0, status; i < processes; i++) {
         assert_true(wait(&status) > 0);
         assert_int_equal(status, 0);
     }
-    struct result result = {
-        .least = crowd->grants[0], .most = crowd->grants[0], .handovers = crowd->handovers};
+
+    struct result result = {.min_grants = stats->grants[0],
+                            .max_grants = stats->grants[0],
+                            .handovers = stats->handovers};
+
     for (int i = 0; i < processes; i++) {
-        int n = crowd->grants[i];
+        int n = stats->grants[i];
         result.grants += n;
-        if (n < result.least) result.least = n;
-        if (n > result.most) result.most = n;
+        if (n < result.min_grants) result.min_grants = n;
+        if (n > result.max_grants) result.max_grants = n;
     }
-    qsort(crowd->gaps, (size_t)crowd->n_gaps, sizeof *crowd->gaps, by_value);
-    if (crowd->n_gaps) result.gap_us = (double)crowd->gaps[crowd->n_gaps / 2] / 1000;
-    if (result.grants) result.cpu_us = (double)(children_us() - before) / result.grants;
-    printf("# %d processes, %lld ms: %d grants, %d to %d each, %d hand-overs, gap p50 %.1f us, cpu "
-           "%.0f us a grant\n",
-           processes, (long long)ms, result.grants, result.least, result.most, result.handovers,
-           result.gap_us, result.cpu_us);
-    assert_int_equal(crowd->overlaps, 0);
-    assert_int_equal(crowd->falls, 0);
-    assert_int_equal(crowd->failed, 0);
-    munmap(crowd, sizeof *crowd);
+
+    qsort(stats->gaps, (size_t)stats->n_gaps, sizeof *stats->gaps, compare_gaps);
+    if (stats->n_gaps) result.gap_us = (double)stats->gaps[stats->n_gaps / 2] / 1000;
+    if (result.grants) result.cpu_us = (double)(children_cpu_us() - before) / result.grants;
+    printf("# %d processes, %lld ms: %d grants, %d to %d each, %d handovers, median gap %.1f us, "
+           "%.0f us CPU per grant\n",
+           processes, (long long)ms, result.grants, result.min_grants, result.max_grants,
+           result.handovers, result.gap_us, result.cpu_us);
+    assert_int_equal(stats->overlaps, 0);
+    assert_int_equal(stats->token_regressions, 0);
+    assert_int_equal(stats->failed, 0);
+
+    munmap(stats, sizeof *stats);
     return result;
 }
 
-/* For as long as it takes until it means something: a slow machine gets longer. */
-static struct result contend_until(void (*way)(int), int processes, int ms, int handovers) {
-    struct result r = contend(way, processes, ms);
-    for (; r.handovers <= handovers && ms < 30000; ms *= 2)
-        r = contend(way, processes, 2 * ms);
-    return r;
+/* Doubles the duration until there are enough handovers, so that slow machines also pass. */
+static struct result contend_until(void (*worker)(int), int processes, int ms, int handovers) {
+    struct result result = contend(worker, processes, ms);
+    for (; result.handovers <= handovers && ms < 30000; ms *= 2)
+        result = contend(worker, processes, 2 * ms);
+    return result;
 }
 
-static void a_crowd_is_served_in_turn(void **state) {
+static void test_contending_processes_get_exclusive_and_fair_access(void **state) {
     (void)state;
-    int enough = full() ? 1000 : 600;
-    struct result r = contend_until(pawl_way, PROCESSES, full() ? 20000 : 2500, enough);
-    assert_true(r.handovers > enough);
-    assert_true(r.least > 0 && r.most < 3 * r.least);
+    int min_handovers = is_full_run() ? 1000 : 600;
+    struct result result =
+        contend_until(backend_worker, PROCESSES, is_full_run() ? 20000 : 2500, min_handovers);
+    assert_true(result.handovers > min_handovers);
+    assert_true(result.min_grants > 0 && result.max_grants < 3 * result.min_grants);
 }
 
-static void handover_is_cheap(void **state) {
+static void test_handover_is_fast_and_uses_little_cpu(void **state) {
     (void)state;
     skip_unless(benchmark_mode(), "needs an idle machine");
-    struct result r = contend_until(pawl_way, PROCESSES, 5000, 1000);
-    struct result kernel = contend(flock_way, PROCESSES, 5000);
-    struct result others = contend(inotify_way, PROCESSES / 2, 5000);
-    /* 100 us on a machine that has nothing else to do; on a busy one each of the two wake-ups takes
-     * its time */
-    assert_true(r.gap_us < 100 || r.gap_us < 15 * kernel.gap_us);
-    assert_true(r.cpu_us < others.cpu_us / 4);
+    struct result result = contend_until(backend_worker, PROCESSES, 5000, 1000);
+    struct result kernel = contend(flock_worker, PROCESSES, 5000);
+    struct result inotify = contend(inotify_worker, PROCESSES / 2, 5000);
+
+    /* A handover needs two wakeups. Where those are slow, compare with flock(2) instead of a
+     * fixed limit. */
+    assert_true(result.gap_us < 100 || result.gap_us < 15 * kernel.gap_us);
+    assert_true(result.cpu_us < inotify.cpu_us / 4);
 }
 
-static void the_library_too(void **state) {
+static void test_public_api_is_fair_under_contention(void **state) {
     (void)state;
-    struct result r = contend_until(library_way, 50, full() ? 10000 : 1500, 200);
-    assert_true(r.least > 0 && r.most < 3 * r.least);
+    struct result result = contend_until(library_worker, 50, is_full_run() ? 10000 : 1500, 200);
+    assert_true(result.min_grants > 0 && result.max_grants < 3 * result.min_grants);
 }
 
-/* --- giving up --- */
+/* --- Cancellation and queue order --- */
 
-static void *release_it(void *party) {
-    party_release(party);
+static void *release_in_thread(void *contender) {
+    contender_release(contender);
     return NULL;
 }
 
@@ -240,203 +268,232 @@ static void spin_us(int64_t us) {
         continue;
 }
 
-static void giving_up_never_keeps_the_lock(void **state) {
+static void test_cancel_racing_with_grant_frees_lock(void **state) {
     (void)state;
-    struct party holder, waiter, other;
-    int granted = 0, rounds = full() ? 30000 : 3000;
-    party_open(&holder, dir, "x");
-    party_open(&waiter, dir, "x");
-    party_open(&other, dir, "x");
+    struct contender holder, waiter, other;
+    int granted = 0;
+    int rounds = is_full_run() ? 30000 : 3000;
+
+    contender_open(&holder, dir, "x");
+    contender_open(&waiter, dir, "x");
+    contender_open(&other, dir, "x");
+
     for (int i = 0; i < rounds; i++) {
         pthread_t thread;
-        bool beside = i % 2;
+        bool concurrent = i % 2;
         waiter.request.shared = i % 3 == 0;
         assert_int_equal(contender_acquire(&holder, false), OP_OK);
         assert_int_equal(contender_acquire(&waiter, true), OP_REJECTED);
-        if (beside)
-            assert_int_equal(pthread_create(&thread, NULL, release_it, &holder), 0);
+        if (concurrent)
+            assert_int_equal(pthread_create(&thread, NULL, release_in_thread, &holder), 0);
         else
-            party_release(&holder);
-        spin_us(random_between(0, beside ? 120 : 60));
+            contender_release(&holder);
+        spin_us(random_between(0, concurrent ? 120 : 60));
         struct pollfd wake = {.fd = waiter.busy.wake_fd, .events = POLLIN};
         granted += poll(&wake, 1, 0);
         contender_cancel(&waiter);
         assert_null(waiter.request.priv);
-        if (beside) pthread_join(thread, NULL);
-        if (contender_acquire(&other, false) != OP_OK) fail_msg("round %d: the lock is stuck", i);
-        party_release(&other);
+        if (concurrent) pthread_join(thread, NULL);
+        if (contender_acquire(&other, false) != OP_OK)
+            fail_msg("round %d: the cancelled waiter kept the lock", i);
+        contender_release(&other);
     }
-    printf("# %d of %d had been granted already\n", granted, rounds);
+
+    printf("# %d of %d waiters had the lock when they were cancelled\n", granted, rounds);
     assert_in_range(granted, 1, rounds - 1);
-    party_close(&holder);
-    party_close(&waiter);
-    party_close(&other);
+    contender_close(&holder);
+    contender_close(&waiter);
+    contender_close(&other);
 }
 
-static void giving_up_frees_despite_copies(void **state) {
+static void test_cancel_frees_lock_despite_forked_child(void **state) {
     (void)state;
-    struct party holder, waiter, other;
-    int stay[2], status;
+    struct contender holder, waiter, other;
+    int keep_alive[2], status;
     char byte;
-    assert_int_equal(pipe2(stay, O_CLOEXEC), 0);
-    party_open(&holder, dir, "x");
-    party_open(&waiter, dir, "x");
-    party_open(&other, dir, "x");
+
+    assert_int_equal(pipe2(keep_alive, O_CLOEXEC), 0);
+    contender_open(&holder, dir, "x");
+    contender_open(&waiter, dir, "x");
+    contender_open(&other, dir, "x");
     assert_int_equal(contender_acquire(&holder, false), OP_OK);
     assert_int_equal(contender_acquire(&waiter, true), OP_REJECTED);
-    pid_t child = fork(); /* has a copy of what the waiter waits with */
+
+    pid_t child = fork(); /* the child inherits the waiter's descriptor */
     if (child == 0) {
-        close(stay[1]);
-        _exit(read(stay[0], &byte, 1) == 0 ? 0 : 1);
+        close(keep_alive[1]);
+        _exit(read(keep_alive[0], &byte, 1) == 0 ? 0 : 1);
     }
-    party_release(&holder);
-    assert_int_equal(clock_wait_fd(waiter.busy.wake_fd, POLLIN, soon().at_ns, -1), 1);
+
+    contender_release(&holder);
+    assert_int_equal(clock_wait_fd(waiter.busy.wake_fd, POLLIN, default_deadline().at_ns, -1), 1);
     contender_cancel(&waiter);
     assert_int_equal(contender_acquire(&other, false), OP_OK);
-    close(stay[1]);
-    close(stay[0]);
+
+    close(keep_alive[1]);
+    close(keep_alive[0]);
     assert_int_equal(waitpid(child, &status, 0), child);
     assert_int_equal(status, 0);
-    party_close(&holder);
-    party_close(&waiter);
-    party_close(&other);
+
+    contender_close(&holder);
+    contender_close(&waiter);
+    contender_close(&other);
 }
 
-/* A process that waits forks a child, which closes what it inherited and stays; it gets the lock,
- * and is killed. */
-static void a_child_forked_while_waiting_keeps_nothing(void **state) {
+/* A waiter forks a child, which closes the inherited client and keeps running. The waiter then
+ * acquires the lock and is killed. The lock must become free. */
+static void test_child_forked_during_wait_does_not_keep_lock(void **state) {
     (void)state;
-    struct party holder, other;
-    int stay[2], said[2], status;
+    struct contender holder, other;
+    int keep_alive[2], progress[2], status;
     char byte;
-    assert_int_equal(pipe2(stay, O_CLOEXEC) | pipe2(said, O_CLOEXEC), 0);
-    party_open(&holder, dir, "x");
+
+    assert_int_equal(pipe2(keep_alive, O_CLOEXEC) | pipe2(progress, O_CLOEXEC), 0);
+    contender_open(&holder, dir, "x");
     assert_int_equal(contender_acquire(&holder, false), OP_OK);
+
     pid_t parent = fork();
     if (parent == 0) {
-        struct party waiter;
-        close(stay[1]);
-        party_open(&waiter, dir, "x");
+        struct contender waiter;
+        close(keep_alive[1]);
+        contender_open(&waiter, dir, "x");
         if (contender_acquire(&waiter, true) != OP_REJECTED) _exit(1);
         if (fork() == 0) {
             file_backend.disconnect(waiter.conn, true);
             file_backend.close(waiter.backend, true);
-            if (write(said[1], "c", 1) != 1) _exit(1);
-            _exit(read(stay[0], &byte, 1) == 0 ? 0 : 1);
+            if (write(progress[1], "c", 1) != 1) _exit(1);
+            _exit(read(keep_alive[0], &byte, 1) == 0 ? 0 : 1);
         }
-        if (!party_wait(&waiter) || write(said[1], "p", 1) != 1) _exit(1);
+        if (!contender_wait(&waiter) || write(progress[1], "p", 1) != 1) _exit(1);
         pause();
     }
-    assert_int_equal(read(said[0], &byte, 1), 1);
+
+    assert_int_equal(read(progress[0], &byte, 1), 1);
     assert_int_equal(byte, 'c');
-    party_release(&holder);
-    assert_int_equal(read(said[0], &byte, 1), 1);
+    contender_release(&holder);
+    assert_int_equal(read(progress[0], &byte, 1), 1);
     assert_int_equal(byte, 'p');
+
     kill(parent, SIGKILL);
     assert_int_equal(waitpid(parent, &status, 0), parent);
-    party_close(&holder); /* it has a copy of nothing, but must not be in the way */
-    party_open(&other, dir, "x");
+    contender_close(&holder);
+    contender_open(&other, dir, "x");
     assert_int_equal(contender_acquire(&other, false), OP_OK);
-    party_close(&other);
-    close(stay[0]);
-    close(stay[1]);
-    close(said[0]);
-    close(said[1]);
+
+    contender_close(&other);
+    close(keep_alive[0]);
+    close(keep_alive[1]);
+    close(progress[0]);
+    close(progress[1]);
 }
 
-static void giving_up_lets_the_next_pass(void **state) {
+static void test_cancel_unblocks_next_waiter(void **state) {
     (void)state;
-    struct party party[4];
+    struct contender contender[4];
     for (int i = 0; i < 4; i++) {
-        party_open(party + i, dir, "x");
-        assert_int_equal(contender_acquire(party + i, true), i == 0 ? OP_OK : OP_REJECTED);
+        contender_open(contender + i, dir, "x");
+        assert_int_equal(contender_acquire(contender + i, true), i == 0 ? OP_OK : OP_REJECTED);
     }
-    contender_cancel(party + 1);
-    party_release(party);
-    assert_true(party_wait(party + 2));
-    assert_int_equal(contender_acquire(party + 3, true), OP_REJECTED);
-    party_release(party + 2);
-    assert_true(party_wait(party + 3));
+
+    contender_cancel(contender + 1);
+    contender_release(contender);
+    assert_true(contender_wait(contender + 2));
+    assert_int_equal(contender_acquire(contender + 3, true), OP_REJECTED);
+
+    contender_release(contender + 2);
+    assert_true(contender_wait(contender + 3));
     for (int i = 0; i < 4; i++)
-        party_close(party + i);
+        contender_close(contender + i);
 }
 
-/* A process that queues, says so, and when it was granted says its number. */
-static pid_t waiting_process(int number, int said) {
+/* Forks a waiter that writes `number` to a pipe when it has queued, and again when it has the
+ * lock. */
+static pid_t fork_waiter(int number, int progress) {
     pid_t pid = fork();
     if (pid != 0) return pid;
-    struct party party;
+
+    struct contender contender;
     char byte = (char)number;
-    party_open(&party, dir, "x");
-    if (contender_acquire(&party, true) != OP_REJECTED || write(said, &byte, 1) != 1 ||
-        !party_wait(&party))
+    contender_open(&contender, dir, "x");
+    if (contender_acquire(&contender, true) != OP_REJECTED || write(progress, &byte, 1) != 1 ||
+        !contender_wait(&contender))
         _exit(1);
-    if (write(said, &byte, 1) != 1) _exit(1);
-    party_release(&party);
+    if (write(progress, &byte, 1) != 1) _exit(1);
+    contender_release(&contender);
     _exit(0);
 }
 
-static void dead_waiters_leave_the_queue(void **state) {
+static void test_dead_waiters_leave_the_queue(void **state) {
     (void)state;
-    struct party holder;
+    struct contender holder;
     pid_t pids[5];
     char byte;
-    int said[2], status;
-    assert_int_equal(pipe2(said, O_CLOEXEC), 0);
-    party_open(&holder, dir, "x");
+    int progress[2], status;
+
+    assert_int_equal(pipe2(progress, O_CLOEXEC), 0);
+    contender_open(&holder, dir, "x");
     assert_int_equal(contender_acquire(&holder, false), OP_OK);
+
     for (int i = 0; i < 5; i++) {
-        pids[i] = waiting_process(i, said[1]);
-        assert_int_equal(read(said[0], &byte, 1), 1);
+        pids[i] = fork_waiter(i, progress[1]);
+        assert_int_equal(read(progress[0], &byte, 1), 1);
         assert_int_equal(byte, i);
     }
+
     for (int i = 0; i < 4; i += 2) {
         kill(pids[i], SIGKILL);
         assert_int_equal(waitpid(pids[i], &status, 0), pids[i]);
     }
-    party_release(&holder);
+
+    contender_release(&holder);
     static const char order[] = {1, 3, 4};
     for (int i = 0; i < 3; i++) {
-        assert_int_equal(read(said[0], &byte, 1), 1);
+        assert_int_equal(read(progress[0], &byte, 1), 1);
         assert_int_equal(byte, order[i]);
         assert_int_equal(waitpid(pids[(int)byte], &status, 0), pids[(int)byte]);
         assert_int_equal(status, 0);
     }
-    close(said[0]);
-    close(said[1]);
-    party_close(&holder);
+
+    close(progress[0]);
+    close(progress[1]);
+    contender_close(&holder);
 }
 
-static void overlapping_readers_starve_no_writer(void **state) {
+static void test_overlapping_readers_do_not_starve_writer(void **state) {
     (void)state;
-    struct party reader[2], writer;
+    struct contender reader[2], writer;
     for (int i = 0; i < 2; i++) {
-        party_open(reader + i, dir, "x");
+        contender_open(reader + i, dir, "x");
         reader[i].request.shared = true;
     }
-    party_open(&writer, dir, "x");
+
+    contender_open(&writer, dir, "x");
     assert_int_equal(contender_acquire(reader, false), OP_OK);
     assert_int_equal(contender_acquire(reader + 1, false), OP_OK);
     assert_int_equal(contender_acquire(&writer, true), OP_REJECTED);
+
     for (int i = 0; i < 2; i++) {
-        party_release(reader + i);
-        /* behind the writer, though another reader holds it */
+        contender_release(reader + i);
+        /* The reader must queue after the writer, even while another reader holds the lock. */
         assert_int_equal(contender_acquire(reader + i, true), OP_REJECTED);
     }
-    assert_true(party_wait(&writer));
-    party_release(&writer);
-    assert_true(party_wait(reader + 1));
-    assert_true(party_wait(reader));
+
+    assert_true(contender_wait(&writer));
+    contender_release(&writer);
+    assert_true(contender_wait(reader + 1));
+    assert_true(contender_wait(reader));
+
     for (int i = 0; i < 2; i++)
-        party_close(reader + i);
-    party_close(&writer);
+        contender_close(reader + i);
+    contender_close(&writer);
 }
 
-/* The threads of a waiting process but its first: their blocked signals. */
+/* Returns the signals that are blocked in every thread other than the main thread. */
 static uint64_t blocked_in_waiters(void) {
-    uint64_t all = UINT64_MAX;
+    uint64_t blocked = UINT64_MAX;
     int n = 0;
     DIR *tasks = opendir("/proc/self/task");
+
     for (struct dirent *entry; (entry = readdir(tasks));) {
         char path[300], line[200];
         if (*entry->d_name == '.' || atoi(entry->d_name) == getpid()) continue;
@@ -444,42 +501,47 @@ static uint64_t blocked_in_waiters(void) {
         FILE *file = fopen(path, "re");
         while (file && fgets(line, sizeof line, file)) {
             unsigned long long mask;
-            if (sscanf(line, "SigBlk: %llx", &mask) == 1) all &= mask, n++;
+            if (sscanf(line, "SigBlk: %llx", &mask) == 1) {
+                blocked &= mask;
+                n++;
+            }
         }
         if (file) fclose(file);
     }
+
     closedir(tasks);
-    return n ? all : 0;
+    return n ? blocked : 0;
 }
 
-static void signals_go_to_the_application(void **state) {
+static void test_waiter_threads_block_signals(void **state) {
     (void)state;
-    struct party holder, waiter;
-    party_open(&holder, dir, "x");
-    party_open(&waiter, dir, "x");
+    struct contender holder, waiter;
+    contender_open(&holder, dir, "x");
+    contender_open(&waiter, dir, "x");
     assert_int_equal(contender_acquire(&holder, false), OP_OK);
     assert_int_equal(contender_acquire(&waiter, true), OP_REJECTED);
+
     uint64_t blocked = blocked_in_waiters();
     static const int signals[] = {SIGHUP, SIGINT, SIGTERM, SIGCHLD, SIGUSR1, SIGALRM, SIGTSTP};
     for (size_t i = 0; i < sizeof signals / sizeof *signals; i++)
         assert_true(blocked >> (signals[i] - 1) & 1);
-    party_close(&holder);
-    party_close(&waiter);
+    contender_close(&holder);
+    contender_close(&waiter);
 }
 
 int main(void) {
 #define TEST(f) cmocka_unit_test_setup_teardown(f, dir_setup, dir_teardown)
     const struct CMUnitTest tests[] = {
-        TEST(a_crowd_is_served_in_turn),
-        TEST(handover_is_cheap),
-        TEST(the_library_too),
-        TEST(giving_up_never_keeps_the_lock),
-        TEST(giving_up_frees_despite_copies),
-        TEST(a_child_forked_while_waiting_keeps_nothing),
-        TEST(giving_up_lets_the_next_pass),
-        TEST(dead_waiters_leave_the_queue),
-        TEST(overlapping_readers_starve_no_writer),
-        TEST(signals_go_to_the_application),
+        TEST(test_contending_processes_get_exclusive_and_fair_access),
+        TEST(test_handover_is_fast_and_uses_little_cpu),
+        TEST(test_public_api_is_fair_under_contention),
+        TEST(test_cancel_racing_with_grant_frees_lock),
+        TEST(test_cancel_frees_lock_despite_forked_child),
+        TEST(test_child_forked_during_wait_does_not_keep_lock),
+        TEST(test_cancel_unblocks_next_waiter),
+        TEST(test_dead_waiters_leave_the_queue),
+        TEST(test_overlapping_readers_do_not_starve_writer),
+        TEST(test_waiter_threads_block_signals),
     };
     return cmocka_run_group_tests_name("file_waiting", tests, NULL, NULL);
 }
