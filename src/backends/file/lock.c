@@ -74,8 +74,8 @@ static void write_record(struct lockfile *file, const struct lock_request *reque
 static void cache_file(struct backend_conn *conn, struct lockfile *file) {
     if (conn->cached.fd >= 0) lockfile_close(&conn->cached);
     memcpy(&conn->cached, file, lockfile_size(file)); /* *file is not allocated in full */
-    conn->cached.header_checked =
-        false; /* other processes may change the file while it is cached */
+    /* Other processes may change the file while it is cached. */
+    conn->cached.header_checked = false;
     conn->cached_fork_count = atomic_load(&fork_count);
     file->fd = file->lock_fd = -1;
 }
