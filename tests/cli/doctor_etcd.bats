@@ -19,7 +19,7 @@ teardown() {
 # If another process binds one of the ports first, it starts again with new ports.
 start_cluster() { for _ in 1 2 3; do try_cluster "$@" && return; done; return 1; }
 try_cluster() {
-    local n=$1 i peers=() all= host=${host:-} # By default, each member has its own address.
+    local n=$1 i peers=() all='' host=${host:-} # By default, each member has its own address.
     shift
     local data=$PWD/cluster${#pids[@]}-m
     port=() member=() url=etcd://
