@@ -1,42 +1,41 @@
-/* conn.h: from a place to a connection that can be asked for locks. */
+/* Finds the primary, directly (conn.c) or through sentinels (sentinel.c), and connects to it. */
 #ifndef PAWL_BACKENDS_REDIS_CONN_H
 #define PAWL_BACKENDS_REDIS_CONN_H
 #include "backends/redis/redis.h"
 #include "net/resp/handshake.h"
 
-/* A sentinel that is asked again and again whether the primary is still where it was. */
-struct watch {
-    struct resp_conn wire; /* to the sentinel that knew best; fd -1: closed */
-    size_t sentinel;       /* which of the URL */
-    char address[256];
-    int port;
-    int64_t asked_ns;
+/* A connection to a sentinel, which is polled to detect a failover. */
+struct sentinel_watch {
+    struct resp_conn resp;
+    size_t host_index; /* The sentinel's position in the URL. */
+    char primary_host[RESP_HOST_SIZE];
+    int primary_port;
+    int64_t polled_ns;
 };
 
-/* --- conn.c --- */
+/* Returns a deadline that allows 1/n of the remaining time. */
+struct deadline redis_split_deadline(struct deadline deadline, size_t n);
 
-/* Host i of a place, or its socket; nothing is said yet. */
-enum op_result connect_endpoint(const struct resp_config *p, size_t i, struct deadline deadline,
-                                struct resp_conn *ret, pawl_error *error);
-enum op_result connect_host(const struct resp_config *p, const struct url_host *h,
-                            struct deadline deadline, struct resp_conn *ret, pawl_error *error);
-/* An even share of the time, of which n are wanted. */
-struct deadline deadline_share(struct deadline deadline, size_t n);
-/* The primary: authenticated, database selected, role and version checked. watch: only needed with
- * sentinels; NULL else. channel: as of resp_handshake. */
+/* Opens a TCP or TLS connection without sending any command. */
+enum op_result redis_connect_host(const struct resp_config *config, const struct url_host *host,
+                                  struct deadline deadline, struct resp_conn *ret,
+                                  pawl_error *error);
+
+/* Connects to the primary and runs resp_handshake(). If the URL names sentinels, also opens
+ * `watch`, which the caller must close. */
 enum op_result redis_connect_primary(struct backend *backend, const char *channel,
                                      struct deadline deadline, struct resp_conn *ret,
-                                     char ret_run_id[41], struct watch *watch, pawl_error *error);
+                                     char ret_run_id[RESP_SERVER_ID_SIZE],
+                                     struct sentinel_watch *watch, pawl_error *error);
 
-/* --- sentinel.c --- */
+/* Queries the sentinels and keeps the connection to the one with the highest epoch. */
+enum op_result sentinel_find_primary(const struct resp_config *config, struct deadline deadline,
+                                     struct sentinel_watch *ret, pawl_error *error);
 
-/* Asks several sentinels and believes the one with the highest epoch, whose connection is kept in
- * *ret. */
-enum op_result sentinel_find(const struct resp_config *p, struct deadline deadline,
-                             struct watch *ret, pawl_error *error);
-/* YES: the primary is where it was, as far as a sentinel answers (asked twice a second at most, and
- * not for long). FAULT: it moved. */
-enum op_result watch_ask(const struct resp_config *p, struct watch *watch, struct deadline deadline,
-                         pawl_error *error);
-void watch_end(struct watch *watch, bool quiet);
+/* Returns OP_FAILED if a sentinel reports that the primary has moved. Returns OP_OK otherwise, even
+ * if no sentinel is configured or reachable. Polls at most twice per second. */
+enum op_result sentinel_check_primary(struct backend_conn *conn, struct deadline deadline,
+                                      pawl_error *error);
+
+void sentinel_close(struct sentinel_watch *watch, bool quiet);
 #endif

@@ -1,7 +1,7 @@
-/* doctor.c: is this Redis good for locks? What INFO says (a right that locks need anyhow), and what
- * CONFIG says where it may be asked. */
+/* Checks whether a Redis server is configured safely for locks. Most checks use INFO, which every
+ * lock user may run. Checks that need CONFIG GET are skipped if it is denied. */
+#include "backends/redis/call.h"
 #include "backends/redis/conn.h"
-#include "backends/redis/redis.h"
 #include "net/resolve.h"
 #include "net/resp/acl.h"
 #include "net/resp/errors.h"
@@ -10,339 +10,391 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { SENTINELS_MAX = 32 };
+enum {
+    MIN_SENTINELS = 3,
+    MAX_SENTINELS = 32,
+    SENTINEL_ID_SIZE = 48,
+    VALUE_SIZE = 96,
+    MEMORY_WARNING_PERCENT = 90,
+    CONNECTIONS_WARNING_PERCENT = 80,
+};
 
-struct looking {
-    struct backend_conn *s;
+struct doctor {
+    struct backend_conn *conn;
     const char *info;
-    doctor_report_fn *find;
+    doctor_report_fn *callback;
     void *data;
 };
 
-static void tell(const struct looking *l, const char *id, int level, const char *subject,
-                 const char *seen, const char *why, const char *fix) {
-    bool fine = level == PAWL_CHECK_OK;
-    struct doctor_finding f = {id, level, subject, seen, fine ? "" : why, fine ? "" : fix};
-    l->find(&f, l->data);
+static void report(const struct doctor *doctor, const char *id, int level, const char *subject,
+                   const char *observed, const char *reason, const char *fix) {
+    bool ok = level == PAWL_CHECK_OK;
+    struct doctor_finding finding = {id, level, subject, observed, ok ? "" : reason, ok ? "" : fix};
+    doctor->callback(&finding, doctor->data);
 }
 
-/* "key:value" of INFO; "" if it is not there. */
-static const char *info(const struct looking *l, const char *key, char ret[96]) {
-    size_t n = strlen(key);
+/* Returns `ret`, which is empty if INFO has no such field. */
+static const char *info_text(const struct doctor *doctor, const char *key, char ret[VALUE_SIZE]) {
     *ret = 0;
-    for (const char *at = strstr(l->info, key); at; at = strstr(at + 1, key))
-        if ((at == l->info || at[-1] == '\n') && at[n] == ':') {
-            snprintf(ret, 96, "%.*s", (int)strcspn(at + n + 1, "\r\n"), at + n + 1);
-            break;
-        }
+    resp_info_field(doctor->info, key, ret, VALUE_SIZE);
     return ret;
 }
 
-static long long number(const struct looking *l, const char *key) {
-    char text[96];
-    return atoll(info(l, key, text));
+static long long info_number(const struct doctor *doctor, const char *key) {
+    char text[VALUE_SIZE];
+    return atoll(info_text(doctor, key, text));
 }
 
-static void server(const struct looking *l) {
-    char version[96], seen[160];
-    snprintf(seen, sizeof seen, "Redis %.60s, primary", info(l, "redis_version", version));
-    tell(l, "R01", PAWL_CHECK_OK, "server", seen, "", "");
+static void check_version(const struct doctor *doctor) {
+    char version[VALUE_SIZE], observed[160];
+    snprintf(observed, sizeof observed, "Redis %.60s, primary",
+             info_text(doctor, "redis_version", version));
+    report(doctor, "R01", PAWL_CHECK_OK, "server", observed, "", "");
 }
 
-static void replicas(const struct looking *l) {
-    char seen[96];
-    long long n = number(l, "connected_slaves");
-    bool followed = l->s->backend->place.master != NULL;
-    snprintf(seen, sizeof seen, "%lld replicas%s", n,
-             followed ? ", followed through sentinels" : "");
-    tell(l, "R02", n && !followed ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK, "replicas", seen,
-         "they follow asynchronously: whoever makes one the primary grants locks again that are "
-         "held",
-         "redis+sentinel://, so that pawl goes along and tokens rise; and a guard, or --seal");
+static void check_replicas(const struct doctor *doctor) {
+    char observed[VALUE_SIZE];
+    long long n = info_number(doctor, "connected_slaves");
+    bool monitored = doctor->conn->backend->config.master != NULL;
+    snprintf(observed, sizeof observed, "%lld replicas%s", n,
+             monitored ? ", monitored by sentinels" : "");
+    report(doctor, "R02", n && !monitored ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK, "replicas", observed,
+           "replication is asynchronous, so a promoted replica may grant a lock that is still held",
+           "use redis+sentinel:// so that pawl follows a failover, and protect the resource with a "
+           "guard or --seal");
 }
 
-static void eviction(const struct looking *l) {
-    char policy[96], seen[160];
-    long long most = number(l, "maxmemory");
-    bool evicts = *info(l, "maxmemory_policy", policy) && strcmp(policy, "noeviction") != 0;
-    snprintf(seen, sizeof seen, "maxmemory %lld, policy %.60s", most, *policy ? policy : "unknown");
-    if (!*policy)
-        tell(l, "R03", PAWL_CHECK_SKIPPED, "eviction", seen, "", "");
-    else
-        tell(l, "R03",
-             !evicts ? PAWL_CHECK_OK
-             : most  ? PAWL_CHECK_UNSAFE
-                     : PAWL_CHECK_WARNING,
-             "eviction", seen,
-             most ? "when memory is full Redis may remove locks that are held, and what counts the "
-                    "tokens"
-                  : "once maxmemory is set, Redis may remove locks that are held",
-             "CONFIG SET maxmemory-policy noeviction, or an instance of its own");
-}
+static void check_eviction(const struct doctor *doctor) {
+    char policy[VALUE_SIZE], observed[160];
+    long long limit = info_number(doctor, "maxmemory");
+    bool evicts =
+        *info_text(doctor, "maxmemory_policy", policy) && strcmp(policy, "noeviction") != 0;
+    snprintf(observed, sizeof observed, "maxmemory %lld, policy %.60s", limit,
+             *policy ? policy : "unknown");
 
-static void memory(const struct looking *l) {
-    char seen[96];
-    long long most = number(l, "maxmemory"), used = number(l, "used_memory"),
-              percent = most ? used * 100 / most : 0;
-    if (most)
-        snprintf(seen, sizeof seen, "%lld bytes are used, maxmemory is %lld", used, most);
-    else
-        snprintf(seen, sizeof seen, "no limit is set");
-    tell(l, "R04", percent >= 90 ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, "memory", seen,
-         "a full Redis grants no new lock",
-         "raise maxmemory, or give locks an instance of their own");
-}
-
-static void persistence(const struct looking *l) {
-    char status[96];
-    bool aof = number(l, "aof_enabled") != 0;
-    tell(l, "R05", aof ? PAWL_CHECK_OK : PAWL_CHECK_WARNING, "persistence",
-         aof ? "appendonly yes" : "appendonly no",
-         "a restart forgets what is held, so that a lock can be granted twice within one ttl "
-         "(tokens rise all the same)",
-         "appendonly yes; or a guard");
-    bool bad = strcmp(info(l, "rdb_last_bgsave_status", status), "err") == 0 ||
-               strcmp(info(l, "aof_last_write_status", status), "err") == 0;
-    tell(l, "R06", bad ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK, "last write to disk",
-         bad ? "it failed" : "well", "Redis refuses every write while it cannot save (MISCONF)",
-         "see its log: disk full, or no rights");
-    bool loading = number(l, "loading") != 0;
-    if (loading)
-        tell(l, "R07", PAWL_CHECK_WARNING, "loading", "it is loading its data",
-             "no lock can be taken", "wait");
-}
-
-static void clients(const struct looking *l) {
-    char seen[96];
-    long long now = number(l, "connected_clients"), most = number(l, "maxclients");
-    if (!most) {
-        tell(l, "R08", PAWL_CHECK_SKIPPED, "connections", "this version does not tell its limit",
-             "", "");
+    if (!*policy) {
+        report(doctor, "R03", PAWL_CHECK_SKIPPED, "eviction", observed, "", "");
         return;
     }
-    snprintf(seen, sizeof seen, "%lld of %lld", now, most);
-    tell(l, "R08", now * 100 / most >= 80 ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, "connections", seen,
-         "a client that cannot connect can neither take nor keep a lock", "raise maxclients");
+
+    int level = PAWL_CHECK_OK;
+    if (evicts) level = limit ? PAWL_CHECK_UNSAFE : PAWL_CHECK_WARNING;
+    report(doctor, "R03", level, "eviction", observed,
+           limit ? "when memory is full, Redis may evict held locks and the token counter"
+                 : "once maxmemory is set, Redis may evict held locks",
+           "run CONFIG SET maxmemory-policy noeviction, or use a separate server for locks");
 }
 
-/* One command; *ret_text: its text, the second element of a list, or "" with an error reply. */
-static enum op_result ask(const struct looking *l, const char *const words[],
-                          struct deadline deadline, char ret[96], bool *ret_allowed,
-                          pawl_error *error) {
+static void check_memory(const struct doctor *doctor) {
+    char observed[VALUE_SIZE];
+    long long limit = info_number(doctor, "maxmemory");
+    long long used = info_number(doctor, "used_memory");
+    long long percent = limit ? used * 100 / limit : 0;
+    if (limit)
+        snprintf(observed, sizeof observed, "%lld bytes are used, maxmemory is %lld", used, limit);
+    else
+        snprintf(observed, sizeof observed, "no limit is set");
+    report(doctor, "R04", percent >= MEMORY_WARNING_PERCENT ? PAWL_CHECK_WARNING : PAWL_CHECK_OK,
+           "memory", observed, "Redis cannot grant locks when its memory is full",
+           "raise maxmemory, or use a separate server for locks");
+}
+
+static void check_persistence(const struct doctor *doctor) {
+    char status[VALUE_SIZE];
+    bool aof = info_number(doctor, "aof_enabled") != 0;
+    report(doctor, "R05", aof ? PAWL_CHECK_OK : PAWL_CHECK_WARNING, "persistence",
+           aof ? "appendonly yes" : "appendonly no",
+           "a restart loses all locks, so a lock can have two holders for up to one TTL (tokens "
+           "still increase)",
+           "set appendonly yes, or protect the resource with a guard");
+
+    bool save_failed = strcmp(info_text(doctor, "rdb_last_bgsave_status", status), "err") == 0 ||
+                       strcmp(info_text(doctor, "aof_last_write_status", status), "err") == 0;
+    report(doctor, "R06", save_failed ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK, "last write to disk",
+           save_failed ? "failed" : "succeeded",
+           "Redis refuses every write while it cannot save (MISCONF)",
+           "check the Redis log for a full disk or a permission error");
+
+    bool loading = info_number(doctor, "loading") != 0;
+    if (loading)
+        report(doctor, "R07", PAWL_CHECK_WARNING, "loading", "the server is loading its data",
+               "locks cannot be acquired during loading", "wait until loading has finished");
+}
+
+static void check_connections(const struct doctor *doctor) {
+    char observed[VALUE_SIZE];
+    long long connected = info_number(doctor, "connected_clients"),
+              limit = info_number(doctor, "maxclients");
+    if (!limit) {
+        report(doctor, "R08", PAWL_CHECK_SKIPPED, "connections",
+               "this Redis version does not report maxclients", "", "");
+        return;
+    }
+
+    snprintf(observed, sizeof observed, "%lld of %lld", connected, limit);
+    report(doctor, "R08",
+           connected * 100 / limit >= CONNECTIONS_WARNING_PERCENT ? PAWL_CHECK_WARNING
+                                                                  : PAWL_CHECK_OK,
+           "connections", observed, "a client that cannot connect cannot acquire or renew locks",
+           "raise maxclients");
+}
+
+/* Runs a command and copies its reply as text. For CONFIG GET, copies the setting's value. */
+static enum op_result run_command(const struct doctor *doctor, const char *const argv[],
+                                  struct deadline deadline, char ret[VALUE_SIZE], bool *ret_allowed,
+                                  pawl_error *error) {
     AUTO_REPLY reply = NULL;
     *ret = 0;
-    l->s->wire.action = "looking at";
-    l->s->wire.name = words[0];
-    resp_append_argv(&l->s->wire, words);
-    enum op_result result = resp_flush(&l->s->wire, deadline, error);
-    if (result == OP_OK) result = resp_read_reply(&l->s->wire, deadline, &reply, error);
+    doctor->conn->resp.action = "run";
+    doctor->conn->resp.name = argv[0];
+    resp_append_argv(&doctor->conn->resp, argv);
+    enum op_result result = resp_flush(&doctor->conn->resp, deadline, error);
+    if (result == OP_OK) result = resp_read_reply(&doctor->conn->resp, deadline, &reply, error);
     if (result != OP_OK) return result;
+
     *ret_allowed = reply->type != REDIS_REPLY_ERROR;
     const redisReply *value =
         reply->type == REDIS_REPLY_ARRAY && reply->elements > 1 ? reply->element[1] : reply;
-    if (value->str) snprintf(ret, 96, "%.90s", value->str);
+    if (value->str) snprintf(ret, VALUE_SIZE, "%.90s", value->str);
     return OP_OK;
 }
 
-static enum op_result settings(const struct looking *l, struct deadline deadline,
-                               pawl_error *error) {
-    static const struct {
-        const char *id, *key, *good, *why, *fix;
-    } rows[] = {
-        {"R09", "timeout", "0",
-         "connections that rest are closed: each wait and each renewal may have to dial again",
-         "CONFIG SET timeout 0"},
-        {"R10", "appendfsync", "always",
-         "a crash of the machine forgets grants of the last second, or more",
-         "CONFIG SET appendfsync always; or a guard"},
-    };
-    char value[96], seen[160];
-    bool allowed, aof = number(l, "aof_enabled") != 0;
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        enum op_result result = ask(l, (const char *const[]){"CONFIG", "GET", rows[i].key, NULL},
-                                    deadline, value, &allowed, error);
+struct setting {
+    const char *id;
+    const char *key;
+    const char *expected;
+    bool only_with_aof;
+    const char *reason;
+    const char *fix;
+};
+
+static const struct setting recommended[] = {
+    {"R09", "timeout", "0", false,
+     "Redis closes idle connections, so waits and renewals may have to reconnect",
+     "run CONFIG SET timeout 0"},
+    {"R10", "appendfsync", "always", true,
+     "a host crash can lose the grants of the last second or more",
+     "run CONFIG SET appendfsync always, or protect the resource with a guard"},
+};
+
+static enum op_result check_settings(const struct doctor *doctor, struct deadline deadline,
+                                     pawl_error *error) {
+    bool aof = info_number(doctor, "aof_enabled") != 0;
+    for (size_t i = 0; i < sizeof recommended / sizeof *recommended; i++) {
+        const struct setting *setting = &recommended[i];
+        char value[VALUE_SIZE], observed[160];
+        bool allowed;
+        enum op_result result =
+            run_command(doctor, (const char *const[]){"CONFIG", "GET", setting->key, NULL},
+                        deadline, value, &allowed, error);
         if (result != OP_OK) return result;
-        bool matters = i == 0 || aof, fine = strcmp(value, rows[i].good) == 0 || !matters;
-        snprintf(seen, sizeof seen,
-                 allowed ? "%s %s" : "CONFIG GET %s is not allowed to this user%.0s", rows[i].key,
-                 value);
-        tell(l, rows[i].id,
-             !allowed ? PAWL_CHECK_SKIPPED
-             : fine   ? PAWL_CHECK_OK
-                      : PAWL_CHECK_WARNING,
-             rows[i].key, seen, allowed ? rows[i].why : "", allowed ? rows[i].fix : "");
+
+        if (!allowed) {
+            snprintf(observed, sizeof observed, "CONFIG GET %s is not allowed for this user",
+                     setting->key);
+            report(doctor, setting->id, PAWL_CHECK_SKIPPED, setting->key, observed, "", "");
+            continue;
+        }
+
+        bool ok = strcmp(value, setting->expected) == 0 || (setting->only_with_aof && !aof);
+        snprintf(observed, sizeof observed, "%s %s", setting->key, value);
+        report(doctor, setting->id, ok ? PAWL_CHECK_OK : PAWL_CHECK_WARNING, setting->key, observed,
+               setting->reason, setting->fix);
     }
     return OP_OK;
 }
 
-/* Who may not publish is not told when a lock gets free, and tells nobody. */
-static enum op_result wake_ups(const struct looking *l, struct deadline deadline,
-                               pawl_error *error) {
-    char channel[RESP_PREFIX_MAX + 32], said[96];
-    bool allowed;
-    snprintf(channel, sizeof channel, "%s%%w:0000000000000000", l->s->backend->place.prefix);
-    enum op_result result = ask(l, (const char *const[]){"PUBLISH", channel, "", NULL}, deadline,
-                                said, &allowed, error);
-    if (result != OP_OK) return result;
-    tell(l, "R11", allowed ? PAWL_CHECK_OK : PAWL_CHECK_WARNING, "wake-ups",
-         allowed ? "PUBLISH is allowed" : said,
-         "who waits is not told when a lock gets free, and finds out within some seconds",
-         "ACL SETUSER ... +publish +subscribe &pawl:*");
-    return OP_OK;
-}
-
-/* Over a connection of its own, since listening ends all other talk; and whoever may not connect
- * twice is told of that elsewhere. */
-static void look_at_channel(const struct looking *l, struct deadline deadline,
-                            struct resp_acl_report *m) {
-    struct resp_conn wire;
-    struct watch watch = {.wire.fd = -1};
-    char run_id[41];
-    if (redis_connect_primary(l->s->backend, NULL, deadline, &wire, run_id, &watch, NULL) != OP_OK)
-        return;
-    resp_acl_check_channel(&l->s->backend->place, &wire, deadline, m);
-    resp_close(&wire, false);
-    watch_end(&watch, false);
-}
-
-/* All that are missing at once: who gives them is often somebody else. */
-static enum op_result look_at_permissions(const struct looking *l, struct deadline deadline,
+static enum op_result check_notifications(const struct doctor *doctor, struct deadline deadline,
                                           pawl_error *error) {
-    struct resp_acl_report m = {.affects_locking = false};
-    char fix[440];
-    enum op_result result =
-        resp_acl_check(&l->s->backend->place, RESP_ACL_REDIS, &l->s->wire, deadline, &m, error);
+    char channel[RESP_PREFIX_MAX + 32], reply[VALUE_SIZE];
+    bool allowed;
+    snprintf(channel, sizeof channel, "%s%%w:0000000000000000",
+             doctor->conn->backend->config.prefix);
+    enum op_result result = run_command(doctor, (const char *const[]){"PUBLISH", channel, "", NULL},
+                                        deadline, reply, &allowed, error);
     if (result != OP_OK) return result;
-    look_at_channel(l, deadline, &m);
-    snprintf(fix, sizeof fix, "ACL SETUSER ... %s", m.text);
-    tell(l, "R12", resp_acl_level(&m), "rights", *m.text ? m.text : "all that locks need",
-         resp_acl_reason(&m), fix);
+
+    report(doctor, "R11", allowed ? PAWL_CHECK_OK : PAWL_CHECK_WARNING, "notifications",
+           allowed ? "PUBLISH is allowed" : reply,
+           "waiters are not notified of a release, so they can take several seconds to notice it",
+           "ACL SETUSER ... +publish +subscribe &pawl:*");
     return OP_OK;
 }
 
-static void way_there(const struct looking *l) {
-    const struct resp_config *place = &l->s->backend->place;
-    bool far = false;
-    for (size_t i = 0; i < place->n_hosts; i++)
-        far |= !resolve_is_loopback(place->hosts[i].host);
-    tell(l, "R13", far && !place->tls ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, "encryption",
-         place->tls ? "TLS, the server's certificate is verified"
-         : far      ? "none, and the network is between"
-                    : "none, on this machine",
-         "whoever is on the way reads the password and can answer in Redis' place",
-         "rediss://, and cacert=");
-    tell(l, "R14", far && !place->password ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, "login",
-         place->password ? "with a password" : "none", "whoever reaches it can remove any lock",
-         "a user of its own: pawl doctor --acl");
+/* Uses a separate connection, because a subscribed connection cannot run other commands. */
+static void check_channel_permissions(const struct doctor *doctor, struct deadline deadline,
+                                      struct resp_acl_report *missing) {
+    struct resp_conn resp;
+    struct sentinel_watch watch = {.resp.fd = -1};
+    char run_id[RESP_SERVER_ID_SIZE];
+    if (redis_connect_primary(doctor->conn->backend, NULL, deadline, &resp, run_id, &watch, NULL) !=
+        OP_OK)
+        return;
+    resp_acl_check_channel(&doctor->conn->backend->config, &resp, deadline, missing);
+    resp_close(&resp, false);
+    sentinel_close(&watch, false);
 }
 
-/* What the sentinels of the URL are, each asked by itself: whoever only looks for the primary asks
- * the first that answer. */
-struct sentinels {
-    char ids[SENTINELS_MAX][48]; /* of those that tell it */
-    size_t n_ids, again;         /* again: named, and one that was named before by another name */
-    size_t n_silent, beside;     /* beside: on the primary's host */
-    char silent[200];
+/* Reports all missing permissions together, so that an administrator can grant them in one step. */
+static enum op_result check_permissions(const struct doctor *doctor, struct deadline deadline,
+                                        pawl_error *error) {
+    struct resp_acl_report missing = {.affects_locking = false};
+    char fix[440];
+    enum op_result result = resp_acl_check(&doctor->conn->backend->config, RESP_ACL_REDIS,
+                                           &doctor->conn->resp, deadline, &missing, error);
+    if (result != OP_OK) return result;
+
+    check_channel_permissions(doctor, deadline, &missing);
+    snprintf(fix, sizeof fix, "ACL SETUSER ... %s", missing.text);
+    report(doctor, "R12", resp_acl_level(&missing), "permissions",
+           *missing.text ? missing.text : "all required permissions are granted",
+           resp_acl_reason(&missing), fix);
+    return OP_OK;
+}
+
+static void check_security(const struct doctor *doctor) {
+    const struct resp_config *config = &doctor->conn->backend->config;
+    bool remote = false;
+
+    for (size_t i = 0; i < config->n_hosts; i++)
+        remote |= !resolve_is_loopback(config->hosts[i].host);
+
+    const char *encryption =
+        remote ? "none, and the server is remote" : "none, but the server is local";
+    if (config->tls) encryption = "TLS with a verified server certificate";
+    report(doctor, "R13", remote && !config->tls ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, "encryption",
+           encryption,
+           "an attacker on the network can read the password and impersonate the server",
+           "use rediss:// with cacert=");
+
+    report(doctor, "R14", remote && !config->password ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, "login",
+           config->password ? "with a password" : "none",
+           "any client that can reach the server can delete locks",
+           "create a user with the ACL that pawl doctor --acl prints");
+}
+
+/* The result of contacting every sentinel in the URL. */
+struct sentinel_survey {
+    char ids[MAX_SENTINELS][SENTINEL_ID_SIZE];
+    size_t n_ids;
+    size_t n_duplicates;
+    size_t n_unreachable;
+    size_t n_on_primary_host;
+    char unreachable[200]; /* The addresses, formatted for the finding. */
 };
 
-/* One that refuses to tell who it is answers, too. */
-static enum op_result ask_sentinel(const struct resp_config *place, struct resp_conn *wire,
-                                   struct deadline deadline, char ret[48]) {
+/* A sentinel that refuses the command still counts as reachable, with an empty ID. */
+static enum op_result read_sentinel_id(const struct resp_config *config, struct resp_conn *resp,
+                                       struct deadline deadline, char ret[SENTINEL_ID_SIZE]) {
     AUTO_REPLY auth = NULL;
     AUTO_REPLY id = NULL;
-    if (place->sentinel_password)
-        resp_append_auth(wire, place->sentinel_user, place->sentinel_password);
-    resp_append_argv(wire, (const char *const[]){"SENTINEL", "MYID", NULL});
-    enum op_result result = resp_flush(wire, deadline, NULL);
-    if (result == OP_OK && place->sentinel_password)
-        result = resp_read_reply(wire, deadline, &auth, NULL);
-    if (result == OP_OK) result = resp_read_reply(wire, deadline, &id, NULL);
+    if (config->sentinel_password)
+        resp_append_auth(resp, config->sentinel_user, config->sentinel_password);
+    resp_append_argv(resp, (const char *const[]){"SENTINEL", "MYID", NULL});
+    enum op_result result = resp_flush(resp, deadline, NULL);
+    if (result == OP_OK && config->sentinel_password)
+        result = resp_read_reply(resp, deadline, &auth, NULL);
+    if (result == OP_OK) result = resp_read_reply(resp, deadline, &id, NULL);
     *ret = 0;
-    if (result == OP_OK && id->type == REDIS_REPLY_STRING) snprintf(ret, 48, "%.47s", id->str);
+    if (result == OP_OK && id->type == REDIS_REPLY_STRING)
+        snprintf(ret, SENTINEL_ID_SIZE, "%.47s", id->str);
     return result;
 }
 
-static void note_id(struct sentinels *all, const char *id) {
+static void record_sentinel_id(struct sentinel_survey *survey, const char *id) {
     if (!*id) return;
-    for (size_t i = 0; i < all->n_ids; i++)
-        if (strcmp(all->ids[i], id) == 0) {
-            all->again++;
+
+    for (size_t i = 0; i < survey->n_ids; i++)
+        if (strcmp(survey->ids[i], id) == 0) {
+            survey->n_duplicates++;
             return;
         }
-    if (all->n_ids < SENTINELS_MAX) strcpy(all->ids[all->n_ids++], id);
+    if (survey->n_ids < MAX_SENTINELS) strcpy(survey->ids[survey->n_ids++], id);
 }
 
-static void look_at_sentinels(const struct looking *l, struct deadline deadline,
-                              struct sentinels *all) {
-    const struct resp_config *place = &l->s->backend->place;
-    char primary[64], where[64], id[48];
-    resolve_peer(l->s->wire.fd, primary);
-    for (size_t i = 0; i < place->n_hosts; i++) {
-        struct resp_conn wire;
-        struct deadline soon = deadline_share(deadline, 2 * (place->n_hosts - i));
-        enum op_result result = connect_host(place, &place->hosts[i], soon, &wire, NULL);
+static void survey_sentinels(const struct doctor *doctor, struct deadline deadline,
+                             struct sentinel_survey *survey) {
+    const struct resp_config *config = &doctor->conn->backend->config;
+    char primary[64], address[64], id[SENTINEL_ID_SIZE];
+    resolve_peer(doctor->conn->resp.fd, primary);
+
+    for (size_t i = 0; i < config->n_hosts; i++) {
+        struct resp_conn resp;
+        struct deadline attempt_deadline =
+            redis_split_deadline(deadline, 2 * (config->n_hosts - i));
+        enum op_result result =
+            redis_connect_host(config, &config->hosts[i], attempt_deadline, &resp, NULL);
         if (result == OP_OK) {
-            resolve_peer(wire.fd, where);
-            all->beside += *where && strcmp(where, primary) == 0;
-            result = ask_sentinel(place, &wire, soon, id);
-            resp_close(&wire, true);
+            resolve_peer(resp.fd, address);
+            survey->n_on_primary_host += *address && strcmp(address, primary) == 0;
+            result = read_sentinel_id(config, &resp, attempt_deadline, id);
+            resp_close(&resp, true);
         }
         if (result == OP_OK) {
-            note_id(all, id);
+            record_sentinel_id(survey, id);
             continue;
         }
-        size_t used = strlen(all->silent);
-        snprintf(all->silent + used, sizeof all->silent - used, "%s%.80s:%d",
-                 all->n_silent++ ? ", " : "; silent: ", place->hosts[i].host, place->hosts[i].port);
+        size_t used = strlen(survey->unreachable);
+        snprintf(survey->unreachable + used, sizeof survey->unreachable - used, "%s%.80s:%d",
+                 survey->n_unreachable++ ? ", " : "; unreachable: ", config->hosts[i].host,
+                 config->hosts[i].port);
     }
 }
 
-static void sentinels(const struct looking *l, struct deadline deadline) {
-    char seen[400], same[64] = "";
-    struct sentinels all = {.n_ids = 0};
-    size_t n = l->s->backend->place.n_hosts;
-    if (!l->s->backend->place.master) return;
-    look_at_sentinels(l, deadline, &all);
-    bool few = n - all.again < 3, all_beside = all.beside == n;
-    if (all.again) snprintf(same, sizeof same, ", but only %zu by their ids", n - all.again);
-    snprintf(seen, sizeof seen, "the URL names %zu%s%s%s", n, same, all.silent,
-             all_beside ? "; all are on the primary's host" : "");
-    tell(l, "R15",
-         few || all.again || all.n_silent || all_beside ? PAWL_CHECK_WARNING : PAWL_CHECK_OK,
-         "sentinels", seen,
-         few ? "when those are down nobody says where the primary is; two cannot outvote one that "
-               "is cut off"
-         : all.again    ? "one is named twice, or two have one id and count as one"
-         : all.n_silent ? "one more, and there may be none that agrees to a failover, or says "
-                          "where the primary is"
-                        : "when that host is down, nobody is left who makes a replica the primary",
-         few || all.again || !all.n_silent
-             ? "three sentinels on different machines, all of them in the URL"
-             : "bring them back");
+static void check_sentinels(const struct doctor *doctor, struct deadline deadline) {
+    char observed[400], duplicates[64] = "";
+    struct sentinel_survey survey = {.n_ids = 0};
+    size_t n = doctor->conn->backend->config.n_hosts;
+    if (!doctor->conn->backend->config.master) return;
+
+    survey_sentinels(doctor, deadline, &survey);
+    bool too_few = n - survey.n_duplicates < MIN_SENTINELS;
+    bool all_on_primary_host = survey.n_on_primary_host == n;
+    if (survey.n_duplicates)
+        snprintf(duplicates, sizeof duplicates, ", but only %zu distinct by ID",
+                 n - survey.n_duplicates);
+    snprintf(observed, sizeof observed, "the URL names %zu%s%s%s", n, duplicates,
+             survey.unreachable, all_on_primary_host ? "; all are on the primary's host" : "");
+
+    const char *reason = NULL;
+    const char *fix = "run three sentinels on different hosts and list all of them in the URL";
+    if (too_few) {
+        reason = "with fewer than three sentinels, losing one can prevent a failover";
+    } else if (survey.n_duplicates) {
+        reason = "a sentinel is listed twice, or two sentinels share an ID and count as one";
+    } else if (survey.n_unreachable) {
+        reason = "losing another sentinel may prevent a failover or the discovery of the primary";
+        fix = "restore the unreachable sentinels";
+    } else if (all_on_primary_host) {
+        reason = "if that host fails, no sentinel is left to promote a replica";
+    }
+
+    report(doctor, "R15", reason ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, "sentinels", observed,
+           reason, fix);
 }
 
-enum op_result redis_doctor(struct backend_conn *s, doctor_report_fn *find, void *data,
+enum op_result redis_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
                             struct deadline deadline, pawl_error *error) {
     AUTO_REPLY reply = NULL;
-    s->wire.action = "looking at";
-    s->wire.name = "INFO";
-    resp_append_argv(&s->wire, (const char *const[]){"INFO", NULL});
-    enum op_result result = resp_flush(&s->wire, deadline, error);
-    if (result == OP_OK) result = resp_read_reply(&s->wire, deadline, &reply, error);
+    conn->resp.action = "run";
+    conn->resp.name = "INFO";
+    resp_append_argv(&conn->resp, (const char *const[]){"INFO", NULL});
+    enum op_result result = resp_flush(&conn->resp, deadline, error);
+    if (result == OP_OK) result = resp_read_reply(&conn->resp, deadline, &reply, error);
     if (result != OP_OK) return result;
-    if (reply->type == REDIS_REPLY_ERROR || !reply->str)
-        return resp_map_error(&s->wire,
-                              reply->str ? reply->str : "INFO does not answer with a text", error);
-    const struct looking l = {s, reply->str, find, data};
-    server(&l);
-    replicas(&l);
-    eviction(&l);
-    memory(&l);
-    persistence(&l);
-    clients(&l);
-    way_there(&l);
-    sentinels(&l, deadline);
-    result = settings(&l, deadline, error);
-    if (result == OP_OK) result = wake_ups(&l, deadline, error);
-    return result == OP_OK ? look_at_permissions(&l, deadline, error) : result;
+    if (!reply->str) return redis_protocol_error(conn, error);
+    if (reply->type == REDIS_REPLY_ERROR) return resp_map_error(&conn->resp, reply->str, error);
+
+    const struct doctor doctor = {conn, reply->str, callback, data};
+    check_version(&doctor);
+    check_replicas(&doctor);
+    check_eviction(&doctor);
+    check_memory(&doctor);
+    check_persistence(&doctor);
+    check_connections(&doctor);
+    check_security(&doctor);
+    check_sentinels(&doctor, deadline);
+    result = check_settings(&doctor, deadline, error);
+    if (result == OP_OK) result = check_notifications(&doctor, deadline, error);
+    return result == OP_OK ? check_permissions(&doctor, deadline, error) : result;
 }

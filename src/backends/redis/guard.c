@@ -1,9 +1,10 @@
-/* guard.c: guard in a Redis server: one script a step (guard.lua), one hash a resource.
+/* Stores guard records in Redis. Each operation is one call of lua/guard.lua.
  *
- *   prefix "%g:" enc(resource)   the record: lock token seq rule used written by at service data
- * resets reset:N prefix "%g"                  the set's rule As durable as the server is: with
- * appendfsync=always an accepted write is on its disk; a failover may lose the last ones. Names are
- * encoded as those of locks; with the prefix in braces all keys are in one slot. */
+ *   PREFIX "%g:" RESOURCE   the record, a hash
+ *   PREFIX "%g"             the default rule
+ *
+ * Records are only as durable as the server. A failover may lose the latest writes. */
+#include "backends/redis/call.h"
 #include "backends/redis/conn.h"
 #include "guard/store.h"
 #include "net/resp/errors.h"
@@ -14,25 +15,46 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define DATA_MAX (INT64_C(32) << 20) /* half of what a reply may have */
+#define MAX_DATA_BYTES (INT64_C(32) << 20) /* Half of the maximum reply size. */
+#define IDLE_NS (10 * NS_PER_MS)
+#define RESET_FIELD_PREFIX "reset:"
+
+/* The fields of a record, in the order in which guard.lua returns them. */
+enum {
+    FIELD_LOCK,
+    FIELD_TOKEN,
+    FIELD_SEQ,
+    FIELD_RULE,
+    FIELD_USED,
+    FIELD_WRITTEN,
+    FIELD_WRITER,
+    FIELD_TIME,
+    FIELD_SERVICE,
+    N_FIELDS
+};
+
+/* The elements of a rejection from guard.lua. */
+enum { REPLY_REASON, REPLY_NOW, REPLY_FIELDS, REPLY_LENGTH = REPLY_FIELDS + N_FIELDS };
 
 extern const struct backend_ops *const pawl_backend;
 
 struct guard_store {
     struct backend *backend;
-    struct backend_conn *conn; /* NULL: not connected */
-    int64_t used_ns;           /* when it was last asked something */
+    struct backend_conn *conn; /* NULL when disconnected. */
+    int64_t last_used_ns;
 };
 
 static int redis_guard_open(const struct url *url, struct guard_store **ret, pawl_error *error) {
     struct guard_store *store = calloc(1, sizeof *store);
     if (!store) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    pawl_error own = PAWL_ERROR_INIT;
-    if (pawl_backend->open(url, &store->backend, &own) != OP_OK) {
-        error_copy(error, &own);
+
+    pawl_error cause = PAWL_ERROR_INIT;
+    if (pawl_backend->open(url, &store->backend, &cause) != OP_OK) {
+        error_copy(error, &cause);
         free(store);
-        return own.code;
+        return cause.code;
     }
+
     *ret = store;
     return PAWL_OK;
 }
@@ -48,258 +70,270 @@ static void redis_guard_close(struct guard_store *store) {
     free(store);
 }
 
-/* --- asking --- */
-
-#define IDLE_NS (10 * NS_PER_MS)
-
-/* The server has hung up while nobody asked it, or says what nobody asked for. */
-static bool is_spoilt(struct guard_store *store) {
-    int64_t now = clock_now_ns(), idle = now - store->used_ns;
-    store->used_ns = now;
+/* An idle connection is readable only if the server closed it or sent unexpected data. */
+static bool broke_while_idle(struct guard_store *store) {
+    int64_t now = clock_now_ns(), idle = now - store->last_used_ns;
+    store->last_used_ns = now;
     if (idle < IDLE_NS) return false;
-    struct pollfd p = {.fd = store->conn->wire.fd, .events = POLLIN};
-    return poll(&p, 1, 0) != 0;
+
+    struct pollfd socket = {.fd = store->conn->resp.fd, .events = POLLIN};
+    return poll(&socket, 1, 0) != 0;
 }
 
-/* A question came to nothing; the connection is kept if the server refused. */
-static int failed(struct guard_store *store, enum op_result result, const pawl_error *own,
-                  pawl_error *error) {
-    if (result == OP_INDETERMINATE || own->code == PAWL_EUNREACHABLE) disconnect(store);
-    error_copy(error, own);
-    return own->code;
+/* Reports a failed request, and closes the connection if it may be unusable. */
+static int fail_request(struct guard_store *store, enum op_result result, const pawl_error *cause,
+                        pawl_error *error) {
+    if (result == OP_INDETERMINATE || cause->code == PAWL_EUNREACHABLE) disconnect(store);
+    error_copy(error, cause);
+    return cause->code;
 }
 
-/* With sentinels: still the one they name? */
-static bool is_primary(const struct guard_store *store, struct deadline deadline) {
-    struct watch *watch = store->conn->watch;
-    return !watch || watch_ask(&store->backend->place, watch, deadline, NULL) == OP_OK;
-}
-
-static int ready(struct guard_store *store, const char *verb, const char *resource,
-                 struct deadline deadline, pawl_error *error) {
-    pawl_error own = PAWL_ERROR_INIT;
-    if (store->conn && (is_spoilt(store) || !is_primary(store, deadline))) disconnect(store);
+static int prepare_connection(struct guard_store *store, const char *action, const char *resource,
+                              struct deadline deadline, pawl_error *error) {
+    pawl_error cause = PAWL_ERROR_INIT;
+    if (store->conn &&
+        (broke_while_idle(store) || sentinel_check_primary(store->conn, deadline, NULL) != OP_OK))
+        disconnect(store);
     if (!store->conn &&
-        pawl_backend->connect(store->backend, deadline, &store->conn, &own) != OP_OK) {
+        pawl_backend->connect(store->backend, deadline, &store->conn, &cause) != OP_OK) {
         store->conn = NULL;
-        error_copy(error, &own);
-        return own.code;
+        error_copy(error, &cause);
+        return cause.code;
     }
-    store->conn->wire.action = verb;
-    store->conn->wire.name = resource;
+
+    store->conn->resp.action = action;
+    store->conn->resp.name = resource;
     return PAWL_OK;
 }
 
 struct record_keys {
-    char record[RESP_KEY_SIZE + 8], set[RESP_PREFIX_MAX + 8];
-    size_t record_length, set_length;
+    char record[RESP_KEY_SIZE + sizeof "%g:"];
+    char default_rule[RESP_PREFIX_MAX + sizeof "%g"];
 };
 
-static void keys_for(const struct guard_store *store, const char *resource,
-                     struct record_keys *ret) {
-    const struct resp_config *place = &store->backend->place;
+static void format_keys(const struct guard_store *store, const char *resource,
+                        struct record_keys *ret) {
+    const struct resp_config *config = &store->backend->config;
     struct resp_keys keys;
-    resp_lock_keys(place, resource, strlen(resource), &keys);
-    ret->record_length = (size_t)snprintf(
-        ret->record, sizeof ret->record, "%s%%g:%.*s", place->prefix,
-        (int)(keys.lock_length - place->prefix_length), keys.lock + place->prefix_length);
-    ret->set_length = (size_t)snprintf(ret->set, sizeof ret->set, "%s%%g", place->prefix);
+    resp_lock_keys(config, resource, strlen(resource), &keys);
+    snprintf(ret->record, sizeof ret->record, "%s%%g:%.*s", config->prefix,
+             (int)(keys.lock_length - config->prefix_length), keys.lock + config->prefix_length);
+    snprintf(ret->default_rule, sizeof ret->default_rule, "%s%%g", config->prefix);
 }
 
-static int64_t number(const redisReply *reply) {
-    return strtoll(reply->str, NULL, 10);
-}
-
-static const struct word {
-    const char *word;
+static const struct {
+    const char *reason;
     int code;
-} words[] = {{"stale", PAWL_GSTALE},        {"wrong-lock", PAWL_GWRONGLOCK},
-             {"damaged", PAWL_GBADTOKEN},   {"no-token", PAWL_GNOTOKEN},
-             {"no-record", PAWL_GNORECORD}, {"rule", PAWL_EINVALID},
-             {"seq", PAWL_EINVALID}};
+} rejections[] = {{"stale", PAWL_GSTALE},        {"wrong-lock", PAWL_GWRONGLOCK},
+                  {"damaged", PAWL_GBADTOKEN},   {"no-token", PAWL_GNOTOKEN},
+                  {"no-record", PAWL_GNORECORD}, {"rule", PAWL_EINVALID},
+                  {"seq", PAWL_EINVALID}};
 
-static void fill_mark(const char *const fields[9], struct guard_mark *ret) {
-    *ret = (struct guard_mark){.token = strtoull(fields[1], NULL, 10),
-                               .seq = strtoull(fields[2], NULL, 10),
-                               .rule = guard_rule_by_name(fields[3]),
-                               .used = *fields[4] == '1',
-                               .written = *fields[5] == '1',
-                               .at_us = strtoll(fields[7], NULL, 10)};
-    snprintf(ret->lock, sizeof ret->lock, "%s", fields[0]);
-    snprintf(ret->writer, sizeof ret->writer, "%s", fields[6]);
-    snprintf(ret->service, sizeof ret->service, "%s", fields[8]);
+static void parse_mark(const char *const fields[N_FIELDS], struct guard_mark *ret) {
+    *ret = (struct guard_mark){.token = strtoull(fields[FIELD_TOKEN], NULL, 10),
+                               .seq = strtoull(fields[FIELD_SEQ], NULL, 10),
+                               .rule = guard_rule_by_name(fields[FIELD_RULE]),
+                               .used = *fields[FIELD_USED] == '1',
+                               .written = *fields[FIELD_WRITTEN] == '1',
+                               .at_us = strtoll(fields[FIELD_TIME], NULL, 10)};
+    snprintf(ret->lock, sizeof ret->lock, "%s", fields[FIELD_LOCK]);
+    snprintf(ret->writer, sizeof ret->writer, "%s", fields[FIELD_WRITER]);
+    snprintf(ret->service, sizeof ret->service, "%s", fields[FIELD_SERVICE]);
 }
 
-/* The answer of the script. */
-static int understand(struct guard_store *store, const redisReply *reply, struct guard_state *ret,
-                      pawl_error *error) {
-    const char *fields[9];
-    bool good = reply->type == REDIS_REPLY_ARRAY && reply->elements == 11;
+static int parse_script_reply(struct guard_store *store, const redisReply *reply,
+                              struct guard_state *ret, pawl_error *error) {
+    const char *fields[N_FIELDS];
+    bool valid = reply->type == REDIS_REPLY_ARRAY && reply->elements == REPLY_LENGTH;
     if (reply->type == REDIS_REPLY_STATUS) return PAWL_OK;
-    for (size_t i = 0; good && i < 11; i++)
-        good = reply->element[i]->type == REDIS_REPLY_STRING;
-    for (size_t i = 0; good && i < sizeof words / sizeof *words; i++) {
-        if (strcmp(words[i].word, reply->element[0]->str) != 0) continue;
-        for (int k = 0; k < 9; k++)
-            fields[k] = reply->element[k + 2]->str;
-        fill_mark(fields, &ret->mark);
-        ret->now_us = number(reply->element[1]);
-        ret->checked = words[i].code != PAWL_GNORECORD;
-        return words[i].code;
+
+    for (size_t i = 0; valid && i < REPLY_LENGTH; i++)
+        valid = reply->element[i]->type == REDIS_REPLY_STRING;
+
+    for (size_t i = 0; valid && i < sizeof rejections / sizeof *rejections; i++) {
+        if (strcmp(rejections[i].reason, reply->element[REPLY_REASON]->str) != 0) continue;
+
+        for (int field = 0; field < N_FIELDS; field++)
+            fields[field] = reply->element[REPLY_FIELDS + field]->str;
+        parse_mark(fields, &ret->mark);
+        ret->now_us = strtoll(reply->element[REPLY_NOW]->str, NULL, 10);
+        ret->checked = rejections[i].code != PAWL_GNORECORD;
+        return rejections[i].code;
     }
-    return error_set(error, PAWL_EUNREACHABLE, store->conn->wire.node,
-                     "%s: the answer is not of the form that the guard's script gives",
-                     store->conn->wire.node);
+
+    redis_protocol_error(store->conn, error);
+    return PAWL_EUNREACHABLE;
 }
 
-static int redis_guard_ask(struct guard_store *store, const struct guard_target *step,
-                           const struct guard_request *q, struct guard_state *ret,
-                           pawl_error *error) {
-    static const char *const verbs[] = {"seal", "put", "reset"}, *const doing[] = {"sealing",
-                                                                                   "writing",
-                                                                                   "resetting"};
+static int redis_guard_execute(struct guard_store *store, const struct guard_target *target,
+                               const struct guard_request *request, struct guard_state *ret,
+                               pawl_error *error) {
+    static const char *const operations[] = {"seal", "put", "reset"};
+    static const char *const actions[] = {"seal", "write", "reset"};
+
     AUTO_REPLY reply = NULL;
-    struct deadline deadline = {step->deadline_ns, -1};
+    struct deadline deadline = {target->deadline_ns, -1};
     struct record_keys keys;
-    struct resp_args a = {.n = 3};
+    struct resp_args args = {.n_parsed = SCRIPT_HEADER_ARGS};
     char token[24], seq[24];
-    pawl_error own = PAWL_ERROR_INIT;
-    if (q->length > DATA_MAX)
+    pawl_error cause = PAWL_ERROR_INIT;
+    if (request->length > MAX_DATA_BYTES)
         return error_set(error, PAWL_EINVALID, NULL,
-                         "'%s': more than 32 MiB are too much for a Redis record", step->resource);
-    int code = ready(store, doing[q->intent], step->resource, deadline, error);
+                         "cannot write '%s': a Redis guard record is limited to 32 MiB",
+                         target->resource);
+    int code =
+        prepare_connection(store, actions[request->intent], target->resource, deadline, error);
     if (code) return code;
-    keys_for(store, step->resource, &keys);
-    resp_arg(&a, keys.record, keys.record_length);
-    resp_arg(&a, keys.set, keys.set_length);
-    resp_arg_string(&a, verbs[q->intent]);
-    resp_arg_string(&a, q->fence.lock);
-    resp_arg(&a, token, (size_t)snprintf(token, sizeof token, "%" PRId64, q->fence.token));
-    resp_arg(&a, seq, (size_t)snprintf(seq, sizeof seq, "%" PRId64, q->fence.seq));
-    resp_arg_string(&a, q->fence.rule ? guard_rule_name(q->fence.rule) : "");
-    resp_arg_string(&a, q->writer);
-    resp_arg_string(&a, q->fence.service ? q->fence.service : "");
-    resp_arg_string(&a, q->fence.accept_jump ? "1" : "0");
-    if (q->intent == GUARD_WRITE) resp_arg(&a, q->data ? q->data : "", q->length);
-    if (q->intent == GUARD_RESET) resp_arg_string(&a, q->reason);
-    enum op_result result = call_script(store->conn, &script_guard, &a, 2, deadline, &reply, &own);
-    return result == OP_OK ? understand(store, reply, ret, error)
-                           : failed(store, result, &own, error);
+
+    format_keys(store, target->resource, &keys);
+    resp_arg_string(&args, keys.record);
+    resp_arg_string(&args, keys.default_rule);
+    resp_arg_string(&args, operations[request->intent]);
+    resp_arg_string(&args, request->fence.lock);
+    resp_arg(&args, token, (size_t)snprintf(token, sizeof token, "%" PRId64, request->fence.token));
+    resp_arg(&args, seq, (size_t)snprintf(seq, sizeof seq, "%" PRId64, request->fence.seq));
+    resp_arg_string(&args, request->fence.rule ? guard_rule_name(request->fence.rule) : "");
+    resp_arg_string(&args, request->writer);
+    resp_arg_string(&args, request->fence.service ? request->fence.service : "");
+    resp_arg_string(&args, request->fence.accept_jump ? "1" : "0");
+    if (request->intent == GUARD_WRITE)
+        resp_arg(&args, request->data ? request->data : "", request->length);
+    if (request->intent == GUARD_RESET) resp_arg_string(&args, request->reason);
+    enum op_result result =
+        redis_call_script(store->conn, &script_guard, &args, 2, deadline, &reply, &cause);
+    return result == OP_OK ? parse_script_reply(store, reply, ret, error)
+                           : fail_request(store, result, &cause, error);
 }
 
-/* --- reading --- */
-
-static int request(struct guard_store *store, const char *const w[], const char *key, size_t length,
-                   const char *value, struct deadline deadline, redisReply **ret,
-                   pawl_error *error) {
-    pawl_error own = PAWL_ERROR_INIT;
-    struct resp_args a = {.n = 0};
-    resp_arg_string(&a, w[0]);
-    resp_arg(&a, key, length);
-    if (value) resp_arg_string(&a, value);
-    if (w[1]) resp_arg_string(&a, w[1]);
-    enum op_result result = resp_command(&store->conn->wire, &a, deadline, ret, &own);
+static int run_command(struct guard_store *store, const char *const argv[],
+                       struct deadline deadline, redisReply **ret, pawl_error *error) {
+    pawl_error cause = PAWL_ERROR_INIT;
+    resp_append_argv(&store->conn->resp, argv);
+    enum op_result result = resp_flush(&store->conn->resp, deadline, &cause);
+    if (result == OP_OK) result = resp_read_reply(&store->conn->resp, deadline, ret, &cause);
     if (result == OP_OK && (*ret)->type != REDIS_REPLY_ERROR) return PAWL_OK;
-    if (result == OP_OK) result = resp_map_error(&store->conn->wire, (*ret)->str, &own);
-    return failed(store, result, &own, error);
+    if (result == OP_OK) result = resp_map_error(&store->conn->resp, (*ret)->str, &cause);
+    return fail_request(store, result, &cause, error);
 }
 
-/* "at from to\nwhy\nby" */
+/* Parses "TIME FROM TO\nREASON\nWRITER" in place. */
 static bool parse_reset(char *text, pawl_guard_reset_entry *ret) {
     int64_t at_us;
     int end = 0;
-    char *why = strchr(text, '\n'), *by = why ? strchr(why + 1, '\n') : NULL;
-    if (!by) return false;
-    *why = *by = 0;
-    if (sscanf(text, "%" SCNd64 " %" SCNd64 " %" SCNd64 "%n", &at_us, &ret->from, &ret->to, &end) !=
-            3 ||
-        text[end])
-        return false;
+    char *reason = strchr(text, '\n');
+    char *writer = reason ? strchr(reason + 1, '\n') : NULL;
+    if (!writer) return false;
+
+    *reason = *writer = 0;
+    int n_parsed =
+        sscanf(text, "%" SCNd64 " %" SCNd64 " %" SCNd64 "%n", &at_us, &ret->from, &ret->to, &end);
+    if (n_parsed != 3 || text[end]) return false;
+
     ret->at_ms = at_us / 1000;
-    ret->reason = why + 1;
-    ret->writer = by + 1;
+    ret->reason = reason + 1;
+    ret->writer = writer + 1;
     return true;
 }
 
-/* The fields of the hash; NULL without error text: it is no record. Changes the texts of the reply.
- */
-static pawl_guard_record *record_of(const char *resource, const redisReply *hash) {
+static bool is_reset_field(const char *name) {
+    return strncmp(name, RESET_FIELD_PREFIX, strlen(RESET_FIELD_PREFIX)) == 0;
+}
+
+/* Parses an HGETALL reply, modifying its strings. Returns NULL if it is not a valid record. */
+static pawl_guard_record *parse_record(const char *resource, const redisReply *hash) {
     static const char *const names[] = {"lock",    "token", "seq", "rule",   "used",
                                         "written", "by",    "at",  "service"};
-    const char *fields[9] = {"", "", "", "", "", "", "", "", ""}, *data = "";
+    const char *fields[N_FIELDS] = {"", "", "", "", "", "", "", "", ""};
+    const char *data = "";
     struct guard_mark mark;
-    size_t length = 0, n = 0, most = 0;
+    size_t length = 0, n_parsed = 0, n_resets = 0;
+
     for (size_t i = 0; i + 1 < hash->elements; i += 2)
-        most += strncmp(hash->element[i]->str, "reset:", 6) == 0;
-    pawl_guard_reset_entry *resets = calloc(most + 1, sizeof *resets);
-    bool good = resets;
-    for (size_t i = 0; i + 1 < hash->elements && good; i += 2) {
+        n_resets += is_reset_field(hash->element[i]->str);
+
+    pawl_guard_reset_entry *resets = calloc(n_resets + 1, sizeof *resets);
+    bool valid = resets;
+
+    for (size_t i = 0; i + 1 < hash->elements && valid; i += 2) {
         const redisReply *value = hash->element[i + 1];
         const char *name = hash->element[i]->str;
-        if (strcmp(name, "data") == 0) data = value->str, length = (size_t)value->len;
-        for (int k = 0; k < 9; k++)
-            if (strcmp(names[k], name) == 0) fields[k] = value->str;
-        size_t at = strncmp(name, "reset:", 6) == 0 ? strtoul(name + 6, NULL, 10) : 0;
-        if (at > most)
-            good = false;
-        else if (at && (good = parse_reset(value->str, &resets[at - 1])))
-            n++;
+        if (strcmp(name, "data") == 0) {
+            data = value->str;
+            length = (size_t)value->len;
+        }
+        for (int field = 0; field < N_FIELDS; field++)
+            if (strcmp(names[field], name) == 0) fields[field] = value->str;
+        if (!is_reset_field(name)) continue;
+
+        size_t number = strtoul(name + strlen(RESET_FIELD_PREFIX), NULL, 10);
+        if (number == 0) continue;
+
+        valid = number <= n_resets && parse_reset(value->str, &resets[number - 1]);
+        n_parsed++;
     }
-    fill_mark(fields, &mark);
-    if (!good || n != most || !mark.rule || !*mark.lock || !mark.token) {
+
+    parse_mark(fields, &mark);
+    if (!valid || n_parsed != n_resets || !mark.rule || !*mark.lock || !mark.token) {
         free(resets);
         return NULL;
     }
-    pawl_guard_record *record = guard_record_new(resource, &mark, data, length, resets, n);
+
+    pawl_guard_record *record = guard_record_new(resource, &mark, data, length, resets, n_parsed);
     free(resets);
     return record;
 }
 
-static int redis_guard_read(struct guard_store *store, const struct guard_target *step,
+static int redis_guard_read(struct guard_store *store, const struct guard_target *target,
                             pawl_guard_record **ret, pawl_error *error) {
     AUTO_REPLY hash = NULL;
-    struct deadline deadline = {step->deadline_ns, -1};
+    struct deadline deadline = {target->deadline_ns, -1};
     struct record_keys keys;
-    int code = ready(store, "reading", step->resource, deadline, error);
+    int code = prepare_connection(store, "read", target->resource, deadline, error);
     if (code) return code;
-    keys_for(store, step->resource, &keys);
-    code = request(store, (const char *const[]){"HGETALL", NULL}, keys.record, keys.record_length,
-                   NULL, deadline, &hash, error);
+
+    format_keys(store, target->resource, &keys);
+    code = run_command(store, (const char *const[]){"HGETALL", keys.record, NULL}, deadline, &hash,
+                       error);
     if (code) return code;
     if (hash->elements == 0) return PAWL_GNORECORD;
-    *ret = record_of(step->resource, hash);
+
+    *ret = parse_record(target->resource, hash);
     if (*ret) return PAWL_OK;
-    return error_set(error, PAWL_EUNSAFE, store->conn->wire.node,
-                     "%s: the key %s is not a record of this guard; it is left alone: look at it",
-                     store->conn->wire.node, keys.record);
+    return error_set(
+        error, PAWL_EUNSAFE, store->conn->resp.node,
+        "%s: the key %s is not a guard record and was left unchanged; inspect it with redis-cli",
+        store->conn->resp.node, keys.record);
 }
 
 static int redis_guard_install(struct guard_store *store, int rule, int64_t deadline_ns,
                                pawl_error *error) {
-    AUTO_REPLY set = NULL;
-    AUTO_REPLY there = NULL;
+    AUTO_REPLY created = NULL;
+    AUTO_REPLY stored_rule = NULL;
     struct deadline deadline = {deadline_ns, -1};
     struct record_keys keys;
-    int code = ready(store, "preparing", "guards", deadline, error);
+    int code = prepare_connection(store, "install the guard", "", deadline, error);
     if (code) return code;
-    keys_for(store, "", &keys);
-    code = request(store, (const char *const[]){"SETNX", NULL}, keys.set, keys.set_length,
-                   guard_rule_name(rule), deadline, &set, error);
+
+    format_keys(store, "", &keys);
+    code = run_command(
+        store, (const char *const[]){"SETNX", keys.default_rule, guard_rule_name(rule), NULL},
+        deadline, &created, error);
     if (code == PAWL_OK)
-        code = request(store, (const char *const[]){"GET", NULL}, keys.set, keys.set_length, NULL,
-                       deadline, &there, error);
+        code = run_command(store, (const char *const[]){"GET", keys.default_rule, NULL}, deadline,
+                           &stored_rule, error);
     if (code) return code;
-    if (there->type == REDIS_REPLY_STRING && strcmp(there->str, guard_rule_name(rule)) == 0)
+    if (stored_rule->type == REDIS_REPLY_STRING &&
+        strcmp(stored_rule->str, guard_rule_name(rule)) == 0)
         return PAWL_OK;
-    return error_set(error, PAWL_EINVALID, store->conn->wire.node,
-                     "%s was installed with rule %.20s, not %s", store->conn->wire.node,
-                     there->str ? there->str : "?", guard_rule_name(rule));
+    return error_set(error, PAWL_EINVALID, store->conn->resp.node,
+                     "%s was installed with rule %.20s, not %s", store->conn->resp.node,
+                     stored_rule->str ? stored_rule->str : "?", guard_rule_name(rule));
 }
 
 static const struct guard_store_ops guard_redis = {.scheme = "redis",
                                                    .open = redis_guard_open,
                                                    .close = redis_guard_close,
-                                                   .execute = redis_guard_ask,
+                                                   .execute = redis_guard_execute,
                                                    .read = redis_guard_read,
                                                    .install = redis_guard_install};
 

@@ -10,15 +10,25 @@ redis_scripts = custom_target(
     'lua/renew.lua',
     'lua/tokens.lua',
   ),
-  depend_files: files('lua/next_token.lua', 'lua/notify.lua'),
+  depend_files: files(
+    '../../base/token.h',
+    '../../net/resp/layout.h',
+    'layout.h',
+    'lua/constants.lua',
+    'lua/next_token.lua',
+    'lua/notify.lua',
+    'lua/queue.lua',
+  ),
   output: 'scripts.c',
 )
 redis_files = files(
   'admin.c',
   'backend.c',
+  'call.c',
   'conn.c',
   'doctor.c',
   'guard.c',
+  'lock.c',
   'notify.c',
   'sentinel.c',
 )
@@ -30,5 +40,5 @@ redis_module = shared_module(
   kwargs: module_options,
 )
 
-# For clients in other languages (docs/concepts.md).
+# Clients in other languages run this script directly (docs/concepts.md).
 install_data('lua/guard.lua', install_dir: get_option('datadir') / 'pawl')

@@ -1,8 +1,8 @@
-/* notify.c: one subscription a client, to a channel of its own. The scripts publish there "g
- * <owner>": ask now, or "n <ms> <owner>": look in so many milliseconds. A message is a hint only;
- * the truth is the lock's key, and a waiter that was not told looks by itself in the end. notify_fd
- * is an epoll descriptor over the socket, a timer for the looks, and an eventfd by which a session
- * says that it was connected to another server than this. */
+/* Wakes waiters when a script publishes to this client's channel. Notifications are only hints. A
+ * waiter that misses one retries on its own timer.
+ *
+ * The notifier's epoll descriptor combines the subscribed socket, a timer for scheduled retries and
+ * an eventfd that signals a change of primary. */
 #include "backends/redis/conn.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
@@ -16,204 +16,232 @@
 #include <sys/timerfd.h>
 #include <unistd.h>
 
-struct look {
+#define INITIAL_RETRY_CAPACITY 16
+
+struct scheduled_retry {
     int64_t at_ns;
-    unsigned char owner[16];
+    unsigned char owner[REQUEST_ID_BYTES];
 };
+
 struct notifier {
-    struct resp_conn wire;
-    int epoll_fd, timer_fd;
-    uint64_t server;  /* as bk->dialled */
-    int64_t armed_ns; /* when the timer fires; INT64_MAX: never */
-    /* in no order: there are as many as locks that this client is the second to wait for */
-    struct look *looks;
-    size_t n, size;
+    struct resp_conn resp;
+    int epoll_fd;
+    int timer_fd;
+    uint64_t server;  /* A hash of the server's run ID. */
+    int64_t armed_ns; /* When the timer fires, or INT64_MAX. */
+    /* An unsorted array with one entry for each lock that this client is next in line for. */
+    struct scheduled_retry *retries;
+    size_t n_retries;
+    size_t capacity;
 };
 
-/* FNV-1a; 0 is kept for "none yet". */
-static uint64_t hash(const char *run_id) {
-    uint64_t h = UINT64_C(14695981039346656037);
+/* Computes FNV-1a. Never returns 0, which means that no server has been seen. */
+static uint64_t hash_run_id(const char *run_id) {
+    uint64_t value = UINT64_C(14695981039346656037);
     for (; *run_id; run_id++)
-        h = (h ^ (unsigned char)*run_id) * UINT64_C(1099511628211);
-    return h ? h : 1;
+        value = (value ^ (unsigned char)*run_id) * UINT64_C(1099511628211);
+    return value ? value : 1;
 }
 
-void notifier_agree(struct backend *backend, const char *run_id) {
-    uint64_t server = hash(run_id);
-    int kick_fd = backend->kick_fd;
-    if (atomic_exchange(&backend->dialled, server) == server || kick_fd < 0) return;
-    eventfd_write(kick_fd, 1);
-    atomic_store(&backend->kicked, true);
+void redis_notify_set_server(struct backend *backend, const char *run_id) {
+    uint64_t server = hash_run_id(run_id);
+    int server_changed_fd = backend->server_changed_fd;
+    if (atomic_exchange(&backend->latest_server, server) == server || server_changed_fd < 0) return;
+
+    eventfd_write(server_changed_fd, 1);
+    atomic_store(&backend->server_changed, true);
 }
 
-static bool watch_fd(struct notifier *h, int fd) {
+static bool watch_fd(struct notifier *notifier, int fd) {
     struct epoll_event event = {.events = EPOLLIN};
-    return epoll_ctl(h->epoll_fd, EPOLL_CTL_ADD, fd, &event) == 0;
+    return epoll_ctl(notifier->epoll_fd, EPOLL_CTL_ADD, fd, &event) == 0;
 }
 
-static void end(struct notifier *h, bool quiet) {
-    resp_close(&h->wire, quiet);
-    if (h->epoll_fd >= 0) close(h->epoll_fd);
-    if (h->timer_fd >= 0) close(h->timer_fd);
-    free(h->looks);
-    free(h);
+static void free_notifier(struct notifier *notifier, bool quiet) {
+    resp_close(&notifier->resp, quiet);
+    if (notifier->epoll_fd >= 0) close(notifier->epoll_fd);
+    if (notifier->timer_fd >= 0) close(notifier->timer_fd);
+    free(notifier->retries);
+    free(notifier);
 }
 
-/* SUBSCRIBE is answered before anybody queues, so that no message can be missed. */
-static enum op_result subscribed(struct notifier *h, struct deadline deadline, pawl_error *error) {
+/* The subscription must be active before a waiter joins a queue, or a message could be missed. */
+static enum op_result confirm_subscription(struct notifier *notifier, struct deadline deadline,
+                                           pawl_error *error) {
     AUTO_REPLY reply = NULL;
-    h->wire.action = "subscribing to wake-ups";
-    h->wire.name = "";
-    if (resp_read_reply(&h->wire, deadline, &reply, error) != OP_OK) return OP_FAILED;
+    notifier->resp.action = "subscribe to notifications";
+    notifier->resp.name = "";
+    if (resp_read_reply(&notifier->resp, deadline, &reply, error) != OP_OK) return OP_FAILED;
     if (reply->type == REDIS_REPLY_ERROR) {
-        resp_map_error(&h->wire, reply->str, error);
+        resp_map_error(&notifier->resp, reply->str, error);
         return OP_FAILED;
     }
     return OP_OK;
 }
 
-enum op_result notify_open(struct backend *backend, struct deadline deadline, pawl_error *error) {
-    struct notifier *h = calloc(1, sizeof *h);
-    struct watch watch = {.wire.fd = -1};
-    char run_id[41], channel[RESP_PREFIX_MAX + 24];
-    if (!h) {
+enum op_result redis_notify_open(struct backend *backend, struct deadline deadline,
+                                 pawl_error *error) {
+    struct notifier *notifier = calloc(1, sizeof *notifier);
+    struct sentinel_watch watch = {.resp.fd = -1};
+    char run_id[RESP_SERVER_ID_SIZE],
+        channel[RESP_PREFIX_MAX + sizeof RESP_CHANNEL_TAG + RESP_CLIENT_ID_LEN];
+    if (!notifier) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return OP_FAILED;
     }
-    snprintf(channel, sizeof channel, "%s%%w:%s", backend->place.prefix, backend->client_id);
-    h->wire.fd = -1;
-    h->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
-    h->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
+
+    snprintf(channel, sizeof channel, "%s%s%s", backend->config.prefix, RESP_CHANNEL_TAG,
+             backend->client_id);
+    notifier->resp.fd = -1;
+    notifier->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
+    notifier->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
     enum op_result result = OP_FAILED;
-    if (backend->kick_fd < 0) backend->kick_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
-    if (h->epoll_fd < 0 || h->timer_fd < 0 || backend->kick_fd < 0)
-        error_errno(error, PAWL_EINTERNAL, NULL, "cannot make descriptors");
+    if (backend->server_changed_fd < 0)
+        backend->server_changed_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+    if (notifier->epoll_fd < 0 || notifier->timer_fd < 0 || backend->server_changed_fd < 0)
+        error_errno(error, PAWL_EINTERNAL, NULL,
+                    "cannot create the file descriptors for notifications");
     else
-        result = redis_connect_primary(backend, channel, deadline, &h->wire, run_id, &watch, error);
-    watch_end(&watch, false);
-    if (result == OP_OK) result = subscribed(h, deadline, error);
+        result = redis_connect_primary(backend, channel, deadline, &notifier->resp, run_id, &watch,
+                                       error);
+    sentinel_close(&watch, false);
+    if (result == OP_OK) result = confirm_subscription(notifier, deadline, error);
     if (result == OP_OK &&
-        (!watch_fd(h, h->wire.fd) || !watch_fd(h, h->timer_fd) || !watch_fd(h, backend->kick_fd))) {
-        error_errno(error, PAWL_EINTERNAL, NULL, "cannot watch descriptors");
+        (!watch_fd(notifier, notifier->resp.fd) || !watch_fd(notifier, notifier->timer_fd) ||
+         !watch_fd(notifier, backend->server_changed_fd))) {
+        error_errno(error, PAWL_EINTERNAL, NULL,
+                    "cannot add the notification descriptors to epoll");
         result = OP_FAILED;
     }
+
     if (result != OP_OK) {
-        end(h, true);
+        free_notifier(notifier, true);
         return result;
     }
-    notify_close(backend, false);
-    resp_enable_keepalive(&h->wire);
-    h->server = hash(run_id);
-    h->armed_ns = INT64_MAX;
-    backend->notifier = h;
+
+    redis_notify_close(backend, false);
+    resp_enable_keepalive(&notifier->resp);
+    notifier->server = hash_run_id(run_id);
+    notifier->armed_ns = INT64_MAX;
+    backend->notifier = notifier;
     return OP_OK;
 }
 
-int notify_fd(struct backend *backend) {
+int redis_notify_fd(struct backend *backend) {
     return backend->notifier ? backend->notifier->epoll_fd : -1;
 }
 
-void notify_close(struct backend *backend, bool forked) {
-    if (backend->notifier) end(backend->notifier, forked);
+void redis_notify_close(struct backend *backend, bool forked) {
+    if (backend->notifier) free_notifier(backend->notifier, forked);
     backend->notifier = NULL;
 }
 
-/* --- looks --- */
-
-/* At the first look, or sooner: one that is forgotten does not cost a system call. */
-static void arm(struct notifier *h, int64_t at_ns) {
-    clock_arm_timer(h->timer_fd, at_ns);
-    h->armed_ns = at_ns;
+static void arm_timer(struct notifier *notifier, int64_t at_ns) {
+    clock_arm_timer(notifier->timer_fd, at_ns);
+    notifier->armed_ns = at_ns;
 }
 
-static void forget_look(struct notifier *h, const unsigned char owner[16]) {
-    for (size_t i = 0; i < h->n; i++) {
-        if (memcmp(h->looks[i].owner, owner, 16) != 0) continue;
-        h->looks[i] = h->looks[--h->n];
+/* Leaves the timer armed, which saves a system call. */
+static void cancel_retry(struct notifier *notifier, const unsigned char owner[REQUEST_ID_BYTES]) {
+    for (size_t i = 0; i < notifier->n_retries; i++) {
+        if (memcmp(notifier->retries[i].owner, owner, REQUEST_ID_BYTES) != 0) continue;
+
+        notifier->retries[i] = notifier->retries[--notifier->n_retries];
         return;
     }
 }
 
-/* Without memory the waiter looks by itself, later. */
-static void add_look(struct notifier *h, const unsigned char owner[16], int64_t ms) {
-    forget_look(h, owner);
-    if (h->n == h->size) {
-        size_t size = h->size ? h->size * 2 : 16;
-        struct look *looks = realloc(h->looks, size * sizeof *looks);
-        if (!looks) return;
-        h->looks = looks;
-        h->size = size;
+/* An allocation failure only delays the waiter until its periodic retry. */
+static void schedule_retry(struct notifier *notifier, const unsigned char owner[REQUEST_ID_BYTES],
+                           int64_t delay_ms) {
+    cancel_retry(notifier, owner);
+    if (notifier->n_retries == notifier->capacity) {
+        size_t capacity = notifier->capacity ? notifier->capacity * 2 : INITIAL_RETRY_CAPACITY;
+        struct scheduled_retry *retries = realloc(notifier->retries, capacity * sizeof *retries);
+        if (!retries) return;
+
+        notifier->retries = retries;
+        notifier->capacity = capacity;
     }
-    h->looks[h->n].at_ns = clock_after_ms(clock_now_ns(), ms + 2);
-    if (h->looks[h->n].at_ns < h->armed_ns) arm(h, h->looks[h->n].at_ns);
-    memcpy(h->looks[h->n++].owner, owner, 16);
+
+    struct scheduled_retry *retry = &notifier->retries[notifier->n_retries++];
+    retry->at_ns = clock_after_ms(clock_now_ns(), delay_ms + EXPIRY_MARGIN_MS);
+    memcpy(retry->owner, owner, REQUEST_ID_BYTES);
+    if (retry->at_ns < notifier->armed_ns) arm_timer(notifier, retry->at_ns);
 }
 
-static void due_looks(struct notifier *h, notify_wake_fn *wake, void *data) {
-    int64_t now = clock_now_ns(), first = INT64_MAX;
-    if (now < h->armed_ns) return;
-    for (size_t i = 0; i < h->n;) {
-        if (h->looks[i].at_ns <= now) {
-            struct look due = h->looks[i];
-            h->looks[i] = h->looks[--h->n];
+static void run_due_retries(struct notifier *notifier, notify_wake_fn *wake, void *data) {
+    int64_t now = clock_now_ns(), next_ns = INT64_MAX;
+    if (now < notifier->armed_ns) return;
+
+    for (size_t i = 0; i < notifier->n_retries;) {
+        if (notifier->retries[i].at_ns <= now) {
+            struct scheduled_retry due = notifier->retries[i];
+            notifier->retries[i] = notifier->retries[--notifier->n_retries];
             wake(due.owner, data);
             continue;
         }
-        if (h->looks[i].at_ns < first) first = h->looks[i].at_ns;
+        if (notifier->retries[i].at_ns < next_ns) next_ns = notifier->retries[i].at_ns;
         i++;
     }
-    arm(h, first); /* which also takes back that it fired */
+
+    arm_timer(notifier, next_ns); /* Rearming also clears the timer's readable state. */
 }
 
-/* --- messages --- */
-
-/* The 32 hex digits behind the client id. */
-static bool parse_owner(const char *text, unsigned char ret[16]) {
+/* Decodes the request ID, which follows the client ID in an owner string. */
+static bool parse_owner(const char *text, unsigned char ret[REQUEST_ID_BYTES]) {
     if (strlen(text) != RESP_OWNER_LEN) return false;
-    for (int i = 0; i < 16; i++) {
-        char pair[3] = {text[16 + 2 * i], text[17 + 2 * i], 0};
+
+    for (int i = 0; i < REQUEST_ID_BYTES; i++) {
+        const char *digits = text + RESP_CLIENT_ID_LEN + 2 * i;
+        char pair[] = {digits[0], digits[1], '\0'};
         if (!isxdigit((unsigned char)pair[0]) || !isxdigit((unsigned char)pair[1])) return false;
-        ret[i] = (unsigned char)strtoul(pair, NULL, 16);
+
+        ret[i] = (unsigned char)strtoul(pair, NULL, REQUEST_ID_BYTES);
     }
     return true;
 }
 
-static void message(struct notifier *h, const char *text, notify_wake_fn *wake, void *data) {
-    unsigned char owner[16];
+static void handle_message(struct notifier *notifier, const char *text, notify_wake_fn *wake,
+                           void *data) {
+    unsigned char owner[REQUEST_ID_BYTES];
     const char *space = strrchr(text, ' ');
     if (!space || !parse_owner(space + 1, owner)) return;
-    if (text[0] == 'g') {
-        forget_look(h, owner);
+    if (text[0] == MESSAGE_RETRY_NOW) {
+        cancel_retry(notifier, owner);
         wake(owner, data);
-    } else if (text[0] == 'n') {
-        long ms = strtol(text + 1, NULL, 10);
-        if (ms >= 0 && ms < LOOK_MS) add_look(h, owner, ms); /* else its own look comes sooner */
+    } else if (text[0] == MESSAGE_RETRY_AFTER) {
+        long delay_ms = strtol(text + 1, NULL, 10);
+        /* With a longer delay, the waiter's periodic retry comes first. */
+        if (delay_ms >= 0 && delay_ms < MAX_RETRY_MS) schedule_retry(notifier, owner, delay_ms);
     }
 }
 
-enum op_result notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
-                           pawl_error *error) {
-    struct notifier *h = backend->notifier;
-    eventfd_t kicks;
-    if (!h) return OP_OK;
-    if (atomic_exchange(&backend->kicked, false) && eventfd_read(backend->kick_fd, &kicks) == 0 &&
-        backend->dialled != h->server) {
-        error_set(error, PAWL_EUNREACHABLE, h->wire.node, "%s is not the primary any more",
-                  h->wire.node);
-        notify_close(backend, false);
+enum op_result redis_notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
+                                 pawl_error *error) {
+    struct notifier *notifier = backend->notifier;
+    eventfd_t n_changes;
+    if (!notifier) return OP_OK;
+    if (atomic_exchange(&backend->server_changed, false) &&
+        eventfd_read(backend->server_changed_fd, &n_changes) == 0 &&
+        backend->latest_server != notifier->server) {
+        error_set(error, PAWL_EUNREACHABLE, notifier->resp.node, "%s is no longer the primary",
+                  notifier->resp.node);
+        redis_notify_close(backend, false);
         return OP_FAILED;
     }
-    due_looks(h, wake, data);
+
+    run_due_retries(notifier, wake, data);
     do {
         AUTO_REPLY reply = NULL;
-        enum op_result result = resp_poll_reply(&h->wire, &reply, error);
+        enum op_result result = resp_poll_reply(&notifier->resp, &reply, error);
         if (result == OP_REJECTED) return OP_OK;
         if (result == OP_FAILED) {
-            notify_close(backend, false);
+            redis_notify_close(backend, false);
             return OP_FAILED;
         }
         if (reply->type == REDIS_REPLY_ARRAY && reply->elements == 3 && reply->element[2]->str)
-            message(h, reply->element[2]->str, wake, data);
-    } while (resp_has_buffered(&h->wire));
+            handle_message(notifier, reply->element[2]->str, wake, data);
+    } while (resp_has_buffered(&notifier->resp));
     return OP_OK;
 }

@@ -1,73 +1,82 @@
-/* redis.h: what the files of the Redis backend share. Reading order: acquire.lua, release.lua,
- * backend.c, notify.c, conn.c, conn.c.
- *
- * A lock is one key, set only where absent, that expires. The scripts beside this file decide
- * everything inside the server; the C code sends one of them and reads the answer. */
+/* Locks on one Redis primary. A lock is a key with a TTL, and each change to it is one Lua script.
+ * Start reading at lua/acquire.lua and lua/release.lua, then lock.c and notify.c. */
 #ifndef PAWL_BACKENDS_REDIS_REDIS_H
 #define PAWL_BACKENDS_REDIS_REDIS_H
+#include "backends/redis/layout.h"
 #include "net/resp/config.h"
 #include "net/resp/conn.h"
 #include "net/resp/script.h"
 #include <stdatomic.h>
 
-#define LOOK_MS 5000 /* no waiter looks away for longer, whatever the server said */
-#define RANK_MS 100  /* and each place in the queue looks that much later than the one before */
-/* how often a foreign holder is asked about, or everybody where nothing can be pushed */
-#define POLL_MS 75
-#define GRANT_CHARS 65 /* token(16) ':' owner(48): what a grant is known by */
+/* The first waiter retries at least this often, in case a notification is lost. */
+#define MAX_RETRY_MS 5000
 
-struct notifier;
-struct watch;
+/* A waiter retries this long after the lock expires, so that the key is really gone. */
+#define EXPIRY_MARGIN_MS 2
+
+/* The number of locks per renewal or release. Larger batches would delay other clients. */
+#define MAX_BATCH 100
+
+/* The size of lock_request.owner. */
+#define REQUEST_ID_BYTES 16
+
 struct backend {
-    struct resp_config place;
-    /* 16 hex characters: the first of every owner value, and the hub's channel */
-    char client_id[17];
-    struct notifier *notifier; /* NULL: not open */
-    /* which server the last session was made to (a hash of its run id); the hub must agree */
-    _Atomic uint64_t dialled;
-    atomic_int kick_fd;   /* wakes the hub when it does not; -1: there was no hub yet */
-    atomic_bool kicked;   /* kick_fd is readable */
-    atomic_bool remarked; /* that waiting is slow for want of a right */
+    struct resp_config config;
+    char client_id[RESP_CLIENT_ID_LEN + 1];
+    struct notifier *notifier;      /* NULL when closed. */
+    _Atomic uint64_t latest_server; /* A hash of the run ID seen by the newest connection. */
+    atomic_int server_changed_fd; /* An eventfd that wakes the notifier, or -1 before first use. */
+    atomic_bool server_changed;   /* Set while server_changed_fd is readable. */
+    atomic_bool permission_warning_sent;
 };
 
 struct backend_conn {
     struct backend *backend;
-    struct resp_conn wire;
-    /* the key that counts tokens: prefix "%n:" run id of the server */
-    char count[RESP_PREFIX_MAX + 48];
-    size_t count_length;
-    /* so long takes need not look whether the server is still what it was */
-    int64_t known_until_ns;
-    bool renewed; /* the first renewal carries the script's text: NOSCRIPT would cost a second round
-                   * trip of little time
-                   */
-    struct watch *watch; /* NULL without sentinels */
+    struct resp_conn resp;
+    char counter_key[RESP_PREFIX_MAX + sizeof IDENTITY_TAG ":" + RESP_SERVER_ID_LEN];
+    size_t counter_key_length;
+    int64_t trusted_until_ns; /* Until then, acquire skips the check of the server's identity. */
+    bool renew_script_loaded;
+    struct sentinel_watch *watch; /* NULL without sentinels. */
 };
 
-/* backend.c: one script call with the EVAL fall-back. `a` holds keys and arguments behind its first
- * three places, which are filled here. YES: *ret is a reply, and no error. */
-enum op_result call_script(struct backend_conn *s, const struct resp_script *script,
-                           struct resp_args *a, int keys, struct deadline deadline,
-                           redisReply **ret, pawl_error *error);
+/* The functions below implement struct backend_ops. See backend.h for their contracts. */
+
+/* lock.c */
+enum op_result redis_acquire(struct backend_conn *conn, struct lock_request *request, bool queue,
+                             struct deadline deadline, struct lock_grant *ret,
+                             struct lock_busy_info *ret_busy, pawl_error *error);
+enum op_result redis_cancel(struct backend_conn *conn, struct lock_request *request,
+                            struct deadline deadline, pawl_error *error);
+enum op_result redis_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
+                             struct deadline deadline, enum op_result ret[], pawl_error *error);
+enum op_result redis_renew(struct backend_conn *conn, struct backend_lease *const leases[], int n,
+                           struct deadline deadline, enum op_result ret[],
+                           int64_t ret_remaining_ms[], pawl_error *error);
+enum op_result redis_verify(struct backend_conn *conn, const struct lock_grant *grant,
+                            struct deadline deadline, pawl_error *error);
+enum op_result redis_break(struct backend_conn *conn, const struct lock_request *request,
+                           bool immediate, struct deadline deadline, struct break_result *ret,
+                           pawl_error *error);
 
 /* admin.c */
-enum op_result redis_records(struct backend_conn *s, const char *name, lock_record_fn *each,
-                             void *data, struct deadline deadline, pawl_error *error);
-enum op_result redis_tokens(struct backend_conn *s, bool advance, uint64_t to,
+enum op_result redis_list(struct backend_conn *conn, const char *name, lock_record_fn *callback,
+                          void *data, struct deadline deadline, pawl_error *error);
+enum op_result redis_tokens(struct backend_conn *conn, bool advance, uint64_t target,
                             struct deadline deadline, struct token_info *ret, pawl_error *error);
 
 /* doctor.c */
-enum op_result redis_doctor(struct backend_conn *s, doctor_report_fn *find, void *data,
+enum op_result redis_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
                             struct deadline deadline, pawl_error *error);
 
 /* notify.c */
+enum op_result redis_notify_open(struct backend *backend, struct deadline deadline,
+                                 pawl_error *error);
+int redis_notify_fd(struct backend *backend);
+enum op_result redis_notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
+                                 pawl_error *error);
+void redis_notify_close(struct backend *backend, bool forked);
 
-/* A session was made to the server with that run id: a hub that listens to another one closes
- * itself. */
-void notifier_agree(struct backend *backend, const char *run_id);
-enum op_result notify_open(struct backend *backend, struct deadline deadline, pawl_error *error);
-int notify_fd(struct backend *backend);
-enum op_result notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
-                           pawl_error *error);
-void notify_close(struct backend *backend, bool forked);
+/* Records the server of a new connection. A notifier that is subscribed elsewhere closes itself. */
+void redis_notify_set_server(struct backend *backend, const char *run_id);
 #endif

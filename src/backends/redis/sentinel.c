@@ -1,11 +1,7 @@
-/* sentinel.c: where the primary is. Sentinels decide nothing but the address: tokens do not depend
- * on them.
+/* Finds the primary through Redis Sentinel. Tokens do not depend on the sentinels.
  *
- * The sentinel that leads a failover shows the old address with the new epoch for some seconds
- * (SENTINEL MASTER), therefore an epoch counts only if GET-MASTER-ADDR-BY-NAME says the same before
- * and after it. An old primary stays writable for some ten seconds after a promotion, therefore a
- * sentinel is asked again and again while locks are held.
- */
+ * An old primary stays writable for about ten seconds after a failover. Clients therefore keep
+ * polling a sentinel while they acquire or hold locks. */
 #include "backends/redis/conn.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
@@ -13,24 +9,35 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define ANSWERS 2 /* so many sentinels are heard before one is believed, if so many answer */
-#define ASK_NS (500 * NS_PER_MS)      /* not asked again sooner */
-#define AFRESH_NS (4 * NS_PER_S)      /* and so much later if it did not answer */
-#define PATIENCE_NS (200 * NS_PER_MS) /* a sentinel that does not answer must not cost the lock */
+#define REPLIES_TO_COMPARE 2
+#define POLL_INTERVAL_NS (500 * NS_PER_MS)
+#define POLL_FAILURE_DELAY_NS (4 * NS_PER_S)
+#define POLL_TIMEOUT_NS (200 * NS_PER_MS) /* A slow sentinel must not make a renewal late. */
 
-static void add_address(const struct resp_config *p, struct resp_conn *w) {
-    resp_append_argv(w,
-                     (const char *const[]){"SENTINEL", "GET-MASTER-ADDR-BY-NAME", p->master, NULL});
+static void request_address(const struct resp_config *config, struct resp_conn *resp) {
+    resp_append_argv(
+        resp, (const char *const[]){"SENTINEL", "GET-MASTER-ADDR-BY-NAME", config->master, NULL});
 }
 
-static bool same(const redisReply *a, const redisReply *b) {
-    return a->type == REDIS_REPLY_ARRAY && b->type == REDIS_REPLY_ARRAY && a->elements == 2 &&
-           b->elements == 2 && a->element[0]->str && a->element[1]->str && b->element[0]->str &&
-           b->element[1]->str && strcmp(a->element[0]->str, b->element[0]->str) == 0 &&
-           strcmp(a->element[1]->str, b->element[1]->str) == 0;
+static enum op_result read_reply(struct resp_conn *resp, struct deadline deadline, redisReply **ret,
+                                 pawl_error *error) {
+    return resp_handshake_read(resp, deadline, ret, PAWL_EINVALID,
+                               "the SENTINEL command failed; check that the server is a sentinel",
+                               error);
 }
 
-static long long epoch_of(const redisReply *master) {
+static bool is_address(const redisReply *reply) {
+    return reply->type == REDIS_REPLY_ARRAY && reply->elements == 2 && reply->element[0]->str &&
+           reply->element[1]->str;
+}
+
+static bool is_same_address(const redisReply *left, const redisReply *right) {
+    return is_address(left) && is_address(right) &&
+           strcmp(left->element[0]->str, right->element[0]->str) == 0 &&
+           strcmp(left->element[1]->str, right->element[1]->str) == 0;
+}
+
+static long long parse_epoch(const redisReply *master) {
     for (size_t i = 0; master->type == REDIS_REPLY_ARRAY && i + 1 < master->elements; i += 2)
         if (master->element[i]->str && master->element[i + 1]->str &&
             strcmp(master->element[i]->str, "config-epoch") == 0)
@@ -38,129 +45,146 @@ static long long epoch_of(const redisReply *master) {
     return -1;
 }
 
-static enum op_result hear(const struct resp_config *p, struct watch *w, struct deadline deadline,
-                           long long *ret_epoch, pawl_error *error) {
+/* During a failover, SENTINEL MASTER briefly shows the old address with the new epoch. The address
+ * is therefore read separately, before and after the epoch, and both reads must match. */
+static enum op_result query_primary(const struct resp_config *config, struct sentinel_watch *watch,
+                                    struct deadline deadline, long long *ret_epoch,
+                                    pawl_error *error) {
     AUTO_REPLY auth = NULL;
     AUTO_REPLY before = NULL;
     AUTO_REPLY master = NULL;
     AUTO_REPLY after = NULL;
-    struct resp_conn *wire = &w->wire;
-    wire->action = "asking for";
-    wire->name = p->master;
-    if (p->sentinel_password) resp_append_auth(wire, p->sentinel_user, p->sentinel_password);
-    add_address(p, wire);
-    resp_append_argv(wire, (const char *const[]){"SENTINEL", "MASTER", p->master, NULL});
-    add_address(p, wire);
-    enum op_result result = resp_flush(wire, deadline, error);
-    if (result == OP_OK && p->sentinel_password)
-        result = resp_read_sentinel_auth(p, wire, deadline, &auth, error);
-    if (result == OP_OK)
-        result =
-            resp_handshake_read(wire, deadline, &before, PAWL_EINVALID, "is it a sentinel?", error);
+    struct resp_conn *resp = &watch->resp;
+    resp->action = "find the primary of";
+    resp->name = config->master;
+    if (config->sentinel_password)
+        resp_append_auth(resp, config->sentinel_user, config->sentinel_password);
+    request_address(config, resp);
+    resp_append_argv(resp, (const char *const[]){"SENTINEL", "MASTER", config->master, NULL});
+    request_address(config, resp);
+    enum op_result result = resp_flush(resp, deadline, error);
+    if (result == OP_OK && config->sentinel_password)
+        result = resp_read_sentinel_auth(config, resp, deadline, &auth, error);
+    if (result == OP_OK) result = read_reply(resp, deadline, &before, error);
     if (result == OP_OK && before->type == REDIS_REPLY_NIL) {
-        error_set(error, PAWL_EINVALID, wire->node, "sentinel %s knows no master '%s'", wire->node,
-                  p->master);
+        error_set(error, PAWL_EINVALID, resp->node,
+                  "sentinel %s does not monitor a master named '%s'", resp->node, config->master);
         return OP_FAILED;
     }
-    if (result == OP_OK)
-        result =
-            resp_handshake_read(wire, deadline, &master, PAWL_EINVALID, "is it a sentinel?", error);
-    if (result == OP_OK)
-        result =
-            resp_handshake_read(wire, deadline, &after, PAWL_EINVALID, "is it a sentinel?", error);
+
+    if (result == OP_OK) result = read_reply(resp, deadline, &master, error);
+    if (result == OP_OK) result = read_reply(resp, deadline, &after, error);
     if (result != OP_OK) return OP_FAILED;
-    if (!same(before, after)) {
-        error_set(error, PAWL_EUNREACHABLE, wire->node,
-                  "sentinel %s is just changing the primary of '%s'", wire->node, p->master);
+    if (!is_same_address(before, after)) {
+        error_set(error, PAWL_EUNREACHABLE, resp->node,
+                  "sentinel %s is in the middle of a failover of '%s'; try again", resp->node,
+                  config->master);
         return OP_FAILED;
     }
-    *ret_epoch = epoch_of(master);
-    w->port = atoi(after->element[1]->str);
-    snprintf(w->address, sizeof w->address, "%s", after->element[0]->str);
+
+    *ret_epoch = parse_epoch(master);
+    watch->primary_port = atoi(after->element[1]->str);
+    snprintf(watch->primary_host, sizeof watch->primary_host, "%s", after->element[0]->str);
     return OP_OK;
 }
 
-static enum op_result ask_one(const struct resp_config *p, size_t i, struct deadline deadline,
-                              struct watch *ret, long long *ret_epoch, pawl_error *error) {
-    enum op_result result = connect_host(p, &p->hosts[i], deadline, &ret->wire, error);
+static enum op_result connect_and_query(const struct resp_config *config, size_t i,
+                                        struct deadline deadline, struct sentinel_watch *ret,
+                                        long long *ret_epoch, pawl_error *error) {
+    enum op_result result =
+        redis_connect_host(config, &config->hosts[i], deadline, &ret->resp, error);
     if (result != OP_OK) return result;
-    ret->sentinel = i;
-    ret->asked_ns = clock_now_ns();
-    result = hear(p, ret, deadline, ret_epoch, error);
-    if (result != OP_OK) watch_end(ret, true);
+
+    ret->host_index = i;
+    ret->polled_ns = clock_now_ns();
+    result = query_primary(config, ret, deadline, ret_epoch, error);
+    if (result != OP_OK) sentinel_close(ret, true);
     return result;
 }
 
-enum op_result sentinel_find(const struct resp_config *p, struct deadline deadline,
-                             struct watch *ret, pawl_error *error) {
-    long long best = -2;
-    int answers = 0;
-    for (size_t i = 0; i < p->n_hosts && answers < ANSWERS; i++) {
-        struct watch one = {.wire.fd = -1};
+enum op_result sentinel_find_primary(const struct resp_config *config, struct deadline deadline,
+                                     struct sentinel_watch *ret, pawl_error *error) {
+    long long best_epoch = -1;
+    int n_replies = 0;
+
+    for (size_t i = 0; i < config->n_hosts && n_replies < REPLIES_TO_COMPARE; i++) {
+        struct sentinel_watch candidate = {.resp.fd = -1};
         long long epoch = -1;
-        pawl_error own = PAWL_ERROR_INIT;
-        /* half of what is left is kept for the primary itself */
-        if (ask_one(p, i, deadline_share(deadline, 2 * (p->n_hosts - i)), &one, &epoch, &own) !=
-            OP_OK) {
-            if (answers == 0) error_all_failed(error, &own, i + 1, "sentinels");
-            if (own.code == PAWL_ECANCELLED) break;
+        pawl_error cause = PAWL_ERROR_INIT;
+        /* Reserve part of the remaining time for connecting to the primary. */
+        if (connect_and_query(config, i, redis_split_deadline(deadline, 2 * (config->n_hosts - i)),
+                              &candidate, &epoch, &cause) != OP_OK) {
+            if (n_replies == 0) error_all_failed(error, &cause, i + 1, "sentinels");
+            if (cause.code == PAWL_ECANCELLED) break;
             continue;
         }
-        answers++;
-        if (epoch > best) {
-            if (best > -2) watch_end(ret, false);
-            *ret = one;
-            best = epoch;
+        n_replies++;
+        if (n_replies == 1 || epoch > best_epoch) {
+            if (n_replies > 1) sentinel_close(ret, false);
+            *ret = candidate;
+            best_epoch = epoch;
         } else {
-            watch_end(&one, false);
+            sentinel_close(&candidate, false);
         }
     }
-    return answers ? OP_OK : OP_FAILED;
+    return n_replies ? OP_OK : OP_FAILED;
 }
 
-/* The kept sentinel, or the next one of the URL if that does not answer. */
-static enum op_result ask_again(const struct resp_config *p, struct watch *w,
-                                struct deadline deadline, redisReply **ret) {
+/* Reads the primary's address. If the previous poll failed, moves to the next sentinel in the URL.
+ */
+static enum op_result poll_address(const struct resp_config *config, struct sentinel_watch *watch,
+                                   struct deadline deadline, redisReply **ret) {
     enum op_result result = OP_OK;
-    if (w->wire.fd < 0) {
-        w->sentinel = (w->sentinel + 1) % p->n_hosts;
-        result = connect_host(p, &p->hosts[w->sentinel], deadline, &w->wire, NULL);
-        if (result == OP_OK && p->sentinel_password) {
+    if (watch->resp.fd < 0) {
+        watch->host_index = (watch->host_index + 1) % config->n_hosts;
+        result = redis_connect_host(config, &config->hosts[watch->host_index], deadline,
+                                    &watch->resp, NULL);
+        if (result == OP_OK && config->sentinel_password) {
             AUTO_REPLY auth = NULL;
-            resp_append_auth(&w->wire, p->sentinel_user, p->sentinel_password);
-            result = resp_flush(&w->wire, deadline, NULL);
+            resp_append_auth(&watch->resp, config->sentinel_user, config->sentinel_password);
+            result = resp_flush(&watch->resp, deadline, NULL);
             if (result == OP_OK)
-                result = resp_handshake_read(&w->wire, deadline, &auth, PAWL_EDENIED, "", NULL);
+                result = resp_handshake_read(&watch->resp, deadline, &auth, PAWL_EDENIED, "", NULL);
         }
     }
+
     if (result == OP_OK) {
-        add_address(p, &w->wire);
-        result = resp_flush(&w->wire, deadline, NULL);
-        if (result == OP_OK) result = resp_read_reply(&w->wire, deadline, ret, NULL);
+        request_address(config, &watch->resp);
+        result = resp_flush(&watch->resp, deadline, NULL);
+        if (result == OP_OK) result = resp_read_reply(&watch->resp, deadline, ret, NULL);
     }
-    if (result != OP_OK) watch_end(w, true);
+
+    if (result != OP_OK) sentinel_close(watch, true);
     return result;
 }
 
-enum op_result watch_ask(const struct resp_config *p, struct watch *w, struct deadline deadline,
-                         pawl_error *error) {
+enum op_result sentinel_check_primary(struct backend_conn *conn, struct deadline deadline,
+                                      pawl_error *error) {
+    const struct resp_config *config = &conn->backend->config;
+    struct sentinel_watch *watch = conn->watch;
+    if (!watch) return OP_OK;
+
     AUTO_REPLY reply = NULL;
     int64_t now = clock_now_ns();
-    if (now - w->asked_ns < ASK_NS) return OP_OK;
-    w->asked_ns = now;
-    if (deadline.at_ns > now + PATIENCE_NS) deadline.at_ns = now + PATIENCE_NS;
-    if (ask_again(p, w, deadline, &reply) != OP_OK || !same(reply, reply)) {
-        w->asked_ns = now + AFRESH_NS;
+    if (now - watch->polled_ns < POLL_INTERVAL_NS) return OP_OK;
+
+    watch->polled_ns = now;
+    if (deadline.at_ns > now + POLL_TIMEOUT_NS) deadline.at_ns = now + POLL_TIMEOUT_NS;
+    if (poll_address(config, watch, deadline, &reply) != OP_OK || !is_address(reply)) {
+        watch->polled_ns = now + POLL_FAILURE_DELAY_NS;
         return OP_OK;
     }
+
     const char *host = reply->element[0]->str, *port = reply->element[1]->str;
-    if (strcmp(host, w->address) == 0 && atoi(port) == w->port) return OP_OK;
-    error_set(error, PAWL_EUNREACHABLE, w->wire.node,
-              "the primary of '%s' was %s:%d and is now %s:%s, says sentinel %s", p->master,
-              w->address, w->port, host, port, w->wire.node);
+    if (strcmp(host, watch->primary_host) == 0 && atoi(port) == watch->primary_port) return OP_OK;
+
+    error_set(error, PAWL_EUNREACHABLE, watch->resp.node,
+              "the primary of '%s' moved from %s:%d to %s:%s, according to sentinel %s",
+              config->master, watch->primary_host, watch->primary_port, host, port,
+              watch->resp.node);
     return OP_FAILED;
 }
 
-void watch_end(struct watch *w, bool quiet) {
-    if (w->wire.fd >= 0) resp_close(&w->wire, quiet);
+void sentinel_close(struct sentinel_watch *watch, bool quiet) {
+    if (watch->resp.fd >= 0) resp_close(&watch->resp, quiet);
 }

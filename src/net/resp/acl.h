@@ -1,22 +1,28 @@
-/* acl.h: which rights a user lacks, each asked for in a way that changes nothing for long. */
+/* Finds a user's missing ACL permissions by running each required command on a scratch key. */
 #ifndef PAWL_NET_RESP_ACL_H
 #define PAWL_NET_RESP_ACL_H
 #include "net/resp/config.h"
 #include "net/resp/conn.h"
 
 enum { RESP_ACL_REDIS = 1, RESP_ACL_REDLOCK = 2 };
+
+/* If neither flag is set, the missing permissions affect only `pawl ls`. */
 struct resp_acl_report {
-    char text[400]; /* as ACL SETUSER wants it; "" none */
-    /* what suffers: locks; else who waits; else only pawl ls */
-    bool affects_locking, affects_waiting;
+    char text[400]; /* The missing permissions in ACL SETUSER syntax, or "". */
+    bool affects_locking;
+    bool affects_waiting;
 };
-/* YES, or no answer in time. */
-enum op_result resp_acl_check(const struct resp_config *place, int service, struct resp_conn *wire,
-                              struct deadline deadline, struct resp_acl_report *m,
+
+/* Adds missing command and key permissions to the report. Fails only on a connection error. */
+enum op_result resp_acl_check(const struct resp_config *config, int service, struct resp_conn *conn,
+                              struct deadline deadline, struct resp_acl_report *report,
                               pawl_error *error);
-/* The same of the channel; the connection listens afterwards, and is good for nothing else. */
-void resp_acl_check_channel(const struct resp_config *place, struct resp_conn *wire,
-                            struct deadline deadline, struct resp_acl_report *m);
-int resp_acl_level(const struct resp_acl_report *m);
-const char *resp_acl_reason(const struct resp_acl_report *m);
+
+/* Adds missing pub/sub permissions. The connection stays subscribed, so close it afterwards. */
+void resp_acl_check_channel(const struct resp_config *config, struct resp_conn *conn,
+                            struct deadline deadline, struct resp_acl_report *report);
+
+/* Return the level and the explanation of the doctor finding for a report. */
+int resp_acl_level(const struct resp_acl_report *report);
+const char *resp_acl_reason(const struct resp_acl_report *report);
 #endif

@@ -5,238 +5,271 @@
 #include <stdlib.h>
 #include <string.h>
 
-static enum op_result invalid(const struct url *url, const char *what, pawl_error *error) {
-    error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->redacted, what);
+#define REDIS_PORT 6379
+#define SENTINEL_PORT 26379
+#define MAX_DATABASE 1000000
+#define ADDRESS_SIZE 300
+#define QUEUE_TAG "%q:"
+
+static enum op_result invalid_url(const struct url *url, const char *reason, pawl_error *error) {
+    error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->redacted, reason);
     return OP_FAILED;
 }
 
-/* A copy of the parameter; true unless memory is out. */
-static bool copy(const struct url *url, const char *key, char **ret) {
-    const char *value = url_param(url, key);
-    if (value) *ret = strdup(value);
-    return !value || *ret;
-}
-
+/* Copies an optional string. Returns false if out of memory. */
 static bool copy_text(const char *text, char **ret) {
     if (text) *ret = strdup(text);
     return !text || *ret;
 }
 
+static bool copy_param(const struct url *url, const char *key, char **ret) {
+    return copy_text(url_param(url, key), ret);
+}
+
 static bool parse_db(const char *text, int *ret) {
     char *end;
     long n = strtol(text, &end, 10);
-    if (!isdigit((unsigned char)*text) || *end || n > 1000000) return false;
+    if (!isdigit((unsigned char)*text) || *end || n > MAX_DATABASE) return false;
+
     *ret = (int)n;
     return true;
 }
 
-static bool copy_hosts(const struct url *url, int port, struct resp_config *place) {
-    const struct url_host *from = url->hosts;
-    size_t n = url->n_hosts;
-    if (n == 0) return true;
-    place->hosts = calloc(n, sizeof *place->hosts);
-    if (!place->hosts) return false;
-    for (; place->n_hosts < n; place->n_hosts++) {
-        struct url_host *to = &place->hosts[place->n_hosts];
-        to->port = from[place->n_hosts].port ? from[place->n_hosts].port : port;
-        to->host = strdup(from[place->n_hosts].host);
-        if (!to->host) return false;
+static bool copy_hosts(const struct url *url, int default_port, struct resp_config *config) {
+    if (url->n_hosts == 0) return true;
+
+    config->hosts = calloc(url->n_hosts, sizeof *config->hosts);
+    if (!config->hosts) return false;
+
+    for (size_t i = 0; i < url->n_hosts; i++) {
+        config->hosts[i].port = url->hosts[i].port ? url->hosts[i].port : default_port;
+        config->hosts[i].host = strdup(url->hosts[i].host);
+        if (!config->hosts[i].host) return false;
+
+        config->n_hosts++;
     }
     return true;
 }
 
-/* "master/db" of a sentinel URL, "db" of the others, a path of a socket's. */
-static enum op_result parse_path(const struct url *url, struct resp_config *place,
+/* The path is "MASTER[/DB]" for sentinels, a file name for a Unix socket, and otherwise "[DB]". */
+static enum op_result parse_path(const struct url *url, struct resp_config *config,
                                  pawl_error *error) {
     const char *db = url_param(url, "db"), *path = url->path;
-    if (place->socket_path) {
+    if (config->socket_path) {
         path = "";
-    } else if (place->master) {
-        char *slash = strchr(place->master, '/');
+    } else if (config->master) {
+        char *slash = strchr(config->master, '/');
         path = slash ? slash + 1 : "";
         if (slash) *slash = 0;
-        if (!*place->master)
-            return invalid(url, "name the master: redis+sentinel://HOST,HOST/mymaster", error);
+        if (!*config->master)
+            return invalid_url(
+                url, "the master name is missing; use redis+sentinel://HOST,HOST/mymaster", error);
     }
-    if (*path && db) return invalid(url, "the database is given twice", error);
+
+    if (*path && db) return invalid_url(url, "the database is given twice", error);
     if (*path) db = path;
-    if (db && !parse_db(db, &place->db)) return invalid(url, "a database is a number", error);
-    if (place->master && strchr(place->master, '/')) *strchr(place->master, '/') = 0;
+    if (db && !parse_db(db, &config->db))
+        return invalid_url(url, "the database must be a number", error);
     return OP_OK;
 }
 
-static bool copies(const struct url *url, struct resp_config *place, bool sentinel) {
-    bool ok = copy_text(url->user && *url->user ? url->user : NULL, &place->user) &&
-              copy_text(url->password, &place->password) &&
-              copy(url, "cacert", &place->tls_options.cacert) &&
-              copy(url, "cert", &place->tls_options.cert) &&
-              copy(url, "key", &place->tls_options.key) &&
-              copy(url, "server-name", &place->tls_options.server_name);
+static bool copy_settings(const struct url *url, struct resp_config *config, bool sentinel) {
+    bool ok = copy_text(url->user && *url->user ? url->user : NULL, &config->user) &&
+              copy_text(url->password, &config->password) &&
+              copy_param(url, "cacert", &config->tls_options.cacert) &&
+              copy_param(url, "cert", &config->tls_options.cert) &&
+              copy_param(url, "key", &config->tls_options.key) &&
+              copy_param(url, "server-name", &config->tls_options.server_name);
     if (ok && sentinel)
-        ok = copy_text(url->path, &place->master) &&
-             copy(url, "sentinel-user", &place->sentinel_user) &&
-             copy(url, "sentinel-password", &place->sentinel_password) &&
-             copy(url, "map", &place->map);
+        ok = copy_text(url->path, &config->master) &&
+             copy_param(url, "sentinel-user", &config->sentinel_user) &&
+             copy_param(url, "sentinel-password", &config->sentinel_password) &&
+             copy_param(url, "map", &config->map);
     const char *prefix = url_param(url, "prefix");
-    return ok && copy_text(prefix ? prefix : "pawl:", &place->prefix);
+    return ok && copy_text(prefix ? prefix : "pawl:", &config->prefix);
 }
 
-/* One entry of a map, of which *at is moved behind it. false: it is not of the form. */
-static bool map_entry(const char **at, char from[300], char to[256], int *to_port) {
-    char text[600], *arrow, *colon, *end;
-    size_t n = strcspn(*at, ",");
-    if (n >= sizeof text) return false;
-    memcpy(text, *at, n);
-    text[n] = 0;
-    *at += n + ((*at)[n] == ',');
-    arrow = strchr(text, '>');
-    colon = arrow ? strrchr(arrow, ':') : NULL;
-    if (!colon || arrow == text || colon == arrow + 1 || arrow - text >= 300 || colon - arrow > 255)
-        return false;
-    *arrow = *colon = 0;
-    *to_port = (int)strtol(colon + 1, &end, 10);
-    strcpy(from, text);
-    strcpy(to, arrow + 1);
-    return strchr(from, ':') && isdigit((unsigned char)colon[1]) && !*end && *to_port > 0 &&
-           *to_port < 65536;
-}
-
-void resp_config_map_address(const struct resp_config *place, char *host, int *port) {
-    char wanted[300], from[300], to[256];
+struct address_mapping {
+    char from[ADDRESS_SIZE];
+    char to_host[RESP_HOST_SIZE];
     int to_port;
-    snprintf(wanted, sizeof wanted, "%.255s:%d", host, *port);
-    for (const char *at = place->map; at && *at;) {
-        if (!map_entry(&at, from, to, &to_port) || strcmp(from, wanted) != 0) continue;
-        strcpy(host, to);
-        *port = to_port;
+};
+
+/* Parses one "HOST:PORT>HOST:PORT" entry and advances *cursor. Returns false if it is malformed. */
+static bool parse_mapping(const char **cursor, struct address_mapping *ret) {
+    char text[2 * ADDRESS_SIZE];
+    size_t length = strcspn(*cursor, ",");
+    if (length >= sizeof text) return false;
+
+    memcpy(text, *cursor, length);
+    text[length] = 0;
+    *cursor += length;
+    if (**cursor == ',') ++*cursor;
+
+    char *arrow = strchr(text, '>');
+    char *colon = arrow ? strrchr(arrow, ':') : NULL;
+    if (!colon || arrow == text || colon == arrow + 1) return false;
+    if (arrow - text >= ADDRESS_SIZE || colon - arrow >= RESP_HOST_SIZE) return false;
+
+    char *end;
+    *arrow = *colon = 0;
+    strcpy(ret->from, text);
+    strcpy(ret->to_host, arrow + 1);
+    ret->to_port = (int)strtol(colon + 1, &end, 10);
+    return strchr(ret->from, ':') && isdigit((unsigned char)colon[1]) && !*end &&
+           ret->to_port > 0 && ret->to_port <= UINT16_MAX;
+}
+
+void resp_config_map_address(const struct resp_config *config, char host[RESP_HOST_SIZE],
+                             int *port) {
+    char address[ADDRESS_SIZE];
+    snprintf(address, sizeof address, "%.255s:%d", host, *port);
+
+    for (const char *cursor = config->map; cursor && *cursor;) {
+        struct address_mapping mapping;
+        if (!parse_mapping(&cursor, &mapping) || strcmp(mapping.from, address) != 0) continue;
+
+        strcpy(host, mapping.to_host);
+        *port = mapping.to_port;
         return;
     }
 }
 
 static bool map_is_valid(const char *map) {
-    char from[300], to[256];
-    int port;
+    struct address_mapping mapping;
     bool valid = map && *map;
+
     while (valid && *map)
-        valid = map_entry(&map, from, to, &port);
+        valid = parse_mapping(&map, &mapping);
     return valid;
 }
 
-static enum op_result check(const struct url *url, const struct resp_config *place,
-                            pawl_error *error) {
-    const struct tls_options *o = &place->tls_options;
-    if (!place->socket_path && (url->n_hosts == 0 || !*url->hosts[0].host))
-        return invalid(url, "the host is empty; write localhost for this machine", error);
-    if (!place->tls && (o->cacert || o->cert || o->key || o->server_name))
-        return invalid(
+static enum op_result validate(const struct url *url, const struct resp_config *config,
+                               pawl_error *error) {
+    const struct tls_options *tls = &config->tls_options;
+    if (!config->socket_path && (url->n_hosts == 0 || !*url->hosts[0].host))
+        return invalid_url(url, "the host is empty; write localhost for this machine", error);
+    if (!config->tls && (tls->cacert || tls->cert || tls->key || tls->server_name))
+        return invalid_url(
             url,
-            "cacert, cert, key and server-name need TLS: write rediss://, or tls=yes for sentinels",
+            "cacert, cert, key and server-name need TLS; use rediss://, or tls=yes for sentinels",
             error);
-    if (o->key && !o->cert) return invalid(url, "key needs cert", error);
-    if (place->user && !place->password)
-        return invalid(url, "a user without a password (write user:password@, or :password@)",
-                       error);
-    if (place->sentinel_user && !place->sentinel_password)
-        return invalid(url, "sentinel-user needs sentinel-password", error);
-    if (place->map && !map_is_valid(place->map))
-        return invalid(url, "map is HOST:PORT>HOST:PORT,...", error);
-    if (place->prefix_length > RESP_PREFIX_MAX)
-        return invalid(url, "prefix is longer than 128 bytes", error);
+    if (tls->key && !tls->cert) return invalid_url(url, "key= requires cert=", error);
+    if (config->user && !config->password)
+        return invalid_url(
+            url, "a user is given without a password; use user:password@ or :password@", error);
+    if (config->sentinel_user && !config->sentinel_password)
+        return invalid_url(url, "sentinel-user requires sentinel-password", error);
+    if (config->map && !map_is_valid(config->map))
+        return invalid_url(url, "map must have the form HOST:PORT>HOST:PORT,...", error);
+    if (config->prefix_length > RESP_PREFIX_MAX)
+        return invalid_url(url, "prefix is longer than 128 bytes", error);
     return url_reject_unknown_params(url, error) == PAWL_OK ? OP_OK : OP_FAILED;
 }
 
-enum op_result resp_config_parse(const struct url *url, struct resp_config *place,
-                                 pawl_error *error) {
-    bool sentinel = strcmp(url->scheme, "redis+sentinel") == 0,
-         local = strcmp(url->scheme, "redis+unix") == 0;
-    memset(place, 0, sizeof *place);
-    if (!url->authority && !local)
-        return invalid(url,
-                       strncmp(url->scheme, "redlock", 7) == 0
-                           ? "write it as redlock://HOST,HOST,HOST"
-                           : "write it as redis://HOST",
-                       error);
-    if (sentinel) {
-        const char *tls = url_param(url, "tls");
-        place->tls = tls && strcmp(tls, "yes") == 0;
-        if (tls && !place->tls && strcmp(tls, "no") != 0)
-            return invalid(url, "tls is yes or no", error);
-    } else {
-        place->tls = strcmp(url->scheme, "rediss") == 0 || strcmp(url->scheme, "redlocks") == 0;
+static enum op_result parse_tls(const struct url *url, bool sentinel, bool redlock,
+                                struct resp_config *config, pawl_error *error) {
+    if (!sentinel) {
+        config->tls = strcmp(url->scheme, "rediss") == 0 || strcmp(url->scheme, "redlocks") == 0;
+        config->tls_options.service = "Redis";
+        config->tls_options.plaintext_hint = redlock ? "redlock://" : "redis://";
+        return OP_OK;
     }
-    place->tls_options.service = sentinel ? "a sentinel" : "Redis";
-    place->tls_options.plaintext_hint = sentinel                                  ? "tls=no"
-                                        : strncmp(url->scheme, "redlock", 7) == 0 ? "redlock://"
-                                                                                  : "redis://";
-    if (local && (url->n_hosts || !*url->path))
-        return invalid(url, "a socket is a path: redis+unix:///run/redis/redis.sock", error);
-    bool ok = copies(url, place, sentinel);
-    if (ok && local)
-        ok = asprintf(&place->socket_path, "%s%s", url->authority ? "/" : "", url->path) > 0;
-    if (ok && !local) ok = copy_hosts(url, sentinel ? 26379 : 6379, place);
+
+    const char *tls = url_param(url, "tls");
+    config->tls = tls && strcmp(tls, "yes") == 0;
+    config->tls_options.service = "a sentinel";
+    config->tls_options.plaintext_hint = "tls=no";
+    if (tls && !config->tls && strcmp(tls, "no") != 0)
+        return invalid_url(url, "tls must be yes or no", error);
+    return OP_OK;
+}
+
+enum op_result resp_config_parse(const struct url *url, struct resp_config *config,
+                                 pawl_error *error) {
+    bool sentinel = strcmp(url->scheme, "redis+sentinel") == 0;
+    bool unix_socket = strcmp(url->scheme, "redis+unix") == 0;
+    bool redlock = strncmp(url->scheme, "redlock", strlen("redlock")) == 0;
+    memset(config, 0, sizeof *config);
+
+    if (!url->authority && !unix_socket)
+        return invalid_url(
+            url, redlock ? "expected redlock://HOST,HOST,HOST" : "expected redis://HOST", error);
+    if (unix_socket && (url->n_hosts || !*url->path))
+        return invalid_url(url, "expected a socket path, as in redis+unix:///run/redis/redis.sock",
+                           error);
+    if (parse_tls(url, sentinel, redlock, config, error) != OP_OK) return OP_FAILED;
+
+    bool ok = copy_settings(url, config, sentinel);
+    if (ok && unix_socket)
+        ok = asprintf(&config->socket_path, "%s%s", url->authority ? "/" : "", url->path) > 0;
+    if (ok && !unix_socket) ok = copy_hosts(url, sentinel ? SENTINEL_PORT : REDIS_PORT, config);
     if (!ok) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return OP_FAILED;
     }
-    place->prefix_length = strlen(place->prefix);
-    enum op_result result = parse_path(url, place, error);
-    return result == OP_OK ? check(url, place, error) : result;
+
+    config->prefix_length = strlen(config->prefix);
+    enum op_result result = parse_path(url, config, error);
+    return result == OP_OK ? validate(url, config, error) : result;
 }
 
-static void wipe(char *secret) {
+static void free_secret(char *secret) {
     if (secret) explicit_bzero(secret, strlen(secret));
     free(secret);
 }
 
-void resp_config_free(struct resp_config *place) {
-    for (size_t i = 0; i < place->n_hosts; i++)
-        free(place->hosts[i].host);
-    free(place->hosts);
-    free(place->socket_path);
-    free(place->master);
-    free(place->tls_options.cacert);
-    free(place->tls_options.cert);
-    free(place->tls_options.key);
-    free(place->tls_options.server_name);
-    free(place->user);
-    wipe(place->password);
-    free(place->sentinel_user);
-    wipe(place->sentinel_password);
-    free(place->map);
-    free(place->prefix);
-    memset(place, 0, sizeof *place);
+void resp_config_free(struct resp_config *config) {
+    for (size_t i = 0; i < config->n_hosts; i++)
+        free(config->hosts[i].host);
+    free(config->hosts);
+    free(config->socket_path);
+    free(config->master);
+    free(config->tls_options.cacert);
+    free(config->tls_options.cert);
+    free(config->tls_options.key);
+    free(config->tls_options.server_name);
+    free(config->user);
+    free_secret(config->password);
+    free(config->sentinel_user);
+    free_secret(config->sentinel_password);
+    free(config->map);
+    free(config->prefix);
+    memset(config, 0, sizeof *config);
 }
 
-void resp_lock_keys(const struct resp_config *place, const char *name, size_t length,
+void resp_lock_keys(const struct resp_config *config, const char *name, size_t length,
                     struct resp_keys *ret) {
-    size_t n = place->prefix_length;
-    memcpy(ret->lock, place->prefix, n);
     if (length > NAME_MAX_BYTES) length = NAME_MAX_BYTES;
-    n += percent_encode(ret->lock + n, name, length, "{}");
-    ret->lock_length = n;
-    memcpy(ret->queue, place->prefix, place->prefix_length);
-    memcpy(ret->queue + place->prefix_length, "%q:", 3);
-    memcpy(ret->queue + place->prefix_length + 3, ret->lock + place->prefix_length,
-           n - place->prefix_length);
-    ret->queue_length = n + 3;
+
+    char *encoded = mempcpy(ret->lock, config->prefix, config->prefix_length);
+    size_t encoded_length = percent_encode(encoded, name, length, "{}");
+    ret->lock_length = config->prefix_length + encoded_length;
+
+    char *end = mempcpy(ret->queue, config->prefix, config->prefix_length);
+    end = mempcpy(end, QUEUE_TAG, strlen(QUEUE_TAG));
+    end = mempcpy(end, encoded, encoded_length);
+    ret->queue_length = (size_t)(end - ret->queue);
 }
 
-bool resp_lock_name(const struct resp_config *place, const char *key, size_t length,
+bool resp_lock_name(const struct resp_config *config, const char *key, size_t length,
                     char ret[NAME_MAX_BYTES + 1]) {
-    size_t skip = place->prefix_length;
-    if (length <= skip || memcmp(key, place->prefix, skip) != 0) return false;
+    size_t skip = config->prefix_length;
+    if (length <= skip || memcmp(key, config->prefix, skip) != 0) return false;
     return percent_decode(ret, NAME_MAX_BYTES + 1, key + skip, length - skip, PERCENT_UPPER_CASE);
 }
 
-bool resp_value_is_lock(const char *value, size_t length) {
-    if (!value || length < RESP_VALUE_INFO_OFFSET || value[16] != ':') return false;
-    for (int i = 0; i < RESP_VALUE_INFO_OFFSET; i++) {
-        if (i == 16) continue;
-        if (i > 16 && i < RESP_VALUE_TIME_OFFSET ? !isxdigit((unsigned char)value[i])
-                                                 : !isdigit((unsigned char)value[i]))
-            return false;
-    }
+static bool all_match(const char *text, size_t length, int (*matches)(int)) {
+    for (size_t i = 0; i < length; i++)
+        if (!matches((unsigned char)text[i])) return false;
     return true;
+}
+
+bool resp_value_is_lock(const char *value, size_t length) {
+    if (!value || length < RESP_VALUE_INFO_OFFSET) return false;
+    return all_match(value, RESP_TOKEN_LEN, isdigit) && value[RESP_TOKEN_LEN] == ':' &&
+           all_match(value + RESP_VALUE_OWNER_OFFSET, RESP_OWNER_LEN, isxdigit) &&
+           all_match(value + RESP_VALUE_TIME_OFFSET, RESP_TIME_LEN, isdigit);
 }
 
 uint64_t resp_parse_digits(const char *text, size_t digits) {

@@ -12,256 +12,287 @@
 #include <sys/time.h>
 #include <unistd.h>
 
-#define REPLY_MAX (64u << 20) /* nothing that we ask for comes near */
+#define MAX_REPLY_BYTES (64u << 20)
+#define FRAMING_BYTES 32 /* An upper bound on the RESP overhead of one argument. */
+#define TLS_ALERT_RECORD 21
 
-/* The socket blocks, but never for longer than a glance: an answer that comes at once then costs
- * one system call, not two. */
-#define GLANCE_MS 10
+/* A read blocks for this long before falling back to poll(). A prompt reply then costs one system
+ * call instead of two. */
+#define BLOCKING_READ_MS 10
 
-static void glance(int fd) {
-    struct timeval limit = {.tv_usec = GLANCE_MS * 1000};
+static void enable_short_blocking(int fd) {
+    struct timeval limit = {.tv_usec = BLOCKING_READ_MS * 1000};
     int flags = fcntl(fd, F_GETFL);
     if (flags >= 0 && setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof limit) == 0)
         fcntl(fd, F_SETFL, flags & ~O_NONBLOCK);
 }
 
-bool resp_open(struct resp_conn *w, int fd, struct tls *tls, const char *node, const char *prefix) {
-    memset(w, 0, sizeof *w);
-    w->fd = fd;
-    w->tls = tls;
-    if (!tls) glance(fd);
-    w->reader = redisReaderCreate();
-    w->prefix = prefix;
-    w->action = "connecting";
-    w->name = "";
-    snprintf(w->node, sizeof w->node, "%s", node);
-    if (w->reader) return true;
-    resp_close(w, true);
+bool resp_open(struct resp_conn *conn, int fd, struct tls *tls, const char *node,
+               const char *prefix) {
+    memset(conn, 0, sizeof *conn);
+    conn->fd = fd;
+    conn->tls = tls;
+    if (!tls) enable_short_blocking(fd);
+    conn->reader = redisReaderCreate();
+    conn->prefix = prefix;
+    conn->action = "connect";
+    conn->name = "";
+    snprintf(conn->node, sizeof conn->node, "%s", node);
+    if (conn->reader) return true;
+
+    resp_close(conn, true);
     return false;
 }
 
-void resp_close(struct resp_conn *w, bool quiet) {
-    tls_close(w->tls, quiet);
-    if (w->fd >= 0) close(w->fd);
-    if (w->reader) redisReaderFree(w->reader);
-    free(w->out);
-    memset(w, 0, sizeof *w);
-    w->fd = -1;
+void resp_close(struct resp_conn *conn, bool quiet) {
+    tls_close(conn->tls, quiet);
+    if (conn->fd >= 0) close(conn->fd);
+    if (conn->reader) redisReaderFree(conn->reader);
+    free(conn->out);
+    memset(conn, 0, sizeof *conn);
+    conn->fd = -1;
 }
 
-void resp_enable_keepalive(struct resp_conn *w) {
+void resp_enable_keepalive(struct resp_conn *conn) {
     int idle_s = 5, interval_s = 2, probes = 3;
-    setsockopt(w->fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof idle_s);
-    setsockopt(w->fd, IPPROTO_TCP, TCP_KEEPINTVL, &interval_s, sizeof interval_s);
-    setsockopt(w->fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof probes);
+    setsockopt(conn->fd, IPPROTO_TCP, TCP_KEEPIDLE, &idle_s, sizeof idle_s);
+    setsockopt(conn->fd, IPPROTO_TCP, TCP_KEEPINTVL, &interval_s, sizeof interval_s);
+    setsockopt(conn->fd, IPPROTO_TCP, TCP_KEEPCNT, &probes, sizeof probes);
 }
 
-void resp_arg_string(struct resp_args *a, const char *value) {
-    resp_arg(a, value, strlen(value));
+void resp_arg_string(struct resp_args *args, const char *value) {
+    resp_arg(args, value, strlen(value));
 }
 
-static bool room(struct resp_conn *w, size_t more) {
-    if (w->out_size - w->out_used >= more) return true;
-    size_t size = (w->out_used + more) * 2;
-    char *out = realloc(w->out, size);
+static bool reserve_output(struct resp_conn *conn, size_t extra) {
+    if (conn->out_size - conn->out_used >= extra) return true;
+
+    size_t size = (conn->out_used + extra) * 2;
+    char *out = realloc(conn->out, size);
     if (!out) {
-        w->failed = true;
+        conn->out_of_memory = true;
         return false;
     }
-    w->out = out;
-    w->out_size = size;
+
+    conn->out = out;
+    conn->out_size = size;
     return true;
 }
 
-static void put_count(struct resp_conn *w, char type, size_t count) {
-    char digits[24], *at = digits + sizeof digits;
-    *--at = '\n';
-    *--at = '\r';
+static void append_header(struct resp_conn *conn, char type, size_t count) {
+    char digits[24], *start = digits + sizeof digits;
+    *--start = '\n';
+    *--start = '\r';
     do
-        *--at = (char)('0' + count % 10);
+        *--start = (char)('0' + count % 10);
+
     while (count /= 10);
-    *--at = type;
-    size_t length = (size_t)(digits + sizeof digits - at);
-    memcpy(w->out + w->out_used, at, length);
-    w->out_used += length;
+    *--start = type;
+    size_t length = (size_t)(digits + sizeof digits - start);
+    memcpy(conn->out + conn->out_used, start, length);
+    conn->out_used += length;
 }
 
-void resp_append(struct resp_conn *w, const struct resp_args *a) {
-    size_t need = 32;
-    for (int i = 0; i < a->n; i++)
-        need += a->length[i] + 32;
-    if (!room(w, need)) return;
-    put_count(w, '*', (size_t)a->n);
-    for (int i = 0; i < a->n; i++) {
-        put_count(w, '$', a->length[i]);
-        memcpy(w->out + w->out_used, a->value[i], a->length[i]);
-        w->out_used += a->length[i];
-        w->out[w->out_used++] = '\r';
-        w->out[w->out_used++] = '\n';
+void resp_append(struct resp_conn *conn, const struct resp_args *args) {
+    size_t needed = FRAMING_BYTES;
+    for (int i = 0; i < args->n; i++)
+        needed += args->length[i] + FRAMING_BYTES;
+    if (!reserve_output(conn, needed)) return;
+
+    append_header(conn, '*', (size_t)args->n);
+    for (int i = 0; i < args->n; i++) {
+        append_header(conn, '$', args->length[i]);
+        memcpy(conn->out + conn->out_used, args->value[i], args->length[i]);
+        conn->out_used += args->length[i];
+        conn->out[conn->out_used++] = '\r';
+        conn->out[conn->out_used++] = '\n';
     }
 }
 
-void resp_append_argv(struct resp_conn *w, const char *const words[]) {
-    struct resp_args a;
-    a.n = 0;
-    for (; *words; words++)
-        resp_arg_string(&a, *words);
-    resp_append(w, &a);
+void resp_append_argv(struct resp_conn *conn, const char *const argv[]) {
+    struct resp_args args;
+    args.n = 0;
+
+    for (; *argv; argv++)
+        resp_arg_string(&args, *argv);
+    resp_append(conn, &args);
 }
 
-static void complain(const struct resp_conn *w, int code, pawl_error *error, const char *what) {
-    const char *space = *w->name ? " '" : "", *quote = *w->name ? "'" : "";
+void resp_set_error(const struct resp_conn *conn, int code, const char *reason, pawl_error *error) {
+    if (*conn->name)
+        error_set(error, code, conn->node, "%s: cannot %s '%s': %s", conn->node, conn->action,
+                  conn->name, reason);
+    else
+        error_set(error, code, conn->node, "%s: cannot %s: %s", conn->node, conn->action, reason);
+}
+
+static void report_errno(const struct resp_conn *conn, int code, const char *reason,
+                         pawl_error *error) {
+    pawl_error context = PAWL_ERROR_INIT;
+    resp_set_error(conn, code, reason, &context);
     if (errno)
-        error_errno(error, code, w->node, "%s: %s%s%s%s: %s", w->node, w->action, space, w->name,
-                    quote, what);
+        error_errno(error, code, conn->node, "%s", context.message);
     else
-        error_set(error, code, w->node, "%s: %s%s%s%s: %s", w->node, w->action, space, w->name,
-                  quote, what);
+        error_copy(error, &context);
 }
 
-/* The result of clock_wait_fd when it was not 1, in a wait that began at from_ns. */
-static void not_ready(const struct resp_conn *w, int result, int64_t from_ns, pawl_error *error) {
-    char late[80];
-    errno = result == -2 ? errno : 0;
-    snprintf(late, sizeof late, "the server did not answer in time (%.1f s)",
-             (double)(clock_now_ns() - from_ns) / NS_PER_S);
-    if (result == -1)
-        complain(w, PAWL_ECANCELLED, error, "cancelled");
-    else if (result == 0)
-        complain(w, PAWL_EUNREACHABLE, error, late);
-    else
-        complain(w, PAWL_EINTERNAL, error, "poll");
+/* `result` is the return value of clock_wait_fd(). */
+static void report_wait_failure(const struct resp_conn *conn, int result, int64_t start_ns,
+                                pawl_error *error) {
+    if (result == 0) {
+        char reason[80];
+        snprintf(reason, sizeof reason, "the server did not reply in time (%.1f s)",
+                 (double)(clock_now_ns() - start_ns) / NS_PER_S);
+        resp_set_error(conn, PAWL_EUNREACHABLE, reason, error);
+    } else if (result == -1) {
+        resp_set_error(conn, PAWL_ECANCELLED, "cancelled", error);
+    } else {
+        report_errno(conn, PAWL_EINTERNAL, "poll failed", error);
+    }
 }
 
-static ssize_t send_some(struct resp_conn *w, const char *from, size_t size) {
-    w->events = POLLOUT;
-    return w->tls ? tls_send(w->tls, from, size, &w->events)
-                  : send(w->fd, from, size, MSG_NOSIGNAL | MSG_DONTWAIT);
+static ssize_t send_some(struct resp_conn *conn, const char *data, size_t size) {
+    conn->events = POLLOUT;
+    return conn->tls ? tls_send(conn->tls, data, size, &conn->events)
+                     : send(conn->fd, data, size, MSG_NOSIGNAL | MSG_DONTWAIT);
 }
 
-enum op_result resp_flush(struct resp_conn *w, struct deadline deadline, pawl_error *error) {
-    size_t done = 0, all = w->out_used;
-    int64_t from_ns = 0;
-    w->out_used = 0;
-    if (w->failed) {
-        errno = 0;
-        complain(w, PAWL_EINTERNAL, error, "out of memory");
+enum op_result resp_flush(struct resp_conn *conn, struct deadline deadline, pawl_error *error) {
+    size_t sent = 0, total = conn->out_used;
+    int64_t start_ns = 0;
+    conn->out_used = 0;
+    if (conn->out_of_memory) {
+        resp_set_error(conn, PAWL_EINTERNAL, "out of memory", error);
         return OP_FAILED;
     }
-    while (done < all) {
-        ssize_t n = send_some(w, w->out + done, all - done);
+
+    while (sent < total) {
+        ssize_t n = send_some(conn, conn->out + sent, total - sent);
         if (n >= 0) {
-            done += (size_t)n;
+            sent += (size_t)n;
             continue;
         }
         if (errno == EINTR) continue;
         if (errno != EAGAIN) {
-            complain(w, PAWL_EUNREACHABLE, error, "the connection broke");
-            return done || w->tls ? OP_INDETERMINATE : OP_FAILED;
+            report_errno(conn, PAWL_EUNREACHABLE, "the connection broke", error);
+            return sent || conn->tls ? OP_INDETERMINATE : OP_FAILED;
         }
-        if (!from_ns) from_ns = clock_now_ns();
-        int ready = clock_wait_fd(w->fd, (short)w->events, deadline.at_ns, deadline.cancel_fd);
+        if (!start_ns) start_ns = clock_now_ns();
+        int ready =
+            clock_wait_fd(conn->fd, (short)conn->events, deadline.at_ns, deadline.cancel_fd);
         if (ready == 1) continue;
-        not_ready(w, ready, from_ns, error);
-        return done || w->tls ? OP_INDETERMINATE : OP_FAILED;
+
+        report_wait_failure(conn, ready, start_ns, error);
+        return sent || conn->tls ? OP_INDETERMINATE : OP_FAILED;
     }
     return OP_OK;
 }
 
-/* 1: a reply, 0: none yet, -1: not RESP. */
-static int parse(struct resp_conn *w, redisReply **ret, pawl_error *error) {
+/* Returns OP_REJECTED if the buffered input has no complete reply. */
+static enum op_result parse_reply(struct resp_conn *conn, redisReply **ret, pawl_error *error) {
     void *reply = NULL;
-    if (redisReaderGetReply(w->reader, &reply) != REDIS_OK || w->reader->len > REPLY_MAX) {
-        errno = 0;
-        complain(w, PAWL_EUNREACHABLE, error,
-                 w->foreign_protocol ? w->foreign_protocol
-                                     : "what answers does not speak the Redis protocol");
-        return -1;
+    if (redisReaderGetReply(conn->reader, &reply) != REDIS_OK ||
+        conn->reader->len > MAX_REPLY_BYTES) {
+        const char *reason = conn->foreign_protocol;
+        if (!reason) reason = "the server does not speak the Redis protocol";
+        resp_set_error(conn, PAWL_EUNREACHABLE, reason, error);
+        return OP_FAILED;
     }
-    if (!reply) return 0;
+
+    if (!reply) return OP_REJECTED;
+
     *ret = reply;
-    return 1;
+    return OP_OK;
 }
 
-static const char *not_redis(const char *first, size_t n) {
-    if (n >= 5 && memcmp(first, "HTTP/", 5) == 0)
-        return "what answers speaks HTTP, not the Redis protocol: if it is etcd, write etcd:// or "
-               "etcds://";
-    return first[0] == 21
-               ? "what answers speaks TLS, not the Redis protocol: write rediss:// or redlocks://"
-               : NULL;
+static const char *detect_foreign_protocol(const char *data, size_t length) {
+    if (length >= strlen("HTTP/") && memcmp(data, "HTTP/", strlen("HTTP/")) == 0)
+        return "the server speaks HTTP, not the Redis protocol; for etcd, use etcd:// or etcds://";
+    if (data[0] == TLS_ALERT_RECORD) return "the server requires TLS; use rediss:// or redlocks://";
+    return NULL;
 }
 
-/* The connection ended, errno tells how (0: it was closed). */
-static void ended(const struct resp_conn *w, pawl_error *error) {
-    char text[120];
-    snprintf(text, sizeof text, "%s%s%s%s",
-             errno ? "the connection broke" : "the server closed the connection",
-             w->received_data ? "" : " without a word (is it Redis that listens there",
-             w->received_data || w->tls ? "" : ", without TLS", w->received_data ? "" : "?)");
-    complain(w, PAWL_EUNREACHABLE, error, text);
+/* errno is 0 if the server closed the connection normally. */
+static void report_disconnect(const struct resp_conn *conn, pawl_error *error) {
+    const char *cause = errno ? "the connection broke" : "the server closed the connection";
+    if (conn->received_data) {
+        report_errno(conn, PAWL_EUNREACHABLE, cause, error);
+        return;
+    }
+
+    char reason[160];
+    snprintf(reason, sizeof reason, "%s before the first reply (check that the server is Redis%s)",
+             cause, conn->tls ? "" : " and does not require TLS");
+    report_errno(conn, PAWL_EUNREACHABLE, reason, error);
 }
 
-/* 1: got some bytes, 0: would wait, -1: gone. */
-static int receive(struct resp_conn *w, int flags, pawl_error *error) {
+/* Feeds the parser from the socket. Returns OP_REJECTED if no data is available. */
+static enum op_result receive(struct resp_conn *conn, int flags, pawl_error *error) {
     char buffer[16384];
-    w->events = POLLIN;
+    conn->events = POLLIN;
     ssize_t n;
     do
-        n = w->tls ? tls_recv(w->tls, buffer, sizeof buffer, &w->events)
-                   : recv(w->fd, buffer, sizeof buffer, flags);
+        n = conn->tls ? tls_recv(conn->tls, buffer, sizeof buffer, &conn->events)
+                      : recv(conn->fd, buffer, sizeof buffer, flags);
+
     while (n < 0 && errno == EINTR);
-    if (n < 0 && errno == EAGAIN) return 0;
+    if (n < 0 && errno == EAGAIN) return OP_REJECTED;
     if (n <= 0) {
         if (n == 0) errno = 0;
-        ended(w, error);
-        return -1;
+        report_disconnect(conn, error);
+        return OP_FAILED;
     }
-    if (!w->received_data) w->foreign_protocol = not_redis(buffer, (size_t)n);
-    w->received_data = true;
-    if (redisReaderFeed(w->reader, buffer, (size_t)n) == REDIS_OK) return 1;
-    errno = 0;
-    complain(w, PAWL_EINTERNAL, error, "out of memory");
-    return -1;
+
+    if (!conn->received_data) conn->foreign_protocol = detect_foreign_protocol(buffer, (size_t)n);
+    conn->received_data = true;
+    if (redisReaderFeed(conn->reader, buffer, (size_t)n) == REDIS_OK) return OP_OK;
+
+    resp_set_error(conn, PAWL_EINTERNAL, "out of memory", error);
+    return OP_FAILED;
 }
 
-static enum op_result look(struct resp_conn *w, int flags, redisReply **ret, pawl_error *error) {
+static enum op_result try_read_reply(struct resp_conn *conn, int flags, redisReply **ret,
+                                     pawl_error *error) {
     for (;;) {
-        int result = parse(w, ret, error);
-        if (result) return result > 0 ? OP_OK : OP_FAILED;
-        result = receive(w, flags, error);
-        if (result <= 0) return result ? OP_FAILED : OP_REJECTED;
+        enum op_result result = parse_reply(conn, ret, error);
+        if (result != OP_REJECTED) return result;
+
+        result = receive(conn, flags, error);
+        if (result != OP_OK) return result;
     }
 }
 
-enum op_result resp_poll_reply(struct resp_conn *w, redisReply **ret, pawl_error *error) {
-    return look(w, MSG_DONTWAIT, ret, error);
+enum op_result resp_poll_reply(struct resp_conn *conn, redisReply **ret, pawl_error *error) {
+    return try_read_reply(conn, MSG_DONTWAIT, ret, error);
 }
 
-bool resp_has_buffered(const struct resp_conn *w) {
-    return w->tls || w->reader->pos < w->reader->len;
+bool resp_has_buffered(const struct resp_conn *conn) {
+    return conn->tls || conn->reader->pos < conn->reader->len;
 }
 
-enum op_result resp_read_reply(struct resp_conn *w, struct deadline deadline, redisReply **ret,
+enum op_result resp_read_reply(struct resp_conn *conn, struct deadline deadline, redisReply **ret,
                                pawl_error *error) {
-    bool time =
-        deadline.at_ns == INT64_MAX || deadline.at_ns - clock_now_ns() > GLANCE_MS * NS_PER_MS;
-    int64_t from_ns = 0;
-    for (int flags = time ? 0 : MSG_DONTWAIT;; flags = MSG_DONTWAIT) {
-        enum op_result result = look(w, flags, ret, error);
+    bool may_block = deadline.at_ns == INT64_MAX ||
+                     deadline.at_ns - clock_now_ns() > BLOCKING_READ_MS * NS_PER_MS;
+    int64_t start_ns = 0;
+
+    for (int flags = may_block ? 0 : MSG_DONTWAIT;; flags = MSG_DONTWAIT) {
+        enum op_result result = try_read_reply(conn, flags, ret, error);
         if (result == OP_OK) return OP_OK;
         if (result == OP_FAILED) return OP_INDETERMINATE;
-        if (!from_ns) from_ns = clock_now_ns();
-        int ready = clock_wait_fd(w->fd, (short)w->events, deadline.at_ns, deadline.cancel_fd);
+        if (!start_ns) start_ns = clock_now_ns();
+        int ready =
+            clock_wait_fd(conn->fd, (short)conn->events, deadline.at_ns, deadline.cancel_fd);
         if (ready == 1) continue;
-        not_ready(w, ready, from_ns, error);
+
+        report_wait_failure(conn, ready, start_ns, error);
         return OP_INDETERMINATE;
     }
 }
 
-enum op_result resp_command(struct resp_conn *w, const struct resp_args *a,
+enum op_result resp_command(struct resp_conn *conn, const struct resp_args *args,
                             struct deadline deadline, redisReply **ret, pawl_error *error) {
-    resp_append(w, a);
-    enum op_result result = resp_flush(w, deadline, error);
-    return result == OP_OK ? resp_read_reply(w, deadline, ret, error) : result;
+    resp_append(conn, args);
+    enum op_result result = resp_flush(conn, deadline, error);
+    return result == OP_OK ? resp_read_reply(conn, deadline, ret, error) : result;
 }

@@ -1,14 +1,17 @@
-/* errors.h: what an error reply of the server means for a question that was asked by script. Nearly
- * all say that nothing was done; what is not known here may have happened. */
+/* Maps Redis error replies to pawl errors. */
 #ifndef PAWL_NET_RESP_ERRORS_H
 #define PAWL_NET_RESP_ERRORS_H
 #include "net/resp/conn.h"
 
-/* FAULT or UNKNOWN, with the error filled in. */
-enum op_result resp_map_error(const struct resp_conn *w, const char *reply, pawl_error *error);
-/* Does the error carry that code, raised in a script or outside? */
+/* Sets `error`. Returns OP_FAILED for a known error, which means that the request had no effect,
+ * and OP_INDETERMINATE for any other. */
+enum op_result resp_map_error(const struct resp_conn *conn, const char *reply, pawl_error *error);
+
+/* Returns whether the reply has this error code, directly or wrapped in a script error. A code that
+ * contains a space matches anywhere in the reply. */
 bool resp_error_has_code(const char *reply, const char *code);
-/* How many bytes of an error reply may be told: a server repeats the arguments of a command that it
- * does not know, and they may be a password. */
+
+/* Returns how many bytes of the reply are safe to show. Redis echoes the arguments of an unknown
+ * command, and they may include a password. */
 int resp_error_safe_length(const char *reply);
 #endif

@@ -1,14 +1,19 @@
-/* script.h: the Lua scripts beside this file, embedded at build time (embed.py). Each says above
- * its text which rule it implements. Called by EVALSHA; a server that does not know one gets the
- * text by EVAL. */
+/* Lua scripts that embed.py compiles into a backend. NAME.lua becomes script_NAME. */
 #ifndef PAWL_NET_RESP_SCRIPT_H
 #define PAWL_NET_RESP_SCRIPT_H
 
+#define RESP_SHA_LEN 40
+
 struct resp_script {
-    char sha[41];
-    unsigned bit; /* of its own among those of a module */
+    char sha[RESP_SHA_LEN + 1];
+    unsigned bit; /* Unique within a backend, for tracking which scripts a server has loaded. */
     const char *text;
 };
-extern const struct resp_script script_break, script_acquire, script_release, script_renew,
-    script_tokens, script_guard;
+
+extern const struct resp_script script_acquire;
+extern const struct resp_script script_break;
+extern const struct resp_script script_guard;
+extern const struct resp_script script_release;
+extern const struct resp_script script_renew;
+extern const struct resp_script script_tokens;
 #endif

@@ -1,94 +1,121 @@
--- Rule: take the lock; the same call claims it after a hand-over, asks again, and (join) enters the queue.
---   free and nobody waits: ours.  Ours already: the lease begins anew.  Free, but others wait: the first of them that is
---   still subscribed gets it for the time of a claim; nobody barges past a live queue.  Else busy.
--- KEYS lock queue count   ARGV owner(48)+client-ms(13)+about ttl [j, k or jk: join, known]
--- The lock's value is token(16) ':' owner(48) ms(13) about, set only where absent, so that clients that use SET NX are
--- excluded and exclude us. Returns the token, or {ttl left, place from 0, value of the holder}; place -1: not in the queue,
--- -2: for want of a right.
--- known: this connection saw the server's identity so lately that it is not looked at again (backend.c). A number that was
--- counted without a look, for a hand-over or so, is looked at when its owner asks again.
--- The first block repeats issue() for the usual case, before any function is made, and arguments are few: both are most of
--- the cost of a lock.
-local L, Q, N = KEYS[1], KEYS[2], KEYS[3]
-if redis.call('EXISTS', L, Q) == 0 then
-  local known = ARGV[3] == 'k' or ARGV[3] == 'jk'
-  local r = not known and redis.call('INFO', 'replication')
-  if known or (string.find(r, 'role:master', 1, true)
-      and string.find(r, 'master_replid2:0000000000000000000000000000000000000000', 1, true)) then
-    local n = redis.call('INCR', N)
-    if n > 1099511627776 and n < 9007199254740992 then
-      n = string.format('%016d', n)
-      redis.call('SET', L, n .. ':' .. ARGV[1], 'PX', ARGV[2])
-      return n
+-- Acquires a lock or joins its queue. A free lock goes to the first waiter that is still connected.
+-- If the caller already owns the lock, as after a handover or a lost reply, its lease restarts.
+-- A foreign key is never overwritten, so pawl and clients that use SET NX exclude each other.
+--
+-- KEYS[1]  lock
+-- KEYS[2]  queue
+-- KEYS[3]  token counter
+-- ARGV[1]  request: OWNER TIME HOLDER_INFO
+-- ARGV[2]  TTL in milliseconds
+-- ARGV[3]  optional: MODE_JOIN, MODE_TRUST or MODE_JOIN_TRUST
+--
+-- Returns
+--   token                                  if the lock was acquired
+--   {remaining ms, position, lock value}   if it is busy. The queue position counts from 0, or is
+--                                          POSITION_NONE or POSITION_DENIED.
+--@include constants.lua
+local lock_key, queue_key, counter_key = KEYS[1], KEYS[2], KEYS[3]
+local request, ttl_ms, mode = ARGV[1], ARGV[2], ARGV[3]
+
+-- Fast path: the lock is free and has no waiters. This inlines the common case of next_token(),
+-- because creating closures is a large part of the cost of a call.
+if redis.call('EXISTS', lock_key, queue_key) == 0 then
+  local trusted = mode == MODE_TRUST or mode == MODE_JOIN_TRUST
+  local info = not trusted and redis.call('INFO', 'replication')
+  if trusted or (info:find(INFO_PRIMARY, 1, true) and info:find(INFO_NOT_PROMOTED, 1, true)) then
+    local token = redis.call('INCR', counter_key)
+    if token > MIN_SEEDED_TOKEN and token <= TOKEN_MAX then
+      token = string.format(TOKEN_FORMAT, token)
+      redis.call('SET', lock_key, token .. ':' .. request, 'PX', ttl_ms)
+      return token
     end
-    if n == 1 then redis.call('DEL', N) end -- nothing to count from: issue() finds out why
+    if token == 1 then redis.call('DEL', counter_key) end -- next_token() reseeds it below.
   end
 end
-local call, OWNER, TTL = redis.call, string.sub(ARGV[1], 1, 48), ARGV[2]
-local v = call('GET', L)
-if v and string.sub(v, 18, 65) == OWNER then -- as issue(old) in the usual case
-  local r = call('INFO', 'replication')
-  if string.find(r, 'role:master', 1, true)
-      and string.find(r, 'master_replid2:0000000000000000000000000000000000000000', 1, true) then
-    call('PEXPIRE', L, TTL)
-    return string.sub(v, 1, 16)
+
+local owner = request:sub(1, RESP_OWNER_LEN)
+local value = redis.call('GET', lock_key)
+local already_owned = value and value:sub(VALUE_OWNER_FIRST, VALUE_OWNER_LAST) == owner
+
+-- Fast path: the caller accepts a handover. The handover did not check the server's identity.
+if already_owned then
+  local info = redis.call('INFO', 'replication')
+  if info:find(INFO_PRIMARY, 1, true) and info:find(INFO_NOT_PROMOTED, 1, true) then
+    redis.call('PEXPIRE', lock_key, ttl_ms)
+    return value:sub(1, RESP_TOKEN_LEN)
   end
 end
-local CLIENT_MS, ME = string.sub(ARGV[1], 49, 61), OWNER .. string.sub(ARGV[1], 62) -- ME: as it stands in the queue
-if not v or string.sub(v, 18, 65) == OWNER then
-  local C, RUN = string.sub(N, 1, -42), string.sub(N, -40)
+
+local caller = owner .. request:sub(REQUEST_INFO_FIRST) -- The caller as a queue member.
+
+if not value or already_owned then
+  local client_ms = request:sub(REQUEST_TIME_FIRST, REQUEST_TIME_LAST)
   --@include next_token.lua
-  local function hold(n, member, ttl)
-    call('SET', L, n .. ':' .. string.sub(member, 1, 48) .. CLIENT_MS .. string.sub(member, 49), 'PX', ttl)
+
+  if already_owned then
+    local stored_token = value:sub(1, RESP_TOKEN_LEN)
+    local token = next_token(stored_token)
+    if token == stored_token then
+      redis.call('PEXPIRE', lock_key, ttl_ms)
+    else
+      redis.call('SET', lock_key, token .. ':' .. request, 'PX', ttl_ms)
+    end
+    return token
   end
-  if v then
-    local old = string.sub(v, 1, 16)
-    local n = issue(old)
-    if n == old then call('PEXPIRE', L, TTL) else hold(n, ME, TTL) end
-    return n
+
+  --@include queue.lua
+
+  -- Find the first waiter that is still connected.
+  local waiter = peek_queue()
+  while waiter and waiter ~= caller do
+    local receivers = notify(waiter, MESSAGE_RETRY_NOW)
+    if not receivers or not dequeue(waiter) then
+      waiter = nil -- A handover is not permitted, so the caller bypasses the queue.
+      break
+    end
+    if receivers > 0 then break end
+    waiter = peek_queue()
   end
-  --@include notify.lua
-  local function first() return redis.pcall('ZRANGE', Q, 0, 0)[1] end
-  local function drop(h) return type(redis.pcall('ZREM', Q, h)) == 'number' end
-  local function deputy(ms) -- tells the first in the queue when to look, and drops those who are gone
-    local h = first()
-    while h and h ~= ME and tell(h, 'n ' .. ms) == 0 and drop(h) do h = first() end
+
+  if not waiter or waiter == caller then
+    local token = next_token()
+    redis.call('SET', lock_key, token .. ':' .. request, 'PX', ttl_ms)
+    if waiter and dequeue(caller) then schedule_retry(ttl_ms, caller) end
+    return token
   end
-  local h, n = first(), nil
-  while h and h ~= ME do
-    n = tell(h, 'g')
-    if not n or not drop(h) then h = nil break end -- may not do that: take it and leave the queue alone
-    if n > 0 then break end
-    h = first()
-  end
-  if not h or h == ME then
-    n = issue()
-    hold(n, ME, TTL)
-    if h and drop(ME) then deputy(TTL) end
-    return n
-  end
-  hold(count() or issue(), h, CLAIM)
-  deputy(CLAIM)
-  v = call('GET', L)
+
+  value = lock_value(increment_counter() or next_token(), waiter)
+  redis.call('SET', lock_key, value, 'PX', HANDOVER_MS)
+  schedule_retry(HANDOVER_MS, caller)
 end
-local place = -1
-if ARGV[3] == 'j' or ARGV[3] == 'jk' then -- a repeat keeps its place
-  local try, rank = redis.pcall, nil
-  rank = try('ZRANK', Q, ME)
-  if not rank then -- and nobody enters who could not leave
-    local last, left = try('ZRANGE', Q, -1, -1, 'WITHSCORES'), try('ZREM', Q, '')
-    rank = last.err and last or type(left) == 'table' and left or try('ZADD', Q, 'NX', (last[2] or 0) + 1, ME)
-    if type(rank) == 'number' then rank = call('ZRANK', Q, ME) end
-  end
-  if type(rank) == 'number' then
-    call('PEXPIRE', Q, 120000) -- longer than any waiter looks away
-    place = rank
-  elseif string.find(rank.err, "can't run this command", 1, true) or string.find(rank.err, 'NOPERM', 1, true) then
-    place = -2
+
+-- The lock is busy.
+if mode ~= MODE_JOIN and mode ~= MODE_JOIN_TRUST then
+  -- A replica may still have a lock that was released on the primary.
+  if not redis.call('INFO', 'replication'):find(INFO_PRIMARY, 1, true) then error('PAWLREPLICA') end
+  return {redis.call('PTTL', lock_key), POSITION_NONE, value}
+end
+
+-- Join the queue, unless the caller is already in it. `position` may become an error reply.
+local position = redis.pcall('ZRANK', queue_key, caller)
+if not position then
+  local last = redis.pcall('ZRANGE', queue_key, -1, -1, 'WITHSCORES')
+  local removal = redis.pcall('ZREM', queue_key, '') -- Checks that the caller can leave again.
+  if last.err then
+    position = last
+  elseif type(removal) == 'table' then
+    position = removal
   else
-    return rank
+    local added = redis.pcall('ZADD', queue_key, 'NX', (last[2] or 0) + 1, caller)
+    position = type(added) == 'number' and redis.call('ZRANK', queue_key, caller) or added
   end
-elseif not string.find(call('INFO', 'replication'), 'role:master', 1, true) then
-  error('PAWLREPLICA') -- a replica reads as busy what the primary may have freed
 end
-return {call('PTTL', L), place, v}
+
+if type(position) == 'number' then
+  redis.call('PEXPIRE', queue_key, QUEUE_TTL_MS)
+elseif position.err:find("can't run this command") or position.err:find('NOPERM') then
+  position = POSITION_DENIED
+else
+  return position
+end
+return {redis.call('PTTL', lock_key), position, value}

@@ -1,22 +1,38 @@
--- Rule: evict: whoever holds the lock cannot renew it any more. It stays taken, by who evicts and with a higher token, for as
--- long as the old holder may still believe in it, which is what was left of his time. A key without an end, or at once: it
--- is free, and the first waiter is told.
--- KEYS lock queue count   ARGV owner(48)+client-ms(13)+about [at once]
--- Returns {milliseconds that it stays taken, value of the old holder}, or 0: it was free.
-local L, Q, N = KEYS[1], KEYS[2], KEYS[3]
-local C, RUN, CLIENT_MS = string.sub(N, 1, -42), string.sub(N, -40), string.sub(ARGV[1], 49, 61)
+-- Breaks a lock, so that its holder cannot renew it. The holder may keep working until its lease
+-- ends, so the caller holds the lock for that time, with a new token. A key without a TTL is deleted.
+--
+-- KEYS[1]  lock
+-- KEYS[2]  queue
+-- KEYS[3]  token counter
+-- ARGV[1]  request: OWNER TIME HOLDER_INFO
+-- ARGV[2]  optional: '1' frees the lock immediately
+--
+-- Returns
+--   {ms until the lock is free, old lock value}   if the lock was held
+--   0                                             if it was free
+--@include constants.lua
+local lock_key, queue_key, counter_key = KEYS[1], KEYS[2], KEYS[3]
+local request, immediate = ARGV[1], ARGV[2] == '1'
+local client_ms = request:sub(REQUEST_TIME_FIRST, REQUEST_TIME_LAST)
+
 --@include next_token.lua
 --@include notify.lua
-local v, left = redis.call('GET', L), redis.call('PTTL', L)
-if not v then
-  if not string.find(redis.call('INFO', 'replication'), 'role:master', 1, true) then return redis.error_reply('PAWLREPLICA') end
+
+local value = redis.call('GET', lock_key)
+local remaining_ms = redis.call('PTTL', lock_key)
+if not value then
+  if not redis.call('INFO', 'replication'):find(INFO_PRIMARY, 1, true) then
+    return redis.error_reply('PAWLREPLICA')
+  end
   return 0
 end
-if ARGV[2] == '1' or left < 0 then
-  redis.call('DEL', L)
-  local h = redis.pcall('ZRANGE', Q, 0, 0)[1]
-  if h then tell(h, 'g') end
-  return {0, v}
+
+if immediate or remaining_ms < 0 then
+  redis.call('DEL', lock_key)
+  local waiter = redis.pcall('ZRANGE', queue_key, 0, 0)[1]
+  if waiter then notify(waiter, MESSAGE_RETRY_NOW) end
+  return {0, value}
 end
-redis.call('SET', L, issue() .. ':' .. ARGV[1], 'PX', math.max(left, 1))
-return {left, v}
+
+redis.call('SET', lock_key, next_token() .. ':' .. request, 'PX', math.max(remaining_ms, 1))
+return {remaining_ms, value}

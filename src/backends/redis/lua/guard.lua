@@ -1,69 +1,141 @@
--- Rule: one step of a guard (docs/concepts.md): judges as guard_check (src/guard/rule.c) does, and writes if it is in order.
--- KEYS record set [data]   ARGV verb lock token seq rule by service jump, then of a put the data, or, with KEYS data of any
--- type, a command and its arguments without the key; of a reset (token: to; lock: the new one, or '') the reason.
--- verb: put seal reset. rule: '' whatever the resource has. seq: 0 none. service: '' unknown. jump: 1 accept it.
--- Numbers are decimal texts and compared as such, so no digit is lost. Returns OK (or what the command answered); else
--- {word, now, lock, token, seq, rule, used, written, by, at, service}: word is stale wrong-lock damaged no-token rule seq
--- no-record. The record is a hash; nothing is changed unless OK is returned.
--- The first block is the usual put, of a holder that has written or comes next, before any function is made.
-local R, VERB, LOCK, TOKEN, SEQ, RULE, BY = KEYS[1], ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5], ARGV[6]
-if VERB == 'put' and SEQ == '0' and RULE == '' and #TOKEN == 16 and not string.find(TOKEN, '%D') and not KEYS[3] then
-  local m = redis.call('HMGET', R, 'token', 'lock', 'rule', 'used', 'service')
-  local token = m[1]
-  if m[2] == LOCK and m[3] == 'ge' and m[4] == '1' and m[5] == ARGV[7] and #token == 16 and token <= TOKEN
-      and TOKEN - token <= 86400000000 and TOKEN <= '9007199254740991' then
-    local t = redis.call('TIME')
-    redis.call('HSET', R, 'data', ARGV[9], 'token', TOKEN, 'by', BY, 'at', string.format('%s%06d', t[1], t[2]), 'written', '1')
+-- Checks a fencing token against a resource's record, and applies the operation if it is accepted.
+-- The rules are those of guard_check() in src/guard/rule.c. A rejected operation changes nothing.
+-- Any Redis client can run this file as it is, so it must not use embed.py's directives.
+--
+-- KEYS[1]  the record, a hash
+-- KEYS[2]  the key that stores the default rule
+-- KEYS[3]  optional: a data key of any type
+-- ARGV[1]  operation: put, seal or reset
+-- ARGV[2]  lock name. For reset, '' keeps the current name.
+-- ARGV[3]  token. For reset, the new high-water mark.
+-- ARGV[4]  sequence number, or 0 for none
+-- ARGV[5]  rule: ge, gt, seq, or '' for the resource's rule
+-- ARGV[6]  writer
+-- ARGV[7]  lock service, or '' if unknown
+-- ARGV[8]  '1' accepts a token that is more than a day ahead
+-- ARGV[9]  for put, the data. With KEYS[3], a command, followed by its arguments without the key.
+--          For reset, the reason.
+--
+-- Returns
+--   OK, or the command's reply, if the operation is accepted
+--   {reason, now, lock, token, seq, rule, used, written, by, at, service} if it is rejected.
+--     The reason is stale, wrong-lock, damaged, no-token, rule, seq or no-record.
+local MAX_TOKEN = '9007199254740991' -- 2^53 - 1
+local MAX_JUMP_US = 86400000000 -- One day.
+local MICROSECONDS_FORMAT = '%s%06d'
+
+local record_key, data_key = KEYS[1], KEYS[3]
+local operation, lock, token, seq, rule = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5]
+local writer, service, payload = ARGV[6], ARGV[7], ARGV[9]
+
+-- Fast path: an ordinary put to an existing record with the rule ge. It avoids creating closures.
+if operation == 'put' and seq == '0' and rule == '' and not data_key
+    and #token == #MAX_TOKEN and not token:find('%D') then
+  local stored_token, stored_lock, stored_rule, stored_used, stored_service =
+    unpack(redis.call('HMGET', record_key, 'token', 'lock', 'rule', 'used', 'service'))
+  if stored_lock == lock and stored_rule == 'ge' and stored_used == '1'
+      and stored_service == service and #stored_token == #token and stored_token <= token
+      and token - stored_token <= MAX_JUMP_US and token <= MAX_TOKEN then
+    local time = redis.call('TIME')
+    redis.call('HSET', record_key, 'data', payload, 'token', token, 'by', writer,
+      'at', MICROSECONDS_FORMAT:format(time[1], time[2]), 'written', '1')
     return redis.status_reply('OK')
   end
 end
-local t = redis.call('TIME')
-local now = string.format('%s%06d', t[1], t[2])
-local m = redis.call('HMGET', R, 'lock', 'token', 'seq', 'rule', 'used', 'written', 'by', 'at', 'service')
-local token, rule = m[2], m[4]
-if not token and redis.call('EXISTS', R) == 1 then return redis.error_reply('PAWLRECORD') end
-local function no(word)
-  local out = {word, now}
-  for i = 1, 9 do out[i + 2] = m[i] or '' end
-  return out
+
+local time = redis.call('TIME')
+local now = MICROSECONDS_FORMAT:format(time[1], time[2])
+local fields = redis.call('HMGET', record_key,
+  'lock', 'token', 'seq', 'rule', 'used', 'written', 'by', 'at', 'service')
+local stored_lock, stored_token, stored_seq, stored_rule, stored_used, stored_written,
+  stored_writer, stored_at, stored_service = unpack(fields)
+if not stored_token and redis.call('EXISTS', record_key) == 1 then
+  return redis.error_reply('PAWLRECORD')
 end
-local function above(a, b) return #a > #b or (#a == #b and a > b) end
-if VERB == 'reset' then
-  if not token then return no('no-record') end
-  local lock = LOCK ~= '' and LOCK or m[1]
-  redis.call('HSET', R, 'lock', lock, 'token', TOKEN, 'seq', '0', 'used', '0', 'by', BY, 'at', now, 'service', '',
-    'reset:' .. redis.call('HINCRBY', R, 'resets', 1), now .. ' ' .. token .. ' ' .. TOKEN .. '\n' .. ARGV[9] .. '\n' .. BY)
+
+local function reject(reason)
+  local reply = {reason, now}
+  for _, field in ipairs(fields) do reply[#reply + 1] = field or '' end
+  return reply
+end
+
+-- Compares decimal strings. Converting them to Lua numbers could lose digits.
+local function is_greater(left, right)
+  return #left > #right or (#left == #right and left > right)
+end
+
+if operation == 'reset' then
+  if not stored_token then return reject('no-record') end
+
+  local log_field = 'reset:' .. redis.call('HINCRBY', record_key, 'resets', 1)
+  local log_entry = now .. ' ' .. stored_token .. ' ' .. token .. '\n' .. payload .. '\n' .. writer
+  redis.call('HSET', record_key, 'lock', lock ~= '' and lock or stored_lock, 'token', token,
+    'seq', '0', 'used', '0', 'by', writer, 'at', now, 'service', '', log_field, log_entry)
   return redis.status_reply('OK')
 end
-if TOKEN == '' or TOKEN == '0' then return no('no-token') end
-if token and m[1] ~= LOCK then return no('wrong-lock') end
-if token and RULE ~= '' and RULE ~= rule then return no('rule') end
-if not token then rule = RULE ~= '' and RULE or redis.call('GET', KEYS[2]) or 'ge' end
-if not token and rule ~= 'ge' and rule ~= 'gt' and rule ~= 'seq' then return no('rule') end
-local counts = rule == 'seq' and VERB == 'put'
-if counts == (SEQ == '0') or not string.find(SEQ, '^%d+$') then return no('seq') end
-if not string.find(TOKEN, '^[1-9]%d*$') or above(TOKEN, '9007199254740991') then return no('damaged') end
-if ARGV[8] ~= '1' and tonumber(TOKEN) > math.max(tonumber(token or '0'), tonumber(now)) + 86400000000 then return no('damaged') end
-local same = token == TOKEN
-if same and VERB == 'put' and ((rule == 'gt' and m[5] == '1') or (counts and not above(SEQ, m[3]))) then return no('stale') end
-if token and not same and above(token, TOKEN) then return no('stale') end
-local used = VERB == 'put' and '1' or same and m[5] or '0'
-local service = ARGV[7] == '' and same and m[9] or ARGV[7]
-local seq = (counts or not same) and SEQ or m[3]
-local into, data = KEYS[3], ARGV[9]
-if VERB == 'put' and not into then
-  redis.call('HSET', R, 'data', data, 'lock', LOCK, 'token', TOKEN, 'seq', seq, 'rule', rule, 'used', used, 'written', '1', 'by', BY, 'at', now, 'service', service)
+
+-- Validate the request.
+if token == '' or token == '0' then return reject('no-token') end
+if stored_token then
+  if stored_lock ~= lock then return reject('wrong-lock') end
+  if rule ~= '' and rule ~= stored_rule then return reject('rule') end
+  rule = stored_rule
+else
+  if rule == '' then rule = redis.call('GET', KEYS[2]) or 'ge' end
+  if rule ~= 'ge' and rule ~= 'gt' and rule ~= 'seq' then return reject('rule') end
+end
+
+local is_put = operation == 'put'
+local needs_seq, has_seq = is_put and rule == 'seq', seq ~= '0'
+if needs_seq ~= has_seq or not seq:find('^%d+$') then return reject('seq') end
+
+if not token:find('^[1-9]%d*$') or is_greater(token, MAX_TOKEN) then return reject('damaged') end
+local accept_jump = ARGV[8] == '1'
+if not accept_jump and tonumber(token) > math.max(stored_token or 0, now) + MAX_JUMP_US then
+  return reject('damaged')
+end
+
+-- Compare the token with the high-water mark.
+local same_token = stored_token == token
+if same_token then
+  if is_put and rule == 'gt' and stored_used == '1' then return reject('stale') end
+  if needs_seq and not is_greater(seq, stored_seq) then return reject('stale') end
+elseif stored_token and is_greater(stored_token, token) then
+  return reject('stale')
+end
+
+-- Update the record. With the same token, fields that the request does not set keep their values.
+local used = is_put and '1' or '0'
+if same_token then
+  if not is_put then used = stored_used or '0' end
+  if not needs_seq then seq = stored_seq end
+  if service == '' then service = stored_service or '' end
+end
+
+if is_put and not data_key then
+  redis.call('HSET', record_key, 'data', payload, 'lock', lock, 'token', token, 'seq', seq,
+    'rule', rule, 'used', used, 'written', '1', 'by', writer, 'at', now, 'service', service)
   return redis.status_reply('OK')
 end
-redis.call('HSET', R, 'lock', LOCK, 'token', TOKEN, 'seq', seq, 'rule', rule, 'used', used, 'written', m[6] or '0', 'by', BY, 'at', now, 'service', service)
-if VERB == 'seal' then return redis.status_reply('OK') end
-local done, r = pcall(function() return redis.pcall(data, into, unpack(ARGV, 10)) end)
-if not done then r = redis.error_reply('ERR ' .. tostring(r)) end -- more arguments than Lua hands on
-if type(r) == 'table' and r.err then -- the mark as it was
-  if token then
-    redis.call('HSET', R, 'token', token, 'seq', m[3], 'used', m[5], 'by', m[7], 'at', m[8], 'service', m[9] or '')
+
+redis.call('HSET', record_key, 'lock', lock, 'token', token, 'seq', seq, 'rule', rule,
+  'used', used, 'written', stored_written or '0', 'by', writer, 'at', now, 'service', service)
+if operation == 'seal' then return redis.status_reply('OK') end
+
+-- Run the caller's command. unpack() raises an error if there are too many arguments.
+local FIRST_COMMAND_ARG = 10
+local called, reply = pcall(function()
+  return redis.pcall(payload, data_key, unpack(ARGV, FIRST_COMMAND_ARG))
+end)
+if not called then reply = redis.error_reply('ERR ' .. tostring(reply)) end
+
+-- Restore the record if the command failed.
+if type(reply) == 'table' and reply.err then
+  if stored_token then
+    redis.call('HSET', record_key, 'token', stored_token, 'seq', stored_seq, 'used', stored_used,
+      'by', stored_writer, 'at', stored_at, 'service', stored_service or '')
   else
-    redis.call('DEL', R)
+    redis.call('DEL', record_key)
   end
 end
-return r
+return reply

@@ -1,72 +1,110 @@
--- Rule: release: only the very same grant (token and owner), which then goes to the first waiter that is still subscribed,
--- for the time of a claim, or is deleted. With leave: of this owner whatever there is: its place in the queue and its grant.
--- Told first, then removed from the queue, then set over the held value, deleted if that is refused: nothing that can be
--- refused raises before the lock is gone, so that no missing right keeps a lock or leaves a gap.
--- KEYS lock queue count   ARGV token:owner (leave: owner) client-ms [about, when leaving]
--- Returns 1: it was ours; 2: the same, and whoever waits could not be told for want of a right; 0: it was not ours.
--- The first block is the usual case, before any function is made, which is most of the cost: nobody waits, or who is told is
--- there. What it cannot do is left to the rest, which begins anew; a number is lost by that, and somebody asks in vain.
--- The server sends first what was said last: so the second, who has nothing to do yet, is told before the first.
-local L, Q, N, VAL, CLIENT_MS, ABOUT = KEYS[1], KEYS[2], KEYS[3], ARGV[1], ARGV[2], ARGV[3]
-if not ABOUT then
-  local waits, try = redis.call('EXISTS', Q) == 1, redis.pcall
-  if try('GETRANGE', L, '0', '64') == VAL then
-    if not waits then return redis.call('DEL', L) end
-    local q, n = try('ZRANGE', Q, '0', '1'), try('INCR', N)
-    local h, second, W = q[1], q[2], string.sub(N, 1, -43) .. 'w:'
-    if n == 1 then try('DEL', N) end
-    if h and type(n) == 'number' and n > 1099511627776 and n < 9007199254740992
-        and (not second or try('PUBLISH', W .. string.sub(second, 1, 16), 'n 500 ' .. string.sub(second, 1, 48)) == 1)
-        and try('PUBLISH', W .. string.sub(h, 1, 16), 'g ' .. string.sub(h, 1, 48)) == 1 and try('ZREM', Q, h) == 1 then
-      n = string.format('%016d:', n) .. string.sub(h, 1, 48) .. CLIENT_MS .. string.sub(h, 49)
-      if not try('SET', L, n, 'PX', '500').ok then redis.call('DEL', L) end
-      return 1
+-- Releases a grant and hands the lock over to the first waiter that is still connected.
+-- With ARGV[3], cancels a request instead: removes it from the queue and releases any grant it has.
+-- If a step of the handover fails, the lock is deleted, so a missing permission cannot keep it held.
+--
+-- KEYS[1]  lock
+-- KEYS[2]  queue
+-- KEYS[3]  token counter
+-- ARGV[1]  the grant to release, or the owner to cancel
+-- ARGV[2]  the client's wall clock in milliseconds
+-- ARGV[3]  only to cancel: holder info
+--
+-- Returns
+--   RELEASE_DONE           if the lock was released
+--   RELEASE_NOT_NOTIFIED   if it was released, but the user is not permitted to hand it over
+--   RELEASE_NOT_HELD       if the caller did not hold it
+--@include constants.lua
+local lock_key, queue_key, counter_key = KEYS[1], KEYS[2], KEYS[3]
+local caller, client_ms, cancelled_info = ARGV[1], ARGV[2], ARGV[3]
+
+-- Fast path: there are no waiters, or the first two are connected. It avoids creating closures.
+-- Falling through to the slow path at worst skips a token and causes a spurious wakeup.
+if not cancelled_info then
+  local try = redis.pcall
+  local has_waiters = redis.call('EXISTS', queue_key) == 1
+  if try('GETRANGE', lock_key, '0', tostring(GRANT_LAST_OFFSET)) == caller then
+    if not has_waiters then
+      redis.call('DEL', lock_key)
+      return RELEASE_DONE
+    end
+
+    local waiters = try('ZRANGE', queue_key, '0', '1')
+    local first, second = waiters[1], waiters[2]
+    local token = try('INCR', counter_key)
+    if token == 1 then try('DEL', counter_key) end -- INCR created the key.
+
+    if first and type(token) == 'number' and token > MIN_SEEDED_TOKEN and token <= TOKEN_MAX then
+      local channel_prefix = counter_key:sub(1, PREFIX_LAST) .. RESP_CHANNEL_TAG
+      local owner = first:sub(1, RESP_OWNER_LEN)
+
+      -- Redis writes to clients in reverse order, so publish the urgent message last.
+      local notified = not second or try('PUBLISH',
+        channel_prefix .. second:sub(1, RESP_CLIENT_ID_LEN),
+        MESSAGE_RETRY_AFTER .. ' ' .. tostring(HANDOVER_MS) .. ' ' .. second:sub(1, RESP_OWNER_LEN)
+      ) == 1
+      notified = notified and try('PUBLISH',
+        channel_prefix .. first:sub(1, RESP_CLIENT_ID_LEN),
+        MESSAGE_RETRY_NOW .. ' ' .. owner
+      ) == 1
+
+      if notified and try('ZREM', queue_key, first) == 1 then
+        local holder_info = first:sub(MEMBER_INFO_FIRST)
+        local value = string.format(TOKEN_FORMAT, token) .. ':' .. owner .. client_ms .. holder_info
+        if not try('SET', lock_key, value, 'PX', tostring(HANDOVER_MS)).ok then
+          redis.call('DEL', lock_key)
+        end
+        return RELEASE_DONE
+      end
     end
   end
 end
-local C, RUN = string.sub(N, 1, -42), string.sub(N, -40)
-local function ok(r) return not (type(r) == 'table' and r.err) end
+
 --@include next_token.lua
---@include notify.lua
-local function head() -- the first in the queue and the second
-  local q = redis.pcall('ZRANGE', Q, 0, 1)
-  if ok(q) then return q[1], q[2] end
+--@include queue.lua
+
+local grant = redis.pcall('GETRANGE', lock_key, '0', tostring(GRANT_LAST_OFFSET))
+if type(grant) == 'table' then
+  if not grant.err:find('WRONGTYPE', 1, true) then return grant end
+  grant = '' -- A key of another type is not the caller's lock.
 end
-local function deputy(ms)
-  local h = head()
-  while h and tell(h, 'n ' .. ms) == 0 and ok(redis.pcall('ZREM', Q, h)) do h = head() end
+
+local held, was_first
+if cancelled_info then
+  held = grant:sub(VALUE_OWNER_FIRST) == caller
+  was_first = redis.pcall('ZRANK', queue_key, caller .. cancelled_info) == 0
+  dequeue(caller .. cancelled_info)
+else
+  held = grant == caller
 end
-local v = redis.pcall('GETRANGE', L, '0', '64')
-if type(v) == 'table' then -- a key of another type is not ours
-  if not string.find(v.err, 'WRONGTYPE', 1, true) then return v end
-  v = ''
-end
-local function is_primary() return string.find(redis.call('INFO', 'replication'), 'role:master', 1, true) end
-if ABOUT then
-  local place = redis.pcall('ZRANK', Q, VAL .. ABOUT)
-  redis.pcall('ZREM', Q, VAL .. ABOUT)
-  if string.sub(v, 18) ~= VAL then
-    if not is_primary() then return redis.error_reply('PAWLREPLICA') end
-    if place == 0 then deputy(v ~= '' and redis.call('PTTL', L) or 0) end
-    return 0
+
+if not held then
+  if not redis.call('INFO', 'replication'):find(INFO_PRIMARY, 1, true) then
+    return redis.error_reply('PAWLREPLICA')
   end
-elseif v ~= VAL then
-  if not is_primary() then return redis.error_reply('PAWLREPLICA') end
-  return 0
+  if was_first then schedule_retry(grant ~= '' and redis.call('PTTL', lock_key) or 0) end
+  return RELEASE_NOT_HELD
 end
-local h, second = head()
-while h do
-  local n = tell(h, 'g')
-  if not n or not ok(redis.pcall('ZREM', Q, h)) then redis.call('DEL', L) return 2 end
-  if n > 0 then
-    local issued, t = pcall(function() return count() or issue() end)
-    if not issued or not ok(redis.pcall('SET', L, t .. ':' .. string.sub(h, 1, 48) .. CLIENT_MS .. string.sub(h, 49), 'PX', CLAIM)) then
-      break
+
+local first, second = peek_queue()
+while first do
+  local receivers = notify(first, MESSAGE_RETRY_NOW)
+  if not receivers or not dequeue(first) then
+    redis.call('DEL', lock_key)
+    return RELEASE_NOT_NOTIFIED
+  end
+
+  if receivers > 0 then
+    local issued, token = pcall(function() return increment_counter() or next_token() end)
+    if not issued then break end
+    if redis.pcall('SET', lock_key, lock_value(token, first), 'PX', HANDOVER_MS).err then break end
+
+    if second and notify(second, MESSAGE_RETRY_AFTER .. ' ' .. tostring(HANDOVER_MS)) == 0 then
+      schedule_retry(HANDOVER_MS)
     end
-    if second and tell(second, 'n ' .. CLAIM) == 0 then deputy(CLAIM) end
-    return 1
+    return RELEASE_DONE
   end
-  h, second = head()
+  first, second = peek_queue()
 end
-redis.call('DEL', L)
-return 1
+
+redis.call('DEL', lock_key)
+return RELEASE_DONE

@@ -1,19 +1,32 @@
--- Rule: renew: never creates, and renews only the very same grant (token and owner).
--- KEYS locks   ARGV token:owner and ttl of each
--- Returns one character a lock: 1 renewed, 0 not ours any more. pcall: a key of another type is not ours either, and must
--- not keep the others' answers from us; any other refusal is an error, of which the caller concludes nothing.
-local out, lost = {}, false
-for i, L in ipairs(KEYS) do
-  local v = redis.pcall('GETRANGE', L, '0', '64')
-  if v == ARGV[2 * i - 1] then
-    local r = redis.pcall('PEXPIRE', L, ARGV[2 * i])
-    if type(r) == 'table' then return r end
-    out[i] = '1'
-  elseif type(v) == 'table' and not string.find(v.err, 'WRONGTYPE', 1, true) then
-    return v
+-- Renews each lock that still has the given grant. Never creates a key.
+--
+-- KEYS[i]       lock
+-- ARGV[2i - 1]  grant
+-- ARGV[2i]      TTL in milliseconds
+--
+-- Returns a string with one character per lock:
+--   '1'  renewed
+--   '0'  lost
+--@include constants.lua
+local results, any_lost = {}, false
+
+for i, lock_key in ipairs(KEYS) do
+  -- A key of another type counts as lost, and must not fail the rest of the batch.
+  local grant = redis.pcall('GETRANGE', lock_key, '0', tostring(GRANT_LAST_OFFSET))
+  if grant == ARGV[2 * i - 1] then
+    local reply = redis.pcall('PEXPIRE', lock_key, ARGV[2 * i])
+    if type(reply) == 'table' then return reply end
+    results[i] = '1'
+  elseif type(grant) == 'table' and not grant.err:find('WRONGTYPE', 1, true) then
+    return grant
   else
-    out[i], lost = '0', true
+    results[i] = '0'
+    any_lost = true
   end
 end
-if lost and not string.find(redis.call('INFO', 'replication'), 'role:master', 1, true) then return redis.error_reply('PAWLREPLICA') end
-return table.concat(out)
+
+-- A replica may lag, so only the primary can report a lock as lost.
+if any_lost and not redis.call('INFO', 'replication'):find(INFO_PRIMARY, 1, true) then
+  return redis.error_reply('PAWLREPLICA')
+end
+return table.concat(results)

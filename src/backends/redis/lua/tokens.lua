@@ -1,29 +1,55 @@
--- Rule: report the token counter. If `to` is given, first apply ADVANCE (token.h).
--- KEYS count   ARGV client-ms [to]          (next_token.lua tells what is kept where)
--- Returns {last, since, stored identity, answering identity, clock in microseconds}.
-local N, CLIENT_MS, TO = KEYS[1], ARGV[1], ARGV[2]
-local C, RUN = string.sub(N, 1, -42), string.sub(N, -40)
-local m, r, t = redis.call('GET', C), redis.call('INFO', 'replication'), redis.call('TIME')
-if not string.find(r, 'role:master', 1, true) then return redis.error_reply('PAWLREPLICA') end
-local id, offset = string.match(r, 'master_replid2:(%x+).-second_repl_offset:(%-?%d+)')
-local last, run, oldid, since, oldoffset = '0', '', '', '0', ''
-if m then
-  run, oldid, since, oldoffset = string.match(m, '^(%x+) (%x+) (%d+) (%-?%d+)$')
-  if not run then return redis.error_reply('PAWLNUMBERS') end
-  last = redis.call('GET', C .. ':' .. run) or since
+-- Reports the token counter, after optionally advancing it. next_token.lua describes the keys.
+--
+-- KEYS[1]  token counter
+-- ARGV[1]  the client's wall clock in milliseconds
+-- ARGV[2]  optional: advance the counter to at least this value
+--
+-- Returns {last token, seed, stored identity, current identity, server clock in microseconds}.
+--@include constants.lua
+--@define SHORT_ID_LEN 16
+local counter_key, client_ms, target = KEYS[1], ARGV[1], ARGV[2]
+local identity_key = counter_key:sub(1, IDENTITY_KEY_LAST)
+
+local function describe(run_id, replid2, offset)
+  return run_id:sub(1, SHORT_ID_LEN) .. ' ' .. replid2:sub(1, SHORT_ID_LEN) .. ' ' .. offset
 end
-local now = t[1] * 1000000 + t[2]
-if TO then
-  if math.abs(now / 1000 - CLIENT_MS) > 86400000 then return redis.error_reply('PAWLCLOCK') end
-  local n = math.max(last, since)
-  if n > now then n = n + 1048576 end
-  n = math.max(n, now, tonumber(TO))
-  if n >= 9007199254740991 then return redis.error_reply('PAWLEXHAUSTED') end
-  last = string.format('%016d', n)
-  if run ~= '' and run ~= RUN then redis.call('DEL', C .. ':' .. run) end
-  since, run, oldid, oldoffset = last, RUN, id, offset
-  redis.call('SET', C, run .. ' ' .. oldid .. ' ' .. since .. ' ' .. oldoffset)
-  redis.call('SET', N, last)
+
+local identity = redis.call('GET', identity_key)
+local info = redis.call('INFO', 'replication')
+local time = redis.call('TIME')
+if not info:find(INFO_PRIMARY, 1, true) then return redis.error_reply('PAWLREPLICA') end
+
+local now_us = time[1] * US_PER_S + time[2]
+local run_id = counter_key:sub(RUN_ID_FIRST)
+local replid2, offset = info:match(INFO_PROMOTION_PATTERN)
+local server_id = describe(run_id, replid2, offset)
+
+local last, since, stored_id = '0', '0', ''
+local stored_run_id, stored_replid2, stored_offset
+if identity then
+  stored_run_id, stored_replid2, since, stored_offset = identity:match(IDENTITY_PATTERN)
+  if not stored_run_id then return redis.error_reply('PAWLNUMBERS') end
+  stored_id = describe(stored_run_id, stored_replid2, stored_offset)
+  last = redis.call('GET', identity_key .. ':' .. stored_run_id) or since
 end
-local function identity(a, b, c) return string.sub(a, 1, 16) .. ' ' .. string.sub(b, 1, 16) .. ' ' .. c end
-return {last, since, run ~= '' and identity(run, oldid, oldoffset) or '', identity(RUN, id, offset), string.format('%d', now)}
+
+if target then
+  if math.abs(now_us / US_PER_MS - client_ms) > MAX_CLOCK_SKEW_MS then
+    return redis.error_reply('PAWLCLOCK')
+  end
+
+  local seed = math.max(last, since)
+  if seed > now_us then seed = seed + TOKEN_RESEED_GAP end
+  seed = math.max(seed, now_us, tonumber(target))
+  if seed >= TOKEN_MAX then return redis.error_reply('PAWLEXHAUSTED') end
+
+  if stored_run_id and stored_run_id ~= run_id then
+    redis.call('DEL', identity_key .. ':' .. stored_run_id)
+  end
+  last = string.format(TOKEN_FORMAT, seed)
+  since, stored_id = last, server_id
+  redis.call('SET', identity_key, string.format(IDENTITY_FORMAT, run_id, replid2, seed, offset))
+  redis.call('SET', counter_key, last)
+end
+
+return {last, since, stored_id, server_id, string.format('%d', now_us)}

@@ -1,0 +1,43 @@
+-- Constants for every script except guard.lua. embed.py substitutes them at build time.
+--@constants ../../../base/token.h
+--@constants ../../../net/resp/layout.h
+--@constants ../layout.h
+
+-- Positions in a lock value. Lua counts from 1, and GETRANGE from 0.
+--@define VALUE_OWNER_FIRST RESP_VALUE_OWNER_OFFSET + 1
+--@define VALUE_OWNER_LAST RESP_GRANT_LEN
+--@define GRANT_LAST_OFFSET RESP_GRANT_LEN - 1
+
+-- Positions in a request (OWNER TIME HOLDER_INFO) and in a queue member (OWNER HOLDER_INFO).
+--@define REQUEST_TIME_FIRST RESP_OWNER_LEN + 1
+--@define REQUEST_TIME_LAST RESP_OWNER_LEN + RESP_TIME_LEN
+--@define REQUEST_INFO_FIRST REQUEST_TIME_LAST + 1
+--@define MEMBER_INFO_FIRST RESP_OWNER_LEN + 1
+
+-- Positions in the name of the counter key, counted from its end.
+--@define RUN_ID_FIRST -RESP_SERVER_ID_LEN
+--@define IDENTITY_KEY_LAST RUN_ID_FIRST - 2
+--@define PREFIX_LAST IDENTITY_KEY_LAST - IDENTITY_TAG_LEN
+
+-- The value of the identity key: RUN_ID REPLID2 SINCE OFFSET.
+--@define IDENTITY_FORMAT '%s %s %016d %s'
+--@define IDENTITY_PATTERN '^(%x+) (%x+) (%d+) (%-?%d+)$'
+
+-- Text in INFO replication.
+--@define INFO_PRIMARY 'role:master'
+--@define INFO_NOT_PROMOTED 'master_replid2:' + '0' * RESP_SERVER_ID_LEN
+--@define INFO_PROMOTION_PATTERN 'master_replid2:(%x+).-second_repl_offset:(%-?%d+)'
+
+--@define TOKEN_FORMAT '%016d'
+--@define US_PER_S 1000000
+--@define US_PER_MS 1000
+--@define MAX_CLOCK_SKEW_MS TOKEN_DAY_US // US_PER_MS
+
+-- A counter below this value was not seeded from the clock.
+--@define MIN_SEEDED_TOKEN 2 ** 40
+
+-- The time that a waiter has to accept a lock that was handed over to it.
+--@define HANDOVER_MS 500
+
+-- Waiters retry much more often than this, so only an abandoned queue expires.
+--@define QUEUE_TTL_MS 120000
