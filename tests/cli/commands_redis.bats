@@ -1,11 +1,11 @@
-# hold, who, ls and token on a service with a ttl and a network: a Redis of our own.
+# Tests `pawl hold`, `who`, `ls` and `token` against a private Redis server.
 load helper
 
 setup() {
     command -v redis-server >/dev/null || skip "no redis-server here"
     pawl version | grep -qw redis || skip "this build has no redis module"
     pawl_setup
-    directory=$(mktemp -d) # a socket's path must be short
+    directory=$(mktemp -d) # A socket path must be short.
     socket=$directory/r.sock
     redis-server --port 0 --unixsocket "$socket" --dir "$directory" --save '' --requirepass hush-hush 3>&- >/dev/null 2>&1 &
     server=$!
@@ -20,23 +20,24 @@ teardown() {
     [ -z "${directory:-}" ] || rm -rf "$directory"
 }
 redis() { REDISCLI_AUTH=hush-hush redis-cli -s "$socket" "$@" | grep .; }
-next_event() { # EVENT: the next line is that event; it is in $line
-    read -rt 20 line <&"$out" || { echo "no event; wanted $1" && return 1; }
-    [ "$(jq -r .event <<<"$line")" = "$1" ] || { echo "wanted $1, got $line" && return 1; }
+# EVENT: reads the next JSON line into $line and checks its event type.
+next_event() {
+    read -rt 20 line <&"$out" || { echo "timed out waiting for event $1" && return 1; }
+    [ "$(jq -r .event <<<"$line")" = "$1" ] || { echo "expected $1, got $line" && return 1; }
 }
 start_hold() {
     coproc HOLD { exec "${PAWL_BIN:-pawl}" hold "$@" 3>&- 2>"$BATS_TEST_TMPDIR/stderr"; }
     pid=$HOLD_PID
     in=${HOLD[1]}
-    exec {out}<&"${HOLD[0]}" # outlives the coprocess
+    exec {out}<&"${HOLD[0]}" # This copy stays open after the coprocess exits.
 }
-ends() { # CODE
+assert_hold_exits() { # CODE
     local code=0
     wait "$pid" || code=$?
-    [ "$code" = "$1" ] || { echo "wanted exit $1, got $code" && return 1; }
+    [ "$code" = "$1" ] || { echo "expected exit $1, got $code" && return 1; }
 }
 
-@test "held: who, ls and JSON show what is left; free again after release" {
+@test "who and ls show the remaining lease until the lock is released" {
     handle=$(pawl hold -d -t 10s --label 'deep sea' n)
     run -0 pawl who n
     [[ ${lines[0]} =~ ^"n "\ +"redis+unix://:***@$socket"$ ]]
@@ -49,7 +50,7 @@ ends() { # CODE
     run -1 pawl who n
 }
 
-@test "a key of another program is held, by nobody that we know" {
+@test "another program's key is shown as a held lock" {
     redis SET pawl:n something PX 60000 NX
     run -0 pawl who n
     assert_output_contains "held by   another program"
@@ -59,17 +60,17 @@ ends() { # CODE
     [[ $(jq -r .text <<<"$output") == *"another program"* ]]
 }
 
-@test "lost because the key went away: 122 at once" {
+@test "hold exits with 122 when its key is deleted" {
     start_hold -t 15s n
     next_event held
     redis DEL pawl:n
     next_event lost
     jq -e '.code == "lost" and .held_ms < 14000' <<<"$line"
-    ends 122
+    assert_hold_exits 122
     grep -q '^pawl: n: LOST: ' "$BATS_TEST_TMPDIR/stderr"
 }
 
-@test "a server that does not answer: doubt, then lost before the ttl is over" {
+@test "hold reports doubt and then loss when the server hangs" {
     start_hold -t 3s n
     next_event held
     kill -STOP "$server"
@@ -77,10 +78,10 @@ ends() { # CODE
     next_event lost
     kill -CONT "$server"
     jq -e '.held_ms >= 500 and .code == "lost"' <<<"$line"
-    ends 122
+    assert_hold_exits 122
 }
 
-@test "a hiccup is survived: doubt, then doubt_over" {
+@test "hold recovers from a short server pause" {
     start_hold -t 6s n
     next_event held
     kill -STOP "$server"
@@ -89,10 +90,10 @@ ends() { # CODE
     next_event doubt_over
     exec {in}>&-
     next_event released
-    ends 0
+    assert_hold_exits 0
 }
 
-@test "a server that is down: who is unknown, 120, and the node is named" {
+@test "commands exit with 120 and name the server when it is down" {
     kill "$server"
     wait "$server" || true
     server=
@@ -103,7 +104,7 @@ ends() { # CODE
     run --separate-stderr -120 pawl token show
 }
 
-@test "several servers, and none can be used: that is said, not only what the last one said" {
+@test "the error reports how many servers were tried" {
     run --separate-stderr -120 pawl who -u redis://127.0.0.1:1,127.0.0.1:2 n
     [ "$stderr" = "pawl: n: none of the 2 servers can be used; the last one: cannot connect to 127.0.0.1:2: Connection refused" ]
     run --separate-stderr -120 pawl who -u redis+sentinel://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3/main n
@@ -112,23 +113,23 @@ ends() { # CODE
     [ "$stderr" = "pawl: n: cannot connect to 127.0.0.1:1: Connection refused" ]
 }
 
-@test "a release that is not confirmed is said, and is not a failure" {
+@test "hold warns about an unconfirmed release and exits with 0" {
     start_hold -t 4s n
     next_event held
     kill -STOP "$server"
     kill -TERM "$pid"
     next_event released
     jq -e '.proven == false and .code == "unreachable"' <<<"$line"
-    ends 0
+    assert_hold_exits 0
     grep -q 'not released, free within its ttl' "$BATS_TEST_TMPDIR/stderr"
 }
 
-@test "--for correctness is refused: 119" {
+@test "--for correctness is refused with exit code 119" {
     run --separate-stderr -119 pawl hold --for correctness n < <(:)
     [ -n "$stderr" ]
 }
 
-@test "the password is not to be seen anywhere; a wrong one is 120" {
+@test "passwords appear in neither the output nor the environment" {
     handle=$(pawl hold -d n)
     pid=${handle%-*}
     [[ $(tr '\0' ' ' <"/proc/$pid/environ") != *hush-hush* ]]
@@ -147,7 +148,7 @@ ends() { # CODE
     run -1 pawl who -u @p n
 }
 
-@test "locks move from files to the service, and tokens keep rising" {
+@test "token advance keeps tokens increasing when migrating from file to Redis" {
     mkdir "$BATS_TEST_TMPDIR/locks"
     files=file:$BATS_TEST_TMPDIR/locks
     pawl token advance --to 1900000000000000 "$files"

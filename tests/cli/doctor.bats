@@ -1,4 +1,5 @@
-# pawl doctor: each planted fault is found under its id, and a good set-up is fine. Runs under `with-server redis --`.
+# Tests that `pawl doctor` reports each injected fault under the right ID, and nothing for a healthy
+# setup. Runs under `with-server redis --`.
 load helper
 setup() {
     pawl_setup
@@ -10,7 +11,7 @@ setup() {
 teardown() {
     for pid in "${pids[@]}"; do kill "$pid" && wait "$pid" || true; done
     [ -z "${PAWL_TEST_REDIS:-}" ] || {
-        redis ACL DELUSER few
+        redis ACL DELUSER limited
         redis REPLICAOF NO ONE
         redis CONFIG SET maxmemory 0 maxmemory-policy noeviction appendonly no timeout 0 maxclients 10000 min-replicas-to-write 0
         redis FLUSHALL
@@ -21,64 +22,66 @@ need_redis() {
     [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
     export PAWL_URL=$PAWL_TEST_REDIS
 }
-in_own_mounts() { [ "$(id -u)" = 0 ] && unshare -m true 2>/dev/null || skip "needs root and mount namespaces"; }
+# With this TTL, a slow machine cannot trigger the latency warning (C01).
+doctor() { pawl doctor -t 1h "$@"; }
+need_mount_namespace() { [ "$(id -u)" = 0 ] && unshare -m true 2>/dev/null || skip "needs root and mount namespaces"; }
 
-@test "file: a good directory is fine, and the lock that was taken leaves one file" {
+@test "file: a healthy directory passes, and the test lock leaves one file" {
     here=$(mktemp -d "$(dirname "$PAWL")/doctor-XXXXXX")
     all=$(doctor_problems "file:$here") || true
     files=$(ls "$here")
     rm -r "$here"
     [ "$files" = pawl-doctor ]
     case $here in /tmp/* | /var/tmp/*) all=${all/F04 warning/} ;; esac
-    all=${all/F01 warning/} # a container's overlay, or a tmpfs: so it is
+    all=${all/F01 warning/} # The build directory may be on an overlay or a tmpfs.
     [ -z "${all// /}" ]
 }
 
-@test "file: permissions and place" {
-    [[ $BATS_TEST_TMPDIR == /tmp/* ]] || skip "the tests are not below /tmp"
+@test "file: unsafe permissions and a location under /tmp are reported" {
+    [[ $BATS_TEST_TMPDIR == /tmp/* ]] || skip "the test directory is not under /tmp"
     assert_doctor_finds "file: a directory below /tmp" "+F04 warning" file:locks
     chmod 1777 locks
-    assert_doctor_finds "file: everybody may write (sticky)" "+F02 warning" file:locks
+    assert_doctor_finds "file: world-writable directory (sticky)" "+F02 warning" file:locks
     chmod 777 locks
-    assert_doctor_fails 119 "file: everybody may write (not sticky)" "locks" file:locks
+    assert_doctor_fails 119 "file: world-writable directory (not sticky)" "locks" file:locks
     chmod 770 locks
-    assert_doctor_finds "file: a group may write, no setgid" "+F02 warning" file:locks
+    assert_doctor_finds "file: group-writable directory without setgid" "+F02 warning" file:locks
     chmod 2770 locks
     [[ $(doctor_problems file:locks) != *F02* ]]
-    [ "$(id -u)" = 0 ] || skip "the rest needs root"
+    [ "$(id -u)" = 0 ] || skip "the remaining checks require root"
     chmod 700 locks
     chown 65534 locks
     assert_doctor_finds "file: another user's directory" "+F02 warning" file:locks
 }
 
-@test "file: file systems, room, many files" {
-    in_own_mounts
+@test "file: volatile file systems, low space and too many files are reported" {
+    need_mount_namespace
     cat >mounts <<'EOF'
 doctor_problems() { "$PAWL" doctor --json "$@" | jq -r '"\(.id) \(.level)"' | grep -v ' ok$' | tr '\n' ' '; }
-finds() { # WHAT DIRECTORY LEVELS
+finds() { # DESCRIPTION DIRECTORY EXPECTED_FINDINGS
     [ "$(doctor_problems "file:$2")" = "$3" ] || { doctor_problems "file:$2"; exit 1; }
     printf '# %-62s %s\n' "file: $1" "$3" >>"$TABLE"
 }
 mount -t tmpfs -o size=900k,mode=700,nr_inodes=60000 tmpfs /mnt || exit 77
 finds "less than 1 MiB free" /mnt "F01 warning F03 unsafe "
 mount -t tmpfs -o size=200m,mode=700,nr_inodes=90 tmpfs /mnt || exit 77
-finds "fewer than 100 files free" /mnt "F01 warning F03 unsafe "
+finds "fewer than 100 free inodes" /mnt "F01 warning F03 unsafe "
 mount -t tmpfs -o size=200m,mode=700,nr_inodes=60000 tmpfs /mnt || exit 77
 finds "tmpfs" /mnt "F01 warning "
 (cd /mnt && seq 50001 | xargs touch)
 finds "more than 50,000 lock files" /mnt "F01 warning F05 warning "
 mkdir -m 700 /mnt/up /mnt/work /mnt/low /mnt/merged
 mount -t overlay -o lowerdir=/mnt/low,upperdir=/mnt/up,workdir=/mnt/work overlay /mnt/merged || exit 0
-finds "overlay, the layer of a container" /mnt/merged "F01 warning "
+finds "a container's overlay file system" /mnt/merged "F01 warning "
 EOF
     run env TABLE="$BATS_TEST_TMPDIR/table" PAWL="$PAWL" unshare -m bash mounts
     echo "$output"
-    [ "$status" != 77 ] || skip "no mounts here"
+    [ "$status" != 77 ] || skip "cannot mount a tmpfs"
     [ "$status" = 0 ]
     tee -a "$BATS_RUN_TMPDIR/doctor-table" <table >&3
 }
 
-@test "on a terminal what has no room goes on below its text; in a pipe a line stays whole" {
+@test "long lines wrap on a terminal but not in a pipe" {
     command -v script >/dev/null || skip "no script(1)"
     for view in doctor "doctor --guarantees"; do
         run script -qec "stty cols 76; '$PAWL' $view file:locks" /dev/null
@@ -90,99 +93,102 @@ EOF
     done
 }
 
-@test "mem: nothing is asked of a service that has no doctor of its own" {
-    assert_doctor_finds "mem: (nothing: no service is there)" "C04 unseen" mem:
+@test "mem: service checks are skipped for a backend that has none" {
+    assert_doctor_finds "mem: no service to check" "C04 unseen" mem:
 }
 
-@test "everywhere: no lock can be taken, tokens ahead of the clock, correctness, a slow service" {
+@test "common checks report failed locks, future tokens, unusable guards and latency" {
     pawl token advance file:locks --to $(($(date +%s%6N) + 3600000000))
-    assert_doctor_finds "any: the clock was set back an hour: tokens are ahead of it" "+C03 warning" file:locks
+    assert_doctor_finds "any: tokens are an hour ahead of the clock" "+C03 warning" file:locks
     mkdir -m 555 others
     if [ "$(id -u)" = 0 ]; then
         run -2 setpriv --bounding-set=-dac_override "$PAWL" doctor --json file:others
         jq -es 'map(select(.id == "C01"))[0] | .level == "unsafe" and (.seen | contains("Permission denied"))' <<<"$output"
-        record_doctor_case "file: no right to write into the directory" "C01 unsafe"
+        record_doctor_case "file: the directory is not writable" "C01 unsafe"
     fi
     assert_doctor_fails 120 "file: no such directory" "nowhere" file:nowhere
     handle=$(pawl hold -d -u file:locks pawl-doctor)
-    assert_doctor_finds "any: somebody holds the lock pawl-doctor" "+C01 unseen" -w 200ms file:locks
+    assert_doctor_finds "any: another client holds the lock pawl-doctor" "+C01 unseen" -w 200ms file:locks
     pawl release "$handle"
     need_redis
     redis CONFIG SET appendonly yes appendfsync always
     handle=$(pawl hold -d pawl-doctor)
-    assert_doctor_finds "redis: (nothing: the lock pawl-doctor is held)" ""
+    assert_doctor_finds "redis: healthy, while the lock pawl-doctor is held" ""
     pawl release "$handle"
     [[ $(doctor_problems) != *C05* ]]
-    assert_doctor_finds "any: correctness is asked of what may grant twice" "C05 unsafe" --for correctness
+    assert_doctor_finds "any: --for correctness without a required guard" "C05 unsafe" --for correctness
     [[ $(doctor_problems file:locks --for correctness) != *C05* ]]
-    run -2 pawl doctor --for correctness
+    run -2 doctor --for correctness
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: with a guard only"* ]]
     assert_output_contains "no guard is specified"
     [[ $output != *postgresql:* ]]
     mkdir data
     printf a | pawl guard put --lock n --token 2000000000000 dir:data a
     for seal in dir:data dir:data#a dir:data#never; do
-        run -0 pawl doctor --for correctness --seal "$seal"
+        run -0 doctor --for correctness --seal "$seal"
         [[ ${lines[1]} == "good for   efficiency: yes        correctness: yes, with that guard" ]]
     done
-    assert_doctor_finds "any: (nothing: correctness, and a guard that answers)" "" --for correctness --seal dir:data
+    assert_doctor_finds "any: --for correctness with a working guard" "" --for correctness --seal dir:data
     assert_doctor_finds "any: a guard that cannot be reached" "C05 unsafe" --for correctness --seal redis://127.0.0.1:1
-    assert_doctor_finds "any: a guard in a directory that cannot be made" "C05 unsafe" --for correctness --seal dir:gone/data
-    assert_doctor_finds "any: a guard in a file that cannot be made" "C05 unsafe" --for correctness --seal sqlite:gone/data.db#r
-    : >plain
-    assert_doctor_finds "any: a guard whose directory is a file" "C05 unsafe" --for correctness --seal dir:plain
-    assert_doctor_finds "any: a guard whose directory's parent is a file" "C05 unsafe" --for correctness --seal dir:plain/data
-    assert_doctor_finds "any: a guard whose file is no database" "C05 unsafe" --for correctness --seal sqlite:"$BATS_TEST_FILENAME"
-    run -2 pawl doctor --for correctness --seal dir:gone/data
+    assert_doctor_finds "any: a guard in a directory that cannot be created" "C05 unsafe" --for correctness --seal dir:gone/data
+    assert_doctor_finds "any: a guard in a file that cannot be created" "C05 unsafe" --for correctness --seal sqlite:gone/data.db#r
+    : >regular-file
+    assert_doctor_finds "any: a guard whose directory is a file" "C05 unsafe" --for correctness --seal dir:regular-file
+    assert_doctor_finds "any: a guard whose directory's parent is a file" "C05 unsafe" --for correctness --seal dir:regular-file/data
+    assert_doctor_finds "any: a guard whose file is not a database" "C05 unsafe" --for correctness --seal sqlite:"$BATS_TEST_FILENAME"
+    run -2 doctor --for correctness --seal dir:gone/data
     assert_output_contains "correctness: with a guard only"
     assert_output_contains "the guard's place gone/data is not there, and cannot be made: No such file or directory"
-    assert_doctor_finds "any: a guard that is not there, and a service that needs none" "+C05 unsafe" --seal dir:gone/data file:locks
+    assert_doctor_finds "any: a missing guard on a backend that needs no guard" "+C05 unsafe" --seal dir:gone/data file:locks
     run pawl doctor --seal dir:data file:locks
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: yes" ]]
-    # What the first write would make is not made by doctor.
-    for seal in dir:later sqlite:later.db#r; do run -0 pawl doctor --for correctness --seal "$seal"; done
+    # doctor must not create a guard's storage.
+    for seal in dir:later sqlite:later.db#r; do run -0 doctor --for correctness --seal "$seal"; done
     [ ! -e later ]
     [ ! -e later.db ]
     run --separate-stderr -125 pawl doctor --acl --guarantees
     assert_stderr_contains "not both"
     start_delay_proxy "$PAWL_TEST_REDIS_PORT" 400
-    assert_doctor_finds "any: a service that needs 0.4 s for an answer, ttl 10 s" "+C01 warning" -t 10s -w 60s "redis://127.0.0.1:$slow"
+    assert_doctor_finds "any: 0.4 s of latency with a TTL of 10 s" "+C01 warning" -t 10s -w 60s "redis://127.0.0.1:$slow"
 }
 
-@test "redis: each fault under its id, and a good set-up is fine" {
+@test "redis: a healthy server passes, and each bad setting is reported" {
     need_redis
     redis CONFIG SET appendonly yes appendfsync always
-    run -0 pawl doctor
+    run -0 doctor
     [[ ${lines[0]} == redis://* ]]
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: with a guard only"* ]]
-    [[ ${lines[2]} == "ok      C01 a lock  C02 clock"*"R12 rights"* ]]
-    [[ ${lines[3]} == "cost    per lock: 1 key"*"1 renewal every 5s"* ]]
+    [[ ${lines[2]} == "ok      C01 a lock  C02 clock"*"R12 permissions"* ]]
+    [[ ${lines[3]} == "cost    per lock: 1 key"* ]]
     [[ ${lines[4]} == "acl     ACL SETUSER app on >PASSWORD ~pawl:* &pawl:* +info"* ]]
     [ "${#lines[@]}" = 5 ]
-    redis SET pawl:%n 7 # what is connected counts on, and the next restart ends that
-    assert_doctor_finds "redis: the counter of the tokens was overwritten" "C03 unsafe"
-    run -2 pawl doctor --for efficiency
+    run pawl doctor # The renewal interval depends on the TTL, so use the default here.
+    assert_output_contains "1 renewal every 5s"
+
+    redis SET pawl:%n 7 # Locks keep working until the next restart.
+    assert_doctor_finds "redis: the token identity key was overwritten" "C03 unsafe"
+    run -2 doctor --for efficiency
     redis DEL pawl:%n
     redis CONFIG SET maxmemory-policy allkeys-lru
     assert_doctor_finds "redis: maxmemory-policy allkeys-lru, no maxmemory" "R03 warning"
     redis CONFIG SET maxmemory 500mb
     assert_doctor_finds "redis: maxmemory-policy allkeys-lru" "R03 unsafe"
-    run -2 pawl doctor --guarantees
+    run -2 doctor --guarantees
     [[ ${lines[1]} == "one holder, nothing failing "*" NO   Redis may evict locks when its memory is full (R03)" ]]
     redis CONFIG SET maxmemory-policy volatile-ttl
     assert_doctor_finds "redis: maxmemory-policy volatile-ttl" "R03 unsafe"
-    run -2 pawl doctor
+    run -2 doctor
     [[ ${lines[1]} == "good for   efficiency: NO        correctness: NO" ]]
     redis CONFIG SET maxmemory-policy noeviction
-    assert_doctor_finds "redis: (nothing)" ""
+    assert_doctor_finds "redis: healthy" ""
     redis CONFIG SET maxmemory "$(redis INFO memory | sed -n 's/^used_memory:\([0-9]*\).*/\1/p' | awk '{ print int($1 * 1.08) }')"
     assert_doctor_finds "redis: more than 90 % of maxmemory is used" "R04 warning"
     redis CONFIG SET maxmemory 0 timeout 60
-    assert_doctor_finds "redis: timeout 60: connections that rest are closed" "R09 warning"
+    assert_doctor_finds "redis: timeout 60 closes idle connections" "R09 warning"
     redis CONFIG SET timeout 0 appendfsync everysec
     assert_doctor_finds "redis: appendfsync everysec" "R10 warning"
-    run -0 pawl doctor --for efficiency
-    run -1 pawl doctor
+    run -0 doctor --for efficiency
+    run -1 doctor
     redis CONFIG SET appendonly no
     assert_doctor_finds "redis: appendonly no" "R05 warning"
     redis CONFIG SET appendonly yes appendfsync always maxclients 5
@@ -190,7 +196,8 @@ EOF
     assert_doctor_finds "redis: more than 80 % of maxclients are connected" "R08 warning"
 }
 
-start_redis() { # OPTION...: another one, on $port, in the directory own
+# OPTION...: starts another server in the directory `own`, and sets $port.
+start_redis() {
     port=$(free_port)
     mkdir -p own
     redis-server --port "$port" --bind 127.0.0.1 --save '' --dir "$PWD/own" --appendonly yes --appendfsync always "$@" >/dev/null 2>&1 3>&- &
@@ -198,42 +205,42 @@ start_redis() { # OPTION...: another one, on $port, in the directory own
     wait_until 30 redis-cli -p "$port" PING
 }
 
-@test "redis: replicas, saves that fail, cluster" {
+@test "redis: unmonitored replicas, failed saves and cluster mode are reported" {
     need_redis
     redis CONFIG SET appendonly yes appendfsync always
     start_redis --replicaof 127.0.0.1 "$PAWL_TEST_REDIS_PORT"
     wait_until 30 sh -c "redis-cli -p $PAWL_TEST_REDIS_PORT INFO replication | grep -q connected_slaves:1"
-    assert_doctor_finds "redis: a replica that nobody follows" "R02 unsafe"
-    run -0 pawl doctor --for efficiency
+    assert_doctor_finds "redis: a replica without sentinels" "R02 unsafe"
+    run -0 doctor --for efficiency
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: NO" ]]
     assert_doctor_fails 120 "redis: the address of a replica" "replica" "redis://127.0.0.1:$port"
     redis CONFIG SET min-replicas-to-write 2
-    assert_doctor_finds "redis: min-replicas-to-write 2, and one is there" "C01 unsafe R02 unsafe" -w 4s
+    assert_doctor_finds "redis: min-replicas-to-write 2 with one replica" "C01 unsafe R02 unsafe" -w 4s
     redis CONFIG SET min-replicas-to-write 0
     rm -r own
     start_redis
     rm -r own
     redis-cli -p "$port" BGSAVE
     wait_until 30 sh -c "redis-cli -p $port INFO persistence | grep -q rdb_last_bgsave_status:err"
-    assert_doctor_finds "redis: its directory is gone, so that it cannot save" "R06 unsafe" "redis://127.0.0.1:$port"
-    start_redis --cluster-enabled yes --cluster-port "$(free_port)" # by itself it takes port + 10000, which may not exist
+    assert_doctor_finds "redis: saving fails because the directory was deleted" "R06 unsafe" "redis://127.0.0.1:$port"
+    start_redis --cluster-enabled yes --cluster-port "$(free_port)" # The default, port + 10000, may be unavailable.
     assert_doctor_fails 119 "redis: cluster mode" "luster" "redis://127.0.0.1:$port"
 }
 
-@test "redis: it loads its data for longer than anybody waits" {
+@test "redis: a server that is still loading its data is reported" {
     need_redis
     start_redis --rdbcompression no --appendonly no
-    for i in {1..900}; do echo "SET $i $(printf "%02000d" "$i")"; done | redis-cli -p "$port" >said
+    for i in {1..900}; do echo "SET $i $(printf "%02000d" "$i")"; done | redis-cli -p "$port" >stdout
     redis-cli -p "$port" SAVE
     kill "${pids[-1]}" && wait "${pids[-1]}" || true
     redis-server --port "$port" --bind 127.0.0.1 --save '' --dir "$PWD/own" --key-load-delay 100000 \
         --loading-process-events-interval-bytes 1024 >log 2>&1 3>&- &
     pids+=($!)
     wait_until 30 sh -c "redis-cli -p $port INFO persistence | grep -q '^loading:1'"
-    assert_doctor_finds "redis: it is loading its data" "+C01 unsafe R05 warning R07 warning" -w 4s "redis://127.0.0.1:$port"
+    assert_doctor_finds "redis: the server is loading its data" "+C01 unsafe R05 warning R07 warning" -w 4s "redis://127.0.0.1:$port"
 }
 
-@test "redis: a clock that is wrong, one sentinel" {
+@test "redis: fragile sentinel setups and clock skew are reported" {
     need_redis
     redis CONFIG SET appendonly yes appendfsync always
     sentinel=$(free_port)
@@ -241,39 +248,39 @@ start_redis() { # OPTION...: another one, on $port, in the directory own
     redis-server sentinel.conf --sentinel >/dev/null 2>&1 3>&- &
     pids+=($!)
     wait_until 30 sh -c "redis-cli -p $sentinel SENTINEL get-master-addr-by-name m | grep -q 127"
-    beside=$sentinel
+    local_sentinel=$sentinel
     assert_doctor_finds "redis: one sentinel" "R15 warning" "redis+sentinel://127.0.0.1:$sentinel/m"
-    all=() three=()
-    for i in 2 3 4; do # each at an address of its own
+    addresses=() sentinel_pids=()
+    for i in 2 3 4; do # Each sentinel has its own IP address.
         sentinel=$(free_port)
-        all+=("127.0.0.$i:$sentinel")
+        addresses+=("127.0.0.$i:$sentinel")
         printf 'port %s\nbind 127.0.0.%s 127.0.1.%s 127.0.0.1\nsentinel monitor m 127.0.0.1 %s 2\n' "$sentinel" "$i" "$i" "$PAWL_TEST_REDIS_PORT" >"sentinel$i.conf"
         redis-server "sentinel$i.conf" --sentinel >/dev/null 2>&1 3>&- &
-        three+=($!) pids+=($!)
+        sentinel_pids+=($!) pids+=($!)
         wait_until 30 sh -c "redis-cli -h 127.0.0.$i -p $sentinel SENTINEL get-master-addr-by-name m | grep -q 127"
     done
-    sentinels=redis+sentinel://${all[0]},${all[1]},${all[2]}/m
-    assert_doctor_finds "redis: (nothing: three sentinels)" "" "$sentinels"
-    twice=redis+sentinel://${all[0]},${all[1]},${all[1]/127.0.0/127.0.1}/m
+    sentinels=redis+sentinel://${addresses[0]},${addresses[1]},${addresses[2]}/m
+    assert_doctor_finds "redis: healthy, with three sentinels" "" "$sentinels"
+    twice=redis+sentinel://${addresses[0]},${addresses[1]},${addresses[1]/127.0.0/127.0.1}/m
     assert_doctor_finds "redis: two addresses of the URL lead to one sentinel" "R15 warning" "$twice"
-    run -1 pawl doctor "$twice"
-    assert_output_contains "R15  sentinels: the URL names 3, but only 2 by their ids"
-    one_host=${all[*]/#127.0.0.?/127.0.0.1}
+    run -1 doctor "$twice"
+    assert_output_contains "R15  sentinels: the URL names 3, but only 2 distinct by ID"
+    one_host=${addresses[*]/#127.0.0.?/127.0.0.1}
     assert_doctor_finds "redis: three sentinels on the host of the primary" "R15 warning" "redis+sentinel://${one_host// /,}/m"
-    kill "${three[2]}" && wait "${three[2]}" || true
+    kill "${sentinel_pids[2]}" && wait "${sentinel_pids[2]}" || true
     assert_doctor_finds "redis: one of three sentinels is down" "R15 warning" "$sentinels"
-    run -1 pawl doctor "$sentinels"
-    assert_output_contains "R15  sentinels: the URL names 3; silent: ${all[2]}"
-    run -1 pawl doctor "redis+sentinel://127.0.0.1:$beside,127.0.0.1:$beside,127.0.0.1:$beside/m"
-    assert_output_contains "R15  sentinels: the URL names 3, but only 1 by their ids; all are on the primary's host"
+    run -1 doctor "$sentinels"
+    assert_output_contains "R15  sentinels: the URL names 3; unreachable: ${addresses[2]}"
+    run -1 doctor "redis+sentinel://127.0.0.1:$local_sentinel,127.0.0.1:$local_sentinel,127.0.0.1:$local_sentinel/m"
+    assert_output_contains "R15  sentinels: the URL names 3, but only 1 distinct by ID; all are on the primary's host"
     skew=$(dirname "$PAWL")/../lab/skew.so
-    [ -e "$skew" ] || skip "no lab here"
+    [ -e "$skew" ] || skip "the lab is not built"
     perl -e 'print pack("q", 60000)' >offset
     LD_PRELOAD=$skew PAWL_TEST_SKEW=$PWD/offset start_redis
     assert_doctor_finds "any: the service's clock is a minute ahead" "C02 warning" "redis://127.0.0.1:$port"
 }
 
-@test "--acl: names are quoted as SQL quotes them" {
+@test "--acl quotes SQL identifiers" {
     run -0 pawl doctor --acl 'postgresql://a%22b@h/d%22%3B--'
     [ "${lines[0]}" = "CREATE ROLE \"a\"\"b\" LOGIN PASSWORD 'PASSWORD';" ]
     [ "${lines[1]}" = 'GRANT CONNECT ON DATABASE "d"";--" TO "a""b";' ]
@@ -282,92 +289,92 @@ start_redis() { # OPTION...: another one, on $port, in the directory own
     [ "$(pawl doctor --acl postgresql://postgres@h/ | sed -n 4p)" = 'GRANT USAGE ON SCHEMA pawl TO "app";' ]
 }
 
-@test "--acl: prefixes, users and directories are quoted for the shell, or escaped for a pattern of Redis" {
+@test "--acl quotes shell arguments and escapes Redis patterns" {
     etcdctl() { printf '<%s>' "$@"; echo; }
     install() { printf '<%s>' "$@"; echo; }
-    eval "$(pawl doctor --acl "etcd://o'k@h?prefix=/x%20y%27%24(z)/")" >said
-    grep -qxF "<role><grant-permission><locks><readwrite><--prefix=true></x y'\$(z)/>" said
-    grep -qxF "<user><add><o'k>" said
-    eval "$(pawl doctor --acl "file:/srv/my%20%26%20locks")" >said
-    grep -qxF '<-d><-m><2770><-g><GROUP></srv/my & locks>' said
+    eval "$(pawl doctor --acl "etcd://o'k@h?prefix=/x%20y%27%24(z)/")" >stdout
+    grep -qxF "<role><grant-permission><locks><readwrite><--prefix=true></x y'\$(z)/>" stdout
+    grep -qxF "<user><add><o'k>" stdout
+    eval "$(pawl doctor --acl "file:/srv/my%20%26%20locks")" >stdout
+    grep -qxF '<-d><-m><2770><-g><GROUP></srv/my & locks>' stdout
     [ "$(pawl doctor --acl etcd://h/app/locks/ | sed -n 2p)" = 'etcdctl role grant-permission locks readwrite --prefix=true /app/locks/' ]
     run -0 pawl doctor --acl 'redis://h?prefix=a%20b%5B%2A%5C:'
     [[ $output == 'ACL SETUSER app on >PASSWORD ~a?b\[\*\\:* &a?b\[\*\\:* +info '* ]]
     run -125 pawl doctor --acl 'redis://a%20b@h'
 }
 
-@test "redis: the rights of a lock are enough; what may not be seen is said; a missing right is found" {
+@test "redis: the printed ACL is sufficient, and missing permissions are reported" {
     need_redis
     redis CONFIG SET appendonly yes appendfsync always
-    run -0 pawl doctor --acl redis://few@127.0.0.1
-    rights=${output#"ACL SETUSER few on >PASSWORD "}
-    [ "    ACL SETUSER app on >PASSWORD $rights" = "$(grep '^    ACL SETUSER' "$BATS_TEST_DIRNAME/../../docs/backends/redis.md")" ]
+    run -0 pawl doctor --acl redis://limited@127.0.0.1
+    permissions=${output#"ACL SETUSER limited on >PASSWORD "}
+    [ "    ACL SETUSER app on >PASSWORD $permissions" = "$(grep '^    ACL SETUSER' "$BATS_TEST_DIRNAME/../../docs/backends/redis.md")" ]
     [ "    $(pawl doctor --acl redlock://a,b,c)" = "$(grep '^    ACL SETUSER' "$BATS_TEST_DIRNAME/../../docs/backends/redlock.md")" ]
     # shellcheck disable=SC2086
-    redis ACL SETUSER few on '>secret' $rights
-    few=redis://few:secret@127.0.0.1:$PAWL_TEST_REDIS_PORT
-    assert_doctor_finds "redis: (nothing; the rights of --acl and no more)" "R09 unseen R10 unseen" "$few"
-    run -0 pawl doctor "$few"
+    redis ACL SETUSER limited on '>secret' $permissions
+    limited=redis://limited:secret@127.0.0.1:$PAWL_TEST_REDIS_PORT
+    assert_doctor_finds "redis: exactly the permissions from --acl" "R09 unseen R10 unseen" "$limited"
+    run -0 doctor "$limited"
     [[ $output != *secret* ]]
-    assert_output_contains "CONFIG GET timeout is not allowed to this user"
-    redis ACL SETUSER few -publish
-    assert_doctor_finds "redis: no right to PUBLISH" "R09 unseen R10 unseen R11 warning R12 warning" "$few"
-    redis ACL SETUSER few +publish -scan
-    assert_doctor_finds "redis: no right to SCAN" "R09 unseen R10 unseen R12 warning" "$few"
-    run --separate-stderr -1 pawl doctor --json "$few"
-    jq -es 'map(select(.id == "R12"))[0] | .seen == "+scan" and .why == "missing: only pawl ls needs it"' <<<"$output"
-    redis ACL SETUSER few +scan -set
-    assert_doctor_finds "redis: no right to SET" "+C01 unsafe" "$few"
-    missing='+evalsha +exists +incr +zrank +publish +subscribe' # all of them at once
+    assert_output_contains "CONFIG GET timeout is not allowed for this user"
+    redis ACL SETUSER limited -publish
+    assert_doctor_finds "redis: no permission for PUBLISH" "R09 unseen R10 unseen R11 warning R12 warning" "$limited"
+    redis ACL SETUSER limited +publish -scan
+    assert_doctor_finds "redis: no permission for SCAN" "R09 unseen R10 unseen R12 warning" "$limited"
+    run --separate-stderr -1 doctor --json "$limited"
+    jq -es 'map(select(.id == "R12"))[0] | .seen == "+scan" and .why == "only pawl ls needs this permission"' <<<"$output"
+    redis ACL SETUSER limited +scan -set
+    assert_doctor_finds "redis: no permission for SET" "+C01 unsafe" "$limited"
+    missing='+evalsha +exists +incr +zrank +publish +subscribe'
     # shellcheck disable=SC2086
-    redis ACL SETUSER few +set ${missing//+/-}
-    assert_doctor_finds "redis: six rights are missing" "+R12 unsafe" "$few"
-    run --separate-stderr -2 pawl doctor --json "$few"
+    redis ACL SETUSER limited +set ${missing//+/-}
+    assert_doctor_finds "redis: six permissions are missing" "+R12 unsafe" "$limited"
+    run --separate-stderr -2 doctor --json "$limited"
     jq -es --arg missing "$missing" 'map(select(.id == "R12"))[0] | .seen == $missing and .fix == "ACL SETUSER ... " + $missing' <<<"$output"
     # shellcheck disable=SC2086
-    redis ACL SETUSER few $missing resetkeys '~other:*' resetchannels
-    assert_doctor_finds "redis: rights to other keys and channels only" "+R12 unsafe" "$few"
-    run --separate-stderr -2 pawl doctor --json "$few"
+    redis ACL SETUSER limited $missing resetkeys '~other:*' resetchannels
+    assert_doctor_finds "redis: access to other keys and channels only" "+R12 unsafe" "$limited"
+    run --separate-stderr -2 doctor --json "$limited"
     jq -es 'map(select(.id == "R12"))[0] | .seen == "~pawl:* &pawl:*"' <<<"$output"
     [ "$(redis EXISTS pawl:%doctor)" = 0 ]
     # shellcheck disable=SC2046
-    redis ACL SETUSER few reset on '>secret' $(pawl doctor --acl "redis://few@h/3?prefix=mine:" | sed 's/.*PASSWORD //')
-    assert_doctor_finds "redis: (nothing; --acl of a database and a prefix)" "R09 unseen R10 unseen" "$few/3?prefix=mine:"
-    # as a person would: the line into redis-cli
-    pawl doctor --acl "redis://few@h?prefix=a%20b%5B%22x%22%5D:" | sed 's/on >PASSWORD/reset on >secret/' | redis
-    assert_doctor_finds "redis: (nothing; --acl of a prefix with blanks and brackets)" "R09 unseen R10 unseen" "$few?prefix=a%20b%5B%22x%22%5D:"
-    assert_doctor_finds "redis: rights to another prefix" "+R12 unsafe" "$few?prefix=a%20bx:"
+    redis ACL SETUSER limited reset on '>secret' $(pawl doctor --acl "redis://limited@h/3?prefix=mine:" | sed 's/.*PASSWORD //')
+    assert_doctor_finds "redis: --acl with a database and a prefix" "R09 unseen R10 unseen" "$limited/3?prefix=mine:"
+    # The output must work when it is pasted into redis-cli.
+    pawl doctor --acl "redis://limited@h?prefix=a%20b%5B%22x%22%5D:" | sed 's/on >PASSWORD/reset on >secret/' | redis
+    assert_doctor_finds "redis: --acl with spaces and brackets in the prefix" "R09 unseen R10 unseen" "$limited?prefix=a%20b%5B%22x%22%5D:"
+    assert_doctor_finds "redis: access to another prefix" "+R12 unsafe" "$limited?prefix=a%20bx:"
 }
 
-@test "redis: over a network without TLS, without a password" {
+@test "redis: a remote server without TLS or a password causes warnings" {
     need_redis
     [ "$(id -u)" = 0 ] && command -v ip >/dev/null && unshare -n true 2>/dev/null || skip "needs root and network namespaces"
-    # an address that is not the loopback's, in a network that has nobody else
+    # Use a non-loopback address inside an isolated network namespace.
     unshare -n bash -uc "ip link set lo up; ip address add 10.99.0.1/32 dev lo
         redis-server --port 7777 --bind 10.99.0.1 --protected-mode no --save '' --appendonly yes --appendfsync always --dir '$PWD' >/dev/null 3>&- &
         for i in {1..600}; do redis-cli -h 10.99.0.1 -p 7777 PING 2>/dev/null && break; sleep 0.1; done
-        '$PAWL' doctor --json redis://10.99.0.1:7777 >all
+        '$PAWL' doctor -t 1h --json redis://10.99.0.1:7777 >all
         kill \$!; wait \$!" || true
     [ "$(jq -r '"\(.id) \(.level)"' all | grep -v ' ok$' | tr '\n' ' ')" = "R13 warning R14 warning " ]
     record_doctor_case "redis: another host, no TLS" "R13 warning"
     record_doctor_case "redis: another host, no password" "R14 warning"
 }
 
-@test "what is promised agrees with the README, and the costs are what they are" {
+@test "guarantees match the README, and costs match the server's usage" {
     run pawl doctor --guarantees --json file:locks
     [ "$(jq -r .kept <<<"$output" | tr '\n' ' ')" = "yes yes - yes yes yes yes yes " ]
     need_redis
     redis CONFIG SET appendonly yes appendfsync always
-    promised=$(pawl doctor --guarantees --json)
-    [ "$(jq -r .kept <<<"$promised" | tr '\n' ' ')" = "yes no no no yes yes yes yes yes " ]
+    redis_guarantees=$(pawl doctor --guarantees --json)
+    [ "$(jq -r .kept <<<"$redis_guarantees" | tr '\n' ' ')" = "yes no no no yes yes yes yes yes " ]
     n=0
-    while IFS='|' read -r _ promise file redis _; do # "no" here, and only here, where README says no
+    while IFS='|' read -r _ promise file redis _; do # doctor must report "no" exactly where the README does.
         promise=$(sed 's/^ *//; s/ *$//; s/^one holder, //' <<<"$promise")
         for kind in file redis; do
-            [ $kind = file ] && of=$output || of=$promised
-            said=$(jq -r --arg p "$promise" 'select(.promise == $p or .promise == "one holder, " + $p).kept' <<<"$of")
-            [ -n "$said" ]
-            case ${!kind} in *'**no**'*) [ "$said" = no ] ;; *) [ "$said" != no ] ;; esac
+            [ $kind = file ] && guarantees=$output || guarantees=$redis_guarantees
+            kept=$(jq -r --arg p "$promise" 'select(.promise == $p or .promise == "one holder, " + $p).kept' <<<"$guarantees")
+            [ -n "$kept" ]
+            case ${!kind} in *'**no**'*) [ "$kept" = no ] ;; *) [ "$kept" != no ] ;; esac
             n=$((n + 1))
         done
     done < <(grep -E '^\| (one holder|holder paused|service failover|clocks jump|freed after|order of)' "$BATS_TEST_DIRNAME/../../README.md")
@@ -382,18 +389,18 @@ start_redis() { # OPTION...: another one, on $port, in the directory own
     wait_until 10 sh -c "[ \$(redis-cli -p $PAWL_TEST_REDIS_PORT CLIENT LIST | wc -l) = $((connections + 1)) ]"
 }
 
-@test "each finding that the documents name is one that doctor tells, and each has its place in the man page" {
+@test "documented check IDs exist, and the man page covers every ID" {
     root=$BATS_TEST_DIRNAME/../..
     named=$(grep -ohE '\b[CFRLPE][0-9]{2}\b' "$root/docs/choosing.md" | sort -u)
     [ "$(wc -l <<<"$named")" -gt 15 ]
-    for id in $named; do grep -rqF "\"$id\"" "$root"/src/api/doctor.c "$root"/src/backends/*/doctor.c "$root"/cli/cmd/doctor.c || { echo "no $id" && return 1; }; done
+    for id in $named; do grep -rqF "\"$id\"" "$root"/src/api/doctor.c "$root"/src/backends/*/doctor.c "$root"/cli/cmd/doctor.c || { echo "$id is documented but not implemented" && return 1; }; done
     for letter in C F R L P E; do
         last=$(cat "$root"/src/api/doctor.c "$root"/src/backends/*/doctor.c "$root"/cli/cmd/doctor.c | grep -oE "\"$letter[0-9]{2}\"" | sort -u | tail -1 | tr -d '"')
         grep -q "^.It Li ${letter}01-$last" "$root/man/pawl-doctor.1" || { echo "not in the man page: $last" && return 1; }
     done
 }
 
-@test "the table" {
+@test "the tests above injected at least 22 faults" {
     need_redis
     assert_doctor_case_count 22
 }

@@ -1,4 +1,4 @@
-# What went wrong for users of other locks (docs/cases.md), as far as no other file has it. Runs under `with-server redis --`.
+# Tests for failures known from other lock tools. Runs under `with-server redis --`.
 load helper
 setup() {
     [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
@@ -20,61 +20,64 @@ teardown() {
 redis() { redis-cli -p "$PAWL_TEST_REDIS_PORT" "$@"; }
 server_pid() { redis-cli -p "$PAWL_TEST_REDIS_PORT" INFO server 2>/dev/null | sed -n 's/^process_id:\([0-9]*\).*/\1/p'; }
 
-fails() { # CODE WHAT URL: and nothing is run
+# EXIT_CODE DESCRIPTION URL: `pawl run` must report an error without running the command.
+assert_run_fails() {
     run --separate-stderr pawl run -w 1500ms -u "$3" "closed:$2" touch ran
     [ "$status" = "$1" ] && [ -n "$stderr" ] && [ ! -e ran ] || { echo "$2: exit $status, $stderr $(ls)" && return 1; }
 }
 
-@test "B28: whatever goes wrong while the lock is taken, it is said, and nothing is run" {
+# Treating a server error as success would run the command without the lock.
+@test "an acquire error is reported and the command does not run" {
     run -0 pawl run warm true
     redis CONFIG SET maxmemory 1
-    fails 120 "no memory" "$PAWL_URL"
+    assert_run_fails 120 "no memory" "$PAWL_URL"
     redis CONFIG SET maxmemory 0 min-replicas-to-write 1
-    fails 120 "no replica" "$PAWL_URL"
+    assert_run_fails 120 "no replica" "$PAWL_URL"
     redis CONFIG SET min-replicas-to-write 0
-    redis ACL SETUSER poor on '>pw' '~pawl:*' '&pawl:*' +info +evalsha +eval +time +get
-    fails 120 "no right" "redis://poor:pw@127.0.0.1:$PAWL_TEST_REDIS_PORT"
-    redis ACL DELUSER poor
-    fails 120 "no such user" "redis://poor:pw@127.0.0.1:$PAWL_TEST_REDIS_PORT"
+    redis ACL SETUSER limited on '>pw' '~pawl:*' '&pawl:*' +info +evalsha +eval +time +get
+    assert_run_fails 120 "missing permission" "redis://limited:pw@127.0.0.1:$PAWL_TEST_REDIS_PORT"
+    redis ACL DELUSER limited
+    assert_run_fails 120 "no such user" "redis://limited:pw@127.0.0.1:$PAWL_TEST_REDIS_PORT"
     redis HSET "pawl:closed:another type" a b
-    fails 119 "another type" "$PAWL_URL"
+    assert_run_fails 119 "another type" "$PAWL_URL"
     start_delay_proxy "$PAWL_TEST_REDIS_PORT" 4000
-    fails 120 "late answers" "redis://127.0.0.1:$slow"
+    assert_run_fails 120 "slow replies" "redis://127.0.0.1:$slow"
     stopped=$(server_pid)
     kill -STOP "$stopped"
-    fails 120 "silence" "$PAWL_URL" || { kill -CONT "$stopped" && return 1; }
+    assert_run_fails 120 "paused server" "$PAWL_URL" || { kill -CONT "$stopped" && return 1; }
     kill -CONT "$stopped"
     wait_until 20 redis PING
-    fails 120 "nobody there" redis://127.0.0.1:1
+    assert_run_fails 120 "connection refused" redis://127.0.0.1:1
 }
 
 shift_clock() { perl -e 'print pack("q", $ARGV[0])' "$1" | dd of=offset conv=notrunc status=none; } # MS
 
-@test "B41, B43: the clock of a client is minutes off, and steps by hours while it holds and while it waits: nothing changes" {
+# Using the client's wall clock for leases would expire locks or end waits early.
+@test "client clock skew and steps affect neither holders nor waiters" {
     skew=$(dirname "$PAWL")/../lab/skew.so
-    [ -e "$skew" ] || skip "no lab here"
-    ! ldd "$PAWL" | grep -q 'lib[at]san' || skip "a sanitizer comes first"
+    [ -e "$skew" ] || skip "the lab is not built"
+    ! ldd "$PAWL" | grep -q 'lib[at]san' || skip "LD_PRELOAD conflicts with the sanitizer runtime"
     shift_clock 180000
-    off() { env LD_PRELOAD="$skew" PAWL_TEST_SKEW="$PWD/offset" "$PAWL" "$@"; }
+    skewed_pawl() { env LD_PRELOAD="$skew" PAWL_TEST_SKEW="$PWD/offset" "$PAWL" "$@"; }
     [ $(($(LD_PRELOAD=$skew PAWL_TEST_SKEW=$PWD/offset date +%s) - $(date +%s))) -ge 179 ]
     holders=() waiters=()
     urls=(file:locks "$PAWL_TEST_REDIS")
-    busy() { for url in "${urls[@]}"; do run -123 pawl run -u "$url" -n n touch ran; done; }
+    assert_locks_busy() { for url in "${urls[@]}"; do run -123 pawl run -u "$url" -n n touch ran; done; }
     for i in 0 1; do
-        off run -t 3s -u "${urls[i]}" n sh -c "touch up$i; until [ -e go ]; do sleep 0.05; done" 2>said$i 3>&- &
+        skewed_pawl run -t 3s -u "${urls[i]}" n sh -c "touch up$i; until [ -e go ]; do sleep 0.05; done" 2>stderr$i 3>&- &
         holders+=($!)
         wait_until 20 test -e up$i
     done
-    busy
+    assert_locks_busy
     began=$SECONDS
     for i in 0 1; do
-        off run -w 9s -u "${urls[i]}" n touch ran 3>&- &
+        skewed_pawl run -w 9s -u "${urls[i]}" n touch ran 3>&- &
         waiters+=($!)
     done
-    for step in -3600000 3600000 0; do # each for as long as a ttl
+    for step in -3600000 3600000 0; do # Each offset lasts for one TTL.
         shift_clock "$step"
         wait_until 20 sh -c "[ \$(($(date +%s) + 3)) -le \$(date +%s) ]"
-        busy
+        assert_locks_busy
     done
     for waiter in "${waiters[@]}"; do
         wait "$waiter" && code=0 || code=$?
@@ -84,5 +87,5 @@ shift_clock() { perl -e 'print pack("q", $ARGV[0])' "$1" | dd of=offset conv=not
     [ ! -e ran ]
     touch go
     wait "${holders[@]}"
-    ! grep LOST said? || return 1
+    ! grep LOST stderr? || return 1
 }

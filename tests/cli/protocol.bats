@@ -1,4 +1,4 @@
-# The vectors of docs/internals/protocol.md, against this build and real servers; one that is missing is skipped.
+# Checks the test vectors in docs/internals/protocol.md against real servers.
 load helper
 
 setup() {
@@ -10,14 +10,14 @@ setup() {
 
 teardown() { [ ${#listeners[@]} = 0 ] || kill "${listeners[@]}"; }
 
-# Lines of the block "vectors NAME", without the heading of a table.
+# NAME: prints the code block "vectors NAME" without its header row.
 vectors() {
     awk -v open="\`\`\`vectors $1" '$0 == open { on = 1; next } on && /^```$/ { exit } on' "$BATS_TEST_DIRNAME/../../docs/internals/protocol.md" >block
     [ -s block ]
     if grep -q '^name|' block; then tail -n +2 block; else cat block; fi
 }
 
-@test "names: files" {
+@test "file: lock names map to the documented file names" {
     while IFS='|' read -r name file _; do
         run -0 pawl run "$name" -- ls -A "${PAWL_URL#file:}"
         assert_output_contains "$file"
@@ -29,7 +29,7 @@ vectors() {
     [ -f "${PAWL_URL#file:}/${long:0:128}%-$(printf %s "$long" | sha256sum | cut -d' ' -f1)" ]
 }
 
-@test "names: Redis; and the value of a lock" {
+@test "redis: keys and values have the documented format" {
     [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
     while IFS='|' read -r name _ key _; do
         run -0 pawl run -u "$PAWL_TEST_REDIS" "$name" -- redis-cli -p "$PAWL_TEST_REDIS_PORT" GET "$key"
@@ -41,76 +41,77 @@ vectors() {
     [[ $(redis-cli -p "$PAWL_TEST_REDIS_PORT" GET "pawl:%n:${last%% *}") =~ ^[0-9]{16}$ ]]
 }
 
-five() { redis-cli -p "$1" "${@:2}" </dev/null; }
+node_command() { redis-cli -p "$1" "${@:2}" </dev/null; }
 ports() { grep -o ':[0-9]*' <<<"${PAWL_TEST_REDLOCK#redlock:}" | tr -d :; }
-at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what they say is in $said
-    local n=0 port one
+# PATTERN COMMAND...: at least three nodes must send a matching reply. Sets $matched to one of them.
+assert_quorum_matches() {
+    local n=0 port reply
     for port in $(ports); do
-        one=$(five "$port" "${@:2}")
-        [[ $one =~ $1 ]] && n=$((n + 1)) said=$one
+        reply=$(node_command "$port" "${@:2}")
+        [[ $reply =~ $1 ]] && n=$((n + 1)) matched=$reply
     done
-    [ "$n" -ge 3 ] || { echo "${*:2}: $n of 5 say $1; the last: $one" && return 1; }
+    [ "$n" -ge 3 ] || { echo "${*:2}: only $n of 5 replies match $1; the last was $reply" && return 1; }
 }
 
-@test "names: Redlock; what each instance keeps, and its messages" {
+@test "redlock: keys, values and notifications have the documented format" {
     [ -n "${PAWL_TEST_REDLOCK-}" ] || skip "no Redlock"
-    export PAWL_URL=$PAWL_TEST_REDLOCK?timeout=10000 # the machine may be busy
+    export PAWL_URL=$PAWL_TEST_REDLOCK?timeout=10000 # Allow for a busy machine.
     wait_until 60 pawl init
     while IFS='|' read -r name _ key _; do
         handle=$(pawl hold -d "$name")
-        at_quorum '^[0-9]{16}:[0-9a-f]{48}[0-9]{13}host=.*pid=[0-9]+' GET "$key"
-        at_quorum '^[0-9]{16}$' GET "pawl:%c:${key#pawl:}"
-        [ "$(pawl who --json "$name" | jq -r '.holders[0].token')" = "$said" ]
-        at_quorum '^86[0-9]{6}$' PTTL "pawl:%c:${key#pawl:}"
+        assert_quorum_matches '^[0-9]{16}:[0-9a-f]{48}[0-9]{13}host=.*pid=[0-9]+' GET "$key"
+        assert_quorum_matches '^[0-9]{16}$' GET "pawl:%c:${key#pawl:}"
+        [ "$(pawl who --json "$name" | jq -r '.holders[0].token')" = "$matched" ]
+        assert_quorum_matches '^86[0-9]{6}$' PTTL "pawl:%c:${key#pawl:}"
         pawl release "$handle"
     done < <(vectors names)
     [ -s block ]
     ports=$(ports)
     [ -n "$ports" ]
     for port in $ports; do
-        meta=$(five "$port" GET pawl:%r)
+        meta=$(node_command "$port" GET pawl:%r)
         [[ $meta =~ ^[0-9]{16}\ [0-9]{16}\ [0-9]{16}\.[0-9a-f]{16}\ [0-9a-f]{40}\ [0-9a-f]{40}\ [0-9]{16}\ [0-9]{8}\ [0-9]{8}\ [0-9]{13}\ 0{13}$ ]]
         [ "${#meta}" = 212 ]
-        [[ $(five "$port" INFO server) == *"run_id:${meta:68:40}"* ]]
-        [[ $(five "$port" INFO replication) == *"master_replid:${meta:109:40}"* ]]
+        [[ $(node_command "$port" INFO server) == *"run_id:${meta:68:40}"* ]]
+        [[ $(node_command "$port" INFO replication) == *"master_replid:${meta:109:40}"* ]]
     done
     handle=$(pawl hold -d line)
     "${PAWL_BIN:-pawl}" run -w 60s line -- true 3>&- &
     waiter=$!
-    wait_until 60 at_quorum '^[0-9a-f]{48}host=.*'$'\n''[0-9]{13}$' ZRANGE pawl:%l:line 0 -1 WITHSCORES
-    owner=${said:0:48}
-    at_quorum '^[0-9]{5,6}$' PTTL pawl:%l:line
-    at_quorum '^[0-9]{16}:[0-9a-f]{48}' GET pawl:line
-    value=${said:17:48}
+    wait_until 60 assert_quorum_matches '^[0-9a-f]{48}host=.*'$'\n''[0-9]{13}$' ZRANGE pawl:%l:line 0 -1 WITHSCORES
+    owner=${matched:0:48}
+    assert_quorum_matches '^[0-9]{5,6}$' PTTL pawl:%l:line
+    assert_quorum_matches '^[0-9]{16}:[0-9a-f]{48}' GET pawl:line
+    value=${matched:17:48}
     ports=$(ports)
     [ -n "$ports" ]
     for port in $ports; do
-        redis-cli -p "$port" PSUBSCRIBE 'pawl:%w:*' >"heard-$port" 3>&- &
+        redis-cli -p "$port" PSUBSCRIBE 'pawl:%w:*' >"messages-$port" 3>&- &
         listeners+=($!)
-        wait_until 60 grep -q psubscribe "heard-$port"
+        wait_until 60 grep -q psubscribe "messages-$port"
     done
     pawl release "$handle"
     wait "$waiter"
-    told() { [ "$(grep -lx "g $value $owner" heard-* | wc -l)" -ge 3 ]; }
-    wait_until 60 told
-    [ "$(grep -lx "pawl:%w:${owner:0:16}" heard-* | wc -l)" -ge 3 ]
+    quorum_notified() { [ "$(grep -lx "g $value $owner" messages-* | wc -l)" -ge 3 ]; }
+    wait_until 60 quorum_notified
+    [ "$(grep -lx "pawl:%w:${owner:0:16}" messages-* | wc -l)" -ge 3 ]
 }
 
-@test "Redlock's scripts" {
+@test "redlock: the scripts return the documented replies" {
     [ -n "${PAWL_TEST_REDLOCK-}" ] || skip "no Redlock"
     wait_until 60 pawl run -u "$PAWL_TEST_REDLOCK?prefix=v:&timeout=10000" other -- true
     lua=$BATS_TEST_DIRNAME/../../src/backends/redlock/lua port=$PAWL_TEST_REDLOCK_PORT
     for script in acquire commit verify release list; do
-        sed -e '/--@include check_voter.lua/{' -e "r $lua/check_voter.lua" -e d -e '}' "$lua/$script.lua" >"$script.lua"
+        python3 "$BATS_TEST_DIRNAME/../../src/net/resp/embed.py" --print "$lua/$script.lua" >"$script.lua"
     done
-    printf -v V1 '%048d' 1 # of two that have not the first 44 characters in common
+    printf -v V1 '%048d' 1 # Distinct owners differ within their first 44 characters.
     printf -v V2 'a%047d' 2
     printf -v wall '%013d' 0
     declare -A keys=([acquire]='v:n v:%c:n v:%r v:%l:n v:%t:n' [commit]='v:%r v:n v:%c:n' [verify]='v:%r v:n'
         [release]='v:n v:%l:n v:%t:n' [list]='v:n v:%l:n')
     shopt -s extglob
-    epoch=$(five "$port" GETRANGE v:%r 34 66) n=
-    while IFS='|' read -r arguments answer; do
+    epoch=$(node_command "$port" GETRANGE v:%r 34 66) n=
+    while IFS='|' read -r arguments expected; do
         read -ra words <<<"$arguments"
         script=${words[0]} words=("${words[@]:1}")
         for i in "${!words[@]}"; do
@@ -119,16 +120,16 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
         [ "$script" != acquire ] || words[0]+=$wall
         [ "$script" != release ] || words=("${words[@]:0:2}" v:%w: "${words[@]:2}")
         reply=$(redis-cli -p "$port" --eval "$script.lua" ${keys[$script]} , ${words[@]+"${words[@]}"} </dev/null | paste -sd' ')
-        [[ $answer != GN || $reply != G* ]] || n=${reply:1}
-        want=${answer//EPOCH/$epoch}
+        [[ $expected != GN || $reply != G* ]] || n=${reply:1}
+        want=${expected//EPOCH/$epoch}
         want=${want//V1/$V1} want=${want//V2/$V2} want=${want//N/$n} want=${want//MS/+([0-9])}
         want=${want//$n:$V1/$n:$V1*($wall)}
-        [[ $reply == $want ]] || { echo "$arguments: $reply, not $answer ($want)" && return 1; }
+        [[ $reply == $want ]] || { echo "$arguments: got $reply, expected $expected ($want)" && return 1; }
     done < <(vectors redlock)
     [ -s block ]
 }
 
-@test "names: etcd" {
+@test "etcd: keys and the token base have the documented format" {
     [ -n "${PAWL_TEST_ETCD-}" ] || skip "no etcd"
     export ETCDCTL_API=3
     while IFS='|' read -r name _ _ prefix; do
@@ -139,7 +140,7 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
     [[ $(etcdctl --endpoints "127.0.0.1:$PAWL_TEST_ETCD_PORT" get --print-value-only /pawl/%token) =~ ^[0-9]+\ [0-9]+\ [0-9]+\ [0-9]+$ ]]
 }
 
-@test "names: PostgreSQL" {
+@test "postgresql: lock names map to the documented advisory keys" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     pawl init -q "$PAWL_TEST_POSTGRESQL"
     sql() { psql -qAtX -v ON_ERROR_STOP=1 -v name="$1" "$PAWL_TEST_POSTGRESQL"; }
@@ -153,28 +154,28 @@ at_quorum() { # PATTERN COMMAND...: three of the five instances answer so; what 
     [ -s block ]
 }
 
-@test "guards: Redis' script" {
+@test "guard.lua returns the documented replies" {
     [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
-    while IFS='|' read -r arguments answer; do
+    while IFS='|' read -r arguments expected; do
         read -ra words <<<"$arguments"
         for i in "${!words[@]}"; do [ "${words[i]}" != - ] || words[i]=; done
         reply=$(redis-cli -p "$PAWL_TEST_REDIS_PORT" --eval "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" pawl:%g:v pawl:%g , "${words[@]}" </dev/null | head -1)
-        [ "$reply" = "$answer" ] || { echo "$arguments: $reply, not $answer" && return 1; }
+        [ "$reply" = "$expected" ] || { echo "$arguments: got $reply, expected $expected" && return 1; }
     done < <(vectors guard.lua)
     [ -s block ]
 }
 
-@test "guards: pawl.guard in SQL" {
+@test "pawl.guard returns the documented results" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     pawl init -q "$PAWL_TEST_POSTGRESQL"
-    while IFS='|' read -r arguments answer; do
+    while IFS='|' read -r arguments expected; do
         reply=$(psql -qAtX -v VERBOSITY=sqlstate "$PAWL_TEST_POSTGRESQL" -c "SELECT pawl.guard($arguments)" 2>&1) || true
-        [[ $reply == "$answer" || $reply == *" $answer" ]] || { echo "$arguments: $reply, not $answer" && return 1; }
+        [[ $reply == "$expected" || $reply == *" $expected" ]] || { echo "$arguments: got $reply, expected $expected" && return 1; }
     done < <(vectors pawl.guard)
     [ -s block ]
 }
 
-@test "guards: the record as a file" {
+@test "dir and etcd guards store the documented record format" {
     vectors record >want
     write() {
         printf 2500 | pawl guard put "$1" 'a b/c' --lock acct --token 1796043852633178

@@ -105,12 +105,12 @@ check_errors() {
     create_certificate
     start_tls_redis
     start_http
-    expect_error "redis://$etcd" "without a word (is it Redis that listens there, without TLS?)"
-    expect_error "redis://$postgresql" "without a word (is it Redis that listens there, without TLS?)"
-    expect_error "redis://$http_server" "what answers speaks HTTP, not the Redis protocol: if it is etcd, write etcd:// or etcds://"
-    expect_error "redis://$tls_server" "without a word (is it Redis that listens there, without TLS?)"
+    expect_error "redis://$etcd" "before the first reply (check that the server is Redis and does not require TLS)"
+    expect_error "redis://$postgresql" "before the first reply (check that the server is Redis and does not require TLS)"
+    expect_error "redis://$http_server" "the server speaks HTTP, not the Redis protocol; for etcd, use etcd:// or etcds://"
+    expect_error "redis://$tls_server" "before the first reply (check that the server is Redis and does not require TLS)"
     pawl version | grep -qw redlock &&
-        expect_error "redlock://$tls_server,$postgresql,$http_server" "$tls_server" "without a word (is it Redis" "$http_server: what answers speaks HTTP"
+        expect_error "redlock://$tls_server,$postgresql,$http_server" "$tls_server" "before the first reply (check that the server is Redis" "$http_server: the server speaks HTTP"
     check_errors
 }
 
@@ -120,7 +120,7 @@ check_errors() {
     expect_error "rediss://$etcd?cacert=ca.crt" "the TLS handshake failed: the server closed the connection; check that the server is Redis" "or use redis://"
     expect_error "rediss://$postgresql?cacert=ca.crt" "the TLS handshake failed: the server closed the connection; check that the server is Redis"
     expect_error "rediss://$redis?cacert=ca.crt" "the TLS handshake timed out; check that the server is Redis with TLS enabled, or use redis://"
-    expect_error "rediss://$tls_server?cacert=ca.crt" "what answers speaks HTTP, not the Redis protocol: if it is etcd, write etcd:// or etcds://"
+    expect_error "rediss://$tls_server?cacert=ca.crt" "the server speaks HTTP, not the Redis protocol; for etcd, use etcd:// or etcds://"
     check_errors
 }
 

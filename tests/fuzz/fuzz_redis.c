@@ -32,7 +32,7 @@ static void notifier(struct backend *backend, const uint8_t *data, size_t size) 
     int woken = 0;
     struct notifier *h = calloc(1, sizeof *h);
     MUST(h);
-    h->wire.fd = h->epoll_fd = -1;
+    h->resp.fd = h->epoll_fd = -1;
     h->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
     (void)backend;
     for (size_t i = 0; i < size;) { /* a message a line */
@@ -40,11 +40,11 @@ static void notifier(struct backend *backend, const uint8_t *data, size_t size) 
         while (i < size && data[i] != '\n' && n < sizeof text - 1)
             text[n++] = (char)data[i++];
         text[n] = 0;
-        message(h, text, wake, &woken);
+        handle_message(h, text, wake, &woken);
         i++;
     }
-    MUST(h->n <= h->size);
-    end(h, true);
+    MUST(h->n_retries <= h->capacity);
+    free_notifier(h, true);
 }
 
 static void ask(struct backend_conn *s, uint8_t request, const char *name) {
@@ -103,11 +103,11 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     MUST(write(ends[1], data + 1, size - 1) == (ssize_t)size - 1 &&
          shutdown(ends[1], SHUT_WR) == 0);
     struct backend_conn conn = {.backend = backend,
-                                .count = "pawl:%n:0123456789012345678901234567890123456789",
-                                .count_length = 48};
-    MUST(resp_open(&conn.wire, ends[0], NULL, "server", "pawl:"));
+                                .counter_key = "pawl:%n:0123456789012345678901234567890123456789",
+                                .counter_key_length = 48};
+    MUST(resp_open(&conn.resp, ends[0], NULL, "server", "pawl:"));
     ask(&conn, data[0] % 10, "nightly");
-    resp_close(&conn.wire, true);
+    resp_close(&conn.resp, true);
     close(ends[1]);
     return 0;
 }

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
-"""redis_peers.py PAWL: pawl beside redis-py's Lock and a textbook SET NX client, both ways, on one Redis. Speaks TAP.
+"""redis_peers.py PAWL: tests pawl against redis-py's Lock and a SET NX client, and prints TAP.
 
-Each excludes the other, waits the other out, and no release takes what the other holds."""
+The clients must exclude each other, wait for each other, and never release each other's locks."""
 import json
 import os
 import subprocess
@@ -16,8 +16,8 @@ except ImportError:
     sys.exit(0)
 
 PAWL, PORT = sys.argv[1], int(os.environ["PAWL_TEST_REDIS_PORT"])
-URL = "redis://127.0.0.1:%d?prefix=" % PORT  # the bare name is the key, as the others write it
-r = redis.Redis(port=PORT)
+URL = "redis://127.0.0.1:%d?prefix=" % PORT  # The other clients use no key prefix.
+server = redis.Redis(port=PORT)
 DELETE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end"
 number = failed = 0
 
@@ -35,7 +35,7 @@ def check(name, ok, detail=""):
         print("# " + str(detail).replace("\n", "\n# "))
 
 
-def until(condition, seconds=30):
+def wait_until(condition, seconds=30):
     end = time.monotonic() + seconds
     while not condition():
         if time.monotonic() > end:
@@ -44,8 +44,8 @@ def until(condition, seconds=30):
     return True
 
 
-class Holding:
-    """pawl hold, for as long as its stdin is open."""
+class PawlHolder:
+    """Runs `pawl hold`, which keeps the lock until its stdin is closed."""
 
     def __init__(self, name, *options):
         self.process = subprocess.Popen([PAWL, "hold", "-u", URL, *options, name], stdin=subprocess.PIPE,
@@ -53,114 +53,114 @@ class Holding:
         while json.loads(self.process.stdout.readline())["event"] != "held":
             pass
 
-    def end(self):
+    def release(self):
         self.process.stdin.close()
         self.process.wait(10)
 
 
-# --- pawl holds ---
-held = Holding("a")
-check("SET NX is refused while pawl holds", r.set("a", "me", nx=True, px=1000) is None)
-check("redis-py's Lock is refused while pawl holds", not r.lock("a", timeout=5).acquire(blocking=False))
-check("a textbook release of somebody else takes nothing", r.eval(DELETE, 1, "a", "me") == 0 and r.exists("a"))
+# --- pawl holds the lock ---
+held = PawlHolder("a")
+check("SET NX is refused while pawl holds", server.set("a", "me", nx=True, px=1000) is None)
+check("redis-py's Lock is refused while pawl holds", not server.lock("a", timeout=5).acquire(blocking=False))
+check("compare-and-delete does not release pawl's lock", server.eval(DELETE, 1, "a", "me") == 0 and server.exists("a"))
 try:
-    stranger = r.lock("a", timeout=5)
+    stranger = server.lock("a", timeout=5)
     stranger.local.token = b"stranger"
     stranger.release()
-    check("redis-py's release of somebody else takes nothing", False)
+    check("redis-py cannot release pawl's lock", False)
 except redis.exceptions.LockError:
-    check("redis-py's release of somebody else takes nothing", bool(r.exists("a")))
-held.end()
-check("the key is gone when pawl let go", until(lambda: not r.exists("a")))
-check("then SET NX gets it", r.set("a", "me", nx=True, px=60000))
+    check("redis-py cannot release pawl's lock", bool(server.exists("a")))
+held.release()
+check("pawl deletes the key on release", wait_until(lambda: not server.exists("a")))
+check("SET NX succeeds after pawl releases", server.set("a", "me", nx=True, px=60000))
 
-# --- the others hold ---
+# --- Another client holds the lock ---
 result = pawl("-n", "a", "--", "true")
 check("pawl is busy (123) while SET NX holds", result.returncode == 123, result)
-before = r.info("commandstats")
+before = server.info("commandstats")
 start = time.monotonic()
 result = pawl("-w", "1", "a", "--", "true")
-took = time.monotonic() - start
-check("pawl waits as long as it was told (124)", result.returncode == 124 and 1 <= took < 20, (result, took))
-after = r.info("commandstats")
-asked = sum(after.get(c, {}).get("calls", 0) - before.get(c, {}).get("calls", 0) for c in ("cmdstat_evalsha", "cmdstat_eval"))
-check("and asks some ten times a second only", 3 <= asked <= 30 * max(took, 1), asked)
-check("the other's value is untouched", r.get("a") == b"me")
-threading.Timer(0.5, lambda: r.eval(DELETE, 1, "a", "me")).start()
-left = r.pttl("a") / 1000
+elapsed = time.monotonic() - start
+check("pawl waits until its timeout (124)", result.returncode == 124 and 1 <= elapsed < 20, (result, elapsed))
+after = server.info("commandstats")
+requests = sum(after.get(c, {}).get("calls", 0) - before.get(c, {}).get("calls", 0) for c in ("cmdstat_evalsha", "cmdstat_eval"))
+check("pawl polls about ten times per second", 3 <= requests <= 30 * max(elapsed, 1), requests)
+check("waiting does not change the other client's value", server.get("a") == b"me")
+threading.Timer(0.5, lambda: server.eval(DELETE, 1, "a", "me")).start()
+remaining = server.pttl("a") / 1000
 start = time.monotonic()
 result = pawl("-w", "40", "a", "--", "true")
-took = time.monotonic() - start
-check("pawl gets it soon after the other let go", result.returncode == 0 and took < min(20, left), (result, took))
+elapsed = time.monotonic() - start
+check("pawl acquires the lock soon after the other client releases it", result.returncode == 0 and elapsed < min(20, remaining), (result, elapsed))
 
-lock = r.lock("a", timeout=1)
+lock = server.lock("a", timeout=1)
 start = time.monotonic()
 lock.acquire()
 result = pawl("-w", "40", "a", "--", "true")
-took = time.monotonic() - start
-check("pawl waits out the ttl of a redis-py Lock that is not released", result.returncode == 0 and 1 <= took < 20, took)
+elapsed = time.monotonic() - start
+check("pawl acquires the lock when a redis-py Lock expires", result.returncode == 0 and 1 <= elapsed < 20, elapsed)
 try:
     lock.release()
-    check("whose late release is refused", False)
+    check("releasing the expired redis-py Lock fails", False)
 except redis.exceptions.LockError:
-    check("whose late release is refused", True)
+    check("releasing the expired redis-py Lock fails", True)
 
-# --- contention: never two at once, whoever they are ---
-inside = overlaps = turns = mine = theirs = 0
-guard = threading.Lock()
+# --- Mutual exclusion under mixed contention ---
+inside = overlaps = turns = pawl_turns = python_turns = 0
+mutex = threading.Lock()
 
 
-def section():
+def critical_section():
     global inside, overlaps, turns
-    with guard:
+    with mutex:
         inside += 1
         overlaps += inside > 1
         turns += 1
     time.sleep(0.002)
-    with guard:
+    with mutex:
         inside -= 1
 
 
 def contending(stop):
     """Runs until `stop`, and longer on a slow machine, until both kinds of client had turns."""
-    enough = turns > 20 and mine > 0 and theirs > 0
+    enough = turns > 20 and pawl_turns > 0 and python_turns > 0
     return time.monotonic() < (stop if enough else stop + 60)
 
 
 def python_worker(stop):
-    global theirs
+    global python_turns
     client = redis.Redis(port=PORT)
     while contending(stop):
         with client.lock("c", timeout=60, sleep=0.003):
-            section()
-            theirs += 1
+            critical_section()
+            python_turns += 1
 
 
 def pawl_worker(stop):
-    global mine
+    global pawl_turns
     while contending(stop):
-        held = Holding("c")
-        section()
-        mine += 1
-        held.end()
+        held = PawlHolder("c")
+        critical_section()
+        pawl_turns += 1
+        held.release()
 
 
 stop = time.monotonic() + 3
-workers = [threading.Thread(target=w, args=(stop,)) for w in (python_worker, python_worker, pawl_worker, pawl_worker)]
-for w in workers:
-    w.start()
-for w in workers:
-    w.join()
-check("no overlap in %d turns of both" % turns, overlaps == 0 and turns > 20, (overlaps, turns))
+workers = [threading.Thread(target=worker, args=(stop,)) for worker in (python_worker, python_worker, pawl_worker, pawl_worker)]
+for worker in workers:
+    worker.start()
+for worker in workers:
+    worker.join()
+check("no critical sections overlap in %d acquisitions" % turns, overlaps == 0 and turns > 20, (overlaps, turns))
 
-check("both kinds got turns", mine > 0 and theirs > 0, (mine, theirs))
+check("both pawl and redis-py acquired the lock", pawl_turns > 0 and python_turns > 0, (pawl_turns, python_turns))
 
-# --- redis-cli, as the shell scripts do it ---
+# --- Locks that shell scripts set with redis-cli ---
 cli = ["redis-cli", "-p", str(PORT)]
-answer = subprocess.run(cli + ["SET", "s", "token", "NX", "PX", "60000"], capture_output=True, text=True).stdout.strip()
-check("redis-cli SET NX", answer == "OK")
-check("pawl is busy then", pawl("-n", "s", "--", "true").returncode == 123)
+reply = subprocess.run(cli + ["SET", "s", "token", "NX", "PX", "60000"], capture_output=True, text=True).stdout.strip()
+check("redis-cli acquires a lock with SET NX", reply == "OK")
+check("pawl is busy (123) while redis-cli holds the lock", pawl("-n", "s", "--", "true").returncode == 123)
 result = subprocess.run([PAWL, "who", "-u", URL, "s"], capture_output=True, text=True)
-check("who shows a holder that is not pawl", result.returncode == 0, result)
+check("pawl who shows a foreign holder", result.returncode == 0, result)
 print("1..%d" % number)
 os._exit(1 if failed else 0)

@@ -174,7 +174,7 @@ static int redis_guard_execute(struct guard_store *store, const struct guard_tar
     AUTO_REPLY reply = NULL;
     struct deadline deadline = {target->deadline_ns, -1};
     struct record_keys keys;
-    struct resp_args args = {.n_parsed = SCRIPT_HEADER_ARGS};
+    struct resp_args args = {.n = SCRIPT_HEADER_ARGS};
     char token[24], seq[24];
     pawl_error cause = PAWL_ERROR_INIT;
     if (request->length > MAX_DATA_BYTES)

@@ -1,7 +1,6 @@
-/* redis_access.c: every way to a Redis that a URL can name (TLS, sockets, users, databases, several
- * addresses), and the rights that are needed there: the documented line suffices, and one right
- * less is said. */
+/* Tests URL forms, TLS and ACL permissions. */
 #include "tests/lib/certificates.h"
+#include "tests/system/redis/assertions.h"
 #include "tests/system/redis/probe.h"
 #include <signal.h>
 #include <stdio.h>
@@ -11,12 +10,6 @@
 #include <unistd.h>
 
 static struct server server, other;
-
-static void command(const char *text) {
-    char *reply = server_redis(server.port, "%s", text);
-    if (!reply || *reply == '-') fail_msg("%s: %s", text, reply ? reply : "no answer");
-    free(reply);
-}
 
 static int setup(void **state) {
     (void)state;
@@ -30,69 +23,75 @@ static int teardown(void **state) {
     return 0;
 }
 
-/* A full turn through that URL. */
-static void works(const char *url) {
-    struct probe p;
-    probe_ready(&p, "%s", url);
-    if (probe_acquire(&p, false) != OP_OK) fail_msg("%s: %s", url, p.error.message);
-    assert_int_equal(probe_renew(&p), OP_OK);
-    assert_int_equal(probe_release(&p), OP_OK);
-    probe_close(&p);
+/* Acquires, renews and releases a lock. */
+static void assert_lock_works(const char *url) {
+    struct probe probe;
+    probe_ready(&probe, "%s", url);
+    if (probe_acquire(&probe, false) != OP_OK) fail_msg("%s: %s", url, probe.error.message);
+    assert_int_equal(probe_renew(&probe), OP_OK);
+    assert_int_equal(probe_release(&probe), OP_OK);
+    probe_close(&probe);
 }
 
-/* Connecting fails with that code, and says those words. */
-static void fails(const char *url, int code, const char *words) {
-    struct probe p;
-    probe_open(&p, "%s", url);
-    if (probe_connect(&p) != OP_FAILED || p.error.code != code || !strstr(p.error.message, words))
-        fail_msg("%s: code %d: %s", url, p.error.code, p.error.message);
-    probe_close(&p);
+static void assert_connect_fails(const char *url, int code, const char *expected) {
+    struct probe probe;
+    probe_open(&probe, "%s", url);
+    if (probe_connect(&probe) != OP_FAILED || probe.error.code != code ||
+        !strstr(probe.error.message, expected))
+        fail_msg("%s: code %d: %s", url, probe.error.code, probe.error.message);
+    probe_close(&probe);
 }
 
-/* The URL itself is refused, and the culprit named. */
-static void refused(const char *text, const char *words) {
+static void assert_url_rejected(const char *text, const char *expected) {
     struct url *url;
     struct backend *backend;
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(url_parse(text, &url, &error), PAWL_OK);
     assert_int_equal(probe_backend->open(url, &backend, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EINVALID);
-    if (!strstr(error.message, words)) fail_msg("%s: %s", text, error.message);
+    if (!strstr(error.message, expected)) fail_msg("%s: %s", text, error.message);
     url_free(url);
 }
 
-static char url[1024];
-#define URL(...) (snprintf(url, sizeof url, __VA_ARGS__), url)
-
-static void test_bad_urls(void **state) {
-    (void)state;
-    works(server.url);
-    refused("redis://h?frobnicate=1", "'frobnicate'");
-    refused("redis://h/x", "a database is a number");
-    refused("redis://h/1?db=2", "twice");
-    refused("redis://h?cacert=/x", "need TLS");
-    refused("redis:h", "redis://HOST");
-    refused("rediss://h?key=/x", "key needs cert");
-    refused("redis://ana@h", "without a password");
-    refused("redis+sentinel://h", "name the master");
-    refused("redis+sentinel://h/m?tls=maybe", "tls is yes or no");
-    refused("redis+sentinel://h/m?sentinel-user=u", "sentinel-password");
-    refused("redis+sentinel://h/m?map=a:1", "HOST:PORT>HOST:PORT");
-    refused("redis+sentinel://h/m?map=a:1>b:2,c>d:3", "HOST:PORT>HOST:PORT");
-    refused("redis://h?map=a:1>b:2", "'map'");
-    refused("redis+unix://host/x", "a socket is a path");
-    refused("redis+unix:", "a socket is a path");
-    char prefix[200] = "";
-    memset(prefix, 'x', 129);
-    refused(URL("redis://h?prefix=%s", prefix), "longer than 128");
+/* The result is valid until the next call. */
+__attribute__((format(printf, 1, 2))) static const char *format_url(const char *format, ...) {
+    static char url[1024];
+    va_list arguments;
+    va_start(arguments, format);
+    vsnprintf(url, sizeof url, format, arguments);
+    va_end(arguments);
+    return url;
 }
 
-static void test_database_and_prefix(void **state) {
+static void test_invalid_urls_are_rejected(void **state) {
     (void)state;
-    struct probe p;
-    probe_ready(&p, "redis://127.0.0.1:%d/3?prefix=app:%%2a:", server.port);
-    probe_name(&p, "a{b}%c\nd e");
-    assert_int_equal(probe_acquire(&p, false), OP_OK);
+    assert_lock_works(server.url);
+    assert_url_rejected("redis://h?frobnicate=1", "'frobnicate'");
+    assert_url_rejected("redis://h/x", "the database must be a number");
+    assert_url_rejected("redis://h/1?db=2", "twice");
+    assert_url_rejected("redis://h?cacert=/x", "need TLS");
+    assert_url_rejected("redis:h", "redis://HOST");
+    assert_url_rejected("rediss://h?key=/x", "key= requires cert=");
+    assert_url_rejected("redis://ana@h", "without a password");
+    assert_url_rejected("redis+sentinel://h", "the master name is missing");
+    assert_url_rejected("redis+sentinel://h/m?tls=maybe", "tls must be yes or no");
+    assert_url_rejected("redis+sentinel://h/m?sentinel-user=u", "sentinel-password");
+    assert_url_rejected("redis+sentinel://h/m?map=a:1", "HOST:PORT>HOST:PORT");
+    assert_url_rejected("redis+sentinel://h/m?map=a:1>b:2,c>d:3", "HOST:PORT>HOST:PORT");
+    assert_url_rejected("redis://h?map=a:1>b:2", "'map'");
+    assert_url_rejected("redis+unix://host/x", "expected a socket path");
+    assert_url_rejected("redis+unix:", "expected a socket path");
+    char prefix[200] = "";
+    memset(prefix, 'x', 129);
+    assert_url_rejected(format_url("redis://h?prefix=%s", prefix), "longer than 128");
+}
+
+static void test_keys_use_the_database_and_prefix(void **state) {
+    (void)state;
+    struct probe probe;
+    probe_ready(&probe, "redis://127.0.0.1:%d/3?prefix=app:%%2a:", server.port);
+    probe_name(&probe, "a{b}%c\nd e");
+    assert_int_equal(probe_acquire(&probe, false), OP_OK);
     char *keys = server_redis(
         server.port,
         "EVAL return(redis.call('SELECT','3')and(table.concat(redis.call('KEYS','*'),'|'))) 0");
@@ -100,56 +99,61 @@ static void test_database_and_prefix(void **state) {
     if (!strstr(keys, "app:*:a%7Bb%7D%25c%0Ad e") || !strstr(keys, "app:*:%n"))
         fail_msg("%s", keys);
     free(keys);
-    probe_close(&p);
-    fails(URL("redis://127.0.0.1:%d/99", server.port), PAWL_EINVALID, "no such database");
+    probe_close(&probe);
+    assert_connect_fails(format_url("redis://127.0.0.1:%d/99", server.port), PAWL_EINVALID,
+                         "no such database");
 }
 
-static void test_unix_socket(void **state) {
+static void test_connects_over_unix_socket(void **state) {
     (void)state;
     char path[96];
     snprintf(path, sizeof path, "%.60s/../pawl-sock-%d", server.dir, (int)getpid());
     const char *options[] = {"--unixsocket", path, NULL};
     server_start_redis(&other, options);
-    works(URL("redis+unix://%s", path));
-    works(URL("redis+unix:%s?db=2&prefix=x:", path));
+    assert_lock_works(format_url("redis+unix://%s", path));
+    assert_lock_works(format_url("redis+unix:%s?db=2&prefix=x:", path));
     server_stop(&other);
     unlink(path);
-    fails(URL("redis+unix://%s", path), PAWL_EUNREACHABLE, "cannot connect to");
+    assert_connect_fails(format_url("redis+unix://%s", path), PAWL_EUNREACHABLE,
+                         "cannot connect to");
 }
 
-static void test_several_addresses(void **state) {
+static void test_finds_primary_among_several_hosts(void **state) {
     (void)state;
     server_start_redis(&other, NULL);
     char *reply = server_redis(other.port, "REPLICAOF 127.0.0.1 %d", server.port);
     free(reply);
-    int nobody = server_free_port();
-    works(URL("redis://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", nobody, other.port, server.port));
-    works(URL("redis://localhost:%d", server.port));
-    fails(URL("redis://127.0.0.1:%d,127.0.0.1:%d", nobody, other.port), PAWL_EUNREACHABLE,
-          "is a replica of");
-    fails(URL("redis://no-such-host.invalid"), PAWL_EUNREACHABLE, "no-such-host.invalid");
+    int closed_port = server_free_port();
+    assert_lock_works(format_url("redis://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", closed_port,
+                                 other.port, server.port));
+    assert_lock_works(format_url("redis://localhost:%d", server.port));
+    assert_connect_fails(format_url("redis://127.0.0.1:%d,127.0.0.1:%d", closed_port, other.port),
+                         PAWL_EUNREACHABLE, "is a replica of");
+    assert_connect_fails(format_url("redis://no-such-host.invalid"), PAWL_EUNREACHABLE,
+                         "no-such-host.invalid");
     server_stop(&other);
 }
 
-static void test_ipv6(void **state) {
+static void test_connects_over_ipv6(void **state) {
     (void)state;
     const char *options[] = {"--bind", "127.0.0.1 -::1", NULL};
     server_start_redis(&other, options);
     char ping[80];
     snprintf(ping, sizeof ping, "redis-cli -h ::1 -p %d PING >/dev/null 2>&1", other.port);
     bool no_ipv6 = system(ping) != 0;
-    if (!no_ipv6) works(URL("redis://[::1]:%d", other.port));
+    if (!no_ipv6) assert_lock_works(format_url("redis://[::1]:%d", other.port));
     server_stop(&other);
     if (no_ipv6) skip();
 }
 
 /* --- TLS --- */
 
-static void test_tls(void **state) {
+static void test_tls_verifies_certificates(void **state) {
     (void)state;
     char port[16], file[4][96];
     const char *names[] = {"server.crt", "server.key", "ca.crt"};
     assert_true(make_certificates(server.dir));
+
     for (int i = 0; i < 3; i++)
         snprintf(file[i], sizeof file[i], "%s/%s", server.dir, names[i]);
     int tls_port = server_free_port();
@@ -164,143 +168,152 @@ static void test_tls(void **state) {
                              file[2],
                              NULL};
     server_start_redis(&other, options);
-    const char *d = server.dir;
-    works(URL("rediss://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key",
-              tls_port, d, d, d));
-    works(URL("rediss://localhost:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/"
-              "client.key&server-name=lock.test",
-              tls_port, d, d, d));
-    fails(URL("rediss://localhost:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key",
-              tls_port, d, d, d),
-          PAWL_EDENIED, "was not accepted for 'localhost'");
-    fails(URL("rediss://127.0.0.1:%d?cert=%s/client.crt&key=%s/client.key", tls_port, d, d),
-          PAWL_EDENIED, "was not accepted");
-    fails(URL("rediss://127.0.0.1:%d?cacert=%s/none.crt", tls_port, d), PAWL_EINVALID,
-          "authorities");
-    fails(URL("rediss://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/ca.key", tls_port, d, d),
-          PAWL_EINVALID, "client certificate");
-    struct probe p;
-    /* the server wants to see a certificate */
-    probe_open(&p, "rediss://127.0.0.1:%d?cacert=%s/ca.crt", tls_port, d);
-    assert_int_equal(probe_connect(&p), OP_FAILED);
-    probe_close(&p);
-    fails(URL("redis://127.0.0.1:%d", tls_port), PAWL_EUNREACHABLE, "");
-    fails(URL("rediss://127.0.0.1:%d", other.port), PAWL_EUNREACHABLE, "TLS handshake");
+    const char *dir = server.dir;
+    assert_lock_works(
+        format_url("rediss://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key",
+                   tls_port, dir, dir, dir));
+    assert_lock_works(format_url("rediss://localhost:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/"
+                                 "client.key&server-name=lock.test",
+                                 tls_port, dir, dir, dir));
+    assert_connect_fails(
+        format_url("rediss://localhost:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key",
+                   tls_port, dir, dir, dir),
+        PAWL_EDENIED, "was not accepted for 'localhost'");
+    assert_connect_fails(format_url("rediss://127.0.0.1:%d?cert=%s/client.crt&key=%s/client.key",
+                                    tls_port, dir, dir),
+                         PAWL_EDENIED, "was not accepted");
+    assert_connect_fails(format_url("rediss://127.0.0.1:%d?cacert=%s/none.crt", tls_port, dir),
+                         PAWL_EINVALID, "authorities");
+    assert_connect_fails(
+        format_url("rediss://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/ca.key", tls_port, dir, dir),
+        PAWL_EINVALID, "client certificate");
+    struct probe probe;
+
+    /* The server requires a client certificate. */
+    probe_open(&probe, "rediss://127.0.0.1:%d?cacert=%s/ca.crt", tls_port, dir);
+    assert_int_equal(probe_connect(&probe), OP_FAILED);
+    probe_close(&probe);
+    assert_connect_fails(format_url("redis://127.0.0.1:%d", tls_port), PAWL_EUNREACHABLE, "");
+    assert_connect_fails(format_url("rediss://127.0.0.1:%d", other.port), PAWL_EUNREACHABLE,
+                         "TLS handshake");
     server_stop(&other);
 }
 
-/* --- rights --- */
+/* --- Permissions --- */
 
 #define PERMISSIONS                                                                                \
     "+info +evalsha +eval +time +exists +get +getrange +set +incr +del +pexpire +pttl +zadd "      \
     "+zrem +zrange +zrank "                                                                        \
     "+publish +subscribe +scan"
 
-static bool count(const struct lock_record *record, void *data) {
+static bool count_record(const struct lock_record *record, void *data) {
     (void)record;
     ++*(int *)data;
     return true;
 }
 
-/* A whole life: taken, queued for, handed over, claimed, renewed, left, released, looked at. Ends
- * at the first denial.
- */
-static enum op_result whole_life(bool queues, pawl_error *ret) {
-    struct probe a, b;
+/* Runs every lock operation as the ACL user, and stops at the first error. */
+static enum op_result run_all_operations(bool queues, pawl_error *ret) {
+    struct probe first, second;
     int records = 0;
-    enum op_result result = OP_FAILED;
-    probe_open(&a, "redis://app:pw@127.0.0.1:%d", server.port);
-    probe_open(&b, "redis://app:pw@127.0.0.1:%d", server.port);
-#define STEP(who, call)                                                                            \
+    enum op_result result = OP_OK;
+    probe_open(&first, "redis://app:pw@127.0.0.1:%d", server.port);
+    probe_open(&second, "redis://app:pw@127.0.0.1:%d", server.port);
+#define STEP(probe, call)                                                                          \
     do {                                                                                           \
         if (result == OP_FAILED || result == OP_INDETERMINATE) break;                              \
         result = call;                                                                             \
-        error_copy(ret, &who.error);                                                               \
+        error_copy(ret, &probe.error);                                                             \
     } while (0)
-    result = OP_OK;
-    STEP(a, probe_connect(&a));
-    STEP(b, probe_connect(&b));
-    STEP(b, probe_backend->notify_open(b.backend, probe_soon(10000), &b.error));
-    STEP(a, probe_acquire(&a, false));
-    STEP(a, probe_acquire(&a, false)); /* a repeat */
-    STEP(b, probe_acquire(&b, true));
-    STEP(a, probe_renew(&a));
-    STEP(a, probe_backend->list(a.conn, NULL, count, &records, probe_soon(10000), &a.error));
-    STEP(a, probe_release(&a));
-    STEP(b, probe_acquire(&b, true));
-    STEP(a, probe_acquire(&a, true));
-    STEP(a, probe_cancel(&a));
-    STEP(b, probe_release(&b));
-    STEP(b, (probe_name(&b, "probe"), probe_acquire(&b, false)));
-    STEP(b, probe_release(&b));
+
+    STEP(first, probe_connect(&first));
+    STEP(second, probe_connect(&second));
+    STEP(second, probe_backend->notify_open(second.backend, probe_soon(10000), &second.error));
+    STEP(first, probe_acquire(&first, false));
+    STEP(first, probe_acquire(&first, false)); /* A repeated request uses other commands. */
+    STEP(second, probe_acquire(&second, true));
+    STEP(first, probe_renew(&first));
+    STEP(first, probe_backend->list(first.conn, NULL, count_record, &records, probe_soon(10000),
+                                    &first.error));
+    STEP(first, probe_release(&first));
+    STEP(second, probe_acquire(&second, true));
+    STEP(first, probe_acquire(&first, true));
+    STEP(first, probe_cancel(&first));
+    STEP(second, probe_release(&second));
+    probe_name(&second, "probe");
+    STEP(second, probe_acquire(&second, false));
+    STEP(second, probe_release(&second));
     if (result == OP_OK && queues) assert_int_equal(records, 2);
-    probe_close(&a);
-    probe_close(&b);
+    probe_close(&first);
+    probe_close(&second);
     return result;
 }
 
 static void set_permissions(const char *without) {
-    char rights[] = PERMISSIONS, line[512];
+    char permissions[] = PERMISSIONS, line[512];
     snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~pawl:* &pawl:*");
-    for (char *at = rights, *word; (word = strsep(&at, " "));)
-        if (strcmp(word, without) != 0)
-            snprintf(line + strlen(line), sizeof line - strlen(line), " %s", word);
-    command(line);
+
+    for (char *cursor = permissions, *permission; (permission = strsep(&cursor, " "));)
+        if (strcmp(permission, without) != 0)
+            snprintf(line + strlen(line), sizeof line - strlen(line), " %s", permission);
+    run_redis(&server, line);
 }
 
-static void test_rights(void **state) {
+static void test_documented_acl_is_sufficient_and_minimal(void **state) {
     (void)state;
     pawl_error error = PAWL_ERROR_INIT;
-    char rights[] = PERMISSIONS;
+    char permissions[] = PERMISSIONS;
     set_permissions("");
-    if (whole_life(true, &error) != OP_OK)
-        fail_msg("the documented rights do not suffice: %s", error.message);
-    for (char *at = rights, *word; (word = strsep(&at, " "));) {
-        command("FLUSHALL");
-        command("SCRIPT FLUSH");
-        set_permissions(word);
+    if (run_all_operations(true, &error) != OP_OK)
+        fail_msg("the documented permissions are not sufficient: %s", error.message);
+
+    for (char *cursor = permissions, *permission; (permission = strsep(&cursor, " "));) {
+        run_redis(&server, "FLUSHALL");
+        run_redis(&server, "SCRIPT FLUSH");
+        set_permissions(permission);
         error = (pawl_error)PAWL_ERROR_INIT;
-        enum op_result result = whole_life(strncmp(word, "+z", 2) != 0, &error);
+        enum op_result result = run_all_operations(strncmp(permission, "+z", 2) != 0, &error);
         if (result == OP_OK) {
-            /* without telling, and without a queue, waiting is slower, and nothing fails for it */
-            if (!strstr("+publish +zadd +zrem +zrange +zrank", word))
-                fail_msg("without %s everything worked: it is not needed", word);
+            /* Missing queue or notification permissions only make waiting slower. */
+            if (!strstr("+publish +zadd +zrem +zrange +zrank", permission))
+                fail_msg("%s is documented as required, but every operation succeeded without it",
+                         permission);
         } else if (error.code != PAWL_EDENIED || !strstr(error.message, "the user lacks")) {
-            fail_msg("without %s: code %d: %s", word, error.code, error.message);
+            fail_msg("without %s: code %d: %s", permission, error.code, error.message);
         }
     }
 }
 
-/* A channel or a key outside the user's patterns. */
-static void test_patterns(void **state) {
+static void test_missing_key_or_channel_pattern_is_denied(void **state) {
     (void)state;
     pawl_error error = PAWL_ERROR_INIT;
-    char rights[] = PERMISSIONS, line[512];
-    snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~pawl:* %s", rights);
-    command(line);
-    assert_int_equal(whole_life(true, &error), OP_FAILED);
+    char permissions[] = PERMISSIONS, line[512];
+    snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~pawl:* %s", permissions);
+    run_redis(&server, line);
+    assert_int_equal(run_all_operations(true, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EDENIED);
-    assert_non_null(strstr(error.message, "subscribing"));
-    snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~other:* &pawl:* %s", rights);
-    command(line);
-    assert_int_equal(whole_life(true, &error), OP_FAILED);
+    assert_non_null(strstr(error.message, "cannot subscribe"));
+
+    snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~other:* &pawl:* %s", permissions);
+    run_redis(&server, line);
+    assert_int_equal(run_all_operations(true, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EDENIED);
-    assert_non_null(strstr(error.message, "taking 'probe'"));
+    assert_non_null(strstr(error.message, "cannot acquire 'probe'"));
 }
 
-static int remarks;
-static char remarked[512];
-static void heed(const pawl_event *event, const char *name, void *data) {
+static int n_warnings;
+static char last_warning[512];
+static void record_warning(const pawl_event *event, const char *name, void *data) {
     (void)name;
     (void)data;
     if (event->type != PAWL_EVENT_WARNING) return;
-    remarks++;
-    snprintf(remarked, sizeof remarked, "%s", event->message);
+
+    n_warnings++;
+    snprintf(last_warning, sizeof last_warning, "%s", event->message);
 }
 
-/* Without that right a wait for a held lock ends in time, a wait for one that gets free ends well,
- * and that it is a question again and again is said once. */
-static void waits_without(const char *right, const char *words) {
+/* Checks that timeouts and handovers work without the permission, with exactly one warning. */
+static void assert_waiting_works_without(const char *permission, const char *expected) {
     struct probe holder, waiter;
     pawl_options options = PAWL_OPTIONS_INIT;
     pawl_acquire_options acquire = PAWL_ACQUIRE_INIT;
@@ -308,61 +321,66 @@ static void waits_without(const char *right, const char *words) {
     pawl_client *client;
     pawl_lock *lock;
     char app[64];
-    set_permissions(right);
-    options.observe = heed;
-    remarks = 0;
+    set_permissions(permission);
+    options.observe = record_warning;
+    n_warnings = 0;
     acquire.wait_ms = 1500;
     snprintf(app, sizeof app, "redis://app:pw@127.0.0.1:%d", server.port);
     assert_int_equal(pawl_open(app, &options, &client, &error), PAWL_OK);
+
     probe_ready(&holder, "%s", server.url);
     assert_int_equal(probe_acquire(&holder, false), OP_OK);
+
     for (int i = 0; i < 2; i++) {
         int code = pawl_acquire(client, "probe", &acquire, &lock, &error);
-        if (code != PAWL_ETIMEOUT) fail_msg("without %s: %d %s", right, code, error.message);
+        if (code != PAWL_ETIMEOUT) fail_msg("without %s: %d %s", permission, code, error.message);
     }
+
     assert_int_equal(probe_release(&holder), OP_OK);
     acquire.wait_ms = 10000;
+
     for (int i = 0; i < 2; i++) {
         if (pawl_acquire(client, "probe", &acquire, &lock, &error))
-            fail_msg("without %s: %s", right, error.message);
+            fail_msg("without %s: %s", permission, error.message);
         probe_ready(&waiter, "%s", server.url);
         assert_int_equal(
             probe_backend->notify_open(waiter.backend, probe_soon(10000), &waiter.error), OP_OK);
         assert_int_equal(probe_acquire(&waiter, true), OP_REJECTED);
-        if (pawl_release(lock, 10000, &error)) fail_msg("without %s: %s", right, error.message);
+        if (pawl_release(lock, 10000, &error))
+            fail_msg("without %s: %s", permission, error.message);
         assert_int_equal(probe_acquire(&waiter, true), OP_OK);
         assert_int_equal(probe_release(&waiter), OP_OK);
         probe_close(&waiter);
     }
-    if (remarks != 1 || !strstr(remarked, words))
-        fail_msg("without %s: %d remarks, the last: %s", right, remarks, remarked);
+
+    if (n_warnings != 1 || !strstr(last_warning, expected))
+        fail_msg("without %s: expected one matching warning, got %d; the last was: %s", permission,
+                 n_warnings, last_warning);
     probe_close(&holder);
     pawl_close(client);
 }
 
-static void test_slower_waits_are_said_once(void **state) {
+static void test_polling_fallback_warns_once(void **state) {
     (void)state;
-    waits_without("+subscribe", "subscribing to wake-ups");
-    waits_without("+zadd", "may not keep a queue");
-    waits_without("+zrem", "may not keep a queue");
-    waits_without("+zrange", "may not keep a queue");
-    waits_without("+zrank", "may not keep a queue");
-    waits_without("+publish", "may not tell the next waiter");
+    assert_waiting_works_without("+subscribe", "subscribe to notifications");
+    assert_waiting_works_without("+zadd", "cannot join the queue");
+    assert_waiting_works_without("+zrem", "cannot join the queue");
+    assert_waiting_works_without("+zrange", "cannot join the queue");
+    assert_waiting_works_without("+zrank", "cannot join the queue");
+    assert_waiting_works_without("+publish", "cannot notify the next waiter");
 }
-
-#define CASE(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        CASE(bad_urls),
-        CASE(database_and_prefix),
-        CASE(unix_socket),
-        CASE(several_addresses),
-        CASE(ipv6),
-        CASE(tls),
-        CASE(rights),
-        CASE(patterns),
-        CASE(slower_waits_are_said_once),
+        CASE(invalid_urls_are_rejected),
+        CASE(keys_use_the_database_and_prefix),
+        CASE(connects_over_unix_socket),
+        CASE(finds_primary_among_several_hosts),
+        CASE(connects_over_ipv6),
+        CASE(tls_verifies_certificates),
+        CASE(documented_acl_is_sufficient_and_minimal),
+        CASE(missing_key_or_channel_pattern_is_denied),
+        CASE(polling_fallback_warns_once),
     };
     return cmocka_run_group_tests_name("redis access", tests, NULL, NULL);
 }

@@ -12,148 +12,174 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-static struct crowd *mapped(int fd) {
-    void *page = mmap(NULL, sizeof(struct crowd), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
+static struct contenders *map_shared(int fd) {
+    void *page = mmap(NULL, sizeof(struct contenders), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     if (page == MAP_FAILED) abort();
     return page;
 }
 
-struct crowd *crowd_new(void) {
-    int fd = memfd_create("crowd", 0);
-    if (fd < 0 || ftruncate(fd, sizeof(struct crowd))) abort();
-    struct crowd *c = mapped(fd);
-    c->fd = fd;
-    return c;
+struct contenders *contenders_new(void) {
+    int fd = memfd_create("contenders", 0);
+    if (fd < 0 || ftruncate(fd, sizeof(struct contenders))) abort();
+    struct contenders *group = map_shared(fd);
+    group->fd = fd;
+    return group;
 }
 
-struct work {
-    struct crowd *crowd;
-    struct member *member;
-    const struct crowd_options *options;
+struct worker {
+    struct contenders *group;
+    struct contender *member;
+    const struct contender_options *options;
     pawl_client *client;
 };
 
-static void turn(struct work *w) {
-    const struct crowd_options *o = w->options;
-    struct crowd *c = w->crowd;
+static void acquire_and_release(struct worker *worker) {
+    const struct contender_options *options = worker->options;
+    struct contenders *group = worker->group;
     pawl_acquire_options acquire = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_lock *lock;
-    if (o->wait_ms) acquire.wait_ms = o->wait_ms;
-    w->member->code = pawl_acquire(w->client, o->name, &acquire, &lock, &error);
-    if (w->member->code) {
-        if (w->member->code != PAWL_ETIMEOUT)
-            fprintf(stderr, "# waiter: %d %s\n", w->member->code, error.message);
+    if (options->wait_ms) acquire.wait_ms = options->wait_ms;
+    worker->member->code = pawl_acquire(worker->client, options->name, &acquire, &lock, &error);
+    if (worker->member->code) {
+        if (worker->member->code != PAWL_ETIMEOUT)
+            fprintf(stderr, "# waiter: %d %s\n", worker->member->code, error.message);
         return;
     }
-    if (atomic_fetch_add(&c->holders, 1) > 0) atomic_fetch_add(&c->overlaps, 1);
-    w->member->token = pawl_token(lock);
-    w->member->place = atomic_fetch_add(&c->grants, 1) + 1;
-    w->member->got_ns = clock_now_ns();
-    if (o->hold_ms) poll(NULL, 0, (int)o->hold_ms);
-    atomic_fetch_sub(&c->holders, 1);
-    w->member->code = pawl_release(lock, 10000, &error);
-    if (w->member->code) fprintf(stderr, "# release: %d %s\n", w->member->code, error.message);
-    atomic_fetch_add(&w->member->done, 1);
+
+    if (atomic_fetch_add(&group->holders, 1) > 0) atomic_fetch_add(&group->overlaps, 1);
+    worker->member->token = pawl_token(lock);
+    worker->member->order = atomic_fetch_add(&group->grants, 1) + 1;
+    worker->member->granted_ns = clock_now_ns();
+    if (options->hold_ms) poll(NULL, 0, (int)options->hold_ms);
+    atomic_fetch_sub(&group->holders, 1);
+    worker->member->code = pawl_release(lock, 10000, &error);
+    if (worker->member->code)
+        fprintf(stderr, "# release: %d %s\n", worker->member->code, error.message);
+    atomic_fetch_add(&worker->member->releases, 1);
 }
 
-static void *work(void *data) {
-    struct work *w = data;
-    for (int i = 0; i < (w->options->turns ? w->options->turns : 1); i++)
-        turn(w);
+static void *run_worker(void *data) {
+    struct worker *worker = data;
+    for (int i = 0; i < (worker->options->turns ? worker->options->turns : 1); i++)
+        acquire_and_release(worker);
     return NULL;
 }
 
-static int serve(struct crowd *c, int first, int n, const struct crowd_options *o) {
-    static struct work works[CROWD_MAX];
-    static pthread_t threads[CROWD_MAX];
-    pawl_options options = PAWL_OPTIONS_INIT;
+static int run_workers(struct contenders *group, int first, int n,
+                       const struct contender_options *options) {
+    static struct worker workers[MAX_CONTENDERS];
+    static pthread_t threads[MAX_CONTENDERS];
+    pawl_options client_options = PAWL_OPTIONS_INIT;
     pawl_client *client;
     pawl_error error = PAWL_ERROR_INIT;
-    if (o->ttl_ms) options.ttl_ms = o->ttl_ms;
-    if (pawl_open(o->url, &options, &client, &error)) {
+    if (options->ttl_ms) client_options.ttl_ms = options->ttl_ms;
+    if (pawl_open(options->url, &client_options, &client, &error)) {
         fprintf(stderr, "# %s\n", error.message);
         return 1;
     }
+
     for (int i = 0; i < n; i++)
-        works[i] = (struct work){c, &c->member[first + i], o, client};
-    if (n == 1) work(&works[0]);
+        workers[i] = (struct worker){group, &group->member[first + i], options, client};
+    if (n == 1) run_worker(&workers[0]);
+
     for (int i = 0; i < n && n > 1; i++)
-        if (pthread_create(&threads[i], NULL, work, &works[i])) return 1;
+        if (pthread_create(&threads[i], NULL, run_worker, &workers[i])) return 1;
+
     for (int i = 0; i < n && n > 1; i++)
         pthread_join(threads[i], NULL);
     pawl_close(client);
     return 0;
 }
 
-enum { ARGUMENT_FD = 2, FIRST, THREADS, URL, NAME, TTL, HOLD, WAIT, TURNS, ARGUMENTS };
+enum {
+    ARG_FD = 2,
+    ARG_FIRST,
+    ARG_THREADS,
+    ARG_URL,
+    ARG_NAME,
+    ARG_TTL,
+    ARG_HOLD,
+    ARG_WAIT,
+    ARG_TURNS,
+    N_ARGS
+};
 
-void crowd_main(int argc, char **argv) {
-    if (argc != ARGUMENTS || strcmp(argv[1], "--crowd") != 0) return;
-    struct crowd_options o = {.url = argv[URL],
-                              .name = argv[NAME],
-                              .ttl_ms = atoll(argv[TTL]),
-                              .hold_ms = atoll(argv[HOLD]),
-                              .wait_ms = atoll(argv[WAIT]),
-                              .turns = atoi(argv[TURNS])};
-    exit(serve(mapped(atoi(argv[ARGUMENT_FD])), atoi(argv[FIRST]), atoi(argv[THREADS]), &o));
+void contenders_main(int argc, char **argv) {
+    if (argc != N_ARGS || strcmp(argv[1], "--contender") != 0) return;
+
+    struct contender_options options = {.url = argv[ARG_URL],
+                                        .name = argv[ARG_NAME],
+                                        .ttl_ms = atoll(argv[ARG_TTL]),
+                                        .hold_ms = atoll(argv[ARG_HOLD]),
+                                        .wait_ms = atoll(argv[ARG_WAIT]),
+                                        .turns = atoi(argv[ARG_TURNS])};
+    exit(run_workers(map_shared(atoi(argv[ARG_FD])), atoi(argv[ARG_FIRST]), atoi(argv[ARG_THREADS]),
+                     &options));
 }
 
-/* A program of its own, not a bare fork: the test has threads. */
-static void become(const struct crowd *c, int first, int n, const struct crowd_options *o) {
-    char text[ARGUMENTS][24], *argv[ARGUMENTS + 1] = {NULL};
-    long long numbers[ARGUMENTS] = {
-        [ARGUMENT_FD] = c->fd, [FIRST] = first,     [THREADS] = n,     [TTL] = o->ttl_ms,
-        [HOLD] = o->hold_ms,   [WAIT] = o->wait_ms, [TURNS] = o->turns};
-    for (int i = 0; i < ARGUMENTS; i++) {
+/* The test has threads, so a forked child must exec before it uses pawl. */
+static void exec_contender(const struct contenders *group, int first, int n,
+                           const struct contender_options *options) {
+    char text[N_ARGS][24], *argv[N_ARGS + 1] = {NULL};
+    long long numbers[N_ARGS] = {
+        [ARG_FD] = group->fd,        [ARG_FIRST] = first,           [ARG_THREADS] = n,
+        [ARG_TTL] = options->ttl_ms, [ARG_HOLD] = options->hold_ms, [ARG_WAIT] = options->wait_ms,
+        [ARG_TURNS] = options->turns};
+
+    for (int i = 0; i < N_ARGS; i++) {
         snprintf(text[i], sizeof text[i], "%lld", numbers[i]);
         argv[i] = text[i];
     }
-    argv[0] = (char *)"crowd";
-    argv[1] = (char *)"--crowd";
-    argv[URL] = (char *)o->url;
-    argv[NAME] = (char *)o->name;
+
+    argv[0] = (char *)"contenders";
+    argv[1] = (char *)"--contender";
+    argv[ARG_URL] = (char *)options->url;
+    argv[ARG_NAME] = (char *)options->name;
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     execv("/proc/self/exe", argv);
     _exit(1);
 }
 
-int crowd_add(struct crowd *c, const struct crowd_options *o) {
-    int first = c->n, n = o->threads ? o->threads : 1;
-    if (first + n > CROWD_MAX) abort();
-    c->n += n;
+int contenders_add(struct contenders *group, const struct contender_options *options) {
+    int first = group->n, n = options->threads ? options->threads : 1;
+    if (first + n > MAX_CONTENDERS) abort();
+    group->n += n;
     pid_t pid = fork();
     if (pid < 0) abort();
-    if (pid == 0) become(c, first, n, o);
-    c->member[first].pid = pid;
+    if (pid == 0) exec_contender(group, first, n, options);
+    group->member[first].pid = pid;
     return first;
 }
 
-struct wanted {
-    struct crowd *crowd;
+struct grant_goal {
+    struct contenders *group;
     int n;
 };
-static bool enough(void *data) {
-    struct wanted *w = data;
-    return w->crowd->grants >= w->n;
+
+static bool goal_reached(void *data) {
+    struct grant_goal *goal = data;
+    return goal->group->grants >= goal->n;
 }
 
-bool crowd_granted(struct crowd *c, int n, int ms) {
-    struct wanted w = {c, n};
-    return poll_until(enough, &w, ms);
+bool contenders_await_grants(struct contenders *group, int n, int timeout_ms) {
+    struct grant_goal goal = {group, n};
+    return poll_until(goal_reached, &goal, timeout_ms);
 }
 
-void crowd_kill(struct crowd *c, int i, int signal) {
-    if (!c->member[i].pid) return;
-    kill(c->member[i].pid, signal);
+void contenders_kill(struct contenders *group, int i, int signal) {
+    if (!group->member[i].pid) return;
+
+    kill(group->member[i].pid, signal);
     if (signal != SIGKILL) return;
-    waitpid(c->member[i].pid, NULL, 0);
-    c->member[i].pid = 0;
+
+    waitpid(group->member[i].pid, NULL, 0);
+    group->member[i].pid = 0;
 }
 
-void crowd_end(struct crowd *c) {
-    for (int i = 0; i < c->n; i++)
-        crowd_kill(c, i, SIGKILL);
-    close(c->fd);
-    munmap(c, sizeof *c);
+void contenders_free(struct contenders *group) {
+    for (int i = 0; i < group->n; i++)
+        contenders_kill(group, i, SIGKILL);
+    close(group->fd);
+    munmap(group, sizeof *group);
 }

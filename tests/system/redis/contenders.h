@@ -1,4 +1,4 @@
-/* contenders.h: processes that wait for one lock, and the order in which they got it. */
+/* Starts processes that contend for one lock, and records the order of their grants. */
 #ifndef PAWL_TESTS_SYSTEM_REDIS_CONTENDERS_H
 #define PAWL_TESTS_SYSTEM_REDIS_CONTENDERS_H
 #include "pawl.h"
@@ -7,37 +7,45 @@
 #include <stdint.h>
 #include <sys/types.h>
 
-#define CROWD_MAX 1500
+#define MAX_CONTENDERS 1500
 
-struct member {
-    atomic_llong got_ns; /* when it got the lock; 0: not yet */
+struct contender {
+    atomic_llong granted_ns; /* 0 until the lock is acquired. */
     atomic_llong token;
-    atomic_int place; /* the how manieth grant it was, from 1 */
-    atomic_int code;  /* of the acquire */
-    atomic_int done;  /* released */
-    pid_t pid;        /* 0: ended and waited for */
-};
-struct crowd { /* shared memory */
-    atomic_int grants, holders, overlaps;
-    int n, fd;
-    struct member member[CROWD_MAX];
-};
-struct crowd_options {
-    const char *url, *name;
-    int64_t ttl_ms, hold_ms, wait_ms; /* wait_ms 0: for ever */
-    int turns;                        /* 0: one */
-    int threads;                      /* of one client in each process; 0: one */
+    atomic_int order; /* The position in the order of grants, from 1. */
+    atomic_int code;  /* The result of the last acquire or release. */
+    atomic_int releases;
+    pid_t pid; /* 0 after the process has been reaped. */
 };
 
-/* First in main: the processes of a crowd are the test program again, and never return from here.
- */
-void crowd_main(int argc, char **argv);
-struct crowd *crowd_new(void);
-/* Starts one more process; it asks at once. Its first index. */
-int crowd_add(struct crowd *c, const struct crowd_options *o);
-/* True when n grants came within ms. */
-bool crowd_granted(struct crowd *c, int n, int ms);
-void crowd_kill(struct crowd *c, int i, int signal);
-/* Kills who is left. */
-void crowd_end(struct crowd *c);
+/* This struct is in shared memory. */
+struct contenders {
+    atomic_int grants;
+    atomic_int holders;
+    atomic_int overlaps;
+    int n;
+    int fd;
+    struct contender member[MAX_CONTENDERS];
+};
+
+struct contender_options {
+    const char *url;
+    const char *name;
+    int64_t ttl_ms;
+    int64_t hold_ms;
+    int64_t wait_ms; /* 0 waits without a timeout. */
+    int turns;       /* Acquisitions per thread. The default is 1. */
+    int threads;     /* Threads that share the process's client. The default is 1. */
+};
+
+/* Call this first in main(). Contenders re-execute the test program and exit in this function. */
+void contenders_main(int argc, char **argv);
+struct contenders *contenders_new(void);
+/* Starts a process that acquires the lock. Returns the index of its first thread. */
+int contenders_add(struct contenders *group, const struct contender_options *options);
+/* Waits until there have been n grants. Returns false on timeout. */
+bool contenders_await_grants(struct contenders *group, int n, int timeout_ms);
+void contenders_kill(struct contenders *group, int i, int signal);
+/* Kills the remaining processes and frees the group. */
+void contenders_free(struct contenders *group);
 #endif

@@ -1,5 +1,6 @@
-/* redis_errors.c: each way in which a Redis refuses, brought about on a real server: what take,
- * renew and release conclude from it, and that the text says which it was. */
+/* Provokes each Redis error and checks the result, error code and message of the lock operations.
+ */
+#include "tests/system/redis/assertions.h"
 #include "tests/system/redis/probe.h"
 #include <netinet/in.h>
 #include <pthread.h>
@@ -12,87 +13,79 @@
 #include <unistd.h>
 
 static struct server server, other;
-static struct probe p;
+static struct probe holder;
 
-#define result(call, result, pawl_code, words)                                                     \
-    do {                                                                                           \
-        enum op_result said = (call);                                                              \
-        if (said != (result) || p.error.code != (pawl_code) || !strstr(p.error.message, words))    \
-            fail_msg("%s: said %d, code %d: %s", #call, said, p.error.code, p.error.message);      \
-        assert_non_null(strstr(p.error.message, "127.0.0.1"));                                     \
-    } while (0)
+static void assert_failed(enum op_result result, int code, const char *expected) {
+    if (result != OP_FAILED || holder.error.code != code || !strstr(holder.error.message, expected))
+        fail_msg("expected a failure with '%s', got result %d, code %d: %s", expected, result,
+                 holder.error.code, holder.error.message);
+    assert_non_null(strstr(holder.error.message, "127.0.0.1"));
+}
 
-/* All three questions alike: nothing was done, the lock is still there. */
-#define all_say(pawl_code, words)                                                                  \
-    do {                                                                                           \
-        result(probe_renew(&p), OP_FAILED, pawl_code, words);                                      \
-        result(probe_release(&p), OP_FAILED, pawl_code, words);                                    \
-        struct lock_request held = p.request;                                                      \
-        probe_name(&p, "another");                                                                 \
-        result(probe_acquire(&p, false), OP_FAILED, pawl_code, words);                             \
-        p.request = held;                                                                          \
-        strcpy(p.name, "probe");                                                                   \
-    } while (0)
+static void assert_all_operations_fail(int code, const char *expected) {
+    assert_failed(probe_renew(&holder), code, expected);
+    assert_failed(probe_release(&holder), code, expected);
 
-static void command(int port, const char *text) {
-    char *reply = server_redis(port, "%s", text);
-    if (!reply || *reply == '-') fail_msg("%s: %s", text, reply ? reply : "no answer");
-    free(reply);
+    struct lock_request held = holder.request;
+    probe_name(&holder, "another");
+    assert_failed(probe_acquire(&holder, false), code, expected);
+    holder.request = held;
+    strcpy(holder.name, "probe");
 }
 
 static int setup(void **state) {
     (void)state;
     server_start_redis(&server, NULL);
-    probe_ready(&p, "%s", server.url);
-    assert_int_equal(probe_acquire(&p, false), OP_OK);
+    probe_ready(&holder, "%s", server.url);
+    assert_int_equal(probe_acquire(&holder, false), OP_OK);
     return 0;
 }
 
 static int teardown(void **state) {
     (void)state;
-    probe_close(&p);
+    probe_close(&holder);
     server_stop(&server);
     return 0;
 }
 
-static void still_held_and_released(void) {
+static void assert_held_then_release(void) {
     assert_int_equal(server_redis_int(server.port, "EXISTS pawl:probe"), 1);
     assert_int_equal(server_redis_int(server.port, "EXISTS pawl:another"), 0);
-    assert_int_equal(probe_renew(&p), OP_OK);
-    assert_int_equal(probe_release(&p), OP_OK);
+    assert_int_equal(probe_renew(&holder), OP_OK);
+    assert_int_equal(probe_release(&holder), OP_OK);
 }
 
-static void test_readonly(void **state) {
+static void test_demoted_server_fails_all_operations(void **state) {
     (void)state;
     char text[64];
     server_start_redis(&other, NULL);
     snprintf(text, sizeof text, "REPLICAOF 127.0.0.1 %d", other.port);
-    command(server.port, text);
-    all_say(PAWL_EUNREACHABLE, "it is a replica");
-    result(probe_connect(&p), OP_FAILED, PAWL_EUNREACHABLE, "is a replica of 127.0.0.1");
+    run_redis(&server, text);
+    assert_all_operations_fail(PAWL_EUNREACHABLE, "the server is a replica");
+    assert_failed(probe_connect(&holder), PAWL_EUNREACHABLE, "is a replica of 127.0.0.1");
     server_stop(&other);
 }
 
-static bool copied(void *data) {
+static bool lock_is_replicated(void *data) {
     (void)data;
     return server_redis_int(other.port, "EXISTS pawl:probe") == 1;
 }
 
-/* What a replica reads, it must not tell: a release and a renewal that find another value are not
- * "lost" there. */
-static void test_replica_says_no_to_nobody(void **state) {
+/* A replica's data may be stale, so operations must fail instead of reporting "busy" or "lost". */
+static void test_replica_never_reports_busy_or_lost(void **state) {
     (void)state;
     char text[64];
     server_start_redis(&other, NULL);
     snprintf(text, sizeof text, "REPLICAOF 127.0.0.1 %d", server.port);
-    command(other.port, text);
-    assert_true(poll_until(copied, NULL, 20000));
+    run_redis(&other, text);
+    assert_true(poll_until(lock_is_replicated, NULL, 20000));
     struct probe at_replica;
     probe_open(&at_replica, "%s", other.url);
     assert_int_equal(probe_connect(&at_replica), OP_FAILED);
-    command(other.port, "REPLICAOF NO ONE");
+
+    run_redis(&other, "REPLICAOF NO ONE");
     assert_int_equal(probe_connect(&at_replica), OP_OK);
-    command(other.port, text);
+    run_redis(&other, text);
     assert_int_equal(probe_acquire(&at_replica, false), OP_FAILED);
     assert_int_equal(probe_acquire(&at_replica, true), OP_FAILED);
     assert_int_equal(probe_renew(&at_replica), OP_FAILED);
@@ -105,23 +98,24 @@ static void test_replica_says_no_to_nobody(void **state) {
     server_stop(&other);
 }
 
-static void test_noreplicas(void **state) {
+static void test_too_few_replicas_fails_without_effect(void **state) {
     (void)state;
-    command(server.port, "CONFIG SET min-replicas-to-write 1");
-    all_say(PAWL_EUNREACHABLE, "min-replicas-to-write");
-    command(server.port, "CONFIG SET min-replicas-to-write 0");
-    still_held_and_released();
+    run_redis(&server, "CONFIG SET min-replicas-to-write 1");
+    assert_all_operations_fail(PAWL_EUNREACHABLE, "min-replicas-to-write");
+
+    run_redis(&server, "CONFIG SET min-replicas-to-write 0");
+    assert_held_then_release();
 }
 
-static void test_out_of_memory(void **state) {
+static void test_full_server_still_renews_and_releases(void **state) {
     (void)state;
-    struct lock_request held = p.request;
-    command(server.port, "CONFIG SET maxmemory 1");
-    probe_name(&p, "another");
-    result(probe_acquire(&p, false), OP_FAILED, PAWL_EUNREACHABLE, "out of memory");
-    p.request = held;
-    strcpy(p.name, "probe");
-    still_held_and_released(); /* what is held is renewed and released all the same */
+    struct lock_request held = holder.request;
+    run_redis(&server, "CONFIG SET maxmemory 1");
+    probe_name(&holder, "another");
+    assert_failed(probe_acquire(&holder, false), PAWL_EUNREACHABLE, "out of memory");
+    holder.request = held;
+    strcpy(holder.name, "probe");
+    assert_held_then_release();
 }
 
 static bool save_failed(void *data) {
@@ -131,22 +125,24 @@ static bool save_failed(void *data) {
     return failed;
 }
 
-static void test_misconf(void **state) {
+static void test_save_error_fails_without_effect(void **state) {
     (void)state;
     static const char *const saving[] = {"--save", "3600 1", NULL};
     char path[96];
     server_stop(&server);
-    probe_close(&p);
+    probe_close(&holder);
     server_start_redis(&server, saving);
-    probe_ready(&p, "%s", server.url);
-    assert_int_equal(probe_acquire(&p, false), OP_OK);
+    probe_ready(&holder, "%s", server.url);
+    assert_int_equal(probe_acquire(&holder, false), OP_OK);
+
     snprintf(path, sizeof path, "%s/dump.rdb", server.dir);
-    assert_int_equal(mkdir(path, 0700), 0); /* nothing can be renamed over it */
+    assert_int_equal(mkdir(path, 0700), 0); /* A directory at this path makes the save fail. */
     free(server_redis(server.port, "BGSAVE"));
     assert_true(poll_until(save_failed, &server.port, 10000));
-    all_say(PAWL_EUNREACHABLE, "cannot save");
-    command(server.port, "CONFIG SET stop-writes-on-bgsave-error no");
-    still_held_and_released();
+    assert_all_operations_fail(PAWL_EUNREACHABLE, "cannot save");
+
+    run_redis(&server, "CONFIG SET stop-writes-on-bgsave-error no");
+    assert_held_then_release();
 }
 
 static bool is_busy(void *data) {
@@ -161,27 +157,28 @@ static bool is_idle(void *data) {
     return !is_busy(data);
 }
 
-static void test_busy(void **state) {
+static void test_busy_server_fails_without_effect(void **state) {
     (void)state;
-    command(server.port, "CONFIG SET busy-reply-threshold 10");
+    run_redis(&server, "CONFIG SET busy-reply-threshold 10");
     int fd = server_connect(server.port);
     assert_true(fd >= 0);
     dprintf(fd, "EVAL \"local t = redis.call('TIME')[1] while redis.call('TIME')[1] - t < 30 do "
                 "end\" 0\r\n");
     assert_true(poll_until(is_busy, NULL, 20000));
-    all_say(PAWL_EUNREACHABLE, "keeps it busy");
-    command(server.port, "SCRIPT KILL");
+    assert_all_operations_fail(PAWL_EUNREACHABLE, "busy running another script");
+
+    run_redis(&server, "SCRIPT KILL");
     assert_true(poll_until(is_idle, NULL, 20000));
-    still_held_and_released();
+    assert_held_then_release();
 }
 
-static bool answers_anything(const struct server *s) {
-    char *text = server_redis(s->port, "PING");
+static bool accepts_commands(const struct server *candidate) {
+    char *text = server_redis(candidate->port, "PING");
     free(text);
     return text;
 }
 
-static void test_loading(void **state) {
+static void test_loading_server_is_unreachable(void **state) {
     (void)state;
     server_start_redis(&other, NULL);
     int fd = server_connect(other.port);
@@ -189,7 +186,8 @@ static void test_loading(void **state) {
     assert_true(fd >= 0);
     dprintf(fd,
             "EVAL \"for i = 1, 9000 do redis.call('SET', 'filler:' .. i, i) end\" 0\r\nSAVE\r\n");
-    /* "$-1" and "+OK" */
+
+    /* Wait for both replies, "$-1" and "+OK". */
     for (size_t got = 0; got < 8;)
         got += (size_t)recv(fd, done, sizeof done, 0);
     close(fd);
@@ -198,201 +196,206 @@ static void test_loading(void **state) {
     server_arg(&other, "1000");
     server_arg(&other, "--loading-process-events-interval-bytes");
     server_arg(&other, "1024");
-    other.ready = answers_anything;
+    other.ready = accepts_commands;
     server_run(&other);
-    probe_close(&p);
-    probe_ready(&p, "%s", other.url);
-    all_say(PAWL_EUNREACHABLE, "still loading");
-    command(other.port, "CONFIG SET key-load-delay 0");
+    probe_close(&holder);
+    probe_ready(&holder, "%s", other.url);
+    assert_all_operations_fail(PAWL_EUNREACHABLE, "still loading");
+
+    run_redis(&other, "CONFIG SET key-load-delay 0");
     server_stop(&other);
 }
 
-static void test_noscript(void **state) {
+static void test_flushed_scripts_are_reloaded(void **state) {
     (void)state;
-    command(server.port, "SCRIPT FLUSH");
-    assert_int_equal(probe_renew(&p), OP_OK);
-    command(server.port, "SCRIPT FLUSH");
-    assert_int_equal(probe_acquire(&p, false), OP_OK);
-    command(server.port, "SCRIPT FLUSH");
-    assert_int_equal(probe_release(&p), OP_OK);
+    run_redis(&server, "SCRIPT FLUSH");
+    assert_int_equal(probe_renew(&holder), OP_OK);
+
+    run_redis(&server, "SCRIPT FLUSH");
+    assert_int_equal(probe_acquire(&holder, false), OP_OK);
+    run_redis(&server, "SCRIPT FLUSH");
+    assert_int_equal(probe_release(&holder), OP_OK);
 }
 
-static void test_wrong_type(void **state) {
+static void test_key_of_wrong_type_is_preserved(void **state) {
     (void)state;
-    command(server.port, "DEL pawl:probe");
-    command(server.port, "HSET pawl:probe a b");
-    assert_int_equal(probe_renew(&p), OP_REJECTED);
-    assert_int_equal(probe_release(&p), OP_REJECTED);
-    result(probe_acquire(&p, false), OP_FAILED, PAWL_EUNSAFE, "something that is not pawl");
+    run_redis(&server, "DEL pawl:probe");
+    run_redis(&server, "HSET pawl:probe a b");
+    assert_int_equal(probe_renew(&holder), OP_REJECTED);
+    assert_int_equal(probe_release(&holder), OP_REJECTED);
+    assert_failed(probe_acquire(&holder, false), PAWL_EUNSAFE, "holds another application's data");
     assert_int_equal(server_redis_int(server.port, "HEXISTS pawl:probe a"), 1);
 }
 
-static void test_foreign_numbers(void **state) {
+static void test_foreign_identity_key_is_refused(void **state) {
     (void)state;
-    command(server.port, "FLUSHALL");
-    command(server.port, "SET pawl:%n 17");
-    probe_name(&p, "another");
-    result(probe_acquire(&p, false), OP_FAILED, PAWL_EUNSAFE, "was not written by pawl");
+    run_redis(&server, "FLUSHALL");
+    run_redis(&server, "SET pawl:%n 17");
+    probe_name(&holder, "another");
+    assert_failed(probe_acquire(&holder, false), PAWL_EUNSAFE, "was not written by pawl");
     assert_int_equal(server_redis_int(server.port, "DBSIZE"), 1);
 }
 
-static void test_max_clients(void **state) {
+static void test_connection_limit_is_reported(void **state) {
     (void)state;
-    command(server.port, "CONFIG SET maxclients 1");
-    struct backend_conn *first = p.conn;
-    result(probe_connect(&p), OP_FAILED, PAWL_EUNREACHABLE, "no room for another connection");
-    p.conn = first;
+    run_redis(&server, "CONFIG SET maxclients 1");
+    struct backend_conn *first = holder.conn;
+    assert_failed(probe_connect(&holder), PAWL_EUNREACHABLE, "too many connections");
+    holder.conn = first;
 }
 
-/* A server that says one thing to whoever connects, and hangs up. */
-static const char *canned;
-static void *say_it(void *data) {
+/* A fake server sends this reply to one client and closes the connection. */
+static const char *canned_reply;
+static void *serve_canned_reply(void *data) {
     int listener = *(int *)data, fd = accept(listener, NULL, NULL);
-    if (fd >= 0) dprintf(fd, "%s", canned);
+    if (fd >= 0) dprintf(fd, "%s", canned_reply);
     if (fd >= 0) shutdown(fd, SHUT_WR);
     char rest[1024];
+
     while (fd >= 0 && recv(fd, rest, sizeof rest, 0) > 0) {
     }
+
     close(fd);
     return NULL;
 }
 
-static void hear(const char *text, int code, const char *words) {
+static void assert_reply_fails_connect(const char *text, int code, const char *expected) {
     struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
     socklen_t size = sizeof address;
     int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
     pthread_t thread;
-    struct probe q;
+    struct probe probe;
     assert_int_equal(bind(listener, (struct sockaddr *)&address, size), 0);
     assert_int_equal(listen(listener, 1), 0);
     assert_int_equal(getsockname(listener, (struct sockaddr *)&address, &size), 0);
-    canned = text;
-    assert_int_equal(pthread_create(&thread, NULL, say_it, &listener), 0);
-    probe_open(&q, "redis://127.0.0.1:%d", ntohs(address.sin_port));
-    assert_int_equal(probe_connect(&q), OP_FAILED);
-    if (q.error.code != code || !strstr(q.error.message, words))
-        fail_msg("code %d: %s", q.error.code, q.error.message);
-    probe_close(&q);
+    canned_reply = text;
+    assert_int_equal(pthread_create(&thread, NULL, serve_canned_reply, &listener), 0);
+
+    probe_open(&probe, "redis://127.0.0.1:%d", ntohs(address.sin_port));
+    assert_int_equal(probe_connect(&probe), OP_FAILED);
+    if (probe.error.code != code || !strstr(probe.error.message, expected))
+        fail_msg("code %d: %s", probe.error.code, probe.error.message);
+    probe_close(&probe);
     pthread_join(thread, NULL);
     close(listener);
 }
 
-static void test_protected_mode(void **state) {
+static void test_protected_mode_is_reported(void **state) {
     (void)state;
-    hear("-DENIED Redis is running in protected mode because protected mode is enabled\r\n",
-         PAWL_EDENIED, "protected mode");
+    assert_reply_fails_connect(
+        "-DENIED Redis is running in protected mode because protected mode is enabled\r\n",
+        PAWL_EDENIED, "protected mode");
 }
 
-static void test_strange_servers(void **state) {
+static void test_other_protocols_are_recognized(void **state) {
     (void)state;
-    hear("HTTP/1.1 400 Bad Request\r\n\r\n", PAWL_EUNREACHABLE,
-         "speaks HTTP, not the Redis protocol");
-    hear("\x15\x03\x03 alert", PAWL_EUNREACHABLE,
-         "speaks TLS, not the Redis protocol: write rediss://");
-    hear("", PAWL_EUNREACHABLE,
-         "closed the connection without a word (is it Redis that listens there, without TLS?)");
-    hear("+OK\r\n+OK\r\n", PAWL_EUNREACHABLE, "not a Redis server?");
-    hear("$14\r\nredis_mode:x\r\n\r\n$0\r\n\r\n", PAWL_EUNSUPPORTED, "5 or newer");
-    hear("*99999999999\r\n", PAWL_EUNREACHABLE, "does not speak");
+    assert_reply_fails_connect("HTTP/1.1 400 Bad Request\r\n\r\n", PAWL_EUNREACHABLE,
+                               "speaks HTTP, not the Redis protocol");
+    assert_reply_fails_connect("\x15\x03\x03 alert", PAWL_EUNREACHABLE,
+                               "requires TLS; use rediss://");
+    assert_reply_fails_connect("", PAWL_EUNREACHABLE,
+                               "closed the connection before the first reply (check that the "
+                               "server is Redis and does not require TLS)");
+    assert_reply_fails_connect("+OK\r\n+OK\r\n", PAWL_EUNREACHABLE,
+                               "check that this is a Redis server");
+    assert_reply_fails_connect("$14\r\nredis_mode:x\r\n\r\n$0\r\n\r\n", PAWL_EUNSUPPORTED,
+                               "5 or newer");
+    assert_reply_fails_connect("*99999999999\r\n", PAWL_EUNREACHABLE, "does not speak");
 }
 
-static void test_passwords(void **state) {
+static void test_only_the_correct_password_connects(void **state) {
     (void)state;
-    struct probe none, wrong, right;
-    command(server.port, "CONFIG SET requirepass p@:/#%+=_x");
+    struct probe none, wrong, correct;
+    run_redis(&server, "CONFIG SET requirepass p@:/#%+=_x");
     probe_open(&none, "%s", server.url);
     assert_int_equal(probe_connect(&none), OP_FAILED);
     assert_int_equal(none.error.code, PAWL_EDENIED);
-    assert_non_null(strstr(none.error.message, "wants a password: redis://:password@host, or"));
+    assert_non_null(
+        strstr(none.error.message, "requires a password; use redis://:password@host, or"));
     probe_open(&wrong, "redis://:secret-but-wrong@127.0.0.1:%d", server.port);
     assert_int_equal(probe_connect(&wrong), OP_FAILED);
     assert_int_equal(wrong.error.code, PAWL_EDENIED);
     assert_non_null(strstr(wrong.error.message, "password is wrong"));
     assert_null(strstr(wrong.error.message, "secret"));
-    probe_ready(&right, "redis://default:p%%40%%3A%%2F%%23%%25%%2B%%3D_x@127.0.0.1:%d",
+
+    probe_ready(&correct, "redis://default:p%%40%%3A%%2F%%23%%25%%2B%%3D_x@127.0.0.1:%d",
                 server.port);
-    assert_int_equal(probe_acquire(&right, false), OP_REJECTED);
-    probe_close(&right);
-    /* a + is a + */
-    probe_ready(&right, "redis://default:p%%40%%3A%%2F%%23%%25+%%3D_x@127.0.0.1:%d", server.port);
-    assert_int_equal(probe_acquire(&right, false), OP_REJECTED);
+    assert_int_equal(probe_acquire(&correct, false), OP_REJECTED);
+    probe_close(&correct);
+
+    /* A '+' in the password is not decoded as a space. */
+    probe_ready(&correct, "redis://default:p%%40%%3A%%2F%%23%%25+%%3D_x@127.0.0.1:%d", server.port);
+    assert_int_equal(probe_acquire(&correct, false), OP_REJECTED);
     probe_close(&none);
     probe_close(&wrong);
-    probe_close(&right);
-    assert_int_equal(probe_renew(&p), OP_OK); /* whoever is in stays in */
+    probe_close(&correct);
+    assert_int_equal(probe_renew(&holder), OP_OK); /* An existing connection stays authenticated. */
 }
 
-static void test_password_not_wanted(void **state) {
+static void test_rejected_auth_does_not_leak_password(void **state) {
     (void)state;
-    struct probe q;
-    probe_open(&q, "redis://:x@127.0.0.1:%d", server.port);
-    assert_int_equal(probe_connect(&q), OP_FAILED);
-    assert_int_equal(q.error.code, PAWL_EDENIED);
-    assert_non_null(strstr(q.error.message, "does not accept the password"));
-    probe_close(&q);
-    /* Redis repeats the arguments of a command that it does not know */
+    struct probe probe;
+    probe_open(&probe, "redis://:x@127.0.0.1:%d", server.port);
+    assert_int_equal(probe_connect(&probe), OP_FAILED);
+    assert_int_equal(probe.error.code, PAWL_EDENIED);
+    assert_non_null(strstr(probe.error.message, "does not accept the password"));
+    probe_close(&probe);
+
+    /* Redis echoes the arguments of an unknown command. The password must not reach the message. */
     server_start_redis(&other, (const char *const[]){"--rename-command", "AUTH", "", NULL});
     static const char *const urls[] = {
         "redis://ana:hush-hush@127.0.0.1:%d",
         "redis+sentinel://127.0.0.1:%d/m?sentinel-password=hush-hush"};
+
     for (int i = 0; i < 2; i++) {
-        probe_open(&q, urls[i], other.port);
-        assert_int_equal(probe_connect(&q), OP_FAILED);
-        assert_non_null(strstr(q.error.message, "unknown command 'AUTH'"));
-        assert_null(strstr(q.error.message, "hush"));
-        probe_close(&q);
+        probe_open(&probe, urls[i], other.port);
+        assert_int_equal(probe_connect(&probe), OP_FAILED);
+        assert_non_null(strstr(probe.error.message, "unknown command 'AUTH'"));
+        assert_null(strstr(probe.error.message, "hush"));
+        probe_close(&probe);
     }
+
     server_stop(&other);
 }
 
-static void test_cluster(void **state) {
+static void test_cluster_is_refused(void **state) {
     (void)state;
-    struct probe q;
-    char bus[8];
-    snprintf(bus, sizeof bus, "%d", server_free_port());
-    const char *const options[] = {"--cluster-enabled", "yes", "--cluster-port", bus, NULL};
+    struct probe probe;
+    char bus_port[8];
+    snprintf(bus_port, sizeof bus_port, "%d", server_free_port());
+    const char *const options[] = {"--cluster-enabled", "yes", "--cluster-port", bus_port, NULL};
     server_start_redis(&other, options);
-    probe_open(&q, "%s", other.url);
-    assert_int_equal(probe_connect(&q), OP_FAILED);
-    assert_int_equal(q.error.code, PAWL_EUNSUPPORTED);
-    assert_non_null(strstr(q.error.message, "Redis Cluster"));
-    probe_close(&q);
+    probe_open(&probe, "%s", other.url);
+    assert_int_equal(probe_connect(&probe), OP_FAILED);
+    assert_int_equal(probe.error.code, PAWL_EUNSUPPORTED);
+    assert_non_null(strstr(probe.error.message, "Redis Cluster"));
+    probe_close(&probe);
     server_stop(&other);
 }
 
-static void test_not_redis(void **state) {
+static void test_sentinel_is_refused_as_a_server(void **state) {
     (void)state;
-    struct probe q;
+    struct probe probe;
     server_start_sentinel(&other, server.port, "");
-    probe_open(&q, "redis://127.0.0.1:%d", other.port);
-    assert_int_equal(probe_connect(&q), OP_FAILED);
-    assert_int_equal(q.error.code, PAWL_EINVALID);
-    assert_non_null(strstr(q.error.message, "is a sentinel"));
-    probe_close(&q);
+    probe_open(&probe, "redis://127.0.0.1:%d", other.port);
+    assert_int_equal(probe_connect(&probe), OP_FAILED);
+    assert_int_equal(probe.error.code, PAWL_EINVALID);
+    assert_non_null(strstr(probe.error.message, "is a sentinel"));
+    probe_close(&probe);
     server_stop(&other);
 }
-
-#define CASE(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        CASE(readonly),
-        CASE(replica_says_no_to_nobody),
-        CASE(noreplicas),
-        CASE(out_of_memory),
-        CASE(misconf),
-        CASE(busy),
-        CASE(loading),
-        CASE(noscript),
-        CASE(wrong_type),
-        CASE(foreign_numbers),
-        CASE(max_clients),
-        CASE(protected_mode),
-        CASE(strange_servers),
-        CASE(passwords),
-        CASE(password_not_wanted),
-        CASE(cluster),
-        CASE(not_redis),
+        CASE(demoted_server_fails_all_operations),   CASE(replica_never_reports_busy_or_lost),
+        CASE(too_few_replicas_fails_without_effect), CASE(full_server_still_renews_and_releases),
+        CASE(save_error_fails_without_effect),       CASE(busy_server_fails_without_effect),
+        CASE(loading_server_is_unreachable),         CASE(flushed_scripts_are_reloaded),
+        CASE(key_of_wrong_type_is_preserved),        CASE(foreign_identity_key_is_refused),
+        CASE(connection_limit_is_reported),          CASE(protected_mode_is_reported),
+        CASE(other_protocols_are_recognized),        CASE(only_the_correct_password_connects),
+        CASE(rejected_auth_does_not_leak_password),  CASE(cluster_is_refused),
+        CASE(sentinel_is_refused_as_a_server),
     };
     return cmocka_run_group_tests_name("redis errors", tests, NULL, NULL);
 }

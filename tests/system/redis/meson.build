@@ -1,4 +1,4 @@
-# Redis: a real server for each test; see probe.h and contenders.h.
+# Each test starts its own Redis server.
 if 'redis' in get_option('backends')
   foreach name, timeout : {'access': 180, 'errors': 180, 'network': 300, 'queue': 300,
       'sentinel': 360, 'tokens': 180}

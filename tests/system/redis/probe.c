@@ -12,97 +12,99 @@ struct deadline probe_soon(int ms) {
     return (struct deadline){.at_ns = clock_after_ms(clock_now_ns(), ms), .cancel_fd = -1};
 }
 
-static void clear(struct probe *p) {
-    p->error = (pawl_error)PAWL_ERROR_INIT;
+static void clear_error(struct probe *probe) {
+    probe->error = (pawl_error)PAWL_ERROR_INIT;
 }
 
-static void open_url(struct probe *p, const char *text) {
+static void open_url(struct probe *probe, const char *text) {
     struct url *url;
-    memset(p, 0, sizeof *p);
-    clear(p);
+    memset(probe, 0, sizeof *probe);
+    clear_error(probe);
     if (!probe_backend) {
         void *module = dlopen(REDIS_MODULE, RTLD_NOW | RTLD_LOCAL);
         if (!module) fail_msg("%s", dlerror());
         probe_backend = *(const struct backend_ops *const *)dlsym(module, MODULE_BACKEND_SYMBOL);
     }
-    if (url_parse(text, &url, &p->error)) fail_msg("%s", p->error.message);
-    if (probe_backend->open(url, &p->backend, &p->error) != OP_OK) fail_msg("%s", p->error.message);
+
+    if (url_parse(text, &url, &probe->error)) fail_msg("%s", probe->error.message);
+    if (probe_backend->open(url, &probe->backend, &probe->error) != OP_OK)
+        fail_msg("%s", probe->error.message);
     url_free(url);
-    snprintf(p->holder_info, sizeof p->holder_info, "host=h&pid=1&command=probe");
-    p->lease = (struct backend_lease){.ttl_ms = 10000, .grant = &p->grant};
-    p->request =
-        (struct lock_request){.ttl_ms = 10000, .holder_info = p->holder_info, .lease = &p->lease};
-    p->grant.request = &p->request;
-    probe_name(p, "probe");
+    snprintf(probe->holder_info, sizeof probe->holder_info, "host=h&pid=1&command=probe");
+    probe->lease = (struct backend_lease){.ttl_ms = 10000, .grant = &probe->grant};
+    probe->request = (struct lock_request){
+        .ttl_ms = 10000, .holder_info = probe->holder_info, .lease = &probe->lease};
+    probe->grant.request = &probe->request;
+    probe_name(probe, "probe");
 }
 
-#define URL_OF(format)                                                                             \
+#define FORMAT_URL(format)                                                                         \
     char text[512];                                                                                \
     va_list arguments;                                                                             \
     va_start(arguments, format);                                                                   \
     vsnprintf(text, sizeof text, format, arguments);                                               \
     va_end(arguments)
 
-void probe_open(struct probe *p, const char *format, ...) {
-    URL_OF(format);
-    open_url(p, text);
+void probe_open(struct probe *probe, const char *format, ...) {
+    FORMAT_URL(format);
+    open_url(probe, text);
 }
 
-enum op_result probe_connect(struct probe *p) {
-    clear(p);
-    return probe_backend->connect(p->backend, probe_soon(10000), &p->conn, &p->error);
+enum op_result probe_connect(struct probe *probe) {
+    clear_error(probe);
+    return probe_backend->connect(probe->backend, probe_soon(10000), &probe->conn, &probe->error);
 }
 
-void probe_ready(struct probe *p, const char *format, ...) {
-    URL_OF(format);
-    open_url(p, text);
-    if (probe_connect(p) != OP_OK) fail_msg("%s", p->error.message);
+void probe_ready(struct probe *probe, const char *format, ...) {
+    FORMAT_URL(format);
+    open_url(probe, text);
+    if (probe_connect(probe) != OP_OK) fail_msg("%s", probe->error.message);
 }
 
-void probe_name(struct probe *p, const char *name) {
-    snprintf(p->name, sizeof p->name, "%s", name);
-    p->request.name = p->name;
-    p->request.name_len = strlen(p->name);
-    random_bytes(p->request.owner, sizeof p->request.owner);
+void probe_name(struct probe *probe, const char *name) {
+    snprintf(probe->name, sizeof probe->name, "%s", name);
+    probe->request.name = probe->name;
+    probe->request.name_len = strlen(probe->name);
+    random_bytes(probe->request.owner, sizeof probe->request.owner);
 }
 
-enum op_result probe_acquire(struct probe *p, bool queue) {
-    clear(p);
-    return probe_backend->acquire(p->conn, &p->request, queue, probe_soon(10000), &p->grant,
-                                  &p->busy, &p->error);
+enum op_result probe_acquire(struct probe *probe, bool queue) {
+    clear_error(probe);
+    return probe_backend->acquire(probe->conn, &probe->request, queue, probe_soon(10000),
+                                  &probe->grant, &probe->busy, &probe->error);
 }
 
-enum op_result probe_renew(struct probe *p) {
-    struct backend_lease *leases[] = {&p->lease};
-    enum op_result each = OP_INDETERMINATE;
-    int64_t left;
-    clear(p);
-    enum op_result result =
-        probe_backend->renew(p->conn, leases, 1, probe_soon(10000), &each, &left, &p->error);
-    return result == OP_OK ? each : result;
+enum op_result probe_renew(struct probe *probe) {
+    struct backend_lease *leases[] = {&probe->lease};
+    enum op_result lock_result = OP_INDETERMINATE;
+    int64_t remaining_ms;
+    clear_error(probe);
+    enum op_result result = probe_backend->renew(probe->conn, leases, 1, probe_soon(10000),
+                                                 &lock_result, &remaining_ms, &probe->error);
+    return result == OP_OK ? lock_result : result;
 }
 
-enum op_result probe_release(struct probe *p) {
-    struct lock_grant *grants[] = {&p->grant};
-    enum op_result each = OP_INDETERMINATE;
-    clear(p);
-    enum op_result result =
-        probe_backend->release(p->conn, grants, 1, probe_soon(10000), &each, &p->error);
-    return result == OP_OK ? each : result;
+enum op_result probe_release(struct probe *probe) {
+    struct lock_grant *grants[] = {&probe->grant};
+    enum op_result lock_result = OP_INDETERMINATE;
+    clear_error(probe);
+    enum op_result result = probe_backend->release(probe->conn, grants, 1, probe_soon(10000),
+                                                   &lock_result, &probe->error);
+    return result == OP_OK ? lock_result : result;
 }
 
-enum op_result probe_cancel(struct probe *p) {
-    clear(p);
-    return probe_backend->cancel(p->conn, &p->request, probe_soon(10000), &p->error);
+enum op_result probe_cancel(struct probe *probe) {
+    clear_error(probe);
+    return probe_backend->cancel(probe->conn, &probe->request, probe_soon(10000), &probe->error);
 }
 
-void probe_drop(struct probe *p) {
-    if (p->conn) probe_backend->disconnect(p->conn, false);
-    p->conn = NULL;
+void probe_drop(struct probe *probe) {
+    if (probe->conn) probe_backend->disconnect(probe->conn, false);
+    probe->conn = NULL;
 }
 
-void probe_close(struct probe *p) {
-    probe_drop(p);
-    probe_backend->close(p->backend, false);
-    p->backend = NULL;
+void probe_close(struct probe *probe) {
+    probe_drop(probe);
+    probe_backend->close(probe->backend, false);
+    probe->backend = NULL;
 }

@@ -1,6 +1,4 @@
-/* probe.h: one holder that drives the Redis backend directly, so that a test sees each answer as
- * the core would.
- */
+/* A test client that calls the backend's operations directly, without the core's retries. */
 #ifndef PAWL_TESTS_SYSTEM_REDIS_PROBE_H
 #define PAWL_TESTS_SYSTEM_REDIS_PROBE_H
 #include "backend.h"
@@ -15,28 +13,30 @@
 struct probe {
     struct backend *backend;
     struct backend_conn *conn;
-    char name[64], holder_info[64];
+    char name[64];
+    char holder_info[64];
     struct lock_request request;
     struct lock_grant grant;
     struct backend_lease lease;
     struct lock_busy_info busy;
-    pawl_error error; /* of the last question */
+    pawl_error error; /* Set by the last operation. */
 };
 
 extern const struct backend_ops *probe_backend;
 struct deadline probe_soon(int ms);
 
-/* Opens the URL (printf form); connects nothing. */
-void probe_open(struct probe *p, const char *format, ...) __attribute__((format(printf, 2, 3)));
-enum op_result probe_connect(struct probe *p);
-/* Both, and must succeed. */
-void probe_ready(struct probe *p, const char *format, ...) __attribute__((format(printf, 2, 3)));
-/* The next attempt is for this name, with a fresh owner value. */
-void probe_name(struct probe *p, const char *name);
-enum op_result probe_acquire(struct probe *p, bool queue);
-enum op_result probe_renew(struct probe *p);
-enum op_result probe_release(struct probe *p);
-enum op_result probe_cancel(struct probe *p);
-void probe_drop(struct probe *p); /* the session only */
-void probe_close(struct probe *p);
+/* Opens the backend with a printf-style URL, without connecting. */
+void probe_open(struct probe *probe, const char *format, ...) __attribute__((format(printf, 2, 3)));
+enum op_result probe_connect(struct probe *probe);
+/* Opens and connects. Fails the test on error. */
+void probe_ready(struct probe *probe, const char *format, ...)
+    __attribute__((format(printf, 2, 3)));
+/* Starts a new request for `name`, with a new owner ID. */
+void probe_name(struct probe *probe, const char *name);
+enum op_result probe_acquire(struct probe *probe, bool queue);
+enum op_result probe_renew(struct probe *probe);
+enum op_result probe_release(struct probe *probe);
+enum op_result probe_cancel(struct probe *probe);
+void probe_drop(struct probe *probe); /* Closes only the connection. */
+void probe_close(struct probe *probe);
 #endif

@@ -1,60 +1,50 @@
-/* queue.c: who waits is served in order, is told instead of asking, and nothing that dies or
- * vanishes stops the others.
- */
+/* Tests that waiters are served in order without polling, and that a failed client does not block
+ * the queue. */
 #include "lab/harness/server.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
+#include "tests/system/redis/assertions.h"
 #include "tests/system/redis/contenders.h"
 #include <poll.h>
 #include <pthread.h>
-#include <setjmp.h>
 #include <signal.h>
-#include <stdarg.h>
-#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
 #include <unistd.h>
 
-#include <cmocka.h>
-
 static struct server server;
 static pawl_client *client;
 static pawl_error error = PAWL_ERROR_INIT;
-static struct crowd *crowd;
-static struct crowd_options common;
+static struct contenders *group;
+static struct contender_options waiter_options;
 static bool full;
-
-#define must(call)                                                                                 \
-    do {                                                                                           \
-        int code_ = (call);                                                                        \
-        if (code_) fail_msg("%s: %d %s", #call, code_, error.message);                             \
-    } while (0)
 
 static int setup(void **state) {
     (void)state;
     error = (pawl_error)PAWL_ERROR_INIT;
     server_start_redis(&server, NULL);
-    must(pawl_open(server.url, NULL, &client, &error));
-    crowd = crowd_new();
-    common = (struct crowd_options){.url = server.url, .name = "n", .ttl_ms = 10000, .hold_ms = 1};
+    assert_ok(pawl_open(server.url, NULL, &client, &error));
+    group = contenders_new();
+    waiter_options =
+        (struct contender_options){.url = server.url, .name = "n", .ttl_ms = 10000, .hold_ms = 1};
     return 0;
 }
 
 static int teardown(void **state) {
     (void)state;
-    crowd_end(crowd);
+    contenders_free(group);
     pawl_close(client);
     server_stop(&server);
     return 0;
 }
 
-static pawl_lock *hold(void) {
+static pawl_lock *acquire_lock(void) {
     pawl_lock *lock;
-    must(pawl_acquire(client, "n", NULL, &lock, &error));
+    assert_ok(pawl_acquire(client, "n", NULL, &lock, &error));
     return lock;
 }
 
@@ -62,27 +52,28 @@ static int64_t ms_since(int64_t start_ns) {
     return (clock_now_ns() - start_ns) / NS_PER_MS;
 }
 
-static bool queue_is(void *n) {
+static bool queue_has_length(void *n) {
     return server_redis_int(server.port, "ZCARD pawl:%%q:n") == *(int *)n;
 }
 
-/* n more processes, each in the queue before the next one asks. */
-static void wait_in_order(int n) {
+/* Starts n waiters one at a time, so that their order in the queue is known. */
+static void enqueue_waiters(int n) {
     int length = (int)server_redis_int(server.port, "ZCARD pawl:%%q:n");
     for (int i = 0; i < n; i++) {
-        crowd_add(crowd, &common);
+        contenders_add(group, &waiter_options);
         length++;
-        assert_true(poll_until(queue_is, &length, 10000));
+        assert_true(poll_until(queue_has_length, &length, 10000));
     }
 }
 
-/* The members from..to were served in this order, with rising tokens, and nobody overlapped. */
-static void in_order(int from, int to) {
+/* Asserts that waiters [from, to) held the lock one at a time, in order, with increasing tokens. */
+static void assert_served_in_order(int from, int to) {
     for (int i = from + 1; i < to; i++) {
-        assert_true(crowd->member[i].token > crowd->member[i - 1].token);
-        assert_int_equal(crowd->member[i].place, crowd->member[i - 1].place + 1);
+        assert_true(group->member[i].token > group->member[i - 1].token);
+        assert_int_equal(group->member[i].order, group->member[i - 1].order + 1);
     }
-    assert_int_equal(crowd->overlaps, 0);
+
+    assert_int_equal(group->overlaps, 0);
 }
 
 static bool no_keys(void *data) {
@@ -90,363 +81,395 @@ static bool no_keys(void *data) {
     return server_redis_int(server.port, "EXISTS pawl:n pawl:%%q:n") == 0;
 }
 
-static int64_t calls(const char *commands) {
+static int64_t count_calls(const char *commands) {
     char *info = server_redis(server.port, "INFO commandstats"), copy[128];
     int64_t sum = 0;
     snprintf(copy, sizeof copy, "%s", commands);
-    for (char *at = copy, *word; (word = strsep(&at, " "));) {
+
+    for (char *cursor = copy, *command; (command = strsep(&cursor, " "));) {
         char key[64];
-        snprintf(key, sizeof key, "cmdstat_%s:calls=", word);
+        snprintf(key, sizeof key, "cmdstat_%s:calls=", command);
         const char *found = info ? strstr(info, key) : NULL;
         if (found) sum += atoll(found + strlen(key));
     }
+
     free(info);
     return sum;
 }
 
-static void test_first_come_first_served(void **state) {
+static void test_waiters_are_served_in_order(void **state) {
     (void)state;
     int n = full ? 40 : 12;
-    pawl_lock *lock = hold();
-    wait_in_order(n);
-    must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, n, 10000));
-    in_order(0, n);
+    pawl_lock *lock = acquire_lock();
+    enqueue_waiters(n);
+    assert_ok(pawl_release(lock, 10000, &error));
+    assert_true(contenders_await_grants(group, n, 10000));
+    assert_served_in_order(0, n);
     assert_true(poll_until(no_keys, NULL, 10000));
 }
 
-static void test_long_holds(void **state) {
+static void test_order_is_kept_across_long_holds(void **state) {
     (void)state;
     skip_unless(full, "takes 15 s; set PAWL_TEST_FULL=1");
-    pawl_lock *lock = hold();
-    common.hold_ms = 3000;
-    wait_in_order(5);
-    must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, 5, 20000));
-    in_order(0, 5);
+    pawl_lock *lock = acquire_lock();
+    waiter_options.hold_ms = 3000;
+    enqueue_waiters(5);
+    assert_ok(pawl_release(lock, 10000, &error));
+    assert_true(contenders_await_grants(group, 5, 20000));
+    assert_served_in_order(0, 5);
 }
 
-static void test_nothing_is_asked_while_waiting(void **state) {
+static void test_waiters_do_not_poll(void **state) {
     (void)state;
-    pawl_lock *lock = hold();
+    pawl_lock *lock = acquire_lock();
     int64_t start = clock_now_ns();
-    wait_in_order(8);
-    int64_t before = calls("eval evalsha");
-    poll(NULL, 0, 2500); /* the time is what is tested: nobody may ask in it */
-    int64_t asked = calls("eval evalsha") - before;
+    enqueue_waiters(8);
+
+    int64_t before = count_calls("eval evalsha");
+    poll(NULL, 0, 2500); /* Count the requests made during this interval. */
+    int64_t requests = count_calls("eval evalsha") - before;
+
     /* On a slow machine the periodic check of each waiter, and a renewal, may have fallen due. */
-    assert_in_range(asked, 0, 1 + (8 + 1) * (ms_since(start) / 3000));
-    must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, 8, 10000));
+    assert_in_range(requests, 0, 1 + (8 + 1) * (ms_since(start) / 3000));
+    assert_ok(pawl_release(lock, 10000, &error));
+    assert_true(contenders_await_grants(group, 8, 10000));
 }
 
-static void test_questions_of_a_handover(void **state) {
+static void test_handover_needs_few_requests(void **state) {
     (void)state;
     int turns = full ? 100 : 25, n = 8;
-    common.turns = turns;
-    pawl_lock *lock = hold();
-    wait_in_order(n);
-    int64_t requests = calls("eval evalsha"), messages = calls("publish");
-    must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, n * turns, 20000));
-    requests = calls("eval evalsha") - requests;
-    messages = calls("publish") - messages;
-    print_message("# %.2f questions, %.2f messages a hand-over\n", (double)requests / (n * turns),
-                  (double)messages / (n * turns));
+    waiter_options.turns = turns;
+    pawl_lock *lock = acquire_lock();
+    enqueue_waiters(n);
+
+    int64_t requests = count_calls("eval evalsha"), messages = count_calls("publish");
+    assert_ok(pawl_release(lock, 10000, &error));
+    assert_true(contenders_await_grants(group, n * turns, 20000));
+    requests = count_calls("eval evalsha") - requests;
+    messages = count_calls("publish") - messages;
+    print_message("# %.2f requests and %.2f notifications per handover\n",
+                  (double)requests / (n * turns), (double)messages / (n * turns));
     assert_true(requests <= 4 * n * turns);
-    /* the next one, and the one behind it; whatever the queue's length */
+
+    /* A handover notifies only the first two waiters, however long the queue is. */
     assert_true(messages <= 2 * n * turns + n);
-    assert_int_equal(crowd->overlaps, 0);
+    assert_int_equal(group->overlaps, 0);
 }
 
-static void test_dead_waiters_are_passed_over(void **state) {
+static void test_dead_waiters_are_skipped(void **state) {
     (void)state;
-    pawl_lock *lock = hold();
-    wait_in_order(8);
+    pawl_lock *lock = acquire_lock();
+    enqueue_waiters(8);
+
     for (int i = 0; i < 3; i++)
-        crowd_kill(crowd, i, SIGKILL);
-    crowd_kill(crowd, 5, SIGKILL);
-    free(server_redis(server.port, "PING")); /* the server has now seen the closed connections */
+        contenders_kill(group, i, SIGKILL);
+    contenders_kill(group, 5, SIGKILL);
+    free(server_redis(server.port, "PING")); /* Let the server notice the closed connections. */
     int64_t start = active_clock_ns();
-    must(pawl_release(lock, 10000, &error));
+    assert_ok(pawl_release(lock, 10000, &error));
+
     /* The release itself removed the first three and handed the lock to the fourth. */
     assert_in_range(server_redis_int(server.port, "ZCARD pawl:%%q:n"), 0, 4);
-    assert_true(crowd_granted(crowd, 4, 10000));
+    assert_true(contenders_await_grants(group, 4, 10000));
     assert_elapsed_ms(active_elapsed_ms(start), 0, 1200);
-    assert_int_equal(crowd->member[3].place, 1);
-    assert_int_equal(crowd->member[4].place, 2);
-    assert_int_equal(crowd->member[6].place, 3);
-    assert_int_equal(crowd->member[7].place, 4);
+    assert_int_equal(group->member[3].order, 1);
+    assert_int_equal(group->member[4].order, 2);
+    assert_int_equal(group->member[6].order, 3);
+    assert_int_equal(group->member[7].order, 4);
 }
 
-/* The claim time of 500 ms, not the ttl; the one who was stopped asks again and is served last. */
-static void test_a_stopped_waiter_costs_the_claim(void **state) {
+/* The delay is the 500 ms handover timeout, not the TTL. The paused waiter is served last. */
+static void test_paused_waiter_delays_queue_briefly(void **state) {
     (void)state;
-    pawl_lock *lock = hold();
-    wait_in_order(3);
-    crowd_kill(crowd, 0, SIGSTOP);
-    int64_t start = clock_now_ns(), ran = active_clock_ns();
-    must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, 1, 10000));
-    int64_t took = ms_since(start);
-    ran = active_elapsed_ms(ran);
-    assert_int_equal(crowd->member[1].place, 1);
-    if (took < 400 || ran > latency_limit_ms(1200)) fail_msg("took %lld ms", (long long)took);
-    assert_true(crowd_granted(crowd, 2, 10000));
-    crowd_kill(crowd, 0, SIGCONT);
-    assert_true(crowd_granted(crowd, 3, 10000));
-    assert_int_equal(crowd->member[0].place, 3);
+    pawl_lock *lock = acquire_lock();
+    enqueue_waiters(3);
+
+    contenders_kill(group, 0, SIGSTOP);
+    int64_t start = clock_now_ns(), active_time = active_clock_ns();
+    assert_ok(pawl_release(lock, 10000, &error));
+    assert_true(contenders_await_grants(group, 1, 10000));
+
+    int64_t elapsed_ms = ms_since(start);
+    active_time = active_elapsed_ms(active_time);
+    assert_int_equal(group->member[1].order, 1);
+    if (elapsed_ms < 400 || active_time > latency_limit_ms(1200))
+        fail_msg("expected a delay of about 500 ms, got %lld", (long long)elapsed_ms);
+    assert_true(contenders_await_grants(group, 2, 10000));
+
+    contenders_kill(group, 0, SIGCONT);
+    assert_true(contenders_await_grants(group, 3, 10000));
+    assert_int_equal(group->member[0].order, 3);
 }
 
-static void test_two_stopped_waiters(void **state) {
+static void test_queue_advances_past_two_paused_waiters(void **state) {
     (void)state;
-    pawl_lock *lock = hold();
-    wait_in_order(3);
-    crowd_kill(crowd, 0, SIGSTOP);
-    crowd_kill(crowd, 1, SIGSTOP);
-    must(pawl_release(lock, 10000, &error));
-    /* by its own look, within 5 s and its place */
-    assert_true(crowd_granted(crowd, 1, (int)latency_limit_ms(8000)));
-    assert_int_equal(crowd->member[2].place, 1);
+    pawl_lock *lock = acquire_lock();
+    enqueue_waiters(3);
+
+    contenders_kill(group, 0, SIGSTOP);
+    contenders_kill(group, 1, SIGSTOP);
+    assert_ok(pawl_release(lock, 10000, &error));
+
+    /* The third waiter is not notified. It retries by itself after about 5 s. */
+    assert_true(contenders_await_grants(group, 1, (int)latency_limit_ms(8000)));
+    assert_int_equal(group->member[2].order, 1);
 }
 
-static void test_the_holder_dies(void **state) {
+static void test_waiters_proceed_after_holder_dies(void **state) {
     (void)state;
     int n = full ? 100 : 25;
-    common.ttl_ms = 4000;
-    common.hold_ms = 600000;
-    crowd_add(crowd, &common);
-    assert_true(crowd_granted(crowd, 1, 10000));
-    common.hold_ms = 1;
-    wait_in_order(n);
-    atomic_store(&crowd->holders, 0);
-    crowd_kill(crowd, 0, SIGKILL);
+    waiter_options.ttl_ms = 4000;
+    waiter_options.hold_ms = 600000;
+    contenders_add(group, &waiter_options);
+    assert_true(contenders_await_grants(group, 1, 10000));
+    waiter_options.hold_ms = 1;
+    enqueue_waiters(n);
+    atomic_store(&group->holders, 0);
+    contenders_kill(group, 0, SIGKILL);
     int64_t killed_ns = clock_now_ns();
     int64_t remaining_ms = server_redis_int(server.port, "PTTL pawl:n");
-    assert_in_range(remaining_ms, 1, common.ttl_ms);
+    assert_in_range(remaining_ms, 1, waiter_options.ttl_ms);
 
-    assert_true(crowd_granted(crowd, 1 + n, 30000));
-    int64_t waited_ms = (crowd->member[1].got_ns - killed_ns) / NS_PER_MS;
-    assert_elapsed_ms(waited_ms, remaining_ms - 1, common.ttl_ms + 600);
-    in_order(1, n + 1);
+    assert_true(contenders_await_grants(group, 1 + n, 30000));
+    int64_t waited_ms = (group->member[1].granted_ns - killed_ns) / NS_PER_MS;
+    assert_elapsed_ms(waited_ms, remaining_ms - 1, waiter_options.ttl_ms + 600);
+    assert_served_in_order(1, n + 1);
 }
 
 static bool timed_out(void *data) {
     (void)data;
-    return crowd->member[0].code == PAWL_ETIMEOUT;
+    return group->member[0].code == PAWL_ETIMEOUT;
 }
 
-static void test_a_cancelled_wait_leaves_no_trace(void **state) {
+static void test_timed_out_waiter_leaves_the_queue(void **state) {
     (void)state;
     int length = 1;
-    pawl_lock *lock = hold();
-    common.wait_ms = 2000;
-    crowd_add(crowd, &common);
-    assert_true(poll_until(queue_is, &length, 10000));
+    pawl_lock *lock = acquire_lock();
+    waiter_options.wait_ms = 2000;
+    contenders_add(group, &waiter_options);
+    assert_true(poll_until(queue_has_length, &length, 10000));
     length = 0;
-    assert_true(poll_until(queue_is, &length, 10000));
+    assert_true(poll_until(queue_has_length, &length, 10000));
     assert_true(poll_until(timed_out, NULL, 10000));
-    must(pawl_release(lock, 10000, &error));
+    assert_ok(pawl_release(lock, 10000, &error));
     assert_true(no_keys(NULL));
 }
 
-static void test_flushall_while_waiting(void **state) {
+static void test_waiters_survive_flushall(void **state) {
     (void)state;
     pawl_options options = PAWL_OPTIONS_INIT;
     pawl_client *holder;
     pawl_lock *lock;
     options.ttl_ms = 6000;
-    must(pawl_open(server.url, &options, &holder, &error));
-    must(pawl_acquire(holder, "n", NULL, &lock, &error));
+    assert_ok(pawl_open(server.url, &options, &holder, &error));
+    assert_ok(pawl_acquire(holder, "n", NULL, &lock, &error));
+
     int64_t token = pawl_token(lock), start = clock_now_ns();
-    wait_in_order(4);
+    enqueue_waiters(4);
     free(server_redis(server.port, "FLUSHALL"));
     struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
-    /* one renewal: a third of the ttl */
+
+    /* The next renewal detects the loss, within a third of the TTL. */
     assert_int_equal(poll(&lost, 1, (int)latency_limit_ms(4000)), 1);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
-    assert_true(crowd_granted(crowd, 4, (int)latency_limit_ms(9000)));
+    assert_true(contenders_await_grants(group, 4, (int)latency_limit_ms(9000)));
     print_message("# all served %lld ms after FLUSHALL\n", (long long)ms_since(start));
+
     for (int i = 0; i < 4; i++)
-        assert_true(crowd->member[i].token > token);
-    assert_int_equal(crowd->overlaps, 0);
+        assert_true(group->member[i].token > token);
+    assert_int_equal(group->overlaps, 0);
     pawl_release(lock, 0, NULL);
     pawl_close(holder);
 }
 
-static void test_subscriptions_are_killed(void **state) {
+static void test_waiters_survive_killed_subscriptions(void **state) {
     (void)state;
-    pawl_lock *lock = hold();
-    wait_in_order(4);
+    pawl_lock *lock = acquire_lock();
+    enqueue_waiters(4);
+
     free(server_redis(server.port, "CLIENT KILL TYPE pubsub"));
-    must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, 4, (int)latency_limit_ms(4000)));
-    assert_int_equal(crowd->overlaps, 0);
+    assert_ok(pawl_release(lock, 10000, &error));
+    assert_true(contenders_await_grants(group, 4, (int)latency_limit_ms(4000)));
+    assert_int_equal(group->overlaps, 0);
 }
 
 static bool is_lost(void *lock) {
     return pawl_check(lock) == PAWL_ELOST;
 }
 
-static void test_restart_without_data(void **state) {
+static void test_waiters_survive_restart_without_data(void **state) {
     (void)state;
-    pawl_lock *lock = hold();
+    pawl_lock *lock = acquire_lock();
     int64_t token = pawl_token(lock);
-    wait_in_order(4);
+    enqueue_waiters(4);
+
     server_restart(&server);
-    assert_true(crowd_granted(crowd, 4, (int)latency_limit_ms(9000)));
+    assert_true(contenders_await_grants(group, 4, (int)latency_limit_ms(9000)));
+
     for (int i = 0; i < 4; i++)
-        assert_true(crowd->member[i].token > token);
-    assert_int_equal(crowd->overlaps, 0);
-    assert_true(poll_until(is_lost, lock, (int)latency_limit_ms(6000))); /* by its renewal */
+        assert_true(group->member[i].token > token);
+    assert_int_equal(group->overlaps, 0);
+    assert_true(poll_until(is_lost, lock, (int)latency_limit_ms(6000)));
     assert_int_equal(pawl_release(lock, 10000, &error), PAWL_ELOST);
 }
 
-static void test_restart_with_data(void **state) {
+static void test_lock_survives_restart_with_data(void **state) {
     (void)state;
     static const char *const durable[] = {"--appendonly", "yes", "--appendfsync", "always", NULL};
     pawl_close(client);
     server_stop(&server);
     server_start_redis(&server, durable);
-    must(pawl_open(server.url, NULL, &client, &error));
-    pawl_lock *lock = hold();
-    wait_in_order(4);
+    assert_ok(pawl_open(server.url, NULL, &client, &error));
+    pawl_lock *lock = acquire_lock();
+    enqueue_waiters(4);
+
     server_restart(&server);
-    must(pawl_verify(lock, 10000, &error)); /* the old connection is dead: over another one */
-    must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, 4, (int)latency_limit_ms(9000)));
-    assert_int_equal(crowd->overlaps, 0);
+    assert_ok(pawl_verify(lock, 10000, &error)); /* The client has to reconnect. */
+    assert_ok(pawl_release(lock, 10000, &error));
+    assert_true(contenders_await_grants(group, 4, (int)latency_limit_ms(9000)));
+    assert_int_equal(group->overlaps, 0);
 }
 
-/* Whoever listens to everything makes the dead look alive: each costs a claim time then, and no
- * more. */
-static void test_a_monitor_of_all_channels(void **state) {
+/* A pattern subscriber makes dead waiters appear connected. Each then costs one handover timeout.
+ */
+static void test_pattern_subscriber_does_not_block_queue(void **state) {
     (void)state;
     int fd = server_connect(server.port);
     dprintf(fd, "PSUBSCRIBE *\r\n");
-    pawl_lock *lock = hold();
-    wait_in_order(4);
-    crowd_kill(crowd, 0, SIGKILL);
-    must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, 3, 10000));
-    in_order(1, 4);
+    pawl_lock *lock = acquire_lock();
+    enqueue_waiters(4);
+
+    contenders_kill(group, 0, SIGKILL);
+    assert_ok(pawl_release(lock, 10000, &error));
+    assert_true(contenders_await_grants(group, 3, 10000));
+    assert_served_in_order(1, 4);
     close(fd);
 }
 
-static void test_a_foreign_holder_is_waited_out(void **state) {
+static void test_first_waiter_polls_foreign_lock(void **state) {
     (void)state;
     free(server_redis(server.port, "SET pawl:n somebody NX PX 60000"));
-    wait_in_order(3);
-    int64_t before = calls("eval evalsha"), start = clock_now_ns();
-    poll(NULL, 0, 1000); /* only the first one asks, some ten times a second */
-    int64_t asked = calls("eval evalsha") - before;
-    if (asked * 1000 > 25 * ms_since(start)) fail_msg("%lld questions", (long long)asked);
+    enqueue_waiters(3);
+
+    int64_t before = count_calls("eval evalsha"), start = clock_now_ns();
+    poll(NULL, 0, 1000); /* Measure the request rate. Only the first waiter should poll. */
+    int64_t requests = count_calls("eval evalsha") - before;
+    if (requests * 1000 > 25 * ms_since(start))
+        fail_msg("the waiters polled too often: %lld requests", (long long)requests);
     free(server_redis(server.port, "DEL pawl:n"));
-    /* it looks by itself each 5 s at the latest */
-    assert_true(crowd_granted(crowd, 3, (int)latency_limit_ms(4000)));
-    in_order(0, 3);
+
+    /* The limit is below the 5 s periodic retry, so only polling can meet it. */
+    assert_true(contenders_await_grants(group, 3, (int)latency_limit_ms(4000)));
+    assert_served_in_order(0, 3);
 }
 
 #define PERMISSIONS                                                                                \
     "+info +evalsha +eval +time +exists +get +getrange +set +incr +del +pexpire +pttl +zadd "      \
     "+zrem +zrange +zrank"
 
-static void waiter_as_user(const char *more_permissions) {
+static void use_acl_user(const char *more_permissions) {
     char line[512];
     static char url[64];
     snprintf(line, sizeof line, "ACL SETUSER app reset on >pw ~pawl:* " PERMISSIONS " %s",
              more_permissions);
     free(server_redis(server.port, "%s", line));
     snprintf(url, sizeof url, "redis://app:pw@127.0.0.1:%d", server.port);
-    common.url = url;
+    waiter_options.url = url;
 }
 
-/* Nobody may be told anything: the wait becomes a question some ten times a second. */
-static void test_without_the_right_to_subscribe(void **state) {
+static void test_waiters_poll_without_subscribe_permission(void **state) {
     (void)state;
-    waiter_as_user("");
-    pawl_lock *lock = hold();
+    use_acl_user("");
+    pawl_lock *lock = acquire_lock();
+
     for (int i = 0; i < 2; i++)
-        crowd_add(crowd, &common);
-    int64_t start = clock_now_ns(), before = calls("eval evalsha"), requests;
+        contenders_add(group, &waiter_options);
+    int64_t start = clock_now_ns(), before = count_calls("eval evalsha"), requests;
+
     do {
         poll(NULL, 0, 2000);
-        requests = calls("eval evalsha") - before;
+        requests = count_calls("eval evalsha") - before;
     } while (requests < 4 && ms_since(start) < latency_limit_ms(2000));
     assert_in_range(requests, 4, 60 * ms_since(start) / 1000);
-    must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, 2, 10000));
-    assert_int_equal(crowd->overlaps, 0);
+    assert_ok(pawl_release(lock, 10000, &error));
+    assert_true(contenders_await_grants(group, 2, 10000));
+    assert_int_equal(group->overlaps, 0);
 }
 
-/* A release never fails for want of it: the lock is free, and the waiter finds out at its next
- * look. */
-static void test_without_the_right_to_publish(void **state) {
+/* The release frees the lock, and the waiter acquires it at its next periodic retry. */
+static void test_release_works_without_publish_permission(void **state) {
     (void)state;
-    waiter_as_user("+subscribe resetchannels &pawl:*");
-    crowd_add(crowd, &common);
-    assert_true(crowd_granted(crowd, 1, 10000));
-    common.hold_ms = 3000;
-    crowd_add(crowd, &common);
-    assert_true(crowd_granted(crowd, 2, 10000));
-    common.url = server.url;
-    common.hold_ms = 1;
-    wait_in_order(1);
-    assert_true(crowd_granted(crowd, 3, (int)latency_limit_ms(8000)));
-    assert_int_equal(crowd->overlaps, 0);
-    assert_int_equal(crowd->member[1].code, PAWL_OK);
+    use_acl_user("+subscribe resetchannels &pawl:*");
+    contenders_add(group, &waiter_options);
+    assert_true(contenders_await_grants(group, 1, 10000));
+    waiter_options.hold_ms = 3000;
+    contenders_add(group, &waiter_options);
+    assert_true(contenders_await_grants(group, 2, 10000));
+    waiter_options.url = server.url;
+    waiter_options.hold_ms = 1;
+    enqueue_waiters(1);
+    assert_true(contenders_await_grants(group, 3, (int)latency_limit_ms(8000)));
+    assert_int_equal(group->overlaps, 0);
+    assert_int_equal(group->member[1].code, PAWL_OK);
 }
 
-/* All start at once, nobody holds: nobody goes on losing to the others. */
-static void test_started_together(void **state) {
+static void test_simultaneous_clients_do_not_starve(void **state) {
     (void)state;
-    common.hold_ms = 10;
-    int64_t start = clock_now_ns(), ran = active_clock_ns();
+    waiter_options.hold_ms = 10;
+    int64_t start = clock_now_ns(), active_time = active_clock_ns();
+
     for (int i = 0; i < 16; i++)
-        crowd_add(crowd, &common);
-    assert_true(crowd_granted(crowd, 16, 20000));
-    int64_t first = INT64_MAX, end = 0, stood_ms = ms_since(start) - active_elapsed_ms(ran);
+        contenders_add(group, &waiter_options);
+    assert_true(contenders_await_grants(group, 16, 20000));
+    int64_t first = INT64_MAX, end = 0,
+            stalled_ms = ms_since(start) - active_elapsed_ms(active_time);
+
     for (int i = 0; i < 16; i++) {
-        first = crowd->member[i].got_ns < first ? crowd->member[i].got_ns : first;
-        end = crowd->member[i].got_ns > end ? crowd->member[i].got_ns : end;
+        first = group->member[i].granted_ns < first ? group->member[i].granted_ns : first;
+        end = group->member[i].granted_ns > end ? group->member[i].granted_ns : end;
     }
-    if (end - first > (latency_limit_ms(2000) + stood_ms) * NS_PER_MS)
-        fail_msg("the last one came %lld ms behind", (long long)((end - first) / NS_PER_MS));
-    assert_int_equal(crowd->overlaps, 0);
+
+    if (end - first > (latency_limit_ms(2000) + stalled_ms) * NS_PER_MS)
+        fail_msg("the last grant came %lld ms after the first",
+                 (long long)((end - first) / NS_PER_MS));
+    assert_int_equal(group->overlaps, 0);
 }
 
-/* Threads of a few clients, and in the long form as many processes again. */
-static void test_a_crowd(void **state) {
+/* Mixes four multi-threaded clients with many single-threaded ones. */
+static void test_many_waiters_are_all_served(void **state) {
     (void)state;
     int threads = full ? 250 : 25, processes = full ? 300 : 20, n = 4 * threads + processes;
-    pawl_lock *lock = hold();
-    common.threads = threads;
+    pawl_lock *lock = acquire_lock();
+    waiter_options.threads = threads;
+
     for (int i = 0; i < 4; i++)
-        crowd_add(crowd, &common);
-    common.threads = 0;
+        contenders_add(group, &waiter_options);
+    waiter_options.threads = 0;
+
     for (int i = 0; i < processes; i++)
-        crowd_add(crowd, &common);
-    /* the threads of a client queue among themselves, and one of them here */
+        contenders_add(group, &waiter_options);
+
+    /* The threads of a client queue locally, so each client has one entry on the server. */
     int queued = 4 + processes;
-    assert_true(poll_until(queue_is, &queued, 60000));
-    int64_t start = clock_now_ns(), requests = calls("eval evalsha");
-    must(pawl_release(lock, 10000, &error));
-    assert_true(crowd_granted(crowd, n, 60000));
-    requests = calls("eval evalsha") - requests;
-    print_message("# %d waiters: %lld ms, %.2f questions each\n", n, (long long)ms_since(start),
+    assert_true(poll_until(queue_has_length, &queued, 60000));
+    int64_t start = clock_now_ns(), requests = count_calls("eval evalsha");
+    assert_ok(pawl_release(lock, 10000, &error));
+    assert_true(contenders_await_grants(group, n, 60000));
+    requests = count_calls("eval evalsha") - requests;
+    print_message("# %d waiters: %lld ms, %.2f requests each\n", n, (long long)ms_since(start),
                   (double)requests / n);
     assert_true(requests < 4 * n);
-    assert_int_equal(crowd->overlaps, 0);
+    assert_int_equal(group->overlaps, 0);
     assert_true(poll_until(no_keys, NULL, 10000));
 }
 
-/* --- cancel at the very moment of the hand-over --- */
+/* --- Cancellation that races with a handover --- */
 
 static int cancel_fd, waiter_code;
 static pawl_client *waiter;
 static pawl_lock *waiter_lock;
 
-static void *wait_for_it(void *data) {
+static void *acquire_cancellable(void *data) {
     (void)data;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     options.cancel_fd = cancel_fd;
@@ -459,29 +482,30 @@ static void spin(int64_t ns) {
     }
 }
 
-static void test_cancel_at_the_handover(void **state) {
+static void test_cancel_during_handover_leaves_no_keys(void **state) {
     (void)state;
     int rounds = full ? 1000 : 200, held = 0, one = 1;
-    must(pawl_open(server.url, NULL, &waiter, &error));
+    assert_ok(pawl_open(server.url, NULL, &waiter, &error));
     cancel_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
+
     for (int i = 0; i < rounds; i++) {
-        pawl_lock *lock = hold();
+        pawl_lock *lock = acquire_lock();
         pthread_t thread;
         eventfd_t drained;
-        assert_int_equal(pthread_create(&thread, NULL, wait_for_it, NULL), 0);
-        assert_true(poll_until(queue_is, &one, 10000));
-        int64_t lead = random_between(-300000, 1200000);
-        if (i == 0) { /* the first two rounds force each outcome once */
+        assert_int_equal(pthread_create(&thread, NULL, acquire_cancellable, NULL), 0);
+        assert_true(poll_until(queue_has_length, &one, 10000));
+        int64_t cancel_delay_ns = random_between(-300000, 1200000);
+        if (i == 0) { /* The first two rounds force each outcome once. */
             eventfd_write(cancel_fd, 1);
         } else if (i == 1) {
             pawl_release(lock, 0, NULL);
-        } else if (lead < 0) {
+        } else if (cancel_delay_ns < 0) {
             eventfd_write(cancel_fd, 1);
-            spin(-lead);
+            spin(-cancel_delay_ns);
             pawl_release(lock, 0, NULL);
         } else {
             pawl_release(lock, 0, NULL);
-            spin(lead);
+            spin(cancel_delay_ns);
             eventfd_write(cancel_fd, 1);
         }
         pthread_join(thread, NULL);
@@ -489,46 +513,46 @@ static void test_cancel_at_the_handover(void **state) {
         eventfd_read(cancel_fd, &drained);
         if (waiter_code == PAWL_OK) {
             held++;
-            must(pawl_verify(waiter_lock, 10000, &error));
-            must(pawl_release(waiter_lock, 10000, &error));
+            assert_ok(pawl_verify(waiter_lock, 10000, &error));
+            assert_ok(pawl_release(waiter_lock, 10000, &error));
         } else {
             assert_int_equal(waiter_code, PAWL_ECANCELLED);
         }
         if (!poll_until(no_keys, NULL, 10000))
-            fail_msg("round %d: something was left, code %d", i, waiter_code);
+            fail_msg("round %d: the lock or queue key remains after acquire returned %d", i,
+                     waiter_code);
     }
-    print_message("# %d of %d got it\n", held, rounds);
+
+    print_message("# the waiter acquired the lock in %d of %d rounds\n", held, rounds);
     assert_true(held > 0 && held < rounds);
     close(cancel_fd);
     pawl_close(waiter);
 }
 
-#define CASE(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
-
 int main(int argc, char **argv) {
-    crowd_main(argc, argv);
+    contenders_main(argc, argv);
     full = getenv("PAWL_TEST_FULL") != NULL;
     const struct CMUnitTest tests[] = {
-        CASE(first_come_first_served),
-        CASE(long_holds),
-        CASE(nothing_is_asked_while_waiting),
-        CASE(questions_of_a_handover),
-        CASE(dead_waiters_are_passed_over),
-        CASE(a_stopped_waiter_costs_the_claim),
-        CASE(two_stopped_waiters),
-        CASE(the_holder_dies),
-        CASE(a_cancelled_wait_leaves_no_trace),
-        CASE(flushall_while_waiting),
-        CASE(subscriptions_are_killed),
-        CASE(restart_without_data),
-        CASE(restart_with_data),
-        CASE(a_monitor_of_all_channels),
-        CASE(a_foreign_holder_is_waited_out),
-        CASE(without_the_right_to_subscribe),
-        CASE(without_the_right_to_publish),
-        CASE(started_together),
-        CASE(a_crowd),
-        CASE(cancel_at_the_handover),
+        CASE(waiters_are_served_in_order),
+        CASE(order_is_kept_across_long_holds),
+        CASE(waiters_do_not_poll),
+        CASE(handover_needs_few_requests),
+        CASE(dead_waiters_are_skipped),
+        CASE(paused_waiter_delays_queue_briefly),
+        CASE(queue_advances_past_two_paused_waiters),
+        CASE(waiters_proceed_after_holder_dies),
+        CASE(timed_out_waiter_leaves_the_queue),
+        CASE(waiters_survive_flushall),
+        CASE(waiters_survive_killed_subscriptions),
+        CASE(waiters_survive_restart_without_data),
+        CASE(lock_survives_restart_with_data),
+        CASE(pattern_subscriber_does_not_block_queue),
+        CASE(first_waiter_polls_foreign_lock),
+        CASE(waiters_poll_without_subscribe_permission),
+        CASE(release_works_without_publish_permission),
+        CASE(simultaneous_clients_do_not_starve),
+        CASE(many_waiters_are_all_served),
+        CASE(cancel_during_handover_leaves_no_keys),
     };
     return cmocka_run_group_tests_name("redis queue", tests, NULL, NULL);
 }

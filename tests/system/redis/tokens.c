@@ -1,440 +1,457 @@
-/* tokens.c: whatever happens to the data of a Redis, the tokens rise; and where nothing happened,
- * they do not leap. */
+/* Tests that tokens keep increasing after data loss, and are consecutive otherwise. */
 #include "base/token.h"
 #include "lab/harness/proxy.h"
 #include "lab/harness/skew.h"
 #include "os/clock.h"
 #include "tests/lib/timing.h"
+#include "tests/system/redis/assertions.h"
 #include "tests/system/redis/probe.h"
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-static struct server a, b, c;
-static struct probe at_a;
-static uint64_t last;
+static struct server server_a, server_b, server_c;
+static struct probe client_a;
+static uint64_t last_token;
 
-static void command(const struct server *s, const char *text) {
-    char *reply = server_redis(s->port, "%s", text);
-    if (!reply || *reply == '-') fail_msg("%s: %s", text, reply ? reply : "no answer");
-    free(reply);
-}
-
-static void follow(const struct server *replica, const struct server *primary) {
+static void start_replication(const struct server *replica, const struct server *primary) {
     char text[64];
     snprintf(text, sizeof text, "REPLICAOF 127.0.0.1 %d", primary->port);
-    command(replica, text);
+    run_redis(replica, text);
 }
 
-static bool in_step(void *data) {
+static bool is_synced(void *data) {
     struct server **pair = data;
-    char *mine = server_redis(pair[0]->port, "GET mark"),
-         *other = server_redis(pair[1]->port, "GET mark");
-    bool same = mine && other && *mine && strcmp(mine, other) == 0;
-    free(mine);
-    free(other);
+    char *on_replica = server_redis(pair[0]->port, "GET mark");
+    char *on_primary = server_redis(pair[1]->port, "GET mark");
+    bool same = on_replica && on_primary && *on_replica && strcmp(on_replica, on_primary) == 0;
+    free(on_replica);
+    free(on_primary);
     return same;
 }
 
-/* Follows, and has all that the primary has. */
-static void catch_up(struct server *replica, struct server *primary) {
+/* Waits until the replica has all of the primary's data. */
+static void wait_for_sync(struct server *replica, struct server *primary) {
     static int number;
     char text[64];
     struct server *pair[] = {replica, primary};
     snprintf(text, sizeof text, "SET mark %d", ++number);
-    command(primary, text);
-    assert_true(poll_until(in_step, pair, 10000));
+    run_redis(primary, text);
+    assert_true(poll_until(is_synced, pair, 10000));
 }
 
 static int setup(void **state) {
     (void)state;
-    server_start_redis(&a, NULL);
-    probe_ready(&at_a, "%s", a.url);
-    last = 0;
+    server_start_redis(&server_a, NULL);
+    probe_ready(&client_a, "%s", server_a.url);
+    last_token = 0;
     return 0;
 }
 
 static int teardown(void **state) {
     (void)state;
-    probe_close(&at_a);
-    server_stop(&a);
-    server_stop(&b);
-    server_stop(&c);
+    probe_close(&client_a);
+    server_stop(&server_a);
+    server_stop(&server_b);
+    server_stop(&server_c);
     return 0;
 }
 
-/* A grant there; its token must be above all that came before. */
-static uint64_t grant(struct probe *p) {
-    probe_name(p, "n");
-    if (probe_acquire(p, false) != OP_OK) fail_msg("%s", p->error.message);
-    if (p->grant.token <= last)
-        fail_msg("token %llu after %llu", (unsigned long long)p->grant.token,
-                 (unsigned long long)last);
-    last = p->grant.token;
-    probe_release(p);
-    return last;
+/* Acquires and releases a lock. Asserts that its token is higher than the previous one. */
+static uint64_t next_token(struct probe *probe) {
+    probe_name(probe, "n");
+    if (probe_acquire(probe, false) != OP_OK) fail_msg("%s", probe->error.message);
+    if (probe->grant.token <= last_token)
+        fail_msg("token %llu is not above the previous token %llu",
+                 (unsigned long long)probe->grant.token, (unsigned long long)last_token);
+    last_token = probe->grant.token;
+    probe_release(probe);
+    return last_token;
 }
 
-static void grants(struct probe *p, int n) {
+static void issue_tokens(struct probe *probe, int n) {
     for (int i = 0; i < n; i++)
-        grant(p);
+        next_token(probe);
 }
 
-static struct token_info show(struct probe *p) {
-    struct token_info t = {0};
-    if (probe_backend->tokens(p->conn, false, 0, probe_soon(10000), &t, &p->error) != OP_OK)
-        fail_msg("%s", p->error.message);
-    return t;
+static struct token_info read_counter(struct probe *probe) {
+    struct token_info counter = {0};
+    if (probe_backend->tokens(probe->conn, false, 0, probe_soon(10000), &counter, &probe->error) !=
+        OP_OK)
+        fail_msg("%s", probe->error.message);
+    return counter;
 }
 
-/* No discontinuity was seen: counted on by one. */
-static void counts_on(struct probe *p) {
-    uint64_t before = last;
-    assert_int_equal(grant(p), before + 1);
+static void assert_consecutive(struct probe *probe) {
+    uint64_t before = last_token;
+    assert_int_equal(next_token(probe), before + 1);
 }
 
-/* A discontinuity was detected: the counter restarted at the clock. */
-static void leaps(struct probe *p) {
+/* Asserts that the counter restarts at the current time. */
+static void assert_reseeded(struct probe *probe) {
     int64_t before_us = clock_wall_us();
-    uint64_t token = grant(p);
+    uint64_t token = next_token(probe);
     assert_in_range(token, before_us, clock_wall_us());
 }
 
-static void again(struct probe *p) {
-    probe_drop(p);
-    if (probe_connect(p) != OP_OK) fail_msg("%s", p->error.message);
+static void reconnect(struct probe *probe) {
+    probe_drop(probe);
+    if (probe_connect(probe) != OP_OK) fail_msg("%s", probe->error.message);
 }
 
-static void test_starts_at_the_clock(void **state) {
+static void test_counter_starts_at_current_time(void **state) {
     (void)state;
     int64_t now = clock_wall_us();
-    grants(&at_a, 5);
-    assert_in_range(last, now, clock_wall_us() + 2 * 1000000);
-    struct token_info t = show(&at_a);
-    assert_int_equal(t.last, last);
-    assert_int_equal(t.since, last - 5);
-    assert_string_equal(t.stored_id, t.server_id);
+    issue_tokens(&client_a, 5);
+    assert_in_range(last_token, now, clock_wall_us() + 2 * 1000000);
+    struct token_info counter = read_counter(&client_a);
+    assert_int_equal(counter.last, last_token);
+    assert_int_equal(counter.since, last_token - 5);
+    assert_string_equal(counter.stored_id, counter.server_id);
 }
 
-static void test_flushall_and_empty_restart(void **state) {
+static void test_tokens_increase_after_data_loss(void **state) {
     (void)state;
-    grants(&at_a, 3);
-    command(&a, "FLUSHALL");
-    grants(&at_a, 3);
-    server_restart(&a);
-    again(&at_a);
-    grants(&at_a, 3);
+    issue_tokens(&client_a, 3);
+    run_redis(&server_a, "FLUSHALL");
+    issue_tokens(&client_a, 3);
+
+    server_restart(&server_a);
+    reconnect(&client_a);
+    issue_tokens(&client_a, 3);
 }
 
-static void test_restart_with_its_data(void **state) {
+static void test_restart_with_data_reseeds(void **state) {
     (void)state;
     static const char *const durable[] = {"--appendonly", "yes", "--appendfsync", "always", NULL};
-    server_start_redis(&b, durable);
-    struct probe p;
-    probe_ready(&p, "%s", b.url);
-    grants(&p, 3);
-    server_restart(&b);
-    again(&p);
-    leaps(&p);
-    counts_on(&p);
-    probe_close(&p);
+    server_start_redis(&server_b, durable);
+    struct probe probe;
+    probe_ready(&probe, "%s", server_b.url);
+    issue_tokens(&probe, 3);
+
+    server_restart(&server_b);
+    reconnect(&probe);
+    assert_reseeded(&probe);
+    assert_consecutive(&probe);
+    probe_close(&probe);
 }
 
-static void test_old_snapshot(void **state) {
+static void test_restoring_old_snapshot_reseeds(void **state) {
     (void)state;
-    grants(&at_a, 3);
-    command(&a, "SAVE");
-    grants(&at_a, 200);
-    server_restart(&a); /* what came after SAVE is gone */
-    again(&at_a);
-    leaps(&at_a);
+    issue_tokens(&client_a, 3);
+    run_redis(&server_a, "SAVE");
+    issue_tokens(&client_a, 200);
+
+    server_restart(&server_a); /* This loses the grants made after SAVE. */
+    reconnect(&client_a);
+    assert_reseeded(&client_a);
 }
 
 static bool is_free(void *data) {
     (void)data;
-    return probe_acquire(&at_a, false) == OP_OK;
+    return probe_acquire(&client_a, false) == OP_OK;
 }
 
-/* A snapshot that was made while a lock was held does not hold it again for longer than its ttl. */
-static void test_snapshot_of_a_held_lock(void **state) {
+static void test_restored_lock_expires_within_its_ttl(void **state) {
     (void)state;
-    at_a.request.ttl_ms = 6000; /* longer than a restart takes */
-    probe_name(&at_a, "n");
-    assert_int_equal(probe_acquire(&at_a, false), OP_OK);
-    last = at_a.grant.token;
-    command(&a, "SAVE");
-    server_restart(&a);
-    again(&at_a);
-    probe_name(&at_a, "n");
-    assert_int_equal(probe_acquire(&at_a, false), OP_REJECTED);
+    client_a.request.ttl_ms = 6000; /* The lock must outlast the restart. */
+    probe_name(&client_a, "n");
+    assert_int_equal(probe_acquire(&client_a, false), OP_OK);
+    last_token = client_a.grant.token;
+    run_redis(&server_a, "SAVE");
+    server_restart(&server_a);
+    reconnect(&client_a);
+    probe_name(&client_a, "n");
+    assert_int_equal(probe_acquire(&client_a, false), OP_REJECTED);
     assert_true(poll_until(is_free, NULL, (int)latency_limit_ms(7500)));
-    assert_true(at_a.grant.token > last);
+    assert_true(client_a.grant.token > last_token);
 }
 
-/* The same process, and a connection that lives through it: only replid2 and its offset tell. */
-static void test_demoted_and_promoted(void **state) {
+/* The process and the connection survive, so only replid2 and its offset reveal the data loss. */
+static void test_demotion_and_promotion_reseeds(void **state) {
     (void)state;
-    server_start_redis(&b, NULL);
-    grants(&at_a, 3);
-    follow(&b, &a);
-    catch_up(&b, &a);
-    command(&b, "REPLICAOF NO ONE");
-    grants(&at_a, 100); /* b does not have them */
-    follow(&a, &b);
-    catch_up(&a, &b);
-    command(&a, "REPLICAOF NO ONE");
-    leaps(&at_a);
-    counts_on(&at_a);
+    server_start_redis(&server_b, NULL);
+    issue_tokens(&client_a, 3);
+
+    start_replication(&server_b, &server_a);
+    wait_for_sync(&server_b, &server_a);
+    run_redis(&server_b, "REPLICAOF NO ONE");
+    issue_tokens(&client_a, 100); /* Server B misses these grants. */
+    start_replication(&server_a, &server_b);
+    wait_for_sync(&server_a, &server_b);
+
+    run_redis(&server_a, "REPLICAOF NO ONE");
+    assert_reseeded(&client_a);
+    assert_consecutive(&client_a);
 }
 
-/* A replica of nobody, and a primary again: nothing but its second id and offset tells. */
-static void flip(void) {
-    command(&a, "REPLICAOF 127.0.0.1 1");
-    command(&a, "REPLICAOF NO ONE");
+/* Changes the server's replication IDs and leaves its data intact. */
+static void demote_and_promote(void) {
+    run_redis(&server_a, "REPLICAOF 127.0.0.1 1");
+    run_redis(&server_a, "REPLICAOF NO ONE");
 }
 
-static void test_counted_without_a_look(void **state) {
+static void test_late_unchecked_grant_is_rechecked(void **state) {
     (void)state;
-    struct proxy *proxy = proxy_start(a.port);
-    struct probe p;
-    int64_t takes = 0;
-    probe_ready(&p, "redis://127.0.0.1:%d", proxy_port(proxy));
-    for (int i = 0; i < 500 && takes != 2;
-         i++) { /* one look may be saved only within 10 ms, and not always is */
+    struct proxy *proxy = proxy_start(server_a.port);
+    struct probe probe;
+    int64_t n_requests = 0;
+    probe_ready(&probe, "redis://127.0.0.1:%d", proxy_port(proxy));
+
+    /* Repeat until a request falls into the 10 ms in which the identity check is skipped. */
+    for (int i = 0; i < 500 && n_requests != 2; i++) {
         proxy_delay(proxy, PROXY_TO_SERVER, 0);
-        grants(&p, 2);
-        flip();
-        proxy_delay(proxy, PROXY_TO_SERVER, 50); /* it comes too late to be believed */
-        command(&a, "CONFIG RESETSTAT");
+        issue_tokens(&probe, 2);
+        demote_and_promote();
+        proxy_delay(proxy, PROXY_TO_SERVER, 50); /* Delay the reply beyond those 10 ms. */
+        run_redis(&server_a, "CONFIG RESETSTAT");
         uint64_t promoted_us = (uint64_t)clock_wall_us();
-        probe_name(&p, "n");
-        assert_int_equal(probe_acquire(&p, false), OP_OK);
-        assert_true(p.grant.token > promoted_us);
-        last = p.grant.token;
-        char *info = server_redis(a.port, "INFO commandstats"),
-             *calls = strstr(info, "cmdstat_evalsha:calls=");
-        takes = calls ? atoll(calls + strlen("cmdstat_evalsha:calls=")) : 0;
+        probe_name(&probe, "n");
+        assert_int_equal(probe_acquire(&probe, false), OP_OK);
+        assert_true(probe.grant.token > promoted_us);
+        last_token = probe.grant.token;
+        char *info = server_redis(server_a.port, "INFO commandstats");
+        char *calls = strstr(info, "cmdstat_evalsha:calls=");
+        n_requests = calls ? atoll(calls + strlen("cmdstat_evalsha:calls=")) : 0;
         free(info);
         proxy_delay(proxy, PROXY_TO_SERVER, 0);
-        probe_release(&p);
+        probe_release(&probe);
     }
-    assert_int_equal(takes, 2); /* asked again */
-    probe_close(&p);
+
+    assert_int_equal(n_requests, 2); /* The client repeated the request with the check. */
+    probe_close(&probe);
     proxy_stop(proxy);
 }
 
-static void test_handed_over_without_a_look(void **state) {
+static void test_handover_after_promotion_reseeds(void **state) {
     (void)state;
     struct probe waiter;
-    probe_ready(&waiter, "%s", a.url);
+    probe_ready(&waiter, "%s", server_a.url);
     assert_int_equal(probe_backend->notify_open(waiter.backend, probe_soon(10000), &waiter.error),
                      OP_OK);
-    probe_name(&at_a, "n");
-    assert_int_equal(probe_acquire(&at_a, false), OP_OK);
+    probe_name(&client_a, "n");
+    assert_int_equal(probe_acquire(&client_a, false), OP_OK);
     probe_name(&waiter, "n");
     assert_int_equal(probe_acquire(&waiter, true), OP_REJECTED);
-    flip();
+
+    demote_and_promote();
     uint64_t promoted_us = (uint64_t)clock_wall_us();
-    assert_int_equal(probe_release(&at_a), OP_OK);
+    assert_int_equal(probe_release(&client_a), OP_OK);
     assert_int_equal(probe_acquire(&waiter, true), OP_OK);
     assert_true(waiter.grant.token > promoted_us);
-    last = waiter.grant.token;
-    assert_int_equal(probe_acquire(&waiter, true), OP_OK); /* a repeat is told the same */
-    assert_int_equal(waiter.grant.token, last);
+    last_token = waiter.grant.token;
+
+    /* A repeated request returns the same token. */
+    assert_int_equal(probe_acquire(&waiter, true), OP_OK);
+    assert_int_equal(waiter.grant.token, last_token);
     assert_int_equal(probe_release(&waiter), OP_OK);
-    counts_on(&at_a);
+    assert_consecutive(&client_a);
     probe_close(&waiter);
 }
 
-static void test_first_replica(void **state) {
+static void test_adding_a_replica_does_not_reseed(void **state) {
     (void)state;
-    server_start_redis(&b, NULL);
-    grants(&at_a, 3);
-    follow(&b, &a);
-    catch_up(&b, &a);
-    counts_on(&at_a);
+    server_start_redis(&server_b, NULL);
+    issue_tokens(&client_a, 3);
+
+    start_replication(&server_b, &server_a);
+    wait_for_sync(&server_b, &server_a);
+    assert_consecutive(&client_a);
 }
 
-static bool second_id_gone(void *data) {
+static bool replid2_is_cleared(void *data) {
     (void)data;
-    char *info = server_redis(b.port, "INFO replication");
+    char *info = server_redis(server_b.port, "INFO replication");
     bool gone =
         info && strstr(info, "master_replid2:0000000000000000000000000000000000000000") != NULL;
     free(info);
     return gone;
 }
 
-/* A promoted primary drops its second id when it had no replica for repl-backlog-ttl: nothing was
- * lost by that. */
-static void test_backlog_forgotten(void **state) {
+/* A promoted primary clears replid2 after repl-backlog-ttl without replicas. No data is lost. */
+static void test_backlog_expiry_does_not_reseed(void **state) {
     (void)state;
-    static const char *const quick[] = {"--repl-backlog-ttl", "3", NULL};
-    struct probe p;
-    server_start_redis(&b, quick);
-    server_start_redis(&c, NULL);
-    grants(&at_a, 3);
-    follow(&b, &a);
-    catch_up(&b, &a);
-    command(&b, "REPLICAOF NO ONE");
-    probe_ready(&p, "%s", b.url);
-    leaps(&p);
-    follow(&c, &b);
-    catch_up(&c, &b);
-    counts_on(&p);
-    server_stop(&c);
-    assert_false(second_id_gone(NULL));
-    assert_true(poll_until(second_id_gone, NULL, 20000));
-    counts_on(&p);
-    again(&p);
-    counts_on(&p);
-    probe_close(&p);
+    static const char *const short_backlog[] = {"--repl-backlog-ttl", "3", NULL};
+    struct probe probe;
+    server_start_redis(&server_b, short_backlog);
+    server_start_redis(&server_c, NULL);
+    issue_tokens(&client_a, 3);
+
+    start_replication(&server_b, &server_a);
+    wait_for_sync(&server_b, &server_a);
+    run_redis(&server_b, "REPLICAOF NO ONE");
+    probe_ready(&probe, "%s", server_b.url);
+    assert_reseeded(&probe);
+
+    start_replication(&server_c, &server_b);
+    wait_for_sync(&server_c, &server_b);
+    assert_consecutive(&probe);
+    server_stop(&server_c);
+    assert_false(replid2_is_cleared(NULL));
+    assert_true(poll_until(replid2_is_cleared, NULL, 20000));
+    assert_consecutive(&probe);
+    reconnect(&probe);
+    assert_consecutive(&probe);
+    probe_close(&probe);
 }
 
-static void test_chained_failover(void **state) {
+static void test_tokens_increase_across_two_failovers(void **state) {
     (void)state;
-    struct probe at_b, at_c;
-    server_start_redis(&b, NULL);
-    server_start_redis(&c, NULL);
-    follow(&b, &a);
-    follow(&c, &a);
-    grants(&at_a, 3);
-    catch_up(&b, &a);
-    catch_up(&c, &a);
-    command(&c, "REPLICAOF NO ONE"); /* misses the tail */
-    grants(&at_a, 50);
-    catch_up(&b, &a);
-    server_kill(&a, SIGKILL);
-    command(&b, "REPLICAOF NO ONE");
-    probe_ready(&at_b, "%s", b.url);
-    leaps(&at_b);
-    grants(&at_b, 50);
-    server_kill(&b, SIGKILL);
-    probe_ready(&at_c, "%s", c.url);
-    grant(&at_c);
-    counts_on(&at_c);
-    probe_close(&at_b);
-    probe_close(&at_c);
+    struct probe client_b, client_c;
+    server_start_redis(&server_b, NULL);
+    server_start_redis(&server_c, NULL);
+    start_replication(&server_b, &server_a);
+    start_replication(&server_c, &server_a);
+    issue_tokens(&client_a, 3);
+    wait_for_sync(&server_b, &server_a);
+    wait_for_sync(&server_c, &server_a);
+
+    run_redis(&server_c, "REPLICAOF NO ONE"); /* Server C misses the following grants. */
+    issue_tokens(&client_a, 50);
+    wait_for_sync(&server_b, &server_a);
+    server_kill(&server_a, SIGKILL);
+    run_redis(&server_b, "REPLICAOF NO ONE");
+    probe_ready(&client_b, "%s", server_b.url);
+    assert_reseeded(&client_b);
+    issue_tokens(&client_b, 50);
+
+    server_kill(&server_b, SIGKILL);
+    probe_ready(&client_c, "%s", server_c.url);
+    next_token(&client_c);
+    assert_consecutive(&client_c);
+    probe_close(&client_b);
+    probe_close(&client_c);
 }
 
-/* The old primary lives on: what it gives out stays below the first token of the one that was
- * promoted. */
-static void test_zombie(void **state) {
+static void test_old_primary_issues_lower_tokens(void **state) {
     (void)state;
-    struct probe at_b;
-    server_start_redis(&b, NULL);
-    grants(&at_a, 3);
-    follow(&b, &a);
-    catch_up(&b, &a);
-    command(&b, "REPLICAOF NO ONE");
-    probe_ready(&at_b, "%s", b.url);
-    uint64_t promoted = grant(&at_b);
+    struct probe client_b;
+    server_start_redis(&server_b, NULL);
+    issue_tokens(&client_a, 3);
+
+    start_replication(&server_b, &server_a);
+    wait_for_sync(&server_b, &server_a);
+    run_redis(&server_b, "REPLICAOF NO ONE");
+    probe_ready(&client_b, "%s", server_b.url);
+    uint64_t promoted = next_token(&client_b);
+
     for (int i = 0; i < 1000; i++) {
-        last = 0;
-        assert_true(grant(&at_a) < promoted);
+        last_token = 0;
+        assert_true(next_token(&client_a) < promoted);
     }
-    again(&at_a);
-    last = 0;
-    assert_true(grant(&at_a) < promoted); /* a fresh connection does not lift it either */
-    probe_close(&at_b);
+
+    reconnect(&client_a);
+    last_token = 0;
+    assert_true(next_token(&client_a) <
+                promoted); /* Reconnecting does not reseed the old primary. */
+    probe_close(&client_b);
 }
 
 static void test_failover_can_grant_a_held_lock(void **state) {
     (void)state;
-    struct probe at_b;
-    server_start_redis(&b, NULL);
-    grant(&at_a);
-    follow(&b, &a);
-    catch_up(&b, &a);
-    command(&b, "REPLICAOF NO ONE"); /* it misses the next grant */
+    struct probe client_b;
+    server_start_redis(&server_b, NULL);
+    next_token(&client_a);
+    start_replication(&server_b, &server_a);
+    wait_for_sync(&server_b, &server_a);
 
-    probe_name(&at_a, "n");
-    assert_int_equal(probe_acquire(&at_a, false), OP_OK);
-    probe_ready(&at_b, "%s", b.url);
-    probe_name(&at_b, "n");
-    assert_int_equal(probe_acquire(&at_b, false), OP_OK);
+    run_redis(&server_b, "REPLICAOF NO ONE"); /* Server B misses the next grant. */
 
-    assert_int_equal(probe_renew(&at_a), OP_OK);
-    assert_true(at_b.grant.token > at_a.grant.token);
-    probe_close(&at_b);
+    probe_name(&client_a, "n");
+    assert_int_equal(probe_acquire(&client_a, false), OP_OK);
+    probe_ready(&client_b, "%s", server_b.url);
+    probe_name(&client_b, "n");
+    assert_int_equal(probe_acquire(&client_b, false), OP_OK);
+
+    assert_int_equal(probe_renew(&client_a), OP_OK);
+    assert_true(client_b.grant.token > client_a.grant.token);
+    probe_close(&client_b);
 }
 
-static int64_t clock_of(const struct server *s) {
-    return server_redis_int(s->port, "EVAL return(redis.call('TIME')[1]+0) 0");
+static int64_t server_time_s(const struct server *server) {
+    return server_redis_int(server->port, "EVAL return(redis.call('TIME')[1]+0) 0");
 }
 
-static void test_clock_steps(void **state) {
+static void test_clock_steps_matter_only_when_reseeding(void **state) {
     (void)state;
-    struct probe p;
-    b.preload = skew_library();
-    server_start_redis(&b, NULL);
-    probe_ready(&p, "%s", b.url);
-    grants(&p, 3);
-    int64_t now = clock_of(&b);
-    skew_set(&b, -3600 * 1000);
-    int64_t shifted = clock_of(&b);
-    if (shifted > now - 3590 || shifted < now - 3610) fail_msg("the server does not see the shift");
-    counts_on(&p);
-    skew_set(&b, 3600 * 1000);
-    counts_on(&p);
-    command(&b, "FLUSHALL");
-    grants(&p, 3);
-    skew_set(&b, 0);
-    counts_on(&p);
-    /* the clock goes back by more than the time since the last such event: the one limit */
-    command(&b, "FLUSHALL");
-    last = 0;
-    grants(&p, 1);
-    skew_set(&b, INT64_C(25) * 3600 * 1000);
-    counts_on(&p);
-    command(&b, "FLUSHALL");
-    probe_name(&p, "n");
-    assert_int_equal(probe_acquire(&p, false), OP_FAILED);
-    assert_int_equal(p.error.code, PAWL_EUNSAFE);
-    assert_non_null(strstr(p.error.message, "a day apart"));
-    assert_int_equal(server_redis_int(b.port, "DBSIZE"), 0);
-    probe_close(&p);
+    struct probe probe;
+    server_b.preload = skew_library();
+    server_start_redis(&server_b, NULL);
+    probe_ready(&probe, "%s", server_b.url);
+    issue_tokens(&probe, 3);
+
+    int64_t now = server_time_s(&server_b);
+    skew_set(&server_b, -3600 * 1000);
+    int64_t shifted = server_time_s(&server_b);
+    if (shifted > now - 3590 || shifted < now - 3610)
+        fail_msg("the server's clock was not shifted");
+    assert_consecutive(&probe);
+
+    skew_set(&server_b, 3600 * 1000);
+    assert_consecutive(&probe);
+    run_redis(&server_b, "FLUSHALL");
+    issue_tokens(&probe, 3);
+
+    skew_set(&server_b, 0);
+    assert_consecutive(&probe);
+
+    /* Known limit: tokens can decrease if data is lost while the clock is behind the counter. */
+    run_redis(&server_b, "FLUSHALL");
+    last_token = 0;
+    issue_tokens(&probe, 1);
+
+    skew_set(&server_b, INT64_C(25) * 3600 * 1000);
+    assert_consecutive(&probe);
+    run_redis(&server_b, "FLUSHALL");
+    probe_name(&probe, "n");
+    assert_int_equal(probe_acquire(&probe, false), OP_FAILED);
+    assert_int_equal(probe.error.code, PAWL_EUNSAFE);
+    assert_non_null(strstr(probe.error.message, "a day apart"));
+    assert_int_equal(server_redis_int(server_b.port, "DBSIZE"), 0);
+    probe_close(&probe);
 }
 
-static void test_advance(void **state) {
+static void test_advance_raises_the_counter(void **state) {
     (void)state;
-    struct token_info t;
-    grants(&at_a, 3);
-    uint64_t to = last + UINT64_C(3600) * 1000000;
-    assert_int_equal(probe_backend->tokens(at_a.conn, true, to, probe_soon(10000), &t, &at_a.error),
+    struct token_info counter;
+    issue_tokens(&client_a, 3);
+    uint64_t to = last_token + UINT64_C(3600) * 1000000;
+    assert_int_equal(probe_backend->tokens(client_a.conn, true, to, probe_soon(10000), &counter,
+                                           &client_a.error),
                      OP_OK);
-    assert_int_equal(t.last, to);
-    assert_int_equal(t.since, to);
-    last = to;
-    counts_on(&at_a);
-    assert_int_equal(probe_backend->tokens(at_a.conn, true, 0, probe_soon(10000), &t, &at_a.error),
-                     OP_OK);
-    assert_int_equal(t.last, last + TOKEN_RESEED_GAP); /* the clock is behind */
+    assert_int_equal(counter.last, to);
+    assert_int_equal(counter.since, to);
+    last_token = to;
+    assert_consecutive(&client_a);
     assert_int_equal(
-        probe_backend->tokens(at_a.conn, true, TOKEN_MAX, probe_soon(10000), &t, &at_a.error),
-        OP_FAILED);
-    assert_non_null(strstr(at_a.error.message, "used up"));
+        probe_backend->tokens(client_a.conn, true, 0, probe_soon(10000), &counter, &client_a.error),
+        OP_OK);
+    assert_int_equal(counter.last,
+                     last_token + TOKEN_RESEED_GAP); /* The counter is ahead of the clock. */
+    assert_int_equal(probe_backend->tokens(client_a.conn, true, TOKEN_MAX, probe_soon(10000),
+                                           &counter, &client_a.error),
+                     OP_FAILED);
+    assert_non_null(strstr(client_a.error.message, "used up"));
 }
-
-#define CASE(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        CASE(starts_at_the_clock),
-        CASE(flushall_and_empty_restart),
-        CASE(restart_with_its_data),
-        CASE(old_snapshot),
-        CASE(snapshot_of_a_held_lock),
-        CASE(demoted_and_promoted),
-        CASE(counted_without_a_look),
-        CASE(handed_over_without_a_look),
-        CASE(first_replica),
-        CASE(backlog_forgotten),
-        CASE(chained_failover),
-        CASE(zombie),
+        CASE(counter_starts_at_current_time),
+        CASE(tokens_increase_after_data_loss),
+        CASE(restart_with_data_reseeds),
+        CASE(restoring_old_snapshot_reseeds),
+        CASE(restored_lock_expires_within_its_ttl),
+        CASE(demotion_and_promotion_reseeds),
+        CASE(late_unchecked_grant_is_rechecked),
+        CASE(handover_after_promotion_reseeds),
+        CASE(adding_a_replica_does_not_reseed),
+        CASE(backlog_expiry_does_not_reseed),
+        CASE(tokens_increase_across_two_failovers),
+        CASE(old_primary_issues_lower_tokens),
         CASE(failover_can_grant_a_held_lock),
-        CASE(clock_steps),
-        CASE(advance),
+        CASE(clock_steps_matter_only_when_reseeding),
+        CASE(advance_raises_the_counter),
     };
     return cmocka_run_group_tests_name("redis tokens", tests, NULL, NULL);
 }

@@ -279,7 +279,7 @@ static void test_a_key_of_another_type(void **state) {
         free(server_redis(three[i].port, "LPUSH mine:other x"));
     assert_int_equal(take(a, "other", 0, &lock), PAWL_EUNSAFE);
     result("0 of 3 instances vote");
-    result("the key 'mine:other', or one that pawl keeps beside it ('mine:%...')");
+    result("the key 'mine:other' or an internal key ('mine:%...')");
     assert_int_equal(pawl_inspect(a, "other", 5000, count, &entries, &error), PAWL_EUNSAFE);
     result("the key 'mine:other'");
     lock = must_acquire(a, "mine");

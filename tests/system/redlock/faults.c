@@ -48,7 +48,7 @@ static void test_refused_setups(void **state) {
                 "redlock://127.0.0.1:%d,127.0.0.1:%d,localhost:%d?timeout=4000", a, b, a);
     must_refuse(PAWL_EINVALID, "timeout",
                 "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?timeout=0", a, b, c);
-    must_refuse(PAWL_EINVALID, "write it as redlock://HOST,HOST,HOST",
+    must_refuse(PAWL_EINVALID, "expected redlock://HOST,HOST,HOST",
                 "redlock:redlock://127.0.0.1:%d", a);
     must_refuse(PAWL_EINVALID, "nonsense",
                 "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?nonsense=1", a, b, c);

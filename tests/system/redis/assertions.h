@@ -1,0 +1,29 @@
+/* Assertions that the Redis system tests share. */
+#ifndef PAWL_TESTS_SYSTEM_REDIS_ASSERTIONS_H
+#define PAWL_TESTS_SYSTEM_REDIS_ASSERTIONS_H
+#include "lab/harness/server.h"
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <stdlib.h>
+
+#include <cmocka.h>
+
+/* Requires a pawl_error named `error` in scope. */
+#define assert_ok(call)                                                                            \
+    do {                                                                                           \
+        int code_ = (call);                                                                        \
+        if (code_) fail_msg("%s returned %d: %s", #call, code_, error.message);                    \
+    } while (0)
+
+/* Requires functions named setup and teardown. */
+#define CASE(name) cmocka_unit_test_setup_teardown(test_##name, setup, teardown)
+
+/* Runs a Redis command and fails the test on error. */
+static inline void run_redis(const struct server *server, const char *command) {
+    char *reply = server_redis(server->port, "%s", command);
+    if (!reply || *reply == '-') fail_msg("%s failed: %s", command, reply ? reply : "no reply");
+    free(reply);
+}
+#endif
