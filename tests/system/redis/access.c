@@ -183,7 +183,7 @@ static void test_tls_verifies_certificates(void **state) {
                                     tls_port, dir, dir),
                          PAWL_EDENIED, "was not accepted");
     assert_connect_fails(format_url("rediss://127.0.0.1:%d?cacert=%s/none.crt", tls_port, dir),
-                         PAWL_EINVALID, "authorities");
+                         PAWL_EINVALID, "CA certificates");
     assert_connect_fails(
         format_url("rediss://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/ca.key", tls_port, dir, dir),
         PAWL_EINVALID, "client certificate");
