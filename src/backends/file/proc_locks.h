@@ -3,6 +3,7 @@
 #define PAWL_BACKENDS_FILE_PROC_LOCKS_H
 #include <stdbool.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <sys/types.h>
 
 struct proc_lock {
@@ -25,4 +26,7 @@ void proc_locks_read(struct proc_locks *locks);
 
 /* Returns the index of the first entry whose inode is at least `ino`. */
 size_t proc_locks_find(const struct proc_locks *locks, ino_t ino);
+
+/* Opens /proc/locks. Tests replace it to simulate skipped entries. */
+extern FILE *(*proc_locks_open)(void);
 #endif

@@ -1,5 +1,6 @@
 /* Tests of held locks: duplicated descriptors, dead holders, replaced files, shared directories
  * and listing. */
+#include "backends/file/proc_locks.h"
 #include "backends/file/token.h"
 #include "os/clock.h"
 #include "tests/system/file/contenders.h"
@@ -18,6 +19,7 @@
 #include <sys/file.h>
 #include <sys/mman.h>
 #include <sys/stat.h>
+#include <sys/sysmacros.h>
 #include <sys/wait.h>
 #include <unistd.h>
 
@@ -501,6 +503,42 @@ static void test_list_shows_flock_waiter_after_handover(void **state) {
         contender_close(contender + i);
 }
 
+static char flock_entry[128];
+static int scans;
+
+/* Simulates a /proc/locks that always changes, and shows `flock_entry` in the third scan only. */
+static FILE *open_changing_table(void) {
+    static char table[256];
+    scans++;
+    snprintf(table, sizeof table, "1: POSIX ADVISORY WRITE %d 00:00:1 0 EOF\n%s", scans,
+             scans == 3 ? flock_entry : "");
+    return fmemopen(table, strlen(table), "r");
+}
+
+/* A single scan would report the lock as free. */
+static void test_list_shows_flock_holder_that_proc_locks_skips(void **state) {
+    (void)state;
+    struct stat info;
+    int fd = open(in_dir("x"), O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+    assert_int_equal(fstat(fd, &info), 0);
+    dev_t dev = directory_kernel_dev(fd);
+    close(fd);
+    snprintf(flock_entry, sizeof flock_entry, "2: FLOCK ADVISORY WRITE 4711 %x:%x:%ju 0 EOF\n",
+             major(dev), minor(dev), (uintmax_t)info.st_ino);
+
+    struct contender watcher;
+    struct listed_record holder;
+    contender_open(&watcher, dir, "x");
+    FILE *(*real_open)(void) = proc_locks_open;
+    proc_locks_open = open_changing_table;
+    int count = contender_list(&watcher, "x", &holder, 1);
+    proc_locks_open = real_open;
+
+    assert_int_equal(count, 1);
+    assert_non_null(strstr(holder.holder_info, "pid=4711"));
+    contender_close(&watcher);
+}
+
 static void test_listing_never_makes_a_lock_busy(void **state) {
     (void)state;
     struct contender contender, watcher;
@@ -581,6 +619,7 @@ int main(void) {
         TEST(test_list_shows_holder_without_read_permission),
         TEST(test_list_shows_readers_and_waiters_in_order),
         TEST(test_list_shows_flock_waiter_after_handover),
+        TEST(test_list_shows_flock_holder_that_proc_locks_skips),
         TEST(test_listing_never_makes_a_lock_busy),
         TEST(test_unusual_names_are_distinct_and_listed),
     };
