@@ -16,10 +16,11 @@ static void look(int fd, int64_t size) {
             MUST(strlen(slot.holder_info) < sizeof slot.holder_info && strchr("xswr", slot.kind));
             for (const char *p = slot.holder_info; *p; p++)
                 MUST(*p > ' ' && *p <= '~');
-            MUST(!lockfile_living(fd, &slot));
+            MUST(!lockfile_slot_is_live(fd, &slot));
         }
     MUST(!lockfile_holder(fd, &slot));
-    if (!lockfile_headed(fd) || !lockfile_name(fd, name) || !name_encode(name, strlen(name), file))
+    if (!lockfile_has_header(fd) || !lockfile_name(fd, name) ||
+        !name_encode(name, strlen(name), file))
         return;
     if (!name_is_short(file)) MUST(name_decode(file, back) && strcmp(back, name) == 0);
 }

@@ -148,7 +148,8 @@ static bool report_slots(const char *name, struct slot_list *slots, lock_record_
 static void add_recorded(int fd, int64_t size, struct slot_list *slots) {
     struct slot slot;
     for (int i = 0; i < lockfile_slots(size); i++)
-        if (lockfile_read(fd, i, &slot) && lockfile_living(fd, &slot)) append_slot(slots, &slot);
+        if (lockfile_read(fd, i, &slot) && lockfile_slot_is_live(fd, &slot))
+            append_slot(slots, &slot);
     remove_holder_from_waiters(slots);
 }
 
@@ -170,7 +171,7 @@ static bool list_file(struct file_directory *dir, const char *file, const char *
     }
 
     if (fd >= 0 && fstat(fd, &status) == 0 && S_ISREG(status.st_mode)) {
-        bool has_header = lockfile_headed(fd) > 0;
+        bool has_header = lockfile_has_header(fd) > 0;
         if (!name && has_header && name_is_short(file) && lockfile_name(fd, decoded_name))
             name = decoded_name;
         if (!name && name_decode(file, decoded_name)) name = decoded_name;

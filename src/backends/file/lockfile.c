@@ -41,7 +41,7 @@ static int byte_lock(int fd, int command, short type, int64_t offset, int64_t le
 
 /* --- Opening and validation --- */
 
-int lockfile_headed(int fd) {
+int lockfile_has_header(int fd) {
     char magic[MAGIC_SIZE];
     errno = 0;
     ssize_t n = pread(fd, magic, sizeof magic, 0);
@@ -76,7 +76,7 @@ static int validate(const struct file_directory *dir, struct lockfile *file, paw
     file->ino = status.st_ino;
     file->size = status.st_size;
     file->has_header = status.st_size > 0;
-    if (file->has_header && !lockfile_headed(file->fd))
+    if (file->has_header && !lockfile_has_header(file->fd))
         return errno ? directory_errno(dir, file->file, "read the lock file", error)
                      : foreign_content_error(dir, file->file, error);
 
@@ -196,7 +196,7 @@ bool lockfile_is_still_current(struct lockfile *file) {
 int lockfile_recheck(const struct file_directory *dir, struct lockfile *file, pawl_error *error) {
     if (file->by_path) return PAWL_OK;
     /* The inode has not changed, so the ownership check need not be repeated. */
-    if (file->has_header && lockfile_headed(file->fd)) return PAWL_OK;
+    if (file->has_header && lockfile_has_header(file->fd)) return PAWL_OK;
     return validate(dir, file, error);
 }
 
@@ -314,7 +314,7 @@ static int64_t liveness_byte(const struct slot *slot) {
     return slot_is_waiter(slot) ? QUEUE_BYTE(slot->arrival) : HOLDERS_START + (int64_t)slot->token;
 }
 
-bool lockfile_living(int fd, const struct slot *slot) {
+bool lockfile_slot_is_live(int fd, const struct slot *slot) {
     struct flock lock = {
         .l_type = F_WRLCK, .l_whence = SEEK_SET, .l_start = liveness_byte(slot), .l_len = 1};
     return fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK;
@@ -328,7 +328,7 @@ static int next_slot(int fd, int last) {
     for (int tries = 0; tries < MAX_SLOT_PROBES; tries++) {
         next = next % (MAX_SLOTS - 1) + 1;
         if (!lockfile_read(fd, next, &slot) || slot.kind != SLOT_SHARED_HOLDER ||
-            !lockfile_living(fd, &slot))
+            !lockfile_slot_is_live(fd, &slot))
             break;
     }
     return next;
@@ -412,13 +412,13 @@ bool lockfile_holder(int fd, struct slot *ret) {
     enum { SLOTS_PER_READ = 16 };
     char text[SLOTS_PER_READ * SLOT_SIZE];
     if (!has_live_holder(fd)) return false;
-    if (lockfile_read(fd, 0, ret) && lockfile_living(fd, ret)) return true;
+    if (lockfile_read(fd, 0, ret) && lockfile_slot_is_live(fd, ret)) return true;
 
     for (int first = 1; first < MAX_SLOTS; first += SLOTS_PER_READ) {
         ssize_t n = pread(fd, text, sizeof text, slot_offset(first));
         for (int i = 0; i < SLOTS_PER_READ && n >= (i + 1) * SLOT_SIZE; i++)
             if (text[i * SLOT_SIZE] == SLOT_SHARED_HOLDER && lockfile_read(fd, first + i, ret) &&
-                lockfile_living(fd, ret))
+                lockfile_slot_is_live(fd, ret))
                 return true;
         if (n < (ssize_t)sizeof text) return false;
     }

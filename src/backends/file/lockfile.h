@@ -131,7 +131,7 @@ void lockfile_write_record(struct lockfile *file, const char *name, size_t lengt
 bool lockfile_read(int fd, int index, struct slot *ret);
 
 /* Returns whether the record's process still holds or waits for the lock. */
-bool lockfile_living(int fd, const struct slot *slot);
+bool lockfile_slot_is_live(int fd, const struct slot *slot);
 
 /* Finds the record of a current holder. Returns false, and may overwrite *ret, if there is none. */
 bool lockfile_holder(int fd, struct slot *ret);
@@ -143,5 +143,5 @@ int lockfile_slots(int64_t file_size);
 bool lockfile_name(int fd, char ret[NAME_MAX_LOCK + 1]);
 
 /* Returns whether the file starts with pawl's header. Sets errno if it cannot be read. */
-int lockfile_headed(int fd);
+int lockfile_has_header(int fd);
 #endif
