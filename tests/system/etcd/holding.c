@@ -133,14 +133,15 @@ static void test_break_frees_lock_and_notifies_holder(void **state) {
     pawl_client *client = open_client(url, SHORT_TTL_MS);
     pawl_lock *lock = must_acquire(client, "n", 0);
 
-    shell("\"$PAWL_BIN\" break --json -u '%s' n | grep -q '\"free_in_ms\":0,\"hint\":\"its holder "
-          "is told at once, or'",
+    shell("\"$PAWL_BIN\" break --json -u '%s' n | grep -q '\"free_in_ms\":0,\"hint\":\"the old "
+          "holder is notified immediately, or'",
           url);
     shell("\"$PAWL_BIN\" run -u '%s' n true", url);
     assert_true(lost_within(lock, 20000)); /* The holder notices at its first renewal. */
 
     lock = must_acquire(client, "n", 0);
-    shell("\"$PAWL_BIN\" break -u '%s' n | grep -q 'free now; its holder is told at once, or'",
+    shell("\"$PAWL_BIN\" break -u '%s' n | grep -q 'free now; the old holder is notified "
+          "immediately, or'",
           url);
     shell("\"$PAWL_BIN\" break --json -u '%s' n | grep -q '\"broken\":false,.*\"hint\":null'", url);
     pawl_release(lock, 20000, NULL);
