@@ -348,7 +348,7 @@ static void test_pattern_subscriber_does_not_block_queue(void **state) {
 
 static void test_first_waiter_polls_foreign_lock(void **state) {
     (void)state;
-    free(server_redis(server.port, "SET pawl:n somebody NX PX 60000"));
+    free(server_redis(server.port, "SET pawl:n foreign NX PX 60000"));
     enqueue_waiters(3);
 
     int64_t before = count_calls("eval evalsha"), start = clock_now_ns();

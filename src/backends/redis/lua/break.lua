@@ -1,5 +1,6 @@
 -- Breaks a lock, so that its holder cannot renew it. The holder may keep working until its lease
--- ends, so the caller holds the lock for that time, with a new token. A key without a TTL is deleted.
+-- ends, so the caller holds the lock for that time, with a new token.
+-- A key without a TTL is deleted.
 --
 -- KEYS[1]  lock
 -- KEYS[2]  queue

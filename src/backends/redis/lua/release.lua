@@ -1,6 +1,6 @@
 -- Releases a grant and hands the lock over to the first waiter that is still connected.
 -- With ARGV[3], cancels a request instead: removes it from the queue and releases any grant it has.
--- If a step of the handover fails, the lock is deleted, so a missing permission cannot keep it held.
+-- If the handover fails, the lock is deleted, so a missing permission cannot keep it held.
 --
 -- KEYS[1]  lock
 -- KEYS[2]  queue
