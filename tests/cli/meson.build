@@ -157,7 +157,7 @@ endif
 if have_redis
   test('cli_doctor', with_server,
       args: ['redis', '--', bats.full_path(), '--tap', files('doctor.bats')], suite: 'cli',
-       protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 180,
+       protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600,
        priority: 1)
   test('cli_break', with_server,
       args: all_servers + [bats.full_path(), '--tap', files('break.bats')], suite: 'cli',

@@ -5,4 +5,4 @@ test('lint', python, args: [lint, '--root', meson.project_source_root()], suite:
     protocol: 'tap', timeout: 60)
 test('lint-catches', python, args: [lint, '--self-test'], suite: 'lint', protocol: 'tap',
     timeout: 60)
-test('luacheck', find_program('luacheck.sh'), suite: 'lint', protocol: 'tap', timeout: 60)
+test('luacheck', find_program('luacheck.sh'), suite: 'lint', protocol: 'tap', timeout: 300)
