@@ -1,7 +1,7 @@
-# bash completion for pawl(1). Needs nothing but bash: the package bash-completion loads it by itself, others source it.
+# bash completion for pawl(1). It can be sourced directly, without the bash-completion package.
 
-# $words, those up to the cursor, cut at blanks only: readline cuts at : and = too, but a URL is one word. $cur is the last,
-# $cut what readline has cut off from it.
+# Sets $words to the words up to the cursor, and $cur to the last one. readline also splits at ':'
+# and '=', so this rejoins URLs. $prefix is the part of $cur that readline will not replace.
 _pawl_words() {
     local rest=$COMP_LINE word i
     words=()
@@ -15,22 +15,25 @@ _pawl_words() {
         rest=${rest#"$word"}
     done
     cur=${words[-1]}
-    cut=${cur%"$word"}
-    if [[ -n $word && -z ${word//[:=]/} ]]; then cut=$cur; fi
+    prefix=${cur%"$word"}
+    if [[ -n $word && -z ${word//[:=]/} ]]; then prefix=$cur; fi
 }
 
-_pawl_offer() { # WORDS: those that begin with $cur
+# Offers the words in $1 that start with $cur.
+_pawl_offer() {
     COMPREPLY=($(compgen -W "$1" -- "$cur"))
-    COMPREPLY=("${COMPREPLY[@]#"$cut"}")
+    COMPREPLY=("${COMPREPLY[@]#"$prefix"}")
 }
 
-_pawl_files() { # -d or -f, PATH
+# Completes the path $2. $1 is -d for directories or -f for files.
+_pawl_files() {
     local IFS=$'\n'
     COMPREPLY=($(compgen "$1" -- "$2"))
     compopt -o filenames 2>/dev/null || :
 }
 
-_pawl_takes() { # OPTION: whether a value follows it
+# Succeeds if the option $1 takes a value.
+_pawl_takes_value() {
     case $1 in
     -u | --url | --log | --for | --on-lost | --rule | --receipt | --metrics-dir | -t | --ttl | -w | --wait | --timeout | -E | \
         --conflict-exit-code | --label | --grace | --hold-at-least | --max-hold | --every | --seal | --to | --floor | --lock | \
@@ -39,12 +42,13 @@ _pawl_takes() { # OPTION: whether a value follows it
     return 1
 }
 
-_pawl_value() { # OPTION: completes its value
+# Completes the value of the option $1.
+_pawl_value() {
     case $1 in
     -u | --url)
         compopt -o nospace 2>/dev/null || :
         case $cur in
-        file:*) _pawl_files -d "${cur#file:}" && COMPREPLY=("${COMPREPLY[@]/#/file:}") && COMPREPLY=("${COMPREPLY[@]#"$cut"}") ;;
+        file:*) _pawl_files -d "${cur#file:}" && COMPREPLY=("${COMPREPLY[@]/#/file:}") && COMPREPLY=("${COMPREPLY[@]#"$prefix"}") ;;
         *) _pawl_offer "file: redis:// rediss:// redis+unix:// redis+sentinel:// redlock:// redlocks:// postgresql:// etcd:// etcds:// mem:" ;;
         esac
         ;;
@@ -57,33 +61,34 @@ _pawl_value() { # OPTION: completes its value
     esac
 }
 
-# Names of locks, those that are plain words: whoever names a lock must not have a say in what a shell does.
+# Offers lock names. Other users choose them, so names with shell metacharacters are skipped.
 _pawl_locks() { # [-u URL]
     _pawl_offer "$(pawl ls -w 1s "$@" 2>/dev/null | awk '$1 ~ /^[A-Za-z0-9_.:\/@+=,-]+$/ { print $1 }')"
 }
 
 _pawl() {
-    local cur cut words verb options operands=0 i url=()
-    local verbs="run hold release who ls watch break doctor init token guard demo version help"
+    local cur prefix words subcommand options operands=0 i url=()
+    local subcommands="run hold release who ls watch break doctor init token guard demo version help"
     COMPREPLY=()
     _pawl_words
     local cword=$((${#words[@]} - 1))
     if [ "$cword" = 1 ]; then
-        _pawl_offer "$verbs --help --version"
+        _pawl_offer "$subcommands --help --version"
         return
     fi
-    verb=${words[1]}
+    subcommand=${words[1]}
     for ((i = 2; i < cword; i++)); do
         case ${words[i]} in
-        --) [ "$verb" = run ] && [ "$operands" = 0 ] || operands=$((operands + 1)) ;;
+        --) [ "$subcommand" = run ] && [ "$operands" = 0 ] || operands=$((operands + 1)) ;;
         --url=*) url=(-u "${words[i]#--url=}") ;;
-        -*) if _pawl_takes "${words[i]}"; then
+        -*) if _pawl_takes_value "${words[i]}"; then
             case ${words[i]} in -u | --url) url=(-u "${words[i + 1]}") ;; esac
             i=$((i + 1))
         fi ;;
         *) operands=$((operands + 1)) ;;
         esac
-        if [ "$verb" = run ] && [ "$operands" = 1 ]; then # behind NAME stands the command
+        # The words after NAME belong to the command.
+        if [ "$subcommand" = run ] && [ "$operands" = 1 ]; then
             i=$((i + 1))
             [ "$i" -lt "$cword" ] && [ "${words[i]}" = -- ] && i=$((i + 1))
             if declare -F _command_offset >/dev/null; then _command_offset "$i"
@@ -92,29 +97,29 @@ _pawl() {
             return
         fi
     done
-    if _pawl_takes "${words[cword - 1]}"; then
+    if _pawl_takes_value "${words[cword - 1]}"; then
         _pawl_value "${words[cword - 1]}"
         return
     fi
-    if [[ $cur == --*=* ]] && _pawl_takes "${cur%%=*}"; then
-        i=${cur%%=*} cut=${cut#"$i="} cur=${cur#*=}
+    if [[ $cur == --*=* ]] && _pawl_takes_value "${cur%%=*}"; then
+        i=${cur%%=*} prefix=${prefix#"$i="} cur=${cur#*=}
         _pawl_value "$i"
         return
     fi
-    local every="-v --verbose -q --quiet --log -h --help" place="-u --url"
+    local general="-v --verbose -q --quiet --log -h --help" service="-u --url"
     local lock="-t --ttl --label --for" wait="-w --wait --timeout"
-    local take="-n --nb --nonblock --nonblocking --nowait $wait -s --shared -x -e --exclusive -E --conflict-exit-code --max-hold"
-    case $verb in
-    run) options="$every $place $lock --json $take -o --close --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal" ;;
-    hold) options="$every $place $lock --json $take -d --detach --metrics-dir" ;;
-    release | version) options="$every --json" ;;
-    who | ls) options="$every $place --json $wait" ;;
-    doctor) options="$every $place $lock --json --guarantees --acl --seal $wait" ;;
-    watch) options="$every $place --json $wait --every" ;;
-    break) options="$every $place --json $wait --now --label" ;;
-    init) options="$every $place $wait --print --floor" ;;
+    local acquire="-n --nb --nonblock --nonblocking --nowait $wait -s --shared -x -e --exclusive -E --conflict-exit-code --max-hold"
+    case $subcommand in
+    run) options="$general $service $lock --json $acquire -o --close --grace --on-lost --hold-at-least --repeat --receipt --metrics-dir --seal" ;;
+    hold) options="$general $service $lock --json $acquire -d --detach --metrics-dir" ;;
+    release | version) options="$general --json" ;;
+    who | ls) options="$general $service --json $wait" ;;
+    doctor) options="$general $service $lock --json --guarantees --acl --seal $wait" ;;
+    watch) options="$general $service --json $wait --every" ;;
+    break) options="$general $service --json $wait --now --label" ;;
+    init) options="$general $service $wait --print --floor" ;;
     token)
-        options="$every $place --json $wait --to"
+        options="$general $service --json $wait --to"
         [ "$operands" = 0 ] && options="show advance $options"
         ;;
     guard)
@@ -122,13 +127,13 @@ _pawl() {
             _pawl_offer "put get seal exec audit install reset test --help"
             return
         fi
-        options="$every --json --lock --token --by --rule --accept-jump --seq --grace --to --why --exec --rounds --print --protect --resource --grant --revoke"
+        options="$general --json --lock --token --by --rule --accept-jump --seq --grace --to --why --exec --rounds --print --protect --resource --grant --revoke"
         ;;
-    demo) options="zombie partition stale-release redis-failover pooler-leak $every $place" ;;
-    help) options=$verbs ;;
+    demo) options="zombie partition stale-release redis-failover pooler-leak $general $service" ;;
+    help) options=$subcommands ;;
     *) return ;;
     esac
-    case $verb:$cur in
+    case $subcommand:$cur in
     who:-* | watch:-* | break:-* | run:-* | hold:-*) _pawl_offer "$options" ;;
     who:* | watch:* | break:* | run:* | hold:*) _pawl_locks "${url[@]}" ;;
     *) _pawl_offer "$options" ;;
