@@ -1,29 +1,37 @@
-# The commands that look at a service or mend it, on each service that is there: what runs under ./check --asan, too. Runs under
-# `with-server` of redis, etcd, postgresql and redlock.
+# Runs each inspection and repair subcommand on every available backend. ./check --asan includes
+# this file.
 load helper
-setup() { pawl_setup; cd "$BATS_TEST_TMPDIR"; mkdir locks; holder='' waiter=''; }
+
+setup() {
+    pawl_setup
+    cd "$BATS_TEST_TMPDIR"
+    mkdir locks
+    holder='' waiter=''
+}
+
 teardown() {
     [ -z "$waiter" ] || kill -TERM "$waiter" || true
     [ -z "$holder" ] || pawl release "$holder" 2>/dev/null || true
 }
 
-waits() { pawl who --json n | jq -e '.held and (.waiting | length == 1)'; }
+has_one_waiter() { pawl who --json n | jq -e '.held and (.waiting | length == 1)'; }
 
-all_of() { # all_of BACKEND URL [EVICTS]
-    [ -n "$2" ] || skip "no $1 here"
+# check_admin_commands BACKEND URL [supports_break]
+check_admin_commands() {
+    [ -n "$2" ] || skip "needs $1"
     export PAWL_URL=$2
     wait_until 60 pawl init
     run --separate-stderr -1 pawl who n
     run --separate-stderr -0 pawl ls
     [ -z "$output" ]
     holder=$(pawl hold -d n)
-    "${PAWL_BIN:-pawl}" run n -- true 3>&- >/dev/null 2>&1 &
+    "$PAWL_BIN" run n -- true 3>&- >/dev/null 2>&1 &
     waiter=$!
-    wait_until 60 waits
+    wait_until 60 has_one_waiter
     run --separate-stderr -0 pawl who n
     run --separate-stderr -0 pawl ls --json
     jq -es 'any(.[]; .waiting | length == 1)' <<<"$output" || { echo "ls: $output" && return 1; }
-    "${PAWL_BIN:-pawl}" watch --json n >seen 2>&1 3>&- &
+    "$PAWL_BIN" watch --json n >seen 2>&1 3>&- &
     watcher=$!
     wait_until 60 grep '"n"' seen
     kill -TERM "$watcher"
@@ -47,8 +55,8 @@ all_of() { # all_of BACKEND URL [EVICTS]
     run --separate-stderr -1 pawl who -q n
 }
 
-@test "a holder whose command did not fit beside its label is a program" {
-    [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL here"
+@test "postgresql: who prints 'a program' when a long label displaces the command name" {
+    [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "needs PostgreSQL"
     export PAWL_URL=$PAWL_TEST_POSTGRESQL
     pawl init
     holder=$(pawl hold -d --label "$(printf 'x%.0s' {1..36})" labelled)
@@ -56,14 +64,29 @@ all_of() { # all_of BACKEND URL [EVICTS]
     [[ ${lines[1]} == "  held by   a program "*'pid '*'"xxx'* ]]
 }
 
-@test "file" { all_of file "$PAWL_URL"; }
-@test "redis" { all_of redis "${PAWL_TEST_REDIS-}" evicts; }
-@test "postgresql" { all_of postgresql "${PAWL_TEST_POSTGRESQL-}" evicts; }
-@test "etcd" { all_of etcd "${PAWL_TEST_ETCD-}" evicts; }
-@test "redlock" { all_of redlock "${PAWL_TEST_REDLOCK:+$PAWL_TEST_REDLOCK?timeout=10000}"; } # the machine may be busy
+@test "file: all admin subcommands work" {
+    check_admin_commands file "$PAWL_URL"
+}
+
+@test "redis: all admin subcommands work" {
+    check_admin_commands redis "${PAWL_TEST_REDIS-}" supports_break
+}
+
+@test "postgresql: all admin subcommands work" {
+    check_admin_commands postgresql "${PAWL_TEST_POSTGRESQL-}" supports_break
+}
+
+@test "etcd: all admin subcommands work" {
+    check_admin_commands etcd "${PAWL_TEST_ETCD-}" supports_break
+}
+
+@test "redlock: all admin subcommands work" {
+    # The long timeout tolerates a busy machine.
+    check_admin_commands redlock "${PAWL_TEST_REDLOCK:+$PAWL_TEST_REDLOCK?timeout=10000}"
+}
 
 @test "etcd: an empty prefix shares the lock of etcdctl lock NAME" {
-    [ -n "${PAWL_TEST_ETCD-}" ] || skip "no etcd here"
+    [ -n "${PAWL_TEST_ETCD-}" ] || skip "needs etcd"
     export PAWL_URL="$PAWL_TEST_ETCD?prefix="
     ETCDCTL_API=3 etcdctl --endpoints "${PAWL_TEST_ETCD#etcd://}" lock bare >key 3>&- &
     waiter=$!

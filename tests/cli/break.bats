@@ -1,30 +1,34 @@
-# pawl watch and pawl break, on a Redis of our own, and break on the other services that are there (PAWL_TEST_...).
+# Tests pawl break and pawl watch. The backend is Redis unless a test names another.
 load helper
+
 setup() {
-    [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
+    [ -n "${PAWL_TEST_REDIS:-}" ] || skip "needs redis-server"
     pawl_setup
     export PAWL_URL=$PAWL_TEST_REDIS
     cd "$BATS_TEST_TMPDIR"
-    PAWL=${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}
     pids=()
 }
+
 teardown() {
     for pid in "${pids[@]}"; do kill -CONT "$pid" 2>/dev/null && kill "$pid" && wait "$pid" || true; done
     [ -z "${PAWL_TEST_REDIS:-}" ] || redis-cli -p "$PAWL_TEST_REDIS_PORT" FLUSHALL
 }
-start() { # OPTIONS... NAME COMMAND...: in the background, stderr in ./stderr
-    "$PAWL" run "$@" 2>stderr 3>&- &
+
+# Starts `pawl run` in the background and waits until its command creates ./up. Sets $pid.
+start() {
+    "$PAWL_BIN" run "$@" 2>stderr 3>&- &
     pids+=($!) pid=$!
     wait_until 10 test -e up
 }
-watch() { # OPTIONS... NAME: into ./seen
-    "$PAWL" watch --every 20ms "$@" >seen 2>watch-stderr 3>&- &
+
+# Starts `pawl watch` in the background and waits for its first line in ./seen.
+watch() {
+    "$PAWL_BIN" watch --every 20ms "$@" >seen 2>watch-stderr 3>&- &
     pids+=($!)
     wait_until 10 test -s seen
 }
-token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
 
-@test "break: the lock stays taken until the old holder has stopped; he is told who did it; the next token is higher" {
+@test "break reserves the lock until the old lease expires, and the next token is higher" {
     start -t 3s stuck sh -c 'echo $PAWL_TOKEN >token; touch up; exec sleep 60'
     read -r old <token
     run -0 pawl break --label 'since noon' stuck
@@ -39,25 +43,25 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     grep -qE 'this client as the holder; now held by pawl \(pid [0-9]+, .*@.*, "since noon"\); sh \(pid' stderr
 }
 
-@test "break without a label: who says why the lock is not free yet" {
+@test "break sets a default label that explains why the lock is still held" {
     start -t 60s stuck sh -c 'touch up; exec sleep 60'
     run -0 pawl break stuck
     run -0 pawl who stuck
     grep -q 'held by   pawl .*"kept after a break"' <<<"$output"
 }
 
-@test "break --now: free at once, and the first in line gets it" {
+@test "break --now passes the lock to the first waiter immediately" {
     start -t 60s stuck sh -c 'touch up; exec sleep 60'
-    "$PAWL" run stuck touch next 3>&- &
+    "$PAWL_BIN" run stuck touch next 3>&- &
     waiter=$!
-    wait_until 10 sh -c '[ "$("$0" who --json stuck | jq ".waiting | length")" = 1 ]' "$PAWL"
+    wait_until 10 sh -c '[ "$("$0" who --json stuck | jq ".waiting | length")" = 1 ]' "$PAWL_BIN"
     run -0 pawl break --json --now stuck
     jq -e '.broken == true and .free_in_ms == 0 and .name == "stuck" and has("hint") and .hint == null and (.token | test("^[0-9]+$"))' <<<"$output"
-    wait "$waiter" # long before the ttl is over
+    wait "$waiter" # it need not wait for the 60 s TTL
     [ -e next ]
 }
 
-@test "break: what is free is 1, a key of another program goes, what file: keeps is named" {
+@test "break reports a free lock, deletes a foreign key and refuses a file lock" {
     run -1 pawl break n
     [ "$output" = "n is free" ]
     redis-cli -p "$PAWL_TEST_REDIS_PORT" SET pawl:n something
@@ -74,7 +78,7 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     assert_stderr_contains "NAME is missing"
 }
 
-@test "break on etcd and PostgreSQL: free at once, the holder ends, the next token is higher" {
+@test "break on etcd and PostgreSQL stops the holder, and the next token is higher" {
     for url in "${PAWL_TEST_ETCD:-}" "${PAWL_TEST_POSTGRESQL:-}"; do
         [ -n "$url" ] || skip "needs etcd and PostgreSQL"
         [[ $url != postgresql* ]] || pawl init -q "$url"
@@ -94,8 +98,8 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     done
 }
 
-@test "break on redlock: refused, the lock stays, and it is said what to do" {
-    [ -n "${PAWL_TEST_REDLOCK:-}" ] || skip "no redlock"
+@test "break on Redlock is refused and names the process to kill" {
+    [ -n "${PAWL_TEST_REDLOCK:-}" ] || skip "needs redlock"
     start -u "$PAWL_TEST_REDLOCK" stuck sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
     run --separate-stderr -119 pawl break -u "$PAWL_TEST_REDLOCK" stuck
     assert_stderr_contains "the redlock backend cannot break locks"
@@ -104,15 +108,15 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     wait "$pid"
 }
 
-@test "a lock that another program took is lost to that" {
-    "$PAWL" run -t 1s n sleep 600 2>stderr 3>&- &
+@test "run reports that another program has overwritten its lock" {
+    "$PAWL_BIN" run -t 1s n sleep 600 2>stderr 3>&- &
     pids+=($!)
     wait_until 10 pawl who -q n
     redis-cli -p "$PAWL_TEST_REDIS_PORT" SET pawl:n theirs PX 600000
     wait_until 30 grep 'now held by another program; ' stderr
 }
 
-@test "watch: a line for each change, and none without" {
+@test "watch prints exactly one line per change" {
     watch n
     start n sh -c 'touch up; until [ -e go ]; do sleep 0.02; done'
     wait_until 10 grep -q 'n held by sh (pid '"$pid" seen
@@ -124,12 +128,12 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     [[ $(sed -n 3p seen) =~ "  n free"$ ]]
 }
 
-@test "watch: many waiters are counted, a few are named; who puts their places in one column" {
+@test "watch summarizes a long queue, and who aligns its positions" {
     start n sh -c 'touch up; exec sleep 60'
     for i in {1..10}; do
-        "$PAWL" run --label "w$i" n true 3>&- 2>/dev/null &
+        "$PAWL_BIN" run --label "w$i" n true 3>&- 2>/dev/null &
         pids+=($!)
-        wait_until 10 sh -c '[ "$("$0" who --json n | jq ".waiting | length")" = "$1" ]' "$PAWL" "$i"
+        wait_until 10 sh -c '[ "$("$0" who --json n | jq ".waiting | length")" = "$1" ]' "$PAWL_BIN" "$i"
         [ "$i" != 2 ] || { watch n && grep -q '; waiting: true (.*"w1"), true (.*"w2")$' seen; }
     done
     wait_until 10 grep -q 'n held by sh ([^;]*; 10 waiting$' seen
@@ -137,10 +141,10 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     [[ ${lines[4]} == "  waiting   1   true "* && ${lines[13]} == "            10  true "* ]]
 }
 
-@test "watch --json: the object of who with the time; waiters; a server that is silent is unknown" {
+@test "watch --json adds the time and reports an unreachable server as unknown" {
     start n sh -c 'touch up; exec sleep 60'
     watch --json -w 300ms n
-    "$PAWL" run n true 3>&- &
+    "$PAWL_BIN" run n true 3>&- &
     pids+=($!)
     wait_until 10 sh -c 'jq -es "last | .held and (.waiting | length) == 1" seen'
     jq -es 'map(.time | test("^20..-..-..T")) | all' seen
@@ -153,17 +157,17 @@ token() { pawl who --json "$1" | jq -r '.holders[0].token'; }
     [ -s watch-stderr ]
 }
 
-@test "watch: ends when nobody reads it any more" {
-    timeout 60 "$PAWL" watch n 3>&- | head -1 >seen
+@test "watch exits when its reader closes the pipe" {
+    timeout 60 "$PAWL_BIN" watch n 3>&- | head -1 >seen
     status=${PIPESTATUS[0]}
-    [ "$status" = 141 ] || [ "$status" = 125 ] # where SIGPIPE is ignored
+    [ "$status" = 141 ] || [ "$status" = 125 ] # 125 if SIGPIPE is ignored
     [[ $(<seen) == *" n free" ]]
 }
 
-@test "who, watch, break: a name has 1 to 512 bytes" {
+@test "who, watch and break require a name of 1 to 512 bytes" {
     for name in '' "$(printf 'a%.0s' {1..513})"; do
-        for verb in who watch break; do
-            run --separate-stderr -125 timeout 60 "$PAWL" "$verb" "$name"
+        for subcommand in who watch break; do
+            run --separate-stderr -125 timeout 60 "$PAWL_BIN" "$subcommand" "$name"
             assert_stderr_contains "1 to 512 bytes"
         done
     done

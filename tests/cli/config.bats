@@ -1,29 +1,33 @@
-# Where the URL comes from, the configuration file, and secrets.
+# Tests URL selection, the configuration file and password handling.
 load helper
+
 setup() {
     pawl_setup
     unset PAWL_URL PAWL_CONFIG
     mkdir -p "$BATS_TEST_TMPDIR"/{a,b,c} "$HOME/.config/pawl"
     config=$HOME/.config/pawl/config
 }
+
 configure() { cat >"$config" && chmod 600 "$config"; }
-url_is() { # WANTED FROM [OPTION...]
+
+# assert_url URL SOURCE [OPTION...]
+assert_url() {
     run --separate-stderr -1 pawl who -v "${@:3}" n
     assert_stderr_contains "pawl: n: url $1 (from $2)"
 }
 
-@test "-u before PAWL_URL before the configuration before file:" {
+@test "the URL comes from -u, PAWL_URL, the configuration or the default, in that order" {
     [ ! -e /etc/pawl/config ] || skip "this machine has an /etc/pawl/config"
     default=/var/lib/pawl
     [ "$(id -u)" = 0 ] || default=$(getent passwd "$(id -u)" | cut -d: -f6)/.local/state/pawl
     run --separate-stderr pawl who -v n
     assert_stderr_contains "url file:$default (from default)"
     echo "url = file:$BATS_TEST_TMPDIR/a" | configure
-    url_is "file:$BATS_TEST_TMPDIR/a" "$config"
+    assert_url "file:$BATS_TEST_TMPDIR/a" "$config"
     export PAWL_URL=file:$BATS_TEST_TMPDIR/b
-    url_is "file:$BATS_TEST_TMPDIR/b" PAWL_URL
-    url_is "file:$BATS_TEST_TMPDIR/c" -u -u "file:$BATS_TEST_TMPDIR/c"
-    url_is "file:$BATS_TEST_TMPDIR/c" -u "--url=file:$BATS_TEST_TMPDIR/c"
+    assert_url "file:$BATS_TEST_TMPDIR/b" PAWL_URL
+    assert_url "file:$BATS_TEST_TMPDIR/c" -u -u "file:$BATS_TEST_TMPDIR/c"
+    assert_url "file:$BATS_TEST_TMPDIR/c" -u "--url=file:$BATS_TEST_TMPDIR/c"
 }
 
 @test "an empty PAWL_URL does not fall back to the configuration" {
@@ -32,7 +36,7 @@ url_is() { # WANTED FROM [OPTION...]
     assert_stderr_contains "PAWL_URL is set but empty"
 }
 
-@test "profiles: -u @name, also from PAWL_URL" {
+@test "-u and PAWL_URL can select a profile" {
     configure <<END
 # a comment
 ; and another
@@ -44,8 +48,8 @@ ttl = 20s
 [bare]
 ttl = 1s
 END
-    url_is "file:$BATS_TEST_TMPDIR/b" "$config" -u @prod
-    PAWL_URL=@prod url_is "file:$BATS_TEST_TMPDIR/b" "$config"
+    assert_url "file:$BATS_TEST_TMPDIR/b" "$config" -u @prod
+    PAWL_URL=@prod assert_url "file:$BATS_TEST_TMPDIR/b" "$config"
     run --separate-stderr -125 pawl who -u @nope n
     assert_stderr_contains "there is no profile 'nope' in $config or /etc/pawl/config"
     run --separate-stderr -125 pawl who -u @bare n
@@ -54,19 +58,19 @@ END
     assert_stderr_contains "expected a profile name after @"
 }
 
-@test "XDG_CONFIG_HOME moves it, PAWL_CONFIG names it and must exist" {
+@test "XDG_CONFIG_HOME and PAWL_CONFIG select the configuration file" {
     mkdir -p "$BATS_TEST_TMPDIR/xdg/pawl"
     echo "url = file:$BATS_TEST_TMPDIR/a" >"$BATS_TEST_TMPDIR/xdg/pawl/config"
     export XDG_CONFIG_HOME=$BATS_TEST_TMPDIR/xdg
-    url_is "file:$BATS_TEST_TMPDIR/a" "$XDG_CONFIG_HOME/pawl/config"
+    assert_url "file:$BATS_TEST_TMPDIR/a" "$XDG_CONFIG_HOME/pawl/config"
     echo "url = file:$BATS_TEST_TMPDIR/b" >"$BATS_TEST_TMPDIR/other"
     export PAWL_CONFIG=$BATS_TEST_TMPDIR/other
-    url_is "file:$BATS_TEST_TMPDIR/b" "$PAWL_CONFIG"
+    assert_url "file:$BATS_TEST_TMPDIR/b" "$PAWL_CONFIG"
     PAWL_CONFIG=$BATS_TEST_TMPDIR/nowhere run --separate-stderr -125 pawl who n
     assert_stderr_contains "cannot read the configuration $BATS_TEST_TMPDIR/nowhere: No such file or directory"
 }
 
-@test "label, log and for come from the file; options win" {
+@test "options override the configured label and log format" {
     configure <<END
 url = file:$BATS_TEST_TMPDIR/a
 label = deep sea
@@ -85,7 +89,7 @@ END
     assert_stderr_contains "pawl: n: url"
 }
 
-@test "ttl comes from the file, and -t wins" {
+@test "-t overrides the configured TTL" {
     printf 'url = mem:\nttl = 40s\n' | configure
     run -0 pawl hold n < <(:)
     jq -es '.[0].remaining_ms | . > 30000 and . <= 40000' <<<"$output"
@@ -93,7 +97,7 @@ END
     jq -es '.[0].remaining_ms | . > 100000 and . <= 120000' <<<"$output"
 }
 
-@test "what is wrong is named with file, line and key" {
+@test "configuration errors name the file, line and key" {
     for pair in "zebra = 1|unknown key 'zebra'" "pasword = x|unknown key 'pasword'; did you mean 'password'?" \
         'ttl = soon|ttl: must be a duration' 'ttl = 1ms|ttl: must be a duration from 100ms to 24h' \
         'log = loud|log: must be text or json' 'for = fun|for: must be efficiency or correctness' \
@@ -107,7 +111,7 @@ END
     printf 'url = file:a\nurl = file:b\n' | configure
     run --separate-stderr -125 pawl who n
     assert_stderr_contains "$config line 2: url is already given in line 1"
-    printf '[p]\nzebra = 1\n' | configure # a profile that nobody asked for is read as well
+    printf '[p]\nzebra = 1\n' | configure # unused profiles are validated too
     run --separate-stderr -125 pawl who n
     assert_stderr_contains "$config line 2: unknown key 'zebra'"
     printf 'url = file:a\n[p]\nttl = 5x\n' | configure
@@ -131,10 +135,10 @@ END
     done
     echo "url = file:$BATS_TEST_TMPDIR/a" | configure
     chmod 644 "$config"
-    url_is "file:$BATS_TEST_TMPDIR/a" "$config"
+    assert_url "file:$BATS_TEST_TMPDIR/a" "$config"
 }
 
-@test "the password of the file goes into the URL and is never shown" {
+@test "a configured password is added to the URL but never printed" {
     printf 'url = redis://app@127.0.0.1:1/0\npassword = h/u?s#h @1\n' | configure
     run --separate-stderr -120 pawl who -v -w 2s n
     assert_stderr_contains "url redis://app:***@127.0.0.1:1/0 (from $config)"
@@ -147,15 +151,16 @@ END
     assert_stderr_contains "line 2: password: the url has no host"
 }
 
-# A hold in the background that waits for its configuration, a fifo; it has hidden its secrets by then.
+# Starts a hold that blocks on its configuration file, a FIFO, after it has hidden its secrets.
 start_with_secret() {
     export PAWL_CONFIG=$BATS_TEST_TMPDIR/fifo
     mkfifo "$PAWL_CONFIG"
-    "${PAWL_BIN:-pawl}" hold -v "$@" n >/dev/null 2>"$BATS_TEST_TMPDIR/stderr" 3>&- &
+    "$PAWL_BIN" hold -v "$@" n >/dev/null 2>"$BATS_TEST_TMPDIR/stderr" 3>&- &
     pid=$!
-    shows() { tr '\0' ' ' <"/proc/$pid/$1" | grep -F 'redis://app:***@127.0.0.1:1'; }
+    shows_redacted_url() { tr '\0' ' ' <"/proc/$pid/$1" | grep -F 'redis://app:***@127.0.0.1:1'; }
 }
-leaves_no_secret() {
+
+assert_no_secret() {
     [[ $(tr '\0' ' ' <"/proc/$pid/cmdline") != *hush-hush* ]]
     [[ $(tr '\0' ' ' <"/proc/$pid/environ") != *hush-hush* ]]
     echo 'zebra = 1' >"$PAWL_CONFIG"
@@ -164,27 +169,27 @@ leaves_no_secret() {
     grep -q "unknown key 'zebra'" "$BATS_TEST_TMPDIR/stderr"
 }
 
-@test "a password in -u leaves argv, with advice under -v" {
+@test "a password in -u is removed from argv, and -v recommends a profile" {
     start_with_secret -u redis://app:hush-hush@127.0.0.1:1
-    wait_until 10 shows cmdline
-    leaves_no_secret
+    wait_until 10 shows_redacted_url cmdline
+    assert_no_secret
     grep -q 'use -u @profile' "$BATS_TEST_TMPDIR/stderr"
 }
 
-@test "a password in --url= leaves argv too" {
+@test "a password in --url= is removed from argv" {
     start_with_secret --url=redis://app:hush-hush@127.0.0.1:1
-    wait_until 10 shows cmdline
-    leaves_no_secret
+    wait_until 10 shows_redacted_url cmdline
+    assert_no_secret
 }
 
-@test "a password in PAWL_URL leaves the environment" {
+@test "a password in PAWL_URL is removed from the environment" {
     export PAWL_URL=redis://app:hush-hush@127.0.0.1:1
     start_with_secret
-    wait_until 10 shows environ
-    leaves_no_secret
+    wait_until 10 shows_redacted_url environ
+    assert_no_secret
 }
 
-@test "a password in PAWL_URL stays from the command also where -u is used" {
+@test "PAWL_URL is redacted for the command even when -u overrides it" {
     export PAWL_URL=redis://app:hush-hush@127.0.0.1:1
     mkdir "$BATS_TEST_TMPDIR/other"
     run -0 pawl run -u "file:$BATS_TEST_TMPDIR/other" n printenv PAWL_URL
@@ -195,7 +200,7 @@ leaves_no_secret() {
     [ "$output" = "@profile" ]
 }
 
-@test "a child that finds the URL without its password is told so, and does not fall back" {
+@test "a redacted URL is an error and does not fall back to another service" {
     for url in 'redis://app:***@h' 'redis://h?password=***' 'postgresql:host=h password = ***'; do
         PAWL_URL=$url run --separate-stderr -125 pawl who n
         assert_stderr_contains "its password was redacted; use a profile"

@@ -1,11 +1,13 @@
-/* Guards as people write them, for `pawl guard test --exec`: right, or wrong in one way each. One
- * file a resource.
+/* A file-based guard with selectable bugs, for testing `pawl guard test --exec`.
  *
- *   wrong_guard right|read-then-write|once|float|reset-deletes|data-etag DIRECTORY VERB...
+ * Usage: faulty_guard MODE DIRECTORY SUBCOMMAND ARG...
  *
- * read-then-write: reads, compares, writes, without a lock. once: token <= last is stale, for the
- * same holder too. float: keeps the token in a float. reset-deletes: a reset removes the record.
- * data-etag: writes if the data is unchanged since it was read, like S3 with the token in metadata.
+ *   correct          has no bug
+ *   read-then-write  compares and writes without locking the record
+ *   once             rejects a second write with the same token
+ *   float            stores the token in a float
+ *   reset-deletes    deletes the record on reset
+ *   data-etag        detects conflicts only by the data, like S3 with the token in metadata
  */
 #include "base/token.h"
 #include "base/url.h"
@@ -20,15 +22,18 @@
 
 static const char *mode;
 static int lock_fd;
-static char path[4096], fresh[4200], locked[4200];
+static char path[4096], temporary_path[4200], lock_path[4200];
 
 struct record {
     uint64_t token;
-    char lock[1024], by[1024], resets[8192];
+    char lock[1024];
+    char writer[1024];
+    char resets[8192];
     char *data;
     size_t length;
 };
 
+enum { EXIT_REFUSED = 119, EXIT_STALE = 121, EXIT_FAILED = 125 };
 enum { DATA_SIZE = 1 << 22, RETRY = -1 };
 static char input[DATA_SIZE], stored[DATA_SIZE];
 
@@ -37,12 +42,12 @@ static int read_record(struct record *ret) {
     char line[8192];
     memset(ret, 0, sizeof *ret);
     if (!file) return 0;
-    if (!fgets(line, sizeof line, file)) exit(125);
+    if (!fgets(line, sizeof line, file)) exit(EXIT_FAILED);
     ret->token =
         strcmp(mode, "float") == 0 ? (uint64_t)strtof(line, NULL) : strtoull(line, NULL, 10);
-    if (!fgets(ret->lock, sizeof ret->lock, file) || !fgets(ret->by, sizeof ret->by, file))
-        exit(125);
-    ret->lock[strcspn(ret->lock, "\n")] = ret->by[strcspn(ret->by, "\n")] = 0;
+    if (!fgets(ret->lock, sizeof ret->lock, file) || !fgets(ret->writer, sizeof ret->writer, file))
+        exit(EXIT_FAILED);
+    ret->lock[strcspn(ret->lock, "\n")] = ret->writer[strcspn(ret->writer, "\n")] = 0;
     while (fgets(line, sizeof line, file) && *line != '\n')
         if (strlen(ret->resets) + strlen(line) < sizeof ret->resets) strcat(ret->resets, line);
     ret->data = stored;
@@ -52,23 +57,23 @@ static int read_record(struct record *ret) {
 }
 
 static void write_record(const struct record *record) {
-    FILE *file = fopen(fresh, "w");
-    if (!file) exit(125);
+    FILE *file = fopen(temporary_path, "w");
+    if (!file) exit(EXIT_FAILED);
     if (strcmp(mode, "float") == 0)
         fprintf(file, "%.0f\n", (double)(float)record->token);
     else
         fprintf(file, "%" PRIu64 "\n", record->token);
-    fprintf(file, "%s\n%s\n%s\n", record->lock, record->by, record->resets);
+    fprintf(file, "%s\n%s\n%s\n", record->lock, record->writer, record->resets);
     fwrite(record->data ? record->data : "", 1, record->length, file);
-    if (fclose(file) || rename(fresh, path)) exit(125);
+    if (fclose(file) || rename(temporary_path, path)) exit(EXIT_FAILED);
 }
 
 static int refuse(const char *word) {
     puts(word);
-    return 119;
+    return EXIT_REFUSED;
 }
 
-/* Injected latency; nothing waits for a result here. */
+/* Widens the race window by 10 ms. */
 static void simulate_round_trip(void) {
     clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), 10), -1);
 }
@@ -87,30 +92,35 @@ static bool data_changes_meanwhile(const struct record *before) {
     return after.length != before->length || memcmp(copy, stored, after.length) != 0;
 }
 
-static int try_write(int argc, char **argv, int seal, size_t length) {
+/* argv is SUBCOMMAND RESOURCE LOCK TOKEN WRITER [accept-jump]. */
+static int try_write(int argc, char **argv, bool seal, size_t length) {
     struct record record;
-    uint64_t token = 0, top = (uint64_t)clock_wall_us();
-    if (argc < 5) return 125;
-    int there = read_record(&record);
+    uint64_t token = 0, reference = (uint64_t)clock_wall_us();
+    if (argc < 5) return EXIT_FAILED;
+
+    int exists = read_record(&record);
     if (!*argv[3]) return refuse("no-token");
     if (!token_parse(argv[3], &token)) return refuse("damaged");
-    if (there && strcmp(record.lock, argv[2]) != 0) return refuse("wrong-lock");
-    if (record.token > top) top = record.token;
-    if (token > top + TOKEN_DAY_US && argc < 6) return refuse("damaged");
+    if (exists && strcmp(record.lock, argv[2]) != 0) return refuse("wrong-lock");
+    if (record.token > reference) reference = record.token;
+    if (token > reference + TOKEN_DAY_US && argc < 6) return refuse("damaged");
     if (strcmp(mode, "float") == 0) token = (uint64_t)(float)token;
-    if (strcmp(mode, "once") == 0 && there && !seal && token <= record.token) return 121;
-    if (there && token < record.token) return 121;
+    if (strcmp(mode, "once") == 0 && exists && !seal && token <= record.token) return EXIT_STALE;
+    if (exists && token < record.token) return EXIT_STALE;
     if (strcmp(mode, "data-etag") == 0 && data_changes_meanwhile(&record)) return RETRY;
     if (strcmp(mode, "read-then-write") == 0) simulate_round_trip();
     record.token = token;
     snprintf(record.lock, sizeof record.lock, "%s", argv[2]);
-    snprintf(record.by, sizeof record.by, "%s", argv[4]);
-    if (!seal) record.data = input, record.length = length;
+    snprintf(record.writer, sizeof record.writer, "%s", argv[4]);
+    if (!seal) {
+        record.data = input;
+        record.length = length;
+    }
     write_record(&record);
     return 0;
 }
 
-static int write_verb(int argc, char **argv, int seal) {
+static int handle_write(int argc, char **argv, bool seal) {
     size_t length = seal ? 0 : fread(input, 1, sizeof input, stdin);
     int code = RETRY;
     while (code == RETRY)
@@ -118,10 +128,11 @@ static int write_verb(int argc, char **argv, int seal) {
     return code;
 }
 
-static int reset_verb(char **argv) {
+static int handle_reset(char **argv) {
     struct record record;
     if (!read_record(&record)) return 1;
-    if (strcmp(mode, "reset-deletes") == 0) return unlink(path) ? 125 : 0;
+    if (strcmp(mode, "reset-deletes") == 0) return unlink(path) ? EXIT_FAILED : 0;
+
     size_t used = strlen(record.resets);
     snprintf(record.resets + used, sizeof record.resets - used, "%" PRIu64 " %s %s %s\n",
              record.token, argv[2], argv[3], argv[4]);
@@ -132,22 +143,25 @@ static int reset_verb(char **argv) {
 
 int main(int argc, char **argv) {
     struct record record;
-    if (argc < 5) return 125;
+    if (argc < 5) return EXIT_FAILED;
+
     mode = argv[1];
     snprintf(path, sizeof path, "%s/", argv[2]);
     url_escape(path, sizeof path, argv[4], strlen(argv[4]), "_-");
-    snprintf(fresh, sizeof fresh, "%s.%d", path, (int)getpid());
-    snprintf(locked, sizeof locked, "%s.lock", path);
-    lock_fd = open(locked, O_RDWR | O_CREAT, 0666);
+    snprintf(temporary_path, sizeof temporary_path, "%s.%d", path, (int)getpid());
+    snprintf(lock_path, sizeof lock_path, "%s.lock", path);
+    lock_fd = open(lock_path, O_RDWR | O_CREAT, 0666);
     if (lock_fd < 0 || (strcmp(mode, "read-then-write") != 0 && flock(lock_fd, LOCK_EX) < 0))
-        return 125;
+        return EXIT_FAILED;
+
     const char *subcommand = argv[3];
     if (strcmp(subcommand, "put") == 0 || strcmp(subcommand, "seal") == 0)
-        return write_verb(argc - 3, argv + 3, *subcommand == 's');
-    if (strcmp(subcommand, "reset") == 0 && argc == 8) return reset_verb(argv + 3);
+        return handle_write(argc - 3, argv + 3, *subcommand == 's');
+    if (strcmp(subcommand, "reset") == 0 && argc == 8) return handle_reset(argv + 3);
     if (!read_record(&record)) return 1;
     if (strcmp(subcommand, "audit") == 0) return fputs(record.resets, stdout) < 0;
-    printf("%" PRIu64 "\n%s\n%s\n", record.token, record.lock, record.by);
+
+    printf("%" PRIu64 "\n%s\n%s\n", record.token, record.lock, record.writer);
     fwrite(record.data, 1, record.length, stdout);
     return 0;
 }

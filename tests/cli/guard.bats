@@ -1,14 +1,14 @@
-# pawl guard: the same for each kind; messages, exit codes, the last digit of a token.
+# Tests pawl guard and pawl run --seal with the dir: and sqlite: stores.
 load helper
 
 setup() {
     pawl_setup
-    bin=$(readlink -f "${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}")
-    export PAWL_NAME=acct PAWL_BIN=$bin
+    PAWL_BIN=$(readlink -f "$PAWL_BIN")
+    export PAWL_NAME=acct
     mkdir -p "${PAWL_URL#file:}"
     cd "$BATS_TEST_TMPDIR"
-    kinds=("dir:$BATS_TEST_TMPDIR/bank" "sqlite:$BATS_TEST_TMPDIR/bank.db")
-    pawl guard audit "${kinds[1]}" x 2>&1 | grep -q "no module" && unset 'kinds[1]' # a build without SQLite
+    stores=("dir:$BATS_TEST_TMPDIR/bank" "sqlite:$BATS_TEST_TMPDIR/bank.db")
+    pawl guard audit "${stores[1]}" x 2>&1 | grep -q "no module" && unset 'stores[1]' # SQLite is optional
     return 0
 }
 
@@ -19,8 +19,8 @@ put() {
     printf %s "$data" | pawl guard put "$url" balance --token "$token" "$@"
 }
 
-@test "put and get; the token and the lock come from pawl run's environment" {
-    for url in "${kinds[@]}"; do
+@test "put reads the lock and token from the environment, and get returns the record" {
+    for url in "${stores[@]}"; do
         printf 2500 | PAWL_TOKEN=7 pawl guard put "$url" balance
         [ "$(pawl guard get "$url" balance)" = 2500 ]
         run -0 pawl guard get "$url" balance --json
@@ -30,8 +30,8 @@ put() {
     done
 }
 
-@test "a stale token: exit 121, both tokens and the other worker named, nothing changed" {
-    for url in "${kinds[@]}"; do
+@test "a stale put exits 121, names the current writer and changes nothing" {
+    for url in "${stores[@]}"; do
         put "$url" 1796043852633178 2500
         run --separate-stderr -121 put "$url" 1 1500
         [ -z "$output" ]
@@ -42,8 +42,8 @@ put() {
     done
 }
 
-@test "the other refusals have words of their own, and exit 119" {
-    for url in "${kinds[@]}"; do
+@test "a wrong lock, invalid token or missing token exits 119 with its own message" {
+    for url in "${stores[@]}"; do
         put "$url" 7 a
         run --separate-stderr -119 put "$url" 9 x --lock other
         assert_stderr_contains "wrong lock: the resource belongs to lock 'acct', not 'other'"
@@ -55,16 +55,16 @@ put() {
         assert_stderr_contains "damaged token '9007199254740992'"
         run --separate-stderr -119 put "$url" "" x
         assert_stderr_contains "no token"
-        PAWL_TOKEN=9 run --separate-stderr -119 bash -c '"$0" guard put "$1" fresh --lock other </dev/null' "$bin" "$url"
-        assert_stderr_contains "no token" # PAWL_TOKEN is of acct
-        run --separate-stderr -125 env -u PAWL_NAME bash -c '"$0" guard put "$1" balance --token 9 </dev/null' "$bin" "$url"
+        PAWL_TOKEN=9 run --separate-stderr -119 bash -c '"$0" guard put "$1" fresh --lock other </dev/null' "$PAWL_BIN" "$url"
+        assert_stderr_contains "no token" # PAWL_TOKEN belongs to the lock acct
+        run --separate-stderr -125 env -u PAWL_NAME bash -c '"$0" guard put "$1" balance --token 9 </dev/null' "$PAWL_BIN" "$url"
         assert_stderr_contains "no lock specified"
         [ "$(pawl guard get "$url" balance)" = a ]
     done
 }
 
-@test "no such record is not stale" {
-    for url in "${kinds[@]}"; do
+@test "get and reset exit 1 for a missing record" {
+    for url in "${stores[@]}"; do
         run --separate-stderr -1 pawl guard get "$url" nothing
         assert_stderr_contains "no such record"
         [ -z "$output" ]
@@ -75,7 +75,7 @@ put() {
 }
 
 @test "tokens up to 2^53-1 keep their last digit" {
-    for url in "${kinds[@]}"; do
+    for url in "${stores[@]}"; do
         put "$url" 9007199254740990 a --accept-jump
         [ "$(pawl guard get "$url" balance --json | jq -r .token)" = 9007199254740990 ]
         run --separate-stderr -121 put "$url" 9007199254740989 b
@@ -87,7 +87,7 @@ put() {
 }
 
 @test "a sealed resource refuses the old holder although the new one has not written" {
-    for url in "${kinds[@]}"; do
+    for url in "${stores[@]}"; do
         put "$url" 7 old
         pawl guard seal "$url" balance --token 8
         run --separate-stderr -121 put "$url" 7 zombie
@@ -99,8 +99,8 @@ put() {
     done
 }
 
-@test "reset is audited and kept" {
-    for url in "${kinds[@]}"; do
+@test "a reset stays in the audit log after later writes" {
+    for url in "${stores[@]}"; do
         put "$url" 100 data
         run --separate-stderr -125 pawl guard reset "$url" balance --to 50
         assert_stderr_contains "--why"
@@ -115,8 +115,8 @@ put() {
     done
 }
 
-@test "rules: gt once a grant, seq refuses a repeated request, both fixed by install or first write" {
-    for url in "${kinds[@]}"; do
+@test "the rules gt and seq reject repeated writes and cannot be changed later" {
+    for url in "${stores[@]}"; do
         pawl guard install "$url" --rule gt
         run --separate-stderr -125 pawl guard install "$url" --rule ge
         assert_stderr_contains "installed with rule gt, not ge"
@@ -127,14 +127,14 @@ put() {
         assert_stderr_contains "rule of this resource from gt to ge"
         printf 1 | pawl guard put "$url" counted --token 7 --rule seq --seq 1
         printf 2 | pawl guard put "$url" counted --token 7 --seq 2
-        run --separate-stderr -121 bash -c 'printf 2 | "$0" guard put "$1" counted --token 7 --seq 2' "$bin" "$url"
+        run --separate-stderr -121 bash -c 'printf 2 | "$0" guard put "$1" counted --token 7 --seq 2' "$PAWL_BIN" "$url"
         assert_stderr_contains "stale sequence 2 of token 7"
         run --separate-stderr -125 pawl guard install "$url" --rule gte
     done
 }
 
-@test "exec: runs under the check, passes the exit code on, and keeps others out" {
-    for url in "${kinds[@]}"; do
+@test "exec checks the token, blocks other writers and returns the command's exit code" {
+    for url in "${stores[@]}"; do
         put "$url" 7 a
         run --separate-stderr -121 pawl guard exec "$url" balance --token 6 -- touch "$BATS_TEST_TMPDIR/ran"
         [ ! -e "$BATS_TEST_TMPDIR/ran" ]
@@ -156,8 +156,8 @@ put() {
     done
 }
 
-@test "binary data and JSON; empty data" {
-    for url in "${kinds[@]}"; do
+@test "binary and empty data are preserved, also in JSON" {
+    for url in "${stores[@]}"; do
         printf '\xff\x00\n' | pawl guard put "$url" balance --token 1
         [ "$(pawl guard get "$url" balance | od -An -tx1 | tr -d ' ')" = ff000a ]
         [ "$(pawl guard get "$url" balance --json | jq -r .data_base64)" = /wAK ]
@@ -168,41 +168,41 @@ put() {
     done
 }
 
-@test "a resource's name never leaves the directory" {
+@test "a resource name cannot escape the guard's directory" {
     put "dir:$BATS_TEST_TMPDIR/bank" 1 x
     printf y | pawl guard put "dir:$BATS_TEST_TMPDIR/bank" ../../escape --token 1
     [ "$(find "$BATS_TEST_TMPDIR" -name '*escape*' | sed 's|.*/bank/|bank/|' | sort | tr '\n' ' ')" = "bank/%2E.%2F..%2Fescape.lock bank/%2E.%2F..%2Fescape.record " ]
 }
 
-@test "usage" {
+@test "guard reports usage errors and prints help for its subcommands" {
     run --separate-stderr -125 pawl guard
     run --separate-stderr -125 pawl guard pot x y
     assert_stderr_contains "did you mean 'put'?"
     run --separate-stderr -125 pawl guard put nothing:x y --token 1
     assert_stderr_contains "dir: sqlite:"
-    for verb in put get seal exec install audit reset; do
-        run --separate-stderr -0 pawl guard $verb --help
-        assert_output_contains "pawl guard $verb URL"
+    for subcommand in put get seal exec install audit reset; do
+        run --separate-stderr -0 pawl guard $subcommand --help
+        assert_output_contains "pawl guard $subcommand URL"
         while IFS= read -r line; do [ "${#line}" -le 110 ]; done <<<"$output"
     done
 }
 
-@test "run --seal: the resource knows the token before the command starts" {
-    for url in "${kinds[@]}"; do
+@test "run --seal stores the token before the command starts" {
+    for url in "${stores[@]}"; do
         put "$url" 7 old
-        run -0 pawl run --seal "$url#balance" acct -- sh -c '"$0" guard get "$1" balance --json' "$bin" "$url"
+        run -0 pawl run --seal "$url#balance" acct -- sh -c '"$0" guard get "$1" balance --json' "$PAWL_BIN" "$url"
         token=$(jq -r .token <<<"$output")
         [ "$token" -gt 7 ]
         [ "$(jq -r .data <<<"$output")" = old ]
         [[ $(jq -r .by <<<"$output") == "sh (pid "* ]]
         run -121 put "$url" 7 zombie
-        run -0 pawl run --seal "$url#balance" acct -- sh -c 'printf new | "$0" guard put "$1" balance' "$bin" "$url"
+        run -0 pawl run --seal "$url#balance" acct -- sh -c 'printf new | "$0" guard put "$1" balance' "$PAWL_BIN" "$url"
         [ "$(pawl guard get "$url" balance)" = new ]
     done
 }
 
 @test "run --seal: every given resource is sealed, or the command does not start" {
-    for url in "${kinds[@]}"; do
+    for url in "${stores[@]}"; do
         pawl run --seal "$url#first" --seal "$url#second" acct true
         run -121 pawl guard put "$url" first --token 7 <<<stale
         run -121 pawl guard put "$url" second --token 7 <<<stale
@@ -216,8 +216,8 @@ put() {
     run -125 pawl doctor --seal "$url#first" --seal "$url#second"
 }
 
-@test "run --seal: a refusal gives the lock back and starts nothing; the resource is named after the lock" {
-    for url in "${kinds[@]}"; do
+@test "run --seal releases the lock and skips the command if the guard refuses" {
+    for url in "${stores[@]}"; do
         printf x | pawl guard put "$url" acct --token 9007199254740000 --accept-jump
         run --separate-stderr -121 pawl run --seal "$url" --receipt "$BATS_TEST_TMPDIR/receipt" acct -- touch "$BATS_TEST_TMPDIR/ran"
         assert_stderr_contains "pawl: acct: cannot seal 'acct': stale token"
@@ -232,8 +232,8 @@ put() {
     run --separate-stderr -125 pawl run --seal "dir:$BATS_TEST_TMPDIR/x#" acct -- true
 }
 
-@test "run --seal: the advice after a move to another service is whole, however long the names of the workers" {
-    url=${kinds[0]} token=$(($(date +%s%6N) + 3600000000)) long=$(printf 'w%.0s' {1..90})
+@test "run --seal does not truncate the migration hint when writer names are long" {
+    url=${stores[0]} token=$(($(date +%s%6N) + 3600000000)) long=$(printf 'w%.0s' {1..90})
     PAWL_SERVICE=redis PAWL_TOKEN=$token pawl guard seal "$url" balance --by "$long"
     cp "$(type -P true)" "nightly-backup-of-all-the-databases-and-their-logs"
     run --separate-stderr -121 pawl run --seal "$url#balance" acct "./nightly-backup-of-all-the-databases-and-their-logs"
@@ -241,15 +241,15 @@ put() {
     assert_stderr_contains "pawl token advance URL --to $token."
 }
 
-@test "run --seal: a signal is heard while others keep the guard busy" {
+@test "run --seal handles signals while it waits for a busy guard" {
     mkfifo "$BATS_TEST_TMPDIR/fifo"
-    url=${kinds[0]}
-    "$bin" guard exec "$url" acct --lock acct --token 7 -- cat "$BATS_TEST_TMPDIR/fifo" 3>&- &
-    exec {busy}>"$BATS_TEST_TMPDIR/fifo" # open: it is inside
-    "$bin" run --seal "$url" acct -- touch "$BATS_TEST_TMPDIR/ran" 3>&- &
+    url=${stores[0]}
+    "$PAWL_BIN" guard exec "$url" acct --lock acct --token 7 -- cat "$BATS_TEST_TMPDIR/fifo" 3>&- &
+    exec {busy}>"$BATS_TEST_TMPDIR/fifo" # blocks until the command runs inside the guard
+    "$PAWL_BIN" run --seal "$url" acct -- touch "$BATS_TEST_TMPDIR/ran" 3>&- &
     pid=$! start=$SECONDS code=0
     wait_until 10 pawl who -q acct
-    kill -INT "$pid" # ignored: a background job of a shell
+    kill -INT "$pid" # background jobs ignore SIGINT
     kill -TERM "$pid"
     wait "$pid" || code=$?
     [ "$code" = 143 ]
@@ -260,7 +260,7 @@ put() {
     wait
 }
 
-@test "libpawl-guard(3) has each function and code of pawl_guard.h, and no other" {
+@test "libpawl-guard(3) documents exactly the API of pawl_guard.h" {
     top=$BATS_TEST_DIRNAME/../..
     sed -e 's,/\*.*\*/,,' "$top/include/pawl_guard.h" | grep -o '\bpawl_guard_[a-z_]*(' | tr -d '(' | sort -u >declared
     sed -n '/^\.Sh SYN/,/^\.Sh DESC/s/^\.Fn \(pawl_guard_[a-z_]*\).*/\1/p' "$top/man/libpawl-guard.3" | sort -u >documented

@@ -1,5 +1,4 @@
-# pawl guard where the service keeps the data: Redis, etcd, PostgreSQL. Each server is the test's own (PAWL_TEST_...); one that is
-# missing is skipped.
+# Tests pawl guard with the Redis, etcd and PostgreSQL stores, as far as they are available.
 load helper
 
 setup() {
@@ -7,20 +6,20 @@ setup() {
     mkdir -p "${PAWL_URL#file:}"
     cd "$BATS_TEST_TMPDIR"
     export PAWL_NAME=acct
-    kinds=(${PAWL_TEST_REDIS:+"$PAWL_TEST_REDIS"} ${PAWL_TEST_ETCD:+"$PAWL_TEST_ETCD"} ${PAWL_TEST_POSTGRESQL:+"$PAWL_TEST_POSTGRESQL"})
+    stores=(${PAWL_TEST_REDIS:+"$PAWL_TEST_REDIS"} ${PAWL_TEST_ETCD:+"$PAWL_TEST_ETCD"} ${PAWL_TEST_POSTGRESQL:+"$PAWL_TEST_POSTGRESQL"})
     [ -z "${PAWL_TEST_POSTGRESQL-}" ] || pawl guard install "$PAWL_TEST_POSTGRESQL"
-    [ ${#kinds[@]} -gt 0 ] || skip "no server"
+    [ ${#stores[@]} -gt 0 ] || skip "needs server"
 }
 
-@test "the checks passed" {
-    for url in "${kinds[@]}"; do
+@test "every service passes guard test" {
+    for url in "${stores[@]}"; do
         run -0 pawl guard test --rounds 2 "$url"
         [[ $output == *"checks passed" ]]
     done
 }
 
-@test "doctor says that a guard is one that can be written, and writes to no other resource" {
-    for url in "${kinds[@]}"; do
+@test "doctor checks that a guard is writable without touching the user's resource" {
+    for url in "${stores[@]}"; do
         run -0 pawl doctor -u mem: --for correctness --seal "$url#untouched" --json
         jq -es 'any(.id == "C05" and .level == "ok")' <<<"$output"
         run -1 pawl guard get "$url" untouched
@@ -29,7 +28,7 @@ setup() {
 }
 
 @test "doctor finds a guard that can be read but not written" {
-    [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
+    [ -n "${PAWL_TEST_REDIS-}" ] || skip "needs Redis"
     hostport=${PAWL_TEST_REDIS#redis://} && hostport=${hostport%%/*}
     redis-cli -h "${hostport%:*}" -p "${hostport##*:}" ACL SETUSER reader on '>secret' '~*' '&*' +@read +info +@connection
     run -2 pawl doctor -u mem: --for correctness --seal "redis://reader:secret@$hostport#r" --json
@@ -37,8 +36,8 @@ setup() {
     redis-cli -h "${hostport%:*}" -p "${hostport##*:}" ACL DELUSER reader
 }
 
-@test "pawl run, a seal, and a zombie" {
-    for url in "${kinds[@]}"; do
+@test "a stale write is rejected after run --seal" {
+    for url in "${stores[@]}"; do
         run -0 pawl run -u "$url" --seal "$url#balance" acct -- sh -c 'echo $PAWL_SERVICE $PAWL_TOKEN; printf 2500 | '"$PAWL_BIN"' guard put '"$url"' balance'
         read -r service token <<<"$output"
         [ "$service" = "${url%%:*}" ]
@@ -51,17 +50,17 @@ setup() {
     done
 }
 
-@test "a lock that moved from another service" {
-    url=${kinds[0]}
+@test "a stale token from another backend produces a hint to run token advance" {
+    url=${stores[0]}
     pawl run -u "$url" --seal "$url#moved" acct -- true
     token=$(pawl guard get "$url" moved --json | jq -r .token)
     run --separate-stderr -121 env PAWL_SERVICE=file PAWL_TOKEN=$((token - 5)) "$PAWL_BIN" guard put "$url" moved <<<x
     [[ $stderr == *"moved from another service (${url%%:*}: to file:)"*"pawl token advance URL --to $token"* ]]
 }
 
-@test "reset is audited; exec is refused" {
+@test "service guards audit resets and do not support exec" {
     export PAWL_NAME=audited # earlier tests have sealed the lock acct
-    for url in "${kinds[@]}"; do
+    for url in "${stores[@]}"; do
         echo a | pawl guard put "$url" r --token 100
         pawl guard reset "$url" r --to 50 --why "counter lost" --by ana
         run -0 pawl guard audit "$url" r
@@ -72,8 +71,8 @@ setup() {
     done
 }
 
-@test "a password in the URL is not shown, and a profile will do" {
-    [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
+@test "a guard URL is redacted in messages and can come from a profile" {
+    [ -n "${PAWL_TEST_REDIS-}" ] || skip "needs Redis"
     url=redis://:secret7@${PAWL_TEST_REDIS#redis://}
     run --separate-stderr -120 pawl guard get -v "$url" r
     [[ $stderr != *secret7* && $stderr == *profile* ]]
@@ -83,8 +82,8 @@ setup() {
     [ "$(pawl guard get @bank r)" = 1 ]
 }
 
-@test "redis: the script with data of any type, by any client" {
-    [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
+@test "redis: any client can use guard.lua to guard any data type" {
+    [ -n "${PAWL_TEST_REDIS-}" ] || skip "needs Redis"
     script=$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua
     redis() { redis-cli -p "$PAWL_TEST_REDIS_PORT" "$@"; }
     step() { # KEY TOKEN COMMAND ARG...
@@ -99,15 +98,15 @@ setup() {
     [ "$(step t 8 SET text)" = OK ]
     [[ $(step h 7 HSET field two) == stale* ]]
     [ "$(redis HGET h field)" = one ]
-    [[ $(step h 9 LPUSH x) == *WRONGTYPE* ]] # the mark is as it was
+    [[ $(step h 9 LPUSH x) == *WRONGTYPE* ]] # a failed write keeps the old token
     [[ $(step l 9 RPUSH $(seq 9000)) == *"too many"* ]]
     [ "$(step h 8 HSET field three)" = 0 ]
     run -0 pawl guard get "$PAWL_TEST_REDIS" any --json
     [ "$(jq -r '[.token, .written] | join(" ")' <<<"$output")" = "8 false" ]
 }
 
-@test "etcd: only while the lock's own key is there" {
-    [ -n "${PAWL_TEST_ETCD-}" ] || skip "no etcd"
+@test "etcd: ?while= accepts writes only while the same lock key exists" {
+    [ -n "${PAWL_TEST_ETCD-}" ] || skip "needs etcd"
     etcd() { ETCDCTL_API=3 etcdctl --endpoints "127.0.0.1:$PAWL_TEST_ETCD_PORT" "$@"; }
     etcd put lock/a x >/dev/null
     revision=$(etcd get lock/a -w json | jq .kvs[0].create_revision)
@@ -116,7 +115,7 @@ setup() {
     etcd del lock/a >/dev/null
     run --separate-stderr -121 pawl guard put "$url" held --token 7 <<<two
     [[ $stderr == *"lock 'acct' is no longer held with this token. Nothing was changed."* ]]
-    etcd put lock/a y >/dev/null # the same key of another grant
+    etcd put lock/a y >/dev/null # recreate the key, as a later grant would
     run --separate-stderr -121 pawl guard put "$url" held --token 7 <<<two
     [ "$(pawl guard get "$url" held)" = one ]
     run --separate-stderr -125 pawl guard put "$PAWL_TEST_ETCD?while=lock/a" held --token 7 <<<two
@@ -171,8 +170,8 @@ SQL
     [[ $output == *"current is 50"* ]]
 }
 
-@test "postgresql: a protected table" {
-    [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
+@test "postgresql: a protected table rejects writes without a token" {
+    [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "needs PostgreSQL"
     sql() { psql -qAtX -v ON_ERROR_STOP=1 -h 127.0.0.1 -p "$PAWL_TEST_POSTGRESQL_PORT" -U postgres postgres "$@"; }
     sql -c "CREATE TABLE accounts (id text PRIMARY KEY, owner text, balance int)"
     pawl guard install "$PAWL_TEST_POSTGRESQL" --protect accounts
@@ -183,16 +182,16 @@ SQL
         INSERT INTO accounts VALUES ('9021', 'ana', 1000); COMMIT\""
     [ "$(sql -c "SELECT balance FROM accounts")" = 1000 ]
     run --separate-stderr -125 pawl guard install "$PAWL_TEST_POSTGRESQL" --resource x
-    run --separate-stderr -125 pawl guard install "$PAWL_TEST_POSTGRESQL" --protect nonesuch # the user's mistake
+    run --separate-stderr -125 pawl guard install "$PAWL_TEST_POSTGRESQL" --protect nonesuch
     [[ $stderr == *'"nonesuch" does not exist'*"the table's name"* && $stderr != *"pawl init"* ]]
     run --separate-stderr -125 pawl guard install "$PAWL_TEST_POSTGRESQL" --protect accounts --resource nonesuch
     [[ $stderr == *'"nonesuch" does not exist'* && $stderr != *"pawl init"* ]]
-    # tables of that name that pawl did not make: not the user's mistake
+    # An incompatible schema named pawl is a setup problem rather than a usage error.
     sql -c "CREATE DATABASE foreigner"
     psql -qX -c "CREATE SCHEMA pawl; CREATE TABLE pawl.guarded (x int)" -h 127.0.0.1 -p "$PAWL_TEST_POSTGRESQL_PORT" -U postgres foreigner
     run --separate-stderr -119 pawl guard put "${PAWL_TEST_POSTGRESQL%/*}/foreigner" r --lock l --token 1796043852633178 <<<x
     [[ $stderr == *"pawl init"* ]]
-    # by the printed text, in a database that pawl has never seen
+    # The output of --print must work in a new database.
     sql -c "CREATE DATABASE other"
     pawl guard install "$PAWL_TEST_POSTGRESQL" --protect "it's" --resource "'o''' || owner" --print >install.sql
     other() { psql -qAtX -v ON_ERROR_STOP=1 -h 127.0.0.1 -p "$PAWL_TEST_POSTGRESQL_PORT" -U postgres other "$@"; }
@@ -203,41 +202,42 @@ SQL
     [[ $stderr == *"'o''ana' is guarded"* ]]
 }
 
-@test "redis: the rights that docs/backends/redis.md lists suffice for guards" {
-    [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
+@test "redis: the documented ACL is sufficient for guards" {
+    [ -n "${PAWL_TEST_REDIS-}" ] || skip "needs Redis"
     page=$BATS_TEST_DIRNAME/../../docs/backends/redis.md
-    rights=$(sed -n 's/^    ACL SETUSER app on >PASSWORD //p' "$page")
-    more=$(sed -n 's/^Guards need `\([^`]*\)`.*/\1/p' "$page")
-    [ -n "$rights" ]
-    [ -n "$more" ]
+    permissions=$(sed -n 's/^    ACL SETUSER app on >PASSWORD //p' "$page")
+    guard_permissions=$(sed -n 's/^Guards need `\([^`]*\)`.*/\1/p' "$page")
+    [ -n "$permissions" ]
+    [ -n "$guard_permissions" ]
     # shellcheck disable=SC2086
-    redis-cli -p "$PAWL_TEST_REDIS_PORT" ACL SETUSER guardian on ">pw" $rights $more
+    redis-cli -p "$PAWL_TEST_REDIS_PORT" ACL SETUSER guardian on ">pw" $permissions $guard_permissions
     url=redis://guardian:pw@127.0.0.1:$PAWL_TEST_REDIS_PORT
     pawl guard install "$url" --rule ge
-    echo a | pawl guard put "$url" rights --token 5
-    pawl guard seal "$url" rights --token 6
-    pawl guard reset "$url" rights --to 3 --why x
-    [ "$(pawl guard get "$url" rights)" = a ]
+    echo a | pawl guard put "$url" permissions --token 5
+    pawl guard seal "$url" permissions --token 6
+    pawl guard reset "$url" permissions --to 3 --why x
+    [ "$(pawl guard get "$url" permissions)" = a ]
     redis-cli -p "$PAWL_TEST_REDIS_PORT" ACL SETUSER guardian -hset
-    run --separate-stderr -120 pawl guard put "$url" rights --token 7 <<<b
+    run --separate-stderr -120 pawl guard put "$url" permissions --token 7 <<<b
     [[ $stderr == *"lacks"* ]]
 }
 
-@test "a service that is away is no broken promise: 120" {
+@test "guard test exits 120 for an unreachable service and reports no failed check" {
     for url in redis://127.0.0.1:1 etcd://127.0.0.1:1 postgresql://127.0.0.1:1/x; do
         run --separate-stderr -120 pawl guard test "$url"
         [[ $stderr == *"refused"*"Not tested"* && $output != *FAIL* && $output != *"checks failed"* ]]
     done
 }
 
-@test "what pawl keeps beside the locks is not listed; locks that are named like it are" {
+@test "ls hides internal keys but lists locks with similar names" {
     names=('%guard' '%token' '%r' '%g:x' '.pawl' 'a:b' '*' '[x]' '%25')
-    for url in "${kinds[@]}" "$PAWL_URL"; do
+    for url in "${stores[@]}" "$PAWL_URL"; do
         handles=()
         [ "$url" = "$PAWL_URL" ] || pawl run -u "$url" acct -- sh -c 'echo 1 | '"$PAWL_BIN"' guard put '"$url"' balance-2'
         for name in "${names[@]}"; do handles+=("$(pawl hold -d -u "$url" "$name")"); done
         run -0 pawl ls -u "$url" --json
-        if [[ $url == postgres* ]]; then [ "$(wc -l <<<"$output")" = ${#names[@]} ] # its sessions know numbers
+        # PostgreSQL lists numeric keys instead of names, so only the count is compared.
+        if [[ $url == postgres* ]]; then [ "$(wc -l <<<"$output")" = ${#names[@]} ]
         else diff <(printf '%s\n' "${names[@]}" | sort) <(jq -r .name <<<"$output" | sort); fi
         for handle in "${handles[@]}"; do pawl release "$handle"; done
         run -0 pawl ls -u "$url"

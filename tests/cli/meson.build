@@ -1,173 +1,139 @@
-# The command, driven from outside by bats; one file is one test.
-test('cli', executable('test_cli', 'test_output.c', cli_output,
-    dependencies: [internal_dep, jansson, cmocka]),
-     suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)
-test('cli_nested', executable('test_nested', 'test_nested.c',
-    files('../../cli/supervisor/nested.c', '../../cli/common/lock_name.c',
-    '../../cli/common/options.c', '../../cli/common/secrets.c', '../../cli/common/config.c',
-    '../../cli/supervisor/process_tree.c'), cli_output,
-                              dependencies: [internal_dep, jansson, cmocka]),
-     suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)
-test('cli_tokens', executable('test_tokens', 'test_tokens.c', dependencies: [libpawl_dep, cmocka]),
-     suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 30)
+# Tests of the pawl and pawl-lab commands.
+
+cli_unit_tests = {
+  'cli': [files('test_output.c') + cli_output, internal_dep],
+  'cli_nested': [
+    files('test_nested.c', '../../cli/supervisor/nested.c', '../../cli/supervisor/process_tree.c')
+    + cli_common,
+    internal_dep,
+  ],
+  'cli_tokens': [files('test_tokens.c'), libpawl_dep],
+}
+foreach name, inputs : cli_unit_tests
+  program = executable('test_' + name, inputs[0], dependencies: [inputs[1], jansson, cmocka])
+  test(name, program, suite: 'cli', protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'],
+       timeout: 30)
+endforeach
 
 bats = find_program('bats')
-cli_tests = [
-  'detach',
-  'docs',
-  'file_safety',
-  'hold',
-  'metrics',
-  'lock_directory',
-  'commands_redis',
-  'token',
-  'usage',
-  'who',
-  'run',
-  'guard',
-]
-if with_redis
-  cli_tests += 'config'
-endif
-foreach name : cli_tests
-  test('cli_' + name, bats, args: ['--tap', files(name + '.bats')], suite: 'cli', protocol: 'tap',
-      depends: pawl,
-       env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600, kwargs: name == 'who' ? run_alone : {})
-endforeach
-foreach shell : ['bash', 'zsh', 'fish']
-  test('cli_completions_' + shell, find_program('python3'), args: [files('completions.py'), shell],
-      suite: 'cli', protocol: 'tap',
-       depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 300)
-endforeach
-if have_redis
-  test('cli_secrets', with_server,
-      args: ['redis', '--', bats.full_path(), '--tap', files('secrets.bats')],
-       suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], timeout: 600,
-       env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()])
-endif
 faulty_guard = executable('faulty_guard', 'faulty_guard.c', dependencies: base_dep)
-test('cli_guard_test', bats, args: ['--tap', files('guard_test.bats')], suite: 'cli',
-    protocol: 'tap', depends: [pawl, faulty_guard],
-     env: ['PAWL_BIN=' + pawl.full_path(), 'WRONG_GUARD=' + faulty_guard.full_path()], timeout: 600)
-# With a Redis of their own, if there is one; else what needs it is skipped.
-foreach name : ['fencing', 'guard_zombie']
-  args = ['--tap', files(name + '.bats')]
-  test('cli_' + name, have_redis ? with_server : bats,
-       args: have_redis ? ['redis', '--', bats.full_path()] + args : args, suite: 'cli',
-       protocol: 'tap', depends: pawl,
-       env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
-endforeach
-# The same with etcd beside it, as far as they are there.
-guard_servers = []
-foreach name, there : {'redis': have_redis,
-    'etcd': 'etcd' in get_option('backends') and find_program('etcd', required: false).found(),
-                       'postgresql': 'postgresql' in get_option('backends')}
-  if there
-    guard_servers += guard_servers.length() == 0 ? [name, '--'] : [with_server.full_path(), name,
-        '--']
-  endif
-endforeach
-all_servers = guard_servers + (have_redis and 'redlock' in get_option('backends') ? [with_server.full_path(), 'redlock', '--'] : [])
-test('cli_demo', all_servers.length() > 0 ? with_server : bats,
-     args: (all_servers.length() > 0 ? all_servers + [bats.full_path()] : []) + ['--tap',
-     files('demo.bats')],
-     suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab],
-     env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
-test('cli_shutdown', all_servers.length() > 0 ? with_server : bats,
-     args: (all_servers.length() > 0 ? all_servers + [bats.full_path()] : []) + ['--tap',
-     files('shutdown.bats')],
-     suite: 'cli', protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()],
-     timeout: 600)
-if guard_servers.length() > 0
-  five = have_redis and 'redlock' in get_option('backends') ? [with_server.full_path(), 'redlock',
-      '--'] : []
-  foreach name : ['choosing', 'admin_commands', 'guard_services', 'leader', 'protocol',
-      'without_a_lock', 'wrong_service']
-    test('cli_' + name, with_server,
-        args: guard_servers + (name in ['admin_commands', 'protocol'] ? five : []) +
-         [bats.full_path(), '--tap', files(name + '.bats')],
-         suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab],
-         env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600,
-         priority: 1)
+cli_env = [
+  'PAWL_BIN=' + pawl.full_path(),
+  'PAWL_LAB=' + pawl_lab.full_path(),
+  'FAULTY_GUARD=' + faulty_guard.full_path(),
+  'SKEW_LIBRARY=' + skew_module.full_path(),
+]
+
+# Each entry holds the arguments of with-server for one available service.
+cli_backends = get_option('backends')
+cli_has_etcd = 'etcd' in cli_backends and find_program('etcd', required: false).found()
+cli_redis = have_redis ? [['redis']] : []
+cli_etcd = cli_has_etcd ? [['etcd']] : []
+cli_postgresql = 'postgresql' in cli_backends ? [['postgresql']] : []
+cli_redlock = have_redis and 'redlock' in cli_backends ? [['redlock']] : []
+cli_guard_servers = cli_redis + cli_etcd + cli_postgresql
+cli_all_servers = cli_guard_servers + cli_redlock
+
+# Each bats file is one meson test. Its settings are:
+#   servers  the services to start for it
+#   depends  the targets that it needs in addition to pawl
+#   options  further arguments of test()
+cli_tests = {
+  'commands_redis': {},
+  'demo': {'servers': cli_all_servers, 'depends': pawl_lab},
+  'detach': {},
+  'docs': {},
+  'fencing': {'servers': cli_redis},
+  'file_safety': {},
+  'guard': {},
+  'guard_test': {'depends': faulty_guard},
+  'guard_zombie': {'servers': cli_redis},
+  'hold': {},
+  'lock_directory': {},
+  'lock_names': {'depends': skew_module, 'options': run_alone},
+  'metrics': {},
+  'run': {},
+  'shutdown': {'servers': cli_all_servers},
+  'token': {},
+  'usage': {},
+  'who': {'options': run_alone},
+}
+
+cli_lab = {'depends': pawl_lab, 'options': {'priority': 2}}
+cli_tests += {'lab_check': cli_lab, 'lab_cleanup': cli_lab, 'lab_run': cli_lab}
+
+if cli_guard_servers.length() > 0
+  settings = {'depends': pawl_lab, 'options': {'priority': 1}}
+  foreach name : ['choosing', 'guard_services', 'leader', 'without_a_lock', 'wrong_service']
+    cli_tests += {name: settings + {'servers': cli_guard_servers}}
   endforeach
-  test('cli_lab_services', with_server, args: guard_servers + five +
-       [bats.full_path(), '--tap', files('lab_services.bats')], suite: 'cli', protocol: 'tap',
-       depends: [pawl, pawl_lab],
-       env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()], timeout: 600,
-       priority: 1)
+  foreach name : ['admin_commands', 'lab_services', 'protocol']
+    cli_tests += {name: settings + {'servers': cli_all_servers}}
+  endforeach
 endif
-if 'postgresql' in get_option('backends')
-  test('cli_postgresql_schema', with_server,
-       args: ['postgresql', 'wal_level', 'logical', '--', bats.full_path(), '--tap',
-       files('postgresql_schema.bats')],
-       suite: 'cli', protocol: 'tap', depends: [pawl, postgresql_module],
-       env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
-  test('cli_doctor_postgresql', with_server,
-      args: ['postgresql', 'fsync', 'on', '--', bats.full_path(), '--tap',
-      files('doctor_postgresql.bats')],
-       suite: 'cli', protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()],
-       timeout: 600)
+
+if with_redis
+  cli_tests += {'config': {}, 'lab_bench': cli_lab}
 endif
-if 'etcd' in get_option('backends')
-  if find_program('etcd', required: false).found()
-    test('cli_etcd_auth', with_server,
-        args: ['etcd', '--auth-token-ttl=1', '--bcrypt-cost=4', '--', bats.full_path(), '--tap',
-        files('etcd_auth.bats')],
-         suite: 'cli', protocol: 'tap', depends: [pawl, etcd_module],
-         env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
-  endif
-  test('cli_doctor_etcd', bats, args: ['--tap', files('doctor_etcd.bats')], suite: 'cli',
-      protocol: 'tap', depends: [pawl, etcd_module],
-       env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600, priority: 2)
+if have_redis
+  cli_tests += {
+    'break': {'servers': cli_all_servers},
+    'doctor': {'servers': cli_redis, 'options': {'priority': 1}},
+    'known_pitfalls': {'servers': cli_redis, 'depends': skew_module},
+    'run_redis': {'servers': cli_redis, 'options': {'priority': 2}},
+    'secrets': {'servers': cli_redis, 'depends': pawl_lab},
+  }
 endif
-if 'redlock' in all_servers and 'etcd' in all_servers and 'postgresql' in all_servers
-  test('cli_token_clocks', with_server,
-       args: all_servers + [bats.full_path(), '--tap', files('token_clocks.bats')],
-       suite: 'cli', protocol: 'tap', depends: [pawl, skew_module], timeout: 600,
-       env: ['PAWL_BIN=' + pawl.full_path(), 'SKEW_LIBRARY=' + skew_module.full_path()])
+if cli_redlock.length() > 0
+  cli_tests += {'doctor_redlock': {'servers': cli_redlock, 'depends': redlock_module}}
 endif
-test('cli_lock_names', bats, args: ['--tap', files('lock_names.bats')], kwargs: run_alone,
-     suite: 'cli', protocol: 'tap', depends: [pawl, skew_module], timeout: 600,
-     env: ['PAWL_BIN=' + pawl.full_path(), 'SKEW_LIBRARY=' + skew_module.full_path()])
-foreach backend : ['file'] + get_option('backends')
+
+if 'postgresql' in cli_backends
+  cli_tests += {
+    'doctor_postgresql': {'servers': [['postgresql', 'fsync', 'on']]},
+    'lab_bank': cli_lab,
+    'postgresql_schema': {
+      'servers': [['postgresql', 'wal_level', 'logical']],
+      'depends': postgresql_module,
+    },
+  }
+endif
+
+if 'etcd' in cli_backends
+  cli_tests += {'doctor_etcd': {'depends': etcd_module, 'options': {'priority': 2}}}
+endif
+if cli_has_etcd
+  cli_tests += {
+    'etcd_auth': {
+      'servers': [['etcd', '--auth-token-ttl=1', '--bcrypt-cost=4']],
+      'depends': etcd_module,
+    },
+  }
+endif
+
+if cli_has_etcd and cli_redlock.length() > 0 and cli_postgresql.length() > 0
+  cli_tests += {'token_clocks': {'servers': cli_all_servers, 'depends': skew_module}}
+endif
+
+foreach name, settings : cli_tests
+  command = []
+  foreach service : settings.get('servers', [])
+    command += [with_server, service, '--']
+  endforeach
+  command += [bats.full_path(), '--tap', files(name + '.bats')]
+
+  test('cli_' + name, find_program('env'), args: command, suite: 'cli', protocol: 'tap',
+       depends: [pawl, settings.get('depends', [])], env: cli_env, timeout: 600,
+       kwargs: settings.get('options', {}))
+endforeach
+
+foreach backend : ['file'] + cli_backends
   test('cli_lab_torture_' + backend, bats, args: ['--tap', files('lab_torture.bats')],
        suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], timeout: 600,
-       env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path(),
-             'TORTURE_BACKEND=' + backend], priority: 2)
+       env: cli_env + ['TORTURE_BACKEND=' + backend], priority: 2)
 endforeach
-lab_tests = ['lab_check', 'lab_cleanup', 'lab_run']
-if with_redis
-  lab_tests += 'lab_bench'
-endif
-if 'postgresql' in get_option('backends')
-  lab_tests += 'lab_bank'
-endif
-foreach name : lab_tests
-  test('cli_' + name, bats, args: ['--tap', files(name + '.bats')], suite: 'cli', protocol: 'tap',
-      depends: [pawl, pawl_lab],
-       env: ['PAWL_BIN=' + pawl.full_path(), 'PAWL_LAB=' + pawl_lab.full_path()], timeout: 600,
-       priority: 2)
+
+foreach shell : ['bash', 'zsh', 'fish']
+  test('cli_completions_' + shell, find_program('python3'), args: [files('completions.py'), shell],
+       suite: 'cli', protocol: 'tap', depends: pawl, env: cli_env, timeout: 300)
 endforeach
-if have_redis and 'redlock' in get_option('backends')
-  test('cli_doctor_redlock', with_server,
-      args: ['redlock', '--', bats.full_path(), '--tap', files('doctor_redlock.bats')],
-       suite: 'cli', protocol: 'tap', depends: [pawl, redlock_module],
-       env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
-endif
-if have_redis
-  test('cli_doctor', with_server,
-      args: ['redis', '--', bats.full_path(), '--tap', files('doctor.bats')], suite: 'cli',
-       protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600,
-       priority: 1)
-  test('cli_break', with_server,
-      args: all_servers + [bats.full_path(), '--tap', files('break.bats')], suite: 'cli',
-       protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 600)
-  test('cli_known_pitfalls', with_server,
-      args: ['redis', '--', bats.full_path(), '--tap', files('known_pitfalls.bats')], suite: 'cli',
-       protocol: 'tap', depends: [pawl, skew_module], env: ['PAWL_BIN=' + pawl.full_path()],
-       timeout: 180)
-  test('cli_run_redis', with_server,
-      args: ['redis', '--', bats.full_path(), '--tap', files('run_redis.bats')], suite: 'cli',
-       protocol: 'tap', depends: pawl, env: ['PAWL_BIN=' + pawl.full_path()], timeout: 180,
-       priority: 2)
-endif

@@ -1,4 +1,4 @@
-# Passwords reach the service and the user's command line, and nothing else.
+# Tests that passwords reach only the service and the arguments of the user's command.
 load helper
 
 setup() {
@@ -10,7 +10,7 @@ setup() {
 
     redis-cli -p "$PAWL_TEST_REDIS_PORT" ACL SETUSER app on '>S3CRET@#' '~*' '&*' +@all
     url=redis://app:S3CRET%40%23@127.0.0.1:$PAWL_TEST_REDIS_PORT
-    shown="redis://app:***@127.0.0.1:$PAWL_TEST_REDIS_PORT"
+    redacted_url="redis://app:***@127.0.0.1:$PAWL_TEST_REDIS_PORT"
 }
 
 teardown() {
@@ -48,7 +48,7 @@ teardown() {
         rm -f argument seen
         run pawl $parent ./child "$url"
         [ "$(cat argument)" = "$url" ]
-        grep -aFx "PAWL_URL=$shown" seen
+        grep -aFx "PAWL_URL=$redacted_url" seen
         run -1 grep -a S3CRET seen
     done
     run -0 pawl run n -c "echo $url"
@@ -91,15 +91,15 @@ teardown() {
 }
 
 @test "TLS settings that cannot be applied are refused" {
-    local h=127.0.0.1
-    for plain in redis://$h:1 redis+unix:///s redis+sentinel://$h:1/m redlock://$h:1,$h:2,$h:3 etcd://$h:1; do
+    local host=127.0.0.1
+    for unencrypted in redis://$host:1 redis+unix:///s redis+sentinel://$host:1/m redlock://$host:1,$host:2,$host:3 etcd://$host:1; do
         for setting in cacert=f cert=f key=f server-name=n ssl=true sslmode=require tls=true; do
-            run -125 pawl who -u "$plain?$setting" n
-            assert_output_contains "url $plain?$setting: "
+            run -125 pawl who -u "$unencrypted?$setting" n
+            assert_output_contains "url $unencrypted?$setting: "
         done
     done
 
-    for secure in rediss://$h:1? "redis+sentinel://$h:1/m?tls=yes&" redlocks://$h:1,$h:2,$h:3? etcds://$h:1?; do
+    for secure in rediss://$host:1? "redis+sentinel://$host:1/m?tls=yes&" redlocks://$host:1,$host:2,$host:3? etcds://$host:1?; do
         for setting in key=f insecure=true ssl_cert_reqs=none; do
             run -125 pawl who -u "$secure$setting" n
         done

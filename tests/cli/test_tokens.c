@@ -1,5 +1,4 @@
-/* The token numbers through the library: shown as they were granted, and lifted above whatever is
- * asked for. */
+/* Tests pawl_tokens_get and pawl_tokens_advance, which implement `pawl token`. */
 #include "pawl.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -7,7 +6,7 @@
 #include <string.h>
 #include <cmocka.h>
 
-static int64_t grant(pawl_client *client) {
+static int64_t acquire_token(pawl_client *client) {
     pawl_lock *lock;
     assert_int_equal(pawl_acquire(client, "n", NULL, &lock, NULL), PAWL_OK);
     int64_t token = pawl_token(lock);
@@ -15,34 +14,34 @@ static int64_t grant(pawl_client *client) {
     return token;
 }
 
-static void shown_and_advanced(void **state) {
+static void test_advance_raises_the_last_token(void **state) {
     (void)state;
     pawl_client *client;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     assert_int_equal(pawl_open("mem:", NULL, &client, NULL), PAWL_OK);
-    int64_t first = grant(client);
+    int64_t first = acquire_token(client);
     assert_int_equal(pawl_tokens_get(client, 0, &tokens, NULL), PAWL_OK);
     assert_int_equal(tokens.last, first);
     assert_true(tokens.since > 0 && tokens.since <= first);
     assert_string_equal(tokens.stored_id, tokens.server_id);
 
-    const int64_t to = tokens.clock_us + INT64_C(3600000000);
-    assert_int_equal(pawl_tokens_advance(client, to, 1000, &tokens, NULL), PAWL_OK);
-    assert_int_equal(tokens.last, to);
-    assert_true(grant(client) > to);
+    const int64_t minimum = tokens.clock_us + INT64_C(3600000000);
+    assert_int_equal(pawl_tokens_advance(client, minimum, 1000, &tokens, NULL), PAWL_OK);
+    assert_int_equal(tokens.last, minimum);
+    assert_true(acquire_token(client) > minimum);
 
     assert_int_equal(pawl_tokens_advance(client, 0, 1000, &tokens, NULL), PAWL_OK);
-    assert_true(tokens.last > to + (1 << 20));
+    assert_true(tokens.last > minimum + (1 << 20));
     pawl_close(client);
 }
 
-static void impossible_numbers(void **state) {
+static void test_advance_rejects_values_out_of_range(void **state) {
     (void)state;
     pawl_client *client;
     pawl_error error = PAWL_ERROR_INIT;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
     assert_int_equal(pawl_open("mem:", NULL, &client, NULL), PAWL_OK);
-    int64_t first = grant(client);
+    int64_t first = acquire_token(client);
     assert_int_equal(pawl_tokens_advance(client, -1, 0, &tokens, &error), PAWL_EINVALID);
     assert_int_equal(pawl_tokens_advance(client, INT64_C(1) << 53, 0, &tokens, &error),
                      PAWL_EINVALID);
@@ -59,7 +58,7 @@ static void impossible_numbers(void **state) {
 }
 
 int main(void) {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(shown_and_advanced),
-                                       cmocka_unit_test(impossible_numbers)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_advance_raises_the_last_token),
+                                       cmocka_unit_test(test_advance_rejects_values_out_of_range)};
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

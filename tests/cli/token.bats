@@ -1,9 +1,14 @@
-# pawl token: where the numbers of a service stand, and lifting them.
+# Tests pawl token and pawl init.
 load helper
-setup() { pawl_setup; mkdir "$BATS_TEST_TMPDIR/locks"; }
+
+setup() {
+    pawl_setup
+    mkdir "$BATS_TEST_TMPDIR/locks"
+}
+
 grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
 
-@test "show gives the last token, as text and as JSON" {
+@test "token show prints the last token as text and as JSON" {
     token=$(grant)
     run --separate-stderr -0 pawl token show
     [ "${lines[0]}" = "file:$BATS_TEST_TMPDIR/locks" ]
@@ -13,7 +18,7 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
         (.clock | endswith("Z"))' <<<"$output"
 }
 
-@test "the URL may be an operand, once" {
+@test "token accepts the URL as an operand, but not together with -u" {
     mkdir "$BATS_TEST_TMPDIR/other"
     run -0 pawl token show "file:$BATS_TEST_TMPDIR/other"
     [ "${lines[0]}" = "file:$BATS_TEST_TMPDIR/other" ]
@@ -21,7 +26,7 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
     assert_stderr_contains "the URL is given twice"
 }
 
-@test "advance lifts above N, and above all before" {
+@test "token advance makes new tokens exceed --to and all earlier tokens" {
     before=$(grant)
     to=$((before + 5000000000))
     run -0 pawl token advance --to "$to" --json
@@ -32,14 +37,14 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
     [ "$(grant)" -gt $((after + 1048576)) ]
 }
 
-@test "numbers cannot be lifted so far that they run out" {
+@test "token advance refuses a value that would exhaust the token range" {
     grant
     run --separate-stderr -125 pawl token advance --to 9007199254740991
     assert_stderr_contains "more than ten years ahead"
     grant
 }
 
-@test "mistakes are named" {
+@test "token reports invalid arguments" {
     run --separate-stderr -125 pawl token
     assert_stderr_contains "show or advance is missing"
     run --separate-stderr -125 pawl token sho
@@ -53,11 +58,12 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
     run --separate-stderr -120 pawl token show "file:$BATS_TEST_TMPDIR/nowhere"
 }
 
-@test "init: what needs no initialization says so, and nothing is done" {
+@test "init reports that file: needs no initialization" {
     run --separate-stderr -0 pawl init file:
     [ -z "$output" ]
     assert_stderr_contains "needs no initialization"
-    run --separate-stderr -120 pawl init "file:$BATS_TEST_TMPDIR/nowhere" # as any use of it would say
+    # The directory must still exist.
+    run --separate-stderr -120 pawl init "file:$BATS_TEST_TMPDIR/nowhere"
     assert_stderr_contains "does not exist"
     run --separate-stderr -0 pawl init -q file:
     [ -z "$output$stderr" ]
@@ -65,7 +71,7 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
     jq -e '.level == "info" and (.text | endswith("needs no initialization"))' <<<"$stderr"
 }
 
-@test "init: what there is no text of is not done instead of printed, and a floor is for redlock" {
+@test "init rejects unsupported uses of --print and --floor" {
     run --separate-stderr -125 pawl init --print mem:
     assert_stderr_contains "--print is for postgresql"
     run --separate-stderr -125 pawl init --floor 5 mem:
@@ -79,11 +85,11 @@ grant() { pawl hold n < <(:) | jq -r 'select(.event == "held").token'; }
     assert_stderr_contains "more than ten years ahead of this clock"
 }
 
-@test "init --print is SQL that can be run twice" {
+@test "init --print outputs idempotent SQL without connecting" {
     pawl version | grep -q postgresql || skip "built without postgresql"
-    run --separate-stderr -0 pawl init --print postgresql://nobody@127.0.0.1:1/none
+    run --separate-stderr -0 pawl init --print postgresql://app@127.0.0.1:1/none
     [[ $output == *"CREATE SCHEMA pawl"* ]]
     ! grep -E '^CREATE (TABLE|SEQUENCE|FUNCTION)' <<<"$output" | grep -v 'IF NOT EXISTS\|OR REPLACE' || return 1
-    run --separate-stderr -120 pawl init postgresql://nobody@127.0.0.1:1/none
+    run --separate-stderr -120 pawl init postgresql://app@127.0.0.1:1/none
     assert_stderr_contains "127.0.0.1"
 }

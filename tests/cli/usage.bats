@@ -1,38 +1,39 @@
-# The front door: help, version, and what is said to a mistake.
+# Tests help, version and usage errors.
 load helper
+
 setup() { pawl_setup; }
 
-@test "help goes to stdout, fits a terminal, and lists only what there is" {
+@test "help goes to stdout, fits a terminal and lists only existing subcommands" {
     run --separate-stderr -0 pawl --help
     [ -z "$stderr" ]
     [ "${#lines[@]}" -le 30 ]
     while IFS= read -r line; do [ "${#line}" -le 110 ]; done <<<"$output"
-    verbs=$(sed -n 's/^  pawl \([a-z]*\).*/\1/p' <<<"$output")
-    [ "$(wc -l <<<"$verbs")" -ge 2 ]
-    for verb in $verbs; do
-        run --separate-stderr -0 pawl "$verb" --help
+    subcommands=$(sed -n 's/^  pawl \([a-z]*\).*/\1/p' <<<"$output")
+    [ "$(wc -l <<<"$subcommands")" -ge 2 ]
+    for subcommand in $subcommands; do
+        run --separate-stderr -0 pawl "$subcommand" --help
         [ -n "$output" ]
         [ -z "$stderr" ]
     done
 }
 
-@test "help, -h and help VERB" {
+@test "help and -h print the same text as --help" {
     expected=$(pawl --help)
     [ "$(pawl -h)" = "$expected" ]
     [ "$(pawl help)" = "$expected" ]
     [ "$(pawl help version)" = "$(pawl version --help)" ]
 }
 
-@test "no escape sequences in a pipe, nor with NO_COLOR on a terminal" {
+@test "help has no escape sequences in a pipe or with NO_COLOR" {
     run -0 pawl --help
     [[ $output != *$'\e'* ]]
-    run -0 env TERM=xterm script -qec "${PAWL_BIN:-pawl} --help" /dev/null
+    run -0 env TERM=xterm script -qec "$PAWL_BIN --help" /dev/null
     assert_output_contains $'\e[1m'
-    run -0 env TERM=xterm NO_COLOR=1 script -qec "${PAWL_BIN:-pawl} --help" /dev/null
+    run -0 env TERM=xterm NO_COLOR=1 script -qec "$PAWL_BIN --help" /dev/null
     [[ $output != *$'\e'* ]]
 }
 
-@test "no verb, an unknown subcommand, and the nearest one" {
+@test "a missing or unknown subcommand is an error, with a suggestion for typos" {
     run --separate-stderr -125 pawl
     assert_stderr_contains "a subcommand is missing"
     run --separate-stderr -125 pawl frobnicate
@@ -46,12 +47,12 @@ setup() { pawl_setup; }
     assert_stderr_contains "unknown subcommand 'frobnicate'"
 }
 
-@test "an option in front of the verb" {
+@test "an option before the subcommand is rejected with a hint" {
     run --separate-stderr -125 pawl -u file: version
     assert_stderr_contains "unknown option '-u'; put options after the subcommand"
 }
 
-@test "an unknown option is named, with the nearest one" {
+@test "invalid options are named in the error, with a suggestion for typos" {
     run --separate-stderr -125 pawl version --jsno
     assert_stderr_contains "version: unknown option --jsno; did you mean --json?"
     run --separate-stderr -125 pawl version --zebra
@@ -68,13 +69,25 @@ setup() { pawl_setup; }
     assert_stderr_contains "extra operand 'now'"
 }
 
+@test "long options can be abbreviated unless the prefix is ambiguous" {
+    mkdir "$BATS_TEST_TMPDIR/locks"
+    pawl run --nonb --excl --time=5 n true
+    run --separate-stderr -125 pawl run --re n true
+    assert_stderr_contains "ambiguous option --re"
+}
+
+@test "options can follow operands even with POSIXLY_CORRECT" {
+    run -1 env POSIXLY_CORRECT=1 "$PAWL_BIN" who n -u mem: --json
+    jq -e '.held == false' <<<"$output"
+}
+
 @test "control characters of an argument do not reach the terminal" {
     run --separate-stderr -125 pawl $'x\e[31m\n'
     assert_stderr_contains 'x\x1B[31m\x0A'
     [[ $stderr != *$'\e'* ]]
 }
 
-@test "version, as text and as JSON" {
+@test "version prints text and JSON" {
     run -0 pawl version
     [[ $output =~ ^"pawl "[0-9]+\.[0-9]+\.[0-9]+" file mem".*"; layout 1"$ ]]
     [ "$(pawl --version)" = "$output" ]
@@ -89,30 +102,30 @@ setup() { pawl_setup; }
            (.time | test("^[0-9-]{10}T[0-9:]{8}[.][0-9]{3}Z$"))' <<<"$stderr"
 }
 
-@test "stdout that cannot be written is an error" {
-    run -125 bash -c '"$0" version 2>&1 >/dev/full' "${PAWL_BIN:-pawl}"
+@test "a write error on stdout is reported" {
+    run -125 bash -c '"$0" version 2>&1 >/dev/full' "$PAWL_BIN"
     assert_output_contains "cannot write to stdout: No space left on device"
 }
 
-@test "an answer that cannot be written is 125, whatever it was" {
+@test "a write error on stdout overrides the exit code with 125" {
     mkdir "$BATS_TEST_TMPDIR/locks"
     pawl guard seal "dir:$BATS_TEST_TMPDIR/guard" r --lock n --token 7
     for words in 'who free' 'who --json free' "doctor" 'doctor --json' 'token show' 'watch free' 'demo' "guard get dir:$BATS_TEST_TMPDIR/guard r --json"; do
-        run --separate-stderr -125 bash -c '"$@" >/dev/full' - "${PAWL_BIN:-pawl}" $words
+        run --separate-stderr -125 bash -c '"$@" >/dev/full' - "$PAWL_BIN" $words
         assert_stderr_contains "cannot write to stdout: No space left on device"
-        run --separate-stderr -125 bash -c '"$@" >&-' - "${PAWL_BIN:-pawl}" $words
+        run --separate-stderr -125 bash -c '"$@" >&-' - "$PAWL_BIN" $words
         assert_stderr_contains "cannot write to stdout: Bad file descriptor"
     done
 }
 
-@test "works with descriptors 0, 1 and 2 closed; what was to be said on stdout fails" {
-    run -0 bash -c '"$0" run -u file:"$1" n true <&- >&- 2>&-' "${PAWL_BIN:-pawl}" "$BATS_TEST_TMPDIR"
-    run -125 bash -c '"$0" version <&- >&- 2>&-' "${PAWL_BIN:-pawl}"
-    run -125 bash -c '"$0" version >&-' "${PAWL_BIN:-pawl}"
+@test "closed standard descriptors cause a failure only if there is output" {
+    run -0 bash -c '"$0" run -u file:"$1" n true <&- >&- 2>&-' "$PAWL_BIN" "$BATS_TEST_TMPDIR"
+    run -125 bash -c '"$0" version <&- >&- 2>&-' "$PAWL_BIN"
+    run -125 bash -c '"$0" version >&-' "$PAWL_BIN"
     assert_output_contains "cannot write to stdout: Bad file descriptor"
 }
 
-@test "a duration that is too long: the limit is said" {
+@test "the error for an invalid duration states the limit" {
     run --separate-stderr -125 pawl run -t 99999h n true
     assert_stderr_contains "'99999h': must be a duration of 24h at most, as in 250ms"
     run --separate-stderr -125 pawl run -t 25h n true
@@ -123,15 +136,15 @@ setup() { pawl_setup; }
     assert_stderr_contains "'soon': must be a duration of 10 years at most, as in 250ms"
 }
 
-@test "pawl(1) names the verbs that have --json" {
+@test "pawl(1) lists exactly the subcommands that accept --json" {
     man=${BATS_TEST_DIRNAME}/../../man/pawl.1
     [[ $(grep -A1 -- '^\.It Fl -json$' "$man" | tail -1) =~ ^".Pq Ic "(.*)$ ]]
     named=$(tr -d ' ' <<<"${BASH_REMATCH[1]}" | tr , '\n' | sort)
-    verbs=$(pawl --help | sed -n 's/^  pawl \([a-z]*\).*/\1/p' | sort -u)
-    [ -n "$verbs" ]
-    for verb in $verbs; do
-        [ "$verb" != guard ] || { echo guard; continue; } # it has verbs of its own
-        pawl "$verb" --json --zebra 2>&1 | grep -q 'unknown option --json' || echo "$verb"
+    subcommands=$(pawl --help | sed -n 's/^  pawl \([a-z]*\).*/\1/p' | sort -u)
+    [ -n "$subcommands" ]
+    for subcommand in $subcommands; do
+        [ "$subcommand" != guard ] || { echo guard; continue; } # get and audit accept --json
+        pawl "$subcommand" --json --zebra 2>&1 | grep -q 'unknown option --json' || echo "$subcommand"
     done | grep -v '^help$' | sort -u >"$BATS_TEST_TMPDIR/have"
     diff <(echo "$named") "$BATS_TEST_TMPDIR/have"
 }

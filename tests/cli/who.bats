@@ -1,17 +1,27 @@
-# pawl who and pawl ls.
+# Tests pawl who and pawl ls.
 load helper
-setup() { pawl_setup; mkdir "$BATS_TEST_TMPDIR/locks"; handles=(); }
-teardown() { # waiters first, so that none gets the lock
+
+setup() {
+    pawl_setup
+    mkdir "$BATS_TEST_TMPDIR/locks"
+    handles=()
+}
+
+# Stop the waiters first, so that none of them acquires a released lock.
+teardown() {
     for pid in $(pawl ls --json | jq '.waiting[].pid // empty'); do kill -TERM "$pid" || true; done
     for handle in "${handles[@]}"; do pawl release "$handle" 2>/dev/null || true; done
 }
-hold() { handles+=("$(pawl hold -d "$@")"); }
-wait_for() { # OPTIONS... NAME: a waiter in the background; teardown ends it
-    "${PAWL_BIN:-pawl}" hold -d "$@" 3>&- >/dev/null 2>&1 &
-}
-in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
 
-@test "free is 1, held is 0, unknown is 120" {
+hold() { handles+=("$(pawl hold -d "$@")"); }
+
+start_waiter() {
+    "$PAWL_BIN" hold -d "$@" 3>&- >/dev/null 2>&1 &
+}
+
+has_waiters() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
+
+@test "who exits 0 if the lock is held, 1 if it is free and 120 if that is unknown" {
     run --separate-stderr -1 pawl who n
     [ "$output" = "n is free (file:$BATS_TEST_TMPDIR/locks)" ]
     hold n
@@ -25,7 +35,7 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     assert_stderr_contains "nowhere"
 }
 
-@test "the text says who, where, since when, with which token" {
+@test "who prints the holder's process, label, start time and token" {
     hold --label 'nightly backup' n
     run -0 pawl who n
     pid=${handles[0]%-*} token=$(pawl who --json n | jq -r '.holders[0].token')
@@ -36,12 +46,12 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     [ "${#lines[@]}" = 4 ]
 }
 
-@test "waiters come in order, with their place" {
+@test "who lists waiters in queue order with their positions" {
     hold n
-    wait_for --label one n
-    wait_until 10 in_line n 1
-    wait_for --label two n
-    wait_until 10 in_line n 2
+    start_waiter --label one n
+    wait_until 10 has_waiters n 1
+    start_waiter --label two n
+    wait_until 10 has_waiters n 2
     run -0 pawl who n
     [[ ${lines[4]} == "  waiting   1  pawl "*'"one"'* ]]
     [[ ${lines[5]} == "            2  pawl "*'"two"'* ]]
@@ -49,7 +59,7 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     [ "$(pawl ls | awk '{print $1, $6}')" = "n 2" ]
 }
 
-@test "JSON has a null for what is unknown, and strings for tokens" {
+@test "who --json uses null for unknown values and strings for tokens" {
     hold n
     run -0 pawl who --json n
     [ "${#lines[@]}" = 1 ]
@@ -62,7 +72,7 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     jq -e '.held == false and .holders == []' <<<"$output"
 }
 
-@test "a lock of util-linux flock is seen, and not called ours" {
+@test "who shows a flock(1) holder without a token" {
     mkfifo "$BATS_TEST_TMPDIR/fifo"
     flock "$BATS_TEST_TMPDIR/locks/report" cat "$BATS_TEST_TMPDIR/fifo" 3>&- >/dev/null &
     other=$!
@@ -77,7 +87,7 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     run -1 pawl who report
 }
 
-@test "a locked file that has content of its own is not called free" {
+@test "who reports a locked file as held even if it has foreign content" {
     file=$BATS_TEST_TMPDIR/locks/mine
     echo 4711 >"$file"
     run -1 pawl who mine
@@ -90,7 +100,7 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     exec {held}<&-
     run -1 pawl who mine
     mkfifo "$BATS_TEST_TMPDIR/end"
-    "${PAWL_BIN:-pawl}" run n sh -c 'touch "$1/up"; read -r _ <"$1/end"' sh "$BATS_TEST_TMPDIR" 3>&- &
+    "$PAWL_BIN" run n sh -c 'touch "$1/up"; read -r _ <"$1/end"' sh "$BATS_TEST_TMPDIR" 3>&- &
     holder=$!
     wait_until 10 test -e "$BATS_TEST_TMPDIR/up"
     echo overwritten >"$BATS_TEST_TMPDIR/locks/n"
@@ -108,17 +118,17 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     [[ $(pawl ls | awk '{print $3}') == "pawl("*")+1" ]]
 }
 
-@test "a name cannot speak to the terminal, in no output" {
+@test "who and ls escape terminal control characters in names" {
     name=$'a\u009b31m\u202eb\e[0m'
     hold "$name"
-    for verb in ls "ls --json" "who $name" "who --json $name"; do
-        run -0 pawl $verb
+    for subcommand in ls "ls --json" "who $name" "who --json $name"; do
+        run -0 pawl $subcommand
         [[ $output == *31m* && $output != *[$'\e\u009b\u202e']* ]]
     done
     [[ $(pawl ls) == "a%C2%9B31m%E2%80%AEb%1B[0m "* ]]
 }
 
-@test "-q: the exit code tells, stdout is silent" {
+@test "who -q prints nothing and sets the exit code" {
     run -1 pawl who -q n
     [ -z "$output" ]
     hold n
@@ -126,7 +136,7 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     [ -z "$output" ]
 }
 
-@test "ls: nothing, then one line a lock, sorted, without blanks in a column" {
+@test "ls prints one sorted line per lock and encodes whitespace" {
     run -0 pawl ls
     [ -z "$output" ]
     hold zebra
@@ -143,7 +153,7 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     [ "$(jq -r .name <<<"$output" | tr '\n' '|')" = $'a b%c|new|line|zebra|' ]
 }
 
-@test "ls --json by process: pids are numbers, to be grouped" {
+@test "the output of ls --json can be grouped by process ID" {
     hold one
     hold two
     hold -s both
@@ -154,14 +164,14 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     done
 }
 
-@test "ls has a head on a terminal only" {
+@test "ls prints a header on a terminal" {
     hold n
-    run -0 script -qec "${PAWL_BIN:-pawl} ls" /dev/null
+    run -0 script -qec "$PAWL_BIN ls" /dev/null
     [[ ${lines[0]} =~ ^NAME\ +TOKEN\ +HELD-BY\ +FOR\ +LEFT\ +WAITING ]]
     [[ ${lines[1]} =~ ^n\  ]]
 }
 
-@test "looking creates nothing and blocks nobody" {
+@test "who and ls neither create nor block locks" {
     run -1 pawl who n
     run -0 pawl ls
     [ "$(ls -A "$BATS_TEST_TMPDIR/locks" | grep -vc '^\.')" = 0 ]
@@ -172,15 +182,15 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     run -0 pawl hold -n n < <(:)
 }
 
-@test "mistakes are named" {
+@test "who and ls report invalid arguments" {
     run --separate-stderr -125 pawl who
     assert_stderr_contains "who: NAME is missing"
     run --separate-stderr -125 pawl who a b
     assert_stderr_contains "extra operand 'b'"
     run --separate-stderr -125 pawl ls a
     assert_stderr_contains "extra operand 'a'"
-    run --separate-stderr -125 pawl who -u nonsense n
-    assert_stderr_contains "'nonsense' has no scheme"
+    run --separate-stderr -125 pawl who -u invalid n
+    assert_stderr_contains "'invalid' has no scheme"
     run --separate-stderr -125 pawl who -u file:x?zebra=1 n
     assert_stderr_contains "zebra"
     run --separate-stderr -125 pawl who -u gopher://h n
@@ -188,13 +198,13 @@ in_line() { pawl who --json "$1" | jq -e ".waiting | length == $2"; }
     run --separate-stderr -125 pawl who ''
 }
 
-@test "a stdout that is closed is said" {
+@test "who and ls report a closed stdout" {
     hold n
-    for verb in 'who n' ls; do
+    for subcommand in 'who n' ls; do
         status=0
-        "${PAWL_BIN:-pawl}" $verb >&- 2>said || status=$?
+        "$PAWL_BIN" $subcommand >&- 2>"$BATS_TEST_TMPDIR/stderr" || status=$?
         [ "$status" = 125 ]
-        grep "cannot write to stdout" said
+        grep "cannot write to stdout" "$BATS_TEST_TMPDIR/stderr"
     done
-    "${PAWL_BIN:-pawl}" who -q n >&-
+    "$PAWL_BIN" who -q n >&-
 }
