@@ -28,10 +28,10 @@ static const char usage[] =
     "Exit: 0 no problems; 1 warnings; 2 unsafe; 119 refused; 120 unreachable or denied;\n"
     "125 failed.\n";
 
-/* The findings that the command adds to those of the library. */
+/* The command adds one check and two notes to the findings of the library. */
 #define ID_GUARD "C05"
-#define ID_COST "C06"
-#define ID_PERMISSIONS "C07"
+static const char ID_COST[] = "C06";
+static const char ID_PERMISSIONS[] = "C07";
 
 static const char *const text_levels[] = {"ok", "warn", "UNSAFE", "unseen"};
 static const char *const json_levels[] = {"ok", "warning", "unsafe", "unseen"};

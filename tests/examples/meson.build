@@ -10,9 +10,12 @@ if add_languages('cpp', native: false, required: false)
   test('after-release', executable('after_release', 'after_release.cpp', dependencies: libpawl_dep),
       suite: 'cli')
 endif
-example_servers = guard_servers.length() > 0 ? guard_servers + [bats.full_path()] : []
-test('examples', guard_servers.length() > 0 ? with_server : bats,
-    args: example_servers + ['--tap', files('examples.bats')],
+example_command = []
+foreach service : cli_guard_servers
+  example_command += [with_server, service, '--']
+endforeach
+test('examples', find_program('env'),
+     args: example_command + [bats.full_path(), '--tap', files('examples.bats')],
      suite: 'cli', protocol: 'tap', depends: example_programs + [pawl],
      env: ['PAWL=' + pawl.full_path(), 'EXAMPLES_BUILT=' + meson.current_build_dir(),
      'WITH_SERVER=' + with_server.full_path()],
