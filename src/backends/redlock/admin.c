@@ -1,337 +1,372 @@
-/* admin.c: what who and ls read: a lock is held by whoever has its value at a quorum of those that
- * vote, and free if nobody can have it there, whatever those say that do not vote or do not answer.
- * Nothing here changes a lock, nor what the instances keep of themselves, unless durable=yes says
- * that a restart loses nothing. */
-#include "backends/redlock/redlock.h"
-#include "os/clock.h"
+/* A lock is reported as held if a quorum of voters stores the same owner. It is reported as free
+ * only if no owner could reach a quorum, even with all instances that did not vote. Any other state
+ * is an error. Listing never changes a lock or initializes an instance. */
+#include "backends/redlock/admin.h"
+#include "backends/redlock/errors.h"
+#include "backends/redlock/fanout.h"
+#include "backends/redlock/keys.h"
+#include "backends/redlock/recovery.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#define AT_ONCE ((RESP_MAX_ARGS - 3) / 2) /* names in one question */
-#define PATIENT_MS 1000                   /* for all of them, where a quorum does not tell */
+#define LIST_BATCH ((RESP_MAX_ARGS - SCRIPT_HEADER_ARGS) / 2) /* locks per call of list.lua */
+#define REREAD_TIMEOUT_MS 1000
+#define PATTERN_SIZE (2 * RESP_PREFIX_MAX + 2)
+#define INITIAL_CAPACITY 64
 
-static void let_go(redisReply *replies[NODES_MAX]) {
-    for (int i = 0; i < NODES_MAX; i++)
-        if (replies[i]) freeReplyObject(replies[i]);
-}
+/* The elements of each entry in the reply of list.lua. */
+enum { ENTRY_VALUE, ENTRY_REMAINING_MS, ENTRY_QUEUE };
 
-static bool same(const redisReply *a, const redisReply *b) {
-    if (!a || !b || a->type != REDIS_REPLY_STRING || b->type != REDIS_REPLY_STRING) return false;
-    if (!resp_value_is_lock(a->str, a->len) || !resp_value_is_lock(b->str, b->len))
-        return strcmp(a->str, b->str) == 0;
-    return memcmp(a->str + 17, b->str + 17, RESP_OWNER_LEN) == 0;
-}
-
-/* The value that most have, at how many, where, and the highest number with it, which is the token
- * if they are a quorum. */
-struct most {
-    int times, at;
-    uint64_t token;
+struct listing {
+    struct backend_conn *conn;
+    lock_record_fn *callback;
+    void *data;
+    struct deadline deadline;
+    bool stopped; /* the callback returned false */
 };
 
-static struct most most_alike(const struct backend *backend, redisReply *values[]) {
-    struct most most = {0};
-    for (int i = 0; i < backend->n; i++) {
-        struct most of = {.at = i};
-        for (int j = 0; j < backend->n; j++) {
-            if (!same(values[i], values[j])) continue;
-            of.times++;
-            uint64_t number = resp_value_is_lock(values[j]->str, values[j]->len)
-                                  ? resp_parse_digits(values[j]->str, 16)
-                                  : 0;
-            if (number > of.token) of.token = number;
+/* An owner that may hold the lock. */
+struct candidate {
+    int votes;
+    int node_index; /* one of the instances that store this owner */
+    uint64_t token; /* the highest token that is stored with this owner */
+};
+
+/* The state of one lock on all instances. */
+struct lock_view {
+    redisReply *values[NODES_MAX];
+    redisReply *remaining_ms[NODES_MAX];
+    redisReply *queues[NODES_MAX];
+    struct candidate leader;
+    int voters;
+    int wrong_type; /* the number of instances on which the key is not a string */
+};
+
+struct name_list {
+    char **names;
+    size_t count;
+    size_t capacity;
+};
+
+static void free_view(struct lock_view *view) {
+    fanout_free_replies(view->values);
+    fanout_free_replies(view->remaining_ms);
+    fanout_free_replies(view->queues);
+}
+
+static bool is_pawl_lock(const redisReply *value) {
+    return resp_value_is_lock(value->str, value->len);
+}
+
+static bool is_same_owner(const redisReply *left, const redisReply *right) {
+    if (!left || !right || left->type != REDIS_REPLY_STRING || right->type != REDIS_REPLY_STRING)
+        return false;
+    if (!is_pawl_lock(left) || !is_pawl_lock(right)) return strcmp(left->str, right->str) == 0;
+    return memcmp(left->str + RESP_VALUE_OWNER_OFFSET, right->str + RESP_VALUE_OWNER_OFFSET,
+                  RESP_OWNER_LEN) == 0;
+}
+
+static struct candidate find_leader(const struct backend *backend, redisReply *values[]) {
+    struct candidate leader = {0};
+
+    for (int i = 0; i < backend->node_count; i++) {
+        struct candidate candidate = {.node_index = i};
+        for (int j = 0; j < backend->node_count; j++) {
+            if (!is_same_owner(values[i], values[j])) continue;
+            candidate.votes++;
+            if (!is_pawl_lock(values[j])) continue;
+
+            uint64_t token = resp_parse_digits(values[j]->str, RESP_TOKEN_LEN);
+            if (token > candidate.token) candidate.token = token;
         }
-        if (of.times > most.times) most = of;
+        if (candidate.votes > leader.votes) leader = candidate;
     }
-    return most;
+    return leader;
 }
 
-static bool tell_waiters(const char *name, redisReply *queues[], lock_record_fn *each, void *data) {
-    const redisReply *longest = NULL;
-    for (int i = 0; i < NODES_MAX; i++)
-        if (queues[i] && queues[i]->type == REDIS_REPLY_ARRAY &&
-            (!longest || queues[i]->elements > longest->elements))
-            longest = queues[i];
-    for (size_t i = 0; longest && i < longest->elements; i++) {
-        const redisReply *member = longest->element[i];
-        struct lock_record r = {
-            .name = name, .holder_info = "", .remaining_ms = -1, .position = (int)i + 1};
-        if (member->str && member->len >= RESP_OWNER_LEN)
-            r.holder_info = member->str + RESP_OWNER_LEN;
-        if (!each(&r, data)) return false;
-    }
-    return true;
+/* Transfers ownership of an array element to the caller. Returns NULL if it does not exist. */
+static redisReply *detach_element(redisReply *array, size_t i) {
+    if (array->type != REDIS_REPLY_ARRAY || i >= array->elements) return NULL;
+
+    redisReply *element = array->element[i];
+    array->element[i] = NULL;
+    return element;
 }
 
-/* What the instances have of one name. */
-struct seen {
-    redisReply *values[NODES_MAX], *lefts[NODES_MAX], *queues[NODES_MAX];
-    struct most most;
-    int voters;  /* that told */
-    int foreign; /* what they have there is no text, so nobody's lock */
-};
-
-static void forget(struct seen *seen) {
-    let_go(seen->values);
-    let_go(seen->lefts);
-    let_go(seen->queues);
-}
-
-/* Takes element j out of a list. */
-static redisReply *take_out(redisReply *list, size_t j) {
-    if (list->type != REDIS_REPLY_ARRAY || j >= list->elements) return NULL;
-    redisReply *one = list->element[j];
-    list->element[j] = NULL;
-    return one;
-}
-
-/* One instance's answer of n names. */
-static void share_out(redisReply *reply, int i, int n, struct seen ret[]) {
-    for (int k = 0; k < n; k++) {
-        redisReply *of = take_out(reply, (size_t)k);
-        if (!of) continue;
-        ret[k].values[i] = take_out(of, 0);
-        ret[k].lefts[i] = take_out(of, 1);
-        ret[k].queues[i] = take_out(of, 2);
-        freeReplyObject(of);
-    }
-}
-
-static void ask(struct backend_conn *s, struct request *q, int n, bool will_wait, struct seen ret[],
-                struct deadline deadline) {
+static void collect_entries(struct backend_conn *conn, struct lock_view views[], int n) {
     redisReply *reply;
-    int i;
-    round_start(s, q, everybody(s), 0, deadline);
-    if (will_wait) s->enough = s->backend->n;
-    while (round_next(s, &i, &reply) == OP_OK) {
-        if (reply->type == REDIS_REPLY_ERROR)
-            round_verdict(s, i, reply);
-        else
-            share_out(reply, i, n, ret);
+    int node;
+
+    while ((reply = fanout_next(conn, &node))) {
+        if (reply->type == REDIS_REPLY_ERROR) redlock_record_bad_reply(conn, node, reply);
+
+        for (int i = 0; i < n; i++) {
+            AUTO_REPLY entry = detach_element(reply, (size_t)i);
+            if (!entry) continue;
+            views[i].values[node] = detach_element(entry, ENTRY_VALUE);
+            views[i].remaining_ms[node] = detach_element(entry, ENTRY_REMAINING_MS);
+            views[i].queues[node] = detach_element(entry, ENTRY_QUEUE);
+        }
         freeReplyObject(reply);
     }
 }
 
-/* Only those that vote count. */
-static void count(struct backend_conn *s, nodes voters, struct seen *seen) {
-    for (int i = 0; i < s->backend->n; i++) {
-        if (!seen->values[i]) continue;
-        bool foreign = seen->values[i]->type == REDIS_REPLY_ERROR, votes = voters >> i & 1;
-        if (foreign && votes) round_verdict(s, i, seen->values[i]);
-        seen->foreign += foreign && votes;
-        seen->voters += !foreign && votes;
-        if (!foreign && votes) continue;
-        freeReplyObject(seen->values[i]);
-        seen->values[i] = NULL;
+/* Discards errors and the values of instances that do not vote, and counts the other values. */
+static void count_votes(struct backend_conn *conn, node_set voters, struct lock_view *view) {
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        if (!view->values[i]) continue;
+
+        if (node_set_has(voters, i)) {
+            if (view->values[i]->type != REDIS_REPLY_ERROR) {
+                view->voters++;
+                continue;
+            }
+            redlock_record_bad_reply(conn, i, view->values[i]);
+            view->wrong_type++;
+        }
+        freeReplyObject(view->values[i]);
+        view->values[i] = NULL;
     }
-    seen->most = most_alike(s->backend, seen->values);
+    view->leader = find_leader(conn->backend, view->values);
 }
 
-/* At most AT_ONCE names. Who votes is asked last: whoever does then has lost nothing before it told
- * its values. */
-static void look(struct backend_conn *s, char *const names[], int n, bool will_wait,
-                 struct seen ret[], struct deadline deadline) {
-    struct request q = {.script = &script_list, .keys = 2 * n, .args.n = 3};
-    struct names *keys = calloc((size_t)n, sizeof *keys);
+/* Reads up to LIST_BATCH locks. */
+static void read_locks(struct backend_conn *conn, const char *const names[], int n,
+                       bool wait_for_all, struct lock_view ret[], struct deadline deadline) {
+    struct redlock_keys *keys = calloc((size_t)n, sizeof *keys);
     memset(ret, 0, (size_t)n * sizeof *ret);
-    for (int k = 0; keys && k < n; k++) {
-        struct lock_request request = {.name = names[k], .name_len = strlen(names[k])};
-        names_of(s->backend, &request, &keys[k]);
-        resp_arg(&q.args, keys[k].keys.lock, keys[k].keys.lock_length);
-        resp_arg(&q.args, keys[k].keys.queue, keys[k].keys.queue_length);
+
+    if (keys) {
+        struct fanout_request call = FANOUT_SCRIPT(script_list, 2 * n);
+        for (int i = 0; i < n; i++) {
+            struct lock_request request = {.name = names[i], .name_len = strlen(names[i])};
+            keys_for_lock(conn->backend, &request, &keys[i]);
+            keys_add_lock(&call.args, &keys[i]);
+            resp_arg(&call.args, keys[i].base.queue, keys[i].base.queue_length);
+        }
+        fanout_start(conn, &call, redlock_all_nodes(conn), 0, fanout_split_deadline(deadline, 2));
+        if (wait_for_all) conn->fanout.required_replies = conn->backend->node_count;
+        collect_entries(conn, ret, n);
+        free(keys);
     }
-    if (keys) ask(s, &q, n, will_wait, ret, round_share(deadline, 2));
-    free(keys);
-    nodes voters = seed_voters(s, will_wait, deadline);
-    for (int k = 0; k < n; k++)
-        count(s, voters, &ret[k]);
+
+    /* Check the voters last. An instance that still votes had not lost data when it was read. */
+    node_set voters = recovery_find_voters(conn, wait_for_all, deadline);
+    for (int i = 0; i < n; i++)
+        count_votes(conn, voters, &ret[i]);
 }
 
-/* Held, or free even if all the others have what most have. */
-static bool is_known(const struct backend *backend, const struct seen *seen) {
-    return seen->voters >= backend->quorum &&
-           (seen->most.times >= backend->quorum ||
-            seen->most.times + backend->n - seen->voters < backend->quorum);
+static bool is_conclusive(const struct backend *backend, const struct lock_view *view) {
+    if (view->voters < backend->quorum) return false;
+    return view->leader.votes >= backend->quorum ||
+           redlock_blocks_quorum(backend, view->voters - view->leader.votes);
 }
 
-static bool tell_holder(const struct backend *backend, const char *name, const struct seen *seen,
-                        lock_record_fn *each, void *data) {
-    int at = seen->most.at;
-    const redisReply *value = seen->values[at], *left = seen->lefts[at];
-    struct lock_record r = {.name = name, .holder_info = "", .token = 0, .remaining_ms = -1};
-    if (seen->most.times < backend->quorum) return true;
-    if (left && left->type == REDIS_REPLY_INTEGER && left->integer >= 0)
-        r.remaining_ms = left->integer;
-    if (resp_value_is_lock(value->str, value->len)) {
-        r.token = seen->most.token;
-        r.since_ms = (int64_t)resp_parse_digits(value->str + RESP_VALUE_TIME_OFFSET, 13);
-        r.holder_info = value->str + RESP_VALUE_INFO_OFFSET;
+static void emit_holder(struct listing *listing, const char *name, const struct lock_view *view) {
+    const redisReply *value = view->values[view->leader.node_index];
+    const redisReply *remaining = view->remaining_ms[view->leader.node_index];
+    struct lock_record record = {.name = name, .holder_info = "", .remaining_ms = -1};
+
+    if (remaining && remaining->type == REDIS_REPLY_INTEGER && remaining->integer >= 0)
+        record.remaining_ms = remaining->integer;
+    if (is_pawl_lock(value)) {
+        record.token = view->leader.token;
+        record.since_ms =
+            (int64_t)resp_parse_digits(value->str + RESP_VALUE_TIME_OFFSET, RESP_TIME_LEN);
+        record.holder_info = value->str + RESP_VALUE_INFO_OFFSET;
     }
-    return each(&r, data);
+    listing->stopped = !listing->callback(&record, listing->data);
 }
 
-static enum op_result tell_one(struct backend_conn *s, char *name, struct seen *seen,
-                               lock_record_fn *each, void *data, struct deadline deadline,
-                               bool *ret_more, pawl_error *error) {
-    if (!is_known(s->backend, seen)) { /* an attempt on its way, it may be, or one that is slow */
-        struct deadline will_wait = deadline;
-        int64_t most_ns = clock_after_ms(clock_now_ns(), PATIENT_MS);
-        if (will_wait.at_ns > most_ns) will_wait.at_ns = most_ns;
-        forget(seen);
-        look(s, &name, 1, true, seen, will_wait);
-        s->deadline = deadline;
+/* The queues of the instances can differ, so the longest one is reported. */
+static void emit_waiters(struct listing *listing, const char *name, const struct lock_view *view) {
+    const redisReply *longest = NULL;
+    for (int i = 0; i < NODES_MAX; i++) {
+        const redisReply *queue = view->queues[i];
+        if (!queue || queue->type != REDIS_REPLY_ARRAY) continue;
+        if (!longest || queue->elements > longest->elements) longest = queue;
     }
-    bool known = is_known(s->backend, seen),
-         foreign = seen->foreign > s->backend->n - s->backend->quorum;
-    /* somebody's keys of another type are in no list of locks */
-    if (foreign && !*s->name) return OP_OK;
-    if (known) {
-        *ret_more = tell_holder(s->backend, name, seen, each, data) &&
-                    tell_waiters(name, seen->queues, each, data);
-    } else if (seen->voters < s->backend->quorum) {
-        if (!round_cut(s, error)) round_no_quorum(s, seen->voters, error);
-    } else {
+
+    for (size_t i = 0; longest && i < longest->elements && !listing->stopped; i++) {
+        const redisReply *member = longest->element[i];
+        struct lock_record record = {
+            .name = name, .holder_info = "", .remaining_ms = -1, .position = (int)i + 1};
+        if (member->str && member->len >= RESP_OWNER_LEN)
+            record.holder_info = member->str + RESP_OWNER_LEN;
+        listing->stopped = !listing->callback(&record, listing->data);
+    }
+}
+
+static enum op_result emit_lock(struct listing *listing, const char *name, struct lock_view *view,
+                                pawl_error *error) {
+    struct backend_conn *conn = listing->conn;
+    const struct backend *backend = conn->backend;
+
+    /* An acquisition may be in progress, or an instance may be slow. Read the lock once more. */
+    if (!is_conclusive(backend, view)) {
+        free_view(view);
+        read_locks(conn, &name, 1, true, view,
+                   fanout_limit_deadline(listing->deadline, REREAD_TIMEOUT_MS));
+    }
+
+    /* A listing of all locks skips keys of other types. */
+    bool wrong_type = redlock_blocks_quorum(backend, view->wrong_type);
+    if (wrong_type && !*conn->lock_name) return OP_OK;
+
+    if (is_conclusive(backend, view)) {
+        if (view->leader.votes >= backend->quorum) emit_holder(listing, name, view);
+        emit_waiters(listing, name, view);
+        return OP_OK;
+    }
+
+    if (view->voters < backend->quorum)
+        redlock_report_failure(conn, view->voters, error);
+    else
         error_set(error, PAWL_EUNREACHABLE, NULL,
-                  "%s '%s': nobody can tell: %d of %d instances have one holder, %d are needed, "
-                  "and %d do not say",
-                  s->verb, name, seen->most.times, s->backend->n, s->backend->quorum,
-                  s->backend->n - seen->voters);
-    }
-    return known ? OP_OK : foreign ? OP_FAILED : OP_INDETERMINATE;
+                  "cannot determine whether '%s' is held: %d of %d instances report the same "
+                  "holder, %d are needed, and %d did not vote",
+                  name, view->leader.votes, backend->node_count, backend->quorum,
+                  backend->node_count - view->voters);
+    return wrong_type ? OP_FAILED : OP_INDETERMINATE;
 }
 
-/* At most AT_ONCE of them. */
-static enum op_result tell_names(struct backend_conn *s, char *const names[], int n,
-                                 lock_record_fn *each, void *data, struct deadline deadline,
-                                 bool *ret_more, pawl_error *error) {
-    struct seen *seen = calloc((size_t)n, sizeof *seen);
+static enum op_result list_batch(struct listing *listing, const char *const names[], int n,
+                                 pawl_error *error) {
+    struct lock_view *views = calloc((size_t)n, sizeof *views);
+    if (!views) return redlock_out_of_memory(error);
+
     enum op_result result = OP_OK;
-    if (!seen) {
-        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return OP_FAILED;
+    read_locks(listing->conn, names, n, false, views, listing->deadline);
+    for (int i = 0; i < n; i++) {
+        if (result == OP_OK && !listing->stopped)
+            result = emit_lock(listing, names[i], &views[i], error);
+        free_view(&views[i]);
     }
-    look(s, names, n, false, seen, deadline);
-    for (int k = 0; k < n && *ret_more && result == OP_OK; k++)
-        result = tell_one(s, names[k], &seen[k], each, data, deadline, ret_more, error);
-    for (int k = 0; k < n; k++)
-        forget(&seen[k]);
-    free(seen);
+    free(views);
     return result;
 }
 
-/* --- all names --- */
-
-struct list {
-    char **names;
-    size_t n, room;
-};
-
-static bool add_name(struct list *l, const char *name) {
-    if (l->n == l->room) {
-        size_t room = l->room ? 2 * l->room : 64;
-        char **names = realloc(l->names, room * sizeof *names);
+static bool add_name(struct name_list *list, const char *name) {
+    if (list->count == list->capacity) {
+        size_t capacity = list->capacity ? 2 * list->capacity : INITIAL_CAPACITY;
+        char **names = realloc(list->names, capacity * sizeof *names);
         if (!names) return false;
-        l->names = names;
-        l->room = room;
+        list->names = names;
+        list->capacity = capacity;
     }
-    l->names[l->n] = strdup(name);
-    return l->names[l->n] && ++l->n;
+
+    char *copy = strdup(name);
+    if (!copy) return false;
+    list->names[list->count++] = copy;
+    return true;
 }
 
-/* The prefix with glob characters quoted, and '*' behind it. */
-static void pattern(const char *prefix, char ret[2 * RESP_PREFIX_MAX + 2]) {
+/* Builds a glob pattern that matches every key with this prefix. */
+static void format_pattern(const char *prefix, char ret[PATTERN_SIZE]) {
     size_t n = 0;
     for (; *prefix; prefix++) {
         if (strchr("*?[]\\^", *prefix)) ret[n++] = '\\';
         ret[n++] = *prefix;
     }
-    ret[n++] = '*';
-    ret[n] = 0;
+    strcpy(ret + n, "*");
 }
 
-/* All locks of one instance. false: it does not answer, or memory is out. */
-static bool scan(struct backend_conn *s, int i, struct list *l, struct deadline deadline) {
-    char cursor[24] = "0", match[2 * RESP_PREFIX_MAX + 2], name[NAME_MAX_BYTES + 1];
-    pattern(s->backend->place.prefix, match);
+/* Adds the names of all locks on one instance. Returns false if the scan is incomplete. */
+static bool scan_node(struct backend_conn *conn, int node, struct name_list *list,
+                      struct deadline deadline) {
+    const struct resp_config *config = &conn->backend->config;
+    char cursor[DECIMAL_SIZE] = "0";
+    char pattern[PATTERN_SIZE];
+    const char *const command[] = {"SCAN", cursor, "MATCH", pattern, "COUNT", "500", NULL};
+
+    format_pattern(config->prefix, pattern);
     do {
-        AUTO_REPLY reply = NULL;
-        struct request q = {0};
-        int from;
-        for (const char *const *word =
-                 (const char *const[]){"SCAN", cursor, "MATCH", match, "COUNT", "500", NULL};
-             *word; word++)
-            resp_arg_string(&q.args, *word);
-        round_start(s, &q, 1u << i, 0, deadline);
-        s->enough = 1;
-        if (round_next(s, &from, &reply) != OP_OK) return false;
+        struct fanout_request call = {0};
+        for (int i = 0; command[i]; i++)
+            resp_arg_string(&call.args, command[i]);
+        fanout_start(conn, &call, node_set_of(node), 0, deadline);
+        conn->fanout.required_replies = 1;
+
+        AUTO_REPLY reply = fanout_next(conn, &node);
+        if (!reply) return false;
         if (reply->type != REDIS_REPLY_ARRAY || reply->elements != 2 || !reply->element[0]->str) {
-            round_verdict(s, i, reply);
+            redlock_record_bad_reply(conn, node, reply);
             return false;
         }
+
         snprintf(cursor, sizeof cursor, "%s", reply->element[0]->str);
-        const redisReply *keys = reply->element[1];
-        for (size_t k = 0; k < keys->elements; k++)
-            if (resp_lock_name(&s->backend->place, keys->element[k]->str,
-                               (size_t)keys->element[k]->len, name) &&
-                !add_name(l, name))
+        for (size_t i = 0; i < reply->element[1]->elements; i++) {
+            const redisReply *key = reply->element[1]->element[i];
+            char name[NAME_MAX_BYTES + 1];
+            if (resp_lock_name(config, key->str, key->len, name) && !add_name(list, name))
                 return false;
+        }
     } while (strcmp(cursor, "0") != 0);
     return true;
 }
 
-/* Of a quorum of the voters. Returns those that told all that they have, and were not emptied
- * meanwhile; if they are too few, those that vote. */
-static nodes scan_quorum(struct backend_conn *s, struct list *l, struct deadline deadline) {
-    nodes voters = seed_voters(s, false, deadline), of = 0;
-    if (__builtin_popcount(voters) < s->backend->quorum) return voters;
-    for (int i = 0; i < s->backend->n && __builtin_popcount(of) < s->backend->quorum; i++)
-        if (voters >> i & 1 && scan(s, i, l, deadline)) of |= 1u << i;
-    return __builtin_popcount(of) < s->backend->quorum ? of : of & seed_voters(s, false, deadline);
+/* Every held lock exists on at least one member of any quorum, so scanning a quorum finds all. */
+static enum op_result scan_quorum(struct backend_conn *conn, struct name_list *list,
+                                  struct deadline deadline, pawl_error *error) {
+    int quorum = conn->backend->quorum;
+    node_set voters = recovery_find_voters(conn, false, deadline);
+    if (node_set_count(voters) < quorum)
+        return redlock_report_failure(conn, node_set_count(voters), error);
+
+    node_set scanned = 0;
+    for (int i = 0; i < conn->backend->node_count && node_set_count(scanned) < quorum; i++)
+        if (node_set_has(voters, i) && scan_node(conn, i, list, deadline))
+            scanned |= node_set_of(i);
+
+    /* An instance that lost its data during the scan does not count. */
+    if (node_set_count(scanned) >= quorum) scanned &= recovery_find_voters(conn, false, deadline);
+    if (node_set_count(scanned) < quorum)
+        return redlock_report_failure(conn, node_set_count(scanned), error);
+    return OP_OK;
 }
 
-static int by_text(const void *a, const void *b) {
-    return strcmp(*(char *const *)a, *(char *const *)b);
+static int compare_names(const void *left, const void *right) {
+    return strcmp(*(char *const *)left, *(char *const *)right);
 }
 
-/* Each name once. */
-static void sort(struct list *l) {
-    size_t n = 0;
-    if (l->n) qsort(l->names, l->n, sizeof *l->names, by_text);
-    for (size_t i = 0; i < l->n; i++)
-        if (n > 0 && strcmp(l->names[i], l->names[n - 1]) == 0)
-            free(l->names[i]);
+static void sort_unique(struct name_list *list) {
+    size_t unique = 0;
+
+    if (list->count) qsort(list->names, list->count, sizeof *list->names, compare_names);
+    for (size_t i = 0; i < list->count; i++) {
+        if (unique > 0 && strcmp(list->names[i], list->names[unique - 1]) == 0)
+            free(list->names[i]);
         else
-            l->names[n++] = l->names[i];
-    l->n = n;
+            list->names[unique++] = list->names[i];
+    }
+    list->count = unique;
 }
 
-enum op_result redlock_records(struct backend_conn *s, const char *name, lock_record_fn *each,
-                               void *data, struct deadline deadline, pawl_error *error) {
-    struct list l = {0};
-    enum op_result result = OP_OK;
-    bool more = true;
-    int scanned;
-    int64_t ignored;
-    s->verb = name ? "looking at" : "listing the locks";
-    s->name = name ? name : "";
-    seed_trust(s, deadline);
-    if (seed_virgin(s, deadline, &ignored)) return OP_OK;
-    if (name)
-        return tell_names(s, (char *[]){(char *)(uintptr_t)name}, 1, each, data, deadline, &more,
-                          error);
-    scanned = __builtin_popcount(scan_quorum(s, &l, deadline));
-    if (scanned < s->backend->quorum) {
-        if (!round_cut(s, error)) round_no_quorum(s, scanned, error);
-        result = OP_INDETERMINATE;
+static enum op_result list_all(struct listing *listing, pawl_error *error) {
+    struct name_list list = {0};
+    enum op_result result = scan_quorum(listing->conn, &list, listing->deadline, error);
+
+    sort_unique(&list);
+    for (size_t i = 0; i < list.count && !listing->stopped && result == OP_OK; i += LIST_BATCH) {
+        size_t n = list.count - i < LIST_BATCH ? list.count - i : LIST_BATCH;
+        result = list_batch(listing, (const char *const *)list.names + i, (int)n, error);
     }
-    sort(&l);
-    for (size_t i = 0; i < l.n && more && result == OP_OK; i += AT_ONCE) {
-        size_t n = l.n - i < AT_ONCE ? l.n - i : AT_ONCE;
-        result = tell_names(s, l.names + i, (int)n, each, data, deadline, &more, error);
-    }
-    for (size_t i = 0; i < l.n; i++)
-        free(l.names[i]);
-    free(l.names);
+
+    for (size_t i = 0; i < list.count; i++)
+        free(list.names[i]);
+    free(list.names);
     return result;
+}
+
+enum op_result redlock_list(struct backend_conn *conn, const char *name, lock_record_fn *callback,
+                            void *data, struct deadline deadline, pawl_error *error) {
+    struct listing listing = {
+        .conn = conn, .callback = callback, .data = data, .deadline = deadline};
+    int64_t unused_clock_us;
+
+    redlock_set_action(conn, name ? "inspect" : "list locks", name ? name : "");
+    recovery_trust_restarted(conn, deadline);
+    if (recovery_all_empty(conn, deadline, &unused_clock_us)) return OP_OK;
+    return name ? list_batch(&listing, &name, 1, error) : list_all(&listing, error);
 }

@@ -1,329 +1,400 @@
-/* doctor.c: are these instances good for locks, and each by itself? What INFO says, a right that
- * locks need anyhow, and what each keeps (recover.lua). One instance after the other, then what
- * only all together show. */
-#include "backends/redlock/redlock.h"
-#include "net/resolve.h"
+#include "backends/redlock/doctor.h"
+#include "backends/redlock/conn.h"
+#include "backends/redlock/errors.h"
+#include "backends/redlock/fanout.h"
+#include "backends/redlock/recovery.h"
 #include "net/resp/acl.h"
 #include "os/clock.h"
-#include "pawl.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#define PATIENCE_MS 2000 /* for the last instance */
-#define SKEW_MS 1000
+#define COMMAND_TIMEOUT_MS 2000
+#define CLOCK_SKEW_MAX_MS 1000
 #define LONG_TTL_MS (10 * 60 * 1000)
+#define MEMORY_WARNING_PERCENT 90
+#define INFO_VALUE_SIZE 96
+#define ADDRESS_SIZE 64
+#define TEXT_SIZE 200
 
-struct looking {
-    struct backend_conn *s;
-    doctor_report_fn *find;
+struct doctor {
+    struct backend_conn *conn;
+    doctor_report_fn *callback;
     void *data;
-    redisReply *info[NODES_MAX]; /* NULL: it did not answer */
-    struct looked looked[NODES_MAX];
-    char where[NODES_MAX][64]; /* the address behind the name */
+    redisReply *info[NODES_MAX]; /* NULL if INFO failed */
+    redisReply *appendfsync[NODES_MAX];
+    struct instance_status status[NODES_MAX];
 };
 
-static void tell(const struct looking *l, const char *id, int level, const char *subject,
-                 const char *seen, const char *why, const char *fix) {
-    bool fine = level == PAWL_CHECK_OK || level == PAWL_CHECK_SKIPPED;
-    struct doctor_finding f = {id, level, subject, seen, fine ? "" : why, fine ? "" : fix};
-    l->find(&f, l->data);
+static void report(const struct doctor *doctor, const char *id, int level, const char *subject,
+                   const char *observed, const char *reason, const char *fix) {
+    bool problem = level != PAWL_CHECK_OK && level != PAWL_CHECK_SKIPPED;
+    struct doctor_finding finding = {
+        id, level, subject, observed, problem ? reason : "", problem ? fix : ""};
+    doctor->callback(&finding, doctor->data);
 }
 
-/* "key:value" of INFO; "" if it is not there. */
-static const char *info(const struct looking *l, int i, const char *key, char ret[96]) {
-    size_t n = strlen(key);
+/* Reports a finding whose subject is `topic` followed by the name of instance i. */
+static void report_node(const struct doctor *doctor, int i, const char *id, int level,
+                        const char *topic, const char *observed, const char *reason,
+                        const char *fix) {
+    char subject[TEXT_SIZE];
+    snprintf(subject, sizeof subject, "%s %s", topic, doctor->conn->nodes[i].name);
+    report(doctor, id, level, subject, observed, reason, fix);
+}
+
+static int warn_if(bool condition) {
+    return condition ? PAWL_CHECK_WARNING : PAWL_CHECK_OK;
+}
+
+/* Returns the value of a field in an INFO reply, or an empty string if the field is missing. */
+static const char *info_text(const redisReply *info, const char *field, char ret[INFO_VALUE_SIZE]) {
+    size_t length = strlen(field);
+
     *ret = 0;
-    for (const char *at = strstr(l->info[i]->str, key); at; at = strstr(at + 1, key))
-        if ((at == l->info[i]->str || at[-1] == '\n') && at[n] == ':') {
-            snprintf(ret, 96, "%.*s", (int)strcspn(at + n + 1, "\r\n"), at + n + 1);
+    for (const char *match = strstr(info->str, field); match; match = strstr(match + 1, field)) {
+        if ((match == info->str || match[-1] == '\n') && match[length] == ':') {
+            const char *value = match + length + 1;
+            snprintf(ret, INFO_VALUE_SIZE, "%.*s", (int)strcspn(value, "\r\n"), value);
             break;
         }
+    }
     return ret;
 }
 
-static long long number(const struct looking *l, int i, const char *key) {
-    char text[96];
-    return atoll(info(l, i, key, text));
+static long long info_number(const redisReply *info, const char *field) {
+    char text[INFO_VALUE_SIZE];
+    return atoll(info_text(info, field, text));
 }
 
-/* A plain command at those; each that answers has a reply then. Returns who did: nobody else is
- * waited for again. */
-static nodes ask_all(struct backend_conn *s, nodes whom, const char *const words[],
-                     struct deadline deadline, redisReply *ret[NODES_MAX]) {
-    struct request q = {.args.n = 0};
+/* Returns the instances that replied. */
+static node_set run_command(struct backend_conn *conn, node_set targets, const char *const argv[],
+                            struct deadline deadline, redisReply *ret[NODES_MAX]) {
+    struct fanout_request call = {0};
+    for (; *argv; argv++)
+        resp_arg_string(&call.args, *argv);
+
+    fanout_start(conn, &call, targets, 0, fanout_limit_deadline(deadline, COMMAND_TIMEOUT_MS));
+    conn->fanout.required_replies = conn->backend->node_count;
+
     redisReply *reply;
     int i;
-    int64_t latest_ns = clock_after_ms(clock_now_ns(), PATIENCE_MS);
-    if (deadline.at_ns > latest_ns) deadline.at_ns = latest_ns;
-    memset(ret, 0, NODES_MAX * sizeof *ret);
-    for (; *words; words++)
-        resp_arg_string(&q.args, *words);
-    round_start(s, &q, whom, 0, deadline);
-    s->enough = s->backend->n;
-    while (round_next(s, &i, &reply) == OP_OK)
+    while ((reply = fanout_next(conn, &i)))
         ret[i] = reply;
-    return s->heard;
+    return conn->fanout.replied;
 }
 
-static void let_go(redisReply *replies[NODES_MAX]) {
-    for (int i = 0; i < NODES_MAX; i++)
-        if (replies[i]) freeReplyObject(replies[i]);
+static const char *recovery_advice(const struct doctor *doctor) {
+    const struct backend_conn *conn = doctor->conn;
+    int need_recovery = 0;
+    bool all_empty = true;
+
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        if (!doctor->status[i].replied) continue;
+        need_recovery += conn->nodes[i].needs_recovery;
+        all_empty = all_empty && conn->nodes[i].empty;
+    }
+
+    if (!redlock_blocks_quorum(conn->backend, need_recovery))
+        return "run pawl init URL, or let the next acquisition recover the instance";
+    if (all_empty)
+        return "a first start needs all instances. After data loss, run pawl init URL --floor N "
+               "with the highest token that any resource has seen";
+    return "no quorum has the token counter; run pawl init URL --floor N with the highest token "
+           "that any resource has seen";
 }
 
-/* --- one instance --- */
+static void check_voting(const struct doctor *doctor, int i) {
+    const struct redlock_node *node = &doctor->conn->nodes[i];
 
-/* Whether it answers, and votes. */
-static void instance(const struct looking *l, int i) {
-    const struct redlock_node *p = &l->s->nodes[i];
-    char subject[160], seen[480], version[96], when[48];
-    snprintf(subject, sizeof subject, "instance %s", p->node);
-    if (!l->info[i] || !l->looked[i].came) {
-        const char *why = p->why.code ? p->why.message : "does not answer";
-        size_t n = strlen(p->node);
-        if (strncmp(why, p->node, n) == 0 && strncmp(why + n, ": ", 2) == 0) why += n + 2;
-        tell(l, "L01", PAWL_CHECK_WARNING, subject, why, "the others have to agree without it",
-             "see what became of it; the next finding says how many more can be lost");
+    if (!doctor->info[i] || !doctor->status[i].replied) {
+        const char *failure = node->error.code ? node->error.message : TIMED_OUT;
+        size_t length = strlen(node->name);
+        if (strncmp(failure, node->name, length) == 0 && strncmp(failure + length, ": ", 2) == 0)
+            failure += length + 2;
+        report_node(doctor, i, "L01", PAWL_CHECK_WARNING, "instance", failure,
+                    "the other instances must form a quorum without it",
+                    "check the instance; finding L07 shows how many instances still vote");
         return;
     }
-    snprintf(seen, sizeof seen, "Redis %.40s, run id %.8s, %s",
-             info(l, i, "redis_version", version), p->greeting.run_id,
-             p->lost       ? node_lost_text(p)
-             : p->ready_ns ? node_ready_text(p, when)
-                           : "votes");
-    int lost = 0, came = 0, empty = 0;
-    for (int j = 0; j < l->s->backend->n; j++) {
-        came += l->looked[j].came;
-        lost += l->looked[j].came && l->s->nodes[j].lost;
-        empty += l->looked[j].came && l->s->nodes[j].empty;
+
+    char delay[NODE_DELAY_TEXT_SIZE];
+    const char *state = "votes";
+    const char *reason = NULL;
+    const char *fix = NULL;
+    if (node->needs_recovery) {
+        state = node_describe_data_loss(node);
+        reason = node->empty ? "the instance is new or has lost its data"
+                             : "the instance may have lost recent writes";
+        fix = recovery_advice(doctor);
+    } else if (node->votes_at_ns) {
+        state = node_describe_delay(node, delay);
+        reason = "the instance lost its data, and a client may hold one of the lost locks until "
+                 "the longest TTL has passed";
+        fix = "wait. To avoid this delay after restarts, use appendonly yes, appendfsync always "
+              "and durable=yes";
     }
-    if (p->lost)
-        tell(l, "L01", PAWL_CHECK_WARNING, subject, seen,
-             p->empty ? "nothing was ever kept there, or it lost its memory"
-                      : "it is another process than the admitted",
-             lost <= l->s->backend->n - l->s->backend->quorum
-                 ? "whoever takes a lock next gives it its numbers; at once: pawl init URL"
-             : empty == came ? "a first start needs all instances; after a loss: pawl init URL "
-                               "--floor N, the highest "
-                               "that any resource saw"
-                             : "no quorum knows the numbers any more: pawl init URL --floor N, the "
-                               "highest that any "
-                               "resource saw");
-    else
-        tell(l, "L01", p->ready_ns ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, subject, seen,
-             "it came back without its memory; somebody may hold a lock that it has forgotten, "
-             "until the longest ttl "
-             "has passed",
-             "wait; appendonly yes, appendfsync always and durable=yes spare that");
+
+    char version[INFO_VALUE_SIZE];
+    char observed[TEXT_SIZE];
+    snprintf(observed, sizeof observed, "Redis %.40s, run id %.8s, %s",
+             info_text(doctor->info[i], "redis_version", version), node->handshake.run_id, state);
+    report_node(doctor, i, "L01", warn_if(reason != NULL), "instance", observed, reason, fix);
 }
 
-static void replicas(const struct looking *l, int i) {
-    char subject[160], seen[96];
-    long long n = number(l, i, "connected_slaves");
-    snprintf(subject, sizeof subject, "replicas of %s", l->s->nodes[i].node);
-    snprintf(seen, sizeof seen, "%lld replicas", n);
-    tell(l, "L02", n ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, subject, seen,
-         "a replica that is promoted may lack what was granted; it would not vote, as one that "
-         "lost its memory",
-         "instances of redlock are independent: no replicas, no failover");
+static void check_replicas(const struct doctor *doctor, int i) {
+    long long replicas = info_number(doctor->info[i], "connected_slaves");
+    char observed[TEXT_SIZE];
+
+    snprintf(observed, sizeof observed, "%lld replicas", replicas);
+    report_node(doctor, i, "L02", warn_if(replicas != 0), "replicas of", observed,
+                "a promoted replica may lack recent locks, so pawl treats a failover as data loss",
+                "run Redlock instances without replicas or failover");
 }
 
-static void eviction(const struct looking *l, int i) {
-    char subject[160], policy[96], seen[160];
-    long long most = number(l, i, "maxmemory"), used = number(l, i, "used_memory");
-    bool known = *info(l, i, "maxmemory_policy", policy),
-         evicts = known && strcmp(policy, "noeviction") != 0;
-    snprintf(subject, sizeof subject, "eviction at %s", l->s->nodes[i].node);
-    snprintf(seen, sizeof seen, "maxmemory %lld, policy %.60s", most, known ? policy : "unknown");
-    tell(l, "L03",
-         !known    ? PAWL_CHECK_SKIPPED
-         : !evicts ? PAWL_CHECK_OK
-         : most    ? PAWL_CHECK_UNSAFE
-                   : PAWL_CHECK_WARNING,
-         subject, seen,
-         most ? "when memory is full it may remove locks that are held, or its vote"
-              : "once maxmemory is set, it may remove locks that are held, or its vote",
-         "CONFIG SET maxmemory-policy noeviction, or an instance of its own");
-    snprintf(subject, sizeof subject, "memory of %s", l->s->nodes[i].node);
-    if (most)
-        snprintf(seen, sizeof seen, "%lld bytes are used, maxmemory is %lld", used, most);
-    else
-        snprintf(seen, sizeof seen, "no limit is set");
-    tell(l, "L04", most && used * 100 / most >= 90 ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, subject,
-         seen, "a full Redis grants no new lock",
-         "raise maxmemory, or give locks an instance of their own");
+static void check_eviction(const struct doctor *doctor, int i) {
+    long long limit = info_number(doctor->info[i], "maxmemory");
+    char policy[INFO_VALUE_SIZE];
+    info_text(doctor->info[i], "maxmemory_policy", policy);
+
+    int level = PAWL_CHECK_OK;
+    if (!*policy)
+        level = PAWL_CHECK_SKIPPED;
+    else if (strcmp(policy, "noeviction") != 0)
+        level = limit ? PAWL_CHECK_UNSAFE : PAWL_CHECK_WARNING;
+
+    char observed[TEXT_SIZE];
+    snprintf(observed, sizeof observed, "maxmemory %lld, policy %.60s", limit,
+             *policy ? policy : "unknown");
+    report_node(doctor, i, "L03", level, "eviction at", observed,
+                limit ? "Redis may evict held locks or pawl's metadata when memory is full"
+                      : "Redis may evict held locks or pawl's metadata once maxmemory is set",
+                "run CONFIG SET maxmemory-policy noeviction, or use a dedicated instance");
 }
 
-/* sync: what CONFIG says of appendfsync; NULL or an error: it may not be seen. */
-static void persistence(const struct looking *l, int i, const redisReply *sync) {
-    char subject[160], seen[200], status[96];
-    bool durable = l->s->backend->durable, aof = number(l, i, "aof_enabled") != 0;
-    const char *how = sync && sync->type == REDIS_REPLY_ARRAY && sync->elements > 1
-                          ? sync->element[1]->str
-                          : NULL;
-    bool kept = aof && how && strcmp(how, "always") == 0;
-    snprintf(subject, sizeof subject, "persistence of %s", l->s->nodes[i].node);
-    snprintf(seen, sizeof seen, "appendonly %s, appendfsync %.20s, durable=%s", aof ? "yes" : "no",
-             how ? how : "not to be seen", durable ? "yes" : "no");
-    if (durable)
-        tell(l, "L05",
-             kept          ? PAWL_CHECK_OK
-             : aof && !how ? PAWL_CHECK_SKIPPED
-                           : PAWL_CHECK_UNSAFE,
-             subject, seen,
-             "the url says that a restart loses nothing, so that this instance is believed after "
-             "one: tokens may repeat",
-             "CONFIG SET appendonly yes, appendfsync always; or leave durable=yes out");
-    else
-        tell(l, "L05", PAWL_CHECK_OK, subject, seen, "", "");
-    bool bad = strcmp(info(l, i, "rdb_last_bgsave_status", status), "err") == 0 ||
-               strcmp(info(l, i, "aof_last_write_status", status), "err") == 0;
-    snprintf(subject, sizeof subject, "last write to disk of %s", l->s->nodes[i].node);
-    tell(l, "L06", bad ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK, subject, bad ? "it failed" : "well",
-         "Redis refuses every write while it cannot save (MISCONF)",
-         "see its log: disk full, or no rights");
+static void check_memory(const struct doctor *doctor, int i) {
+    long long limit = info_number(doctor->info[i], "maxmemory");
+    long long used = info_number(doctor->info[i], "used_memory");
+    char observed[TEXT_SIZE] = "no limit is set";
+
+    if (limit)
+        snprintf(observed, sizeof observed, "%lld bytes are used, maxmemory is %lld", used, limit);
+    report_node(doctor, i, "L04", warn_if(limit && used * 100 / limit >= MEMORY_WARNING_PERCENT),
+                "memory of", observed, "Redis cannot grant locks when its memory is full",
+                "raise maxmemory, or use a dedicated instance");
 }
 
-/* Over a session of its own, which listens in the end. */
-static void permissions(const struct looking *l, struct deadline deadline) {
-    struct backend_conn *own;
-    char subject[160], fix[440];
-    /* that is told elsewhere */
-    if (redlock_connect(l->s->backend, round_share(deadline, 2), &own, NULL) != OP_OK) return;
-    for (int i = 0; i < l->s->backend->n; i++) {
-        struct redlock_node *p = &own->nodes[i];
-        struct resp_acl_report m = {.affects_locking = false};
-        if (p->state != NODE_READY || !l->info[i]) continue;
-        struct deadline each = round_share(deadline, l->s->backend->n - i + 1);
-        if (resp_acl_check(p->place, RESP_ACL_REDLOCK, &p->wire, each, &m, NULL) != OP_OK) continue;
-        resp_acl_check_channel(p->place, &p->wire, each, &m);
-        snprintf(subject, sizeof subject, "rights at %s", p->node);
-        snprintf(fix, sizeof fix, "ACL SETUSER ... %s", m.text);
-        tell(l, "L11", resp_acl_level(&m), subject, *m.text ? m.text : "all that locks need",
-             resp_acl_reason(&m), fix);
+static void check_persistence(const struct doctor *doctor, int i) {
+    bool durable = doctor->conn->backend->durable;
+    bool appendonly = info_number(doctor->info[i], "aof_enabled") != 0;
+
+    /* CONFIG GET needs a permission that the user may not have. */
+    const redisReply *config = doctor->appendfsync[i];
+    const char *appendfsync = NULL;
+    if (config && config->type == REDIS_REPLY_ARRAY && config->elements > 1)
+        appendfsync = config->element[1]->str;
+
+    int level = PAWL_CHECK_OK;
+    if (durable && appendonly && !appendfsync)
+        level = PAWL_CHECK_SKIPPED;
+    else if (durable && (!appendonly || strcmp(appendfsync, "always") != 0))
+        level = PAWL_CHECK_UNSAFE;
+
+    char observed[TEXT_SIZE];
+    snprintf(observed, sizeof observed, "appendonly %s, appendfsync %.20s, durable=%s",
+             appendonly ? "yes" : "no", appendfsync ? appendfsync : "unknown",
+             durable ? "yes" : "no");
+    report_node(doctor, i, "L05", level, "persistence of", observed,
+                "the URL has durable=yes, but this instance can lose writes in a restart, so "
+                "tokens may repeat",
+                "set appendonly yes and appendfsync always, or remove durable=yes from the URL");
+}
+
+static void check_last_save(const struct doctor *doctor, int i) {
+    char status[INFO_VALUE_SIZE];
+    bool failed =
+        strcmp(info_text(doctor->info[i], "rdb_last_bgsave_status", status), "err") == 0 ||
+        strcmp(info_text(doctor->info[i], "aof_last_write_status", status), "err") == 0;
+
+    report_node(doctor, i, "L06", failed ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK, "last disk write of",
+                failed ? "failed" : "succeeded",
+                "Redis refuses every write while it cannot save (MISCONF)",
+                "check the Redis log for a full disk or missing file permissions");
+}
+
+/* Uses separate connections, because the channel check leaves them in subscriber mode. */
+static void check_permissions(const struct doctor *doctor, struct deadline deadline) {
+    struct backend *backend = doctor->conn->backend;
+    struct backend_conn *conn;
+
+    /* Other checks report connection failures. */
+    if (redlock_connect(backend, fanout_split_deadline(deadline, 2), &conn, NULL) != OP_OK) return;
+
+    for (int i = 0; i < backend->node_count; i++) {
+        struct redlock_node *node = &conn->nodes[i];
+        if (node->state != NODE_READY || !doctor->info[i]) continue;
+
+        struct resp_acl_report missing = {.affects_locking = false};
+        struct deadline node_deadline =
+            fanout_split_deadline(deadline, backend->node_count - i + 1);
+        if (resp_acl_check(node->config, RESP_ACL_REDLOCK, &node->resp, node_deadline, &missing,
+                           NULL) != OP_OK)
+            continue;
+        resp_acl_check_channel(node->config, &node->resp, node_deadline, &missing);
+
+        char fix[sizeof missing.text + sizeof "ACL SETUSER ... "];
+        snprintf(fix, sizeof fix, "ACL SETUSER ... %s", missing.text);
+        report_node(doctor, i, "L11", resp_acl_level(&missing), "missing permissions at",
+                    *missing.text ? missing.text : "none", resp_acl_reason(&missing), fix);
     }
-    redlock_drop(own, false);
+    redlock_disconnect(conn, false);
 }
 
-/* --- all together --- */
-
-static void quorum(const struct looking *l) {
-    const struct backend *backend = l->s->backend;
-    char seen[160];
-    int votes = 0;
-    for (int i = 0; i < backend->n; i++)
-        votes += l->looked[i].came && !l->s->nodes[i].lost && !l->s->nodes[i].ready_ns;
-    snprintf(seen, sizeof seen, "%d of %d instances vote, %d are needed", votes, backend->n,
-             backend->quorum);
-    tell(l, "L07",
-         votes < backend->quorum    ? PAWL_CHECK_UNSAFE
-         : votes == backend->quorum ? PAWL_CHECK_WARNING
-                                    : PAWL_CHECK_OK,
-         "quorum", seen,
-         votes < backend->quorum ? "no lock can be taken or kept" : "no more can be lost",
-         "bring the others back; where a quorum lost its memory: pawl init URL --floor N");
-}
-
-static void addresses(struct looking *l) {
-    for (int i = 0; i < l->s->backend->n; i++) {
-        const struct redlock_node *p = &l->s->nodes[i];
-        *l->where[i] = 0;
-        if (p->wire.fd >= 0) resolve_peer(p->wire.fd, l->where[i]);
-        if (!*l->where[i]) snprintf(l->where[i], sizeof l->where[i], "%.60s", p->host->host);
+static void check_quorum(const struct doctor *doctor) {
+    const struct backend *backend = doctor->conn->backend;
+    int voters = 0;
+    for (int i = 0; i < backend->node_count; i++) {
+        const struct redlock_node *node = &doctor->conn->nodes[i];
+        voters += doctor->status[i].replied && !node->needs_recovery && !node->votes_at_ns;
     }
+
+    bool no_quorum = voters < backend->quorum;
+    char observed[TEXT_SIZE];
+    snprintf(observed, sizeof observed, "%d of %d instances vote, %d are needed", voters,
+             backend->node_count, backend->quorum);
+    report(doctor, "L07", no_quorum ? PAWL_CHECK_UNSAFE : warn_if(voters == backend->quorum),
+           "quorum", observed,
+           no_quorum ? "locks cannot be acquired or renewed"
+                     : "one more failure would leave no quorum",
+           "restore the other instances. If a majority lost its data, run pawl init URL --floor N");
 }
 
-/* Only you know about power and racks; an address that two have in common is known here. */
-static void independence(const struct looking *l) {
-    const struct backend *backend = l->s->backend;
-    char seen[160];
-    int most = 0, at = 0;
-    for (int i = 0; i < backend->n; i++) {
-        int same = 0;
-        for (int j = 0; j < backend->n; j++)
-            same += strcmp(l->where[i], l->where[j]) == 0;
-        if (same > most) most = same, at = i;
+/* Detects instances that share an address. A shared power supply or network is not detectable. */
+static void check_independence(const struct doctor *doctor) {
+    const struct backend *backend = doctor->conn->backend;
+    char addresses[NODES_MAX][ADDRESS_SIZE] = {""};
+    for (int i = 0; i < backend->node_count; i++) {
+        const struct redlock_node *node = &doctor->conn->nodes[i];
+        if (node->resp.fd >= 0) resolve_peer(node->resp.fd, addresses[i]);
+        if (!*addresses[i]) snprintf(addresses[i], ADDRESS_SIZE, "%.60s", node->host->host);
     }
-    snprintf(seen, sizeof seen,
-             most == 1                                 ? "%d of %d instances at each address"
-             : strcmp(l->where[at], THIS_MACHINE) == 0 ? "%d of %d instances are on %s"
-                                                       : "%d of %d instances are at %s",
-             most, backend->n, l->where[at]);
-    /* No less than one Redis alone, so no worse a verdict: it stands still, and refuses once its
-     * memory is lost. */
-    tell(l, "L08", most == 1 ? PAWL_CHECK_OK : PAWL_CHECK_WARNING, "independence", seen,
-         most > backend->n - backend->quorum
-             ? "one host down, or restarted, and there is no quorum: one redis: is as good"
-             : "they fail together",
-         "a host of its own for each instance");
-}
 
-/* Each against ours, which is somewhere between asked and heard: they are at least so far apart. */
-static void clocks(const struct looking *l) {
-    char seen[200];
-    int64_t most = INT64_MIN, least = INT64_MAX;
-    int slow = 0, fast = 0;
-    for (int i = 0; i < l->s->backend->n; i++) {
-        const struct looked *a = &l->looked[i];
-        if (!a->came) continue;
-        if (a->clock_us - a->heard_us > most) most = a->clock_us - a->heard_us, fast = i;
-        if (a->clock_us - a->asked_us < least) least = a->clock_us - a->asked_us, slow = i;
-    }
-    if (least == INT64_MAX) return;
-    int64_t ms = most > least ? (most - least) / 1000 : 0;
-    snprintf(seen, sizeof seen, "%lld ms apart%s%.60s%s%.60s", (long long)ms,
-             ms > SKEW_MS ? ": " : "", ms > SKEW_MS ? l->s->nodes[fast].node : "",
-             ms > SKEW_MS ? " is ahead of " : "", ms > SKEW_MS ? l->s->nodes[slow].node : "");
-    tell(l, "L09", ms > SKEW_MS ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, "clocks of the instances",
-         seen, "when one is set right by a step, its locks end early or late",
-         "let all follow a time server that slews (chrony, systemd-timesyncd)");
-}
-
-static void longest_ttl(const struct looking *l) {
-    char seen[200];
-    uint64_t ms = 0;
-    for (int i = 0; i < l->s->backend->n; i++)
-        if (l->looked[i].came && l->looked[i].ttl_ms > ms) ms = l->looked[i].ttl_ms;
-    snprintf(seen, sizeof seen, "the longest of today and yesterday is %llu s",
-             (unsigned long long)(ms + 999) / 1000);
-    tell(l, "L10", ms > LONG_TTL_MS ? PAWL_CHECK_WARNING : PAWL_CHECK_OK, "ttl", seen,
-         "for so long an instance that comes back empty does not vote",
-         "shorter ttls: locks are renewed while they are held");
-}
-
-enum op_result redlock_doctor(struct backend_conn *s, doctor_report_fn *find, void *data,
-                              struct deadline deadline, pawl_error *error) {
-    struct looking l = {.s = s, .find = find, .data = data};
-    redisReply *sync[NODES_MAX];
-    int n = 0;
-    s->verb = "looking at the instances";
-    s->name = "";
-    nodes there = ask_all(s, everybody(s), (const char *const[]){"INFO", NULL},
-                          round_share(deadline, 3), l.info);
-    ask_all(s, there, (const char *const[]){"CONFIG", "GET", "appendfsync", NULL},
-            round_share(deadline, 2), sync);
-    seed_look(s, there, deadline, l.looked);
-    addresses(&l);
-    for (int i = 0; i < s->backend->n; i++) {
-        if (l.info[i] && (l.info[i]->type == REDIS_REPLY_ERROR || !l.info[i]->str)) {
-            round_verdict(s, i, l.info[i]);
-            freeReplyObject(l.info[i]);
-            l.info[i] = NULL;
+    const char *shared_address = "";
+    int sharing = 0;
+    for (int i = 0; i < backend->node_count; i++) {
+        int count = 0;
+        for (int j = 0; j < backend->node_count; j++)
+            count += strcmp(addresses[i], addresses[j]) == 0;
+        if (count > sharing) {
+            sharing = count;
+            shared_address = addresses[i];
         }
-        n += l.info[i] != NULL;
-        instance(&l, i);
-        if (!l.info[i]) continue;
-        replicas(&l, i);
-        eviction(&l, i);
-        persistence(&l, i, sync[i]);
     }
-    quorum(&l);
-    independence(&l);
-    clocks(&l);
-    longest_ttl(&l);
-    permissions(&l, deadline);
-    let_go(sync);
-    let_go(l.info);
-    if (n == 0 && !round_cut(s, error)) round_no_quorum(s, 0, error);
-    return n ? OP_OK : OP_INDETERMINATE;
+
+    char observed[TEXT_SIZE] = "each instance has its own address";
+    if (sharing > 1)
+        snprintf(observed, sizeof observed, "%d of %d instances are on %.64s", sharing,
+                 backend->node_count, shared_address);
+
+    /* This is only a warning, because a shared host is no less safe than a single Redis server. */
+    report(doctor, "L08", warn_if(sharing > 1), "independence", observed,
+           redlock_blocks_quorum(backend, sharing) ? "a failure of that host leaves no quorum, so "
+                                                     "a single Redis server would be as reliable"
+                                                   : "instances on the same host fail together",
+           "run each instance on its own host");
+}
+
+/* Each instance read its clock between the request and the reply, which bounds its offset from the
+ * local clock. The reported skew is the smallest one that is consistent with those bounds. */
+static void check_clocks(const struct doctor *doctor) {
+    int64_t fastest_offset_us = INT64_MIN;
+    int64_t slowest_offset_us = INT64_MAX;
+    const char *fastest = "";
+    const char *slowest = "";
+
+    for (int i = 0; i < doctor->conn->backend->node_count; i++) {
+        const struct instance_status *status = &doctor->status[i];
+        if (!status->replied) continue;
+
+        if (status->clock_us - status->received_us > fastest_offset_us) {
+            fastest_offset_us = status->clock_us - status->received_us;
+            fastest = doctor->conn->nodes[i].name;
+        }
+        if (status->clock_us - status->sent_us < slowest_offset_us) {
+            slowest_offset_us = status->clock_us - status->sent_us;
+            slowest = doctor->conn->nodes[i].name;
+        }
+    }
+    if (slowest_offset_us == INT64_MAX) return;
+
+    long long skew_ms = max_i64(fastest_offset_us - slowest_offset_us, 0) / 1000;
+    char observed[TEXT_SIZE];
+    if (skew_ms > CLOCK_SKEW_MAX_MS)
+        snprintf(observed, sizeof observed, "%.60s is ahead of %.60s by %lld ms", fastest, slowest,
+                 skew_ms);
+    else
+        snprintf(observed, sizeof observed, "%lld ms apart", skew_ms);
+    report(doctor, "L09", warn_if(skew_ms > CLOCK_SKEW_MAX_MS), "instance clocks", observed,
+           "if a clock is corrected in one step, the locks on that instance expire early or late",
+           "use a time service that adjusts clocks gradually (chrony, systemd-timesyncd)");
+}
+
+static void check_longest_ttl(const struct doctor *doctor) {
+    uint64_t longest_ms = 0;
+    for (int i = 0; i < doctor->conn->backend->node_count; i++) {
+        const struct instance_status *status = &doctor->status[i];
+        if (status->replied && status->longest_ttl_ms > longest_ms)
+            longest_ms = status->longest_ttl_ms;
+    }
+
+    char observed[TEXT_SIZE];
+    snprintf(observed, sizeof observed, "the longest recent TTL is %llu s",
+             (unsigned long long)(longest_ms + 999) / 1000);
+    report(doctor, "L10", warn_if(longest_ms > LONG_TTL_MS), "TTL", observed,
+           "an instance that loses its data cannot vote for this long",
+           "use shorter TTLs; pawl renews locks while they are held");
+}
+
+enum op_result redlock_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
+                              struct deadline deadline, pawl_error *error) {
+    static const char *const get_info[] = {"INFO", NULL};
+    static const char *const get_appendfsync[] = {"CONFIG", "GET", "appendfsync", NULL};
+    struct doctor doctor = {.conn = conn, .callback = callback, .data = data};
+    bool any_checked = false;
+
+    /* Later requests skip the instances that do not reply to INFO, to avoid repeated timeouts. */
+    redlock_set_action(conn, "check the instances", "");
+    node_set reachable = run_command(conn, redlock_all_nodes(conn), get_info,
+                                     fanout_split_deadline(deadline, 3), doctor.info);
+    run_command(conn, reachable, get_appendfsync, fanout_split_deadline(deadline, 2),
+                doctor.appendfsync);
+    recovery_read_status(conn, reachable, deadline, doctor.status);
+
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        redisReply *info = doctor.info[i];
+        if (info && (info->type == REDIS_REPLY_ERROR || !info->str)) {
+            redlock_record_bad_reply(conn, i, info);
+            freeReplyObject(info);
+            doctor.info[i] = NULL;
+        }
+        check_voting(&doctor, i);
+        if (!doctor.info[i]) continue;
+
+        any_checked = true;
+        check_replicas(&doctor, i);
+        check_eviction(&doctor, i);
+        check_memory(&doctor, i);
+        check_persistence(&doctor, i);
+        check_last_save(&doctor, i);
+    }
+
+    check_quorum(&doctor);
+    check_independence(&doctor);
+    check_clocks(&doctor);
+    check_longest_ttl(&doctor);
+    check_permissions(&doctor, deadline);
+
+    fanout_free_replies(doctor.appendfsync);
+    fanout_free_replies(doctor.info);
+    return any_checked ? OP_OK : redlock_report_failure(conn, 0, error);
 }

@@ -1,59 +1,80 @@
-/* errors.c: what is said where there is no quorum: how many there are, and each instance with its
- * fault. Those with the same fault are named together; where there is no room for all, names are
- * shortened in the middle, then some are only counted. */
-#include "backends/redlock/redlock.h"
+/* A "no quorum" error groups the instances that failed for the same reason. If the message is too
+ * long, names and reasons are shortened first. Instances that still do not fit are only counted. */
+#include "backends/redlock/errors.h"
 #include "base/utf8.h"
+#include "net/resp/errors.h"
 #include "os/clock.h"
 #include <ctype.h>
+#include <poll.h>
 #include <stdio.h>
 #include <string.h>
 
-#define SOON_MS 60000  /* whoever votes again by then is worth no way out */
-#define FAULT_SIZE 240 /* of a text that was stripped of what the head says already */
-#define NAME_MOST 120  /* of the lock's name */
-#define MORE_SIZE 16   /* "; and 14 more" */
-#define WITHIN "does not answer within"
+#define LONG_DELAY_MS 60000 /* the error explains how to end a voting delay longer than this */
+#define REASON_SIZE 240
+#define ADVICE_SIZE 120
+#define LOCK_NAME_WIDTH 120
+#define OMITTED_COUNT_SIZE 16 /* reserved for "; and 14 more" */
+#define ELLIPSIS_LEN 3
 
-struct faults {
-    char text[NODES_MAX][FAULT_SIZE]; /* "": none */
-    bool silent[NODES_MAX];           /* nothing came from it */
+struct failures {
+    char reason[NODES_MAX][REASON_SIZE]; /* empty if the instance did not fail */
+    bool unreachable[NODES_MAX];
 };
 
-/* --- one instance --- */
+/* The number of instances in each condition. */
+struct failure_counts {
+    int connected;
+    int empty;
+    int need_recovery;
+    int long_delay;
+    int denied;
+    int unsafe;
+    int slow;
+    int without_lock;
+    int reachable_but_failed;
+};
 
-/* The start of a text that says the same again is left out. */
-static const char *past(const char *text, const char *start, const char *end) {
-    size_t n = strlen(start), m = strlen(end);
-    return n && strncmp(text, start, n) == 0 && strncmp(text + n, end, m) == 0 ? text + n + m
-                                                                               : text;
+/* Skips `prefix` and `separator` if the text starts with both. */
+static const char *skip_prefix(const char *text, const char *prefix, const char *separator) {
+    size_t length = strlen(prefix);
+    if (length == 0 || strncmp(text, prefix, length) != 0) return text;
+    if (strncmp(text + length, separator, strlen(separator)) != 0) return text;
+    return text + length + strlen(separator);
 }
 
-static void fault_of(const struct backend_conn *s, int i, struct faults *ret) {
-    const struct redlock_node *p = &s->nodes[i];
-    const char *text = p->why.message;
-    char attempt[FAULT_SIZE];
-    bool missing = (s->asked & ~(s->heard | s->failed)) >> i & 1;
-    ret->silent[i] = missing || (p->state != NODE_READY && p->why.code == PAWL_EUNREACHABLE);
-    *ret->text[i] = 0;
-    if (!p->why.code && missing)
-        snprintf(ret->text[i], FAULT_SIZE, WITHIN " %lld ms", (long long)round_took_ms(s));
-    if (!p->why.code) return;
-    text = past(text, p->node, ": ");
-    text = past(text, p->node, " ");
-    text = past(text, p->host->host, ": ");
-    snprintf(attempt, sizeof attempt, *s->name ? "%s '%.200s'" : "%s", s->verb, s->name);
-    snprintf(ret->text[i], FAULT_SIZE, "%s", past(text, attempt, ": "));
+static void describe_failure(const struct backend_conn *conn, int i, struct failures *ret) {
+    const struct redlock_node *node = &conn->nodes[i];
+    const struct fanout *fanout = &conn->fanout;
+    bool pending = node_set_has(fanout->targets & ~(fanout->replied | fanout->failed), i);
+
+    ret->unreachable[i] =
+        pending || (node->state != NODE_READY && node->error.code == PAWL_EUNREACHABLE);
+    *ret->reason[i] = 0;
+    if (!node->error.code) {
+        long long elapsed_ms = (clock_now_ns() - fanout->started_ns) / NS_PER_MS;
+        if (pending) snprintf(ret->reason[i], REASON_SIZE, TIMED_OUT_AFTER " %lld ms", elapsed_ms);
+        return;
+    }
+
+    /* Remove the instance name and the action, which the combined message already contains. */
+    char action[REASON_SIZE];
+    snprintf(action, sizeof action, *conn->lock_name ? "cannot %s '%.200s'" : "cannot %s",
+             conn->action, conn->lock_name);
+    const char *reason = skip_prefix(node->error.message, node->name, ": ");
+    reason = skip_prefix(reason, node->name, " ");
+    reason = skip_prefix(reason, node->host->host, ": ");
+    snprintf(ret->reason[i], REASON_SIZE, "%s", skip_prefix(reason, action, ": "));
 }
 
-/* --- what fits --- */
-
-/* The middle is left out. */
-static void shorten(const char *text, size_t most, char *ret) {
-    size_t length = strlen(text), head = (most - 3) / 2, tail = length - (most - 3 - head);
-    if (length <= most) {
+static void elide_middle(const char *text, size_t width, char *ret) {
+    size_t length = strlen(text);
+    if (length <= width) {
         strcpy(ret, text);
         return;
     }
+
+    size_t head = (width - ELLIPSIS_LEN) / 2;
+    size_t tail = length - (width - ELLIPSIS_LEN - head);
     while (head > 0 && utf8_is_continuation(text[head]))
         head--;
     while (utf8_is_continuation(text[tail]))
@@ -61,135 +82,196 @@ static void shorten(const char *text, size_t most, char *ret) {
     sprintf(ret, "%.*s...%s", (int)head, text, text + tail);
 }
 
-/* The end is left out, by whole words, and no number is left without what it counts. */
-static void cut(char *text, size_t most) {
-    size_t n = most - 3;
-    if (strlen(text) <= most) return;
-    while (n > 0 && text[n] != ' ')
-        n--;
-    while (n > 0 && isdigit((unsigned char)text[n - 1]))
-        do
-            n--;
-        while (n > 0 && text[n] != ' ');
-    strcpy(text + (n ? n : most - 3), "...");
+/* Truncates at a word boundary, but never between a number and its unit. */
+static void elide_end(char *text, size_t width) {
+    if (strlen(text) <= width) return;
+
+    size_t end = width - ELLIPSIS_LEN;
+    while (end > 0 && (text[end] != ' ' || isdigit((unsigned char)text[end - 1])))
+        end--;
+    strcpy(text + (end ? end : width - ELLIPSIS_LEN), "...");
 }
 
-/* The instances that have the fault of the first of them: "a:1, b:1: does not answer", of so many
- * names at the most. */
-static int group(const struct backend_conn *s, const struct faults *f, int first, int most,
-                 size_t width, char *ret, size_t size) {
-    char fault[FAULT_SIZE], node[sizeof s->nodes->node];
-    int named = 0, all = 0;
+/* Formats the instances that share the reason of instance `first`, as in "a:1, b:1: timed out".
+ * Returns the size of that group. */
+static int format_group(const struct backend_conn *conn, const struct failures *failures, int first,
+                        int max_names, size_t width, char *ret, size_t size) {
+    int named = 0;
+    int total = 0;
     size_t used = 0;
-    snprintf(fault, sizeof fault, "%s", f->text[first]);
-    cut(fault, 2 * width);
-    for (int i = first; i < s->backend->n; i++) {
-        if (strcmp(f->text[i], f->text[first]) != 0) continue;
-        all++;
-        if (named == most) continue;
-        shorten(s->nodes[i].node, width, node);
-        used += (size_t)snprintf(ret + used, size - used, "%s%s", named++ ? ", " : "", node);
+
+    for (int i = first; i < conn->backend->node_count; i++) {
+        if (strcmp(failures->reason[i], failures->reason[first]) != 0) continue;
+        total++;
+        if (named == max_names) continue;
+
+        char name[NODE_NAME_SIZE];
+        elide_middle(conn->nodes[i].name, width, name);
+        used += (size_t)snprintf(ret + used, size - used, "%s%s", named ? ", " : "", name);
+        named++;
     }
-    if (all > named) used += (size_t)snprintf(ret + used, size - used, " and %d more", all - named);
-    snprintf(ret + used, size - used, ": %s", fault);
-    return all;
+    if (total > named)
+        used += (size_t)snprintf(ret + used, size - used, " and %d more", total - named);
+
+    char reason[REASON_SIZE];
+    snprintf(reason, sizeof reason, "%s", failures->reason[first]);
+    elide_end(reason, 2 * width);
+    snprintf(ret + used, size - used, ": %s", reason);
+    return total;
 }
 
-/* false: not all of them are named. */
-static bool list(const struct backend_conn *s, const struct faults *f, size_t width, char *ret,
-                 size_t size) {
-    char text[NODES_MAX * (sizeof s->nodes->node + 2) + FAULT_SIZE];
-    int left = 0;
-    bool whole = true;
+static bool starts_group(const struct failures *failures, int i) {
+    for (int j = 0; j < i; j++)
+        if (strcmp(failures->reason[i], failures->reason[j]) == 0) return false;
+    return *failures->reason[i];
+}
+
+/* Returns true if the names of all failed instances fit. */
+static bool format_failures(const struct backend_conn *conn, const struct failures *failures,
+                            size_t width, char *ret, size_t size) {
+    char group[NODES_MAX * (NODE_NAME_SIZE + 2) + REASON_SIZE];
+    int remaining = 0;
+    bool complete = true;
     size_t used = 0;
+
     *ret = 0;
-    for (int i = 0; i < s->backend->n; i++)
-        left += *f->text[i] != 0;
-    for (int i = 0; i < s->backend->n && left; i++) {
-        bool told = !*f->text[i];
-        for (int j = 0; j < i && !told; j++)
-            told = strcmp(f->text[i], f->text[j]) == 0;
-        if (told) continue;
-        int most = NODES_MAX, of = group(s, f, i, most, width, text, sizeof text);
-        size_t room = size - used - (left > of ? MORE_SIZE : 0) - 3;
-        while (strlen(text) > room && most > 0) {
-            whole = false;
-            most = most > of ? of - 1 : most - 1;
-            if (most) group(s, f, i, most, width, text, sizeof text);
+    for (int i = 0; i < conn->backend->node_count; i++)
+        remaining += *failures->reason[i] != 0;
+
+    for (int i = 0; i < conn->backend->node_count && remaining; i++) {
+        if (!starts_group(failures, i)) continue;
+
+        int members = format_group(conn, failures, i, NODES_MAX, width, group, sizeof group);
+        size_t available =
+            size - used - (remaining > members ? OMITTED_COUNT_SIZE : 0) - sizeof "; ";
+        int max_names = members;
+        while (strlen(group) > available && max_names > 0) {
+            complete = false;
+            max_names--;
+            if (max_names) format_group(conn, failures, i, max_names, width, group, sizeof group);
         }
-        if (!most) break;
-        used += (size_t)snprintf(ret + used, size - used, "%s%s", used ? "; " : "", text);
-        left -= of;
+        if (!max_names) break;
+
+        used += (size_t)snprintf(ret + used, size - used, "%s%s", used ? "; " : "", group);
+        remaining -= members;
     }
-    if (left) snprintf(ret + used, size - used, "%s %d more", used ? "; and" : "of", left);
-    return whole && !left;
+
+    if (remaining)
+        snprintf(ret + used, size - used, used ? "; and %d more" : "%d more failed", remaining);
+    return complete && !remaining;
 }
 
-/* --- all together --- */
+static struct failure_counts count_failures(const struct backend_conn *conn,
+                                            const struct failures *failures) {
+    struct failure_counts counts = {0};
+    int64_t long_delay_ns = clock_after_ms(clock_now_ns(), LONG_DELAY_MS);
 
-struct count {
-    int lost, empty, waiting, ready, denied, unsafe, late;
-    int without;     /* vote, but do not have the lock that was asked about */
-    bool all_silent; /* whoever has a fault */
-};
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        const struct redlock_node *node = &conn->nodes[i];
+        bool connected = node->state == NODE_READY;
+        int code = node->error.code;
 
-static struct count count(const struct backend_conn *s, const struct faults *f) {
-    struct count c = {.all_silent = true};
-    int64_t soon_ns = clock_after_ms(clock_now_ns(), SOON_MS);
-    for (int i = 0; i < s->backend->n; i++) {
-        const struct redlock_node *p = &s->nodes[i];
-        bool is_ready = p->state == NODE_READY;
-        c.ready += is_ready;
-        c.empty += is_ready && p->lost && p->empty;
-        c.late += strncmp(f->text[i], WITHIN, strlen(WITHIN)) == 0;
-        if (*f->text[i]) c.all_silent = c.all_silent && f->silent[i];
-        if (!p->why.code) continue;
-        c.without += (s->heard >> i & 1) && p->why.code == PAWL_ELOST;
-        c.lost += is_ready && p->lost;
-        c.waiting += is_ready && !p->lost && p->ready_ns > soon_ns;
-        c.denied += p->why.code == PAWL_EDENIED;
-        c.unsafe += p->why.code == PAWL_EUNSAFE && !p->lost;
+        counts.connected += connected;
+        counts.empty += connected && node->needs_recovery && node->empty;
+        counts.slow += strncmp(failures->reason[i], TIMED_OUT_AFTER, strlen(TIMED_OUT_AFTER)) == 0;
+        counts.reachable_but_failed += *failures->reason[i] && !failures->unreachable[i];
+        if (code == PAWL_OK) continue;
+
+        counts.without_lock += node_set_has(conn->fanout.replied, i) && code == PAWL_ELOST;
+        counts.need_recovery += connected && node->needs_recovery;
+        counts.long_delay +=
+            connected && !node->needs_recovery && node->votes_at_ns > long_delay_ns;
+        counts.denied += code == PAWL_EDENIED;
+        counts.unsafe += code == PAWL_EUNSAFE && !node->needs_recovery;
     }
-    return c;
+    return counts;
 }
 
-void round_no_quorum(const struct backend_conn *s, int answered, pawl_error *error) {
-    static const size_t widths[] = {sizeof s->nodes->node - 1, 60, 32, 24};
-    const struct backend *backend = s->backend;
-    struct faults f;
-    char name[NAME_MOST + 4], head[sizeof error->message], faults[sizeof error->message],
-        way_out[120] = "";
-    for (int i = 0; i < backend->n; i++)
-        fault_of(s, i, &f);
-    const struct count c = count(s, &f);
-    bool first = c.ready && c.empty == c.ready; /* so it looks, and then all of them are needed */
-    int code = PAWL_EUNREACHABLE;
-    if (backend->n - c.lost - c.unsafe < backend->quorum && !first)
-        code = PAWL_EUNSAFE;
-    else if (backend->n - c.denied < backend->quorum)
-        code = PAWL_EDENIED;
-    if (backend->n - c.lost < backend->quorum && !first)
-        strcpy(way_out, ". Say where the tokens go on: pawl init --floor");
-    else if (first)
-        strcpy(way_out, ". None of those that answer has anything: a first start needs all of them "
-                        "(else: pawl init "
-                        "--floor)");
-    else if (c.waiting && backend->n - c.waiting < backend->quorum)
-        strcpy(way_out, ". Whoever knows that no lock is held ends the wait: pawl init --floor");
-    else if (c.late && backend->n - c.late < backend->quorum && s->ttl_ms > 0)
-        snprintf(way_out, sizeof way_out,
-                 ". If they are only slow, a ttl of %lld ms is too short for them",
-                 (long long)s->ttl_ms);
-    shorten(s->name, NAME_MOST, name);
-    snprintf(head, sizeof head, *name ? "%s '%s'" : "%s%s", s->verb, name);
-    const char *did = c.without ? "have it" : c.all_silent ? "answer" : "vote";
-    size_t used = strlen(head);
-    used += (size_t)snprintf(head + used, sizeof head - used,
-                             ": no quorum: %d of %d instances %s, %d are needed",
-                             answered - c.without, backend->n, did, backend->quorum);
-    size_t room = sizeof error->message - used - 2 - strlen(way_out);
-    for (size_t i = 0; i < sizeof widths / sizeof *widths && !list(s, &f, widths[i], faults, room);
-         i++)
-        continue;
-    error_set(error, code, NULL, "%s%s%s%s", head, *faults ? ": " : "", faults, way_out);
+static bool may_be_first_start(const struct failure_counts *counts) {
+    return counts->connected && counts->empty == counts->connected;
+}
+
+static int choose_error_code(const struct backend *backend, const struct failure_counts *counts) {
+    if (redlock_blocks_quorum(backend, counts->need_recovery + counts->unsafe) &&
+        !may_be_first_start(counts))
+        return PAWL_EUNSAFE;
+    return redlock_blocks_quorum(backend, counts->denied) ? PAWL_EDENIED : PAWL_EUNREACHABLE;
+}
+
+static void format_advice(const struct backend_conn *conn, const struct failure_counts *counts,
+                          char ret[ADVICE_SIZE]) {
+    const struct backend *backend = conn->backend;
+
+    if (may_be_first_start(counts))
+        strcpy(ret, ". The reachable instances are empty, but a first start needs all instances. "
+                    "After data loss, run pawl init --floor");
+    else if (redlock_blocks_quorum(backend, counts->need_recovery))
+        strcpy(ret, ". Restore the token counter with pawl init --floor");
+    else if (redlock_blocks_quorum(backend, counts->long_delay))
+        strcpy(ret, ". If no lock is held, you can end the delay with pawl init --floor");
+    else if (redlock_blocks_quorum(backend, counts->slow) && conn->fanout.ttl_ms > 0)
+        snprintf(ret, ADVICE_SIZE,
+                 ". If the instances are only slow, use a TTL longer than %lld ms",
+                 (long long)conn->fanout.ttl_ms);
+    else
+        *ret = 0;
+}
+
+static const char *describe_votes(const struct failure_counts *counts) {
+    if (counts->without_lock) return "have the lock";
+    return counts->reachable_but_failed ? "vote" : "replied";
+}
+
+void redlock_report_no_quorum(const struct backend_conn *conn, int votes, pawl_error *error) {
+    static const size_t name_widths[] = {NODE_NAME_SIZE - 1, 60, 32, 24};
+    const struct backend *backend = conn->backend;
+
+    struct failures failures;
+    for (int i = 0; i < backend->node_count; i++)
+        describe_failure(conn, i, &failures);
+    const struct failure_counts counts = count_failures(conn, &failures);
+
+    char advice[ADVICE_SIZE];
+    format_advice(conn, &counts, advice);
+
+    char name[LOCK_NAME_WIDTH + 4];
+    char summary[sizeof error->message];
+    elide_middle(conn->lock_name, LOCK_NAME_WIDTH, name);
+    snprintf(summary, sizeof summary, *name ? "cannot %s '%s'" : "cannot %s%s", conn->action, name);
+    size_t used = strlen(summary);
+    used += (size_t)snprintf(
+        summary + used, sizeof summary - used, ": no quorum: %d of %d instances %s, %d are needed",
+        votes - counts.without_lock, backend->node_count, describe_votes(&counts), backend->quorum);
+
+    char details[sizeof error->message];
+    size_t available = sizeof error->message - used - strlen(": ") - strlen(advice);
+    for (size_t i = 0; i < sizeof name_widths / sizeof *name_widths; i++)
+        if (format_failures(conn, &failures, name_widths[i], details, available)) break;
+
+    error_set(error, choose_error_code(backend, &counts), NULL, "%s%s%s%s", summary,
+              *details ? ": " : "", details, advice);
+}
+
+bool redlock_check_cancelled(const struct backend_conn *conn, pawl_error *error) {
+    struct pollfd cancel = {.fd = conn->fanout.deadline.cancel_fd, .events = POLLIN};
+    if (cancel.fd < 0 || poll(&cancel, 1, 0) <= 0) return false;
+
+    error_set(error, PAWL_ECANCELLED, NULL,
+              *conn->lock_name ? "cannot %s '%s': cancelled" : "cannot %s%s: cancelled",
+              conn->action, conn->lock_name);
+    return true;
+}
+
+enum op_result redlock_report_failure(const struct backend_conn *conn, int votes,
+                                      pawl_error *error) {
+    if (!redlock_check_cancelled(conn, error)) redlock_report_no_quorum(conn, votes, error);
+    return OP_INDETERMINATE;
+}
+
+void redlock_record_bad_reply(struct backend_conn *conn, int i, const redisReply *reply) {
+    struct redlock_node *node = &conn->nodes[i];
+
+    node->resp.action = conn->action;
+    node->resp.name = conn->lock_name;
+    resp_map_error(&node->resp, reply->str ? reply->str : "unexpected reply format", &node->error);
 }

@@ -1,7 +1,6 @@
-/* fanout.c: one question to many instances at once. It is over as soon as whoever asked knows
- * enough, and never waits for the slow ones while a quorum has answered: for each of them once, for
- * its time limit, and not again before it has caught up. */
-#include "backends/redlock/redlock.h"
+#include "backends/redlock/fanout.h"
+#include "backends/redlock/conn.h"
+#include "backends/redlock/errors.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
 #include <errno.h>
@@ -10,241 +9,254 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define TIMEOUT_LEAST_MS 5
-#define TIMEOUT_MOST_MS 50
-#define VOTELESS_MS 1000 /* it hangs on the slow ones then */
-#define LONG_MS 1000     /* who is silent for longer is not slow */
+#define TIMEOUT_TTL_DIVISOR 20
+#define TIMEOUT_MIN_MS 5
+#define TIMEOUT_MAX_MS 50
+#define MISSING_VOTE_GRACE_MS 1000 /* extra time if enough instances replied but too few vote */
+#define UNRESPONSIVE_MS 1000       /* after this time, errors no longer suggest a longer TTL */
+#define DRAIN_THRESHOLD 16         /* read stale replies before sending if this many are pending */
 
-static bool in(nodes set, int i) {
-    return set >> i & 1;
-}
-static nodes one(int i) {
-    return 1u << i;
-}
+enum wait_result { WAIT_READY, WAIT_TIMED_OUT, WAIT_CANCELLED };
 
-static int64_t timeout_ms(const struct backend *backend, int64_t ttl_ms) {
-    if (backend->timeout_ms) return backend->timeout_ms;
-    int64_t ms = ttl_ms ? ttl_ms / 20 : TIMEOUT_MOST_MS;
-    return ms < TIMEOUT_LEAST_MS ? TIMEOUT_LEAST_MS : ms > TIMEOUT_MOST_MS ? TIMEOUT_MOST_MS : ms;
+void fanout_add_epoch(struct fanout_request *request, const struct backend_conn *conn) {
+    resp_arg(&request->args, conn->epoch, EPOCH_LEN);
+    request->has_epoch = true;
 }
 
-static void ask(struct backend_conn *s, int i) {
-    struct redlock_node *p = &s->nodes[i];
-    struct request *q = s->request;
-    if (q->epoch_arg) {
-        q->args.value[q->epoch_arg] = s->epoch;
-        q->args.length[q->epoch_arg] = EPOCH_CHARS;
-    }
-    if (node_ask(p, q->script, &q->args, q->keys))
-        s->sent |= one(i), s->reached |= one(i);
-    else if (p->state == NODE_READY)
-        s->failed |= one(i); /* it owes us too much */
+void fanout_add_number(struct fanout_request *request, uint64_t value, char buffer[DECIMAL_SIZE]) {
+    snprintf(buffer, DECIMAL_SIZE, "%llu", (unsigned long long)value);
+    resp_arg_string(&request->args, buffer);
 }
 
-struct deadline round_share(struct deadline deadline, int requests) {
+struct deadline fanout_split_deadline(struct deadline deadline, int parts) {
     int64_t now = clock_now_ns();
-    if (deadline.at_ns > now) deadline.at_ns = now + (deadline.at_ns - now) / requests;
+    if (deadline.at_ns > now) deadline.at_ns = now + (deadline.at_ns - now) / parts;
     return deadline;
 }
 
-void round_start(struct backend_conn *s, struct request *q, nodes whom, int64_t ttl_ms,
-                 struct deadline deadline) {
-    s->request = q;
-    s->asked = whom;
-    s->sent = s->heard = s->failed = s->redialled = s->reached = s->again = s->voteless = 0;
-    s->enough = s->backend->quorum;
-    s->deadline = deadline;
-    s->ttl_ms = ttl_ms;
-    s->began_ns = clock_now_ns();
-    s->patience_ns = clock_after_ms(s->began_ns, timeout_ms(s->backend, ttl_ms));
-    for (int i = 0; i < s->backend->n; i++) {
-        struct redlock_node *p = &s->nodes[i];
-        redisReply *none;
-        p->stale = p->owed;
-        bool behind =
-            p->owed > 0 && atomic_load_explicit(&s->backend->slow[i], memory_order_relaxed);
-        if (p->owed >= NODE_DRAIN || behind) (void)node_hear(p, &none); /* all of it is stale */
-        if (in(whom, i) && p->state == NODE_READY) ask(s, i);
-    }
-    s->ready = whom & ~s->sent;
+struct deadline fanout_limit_deadline(struct deadline deadline, int64_t limit_ms) {
+    deadline.at_ns = min_i64(deadline.at_ns, clock_after_ms(clock_now_ns(), limit_ms));
+    return deadline;
 }
 
-/* Goes on with one instance; true: it replied. */
-static bool go_on(struct backend_conn *s, int i, redisReply **ret) {
-    struct redlock_node *p = &s->nodes[i];
-    for (;;) {
-        if (p->state == NODE_CLOSED) {
-            s->again |= s->sent & one(i);
-            s->sent &= ~one(i);
-            if (in(s->redialled, i) || clock_now_ns() < p->retry_ns) {
-                s->failed |= one(i);
-                return false;
-            }
-            s->redialled |= one(i);
-            struct deadline short_time = s->deadline; /* for a name server that does not answer */
-            if (short_time.at_ns > s->patience_ns) short_time.at_ns = s->patience_ns;
-            node_connect(p, short_time);
-        }
-        node_step(p, s->deadline);
-        if (p->state == NODE_READY && !in(s->sent, i)) ask(s, i);
-        if (in(s->failed, i)) return false;
-        enum op_result result = node_hear(p, ret);
-        if (result == OP_REJECTED && p->state != NODE_CLOSED) return false;
-        if (result != OP_OK) continue;
-        if ((*ret)->type == REDIS_REPLY_ERROR && resp_error_has_code((*ret)->str, "NOSCRIPT")) {
-            freeReplyObject(*ret);
-            *ret = NULL;
-            p->known = 0;
-            s->sent &= ~one(i);
-            continue;
-        }
-        s->heard |= one(i);
-        p->why.code = PAWL_OK;
-        if (p->stale == 0) atomic_store_explicit(&s->backend->slow[i], false, memory_order_relaxed);
-        return true;
-    }
+static bool is_slow(const struct backend_conn *conn, int i) {
+    return atomic_load_explicit(&conn->backend->slow[i], memory_order_relaxed);
 }
 
-/* Those that have not answered; *ret_worth: some of them are not known to be slow. */
-static nodes missing(const struct backend_conn *s, bool *ret_worth) {
-    nodes left = s->asked & ~(s->heard | s->failed);
-    *ret_worth = false;
-    for (int i = 0; i < s->backend->n; i++)
-        if (in(left, i) && !atomic_load_explicit(&s->backend->slow[i], memory_order_relaxed))
-            *ret_worth = true;
-    return left;
+static void set_slow(struct backend_conn *conn, int i, bool slow) {
+    atomic_store_explicit(&conn->backend->slow[i], slow, memory_order_relaxed);
 }
 
-int64_t round_took_ms(const struct backend_conn *s) {
-    return (clock_now_ns() - s->began_ns) / NS_PER_MS;
-}
-
-static void call_late(struct backend_conn *s, nodes late, bool slow) {
-    char within[32] = "";
-    int64_t ms = round_took_ms(s);
-    if (ms < LONG_MS) snprintf(within, sizeof within, " within %lld ms", (long long)ms);
-    for (int i = 0; i < s->backend->n; i++) {
-        if (!in(late, i)) continue;
-        if (slow) atomic_store_explicit(&s->backend->slow[i], true, memory_order_relaxed);
-        error_set(&s->nodes[i].why, PAWL_EUNREACHABLE, s->nodes[i].node, "%s: does not answer%s",
-                  s->nodes[i].node, within);
-    }
-}
-
-/* 1: something came; 0: the time is over; -1: cancelled. */
-static int wait(struct backend_conn *s, nodes left, int64_t at_ns) {
-    struct pollfd fds[NODES_MAX + 1];
-    int who[NODES_MAX];
-    nfds_t n = 0;
-    for (int i = 0; i < s->backend->n; i++)
-        if (in(left, i)) {
-            fds[n].fd = node_fd(&s->nodes[i], &fds[n].events);
-            fds[n].revents = 0;
-            who[n++] = i;
-        }
-    fds[n] = (struct pollfd){.fd = s->deadline.cancel_fd, .events = POLLIN};
-    /* Also when the time is over: what came while we stood still is there. */
-    int came = poll(fds, n + 1, clock_poll_ms(clock_now_ns(), at_ns));
-    if (came < 0) return errno == EINTR ? 1 : -1;
-    if (came == 0 && clock_now_ns() >= at_ns) return 0;
-    for (nfds_t i = 0; i < n; i++)
-        if (fds[i].revents) s->ready |= one(who[i]);
-    return fds[n].revents ? -1 : 1;
-}
-
-enum op_result round_next(struct backend_conn *s, int *ret_i, redisReply **ret) {
-    for (;;) {
-        bool worth;
-        for (int i = 0; i < s->backend->n; i++) {
-            if (!in(s->ready & ~(s->heard | s->failed), i)) continue;
-            s->ready &= ~one(i);
-            if (!go_on(s, i, ret)) continue;
-            *ret_i = i;
-            return OP_OK;
-        }
-        bool enough = __builtin_popcount(s->heard) >= s->enough;
-        bool sure = __builtin_popcount(s->heard & ~s->voteless) >= s->enough;
-        nodes left = missing(s, &worth);
-        if (!left || (sure && !worth)) return OP_REJECTED;
-        int64_t at_ns = sure     ? s->patience_ns
-                        : enough ? clock_after_ms(s->patience_ns, VOTELESS_MS)
-                                 : s->deadline.at_ns;
-        if (at_ns > s->deadline.at_ns) at_ns = s->deadline.at_ns;
-        int result = wait(s, left, at_ns);
-        if (result == 1) continue;
-        if (result == 0) call_late(s, left, clock_now_ns() >= s->patience_ns);
-        return OP_REJECTED;
-    }
-}
-
-bool round_cut(const struct backend_conn *s, pawl_error *error) {
-    struct pollfd cancel = {.fd = s->deadline.cancel_fd, .events = POLLIN};
-    if (s->deadline.cancel_fd < 0 || poll(&cancel, 1, 0) <= 0) return false;
-    error_set(error, PAWL_ECANCELLED, NULL, "%s '%s': cancelled", s->verb, s->name);
+static bool are_all_slow(const struct backend_conn *conn, node_set nodes) {
+    for (int i = 0; i < conn->backend->node_count; i++)
+        if (node_set_has(nodes, i) && !is_slow(conn, i)) return false;
     return true;
 }
 
-void round_verdict(struct backend_conn *s, int i, const redisReply *reply) {
-    struct redlock_node *p = &s->nodes[i];
-    p->wire.action = s->verb;
-    p->wire.name = s->name;
-    resp_map_error(&p->wire,
-                   reply->str ? reply->str : "an answer of another form than was asked for",
-                   &p->why);
+static int64_t node_timeout_ms(const struct backend *backend, int64_t ttl_ms) {
+    if (backend->timeout_ms) return backend->timeout_ms;
+    if (!ttl_ms) return TIMEOUT_MAX_MS;
+    return max_i64(TIMEOUT_MIN_MS, min_i64(ttl_ms / TIMEOUT_TTL_DIVISOR, TIMEOUT_MAX_MS));
 }
 
-/* --- who does not vote --- */
+static void send_request(struct backend_conn *conn, int i) {
+    struct redlock_node *node = &conn->nodes[i];
+    struct fanout *fanout = &conn->fanout;
+    struct fanout_request *request = fanout->request;
 
-void adopt_epoch(struct backend_conn *s, const char *epoch) {
-    if (strncmp(epoch, s->epoch, 16) > 0) memcpy(s->epoch, epoch, EPOCH_CHARS);
+    if (node_send(node, request->script, &request->args, request->key_count)) {
+        fanout->sent |= node_set_of(i);
+        fanout->ever_sent |= node_set_of(i);
+    } else if (node->state == NODE_READY) {
+        fanout->failed |= node_set_of(i); /* Too many replies are pending. */
+    }
 }
 
-const char *node_ready_text(const struct redlock_node *p, char ret[48]) {
-    int64_t left = p->ready_ns - clock_now_ns();
-    snprintf(ret, 48, "votes again in %lld s",
-             (long long)(left > 0 ? (left + NS_PER_S - 1) / NS_PER_S : 0));
-    return ret;
+void fanout_start(struct backend_conn *conn, struct fanout_request *request, node_set targets,
+                  int64_t ttl_ms, struct deadline deadline) {
+    int64_t now = clock_now_ns();
+    conn->fanout = (struct fanout){
+        .request = request,
+        .targets = targets,
+        .required_replies = conn->backend->quorum,
+        .ttl_ms = ttl_ms,
+        .started_ns = now,
+        .slow_at_ns = clock_after_ms(now, node_timeout_ms(conn->backend, ttl_ms)),
+        .deadline = deadline,
+    };
+
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        struct redlock_node *node = &conn->nodes[i];
+
+        node->stale_replies = node->pending_replies;
+        if (node->stale_replies >= DRAIN_THRESHOLD ||
+            (node->stale_replies > 0 && is_slow(conn, i))) {
+            redisReply *unused; /* All pending replies are stale, so none is returned. */
+            (void)node_receive(node, &unused);
+        }
+        if (node_set_has(targets, i) && node->state == NODE_READY) send_request(conn, i);
+    }
+    conn->fanout.runnable = targets & ~conn->fanout.sent;
 }
 
-void node_is_lost(struct redlock_node *p) {
-    const char *cause = "";
-    if (p->clock_differs) cause = " (its clock and ours are over a day apart: correct that first)";
-    error_set(&p->why, PAWL_EUNSAFE, p->node, "%s: %s%s", p->node, node_lost_text(p), cause);
+/* Reconnects at most once per request. Returns false if the instance now counts as failed. */
+static bool reconnect(struct backend_conn *conn, int i) {
+    struct redlock_node *node = &conn->nodes[i];
+    struct fanout *fanout = &conn->fanout;
+
+    fanout->interrupted |= fanout->sent & node_set_of(i);
+    fanout->sent &= ~node_set_of(i);
+    if (node_set_has(fanout->reconnected, i) || clock_now_ns() < node->reconnect_at_ns) {
+        fanout->failed |= node_set_of(i);
+        return false;
+    }
+
+    /* An unresponsive DNS server must not use up the whole deadline. */
+    struct deadline resolve_deadline = fanout->deadline;
+    resolve_deadline.at_ns = min_i64(resolve_deadline.at_ns, fanout->slow_at_ns);
+    fanout->reconnected |= node_set_of(i);
+    node_connect(node, resolve_deadline);
+    return true;
 }
 
-void node_waits(struct redlock_node *p) {
-    char when[48];
-    error_set(&p->why, PAWL_EUNREACHABLE, p->node, "%s: came back without its memory and %s",
-              p->node, node_ready_text(p, when));
+/* Connects, sends and receives as far as possible. Returns the reply, or NULL if there is none. */
+static redisReply *advance_node(struct backend_conn *conn, int i) {
+    struct redlock_node *node = &conn->nodes[i];
+    struct fanout *fanout = &conn->fanout;
+
+    for (;;) {
+        if (node->state == NODE_CLOSED && !reconnect(conn, i)) return NULL;
+        node_continue_connect(node, fanout->deadline);
+        if (node->state == NODE_READY && !node_set_has(fanout->sent, i)) send_request(conn, i);
+        if (node_set_has(fanout->failed, i)) return NULL;
+
+        redisReply *reply;
+        enum op_result result = node_receive(node, &reply);
+        if (result == OP_REJECTED && node->state != NODE_CLOSED) return NULL;
+        if (result != OP_OK) continue;
+
+        if (reply->type == REDIS_REPLY_ERROR && resp_error_has_code(reply->str, "NOSCRIPT")) {
+            freeReplyObject(reply);
+            node->loaded_scripts = 0;
+            fanout->sent &= ~node_set_of(i);
+            continue;
+        }
+
+        fanout->replied |= node_set_of(i);
+        node->error.code = PAWL_OK;
+        if (node->stale_replies == 0) set_slow(conn, i, false);
+        return reply;
+    }
 }
 
-bool round_abstains(struct backend_conn *s, int i, const redisReply *reply, bool *ret_newer) {
-    struct redlock_node *p = &s->nodes[i];
-    char what = reply->type == REDIS_REPLY_STRING && reply->len ? reply->str[0] : 0;
-    if (what == 'U' || what == 'R') {
-        p->lost = true;
-        s->voteless |= one(i);
-        p->empty = what == 'U';
-        node_is_lost(p);
+static void record_timeouts(struct backend_conn *conn, node_set pending) {
+    int64_t now = clock_now_ns();
+    long long elapsed_ms = (now - conn->fanout.started_ns) / NS_PER_MS;
+    char reason[48] = TIMED_OUT;
+    if (elapsed_ms < UNRESPONSIVE_MS)
+        snprintf(reason, sizeof reason, TIMED_OUT_AFTER " %lld ms", elapsed_ms);
+
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        struct redlock_node *node = &conn->nodes[i];
+        if (!node_set_has(pending, i)) continue;
+
+        if (now >= conn->fanout.slow_at_ns) set_slow(conn, i, true);
+        error_set(&node->error, PAWL_EUNREACHABLE, node->name, "%s: %s", node->name, reason);
+    }
+}
+
+static enum wait_result wait_for_nodes(struct backend_conn *conn, node_set pending,
+                                       int64_t end_ns) {
+    struct pollfd fds[NODES_MAX + 1];
+    int node_index[NODES_MAX];
+    nfds_t n = 0;
+
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        if (!node_set_has(pending, i)) continue;
+        fds[n].fd = node_fd(&conn->nodes[i], &fds[n].events);
+        fds[n].revents = 0;
+        node_index[n++] = i;
+    }
+    fds[n] = (struct pollfd){.fd = conn->fanout.deadline.cancel_fd, .events = POLLIN};
+
+    /* Poll even after the deadline. Replies may have arrived while this process was paused. */
+    int ready = poll(fds, n + 1, clock_poll_ms(clock_now_ns(), end_ns));
+    if (ready < 0) return errno == EINTR ? WAIT_READY : WAIT_CANCELLED;
+    if (ready == 0 && clock_now_ns() >= end_ns) return WAIT_TIMED_OUT;
+
+    for (nfds_t i = 0; i < n; i++)
+        if (fds[i].revents) conn->fanout.runnable |= node_set_of(node_index[i]);
+    return fds[n].revents ? WAIT_CANCELLED : WAIT_READY;
+}
+
+redisReply *fanout_next(struct backend_conn *conn, int *ret_index) {
+    struct fanout *fanout = &conn->fanout;
+
+    for (;;) {
+        for (int i = 0; i < conn->backend->node_count; i++) {
+            if (!node_set_has(fanout->runnable & ~(fanout->replied | fanout->failed), i)) continue;
+            fanout->runnable &= ~node_set_of(i);
+
+            redisReply *reply = advance_node(conn, i);
+            if (reply) {
+                *ret_index = i;
+                return reply;
+            }
+        }
+
+        node_set pending = fanout->targets & ~(fanout->replied | fanout->failed);
+        if (!pending) return NULL;
+
+        int64_t end_ns = fanout->deadline.at_ns;
+        if (node_set_count(fanout->replied & ~fanout->nonvoters) >= fanout->required_replies) {
+            if (are_all_slow(conn, pending)) return NULL;
+            end_ns = min_i64(end_ns, fanout->slow_at_ns);
+        } else if (node_set_count(fanout->replied) >= fanout->required_replies) {
+            end_ns = min_i64(end_ns, clock_after_ms(fanout->slow_at_ns, MISSING_VOTE_GRACE_MS));
+        }
+
+        enum wait_result result = wait_for_nodes(conn, pending, end_ns);
+        if (result == WAIT_TIMED_OUT) record_timeouts(conn, pending);
+        if (result != WAIT_READY) return NULL;
+    }
+}
+
+bool fanout_check_abstention(struct backend_conn *conn, int i, const redisReply *reply,
+                             bool *ret_newer_epoch) {
+    struct redlock_node *node = &conn->nodes[i];
+    char code = reply->type == REDIS_REPLY_STRING && reply->len ? reply->str[0] : 0;
+
+    node->needs_recovery = code == REPLY_EMPTY || code == REPLY_RESTARTED;
+    if (node->needs_recovery) {
+        node->empty = code == REPLY_EMPTY;
+        conn->fanout.nonvoters |= node_set_of(i);
+        node_record_abstention(node);
         return true;
     }
-    /* else it had said so */
-    if (what != 'E' && s->request->epoch_arg) memcpy(p->epoch, s->epoch, EPOCH_CHARS);
-    if (what == 'W') {
-        p->lost = false;
-        s->voteless |= one(i);
-        p->ready_ns = clock_after_ms(clock_now_ns(), strtoll(reply->str + 1, NULL, 10));
-        node_waits(p);
+
+    /* An instance that did not reject the request's epoch is in that epoch. */
+    if (code != REPLY_WRONG_EPOCH && conn->fanout.request->has_epoch)
+        memcpy(node->epoch, conn->epoch, EPOCH_LEN);
+
+    if (code == REPLY_WAITING) {
+        node->votes_at_ns = clock_after_ms(clock_now_ns(), strtoll(reply->str + 1, NULL, 10));
+        conn->fanout.nonvoters |= node_set_of(i);
+        node_record_abstention(node);
         return true;
     }
-    p->ready_ns = 0;
-    if (what == 'E' && reply->len == 1 + EPOCH_CHARS) {
-        memcpy(p->epoch, reply->str + 1, EPOCH_CHARS);
-        p->lost = false;
-        *ret_newer = *ret_newer || strncmp(p->epoch, s->epoch, 16) > 0;
-        error_set(&p->why, PAWL_EUNREACHABLE, p->node, "%s: is in another epoch", p->node);
+    node->votes_at_ns = 0;
+
+    if (code == REPLY_WRONG_EPOCH && reply->len == 1 + EPOCH_LEN) {
+        memcpy(node->epoch, reply->str + 1, EPOCH_LEN);
+        if (ret_newer_epoch && epoch_compare(node->epoch, conn->epoch) > 0) *ret_newer_epoch = true;
+        error_set(&node->error, PAWL_EUNREACHABLE, node->name,
+                  "%s: is in a different recovery epoch", node->name);
         return true;
     }
-    p->lost = false;
     return false;
+}
+
+void fanout_free_replies(redisReply *replies[NODES_MAX]) {
+    for (int i = 0; i < NODES_MAX; i++)
+        if (replies[i]) freeReplyObject(replies[i]);
 }

@@ -1,354 +1,245 @@
-/* lock.c: one attempt to take a lock: LOCK, perhaps SEAL, or undone.
- *
- *   LOCK at all:  a number that a quorum returned is the token: each of those grants is a sealing
- * too (one round trip), unless somebody is known to have returned more. SEAL(m), m the highest
- * number granted, at those that said less or nothing: a quorum that granted m or sealed it: m. Else
- * RELEASE at all, and the next attempt has another value: a late RELEASE must not meet it.
- *
- * Which replies m was computed from does not matter, nor what the hint was. A reply counts only in
- * the epoch in which the attempt was asked; one that meets a later epoch begins anew. */
-#include "backends/redlock/redlock.h"
-#include "base/token.h"
-#include "os/clock.h"
-#include "os/random.h"
-#include <stdio.h>
+#include "backends/redlock/lock.h"
+#include "backends/redlock/errors.h"
+#include "backends/redlock/fanout.h"
+#include "backends/redlock/keys.h"
 #include <stdlib.h>
 #include <string.h>
 
-#define UNCLEAR_MS 500 /* no quorum has it now, but somebody may before long */
-#define EPOCHS 3       /* so often an attempt is made anew in a later epoch */
+/* commit.lua receives the metadata key and the epoch, and five values per lease. */
+_Static_assert(SCRIPT_HEADER_ARGS + 2 + 5 * RENEW_BATCH <= RESP_MAX_ARGS,
+               "a renewal batch must fit in one command");
 
-enum said { SILENT, GRANTED, BUSY, SEALED, ABSTAINED, FAULTY };
-
-struct attempt {
-    struct backend_conn *s;
-    const struct lock_request *request;
-    struct names names;
-    bool queue;
-    unsigned k;
-    char value[RESP_OWNER_LEN + 13 + HOLDER_INFO_SIZE];
-    char base[RESP_OWNER_LEN + 1]; /* the member of the queue begins with it */
-    char ttl[24], hint[24], score[24], token_text[24], member[RESP_OWNER_LEN + HOLDER_INFO_SIZE];
-    enum said said[NODES_MAX];
-    uint64_t number[NODES_MAX];
-    int64_t remaining_ms[NODES_MAX];
-    redisReply *busy[NODES_MAX];
-    int granted, n_busy, places;
-    nodes reached; /* LOCK was sent there */
-    bool newer;
-    uint64_t token; /* 0: none yet */
+/* The number of instances that confirmed or denied that the client holds a lock. */
+struct tally {
+    int yes;
+    int no;
 };
 
-static void see(struct backend *backend, uint64_t number) {
-    /* as a hint it would waste the numbers */
-    if (number > (uint64_t)(clock_wall_us() + TOKEN_DAY_US)) return;
-    uint64_t seen = atomic_load_explicit(&backend->seen, memory_order_relaxed);
-    while (number > seen && !atomic_compare_exchange_weak(&backend->seen, &seen, number)) {
-    }
+/* Storage for the script arguments that identify one grant. */
+struct grant_args {
+    struct redlock_keys keys;
+    char owner[RESP_OWNER_LEN + 1];
+    char token[DECIMAL_SIZE];
+    char ttl[DECIMAL_SIZE];
+};
+
+static enum op_result tally_result(const struct backend *backend, const struct tally *tally) {
+    if (tally->yes >= backend->quorum) return OP_OK;
+    return redlock_blocks_quorum(backend, tally->no) ? OP_REJECTED : OP_INDETERMINATE;
 }
 
-/* --- LOCK --- */
-
-static void hear_lock(struct attempt *a, int i, redisReply *reply) {
-    struct backend_conn *s = a->s;
-    char *left = NULL;
-    if (round_abstains(s, i, reply, &a->newer)) {
-        a->said[i] = ABSTAINED;
-    } else if (reply->type == REDIS_REPLY_STRING && reply->str[0] == 'G') {
-        a->number[i] = strtoull(reply->str + 1, &left, 10);
-        a->remaining_ms[i] = *left == ' ' ? strtoll(left, NULL, 10) : a->request->ttl_ms;
-        a->said[i] = GRANTED;
-        a->granted++;
-        see(s->backend, a->number[i]);
-    } else if (reply->type == REDIS_REPLY_ARRAY && reply->elements == 4 && reply->element[0]->str &&
-               reply->element[3]->str) {
-        a->said[i] = BUSY;
-        a->n_busy++;
-        a->places += reply->element[2]->integer >= 0;
-        see(s->backend, strtoull(reply->element[0]->str, NULL, 10));
-        a->busy[i] = reply;
-        return;
-    } else {
-        a->said[i] = FAULTY;
-        round_verdict(s, i, reply);
-    }
-    freeReplyObject(reply);
-}
-
-/* Above all that was ever given, as far as we know: then all instances return the same number. One
- * that returns a higher one is no help: it does not renew the lower token, so the lock would end
- * with the next instance that fails. */
-static uint64_t hint_of(const struct backend_conn *s) {
-    uint64_t most = atomic_load_explicit(&s->backend->seen, memory_order_relaxed);
-    for (int i = 0; i < s->backend->n; i++)
-        if (!s->nodes[i].lost && s->nodes[i].floor > most) most = s->nodes[i].floor;
-    return most ? most + 1 : 0;
-}
-
-/* Somebody returned more than the token. */
-static bool outdone(const struct attempt *a) {
-    for (int i = 0; i < a->s->backend->n; i++)
-        if (a->said[i] == GRANTED && a->number[i] > a->token) return true;
-    return false;
-}
-
-/* The number that a quorum returned, if there is one. */
-static uint64_t agreed(const struct attempt *a) {
-    const struct backend *backend = a->s->backend;
-    for (int i = 0; i < backend->n; i++) {
-        int same = 0;
-        for (int j = 0; j < backend->n && a->said[i] == GRANTED; j++)
-            same += a->said[j] == GRANTED && a->number[j] == a->number[i];
-        if (same >= backend->quorum) return a->number[i];
-    }
-    return 0;
-}
-
-static void lock_all(struct attempt *a, struct deadline deadline) {
-    struct backend_conn *s = a->s;
-    struct request q = {.script = &script_acquire, .keys = 5, .epoch_arg = 11, .args.n = 3};
-    redisReply *reply;
-    int i;
-    char meta[RESP_PREFIX_MAX + 8];
-    snprintf(a->hint, sizeof a->hint, "%llu", (unsigned long long)hint_of(s));
-    snprintf(meta, sizeof meta, "%s%%r", s->backend->place.prefix);
-    resp_arg(&q.args, a->names.keys.lock, a->names.keys.lock_length);
-    resp_arg(&q.args, a->names.counter, a->names.keys.queue_length);
-    resp_arg_string(&q.args, meta);
-    resp_arg(&q.args, a->names.keys.queue, a->names.keys.queue_length);
-    resp_arg(&q.args, a->names.turn, a->names.keys.queue_length);
-    resp_arg_string(&q.args, a->value);
-    resp_arg_string(&q.args, a->ttl);
-    resp_arg_string(&q.args, a->hint);
-    resp_arg(&q.args, "", 0); /* the epoch */
-    if (a->queue) {
-        resp_arg_string(&q.args, a->member);
-        resp_arg_string(&q.args, a->score);
-    }
-    round_start(s, &q, everybody(s), a->request->ttl_ms, deadline);
-    while (round_next(s, &i, &reply) == OP_OK) {
-        hear_lock(a, i, reply);
-        a->token = agreed(a);
-        if (a->token || a->n_busy > s->backend->n - s->backend->quorum) return;
-    }
-}
-
-/* --- SEAL --- */
-
-static void seal_all(struct attempt *a, struct deadline deadline) {
-    struct backend_conn *s = a->s;
-    struct request q = {.script = &script_commit, .keys = 3, .epoch_arg = 6, .args.n = 3};
-    uint64_t m = 0;
-    int counted = 0, i;
-    nodes whom = 0;
-    char meta[RESP_PREFIX_MAX + 8];
-    for (i = 0; i < s->backend->n; i++)
-        if (a->said[i] == GRANTED && a->number[i] > m) m = a->number[i];
-    for (i = 0; i < s->backend->n; i++) {
-        if (a->said[i] == GRANTED && a->number[i] == m)
-            counted++;
-        else if (a->said[i] == GRANTED || (a->said[i] == SILENT && a->reached >> i & 1))
-            whom |= 1u << i;
-    }
-    snprintf(meta, sizeof meta, "%s%%r", s->backend->place.prefix);
-    snprintf(a->token_text, sizeof a->token_text, "%llu", (unsigned long long)m);
-    resp_arg_string(&q.args, meta);
-    resp_arg(&q.args, a->names.keys.lock, a->names.keys.lock_length);
-    resp_arg(&q.args, a->names.counter, a->names.keys.queue_length);
-    resp_arg(&q.args, "", 0);
-    resp_arg(&q.args, a->value, RESP_OWNER_LEN);
-    resp_arg_string(&q.args, a->ttl);
-    resp_arg_string(&q.args, a->token_text);
-    round_start(s, &q, whom, a->request->ttl_ms, deadline);
-    s->enough = s->backend->quorum - counted;
-    for (redisReply *reply; counted < s->backend->quorum && round_next(s, &i, &reply) == OP_OK;
-         freeReplyObject(reply)) {
-        if (round_abstains(s, i, reply, &a->newer) || reply->type != REDIS_REPLY_STRING) continue;
-        if (strcmp(reply->str, "S1") != 0) continue;
-        a->said[i] = SEALED;
-        a->number[i] = m;
-        /* it began anew, later than what `sent` of the core is */
-        a->remaining_ms[i] = a->request->ttl_ms;
-        counted++;
-    }
-    if (counted >= s->backend->quorum) a->token = m;
-}
-
-/* --- the end --- */
-
-/* Nothing counts any more; whoever may have granted it is told, and the next attempt has another
- * value: a late RELEASE must not meet it, nor may what a late LOCK of this one takes be counted in
- * another epoch. */
-static void undo(struct attempt *a, struct lock_request *c, struct deadline deadline) {
-    struct backend_conn *s = a->s;
-    struct request q = {.script = &script_release, .keys = 3, .args.n = 3};
-    nodes whom = 0;
-    char channel[RESP_PREFIX_MAX + 8];
-    for (int i = 0; i < s->backend->n; i++)
-        if (a->said[i] == GRANTED || a->said[i] == SEALED ||
-            (a->said[i] == SILENT && a->reached >> i & 1))
-            whom |= 1u << i;
-    if (whom || a->newer) claim_tag(c, a->k + 1, claim_came_ms(c));
-    if (!whom) return;
-    snprintf(channel, sizeof channel, "%s%%w:", s->backend->place.prefix);
-    resp_arg(&q.args, a->names.keys.lock, a->names.keys.lock_length);
-    resp_arg(&q.args, a->names.keys.queue, a->names.keys.queue_length);
-    resp_arg(&q.args, a->names.turn, a->names.keys.queue_length);
-    resp_arg(&q.args, a->value, RESP_OWNER_LEN);
-    resp_arg(&q.args, "", 0);
-    resp_arg_string(&q.args, channel);
-    if (a->queue) {
-        resp_arg_string(&q.args, a->member);
-        resp_arg_string(&q.args, a->score);
-    }
-    round_start(s, &q, whom, c->ttl_ms, deadline);
-    s->enough = 0;
-    int i;
-    for (redisReply *reply; round_next(s, &i, &reply) == OP_OK;)
-        freeReplyObject(reply);
-}
-
-/* What a quorum of those that count has left. */
-static int64_t left_of(const struct attempt *a) {
-    const struct backend *backend = a->s->backend;
-    int64_t best = 0;
-    for (int i = 0; i < backend->n; i++) {
-        int as_long = 0;
-        for (int j = 0; j < backend->n; j++)
-            as_long += a->number[j] == a->token &&
-                       (a->said[j] == GRANTED || a->said[j] == SEALED) &&
-                       a->remaining_ms[j] >= a->remaining_ms[i];
-        if (a->number[i] == a->token && as_long >= backend->quorum && a->remaining_ms[i] > best)
-            best = a->remaining_ms[i];
-    }
-    return best;
-}
-
-static bool fill_grant(const struct attempt *a, struct lock_grant *ret, pawl_error *error) {
-    struct grant *g = malloc(sizeof *g);
-    if (!g) {
-        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return false;
-    }
-    snprintf(g->value, sizeof g->value, "%.*s", RESP_OWNER_LEN, a->value);
-    ret->token = a->token;
-    ret->remaining_ms = left_of(a);
-    ret->pinned_conn = NULL;
-    ret->priv = g;
+static bool are_all_decided(const struct backend *backend, const struct tally tallies[], int n) {
+    for (int i = 0; i < n; i++)
+        if (tally_result(backend, &tallies[i]) == OP_INDETERMINATE) return false;
     return true;
 }
 
-static bool same_holder(const redisReply *a, const redisReply *b) {
-    const redisReply *va = a->element[3], *vb = b->element[3];
-    return va->len >= RESP_VALUE_TIME_OFFSET && vb->len >= RESP_VALUE_TIME_OFFSET
-               ? memcmp(va->str + 17, vb->str + 17, BASE_CHARS) == 0
-               : strcmp(va->str, vb->str) == 0;
+/* An instance that lost its data counts as "no", but error messages do not count it as a voter. */
+static int count_votes(const struct backend_conn *conn, const struct tally *tally) {
+    return tally->yes + tally->no - node_set_count(conn->fanout.nonvoters);
 }
 
-/* Somebody holds it, or several of us tried at once and nobody got enough. */
-static void fill_busy(const struct attempt *a, struct lock_busy_info *ret) {
-    const struct backend *backend = a->s->backend;
-    const redisReply *most = NULL;
-    int most_times = 0;
-    int64_t left = 0, place = -1;
-    for (int i = 0; i < backend->n; i++) {
-        int times = 0;
-        for (int j = 0; j < backend->n && a->busy[i]; j++)
-            times += a->busy[j] && same_holder(a->busy[i], a->busy[j]);
-        if (times > most_times) most_times = times, most = a->busy[i];
-        if (a->busy[i] && a->busy[i]->element[1]->integer > left)
-            left = a->busy[i]->element[1]->integer;
-        if (a->busy[i] && a->busy[i]->element[2]->integer > place)
-            place = a->busy[i]->element[2]->integer;
-    }
-    *ret = (struct lock_busy_info){.wake_fd = -1, .queued = a->places >= backend->quorum};
-    if (most) {
-        const redisReply *value = most->element[3];
-        ret->foreign = !resp_value_is_lock(value->str, value->len);
-        if (!ret->foreign)
-            snprintf(ret->holder, sizeof ret->holder, "%s", value->str + RESP_VALUE_INFO_OFFSET);
-    }
-    int64_t rank_ms = (place < 1000 ? place : 1000) * RANK_MS;
-    if (a->granted) /* we and others had some each, and it was given back */
-        ret->retry_after_ms = random_between(3, INT64_C(12) << (a->k < 4 ? a->k : 4));
-    else if (ret->queued && most_times <= backend->n - backend->quorum)
-        ret->retry_after_ms = UNCLEAR_MS + rank_ms;
-    else if (ret->queued && !ret->foreign)
-        ret->retry_after_ms = (left > LOOK_MS ? LOOK_MS : left) + 2 + rank_ms;
+static void get_owner(const struct backend *backend, const struct lock_grant *grant,
+                      char ret[RESP_OWNER_LEN + 1]) {
+    const struct redlock_grant *state = grant->priv;
+
+    if (state)
+        memcpy(ret, state->owner, sizeof state->owner);
     else
-        ret->retry_after_ms = left < POLL_MS ? left + 2 : POLL_MS;
+        keys_format_owner(backend, grant->request, redlock_attempt_number(grant->request), ret);
 }
 
-/* YES, NO, or why there is no quorum. a->newer: to be made anew. */
-static enum op_result attempt(struct attempt *a, struct lock_request *c, struct deadline deadline,
-                              struct lock_grant *ret, struct lock_busy_info *ret_busy,
-                              pawl_error *error) {
-    struct backend_conn *s = a->s;
-    lock_all(a, deadline);
-    a->reached = s->reached;
-    bool cut = round_cut(s, error);
-    nodes behind = 0;
-    int answered = a->granted + a->n_busy;
-    if (outdone(a)) a->token = 0;
-    if (!a->token && !cut && a->granted >= s->backend->quorum) seal_all(a, deadline);
-    if (a->token && fill_grant(a, ret, error)) {
-        see(s->backend, a->token);
-        return OP_OK;
+/* A release returns as soon as its result is known. A cancellation waits for every responsive
+ * instance. */
+static enum op_result collect_release_replies(struct backend_conn *conn, bool cancelling,
+                                              pawl_error *error) {
+    struct tally tally = {0, 0};
+
+    while (cancelling || !are_all_decided(conn->backend, &tally, 1)) {
+        int i;
+        AUTO_REPLY reply = fanout_next(conn, &i);
+        if (!reply) break;
+
+        struct redlock_node *node = &conn->nodes[i];
+        if (reply->type != REDIS_REPLY_INTEGER) {
+            redlock_record_bad_reply(conn, i, reply);
+        } else if (reply->integer) {
+            tally.yes++;
+        } else if (cancelling || !node_set_has(conn->fanout.interrupted, i)) {
+            tally.no++;
+        } else {
+            /* The request was sent twice, and the first copy may have released the lock. */
+            error_set(&node->error, PAWL_EUNREACHABLE, node->name, "%s: the reply was lost",
+                      node->name);
+        }
     }
-    bool unknown = false;
-    if (!a->token && !cut &&
-        (answered < s->backend->quorum ||
-         a->newer)) /* before the undo, which others may not answer */
-        round_no_quorum(s, answered, error);
-    for (int i = 0; i < s->backend->n; i++) {
-        unknown = unknown || a->said[i] == GRANTED || (a->said[i] == SILENT && a->reached >> i & 1);
-        if (a->said[i] == ABSTAINED && !s->nodes[i].lost &&
-            strncmp(s->nodes[i].epoch, s->epoch, 16) < 0)
-            behind |= 1u << i;
-    }
-    if (a->token || cut) deadline.at_ns = 0; /* told, not waited for */
-    undo(a, c, deadline);
-    if (a->token) return OP_INDETERMINATE;
-    if (behind) round_level(s, behind);
-    if (a->newer || cut) return OP_INDETERMINATE;
-    if (answered >= s->backend->quorum) {
-        fill_busy(a, ret_busy);
-        return OP_REJECTED;
-    }
-    a->newer = behind; /* they are level now: worth another try at once */
-    return unknown ? OP_INDETERMINATE : OP_FAILED;
+
+    int replies = tally.yes + tally.no;
+    if (cancelling && tally.yes && replies >= conn->backend->quorum) return OP_OK;
+
+    enum op_result result = tally_result(conn->backend, &tally);
+    return result == OP_INDETERMINATE ? redlock_report_failure(conn, replies, error) : result;
 }
 
-enum op_result redlock_acquire(struct backend_conn *s, struct lock_request *c, bool queue,
-                               struct deadline deadline, struct lock_grant *ret,
-                               struct lock_busy_info *ret_busy, pawl_error *error) {
-    enum op_result result = OP_INDETERMINATE;
-    pawl_error why = PAWL_ERROR_INIT;
-    s->verb = "taking";
-    s->name = c->name;
-    seed(s, deadline);
-    for (int n = 0; n < EPOCHS; n++) {
-        struct attempt a = {.s = s, .request = c, .queue = queue, .k = claim_attempt(c)};
-        if (queue && !claim_came_ms(c)) claim_tag(c, a.k, (uint64_t)clock_wall_us() / 1000);
-        names_of(s->backend, c, &a.names);
-        attempt_text(s->backend, c->owner, 0, a.base);
-        attempt_text(s->backend, c->owner, a.k, a.value);
-        snprintf(a.value + RESP_OWNER_LEN, sizeof a.value - RESP_OWNER_LEN, "%013lld%s",
-                 (long long)(clock_wall_us() / 1000), c->holder_info ? c->holder_info : "");
-        snprintf(a.member, sizeof a.member, "%s%s", a.base, c->holder_info ? c->holder_info : "");
-        snprintf(a.ttl, sizeof a.ttl, "%lld", (long long)c->ttl_ms);
-        snprintf(a.score, sizeof a.score, "%llu", (unsigned long long)claim_came_ms(c));
-        result = attempt(&a, c, deadline, ret, ret_busy, &why);
-        for (int i = 0; i < s->backend->n; i++)
-            if (a.busy[i]) freeReplyObject(a.busy[i]);
-        if (result < OP_INDETERMINATE || !a.newer || clock_now_ns() >= deadline.at_ns) break;
-        for (int i = 0; i < s->backend->n; i++)
-            adopt_epoch(s, s->nodes[i].epoch);
+/* Releases `grant` on all instances. If it is NULL, cancels every attempt of the request. */
+static enum op_result release_lock(struct backend_conn *conn, const struct lock_request *request,
+                                   const struct lock_grant *grant, struct deadline deadline,
+                                   pawl_error *error) {
+    const struct backend *backend = conn->backend;
+    struct fanout_request call = FANOUT_SCRIPT(script_release, 3);
+    struct grant_args args;
+    char channel[INTERNAL_KEY_SIZE];
+    char member[QUEUE_MEMBER_SIZE];
+
+    keys_for_lock(backend, request, &args.keys);
+    keys_format_member(backend, request, member);
+    keys_add_lock(&call.args, &args.keys);
+    keys_add_queue_and_turn(&call.args, &args.keys);
+    if (grant) {
+        get_owner(backend, grant, args.owner);
+        resp_arg_string(&call.args, args.owner);
+        fanout_add_number(&call, grant->token, args.token);
+    } else {
+        resp_arg(&call.args, member, OWNER_PREFIX_LEN);
+        resp_arg_string(&call.args, "");
     }
-    if (result >= OP_INDETERMINATE) error_copy(error, &why);
-    if (result == OP_OK && *s->warning) {
-        error_set(error, PAWL_OK, NULL, "%s", s->warning);
-        *s->warning = 0;
+    resp_arg_string(&call.args, keys_channel(&backend->config, "", channel));
+
+    /* The request may still be queued on instances that did not grant it. */
+    if (!grant || redlock_queued_at_ms(request)) resp_arg_string(&call.args, member);
+
+    fanout_start(conn, &call, redlock_all_nodes(conn), request->ttl_ms, deadline);
+    return collect_release_replies(conn, !grant, error);
+}
+
+enum op_result redlock_cancel(struct backend_conn *conn, struct lock_request *request,
+                              struct deadline deadline, pawl_error *error) {
+    redlock_set_action(conn, "cancel the request for", request->name);
+    return release_lock(conn, request, NULL, deadline, error);
+}
+
+enum op_result redlock_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
+                               struct deadline deadline, enum op_result ret[], pawl_error *error) {
+    for (int i = 0; i < n; i++)
+        ret[i] = OP_INDETERMINATE;
+
+    for (int i = 0; i < n; i++) {
+        redlock_set_action(conn, "release", grants[i]->request->name);
+        ret[i] = release_lock(conn, grants[i]->request, grants[i], deadline, error);
+        if (ret[i] == OP_INDETERMINATE) return OP_INDETERMINATE;
     }
+    return OP_OK;
+}
+
+bool redlock_is_status_reply(const redisReply *reply, int lock_count) {
+    return reply->type == REDIS_REPLY_STRING && reply->len == (size_t)lock_count + 1 &&
+           reply->str[0] == REPLY_STATUS;
+}
+
+/* Reads the replies of commit.lua or verify.lua until the result for all n locks is known. */
+static void collect_status_replies(struct backend_conn *conn, struct tally tallies[], int n) {
+    while (!are_all_decided(conn->backend, tallies, n)) {
+        int i;
+        AUTO_REPLY reply = fanout_next(conn, &i);
+        if (!reply) return;
+
+        bool votes = !fanout_check_abstention(conn, i, reply, NULL);
+        if (votes && !redlock_is_status_reply(reply, n)) {
+            redlock_record_bad_reply(conn, i, reply);
+            continue;
+        }
+
+        for (int j = 0; j < n; j++) {
+            if (votes && reply->str[1 + j] == STATUS_HELD)
+                tallies[j].yes++;
+            else
+                tallies[j].no++;
+        }
+
+        struct redlock_node *node = &conn->nodes[i];
+        if (votes && n == 1 && reply->str[1] != STATUS_HELD)
+            error_set(&node->error, PAWL_ELOST, node->name, "%s: does not have the lock",
+                      node->name);
+    }
+}
+
+static void renew_batch(struct backend_conn *conn, struct backend_lease *const leases[], int n,
+                        struct grant_args args[], struct deadline deadline,
+                        struct tally tallies[]) {
+    struct fanout_request call = FANOUT_SCRIPT(script_commit, 1 + 2 * n);
+    char meta_key[INTERNAL_KEY_SIZE];
+
+    resp_arg_string(&call.args, keys_metadata(&conn->backend->config, meta_key));
+    for (int i = 0; i < n; i++) {
+        keys_for_lock(conn->backend, leases[i]->grant->request, &args[i].keys);
+        keys_add_lock(&call.args, &args[i].keys);
+        keys_add_counter(&call.args, &args[i].keys);
+    }
+
+    /* A renewal issues no token, so it is valid in any epoch. */
+    resp_arg_string(&call.args, "");
+    for (int i = 0; i < n; i++) {
+        get_owner(conn->backend, leases[i]->grant, args[i].owner);
+        resp_arg_string(&call.args, args[i].owner);
+        fanout_add_number(&call, (uint64_t)leases[i]->ttl_ms, args[i].ttl);
+        fanout_add_number(&call, leases[i]->grant->token, args[i].token);
+    }
+
+    fanout_start(conn, &call, redlock_all_nodes(conn), leases[0]->ttl_ms, deadline);
+    collect_status_replies(conn, tallies, n);
+}
+
+enum op_result redlock_renew(struct backend_conn *conn, struct backend_lease *const leases[], int n,
+                             struct deadline deadline, enum op_result ret[],
+                             int64_t ret_remaining_ms[], pawl_error *error) {
+    struct grant_args *args = malloc((size_t)(n < RENEW_BATCH ? n : RENEW_BATCH) * sizeof *args);
+    if (!args) return redlock_out_of_memory(error);
+
+    for (int first = 0; first < n; first += RENEW_BATCH) {
+        struct tally tallies[RENEW_BATCH] = {{0, 0}};
+        int count = n - first < RENEW_BATCH ? n - first : RENEW_BATCH;
+
+        redlock_set_action(conn, n == 1 ? "renew" : "renew several locks, including",
+                           leases[first]->grant->request->name);
+        renew_batch(conn, leases + first, count, args, deadline, tallies);
+
+        for (int i = 0; i < count; i++) {
+            enum op_result result = tally_result(conn->backend, &tallies[i]);
+            ret[first + i] = result;
+            ret_remaining_ms[first + i] = result == OP_OK ? leases[first + i]->ttl_ms : 0;
+            if (result == OP_INDETERMINATE)
+                redlock_report_no_quorum(conn, count_votes(conn, &tallies[i]), error);
+        }
+    }
+    free(args);
+    return OP_OK;
+}
+
+enum op_result redlock_verify(struct backend_conn *conn, const struct lock_grant *grant,
+                              struct deadline deadline, pawl_error *error) {
+    struct fanout_request call = FANOUT_SCRIPT(script_verify, 2);
+    struct grant_args args;
+    struct tally tally = {0, 0};
+    char meta_key[INTERNAL_KEY_SIZE];
+
+    redlock_set_action(conn, "verify", grant->request->name);
+    keys_for_lock(conn->backend, grant->request, &args.keys);
+    get_owner(conn->backend, grant, args.owner);
+    resp_arg_string(&call.args, keys_metadata(&conn->backend->config, meta_key));
+    keys_add_lock(&call.args, &args.keys);
+    resp_arg_string(&call.args, args.owner);
+    fanout_add_number(&call, grant->token, args.token);
+
+    fanout_start(conn, &call, redlock_all_nodes(conn), grant->request->ttl_ms, deadline);
+    collect_status_replies(conn, &tally, 1);
+
+    enum op_result result = tally_result(conn->backend, &tally);
+    if (result == OP_INDETERMINATE) redlock_report_failure(conn, count_votes(conn, &tally), error);
     return result;
+}
+
+void redlock_free_grant(struct lock_grant *grant, bool forked) {
+    (void)forked;
+    free(grant->priv);
+    grant->priv = NULL;
 }

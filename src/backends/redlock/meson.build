@@ -5,19 +5,29 @@ foreach script : redlock_lua
   redlock_lua_files += files('lua' / script)
 endforeach
 
+redlock_lua_includes = files(
+  '../../net/resp/layout.h',
+  'layout.h',
+  'lua/check_voter.lua',
+  'lua/constants.lua',
+  'lua/read_grant.lua',
+)
 redlock_scripts = custom_target(
   'redlock-scripts',
   command: embed_lua,
   input: redlock_lua_files,
-  depend_files: files('lua/check_voter.lua'),
+  depend_files: redlock_lua_includes,
   output: 'scripts.c',
 )
 redlock_files = files(
+  'acquire.c',
   'admin.c',
   'backend.c',
+  'conn.c',
   'doctor.c',
   'errors.c',
   'fanout.c',
+  'keys.c',
   'lock.c',
   'node.c',
   'notify.c',

@@ -1,4 +1,5 @@
 #include "backends/redlock/node.h"
+#include "backends/redlock/keys.h"
 #include "base/backoff.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
@@ -7,265 +8,331 @@
 #include <netinet/tcp.h>
 #include <poll.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
-#define BACKOFF_FIRST_MS 20
-#define BACKOFF_LAST_MS 1000
-#define HANDSHAKE_MS 3000 /* TLS */
+#define BACKOFF_INITIAL_MS 20
+#define BACKOFF_MAX_MS 1000
+#define TLS_TIMEOUT_MS 3000
+#define HANDSHAKE_STEPS 4 /* the value of resp_handshake.next after the last step */
+#define PENDING_REPLIES_MAX 512
+#define KEY_COUNT_SIZE 8
 
-void node_init(struct redlock_node *p, const struct resp_config *place,
+void node_init(struct redlock_node *node, const struct resp_config *config,
                const struct url_host *host) {
-    memset(p, 0, sizeof *p);
-    p->place = place;
-    p->host = host;
-    p->fd = p->wire.fd = -1;
-    p->why = (pawl_error)PAWL_ERROR_INIT;
-    snprintf(p->node, sizeof p->node, strchr(host->host, ':') ? "[%.110s]:%d" : "%.110s:%d",
+    *node = (struct redlock_node){
+        .config = config,
+        .host = host,
+        .error = PAWL_ERROR_INIT,
+        .fd = -1,
+        .resp.fd = -1,
+    };
+    snprintf(node->name, sizeof node->name, strchr(host->host, ':') ? "[%.110s]:%d" : "%.110s:%d",
              host->host, host->port);
 }
 
-void node_close(struct redlock_node *p, bool quiet) {
-    bool was_well = p->state == NODE_READY;
-    if (p->wire.fd >= 0) resp_close(&p->wire, quiet);
-    tls_close(p->tls, true);
-    if (p->fd >= 0) close(p->fd);
-    p->tls = NULL;
-    p->fd = p->wire.fd = -1;
-    p->state = NODE_CLOSED;
-    p->owed = p->stale = 0;
-    p->known = 0;
-    p->retry_ns = 0;
-    if (was_well) return; /* a connection that had gone stale says nothing of the instance */
-    p->backoff_ms = backoff_next(p->backoff_ms, BACKOFF_FIRST_MS, BACKOFF_LAST_MS);
-    p->retry_ns = clock_after_ms(clock_now_ns(), backoff_jitter(p->backoff_ms));
+void node_close(struct redlock_node *node, bool quiet) {
+    bool was_ready = node->state == NODE_READY;
+
+    if (node->resp.fd >= 0) resp_close(&node->resp, quiet);
+    tls_close(node->tls, true);
+    if (node->fd >= 0) close(node->fd);
+
+    node->tls = NULL;
+    node->fd = -1;
+    node->resp.fd = -1;
+    node->state = NODE_CLOSED;
+    node->pending_replies = 0;
+    node->stale_replies = 0;
+    node->loaded_scripts = 0;
+    node->reconnect_at_ns = 0;
+
+    /* An established connection can break while the instance is healthy, so do not back off. */
+    if (was_ready) return;
+    node->backoff_ms = backoff_next(node->backoff_ms, BACKOFF_INITIAL_MS, BACKOFF_MAX_MS);
+    node->reconnect_at_ns = clock_after_ms(clock_now_ns(), backoff_jitter(node->backoff_ms));
 }
 
-/* --- dialling --- */
+/* Records errno as the reason why the current address failed, and moves to the next address. */
+static void skip_address(struct redlock_node *node) {
+    error_errno(&node->error, PAWL_EUNREACHABLE, node->name, "%s: cannot connect", node->name);
+    close(node->fd);
+    node->fd = -1;
+    node->address_index++;
+}
 
-static void connect_next(struct redlock_node *p) {
-    int on = 1;
-    for (; p->address < p->resolved.n; p->address++) {
-        const struct sockaddr *to = (const struct sockaddr *)&p->resolved.address[p->address];
-        p->fd = socket(to->sa_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-        if (p->fd < 0) break;
-        setsockopt(p->fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
-        setsockopt(p->fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof on);
-        if (connect(p->fd, to, p->resolved.length[p->address]) == 0 || errno == EINPROGRESS) {
-            p->state = NODE_CONNECTING;
+static void start_tcp_connect(struct redlock_node *node) {
+    const int enable = 1;
+
+    while (node->address_index < node->addresses.n) {
+        int i = node->address_index;
+        const struct sockaddr *address = (const struct sockaddr *)&node->addresses.address[i];
+
+        node->fd = socket(address->sa_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+        if (node->fd < 0) {
+            error_errno(&node->error, PAWL_EINTERNAL, node->name, "%s: cannot create a socket",
+                        node->name);
+            break;
+        }
+
+        setsockopt(node->fd, IPPROTO_TCP, TCP_NODELAY, &enable, sizeof enable);
+        setsockopt(node->fd, SOL_SOCKET, SO_KEEPALIVE, &enable, sizeof enable);
+        if (connect(node->fd, address, node->addresses.length[i]) == 0 || errno == EINPROGRESS) {
+            node->state = NODE_CONNECTING;
             return;
         }
-        error_errno(&p->why, PAWL_EUNREACHABLE, p->node, "%s: cannot connect", p->node);
-        close(p->fd);
-        p->fd = -1;
+        skip_address(node);
     }
-    if (p->fd < 0 && p->address < p->resolved.n)
-        error_errno(&p->why, PAWL_EINTERNAL, p->node, "%s: no socket left", p->node);
-    node_close(p, true);
+    node_close(node, true);
 }
 
-void node_connect(struct redlock_node *p, struct deadline deadline) {
-    if (p->state != NODE_CLOSED || clock_now_ns() < p->retry_ns) return;
-    p->refused = false;
-    p->address = 0;
-    if (resolve(p->host->host, p->host->port, deadline, &p->resolved, &p->why) == OP_OK)
-        connect_next(p);
+void node_connect(struct redlock_node *node, struct deadline deadline) {
+    if (node->state != NODE_CLOSED || clock_now_ns() < node->reconnect_at_ns) return;
+
+    node->misconfigured = false;
+    node->address_index = 0;
+    if (resolve(node->host->host, node->host->port, deadline, &node->addresses, &node->error) ==
+        OP_OK)
+        start_tcp_connect(node);
     else
-        node_close(p, true);
+        node_close(node, true);
 }
 
-static void handshake(struct redlock_node *p, struct deadline deadline) {
-    struct tls *tls = p->tls;
-    int fd = p->fd;
-    p->fd = -1;
-    p->tls = NULL;
-    p->greeting = (struct resp_handshake){.next = 0};
-    p->state = NODE_GREETING;
-    char meta[RESP_PREFIX_MAX + 8];
-    snprintf(meta, sizeof meta, "%s%%r", p->place->prefix);
-    bool made = resp_open(&p->wire, fd, tls, p->node, p->place->prefix);
-    if (made) {
-        resp_handshake_start(p->place, &p->wire);
-        resp_append_argv(&p->wire, (const char *const[]){"GET", meta, NULL});
-    } else {
-        error_set(&p->why, PAWL_EINTERNAL, p->node, "out of memory");
+/* Sends the Redis handshake and a request for the metadata in one round trip. */
+static void start_handshake(struct redlock_node *node, struct deadline deadline) {
+    bool opened = resp_open(&node->resp, node->fd, node->tls, node->name, node->config->prefix);
+    node->fd = -1;
+    node->tls = NULL;
+    node->handshake = (struct resp_handshake){.next = 0};
+    node->state = NODE_HANDSHAKE;
+    if (!opened) {
+        error_set(&node->error, PAWL_EINTERNAL, node->name, "out of memory");
+        node_close(node, true);
+        return;
     }
-    if (!made || resp_flush(&p->wire, deadline, &p->why) != OP_OK) node_close(p, true);
+
+    char meta_key[INTERNAL_KEY_SIZE];
+    keys_metadata(node->config, meta_key);
+    resp_handshake_start(node->config, &node->resp);
+    resp_append_argv(&node->resp, (const char *const[]){"GET", meta_key, NULL});
+    if (resp_flush(&node->resp, deadline, &node->error) != OP_OK) node_close(node, true);
 }
 
-/* One that hangs half-way is dialled anew; nobody waits for it meanwhile. */
-static void shake(struct redlock_node *p, struct deadline deadline) {
-    enum op_result result = tls_handshake(p->tls, &p->events, &p->why);
+static void continue_tls(struct redlock_node *node, struct deadline deadline) {
+    enum op_result result = tls_handshake(node->tls, &node->tls_events, &node->error);
+
     if (result == OP_OK) {
-        handshake(p, deadline);
+        start_handshake(node, deadline);
     } else if (result == OP_FAILED) {
-        p->refused = p->why.code != PAWL_EUNREACHABLE;
-        node_close(p, true);
-    } else if (clock_now_ns() >= p->shaken_ns) {
-        tls_timeout_error(&p->place->tls_options, p->node, &p->why);
-        node_close(p, true);
+        node->misconfigured = node->error.code != PAWL_EUNREACHABLE;
+        node_close(node, true);
+    } else if (clock_now_ns() >= node->tls_deadline_ns) {
+        tls_timeout_error(&node->config->tls_options, node->name, &node->error);
+        node_close(node, true);
     }
 }
 
-static void connected(struct redlock_node *p, struct deadline deadline) {
-    if (!p->place->tls) {
-        handshake(p, deadline);
-        return;
-    }
-    p->state = NODE_SHAKING;
-    p->shaken_ns = clock_after_ms(clock_now_ns(), HANDSHAKE_MS);
-    if (tls_open(p->fd, &p->place->tls_options, p->host->host, p->node, &p->tls, &p->why) ==
-        OP_OK) {
-        shake(p, deadline);
+static void start_tls(struct redlock_node *node, struct deadline deadline) {
+    node->state = NODE_TLS_HANDSHAKE;
+    node->tls_deadline_ns = clock_after_ms(clock_now_ns(), TLS_TIMEOUT_MS);
+
+    if (tls_open(node->fd, &node->config->tls_options, node->host->host, node->name, &node->tls,
+                 &node->error) == OP_OK) {
+        continue_tls(node, deadline);
     } else {
-        p->refused = true;
-        node_close(p, true);
+        node->misconfigured = true;
+        node_close(node, true);
     }
 }
 
-static void dialled(struct redlock_node *p, struct deadline deadline) {
-    struct pollfd ready = {.fd = p->fd, .events = POLLOUT};
-    int number = 0;
-    socklen_t size = sizeof number;
-    if (poll(&ready, 1, 0) == 0) return;
-    if (getsockopt(p->fd, SOL_SOCKET, SO_ERROR, &number, &size) == 0 && number == 0) {
-        connected(p, deadline);
-        return;
+static void continue_tcp_connect(struct redlock_node *node, struct deadline deadline) {
+    struct pollfd writable = {.fd = node->fd, .events = POLLOUT};
+    if (poll(&writable, 1, 0) == 0) return;
+
+    int socket_error = 0;
+    socklen_t size = sizeof socket_error;
+    if (getsockopt(node->fd, SOL_SOCKET, SO_ERROR, &socket_error, &size) != 0 || socket_error) {
+        errno = socket_error;
+        skip_address(node);
+        start_tcp_connect(node);
+    } else if (node->config->tls) {
+        start_tls(node, deadline);
+    } else {
+        start_handshake(node, deadline);
     }
-    errno = number;
-    error_errno(&p->why, PAWL_EUNREACHABLE, p->node, "%s: cannot connect", p->node);
-    close(p->fd);
-    p->fd = -1;
-    p->address++;
-    connect_next(p);
 }
 
-/* --- greeting --- */
-
-/* The same process as was admitted, and not promoted since (check_voter.lua). */
-static bool is_admitted(const struct resp_handshake *g, const char *meta) {
-    return memcmp(meta + 109, g->replication_id, 40) == 0 ||
-           (memcmp(meta + 68, g->run_id, 40) == 0 && !g->promoted);
+/* Applies the same identity check as check_voter.lua. */
+static bool owns_metadata(const struct resp_handshake *server, const char *meta) {
+    if (memcmp(meta + META_REPL_ID_OFFSET, server->replication_id, RESP_SERVER_ID_LEN) == 0)
+        return true;
+    return memcmp(meta + META_RUN_ID_OFFSET, server->run_id, RESP_SERVER_ID_LEN) == 0 &&
+           !server->promoted;
 }
 
-/* What it keeps, and whether that is its own. */
-static bool read_meta(struct redlock_node *p, const redisReply *reply) {
-    p->empty = reply->type == REDIS_REPLY_NIL;
-    if (reply->type == REDIS_REPLY_ERROR) {
-        resp_map_error(&p->wire,
-                       resp_error_has_code(reply->str, "WRONGTYPE") ? "PAWLMETA" : reply->str,
-                       &p->why);
+static bool finish_handshake(struct redlock_node *node, const redisReply *meta) {
+    node->empty = meta->type == REDIS_REPLY_NIL;
+    if (meta->type == REDIS_REPLY_ERROR && !resp_error_has_code(meta->str, "WRONGTYPE")) {
+        resp_map_error(&node->resp, meta->str, &node->error);
         return false;
     }
-    if (!p->empty && (reply->type != REDIS_REPLY_STRING || reply->len != META_CHARS)) {
-        resp_map_error(&p->wire, "PAWLMETA", &p->why);
+    if (!node->empty && (meta->type != REDIS_REPLY_STRING || meta->len != META_LEN)) {
+        resp_map_error(&node->resp, "PAWLMETA", &node->error);
         return false;
     }
-    snprintf(p->epoch, sizeof p->epoch, "%.*s", EPOCH_CHARS, p->empty ? "" : reply->str + 34);
-    p->floor = p->empty ? 0 : resp_parse_digits(reply->str, 16);
-    p->lost = p->empty || !is_admitted(&p->greeting, reply->str);
-    p->state = NODE_READY;
-    p->backoff_ms = 0;
-    p->why.code = PAWL_OK;
+
+    node_update_metadata(node, node->empty ? NULL : meta->str);
+    node->needs_recovery = node->empty || !owns_metadata(&node->handshake, meta->str);
+    node->state = NODE_READY;
+    node->backoff_ms = 0;
+    node->error.code = PAWL_OK;
     return true;
 }
 
-static void greeted(struct redlock_node *p) {
-    while (p->state == NODE_GREETING) {
+static void continue_handshake(struct redlock_node *node) {
+    while (node->state == NODE_HANDSHAKE) {
         AUTO_REPLY reply = NULL;
-        bool fine = true;
-        enum op_result result = resp_poll_reply(&p->wire, &reply, &p->why);
+        enum op_result result = resp_poll_reply(&node->resp, &reply, &node->error);
         if (result == OP_REJECTED) return;
+
+        bool failed;
         if (result == OP_FAILED) {
-            fine = false;
-        } else if (p->greeting.next < 4) {
-            fine =
-                resp_handshake_step(p->place, &p->wire, reply, &p->greeting, &p->why) != OP_FAILED;
-            p->refused = !fine && (p->greeting.replica || p->why.code != PAWL_EUNREACHABLE);
+            failed = true;
+        } else if (node->handshake.next < HANDSHAKE_STEPS) {
+            failed = resp_handshake_step(node->config, &node->resp, reply, &node->handshake,
+                                         &node->error) == OP_FAILED;
+            node->misconfigured =
+                failed && (node->handshake.replica || node->error.code != PAWL_EUNREACHABLE);
         } else {
-            fine = read_meta(p, reply);
-            p->refused = !fine && p->why.code != PAWL_EUNREACHABLE;
+            failed = !finish_handshake(node, reply);
+            node->misconfigured = failed && node->error.code != PAWL_EUNREACHABLE;
         }
-        if (!fine) node_close(p, true);
+        if (failed) node_close(node, true);
     }
 }
 
-void node_step(struct redlock_node *p, struct deadline deadline) {
-    if (p->state == NODE_CONNECTING)
-        dialled(p, deadline);
-    else if (p->state == NODE_SHAKING)
-        shake(p, deadline);
-    if (p->state == NODE_GREETING) greeted(p);
+void node_continue_connect(struct redlock_node *node, struct deadline deadline) {
+    if (node->state == NODE_CONNECTING)
+        continue_tcp_connect(node, deadline);
+    else if (node->state == NODE_TLS_HANDSHAKE)
+        continue_tls(node, deadline);
+
+    continue_handshake(node);
 }
 
-int node_fd(const struct redlock_node *p, short *ret_events) {
-    *ret_events = p->state == NODE_CONNECTING ? POLLOUT
-                  : p->state == NODE_SHAKING  ? (short)p->events
-                                              : POLLIN;
-    return p->state == NODE_CLOSED ? -1 : p->fd >= 0 ? p->fd : p->wire.fd;
+int node_fd(const struct redlock_node *node, short *ret_events) {
+    switch (node->state) {
+    case NODE_CONNECTING:
+        *ret_events = POLLOUT;
+        return node->fd;
+    case NODE_TLS_HANDSHAKE:
+        *ret_events = (short)node->tls_events;
+        return node->fd;
+    default:
+        *ret_events = POLLIN;
+        return node->resp.fd;
+    }
 }
 
-/* --- asking --- */
+/* The first call on a connection sends the script's text, because NOSCRIPT would cost a round trip.
+ * A release always sends the text. Its reply may never be read, and an unnoticed NOSCRIPT would
+ * leave the lock on the instance until it expires. */
+static void fill_script_header(struct redlock_node *node, const struct resp_script *script,
+                               struct resp_args *args, const char *key_count) {
+    bool send_text = !(node->loaded_scripts & script->bit) || script == &script_release;
+    node->loaded_scripts |= script->bit;
 
-static void by_script(struct redlock_node *p, const struct resp_script *script, struct resp_args *a,
-                      int keys, char count[8]) {
-    /* Once in each connection: NOSCRIPT would cost a second round trip. A release each time: nobody
-     * may wait for its answer, and what it does not give back stays there for a ttl. */
-    bool text = !(p->known & script->bit) || script == &script_release;
-    p->known |= script->bit;
-    a->value[0] = text ? "EVAL" : "EVALSHA";
-    a->length[0] = strlen(a->value[0]);
-    a->value[1] = text ? script->text : script->sha;
-    a->length[1] = strlen(a->value[1]);
-    a->value[2] = count;
-    a->length[2] = (size_t)snprintf(count, 8, "%d", keys);
+    args->value[0] = send_text ? "EVAL" : "EVALSHA";
+    args->value[1] = send_text ? script->text : script->sha;
+    args->value[2] = key_count;
+    for (int i = 0; i < SCRIPT_HEADER_ARGS; i++)
+        args->length[i] = strlen(args->value[i]);
 }
 
-bool node_ask(struct redlock_node *p, const struct resp_script *script, struct resp_args *a,
-              int keys) {
-    char count[8];
-    if (p->state != NODE_READY || p->owed >= NODE_OWED) return false;
-    if (script) by_script(p, script, a, keys, count);
-    resp_append(&p->wire, a);
-    p->owed++;
-    if (resp_flush(&p->wire, (struct deadline){.at_ns = 0, .cancel_fd = -1}, &p->why) == OP_OK)
-        return true;
-    node_close(p, true);
+bool node_send(struct redlock_node *node, const struct resp_script *script, struct resp_args *args,
+               int key_count) {
+    const struct deadline no_wait = {.at_ns = 0, .cancel_fd = -1};
+    char key_count_text[KEY_COUNT_SIZE];
+    if (node->state != NODE_READY || node->pending_replies >= PENDING_REPLIES_MAX) return false;
+
+    if (script) {
+        snprintf(key_count_text, sizeof key_count_text, "%d", key_count);
+        fill_script_header(node, script, args, key_count_text);
+    }
+    resp_append(&node->resp, args);
+    node->pending_replies++;
+    if (resp_flush(&node->resp, no_wait, &node->error) == OP_OK) return true;
+
+    node_close(node, true);
     return false;
 }
 
-/* Nobody waits for it, and of one that is far away nobody ever does: what it says of the instance
- * counts all the same.
- */
-static void late(struct redlock_node *p, const redisReply *reply) {
+/* Every reply from a distant instance may be stale, so stale replies must be checked for lost
+ * scripts and lost data. */
+static void inspect_stale_reply(struct redlock_node *node, const redisReply *reply) {
     if (reply->type == REDIS_REPLY_ERROR && resp_error_has_code(reply->str, "NOSCRIPT"))
-        p->known = 0;
-    /* check_voter.lua */
-    if (reply->type != REDIS_REPLY_STRING || reply->len != 1 || !strchr("UR", *reply->str)) return;
-    p->lost = true;
-    p->empty = *reply->str == 'U';
+        node->loaded_scripts = 0;
+    if (reply->type != REDIS_REPLY_STRING || reply->len != 1) return;
+
+    if (*reply->str == REPLY_EMPTY || *reply->str == REPLY_RESTARTED) {
+        node->needs_recovery = true;
+        node->empty = *reply->str == REPLY_EMPTY;
+    }
 }
 
-enum op_result node_hear(struct redlock_node *p, redisReply **ret) {
+enum op_result node_receive(struct redlock_node *node, redisReply **ret) {
+    if (node->state != NODE_READY) return OP_REJECTED;
+
     for (;;) {
         AUTO_REPLY reply = NULL;
-        enum op_result result =
-            p->state == NODE_READY ? resp_poll_reply(&p->wire, &reply, &p->why) : OP_REJECTED;
+        enum op_result result = resp_poll_reply(&node->resp, &reply, &node->error);
         if (result == OP_REJECTED) return result;
-        if (result == OP_FAILED || p->owed == 0) {
-            node_close(p, true);
+        if (result == OP_FAILED || node->pending_replies == 0) {
+            node_close(node, true);
             return OP_FAILED;
         }
-        p->owed--;
-        if (p->stale > 0) {
-            p->stale--;
-            late(p, reply);
-            continue;
+
+        node->pending_replies--;
+        if (node->stale_replies == 0) {
+            *ret = reply;
+            reply = NULL;
+            return OP_OK;
         }
-        *ret = reply;
-        reply = NULL;
-        return OP_OK;
+        node->stale_replies--;
+        inspect_stale_reply(node, reply);
+    }
+}
+
+void node_update_metadata(struct redlock_node *node, const char *meta) {
+    node->empty = !meta;
+    node->floor = meta ? resp_parse_digits(meta + META_FLOOR_OFFSET, RESP_TOKEN_LEN) : 0;
+    snprintf(node->epoch, sizeof node->epoch, "%.*s", EPOCH_LEN,
+             meta ? meta + META_EPOCH_OFFSET : "");
+}
+
+const char *node_describe_data_loss(const struct redlock_node *node) {
+    return node->empty ? "is empty and does not vote"
+                       : "was restarted or promoted and does not vote";
+}
+
+const char *node_describe_delay(const struct redlock_node *node, char ret[NODE_DELAY_TEXT_SIZE]) {
+    int64_t remaining_ns = max_i64(node->votes_at_ns - clock_now_ns(), 0);
+    snprintf(ret, NODE_DELAY_TEXT_SIZE, "votes again in %lld s",
+             (long long)((remaining_ns + NS_PER_S - 1) / NS_PER_S));
+    return ret;
+}
+
+void node_record_abstention(struct redlock_node *node) {
+    if (node->needs_recovery) {
+        const char *advice = "";
+        if (node->clock_differs)
+            advice = " (its clock and the local clock are over a day apart; correct that first)";
+        error_set(&node->error, PAWL_EUNSAFE, node->name, "%s: %s%s", node->name,
+                  node_describe_data_loss(node), advice);
+    } else {
+        char delay[NODE_DELAY_TEXT_SIZE];
+        error_set(&node->error, PAWL_EUNREACHABLE, node->name, "%s: lost its data and %s",
+                  node->name, node_describe_delay(node, delay));
     }
 }

@@ -1,70 +1,92 @@
-/* node.h: one connection to one instance, that never blocks: dialled, greeted and asked while
- * others are. A reply that nobody waits for any more is still owed to us; it is counted, and
- * dropped when it comes, unless it says that the scripts are gone there, or the instance's memory.
- */
+/* A non-blocking connection to one Redis instance.
+ *
+ * A request often completes before every instance has replied. The outstanding replies are then
+ * marked as stale, and are discarded when they arrive. */
 #ifndef PAWL_BACKENDS_REDLOCK_NODE_H
 #define PAWL_BACKENDS_REDLOCK_NODE_H
+#include "backends/redlock/layout.h"
 #include "net/resolve.h"
 #include "net/resp/handshake.h"
 #include "net/resp/script.h"
 
-#define EPOCH_CHARS 33 /* number(16) '.' run(16) */
-#define META_CHARS 212 /* of what an instance keeps (check_voter.lua) */
-#define NODE_DRAIN 16  /* so many stale replies are read before the next question */
-#define NODE_OWED 512  /* so many replies may be owed; a peer that owes more is asked nothing */
+#define NODE_NAME_SIZE 128
+#define NODE_DELAY_TEXT_SIZE 48
+#define SCRIPT_HEADER_ARGS 3 /* EVAL or EVALSHA, the script, and the number of keys */
 
-enum node_state { NODE_CLOSED, NODE_CONNECTING, NODE_SHAKING, NODE_GREETING, NODE_READY };
+enum node_state { NODE_CLOSED, NODE_CONNECTING, NODE_TLS_HANDSHAKE, NODE_HANDSHAKE, NODE_READY };
 
 struct redlock_node {
-    const struct resp_config *place;
+    const struct resp_config *config;
     const struct url_host *host;
-    char node[128];
+    char name[NODE_NAME_SIZE]; /* host:port */
     enum node_state state;
-    struct resp_conn wire; /* fd -1 unless GREETING or READY */
-    int fd;                /* while DIALLING or SHAKING; else -1 */
-    struct tls *tls;       /* while SHAKING; else NULL */
-    int events;            /* SHAKING: what it waits for, and how long */
-    int64_t shaken_ns;
-    struct address_list resolved;
-    int address; /* of which it is dialled */
-    struct resp_handshake greeting;
-    char epoch[EPOCH_CHARS + 1]; /* of the instance, as it said last; "": none */
-    uint64_t floor;     /* no number was given there above it, when it last told; 0: not known */
-    bool lost;          /* it does not vote: it has no memory, or not its own */
-    bool empty;         /* and nothing is left of it */
-    bool clock_differs; /* by more than a day from ours, so we cannot seed it */
-    /* its memory is new: it does not vote before; 0: it does, as far as is known */
-    int64_t ready_ns;
-    bool refused;     /* not to be asked: a replica, a wrong password, ... */
-    unsigned known;   /* the bits of the scripts that it has got */
-    int owed, stale;  /* replies that will come; those of them that nobody waits for */
-    int64_t retry_ns; /* CLOSED: not dialled again before */
+    pawl_error error; /* the most recent failure */
+
+    /* Used while connecting. From NODE_HANDSHAKE on, `resp` owns the socket and the TLS state. */
+    struct address_list addresses;
+    int address_index;
+    int fd;
+    struct tls *tls;
+    int tls_events;
+    int64_t tls_deadline_ns;
+    bool misconfigured; /* for example, the instance is a replica or the password is wrong */
+    int64_t reconnect_at_ns;
     int64_t backoff_ms;
-    pawl_error why; /* the last trouble */
+
+    struct resp_conn resp;
+    struct resp_handshake handshake;
+    unsigned loaded_scripts; /* a mask of resp_script.bit */
+    int pending_replies;
+    int stale_replies; /* the pending replies that belong to finished requests */
+
+    /* The state that the instance last reported. */
+    char epoch[EPOCH_LEN + 1]; /* empty if unknown */
+    uint64_t floor;            /* 0 if unknown */
+    bool needs_recovery;       /* the metadata is missing or was written by another process */
+    bool empty;                /* the metadata is missing */
+    bool clock_differs;        /* the clock is off by more than a day, which prevents recovery */
+    int64_t votes_at_ns;       /* the end of the voting delay after a recovery, or 0 */
 };
 
-void node_init(struct redlock_node *p, const struct resp_config *place,
+void node_init(struct redlock_node *node, const struct resp_config *config,
                const struct url_host *host);
-/* CLOSED and due: begins to dial. Looking a name up may take until `until`; the rest is
- * node_step's. */
-void node_connect(struct redlock_node *p, struct deadline deadline);
-static inline bool node_comes(const struct redlock_node *p) {
-    return p->state > NODE_CLOSED && p->state < NODE_READY;
-}
-/* What poll is to wait for; -1: nothing. */
-int node_fd(const struct redlock_node *p, short *ret_events);
-/* Goes on dialling, shaking hands or greeting as far as it can. */
-void node_step(struct redlock_node *p, struct deadline deadline);
-/* Puts a question into the socket; script NULL: args are a command as it is. false: not sent, for
- * the peer owes too much, or it is closed now. */
-bool node_ask(struct redlock_node *p, const struct resp_script *script, struct resp_args *a,
-              int keys);
-/* YES: *ret is the next reply that is not stale; NO: none yet; FAULT: the peer is closed now. */
-enum op_result node_hear(struct redlock_node *p, redisReply **ret);
-void node_close(struct redlock_node *p, bool quiet);
+void node_close(struct redlock_node *node, bool quiet);
 
-/* The scripts of this folder. */
-/* and script_release */
-extern const struct resp_script script_acquire, script_commit, script_verify, script_recover,
-    script_list;
+/* Starts to connect if the node is closed and its backoff has passed. Name resolution may block
+ * until the deadline. */
+void node_connect(struct redlock_node *node, struct deadline deadline);
+
+/* Advances the connection setup as far as possible without waiting for the instance. */
+void node_continue_connect(struct redlock_node *node, struct deadline deadline);
+
+static inline bool node_is_connecting(const struct redlock_node *node) {
+    return node->state != NODE_CLOSED && node->state != NODE_READY;
+}
+
+/* Returns the descriptor and the events to poll for. The descriptor is -1 if the node is closed. */
+int node_fd(const struct redlock_node *node, short *ret_events);
+
+/* Sends a script call, or an ordinary command if `script` is NULL. Returns false if the node is not
+ * connected or has too many pending replies. */
+bool node_send(struct redlock_node *node, const struct resp_script *script, struct resp_args *args,
+               int key_count);
+
+/* Returns OP_OK with the next reply that is not stale, OP_REJECTED if none has arrived, or
+ * OP_FAILED after closing a broken connection. */
+enum op_result node_receive(struct redlock_node *node, redisReply **ret);
+
+/* Updates `empty`, `floor` and `epoch`. `meta` has META_LEN bytes, or is NULL if there is none. */
+void node_update_metadata(struct redlock_node *node, const char *meta);
+
+/* Describes why an instance that needs recovery does not vote. */
+const char *node_describe_data_loss(const struct redlock_node *node);
+
+/* Formats the remaining voting delay, as in "votes again in 9 s". */
+const char *node_describe_delay(const struct redlock_node *node, char ret[NODE_DELAY_TEXT_SIZE]);
+
+/* Sets node->error to the reason why the instance does not vote. */
+void node_record_abstention(struct redlock_node *node);
+
+extern const struct resp_script script_acquire, script_commit, script_list, script_recover,
+    script_release, script_verify;
 #endif

@@ -1,14 +1,16 @@
-/* recovery.c: how instances come to vote, and come to it again after they lost their memory.
- * recover.lua has the steps and why they are in that order; here is who takes them.
+/* This file decides when to run the steps of recover.lua. There are three cases:
  *
- * First start: all instances can be reached and none ever had anything: they begin at the wall
- * clock. Re-seeding: a quorum votes, others have lost their memory: those begin above all that the
- * quorum ever gave. Attempts of the epoch before are over then; who holds a lock goes on as long as
- * a quorum has it. The new ones vote only when the longest ttl that the quorum knows has passed:
- * whatever they counted for has ended then, or was renewed without them. Less than a quorum: nobody
- * but an operator can say where the numbers go on. Who does so (redlock_init_above) says too that
- * no lock of before is held, so nobody waits. */
-#include "backends/redlock/redlock.h"
+ * - First start. All instances are reachable and empty. Tokens start from the wall clock.
+ * - A quorum still has its data. A client starts a new epoch, which invalidates unfinished
+ *   attempts, and restores the other instances above the quorum's highest token. They vote after
+ *   the longest TTL in use. By then, any lock that they lost has expired or was renewed elsewhere.
+ * - No quorum has its data. An operator must supply a token floor with `pawl init --floor`. The
+ *   operator also guarantees that no lock is held, so the instances vote immediately. */
+#include "backends/redlock/recovery.h"
+#include "backends/redlock/conn.h"
+#include "backends/redlock/errors.h"
+#include "backends/redlock/fanout.h"
+#include "backends/redlock/keys.h"
 #include "base/token.h"
 #include "os/clock.h"
 #include "os/random.h"
@@ -17,440 +19,527 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define MARK_SIZE 192
-#define LOOKS 40
-#define LOOK_EACH_MS 25
+#define MARKER_SIZE 192
+#define FIRST_EPOCH 1
+#define FIRST_START_POLLS 40
+#define FIRST_START_POLL_MS 25
+#define RETRY_DURATION_FACTOR 3
+#define RETRY_JITTER_MIN_MS 20
+#define RETRY_JITTER_MAX_MS 500
 
-struct step { /* one question of recover.lua, and its answers */
-    struct backend_conn *s;
-    const char *what, *mark;
-    bool will_wait; /* all are waited for, as long as there is time */
-    uint64_t floor, ttl_ms;
-    struct answer {
-        bool came, done, knows; /* knows: it has its numbers, whether it votes already or not */
-        uint64_t floor, base, ttl_ms; /* the longest that it knows */
-        int64_t clock_us, heard_us;
-        char mark[MARK_SIZE], epoch[EPOCH_CHARS + 1];
-    } answers[NODES_MAX];
+/* The elements of the reply of recover.lua. */
+enum { FIELD_APPLIED, FIELD_META, FIELD_STATE, FIELD_CLOCK, FIELD_MARKER, FIELD_COUNT };
+
+struct step_reply {
+    bool intact; /* the instance has valid metadata, although it may not vote yet */
+    uint64_t floor;
+    uint64_t base;
+    uint64_t longest_ttl_ms;
+    int64_t clock_us;
+    int64_t received_us;
+    char marker[MARKER_SIZE];
 };
 
-static void hear(struct step *step, int i, const redisReply *r) {
-    struct redlock_node *p = &step->s->nodes[i];
-    struct answer *a = &step->answers[i];
-    bool fine = r->type == REDIS_REPLY_ARRAY && r->elements == 5;
-    for (size_t k = 1; fine && k < 5; k++)
-        fine = r->element[k]->str;
-    if (!fine) {
-        round_verdict(step->s, i, r);
-        return;
-    }
-    const redisReply *meta = r->element[1];
-    bool whole = meta->len == META_CHARS;
-    char state = r->element[2]->str[0];
-    *a = (struct answer){
-        .came = true, .done = r->element[0]->integer == 1, .knows = state == 'V' || state == 'W'};
-    a->floor = whole ? resp_parse_digits(meta->str, 16) : 0;
-    a->base = whole ? resp_parse_digits(meta->str + 17, 16) : 0;
-    uint64_t ttl_ms = whole ? resp_parse_digits(meta->str + 167, 8) : 0,
-             before_ms = whole ? resp_parse_digits(meta->str + 176, 8) : 0;
-    a->ttl_ms = ttl_ms > before_ms ? ttl_ms : before_ms;
-    a->heard_us = clock_wall_us();
-    a->clock_us = strtoll(r->element[3]->str, NULL, 10);
-    snprintf(a->mark, sizeof a->mark, "%s", r->element[4]->str);
-    snprintf(a->epoch, sizeof a->epoch, "%.*s", EPOCH_CHARS, whole ? meta->str + 34 : "");
-    memcpy(p->epoch, a->epoch, sizeof p->epoch);
-    p->floor = a->floor;
-    p->lost = !a->knows;
-    p->ready_ns = state == 'W'
-                      ? clock_after_ms(clock_now_ns(), strtoll(r->element[2]->str + 1, NULL, 10))
-                      : 0;
-    p->empty = !whole;
-    p->clock_differs = llabs(a->clock_us - a->heard_us) > TOKEN_DAY_US;
+/* The arguments and results of one call of recover.lua. */
+struct step {
+    const char *code; /* a STEP_ constant */
+    const char *marker;
+    uint64_t floor;
+    uint64_t delay_ms;
+    bool wait_for_all;
+
+    node_set replied;
+    node_set applied;
+    struct step_reply replies[NODES_MAX];
+};
+
+/* A summary of the last known state of the connected instances. */
+struct survey {
+    node_set intact;
+    node_set need_recovery;
+    node_set restarted; /* these instances need recovery but are not empty */
+    int empty_count;
+    bool epoch_conflict;   /* interrupted recoveries left two epochs with the same number */
+    uint64_t epoch_number; /* the highest number found */
+};
+
+/* The highest values among the instances that entered a new epoch. */
+struct epoch_bump {
+    int count;
+    uint64_t floor;
+    uint64_t longest_ttl_ms;
+};
+
+static uint64_t max_u64(uint64_t left, uint64_t right) {
+    return left > right ? left : right;
 }
 
-/* Asks those; returns how many did it. */
-static int ask(struct step *step, nodes whom, struct deadline deadline) {
-    struct backend_conn *s = step->s;
-    struct request q = {.script = &script_recover, .keys = 2, .epoch_arg = 6, .args.n = 3};
-    char meta[RESP_PREFIX_MAX + 8], mark[RESP_PREFIX_MAX + 16], wall[24], floor[24], ttl[24];
-    int done = 0, i;
-    for (i = 0; i < s->backend->n; i++)
-        step->answers[i].came = step->answers[i].done = false;
-    snprintf(meta, sizeof meta, "%s%%r", s->backend->place.prefix);
-    snprintf(mark, sizeof mark, "%s%%r:mark", s->backend->place.prefix);
-    snprintf(wall, sizeof wall, "%lld", (long long)(clock_wall_us() / 1000));
-    snprintf(floor, sizeof floor, "%llu", (unsigned long long)step->floor);
-    snprintf(ttl, sizeof ttl, "%llu", (unsigned long long)step->ttl_ms);
-    resp_arg_string(&q.args, meta);
-    resp_arg_string(&q.args, mark);
-    resp_arg_string(&q.args, step->what);
-    resp_arg(&q.args, "", 0);
-    resp_arg_string(&q.args, wall);
-    resp_arg_string(&q.args, step->mark ? step->mark : "");
-    resp_arg_string(&q.args, floor);
-    resp_arg_string(&q.args, ttl);
-    round_start(s, &q, whom, 0, deadline);
-    if (step->will_wait) s->enough = s->backend->n;
-    for (redisReply *reply; round_next(s, &i, &reply) == OP_OK; freeReplyObject(reply)) {
-        hear(step, i, reply);
-        done += step->answers[i].done;
-    }
-    return done;
+static bool is_step_reply(const redisReply *reply) {
+    if (reply->type != REDIS_REPLY_ARRAY || reply->elements != FIELD_COUNT) return false;
+    for (int i = FIELD_META; i < FIELD_COUNT; i++)
+        if (!reply->element[i]->str) return false;
+    return true;
 }
 
-/* The lower median of the clocks of this client and of the instances that replied. One wrong clock
- * cannot push the tokens ahead. */
+static void parse_step_reply(struct redlock_node *node, redisReply *const fields[],
+                             struct step_reply *ret) {
+    const char *meta = fields[FIELD_META]->len == META_LEN ? fields[FIELD_META]->str : NULL;
+    const char *state = fields[FIELD_STATE]->str;
+
+    node_update_metadata(node, meta);
+    *ret = (struct step_reply){
+        .intact = *state == REPLY_VOTING || *state == REPLY_WAITING,
+        .floor = node->floor,
+        .clock_us = strtoll(fields[FIELD_CLOCK]->str, NULL, 10),
+        .received_us = clock_wall_us(),
+    };
+    snprintf(ret->marker, sizeof ret->marker, "%s", fields[FIELD_MARKER]->str);
+    if (meta) {
+        ret->base = resp_parse_digits(meta + META_BASE_OFFSET, RESP_TOKEN_LEN);
+        ret->longest_ttl_ms = max_u64(resp_parse_digits(meta + META_TTL_OFFSET, TTL_LEN),
+                                      resp_parse_digits(meta + META_PREVIOUS_TTL_OFFSET, TTL_LEN));
+    }
+
+    node->needs_recovery = !ret->intact;
+    node->clock_differs = llabs(ret->clock_us - ret->received_us) > TOKEN_DAY_US;
+    node->votes_at_ns = 0;
+    if (*state == REPLY_WAITING)
+        node->votes_at_ns = clock_after_ms(clock_now_ns(), strtoll(state + 1, NULL, 10));
+}
+
+static void run_step(struct backend_conn *conn, struct step *step, node_set targets,
+                     struct deadline deadline) {
+    struct fanout_request call = FANOUT_SCRIPT(script_recover, 2);
+    char meta_key[INTERNAL_KEY_SIZE];
+    char marker_key[INTERNAL_KEY_SIZE];
+    char now[DECIMAL_SIZE];
+    char floor[DECIMAL_SIZE];
+    char delay[DECIMAL_SIZE];
+
+    resp_arg_string(&call.args, keys_metadata(&conn->backend->config, meta_key));
+    resp_arg_string(&call.args, keys_recovery_marker(&conn->backend->config, marker_key));
+    resp_arg_string(&call.args, step->code);
+    fanout_add_epoch(&call, conn);
+    fanout_add_number(&call, (uint64_t)(clock_wall_us() / 1000), now);
+    resp_arg_string(&call.args, step->marker ? step->marker : "");
+    fanout_add_number(&call, step->floor, floor);
+    fanout_add_number(&call, step->delay_ms, delay);
+
+    step->replied = 0;
+    step->applied = 0;
+    fanout_start(conn, &call, targets, 0, deadline);
+    if (step->wait_for_all) conn->fanout.required_replies = conn->backend->node_count;
+
+    redisReply *reply;
+    int i;
+    while ((reply = fanout_next(conn, &i))) {
+        if (is_step_reply(reply)) {
+            parse_step_reply(&conn->nodes[i], reply->element, &step->replies[i]);
+            step->replied |= node_set_of(i);
+            if (reply->element[FIELD_APPLIED]->integer == 1) step->applied |= node_set_of(i);
+        } else {
+            redlock_record_bad_reply(conn, i, reply);
+        }
+        freeReplyObject(reply);
+    }
+}
+
+/* Returns the lower median of the local clock and the clocks of the instances that replied, so that
+ * one wrong clock cannot push the tokens ahead. */
 static int64_t median_time_us(const struct step *step) {
     int64_t sorted[NODES_MAX + 1] = {clock_wall_us()};
     int n = 1;
 
-    for (int i = 0; i < step->s->backend->n; i++) {
-        const struct answer *answer = &step->answers[i];
-        if (!answer->came) continue;
-        int at = n++;
-        for (; at > 0 && sorted[at - 1] > answer->clock_us; at--)
-            sorted[at] = sorted[at - 1];
-        sorted[at] = answer->clock_us;
+    for (int i = 0; i < NODES_MAX; i++) {
+        if (!node_set_has(step->replied, i)) continue;
+
+        int64_t clock_us = step->replies[i].clock_us;
+        int slot = n++;
+        for (; slot > 0 && sorted[slot - 1] > clock_us; slot--)
+            sorted[slot] = sorted[slot - 1];
+        sorted[slot] = clock_us;
     }
     return sorted[(n - 1) / 2];
 }
 
-static void name_epoch(struct backend_conn *s, uint64_t count) {
-    unsigned char run[8];
-    random_bytes(run, sizeof run);
-    snprintf(s->epoch, sizeof s->epoch, "%016llu.", (unsigned long long)count);
-    hex_encode(run, sizeof run, s->epoch + 17);
+static void generate_epoch(struct backend_conn *conn, uint64_t number) {
+    unsigned char id[(EPOCH_LEN - EPOCH_ID_OFFSET) / 2];
+
+    epoch_reset(conn, number);
+    random_bytes(id, sizeof id);
+    hex_encode(id, sizeof id, conn->epoch + EPOCH_ID_OFFSET);
 }
 
-/* Each with its own mark; it votes after ttl_ms. Returns how many were seeded. */
-static int seed_marked(struct backend_conn *s, const struct step *prepared, uint64_t floor,
-                       uint64_t ttl_ms, struct deadline deadline) {
-    struct step step = {.s = s, .what = "S", .floor = floor, .ttl_ms = ttl_ms};
-    int done = 0;
-    for (int i = 0; i < s->backend->n; i++) {
-        if (!prepared->answers[i].done) continue;
-        step.mark = prepared->answers[i].mark;
-        done += ask(&step, 1u << i, deadline);
+static void adopt_newest_epoch(struct backend_conn *conn) {
+    epoch_reset(conn, 0);
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        const struct redlock_node *node = &conn->nodes[i];
+        if (node->state == NODE_READY && !node->needs_recovery) epoch_adopt(conn, node->epoch);
     }
-    return done;
 }
 
-/* All are there and none has anything. Everybody who begins takes the same epoch: it does not
- * matter who seeds whom. */
-static void begin(struct backend_conn *s, struct deadline deadline) {
-    struct step prepare = {.s = s, .what = "P", .will_wait = true};
-    int64_t most_ns = clock_after_ms(clock_now_ns(), BEGIN_MS);
-    if (deadline.at_ns > most_ns) deadline.at_ns = most_ns;
-    memset(s->epoch, '0', EPOCH_CHARS);
-    s->epoch[15] = '1';
-    s->epoch[16] = '.';
-    if (ask(&prepare, everybody(s), deadline) == s->backend->n &&
-        seed_marked(s, &prepare, token_advanced_value(0, median_time_us(&prepare), 0), 0, deadline))
-        snprintf(s->warning, sizeof s->warning,
-                 "nothing was ever kept on these instances: tokens begin at the clock");
-}
+/* Updates the instances in order, so that the slower of two competing clients stops at the first
+ * instance. The returned count is 0 if any instance refuses. */
+static struct epoch_bump bump_epoch(struct backend_conn *conn, node_set targets,
+                                    struct deadline deadline) {
+    struct step step = {.code = STEP_BUMP_EPOCH};
+    struct epoch_bump bump = {0};
 
-/* One after the other, so that of two who try the second stops at the first instance. Returns how
- * many took it. */
-static int bump(struct backend_conn *s, nodes voters, struct deadline deadline, uint64_t *ret_floor,
-                uint64_t *ret_ttl_ms) {
-    struct step step = {.s = s, .what = "B"};
-    int done = 0;
-    *ret_floor = *ret_ttl_ms = 0;
-    for (int i = 0; i < s->backend->n; i++) {
-        if (!(voters >> i & 1)) continue;
-        if (ask(&step, 1u << i, deadline) == 1) {
-            done++;
-            if (step.answers[i].floor > *ret_floor) *ret_floor = step.answers[i].floor;
-            if (step.answers[i].ttl_ms > *ret_ttl_ms) *ret_ttl_ms = step.answers[i].ttl_ms;
-        } else if (step.answers[i].came) {
-            return 0;
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        if (!node_set_has(targets, i)) continue;
+
+        run_step(conn, &step, node_set_of(i), deadline);
+        if (step.applied) {
+            bump.count++;
+            bump.floor = max_u64(bump.floor, step.replies[i].floor);
+            bump.longest_ttl_ms = max_u64(bump.longest_ttl_ms, step.replies[i].longest_ttl_ms);
+        } else if (step.replied) {
+            bump.count = 0;
+            break;
         }
     }
-    return done;
+    return bump;
 }
 
-/* How the instances stand, as far as they told. */
-struct standing {
-    int empty;
-    nodes knowing, lost, kept; /* kept: lost, but with data */
-    bool split;                /* two epochs of one number: whoever made them stopped half-way */
-    uint64_t count;            /* of the highest epoch */
-};
+/* Writes new metadata to each prepared instance. Returns true if at least one accepted it. */
+static bool restore_prepared(struct backend_conn *conn, const struct step *prepare, uint64_t floor,
+                             uint64_t delay_ms, struct deadline deadline) {
+    struct step restore = {.code = STEP_RESTORE, .floor = floor, .delay_ms = delay_ms};
+    bool restored = false;
 
-static void seed_again(struct backend_conn *s, const struct standing *st,
-                       struct deadline deadline) {
-    struct step prepare = {.s = s, .what = "P"};
-    uint64_t floor, ttl_ms;
-    nodes lost = st->lost;
-    name_epoch(s, st->count + 1);
-    if (lost && ask(&prepare, lost, round_share(deadline, 4)) == 0) lost = 0;
-    if (!lost && !st->split) return;
-    if (bump(s, st->knowing, deadline, &floor, &ttl_ms) < s->backend->quorum || !lost) return;
-    if (!seed_marked(s, &prepare, token_advanced_value(floor, median_time_us(&prepare), 0), ttl_ms,
-                     deadline))
-        return;
-    char which[160] = "";
-    int n = 0;
-    for (int i = 0; i < s->backend->n; i++)
-        if (prepare.answers[i].done && !s->nodes[i].lost)
-            snprintf(which + strlen(which), sizeof which - strlen(which), "%s%s", n++ ? ", " : "",
-                     s->nodes[i].node);
-    snprintf(s->warning, sizeof s->warning,
-             "%s had lost %s memory, and vote%s again in %llu s, when every lock that %s may have "
-             "forgotten has ended",
-             which, n > 1 ? "their" : "its", n > 1 ? "" : "s",
-             (unsigned long long)(ttl_ms + 999) / 1000, n > 1 ? "they" : "it");
-}
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        if (!node_set_has(prepare->applied, i)) continue;
 
-static struct standing stand(const struct backend_conn *s, nodes among) {
-    struct standing st = {0};
-    for (int i = 0; i < s->backend->n; i++) {
-        const struct redlock_node *p = &s->nodes[i];
-        if (p->state != NODE_READY || !(among >> i & 1)) continue;
-        st.empty += p->empty;
-        if (p->lost)
-            st.lost |= 1u << i;
-        else
-            st.knowing |= 1u << i;
-        if (p->lost && !p->empty) st.kept |= 1u << i;
-        if (!p->lost && strncmp(p->epoch, s->epoch, 16) == 0 && strcmp(p->epoch, s->epoch) != 0)
-            st.split = true;
-        uint64_t count = resp_parse_digits(p->epoch, 16);
-        if (count > st.count) st.count = count;
+        restore.marker = prepare->replies[i].marker;
+        run_step(conn, &restore, node_set_of(i), deadline);
+        if (restore.applied) restored = true;
     }
-    return st;
+    return restored;
 }
 
-static nodes came(const struct step *step) {
-    nodes all = 0;
-    for (int i = 0; i < step->s->backend->n; i++)
-        all |= (nodes)step->answers[i].came << i;
-    return all;
+/* All clients use the same first epoch, so several of them can initialize concurrently. */
+static void run_first_start(struct backend_conn *conn, struct deadline deadline) {
+    struct step prepare = {.code = STEP_PREPARE, .wait_for_all = true};
+
+    deadline = fanout_limit_deadline(deadline, ALL_NODES_TIMEOUT_MS);
+    epoch_reset(conn, FIRST_EPOCH);
+    run_step(conn, &prepare, redlock_all_nodes(conn), deadline);
+    if (prepare.applied != redlock_all_nodes(conn)) return;
+
+    uint64_t floor = token_advanced_value(0, median_time_us(&prepare), 0);
+    if (restore_prepared(conn, &prepare, floor, 0, deadline))
+        snprintf(conn->warning, sizeof conn->warning,
+                 "all instances are empty, so tokens start from the current time");
 }
 
-/* Of those that answer now, for who hangs would be waited for; but one that lost its memory may
- * only be far away. */
-static struct standing look(struct backend_conn *s, struct deadline deadline) {
-    struct step step = {.s = s, .what = "L"};
-    nodes lost = stand(s, everybody(s)).lost;
-    ask(&step, everybody(s), deadline);
-    return stand(s, came(&step) | lost);
+static void warn_about_recovery(struct backend_conn *conn, node_set prepared, uint64_t delay_ms) {
+    char names[160] = "";
+
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        size_t used = strlen(names);
+        if (node_set_has(prepared, i) && !conn->nodes[i].needs_recovery)
+            snprintf(names + used, sizeof names - used, "%s%s", used ? ", " : "",
+                     conn->nodes[i].name);
+    }
+    snprintf(conn->warning, sizeof conn->warning,
+             "%s lost data and will vote again in %llu s, after any lost locks have expired", names,
+             (unsigned long long)(delay_ms + 999) / 1000);
 }
 
-static void adopt_all(struct backend_conn *s) {
-    memset(s->epoch, '0', EPOCH_CHARS);
-    s->epoch[16] = '.';
-    for (int i = 0; i < s->backend->n; i++)
-        if (s->nodes[i].state == NODE_READY && !s->nodes[i].lost) adopt_epoch(s, s->nodes[i].epoch);
+static void recover_from_quorum(struct backend_conn *conn, const struct survey *survey,
+                                struct deadline deadline) {
+    struct step prepare = {.code = STEP_PREPARE};
+
+    generate_epoch(conn, survey->epoch_number + 1);
+    if (survey->need_recovery)
+        run_step(conn, &prepare, survey->need_recovery, fanout_split_deadline(deadline, 4));
+    if (!prepare.applied && !survey->epoch_conflict) return;
+
+    struct epoch_bump bump = bump_epoch(conn, survey->intact, deadline);
+    if (bump.count < conn->backend->quorum || !prepare.applied) return;
+
+    uint64_t floor = token_advanced_value(bump.floor, median_time_us(&prepare), 0);
+    if (restore_prepared(conn, &prepare, floor, bump.longest_ttl_ms, deadline))
+        warn_about_recovery(conn, prepare.applied, bump.longest_ttl_ms);
 }
 
-/* Somebody is in the middle of a first start, as it seems: looks on for a moment, since "a quorum
- * has lost its memory" looks just so. */
-static void look_on(struct backend_conn *s, struct deadline deadline) {
+static struct survey survey_nodes(const struct backend_conn *conn, node_set nodes) {
+    struct survey survey = {0};
+
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        const struct redlock_node *node = &conn->nodes[i];
+        if (node->state != NODE_READY || !node_set_has(nodes, i)) continue;
+
+        survey.empty_count += node->empty;
+        survey.epoch_number =
+            max_u64(survey.epoch_number, resp_parse_digits(node->epoch, EPOCH_NUMBER_LEN));
+        if (node->needs_recovery) {
+            survey.need_recovery |= node_set_of(i);
+            if (!node->empty) survey.restarted |= node_set_of(i);
+        } else {
+            survey.intact |= node_set_of(i);
+            if (epoch_compare(node->epoch, conn->epoch) == 0 &&
+                strcmp(node->epoch, conn->epoch) != 0)
+                survey.epoch_conflict = true;
+        }
+    }
+    return survey;
+}
+
+static struct survey survey_all(const struct backend_conn *conn) {
+    return survey_nodes(conn, redlock_all_nodes(conn));
+}
+
+/* Leaves out unresponsive instances, so that later steps do not wait for them. Instances that need
+ * recovery are always included, because a distant instance would otherwise never be recovered. */
+static struct survey refresh_survey(struct backend_conn *conn, struct deadline deadline) {
+    struct step step = {.code = STEP_READ};
+    node_set need_recovery = survey_all(conn).need_recovery;
+
+    run_step(conn, &step, redlock_all_nodes(conn), deadline);
+    return survey_nodes(conn, step.replied | need_recovery);
+}
+
+static bool needs_repair(const struct survey *survey) {
+    return survey->need_recovery || survey->epoch_conflict;
+}
+
+/* Another client's unfinished first start is indistinguishable from data loss on a majority. Give
+ * that client time to finish before an error is reported. */
+static void wait_for_first_start(struct backend_conn *conn, struct deadline deadline) {
     struct pollfd cancel = {.fd = deadline.cancel_fd, .events = POLLIN};
-    for (int i = 0; i < LOOKS; i++) {
-        struct standing st = stand(s, everybody(s));
-        int knowing = __builtin_popcount(st.knowing);
-        if (!st.lost || st.count != 1 || knowing == 0 || knowing >= s->backend->quorum) return;
-        if (clock_now_ns() >= deadline.at_ns || poll(&cancel, 1, LOOK_EACH_MS) > 0) return;
-        look(s, deadline);
-        adopt_all(s);
+
+    for (int i = 0; i < FIRST_START_POLLS; i++) {
+        struct survey survey = survey_all(conn);
+        if (!survey.need_recovery || survey.epoch_number != FIRST_EPOCH) return;
+        if (!survey.intact || node_set_count(survey.intact) >= conn->backend->quorum) return;
+        if (clock_now_ns() >= deadline.at_ns || poll(&cancel, 1, FIRST_START_POLL_MS) > 0) return;
+
+        refresh_survey(conn, deadline);
+        adopt_newest_epoch(conn);
     }
 }
 
-void seed_trust(struct backend_conn *s, struct deadline deadline) {
-    struct step trust = {.s = s, .what = "T"};
-    if (!s->backend->durable || !stand(s, everybody(s)).kept) return;
-    ask(&trust, look(s, deadline).kept, deadline);
-    adopt_all(s);
+void recovery_trust_restarted(struct backend_conn *conn, struct deadline deadline) {
+    if (!conn->backend->durable || !survey_all(conn).restarted) return;
+
+    struct step step = {.code = STEP_TRUST};
+    run_step(conn, &step, refresh_survey(conn, deadline).restarted, deadline);
+    adopt_newest_epoch(conn);
 }
 
-bool seed_virgin(struct backend_conn *s, struct deadline deadline, int64_t *ret_clock_us) {
-    struct step look = {.s = s, .what = "L", .will_wait = true};
-    int none = 0;
-    if (stand(s, everybody(s)).empty < s->backend->n) return false;
-    ask(&look, everybody(s), deadline);
-    for (int i = 0; i < s->backend->n; i++)
-        none += look.answers[i].came && s->nodes[i].empty;
-    *ret_clock_us = look.answers[0].clock_us;
-    return none == s->backend->n;
+bool recovery_all_empty(struct backend_conn *conn, struct deadline deadline,
+                        int64_t *ret_clock_us) {
+    if (survey_all(conn).empty_count < conn->backend->node_count) return false;
+
+    struct step step = {.code = STEP_READ, .wait_for_all = true};
+    run_step(conn, &step, redlock_all_nodes(conn), deadline);
+    *ret_clock_us = step.replies[0].clock_us;
+    return survey_nodes(conn, step.replied).empty_count == conn->backend->node_count;
 }
 
-void seed(struct backend_conn *s, struct deadline deadline) {
-    struct standing st = stand(s, everybody(s));
-    int64_t began_ns = clock_now_ns();
-    if ((!st.lost && !st.split) || began_ns < s->seed_ns) return;
-    deadline = round_share(deadline, 2); /* the rest is for what it is done for */
-    seed_trust(s, round_share(deadline, 4));
-    if (st.empty == s->backend->n) {
-        begin(s, deadline);
+void recovery_run(struct backend_conn *conn, struct deadline deadline) {
+    struct survey survey = survey_all(conn);
+    int64_t started_ns = clock_now_ns();
+    if (!needs_repair(&survey) || started_ns < conn->next_recovery_ns) return;
+
+    /* Leave half of the time for the caller's own operation. */
+    deadline = fanout_split_deadline(deadline, 2);
+    recovery_trust_restarted(conn, fanout_split_deadline(deadline, 4));
+    if (survey.empty_count == conn->backend->node_count) {
+        run_first_start(conn, deadline);
     } else {
-        st = look(s, deadline);
-        if ((st.lost || st.split) && __builtin_popcount(st.knowing) >= s->backend->quorum)
-            seed_again(s, &st, deadline);
+        survey = refresh_survey(conn, deadline);
+        if (needs_repair(&survey) && node_set_count(survey.intact) >= conn->backend->quorum)
+            recover_from_quorum(conn, &survey, deadline);
     }
-    adopt_all(s);
-    look_on(s, deadline);
-    /* of two who try, one is first then; and what takes long is tried seldom */
+    adopt_newest_epoch(conn);
+    wait_for_first_start(conn, deadline);
+
+    /* A slow recovery is retried less often. The jitter separates competing clients. */
     int64_t now = clock_now_ns();
-    s->seed_ns = clock_after_ms(now + 3 * (now - began_ns), random_between(20, 500));
+    int64_t jitter_ms = random_between(RETRY_JITTER_MIN_MS, RETRY_JITTER_MAX_MS);
+    conn->next_recovery_ns =
+        clock_after_ms(now + RETRY_DURATION_FACTOR * (now - started_ns), jitter_ms);
 }
 
-void seed_look(struct backend_conn *s, nodes whom, struct deadline deadline,
-               struct looked ret[NODES_MAX]) {
-    struct step step = {.s = s, .what = "L", .will_wait = true};
-    int64_t most_ns = clock_after_ms(clock_now_ns(), BEGIN_MS);
-    if (deadline.at_ns > most_ns) deadline.at_ns = most_ns;
-    int64_t asked_us = clock_wall_us();
-    ask(&step, whom, deadline);
-    for (int i = 0; i < s->backend->n; i++) {
-        const struct answer *a = &step.answers[i];
-        ret[i] = (struct looked){a->came, a->ttl_ms, a->clock_us, asked_us, a->heard_us};
+void recovery_read_status(struct backend_conn *conn, node_set targets, struct deadline deadline,
+                          struct instance_status ret[NODES_MAX]) {
+    struct step step = {.code = STEP_READ, .wait_for_all = true};
+    int64_t sent_us = clock_wall_us();
+
+    run_step(conn, &step, targets, fanout_limit_deadline(deadline, ALL_NODES_TIMEOUT_MS));
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        ret[i] = (struct instance_status){
+            .replied = node_set_has(step.replied, i),
+            .longest_ttl_ms = step.replies[i].longest_ttl_ms,
+            .clock_us = step.replies[i].clock_us,
+            .sent_us = sent_us,
+            .received_us = step.replies[i].received_us,
+        };
     }
 }
 
-nodes seed_voters(struct backend_conn *s, bool will_wait, struct deadline deadline) {
-    struct step step = {.s = s, .what = "L", .will_wait = will_wait};
-    nodes voters = 0;
-    ask(&step, everybody(s), deadline);
-    for (int i = 0; i < s->backend->n; i++) {
-        struct redlock_node *p = &s->nodes[i];
-        if (!step.answers[i].came) continue;
-        if (p->lost)
-            node_is_lost(p);
-        else if (p->ready_ns)
-            node_waits(p);
+node_set recovery_find_voters(struct backend_conn *conn, bool wait_for_all,
+                              struct deadline deadline) {
+    struct step step = {.code = STEP_READ, .wait_for_all = wait_for_all};
+    node_set voters = 0;
+
+    run_step(conn, &step, redlock_all_nodes(conn), deadline);
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        struct redlock_node *node = &conn->nodes[i];
+        if (!node_set_has(step.replied, i)) continue;
+
+        if (node->needs_recovery || node->votes_at_ns)
+            node_record_abstention(node);
         else
-            voters |= 1u << i;
+            voters |= node_set_of(i);
     }
     return voters;
 }
 
-void round_level(struct backend_conn *s, nodes behind) {
-    struct step step = {.s = s, .what = "B"};
-    ask(&step, behind, s->deadline);
+void recovery_update_epoch(struct backend_conn *conn, node_set outdated) {
+    struct step step = {.code = STEP_BUMP_EPOCH};
+    run_step(conn, &step, outdated, conn->fanout.deadline);
 }
 
-static enum op_result too_few(const struct backend_conn *s, int known, pawl_error *error) {
-    if (!round_cut(s, error)) round_no_quorum(s, known, error);
-    return OP_INDETERMINATE;
-}
+/* Reports the instances that do not vote yet, or otherwise the connection's pending warning. */
+static void report_init_warning(const struct backend_conn *conn, pawl_error *error) {
+    char delays[320] = "";
 
-/* Whom it prepared, but who does not vote yet. */
-static void tell_waits(const struct backend_conn *s, pawl_error *error) {
-    char who[320] = "", when[48];
-    for (int i = 0; i < s->backend->n; i++) {
-        const struct redlock_node *p = &s->nodes[i];
-        size_t used = strlen(who);
-        if (p->state == NODE_READY && !p->lost && p->ready_ns)
-            snprintf(who + used, sizeof who - used, "%s%s %s", used ? ", " : "", p->node,
-                     node_ready_text(p, when));
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        const struct redlock_node *node = &conn->nodes[i];
+        if (node->state != NODE_READY || node->needs_recovery || !node->votes_at_ns) continue;
+
+        char delay[NODE_DELAY_TEXT_SIZE];
+        size_t used = strlen(delays);
+        snprintf(delays + used, sizeof delays - used, "%s%s %s", used ? ", " : "", node->name,
+                 node_describe_delay(node, delay));
     }
-    if (*who)
+
+    if (*delays)
         error_set(error, PAWL_OK, NULL,
-                  "%s: somebody may hold a lock that was granted there and forgotten. Who knows "
-                  "that nobody does ends the "
-                  "wait: pawl init --floor",
-                  who);
-    else if (*s->warning)
-        error_set(error, PAWL_OK, NULL, "%s", s->warning);
+                  "%s, because a client may still hold a lock from before the data loss. If no "
+                  "lock is held, you can end the delay with pawl init --floor",
+                  delays);
+    else if (*conn->warning)
+        error_set(error, PAWL_OK, NULL, "%s", conn->warning);
 }
 
 enum op_result redlock_init(struct backend *backend, struct deadline deadline, pawl_error *error) {
-    struct backend_conn *s;
-    struct token_info ignored;
-    enum op_result result = redlock_connect(backend, deadline, &s, error);
+    struct backend_conn *conn;
+    enum op_result result = redlock_connect(backend, deadline, &conn, error);
     if (result != OP_OK) return result;
-    seed(s, deadline);
-    result = redlock_tokens(s, false, 0, deadline, &ignored, error);
-    int voters = result == OP_OK ? __builtin_popcount(seed_voters(s, false, deadline)) : 0;
-    if (result == OP_OK && voters < backend->quorum)
-        result = too_few(s, voters, error); /* prepared, but no lock can be taken */
-    else if (result == OP_OK)
-        tell_waits(s, error);
-    redlock_drop(s, false);
+
+    struct token_info unused;
+    recovery_run(conn, deadline);
+    result = redlock_tokens(conn, false, 0, deadline, &unused, error);
+    if (result == OP_OK) {
+        int voters = node_set_count(recovery_find_voters(conn, false, deadline));
+        if (voters < backend->quorum)
+            result = redlock_report_failure(conn, voters, error);
+        else
+            report_init_warning(conn, error);
+    }
+    redlock_disconnect(conn, false);
     return result;
 }
 
-/* Who has its numbers, or did what was asked: how many, and the highest of them. */
-static int count(const struct step *step, bool done, struct token_info *t) {
-    int known = 0;
-    for (int i = 0; i < step->s->backend->n; i++) {
-        const struct answer *a = &step->answers[i];
-        struct redlock_node *p = &step->s->nodes[i];
-        if (a->came && !a->knows) node_is_lost(p);
-        if (!a->came || !a->knows || (done && !a->done)) continue;
-        known++;
-        if (a->floor > t->last) t->last = a->floor;
-        if (a->base > t->since) t->since = a->base;
-        if (!t->clock_us) t->clock_us = a->clock_us;
+/* Merges the token state of the intact instances among `nodes` into `info`, and counts them. */
+static int merge_token_info(struct backend_conn *conn, const struct step *step, node_set nodes,
+                            struct token_info *info) {
+    int count = 0;
+
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        const struct step_reply *reply = &step->replies[i];
+        if (!node_set_has(step->replied, i)) continue;
+
+        if (!reply->intact) {
+            node_record_abstention(&conn->nodes[i]);
+        } else if (node_set_has(nodes, i)) {
+            count++;
+            info->last = max_u64(info->last, reply->floor);
+            info->since = max_u64(info->since, reply->base);
+            if (!info->clock_us) info->clock_us = reply->clock_us;
+        }
     }
-    return known;
+    return count;
 }
 
-/* An operator answers for those that do not know their numbers, if they are so many that no quorum
- * can: as long as some that are away may know them, nobody goes on without them. What he says is so
- * of what is lost now, so the lost ones are marked by the very question that finds them: one that
- * is lost again later has to wait (models/, f4). */
-static enum op_result go_on_above(struct backend_conn *s, uint64_t floor, struct deadline deadline,
-                                  pawl_error *error) {
-    struct step prepare = {.s = s, .what = "P", .will_wait = true}, end = {.s = s, .what = "F"};
-    struct token_info t = {0};
-    uint64_t known_floor, ttl_ms;
-    s->verb = "going on above a floor";
-    s->name = "";
-    seed(s, deadline);
-    name_epoch(s, 0);
-    int marked = ask(&prepare, everybody(s), deadline), known = count(&prepare, false, &t);
-    struct standing st = stand(s, came(&prepare));
-    int needed = s->backend->quorum;
-    if (s->backend->n - __builtin_popcount(st.lost) < needed) needed = known;
-    if (known < needed) return too_few(s, known, error);
-    name_epoch(s, st.count + 1);
-    if (bump(s, st.knowing, deadline, &known_floor, &ttl_ms) < needed)
-        return too_few(s, known, error);
-    end.floor = token_advanced_value(known_floor, median_time_us(&prepare), floor);
-    if (marked) seed_marked(s, &prepare, end.floor, 0, deadline);
-    ask(&end, everybody(s), deadline);
-    known = count(&end, true, &t);
-    return known >= s->backend->quorum ? OP_OK : too_few(s, known, error);
+static enum op_result force_recovery(struct backend_conn *conn, uint64_t floor,
+                                     struct deadline deadline, pawl_error *error) {
+    const struct backend *backend = conn->backend;
+    struct step prepare = {.code = STEP_PREPARE, .wait_for_all = true};
+    struct step force = {.code = STEP_FORCE};
+    struct token_info unused = {0};
+
+    redlock_set_action(conn, "set the token floor", "");
+    recovery_run(conn, deadline);
+
+    /* The operator's guarantee covers only data that is already lost. One request therefore both
+     * finds and marks the affected instances (model f4-marks-later). */
+    generate_epoch(conn, 0);
+    run_step(conn, &prepare, redlock_all_nodes(conn), deadline);
+    int intact = merge_token_info(conn, &prepare, prepare.replied, &unused);
+    struct survey survey = survey_nodes(conn, prepare.replied);
+
+    /* Require an intact quorum unless so much data is lost that none can exist. */
+    bool quorum_lost = redlock_blocks_quorum(backend, node_set_count(survey.need_recovery));
+    int required = quorum_lost ? intact : backend->quorum;
+    if (intact < required) return redlock_report_failure(conn, intact, error);
+
+    generate_epoch(conn, survey.epoch_number + 1);
+    struct epoch_bump bump = bump_epoch(conn, survey.intact, deadline);
+    if (bump.count < required) return redlock_report_failure(conn, intact, error);
+
+    force.floor = token_advanced_value(bump.floor, median_time_us(&prepare), floor);
+    restore_prepared(conn, &prepare, force.floor, 0, deadline);
+    run_step(conn, &force, redlock_all_nodes(conn), deadline);
+
+    int voters = merge_token_info(conn, &force, force.applied, &unused);
+    return voters >= backend->quorum ? OP_OK : redlock_report_failure(conn, voters, error);
 }
 
 enum op_result redlock_init_above(struct backend *backend, uint64_t floor, struct deadline deadline,
                                   pawl_error *error) {
-    struct backend_conn *s;
-    enum op_result result = redlock_connect(backend, deadline, &s, error);
+    struct backend_conn *conn;
+    enum op_result result = redlock_connect(backend, deadline, &conn, error);
     if (result != OP_OK) return result;
-    result = go_on_above(s, floor, deadline, error);
-    if (result == OP_OK) tell_waits(s, error);
-    redlock_drop(s, false);
+
+    result = force_recovery(conn, floor, deadline, error);
+    if (result == OP_OK) report_init_warning(conn, error);
+    redlock_disconnect(conn, false);
     return result;
 }
 
-enum op_result redlock_tokens(struct backend_conn *s, bool advance, uint64_t to,
+enum op_result redlock_tokens(struct backend_conn *conn, bool advance, uint64_t target,
                               struct deadline deadline, struct token_info *ret, pawl_error *error) {
-    struct step step = {.s = s, .what = "L"};
-    struct token_info t = {0};
-    s->verb = advance ? "advancing the tokens" : "reading the tokens";
-    s->name = "";
-    if (advance)
-        seed(s, deadline);
-    else
-        seed_trust(s, deadline);
-    if (!advance && seed_virgin(s, deadline, &t.clock_us)) {
-        *ret = t;
-        return OP_OK;
+    struct step step = {.code = STEP_READ};
+    struct token_info info = {0};
+
+    redlock_set_action(conn, advance ? "advance the token counter" : "read the token counter", "");
+    if (advance) {
+        recovery_run(conn, deadline);
+    } else {
+        recovery_trust_restarted(conn, deadline);
+        if (recovery_all_empty(conn, deadline, &info.clock_us)) {
+            *ret = info;
+            return OP_OK;
+        }
     }
-    for (int i = 0; i < 1 + advance; i++) {
-        ask(&step, everybody(s), deadline);
-        int known = count(&step, i == 1, &t);
-        if (known < s->backend->quorum) return too_few(s, known, error);
-        step.what = "A";
-        step.floor = token_advanced_value(t.last, median_time_us(&step), to);
+
+    run_step(conn, &step, redlock_all_nodes(conn), deadline);
+    int votes = merge_token_info(conn, &step, step.replied, &info);
+    if (advance && votes >= conn->backend->quorum) {
+        step.code = STEP_ADVANCE;
+        step.floor = token_advanced_value(info.last, median_time_us(&step), target);
+        run_step(conn, &step, redlock_all_nodes(conn), deadline);
+        votes = merge_token_info(conn, &step, step.applied, &info);
     }
-    snprintf(t.stored_id, sizeof t.stored_id, "epoch %.*s", EPOCH_CHARS, s->epoch);
-    memcpy(t.server_id, t.stored_id, sizeof t.server_id);
-    *ret = t;
+    if (votes < conn->backend->quorum) return redlock_report_failure(conn, votes, error);
+
+    snprintf(info.stored_id, sizeof info.stored_id, "epoch %.*s", EPOCH_LEN, conn->epoch);
+    memcpy(info.server_id, info.stored_id, sizeof info.server_id);
+    *ret = info;
     return OP_OK;
 }

@@ -1,37 +1,77 @@
--- Rule: LOCK: where the lock is free, it gets number n = max(counter + 1, hint); the + 1 is essential (models/, b5). The value
--- is n(16) ':' v(48) wall-clock(13) about, so that SET NX excludes us and is excluded. A repeat of what was granted says the
--- same number and what is left. Busy, also if it is the turn of another one who was told: with a member, it enters the queue
--- (release.lua).
--- KEYS lock counter meta queue turn   ARGV v(48)+ms(13)+about ttl hint epoch [member score]
--- Returns 'G' n [left], or {counter, ttl left, place from 0 or -1, value of the holder}, or as check_voter.lua.
-local L, N, META, Q, T = KEYS[1], KEYS[2], KEYS[3], KEYS[4], KEYS[5]
-local VALUE, TTL, EPOCH, MEMBER = ARGV[1], ARGV[2], ARGV[4], ARGV[5]
+-- Grants the lock on this instance if it is free, and proposes a token.
+--
+-- KEYS[1]  lock
+-- KEYS[2]  token counter of the lock
+-- KEYS[3]  metadata
+-- KEYS[4]  queue of waiters
+-- KEYS[5]  turn, which reserves the lock for the waiter that release.lua notified
+-- ARGV[1]  lock value without the token: owner, time and holder info
+-- ARGV[2]  TTL in milliseconds
+-- ARGV[3]  hint, the lowest token to propose
+-- ARGV[4]  epoch
+-- ARGV[5]  optional queue member, which is added if the lock is busy
+-- ARGV[6]  score of the queue member
+--
+-- Returns one of:
+--   REPLY_GRANTED .. token                          the lock was granted
+--   REPLY_GRANTED .. token .. ' ' .. remaining ms   this owner already had the lock
+--   {counter, remaining ms, position, lock value}   the lock is busy (position -1 if not queued)
+--   a reply of check_voter.lua
+--@include constants.lua
+--@define HINT_TOLERANCE 2**20
+
+local lock_key, counter_key, meta_key = KEYS[1], KEYS[2], KEYS[3]
+local queue_key, turn_key = KEYS[4], KEYS[5]
+local value, ttl, epoch, member = ARGV[1], ARGV[2], ARGV[4], ARGV[5]
 --@include check_voter.lua
-local v, ours = redis.call('GET', L), redis.call('MGET', N, T)
-local c, turn = ours[1], ours[2]
-if not v and turn and string.sub(turn, 18, 61) ~= string.sub(VALUE, 1, 44) then v, L = turn, T end
-c = c and math.max(tonumber(c), BASE) or F -- a counter may expire: the floor is above it
-if v then
-  if string.sub(v, 18, 65) == string.sub(VALUE, 1, 48) then return 'G' .. string.sub(v, 1, 16) .. ' ' .. redis.call('PTTL', L) end
-  local place = -1
-  if MEMBER then -- a repeat keeps its place
-    redis.call('ZADD', Q, 'NX', ARGV[6], MEMBER)
-    redis.call('PEXPIRE', Q, 120000) -- longer than any waiter looks away
-    place = redis.call('ZRANK', Q, MEMBER)
+
+local holder, holder_key = redis.call('GET', lock_key), lock_key
+local stored = redis.call('MGET', counter_key, turn_key)
+local counter, turn = stored[1], stored[2]
+
+-- A lock that is reserved for another waiter counts as held.
+if not holder and turn
+    and string.sub(turn, OWNER_START, OWNER_PREFIX_END) ~= string.sub(value, 1, OWNER_PREFIX_LEN) then
+  holder, holder_key = turn, turn_key
+end
+
+-- If the counter has expired, the floor is a safe replacement.
+counter = counter and math.max(tonumber(counter), base) or floor
+
+if holder then
+  local remaining_ms = redis.call('PTTL', holder_key)
+  if string.sub(holder, OWNER_START, RESP_GRANT_LEN) == string.sub(value, 1, RESP_OWNER_LEN) then
+    return REPLY_GRANTED .. string.sub(holder, 1, RESP_TOKEN_LEN) .. ' ' .. remaining_ms
   end
-  return {string.format('%d', c), redis.call('PTTL', L), place, v}
+
+  local position = -1
+  if member then
+    redis.call('ZADD', queue_key, 'NX', ARGV[6], member)
+    redis.call('PEXPIRE', queue_key, tostring(QUEUE_TTL_MS))
+    position = redis.call('ZRANK', queue_key, member)
+  end
+  return {string.format('%d', counter), remaining_ms, position, holder}
 end
-local h = tonumber(ARGV[3])
-if h > F + 1048576 then -- any hint is safe; one beyond reason would waste the numbers
-  if h > now * 1000 + 86400000000 then h = 0 end
+
+-- Any hint is safe, but one far above both the floor and the clock would waste the token range.
+local hint = tonumber(ARGV[3])
+if hint > floor + HINT_TOLERANCE and hint > (now_ms + DAY_MS) * 1000 then hint = 0 end
+
+-- The token must exceed the counter even if the hint equals it (model b5-badhint).
+local token = math.max(counter + 1, hint)
+if token >= TOKEN_LIMIT then error('PAWLEXHAUSTED') end
+
+if token > floor then
+  floor = token + FLOOR_HEADROOM
+  redis.call('SETRANGE', meta_key, META_FLOOR_OFFSET, string.format(TOKEN_FORMAT, floor))
 end
-local n = math.max(c + 1, h)
-if n >= 9007199254740800 then error('PAWLEXHAUSTED') end
-if n > F then redis.call('SETRANGE', META, 0, string.format('%016d', n + 127)) end -- ahead: one write for many numbers
-if tonumber(TTL) > tonumber(string.sub(M, 168, 175)) then redis.call('SETRANGE', META, 167, string.format('%08d', TTL)) end
-n = string.format('%016d', n)
-redis.call('SET', N, n, 'PX', 86400000)
-redis.call('SET', L, n .. ':' .. VALUE, 'PX', TTL)
-if turn then redis.call('DEL', T) end
-if MEMBER then redis.call('ZREM', Q, MEMBER) end
-return 'G' .. n
+if tonumber(ttl) > tonumber(string.sub(meta, META_TTL_OFFSET + 1, META_TTL_END)) then
+  redis.call('SETRANGE', meta_key, META_TTL_OFFSET, string.format(TTL_FORMAT, ttl))
+end
+
+local token_text = string.format(TOKEN_FORMAT, token)
+redis.call('SET', counter_key, token_text, 'PX', tostring(COUNTER_TTL_MS))
+redis.call('SET', lock_key, token_text .. ':' .. value, 'PX', ttl)
+if turn then redis.call('DEL', turn_key) end
+if member then redis.call('ZREM', queue_key, member) end
+return REPLY_GRANTED .. token_text

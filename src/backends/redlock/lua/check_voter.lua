@@ -1,44 +1,76 @@
--- Rule: only an instance that kept its memory votes. META is one text of fixed places, one an instance:
---   1 floor(16): no number was ever given here above it, for any name     18 base(16): every number is above it
---   35 epoch(33): number(16) '.' run(16), compared for equality
---   69 run id(40) and 110 replication id(40) of the process that was admitted
---   151 born(16): what lies here with a lower number is from before it lost its memory: nobody's
---   168 ttl(8), 177 and 186 since(13): no lock was asked for with a longer one since then; and in the time before
---   200 ready(13): it does not vote before that time of its own clock; zeros: it votes
--- 'U': never admitted, or emptied. 'R': another process, or promoted since. 'E...': another epoch than the asker's, who may
--- leave it open. 'W...': its memory is new, so that for so many milliseconds somebody may count on a lock that it forgot.
--- The replication id is drawn anew by each process and each promotion, and is the cheapest to ask for. A primary takes
--- another one by itself when it had no replica for an hour; then the run id tells that it is the same process, and a second
--- id of zeros that it was not promoted in that hour. What the asker knows of the process does not count: its question may be
--- a late double of one to another process.
-local M, INFO = redis.call('GET', META), redis.call('INFO', 'replication')
-if not string.find(INFO, 'role:master', 1, true) then error('PAWLREPLICA') end
-if not M then return 'U' end
-local F, BASE = tonumber(string.sub(M, 1, 16)), tonumber(string.sub(M, 18, 33))
-if not F or not BASE or #M ~= 212 then error('PAWLMETA') end
-if not string.find(INFO, 'master_replid:' .. string.sub(M, 110, 149), 1, true) then
-  if string.sub(M, 69, 108) ~= string.match(redis.call('INFO', 'server'), 'run_id:(%x+)')
-      or not string.find(INFO, 'master_replid2:0000000000000000000000000000000000000000', 1, true) then
-    return 'R'
+-- Included code that returns from the script unless this instance may vote.
+--
+-- Requires:
+--   meta_key  the metadata key
+--   epoch     the client's epoch, or '' to accept any epoch
+-- Defines:
+--   meta, floor, base, now_ms
+-- Returns early with:
+--   REPLY_EMPTY                 the instance is new or was emptied
+--   REPLY_RESTARTED             the instance was restarted or promoted
+--   REPLY_WRONG_EPOCH .. epoch  the instance is in a different epoch
+--   REPLY_WAITING .. ms         the instance was recovered, and its voting delay has not passed
+--@define CLOCK_STEP_TOLERANCE_MS 60000
+
+local meta = redis.call('GET', meta_key)
+local replication = redis.call('INFO', 'replication')
+if not string.find(replication, 'role:master', 1, true) then error('PAWLREPLICA') end
+if not meta then return REPLY_EMPTY end
+
+local floor = tonumber(string.sub(meta, META_FLOOR_OFFSET + 1, META_FLOOR_END))
+local base = tonumber(string.sub(meta, META_BASE_OFFSET + 1, META_BASE_END))
+if not floor or not base or #meta ~= META_LEN then error('PAWLMETA') end
+
+-- Every restart and promotion changes the replication ID. The script must check it, because a
+-- delayed request can reach a different process than the one that the client connected to.
+local repl_id = string.sub(meta, META_REPL_ID_OFFSET + 1, META_REPL_ID_END)
+if not string.find(replication, 'master_replid:' .. repl_id, 1, true) then
+  -- A primary also changes the ID after an hour without replicas, which loses no data.
+  local run_id = string.match(redis.call('INFO', 'server'), 'run_id:(%x+)')
+  if string.sub(meta, META_RUN_ID_OFFSET + 1, META_RUN_ID_END) ~= run_id
+      or not string.find(replication, NOT_PROMOTED, 1, true) then
+    return REPLY_RESTARTED
   end
-  redis.call('SETRANGE', META, 109, string.match(INFO, 'master_replid:(%x+)'))
+  repl_id = string.match(replication, 'master_replid:(%x+)')
+  redis.call('SETRANGE', meta_key, META_REPL_ID_OFFSET, repl_id)
 end
-if EPOCH ~= '' and string.sub(M, 35, 67) ~= EPOCH then return 'E' .. string.sub(M, 35, 67) end
-local now = redis.call('TIME')
-now = now[1] * 1000 + math.floor(now[2] / 1000)
-if string.sub(M, 200) ~= '0000000000000' then
-  local left, most = string.sub(M, 200) - now, math.max(string.sub(M, 168, 175), string.sub(M, 177, 184)) + 1
-  if left > most then -- the clock was ahead then, and is put right
-    left = most
-    redis.call('SETRANGE', META, 199, string.format('%013d', now + left))
+
+if epoch ~= '' then
+  local stored_epoch = string.sub(meta, META_EPOCH_OFFSET + 1, META_EPOCH_END)
+  if stored_epoch ~= epoch then return REPLY_WRONG_EPOCH .. stored_epoch end
+end
+
+local time = redis.call('TIME')
+local now_ms = time[1] * 1000 + math.floor(time[2] / 1000)
+
+local votes_at = string.sub(meta, META_VOTES_AT_OFFSET + 1)
+if votes_at ~= ZERO_TIME then
+  local delay = votes_at - now_ms
+  local max_delay = 1 + math.max(
+    string.sub(meta, META_TTL_OFFSET + 1, META_TTL_END),
+    string.sub(meta, META_PREVIOUS_TTL_OFFSET + 1, META_PREVIOUS_TTL_END))
+
+  -- A clock that was set back must not extend the delay beyond the longest TTL.
+  if delay > max_delay then
+    delay = max_delay
+    votes_at = string.format(TIME_FORMAT, now_ms + delay)
+    redis.call('SETRANGE', meta_key, META_VOTES_AT_OFFSET, votes_at)
   end
-  if left > 0 then return 'W' .. string.format('%d', left) end
-  redis.call('SETRANGE', META, 199, '0000000000000')
+  if delay > 0 then return REPLY_WAITING .. string.format('%d', delay) end
+  redis.call('SETRANGE', meta_key, META_VOTES_AT_OFFSET, ZERO_TIME)
 end
-local since = now - string.sub(M, 186, 198)
-if since > 86400000 or since < -60000 then -- a day, longer than any ttl: what was asked for before the time before is over
-  local ttls = string.sub(M, 168, 184)
-  if since > 0 then ttls = '00000000 ' .. string.sub(M, 168, 175) end -- else the clock is put right: that is no day
-  M = string.sub(M, 1, 167) .. ttls .. ' ' .. string.format('%013d', now) .. string.sub(M, 199)
-  redis.call('SETRANGE', META, 167, string.sub(M, 168, 198))
+
+-- Start a new TTL period after a day. No TTL exceeds a day, so older periods no longer matter.
+-- If the clock was set back, restart the current period and keep both TTLs.
+local period_age = now_ms - string.sub(meta, META_PERIOD_OFFSET + 1, META_PERIOD_END)
+if period_age > DAY_MS or period_age < -CLOCK_STEP_TOLERANCE_MS then
+  local ttls = string.sub(meta, META_TTL_OFFSET + 1, META_PREVIOUS_TTL_END)
+  if period_age > 0 then
+    ttls = string.format(TTL_FORMAT, 0) .. ' ' .. string.sub(ttls, 1, TTL_LEN)
+  end
+
+  local fields = ttls .. ' ' .. string.format(TIME_FORMAT, now_ms)
+  meta = string.sub(meta, 1, META_TTL_OFFSET) .. fields .. string.sub(meta, META_PERIOD_END + 1)
+  redis.call('SETRANGE', meta_key, META_TTL_OFFSET,
+    string.sub(meta, META_TTL_OFFSET + 1, META_PERIOD_END))
 end

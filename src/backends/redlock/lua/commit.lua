@@ -1,37 +1,55 @@
--- Rule: SEAL, which is also RENEW: only where the lock is ours and was granted with a number not above m: then no lower
--- counter is left behind, and the lease begins anew. Without `number <= m` two holders can get one token (models/, b3, b4);
--- without the owner, too (b2). Never creates (b8). An attempt is sealed in its epoch (s1b); what was sealed once is renewed in
--- any, since no number is given then, but not where it lies since before a loss of memory (h4).
--- KEYS meta, lock counter of each   ARGV epoch or '', v(48) ttl m of each
--- Returns 'S' and one character a lock: 1 sealed, 0 not ours any more; or as check_voter.lua.
-local META, EPOCH = KEYS[1], ARGV[1]
+-- Raises the counters of one or more locks to their final tokens and restarts their leases. Clients
+-- use this script both to finish an acquisition and to renew. It never creates a lock.
+--
+-- KEYS[1]     metadata
+-- KEYS[2i]    lock i, counting from 1
+-- KEYS[2i+1]  its token counter
+-- ARGV[1]     epoch for an acquisition, or '' for a renewal
+-- ARGV[3i-1]  owner of lock i
+-- ARGV[3i]    its TTL in milliseconds
+-- ARGV[3i+1]  its token
+--
+-- Returns one of:
+--   REPLY_STATUS followed by STATUS_HELD or STATUS_NOT_HELD for each lock
+--   a reply of check_voter.lua
+--@include constants.lua
+
+local meta_key, epoch = KEYS[1], ARGV[1]
 --@include check_voter.lua
-local out, born, longest = {}, tonumber(string.sub(M, 151, 166)), tonumber(string.sub(M, 168, 175))
-for i = 2, #KEYS, 2 do
-  local L, N, a = KEYS[i], KEYS[i + 1], i / 2 * 3 - 1
-  local V, TTL, m = ARGV[a], ARGV[a + 1], tonumber(ARGV[a + 2])
-  local v = redis.pcall('GETRANGE', L, '0', '64')
-  if type(v) == 'table' then -- a key of another type is not ours
-    if not string.find(v.err, 'WRONGTYPE', 1, true) then return v end
-    v = ''
-  end
-  local n = string.sub(v, 18) == V and tonumber(string.sub(v, 1, 16))
-  if n and n > born and n <= m then
-    local c = redis.call('GET', N)
-    c = c and math.max(tonumber(c), BASE) or F
-    if c < m then redis.call('SET', N, string.format('%016d', m), 'PX', 86400000) end
-    if m > F then
-      F = m + 127
-      redis.call('SETRANGE', META, 0, string.format('%016d', F))
+
+local cutoff = tonumber(string.sub(meta, META_CUTOFF_OFFSET + 1, META_CUTOFF_END))
+local longest_ttl = tonumber(string.sub(meta, META_TTL_OFFSET + 1, META_TTL_END))
+local statuses = {}
+
+for i = 1, (#KEYS - 1) / 2 do
+  local lock_key, counter_key = KEYS[2 * i], KEYS[2 * i + 1]
+  local owner, ttl, token = ARGV[3 * i - 1], ARGV[3 * i], tonumber(ARGV[3 * i + 1])
+  --@include read_grant.lua
+  local proposal = string.sub(grant, OWNER_START) == owner
+    and tonumber(string.sub(grant, 1, RESP_TOKEN_LEN))
+
+  -- Checking the owner is not enough. A proposal above the token can come from a delayed request
+  -- that ran after another client's grant (models b3 and b4). A proposal up to the cutoff comes
+  -- from an old snapshot (model h4).
+  if proposal and proposal > cutoff and proposal <= token then
+    local counter = redis.call('GET', counter_key)
+    counter = counter and math.max(tonumber(counter), base) or floor
+    if counter < token then
+      redis.call('SET', counter_key, string.format(TOKEN_FORMAT, token), 'PX', COUNTER_TTL_MS)
     end
-    redis.call('PEXPIRE', L, TTL)
-    if tonumber(TTL) > longest then
-      longest = tonumber(TTL)
-      redis.call('SETRANGE', META, 167, string.format('%08d', longest))
+    if token > floor then
+      floor = token + FLOOR_HEADROOM
+      redis.call('SETRANGE', meta_key, META_FLOOR_OFFSET, string.format(TOKEN_FORMAT, floor))
     end
-    out[#out + 1] = '1'
+
+    redis.call('PEXPIRE', lock_key, ttl)
+    if tonumber(ttl) > longest_ttl then
+      longest_ttl = tonumber(ttl)
+      redis.call('SETRANGE', meta_key, META_TTL_OFFSET, string.format(TTL_FORMAT, longest_ttl))
+    end
+    statuses[i] = STATUS_HELD
   else
-    out[#out + 1] = '0'
+    statuses[i] = STATUS_NOT_HELD
   end
 end
-return 'S' .. table.concat(out)
+return REPLY_STATUS .. table.concat(statuses)

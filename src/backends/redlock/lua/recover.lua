@@ -1,63 +1,126 @@
--- Rule: how an instance comes to vote (check_voter.lua), and how a lost one does so again. First (P) it makes a mark of its own,
--- then a majority of the others takes a new epoch (B) and tells its floors, then (S) it begins above all of them, if the mark
--- is still there: so no late or repeated message brings an old number back (models/, s1, s2c). Whoever prepares meanwhile
--- gets the same mark: it stands for this very loss. Two runs never share an epoch (s2d): it is bumped only where its number
--- is higher. Somebody may hold a lock that this instance has forgotten, so it does not vote yet: the longest ttl that the
--- majority knows has to pass first (h1). It can be asked for its numbers meanwhile.
--- KEYS meta mark   ARGV what epoch client-ms [mark floor ttl]
---   L look   P prepare: the mark, or '' where it votes   B bump   S seed   A advance to floor   T trust: it lost nothing, if it was not promoted
---   F floor of an operator, who knows that no lock of before is held: advance, and vote at once. Only in its own epoch, so a
---     late one does not end the wait after a further loss
--- Returns {done 1 or 0, meta, state as check_voter.lua or 'V': votes, clock in microseconds, mark}.
-local META, MARK, WHAT, NEW = KEYS[1], KEYS[2], ARGV[1], ARGV[2]
-local function state()
-  local EPOCH = ''
+-- Reads or changes the metadata that allows an instance to vote. A recovery has three steps:
+--
+--   STEP_PREPARE     stores a marker on the instance that lost its data
+--   STEP_BUMP_EPOCH  moves a quorum to a new epoch and returns its floors and longest TTLs
+--   STEP_RESTORE     writes new metadata, if the marker is still there
+--
+-- The marker identifies one data loss, so a delayed STEP_RESTORE cannot install an old floor after
+-- a second loss (model s2c). The other steps are:
+--
+--   STEP_READ        returns the current state
+--   STEP_TRUST       lets a restarted instance vote with its existing data (durable=yes)
+--   STEP_ADVANCE     raises the floor and the base
+--   STEP_FORCE       does the same and ends the voting delay (pawl init --floor)
+--
+-- KEYS[1]  metadata
+-- KEYS[2]  marker
+-- ARGV[1]  step
+-- ARGV[2]  epoch
+-- ARGV[3]  the client's wall clock in milliseconds
+-- ARGV[4]  expected marker, for STEP_RESTORE
+-- ARGV[5]  new floor, for STEP_RESTORE, STEP_ADVANCE and STEP_FORCE
+-- ARGV[6]  voting delay in milliseconds, for STEP_RESTORE
+--
+-- Returns an array of:
+--   1 if the step was applied, and 0 otherwise
+--   the metadata, or ''
+--   REPLY_VOTING or a reply of check_voter.lua
+--   the instance's clock in microseconds
+--   the marker after STEP_PREPARE, and '' otherwise
+--@include constants.lua
+--@define MARKER_TTL_MS 60000
+
+local meta_key, marker_key = KEYS[1], KEYS[2]
+local step, new_epoch, client_ms = ARGV[1], ARGV[2], ARGV[3]
+local expected_marker, requested_floor, delay_ms = ARGV[4], ARGV[5], ARGV[6]
+
+local function voting_state()
+  local epoch = ''
   --@include check_voter.lua
-  return 'V'
+  return REPLY_VOTING
 end
-local s = state()
-local knows = s == 'V' or string.sub(s, 1, 1) == 'W'
-local t = redis.call('TIME')
-local now = t[1] * 1000000 + t[2]
-local function answer(done, mark)
-  return {done, redis.call('GET', META) or '', s, string.format('%d', now), mark or ''}
-end
+
+local state = voting_state()
+local intact = state == REPLY_VOTING or state:sub(1, 1) == REPLY_WAITING
+local meta = redis.call('GET', meta_key) or ''
+local epoch = meta:sub(META_EPOCH_OFFSET + 1, META_EPOCH_END)
+local time = redis.call('TIME')
+local now_us = time[1] * 1000000 + time[2]
 local replication = redis.call('INFO', 'replication')
-local self = string.match(redis.call('INFO', 'server'), 'run_id:(%x+)') .. ' '
-  .. string.match(replication, 'master_replid:(%x+)')
--- Whoever was promoted has a second replication id, and may lack what its primary granted last; so has, from 7 on, who came
--- back with an RDB file that was made beside replicas, which may lack something, too. Who read its AOF has none.
-local promoted = not string.find(replication, 'master_replid2:0000000000000000000000000000000000000000', 1, true)
-local mark = redis.call('GET', MARK)
-if mark and string.sub(mark, 1, #self) ~= self then mark = nil end -- of another process: it came back with old data
-local M = redis.call('GET', META) or ''
-if WHAT == 'P' and not knows then
-  mark = mark or self .. ' ' .. string.format('%d', now) .. ' ' .. string.sub(NEW, 18)
-  redis.call('SET', MARK, mark, 'PX', 60000)
-  return answer(1, mark)
-elseif WHAT == 'B' and knows and string.sub(NEW, 1, 16) > string.sub(M, 35, 50) then
-  redis.call('SETRANGE', META, 34, NEW)
-  return answer(1)
-elseif WHAT == 'T' and s == 'R' and not promoted then
-  redis.call('SETRANGE', META, 68, self)
-  s = state()
-  return answer(1)
-elseif (WHAT == 'S' and not knows and mark == ARGV[4]) or (WHAT == 'A' and knows)
-    or (WHAT == 'F' and knows and string.sub(M, 35, 67) == NEW) then
-  if math.abs(now / 1000 - ARGV[3]) > 86400000 then error('PAWLCLOCK') end
-  local floor = math.max(tonumber(ARGV[5]), tonumber(string.sub(M, 1, 16)) or 0)
-  if floor >= 9007199254740800 then error('PAWLEXHAUSTED') end
-  floor = string.format('%016d', floor)
-  if WHAT ~= 'S' then
-    redis.call('SETRANGE', META, 0, floor .. ' ' .. floor)
-    if WHAT == 'F' then redis.call('SETRANGE', META, 199, '0000000000000') end
-  else
-    local ms, ttl = math.floor(now / 1000), tonumber(ARGV[6])
-    redis.call('SET', META, floor .. ' ' .. floor .. ' ' .. NEW .. ' ' .. self .. ' ' .. floor
-      .. string.format(' %08d %08d %013d %013d', ttl, 0, ms, ttl > 0 and ms + ttl + 1 or 0))
-    redis.call('DEL', MARK)
-  end
-  s = state()
-  return answer(1)
+local identity = redis.call('INFO', 'server'):match('run_id:(%x+)') .. ' '
+  .. replication:match('master_replid:(%x+)')
+
+-- Ignore a marker that another process wrote. It was restored from old data.
+local marker = redis.call('GET', marker_key)
+if marker and marker:sub(1, #identity) ~= identity then marker = nil end
+
+local function reply(applied, new_marker)
+  local current_meta = redis.call('GET', meta_key) or ''
+  return {applied, current_meta, state, string.format('%d', now_us), new_marker or ''}
 end
-return answer(0)
+
+local function new_floor()
+  if math.abs(now_us / 1000 - client_ms) > DAY_MS then error('PAWLCLOCK') end
+
+  local stored_floor = tonumber(meta:sub(META_FLOOR_OFFSET + 1, META_FLOOR_END)) or 0
+  local floor = math.max(tonumber(requested_floor), stored_floor)
+  if floor >= TOKEN_LIMIT then error('PAWLEXHAUSTED') end
+  return string.format(TOKEN_FORMAT, floor)
+end
+
+local function advance_floor_and_base()
+  local floor = new_floor()
+  redis.call('SETRANGE', meta_key, META_FLOOR_OFFSET, floor .. ' ' .. floor)
+end
+
+local function restore_metadata()
+  local floor = new_floor()
+  local base, cutoff = floor, floor
+  local now_ms = math.floor(now_us / 1000)
+  local longest_ttl, previous_ttl = tonumber(delay_ms), 0
+  local votes_at = longest_ttl > 0 and now_ms + longest_ttl + 1 or 0
+
+  redis.call('SET', meta_key, table.concat({
+    floor, base, new_epoch, identity, cutoff,
+    string.format(TTL_FORMAT, longest_ttl),
+    string.format(TTL_FORMAT, previous_ttl),
+    string.format(TIME_FORMAT, now_ms),
+    string.format(TIME_FORMAT, votes_at),
+  }, ' '))
+  redis.call('DEL', marker_key)
+end
+
+-- Clients that recover the same data loss receive the same marker.
+if step == STEP_PREPARE and not intact then
+  marker = marker or string.format('%s %d %s', identity, now_us, new_epoch:sub(EPOCH_ID_OFFSET + 1))
+  redis.call('SET', marker_key, marker, 'PX', MARKER_TTL_MS)
+  return reply(1, marker)
+end
+
+-- The number must increase, so that two recoveries never share an epoch (model s2d).
+if step == STEP_BUMP_EPOCH and intact
+    and new_epoch:sub(1, EPOCH_NUMBER_LEN) > epoch:sub(1, EPOCH_NUMBER_LEN) then
+  redis.call('SETRANGE', meta_key, META_EPOCH_OFFSET, new_epoch)
+  return reply(1)
+end
+
+-- A promoted replica may lack recent writes. Since Redis 7, a primary with replicas also appears
+-- as promoted after loading an RDB file, which may be outdated too. Loading an AOF has no such effect.
+local promoted = not replication:find(NOT_PROMOTED, 1, true)
+
+if step == STEP_TRUST and state == REPLY_RESTARTED and not promoted then
+  redis.call('SETRANGE', meta_key, META_RUN_ID_OFFSET, identity)
+elseif step == STEP_RESTORE and not intact and marker == expected_marker then
+  restore_metadata()
+elseif step == STEP_ADVANCE and intact then
+  advance_floor_and_base()
+elseif step == STEP_FORCE and intact and epoch == new_epoch then
+  -- The epoch check prevents a late request from ending the delay of a later recovery.
+  advance_floor_and_base()
+  redis.call('SETRANGE', meta_key, META_VOTES_AT_OFFSET, ZERO_TIME)
+else
+  return reply(0)
+end
+
+state = voting_state()
+return reply(1)

@@ -1,41 +1,64 @@
--- Rule: RELEASE: deletes the lock if it is ours, which is always safe: the same as if it had expired. With m only the very
--- grant (number not above m); with a member also leaves the queue. Then it is the turn of the first waiter that still
--- listens: it is told, and for the time of a claim everybody else finds the lock busy. That only ever refuses somebody, so
--- it is as safe as a lost message; instances that disagree about the order differ no longer than that.
--- With a score the owner goes on waiting: it enters the queue again, at its place, so that all instances come to agree who
--- is first.
--- KEYS lock queue turn   ARGV v (48, or its first 44: whatever attempt of that owner) m-or-'' channel [member [score]]
--- Returns 1: it was ours; 0: it was not.
-local CLAIM = 500 -- milliseconds
-local L, Q, T, V, CHANNEL, MEMBER, SCORE = KEYS[1], KEYS[2], KEYS[3], ARGV[1], ARGV[3], ARGV[4], ARGV[5]
-local v = redis.pcall('GETRANGE', L, '0', '64')
-if type(v) == 'table' then
-  if not string.find(v.err, 'WRONGTYPE', 1, true) then return v end
-  v = '?'
+-- Deletes the lock if the caller owns it, and notifies the first waiter that is still subscribed.
+-- A release has the same effect as an expiry, so it is safe on an instance that does not vote.
+--
+-- The lock is then reserved for that waiter for TURN_MS. A reservation can only refuse requests, so
+-- instances that disagree about the first waiter cause a short delay at worst.
+--
+-- KEYS[1]  lock
+-- KEYS[2]  queue of waiters
+-- KEYS[3]  turn, which stores the reservation in the format of a lock value
+-- ARGV[1]  owner, or its first OWNER_PREFIX_LEN characters to match any attempt
+-- ARGV[2]  highest token to release, or '' for any token
+-- ARGV[3]  prefix of the notification channels
+-- ARGV[4]  optional queue member of the caller, which is removed unless ARGV[5] is given
+-- ARGV[5]  optional score, with which the caller rejoins the queue after a failed attempt
+--
+-- Returns 1 if the caller owned the lock, and 0 otherwise.
+--@include constants.lua
+--@define TURN_MS 500
+--@define OWNER_PADDING '0' * (RESP_OWNER_LEN - OWNER_PREFIX_LEN)
+
+local lock_key, queue_key, turn_key = KEYS[1], KEYS[2], KEYS[3]
+local owner, token, channel_prefix, member, score = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5]
+--@include read_grant.lua
+
+local owned = grant:sub(OWNER_START, RESP_VALUE_OWNER_OFFSET + #owner) == owner
+  and (token == '' or tonumber(grant:sub(1, RESP_TOKEN_LEN)) <= tonumber(token))
+if owned then redis.call('DEL', lock_key) end
+
+-- Rejoining with the original score gives all instances the same order of waiters.
+if owned and score then
+  redis.call('ZADD', queue_key, 'NX', score, member)
+  redis.call('PEXPIRE', queue_key, QUEUE_TTL_MS)
+elseif member and not score then
+  redis.call('ZREM', queue_key, member)
 end
-local mine = string.sub(v, 18, 17 + #V) == V and (ARGV[2] == '' or tonumber(string.sub(v, 1, 16)) <= tonumber(ARGV[2]))
-if mine then redis.call('DEL', L) end
-if mine and SCORE then
-  redis.call('ZADD', Q, 'NX', SCORE, MEMBER)
-  redis.call('PEXPIRE', Q, 120000)
-elseif MEMBER and not SCORE then
-  redis.call('ZREM', Q, MEMBER)
-end
-local turn = redis.call('GET', T)
-local ours = turn and string.sub(turn, 18, 61) == string.sub(V, 1, 44)
-if ours then redis.call('DEL', T) end
-if mine or (v == '' and (ours or (MEMBER and not turn))) then
-  local what = 'g ' .. (mine and string.sub(v, 18) or string.sub(V .. '0000', 1, 48)) .. ' '
-  local h = redis.call('ZRANGE', Q, 0, 0)[1]
-  while h do
-    local n = redis.pcall('PUBLISH', CHANNEL .. string.sub(h, 1, 16), what .. string.sub(h, 1, 48))
-    if type(n) ~= 'number' then break end -- may not publish: they look by themselves
-    redis.call('ZREM', Q, h)
-    if n > 0 then -- of the form of a lock's value
-      redis.call('SET', T, '0000000000000000:' .. string.sub(h, 1, 48) .. '0000000000000' .. string.sub(h, 49), 'PX', CLAIM)
+
+local turn = redis.call('GET', turn_key)
+local had_turn = turn and turn:sub(OWNER_START, OWNER_PREFIX_END) == owner:sub(1, OWNER_PREFIX_LEN)
+if had_turn then redis.call('DEL', turn_key) end
+
+-- A waiter that leaves while the lock is free also passes the turn on.
+if owned or (grant == '' and (had_turn or (member and not turn))) then
+  while true do
+    local waiter = redis.call('ZRANGE', queue_key, '0', '0')[1]
+    if not waiter then break end
+
+    local released = owned and grant:sub(OWNER_START)
+      or (owner .. OWNER_PADDING):sub(1, RESP_OWNER_LEN)
+    local next_owner = waiter:sub(1, RESP_OWNER_LEN)
+    local receivers = redis.pcall('PUBLISH', channel_prefix .. waiter:sub(1, RESP_CLIENT_ID_LEN),
+      MESSAGE_RELEASED .. ' ' .. released .. ' ' .. next_owner)
+
+    -- Without permission to publish, the waiters find the free lock by polling.
+    if type(receivers) ~= 'number' then break end
+
+    redis.call('ZREM', queue_key, waiter)
+    if receivers > 0 then
+      turn = ZERO_TOKEN .. ':' .. next_owner .. ZERO_TIME .. waiter:sub(RESP_OWNER_LEN + 1)
+      redis.call('SET', turn_key, turn, 'PX', TURN_MS)
       break
     end
-    h = redis.call('ZRANGE', Q, 0, 0)[1]
   end
 end
-return mine and 1 or 0
+return owned and 1 or 0

@@ -1,11 +1,22 @@
--- Rule: what SEAL would say as a renewal, and no lock is changed.
--- KEYS meta lock   ARGV v(48) m      Returns 'S1' or 'S0', or as check_voter.lua.
-local META, EPOCH = KEYS[1], ''
+-- Checks whether commit.lua would renew a lock, without extending the lease.
+--
+-- KEYS[1]  metadata
+-- KEYS[2]  lock
+-- ARGV[1]  owner
+-- ARGV[2]  token
+--
+-- Returns one of:
+--   REPLY_STATUS followed by STATUS_HELD or STATUS_NOT_HELD
+--   a reply of check_voter.lua
+--@include constants.lua
+
+local meta_key, lock_key = KEYS[1], KEYS[2]
+local owner, token, epoch = ARGV[1], tonumber(ARGV[2]), ''
 --@include check_voter.lua
-local v = redis.pcall('GETRANGE', KEYS[2], '0', '64')
-if type(v) == 'table' then
-  if not string.find(v.err, 'WRONGTYPE', 1, true) then return v end
-  v = ''
-end
-local n = string.sub(v, 18) == ARGV[1] and tonumber(string.sub(v, 1, 16))
-return n and n > tonumber(string.sub(M, 151, 166)) and n <= tonumber(ARGV[2]) and 'S1' or 'S0'
+--@include read_grant.lua
+
+local cutoff = tonumber(string.sub(meta, META_CUTOFF_OFFSET + 1, META_CUTOFF_END))
+local proposal = string.sub(grant, OWNER_START) == owner
+  and tonumber(string.sub(grant, 1, RESP_TOKEN_LEN))
+local held = proposal and proposal > cutoff and proposal <= token
+return REPLY_STATUS .. (held and STATUS_HELD or STATUS_NOT_HELD)
