@@ -1,5 +1,5 @@
 /* Any bytes as the answers of all three instances. The first byte chooses the question. */
-#include "backends/redlock/redlock.h"
+#include "backends/redlock/conn.h"
 #include "module.h"
 #include "os/clock.h"
 #include "tests/fuzz/fuzz.h"
@@ -81,22 +81,22 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     struct backend_conn *s = calloc(1, sizeof *s + 3 * sizeof *s->nodes);
     MUST(s);
     s->backend = backend;
-    s->name = "";
+    s->lock_name = "";
     strcpy(s->epoch, "0000000000000001.aaaaaaaaaaaaaaaa");
-    for (int i = 0; i < backend->n; i++) {
+    for (int i = 0; i < backend->node_count; i++) {
         struct redlock_node *p = &s->nodes[i];
         MUST(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends[i]) == 0);
         MUST(write(ends[i][1], data + 1, size - 1) == (ssize_t)size - 1 &&
              shutdown(ends[i][1], SHUT_WR) == 0);
-        node_init(p, &backend->place, &backend->place.hosts[i]);
-        MUST(resp_open(&p->wire, ends[i][0], NULL, p->node, "pawl:"));
-        p->state = data[0] & 16 ? NODE_GREETING : NODE_READY;
+        node_init(p, &backend->config, &backend->config.hosts[i]);
+        MUST(resp_open(&p->resp, ends[i][0], NULL, p->name, "pawl:"));
+        p->state = data[0] & 16 ? NODE_HANDSHAKE : NODE_READY;
         memcpy(p->epoch, s->epoch, sizeof p->epoch);
         atomic_store(&backend->slow[i], false);
     }
     ask(s, data[0] % 16 % 9);
-    for (int i = 0; i < backend->n; i++)
+    for (int i = 0; i < backend->node_count; i++)
         close(ends[i][1]);
-    redlock_drop(s, true);
+    redlock_disconnect(s, true);
     return 0;
 }

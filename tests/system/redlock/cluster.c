@@ -1,4 +1,5 @@
 #include "tests/system/redlock/cluster.h"
+#include "backends/redlock/layout.h"
 #include "os/clock.h"
 #include <poll.h>
 #include <setjmp.h>
@@ -10,64 +11,71 @@
 
 #include <cmocka.h>
 
-struct server three[N];
-struct proxy *ways[N];
-char url[256];
+struct server servers[INSTANCE_COUNT];
+struct proxy *proxies[INSTANCE_COUNT];
+char cluster_url[256];
 pawl_error error;
 
-int three_start(void **state) {
+int cluster_start(void **state) {
     (void)state;
-    memset(three, 0, sizeof three);
-    for (int i = 0; i < N; i++)
-        server_start_redis(&three[i], NULL);
-    for (int i = 0; i < N; i++)
-        ways[i] = proxy_start(three[i].port);
-    snprintf(url, sizeof url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d",
-             proxy_port(ways[0]), proxy_port(ways[1]), proxy_port(ways[2]));
+    memset(servers, 0, sizeof servers);
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        server_start_redis(&servers[i], NULL);
+
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        proxies[i] = proxy_start(servers[i].port);
+    snprintf(cluster_url, sizeof cluster_url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d",
+             proxy_port(proxies[0]), proxy_port(proxies[1]), proxy_port(proxies[2]));
     error = (pawl_error)PAWL_ERROR_INIT;
     return 0;
 }
 
-int three_stop(void **state) {
+int cluster_stop(void **state) {
     (void)state;
-    for (int i = 0; i < N; i++)
-        proxy_stop(ways[i]);
-    for (int i = 0; i < N; i++)
-        server_stop(&three[i]);
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        proxy_stop(proxies[i]);
+
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        server_stop(&servers[i]);
     return 0;
 }
 
-pawl_client *client_of(const char *text, int64_t ttl_ms, pawl_observer *observer, void *data) {
+pawl_client *open_observed_client(const char *url, int64_t ttl_ms, pawl_observer *observer,
+                                  void *data) {
     pawl_options options = PAWL_OPTIONS_INIT;
     pawl_client *client = NULL;
     options.ttl_ms = ttl_ms;
     options.observe = observer;
     options.observe_data = data;
-    if (pawl_open(text, &options, &client, &error)) fail_msg("%s", error.message);
+    assert_ok(pawl_open(url, &options, &client, &error));
     return client;
 }
 
-pawl_client *client_new(void) {
-    return client_of(url, 10000, NULL, NULL);
+pawl_client *open_client(const char *url, int64_t ttl_ms) {
+    return open_observed_client(url, ttl_ms, NULL, NULL);
 }
 
-pawl_client *patient_client(int64_t ttl_ms, pawl_observer *observer, void *data) {
-    char patient_url[300];
-    snprintf(patient_url, sizeof patient_url, "%s?timeout=2000", url);
-    return client_of(patient_url, ttl_ms, observer, data);
+pawl_client *open_long_timeout_client(int64_t ttl_ms, pawl_observer *observer, void *data) {
+    char url[300];
+    snprintf(url, sizeof url, "%s?timeout=2000", cluster_url);
+    return open_observed_client(url, ttl_ms, observer, data);
 }
 
-void await_key_everywhere(const char *key) {
+void await_key(int i, const char *key, bool exists) {
     int64_t start_ns = clock_now_ns();
-    for (int i = 0; i < N; i++) {
-        while (server_redis_int(three[i].port, "EXISTS %s", key) != 1) {
-            if (ms_since(start_ns) > 30000) fail_msg("%s did not reach instance %d", key, i);
-            poll(NULL, 0, 5);
-        }
+    while (server_redis_int(servers[i].port, "EXISTS %s", key) != exists) {
+        if (ms_since(start_ns) > 30000)
+            fail_msg("%s is still %s on instance %d", key, exists ? "missing" : "present", i);
+        poll(NULL, 0, 5);
     }
 }
 
-int take(pawl_client *client, const char *name, int64_t wait_ms, pawl_lock **ret) {
+void await_key_everywhere(const char *key) {
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        await_key(i, key, true);
+}
+
+int try_acquire(pawl_client *client, const char *name, int64_t wait_ms, pawl_lock **ret) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     options.wait_ms = wait_ms;
     error = (pawl_error)PAWL_ERROR_INIT;
@@ -77,32 +85,75 @@ int take(pawl_client *client, const char *name, int64_t wait_ms, pawl_lock **ret
 pawl_lock *must_acquire(pawl_client *client, const char *name) {
     pawl_lock *lock = NULL;
     int64_t end_ns = clock_after_ms(clock_now_ns(), 30000);
-    while (take(client, name, 10000, &lock) == PAWL_EUNREACHABLE && clock_now_ns() < end_ns)
+    while (try_acquire(client, name, 10000, &lock) == PAWL_EUNREACHABLE && clock_now_ns() < end_ns)
         poll(NULL, 0, 20);
     if (!lock) fail_msg("%s", error.message);
     return lock;
 }
 
 void must_release(pawl_lock *lock) {
-    if (pawl_release(lock, 10000, &error)) fail_msg("%s", error.message);
+    assert_ok(pawl_release(lock, 10000, &error));
 }
 
 int64_t ms_since(int64_t start_ns) {
     return (clock_now_ns() - start_ns) / NS_PER_MS;
 }
 
-void result(const char *part) {
-    if (!strstr(error.message, part)) fail_msg("'%s' is not in: %s", part, error.message);
+void assert_error_contains(const char *expected) {
+    if (!strstr(error.message, expected))
+        fail_msg("expected '%s' in the error: %s", expected, error.message);
 }
 
-bool is_seeded(int i) {
-    return server_redis_int(three[i].port, "STRLEN pawl:%%r") == 212;
+bool has_metadata(int i) {
+    return server_redis_int(servers[i].port, "STRLEN pawl:%%r") == META_LEN;
 }
 
-void observe(const pawl_event *event, const char *name, void *data) {
-    struct seen *seen = data;
+void record_event(const pawl_event *event, const char *name, void *data) {
+    struct events *events = data;
     (void)name;
-    if (event->type == PAWL_EVENT_LOST) __atomic_fetch_add(&seen->lost, 1, __ATOMIC_SEQ_CST);
+    if (event->type == PAWL_EVENT_LOST) __atomic_fetch_add(&events->lost, 1, __ATOMIC_SEQ_CST);
     if (event->type == PAWL_EVENT_WARNING)
-        snprintf(seen->warning, sizeof seen->warning, "%s", event->message);
+        snprintf(events->warning, sizeof events->warning, "%s", event->message);
+}
+
+int count_entry(const pawl_entry *entry, void *data) {
+    (void)entry;
+    ++*(int *)data;
+    return 0;
+}
+
+void acquire_and_release(pawl_client *client, const char *name) {
+    must_release(must_acquire(client, name));
+}
+
+void recover_instance(int i, pawl_client *client, const char *name) {
+    int64_t start_ns = clock_now_ns();
+    while (!has_metadata(i) && ms_since(start_ns) < 30000)
+        acquire_and_release(client, name);
+    assert_true(has_metadata(i));
+}
+
+void await_info(int port, const char *expected) {
+    for (int64_t start_ns = clock_now_ns(); ms_since(start_ns) < 30000; poll(NULL, 0, 10)) {
+        char *info = server_redis(port, "INFO");
+        bool found = info && strstr(info, expected);
+        free(info);
+        if (found) return;
+    }
+
+    fail_msg("INFO on port %d did not report %s", port, expected);
+}
+
+void flush_instance(int i) {
+    free(server_redis(servers[i].port, "FLUSHALL"));
+}
+
+void flush_all_instances(void) {
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        flush_instance(i);
+}
+
+void delay_all_replies(int delay_ms) {
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        proxy_delay(proxies[i], PROXY_TO_CLIENT, delay_ms);
 }

@@ -1,5 +1,4 @@
-/* error_messages.c: what is said where there is no quorum: which instances, and why, in as many
- * bytes as there are. */
+/* Tests that "no quorum" errors name the failed instances and their reasons. */
 #include "os/clock.h"
 #include "tests/system/redlock/cluster.h"
 #include <poll.h>
@@ -13,295 +12,322 @@
 
 #include <cmocka.h>
 
-static int times(const char *text, const char *part) {
+static int count_occurrences(const char *text, const char *part) {
     int n = 0;
-    for (const char *at = text; (at = strstr(at, part)); at += strlen(part))
+    for (const char *match = text; (match = strstr(match, part)); match += strlen(part))
         n++;
     return n;
 }
 
-/* Nobody answers at these: each is named by its number and its port, or counted, also where names
- * are long. */
-static void test_each_is_named_or_counted(void **state) {
+/* The message must account for every unreachable instance, even with 15 long host names. */
+static void test_every_failed_instance_is_named_or_counted(void **state) {
     (void)state;
     static const char long_name[] =
         "an-instance-with-a-name-that-goes-on-and-on.in.a.domain.that.does.so.localhost";
+
     for (int is_long = 0; is_long <= 1; is_long++)
         for (int n = 5; n <= 15; n += 10) {
-            char many[3000] = "redlock://", port[120];
-            int named = 0, more = 0;
+            char url[3000] = "redlock://";
+            char port[120];
+            int named = 0;
+            int counted = 0;
             for (int i = 0; i < n; i++)
-                snprintf(many + strlen(many), sizeof many - strlen(many), "%s127.0.0.%d%s:%d",
+                snprintf(url + strlen(url), sizeof url - strlen(url), "%s127.0.0.%d%s:%d",
                          i ? "," : "", i + 1, is_long ? long_name : "", 100 + i);
-            pawl_client *client = client_of(many, 10000, NULL, NULL);
+            pawl_client *client = open_client(url, 10000);
             pawl_lock *lock;
-            assert_int_equal(take(client, "words", 0, &lock), PAWL_EUNREACHABLE);
+            assert_int_equal(try_acquire(client, "job", 0, &lock), PAWL_EUNREACHABLE);
             pawl_close(client);
             for (int i = 0; i < n; i++) {
                 snprintf(port, sizeof port, "%s:%d", is_long ? "ost" : "", 100 + i);
-                named += times(error.message, port);
+                named += count_occurrences(error.message, port);
             }
-            const char *at = strstr(error.message, " more");
-            while (at && at > error.message && at[-1] >= '0' && at[-1] <= '9')
-                at--;
-            if (at) more = atoi(at);
-            if (named == 0 || named + more < n || strlen(error.message) >= sizeof error.message - 1)
-                fail_msg("%d named and %d more of %d in %zu bytes: %s", named, more, n,
-                         strlen(error.message), error.message);
+            const char *match = strstr(error.message, " more");
+            while (match && match > error.message && match[-1] >= '0' && match[-1] <= '9')
+                match--;
+            if (match) counted = atoi(match);
+            if (named == 0 || named + counted < n ||
+                strlen(error.message) >= sizeof error.message - 1)
+                fail_msg("the error names %d and counts %d of %d instances in %zu bytes: %s", named,
+                         counted, n, strlen(error.message), error.message);
         }
 }
 
-/* Those with one fault are named together, the fault once. */
-static void test_one_fault_is_told_once(void **state) {
+static void test_shared_reason_is_reported_once(void **state) {
     (void)state;
-    char with[200], wanted[120];
-    snprintf(with, sizeof with, "redlock://127.0.0.1:%d,127.0.0.1:1,127.0.0.1:2", three[0].port);
-    pawl_client *client = client_of(with, 10000, NULL, NULL);
+    char url[200];
+    char expected[120];
+    snprintf(url, sizeof url, "redlock://127.0.0.1:%d,127.0.0.1:1,127.0.0.1:2", servers[0].port);
+    pawl_client *client = open_client(url, 10000);
     pawl_lock *lock;
-    assert_int_equal(take(client, "words", 0, &lock), PAWL_EUNREACHABLE);
-    snprintf(wanted, sizeof wanted,
-             "1 of 3 instances answer, 2 are needed: 127.0.0.1:1, 127.0.0.1:2: cannot connect");
-    result(wanted);
-    assert_int_equal(times(error.message, "cannot connect"), 1);
+    assert_int_equal(try_acquire(client, "job", 0, &lock), PAWL_EUNREACHABLE);
+    snprintf(expected, sizeof expected,
+             "1 of 3 instances replied, 2 are needed: 127.0.0.1:1, 127.0.0.1:2: cannot connect");
+    assert_error_contains(expected);
+    assert_int_equal(count_occurrences(error.message, "cannot connect"), 1);
     pawl_close(client);
 }
 
-/* All answer, and two of them do not vote: that is no silence. What they wait for is told with its
- * unit, also by a lock with a name of the greatest length. */
-static void test_votes_are_no_answers(void **state) {
+/* All instances reply, but two do not vote. The delay and the advice must fit in the message
+ * even with the longest lock name. */
+static void test_nonvoting_instances_are_reported_with_advice(void **state) {
     (void)state;
     char name[513];
-    pawl_client *a = client_of(url, 600000, NULL, NULL);
-    must_release(must_acquire(a, "seed"));
-    for (int i = 1; i < N; i++) {
-        int64_t start = clock_now_ns();
-        free(server_redis(three[i].port, "FLUSHALL"));
-        while (!is_seeded(i) && ms_since(start) < 30000) {
+    pawl_client *client = open_client(cluster_url, 600000);
+    acquire_and_release(client, "recover");
+
+    for (int i = 1; i < INSTANCE_COUNT; i++) {
+        int64_t start_ns = clock_now_ns();
+        flush_instance(i);
+        while (!has_metadata(i) && ms_since(start_ns) < 30000) {
             pawl_lock *lock;
-            if (take(a, "seed", 0, &lock) == PAWL_OK)
+            if (try_acquire(client, "recover", 0, &lock) == PAWL_OK)
                 must_release(lock);
             else
                 poll(NULL, 0, 20);
         }
-        if (i == 1) assert_true(is_seeded(i));
+        if (i == 1) assert_true(has_metadata(i));
     }
+
     pawl_lock *lock;
     memset(name, 'n', 512);
     name[512] = 0;
-    assert_int_not_equal(take(a, name, 0, &lock), PAWL_OK);
-    result("instances vote, 2 are needed");
-    result(" s");
-    result("pawl init --floor");
-    pawl_close(a);
+    assert_int_not_equal(try_acquire(client, name, 0, &lock), PAWL_OK);
+    assert_error_contains("instances vote, 2 are needed");
+    assert_error_contains(" s");
+    assert_error_contains("pawl init --floor");
+    pawl_close(client);
 }
 
-/* Two vote, but one of them does not have the lock: that is why there is no quorum. */
-static void test_who_has_it(void **state) {
+static void test_verify_reports_instances_without_the_lock(void **state) {
     (void)state;
-    pawl_client *a = client_new();
-    must_release(must_acquire(a, "had"));
-    free(server_redis(three[2].port, "SET pawl:had foreign"));
-    pawl_lock *held = must_acquire(a, "had");
-    proxy_cut(ways[0], true);
+    pawl_client *client = open_client(cluster_url, 10000);
+    acquire_and_release(client, "had");
+
+    free(server_redis(servers[2].port, "SET pawl:had foreign"));
+    pawl_lock *held = must_acquire(client, "had");
+    proxy_cut(proxies[0], true);
     assert_int_equal(pawl_verify(held, 5000, &error), PAWL_EUNREACHABLE);
-    result("no quorum: 1 of 3 instances have it, 2 are needed: ");
-    result(": does not have it");
-    pawl_close(a);
+    assert_error_contains("no quorum: 1 of 3 instances have the lock, 2 are needed: ");
+    assert_error_contains(": does not have the lock");
+    pawl_close(client);
 }
 
-/* One waits for its vote, and one is silent until time is up: the third one did its part, and is
- * not named. */
-static void test_only_who_is_to_blame(void **state) {
+/* One instance is in its voting delay, one is stopped, and the third is healthy. */
+static void test_healthy_instance_is_not_named(void **state) {
     (void)state;
-    char well[32];
-    pawl_client *a = client_of(url, 60000, NULL, NULL);
+    char healthy_port[32];
+    pawl_client *client = open_client(cluster_url, 60000);
     pawl_lock *lock;
-    must_release(must_acquire(a, "blame"));
-    free(server_redis(three[1].port, "FLUSHALL"));
-    for (int64_t start = clock_now_ns(); !is_seeded(1) && ms_since(start) < 30000;)
-        must_release(must_acquire(a, "blame"));
-    server_kill(&three[0], SIGSTOP);
-    assert_int_equal(take(a, "blame", 500, &lock), PAWL_EUNREACHABLE);
-    result("1 of 3 instances vote");
-    result("does not answer");
-    result("votes again in");
-    snprintf(well, sizeof well, ":%d", proxy_port(ways[2]));
-    if (strstr(error.message, well)) fail_msg("%s is well: %s", well, error.message);
-    server_kill(&three[0], SIGCONT);
-    pawl_close(a);
+    acquire_and_release(client, "job");
+
+    flush_instance(1);
+    recover_instance(1, client, "job");
+    server_kill(&servers[0], SIGSTOP);
+    assert_int_equal(try_acquire(client, "job", 500, &lock), PAWL_EUNREACHABLE);
+    assert_error_contains("1 of 3 instances vote");
+    assert_error_contains("timed out");
+    assert_error_contains("votes again in");
+    snprintf(healthy_port, sizeof healthy_port, ":%d", proxy_port(proxies[2]));
+    if (strstr(error.message, healthy_port))
+        fail_msg("the error names the healthy instance %s: %s", healthy_port, error.message);
+
+    server_kill(&servers[0], SIGCONT);
+    pawl_close(client);
 }
 
-/* It missed that an instance was seeded, since that is slow, but heard of the epoch from others:
- * that one is not behind, and nothing is asked anew when time is up. */
-static void test_blame_after_a_seeding(void **state) {
+/* The second client learns the new epoch from other instances, because the recovered one is
+ * slow. It must not treat that instance as outdated and retry, which would replace the real
+ * reasons with timeouts. */
+static void test_reasons_are_correct_after_recovery_by_another_client(void **state) {
     (void)state;
-    struct server more[2] = {{0}, {0}};
-    char near[300], far[300];
+    struct server extra_servers[2] = {{0}, {0}};
+    char direct_url[300];
+    char proxied_url[300];
+
     for (int i = 0; i < 2; i++)
-        server_start_redis(&more[i], NULL);
-    const int ports[] = {three[0].port, three[2].port, more[0].port, more[1].port};
+        server_start_redis(&extra_servers[i], NULL);
+    const int ports[] = {servers[0].port, servers[2].port, extra_servers[0].port,
+                         extra_servers[1].port};
+
     for (int i = 0; i < 2; i++)
-        snprintf(i ? far : near, 300,
+        snprintf(i ? proxied_url : direct_url, 300,
                  "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d",
-                 i ? proxy_port(ways[1]) : three[1].port, ports[0], ports[1], ports[2], ports[3]);
-    pawl_client *a = client_of(near, 60000, NULL, NULL), *b = client_of(far, 60000, NULL, NULL);
+                 i ? proxy_port(proxies[1]) : servers[1].port, ports[0], ports[1], ports[2],
+                 ports[3]);
+    pawl_client *client = open_client(direct_url, 60000);
+    pawl_client *other_client = open_client(proxied_url, 60000);
     pawl_lock *lock;
-    must_release(must_acquire(a, "blame"));
-    must_release(must_acquire(b, "blame"));
-    proxy_delay(ways[1], PROXY_TO_CLIENT, 300);
+    acquire_and_release(client, "job");
+    acquire_and_release(other_client, "job");
+
+    proxy_delay(proxies[1], PROXY_TO_CLIENT, 300);
     for (int i = 0; i < 3; i++)
-        must_release(must_acquire(b, "blame"));
-    free(server_redis(three[1].port, "FLUSHALL"));
-    for (int64_t start = clock_now_ns(); !is_seeded(1) && ms_since(start) < 30000;)
-        must_release(must_acquire(a, "blame"));
-    must_release(must_acquire(b, "blame"));
-    proxy_delay(ways[1], PROXY_TO_CLIENT, 0);
+        acquire_and_release(other_client, "job");
+
+    flush_instance(1);
+    recover_instance(1, client, "job");
+    acquire_and_release(other_client, "job");
+
+    proxy_delay(proxies[1], PROXY_TO_CLIENT, 0);
     for (int i = 0; i < 2; i++)
-        server_kill(&more[i], SIGSTOP);
-    assert_int_equal(take(b, "blame", 500, &lock), PAWL_EUNREACHABLE);
-    result("2 of 5 instances vote");
-    result("does not answer");
-    result("votes again in");
+        server_kill(&extra_servers[i], SIGSTOP);
+    assert_int_equal(try_acquire(other_client, "job", 500, &lock), PAWL_EUNREACHABLE);
+    assert_error_contains("2 of 5 instances vote");
+    assert_error_contains("timed out");
+    assert_error_contains("votes again in");
+
     for (int i = 0; i < 2; i++)
-        server_stop(&more[i]);
-    pawl_close(b);
-    pawl_close(a);
+        server_stop(&extra_servers[i]);
+    pawl_close(other_client);
+    pawl_close(client);
 }
 
-/* Two have lost their memory: that is said, also by who looked on first in case that somebody seeds
- * them. */
-static void test_lost_is_not_silent(void **state) {
+/* The client first waits for a possible concurrent first start. That wait must not turn the
+ * error into a timeout. */
+static void test_data_loss_is_not_reported_as_timeout(void **state) {
     (void)state;
-    pawl_client *a = client_new(), *b;
+    pawl_client *client = open_client(cluster_url, 10000);
+    pawl_client *other_client;
     pawl_lock *lock;
-    must_release(must_acquire(a, "lost"));
+    acquire_and_release(client, "lost");
+
     for (int i = 0; i < 2; i++)
-        free(server_redis(three[i].port, "FLUSHALL"));
-    b = client_new();
-    assert_int_equal(take(b, "lost", 500, &lock), PAWL_EUNSAFE);
-    result("1 of 3 instances vote");
-    result("is empty and does not vote");
-    pawl_close(b);
-    pawl_close(a);
+        flush_instance(i);
+    other_client = open_client(cluster_url, 10000);
+    assert_int_equal(try_acquire(other_client, "lost", 500, &lock), PAWL_EUNSAFE);
+    assert_error_contains("1 of 3 instances vote");
+    assert_error_contains("is empty and does not vote");
+    pawl_close(other_client);
+    pawl_close(client);
 }
 
-struct doubts {
+struct degraded_event {
     char text[512];
 };
-static void hear_doubts(const pawl_event *event, const char *name, void *data) {
-    struct doubts *doubts = data;
+static void record_degraded_event(const pawl_event *event, const char *name, void *data) {
+    struct degraded_event *degraded_event = data;
     (void)name;
     if (event->type == PAWL_EVENT_DEGRADED)
-        snprintf(doubts->text, sizeof doubts->text, "%s", event->message);
+        snprintf(degraded_event->text, sizeof degraded_event->text, "%s", event->message);
 }
 
-/* One is silent and one has lost its memory: whoever asks, and for whatever, hears of these two
- * only, and why. */
-static void names_these_two(int code, const char *who, const char *request) {
-    char well[32];
-    snprintf(well, sizeof well, ":%d", proxy_port(ways[2]));
+/* Asserts that the error names only the stopped instance and the emptied instance. */
+static void assert_names_failed_instances(int code, const char *caller, const char *request) {
+    char healthy_port[32];
+    snprintf(healthy_port, sizeof healthy_port, ":%d", proxy_port(proxies[2]));
     if (code != PAWL_EUNREACHABLE ||
         !strstr(error.message, "1 of 3 instances vote, 2 are needed: ") ||
-        !strstr(error.message, "does not answer") ||
-        !strstr(error.message, "is empty and does not vote") || strstr(error.message, well) ||
-        strstr(error.message, "ttl"))
-        fail_msg("%s, %s: error %d: %s", who, request, code, error.message);
+        !strstr(error.message, "timed out") ||
+        !strstr(error.message, "is empty and does not vote") ||
+        strstr(error.message, healthy_port) || strcasestr(error.message, "ttl"))
+        fail_msg("%s, %s: unexpected error %d: %s", caller, request, code, error.message);
 }
 
-static int no_entry(const pawl_entry *entry, void *data) {
-    (void)entry, (void)data;
-    return 0;
-}
-
-static void test_each_question_counts_alike(void **state) {
-    (void)state;
-    struct doubts doubts = {""};
-    pawl_tokens tokens = PAWL_TOKENS_INIT;
-    pawl_client *a = client_of(url, 6000, hear_doubts, &doubts),
-                *b = client_of(url, 6000, NULL, NULL);
-    pawl_lock *lock = must_acquire(a, "alike");
-    must_release(must_acquire(b, "other"));
-    server_kill(&three[0], SIGSTOP);
-    free(server_redis(three[1].port, "FLUSHALL"));
-    pawl_client *both[] = {b, client_new()};
-    for (int i = 0; i < 2; i++) {
-        const char *who = i ? "who comes anew" : "who was there";
-        names_these_two(pawl_inspect(both[i], "alike", 2000, no_entry, NULL, &error), who, "who");
-        names_these_two(pawl_inspect(both[i], NULL, 2000, no_entry, NULL, &error), who, "ls");
-        names_these_two(pawl_tokens_get(both[i], 2000, &tokens, &error), who, "token show");
-        names_these_two(pawl_init(both[i], 2000, &error), who, "init");
-    }
-    struct pollfd p = {.fd = pawl_lost_fd(lock), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 60000), 1);
-    snprintf(error.message, sizeof error.message, "%s", doubts.text);
-    names_these_two(PAWL_EUNREACHABLE, "the holder", "renewing");
-    pawl_release(lock, 0, NULL);
-    server_kill(&three[0], SIGCONT);
-    for (int i = 0; i < 2; i++)
-        pawl_close(both[i]);
-    pawl_close(a);
-}
-
-/* Who answers, but not within so short a ttl, is told from who is silent. */
-static void test_slow_for_this_ttl(void **state) {
-    (void)state;
-    struct doubts doubts = {""};
-    pawl_client *a = client_of(url, 1200, hear_doubts, &doubts);
-    pawl_lock *lock = must_acquire(a, "slow");
-    for (int i = 0; i < N; i++)
-        proxy_delay(ways[i], PROXY_TO_CLIENT, 3000);
-    struct pollfd p = {.fd = pawl_lost_fd(lock), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 60000), 1);
-    pawl_release(lock, 0, NULL);
-    pawl_close(a);
-    snprintf(error.message, sizeof error.message, "%s", doubts.text);
-    result("0 of 3 instances answer, 2 are needed: 127.0.0.1:");
-    result(": does not answer within ");
-    result("a ttl of 1200 ms is too short for them");
-}
-
-/* A key that is not pawl's is named, and is no silence; who and ls say what they saw. */
-static int count(const pawl_entry *entry, void *data) {
+static int ignore_entry(const pawl_entry *entry, void *data) {
     (void)entry;
-    ++*(int *)data;
+    (void)data;
     return 0;
 }
 
-static void test_a_key_of_another_type(void **state) {
+static void test_all_operations_report_the_same_reasons(void **state) {
     (void)state;
-    char with[300];
+    struct degraded_event degraded_event = {""};
+    pawl_tokens tokens = PAWL_TOKENS_INIT;
+    pawl_client *client =
+        open_observed_client(cluster_url, 6000, record_degraded_event, &degraded_event);
+    pawl_client *other_client = open_client(cluster_url, 6000);
+    pawl_lock *lock = must_acquire(client, "alike");
+    acquire_and_release(other_client, "other");
+
+    server_kill(&servers[0], SIGSTOP);
+    flush_instance(1);
+    pawl_client *clients[] = {other_client, open_client(cluster_url, 10000)};
+
+    for (int i = 0; i < 2; i++) {
+        const char *caller = i ? "new client" : "connected client";
+        assert_names_failed_instances(
+            pawl_inspect(clients[i], "alike", 2000, ignore_entry, NULL, &error), caller, "who");
+        assert_names_failed_instances(
+            pawl_inspect(clients[i], NULL, 2000, ignore_entry, NULL, &error), caller, "ls");
+        assert_names_failed_instances(pawl_tokens_get(clients[i], 2000, &tokens, &error), caller,
+                                      "token show");
+        assert_names_failed_instances(pawl_init(clients[i], 2000, &error), caller, "init");
+    }
+
+    struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
+    assert_int_equal(poll(&lost, 1, 60000), 1);
+    snprintf(error.message, sizeof error.message, "%s", degraded_event.text);
+    assert_names_failed_instances(PAWL_EUNREACHABLE, "the holder", "renewing");
+    pawl_release(lock, 0, NULL);
+
+    server_kill(&servers[0], SIGCONT);
+    for (int i = 0; i < 2; i++)
+        pawl_close(clients[i]);
+    pawl_close(client);
+}
+
+static void test_slow_renewal_suggests_longer_ttl(void **state) {
+    (void)state;
+    struct degraded_event degraded_event = {""};
+    pawl_client *client =
+        open_observed_client(cluster_url, 1200, record_degraded_event, &degraded_event);
+    pawl_lock *lock = must_acquire(client, "slow");
+
+    delay_all_replies(3000);
+    struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
+    assert_int_equal(poll(&lost, 1, 60000), 1);
+    pawl_release(lock, 0, NULL);
+    pawl_close(client);
+
+    snprintf(error.message, sizeof error.message, "%s", degraded_event.text);
+    assert_error_contains("0 of 3 instances replied, 2 are needed: 127.0.0.1:");
+    assert_error_contains(": timed out after ");
+    assert_error_contains("use a TTL longer than 1200 ms");
+}
+
+static void test_key_of_wrong_type_is_named(void **state) {
+    (void)state;
+    char url[300];
     int entries = 0;
-    snprintf(with, sizeof with, "%s?prefix=mine:", url);
-    pawl_client *a = client_of(with, 10000, NULL, NULL);
-    must_release(must_acquire(a, "other"));
+    snprintf(url, sizeof url, "%s?prefix=mine:", cluster_url);
+    pawl_client *client = open_client(url, 10000);
+    acquire_and_release(client, "other");
     pawl_lock *lock;
-    for (int i = 0; i < N; i++)
-        free(server_redis(three[i].port, "LPUSH mine:other x"));
-    assert_int_equal(take(a, "other", 0, &lock), PAWL_EUNSAFE);
-    result("0 of 3 instances vote");
-    result("the key 'mine:other' or an internal key ('mine:%...')");
-    assert_int_equal(pawl_inspect(a, "other", 5000, count, &entries, &error), PAWL_EUNSAFE);
-    result("the key 'mine:other'");
-    lock = must_acquire(a, "mine");
-    assert_int_equal(pawl_inspect(a, NULL, 5000, count, &entries, &error), PAWL_OK);
+
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        free(server_redis(servers[i].port, "LPUSH mine:other x"));
+    assert_int_equal(try_acquire(client, "other", 0, &lock), PAWL_EUNSAFE);
+    assert_error_contains("0 of 3 instances vote");
+    assert_error_contains("the key 'mine:other', or one that pawl keeps beside it ('mine:%...')");
+    assert_int_equal(pawl_inspect(client, "other", 5000, count_entry, &entries, &error),
+                     PAWL_EUNSAFE);
+    assert_error_contains("the key 'mine:other'");
+    lock = must_acquire(client, "mine");
+    assert_int_equal(pawl_inspect(client, NULL, 5000, count_entry, &entries, &error), PAWL_OK);
     assert_int_equal(entries, 1);
     must_release(lock);
-    /* at a minority: no matter */
-    for (int i = 1; i < N; i++)
-        free(server_redis(three[i].port, "DEL mine:other"));
-    must_release(must_acquire(a, "other"));
-    assert_int_equal(pawl_inspect(a, "other", 5000, count, &entries, &error), PAWL_OK);
-    pawl_close(a);
+
+    /* A key of the wrong type on a minority does not prevent locking. */
+    for (int i = 1; i < INSTANCE_COUNT; i++)
+        free(server_redis(servers[i].port, "DEL mine:other"));
+    acquire_and_release(client, "other");
+    assert_int_equal(pawl_inspect(client, "other", 5000, count_entry, &entries, &error), PAWL_OK);
+    pawl_close(client);
 }
 
 int main(void) {
-#define TEST(name) cmocka_unit_test_setup_teardown(name, three_start, three_stop)
     const struct CMUnitTest tests[] = {
-        TEST(test_each_is_named_or_counted),   TEST(test_one_fault_is_told_once),
-        TEST(test_votes_are_no_answers),       TEST(test_only_who_is_to_blame),
-        TEST(test_lost_is_not_silent),         TEST(test_blame_after_a_seeding),
-        TEST(test_slow_for_this_ttl),          TEST(test_a_key_of_another_type),
-        TEST(test_each_question_counts_alike), TEST(test_who_has_it),
+        CLUSTER_TEST(test_every_failed_instance_is_named_or_counted),
+        CLUSTER_TEST(test_shared_reason_is_reported_once),
+        CLUSTER_TEST(test_nonvoting_instances_are_reported_with_advice),
+        CLUSTER_TEST(test_healthy_instance_is_not_named),
+        CLUSTER_TEST(test_data_loss_is_not_reported_as_timeout),
+        CLUSTER_TEST(test_reasons_are_correct_after_recovery_by_another_client),
+        CLUSTER_TEST(test_slow_renewal_suggests_longer_ttl),
+        CLUSTER_TEST(test_key_of_wrong_type_is_named),
+        CLUSTER_TEST(test_all_operations_report_the_same_reasons),
+        CLUSTER_TEST(test_verify_reports_instances_without_the_lock),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

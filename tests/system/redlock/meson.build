@@ -1,64 +1,90 @@
-# Redlock: three or five real instances for each test. examples: the scripts, message by message
-# (steps.h). adversary: the
-# same module as shipped, and one whose seal says yes and does nothing.
-if 'redlock' in get_option('backends')
-  redlock_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
-  test('redlock-counterexamples',
-      executable('redlock_counterexamples', 'counterexamples.c', 'steps.c', redlock_scripts,
-      include_directories: source,
-           dependencies: [base_dep, resp_dep, server_dep, cmocka]), suite: 'system',
-           protocol: 'tap', env: redlock_env, timeout: 60)
-  redlock_example = executable('redlock_example', files('../../../examples/redlock.c'),
-      dependencies: libpawl_dep)
-  test('redlock-faults', executable('redlock_faults', 'faults.c', 'cluster.c',
-      dependencies: [libpawl_dep, base_dep, server_dep, test_support_dep, cmocka],
-           c_args: '-DREDLOCK_EXAMPLE="' + redlock_example.full_path() + '"'),
-       depends: [redlock_module, redlock_example, pawl], suite: 'system', protocol: 'tap',
-       env: redlock_env + ['PAWL_BIN=' + pawl.full_path()], timeout: 300)
-  test('redlock-recovery', executable('redlock_recovery', 'recovery.c', 'cluster.c',
-      dependencies: [libpawl_dep, base_dep, server_dep, cmocka]),
-       depends: [redlock_module, pawl], suite: 'system', protocol: 'tap',
-       env: redlock_env + ['PAWL_BIN=' + pawl.full_path()], timeout: 300)
-  test('redlock-doctor', executable('redlock_doctor', 'doctor.c', 'cluster.c',
-      dependencies: [libpawl_dep, base_dep, server_dep, test_support_dep, cmocka]),
-       depends: redlock_module, suite: 'system', protocol: 'tap', env: redlock_env, timeout: 180)
-  test('redlock-error_messages',
-      executable('redlock_error_messages', 'error_messages.c', 'cluster.c',
-      dependencies: [libpawl_dep, base_dep, server_dep, cmocka]),
-       depends: redlock_module, suite: 'system', protocol: 'tap', env: redlock_env, timeout: 180)
-  test('redlock-tls', executable('redlock_tls', 'tls.c', 'cluster.c',
-      dependencies: [libpawl_dep, base_dep, server_dep, test_support_dep, cmocka]),
-       depends: redlock_module, suite: 'system', protocol: 'tap', env: redlock_env, timeout: 180)
-  test('redlock-known_failures',
-      executable('redlock_known_failures', 'known_failures.c', '../redis/probe.c',
-      include_directories: include_directories('../redis'),
-           dependencies: [libpawl_dep, base_dep, server_dep, cmocka, dl],
-           c_args: '-DREDIS_MODULE="' + redlock_module.full_path() + '"'),
-       depends: redlock_module, suite: 'system', protocol: 'tap', env: redlock_env, timeout: 300)
-
-  # What each adversary runs against: the module as shipped, or with one script that lacks a rule.
-  redlock_source = meson.project_source_root() / 'src/backends/redlock/lua'
-  broken_modules = {}
-  foreach how, broken : {'unsealed': 'commit.lua', 'hasty': 'recover.lua'}
-    scripts = []
-    foreach script : redlock_lua
-      scripts += script == broken ? files(how / script) : files(redlock_source / script)
-    endforeach
-    generated = custom_target(how + '-scripts', output: how + '.c',
-        depend_files: files(redlock_source / 'check_voter.lua', redlock_source / 'recover.lua'),
-        command: [find_program('python3'), files('../../../src/net/resp/embed.py'), '@OUTPUT@',
-        '@INPUT@'], input: scripts)
-    broken_modules += {how: shared_module('pawl-' + how, redlock_sources[0], generated,
-        name_prefix: '', include_directories: source,
-        dependencies: [base_dep, resp_dep])}
-  endforeach
-  adversary = executable('redlock_adversary', 'adversary.c',
-      dependencies: [base_dep, server_dep, threads, dl])
-  foreach how, module : {'sealed': redlock_module, 'unsealed': broken_modules['unsealed'],
-      'alone': redlock_module,
-      'hasty': broken_modules['hasty']}
-    test('redlock-' + how, adversary, args: [how, module], suite: 'system', protocol: 'tap',
-        timeout: 1800,
-         priority: 2)
-  endforeach
+# These tests start their own Redis instances.
+if 'redlock' not in get_option('backends')
+  subdir_done()
 endif
+
+redlock_example = executable(
+  'redlock_example',
+  files('../../../examples/redlock.c'),
+  dependencies: libpawl_dep,
+)
+
+redlock_tests = {
+  'counterexamples': {'sources': ['steps.c', redlock_scripts], 'dependencies': [resp_dep]},
+  'doctor': {},
+  'error_messages': {},
+  'faults': {'c_args': '-DREDLOCK_EXAMPLE="@0@"'.format(redlock_example.full_path())},
+  'known_failures': {
+    'sources': ['../redis/probe.c'],
+    'dependencies': [libpawl_dep, dl],
+    'c_args': '-DREDIS_MODULE="@0@"'.format(redlock_module.full_path()),
+  },
+  'recovery': {},
+  'tls': {},
+}
+foreach name, settings : redlock_tests
+  test(
+    'redlock-' + name,
+    executable(
+      'redlock_' + name,
+      name + '.c',
+      settings.get('sources', ['cluster.c']),
+      c_args: settings.get('c_args', []),
+      dependencies: [
+        settings.get('dependencies', [libpawl_dep, test_support_dep]),
+        base_dep,
+        server_dep,
+        cmocka,
+      ],
+    ),
+    depends: [redlock_module, redlock_example, pawl],
+    env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_BIN=' + pawl.full_path()],
+    suite: 'system',
+    protocol: 'tap',
+    timeout: 300,
+  )
+endforeach
+
+# The adversary tests the real module, and two mutants that each have one broken script.
+adversary_modules = {'token_order': redlock_module, 'mutual_exclusion': redlock_module}
+foreach mutant, replaced : {'no_commit': 'commit.lua', 'no_voting_delay': 'recover.lua'}
+  mutant_lua = []
+  foreach script : redlock_lua
+    script_dir = script == replaced ? mutant : '../../../src/backends/redlock/lua'
+    mutant_lua += files(script_dir / script)
+  endforeach
+
+  mutant_scripts = custom_target(
+    mutant + '-scripts',
+    command: embed_lua,
+    input: mutant_lua,
+    depend_files: [redlock_lua_files, redlock_lua_includes],
+    output: mutant + '.c',
+  )
+  adversary_modules += {
+    mutant: shared_module(
+      'pawl-' + mutant,
+      mutant_scripts,
+      objects: redlock_module.extract_objects(redlock_files),
+      name_prefix: '',
+      dependencies: [base_dep, resp_dep],
+    ),
+  }
+endforeach
+
+adversary = executable(
+  'redlock_adversary',
+  'adversary.c',
+  dependencies: [base_dep, server_dep, threads, dl],
+)
+foreach mode, module : adversary_modules
+  test(
+    'redlock-' + mode,
+    adversary,
+    args: [mode, module],
+    suite: 'system',
+    protocol: 'tap',
+    timeout: 1800,
+    priority: 2,
+  )
+endforeach

@@ -12,155 +12,163 @@
 
 #include <cmocka.h>
 
-extern const struct resp_script script_acquire, script_commit, script_recover;
+extern const struct resp_script script_acquire, script_commit, script_recover, script_release;
 
 #define FLOOR INT64_C(1000000000000000)
 #define KEYS "s:a", "s:%c:a", "s:%r", "s:%l:a", "s:%t:a"
 
-struct server steps[STEPS_N];
-char steps_epoch[34], steps_said, steps_mark[192];
-int64_t steps_floor, steps_longest, steps_ttl;
+struct server instances[INSTANCE_COUNT];
+char steps_epoch[EPOCH_LEN + 1], steps_reply_code, steps_marker[192];
+int64_t steps_floor;
+int64_t steps_longest_ttl_ms;
+int64_t steps_ttl_ms;
 
-static redisReply *ask(int i, int n, const char *words[]) {
-    struct timeval limit = {.tv_sec = 5};
-    redisContext *c = redisConnectWithTimeout("127.0.0.1", steps[i].port, limit);
-    assert_true(c && !c->err);
-    redisReply *reply = redisCommandArgv(c, n, words, NULL);
+static redisReply *run_command(int i, int n, const char *argv[]) {
+    struct timeval timeout = {.tv_sec = 5};
+    redisContext *redis = redisConnectWithTimeout("127.0.0.1", instances[i].port, timeout);
+    assert_true(redis && !redis->err);
+    redisReply *reply = redisCommandArgv(redis, n, argv, NULL);
     assert_non_null(reply);
-    redisFree(c);
+    redisFree(redis);
     return reply;
 }
 
-/* EVAL; what it said is kept in steps_said. */
+/* Runs a script and sets steps_reply_code. */
 static redisReply *eval(int i, const struct resp_script *script, int n, const char *arguments[]) {
-    const char *words[20] = {"EVAL", script->text};
+    const char *argv[20] = {"EVAL", script->text};
     for (int k = 0; k < n; k++)
-        words[2 + k] = arguments[k];
-    redisReply *r = ask(i, n + 2, words);
-    steps_said = r->type == REDIS_REPLY_STRING  ? r->str[0]
-                 : r->type == REDIS_REPLY_ARRAY ? 'B'
-                                                : '?';
-    return r;
+        argv[2 + k] = arguments[k];
+    redisReply *reply = run_command(i, n + 2, argv);
+    steps_reply_code = reply->type == REDIS_REPLY_STRING ? reply->str[0] : 0;
+    return reply;
 }
 
-static const char *value_of(char owner, char ret[80]) { /* owner(48) ms(13) */
-    memset(ret, owner, 48);
-    strcpy(ret + 48, "1700000000000");
+static const char *format_value(char owner, char ret[80]) {
+    memset(ret, owner, RESP_OWNER_LEN);
+    strcpy(ret + RESP_OWNER_LEN, "1700000000000");
     return ret;
 }
 
-static const char *number(int64_t n, char ret[24]) {
+static const char *format_number(int64_t n, char ret[24]) {
     snprintf(ret, 24, "%lld", (long long)n);
     return ret;
 }
 
-int64_t lock_at(int i, char owner, int64_t hint) {
-    char value[80], ttl[24], at[24];
-    const char *words[] = {"5",
-                           KEYS,
-                           value_of(owner, value),
-                           number(steps_ttl, ttl),
-                           number(hint ? FLOOR + hint : 0, at),
-                           steps_epoch};
-    redisReply *r = eval(i, &script_acquire, sizeof words / sizeof *words, words);
-    int64_t n = steps_said == 'G'   ? strtoll(r->str + 1, NULL, 10) - FLOOR
-                : steps_said == 'B' ? BUSY
-                                    : ABSTAINS;
-    freeReplyObject(r);
-    return n;
+int64_t acquire_at(int i, char owner, int64_t hint) {
+    char value[80];
+    char ttl[24];
+    char hint_text[24];
+    const char *argv[] = {"5",
+                          KEYS,
+                          format_value(owner, value),
+                          format_number(steps_ttl_ms, ttl),
+                          format_number(hint ? FLOOR + hint : 0, hint_text),
+                          steps_epoch};
+    redisReply *reply = eval(i, &script_acquire, sizeof argv / sizeof *argv, argv);
+    int64_t result = reply->type == REDIS_REPLY_ARRAY ? BUSY : ABSTAINS;
+    if (steps_reply_code == REPLY_GRANTED) result = strtoll(reply->str + 1, NULL, 10) - FLOOR;
+    freeReplyObject(reply);
+    return result;
 }
 
-static bool seal_in(int i, char owner, int64_t m, const char *epoch) {
-    char value[80], ttl[24], most[24];
-    const char *words[] = {"3",
-                           "s:%r",
-                           "s:a",
-                           "s:%c:a",
-                           epoch,
-                           value_of(owner, value),
-                           number(steps_ttl, ttl),
-                           number(FLOOR + m, most)};
-    value[48] = 0;
-    redisReply *r = eval(i, &script_commit, sizeof words / sizeof *words, words);
-    bool sealed = steps_said == 'S' && strcmp(r->str, "S1") == 0;
-    freeReplyObject(r);
-    return sealed;
+static bool commit_in_epoch(int i, char owner, int64_t token, const char *epoch) {
+    char value[80];
+    char ttl[24];
+    char token_text[24];
+    const char *argv[] = {"3",
+                          "s:%r",
+                          "s:a",
+                          "s:%c:a",
+                          epoch,
+                          format_value(owner, value),
+                          format_number(steps_ttl_ms, ttl),
+                          format_number(FLOOR + token, token_text)};
+    value[RESP_OWNER_LEN] = 0;
+    redisReply *reply = eval(i, &script_commit, sizeof argv / sizeof *argv, argv);
+    bool committed = steps_reply_code == REPLY_STATUS && strcmp(reply->str, "S1") == 0;
+    freeReplyObject(reply);
+    return committed;
 }
 
-bool seal_at(int i, char owner, int64_t m) {
-    return seal_in(i, owner, m, steps_epoch);
+bool commit_at(int i, char owner, int64_t token) {
+    return commit_in_epoch(i, owner, token, steps_epoch);
 }
 
-bool renew_at(int i, char owner, int64_t m) {
-    return seal_in(i, owner, m, "");
+bool renew_at(int i, char owner, int64_t token) {
+    return commit_in_epoch(i, owner, token, "");
 }
 
 void release_at(int i, char owner) {
     char value[80];
-    const char *words[] = {"3", "s:a", "s:%l:a", "s:%t:a", value_of(owner, value), "", "s:%w:"};
-    value[48] = 0;
-    freeReplyObject(eval(i, &script_release, sizeof words / sizeof *words, words));
+    const char *argv[] = {"3", "s:a", "s:%l:a", "s:%t:a", format_value(owner, value), "", "s:%w:"};
+    value[RESP_OWNER_LEN] = 0;
+    freeReplyObject(eval(i, &script_release, sizeof argv / sizeof *argv, argv));
 }
 
 void expire_at(int i) {
-    free(server_redis(steps[i].port, "DEL s:a"));
+    free(server_redis(instances[i].port, "DEL s:a"));
 }
 
 char owner_at(int i) {
-    char *value = server_redis(steps[i].port, "GET s:a"),
-         owner = value && strlen(value) > 17 ? value[17] : 0;
+    char *value = server_redis(instances[i].port, "GET s:a");
+    char owner =
+        value && strlen(value) > RESP_VALUE_OWNER_OFFSET ? value[RESP_VALUE_OWNER_OFFSET] : 0;
     free(value);
     return owner;
 }
 
-void wipe_at(int i) {
-    free(server_redis(steps[i].port, "FLUSHALL"));
+void flush_at(int i) {
+    free(server_redis(instances[i].port, "FLUSHALL"));
 }
 
 void restart_at(int i) {
-    server_restart(&steps[i]);
+    server_restart(&instances[i]);
 }
 
-bool seed_at(int i, const char *what, const char *epoch, const char *mark, int64_t floor) {
-    char wall[24], least[24], longest[24];
-    const char *words[] = {"2",
-                           "s:%r",
-                           "s:%r:mark",
-                           what,
-                           epoch,
-                           number(clock_wall_us() / 1000, wall),
-                           mark ? mark : "",
-                           number(FLOOR + floor, least),
-                           number(steps_longest, longest)};
-    redisReply *r = eval(i, &script_recover, sizeof words / sizeof *words, words);
-    if (r->type != REDIS_REPLY_ARRAY) fail_msg("recover.lua: %s", r->str);
-    bool done = r->element[0]->integer == 1;
-    steps_floor = strtoll(r->element[1]->str, NULL, 10) - FLOOR;
-    if (r->element[1]->len > 175) steps_longest = strtoll(r->element[1]->str + 167, NULL, 10);
-    if (*r->element[4]->str) snprintf(steps_mark, sizeof steps_mark, "%s", r->element[4]->str);
-    freeReplyObject(r);
-    return done;
+bool recover_at(int i, const char *step, const char *epoch, const char *marker, int64_t floor) {
+    char wall[24];
+    char floor_text[24];
+    char longest[24];
+    const char *argv[] = {"2",
+                          "s:%r",
+                          "s:%r:mark",
+                          step,
+                          epoch,
+                          format_number(clock_wall_us() / 1000, wall),
+                          marker ? marker : "",
+                          format_number(FLOOR + floor, floor_text),
+                          format_number(steps_longest_ttl_ms, longest)};
+    redisReply *reply = eval(i, &script_recover, sizeof argv / sizeof *argv, argv);
+    if (reply->type != REDIS_REPLY_ARRAY) fail_msg("recover.lua: %s", reply->str);
+    bool applied = reply->element[0]->integer == 1;
+    steps_floor = strtoll(reply->element[1]->str, NULL, 10) - FLOOR;
+    if (reply->element[1]->len > META_TTL_END)
+        steps_longest_ttl_ms = strtoll(reply->element[1]->str + META_TTL_OFFSET, NULL, 10);
+    if (*reply->element[4]->str)
+        snprintf(steps_marker, sizeof steps_marker, "%s", reply->element[4]->str);
+    freeReplyObject(reply);
+    return applied;
 }
 
 void steps_start(void) {
-    for (int i = 0; i < STEPS_N; i++)
-        server_start_redis(&steps[i], NULL);
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        server_start_redis(&instances[i], NULL);
 }
 
 void steps_stop(void) {
-    for (int i = 0; i < STEPS_N; i++)
-        server_stop(&steps[i]);
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        server_stop(&instances[i]);
 }
 
-void steps_begin(void) {
+void steps_reset(void) {
     strcpy(steps_epoch, "0000000000000001.aaaaaaaaaaaaaaaa");
-    steps_ttl = 60000;
-    for (int i = 0; i < STEPS_N; i++) {
-        wipe_at(i);
-        assert_int_equal(lock_at(i, 'A', 0), ABSTAINS);
-        assert_int_equal(steps_said, 'U');
-        assert_true(seed_at(i, "P", steps_epoch, NULL, 0));
-        steps_longest = 0;
-        assert_true(seed_at(i, "S", steps_epoch, steps_mark, 0));
+    steps_ttl_ms = 60000;
+    for (int i = 0; i < INSTANCE_COUNT; i++) {
+        flush_at(i);
+        assert_int_equal(acquire_at(i, 'A', 0), ABSTAINS);
+        assert_int_equal(steps_reply_code, REPLY_EMPTY);
+        assert_true(recover_at(i, STEP_PREPARE, steps_epoch, NULL, 0));
+        steps_longest_ttl_ms = 0;
+        assert_true(recover_at(i, STEP_RESTORE, steps_epoch, steps_marker, 0));
     }
 }

@@ -1,5 +1,4 @@
-/* tls.c: redlocks: with real certificates: who is accepted, who is not, and that one instance which
- * never finishes its handshake holds nobody up. */
+/* Tests certificate verification and stalled TLS handshakes with redlocks:// URLs. */
 #include "os/clock.h"
 #include "tests/lib/active_clock.h"
 #include "tests/lib/certificates.h"
@@ -17,14 +16,15 @@
 #include <cmocka.h>
 
 static char dir[] = "/tmp/pawl-redlocks-XXXXXX";
-static struct server secure[N];
-static struct proxy *way[N]; /* to its TLS port */
+static struct server tls_servers[INSTANCE_COUNT];
+static struct proxy *tls_proxies[INSTANCE_COUNT];
 
-static int start(void **state) {
+static int setup(void **state) {
     (void)state;
     if (!mkdtemp(dir) || !make_certificates(dir)) return 1;
-    for (int i = 0; i < N; i++) {
-        char port[16], file[3][96];
+    for (int i = 0; i < INSTANCE_COUNT; i++) {
+        char port[16];
+        char file[3][96];
         int tls_port = server_free_port();
         const char *names[] = {"server.crt", "server.key", "ca.crt"};
         snprintf(port, sizeof port, "%d", tls_port);
@@ -39,106 +39,117 @@ static int start(void **state) {
                                  "--tls-ca-cert-file",
                                  file[2],
                                  NULL};
-        server_start_redis(&secure[i], options);
-        way[i] = proxy_start(tls_port);
+        server_start_redis(&tls_servers[i], options);
+        tls_proxies[i] = proxy_start(tls_port);
     }
+
     return 0;
 }
 
-static int stop(void **state) {
+static int teardown(void **state) {
     (void)state;
-    char line[80];
-    for (int i = 0; i < N; i++)
-        proxy_stop(way[i]);
-    for (int i = 0; i < N; i++)
-        server_stop(&secure[i]);
-    snprintf(line, sizeof line, "rm -rf %s", dir);
-    return system(line);
+    char command[80];
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        proxy_stop(tls_proxies[i]);
+
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        server_stop(&tls_servers[i]);
+    snprintf(command, sizeof command, "rm -rf %s", dir);
+    return system(command);
 }
 
-static pawl_client *client_with(const char *host, bool ca, bool cert, const char *more) {
+static pawl_client *open_tls_client(const char *host, bool with_ca, bool with_cert,
+                                    const char *parameters) {
     char text[900];
     int n = snprintf(text, sizeof text, "redlocks://%s:%d,%s:%d,%s:%d?timeout=300%s", host,
-                     proxy_port(way[0]), host, proxy_port(way[1]), host, proxy_port(way[2]), more);
-    if (ca) n += snprintf(text + n, sizeof text - (size_t)n, "&cacert=%s/ca.crt", dir);
-    if (cert)
+                     proxy_port(tls_proxies[0]), host, proxy_port(tls_proxies[1]), host,
+                     proxy_port(tls_proxies[2]), parameters);
+    if (with_ca) n += snprintf(text + n, sizeof text - (size_t)n, "&cacert=%s/ca.crt", dir);
+    if (with_cert)
         snprintf(text + n, sizeof text - (size_t)n, "&cert=%s/client.crt&key=%s/client.key", dir,
                  dir);
-    return client_of(text, 10000, NULL, NULL);
+    return open_client(text, 10000);
 }
 
-static void must_fail(pawl_client *c, int code, const char *part) {
+static void assert_connect_fails(pawl_client *client, int code, const char *expected_text) {
     error = (pawl_error)PAWL_ERROR_INIT;
-    int got = pawl_connect(c, 10000, &error);
-    pawl_close(c);
-    if (got != code) fail_msg("%d %s", got, error.message);
-    result(part);
+    int actual = pawl_connect(client, 10000, &error);
+    pawl_close(client);
+
+    if (actual != code) fail_msg("unexpected result %d: %s", actual, error.message);
+    assert_error_contains(expected_text);
 }
 
-static void test_certificates(void **state) {
+static void test_certificates_are_verified(void **state) {
     (void)state;
-    pawl_client *a = client_with("127.0.0.1", true, true, ""),
-                *b = client_with("localhost", true, true, "&server-name=lock.test");
-    pawl_lock *lock = must_acquire(a, "tls"), *other = NULL;
+    pawl_client *client = open_tls_client("127.0.0.1", true, true, "");
+    pawl_client *other_client = open_tls_client("localhost", true, true, "&server-name=lock.test");
+    pawl_lock *lock = must_acquire(client, "tls");
+    pawl_lock *other_lock = NULL;
     int64_t token = pawl_token(lock);
-    assert_int_not_equal(take(b, "tls", 0, &other), PAWL_OK);
+    assert_int_not_equal(try_acquire(other_client, "tls", 0, &other_lock), PAWL_OK);
     must_release(lock);
-    lock = must_acquire(b, "tls");
+    lock = must_acquire(other_client, "tls");
     assert_true(pawl_token(lock) > token);
     must_release(lock);
-    pawl_close(a);
-    pawl_close(b);
-    must_fail(client_with("localhost", true, true, ""), PAWL_EDENIED,
-              "was not accepted for 'localhost'");
-    must_fail(client_with("127.0.0.1", false, true, ""), PAWL_EDENIED, "was not accepted");
-    must_fail(client_with("127.0.0.1", true, false, ""), PAWL_EUNREACHABLE,
-              "no quorum: 0 of 3"); /* they want one of ours */
+    pawl_close(client);
+    pawl_close(other_client);
+
+    assert_connect_fails(open_tls_client("localhost", true, true, ""), PAWL_EDENIED,
+                         "was not accepted for 'localhost'");
+    assert_connect_fails(open_tls_client("127.0.0.1", false, true, ""), PAWL_EDENIED,
+                         "was not accepted");
+    assert_connect_fails(open_tls_client("127.0.0.1", true, false, ""), PAWL_EUNREACHABLE,
+                         "no quorum: 0 of 3"); /* The servers require a client certificate. */
 }
 
-/* One that accepts and says nothing: the others shake hands meanwhile, and it costs one time limit,
- * of 300 ms here. */
-static void test_hung_handshake(void **state) {
+/* One instance accepts the connection but never replies. The URL sets a timeout of 300 ms. */
+static void test_stalled_handshake_costs_one_timeout(void **state) {
     (void)state;
-    for (int hung = 0; hung < N; hung++) {
-        proxy_freeze(way[hung], true);
-        pawl_client *c = client_with("127.0.0.1", true, true, "");
+    for (int stalled = 0; stalled < INSTANCE_COUNT; stalled++) {
+        proxy_freeze(tls_proxies[stalled], true);
+        pawl_client *client = open_tls_client("127.0.0.1", true, true, "");
         int64_t start_ns = active_clock_ns();
-        if (pawl_connect(c, 60000, &error)) fail_msg("%s", error.message);
+        assert_ok(pawl_connect(client, 60000, &error));
         int64_t ms = (active_clock_ns() - start_ns) / NS_PER_MS;
         assert_elapsed_ms(ms, 0, 1000);
-        must_release(must_acquire(c, "hung"));
-        proxy_freeze(way[hung], false);
-        int64_t end_ns = clock_after_ms(clock_now_ns(), 30000); /* and it takes part again */
+        acquire_and_release(client, "hung");
+        proxy_freeze(tls_proxies[stalled], false);
+        /* The instance must receive requests again after it resumes. */
+        int64_t end_ns = clock_after_ms(clock_now_ns(), 30000);
         char counter[64] = "";
         do {
-            pawl_lock *lock = must_acquire(c, "again");
+            pawl_lock *lock = must_acquire(client, "again");
             snprintf(counter, sizeof counter, "%lld", (long long)pawl_token(lock));
             must_release(lock);
             poll(NULL, 0, 20);
-        } while (server_redis_int(secure[hung].port, "GET pawl:%%c:again") != atoll(counter) &&
+        } while (server_redis_int(tls_servers[stalled].port, "GET pawl:%%c:again") !=
+                     atoll(counter) &&
                  clock_now_ns() < end_ns);
-        assert_int_equal(server_redis_int(secure[hung].port, "GET pawl:%%c:again"), atoll(counter));
-        pawl_close(c);
+        assert_int_equal(server_redis_int(tls_servers[stalled].port, "GET pawl:%%c:again"),
+                         atoll(counter));
+        pawl_close(client);
     }
 }
 
-/* A quorum that never finishes is no quorum, and each is named. */
-static void test_hung_quorum(void **state) {
+static void test_stalled_majority_suggests_checking_tls(void **state) {
     (void)state;
-    proxy_freeze(way[0], true);
-    proxy_freeze(way[2], true);
-    pawl_client *c = client_with("127.0.0.1", true, true, "");
-    assert_int_equal(pawl_connect(c, 1500, &error), PAWL_EUNREACHABLE);
-    result("no quorum: 1 of 3");
-    result("does that port speak TLS?");
-    pawl_close(c);
-    proxy_freeze(way[0], false);
-    proxy_freeze(way[2], false);
+    proxy_freeze(tls_proxies[0], true);
+    proxy_freeze(tls_proxies[2], true);
+    pawl_client *client = open_tls_client("127.0.0.1", true, true, "");
+    assert_int_equal(pawl_connect(client, 1500, &error), PAWL_EUNREACHABLE);
+    assert_error_contains("no quorum: 1 of 3");
+    assert_error_contains("check that the port uses TLS");
+    pawl_close(client);
+
+    proxy_freeze(tls_proxies[0], false);
+    proxy_freeze(tls_proxies[2], false);
 }
 
 int main(void) {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_certificates),
-                                       cmocka_unit_test(test_hung_handshake),
-                                       cmocka_unit_test(test_hung_quorum)};
-    return cmocka_run_group_tests(tests, start, stop);
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_certificates_are_verified),
+        cmocka_unit_test(test_stalled_handshake_costs_one_timeout),
+        cmocka_unit_test(test_stalled_majority_suggests_checking_tls)};
+    return cmocka_run_group_tests(tests, setup, teardown);
 }
