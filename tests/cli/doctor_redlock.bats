@@ -1,6 +1,7 @@
-# pawl doctor of redlock: what each finding means for the verdict, the exit status and the promises; the findings by
-# themselves are tests/system/redlock/doctor.c. Runs under `with-server redlock --`: each test begins with empty instances.
+# Tests how Redlock findings affect the summary, exit code and guarantees of `pawl doctor`.
+# tests/system/redlock/doctor.c tests the findings themselves. Run under `with-server redlock --`.
 load helper
+
 setup() {
     [ -n "${PAWL_TEST_REDLOCK:-}" ] || skip "no redis-server"
     pawl_setup
@@ -8,109 +9,130 @@ setup() {
     export PAWL_URL=$PAWL_TEST_REDLOCK?timeout=5000
     IFS=, read -ra port <<<"${PAWL_TEST_REDLOCK//*:\/\//}"
     port=("${port[@]##*:}")
-    each FLUSHALL
+    redis_all FLUSHALL
     pawl init
     pids=()
 }
+
 teardown() {
     for pid in "${pids[@]}"; do kill "$pid" && wait "$pid" || true; done
     [ -z "${PAWL_TEST_REDLOCK:-}" ] || {
-        each ACL DELUSER few
-        each REPLICAOF NO ONE
-        each CONFIG SET maxmemory 0 maxmemory-policy noeviction appendonly no
+        redis_all ACL DELUSER limited
+        redis_all REPLICAOF NO ONE
+        redis_all CONFIG SET maxmemory 0 maxmemory-policy noeviction appendonly no
     }
 }
-at() { redis-cli -p "${port[$1]}" "${@:2}"; } # INSTANCE WORD...
-each() { for i in "${!port[@]}"; do at "$i" "$@"; done; }
+
+# redis_at INSTANCE COMMAND...
+redis_at() { redis-cli -p "${port[$1]}" "${@:2}"; }
+
+redis_all() {
+    for i in "${!port[@]}"; do redis_at "$i" "$@"; done
+}
 
 guarded="with a guard only (a paused or partitioned holder may not notice a lost lock)"
-# verdict WHAT EXIT EFFICIENCY CORRECTNESS LEVELS [OPTION...]; all are on one host, which is L08.
+# All instances share a host, so assert_doctor_finds ignores L08.
 usual="L08 warning"
-verdict() {
+
+# assert_summary SCENARIO EXIT_CODE EFFICIENCY CORRECTNESS FINDINGS [OPTION...]
+assert_summary() {
     assert_doctor_finds "redlock: $1" "$5" -w 60s "${@:6}"
     run "-$2" pawl doctor -w 60s "${@:6}"
     [ "${lines[1]}" = "good for   efficiency: $3        correctness: $4" ] || { echo "$1: $output" && return 1; }
 }
-over="token rises over restart, failover, lost data"
-promise() { pawl doctor --guarantees --json "${@:2}" | jq -r --arg p "$1" 'select(.promise == $p).kept'; } # WHICH [OPTION...]
 
-@test "redlock: all is well, and what a guard adds" {
-    verdict "(nothing)" 1 yes "$guarded" ""
-    verdict "(nothing), and a guard" 1 yes "yes, with that guard" "" --seal "sqlite:$PWD/guard.db#r"
-    verdict "no guard, and correctness is asked" 2 yes "$guarded" "C05 unsafe" --for correctness
-    [ "$(promise 'one holder, service failover')" = yes ]
-    [ "$(promise 'one holder, nothing failing')" = yes ]
+token_order="token rises over restart, failover, lost data"
+
+# guarantee_status GUARANTEE [OPTION...]
+guarantee_status() {
+    pawl doctor --guarantees --json "${@:2}" |
+        jq -r --arg p "$1" 'select(.promise == $p).kept'
 }
 
-@test "redlock: what makes it no good, each by itself" {
-    at 1 CONFIG SET maxmemory-policy allkeys-lru
-    verdict "an instance may evict, once it has a limit" 1 yes "$guarded" "L03 warning"
-    at 1 CONFIG SET maxmemory 100mb
-    verdict "an instance evicts" 2 NO NO "L03 unsafe"
-    [ "$(promise 'one holder, nothing failing')" = no ]
-    at 1 CONFIG SET maxmemory 0 maxmemory-policy noeviction
-    each ACL SETUSER few on '>secret' '~pawl:*' '&pawl:*' +info +evalsha +eval +time +get +mget +getrange +set +setrange \
+@test "redlock: healthy instances need a guard for correctness" {
+    assert_summary "healthy" 1 yes "$guarded" ""
+    assert_summary "healthy, with a guard" 1 yes "yes, \
+        with that guard" "" --seal "sqlite:$PWD/guard.db#r"
+    assert_summary "--for correctness without a guard" 2 yes "$guarded" \
+        "C05 unsafe" --for correctness
+    [ "$(guarantee_status 'one holder, service failover')" = yes ]
+    [ "$(guarantee_status 'one holder, nothing failing')" = yes ]
+}
+
+@test "redlock: eviction and missing lock permissions are unsafe" {
+    redis_at 1 CONFIG SET maxmemory-policy allkeys-lru
+    assert_summary "eviction policy without maxmemory" 1 yes "$guarded" "L03 warning"
+    redis_at 1 CONFIG SET maxmemory 100mb
+    assert_summary "an instance evicts" 2 NO NO "L03 unsafe"
+    [ "$(guarantee_status 'one holder, nothing failing')" = no ]
+    redis_at 1 CONFIG SET maxmemory 0 maxmemory-policy noeviction
+    redis_all ACL SETUSER limited on '>secret' '~pawl:*' '&pawl:*' +info +evalsha +eval +time +get +mget +getrange +set +setrange \
         +del +pexpire +pttl +zadd +zrem +zrange +zrank +publish +subscribe
-    verdict "no right to list" 1 yes "$guarded" "L11 warning L11 warning L11 warning L11 warning L11 warning" \
-        "${PAWL_URL/:\/\//://few:secret@}"
-    at 2 ACL SETUSER few -pexpire
-    run -2 pawl doctor "${PAWL_URL/:\/\//://few:secret@}"
+    assert_summary "no permission for SCAN" 1 yes "$guarded" \
+        "L11 warning L11 warning L11 warning L11 warning L11 warning" \
+        "${PAWL_URL/:\/\//://limited:secret@}"
+    redis_at 2 ACL SETUSER limited -pexpire
+    run -2 pawl doctor "${PAWL_URL/:\/\//://limited:secret@}"
     assert_output_contains "good for   efficiency: NO        correctness: NO"
-    assert_output_contains "UNSAFE  L11  rights at 127.0.0.1:${port[2]}: +pexpire +scan"
+    assert_output_contains "UNSAFE  L11  rights redis_at 127.0.0.1:${port[2]}: +pexpire +scan"
 }
 
-@test "redlock: what only correctness minds" {
-    verdict "durable in name only" 2 yes NO "L05 unsafe L05 unsafe L05 unsafe L05 unsafe L05 unsafe" "$PAWL_URL&durable=yes"
-    assert_output_contains "  L01-L04 on 5 instances  L06 on 5 instances  " # what is unsafe is not among what is well
-    verdict "durable in name only, for efficiency" 1 yes NO "" "$PAWL_URL&durable=yes" --for efficiency
-    [ "$(promise 'one holder, service failover' "$PAWL_URL&durable=yes")" = no ]
-    [ "$(promise "$over" "$PAWL_URL&durable=yes")" = no ]
-    [ "$(promise "$over")" = yes ]
-    each CONFIG SET appendonly yes appendfsync always
-    verdict "(nothing; durable)" 1 yes "$guarded" "" "$PAWL_URL&durable=yes"
-    [ "$(promise 'one holder, service failover' "$PAWL_URL&durable=yes")" = yes ]
+@test "redlock: durable=yes without persistence is unsafe for correctness only" {
+    assert_summary "durable=yes without AOF" 2 yes NO \
+        "L05 unsafe L05 unsafe L05 unsafe L05 unsafe L05 unsafe" "$PAWL_URL&durable=yes"
+    # L05 must not be listed as passed. A latency warning changes where this list wraps.
+    [[ $(tr -s ' \n' ' ' <<<"$output") == *" L01-L04 on 5 instances L06 on 5 instances "* ]]
+    assert_summary "durable=yes without AOF, for efficiency" 1 yes NO \
+        "" "$PAWL_URL&durable=yes" --for efficiency
+    [ "$(guarantee_status 'one holder, service failover' "$PAWL_URL&durable=yes")" = no ]
+    [ "$(guarantee_status "$token_order" "$PAWL_URL&durable=yes")" = no ]
+    [ "$(guarantee_status "$token_order")" = yes ]
+    redis_all CONFIG SET appendonly yes appendfsync always
+    assert_summary "healthy, with durable=yes" 1 yes "$guarded" "" "$PAWL_URL&durable=yes"
+    [ "$(guarantee_status 'one holder, service failover' "$PAWL_URL&durable=yes")" = yes ]
 }
 
-@test "redlock: a replica, which only correctness minds" {
-    local follower
-    follower=$(free_port)
-    redis-server --port "$follower" --bind 127.0.0.1 --save '' --dir "$PWD" --replicaof 127.0.0.1 "${port[1]}" >/dev/null 3>&- &
+@test "redlock: a replica causes a warning for correctness only" {
+    local replica_port
+    replica_port=$(free_port)
+    redis-server --port "$replica_port" --bind 127.0.0.1 --save '' --dir "$PWD" --replicaof 127.0.0.1 "${port[1]}" >/dev/null 3>&- &
     pids+=($!)
     wait_until 60 sh -c "redis-cli -p ${port[1]} INFO replication | grep -q connected_slaves:1"
-    verdict "an instance has a replica" 1 yes "$guarded" "L02 warning"
-    usual= verdict "an instance has a replica, for efficiency" 1 yes "$guarded" "L08 warning" --for efficiency
+    assert_summary "an instance has a replica" 1 yes "$guarded" "L02 warning"
+    usual= assert_summary "an instance has a replica, for efficiency" 1 yes "$guarded" "L08 warning" --for efficiency
 }
 
-@test "redlock: what costs availability only" {
+@test "redlock: availability risks cause only warnings" {
     pawl run -t 20m long true
-    verdict "a ttl of 20 minutes" 1 yes "$guarded" "L10 warning"
-    at 1 CONFIG SET maxmemory 1000000
-    verdict "an instance is nearly full" 1 yes "$guarded" "L04 warning L10 warning"
-    at 1 CONFIG SET maxmemory 0
-    at 3 FLUSHALL
-    verdict "an instance came back empty" 1 yes "$guarded" "L01 warning L10 warning"
-    at 4 FLUSHALL
-    verdict "two of five came back empty" 1 yes "$guarded" "L01 warning L01 warning L07 warning L10 warning"
-    [ "$(promise 'one holder, nothing failing')" = yes ]
+    assert_summary "a TTL of 20 minutes" 1 yes "$guarded" "L10 warning"
+    redis_at 1 CONFIG SET maxmemory 1000000
+    assert_summary "an instance is nearly full" 1 yes "$guarded" "L04 warning L10 warning"
+    redis_at 1 CONFIG SET maxmemory 0
+    redis_at 3 FLUSHALL
+    assert_summary "an instance lost all data" 1 yes "$guarded" "L01 warning L10 warning"
+    redis_at 4 FLUSHALL
+    assert_summary "two of five lost all data" 1 yes "$guarded" \
+        "L01 warning L01 warning L07 warning L10 warning"
+    [ "$(guarantee_status 'one holder, nothing failing')" = yes ]
 }
 
-@test "redlock: without a quorum it is good for nothing" {
-    for i in 2 3 4; do at "$i" FLUSHALL; done
+@test "redlock: a missing quorum is unsafe for any use" {
+    for i in 2 3 4; do redis_at "$i" FLUSHALL; done
     run -2 pawl doctor -w 60s
     [ "${lines[1]}" = "good for   efficiency: NO        correctness: NO" ]
     assert_output_contains "UNSAFE  L07  quorum: 2 of 5 instances vote, 3 are needed"
-    record_doctor_case "redlock: a quorum lost its memory" "C01 unsafe L01 warning L01 warning L01 warning L07 unsafe"
+    record_doctor_case "redlock: a quorum lost its data" "C01 unsafe L01 warning L01 warning L01 warning L07 unsafe"
 }
 
-# The last one: it can never save again.
-@test "redlock: an instance that cannot save" {
-    rm -r "$(at 1 CONFIG GET dir | tail -1)"
-    at 1 BGSAVE
+# This must be the last scenario, because it removes the instance's data directory.
+@test "redlock: a failed save is unsafe" {
+    rm -r "$(redis_at 1 CONFIG GET dir | tail -1)"
+    redis_at 1 BGSAVE
     wait_until 60 sh -c "redis-cli -p ${port[1]} INFO persistence | grep -q rdb_last_bgsave_status:err"
-    verdict "an instance cannot save" 2 NO NO "L06 unsafe"
+    assert_summary "an instance cannot save" 2 NO NO "L06 unsafe"
 }
 
-@test "redlock: the table" {
+@test "redlock: the scenarios above were recorded" {
     [ -n "${PAWL_TEST_REDLOCK:-}" ] || skip "no redis-server"
     assert_doctor_case_count 12
 }
