@@ -15,7 +15,6 @@
 #define BACKOFF_INITIAL_MS 20
 #define BACKOFF_MAX_MS 1000
 #define TLS_TIMEOUT_MS 3000
-#define HANDSHAKE_STEPS 4 /* the value of resp_handshake.next after the last step */
 #define PENDING_REPLIES_MAX 512
 #define KEY_COUNT_SIZE 8
 
@@ -104,7 +103,7 @@ static void start_handshake(struct redlock_node *node, struct deadline deadline)
     bool opened = resp_open(&node->resp, node->fd, node->tls, node->name, node->config->prefix);
     node->fd = -1;
     node->tls = NULL;
-    node->handshake = (struct resp_handshake){.next = 0};
+    node->handshake = (struct resp_handshake){.next = RESP_STEP_AUTH};
     node->state = NODE_HANDSHAKE;
     if (!opened) {
         error_set(&node->error, PAWL_EINTERNAL, node->name, "out of memory");
@@ -199,7 +198,7 @@ static void continue_handshake(struct redlock_node *node) {
         bool failed;
         if (result == OP_FAILED) {
             failed = true;
-        } else if (node->handshake.next < HANDSHAKE_STEPS) {
+        } else if (node->handshake.next < RESP_STEP_DONE) {
             failed = resp_handshake_step(node->config, &node->resp, reply, &node->handshake,
                                          &node->error) == OP_FAILED;
             node->misconfigured =

@@ -299,7 +299,7 @@ static void test_key_of_wrong_type_is_named(void **state) {
         free(server_redis(servers[i].port, "LPUSH mine:other x"));
     assert_int_equal(try_acquire(client, "other", 0, &lock), PAWL_EUNSAFE);
     assert_error_contains("0 of 3 instances vote");
-    assert_error_contains("the key 'mine:other', or one that pawl keeps beside it ('mine:%...')");
+    assert_error_contains("the key 'mine:other' or an internal key ('mine:%...')");
     assert_int_equal(pawl_inspect(client, "other", 5000, count_entry, &entries, &error),
                      PAWL_EUNSAFE);
     assert_error_contains("the key 'mine:other'");
