@@ -1,36 +1,34 @@
-/* Redlock with a fencing token: lock / seal / renew over N independent
- * instances, asynchronous adversarial network and clocks.
+/* Redlock with fencing tokens on N independent instances.
  *
- * One process whose options are the atomic events; any interleaving is
- * possible, so a message that was "sent" may be executed at any later moment,
- * never, or again and again (loss, delay, reordering, duplication); a reply
- * may be used at any later moment or never; a client may stop anywhere.
- * Each acquisition attempt a = 1..A uses its own random lock value, here "a".
- * A real client's retries are simply further attempts.  Release messages and
- * TTL expiry at wrong moments are both covered by EXPIRE (L may drop any time).
+ * Each option of the main loop is one atomic event, and events interleave freely. A request can
+ * therefore run late, repeatedly or never, and a client can stop at any point. EXPIRE removes a lock
+ * at any time, which covers releases and clock errors. Retries are modelled as further attempts.
+ * In the macros, a is an attempt, k is an instance, and s is a set of instances.
  *
- * Configuration (spin -D...):
- *  N, QN            instances and quorum           (default 3, 2)
- *  A, CMAX          attempts, bound on counters    (default 3, 4)
- *  HMAX             hints 0..HMAX chosen by the adversary (default 0 = no hint)
- *  SEAL             what the seal script checks:
- *      0 nothing (BROKEN)      1 L==me                     (BROKEN)
- *      2 L==me, and only instances whose grant reply is in m (BROKEN with DUP)
- *      3 as 2 and grant number equals the one replied
- *      4 L==me and grant number <= m                       (recommended)
- *  FAST             1: a grant that returned exactly m counts as sealed
- *  NOSEAL           1: plain max of the counters, no phase 2 (BROKEN)
- *  BADHINT          1: C=max(C,hint) without the +1 (BROKEN)
- *  DUP              1: lock messages may be executed more than once
- *  ANYM             1: m may be the max of any non-empty set of replies
- *  UPJUMP           1: counters may jump upwards at any time
- *  RENEW            1/2/3/4: renewal, see RENEWX
- *  RES              1: a resource with the rule "reject token < highest seen"
- *  M2               1: assert the (false) order claim M2
- *  LOSE             f: up to f distinct instances may lose L and C any number
- *                   of times; INC=1: replies carry an incarnation number that
- *                   the seal checks
- *  REACH            n: assert that n successes are impossible (sanity check)
+ * Options (spin -D...):
+ *   N, QN       number of instances and quorum (default 3 and 2)
+ *   A, CMAX     number of attempts and highest counter value (default 3 and 4)
+ *   HMAX        highest hint (default 0, no hints)
+ *   COMMIT=0    a commit checks nothing (broken)
+ *   COMMIT=1    it checks the owner (broken)
+ *   COMMIT=2    as 1, only on instances whose reply was used (broken with DUP)
+ *   COMMIT=3    as 2, and the stored proposal must equal that reply
+ *   COMMIT=4    it checks the owner and that proposal <= token (used by pawl)
+ *   FAST=1      a proposal that equals the token counts as a commit
+ *   NOCOMMIT=1  there is no commit step (broken)
+ *   BADHINT=1   a proposal is max(counter, hint), without adding 1 (broken)
+ *   DUP=1       acquire requests may run more than once
+ *   ANYM=1      the token may be the maximum of any non-empty set of replies
+ *   UPJUMP=1    counters may increase at any time
+ *   RENEW=1     a renewal checks only the owner (broken)
+ *   RENEW=2     a renewal is a commit (used by pawl)
+ *   RENEW=3     a renewal recreates a missing lock (broken)
+ *   RENEW=4     as 3, but only if counter <= token
+ *   RES=1       adds a guarded resource
+ *   M2=1        asserts that attempts finish in token order, which is false
+ *   LOSE=f      up to f instances may lose their data repeatedly
+ *   INC=1       a commit checks that the instance has lost no data since its reply
+ *   REACH=n     asserts that n successes are impossible, as a sanity check
  */
 #ifndef N
 #define N 3
@@ -47,14 +45,14 @@
 #ifndef HMAX
 #define HMAX 0
 #endif
-#ifndef SEAL
-#define SEAL 4
+#ifndef COMMIT
+#define COMMIT 4
 #endif
 #ifndef FAST
 #define FAST 0
 #endif
-#ifndef NOSEAL
-#define NOSEAL 0
+#ifndef NOCOMMIT
+#define NOCOMMIT 0
 #endif
 #ifndef BADHINT
 #define BADHINT 0
@@ -88,59 +86,63 @@
 #define BIT(k)     (1<<(k))
 #define HAS(s,k)   (((s)>>(k))&1)
 #define CNT(s)     (HAS(s,0)+HAS(s,1)+HAS(s,2)+HAS(s,3)+HAS(s,4))
-#define R(a,k)     rep[(a)*N+(k)]
+#define R(a,k)     reply[(a)*N+(k)]
 #define V(a)       ((a)+1)
 
-byte L[N];          /* lock value, 0 = empty */
-byte G[N];          /* grant number stored with the lock value */
-byte C[N];          /* durable counter */
-byte st[A];         /* 0 idle, 1 locking, 2 sealing, 3 holds */
-byte rep[A*N];      /* grant reply of instance k, 0 = none */
-byte m[A];          /* the attempt's token */
-byte sr[A];         /* bit k: k counted as sealed */
-byte hs[A];         /* highest token issued when the attempt started */
+byte owner[N];          /* lock value, 0 = empty */
+byte proposal[N];          /* the token that the instance proposed */
+byte counter[N];          /* durable counter */
+byte phase[A];         /* 0 idle, 1 acquiring, 2 committing, 3 holding */
+byte reply[A*N];      /* grant reply of instance k, 0 = none */
+byte token[A];          /* the attempt's token */
+byte committed[A];         /* bit k is set if instance k has committed the token */
+byte highest_at_start[A];         /* highest token issued when the attempt started */
 #if HMAX > 0
 byte hint[A];
 #define HINT(a) hint[a]
 #else
 #define HINT(a) 0
 #endif
-#if SEAL == 2 || SEAL == 3 || INC
-byte mask[A];       /* replies that m was computed from */
+#if COMMIT == 2 || COMMIT == 3 || INC
+byte mask[A];       /* the replies from which the token was chosen */
 #endif
 #if !DUP
 byte done[A];       /* lock message already executed at k */
 #endif
-short tokset;       /* tokens issued */
-byte maxtok;
+short issued;       /* tokens issued */
+byte highest;
 #ifdef REACH
-byte nsucc;
+byte successes;
 #endif
 #if RENEW
-byte rr[A]; byte rb[A]; byte rh[A];
+byte renew_phase[A];
+byte renew_votes[A];
+byte highest_at_renew[A];
 #endif
 #if RES
-byte hi; byte cur; byte superseded;
+byte guard_token;
+byte guard_writer;
+byte superseded;
 #endif
 #if LOSE
 byte lostset;
-byte inc[N];
+byte incarnation[N];
 #if INC
-byte rinc[A*N];
+byte seen_incarnation[A*N];
 #endif
 #endif
 byte t;             /* scratch, always reset */
 
 #if BADHINT
-#define NEXT(a,k)  (HINT(a) > C[k] -> HINT(a) : (C[k] == 0 || HINT(a) == 0 -> C[k]+1 : C[k]))
+#define NEXT(a,k)  (HINT(a) > counter[k] -> HINT(a) : (counter[k] == 0 || HINT(a) == 0 -> counter[k]+1 : counter[k]))
 #else
-#define NEXT(a,k)  (HINT(a) > C[k]+1 -> HINT(a) : C[k]+1)
+#define NEXT(a,k)  (HINT(a) > counter[k]+1 -> HINT(a) : counter[k]+1)
 #endif
 
 #define START(a) \
-  :: d_step { st[a]==0 && (a==0 || st[(a)-(a>0)]!=0) -> st[a]=1; hs[a]=maxtok }
+  :: d_step { phase[a]==0 && (a==0 || phase[(a)-(a>0)]!=0) -> phase[a]=1; highest_at_start[a]=highest }
 #define STARTH(a,h) \
-  :: d_step { st[a]==0 && (a==0 || st[(a)-(a>0)]!=0) -> st[a]=1; hs[a]=maxtok; hint[a]=h }
+  :: d_step { phase[a]==0 && (a==0 || phase[(a)-(a>0)]!=0) -> phase[a]=1; highest_at_start[a]=highest; hint[a]=h }
 
 #if DUP
 #define P1G(a,k) 1
@@ -150,17 +152,17 @@ byte t;             /* scratch, always reset */
 #define P1D(a,k) done[a]=done[a]|BIT(k)
 #endif
 #if INC
-#define SETINC(a,k) rinc[(a)*N+(k)]=inc[k]
+#define SETINC(a,k) seen_incarnation[(a)*N+(k)]=incarnation[k]
 #else
 #define SETINC(a,k) skip
 #endif
-/* lock script; the second form: the reply is lost or not the first one */
-#define P1(a,k) \
-  :: d_step { st[a]>0 && L[k]==0 && P1G(a,k) && C[k]<CMAX -> \
-       C[k]=NEXT(a,k); L[k]=V(a); G[k]=C[k]; P1D(a,k); \
-       if :: st[a]==1 -> R(a,k)=C[k]; SETINC(a,k) :: else fi } \
-  :: d_step { st[a]==1 && L[k]==0 && P1G(a,k) && C[k]<CMAX && (!DUP || R(a,k)!=0) -> \
-       C[k]=NEXT(a,k); L[k]=V(a); G[k]=C[k]; P1D(a,k) }
+/* acquire.lua. In the second alternative, the reply is lost or is a duplicate. */
+#define ACQUIRE_AT(a,k) \
+  :: d_step { phase[a]>0 && owner[k]==0 && P1G(a,k) && counter[k]<CMAX -> \
+       counter[k]=NEXT(a,k); owner[k]=V(a); proposal[k]=counter[k]; P1D(a,k); \
+       if :: phase[a]==1 -> R(a,k)=counter[k]; SETINC(a,k) :: else fi } \
+  :: d_step { phase[a]==1 && owner[k]==0 && P1G(a,k) && counter[k]<CMAX && (!DUP || R(a,k)!=0) -> \
+       counter[k]=NEXT(a,k); owner[k]=V(a); proposal[k]=counter[k]; P1D(a,k) }
 
 #define IN(s,a,k)  (!HAS(s,k) || R(a,k)!=0)
 #define RV(s,a,k)  (HAS(s,k) -> R(a,k) : 0)
@@ -180,109 +182,107 @@ byte t;             /* scratch, always reset */
 #define EQ(s,a)    (EQ1(s,a,0)|EQ1(s,a,1)|EQ1(s,a,2)|EQ1(s,a,3)|EQ1(s,a,4))
 #define CLRREP(a)  R(a,0)=0; R(a,1)=0; R(a,2)=0; R(a,3)=0; R(a,4)=0
 #endif
-#define EQ1(s,a,k) (HAS(s,k) && R(a,k)==m[a] -> BIT(k) : 0)
+#define EQ1(s,a,k) (HAS(s,k) && R(a,k)==token[a] -> BIT(k) : 0)
 
 #if ANYM
 #define ENOUGH(s) ((s)!=0)
 #else
 #define ENOUGH(s) (CNT(s)>=QN)
 #endif
-#if SEAL == 2 || SEAL == 3 || INC
+#if COMMIT == 2 || COMMIT == 3 || INC
 #define SETMASK(a,s) mask[a]=s
 #else
 #define SETMASK(a,s) skip
 #endif
-#if SEAL == 3
+#if COMMIT == 3
 #define AFTER(a) skip
 #else
 #define AFTER(a) CLRREP(a)
 #endif
-#if NOSEAL
+#if NOCOMMIT
 #define PRE(s,a) (s)
 #elif FAST
 #define PRE(s,a) EQ(s,a)
 #else
 #define PRE(s,a) 0
 #endif
-/* the client fixes m from a set s of replies */
+/* The client chooses its token from the set of replies s. */
 #define CHOOSE(a,s) \
-  :: d_step { st[a]==1 && ENOUGH(s) && ALLIN(s,a) -> \
-       m[a]=MAXR(s,a); sr[a]=PRE(s,a); SETMASK(a,s); st[a]=2; AFTER(a) }
+  :: d_step { phase[a]==1 && ENOUGH(s) && ALLIN(s,a) -> \
+       token[a]=MAXR(s,a); committed[a]=PRE(s,a); SETMASK(a,s); phase[a]=2; AFTER(a) }
 
-#if SEAL == 0
+#if COMMIT == 0
 #define CHK(a,k) 1
-#elif SEAL == 1
-#define CHK(a,k) (L[k]==V(a))
-#elif SEAL == 2
-#define CHK(a,k) (L[k]==V(a) && HAS(mask[a],k))
-#elif SEAL == 3
-#define CHK(a,k) (L[k]==V(a) && HAS(mask[a],k) && G[k]==R(a,k))
+#elif COMMIT == 1
+#define CHK(a,k) (owner[k]==V(a))
+#elif COMMIT == 2
+#define CHK(a,k) (owner[k]==V(a) && HAS(mask[a],k))
+#elif COMMIT == 3
+#define CHK(a,k) (owner[k]==V(a) && HAS(mask[a],k) && proposal[k]==R(a,k))
 #else
-#define CHK(a,k) (L[k]==V(a) && G[k]<=m[a])
+#define CHK(a,k) (owner[k]==V(a) && proposal[k]<=token[a])
 #endif
 #if INC
-#define CHKI(a,k) (HAS(mask[a],k) && inc[k]==rinc[(a)*N+(k)])
+#define CHKI(a,k) (HAS(mask[a],k) && incarnation[k]==seen_incarnation[(a)*N+(k)])
 #else
 #define CHKI(a,k) 1
 #endif
-#define SEALX(a,k) \
-  :: d_step { st[a]>=2 && CHK(a,k) && CHKI(a,k) && (C[k]<m[a] || (st[a]==2 && !HAS(sr[a],k))) -> \
-       C[k]=MAX(C[k],m[a]); if :: st[a]==2 -> sr[a]=sr[a]|BIT(k) :: else fi }
+#define COMMIT_AT(a,k) \
+  :: d_step { phase[a]>=2 && CHK(a,k) && CHKI(a,k) && (counter[k]<token[a] || (phase[a]==2 && !HAS(committed[a],k))) -> \
+       counter[k]=MAX(counter[k],token[a]); if :: phase[a]==2 -> committed[a]=committed[a]|BIT(k) :: else fi }
 
 #if M2
-#define CHECKM2(a) assert(m[a]>maxtok)
+#define CHECKM2(a) assert(token[a]>highest)
 #else
 #define CHECKM2(a) skip
 #endif
 #ifdef REACH
-#define CHECKR nsucc++; assert(nsucc<REACH)
+#define CHECKR successes++; assert(successes<REACH)
 #else
 #define CHECKR skip
 #endif
 #define SUCCESS(a) \
-  :: d_step { st[a]==2 && CNT(sr[a])>=QN -> \
-       assert(!HAS(tokset,m[a]));      /* U  */ \
-       assert(m[a]>hs[a]);             /* M  */ \
+  :: d_step { phase[a]==2 && CNT(committed[a])>=QN -> \
+       assert(!HAS(issued,token[a]));      /* Tokens are unique. */ \
+       assert(token[a]>highest_at_start[a]);             /* Tokens increase. */ \
        CHECKM2(a); CHECKR; \
-       tokset=tokset|BIT(m[a]); maxtok=MAX(maxtok,m[a]); \
-       st[a]=3; sr[a]=0; hs[a]=0 }
+       issued=issued|BIT(token[a]); highest=MAX(highest,token[a]); \
+       phase[a]=3; committed[a]=0; highest_at_start[a]=0 }
 
 #define EXPIRE(k) \
-  :: d_step { L[k]!=0 -> L[k]=0; G[k]=0 }
+  :: d_step { owner[k]!=0 -> owner[k]=0; proposal[k]=0 }
 #define UP(k) \
-  :: d_step { C[k]<CMAX -> C[k]=C[k]+1 }
+  :: d_step { counter[k]<CMAX -> counter[k]=counter[k]+1 }
 
-/* renewal: 1 checks L==me only; 2 the seal script again (L==me, G<=m);
-   3 re-creates a missing lock unconditionally;
-   4 re-creates it only where C<=m (nobody was granted there since) */
+/* The renewal variants are described at the top of the file. */
 #if RENEW == 1
-#define RCHK(a,k) (L[k]==V(a))
+#define RCHK(a,k) (owner[k]==V(a))
 #elif RENEW == 2
-#define RCHK(a,k) (L[k]==V(a) && G[k]<=m[a])
+#define RCHK(a,k) (owner[k]==V(a) && proposal[k]<=token[a])
 #elif RENEW == 3
-#define RCHK(a,k) (L[k]==0 || (L[k]==V(a) && G[k]<=m[a]))
+#define RCHK(a,k) (owner[k]==0 || (owner[k]==V(a) && proposal[k]<=token[a]))
 #elif RENEW == 4
-#define RCHK(a,k) ((L[k]==0 && C[k]<=m[a]) || (L[k]==V(a) && G[k]<=m[a]))
+#define RCHK(a,k) ((owner[k]==0 && counter[k]<=token[a]) || (owner[k]==V(a) && proposal[k]<=token[a]))
 #endif
 #define RENEWS(a) \
-  :: d_step { st[a]==3 && rr[a]!=1 -> rr[a]=1; rb[a]=0; rh[a]=maxtok }
-#define RENEWX(a,k) \
-  :: d_step { st[a]==3 && rr[a]>0 && RCHK(a,k) && (L[k]==0 || C[k]<m[a] || (rr[a]==1 && !HAS(rb[a],k))) -> \
-       if :: L[k]==0 -> L[k]=V(a); G[k]=m[a] :: else fi; \
-       C[k]=MAX(C[k],m[a]); if :: rr[a]==1 -> rb[a]=rb[a]|BIT(k) :: else fi }
-/* X: a renewal that starts after a higher token was issued must not succeed */
+  :: d_step { phase[a]==3 && renew_phase[a]!=1 -> renew_phase[a]=1; renew_votes[a]=0; highest_at_renew[a]=highest }
+#define RENEW_AT(a,k) \
+  :: d_step { phase[a]==3 && renew_phase[a]>0 && RCHK(a,k) && (owner[k]==0 || counter[k]<token[a] || (renew_phase[a]==1 && !HAS(renew_votes[a],k))) -> \
+       if :: owner[k]==0 -> owner[k]=V(a); proposal[k]=token[a] :: else fi; \
+       counter[k]=MAX(counter[k],token[a]); if :: renew_phase[a]==1 -> renew_votes[a]=renew_votes[a]|BIT(k) :: else fi }
+/* A renewal that starts after a higher token was issued must fail. */
 #define RENEWD(a) \
-  :: d_step { rr[a]==1 && CNT(rb[a])>=QN -> assert(m[a]>=rh[a]); rr[a]=2; rb[a]=0; rh[a]=0 }
+  :: d_step { renew_phase[a]==1 && CNT(renew_votes[a])>=QN -> assert(token[a]>=highest_at_renew[a]); renew_phase[a]=2; renew_votes[a]=0; highest_at_renew[a]=0 }
 
-/* resource: reject token < highest seen */
+/* A guarded resource rejects tokens below the highest one that it has seen. */
 #define WRITE(a) \
-  :: d_step { st[a]==3 && m[a]>=hi && cur!=V(a) -> \
-       assert(!HAS(superseded,V(a)));  /* R: no A,B,A */ \
-       hi=m[a]; if :: cur!=0 -> superseded=superseded|BIT(cur) :: else fi; cur=V(a) }
+  :: d_step { phase[a]==3 && token[a]>=guard_token && guard_writer!=V(a) -> \
+       assert(!HAS(superseded,V(a)));  /* A superseded writer cannot write again. */ \
+       guard_token=token[a]; if :: guard_writer!=0 -> superseded=superseded|BIT(guard_writer) :: else fi; guard_writer=V(a) }
 
 #define LOST(k) \
-  :: d_step { C[k]>0 && CNT(lostset|BIT(k))<=LOSE && inc[k]<3 -> \
-       lostset=lostset|BIT(k); L[k]=0; G[k]=0; C[k]=0; inc[k]=inc[k]+INC }
+  :: d_step { counter[k]>0 && CNT(lostset|BIT(k))<=LOSE && incarnation[k]<3 -> \
+       lostset=lostset|BIT(k); owner[k]=0; proposal[k]=0; counter[k]=0; incarnation[k]=incarnation[k]+INC }
 
 #if N == 3
 #define K1(X,a) X(a,0) X(a,1) X(a,2)
@@ -330,13 +330,13 @@ active proctype world()
 end:
   do
   AS(STARTS)
-  AKS(P1)
+  AKS(ACQUIRE_AT)
   AS(SUBS)
 #if ANYM
   AS(SUB1)
 #endif
-#if !NOSEAL
-  AKS(SEALX)
+#if !NOCOMMIT
+  AKS(COMMIT_AT)
 #endif
   AS(SUCCESS)
   KS(EXPIRE)
@@ -345,7 +345,7 @@ end:
 #endif
 #if RENEW
   AS(RENEWS)
-  AKS(RENEWX)
+  AKS(RENEW_AT)
   AS(RENEWD)
 #endif
 #if RES

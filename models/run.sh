@@ -1,8 +1,8 @@
 #!/bin/bash
-# run.sh NAME MODEL "spin -D flags" ["gcc flags"] ["pan flags"]: one exhaustive safety check with Spin.
+# Usage: run.sh NAME MODEL "spin flags" ["gcc flags"] ["pan flags"]
 #
-# Prints one line: name | flags | flags | states, depth, errors | time, memory | the assertion that failed. The verifier, its
-# log and the trail of an error stay in $OUT/NAME (OUT=out; trace.py reads the trail). MEM bounds the memory in MiB.
+# Runs one exhaustive Spin search and prints a line in the format of results.txt. The log and any
+# error trail are kept in $OUT/NAME (default: out/NAME). MEM limits the memory in MiB.
 set -eu
 [ $# -ge 3 ] || { sed -n '2,/^set/{s/^# \{0,1\}//p}' "$0" >&2; exit 125; }
 name=$1 model=$(realpath "$2") spin_flags=$3 gcc_flags=${4:--DCOLLAPSE} pan_flags=${5:--m2000000}
