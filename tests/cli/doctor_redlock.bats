@@ -5,8 +5,8 @@ load helper
 setup() {
     [ -n "${PAWL_TEST_REDLOCK:-}" ] || skip "no redis-server"
     pawl_setup
-    cd "$BATS_TEST_TMPDIR"
-    export PAWL_URL=$PAWL_TEST_REDLOCK?timeout=5000
+    cd "$BATS_TEST_TMPDIR" || return
+    export PAWL_URL="$PAWL_TEST_REDLOCK?timeout=5000"
     IFS=, read -ra port <<<"${PAWL_TEST_REDLOCK//*:\/\//}"
     port=("${port[@]##*:}")
     redis_all FLUSHALL
@@ -15,7 +15,7 @@ setup() {
 }
 
 teardown() {
-    for pid in "${pids[@]}"; do kill "$pid" && wait "$pid" || true; done
+    for pid in "${pids[@]}"; do { kill "$pid" && wait "$pid"; } || true; done
     [ -z "${PAWL_TEST_REDLOCK:-}" ] || {
         redis_all ACL DELUSER limited
         redis_all REPLICAOF NO ONE
@@ -32,6 +32,7 @@ redis_all() {
 
 guarded="with a guard only (a paused or partitioned holder may not notice a lost lock)"
 # All instances share a host, so assert_doctor_finds ignores L08.
+# shellcheck disable=SC2034
 usual="L08 warning"
 
 # assert_summary SCENARIO EXIT_CODE EFFICIENCY CORRECTNESS FINDINGS [OPTION...]
@@ -51,8 +52,8 @@ guarantee_status() {
 
 @test "redlock: healthy instances need a guard for correctness" {
     assert_summary "healthy" 1 yes "$guarded" ""
-    assert_summary "healthy, with a guard" 1 yes "yes, \
-        with that guard" "" --seal "sqlite:$PWD/guard.db#r"
+    assert_summary "healthy, with a guard" 1 yes "yes, with that guard" "" \
+        --seal "sqlite:$PWD/guard.db#r"
     assert_summary "--for correctness without a guard" 2 yes "$guarded" \
         "C05 unsafe" --for correctness
     [ "$(guarantee_status 'one holder, service failover')" = yes ]
@@ -74,7 +75,7 @@ guarantee_status() {
     redis_at 2 ACL SETUSER limited -pexpire
     run -2 pawl doctor "${PAWL_URL/:\/\//://limited:secret@}"
     assert_output_contains "good for   efficiency: NO        correctness: NO"
-    assert_output_contains "UNSAFE  L11  rights redis_at 127.0.0.1:${port[2]}: +pexpire +scan"
+    assert_output_contains "UNSAFE  L11  missing permissions at 127.0.0.1:${port[2]}: +pexpire +scan"
 }
 
 @test "redlock: durable=yes without persistence is unsafe for correctness only" {
@@ -99,7 +100,7 @@ guarantee_status() {
     pids+=($!)
     wait_until 60 sh -c "redis-cli -p ${port[1]} INFO replication | grep -q connected_slaves:1"
     assert_summary "an instance has a replica" 1 yes "$guarded" "L02 warning"
-    usual= assert_summary "an instance has a replica, for efficiency" 1 yes "$guarded" "L08 warning" --for efficiency
+    usual='' assert_summary "an instance has a replica, for efficiency" 1 yes "$guarded" "L08 warning" --for efficiency
 }
 
 @test "redlock: availability risks cause only warnings" {

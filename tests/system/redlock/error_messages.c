@@ -61,10 +61,11 @@ static void test_shared_reason_is_reported_once(void **state) {
     pawl_client *client = open_client(url, 10000);
     pawl_lock *lock;
     assert_int_equal(try_acquire(client, "job", 0, &lock), PAWL_EUNREACHABLE);
-    snprintf(expected, sizeof expected,
-             "1 of 3 instances replied, 2 are needed: 127.0.0.1:1, 127.0.0.1:2: cannot connect");
+    snprintf(
+        expected, sizeof expected,
+        "1 of 3 instances replied, 2 are needed: 127.0.0.1:1, 127.0.0.1:2: Connection refused");
     assert_error_contains(expected);
-    assert_int_equal(count_occurrences(error.message, "cannot connect"), 1);
+    assert_int_equal(count_occurrences(error.message, "Connection refused"), 1);
     pawl_close(client);
 }
 

@@ -229,7 +229,7 @@ static void test_grant_that_arrives_after_ttl_is_rejected(void **state) {
 
     delay_all_replies(1020);
     assert_int_equal(try_acquire(client, "late", 0, &lock), PAWL_EUNREACHABLE);
-    assert_error_contains("ttl of 1000 ms");
+    assert_error_contains("ttl is 1000 ms");
     assert_error_contains("margin");
     assert_error_contains("use a larger ttl");
     const char *duration = strstr(error.message, "the reply took ");
@@ -278,7 +278,7 @@ static void test_late_grant_is_reported_when_release_times_out(void **state) {
     delay_all_replies(500);
     assert_int_equal(try_acquire(client, "late", 4000, &lock), PAWL_EUNREACHABLE);
     assert_error_contains("granted too late");
-    assert_error_contains("ttl of 300 ms");
+    assert_error_contains("ttl is 300 ms");
     pawl_close(client);
 }
 

@@ -157,7 +157,7 @@ static void test_guard_rejects_earlier_holder_after_clock_jump(void **state) {
 
     /* Release the partial grants of the naive client. */
     for (int i = D; i <= E; i++)
-        free(server_redis(servers[i].port, "DEL plain"));
+        free(server_redis(servers[i].port, "DEL naive"));
     await_expiry(C, "naive");
     await_expiry(C, "pawl:ahead");
     assert_true(naive_acquire(second_quorum, 3, "two"));
