@@ -1,287 +1,322 @@
-/* admin.c: who holds and who waits, as far as the server tells: pg_locks knows numbers and
- * sessions, not names; a session of pawl says in its application_name what holder_info.h says.
- * Where the numbers of the tokens stand. */
+/* Lists and breaks locks, and reads and advances the token counter. */
 #include "backends/postgresql/postgresql.h"
-#include "base/holder_info.h"
+#include "base/token.h"
 #include "os/clock.h"
+#include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
-#define MARK "pawl "
+#define SQL_SIZE 2048
+#define FILTER_SIZE 640
+#define MAX_FIELD_BYTES 32 /* of a value in the holder info */
+#define BREAK_POLL_MS 20
+#define BREAK_GRACE_MS 2000 /* lets the last poll finish, so that the error can name the holder */
 
-static void add(char *text, size_t size, const char *key, const char *value) {
-    char piece[128];
-    snprintf(piece, sizeof piece, "%s%s=", *text ? "&" : "", key);
-    if (*value && url_escape(piece, sizeof piece, value, strnlen(value, 32), "-_.") &&
-        strlen(text) + strlen(piece) < size)
-        strcat(text, piece);
+/* Every query on pg_locks returns the holder's columns first. */
+enum { HOLDER_APPLICATION, HOLDER_PID, HOLDER_USER, HOLDER_ADDRESS, HOLDER_COLUMN_COUNT };
+enum {
+    LIST_CLASSID = HOLDER_COLUMN_COUNT,
+    LIST_OBJID,
+    LIST_OBJSUBID,
+    LIST_GRANTED,
+    LIST_MODE,
+    LIST_SINCE_MS
+};
+enum { BREAK_PREPARED_NAME = HOLDER_COLUMN_COUNT };
+
+/* --- holders --- */
+
+/* Skips a value that is empty or does not fit. */
+static void append_field(char info[HOLDER_INFO_SIZE], const char *key, const char *value) {
+    if (!*value) return;
+
+    char field[128];
+    snprintf(field, sizeof field, "%s%s=", *info ? "&" : "", key);
+    if (!url_escape(field, sizeof field, value, strnlen(value, MAX_FIELD_BYTES), "-_.")) return;
+    if (strlen(info) + strlen(field) < HOLDER_INFO_SIZE) strcat(info, field);
 }
 
-static bool is_pawls(const char *application) {
-    return strncmp(application, MARK, strlen(MARK)) == 0;
+static bool is_pawl_session(const PGresult *result, int row) {
+    const char *application = PQgetvalue(result, row, HOLDER_APPLICATION);
+    return strncmp(application, APPLICATION_PREFIX, strlen(APPLICATION_PREFIX)) == 0;
 }
 
-/* Columns application_name, pid, usename, client address from `first` on. */
-static void holder_info_of(const PGresult *r, int row, int first, char ret[HOLDER_INFO_SIZE]) {
-    const char *application = PQgetvalue(r, row, first);
-    *ret = 0;
-    if (is_pawls(application)) {
-        snprintf(ret, HOLDER_INFO_SIZE, "%s", application + strlen(MARK));
+static void format_holder_info(const PGresult *result, int row, char ret[HOLDER_INFO_SIZE]) {
+    const char *application = PQgetvalue(result, row, HOLDER_APPLICATION);
+    if (is_pawl_session(result, row)) {
+        snprintf(ret, HOLDER_INFO_SIZE, "%s", application + strlen(APPLICATION_PREFIX));
         return;
     }
-    add(ret, HOLDER_INFO_SIZE, "host", PQgetvalue(r, row, first + 3));
-    add(ret, HOLDER_INFO_SIZE, "user", PQgetvalue(r, row, first + 2));
-    add(ret, HOLDER_INFO_SIZE, "command",
-        PQgetisnull(r, row, first + 1) ? "a prepared transaction"
-        : *application                 ? application
-                                       : "a session");
-    add(ret, HOLDER_INFO_SIZE, "pid", PQgetvalue(r, row, first + 1));
+
+    const char *command = *application ? application : "a session";
+    if (PQgetisnull(result, row, HOLDER_PID)) command = "a prepared transaction";
+
+    *ret = 0;
+    append_field(ret, "host", PQgetvalue(result, row, HOLDER_ADDRESS));
+    append_field(ret, "user", PQgetvalue(result, row, HOLDER_USER));
+    append_field(ret, "command", command);
+    append_field(ret, "pid", PQgetvalue(result, row, HOLDER_PID));
 }
 
-void look_holder(struct backend_conn *s, const struct lock_request *request,
-                 struct deadline deadline, char ret[256]) {
-    AUTO_RESULT result = NULL;
+void pg_admin_find_holder(struct backend_conn *conn, const struct lock_request *request,
+                          struct deadline deadline, char ret[HOLDER_INFO_SIZE]) {
     struct key key;
     *ret = 0;
-    if (!key_of(s->backend->key, request->name, request->name_len, &key, NULL)) return;
-    if (query(s, HOLDER, key.n, key.values, deadline, &result, NULL) == OP_OK &&
-        PQntuples(result) > 0)
-        holder_info_of(result, 0, 0, ret);
-}
+    if (!key_from_name(conn->backend->key_mode, request->name, request->name_len, &key, NULL))
+        return;
 
-enum op_result admin_verify(struct backend_conn *s, const struct lock_grant *grant,
-                            struct deadline deadline, pawl_error *error) {
     AUTO_RESULT result = NULL;
-    struct key key;
-    if (!key_of(s->backend->key, grant->request->name, grant->request->name_len, &key, error))
-        return OP_FAILED;
-    enum op_result status = query(s, HELD, key.n, key.values, deadline, &result, error);
-    if (status != OP_OK) return status;
-    const char *wanted = grant->request->shared ? "ShareLock" : "ExclusiveLock";
-    for (int i = 0; i < PQntuples(result); i++)
-        if (strcmp(PQgetvalue(result, i, 0), wanted) == 0) return OP_OK;
-    return OP_REJECTED;
+    enum op_result status =
+        query_prepared(conn, STATEMENT_HOLDER, key.count, key.values, deadline, &result, NULL);
+    if (status == OP_OK && PQntuples(result) > 0) format_holder_info(result, 0, ret);
 }
 
-/* The server knows numbers. Where they are not what locks are called by (?key=), they are shown as
- * what they are. */
-static bool show(enum key_mode mode, const PGresult *r, int row, const char *name, int place,
-                 lock_record_fn *each, void *data) {
-    char holder_info[HOLDER_INFO_SIZE], number[48];
-    bool two = strcmp(PQgetvalue(r, row, 2), "2") == 0;
-    long long class = strtoll(PQgetvalue(r, row, 0), NULL, 10),
-              obj = strtoll(PQgetvalue(r, row, 1), NULL, 10);
-    const char *mark = mode == (two ? KEY_INT4X2 : KEY_INT8) ? "" : "key:";
-    if (two)
-        snprintf(number, sizeof number, "%s%d/%d", mark, (int)(uint32_t) class, (int)(uint32_t)obj);
-    else
-        snprintf(number, sizeof number, "%s%lld", mark,
-                 (long long)(((uint64_t) class << 32) | (uint64_t)obj));
-    holder_info_of(r, row, 5, holder_info);
-    /* of ours the server knows the current slice only */
-    bool has_since = place && !is_pawls(PQgetvalue(r, row, 5));
-    struct lock_record record = {.name = name ? name : number,
-                                 .holder_info = holder_info,
-                                 .remaining_ms = -1,
-                                 .since_ms =
-                                     has_since ? strtoll(PQgetvalue(r, row, 9), NULL, 10) : 0,
-                                 .shared = strcmp(PQgetvalue(r, row, 4), "ShareLock") == 0,
-                                 .position = place};
-    return each(&record, data);
+/* --- listing --- */
+
+static int64_t pack_key(int64_t high, int64_t low) {
+    return (int64_t)((uint64_t)high << 32 | (uint32_t)low);
 }
 
-/* "AND ...": the locks of a name: those of its key, *ret, and, where the name is one that only pawl
- * ls gives, those of the number that it shows. */
-static bool target_of(const struct backend_conn *s, const char *name, size_t length,
-                      struct key *ret, char *text, size_t size, pawl_error *error) {
-    char own[400] = "false", shown[200] = "";
-    int64_t n[2];
-    int numbers = key_shown(name, n);
-    if (key_of(s->backend->key, name, length, ret, numbers ? NULL : error))
-        snprintf(own, sizeof own,
-                 s->backend->key == KEY_INT4X2
-                     ? "l.objsubid = 2 AND l.classid::int8 = (" KEY_PART(
-                           "$1") ")::int8 & 4294967295 AND l.objid::int8 = "
-                                 "(" KEY_PART("$2") ")::int8 & 4294967295%.0s"
-                     : "l.objsubid = 1 AND (l.classid::int8 << 32 | l.objid::int8) = %s",
-                 key_expression(s->backend->key));
-    else if (numbers)
-        ret->n = 0;
+/* Builds the SQL condition that selects a lock, and its parameters. A name such as "key:7" selects
+ * both the lock with that name and the lock with that raw key. */
+static bool build_filter(enum key_mode mode, const char *name, struct key *ret_key,
+                         char ret_sql[FILTER_SIZE], pawl_error *error) {
+    char by_raw_key[200] = "false";
+    int64_t raw[2];
+    int raw_count = key_parse_raw(name, raw);
+    if (raw_count > 0) {
+        bool is_pair = raw_count == 2;
+        char literal[32];
+        snprintf(literal, sizeof literal, "'%" PRId64 "'::int8",
+                 is_pair ? pack_key(raw[0], raw[1]) : raw[0]);
+        snprintf(by_raw_key, sizeof by_raw_key, HAS_KEY_FORMAT,
+                 is_pair ? OBJSUBID_PAIR : OBJSUBID_BIGINT, literal);
+    }
+
+    char by_name[400] = "false";
+    if (key_from_name(mode, name, strlen(name), ret_key, raw_count > 0 ? NULL : error))
+        snprintf(by_name, sizeof by_name, HAS_KEY_FORMAT, key_objsubid(mode), key_packed_sql(mode));
+    else if (raw_count > 0)
+        ret_key->count = 0;
     else
         return false;
-    if (numbers == 1)
-        snprintf(shown, sizeof shown,
-                 " OR l.objsubid = 1 AND (l.classid::int8 << 32 | l.objid::int8) = '%lld'::int8",
-                 (long long)n[0]);
-    if (numbers == 2)
-        snprintf(shown, sizeof shown,
-                 " OR l.objsubid = 2 AND l.classid::int8 = %lld AND l.objid::int8 = %lld",
-                 (long long)n[0] & 0xFFFFFFFF, (long long)n[1] & 0xFFFFFFFF);
-    snprintf(text, size, "AND (%s%s)", own, shown);
+
+    snprintf(ret_sql, FILTER_SIZE, "(%s OR %s)", by_name, by_raw_key);
     return true;
 }
 
-enum op_result look_records(struct backend_conn *s, const char *name, lock_record_fn *each,
-                            void *data, struct deadline deadline, pawl_error *error) {
-    AUTO_RESULT result = NULL;
-    struct key key = {.n = 0};
-    char sql[2048];
-    char target[640] = "";
-    if (name && !target_of(s, name, strlen(name), &key, target, sizeof target, error))
-        return OP_FAILED;
-    snprintf(sql, sizeof sql,
-             "SELECT l.classid, l.objid, l.objsubid, l.granted, l.mode, a.application_name, a.pid, "
-             "a.usename, "
-             "coalesce(host(a.client_addr), ''), coalesce((extract(epoch FROM %s) * 1000)::int8, "
-             "0) FROM pg_locks l "
-             "LEFT JOIN pg_stat_activity a ON a.pid = l.pid WHERE l.locktype = 'advisory' "
-             "AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) %s "
-             "AND (l.classid, l.objsubid) <> (1885435750, 2) " /* not locks: see sql/fence.sql */
-             "ORDER BY 1, 2, 3, l.granted DESC, 10, a.pid",
-             PQserverVersion(s->conn) >= 140000 ? "l.waitstart" : "a.state_change", target);
-    enum op_result status = query_once(s, sql, key.n, key.values, deadline, &result, error);
-    if (status != OP_OK) return status;
-    int place = 0;
-    for (int i = 0; i < PQntuples(result); i++) {
-        bool granted = strcmp(PQgetvalue(result, i, 3), "t") == 0, same = i > 0;
-        for (int k = 0; k < 3 && same; k++)
-            same = strcmp(PQgetvalue(result, i, k), PQgetvalue(result, i - 1, k)) == 0;
-        place = granted ? 0 : same ? place + 1 : 1;
-        if (!show(s->backend->key, result, i, name, place, each, data)) break;
+/* The prefix is omitted if, in this key mode, the key is also the lock's name. */
+static void format_key(enum key_mode mode, const PGresult *result, int row, char *ret,
+                       size_t size) {
+    int64_t classid = result_int(result, row, LIST_CLASSID);
+    int64_t objid = result_int(result, row, LIST_OBJID);
+
+    if (result_int(result, row, LIST_OBJSUBID) == OBJSUBID_PAIR)
+        snprintf(ret, size, "%s%d/%d", mode == KEY_INT4X2 ? "" : RAW_KEY_PREFIX, (int32_t)classid,
+                 (int32_t)objid);
+    else
+        snprintf(ret, size, "%s%" PRId64, mode == KEY_INT8 ? "" : RAW_KEY_PREFIX,
+                 pack_key(classid, objid));
+}
+
+static bool has_key_of_previous_row(const PGresult *result, int row) {
+    if (row == 0) return false;
+
+    for (int column = LIST_CLASSID; column <= LIST_OBJSUBID; column++)
+        if (result_int(result, row, column) != result_int(result, row - 1, column)) return false;
+    return true;
+}
+
+static void report_rows(enum key_mode mode, const PGresult *result, const char *name,
+                        lock_record_fn *callback, void *data) {
+    int position = 0;
+    for (int row = 0; row < PQntuples(result); row++) {
+        if (result_bool(result, row, LIST_GRANTED))
+            position = 0;
+        else
+            position = has_key_of_previous_row(result, row) ? position + 1 : 1;
+
+        char key[48];
+        char holder_info[HOLDER_INFO_SIZE];
+        format_key(mode, result, row, key, sizeof key);
+        format_holder_info(result, row, holder_info);
+
+        /* For pawl's waiters, the server knows only when the current slice began (lock.c). */
+        bool start_is_known = position > 0 && !is_pawl_session(result, row);
+        struct lock_record record = {
+            .name = name ? name : key,
+            .holder_info = holder_info,
+            .remaining_ms = -1,
+            .since_ms = start_is_known ? result_int(result, row, LIST_SINCE_MS) : 0,
+            .shared = strcmp(PQgetvalue(result, row, LIST_MODE), "ShareLock") == 0,
+            .position = position,
+        };
+        if (!callback(&record, data)) return;
     }
-    return OP_OK;
 }
 
-/* --- taking it away --- */
+enum op_result pg_admin_list(struct backend_conn *conn, const char *name, lock_record_fn *callback,
+                             void *data, struct deadline deadline, pawl_error *error) {
+    enum key_mode mode = conn->backend->key_mode;
+    struct key key = {.count = 0};
+    char filter[FILTER_SIZE] = "true";
+    if (name && !build_filter(mode, name, &key, filter, error)) return OP_FAILED;
 
-#define LOOK_AGAIN_MS 20
-#define LAST_ANSWER_MS 2000 /* for the last look, which tells what is still there */
-
-/* Columns: application_name, pid, usename, client address, and a prepared transaction's name as SQL
- * has it. */
-static enum op_result ask_holders(struct backend_conn *s, const struct lock_request *request,
-                                  bool end, struct deadline deadline, PGresult **ret,
-                                  pawl_error *error) {
-    char sql[2048], target[640];
-    struct key key;
-    if (!target_of(s, request->name, request->name_len, &key, target, sizeof target, error))
-        return OP_FAILED;
+    /* The query hides the advisory locks that guarded writers register with (sql/fence.sql). */
+    const char *wait_start = PQserverVersion(conn->pq) >= 140000 ? "l.waitstart" : "a.state_change";
+    char sql[SQL_SIZE];
     snprintf(sql, sizeof sql,
-             "SELECT a.application_name, l.pid, a.usename, coalesce(host(a.client_addr), ''), "
-             "quote_literal(p.gid)%s "
-             "FROM pg_locks l LEFT JOIN pg_stat_activity a ON a.pid = l.pid "
-             "LEFT JOIN (SELECT x.virtualtransaction, g.gid FROM pg_locks x JOIN pg_prepared_xacts "
-             "g ON g.transaction = "
-             "x.transactionid WHERE x.pid IS NULL) p ON l.pid IS NULL AND p.virtualtransaction = "
-             "l.virtualtransaction "
-             "WHERE l.locktype = 'advisory' AND l.granted "
-             "AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database()) %s",
-             end ? ", pg_terminate_backend(l.pid)" : "", target);
-    return query_once(s, sql, key.n, key.values, deadline, ret, error);
+             "SELECT " HOLDER_COLUMNS_SQL ", l.classid, l.objid, l.objsubid, l.granted, l.mode, "
+             "coalesce((extract(epoch FROM %s) * 1000)::int8, 0) AS since_ms "
+             "FROM pg_locks l " JOIN_ACTIVITY_SQL " "
+             "WHERE " IS_ADVISORY_SQL " AND %s AND (l.classid, l.objsubid) <> (%d, %d) "
+             "ORDER BY l.classid, l.objid, l.objsubid, l.granted DESC, since_ms, a.pid",
+             wait_start, filter, FENCE_LOCK_CLASS, OBJSUBID_PAIR);
+
+    AUTO_RESULT result = NULL;
+    enum op_result status =
+        query_unprepared(conn, sql, key.count, key.values, deadline, &result, error);
+    if (status == OP_OK) report_rows(mode, result, name, callback, data);
+    return status;
 }
 
-/* One of those that were told to end, and that has it still. -1: none. */
-static int still_there(const PGresult *told, const PGresult *now) {
-    for (int i = 0; i < PQntuples(now); i++)
-        for (int k = 0; k < PQntuples(told); k++)
-            if (strcmp(PQgetvalue(now, i, 1), PQgetvalue(told, k, 1)) == 0) return i;
+/* --- breaking --- */
+
+/* Lists the lock's holders and optionally terminates their sessions. */
+static enum op_result query_holders(struct backend_conn *conn, const char *name, bool terminate,
+                                    struct deadline deadline, PGresult **ret, pawl_error *error) {
+    struct key key;
+    char filter[FILTER_SIZE];
+    if (!build_filter(conn->backend->key_mode, name, &key, filter, error)) return OP_FAILED;
+
+    char sql[SQL_SIZE];
+    snprintf(sql, sizeof sql,
+             "SELECT a.application_name, l.pid, a.usename, host(a.client_addr), "
+             "quote_literal(prepared.gid)%s "
+             "FROM pg_locks l " JOIN_ACTIVITY_SQL " "
+             "LEFT JOIN (SELECT virtualtransaction, gid FROM pg_locks "
+             "JOIN pg_prepared_xacts ON transaction = transactionid WHERE pid IS NULL) prepared "
+             "ON l.pid IS NULL AND prepared.virtualtransaction = l.virtualtransaction "
+             "WHERE " IS_ADVISORY_SQL " AND l.granted AND %s",
+             terminate ? ", pg_terminate_backend(l.pid)" : "", filter);
+    return query_unprepared(conn, sql, key.count, key.values, deadline, ret, error);
+}
+
+/* Returns the row in `current` of a terminated session that still holds the lock, or -1. */
+static int find_survivor(const PGresult *terminated, const PGresult *current) {
+    for (int row = 0; row < PQntuples(current); row++)
+        for (int i = 0; i < PQntuples(terminated); i++)
+            if (result_int(current, row, HOLDER_PID) == result_int(terminated, i, HOLDER_PID))
+                return row;
     return -1;
 }
 
-static bool pause_until(struct deadline deadline) {
-    int64_t next_ns = clock_after_ms(clock_now_ns(), LOOK_AGAIN_MS);
+static bool wait_for_next_poll(struct deadline deadline) {
+    int64_t next_ns = clock_after_ms(clock_now_ns(), BREAK_POLL_MS);
     return next_ns < deadline.at_ns && clock_wait_fd(-1, 0, next_ns, deadline.cancel_fd) == 0;
 }
 
-/* A session that was told to end may be long about it, or stand still; and a prepared transaction
- * has none. */
-static enum op_result see_them_go(struct backend_conn *s, const struct lock_request *request,
-                                  const PGresult *told, struct deadline deadline,
-                                  pawl_error *error) {
-    for (int i = 0; i < PQntuples(told); i++)
-        if (PQgetisnull(told, i, 1)) {
-            const char *name = PQgetisnull(told, i, 4) ? "'its name'" : PQgetvalue(told, i, 4);
-            error_set(error, PAWL_EBUSY, s->node,
-                      "%s: held by a prepared transaction, which no session has that could be "
-                      "ended: ROLLBACK PREPARED "
-                      "%.200s, or COMMIT PREPARED",
-                      s->node, name);
-            return OP_FAILED;
-        }
-    struct deadline answer = deadline;
-    answer.at_ns = clock_after_ms(deadline.at_ns, LAST_ANSWER_MS);
+/* pg_terminate_backend only sends a signal. A slow or stopped process keeps its locks. */
+static enum op_result wait_for_exit(struct backend_conn *conn, const char *name,
+                                    const PGresult *terminated, struct deadline deadline,
+                                    pawl_error *error) {
+    struct deadline query_deadline = deadline;
+    query_deadline.at_ns = clock_after_ms(deadline.at_ns, BREAK_GRACE_MS);
+
     for (;;) {
-        AUTO_RESULT now = NULL;
-        enum op_result result = ask_holders(s, request, false, answer, &now, error);
-        if (result != OP_OK) return result;
-        int left = still_there(told, now);
-        if (left < 0) return OP_OK;
-        if (pause_until(deadline)) continue;
-        error_set(error, PAWL_ETIMEOUT, s->node,
-                  "%s: process %s of the server (user %s) was told to end, and still holds the "
-                  "lock: if it stands "
-                  "still, only ending it there helps, or waiting (-w)",
-                  s->node, PQgetvalue(now, left, 1), PQgetvalue(now, left, 2));
+        AUTO_RESULT current = NULL;
+        enum op_result status = query_holders(conn, name, false, query_deadline, &current, error);
+        if (status != OP_OK) return status;
+
+        int row = find_survivor(terminated, current);
+        if (row < 0) return OP_OK;
+        if (wait_for_next_poll(deadline)) continue;
+
+        error_set(error, PAWL_ETIMEOUT, conn->node,
+                  "%s: cannot break the lock: server process %s (user %s) has not exited yet; wait "
+                  "longer (-w), or end the process on the server",
+                  conn->node, PQgetvalue(current, row, HOLDER_PID),
+                  PQgetvalue(current, row, HOLDER_USER));
         return OP_FAILED;
     }
 }
 
-/* Whoever has it learns it from the end of his connection; what else that session held goes with
- * it. */
-enum op_result admin_break(struct backend_conn *s, const struct lock_request *request,
-                           bool immediate, struct deadline deadline, struct break_result *ret,
-                           pawl_error *error) {
+/* Terminates the holders' sessions, which also releases all their other locks. */
+enum op_result pg_admin_break_lock(struct backend_conn *conn, const struct lock_request *request,
+                                   bool immediate, struct deadline deadline,
+                                   struct break_result *ret, pawl_error *error) {
     (void)immediate;
-    AUTO_RESULT told = NULL;
-    enum op_result result = ask_holders(s, request, true, deadline, &told, error);
-    if (result != OP_OK) return result;
-    if (PQntuples(told) == 0) return OP_REJECTED;
-    holder_info_of(told, 0, 0, ret->holder);
-    return see_them_go(s, request, told, deadline, error);
+    AUTO_RESULT holders = NULL;
+    enum op_result status = query_holders(conn, request->name, true, deadline, &holders, error);
+    if (status != OP_OK) return status;
+    if (PQntuples(holders) == 0) return OP_REJECTED;
+    format_holder_info(holders, 0, ret->holder);
+
+    /* A prepared transaction has no session to terminate. */
+    for (int row = 0; row < PQntuples(holders); row++) {
+        if (!PQgetisnull(holders, row, HOLDER_PID)) continue;
+
+        const char *transaction = PQgetvalue(holders, row, BREAK_PREPARED_NAME);
+        error_set(error, PAWL_EBUSY, conn->node,
+                  "%s: cannot break the lock: it is held by a prepared transaction; run ROLLBACK "
+                  "PREPARED %.200s or COMMIT PREPARED",
+                  conn->node, *transaction ? transaction : "'NAME'");
+        return OP_FAILED;
+    }
+    return wait_for_exit(conn, request->name, holders, deadline, error);
 }
 
-/* --- numbers --- */
+/* --- tokens --- */
 
 /* The counter cannot be lowered again, so the client's clock must confirm the server's. */
-static enum op_result advance_tokens(struct backend_conn *s, uint64_t to, struct deadline deadline,
-                                     pawl_error *error) {
-    const char *sql = "SELECT pawl.advance($1) WHERE abs(pawl.clock_us() - $2) <= 86400000000";
-    AUTO_RESULT result = NULL;
+static enum op_result advance_tokens(struct backend_conn *conn, uint64_t to,
+                                     struct deadline deadline, pawl_error *error) {
+    char sql[SQL_SIZE];
+    snprintf(sql, sizeof sql, "SELECT pawl.advance($1) WHERE abs(pawl.clock_us() - $2) <= %" PRId64,
+             TOKEN_DAY_US);
+
     char to_text[32];
     char clock_text[32];
     const char *values[] = {to_text, clock_text};
+    snprintf(to_text, sizeof to_text, "%" PRIu64, to);
+    snprintf(clock_text, sizeof clock_text, "%" PRId64, clock_wall_us());
 
-    snprintf(to_text, sizeof to_text, "%llu", (unsigned long long)to);
-    snprintf(clock_text, sizeof clock_text, "%lld", (long long)clock_wall_us());
-    enum op_result status = query_once(s, sql, 2, values, deadline, &result, error);
+    AUTO_RESULT result = NULL;
+    enum op_result status = query_unprepared(conn, sql, 2, values, deadline, &result, error);
     if (status != OP_OK || PQntuples(result) == 1) return status;
 
-    error_set(error, PAWL_EUNSAFE, s->node,
+    error_set(error, PAWL_EUNSAFE, conn->node,
               "%s: cannot advance the tokens: the clocks of the server and of this client are more "
               "than a day apart; correct the wrong clock",
-              s->node);
+              conn->node);
     return OP_FAILED;
 }
 
-enum op_result look_tokens(struct backend_conn *s, bool advance, uint64_t to,
-                           struct deadline deadline, struct token_info *ret, pawl_error *error) {
-    AUTO_RESULT result = NULL;
+enum op_result pg_admin_tokens(struct backend_conn *conn, bool advance, uint64_t to,
+                               struct deadline deadline, struct token_info *ret,
+                               pawl_error *error) {
+    enum { LAST, SINCE, STORED_ID, SERVER_HASH, CLOCK_US };
+    static const char sql[] = "SELECT token.last_value, since.last_value, server.last_value, "
+                              "hashtextextended(pawl.identity(), 0), pawl.clock_us() "
+                              "FROM pawl.token, pawl.since, pawl.server";
+
     /* With token=off, connecting did not check the schema. */
-    enum op_result status = s->backend->tokens ? OP_OK : schema_check(s, false, deadline, error);
-    if (status == OP_OK && advance) status = advance_tokens(s, to, deadline, error);
-    if (status == OP_OK)
-        status = query_once(s,
-                            "SELECT t.last_value, b.last_value, s.last_value, "
-                            "hashtextextended(pawl.identity(), 0) & "
-                            "9223372036854775807, "
-                            "pawl.clock_us() FROM pawl.token t, pawl.since b, pawl.server s",
-                            0, NULL, deadline, &result, error);
+    enum op_result status =
+        conn->backend->tokens ? OP_OK : schema_check(conn, false, deadline, error);
+    if (status == OP_OK && advance) status = advance_tokens(conn, to, deadline, error);
     if (status != OP_OK) return status;
-    *ret = (struct token_info){.last = strtoull(PQgetvalue(result, 0, 0), NULL, 10),
-                               .since = strtoull(PQgetvalue(result, 0, 1), NULL, 10),
-                               .clock_us = strtoll(PQgetvalue(result, 0, 4), NULL, 10)};
-    snprintf(ret->stored_id, sizeof ret->stored_id, "%s", PQgetvalue(result, 0, 2));
-    snprintf(ret->server_id, sizeof ret->server_id, "%s", PQgetvalue(result, 0, 3));
+
+    AUTO_RESULT result = NULL;
+    status = query_unprepared(conn, sql, 0, NULL, deadline, &result, error);
+    if (status != OP_OK) return status;
+
+    *ret = (struct token_info){
+        .last = (uint64_t)result_int(result, 0, LAST),
+        .since = (uint64_t)result_int(result, 0, SINCE),
+        .clock_us = result_int(result, 0, CLOCK_US),
+    };
+    snprintf(ret->stored_id, sizeof ret->stored_id, "%s", PQgetvalue(result, 0, STORED_ID));
+    snprintf(ret->server_id, sizeof ret->server_id, "%" PRId64,
+             result_int(result, 0, SERVER_HASH) & LOW_63_BITS);
     return OP_OK;
 }

@@ -1,12 +1,13 @@
-/* config.c: the URL: everything that libpq knows, and our own parameters:
- *   key=MODE          how a name becomes numbers (key.c)
- *   owner=ROLE        the schema must be owned by this role, whose functions are then trusted
- *   pooler=session    what stands between keeps a session whole: do not refuse it
- *   token=off         no tokens and nothing written: efficiency only, and pawl need not be
- * installed flush=off         a token may be handed out before it is on disk: a crash of the server
- * may repeat it selftest=on       before the first use, see with two connections that a lock
- * excludes max_waiters=N     connections of one client that wait at the same time (8); more waiters
- * ask from time to time */
+/* Parses the URL. It may contain any libpq option, and these parameters of pawl:
+ *
+ *   key=MODE        selects how names map to advisory lock keys (key.h)
+ *   owner=ROLE      requires that this role owns the schema, and trusts its functions
+ *   pooler=session  accepts a pooler in session mode
+ *   token=off       issues no tokens, writes nothing and needs no schema
+ *   flush=off       issues tokens before they are on disk, so a crash may repeat one
+ *   selftest=on     checks before the first use that the server enforces advisory locks
+ *   max_waiters=N   limits the connections that wait for locks; further waiters poll
+ */
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/postgresql.h"
 #include "base/holder_info.h"
@@ -16,24 +17,28 @@
 #include <stdlib.h>
 #include <string.h>
 
-static bool yes_or(const struct url *url, const char *key, const char *word, bool *ret,
-                   pawl_error *error) {
+#define DEFAULT_MAX_WAITERS 8
+#define MAX_WAITERS_LIMIT 1000
+
+/* Parses a parameter that has only one valid value. *ret is whether the parameter is present. */
+static bool parse_switch(const struct url *url, const char *key, const char *valid_value, bool *ret,
+                         pawl_error *error) {
     const char *value = url_param(url, key);
     *ret = value != NULL;
-    if (!value || strcmp(value, word) == 0) return true;
+    if (!value || strcmp(value, valid_value) == 0) return true;
+
     error_set(error, PAWL_EINVALID, NULL, "url %s: %s can only be '%s', not '%s'", url->redacted,
-              key, word, value);
+              key, valid_value, value);
     return false;
 }
 
-static bool parameters(const struct url *url, struct backend *backend, pawl_error *error) {
-    const char *key = url_param(url, "key"), *waiters = url_param(url, "max_waiters");
-    bool no_token, no_flush, test;
-    if (key && !key_mode_parse(key, &backend->key)) {
-        error_set(
-            error, PAWL_EINVALID, NULL,
-            "url %s: key is one of hashtextextended hashtext fnv1a63 java31 int8 int4x2, not '%s'",
-            url->redacted, key);
+static bool parse_parameters(const struct url *url, struct backend *backend, pawl_error *error) {
+    const char *key = url_param(url, "key");
+    if (key && !key_mode_parse(key, &backend->key_mode)) {
+        error_set(error, PAWL_EINVALID, NULL,
+                  "url %s: key must be hashtextextended, hashtext, fnv1a63, java31, int8 or "
+                  "int4x2, not '%s'",
+                  url->redacted, key);
         return false;
     }
 
@@ -45,24 +50,28 @@ static bool parameters(const struct url *url, struct backend *backend, pawl_erro
     }
     if (owner) strcpy(backend->owner, owner);
 
-    backend->max_waiters = 8;
-    if (waiters && ((backend->max_waiters = atoi(waiters)) < 1 || backend->max_waiters > 1000)) {
-        error_set(error, PAWL_EINVALID, NULL, "url %s: max_waiters is from 1 to 1000, not '%s'",
-                  url->redacted, waiters);
+    const char *waiters = url_param(url, "max_waiters");
+    backend->max_waiters = waiters ? atoi(waiters) : DEFAULT_MAX_WAITERS;
+    if (backend->max_waiters < 1 || backend->max_waiters > MAX_WAITERS_LIMIT) {
+        error_set(error, PAWL_EINVALID, NULL, "url %s: max_waiters must be 1 to %d, not '%s'",
+                  url->redacted, MAX_WAITERS_LIMIT, waiters);
         return false;
     }
-    if (!yes_or(url, "pooler", "session", &backend->pooler, error) ||
-        !yes_or(url, "token", "off", &no_token, error) ||
-        !yes_or(url, "flush", "off", &no_flush, error) ||
-        !yes_or(url, "selftest", "on", &test, error))
+
+    bool no_token;
+    bool no_flush;
+    if (!parse_switch(url, "pooler", "session", &backend->pooler, error) ||
+        !parse_switch(url, "token", "off", &no_token, error) ||
+        !parse_switch(url, "flush", "off", &no_flush, error) ||
+        !parse_switch(url, "selftest", "on", &backend->selftest, error))
         return false;
-    backend->selftest = test;
+
     backend->tokens = !no_token;
     backend->flush = !no_flush;
     return true;
 }
 
-const char *dsn_value(const struct backend *backend, const char *keyword) {
+const char *pg_config_value(const struct backend *backend, const char *keyword) {
     for (const PQconninfoOption *option = backend->dsn; option->keyword; option++)
         if (option->val && strcmp(option->keyword, keyword) == 0) return option->val;
     return "";
@@ -78,7 +87,8 @@ static void write_option(FILE *file, const char *keyword, const char *value) {
 }
 
 /* Uses a connection string, because PQconnectStartParams treats an empty value as unset. */
-PGconn *dsn_start_connection(const struct backend *backend, const struct setting overrides[]) {
+PGconn *pg_config_start_connection(const struct backend *backend,
+                                   const struct setting overrides[]) {
     char *text = NULL;
     size_t length = 0;
     FILE *file = open_memstream(&text, &length);
@@ -100,10 +110,10 @@ PGconn *dsn_start_connection(const struct backend *backend, const struct setting
  * merge and before any network access. That option stays unset, so libpq looks it up later. */
 static bool apply_defaults(struct backend *backend, pawl_error *error) {
     static const struct setting invalid[] = {{"gssencmode", "pawl-dry-run"}, {NULL, NULL}};
-    PGconn *conn = dsn_start_connection(backend, invalid);
+    PGconn *conn = pg_config_start_connection(backend, invalid);
     if (conn && !strstr(PQerrorMessage(conn), invalid->value)) {
         char reason[300];
-        refusal_text(conn, reason, sizeof reason);
+        pg_error_last_message(conn, reason, sizeof reason);
         PQfinish(conn);
         error_set(error, PAWL_EINVALID, NULL,
                   "PostgreSQL: %s; check the URL, the service file and the PG* variables", reason);
@@ -127,7 +137,7 @@ static bool apply_defaults(struct backend *backend, pawl_error *error) {
 }
 
 static bool parse_connect_timeout(struct backend *backend, pawl_error *error) {
-    const char *text = dsn_value(backend, "connect_timeout");
+    const char *text = pg_config_value(backend, "connect_timeout");
     char *end;
     long long seconds = strtoll(text, &end, 10);
     if (end[strspn(end, " \t")] || seconds < INT32_MIN || seconds > INT32_MAX) {
@@ -154,8 +164,8 @@ static void report_syntax_error(const struct url *url, pawl_error *error) {
     free(redacted);
 }
 
-/* For example, libpq reads "host=h;password=p" as one host name, and a URL in PGDATABASE as the
- * name of a database. */
+/* Rejects a password that ended up in another option, where an error message could reveal it.
+ * For example, libpq reads "host=h;password=p" as one host name. */
 static bool check_misplaced_secrets(const struct url *url, const struct backend *backend,
                                     pawl_error *error) {
     for (const PQconninfoOption *option = backend->dsn; option->keyword; option++) {
@@ -171,38 +181,24 @@ static bool check_misplaced_secrets(const struct url *url, const struct backend 
     return true;
 }
 
-enum op_result dsn_open(const struct url *url, struct backend **ret, pawl_error *error) {
-    struct backend *backend = calloc(1, sizeof *backend);
-    char *text = conninfo_from_url(url->rest);
-    bool good = backend && text;
-    if (!good) error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    if (good && !(backend->dsn = PQconninfoParse(text, NULL))) {
-        report_syntax_error(url, error);
-        good = false;
-    }
-    /* Checked twice: apply_defaults quotes invalid values, and it adds values. */
-    good = good && check_misplaced_secrets(url, backend, error) &&
-           parameters(url, backend, error) && apply_defaults(backend, error) &&
-           check_misplaced_secrets(url, backend, error) && parse_connect_timeout(backend, error);
-    if (good && !statements_make(backend)) {
+bool pg_config_parse(const struct url *url, struct backend *backend, pawl_error *error) {
+    char *conninfo = conninfo_from_url(url->rest);
+    if (!conninfo) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        good = false;
+        return false;
     }
-    if (text) explicit_bzero(text, strlen(text));
-    free(text);
-    if (!good) {
-        if (backend) dsn_close(backend, false);
-        return OP_FAILED;
-    }
-    backend->ttl_ms = 15000;
-    strcpy(backend->application, "pawl");
-    *ret = backend;
-    return OP_OK;
-}
 
-void dsn_close(struct backend *backend, bool forked) {
-    (void)forked;
-    statements_free(backend);
-    PQconninfoFree(backend->dsn);
-    free(backend);
+    backend->dsn = PQconninfoParse(conninfo, NULL);
+    explicit_bzero(conninfo, strlen(conninfo));
+    free(conninfo);
+    if (!backend->dsn) {
+        report_syntax_error(url, error);
+        return false;
+    }
+
+    /* apply_defaults both quotes values in errors and adds new values, so check for misplaced
+     * passwords before and after it. */
+    return check_misplaced_secrets(url, backend, error) && parse_parameters(url, backend, error) &&
+           apply_defaults(backend, error) && check_misplaced_secrets(url, backend, error) &&
+           parse_connect_timeout(backend, error);
 }

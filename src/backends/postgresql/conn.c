@@ -1,4 +1,4 @@
-/* conn.c: prepares a connection for session locks.
+/* Prepares a connection for session locks.
  *
  * Behind a pooler, other clients use the same server session. So the server is checked first, with
  * queries that change nothing. Settings are changed only in a session that belongs to pawl. */
@@ -15,7 +15,12 @@
 
 #define POOLER_WAIT_MS 200 /* for replies that pawl can do without */
 
-enum how { BARE, GREETED, INSTALLS, ADMITTED };
+enum purpose {
+    FOR_STATELESS_USE, /* no checks and no settings */
+    FOR_LOCKS,         /* checks the server and applies the settings */
+    FOR_INSTALL,       /* like FOR_LOCKS, with different advice in errors */
+    FOR_TOKENS,        /* like FOR_LOCKS, and also checks the schema */
+};
 
 static struct deadline within_ms(struct deadline deadline, int64_t ms) {
     int64_t limit_ns = clock_after_ms(clock_now_ns(), ms);
@@ -29,13 +34,14 @@ static int backend_pid(const PGresult *result) {
 
 /* Checks ?pooler=session. In session mode, this connection keeps its server process and a second
  * connection never gets that process. A full pool leaves the second one waiting, which is fine. */
-static enum op_result check_pool_mode(struct backend_conn *s, int pid, struct deadline deadline,
+static enum op_result check_pool_mode(struct backend_conn *conn, int pid, struct deadline deadline,
                                       pawl_error *error) {
     static const char query[] = "SELECT pg_catalog.pg_backend_pid()";
     struct backend_conn *other = NULL;
     AUTO_RESULT other_result = NULL;
     int64_t half_ms = (deadline.at_ns - clock_now_ns()) / NS_PER_MS / 2;
-    if (session_bare(s->backend, within_ms(deadline, MIN(half_ms, 5000)), &other, NULL) == OP_OK)
+    if (pg_connect_stateless(conn->backend, within_ms(deadline, MIN(half_ms, 5000)), &other,
+                             NULL) == OP_OK)
         query_script(other, query, within_ms(deadline, MIN(half_ms / 2, POOLER_WAIT_MS)),
                      &other_result, NULL);
 
@@ -44,53 +50,54 @@ static enum op_result check_pool_mode(struct backend_conn *s, int pid, struct de
     bool shared = false;
     for (int i = 0; i < 4 && status == OP_OK && !shared; i++) {
         AUTO_RESULT result = NULL;
-        status = query_script(s, query, deadline, &result, error);
+        status = query_script(conn, query, deadline, &result, error);
         shared = status == OP_OK && backend_pid(result) != pid;
     }
 
-    if (other && other->owes && PQconsumeInput(other->conn))
+    if (other && other->pending && PQconsumeInput(other->pq))
         query_read_reply(other, within_ms(deadline, 0), &other_result, NULL);
-    if (other) session_drop(other, false);
+    if (other) pg_disconnect(other, false);
     if (shared || backend_pid(other_result) == pid) {
-        error_set(error, PAWL_EUNSAFE, s->node, "%s: " REFUSAL_POOLER, s->node);
+        error_set(error, PAWL_EUNSAFE, conn->node, "%s: " SHARED_SESSION_MESSAGE, conn->node);
         return OP_FAILED;
     }
 
-    if (status == OP_OK) atomic_store(&s->backend->pool_mode_checked, true);
+    if (status == OP_OK) atomic_store(&conn->backend->pool_mode_checked, true);
     return status;
 }
 
-static enum op_result check_server(struct backend_conn *s, enum how how, struct deadline deadline,
-                                   pawl_error *error) {
+static enum op_result check_server(struct backend_conn *conn, enum purpose purpose,
+                                   struct deadline deadline, pawl_error *error) {
     static const char query[] =
         "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_is_in_recovery(), "
         "pg_catalog.current_setting('default_transaction_read_only')";
     AUTO_RESULT result = NULL;
-    enum op_result status = query_script(s, query, deadline, &result, error);
+    enum op_result status = query_script(conn, query, deadline, &result, error);
     if (status != OP_OK) return status;
 
-    bool standby = strcmp(PQgetvalue(result, 0, 1), "t") == 0;
+    bool standby = result_bool(result, 0, 1);
     if (standby || strcmp(PQgetvalue(result, 0, 2), "on") == 0) {
-        error_set(error, PAWL_EUNREACHABLE, s->node,
-                  "%s is %s; name the primary, or several hosts with "
+        error_set(error, PAWL_EUNREACHABLE, conn->node,
+                  "%s is %s; connect to the primary, or list several hosts with "
                   "target_session_attrs=read-write",
-                  s->node,
-                  standby ? "a standby: its advisory locks are not those of the primary"
-                          : "read-only: default_transaction_read_only is on");
+                  conn->node,
+                  standby ? "a standby, which does not share locks with the primary"
+                          : "read-only (default_transaction_read_only is on)");
         return OP_FAILED;
     }
 
     /* A pooler invents the process ID that it reports at login. */
     int pid = backend_pid(result);
-    if (pid == PQbackendPID(s->conn) || atomic_load(&s->backend->pool_mode_checked)) return OP_OK;
-    if (s->backend->pooler) return check_pool_mode(s, pid, deadline, error);
+    if (pid == PQbackendPID(conn->pq) || atomic_load(&conn->backend->pool_mode_checked))
+        return OP_OK;
+    if (conn->backend->pooler) return check_pool_mode(conn, pid, deadline, error);
 
-    error_set(error, PAWL_EUNSAFE, s->node,
-              "%s is a pooler: it may give the session and its locks to another client. "
-              "Connect to the server itself; or %s; or, in session mode, add ?pooler=session",
-              s->node,
-              how == INSTALLS ? "run pawl init --print URL | psql -1 URL"
-                              : "lock inside a transaction with pawl.lock(name)");
+    error_set(error, PAWL_EUNSAFE, conn->node,
+              "%s is a pooler, which may pass the session and its locks to another client. Connect "
+              "to the server itself, or %s. If the pooler is in session mode, add ?pooler=session",
+              conn->node,
+              purpose == FOR_INSTALL ? "run pawl init --print URL | psql -1 URL"
+                                     : "lock inside a transaction with pawl.lock(name)");
     return OP_FAILED;
 }
 
@@ -115,7 +122,7 @@ static void write_set_commands(FILE *file, const struct setting settings[]) {
                   "WHERE current_setting('synchronous_commit') = 'off'");
 }
 
-static enum op_result run_generated(struct backend_conn *s,
+static enum op_result run_generated(struct backend_conn *conn,
                                     void (*write_sql)(FILE *, const struct setting[]),
                                     const struct setting settings[], struct deadline deadline,
                                     PGresult **ret, pawl_error *error) {
@@ -126,28 +133,28 @@ static enum op_result run_generated(struct backend_conn *s,
 
     enum op_result status = OP_FAILED;
     if (file && fclose(file) == 0 && sql)
-        status = query_script(s, sql, deadline, ret, error);
+        status = query_script(conn, sql, deadline, ret, error);
     else
-        error_set(error, PAWL_EINTERNAL, s->node, "out of memory");
+        error_set(error, PAWL_EINTERNAL, conn->node, "out of memory");
     free(sql);
     return status;
 }
 
 /* Overrides the defaults that would end a lock early or change the meaning of a statement. The
  * keepalive times are longer than the client's (connect.c). */
-static enum op_result apply_settings(struct backend_conn *s, struct deadline deadline,
+static enum op_result apply_settings(struct backend_conn *conn, struct deadline deadline,
                                      pawl_error *error) {
-    char escaped[2 * sizeof s->backend->application];
+    char escaped[2 * sizeof conn->backend->application];
     char application[sizeof escaped + 2];
     char idle_s[24];
     char timeout_ms[24];
-    PQescapeStringConn(s->conn, escaped, s->backend->application, strlen(s->backend->application),
-                       NULL);
+    PQescapeStringConn(conn->pq, escaped, conn->backend->application,
+                       strlen(conn->backend->application), NULL);
     snprintf(application, sizeof application, "'%s'", escaped);
-    snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(s->backend->ttl_ms / 2000, 2));
-    snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(s->backend->ttl_ms, 2000));
+    snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(conn->backend->ttl_ms / 2000, 2));
+    snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(conn->backend->ttl_ms, 2000));
 
-    int version = PQserverVersion(s->conn);
+    int version = PQserverVersion(conn->pq);
     const struct setting settings[] = {
         {"application_name", application},
         {"client_min_messages", "error"},
@@ -167,30 +174,30 @@ static enum op_result apply_settings(struct backend_conn *s, struct deadline dea
         {NULL, NULL},
     };
 
-    if (s->backend->pooler) {
+    if (conn->backend->pooler) {
         AUTO_RESULT saved = NULL;
         enum op_result status =
-            run_generated(s, write_restore_query, settings, deadline, &saved, error);
+            run_generated(conn, write_restore_query, settings, deadline, &saved, error);
         if (status != OP_OK) return status;
-        if (!(s->restore_sql = strdup(PQgetvalue(saved, 0, 0)))) {
-            error_set(error, PAWL_EINTERNAL, s->node, "out of memory");
+        if (!(conn->restore_sql = strdup(PQgetvalue(saved, 0, 0)))) {
+            error_set(error, PAWL_EINTERNAL, conn->node, "out of memory");
             return OP_FAILED;
         }
     }
 
     AUTO_RESULT result = NULL;
-    return run_generated(s, write_set_commands, settings, deadline, &result, error);
+    return run_generated(conn, write_set_commands, settings, deadline, &result, error);
 }
 
 /* Cleans up for a session pooler that has no reset query. A pooler closes the server connection if
  * its client disconnects during a query or a transaction. That covers a late reply, and a session
  * whose state is unknown. */
-static void restore_session(struct backend_conn *s) {
-    if (!list_is_empty(&s->held) || s->gone || s->owes) {
-        PQconsumeInput(s->conn);
-        for (PGresult *unread; !PQisBusy(s->conn) && (unread = PQgetResult(s->conn));)
+static void restore_session(struct backend_conn *conn) {
+    if (!list_is_empty(&conn->held) || conn->broken || conn->pending) {
+        PQconsumeInput(conn->pq);
+        for (PGresult *unread; !PQisBusy(conn->pq) && (unread = PQgetResult(conn->pq));)
             PQclear(unread);
-        PQsendQuery(s->conn, "BEGIN");
+        PQsendQuery(conn->pq, "BEGIN");
         return;
     }
 
@@ -200,144 +207,157 @@ static void restore_session(struct backend_conn *s) {
     if (!file) return;
 
     fputs("RESET pawl.admitted; RESET pawl.wait;", file);
-    for (int i = 0; i < N_STATEMENTS; i++)
-        if (s->prepared & 1u << i) fprintf(file, "DEALLOCATE pawl%d;", i);
-    fputs(s->restore_sql, file);
+    for (int i = 0; i < STATEMENT_COUNT; i++)
+        if (conn->prepared & 1u << i) fprintf(file, "DEALLOCATE " STATEMENT_NAME_FORMAT ";", i);
+    fputs(conn->restore_sql, file);
 
     AUTO_RESULT result = NULL;
     struct deadline deadline = {clock_after_ms(clock_now_ns(), POOLER_WAIT_MS), -1};
-    if (fclose(file) == 0 && sql) query_script(s, sql, deadline, &result, NULL);
+    if (fclose(file) == 0 && sql) query_script(conn, sql, deadline, &result, NULL);
     free(sql);
 }
 
-static enum op_result handshake(struct backend_conn *s, enum how how, struct deadline deadline,
-                                pawl_error *error) {
-    enum op_result result = check_server(s, how, deadline, error);
-    if (result == OP_OK) result = apply_settings(s, deadline, error);
-    if (result != OP_OK || how != ADMITTED) return result;
-    return schema_check(s, true, deadline, error);
+static enum op_result handshake(struct backend_conn *conn, enum purpose purpose,
+                                struct deadline deadline, pawl_error *error) {
+    enum op_result result = check_server(conn, purpose, deadline, error);
+    if (result == OP_OK) result = apply_settings(conn, deadline, error);
+    if (result != OP_OK || purpose != FOR_TOKENS) return result;
+    return schema_check(conn, true, deadline, error);
 }
 
-static enum op_result connect_and_handshake(struct backend *backend, enum how how,
+static enum op_result connect_and_handshake(struct backend *backend, enum purpose purpose,
                                             struct deadline deadline, struct backend_conn **ret,
                                             pawl_error *error) {
-    struct backend_conn *s = calloc(1, sizeof *s);
-    if (!s) {
+    struct backend_conn *conn = calloc(1, sizeof *conn);
+    if (!conn) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return OP_FAILED;
     }
-    s->backend = backend;
+    conn->backend = backend;
 
-    enum op_result status = connect_to_server(s, deadline, error);
-    if (status == OP_OK && how != BARE) status = handshake(s, how, deadline, error);
+    enum op_result status = pg_connect_to_server(conn, deadline, error);
+    if (status == OP_OK && purpose != FOR_STATELESS_USE)
+        status = handshake(conn, purpose, deadline, error);
     if (status != OP_OK) {
-        session_drop(s, false);
+        pg_disconnect(conn, false);
         return OP_FAILED;
     }
-    *ret = s;
+    *ret = conn;
     return OP_OK;
 }
 
-/* One question about one value, one short answer. false: none, see *error. */
-static bool ask(struct backend_conn *s, const char *sql, const char *value,
-                struct deadline deadline, char ret[32], pawl_error *error) {
+/* Runs a boolean lock function and stores its result as 't' or 'f'. */
+static bool call_lock_function(struct backend_conn *conn, const char *sql, const char *key,
+                               struct deadline deadline, char *ret, pawl_error *error) {
     AUTO_RESULT result = NULL;
-    const char *values[] = {value};
-    if (query_once(s, sql, 1, values, deadline, &result, error) != OP_OK) return false;
-    snprintf(ret, 32, "%s", PQgetvalue(result, 0, 0));
+    if (query_unprepared(conn, sql, 1, &key, deadline, &result, error) != OP_OK) return false;
+    *ret = *PQgetvalue(result, 0, 0);
     return true;
 }
 
-static enum op_result lock_by_turns(struct backend_conn *a, struct backend_conn *b, const char *key,
-                                    struct deadline deadline, pawl_error *error) {
-    static const char lock[] = "SELECT pg_try_advisory_lock($1::int8)",
-                      unlock[] = "SELECT pg_advisory_unlock($1::int8)";
+static enum op_result contend_for_key(struct backend_conn *first, struct backend_conn *second,
+                                      const char *key, struct deadline deadline,
+                                      pawl_error *error) {
+    static const char lock[] = "SELECT pg_try_advisory_lock($1::int8)";
+    static const char unlock[] = "SELECT pg_advisory_unlock($1::int8)";
+    static const char expected[] = "tfttt";
     const struct {
-        struct backend_conn *who;
+        struct backend_conn *conn;
         const char *sql;
-    } steps[] = {{a, lock}, {b, lock}, {a, unlock}, {b, lock}, {b, unlock}};
-    char answers[6] = "", answer[32] = "";
-    for (int i = 0; i < 5; i++) {
-        if (!ask(steps[i].who, steps[i].sql, key, deadline, answer, error)) return OP_FAILED;
-        answers[i] = *answer;
+    } steps[] = {{first, lock}, {second, lock}, {first, unlock}, {second, lock}, {second, unlock}};
+
+    char results[sizeof expected] = "";
+    for (size_t i = 0; i < sizeof steps / sizeof *steps; i++)
+        if (!call_lock_function(steps[i].conn, steps[i].sql, key, deadline, &results[i], error))
+            return OP_FAILED;
+    if (strcmp(results, expected) == 0) return OP_OK;
+
+    /* Either connection may still hold the lock, up to twice. */
+    for (int i = 0; i < 2; i++) {
+        char ignored;
+        call_lock_function(first, unlock, key, deadline, &ignored, NULL);
+        call_lock_function(second, unlock, key, deadline, &ignored, NULL);
     }
-    if (strcmp(answers, "tfttt") == 0) return OP_OK;
-    /* whoever has it */
-    for (int i = 0; i < 4; i++)
-        ask(i % 2 ? b : a, unlock, key, deadline, answer, NULL);
-    error_set(error, PAWL_EUNSAFE, a->node,
-              "%s only pretends to lock: of two connections that tried, freed and tried again the "
-              "same advisory lock, "
-              "it said %s and not tfttt; use PostgreSQL itself",
-              a->node, answers);
+    error_set(error, PAWL_EUNSAFE, first->node,
+              "%s does not enforce advisory locks: a test with two connections returned %s instead "
+              "of %s; use a real PostgreSQL server",
+              first->node, results, expected);
     return OP_FAILED;
 }
 
-/* There are servers, and things between, that say yes to every lock. */
-enum op_result session_exclusion(struct backend_conn *a, struct deadline deadline,
-                                 pawl_error *error) {
-    struct backend_conn *b;
+/* Some PostgreSQL-compatible servers and proxies report success for every advisory lock. */
+enum op_result pg_check_exclusion(struct backend_conn *conn, struct deadline deadline,
+                                  pawl_error *error) {
+    struct backend_conn *other;
     int64_t number;
     char key[24];
     random_bytes(&number, sizeof number);
     snprintf(key, sizeof key, "%lld", (long long)number);
-    enum op_result result = connect_and_handshake(a->backend, GREETED, deadline, &b, error);
+
+    enum op_result result =
+        connect_and_handshake(conn->backend, FOR_LOCKS, deadline, &other, error);
     if (result != OP_OK) return result;
-    result = lock_by_turns(a, b, key, deadline, error);
-    session_drop(b, false);
+
+    result = contend_for_key(conn, other, key, deadline, error);
+    pg_disconnect(other, false);
     return result;
 }
 
-enum op_result session_connect(struct backend *backend, struct deadline deadline,
-                               struct backend_conn **ret, pawl_error *error) {
-    struct backend_conn *s;
-    enum op_result result =
-        connect_and_handshake(backend, backend->tokens ? ADMITTED : GREETED, deadline, &s, error);
+enum op_result pg_connect(struct backend *backend, struct deadline deadline,
+                          struct backend_conn **ret, pawl_error *error) {
+    struct backend_conn *conn;
+    enum op_result result = connect_and_handshake(backend, backend->tokens ? FOR_TOKENS : FOR_LOCKS,
+                                                  deadline, &conn, error);
     if (result != OP_OK) return result;
-    if (backend->selftest && !atomic_load(&backend->tested))
-        result = session_exclusion(s, deadline, error);
+
+    if (backend->selftest && !atomic_load(&backend->selftest_passed))
+        result = pg_check_exclusion(conn, deadline, error);
     if (result == OP_OK) {
-        atomic_store(&backend->tested, true);
-        *ret = s;
+        atomic_store(&backend->selftest_passed, true);
+        *ret = conn;
     } else {
-        session_drop(s, false);
+        pg_disconnect(conn, false);
     }
     return result;
 }
 
-enum op_result session_bare(struct backend *backend, struct deadline deadline,
-                            struct backend_conn **ret, pawl_error *error) {
-    return connect_and_handshake(backend, BARE, deadline, ret, error);
+enum op_result pg_connect_stateless(struct backend *backend, struct deadline deadline,
+                                    struct backend_conn **ret, pawl_error *error) {
+    return connect_and_handshake(backend, FOR_STATELESS_USE, deadline, ret, error);
 }
 
-enum op_result session_init(struct backend *backend, struct deadline deadline, pawl_error *error) {
-    struct backend_conn *s;
+enum op_result pg_init(struct backend *backend, struct deadline deadline, pawl_error *error) {
+    struct backend_conn *conn;
     PGresult *result = NULL;
-    enum op_result status = connect_and_handshake(backend, INSTALLS, deadline, &s, error);
+    enum op_result status = connect_and_handshake(backend, FOR_INSTALL, deadline, &conn, error);
     if (status != OP_OK) return status;
-    status = query_script(s, pawl_sql, deadline, &result, error);
+
+    status = query_script(conn, pawl_sql, deadline, &result, error);
     PQclear(result);
-    session_drop(s, false);
+    pg_disconnect(conn, false);
     return status;
 }
 
-void session_drop(struct backend_conn *s, bool forked) {
-    int null = forked ? open("/dev/null", O_RDWR | O_CLOEXEC) : -1;
-    if (null >= 0) { /* libpq says goodbye: not on our parent's connection */
-        if (PQsocket(s->conn) >= 0) dup2(null, PQsocket(s->conn));
-        close(null);
+void pg_disconnect(struct backend_conn *conn, bool forked) {
+    int null_fd = forked ? open("/dev/null", O_RDWR | O_CLOEXEC) : -1;
+
+    /* PQfinish sends a Terminate message, which must not reach the parent's session. */
+    if (null_fd >= 0) {
+        if (PQsocket(conn->pq) >= 0) dup2(null_fd, PQsocket(conn->pq));
+        close(null_fd);
     }
-    if (!forked && s->restore_sql && PQstatus(s->conn) == CONNECTION_OK) restore_session(s);
-    free(s->restore_sql);
-    PQfinish(s->conn);
-    list_for_each_safe (h, &s->held, link)
-        free(h);
-    free(s);
+
+    if (!forked && conn->restore_sql && PQstatus(conn->pq) == CONNECTION_OK) restore_session(conn);
+    free(conn->restore_sql);
+    PQfinish(conn->pq);
+    list_for_each_safe (held, &conn->held, link)
+        free(held);
+    free(conn);
 }
 
-int session_fds(struct backend_conn *s, const struct lock_grant *grant, int *ret, int max) {
+int pg_conn_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max) {
     (void)grant;
-    if (!s || max < 1 || PQsocket(s->conn) < 0) return 0;
-    *ret = PQsocket(s->conn);
+    if (!conn || max < 1 || PQsocket(conn->pq) < 0) return 0;
+    *ret = PQsocket(conn->pq);
     return 1;
 }

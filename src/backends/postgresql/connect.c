@@ -1,4 +1,4 @@
-/* connect.c: opens a libpq connection within a deadline.
+/* Opens a libpq connection within a deadline.
  *
  * libpq's non-blocking API still blocks in name resolution, and it ignores connect_timeout. So this
  * file walks the host list and gives libpq one address at a time. */
@@ -38,12 +38,12 @@ static void list_item(const char *list, int index, char *ret, size_t size) {
 
 static unsigned first_index(const struct backend *backend, int count) {
     unsigned index = 0;
-    if (strcmp(dsn_value(backend, "load_balance_hosts"), "random") == 0)
+    if (strcmp(pg_config_value(backend, "load_balance_hosts"), "random") == 0)
         random_bytes(&index, sizeof index);
     return index % (unsigned)count;
 }
 
-/* Divides the remaining time, so that a silent server cannot use all of it. */
+/* Divides the remaining time, so that an unresponsive server cannot use all of it. */
 static struct deadline time_share(struct deadline deadline, int candidates) {
     int64_t now = clock_now_ns();
     if (deadline.at_ns != INT64_MAX) deadline.at_ns = now + (deadline.at_ns - now) / candidates;
@@ -52,9 +52,9 @@ static struct deadline time_share(struct deadline deadline, int candidates) {
 
 /* Finds the code in "FATAL:  28P01: password ...". Returns "" for libpq's own errors. */
 static const char *find_sqlstate(const char *text) {
-    for (const char *at = text; (at = strstr(at, ":  ")); at += 3)
-        if (strspn(at + 3, "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ") == 5 && at[8] == ':')
-            return at + 3;
+    for (const char *cursor = text; (cursor = strstr(cursor, ":  ")); cursor += 3)
+        if (strspn(cursor + 3, "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ") == 5 && cursor[8] == ':')
+            return cursor + 3;
     return "";
 }
 
@@ -79,48 +79,48 @@ static void truncate_at(char *text, const char *marker) {
     if (found) *found = 0;
 }
 
-static enum attempt report_failure(const struct backend_conn *s, pawl_error *error) {
+static enum attempt report_failure(const struct backend_conn *conn, pawl_error *error) {
     char text[360];
-    refusal_text(s->conn, text, sizeof text);
+    pg_error_last_message(conn->pq, text, sizeof text);
     truncate_at(text, " LOCATION:");
     truncate_at(text, "  This probably means");
 
     const char *state = find_sqlstate(text);
     const char *advice = "";
     if (starts_with(state, "53300"))
-        advice = "; raise max_connections (or the limit of the role or database), or lower "
-                 "max_waiters: a client has a connection for each 256 locks that it holds, and one "
-                 "for each that waits";
+        advice = "; raise max_connections or the limit of the role or database, or lower "
+                 "max_waiters (a client uses one connection per waiter and one per 256 held locks)";
     if (!*state && (strstr(text, "closed the connection") || strstr(text, "invalid response") ||
                     strstr(text, "expected authentication")))
-        advice = ": is it PostgreSQL that listens there?";
+        advice = "; check that this is a PostgreSQL server";
 
     bool denied = is_denied(state, text);
-    error_set(error, denied ? PAWL_EDENIED : PAWL_EUNREACHABLE, s->node,
+    error_set(error, denied ? PAWL_EDENIED : PAWL_EUNREACHABLE, conn->node,
               "cannot connect to PostgreSQL: %s%s", text, advice);
 
     /* As in libpq, a server's rejection is final, except for cannot_connect_now. */
     return denied || (*state && !starts_with(state, "57P03")) ? GIVE_UP : TRY_NEXT;
 }
 
-static enum attempt wait_connected(struct backend_conn *s, struct deadline deadline,
+static enum attempt wait_connected(struct backend_conn *conn, struct deadline deadline,
                                    pawl_error *error) {
     PostgresPollingStatusType status = PGRES_POLLING_WRITING;
-    for (; status != PGRES_POLLING_OK; status = PQconnectPoll(s->conn)) {
-        if (PQstatus(s->conn) == CONNECTION_BAD || PQsocket(s->conn) < 0)
-            return report_failure(s, error);
+    for (; status != PGRES_POLLING_OK; status = PQconnectPoll(conn->pq)) {
+        if (PQstatus(conn->pq) == CONNECTION_BAD || PQsocket(conn->pq) < 0)
+            return report_failure(conn, error);
 
         short events = status == PGRES_POLLING_READING ? POLLIN : POLLOUT;
-        int ready = clock_wait_fd(PQsocket(s->conn), events, deadline.at_ns, deadline.cancel_fd);
+        int ready = clock_wait_fd(PQsocket(conn->pq), events, deadline.at_ns, deadline.cancel_fd);
         if (ready == -1) {
-            error_set(error, PAWL_ECANCELLED, s->node, "cancelled while connecting to PostgreSQL");
+            error_set(error, PAWL_ECANCELLED, conn->node,
+                      "cancelled while connecting to PostgreSQL");
             return GIVE_UP;
         }
         if (ready != 1) {
-            bool accepted = PQstatus(s->conn) != CONNECTION_STARTED;
-            error_set(error, PAWL_EUNREACHABLE, s->node,
-                      "PostgreSQL does not answer at %s (no connection in time%s)", s->node,
-                      accepted ? "; is it PostgreSQL that listens there?" : "");
+            bool accepted = PQstatus(conn->pq) != CONNECTION_STARTED;
+            error_set(error, PAWL_EUNREACHABLE, conn->node,
+                      "cannot connect to PostgreSQL at %s: timed out%s", conn->node,
+                      accepted ? "; check that this is a PostgreSQL server" : "");
             return TRY_NEXT;
         }
     }
@@ -128,13 +128,13 @@ static enum attempt wait_connected(struct backend_conn *s, struct deadline deadl
 }
 
 /* Keeps the reason why the server closes the connection. libpq would print every notice. */
-static void receive_notice(void *conn, const PGresult *notice) {
-    struct backend_conn *s = conn;
+static void receive_notice(void *data, const PGresult *notice) {
+    struct backend_conn *conn = data;
     const char *severity = PQresultErrorField(notice, PG_DIAG_SEVERITY_NONLOCALIZED);
     if (!severity || (strcmp(severity, "FATAL") != 0 && strcmp(severity, "PANIC") != 0)) return;
 
-    s->gone = true;
-    refusal_goodbye(notice, s->goodbye, sizeof s->goodbye);
+    conn->broken = true;
+    pg_error_close_reason(notice, conn->close_reason, sizeof conn->close_reason);
 }
 
 /* The client must detect a dead network before the server frees its locks. It probes from ttl/3 and
@@ -158,72 +158,74 @@ static PGconn *start_connection(const struct backend *backend, const struct targ
         {"tcp_user_timeout", timeout_ms},
         {NULL, NULL},
     };
-    return dsn_start_connection(backend, overrides);
+    return pg_config_start_connection(backend, overrides);
 }
 
-static enum attempt try_address(struct backend_conn *s, const struct target *target,
+static enum attempt try_address(struct backend_conn *conn, const struct target *target,
                                 struct deadline deadline, pawl_error *error) {
-    if (s->backend->connect_timeout_ms > 0) {
-        int64_t limit_ns = clock_after_ms(clock_now_ns(), s->backend->connect_timeout_ms);
+    if (conn->backend->connect_timeout_ms > 0) {
+        int64_t limit_ns = clock_after_ms(clock_now_ns(), conn->backend->connect_timeout_ms);
         deadline.at_ns = MIN(deadline.at_ns, limit_ns);
     }
 
-    PQfinish(s->conn);
-    *s = (struct backend_conn){.backend = s->backend, .conn = start_connection(s->backend, target)};
-    if (!s->conn) {
+    PQfinish(conn->pq);
+    *conn = (struct backend_conn){.backend = conn->backend,
+                                  .pq = start_connection(conn->backend, target)};
+    if (!conn->pq) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return GIVE_UP;
     }
-    snprintf(s->node, sizeof s->node, "%.100s:%.20s", PQhost(s->conn),
+    snprintf(conn->node, sizeof conn->node, "%.100s:%.20s", PQhost(conn->pq),
              *target->port ? target->port : "5432");
-    PQsetNoticeReceiver(s->conn, receive_notice, s);
+    PQsetNoticeReceiver(conn->pq, receive_notice, conn);
 
     /* A failed connection reveals its SQLSTATE only in the verbose message. */
-    PQsetErrorVerbosity(s->conn, PQERRORS_VERBOSE);
-    enum attempt result = wait_connected(s, deadline, error);
-    PQsetErrorVerbosity(s->conn, PQERRORS_DEFAULT);
-    if (result == CONNECTED) PQsetnonblocking(s->conn, 1);
+    PQsetErrorVerbosity(conn->pq, PQERRORS_VERBOSE);
+    enum attempt result = wait_connected(conn, deadline, error);
+    PQsetErrorVerbosity(conn->pq, PQERRORS_DEFAULT);
+    if (result == CONNECTED) PQsetnonblocking(conn->pq, 1);
     return result;
 }
 
-static enum attempt try_host(struct backend_conn *s, int index, struct deadline deadline,
+static enum attempt try_host(struct backend_conn *conn, int index, struct deadline deadline,
                              pawl_error *error) {
     struct target target;
-    list_item(dsn_value(s->backend, "host"), index, target.host, sizeof target.host);
-    list_item(dsn_value(s->backend, "hostaddr"), index, target.address, sizeof target.address);
-    list_item(dsn_value(s->backend, "port"), index, target.port, sizeof target.port);
+    list_item(pg_config_value(conn->backend, "host"), index, target.host, sizeof target.host);
+    list_item(pg_config_value(conn->backend, "hostaddr"), index, target.address,
+              sizeof target.address);
+    list_item(pg_config_value(conn->backend, "port"), index, target.port, sizeof target.port);
 
     bool unix_socket = !*target.host || *target.host == '/' || *target.host == '@';
-    if (unix_socket || *target.address) return try_address(s, &target, deadline, error);
+    if (unix_socket || *target.address) return try_address(conn, &target, deadline, error);
 
     struct address_list found;
     if (resolve(target.host, atoi(target.port), deadline, &found, error) != OP_OK)
         return error->code == PAWL_ECANCELLED ? GIVE_UP : TRY_NEXT;
 
     enum attempt result = TRY_NEXT;
-    int first = (int)first_index(s->backend, found.n);
+    int first = (int)first_index(conn->backend, found.n);
     for (int i = 0; i < found.n && result == TRY_NEXT; i++) {
-        int at = (first + i) % found.n;
-        if (getnameinfo((struct sockaddr *)&found.address[at], found.length[at], target.address,
-                        sizeof target.address, NULL, 0, NI_NUMERICHOST) == 0)
-            result = try_address(s, &target, time_share(deadline, found.n - i), error);
+        int current = (first + i) % found.n;
+        if (getnameinfo((struct sockaddr *)&found.address[current], found.length[current],
+                        target.address, sizeof target.address, NULL, 0, NI_NUMERICHOST) == 0)
+            result = try_address(conn, &target, time_share(deadline, found.n - i), error);
         else
             error_set(error, PAWL_EUNREACHABLE, target.host, "invalid address of %s", target.host);
     }
     return result;
 }
 
-enum op_result connect_to_server(struct backend_conn *s, struct deadline deadline,
-                                 pawl_error *error) {
-    int count = MAX(list_length(dsn_value(s->backend, "host")),
-                    list_length(dsn_value(s->backend, "hostaddr")));
-    int first = (int)first_index(s->backend, count);
+enum op_result pg_connect_to_server(struct backend_conn *conn, struct deadline deadline,
+                                    pawl_error *error) {
+    int count = MAX(list_length(pg_config_value(conn->backend, "host")),
+                    list_length(pg_config_value(conn->backend, "hostaddr")));
+    int first = (int)first_index(conn->backend, count);
     pawl_error failures = PAWL_ERROR_INIT;
 
     enum attempt result = TRY_NEXT;
     for (int i = 0; i < count && result == TRY_NEXT; i++) {
         pawl_error latest = PAWL_ERROR_INIT;
-        result = try_host(s, (first + i) % count, time_share(deadline, count - i), &latest);
+        result = try_host(conn, (first + i) % count, time_share(deadline, count - i), &latest);
         if (result == CONNECTED) return OP_OK;
 
         pawl_error earlier = failures;

@@ -1,254 +1,221 @@
-/* doctor.c: is this PostgreSQL good for locks? What any role may read: settings, counts, its place
- * in replication. */
+/* The PostgreSQL checks of `pawl doctor`. They need no special privileges. */
 #include "backends/postgresql/postgresql.h"
 #include "pawl.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-enum column {
-    VERSION,
-    REPLICAS,
-    SYNC,
-    CONNECTIONS,
-    MOST_CONNECTIONS,
-    LOCKS,
-    MOST_LOCKS,
-    FSYNC,
-    FULL_PAGES,
-    TIMEOUTS,
-    SSL,
-    LOCAL,
-    MIGHTY,
-    SEQUENCE,
-    SUBSCRIPTIONS,
-    EXCESS_PRIVILEGES,
-    GUARD_ROLES
-};
+#define OBSERVED_SIZE 288
+#define USAGE_WARNING_PERCENT 80
 
-static const char query_text[] =
-    /* Catalogs only: with token=off the schema may be missing, or untrusted. */
-    "WITH grants AS (SELECT coalesce(nullif(grantee, 0)::regrole::text, 'PUBLIC') AS role, "
-    "privilege_type AS privilege, object FROM pg_namespace n, LATERAL ("
-    "SELECT 'the schema' AS object, nspacl AS acl "
-    "UNION ALL SELECT relname, relacl FROM pg_class WHERE relnamespace = n.oid "
-    "UNION ALL SELECT proname, coalesce(proacl, acldefault('f', proowner)) FROM pg_proc "
-    "WHERE pronamespace = n.oid) objects, aclexplode(acl) "
-    "WHERE nspname = 'pawl' AND grantee NOT IN (nspowner, grantor)) "
-    "SELECT current_setting('server_version'), "
-    "(SELECT count(*) FROM pg_stat_replication), current_setting('synchronous_standby_names'), "
-    "used, most, "
-    "(SELECT count(*) FROM pg_locks WHERE NOT fastpath), "
-    "current_setting('max_locks_per_transaction')::int8 * "
-    "(current_setting('max_connections')::int8 + "
-    "current_setting('max_prepared_transactions')::int8), "
-    "current_setting('fsync'), current_setting('full_page_writes'), "
-    "(SELECT string_agg(name || ' ' || reset_val || coalesce(unit, ''), ', ' ORDER BY name) FROM "
-    "pg_settings WHERE "
-    "name "
-    "IN ('idle_in_transaction_session_timeout', 'transaction_timeout', 'statement_timeout') "
-    "AND reset_val <> '0' OR name = 'default_transaction_isolation' AND reset_val NOT LIKE "
-    "'read%'), "
-    "(SELECT ssl FROM pg_stat_ssl WHERE pid = pg_backend_pid()), "
-    "coalesce(inet_server_addr() <<= '127.0.0.0/8' OR inet_server_addr() = '::1', true), "
-    "(SELECT bool_or(rolsuper OR oid = (SELECT nspowner FROM pg_namespace WHERE nspname = 'pawl')) "
-    "FROM pg_roles WHERE "
-    "rolname = session_user), "
-    "(SELECT 'INCREMENT ' || seqincrement || ' CACHE ' || seqcache || CASE WHEN seqcycle THEN ' "
-    "CYCLE' ELSE '' END "
-    "FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace n ON n.oid = "
-    "relnamespace "
-    "WHERE nspname = 'pawl' AND relname = 'token'), "
-    "(SELECT string_agg(quote_ident(subname), ', ') FROM pg_subscription "
-    "WHERE subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())), "
-    "(SELECT string_agg(format('%s has %s on %s', role, privilege, object), ', ') FROM grants "
-    "WHERE privilege IN ('CREATE', 'TRIGGER') "
-    "OR privilege IN ('INSERT', 'UPDATE', 'DELETE', 'TRUNCATE') AND object <> 'refusal' "
-    "OR role = 'PUBLIC' AND object IN ('guard', 'guard_step', 'guarded', 'refusal')), "
-    "(SELECT string_agg(DISTINCT role, ', ') FROM grants WHERE object = 'guard_step') "
-    /* of the server, the database and the role: the one with the least room; all roles may see
-       these counts */
-    "FROM (SELECT used, most FROM (SELECT (SELECT sum(numbackends) FROM pg_stat_database) AS used, "
-    "current_setting('max_connections')::int8 - "
-    "current_setting('superuser_reserved_connections')::int8 - "
-    "coalesce(current_setting('reserved_connections', true)::int8, 0) AS most "
-    "UNION ALL SELECT numbackends, datconnlimit FROM pg_stat_database JOIN pg_database ON oid = "
-    "datid "
-    "WHERE oid = (SELECT oid FROM pg_database WHERE datname = current_database()) AND datconnlimit "
-    ">= 0 "
-    "UNION ALL SELECT (SELECT count(*) FROM pg_stat_activity WHERE usesysid = oid), rolconnlimit "
-    "FROM pg_roles "
-    "WHERE rolname = session_user AND rolconnlimit >= 0) AS limits "
-    "ORDER BY used / greatest(most, 1)::numeric DESC LIMIT 1) AS room";
+extern const char pawl_doctor_sql[]; /* sql/doctor.sql */
 
-struct looking {
-    const PGresult *r;
-    doctor_report_fn *find;
+struct doctor {
+    const struct backend *backend;
+    const PGresult *facts; /* the single row that pawl_doctor_sql returns */
+    doctor_report_fn *callback;
     void *data;
 };
 
-static const char *text(const struct looking *l, enum column column) {
-    return PQgetvalue(l->r, 0, column);
-}
-static long long number(const struct looking *l, enum column column) {
-    return atoll(text(l, column));
+static const char *fact(const struct doctor *doctor, const char *column) {
+    return PQgetvalue(doctor->facts, 0, PQfnumber(doctor->facts, column));
 }
 
-static void tell(const struct looking *l, const char *id, int level, const char *subject,
-                 const char *seen, const char *why, const char *fix) {
-    bool quiet = level == PAWL_CHECK_OK || level == PAWL_CHECK_SKIPPED;
-    struct doctor_finding f = {id, level, subject, seen, quiet ? "" : why, quiet ? "" : fix};
-    l->find(&f, l->data);
+static bool fact_is(const struct doctor *doctor, const char *column, const char *value) {
+    return strcmp(fact(doctor, column), value) == 0;
 }
 
-static bool is(const struct looking *l, enum column column) {
-    return strcmp(text(l, column), "t") == 0;
-}
-static int bad(bool is_so, int level) {
-    return is_so ? level : PAWL_CHECK_OK;
+static int level_if(bool condition, int level) {
+    return condition ? level : PAWL_CHECK_OK;
 }
 
-/* rest: how many more there is room for, and for whom. */
-static void share(const struct looking *l, const char *id, const char *subject, enum column used,
-                  enum column most, const char *rest, const char *why, const char *fix) {
-    char seen[160];
-    long long n = number(l, used), all = number(l, most), percent = all > 0 ? n * 100 / all : 100;
-    snprintf(seen, sizeof seen, "%lld of %lld are used: room for %lld %s", n, all,
-             all > n ? all - n : 0, rest);
-    tell(l, id, bad(percent >= 80, PAWL_CHECK_WARNING), subject, seen, why, fix);
+static void report(const struct doctor *doctor, const char *id, int level, const char *subject,
+                   const char *observed, const char *reason, const char *fix) {
+    struct doctor_finding finding = {id, level, subject, observed, reason, fix};
+    if (level == PAWL_CHECK_OK || level == PAWL_CHECK_SKIPPED) {
+        finding.reason = "";
+        finding.fix = "";
+    }
+    doctor->callback(&finding, doctor->data);
 }
 
-static void standbys(const struct looking *l) {
-    char seen[160];
-    long long n = number(l, REPLICAS);
-    bool waits = *text(l, SYNC) && !n;
-    snprintf(seen, sizeof seen, "%lld connected, synchronous: %.60s", n,
-             *text(l, SYNC) ? text(l, SYNC) : "none");
-    tell(l, "P02",
-         waits ? PAWL_CHECK_UNSAFE
-         : n   ? PAWL_CHECK_WARNING
-               : PAWL_CHECK_OK,
-         "standbys", seen,
-         waits ? "every commit waits for a standby that is not there, also the one that makes "
-                 "tokens durable"
-               : "locks are not replicated: whoever promotes one grants locks again that are held",
-         waits ? "start the standby, or empty synchronous_standby_names" : "a guard, or --seal");
+/* The server is always a primary, because connecting to a standby fails. */
+static void report_version(const struct doctor *doctor) {
+    char observed[OBSERVED_SIZE];
+    snprintf(observed, sizeof observed, "PostgreSQL %.60s, primary", fact(doctor, "version"));
+    report(doctor, "P01", PAWL_CHECK_OK, "server", observed, "", "");
 }
 
-static void durability(const struct looking *l) {
-    char seen[160];
-    bool lies = strcmp(text(l, FSYNC), "on") != 0 || strcmp(text(l, FULL_PAGES), "on") != 0;
-    snprintf(seen, sizeof seen, "fsync %.10s, full_page_writes %.10s", text(l, FSYNC),
-             text(l, FULL_PAGES));
-    tell(l, "P05", bad(lies, PAWL_CHECK_UNSAFE), "durability", seen,
-         "a crash may lose or damage what was committed, the tokens and the guarded data with it",
-         "turn both on");
+static void check_standbys(const struct doctor *doctor) {
+    long long count = atoll(fact(doctor, "standby_count"));
+    const char *synchronous = fact(doctor, "synchronous_standbys");
+    char observed[OBSERVED_SIZE];
+    snprintf(observed, sizeof observed, "%lld connected, synchronous: %.60s", count,
+             *synchronous ? synchronous : "none");
+
+    if (*synchronous && count == 0)
+        report(doctor, "P02", PAWL_CHECK_UNSAFE, "standbys", observed,
+               "commits wait for a missing synchronous standby, so issuing a token can block",
+               "start the standby, or clear synchronous_standby_names");
+    else
+        report(doctor, "P02", level_if(count > 0, PAWL_CHECK_WARNING), "standbys", observed,
+               "locks are not replicated, so a promoted standby grants locks that are still held",
+               "protect the resource with a guard or --seal");
 }
 
-static void numbers(const struct looking *l, const struct backend *backend) {
-    const char *seen = text(l, SEQUENCE);
-    tell(l, "P11",
-         bad(backend->tokens && strcmp(seen, "INCREMENT 1 CACHE 1") != 0, PAWL_CHECK_UNSAFE),
-         "sequence", backend->tokens ? seen : "not used",
-         "tokens fall: each session keeps numbers for later, and gives them out when others have "
-         "higher ones",
-         "ALTER SEQUENCE pawl.token INCREMENT 1 CACHE 1 NO CYCLE");
+/* Describes the usage of a limited resource and returns the level of its finding. */
+static int rate_usage(const struct doctor *doctor, const char *used_column,
+                      const char *limit_column, const char *unit, char observed[OBSERVED_SIZE]) {
+    long long used = atoll(fact(doctor, used_column));
+    long long limit = atoll(fact(doctor, limit_column));
+    snprintf(observed, OBSERVED_SIZE, "%lld of %lld in use; enough for %lld more %s", used, limit,
+             limit > used ? limit - used : 0, unit);
+
+    long long percent = limit > 0 ? used * 100 / limit : 100;
+    return level_if(percent >= USAGE_WARNING_PERCENT, PAWL_CHECK_WARNING);
 }
 
-static void check_subscriptions(const struct looking *l, const struct backend *backend) {
-    const char *names = text(l, SUBSCRIPTIONS);
-    tell(l, "P12", bad(backend->tokens && *names, PAWL_CHECK_WARNING), "subscriptions",
-         *names ? names : "none",
-         "logical replication does not keep the token counter up to date, so tokens can fall when "
-         "clients move to this database",
-         "at cutover, stop the clients, read the last token with pawl token show OLD_URL, "
-         "and run pawl token advance NEW_URL --to TOKEN");
+static void check_capacity(const struct doctor *doctor) {
+    char observed[OBSERVED_SIZE];
+    int level =
+        rate_usage(doctor, "connections", "max_connections", "holders or waiters", observed);
+    report(doctor, "P03", level, "connections", observed,
+           "every client that holds or waits for a lock needs a connection",
+           "raise max_connections, or the connection limit of the role or database");
+
+    level = rate_usage(doctor, "locks", "max_locks",
+                       "locks (plan for acquisitions per second times seconds held)", observed);
+    report(doctor, "P04", level, "lock table", observed,
+           "when the lock table is full, new locks and other clients' statements fail",
+           "raise max_locks_per_transaction");
 }
 
-static void check_privileges(const struct looking *l) {
-    char observed[288];
-    const char *excess = text(l, EXCESS_PRIVILEGES);
+static void check_durability(const struct doctor *doctor) {
+    bool durable = fact_is(doctor, "fsync", "on") && fact_is(doctor, "full_page_writes", "on");
+    char observed[OBSERVED_SIZE];
+    snprintf(observed, sizeof observed, "fsync %.10s, full_page_writes %.10s",
+             fact(doctor, "fsync"), fact(doctor, "full_page_writes"));
+    report(doctor, "P05", level_if(!durable, PAWL_CHECK_UNSAFE), "durability", observed,
+           "a crash may lose or corrupt committed data, including tokens and guarded data",
+           "turn on fsync and full_page_writes");
+}
+
+static void check_sequence(const struct doctor *doctor) {
+    bool used = doctor->backend->tokens;
+    bool altered = !fact_is(doctor, "sequence_options", "INCREMENT 1 CACHE 1");
+    report(doctor, "P11", level_if(used && altered, PAWL_CHECK_UNSAFE), "sequence",
+           used ? fact(doctor, "sequence_options") : "not used",
+           "an altered sequence can issue tokens out of order, for example from a session's cache",
+           "ALTER SEQUENCE pawl.token INCREMENT 1 CACHE 1 NO CYCLE");
+}
+
+static void check_session_defaults(const struct doctor *doctor) {
+    const char *settings = fact(doctor, "risky_defaults");
+    report(doctor, "P06", level_if(*settings, PAWL_CHECK_WARNING), "defaults",
+           *settings ? settings : "none that affect locks",
+           "these settings can abort transactions that use pawl.lock() or a guard; pawl run and "
+           "pawl_acquire are not affected",
+           "override them with ALTER ROLE ... SET; a timeout is harmless if your transactions are "
+           "shorter");
+}
+
+static void check_encryption(const struct doctor *doctor) {
+    bool uses_tls = fact_is(doctor, "uses_tls", "t");
+    bool is_local = fact_is(doctor, "is_local", "t");
+    const char *observed = "TLS";
+    if (!uses_tls) observed = is_local ? "none (local connection)" : "none (remote connection)";
+
+    report(doctor, "P07", level_if(!uses_tls && !is_local, PAWL_CHECK_WARNING), "encryption",
+           observed, "an attacker on the network can impersonate the server",
+           "set sslmode=verify-full");
+}
+
+static void check_role(const struct doctor *doctor) {
+    bool privileged = fact_is(doctor, "is_privileged", "t");
+    report(doctor, "P10", level_if(privileged, PAWL_CHECK_WARNING), "role",
+           privileged ? "owns schema pawl or is a superuser" : "only uses schema pawl",
+           "this role can lower the token counter; a superuser can also terminate any session",
+           "use a dedicated role; pawl doctor --acl prints the SQL for it");
+}
+
+static void check_url_parameters(const struct doctor *doctor) {
+    const struct backend *backend = doctor->backend;
+    char observed[OBSERVED_SIZE];
+    snprintf(observed, sizeof observed, "%s%s%s", backend->tokens ? "" : "token=off ",
+             backend->flush ? "" : "flush=off ", backend->pooler ? "pooler=session" : "");
+
+    const char *reason =
+        "locks are unsafe if the pooler is not in session mode, and pawl cannot always detect that";
+    const char *fix = "connect directly to the server";
+    if (!backend->tokens) {
+        reason = "without tokens, a guard cannot detect a stale writer";
+        fix = "remove token=off from the URL";
+    } else if (!backend->flush) {
+        reason = "a token may be issued twice after a server crash";
+        fix = "remove flush=off from the URL";
+    }
+    report(doctor, "P08", level_if(*observed, PAWL_CHECK_WARNING), "parameters",
+           *observed ? observed : "none that weaken the guarantees", reason, fix);
+}
+
+static void check_subscriptions(const struct doctor *doctor) {
+    const char *names = fact(doctor, "subscriptions");
+    report(doctor, "P12", level_if(doctor->backend->tokens && *names, PAWL_CHECK_WARNING),
+           "subscriptions", *names ? names : "none",
+           "logical replication does not keep the token counter up to date, so tokens can decrease "
+           "when clients move to this database",
+           "at cutover, stop the clients, read the last token with pawl token show OLD_URL, "
+           "and run pawl token advance NEW_URL --to TOKEN");
+}
+
+static void check_privileges(const struct doctor *doctor) {
+    char observed[OBSERVED_SIZE];
+    const char *excess = fact(doctor, "excess_privileges");
     snprintf(observed, sizeof observed, "%.200s%s", *excess ? excess : "no more than needed",
              strlen(excess) > 200 ? "..." : "");
-    tell(l, "P13", bad(*excess, PAWL_CHECK_WARNING), "privileges", observed,
-         "these roles can read or change guarded data, or lower tokens",
-         "as the owner of schema pawl, run pawl init URL, then REVOKE what is still listed");
+    report(
+        doctor, "P13", level_if(*excess, PAWL_CHECK_WARNING), "privileges", observed,
+        "these roles can read or change guarded data, or lower tokens",
+        "as the owner of schema pawl, run pawl init URL, then REVOKE any privileges that remain");
 
-    const char *roles = text(l, GUARD_ROLES);
+    const char *roles = fact(doctor, "guard_roles");
     snprintf(observed, sizeof observed, "the schema's owner%s%.200s",
              *roles ? " and " : " only; add a role with pawl guard install URL --grant ROLE",
              roles);
-    tell(l, "P14", PAWL_CHECK_OK, "guard access", observed, "", "");
+    report(doctor, "P14", PAWL_CHECK_OK, "guard access", observed, "", "");
 }
 
-/* What the URL gives up. */
-static void choices(const struct looking *l, const struct backend *backend) {
-    bool gives_up = !backend->tokens || !backend->flush || backend->pooler;
-    char seen[96];
-    snprintf(seen, sizeof seen, "%s%s%s%s", gives_up ? "" : "nothing is given up",
-             backend->tokens ? "" : "token=off ", backend->flush ? "" : "flush=off ",
-             backend->pooler ? "pooler=session" : "");
-    tell(l, "P08", bad(gives_up, PAWL_CHECK_WARNING), "parameters", seen,
-         !backend->tokens  ? "without tokens no guard can tell a stale writer"
-         : !backend->flush ? "after a crash of the server a token may be given out twice"
-                           : "a pooler that does not keep sessions whole loses locks, and this "
-                             "cannot be seen from here",
-         backend->tokens && backend->flush ? "a URL that leads to the server itself"
-                                           : "without that parameter");
+static void check_exclusion(const struct doctor *doctor, struct backend_conn *conn,
+                            struct deadline deadline) {
+    pawl_error error = PAWL_ERROR_INIT;
+    int level = PAWL_CHECK_OK;
+    if (pg_check_exclusion(conn, deadline, &error) != OP_OK)
+        level = error.code == PAWL_EUNSAFE ? PAWL_CHECK_UNSAFE : PAWL_CHECK_SKIPPED;
+
+    report(doctor, "P09", level, "exclusion",
+           error.code ? error.message : "only one of two connections acquired a test lock",
+           "several clients can hold the same lock", "use a real PostgreSQL server");
 }
 
-static void way_there(const struct looking *l) {
-    bool open = !is(l, SSL) && !is(l, LOCAL);
-    tell(l, "P07", bad(open, PAWL_CHECK_WARNING), "encryption",
-         is(l, SSL)     ? "TLS"
-         : is(l, LOCAL) ? "none, on this machine"
-                        : "none, and the network is between",
-         "whoever is on the way can answer in the server's place", "sslmode=verify-full");
-    tell(l, "P10", bad(is(l, MIGHTY), PAWL_CHECK_WARNING), "role",
-         is(l, MIGHTY) ? "owns the schema pawl, or is a superuser" : "only uses the schema pawl",
-         "it can lower numbers, and end the sessions of others",
-         "a role of its own: pawl doctor --acl");
-}
-
-enum op_result look_doctor(struct backend_conn *s, doctor_report_fn *find, void *data,
-                           struct deadline deadline, pawl_error *error) {
-    AUTO_RESULT result = NULL;
-    char seen[160];
-    enum op_result status = query_once(s, query_text, 0, NULL, deadline, &result, error);
+enum op_result pg_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
+                         struct deadline deadline, pawl_error *error) {
+    AUTO_RESULT facts = NULL;
+    enum op_result status =
+        query_unprepared(conn, pawl_doctor_sql, 0, NULL, deadline, &facts, error);
     if (status != OP_OK) return status;
-    const struct looking l = {result, find, data};
-    /* no other is connected to */
-    snprintf(seen, sizeof seen, "PostgreSQL %.60s, primary", text(&l, VERSION));
-    tell(&l, "P01", PAWL_CHECK_OK, "server", seen, "", "");
-    standbys(&l);
-    share(&l, "P03", "connections", CONNECTIONS, MOST_CONNECTIONS, "clients that hold or wait",
-          "a held lock keeps a connection: who gets none can take no lock",
-          "raise max_connections, or the limit of the role");
-    share(&l, "P04", "lock table", LOCKS, MOST_LOCKS,
-          "locks (as many as are taken in a second, times the seconds of each)",
-          "a full lock table refuses new locks, and statements of others",
-          "raise max_locks_per_transaction");
-    durability(&l);
-    numbers(&l, s->backend);
-    tell(
-        &l, "P06", bad(*text(&l, TIMEOUTS), PAWL_CHECK_WARNING), "defaults",
-        *text(&l, TIMEOUTS) ? text(&l, TIMEOUTS) : "none of this role or database",
-        "they end a transaction that holds pawl.lock(), or refuse it a lock or a guard (pawl run "
-        "and pawl_acquire put "
-        "them aside)",
-        "ALTER ROLE ... SET ... for the role that locks; limits may stay if its locks are shorter");
-    way_there(&l);
-    choices(&l, s->backend);
-    check_subscriptions(&l, s->backend);
-    check_privileges(&l);
-    pawl_error own = PAWL_ERROR_INIT;
-    status = session_exclusion(s, deadline, &own);
-    bool pretends = own.code == PAWL_EUNSAFE, seen_it = status == OP_OK || pretends;
-    tell(&l, "P09",
-         pretends  ? PAWL_CHECK_UNSAFE
-         : seen_it ? PAWL_CHECK_OK
-                   : PAWL_CHECK_SKIPPED,
-         "exclusion", own.code ? own.message : "of two connections one gets the lock",
-         "it is no lock", "PostgreSQL itself");
+
+    const struct doctor doctor = {conn->backend, facts, callback, data};
+    report_version(&doctor);
+    check_standbys(&doctor);
+    check_capacity(&doctor);
+    check_durability(&doctor);
+    check_sequence(&doctor);
+    check_session_defaults(&doctor);
+    check_encryption(&doctor);
+    check_role(&doctor);
+    check_url_parameters(&doctor);
+    check_subscriptions(&doctor);
+    check_privileges(&doctor);
+    check_exclusion(&doctor, conn, deadline);
     return OP_OK;
 }

@@ -1,25 +1,43 @@
 """embed.py SYMBOL OUT.sql OUT.c PART.sql...: concatenates the parts, as SQL and as a C string.
 
 A line "-- include FILE" is replaced by that file, at the same indentation.
+@NAME@ is replaced by the value of that macro in constants.h or base/token.h.
 """
 import re
 import sys
 import textwrap
 from pathlib import Path
 
+HERE = Path(__file__).resolve().parent
+HEADERS = (HERE / "constants.h").read_text() + (HERE / "../../base/token.h").read_text()
+MACROS = dict(re.findall(r"^#define (\w+) +(.+?) *(?:/\*.*)?$", HEADERS, flags=re.M))
 
-def expand(path):
+
+def sql_literal(name):
+    """Returns the value of a string or integer macro."""
+    definition = MACROS[name]
+    if definition.startswith('"'):
+        return f"'{definition[1:-1]}'"
+
+    expression = re.sub(r"\bU?INT64_C\b", "", definition)
+    expression = re.sub(r"\b[A-Z]\w+", lambda match: sql_literal(match[0]), expression)
+    return str(eval(expression, {"__builtins__": {}}))
+
+
+def expand_includes(path):
     def included(match):
-        return textwrap.indent(expand(path.parent / match[2]), match[1])
+        return textwrap.indent(expand_includes(path.parent / match[2]), match[1])
 
     return re.sub(r"^( *)-- include (\S+)\n", included, path.read_text("ascii"), flags=re.M)
 
 
 symbol, sql_path, c_path, *parts = sys.argv[1:]
-text = "\n".join(expand(Path(part)) for part in parts)
+text = "\n".join(expand_includes(Path(part)) for part in parts)
+text = re.sub(r"@(\w+)@", lambda match: sql_literal(match[1]), text)
+
 Path(sql_path).write_text(text)
 with open(c_path, "w") as out:
     out.write(f"extern const char {symbol}[];\nconst char {symbol}[] = {{\n")
     for line in text.splitlines(keepends=True):
-        out.write("    " + " ".join(f"{ord(c)}," for c in line) + "\n")
+        out.write("    " + " ".join(f"{ord(character)}," for character in line) + "\n")
     out.write("    0};\n")

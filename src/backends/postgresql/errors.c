@@ -1,41 +1,40 @@
 #include "backends/postgresql/errors.h"
+#include "backends/postgresql/constants.h"
 #include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
 
+#define MESSAGE_PREFIX "pawl: "
+
+/* The first match applies. */
 static const struct {
-    const char *state; /* the whole SQLSTATE, or its class */
+    const char *state; /* a SQLSTATE, or its two-character class */
     int code;
     const char *advice;
-} rows[] = {
-    {"PW005", PAWL_EUNSAFE, NULL},
-    {"PW006", PAWL_EUNSAFE, NULL},
-    {"PW007", PAWL_EINVALID, NULL},
-    {"PW008", PAWL_EUNSAFE, NULL},
-    {"PW009", PAWL_EUNSAFE, NULL},
-    {"PW010", PAWL_ETIMEOUT, NULL}, /* a seal timed out waiting for an open transaction */
-    {"42501", PAWL_EDENIED, NULL},  /* insufficient_privilege */
-    {"42704", PAWL_EINVALID, NULL}, /* undefined_object, such as a role */
-    {"42P05", PAWL_EINVALID, "it is prepared on this connection already"},
-    {"42", PAWL_EUNSAFE,
-     "pawl is not installed there, or another version: pawl init URL"}, /* undefined function, table
-                                                                         */
-    {"3F000", PAWL_EUNSAFE, "pawl is not installed there: pawl init URL"},
+} mappings[] = {
+    {SQLSTATE_WRONG_ISOLATION, PAWL_EUNSAFE, NULL},
+    {SQLSTATE_CLOCK_SKEW, PAWL_EUNSAFE, NULL},
+    {SQLSTATE_NO_TRANSACTION, PAWL_EINVALID, NULL},
+    {SQLSTATE_WRONG_LAYOUT, PAWL_EUNSAFE, NULL},
+    {SQLSTATE_UNTRUSTED_SCHEMA, PAWL_EUNSAFE, NULL},
+    {SQLSTATE_SEAL_TIMEOUT, PAWL_ETIMEOUT, NULL},
+    {SQLSTATE_DUPLICATE_STATEMENT, PAWL_EINVALID, "prepare it only once per connection"},
+    {SQLSTATE_UNKNOWN_STATEMENT, PAWL_EINVALID, "prepare it on this connection first"},
+    {SQLSTATE_LOCK_NOT_AVAILABLE, PAWL_EBUSY, NULL},
     {"2200H", PAWL_EUNSAFE,
-     "the token numbers are used up; as the owner of the schema, while nobody holds a lock: "
-     "setval('pawl.token', N), "
-     "with "
-     "N above every number that a guard has seen"},
-    {"22", PAWL_EINVALID, NULL}, /* a name that the database's encoding lacks, a key that is none */
-    {"26000", PAWL_EINVALID,
-     "prepare it on this connection first"}, /* no such prepared statement */
-    {"53200", PAWL_EUNREACHABLE, "its lock table is full; raise max_locks_per_transaction"},
-    {"55P03", PAWL_EBUSY, NULL},        /* lock_not_available */
-    {"40P01", PAWL_EBUSY, NULL},        /* deadlock_detected */
-    {"25006", PAWL_EUNREACHABLE, NULL}, /* read-only */
-    {"57", PAWL_EUNREACHABLE, NULL},    /* shutting down */
-    {"53", PAWL_EUNREACHABLE, NULL},    /* no resources */
-    {"08", PAWL_EUNREACHABLE, NULL},
+     "the token counter is exhausted. While no lock is held, run setval('pawl.token', N) as the "
+     "schema's owner. N must exceed every token that a guard has seen"},
+    {"53200", PAWL_EUNREACHABLE, "the lock table is full, so raise max_locks_per_transaction"},
+    {"42501", PAWL_EDENIED, NULL},                 /* insufficient_privilege */
+    {"42704", PAWL_EINVALID, NULL},                /* undefined_object, such as a role */
+    {"42", PAWL_EUNSAFE, NOT_INSTALLED_ADVICE},    /* usually an undefined function or table */
+    {"3F000", PAWL_EUNSAFE, NOT_INSTALLED_ADVICE}, /* invalid_schema_name */
+    {"22", PAWL_EINVALID, NULL},                   /* data_exception, such as an invalid name */
+    {"40P01", PAWL_EBUSY, NULL},                   /* deadlock_detected */
+    {"25006", PAWL_EUNREACHABLE, NULL},            /* read_only_sql_transaction */
+    {"57", PAWL_EUNREACHABLE, NULL},               /* operator_intervention, such as a shutdown */
+    {"53", PAWL_EUNREACHABLE, NULL},               /* insufficient_resources */
+    {"08", PAWL_EUNREACHABLE, NULL},               /* connection_exception */
 };
 
 /* Whether a word of `message` is in `names`, which has a space before and after each name. */
@@ -63,42 +62,49 @@ static const char *permission_advice(const char *message) {
     return NULL;
 }
 
-int refusal(const PGresult *result, const char *node, pawl_error *error) {
-    const char *state = PQresultErrorField(result, PG_DIAG_SQLSTATE),
-               *text = PQresultErrorField(result, PG_DIAG_MESSAGE_PRIMARY), *advice = NULL;
-    int code = PAWL_EINTERNAL;
-    if (!state) state = "?";
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++)
-        if (strncmp(state, rows[i].state, strlen(rows[i].state)) == 0) {
-            code = rows[i].code;
-            advice = rows[i].advice;
-            break;
-        }
-
-    /* pawl's own errors carry their advice as a hint. */
-    if (!advice && text && strncmp(text, "pawl: ", 6) == 0)
-        advice = PQresultErrorField(result, PG_DIAG_MESSAGE_HINT);
-    if (!advice && text && code == PAWL_EDENIED) advice = permission_advice(text);
-    if (text && strncmp(text, "pawl: ", 6) == 0) text += 6;
-
-    bool prepared = strcmp(state, "42P05") == 0 || strcmp(state, "26000") == 0;
-    if (prepared && text &&
-        strstr(text,
-               "\"pawl")) { /* one of ours: there already, or not there, in another's session */
-        code = PAWL_EUNSAFE;
-        advice = REFUSAL_POOLER;
-    }
-    return error_set(error, code, node, "%s: %.280s (%s)%s%s", node, text ? text : "no text", state,
-                     advice ? ": " : "", advice ? advice : "");
+const char *pg_error_field(const PGresult *result, int field, const char *fallback) {
+    const char *value = PQresultErrorField(result, field);
+    return value ? value : fallback;
 }
 
-void refusal_text(const PGconn *conn, char *ret, size_t size) {
+int pg_error_from_result(const PGresult *result, const char *node, pawl_error *error) {
+    const char *state = pg_error_field(result, PG_DIAG_SQLSTATE, "?");
+    const char *message = pg_error_field(result, PG_DIAG_MESSAGE_PRIMARY, "no message");
+    const char *advice = NULL;
+    int code = PAWL_EINTERNAL;
+
+    for (size_t i = 0; i < sizeof mappings / sizeof *mappings; i++) {
+        if (strncmp(state, mappings[i].state, strlen(mappings[i].state)) == 0) {
+            code = mappings[i].code;
+            advice = mappings[i].advice;
+            break;
+        }
+    }
+
+    /* pawl's own errors carry their advice as a hint. */
+    bool raised_by_pawl = strncmp(message, MESSAGE_PREFIX, strlen(MESSAGE_PREFIX)) == 0;
+    if (!advice && raised_by_pawl) advice = PQresultErrorField(result, PG_DIAG_MESSAGE_HINT);
+    if (!advice && code == PAWL_EDENIED) advice = permission_advice(message);
+    if (raised_by_pawl) message += strlen(MESSAGE_PREFIX);
+
+    /* If one of pawl's prepared statements is duplicate or missing, a pooler switched sessions. */
+    bool statement_error = strcmp(state, SQLSTATE_DUPLICATE_STATEMENT) == 0 ||
+                           strcmp(state, SQLSTATE_UNKNOWN_STATEMENT) == 0;
+    if (statement_error && strstr(message, "\"pawl")) {
+        code = PAWL_EUNSAFE;
+        advice = SHARED_SESSION_MESSAGE;
+    }
+    return error_set(error, code, node, "%s: %.280s (%s)%s%s", node, message, state,
+                     advice ? "; " : "", advice ? advice : "");
+}
+
+void pg_error_last_message(const PGconn *conn, char *ret, size_t size) {
     snprintf(ret, size, "%s", PQerrorMessage(conn));
     for (char *c = ret; *c; c++)
         if (*c == '\n' || *c == '\t') *c = c[1] ? ' ' : 0;
 }
 
-void refusal_goodbye(const PGresult *said, char *ret, size_t size) {
+void pg_error_close_reason(const PGresult *said, char *ret, size_t size) {
     const char *state = PQresultErrorField(said, PG_DIAG_SQLSTATE),
                *text = PQresultErrorField(said, PG_DIAG_MESSAGE_PRIMARY);
     bool asked_for = state && strcmp(state, "57P01") == 0;

@@ -1,20 +1,29 @@
-/* errors.h: what a PostgreSQL server's error means to a caller of pawl. */
+/* Translates PostgreSQL errors into pawl's error codes and messages. */
 #ifndef PAWL_BACKENDS_POSTGRESQL_ERRORS_H
 #define PAWL_BACKENDS_POSTGRESQL_ERRORS_H
 #include "base/error.h"
 #include <libpq-fe.h>
 
-#define REFUSAL_POOLER                                                                             \
-    "a pooler stands between that does not keep sessions whole: a lock there could be somebody "   \
-    "else's. Connect to "                                                                          \
-    "the "                                                                                         \
-    "server itself, let the pooler give whole sessions, or lock inside of a transaction, in SQL: " \
-    "pawl.lock(name)"
+#define SQLSTATE_UNKNOWN_STATEMENT "26000"
+#define SQLSTATE_DUPLICATE_STATEMENT "42P05"
+#define SQLSTATE_LOCK_NOT_AVAILABLE "55P03"
+#define SQLSTATE_QUERY_CANCELED "57014"
+#define SQLSTATE_ADMIN_SHUTDOWN "57P01"
 
-/* Fills *error (NULL allowed) and returns the PAWL_E... code. */
-int refusal(const PGresult *result, const char *node, pawl_error *error);
-/* The text of the connection's last error, in one line. */
-void refusal_text(const PGconn *conn, char *ret, size_t size);
-/* The server's last words, when it ends a connection. */
-void refusal_goodbye(const PGresult *said, char *ret, size_t size);
+#define NOT_INSTALLED_ADVICE "schema pawl is missing or outdated, so run pawl init URL"
+#define SHARED_SESSION_MESSAGE                                                                     \
+    "the pooler shares sessions, and their locks, between clients; connect to the server itself, " \
+    "use session mode, or lock inside a transaction with pawl.lock(name)"
+
+/* Returns the PAWL_E* code for a failed result. Also fills `error` unless it is NULL. */
+int pg_error_from_result(const PGresult *result, const char *node, pawl_error *error);
+
+/* Like PQresultErrorField, but returns `fallback` if the field is missing. */
+const char *pg_error_field(const PGresult *result, int field, const char *fallback);
+
+/* Copies the connection's last error message as a single line. */
+void pg_error_last_message(const PGconn *conn, char *ret, size_t size);
+
+/* Formats the fatal error that the server sends before it closes a connection. */
+void pg_error_close_reason(const PGresult *notice, char *ret, size_t size);
 #endif

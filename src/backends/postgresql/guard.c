@@ -1,7 +1,6 @@
-/* guard.c: guard in a PostgreSQL database: one call of pawl.guard_step (sql/guard.sql) a step, in a
- * transaction of its own.
- *
- * A single statement on a connection without settings of its own, so a pooler may stand between. */
+/* The PostgreSQL guard store. Each operation calls a function of sql/guard.sql in its own
+ * transaction. The connection keeps no session state, so it works through any pooler. */
+#include "backends/postgresql/errors.h"
 #include "backends/postgresql/postgresql.h"
 #include "guard/store.h"
 #include "os/clock.h"
@@ -11,27 +10,47 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define DATA_MAX (INT64_C(128) << 20) /* it is sent as two digits a byte */
+#define DATA_MAX (INT64_C(128) << 20) /* hex encoding doubles the size on the wire */
+
+/* The columns of a high-water mark. MARK_DATA follows them only when a record is read. */
+enum {
+    MARK_LOCK,
+    MARK_TOKEN,
+    MARK_SEQ,
+    MARK_RULE,
+    MARK_USED,
+    MARK_WRITTEN,
+    MARK_WRITER,
+    MARK_AT_US,
+    MARK_SERVICE,
+    MARK_DATA
+};
+
+/* The result columns of pawl.guard_step. */
+enum { STEP_STATUS, STEP_NOW_US, STEP_MARK, STEP_COLUMN_COUNT = STEP_MARK + MARK_SERVICE + 1 };
+
+enum { RESET_AT_US, RESET_FROM, RESET_TO, RESET_WRITER, RESET_REASON };
 
 extern const struct backend_ops *const pawl_backend;
 
 struct guard_store {
     struct backend *backend;
-    struct backend_conn *conn; /* NULL: not connected */
+    struct backend_conn *conn; /* may be NULL */
 };
 
-static int postgresql_guard_open(const struct url *url, struct guard_store **ret,
-                                 pawl_error *error) {
+static int store_open(const struct url *url, struct guard_store **ret, pawl_error *error) {
     struct guard_store *store = calloc(1, sizeof *store);
-    pawl_error own = PAWL_ERROR_INIT;
+    pawl_error cause = PAWL_ERROR_INIT;
     if (!store) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    if (pawl_backend->open(url, &store->backend, &own) != OP_OK) {
-        error_copy(error, &own);
+    if (pawl_backend->open(url, &store->backend, &cause) != OP_OK) {
+        error_copy(error, &cause);
         free(store);
-        return own.code;
+        return cause.code;
     }
+
+    /* The backend and libpq have already rejected unknown parameters. */
     for (size_t i = 0; i < url->n_params; i++)
-        url->params[i].read = true; /* libpq knows them, or said that it does not */
+        url->params[i].read = true;
     *ret = store;
     return PAWL_OK;
 }
@@ -43,77 +62,79 @@ static void disconnect(struct guard_store *store) {
 
 static bool connect_checked(struct guard_store *store, struct deadline deadline,
                             pawl_error *error) {
-    if (session_bare(store->backend, deadline, &store->conn, error) != OP_OK) return false;
+    if (pg_connect_stateless(store->backend, deadline, &store->conn, error) != OP_OK) return false;
     if (schema_check(store->conn, false, deadline, error) == OP_OK) return true;
 
     disconnect(store);
     return false;
 }
 
-static void postgresql_guard_close(struct guard_store *store) {
+static void store_close(struct guard_store *store) {
     disconnect(store);
     pawl_backend->close(store->backend, false);
     free(store);
 }
 
-/* --- asking --- */
+/* --- writing --- */
 
-/* Whatever the server has to say before it is asked is a goodbye. */
-static bool is_spoilt(const struct guard_store *store) {
-    struct pollfd p = {.fd = PQsocket(store->conn->conn), .events = POLLIN};
-    return p.fd < 0 || poll(&p, 1, 0) != 0;
+/* An idle connection becomes readable when the server closes it. */
+static bool is_closed_by_server(const struct guard_store *store) {
+    struct pollfd pollfd = {.fd = PQsocket(store->conn->pq), .events = POLLIN};
+    return pollfd.fd < 0 || poll(&pollfd, 1, 0) != 0;
 }
 
-static int failed(struct guard_store *store, enum op_result result, const char *resource,
-                  const pawl_error *own, pawl_error *error) {
-    if (own->code == PAWL_EBUSY) /* lock_timeout */
-        return error_set(error, PAWL_ETIMEOUT, own->node,
-                         "%s: another transaction kept '%s' locked all the time", own->node,
-                         resource);
-    if (result == OP_INDETERMINATE || own->code == PAWL_EUNREACHABLE) disconnect(store);
-    error_copy(error, own);
-    return own->code;
+static int handle_query_error(struct guard_store *store, enum op_result result,
+                              const char *resource, const pawl_error *cause, pawl_error *error) {
+    if (cause->code == PAWL_EBUSY) /* lock_timeout */
+        return error_set(error, PAWL_ETIMEOUT, cause->node,
+                         "%s: timed out waiting for another transaction that has locked '%s'",
+                         cause->node, resource);
+
+    if (result == OP_INDETERMINATE || cause->code == PAWL_EUNREACHABLE) disconnect(store);
+    error_copy(error, cause);
+    return cause->code;
 }
 
-static int ask_sql(struct guard_store *store, const char *sql, int n, const char *const values[],
-                   const char *resource, struct deadline deadline, PGresult **ret,
-                   pawl_error *error) {
+/* Connects if necessary, runs one statement and returns a PAWL_* code. */
+static int run_query(struct guard_store *store, const char *sql, int n, const char *const values[],
+                     const char *resource, struct deadline deadline, PGresult **ret,
+                     pawl_error *error) {
     for (;;) {
-        pawl_error own = PAWL_ERROR_INIT;
-        if (store->conn && is_spoilt(store)) disconnect(store);
-        if (!store->conn && !connect_checked(store, deadline, &own)) {
-            error_copy(error, &own);
-            return own.code;
+        pawl_error cause = PAWL_ERROR_INIT;
+        if (store->conn && is_closed_by_server(store)) disconnect(store);
+        if (!store->conn && !connect_checked(store, deadline, &cause)) {
+            error_copy(error, &cause);
+            return cause.code;
         }
-        enum op_result result = query_once(store->conn, sql, n, values, deadline, ret, &own);
+
+        enum op_result result =
+            query_unprepared(store->conn, sql, n, values, deadline, ret, &cause);
         if (result == OP_OK) return PAWL_OK;
-        /* the role's default isolation is higher than READ COMMITTED, or a deadlock was ended:
-         * nothing was done */
-        bool again = strstr(own.message, "(40001)") || strstr(own.message, "(40P01)");
-        if (!again || clock_now_ns() >= deadline.at_ns)
-            return failed(store, result, resource, &own, error);
+
+        /* A serialization failure (40001) or a deadlock (40P01) rolls the statement back, so it
+         * is safe to retry. */
+        bool retryable = strstr(cause.message, "(40001)") || strstr(cause.message, "(40P01)");
+        if (!retryable || clock_now_ns() >= deadline.at_ns)
+            return handle_query_error(store, result, resource, &cause, error);
     }
 }
 
-static int64_t number(const PGresult *result, int row, int column) {
-    return strtoll(PQgetvalue(result, row, column), NULL, 10);
+static void parse_mark(const PGresult *result, int offset, struct guard_mark *ret) {
+    *ret = (struct guard_mark){
+        .token = (uint64_t)result_int(result, 0, offset + MARK_TOKEN),
+        .seq = (uint64_t)result_int(result, 0, offset + MARK_SEQ),
+        .rule = guard_rule_by_name(PQgetvalue(result, 0, offset + MARK_RULE)),
+        .used = result_bool(result, 0, offset + MARK_USED),
+        .written = result_bool(result, 0, offset + MARK_WRITTEN),
+        .at_us = result_int(result, 0, offset + MARK_AT_US),
+    };
+    snprintf(ret->lock, sizeof ret->lock, "%s", PQgetvalue(result, 0, offset + MARK_LOCK));
+    snprintf(ret->writer, sizeof ret->writer, "%s", PQgetvalue(result, 0, offset + MARK_WRITER));
+    snprintf(ret->service, sizeof ret->service, "%s", PQgetvalue(result, 0, offset + MARK_SERVICE));
 }
 
-/* Columns from `first` on: lock token seq rule used written writer at service. */
-static void fill_mark(const PGresult *result, int first, struct guard_mark *ret) {
-    *ret = (struct guard_mark){.token = (uint64_t)number(result, 0, first + 1),
-                               .seq = (uint64_t)number(result, 0, first + 2),
-                               .rule = guard_rule_by_name(PQgetvalue(result, 0, first + 3)),
-                               .used = *PQgetvalue(result, 0, first + 4) == 't',
-                               .written = *PQgetvalue(result, 0, first + 5) == 't',
-                               .at_us = number(result, 0, first + 7)};
-    snprintf(ret->lock, sizeof ret->lock, "%s", PQgetvalue(result, 0, first));
-    snprintf(ret->writer, sizeof ret->writer, "%s", PQgetvalue(result, 0, first + 6));
-    snprintf(ret->service, sizeof ret->service, "%s", PQgetvalue(result, 0, first + 8));
-}
-
-static int understand(const struct guard_store *store, const PGresult *result,
-                      struct guard_state *ret, pawl_error *error) {
+static int parse_step_result(const struct guard_store *store, const PGresult *result,
+                             struct guard_state *ret, pawl_error *error) {
     static const struct {
         const char *word;
         int code;
@@ -128,8 +149,8 @@ static int understand(const struct guard_store *store, const PGresult *result,
         PQntuples(result) == 1 && PQnfields(result) == 11 ? PQgetvalue(result, 0, 0) : "";
     for (size_t i = 0; i < sizeof words / sizeof *words; i++) {
         if (strcmp(words[i].word, word) != 0) continue;
-        fill_mark(result, 2, &ret->mark);
-        ret->now_us = number(result, 0, 1);
+        parse_mark(result, 2, &ret->mark);
+        ret->now_us = result_int(result, 0, 1);
         ret->checked = words[i].code != PAWL_OK;
         return words[i].code;
     }
@@ -138,48 +159,52 @@ static int understand(const struct guard_store *store, const PGresult *result,
                      store->conn->node);
 }
 
-/* bytea as text; to be freed; NULL: out of memory. */
-static char *bytea_text(const unsigned char *data, size_t length) {
+/* Returns an allocated string in bytea's hex format, or NULL if out of memory. */
+static char *encode_bytea(const unsigned char *data, size_t length) {
     static const char digits[] = "0123456789abcdef";
-    char *text = malloc(2 * length + 3), *to = text;
+    char *text = malloc(2 * length + 3);
     if (!text) return NULL;
-    *to++ = '\\';
-    *to++ = 'x';
+
+    char *out = text;
+    *out++ = '\\';
+    *out++ = 'x';
     for (size_t i = 0; i < length; i++) {
-        *to++ = digits[data[i] >> 4];
-        *to++ = digits[data[i] & 15];
+        *out++ = digits[data[i] >> 4];
+        *out++ = digits[data[i] & 15];
     }
-    *to = 0;
+    *out = 0;
     return text;
 }
 
-static int reset(struct guard_store *store, const struct guard_target *step,
+static int reset(struct guard_store *store, const struct guard_target *target,
                  const struct guard_request *request, pawl_error *error) {
     char token[24];
     snprintf(token, sizeof token, "%" PRId64, request->fence.token);
     const char *new_lock = *request->fence.lock ? request->fence.lock : NULL;
-    const char *values[] = {step->resource, token, request->reason, request->writer, new_lock};
+    const char *values[] = {target->resource, token, request->reason, request->writer, new_lock};
 
     AUTO_RESULT result = NULL;
-    struct deadline deadline = {step->deadline_ns, -1};
-    int code = ask_sql(store, "SELECT pawl.guard_reset($1, $2, $3, $4, $5)", 5, values,
-                       step->resource, deadline, &result, error);
+    struct deadline deadline = {target->deadline_ns, -1};
+    int code = run_query(store, "SELECT pawl.guard_reset($1, $2, $3, $4, $5)", 5, values,
+                         target->resource, deadline, &result, error);
     if (code) return code;
     return PQntuples(result) == 1 && *PQgetvalue(result, 0, 0) == 't' ? PAWL_OK : PAWL_GNORECORD;
 }
 
 /* Calls pawl.guard_step once. data is in bytea's text format, or NULL for a seal. */
-static int call_step(struct guard_store *store, const struct guard_target *step,
+static int call_step(struct guard_store *store, const struct guard_target *target,
                      const struct guard_request *request, const char *data, PGresult **ret,
                      pawl_error *error) {
     const struct guard_fence *fence = &request->fence;
-    int wait_ms = clock_poll_ms(clock_now_ns(), step->deadline_ns);
-    char token[24], seq[24], wait[24];
+    int wait_ms = clock_poll_ms(clock_now_ns(), target->deadline_ns);
+    char token[24];
+    char seq[24];
+    char wait[24];
     snprintf(token, sizeof token, "%" PRId64, fence->token);
     snprintf(seq, sizeof seq, "%" PRId64, fence->seq);
     snprintf(wait, sizeof wait, "%d", wait_ms);
     const char *values[] = {request->intent == GUARD_WRITE ? "put" : "seal",
-                            step->resource,
+                            target->resource,
                             fence->lock,
                             token,
                             seq,
@@ -191,144 +216,161 @@ static int call_step(struct guard_store *store, const struct guard_target *step,
                             wait_ms < 0 ? NULL : wait};
 
     /* Let the server time out first, because its error names the cause. */
-    struct deadline deadline = {step->deadline_ns, -1};
+    struct deadline deadline = {target->deadline_ns, -1};
     if (deadline.at_ns < INT64_MAX - NS_PER_S) deadline.at_ns += NS_PER_S / 2;
 
     const char *sql = "SELECT * FROM pawl.guard_step($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)";
-    return ask_sql(store, sql, 11, values, step->resource, deadline, ret, error);
+    return run_query(store, sql, 11, values, target->resource, deadline, ret, error);
 }
 
 /* A seal commits the lock's fence in one transaction and waits for older writers in the next. */
-static int seal(struct guard_store *store, const struct guard_target *step,
+static int seal(struct guard_store *store, const struct guard_target *target,
                 const struct guard_request *request, struct guard_state *ret, pawl_error *error) {
     for (;;) {
         AUTO_RESULT result = NULL;
-        int code = call_step(store, step, request, NULL, &result, error);
+        int code = call_step(store, target, request, NULL, &result, error);
         if (code) return code;
 
         bool again = PQntuples(result) == 1 && PQnfields(result) > 0 &&
-                     strcmp(PQgetvalue(result, 0, 0), "again") == 0;
-        if (!again) return understand(store, result, ret, error);
+                     strcmp(PQgetvalue(result, 0, STEP_STATUS), "again") == 0;
+        if (!again) return parse_step_result(store, result, ret, error);
     }
 }
 
-static int postgresql_guard_ask(struct guard_store *store, const struct guard_target *step,
-                                const struct guard_request *request, struct guard_state *ret,
-                                pawl_error *error) {
-    if (request->intent == GUARD_RESET) return reset(store, step, request, error);
-    if (request->intent == GUARD_SEAL) return seal(store, step, request, ret, error);
+static int store_execute(struct guard_store *store, const struct guard_target *target,
+                         const struct guard_request *request, struct guard_state *ret,
+                         pawl_error *error) {
+    if (request->intent == GUARD_RESET) return reset(store, target, request, error);
+    if (request->intent == GUARD_SEAL) return seal(store, target, request, ret, error);
 
     if (request->length > DATA_MAX)
-        return error_set(error, PAWL_EINVALID, NULL, "'%s': a record holds at most 128 MiB",
-                         step->resource);
-    char *data = bytea_text(request->data ? request->data : "", request->length);
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "cannot write '%s': a record holds at most 128 MiB", target->resource);
+    char *data = encode_bytea(request->data ? request->data : "", request->length);
     if (!data) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
     AUTO_RESULT result = NULL;
-    int code = call_step(store, step, request, data, &result, error);
+    int code = call_step(store, target, request, data, &result, error);
     free(data);
-    return code ? code : understand(store, result, ret, error);
+    return code ? code : parse_step_result(store, result, ret, error);
 }
 
 /* --- reading --- */
 
-static int make_record(const char *resource, const PGresult *result, const PGresult *resets,
-                       pawl_guard_record **ret) {
+static int build_record(const char *resource, const PGresult *result, const PGresult *resets,
+                        pawl_guard_record **ret) {
     struct guard_mark mark;
-    size_t n = (size_t)PQntuples(resets), length = 0;
-    pawl_guard_reset_entry *entries = calloc(n + 1, sizeof *entries);
-    unsigned char *data = PQunescapeBytea((const unsigned char *)PQgetvalue(result, 0, 9), &length);
-    fill_mark(result, 0, &mark);
-    for (size_t i = 0; entries && i < n; i++)
+    parse_mark(result, 0, &mark);
+
+    int reset_count = PQntuples(resets);
+    pawl_guard_reset_entry *entries = calloc((size_t)reset_count + 1, sizeof *entries);
+    for (int i = 0; entries && i < reset_count; i++)
         entries[i] = (pawl_guard_reset_entry){
-            PQgetvalue(resets, (int)i, 3), PQgetvalue(resets, (int)i, 4), number(resets, (int)i, 1),
-            number(resets, (int)i, 2), number(resets, (int)i, 0) / 1000};
-    if (entries && data) *ret = guard_record_new(resource, &mark, data, length, entries, n);
+            PQgetvalue(resets, i, RESET_WRITER),       PQgetvalue(resets, i, RESET_REASON),
+            result_int(resets, i, RESET_FROM),         result_int(resets, i, RESET_TO),
+            result_int(resets, i, RESET_AT_US) / 1000,
+        };
+
+    size_t length = 0;
+    const char *encoded = PQgetvalue(result, 0, MARK_DATA);
+    unsigned char *data = PQunescapeBytea((const unsigned char *)encoded, &length);
+    if (entries && data)
+        *ret = guard_record_new(resource, &mark, data, length, entries, (size_t)reset_count);
+
     free(entries);
     PQfreemem(data);
     return *ret ? PAWL_OK : PAWL_EINTERNAL;
 }
 
-static int postgresql_guard_read(struct guard_store *store, const struct guard_target *step,
-                                 pawl_guard_record **ret, pawl_error *error) {
+static int store_read(struct guard_store *store, const struct guard_target *target,
+                      pawl_guard_record **ret, pawl_error *error) {
     AUTO_RESULT result = NULL;
     AUTO_RESULT resets = NULL;
-    struct deadline deadline = {step->deadline_ns, -1};
-    const char *values[] = {step->resource};
-    int code = ask_sql(store,
-                       "SELECT lock, token, seq, rule, used, written, writer, at_us, service, data "
-                       "FROM pawl.guarded "
-                       "WHERE resource OPERATOR(pg_catalog.=) $1::pg_catalog.text",
-                       1, values, step->resource, deadline, &result, error);
+    struct deadline deadline = {target->deadline_ns, -1};
+    const char *values[] = {target->resource};
+
+    int code =
+        run_query(store,
+                  "SELECT lock, token, seq, rule, used, written, writer, at_us, service, data "
+                  "FROM pawl.guarded WHERE resource OPERATOR(pg_catalog.=) $1::pg_catalog.text",
+                  1, values, target->resource, deadline, &result, error);
     if (code) return code;
     if (PQntuples(result) == 0) return PAWL_GNORECORD;
-    code = ask_sql(
-        store,
-        "SELECT at_us, from_token, to_token, writer, why FROM pawl.guard_reset WHERE resource "
-        "OPERATOR(pg_catalog.=) $1::pg_catalog.text ORDER BY id",
-        1, values, step->resource, deadline, &resets, error);
+
+    code = run_query(store,
+                     "SELECT at_us, from_token, to_token, writer, why FROM pawl.guard_reset "
+                     "WHERE resource OPERATOR(pg_catalog.=) $1::pg_catalog.text ORDER BY id",
+                     1, values, target->resource, deadline, &resets, error);
     if (code) return code;
+
     *ret = NULL;
-    code = make_record(step->resource, result, resets, ret);
+    code = build_record(target->resource, result, resets, ret);
     return code ? error_set(error, code, NULL, "out of memory") : code;
 }
 
-/* --- preparing --- */
+/* --- installing --- */
 
-static int postgresql_guard_install(struct guard_store *store, int rule, int64_t deadline_ns,
-                                    pawl_error *error) {
+static int store_install(struct guard_store *store, int rule, int64_t deadline_ns,
+                         pawl_error *error) {
     AUTO_RESULT result = NULL;
     struct deadline deadline = {deadline_ns, -1};
     const char *values[] = {guard_rule_name(rule)};
-    pawl_error own = PAWL_ERROR_INIT;
-    if (pawl_backend->init(store->backend, deadline, &own) != OP_OK) {
-        error_copy(error, &own);
-        return own.code;
+
+    pawl_error cause = PAWL_ERROR_INIT;
+    if (pawl_backend->init(store->backend, deadline, &cause) != OP_OK) {
+        error_copy(error, &cause);
+        return cause.code;
     }
-    int code = ask_sql(store,
-                       "WITH made AS (INSERT INTO pawl.guard_set (rule) VALUES ($1) ON CONFLICT DO "
-                       "NOTHING RETURNING rule) "
-                       "SELECT rule FROM made UNION ALL SELECT rule FROM pawl.guard_set",
-                       1, values, "guards", deadline, &result, error);
+
+    int code = run_query(store,
+                         "WITH inserted AS (INSERT INTO pawl.guard_set (rule) VALUES ($1) "
+                         "ON CONFLICT DO NOTHING RETURNING rule) "
+                         "SELECT rule FROM inserted UNION ALL SELECT rule FROM pawl.guard_set",
+                         1, values, "guards", deadline, &result, error);
     if (code) return code;
-    /* 0: made by another just now */
-    const char *there = PQntuples(result) > 0 ? PQgetvalue(result, 0, 0) : values[0];
-    if (strcmp(there, values[0]) == 0) return PAWL_OK;
+
+    /* The result is empty if a concurrent installation has just inserted the rule. */
+    const char *installed_rule = PQntuples(result) > 0 ? PQgetvalue(result, 0, 0) : values[0];
+    if (strcmp(installed_rule, values[0]) == 0) return PAWL_OK;
     return error_set(error, PAWL_EINVALID, store->conn->node,
-                     "%s was installed with rule %s, not %s", store->conn->node, there, values[0]);
+                     "%s was installed with rule %s, not %s", store->conn->node, installed_rule,
+                     values[0]);
 }
 
-/* A table or a column that is not there is the user's: the schema answered already. */
-static int postgresql_guard_protect(struct guard_store *store, const char *table,
-                                    const char *expression, int64_t deadline_ns,
-                                    pawl_error *error) {
+static int store_protect(struct guard_store *store, const char *table, const char *expression,
+                         int64_t deadline_ns, pawl_error *error) {
+    static const char check_sql[] =
+        "SELECT layout, "
+        "'pawl.protect(pg_catalog.regclass,pg_catalog.text)'::pg_catalog.regprocedure "
+        "FROM pawl.meta";
+    static const char protect_sql[] =
+        "SELECT pawl.protect($1::pg_catalog.text::pg_catalog.regclass, $2)";
+
     AUTO_RESULT layout = NULL;
-    AUTO_RESULT result = NULL;
     struct deadline deadline = {deadline_ns, -1};
-    const char *values[] = {table, expression};
-    pawl_error own = PAWL_ERROR_INIT;
-    int code = ask_sql(store,
-                       "SELECT layout, "
-                       "'pawl.protect(pg_catalog.regclass,pg_catalog.text)'::pg_catalog."
-                       "regprocedure FROM pawl.meta",
-                       0, NULL, table, deadline, &layout, error);
+    int code = run_query(store, check_sql, 0, NULL, table, deadline, &layout, error);
     if (code) return code;
-    code = ask_sql(store, "SELECT pawl.protect($1::pg_catalog.text::pg_catalog.regclass, $2)", 2,
-                   values, table, deadline, &result, &own);
-    if (code != PAWL_EUNSAFE)
-        error_copy(error, &own);
-    else {
-        char *blame = strstr(own.message, ": pawl is not installed there");
-        error_set(error, code = PAWL_EINVALID, own.node,
-                  "%.*s; is '%s' the table's name, with its schema, and in double "
-                  "quotes where SQL wants them?",
-                  blame ? (int)(blame - own.message) : 400, own.message, table);
+
+    AUTO_RESULT result = NULL;
+    const char *values[] = {table, expression};
+    pawl_error cause = PAWL_ERROR_INIT;
+    code = run_query(store, protect_sql, 2, values, table, deadline, &result, &cause);
+    if (code != PAWL_EUNSAFE) {
+        error_copy(error, &cause);
+        return code;
     }
-    return code;
+
+    /* The first query found the schema, so the undefined object is the caller's table or column. */
+    char *wrong_advice = strstr(cause.message, "; " NOT_INSTALLED_ADVICE);
+    if (wrong_advice) *wrong_advice = 0;
+    return error_set(
+        error, PAWL_EINVALID, cause.node,
+        "%.400s; check that the table name '%s' includes its schema and is quoted as in SQL",
+        cause.message, table);
 }
 
-static int postgresql_guard_set_access(struct guard_store *store, const char *role, bool allow,
-                                       int64_t deadline_ns, pawl_error *error) {
+static int store_set_access(struct guard_store *store, const char *role, bool allow,
+                            int64_t deadline_ns, pawl_error *error) {
     struct deadline deadline = {deadline_ns, -1};
     pawl_error init_error = PAWL_ERROR_INIT;
     if (pawl_backend->init(store->backend, deadline, &init_error) != OP_OK) {
@@ -338,17 +380,17 @@ static int postgresql_guard_set_access(struct guard_store *store, const char *ro
 
     AUTO_RESULT result = NULL;
     const char *sql = allow ? "SELECT pawl.grant_guard($1)" : "SELECT pawl.revoke_guard($1)";
-    return ask_sql(store, sql, 1, &role, "guards", deadline, &result, error);
+    return run_query(store, sql, 1, &role, "guards", deadline, &result, error);
 }
 
 static const struct guard_store_ops guard_postgresql = {.scheme = "postgresql",
-                                                        .open = postgresql_guard_open,
-                                                        .close = postgresql_guard_close,
-                                                        .execute = postgresql_guard_ask,
-                                                        .read = postgresql_guard_read,
-                                                        .install = postgresql_guard_install,
-                                                        .protect = postgresql_guard_protect,
-                                                        .set_access = postgresql_guard_set_access,
+                                                        .open = store_open,
+                                                        .close = store_close,
+                                                        .execute = store_execute,
+                                                        .read = store_read,
+                                                        .install = store_install,
+                                                        .protect = store_protect,
+                                                        .set_access = store_set_access,
                                                         .install_script = pawl_sql};
 
 __attribute__((visibility("default"))) extern const struct guard_store_ops *const pawl_guard_store;

@@ -2,6 +2,13 @@
 libpq = dependency('libpq')
 
 embed_sql = [find_program('python3'), files('embed.py')]
+sql_includes = files(
+  '../../base/token.h',
+  'constants.h',
+  'sql/lock_session.sql',
+  'sql/ownership.sql',
+  'sql/session_holds.sql',
+)
 pawl_sql = custom_target(
   'pawl-sql',
   command: [embed_sql, 'pawl_sql', '@OUTPUT@', '@INPUT@'],
@@ -18,16 +25,21 @@ pawl_sql = custom_target(
     'sql/privileges.sql',
     'sql/end.sql',
   ),
-  depend_files: 'sql/ownership.sql',
+  depend_files: sql_includes,
   output: ['pawl.sql', 'pawl_sql.c'],
 )
-connect_sql = custom_target(
-  'connect-sql',
-  command: [embed_sql, 'pawl_connect_sql', '@OUTPUT@', '@INPUT@'],
-  input: 'sql/connect.sql',
-  depend_files: 'sql/ownership.sql',
-  output: ['connect.sql', 'connect_sql.c'],
-)
+
+# Scripts that the client sends instead of installing them.
+client_sql = []
+foreach name : ['connect', 'doctor', 'wait_tokenless']
+  client_sql += custom_target(
+    name + '-sql',
+    command: [embed_sql, 'pawl_' + name + '_sql', '@OUTPUT@', '@INPUT@'],
+    input: 'sql' / name + '.sql',
+    depend_files: sql_includes,
+    output: [name + '.sql', name + '_sql.c'],
+  )[1]
+endforeach
 
 postgresql_module = shared_module(
   'pawl-postgresql',
@@ -40,10 +52,11 @@ postgresql_module = shared_module(
   'errors.c',
   'guard.c',
   'key.c',
+  'lock.c',
   'query.c',
   'schema.c',
   'statement.c',
-  connect_sql[1],
+  client_sql,
   pawl_sql[1],
   guard_shared,
   pg_conninfo_sources,

@@ -1,64 +1,71 @@
-/* postgresql.h: what the files of the PostgreSQL backend share. Reading order: sql/, key.c,
- * backend.c, conn.c.
+/* Internal interface of the PostgreSQL backend. Start reading at lock.c and sql/.
  *
- * A lock is an advisory lock of one server session: it lives no longer than that connection, so a
- * grant is pinned to it, and there is no lease to renew. A claim that waits is a statement that is
- * being executed: it has a connection of its own, and the connection's socket is what wakes it. */
+ * A lock is a session-level advisory lock. It ends with its connection, so each grant is pinned to
+ * a connection and there is no lease to renew. A waiting request is a blocked statement on a
+ * dedicated connection, whose socket becomes readable when the wait ends. */
 #ifndef PAWL_BACKENDS_POSTGRESQL_POSTGRESQL_H
 #define PAWL_BACKENDS_POSTGRESQL_POSTGRESQL_H
 #include "backend.h"
+#include "backends/postgresql/key.h"
+#include "backends/postgresql/statement.h"
+#include "base/holder_info.h"
 #include "base/list.h"
 #include <libpq-fe.h>
 #include <stdatomic.h>
+#include <stdlib.h>
 
-#define KEY_TEXT_SIZE 520 /* the longest value of a key: a name */
+#define PG_NAME_SIZE 64 /* the server's NAMEDATALEN */
 
-enum key_mode { KEY_HASHTEXTEXTENDED, KEY_HASHTEXT, KEY_FNV1A63, KEY_JAVA31, KEY_INT8, KEY_INT4X2 };
-
-/* Prepared once a session. x: exclusive, s: shared. TRY and WAIT answer token (NULL: busy) and
- * key_number. */
-enum statement { TRY_X, TRY_S, UNLOCK_X, UNLOCK_S, WAIT, HELD, HOLDER, N_STATEMENTS };
+/* The application_name of a lock session is this prefix followed by the holder info. */
+#define APPLICATION_PREFIX "pawl "
 
 struct backend {
     PQconninfoOption *dsn;      /* libpq's options from the URL, service file and environment */
     int64_t connect_timeout_ms; /* for each address; no limit unless positive */
-    enum key_mode key;
-    bool pooler;        /* ?pooler=session: the user says that a pooler keeps sessions whole */
-    bool tokens, flush; /* ?token=off, ?flush=off */
-    bool selftest;      /* ?selftest=on */
-    char owner[64];     /* ?owner=ROLE, or "" */
-    atomic_bool tested;
-    atomic_bool pool_mode_checked;
-    int max_waiters;
     int64_t ttl_ms;
-    char application[64];
-    atomic_int waiting; /* connections with a claim that waits */
-    char *sql[N_STATEMENTS];
+    char application[PG_NAME_SIZE];
+    char *sql[STATEMENT_COUNT];
+
+    /* URL parameters, described in config.c. */
+    enum key_mode key_mode;
+    char owner[PG_NAME_SIZE];
+    bool pooler;
+    bool tokens;
+    bool flush;
+    bool selftest;
+    int max_waiters;
+
+    atomic_bool selftest_passed;
+    atomic_bool pool_mode_checked;
+    atomic_int waiter_count; /* requests in the server's queue */
 };
 
-/* One lock that a session has. The server gives a session again what it has already, so it is seen
- * here when two names have one number (?key=). */
-struct held {
-    LIST_LINK(held) link;
-    int64_t number;
-    bool shared, asked; /* asked: to give it back; the answer is still to come */
+/* A lock that a connection holds. Advisory locks are reentrant within a session, so the client must
+ * detect two names that map to the same key. */
+struct held_lock {
+    LIST_LINK(held_lock) link;
+    int64_t key;
+    bool shared;
+    bool unlock_sent; /* the reply is still pending */
     char name[];
 };
 
+/* The kind of reply that a connection has not read yet. See query_drain. */
+enum pending_reply { PENDING_NONE, PENDING_QUERY, PENDING_PREPARE, PENDING_TRY, PENDING_UNLOCK };
+
 struct backend_conn {
     struct backend *backend;
-    PGconn *conn;
-    LIST_OF(held) held;
+    PGconn *pq;
+    LIST_OF(held_lock) held;
     char node[128];
-    char *restore_sql; /* behind a pooler: restores the settings that pawl changed */
-    bool gone;         /* its state is not known any more: to be dropped */
-    char goodbye[300]; /* why the server ended it, "" unknown */
-    unsigned prepared; /* bits of statements that the server knows */
-    /* What is to be done about the answer that is still to come, if nobody waits for it any more.
-     */
-    enum { OWES_NOTHING, OWES_ANSWER, OWES_PREPARED, OWES_TRY, OWES_BACK } owes;
-    enum statement owed; /* which was prepared, or tried with this key */
-    char owed_key[2][KEY_TEXT_SIZE];
+    char *restore_sql;      /* with a pooler, restores the settings that pawl changed */
+    bool broken;            /* the session's state is unknown, so it must be closed */
+    char close_reason[300]; /* the server's last error before it disconnected, or "" */
+    unsigned prepared;      /* one bit for each enum statement */
+
+    enum pending_reply pending;
+    enum statement pending_statement;   /* for PENDING_PREPARE and PENDING_TRY */
+    char pending_key[2][KEY_TEXT_SIZE]; /* for PENDING_TRY */
 };
 
 struct setting {
@@ -66,116 +73,127 @@ struct setting {
     const char *value;
 };
 
-/* config.c */
-enum op_result dsn_open(const struct url *url, struct backend **ret, pawl_error *error);
-void dsn_close(struct backend *backend, bool forked);
+extern const char pawl_sql[]; /* the installation script */
+
+/* Functions without a comment implement the operation of the same name in backend.h. */
+
+/* --- config.c --- */
+
+/* Stores the URL's settings in `backend`. The caller frees backend->dsn, even after a failure. */
+bool pg_config_parse(const struct url *url, struct backend *backend, pawl_error *error);
+
 /* Returns the value of a libpq option, or "" if it is not set. */
-const char *dsn_value(const struct backend *backend, const char *keyword);
+const char *pg_config_value(const struct backend *backend, const char *keyword);
+
 /* Calls PQconnectStart with some options replaced. Returns NULL if out of memory. */
-PGconn *dsn_start_connection(const struct backend *backend, const struct setting overrides[]);
+PGconn *pg_config_start_connection(const struct backend *backend, const struct setting overrides[]);
 
-/* connect.c: sets s->conn and s->node. Sends no SQL. On failure the caller drops the session. */
-enum op_result connect_to_server(struct backend_conn *s, struct deadline deadline,
-                                 pawl_error *error);
+/* --- connect.c --- */
 
-/* key.c: the arguments of an advisory lock function for a name. */
-struct key {
-    const char *expression; /* of $1 and $2: "hashtextextended($1, 0)" */
-    int n;                  /* 1 or 2 parameters */
-    const char *values[2];
-    char text[2][513];
-};
-/* Half of KEY_INT4X2: a number, or the hash of a word. */
-#define KEY_PART(parameter)                                                                        \
-    "CASE WHEN " parameter "::text ~ '^-?[0-9]+$' THEN " parameter                                 \
-    "::text::int4 ELSE hashtext(" parameter "::text) "                                             \
-    "END"
-bool key_of(enum key_mode mode, const char *name, size_t length, struct key *ret,
-            pawl_error *error);
-/* "key:NUMBER" and "key:CLASS/ID", as pawl ls shows a lock whose name nobody can know: the numbers.
- * 0: it is no such text, 1: NUMBER in ret[0], 2: CLASS and ID in ret[0] and ret[1]. */
-int key_shown(const char *name, int64_t ret[2]);
-const char *key_expression(enum key_mode mode);
-/* The same as one number, whatever the mode. */
-const char *key_number(enum key_mode mode);
-bool key_mode_parse(const char *text, enum key_mode *ret);
+/* Sets conn->pq and conn->node. Sends no SQL. The caller closes `conn` after a failure. */
+enum op_result pg_connect_to_server(struct backend_conn *conn, struct deadline deadline,
+                                    pawl_error *error);
 
-/* statement.c: the texts, as they follow from the parameters. false: out of memory. */
-bool statements_make(struct backend *backend);
-void statements_free(struct backend *backend);
-/* What pawl.wait does, where pawl need not be installed (?token=off): the parameters were set by
- * WAIT. */
-extern const char statement_bare_wait[];
+/* --- conn.c --- */
 
-/* conn.c */
-/* Two connections try, free and try again the same lock: YES, FAULT with PAWL_EUNSAFE (it only
- * pretends to lock), or what kept us from knowing. */
-enum op_result session_exclusion(struct backend_conn *s, struct deadline deadline,
-                                 pawl_error *error);
-enum op_result session_connect(struct backend *backend, struct deadline deadline,
-                               struct backend_conn **ret, pawl_error *error);
-/* One without settings of its own, for single statements: a pooler may stand between. */
-enum op_result session_bare(struct backend *backend, struct deadline deadline,
-                            struct backend_conn **ret, pawl_error *error);
-/* Installs pawl.sql, in one transaction. */
-enum op_result session_init(struct backend *backend, struct deadline deadline, pawl_error *error);
-void session_drop(struct backend_conn *conn, bool forked);
-int session_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max);
+enum op_result pg_connect(struct backend *backend, struct deadline deadline,
+                          struct backend_conn **ret, pawl_error *error);
+void pg_disconnect(struct backend_conn *conn, bool forked);
+int pg_conn_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max);
+enum op_result pg_init(struct backend *backend, struct deadline deadline, pawl_error *error);
 
-/* schema.c: must succeed on a connection before it uses anything in the schema. Fails with
- * PAWL_EUNSAFE if the schema is missing, has another layout, or is not trusted. With `admit`, also
- * prepares the connection for issuing tokens; without, it leaves no session state behind. */
-enum op_result schema_check(struct backend_conn *conn, bool admit, struct deadline deadline,
+/* Connects without changing any session setting, so the connection works through any pooler. */
+enum op_result pg_connect_stateless(struct backend *backend, struct deadline deadline,
+                                    struct backend_conn **ret, pawl_error *error);
+
+/* Opens a second connection and checks that the two cannot hold the same advisory lock. Fails with
+ * PAWL_EUNSAFE if they can, and with another code if the check could not run. */
+enum op_result pg_check_exclusion(struct backend_conn *conn, struct deadline deadline,
+                                  pawl_error *error);
+
+/* --- schema.c --- */
+
+/* Must succeed on a connection before it uses anything in the schema. Fails with PAWL_EUNSAFE if
+ * the schema is missing, has another layout, or is not trusted. With `for_tokens`, it also reseeds
+ * the token counter if necessary. Otherwise it changes no session state. */
+enum op_result schema_check(struct backend_conn *conn, bool for_tokens, struct deadline deadline,
                             pawl_error *error);
 
-/* query.c: one statement and its answer. */
-/* Sends it; FAULT: surely not executed. */
-enum op_result query_send(struct backend_conn *s, enum statement statement, int n,
+/* --- query.c ---
+ *
+ * OP_FAILED means that the statement was not sent or that the server returned an error. A failed
+ * statement can still have acquired a session lock, because a rollback does not release those.
+ * OP_INDETERMINATE means that no reply arrived. After OP_OK, the caller clears *ret. */
+
+/* These send a prepared statement, or a script without parameters, and do not wait for a reply. */
+enum op_result query_send(struct backend_conn *conn, enum statement statement, int n,
                           const char *const values[], struct deadline deadline, pawl_error *error);
-/* Waits for the answer of what was sent: YES and one result (PQclear it), or UNKNOWN, or FAULT (the
- * server refused it).
- */
-enum op_result query_read_reply(struct backend_conn *s, struct deadline deadline, PGresult **ret,
+enum op_result query_send_script(struct backend_conn *conn, const char *sql,
+                                 struct deadline deadline, pawl_error *error);
+
+/* Waits for the pending reply. For a script, *ret is the result of its last statement. */
+enum op_result query_read_reply(struct backend_conn *conn, struct deadline deadline, PGresult **ret,
                                 pawl_error *error);
-/* Takes in the answer of a question that nobody waited for, and gives back what it took. YES, or
- * FAULT: not yet, or the connection ended. */
-enum op_result query_settle(struct backend_conn *s, struct deadline deadline, pawl_error *error);
-/* Both. */
-enum op_result query(struct backend_conn *s, enum statement statement, int n,
-                     const char *const values[], struct deadline deadline, PGresult **ret,
-                     pawl_error *error);
-/* One that is not prepared. */
-enum op_result query_once(struct backend_conn *s, const char *sql, int n,
-                          const char *const values[], struct deadline deadline, PGresult **ret,
-                          pawl_error *error);
-/* Whether it still answers, without waiting (backend.h, beat). */
-enum op_result query_ping(struct backend_conn *s, pawl_error *error);
-enum op_result query_send_script(struct backend_conn *s, const char *sql, struct deadline deadline,
-                                 pawl_error *error);
-/* Several statements in one go, without parameters; the last result. */
-enum op_result query_script(struct backend_conn *s, const char *sql, struct deadline deadline,
+
+/* These send a request and wait for its reply. */
+enum op_result query_prepared(struct backend_conn *conn, enum statement statement, int n,
+                              const char *const values[], struct deadline deadline, PGresult **ret,
+                              pawl_error *error);
+enum op_result query_unprepared(struct backend_conn *conn, const char *sql, int n,
+                                const char *const values[], struct deadline deadline,
+                                PGresult **ret, pawl_error *error);
+enum op_result query_script(struct backend_conn *conn, const char *sql, struct deadline deadline,
                             PGresult **ret, pawl_error *error);
 
-/* admin.c */
-enum op_result look_records(struct backend_conn *s, const char *name, lock_record_fn *each,
-                            void *data, struct deadline deadline, pawl_error *error);
-enum op_result look_doctor(struct backend_conn *s, doctor_report_fn *find, void *data,
-                           struct deadline deadline, pawl_error *error); /* doctor.c */
-enum op_result admin_break(struct backend_conn *s, const struct lock_request *request,
-                           bool immediate, struct deadline deadline, struct break_result *ret,
-                           pawl_error *error);
-enum op_result look_tokens(struct backend_conn *s, bool advance, uint64_t to,
-                           struct deadline deadline, struct token_info *ret, pawl_error *error);
-enum op_result admin_verify(struct backend_conn *s, const struct lock_grant *grant,
-                            struct deadline deadline, pawl_error *error);
-/* Who holds it: about text of the first holder, "" if nobody does. */
-void look_holder(struct backend_conn *s, const struct lock_request *request,
-                 struct deadline deadline, char ret[256]);
+/* Reads the reply to a request that timed out earlier, and releases any lock that it acquired.
+ * Returns OP_FAILED if the reply is still pending or the connection is broken. */
+enum op_result query_drain(struct backend_conn *conn, struct deadline deadline, pawl_error *error);
 
-extern const char pawl_sql[];
+enum op_result query_ping(struct backend_conn *conn, pawl_error *error);
+
+/* --- lock.c --- */
+
+enum op_result pg_lock_acquire(struct backend_conn *conn, struct lock_request *request, bool queue,
+                               struct deadline deadline, struct lock_grant *ret,
+                               struct lock_busy_info *ret_busy, pawl_error *error);
+enum op_result pg_lock_cancel(struct backend_conn *conn, struct lock_request *request,
+                              struct deadline deadline, pawl_error *error);
+enum op_result pg_lock_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
+                               struct deadline deadline, enum op_result ret[], pawl_error *error);
+enum op_result pg_lock_verify(struct backend_conn *conn, const struct lock_grant *grant,
+                              struct deadline deadline, pawl_error *error);
+void pg_lock_free_grant(struct lock_grant *grant, bool forked);
+
+/* --- admin.c and doctor.c --- */
+
+enum op_result pg_admin_list(struct backend_conn *conn, const char *name, lock_record_fn *callback,
+                             void *data, struct deadline deadline, pawl_error *error);
+enum op_result pg_admin_break_lock(struct backend_conn *conn, const struct lock_request *request,
+                                   bool immediate, struct deadline deadline,
+                                   struct break_result *ret, pawl_error *error);
+enum op_result pg_admin_tokens(struct backend_conn *conn, bool advance, uint64_t to,
+                               struct deadline deadline, struct token_info *ret, pawl_error *error);
+enum op_result pg_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
+                         struct deadline deadline, pawl_error *error);
+
+/* Stores the holder info of one of the lock's holders, or "" if it is free or the query fails. */
+void pg_admin_find_holder(struct backend_conn *conn, const struct lock_request *request,
+                          struct deadline deadline, char ret[HOLDER_INFO_SIZE]);
+
+/* --- results --- */
+
+static inline int64_t result_int(const PGresult *result, int row, int column) {
+    return strtoll(PQgetvalue(result, row, column), NULL, 10);
+}
+
+static inline bool result_bool(const PGresult *result, int row, int column) {
+    return *PQgetvalue(result, row, column) == 't';
+}
 
 static inline void result_clear(PGresult **result) {
     PQclear(*result);
 }
+
+/* Declares a result that is cleared when it goes out of scope. */
 #define AUTO_RESULT __attribute__((cleanup(result_clear))) PGresult *
 #endif

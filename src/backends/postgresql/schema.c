@@ -1,4 +1,4 @@
-/* schema.c: checks the owner and the layout of the schema before a connection uses it. */
+/* Checks the owner and the layout of the schema before a connection uses it. */
 #include "backends/postgresql/postgresql.h"
 #include "os/clock.h"
 #include <stdio.h>
@@ -6,7 +6,7 @@
 
 extern const char pawl_connect_sql[]; /* sql/connect.sql */
 
-enum op_result schema_check(struct backend_conn *conn, bool admit, struct deadline deadline,
+enum op_result schema_check(struct backend_conn *conn, bool for_tokens, struct deadline deadline,
                             pawl_error *error) {
     /* DO takes no parameters. In hexadecimal the name needs no quoting. */
     const char *owner = conn->backend->owner;
@@ -14,9 +14,9 @@ enum op_result schema_check(struct backend_conn *conn, bool admit, struct deadli
     for (size_t i = 0; owner[i]; i++)
         snprintf(owner_hex + 2 * i, 3, "%02x", (unsigned char)owner[i]);
 
-    char admission[64] = "";
-    if (admit)
-        snprintf(admission, sizeof admission, "SELECT pawl.admit(%lld)",
+    char reseed_sql[64] = "";
+    if (for_tokens)
+        snprintf(reseed_sql, sizeof reseed_sql, "SELECT pawl.admit(%lld)",
                  (long long)clock_wall_us());
 
     /* One implicit transaction: it stops at the first error, and the search path ends with it. */
@@ -25,7 +25,7 @@ enum op_result schema_check(struct backend_conn *conn, bool admit, struct deadli
                  "SELECT pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);"
                  "DO $$ DECLARE expected_owner text := convert_from(decode('%s', 'hex'), 'UTF8');"
                  "BEGIN\n%sEND $$; %s",
-                 owner_hex, pawl_connect_sql, admission) < 0) {
+                 owner_hex, pawl_connect_sql, reseed_sql) < 0) {
         error_set(error, PAWL_EINTERNAL, conn->node, "out of memory");
         return OP_FAILED;
     }

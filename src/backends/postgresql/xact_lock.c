@@ -1,6 +1,6 @@
-/* xact_lock.c: pawl_postgres.h: one statement on the caller's connection, in the caller's
- * transaction. The work is done by sql/lock.sql; here is what the server cannot know: the state of
- * the connection, and when to stop waiting. */
+/* Transaction-level locks on the application's connection (pawl_postgres.h). sql/lock.sql does
+ * the locking. This file checks the connection's state and enforces a client-side timeout. */
+#include "backends/postgresql/constants.h"
 #include "backends/postgresql/errors.h"
 #include "base/abi_struct.h"
 #include "base/export.h"
@@ -11,8 +11,8 @@
 #include <stdio.h>
 #include <string.h>
 
-#define GRACE_MS 10000 /* for the answer of a server that was told how long to wait */
-#define NAME_SIZE 512
+#define GRACE_MS 10000 /* time allowed for the reply after wait_ms has passed */
+
 enum { OID_BYTEA = 17, OID_TEXT = 25, OID_FLOAT8 = 701 };
 
 PAWL_EXPORT void pawl_postgres_options_init(pawl_postgres_options *options, size_t size) {
@@ -20,36 +20,38 @@ PAWL_EXPORT void pawl_postgres_options_init(pawl_postgres_options *options, size
     abi_struct_init(options, size, &defaults);
 }
 
-static void name_node(const PGconn *conn, char *ret, size_t size) {
-    const char *host = PQhost(conn), *port = PQport(conn);
+static void format_node(const PGconn *conn, char *ret, size_t size) {
+    const char *host = PQhost(conn);
+    const char *port = PQport(conn);
     snprintf(ret, size, "%.90s:%.20s", host ? host : "?", port ? port : "?");
 }
 
 static int check_state(const PGconn *conn, const char *node, pawl_error *error) {
-    char text[256];
+    char reason[256];
     if (PQstatus(conn) != CONNECTION_OK) {
-        refusal_text(conn, text, sizeof text);
+        pg_error_last_message(conn, reason, sizeof reason);
         return error_set(error, PAWL_EUNREACHABLE, node, "%s: the connection is closed: %s", node,
-                         text);
+                         reason);
     }
     if (PQpipelineStatus(conn) != PQ_PIPELINE_OFF)
-        return error_set(error, PAWL_EINVALID, node, "%s: the connection is in pipeline mode",
+        return error_set(error, PAWL_EINVALID, node, "%s: cannot acquire a lock in pipeline mode",
                          node);
+
     switch (PQtransactionStatus(conn)) {
     case PQTRANS_INTRANS:
         return PAWL_OK;
     case PQTRANS_IDLE:
+        return error_set(error, PAWL_EINVALID, node,
+                         "%s: cannot acquire a lock: no transaction is open; run BEGIN first",
+                         node);
+    case PQTRANS_INERROR:
         return error_set(
             error, PAWL_EINVALID, node,
-            "%s: no transaction is open: the lock would end with its own statement; BEGIN first",
-            node);
-    case PQTRANS_INERROR:
-        return error_set(error, PAWL_EINVALID, node,
-                         "%s: the transaction is aborted already; ROLLBACK first", node);
+            "%s: cannot acquire a lock: the transaction is aborted; run ROLLBACK first", node);
     case PQTRANS_ACTIVE:
         return error_set(
             error, PAWL_EINVALID, node,
-            "%s: another command is being executed on this connection; read its results first",
+            "%s: cannot acquire a lock: another command is in progress; read its results first",
             node);
     case PQTRANS_UNKNOWN:
         break;
@@ -58,91 +60,107 @@ static int check_state(const PGconn *conn, const char *node, pawl_error *error) 
                      "%s: the state of the connection is unknown; close it", node);
 }
 
-static int gone(const PGconn *conn, const char *node, pawl_error *error) {
-    char text[256];
-    refusal_text(conn, text, sizeof text);
-    return error_set(error, PAWL_EUNREACHABLE, node,
-                     "%s: no answer to the question for the lock: %s", node,
-                     *text ? text : "the connection ended");
+static int connection_error(const PGconn *conn, const char *node, pawl_error *error) {
+    char reason[256];
+    pg_error_last_message(conn, reason, sizeof reason);
+    return error_set(error, PAWL_EUNREACHABLE, node, "%s: no reply to the lock request: %s", node,
+                     *reason ? reason : "the connection was closed");
 }
 
-/* Until all is sent and the whole answer is here, whether the connection blocks or not. */
-static int converse(PGconn *conn, int64_t deadline_ns, const char *node, PGresult **ret,
-                    pawl_error *error) {
+/* Flushes the request and reads its result. Works on blocking and non-blocking connections. */
+static int wait_for_result(PGconn *conn, int64_t deadline_ns, const char *node, PGresult **ret,
+                           pawl_error *error) {
     PGresult *next;
     for (;;) {
-        int left = PQflush(conn);
-        if (left < 0 || !PQconsumeInput(conn)) return gone(conn, node, error);
+        int unsent = PQflush(conn);
+        if (unsent < 0 || !PQconsumeInput(conn)) return connection_error(conn, node, error);
         if (!PQisBusy(conn)) break;
-        if (clock_wait_fd(PQsocket(conn), left > 0 ? POLLIN | POLLOUT : POLLIN, deadline_ns, -1) !=
-            1)
-            return error_set(
-                error, PAWL_EUNREACHABLE, node,
-                "%s does not answer (timed out); close the connection, its transaction is in doubt",
-                node);
+
+        short events = unsent > 0 ? POLLIN | POLLOUT : POLLIN;
+        if (clock_wait_fd(PQsocket(conn), events, deadline_ns, -1) != 1)
+            return error_set(error, PAWL_EUNREACHABLE, node,
+                             "timed out waiting for a reply from %s; close the connection, because "
+                             "the state of its transaction is unknown",
+                             node);
     }
+
     *ret = PQgetResult(conn);
-    while ((next = PQgetResult(conn))) { /* at the end of one statement: NULL at once */
+    while ((next = PQgetResult(conn))) {
         PQclear(*ret);
         *ret = next;
     }
-    return *ret ? PAWL_OK : gone(conn, node, error);
+    return *ret ? PAWL_OK : connection_error(conn, node, error);
 }
 
-static int judge(const PGconn *conn, const PGresult *result, const pawl_postgres_options *o,
-                 const char *name, const char *node, int64_t *ret_token, pawl_error *error) {
+static int parse_result(const PGconn *conn, const PGresult *result,
+                        const pawl_postgres_options *options, const char *name, const char *node,
+                        int64_t *ret_token, pawl_error *error) {
     if (PQresultStatus(result) == PGRES_TUPLES_OK && PQntuples(result) == 1) {
         if (PQgetisnull(result, 0, 0))
-            return error_set(error, o->wait_ms > 0 ? PAWL_ETIMEOUT : PAWL_EBUSY, node,
+            return error_set(error, options->wait_ms > 0 ? PAWL_ETIMEOUT : PAWL_EBUSY, node,
                              "%s: %.200s is busy%s", node, name,
-                             o->wait_ms > 0 ? ", and was for as long as we waited" : "");
+                             options->wait_ms > 0 ? " and the wait timed out" : "");
+
         long long token = 0;
         sscanf(PQgetvalue(result, 0, 0), "%lld", &token);
         *ret_token = token;
         return PAWL_OK;
     }
-    if (PQstatus(conn) != CONNECTION_OK) return gone(conn, node, error);
+
+    if (PQstatus(conn) != CONNECTION_OK) return connection_error(conn, node, error);
+
     const char *state = PQresultErrorField(result, PG_DIAG_SQLSTATE);
-    int code = refusal(result, node, error);
-    if (state && strcmp(state, "57014") == 0) code = PAWL_ECANCELLED;
-    if (state && strcmp(state, "55P03") == 0) code = PAWL_ETIMEOUT;
+    int code = pg_error_from_result(result, node, error);
+    if (state && strcmp(state, SQLSTATE_QUERY_CANCELED) == 0) code = PAWL_ECANCELLED;
+    if (state && strcmp(state, SQLSTATE_LOCK_NOT_AVAILABLE) == 0) code = PAWL_ETIMEOUT;
     if (error) error->code = code;
     return code;
 }
 
 PAWL_EXPORT int pawl_postgres_lock(struct pg_conn *conn, const char *name,
-                                   const pawl_postgres_options *options, int64_t *ret_token,
+                                   const pawl_postgres_options *given, int64_t *ret_token,
                                    pawl_error *error) {
-    pawl_postgres_options o = PAWL_POSTGRES_INIT;
-    int code = abi_struct_read(&o, options, "options of pawl_postgres_lock", error);
+    pawl_postgres_options options = PAWL_POSTGRES_INIT;
+    int code = abi_struct_read(&options, given, "options of pawl_postgres_lock", error);
     if (code) return code;
+
     size_t length = name ? strlen(name) : 0;
-    if (!conn || length == 0 || length > NAME_SIZE || o.wait_ms < 0)
-        return error_set(
-            error, PAWL_EINVALID, NULL,
-            "a connection, a name of 1 to 512 bytes, and a time that is not negative are needed");
-    char node[128], seconds[32], sql[192];
-    name_node(conn, node, sizeof node);
+    if (!conn || length == 0 || length > MAX_NAME_BYTES || options.wait_ms < 0)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "pawl_postgres_lock requires a connection, a name of 1 to 512 bytes and a "
+                         "non-negative wait_ms");
+
+    char node[128];
+    format_node(conn, node, sizeof node);
     code = check_state(conn, node, error);
     if (code) return code;
-    bool forever = o.wait_ms == PAWL_FOREVER;
-    snprintf(seconds, sizeof seconds, "%.3f", (double)o.wait_ms / 1000);
-    /* pawl.take, because check_state makes the autocommit check of pawl.lock unnecessary. */
+
+    char seconds[32];
+    bool forever = options.wait_ms == PAWL_FOREVER;
+    snprintf(seconds, sizeof seconds, "%.3f", (double)options.wait_ms / 1000);
+
+    /* Call pawl.take directly. check_state has already ruled out autocommit. */
+    char sql[192];
     snprintf(sql, sizeof sql,
              "SELECT pawl.take(pg_catalog.convert_from($1, 'UTF8'), "
              "pg_catalog.make_interval(secs => $2), $3, %s)",
-             o.shared ? "true" : "false");
-    const char *values[] = {name, forever ? NULL : seconds, o.key ? o.key : "hashtextextended"};
+             options.shared ? "true" : "false");
+
+    /* Send the name as binary data, so that client_encoding does not affect it. */
+    const char *values[] = {name, forever ? NULL : seconds,
+                            options.key ? options.key : "hashtextextended"};
     const Oid types[] = {OID_BYTEA, OID_FLOAT8, OID_TEXT};
-    const int lengths[] = {(int)length, 0, 0},
-              formats[] = {1, 0, 0}; /* bytes: their meaning is ours, not the session's */
+    const int lengths[] = {(int)length, 0, 0};
+    const int formats[] = {1, 0, 0};
     if (!PQsendQueryParams(conn, sql, 3, types, values, lengths, formats, 0))
-        return gone(conn, node, error);
+        return connection_error(conn, node, error);
+
     PGresult *result = NULL;
     int64_t deadline_ns =
-        forever ? INT64_MAX : clock_after_ms(clock_after_ms(clock_now_ns(), o.wait_ms), GRACE_MS);
-    code = converse(conn, deadline_ns, node, &result, error);
-    if (code == PAWL_OK) code = judge(conn, result, &o, name, node, ret_token, error);
+        forever ? INT64_MAX
+                : clock_after_ms(clock_after_ms(clock_now_ns(), options.wait_ms), GRACE_MS);
+    code = wait_for_result(conn, deadline_ns, node, &result, error);
+    if (code == PAWL_OK) code = parse_result(conn, result, &options, name, node, ret_token, error);
     PQclear(result);
     return code;
 }

@@ -6,7 +6,7 @@
 DO $pawl_install$
 DECLARE
   caller_search_path pg_catalog.text := pg_catalog.current_setting('search_path');
-  current_layout CONSTANT integer := 3;
+  current_layout CONSTANT integer := @SCHEMA_LAYOUT@;
   installed_layout integer;
   schema_id pg_catalog.oid;
   schema_owner pg_catalog.regrole;
@@ -16,7 +16,7 @@ BEGIN
 
 PERFORM pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true);
 PERFORM set_config('client_min_messages', 'warning', true);
-PERFORM pg_advisory_xact_lock(1885435756, 1); -- one installation at a time
+PERFORM pg_advisory_xact_lock(@INSTALL_LOCK_CLASS@, 1); -- one installation at a time
 
 DECLARE
   installer name := current_user;
@@ -37,14 +37,14 @@ BEGIN
       CREATE SCHEMA pawl;
     EXCEPTION WHEN duplicate_schema OR unique_violation THEN
       RAISE EXCEPTION 'pawl: another session has just created schema pawl'
-        USING ERRCODE = 'PW009', HINT = 'Check who owns it, then try again.';
+        USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@, HINT = 'Check who owns it, then try again.';
     END;
     SELECT oid, nspowner INTO schema_id, schema_owner FROM pg_namespace WHERE nspname = 'pawl';
   ELSIF NOT EXISTS (SELECT FROM pg_roles caller, pg_roles owner
                     WHERE caller.rolname = installer AND owner.oid = schema_owner
                       AND (caller.oid = owner.oid OR caller.rolsuper AND owner.rolsuper)) THEN
     RAISE EXCEPTION 'pawl: schema pawl is owned by role %, not by %', schema_owner, installer
-      USING ERRCODE = 'PW009',
+      USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@,
         HINT = 'Connect as its owner. If you do not trust that role, drop or rename the schema.';
   END IF;
 
@@ -73,7 +73,7 @@ SELECT layout INTO installed_layout FROM pawl.meta;
 IF installed_layout > current_layout THEN
   RAISE EXCEPTION 'pawl: schema pawl has layout %, which is newer than this version supports (%)',
     installed_layout, current_layout
-    USING ERRCODE = 'PW008', HINT = 'Upgrade pawl on this machine.';
+    USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@, HINT = 'Upgrade pawl on this machine.';
 END IF;
 
 IF installed_layout IS DISTINCT FROM current_layout THEN

@@ -2,7 +2,7 @@
 -- any function at any time, so an administrator must not call those of a less privileged role.
 -- Input: expected_owner, the URL's owner parameter, or ''.
 DECLARE
-  current_layout CONSTANT integer := 3;
+  current_layout CONSTANT integer := @SCHEMA_LAYOUT@;
   installed_layout integer;
   schema_id oid;
   schema_owner regrole;
@@ -10,12 +10,12 @@ BEGIN
   SELECT oid, nspowner INTO schema_id, schema_owner FROM pg_namespace WHERE nspname = 'pawl';
   IF NOT FOUND THEN
     RAISE EXCEPTION 'pawl: database "%" is not initialised for pawl', current_database()
-      USING ERRCODE = 'PW008', HINT = 'Run: pawl init URL';
+      USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@, HINT = 'Run: pawl init URL';
   END IF;
 
   IF expected_owner NOT IN ('', pg_get_userbyid(schema_owner)::text) THEN
     RAISE EXCEPTION 'pawl: schema pawl is owned by role %, not by %', schema_owner, expected_owner
-      USING ERRCODE = 'PW009', HINT = 'Check the owner parameter of the URL.';
+      USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@, HINT = 'Check the owner parameter of the URL.';
   END IF;
 
   -- session_user, because any function can undo SET ROLE.
@@ -26,9 +26,10 @@ BEGIN
       AND pg_has_role(session_user, oid, 'MEMBER'))
   THEN
     IF expected_owner = '' AND NOT pg_has_role(schema_owner::oid, session_user, 'MEMBER') THEN
-      RAISE EXCEPTION 'pawl: schema pawl is owned by role %, whose code would run as administrator %',
+      RAISE EXCEPTION
+        'pawl: schema pawl is owned by role %, whose code would run as administrator %',
         schema_owner, session_user
-        USING ERRCODE = 'PW009', HINT = format(
+        USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@, HINT = format(
           'Connect as an ordinary role or, if you trust the owner, add ?owner=%s to the URL.',
           pg_get_userbyid(schema_owner));
     END IF;
@@ -42,13 +43,14 @@ BEGIN
 
   IF installed_layout IS NULL THEN
     RAISE EXCEPTION 'pawl: database "%" is not initialised for pawl', current_database()
-      USING ERRCODE = 'PW008', HINT = 'Run: pawl init URL';
+      USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@, HINT = 'Run: pawl init URL';
   ELSIF installed_layout < current_layout THEN
     RAISE EXCEPTION 'pawl: schema pawl has an older layout (%)', installed_layout
-      USING ERRCODE = 'PW008', HINT = format('Upgrade it as role %s: pawl init URL', schema_owner);
+      USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@,
+        HINT = format('Upgrade it as role %s: pawl init URL', schema_owner);
   ELSIF installed_layout > current_layout THEN
     RAISE EXCEPTION 'pawl: schema pawl has layout %, which is newer than this version supports (%)',
       installed_layout, current_layout
-      USING ERRCODE = 'PW008', HINT = 'Upgrade pawl on this machine.';
+      USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@, HINT = 'Upgrade pawl on this machine.';
   END IF;
 END;

@@ -17,7 +17,7 @@ CREATE TABLE IF NOT EXISTS pawl.fence (
 );
 
 -- A registration is a shared advisory lock, because other sessions see those before the commit.
--- Any role can take any advisory lock, so the key depends on a secret and on the transaction ID.
+-- Any role can acquire any advisory lock, so the key depends on a secret and on the transaction ID.
 CREATE TABLE IF NOT EXISTS pawl.fence_secret (
   one boolean PRIMARY KEY DEFAULT true CHECK (one),
   secret text NOT NULL
@@ -26,11 +26,11 @@ INSERT INTO pawl.fence_secret (secret) VALUES (concat(random(), random(), clock_
   ON CONFLICT DO NOTHING;
 
 -- Identifies a transaction's writes under a lock; the empty name stands for all locks. The advisory
--- keys are (1885435750, hashtext(tag)) and (1885435750, hashtext(tag || token)).
+-- keys are (@FENCE_LOCK_CLASS@, hashtext(tag)) and (@FENCE_LOCK_CLASS@, hashtext(tag || token)).
 CREATE OR REPLACE FUNCTION pawl.fence_tag(secret text, xid bigint, lock text) RETURNS text
 LANGUAGE sql STABLE AS $$
   SELECT encode(sha256(convert_to(
-    concat_ws(' ', secret, xid & 4294967295, lock), getdatabaseencoding())), 'hex')
+    concat_ws(' ', secret, xid & @LOW_32_BITS@, lock), getdatabaseencoding())), 'hex')
 $$;
 
 -- Returns whether the lock has a fence. Fails with 40001 if the transaction's snapshot is too old
@@ -42,8 +42,8 @@ BEGIN
   INSERT INTO pawl.fence_secret (secret) VALUES ('') ON CONFLICT DO NOTHING;
   INSERT INTO pawl.fence VALUES (lock_name, 0, '', '', 0, '', 0) ON CONFLICT DO NOTHING;
   is_sealed := NOT FOUND;
-  RAISE SQLSTATE 'PW000';
-EXCEPTION WHEN SQLSTATE 'PW000' THEN
+  RAISE SQLSTATE @SQLSTATE_UNDO_BLOCK@;
+EXCEPTION WHEN SQLSTATE @SQLSTATE_UNDO_BLOCK@ THEN
   RETURN is_sealed;
 END $$;
 
@@ -66,14 +66,14 @@ BEGIN
   -- The server's lock table is small. A transaction that writes under dozens of locks registers
   -- once for all locks, and is no longer cached.
   SELECT s.secret INTO secret FROM pawl.fence_secret s;
-  IF octet_length(admitted) > 1200 THEN
+  IF octet_length(admitted) > @FENCE_CACHE_BYTES@ THEN
     entry := '';
     tag := pawl.fence_tag(secret, txid_current(), '');
   ELSE
     tag := pawl.fence_tag(secret, txid_current(), lock_name);
-    ignored := pg_advisory_xact_lock_shared(1885435750, hashtext(concat(tag, claimed)));
+    ignored := pg_advisory_xact_lock_shared(@FENCE_LOCK_CLASS@, hashtext(concat(tag, claimed)));
   END IF;
-  ignored := pg_advisory_xact_lock_shared(1885435750, hashtext(tag));
+  ignored := pg_advisory_xact_lock_shared(@FENCE_LOCK_CLASS@, hashtext(tag));
 
   IF current_setting('transaction_isolation') = 'read committed' OR pawl.fence_probe(lock_name) THEN
     PERFORM FROM pawl.fence f WHERE f.lock = lock_name AND f.token > claimed;
@@ -96,7 +96,7 @@ RETURNS TABLE (xid bigint, pid integer) LANGUAGE sql AS $$
       (SELECT s.secret FROM pawl.fence_secret s) AS secret
     FROM pg_locks l
     WHERE (l.locktype = 'transactionid' AND l.mode = 'ExclusiveLock')
-       OR (l.locktype = 'advisory' AND l.classid = 1885435750 AND l.objsubid = 2)
+       OR (l.locktype = 'advisory' AND l.classid = @FENCE_LOCK_CLASS@ AND l.objsubid = 2)
     GROUP BY l.virtualtransaction)
   SELECT id, t.pid
   FROM open_transaction t, unnest(t.xids) id, pawl.fence_tag(secret, id, lock_name) tag
@@ -120,7 +120,7 @@ BEGIN
         RAISE EXCEPTION 'pawl: another holder of lock % still has an open transaction; end it '
           'with % and seal again', quote_literal(left(lock_name, 100)),
           coalesce('pg_terminate_backend(' || blocker.pid || ')', 'ROLLBACK PREPARED')
-          USING ERRCODE = 'PW010';
+          USING ERRCODE = @SQLSTATE_SEAL_TIMEOUT@;
       END IF;
 
       PERFORM pg_sleep(pause_s);

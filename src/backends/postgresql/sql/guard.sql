@@ -77,7 +77,7 @@ BEGIN
 EXCEPTION WHEN lock_not_available THEN
   RAISE EXCEPTION 'pawl: stale token % from %; a later holder is writing %',
     token, pawl.worker(), quote_literal(resource)
-    USING ERRCODE = 'PW001', HINT = 'Nothing was changed.', DETAIL = json_build_object(
+    USING ERRCODE = @SQLSTATE_STALE@, HINT = 'Nothing was changed.', DETAIL = json_build_object(
       'resource', resource, 'lock', lock, 'worker', pawl.worker(), 'attempted', token::text);
 END $$;
 
@@ -95,7 +95,7 @@ BEGIN
     WHEN claim.rule <> mark.rule THEN 'rule'
     WHEN needs_seq AND claim.seq < 1 THEN 'seq'
     WHEN NOT needs_seq AND claim.seq <> 0 THEN 'seq'
-    WHEN claim.token NOT BETWEEN 1 AND least(ceiling, 9007199254740991) THEN 'damaged'
+    WHEN claim.token NOT BETWEEN 1 AND least(ceiling, @TOKEN_MAX@) THEN 'damaged'
     WHEN claim.token < mark.token THEN 'stale'
     WHEN is_repeat AND claim.rule = 'gt' AND mark.used THEN 'stale'
     WHEN is_repeat AND needs_seq AND claim.seq <= mark.seq THEN 'stale'
@@ -103,8 +103,8 @@ BEGIN
   END;
 END $$;
 
--- Replaces the mark with an accepted claim and locks it until the transaction ends. Returns false
--- if another transaction has changed the mark since it was read.
+-- Replaces the mark with the accepted request, `claim`, and locks it until the transaction ends.
+-- Returns false if another transaction has changed the mark since it was read.
 CREATE OR REPLACE FUNCTION pawl.guard_store(verb text, mark pawl.guarded, claim pawl.guarded)
 RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
@@ -150,24 +150,24 @@ BEGIN
   RETURN true;
 END $$;
 
--- Checks a claim against the resource's mark and the lock's fence, and stores it if it passes.
+-- Checks a request against the resource's mark and the lock's fence, and stores it if it passes.
 --   verb    put    writes data
 --           seal   also raises the fence
 --           guard  the transaction writes other tables
 --           row    the same for one table row, whose own lock makes a gate unnecessary
+--   claim   the request, in the form of the row that it would store
 --   answer  a result of guard_check, or again: the seal must be committed and repeated
---   mark    the previous mark, or the fence if that refused the claim
+--   mark    the previous mark, or the fence if that refused the request
 CREATE OR REPLACE FUNCTION pawl.guard_apply(verb text, claim pawl.guarded, accept_jump boolean,
   wait_ms integer, OUT answer text, OUT mark pawl.guarded) LANGUAGE plpgsql AS $$
 DECLARE
-  day_us CONSTANT bigint := 86400000000;
   requested_rule text := nullif(claim.rule, '');
   ceiling bigint;
 BEGIN
-  IF coalesce(octet_length(claim.resource), 0) NOT BETWEEN 1 AND 512
-      OR coalesce(octet_length(claim.lock), 0) NOT BETWEEN 1 AND 512 THEN
+  IF coalesce(octet_length(claim.resource), 0) NOT BETWEEN 1 AND @MAX_NAME_BYTES@
+      OR coalesce(octet_length(claim.lock), 0) NOT BETWEEN 1 AND @MAX_NAME_BYTES@ THEN
     RAISE invalid_parameter_value USING
-      MESSAGE = 'pawl: resource and lock names have 1 to 512 bytes';
+      MESSAGE = 'pawl: resource and lock names must have 1 to @MAX_NAME_BYTES@ bytes';
   END IF;
 
   LOOP
@@ -184,11 +184,12 @@ BEGIN
     END IF;
 
     -- A jump that a seal has accepted is valid for all resources of the lock.
-    ceiling := greatest(mark.token, claim.at_us) + day_us;
+    ceiling := greatest(mark.token, claim.at_us) + @TOKEN_DAY_US@;
     IF accept_jump THEN
       ceiling := claim.token;
     ELSIF claim.token > ceiling THEN
-      ceiling := greatest(ceiling, (SELECT token + day_us FROM pawl.fence WHERE lock = claim.lock));
+      ceiling := greatest(ceiling,
+        (SELECT token + @TOKEN_DAY_US@ FROM pawl.fence WHERE lock = claim.lock));
     END IF;
 
     answer := pawl.guard_check(mark, claim, ceiling);
@@ -220,11 +221,12 @@ CREATE OR REPLACE FUNCTION pawl.guard_step(
   OUT mark_writer text, OUT mark_at bigint, OUT mark_service text)
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  claim pawl.guarded;
+  request pawl.guarded;
 BEGIN
   PERFORM pawl.check_privileges();
   IF (verb = 'put' OR (verb IN ('seal', 'guard') AND data IS NULL)) IS NOT TRUE THEN
-    RAISE invalid_parameter_value USING MESSAGE = 'pawl: unknown verb, or data without verb put';
+    RAISE invalid_parameter_value USING
+      MESSAGE = 'pawl: the operation must be put, seal or guard, and only put accepts data';
   END IF;
 
   IF current_setting('synchronous_commit') = 'off' THEN
@@ -235,13 +237,13 @@ BEGIN
   END IF;
 
   now_us := pawl.clock_us();
-  claim := ROW(resource, lock, token, coalesce(seq, 0), rule, verb <> 'seal', verb = 'put', writer,
-    now_us, service, data);
+  request := ROW(resource, lock, token, coalesce(seq, 0), rule, verb <> 'seal', verb = 'put',
+    writer, now_us, service, data);
   SELECT step.answer, (mark).lock, (mark).token, (mark).seq, (mark).rule, (mark).used,
       (mark).written, (mark).writer, (mark).at_us, (mark).service
     INTO answer, mark_lock, mark_token, mark_seq, mark_rule, mark_used,
       mark_written, mark_writer, mark_at, mark_service
-    FROM pawl.guard_apply(verb, claim, jump, wait_ms) step;
+    FROM pawl.guard_apply(verb, request, jump, wait_ms) step;
 
   IF answer NOT IN ('ok', 'again') THEN
     INSERT INTO pawl.refusal (answer, resource, lock, attempted, worker, current, writer)
@@ -254,26 +256,27 @@ CREATE OR REPLACE FUNCTION pawl.guard_refuse(answer text, mark pawl.guarded, res
   lock text, token bigint, writer text) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
   service text := nullif(current_setting('pawl.service', true), '');
-  code text := 'PW001';
+  code text := @SQLSTATE_STALE@;
   message text;
   hint text := 'The lock was lost: its current holder has a higher token.';
 BEGIN
   IF answer = 'wrong-lock' THEN
-    code := 'PW002';
+    code := @SQLSTATE_WRONG_LOCK@;
     message := format('%L belongs to lock %L, not %L', resource, mark.lock, lock);
     hint := 'Acquire that lock, or rebind the resource with pawl guard reset --lock.';
   ELSIF answer = 'damaged' THEN
-    code := 'PW004';
-    message := format('damaged token %s from %s: more than a day above the last one and this '
-      'clock, or not 1 to 2^53-1', token, writer);
+    code := @SQLSTATE_BAD_TOKEN@;
+    message := format('invalid token %s from %s: it must be 1 to 2^53-1, and at most a day ahead '
+      'of the high-water mark or the server''s clock', token, writer);
     hint := 'If the token came with the lock, a clock is wrong: see pawl token show.';
   ELSIF answer = 'seq' THEN
-    code := '22023';
-    message := format('%L has rule %s: a sequence number from 1 up goes with rule seq only',
+    code := 'invalid_parameter_value';
+    message := format('%L has rule %s: rule seq requires a positive sequence number, and other '
+      'rules accept none',
       resource, coalesce(mark.rule, (SELECT s.rule FROM pawl.guard_set s), 'ge'));
     hint := 'The rule was set by the first write or by pawl guard install.';
   ELSIF token = mark.token THEN
-    message := format('stale: token %s of %s has written already (rule %s)',
+    message := format('stale token %s from %s: it was already used for a write (rule %s)',
       token, writer, mark.rule);
     hint := 'This rule refuses repeated writes.';
   ELSE
@@ -281,7 +284,7 @@ BEGIN
       token, writer, mark.token, CASE WHEN mark.used THEN 'written' ELSE 'sealed' END,
       mark.writer, round((pawl.clock_us() - mark.at_us) / 1e6, 1));
     IF service <> nullif(mark.service, '') THEN
-      hint := format('Moved from another service (%s: to %s:). Run pawl token advance URL --to %s.',
+      hint := format('The lock has moved from %s to %s. Run pawl token advance URL --to %s.',
         mark.service, service, mark.token);
     END IF;
   END IF;
@@ -292,21 +295,22 @@ BEGIN
       'mark_lock', mark.lock);
 END $$;
 
--- Guards the rest of the transaction and returns the token, or raises an error. The verb is guard
+-- Guards the rest of the transaction and returns the token, or raises an error. `verb` is guard
 -- or row. Text arguments must have the collation "C".
 CREATE OR REPLACE FUNCTION pawl.guard_write(verb text, name text, lock_name text, claimed bigint,
   seq bigint, writer text) RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE
   gate_closed boolean;
-  claim pawl.guarded;
+  request pawl.guarded;
   result record;
 BEGIN
   IF lock_name IS NULL OR coalesce(claimed, 0) = 0 THEN
     writer := coalesce(writer, pawl.worker());
-    RAISE EXCEPTION 'pawl: % is guarded, and % brought no token: nothing was changed',
+    RAISE EXCEPTION 'pawl: % is guarded, but % supplied no token; nothing was changed',
       quote_literal(name), writer
-      USING ERRCODE = 'PW003', DETAIL = json_build_object('resource', name, 'worker', writer),
-      HINT = 'In the same transaction: '
+      USING ERRCODE = @SQLSTATE_NO_TOKEN@,
+        DETAIL = json_build_object('resource', name, 'worker', writer),
+      HINT = 'Run this first in the same transaction: '
         'SET LOCAL pawl.lock = ''NAME''; SET LOCAL pawl.token = ''N''.';
   END IF;
   IF current_setting('synchronous_commit') = 'off' THEN
@@ -314,7 +318,8 @@ BEGIN
   END IF;
 
   -- The common case: the mark has this token already, so nothing needs to be written.
-  IF seq = 0 AND octet_length(lock_name) <= 512 AND pawl.fence_admit(lock_name, claimed) THEN
+  IF seq = 0 AND octet_length(lock_name) <= @MAX_NAME_BYTES@
+      AND pawl.fence_admit(lock_name, claimed) THEN
     IF verb = 'guard' THEN
       -- xmax is the deleting transaction. Transactions that are older than it may finish.
       SELECT g.xmax <> 0 AND age(g.xmax) > 0 INTO gate_closed
@@ -336,9 +341,9 @@ BEGIN
   END IF;
 
   writer := coalesce(writer, pawl.worker());
-  claim := ROW(name, lock_name, claimed, seq, ''::text, true, false, writer, pawl.clock_us(),
+  request := ROW(name, lock_name, claimed, seq, ''::text, true, false, writer, pawl.clock_us(),
     coalesce(current_setting('pawl.service', true), ''), NULL::bytea);
-  result := pawl.guard_apply(verb, claim, false, NULL);
+  result := pawl.guard_apply(verb, request, false, NULL);
   IF result.answer <> 'ok' THEN
     PERFORM pawl.guard_refuse(result.answer, result.mark, name, lock_name, claimed, writer);
   END IF;
@@ -368,10 +373,10 @@ DECLARE
   old_token bigint;
   old_lock text;
 BEGIN
-  IF to_token NOT BETWEEN 1 AND 9007199254740991 OR octet_length(why) NOT BETWEEN 1 AND 255
-      OR octet_length(to_lock) NOT BETWEEN 1 AND 512 THEN
+  IF to_token NOT BETWEEN 1 AND @TOKEN_MAX@ OR octet_length(why) NOT BETWEEN 1 AND 255
+      OR octet_length(to_lock) NOT BETWEEN 1 AND @MAX_NAME_BYTES@ THEN
     RAISE invalid_parameter_value USING MESSAGE = 'pawl: a reset needs a token of 1 to 2^53-1, '
-      'a reason of 1 to 255 bytes and, if given, a lock name of 1 to 512 bytes';
+      'a reason of 1 to 255 bytes and, if given, a lock name of 1 to @MAX_NAME_BYTES@ bytes';
   END IF;
   IF current_setting('synchronous_commit') = 'off' THEN
     SET LOCAL synchronous_commit = on;

@@ -1,94 +1,156 @@
--- Transaction scope: locks that end with the caller's transaction, whatever pools its connections.
+-- Transaction-level locks. They end with the caller's transaction, so they work through a pooler.
+--
+-- Functions on the fast path have no SET clause, which would slow down every lock. Instead they
+-- qualify every function, type and operator with its schema.
 
--- From a name to the numbers of an advisory lock: the same as ?key= of a URL makes (key.c). A bigint, or class and obj.
--- COLLATE "C": a name is hashed by its bytes, whatever the collation of the column that it came from.
-CREATE OR REPLACE FUNCTION pawl.key(name text, key text DEFAULT 'hashtextextended', OUT id bigint, OUT class integer,
-                                    OUT obj integer) LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
-DECLARE n text COLLATE "C" := name; part text COLLATE "C"; bytes bytea; parts integer[]; h numeric; c bigint; i integer := 0;
-  more integer;
+-- Maps a name to an advisory lock key as key.c does. Returns either id, or class and obj.
+CREATE OR REPLACE FUNCTION pawl.key(name text, key text DEFAULT 'hashtextextended',
+  OUT id bigint, OUT class integer, OUT obj integer)
+LANGUAGE plpgsql IMMUTABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  -- The hash must not depend on the collation of the column that the name came from.
+  lock_name text COLLATE "C" := name;
 BEGIN
-  IF name IS NULL OR octet_length(name) NOT BETWEEN 1 AND 512 THEN
-    RAISE EXCEPTION 'pawl: a lock''s name has 1 to 512 bytes' USING ERRCODE = 'invalid_parameter_value';
+  IF name IS NULL OR octet_length(name) NOT BETWEEN 1 AND @MAX_NAME_BYTES@ THEN
+    RAISE invalid_parameter_value USING
+      MESSAGE = 'pawl: a lock name must have 1 to @MAX_NAME_BYTES@ bytes';
   END IF;
+
   CASE key
-  WHEN 'hashtextextended' THEN id := pg_catalog.hashtextextended(n, 0);
-  WHEN 'hashtext' THEN id := pg_catalog.hashtext(n);
+  WHEN 'hashtextextended' THEN
+    id := hashtextextended(lock_name, 0);
+
+  WHEN 'hashtext' THEN
+    id := hashtext(lock_name);
+
   WHEN 'int8' THEN
-    id := CASE WHEN n ~ '^(0|-?[1-9][0-9]{0,18})$' THEN n::bigint END;
-    IF id IS NULL THEN
-      RAISE EXCEPTION 'pawl: with key int8 a lock is named by a number of 64 bits' USING ERRCODE = 'invalid_parameter_value';
+    IF lock_name !~ '^(0|-?[1-9][0-9]{0,18})$' THEN
+      RAISE invalid_parameter_value USING
+        MESSAGE = 'pawl: key int8 requires a 64-bit integer as the lock name';
     END IF;
+    id := lock_name::bigint;
+
   WHEN 'int4x2' THEN
-    FOREACH part IN ARRAY ARRAY[split_part(n, '/', 1), substr(n, strpos(n, '/') + 1)] LOOP
-      IF strpos(n, '/') = 0 OR part = '' OR (part ~ '^[+-]?[0-9]+$' AND part !~ '^(0|-?[1-9][0-9]{0,9})$') THEN
-        RAISE EXCEPTION 'pawl: with key int4x2 a lock is named CLASS/ID, each a number of 32 bits or a word'
-          USING ERRCODE = 'invalid_parameter_value';
-      END IF;
-      parts := parts || CASE WHEN part ~ '^-?[0-9]+$' THEN part::integer ELSE pg_catalog.hashtext(part) END;
-    END LOOP;
-    class := parts[1];
-    obj := parts[2];
+    DECLARE
+      slash integer := strpos(lock_name, '/');
+      part text COLLATE "C";
+      pair integer[];
+    BEGIN
+      FOREACH part IN ARRAY ARRAY[split_part(lock_name, '/', 1), substr(lock_name, slash + 1)] LOOP
+        IF slash = 0 OR part = ''
+            OR (part ~ '^[+-]?[0-9]+$' AND part !~ '^(0|-?[1-9][0-9]{0,9})$') THEN
+          RAISE invalid_parameter_value USING MESSAGE = 'pawl: key int4x2 requires a lock name '
+            'of the form CLASS/ID; each part is a 32-bit integer or a word';
+        END IF;
+        pair := pair || CASE WHEN part ~ '^-?[0-9]+$' THEN part::integer ELSE hashtext(part) END;
+      END LOOP;
+      class := pair[1];
+      obj := pair[2];
+    END;
+
   WHEN 'fnv1a63' THEN
-    bytes := convert_to(name, 'UTF8');
-    h := 14695981039346656037;
-    FOR i IN 0 .. length(bytes) - 1 LOOP
-      c := mod(h, 256);
-      h := mod((h - c + (c # get_byte(bytes, i))) * 1099511628211, 18446744073709551616);
-    END LOOP;
-    id := mod(h, 9223372036854775808);
+    DECLARE
+      offset_basis CONSTANT numeric := 14695981039346656037;
+      prime CONSTANT numeric := 1099511628211;
+      two_to_the_63 CONSTANT numeric := 9223372036854775808;
+      bytes bytea := convert_to(name, 'UTF8');
+      hash numeric := offset_basis;
+      low_byte bigint;
+    BEGIN
+      FOR i IN 0 .. length(bytes) - 1 LOOP
+        -- bigint would overflow, and numeric has no XOR, so the low byte is handled separately.
+        low_byte := mod(hash, 256);
+        hash := mod((hash - low_byte + (low_byte # get_byte(bytes, i))) * prime, two_to_the_63);
+      END LOOP;
+      id := hash;
+    END;
+
   WHEN 'java31' THEN
-    bytes := convert_to(name, 'UTF8');
-    id := 0;
-    WHILE i < length(bytes) LOOP
-      c := get_byte(bytes, i);
-      more := CASE WHEN c < 128 THEN 0 WHEN c < 224 THEN 1 WHEN c < 240 THEN 2 ELSE 3 END;
-      c := CASE WHEN more = 0 THEN c ELSE c & (63 >> more) END;
-      FOR k IN 1 .. more LOOP c := c << 6 | (get_byte(bytes, i + k) & 63); END LOOP;
-      i := i + more + 1;
-      IF c >= 65536 THEN
-        id := (31 * id + 55296 + ((c - 65536) >> 10)) & 4294967295;
-        c := 56320 + ((c - 65536) & 1023);
-      END IF;
-      id := (31 * id + c) & 4294967295;
-    END LOOP;
-    id := id & 2147483647;
+    DECLARE
+      first_supplementary CONSTANT integer := 65536;
+      high_surrogate CONSTANT integer := 55296;
+      low_surrogate CONSTANT integer := 56320;
+      bytes bytea := convert_to(name, 'UTF8');
+      start integer := 0;
+      extra_bytes integer;
+      code bigint;
+    BEGIN
+      id := 0;
+      WHILE start < length(bytes) LOOP
+        -- Decode one UTF-8 character.
+        code := get_byte(bytes, start);
+        extra_bytes :=
+          CASE WHEN code < 128 THEN 0 WHEN code < 224 THEN 1 WHEN code < 240 THEN 2 ELSE 3 END;
+        IF extra_bytes > 0 THEN
+          code := code & (63 >> extra_bytes);
+        END IF;
+        FOR i IN 1 .. extra_bytes LOOP
+          code := code << 6 | (get_byte(bytes, start + i) & 63);
+        END LOOP;
+        start := start + 1 + extra_bytes;
+
+        -- Hash its UTF-16 code units.
+        IF code >= first_supplementary THEN
+          id := (31 * id + high_surrogate + ((code - first_supplementary) >> 10)) & @LOW_32_BITS@;
+          code := low_surrogate + ((code - first_supplementary) & 1023);
+        END IF;
+        id := (31 * id + code) & @LOW_32_BITS@;
+      END LOOP;
+      id := id & @LOW_31_BITS@;
+    END;
+
   ELSE
-    RAISE EXCEPTION 'pawl: key is one of hashtextextended hashtext fnv1a63 java31 int8 int4x2, not %', key
-      USING ERRCODE = 'invalid_parameter_value';
+    RAISE EXCEPTION 'pawl: key must be hashtextextended, hashtext, fnv1a63, java31, int8 or '
+      'int4x2, not %', key USING ERRCODE = 'invalid_parameter_value';
   END CASE;
 END $$;
 
-CREATE OR REPLACE FUNCTION pawl.xact_lock(id bigint, class integer, obj integer, shared boolean) RETURNS void
-LANGUAGE plpgsql VOLATILE AS $$
+CREATE OR REPLACE FUNCTION pawl.xact_lock(id bigint, class integer, obj integer, shared boolean)
+RETURNS void LANGUAGE plpgsql VOLATILE AS $$
 BEGIN
-  IF id IS NULL AND shared THEN PERFORM pg_catalog.pg_advisory_xact_lock_shared(class, obj);
-  ELSIF id IS NULL THEN PERFORM pg_catalog.pg_advisory_xact_lock(class, obj);
-  ELSIF shared THEN PERFORM pg_catalog.pg_advisory_xact_lock_shared(id);
-  ELSE PERFORM pg_catalog.pg_advisory_xact_lock(id);
+  IF id IS NULL AND shared THEN
+    PERFORM pg_catalog.pg_advisory_xact_lock_shared(class, obj);
+  ELSIF id IS NULL THEN
+    PERFORM pg_catalog.pg_advisory_xact_lock(class, obj);
+  ELSIF shared THEN
+    PERFORM pg_catalog.pg_advisory_xact_lock_shared(id);
+  ELSE
+    PERFORM pg_catalog.pg_advisory_xact_lock(id);
   END IF;
 END $$;
 
-CREATE OR REPLACE FUNCTION pawl.try_xact_lock(id bigint, class integer, obj integer, shared boolean) RETURNS boolean
-LANGUAGE sql VOLATILE AS
-$$ SELECT CASE WHEN id IS NULL AND shared THEN pg_catalog.pg_try_advisory_xact_lock_shared(class, obj)
-               WHEN id IS NULL THEN pg_catalog.pg_try_advisory_xact_lock(class, obj)
-               WHEN shared THEN pg_catalog.pg_try_advisory_xact_lock_shared(id)
-               ELSE pg_catalog.pg_try_advisory_xact_lock(id) END $$;
+CREATE OR REPLACE FUNCTION pawl.try_xact_lock(id bigint, class integer, obj integer, shared boolean)
+RETURNS boolean LANGUAGE sql VOLATILE AS $$
+  SELECT CASE
+    WHEN id IS NULL AND shared THEN pg_catalog.pg_try_advisory_xact_lock_shared(class, obj)
+    WHEN id IS NULL THEN pg_catalog.pg_try_advisory_xact_lock(class, obj)
+    WHEN shared THEN pg_catalog.pg_try_advisory_xact_lock_shared(id)
+    ELSE pg_catalog.pg_try_advisory_xact_lock(id)
+  END
+$$;
 
--- Who holds it, in words.
-CREATE OR REPLACE FUNCTION pawl.holders(id bigint, class integer, obj integer) RETURNS text LANGUAGE sql STABLE
-SET search_path = pg_catalog, pg_temp AS
-$$ SELECT string_agg(DISTINCT CASE WHEN l.pid IS NULL THEN format('the prepared transaction %L', p.gid)
-     ELSE format('process %s, user %s, application %s', l.pid, a.usename, coalesce(a.application_name, '')) END, '; ')
-   FROM pg_locks l LEFT JOIN pg_stat_activity a ON a.pid = l.pid
-     LEFT JOIN (SELECT x.virtualtransaction, g.gid FROM pg_locks x JOIN pg_prepared_xacts g ON g.transaction = x.transactionid
-                WHERE x.pid IS NULL) p ON l.pid IS NULL AND p.virtualtransaction = l.virtualtransaction
-   WHERE l.locktype = 'advisory' AND l.granted AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
-     AND l.objsubid = CASE WHEN id IS NULL THEN 2 ELSE 1 END
-     AND l.classid::bigint = coalesce(id >> 32, class) & 4294967295 AND l.objid::bigint = coalesce(id, obj) & 4294967295 $$;
+-- Describes the holders of a lock for an error message. Returns NULL if the lock is free.
+CREATE OR REPLACE FUNCTION pawl.holders(id bigint, class integer, obj integer) RETURNS text
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT string_agg(DISTINCT CASE
+      WHEN l.pid IS NULL THEN format('the prepared transaction %L', prepared.gid)
+      ELSE format('process %s, user %s, application %s', l.pid, a.usename, a.application_name)
+    END, '; ')
+  FROM pg_locks l
+    LEFT JOIN pg_stat_activity a ON a.pid = l.pid
+    LEFT JOIN (SELECT virtualtransaction, gid
+               FROM pg_locks JOIN pg_prepared_xacts ON transaction = transactionid
+               WHERE pid IS NULL) prepared
+      ON l.pid IS NULL AND prepared.virtualtransaction = l.virtualtransaction
+  WHERE l.locktype = 'advisory' AND l.granted
+    AND l.database = (SELECT oid FROM pg_database WHERE datname = current_database())
+    AND l.objsubid = CASE WHEN id IS NULL THEN @OBJSUBID_PAIR@ ELSE @OBJSUBID_BIGINT@ END
+    AND l.classid::bigint = coalesce(id >> 32, class) & @LOW_32_BITS@
+    AND l.objid::bigint = coalesce(id, obj) & @LOW_32_BITS@
+$$;
 
 -- A lock is useless if its transaction ends with the statement that acquired it (autocommit).
--- With the extended protocol, a function cannot tell whether BEGIN came first. A deferred trigger
+-- With the extended protocol, a function cannot detect whether BEGIN came first. A deferred trigger
 -- can: COMMIT is a statement of its own, while autocommit happens outside of any statement.
 -- This table exists only to queue that trigger, and is always empty.
 CREATE UNLOGGED TABLE IF NOT EXISTS pawl.commit_check (statement_start timestamptz NOT NULL)
@@ -98,8 +160,8 @@ CREATE OR REPLACE FUNCTION pawl.refuse_autocommit() RETURNS trigger LANGUAGE plp
 SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   IF current_query() IS NULL AND statement_timestamp() = NEW.statement_start THEN
-    RAISE EXCEPTION 'pawl: no transaction is open here: the lock would end with this statement'
-      USING ERRCODE = 'PW007', HINT = 'Turn autocommit off, or run BEGIN first.';
+    RAISE EXCEPTION 'pawl: no transaction is open, so the lock would end with this statement'
+      USING ERRCODE = @SQLSTATE_NO_TRANSACTION@, HINT = 'Turn autocommit off, or run BEGIN first.';
   END IF;
   RETURN NULL;
 END $$;
@@ -136,37 +198,55 @@ CREATE OR REPLACE FUNCTION pawl.check_transaction() RETURNS void LANGUAGE plpgsq
 SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   IF current_setting('transaction_isolation') NOT LIKE 'read%' THEN
-    RAISE EXCEPTION 'pawl: take the lock in READ COMMITTED: the snapshot of this transaction may be older than the lock'
-      USING ERRCODE = 'PW005', HINT = 'BEGIN ISOLATION LEVEL READ COMMITTED; or lock outside of the transaction: pawl run, pawl_acquire.';
+    RAISE EXCEPTION 'pawl: locks require READ COMMITTED, because an older snapshot could miss '
+      'the previous holder''s writes'
+      USING ERRCODE = @SQLSTATE_WRONG_ISOLATION@,
+        HINT = 'Use BEGIN ISOLATION LEVEL READ COMMITTED, or acquire the lock before the '
+          'transaction with pawl run or pawl_acquire.';
   END IF;
+
   IF transaction_timestamp() = statement_timestamp() AND pawl.is_direct_call() THEN
-    RAISE EXCEPTION 'pawl: no transaction is open here: the lock would end with this statement' USING ERRCODE = 'PW007',
-      HINT = 'BEGIN first; if a pooler stands between, it must be in transaction mode.';
+    RAISE EXCEPTION 'pawl: no transaction is open, so the lock would end with this statement'
+      USING ERRCODE = @SQLSTATE_NO_TRANSACTION@,
+        HINT = 'Run BEGIN first. If you use a pooler, set it to transaction mode.';
   END IF;
 END $$;
 
--- wait NULL: as long as lock_timeout of the caller allows; 0: not at all. NULL: still busy. A try does not overtake those who
--- wait. The timeout is caught in a block of its own: what was granted in that very moment ends with the block.
-CREATE OR REPLACE FUNCTION pawl.take(name text, wait interval, key text, shared boolean) RETURNS bigint
-LANGUAGE plpgsql VOLATILE AS $$
-DECLARE id bigint; class integer; obj integer; before pg_catalog.text; ms double precision;
+-- Acquires a lock and returns its token, or NULL if the lock is still busy after `wait`. If `wait`
+-- is NULL, the caller's lock_timeout applies. The first attempt does not overtake queued waiters.
+CREATE OR REPLACE FUNCTION pawl.take(name text, wait interval, key text, shared boolean)
+RETURNS bigint LANGUAGE plpgsql VOLATILE AS $$
+DECLARE
+  id bigint;
+  class integer;
+  obj integer;
+  wait_ms double precision;
+  caller_timeout pg_catalog.text;
   token bigint;
 BEGIN
-  IF pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.<>) 'read committed' OR pg_catalog.transaction_timestamp() OPERATOR(pg_catalog.=) pg_catalog.statement_timestamp() THEN
+  IF pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.<>) 'read committed'
+    OR pg_catalog.transaction_timestamp() OPERATOR(pg_catalog.=) pg_catalog.statement_timestamp()
+  THEN
     PERFORM pawl.check_transaction();
   END IF;
+
   SELECT k.id, k.class, k.obj INTO id, class, obj FROM pawl.key(name, key) k;
   IF NOT pawl.try_xact_lock(id, class, obj, shared) THEN
-    ms := extract(epoch FROM wait) OPERATOR(pg_catalog.*) 1000;
-    IF ms IS NULL THEN PERFORM pawl.xact_lock(id, class, obj, shared);
-    ELSIF ms OPERATOR(pg_catalog.<=) 0 THEN RETURN NULL;
+    wait_ms := extract(epoch FROM wait) OPERATOR(pg_catalog.*) 1000;
+    IF wait_ms IS NULL THEN
+      PERFORM pawl.xact_lock(id, class, obj, shared);
+    ELSIF wait_ms OPERATOR(pg_catalog.<=) 0 THEN
+      RETURN NULL;
     ELSE
+      -- A timeout rolls back this block, which also releases a lock granted at the last moment.
       BEGIN
-        before := pg_catalog.current_setting('lock_timeout');
-        PERFORM pg_catalog.set_config('lock_timeout', greatest(1, least(ms, 2147483647))::integer::pg_catalog.text, true);
+        caller_timeout := pg_catalog.current_setting('lock_timeout');
+        PERFORM pg_catalog.set_config('lock_timeout',
+          greatest(1, least(wait_ms, @MAX_LOCK_TIMEOUT_MS@))::integer::pg_catalog.text, true);
         PERFORM pawl.xact_lock(id, class, obj, shared);
-        PERFORM pg_catalog.set_config('lock_timeout', before, true);
-      EXCEPTION WHEN lock_not_available THEN RETURN NULL;
+        PERFORM pg_catalog.set_config('lock_timeout', caller_timeout, true);
+      EXCEPTION WHEN lock_not_available THEN
+        RETURN NULL;
       END;
     END IF;
   END IF;
@@ -181,29 +261,40 @@ BEGIN
   RETURN token;
 END $$;
 
-CREATE OR REPLACE FUNCTION pawl.busy(name text, key text) RETURNS bigint LANGUAGE plpgsql VOLATILE
-SET search_path = pg_catalog, pg_temp AS $$
-DECLARE at record := pawl.key(name, key);
+-- Raises lock_not_available with a description of the holders.
+CREATE OR REPLACE FUNCTION pawl.busy(name text, key text) RETURNS bigint
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  lock_key record := pawl.key(name, key);
+  holders text := pawl.holders(lock_key.id, lock_key.class, lock_key.obj);
 BEGIN
   RAISE EXCEPTION 'pawl: % is busy', quote_ident(name) USING ERRCODE = 'lock_not_available',
-    DETAIL = coalesce('Held by ' || pawl.holders(at.id, at.class, at.obj) || '.', 'It was just given back.');
+    DETAIL = coalesce('Held by ' || holders || '.', 'The lock has just been released.');
 END $$;
 
--- The token. Waits, at most `wait` (then an error, 55P03, which ends the transaction). In a statement of its own: what the same
--- statement reads may be older than the lock.
-CREATE OR REPLACE FUNCTION pawl.lock(name text, wait interval DEFAULT NULL, key text DEFAULT 'hashtextextended') RETURNS bigint
-LANGUAGE plpgsql VOLATILE AS
-$$ BEGIN RETURN coalesce(pawl.take(name, wait, key, false), pawl.busy(name, key)); END $$;
+-- Waits for the lock and returns its token. Raises lock_not_available after `wait`. Read the
+-- protected data in a later statement, because this statement's snapshot predates the lock.
+CREATE OR REPLACE FUNCTION pawl.lock(name text, wait interval DEFAULT NULL,
+  key text DEFAULT 'hashtextextended') RETURNS bigint LANGUAGE plpgsql VOLATILE AS $$
+BEGIN
+  RETURN coalesce(pawl.take(name, wait, key, false), pawl.busy(name, key));
+END $$;
 
-CREATE OR REPLACE FUNCTION pawl.lock_shared(name text, wait interval DEFAULT NULL, key text DEFAULT 'hashtextextended')
-RETURNS bigint LANGUAGE plpgsql VOLATILE AS
-$$ BEGIN RETURN coalesce(pawl.take(name, wait, key, true), pawl.busy(name, key)); END $$;
+CREATE OR REPLACE FUNCTION pawl.lock_shared(name text, wait interval DEFAULT NULL,
+  key text DEFAULT 'hashtextextended') RETURNS bigint LANGUAGE plpgsql VOLATILE AS $$
+BEGIN
+  RETURN coalesce(pawl.take(name, wait, key, true), pawl.busy(name, key));
+END $$;
 
--- The token, or NULL: busy.
-CREATE OR REPLACE FUNCTION pawl.try_lock(name text, wait interval DEFAULT '0', key text DEFAULT 'hashtextextended')
-RETURNS bigint LANGUAGE plpgsql VOLATILE AS
-$$ BEGIN RETURN pawl.take(name, coalesce(wait, '0'), key, false); END $$;
+-- Like pawl.lock, but returns NULL if the lock is busy, and does not wait by default.
+CREATE OR REPLACE FUNCTION pawl.try_lock(name text, wait interval DEFAULT '0',
+  key text DEFAULT 'hashtextextended') RETURNS bigint LANGUAGE plpgsql VOLATILE AS $$
+BEGIN
+  RETURN pawl.take(name, coalesce(wait, '0'), key, false);
+END $$;
 
-CREATE OR REPLACE FUNCTION pawl.try_lock_shared(name text, wait interval DEFAULT '0', key text DEFAULT 'hashtextextended')
-RETURNS bigint LANGUAGE plpgsql VOLATILE AS
-$$ BEGIN RETURN pawl.take(name, coalesce(wait, '0'), key, true); END $$;
+CREATE OR REPLACE FUNCTION pawl.try_lock_shared(name text, wait interval DEFAULT '0',
+  key text DEFAULT 'hashtextextended') RETURNS bigint LANGUAGE plpgsql VOLATILE AS $$
+BEGIN
+  RETURN pawl.take(name, coalesce(wait, '0'), key, true);
+END $$;

@@ -26,7 +26,7 @@ BEGIN
   IF FOUND THEN
     RAISE EXCEPTION 'pawl: % is owned by role %, but schema pawl by %',
       culprit.object, culprit.owner, schema_owner
-      USING ERRCODE = 'PW009',
+      USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@,
         HINT = format('Drop it, or review it and run ALTER ... OWNER TO %s.', schema_owner);
   END IF;
 
@@ -35,7 +35,7 @@ BEGIN
   WHERE n.oid = schema_id AND a.privilege_type = 'CREATE' AND a.grantee <> ALL (trusted);
   IF FOUND THEN
     RAISE EXCEPTION 'pawl: % may create objects in schema pawl', culprit.grantee
-      USING ERRCODE = 'PW009',
+      USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@,
         HINT = format('Run: REVOKE CREATE ON SCHEMA pawl FROM %s', culprit.grantee);
   END IF;
 
@@ -51,6 +51,7 @@ BEGIN
           END <> ALL (trusted));
   IF FOUND THEN
     RAISE EXCEPTION 'pawl: % may run code that is owned by another role', culprit.object
-      USING ERRCODE = 'PW009', HINT = 'Drop the trigger, or the foreign key that it belongs to.';
+      USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@,
+        HINT = 'Drop the trigger, or the foreign key that it belongs to.';
   END IF;
 END;

@@ -42,7 +42,8 @@ DECLARE
 BEGIN
   EXECUTE format('GRANT USAGE ON SCHEMA pawl TO %I', role);
   FOR item IN SELECT * FROM pawl.objects() WHERE level = 'guard' LOOP
-    EXECUTE format('GRANT %s ON %s TO %I', array_to_string(item.privileges, ', '), item.object, role);
+    EXECUTE format('GRANT %s ON %s TO %I',
+      array_to_string(item.privileges, ', '), item.object, role);
   END LOOP;
 END $$;
 
@@ -125,12 +126,14 @@ BEGIN
       OR defaults IS NOT NULL
          AND item.acl <@ (defaults || acldefault(lower(item.kind)::"char", item.owner))
     ) THEN
-      EXECUTE format('GRANT %s ON %s TO PUBLIC', array_to_string(item.privileges, ', '), item.object);
+      EXECUTE format('GRANT %s ON %s TO PUBLIC',
+        array_to_string(item.privileges, ', '), item.object);
     END IF;
   END LOOP;
 
   IF NOT is_configured OR installed_layout <> current_layout THEN
     INSERT INTO pawl.meta (layout, installation) VALUES (current_layout, this_installation)
-      ON CONFLICT (one) DO UPDATE SET layout = excluded.layout, installation = excluded.installation;
+      ON CONFLICT (one) DO UPDATE SET layout = excluded.layout,
+        installation = excluded.installation;
   END IF;
 END;

@@ -1,6 +1,6 @@
 -- Protected tables: triggers that guard every INSERT, UPDATE and DELETE.
 --
--- A "naming" is a JSON object that says how a row gets its resource name:
+-- A "naming" is a JSON object that defines how a row gets its resource name:
 --   prefix      the start of every name; the table's writers cannot reach marks outside it
 --   columns     the key columns, and in attnums their numbers; absent with a user's expression
 --   expression  SQL that computes the name, and in alias the table name that it may use
@@ -48,9 +48,10 @@ DECLARE
   digits text := nullif(current_setting('pawl.token', true), '');
 BEGIN
   IF digits !~ '^-?[0-9]+$' OR length(digits) > 18 THEN
-    RAISE EXCEPTION 'pawl: damaged token % from %: not a number of 1 to 2^53-1',
+    RAISE EXCEPTION 'pawl: invalid token % from %: it must be an integer from 1 to 2^53-1',
       quote_literal(left(digits, 40)), pawl.worker()
-      USING ERRCODE = 'PW004', HINT = 'Nothing was changed. Set pawl.token to the lock''s token.',
+      USING ERRCODE = @SQLSTATE_BAD_TOKEN@,
+        HINT = 'Nothing was changed. Set pawl.token to the lock''s token.',
       DETAIL = json_build_object('resource', old_name, 'lock', lock_name, 'worker', pawl.worker(),
         'attempted', left(digits, 40));
   END IF;
@@ -75,7 +76,7 @@ BEGIN
   FOREACH name IN ARRAY ARRAY[names->>0, names->>1] LOOP
     IF name IS NULL THEN
       RAISE null_value_not_allowed USING
-        MESSAGE = 'pawl: a row without a resource: its expression gives NULL; nothing was changed',
+        MESSAGE = 'pawl: cannot write a row without a resource: the resource expression is NULL',
         HINT = 'Use an expression that is never NULL: coalesce(...).';
     END IF;
 
@@ -214,7 +215,7 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     convert_from(btrim(t.tgargs, decode('00', 'hex')), getdatabaseencoding()) argument
   WHERE t.tgrelid = target AND t.tgname = 'pawl_guard'
     AND p.oid = t.tgfoid AND p.pronamespace = 'pawl'::regnamespace
-    -- The table's owner can replace the trigger. The hash proves that pawl wrote the argument.
+    -- The table's owner can replace the trigger. The hash shows that pawl wrote the argument.
     AND p.proname = 'protect_x' || left(encode(sha256(convert_to(argument, 'UTF8')), 'hex'), 32)
 $$;
 
@@ -272,9 +273,9 @@ $$;
 CREATE OR REPLACE FUNCTION pawl.refuse_truncate() RETURNS trigger
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  RAISE EXCEPTION 'pawl: % is protected: TRUNCATE has no token for each row', TG_RELID::regclass
-    USING ERRCODE = 'PW003',
-    HINT = 'DELETE with a token; or, as the owner: ALTER TABLE ... DISABLE TRIGGER pawl_truncate.';
+  RAISE EXCEPTION 'pawl: cannot TRUNCATE the protected table %', TG_RELID::regclass
+    USING ERRCODE = @SQLSTATE_NO_TOKEN@,
+    HINT = 'Use DELETE with a token, or run ALTER TABLE ... DISABLE TRIGGER pawl_truncate.';
 END $$;
 
 -- A statement on a parent also changes the rows of its children, but fires only their row triggers.
@@ -292,7 +293,7 @@ BEGIN
     WHERE NOT EXISTS (SELECT FROM pg_trigger WHERE tgrelid = member AND tgname = 'pawl_guard');
   IF FOUND THEN
     RAISE EXCEPTION 'pawl: % is protected, but its child table % is not', TG_RELID::regclass, child
-      USING ERRCODE = 'PW003',
+      USING ERRCODE = @SQLSTATE_NO_TOKEN@,
       HINT = format('Protect the parent again: SELECT pawl.protect(%L).', TG_RELID::regclass);
   END IF;
   RETURN NULL;
@@ -305,7 +306,7 @@ DECLARE
   on_write text := 'CREATE TRIGGER %I %s INSERT OR UPDATE OR DELETE ON %s FOR EACH %s '
     'EXECUTE FUNCTION pawl.%I(%s)';
   function_name text;
-  t record;
+  entry record;
 BEGIN
   IF NOT naming ?| '{columns,expression}' THEN
     RAISE invalid_parameter_value USING
@@ -326,42 +327,42 @@ BEGIN
   naming := naming || jsonb_build_object('table', target::text);
   function_name := pawl.compile_naming(naming);
 
-  FOR t IN SELECT f.*, c.relkind, c.relowner::regrole AS owner,
+  FOR entry IN SELECT f.*, c.relkind, c.relowner::regrole AS owner,
         ARRAY(SELECT tgname::text FROM pg_trigger WHERE tgrelid = f.member) AS triggers
       FROM pawl.family(target) f JOIN pg_class c ON c.oid = f.member LOOP
-    IF t.relkind <> 'f' AND 'pawl_truncate' <> ALL (t.triggers) THEN
+    IF entry.relkind <> 'f' AND 'pawl_truncate' <> ALL (entry.triggers) THEN
       EXECUTE format('CREATE TRIGGER pawl_truncate BEFORE TRUNCATE ON %s '
-        'EXECUTE FUNCTION pawl.refuse_truncate()', t.member);
+        'EXECUTE FUNCTION pawl.refuse_truncate()', entry.member);
     END IF;
 
     -- Adding a partition copies the row triggers, which requires EXECUTE.
-    IF t.relkind = 'p' THEN
-      EXECUTE format('GRANT EXECUTE ON FUNCTION pawl.%I() TO %s', function_name, t.owner);
+    IF entry.relkind = 'p' THEN
+      EXECUTE format('GRANT EXECUTE ON FUNCTION pawl.%I() TO %s', function_name, entry.owner);
       IF naming ? 'expression' THEN
         EXECUTE format('GRANT EXECUTE ON FUNCTION pawl.%s_evaluate() TO %s',
-          function_name, t.owner);
+          function_name, entry.owner);
       END IF;
     END IF;
-    CONTINUE WHEN t.is_partition OR pawl.naming_of(t.member) IS NOT NULL;
+    CONTINUE WHEN entry.is_partition OR pawl.naming_of(entry.member) IS NOT NULL;
 
-    IF t.relkind <> 'p' THEN
-      EXECUTE format(on_write, 'pawl_children', 'BEFORE', t.member, 'STATEMENT',
+    IF entry.relkind <> 'p' THEN
+      EXECUTE format(on_write, 'pawl_children', 'BEFORE', entry.member, 'STATEMENT',
         'refuse_unprotected_child', '');
     END IF;
     -- Triggers fire in the order of their names.
     IF naming ? 'expression' THEN
-      EXECUTE format(on_write, 'pawl_evaluate', 'AFTER', t.member, 'ROW',
+      EXECUTE format(on_write, 'pawl_evaluate', 'AFTER', entry.member, 'ROW',
         function_name || '_evaluate', '');
     END IF;
-    EXECUTE format(on_write, 'pawl_guard', 'AFTER', t.member, 'ROW', function_name,
+    EXECUTE format(on_write, 'pawl_guard', 'AFTER', entry.member, 'ROW', function_name,
       quote_literal(naming));
 
-    DELETE FROM pawl.protected WHERE relation = t.member;
-    INSERT INTO pawl.protected VALUES (t.member, naming);
+    DELETE FROM pawl.protected WHERE relation = entry.member;
+    INSERT INTO pawl.protected VALUES (entry.member, naming);
   END LOOP;
 END $$;
 
--- Copies a mark to a new name. Where several meet, the highest token wins.
+-- Copies a mark to a new name. If that name already has a mark, the higher token wins.
 CREATE OR REPLACE FUNCTION pawl.copy_mark(old_name text, new_name text) RETURNS void
 LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
   INSERT INTO pawl.guarded AS g

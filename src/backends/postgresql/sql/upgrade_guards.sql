@@ -66,7 +66,7 @@ BEGIN
       literal, identifier)));
   IF parts IS NULL THEN
     RAISE EXCEPTION 'pawl: cannot upgrade the modified trigger of %: unprotect the table first',
-      target USING ERRCODE = 'PW008';
+      target USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@;
   END IF;
 
   EXECUTE 'SELECT ' || parts[1] INTO prefix;
@@ -90,8 +90,8 @@ DO $$
 DECLARE
   tables jsonb;
   old_function regprocedure;
-  planted regclass;
-  t record;
+  untrusted_table regclass;
+  entry record;
 BEGIN
   IF to_regprocedure('pawl.guard_row(text, text)') IS NULL THEN
     RETURN;
@@ -113,12 +113,13 @@ BEGIN
       g.oid)) root;
 
   -- Protecting such a table would let its owner keep access to marks of its choice.
-  SELECT id INTO planted FROM jsonb_to_recordset(tables) AS root(id oid, is_trusted boolean)
+  SELECT id INTO untrusted_table FROM jsonb_to_recordset(tables) AS root(id oid, is_trusted boolean)
     WHERE NOT is_trusted;
   IF FOUND THEN
-    RAISE EXCEPTION 'pawl: % uses the trigger function of another role''s table', planted
-      USING ERRCODE = 'PW009', HINT = format('Run DROP TRIGGER pawl_guard ON %s and upgrade again. '
-        'Then protect the table, if it should be protected.', planted);
+    RAISE EXCEPTION 'pawl: % uses the trigger function of another role''s table', untrusted_table
+      USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@,
+        HINT = format('Run DROP TRIGGER pawl_guard ON %s and upgrade again. '
+        'Then protect the table, if it should be protected.', untrusted_table);
   END IF;
 
   FOR old_function IN SELECT oid FROM pg_proc
@@ -138,11 +139,11 @@ BEGIN
     ON CONFLICT DO NOTHING;
 
   -- Children come first, so that those with names of their own keep them.
-  FOR t IN SELECT * FROM jsonb_to_recordset(tables)
+  FOR entry IN SELECT * FROM jsonb_to_recordset(tables)
       AS root(id oid, source text, is_original boolean)
       ORDER BY (SELECT count(*) FROM pawl.family(id)) LOOP
-    PERFORM pawl.attach_triggers(t.id, CASE WHEN t.is_original
-      THEN pawl.upgrade_naming(t.id, t.source) ELSE pawl.new_naming(t.id, NULL) END);
+    PERFORM pawl.attach_triggers(entry.id, CASE WHEN entry.is_original
+      THEN pawl.upgrade_naming(entry.id, entry.source) ELSE pawl.new_naming(entry.id, NULL) END);
   END LOOP;
 
   DROP FUNCTION IF EXISTS pawl.guard_row, pawl.guard_row_anew, pawl.guard_or_refuse, pawl.protector,

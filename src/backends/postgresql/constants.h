@@ -1,0 +1,38 @@
+/* Constants that the C code and the SQL share. embed.py replaces @NAME@ in the SQL with the value
+ * from this file or from base/token.h. Each definition must fit on one line. */
+#ifndef PAWL_BACKENDS_POSTGRESQL_CONSTANTS_H
+#define PAWL_BACKENDS_POSTGRESQL_CONSTANTS_H
+
+/* Stored in pawl.meta. Increment it whenever an older client would misread the schema. */
+#define SCHEMA_LAYOUT 3
+
+#define MAX_NAME_BYTES 512 /* for lock and resource names */
+
+/* Classes of the advisory locks that pawl uses internally. */
+#define INSTALL_LOCK_CLASS 1885435756 /* "pawl" in ASCII */
+#define FENCE_LOCK_CLASS 1885435750   /* "pawf" in ASCII */
+
+/* pg_locks shows an advisory key as two unsigned 32-bit numbers, classid and objid. The column
+ * objsubid shows whether the key was one bigint or a pair of integers. */
+#define OBJSUBID_BIGINT 1
+#define OBJSUBID_PAIR 2
+#define LOW_31_BITS 2147483647
+#define LOW_32_BITS 4294967295
+#define LOW_63_BITS 9223372036854775807
+
+#define MAX_LOCK_TIMEOUT_MS 2147483647
+#define MAX_ADVANCE_DAYS 3653  /* how far ahead of the clock pawl.advance may set the counter */
+#define FENCE_CACHE_BYTES 1200 /* size at which the setting pawl.fences_passed stops growing */
+
+#define SQLSTATE_UNDO_BLOCK "PW000" /* rolls back a PL/pgSQL block; never reaches a client */
+#define SQLSTATE_STALE "PW001"
+#define SQLSTATE_WRONG_LOCK "PW002"
+#define SQLSTATE_NO_TOKEN "PW003"
+#define SQLSTATE_BAD_TOKEN "PW004"
+#define SQLSTATE_WRONG_ISOLATION "PW005"
+#define SQLSTATE_CLOCK_SKEW "PW006"
+#define SQLSTATE_NO_TRANSACTION "PW007"
+#define SQLSTATE_WRONG_LAYOUT "PW008"
+#define SQLSTATE_UNTRUSTED_SCHEMA "PW009"
+#define SQLSTATE_SEAL_TIMEOUT "PW010"
+#endif
