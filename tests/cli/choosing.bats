@@ -104,8 +104,8 @@ cell() { awk -F ' *[|] *' -v n="$(($1 + 1))" '{ print $n }'; }
     [ "$n" = 5 ]
     # how many connections and entries a load needs: the rate times the time of a hold
     pawl doctor --json "$PAWL_TEST_POSTGRESQL" >all || true
-    jq -es 'map(select(.id == "P04"))[0].seen | contains("as many as are taken in a second, times the seconds of each")' all
-    jq -es 'map(select(.id == "P03"))[0].seen | test("room for [0-9]+ clients that hold or wait")' all
+    jq -es 'map(select(.id == "P04"))[0].seen | contains("acquisitions per second times seconds held")' all
+    jq -es 'map(select(.id == "P03"))[0].seen | test("enough for [0-9]+ more holders or waiters")' all
     # two requests: counted where they arrive
     pawl run -u "$PAWL_TEST_REDIS" cost true
     redis-cli -p "$PAWL_TEST_REDIS_PORT" CONFIG RESETSTAT

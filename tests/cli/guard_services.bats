@@ -183,7 +183,7 @@ SQL
     [ "$(sql -c "SELECT balance FROM accounts")" = 1000 ]
     run --separate-stderr -125 pawl guard install "$PAWL_TEST_POSTGRESQL" --resource x
     run --separate-stderr -125 pawl guard install "$PAWL_TEST_POSTGRESQL" --protect nonesuch
-    [[ $stderr == *'"nonesuch" does not exist'*"the table's name"* && $stderr != *"pawl init"* ]]
+    [[ $stderr == *'"nonesuch" does not exist'*"the table name"* && $stderr != *"pawl init"* ]]
     run --separate-stderr -125 pawl guard install "$PAWL_TEST_POSTGRESQL" --protect accounts --resource nonesuch
     [[ $stderr == *'"nonesuch" does not exist'* && $stderr != *"pawl init"* ]]
     # An incompatible schema named pawl is a setup problem rather than a usage error.

@@ -127,10 +127,10 @@ check_errors() {
 @test "postgresql:// explains the error when the port has another service or TLS setting" {
     create_certificate
     start_tls_etcd
-    expect_error "postgresql://u@$redis/d" "PostgreSQL does not answer at $redis" "is it PostgreSQL that listens there?"
-    expect_error "postgresql://u@$etcd/d" "is it PostgreSQL that listens there?"
-    expect_error "postgresql://u@$tls_server/d" "closed the connection" "is it PostgreSQL that listens there?"
+    expect_error "postgresql://u@$redis/d" "cannot connect to PostgreSQL at $redis" "check that this is a PostgreSQL server"
+    expect_error "postgresql://u@$etcd/d" "check that this is a PostgreSQL server"
+    expect_error "postgresql://u@$tls_server/d" "closed the connection" "check that this is a PostgreSQL server"
     start_tls_redis
-    expect_error "postgresql://u@$tls_server/d" "closed the connection" "is it PostgreSQL that listens there?"
+    expect_error "postgresql://u@$tls_server/d" "closed the connection" "check that this is a PostgreSQL server"
     check_errors
 }

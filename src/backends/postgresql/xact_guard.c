@@ -202,7 +202,7 @@ PAWL_EXPORT int pawl_postgres_guard_update(PGconn *conn, const pawl_postgres_fen
                          "cannot update the row: no token; pass the token of the lock");
     if (write.token < 0 || write.token > (int64_t)TOKEN_MAX)
         return error_set(error, PAWL_GBADTOKEN, NULL,
-                         "invalid token %" PRId64 ": must be 1 to 2^53-1", write.token);
+                         "damaged token %" PRId64 ": must be 1 to 2^53-1", write.token);
 
     const char **parameters = calloc(n < 0 ? 1 : (size_t)n + 3, sizeof *parameters);
     if (!parameters) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");

@@ -1,7 +1,5 @@
-/* bench_targets.c: the speed that is promised beside libpq (docs/benchmarks.md), as a test: only
- * with PAWL_TEST_BENCH=1. Each bar is the median of the tries of one run, floor and pawl in turns.
- * What a process must wait for a core says nothing about pawl: where less than 80 % of the cores
- * are ours there is no verdict. `chrt -f 1` before the test makes them ours. */
+/* Checks the throughput targets of docs/benchmarks.md, relative to raw libpq. Runs only with
+ * PAWL_TEST_BENCH=1. On a busy machine, a missed target is reported as a skip. */
 #include "tests/lib/bench_runner.h"
 #include "tests/lib/timing.h"
 #include "tests/system/postgresql/sql.h"
@@ -14,56 +12,60 @@
 
 #include <cmocka.h>
 
-/* false: the machine was not ours, and there is no verdict. */
-static bool at_least(const char *what, const json_t *row, double bar) {
-    double ratio = bench_number(row, "ratio"), ours = bench_number(row, "ours_percent");
-    print_message("# %s: %.2f of libpq, promised %.2f (%.0f %% of the cores ours)\n", what, ratio,
-                  bar, ours);
-    if (ratio >= bar) return true;
-    if (ours >= BENCH_MIN_CPU_PERCENT)
-        fail_msg("%s: %.2f of libpq, promised %.2f", what, ratio, bar);
+/* Fails the test if the target is missed on an idle machine, and returns false on a busy one. */
+static bool meets_target(const char *label, const json_t *row, double target) {
+    double ratio = bench_number(row, "ratio");
+    double cpu_percent = bench_number(row, "ours_percent");
+    print_message("# %s: %.2f of libpq, target %.2f (%.0f %% of the CPU available)\n", label, ratio,
+                  target, cpu_percent);
+    if (ratio >= target) return true;
+    if (cpu_percent >= BENCH_MIN_CPU_PERCENT)
+        fail_msg("%s: %.2f of libpq, target %.2f", label, ratio, target);
     return false;
 }
 
-static void test_cycle(void **state) {
+static void test_uncontended_throughput_meets_target(void **state) {
     (void)state;
     static const struct {
-        const char *what, *parameters;
-        double bar;
-    } rows[] = {{"acquire + release", "", .75}, {"the same, flush=off", "?flush=off", .85}};
-    bool said = true;
+        const char *label;
+        const char *parameters;
+        double target;
+    } cases[] = {{"acquire + release", "", .75},
+                 {"acquire + release with flush=off", "?flush=off", .85}};
+    bool on_target = true;
     for (int i = 0; i < 2; i++) {
         json_t *row = bench_run("--scenario cycle -u '%s%s' --raw --tries 5 --seconds 1",
-                                primary.url, rows[i].parameters);
-        said = at_least(rows[i].what, row, rows[i].bar) && said;
+                                primary.url, cases[i].parameters);
+        on_target = meets_target(cases[i].what, row, cases[i].bar) && on_target;
         json_decref(row);
     }
-    if (!said) skip();
+    if (!on_target) skip();
 }
 
-static void test_relay(void **state) {
+static void test_contended_throughput_and_fairness_meet_targets(void **state) {
     (void)state;
     json_t *row =
         bench_run("--scenario relay -u %s --raw --clients 32 --tries 3 --seconds 3", primary.url);
-    double most = bench_number(row, "grants_max"), least = bench_number(row, "grants_min"),
-           ours = bench_number(row, "ours_percent");
+    double max_grants = bench_number(row, "grants_max");
+    double min_grants = bench_number(row, "grants_min");
+    double cpu_percent = bench_number(row, "ours_percent");
     assert_true(bench_number(row, "faults") == 0);
-    bool said = at_least("relay of 32, turns", row, .85);
+    bool on_target = meets_target("handoffs between 32 clients", row, .85);
     json_decref(row);
-    print_message("# grants max/min %.0f/%.0f, promised below 1.5\n", most, least);
-    bool met = said && most < 1.5 * least;
-    skip_unless(met || ours >= BENCH_MIN_CPU_PERCENT, "the machine is busy");
+    print_message("# grants max/min %.0f/%.0f, target ratio below 1.5\n", max_grants, min_grants);
+    bool met = on_target && max_grants < 1.5 * min_grants;
+    skip_unless(met || cpu_percent >= BENCH_MIN_CPU_PERCENT, "the machine is busy");
     assert_true(met);
 }
 
-/* Each hold is longer than a slice: whoever waits is put at the end of the server's queue again and
- * again, and is not starved by it. */
-static void test_holds_longer_than_a_slice(void **state) {
+/* Each hold outlasts a waiting statement, so the waiters repeatedly move to the end of the
+ * queue. */
+static void test_long_holds_do_not_starve_waiters(void **state) {
     (void)state;
     json_t *row = bench_run("--scenario relay -u %s --clients 4 --hold 3s --tries 1 --seconds 26",
                             primary.url);
-    print_message("# 4 clients, holds of 3 s: turns max/min %.0f/%.0f, %.1f requests a turn, gap "
-                  "p50 %.0f us\n",
+    print_message("# 4 clients holding for 3 s: grants max/min %.0f/%.0f, %.1f requests per grant, "
+                  "median handoff %.0f us\n",
                   bench_number(row, "grants_max"), bench_number(row, "grants_min"),
                   bench_number(row, "requests_per_turn"), bench_number(row, "p50_us"));
     assert_true(bench_number(row, "faults") == 0);
@@ -76,8 +78,10 @@ int main(void) {
         puts("1..0 # SKIP PAWL_TEST_BENCH=1");
         return 0;
     }
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_cycle), cmocka_unit_test(test_relay),
-                                       cmocka_unit_test(test_holds_longer_than_a_slice)};
-    return cmocka_run_group_tests_name("postgresql bars", tests, sql_group_setup,
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_uncontended_throughput_meets_target),
+        cmocka_unit_test(test_contended_throughput_and_fairness_meet_targets),
+        cmocka_unit_test(test_long_holds_do_not_starve_waiters)};
+    return cmocka_run_group_tests_name("postgresql benchmark targets", tests, sql_group_setup,
                                        sql_group_teardown);
 }

@@ -1,9 +1,8 @@
-/* crash.c: what becomes of the numbers when a server loses the last of what it wrote, all it wrote
- * since a copy, or the lead: tokens rise over it. */
+/* Tests that tokens keep increasing after a crash, a restore or a failover. */
 #include "lab/harness/server.h"
 #include "os/clock.h"
 #include "pawl.h"
-#include "tests/system/postgresql/sql.h"
+#include "tests/system/postgresql/locking.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -15,250 +14,230 @@
 
 #include <cmocka.h>
 
-/* Nothing is written to disk but by commits. */
+/* With these settings, only commits flush the WAL. */
 #define SETTINGS "autovacuum = off\nwal_writer_delay = 10s\n"
 
-static struct server siblings[2];
+static struct server standbys[2];
 
 static int group_teardown(void **state) {
-    server_stop(&siblings[0]);
-    server_stop(&siblings[1]);
+    server_stop(&standbys[0]);
+    server_stop(&standbys[1]);
     return sql_group_teardown(state);
 }
 
-static int64_t token(const struct server *s, const char *parameters) {
+static int64_t issue_token(const struct server *server, const char *parameters) {
     char url[160];
-    pawl_client *client;
-    pawl_lock *lock;
-    pawl_error error = PAWL_ERROR_INIT;
-    pawl_acquire_options o = PAWL_ACQUIRE_INIT;
-    o.wait_ms = 10000;
-    snprintf(url, sizeof url, "%s%s", s->url, parameters);
-    if (pawl_open(url, NULL, &client, &error) || pawl_acquire(client, "n", &o, &lock, &error))
-        fail_msg("%s", error.message);
-    int64_t n = pawl_token(lock);
-    assert_int_equal(pawl_release(lock, 5000, NULL), PAWL_OK);
-    pawl_close(client);
-    return n;
+    snprintf(url, sizeof url, "%s%s", server->url, parameters);
+    return next_token(url);
 }
 
-static int64_t number(const struct server *s, const char *sql) {
-    char *text = server_sql(s->port, "%s", sql);
-    int64_t n = text && *text != '-' ? strtoll(text, NULL, 10) : -1;
-    free(text);
-    return n;
+/* Leaves a transaction open that has written, but not flushed, the WAL record for the next 32
+ * sequence values. Returns a token from that range, and the transaction's server process. */
+static int64_t issue_token_from_unflushed_wal(const char *parameters, pid_t *ret_pid) {
+    issue_token(&primary, parameters); /* reseeds the counter */
+    PGconn *uncommitted = sql_connect(primary.port, "");
+    while (sql_int(uncommitted, "SELECT log_cnt FROM pawl.token") > 0)
+        sql_exec(uncommitted, "SELECT pawl.next_token()");
+    sql_exec(uncommitted, "BEGIN; SELECT nextval('pawl.token')");
+    *ret_pid = PQbackendPID(uncommitted);
+
+    /* The connection stays open until the server crashes. */
+    return issue_token(&primary, parameters);
 }
 
-/* A transaction that is open has written the record that covers the next 32 numbers; nobody has
- * flushed it. Returns a number of these that a lock was granted with, and the process of that
- * transaction. */
-static int64_t planted(const char *parameters, pid_t *ret_open) {
-    token(&primary, parameters); /* admitted */
-    PGconn *open = sql_connect(primary.port, "");
-    while (sql_number(open, "SELECT log_cnt FROM pawl.token") > 0)
-        sql_does(open, "SELECT pawl.next_token()");
-    sql_does(open, "BEGIN; SELECT nextval('pawl.token')");
-    *ret_open = PQbackendPID(open);
-    return token(&primary, parameters); /* the connection stays, and dies with its server */
+static bool accepts_queries(void *data) {
+    return sql_try_int(data, "SELECT 1") == 1;
 }
 
-static bool answers(void *data) {
-    return number(data, "SELECT 1") == 1;
-}
 static bool is_reaped(void *pid) {
     return kill(*(pid_t *)pid, 0) != 0;
 }
-static void up_again(struct server *s) {
-    if (!poll_until(answers, s, 60000)) shell("tail -20 %s/log >&2; false", s->dir);
+
+static void wait_for_recovery(struct server *server) {
+    if (!poll_until(accepts_queries, server, 60000))
+        shell("tail -20 %s/log >&2; false", server->dir);
 }
 
-/* A backend is killed: the server ends all others and recovers what is on disk. It is the same
- * server still: nothing is admitted anew, so only what was flushed keeps a number from being given
- * twice. */
-static int64_t rises_over_a_killed_backend(const char *parameters) {
-    pid_t victim;
+/* Killing a backend starts crash recovery without changing the server's identity. The counter is
+ * not reseeded, so only the WAL flush prevents a duplicate token. */
+static int64_t token_increase_after_crash(const char *parameters) {
+    pid_t backend_pid;
     char *before = server_sql(primary.port, "SELECT pawl.identity()");
-    int64_t given = planted(parameters, &victim);
-    assert_int_equal(kill(victim, SIGKILL), 0);
-    assert_true(poll_until(is_reaped, &victim, 30000)); /* crash recovery has begun */
-    up_again(&primary);
+    int64_t issued = issue_token_from_unflushed_wal(parameters, &backend_pid);
+    assert_int_equal(kill(backend_pid, SIGKILL), 0);
+    assert_true(poll_until(is_reaped, &backend_pid, 30000)); /* crash recovery has begun */
+    wait_for_recovery(&primary);
+
     char *after = server_sql(primary.port, "SELECT pawl.identity()");
     assert_string_equal(before, after);
     free(before);
     free(after);
-    int64_t next = token(&primary, parameters);
-    print_message("# %s: %lld before the crash, %lld behind it\n",
-                  *parameters ? parameters : "flushed", (long long)given, (long long)next);
-    return next - given;
+
+    int64_t next = issue_token(&primary, parameters);
+    print_message("# %s: %lld before the crash, %lld after it\n",
+                  *parameters ? parameters : "flushed", (long long)issued, (long long)next);
+    return next - issued;
 }
 
-static void test_killed_backend(void **state) {
+static void test_tokens_increase_after_a_backend_crash(void **state) {
     (void)state;
     for (int i = 0; i < 2; i++)
-        assert_true(rises_over_a_killed_backend("") > 0);
+        assert_true(token_increase_after_crash("") > 0);
+
+    /* With flush=off a token repeats, which shows that this test can detect the fault. */
     bool repeated = false;
     for (int i = 0; i < 10 && !repeated; i++)
-        repeated = rises_over_a_killed_backend("?flush=off") <= 0;
-    assert_true(repeated); /* what flush=off gives up, and what this test would see */
+        repeated = token_increase_after_crash("?flush=off") <= 0;
+    assert_true(repeated);
 }
 
-/* An immediate stop: the same loss, but the server is started anew, and the numbers begin at the
- * clock. */
-static void test_immediate_stop(void **state) {
+/* An immediate shutdown also loses unflushed WAL, but the restart reseeds the counter. */
+static void test_tokens_increase_after_an_immediate_shutdown(void **state) {
     (void)state;
     bool lost = false;
     for (int i = 0; i < 12; i++) {
         bool flush = i % 2;
         const char *parameters = flush ? "" : "?flush=off";
         pid_t ignored;
-        int64_t given = planted(parameters, &ignored);
+        int64_t issued = issue_token_from_unflushed_wal(parameters, &ignored);
         server_kill(&primary, SIGQUIT);
         server_run(&primary);
-        int64_t kept = number(&primary, "SELECT last_value + log_cnt FROM pawl.token");
-        assert_true(!flush || kept >= given); /* on disk before it was handed out */
-        lost = lost || kept < given;
-        assert_true(token(&primary, parameters) > given); /* either way */
+
+        int64_t recovered = sql_try_int(&primary, "SELECT last_value + log_cnt FROM pawl.token");
+        assert_true(!flush || recovered >= issued); /* the token was durable */
+        lost = lost || recovered < issued;
+        assert_true(issue_token(&primary, parameters) > issued);
         if (lost && flush) break;
     }
     assert_true(lost);
 }
 
-static void copy(const char *from, const char *to) {
+static void copy_directory(const char *from, const char *to) {
     const char *dir = primary.dir;
     shell("rm -rf '%s/%s' && cp -a '%s/%s' '%s/%s'", dir, to, dir, from, dir, to);
 }
 
-/* The data folder as it was some time ago: a backup, or a snapshot of the file system. */
-static void test_restored_snapshot(void **state) {
+static void test_tokens_increase_after_restoring_the_data_directory(void **state) {
     (void)state;
-    token(&primary, "");
+    issue_token(&primary, "");
     server_kill(&primary, SIGINT);
-    copy("data", "copy");
+    copy_directory("data", "copy");
     server_run(&primary);
+
     int64_t last = 0;
     for (int i = 0; i < 50; i++)
-        last = token(&primary, "");
+        last = issue_token(&primary, "");
     server_kill(&primary, SIGINT);
-    copy("copy", "data");
+    copy_directory("copy", "data");
     server_run(&primary);
-    assert_true(number(&primary, "SELECT last_value FROM pawl.token") < last); /* it was put back */
-    assert_true(token(&primary, "") > last);
+    assert_true(sql_try_int(&primary, "SELECT last_value FROM pawl.token") < last);
+    assert_true(issue_token(&primary, "") > last);
 }
 
-/* A dump that is put back while the server runs: over the schema, and as a database of the same
- * name. */
-static void test_restored_dump(void **state) {
+/* The server keeps running. The dump first replaces the schema, and then the whole database. */
+static void test_tokens_increase_after_restoring_a_dump(void **state) {
     (void)state;
-    char where[64], url[128], more[16] = "dbname=dumped";
-    snprintf(where, sizeof where, "-h 127.0.0.1 -p %d -U postgres", primary.port);
+    char conninfo[64];
+    char url[128];
+    char conn_options[16] = "dbname=dumped";
+    snprintf(conninfo, sizeof conninfo, "-h 127.0.0.1 -p %d -U postgres", primary.port);
     snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/dumped", primary.port);
     free(server_sql(primary.port, "CREATE DATABASE dumped"));
     sql_install(url);
-    PGconn *c = sql_connect(primary.port, more);
-    int64_t last = sql_number(c, "SELECT pawl.next_token()");
-    shell("pg_dump %s dumped > '%s/dump'", where, primary.dir);
+
+    PGconn *conn = sql_connect(primary.port, conn_options);
+    int64_t last = sql_int(conn, "SELECT pawl.next_token()");
+    shell("pg_dump %s dumped > '%s/dump'", conninfo, primary.dir);
     for (int i = 0; i < 50; i++)
-        last = sql_number(c, "SELECT pawl.next_token()");
-    sql_does(c, "SET client_min_messages = warning; DROP SCHEMA pawl CASCADE");
-    shell("psql -q -v ON_ERROR_STOP=1 %s -d dumped -f '%s/dump' >/dev/null", where, primary.dir);
-    assert_true(sql_number(c, "SELECT last_value FROM pawl.token") < last);
-    PGconn *fresh = sql_connect(primary.port, more);
-    int64_t first = sql_number(fresh, "SELECT pawl.next_token()"),
-            second = sql_number(c, "SELECT pawl.next_token()");
+        last = sql_int(conn, "SELECT pawl.next_token()");
+
+    sql_exec(conn, "SET client_min_messages = warning; DROP SCHEMA pawl CASCADE");
+    shell("psql -q -v ON_ERROR_STOP=1 %s -d dumped -f '%s/dump' >/dev/null", conninfo, primary.dir);
+    assert_true(sql_int(conn, "SELECT last_value FROM pawl.token") < last);
+    PGconn *fresh = sql_connect(primary.port, conn_options);
+    int64_t first = sql_int(fresh, "SELECT pawl.next_token()");
+    int64_t second = sql_int(conn, "SELECT pawl.next_token()");
     assert_true(first > last);
-    assert_true(second > first); /* a session that was there before, too */
-    PQfinish(c);
+    assert_true(second > first); /* this session predates the restore */
+    PQfinish(conn);
     PQfinish(fresh);
+
     free(server_sql(primary.port, "DROP DATABASE dumped WITH (FORCE)"));
     free(server_sql(primary.port, "CREATE DATABASE dumped"));
-    shell("psql -q -v ON_ERROR_STOP=1 %s -d dumped -f '%s/dump' >/dev/null", where, primary.dir);
-    c = sql_connect(primary.port, more);
-    assert_true(sql_number(c, "SELECT last_value FROM pawl.token") < last);
-    assert_true(sql_number(c, "SELECT pawl.next_token()") > second);
-    PQfinish(c);
+    shell("psql -q -v ON_ERROR_STOP=1 %s -d dumped -f '%s/dump' >/dev/null", conninfo, primary.dir);
+    conn = sql_connect(primary.port, conn_options);
+    assert_true(sql_int(conn, "SELECT last_value FROM pawl.token") < last);
+    assert_true(sql_int(conn, "SELECT pawl.next_token()") > second);
+    PQfinish(conn);
 }
 
-static bool streams(void *data) {
-    const struct server *s = data;
-    return number(s, "SELECT count(*) FROM pg_stat_wal_receiver WHERE status = 'streaming'") == 1;
-}
-static bool cut(void *data) {
-    return number(data, "SELECT count(*) FROM pg_stat_wal_receiver") == 0;
-}
-static bool leads(void *data) {
-    return number(data, "SELECT count(*) WHERE NOT pg_is_in_recovery()") == 1;
+static bool is_streaming(void *data) {
+    const struct server *server = data;
+    return sql_try_int(server,
+                       "SELECT count(*) FROM pg_stat_wal_receiver WHERE status = 'streaming'") == 1;
 }
 
-static void start_sibling(struct server *s) {
-    server_start_standby(s, &primary, SETTINGS);
-    assert_true(poll_until(streams, s, 20000));
+static void start_standby(struct server *server) {
+    server_start_standby(server, &primary, SETTINGS);
+    assert_true(poll_until(is_streaming, server, 20000));
 }
 
-/* It gets nothing any more. */
-static void cut_off(struct server *s) {
-    free(server_sql(s->port, "ALTER SYSTEM SET primary_conninfo = ''"));
-    free(server_sql(s->port, "SELECT pg_reload_conf()"));
-    assert_true(poll_until(cut, s, 20000));
+static void assert_refuses_locks(const struct server *server) {
+    PGconn *conn = sql_connect(server->port, "");
+    sql_exec(conn, "BEGIN");
+    assert_sql_fails(conn, "SELECT pawl.lock('n')", "25006", "");
+    PQfinish(conn);
 }
 
-static void promote(struct server *s) {
-    free(server_sql(s->port, "SELECT pg_promote(false)"));
-    assert_true(poll_until(leads, s, 20000));
-}
-
-static void refused_as_standby(const struct server *s) {
-    PGconn *c = sql_connect(s->port, "");
-    sql_does(c, "BEGIN");
-    sql_refuses(c, "SELECT pawl.lock('n')", "25006", "");
-    PQfinish(c);
-}
-
-/* Two standbys, promoted one after the other; neither knows of what the primary wrote last, nor the
- * second of the first. Both come up on the same timeline. Whoever was promoted last has the highest
- * numbers, and the others stay below. */
-static void test_two_siblings_promoted_in_turn(void **state) {
+/* Both standbys miss the primary's last tokens and are promoted independently. */
+static void test_the_last_promoted_standby_has_the_highest_tokens(void **state) {
     (void)state;
-    start_sibling(&siblings[0]);
-    start_sibling(&siblings[1]);
-    refused_as_standby(&siblings[0]);
-    cut_off(&siblings[0]);
-    cut_off(&siblings[1]);
-    int64_t old = 0, first, second;
+    start_standby(&standbys[0]);
+    start_standby(&standbys[1]);
+    assert_refuses_locks(&standbys[0]);
+    standby_disconnect(&standbys[0]);
+    standby_disconnect(&standbys[1]);
+
+    int64_t old = 0;
+    int64_t first;
+    int64_t second;
     for (int i = 0; i < 100; i++)
-        old = token(&primary, "");
-    assert_true(number(&siblings[0], "SELECT last_value FROM pawl.token") < old); /* missed */
-    promote(&siblings[0]);
-    first = token(&siblings[0], "");
+        old = issue_token(&primary, "");
+    assert_true(sql_try_int(&standbys[0], "SELECT last_value FROM pawl.token") < old);
+
+    standby_promote(&standbys[0]);
+    first = issue_token(&standbys[0], "");
     assert_true(first > old);
-    /* the old primary lives on: a guard that saw the new one refuses it */
-    assert_true(token(&primary, "") < first);
-    promote(&siblings[1]);
-    second = token(&siblings[1], "");
+
+    /* The old primary still issues tokens, but they are lower, so a guard rejects them. */
+    assert_true(issue_token(&primary, "") < first);
+
+    standby_promote(&standbys[1]);
+    second = issue_token(&standbys[1], "");
     assert_true(second > first);
-    assert_true(token(&primary, "") < first);
-    assert_true(token(&siblings[0], "") < second);
-    char *one = server_sql(siblings[0].port, "SELECT substr(pawl.identity(), 1, 8)"),
-         *two = server_sql(siblings[1].port, "SELECT substr(pawl.identity(), 1, 8)");
-    assert_string_equal(one, "00000002");
-    assert_string_equal(two, one); /* so the timeline alone would not have told them apart */
+    assert_true(issue_token(&primary, "") < first);
+    assert_true(issue_token(&standbys[0], "") < second);
+
+    char *first_timeline = server_sql(standbys[0].port, "SELECT substr(pawl.identity(), 1, 8)");
+    char *second_timeline = server_sql(standbys[1].port, "SELECT substr(pawl.identity(), 1, 8)");
+    assert_string_equal(first_timeline, "00000002");
+    assert_string_equal(second_timeline, first_timeline); /* the timeline alone is not unique */
     print_message("# primary %lld, first %lld, second %lld; old primary now %lld, first now %lld\n",
                   (long long)old, (long long)first, (long long)second,
-                  (long long)token(&primary, ""), (long long)token(&siblings[0], ""));
-    free(one);
-    free(two);
+                  (long long)issue_token(&primary, ""), (long long)issue_token(&standbys[0], ""));
+
+    free(first_timeline);
+    free(second_timeline);
 }
 
 int main(void) {
-    if (access("/usr/lib/postgresql", X_OK)) {
-        printf("1..0 # SKIP no PostgreSQL server here\n");
-        return 0;
-    }
+    sql_require_server();
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_killed_backend),
-        cmocka_unit_test(test_immediate_stop),
-        cmocka_unit_test(test_restored_snapshot),
-        cmocka_unit_test(test_restored_dump),
-        cmocka_unit_test(test_two_siblings_promoted_in_turn),
+        cmocka_unit_test(test_tokens_increase_after_a_backend_crash),
+        cmocka_unit_test(test_tokens_increase_after_an_immediate_shutdown),
+        cmocka_unit_test(test_tokens_increase_after_restoring_the_data_directory),
+        cmocka_unit_test(test_tokens_increase_after_restoring_a_dump),
+        cmocka_unit_test(test_the_last_promoted_standby_has_the_highest_tokens),
     };
     sql_settings = SETTINGS;
     return cmocka_run_group_tests_name("crash", tests, sql_group_setup, group_teardown);

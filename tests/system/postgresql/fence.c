@@ -1,4 +1,4 @@
-/* fence.c: after a seal, no earlier holder writes anything under that lock. */
+/* Tests that no earlier holder of a lock can write after a seal. */
 #include "tests/system/postgresql/fenced.h"
 #include <pthread.h>
 #include <stdio.h>
@@ -8,8 +8,8 @@
 /* Whether a call of a guard function is waiting for another transaction. */
 static bool a_guard_waits(void *unused) {
     (void)unused;
-    return sql_number(admin, "SELECT count(*) FROM pg_stat_activity WHERE query ~ 'pawl.guard' "
-                             "AND wait_event_type IN ('Lock', 'Timeout')") > 0;
+    return sql_int(admin, "SELECT count(*) FROM pg_stat_activity WHERE query ~ 'pawl.guard' "
+                          "AND wait_event_type IN ('Lock', 'Timeout')") > 0;
 }
 
 static void *seal_in_background(void *code) {
@@ -23,8 +23,8 @@ static void assert_seal_times_out(const char *lock, int token, const char *advic
     snprintf(sql, sizeof sql,
              "SELECT pawl.guard_step('seal', '%s', '%s', %d, 0, '', 'w', '', false, NULL, 50)",
              lock, lock, token);
-    sql_does(admin, "%s", sql);
-    sql_refuses(admin, sql, "PW010", advice);
+    sql_exec(admin, "%s", sql);
+    assert_sql_fails(admin, sql, "PW010", advice);
 }
 
 static void test_a_seal_fences_every_resource_of_its_lock(void **state) {
@@ -38,8 +38,8 @@ static void test_a_seal_fences_every_resource_of_its_lock(void **state) {
     assert_stale(7, "SELECT pawl.guard('r', 'l', 7)");
     if (PQserverVersion(admin) >= 150000)
         assert_stale(7, "MERGE INTO a USING (SELECT) s ON true WHEN MATCHED THEN DELETE");
-    assert_int_equal(sql_number(admin, "SELECT mark_token FROM pawl.guard_step('put', 'p', 'l', 7, "
-                                       "0, '', 'w', '', false, '', NULL) WHERE answer = 'stale'"),
+    assert_int_equal(sql_int(admin, "SELECT mark_token FROM pawl.guard_step('put', 'p', 'l', 7, "
+                                    "0, '', 'w', '', false, '', NULL) WHERE answer = 'stale'"),
                      8);
     assert_int_equal(seal_within("other", "l", 7, 30000), PAWL_GSTALE);
     assert_accepted(8, "UPDATE a SET v = 8; SELECT pawl.guard('s', 'another lock', 1)");
@@ -52,14 +52,14 @@ static void test_a_busy_holder_cannot_starve_a_seal(void **state) {
     (void)state;
     static int code;
     pthread_t thread;
-    sql_does(writer, "SELECT pawl.guard('r', 'l', 7)");
+    sql_exec(writer, "SELECT pawl.guard('r', 'l', 7)");
     begin_with(writer, 7);
-    sql_does(writer, "SELECT pawl.guard('r', 'l', 7)");
+    sql_exec(writer, "SELECT pawl.guard('r', 'l', 7)");
     assert_int_equal(pthread_create(&thread, NULL, seal_in_background, &code), 0);
     assert_true(poll_until(a_guard_waits, NULL, 30000));
 
-    sql_refuses(admin, "SELECT pawl.guard('r', 'l', 7)", "PW001", "current is 8");
-    sql_does(writer, "UPDATE a SET v = 7; COMMIT");
+    assert_sql_fails(admin, "SELECT pawl.guard('r', 'l', 7)", "PW001", "current is 8");
+    sql_exec(writer, "UPDATE a SET v = 7; COMMIT");
     pthread_join(thread, NULL);
     assert_int_equal(code, PAWL_OK);
 }
@@ -67,13 +67,13 @@ static void test_a_busy_holder_cannot_starve_a_seal(void **state) {
 static void test_a_busy_holder_cannot_starve_a_later_write(void **state) {
     (void)state;
     PGconn *later = sql_connect(primary.port, "");
-    sql_does(writer, "SELECT pawl.guard('r', 'l', 7)");
-    sql_does(writer, "BEGIN; SELECT pawl.guard('r', 'l', 7)");
+    sql_exec(writer, "SELECT pawl.guard('r', 'l', 7)");
+    sql_exec(writer, "BEGIN; SELECT pawl.guard('r', 'l', 7)");
     assert_true(PQsendQuery(later, "SELECT pawl.guard('r', 'l', 8)"));
     assert_true(poll_until(a_guard_waits, NULL, 30000));
 
-    sql_refuses(admin, "SELECT pawl.guard('r', 'l', 7)", "PW001", "a later holder");
-    sql_does(writer, "SELECT pawl.guard('r', 'l', 7); COMMIT");
+    assert_sql_fails(admin, "SELECT pawl.guard('r', 'l', 7)", "PW001", "a later holder");
+    sql_exec(writer, "SELECT pawl.guard('r', 'l', 7); COMMIT");
     PGresult *result = PQgetResult(later);
     assert_int_equal(PQresultStatus(result), PGRES_TUPLES_OK);
     PQclear(result);
@@ -85,13 +85,13 @@ static void test_a_seal_names_the_transaction_that_blocks_it(void **state) {
     char advice[64];
     snprintf(advice, sizeof advice, "pg_terminate_backend(%d)", PQbackendPID(writer));
     begin_with(writer, 7);
-    sql_does(writer, "SAVEPOINT s; INSERT INTO a VALUES (3, 0); RELEASE s");
+    sql_exec(writer, "SAVEPOINT s; INSERT INTO a VALUES (3, 0); RELEASE s");
     assert_seal_times_out("l", 8, advice);
     assert_int_equal(seal_within("m", "m", 8, 30000), PAWL_OK);
 
-    sql_does(writer, "PREPARE TRANSACTION 'old'");
+    sql_exec(writer, "PREPARE TRANSACTION 'old'");
     assert_seal_times_out("l", 9, "ROLLBACK PREPARED");
-    sql_does(writer, "ROLLBACK PREPARED 'old'");
+    sql_exec(writer, "ROLLBACK PREPARED 'old'");
     seal(9);
 }
 
@@ -99,31 +99,31 @@ static void test_old_snapshots_and_savepoints_do_not_hide_a_seal(void **state) {
     (void)state;
     static const char *const levels[] = {"REPEATABLE READ", "SERIALIZABLE", "REPEATABLE READ"};
     for (int i = 0; i < 3; i++) {
-        sql_does(writer, "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL %s",
+        sql_exec(writer, "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL %s",
                  levels[i]);
         assert_accepted(i + 1, "UPDATE a SET v = 1");
         begin_with(writer, i + 1);
-        sql_does(writer, "SELECT count(*) FROM a");
+        sql_exec(writer, "SELECT count(*) FROM a");
         seal(i + 2);
-        sql_refuses(writer, "UPDATE a SET v = 2", "40001", "serialize");
-        sql_does(writer, "ROLLBACK");
+        assert_sql_fails(writer, "UPDATE a SET v = 2", "40001", "serialize");
+        sql_exec(writer, "ROLLBACK");
         assert_stale(i + 1, "UPDATE a SET v = 2");
     }
 
     begin_with(admin, 7);
-    sql_does(admin, "SAVEPOINT s; UPDATE a SET v = 7; ROLLBACK TO s");
+    sql_exec(admin, "SAVEPOINT s; UPDATE a SET v = 7; ROLLBACK TO s");
     seal(8);
-    sql_refuses(admin, "UPDATE a SET v = 7", "PW001", "current is 8");
+    assert_sql_fails(admin, "UPDATE a SET v = 7", "PW001", "current is 8");
 }
 
 static void test_connections_of_one_holder_do_not_block_each_other(void **state) {
     (void)state;
     begin_with(admin, 7);
-    sql_does(admin, "UPDATE a SET v = 7 WHERE id = 1");
+    sql_exec(admin, "UPDATE a SET v = 7 WHERE id = 1");
     assert_accepted(7, "UPDATE a SET v = 7 WHERE id = 2");
     seal(7);
 
-    sql_does(admin, "SELECT pawl.guard('l', 'l', 7)");
+    sql_exec(admin, "SELECT pawl.guard('l', 'l', 7)");
     seal(7);
     assert_accepted(7, "SELECT pawl.guard('l', 'l', 7)");
 }
@@ -131,9 +131,9 @@ static void test_connections_of_one_holder_do_not_block_each_other(void **state)
 static void test_bulk_writes_use_few_server_locks(void **state) {
     (void)state;
     begin_with(writer, 7);
-    sql_does(writer, "INSERT INTO a SELECT generate_series(3, 500);"
+    sql_exec(writer, "INSERT INTO a SELECT generate_series(3, 500);"
                      "SELECT pawl.guard('r' || id, 'l' || id, 7) FROM a");
-    assert_in_range(sql_number(admin, "SELECT count(*) FROM pg_locks"), 1, 300);
+    assert_in_range(sql_int(admin, "SELECT count(*) FROM pg_locks"), 1, 300);
     assert_seal_times_out("l500", 8, "open transaction");
 }
 
@@ -141,10 +141,10 @@ static void test_copied_advisory_keys_block_nothing(void **state) {
     (void)state;
     PGconn *stranger = sql_connect(primary.port, "user=app");
     begin_with(writer, 7);
-    sql_does(writer, "UPDATE a SET v = 7");
-    sql_does(stranger, "CREATE TABLE seen AS SELECT * FROM pg_locks WHERE locktype = 'advisory'");
-    sql_does(writer, "COMMIT");
-    sql_does(stranger, "BEGIN; SELECT txid_current(), pg_advisory_lock(classid::int, objid::int) "
+    sql_exec(writer, "UPDATE a SET v = 7");
+    sql_exec(stranger, "CREATE TABLE seen AS SELECT * FROM pg_locks WHERE locktype = 'advisory'");
+    sql_exec(writer, "COMMIT");
+    sql_exec(stranger, "BEGIN; SELECT txid_current(), pg_advisory_lock(classid::int, objid::int) "
                        "FROM seen");
 
     assert_accepted(7, "UPDATE a SET v = 7");
@@ -156,12 +156,12 @@ static void test_only_a_reset_of_the_seal_lowers_the_fence(void **state) {
     (void)state;
     assert_int_equal(seal_within("r", "l", 200, 30000), PAWL_OK);
     assert_accepted(200, "UPDATE a SET v = 1");
-    sql_does(admin, "SELECT pawl.guard_reset('a:1', 1, 'one row')");
+    sql_exec(admin, "SELECT pawl.guard_reset('a:1', 1, 'one row')");
     assert_stale(100, "INSERT INTO a VALUES (3, 0)");
 
-    sql_does(admin, "SELECT pawl.guard_reset('r', 100, 'the sealed resource')");
+    sql_exec(admin, "SELECT pawl.guard_reset('r', 100, 'the sealed resource')");
     assert_accepted(100, "INSERT INTO a VALUES (3, 0)");
-    sql_does(admin, "SELECT pawl.guard_reset('l', 50, 'the lock')");
+    sql_exec(admin, "SELECT pawl.guard_reset('l', 50, 'the lock')");
     assert_accepted(50, "INSERT INTO a VALUES (4, 0)");
     assert_stale(49, "INSERT INTO a VALUES (5, 0)");
 }
@@ -169,21 +169,22 @@ static void test_only_a_reset_of_the_seal_lowers_the_fence(void **state) {
 static void test_every_guarded_write_commits_synchronously(void **state) {
     (void)state;
     static const char *const writes[] = {"UPDATE a SET v = 1", "SELECT pawl.guard('r', 'l', 8)"};
-    sql_does(writer, "SET synchronous_commit = off");
+    sql_exec(writer, "SET synchronous_commit = off");
     for (int i = 0; i < 4; i++) {
         begin_with(writer, 8);
-        sql_does(writer, "%s", writes[i % 2]);
-        char *position = sql_ask(writer, "SELECT pg_current_wal_insert_lsn()");
-        sql_does(writer, "COMMIT");
-        assert_true(sql_number(admin, "SELECT pg_current_wal_flush_lsn() - '%s'", position) > 0);
+        sql_exec(writer, "%s", writes[i % 2]);
+        char *position = sql_value(writer, "SELECT pg_current_wal_insert_lsn()");
+        sql_exec(writer, "COMMIT");
+        assert_true(sql_int(admin, "SELECT pg_current_wal_flush_lsn() - '%s'", position) > 0);
         free(position);
     }
 }
 
 static void test_an_unknown_rule_is_refused(void **state) {
     (void)state;
-    sql_refuses(admin, "SELECT pawl.guard_step('put', 'r', 'l', 7, 0, 'x', 'w', '', false, '', 1)",
-                "22023", "unknown rule");
+    assert_sql_fails(admin,
+                     "SELECT pawl.guard_step('put', 'r', 'l', 7, 0, 'x', 'w', '', false, '', 1)",
+                     "22023", "unknown rule");
 }
 
 int main(void) {

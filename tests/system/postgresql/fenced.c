@@ -1,17 +1,18 @@
 #include "tests/system/postgresql/fenced.h"
 
-PGconn *admin, *writer;
+PGconn *admin;
+PGconn *writer;
 pawl_error seal_error;
 
 int fenced_setup(void **state) {
     (void)state;
     admin = sql_connect(primary.port, "options=-cclient_min_messages=error");
     writer = sql_connect(primary.port, "options=-cstatement_timeout=60s");
-    sql_does(admin, "DROP SCHEMA IF EXISTS pawl, public, moved CASCADE;"
-                    "CREATE SCHEMA public; GRANT ALL ON SCHEMA public TO PUBLIC;"
-                    "DROP ROLE IF EXISTS app; CREATE ROLE app LOGIN");
+    sql_exec(admin, "DROP SCHEMA IF EXISTS pawl, public, moved CASCADE;CREATE SCHEMA public; "
+                    "GRANT ALL ON SCHEMA public TO PUBLIC;DROP ROLE IF EXISTS app; "
+                    "CREATE ROLE app LOGIN");
     sql_install(primary.url);
-    sql_does(admin, "CREATE TABLE a (id int PRIMARY KEY, v int);"
+    sql_exec(admin, "CREATE TABLE a (id int PRIMARY KEY, v int);"
                     "INSERT INTO a VALUES (1, 0), (2, 0); SELECT pawl.protect('a')");
     return 0;
 }
@@ -24,18 +25,18 @@ int fenced_teardown(void **state) {
 }
 
 void begin_with(PGconn *conn, int token) {
-    sql_does(conn, "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '%d'", token);
+    sql_exec(conn, "BEGIN; SET LOCAL pawl.lock = 'l'; SET LOCAL pawl.token = '%d'", token);
 }
 
 void assert_accepted(int token, const char *sql) {
     begin_with(writer, token);
-    sql_does(writer, "%s; COMMIT", sql);
+    sql_exec(writer, "%s; COMMIT", sql);
 }
 
 void assert_refused(int token, const char *sql, const char *sqlstate) {
     begin_with(writer, token);
-    sql_refuses(writer, sql, sqlstate, "");
-    sql_does(writer, "ROLLBACK");
+    assert_sql_fails(writer, sql, sqlstate, "");
+    sql_exec(writer, "ROLLBACK");
 }
 
 void assert_stale(int token, const char *sql) {

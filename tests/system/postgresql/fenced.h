@@ -1,4 +1,4 @@
-/* fenced.h: the fixture of fence.c and protect.c. */
+/* The fixture of fence.c and protect.c. */
 #ifndef PAWL_TESTS_SYSTEM_POSTGRESQL_FENCED_H
 #define PAWL_TESTS_SYSTEM_POSTGRESQL_FENCED_H
 #include "pawl_guard.h"

@@ -1,10 +1,9 @@
-/* loss.c: connections that break, hosts that vanish, networks that fall silent, clocks that step: a
- * loss is told, at once or within the ttl, before or as soon as anybody else can have the lock; and
- * nothing else is taken for a loss. */
+/* Tests that a holder detects a broken connection within the TTL, and that pauses and clock
+ * jumps do not cause a loss. */
 #include "lab/harness/proxy.h"
 #include "lab/harness/skew.h"
 #include "tests/lib/active_clock.h"
-#include "tests/system/postgresql/holding.h"
+#include "tests/system/postgresql/locking.h"
 #include <arpa/inet.h>
 #include <dirent.h>
 #include <linux/filter.h>
@@ -23,28 +22,22 @@
 
 #include <cmocka.h>
 
-static struct server server;
 static struct proxy *proxy;
-static char far[128]; /* the URL through the proxy */
+static char proxy_url[128];
 
 static int group_setup(void **state) {
     (void)state;
-    server.preload = skew_library();
-    server_start_postgres(&server, "max_prepared_transactions = 4\n");
-    sql_install(server.url);
-    return 0;
-}
-
-static int group_teardown(void **state) {
-    (void)state;
-    server_stop(&server);
+    primary.preload = skew_library();
+    server_start_postgres(&primary, "max_prepared_transactions = 4\n");
+    sql_install(primary.url);
     return 0;
 }
 
 static int setup(void **state) {
     (void)state;
-    proxy = proxy_start(server.port);
-    snprintf(far, sizeof far, "postgresql://postgres@127.0.0.1:%d/postgres", proxy_port(proxy));
+    proxy = proxy_start(primary.port);
+    snprintf(proxy_url, sizeof proxy_url, "postgresql://postgres@127.0.0.1:%d/postgres",
+             proxy_port(proxy));
     return 0;
 }
 
@@ -54,19 +47,11 @@ static int teardown(void **state) {
     return 0;
 }
 
-static int64_t number_of(const char *sql) {
-    char *text = server_sql(server.port, "%s", sql);
-    int64_t n = text ? strtoll(text, NULL, 10) : 0;
-    free(text);
-    return n;
-}
-
-/* The process at the other end of our connection. */
-static pid_t backend_of(const char *name) {
-    char *text = server_sql(server.port,
-                            "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted AND "
-                            "(classid::int8 << 32 | "
-                            "objid::int8) = hashtextextended('%s', 0)",
+/* Returns the server process that holds the lock. */
+static pid_t find_holder_backend(const char *name) {
+    char *text = server_sql(primary.port,
+                            "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND granted "
+                            "AND (classid::int8 << 32 | objid::int8) = hashtextextended('%s', 0)",
                             name);
     pid_t pid = text ? (pid_t)strtol(text, NULL, 10) : 0;
     free(text);
@@ -74,368 +59,422 @@ static pid_t backend_of(const char *name) {
     return pid;
 }
 
-/* Whatever arrives at this socket is thrown away before TCP sees it. */
-static bool deafen(int fd) {
+/* The filter discards packets before TCP can acknowledge them. */
+static bool drop_incoming_packets(int fd) {
     struct sock_filter drop = {BPF_RET | BPF_K, 0, 0, 0};
     struct sock_fprog program = {1, &drop};
     return setsockopt(fd, SOL_SOCKET, SO_ATTACH_FILTER, &program, sizeof program) == 0;
 }
 
-/* The other end of our socket, in another process. */
-static int their_end(pid_t pid, int ours) {
-    struct sockaddr_in us, them;
-    socklen_t size = sizeof us;
+/* Duplicates the server process's end of a connection. Returns -1 if that is not permitted. */
+static int duplicate_server_socket(pid_t pid, int client_fd) {
+    struct sockaddr_in client_address;
+    struct sockaddr_in peer_address;
+    socklen_t size = sizeof client_address;
     char path[64];
-    assert_int_equal(getsockname(ours, (struct sockaddr *)&us, &size), 0);
-    int pid_fd = (int)syscall(SYS_pidfd_open, pid, 0), found = -1;
+    assert_int_equal(getsockname(client_fd, (struct sockaddr *)&client_address, &size), 0);
+
+    int pid_fd = (int)syscall(SYS_pidfd_open, pid, 0);
+    int found = -1;
     snprintf(path, sizeof path, "/proc/%d/fd", (int)pid);
-    DIR *all = pid_fd < 0 ? NULL : opendir(path);
-    for (struct dirent *one; all && found < 0 && (one = readdir(all));) {
-        int fd =
-            *one->d_name == '.' ? -1 : (int)syscall(SYS_pidfd_getfd, pid_fd, atoi(one->d_name), 0);
-        size = sizeof them;
-        if (fd >= 0 && getpeername(fd, (struct sockaddr *)&them, &size) == 0 &&
-            them.sin_family == AF_INET && them.sin_port == us.sin_port)
+    DIR *directory = pid_fd < 0 ? NULL : opendir(path);
+    for (struct dirent *entry; directory && found < 0 && (entry = readdir(directory));) {
+        int fd = *entry->d_name == '.'
+                     ? -1
+                     : (int)syscall(SYS_pidfd_getfd, pid_fd, atoi(entry->d_name), 0);
+        size = sizeof peer_address;
+        if (fd >= 0 && getpeername(fd, (struct sockaddr *)&peer_address, &size) == 0 &&
+            peer_address.sin_family == AF_INET && peer_address.sin_port == client_address.sin_port)
             found = fd;
         else if (fd >= 0)
             close(fd);
     }
-    if (all) closedir(all);
+
+    if (directory) closedir(directory);
     if (pid_fd >= 0) close(pid_fd);
     return found;
 }
 
-/* Neither end gets a byte any more, and neither is told. */
-static void test_a_host_that_vanished(void **state) {
+/* Both ends stop receiving packets, and neither gets a FIN or RST. */
+static void test_holder_detects_a_partition_before_the_lock_is_freed(void **state) {
     (void)state;
     enum { TTL_MS = 3000 };
-    pawl_client *a = client_of(server.url, TTL_MS), *b = client_of(server.url, 0);
-    pawl_lock *held = hold(a, "vanished"), *next;
+    pawl_client *holder = open_client(primary.url, TTL_MS);
+    pawl_client *contender = open_client(primary.url, 0);
+    pawl_lock *held = acquire_now(holder, "vanished");
+    pawl_lock *next;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    int ours[8];
-    must(pawl_acquire_async(b, "vanished", &options, NULL, &next, &holding_error));
-    assert_int_equal(pawl_holding_fds(held, ours, 8), 1);
-    int theirs = their_end(backend_of("vanished"), ours[0]);
-    if (theirs < 0) {
-        print_message("# the server's end cannot be had here\n");
+    int client_fds[8];
+    assert_ok(pawl_acquire_async(contender, "vanished", &options, NULL, &next, &last_error));
+    assert_int_equal(pawl_holding_fds(held, client_fds, 8), 1);
+
+    int server_fd = duplicate_server_socket(find_holder_backend("vanished"), client_fds[0]);
+    if (server_fd < 0) {
+        print_message("# cannot access the server's socket\n");
         pawl_release(held, 10000, NULL);
-        pawl_close(a);
-        pawl_close(b);
+        pawl_close(holder);
+        pawl_close(contender);
         skip();
     }
-    struct pollfd p[] = {{.fd = pawl_event_fd(b), .events = POLLIN},
-                         {.fd = pawl_lost_fd(held), .events = POLLIN}};
-    int64_t start = clock_now_ns(), ran = active_clock_ns();
-    assert_true(deafen(ours[0]) && deafen(theirs));
-    close(theirs);
-    assert_int_equal(poll(p, 2, 20000), 1);
-    print_message("# told after %lld ms\n", (long long)ms_since(start));
-    assert_int_equal(p[0].revents, 0); /* who holds it knows first */
+
+    struct pollfd pollfd[] = {{.fd = pawl_event_fd(contender), .events = POLLIN},
+                              {.fd = pawl_lost_fd(held), .events = POLLIN}};
+    int64_t start = clock_now_ns();
+    int64_t active_start = active_clock_ns();
+    assert_true(drop_incoming_packets(client_fds[0]) && drop_incoming_packets(server_fd));
+    close(server_fd);
+    assert_int_equal(poll(pollfd, 2, 20000), 1);
+    print_message("# loss detected after %lld ms\n", (long long)ms_since(start));
+    assert_int_equal(pollfd[0].revents, 0); /* the contender has no grant yet */
     assert_int_equal(pawl_check(held), PAWL_ELOST);
-    assert_int_equal(poll(p, 1, 20000), 1);
+
+    assert_int_equal(poll(pollfd, 1, 20000), 1);
     print_message("# free after %lld ms\n", (long long)ms_since(start));
-    assert_true(active_elapsed_ms(ran) <= TTL_MS + 2000);
+    assert_true(active_elapsed_ms(active_start) <= TTL_MS + 2000);
     pawl_event event = PAWL_EVENT_INIT;
-    assert_int_equal(pawl_next_event(b, &event), 1);
+    assert_int_equal(pawl_next_event(contender, &event), 1);
     assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     pawl_release(held, 0, NULL);
-    let_go(next);
-    pawl_close(b);
-    pawl_close(a);
+    release(next);
+
+    pawl_close(contender);
+    pawl_close(holder);
 }
 
-static void test_a_paused_holder_keeps_it(void **state) {
+static void test_a_paused_holder_keeps_its_lock(void **state) {
     (void)state;
-    int to[2], from[2], status;
+    int to_child[2];
+    int from_child[2];
+    int status;
     char byte;
-    assert_int_equal(pipe(to) | pipe(from), 0);
+    assert_int_equal(pipe(to_child) | pipe(from_child), 0);
     pid_t holder = fork();
     if (holder == 0) {
-        pawl_lock *lock = hold(client_of(server.url, 3000), "paused");
-        bool good = write(from[1], "x", 1) == 1 && read(to[0], &byte, 1) == 1 &&
-                    pawl_check(lock) == PAWL_OK && pawl_verify(lock, 5000, NULL) == PAWL_OK;
-        _exit(good ? 0 : 1);
+        pawl_lock *lock = acquire_now(open_client(primary.url, 3000), "paused");
+        bool ok = write(from_child[1], "x", 1) == 1 && read(to_child[0], &byte, 1) == 1 &&
+                  pawl_check(lock) == PAWL_OK && pawl_verify(lock, 5000, NULL) == PAWL_OK;
+        _exit(ok ? 0 : 1);
     }
-    assert_int_equal(read(from[0], &byte, 1), 1);
+    assert_int_equal(read(from_child[0], &byte, 1), 1);
+
     kill(holder, SIGSTOP);
-    pawl_client *b = client_of(server.url, 0);
+    pawl_client *contender = open_client(primary.url, 0);
     pawl_lock *lock;
-    assert_int_equal(take(b, "paused", 6000, &lock), PAWL_ETIMEOUT); /* more than TTL + 2 s */
+    assert_int_equal(acquire(contender, "paused", 6000, &lock),
+                     PAWL_ETIMEOUT); /* more than TTL + 2 s */
     kill(holder, SIGCONT);
-    assert_int_equal(write(to[1], "x", 1), 1);
+    assert_int_equal(write(to_child[1], "x", 1), 1);
     assert_int_equal(waitpid(holder, &status, 0), holder);
     assert_int_equal(status, 0);
-    must(take(b, "paused", 5000, &lock));
-    let_go(lock);
-    pawl_close(b);
-    for (int i = 0; i < 2; i++)
-        close(to[i]), close(from[i]);
+    assert_ok(acquire(contender, "paused", 5000, &lock));
+    release(lock);
+    pawl_close(contender);
+    for (int i = 0; i < 2; i++) {
+        close(to_child[i]);
+        close(from_child[i]);
+    }
 }
 
-static pid_t waiter, waits; /* the process, and its connection's */
+static pid_t waiter;
+static pid_t waiter_backend;
 
-/* Between two slices it does not wait. */
-static bool is_stopped_while_it_waits(void *unused) {
+/* Resumes the waiter and returns false if the signal arrived between two waiting statements. */
+static bool pause_while_queued(void *unused) {
     (void)unused;
     kill(waiter, SIGSTOP);
-    waits =
-        (pid_t)number_of("SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND NOT granted");
-    if (waits <= 0) kill(waiter, SIGCONT);
-    return waits > 0;
+    waiter_backend = (pid_t)sql_try_int(
+        &primary, "SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND NOT granted");
+    if (waiter_backend <= 0) kill(waiter, SIGCONT);
+    return waiter_backend > 0;
 }
 
 static bool is_idle(void *data) {
-    char *text = server_sql(server.port, "SELECT state FROM pg_stat_activity WHERE pid = %d",
+    char *text = server_sql(primary.port, "SELECT state FROM pg_stat_activity WHERE pid = %d",
                             (int)*(pid_t *)data);
     bool idle = text && strcmp(text, "idle") == 0;
     free(text);
     return idle;
 }
 
-/* A waiter stands still; meanwhile it is granted, its connection ends, and somebody else has the
- * lock. When it goes on, the old answer is there to be read, and is not taken for a grant. */
-static void test_a_grant_that_ended_unread(void **state) {
+/* A paused waiter is granted the lock. Then its session is terminated and another client
+ * acquires the lock. When the waiter resumes, it must not trust the old reply in its socket. */
+static void test_an_unread_grant_of_a_terminated_session_is_discarded(void **state) {
     (void)state;
-    int from[2], status;
+    int from_child[2];
+    int status;
     int64_t token = 0;
-    assert_int_equal(pipe(from), 0);
-    pawl_client *a = client_of(server.url, 0);
-    pawl_lock *held = hold(a, "unread"), *lock;
+    assert_int_equal(pipe(from_child), 0);
+    pawl_client *holder = open_client(primary.url, 0);
+    pawl_lock *held = acquire_now(holder, "unread");
+    pawl_lock *lock;
     waiter = fork();
     if (waiter == 0) {
-        bool good = take(client_of(server.url, 0), "unread", 30000, &lock) == PAWL_OK;
-        token = good ? pawl_token(lock) : -1;
-        good = good && pawl_check(lock) == PAWL_OK && pawl_verify(lock, 5000, NULL) == PAWL_OK;
-        _exit(write(from[1], &token, sizeof token) == sizeof token && good ? 0 : 1);
+        bool ok = acquire(open_client(primary.url, 0), "unread", 30000, &lock) == PAWL_OK;
+        token = ok ? pawl_token(lock) : -1;
+        ok = ok && pawl_check(lock) == PAWL_OK && pawl_verify(lock, 5000, NULL) == PAWL_OK;
+        _exit(write(from_child[1], &token, sizeof token) == sizeof token && ok ? 0 : 1);
     }
-    assert_true(poll_until(is_stopped_while_it_waits, NULL, 60000));
-    let_go(held);
-    /* it was granted, and the answer is under way */
-    assert_true(poll_until(is_idle, &waits, 60000));
-    free(server_sql(server.port, "SELECT pg_terminate_backend(%d)", (int)waits));
-    must(take(a, "unread", 10000, &lock));
+
+    assert_true(poll_until(pause_while_queued, NULL, 60000));
+    release(held);
+
+    /* An idle backend has sent its reply. */
+    assert_true(poll_until(is_idle, &waiter_backend, 60000));
+    free(server_sql(primary.port, "SELECT pg_terminate_backend(%d)", (int)waiter_backend));
+    assert_ok(acquire(holder, "unread", 10000, &lock));
     int64_t later = pawl_token(lock);
-    let_go(lock);
+    release(lock);
+
     kill(waiter, SIGCONT);
-    assert_int_equal(read(from[0], &token, sizeof token), sizeof token);
+    assert_int_equal(read(from_child[0], &token, sizeof token), sizeof token);
     assert_int_equal(waitpid(waiter, &status, 0), waiter);
     assert_int_equal(status, 0);
     assert_true(token > later);
-    pawl_close(a);
-    close(from[0]);
-    close(from[1]);
+
+    pawl_close(holder);
+    close(from_child[0]);
+    close(from_child[1]);
 }
 
-/* Something between the two keeps our side open, while the server's side ended. */
-static void test_half_open(void **state) {
+/* The proxy closes its connection to the server but keeps the client's connection open. */
+static void test_a_half_open_connection_is_detected_within_the_ttl(void **state) {
     (void)state;
-    pawl_client *a = client_of(far, 6000), *b = client_of(server.url, 0);
-    pawl_lock *held = hold(a, "half"), *lock;
-    int64_t start = clock_now_ns(), ran = active_clock_ns();
+    pawl_client *holder = open_client(proxy_url, 6000);
+    pawl_client *contender = open_client(primary.url, 0);
+    pawl_lock *held = acquire_now(holder, "half");
+    pawl_lock *lock;
+
+    int64_t start = clock_now_ns();
+    int64_t active_start = active_clock_ns();
     proxy_half_open(proxy);
-    must(take(b, "half", 10000, &lock));
+    assert_ok(acquire(contender, "half", 10000, &lock));
     assert_true(lost_within(held, 10000));
-    print_message("# told after %lld ms\n", (long long)ms_since(start));
-    assert_true(active_elapsed_ms(ran) <= 6000); /* within the ttl */
+    print_message("# loss detected after %lld ms\n", (long long)ms_since(start));
+    assert_true(active_elapsed_ms(active_start) <= 6000);
     assert_int_equal(pawl_release(held, 10000, NULL), PAWL_ELOST);
-    let_go(lock);
-    pawl_close(a);
-    pawl_close(b);
+    release(lock);
+
+    pawl_close(holder);
+    pawl_close(contender);
 }
 
-/* Requests and replies vanish, and the connection stands: it is still held there, and told as lost
- * within the ttl. */
-static void test_a_silent_network(void **state) {
+/* The proxy keeps both connections open, so the server still holds the lock. */
+static void test_dropped_traffic_is_detected_within_the_ttl(void **state) {
     (void)state;
-    pawl_client *a = client_of(far, 6000), *b = client_of(server.url, 0);
-    pawl_lock *held = hold(a, "silent"), *lock;
+    pawl_client *holder = open_client(proxy_url, 6000);
+    pawl_client *contender = open_client(primary.url, 0);
+    pawl_lock *held = acquire_now(holder, "dropped");
+    pawl_lock *lock;
+
     int64_t start = active_clock_ns();
     proxy_drop(proxy, PROXY_TO_SERVER, true);
     proxy_drop(proxy, PROXY_TO_CLIENT, true);
     assert_true(lost_within(held, 10000));
     assert_true(active_elapsed_ms(start) <= 6000);
-    is_busy(b, "silent");
+    assert_busy(contender, "dropped");
+
     pawl_release(held, 0, NULL);
-    pawl_close(a);
+    pawl_close(holder);
     proxy_drop(proxy, PROXY_TO_SERVER, false);
     proxy_drop(proxy, PROXY_TO_CLIENT, false);
-    must(take(b, "silent", 10000, &lock));
-    let_go(lock);
-    pawl_close(b);
+    assert_ok(acquire(contender, "dropped", 10000, &lock));
+    release(lock);
+    pawl_close(contender);
 }
 
-/* It comes back under its old address, empty: the client says that its lock is gone, and never
- * reconnects it. */
-static void test_no_silent_reconnect(void **state) {
+static void test_reconnecting_does_not_restore_a_lost_lock(void **state) {
     (void)state;
-    pawl_client *a = client_of(far, 0);
-    pawl_lock *held = hold(a, "reconnect");
+    pawl_client *holder = open_client(proxy_url, 0);
+    pawl_lock *held = acquire_now(holder, "reconnect");
     proxy_cut(proxy, false);
     assert_true(lost_within(held, 10000));
     pawl_lock *other = NULL;
-    must(take(a, "other", 10000, &other)); /* the client has a connection again */
+
+    /* Acquiring another lock makes the client reconnect. */
+    assert_ok(acquire(holder, "other", 10000, &other));
     assert_int_equal(pawl_check(held), PAWL_ELOST);
     assert_int_equal(pawl_verify(held, 10000, NULL), PAWL_ELOST);
-    pawl_client *b = client_of(server.url, 0);
+    pawl_client *contender = open_client(primary.url, 0);
     pawl_lock *next;
-    must(take(b, "reconnect", 10000, &next)); /* the new connection does not hold it */
-    pawl_close(b);
+
+    /* The new connection does not hold the lost lock. */
+    assert_ok(acquire(contender, "reconnect", 10000, &next));
+    pawl_close(contender);
     assert_int_equal(pawl_release(held, 10000, NULL), PAWL_ELOST);
-    let_go(other);
-    pawl_close(a);
+    release(other);
+    pawl_close(holder);
 }
 
-/* A question that had too little time costs its own claim only. */
-static void spares_the_others(const char *parameters) {
-    char there[160], here[160];
-    snprintf(there, sizeof there, "%s%s", far, parameters);
-    snprintf(here, sizeof here, "%s%s", server.url, parameters);
-    pawl_client *a = client_of(there, 30000), *b = client_of(here, 0);
-    pawl_lock *first = hold(a, "1/spared"), *second, *lock;
+static void assert_timeout_spares_other_locks(const char *parameters) {
+    char proxied_url[160];
+    char direct_url[160];
+    snprintf(proxied_url, sizeof proxied_url, "%s%s", proxy_url, parameters);
+    snprintf(direct_url, sizeof direct_url, "%s%s", primary.url, parameters);
+    pawl_client *holder = open_client(proxied_url, 30000);
+    pawl_client *contender = open_client(direct_url, 0);
+    pawl_lock *first = acquire_now(holder, "1/spared");
+    pawl_lock *second;
+    pawl_lock *lock;
+
     proxy_freeze(proxy, true);
-    assert_int_equal(take(a, "1/asked", 200, &second), PAWL_EUNREACHABLE);
+    assert_int_equal(acquire(holder, "1/late", 200, &second), PAWL_EUNREACHABLE);
     assert_int_equal(pawl_check(first), PAWL_OK);
     proxy_freeze(proxy, false);
-    must(take(b, "1/asked", 10000, &lock)); /* it was granted there, and is given back */
-    must(pawl_verify(first, 5000, &holding_error));
-    let_go(lock);
+
+    /* The server grants the delayed request, and the client releases that lock. */
+    assert_ok(acquire(contender, "1/late", 10000, &lock));
+    assert_ok(pawl_verify(first, 5000, &last_error));
+    release(lock);
+
     proxy_freeze(proxy, true);
-    assert_int_equal(pawl_release(first, 200, &holding_error), PAWL_EUNREACHABLE);
+    assert_int_equal(pawl_release(first, 200, &last_error), PAWL_EUNREACHABLE);
     proxy_freeze(proxy, false);
-    must(take(b, "1/spared", 10000, &lock));
-    is_busy(a, "1/spared"); /* the release that was repeated took nothing from anybody */
-    let_go(lock);
-    let_go(hold(a, "1/spared"));
-    pawl_close(a);
-    pawl_close(b);
+    assert_ok(acquire(contender, "1/spared", 10000, &lock));
+
+    /* The retried release has not affected the new holder. */
+    assert_busy(holder, "1/spared");
+    release(lock);
+    release(acquire_now(holder, "1/spared"));
+
+    pawl_close(holder);
+    pawl_close(contender);
 }
 
-static void test_no_answer_spares_the_others(void **state) {
+static void test_a_timed_out_request_does_not_affect_other_locks(void **state) {
     (void)state;
-    spares_the_others("");
-    spares_the_others("?key=int4x2");
+    assert_timeout_spares_other_locks("");
+    assert_timeout_spares_other_locks("?key=int4x2");
 }
 
-static int64_t wall_s(void) {
-    char *text = server_sql(server.port, "SELECT extract(epoch FROM clock_timestamp())::int8");
-    int64_t s = text ? strtoll(text, NULL, 10) : 0;
+static int64_t server_time_s(void) {
+    char *text = server_sql(primary.port, "SELECT extract(epoch FROM clock_timestamp())::int8");
+    int64_t seconds = text ? strtoll(text, NULL, 10) : 0;
     free(text);
-    return s;
+    return seconds;
 }
 
-static void test_clock_steps(void **state) {
+static void test_server_clock_jumps_do_not_affect_locks_or_tokens(void **state) {
     (void)state;
-    pawl_client *a = client_of(server.url, 4000), *b = client_of(server.url, 0);
+    pawl_client *holder = open_client(primary.url, 4000);
+    pawl_client *contender = open_client(primary.url, 0);
     static const int64_t steps_ms[] = {3600000, -3600000, 0};
-    pawl_lock *held = hold(a, "clock"), *lock;
+    pawl_lock *held = acquire_now(holder, "clock");
+    pawl_lock *lock;
     int64_t token = pawl_token(held);
     for (size_t i = 0; i < sizeof steps_ms / sizeof *steps_ms; i++) {
-        int64_t before = wall_s();
-        skew_set(&server, steps_ms[i]);
-        assert_true(llabs(wall_s() - before) > 1800); /* it sees the step */
-        assert_int_equal(take(b, "clock", 1500, &lock), PAWL_ETIMEOUT);
-        must(pawl_verify(held, 5000, &holding_error));
-        let_go(held);
-        must(take(b, "clock", 10000, &lock));
+        int64_t before = server_time_s();
+        skew_set(&primary, steps_ms[i]);
+
+        /* Confirm that the server's clock has jumped. */
+        assert_true(llabs(server_time_s() - before) > 1800);
+        assert_int_equal(acquire(contender, "clock", 1500, &lock), PAWL_ETIMEOUT);
+        assert_ok(pawl_verify(held, 5000, &last_error));
+        release(held);
+        assert_ok(acquire(contender, "clock", 10000, &lock));
         assert_true(pawl_token(lock) > token);
         token = pawl_token(lock);
-        let_go(lock);
-        must(take(a, "clock", 10000, &held));
+        release(lock);
+        assert_ok(acquire(holder, "clock", 10000, &held));
         assert_true(pawl_token(held) > token);
     }
-    let_go(held);
-    pawl_close(a);
-    pawl_close(b);
+    release(held);
+
+    pawl_close(holder);
+    pawl_close(contender);
 }
 
-/* The clock goes back while somebody waits: the server's timer for the slice is an hour late, ours
- * is not. */
-static void test_the_clock_goes_back_under_a_waiter(void **state) {
+/* The jump delays the server's lock_timeout by an hour. */
+static void test_a_waiter_is_granted_after_the_server_clock_jumps_back(void **state) {
     (void)state;
-    pawl_client *a = client_of(server.url, 0), *b = client_of(server.url, 3000);
-    pawl_lock *held = hold(a, "back"), *lock;
+    pawl_client *holder = open_client(primary.url, 0);
+    pawl_client *contender = open_client(primary.url, 3000);
+    pawl_lock *held = acquire_now(holder, "back");
+    pawl_lock *lock;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_event event = PAWL_EVENT_INIT;
-    must(pawl_acquire_async(b, "back", &options, NULL, &lock, &holding_error));
-    for (int64_t end = clock_now_ns() + 10 * NS_PER_S;
-         advisory(server.port, false) == 0 && clock_now_ns() < end;)
-        poll(NULL, 0, 10);
-    skew_set(&server, -3600000);
-    let_go(held);
-    struct pollfd p = {.fd = pawl_event_fd(b), .events = POLLIN};
-    assert_int_equal(poll(&p, 1, 10000), 1);
-    assert_int_equal(pawl_next_event(b, &event), 1);
+    assert_ok(pawl_acquire_async(contender, "back", &options, NULL, &lock, &last_error));
+    wait_for_waiters(1);
+
+    skew_set(&primary, -3600000);
+    release(held);
+    struct pollfd pollfd = {.fd = pawl_event_fd(contender), .events = POLLIN};
+    assert_int_equal(poll(&pollfd, 1, 10000), 1);
+    assert_int_equal(pawl_next_event(contender, &event), 1);
     assert_int_equal(event.type, PAWL_EVENT_GRANTED);
-    let_go(lock);
-    skew_set(&server, 0);
-    pawl_close(a);
-    pawl_close(b);
+    release(lock);
+    skew_set(&primary, 0);
+
+    pawl_close(holder);
+    pawl_close(contender);
 }
 
-/* What the holder is told of the end of its session. */
-static void told(pawl_lock *lock, const char *saying) {
+static void assert_lost_with_message(pawl_lock *lock, const char *fragment) {
     pawl_error error = PAWL_ERROR_INIT;
     assert_true(lost_within(lock, 20000));
     assert_int_equal(pawl_release(lock, 0, &error), PAWL_ELOST);
-    if (!strstr(error.message, saying)) fail_msg("'%s' does not say '%s'", error.message, saying);
+    if (!strstr(error.message, fragment))
+        fail_msg("'%s' does not contain '%s'", error.message, fragment);
 }
 
-/* It is free, or `pawl break` fails and says by what it is still held. */
-static void test_taking_it_away(void **state) {
+static void test_break_frees_the_lock_or_names_the_remaining_holder(void **state) {
     (void)state;
-    pawl_client *a = client_of(server.url, 0), *b = client_of(server.url, 0);
-    pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
+    pawl_client *holder = open_client(primary.url, 0);
+    pawl_client *contender = open_client(primary.url, 0);
+    pawl_break_result result = PAWL_BREAK_RESULT_INIT;
     pawl_error error = PAWL_ERROR_INIT;
     char pid[32];
-    pawl_lock *held = hold(a, "stuck"), *lock;
-    must(pawl_break(b, "stuck", 0, 20000, &broken, &holding_error));
-    assert_true(broken.was_held);
-    let_go(hold(b, "stuck"));
-    told(held, "terminating connection due to administrator command (57P01)");
-    held = hold(a, "stuck");
-    pid_t stopped = backend_of("stuck");
+    pawl_lock *held = acquire_now(holder, "stuck");
+    pawl_lock *lock;
+    assert_ok(pawl_break(contender, "stuck", 0, 20000, &result, &last_error));
+    assert_true(result.was_held);
+    release(acquire_now(contender, "stuck"));
+    assert_lost_with_message(held, "terminating connection due to administrator command (57P01)");
+
+    /* A stopped backend cannot handle the termination signal. */
+    held = acquire_now(holder, "stuck");
+    pid_t stopped = find_holder_backend("stuck");
     kill(stopped, SIGSTOP);
-    int code = pawl_break(b, "stuck", 0, 1500, &broken, &error);
-    int busy = take(b, "stuck", 0, &lock);
+    int code = pawl_break(contender, "stuck", 0, 1500, &result, &error);
+    int busy = acquire(contender, "stuck", 0, &lock);
     kill(stopped, SIGCONT);
     assert_int_equal(code, PAWL_ETIMEOUT);
     assert_int_equal(busy, PAWL_EBUSY);
     snprintf(pid, sizeof pid, "process %d ", (int)stopped);
     assert_non_null(strstr(error.message, pid));
-    told(held, "57P01");
-    PGconn *c = sql_connect(server.port, "");
-    sql_does(c, "BEGIN; SELECT pawl.lock('twophase'); PREPARE TRANSACTION 'it''s'");
-    assert_int_equal(pawl_break(b, "twophase", 0, 5000, &broken, &error), PAWL_EBUSY);
+    assert_lost_with_message(held, "57P01");
+
+    /* A prepared transaction has no session to terminate. */
+    PGconn *conn = sql_connect(primary.port, "");
+    sql_exec(conn, "BEGIN; SELECT pawl.lock('twophase'); PREPARE TRANSACTION 'it''s'");
+    assert_int_equal(pawl_break(contender, "twophase", 0, 5000, &result, &error), PAWL_EBUSY);
     assert_non_null(strstr(error.message, "ROLLBACK PREPARED 'it''s'"));
-    assert_int_equal(take(b, "twophase", 0, &lock), PAWL_EBUSY);
-    assert_non_null(strstr(holding_error.message, "a prepared transaction"));
-    sql_refuses(c, "BEGIN; SELECT pawl.lock('twophase', '1ms')", "55P03",
-                "Held by the prepared transaction 'it''s'.");
-    sql_does(c, "ROLLBACK");
-    sql_does(c, "ROLLBACK PREPARED 'it''s'");
-    let_go(hold(b, "twophase"));
-    PQfinish(c);
-    pawl_close(a);
-    pawl_close(b);
+    assert_int_equal(acquire(contender, "twophase", 0, &lock), PAWL_EBUSY);
+    assert_non_null(strstr(last_error.message, "a prepared transaction"));
+    assert_sql_fails(conn, "BEGIN; SELECT pawl.lock('twophase', '1ms')", "55P03",
+                     "Held by the prepared transaction 'it''s'.");
+    sql_exec(conn, "ROLLBACK");
+    sql_exec(conn, "ROLLBACK PREPARED 'it''s'");
+    release(acquire_now(contender, "twophase"));
+
+    PQfinish(conn);
+    pawl_close(holder);
+    pawl_close(contender);
 }
 
 int main(void) {
-    if (access("/usr/lib/postgresql", X_OK)) {
-        printf("1..0 # SKIP no PostgreSQL server here\n");
-        return 0;
-    }
+    sql_require_server();
     const struct CMUnitTest tests[] = {
-#define EACH(f) cmocka_unit_test_setup_teardown(f, setup, teardown)
-        EACH(test_a_host_that_vanished),
-        EACH(test_a_paused_holder_keeps_it),
-        EACH(test_a_grant_that_ended_unread),
-        EACH(test_half_open),
-        EACH(test_a_silent_network),
-        EACH(test_no_silent_reconnect),
-        EACH(test_no_answer_spares_the_others),
-        EACH(test_taking_it_away),
-        EACH(test_clock_steps),
-        EACH(test_the_clock_goes_back_under_a_waiter),
+#define PROXY_TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+        PROXY_TEST(test_holder_detects_a_partition_before_the_lock_is_freed),
+        PROXY_TEST(test_a_paused_holder_keeps_its_lock),
+        PROXY_TEST(test_an_unread_grant_of_a_terminated_session_is_discarded),
+        PROXY_TEST(test_a_half_open_connection_is_detected_within_the_ttl),
+        PROXY_TEST(test_dropped_traffic_is_detected_within_the_ttl),
+        PROXY_TEST(test_reconnecting_does_not_restore_a_lost_lock),
+        PROXY_TEST(test_a_timed_out_request_does_not_affect_other_locks),
+        PROXY_TEST(test_break_frees_the_lock_or_names_the_remaining_holder),
+        PROXY_TEST(test_server_clock_jumps_do_not_affect_locks_or_tokens),
+        PROXY_TEST(test_a_waiter_is_granted_after_the_server_clock_jumps_back),
     };
-    return cmocka_run_group_tests_name("postgresql loss", tests, group_setup, group_teardown);
+    return cmocka_run_group_tests_name("postgresql loss", tests, group_setup, sql_group_teardown);
 }

@@ -1,9 +1,9 @@
-/* names.c: from names to the numbers of advisory locks: the same in a session, in SQL, and in what
- * other people have; in databases of any encoding; and whatever the environment says to libpq. */
+/* Tests that session locks, SQL functions and other programs map a name to the same advisory
+ * key. */
 #include "lab/harness/server.h"
 #include "pawl.h"
 #include "pawl_postgres.h"
-#include "tests/system/postgresql/sql.h"
+#include "tests/system/postgresql/locking.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <stdarg.h>
@@ -15,28 +15,14 @@
 
 #include <cmocka.h>
 
-static pawl_client *client(const char *url) {
-    pawl_client *c;
-    pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_open(url, NULL, &c, &error)) fail_msg("%s", error.message);
-    return c;
+static int try_acquire(pawl_client *client, const char *name, pawl_lock **ret, pawl_error *error) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = 0;
+    return pawl_acquire(client, name, &options, ret, error);
 }
 
-static int try(pawl_client *c, const char *name, pawl_lock **ret, pawl_error *error) {
-    pawl_acquire_options o = PAWL_ACQUIRE_INIT;
-    o.wait_ms = 0;
-    return pawl_acquire(c, name, &o, ret, error);
-}
-
-static pawl_lock *take(pawl_client *c, const char *name) {
-    pawl_lock *lock;
-    pawl_error error = PAWL_ERROR_INIT;
-    if (try(c, name, &lock, &error)) fail_msg("%s: %s", name, error.message);
-    return lock;
-}
-
-/* mode, name, and the arguments of a lock function as other people write them */
-static const char *const rows[][3] = {
+/* Each case has a key mode, a name, and the equivalent arguments of pg_advisory_lock. */
+static const char *const key_cases[][3] = {
     {"hashtextextended", "payment:order_123", "hashtextextended('payment:order_123', 0)"},
     {"hashtextextended", "zażółć 😀", "hashtextextended('zażółć 😀', 0)"},
     {"hashtext", "payment:order_123", "hashtext('payment:order_123')"},
@@ -50,260 +36,299 @@ static const char *const rows[][3] = {
     {"int4x2", "orders/45892", "hashtext('orders'), 45892"},
     {"int4x2", "1/a/b", "1, hashtext('a/b')"},
     {"fnv1a63", "job", "4999694984129765468"},
-    {"fnv1a63", "foobar",
-     "402018224477661160"}, /* of the reference: 85944171f73967e8, without the highest bit */
-    {"java31", "hello", "99162322"},       /* "hello".hashCode() */
-    {"java31", "😀", "1772899"},            /* 31 * 0xd83d + 0xde00 */
-    {"java31", "polygenelubricants", "0"}, /* hashCode() is Integer.MIN_VALUE */
+    {"fnv1a63", "foobar", "402018224477661160"}, /* 0x85944171f73967e8 without the sign bit */
+    {"java31", "hello", "99162322"},             /* "hello".hashCode() */
+    {"java31", "😀", "1772899"},                  /* 31 * 0xd83d + 0xde00 */
+    {"java31", "polygenelubricants", "0"},       /* hashCode() is Integer.MIN_VALUE */
 };
 
-static void test_keys_meet_each_other(void **state) {
+static void test_each_key_mode_excludes_other_programs(void **state) {
     (void)state;
-    PGconn *a = sql_connect(primary.port, ""), *b = sql_connect(primary.port, "");
-    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-        const char *mode = rows[i][0], *name = rows[i][1], *foreign = rows[i][2];
+    PGconn *conn = sql_connect(primary.port, "");
+    PGconn *other = sql_connect(primary.port, "");
+    for (size_t i = 0; i < sizeof key_cases / sizeof *key_cases; i++) {
+        const char *mode = key_cases[i][0];
+        const char *name = key_cases[i][1];
+        const char *foreign = key_cases[i][2];
         char url[256];
         snprintf(url, sizeof url, "%s?key=%s", primary.url, mode);
-        pawl_client *c = client(url);
+        pawl_client *client = open_client(url, 0);
         pawl_error error = PAWL_ERROR_INIT;
-        pawl_lock *lock = take(c, name);
-        char *theirs = NULL;
-        assert_true(asprintf(&theirs, "SELECT pg_try_advisory_xact_lock(%s)::int", foreign) > 0);
-        sql_does(a, "BEGIN"); /* the session holds it */
-        if (sql_number(a, "%s", theirs) != 0) fail_msg("%s %s: %s", mode, name, theirs);
-        if (sql_number(a, "SELECT pawl.try_lock('%s', key => '%s')", name, mode) != 0)
+        pawl_lock *lock = acquire_now(client, name);
+        char *foreign_sql = NULL;
+        assert_true(asprintf(&foreign_sql, "SELECT pg_try_advisory_xact_lock(%s)::int", foreign) >
+                    0);
+
+        /* A session lock excludes raw SQL and transaction locks. */
+        sql_exec(conn, "BEGIN");
+        if (sql_int(conn, "%s", foreign_sql) != 0) fail_msg("%s %s: %s", mode, name, foreign_sql);
+        if (sql_int(conn, "SELECT pawl.try_lock('%s', key => '%s')", name, mode) != 0)
             fail_msg("%s %s", mode, name);
         assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
-        assert_int_equal(sql_number(a, "%s", theirs), 1); /* somebody else holds it */
-        assert_int_equal(try(c, name, &lock, &error), PAWL_EBUSY);
-        sql_does(b, "BEGIN");
-        assert_int_equal(sql_number(b, "SELECT pawl.try_lock('%s', key => '%s')", name, mode), 0);
-        sql_does(a, "COMMIT; BEGIN");
-        pawl_postgres_options o = PAWL_POSTGRES_INIT; /* a transaction holds it */
-        o.key = mode;
+
+        /* A lock in raw SQL excludes session and transaction locks. */
+        assert_int_equal(sql_int(conn, "%s", foreign_sql), 1);
+        assert_int_equal(try_acquire(client, name, &lock, &error), PAWL_EBUSY);
+        sql_exec(other, "BEGIN");
+        assert_int_equal(sql_int(other, "SELECT pawl.try_lock('%s', key => '%s')", name, mode), 0);
+        sql_exec(conn, "COMMIT; BEGIN");
+
+        /* A transaction lock excludes session locks and raw SQL. */
+        pawl_postgres_options options = PAWL_POSTGRES_INIT;
+        options.key = mode;
         int64_t token;
-        if (pawl_postgres_lock(b, name, &o, &token, &error)) fail_msg("%s", error.message);
-        assert_int_equal(try(c, name, &lock, &error), PAWL_EBUSY);
-        assert_int_equal(sql_number(a, "%s", theirs), 0);
-        sql_does(a, "COMMIT");
-        sql_does(b, "COMMIT");
-        free(theirs);
-        pawl_close(c);
+        if (pawl_postgres_lock(other, name, &options, &token, &error))
+            fail_msg("%s", error.message);
+        assert_int_equal(try_acquire(client, name, &lock, &error), PAWL_EBUSY);
+        assert_int_equal(sql_int(conn, "%s", foreign_sql), 0);
+        sql_exec(conn, "COMMIT");
+        sql_exec(other, "COMMIT");
+        free(foreign_sql);
+        pawl_close(client);
     }
-    PQfinish(a);
-    PQfinish(b);
+
+    PQfinish(conn);
+    PQfinish(other);
 }
 
-static int take_for(pawl_client *c, const char *name, int shared, int64_t wait_ms,
-                    pawl_lock **ret) {
-    pawl_acquire_options o = PAWL_ACQUIRE_INIT;
-    o.shared = shared;
-    o.wait_ms = wait_ms;
-    return pawl_acquire(c, name, &o, ret, NULL);
+static int acquire_in_mode(pawl_client *client, const char *name, int shared, int64_t wait_ms,
+                           pawl_lock **ret) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.shared = shared;
+    options.wait_ms = wait_ms;
+    return pawl_acquire(client, name, &options, ret, NULL);
 }
 
-/* Until the server's lock table has so many that are granted, and so many that wait. */
-static void until_there_are(PGconn *a, int held, int waiting) {
-    for (int ms = 0; ms < 20000; ms += 10) {
-        int64_t seen = sql_number(
-            a, "SELECT count(*) FILTER (WHERE granted) * 100 + count(*) FILTER (WHERE NOT granted) "
-               "FROM pg_locks WHERE locktype = 'advisory'");
-        if (seen == held * 100 + waiting) return;
-        poll(NULL, 0, 10);
-    }
-    fail_msg("%s", "the lock table never became what it should be");
+struct lock_counts {
+    PGconn *conn;
+    int held;
+    int waiting;
+};
+
+static bool has_lock_counts(void *data) {
+    const struct lock_counts *expected = data;
+    return sql_int(expected->conn,
+                   "SELECT 1 FROM pg_locks WHERE locktype = 'advisory' "
+                   "HAVING count(*) FILTER (WHERE granted) = %d "
+                   "AND count(*) FILTER (WHERE NOT granted) = %d",
+                   expected->held, expected->waiting);
 }
 
-/* Two names with one number exclude each other inside of one process too, where both may be asked
- * for in one session, to which the server gives again what it has. */
-static void test_two_names_with_one_number(void **state) {
+static void wait_for_lock_counts(PGconn *conn, int held, int waiting) {
+    struct lock_counts expected = {conn, held, waiting};
+    assert_true(poll_until(has_lock_counts, &expected, 30000));
+}
+
+/* One client may request both names in the same session, where advisory locks are reentrant. */
+static void test_names_with_the_same_key_exclude_each_other(void **state) {
     (void)state;
-    PGconn *a = sql_connect(primary.port, "");
-    char word[32];
-    snprintf(word, sizeof word, "%lld/7", (long long)sql_number(a, "SELECT hashtext('orders')"));
-    const char *const same[][3] = {{"java31", "Aa", "BB"},
-                                   {"int4x2", "orders/7", word},
-                                   {"int4x2&token=off", "orders/7", word}};
+    PGconn *conn = sql_connect(primary.port, "");
+    char numeric_name[32];
+    snprintf(numeric_name, sizeof numeric_name, "%lld/7",
+             (long long)sql_int(conn, "SELECT hashtext('orders')"));
+    const char *const collisions[][3] = {{"java31", "Aa", "BB"},
+                                         {"int4x2", "orders/7", numeric_name},
+                                         {"int4x2&token=off", "orders/7", numeric_name}};
     for (size_t i = 0; i < 3; i++) {
         char url[256];
-        snprintf(url, sizeof url, "%s?key=%s", primary.url, same[i][0]);
-        const char *one = same[i][1], *two = same[i][2];
-        pawl_client *c = client(url);
-        pawl_lock *first, *second;
+        snprintf(url, sizeof url, "%s?key=%s", primary.url, collisions[i][0]);
+        const char *first_name = collisions[i][1];
+        const char *second_name = collisions[i][2];
+        pawl_client *client = open_client(url, 0);
+        pawl_lock *first;
+        pawl_lock *second;
+
         for (int shared = 0; shared < 2; shared++) {
-            assert_int_equal(take_for(c, one, shared, 0, &first), PAWL_OK);
-            assert_int_equal(take_for(c, two, 0, 0, &second), PAWL_EBUSY);
-            assert_int_equal(take_for(c, two, 1, 0, &second), shared ? PAWL_OK : PAWL_EBUSY);
+            assert_int_equal(acquire_in_mode(client, first_name, shared, 0, &first), PAWL_OK);
+            assert_int_equal(acquire_in_mode(client, second_name, 0, 0, &second), PAWL_EBUSY);
+            assert_int_equal(acquire_in_mode(client, second_name, 1, 0, &second),
+                             shared ? PAWL_OK : PAWL_EBUSY);
             if (shared) assert_int_equal(pawl_release(second, 10000, NULL), PAWL_OK);
-            assert_int_equal(take_for(c, two, 0, 1000, &second), PAWL_ETIMEOUT);
-            until_there_are(a, 1, 0);
+            assert_int_equal(acquire_in_mode(client, second_name, 0, 1000, &second), PAWL_ETIMEOUT);
+            wait_for_lock_counts(conn, 1, 0);
             assert_int_equal(pawl_release(first, 10000, NULL), PAWL_OK);
-            until_there_are(a, 0, 0);
+            wait_for_lock_counts(conn, 0, 0);
         }
-        /* the same where the first one was waited for */
-        sql_does(a, "BEGIN; SELECT pawl.lock('%s', key => '%.6s')", one, same[i][0]);
+
+        /* The names also conflict if the first lock was granted after a wait. */
+        sql_exec(conn, "BEGIN; SELECT pawl.lock('%s', key => '%.6s')", first_name,
+                 collisions[i][0]);
         pawl_event event = PAWL_EVENT_INIT;
-        if (pawl_acquire_async(c, one, NULL, NULL, &first, NULL)) fail_msg("%s", one);
-        until_there_are(a, 1, 1);
-        sql_does(a, "COMMIT");
-        struct pollfd p = {.fd = pawl_event_fd(c), .events = POLLIN};
-        assert_int_equal(poll(&p, 1, 20000), 1);
-        assert_int_equal(pawl_next_event(c, &event), 1);
+        if (pawl_acquire_async(client, first_name, NULL, NULL, &first, NULL))
+            fail_msg("%s", first_name);
+        wait_for_lock_counts(conn, 1, 1);
+        sql_exec(conn, "COMMIT");
+        struct pollfd pollfd = {.fd = pawl_event_fd(client), .events = POLLIN};
+        assert_int_equal(poll(&pollfd, 1, 20000), 1);
+        assert_int_equal(pawl_next_event(client, &event), 1);
         assert_int_equal(event.type, PAWL_EVENT_GRANTED);
+
         for (int k = 0; k < 4; k++)
-            assert_int_equal(take_for(c, two, k % 2, 0, &second), PAWL_EBUSY);
+            assert_int_equal(acquire_in_mode(client, second_name, k % 2, 0, &second), PAWL_EBUSY);
         assert_int_equal(pawl_release(first, 10000, NULL), PAWL_OK);
-        assert_int_equal(take_for(c, two, 0, 0, &second), PAWL_OK);
-        pawl_close(c);
-        until_there_are(a, 0, 0);
+        assert_int_equal(acquire_in_mode(client, second_name, 0, 0, &second), PAWL_OK);
+        pawl_close(client);
+        wait_for_lock_counts(conn, 0, 0);
     }
-    PQfinish(a);
+    PQfinish(conn);
 }
 
-static void test_what_is_no_key(void **state) {
+static void test_malformed_numeric_names_are_rejected(void **state) {
     (void)state;
-    static const char *const bad[][2] = {
+    static const char *const invalid[][2] = {
         {"int8", "12a"},    {"int8", "007"},    {"int8", "+5"},
         {"int8", "-0"},     {"int8", " 5"},     {"int8", "9223372036854775808"},
         {"int4x2", "1001"}, {"int4x2", "/1"},   {"int4x2", "1/"},
         {"int4x2", "01/1"}, {"int4x2", "1/+1"}, {"int4x2", "2147483648/1"}};
-    PGconn *a = sql_connect(primary.port, "");
-    for (size_t i = 0; i < sizeof bad / sizeof *bad; i++) {
-        char url[256], sql[128];
-        snprintf(url, sizeof url, "%s?key=%s", primary.url, bad[i][0]);
-        snprintf(sql, sizeof sql, "SELECT pawl.key('%s', '%s')", bad[i][1], bad[i][0]);
-        pawl_client *c = client(url);
+    PGconn *conn = sql_connect(primary.port, "");
+    for (size_t i = 0; i < sizeof invalid / sizeof *invalid; i++) {
+        char url[256];
+        char sql[128];
+        snprintf(url, sizeof url, "%s?key=%s", primary.url, invalid[i][0]);
+        snprintf(sql, sizeof sql, "SELECT pawl.key('%s', '%s')", invalid[i][1], invalid[i][0]);
+        pawl_client *client = open_client(url, 0);
         pawl_lock *lock;
         pawl_error error = PAWL_ERROR_INIT;
-        if (try(c, bad[i][1], &lock, &error) != PAWL_EINVALID) fail_msg("%s", bad[i][1]);
-        char *text = sql_ask(a, sql);
+        if (try_acquire(client, invalid[i][1], &lock, &error) != PAWL_EINVALID)
+            fail_msg("%s", invalid[i][1]);
+        char *text = sql_value(conn, sql);
         if (strncmp(text, "-22", 3) != 0) fail_msg("%s: %s", sql, text);
         free(text);
-        pawl_close(c);
+        pawl_close(client);
     }
-    PQfinish(a);
+    PQfinish(conn);
 }
 
-/* A name is what its bytes are, whatever the collation of the column that it comes from, and
- * whatever the search path.
- */
-static void test_collation_and_search_path(void **state) {
+static void test_keys_ignore_collation_and_search_path(void **state) {
     (void)state;
-    PGconn *a = sql_connect(primary.port, "");
-    pawl_client *c = client(primary.url);
-    pawl_lock *lock = take(c, "Name");
-    sql_does(
-        a,
+    PGconn *conn = sql_connect(primary.port, "");
+    pawl_client *client = open_client(primary.url, 0);
+    pawl_lock *lock = acquire_now(client, "Name");
+    sql_exec(
+        conn,
         "CREATE COLLATION ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false)");
-    sql_does(a, "CREATE TABLE job (name text COLLATE ci); INSERT INTO job VALUES ('Name')");
-    sql_does(a, "CREATE SCHEMA trap; CREATE FUNCTION trap.hashtextextended(text, bigint) RETURNS "
-                "bigint LANGUAGE sql AS "
-                "'SELECT 7::bigint'; SET search_path = trap, public, pg_catalog");
-    assert_int_equal(sql_number(a, "SELECT count(*) FROM job WHERE name = 'nAME'"), 1);
-    sql_does(a, "BEGIN");
-    assert_int_equal(sql_number(a, "SELECT pawl.try_lock(name) FROM job"), 0);
-    assert_true(sql_number(a, "SELECT pawl.try_lock('nAME')") > 0);
-    sql_does(a, "COMMIT");
-    sql_does(a, "BEGIN; SELECT pawl.try_lock(name, key => 'int4x2') FROM (SELECT 'Name/7' COLLATE "
-                "ci AS name) n; COMMIT");
+    sql_exec(conn, "CREATE TABLE job (name text COLLATE ci); INSERT INTO job VALUES ('Name')");
+    sql_exec(conn, "CREATE SCHEMA trap; "
+                   "CREATE FUNCTION trap.hashtextextended(text, bigint) RETURNS bigint "
+                   "LANGUAGE sql AS 'SELECT 7::bigint'; "
+                   "SET search_path = trap, public, pg_catalog");
+    assert_int_equal(sql_int(conn, "SELECT count(*) FROM job WHERE name = 'nAME'"), 1);
+
+    sql_exec(conn, "BEGIN");
+    assert_int_equal(sql_int(conn, "SELECT pawl.try_lock(name) FROM job"), 0);
+    assert_true(sql_int(conn, "SELECT pawl.try_lock('nAME')") > 0);
+    sql_exec(conn, "COMMIT");
+
+    sql_exec(conn, "BEGIN; "
+                   "SELECT pawl.try_lock(name, key => 'int4x2') "
+                   "FROM (SELECT 'Name/7' COLLATE ci AS name) n; COMMIT");
     pawl_release(lock, 10000, NULL);
-    pawl_close(c);
-    PQfinish(a);
+
+    pawl_close(client);
+    PQfinish(conn);
 }
 
-static void test_encodings(void **state) {
+static void test_keys_match_in_databases_with_other_encodings(void **state) {
     (void)state;
     static const char *const encodings[] = {"LATIN1", "SQL_ASCII", "EUC_JP"};
     for (int i = 0; i < 3; i++) {
-        char url[128], more[64], database[16];
+        char url[128];
+        char conn_options[64];
+        char database[16];
         snprintf(database, sizeof database, "db%d", i);
         snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/%s", primary.port, database);
-        snprintf(more, sizeof more, "dbname=%s client_encoding=UTF8", database);
+        snprintf(conn_options, sizeof conn_options, "dbname=%s client_encoding=UTF8", database);
         free(server_sql(primary.port,
                         "CREATE DATABASE %s ENCODING '%s' LOCALE 'C' TEMPLATE template0", database,
                         encodings[i]));
         sql_install(url);
-        const char *name = i == 2 ? "錠" : "é"; /* that all but SQL_ASCII convert */
-        PGconn *a = sql_connect(primary.port, more);
-        pawl_client *c = client(url);
+
+        /* The server converts this name, except with SQL_ASCII. */
+        const char *name = i == 2 ? "錠" : "é";
+        PGconn *conn = sql_connect(primary.port, conn_options);
+        pawl_client *client = open_client(url, 0);
         pawl_error error = PAWL_ERROR_INIT;
-        pawl_lock *lock = take(c, name), *none;
-        sql_does(a, "BEGIN");
-        assert_int_equal(sql_number(a, "SELECT pawl.try_lock('%s')", name), 0);
+        pawl_lock *lock = acquire_now(client, name);
+        pawl_lock *unused;
+        sql_exec(conn, "BEGIN");
+        assert_int_equal(sql_int(conn, "SELECT pawl.try_lock('%s')", name), 0);
         assert_int_equal(
-            sql_number(a, "SELECT pg_try_advisory_xact_lock(hashtextextended('%s', 0))::int", name),
+            sql_int(conn, "SELECT pg_try_advisory_xact_lock(hashtextextended('%s', 0))::int", name),
             0);
         assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
-        pawl_postgres_options o = PAWL_POSTGRES_INIT;
+
+        pawl_postgres_options options = PAWL_POSTGRES_INIT;
         int64_t token;
-        o.wait_ms = 0;
-        if (pawl_postgres_lock(a, name, &o, &token, &error)) fail_msg("%s", error.message);
-        assert_int_equal(try(c, name, &none, &error), PAWL_EBUSY);
-        sql_does(a, "COMMIT");
-        assert_true(sql_number(a, "SELECT id FROM pawl.key('%s', 'fnv1a63')", name) ==
+        options.wait_ms = 0;
+        if (pawl_postgres_lock(conn, name, &options, &token, &error)) fail_msg("%s", error.message);
+        assert_int_equal(try_acquire(client, name, &unused, &error), PAWL_EBUSY);
+        sql_exec(conn, "COMMIT");
+
+        assert_true(sql_int(conn, "SELECT id FROM pawl.key('%s', 'fnv1a63')", name) ==
                     (i == 2 ? INT64_C(9094534681461733768) : INT64_C(775207407765167617)));
-        assert_int_equal(sql_number(a, "SELECT id FROM pawl.key('%s', 'java31')", name),
+        assert_int_equal(sql_int(conn, "SELECT id FROM pawl.key('%s', 'java31')", name),
                          i == 2 ? 0x9320 : 0xe9);
-        pawl_lock *plain = take(c, "plain");
-        /* that LATIN1 and EUC_JP lack: said, and no lock instead */
-        int code = try(c, "😀", &lock, &error);
+        pawl_lock *ascii_lock = acquire_now(client, "ascii");
+
+        /* LATIN1 and EUC_JP cannot represent this name. */
+        int code = try_acquire(client, "😀", &lock, &error);
         assert_int_equal(code, i == 1 ? PAWL_OK : PAWL_EINVALID);
         if (code)
             assert_non_null(strstr(error.message, "no equivalent"));
         else
             pawl_release(lock, 10000, NULL);
-        /* nor does it cost another one */
-        assert_int_equal(pawl_release(plain, 10000, NULL), PAWL_OK);
-        pawl_close(c);
-        PQfinish(a);
+
+        /* The error has not affected the client's other lock. */
+        assert_int_equal(pawl_release(ascii_lock, 10000, NULL), PAWL_OK);
+        pawl_close(client);
+        PQfinish(conn);
     }
 }
 
-/* libpq's variables neither override the URL nor change the key of a name. */
-static void test_environment(void **state) {
+static void test_libpq_variables_do_not_override_the_url_or_change_keys(void **state) {
     (void)state;
     static const char *const variables[][2] = {{"PGHOST", "/nowhere"},
                                                {"PGPORT", "1"},
                                                {"PGDATABASE", "nowhere"},
-                                               {"PGUSER", "nobody"},
+                                               {"PGUSER", "unknown"},
                                                {"PGOPTIONS", "-c search_path=nowhere"},
-                                               {"PGAPPNAME", "somebody"},
+                                               {"PGAPPNAME", "other"},
                                                {"PGCLIENTENCODING", "LATIN1"},
                                                {"PGDATESTYLE", "German"},
                                                {"PGTZ", "Asia/Kathmandu"}};
-    pawl_client *before = client(primary.url);
+    pawl_client *holder = open_client(primary.url, 0);
     pawl_error error = PAWL_ERROR_INIT;
-    pawl_lock *held = take(before, "é"), *lock;
+    pawl_lock *held = acquire_now(holder, "é");
+    pawl_lock *lock;
     for (size_t i = 0; i < sizeof variables / sizeof *variables; i++) {
         setenv(variables[i][0], variables[i][1], 1);
-        pawl_client *c = client(primary.url);
-        int code = try(c, "é", &lock, &error);
+        pawl_client *client = open_client(primary.url, 0);
+        int code = try_acquire(client, "é", &lock, &error);
         if (code != PAWL_EBUSY) fail_msg("%s: %s", variables[i][0], error.message);
-        lock = take(c, "other");
+        lock = acquire_now(client, "other");
         assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
-        pawl_close(c);
+        pawl_close(client);
     }
-    pawl_client *c = client(primary.url); /* all together */
-    assert_int_equal(try(c, "é", &lock, &error), PAWL_EBUSY);
-    pawl_close(c);
+
+    /* All variables are set now. */
+    pawl_client *client = open_client(primary.url, 0);
+    assert_int_equal(try_acquire(client, "é", &lock, &error), PAWL_EBUSY);
+    pawl_close(client);
     for (size_t i = 0; i < sizeof variables / sizeof *variables; i++)
         unsetenv(variables[i][0]);
     pawl_release(held, 10000, NULL);
-    pawl_close(before);
+    pawl_close(holder);
 }
 
 int main(void) {
-    if (access("/usr/lib/postgresql", X_OK)) {
-        printf("1..0 # SKIP no PostgreSQL server here\n");
-        return 0;
-    }
+    sql_require_server();
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_keys_meet_each_other),
-        cmocka_unit_test(test_two_names_with_one_number),
-        cmocka_unit_test(test_what_is_no_key),
-        cmocka_unit_test(test_collation_and_search_path),
-        cmocka_unit_test(test_encodings),
-        cmocka_unit_test(test_environment),
+        cmocka_unit_test(test_each_key_mode_excludes_other_programs),
+        cmocka_unit_test(test_names_with_the_same_key_exclude_each_other),
+        cmocka_unit_test(test_malformed_numeric_names_are_rejected),
+        cmocka_unit_test(test_keys_ignore_collation_and_search_path),
+        cmocka_unit_test(test_keys_match_in_databases_with_other_encodings),
+        cmocka_unit_test(test_libpq_variables_do_not_override_the_url_or_change_keys),
     };
     return cmocka_run_group_tests_name("names", tests, sql_group_setup, sql_group_teardown);
 }

@@ -1,4 +1,4 @@
-/* pooler.c: pawl leaves PgBouncer's server connections as it found them, in every pool mode. */
+/* Tests that pawl leaves PgBouncer's server connections unchanged in every pool mode. */
 #include "pawl_postgres.h"
 #include "tests/system/postgresql/sql.h"
 #include <setjmp.h>
@@ -58,7 +58,7 @@ static void assert_unchanged(int pool_size, const char *before, const char *acti
     PGconn *clients[SESSION_POOL_SIZE];
     for (int i = 0; i < pool_size; i++) {
         clients[i] = sql_connect(pooler.port, "");
-        char *after = sql_ask(clients[i], state_query);
+        char *after = sql_value(clients[i], state_query);
         if (strcmp(before, after) != 0) fail_msg("%s changed\n%s\nto\n%s", action, before, after);
         free(after);
     }
@@ -85,12 +85,12 @@ static void run_transaction(void) {
     write.resource = write.lock = "account";
     options.wait_ms = 1;
 
-    sql_does(conn, "BEGIN ISOLATION LEVEL READ COMMITTED");
+    sql_exec(conn, "BEGIN ISOLATION LEVEL READ COMMITTED");
     assert_int_equal(pawl_postgres_lock(conn, "busy", &options, &write.token, NULL), PAWL_ETIMEOUT);
     assert_int_equal(pawl_postgres_lock(conn, "account", NULL, &write.token, NULL), PAWL_OK);
     assert_int_equal(pawl_postgres_guard_set_token(conn, &write, NULL), PAWL_OK);
     assert_int_equal(pawl_postgres_guard(conn, &write, NULL), PAWL_OK);
-    sql_does(conn, "COMMIT");
+    sql_exec(conn, "COMMIT");
     PQfinish(conn);
 }
 
@@ -98,7 +98,7 @@ static void check_mode(const char *mode) {
     bool session_mode = strcmp(mode, "session") == 0;
     int pool_size = session_mode ? SESSION_POOL_SIZE : 1;
     PGconn *direct = sql_connect(primary.port, "");
-    sql_does(direct, "ALTER DATABASE postgres SET statement_timeout = '70s';"
+    sql_exec(direct, "ALTER DATABASE postgres SET statement_timeout = '70s';"
                      "ALTER DATABASE postgres SET default_transaction_isolation = serializable;"
                      "SELECT pg_try_advisory_lock_shared(hashtextextended('busy', 0))");
 
@@ -110,7 +110,7 @@ static void check_mode(const char *mode) {
              pool_size, primary.port);
     server_start_pgbouncer(&pooler, &primary, mode, settings);
     PGconn *client = sql_connect(pooler.port, "");
-    char *before = sql_ask(client, state_query);
+    char *before = sql_value(client, state_query);
     PQfinish(client);
     assert_non_null(strstr(before, "lock_timeout=60000"));
 

@@ -1,12 +1,10 @@
-/* postgresql.c: advisory locks on real servers: what is refused, what is lost and how soon, and
- * that tokens rise over a restart and over the promotion of a standby that had missed the last of
- * them. */
+/* Tests the basic behaviour of session locks: setup errors, loss, cancellation and failover. */
 #include "lab/harness/server.h"
 #include "os/clock.h"
 #include "pawl.h"
 #include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
-#include "tests/system/postgresql/sql.h"
+#include "tests/system/postgresql/locking.h"
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -20,39 +18,8 @@
 
 #include <cmocka.h>
 
-static struct server standby, pooler;
-
-static pawl_client *client(const char *url) {
-    pawl_client *c;
-    pawl_error error = PAWL_ERROR_INIT;
-    if (pawl_open(url, NULL, &c, &error)) fail_msg("%s", error.message);
-    return c;
-}
-
-static pawl_lock *take(pawl_client *c, const char *name, int64_t wait_ms) {
-    pawl_acquire_options o = PAWL_ACQUIRE_INIT;
-    pawl_error error = PAWL_ERROR_INIT;
-    pawl_lock *lock;
-    o.wait_ms = wait_ms;
-    if (pawl_acquire(c, name, &o, &lock, &error)) fail_msg("%s: %s", name, error.message);
-    return lock;
-}
-
-static int64_t token(const char *url) {
-    pawl_client *c = client(url);
-    pawl_lock *lock = take(c, "n", 10000);
-    int64_t n = pawl_token(lock);
-    assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
-    pawl_close(c);
-    return n;
-}
-
-static int64_t number(const struct server *s, const char *sql) {
-    char *text = server_sql(s->port, "%s", sql);
-    int64_t n = text && *text != '-' ? strtoll(text, NULL, 10) : -1;
-    free(text);
-    return n;
-}
+static struct server standby;
+static struct server pooler;
 
 static int teardown(void **state) {
     (void)state;
@@ -61,262 +28,268 @@ static int teardown(void **state) {
     return 0;
 }
 
-static void test_not_installed_is_said(void **state) {
+static void test_a_missing_schema_suggests_pawl_init(void **state) {
     (void)state;
-    char bare[128], url[160];
+    char bare[128];
+    char url[160];
     free(server_sql(primary.port, "CREATE DATABASE bare"));
     snprintf(bare, sizeof bare, "postgresql://postgres@127.0.0.1:%d/bare", primary.port);
-    pawl_client *c = client(bare);
+    pawl_client *client = open_client(bare, 0);
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_connect(c, 5000, &error), PAWL_EUNSAFE);
+    assert_int_equal(pawl_connect(client, 5000, &error), PAWL_EUNSAFE);
     assert_non_null(strstr(error.message, "pawl init"));
-    pawl_close(c);
-    snprintf(url, sizeof url, "%s?token=off", bare); /* needs nothing */
-    c = client(url);
-    pawl_lock *lock = take(c, "n", 0);
+    pawl_close(client);
+
+    snprintf(url, sizeof url, "%s?token=off", bare); /* token=off works without the schema */
+    client = open_client(url, 0);
+    pawl_lock *lock = acquire_within(client, "n", 0);
     assert_int_equal(pawl_token(lock), 0);
     assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
-    pawl_close(c);
+    pawl_close(client);
 }
 
-static void test_wrong_password_and_no_server(void **state) {
+static void test_connect_distinguishes_denied_from_unreachable(void **state) {
     (void)state;
     char url[256];
     pawl_error error = PAWL_ERROR_INIT;
     snprintf(url, sizeof url, "postgresql://postgres:s3cret@127.0.0.1:%d/nowhere", primary.port);
-    pawl_client *c = client(url);
-    assert_int_equal(pawl_connect(c, 5000, &error), PAWL_EDENIED);
+    pawl_client *client = open_client(url, 0);
+    assert_int_equal(pawl_connect(client, 5000, &error), PAWL_EDENIED);
     assert_non_null(strstr(error.message, "nowhere"));
     assert_null(strstr(error.message, "s3cret"));
-    pawl_close(c);
-    c = client("postgresql://127.0.0.1:1/x");
-    assert_int_equal(pawl_connect(c, 5000, &error), PAWL_EUNREACHABLE);
-    pawl_close(c);
+    pawl_close(client);
+
+    client = open_client("postgresql://127.0.0.1:1/x", 0);
+    assert_int_equal(pawl_connect(client, 5000, &error), PAWL_EUNREACHABLE);
+    pawl_close(client);
 }
 
-static bool lost_within(pawl_lock *lock, int ms) {
-    struct pollfd p = {.fd = pawl_lost_fd(lock), .events = POLLIN};
-    return poll(&p, 1, ms) == 1 && pawl_check(lock) == PAWL_ELOST;
-}
-
-static void test_loss_is_noticed_at_once(void **state) {
+static void test_a_closed_session_is_detected_immediately(void **state) {
     (void)state;
     pawl_options options = PAWL_OPTIONS_INIT;
-    pawl_client *c;
+    pawl_client *client;
     options.ttl_ms = 600000; /* no heartbeat is due during the test */
-    assert_int_equal(pawl_open(primary.url, &options, &c, NULL), PAWL_OK);
-    pawl_lock *lock = take(c, "n", 0);
+    assert_int_equal(pawl_open(primary.url, &options, &client, NULL), PAWL_OK);
+    pawl_lock *lock = acquire_within(client, "n", 0);
     assert_int_equal(pawl_remaining_ms(lock), PAWL_FOREVER);
+
     int64_t start = active_clock_ns();
     assert_int_equal(
-        number(&primary,
-               "SELECT count(pg_terminate_backend(pid)) FROM pg_locks WHERE locktype = 'advisory'"),
+        sql_try_int(
+            &primary,
+            "SELECT count(pg_terminate_backend(pid)) FROM pg_locks WHERE locktype = 'advisory'"),
         1);
     assert_true(lost_within(lock, 10000));
     assert_elapsed_ms(active_elapsed_ms(start), 0, 3000);
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(pawl_release(lock, 10000, &error), PAWL_ELOST);
-    lock = take(c, "n", 10000); /* the client lives on */
+
+    /* The client remains usable. */
+    lock = acquire_within(client, "n", 10000);
     start = active_clock_ns();
     server_kill(&primary, SIGQUIT);
     assert_true(lost_within(lock, 10000));
     assert_elapsed_ms(active_elapsed_ms(start), 0, 3000);
     pawl_release(lock, 0, NULL);
-    pawl_close(c);
+    pawl_close(client);
     server_run(&primary);
-}
-
-static bool nobody_waits(void *data) {
-    return number(data,
-                  "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted") == 0;
 }
 
 static void test_a_cancelled_wait_leaves_no_trace(void **state) {
     (void)state;
-    pawl_client *a = client(primary.url), *b = client(primary.url);
-    pawl_lock *held = take(a, "n", 0), *lock;
-    pawl_acquire_options o = PAWL_ACQUIRE_INIT;
+    pawl_client *holder = open_client(primary.url, 0);
+    pawl_client *waiter = open_client(primary.url, 0);
+    pawl_lock *held = acquire_within(holder, "n", 0);
+    pawl_lock *lock;
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    o.wait_ms = 2000;
-    int64_t began = active_clock_ns();
-    assert_int_equal(pawl_acquire(b, "n", &o, &lock, &error), PAWL_ETIMEOUT);
-    assert_elapsed_ms(active_elapsed_ms(began), 0, 3000);
-    assert_true(poll_until(nobody_waits, &primary, 20000));
+    options.wait_ms = 2000;
+
+    int64_t start_ns = active_clock_ns();
+    assert_int_equal(pawl_acquire(waiter, "n", &options, &lock, &error), PAWL_ETIMEOUT);
+    assert_elapsed_ms(active_elapsed_ms(start_ns), 0, 3000);
+    wait_for_waiters(0);
+
     assert_int_equal(pawl_release(held, 10000, NULL), PAWL_OK);
-    lock = take(b, "n", 0);
+    lock = acquire_within(waiter, "n", 0);
     assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
-    assert_int_equal(number(&primary, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"),
-                     0);
-    pawl_close(a);
-    pawl_close(b);
+    assert_int_equal(sql_try_int(&primary, COUNT_ADVISORY_SQL), 0);
+
+    pawl_close(holder);
+    pawl_close(waiter);
 }
 
-static void test_waiting_writes_nothing_into_the_log(void **state) {
+static void test_waiting_adds_nothing_to_the_server_log(void **state) {
     (void)state;
     char command[128];
-    pawl_client *a = client(primary.url), *b = client(primary.url);
-    pawl_lock *held = take(a, "n", 0), *lock;
-    pawl_acquire_options o = PAWL_ACQUIRE_INIT;
+    pawl_client *holder = open_client(primary.url, 0);
+    pawl_client *waiter = open_client(primary.url, 0);
+    pawl_lock *held = acquire_within(holder, "n", 0);
+    pawl_lock *lock;
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     snprintf(command, sizeof command, "grep -vc ' checkpoint' %s/log", primary.dir);
     FILE *before = popen(command, "r");
-    int lines = -1, after_lines = -2;
+    int lines = -1;
+    int after_lines = -2;
     assert_int_equal(fscanf(before, "%d", &lines), 1);
     pclose(before);
-    o.wait_ms = 4500; /* slices of 1 and 2 s end in it */
-    assert_int_equal(pawl_acquire(b, "n", &o, &lock, NULL), PAWL_ETIMEOUT);
-    assert_true(poll_until(nobody_waits, &primary, 20000)); /* the cancellation has arrived */
+
+    /* The first two waiting statements time out, after 1 s and 2 s. */
+    options.wait_ms = 4500;
+    assert_int_equal(pawl_acquire(waiter, "n", &options, &lock, NULL), PAWL_ETIMEOUT);
+    wait_for_waiters(0); /* the cancellation has arrived */
     FILE *after = popen(command, "r");
     assert_int_equal(fscanf(after, "%d", &after_lines), 1);
     pclose(after);
     assert_int_equal(after_lines, lines);
     pawl_release(held, 10000, NULL);
-    pawl_close(a);
-    pawl_close(b);
+
+    pawl_close(holder);
+    pawl_close(waiter);
 }
 
-static void test_a_killed_holder_frees(void **state) {
+static void test_killing_the_holder_frees_the_lock(void **state) {
     (void)state;
     int ready[2];
     assert_int_equal(pipe(ready), 0);
     pid_t holder = fork();
     if (holder == 0) {
-        pawl_client *c = client(primary.url);
-        take(c, "n", 0);
+        pawl_client *client = open_client(primary.url, 0);
+        acquire_within(client, "n", 0);
         if (write(ready[1], "x", 1) != 1) _exit(1);
         pause();
         _exit(0);
     }
+
     char byte;
     assert_int_equal(read(ready[0], &byte, 1), 1);
-    pawl_client *c = client(primary.url);
-    pawl_acquire_options o = PAWL_ACQUIRE_INIT;
+    pawl_client *client = open_client(primary.url, 0);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_lock *lock;
-    o.wait_ms = 0;
+    options.wait_ms = 0;
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_acquire(c, "n", &o, &lock, &error), PAWL_EBUSY);
+    assert_int_equal(pawl_acquire(client, "n", &options, &lock, &error), PAWL_EBUSY);
+
     kill(holder, SIGKILL);
     waitpid(holder, NULL, 0);
-    lock = take(c, "n", 10000);
+    lock = acquire_within(client, "n", 10000);
     pawl_release(lock, 10000, NULL);
-    pawl_close(c);
+
+    pawl_close(client);
     close(ready[0]);
     close(ready[1]);
 }
 
-static void test_tokens_rise_over_a_restart(void **state) {
+static void test_tokens_increase_after_a_restart(void **state) {
     (void)state;
-    int64_t before = token(primary.url);
-    assert_int_equal(token(primary.url), before + 1); /* nothing happened: it counts */
+    int64_t before = next_token(primary.url);
+    assert_int_equal(next_token(primary.url), before + 1);
+
     server_restart(&primary);
-    int64_t after = token(primary.url);
+    int64_t after = next_token(primary.url);
     assert_true(after > before + 1000);
 }
 
-static bool installed(void *data) {
-    return number(data, "SELECT count(*) FROM pawl.meta") == 1;
-}
-static bool cut_off(void *data) {
-    return number(data, "SELECT count(*) FROM pg_stat_wal_receiver") == 0;
-}
-static bool promoted(void *data) {
-    return number(data, "SELECT count(*) WHERE NOT pg_is_in_recovery()") == 1;
+static bool has_schema(void *data) {
+    return sql_try_int(data, "SELECT count(*) FROM pawl.meta") == 1;
 }
 
-static void test_promotion(void **state) {
+static void test_failover_loses_locks_but_increases_tokens(void **state) {
     (void)state;
     server_start_standby(&standby, &primary, "");
-    assert_true(poll_until(installed, &standby, 10000));
-    pawl_client *c = client(standby.url);
+    assert_true(poll_until(has_schema, &standby, 10000));
+    pawl_client *client = open_client(standby.url, 0);
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_connect(c, 5000, &error), PAWL_EUNREACHABLE);
+    assert_int_equal(pawl_connect(client, 5000, &error), PAWL_EUNREACHABLE);
     assert_non_null(strstr(error.message, "standby"));
-    pawl_close(c);
-    free(server_sql(standby.port, "ALTER SYSTEM SET primary_conninfo = ''"));
-    free(server_sql(standby.port, "SELECT pg_reload_conf()"));
-    assert_true(poll_until(cut_off, &standby, 10000)); /* it misses what comes now */
-    pawl_client *old_side = client(primary.url);
-    pawl_lock *held = take(old_side, "held", 0);
-    char both[256];
+    pawl_close(client);
+
+    /* The standby misses the following tokens. */
+    standby_disconnect(&standby);
+    pawl_client *old_side = open_client(primary.url, 0);
+    pawl_lock *held = acquire_within(old_side, "held", 0);
+    char both_hosts_url[256];
     snprintf(
-        both, sizeof both,
+        both_hosts_url, sizeof both_hosts_url,
         "postgresql://postgres@127.0.0.1:%d,127.0.0.1:%d/postgres?target_session_attrs=read-write",
         primary.port, standby.port);
-    pawl_client *moves = client(both);
-    pawl_lock *moved = take(moves, "moved", 0);
+    pawl_client *failover_client = open_client(both_hosts_url, 0);
+    pawl_lock *moved = acquire_within(failover_client, "moved", 0);
     int64_t moved_token = pawl_token(moved);
     for (int i = 0; i < 100; i++)
-        token(primary.url);
-    int64_t before = token(primary.url);
-    assert_true(number(&standby, "SELECT last_value FROM pawl.token") < before);
-    free(server_sql(standby.port, "SELECT pg_promote()"));
-    assert_true(poll_until(promoted, &standby, 15000));
-    int64_t after = token(standby.url), zombie = token(primary.url);
+        next_token(primary.url);
+    int64_t before = next_token(primary.url);
+    assert_true(sql_try_int(&standby, "SELECT last_value FROM pawl.token") < before);
+
+    standby_promote(&standby);
+    int64_t after = next_token(standby.url);
+    int64_t old_primary_token = next_token(primary.url);
     assert_true(after > before);
-    /* the old primary goes on granting; a guard that saw the new side refuses it */
-    assert_true(zombie < after);
-    pawl_client *new_side = client(standby.url);
-    pawl_lock *twice =
-        take(new_side, "held",
-             0); /* the lock table of the new primary is empty: the promise table says so */
-    assert_true(pawl_token(twice) > pawl_token(held));
-    pawl_release(twice, 10000, NULL);
+
+    /* The old primary still issues tokens, but they are lower, so a guard rejects them. */
+    assert_true(old_primary_token < after);
+    pawl_client *new_side = open_client(standby.url, 0);
+
+    /* The new primary has an empty lock table, so it grants the held lock again. */
+    pawl_lock *duplicate = acquire_within(new_side, "held", 0);
+    assert_true(pawl_token(duplicate) > pawl_token(held));
+    pawl_release(duplicate, 10000, NULL);
     pawl_release(held, 10000, NULL);
     pawl_close(new_side);
     pawl_close(old_side);
-    /* Whoever holds a lock there is told when that one goes, and finds the new primary. */
+
+    /* When the old primary stops, its holder detects the loss and moves to the new primary. */
     assert_int_equal(pawl_check(moved), PAWL_OK);
     server_kill(&primary, SIGQUIT);
     assert_true(lost_within(moved, 10000));
     assert_int_equal(pawl_release(moved, 1000, NULL), PAWL_ELOST);
-    moved = take(moves, "moved", 20000);
-    print_message("# before %lld, the old primary then %lld, the new one %lld, again %lld\n",
-                  (long long)before, (long long)zombie, (long long)after,
-                  (long long)pawl_token(moved));
+    moved = acquire_within(failover_client, "moved", 20000);
+    print_message(
+        "# tokens: before %lld, old primary %lld, new primary %lld, after reconnecting %lld\n",
+        (long long)before, (long long)old_primary_token, (long long)after,
+        (long long)pawl_token(moved));
     assert_true(pawl_token(moved) > after && after > moved_token);
-    assert_int_equal(number(&standby, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory'"),
-                     1);
+    assert_int_equal(sql_try_int(&standby, COUNT_ADVISORY_SQL), 1);
     assert_int_equal(pawl_release(moved, 5000, NULL), PAWL_OK);
-    pawl_close(moves);
+    pawl_close(failover_client);
     server_run(&primary);
 }
 
-static void test_a_pooler_is_refused(void **state) {
+static void test_a_pooler_is_refused_by_default(void **state) {
     (void)state;
     if (!server_has_pgbouncer()) skip();
     server_start_pgbouncer(&pooler, &primary, "transaction", "");
-    pawl_client *c = client(pooler.url);
+    pawl_client *client = open_client(pooler.url, 0);
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(pawl_connect(c, 5000, &error), PAWL_EUNSAFE);
+    assert_int_equal(pawl_connect(client, 5000, &error), PAWL_EUNSAFE);
     assert_non_null(strstr(error.message, "pooler"));
     assert_non_null(strstr(error.message, "pooler=session"));
-    pawl_close(c);
+    pawl_close(client);
+
     server_stop(&pooler);
     server_start_pgbouncer(&pooler, &primary, "session", "");
     char url[256];
     snprintf(url, sizeof url, "%s?pooler=session", pooler.url);
-    c = client(url);
-    pawl_lock *lock = take(c, "n", 0);
+    client = open_client(url, 0);
+    pawl_lock *lock = acquire_within(client, "n", 0);
     assert_true(pawl_token(lock) > 0);
     assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_OK);
-    pawl_close(c);
+    pawl_close(client);
 }
 
 int main(void) {
-    if (access("/usr/lib/postgresql", X_OK)) {
-        printf("1..0 # SKIP no PostgreSQL server here\n");
-        return 0;
-    }
+    sql_require_server();
     const struct CMUnitTest tests[] = {
-#define EACH(f) cmocka_unit_test_teardown(f, teardown)
-        EACH(test_not_installed_is_said),
-        EACH(test_wrong_password_and_no_server),
-        EACH(test_loss_is_noticed_at_once),
-        EACH(test_a_cancelled_wait_leaves_no_trace),
-        EACH(test_waiting_writes_nothing_into_the_log),
-        EACH(test_a_killed_holder_frees),
-        EACH(test_tokens_rise_over_a_restart),
-        EACH(test_promotion),
-        EACH(test_a_pooler_is_refused),
+#define SERVER_TEST(name) cmocka_unit_test_teardown(name, teardown)
+        SERVER_TEST(test_a_missing_schema_suggests_pawl_init),
+        SERVER_TEST(test_connect_distinguishes_denied_from_unreachable),
+        SERVER_TEST(test_a_closed_session_is_detected_immediately),
+        SERVER_TEST(test_a_cancelled_wait_leaves_no_trace),
+        SERVER_TEST(test_waiting_adds_nothing_to_the_server_log),
+        SERVER_TEST(test_killing_the_holder_frees_the_lock),
+        SERVER_TEST(test_tokens_increase_after_a_restart),
+        SERVER_TEST(test_failover_loses_locks_but_increases_tokens),
+        SERVER_TEST(test_a_pooler_is_refused_by_default),
     };
     return cmocka_run_group_tests_name("postgresql", tests, sql_group_setup, sql_group_teardown);
 }

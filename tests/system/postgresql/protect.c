@@ -1,4 +1,5 @@
-/* protect.c: protected tables keep their marks, and their writers gain no other access. */
+/* Tests that protected tables keep their high-water marks and give their writers no other
+ * access. */
 #include "tests/system/postgresql/fenced.h"
 #include <stdio.h>
 #include <stdlib.h>
@@ -15,32 +16,32 @@ static void test_marks_survive_schema_changes(void **state) {
         "ALTER TABLE b DROP CONSTRAINT a_pkey, ADD PRIMARY KEY (number, v)",
         "DROP SCHEMA public; ALTER SCHEMA moved RENAME TO public",
     };
-    sql_does(admin, "SET search_path = public, moved");
-    sql_does(writer, "SET search_path = public, moved");
+    sql_exec(admin, "SET search_path = public, moved");
+    sql_exec(writer, "SET search_path = public, moved");
     assert_accepted(200, "UPDATE a SET v = 1");
 
     for (size_t i = 0; i < sizeof changes / sizeof *changes; i++) {
-        sql_does(admin, "%s", changes[i]);
+        sql_exec(admin, "%s", changes[i]);
         assert_stale(100, "UPDATE b SET v = 0");
-        sql_does(admin, "SELECT pawl.protect('b')");
+        sql_exec(admin, "SELECT pawl.protect('b')");
         assert_stale(100, "UPDATE b SET v = 0");
         assert_accepted(200, "UPDATE b SET v = v + 1");
     }
-    assert_int_equal(sql_number(admin, "SELECT count(*) FROM pawl.guarded"), 2);
+    assert_int_equal(sql_int(admin, "SELECT count(*) FROM pawl.guarded"), 2);
 
-    sql_does(admin, "ALTER TABLE b DROP number, ADD other serial PRIMARY KEY");
+    sql_exec(admin, "ALTER TABLE b DROP number, ADD other serial PRIMARY KEY");
     assert_refused(100, "UPDATE b SET v = 0", "22023");
-    sql_refuses(admin, "SELECT pawl.protect('b')", "22023", "pawl.unprotect");
+    assert_sql_fails(admin, "SELECT pawl.protect('b')", "22023", "pawl.unprotect");
 }
 
 static void test_a_replacement_table_takes_over_the_marks(void **state) {
     (void)state;
     assert_accepted(200, "UPDATE a SET v = 1");
-    sql_does(admin, "CREATE TABLE copy (LIKE a INCLUDING ALL); SELECT pawl.protect('copy');"
+    sql_exec(admin, "CREATE TABLE copy (LIKE a INCLUDING ALL); SELECT pawl.protect('copy');"
                     "DROP TABLE a; ALTER TABLE copy RENAME TO a; SELECT pawl.protect('a')");
     assert_stale(100, "INSERT INTO a VALUES (1)");
 
-    sql_does(admin, "DROP TABLE a; CREATE TABLE a (id int PRIMARY KEY); SELECT pawl.protect('a')");
+    sql_exec(admin, "DROP TABLE a; CREATE TABLE a (id int PRIMARY KEY); SELECT pawl.protect('a')");
     assert_stale(100, "INSERT INTO a VALUES (1)");
 }
 
@@ -48,42 +49,41 @@ static void test_a_replacement_table_takes_over_the_marks(void **state) {
 static void test_a_reused_oid_does_not_mix_up_tables(void **state) {
     (void)state;
     assert_accepted(200, "UPDATE a SET v = 1");
-    sql_does(admin, "CREATE TABLE c (id int PRIMARY KEY);"
+    sql_exec(admin, "CREATE TABLE c (id int PRIMARY KEY);"
                     "INSERT INTO pawl.protected SELECT 'c', naming FROM pawl.protected;"
                     "SELECT pawl.protect('c')");
     assert_accepted(100, "INSERT INTO c VALUES (1)");
     assert_stale(100, "UPDATE a SET v = 0");
-    assert_int_equal(sql_number(admin,
-                                "SELECT count(*) FROM pg_trigger WHERE tgname = 'pawl_guard' "
-                                "AND tgfoid::regproc::text LIKE '%%\\_' || tgrelid"),
+    assert_int_equal(sql_int(admin, "SELECT count(*) FROM pg_trigger WHERE tgname = 'pawl_guard' "
+                                    "AND tgfoid::regproc::text LIKE '%%\\_' || tgrelid"),
                      0);
 }
 
 static void test_protecting_again_keeps_the_expression(void **state) {
     (void)state;
-    sql_does(admin, "CREATE TABLE e (id int PRIMARY KEY, owner text);"
+    sql_exec(admin, "CREATE TABLE e (id int PRIMARY KEY, owner text);"
                     "SELECT pawl.protect('e', $$'owner:' || e.owner$$)");
     assert_accepted(200, "INSERT INTO e VALUES (1, 'ann')");
-    sql_does(admin, "ALTER TABLE e RENAME TO f; SELECT pawl.protect('f')");
+    sql_exec(admin, "ALTER TABLE e RENAME TO f; SELECT pawl.protect('f')");
     assert_stale(100, "INSERT INTO f VALUES (2, 'ann')");
-    sql_refuses(admin, "SELECT pawl.protect('f', 'id')", "22023", "other resource names");
-    sql_refuses(admin, "SELECT pawl.protect('a', 'id')", "22023", "other resource names");
+    assert_sql_fails(admin, "SELECT pawl.protect('f', 'id')", "22023", "other resource names");
+    assert_sql_fails(admin, "SELECT pawl.protect('a', 'id')", "22023", "other resource names");
 
-    sql_does(admin, "ALTER TABLE f RENAME owner TO name");
-    sql_does(admin, "SELECT pawl.protect('f', $$'owner:' || name$$)");
+    sql_exec(admin, "ALTER TABLE f RENAME owner TO name");
+    sql_exec(admin, "SELECT pawl.protect('f', $$'owner:' || name$$)");
     assert_stale(100, "INSERT INTO f VALUES (2, 'ann')");
 }
 
 static void test_names_do_not_depend_on_session_settings(void **state) {
     (void)state;
-    sql_does(admin, "CREATE TABLE e AS SELECT now() AS at, interval '1 day' AS span, pi() AS real,"
+    sql_exec(admin, "CREATE TABLE e AS SELECT now() AS at, interval '1 day' AS span, pi() AS real,"
                     "  'x'::bytea AS bytes, 'a'::regclass AS class;"
                     "CREATE TABLE k AS TABLE e;"
                     "ALTER TABLE k ADD PRIMARY KEY (at, span, real, bytes, class);"
                     "SELECT pawl.protect('k'), pawl.protect('e', $$'e:' || e::text$$)");
     assert_accepted(200, "UPDATE e SET at = at; UPDATE k SET at = at");
 
-    sql_does(writer, "SET timezone = 'JST-9'; SET datestyle = German; SET search_path = '';"
+    sql_exec(writer, "SET timezone = 'JST-9'; SET datestyle = German; SET search_path = '';"
                      "SET intervalstyle = sql_standard; SET extra_float_digits = -5;"
                      "SET bytea_output = escape; SET quote_all_identifiers = on");
     assert_stale(100, "DELETE FROM public.e");
@@ -92,72 +92,72 @@ static void test_names_do_not_depend_on_session_settings(void **state) {
 
 static void test_included_columns_are_not_part_of_the_name(void **state) {
     (void)state;
-    sql_does(admin, "CREATE TABLE i (id int, v int, PRIMARY KEY (id) INCLUDE (v));"
+    sql_exec(admin, "CREATE TABLE i (id int, v int, PRIMARY KEY (id) INCLUDE (v));"
                     "SELECT pawl.protect('i'), pawl.guard('i:1', 'l', 200)");
     assert_stale(100, "INSERT INTO i VALUES (1, 5)");
 }
 
 static void test_a_new_child_blocks_writes_through_its_parent(void **state) {
     (void)state;
-    sql_does(admin, "CREATE TABLE child () INHERITS (a); INSERT INTO child VALUES (3, 0)");
-    sql_refuses(writer, "UPDATE a SET v = 1 WHERE id = 3", "PW003", "child");
-    sql_does(admin, "SELECT pawl.protect('a')");
+    sql_exec(admin, "CREATE TABLE child () INHERITS (a); INSERT INTO child VALUES (3, 0)");
+    assert_sql_fails(writer, "UPDATE a SET v = 1 WHERE id = 3", "PW003", "child");
+    sql_exec(admin, "SELECT pawl.protect('a')");
     assert_accepted(200, "UPDATE a SET v = 1");
     assert_stale(100, "DELETE FROM child");
 
-    sql_does(admin, "CREATE TABLE grandchild () INHERITS (child)");
+    sql_exec(admin, "CREATE TABLE grandchild () INHERITS (child)");
     assert_refused(200, "DELETE FROM a", "PW003");
 }
 
 static void test_the_table_owner_can_add_partitions(void **state) {
     (void)state;
-    sql_does(writer, "SET SESSION AUTHORIZATION app;"
+    sql_exec(writer, "SET SESSION AUTHORIZATION app;"
                      "CREATE TABLE p (id int PRIMARY KEY, v int) PARTITION BY LIST (id)");
-    sql_does(admin, "SELECT pawl.protect('p')");
-    sql_does(writer, "CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1);"
+    sql_exec(admin, "SELECT pawl.protect('p')");
+    sql_exec(writer, "CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1);"
                      "CREATE TABLE p2 (v int, id int NOT NULL);"
                      "ALTER TABLE p ATTACH PARTITION p2 FOR VALUES IN (2)");
     assert_accepted(200, "INSERT INTO p VALUES (1); UPDATE p SET id = 2");
-    sql_does(writer, "ALTER TABLE p RENAME id TO number");
+    sql_exec(writer, "ALTER TABLE p RENAME id TO number");
     assert_stale(100, "DELETE FROM p2");
-    sql_does(admin, "SELECT pawl.protect('p')");
+    sql_exec(admin, "SELECT pawl.protect('p')");
     assert_stale(100, "INSERT INTO p1 VALUES (1)");
 }
 
 static void test_writers_reach_only_the_marks_of_their_table(void **state) {
     (void)state;
-    sql_does(admin, "CREATE TABLE e (name text); GRANT ALL ON e TO app;"
+    sql_exec(admin, "CREATE TABLE e (name text); GRANT ALL ON e TO app;"
                     "SELECT pawl.protect('e', 'name')");
-    char *attach = sql_ask(admin, "SELECT format('CREATE TRIGGER t AFTER INSERT ON own FOR EACH "
-                                  "ROW EXECUTE FUNCTION %s()', tgfoid::regproc) FROM pg_trigger "
-                                  "WHERE tgrelid = 'a'::regclass AND tgname = 'pawl_guard'");
-    sql_does(writer, "SET SESSION AUTHORIZATION app; CREATE TABLE own (id int)");
+    char *attach = sql_value(admin, "SELECT format('CREATE TRIGGER t AFTER INSERT ON own FOR EACH "
+                                    "ROW EXECUTE FUNCTION %s()', tgfoid::regproc) FROM pg_trigger "
+                                    "WHERE tgrelid = 'a'::regclass AND tgname = 'pawl_guard'");
+    sql_exec(writer, "SET SESSION AUTHORIZATION app; CREATE TABLE own (id int)");
     assert_accepted(200, "INSERT INTO e VALUES ('mine')");
     assert_refused(200, "INSERT INTO e VALUES ('a:1')", "42501");
     assert_refused(200, attach, "42501");
 
     /* A restore without privileges has this effect. */
-    sql_does(admin, "GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA pawl TO PUBLIC");
-    sql_does(writer, "%s", attach);
+    sql_exec(admin, "GRANT EXECUTE ON ALL FUNCTIONS IN SCHEMA pawl TO PUBLIC");
+    sql_exec(writer, "%s", attach);
     free(attach);
     assert_refused(200, "INSERT INTO own VALUES (1)", "42501");
 
-    sql_does(admin, "REVOKE USAGE ON SCHEMA pawl FROM PUBLIC");
+    sql_exec(admin, "REVOKE USAGE ON SCHEMA pawl FROM PUBLIC");
     assert_accepted(201, "UPDATE e SET name = 'still mine'");
-    sql_does(writer, "RESET SESSION AUTHORIZATION");
+    sql_exec(writer, "RESET SESSION AUTHORIZATION");
     assert_accepted(1, "UPDATE a SET v = 1");
 }
 
 static void test_a_changed_key_type_runs_no_code_as_the_owner(void **state) {
     (void)state;
-    sql_does(admin, "ALTER TABLE a OWNER TO app");
-    sql_does(writer, "SET SESSION AUTHORIZATION app;"
+    sql_exec(admin, "ALTER TABLE a OWNER TO app");
+    sql_exec(writer, "SET SESSION AUTHORIZATION app;"
                      "CREATE DOMAIN checked AS int CHECK (current_user = 'app');"
                      "ALTER TABLE a ALTER id TYPE checked");
     assert_accepted(7, "INSERT INTO a VALUES (3); UPDATE a SET v = 1; DELETE FROM a WHERE id = 3");
-    sql_does(writer, "ALTER TABLE a RENAME id TO number");
+    sql_exec(writer, "ALTER TABLE a RENAME id TO number");
     assert_accepted(8, "UPDATE a SET v = 2");
-    sql_does(admin, "SELECT pawl.protect('a')");
+    sql_exec(admin, "SELECT pawl.protect('a')");
     assert_stale(7, "UPDATE a SET v = 3");
 }
 
@@ -166,8 +166,8 @@ static void test_marks_and_fences_survive_dump_and_restore(void **state) {
     static const char *const options[] = {"-j 2", "--clean --no-owner --no-acl"};
     seal(50);
     assert_accepted(200, "UPDATE a SET v = 1");
-    sql_does(admin, "ALTER TABLE a RENAME TO b");
-    sql_does(admin, "CREATE DATABASE restored");
+    sql_exec(admin, "ALTER TABLE a RENAME TO b");
+    sql_exec(admin, "CREATE DATABASE restored");
     shell("pg_dump -Fc -f %s/dump '%s'", primary.dir, primary.url);
 
     for (int i = 0; i < 2; i++) {
@@ -175,13 +175,13 @@ static void test_marks_and_fences_survive_dump_and_restore(void **state) {
               options[i], primary.dir);
         PQfinish(writer);
         writer = sql_connect(primary.port, "dbname=restored");
-        sql_does(writer, "CREATE TABLE c (id int PRIMARY KEY); SELECT pawl.protect('c');"
+        sql_exec(writer, "CREATE TABLE c (id int PRIMARY KEY); SELECT pawl.protect('c');"
                          "SELECT pawl.unprotect('c'); DROP TABLE c");
         assert_stale(100, "UPDATE b SET v = 0");
         assert_stale(49, "INSERT INTO b VALUES (3)");
         assert_accepted(201, "UPDATE b SET v = 2");
     }
-    sql_does(writer, "SELECT pawl.protect('b')");
+    sql_exec(writer, "SELECT pawl.protect('b')");
     assert_stale(200, "UPDATE b SET v = 0");
 }
 

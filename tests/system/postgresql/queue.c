@@ -1,8 +1,7 @@
-/* queue.c: waiters: what they leave behind when they are killed, and what they do not stand in the
- * way of. */
+/* Tests how waiters leave the server's queue and how they affect other sessions. */
 #include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
-#include "tests/system/postgresql/holding.h"
+#include "tests/system/postgresql/locking.h"
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -16,37 +15,18 @@
 
 #include <cmocka.h>
 
-static struct server server;
-
-static int group_setup(void **state) {
-    (void)state;
-    server_start_postgres(&server, "log_lock_waits = off\n");
-    sql_install(server.url);
-    return 0;
-}
-
-static int group_teardown(void **state) {
-    (void)state;
-    server_stop(&server);
-    return 0;
-}
-
-static bool waiting(void *data) {
-    return advisory(server.port, false) == *(const int *)data;
-}
-
-/* n processes that wait for the lock, hold it for a moment and go on to wait again. */
+/* Starts `n` processes that acquire and release the lock in a loop. */
 static void start_waiters(pid_t pids[], int n, const char *name) {
     for (int i = 0; i < n; i++) {
         pids[i] = fork();
         if (pids[i]) continue;
         prctl(PR_SET_PDEATHSIG, SIGKILL);
-        pawl_client *client = client_of(server.url, 0);
-        for (pawl_lock *lock; take(client, name, PAWL_FOREVER, &lock) == PAWL_OK;)
+        pawl_client *client = open_client(primary.url, 0);
+        for (pawl_lock *lock; acquire(client, name, PAWL_FOREVER, &lock) == PAWL_OK;)
             pawl_release(lock, 1000, NULL);
         _exit(1);
     }
-    assert_true(poll_until(waiting, &n, 20000));
+    wait_for_waiters(n);
 }
 
 static void kill_all(const pid_t pids[], int n) {
@@ -58,57 +38,59 @@ static void kill_all(const pid_t pids[], int n) {
 
 /* Only a waiter's third and later statements run for more than 2 s. They time out after 5 s. */
 static bool in_long_statement(void *conn) {
-    return sql_number(conn, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'advisory' "
-                            "AND query_start > backend_start + '3s' "
-                            "AND query_start > clock_timestamp() - interval '500ms'") > 0;
+    return sql_int(conn, "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'advisory' "
+                         "AND query_start > backend_start + '3s' "
+                         "AND query_start > clock_timestamp() - interval '500ms'") > 0;
 }
 
 static void test_a_killed_waiter_leaves_the_queue(void **state) {
     (void)state;
-    pawl_client *client = client_of(server.url, 0);
-    pawl_lock *held = hold(client, "killed");
+    pawl_client *client = open_client(primary.url, 0);
+    pawl_lock *held = acquire_now(client, "killed");
     pid_t pids[3];
-    int none = 0;
     start_waiters(pids, 3, "killed");
-    PGconn *conn = sql_connect(server.port, "");
+    PGconn *conn = sql_connect(primary.port, "");
     assert_true(poll_until(in_long_statement, conn, 60000));
     PQfinish(conn);
+
     int64_t start = active_clock_ns();
     kill_all(pids, 3);
-    assert_true(poll_until(waiting, &none, 20000));
-    print_message("# gone after %lld ms\n", (long long)active_elapsed_ms(start));
-    /* Either limit is too short for the timeout of the statement to have removed them. */
+    wait_for_waiters(0);
+    print_message("# queue empty after %lld ms\n", (long long)active_elapsed_ms(start));
+
+    /* Both limits are below 5 s, so the statement's timeout cannot have removed the waiters. */
     assert_in_range(active_elapsed_ms(start), 0, benchmark_mode() ? 2000 : 4000);
-    let_go(held);
-    let_go(hold(client, "killed"));
+    release(held);
+    release(acquire_now(client, "killed"));
     pawl_close(client);
 }
 
-/* It waits for every snapshot that is older than itself: also for those of statements that wait for
- * a lock. */
-static void test_an_index_is_made_under_the_lock(void **state) {
+/* CREATE INDEX CONCURRENTLY waits for all older snapshots, including those of waiting
+ * statements. */
+static void test_waiters_do_not_block_create_index_concurrently(void **state) {
     (void)state;
-    pawl_client *client = client_of(server.url, 0);
-    pawl_lock *held = hold(client, "migration");
+    pawl_client *client = open_client(primary.url, 0);
+    pawl_lock *held = acquire_now(client, "migration");
     pid_t pids[3];
-    int none = 0;
-    PGconn *conn = sql_connect(server.port, "");
-    sql_does(conn, "CREATE TABLE big AS SELECT i FROM generate_series(1, 1000) i");
-    sql_does(conn, "SET statement_timeout = '60s'");
+    PGconn *conn = sql_connect(primary.port, "");
+    sql_exec(conn, "CREATE TABLE big AS SELECT i FROM generate_series(1, 1000) i");
+    sql_exec(conn, "SET statement_timeout = '60s'");
     start_waiters(pids, 3, "migration");
     assert_true(poll_until(in_long_statement, conn, 60000));
+
     int64_t start = clock_now_ns();
-    sql_does(conn, "CREATE INDEX CONCURRENTLY big_i ON big (i)");
+    sql_exec(conn, "CREATE INDEX CONCURRENTLY big_i ON big (i)");
     assert_elapsed_ms(ms_since(start), 0, 5500);
     assert_int_equal(
-        sql_number(
+        sql_int(
             conn,
             "SELECT count(*) FROM pg_index WHERE indexrelid = 'big_i'::regclass AND indisvalid"),
         1);
-    must(pawl_verify(held, 5000, &holding_error));
+    assert_ok(pawl_verify(held, 5000, &last_error));
     kill_all(pids, 3);
-    assert_true(poll_until(waiting, &none, 20000));
-    let_go(held);
+    wait_for_waiters(0);
+    release(held);
+
     PQfinish(conn);
     pawl_close(client);
 }
@@ -117,98 +99,100 @@ static bool has_token(void *lock) {
     return pawl_token(lock) > 0;
 }
 
-static void test_a_waiter_takes_its_token_after_the_lock(void **state) {
+static void test_a_waiter_receives_its_token_after_the_lock(void **state) {
     (void)state;
-    int one = 1;
-    pawl_client *holder = client_of(server.url, 0), *waiter = client_of(server.url, 0);
-    pawl_lock *held = hold(holder, "token"), *next;
+    pawl_client *holder = open_client(primary.url, 0);
+    pawl_client *waiter = open_client(primary.url, 0);
+    pawl_lock *held = acquire_now(holder, "token");
+    pawl_lock *next;
     int64_t first = pawl_token(held);
-    must(pawl_acquire_async(waiter, "token", NULL, NULL, &next, &holding_error));
-    assert_true(poll_until(waiting, &one, 20000));
-    assert_int_equal(pawl_token(hold(holder, "meanwhile")), first + 1);
+    assert_ok(pawl_acquire_async(waiter, "token", NULL, NULL, &next, &last_error));
+    wait_for_waiters(1);
+    assert_int_equal(pawl_token(acquire_now(holder, "meanwhile")), first + 1);
 
-    let_go(held);
+    release(held);
     assert_true(poll_until(has_token, next, 20000));
     assert_int_equal(pawl_token(next), first + 2);
+
     pawl_close(waiter);
     pawl_close(holder);
 }
 
-/* An open transaction of the holder would hold up others in the same way. */
+/* An open transaction could block CREATE INDEX CONCURRENTLY for as long as the lock is held. */
 static void test_a_held_lock_keeps_no_transaction_open(void **state) {
     (void)state;
-    pawl_client *client = client_of(server.url, 0);
-    pawl_lock *held = hold(client, "own");
-    PGconn *conn = sql_connect(server.port, "");
-    assert_int_equal(
-        sql_number(conn,
-                   "SELECT count(*) FROM pg_locks l JOIN pg_stat_activity a USING (pid) WHERE "
-                   "l.locktype = 'advisory' AND a.state <> 'idle'"),
-        0); /* no snapshot, no transaction is open while a lock is held */
-    let_go(held);
+    pawl_client *client = open_client(primary.url, 0);
+    pawl_lock *held = acquire_now(client, "own");
+    PGconn *conn = sql_connect(primary.port, "");
+    assert_int_equal(sql_int(conn,
+                             "SELECT count(*) FROM pg_locks l JOIN pg_stat_activity a USING (pid) "
+                             "WHERE l.locktype = 'advisory' AND a.state <> 'idle'"),
+                     0);
+    release(held);
+
     PQfinish(conn);
     pawl_close(client);
 }
 
-/* Who waited for it and may draw no number has it by then: it must not stay with his session, which
- * lives on. read: the refusal is read by the wait; else the wait is given up before, and nothing
- * may be looked up either. */
-static void refused_behind_the_lock(bool shared, bool read) {
+/* The waiter acquires the lock but has no permission to issue a token. Its session must not keep
+ * the lock. Without `read_error`, the waiter cancels instead and also cannot read pg_locks. */
+static void assert_released_after_token_error(bool shared, bool read_error) {
     char url[128];
-    int one = 1;
-    pawl_client *a = client_of(server.url, 0), *b;
-    pawl_lock *held = hold(a, "refused"), *lock;
+    pawl_client *holder = open_client(primary.url, 0);
+    pawl_client *contender;
+    pawl_lock *held = acquire_now(holder, "refused");
+    pawl_lock *lock;
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-    pawl_event event = PAWL_EVENT_INIT;
-    PGconn *conn = sql_connect(server.port, "");
-    sql_does(conn, "GRANT USAGE ON SEQUENCE pawl.token TO PUBLIC; GRANT SELECT ON "
-                   "pg_catalog.pg_locks TO PUBLIC");
-    snprintf(url, sizeof url, "postgresql://bob@127.0.0.1:%d/postgres", server.port);
-    b = client_of(url, 0);
+    PGconn *conn = sql_connect(primary.port, "");
+    sql_exec(conn, "GRANT USAGE ON SEQUENCE pawl.token TO PUBLIC; "
+                   "GRANT SELECT ON pg_catalog.pg_locks TO PUBLIC");
+
+    snprintf(url, sizeof url, "postgresql://bob@127.0.0.1:%d/postgres", primary.port);
+    contender = open_client(url, 0);
     options.shared = shared;
-    must(pawl_acquire_async(b, "refused", &options, NULL, &lock, &holding_error));
-    assert_true(poll_until(waiting, &one, 20000));
-    sql_does(conn, "REVOKE ALL ON SEQUENCE pawl.token FROM PUBLIC");
-    if (!read) sql_does(conn, "REVOKE ALL ON pg_catalog.pg_locks FROM PUBLIC");
-    let_go(held);
-    if (read) {
-        for (int64_t end = clock_now_ns() + 20 * NS_PER_S;
-             !pawl_next_event(b, &event) && clock_now_ns() < end;)
-            continue;
+    assert_ok(pawl_acquire_async(contender, "refused", &options, NULL, &lock, &last_error));
+    wait_for_waiters(1);
+
+    sql_exec(conn, "REVOKE ALL ON SEQUENCE pawl.token FROM PUBLIC");
+    if (!read_error) sql_exec(conn, "REVOKE ALL ON pg_catalog.pg_locks FROM PUBLIC");
+    release(held);
+    if (read_error) {
+        pawl_event event = wait_for_event(contender);
         assert_int_equal(event.type, PAWL_EVENT_FAILED);
         assert_int_equal(event.code, PAWL_EDENIED);
     } else {
         pawl_release(lock, 5000, NULL);
     }
-    must(take(a, "refused", 20000, &held));
-    let_go(held);
-    sql_does(conn, "GRANT USAGE, SELECT ON SEQUENCE pawl.token TO PUBLIC; GRANT SELECT ON "
-                   "pg_catalog.pg_locks TO PUBLIC");
+
+    assert_ok(acquire(holder, "refused", 20000, &held));
+    release(held);
+    sql_exec(conn, "GRANT USAGE, SELECT ON SEQUENCE pawl.token TO PUBLIC; "
+                   "GRANT SELECT ON pg_catalog.pg_locks TO PUBLIC");
+
     PQfinish(conn);
-    pawl_close(b);
-    pawl_close(a);
+    pawl_close(contender);
+    pawl_close(holder);
 }
 
-static void test_what_was_refused_behind_the_lock_is_given_back(void **state) {
+static void test_a_lock_is_released_if_issuing_its_token_fails(void **state) {
     (void)state;
-    PGconn *conn = sql_connect(server.port, "");
-    sql_does(conn, "CREATE ROLE bob LOGIN");
+    PGconn *conn = sql_connect(primary.port, "");
+    sql_exec(conn, "CREATE ROLE bob LOGIN");
     PQfinish(conn);
     for (int i = 0; i < 4; i++)
-        refused_behind_the_lock(i & 1, i & 2);
+        assert_released_after_token_error(i & 1, i & 2);
 }
 
 int main(void) {
-    if (access("/usr/lib/postgresql", X_OK)) {
-        printf("1..0 # SKIP no PostgreSQL server here\n");
-        return 0;
-    }
+    sql_require_server();
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_a_killed_waiter_leaves_the_queue),
-        cmocka_unit_test(test_an_index_is_made_under_the_lock),
+        cmocka_unit_test(test_waiters_do_not_block_create_index_concurrently),
         cmocka_unit_test(test_a_held_lock_keeps_no_transaction_open),
-        cmocka_unit_test(test_a_waiter_takes_its_token_after_the_lock),
-        cmocka_unit_test(test_what_was_refused_behind_the_lock_is_given_back),
+        cmocka_unit_test(test_a_waiter_receives_its_token_after_the_lock),
+        cmocka_unit_test(test_a_lock_is_released_if_issuing_its_token_fails),
     };
-    return cmocka_run_group_tests_name("postgresql queue", tests, group_setup, group_teardown);
+    sql_settings = "log_lock_waits = off\n";
+    return cmocka_run_group_tests_name("postgresql queue", tests, sql_group_setup,
+                                       sql_group_teardown);
 }

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <unistd.h>
 
 #include <cmocka.h>
 
@@ -24,17 +25,23 @@ int sql_group_teardown(void **state) {
     return 0;
 }
 
-PGconn *sql_connect(int port, const char *more) {
-    char where[256];
-    snprintf(where, sizeof where,
+void sql_require_server(void) {
+    if (access("/usr/lib/postgresql", X_OK) == 0) return;
+    puts("1..0 # SKIP PostgreSQL is not installed");
+    exit(0);
+}
+
+PGconn *sql_connect(int port, const char *options) {
+    char conninfo[256];
+    snprintf(conninfo, sizeof conninfo,
              "host=127.0.0.1 port=%d user=postgres dbname=postgres connect_timeout=5 %s", port,
-             more);
-    PGconn *conn = PQconnectdb(where);
+             options);
+    PGconn *conn = PQconnectdb(conninfo);
     if (PQstatus(conn) != CONNECTION_OK) fail_msg("%s", PQerrorMessage(conn));
     return conn;
 }
 
-char *sql_ask(PGconn *conn, const char *sql) {
+char *sql_value(PGconn *conn, const char *sql) {
     PGresult *result = PQexec(conn, sql);
     char *text;
     if (PQresultStatus(result) == PGRES_TUPLES_OK)
@@ -49,36 +56,50 @@ char *sql_ask(PGconn *conn, const char *sql) {
     return text;
 }
 
-static char *ask(PGconn *conn, const char *format, va_list arguments) {
+static char *checked_value(PGconn *conn, const char *format, va_list arguments) {
     char *sql;
     assert_true(vasprintf(&sql, format, arguments) > 0);
-    char *text = sql_ask(conn, sql);
+    char *text = sql_value(conn, sql);
     if (*text == '-' && strspn(text + 1, "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZ?") == 5)
         fail_msg("%s: %s", sql, text);
     free(sql);
     return text;
 }
 
-void sql_does(PGconn *conn, const char *format, ...) {
+void sql_exec(PGconn *conn, const char *format, ...) {
     va_list arguments;
     va_start(arguments, format);
-    free(ask(conn, format, arguments));
+    free(checked_value(conn, format, arguments));
     va_end(arguments);
 }
 
-int64_t sql_number(PGconn *conn, const char *format, ...) {
+int64_t sql_int(PGconn *conn, const char *format, ...) {
     va_list arguments;
     va_start(arguments, format);
-    char *text = ask(conn, format, arguments);
+    char *text = checked_value(conn, format, arguments);
     va_end(arguments);
     int64_t n = strtoll(text, NULL, 10);
     free(text);
     return n;
 }
 
-void sql_refuses(PGconn *conn, const char *sql, const char *state, const char *saying) {
-    char *text = sql_ask(conn, sql);
-    if (strncmp(text + 1, state, 5) != 0 || !strstr(text, saying)) fail_msg("%s: %s", sql, text);
+int64_t sql_server_int(const struct server *server, const char *sql) {
+    PGconn *conn = sql_connect(server->port, "connect_timeout=60");
+    int64_t value = sql_int(conn, "%s", sql);
+    PQfinish(conn);
+    return value;
+}
+
+int64_t sql_try_int(const struct server *server, const char *sql) {
+    char *text = server_sql(server->port, "%s", sql);
+    int64_t value = text && *text != '-' ? strtoll(text, NULL, 10) : -1;
+    free(text);
+    return value;
+}
+
+void assert_sql_fails(PGconn *conn, const char *sql, const char *state, const char *fragment) {
+    char *text = sql_value(conn, sql);
+    if (strncmp(text + 1, state, 5) != 0 || !strstr(text, fragment)) fail_msg("%s: %s", sql, text);
     free(text);
 }
 
@@ -88,6 +109,25 @@ void sql_install(const char *url) {
     if (pawl_open(url, NULL, &client, &error) || pawl_init(client, 20000, &error))
         fail_msg("%s", error.message);
     pawl_close(client);
+}
+
+static bool is_disconnected(void *standby) {
+    return sql_try_int(standby, "SELECT count(*) FROM pg_stat_wal_receiver") == 0;
+}
+
+void standby_disconnect(struct server *standby) {
+    free(server_sql(standby->port, "ALTER SYSTEM SET primary_conninfo = ''"));
+    free(server_sql(standby->port, "SELECT pg_reload_conf()"));
+    assert_true(poll_until(is_disconnected, standby, 20000));
+}
+
+static bool is_promoted(void *standby) {
+    return sql_try_int(standby, "SELECT count(*) WHERE NOT pg_is_in_recovery()") == 1;
+}
+
+void standby_promote(struct server *standby) {
+    free(server_sql(standby->port, "SELECT pg_promote(false)"));
+    assert_true(poll_until(is_promoted, standby, 60000));
 }
 
 void shell(const char *format, ...) {

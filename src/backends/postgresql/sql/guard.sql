@@ -266,7 +266,7 @@ BEGIN
     hint := 'Acquire that lock, or rebind the resource with pawl guard reset --lock.';
   ELSIF answer = 'damaged' THEN
     code := @SQLSTATE_BAD_TOKEN@;
-    message := format('invalid token %s from %s: it must be 1 to 2^53-1, and at most a day ahead '
+    message := format('damaged token %s from %s: it must be 1 to 2^53-1, and at most a day ahead '
       'of the high-water mark or the server''s clock', token, writer);
     hint := 'If the token came with the lock, a clock is wrong: see pawl token show.';
   ELSIF answer = 'seq' THEN

@@ -48,7 +48,7 @@ DECLARE
   digits text := nullif(current_setting('pawl.token', true), '');
 BEGIN
   IF digits !~ '^-?[0-9]+$' OR length(digits) > 18 THEN
-    RAISE EXCEPTION 'pawl: invalid token % from %: it must be an integer from 1 to 2^53-1',
+    RAISE EXCEPTION 'pawl: damaged token % from %: it must be an integer from 1 to 2^53-1',
       quote_literal(left(digits, 40)), pawl.worker()
       USING ERRCODE = @SQLSTATE_BAD_TOKEN@,
         HINT = 'Nothing was changed. Set pawl.token to the lock''s token.',

@@ -1,0 +1,113 @@
+#include "tests/system/postgresql/locking.h"
+#include <poll.h>
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include <cmocka.h>
+
+pawl_error last_error = PAWL_ERROR_INIT;
+
+const char *url_with(const char *url, const char *format, ...) {
+    static char texts[8][512];
+    static int next;
+    char *text = texts[next++ % 8];
+    va_list arguments;
+    int n = snprintf(text, sizeof texts[0], "%s?", url);
+    va_start(arguments, format);
+    vsnprintf(text + n, sizeof texts[0] - (size_t)n, format, arguments);
+    va_end(arguments);
+    return text;
+}
+
+pawl_client *open_client(const char *url, int64_t ttl_ms) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    pawl_client *client;
+    if (ttl_ms) options.ttl_ms = ttl_ms;
+    assert_ok(pawl_open(url, &options, &client, &last_error));
+    return client;
+}
+
+int acquire(pawl_client *client, const char *name, int64_t wait_ms, pawl_lock **ret) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = wait_ms;
+    last_error = (pawl_error)PAWL_ERROR_INIT;
+    return pawl_acquire(client, name, &options, ret, &last_error);
+}
+
+pawl_lock *acquire_within(pawl_client *client, const char *name, int64_t wait_ms) {
+    pawl_lock *lock;
+    assert_ok(acquire(client, name, wait_ms, &lock));
+    return lock;
+}
+
+pawl_lock *acquire_now(pawl_client *client, const char *name) {
+    return acquire_within(client, name, 0);
+}
+
+void release(pawl_lock *lock) {
+    assert_ok(pawl_release(lock, 10000, &last_error));
+}
+
+int64_t next_token(const char *url) {
+    pawl_client *client = open_client(url, 0);
+    pawl_lock *lock = acquire_within(client, "n", 10000);
+    int64_t token = pawl_token(lock);
+    release(lock);
+    pawl_close(client);
+    return token;
+}
+
+void assert_busy(pawl_client *client, const char *name) {
+    pawl_lock *lock;
+    assert_int_equal(acquire(client, name, 0, &lock), PAWL_EBUSY);
+}
+
+bool lost_within(pawl_lock *lock, int64_t ms) {
+    struct pollfd pollfd = {.fd = pawl_lost_fd(lock), .events = POLLIN};
+    return poll(&pollfd, 1, (int)ms) == 1 && pawl_check(lock) == PAWL_ELOST;
+}
+
+int64_t ms_since(int64_t start_ns) {
+    return (clock_now_ns() - start_ns) / NS_PER_MS;
+}
+
+pawl_event wait_for_event(pawl_client *client) {
+    struct pollfd pollfd = {.fd = pawl_event_fd(client), .events = POLLIN};
+    pawl_event event = PAWL_EVENT_INIT;
+    assert_int_equal(poll(&pollfd, 1, 20000), 1);
+    assert_int_equal(pawl_next_event(client, &event), 1);
+    return event;
+}
+
+int64_t count_holders(void) {
+    return sql_server_int(&primary, COUNT_ADVISORY_SQL " AND granted");
+}
+
+int64_t count_waiters(void) {
+    return sql_server_int(&primary, COUNT_ADVISORY_SQL " AND NOT granted");
+}
+
+static bool has_waiters(void *count) {
+    return count_waiters() == *(int *)count;
+}
+
+void wait_for_waiters(int count) {
+    assert_true(poll_until(has_waiters, &count, 30000));
+}
+
+int count_logged_errors(const struct server *server) {
+    char path[128];
+    char line[1024];
+    int errors = 0;
+    snprintf(path, sizeof path, "%s/log", server->dir);
+    FILE *file = fopen(path, "r");
+    assert_non_null(file);
+    while (fgets(line, sizeof line, file))
+        errors += strstr(line, "ERROR:") != NULL;
+    fclose(file);
+    return errors;
+}
