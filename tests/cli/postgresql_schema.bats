@@ -20,7 +20,7 @@ setup_file() {
 }
 
 setup() {
-    [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "no PostgreSQL here"
+    [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "PostgreSQL is not available"
     pawl_setup
     cd "$BATS_TEST_TMPDIR"
     use_new_database "test$BATS_TEST_NUMBER"
@@ -58,7 +58,7 @@ privileges() {
 }
 
 # Each object counts its calls in a sequence, which a rollback does not undo.
-squat() {
+create_hostile_schema() {
     sql "$owner" "CREATE SEQUENCE public.calls; CREATE SCHEMA pawl;
         CREATE FUNCTION pawl.trap() RETURNS trigger LANGUAGE plpgsql
             AS 'BEGIN PERFORM nextval(''public.calls''); RETURN NEW; END';
@@ -177,7 +177,7 @@ refuses() { # TEXT ARGUMENT...
 }
 
 @test "an administrator never runs code from the schema of another role" {
-    squat
+    create_hostile_schema
     message="schema pawl is owned by role owner"
     for url in "$super" "$admin"; do
         refuses "$message" init "$url"
@@ -234,14 +234,14 @@ refuses() { # TEXT ARGUMENT...
 }
 
 @test "a schema that appears during init is not adopted" {
-    coproc SQUATTER { exec psql -qAtX "$owner" 3>&-; }
-    echo "BEGIN; CREATE SCHEMA pawl; SELECT 1;" >&"${SQUATTER[1]}"
-    read -rt 60 _ <&"${SQUATTER[0]}"
+    coproc ATTACKER { exec psql -qAtX "$owner" 3>&-; }
+    echo "BEGIN; CREATE SCHEMA pawl; SELECT 1;" >&"${ATTACKER[1]}"
+    read -rt 60 _ <&"${ATTACKER[0]}"
     pawl init -w 120s "$super" 3>&- &
     init=$!
     is_blocked() { [ -n "$(sql "$super" "SELECT pid FROM pg_locks WHERE NOT granted")" ]; }
     wait_until 60 is_blocked
-    echo 'COMMIT; \q' >&"${SQUATTER[1]}"
+    echo 'COMMIT; \q' >&"${ATTACKER[1]}"
 
     code=0
     wait "$init" || code=$?
@@ -260,13 +260,13 @@ refuses() { # TEXT ARGUMENT...
 
 @test "an upgrade from 0.1 keeps marks, data and tokens, and closes the guards" {
     install_old_version
-    sql "$owner" "CREATE TABLE plain (id int PRIMARY KEY, v int);
+    sql "$owner" "CREATE TABLE single (id int PRIMARY KEY, v int);
         CREATE TABLE pair (id int, day date DEFAULT '2020-01-01', v int, PRIMARY KEY (id, day));
         CREATE TABLE custom (id int, v int);
-        GRANT ALL ON plain, pair, custom TO app;
-        SELECT pawl.protect('plain'), pawl.protect('pair'), pawl.protect('custom', '''c'' || id');
+        GRANT ALL ON single, pair, custom TO app;
+        SELECT pawl.protect('single'), pawl.protect('pair'), pawl.protect('custom', '''c'' || id');
         SELECT pawl.guard_step('put', 'r', 'l', 200, 0, '', 'old', '', false, 'data', NULL)"
-    for table in plain pair custom; do sql "$app" "$(token 200) INSERT INTO $table VALUES (1)"; done
+    for table in single pair custom; do sql "$app" "$(token 200) INSERT INTO $table VALUES (1)"; done
     last=$(sql "$owner" "SELECT pawl.advance(pawl.clock_us() + 3600000000)")
     refuses "older layout" run -u "$app" l true
 
@@ -274,12 +274,12 @@ refuses() { # TEXT ARGUMENT...
     [ "$(next_token "$app")" -gt "$last" ]
     [ "$(pawl guard get "$owner" r)" = data ]
     run -121 pawl guard seal "$owner" r --lock l --token 199
-    for table in plain pair custom; do
+    for table in single pair custom; do
         fails_with "stale token" "$app" "$(token 199) UPDATE $table SET v = 1"
     done
-    for table in plain pair custom; do sql "$app" "$(token 201) UPDATE $table SET v = 1"; done
+    for table in single pair custom; do sql "$app" "$(token 201) UPDATE $table SET v = 1"; done
     denied "$stranger" "TABLE pawl.guarded"
-    denied "$stranger" "SELECT pawl.guard('plain:2', 'other', 1)"
+    denied "$stranger" "SELECT pawl.guard('single:2', 'other', 1)"
 
     run ! install_old_version
     assert_output_contains "newer than this one"
@@ -322,7 +322,7 @@ refuses() { # TEXT ARGUMENT...
     /usr/bin/python3 "$BATS_TEST_DIRNAME/fixtures/autocommit.py" "$app"
 }
 
-@test "drawing tokens between guarded writes does not fill the server's lock table" {
+@test "issuing tokens between guarded writes does not fill the server's lock table" {
     pawl init "$owner"
     run -0 sql "$owner" "BEGIN;
         SELECT count(pawl.guard('r' || i, 'l' || i, pawl.next_token())) FROM generate_series(1, 200) i;

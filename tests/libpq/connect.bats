@@ -101,12 +101,12 @@ fails() { # STATUS TEXT
 
 @test "hosts can be sockets, addresses and lists" {
     PGHOST=$(sql 'SHOW unix_socket_directories') connects
-    PGHOST= PGHOSTADDR=127.0.0.1 PGSSLMODE=verify-ca connects
+    PGHOST='' PGHOSTADDR=127.0.0.1 PGSSLMODE=verify-ca connects
     PGHOST=unresolved.invalid PGHOSTADDR=127.0.0.1 PGSSLMODE=verify-ca connects
     PGHOST=/nowhere,localhost,localhost PGPORT=1,1,$PORT PGLOADBALANCEHOSTS=random connects
 }
 
-@test "a silent host is skipped after the connect timeout" {
+@test "an unresponsive host is skipped after the connect timeout" {
     start_delay_proxy "$PORT" 600000
     PGHOST=localhost,localhost PGPORT=$slow,$PORT PGCONNECT_TIMEOUT=2 pawl run -w 60 job true
 }

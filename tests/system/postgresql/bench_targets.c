@@ -36,7 +36,7 @@ static void test_uncontended_throughput_meets_target(void **state) {
     for (int i = 0; i < 2; i++) {
         json_t *row = bench_run("--scenario cycle -u '%s%s' --raw --tries 5 --seconds 1",
                                 primary.url, cases[i].parameters);
-        on_target = meets_target(cases[i].what, row, cases[i].bar) && on_target;
+        on_target = meets_target(cases[i].label, row, cases[i].target) && on_target;
         json_decref(row);
     }
     if (!on_target) skip();

@@ -36,19 +36,19 @@ static int tear_down(void **state) {
     return 0;
 }
 
-static void commit_with_token(PGconn *conn, const char *lock, long long token, const char *sql) {
-    sql_exec(conn, "BEGIN; SET LOCAL pawl.lock = '%s'; SET LOCAL pawl.token = '%lld'; %s; COMMIT",
+static void commit_with_token(PGconn *writer, const char *lock, long long token, const char *sql) {
+    sql_exec(writer, "BEGIN; SET LOCAL pawl.lock = '%s'; SET LOCAL pawl.token = '%lld'; %s; COMMIT",
              lock, token, sql);
 }
 
-static void assert_write_fails(PGconn *conn, const char *lock, long long token, const char *sql,
+static void assert_write_fails(PGconn *writer, const char *lock, long long token, const char *sql,
                                const char *state, const char *fragment) {
     char text[2000];
     snprintf(text, sizeof text,
              "BEGIN; SET LOCAL pawl.lock = '%s'; SET LOCAL pawl.token = '%lld'; %s", lock, token,
              sql);
-    assert_sql_fails(conn, text, state, fragment);
-    sql_exec(conn, "ROLLBACK");
+    assert_sql_fails(writer, text, state, fragment);
+    sql_exec(writer, "ROLLBACK");
 }
 
 static void assert_value(const char *sql, const char *expected) {
