@@ -4,7 +4,7 @@ load helper
 setup() {
     [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "PostgreSQL is not available"
     pawl_setup
-    cd "$BATS_TEST_TMPDIR"
+    cd "$BATS_TEST_TMPDIR" || return
     PAWL=${PAWL_BIN:-$(readlink -f "$BATS_TEST_DIRNAME/../../build/cli/pawl")}
     export PAWL_URL=${PAWL_TEST_POSTGRESQL/postgres@/app@} # has only the privileges from --acl
     pids=()
@@ -50,7 +50,7 @@ set_server_setting() { # SETTING VALUE
 @test "doctor accepts a correct setup and reports each risky setting by its ID" {
     assert_doctor_finds "postgresql: only the privileges from --acl" ""
     run pawl doctor
-    [ "$status" = 0 ] || [[ $status = 1 && $output == *"warning C01"* ]] # latency on a slow machine
+    [ "$status" = 0 ] || [[ $status = 1 && $output =~ warn\ +C01 ]] # latency on a slow machine
     [[ ${lines[1]} == "good for   efficiency: yes"* ]]
     [[ $status = 1 || ${lines[2]} == "ok      C01 "* ]]
     grep -q '^ok .*P10 role' <<<"$output"

@@ -22,7 +22,7 @@ setup_file() {
 setup() {
     [ -n "${PAWL_TEST_POSTGRESQL:-}" ] || skip "PostgreSQL is not available"
     pawl_setup
-    cd "$BATS_TEST_TMPDIR"
+    cd "$BATS_TEST_TMPDIR" || return
     use_new_database "test$BATS_TEST_NUMBER"
 }
 

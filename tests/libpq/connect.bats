@@ -108,6 +108,7 @@ fails() { # STATUS TEXT
 
 @test "an unresponsive host is skipped after the connect timeout" {
     start_delay_proxy "$PORT" 600000
+    # shellcheck disable=SC2154 # start_delay_proxy sets the port
     PGHOST=localhost,localhost PGPORT=$slow,$PORT PGCONNECT_TIMEOUT=2 pawl run -w 60 job true
 }
 

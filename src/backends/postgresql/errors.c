@@ -100,16 +100,15 @@ int pg_error_from_result(const PGresult *result, const char *node, pawl_error *e
 
 void pg_error_last_message(const PGconn *conn, char *ret, size_t size) {
     snprintf(ret, size, "%s", PQerrorMessage(conn));
-    for (char *c = ret; *c; c++)
-        if (*c == '\n' || *c == '\t') *c = c[1] ? ' ' : 0;
+    for (char *cursor = ret; *cursor; cursor++)
+        if (*cursor == '\n' || *cursor == '\t') *cursor = cursor[1] ? ' ' : 0;
 }
 
-void pg_error_close_reason(const PGresult *said, char *ret, size_t size) {
-    const char *state = PQresultErrorField(said, PG_DIAG_SQLSTATE),
-               *text = PQresultErrorField(said, PG_DIAG_MESSAGE_PRIMARY);
-    bool asked_for = state && strcmp(state, "57P01") == 0;
-    snprintf(ret, size, "%.160s (%.5s)%s", text ? text : "no text", state ? state : "?",
-             asked_for ? "; somebody ended this session (pawl break, pg_terminate_backend), or "
-                         "stopped the server"
-                       : "");
+void pg_error_close_reason(const PGresult *notice, char *ret, size_t size) {
+    const char *state = pg_error_field(notice, PG_DIAG_SQLSTATE, "?");
+    const char *message = pg_error_field(notice, PG_DIAG_MESSAGE_PRIMARY, "no message");
+    const char *cause = "";
+    if (strcmp(state, SQLSTATE_ADMIN_SHUTDOWN) == 0)
+        cause = "; caused by pawl break, pg_terminate_backend or a server shutdown";
+    snprintf(ret, size, "%.160s (%.5s)%s", message, state, cause);
 }

@@ -136,27 +136,29 @@ static void parse_mark(const PGresult *result, int offset, struct guard_mark *re
 static int parse_step_result(const struct guard_store *store, const PGresult *result,
                              struct guard_state *ret, pawl_error *error) {
     static const struct {
-        const char *word;
+        const char *name;
         int code;
-    } words[] = {{"ok", PAWL_OK},
-                 {"stale", PAWL_GSTALE},
-                 {"wrong-lock", PAWL_GWRONGLOCK},
-                 {"damaged", PAWL_GBADTOKEN},
-                 {"no-token", PAWL_GNOTOKEN},
-                 {"rule", PAWL_EINVALID},
-                 {"seq", PAWL_EINVALID}};
-    const char *word =
-        PQntuples(result) == 1 && PQnfields(result) == 11 ? PQgetvalue(result, 0, 0) : "";
-    for (size_t i = 0; i < sizeof words / sizeof *words; i++) {
-        if (strcmp(words[i].word, word) != 0) continue;
-        parse_mark(result, 2, &ret->mark);
-        ret->now_us = result_int(result, 0, 1);
-        ret->checked = words[i].code != PAWL_OK;
-        return words[i].code;
+    } statuses[] = {{"ok", PAWL_OK},
+                    {"stale", PAWL_GSTALE},
+                    {"wrong-lock", PAWL_GWRONGLOCK},
+                    {"damaged", PAWL_GBADTOKEN},
+                    {"no-token", PAWL_GNOTOKEN},
+                    {"rule", PAWL_EINVALID},
+                    {"seq", PAWL_EINVALID}};
+
+    const char *status = PQntuples(result) == 1 && PQnfields(result) == STEP_COLUMN_COUNT
+                             ? PQgetvalue(result, 0, STEP_STATUS)
+                             : "";
+    for (size_t i = 0; i < sizeof statuses / sizeof *statuses; i++) {
+        if (strcmp(statuses[i].name, status) != 0) continue;
+
+        parse_mark(result, STEP_MARK, &ret->mark);
+        ret->now_us = result_int(result, 0, STEP_NOW_US);
+        ret->checked = statuses[i].code != PAWL_OK;
+        return statuses[i].code;
     }
     return error_set(error, PAWL_EUNREACHABLE, store->conn->node,
-                     "%s: the answer is not of the form that pawl.guard_step gives",
-                     store->conn->node);
+                     "%s: unexpected result from pawl.guard_step", store->conn->node);
 }
 
 /* Returns an allocated string in bytea's hex format, or NULL if out of memory. */
