@@ -38,7 +38,7 @@ foreach name, sources : postgresql_tests
   test(
     name,
     executable(program_name, sources, dependencies: postgresql_test_deps),
-    depends: [postgresql_module, pawl],
+    depends: [postgresql_module, pawl, skew_module],
     env: ['CMOCKA_MESSAGE_OUTPUT=TAP', 'PAWL_BIN=' + pawl.full_path()],
     suite: 'system',
     protocol: 'tap',
