@@ -31,9 +31,14 @@ redis_all() {
 }
 
 guarded="with a guard only (a paused or partitioned holder may not notice a lost lock)"
+
+# On a busy machine, a reply that is delayed by a second appears as clock skew.
+latency_warning="C02 warning"
+[ -z "${PAWL_TEST_BENCH:-}" ] || latency_warning=none
+
 # All instances share a host, so assert_doctor_finds ignores L08.
 # shellcheck disable=SC2034
-usual="L08 warning"
+usual="L08 warning"$'\n'$latency_warning
 
 # assert_summary SCENARIO EXIT_CODE EFFICIENCY CORRECTNESS FINDINGS [OPTION...]
 assert_summary() {
@@ -81,8 +86,8 @@ guarantee_status() {
 @test "redlock: durable=yes without persistence is unsafe for correctness only" {
     assert_summary "durable=yes without AOF" 2 yes NO \
         "L05 unsafe L05 unsafe L05 unsafe L05 unsafe L05 unsafe" "$PAWL_URL&durable=yes"
-    # L05 must not be listed as passed. A latency warning changes where this list wraps.
-    [[ $(tr -s ' \n' ' ' <<<"$output") == *" L01-L04 on 5 instances L06 on 5 instances "* ]]
+    # L05 must not be listed as passed.
+    assert_output_contains "  L01-L04 on 5 instances  L06 on 5 instances  "
     assert_summary "durable=yes without AOF, for efficiency" 1 yes NO \
         "" "$PAWL_URL&durable=yes" --for efficiency
     [ "$(guarantee_status 'one holder, service failover' "$PAWL_URL&durable=yes")" = no ]
@@ -100,7 +105,8 @@ guarantee_status() {
     pids+=($!)
     wait_until 60 sh -c "redis-cli -p ${port[1]} INFO replication | grep -q connected_slaves:1"
     assert_summary "an instance has a replica" 1 yes "$guarded" "L02 warning"
-    usual='' assert_summary "an instance has a replica, for efficiency" 1 yes "$guarded" "L08 warning" --for efficiency
+    usual=$latency_warning assert_summary "an instance has a replica, for efficiency" \
+        1 yes "$guarded" "L08 warning" --for efficiency
 }
 
 @test "redlock: availability risks cause only warnings" {

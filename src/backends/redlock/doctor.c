@@ -49,16 +49,7 @@ static int warn_if(bool condition) {
 
 /* Returns the value of a field in an INFO reply, or an empty string if the field is missing. */
 static const char *info_text(const redisReply *info, const char *field, char ret[INFO_VALUE_SIZE]) {
-    size_t length = strlen(field);
-
-    *ret = 0;
-    for (const char *match = strstr(info->str, field); match; match = strstr(match + 1, field)) {
-        if ((match == info->str || match[-1] == '\n') && match[length] == ':') {
-            const char *value = match + length + 1;
-            snprintf(ret, INFO_VALUE_SIZE, "%.*s", (int)strcspn(value, "\r\n"), value);
-            break;
-        }
-    }
+    if (!resp_info_field(info->str, field, ret, INFO_VALUE_SIZE)) *ret = 0;
     return ret;
 }
 

@@ -1,6 +1,5 @@
 /* Replays the counterexamples that the model checker found for broken variants of the protocol.
- * The real scripts must refuse the step that caused each violation, or return a higher token.
- * The model names refer to models/results.txt. */
+ * The real scripts must refuse the step that caused each violation, or return a higher token. */
 #include "os/clock.h"
 #include "tests/system/redlock/steps.h"
 #include <poll.h>
@@ -23,7 +22,7 @@ static int setup(void **state) {
     return 0;
 }
 
-/* See model b1. */
+/* This scenario is b1 in models/results.txt. */
 static void test_commit_raises_counter_to_token(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
@@ -40,7 +39,7 @@ static void test_commit_raises_counter_to_token(void **state) {
     assert_false(commit_at(I1, 'A', 3));
 }
 
-/* See model b2. */
+/* This scenario is b2 in models/results.txt. */
 static void test_commit_requires_ownership(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
@@ -53,7 +52,7 @@ static void test_commit_requires_ownership(void **state) {
     assert_false(commit_at(I1, 'A', 2)); /* B owns the lock on I1. */
 }
 
-/* See model b3. */
+/* This scenario is b3 in models/results.txt. */
 static void test_commit_rejects_grant_from_delayed_request(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
@@ -74,7 +73,7 @@ static void test_commit_rejects_grant_from_delayed_request(void **state) {
     assert_false(commit_at(I2, 'B', 2));         /* Accepting this would issue token 2 twice. */
 }
 
-/* See model b4. */
+/* This scenario is b4 in models/results.txt. */
 static void test_commit_rejects_grant_from_duplicated_request(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
@@ -94,7 +93,7 @@ static void test_commit_rejects_grant_from_duplicated_request(void **state) {
     assert_false(commit_at(I2, 'A', 2));
 }
 
-/* See model b5. */
+/* This scenario is b5 in models/results.txt. */
 static void test_token_exceeds_counter_despite_hint(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 1), 1);
@@ -106,7 +105,7 @@ static void test_token_exceeds_counter_despite_hint(void **state) {
     assert_true(commit_at(I3, 'B', 2));
 }
 
-/* See model b6. */
+/* This scenario is b6 in models/results.txt. */
 static void test_overlapping_attempts_may_finish_out_of_token_order(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
@@ -122,7 +121,7 @@ static void test_overlapping_attempts_may_finish_out_of_token_order(void **state
     assert_false(commit_at(I1, 'A', 1));
 }
 
-/* See model b7. */
+/* This scenario is b7 in models/results.txt. */
 static void test_renewal_rejects_grant_with_higher_token(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
@@ -138,7 +137,7 @@ static void test_renewal_rejects_grant_with_higher_token(void **state) {
     assert_true(renew_at(I2, 'A', 1)); /* One instance is not a quorum. */
 }
 
-/* See model b8. */
+/* This scenario is b8 in models/results.txt. */
 static void test_commit_does_not_recreate_expired_lock(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
@@ -147,7 +146,7 @@ static void test_commit_does_not_recreate_expired_lock(void **state) {
     assert_int_equal(owner_at(I1), 0);
 }
 
-/* See model b9. */
+/* This scenario is b9 in models/results.txt. */
 static void test_emptied_instance_does_not_vote(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
@@ -160,7 +159,7 @@ static void test_emptied_instance_does_not_vote(void **state) {
     assert_int_equal(steps_reply_code, REPLY_EMPTY);
 }
 
-/* See model b10. */
+/* This scenario is b10 in models/results.txt. */
 static void test_rolled_back_instance_does_not_vote(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
@@ -213,7 +212,7 @@ static int64_t read_metadata_ttl(int i, int offset) {
     return ms;
 }
 
-/* See model s1. */
+/* This scenario is s1 in models/results.txt. */
 static void test_acquire_in_old_epoch_is_rejected(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
@@ -230,7 +229,7 @@ static void test_acquire_in_old_epoch_is_rejected(void **state) {
                            floor > steps_floor ? floor : steps_floor));
 }
 
-/* See model s1b. */
+/* This scenario is s1b in models/results.txt. */
 static void test_commit_in_old_epoch_is_rejected(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
@@ -243,7 +242,7 @@ static void test_commit_in_old_epoch_is_rejected(void **state) {
     assert_int_equal(steps_reply_code, REPLY_WRONG_EPOCH);
 }
 
-/* See model s2. */
+/* This scenario is s2 in models/results.txt. */
 static void test_recovered_instance_issues_higher_tokens(void **state) {
     (void)state;
     steps_ttl_ms = 50;
@@ -258,7 +257,7 @@ static void test_recovered_instance_issues_higher_tokens(void **state) {
 
 /* A holds the lock on I1 and I2. If I1 voted immediately after losing its data, B could form a
  * second quorum with I3.
- * See model h1. */
+ * This scenario is h1 in models/results.txt. */
 static void test_recovered_instance_waits_for_lost_locks_to_expire(void **state) {
     (void)state;
     steps_ttl_ms = 1500;
@@ -283,7 +282,7 @@ static void test_recovered_instance_waits_for_lost_locks_to_expire(void **state)
 }
 
 /* Both instances that saw the long TTL lose their data, one after the other.
- * See model h2. */
+ * This scenario is h2 in models/results.txt. */
 static void test_longest_ttl_survives_consecutive_recoveries(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);
@@ -305,7 +304,7 @@ static void test_longest_ttl_survives_consecutive_recoveries(void **state) {
     assert_int_equal(steps_longest_ttl_ms, 100);
 }
 
-/* See model h3. */
+/* This scenario is h3 in models/results.txt. */
 static void test_renewal_is_valid_in_any_epoch(void **state) {
     (void)state;
     for (int i = I1; i <= I3; i++)
@@ -321,7 +320,7 @@ static void test_renewal_is_valid_in_any_epoch(void **state) {
     assert_int_equal(steps_reply_code, REPLY_WAITING);
 }
 
-/* See model h4. */
+/* This scenario is h4 in models/results.txt. */
 static void test_lock_from_old_snapshot_is_not_renewed(void **state) {
     (void)state;
     for (int i = I1; i <= I3; i++)
@@ -402,7 +401,7 @@ static void test_clock_set_back_does_not_extend_voting_delay(void **state) {
     assert_true(clock_now_ns() >= start_ns + 1000 * NS_PER_MS);
 }
 
-/* See model s2c. */
+/* This scenario is s2c in models/results.txt. */
 static void test_late_restore_is_rejected_after_second_loss(void **state) {
     (void)state;
     flush_at(I1);
@@ -429,7 +428,7 @@ static void test_forced_floor_requires_matching_epoch(void **state) {
     assert_true(acquire_at(I1, 'B', 0) > 5000000);
 }
 
-/* See model s2d. */
+/* This scenario is s2d in models/results.txt. */
 static void test_epoch_number_cannot_be_reused(void **state) {
     (void)state;
     assert_true(recover_at(I2, STEP_BUMP_EPOCH, EPOCH2, NULL, 0));
@@ -437,7 +436,7 @@ static void test_epoch_number_cannot_be_reused(void **state) {
     assert_false(recover_at(I2, STEP_BUMP_EPOCH, EPOCH2, NULL, 0));
 }
 
-/* See model s3. */
+/* This scenario is s3 in models/results.txt. */
 static void test_restarted_instance_needs_recovery_to_vote(void **state) {
     (void)state;
     assert_int_equal(acquire_at(I1, 'A', 0), 1);

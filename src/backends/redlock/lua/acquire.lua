@@ -31,7 +31,7 @@ local counter, turn = stored[1], stored[2]
 
 -- A lock that is reserved for another waiter counts as held.
 if not holder and turn
-    and string.sub(turn, OWNER_START, OWNER_PREFIX_END) ~= string.sub(value, 1, OWNER_PREFIX_LEN) then
+    and turn:sub(OWNER_START, OWNER_PREFIX_END) ~= value:sub(1, OWNER_PREFIX_LEN) then
   holder, holder_key = turn, turn_key
 end
 

@@ -105,7 +105,7 @@ if step == STEP_BUMP_EPOCH and intact
 end
 
 -- A promoted replica may lack recent writes. Since Redis 7, a primary with replicas also appears
--- as promoted after loading an RDB file, which may be outdated too. Loading an AOF has no such effect.
+-- as promoted after loading an RDB file, which may be outdated too. An AOF has no such effect.
 local promoted = not replication:find(NOT_PROMOTED, 1, true)
 
 if step == STEP_TRUST and state == REPLY_RESTARTED and not promoted then
