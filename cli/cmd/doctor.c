@@ -323,7 +323,7 @@ static void on_event(const pawl_event *event, const char *name, void *data) {
 static enum fence check_fencing(pawl_client *client, struct seal *seal, bool for_correctness,
                                 struct findings *findings) {
     pawl_error error = PAWL_ERROR_INIT;
-    bool guard_works = seal && seal_look(seal, &error) == PAWL_OK;
+    bool guard_works = seal && seal_check(seal, &error) == PAWL_OK;
     enum fence fence = guard_works ? FENCE_GUARD : FENCE_NONE;
     if (safe_without_guard(client)) fence = FENCE_BACKEND;
 

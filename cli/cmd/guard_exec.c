@@ -13,8 +13,8 @@ int guard_exec(pawl_guard *guard, const char *resource, int64_t grace_ms, char *
         .guard_only = true,
         .receipt_fd = -1,
     };
-    int code = refuse_unseen(&run.options);
-    if (!code) code = settle_times(&run);
+    int code = frontend_check_proc(&run.options);
+    if (!code) code = deadlines_init(&run);
     if (code) return code;
 
     /* An inherited descriptor keeps other writers out even if both pawl processes are killed. */

@@ -1,8 +1,6 @@
-/* hold.c: pawl hold: takes a lock, tells each event as one JSON line on stdout, and keeps it until
- * stdin ends or INT or TERM comes: the binding for languages that can start a program. With -d the
- * same loop runs in the background, behind a handle (hold_socket.h). One poll loop: the client's
- * events, what its observer saw, signals, stdin, and `pawl release`.
- */
+/* `pawl hold` acquires a lock and keeps it until stdin ends or a signal arrives. It prints each
+ * event as a JSON line, so any language that can start a process can use it. With -d, the same
+ * event loop runs in the background until `pawl release` connects (see hold_socket.h). */
 #include "base/holder_info.h"
 #include "cli/cmd/commands.h"
 #include "cli/common/hold_socket.h"
@@ -28,29 +26,28 @@
 static const char usage[] =
     "pawl hold [options] NAME\n"
     "\n"
-    "Takes the lock NAME and keeps it until stdin ends, or SIGINT or SIGTERM comes.\n"
+    "Acquires the lock NAME and keeps it until stdin ends, or SIGINT or SIGTERM arrives.\n"
     "If stdin is /dev/null or a file, as in a background job, only a signal releases the lock.\n"
     "Prints each event as a line of JSON: waiting, held, doubt, lost, released, ...\n"
     "\n"
     "  -d, --detach           keep the lock in the background; print a handle for `pawl release`\n"
     "  -n, --nonblock         do not wait\n"
-    "  -w, --wait DUR         wait at most this long; default: for ever\n"
-    "  -s, --shared           share the lock with other shared holders\n"
-    "  -x, --exclusive        hold it alone (default)\n"
-    "  -E N                   exit with N instead of 123 (busy) and 124 (waited too long)\n"
-    "  -t, --ttl 15s          how long the lock stays taken after its holder died (not for file:)\n"
+    "  -w, --wait DUR         wait at most this long; default: no limit\n"
+    "  -s, --shared           acquire a shared lock\n"
+    "  -x, --exclusive        acquire an exclusive lock (default)\n"
+    "  -E N                   exit with N instead of 123 (busy) and 124 (timed out)\n"
+    "  -t, --ttl 15s          how long the lock outlives a dead holder (not for file:)\n"
     "      --max-hold DUR     treat the lock as lost after this long\n"
     "      --for correctness  refuse a service that may grant a lock twice\n"
-    "      --metrics-dir DIR  write counters for Prometheus' textfile collector\n"
-    "      --label TEXT       a text that pawl who shows to others\n"
+    "      --metrics-dir DIR  write counters for the Prometheus textfile collector\n"
+    "      --label TEXT       a description of this holder, shown by pawl who\n"
     "      --json             with -d: print handle, name and token as JSON\n"
     "  -u, --url URL   -v   -q   --log text|json\n"
     "\n"
-    "Exit: 0 released; 119 refused; 120 unreachable or denied; 122 lost; 123 busy; 124 waited too "
-    "long; 125 failed;\n"
-    "128+N signal N came before the lock was held.\n";
+    "Exit: 0 released; 119 refused; 120 unreachable or denied; 122 lost; 123 busy; 124 timed out;\n"
+    "125 failed; 128+N signal N arrived before the lock was acquired.\n";
 
-#define INPUT_PATIENCE_NS (2 * NS_PER_S)
+enum { INPUT_DELAY_MS = 2000, MAX_RELEASE_TIMEOUT_MS = 5000, CANCEL_TIMEOUT_MS = 1000 };
 
 struct hold {
     struct common_options common;
@@ -59,19 +56,29 @@ struct hold {
     const char *name;
     pawl_client *client;
     pawl_lock *lock;
-    int64_t token, held_since_ns;
-    int observed[2]; /* from the observer, in any thread, to the loop: one datagram an event */
-    int signal_fd, input_fd;
-    bool detach;
-    int starter_fd, listener, requester; /* detached: -1 where there is none (any more) */
-    char handle[HOLD_HANDLE_SIZE];
-    struct hold_result result; /* of the last event */
-    /* stdin counts from here on, or from the first answer: a closed pipe is no race */
+    int64_t token;
+    int64_t start_ns;
+    int64_t held_since_ns;
+    int observer_fds[2]; /* a socket pair that carries events from the observer to the loop */
+    int signal_fd;
+    int input_fd;
+
+    /* stdin is ignored until this time or the first event, so that a pipe that is already closed
+     * does not cancel the first attempt. */
     int64_t input_from_ns;
-    bool over, output_failed;
-    char metrics_dir[PATH_MAX]; /* "": none */
-    struct run_result seen;     /* the same for the metrics */
-    int64_t began_ns;
+
+    bool done;
+    bool output_failed;
+    struct hold_result result;    /* the last event, for `pawl release` */
+    struct run_result run_result; /* the outcome, for the metrics */
+    char metrics_dir[PATH_MAX];   /* empty without --metrics-dir */
+
+    /* State of -d. The descriptors are -1 while they are not open. */
+    bool detach;
+    int parent_fd; /* pipe to the foreground process */
+    int listen_fd;
+    int release_fd; /* connection from `pawl release` */
+    char handle[HOLD_HANDLE_SIZE];
 };
 
 /* --- events --- */
@@ -83,28 +90,28 @@ static const char *code_name(int code) {
     return code >= 0 && code <= PAWL_EINTERNAL ? names[code] : "unknown";
 }
 
-static int64_t held_ms(const struct hold *h) {
-    return h->held_since_ns ? (clock_now_ns() - h->held_since_ns) / NS_PER_MS : 0;
+static int64_t held_ms(const struct hold *hold) {
+    return hold->held_since_ns ? (clock_now_ns() - hold->held_since_ns) / NS_PER_MS : 0;
 }
 
-static json_t *event_to_json(struct hold *h, const char *event, int code, const char *text) {
+static json_t *event_to_json(struct hold *hold, const char *event, int code, const char *text) {
     json_t *object = json_object();
     json_object_set_new(object, "event", json_string(event));
     json_object_set_new(object, "time", jsonl_time(clock_wall_us() / 1000));
-    json_object_set_new(object, "name", jsonl_string(h->name));
-    if (h->token) json_object_set_new(object, "token", jsonl_token(h->token));
+    json_object_set_new(object, "name", jsonl_string(hold->name));
+    if (hold->token) json_object_set_new(object, "token", jsonl_token(hold->token));
 
     if (strcmp(event, "held") == 0) {
-        int64_t remaining_ms = pawl_remaining_ms(h->lock);
+        int64_t remaining_ms = pawl_remaining_ms(hold->lock);
         json_object_set_new(object, "remaining_ms",
                             remaining_ms == PAWL_FOREVER ? json_null()
                                                          : json_integer(remaining_ms));
-        json_object_set_new(object, "shared", json_boolean(h->acquire.shared));
+        json_object_set_new(object, "shared", json_boolean(hold->acquire.shared));
     }
 
     bool released = strcmp(event, "released") == 0;
     if (released || strcmp(event, "lost") == 0)
-        json_object_set_new(object, "held_ms", json_integer(held_ms(h)));
+        json_object_set_new(object, "held_ms", json_integer(held_ms(hold)));
     if (released) json_object_set_new(object, "proven", json_boolean(code == PAWL_OK));
     if (code) json_object_set_new(object, "code", json_string(code_name(code)));
     if (text && *text) json_object_set_new(object, "text", jsonl_string(text));
@@ -112,215 +119,240 @@ static json_t *event_to_json(struct hold *h, const char *event, int code, const 
 }
 
 /* Saves an event for `pawl release`, and prints it unless the hold is detached. */
-static void emit(struct hold *h, const char *event, int code, const char *text) {
-    char *line = jsonl_encode(event_to_json(h, event, code, text));
+static void emit_event(struct hold *hold, const char *event, int code, const char *text) {
+    char *line = jsonl_encode(event_to_json(hold, event, code, text));
     if (!line) return;
 
-    snprintf(h->result.json, sizeof h->result.json, "%s", line);
+    snprintf(hold->result.json, sizeof hold->result.json, "%s", line);
     free(line);
-    if (h->detach) return;
+    if (hold->detach) return;
 
-    /* After "held" the caller is at work and may have stopped reading. A failed write must not
-     * release the lock then; the exit status still reports a loss. */
-    if (h->token && strcmp(event, "held") != 0) {
-        if (dprintf(STDOUT_FILENO, "%s\n", h->result.json) < 0 && errno != EPIPE)
-            log_warning(h->name, "cannot write the event '%s' to stdout: %s", event,
+    /* After "held" the caller is doing its work and may have stopped reading. A failed write must
+     * not release the lock then; the exit status still reports a loss. */
+    if (hold->token && strcmp(event, "held") != 0) {
+        if (dprintf(STDOUT_FILENO, "%s\n", hold->result.json) < 0 && errno != EPIPE)
+            log_warning(hold->name, "cannot write the event '%s' to stdout: %s", event,
                         strerror(errno));
         return;
     }
 
-    puts(h->result.json);
-    h->output_failed = !flush_stdout(h->name);
+    puts(hold->result.json);
+    hold->output_failed = !flush_stdout(hold->name);
 }
 
-/* The end: exit code and text for people, which `pawl release` prints. */
-static void conclude(struct hold *h, int exit, const char *format, const char *text) {
-    FILE *out = fmemopen(h->result.text, sizeof h->result.text, "w");
+/* Ends the loop, and saves the exit code and message for `pawl release`. */
+static void finish(struct hold *hold, int exit_status, const char *format, const char *text) {
+    FILE *out = fmemopen(hold->result.text, sizeof hold->result.text, "w");
     if (out) {
         char line[700];
         snprintf(line, sizeof line, format, text);
-        print_escaped(out, h->name);
+        print_escaped(out, hold->name);
         fputs(": ", out);
         print_escaped(out, line);
         fclose(out);
     }
-    h->result.code = exit;
-    h->over = true;
+
+    hold->result.code = exit_status;
+    hold->done = true;
 }
 
-static void failed(struct hold *h, int code, const char *text) {
+static void handle_failure(struct hold *hold, int code, const char *text) {
     bool conflict = code == PAWL_EBUSY || code == PAWL_ETIMEOUT;
-    int exit = conflict && h->conflict_code >= 0 ? h->conflict_code : exit_code(code);
-    h->seen.outcome = OUTCOME_NOT_TAKEN;
-    h->seen.code = code;
-    emit(h, "failed", code, text);
+    int exit_status = conflict && hold->conflict_code >= 0 ? hold->conflict_code : exit_code(code);
+    hold->run_result.outcome = OUTCOME_NOT_ACQUIRED;
+    hold->run_result.code = code;
+    emit_event(hold, "failed", code, text);
     if (!conflict || log_settings.verbose || (isatty(2) && !log_settings.quiet))
-        log_error(exit, h->name, "%s", text);
-    conclude(h, exit, "%s", text);
+        log_error(exit_status, hold->name, "%s", text);
+    finish(hold, exit_status, "%s", text);
 }
 
-static void lost(struct hold *h, int reason, const char *text) {
-    h->seen.outcome = OUTCOME_LOST;
-    h->seen.code = PAWL_ELOST;
-    h->seen.lost_reason = reason;
-    emit(h, "lost", PAWL_ELOST, text);
-    log_error(EXIT_LOST, h->name, "LOST: %s", text);
-    conclude(h, EXIT_LOST, "LOST: %s", text);
+static void handle_loss(struct hold *hold, int reason, const char *text) {
+    hold->run_result.outcome = OUTCOME_LOST;
+    hold->run_result.code = PAWL_ELOST;
+    hold->run_result.lost_reason = reason;
+    emit_event(hold, "lost", PAWL_ELOST, text);
+    log_error(EXIT_LOST, hold->name, "LOST: %s", text);
+    finish(hold, EXIT_LOST, "LOST: %s", text);
 }
 
-static int granted(struct hold *h) {
-    h->token = pawl_token(h->lock);
-    h->held_since_ns = clock_now_ns();
-    h->seen.outcome = OUTCOME_RAN;
-    h->seen.token = h->token;
-    h->seen.waited_ms = (h->held_since_ns - h->began_ns) / NS_PER_MS;
-    h->input_from_ns = 0;
-    emit(h, "held", 0, NULL);
-    if (!h->detach) return 0;
-    if (h->common.json) {
-        print_json_line(json_pack("{s:s, s:o, s:o}", "handle", h->handle, "name",
-                                  jsonl_string(h->name), "token", jsonl_token(h->token)));
+/* Reports the grant, and detaches with -d. Returns -1 if the handle cannot be delivered. */
+static int handle_grant(struct hold *hold) {
+    hold->token = pawl_token(hold->lock);
+    hold->held_since_ns = clock_now_ns();
+    hold->run_result.outcome = OUTCOME_RAN;
+    hold->run_result.token = hold->token;
+    hold->run_result.waited_ms = (hold->held_since_ns - hold->start_ns) / NS_PER_MS;
+    hold->input_from_ns = 0;
+
+    emit_event(hold, "held", 0, NULL);
+    if (!hold->detach) return 0;
+    if (hold->common.json) {
+        print_json_line(json_pack("{s:s, s:o, s:o}", "handle", hold->handle, "name",
+                                  jsonl_string(hold->name), "token", jsonl_token(hold->token)));
     } else {
-        puts(h->handle);
+        puts(hold->handle);
     }
-    h->output_failed = !flush_stdout(h->name);
-    if (h->output_failed) return -1;
-    if (strncmp(h->common.url, "file:", 5) == 0 && chdir("/"))
-        log_verbose(h->name, "stays in its working directory");
+
+    hold->output_failed = !flush_stdout(hold->name);
+    if (hold->output_failed) return -1;
+    if (strncmp(hold->common.url, "file:", 5) == 0 && chdir("/"))
+        log_verbose(hold->name, "cannot change to /; keeping the working directory");
     int null = open("/dev/null", O_RDWR | O_CLOEXEC);
     for (int fd = 0; fd < 3; fd++)
         dup2(null, fd);
     if (null > 2) close(null);
     setsid();
-    if (write(h->starter_fd, "k", 1) != 1) return -1; /* it died meanwhile: nobody has the handle */
-    close(h->starter_fd);
-    h->starter_fd = -1;
+
+    if (write(hold->parent_fd, "k", 1) != 1) return -1; /* the foreground process died */
+    close(hold->parent_fd);
+    hold->parent_fd = -1;
     return 0;
 }
 
-/* Lets go for a reason; signal 0: none. */
-static void stop(struct hold *h, int signal, const char *reason) {
+/* Releases the lock or cancels the wait. `signal` is the signal that caused this, or 0. */
+static void end_hold(struct hold *hold, int signal, const char *reason) {
     pawl_error error = PAWL_ERROR_INIT;
-    bool held = h->token != 0;
-    int64_t patience = h->common.ttl_ms < 5000 ? h->common.ttl_ms : 5000;
-    int code = pawl_release(h->lock, held ? patience : 1000, &error);
-    h->lock = NULL;
+    bool held = hold->token != 0;
+    int64_t timeout_ms =
+        held ? min_i64(hold->common.ttl_ms, MAX_RELEASE_TIMEOUT_MS) : CANCEL_TIMEOUT_MS;
+    int code = pawl_release(hold->lock, timeout_ms, &error);
+    hold->lock = NULL;
+
     if (!held) {
-        h->seen.outcome = OUTCOME_CANCELLED;
-        emit(h, "cancelled", PAWL_ECANCELLED, reason);
-        log_verbose(h->name, "left the queue: %s", reason);
-        conclude(h, signal ? 128 + signal : EXIT_FAILED, "cancelled: %s", reason);
+        hold->run_result.outcome = OUTCOME_CANCELLED;
+        emit_event(hold, "cancelled", PAWL_ECANCELLED, reason);
+        log_verbose(hold->name, "left the queue: %s", reason);
+        finish(hold, signal ? 128 + signal : EXIT_FAILED, "cancelled: %s", reason);
     } else if (code == PAWL_ELOST) {
-        lost(h, PAWL_LOST_REVOKED, error.message);
+        handle_loss(hold, PAWL_LOST_REVOKED, error.message);
     } else {
-        emit(h, "released", code, code ? error.message : reason);
-        if (code) log_warning(h->name, "not released, free within its ttl: %s", error.message);
-        bool unproven = code && h->common.for_correctness;
-        conclude(h, unproven ? EXIT_LOST : 0,
-                 code ? "not released, free within its ttl: %s" : "released: %s",
-                 code ? error.message : reason);
+        emit_event(hold, "released", code, code ? error.message : reason);
+        if (code)
+            log_warning(hold->name, "cannot release the lock, which will expire within its ttl: %s",
+                        error.message);
+        bool unconfirmed = code && hold->common.for_correctness;
+        finish(hold, unconfirmed ? EXIT_LOST : 0,
+               code ? "cannot release the lock, which will expire within its ttl: %s"
+                    : "released: %s",
+               code ? error.message : reason);
     }
 }
 
-/* --- the loop --- */
+/* --- event loop --- */
 
+/* May run in any thread and must not block, so it drops the event if the socket is full. */
 static void observe(const pawl_event *event, const char *name, void *data) {
-    const struct hold *h = data;
+    const struct hold *hold = data;
     (void)name;
     if (event->type == PAWL_EVENT_WAITING || event->type == PAWL_EVENT_DEGRADED ||
         event->type == PAWL_EVENT_RECOVERED || event->type == PAWL_EVENT_WARNING)
-        send(h->observed[1], event, sizeof *event,
-             MSG_DONTWAIT | MSG_NOSIGNAL); /* full: one message less */
+        send(hold->observer_fds[1], event, sizeof *event, MSG_DONTWAIT | MSG_NOSIGNAL);
 }
 
-static void show_observed(struct hold *h) {
+static const char *event_name(const pawl_event *event) {
+    switch (event->type) {
+    case PAWL_EVENT_WAITING:
+        return "waiting";
+    case PAWL_EVENT_DEGRADED:
+        return "doubt";
+    case PAWL_EVENT_WARNING:
+        return "remark";
+    default:
+        return "doubt_over";
+    }
+}
+
+static void emit_observed_events(struct hold *hold) {
     pawl_event event;
     char holder[HOLDER_INFO_SIZE];
-    while (recv(h->observed[0], &event, sizeof event, MSG_DONTWAIT) == sizeof event) {
-        const char *what = event.type == PAWL_EVENT_WAITING    ? "waiting"
-                           : event.type == PAWL_EVENT_DEGRADED ? "doubt"
-                           : event.type == PAWL_EVENT_WARNING  ? "remark"
-                                                               : "doubt_over";
-        h->input_from_ns = 0;
+    while (recv(hold->observer_fds[0], &event, sizeof event, MSG_DONTWAIT) == sizeof event) {
+        const char *name = event_name(&event);
+        hold->input_from_ns = 0;
         if (event.type == PAWL_EVENT_WAITING) {
             holder_info_describe(event.message, holder, sizeof holder);
             snprintf(event.message, sizeof event.message, "held by %s", holder);
         }
-        emit(h, what, event.type == PAWL_EVENT_WAITING ? 0 : event.code, event.message);
+        emit_event(hold, name, event.type == PAWL_EVENT_WAITING ? 0 : event.code, event.message);
         if (event.type == PAWL_EVENT_WARNING)
-            log_warning(h->name, "%s", event.message);
+            log_warning(hold->name, "%s", event.message);
         else
-            log_verbose(h->name, "%s: %s", what, event.message);
+            log_verbose(hold->name, "%s: %s", name, event.message);
     }
 }
 
-static void take_events(struct hold *h) {
+static void handle_events(struct hold *hold) {
     pawl_event event = PAWL_EVENT_INIT;
-    while (!h->over && pawl_next_event(h->client, &event)) {
+    while (!hold->done && pawl_next_event(hold->client, &event)) {
         if (event.type == PAWL_EVENT_GRANTED) {
-            if (pawl_check(h->lock) != PAWL_OK) continue; /* PAWL_EVENT_LOST follows */
-            if (granted(h)) stop(h, 0, "nobody took the handle");
+            if (pawl_check(hold->lock) != PAWL_OK) continue; /* PAWL_EVENT_LOST follows */
+            if (handle_grant(hold)) end_hold(hold, 0, "the handle could not be delivered");
         } else if (event.type == PAWL_EVENT_FAILED) {
-            failed(h, event.code, *event.message ? event.message : pawl_strerror(event.code));
+            handle_failure(hold, event.code,
+                           *event.message ? event.message : pawl_strerror(event.code));
         } else if (event.type == PAWL_EVENT_LOST) {
-            lost(h, event.reason, event.message);
+            handle_loss(hold, event.reason, event.message);
         }
     }
 }
 
-/* Whatever is written to us is ignored. A background job that may not read the terminal goes on
- * without stdin. */
-static void read_input(struct hold *h) {
+/* Discards input and stops at EOF. After a read error, as in a background job that may not read the
+ * terminal, the hold continues without stdin. */
+static void read_input(struct hold *hold) {
     char buffer[4096];
-    ssize_t n = read(h->input_fd, buffer, sizeof buffer);
+    ssize_t n = read(hold->input_fd, buffer, sizeof buffer);
     if (n == 0)
-        stop(h, 0, "stdin ended");
+        end_hold(hold, 0, "stdin ended");
     else if (n < 0 && errno != EINTR && errno != EAGAIN)
-        h->input_fd = -1;
+        hold->input_fd = -1;
 }
 
-static void take_signal(struct hold *h) {
+static void handle_signal(struct hold *hold) {
     struct signalfd_siginfo info;
     char reason[64];
-    if (read(h->signal_fd, &info, sizeof info) != sizeof info) return;
+    if (read(hold->signal_fd, &info, sizeof info) != sizeof info) return;
+
     snprintf(reason, sizeof reason, "SIG%s", sigabbrev_np((int)info.ssi_signo));
-    stop(h, (int)info.ssi_signo, reason);
+    end_hold(hold, (int)info.ssi_signo, reason);
 }
 
-static void loop(struct hold *h) {
-    enum { EVENTS, OBSERVED, SIGNAL, INPUT, STARTER, LISTENER, N };
-    int event_fd = pawl_event_fd(h->client);
+static void run_event_loop(struct hold *hold) {
+    enum { EVENTS, OBSERVED, SIGNAL, INPUT, PARENT, LISTENER, N_FDS };
+    int event_fd = pawl_event_fd(hold->client);
     if (event_fd < 0) {
-        failed(h, PAWL_EINTERNAL, "out of descriptors");
+        handle_failure(hold, PAWL_EINTERNAL, "out of descriptors");
         return;
     }
-    h->input_from_ns = clock_now_ns() + INPUT_PATIENCE_NS;
-    while (!h->over) {
+
+    hold->input_from_ns = clock_after_ms(clock_now_ns(), INPUT_DELAY_MS);
+    while (!hold->done) {
         int64_t now = clock_now_ns();
-        bool hear_input = now >= h->input_from_ns;
-        struct pollfd p[N] = {
+        bool poll_input = now >= hold->input_from_ns;
+        struct pollfd poll_fds[N_FDS] = {
             {.fd = event_fd, .events = POLLIN},
-            {.fd = h->observed[0], .events = POLLIN},
-            {.fd = h->signal_fd, .events = POLLIN},
-            {.fd = hear_input ? h->input_fd : -1, .events = POLLIN},
-            {.fd = h->starter_fd, .events = 0}, /* POLLERR: it went away */
-            {.fd = h->listener, .events = POLLIN},
+            {.fd = hold->observer_fds[0], .events = POLLIN},
+            {.fd = hold->signal_fd, .events = POLLIN},
+            {.fd = poll_input ? hold->input_fd : -1, .events = POLLIN},
+            {.fd = hold->parent_fd, .events = 0}, /* POLLERR if the parent exits */
+            {.fd = hold->listen_fd, .events = POLLIN},
         };
-        if (poll(p, N, clock_poll_ms(now, hear_input ? INT64_MAX : h->input_from_ns)) < 0) continue;
-        show_observed(h);
-        if (p[EVENTS].revents) take_events(h);
-        if (!h->over && p[SIGNAL].revents) take_signal(h);
-        if (!h->over && p[INPUT].revents) read_input(h);
-        if (!h->over && h->starter_fd >= 0 && p[STARTER].revents)
-            stop(h, 0, "whoever started it went away");
-        if (!h->over && p[LISTENER].revents &&
-            (h->requester = hold_socket_accept(h->listener)) >= 0)
-            stop(h, 0, "as asked by pawl release");
-        if (!h->over && h->output_failed) stop(h, 0, "stdout cannot be written");
+        int timeout_ms = clock_poll_ms(now, poll_input ? INT64_MAX : hold->input_from_ns);
+        if (poll(poll_fds, N_FDS, timeout_ms) < 0) continue;
+
+        emit_observed_events(hold);
+        if (poll_fds[EVENTS].revents) handle_events(hold);
+        if (!hold->done && poll_fds[SIGNAL].revents) handle_signal(hold);
+        if (!hold->done && poll_fds[INPUT].revents) read_input(hold);
+        if (!hold->done && hold->parent_fd >= 0 && poll_fds[PARENT].revents)
+            end_hold(hold, 0, "the parent process exited");
+        if (!hold->done && poll_fds[LISTENER].revents &&
+            (hold->release_fd = hold_socket_accept(hold->listen_fd)) >= 0)
+            end_hold(hold, 0, "requested by pawl release");
+        if (!hold->done && hold->output_failed) end_hold(hold, 0, "stdout cannot be written");
     }
 }
 
-/* --- start --- */
+/* --- startup --- */
 
 /* End of input requests a release only if the caller controls when it comes. A shell gives its
  * background jobs /dev/null, which ends at once. */
@@ -330,133 +362,146 @@ static bool caller_controls_input(void) {
     return S_ISFIFO(st.st_mode) || S_ISSOCK(st.st_mode) || isatty(STDIN_FILENO);
 }
 
-static int prepare(struct hold *h) {
-    static const int stops[] = {SIGINT, SIGTERM, SIGHUP, SIGQUIT};
+static int set_up(struct hold *hold) {
+    static const int signals[] = {SIGINT, SIGTERM, SIGHUP, SIGQUIT};
     sigset_t set;
     sigemptyset(&set);
-    for (size_t i = 0; i < sizeof stops / sizeof *stops; i++) {
+    for (size_t i = 0; i < sizeof signals / sizeof *signals; i++) {
         struct sigaction old;
-        sigaction(stops[i], NULL, &old);
-        if (old.sa_handler != SIG_IGN) sigaddset(&set, stops[i]); /* nohup stays nohup */
+        sigaction(signals[i], NULL, &old);
+        if (old.sa_handler != SIG_IGN) sigaddset(&set, signals[i]); /* respect nohup */
     }
+
     sigprocmask(SIG_BLOCK, &set, NULL);
     signal(SIGPIPE, SIG_IGN);
     signal(SIGTTIN, SIG_IGN);
-    h->signal_fd = signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK);
-    if (h->signal_fd < 0 || socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, h->observed))
-        return log_error(EXIT_FAILED, h->name, "out of descriptors: %s", strerror(errno));
+
+    hold->signal_fd = signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK);
+    if (hold->signal_fd < 0 ||
+        socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, hold->observer_fds))
+        return log_error(EXIT_FAILED, hold->name, "out of descriptors: %s", strerror(errno));
     return 0;
 }
 
-static int open_observed(struct hold *h) {
+static int open_observed_client(struct hold *hold) {
     pawl_options options;
-    make_client_options(&h->common, &options);
+    make_client_options(&hold->common, &options);
     options.observe = observe;
-    options.observe_data = h;
-    return open_client_with(&h->common, &options, h->name, &h->client);
+    options.observe_data = hold;
+    return open_client_with(&hold->common, &options, hold->name, &hold->client);
 }
 
-/* As pawl run counts: the time under the lock is what the command's would be. */
-static void count(struct hold *h, int exit) {
+/* Records the same metrics as `pawl run`, with the hold time as the command's duration. */
+static void record_metrics(struct hold *hold, int exit_status) {
     const struct run run = {
-        .options = {.name = h->name, .metrics_dir = *h->metrics_dir ? h->metrics_dir : NULL}};
-    h->seen.held_ms = held_ms(h);
-    metrics_add_run(&run, &h->seen, exit);
+        .options = {.name = hold->name,
+                    .metrics_dir = *hold->metrics_dir ? hold->metrics_dir : NULL}};
+    hold->run_result.held_ms = held_ms(hold);
+    metrics_add_run(&run, &hold->run_result, exit_status);
 }
 
-static int hold(struct hold *h) {
+static int run_hold(struct hold *hold) {
     pawl_error error = PAWL_ERROR_INIT;
-    h->began_ns = clock_now_ns();
-    int code = prepare(h);
-    if (code == 0) code = open_observed(h);
+    hold->start_ns = clock_now_ns();
+    int code = set_up(hold);
+    if (code == 0) code = open_observed_client(hold);
     if (code) return code;
-    if (pawl_acquire_async(h->client, h->name, &h->acquire, NULL, &h->lock, &error))
-        failed(h, error.code, error.message);
+    if (pawl_acquire_async(hold->client, hold->name, &hold->acquire, NULL, &hold->lock, &error))
+        handle_failure(hold, error.code, error.message);
     else
-        loop(h);
-    if (h->lock) pawl_release(h->lock, 0, NULL);
-    pawl_close(h->client);
-    code = h->output_failed ? EXIT_FAILED : h->result.code;
-    count(h, code);
+        run_event_loop(hold);
+
+    if (hold->lock) pawl_release(hold->lock, 0, NULL);
+    pawl_close(hold->client);
+    code = hold->output_failed ? EXIT_FAILED : hold->result.code;
+    record_metrics(hold, code);
     return code;
 }
 
-/* Whoever asked for the release may have lost patience: he will ask again. */
-static bool gone(int fd) {
-    struct pollfd p = {.fd = fd};
-    return poll(&p, 1, 0) > 0;
+/* Returns true if `pawl release` has disconnected. The result must then be saved for a retry. */
+static bool is_disconnected(int fd) {
+    struct pollfd poll_fd = {.fd = fd};
+    return poll(&poll_fd, 1, 0) > 0;
 }
 
-/* The background side; whoever started it waits for "k", or for the exit code. */
-static int hold_behind_handle(struct hold *h) {
-    h->listener = hold_socket_listen(h->handle);
-    if (h->listener < 0) return EXIT_FAILED;
-    int code = hold(h);
-    bool waits = h->requester >= 0 && !gone(h->requester);
-    bool will_be_asked = !waits && h->held_since_ns && h->starter_fd < 0; /* the handle was taken */
-    hold_socket_remove(h->handle, will_be_asked ? &h->result : NULL);
-    if (waits) hold_socket_reply(h->requester, &h->result);
+/* Runs in the background process. The parent waits for one byte on parent_fd, or for an exit. */
+static int run_background(struct hold *hold) {
+    hold->listen_fd = hold_socket_listen(hold->handle);
+    if (hold->listen_fd < 0) return EXIT_FAILED;
+
+    int code = run_hold(hold);
+    bool release_waiting = hold->release_fd >= 0 && !is_disconnected(hold->release_fd);
+    bool handle_delivered = hold->held_since_ns && hold->parent_fd < 0;
+    bool save_result = !release_waiting && handle_delivered;
+    hold_socket_remove(hold->handle, save_result ? &hold->result : NULL);
+    if (release_waiting) hold_socket_reply(hold->release_fd, &hold->result);
     return code;
 }
 
-static int detach(struct hold *h) {
-    int ends[2], status;
+static int run_detached(struct hold *hold) {
+    int pipe_fds[2], status;
     char byte;
-    pid_t child = pipe2(ends, O_CLOEXEC) ? -1 : fork();
+    pid_t child = pipe2(pipe_fds, O_CLOEXEC) ? -1 : fork();
     if (child < 0)
-        return log_error(EXIT_FAILED, h->name, "cannot start a process: %s", strerror(errno));
+        return log_error(EXIT_FAILED, hold->name, "cannot start a process: %s", strerror(errno));
     if (child == 0) {
-        int keep[] = {ends[1]};
-        /* a lock or a pipe of the script that started us would last as long as we do */
-        keep_only(keep, 1);
-        h->starter_fd = ends[1];
-        h->input_fd = -1;
-        return hold_behind_handle(h);
+        int keep[] = {pipe_fds[1]};
+        /* Do not keep the calling script's pipes and file locks open. */
+        close_fds_except(keep, 1);
+        hold->parent_fd = pipe_fds[1];
+        hold->input_fd = -1;
+        return run_background(hold);
     }
-    close(ends[1]);
-    if (TEMP_FAILURE_RETRY(read(ends[0], &byte, 1)) == 1) return 0;
+
+    close(pipe_fds[1]);
+    if (TEMP_FAILURE_RETRY(read(pipe_fds[0], &byte, 1)) == 1) return 0;
     if (TEMP_FAILURE_RETRY(waitpid(child, &status, 0)) != child) return EXIT_FAILED;
     return WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
 }
 
 int cmd_hold(int argc, char **argv) {
-    struct hold h = {.common = COMMON_INIT,
-                     .acquire = PAWL_ACQUIRE_INIT,
-                     .conflict_code = -1,
-                     .starter_fd = -1,
-                     .listener = -1,
-                     .requester = -1};
+    struct hold hold = {.common = COMMON_INIT,
+                        .acquire = PAWL_ACQUIRE_INIT,
+                        .conflict_code = -1,
+                        .parent_fd = -1,
+                        .listen_fd = -1,
+                        .release_fd = -1};
     bool nonblock = false, shared = false;
     const char *metrics_dir = NULL;
-    const struct option_spec rows[] = {{"d detach", OPT_ON, &h.detach},
-                                       {"n nb nonblock nonblocking nowait", OPT_ON, &nonblock},
-                                       {"w wait timeout", OPT_DURATION, &h.acquire.wait_ms},
-                                       {"s shared", OPT_ON, &shared},
-                                       {"x e exclusive", OPT_OFF, &shared},
-                                       {"max-hold", OPT_DURATION, &h.acquire.max_hold_ms, 100},
-                                       {"metrics-dir", OPT_TEXT, &metrics_dir},
-                                       {"E conflict-exit-code", OPT_EXIT_CODE, &h.conflict_code},
-                                       {NULL}};
+    const struct option_spec specs[] = {
+        {"d detach", OPT_ON, &hold.detach},
+        {"n nb nonblock nonblocking nowait", OPT_ON, &nonblock},
+        {"w wait timeout", OPT_DURATION, &hold.acquire.wait_ms},
+        {"s shared", OPT_ON, &shared},
+        {"x e exclusive", OPT_OFF, &shared},
+        {"max-hold", OPT_DURATION, &hold.acquire.max_hold_ms, 100},
+        {"metrics-dir", OPT_TEXT, &metrics_dir},
+        {"E conflict-exit-code", OPT_EXIT_CODE, &hold.conflict_code},
+        {NULL}};
     const struct subcommand subcommand = {.name = "hold",
                                           .usage = usage,
-                                          .options = rows,
+                                          .options = specs,
                                           .common = COMMON_URL | COMMON_LOCK | COMMON_JSON,
                                           .interleaved = true,
                                           .min_operands = 1,
                                           .max_operands = 1,
                                           .operands = "NAME"};
-    int n, code = parse_options(&subcommand, argc, argv, &h.common, &n);
-    if (code >= 0) return code;
-    h.name = argv[1];
-    h.input_fd = caller_controls_input() ? STDIN_FILENO : -1;
-    h.acquire.shared = shared;
-    if (nonblock) h.acquire.wait_ms = 0;
-    struct run_options counted = {
-        .common = h.common, .name = h.name, .shared = shared, .metrics_dir = metrics_dir};
-    code = refuse_nested(&counted);
+
+    int code = parse_options(&subcommand, argc, argv, &hold.common, NULL);
+    if (code != PARSE_CONTINUE) return code;
+
+    hold.name = argv[1];
+    hold.input_fd = caller_controls_input() ? STDIN_FILENO : -1;
+    hold.acquire.shared = shared;
+    if (nonblock) hold.acquire.wait_ms = 0;
+
+    struct run_options run_options = {
+        .common = hold.common, .name = hold.name, .shared = shared, .metrics_dir = metrics_dir};
+    code = nested_check(&run_options);
     if (code) return code;
-    metrics_check_dir(&counted);
-    if (counted.metrics_dir && !realpath(metrics_dir, h.metrics_dir))
-        *h.metrics_dir = 0; /* it may leave this directory */
-    return h.detach ? detach(&h) : hold(&h);
+
+    /* The path must be absolute, because a detached hold may change its directory. */
+    metrics_check_dir(&run_options);
+    if (run_options.metrics_dir && !realpath(metrics_dir, hold.metrics_dir)) *hold.metrics_dir = 0;
+    return hold.detach ? run_detached(&hold) : run_hold(&hold);
 }

@@ -1,9 +1,7 @@
-/* run.c: pawl run: options, and the checks before anything is started. state.h tells how the rest
- * works. */
+/* Parses and validates the arguments of `pawl run`. See supervisor/state.h for the design. */
 #include "cli/cmd/commands.h"
 #include "cli/common/lock_name.h"
 #include "cli/common/open.h"
-#include "cli/supervisor/process_tree.h"
 #include "cli/supervisor/state.h"
 #include <errno.h>
 #include <stdio.h>
@@ -15,42 +13,37 @@ static const char usage[] =
     "usage: pawl run [options] NAME [--] CMD [ARG...]\n"
     "       pawl run [options] NAME -c STRING\n"
     "\n"
-    "Holds the lock NAME while CMD runs. Options come before NAME; what follows belongs to CMD.\n"
+    "Holds the lock NAME while CMD runs. Options come before NAME; the rest belongs to CMD.\n"
     "With the default URL, a NAME that starts with /, ./ or ../ is that file, as in flock(1).\n"
     "\n"
-    "  -u, --url URL             where the lock lives (default: PAWL_URL, the configuration, "
-    "file:)\n"
+    "  -u, --url URL             the lock service (default: PAWL_URL, the configuration, file:)\n"
     "  -n, --nb                  do not wait, even with -w (also --nonblock, --nowait)\n"
-    "  -w, --wait DUR            wait at most this long (also --timeout); default: for ever\n"
-    "  -s, --shared              share the lock with other shared holders\n"
-    "  -x, -e, --exclusive       hold it alone (default)\n"
-    "  -E, --conflict-exit-code N  exit with N instead of 123 (busy) and 124 (waited too long)\n"
-    "  -o, --close               CMD does not inherit the lock (always so; as in flock)\n"
-    "  -t, --ttl 15s             how long the lock stays taken after its holder died (not for "
-    "file:)\n"
-    "      --max-hold DUR        end CMD after this long\n"
+    "  -w, --wait DUR            wait at most this long (also --timeout); default: no limit\n"
+    "  -s, --shared              acquire a shared lock\n"
+    "  -x, -e, --exclusive       acquire an exclusive lock (default)\n"
+    "  -E, --conflict-exit-code N  exit with N instead of 123 (busy) and 124 (timed out)\n"
+    "  -o, --close               accepted as in flock; CMD never inherits the lock\n"
+    "  -t, --ttl 15s             how long the lock outlives a dead holder (not for file:)\n"
+    "      --max-hold DUR        terminate CMD after this long\n"
     "      --hold-at-least DUR   keep the lock this long even if CMD ends earlier\n"
     "      --grace 2s            time between SIGTERM and SIGKILL when pawl ends the job\n"
-    "      --on-lost term|kill   kill: send no SIGTERM first\n"
+    "      --on-lost term|kill   the first signal to send when the lock is lost (default: term)\n"
     "      --repeat              start again whenever CMD has ended or the lock was lost\n"
-    "      --seal GUARD#RESOURCE give the token to the resource before CMD starts; can be "
-    "repeated\n"
-    "      --for correctness     refuse a service that may grant a lock twice; ask it again at the "
-    "end\n"
-    "      --receipt FILE        append one line of JSON for each outcome; ask the service again "
-    "at the end\n"
-    "      --metrics-dir DIR     write counters for Prometheus' textfile collector\n"
-    "      --label TEXT          a text that pawl who shows to others\n"
-    "  -v, -q                    more or fewer messages\n"
-    "      --json, --log json    messages as JSON\n"
+    "      --seal GUARD#RESOURCE store the token in the guard before CMD starts; repeatable\n"
+    "      --for correctness     refuse a service that may grant a lock twice, and require a\n"
+    "                            confirmed release\n"
+    "      --receipt FILE        append each outcome as JSON, and require a confirmed release\n"
+    "      --metrics-dir DIR     write counters for the Prometheus textfile collector\n"
+    "      --label TEXT          a description of this holder, shown by pawl who\n"
+    "  -v, -q                    print more or fewer messages\n"
+    "      --json, --log json    print messages as JSON\n"
     "\n"
-    "Exit: the status of CMD, or 128+n if signal n ended it. Otherwise: 119 refused, 120 "
-    "unreachable or denied,\n"
-    "121 refused by --seal, 122 lock lost, 123 busy, 124 waited too long, 125 pawl failed,\n"
-    "126 CMD cannot be executed, 127 CMD not found.\n";
+    "Exit: the status of CMD, or 128+n if signal n ended it. Otherwise: 119 refused,\n"
+    "120 unreachable or denied, 121 refused by --seal, 122 lock lost, 123 busy, 124 timed out,\n"
+    "125 pawl failed, 126 CMD cannot be executed, 127 CMD not found.\n";
 
-/* What options leave behind before they are settled. */
-struct raw {
+/* Options that are validated before they are applied to struct run_options. */
+struct raw_options {
     bool no_wait;
     bool close; /* always in effect */
     bool no_fork;
@@ -58,7 +51,7 @@ struct raw {
     const char *on_lost;
 };
 
-static int settle_mode(struct run_options *options, const struct raw *raw) {
+static int apply_raw_options(struct run_options *options, const struct raw_options *raw) {
     if (raw->no_fork)
         return log_error(EXIT_FAILED, NULL,
                          "run: --no-fork is not supported: unlike flock, pawl keeps running to "
@@ -74,7 +67,7 @@ static int settle_mode(struct run_options *options, const struct raw *raw) {
 
     if (raw->no_wait) options->wait_ms = 0;
     if (raw->on_lost && strcmp(raw->on_lost, "kill") == 0)
-        options->kill_at_once = true;
+        options->kill_on_loss = true;
     else if (raw->on_lost && strcmp(raw->on_lost, "term") != 0)
         return log_error(EXIT_FAILED, NULL, "run: --on-lost '%s': must be term or kill",
                          raw->on_lost);
@@ -83,36 +76,41 @@ static int settle_mode(struct run_options *options, const struct raw *raw) {
     return 0;
 }
 
-/* words: NAME and what stands behind it. */
-static int settle_command(struct run_options *options, int n, char **words) {
-    static char path[] = "/bin/sh", option[] = "-c", *shell[] = {path, option, NULL, NULL};
-    options->name = words[0];
-    int code = reject_url_as_name(words[0]);
+/* Parses the `n` operands, which are NAME and the command. */
+static int parse_command(struct run_options *options, int n, char **operands) {
+    static char path[] = "/bin/sh";
+    static char option[] = "-c";
+    static char *shell[] = {path, option, NULL, NULL};
+
+    options->name = operands[0];
+    int code = reject_url_as_name(operands[0]);
     if (code) return code;
-    if (n > 1 && (strcmp(words[1], "-c") == 0 || strcmp(words[1], "--command") == 0)) {
+    if (n > 1 && (strcmp(operands[1], "-c") == 0 || strcmp(operands[1], "--command") == 0)) {
         if (n < 3)
-            return log_error(EXIT_FAILED, options->name, "%s needs a command string", words[1]);
+            return log_error(EXIT_FAILED, options->name, "%s needs a command string", operands[1]);
         if (n > 3)
-            return log_error(EXIT_FAILED, options->name, "%s takes one string; '%s' is too much",
-                             words[1], words[3]);
-        char *preferred = getenv("SHELL");
-        if (preferred && *preferred) shell[0] = preferred;
-        shell[2] = words[2];
+            return log_error(EXIT_FAILED, options->name, "%s takes one string; extra operand '%s'",
+                             operands[1], operands[3]);
+        char *user_shell = getenv("SHELL");
+        if (user_shell && *user_shell) shell[0] = user_shell;
+        shell[2] = operands[2];
         options->command = shell;
         return 0;
     }
-    int skip = n > 1 && strcmp(words[1], "--") == 0;
+
+    int skip = n > 1 && strcmp(operands[1], "--") == 0;
     if (n - 1 - skip < 1)
-        return log_error(EXIT_FAILED, options->name,
-                         "a command is missing (pawl run %s COMMAND; in a script: pawl hold -d %s)",
-                         options->name, options->name);
-    options->command = words + 1 + skip;
+        return log_error(
+            EXIT_FAILED, options->name,
+            "a command is missing; use 'pawl run %s COMMAND', or 'pawl hold -d %s' in a script",
+            options->name, options->name);
+    options->command = operands + 1 + skip;
     return 0;
 }
 
-static int parse(int argc, char **argv, struct run_options *options) {
-    struct raw raw = {0};
-    const struct option_spec rows[] = {
+static int parse_arguments(int argc, char **argv, struct run_options *options) {
+    struct raw_options raw = {0};
+    const struct option_spec specs[] = {
         {"w wait timeout", OPT_DURATION, &options->wait_ms, 0, 0},
         {"n nb nonblock nonblocking nowait", OPT_ON, &raw.no_wait, 0, 0},
         {"s shared", OPT_ON, &options->shared, 0, 0},
@@ -132,49 +130,42 @@ static int parse(int argc, char **argv, struct run_options *options) {
         {0}};
     const struct subcommand subcommand = {.name = "run",
                                           .usage = usage,
-                                          .options = rows,
+                                          .options = specs,
                                           .common = COMMON_URL | COMMON_LOCK | COMMON_JSON,
                                           .min_operands = 1,
                                           .max_operands = -1,
                                           .operands = "NAME"};
-    int n, code = parse_options(&subcommand, argc, argv, &options->common, &n);
-    if (code >= 0) return code;
-    code = settle_mode(options, &raw);
-    if (!code) code = settle_command(options, n, argv + 1);
-    return code ? code : -1;
+
+    int n;
+    int code = parse_options(&subcommand, argc, argv, &options->common, &n);
+    if (code != PARSE_CONTINUE) return code;
+
+    code = apply_raw_options(options, &raw);
+    if (!code) code = parse_command(options, n, argv + 1);
+    return code ? code : PARSE_CONTINUE;
 }
 
-static void tell_url(const struct run *run) {
-    char *shown = display_url(run->options.common.url);
-    report_progress(run, "url %s (from %s)", shown ? shown : "?", run->options.common.url_source);
-    free(shown);
+static void log_url(const struct run *run) {
+    char *url = display_url(run->options.common.url);
+    report_progress(run, "url %s (from %s)", url ? url : "?", run->options.common.url_source);
+    free(url);
 }
 
-/* A lock in the memory of one process, for a command in another. */
-static int refuse_memory(const struct run_options *options) {
+static int reject_mem_url(const struct run_options *options) {
     if (strncmp(options->common.url, "mem:", 4) != 0) return 0;
+
     return log_error(EXIT_FAILED, options->name,
-                     "mem: (from %s) is a lock inside one process, for tests of programs: no other "
-                     "pawl would meet it; "
-                     "use file: or a service",
+                     "cannot use mem: (from %s), because its locks do not exclude other processes; "
+                     "use file: or a lock service",
                      options->common.url_source);
 }
 
-/* A command that could not be ended would go on without the lock. */
-int refuse_unseen(const struct run_options *options) {
-    if (tree_visible()) return 0;
-    return log_error(EXIT_REFUSED, options->name,
-                     "/proc does not show the processes that a command starts, so they could not "
-                     "be ended when the lock "
-                     "is lost; mount it here: mount -t proc proc /proc");
-}
-
-/* The reason was printed; the receipt has the outcome. */
-static void receipt_refused(const struct run *run, int exit_code) {
-    struct run_result result = {.outcome = OUTCOME_NOT_TAKEN,
+/* Records a run that failed validation. The error has already been logged. */
+static void record_refusal(const struct run *run, int exit_code) {
+    struct run_result result = {.outcome = OUTCOME_NOT_ACQUIRED,
                                 .code = exit_code == EXIT_REFUSED ? PAWL_EUNSAFE : PAWL_EINVALID,
                                 .status = -1,
-                                .text = "refused before the lock was asked for"};
+                                .text = "refused before the lock was requested"};
     record_outcome(run, &result, exit_code);
 }
 
@@ -184,28 +175,33 @@ int cmd_run(int argc, char **argv) {
                                   .grace_ms = -1,
                                   .conflict_code = -1},
                       .receipt_fd = -1};
-    int code = parse(argc, argv, &run.options);
-    if (code >= 0) return code;
+    int code = parse_arguments(argc, argv, &run.options);
+    if (code != PARSE_CONTINUE) return code;
+
     log_settings.json = log_settings.json || run.options.common.json;
     run.stderr_terminal = isatty(2);
-    if (log_settings.verbose) tell_url(&run);
-    code = refuse_memory(&run.options);
+    if (log_settings.verbose) log_url(&run);
+
+    code = reject_mem_url(&run.options);
     if (!code) code = lock_name_check(&run.options.common, run.options.name);
-    if (!code) code = refuse_nested(&run.options);
+    if (!code) code = nested_check(&run.options);
     if (!code) code = receipt_open(&run);
     if (code) return code;
+
     metrics_check_dir(&run.options);
-    code = refuse_unseen(&run.options);
-    if (!code) code = settle_times(&run);
+    code = frontend_check_proc(&run.options);
+    if (!code) code = deadlines_init(&run);
     for (int i = 0; !code && i < run.options.seals.count; i++) {
         char path[PATH_MAX];
         const char *name = lock_name_canonical(&run.options.common, run.options.name, path);
         code = seal_open(run.options.seals.values[i], name, run.options.common.url, &run.seals[i]);
     }
+
     if (code)
-        receipt_refused(&run, code);
+        record_refusal(&run, code);
     else
         code = frontend_run(&run);
+
     for (int i = 0; i < run.options.seals.count; i++)
         seal_close(run.seals[i]);
     return code;

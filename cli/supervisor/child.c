@@ -1,6 +1,6 @@
-/* child.c: the future CMD. It is forked first, from a small process without threads or sockets, and
- * waits for "go": so it never has anything of the lock, and its start costs no fork of a grown
- * process. Everything is as pawl found it. */
+/* The process that executes the command. It is forked before the supervisor has threads or
+ * connections, so the fork is cheap and the command cannot inherit the lock. The command starts
+ * with the descriptors and signal settings that pawl inherited. */
 #include "cli/common/lock_name.h"
 #include "cli/common/secrets.h"
 #include "cli/supervisor/state.h"
@@ -15,13 +15,13 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-static int by_number(const void *a, const void *b) {
+static int compare_fds(const void *a, const void *b) {
     return *(const int *)a - *(const int *)b;
 }
 
-void keep_only(int *keep, size_t n) {
+void close_fds_except(int *keep, size_t n) {
     int next = 3;
-    qsort(keep, n, sizeof *keep, by_number);
+    qsort(keep, n, sizeof *keep, compare_fds);
     for (size_t i = 0; i < n; i++) {
         if (keep[i] < next) continue;
         if (keep[i] > next) close_range((unsigned)next, (unsigned)keep[i] - 1, 0);
@@ -30,9 +30,10 @@ void keep_only(int *keep, size_t n) {
     close_range((unsigned)next, ~0U, 0);
 }
 
-void drop_stdio(void) {
+void detach_stdio(void) {
     int null = open("/dev/null", O_RDWR | O_CLOEXEC);
     if (null < 0) return;
+
     dup2(null, 0);
     dup2(null, 1);
     if (null > 2) close(null);
@@ -72,13 +73,14 @@ static int readdress_environment(pid_t frontend) {
     return 0;
 }
 
-/* Last, so that ours win over what was inherited. */
-static int set_environment(const struct run *run, pid_t holder, int64_t token) {
+/* Sets the PAWL_* variables, replacing inherited values. Returns 0 or an errno. */
+static int set_environment(const struct run *run, pid_t supervisor, int64_t token) {
     char number[24], service[32];
     const char *url = run->options.common.url;
     snprintf(number, sizeof number, "%" PRId64, token);
     snprintf(service, sizeof service, "%.*s", (int)strcspn(url, ":"), url);
-    char *chain = nested_chain(&run->options, holder, token);
+
+    char *chain = nested_chain(&run->options, supervisor, token);
     char path[PATH_MAX];
     const char *name = lock_name_canonical(&run->options.common, run->options.name, path);
     int failed = !chain || setenv("PAWL_NAME", name, 1) || setenv("PAWL_TOKEN", number, 1) ||
@@ -87,62 +89,69 @@ static int set_environment(const struct run *run, pid_t holder, int64_t token) {
     return failed ? ENOMEM : 0;
 }
 
-static _Noreturn void child_main(struct run *run, pid_t holder, int go, int exec) {
+static _Noreturn void child_main(struct run *run, pid_t supervisor, int start_fd, int exec_fd) {
     int64_t token;
     prctl(PR_SET_PDEATHSIG, SIGKILL);
-    if (getppid() != holder) _exit(0); /* it died before that took effect */
+    if (getppid() != supervisor) _exit(0); /* the parent died before the prctl */
     if (!run->terminal) setpgid(0, 0);
+
     ssize_t n;
     do
-        n = read(go, &token, sizeof token);
+        n = read(start_fd, &token, sizeof token);
     while (n < 0 && errno == EINTR);
-    if (n != sizeof token) _exit(0); /* not granted */
+    if (n != sizeof token) _exit(0); /* the lock was not acquired */
+
     int error = readdress_environment(run->frontend);
-    if (!error && !run->guard_only) error = set_environment(run, holder, token);
+    if (!error && !run->guard_only) error = set_environment(run, supervisor, token);
     if (!error) {
         sigprocmask(SIG_SETMASK, &run->mask, NULL);
         secrets_execvp(run->options.command);
         error = errno;
     }
-    if (write(exec, &error, sizeof error) < 0) _exit(1);
+
+    if (write(exec_fd, &error, sizeof error) < 0) _exit(1);
     _exit(error == ENOENT ? EXIT_NOT_FOUND : EXIT_CANNOT_EXEC);
 }
 
 int child_fork(struct run *run, struct child *ret) {
-    int go[2], exec[2];
-    pid_t holder = getpid();
-    if (pipe2(go, O_CLOEXEC)) return errno;
-    if (pipe2(exec, O_CLOEXEC)) {
+    int go_pipe[2], exec_pipe[2];
+    pid_t supervisor = getpid();
+    if (pipe2(go_pipe, O_CLOEXEC)) return errno;
+    if (pipe2(exec_pipe, O_CLOEXEC)) {
         int error = errno;
-        close(go[0]);
-        close(go[1]);
+        close(go_pipe[0]);
+        close(go_pipe[1]);
         return error;
     }
+
     pid_t pid = fork();
     if (pid == 0) {
-        close(go[1]); /* or the end of the holder would not be seen */
-        child_main(run, holder, go[0], exec[1]);
+        close(go_pipe[1]); /* so that the supervisor's exit causes EOF */
+        child_main(run, supervisor, go_pipe[0], exec_pipe[1]);
     }
+
     int error = errno;
-    close(go[0]);
-    close(exec[1]);
-    *ret = (struct child){.pid = pid, .go = go[1], .exec = exec[0]};
+    close(go_pipe[0]);
+    close(exec_pipe[1]);
+    *ret = (struct child){.pid = pid, .start_fd = go_pipe[1], .exec_fd = exec_pipe[0]};
     ret->group = run->terminal ? getpgrp() : pid;
     return pid < 0 ? error : 0;
 }
 
-int child_go(struct child *child, int64_t token) {
-    ssize_t n = write(child->go, &token, sizeof token);
-    int error = n == sizeof token ? 0 : n < 0 ? errno : EIO;
-    close(child->go);
-    child->go = -1;
+int child_start(struct child *child, int64_t token) {
+    ssize_t n = write(child->start_fd, &token, sizeof token);
+    int error = 0;
+    if (n != sizeof token) error = n < 0 ? errno : EIO;
+
+    close(child->start_fd);
+    child->start_fd = -1;
     return error;
 }
 
 int child_exec_errno(struct child *child) {
     int error = 0;
-    ssize_t n = read(child->exec, &error, sizeof error);
-    close(child->exec);
-    child->exec = -1;
+    ssize_t n = read(child->exec_fd, &error, sizeof error);
+    close(child->exec_fd);
+    child->exec_fd = -1;
     return n == sizeof error ? error : 0;
 }

@@ -1,52 +1,53 @@
-/* deadlines.c: when a tree must be told to end, so that it is dead before anybody else can have the
- * lock.
+/* Computes when to signal the job so that it is dead before the lock can expire.
  *
- *     grant or renewal        renewal due                TERM              KILL   safe expiry
- *     |----- ttl/3 -----------|----- retries ------------|---- grace ------|-kill-|--- margin ----|
+ *     last renewal      renewal due        SIGTERM         SIGKILL   safe deadline    expiry
+ *     |----- TTL/3 -----|----- retries ----|---- grace ----|-- kill -|---- margin ----|
  *
- * TERM must not come before a renewal had its chance, which bounds the grace. */
+ * The grace period is limited, because SIGTERM must leave time for a renewal and its retries. */
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
 #include <string.h>
 
-int settle_times(struct run *run) {
+int deadlines_init(struct run *run) {
     const struct run_options *options = &run->options;
-    int64_t ttl = options->common.ttl_ms, margin = max_i64(ttl / 100 + 2, 20);
+    int64_t ttl = options->common.ttl_ms;
+    int64_t margin = max_i64(ttl / 100 + 2, 20);
     run->margin_ms = margin;
     run->kill_ms = max_i64(10, min_i64(ttl / 20, 100));
     run->shutdown_ms = options->grace_ms < 0 ? DEFAULT_GRACE_MS : options->grace_ms;
 
     /* The first half of the ttl is reserved for the renewal at ttl/3 and its retries. */
-    int64_t room = ttl / 2 - margin - run->kill_ms;
+    int64_t max_grace_ms = ttl / 2 - margin - run->kill_ms;
     bool expires = !run->guard_only && strncmp(options->common.url, "file:", 5) != 0;
     if (!expires)
         run->grace_ms = run->shutdown_ms;
     else if (options->grace_ms < 0)
-        run->grace_ms = max_i64(0, min_i64(DEFAULT_GRACE_MS, min_i64(ttl / 3, room)));
-    else if (options->kill_at_once || options->grace_ms <= room)
+        run->grace_ms = max_i64(0, min_i64(DEFAULT_GRACE_MS, min_i64(ttl / 3, max_grace_ms)));
+    else if (options->kill_on_loss || options->grace_ms <= max_grace_ms)
         run->grace_ms = options->grace_ms;
     else {
-        char grace[32], ttl_text[32], room_text[32], longer[32];
-        format_duration_option(options->grace_ms, grace, sizeof grace);
+        char grace_text[32], ttl_text[32], max_grace_text[32], min_ttl_text[32];
+        format_duration_option(options->grace_ms, grace_text, sizeof grace_text);
         format_duration_option(ttl, ttl_text, sizeof ttl_text);
-        format_duration_option(max_i64(0, room), room_text, sizeof room_text);
-        int64_t enough = 2 * (options->grace_ms + margin + run->kill_ms) + options->grace_ms / 16;
-        format_duration_option((enough / 1000 + 1) * 1000, longer, sizeof longer);
-        return log_error(EXIT_REFUSED, options->name,
-                         "a grace of %s does not fit into a ttl of %s: the command would be told "
-                         "to end before a late "
-                         "renewal had its chance; use --grace %s or less, or a ttl of %s or more",
-                         grace, ttl_text, room_text, longer);
+        format_duration_option(max_i64(0, max_grace_ms), max_grace_text, sizeof max_grace_text);
+        int64_t min_ttl_ms =
+            2 * (options->grace_ms + margin + run->kill_ms) + options->grace_ms / 16;
+        format_duration_option((min_ttl_ms / 1000 + 1) * 1000, min_ttl_text, sizeof min_ttl_text);
+        return log_error(
+            EXIT_REFUSED, options->name,
+            "a grace of %s does not fit into a ttl of %s, because it leaves too little time to "
+            "retry a renewal; use --grace %s or less, or a ttl of %s or more",
+            grace_text, ttl_text, max_grace_text, min_ttl_text);
     }
     return 0;
 }
 
-int64_t told_at(const struct run *run, int64_t safe_ns) {
-    int64_t before_ms = run->kill_ms + (run->options.kill_at_once ? 0 : run->grace_ms);
+int64_t deadlines_shutdown_ns(const struct run *run, int64_t safe_ns) {
+    int64_t before_ms = run->kill_ms + (run->options.kill_on_loss ? 0 : run->grace_ms);
     return safe_ns == INT64_MAX ? safe_ns : safe_ns - before_ms * NS_PER_MS;
 }
 
-int64_t look_each_ms(const struct run *run, int64_t left_ns) {
+int64_t deadlines_poll_ms(const struct run *run, int64_t remaining_ns) {
     int64_t ttl = run->options.common.ttl_ms;
-    return left_ns / NS_PER_MS > ttl / 2 ? ttl / 6 : max_i64(ttl / 24, 10);
+    return remaining_ns / NS_PER_MS > ttl / 2 ? ttl / 6 : max_i64(ttl / 24, 10);
 }

@@ -1,7 +1,8 @@
-/* metrics.c: pawl run --metrics-dir DIR: what became of the run, for the textfile collector of
- * Prometheus' node exporter: one file a class of locks, DIR/pawl_CLASS.prom, whose counters go on
- * from run to run. The file is replaced in one step and keeps its mode. A new file is
- * world-readable, because the exporter is another user. What fails here never fails a run. */
+/* Implements --metrics-dir for the textfile collector of the Prometheus node exporter.
+ *
+ * Each lock class has a file DIR/pawl_CLASS.prom, whose counters accumulate across runs. The file
+ * is replaced atomically and keeps its mode. A new file is world-readable, because the exporter
+ * runs as another user. Errors cause a warning and never fail the run. */
 #include "base/metrics.h"
 #include "base/url.h"
 #include "cli/supervisor/state.h"
@@ -20,60 +21,70 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-enum { LOCK_TRIES = 100, LOCK_PAUSE_MS = 10, FILE_NAME_SIZE = 3 * METRICS_CLASS_NAME + 16 };
+enum { LOCK_TRIES = 100, LOCK_RETRY_MS = 10, FILE_NAME_SIZE = 3 * METRICS_CLASS_NAME + 16 };
 
-/* The gauges of the last run; in the file behind the counters. */
+/* These gauges describe the last run. They follow the counters in the file. */
 static const struct gauge {
-    const char *name, *help;
+    const char *name;
+    const char *help;
 } gauges[] = {
     {"pawl_run_last_end_timestamp_seconds", "When the last command under the lock ended."},
     {"pawl_run_last_success_timestamp_seconds",
-     "When the last one ended that exited with 0; 0: none yet."},
+     "When a command last exited with status 0, or 0 if none has."},
     {"pawl_run_last_exit_code", "The exit code of pawl run after the last command."},
     {"pawl_run_last_duration_seconds", "How long the last command held the lock."}};
-enum { LAST_END, LAST_SUCCESS, LAST_CODE, LAST_DURATION, GAUGES };
+enum { LAST_END, LAST_SUCCESS, LAST_CODE, LAST_DURATION, N_GAUGES };
 
-struct page {
+struct metrics_file {
     struct metrics counters;
-    double gauge[GAUGES];
+    double gauge[N_GAUGES];
     bool has_run;
-    char class[METRICS_CLASS_NAME], file[FILE_NAME_SIZE];
+    char class[METRICS_CLASS_NAME];
+    char file[FILE_NAME_SIZE];
 };
 
 void metrics_check_dir(struct run_options *options) {
     const char *dir = options->metrics_dir;
     if (!dir) return;
+
     int fd = open(dir, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd >= 0) close(fd);
     if (fd >= 0 && access(dir, W_OK) == 0) return;
+
     log_warning(options->name, "cannot write metrics into %s: %s; this run is not counted", dir,
                 strerror(errno));
     options->metrics_dir = NULL;
 }
 
-/* --- the old page --- */
+/* --- reading the previous metrics --- */
 
-static void name_file(struct page *page) {
+static void set_file_name(struct metrics_file *metrics) {
     char escaped[3 * METRICS_CLASS_NAME] = "";
-    url_escape(escaped, sizeof escaped, page->class, strlen(page->class), "._-");
-    snprintf(page->file, sizeof page->file, "pawl_%s.prom", escaped);
+    url_escape(escaped, sizeof escaped, metrics->class, strlen(metrics->class), "._-");
+    snprintf(metrics->file, sizeof metrics->file, "pawl_%s.prom", escaped);
 }
 
-/* A class that would be one too many is counted as "other". */
-static void choose_file(int dir, const char *lock, struct page *page) {
-    int copy = openat(dir, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC), n = 0;
-    metrics_class_name(lock, page->class);
-    name_file(page);
-    DIR *listing = faccessat(dir, page->file, F_OK, 0) == 0 || copy < 0 ? NULL : fdopendir(copy);
+/* Selects the file for a lock. Once the class limit is reached, new classes count as "other". */
+static void choose_file(int dir, const char *lock, struct metrics_file *metrics) {
+    int listing_fd = openat(dir, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    int n = 0;
+    metrics_class_name(lock, metrics->class);
+    set_file_name(metrics);
+
+    DIR *listing = faccessat(dir, metrics->file, F_OK, 0) == 0 || listing_fd < 0
+                       ? NULL
+                       : fdopendir(listing_fd);
     for (const struct dirent *entry; listing && (entry = readdir(listing));)
         n += strncmp(entry->d_name, "pawl_", 5) == 0 && strstr(entry->d_name, ".prom") != NULL;
     if (listing)
         closedir(listing);
-    else if (copy >= 0)
-        close(copy);
+    else if (listing_fd >= 0)
+        close(listing_fd);
+
     if (n < METRICS_CLASSES) return;
-    snprintf(page->class, sizeof page->class, METRICS_OTHER);
-    name_file(page);
+
+    snprintf(metrics->class, sizeof metrics->class, METRICS_OTHER);
+    set_file_name(metrics);
 }
 
 /* Returns -1 if there is no previous file, or if its content and mode cannot be trusted. */
@@ -98,40 +109,44 @@ static bool set_access(int dir, const char *name, int fd) {
     return copied;
 }
 
-static void read_page(int dir, struct page *page) {
+static void read_metrics(int dir, struct metrics_file *metrics) {
     char line[512], *value;
-    int fd = open_previous(dir, page->file);
+    int fd = open_previous(dir, metrics->file);
     FILE *file = fd < 0 ? NULL : fdopen(fd, "r");
+
     while (file && fgets(line, sizeof line, file)) {
-        if (metrics_read(&page->counters, line) || !(value = strstr(line, "\"} "))) continue;
-        for (int i = 0; i < GAUGES; i++) {
+        if (metrics_read(&metrics->counters, line) || !(value = strstr(line, "\"} "))) continue;
+        for (int i = 0; i < N_GAUGES; i++) {
             size_t n = strlen(gauges[i].name);
             if (strncmp(line, gauges[i].name, n) != 0 || line[n] != '{') continue;
-            page->gauge[i] = strtod(value + 3, NULL);
-            page->has_run = true;
+            metrics->gauge[i] = strtod(value + 3, NULL);
+            metrics->has_run = true;
         }
     }
+
     if (file)
         fclose(file);
     else if (fd >= 0)
         close(fd);
 }
 
-/* --- this run --- */
+/* --- adding a run --- */
 
-static void add_run(struct page *page, const struct run_result *result, int exit_code) {
-    struct metrics_class *class = metrics_class(&page->counters, page->class);
+static void add_run(struct metrics_file *metrics, const struct run_result *result, int exit_code) {
+    struct metrics_class *class = metrics_class(&metrics->counters, metrics->class);
     bool granted = result->token != 0;
-    if (result->outcome == OUTCOME_NOT_TAKEN &&
+    if (result->outcome == OUTCOME_NOT_ACQUIRED &&
         result->code > PAWL_EINTERNAL) { /* --seal was refused */
         granted = true;
         class->stale += result->code == PAWL_GSTALE;
     }
+
     if (!granted) {
         int code = result->outcome == OUTCOME_CANCELLED ? PAWL_ECANCELLED : result->code;
         metrics_acquired(class, code ? code : PAWL_EINTERNAL);
         return;
     }
+
     metrics_acquired(class, PAWL_OK);
     metrics_observe(&class->acquisition, result->waited_ms * 1000);
     metrics_observe(&class->held, result->held_ms * 1000);
@@ -139,53 +154,56 @@ static void add_run(struct page *page, const struct run_result *result, int exit
         (result->outcome == OUTCOME_RAN && result->code == PAWL_ELOST))
         metrics_lost(class, result->lost_reason);
     if (result->outcome != OUTCOME_RAN && result->outcome != OUTCOME_LOST) return;
+
     double now = (double)(clock_wall_us() / 1000) / 1000;
-    page->has_run = true;
-    page->gauge[LAST_END] = now;
-    page->gauge[LAST_CODE] = exit_code;
-    page->gauge[LAST_DURATION] = (double)result->held_ms / 1000;
-    if (exit_code == 0) page->gauge[LAST_SUCCESS] = now;
+    metrics->has_run = true;
+    metrics->gauge[LAST_END] = now;
+    metrics->gauge[LAST_CODE] = exit_code;
+    metrics->gauge[LAST_DURATION] = (double)result->held_ms / 1000;
+    if (exit_code == 0) metrics->gauge[LAST_SUCCESS] = now;
 }
 
-/* --- the new page --- */
+/* --- writing the metrics --- */
 
-static void write_gauges(const struct page *page, FILE *file) {
-    for (int i = 0; i < GAUGES && page->has_run; i++) {
+static void write_gauges(const struct metrics_file *metrics, FILE *file) {
+    for (int i = 0; i < N_GAUGES && metrics->has_run; i++) {
         fprintf(file, "# HELP %s %s\n# TYPE %s gauge\n", gauges[i].name, gauges[i].help,
                 gauges[i].name);
-        metrics_label(file, gauges[i].name, "", "class", page->class);
-        fprintf(file, "} %.3f\n", page->gauge[i]);
+        metrics_label(file, gauges[i].name, "", "class", metrics->class);
+        fprintf(file, "} %.3f\n", metrics->gauge[i]);
     }
 }
 
-/* 0 or errno. */
-static int write_page(int dir, struct page *page) {
-    char draft[48] = ".pawl";
-    int number = 0;
-    fs_append_random(draft, sizeof draft);
-    int fd = openat(dir, draft, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0600);
+/* Replaces the file atomically. Returns 0 or an errno. */
+static int write_metrics(int dir, struct metrics_file *metrics) {
+    char temp_name[48] = ".pawl";
+    int error = 0;
+    fs_append_random(temp_name, sizeof temp_name);
+    int fd = openat(dir, temp_name, O_WRONLY | O_CREAT | O_EXCL | O_NOFOLLOW | O_CLOEXEC, 0600);
     FILE *file = fd < 0 ? NULL : fdopen(fd, "w");
     if (!file) {
-        number = errno;
+        error = errno;
         if (fd >= 0) {
             close(fd);
-            unlinkat(dir, draft, 0);
+            unlinkat(dir, temp_name, 0);
         }
-        return number;
+        return error;
     }
-    metrics_write(&page->counters, false, file);
-    write_gauges(page, file);
-    if (fflush(file) || ferror(file) || !set_access(dir, page->file, fd)) number = errno;
-    if (fclose(file) && !number) number = errno;
-    if (!number && renameat(dir, draft, dir, page->file)) number = errno;
-    if (number) unlinkat(dir, draft, 0);
-    return number;
+
+    metrics_write(&metrics->counters, false, file);
+    write_gauges(metrics, file);
+    if (fflush(file) || ferror(file) || !set_access(dir, metrics->file, fd)) error = errno;
+    if (fclose(file) && !error) error = errno;
+
+    if (!error && renameat(dir, temp_name, dir, metrics->file)) error = errno;
+    if (error) unlinkat(dir, temp_name, 0);
+    return error;
 }
 
 static int lock_directory(int dir) {
     for (int tries = 0; flock(dir, LOCK_EX | LOCK_NB); tries++) {
         if (errno != EWOULDBLOCK || tries == LOCK_TRIES) return errno;
-        poll(NULL, 0, LOCK_PAUSE_MS);
+        poll(NULL, 0, LOCK_RETRY_MS);
     }
     return 0;
 }
@@ -193,19 +211,21 @@ static int lock_directory(int dir) {
 void metrics_add_run(const struct run *run, const struct run_result *result, int exit_code) {
     const char *path = run->options.metrics_dir;
     if (!path || result->code == PAWL_EINVALID) return;
-    int dir = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC),
-        number = dir < 0 ? errno : lock_directory(dir);
-    struct page *page = number ? NULL : calloc(1, sizeof *page);
-    if (!number && !page) number = ENOMEM;
-    if (page) {
-        pthread_mutex_init(&page->counters.mutex, NULL);
-        choose_file(dir, run->options.name, page);
-        read_page(dir, page);
-        add_run(page, result, exit_code);
-        number = write_page(dir, page);
+
+    int dir = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
+    int error = dir < 0 ? errno : lock_directory(dir);
+    struct metrics_file *metrics = error ? NULL : calloc(1, sizeof *metrics);
+    if (!error && !metrics) error = ENOMEM;
+    if (metrics) {
+        pthread_mutex_init(&metrics->counters.mutex, NULL);
+        choose_file(dir, run->options.name, metrics);
+        read_metrics(dir, metrics);
+        add_run(metrics, result, exit_code);
+        error = write_metrics(dir, metrics);
     }
-    if (number)
-        log_warning(run->options.name, "cannot write metrics into %s: %s", path, strerror(number));
-    free(page);
+
+    if (error)
+        log_warning(run->options.name, "cannot write metrics into %s: %s", path, strerror(error));
+    free(metrics);
     if (dir >= 0) close(dir);
 }

@@ -1,10 +1,12 @@
-/* nested.c: PAWL_LOCK names the grants under which a process runs, outermost first:
+/* Detects a request for a lock that an ancestor process holds, which would deadlock.
  *
- *     TOKEN,MODE,PID,START,URL,NAME[ TOKEN,...]     MODE x or s; the holder's pid and start time;
- * URL without secrets
+ * PAWL_LOCK lists the enclosing grants, outermost first and separated by spaces:
  *
- * It names them and cannot release them. Who waits for a lock that an ancestor holds would wait for
- * ever; an entry whose holder is gone (a daemon left behind by an earlier run) is not believed. */
+ *     TOKEN,MODE,PID,START,URL,NAME
+ *
+ * MODE is x (exclusive) or s (shared). PID and START are the supervisor's pid and start time. The
+ * URL has no secrets, and an entry cannot be used to release the lock. Entries whose supervisor has
+ * exited are ignored, because a daemon can outlive the run that started it. */
 #include "base/url.h"
 #include "cli/common/lock_name.h"
 #include "cli/supervisor/process_tree.h"
@@ -16,20 +18,24 @@
 #include <stdlib.h>
 #include <string.h>
 
-static char *spell_file(const struct url *url) {
-    char *dir = NULL, *spelled = NULL, real[PATH_MAX];
+static char *canonical_file_url(const struct url *url) {
+    char *dir = NULL, *canonical = NULL, real[PATH_MAX];
     if (asprintf(&dir, "%s%s", url->authority ? "/" : "", url->path) < 0) dir = NULL;
-    if (dir && realpath(dir, real) && asprintf(&spelled, "file:%s", real) < 0) spelled = NULL;
+    if (dir && realpath(dir, real) && asprintf(&canonical, "file:%s", real) < 0) canonical = NULL;
     free(dir);
-    return spelled;
+    return canonical;
 }
 
-/* What tells one service from another, and one set of names in it; and what a URL means that does
- * not say it. */
-static const struct kind {
-    const char *scheme, *service, *port, *path, *param, *value;
-    bool any_order; /* of the hosts */
-} kinds[] = {
+/* The parts of a URL that identify a lock namespace, with their defaults for each scheme. */
+static const struct scheme_defaults {
+    const char *scheme;
+    const char *service;
+    const char *port;
+    const char *path;
+    const char *param; /* the parameter that selects the namespace */
+    const char *value;
+    bool any_order; /* the order of the hosts does not matter */
+} schemes[] = {
     {"redis", "redis", "6379", "0", "prefix", "pawl:", false},
     {"rediss", "redis", "6379", "0", "prefix", "pawl:", false},
     {"redis+sentinel", "sentinel", "26379", "0", "prefix", "pawl:", true},
@@ -41,80 +47,89 @@ static const struct kind {
     {"etcds", "etcd", "2379", "", "prefix", "/pawl/", true},
 };
 
-static const struct kind *kind_of(const struct url *url) {
-    for (size_t i = 0; i < sizeof kinds / sizeof *kinds; i++)
-        if (url->n_hosts && strcmp(url->scheme, kinds[i].scheme) == 0) return &kinds[i];
+static const struct scheme_defaults *find_defaults(const struct url *url) {
+    for (size_t i = 0; i < sizeof schemes / sizeof *schemes; i++)
+        if (url->n_hosts && strcmp(url->scheme, schemes[i].scheme) == 0) return &schemes[i];
     return NULL;
 }
 
-static int by_text(const void *a, const void *b) {
+static int compare_strings(const void *a, const void *b) {
     return strcmp(*(char *const *)a, *(char *const *)b);
 }
 
-static bool spell_hosts(const struct url *url, const struct kind *kind, FILE *to) {
+static bool write_hosts(const struct url *url, const struct scheme_defaults *defaults, FILE *out) {
     char **hosts = calloc(url->n_hosts, sizeof *hosts);
-    bool good = hosts;
-    for (size_t i = 0; i < url->n_hosts && good; i++) {
+    bool ok = hosts;
+    for (size_t i = 0; i < url->n_hosts && ok; i++) {
         char port[16];
         const char *host =
             strcasecmp(url->hosts[i].host, "localhost") == 0 ? "127.0.0.1" : url->hosts[i].host;
         snprintf(port, sizeof port, "%d", url->hosts[i].port);
-        good = asprintf(&hosts[i], "%s:%s", host, url->hosts[i].port ? port : kind->port) > 0;
-        for (char *c = good ? hosts[i] : ""; *c; c++)
+        ok = asprintf(&hosts[i], "%s:%s", host, url->hosts[i].port ? port : defaults->port) > 0;
+        for (char *c = ok ? hosts[i] : ""; *c; c++)
             *c = (char)tolower((unsigned char)*c);
     }
-    if (good && kind->any_order) qsort(hosts, url->n_hosts, sizeof *hosts, by_text);
+
+    if (ok && defaults->any_order) qsort(hosts, url->n_hosts, sizeof *hosts, compare_strings);
     for (size_t i = 0; i < url->n_hosts && hosts; i++) {
-        if (good) fprintf(to, "%s%s", i ? "," : "", hosts[i]);
+        if (ok) fprintf(out, "%s%s", i ? "," : "", hosts[i]);
         free(hosts[i]);
     }
+
     free(hosts);
-    return good;
+    return ok;
 }
 
-/* redis: a database by path or ?db=; a sentinel's master is before it; etcd's path is another
- * spelling of a prefix. */
-static void spell_place(const struct url *url, const struct kind *kind, FILE *to) {
-    const char *db = url_param(url, "db"), *value = url_param(url, kind->param), *path = url->path;
-    if (strcmp(kind->service, "etcd") == 0 && *path && !value)
-        fprintf(to, "?prefix=/%s%s", path, path[strlen(path) - 1] == '/' ? "" : "/");
-    else {
-        bool master_only = strcmp(kind->service, "sentinel") == 0 && !strchr(path, '/');
-        fprintf(to, "%s%s%s", path, master_only ? "/" : "",
-                *path && !master_only ? ""
-                : db                  ? db
-                                      : kind->path);
-        fprintf(to, "?%s=%s", kind->param, value ? value : kind->value);
+/* Writes the database and the namespace parameter. A Redis database comes from the path or from
+ * ?db=, and follows the master name with Sentinel. An etcd path is equivalent to ?prefix=. */
+static void write_namespace(const struct url *url, const struct scheme_defaults *defaults,
+                            FILE *out) {
+    const char *db = url_param(url, "db");
+    const char *value = url_param(url, defaults->param);
+    const char *path = url->path;
+    if (strcmp(defaults->service, "etcd") == 0 && *path && !value) {
+        fprintf(out, "?prefix=/%s%s", path, path[strlen(path) - 1] == '/' ? "" : "/");
+        return;
     }
+
+    bool master_only = strcmp(defaults->service, "sentinel") == 0 && !strchr(path, '/');
+    fputs(path, out);
+    if (master_only) fputc('/', out);
+    if (master_only || !*path) fputs(db ? db : defaults->path, out);
+    fprintf(out, "?%s=%s", defaults->param, value ? value : defaults->value);
 }
 
-static char *spell_service(const struct url *url, const struct kind *kind) {
-    char *spelled = NULL;
+static char *canonical_service_url(const struct url *url, const struct scheme_defaults *defaults) {
+    char *canonical = NULL;
     size_t length;
-    FILE *to = open_memstream(&spelled, &length);
-    if (!to) return NULL;
-    fprintf(to, "%s://", kind->service);
-    bool good = spell_hosts(url, kind, to);
-    fputc('/', to);
-    spell_place(url, kind, to);
-    if (fclose(to) == 0 && good) return spelled;
-    free(spelled);
+    FILE *out = open_memstream(&canonical, &length);
+    if (!out) return NULL;
+
+    fprintf(out, "%s://", defaults->service);
+    bool ok = write_hosts(url, defaults, out);
+    fputc('/', out);
+    write_namespace(url, defaults, out);
+    if (fclose(out) == 0 && ok) return canonical;
+
+    free(canonical);
     return NULL;
 }
 
-/* The URL without secrets, and spelled one way only: file:/a/../b, or a link to it, is file:/b;
- * redis://HOST is redis://host:6379/0, whatever user and timeouts it names. NULL: no memory. */
-static char *where_it_lives(const char *url) {
+/* Returns a canonical URL without credentials or timeouts, or NULL if memory is exhausted. For
+ * example, file:/a/../b becomes file:/b, and redis://HOST gets its default port and database. */
+static char *canonical_url(const char *url) {
     struct url *parsed;
-    char *shown = display_url(url), *spelled = NULL;
-    if (!shown || url_parse(url, &parsed, NULL)) return shown;
-    const struct kind *kind = kind_of(parsed);
-    if (strcmp(parsed->scheme, "file") == 0) spelled = spell_file(parsed);
-    if (kind) spelled = spell_service(parsed, kind);
+    char *redacted = display_url(url), *canonical = NULL;
+    if (!redacted || url_parse(url, &parsed, NULL)) return redacted;
+
+    const struct scheme_defaults *defaults = find_defaults(parsed);
+    if (strcmp(parsed->scheme, "file") == 0) canonical = canonical_file_url(parsed);
+    if (defaults) canonical = canonical_service_url(parsed, defaults);
     url_free(parsed);
-    if (!spelled) return shown;
-    free(shown);
-    return spelled;
+    if (!canonical) return redacted;
+
+    free(redacted);
+    return canonical;
 }
 
 /* Appends the variables with which libpq completes a PostgreSQL URL: they select the database. */
@@ -143,26 +158,27 @@ static bool append_libpq_variables(const char *text, char *ret, size_t size) {
     return fits;
 }
 
-/* "URL,NAME", escaped; both are kept apart by the comma, which escaping removes from them. */
+/* Formats "URL,NAME", with commas escaped in both parts. Returns false if it does not fit. */
 static bool lock_identity(const struct run_options *options, char *ret, size_t size) {
     char path[PATH_MAX];
     const char *name = lock_name_canonical(&options->common, options->name, path);
     bool by_path = lock_name_is_file(&options->common, options->name);
-    char *shown = by_path ? strdup("file:") : where_it_lives(options->common.url);
+    char *redacted = by_path ? strdup("file:") : canonical_url(options->common.url);
     *ret = 0;
-    bool fits = shown && url_escape(ret, size, shown, strlen(shown), ":/._-@") &&
+    bool fits = redacted && url_escape(ret, size, redacted, strlen(redacted), ":/._-@") &&
                 append_libpq_variables(options->common.url, ret, size) && strlen(ret) + 2 < size;
     if (fits) {
         strcat(ret, ",");
         fits = url_escape(ret, size, name, strlen(name), ":/._-@");
     }
-    free(shown);
+
+    free(redacted);
     return fits;
 }
 
 enum { IDENTITY_SIZE = 8192 };
 
-/* Finds the file behind the identity "file:DIR,NAME" or "file:,PATH". */
+/* Finds the lock file for the identity "file:DIR,NAME" or "file:,PATH". */
 static bool stat_lock_file(const char *identity, size_t length, struct stat *ret) {
     char text[IDENTITY_SIZE];
     struct url *url;
@@ -178,33 +194,35 @@ static bool stat_lock_file(const char *identity, size_t length, struct stat *ret
         *comma = '/';
 
     if (url_parse(text, &url, NULL)) return false;
+
     bool found = stat(url->path, ret) == 0;
     url_free(url);
     return found;
 }
 
-static bool is_same_lock(const char *held, size_t length, const char *wanted) {
+static bool is_same_lock(const char *held, size_t length, const char *requested) {
     struct stat a, b;
-    if (length == strlen(wanted) && strncmp(held, wanted, length) == 0) return true;
+    if (length == strlen(requested) && strncmp(held, requested, length) == 0) return true;
 
-    return stat_lock_file(held, length, &a) && stat_lock_file(wanted, strlen(wanted), &b) &&
+    return stat_lock_file(held, length, &a) && stat_lock_file(requested, strlen(requested), &b) &&
            a.st_dev == b.st_dev && a.st_ino == b.st_ino;
 }
 
-static bool conflicts(const char *entry, size_t length, const char *identity, bool shared,
-                      int64_t *ret_token) {
+static bool entry_conflicts(const char *entry, size_t length, const char *identity, bool shared,
+                            int64_t *ret_token) {
     int64_t token;
     char mode;
     int pid, used = 0;
-    uint64_t start, now_start;
-    if (sscanf(entry, "%" SCNd64 ",%c,%d,%" SCNu64 ",%n", &token, &mode, &pid, &start, &used) !=
-            4 ||
-        !used)
-        return false;
+    uint64_t start, actual_start;
+    int fields =
+        sscanf(entry, "%" SCNd64 ",%c,%d,%" SCNu64 ",%n", &token, &mode, &pid, &start, &used);
+    if (fields != 4 || !used) return false;
+
     if ((size_t)used > length || !is_same_lock(entry + used, length - (size_t)used, identity))
         return false;
     if (mode == 's' && shared) return false;
-    if (!process_state(pid, NULL, NULL, &now_start, NULL) || now_start != start) return false;
+    if (!process_state(pid, NULL, NULL, &actual_start, NULL) || actual_start != start) return false;
+
     *ret_token = token;
     return true;
 }
@@ -213,33 +231,34 @@ bool nested_conflict(const struct run_options *options, int64_t *ret_token) {
     char identity[IDENTITY_SIZE];
     const char *chain = getenv("PAWL_LOCK");
     if (!chain || !*chain || !lock_identity(options, identity, sizeof identity)) return false;
-    for (const char *at = chain; *at;) {
-        size_t length = strcspn(at, " ");
-        if (conflicts(at, length, identity, options->shared, ret_token)) return true;
-        at += length + (at[length] == ' ');
+
+    for (const char *entry = chain; *entry;) {
+        size_t length = strcspn(entry, " ");
+        if (entry_conflicts(entry, length, identity, options->shared, ret_token)) return true;
+        entry += length + (entry[length] == ' ');
     }
     return false;
 }
 
-int refuse_nested(const struct run_options *options) {
+int nested_check(const struct run_options *options) {
     int64_t token;
     if (!nested_conflict(options, &token)) return 0;
+
     return log_error(EXIT_FAILED, options->name,
-                     "this process already runs under this lock (token %lld, see PAWL_LOCK): "
-                     "waiting for it would never "
-                     "end",
+                     "this process already runs under this lock (token %lld, see PAWL_LOCK), so "
+                     "waiting for it would deadlock",
                      (long long)token);
 }
 
-char *nested_chain(const struct run_options *options, pid_t holder, int64_t token) {
+char *nested_chain(const struct run_options *options, pid_t supervisor, int64_t token) {
     char identity[IDENTITY_SIZE], *chain = NULL;
     const char *outer = getenv("PAWL_LOCK");
     uint64_t start = 0;
     if (!lock_identity(options, identity, sizeof identity)) *identity = 0;
-    process_state(holder, NULL, NULL, &start, NULL);
+    process_state(supervisor, NULL, NULL, &start, NULL);
     if (asprintf(&chain, "%s%s%" PRId64 ",%c,%d,%" PRIu64 ",%s", outer ? outer : "",
-                 outer && *outer ? " " : "", token, options->shared ? 's' : 'x', (int)holder, start,
-                 identity) < 0)
+                 outer && *outer ? " " : "", token, options->shared ? 's' : 'x', (int)supervisor,
+                 start, identity) < 0)
         return NULL;
     return chain;
 }

@@ -1,7 +1,7 @@
-/* process_tree.c: see process_tree.h. The way of killing: KILL the direct children, reap, take what
- * came up, again. A long chain of forks makes that slow, so every few rounds the whole tree is
- * walked as well. Stopping everything first was tried and is worse: it does not outrun processes
- * that fork and exit. */
+/* A tree is killed in rounds. Each round kills and reaps the direct children, whose own children
+ * are then reparented to the caller. That is slow for a deep tree, so the whole tree is also
+ * signalled every few rounds. Stopping all processes first does not work, because it cannot keep up
+ * with a process that repeatedly forks and exits. */
 #include "cli/supervisor/process_tree.h"
 #include <dirent.h>
 #include <errno.h>
@@ -16,11 +16,12 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { KILL_ROUNDS = 8 };
+enum { KILL_ROUNDS = 8, MAX_ENTRY_TEXT = 48 };
 
 static ssize_t read_file(const char *path, char *buffer, size_t size) {
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0) return -1;
+
     size_t length = 0;
     ssize_t n;
     while (length < size - 1 && (n = read(fd, buffer + length, size - 1 - length)) > 0)
@@ -37,7 +38,9 @@ char process_state(pid_t pid, pid_t *ret_parent, pid_t *ret_group, uint64_t *ret
     uint64_t start;
     snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
     if (read_file(path, text, sizeof text) <= 0) return 0;
-    char *name = strchr(text, '('), *end = strrchr(text, ')'); /* a name may contain both */
+
+    /* the name may contain ')' */
+    char *name = strchr(text, '('), *end = strrchr(text, ')');
     if (!name || !end ||
         sscanf(end + 1,
                " %c %d %d %*d %*d %*d %*u %*u %*u %*u %*u %*u %*u %*d %*d %*d %*d %*d %*d %" SCNu64,
@@ -47,33 +50,35 @@ char process_state(pid_t pid, pid_t *ret_parent, pid_t *ret_group, uint64_t *ret
     if (ret_parent) *ret_parent = parent;
     if (ret_group) *ret_group = group;
     if (ret_start) *ret_start = start;
-    if (ret_name) snprintf(ret_name, 16, "%s", name + 1);
+    if (ret_name) snprintf(ret_name, PROCESS_NAME_SIZE, "%s", name + 1);
     return state;
 }
 
 /* --- listing --- */
 
-struct list {
-    struct tree_entry *at;
-    size_t n, room;
+struct process_list {
+    struct tree_entry *entries;
+    size_t count;
+    size_t capacity;
 };
 
-static void list_add(struct list *list, pid_t pid, pid_t parent) {
-    if (list->n == list->room) {
-        size_t room = list->room ? 2 * list->room : 64;
-        struct tree_entry *at = realloc(list->at, room * sizeof *at);
-        if (!at) return; /* the next round finds it */
-        list->at = at;
-        list->room = room;
+static void append_process(struct process_list *list, pid_t pid, pid_t parent) {
+    if (list->count == list->capacity) {
+        size_t capacity = list->capacity ? 2 * list->capacity : 64;
+        struct tree_entry *entries = realloc(list->entries, capacity * sizeof *entries);
+        if (!entries) return; /* the next round will list the process again */
+        list->entries = entries;
+        list->capacity = capacity;
     }
-    list->at[list->n++] = (struct tree_entry){.pid = pid, .parent = parent};
+    list->entries[list->count++] = (struct tree_entry){.pid = pid, .parent = parent};
 }
 
-static void add_children_of_thread(struct list *list, pid_t pid, const char *thread) {
+static void add_children_of_thread(struct process_list *list, pid_t pid, const char *thread) {
     char path[64], buffer[4096];
     snprintf(path, sizeof path, "/proc/%d/task/%.16s/children", (int)pid, thread);
     int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0) return;
+
     ssize_t n;
     long child = 0;
     while ((n = read(fd, buffer, sizeof buffer)) > 0)
@@ -81,34 +86,38 @@ static void add_children_of_thread(struct list *list, pid_t pid, const char *thr
             if (buffer[i] >= '0' && buffer[i] <= '9') {
                 child = 10 * child + (buffer[i] - '0');
             } else if (child) {
-                list_add(list, (pid_t)child, pid);
+                append_process(list, (pid_t)child, pid);
                 child = 0;
             }
         }
     close(fd);
 }
 
-/* For a kernel that lists no children (without CONFIG_PROC_CHILDREN). */
-static void add_by_parent(struct list *list, pid_t parent) {
+/* Scans all of /proc. This is the fallback for kernels without CONFIG_PROC_CHILDREN. */
+static void scan_for_children(struct process_list *list, pid_t parent) {
     DIR *proc = opendir("/proc");
     if (!proc) return;
+
     for (struct dirent *entry; (entry = readdir(proc));) {
-        pid_t pid = atoi(entry->d_name), its_parent;
-        if (pid > 0 && process_state(pid, &its_parent, NULL, NULL, NULL) && its_parent == parent)
-            list_add(list, pid, parent);
+        pid_t pid = atoi(entry->d_name), actual_parent;
+        if (pid > 0 && process_state(pid, &actual_parent, NULL, NULL, NULL) &&
+            actual_parent == parent)
+            append_process(list, pid, parent);
     }
     closedir(proc);
 }
 
-static void add_children(struct list *list, pid_t pid) {
+static void add_children(struct process_list *list, pid_t pid) {
     char path[40];
     if (access("/proc/thread-self/children", F_OK)) {
-        add_by_parent(list, pid);
+        scan_for_children(list, pid);
         return;
     }
+
     snprintf(path, sizeof path, "/proc/%d/task", (int)pid);
     DIR *threads = opendir(path);
     if (!threads) return;
+
     for (struct dirent *entry; (entry = readdir(threads));)
         if (entry->d_name[0] != '.') add_children_of_thread(list, pid, entry->d_name);
     closedir(threads);
@@ -121,18 +130,18 @@ bool tree_visible(void) {
 }
 
 size_t tree_list(pid_t root, struct tree_entry **ret) {
-    struct list list = {0};
+    struct process_list list = {0};
     add_children(&list, root);
-    for (size_t i = 0; i < list.n; i++)
-        add_children(&list, list.at[i].pid);
-    *ret = list.at;
-    return list.n;
+    for (size_t i = 0; i < list.count; i++)
+        add_children(&list, list.entries[i].pid);
+    *ret = list.entries;
+    return list.count;
 }
 
 /* --- signalling --- */
 
-/* A pidfd of an entry that is still where it was seen, or came up to root or to us since; -1: it is
- * gone. */
+/* Returns a pidfd for the entry, or -1 if the process has exited. An unexpected parent means that
+ * the pid has been reused. */
 static int open_entry(const struct tree_entry *entry, pid_t root) {
     pid_t parent;
     int fd = pidfd_open(entry->pid, 0);
@@ -157,14 +166,14 @@ static bool ignores_signal(pid_t pid, int sig) {
 /* The supervisor of a nested pawl must outlive its job, or the inner lock would be free too early.
  * It kills that job itself once its frontend is dead, so it only needs to be running. */
 static int kill_signal_for(pid_t pid) {
-    char name[16];
+    char name[PROCESS_NAME_SIZE];
     if (!process_state(pid, NULL, NULL, NULL, name) || strcmp(name, SUPERVISOR_NAME) != 0)
         return SIGKILL;
 
-    struct list children = {0};
+    struct process_list children = {0};
     add_children(&children, pid);
-    free(children.at);
-    return children.n ? SIGCONT : SIGKILL;
+    free(children.entries);
+    return children.count ? SIGCONT : SIGKILL;
 }
 
 static size_t signal_all(pid_t root, int sig, struct job_signal job) {
@@ -201,8 +210,8 @@ size_t tree_pass_signal(pid_t root, struct job_signal job) {
 
 /* --- killing --- */
 
-/* true: there are no children any more. */
-static bool reap(pid_t leader, struct tree_death *ret) {
+/* Reaps exited children. Returns true if no children remain. */
+static bool reap_children(pid_t leader, struct tree_kill_result *ret) {
     for (;;) {
         int status;
         pid_t pid = waitpid(-1, &status, WNOHANG);
@@ -214,41 +223,41 @@ static bool reap(pid_t leader, struct tree_death *ret) {
 
 /* Returns the pid of a child if none of the children could be signalled, else 0. */
 static pid_t kill_children(void) {
-    struct list list = {0};
+    struct process_list list = {0};
     add_children(&list, getpid());
-    pid_t spared = list.n ? list.at[0].pid : 0;
+    pid_t survivor = list.count ? list.entries[0].pid : 0;
 
-    /* A direct child keeps its pid until we reap it: no pidfd is needed. */
-    for (size_t i = 0; i < list.n; i++)
-        if (kill(list.at[i].pid, kill_signal_for(list.at[i].pid)) == 0) spared = 0;
+    /* A direct child keeps its pid until it is reaped, so no pidfd is needed. */
+    for (size_t i = 0; i < list.count; i++)
+        if (kill(list.entries[i].pid, kill_signal_for(list.entries[i].pid)) == 0) survivor = 0;
 
-    free(list.at);
-    return spared;
+    free(list.entries);
+    return survivor;
 }
 
-bool tree_kill(pid_t leader, struct tree_death *ret) {
+bool tree_kill(pid_t leader, struct tree_kill_result *ret) {
     sigset_t chld;
     sigemptyset(&chld);
     sigaddset(&chld, SIGCHLD);
-    *ret = (struct tree_death){.leader_status = -1};
+    *ret = (struct tree_kill_result){.leader_status = -1};
 
-    pid_t spared = 0;
+    pid_t survivor = 0;
     for (int round = 0; round < KILL_ROUNDS; round++) {
         if (round > 0) sigtimedwait(&chld, NULL, &(struct timespec){.tv_nsec = 1000000});
-        spared = kill_children();
-        if (reap(leader, ret)) return true;
+        survivor = kill_children();
+        if (reap_children(leader, ret)) return true;
     }
 
     signal_all(getpid(), SIGKILL, (struct job_signal){0});
-    ret->spared_pid = spared;
+    ret->survivor_pid = survivor;
     return false;
 }
 
-void tree_names(pid_t root, char *ret, size_t size) {
+void tree_describe(pid_t root, char *ret, size_t size) {
     struct tree_entry *entries;
     size_t n = tree_list(root, &entries), length = 0;
-    for (size_t i = 0; i < n && length < size - 48; i++) {
-        char name[16], state = process_state(entries[i].pid, NULL, NULL, NULL, name);
+    for (size_t i = 0; i < n && length < size - MAX_ENTRY_TEXT; i++) {
+        char name[PROCESS_NAME_SIZE], state = process_state(entries[i].pid, NULL, NULL, NULL, name);
         if (state && state != 'Z')
             length += (size_t)snprintf(ret + length, size - length, "%s%s (pid %d)",
                                        length ? ", " : "", name, (int)entries[i].pid);

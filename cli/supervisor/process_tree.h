@@ -1,8 +1,8 @@
-/* process_tree.h: the processes below one: listed, signalled, killed.
+/* Lists, signals and kills the descendants of a process.
  *
- * The caller is a child subreaper, so whatever is orphaned below it becomes its own child: a tree
- * is dead when waitpid says that there are no children. Pids below a direct child may be reused at
- * any moment; they are signalled through a pidfd that was checked after it was opened. */
+ * The caller must be a child subreaper, so that orphaned descendants become its children. The tree
+ * is then dead once waitpid reports that no children remain. The pid of an indirect descendant can
+ * be reused at any time, so it is signalled through a pidfd that is validated after opening. */
 #ifndef PAWL_CLI_SUPERVISOR_PROCESS_TREE_H
 #define PAWL_CLI_SUPERVISOR_PROCESS_TREE_H
 #include <stdbool.h>
@@ -12,44 +12,51 @@
 
 #define SUPERVISOR_NAME "pawl-holder"
 
+enum { PROCESS_NAME_SIZE = 16 };
+
 struct tree_entry {
-    pid_t pid, parent;
+    pid_t pid;
+    pid_t parent;
 };
 
-/* Whether /proc shows what runs below this process. It does not where it is not mounted, as in a
- * bare chroot, or belongs to another pid namespace. */
+/* Returns false if /proc is not mounted or belongs to another pid namespace. */
 bool tree_visible(void);
-/* Everything below root, parents before children; the number of entries. *ret is to be freed. What
- * is forked meanwhile may be missing. */
+
+/* Lists the descendants of `root`, parents first, and returns their number. Processes that start
+ * during the call may be missing. The caller frees *ret. */
 size_t tree_list(pid_t root, struct tree_entry **ret);
-/* "sleep (pid 4711), sh (pid 4712)": what runs below root, as far as there is room. ret is
- * untouched if nothing does. */
-void tree_names(pid_t root, char *ret, size_t size);
+
+/* Formats as many descendants as fit, as in "sleep (pid 4711), sh (pid 4712)". Leaves `ret`
+ * unchanged if there are none. */
+void tree_describe(pid_t root, char *ret, size_t size);
+
 /* Sends SIGTERM to everything below root, then SIGCONT so that a stopped process acts on it.
  * Returns the number of processes found. */
 size_t tree_terminate(pid_t root);
 
 /* A termination signal that was addressed to a job. */
 struct job_signal {
-    int number;     /* 0: none */
+    int number;     /* 0 if there was no signal */
     pid_t group;    /* the job's process group */
     bool delivered; /* the terminal has already sent it to the whole group */
 };
+
 /* Like tree_terminate, but members of the job's group that do not ignore the job's signal get that
  * signal, once. An additional SIGTERM would interrupt their cleanup. */
 size_t tree_pass_signal(pid_t root, struct job_signal job);
 
-struct tree_death {
-    pid_t spared_pid;  /* if only children that we may not signal remain: one of them; else 0 */
-    int leader_status; /* wait status of `leader` if it was reaped here, else -1 */
+struct tree_kill_result {
+    pid_t survivor_pid; /* a remaining child, if none of them may be signalled */
+    int leader_status;  /* wait status of `leader` if it was reaped here, else -1 */
 };
-/* Kills and reaps everything below the calling process. Returns false if processes remain after a
- * few rounds, because they belong to another user or are blocked in the kernel; call it again then.
- * SIGCHLD must be blocked. leader: the process whose status is wanted, or 0. */
-bool tree_kill(pid_t leader, struct tree_death *ret);
 
-/* The one-letter state of a process ('R', 'S', 'T', ...), 0 if there is none; parent, group and
- * start time (clock ticks since boot) where not NULL; name: at least 16 bytes, or NULL. */
+/* Kills and reaps all descendants of the caller, which must have blocked SIGCHLD. Returns false if
+ * some remain because they belong to another user or are blocked in the kernel. The caller should
+ * then retry. `leader` is the process whose status is reported, or 0. */
+bool tree_kill(pid_t leader, struct tree_kill_result *ret);
+
+/* Returns the state of a process ('R', 'S', 'T', ...), or 0 if it does not exist. Any output may be
+ * NULL. The start time is in clock ticks since boot. `ret_name` needs PROCESS_NAME_SIZE bytes. */
 char process_state(pid_t pid, pid_t *ret_parent, pid_t *ret_group, uint64_t *ret_start,
                    char *ret_name);
 #endif

@@ -1,6 +1,5 @@
-/* receipt.c: --receipt FILE: one JSON line appended for every outcome, whatever it is. The file is
- * opened before anything else happens, so that a command never runs without the receipt that was
- * asked for; the line is one write. */
+/* Implements --receipt, which appends one JSON line for each outcome. The file is opened first, so
+ * that the command does not run if its outcome cannot be recorded. */
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
 #include "os/fs.h"
@@ -53,10 +52,10 @@ int receipt_open(struct run *run) {
     return 0;
 }
 
-static const char *outcome_word(const struct run_result *result) {
+static const char *outcome_name(const struct run_result *result) {
     switch (result->outcome) {
     case OUTCOME_RAN:
-        return result->code == PAWL_ELOST || result->unproven ? "lost" : "ran";
+        return result->code == PAWL_ELOST || result->unconfirmed ? "lost" : "ran";
     case OUTCOME_LOST:
         return "lost";
     case OUTCOME_CANCELLED:
@@ -64,9 +63,10 @@ static const char *outcome_word(const struct run_result *result) {
     case OUTCOME_CANNOT_EXEC:
     case OUTCOME_NONE:
         return "error";
-    case OUTCOME_NOT_TAKEN:
+    case OUTCOME_NOT_ACQUIRED:
         break;
     }
+
     switch (result->code) {
     case PAWL_EBUSY:
         return "busy";
@@ -80,7 +80,7 @@ static const char *outcome_word(const struct run_result *result) {
     case PAWL_GSTALE:
     case PAWL_GWRONGLOCK:
     case PAWL_GBADTOKEN:
-        return "refused"; /* G: by the guard of --seal */
+        return "refused"; /* the PAWL_G* codes come from --seal */
     default:
         return "error";
     }
@@ -95,14 +95,14 @@ static json_t *receipt_to_json(const struct run *run, const struct run_result *r
     json_object_set_new(receipt, "url", jsonl_string(url));
     free(url);
 
-    json_object_set_new(receipt, "outcome", jsonl_string(outcome_word(result)));
+    json_object_set_new(receipt, "outcome", jsonl_string(outcome_name(result)));
     json_object_set_new(receipt, "exit", json_integer(exit_code));
     if (result->token) json_object_set_new(receipt, "token", jsonl_token(result->token));
     json_object_set_new(receipt, "waited_ms", json_integer(result->waited_ms));
     if (result->token) json_object_set_new(receipt, "held_ms", json_integer(result->held_ms));
 
     json_object_set_new(receipt, "command", jsonl_string(run->options.command[0]));
-    if (result->cmd && result->status >= 0 && result->outcome != OUTCOME_CANCELLED) {
+    if (result->command_pid && result->status >= 0 && result->outcome != OUTCOME_CANCELLED) {
         if (WIFSIGNALED(result->status))
             json_object_set_new(receipt, "signal", json_integer(WTERMSIG(result->status)));
         else

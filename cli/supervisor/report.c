@@ -1,8 +1,8 @@
-/* report.c: what `pawl run` prints, and with which code it ends.
+/* Messages and exit codes of `pawl run`.
  *
- * A terminal that was stopped with Ctrl-S, or a pipe that nobody reads, blocks whoever writes to
- * it; so nothing is written while the lock is held unless stderr can take it at once. The last
- * words come when the tree is dead. */
+ * A write blocks if the terminal is paused with Ctrl-S or a pipe is full. While the lock is held,
+ * messages are therefore dropped unless stderr is writable. The result is printed after the job has
+ * ended. */
 #include "base/utf8.h"
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
@@ -16,14 +16,19 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-static bool can_write(void) {
-    struct pollfd p = {.fd = 2, .events = POLLOUT};
-    return poll(&p, 1, 0) == 1 && (p.revents & POLLOUT);
+enum { REDRAW_INTERVAL_MS = 1000, LOG_INTERVAL_MS = 60000 };
+
+static const char cancel_hint[] = "  ^C cancels";
+
+static bool stderr_is_writable(void) {
+    struct pollfd poll_fd = {.fd = STDERR_FILENO, .events = POLLOUT};
+    return poll(&poll_fd, 1, 0) == 1 && (poll_fd.revents & POLLOUT);
 }
 
 void report_progress(const struct run *run, const char *format, ...) {
     char text[640];
-    if (!log_settings.verbose || !can_write()) return;
+    if (!log_settings.verbose || !stderr_is_writable()) return;
+
     va_list args;
     va_start(args, format);
     vsnprintf(text, sizeof text, format, args);
@@ -32,65 +37,78 @@ void report_progress(const struct run *run, const char *format, ...) {
 }
 
 void report_warning(const struct run *run, const char *text) {
-    if (can_write()) log_warning(run->options.name, "%s", text);
+    if (stderr_is_writable()) log_warning(run->options.name, "%s", text);
 }
 
 void report_survivor(const struct run *run, pid_t pid) {
-    if (!can_write()) return;
+    if (!stderr_is_writable()) return;
+
     log_warning(run->options.name,
                 "cannot kill pid %d, which belongs to another user; waiting for it", (int)pid);
 }
 
-bool waiting_draws(const struct run *run) {
+bool report_uses_status_line(const struct run *run) {
     return run->stderr_terminal && !log_settings.json;
 }
 
-int waiting_each_ms(const struct run *run) {
-    bool draws = waiting_draws(run);
-    if (!run->options.wait_ms || !(draws ? !log_settings.quiet : log_settings.verbose)) return 0;
-    return draws ? 1000 : 60000;
+int report_status_interval_ms(const struct run *run) {
+    if (!run->options.wait_ms) return 0;
+    if (report_uses_status_line(run)) return log_settings.quiet ? 0 : REDRAW_INTERVAL_MS;
+    return log_settings.verbose ? LOG_INTERVAL_MS : 0;
 }
 
-/* Text for a terminal, in place: what must not be shown becomes '?', and no more than so many
- * characters stay. Returns how many there are. */
-static int tame_line(char *line, int columns) {
-    char *to = line;
+/* Replaces unprintable characters with '?' and truncates the line to `columns` characters. Returns
+ * the resulting number of characters. */
+static int sanitize_line(char *line, int columns) {
+    char *out = line;
     int n = 0;
     for (uint32_t code; *line && n < columns; n++) {
         size_t bytes = utf8_next(line, &code);
-        if (utf8_is_printable(code))
-            memmove(to, line, bytes), to += bytes;
-        else
-            *to++ = '?';
+        if (utf8_is_printable(code)) {
+            memmove(out, line, bytes);
+            out += bytes;
+        } else {
+            *out++ = '?';
+        }
+
         line += bytes;
     }
-    *to = 0;
+
+    *out = 0;
     return n;
 }
 
-void report_waiting(const struct run *run, int64_t waited_ms, const char *text) {
+void report_status(const struct run *run, int64_t waited_ms, const char *text) {
     char line[640], waited[32];
     struct winsize window;
     format_duration(waited_ms / 1000 * 1000, waited, sizeof waited);
-    if (!waiting_draws(run)) {
+    if (!report_uses_status_line(run)) {
         if (text) report_progress(run, "waiting %s%s%s", waited, *text ? ", " : "", text);
         return;
     }
-    if (!can_write() || tcgetpgrp(2) != getpgrp()) return;
+
+    if (!stderr_is_writable() || tcgetpgrp(STDERR_FILENO) != getpgrp()) return;
     if (!text) {
-        if (write(2, "\r\033[K", 4) < 0) return;
+        if (write(STDERR_FILENO, "\r\033[K", 4) < 0) return;
         return;
     }
-    int columns = ioctl(2, TIOCGWINSZ, &window) == 0 && window.ws_col > 20 ? window.ws_col - 1 : 79;
+
+    int columns = ioctl(STDERR_FILENO, TIOCGWINSZ, &window) == 0 && window.ws_col > 20
+                      ? window.ws_col - 1
+                      : 79;
     snprintf(line, sizeof line, "pawl: %s: waiting %s%s%s", run->options.name, waited,
              *text ? ", " : "", text);
-    int n = tame_line(line, INT_MAX);
-    if (n > columns) n = tame_line(line, columns - 3) + 3, strcat(line, "...");
-    bool room = columns - n > 12;
-    dprintf(2, "\r%s%s\033[K", line, room ? "   ^C leaves" : "");
+    int n = sanitize_line(line, INT_MAX);
+    if (n > columns) {
+        n = sanitize_line(line, columns - 3) + 3;
+        strcat(line, "...");
+    }
+
+    bool hint_fits = columns - n > (int)strlen(cancel_hint);
+    dprintf(STDERR_FILENO, "\r%s%s\033[K", line, hint_fits ? cancel_hint : "");
 }
 
-/* --- the end --- */
+/* --- the result --- */
 
 static int code_of_status(int status) {
     if (WIFEXITED(status)) return WEXITSTATUS(status);
@@ -102,7 +120,7 @@ static const char *command_name(const struct run *run) {
     return slash && slash[1] ? slash + 1 : run->options.command[0];
 }
 
-static int report_not_taken(const struct run *run, const struct run_result *result) {
+static int report_not_acquired(const struct run *run, const struct run_result *result) {
     int code = exit_code(result->code);
     if (result->code != PAWL_EBUSY && result->code != PAWL_ETIMEOUT)
         return log_error(code, run->options.name, "%s", result->text);
@@ -112,86 +130,91 @@ static int report_not_taken(const struct run *run, const struct run_result *resu
 }
 
 static int report_lost(const struct run *run, const struct run_result *result) {
-    char held[32], fate[200] = "", told[40], gone[40], at[40];
+    char held[32], details[200] = "", sigterm_time[40], end_time[40];
     format_duration(result->held_ms, held, sizeof held);
-    format_clock(result->gone_wall_ms ? result->gone_wall_ms : clock_wall_us() / 1000, gone,
-                 sizeof gone);
-    format_clock(result->told_wall_ms, told, sizeof told);
-    format_clock(clock_wall_us() / 1000, at, sizeof at);
-    if (result->cmd && result->told_wall_ms)
-        snprintf(fate, sizeof fate, "; %.32s (pid %d) got TERM at %s and was gone at %s",
-                 command_name(run), (int)result->cmd, told, gone);
-    else if (result->cmd)
-        snprintf(fate, sizeof fate, "; %.32s (pid %d) got KILL at %s", command_name(run),
-                 (int)result->cmd, gone);
+    format_clock(result->ended_wall_ms ? result->ended_wall_ms : clock_wall_us() / 1000, end_time,
+                 sizeof end_time);
+    format_clock(result->sigterm_wall_ms, sigterm_time, sizeof sigterm_time);
+
+    if (result->command_pid && result->sigterm_wall_ms)
+        snprintf(details, sizeof details, "; %.32s (pid %d) got TERM at %s and was gone at %s",
+                 command_name(run), (int)result->command_pid, sigterm_time, end_time);
+    else if (result->command_pid)
+        snprintf(details, sizeof details, "; %.32s (pid %d) got KILL at %s", command_name(run),
+                 (int)result->command_pid, end_time);
+
     log_error(EXIT_LOST, run->options.name, "%s after %s: %s%s",
               result->lost_reason == PAWL_LOST_MAX_HOLD ? "ENDED" : "LOST", held, result->text,
-              fate);
-    if (result->late_ms >= run->margin_ms && !result->stopped_ms)
-        log_warning(run->options.name, "timers of this machine came %lld ms late: use a longer ttl",
-                    (long long)result->late_ms);
-    if (result->spared_pid)
+              details);
+
+    if (result->timer_delay_ms >= run->margin_ms && !result->stopped_ms)
+        log_warning(run->options.name,
+                    "timers fired %lld ms late on this machine; use a longer ttl",
+                    (long long)result->timer_delay_ms);
+    if (result->survivor_pid)
         log_error(EXIT_LOST, run->options.name,
-                  "pid %d could not be killed (another user's?) and still runs",
-                  (int)result->spared_pid);
+                  "cannot kill pid %d, which is still running; it may belong to another user",
+                  (int)result->survivor_pid);
     return EXIT_LOST;
 }
 
-/* What went well this time, and might not the next. */
-static void report_narrow(const struct run *run, const struct run_result *result) {
+/* Warns if a successful run came close to losing the lock. */
+static void report_delays(const struct run *run, const struct run_result *result) {
     long long ttl = run->options.common.ttl_ms;
-    if (result->least_left_ms == INT64_MAX) return;
+    if (result->min_remaining_ms == INT64_MAX) return;
     if (result->stopped_ms > run->margin_ms) {
         log_warning(run->options.name,
-                    "the process that renews was stopped for %lld ms, with a ttl of %lld ms",
+                    "the supervisor process was stopped for %lld ms, with a ttl of %lld ms",
                     (long long)result->stopped_ms, ttl);
         return;
     }
-    if (result->least_left_ms < ttl / 4)
+
+    if (result->min_remaining_ms < ttl / 4)
+        log_warning(
+            run->options.name,
+            "renewals came late: only %lld ms of the %lld ms ttl remained; use a longer ttl",
+            (long long)result->min_remaining_ms, ttl);
+
+    if (result->timer_delay_ms >= run->margin_ms)
         log_warning(run->options.name,
-                    "renewals came late: %lld ms of a ttl of %lld ms were left at the worst; use a "
-                    "longer ttl",
-                    (long long)result->least_left_ms, ttl);
-    if (result->late_ms >= run->margin_ms)
-        log_warning(run->options.name,
-                    "timers of this machine came %lld ms late, more than the margin of %lld ms: "
-                    "use a longer "
-                    "ttl",
-                    (long long)result->late_ms, (long long)run->margin_ms);
+                    "timers fired %lld ms late on this machine, which exceeds the safety margin of "
+                    "%lld ms; use a longer ttl",
+                    (long long)result->timer_delay_ms, (long long)run->margin_ms);
 }
 
 static int report_ran(const struct run *run, const struct run_result *result) {
     int code = code_of_status(result->status);
     if (*result->left_behind)
         log_warning(run->options.name, "left running without the lock: %s", result->left_behind);
-    report_narrow(run, result);
+    report_delays(run, result);
     if (result->code == PAWL_OK) return code;
     if (result->code == PAWL_ELOST)
         return log_error(EXIT_LOST, run->options.name, "%s", result->text);
     log_error(code, run->options.name, "%s exited with %d, but the release failed: %s",
               command_name(run), code, result->text);
-    return result->unproven ? EXIT_LOST : code;
+    return result->unconfirmed ? EXIT_LOST : code;
 }
 
-int report_end(const struct run *run, const struct run_result *result) {
+int report_result(const struct run *run, const struct run_result *result) {
     bool misplaced_option = !run->guard_only && *run->options.command[0] == '-';
     switch (result->outcome) {
     case OUTCOME_RAN:
         return report_ran(run, result);
     case OUTCOME_LOST:
         return report_lost(run, result);
-    case OUTCOME_NOT_TAKEN:
-        return report_not_taken(run, result);
+    case OUTCOME_NOT_ACQUIRED:
+        return report_not_acquired(run, result);
     case OUTCOME_CANNOT_EXEC:
         return log_error(result->exec_errno == ENOENT ? EXIT_NOT_FOUND : EXIT_CANNOT_EXEC,
                          run->options.name, "cannot run %s: %s%s", run->options.command[0],
                          strerror(result->exec_errno),
-                         misplaced_option ? " (options of pawl run stand before NAME)" : "");
+                         misplaced_option ? " (options of pawl run must come before NAME)" : "");
     case OUTCOME_CANCELLED:
         return 128 + result->status;
     case OUTCOME_NONE:
         break;
     }
+
     return log_error(EXIT_FAILED, run->options.name, "%s",
                      *result->text ? result->text : "no result");
 }

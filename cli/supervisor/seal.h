@@ -1,5 +1,5 @@
-/* seal.h: `pawl run --seal GUARD#RESOURCE`: before the child starts, the resource learns the new
- * token, so that an earlier holder is refused although the new one has not written yet. */
+/* Implements `pawl run --seal GUARD#RESOURCE`. The new token is stored in the guard before the
+ * command starts, so earlier holders are rejected even before the command's first write. */
 #ifndef PAWL_CLI_SUPERVISOR_SEAL_H
 #define PAWL_CLI_SUPERVISOR_SEAL_H
 #include "pawl.h"
@@ -8,18 +8,21 @@
 
 struct seal;
 
-/* "sqlite:bank.db#balance"; without '#' the resource has the lock's name. lock_url is the lock's
- * own. Opens no file. Returns 0, or the exit code, with the complaint printed under `name`. */
+/* Parses an argument such as "sqlite:bank.db#balance" without opening any file. The resource
+ * defaults to the lock name. Returns 0, or logs an error and returns the exit code. */
 int seal_open(const char *text, const char *name, const char *lock_url, struct seal **ret);
-/* Raises the mark of the resource in the name of the process `worker`, which will run `command`.
- * PAWL_OK: it is durable. Else the lock is to be given back, and nothing is started: PAWL_G...,
- * PAWL_E..., with the reason in *error. PAWL_ECANCELLED: cancel_fd became readable meanwhile; the
- * step may still happen until this process ends, which is due. */
-int seal_raise(struct seal *seal, int64_t token, pid_t worker, const char *command, int cancel_fd,
+
+/* Durably stores `token` in the guard, and records `worker` and `command` as the writer. On any
+ * result other than PAWL_OK, the caller must release the lock without starting the command.
+ *
+ * Returns PAWL_ECANCELLED if cancel_fd becomes readable. The write may then still complete in the
+ * background, so the caller should exit soon. */
+int seal_apply(struct seal *seal, int64_t token, pid_t worker, const char *command, int cancel_fd,
                pawl_error *error);
-/* Whether the guard answers for the resource, and can be written: with a record of doctor's own,
- * since whatever is less than that proves less. A resource that was never written is as good, and
- * so is a file or a directory that the first write will make: doctor makes none. */
-int seal_look(struct seal *seal, pawl_error *error);
+
+/* Checks for `pawl doctor` that the resource can be read and that the guard accepts a write to
+ * doctor's own record. A missing record is not an error. Neither is a missing file or directory
+ * that the first write could create; this function does not create it. */
+int seal_check(struct seal *seal, pawl_error *error);
 void seal_close(struct seal *seal); /* NULL is allowed */
 #endif

@@ -1,15 +1,17 @@
-/* state.h: what the three processes of `pawl run` share.
+/* State shared by the three processes of `pawl run`.
  *
- *     front      the pid that the user sees: terminal, signals, messages, receipt; no lock, no
- * thread, no socket holder   takes the lock and renews it, watches CMD; in a process group of its
- * own, all signals blocked CMD    forked before the holder has any thread or connection, waits for
- * "go", then execs
+ *     frontend      The process that the user started. It handles the terminal, signals, messages
+ *        |          and the receipt, and never talks to the lock service.
+ *     supervisor    Acquires and renews the lock, and monitors the command. It has its own
+ *        |          process group and blocks all signals.
+ *     command       Forked before the supervisor has any thread or connection. It waits for the
+ *                   token and then calls exec. The command and its descendants form the job.
  *
- * Front and holder are both subreapers and watch each other: whoever is left kills the tree. Both
- * keep the lock's descriptors until the tree is dead. They talk through one shared page (facts) and
- * one socket pair (wake-ups).
+ * The frontend and the supervisor are both subreapers and monitor each other. If one dies, the
+ * other kills the job. Both keep the lock's descriptors open until the job is dead. They share
+ * state through a memory mapping and wake each other through a socket pair.
  *
- * `pawl guard exec` uses the same processes, with a guard in place of the lock (guard_exec.c). */
+ * `pawl guard exec` uses the same processes with a guard instead of a lock. */
 #ifndef PAWL_CLI_SUPERVISOR_STATE_H
 #define PAWL_CLI_SUPERVISOR_STATE_H
 #include "cli/common/options.h"
@@ -19,6 +21,7 @@
 #include <sys/types.h>
 
 enum {
+    MAX_LOCK_FDS = 16,
     DEFAULT_GRACE_MS = 2000,
     KILL_RETRY_MS = 100 /* between attempts to kill processes that survived SIGKILL */
 };
@@ -26,12 +29,17 @@ enum {
 struct run_options {
     struct common_options common;
     const char *name;
-    char **command; /* ended by NULL */
-    /* grace_ms -1: not said; max_hold_ms 0: none */
-    int64_t wait_ms, grace_ms, hold_at_least_ms, max_hold_ms;
-    int conflict_code; /* -1: not said */
-    bool shared, kill_at_once, repeat;
-    const char *receipt, *metrics_dir; /* NULL: none */
+    char **command; /* NULL-terminated */
+    int64_t wait_ms;
+    int64_t grace_ms; /* -1 if unset */
+    int64_t hold_at_least_ms;
+    int64_t max_hold_ms; /* 0 for no limit */
+    int conflict_code;   /* -1 if unset */
+    bool shared;
+    bool kill_on_loss; /* --on-lost kill */
+    bool repeat;
+    const char *receipt;     /* may be NULL */
+    const char *metrics_dir; /* may be NULL */
     struct option_list seals;
 };
 
@@ -46,160 +54,193 @@ enum run_outcome {
     OUTCOME_NONE,
     OUTCOME_RAN,
     OUTCOME_LOST,
-    OUTCOME_NOT_TAKEN, /* see code */
+    OUTCOME_NOT_ACQUIRED, /* run_result.code has the reason */
     OUTCOME_CANNOT_EXEC,
     OUTCOME_CANCELLED
 };
 
-/* How it ended. Filled by the holder; by front if the holder died. */
+/* The result of a run. The supervisor fills it in, or the frontend if the supervisor has died. */
 struct run_result {
     enum run_outcome outcome;
-    int code; /* PAWL_E... of acquire, or of release after the command ran */
-    /* wait status of CMD, -1: unknown or never started; CANCELLED: the signal that did it */
-    int status;
+    int code;         /* the PAWL_* result of the acquire, or of the release if the command ran */
+    int lost_reason;  /* PAWL_LOST_* or METRICS_LOST_SUPERVISOR */
+    char text[640];   /* the error message or the reason for the loss */
+    bool unconfirmed; /* the release had to be confirmed, but it failed */
+    int64_t token;
+    int64_t waited_ms;
+    int64_t held_ms;
+
+    pid_t command_pid;
+    int status; /* the wait status, -1 if unknown, or the signal that cancelled the run */
     int exec_errno;
-    bool unproven; /* ran, but the service could not be asked at the end */
-    int64_t token, waited_ms, held_ms;
-    int64_t told_wall_ms, gone_wall_ms; /* when TERM was sent, and when the tree was dead; 0: not */
-    pid_t cmd;
-    /* of the lease, when it was at its shortest and still ours; INT64_MAX: there is none */
-    int64_t least_left_ms;
-    int64_t late_ms;    /* the latest timer */
-    int64_t stopped_ms; /* the same when it came late because the holder had been stopped */
-    pid_t spared_pid;   /* a process that could not be killed and still runs; 0: none */
-    int lost_reason;    /* PAWL_LOST_..., METRICS_LOST_SUPERVISOR */
-    char text[640];     /* why: for a loss, or what the library said */
-    char left_behind[256];
+    int64_t sigterm_wall_ms; /* when SIGTERM was sent, or 0 */
+    int64_t ended_wall_ms;   /* when the last process of the job ended, or 0 */
+    pid_t survivor_pid;      /* a running process that could not be killed, or 0 */
+    char left_behind[256];   /* names the descendants that were left running */
+
+    int64_t min_remaining_ms; /* the lowest remaining lease time, or INT64_MAX without a lease */
+    int64_t timer_delay_ms;   /* the longest timer delay while the supervisor was running */
+    int64_t stopped_ms;       /* the longest timer delay while the supervisor was stopped */
 };
 
-/* The shared page. Times are CLOCK_BOOTTIME ns. */
+/* The shared mapping. Times are CLOCK_BOOTTIME nanoseconds. */
 struct run_shared {
-    /* no other holder is possible before; INT64_MAX: no such time; 0: not held */
+    /* The lock cannot expire before this time, the safe deadline. It is 0 before the grant, and
+     * INT64_MAX for a lock that never expires. */
     _Atomic int64_t safe_ns;
-    /* when the holder last looked at the lock, to warn of a holder that hangs */
-    _Atomic int64_t asked_ns;
     _Atomic int phase;
-    _Atomic int cmd_gone; /* set before CMD is reaped: until then its pid is CMD's */
-    _Atomic int cmd;
-    _Atomic int stop_signal;    /* that stopped CMD; 0: it runs */
-    _Atomic int frontend_stops; /* front is stopping itself as CMD did */
-    /* the last signal that asks a program to end, wherever it came from */
-    _Atomic int asked_to_end;
-    _Atomic int group_signalled;      /* the terminal sent that signal to CMD's whole group */
-    _Atomic int64_t signalled_ns;     /* arrival of the last signal that is fatal by default */
-    _Atomic int signals_flushed;      /* the frontend has handled MESSAGE_FLUSH */
-    _Atomic int terminated;           /* one of the two processes has sent SIGTERM to the tree */
-    _Atomic int line_shown;           /* the waiting line stands on the terminal */
-    _Atomic unsigned waiting_version; /* odd: being written */
-    char waiting[256];                /* what is waited for */
-    struct run_result result;         /* valid in PHASE_DONE */
+
+    _Atomic int command_pid;
+    _Atomic int command_gone;      /* set before the command is reaped and its pid can be reused */
+    _Atomic int stop_signal;       /* the signal that stopped the command, or 0 */
+    _Atomic int frontend_stopping; /* the frontend is stopping itself to mirror the command */
+
+    _Atomic int termination_signal; /* the last SIGINT, SIGTERM, SIGHUP or SIGQUIT received */
+    _Atomic int group_signalled;    /* the terminal sent that signal to the command's group */
+    _Atomic int64_t signalled_ns;   /* arrival of the last signal that is fatal by default */
+    _Atomic int signals_flushed;    /* the frontend has handled MESSAGE_FLUSH */
+    _Atomic int terminated;         /* one of the two processes has sent SIGTERM to the job */
+
+    _Atomic int status_shown;        /* the status line is visible on the terminal */
+    _Atomic unsigned status_version; /* odd while status_text is being written */
+    char status_text[256];           /* the queue position and the current holder */
+
+    struct run_result result; /* complete in PHASE_DONE */
 };
 
 struct run {
     struct run_options options;
     struct run_shared *shared;
-    int64_t margin_ms;         /* that the library keeps free before a lease ends */
-    int64_t grace_ms, kill_ms; /* kill_ms: what killing the tree may take */
-    int64_t shutdown_ms;       /* the grace while the lock is still held; not limited by the ttl */
-    bool guard_only;           /* guard exec: there is no lock, and the frontend is in a guard */
-    bool terminal; /* there is a controlling terminal: CMD stays in front's process group */
+    int64_t margin_ms;   /* the library's safety margin before a lease expires */
+    int64_t grace_ms;    /* time between SIGTERM and SIGKILL after a loss */
+    int64_t shutdown_ms; /* time between SIGTERM and SIGKILL while the lock is still held */
+    int64_t kill_ms;     /* time reserved for killing the job */
+    bool guard_only;     /* for guard exec, which has entered a guard and holds no lock */
+    bool terminal; /* with a controlling terminal, the command stays in the frontend's group */
     bool stderr_terminal;
-    sigset_t mask;    /* as found */
-    sigset_t ignored; /* as found */
+    sigset_t mask;    /* signals that were blocked at startup */
+    sigset_t ignored; /* signals that were ignored at startup */
     pid_t frontend;
-    int receipt_fd;                      /* -1: none */
+    int receipt_fd;                      /* -1 without --receipt */
     struct seal *seals[OPTION_LIST_MAX]; /* one for each of options.seals */
 };
 
-/* Messages between front and holder: one byte, and SCM_RIGHTS with HELD. */
+/* The first byte of a message between the frontend and the supervisor. */
 enum {
-    MESSAGE_HELD = 'H',
-    MESSAGE_STOPPED = 'S',
-    MESSAGE_CLEARED = 'L',
-    MESSAGE_CANCEL = 'C',
-    MESSAGE_FLUSH = 'F' /* the frontend handles its pending signals, then echoes the message */
+    MESSAGE_HELD = 'H',    /* the lock was granted; carries its descriptors */
+    MESSAGE_STOPPED = 'S', /* the command has stopped */
+    MESSAGE_CLEARED = 'L', /* the frontend has erased the status line */
+    MESSAGE_CANCEL = 'C',  /* a signal cancels the run; the second byte is its number */
+    MESSAGE_FLUSH = 'F'    /* the frontend handles its pending signals, then echoes the message */
 };
 
-/* run.c: returns 0, or prints an error and returns 119 if /proc does not show our descendants. */
-int refuse_unseen(const struct run_options *options);
+/* --- frontend.c and supervisor.c --- */
 
-/* frontend.c: runs it all; the exit code. Does not return if the command died of SIGINT: then so do
- * we. */
+/* Returns 0, or logs an error and returns the exit code if /proc cannot list descendants. */
+int frontend_check_proc(const struct run_options *options);
+
+/* Runs the command under supervision and returns the exit code. If SIGINT killed the command,
+ * this process dies of SIGINT too. */
 int frontend_run(struct run *run);
-/* supervisor.c: the holder's whole life. sock: to front. */
-_Noreturn void holder_main(struct run *run, int sock);
 
-/* child.c */
+/* The entry point of the supervisor process. `sock` is connected to the frontend. */
+_Noreturn void supervisor_main(struct run *run, int sock);
+
+/* --- child.c --- */
+
 struct child {
     pid_t pid;
     pid_t group;
-    int go;   /* write the token here */
-    int exec; /* readable: an errno (int), or EOF when exec worked */
+    int start_fd; /* writing the token to this pipe starts the command */
+    int exec_fd;  /* yields an errno, or EOF if exec succeeded */
 };
-/* Forks the future CMD. 0, or an errno. */
+
+/* Forks the process that will execute the command. Returns 0 or an errno. */
 int child_fork(struct run *run, struct child *ret);
-/* 0, or an errno: CMD is dead already. */
-int child_go(struct child *child, int64_t token);
-/* Once exec is readable: why CMD could not be executed; 0: it was. */
+
+/* Starts the command. Returns 0, or an errno if the child has already died. */
+int child_start(struct child *child, int64_t token);
+
+/* Waits for the child's exec. Returns its errno, or 0 if it succeeded. */
 int child_exec_errno(struct child *child);
-/* Closes every descriptor but 0, 1, 2 and those of keep (sorted here; -1 is skipped): a watcher
- * that kept the ends of pipes meant for CMD would keep their readers waiting. */
-void keep_only(int *keep, size_t n);
-/* Points 0 and 1 at /dev/null, for the same reason. */
-void drop_stdio(void);
 
-/* nested.c: PAWL_LOCK, the grants under which a process runs. */
-/* true: an ancestor holds this very lock in a mode that excludes ours; *ret_token is its token. */
+/* Closes all descriptors above 2 that are not in `keep`. Otherwise pawl would hold the command's
+ * pipes open, and their readers would not see EOF. Sorts `keep` and ignores entries of -1. */
+void close_fds_except(int *keep, size_t n);
+
+/* Redirects stdin and stdout to /dev/null, so that only the command holds them open. */
+void detach_stdio(void);
+
+/* --- nested.c --- */
+
+/* Returns true and the token if an ancestor holds the same lock in a conflicting mode. */
 bool nested_conflict(const struct run_options *options, int64_t *ret_token);
-/* 0, or 125 after that was printed. */
-int refuse_nested(const struct run_options *options);
-/* The new value of PAWL_LOCK for a child of `holder`: what was there, and this grant. To be freed;
- * NULL: no memory. */
-char *nested_chain(const struct run_options *options, pid_t holder, int64_t token);
 
-/* deadlines.c: the times at which the tree is told to end, and killed. */
-/* Settles grace_ms and kill_ms; 0, or an exit code after the reason was printed. */
-int settle_times(struct run *run);
-/* When the tree is told to end (or killed, where it is not told), of a lock that is safe until
- * then. */
-int64_t told_at(const struct run *run, int64_t safe_ns);
-/* Renewals are due at ttl/3; when one is late, each look counts. */
-int64_t look_each_ms(const struct run *run, int64_t left_ns);
+/* Returns 0, or logs an error and returns the exit code if nested_conflict finds a conflict. */
+int nested_check(const struct run_options *options);
 
-/* report.c: everything that is printed, and the exit code. None of these blocks while the lock is
- * held. */
-int report_end(const struct run *run, const struct run_result *result);
+/* Returns the value of PAWL_LOCK with this grant appended. The caller frees the result, which is
+ * NULL if memory is exhausted. */
+char *nested_chain(const struct run_options *options, pid_t supervisor, int64_t token);
+
+/* --- deadlines.c --- */
+
+/* Computes the durations in `run`. Returns 0, or logs an error and returns the exit code. */
+int deadlines_init(struct run *run);
+
+/* Returns when the shutdown must begin for the job to be dead by `safe_ns`. */
+int64_t deadlines_shutdown_ns(const struct run *run, int64_t safe_ns);
+
+/* Returns the interval between lease checks, which is shorter once a renewal is overdue. */
+int64_t deadlines_poll_ms(const struct run *run, int64_t remaining_ns);
+
+/* --- report.c --- */
+
+/* Logs the result and returns the exit code. This is the only report function that may block. */
+int report_result(const struct run *run, const struct run_result *result);
+
 /* Warns that pawl is waiting for a process that it cannot kill. */
 void report_survivor(const struct run *run, pid_t pid);
-/* One event with -v; skipped when stderr cannot take it at once. */
+
+/* These two drop the message if stderr would block. report_progress logs only with -v. */
 void report_warning(const struct run *run, const char *text);
 void report_progress(const struct run *run, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
-/* How often it is told who holds the lock while we wait: on a terminal, and seldom with -v. 0:
- * never. */
-int waiting_each_ms(const struct run *run);
-/* The waiting line is drawn on a terminal; else it is a line of a log. */
-bool waiting_draws(const struct run *run);
-/* Draws or, with text NULL, erases the waiting line; without a terminal it is a line of the log. */
-void report_waiting(const struct run *run, int64_t waited_ms, const char *text);
 
-/* receipt.c: one JSON line appended for every outcome. 0, or 125 and the reason was printed. */
+/* Returns the interval between status updates during a wait, or 0 if they are disabled. */
+int report_status_interval_ms(const struct run *run);
+
+/* Returns true if status updates redraw one line on a terminal, and false if they are logged. */
+bool report_uses_status_line(const struct run *run);
+
+/* Shows a status update, or erases the status line if `text` is NULL. */
+void report_status(const struct run *run, int64_t waited_ms, const char *text);
+
+/* --- receipt.c and metrics.c --- */
+
+/* Opens the --receipt file. Returns 0, or logs an error and returns the exit code. */
 int receipt_open(struct run *run);
-/* Into the receipt and the metrics. */
+
+/* Appends the result to the receipt and adds it to the metrics. */
 void record_outcome(const struct run *run, const struct run_result *result, int exit_code);
 
-/* metrics.c: counters for Prometheus, in a file that goes on from run to run. */
-/* Warns at once, and forgets metrics_dir, if nothing can be written there. */
+/* Warns and disables metrics if their directory is not writable. */
 void metrics_check_dir(struct run_options *options);
+
 void metrics_add_run(const struct run *run, const struct run_result *result, int exit_code);
 
-/* progress.c: finds out what is waited for, while the main thread of the holder waits. */
-struct watcher;
-struct watcher *watch_start(pawl_client *client, struct run *run);
-void watch_stop(struct watcher *watcher); /* NULL allowed */
-/* "busy, held by backup.sh (pid 4711, root@db1) for 4 min 12 s", or "waited 2 s, ...", becomes the
- * text of the result; asked for only if somebody will read it. */
-void watch_name_holder(pawl_client *client, struct run *run, int code);
-/* Whose the lock is now, behind the reason of a loss that says that it is not ours. */
-void watch_name_successor(pawl_client *client, const struct run *run);
+/* --- progress.c --- */
+
+struct progress;
+
+/* Starts the thread that updates the status text. Returns NULL on failure. */
+struct progress *progress_start(pawl_client *client, struct run *run);
+void progress_stop(struct progress *progress); /* accepts NULL */
+
+/* Sets the result text to, for example, "busy, held by backup.sh (pid 4711, root@db1) for 12 s".
+ * Sends no request if the text would be neither printed nor recorded. */
+void progress_describe_holder(pawl_client *client, struct run *run, int code);
+
+/* Appends the new holder to the result text if the lock was revoked. */
+void progress_describe_successor(pawl_client *client, const struct run *run);
 #endif

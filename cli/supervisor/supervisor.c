@@ -1,9 +1,8 @@
-/* supervisor.c: the middle process of `pawl run`: takes the lock, keeps it, watches CMD, and sees
- * to it that the tree is dead before anybody else can have the lock. See state.h for the whole.
+/* The middle process of `pawl run` (see state.h). It acquires and renews the lock, monitors the
+ * command, and kills the job before the lock can expire.
  *
- * It is in a process group of its own and blocks every signal: what a terminal sends to its
- * foreground group, what kill %1 sends, and SIGTTOU for a message from the background must never
- * stop or end the one who renews. */
+ * It has its own process group and blocks all signals, so that job control (Ctrl-Z, `kill %1`,
+ * SIGTTOU) cannot interrupt renewals. */
 #include "cli/supervisor/supervisor.h"
 #include "cli/common/open.h"
 #include "cli/supervisor/process_tree.h"
@@ -23,20 +22,19 @@
 #include <unistd.h>
 
 enum {
-    RELEASE_MS = 2000,     /* for the last question to the service */
-    LOST_MS = 200,         /* the same when there is little to hope for */
-    CLEAR_MS = 300,        /* for front to erase the waiting line */
-    LOOK_MS = 100,         /* whether front continues */
-    KILL_EACH_NS = 100000, /* what a large tree needs on top of the kill time, for each process */
-    MOST_FDS = 16
+    RELEASE_TIMEOUT_MS = 2000,
+    LOST_RELEASE_TIMEOUT_MS = 200, /* shorter, because releasing a lost lock rarely succeeds */
+    CLEAR_TIMEOUT_MS = 300,        /* time for the frontend to erase the status line */
+    STOPPED_POLL_MS = 100,         /* interval between checks of a stopped frontend */
+    KILL_PER_PROCESS_NS = 100000   /* added to kill_ms for each process of the job */
 };
 
-/* --- to front --- */
+/* --- communication with the frontend --- */
 
-static void send_fds(int sock, char message, int *fds, size_t n) {
+static void send_message(int sock, char message, int *fds, size_t n) {
     union {
         struct cmsghdr align;
-        char space[CMSG_SPACE(MOST_FDS * sizeof(int))];
+        char space[CMSG_SPACE(MAX_LOCK_FDS * sizeof(int))];
     } control = {0};
     struct iovec iov = {.iov_base = &message, .iov_len = 1};
     struct msghdr msg = {.msg_iov = &iov, .msg_iovlen = 1};
@@ -49,14 +47,16 @@ static void send_fds(int sock, char message, int *fds, size_t n) {
         header->cmsg_len = CMSG_LEN(n * sizeof(int));
         memcpy(CMSG_DATA(header), fds, n * sizeof(int));
     }
+
     while (sendmsg(sock, &msg, MSG_NOSIGNAL) < 0 && errno == EINTR) {
     }
 }
 
-/* A message of front: 0: none, -1: front is gone, else the signal with which to leave. */
-static int read_frontend(const struct holder *h) {
+/* Reads one message without blocking. Returns the signal number of a MESSAGE_CANCEL, -1 if the
+ * frontend has closed the socket, and 0 otherwise. */
+static int read_frontend(const struct supervisor *self) {
     unsigned char message[2];
-    ssize_t n = recv(h->sock, message, sizeof message, MSG_DONTWAIT);
+    ssize_t n = recv(self->sock, message, sizeof message, MSG_DONTWAIT);
     if (n <= 0) return n < 0 ? 0 : -1;
     return n == 2 && message[0] == MESSAGE_CANCEL ? message[1] : 0;
 }
@@ -64,365 +64,397 @@ static int read_frontend(const struct holder *h) {
 /* --- the lock --- */
 
 /* A guard (guard exec) cannot be lost. */
-static bool still_held(const struct holder *h) {
-    return h->run->guard_only || pawl_check(h->lock) == PAWL_OK;
+static bool still_held(const struct supervisor *self) {
+    return self->run->guard_only || pawl_check(self->lock) == PAWL_OK;
 }
 
-/* Publishes the safe deadline. A lost lock keeps its last deadline. */
-static bool look_at_lock(struct holder *h) {
+/* Publishes the safe deadline and returns whether the lock is held. A lost lock keeps its last
+ * deadline. */
+static bool publish_deadline(struct supervisor *self) {
     int64_t now = clock_now_ns();
-    int64_t left = h->lock ? pawl_assured_ms(h->lock) : PAWL_FOREVER;
-    bool held = still_held(h);
-    if (held) atomic_store(&h->shared->safe_ns, clock_after_ms(now, left));
-    if (held && left != PAWL_FOREVER)
-        h->shared->result.least_left_ms = min_i64(h->shared->result.least_left_ms, left);
+    int64_t remaining_ms = self->lock ? pawl_assured_ms(self->lock) : PAWL_FOREVER;
+    bool held = still_held(self);
+    if (held) atomic_store(&self->shared->safe_ns, clock_after_ms(now, remaining_ms));
+    if (held && remaining_ms != PAWL_FOREVER)
+        self->shared->result.min_remaining_ms =
+            min_i64(self->shared->result.min_remaining_ms, remaining_ms);
     return held;
 }
 
-static void open_timers(struct holder *h) {
-    h->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-    /* without a lease as well: a session may end */
-    if (h->lock) h->lost_fd = pawl_lost_fd(h->lock);
+static void open_event_fds(struct supervisor *self) {
+    self->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
+
+    /* A lock without a lease can be lost too, when its session ends. */
+    if (self->lock) self->lost_fd = pawl_lost_fd(self->lock);
 }
 
-static void arm(struct holder *h, int64_t at_ns) {
-    clock_arm_timer(h->timer_fd, at_ns);
-    h->armed_ns = at_ns;
+static void arm_timer(struct supervisor *self, int64_t at_ns) {
+    clock_arm_timer(self->timer_fd, at_ns);
+    self->armed_ns = at_ns;
 }
 
-static void not_taken(struct holder *h, int code, const pawl_error *error) {
-    struct run_result *result = &h->shared->result;
-    result->outcome = OUTCOME_NOT_TAKEN;
+static void set_not_acquired(struct supervisor *self, int code, const pawl_error *error) {
+    struct run_result *result = &self->shared->result;
+    result->outcome = OUTCOME_NOT_ACQUIRED;
     result->code = code;
     snprintf(result->text, sizeof result->text, "%s",
              *error->message ? error->message : pawl_strerror(code));
-    if (code == PAWL_EBUSY || code == PAWL_ETIMEOUT) watch_name_holder(h->client, h->run, code);
+    if (code == PAWL_EBUSY || code == PAWL_ETIMEOUT)
+        progress_describe_holder(self->client, self->run, code);
     if (code != PAWL_ECANCELLED) return;
+
     result->outcome = OUTCOME_CANCELLED;
-    int sig = read_frontend(h);
+    int sig = read_frontend(self);
     result->status = sig > 0 ? sig : SIGTERM;
 }
 
-/* Stopped, and had nothing to say before that. */
-static bool frontend_sleeps(const struct holder *h, int wait_ms) {
-    struct pollfd p = {.fd = h->sock, .events = POLLIN};
-    return poll(&p, 1, wait_ms) == 0 &&
-           process_state(h->run->frontend, NULL, NULL, NULL, NULL) == 'T';
+/* Returns true if the frontend is stopped and no message from it arrives within `wait_ms`. */
+static bool frontend_is_stopped(const struct supervisor *self, int wait_ms) {
+    struct pollfd poll_fd = {.fd = self->sock, .events = POLLIN};
+    return poll(&poll_fd, 1, wait_ms) == 0 &&
+           process_state(self->run->frontend, NULL, NULL, NULL, NULL) == 'T';
 }
 
-/* A job that was stopped (^Z) while it waited would keep the lock and run nothing: its turn goes to
- * the next one, and it lines up again when it continues. */
-static int acquire(struct holder *h, pawl_acquire_options *how, pawl_error *error) {
-    int64_t deadline = clock_after_ms(clock_now_ns(), how->wait_ms);
+/* Acquires the lock. If the user stopped pawl during the wait, the lock would be held with nothing
+ * running. It is therefore released, and requested again when pawl continues. */
+static int acquire_lock(struct supervisor *self, pawl_acquire_options *acquire_options,
+                        pawl_error *error) {
+    int64_t deadline = clock_after_ms(clock_now_ns(), acquire_options->wait_ms);
     for (;;) {
-        int code = pawl_acquire(h->client, h->run->options.name, how, &h->lock, error);
-        if (code || !frontend_sleeps(h, 0)) return code;
-        pawl_release(h->lock, RELEASE_MS, NULL);
-        h->lock = NULL;
-        while (frontend_sleeps(h, LOOK_MS))
+        int code = pawl_acquire(self->client, self->run->options.name, acquire_options, &self->lock,
+                                error);
+        if (code || !frontend_is_stopped(self, 0)) return code;
+        pawl_release(self->lock, RELEASE_TIMEOUT_MS, NULL);
+        self->lock = NULL;
+
+        while (frontend_is_stopped(self, STOPPED_POLL_MS))
             continue;
         int64_t remaining_ms = (deadline - clock_now_ns()) / NS_PER_MS;
-        if (how->wait_ms && deadline != INT64_MAX)
-            how->wait_ms = remaining_ms > 0 ? remaining_ms : 1;
+        if (acquire_options->wait_ms && deadline != INT64_MAX)
+            acquire_options->wait_ms = remaining_ms > 0 ? remaining_ms : 1;
     }
 }
 
 /* A session lock that was granted after a wait has no usable deadline until it is verified. */
-static int confirm_session(const struct holder *h, pawl_error *error) {
-    int64_t fresh_ms = h->run->options.common.ttl_ms * 9 / 10 - h->run->margin_ms;
-    if (pawl_remaining_ms(h->lock) != PAWL_FOREVER || pawl_assured_ms(h->lock) >= fresh_ms)
+static int confirm_session(const struct supervisor *self, pawl_error *error) {
+    int64_t fresh_ms = self->run->options.common.ttl_ms * 9 / 10 - self->run->margin_ms;
+    if (pawl_remaining_ms(self->lock) != PAWL_FOREVER || pawl_assured_ms(self->lock) >= fresh_ms)
         return PAWL_OK;
-    return pawl_verify(h->lock, 0, error);
+    return pawl_verify(self->lock, 0, error);
 }
 
-static bool take(struct holder *h) {
+static bool open_and_acquire(struct supervisor *self) {
     pawl_options options;
-    pawl_acquire_options how = PAWL_ACQUIRE_INIT;
+    pawl_acquire_options acquire_options = PAWL_ACQUIRE_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    int64_t began = clock_now_ns();
-    make_client_options(&h->run->options.common, &options);
+    int64_t start_ns = clock_now_ns();
+
+    make_client_options(&self->run->options.common, &options);
+
     /* A guard provides the safety that the service cannot guarantee. */
-    if (h->run->options.seals.count) options.for_correctness = 0;
-    options.observe = holder_observe;
-    /* whoever is told to kill it must reach the one that passes signals on */
-    options.pid = h->run->frontend;
-    options.observe_data = h;
-    how.wait_ms = h->run->options.wait_ms;
-    how.shared = h->run->options.shared;
-    how.cancel_fd = h->sock;
-    int code = pawl_open(h->run->options.common.url, &options, &h->client, &error);
+    if (self->run->options.seals.count) options.for_correctness = 0;
+    options.observe = events_observe;
+
+    /* Listings show the frontend's pid, because only the frontend forwards signals. */
+    options.pid = self->run->frontend;
+    options.observe_data = self;
+
+    acquire_options.wait_ms = self->run->options.wait_ms;
+    acquire_options.shared = self->run->options.shared;
+    acquire_options.cancel_fd = self->sock;
+
+    int code = pawl_open(self->run->options.common.url, &options, &self->client, &error);
     if (!code) {
-        struct watcher *watcher = NULL;
-        if (waiting_each_ms(h->run)) watcher = watch_start(h->client, h->run);
-        code = acquire(h, &how, &error);
-        watch_stop(watcher);
+        struct progress *progress = NULL;
+        if (report_status_interval_ms(self->run))
+            progress = progress_start(self->client, self->run);
+        code = acquire_lock(self, &acquire_options, &error);
+        progress_stop(progress);
     }
-    if (!code) code = confirm_session(h, &error);
-    h->granted_ns = clock_now_ns();
-    h->shared->result.waited_ms = (h->granted_ns - began) / NS_PER_MS;
-    if (code) not_taken(h, code, &error);
+
+    if (!code) code = confirm_session(self, &error);
+
+    self->granted_ns = clock_now_ns();
+    self->shared->result.waited_ms = (self->granted_ns - start_ns) / NS_PER_MS;
+    if (code) set_not_acquired(self, code, &error);
     return code == PAWL_OK;
 }
 
-/* The resource learns the token before the command can run; if it refuses, the lock goes back. */
-static bool seal(struct holder *h) {
+/* Stores the token in each --seal resource. Returns false at the first failure. */
+static bool seal_resources(struct supervisor *self) {
     pawl_error error = PAWL_ERROR_INIT;
-    const struct run_options *options = &h->run->options;
+    const struct run_options *options = &self->run->options;
     int code = PAWL_OK;
 
     for (int i = 0; code == PAWL_OK && i < options->seals.count; i++)
-        code = seal_raise(h->run->seals[i], pawl_token(h->lock), h->child.pid, options->command[0],
-                          h->sock, &error);
-    if (code) not_taken(h, code, &error);
+        code = seal_apply(self->run->seals[i], pawl_token(self->lock), self->child.pid,
+                          options->command[0], self->sock, &error);
+    if (code) set_not_acquired(self, code, &error);
     return code == PAWL_OK;
 }
 
-/* Front must have erased its line before the command can write. */
-static void clear_line(const struct holder *h) {
-    struct pollfd p = {.fd = h->sock, .events = POLLIN};
-    int64_t deadline = clock_after_ms(clock_now_ns(), CLEAR_MS);
-    while (atomic_load(&h->shared->line_shown) &&
-           poll(&p, 1, clock_poll_ms(clock_now_ns(), deadline)) > 0) {
+/* Waits for the frontend to erase the status line before the command writes any output. */
+static void wait_for_status_cleared(const struct supervisor *self) {
+    struct pollfd poll_fd = {.fd = self->sock, .events = POLLIN};
+    int64_t deadline = clock_after_ms(clock_now_ns(), CLEAR_TIMEOUT_MS);
+    while (atomic_load(&self->shared->status_shown) &&
+           poll(&poll_fd, 1, clock_poll_ms(clock_now_ns(), deadline)) > 0) {
         unsigned char message[2];
-        /* leave it to others */
-        if (recv(h->sock, message, sizeof message, MSG_PEEK | MSG_DONTWAIT) != 1) return;
-        if (recv(h->sock, message, 1, MSG_DONTWAIT) < 0) return;
+        /* A two-byte MESSAGE_CANCEL stays queued for read_frontend. */
+        if (recv(self->sock, message, sizeof message, MSG_PEEK | MSG_DONTWAIT) != 1) return;
+        if (recv(self->sock, message, 1, MSG_DONTWAIT) < 0) return;
     }
 }
 
-/* The first reason counts. */
-static void set_lost(struct holder *h, int reason, const char *text) {
-    struct run_result *result = &h->shared->result;
+/* Records a loss. An earlier reason is not overwritten. */
+static void set_lost(struct supervisor *self, int reason, const char *text) {
+    struct run_result *result = &self->shared->result;
     result->outcome = OUTCOME_LOST;
     result->code = PAWL_ELOST;
-    if (!*result->text) result->lost_reason = reason;
-    if (!*result->text) snprintf(result->text, sizeof result->text, "%s", text);
+    if (*result->text) return;
+
+    result->lost_reason = reason;
+    snprintf(result->text, sizeof result->text, "%s", text);
 }
 
-/* A command that would be told to end at once is not started. */
-static bool in_time(struct holder *h) {
-    int64_t safe = atomic_load(&h->shared->safe_ns);
+/* Records a failure if so little of the lease remains that the shutdown would begin at once. */
+static bool check_time_remaining(struct supervisor *self) {
+    int64_t safe_ns = atomic_load(&self->shared->safe_ns);
     pawl_error error = PAWL_ERROR_INIT;
-    if (clock_now_ns() < told_at(h->run, safe)) return true;
+    if (clock_now_ns() < deadlines_shutdown_ns(self->run, safe_ns)) return true;
+
     snprintf(error.message, sizeof error.message,
-             "granted too late: %lld ms are left of a ttl of %lld ms, no more than the command may "
-             "need to end; "
-             "use a larger ttl",
-             (long long)pawl_assured_ms(h->lock), (long long)h->run->options.common.ttl_ms);
-    not_taken(h, PAWL_EUNREACHABLE, &error);
+             "granted too late: only %lld ms of the %lld ms ttl remain, which is too short to run "
+             "and stop the command; use a larger ttl",
+             (long long)pawl_assured_ms(self->lock), (long long)self->run->options.common.ttl_ms);
+    set_not_acquired(self, PAWL_EUNREACHABLE, &error);
     return false;
 }
 
-/* Granted: tells front, and lets the command go. */
-static bool start_command(struct holder *h) {
-    int fds[MOST_FDS];
-    struct run_result *result = &h->shared->result;
-    int n = h->lock ? pawl_holding_fds(h->lock, fds, MOST_FDS) : 0;
-    if (h->lock) result->token = pawl_token(h->lock);
-    result->cmd = h->child.pid;
-    if (!look_at_lock(h)) { /* --seal took too long */
-        set_lost(h, holder_lost_reason(PAWL_LOST_EXPIRED),
+/* Notifies the frontend of the grant and starts the command. Returns whether it was started. */
+static bool start_command(struct supervisor *self) {
+    int fds[MAX_LOCK_FDS];
+    struct run_result *result = &self->shared->result;
+    int n = self->lock ? pawl_holding_fds(self->lock, fds, MAX_LOCK_FDS) : 0;
+    if (self->lock) result->token = pawl_token(self->lock);
+    result->command_pid = self->child.pid;
+    if (!publish_deadline(self)) { /* --seal took too long */
+        set_lost(self, events_lost_reason(PAWL_LOST_EXPIRED),
                  "the lock was lost before the command was started");
         return false;
     }
-    if (!in_time(h)) return false;
-    atomic_store(&h->shared->cmd, h->child.pid);
-    atomic_store(&h->shared->phase, PHASE_HELD);
-    send_fds(h->sock, MESSAGE_HELD, fds, n > 0 ? (size_t)n : 0);
-    clear_line(h);
-    holder_tell_warning(h);
-    int sig = read_frontend(h); /* -1 is for the loop, which kills */
+
+    if (!check_time_remaining(self)) return false;
+
+    atomic_store(&self->shared->command_pid, self->child.pid);
+    atomic_store(&self->shared->phase, PHASE_HELD);
+    send_message(self->sock, MESSAGE_HELD, fds, n > 0 ? (size_t)n : 0);
+    wait_for_status_cleared(self);
+    events_report_warning(self);
+
+    int sig = read_frontend(self); /* the main loop handles a dead frontend */
     if (sig > 0) {
         result->outcome = OUTCOME_CANCELLED;
         result->status = sig;
         return false;
     }
-    if (h->lock)
-        report_progress(h->run, "held, token %lld, after %lld ms", (long long)result->token,
+
+    if (self->lock)
+        report_progress(self->run, "held, token %lld, after %lld ms", (long long)result->token,
                         (long long)result->waited_ms);
-    child_go(&h->child, result->token); /* a failure shows as the end of CMD */
+    child_start(&self->child, result->token); /* a dead child is noticed through SIGCHLD */
     return true;
 }
 
 /* --- shutting the job down --- */
 
-static bool shutting_down(const struct holder *h) {
-    return h->kill_ns != INT64_MAX;
+static bool shutting_down(const struct supervisor *self) {
+    return self->kill_ns != INT64_MAX;
 }
 
 /* The time of the SIGKILL only ever moves closer. */
-static void kill_within(struct holder *h, int64_t ms) {
-    h->kill_ns = min_i64(h->kill_ns, clock_after_ms(clock_now_ns(), ms));
+static void kill_within(struct supervisor *self, int64_t ms) {
+    self->kill_ns = min_i64(self->kill_ns, clock_after_ms(clock_now_ns(), ms));
 }
 
 /* Sends SIGTERM to the tree, at most once. Returns the number of processes signalled. */
-static size_t terminate_tree(struct holder *h) {
-    if (atomic_exchange(&h->shared->terminated, 1)) return 0;
+static size_t terminate_tree(struct supervisor *self) {
+    if (atomic_exchange(&self->shared->terminated, 1)) return 0;
 
-    h->shared->result.told_wall_ms = clock_wall_us() / 1000;
+    self->shared->result.sigterm_wall_ms = clock_wall_us() / 1000;
     return tree_terminate(getpid());
 }
 
 /* Shuts the job down so that it is dead by the safe deadline. */
-static void handle_loss(struct holder *h, int reason, const char *text) {
-    set_lost(h, reason, text);
-    h->losing = true;
-    if (h->run->options.kill_at_once) {
-        kill_within(h, 0);
+static void handle_loss(struct supervisor *self, int reason, const char *text) {
+    set_lost(self, reason, text);
+    self->losing = true;
+    if (self->run->options.kill_on_loss) {
+        kill_within(self, 0);
         return;
     }
 
-    kill_within(h, h->run->grace_ms);
-    int64_t processes = (int64_t)terminate_tree(h);
-    int64_t needed_ns = h->run->kill_ms * NS_PER_MS + processes * KILL_EACH_NS;
-    h->kill_ns = min_i64(h->kill_ns, atomic_load(&h->shared->safe_ns) - needed_ns);
+    kill_within(self, self->run->grace_ms);
+    int64_t processes = (int64_t)terminate_tree(self);
+    int64_t needed_ns = self->run->kill_ms * NS_PER_MS + processes * KILL_PER_PROCESS_NS;
+    self->kill_ns = min_i64(self->kill_ns, atomic_load(&self->shared->safe_ns) - needed_ns);
 }
 
-/* One attempt. The main loop retries, so that renewals are published while a process survives. */
-static void kill_tree(struct holder *h) {
-    struct tree_death death;
-    struct run_result *result = &h->shared->result;
+/* Tries once to kill the job. The main loop retries, so that it can keep publishing the safe
+ * deadline while a process survives. */
+static void kill_tree(struct supervisor *self) {
+    struct tree_kill_result kill_result;
+    struct run_result *result = &self->shared->result;
 
-    atomic_store(&h->shared->cmd_gone, 1);
-    h->killing = true;
-    h->tree_dead = tree_kill(h->child.pid, &death);
-    if (result->status < 0) result->status = death.leader_status;
+    atomic_store(&self->shared->command_gone, 1);
+    self->killing = true;
+    self->tree_dead = tree_kill(self->child.pid, &kill_result);
+    if (result->status < 0) result->status = kill_result.leader_status;
 
-    if (death.spared_pid && !result->spared_pid && still_held(h))
-        report_survivor(h->run, death.spared_pid);
-    result->spared_pid = death.spared_pid;
+    if (kill_result.survivor_pid && !result->survivor_pid && still_held(self))
+        report_survivor(self->run, kill_result.survivor_pid);
+    result->survivor_pid = kill_result.survivor_pid;
 }
 
-static void check_lease(struct holder *h) {
-    bool held = look_at_lock(h);
-    if (h->losing) return;
+static void check_lease(struct supervisor *self) {
+    bool held = publish_deadline(self);
+    if (self->losing) return;
 
     char text[560];
-    holder_tell_doubt(h);
-    holder_doubt(text, sizeof text);
+    events_report(self);
+    events_last_error(text, sizeof text);
 
     int64_t now = clock_now_ns();
-    bool expiring = now >= told_at(h->run, atomic_load(&h->shared->safe_ns));
-    bool frontend_gave_up = !shutting_down(h) && atomic_load(&h->shared->terminated);
-    if (!held && h->shared->result.stopped_ms) {
-        snprintf(text, sizeof text, "the process that renews (pid %d) was stopped", (int)getpid());
-        handle_loss(h, METRICS_LOST_SUPERVISOR, text);
+    bool expiring = now >= deadlines_shutdown_ns(self->run, atomic_load(&self->shared->safe_ns));
+    bool frontend_gave_up = !shutting_down(self) && atomic_load(&self->shared->terminated);
+    if (!held && self->shared->result.stopped_ms) {
+        snprintf(text, sizeof text, "the supervisor process (pid %d) was stopped", (int)getpid());
+        handle_loss(self, METRICS_LOST_SUPERVISOR, text);
     } else if (!held) {
-        handle_loss(h, holder_lost_reason(PAWL_LOST_REVOKED),
+        handle_loss(self, events_lost_reason(PAWL_LOST_REVOKED),
                     *text ? text : "the service no longer lists this client as the holder");
     } else if (expiring || frontend_gave_up) {
-        handle_loss(h, PAWL_LOST_EXPIRED, *text ? text : "no renewal was confirmed in time");
-    } else if (now >= h->max_hold_ns && !shutting_down(h)) {
-        set_lost(h, PAWL_LOST_MAX_HOLD, "held for as long as --max-hold allows");
-        kill_within(h, h->run->shutdown_ms);
-        terminate_tree(h);
+        handle_loss(self, PAWL_LOST_EXPIRED, *text ? text : "no renewal was confirmed in time");
+    } else if (now >= self->max_hold_ns && !shutting_down(self)) {
+        set_lost(self, PAWL_LOST_MAX_HOLD, "held for as long as --max-hold allows");
+        kill_within(self, self->run->shutdown_ms);
+        terminate_tree(self);
     }
 }
 
 /* Whether the command's end counts as caused by a signal. Signals such as SIGUSR1 usually request
  * a reload, so they count only if the command exits soon afterwards. */
-static bool ended_by_signal(const struct holder *h) {
-    int status = h->shared->result.status;
-    if (WIFSIGNALED(status) || atomic_load(&h->shared->asked_to_end)) return true;
+static bool ended_by_signal(const struct supervisor *self) {
+    int status = self->shared->result.status;
+    if (WIFSIGNALED(status) || atomic_load(&self->shared->termination_signal)) return true;
 
     /* A wrapper, such as the shell of -c, exits with 128+n when signal n kills the real job. */
     if (WEXITSTATUS(status) > 128 && WEXITSTATUS(status) <= 128 + SIGRTMAX) return true;
 
-    int64_t signalled_ns = atomic_load(&h->shared->signalled_ns);
-    int64_t window_ms = max_i64(h->run->shutdown_ms, DEFAULT_GRACE_MS);
+    int64_t signalled_ns = atomic_load(&self->shared->signalled_ns);
+    int64_t window_ms = max_i64(self->run->shutdown_ms, DEFAULT_GRACE_MS);
     return signalled_ns && clock_now_ns() < clock_after_ms(signalled_ns, window_ms);
 }
 
 /* The command has ended but descendants remain. Returns true if they may be left running. */
-static bool settle_descendants(struct holder *h) {
+static bool handle_descendants(struct supervisor *self) {
     /* The command can react to Ctrl-C before the frontend has seen the same signal. */
-    if (!h->flush_requested) {
-        h->flush_requested = true;
-        send_fds(h->sock, MESSAGE_FLUSH, NULL, 0);
-        kill(h->run->frontend, SIGCONT);
+    if (!self->flush_requested) {
+        self->flush_requested = true;
+        send_message(self->sock, MESSAGE_FLUSH, NULL, 0);
+        kill(self->run->frontend, SIGCONT);
     }
-    if (!atomic_load(&h->shared->signals_flushed)) return false;
-    if (!ended_by_signal(h)) return true;
+
+    if (!atomic_load(&self->shared->signals_flushed)) return false;
+    if (!ended_by_signal(self)) return true;
 
     struct job_signal job = {
-        .number = atomic_load(&h->shared->asked_to_end),
-        .group = h->child.group,
-        .delivered = atomic_load(&h->shared->group_signalled),
+        .number = atomic_load(&self->shared->termination_signal),
+        .group = self->child.group,
+        .delivered = atomic_load(&self->shared->group_signalled),
     };
-    kill_within(h, h->run->shutdown_ms);
+    kill_within(self, self->run->shutdown_ms);
     tree_pass_signal(getpid(), job);
     return false;
 }
 
-static int64_t next_wakeup(const struct holder *h) {
+static int64_t next_wakeup(const struct supervisor *self) {
     int64_t now = clock_now_ns();
-    int64_t at = shutting_down(h) ? h->kill_ns : h->max_hold_ns;
-    if (h->killing) at = clock_after_ms(now, KILL_RETRY_MS);
+    int64_t wakeup_ns = shutting_down(self) ? self->kill_ns : self->max_hold_ns;
+    if (self->killing) wakeup_ns = clock_after_ms(now, KILL_RETRY_MS);
 
-    int64_t safe = atomic_load(&h->shared->safe_ns);
-    if (safe != INT64_MAX) {
-        if (!h->losing) at = min_i64(at, told_at(h->run, safe));
-        at = min_i64(at, clock_after_ms(now, look_each_ms(h->run, safe - now)));
+    int64_t safe_ns = atomic_load(&self->shared->safe_ns);
+    if (safe_ns != INT64_MAX) {
+        if (!self->losing)
+            wakeup_ns = min_i64(wakeup_ns, deadlines_shutdown_ns(self->run, safe_ns));
+        wakeup_ns =
+            min_i64(wakeup_ns, clock_after_ms(now, deadlines_poll_ms(self->run, safe_ns - now)));
     }
 
-    if (atomic_load(&h->shared->frontend_stops)) at = min_i64(at, clock_after_ms(now, 10));
-    return at;
+    if (atomic_load(&self->shared->frontend_stopping))
+        wakeup_ns = min_i64(wakeup_ns, clock_after_ms(now, 10));
+    return wakeup_ns;
 }
 
-/* --- CMD and its tree --- */
+/* --- monitoring the command --- */
 
-static void command_ended(struct holder *h, const siginfo_t *info) {
-    atomic_store(&h->shared->cmd_gone, 1);
-    h->command_ended = true;
-    if (h->shared->result.status < 0)
-        h->shared->result.status =
+static void command_ended(struct supervisor *self, const siginfo_t *info) {
+    atomic_store(&self->shared->command_gone, 1);
+    self->command_ended = true;
+    if (self->shared->result.status < 0)
+        self->shared->result.status =
             info->si_code == CLD_EXITED ? (info->si_status & 0xff) << 8 : info->si_status;
 }
 
-static void command_stopped(struct holder *h, const siginfo_t *info) {
+static void command_stopped(struct supervisor *self, const siginfo_t *info) {
     if (info->si_code == CLD_STOPPED) {
-        atomic_store(&h->shared->stop_signal, info->si_status);
-        send_fds(h->sock, MESSAGE_STOPPED, NULL, 0);
+        atomic_store(&self->shared->stop_signal, info->si_status);
+        send_message(self->sock, MESSAGE_STOPPED, NULL, 0);
     } else if (info->si_code == CLD_CONTINUED) {
-        atomic_store(&h->shared->stop_signal, 0);
-        if (!h->frontend_dead) kill(h->run->frontend, SIGCONT);
+        atomic_store(&self->shared->stop_signal, 0);
+        if (!self->frontend_dead) kill(self->run->frontend, SIGCONT);
     }
 }
 
-/* A stop is taken before anything is done about it, or the next one could be taken for it: the
- * message wakes front, and fg and another ^Z may come before we run again. The dead are looked at
- * before they are reaped: until then front may signal CMD by its pid. */
-static void reap(struct holder *h) {
+/* Handles state changes of child processes.
+ *
+ * A stop is consumed before it is handled. Otherwise a quick fg and Ctrl-Z could produce a second
+ * stop that is mistaken for the first. An exit is handled before the child is reaped, so that the
+ * frontend never signals a reused pid. */
+static void reap_children(struct supervisor *self) {
     siginfo_t info;
-    while (info.si_pid = 0,
-           waitid(P_ALL, 0, &info, WSTOPPED | WCONTINUED | WNOHANG) == 0 && info.si_pid)
-        if (info.si_pid == h->child.pid) command_stopped(h, &info);
     for (;;) {
         info.si_pid = 0;
-        if (waitid(P_ALL, 0, &info, WEXITED | WNOHANG | WNOWAIT)) h->tree_dead = errno == ECHILD;
+        if (waitid(P_ALL, 0, &info, WSTOPPED | WCONTINUED | WNOHANG) || !info.si_pid) break;
+        if (info.si_pid == self->child.pid) command_stopped(self, &info);
+    }
+
+    for (;;) {
+        info.si_pid = 0;
+        if (waitid(P_ALL, 0, &info, WEXITED | WNOHANG | WNOWAIT)) self->tree_dead = errno == ECHILD;
         if (info.si_pid == 0) return;
-        if (info.si_pid == h->child.pid) command_ended(h, &info);
+        if (info.si_pid == self->child.pid) command_ended(self, &info);
         waitpid(info.si_pid, NULL, WNOHANG);
     }
 }
 
-/* CMD continued while front was on its way to stop itself: the signal may have come too early. */
-static void wake_frontend(const struct holder *h) {
-    if (atomic_load(&h->shared->frontend_stops) && !atomic_load(&h->shared->stop_signal))
-        kill(h->run->frontend, SIGCONT);
+/* Repeats SIGCONT, because the first one may have arrived before the frontend stopped itself. */
+static void wake_frontend(const struct supervisor *self) {
+    if (atomic_load(&self->shared->frontend_stopping) && !atomic_load(&self->shared->stop_signal))
+        kill(self->run->frontend, SIGCONT);
 }
 
-static void frontend_died(struct holder *h) {
-    set_lost(h, METRICS_LOST_SUPERVISOR, "the process that you started was killed");
-    h->frontend_dead = true;
-    atomic_store(&h->shared->frontend_stops, 0);
-    kill_within(h, 0);
+static void frontend_died(struct supervisor *self) {
+    set_lost(self, METRICS_LOST_SUPERVISOR, "the main pawl process was killed");
+    self->frontend_dead = true;
+    atomic_store(&self->shared->frontend_stopping, 0);
+    kill_within(self, 0);
 }
 
-static void read_socket(struct holder *h) {
-    int sig = read_frontend(h);
-    if (sig < 0) h->sock_closed = true; /* the pidfd follows */
-    if (sig > 0 && !atomic_load(&h->shared->cmd_gone)) kill(h->child.pid, sig);
+static void read_socket(struct supervisor *self) {
+    int sig = read_frontend(self);
+    if (sig < 0) self->sock_closed = true; /* frontend_fd will report the exit */
+    if (sig > 0 && !atomic_load(&self->shared->command_gone)) kill(self->child.pid, sig);
 }
 
 static void drain(int fd) {
@@ -431,157 +463,174 @@ static void drain(int fd) {
         continue;
 }
 
-static void wait_for_event(struct holder *h) {
-    enum { CHLD, SOCK, FRONTEND, TIMER, EXEC, LOST, N };
-    struct pollfd p[N] = {
-        [CHLD] = {.fd = h->signal_fd, .events = POLLIN},
-        [SOCK] = {.fd = h->sock_closed ? -1 : h->sock, .events = POLLIN},
-        [FRONTEND] = {.fd = h->frontend_dead ? -1 : h->frontend_fd, .events = POLLIN},
-        [TIMER] = {.fd = h->timer_fd, .events = POLLIN},
-        [EXEC] = {.fd = h->child.exec, .events = POLLIN},
-        [LOST] = {.fd = h->losing ? -1 : h->lost_fd, .events = POLLIN},
+static void wait_for_event(struct supervisor *self) {
+    enum { CHLD, SOCK, FRONTEND, TIMER, EXEC, LOST, N_FDS };
+    struct pollfd poll_fds[N_FDS] = {
+        [CHLD] = {.fd = self->signal_fd, .events = POLLIN},
+        [SOCK] = {.fd = self->sock_closed ? -1 : self->sock, .events = POLLIN},
+        [FRONTEND] = {.fd = self->frontend_dead ? -1 : self->frontend_fd, .events = POLLIN},
+        [TIMER] = {.fd = self->timer_fd, .events = POLLIN},
+        [EXEC] = {.fd = self->child.exec_fd, .events = POLLIN},
+        [LOST] = {.fd = self->losing ? -1 : self->lost_fd, .events = POLLIN},
     };
-    arm(h, next_wakeup(h));
-    if (poll(p, N, -1) < 0) return;
+    arm_timer(self, next_wakeup(self));
+    if (poll(poll_fds, N_FDS, -1) < 0) return;
 
-    if (p[FRONTEND].revents) frontend_died(h);
-    if (p[TIMER].revents) {
-        holder_note_lateness(h);
-        drain(h->timer_fd);
+    if (poll_fds[FRONTEND].revents) frontend_died(self);
+    if (poll_fds[TIMER].revents) {
+        events_record_timer_delay(self);
+        drain(self->timer_fd);
     }
-    wake_frontend(h);
-    if (p[EXEC].revents) h->shared->result.exec_errno = child_exec_errno(&h->child);
-    if (p[SOCK].revents) read_socket(h);
-    if (p[CHLD].revents) {
-        drain(h->signal_fd);
-        reap(h);
+
+    wake_frontend(self);
+    if (poll_fds[EXEC].revents) self->shared->result.exec_errno = child_exec_errno(&self->child);
+    if (poll_fds[SOCK].revents) read_socket(self);
+    if (poll_fds[CHLD].revents) {
+        drain(self->signal_fd);
+        reap_children(self);
     }
 }
 
 /* Returns when the tree is dead, when the command has exited by itself, or when the lock is lost
  * and only processes that we may not kill remain. */
-static void supervise(struct holder *h) {
-    struct run_result *result = &h->shared->result;
-    while (!h->tree_dead) {
-        wait_for_event(h);
-        if (h->tree_dead) break;
+static void supervise(struct supervisor *self) {
+    struct run_result *result = &self->shared->result;
+    while (!self->tree_dead) {
+        wait_for_event(self);
+        if (self->tree_dead) break;
 
-        check_lease(h);
-        if (h->command_ended && !shutting_down(h) && settle_descendants(h)) break;
-        if (clock_now_ns() >= h->kill_ns) kill_tree(h);
-        if (result->spared_pid && h->losing && !still_held(h)) break;
+        check_lease(self);
+        if (self->command_ended && !shutting_down(self) && handle_descendants(self)) break;
+        if (clock_now_ns() >= self->kill_ns) kill_tree(self);
+        if (result->survivor_pid && self->losing && !still_held(self)) break;
     }
 
-    if (h->tree_dead) result->spared_pid = 0;
-    if (h->child.exec >= 0) result->exec_errno = child_exec_errno(&h->child);
+    if (self->tree_dead) result->survivor_pid = 0;
+    if (self->child.exec_fd >= 0) result->exec_errno = child_exec_errno(&self->child);
 }
 
-/* --- the end --- */
+/* --- finishing the run --- */
 
-/* --hold-at-least: until then, until the lock is lost, or until front says that the user has had
- * enough. */
-static void hold_on(struct holder *h) {
-    enum { SOCK, FRONTEND, TIMER, LOST, N };
-    int64_t at = clock_after_ms(h->granted_ns, h->run->options.hold_at_least_ms);
-    while (!atomic_load(&h->shared->asked_to_end) && clock_now_ns() < at &&
-           pawl_check(h->lock) == PAWL_OK) {
-        struct pollfd p[N] = {[SOCK] = {.fd = h->sock_closed ? -1 : h->sock, .events = POLLIN},
-                              [FRONTEND] = {.fd = h->frontend_fd, .events = POLLIN},
-                              [TIMER] = {.fd = h->timer_fd, .events = POLLIN},
-                              [LOST] = {.fd = h->lost_fd, .events = POLLIN}};
-        arm(h, at);
-        if (poll(p, N, -1) <= 0) continue;
-        if (p[FRONTEND].revents || p[LOST].revents || (p[SOCK].revents && read_frontend(h) != 0))
+/* Waits until --hold-at-least has elapsed, the lock is lost, or a signal cancels the wait. */
+static void hold_minimum_time(struct supervisor *self) {
+    enum { SOCK, FRONTEND, TIMER, LOST, N_FDS };
+    int64_t wakeup_ns = clock_after_ms(self->granted_ns, self->run->options.hold_at_least_ms);
+    while (!atomic_load(&self->shared->termination_signal) && clock_now_ns() < wakeup_ns &&
+           pawl_check(self->lock) == PAWL_OK) {
+        struct pollfd poll_fds[N_FDS] = {
+            [SOCK] = {.fd = self->sock_closed ? -1 : self->sock, .events = POLLIN},
+            [FRONTEND] = {.fd = self->frontend_fd, .events = POLLIN},
+            [TIMER] = {.fd = self->timer_fd, .events = POLLIN},
+            [LOST] = {.fd = self->lost_fd, .events = POLLIN}};
+        arm_timer(self, wakeup_ns);
+        if (poll(poll_fds, N_FDS, -1) <= 0) continue;
+        if (poll_fds[FRONTEND].revents || poll_fds[LOST].revents ||
+            (poll_fds[SOCK].revents && read_frontend(self) != 0))
             return;
     }
 }
 
-static void let_go(struct holder *h) {
-    struct run_result *result = &h->shared->result;
+static void release_lock(struct supervisor *self) {
+    struct run_result *result = &self->shared->result;
     pawl_error error = PAWL_ERROR_INIT;
     int code = PAWL_OK;
-    if (h->lock || h->run->guard_only)
-        result->held_ms = (clock_now_ns() - h->granted_ns) / NS_PER_MS;
-    if (h->lock) {
-        code =
-            pawl_release(h->lock, result->outcome == OUTCOME_LOST ? LOST_MS : RELEASE_MS, &error);
+    if (self->lock || self->run->guard_only)
+        result->held_ms = (clock_now_ns() - self->granted_ns) / NS_PER_MS;
+    if (self->lock) {
+        code = pawl_release(
+            self->lock,
+            result->outcome == OUTCOME_LOST ? LOST_RELEASE_TIMEOUT_MS : RELEASE_TIMEOUT_MS, &error);
         if (code && result->outcome == OUTCOME_RAN) {
             result->code = code;
-            result->lost_reason = holder_lost_reason(PAWL_LOST_REVOKED);
-            result->unproven = h->run->options.receipt || h->run->options.common.for_correctness;
+            result->lost_reason = events_lost_reason(PAWL_LOST_REVOKED);
+            result->unconfirmed =
+                self->run->options.receipt || self->run->options.common.for_correctness;
             snprintf(result->text, sizeof result->text, "%s", error.message);
         }
     }
-    /* else it would only try once more */
-    if (h->client && code != PAWL_EUNREACHABLE) pawl_close(h->client);
+
+    /* If the service is unreachable, pawl_close would only retry the release. */
+    if (self->client && code != PAWL_EUNREACHABLE) pawl_close(self->client);
 }
 
-static void conclude(struct holder *h) {
-    struct run_result *result = &h->shared->result;
+static void determine_outcome(struct supervisor *self) {
+    struct run_result *result = &self->shared->result;
     bool interrupted = result->outcome == OUTCOME_LOST;
-    atomic_store(&h->shared->phase, PHASE_ENDED);
+    atomic_store(&self->shared->phase, PHASE_ENDED);
 
     if (interrupted) {
-        result->gone_wall_ms = clock_wall_us() / 1000;
-        if (h->client) watch_name_successor(h->client, h->run);
+        result->ended_wall_ms = clock_wall_us() / 1000;
+        if (self->client) progress_describe_successor(self->client, self->run);
     } else if (result->exec_errno) {
         result->outcome = OUTCOME_CANNOT_EXEC;
-    } else if (atomic_load(&h->shared->terminated)) { /* by the frontend, while we were stopped */
-        set_lost(h, PAWL_LOST_EXPIRED, "no renewal was confirmed in time");
-    } else if (!still_held(h)) { /* both processes were stopped, or the machine slept */
-        set_lost(h, PAWL_LOST_EXPIRED,
-                 "the command ran past the time for which the lock was proven");
+    } else if (atomic_load(&self->shared->terminated)) {
+        /* The frontend terminated the job while the supervisor was stopped. */
+        set_lost(self, PAWL_LOST_EXPIRED, "no renewal was confirmed in time");
+    } else if (!still_held(self)) {
+        /* Both processes were stopped, or the machine was suspended. */
+        set_lost(self, PAWL_LOST_EXPIRED,
+                 "the command ran past the lock's last confirmed deadline");
     } else {
         result->outcome = OUTCOME_RAN;
-        if (h->killing)
-            report_warning(h->run, "killed descendants that did not end in time; see --grace");
-        if (!h->tree_dead) tree_names(getpid(), result->left_behind, sizeof result->left_behind);
-        if (h->run->options.hold_at_least_ms) hold_on(h);
+        if (self->killing)
+            report_warning(self->run, "killed descendants that did not end in time; see --grace");
+        if (!self->tree_dead)
+            tree_describe(getpid(), result->left_behind, sizeof result->left_behind);
+        if (self->run->options.hold_at_least_ms) hold_minimum_time(self);
     }
 }
 
-static _Noreturn void finish(struct holder *h) {
-    let_go(h);
-    holder_tell_warning(h);
-    bool orphan = h->frontend_dead || getppid() != h->run->frontend;
-    if (orphan) record_outcome(h->run, &h->shared->result, report_end(h->run, &h->shared->result));
-    atomic_store(&h->shared->phase, PHASE_DONE);
+static _Noreturn void finish(struct supervisor *self) {
+    release_lock(self);
+    events_report_warning(self);
+    bool orphan = self->frontend_dead || getppid() != self->run->frontend;
+    if (orphan)
+        record_outcome(self->run, &self->shared->result,
+                       report_result(self->run, &self->shared->result));
+    atomic_store(&self->shared->phase, PHASE_DONE);
     _exit(0);
 }
 
-/* It was never told to go; whoever waits for us must not find it left behind. */
-static void drop_command(const struct holder *h) {
-    kill(h->child.pid, SIGKILL);
-    waitpid(h->child.pid, NULL, 0);
+/* Kills and reaps a child that was never started, so that it does not outlive pawl. */
+static void discard_child(const struct supervisor *self) {
+    kill(self->child.pid, SIGKILL);
+    waitpid(self->child.pid, NULL, 0);
 }
 
-static void set_up(struct holder *h) {
+static void set_up(struct supervisor *self) {
     sigset_t chld;
     prctl(PR_SET_CHILD_SUBREAPER, 1);
-    prctl(PR_SET_NAME, SUPERVISOR_NAME); /* killall of one name should not hit both watchers */
-    h->frontend_fd = pidfd_open(h->run->frontend, 0);
-    if (h->frontend_fd < 0 || getppid() != h->run->frontend) _exit(0);
-    int error = child_fork(h->run, &h->child);
-    setpgid(0, 0); /* not earlier: CMD stays in front's group */
+
+    /* A different name keeps `killall pawl` from killing both processes. */
+    prctl(PR_SET_NAME, SUPERVISOR_NAME);
+    self->frontend_fd = pidfd_open(self->run->frontend, 0);
+    if (self->frontend_fd < 0 || getppid() != self->run->frontend) _exit(0);
+    int error = child_fork(self->run, &self->child);
+    setpgid(0, 0); /* after the fork, so the command stays in the frontend's group */
     if (error) {
-        snprintf(h->shared->result.text, sizeof h->shared->result.text, "cannot fork: %s",
+        snprintf(self->shared->result.text, sizeof self->shared->result.text, "cannot fork: %s",
                  strerror(error));
-        atomic_store(&h->shared->phase, PHASE_DONE);
+        atomic_store(&self->shared->phase, PHASE_DONE);
         _exit(0);
     }
-    drop_stdio();
-    int kept[] = {h->sock, h->frontend_fd, h->child.go, h->child.exec, h->run->receipt_fd};
-    if (!h->run->guard_only) keep_only(kept, sizeof kept / sizeof *kept);
+
+    detach_stdio();
+    int kept[] = {self->sock, self->frontend_fd, self->child.start_fd, self->child.exec_fd,
+                  self->run->receipt_fd};
+    if (!self->run->guard_only) close_fds_except(kept, sizeof kept / sizeof *kept);
+
     sigemptyset(&chld);
     sigaddset(&chld, SIGCHLD);
-    h->signal_fd = signalfd(-1, &chld, SFD_CLOEXEC | SFD_NONBLOCK);
-    const char *command = h->run->options.command[0], *slash = strrchr(command, '/');
-    /* what who shows */
+    self->signal_fd = signalfd(-1, &chld, SFD_CLOEXEC | SFD_NONBLOCK);
+
+    /* The library publishes this name as the holder's command, which `pawl who` shows. */
+    const char *command = self->run->options.command[0];
+    const char *slash = strrchr(command, '/');
     program_invocation_short_name = (char *)(slash && slash[1] ? slash + 1 : command);
 }
 
-_Noreturn void holder_main(struct run *run, int sock) {
-    struct holder h = {
+_Noreturn void supervisor_main(struct run *run, int sock) {
+    struct supervisor self = {
         .run = run,
         .shared = run->shared,
         .sock = sock,
@@ -591,21 +640,22 @@ _Noreturn void holder_main(struct run *run, int sock) {
         .kill_ns = INT64_MAX,
         .granted_ns = clock_now_ns(),
     };
-    h.shared->result.status = -1;
-    h.shared->result.least_left_ms = INT64_MAX;
-    set_up(&h);
-    if (!run->guard_only && !(take(&h) && seal(&h))) {
-        drop_command(&h);
-        finish(&h);
+    self.shared->result.status = -1;
+    self.shared->result.min_remaining_ms = INT64_MAX;
+    set_up(&self);
+    if (!run->guard_only && !(open_and_acquire(&self) && seal_resources(&self))) {
+        discard_child(&self);
+        finish(&self);
     }
+
     if (run->options.max_hold_ms)
-        h.max_hold_ns = clock_after_ms(h.granted_ns, run->options.max_hold_ms);
-    if (start_command(&h)) {
-        open_timers(&h);
-        supervise(&h);
-        conclude(&h);
+        self.max_hold_ns = clock_after_ms(self.granted_ns, run->options.max_hold_ms);
+    if (start_command(&self)) {
+        open_event_fds(&self);
+        supervise(&self);
+        determine_outcome(&self);
     } else {
-        drop_command(&h);
+        discard_child(&self);
     }
-    finish(&h);
+    finish(&self);
 }

@@ -1,19 +1,25 @@
-/* supervisor.h: the insides of the holder (supervisor.c), shared with what it hears from the
- * library (events.c). */
+/* State of the supervisor process, and its access to library events. */
 #ifndef PAWL_CLI_SUPERVISOR_SUPERVISOR_H
 #define PAWL_CLI_SUPERVISOR_SUPERVISOR_H
 #include "base/metrics.h"
 #include "cli/supervisor/state.h"
 
-struct holder {
+struct supervisor {
     struct run *run;
     struct run_shared *shared;
     struct child child;
     pawl_client *client;
     pawl_lock *lock;
-    int sock, frontend_fd, signal_fd, timer_fd, lost_fd;
-    int64_t granted_ns, armed_ns;
-    int64_t max_hold_ns; /* INT64_MAX: none */
+
+    int sock;
+    int frontend_fd; /* pidfd */
+    int signal_fd;
+    int timer_fd;
+    int lost_fd;
+
+    int64_t granted_ns;
+    int64_t armed_ns;    /* when the timer is due */
+    int64_t max_hold_ns; /* INT64_MAX without --max-hold */
     int64_t kill_ns;     /* when the tree gets SIGKILL; INT64_MAX until a shutdown begins */
     bool losing;         /* the lock is lost or about to expire */
     bool killing;        /* SIGKILL has been sent at least once */
@@ -22,19 +28,24 @@ struct holder {
     bool tree_dead;
     bool frontend_dead;
     bool sock_closed;
-    bool told_doubt;
+    bool error_reported;
 };
 
-/* events.c */
-pawl_observer holder_observe;
-/* Why the lock is in doubt or lost, or who waits has no answer, as the library last said; ""
- * nothing. */
-void holder_doubt(char *ret, size_t size);
-/* Of the loss that the library told: PAWL_LOST_... */
-int holder_lost_reason(int otherwise);
-/* What the library remarked about the ttl; with -v: that renewals fail, or work again. */
-void holder_tell_doubt(struct holder *h);
-void holder_tell_warning(const struct holder *h);
-/* The timer has fired: how late, and was it the machine? */
-void holder_note_lateness(const struct holder *h);
+/* The library's event callback. It saves the state that the functions below read. */
+pawl_observer events_observe;
+
+/* Copies the latest reason for a failed request or a loss. It is empty after a recovery. */
+void events_last_error(char *ret, size_t size);
+
+/* Returns the PAWL_LOST_* reason from the library, or `fallback` if it has reported no loss. */
+int events_lost_reason(int fallback);
+
+/* Prints a pending warning. With -v, also logs when renewals start to fail or recover. */
+void events_report(struct supervisor *self);
+
+/* Prints the library's pending warning, if there is one. */
+void events_report_warning(const struct supervisor *self);
+
+/* Records how late the timer fired. */
+void events_record_timer_delay(const struct supervisor *self);
 #endif

@@ -121,7 +121,7 @@ assert_hold_exits() { # CODE
     next_event released
     jq -e '.proven == false and .code == "unreachable"' <<<"$line"
     assert_hold_exits 0
-    grep -q 'not released, free within its ttl' "$BATS_TEST_TMPDIR/stderr"
+    grep -q 'cannot release the lock, which will expire within its ttl' "$BATS_TEST_TMPDIR/stderr"
 }
 
 @test "--for correctness is refused with exit code 119" {

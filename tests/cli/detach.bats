@@ -29,7 +29,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     jq -e '.event == "released" and .name == "n" and .proven and (.token | type == "string") and .held_ms >= 0' <<<"$output"
     handle=$(pawl hold -d n)
     run --separate-stderr -0 pawl release -v "$handle"
-    assert_stderr_contains "pawl: n: released: as asked by pawl release"
+    assert_stderr_contains "pawl: n: released: requested by pawl release"
 }
 
 @test "--json gives handle, name and token" {
@@ -135,7 +135,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     kill -KILL "${handle%-*}"
     wait_until 10 gone "${handle%-*}"
     run --separate-stderr -122 pawl release "$handle"
-    assert_stderr_contains "had died"
+    assert_stderr_contains "has died"
     run -125 pawl release "$handle"
 }
 

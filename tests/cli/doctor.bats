@@ -138,7 +138,7 @@ EOF
     assert_doctor_finds "any: a guard whose file is not a database" "C05 unsafe" --for correctness --seal sqlite:"$BATS_TEST_FILENAME"
     run -2 doctor --for correctness --seal dir:gone/data
     assert_output_contains "correctness: with a guard only"
-    assert_output_contains "the guard's place gone/data is not there, and cannot be made: No such file or directory"
+    assert_output_contains "cannot create the guard gone/data: No such file or directory"
     assert_doctor_finds "any: a missing guard on a backend that needs no guard" "+C05 unsafe" --seal dir:gone/data file:locks
     run pawl doctor --seal dir:data file:locks
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: yes" ]]

@@ -61,7 +61,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     run --separate-stderr -127 pawl run n -- -- true
     assert_stderr_contains "cannot run --:"
     run --separate-stderr -127 pawl run n -w 5 true
-    assert_stderr_contains "options of pawl run stand before NAME"
+    assert_stderr_contains "options of pawl run must come before NAME"
 }
 
 @test "-c takes one string, for SHELL or else /bin/sh" {
@@ -74,7 +74,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     run --separate-stderr -125 pawl run n -c
     assert_stderr_contains "-c needs a command string"
     run --separate-stderr -125 pawl run n -c 'echo a' b
-    assert_stderr_contains "-c takes one string; 'b' is too much"
+    assert_stderr_contains "-c takes one string; extra operand 'b'"
     run -0 pawl run n --command 'echo $((2 + 3))'
     [ "$output" = 5 ]
     run --separate-stderr -125 pawl run n --command
@@ -146,7 +146,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
 
 @test "mem: would exclude nobody: refused" {
     run --separate-stderr -125 pawl run -u mem: n touch ran
-    assert_stderr_contains "pawl: n: mem: (from -u) is a lock inside one process"
+    assert_stderr_contains "pawl: n: cannot use mem: (from -u), because its locks do not exclude other processes"
     [ ! -e ran ]
 }
 
@@ -300,7 +300,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     kill -9 "$(pgrep -P "$waiter")"
     wait "$waiter" && code=0 || code=$?
     [ "$code" = 125 ]
-    grep -q 'the process that renews (pid [0-9]*) was killed' stderr
+    grep -q 'the supervisor process (pid [0-9]*) was killed' stderr
     let_go
     [ ! -e never ]
 }

@@ -36,7 +36,7 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
     ends 122
     # The next renewal is due within 8 s. Expiry alone would send TERM after almost 20 s.
     [ $(($(cat told) / 1000000 - began)) -lt 16000 ]
-    [ "$(grep -vc 'timers of this machine' stderr)" = 1 ] # which may be said of a slow one
+    [ "$(grep -vc 'timers fired' stderr)" = 1 ] # which may be said of a slow one
     grep -q 'pawl: n: LOST after .*got TERM at' stderr
     jq -e '.outcome == "lost" and .exit == 122 and (.reason | length > 0) and (.token | length > 0)' r
 }
@@ -215,8 +215,8 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
     wait_until 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 8000 ]'
     touch go
     ends 0
-    grep -q 'the process that renews was stopped for .* ms, with a ttl of 12000 ms' stderr
-    ! grep 'timers of this machine' stderr || return 1
+    grep -q 'the supervisor process was stopped for .* ms, with a ttl of 12000 ms' stderr
+    ! grep 'timers fired' stderr || return 1
 }
 
 @test "renewals that come late are warned of" {
@@ -226,7 +226,7 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
     wait_until 8 sh -c '[ "$(redis-cli -p '"$PAWL_TEST_REDIS_PORT"' PTTL pawl:n)" -gt 10000 ]'
     touch go
     ends 0
-    grep -q 'renewals came late: .* ms of a ttl of 20000 ms were left' stderr
+    grep -q 'renewals came late: only .* ms of the 20000 ms ttl remained' stderr
 }
 
 @test "a wait without an answer says so once, and that it answers again; not with -q, nor without -v into a file" {
@@ -239,15 +239,15 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
     wait_until 20 sh -c '[ "$("$0" who --json n | jq ".waiting | length")" = 3 ]' "$PAWL"
     server=$(server_pid)
     kill -STOP "$server"
-    wait_until 60 grep -qE "waiting [0-9]+ s, no answer: .*127.0.0.1:$PAWL_TEST_REDIS_PORT" waiting-v
+    wait_until 60 grep -qE "waiting [0-9]+ s, service unavailable: .*127.0.0.1:$PAWL_TEST_REDIS_PORT" waiting-v
     kill -CONT "$server"
-    wait_until 60 grep -q 's, it answers again' waiting-v
+    wait_until 60 grep -q 's, service available again' waiting-v
     wait_until 20 grep -q 's, .*held by sh' waiting-v
-    [ "$(grep -c 'no answer' waiting-v)" = 1 ]
+    [ "$(grep -c 'service unavailable' waiting-v)" = 1 ]
     kill "$holder" "${waiters[@]}"
     wait "$holder" "${waiters[@]}" || true
     pid=
-    ! grep -s answer waiting-q waiting || return 1
+    ! grep -s available waiting-q waiting || return 1
 }
 
 @test "a log names the holder in its first line of a wait, also if the service needs 0.2 s to tell" {

@@ -86,7 +86,7 @@ class Shell:
             shown = [line for line in text.replace("\r", "").split("\n") if line != mark]
             shown = [line for line in shown if not re.match(r"\[\d+\]|.*line \d+: +\d+ (Killed|Terminated)", line)]
             # what pawl says of a machine that stood still meanwhile is on no page
-            shown = [line for line in shown if not re.match(r"pawl: .*: (timers of this machine|renewals) came .*late", line)]
+            shown = [line for line in shown if not re.match(r"pawl: .*: (timers fired|renewals came) .*late", line)]
             return [mask(line) for line in shown if line.strip()]
 
         text = self.read(lambda text: mark in text and lines(text) == expected)
