@@ -1,14 +1,14 @@
-# pawl hold -d and pawl release.
+# Tests pawl hold -d and pawl release.
 load helper
 setup() { pawl_setup; mkdir "$BATS_TEST_TMPDIR/locks"; handle=; }
 teardown() { [ -z "$handle" ] || pawl release "$handle" 2>/dev/null || true; }
-handles() { # as root, and as anybody else
+socket_dir() {
     [ "$(id -u)" != 0 ] || { echo /run/pawl-hold && return; }
     echo "$(getent passwd "$(id -u)" | cut -d: -f6)/.local/state/pawl-hold"
 }
-gone() { ! kill -0 "$1" 2>/dev/null; }
+has_exited() { ! kill -0 "$1" 2>/dev/null; }
 
-@test "prints a handle when it is held; release ends it" {
+@test "hold -d prints a handle that release accepts once" {
     run --separate-stderr -0 pawl hold -d --label 'deep sea' n
     [[ $output =~ ^[0-9]+-[0-9a-f]{16}$ ]]
     [ -z "$stderr" ]
@@ -18,12 +18,12 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     run --separate-stderr -0 pawl release "$handle"
     [ -z "$output$stderr" ]
     run -1 pawl who -q n
-    wait_until 10 gone "${handle%-*}"
+    wait_until 10 has_exited "${handle%-*}"
     run --separate-stderr -125 pawl release "$handle"
     assert_stderr_contains "there is no hold $handle"
 }
 
-@test "release reports: the event as JSON, the text with -v" {
+@test "release prints the final event with --json, and a message with -v" {
     handle=$(pawl hold -d n)
     run --separate-stderr -0 pawl release --json "$handle"
     jq -e '.event == "released" and .name == "n" and .proven and (.token | type == "string") and .held_ms >= 0' <<<"$output"
@@ -32,20 +32,20 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     assert_stderr_contains "pawl: n: released: requested by pawl release"
 }
 
-@test "--json gives handle, name and token" {
+@test "hold -d --json prints the handle, name and token" {
     run -0 pawl hold -d --json n
     handle=$(jq -r .handle <<<"$output")
     [ "$(jq -r .token <<<"$output")" = "$(pawl who --json n | jq -r '.holders[0].token')" ]
     [ "$(jq -r .name <<<"$output")" = n ]
 }
 
-@test "no environment is needed to release" {
+@test "release works with an empty environment" {
     handle=$(pawl hold -d n)
     run -0 env -i "${PAWL_BIN:-pawl}" release "$handle"
     run -1 pawl who -q n
 }
 
-@test "the background process has a session of its own, none of our descriptors, and not our directory" {
+@test "the background process detaches from the session, stdio and working directory" {
     cd "$BATS_TEST_TMPDIR"
     handle=$(pawl hold -d -u file:locks n)
     pid=${handle%-*}
@@ -57,7 +57,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     run -1 pawl who -q -u file:locks n
 }
 
-@test "a lock and a pipe of the script that started it end with the script" {
+@test "the background process does not keep the calling script's descriptors open" {
     handle=$(
         exec 9>"$BATS_TEST_TMPDIR/fl" 8> >(cat >/dev/null)
         flock 9
@@ -67,7 +67,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     run -0 pawl release "$handle"
 }
 
-@test "busy: 123 from the starter, and no process stays" {
+@test "hold -d on a busy lock fails and leaves no waiter" {
     handle=$(pawl hold -d n)
     run --separate-stderr -123 pawl hold -d -n n
     [ -z "$output" ]
@@ -76,70 +76,70 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     [ "$(pawl who --json n | jq -c '[(.holders | length), (.waiting | length)]')" = "[1,0]" ]
 }
 
-@test "a starter that is killed while it waits takes the waiter with it" {
+@test "killing hold -d during the wait cancels the background waiter" {
     handle=$(pawl hold -d n)
     "${PAWL_BIN:-pawl}" hold -d n 3>&- >"$BATS_TEST_TMPDIR/out" &
-    starter=$!
-    waits() { pawl who --json n | jq -e '.waiting | length == 1'; }
-    wait_until 10 waits
-    kill -KILL "$starter"
-    wait_until 10 eval '! waits'
+    parent=$!
+    has_waiter() { pawl who --json n | jq -e '.waiting | length == 1'; }
+    wait_until 10 has_waiter
+    kill -KILL "$parent"
+    wait_until 10 eval '! has_waiter'
     [ ! -s "$BATS_TEST_TMPDIR/out" ]
 }
 
-@test "a release that was given up can be asked again" {
+@test "an interrupted release can be retried" {
     handle=$(pawl hold -d n)
     kill -STOP "${handle%-*}"
     run -124 timeout 1 "${PAWL_BIN:-pawl}" release "$handle"
     kill -CONT "${handle%-*}"
-    wait_until 10 gone "${handle%-*}"
+    wait_until 10 has_exited "${handle%-*}"
     run --separate-stderr -0 pawl release --json "$handle"
     jq -e '.event == "released"' <<<"$output"
 }
 
-@test "ended by TERM: a later release still tells that it was released, once" {
+@test "after SIGTERM ends a hold, release reports the result once" {
     handle=$(pawl hold -d n)
     kill -TERM "${handle%-*}"
-    wait_until 10 gone "${handle%-*}"
+    wait_until 10 has_exited "${handle%-*}"
     run --separate-stderr -0 pawl release --json "$handle"
     jq -e '.event == "released" and .text == "SIGTERM"' <<<"$output"
     run -125 pawl release "$handle"
 }
 
-@test "a handle that cannot be printed: 125 with the reason, and nothing is held" {
+@test "hold -d releases the lock and fails if it cannot print the handle" {
     run --separate-stderr -125 bash -c '"$0" hold -d n >/dev/full' "${PAWL_BIN:-pawl}"
     assert_stderr_contains "pawl: n: cannot write to stdout: No space left on device"
     [ "$(wc -l <<<"$stderr")" = 1 ]
     run -1 pawl who -q n
 }
 
-@test "results that nobody asked for go after a day" {
+@test "uncollected results are deleted after a day" {
     handle=$(pawl hold -d n)
     kill -TERM "${handle%-*}"
-    wait_until 10 gone "${handle%-*}"
-    old=$(handles)/1-0123456789abcdef.end
+    wait_until 10 has_exited "${handle%-*}"
+    old=$(socket_dir)/1-0123456789abcdef.end
     touch -d '25 hours ago' "$old"
     run -0 pawl release "$handle"
     [ ! -e "$old" ]
 }
 
-@test "lost: a later release is 122 and says why" {
+@test "release exits with 122 and prints the reason if the lock was lost" {
     handle=$(pawl hold -d --max-hold 2s n)
-    wait_until 10 gone "${handle%-*}"
+    wait_until 10 has_exited "${handle%-*}"
     run --separate-stderr -122 pawl release "$handle"
     assert_stderr_contains "pawl: n: LOST: "
 }
 
-@test "killed: release is 122" {
+@test "release exits with 122 if the hold was killed" {
     handle=$(pawl hold -d n)
     kill -KILL "${handle%-*}"
-    wait_until 10 gone "${handle%-*}"
+    wait_until 10 has_exited "${handle%-*}"
     run --separate-stderr -122 pawl release "$handle"
     assert_stderr_contains "has died"
     run -125 pawl release "$handle"
 }
 
-@test "a hold that does not answer is said so: 125" {
+@test "release exits with 125 if the hold does not respond" {
     [ -n "${PAWL_TEST_FULL:-}" ] || skip "takes 10 s; see ./check --full"
     handle=$(pawl hold -d n)
     kill -STOP "${handle%-*}"
@@ -148,24 +148,24 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     assert_stderr_contains "the hold $handle does not respond"
 }
 
-@test "nor do more askers than its queue has room for hang, or take it for dead" {
+@test "release times out and keeps the socket when the listen backlog is full" {
     [ -n "${PAWL_TEST_FULL:-}" ] || skip "takes 10 s; see ./check --full"
     handle=$(pawl hold -d n)
     kill -STOP "${handle%-*}"
     for i in 1 2 3 4 5 6 7 8; do
-        timeout 100 "${PAWL_BIN:-pawl}" release "$handle" 2>"$BATS_TEST_TMPDIR/said$i" 3>&- &
-        askers[i]=$!
+        timeout 100 "${PAWL_BIN:-pawl}" release "$handle" 2>"$BATS_TEST_TMPDIR/stderr$i" 3>&- &
+        releases[i]=$!
     done
     for i in 1 2 3 4 5 6 7 8; do
-        wait "${askers[i]}" && code=0 || code=$?
+        wait "${releases[i]}" && code=0 || code=$?
         [ "$code" = 125 ]
-        grep "the hold $handle does not respond" "$BATS_TEST_TMPDIR/said$i"
+        grep "the hold $handle does not respond" "$BATS_TEST_TMPDIR/stderr$i"
     done
-    [ -S "$(handles)/$handle.sock" ]
+    [ -S "$(socket_dir)/$handle.sock" ]
     kill -CONT "${handle%-*}"
 }
 
-@test "what is no handle is refused" {
+@test "release rejects malformed and unknown handles" {
     for bad in '' x ../../etc 1-2 4711-0123456789ABCDEF 4711-0123456789abcdef0 -- ; do
         run --separate-stderr -125 pawl release "$bad"
     done
@@ -175,24 +175,23 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     assert_stderr_contains "there is no hold 1-0123456789abcdef"
 }
 
-@test "the directory of handles is for this user only" {
+@test "only the owner can access the socket directory" {
     handle=$(pawl hold -d n)
-    directory=/run/pawl-hold
-    [ "$(id -u)" = 0 ] || directory=$(getent passwd "$(id -u)" | cut -d: -f6)/.local/state/pawl-hold
+    directory=$(socket_dir)
     [ "$(stat -c '%a %u' "$directory")" = "700 $(id -u)" ]
     [ -S "$directory/$handle.sock" ]
 }
 
-@test "a lock under a handle outlives the shell that took it" {
+@test "a detached hold outlives the shell that started it" {
     handle=$(bash -c '"$0" hold -d n' "${PAWL_BIN:-pawl}")
     run -0 pawl who -q n
 }
 
-@test "the line for scripts releases whatever ends the script, in sh and in bash" {
-    pages=$BATS_TEST_DIRNAME/../..
+@test "the documented trap releases the lock on exit and on signals, in sh and bash" {
+    root=$BATS_TEST_DIRNAME/../..
     cd "$BATS_TEST_TMPDIR"
-    PATH=$(dirname "$(realpath "${PAWL_BIN:-$pages/build/cli/pawl}")"):$PATH
-    sed -n '/^    h=$(pawl hold -d report)/,/^$/p' "$pages/docs/migrating.md" >script
+    PATH=$(dirname "$(realpath "${PAWL_BIN:-$root/build/cli/pawl}")"):$PATH
+    sed -n '/^    h=$(pawl hold -d report)/,/^$/p' "$root/docs/migrating.md" >script
     [ "$(wc -l <script)" = 3 ]
     echo 'touch held; [ "$1" = none ] || sleep 20 & wait' >>script
     for shell in sh bash; do
@@ -209,10 +208,10 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     done
 }
 
-@test "a user whom passwd does not know is told so" {
+@test "hold -d reports an error for a user without a passwd entry" {
     bin=$(realpath "${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}")
-    stranger=(setpriv --reuid=64999 --clear-groups env -u PAWL_CONFIG HOME=/)
-    "${stranger[@]}" test -x "$bin" || skip "needs root, and a build that others may run"
-    run --separate-stderr -125 "${stranger[@]}" "$bin" hold -d n
+    as_unknown_user=(setpriv --reuid=64999 --clear-groups env -u PAWL_CONFIG HOME=/)
+    "${as_unknown_user[@]}" test -x "$bin" || skip "needs root, and a build that others may run"
+    run --separate-stderr -125 "${as_unknown_user[@]}" "$bin" hold -d n
     assert_stderr_contains "passwd lists no home directory for user 64999"
 }

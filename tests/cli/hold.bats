@@ -1,25 +1,29 @@
-# pawl hold in the foreground: events on stdout, ended by stdin or a signal.
+# Tests pawl hold in the foreground, where it prints events until stdin ends or a signal arrives.
 load helper
 setup() { pawl_setup; mkdir "$BATS_TEST_TMPDIR/locks"; }
 teardown() { [ -z "${HOLD_PID:-}" ] || kill "$HOLD_PID" 2>/dev/null || true; }
 
-# A hold whose stdin and stdout are ours: ${HOLD[1]}, ${HOLD[0]}; its stderr goes to a file.
+# Starts pawl hold as the coprocess $pid. $in writes to its stdin, and $out reads its stdout.
 start_hold() {
     coproc HOLD { exec "${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}" hold "$@" 2>"$BATS_TEST_TMPDIR/stderr" 3>&-; }
     pid=$HOLD_PID out=${HOLD[0]} in=${HOLD[1]}
 }
-next_event() { # EVENT: the next line is that event; it is in $line
-    read -rt 20 line <&"$out" || { echo "no event; wanted $1" && return 1; }
-    [ "$(jq -r .event <<<"$line")" = "$1" ] || { echo "wanted $1, got $line" && return 1; }
+
+# next_event EVENT reads the next event into $line and checks its type.
+next_event() {
+    read -rt 20 line <&"$out" || { echo "no event; expected $1" && return 1; }
+    [ "$(jq -r .event <<<"$line")" = "$1" ] || { echo "expected $1, got $line" && return 1; }
 }
-ends() { # CODE: the hold ends so
+
+# exits_with CODE waits for $pid and checks its exit code.
+exits_with() {
     local code=0
     wait "$pid" || code=$?
-    [ "$code" = "$1" ] || { echo "wanted exit $1, got $code" && return 1; }
+    [ "$code" = "$1" ] || { echo "expected exit $1, got $code" && return 1; }
 }
 close_stdin() { exec {in}>&-; }
 
-@test "held until stdin ends, then released and free" {
+@test "hold releases the lock when stdin ends" {
     start_hold nightly
     exec {keep}<&"$out"
     out=$keep
@@ -31,11 +35,11 @@ close_stdin() { exec {in}>&-; }
     close_stdin
     next_event released
     jq -e --arg token "$token" '.token == $token and .proven == true and .held_ms >= 0' <<<"$line"
-    ends 0
+    exits_with 0
     run -1 pawl who -q nightly
 }
 
-@test "stdout has nothing but one JSON object a line" {
+@test "stdout contains only JSON lines, even with -v" {
     run --separate-stderr -0 pawl hold -v n < <(:)
     [ "${#lines[@]}" = 2 ]
     [ "$(jq -r .event <<<"$output" | tr '\n' ' ')" = "held released " ]
@@ -52,12 +56,12 @@ close_stdin() { exec {in}>&-; }
         wait_until 20 grep -q held events
         run -124 pawl run -w 0.3 n true
         kill "$pid"
-        ends 0
+        exits_with 0
         jq -e 'select(.event == "released").text == "SIGTERM"' events
     done
 }
 
-@test "tokens rise" {
+@test "each hold gets a higher token" {
     last=0
     for _ in 1 2 3 4 5; do
         token=$(pawl hold n < <(:) | jq -r 'select(.event == "held").token')
@@ -66,16 +70,16 @@ close_stdin() { exec {in}>&-; }
     done
 }
 
-@test "what is written to stdin is ignored" {
+@test "data on stdin is ignored" {
     start_hold n
     next_event held
     printf 'some\nlines\n' >&"$in"
     run -0 pawl who -q n
     kill -TERM "$pid"
-    ends 0
+    exits_with 0
 }
 
-@test "busy is 123 with -n, and -E replaces it; waited too long is 124" {
+@test "hold exits with 123, 124 or the code of -E if the lock is busy" {
     start_hold n --label 'deep sea'
     next_event held
     run --separate-stderr -123 pawl hold -n n < <(:)
@@ -89,10 +93,10 @@ close_stdin() { exec {in}>&-; }
     [ "$(jq -r .event <<<"$output" | tr '\n' ' ')" = "waiting failed " ]
     jq -es '.[1].code == "timeout"' <<<"$output"
     kill -TERM "$pid"
-    ends 0
+    exits_with 0
 }
 
-@test "a waiter is told who holds it, and gets it next" {
+@test "a waiter reports the holder and acquires the lock after its release" {
     start_hold n
     next_event held
     mkfifo "$BATS_TEST_TMPDIR/fifo"
@@ -103,13 +107,13 @@ close_stdin() { exec {in}>&-; }
     jq -e --arg pid "$pid" '.event == "waiting" and (.text | contains("held by pawl (pid " + $pid))' "$BATS_TEST_TMPDIR/second"
     [ "$(pawl who --json n | jq -c '[.waiting[].pid]')" = "[$second]" ]
     close_stdin
-    ends 0
+    exits_with 0
     wait_until 10 grep -q '"held"' "$BATS_TEST_TMPDIR/second"
     exec {hold_open}>&-
     wait "$second"
 }
 
-@test "INT and TERM release what is held" {
+@test "SIGINT, SIGTERM and SIGHUP release the lock" {
     for signal in INT TERM HUP; do
         start_hold n
         exec {out}<&"$out"
@@ -117,12 +121,12 @@ close_stdin() { exec {in}>&-; }
         kill -$signal "$pid"
         next_event released
         jq -e --arg text "SIG$signal" '.text == $text' <<<"$line"
-        ends 0
+        exits_with 0
         run -1 pawl who -q n
     done
 }
 
-@test "INT and TERM leave the queue: 130 and 143, and nobody waits any more" {
+@test "SIGINT and SIGTERM cancel a wait with exit codes 130 and 143" {
     start_hold n
     next_event held
     for pair in INT:130 TERM:143; do
@@ -141,57 +145,57 @@ close_stdin() { exec {in}>&-; }
         rm "$BATS_TEST_TMPDIR/fifo"
     done
     kill -TERM "$pid"
-    ends 0
+    exits_with 0
 }
 
-@test "stdin that ends while waiting leaves the queue: 125" {
+@test "EOF on stdin cancels a wait with exit code 125" {
     start_hold n
     next_event held
     run --separate-stderr -125 pawl hold n < <(:)
     [ "$(jq -r .event <<<"$output" | tr '\n' ' ')" = "waiting cancelled " ]
     kill -TERM "$pid"
-    ends 0
+    exits_with 0
 }
 
-@test "a holder that is stopped keeps a file lock, for as long as it lives" {
+@test "a stopped holder keeps a file lock beyond the ttl" {
     start_hold -t 500ms n
-    exec {out}<&"$out" # outlives the coprocess
+    exec {out}<&"$out" # bash closes the original when the coprocess exits
     next_event held
     kill -STOP "$pid"
-    run -124 pawl run -w 2s n true # four ttls
+    run -124 pawl run -w 2s n true # four times the ttl
     kill -CONT "$pid"
     run -123 pawl run -n n true
     close_stdin
     next_event released
     jq -e '.proven == true' <<<"$line"
-    ends 0
+    exits_with 0
 }
 
-@test "KILL frees a file lock" {
+@test "SIGKILL frees a file lock" {
     start_hold n
     next_event held
     kill -KILL "$pid"
-    ends 137
+    exits_with 137
     run -0 pawl hold -n n < <(:)
 }
 
-@test "stdout that cannot be written ends the hold: 125, and it is free" {
+@test "hold releases the lock and exits with 125 if stdout is not writable" {
     run -125 bash -c 'exec "$0" hold n < <(sleep 5) >/dev/full' "${PAWL_BIN:-pawl}"
     run -1 pawl who -q n
 }
 
-@test "a reader of stdout may leave after the held event" {
+@test "the reader may close stdout after the held event" {
     mkfifo "$BATS_TEST_TMPDIR/fifo"
     "${PAWL_BIN:-pawl}" hold n 3>&- < <(exec sleep 20) > >(read -r line; exec <&-; echo "$line" >"$BATS_TEST_TMPDIR/fifo") &
     pid=$!
     read -rt 20 line <"$BATS_TEST_TMPDIR/fifo"
     [ "$(jq -r .event <<<"$line")" = held ]
     kill -TERM "$pid"
-    ends 0
+    exits_with 0
     run -1 pawl who -q n
 }
 
-@test "held too long counts as lost: 122" {
+@test "exceeding --max-hold reports a loss and exits with 122" {
     began=$(date +%s%3N)
     start_hold --max-hold 2s n
     exec {out}<&"$out"
@@ -199,7 +203,7 @@ close_stdin() { exec {in}>&-; }
     next_event lost
     jq -e '.code == "lost" and .held_ms > 0' <<<"$line"
     [ $(($(date +%s%3N) - began)) -ge 1990 ]
-    ends 122
+    exits_with 122
     grep -q '^pawl: n: LOST: ' "$BATS_TEST_TMPDIR/stderr"
     run -1 pawl who -q n
 }
@@ -220,16 +224,16 @@ close_stdin() { exec {in}>&-; }
     exec {writer}>&-
     run -124 pawl run -w 0.5 n true
     kill "$pid"
-    ends 0
+    exits_with 0
     wait_until 20 listed holders
     run pawl run -w 2 n true # outlasts --max-hold
 
     [ "$(tr -d '\0' <&"$reader" | jq -r .event | xargs)" = "waiting lost" ]
     pid=$waiter
-    ends 122
+    exits_with 122
 }
 
-@test "shared holders pass together, an exclusive one does not" {
+@test "a shared hold admits other shared holds and blocks an exclusive one" {
     start_hold -s n
     next_event held
     jq -e '.shared == true' <<<"$line"
@@ -237,15 +241,15 @@ close_stdin() { exec {in}>&-; }
     run -123 pawl hold -n n < <(:)
     run -123 pawl hold -n -s -x n < <(:)
     kill -TERM "$pid"
-    ends 0
+    exits_with 0
 }
 
-@test "a name may begin with a dash, after --" {
+@test "a name after -- may begin with a dash" {
     run -0 pawl hold -- -v- < <(:)
     jq -es '.[0].name == "-v-"' <<<"$output"
 }
 
-@test "bad values are named, and nothing is created" {
+@test "an invalid argument is named in the error, and no lock file is created" {
     for bad in --ttl=0 --ttl=-1 --ttl=1ms '--ttl=1 fortnight' --ttl=25h --ttl=inf --ttl=9223372036854775807 --ttl= \
         --wait=soon --max-hold=1ms -E=x -E300 --for=fun; do
         run --separate-stderr -125 pawl hold "$bad" n < <(:)
@@ -259,7 +263,7 @@ close_stdin() { exec {in}>&-; }
     [ -z "$(ls -A "$BATS_TEST_TMPDIR/locks")" ]
 }
 
-@test "impossible names are refused: 125" {
+@test "invalid names are rejected, and unusual names stay inside the lock directory" {
     for name in '' $'a\xff' "$(printf 'x%.0s' {1..513})"; do
         run --separate-stderr -125 pawl hold "$name" < <(:)
         jq -e '.event == "failed" and .code == "invalid"' <<<"$output"
@@ -272,7 +276,7 @@ close_stdin() { exec {in}>&-; }
     [ "$(ls "$BATS_TEST_TMPDIR" | grep -v '^separate-stderr')" = "$(printf 'home\nlocks\nno-config')" ]
 }
 
-@test "a file that is not a lock file is refused, 119, and stays as it is" {
+@test "hold refuses a file that is not a lock file and leaves it unchanged" {
     echo precious >"$BATS_TEST_TMPDIR/locks/report.txt"
     before=$(stat -c '%i %s %Y %a' "$BATS_TEST_TMPDIR/locks/report.txt")
     run --separate-stderr -119 pawl hold report.txt < <(:)
@@ -281,7 +285,7 @@ close_stdin() { exec {in}>&-; }
     [ "$(stat -c '%i %s %Y %a' "$BATS_TEST_TMPDIR/locks/report.txt")" = "$before" ]
 }
 
-@test "a directory that cannot be used is 120" {
+@test "a missing lock directory exits with 120" {
     run --separate-stderr -120 pawl hold -u "file:$BATS_TEST_TMPDIR/nowhere" n < <(:)
     assert_stderr_contains "$BATS_TEST_TMPDIR/nowhere"
     jq -e '.code == "denied"' <<<"$output"

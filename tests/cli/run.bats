@@ -1,4 +1,4 @@
-# pawl run without a terminal: exit codes, options, environment, descriptors, signals.
+# Tests the exit codes, options, environment, descriptors and signal handling of pawl run.
 load helper
 setup() {
     pawl_setup
@@ -11,29 +11,30 @@ teardown() {
     [ -z "${pid:-}" ] || wait "$pid" || true
 }
 
-# Holds lock $1 in the background until the file `free` appears or the test ends; $pid is the front.
-hold() {
+# start_holder NAME [OPTION...] holds the lock in the background until the file `free` appears.
+# It sets $pid to the frontend's pid.
+start_holder() {
     rm -f held free
     "$PAWL" run "${@:2}" "$1" sh -c 'touch held; until [ -e free ]; do sleep 0.02; done' 3>&- &
     pid=$!
     wait_until 5 test -e held
 }
-let_go() { touch free; wait "$pid"; pid=; }
+release_holder() { touch free; wait "$pid"; pid=; }
 has_waiter() { pawl who --json "$1" | jq -e '.waiting | length == 1'; }
-gone() { ! kill -0 "$1" 2>/dev/null; }
+has_exited() { ! kill -0 "$1" 2>/dev/null; }
 
-@test "the child's status comes back unchanged" {
+@test "run exits with the status of the command" {
     for code in 0 1 3 7 119 122 123 125 255; do run "-$code" pawl run n sh -c "exit $code"; done
     run -137 pawl run n sh -c 'kill -9 $$'
     run -143 pawl run n sh -c 'kill -TERM $$'
     run -134 pawl run n sh -c 'ulimit -c 0; kill -ABRT $$'
 }
 
-@test "not found is 127, not executable is 126, and both say why" {
+@test "a missing command exits with 127, and a non-executable one with 126" {
     run --separate-stderr -127 pawl run n no-such-command
     assert_stderr_contains "pawl: n: cannot run no-such-command: No such file or directory"
-    printf 'data\n' >plain
-    run --separate-stderr -126 pawl run n ./plain
+    printf 'data\n' >data
+    run --separate-stderr -126 pawl run n ./data
     assert_stderr_contains "Permission denied"
     run -126 pawl run n /
     printf '#!/no/such/interpreter\n' >script
@@ -44,7 +45,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     [ "$output" = "without shebang" ]
 }
 
-@test "everything behind NAME is the command's" {
+@test "all arguments after NAME are passed to the command" {
     printf '#!/bin/sh\nprintf "<%%s>" "$@"\n' >git
     chmod +x git
     PATH=$PWD:$PATH run -0 pawl run nightly git log -- file
@@ -64,7 +65,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     assert_stderr_contains "options of pawl run must come before NAME"
 }
 
-@test "-c takes one string, for SHELL or else /bin/sh" {
+@test "-c runs one string with SHELL, or with /bin/sh by default" {
     SHELL=$BASH run -0 pawl run n -c '[[ a == a ]] && echo "$0"'
     [ "$output" = "$BASH" ]
     run -0 env -u SHELL "$PAWL" run n -c 'echo "$0"'
@@ -81,7 +82,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     assert_stderr_contains "--command needs a command string"
 }
 
-@test "mistakes name the culprit and run nothing" {
+@test "an invalid argument is named in the error, and the command does not run" {
     for options in --no-such -Z "--ttl=1 fortnight" "--on-lost never" "--seal dir:guard -s" "--grace -1" "-E 256" "--hold-at-least x" \
         "--max-hold 0" "--ttl 0" "--ttl -1" "--ttl inf" "--ttl 292y" "--ttl 9223372036854775807" "--ttl 1ms" "--ttl 25h" \
         "--hold-at-least 2s --max-hold 1s"; do
@@ -102,7 +103,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     [ ! -e ran ]
 }
 
-@test "the child sees name, token and grant, whatever was there before" {
+@test "PAWL_NAME, PAWL_TOKEN and PAWL_LOCK describe the new grant" {
     PAWL_NAME=old PAWL_TOKEN=1 run -0 pawl run nightly sh -c 'echo "$PAWL_NAME $PAWL_TOKEN"; echo "$PAWL_LOCK"'
     [[ ${lines[0]} =~ ^nightly\ [0-9]{10,16}$ ]]
     [[ ${lines[1]} == ${lines[0]#nightly }",x,"*",nightly" ]]
@@ -111,7 +112,7 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     [ "$output" -gt "$first" ]
 }
 
-@test "a run of a lock that an ancestor holds says so and does not wait for ever" {
+@test "run fails instead of deadlocking when an ancestor holds the lock" {
     run --separate-stderr -125 timeout 20 "$PAWL" run outer "$PAWL" run inner "$PAWL" run outer touch ran
     assert_stderr_contains "pawl: outer: this process already runs under this lock"
     [ ! -e ran ]
@@ -119,22 +120,22 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     [ "$output" = both ]
     run -125 timeout 20 "$PAWL" run -s n "$PAWL" run n touch ran
     run -0 timeout 20 "$PAWL" run a "$PAWL" run b echo inner
-    # left behind by a holder that is gone: it may
+    # Stale and malformed entries in PAWL_LOCK are ignored.
     chain=$(pawl run n sh -c 'echo "$PAWL_LOCK"')
     PAWL_LOCK=$chain run -0 timeout 20 "$PAWL" run n echo free
-    PAWL_LOCK="no sense, at,all" run -0 timeout 20 "$PAWL" run n echo free
+    PAWL_LOCK="not a, valid,entry" run -0 timeout 20 "$PAWL" run n echo free
 }
 
-@test "a hold of a lock that an ancestor holds does not wait for ever either" {
-    for how in "" -d -s; do
-        run --separate-stderr -125 timeout 20 "$PAWL" run n "$PAWL" hold $how n </dev/zero
+@test "hold fails instead of deadlocking when an ancestor holds the lock" {
+    for option in "" -d -s; do
+        run --separate-stderr -125 timeout 20 "$PAWL" run n "$PAWL" hold $option n </dev/zero
         assert_stderr_contains "pawl: n: this process already runs under this lock"
     done
     run -0 timeout 20 "$PAWL" run n "$PAWL" hold m < <(:)
     run -0 timeout 20 "$PAWL" run -s n "$PAWL" hold -s n < <(:)
 }
 
-@test "a run of the same directory by another spelling is nested as well" {
+@test "nesting is detected through different paths to the same directory" {
     mkdir -p locks other
     ln -s locks link
     for url in file:link "file:$PWD/other/../locks" "file:///$PWD/locks/"; do
@@ -144,14 +145,14 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     run -0 pawl run -u file:locks n -- "$PAWL" run -u file:other n -- true
 }
 
-@test "mem: would exclude nobody: refused" {
+@test "run rejects a mem: URL" {
     run --separate-stderr -125 pawl run -u mem: n touch ran
     assert_stderr_contains "pawl: n: cannot use mem: (from -u), because its locks do not exclude other processes"
     [ ! -e ran ]
 }
 
-@test "-n wins over -w, in either order, as with flock" {
-    hold n
+@test "-n overrides -w in either order, as in flock" {
+    start_holder n
     for options in "-n -w 60" "-w 60 -n"; do
         # shellcheck disable=SC2086
         run -123 timeout 20 "$PAWL" run $options n touch ran
@@ -159,8 +160,8 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     [ ! -e ran ]
 }
 
-@test "busy is 123, too long is 124, -E replaces both; nothing is said without a terminal" {
-    hold n
+@test "a busy lock exits quietly with 123, 124 or the code of -E" {
+    start_holder n
     for flag in -n --nb --nonblock --nonblocking --nowait; do
         run --separate-stderr -123 pawl run $flag n touch ran
         [ -z "$stderr" ]
@@ -177,13 +178,13 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     [[ $stderr =~ "pawl: n: waited "[0-9]+" "m?"s, held by sh (pid " ]]
     run -123 pawl run -w 0 n touch ran
     [ ! -e ran ]
-    let_go
+    release_holder
     run -0 pawl run -n -E 9 n true
     run -5 pawl run -E 9 n sh -c 'exit 5'
 }
 
-@test "busy on a terminal is one line with the holder" {
-    hold n
+@test "on a terminal, a busy lock prints one line that names the holder" {
+    start_holder n
     run -0 script -qec "$PAWL run -n n true; echo code \$?" /dev/null
     [ "${#lines[@]}" = 2 ]
     [[ ${lines[0]} == "pawl: n: "*"held by sh (pid "* ]]
@@ -192,42 +193,42 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     [ "${#lines[@]}" = 1 ]
 }
 
-@test "who waits on a terminal is told in one line; what has no room there ends in ..." {
-    hold n
+@test "the status line is truncated to the width of the terminal" {
+    start_holder n
     run -0 script -qec "stty cols 50; $PAWL run -w 3.5 n true; echo" /dev/null
     drawn=$(tr '\r' '\n' <<<"$output" | grep waiting | head -1 | sed 's/\x1b\[K//')
     [[ $drawn == "pawl: n: waiting "*"held by sh"*... ]]
     [ "${#drawn}" = 49 ]
 }
 
-@test "shared with shared, exclusive with nobody" {
-    hold n -s
+@test "a shared lock is compatible only with other shared locks" {
+    start_holder n -s
     run -0 pawl run -n -s n echo too
     run -123 pawl run -n n echo no
     run -123 pawl run -n -x n echo no
     run -123 pawl run -n -e n echo no
-    let_go
-    hold n -x
+    release_holder
+    start_holder n -x
     run -123 pawl run -n --shared n echo no
 }
 
-@test "flock's options are accepted, or the difference is explained" {
+@test "each flock option is accepted or rejected with an explanation" {
     run -0 pawl run -o --close n true
     for option in -F --no-fork --unlock; do
         run --separate-stderr -125 pawl run "$option" n true
         assert_stderr_contains "unlike flock"
     done
 
-    hold n -s
+    start_holder n -s
     run -0 pawl run -n -x -s n true
     run -123 pawl run -n -s -x n true
 }
 
-@test "variables that name pawl's pid name the command's" {
+@test "systemd's pid variables are changed to the pid of the command" {
     for name in LISTEN_PID WATCHDOG_PID SYSTEMD_EXEC_PID; do
-        for verb in "run n" "guard exec dir:guard r --lock n --token 1 --"; do
-            run -0 sh -c "$name=\$\$ exec \"\$@\"" - "$PAWL" $verb sh -c "[ \$$name = \$\$ ]"
-            run -0 env "$name=1" "$PAWL" $verb sh -c "[ \$$name = 1 ]"
+        for subcommand in "run n" "guard exec dir:guard r --lock n --token 1 --"; do
+            run -0 sh -c "$name=\$\$ exec \"\$@\"" - "$PAWL" $subcommand sh -c "[ \$$name = \$\$ ]"
+            run -0 env "$name=1" "$PAWL" $subcommand sh -c "[ \$$name = 1 ]"
         done
     done
 }
@@ -236,44 +237,44 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     run -142 perl -e 'alarm 1; exec @ARGV' "$PAWL" run n sleep 20
 }
 
-@test "each signal reaches the child once" {
+@test "each signal reaches the command once" {
     for sig in TERM INT HUP QUIT USR1 USR2 WINCH ALRM CONT ABRT SEGV BUS FPE ILL TRAP SYS PIPE RTMIN; do
         rm -f ready got
-        # a shell starts its background jobs with INT and QUIT ignored
+        # A shell starts background jobs with SIGINT and SIGQUIT ignored, so reset them.
         env --default-signal setsid --fork --wait "$PAWL" run n bash -c '
-            tail -f /dev/null & # not read -t: its timeout is an ALRM too, and takes ours for its own
+            tail -f /dev/null & # read -t would mistake SIGALRM for its own timeout
             trap "echo $1 >>got; kill -9 $!; exit 9" $1
             echo $PPID >ready
             while :; do wait $!; done' - "$sig" 3>&- &
         waiter=$!
         wait_until 5 test -s ready
-        front=$(ps -o ppid= -p "$(cat ready)")
-        kill -"$sig" $front
+        frontend=$(ps -o ppid= -p "$(cat ready)")
+        kill -"$sig" $frontend
         wait "$waiter" && code=0 || code=$?
         [ "$code $(cat got)" = "9 $sig" ] || { echo "$sig: exit $code, got $(cat got)" && return 1; }
     done
 }
 
-@test "TERM while waiting leaves the queue: 143, and the next in line gets it" {
-    hold n
+@test "SIGTERM removes a waiter from the queue, and it exits with 143" {
+    start_holder n
     "$PAWL" run n touch never 3>&- &
     waiter=$!
     wait_until 5 has_waiter n
     kill "$waiter"
     wait "$waiter" && code=0 || code=$?
     [ "$code" = 143 ]
-    let_go
+    release_holder
     run -0 pawl run -w 20 n echo next
     [ ! -e never ]
 }
 
-@test "a job that is stopped while it waits keeps nobody waiting, and runs when it continues" {
-    hold n
+@test "a stopped waiter does not block the queue, and runs after SIGCONT" {
+    start_holder n
     "$PAWL" run n touch stopped 3>&- &
     job=$!
     wait_until 5 has_waiter n
     kill -STOP "$job"
-    let_go
+    release_holder
     run -0 pawl run -w 20 n touch next
     [ ! -e stopped ]
     kill -CONT "$job"
@@ -281,19 +282,19 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     [ -e stopped ]
 }
 
-@test "who waits without a terminal is told with -v who holds the lock, and is silent without" {
-    hold n
-    "$PAWL" run -v n touch told 2>stderr 3>&- &
-    "$PAWL" run n true 2>silent 3>&- &
+@test "without a terminal, a waiter logs the holder only with -v" {
+    start_holder n
+    "$PAWL" run -v n touch ran 2>stderr 3>&- &
+    "$PAWL" run n true 2>quiet 3>&- &
     wait_until 20 grep -q 'n: waiting 2 s, .*held by .* (pid [0-9]*' stderr
-    let_go
+    release_holder
     wait
-    [ -e told ]
-    [ ! -s silent ]
+    [ -e ran ]
+    [ ! -s quiet ]
 }
 
-@test "a holder that is killed while it waits: 125, and nothing runs" {
-    hold n
+@test "run exits with 125 if the supervisor is killed during the wait" {
+    start_holder n
     "$PAWL" run n touch never 2>stderr 3>&- &
     waiter=$!
     wait_until 5 has_waiter n
@@ -301,46 +302,47 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     wait "$waiter" && code=0 || code=$?
     [ "$code" = 125 ]
     grep -q 'the supervisor process (pid [0-9]*) was killed' stderr
-    let_go
+    release_holder
     [ ! -e never ]
 }
 
-# The limit that docs/guarantees.md names.
-@test "both watchers killed at once: the command dies, what it started lives on, and the lock is free" {
-    "$PAWL" run n bash -c 'setsid sleep 300 >/dev/null 2>&1 3>&- & echo $! >left; echo $$ $PPID >ours
+# This limitation is documented in docs/guarantees.md.
+@test "descendants outlive the lock if both pawl processes are killed at once" {
+    "$PAWL" run n bash -c 'setsid sleep 300 >/dev/null 2>&1 3>&- & echo $! >orphan; echo $$ $PPID >pids
         touch up; while :; do read -rt 0.05 <> <(:); done' 3>&- &
     waiter=$!
     wait_until 20 test -e up
-    read -r command holder <ours
-    kill -STOP "$waiter" "$holder"
-    for watcher in "$waiter" "$holder"; do wait_until 20 grep -q '^State:.T' "/proc/$watcher/status"; done
-    kill -KILL "$holder" "$waiter" # in this order: the kernel wakes a group of processes whose parent ended
+    read -r command supervisor <pids
+    kill -STOP "$waiter" "$supervisor"
+    for process in "$waiter" "$supervisor"; do wait_until 20 grep -q '^State:.T' "/proc/$process/status"; done
+    # Kill the supervisor first, because the kernel continues an orphaned process group.
+    kill -KILL "$supervisor" "$waiter"
     wait "$waiter" && code=0 || code=$?
     [ "$code" = 137 ]
-    wait_until 20 gone "$command"
+    wait_until 20 has_exited "$command"
     wait_until 20 pawl run -n n true
-    kill "$(cat left)"
+    kill "$(cat orphan)"
 }
 
-@test "timeout(1) ends what the command started as well" {
+@test "timeout(1) also ends the descendants of the command" {
     for _ in 1 2 3 4; do
         rm -f pids
         # SIGALRM makes timeout(1) expire once the workers are running.
         run --separate-stderr -124 sh -c 'TIMER=$$ exec timeout 60 "$@"' - "$PAWL" run --grace 60 n sh -c \
             'for s in 31 32; do sleep $s >/dev/null 2>&1 3>&- & echo $! >>pids; done; kill -ALRM $TIMER; wait'
         [ -z "$stderr" ]
-        while read -r p; do gone "$p"; done <pids
+        while read -r worker; do has_exited "$worker"; done <pids
         run -0 pawl run -n n true
     done
 }
 
-@test "a descendant left behind lives on, without the lock, and is named" {
+@test "after a normal exit, descendants are reported and keep running without the lock" {
     run --separate-stderr -4 pawl run n sh -c 'setsid sleep 60 3>&- >/dev/null 2>&1 & echo $!; exit 4'
     [[ $stderr == "pawl: n: left running without the lock: "*"(pid $output)" ]]
-    left=$output
-    kill -0 "$left"
+    orphan=$output
+    kill -0 "$orphan"
     run -0 pawl run -n n true
-    kill "$left"
+    kill "$orphan"
     run --separate-stderr -0 pawl run -q n sh -c 'sleep 0.2 3>&- >/dev/null 2>&1 &'
     [ -z "$stderr" ]
 }
@@ -356,18 +358,18 @@ gone() { ! kill -0 "$1" 2>/dev/null; }
     done
 }
 
-@test "stdin and stdout belong to the command alone" {
+@test "pawl does not hold the command's pipes open" {
     run -0 bash -c "echo hi | '$PAWL' run n cat"
     [ "$output" = hi ]
-    # the reader sees the end although the command goes on
+    # The reader sees EOF while the command is still running.
     run -0 timeout 20 bash -c "'$PAWL' run n sh -c 'exec >&-; until [ -e eof ]; do sleep 0.02; done' | { cat; touch eof; }"
-    # the writer sees that nobody reads
+    # The writer gets a broken pipe while the command is still running.
     run -0 timeout 20 bash -c "{ yes 2>/dev/null; touch epipe; } | '$PAWL' run n sh -c 'exec <&-; until [ -e epipe ]; do sleep 0.02; done'"
-    # and so it is for any other descriptor
+    # Descriptors above 2 behave like stdout.
     run -0 timeout 20 bash -c "'$PAWL' run n sh -c 'exec 8>&-; until [ -e eof8 ]; do sleep 0.02; done' 8>&1 >/dev/null | { cat; touch eof8; }"
 }
 
-@test "signal dispositions and masks pass through; ignored SIGCHLD does not hide the status" {
+@test "the command inherits signal settings, and an ignored SIGCHLD does not hide its status" {
     expected=$(sh -c 'trap "" HUP USR1; exec grep -E "^Sig(Blk|Ign):" /proc/self/status')
     found=$(sh -c 'trap "" HUP USR1; exec "$0" run n grep -E "^Sig(Blk|Ign):" /proc/self/status' "$PAWL")
     [ "$found" = "$expected" ]
@@ -377,7 +379,7 @@ signal.signal(signal.SIGCHLD, signal.SIG_IGN)
 os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $?"])' "$PAWL"
 }
 
-@test "--hold-at-least keeps the lock after the command, and a signal ends that" {
+@test "--hold-at-least keeps the lock until the time elapses or a signal arrives" {
     rm -f done
     "$PAWL" run --hold-at-least 1m n touch done 3>&- &
     pid=$!
@@ -393,7 +395,8 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     [ $((($(date +%s%N) - start) / 1000000)) -ge 300 ]
     rm -f done
     start=$(date +%s%N)
-    (trap '' HUP && exec "$PAWL" run --hold-at-least 3s n touch done) 3>&- & # a signal that is ignored ends nothing
+    # An ignored signal does not shorten the hold.
+    (trap '' HUP && exec "$PAWL" run --hold-at-least 3s n touch done) 3>&- &
     pid=$!
     wait_until 5 test -e done
     for _ in 1 2 3 4 5 6 7 8 9 10; do
@@ -406,17 +409,17 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     [ $((($(date +%s%N) - start) / 1000000)) -ge 3000 ]
 }
 
-@test "--max-hold ends a command that hangs: TERM, then KILL after the grace" {
-    run --separate-stderr -122 timeout 30 "$PAWL" run --max-hold 2 n bash -c 'trap "touch told; exit 0" TERM; while :; do read -rt 0.05 <> <(:); done'
-    [ -e told ]
+@test "--max-hold sends SIGTERM, then SIGKILL after the grace period" {
+    run --separate-stderr -122 timeout 30 "$PAWL" run --max-hold 2 n bash -c 'trap "touch terminated; exit 0" TERM; while :; do read -rt 0.05 <> <(:); done'
+    [ -e terminated ]
     assert_stderr_contains "pawl: n: ENDED after "
     assert_stderr_contains "held for as long as --max-hold allows"
-    run --separate-stderr -122 timeout 30 "$PAWL" run --max-hold 2 --grace 0.2 n bash -c 'trap "" TERM; setsid sleep 77 3>&- & echo $! >left; while :; do read -rt 0.05 <> <(:); done'
-    gone "$(cat left)"
+    run --separate-stderr -122 timeout 30 "$PAWL" run --max-hold 2 --grace 0.2 n bash -c 'trap "" TERM; setsid sleep 77 3>&- & echo $! >orphan; while :; do read -rt 0.05 <> <(:); done'
+    has_exited "$(cat orphan)"
     run -0 pawl run --max-hold 1h n true
 }
 
-@test "--repeat runs again and again until it is told to end" {
+@test "--repeat restarts the command until pawl receives SIGTERM" {
     "$PAWL" run --repeat n sh -c 'echo $PAWL_TOKEN >>tokens' 3>&- &
     pid=$!
     wait_until 10 sh -c '[ "$(sort -u tokens | wc -l)" -ge 2 ]'
@@ -424,7 +427,7 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     wait "$pid" || true
     pid=
     sort -nc tokens
-    hold n
+    start_holder n
     "$PAWL" run --repeat n touch elected 3>&- &
     other=$!
     wait_until 5 has_waiter n
@@ -434,7 +437,7 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     [ ! -e elected ]
 }
 
-@test "--repeat leaves no zombie of what a command left behind" {
+@test "--repeat reaps orphans from earlier runs" {
     no_zombies() { ! ps -o stat= --ppid "$pid" | grep -q Z; }
     "$PAWL" run -q --repeat n sh -c 'echo >>rounds; sleep 0.2 3>&- & exit 0' 3>&- &
     pid=$!
@@ -449,10 +452,10 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     run -3 pawl run --receipt r n sh -c 'exit 3'
     run -137 pawl run --receipt r n sh -c 'kill -9 $$'
     run -127 pawl run --receipt r n no-such
-    hold n
+    start_holder n
     run -123 pawl run --receipt r -n n true
     run -9 pawl run --receipt r -E 9 -w 0.1 n true
-    let_go
+    release_holder
     run -120 pawl run --receipt r -u "file:$PWD/nowhere" n true
     run -122 pawl run --receipt r --max-hold 0.1 n sleep 9
     [ "$(jq -r .outcome r | tr '\n' ' ')" = "ran ran error busy timeout unreachable lost " ]
@@ -464,24 +467,24 @@ os.execv(sys.argv[1], ["pawl", "run", "n", "sh", "-c", "sh -c \"exit 3\"; exit $
     [ ! -e ran ]
 }
 
-@test "who shows the command, and the label" {
-    hold n --label "nightly run"
+@test "pawl who shows the command and label of a run" {
+    start_holder n --label "nightly run"
     run -0 pawl who --json n
     jq -e '.holders[0] | .command == "sh" and .label == "nightly run"' <<<"$output"
 }
 
-@test "a file that is not a lock file is refused, untouched" {
+@test "run refuses a file that is not a lock file and leaves it unchanged" {
     printf 'echo job\n' >locks/job.sh
     before=$(sha256sum locks/job.sh)
     run --separate-stderr -119 pawl run job.sh true
     [ "$(sha256sum locks/job.sh)" = "$before" ]
 }
 
-@test "--log json: messages are objects" {
-    hold n
+@test "--log json prints messages as JSON objects" {
+    start_holder n
     run --separate-stderr -123 pawl run --log json -v -n n true
     jq -se 'length >= 1' <<<"$stderr"
-    let_go
+    release_holder
     run --separate-stderr -127 pawl run --json n no-such
     jq -e . <<<"$stderr"
 }

@@ -1,4 +1,4 @@
-# A job that does not exit by itself is gone before its lock or guard is free.
+# Tests that an interrupted job has ended completely before its lock or guard is released.
 load helper
 
 setup() {
@@ -24,7 +24,7 @@ teardown() {
     for pid in "${pids[@]}"; do kill -KILL "$pid" && wait "$pid" || true; done 2>/dev/null
 }
 
-# start COMMAND...: runs it in the background as $job, and waits for its worker.
+# start COMMAND... runs the command in the background as $job, and waits for its worker.
 start() {
     rm -f ready signals finish order
     env --default-signal setsid "$@" 2>stderr 3>&- &
@@ -39,17 +39,17 @@ exits_with() {
     [ "$code" = "$1" ] || { echo "exit $code, expected $1: $(cat stderr)" && return 1; }
 }
 
-# runs_after_worker ARGUMENT...: a command under these pawl arguments waits for the worker.
+# runs_after_worker ARGUMENT... checks that a second pawl command waits for the worker to finish.
 runs_after_worker() {
     "$PAWL" "$@" sh -c 'echo new >>order' 3>&- &
     local next=$!
-    read -rt 0.3 <> <(:) || true # gives it the chance to start too early
+    read -rt 0.3 <> <(:) || true # allow time for a premature start
     touch finish
     wait "$next"
     [ "$(cat order)" = $'old\nnew' ]
 }
 
-gone() { [ ! -e "/proc/$1" ]; }
+has_exited() { [ ! -e "/proc/$1" ]; }
 
 # on_terminal ACTION COMMAND...: starts it as a terminal's controlling process. Once the worker
 # runs, types Ctrl-C (interrupt) or closes the terminal (hangup).
@@ -88,7 +88,7 @@ WINCH 137 trap 'kill -KILL $$' WINCH; perl worker & wait
 EOF
 }
 
-@test "workers finish first when the job is killed behind a wrapper shell" {
+@test "workers finish first when the job is killed inside a wrapper shell" {
     echo 'echo $$ >leader; perl worker & wait' >script
     start "$PAWL" run --grace 60 n -c 'sh script; exit $?'
     kill -KILL "$(cat leader)"
@@ -96,7 +96,7 @@ EOF
     exits_with 137
 }
 
-@test "hold keeps the lock when an event follows after its reader has left" {
+@test "hold keeps the lock if it cannot deliver an event after the grant" {
     [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
     redis=(redis-cli -p "$PAWL_TEST_REDIS_PORT")
     "${redis[@]}" acl setuser unread on '>secret' '~*' '&*' +@all
@@ -125,7 +125,7 @@ EOF
     grep -q -e --grace stderr
 }
 
-@test "a signal that the command survives starts no timer" {
+@test "pawl does not kill a command that handles a signal and continues" {
     start "$PAWL" run --grace 0 n perl worker
     for signal in HUP INT TERM; do
         kill "-$signal" "$job"
@@ -159,7 +159,7 @@ EOF
     kill "$job"
     wait_until 20 test -s signals
     pawl break lost
-    wait_until 20 gone "$(cat ready)"
+    wait_until 20 has_exited "$(cat ready)"
     exits_with 122
 }
 
@@ -182,10 +182,10 @@ EOF
 }
 
 @test "a hangup reaches the command once when pawl is the controlling process" {
-    for verb in "run n" "guard exec dir:guard r --lock n --token 1 --"; do
-        on_terminal hangup "$PAWL" $verb perl worker
+    for subcommand in "run n" "guard exec dir:guard r --lock n --token 1 --"; do
+        on_terminal hangup "$PAWL" $subcommand perl worker
         wait_until 20 test -s signals
-        runs_after_worker $verb
+        runs_after_worker $subcommand
         exits_with 0
         [ "$(cat signals)" = HUP ]
     done
@@ -203,10 +203,10 @@ EOF
     chmod 1777 .
     chmod 644 worker
 
-    for victim in frontend supervisor command; do
+    for target in frontend supervisor command; do
         start "${without_kill[@]}" "$PAWL" run --grace 0 n \
             sh -c 'setpriv --reuid 65534 perl worker; true'
-        case $victim in
+        case $target in
         frontend) kill -KILL "$job" ;;
         supervisor) kill -KILL "$(pgrep -P "$job")" ;;
         command) kill -TERM "$job" ;;

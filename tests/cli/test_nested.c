@@ -1,5 +1,4 @@
-/* Two URLs that mean the same names of the same service are one place for "already runs under this
- * lock". */
+/* Tests the detection of nested locks, which must recognize equivalent URLs. */
 #include "cli/supervisor/state.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -9,21 +8,23 @@
 
 #include <cmocka.h>
 
-static void run_inside(const char *outer, const char *inner, bool same) {
-    struct run_options holds = {.common.url = (char *)outer, .name = "n"};
-    struct run_options wants = {.common.url = (char *)inner, .name = "n"};
+static void check_nesting(const char *outer, const char *inner, bool same) {
+    struct run_options held = {.common.url = (char *)outer, .name = "n"};
+    struct run_options requested = {.common.url = (char *)inner, .name = "n"};
     int64_t token = 0;
-    char *chain = nested_chain(&holds, getpid(), 7);
+
+    char *chain = nested_chain(&held, getpid(), 7);
     assert_non_null(chain);
     setenv("PAWL_LOCK", chain, 1);
-    if (nested_conflict(&wants, &token) != same)
-        fail_msg("%s in %s: %s", inner, outer, same ? "missed" : "refused");
+    if (nested_conflict(&requested, &token) != same)
+        fail_msg("%s inside %s: expected %s", inner, outer, same ? "a conflict" : "no conflict");
     assert_int_equal(token, same ? 7 : 0);
+
     unsetenv("PAWL_LOCK");
     free(chain);
 }
 
-static void the_same_place(void **state) {
+static void test_equivalent_urls_conflict(void **state) {
     (void)state;
     static const char *const same[][2] = {
         {"redis://h", "redis://u:pw@H:6379/0?timeout=1s"},
@@ -39,13 +40,14 @@ static void the_same_place(void **state) {
         {"etcds://a/jobs", "etcds://a?prefix=/jobs/"},
         {"file:/", "file:/../"},
     };
+
     for (size_t i = 0; i < sizeof same / sizeof *same; i++) {
-        run_inside(same[i][0], same[i][1], true);
-        run_inside(same[i][1], same[i][0], true);
+        check_nesting(same[i][0], same[i][1], true);
+        check_nesting(same[i][1], same[i][0], true);
     }
 }
 
-static void another_place(void **state) {
+static void test_different_namespaces_do_not_conflict(void **state) {
     (void)state;
     static const char *const other[][2] = {
         {"redis://h", "redis://h:6380"},
@@ -59,33 +61,36 @@ static void another_place(void **state) {
         {"etcd://a", "etcd://a?prefix=/jobs/"},
         {"file:/", "file:/tmp"},
     };
+
     for (size_t i = 0; i < sizeof other / sizeof *other; i++) {
-        run_inside(other[i][0], other[i][1], false);
-        run_inside(other[i][1], other[i][0], false);
+        check_nesting(other[i][0], other[i][1], false);
+        check_nesting(other[i][1], other[i][0], false);
     }
 }
 
-static void another_name_or_mode(void **state) {
+static void test_conflict_requires_same_name_and_exclusive_mode(void **state) {
     (void)state;
     int64_t token = 0;
-    struct run_options holds = {.common.url = "redis://h", .name = "n", .shared = true};
-    struct run_options wants = {.common.url = "redis://h", .name = "m"};
-    char *chain = nested_chain(&holds, getpid(), 7);
+    struct run_options held = {.common.url = "redis://h", .name = "n", .shared = true};
+    struct run_options requested = {.common.url = "redis://h", .name = "m"};
+
+    char *chain = nested_chain(&held, getpid(), 7);
     setenv("PAWL_LOCK", chain, 1);
-    assert_false(nested_conflict(&wants, &token));
-    wants.name = "n";
-    assert_true(nested_conflict(&wants, &token));
-    wants.shared = true;
-    assert_false(nested_conflict(&wants, &token));
+    assert_false(nested_conflict(&requested, &token));
+    requested.name = "n";
+    assert_true(nested_conflict(&requested, &token));
+    requested.shared = true;
+    assert_false(nested_conflict(&requested, &token));
+
     unsetenv("PAWL_LOCK");
     free(chain);
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(the_same_place),
-        cmocka_unit_test(another_place),
-        cmocka_unit_test(another_name_or_mode),
+        cmocka_unit_test(test_equivalent_urls_conflict),
+        cmocka_unit_test(test_different_namespaces_do_not_conflict),
+        cmocka_unit_test(test_conflict_requires_same_name_and_exclusive_mode),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

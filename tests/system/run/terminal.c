@@ -17,7 +17,7 @@
 
 #include <cmocka.h>
 
-enum { PATIENCE_MS = 20000 };
+enum { TIMEOUT_MS = 20000 };
 
 void pty_open(struct pty *pty) {
     *pty = (struct pty){.fd = -1};
@@ -43,14 +43,17 @@ void pty_open(struct pty *pty) {
     pty_prompt(pty);
 }
 
-/* false: nothing more will come, or time is over. */
-static bool more(struct pty *pty, int64_t deadline) {
-    struct pollfd p = {.fd = pty->fd, .events = POLLIN};
-    if (poll(&p, 1, clock_poll_ms(clock_now_ns(), deadline)) <= 0) return false;
-    ssize_t n = read(pty->fd, pty->seen + pty->length, sizeof pty->seen - 1 - pty->length);
+/* Appends output to the transcript. Returns false at EOF or at the deadline. */
+static bool read_output(struct pty *pty, int64_t deadline) {
+    struct pollfd poll_fd = {.fd = pty->fd, .events = POLLIN};
+    if (poll(&poll_fd, 1, clock_poll_ms(clock_now_ns(), deadline)) <= 0) return false;
+
+    ssize_t n =
+        read(pty->fd, pty->transcript + pty->length, sizeof pty->transcript - 1 - pty->length);
     if (n <= 0) return false;
+
     pty->length += (size_t)n;
-    pty->seen[pty->length] = 0;
+    pty->transcript[pty->length] = 0;
     return true;
 }
 
@@ -62,7 +65,7 @@ void pty_close(struct pty *pty) {
     pty->bash = 0;
 }
 
-static void type(struct pty *pty, const char *format, va_list args) {
+static void type_formatted(struct pty *pty, const char *format, va_list args) {
     char text[4096];
     int n = vsnprintf(text, sizeof text, format, args);
     assert_true(n >= 0 && n < (int)sizeof text);
@@ -72,28 +75,28 @@ static void type(struct pty *pty, const char *format, va_list args) {
 void pty_type(struct pty *pty, const char *format, ...) {
     va_list args;
     va_start(args, format);
-    type(pty, format, args);
+    type_formatted(pty, format, args);
     va_end(args);
 }
 
 void pty_expect(struct pty *pty, const char *text) {
-    int64_t deadline = clock_after_ms(clock_now_ns(), PATIENCE_MS);
+    int64_t deadline = clock_after_ms(clock_now_ns(), TIMEOUT_MS);
     for (;;) {
-        char *found = strstr(pty->seen + pty->at, text);
+        char *found = strstr(pty->transcript + pty->cursor, text);
         if (found) {
-            pty->at = (size_t)(found - pty->seen) + strlen(text);
+            pty->cursor = (size_t)(found - pty->transcript) + strlen(text);
             return;
         }
-        if (more(pty, deadline)) continue;
-        fprintf(stderr, "transcript:\n%s\n", pty->seen); /* too long for cmocka */
-        fail_msg("'%s' did not come", text);
+        if (read_output(pty, deadline)) continue;
+        fprintf(stderr, "transcript:\n%s\n", pty->transcript); /* too long for cmocka */
+        fail_msg("timed out waiting for '%s'", text);
     }
 }
 
 void pty_line(struct pty *pty, const char *format, ...) {
     va_list args;
     va_start(args, format);
-    type(pty, format, args);
+    type_formatted(pty, format, args);
     va_end(args);
     pty_type(pty, " # go\r");
     pty_expect(pty, "# go\r\n");
@@ -105,14 +108,14 @@ void pty_prompt(struct pty *pty) {
 
 int pty_count(const struct pty *pty, size_t from, size_t to, const char *text) {
     int n = 0;
-    for (const char *at = pty->seen + from;
-         (at = strstr(at, text)) && (size_t)(at - pty->seen) < to; at++)
+    for (const char *cursor = pty->transcript + from;
+         (cursor = strstr(cursor, text)) && (size_t)(cursor - pty->transcript) < to; cursor++)
         n++;
     return n;
 }
 
 void pty_idle(struct pty *pty, int ms) {
     int64_t deadline = clock_after_ms(clock_now_ns(), ms);
-    while (more(pty, deadline)) {
+    while (read_output(pty, deadline)) {
     }
 }

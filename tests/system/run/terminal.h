@@ -1,6 +1,4 @@
-/* terminal.h: an interactive bash on a pseudo terminal, driven like a person: type, and wait for
- * text. Nothing here sleeps.
- */
+/* Drives an interactive bash on a pseudoterminal by typing input and waiting for output. */
 #ifndef PAWL_TESTS_SYSTEM_RUN_TERMINAL_H
 #define PAWL_TESTS_SYSTEM_RUN_TERMINAL_H
 #include <stdbool.h>
@@ -10,25 +8,32 @@
 struct pty {
     int fd;
     pid_t bash;
-    char seen[65536];  /* everything that came, ended by NUL */
-    size_t length, at; /* at: what was waited for lies before */
+    char transcript[65536]; /* all output so far, NUL-terminated */
+    size_t length;
+    size_t cursor; /* the end of the last match */
 };
 
-/* Starts bash -i without any rc file, prompt "PS> ". */
+/* Starts bash without startup files and waits for its prompt. */
 void pty_open(struct pty *pty);
-/* Ends the session the hard way: the terminal is hung up, bash is reaped. */
+
+/* Hangs up the terminal, then kills and reaps bash. */
 void pty_close(struct pty *pty);
-/* Types text as it is: "ls\r", "\003". */
+
+/* Types raw input, which may contain control characters. */
 void pty_type(struct pty *pty, const char *format, ...) __attribute__((format(printf, 2, 3)));
-/* Waits for text to appear behind what was waited for before; fails the test with the transcript
- * after 8 s. */
+
+/* Waits for `text` after the previous match. On a timeout, prints the transcript and fails. */
 void pty_expect(struct pty *pty, const char *text);
-/* Types a command line, and waits for the echo of it, so that what is expected next is output. */
+
+/* Types a command and skips its echo, so that the next match is in the command's output. */
 void pty_line(struct pty *pty, const char *format, ...) __attribute__((format(printf, 2, 3)));
-/* Waits for a prompt. */
+
+/* Waits for the next shell prompt. */
 void pty_prompt(struct pty *pty);
-/* How often text came between two points of the transcript. */
+
+/* Counts the occurrences of `text` between two offsets of the transcript. */
 int pty_count(const struct pty *pty, size_t from, size_t to, const char *text);
-/* Reads what is there, for up to ms: for what must not come. */
+
+/* Collects output for `ms` milliseconds. */
 void pty_idle(struct pty *pty, int ms);
 #endif
