@@ -291,9 +291,9 @@ static void test_key_of_wrong_type_is_named(void **state) {
     (void)state;
     char url[300];
     int entries = 0;
-    snprintf(url, sizeof url, "%s?prefix=mine:", cluster_url);
+    snprintf(url, sizeof url, "%s?prefix=mine:&timeout=2000", cluster_url);
     pawl_client *client = open_client(url, 10000);
-    acquire_and_release(client, "other");
+    acquire_and_release(client, "first-start");
     pawl_lock *lock;
 
     for (int i = 0; i < INSTANCE_COUNT; i++)
