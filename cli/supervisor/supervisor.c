@@ -272,7 +272,7 @@ static bool shutting_down(const struct supervisor *self) {
     return self->kill_ns != INT64_MAX;
 }
 
-/* The time of the SIGKILL only ever moves closer. */
+/* The time of the SIGKILL can only move earlier. */
 static void kill_within(struct supervisor *self, int64_t ms) {
     self->kill_ns = min_i64(self->kill_ns, clock_after_ms(clock_now_ns(), ms));
 }
@@ -492,7 +492,7 @@ static void wait_for_event(struct supervisor *self) {
 }
 
 /* Returns when the tree is dead, when the command has exited by itself, or when the lock is lost
- * and only processes that we may not kill remain. */
+ * and only processes that pawl cannot kill remain. */
 static void supervise(struct supervisor *self) {
     struct run_result *result = &self->shared->result;
     while (!self->tree_dead) {
