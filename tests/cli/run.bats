@@ -274,6 +274,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
     job=$!
     wait_until 5 has_waiter n
     kill -STOP "$job"
+    wait_until 20 grep -q '^State:.T' "/proc/$job/status"
     release_holder
     run -0 pawl run -w 20 n touch next
     [ ! -e stopped ]
