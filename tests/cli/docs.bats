@@ -1,8 +1,12 @@
-# Man pages and completions say what the command does, no more and no less.
+# Checks that the man pages, guides and completions agree with the command.
 load helper
-setup() { pawl_setup; top=$BATS_TEST_DIRNAME/../..; }
 
-pages() { # VERB: the page that documents it
+setup() {
+    pawl_setup
+    top=$BATS_TEST_DIRNAME/../..
+}
+
+man_page_for() { # SUBCOMMAND
     case $1 in
     hold | release) echo pawl-hold.1 ;;
     who | ls) echo pawl-who.1 ;;
@@ -10,26 +14,29 @@ pages() { # VERB: the page that documents it
     *) echo pawl.1 ;;
     esac
 }
-documented() { # PAGE: its options, one a line: -u --url ...
+
+man_options() { # PAGE: prints the documented options, one per line
     sed -n 's/^\.It Fl //p; /^Those of$/,/^and:$/p; /^\.Fl /p' "$top/man/$1" | grep -v '^Those\|^\.Xr\|^and' |
         sed 's/^\.Fl //; s/^\.Pq //' | tr ',' '\n' | sed -n 's/^ *\(Fl \)\{0,1\}\(-[a-z][a-z-]*\|[a-zA-Z]\)\( .*\)\{0,1\}$/-\2/p' | sort -u
 }
-helped() { # VERB: the options that its --help names
+
+help_options() { # SUBCOMMAND: prints the options in its --help, one per line
     pawl "$1" --help | sed -n '/^ *-/p; 1s/[][]/ /gp' | grep -oE -- '(^|[ ,])--?[a-zA-Z][a-z-]*' | tr -d ' ,' | sort -u
 }
-verbs() { pawl --help | sed -n 's/^  pawl \([a-z]*\).*/\1/p'; }
 
-@test "every option that --help names is in the man page of the verb, or in pawl(1)" {
-    for verb in run hold release who ls watch break doctor init token version; do
-        [ -n "$(helped $verb)" ]
+subcommands() { pawl --help | sed -n 's/^  pawl \([a-z]*\).*/\1/p'; }
+
+@test "every option in --help is in the subcommand's man page or in pawl(1)" {
+    for subcommand in run hold release who ls watch break doctor init token version; do
+        [ -n "$(help_options $subcommand)" ]
         while IFS= read -r option; do
-            { documented "$(pages $verb)"; documented pawl.1; } | grep -qxe "$option" ||
-                { echo "$verb: $option is in no page" && return 1; }
-        done < <(helped $verb | grep -v '^-c$')
+            { man_options "$(man_page_for $subcommand)"; man_options pawl.1; } | grep -qxe "$option" ||
+                { echo "$subcommand: $option is not documented" && return 1; }
+        done < <(help_options $subcommand | grep -v '^-c$')
     done
 }
 
-@test "every option of a man page is one of the verb" {
+@test "every option in a man page is accepted" {
     n=0
     for pair in run:pawl-run.1 hold:pawl-hold.1 who:pawl-who.1 watch:pawl-watch.1 break:pawl-break.1 doctor:pawl-doctor.1 init:pawl-init.1 token:pawl-token.1 hold:pawl.1; do
         while IFS= read -r option; do
@@ -37,50 +44,50 @@ verbs() { pawl --help | sed -n 's/^  pawl \([a-z]*\).*/\1/p'; }
             run --separate-stderr pawl "${pair%:*}" "$option"
             [[ $stderr != *"unknown option"* ]] || { echo "$pair: $stderr" && return 1; }
             n=$((n + 1))
-        done < <(documented "${pair#*:}")
+        done < <(man_options "${pair#*:}")
     done
     [ "$n" -gt 60 ]
 }
 
-@test "every command that a document writes is one: its verb, its options" {
-    cat >"$BATS_TEST_TMPDIR/words.py" <<'EOF'
+@test "the guides use only existing subcommands and options" {
+    cat >"$BATS_TEST_TMPDIR/extract_commands.py" <<'EOF'
 import glob, re, sys
 for path in [*glob.glob(sys.argv[1] + "/*.md"), sys.argv[1] + "/ops/README.md", *glob.glob(sys.argv[1] + "/docs/**/*.md", recursive=True)]:
     text = open(path, encoding="utf-8").read()
-    text = re.sub(r"\[`[^`]+`\]\([^)]+\)", "", text)  # tests, which have names
+    text = re.sub(r"\[`[^`]+`\]\([^)]+\)", "", text)  # Skip links to tests.
     code = re.findall(r"`([^`\n]+)`", re.sub(r"^```.*?^```$", "", text, flags=re.M | re.S))
     code += re.findall(r"^(?: {4}|[$] )(?:[*]/\S+ .* |ExecStart=/usr/bin/)?(pawl .*)$", text, flags=re.M)
     code += re.findall(r"^(pawl .*)$", "".join(re.findall(r"^```\w*\n(.*?)^```$", text, flags=re.M | re.S)), flags=re.M)
     for line in code:
         for call in re.findall(r"(?<![\w./=-])pawl ([a-z][^|;)#&<>`]*)", line):
-            verb, *words = call.split()
-            if not verb.isalpha() or call.startswith("lock 1"):
-                continue  # the name of an application, the head of a lock file
-            if verb == "guard" and words and words[0].isalpha():
-                verb += " " + words.pop(0)
-            print(verb, "--help", path, sep="\t")
+            subcommand, *words = call.split()
+            if not subcommand.isalpha() or call.startswith("lock 1"):
+                continue  # This is an application name or a lock file header.
+            if subcommand == "guard" and words and words[0].isalpha():
+                subcommand += " " + words.pop(0)
+            print(subcommand, "--help", path, sep="\t")
             for word in words:
                 if word == "--":
                     break
                 if re.match(r"--?[a-z]", word) and word != "-c":
-                    print(verb, word.split("=")[0].rstrip(".,:'\")]"), path, sep="\t")
+                    print(subcommand, word.split("=")[0].rstrip(".,:'\")]"), path, sep="\t")
 EOF
     n=0
-    while IFS=$'\t' read -r verb option path; do
+    while IFS=$'\t' read -r subcommand option path; do
         # shellcheck disable=SC2086
-        run --separate-stderr pawl $verb "$option"
-        [[ $stderr != *"unknown option"* && $stderr != *"unknown subcommand"* ]] || { echo "$path: pawl $verb $option: $stderr" && return 1; }
+        run --separate-stderr pawl $subcommand "$option"
+        [[ $stderr != *"unknown option"* && $stderr != *"unknown subcommand"* ]] || { echo "$path: pawl $subcommand $option: $stderr" && return 1; }
         n=$((n + 1))
-    done < <(python3 "$BATS_TEST_TMPDIR/words.py" "$top" | sort -u -t $'\t' -k 1,2)
+    done < <(python3 "$BATS_TEST_TMPDIR/extract_commands.py" "$top" | sort -u -t $'\t' -k 1,2)
     [ "$n" -gt 40 ]
 }
 
-@test "every verb is in pawl(1)" {
+@test "every subcommand is in pawl(1)" {
     n=0
-    verbs=$(verbs)
-    [ -n "$verbs" ]
-    for verb in $verbs; do
-        grep -qE "(^\.It Ic |, )$verb\>" "$top/man/pawl.1" || { echo "$verb is not in pawl(1)" && return 1; }
+    subcommands=$(subcommands)
+    [ -n "$subcommands" ]
+    for subcommand in $subcommands; do
+        grep -qE "(^\.It Ic |, )$subcommand\>" "$top/man/pawl.1" || { echo "$subcommand is not in pawl(1)" && return 1; }
         n=$((n + 1))
     done
     [ "$n" -ge 8 ]
@@ -92,28 +99,28 @@ EOF
     for code in $codes 126 127; do grep -qE "^\.It .*\<$code\>" "$top/man/pawl.1" || { echo "$code" && return 1; }; done
 }
 
-# The codes of an exit section, of --help or of a man page: not only the first of "123, 124".
+# Prints the distinct exit codes from 110 to 129 that occur in stdin, except 128.
 codes_in() { grep -oE '\<1[12][0-9]\>(\+|\\)?' | grep -v '128' | sort -u | tr '\n' ' '; }
 
-@test "the exit codes of each verb are the same in --help and in its man page" {
-    for verb in run hold release who ls watch break doctor init 'token show' demo; do
-        help=$(pawl $verb --help | sed -n '/^Exit/,$p' | codes_in)
-        page=$top/man/pawl-${verb%% *}.1
+@test "the exit codes of each subcommand are the same in --help and in its man page" {
+    for subcommand in run hold release who ls watch break doctor init 'token show' demo; do
+        help=$(pawl $subcommand --help | sed -n '/^Exit/,$p' | codes_in)
+        page=$top/man/pawl-${subcommand%% *}.1
         target=$(sed -n 's,^\.so man1/,,p' "$page")
-        section=$(sed -n '/^\.Sh EXIT/,/^\.Sh [A-DF-Z]/p' "$top/man/${target:-pawl-${verb%% *}.1}")
-        # A page of two verbs has a part for each, behind its name.
+        section=$(sed -n '/^\.Sh EXIT/,/^\.Sh [A-DF-Z]/p' "$top/man/${target:-pawl-${subcommand%% *}.1}")
+        # A page that covers two subcommands lists their exit codes separately.
         if grep -q '^\.Nm pawl [a-z]* :' <<<"$section"; then
-            section=$(awk -v want=".Nm pawl $verb :" '/^\.Nm pawl .* :/ { on = $0 == want } on' <<<"$section")
+            section=$(awk -v want=".Nm pawl $subcommand :" '/^\.Nm pawl .* :/ { on = $0 == want } on' <<<"$section")
         fi
         [ "$(codes_in <<<"$section")" = "$help" ] ||
-            { echo "$verb: --help: $help, the page: $(codes_in <<<"$section")" && return 1; }
+            { echo "$subcommand: --help: $help, the page: $(codes_in <<<"$section")" && return 1; }
         [[ $help == *125* ]]
     done
-    help=$(for verb in put get seal exec audit install reset test; do pawl guard $verb --help | sed -n '/^Exit/,$p'; done | codes_in)
+    help=$(for subcommand in put get seal exec audit install reset test; do pawl guard $subcommand --help | sed -n '/^Exit/,$p'; done | codes_in)
     [ "$(sed -n '/^\.Sh EXIT/,/^\.Sh [A-DF-Z]/p' "$top/man/pawl-guard.1" | codes_in)" = "$help" ]
 }
 
-@test "libpawl(3) has each function of pawl.h, and no other" {
+@test "libpawl(3) lists exactly the functions of pawl.h, and all error codes" {
     sed -e 's,/\*.*\*/,,' -e /^typedef/d "$top/include/pawl.h" | grep -o '\bpawl_[a-z_]*(' | tr -d '(' | sort -u >"$BATS_TEST_TMPDIR/declared"
     sed -n '/^\.Sh SYN/,/^\.Sh DESC/s/^\.Fn \(pawl_[a-z_]*\).*/\1/p' "$top/man/libpawl.3" | sort -u >"$BATS_TEST_TMPDIR/documented"
     [ "$(wc -l <"$BATS_TEST_TMPDIR/declared")" -gt 20 ]
@@ -122,7 +129,7 @@ codes_in() { grep -oE '\<1[12][0-9]\>(\+|\\)?' | grep -v '128' | sort -u | tr '\
     while IFS= read -r code; do grep -q "^.It Dv $code$" "$top/man/libpawl.3" || { echo "$code" && return 1; }; done <"$BATS_TEST_TMPDIR/codes"
 }
 
-@test "pawl.conf(5) has each key, and no other" {
+@test "pawl.conf(5) lists exactly the supported keys" {
     sed -n '/^\.Sh KEYS/,/^\.Sh EX/s/^\.It Cm //p' "$top/man/pawl.conf.5" | tr -d ' ' | tr ',' '\n' | sort >"$BATS_TEST_TMPDIR/documented"
     keys=$(cat "$BATS_TEST_TMPDIR/documented")
     [ -n "$keys" ]
@@ -137,13 +144,13 @@ codes_in() { grep -oE '\<1[12][0-9]\>(\+|\\)?' | grep -v '128' | sort -u | tr '\
 }
 
 @test "man pages are well-formed" {
-    command -v mandoc >/dev/null || skip "no mandoc here"
+    command -v mandoc >/dev/null || skip "no mandoc"
     for page in "$top"/man/*.[1357]; do
         grep -q '^\.so ' "$page" || mandoc -Tlint -W warning "$page"
     done
 }
 
-@test "a page that stands for another names one that is there" {
+@test "every command's man page is installed, and every alias has a target" {
     for page in "$top"/man/*.1; do
         target=$(sed -n 's/^\.so man1\///p' "$page")
         [ -z "$target" ] || [ -e "$top/man/$target" ]
@@ -151,7 +158,7 @@ codes_in() { grep -oE '\<1[12][0-9]\>(\+|\\)?' | grep -v '128' | sort -u | tr '\
     done
 }
 
-example() { # LANGUAGE: the example of pawl-hold(1)
+example() { # LANGUAGE: prints that example from pawl-hold(1)
     sed -n "/^In $1:\$/,/^\.Ed/p" "$top/man/pawl-hold.1" | grep -v '^\.\|^In \|^\\&'
 }
 
@@ -180,24 +187,24 @@ print('exit', p.wait())"
 $(example Python)"
 }
 
-complete_bash() { # WORD...: what bash offers for the last
+complete_bash() { # WORD...: prints the completions of the last word
     COMP_WORDS=("$@") COMP_CWORD=$(($# - 1)) COMP_LINE="$*"
     COMPREPLY=()
     _pawl
     printf '%s\n' "${COMPREPLY[@]}" | sort -u
 }
 
-@test "bash completes the verbs and the options that there are" {
+@test "bash completes subcommands, options and their values" {
     source "$top/completions/pawl.bash"
-    diff <(verbs | sort) <(complete_bash pawl '' | grep -v '^-')
-    for verb in run hold release who ls watch break doctor init token version; do
-        diff <(helped $verb | grep -v '^-c$') <(complete_bash pawl $verb - | grep -xFf <(helped $verb)) ||
-            { echo "$verb: not offered" && return 1; }
-        options=$(complete_bash pawl $verb -)
+    diff <(subcommands | sort) <(complete_bash pawl '' | grep -v '^-')
+    for subcommand in run hold release who ls watch break doctor init token version; do
+        diff <(help_options $subcommand | grep -v '^-c$') <(complete_bash pawl $subcommand - | grep -xFf <(help_options $subcommand)) ||
+            { echo "$subcommand: an option is not completed" && return 1; }
+        options=$(complete_bash pawl $subcommand -)
         [ -n "$options" ]
         for option in $options; do
-            run --separate-stderr pawl $verb "$option"
-            [[ $stderr != *"unknown option"* ]] || { echo "$verb: $stderr" && return 1; }
+            run --separate-stderr pawl $subcommand "$option"
+            [[ $stderr != *"unknown option"* ]] || { echo "$subcommand: $stderr" && return 1; }
         done
     done
     [ "$(complete_bash pawl hold --for c)" = correctness ]
@@ -209,50 +216,51 @@ complete_bash() { # WORD...: what bash offers for the last
 }
 
 @test "zsh and fish offer the same options" {
-    for verb in run hold release who ls watch break doctor init token version; do
-        options=$(helped $verb | sed -n 's/^--//p')
+    for subcommand in run hold release who ls watch break doctor init token version; do
+        options=$(help_options $subcommand | sed -n 's/^--//p')
         [ -n "$options" ]
         for option in $options; do
             grep -q -- "--$option\>" "$top/completions/_pawl" || { echo "zsh: --$option" && return 1; }
             grep -qE -- "-l $option( |$)" "$top/completions/pawl.fish" || { echo "fish: --$option" && return 1; }
         done
     done
-    verbs=$(verbs)
-    [ -n "$verbs" ]
-    for verb in $verbs; do
-        grep -q "^        '$verb:" "$top/completions/_pawl"
-        grep -q -- "-a $verb -d" "$top/completions/pawl.fish"
+    subcommands=$(subcommands)
+    [ -n "$subcommands" ]
+    for subcommand in $subcommands; do
+        grep -q "^        '$subcommand:" "$top/completions/_pawl"
+        grep -q -- "-a $subcommand -d" "$top/completions/pawl.fish"
     done
     options=$(grep ^complete "$top/completions/pawl.fish" | grep -o -- '-l [a-z-]*' | cut -c4- | sort -u)
     [ -n "$options" ]
     for option in $options; do
-        grep -q -- "--$option\>" "$top/completions/_pawl" || { echo "fish alone: --$option" && return 1; }
+        grep -q -- "--$option\>" "$top/completions/_pawl" || { echo "only fish completes --$option" && return 1; }
     done
 }
 
-# tested PAGE VERSION: the page says that it was tested on that one.
-tested() {
-    said=$(sed -n 's/.*Tested on \([0-9.]*[0-9]\).*/\1/p' "$top/docs/backends/$1.md")
-    [[ $said =~ ^[0-9]+(\.[0-9]+)?$ ]] || { echo "$1.md names no version" && return 1; }
-    [ "$said" = "$2" ] || [ -z "${CI:-}" ] || { echo "tested on $2 here, $1.md says $said" && return 1; }
+# Checks the "Tested on" version of a backend guide. Only CI requires it to equal VERSION.
+assert_tested_version() { # BACKEND VERSION
+    documented=$(sed -n 's/.*Tested on \([0-9.]*[0-9]\).*/\1/p' "$top/docs/backends/$1.md")
+    [[ $documented =~ ^[0-9]+(\.[0-9]+)?$ ]] || { echo "$1.md names no version" && return 1; }
+    [ "$documented" = "$2" ] || [ -z "${CI:-}" ] ||
+        { echo "$1.md names version $documented, but $2 is installed" && return 1; }
 }
 
-@test "the page of each service names the version that it was tested on; where all is tested, it is this one" {
+@test "each backend guide names the server version that CI tests" {
     for pair in redis:redis-server redlock:redis-server etcd:etcd; do
         command -v "${pair#*:}" >/dev/null || skip "no ${pair#*:}"
-        tested "${pair%:*}" "$("${pair#*:}" --version | grep -oE '[0-9]+\.[0-9]+' | head -1)"
+        assert_tested_version "${pair%:*}" "$("${pair#*:}" --version | grep -oE '[0-9]+\.[0-9]+' | head -1)"
     done
     [ -d /usr/lib/postgresql ] || skip "no PostgreSQL"
-    tested postgresql "$(ls /usr/lib/postgresql | sort -V | tail -1)"
+    assert_tested_version postgresql "$(ls /usr/lib/postgresql | sort -V | tail -1)"
 }
 
-@test "the bibliography has both sides of the debate, and what the services themselves say" {
+@test "the bibliography cites both sides of the Redlock debate and each service's manual" {
     page=$(tr '\n' ' ' <"$top/docs/internals/bibliography.md" | tr -s ' ')
     for source in 'Kleppmann, \*How to do distributed locking\*, 8 February 2016' 'Sanfilippo, \*Is Redlock safe?\*, 9 February 2016' \
         'Ongaro and John Ousterhout, .*ATC 2014 (Raft)' 'PostgreSQL documentation: ' 'etcd documentation: ' 'Redis documentation: '; do
-        grep -q "$source" <<<"$page" || { echo "not there: $source" && return 1; }
+        grep -q "$source" <<<"$page" || { echo "missing source: $source" && return 1; }
     done
-    grep -q 'Both are right about something' <<<"$page"
+    grep -q 'pawl draws on both arguments' <<<"$page"
 }
 
 @test "each field of the JSON that pawl prints is in a man page" {
@@ -265,7 +273,7 @@ tested() {
         pawl guard get --json "$seal" x
         pawl run -u "$url" -v --log json n -- true 2>&1
         pawl hold -u "$url" n < <(:)
-        for verb in "token show" version doctor "doctor --guarantees"; do PAWL_URL=$url pawl $verb --json || true; done
+        for subcommand in "token show" version doctor "doctor --guarantees"; do PAWL_URL=$url pawl $subcommand --json || true; done
         cat receipts
     } >objects
     jq -r '.. | objects | keys[]' objects | sort -u >fields

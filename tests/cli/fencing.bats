@@ -1,10 +1,10 @@
-# The recipes of docs/concepts.md, as they stand there. PAWL_TEST_REDIS is a Redis of the test's own.
+# Extracts the guard recipes from docs/recipes.md and runs them.
 load helper
 
 setup() {
     pawl_setup
     bin=${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}
-    page=$BATS_TEST_DIRNAME/../../docs/concepts.md
+    page=$BATS_TEST_DIRNAME/../../docs/recipes.md
     mkdir -p "${PAWL_URL#file:}" "$BATS_TEST_TMPDIR/bin"
     ln -s "$(readlink -f "$bin")" "$BATS_TEST_TMPDIR/bin/pawl"
     unset -f pawl
@@ -12,7 +12,7 @@ setup() {
     cd "$BATS_TEST_TMPDIR"
 }
 
-# block HEADING LANGUAGE: the code under it.
+# block HEADING LANGUAGE: prints the first such code block after the heading.
 block() {
     awk -v heading="### $1" -v fence="\`\`\`$2" '$0 == heading { on = 1 } on && $0 == fence { code = 1; next }
         code && /^```$/ { exit } code' "$page" >"$BATS_TEST_TMPDIR/block"
@@ -27,7 +27,7 @@ break_reads() {
     chmod +x bin/pawl
 }
 
-@test "a shared file" {
+@test "the shared file recipe publishes only a complete report" {
     printf '#!/bin/sh\necho "report of today"\n' >bin/make-report
     chmod +x bin/make-report
     mkdir srv
@@ -40,7 +40,7 @@ break_reads() {
     [ "$(pawl guard get dir:srv/reports daily)" = "report of today" ]
 }
 
-@test "your own table" {
+@test "the table recipe distinguishes a stale token from a missing row" {
     command -v sqlite3 >/dev/null || skip "no sqlite3"
     sqlite3 own.db "CREATE TABLE accounts (id TEXT PRIMARY KEY, balance INTEGER, fence INTEGER NOT NULL DEFAULT 0, fenced_by TEXT);
         INSERT INTO accounts (id, balance) VALUES ('9021', 1000)"
@@ -58,7 +58,7 @@ break_reads() {
     [[ $(write 9021 9007199254740990 2) == "stale: current is 9007199254740991"* ]]
 }
 
-@test "a queue consumer" {
+@test "the queue consumer applies each message once" {
     block "A queue consumer" sh >recipe
     as_new_holder() { pawl run --seal dir:state partition-7 -- sh -ec ". ./recipe; $1"; }
     as_new_holder 'consume 0 first; consume 0 repeated'
@@ -73,7 +73,7 @@ break_reads() {
 }
 
 @test "the daily job runs once per day, and not when its record is unreadable" {
-    sed -n '/^## Once a day/,/^```$/s/^\$ //p' "${page%/*}/recipes.md" | head -n 2 >recipe
+    sed -n '/^### Once a day/,/^```$/s/^\$ //p' "$page" | head -n 2 >recipe
     printf '#!/bin/sh\ncat today; cp tomorrow today\n' >bin/date
     chmod +x bin/date
     start_on() { echo "$1" >today; echo "${2:-$1}" >tomorrow; bash recipe; }
@@ -91,9 +91,9 @@ break_reads() {
     [ -z "$output" ]
 }
 
-@test "a queue as the resource" {
+@test "the queue producer cannot append with a stale token" {
     [ -n "${PAWL_TEST_REDIS:-}" ] || skip "no redis-server"
-    block "A queue as the resource" sh >recipe
+    block "A queue producer" sh >recipe
     . ./recipe
     cp "$BATS_TEST_DIRNAME/../../src/backends/redis/lua/guard.lua" .
     redis-cli() { command redis-cli -p "$PAWL_TEST_REDIS_PORT" "$@"; }
@@ -106,7 +106,7 @@ break_reads() {
     [ "$(redis-cli -p "$PAWL_TEST_REDIS_PORT" XLEN orders)" = 3 ]
 }
 
-@test "an ORM" {
+@test "the ORM recipe distinguishes a stale token from a missing row" {
     command -v python3 >/dev/null || skip "no python3"
     block "An ORM" python >recipe.py
     cat >>recipe.py <<'PY'

@@ -85,7 +85,7 @@ s3_guard.main(sys.argv[1], "put", "paused", "lock", "5", "old")' "$BUCKET" <<<st
 }
 
 @test "the S3 recipe publishes only a complete report" {
-    sed -n '/^### S3$/,/^```$/p' "$top/docs/concepts.md" | sed '1,/^```sh$/d; $d' >recipe
+    sed -n '/^### S3$/,/^```$/p' "$top/docs/recipes.md" | sed '1,/^```sh$/d; $d' >recipe
     PATH=$PWD:$PATH
     printf '#!/bin/sh\necho complete\n' >make-report
     chmod +x make-report

@@ -40,5 +40,5 @@ redis_module = shared_module(
   kwargs: module_options,
 )
 
-# Clients in other languages run this script directly (docs/concepts.md).
+# Clients in other languages run this script directly (docs/recipes.md).
 install_data('lua/guard.lua', install_dir: get_option('datadir') / 'pawl')
