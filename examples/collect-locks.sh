@@ -1,9 +1,11 @@
 #!/bin/sh
-# collect-locks.sh DIR [MINUTES]: removes pawl's lock files in DIR that nobody holds, and that nobody used for MINUTES (30 days).
+# Removes pawl's lock files in DIR that are free and have been unused for MINUTES (default: 30 days).
 #
-# Safe beside running programs: a file is removed only while its lock is ours, and only if its name still leads to it. Who
-# was waiting notices, and begins again at a new file. Tokens stand in a file of their own and go on rising. A `pawl run -n`
-# may find the lock busy in that very moment.
+#   collect-locks.sh DIR [MINUTES]
+#
+# This is safe while jobs run. The script locks each file and checks that the path still refers to
+# it. Waiters detect the removal and create a new file. The token counter is a separate file and is
+# kept. A concurrent `pawl run -n` may briefly find its lock busy.
 set -u
 dir=${1:?usage: collect-locks.sh DIR [MINUTES]}
 find "$dir" -maxdepth 1 -type f ! -name '.*' -mmin "+${2:-43200}" -exec sh -c '

@@ -1,13 +1,15 @@
 #!/bin/sh
-# external_call.sh URL: two transactions round a slow call to somebody else, under one lock that lasts for all of it.
+# Holds one lock across two PostgreSQL transactions and a slow external call between them.
 #
-# A lock of a transaction would keep the transaction open during the call; one of a session is lost in a pooler. So pawl holds the
-# lock in a connection of its own, and each transaction proves, by its token, that it is still this grant's turn. Through a
-# pooler use the pooler for psql and the server itself for pawl.
+#   external_call.sh URL
+#
+# A transaction-level lock would keep a transaction open during the call. Instead, pawl holds the
+# lock on a separate connection, and each transaction checks the token. psql may use a pooler in
+# transaction mode, but pawl must not.
 set -eu
 : "${PAWL:=pawl}"
 export PAWL
-# Compare the name: a token inherited from another lock proves nothing.
+# Compare the name, because PAWL_TOKEN could be inherited from a different lock.
 if [ "${PAWL_NAME-}" != accounts:42 ]; then exec "$PAWL" run -u "$1" accounts:42 -- sh "$0" "$@"; fi
 
 sql() { psql -qAtX -v ON_ERROR_STOP=1 -v token="$PAWL_TOKEN" "$1"; }
@@ -26,7 +28,7 @@ if [ "$state" = done ]; then
 fi
 
 # A crash repeats this call, so send the transfer's id as an idempotency key.
-echo "calling the bank, which takes its time"
+echo "calling the bank"
 sleep "${CALL_SECONDS:-1}"
 sql "$1" <<'SQL'
 BEGIN;

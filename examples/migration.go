@@ -1,8 +1,8 @@
-// migration.go LOCKS GUARD FROM TO: each row is migrated once, by one of several workers, and a worker that comes later goes on
-// where the last one stopped.
+// Migrates a range of rows, one worker at a time. Each worker resumes where the last one stopped.
 //
-// The guard keeps how far it is, under rule seq: the same step is refused the second time, and so is every step of a worker that
-// lost the lock.
+//	migration LOCKS GUARD FROM TO
+//
+// A guard stores the progress. Its rule, seq, rejects repeated steps and stale workers.
 package main
 
 import (
@@ -22,7 +22,8 @@ func pawl() string {
 	return "pawl"
 }
 
-// hold runs pawl hold: one JSON line an event; the end of its stdin gives the lock back.
+// hold acquires a lock through `pawl hold`, which prints one JSON event per line and releases the
+// lock when its stdin is closed.
 func hold(url, name string) (token string, release func() error, err error) {
 	command := exec.Command(pawl(), "hold", "-u", url, name)
 	command.Stderr = os.Stderr
@@ -49,11 +50,11 @@ func hold(url, name string) (token string, release func() error, err error) {
 			}, nil
 		}
 	}
-	return "", nil, fmt.Errorf("%s: not held: %v", name, command.Wait())
+	return "", nil, fmt.Errorf("cannot acquire %s: %v", name, command.Wait())
 }
 
-func guard(stdin string, words ...string) (string, error) {
-	command := exec.Command(pawl(), append([]string{"guard"}, words...)...)
+func guard(stdin string, args ...string) (string, error) {
+	command := exec.Command(pawl(), append([]string{"guard"}, args...)...)
 	command.Stdin = strings.NewReader(stdin)
 	command.Stderr = os.Stderr
 	out, err := command.Output()
@@ -84,7 +85,8 @@ func run(locks, url string, from, to int) error {
 		}
 	}
 	for row := from; row <= to; row++ {
-		fmt.Println("row", row) // the work, which may be repeated for the one row that was under way when a worker died
+		// Migrate the row here. If the worker dies before the put, the next one repeats this row.
+		fmt.Println("row", row)
 		number := strconv.Itoa(row)
 		if _, err = guard(number, "put", url, name, "--lock", name, "--token", token, "--seq", number); err != nil {
 			return fmt.Errorf("row %d: cannot record the progress: %w", row, err)

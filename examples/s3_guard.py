@@ -101,7 +101,7 @@ def load(address):
 
 
 def update(address, change_header, new_data=None):
-    """Replaces the object if nobody has changed it since it was read. Otherwise starts again."""
+    """Replaces the object with a conditional write, and retries after a conflict."""
     deadline = time.monotonic() + TIMEOUT_S
     while time.monotonic() < deadline:
         header, old_data, etag = load(address)

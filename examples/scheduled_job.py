@@ -1,8 +1,11 @@
 #!/usr/bin/env python3
-"""scheduled_job.py LOCKS GUARD DAY: a job that runs once a day, though every machine starts it.
+"""Runs a job once per day, even if every machine starts it.
 
-The lock keeps two machines from running it at the same time; the record behind the guard keeps the second one from running
-it after the first; and a machine that slept through its turn cannot write an old day over a newer one."""
+    scheduled_job.py LOCKS GUARD DAY
+
+The lock prevents overlapping runs. A guarded record of the last completed day prevents a second
+run, and a stale holder cannot overwrite that record.
+"""
 import json
 import os
 import subprocess
@@ -12,16 +15,16 @@ PAWL = os.environ.get("PAWL", "pawl")
 
 
 class Lock:
-    """pawl hold: one JSON line an event; closing its stdin gives the lock back."""
+    """Holds a lock through `pawl hold`, which releases it when its stdin is closed."""
 
     def __init__(self, url, name):
         self.process = subprocess.Popen([PAWL, "hold", "-u", url, name], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         for line in self.process.stdout:
             event = json.loads(line)
             if event["event"] == "held":
-                self.name, self.token = name, event["token"]  # a string: a token has 16 digits
+                self.name, self.token = name, event["token"]  # The token is a string.
                 return
-        raise SystemExit("%s: not held (%d)" % (name, self.process.wait()))
+        raise SystemExit(f"cannot acquire {name}: pawl hold exited with {self.process.wait()}")
 
     def __enter__(self):
         return self
@@ -33,11 +36,11 @@ class Lock:
             raise SystemExit(self.process.returncode)
 
 
-def guard(verb, url, resource, lock=None, data=None):
-    words = [PAWL, "guard", verb, url, resource]
+def guard(subcommand, url, resource, lock=None, data=None):
+    args = [PAWL, "guard", subcommand, url, resource]
     if lock:
-        words += ["--lock", lock.name, "--token", lock.token, "--by", "scheduled_job.py"]
-    result = subprocess.run(words, input=data, stdout=subprocess.PIPE, text=True)
+        args += ["--lock", lock.name, "--token", lock.token, "--by", "scheduled_job.py"]
+    result = subprocess.run(args, input=data, stdout=subprocess.PIPE, text=True)
     if result.returncode:  # pawl has printed the reason; a failed read is not an empty record
         raise SystemExit(result.returncode)
     return result.stdout
@@ -47,10 +50,10 @@ def main(locks, url, day):
     with Lock(locks, "daily-report") as lock:
         guard("seal", url, "daily-report", lock)
         last = guard("get", url, "daily-report").strip()
-        if last >= day:  # ISO days sort as texts
-            print("done already for", last)
+        if last >= day:  # ISO dates sort correctly as strings.
+            print("already done for", last)
             return
-        print("the report of", day)
+        print("report for", day)
         guard("put", url, "daily-report", lock, day)
 
 

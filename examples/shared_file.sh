@@ -1,8 +1,10 @@
 #!/bin/sh
-# shared_file.sh LOCKS DIRECTORY LINE: adds a line to a file that several machines write and many read without a lock.
+# Appends a line to a file that several machines write.
 #
-# Readers get the old file or the new one, never a part: pawl guard get dir:DIRECTORY list. A writer that stalled for longer than
-# its lock lasted is refused, instead of taking back the lines that others have added since.
+#   shared_file.sh LOCKS DIRECTORY LINE
+#
+# Readers run `pawl guard get dir:DIRECTORY list` without a lock and always get a complete version.
+# The guard rejects a stale writer, which would otherwise erase the lines that others have added.
 set -eu
 : "${PAWL:=pawl}"
 export PAWL LINE="$3" GUARD="dir:$2"

@@ -1,10 +1,10 @@
--- transaction.sql: a lock, a guard and a write in one transaction, with nothing but SQL; through any driver and pooler.
--- Once before: pawl init postgresql://...    Then: psql -f transaction.sql
+-- Locks, checks the token and writes in one transaction. The SQL works with any driver and pooler.
+-- Run `pawl init URL` once, and then `psql -f transaction.sql URL`.
 \set ON_ERROR_STOP on
 CREATE TABLE IF NOT EXISTS accounts (id bigint PRIMARY KEY, balance bigint NOT NULL);
 INSERT INTO accounts VALUES (42, 1000), (43, 1000) ON CONFLICT DO NOTHING;
 
--- Two accounts change together or not at all. The lock ends with the transaction, whatever becomes of the connection.
+-- Both accounts change atomically. The lock is released when the transaction ends.
 BEGIN;
 SELECT pawl.lock('accounts:42') AS token \gset
 SELECT pawl.guard('accounts:42', 'accounts:42', :token);
@@ -12,7 +12,7 @@ UPDATE accounts SET balance = balance - 100 WHERE id = 42;
 UPDATE accounts SET balance = balance + 100 WHERE id = 43;
 COMMIT;
 
--- Not longer than a second, please: an error (55P03) ends the transaction.
+-- Wait for at most one second. A timeout aborts the transaction with SQLSTATE 55P03.
 BEGIN;
 SELECT pawl.lock('accounts:42', '1 s') > :token AS "a later grant has a higher token";
 ROLLBACK;

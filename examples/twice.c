@@ -1,56 +1,69 @@
-/* twice.c: take a lock, verify it, see a second client turned away, work, give it back, take it
- * again.
+/* Shows the basic calls with two clients. The second can acquire the lock only after the first
+ * has released it, and receives a higher token.
  *
  *   twice URL [NAME [HOLD-MS]]
  *
- *   twice etcd://127.0.0.1:2379                                    etcd's lock: a lease of 5 s
- *   twice redlock://127.0.0.1:6379,127.0.0.1:6380,127.0.0.1:6381   Redlock over three instances
- *   twice postgresql://postgres@127.0.0.1/postgres?key=int8 12345  the advisory lock 12345, two
- * sessions */
+ *   twice etcd://127.0.0.1:2379
+ *   twice redlock://127.0.0.1:6379,127.0.0.1:6380,127.0.0.1:6381
+ *   twice postgresql://postgres@127.0.0.1/postgres?key=int8 12345 */
 #include <pawl.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-static void must(int code, const pawl_error *error, const char *what) {
+static void exit_on_error(int code, const pawl_error *error, const char *context) {
     if (code == PAWL_OK) return;
-    fprintf(stderr, "%s: %s\n", what, error->message);
+    fprintf(stderr, "%s: %s\n", context, error->message);
     exit(1);
 }
 
 int main(int argc, char **argv) {
     pawl_error error = PAWL_ERROR_INIT;
     pawl_options options = PAWL_OPTIONS_INIT;
-    pawl_acquire_options once = PAWL_ACQUIRE_INIT;
-    pawl_client *one, *two;
-    pawl_lock *lock, *other;
-    if (argc < 2) return fputs("usage: twice URL [NAME [HOLD-MS]]\n", stderr), 2;
+    pawl_acquire_options no_wait = PAWL_ACQUIRE_INIT;
+    pawl_client *first, *second;
+    pawl_lock *first_lock, *second_lock;
+
+    if (argc < 2) {
+        fputs("usage: twice URL [NAME [HOLD-MS]]\n", stderr);
+        return 2;
+    }
     const char *name = argc > 2 ? argv[2] : "example";
     int hold_ms = argc > 3 ? atoi(argv[3]) : 2000;
-    options.ttl_ms = 5000; /* renewed as long as it is held, and this program lives */
-    once.wait_ms = 0;
-    must(pawl_open(argv[1], &options, &one, &error), &error, "opening the lock service");
-    must(pawl_open(argv[1], &options, &two, &error), &error, "opening the lock service");
 
-    must(pawl_acquire(one, name, NULL, &lock, &error), &error, name);
-    printf("one has '%s'\n", name);
-    /* Advice, and true when it was asked; what must not be wrong sends the token to the data
-     * (pawl_guard.h). */
-    must(pawl_verify(lock, 2000, &error), &error, "verify");
-    puts("the service says so too");
-    int code = pawl_acquire(two, name, &once, &other, &error);
-    if (code != PAWL_EBUSY)
-        return fprintf(stderr, "two should have been turned away: %d\n", code), 1;
-    puts("two is turned away");
-    poll(NULL, 0, hold_ms); /* the work */
-    int64_t first = pawl_token(lock);
-    must(pawl_release(lock, 2000, &error), &error, "release");
+    options.ttl_ms = 5000; /* The library renews the lease in the background. */
+    no_wait.wait_ms = 0;
+    exit_on_error(pawl_open(argv[1], &options, &first, &error), &error, "opening the lock service");
+    exit_on_error(pawl_open(argv[1], &options, &second, &error), &error,
+                  "opening the lock service");
 
-    must(pawl_acquire(two, name, NULL, &other, &error), &error, name);
-    if (pawl_token(other) <= first) return fputs("its token should be higher\n", stderr), 1;
-    puts("two has it, with a higher token");
-    must(pawl_release(other, 2000, &error), &error, "release");
-    pawl_close(one);
-    pawl_close(two);
+    exit_on_error(pawl_acquire(first, name, NULL, &first_lock, &error), &error, name);
+    printf("client 1 acquired '%s'\n", name);
+
+    /* The lock can be lost right after this check. To protect data, use pawl_guard.h. */
+    exit_on_error(pawl_verify(first_lock, 2000, &error), &error, "verify");
+    puts("the service confirmed the lock");
+
+    int code = pawl_acquire(second, name, &no_wait, &second_lock, &error);
+    if (code != PAWL_EBUSY) {
+        fprintf(stderr, "client 2 expected PAWL_EBUSY, got %d\n", code);
+        return 1;
+    }
+    puts("client 2 found the lock busy");
+
+    poll(NULL, 0, hold_ms); /* Simulate the work. */
+    int64_t first_token = pawl_token(first_lock);
+    exit_on_error(pawl_release(first_lock, 2000, &error), &error, "release");
+
+    exit_on_error(pawl_acquire(second, name, NULL, &second_lock, &error), &error, name);
+    if (pawl_token(second_lock) <= first_token) {
+        fputs("the token did not increase\n", stderr);
+        return 1;
+    }
+    puts("client 2 acquired the lock with a higher token");
+    exit_on_error(pawl_release(second_lock, 2000, &error), &error, "release");
+
+    pawl_close(first);
+    pawl_close(second);
     return 0;
 }

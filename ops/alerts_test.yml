@@ -2,7 +2,7 @@
 rule_files: [rules.yml, alerts.yml]
 evaluation_interval: 1m
 tests:
-  - name: most attempts find it busy
+  - name: contention fires when most attempts find the lock busy
     interval: 1m
     input_series:
       - series: 'pawl_acquire_total{class="nightly",result="granted"}'
@@ -22,13 +22,13 @@ tests:
         exp_alerts:
           - exp_labels: {class: nightly, severity: warning}
             exp_annotations:
-              summary: 'Most attempts to take nightly find it held'
-              description: 'Who holds it, and since when: pawl who nightly, as the user of the job and with its -u; pawl ls if the names go on behind that. A job hangs, holds became longer, or there are more callers than before.'
+              summary: 'Most attempts to acquire nightly find it busy'
+              description: 'Find the holder with pawl who nightly or pawl ls, using the same user and URL as the job. Check for a hung job, longer hold times or more callers.'
     promql_expr_test:
       - expr: class:pawl_acquire:rate5m{class="nightly",result="busy"} * 60
         eval_time: 10m
         exp_samples: [{labels: '{class="nightly",result="busy"}', value: 1}]
-  - name: a loss, a stale write, and a job that fails
+  - name: a lost lock and a stale write fire their alerts
     interval: 1m
     input_series:
       - series: 'pawl_lost_total{class="c",reason="unproven"}'
@@ -50,8 +50,8 @@ tests:
         exp_alerts:
           - exp_labels: {class: c, reason: unproven, severity: critical}
             exp_annotations:
-              summary: 'A lock of c was lost while it was held (unproven)'
-              description: 'unproven: the service was silent for longer than the ttl; gone: somebody removed or took it; session: the connection ended; watcher: pawl itself was killed or stopped.'
+              summary: 'A lock of class c was lost while it was held (unproven)'
+              description: 'Reasons: unproven (not renewed within the TTL), gone (revoked), session (connection closed), watcher (pawl was killed or stopped).'
       - eval_time: 8m
         alertname: PawlHeldTooLong
         exp_alerts: []
@@ -60,13 +60,13 @@ tests:
         exp_alerts:
           - exp_labels: {class: c, severity: critical}
             exp_annotations:
-              summary: 'A guard refused a write of an earlier holder of c'
-              description: 'Nothing was damaged, but somebody worked on without the lock: its log has a line with both tokens.'
+              summary: 'A guard rejected a write from a stale holder of c'
+              description: 'The data is unchanged, but a client kept working after losing its lock. Its log shows both tokens.'
     promql_expr_test:
       - expr: lock_waiters_total
         eval_time: 5m
         exp_samples: [{labels: 'lock_waiters_total{class="c"}', value: 5}]
-  - name: the first run of all ends badly
+  - name: alerts fire when the first run of a job fails
     interval: 1m
     input_series:
       - series: 'up{job="node",instance="db1"}'
@@ -83,7 +83,7 @@ tests:
         values: '_x79 1x120'
       - series: 'pawl_stale_rejections_total{class="c",job="node",instance="db1"}'
         values: '_x79 1x120'
-      # Nothing was asked of this one for a while; what it tells then is old.
+      # This instance was not scraped for a while, so its counter reflects old events.
       - series: 'up{job="node",instance="db2"}'
         values: '1x5 _x60 1x130'
       - series: 'pawl_acquire_total{class="old",result="unreachable",job="node",instance="db2"}'
@@ -97,8 +97,8 @@ tests:
         exp_alerts: &trouble
           - exp_labels: {class: c, severity: critical}
             exp_annotations:
-              summary: 'Locks of c cannot be taken: the service does not answer, or refuses us'
-              description: 'What is wrong, and how to mend it: pawl doctor URL, with the URL of the job.'
+              summary: 'Cannot acquire c: the service is unreachable, denies access or is unsafe'
+              description: 'Run pawl doctor with the URL of the job.'
       - eval_time: 33m
         alertname: PawlServiceTrouble
         exp_alerts: *trouble
@@ -113,30 +113,30 @@ tests:
         exp_alerts:
           - exp_labels: {class: c, severity: warning}
             exp_annotations:
-              summary: 'Somebody gave up waiting for c'
-              description: 'Who holds it: pawl who c, as the user of the job and with its -u; pawl ls if the names go on behind that.'
+              summary: 'A client timed out waiting for c'
+              description: 'Find the holder with pawl who c or pawl ls, using the same user and URL as the job.'
       - eval_time: 82m
         alertname: PawlLockLost
         exp_alerts:
           - exp_labels: {class: c, reason: gone, severity: critical}
             exp_annotations:
-              summary: 'A lock of c was lost while it was held (gone)'
-              description: 'unproven: the service was silent for longer than the ttl; gone: somebody removed or took it; session: the connection ended; watcher: pawl itself was killed or stopped.'
+              summary: 'A lock of class c was lost while it was held (gone)'
+              description: 'Reasons: unproven (not renewed within the TTL), gone (revoked), session (connection closed), watcher (pawl was killed or stopped).'
       - eval_time: 82m
         alertname: PawlHeldTooLong
         exp_alerts:
           - exp_labels: {class: c, severity: warning}
             exp_annotations:
-              summary: 'A holder of c was ended because it held the lock for too long'
-              description: 'It reached its --max-hold.'
+              summary: 'A holder of c exceeded its maximum hold time'
+              description: 'Check whether the job hung, or increase --max-hold.'
       - eval_time: 82m
         alertname: PawlStaleWrite
         exp_alerts:
           - exp_labels: {class: c, severity: critical}
             exp_annotations:
-              summary: 'A guard refused a write of an earlier holder of c'
-              description: 'Nothing was damaged, but somebody worked on without the lock: its log has a line with both tokens.'
-  - name: no success, ever or any more
+              summary: 'A guard rejected a write from a stale holder of c'
+              description: 'The data is unchanged, but a client kept working after losing its lock. Its log shows both tokens.'
+  - name: alerts fire after 26 hours without a successful run
     interval: 1m
     input_series:
       - series: 'pawl_run_last_success_timestamp_seconds{class="never"}'
@@ -147,13 +147,13 @@ tests:
       - eval_time: 1555m
         alertname: PawlNoSuccess
         exp_alerts: []
-      - eval_time: 1610m # the first run of the one has just failed: time() is far above 0
+      - eval_time: 1610m # The class "never" has just failed for the first time and must not fire.
         alertname: PawlNoSuccess
         exp_alerts:
           - exp_labels: {class: once, severity: critical}
             exp_annotations:
-              summary: 'No run of once has ended well for 26 hours'
-              description: 'The last exit code is pawl_run_last_exit_code. 26 h suit a job that runs once a day.'
+              summary: 'No run of once has succeeded for 26 hours'
+              description: 'See pawl_run_last_exit_code. The 26-hour threshold assumes a daily job.'
       - eval_time: 1610m
         alertname: PawlNeverSucceeded
         exp_alerts: []
@@ -162,5 +162,5 @@ tests:
         exp_alerts:
           - exp_labels: {class: never, severity: critical}
             exp_annotations:
-              summary: 'No run of never has ended well since the first, 26 hours ago or more'
-              description: 'The last exit code is pawl_run_last_exit_code. 26 h suit a job that runs once a day.'
+              summary: 'No run of never has succeeded since the first attempt at least 26 hours ago'
+              description: 'See pawl_run_last_exit_code. The 26-hour threshold assumes a daily job.'

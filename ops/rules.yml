@@ -1,4 +1,5 @@
-# Recording rules: the names that people already query, from pawl's. `class` is the name of a lock up to the first ':' or '/'.
+# Recording rules for pawl. The lock_* series are generic aliases for existing queries.
+# `class` is the lock name up to the first ':' or '/'.
 groups:
   - name: pawl
     rules:

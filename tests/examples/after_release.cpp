@@ -1,25 +1,25 @@
-/* after_release.cpp: a pawl::lock that was given back, or moved from, is not held, and says so. */
+/* Checks that a released or moved-from pawl::lock reports that it is not held. */
 #include <iostream>
 #include <pawl.hpp>
 
-static int faults = 0;
+static int failures = 0;
 
-static void must(bool good, const char *what) {
-    std::cout << (good ? "ok" : "not ok") << " - " << what << std::endl;
-    faults += !good;
+static void expect(bool passed, const char *description) {
+    std::cout << (passed ? "ok" : "not ok") << " - " << description << std::endl;
+    failures += !passed;
 }
 
-static void is_gone(pawl::lock &lock, const std::string &how) {
+static void expect_not_held(pawl::lock &lock, const std::string &state) {
     int code = PAWL_OK;
     try {
         lock.check();
-    } catch (const pawl::error &e) {
-        code = e.code;
+    } catch (const pawl::error &error) {
+        code = error.code;
     }
-    must(code == PAWL_ELOST, (how + ": check() throws PAWL_ELOST").c_str());
-    must(!lock.held() && lock.token() == 0 && lock.name().empty(),
-         (how + ": not held, no token, no name").c_str());
-    lock.release(); /* once more is nothing */
+    expect(code == PAWL_ELOST, (state + ": check() throws PAWL_ELOST").c_str());
+    expect(!lock.held() && lock.token() == 0 && lock.name().empty(),
+           (state + ": not held, no token, no name").c_str());
+    lock.release(); /* A second release has no effect. */
 }
 
 int main() {
@@ -27,13 +27,13 @@ int main() {
     pawl::lock first(client, "n");
     const int64_t token = first.token();
     pawl::lock second(std::move(first));
-    must(second.held() && second.token() == token && second.name() == "n",
-         "it is held by whom it was moved to");
+    expect(second.held() && second.token() == token && second.name() == "n",
+           "a move transfers the lock");
     second.check();
-    is_gone(first, "moved from");
+    expect_not_held(first, "moved from");
     second.release();
-    is_gone(second, "given back");
+    expect_not_held(second, "released");
     pawl::lock third(client, "n", 0);
-    must(third.held(), "it was free");
-    return faults != 0;
+    expect(third.held(), "the lock can be acquired again");
+    return failures != 0;
 }

@@ -1,4 +1,4 @@
-# The programs of examples/ do what their first lines say, and stand a race.
+# Runs the programs in examples/, most of them with several concurrent copies.
 
 setup() {
     examples=$BATS_TEST_DIRNAME/../../examples
@@ -30,24 +30,27 @@ with_failing_reads() {
     [ "$(cat out? | grep -c '^charging 9.95 for payment 4711$')" = 1 ]
     [ "$(cat out? | grep -c '^already charged$')" = 5 ]
     [ "$(payment 4712 1)" = "charging 0.01 for payment 4712" ]
-    # one that comes with a lock of old, after a later holder
+
+    # A seal with a future token makes the next worker stale.
     "$PAWL" guard seal "dir:$PWD/payments" payment:4713 --lock payment:4713 --token $(($(date +%s) * 1000000 + 3600000000)) 
     run payment 4713 1
     [ "$status" = 121 ]
     [[ $output == *"stale token"* && $output != *charging* ]]
 }
 
-@test "c: a lock twice: file" {
+@test "c: two clients acquire a file lock in turn" {
     run "$EXAMPLES_BUILT/example_twice" "$LOCKS" n 10
     [ "$status" = 0 ]
-    [ "${lines[3]}" = "two has it, with a higher token" ]
+    [ "${lines[3]}" = "client 2 acquired the lock with a higher token" ]
 }
 
-@test "c: a lock twice: PostgreSQL, id 12345" {
+@test "c: two clients acquire a numbered PostgreSQL advisory lock in turn" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     "$PAWL" init -q "$PAWL_TEST_POSTGRESQL"
     "$EXAMPLES_BUILT/example_twice" "$PAWL_TEST_POSTGRESQL?key=int8" 12345 10
-    "$EXAMPLES_BUILT/example_twice" "$PAWL_TEST_POSTGRESQL?key=int8" 12345 600000 3>&- & # and others see it by that number
+
+    # Other sessions see the lock under the same number.
+    "$EXAMPLES_BUILT/example_twice" "$PAWL_TEST_POSTGRESQL?key=int8" 12345 600000 3>&- &
     twice=$! held=
     for _ in {1..1500}; do
         held=$(psql -qAtX "$PAWL_TEST_POSTGRESQL" -c "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND granted
@@ -59,13 +62,14 @@ with_failing_reads() {
     [ "$held" = 1 ]
 }
 
-@test "c: a lock twice: etcd, a lease of 5 s" {
+@test "c: two clients acquire an etcd lock in turn" {
     [ -n "${PAWL_TEST_ETCD-}" ] || skip "no etcd"
-    [ -n "${PAWL_TEST_FULL-}" ] && hold_ms=6000 || hold_ms=10 # longer than the lease
+    # The full tier holds the lock for longer than its TTL of 5 s.
+    [ -n "${PAWL_TEST_FULL-}" ] && hold_ms=6000 || hold_ms=10
     "$EXAMPLES_BUILT/example_twice" "$PAWL_TEST_ETCD" n "$hold_ms"
 }
 
-@test "c: a lock twice: Redlock, three ports, held for 2 s" {
+@test "c: two clients acquire a Redlock lock in turn" {
     [ -n "${PAWL_TEST_REDIS-}" ] || skip "no Redis"
     "$PAWL" --version | grep -q redlock || skip "this build has no redlock"
     export A=$PAWL_TEST_REDIS_PORT
@@ -73,7 +77,7 @@ with_failing_reads() {
         exec \"\$EXAMPLES_BUILT/example_twice\" redlock://127.0.0.1:\$A,127.0.0.1:\$B,127.0.0.1:\$PAWL_TEST_REDIS_PORT n 2000"'
 }
 
-@test "c++: a ledger" {
+@test "c++: the ledger applies concurrent transfers and rejects stale ones" {
     [ -x "$EXAMPLES_BUILT/example_ledger" ] || skip "no C++ compiler"
     ledger() { "$EXAMPLES_BUILT/example_ledger" "$LOCKS" "dir:$PWD/bank" "$@"; }
     for i in 1 2 3 4 5 6 7 8; do ledger ana bob 25 3>&- & done
@@ -89,7 +93,7 @@ with_failing_reads() {
     [ "${lines[*]}" = "ana -200 bob 200" ]
 }
 
-@test "sql: a transaction, and two round an external call" {
+@test "sql: a transfer completes once, and not with a stale token" {
     [ -n "${PAWL_TEST_POSTGRESQL-}" ] || skip "no PostgreSQL"
     command -v psql >/dev/null || skip "no psql"
     "$PAWL" init -q "$PAWL_TEST_POSTGRESQL"
@@ -102,28 +106,28 @@ with_failing_reads() {
     # A finished transfer is not repeated, and the token of another lock is not used.
     PAWL_NAME=other PAWL_TOKEN=1 run "$examples/external_call.sh" "$PAWL_TEST_POSTGRESQL"
     [ "${lines[-1]}" = "already done" ]
-    # whoever has lost the lock during the call does not finish it
+    # A stale holder cannot continue the transfer.
     psql -qAtX "$PAWL_TEST_POSTGRESQL" -c "SELECT pawl.guard('transfer:42', 'accounts:42', $(($(date +%s) * 1000000 + 3600000000)))" >/dev/null
     run env CALL_SECONDS=0 "$examples/external_call.sh" "$PAWL_TEST_POSTGRESQL"
     [ "$status" -ne 0 ]
     [[ $output == *"stale token"* ]]
 }
 
-@test "python: a job once a day" {
+@test "python: the scheduled job runs once per day" {
     command -v python3 >/dev/null || skip "no python3"
     job() { python3 "$examples/scheduled_job.py" "$LOCKS" "dir:$PWD/done" "$@"; }
     for i in 1 2 3; do job 2026-11-30 >"out$i" 3>&- & done
     wait
-    [ "$(cat out? | grep -c '^the report of 2026-11-30$')" = 1 ]
-    [ "$(cat out? | grep -c '^done already')" = 2 ]
-    [ "$(job 2026-12-01)" = "the report of 2026-12-01" ]
-    [ "$(job 2026-11-30)" = "done already for 2026-12-01" ]
+    [ "$(cat out? | grep -c '^report for 2026-11-30$')" = 1 ]
+    [ "$(cat out? | grep -c '^already done')" = 2 ]
+    [ "$(job 2026-12-01)" = "report for 2026-12-01" ]
+    [ "$(job 2026-11-30)" = "already done for 2026-12-01" ]
     run with_failing_reads job 2026-12-01
     [ "$status" = 120 ]
     [ -z "$output" ]
 }
 
-@test "node: one caller at a time, at its pace" {
+@test "node: concurrent callers respect the rate limit" {
     command -v node >/dev/null || skip "no node"
     for i in 1 2 3; do node "$examples/rate_limited.js" "$LOCKS" 2 >"out$i" 3>&- & done
     wait
@@ -147,7 +151,7 @@ with_failing_reads() {
     [ "$status" = 1 ]
 }
 
-@test "shell: lines of a shared file" {
+@test "shell: concurrent appends to a shared file lose no lines" {
     for i in 1 2 3 4 5 6; do "$examples/shared_file.sh" "$LOCKS" "$PWD/shared" "line $i" 3>&- & done
     wait
     run with_failing_reads "$examples/shared_file.sh" "$LOCKS" "$PWD/shared" "line 7"

@@ -1,4 +1,4 @@
-# The programs of examples/, built, run, and raced.
+# Builds and tests the programs in examples/.
 example_programs = []
 foreach name : ['payment', 'twice']
   example_programs += executable('example_' + name, '../../examples/' + name + '.c',

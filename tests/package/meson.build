@@ -1,15 +1,16 @@
-# The project as somebody meets it: the installed tree, ./run, and README word by word.
+# Tests the installed files, ./run, and the transcripts in the documentation.
 bats = find_program('bats')
 package_env = environment({'BUILD': meson.project_build_root(),
     'SOURCE': meson.project_source_root()})
 if get_option('b_sanitize') != 'none'
-  package_env.set('CFLAGS', '-fsanitize=' + get_option('b_sanitize')) # its runtime must be the program's
+  # A program that links a sanitized library needs the sanitizer's runtime too.
+  package_env.set('CFLAGS', '-fsanitize=' + get_option('b_sanitize'))
 endif
 test('package', bats, args: ['--tap', files('package.bats')], suite: 'cli', protocol: 'tap',
     timeout: 120, env: package_env)
 test('run', bats, args: ['--tap', files('run.bats')], suite: 'cli', protocol: 'tap', timeout: 900,
     env: package_env,
-     priority: 3) # builds all
+    priority: 3) # Starts early, because it builds the whole project.
 
 package_env.prepend('PATH', meson.project_build_root() / 'cli')
 if with_redis and with_sqlite

@@ -1,4 +1,4 @@
-# What a packager or a program that links libpawl relies on: the installed tree, pkg-config, symbols, libraries.
+# Checks the installed files, pkg-config data, exported symbols and library dependencies.
 # BUILD is meson's build directory, SOURCE its source directory.
 
 setup_file() {
@@ -11,7 +11,7 @@ setup_file() {
     export PKG_CONFIG_PATH="${PC%/*}" PKG_CONFIG_SYSROOT_DIR="$ROOT" LD_LIBRARY_PATH="$LIB"
 }
 
-@test "install: command, lab, library, header, pkg-config file" {
+@test "install: the commands, the library and only the public headers are installed" {
     [ -x "$PREFIX/bin/pawl" ]
     [ -x "$PREFIX/bin/pawl-lab" ]
     [ -f "$PREFIX/include/pawl.h" ]
@@ -20,7 +20,7 @@ setup_file() {
     [ -z "$(find "$ROOT" -name '*.a' -o -path '*internal*')" ]
 }
 
-@test "install: modules lie in pawl/ beside the library, and the installed library finds them" {
+@test "install: the library finds its modules in the pawl/ subdirectory" {
     for module in "$BUILD"/src/backends/*/pawl-*.so; do
         [ -e "$module" ] || skip "this build has no modules"
         [ -f "$LIB/pawl/$(basename "$module")" ]
@@ -36,7 +36,7 @@ setup_file() {
     done
 }
 
-@test "pkg-config: a C program compiles, links and runs with what it prints" {
+@test "pkg-config: its flags build a working C program" {
     cat >"$BATS_TEST_TMPDIR/a.c" <<'EOF'
 #include <pawl.h>
 #include <stdio.h>
@@ -51,15 +51,14 @@ EOF
     [[ "$output" == "$(pkg-config --modversion libpawl) "* ]]
 }
 
-@test "symbols: libpawl.so exports pawl_ and nothing else, under a version node" {
+@test "symbols: libpawl.so exports only versioned pawl_ symbols" {
     run bash -c 'nm -D --defined-only "$LIB/libpawl.so.0" | awk "\$2 != \"A\" { print \$3 }"'
     echo "$output"
     [ -n "$output" ]
     ! grep -v '^pawl_[a-z_]*@@LIBPAWL_0$' <<<"$output" || return 1
 }
 
-# Usage: symbols LIBRARY HEADER...
-symbols() {
+assert_exports_match_headers() { # LIBRARY HEADER...
     local library=$1
     shift
     sed -e 's,/\*.*\*/,,' -e /^typedef/d "$@" | grep -o '\bpawl_[a-z_]*(' | tr -d '(' | sort -u >"$BATS_TEST_TMPDIR/declared"
@@ -69,12 +68,12 @@ symbols() {
     [ "$status" = 0 ]
 }
 
-@test "symbols: every function of the headers is there, and no other" {
-    symbols "$LIB/libpawl.so.0" "$PREFIX/include/pawl.h" "$PREFIX/include/pawl_guard.h"
-    [ ! -e "$LIB/libpawl-postgres.so" ] || symbols "$LIB/libpawl-postgres.so.0" "$PREFIX/include/pawl_postgres.h"
+@test "symbols: the libraries export exactly the functions in their headers" {
+    assert_exports_match_headers "$LIB/libpawl.so.0" "$PREFIX/include/pawl.h" "$PREFIX/include/pawl_guard.h"
+    [ ! -e "$LIB/libpawl-postgres.so" ] || assert_exports_match_headers "$LIB/libpawl-postgres.so.0" "$PREFIX/include/pawl_postgres.h"
 }
 
-@test "libpawl-postgres: C and C++ programs compile, link and run with what pkg-config prints" {
+@test "pkg-config: the flags for libpawl-postgres build working C and C++ programs" {
     [ -e "$LIB/libpawl-postgres.so" ] || skip "not in this build"
     cat >"$BATS_TEST_TMPDIR/p.c" <<'EOF'
 #include <pawl_postgres.h>
@@ -96,7 +95,7 @@ EOF
     "$BATS_TEST_TMPDIR/pp"
 }
 
-@test "symbols: a module exports its table and its contract number only" {
+@test "symbols: modules export only pawl_ symbols" {
     for module in "$LIB"/pawl/pawl-*.so; do
         [ -e "$module" ] || skip "this build has no modules"
         run bash -c "nm -D --defined-only '$module' | awk '{ print \$3 }' | grep -v '^\(__odr_asan\.\)\?pawl_[a-z_]*$'"
@@ -105,7 +104,7 @@ EOF
     done
 }
 
-@test "libraries: who uses file: alone loads no client of a service" {
+@test "libraries: pawl does not link any service's client library" {
     run ldd "$PREFIX/bin/pawl"
     echo "$output"
     [[ "$output" == *libpawl.so.0* ]]
@@ -116,7 +115,7 @@ EOF
     [[ "$output" == *libc.so* && "$output" != *jansson* ]]
 }
 
-@test "soname: libpawl.so.0" {
+@test "the soname is libpawl.so.0" {
     run readelf -d "$LIB/libpawl.so"
     [[ "$output" == *"soname: [libpawl.so.0]"* ]]
 }

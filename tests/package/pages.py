@@ -1,9 +1,13 @@
 #!/usr/bin/python3
-"""pages.py PAGE: runs every console block of a page (README, docs/tutorial.md) in one shell on a terminal and compares what it prints, numbers,
-times and names of people and machines masked; then compiles and runs the C program. TAP, one case a block.
+"""Runs the examples of a Markdown page and prints one TAP result per code block.
 
-Needs PATH with pawl in it, PAWL_TEST_REDIS (with-server redis) or PAWL_TEST_REDLOCK (the ports 7001 to 7005 of the page), BUILD and SOURCE
-(meson's directories).
+    pages.py PAGE
+
+All console blocks run in one shell on a terminal. Their output must match the page, apart from
+values that vary between runs. Each C block must compile and print a token.
+
+pawl must be in PATH. BUILD and SOURCE are meson's directories. PAWL_TEST_REDIS replaces
+redis://localhost, and the ports in PAWL_TEST_REDLOCK replace 7001 to 7005.
 """
 import os
 import pty
@@ -15,10 +19,11 @@ import sys
 import tempfile
 import time
 
-PATIENCE = 20.0  # seconds for what a command prints, or what it makes another one print
+OUTPUT_TIMEOUT_S = 20.0
 
 
 def mask(line):
+    """Replaces the values that vary between runs with placeholders."""
     line = re.sub(r"\s{2,}# .*$", "", line)
     line = re.sub(r"\b(file|redis):\S+", r"\1:URL", line)
     line = re.sub(r"[\w.-]+@[\w.-]+", "USER@HOST", line)
@@ -35,7 +40,7 @@ def blocks(text, language):
 
 
 def steps(block):
-    """[(command, [line that it prints])]"""
+    """Splits a console block into pairs of a command and its expected output lines."""
     found = []
     for line in block:
         if line.startswith("$ "):
@@ -46,7 +51,7 @@ def steps(block):
 
 
 class Shell:
-    """bash with job control on a terminal of its own; commands come through a pipe."""
+    """A bash with job control that reads commands from a pipe and writes to a terminal."""
 
     def __init__(self, folder):
         commands, self.stdin = os.pipe()
@@ -63,10 +68,10 @@ class Shell:
     def send(self, text):
         os.write(self.stdin, text.encode() + b"\n")
 
-    def read(self, until):
-        """Reads until `until(text so far)` or out of patience."""
-        text, end = "", time.monotonic() + PATIENCE
-        while not until(text) and time.monotonic() < end:
+    def read(self, is_complete):
+        """Reads output until is_complete(output) is true or the timeout expires."""
+        text, deadline = "", time.monotonic() + OUTPUT_TIMEOUT_S
+        while not is_complete(text) and time.monotonic() < deadline:
             if select.select([self.terminal], [], [], 0.05)[0]:
                 try:
                     text += os.read(self.terminal, 65536).decode(errors="replace")
@@ -94,7 +99,7 @@ class Shell:
 
     def end(self):
         self.send("kill %% 2>/dev/null; wait; exit")
-        self.read(lambda text: False if not text else "exit" in text)
+        self.read(lambda text: "exit" in text)
         os.close(self.stdin)
         os.close(self.terminal)
         os.waitpid(self.pid, 0)

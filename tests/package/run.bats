@@ -1,22 +1,22 @@
-# ./run and what it shares with ./check: builds, keeps stdout clean, installs what is missing and nothing else.
+# Tests ./run and the scripts in tools/ that install packages and summarize test results.
 # SOURCE is meson's source directory.
 
 bats_require_minimum_version 1.5.0
 
-@test "run: builds, and stdout has the command's output only" {
+@test "run: build output does not reach stdout" {
     run --separate-stderr bash -c 'PAWL_URL=file:$BATS_TEST_TMPDIR "$SOURCE/run" run n -- sh -c "echo \$PAWL_TOKEN" </dev/null'
     echo "$stderr"
     [ "$status" = 0 ]
     [[ "$output" =~ ^[0-9]+$ ]]
 }
 
-@test "run: stdin, arguments and exit code are the command's" {
+@test "run: stdin, arguments and the exit code are passed through" {
     run bash -c 'printf "a b" | PAWL_URL=file:$BATS_TEST_TMPDIR "$SOURCE/run" run n -- sh -c "cat; echo \"<\$1>\"; exit 7" sh "x  y"'
     [ "$status" = 7 ]
     [ "$output" = "a b<x  y>" ]
 }
 
-@test "run: what it has built can be installed, as the README says" {
+@test "run: its build can be installed as the README describes" {
     "$SOURCE/run" version >"$BATS_TEST_TMPDIR/out"
     DESTDIR=$BATS_TEST_TMPDIR/root meson install -C "$SOURCE/build-run" --no-rebuild >"$BATS_TEST_TMPDIR/log"
     library=$(find "$BATS_TEST_TMPDIR/root" -name libpawl.so.0)
@@ -36,19 +36,19 @@ bats_require_minimum_version 1.5.0
     [ -n "${PAWL_TEST_BENCH:-}" ] || skip "needs ./check --bench"
     "$SOURCE/run" version >"$BATS_TEST_TMPDIR/out"
     best=99999
-    for _ in {1..20}; do # until one of them is not held up by others
+    for _ in {1..20}; do # Use the fastest run, because other processes can delay any one.
         start=${EPOCHREALTIME//[.,]/}
         "$SOURCE/run" version >"$BATS_TEST_TMPDIR/out"
         took=$(((${EPOCHREALTIME//[.,]/} - start) / 1000))
         [ $took -ge $best ] || best=$took
         [ $best -ge 333 ] || break
     done
-    echo "the best: $best ms"
+    echo "fastest run: $best ms"
     [ $best -lt 333 ]
 }
 
-# A Debian of our own: dpkg-query that misses some packages, apt-get and sudo that write down how they are called.
-stubs() { # UID
+# Installs stub commands. dpkg-query reports alpha and beta as missing. apt-get and sudo log calls.
+install_stubs() { # UID
     mkdir -p "$BATS_TEST_TMPDIR/bin"
     cd "$BATS_TEST_TMPDIR/bin"
     printf '#!/bin/sh\nshift 2\nfor p; do case $p in alpha|beta) ;; *) echo "$p installed" ;; esac; done\n' >dpkg-query
@@ -60,8 +60,8 @@ stubs() { # UID
     : >"$BATS_TEST_TMPDIR/calls"
 }
 
-@test "packages: what is missing is installed, services stay down meanwhile, and the policy is taken back" {
-    stubs 0
+@test "packages: missing packages are installed under a temporary policy that starts no services" {
+    install_stubs 0
     run bash -c '. "$SOURCE/tools/packages.sh"; need_packages gcc alpha make beta </dev/null'
     echo "$output"
     cat "$BATS_TEST_TMPDIR/calls"
@@ -72,16 +72,16 @@ stubs() { # UID
     [ ! -e "$PAWL_POLICY" ]
 }
 
-@test "packages: a policy that was there stays as it is" {
-    stubs 0
+@test "packages: an existing policy-rc.d is left unchanged" {
+    install_stubs 0
     echo theirs >"$PAWL_POLICY"
     run bash -c '. "$SOURCE/tools/packages.sh"; need_packages alpha </dev/null'
     [ "$status" = 0 ]
     [ "$(cat "$PAWL_POLICY")" = theirs ]
 }
 
-@test "packages: not root goes by sudo, which may not ask without a terminal" {
-    stubs 1000
+@test "packages: a non-root user without a terminal uses sudo -n" {
+    install_stubs 1000
     run bash -c '. "$SOURCE/tools/packages.sh"; need_packages alpha </dev/null'
     cat "$BATS_TEST_TMPDIR/calls"
     [ "$status" = 0 ]
@@ -89,16 +89,16 @@ stubs() { # UID
     [ ! -e "$PAWL_POLICY" ]
 }
 
-@test "packages: neither root nor sudo: says what to type" {
-    stubs 1000
+@test "packages: without root or sudo, the install command is printed" {
+    install_stubs 1000
     rm "$BATS_TEST_TMPDIR/bin/sudo"
     run bash -c 'PATH=$BATS_TEST_TMPDIR/bin; . "$SOURCE/tools/packages.sh"; apt_install alpha beta </dev/null'
     [ "$status" = 1 ]
     [[ "$output" == *"As root: apt-get install alpha beta"* ]]
 }
 
-@test "packages: an old package list is brought up to date, once" {
-    stubs 0
+@test "packages: a failed install is retried once after apt-get update" {
+    install_stubs 0
     printf '#!/bin/sh\necho "$*" >>"%s/calls"\ncase "$*" in *update*) : >"%s/updated" ;; *) [ -e "%s/updated" ] ;; esac\n' \
         "$BATS_TEST_TMPDIR" "$BATS_TEST_TMPDIR" "$BATS_TEST_TMPDIR" >"$BATS_TEST_TMPDIR/bin/apt-get"
     run bash -c '. "$SOURCE/tools/packages.sh"; need_packages alpha </dev/null'
@@ -108,16 +108,15 @@ stubs() { # UID
     [ "$(grep -c update "$BATS_TEST_TMPDIR/calls")" = 1 ]
 }
 
-@test "packages: nothing missing calls nobody" {
-    stubs 0
+@test "packages: apt-get is not called if nothing is missing" {
+    install_stubs 0
     run bash -c '. "$SOURCE/tools/packages.sh"; need_packages gcc make </dev/null'
     [ "$status" = 0 ]
     [ -z "$output" ]
     [ ! -s "$BATS_TEST_TMPDIR/calls" ]
 }
 
-# --- the count that CI reads ---
-
+# Runs tools/summary.py. The totals go to the file `line`, and the report to `shown`.
 summary() { # TESTLOG STATUS [GUARANTEES]
     printf '%s' "$1" >"$BATS_TEST_TMPDIR/log"
     python3 "$SOURCE/tools/summary.py" "$BATS_TEST_TMPDIR/log" "$2" "$BATS_TEST_TMPDIR/line" label "${@:3}" >"$BATS_TEST_TMPDIR/shown"
@@ -126,7 +125,7 @@ entry() { # NAME RESULT STDOUT
     printf '{"name": "%s", "stdout": "%s", "result": "%s", "duration": 1.0, "returncode": 0}\n' "$1" "$3" "$2"
 }
 
-@test "summary: TAP counts by cases, other programs as one" {
+@test "summary: each TAP case counts as one test, as does each non-TAP program" {
     summary "$(entry a OK '1..3\nok 1 - x\nok 2 # SKIP y\nok 3\n'; echo; entry b OK 'ok then')" 0
     [ "$(cat "$BATS_TEST_TMPDIR/line")" = "3 passed, 0 failed, 1 skipped" ]
 }
@@ -137,12 +136,12 @@ entry() { # NAME RESULT STDOUT
     grep -q 'the reason' "$BATS_TEST_TMPDIR/shown"
 }
 
-@test "summary: a crash or timeout after good cases is a failure" {
+@test "summary: a timeout after passing cases is a failure" {
     run -1 summary "$(entry a TIMEOUT '1..9\nok 1\nok 2\n')" 1
     [ "$(cat "$BATS_TEST_TMPDIR/line")" = "2 passed, 1 failed" ]
 }
 
-@test "summary: nothing ran, or meson itself failed, is a failure" {
+@test "summary: an empty run or a meson error is a failure" {
     run -1 summary "" 0
     [ "$(cat "$BATS_TEST_TMPDIR/line")" = "0 passed, 1 failed" ]
     run -1 summary "$(entry a OK '1..1\nok 1\n')" 124
@@ -160,7 +159,7 @@ entry() { # NAME RESULT STDOUT
     [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 1 failed, 1 skipped" ]
 }
 
-@test "summary: a program that wants PAWL_TEST_BENCH may be skipped in CI too" {
+@test "summary: a benchmark may be skipped in CI" {
     export CI=true
     summary "$(entry a OK '1..1\nok 1\n'; echo; entry slow SKIP '1..0 # SKIP PAWL_TEST_BENCH=1\n')" 0
     [ "$(cat "$BATS_TEST_TMPDIR/line")" = "1 passed, 0 failed, 1 skipped" ]
@@ -187,8 +186,8 @@ entry() { # NAME RESULT STDOUT
 
     cite redis x a.py
     run -0 summary "$log" 0 guarantees.md
-    for unproven in "etcd x a.py" "redis y a.py" "redis x b.py"; do
-        cite $unproven
+    for citation in "etcd x a.py" "redis y a.py" "redis x b.py"; do
+        cite $citation
         run -1 summary "$log" 0 guarantees.md
         grep -q 'did not pass' shown
     done
