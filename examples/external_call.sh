@@ -22,7 +22,7 @@ SELECT state FROM transfers WHERE id = 42;
 COMMIT;
 SQL
 )
-if [ "$state" = done ]; then
+if [ "$state" = "done" ]; then
     echo "already done"
     exit 0
 fi

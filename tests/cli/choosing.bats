@@ -111,11 +111,13 @@ cell() { awk -F ' *[|] *' -v n="$(($1 + 1))" '{ print $n }'; }
         n=$((n + 1))
     done
     [ "$n" = 5 ]
-    # how many connections and entries a load needs: the rate times the time of a hold
+
+    # PostgreSQL findings explain how many lock table entries and connections a workload needs.
     pawl doctor --json "$PAWL_TEST_POSTGRESQL" >all || true
     jq -es 'map(select(.id == "P04"))[0].seen | contains("acquisitions per second times seconds held")' all
     jq -es 'map(select(.id == "P03"))[0].seen | test("enough for [0-9]+ more holders or waiters")' all
-    # two requests: counted where they arrive
+
+    # The Redis server receives two requests per lock.
     pawl run -u "$PAWL_TEST_REDIS" cost true
     redis-cli -p "$PAWL_TEST_REDIS_PORT" CONFIG RESETSTAT
     pawl run -u "$PAWL_TEST_REDIS" cost true

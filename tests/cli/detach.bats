@@ -191,7 +191,7 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
     root=$BATS_TEST_DIRNAME/../..
     cd "$BATS_TEST_TMPDIR"
     PATH=$(dirname "$(realpath "${PAWL_BIN:-$root/build/cli/pawl}")"):$PATH
-    sed -n '/^    h=$(pawl hold -d report)/,/^$/p' "$root/docs/migrating.md" >script
+    sed -n '/^    handle=$(pawl hold -d report)/,/^$/p' "$root/docs/recipes.md" >script
     [ "$(wc -l <script)" = 3 ]
     echo 'touch held; [ "$1" = none ] || sleep 20 & wait' >>script
     for shell in sh bash; do

@@ -164,7 +164,7 @@ example() { # LANGUAGE: prints that example from pawl-hold(1)
 
 @test "the examples of pawl-hold(1) work" {
     mkdir "$BATS_TEST_TMPDIR/locks" "$BATS_TEST_TMPDIR/bin"
-    ln -s "${PAWL_BIN:-$top/build/cli/pawl}" "$BATS_TEST_TMPDIR/bin/pawl"
+    ln -s "$PAWL_BIN" "$BATS_TEST_TMPDIR/bin/pawl"
     export PATH=$BATS_TEST_TMPDIR/bin:$PATH
     run -0 python3 - <<<"import json, subprocess
 def work(token): print('token', token)

@@ -3,7 +3,7 @@ load helper
 
 setup() {
     pawl_setup
-    bin=${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}
+    bin=$PAWL_BIN
     page=$BATS_TEST_DIRNAME/../../docs/recipes.md
     mkdir -p "${PAWL_URL#file:}" "$BATS_TEST_TMPDIR/bin"
     ln -s "$(readlink -f "$bin")" "$BATS_TEST_TMPDIR/bin/pawl"

@@ -53,14 +53,14 @@ def steps(block):
 class Shell:
     """A bash with job control that reads commands from a pipe and writes to a terminal."""
 
-    def __init__(self, folder):
+    def __init__(self, directory):
         commands, self.stdin = os.pipe()
         self.pid, self.terminal = pty.fork()
         if self.pid == 0:
             os.dup2(commands, 0)
-            os.chdir(folder)
+            os.chdir(directory)
             os.mkdir("default")
-            os.environ.update(PAWL_URL=f"file:{folder}/default", PAWL_CONFIG="/dev/null", TERM="dumb", LC_ALL="C.UTF-8")
+            os.environ.update(PAWL_URL=f"file:{directory}/default", PAWL_CONFIG="/dev/null", TERM="dumb", LC_ALL="C.UTF-8")
             os.execvp("bash", ["bash", "--norc", "--noprofile", "-m"])
         os.close(commands)
         self.count = 0
@@ -81,20 +81,20 @@ class Shell:
 
     def run(self, command, expected):
         self.count += 1
-        mark = f"@{self.count}@"
+        end_marker = f"@{self.count}@"
         self.send(command)
         if command.endswith("&"):
             self.send("timeout 20 bash -c 'until pgrep -s 0 -x sleep; do read -rt 0.02 <> <(:); done' >/dev/null")
         self.send(f"printf '%s%s\\n' '@{self.count}' '@'")
 
         def lines(text):
-            shown = [line for line in text.replace("\r", "").split("\n") if line != mark]
-            shown = [line for line in shown if not re.match(r"\[\d+\]|.*line \d+: +\d+ (Killed|Terminated)", line)]
-            # what pawl says of a machine that stood still meanwhile is on no page
-            shown = [line for line in shown if not re.match(r"pawl: .*: (timers fired|renewals came) .*late", line)]
-            return [mask(line) for line in shown if line.strip()]
+            actual = [line for line in text.replace("\r", "").split("\n") if line != end_marker]
+            actual = [line for line in actual if not re.match(r"\[\d+\]|.*line \d+: +\d+ (Killed|Terminated)", line)]
+            # Ignore the warnings that a stalled machine causes.
+            actual = [line for line in actual if not re.match(r"pawl: .*: (timers fired|renewals came) .*late", line)]
+            return [mask(line) for line in actual if line.strip()]
 
-        text = self.read(lambda text: mark in text and lines(text) == expected)
+        text = self.read(lambda text: end_marker in text and lines(text) == expected)
         return lines(text)
 
     def end(self):
@@ -105,11 +105,11 @@ class Shell:
         os.waitpid(self.pid, 0)
 
 
-def c_program(program, folder):
-    source = os.path.join(folder, "a.c")
+def run_c_program(program, directory):
+    source = os.path.join(directory, "a.c")
     library = os.path.join(os.environ["BUILD"], "src")
     with open(source, "w", encoding="utf-8") as file:
-        file.write("\n".join(program).replace('"file:"', f'"file:{folder}/default"') + "\n")
+        file.write("\n".join(program).replace('"file:"', f'"file:{directory}/default"') + "\n")
     subprocess.run(["cc", *os.environ.get("CFLAGS", "").split(), "-std=c11", "-Wall", "-Wextra", "-Wpedantic", "-Werror", "-o", source[:-2], source,
                     "-I" + os.path.join(os.environ["SOURCE"], "include"), "-L" + library, "-lpawl"], check=True)
     return subprocess.run([source[:-2]], env={"LD_LIBRARY_PATH": library}, capture_output=True, text=True, check=False)
@@ -127,26 +127,26 @@ def main():
         text = re.sub(rf"\b{number}\b", port, text)
     console, programs = blocks(text, "console"), blocks(text, "c")
     print(f"1..{len(console) + len(programs)}")
-    bad = 0
-    with tempfile.TemporaryDirectory() as folder:
-        shell = Shell(folder)
+    failures = 0
+    with tempfile.TemporaryDirectory() as directory:
+        shell = Shell(directory)
         for number, block in enumerate(console, 1):
-            wrong = []
+            differences = []
             for command, expected in steps(block):
-                shown = shell.run(command, expected)
-                if shown != expected:
-                    wrong += [f"# $ {command}"] + [f"# - {line}" for line in expected] + [f"# + {line}" for line in shown]
-            bad += bool(wrong)
-            print(f"{'not ok' if wrong else 'ok'} {number} - {page}: {block[0][2:]}", *wrong, sep="\n", flush=True)
+                actual = shell.run(command, expected)
+                if actual != expected:
+                    differences += [f"# $ {command}"] + [f"# - {line}" for line in expected] + [f"# + {line}" for line in actual]
+            failures += bool(differences)
+            print(f"{'not ok' if differences else 'ok'} {number} - {page}: {block[0][2:]}", *differences, sep="\n", flush=True)
         shell.end()
         for number, program in enumerate(programs, len(console) + 1):
-            done = c_program(program, folder)
-            good = done.returncode == 0 and re.fullmatch(r"token \d{10,}\n", done.stdout)
-            bad += not good
-            print(f"{'ok' if good else 'not ok'} {number} - {page}: the C program prints a token", flush=True)
-            if not good:
-                print(f"# {done}")
-    return 1 if bad else 0
+            result = run_c_program(program, directory)
+            passed = result.returncode == 0 and re.fullmatch(r"token \d{10,}\n", result.stdout)
+            failures += not passed
+            print(f"{'ok' if passed else 'not ok'} {number} - {page}: the C program prints a token", flush=True)
+            if not passed:
+                print(f"# {result}")
+    return 1 if failures else 0
 
 
 sys.exit(main())
