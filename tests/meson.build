@@ -10,7 +10,9 @@ server_backends = get_option('tests') == 'all' ? get_option('backends') : []
 with_redis = 'redis' in get_option('backends')
 with_sqlite = sqlite.found()
 have_redis = with_redis and find_program('redis-server', required: false).found()
-if get_option('fuzz') # the targets alone: other programs need not link with a fuzzer's instrumentation
+
+# Build only the fuzz targets, so that other programs need not link with the fuzzer's runtime.
+if get_option('fuzz')
   subdir('fuzz')
   subdir_done()
 endif

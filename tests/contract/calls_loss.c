@@ -68,7 +68,7 @@ static void revoke_lock(struct suite *suite) {
     }
 }
 
-static void loss_found_by_verify_is_reported_everywhere(void **state) {
+static void test_loss_found_by_verify_is_reported_everywhere(void **state) {
     pawl_client *client = call_open(*state);
     pawl_lock *lock = acquire_async(client);
 
@@ -79,7 +79,7 @@ static void loss_found_by_verify_is_reported_everywhere(void **state) {
     pawl_close(client);
 }
 
-static void breaking_an_own_lock_is_reported_everywhere(void **state) {
+static void test_breaking_own_lock_is_reported_everywhere(void **state) {
     pawl_client *client = call_open(*state);
     pawl_lock *lock = acquire_async(client);
 
@@ -90,7 +90,7 @@ static void breaking_an_own_lock_is_reported_everywhere(void **state) {
 }
 
 const struct contract_case loss_cases[] = {
-    CASE(loss_found_by_verify_is_reported_everywhere, ALWAYS),
-    CASE(breaking_an_own_lock_is_reported_everywhere, BREAKABLE),
+    CASE(test_loss_found_by_verify_is_reported_everywhere, ALWAYS),
+    CASE(test_breaking_own_lock_is_reported_everywhere, BREAKABLE),
     {0},
 };

@@ -1,8 +1,8 @@
-/* contract.h: one suite for every backend, through `struct backend_ops` alone.
+/* The contract suite runs the same tests against every backend.
  *
- * A fixture says where a service is and how its time passes. A party is one client of it with one
- * attempt: a backend opened from the URL, a session, a claim, and perhaps a grant. Everything that
- * a test made is taken down behind it. */
+ * A fixture starts a service and advances its time. A contender is one attempt to acquire a lock
+ * through `struct backend_ops`. It has a backend, a connection, a request and possibly a grant. All
+ * contenders are freed after each test. */
 #ifndef PAWL_TESTS_CONTRACT_CONTRACT_H
 #define PAWL_TESTS_CONTRACT_CONTRACT_H
 #include "backend.h"
@@ -14,98 +14,121 @@
 #include <cmocka.h>
 
 struct fixture {
-    const char *name, *scheme;
-    /* Starts what is needed, once. The reason if this machine cannot: the suite is skipped; else
-     * NULL. */
+    const char *name;
+    const char *scheme;
+    /* Starts the service. Returns NULL on success, or the reason for skipping the suite. */
     const char *(*start)(void);
     void (*stop)(void);
-    /* the same for all parties of a case, a new place for the next (contract_case_number) */
+    /* Returns the URL for the current test. Each test gets its own set of locks. */
     const char *(*url)(void);
-    void (*pass_ms)(int64_t ms);                                   /* the service's time goes on */
-    const struct backend_ops *(*wrap)(const struct backend_ops *); /* NULL: as it is */
-    void (*settle)(int waiting); /* NULL, or waits until so many waits have reached the service */
+    void (*advance_ms)(int64_t ms); /* Advances the service's time. */
+    /* Optional. Wraps or replaces the backend's operations. */
+    const struct backend_ops *(*wrap)(const struct backend_ops *);
+    /* Optional. Blocks until `waiting` requests are queued at the service. */
+    void (*await_waiters)(int waiting);
 };
-extern const struct fixture fixtures[]; /* ended by one without a name */
+
+extern const struct fixture fixtures[]; /* The last entry has no name. */
 
 #define TTL_MS 60000
 
 struct contender {
     struct contender *next;
     struct backend *backend;
-    bool own_backend, notifier;
+    bool owns_backend;
+    bool notifier_open;
     struct backend_conn *conn;
     struct lock_request request;
     struct backend_lease lease;
     struct lock_grant grant;
     struct lock_busy_info busy;
     bool held;
-    int woken; /* told through the hub */
-    char name[520], holder_info[64];
+    int wakeups; /* The number of notifications received. */
+    char name[520];
+    char holder_info[64];
 };
 
 struct suite {
     const struct fixture *fixture;
     const struct backend_ops *backend;
-    struct contender *parties;
+    struct contender *contenders;
 };
 
-/* A party with a client of its own; or one more of the client of `other`. */
+/* Creates a contender with its own backend instance. */
 struct contender *contender_new(struct suite *, const char *name);
-struct contender *contender_beside(struct suite *, struct contender *other, const char *name);
-void contender_shared(struct contender *);
-void contender_ttl(struct contender *, int64_t ttl_ms);
-void contender_new_owner(struct contender *); /* a new attempt */
 
-/* Questions; `queue` opens the hub first. They fail the test on UNKNOWN or FAULT. */
+/* Creates a contender that shares the backend instance of `other`. */
+struct contender *contender_new_sibling(struct suite *, struct contender *other, const char *name);
+
+void contender_set_shared(struct contender *);
+void contender_set_ttl(struct contender *, int64_t ttl_ms);
+void contender_new_owner(struct contender *); /* Starts a new attempt with a new owner ID. */
+
+/* The operations below return true for OP_OK and false for OP_REJECTED. Any other result fails the
+ * test. With `queue`, contender_acquire first subscribes to notifications. */
 bool contender_acquire(struct suite *, struct contender *, bool queue);
-/* Queues and asks again whenever told to, or when it is time, for at most 10 s. */
-bool contender_await(struct suite *, struct contender *);
-bool contender_cancel(struct suite *, struct contender *); /* whether anything was there */
+bool contender_cancel(struct suite *, struct contender *);
 bool contender_release(struct suite *, struct contender *);
 bool contender_renew(struct suite *, struct contender *);
 bool contender_verify(struct suite *, struct contender *);
-/* How many records there are of the name; the last one's fields are copied. */
-int contender_records(struct suite *, struct contender *, const char *name,
-                      struct lock_record *ret_last);
-/* Gives the party's hub what came; waits for it until at_ns. */
-void contender_hear(struct suite *, struct contender *, int64_t at_ns);
-void contender_hear_all(struct suite *); /* until nothing more comes */
-/* ends all that it has, without a word to the service */
-void contender_gone(struct suite *, struct contender *);
 
-struct deadline soon(void); /* 10 s from now */
+/* Joins the queue and retries after each notification or retry delay, for at most 10 s. */
+bool contender_await(struct suite *, struct contender *);
+
+/* Returns the number of records for `name`. Copies the last one to `ret_last`, if given. */
+int contender_count_records(struct suite *, struct contender *, const char *name,
+                            struct lock_record *ret_last);
+
+/* Waits for notifications until at_ns, and counts them in `wakeups`. */
+void contender_poll(struct suite *, struct contender *, int64_t at_ns);
+
+/* Reads the notifications of all contenders until no more arrive. */
+void contender_drain_notifications(struct suite *);
+
+/* Disconnects and frees the contender without sending a release. */
+void contender_free(struct suite *, struct contender *);
+
+struct deadline test_deadline(void); /* Returns a deadline 10 s from now. */
 struct backend *open_url(struct suite *, const char *url);
 
-/* What a service must have to owe a case. */
+/* The backend features that a test can require. */
 enum {
     ALWAYS = 0,
-    OWNERS = 1,    /* it knows the owner of a grant, so that a repeat or a forgery can be told */
-    TTL = 2,       /* grants end by themselves */
-    LOCK_LIFE = 4, /* each grant is renewed by itself */
+    OWNERS = 1,         /* The service stores the owner of each grant. */
+    TTL = 2,            /* Grants expire. */
+    LEASE_PER_LOCK = 4, /* Each grant is renewed separately. */
     SHARED = 8,
     NOT_SHARED = 16,
     FIFO = 32,
     NOTIFIER = 64,
-    DESCRIPTORS = 128, /* a grant is kept by descriptors */
-    SERVERS = 256,     /* it is reached over a network */
-    BREAKABLE = 512    /* supports pawl_break */
+    DESCRIPTORS = 128, /* Open file descriptors keep a grant alive. */
+    SERVERS = 256,     /* The service is reached over a network. */
+    BREAKABLE = 512    /* The backend supports pawl_break. */
 };
+
 struct contract_case {
     const char *name;
     CMUnitTestFunction function;
     unsigned needs;
 };
-/* The cases, one list a file, ended by one without a name. A suite is the state of each. */
+
+/* Each file exports a list of tests that ends with {0}. A test's state is the `struct suite`. */
 #define CASE(function, needs)                                                                      \
     { #function, function, needs }
 extern int contract_case_number;
 int case_setup(void **state);
 int case_teardown(void **state);
-extern const struct contract_case basic_cases[], wait_cases[], limit_cases[];
-extern const struct contract_case call_cases[], argument_cases[], event_cases[], process_cases[],
-    away_cases[];
+extern const struct contract_case basic_cases[];
+extern const struct contract_case wait_cases[];
+extern const struct contract_case limit_cases[];
+extern const struct contract_case call_cases[];
+extern const struct contract_case argument_cases[];
+extern const struct contract_case async_cases[];
+extern const struct contract_case process_cases[];
+extern const struct contract_case outage_cases[];
 extern const struct contract_case loss_cases[];
-/* What this program runs: backend_suite.c, or calls.c. */
+
+/* The lists that this program runs. Both backend_suite.c and calls.c define them. */
 extern const struct contract_case *const contract_lists[];
 void contract_prepare(struct suite *, const char *module);
 #endif

@@ -1,4 +1,4 @@
-/* fixtures.c: one row a backend. To plug one in: add its row here and its name in meson.build. */
+/* The fixtures of the contract suite. To add a backend, add it to `fixtures` and to meson.build. */
 #include "backends/mem/mem.h"
 #include "lab/harness/server.h"
 #include "lab/harness/skew.h"
@@ -17,7 +17,7 @@
 
 static char url[256];
 
-static void real_pass(int64_t ms) {
+static void wait_real_time(int64_t ms) {
     for (int64_t end = clock_after_ms(clock_now_ns(), ms), now; (now = clock_now_ns()) < end;)
         poll(NULL, 0, clock_poll_ms(now, end));
 }
@@ -28,40 +28,45 @@ static const char *mem_start(void) {
     mem_clock = virtual_true_ns;
     return NULL;
 }
+
 static void mem_stop(void) {
     mem_clock = clock_now_ns;
 }
+
 static const char *mem_url(void) {
     snprintf(url, sizeof url, "mem:contract-%d", contract_case_number);
     return url;
 }
-static void mem_pass(int64_t ms) {
+
+static void advance_virtual_time(int64_t ms) {
     virtual_advance_ns(ms * NS_PER_MS);
 }
 
-/* --- mem behind the fault backend, every take and renewal done twice --- */
+/* --- mem, with every acquire and renewal delivered twice --- */
 
 static struct fault *fault;
 
 static const char *fault_start(void) {
-    enum fault_op twice[] = {FAULT_ACQUIRE, FAULT_RENEW};
+    enum fault_op duplicated[] = {FAULT_ACQUIRE, FAULT_RENEW};
     fault = fault_new(1);
     assert_non_null(fault);
     for (int i = 0; i < 2; i++)
-        fault_set_rate(fault, twice[i], FAULT_DUPLICATE, 1000);
+        fault_set_rate(fault, duplicated[i], FAULT_DUPLICATE, 1000);
     return mem_start();
 }
+
 static void fault_stop(void) {
     fault_free(fault);
     mem_stop();
 }
-/* The same mem with leases on which many grants hang. */
-static const struct backend_ops *leased_table(const struct backend_ops *inner) {
+
+/* Replaces mem with a variant in which many grants share one lease. */
+static const struct backend_ops *use_shared_leases(const struct backend_ops *inner) {
     (void)inner;
     return lease_backend();
 }
 
-static const struct backend_ops *fault_table(const struct backend_ops *inner) {
+static const struct backend_ops *inject_faults(const struct backend_ops *inner) {
     return fault_backend(fault, inner);
 }
 
@@ -70,13 +75,15 @@ static const struct backend_ops *fault_table(const struct backend_ops *inner) {
 static struct server redis;
 
 static const char *redis_start(void) {
-    if (access("/usr/bin/redis-server", X_OK)) return "no redis-server here";
+    if (access("/usr/bin/redis-server", X_OK)) return "redis-server is not installed";
     server_start_redis(&redis, NULL);
     return NULL;
 }
+
 static void redis_stop(void) {
     server_stop(&redis);
 }
+
 static const char *redis_url(void) {
     snprintf(url, sizeof url, "%s?prefix=case%d:", redis.url, contract_case_number);
     return url;
@@ -87,15 +94,17 @@ static const char *redis_url(void) {
 static struct server instances[3];
 
 static const char *redlock_start(void) {
-    if (access("/usr/bin/redis-server", X_OK)) return "no redis-server here";
+    if (access("/usr/bin/redis-server", X_OK)) return "redis-server is not installed";
     for (int i = 0; i < 3; i++)
         server_start_redis(&instances[i], NULL);
     return NULL;
 }
+
 static void redlock_stop(void) {
     for (int i = 0; i < 3; i++)
         server_stop(&instances[i]);
 }
+
 static const char *redlock_url(void) {
     snprintf(url, sizeof url,
              "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?prefix=case%d:&timeout=2000",
@@ -107,24 +116,27 @@ static const char *redlock_url(void) {
 
 static char file_dir[] = "/tmp/pawl-contract-XXXXXX";
 
-static void empty_directory(const char *path) {
+static void remove_directory(const char *path) {
     DIR *dir = opendir(path);
     for (struct dirent *entry; dir && (entry = readdir(dir));)
         unlinkat(dirfd(dir), entry->d_name, 0);
     if (dir) closedir(dir);
     rmdir(path);
 }
+
 static const char *file_start(void) {
     assert_non_null(mkdtemp(file_dir));
     return NULL;
 }
+
 static void file_stop(void) {
     for (int i = 0; i <= contract_case_number; i++) {
         snprintf(url, sizeof url, "%s/%d", file_dir, i);
-        empty_directory(url);
+        remove_directory(url);
     }
     rmdir(file_dir);
 }
+
 static const char *file_url(void) {
     snprintf(url, sizeof url, "file:%s/%d", file_dir, contract_case_number);
     mkdir(url + 5, 0700);
@@ -137,7 +149,7 @@ static struct server postgres;
 
 static const char *postgres_start(void) {
     char command[512];
-    if (access("/usr/lib/postgresql", X_OK)) return "no PostgreSQL server here";
+    if (access("/usr/lib/postgresql", X_OK)) return "PostgreSQL is not installed";
     postgres.preload = skew_library();
     server_start_postgres(&postgres, "");
     snprintf(command, sizeof command,
@@ -147,33 +159,35 @@ static const char *postgres_start(void) {
     if (system(command)) fail_msg("cannot install %s", PAWL_SQL);
     return NULL;
 }
+
 static void postgres_stop(void) {
     server_stop(&postgres);
 }
+
 static const char *postgres_url(void) {
-    static int made;
-    if (made != contract_case_number)
+    static int created_for_case;
+    if (created_for_case != contract_case_number)
         free(server_sql(postgres.port, "CREATE DATABASE case%d", contract_case_number));
-    made = contract_case_number;
+    created_for_case = contract_case_number;
     snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/case%d", postgres.port,
              contract_case_number);
     return url;
 }
 
-/* A statement that waits says nothing when it arrives, but the lock table does. */
-static bool all_wait(void *data) {
+/* A blocked statement sends no reply, so only pg_locks shows that it has arrived. */
+static bool waiters_are_queued(void *data) {
     char *n = server_sql(
         postgres.port, "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted");
-    bool over = n && atoi(n) >= *(int *)data;
+    bool queued = n && atoi(n) >= *(int *)data;
     free(n);
-    return over;
+    return queued;
 }
 
 /* A waiter loses its position when its statement times out, first after 1 s. Setting the server's
  * clock back postpones that timeout, so tests of the order do not have to finish in a second. */
-static void postgres_settle(int waiting) {
+static void postgres_await_waiters(int waiting) {
     static int64_t offset_ms;
-    assert_true(poll_until(all_wait, &waiting, 10000));
+    assert_true(poll_until(waiters_are_queued, &waiting, 10000));
     offset_ms -= 10000;
     skew_set(&postgres, offset_ms);
 }
@@ -183,28 +197,30 @@ static void postgres_settle(int waiting) {
 static struct server etcd;
 
 static const char *etcd_start(void) {
-    if (access("/usr/bin/etcd", X_OK)) return "no etcd here";
+    if (access("/usr/bin/etcd", X_OK)) return "etcd is not installed";
     server_start_etcd(
         &etcd, (const char *const[]){"--heartbeat-interval=50", "--election-timeout=500", NULL});
     return NULL;
 }
+
 static void etcd_stop(void) {
     server_stop(&etcd);
 }
+
 static const char *etcd_url(void) {
     snprintf(url, sizeof url, "%s/case%d/", etcd.url, contract_case_number);
     return url;
 }
 
 const struct fixture fixtures[] = {
-    {"file", "file", file_start, file_stop, file_url, real_pass, NULL, NULL},
-    {"mem", "mem", mem_start, mem_stop, mem_url, mem_pass, NULL, NULL},
-    {"fault", "mem", fault_start, fault_stop, mem_url, mem_pass, fault_table, NULL},
-    {"leased", "mem", mem_start, mem_stop, mem_url, mem_pass, leased_table, NULL},
-    {"postgresql", "postgresql", postgres_start, postgres_stop, postgres_url, real_pass, NULL,
-     postgres_settle},
-    {"etcd", "etcd", etcd_start, etcd_stop, etcd_url, real_pass, NULL, NULL},
-    {"redlock", "redlock", redlock_start, redlock_stop, redlock_url, real_pass, NULL, NULL},
-    {"redis", "redis", redis_start, redis_stop, redis_url, real_pass, NULL, NULL},
+    {"file", "file", file_start, file_stop, file_url, wait_real_time, NULL, NULL},
+    {"mem", "mem", mem_start, mem_stop, mem_url, advance_virtual_time, NULL, NULL},
+    {"fault", "mem", fault_start, fault_stop, mem_url, advance_virtual_time, inject_faults, NULL},
+    {"leased", "mem", mem_start, mem_stop, mem_url, advance_virtual_time, use_shared_leases, NULL},
+    {"postgresql", "postgresql", postgres_start, postgres_stop, postgres_url, wait_real_time, NULL,
+     postgres_await_waiters},
+    {"etcd", "etcd", etcd_start, etcd_stop, etcd_url, wait_real_time, NULL, NULL},
+    {"redlock", "redlock", redlock_start, redlock_stop, redlock_url, wait_real_time, NULL, NULL},
+    {"redis", "redis", redis_start, redis_stop, redis_url, wait_real_time, NULL, NULL},
     {0},
 };

@@ -1,9 +1,10 @@
-/* limits.c: names, parameters, deadlines, descriptors. */
+/* Tests unusual names, URL parameters, expired deadlines and descriptor handling. */
 #include "os/clock.h"
 #include "tests/contract/contract.h"
 #include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
 #include <dirent.h>
+#include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -58,9 +59,11 @@ static const char *const odd_names[] = {"a",
                                         "a,b"};
 enum { ODD_NAMES = sizeof odd_names / sizeof *odd_names };
 
-static void names_do_not_meet(void **state) {
+static void test_distinct_names_do_not_collide(void **state) {
     struct suite *suite = *state;
-    char longest[513], shorter[512];
+    char longest[513];
+    char shorter[512];
+
     memset(longest, 'x', sizeof longest - 1);
     longest[512] = 0;
     memset(shorter, 'x', sizeof shorter - 1);
@@ -68,67 +71,76 @@ static void names_do_not_meet(void **state) {
     const char *names[ODD_NAMES + 2] = {[ODD_NAMES] = longest, shorter};
     memcpy(names, odd_names, sizeof odd_names);
     enum { N = ODD_NAMES + 2 };
-    struct contender *contender[N];
+    struct contender *holders[N];
     struct lock_record record;
+
     for (int i = 0; i < N; i++) {
-        contender[i] =
-            i ? contender_beside(suite, contender[0], names[i]) : contender_new(suite, names[0]);
-        if (!contender_acquire(suite, contender[i], false))
-            fail_msg("name %d (%.40s) meets another", i, names[i]);
+        holders[i] =
+            i ? contender_new_sibling(suite, holders[0], names[i]) : contender_new(suite, names[0]);
+        if (!contender_acquire(suite, holders[i], false))
+            fail_msg("name %d (%.40s) collides with another name", i, names[i]);
     }
+
     for (int i = 0; i < N; i++) {
-        struct contender *other = contender_beside(suite, contender[0], names[i]);
+        struct contender *other = contender_new_sibling(suite, holders[0], names[i]);
         if (contender_acquire(suite, other, false))
-            fail_msg("name %d (%.40s) is not excluded", i, names[i]);
-        contender_gone(suite, other);
-        if (contender_records(suite, contender[0], names[i], &record) != 1)
-            fail_msg("records of name %d (%.40s)", i, names[i]);
+            fail_msg("name %d (%.40s) was acquired twice", i, names[i]);
+        contender_free(suite, other);
+        if (contender_count_records(suite, holders[0], names[i], &record) != 1)
+            fail_msg("name %d (%.40s) is not listed exactly once", i, names[i]);
         assert_string_equal(record.name, names[i]);
     }
-    assert_int_equal(contender_records(suite, contender[0], NULL, NULL), N);
+
+    assert_int_equal(contender_count_records(suite, holders[0], NULL, NULL), N);
     for (int i = 0; i < N; i++)
-        assert_true(contender_release(suite, contender[i]));
-    assert_int_equal(contender_records(suite, contender[0], NULL, NULL), 0);
+        assert_true(contender_release(suite, holders[i]));
+    assert_int_equal(contender_count_records(suite, holders[0], NULL, NULL), 0);
 }
 
-static void unknown_parameter_is_named(void **state) {
+static void test_error_names_unknown_url_parameter(void **state) {
     struct suite *suite = *state;
     pawl_error error = PAWL_ERROR_INIT;
     struct url *url = NULL;
     struct backend *backend = NULL;
     char text[1024];
-    const char *good = suite->fixture->url();
-    snprintf(text, sizeof text, "%s%cnonsense=1", good, strchr(good, '?') ? '&' : '?');
+    const char *valid_url = suite->fixture->url();
+
+    snprintf(text, sizeof text, "%s%cbogus=1", valid_url, strchr(valid_url, '?') ? '&' : '?');
     assert_int_equal(url_parse(text, &url, &error), PAWL_OK);
     assert_int_equal(suite->backend->open(url, &backend, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EINVALID);
-    assert_non_null(strstr(error.message, "nonsense"));
+    assert_non_null(strstr(error.message, "bogus"));
     assert_null(backend);
     url_free(url);
 }
 
-static void past_deadline_ends_at_once(void **state) {
+static void test_expired_deadline_returns_immediately(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "past"), *b = contender_new(suite, "past");
+    struct contender *holder = contender_new(suite, "past");
+    struct contender *waiter = contender_new(suite, "past");
     pawl_error error = PAWL_ERROR_INIT;
     struct lock_grant grant = {0};
-    assert_true(contender_acquire(suite, a, false));
+
+    assert_true(contender_acquire(suite, holder, false));
     int64_t start = active_clock_ns();
     struct deadline past = {clock_now_ns() - NS_PER_S, -1};
-    enum op_result result =
-        suite->backend->acquire(b->conn, &b->request, true, past, &grant, &b->busy, &error);
+    enum op_result result = suite->backend->acquire(waiter->conn, &waiter->request, true, past,
+                                                    &grant, &waiter->busy, &error);
     assert_int_not_equal(result, OP_OK);
     assert_elapsed_ms(active_elapsed_ms(start), 0, 1000);
     if (result == OP_FAILED || result == OP_INDETERMINATE) {
         assert_int_not_equal(error.code, PAWL_OK);
-        suite->backend->disconnect(b->conn, false);
-        b->conn = NULL;
-        assert_int_equal(suite->backend->connect(b->backend, soon(), &b->conn, &error), OP_OK);
+        suite->backend->disconnect(waiter->conn, false);
+        waiter->conn = NULL;
+        assert_int_equal(
+            suite->backend->connect(waiter->backend, test_deadline(), &waiter->conn, &error),
+            OP_OK);
     }
-    assert_true(contender_release(suite, a));
+
+    assert_true(contender_release(suite, holder));
 }
 
-static int descriptors(void) {
+static int count_open_fds(void) {
     DIR *dir = opendir("/proc/self/fd");
     int n = 0;
     while (readdir(dir))
@@ -137,33 +149,41 @@ static int descriptors(void) {
     return n;
 }
 
-static void no_descriptor_is_left(void **state) {
+static void test_backend_leaks_no_descriptors(void **state) {
     struct suite *suite = *state;
     int before = 0;
+
     for (int i = 0; i < 12; i++) {
-        struct contender *a = contender_new(suite, "descriptors"),
-                         *b = contender_new(suite, "descriptors");
-        assert_true(contender_acquire(suite, a, false));
-        assert_false(contender_acquire(suite, b, true));
-        if (i % 2) assert_true(contender_release(suite, a));
-        contender_cancel(suite, b);
+        struct contender *holder = contender_new(suite, "descriptors");
+        struct contender *waiter = contender_new(suite, "descriptors");
+        assert_true(contender_acquire(suite, holder, false));
+        assert_false(contender_acquire(suite, waiter, true));
+        if (i % 2) assert_true(contender_release(suite, holder));
+        contender_cancel(suite, waiter);
         case_teardown(state);
-        if (i == 1) before = descriptors(); /* the first may keep something for good */
+        /* The first rounds may open process-wide descriptors. */
+        if (i == 1) before = count_open_fds();
     }
-    assert_int_equal(descriptors(), before);
+
+    assert_int_equal(count_open_fds(), before);
 }
 
-static void descriptors_are_close_on_exec(void **state) {
+static void test_descriptors_are_close_on_exec(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "exec"), *b = contender_new(suite, "exec");
-    assert_true(contender_acquire(suite, a, false));
-    assert_false(contender_acquire(suite, b, true));
-    int fds[8], n = suite->backend->fds(a->conn, NULL, fds, 4);
-    n += suite->backend->fds(a->grant.pinned_conn ? a->grant.pinned_conn : a->conn, &a->grant,
-                             fds + n, 4);
-    if (b->notifier) fds[n++] = suite->backend->notify_fd(b->backend);
+    struct contender *holder = contender_new(suite, "exec");
+    struct contender *waiter = contender_new(suite, "exec");
+
+    assert_true(contender_acquire(suite, holder, false));
+    assert_false(contender_acquire(suite, waiter, true));
+    int fds[8];
+    int n = suite->backend->fds(holder->conn, NULL, fds, 4);
+    n += suite->backend->fds(holder->grant.pinned_conn ? holder->grant.pinned_conn : holder->conn,
+                             &holder->grant, fds + n, 4);
+    if (waiter->notifier_open) fds[n++] = suite->backend->notify_fd(waiter->backend);
+
     for (int i = 0; i < n; i++) {
-        char path[64], line[128];
+        char path[64];
+        char line[128];
         unsigned flags = 0;
         snprintf(path, sizeof path, "/proc/self/fdinfo/%d", fds[i]);
         FILE *file = fopen(path, "r");
@@ -171,15 +191,15 @@ static void descriptors_are_close_on_exec(void **state) {
         while (fgets(line, sizeof line, file))
             (void)sscanf(line, "flags: %o", &flags);
         fclose(file);
-        assert_true(flags & 02000000);
+        assert_true(flags & O_CLOEXEC);
     }
 }
 
 const struct contract_case limit_cases[] = {
-    CASE(names_do_not_meet, ALWAYS),
-    CASE(unknown_parameter_is_named, ALWAYS),
-    CASE(past_deadline_ends_at_once, ALWAYS),
-    CASE(no_descriptor_is_left, ALWAYS),
-    CASE(descriptors_are_close_on_exec, ALWAYS),
+    CASE(test_distinct_names_do_not_collide, ALWAYS),
+    CASE(test_error_names_unknown_url_parameter, ALWAYS),
+    CASE(test_expired_deadline_returns_immediately, ALWAYS),
+    CASE(test_backend_leaks_no_descriptors, ALWAYS),
+    CASE(test_descriptors_are_close_on_exec, ALWAYS),
     {0},
 };

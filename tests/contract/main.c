@@ -1,5 +1,8 @@
-/* main.c: contract NAME [MODULE]: runs the suite for one backend, built in or from a module file.
- */
+/* Runs the suite for one fixture.
+ *
+ * Usage: contract FIXTURE [MODULE]
+ *
+ * MODULE is the backend's shared library. CONTRACT_ONLY selects tests by a name pattern. */
 #include "api/registry.h"
 #include "tests/contract/contract.h"
 #include <dlfcn.h>
@@ -7,49 +10,54 @@
 #include <stdlib.h>
 #include <string.h>
 
-static int skip_all(const char *why) {
-    printf("1..0 # SKIP %s\n", why);
+static int skip_all(const char *skip_reason) {
+    printf("1..0 # SKIP %s\n", skip_reason);
     return 0;
 }
 
-static const struct backend_ops *load(const struct fixture *fixture, const char *path) {
+static const struct backend_ops *load_backend(const struct fixture *fixture, const char *path) {
     const struct backend_ops *backend = NULL;
     pawl_error error = PAWL_ERROR_INIT;
+
     if (!path) {
         if (registry_find_backend(fixture->scheme, &backend, &error))
             fprintf(stderr, "%s\n", error.message);
         return backend;
     }
+
     void *module = dlopen(path, RTLD_NOW | RTLD_LOCAL);
     const struct backend_ops *const *table = module ? dlsym(module, MODULE_BACKEND_SYMBOL) : NULL;
     if (!table) fprintf(stderr, "%s\n", dlerror());
     return table ? *table : NULL;
 }
 
-static unsigned offers(const struct backend_ops *backend) {
+static unsigned backend_features(const struct backend_ops *backend) {
     const struct backend_caps *caps = &backend->caps;
-    bool owners = caps->lease_scope != LEASE_SCOPE_NONE && !caps->session_scoped;
-    return (owners ? OWNERS | TTL : 0u) | (caps->lease_scope == LEASE_SCOPE_LOCK ? LOCK_LIFE : 0u) |
-           (caps->shared ? SHARED : NOT_SHARED) | (caps->fifo ? FIFO : 0u) |
-           (caps->notifications ? NOTIFIER : 0u) |
-           (caps->lease_scope == LEASE_SCOPE_NONE ? DESCRIPTORS : 0u) |
-           (backend->break_lock ? BREAKABLE : 0u) |
-           (strcmp(caps->scheme, "file") != 0 && strcmp(caps->scheme, "mem") != 0 ? SERVERS : 0u);
+    unsigned features = caps->shared ? SHARED : NOT_SHARED;
+
+    if (caps->lease_scope != LEASE_SCOPE_NONE && !caps->session_scoped) features |= OWNERS | TTL;
+    if (caps->lease_scope == LEASE_SCOPE_LOCK) features |= LEASE_PER_LOCK;
+    if (caps->lease_scope == LEASE_SCOPE_NONE) features |= DESCRIPTORS;
+    if (caps->fifo) features |= FIFO;
+    if (caps->notifications) features |= NOTIFIER;
+    if (backend->break_lock) features |= BREAKABLE;
+    if (strcmp(caps->scheme, "file") != 0 && strcmp(caps->scheme, "mem") != 0) features |= SERVERS;
+    return features;
 }
 
-static void unsupported(void **state) {
+static void skip_unsupported(void **state) {
     (void)state;
     skip();
 }
 
 /* Appends the cases to `tests`. A case that needs a feature the backend lacks reports a skip. */
-static void add(struct CMUnitTest *tests, size_t *count, const struct contract_case *cases,
-                struct suite *suite) {
+static void add_tests(struct CMUnitTest *tests, size_t *count, const struct contract_case *cases,
+                      struct suite *suite) {
     for (; cases->name; cases++) {
-        bool supported = (cases->needs & ~offers(suite->backend)) == 0;
+        bool supported = (cases->needs & ~backend_features(suite->backend)) == 0;
         tests[(*count)++] = (struct CMUnitTest){
             .name = cases->name,
-            .test_func = supported ? cases->function : unsupported,
+            .test_func = supported ? cases->function : skip_unsupported,
             .setup_func = case_setup,
             .teardown_func = case_teardown,
             .initial_state = suite,
@@ -59,22 +67,25 @@ static void add(struct CMUnitTest *tests, size_t *count, const struct contract_c
 
 int main(int argc, char **argv) {
     struct suite suite = {0};
-    struct CMUnitTest all[64];
+    struct CMUnitTest tests[64];
     size_t n = 0;
+
     if (argc < 2) return 2;
     for (suite.fixture = fixtures;
          suite.fixture->name && strcmp(suite.fixture->name, argv[1]) != 0;)
         suite.fixture++;
     if (!suite.fixture->name) return 2;
-    if (!(suite.backend = load(suite.fixture, argc > 2 ? argv[2] : NULL))) return 1;
-    const char *why = suite.fixture->start();
-    if (why) return skip_all(why);
+
+    if (!(suite.backend = load_backend(suite.fixture, argc > 2 ? argv[2] : NULL))) return 1;
+    const char *skip_reason = suite.fixture->start();
+    if (skip_reason) return skip_all(skip_reason);
     if (suite.fixture->wrap) suite.backend = suite.fixture->wrap(suite.backend);
     contract_prepare(&suite, argc > 2 ? argv[2] : NULL);
+
     for (const struct contract_case *const *list = contract_lists; *list; list++)
-        add(all, &n, *list, &suite);
+        add_tests(tests, &n, *list, &suite);
     if (getenv("CONTRACT_ONLY")) cmocka_set_test_filter(getenv("CONTRACT_ONLY"));
-    int failed = _cmocka_run_group_tests(argv[1], all, n, NULL, NULL);
+    int failed = _cmocka_run_group_tests(argv[1], tests, n, NULL, NULL);
     suite.fixture->stop();
     return failed ? 1 : 0;
 }

@@ -1,15 +1,14 @@
-# Two suites, run for every backend: through struct backend (contract), and through pawl.h (calls).
+# Two programs run for every backend: `contract` tests struct backend_ops, and `calls` tests pawl.h.
 contract_common = static_library('contractcommon', 'main.c', 'fixtures.c', 'contender.c',
     '../lib/virtual_clock.c', '../lib/fault.c', '../lib/lease_backend.c',
     c_args: '-DPAWL_SQL="' + meson.project_build_root() / 'src/backends/postgresql/pawl.sql' + '"',
     include_directories: test_inc, dependencies: [base_dep, server_dep, cmocka])
 contract_deps = [internal_dep, server_dep, test_support_dep, cmocka]
 contract = executable('contract', 'backend_suite.c', 'basic.c', 'wait.c', 'limits.c',
-    include_directories: test_inc,
-                      link_whole: contract_common, dependencies: contract_deps)
+    include_directories: test_inc, link_whole: contract_common, dependencies: contract_deps)
 calls = executable('calls', 'calls.c', 'calls_arguments.c', 'calls_async.c', 'calls_process.c',
-    'calls_outage.c', 'calls_loss.c', include_directories: test_inc,
-                   link_whole: contract_common, dependencies: contract_deps)
+    'calls_outage.c', 'calls_loss.c', include_directories: test_inc, link_whole: contract_common,
+    dependencies: contract_deps)
 contract_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
 
 contract_modules = {'file': [], 'mem': [], 'fault': [], 'leased': []}
@@ -27,9 +26,8 @@ if 'etcd' in server_backends
 endif
 foreach name, module : contract_modules
   test('contract-' + name, contract, args: [name] + module, suite: 'contract', protocol: 'tap',
-      env: contract_env,
-       timeout: 300)
-  if name not in ['fault', 'leased'] # which no URL opens
+      env: contract_env, timeout: 300)
+  if name not in ['fault', 'leased'] # These wrappers have no URL scheme.
     test('calls-' + name, calls, args: [name] + module, suite: 'contract', protocol: 'tap',
         env: contract_env, timeout: 300)
   endif
@@ -39,6 +37,5 @@ foreach name : ['malloc', 'calloc', 'realloc', 'strdup', 'strndup']
   oom_wraps += '-Wl,--wrap=' + name
 endforeach
 test('oom', executable('oom', 'oom.c', dependencies: [internal_dep, cmocka], link_args: oom_wraps),
-    suite: 'contract',
-     protocol: 'tap', env: contract_env, timeout: 60)
+    suite: 'contract', protocol: 'tap', env: contract_env, timeout: 60)
 subdir('guard')

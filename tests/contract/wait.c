@@ -1,4 +1,4 @@
-/* wait.c: waiting, handing over, sharing, and the end of a time to live. */
+/* Tests queueing, handoff, shared locks and expiry at the backend interface. */
 #include "os/clock.h"
 #include "tests/contract/contract.h"
 #include "tests/lib/active_clock.h"
@@ -9,207 +9,257 @@
 static const struct backend_caps *caps_of(struct suite *suite) {
     return &suite->backend->caps;
 }
-/* Longer than a machine stands still between two steps of a test. */
+
+/* Returns a TTL that is short, but outlasts a stall between two steps of a test. */
 static int64_t short_ttl(struct suite *suite) {
     return caps_of(suite)->ttl_min_ms > 1500 ? caps_of(suite)->ttl_min_ms : 1500;
 }
 
-static void waiter_is_served(void **state) {
+static void test_waiter_acquires_after_release(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "served"), *b = contender_new(suite, "served");
-    assert_true(contender_acquire(suite, a, false));
-    assert_false(contender_acquire(suite, b, true));
-    assert_true(b->busy.retry_after_ms > 0);
-    if (*b->busy.holder) assert_string_equal(b->busy.holder, a->holder_info);
-    assert_true(contender_release(suite, a));
-    assert_true(contender_await(suite, b));
-    assert_true(b->grant.token > a->grant.token);
-    assert_true(contender_verify(suite, b));
-    assert_true(contender_release(suite, b));
+    struct contender *holder = contender_new(suite, "served");
+    struct contender *waiter = contender_new(suite, "served");
+
+    assert_true(contender_acquire(suite, holder, false));
+    assert_false(contender_acquire(suite, waiter, true));
+    assert_true(waiter->busy.retry_after_ms > 0);
+    if (*waiter->busy.holder) assert_string_equal(waiter->busy.holder, holder->holder_info);
+
+    assert_true(contender_release(suite, holder));
+    assert_true(contender_await(suite, waiter));
+    assert_true(waiter->grant.token > holder->grant.token);
+    assert_true(contender_verify(suite, waiter));
+    assert_true(contender_release(suite, waiter));
 }
 
-static void in_order(void **state) {
+static void test_waiters_acquire_in_arrival_order(void **state) {
     struct suite *suite = *state;
-    struct contender *line[6], *barger = contender_new(suite, "order");
+    struct contender *queue[6];
+    struct contender *newcomer = contender_new(suite, "order");
+
     for (int i = 0; i < 6; i++) {
-        line[i] = contender_new(suite, "order");
-        assert_int_equal(contender_acquire(suite, line[i], i > 0), i == 0);
+        queue[i] = contender_new(suite, "order");
+        assert_int_equal(contender_acquire(suite, queue[i], i > 0), i == 0);
     }
+
     for (int i = 0; i < 5; i++) {
-        assert_true(contender_release(suite, line[i]));
+        assert_true(contender_release(suite, queue[i]));
         for (int j = 5; j > i + 1; j--)
-            assert_false(contender_acquire(suite, line[j], true));
-        assert_false(contender_acquire(suite, barger, false));
-        assert_true(contender_await(suite, line[i + 1]));
-        assert_true(line[i + 1]->grant.token > line[i]->grant.token);
+            assert_false(contender_acquire(suite, queue[j], true));
+        assert_false(contender_acquire(suite, newcomer, false));
+        assert_true(contender_await(suite, queue[i + 1]));
+        assert_true(queue[i + 1]->grant.token > queue[i]->grant.token);
     }
-    assert_true(contender_release(suite, line[5]));
-    assert_true(contender_acquire(suite, barger, false));
-    assert_true(contender_release(suite, barger));
+
+    assert_true(contender_release(suite, queue[5]));
+    assert_true(contender_acquire(suite, newcomer, false));
+    assert_true(contender_release(suite, newcomer));
 }
 
-static void waiters_are_recorded(void **state) {
+static void test_list_reports_waiters(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "line"), *b = contender_new(suite, "line");
+    struct contender *holder = contender_new(suite, "line");
+    struct contender *waiter = contender_new(suite, "line");
     struct lock_record record = {0};
-    assert_true(contender_acquire(suite, a, false));
-    assert_false(contender_acquire(suite, b, true));
-    assert_true(b->busy.queued);
-    assert_int_equal(contender_records(suite, a, "line", &record), 2);
+
+    assert_true(contender_acquire(suite, holder, false));
+    assert_false(contender_acquire(suite, waiter, true));
+    assert_true(waiter->busy.queued);
+    assert_int_equal(contender_count_records(suite, holder, "line", &record), 2);
     assert_int_equal(record.position, 1);
-    contender_cancel(suite, b);
-    assert_int_equal(contender_records(suite, a, "line", &record), 1);
+
+    contender_cancel(suite, waiter);
+    assert_int_equal(contender_count_records(suite, holder, "line", &record), 1);
     assert_int_equal(record.position, 0);
 }
 
-static void hub_wakes_exactly_one(void **state) {
+static void test_release_wakes_one_waiter(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "hub"), *b = contender_new(suite, "hub"),
-                     *c = contender_beside(suite, b, "hub");
-    struct contender *d = contender_new(suite, "hub");
-    assert_true(contender_acquire(suite, a, false));
-    assert_false(contender_acquire(suite, b, true));
-    assert_false(contender_acquire(suite, c, true));
-    assert_false(contender_acquire(suite, d, true));
-    contender_hear_all(suite); /* where a waiter is told when its watch stands */
-    b->woken = c->woken = d->woken = 0;
-    assert_true(contender_release(suite, a));
-    for (int64_t end = soon().at_ns; !b->woken && clock_now_ns() < end;)
-        contender_hear(suite, b, end);
-    assert_true(contender_acquire(suite, b, true));
-    contender_hear(suite, b, 0);
-    contender_hear(suite, d, 0);
-    assert_int_equal(b->woken, 1);
-    assert_int_equal(c->woken, 0);
-    assert_int_equal(d->woken, 0);
-    assert_true(contender_release(suite, b));
-    for (int64_t end = soon().at_ns; !c->woken && clock_now_ns() < end;)
-        contender_hear(suite, c, end);
-    assert_int_equal(c->woken, 1);
-    assert_true(contender_acquire(suite, c, true));
+    struct contender *holder = contender_new(suite, "wake");
+    struct contender *first = contender_new(suite, "wake");
+    struct contender *second = contender_new_sibling(suite, first, "wake");
+    struct contender *third = contender_new(suite, "wake");
+
+    assert_true(contender_acquire(suite, holder, false));
+    assert_false(contender_acquire(suite, first, true));
+    assert_false(contender_acquire(suite, second, true));
+    assert_false(contender_acquire(suite, third, true));
+
+    /* Some backends notify a waiter when its watch is established. */
+    contender_drain_notifications(suite);
+    first->wakeups = second->wakeups = third->wakeups = 0;
+
+    assert_true(contender_release(suite, holder));
+    for (int64_t deadline_ns = test_deadline().at_ns;
+         !first->wakeups && clock_now_ns() < deadline_ns;)
+        contender_poll(suite, first, deadline_ns);
+    assert_true(contender_acquire(suite, first, true));
+    contender_poll(suite, first, 0);
+    contender_poll(suite, third, 0);
+    assert_int_equal(first->wakeups, 1);
+    assert_int_equal(second->wakeups, 0);
+    assert_int_equal(third->wakeups, 0);
+
+    assert_true(contender_release(suite, first));
+    for (int64_t deadline_ns = test_deadline().at_ns;
+         !second->wakeups && clock_now_ns() < deadline_ns;)
+        contender_poll(suite, second, deadline_ns);
+    assert_int_equal(second->wakeups, 1);
+    assert_true(contender_acquire(suite, second, true));
 }
 
-static void forget_hands_on(void **state) {
+static void test_cancel_passes_lock_to_next_waiter(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "hands-on"), *b = contender_new(suite, "hands-on");
-    struct contender *c = contender_new(suite, "hands-on"), *d = contender_new(suite, "hands-on");
-    assert_true(contender_acquire(suite, a, false));
-    assert_false(contender_acquire(suite, b, true));
-    assert_false(contender_acquire(suite, c, true));
-    assert_false(contender_acquire(suite, d, true));
-    contender_cancel(suite, c); /* leaves from the middle */
-    assert_true(contender_release(suite, a));
-    contender_cancel(suite, b); /* perhaps it was just handed to b */
-    if (caps_of(suite)->notifications && caps_of(suite)->fifo)
-        assert_true(contender_records(suite, a, "hands-on", NULL) <= 1); /* only d remains */
+    struct contender *holder = contender_new(suite, "hands-on");
+    struct contender *first = contender_new(suite, "hands-on");
+    struct contender *second = contender_new(suite, "hands-on");
+    struct contender *third = contender_new(suite, "hands-on");
+
+    assert_true(contender_acquire(suite, holder, false));
+    assert_false(contender_acquire(suite, first, true));
+    assert_false(contender_acquire(suite, second, true));
+    assert_false(contender_acquire(suite, third, true));
+
+    contender_cancel(suite, second); /* This waiter leaves the middle of the queue. */
+    assert_true(contender_release(suite, holder));
+    contender_cancel(suite, first); /* The lock may already have been handed to this waiter. */
+    if (caps_of(suite)->notifications && caps_of(suite)->fifo) /* Only the third waiter remains. */
+        assert_true(contender_count_records(suite, holder, "hands-on", NULL) <= 1);
+
     int64_t sent = active_clock_ns();
-    assert_true(contender_await(suite, d));
+    assert_true(contender_await(suite, third));
     if (caps_of(suite)->notifications) assert_elapsed_ms(active_elapsed_ms(sent), 0, 400);
-    assert_true(contender_release(suite, d));
-    assert_int_equal(contender_records(suite, d, "hands-on", NULL), 0);
+    assert_true(contender_release(suite, third));
+    assert_int_equal(contender_count_records(suite, third, "hands-on", NULL), 0);
 }
 
-static void waiter_that_died_costs_a_claim_time(void **state) {
+static void test_unresponsive_waiter_loses_its_turn(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "dead"), *b = contender_new(suite, "dead"),
-                     *c = contender_new(suite, "dead");
-    assert_true(contender_acquire(suite, a, false));
-    assert_false(contender_acquire(suite, b, true));
-    assert_false(contender_acquire(suite, c, true));
-    assert_true(contender_release(suite, a)); /* b is told, and never comes */
-    assert_false(contender_acquire(suite, c, true));
-    suite->fixture->pass_ms(1000);
-    assert_true(contender_await(suite, c));
-    assert_false(contender_acquire(suite, b, true));
-    assert_true(contender_release(suite, c));
-    assert_true(contender_await(suite, b));
+    struct contender *holder = contender_new(suite, "dead");
+    struct contender *first = contender_new(suite, "dead");
+    struct contender *second = contender_new(suite, "dead");
+
+    assert_true(contender_acquire(suite, holder, false));
+    assert_false(contender_acquire(suite, first, true));
+    assert_false(contender_acquire(suite, second, true));
+
+    /* The first waiter is notified but does not respond. */
+    assert_true(contender_release(suite, holder));
+    assert_false(contender_acquire(suite, second, true));
+
+    suite->fixture->advance_ms(1000);
+    assert_true(contender_await(suite, second));
+    assert_false(contender_acquire(suite, first, true));
+
+    assert_true(contender_release(suite, second));
+    assert_true(contender_await(suite, first));
 }
 
-static void expiry_frees(void **state) {
+static void test_expiry_frees_lock(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "expiry"), *b = contender_new(suite, "expiry");
-    contender_ttl(a, short_ttl(suite));
+    struct contender *holder = contender_new(suite, "expiry");
+    struct contender *waiter = contender_new(suite, "expiry");
+
+    contender_set_ttl(holder, short_ttl(suite));
     int64_t earliest_expiry_ns = clock_after_ms(clock_now_ns(), short_ttl(suite) - 1);
-    assert_true(contender_acquire(suite, a, false));
-    if (a->grant.remaining_ms >= 0) assert_in_range(a->grant.remaining_ms, 1, short_ttl(suite));
+    assert_true(contender_acquire(suite, holder, false));
+    if (holder->grant.remaining_ms >= 0)
+        assert_in_range(holder->grant.remaining_ms, 1, short_ttl(suite));
+
     for (int quarter = 0; quarter < 4; quarter++) {
-        if (contender_acquire(suite, b, false)) assert_true(clock_now_ns() >= earliest_expiry_ns);
-        suite->fixture->pass_ms(short_ttl(suite) / 4 + 15);
+        if (contender_acquire(suite, waiter, false))
+            assert_true(clock_now_ns() >= earliest_expiry_ns);
+        suite->fixture->advance_ms(short_ttl(suite) / 4 + 15);
     }
-    assert_true(contender_await(suite, b));
-    assert_true(b->grant.token > a->grant.token);
-    assert_false(contender_verify(suite, a));
-    assert_false(contender_release(suite, a));
-    if (caps_of(suite)->lease_scope == LEASE_SCOPE_LOCK) assert_false(contender_renew(suite, a));
-    assert_true(contender_verify(suite, b));
-    assert_true(contender_release(suite, b));
-}
 
-static void expiry_serves_the_first_waiter(void **state) {
-    struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "expiry-wait"),
-                     *b = contender_new(suite, "expiry-wait");
-    contender_ttl(a, short_ttl(suite));
-    assert_true(contender_acquire(suite, a, false));
-    assert_false(contender_acquire(suite, b, true));
+    assert_true(contender_await(suite, waiter));
+    assert_true(waiter->grant.token > holder->grant.token);
+    assert_false(contender_verify(suite, holder));
+    assert_false(contender_release(suite, holder));
     if (caps_of(suite)->lease_scope == LEASE_SCOPE_LOCK)
-        assert_true(b->busy.retry_after_ms <= short_ttl(suite) + 1000); /* else it is told */
-    suite->fixture->pass_ms(short_ttl(suite) + 50);
-    assert_true(contender_await(suite, b));
-    assert_true(contender_release(suite, b));
+        assert_false(contender_renew(suite, holder));
+    assert_true(contender_verify(suite, waiter));
+    assert_true(contender_release(suite, waiter));
 }
 
-static void renew_holds_on(void **state) {
+static void test_waiter_acquires_after_expiry(void **state) {
     struct suite *suite = *state;
-    struct contender *a = contender_new(suite, "holds-on"), *b = contender_new(suite, "holds-on");
+    struct contender *holder = contender_new(suite, "expiry-wait");
+    struct contender *waiter = contender_new(suite, "expiry-wait");
+
+    contender_set_ttl(holder, short_ttl(suite));
+    assert_true(contender_acquire(suite, holder, false));
+    assert_false(contender_acquire(suite, waiter, true));
+
+    /* Other backends notify the waiter of the expiry, so their retry delay may be longer. */
+    if (caps_of(suite)->lease_scope == LEASE_SCOPE_LOCK)
+        assert_true(waiter->busy.retry_after_ms <= short_ttl(suite) + 1000);
+
+    suite->fixture->advance_ms(short_ttl(suite) + 50);
+    assert_true(contender_await(suite, waiter));
+    assert_true(contender_release(suite, waiter));
+}
+
+static void test_renewals_keep_lock_beyond_ttl(void **state) {
+    struct suite *suite = *state;
+    struct contender *holder = contender_new(suite, "holds-on");
+    struct contender *waiter = contender_new(suite, "holds-on");
     int64_t ttl = 2 * short_ttl(suite);
-    contender_ttl(a, ttl);
-    assert_true(contender_acquire(suite, a, false));
+
+    contender_set_ttl(holder, ttl);
+    assert_true(contender_acquire(suite, holder, false));
+
     for (int i = 0; i < 12; i++) {
-        suite->fixture->pass_ms(ttl / 10);
-        assert_true(contender_renew(suite, a));
+        suite->fixture->advance_ms(ttl / 10);
+        assert_true(contender_renew(suite, holder));
     }
-    assert_false(contender_acquire(suite, b, false));
-    assert_true(contender_verify(suite, a));
-    assert_true(contender_release(suite, a));
+
+    assert_false(contender_acquire(suite, waiter, false));
+    assert_true(contender_verify(suite, holder));
+    assert_true(contender_release(suite, holder));
 }
 
-static void shared_matrix(void **state) {
+static void test_readers_coexist_and_exclude_writer(void **state) {
     struct suite *suite = *state;
-    struct contender *r1 = contender_new(suite, "matrix"), *r2 = contender_new(suite, "matrix"),
-                     *w = contender_new(suite, "matrix");
+    struct contender *reader1 = contender_new(suite, "matrix");
+    struct contender *reader2 = contender_new(suite, "matrix");
+    struct contender *writer = contender_new(suite, "matrix");
     struct lock_record record = {0};
-    contender_shared(r1);
-    contender_shared(r2);
-    assert_true(contender_acquire(suite, r1, false));
-    assert_true(contender_acquire(suite, r2, false));
-    assert_int_not_equal(r1->grant.token, r2->grant.token);
-    assert_false(contender_acquire(suite, w, false));
-    assert_int_equal(contender_records(suite, w, "matrix", &record), 2);
+
+    contender_set_shared(reader1);
+    contender_set_shared(reader2);
+    assert_true(contender_acquire(suite, reader1, false));
+    assert_true(contender_acquire(suite, reader2, false));
+    assert_int_not_equal(reader1->grant.token, reader2->grant.token);
+    assert_false(contender_acquire(suite, writer, false));
+    assert_int_equal(contender_count_records(suite, writer, "matrix", &record), 2);
     assert_true(record.shared);
-    assert_true(contender_release(suite, r1));
-    assert_false(contender_acquire(suite, w, false));
-    assert_true(contender_release(suite, r2));
-    assert_true(contender_acquire(suite, w, false));
-    assert_true(w->grant.token > r2->grant.token);
-    contender_new_owner(r1);
-    assert_false(contender_acquire(suite, r1, false));
-    assert_true(contender_release(suite, w));
-    assert_true(contender_acquire(suite, r1, false));
-    assert_true(contender_release(suite, r1));
+
+    assert_true(contender_release(suite, reader1));
+    assert_false(contender_acquire(suite, writer, false));
+    assert_true(contender_release(suite, reader2));
+    assert_true(contender_acquire(suite, writer, false));
+    assert_true(writer->grant.token > reader2->grant.token);
+
+    contender_new_owner(reader1);
+    assert_false(contender_acquire(suite, reader1, false));
+    assert_true(contender_release(suite, writer));
+    assert_true(contender_acquire(suite, reader1, false));
+    assert_true(contender_release(suite, reader1));
 }
 
-static void shared_is_refused_where_it_is_not(void **state) {
+static void test_unsupported_shared_request_is_refused_or_exclusive(void **state) {
     struct suite *suite = *state;
-    struct contender *r = contender_new(suite, "no-shared"),
-                     *other = contender_new(suite, "no-shared");
+    struct contender *reader = contender_new(suite, "no-shared");
+    struct contender *other = contender_new(suite, "no-shared");
     struct lock_grant grant = {0};
     pawl_error error = PAWL_ERROR_INIT;
-    contender_shared(r);
-    enum op_result result =
-        suite->backend->acquire(r->conn, &r->request, false, soon(), &grant, &r->busy, &error);
-    if (result ==
-        OP_OK) { /* the core refuses it before; if it comes here, it is at least exclusive */
+
+    contender_set_shared(reader);
+    enum op_result result = suite->backend->acquire(reader->conn, &reader->request, false,
+                                                    test_deadline(), &grant, &reader->busy, &error);
+    if (result == OP_OK) {
+        /* The core never sends such a request. A backend that grants it must exclude others. */
         assert_false(contender_acquire(suite, other, false));
         suite->backend->free_grant(&grant, false);
     } else {
@@ -218,44 +268,50 @@ static void shared_is_refused_where_it_is_not(void **state) {
     }
 }
 
-static void readers_go_together(void **state) {
+static void test_adjacent_queued_readers_acquire_together(void **state) {
     struct suite *suite = *state;
-    struct contender *w = contender_new(suite, "together"), *r1 = contender_new(suite, "together");
-    struct contender *r2 = contender_new(suite, "together"), *w2 = contender_new(suite, "together");
-    struct contender *r3 = contender_new(suite, "together");
-    contender_shared(r1);
-    contender_shared(r2);
-    contender_shared(r3);
-    assert_true(contender_acquire(suite, w, false));
-    assert_false(contender_acquire(suite, r1, true));
-    assert_false(contender_acquire(suite, r2, true));
-    assert_false(contender_acquire(suite, w2, true));
-    assert_false(contender_acquire(suite, r3, true));
-    assert_true(contender_release(suite, w));
-    assert_true(contender_await(suite, r2));
-    assert_true(contender_await(suite, r1));
-    assert_false(contender_acquire(suite, r3, true)); /* a writer waits before it */
-    assert_true(contender_release(suite, r1));
-    assert_false(contender_acquire(suite, w2, true));
-    assert_true(contender_release(suite, r2));
-    assert_true(contender_await(suite, w2));
-    assert_true(contender_release(suite, w2));
-    assert_true(contender_await(suite, r3));
-    assert_true(contender_release(suite, r3));
+    struct contender *writer = contender_new(suite, "together");
+    struct contender *reader1 = contender_new(suite, "together");
+    struct contender *reader2 = contender_new(suite, "together");
+    struct contender *writer2 = contender_new(suite, "together");
+    struct contender *reader3 = contender_new(suite, "together");
+
+    contender_set_shared(reader1);
+    contender_set_shared(reader2);
+    contender_set_shared(reader3);
+    assert_true(contender_acquire(suite, writer, false));
+    assert_false(contender_acquire(suite, reader1, true));
+    assert_false(contender_acquire(suite, reader2, true));
+    assert_false(contender_acquire(suite, writer2, true));
+    assert_false(contender_acquire(suite, reader3, true));
+
+    assert_true(contender_release(suite, writer));
+    assert_true(contender_await(suite, reader2));
+    assert_true(contender_await(suite, reader1));
+    assert_false(contender_acquire(suite, reader3, true)); /* A writer is ahead of this reader. */
+
+    assert_true(contender_release(suite, reader1));
+    assert_false(contender_acquire(suite, writer2, true));
+    assert_true(contender_release(suite, reader2));
+    assert_true(contender_await(suite, writer2));
+
+    assert_true(contender_release(suite, writer2));
+    assert_true(contender_await(suite, reader3));
+    assert_true(contender_release(suite, reader3));
 }
 
 const struct contract_case wait_cases[] = {
-    CASE(waiter_is_served, ALWAYS),
-    CASE(in_order, FIFO),
-    CASE(waiters_are_recorded, NOTIFIER),
-    CASE(hub_wakes_exactly_one, NOTIFIER | FIFO),
-    CASE(forget_hands_on, ALWAYS),
-    CASE(waiter_that_died_costs_a_claim_time, NOTIFIER | FIFO | LOCK_LIFE),
-    CASE(expiry_frees, TTL),
-    CASE(expiry_serves_the_first_waiter, TTL),
-    CASE(renew_holds_on, TTL),
-    CASE(shared_matrix, SHARED),
-    CASE(shared_is_refused_where_it_is_not, NOT_SHARED),
-    CASE(readers_go_together, SHARED | FIFO),
+    CASE(test_waiter_acquires_after_release, ALWAYS),
+    CASE(test_waiters_acquire_in_arrival_order, FIFO),
+    CASE(test_list_reports_waiters, NOTIFIER),
+    CASE(test_release_wakes_one_waiter, NOTIFIER | FIFO),
+    CASE(test_cancel_passes_lock_to_next_waiter, ALWAYS),
+    CASE(test_unresponsive_waiter_loses_its_turn, NOTIFIER | FIFO | LEASE_PER_LOCK),
+    CASE(test_expiry_frees_lock, TTL),
+    CASE(test_waiter_acquires_after_expiry, TTL),
+    CASE(test_renewals_keep_lock_beyond_ttl, TTL),
+    CASE(test_readers_coexist_and_exclude_writer, SHARED),
+    CASE(test_unsupported_shared_request_is_refused_or_exclusive, NOT_SHARED),
+    CASE(test_adjacent_queued_readers_acquire_together, SHARED | FIFO),
     {0},
 };

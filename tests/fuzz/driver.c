@@ -1,52 +1,54 @@
-/* driver.c: main of a fuzz target without libFuzzer, for ./check: each file of the corpus, then
- * changed copies of them from a fixed seed. TAP with one case. Under libFuzzer (./check --fuzz
- * SECONDS) this file is not linked. */
+/* Runs a fuzz target without libFuzzer. The inputs are the corpus files and mutations of them from
+ * a fixed seed. The output is TAP. `./check --fuzz SECONDS` links libFuzzer instead. */
 #include "tests/fuzz/fuzz.h"
 #include <dirent.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#define MOST 4096
+#define INPUT_LIMIT 4096
 
-static uint64_t state = 0x9E3779B97F4A7C15u;
-static size_t below(size_t n) {
-    state ^= state >> 12;
-    state ^= state << 25;
-    state ^= state >> 27;
-    return (size_t)((state * 2685821657736338717u) >> 33) % n;
+static uint64_t random_state = 0x9E3779B97F4A7C15u;
+static size_t random_below(size_t n) {
+    random_state ^= random_state >> 12;
+    random_state ^= random_state << 25;
+    random_state ^= random_state >> 27;
+    return (size_t)((random_state * 2685821657736338717u) >> 33) % n;
 }
 
-/* Bytes flipped, cut out, doubled, or replaced by one that a parser cares for. */
-static size_t change(unsigned char *text, size_t size) {
+/* Flips bits, writes delimiters, deletes or duplicates bytes, or truncates. Returns the new
+ * size. */
+static size_t mutate(unsigned char *text, size_t size) {
     static const char special[] = "%&=?:/@[],*$+-\r\n\t\"{}\\ 09\x80\xff";
-    for (size_t times = 1 + below(4); times > 0 && size > 0; times--) {
-        size_t at = below(size), n = 1 + below(size - at > 8 ? 8 : size - at);
-        switch (below(5)) {
+
+    for (size_t times = 1 + random_below(4); times > 0 && size > 0; times--) {
+        size_t offset = random_below(size);
+        size_t n = 1 + random_below(size - offset > 8 ? 8 : size - offset);
+        switch (random_below(5)) {
         case 0:
-            text[at] ^= (unsigned char)(1u << below(8));
+            text[offset] ^= (unsigned char)(1u << random_below(8));
             break;
         case 1:
-            text[at] = (unsigned char)special[below(sizeof special)];
+            text[offset] = (unsigned char)special[random_below(sizeof special)];
             break;
         case 2:
-            memmove(text + at, text + at + n, size - at - n);
+            memmove(text + offset, text + offset + n, size - offset - n);
             size -= n;
             break;
         case 3:
-            if (size + n > MOST) break;
-            memmove(text + at + n, text + at, size - at);
+            if (size + n > INPUT_LIMIT) break;
+            memmove(text + offset + n, text + offset, size - offset);
             size += n;
             break;
         default:
-            size = at;
+            size = offset;
         }
     }
     return size;
 }
 
-static void one(const unsigned char *data, size_t size) {
-    /* so that a sanitizer sees a step beyond the end */
+static void run_input(const unsigned char *data, size_t size) {
+    /* An exact allocation lets the sanitizer detect reads past the end. */
     unsigned char *exact = malloc(size ? size : 1);
     if (!exact) abort();
     memcpy(exact, data, size);
@@ -55,11 +57,15 @@ static void one(const unsigned char *data, size_t size) {
 }
 
 int main(int argc, char **argv) {
-    static unsigned char text[MOST], copy[MOST];
-    int changes = getenv("PAWL_TEST_FULL") ? 20000 : 500, files = 0;
-    DIR *folder = argc > 1 ? opendir(argv[1]) : NULL;
+    static unsigned char text[INPUT_LIMIT];
+    static unsigned char copy[INPUT_LIMIT];
+    int mutations = getenv("PAWL_TEST_FULL") ? 20000 : 500;
+    int files = 0;
+    DIR *corpus = argc > 1 ? opendir(argv[1]) : NULL;
+
     printf("1..1\n");
-    for (const struct dirent *entry; folder && (entry = readdir(folder));) {
+
+    for (const struct dirent *entry; corpus && (entry = readdir(corpus));) {
         char path[4096];
         snprintf(path, sizeof path, "%s/%s", argv[1], entry->d_name);
         FILE *file = entry->d_name[0] == '.' ? NULL : fopen(path, "re");
@@ -67,15 +73,15 @@ int main(int argc, char **argv) {
         size_t size = fread(text, 1, sizeof text, file);
         fclose(file);
         files++;
-        one(text, size);
-        for (int i = 0; i < changes; i++) {
+        run_input(text, size);
+        for (int i = 0; i < mutations; i++) {
             memcpy(copy, text, size);
-            one(copy, change(copy, size));
+            run_input(copy, mutate(copy, size));
         }
     }
-    if (folder) closedir(folder);
-    one(text, 0);
-    printf("%s 1 - %d files, each with %d changed copies\n", files ? "ok" : "not ok", files,
-           changes);
+
+    if (corpus) closedir(corpus);
+    run_input(text, 0);
+    printf("%s 1 - %d files, each with %d mutations\n", files ? "ok" : "not ok", files, mutations);
     return !files;
 }

@@ -1,5 +1,4 @@
-/* fuzz.h: what a fuzz target is: a function that must survive any input, and abort if a promise is
- * broken. */
+/* A fuzz target must handle any input, and aborts through MUST if an invariant is violated. */
 #ifndef PAWL_TESTS_FUZZ_FUZZ_H
 #define PAWL_TESTS_FUZZ_FUZZ_H
 #include <stddef.h>

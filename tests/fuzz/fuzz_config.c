@@ -1,4 +1,4 @@
-/* Any text as a configuration file: read, or refused with 125. */
+/* Fuzzes the configuration parser. It must accept the file or return EXIT_FAILED. */
 #include "cli/common/config.h"
 #include "cli/common/output.h"
 #include "tests/fuzz/fuzz.h"
@@ -18,8 +18,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
         setenv("PAWL_CONFIG", path, 1);
     }
+
     MUST(ftruncate(fd, 0) == 0 && pwrite(fd, data, size, 0) == (ssize_t)size);
     static const char *const profiles[] = {NULL, "prod"};
+
     for (int i = 0; i < 2; i++) {
         struct config config = CONFIG_INIT;
         int code = config_read(profiles[i], &config);

@@ -1,51 +1,58 @@
-/* Any bytes as a record file of a dir guard: refused, or written again and read back as the same.
- */
+/* Fuzzes the record parser of dir: guards. An accepted header must survive a round trip. */
 #include "guard/record_codec.h"
 #include "tests/fuzz/fuzz.h"
 #include <stdlib.h>
 #include <string.h>
 
-static struct record_header parsed(const char *bytes, size_t size, char **ret_text,
-                                   const char **ret_why) {
-    struct record_header head = {0};
-    size_t at = 0;
+static struct record_header parse_header(const char *bytes, size_t size, char **ret_text,
+                                         const char **ret_error) {
+    struct record_header header = {0};
+    size_t data_offset = 0;
     char *text = malloc(size + 1);
+
     MUST(text);
     memcpy(text, bytes, size);
-    *ret_why = record_header_parse(text, size, &head, &at);
-    MUST(*ret_why || at <= size);
+    *ret_error = record_header_parse(text, size, &header, &data_offset);
+    MUST(*ret_error || data_offset <= size);
     *ret_text = text;
-    return head;
+    return header;
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    char *text, *again_text, *lines;
-    const char *why;
+    char *text;
+    char *reparsed_text;
+    char *formatted;
+    const char *error;
     size_t length;
-    struct record_header head = parsed((const char *)data, size, &text, &why);
-    if (why) {
+    struct record_header header = parse_header((const char *)data, size, &text, &error);
+
+    if (error) {
         free(text);
         return 0;
     }
-    lines = record_header_format(head.resource, &head.mark, &head, NULL, head.length, &length);
-    MUST(lines);
-    struct record_header again = parsed(lines, length, &again_text, &why);
-    MUST(!why);
-    MUST(strcmp(again.resource, head.resource) == 0 && again.length == head.length &&
-         again.n_resets == head.n_resets);
-    MUST(again.mark.token == head.mark.token && again.mark.seq == head.mark.seq &&
-         again.mark.rule == head.mark.rule);
-    MUST(again.mark.used == head.mark.used && again.mark.written == head.mark.written &&
-         again.mark.at_us == head.mark.at_us);
-    MUST(strcmp(again.mark.lock, head.mark.lock) == 0 &&
-         strcmp(again.mark.writer, head.mark.writer) == 0);
-    for (size_t i = 0; i < head.n_resets; i++)
-        MUST(strcmp(again.resets[i].reason, head.resets[i].reason) == 0 &&
-             again.resets[i].to == head.resets[i].to);
-    record_header_free(&head);
-    record_header_free(&again);
+
+    formatted =
+        record_header_format(header.resource, &header.mark, &header, NULL, header.length, &length);
+    MUST(formatted);
+    struct record_header reparsed = parse_header(formatted, length, &reparsed_text, &error);
+    MUST(!error);
+
+    MUST(strcmp(reparsed.resource, header.resource) == 0 && reparsed.length == header.length &&
+         reparsed.n_resets == header.n_resets);
+    MUST(reparsed.mark.token == header.mark.token && reparsed.mark.seq == header.mark.seq &&
+         reparsed.mark.rule == header.mark.rule);
+    MUST(reparsed.mark.used == header.mark.used && reparsed.mark.written == header.mark.written &&
+         reparsed.mark.at_us == header.mark.at_us);
+    MUST(strcmp(reparsed.mark.lock, header.mark.lock) == 0 &&
+         strcmp(reparsed.mark.writer, header.mark.writer) == 0);
+    for (size_t i = 0; i < header.n_resets; i++)
+        MUST(strcmp(reparsed.resets[i].reason, header.resets[i].reason) == 0 &&
+             reparsed.resets[i].to == header.resets[i].to);
+
+    record_header_free(&header);
+    record_header_free(&reparsed);
     free(text);
-    free(again_text);
-    free(lines);
+    free(reparsed_text);
+    free(formatted);
     return 0;
 }

@@ -1,11 +1,11 @@
-/* Any text as a history: read and judged, or refused with the line named. */
+/* Fuzzes the history reader and checker. An error must name the input file. */
 #include "lab/history/history.h"
 #include "tests/fuzz/fuzz.h"
 #include <stdio.h>
 #include <string.h>
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    if (size == 0) return 0; /* fmemopen refuses it */
+    if (size == 0) return 0; /* fmemopen rejects an empty buffer. */
     FILE *file = fmemopen((void *)(uintptr_t)data, size, "r");
     struct history *history = history_new();
     struct history_verdict verdict;
@@ -17,6 +17,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     } else {
         MUST(strstr(error.message, "input"));
     }
+
     history_free(history);
     fclose(file);
     return 0;

@@ -1,5 +1,5 @@
-/* Any text as a holder's about, which another machine wrote: no control character reaches a
- * terminal. And any text as a label of ours: what we write, we can read. */
+/* Fuzzes holder info, which other machines write. Its description must contain no control
+ * characters. The input is also used as a label, which must survive encoding and parsing. */
 #include "base/holder_info.h"
 #include "tests/fuzz/fuzz.h"
 #include <stdlib.h>
@@ -7,19 +7,24 @@
 #include <unistd.h>
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
-    char *text = malloc(size + 1), said[200], mine[HOLDER_INFO_SIZE];
+    char *text = malloc(size + 1);
+    char description[200];
+    char encoded[HOLDER_INFO_SIZE];
     struct holder_info holder_info;
     pawl_entry entry = {.size = sizeof entry};
+
     if (!text) return 0;
     memcpy(text, data, size);
     text[size] = 0;
-    holder_info_describe(text, said, sizeof said);
-    MUST(*said);
-    for (const char *p = said; *p; p++)
-        MUST((unsigned char)*p >= 32 && *p != 127);
-    holder_info_encode(text, 0, mine);
-    MUST(strlen(mine) < sizeof mine);
-    holder_info_parse(mine, &holder_info, &entry);
+
+    holder_info_describe(text, description, sizeof description);
+    MUST(*description);
+    for (const char *cursor = description; *cursor; cursor++)
+        MUST((unsigned char)*cursor >= 32 && *cursor != 127);
+
+    holder_info_encode(text, 0, encoded);
+    MUST(strlen(encoded) < sizeof encoded);
+    holder_info_parse(encoded, &holder_info, &entry);
     MUST(entry.pid == getpid());
     if (entry.label) MUST(strncmp(entry.label, text, strlen(entry.label)) == 0);
     holder_info_free(&holder_info);

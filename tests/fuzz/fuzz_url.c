@@ -1,4 +1,4 @@
-/* Any text as a URL: parsed or refused with a reason, and never is a password shown. */
+/* Fuzzes the URL parser. Every rejection must have a message, and no output may show a password. */
 #include "base/redact.h"
 #include "base/url.h"
 #include "tests/fuzz/fuzz.h"
@@ -11,6 +11,7 @@
 static void must_hide_marker(const char *text) {
     char *as_url = redact_url(text);
     char *as_text = redact_text(text);
+
     MUST(as_url && !strstr(as_url, MARKER));
     MUST(as_text && !strstr(as_text, MARKER));
     free(as_url);
@@ -23,12 +24,13 @@ static void must_hide_marker(const char *text) {
             MUST(!strstr(url->hosts[i].host, MARKER));
         url_reject_unknown_params(url, &error);
     }
+
     MUST(!strstr(error.message, MARKER));
     url_free(url);
 }
 
 /* Builds an unescaped password from the input. Its alphabet cannot spell a real parameter such as
- * "&host=", which no parser could tell from the end of the password. */
+ * "&host=", which no parser could distinguish from the end of the password. */
 static void check_as_password(const uint8_t *data, size_t size) {
     static const char alphabet[] = "@/#?,:;&=%[]'\"\\ \n*+-.a14";
     static const char *const forms[][2] = {
@@ -43,6 +45,7 @@ static void check_as_password(const uint8_t *data, size_t size) {
     };
     char password[16 * sizeof MARKER + 1] = "";
     char *end = password;
+
     for (size_t i = size > 16 ? size - 16 : 0; i < size; i++) {
         if (data[i] % 4 == 0)
             end = stpcpy(end, MARKER);
@@ -63,6 +66,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     char *text = malloc(size + 1);
     struct url *url = NULL;
     pawl_error error = PAWL_ERROR_INIT;
+
     if (!text) return 0;
     memcpy(text, data, size);
     text[size] = 0;
@@ -75,13 +79,15 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
             MUST(url->n_params > 0 && error.message[0]);
         const char *password = url_param(url, "password");
         if (password && *password) MUST(strstr(url->redacted, "***"));
-        struct url *again = NULL; /* what is shown is a URL as well, but for secrets in it */
-        if (url_parse(url->redacted, &again, NULL) == PAWL_OK)
-            MUST(strcmp(again->scheme, url->scheme) == 0);
-        url_free(again);
+        /* If the redacted URL parses, it must have the same scheme. */
+        struct url *reparsed = NULL;
+        if (url_parse(url->redacted, &reparsed, NULL) == PAWL_OK)
+            MUST(strcmp(reparsed->scheme, url->scheme) == 0);
+        url_free(reparsed);
     } else {
         MUST(error.code == PAWL_EINVALID && error.message[0]);
     }
+
     url_free(url);
     free(text);
     check_as_password(data, size);

@@ -1,10 +1,7 @@
-# Fuzz targets. In ./check each runs its corpus and some changed copies of it by driver.c; with
-# -Dfuzz=true (clang) each is
-# a libFuzzer program (./check --fuzz SECONDS). A target is one file fuzz_NAME.c and one folder
-# corpus/NAME.
-fuzz_lockfile = files('../../src/backends/file/token_clock.c',
-                      '../../src/backends/file/lockfile.c', '../../src/backends/file/name.c',
-                      '../../src/backends/file/directory.c')
+# A target consists of fuzz_NAME.c and corpus/NAME. By default, driver.c runs the corpus and some
+# mutations of it. With -Dfuzz=true (clang only), each target is a libFuzzer program.
+fuzz_lockfile = files('../../src/backends/file/token_clock.c', '../../src/backends/file/lockfile.c',
+    '../../src/backends/file/name.c', '../../src/backends/file/directory.c')
 fuzz_targets = {
   'holder_info': [[], base_dep],
   'guard': [[], internal_dep],
@@ -38,7 +35,6 @@ foreach name, needs : fuzz_targets
   exe = executable('fuzz_' + name, sources, dependencies: needs[1], link_args: fuzz_flags)
   if not get_option('fuzz')
     test('fuzz_' + name, exe, args: meson.current_source_dir() / 'corpus' / name, suite: 'fuzz',
-        protocol: 'tap',
-         timeout: 60)
+        protocol: 'tap', timeout: 60)
   endif
 endforeach

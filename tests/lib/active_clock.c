@@ -4,43 +4,46 @@
 #include <pthread.h>
 #include <stdlib.h>
 
-#define PING_MS 5
+#define TICK_MS 5
 
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
-static int64_t ping_ns, lost_ns; /* the last beat; how much all beats were late */
+static int64_t last_tick_ns;
+static int64_t stalled_ns; /* The total delay of all ticks. */
 
-static int64_t late_ns(int64_t now_ns) {
-    int64_t late = now_ns - ping_ns - (PING_MS + 1) * NS_PER_MS;
-    return late > 0 ? late : 0;
+static int64_t tick_delay_ns(int64_t now_ns) {
+    int64_t delay_ns = now_ns - last_tick_ns - (TICK_MS + 1) * NS_PER_MS;
+    return delay_ns > 0 ? delay_ns : 0;
 }
 
-static void *beat(void *data) {
+static void *run_ticker(void *data) {
     (void)data;
+
     for (;;) {
-        poll(NULL, 0, PING_MS);
+        poll(NULL, 0, TICK_MS);
         pthread_mutex_lock(&mutex);
         int64_t now = clock_now_ns();
-        lost_ns += late_ns(now);
-        ping_ns = now;
+        stalled_ns += tick_delay_ns(now);
+        last_tick_ns = now;
         pthread_mutex_unlock(&mutex);
     }
     return NULL;
 }
 
-static void start(void) {
+static void start_ticker(void) {
     pthread_t thread;
-    ping_ns = clock_now_ns();
-    if (pthread_create(&thread, NULL, beat, NULL)) abort();
+    last_tick_ns = clock_now_ns();
+    if (pthread_create(&thread, NULL, run_ticker, NULL)) abort();
     pthread_detach(thread);
 }
 
 int64_t active_clock_ns(void) {
     static pthread_once_t once = PTHREAD_ONCE_INIT;
-    pthread_once(&once, start);
+    pthread_once(&once, start_ticker);
     pthread_mutex_lock(&mutex);
-    int64_t now = clock_now_ns(), ran = now - lost_ns - late_ns(now);
+    int64_t now = clock_now_ns();
+    int64_t active_ns = now - stalled_ns - tick_delay_ns(now);
     pthread_mutex_unlock(&mutex);
-    return ran;
+    return active_ns;
 }
 
 int64_t active_elapsed_ms(int64_t start_ns) {

@@ -1,5 +1,5 @@
-/* lease_backend.h: "mem:" with the leases of etcd: what hangs on one life is renewed, and ends,
- * together. For the simulation and the contract suite; the service's clock is mem_clock. */
+/* A variant of mem: with shared leases, as in etcd. All grants on a lease are renewed and expire
+ * together. Expiry follows mem_clock. */
 #ifndef PAWL_TESTS_LIB_LEASE_BACKEND_H
 #define PAWL_TESTS_LIB_LEASE_BACKEND_H
 #include "backend.h"

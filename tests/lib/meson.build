@@ -1,4 +1,4 @@
-# Helpers shared by the suites; what the lab uses too (servers, proxy, clock shim) is in lab/.
+# Helpers shared by the test suites. The servers, the proxy and the clock shim are in lab/harness.
 test_support = static_library('test_support', 'active_clock.c', 'certificates.c',
     dependencies: [base_dep, threads])
 test_support_dep = declare_dependency(link_with: test_support,

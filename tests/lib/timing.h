@@ -1,10 +1,10 @@
-/* timing.h: time limits for tests that must pass on a slow or busy machine.
+/* Time limits for tests that must pass on a slow or busy machine.
  *
  * Lower bounds ("not before the timeout") and the order of events hold on any machine, so tests
  * assert them directly. Upper bounds need an idle machine. They are exact only in benchmark mode
  * (./check --bench, or PAWL_TEST_BENCH=1). Otherwise they are extended by TIMING_SLACK_MS, and
- * still detect a hang. To tell a fast path from a slow one, make the slow one (a TTL, a timeout)
- * longer than the slack. */
+ * still detect a hang. To distinguish a fast path from a slow one, make the slow one (a TTL, a
+ * timeout) longer than the slack. */
 #ifndef PAWL_TESTS_LIB_TIMING_H
 #define PAWL_TESTS_LIB_TIMING_H
 #include <stdbool.h>

@@ -1,8 +1,9 @@
-/* with-server: `with-server redis [OPTION VALUE...] -- CMD...` starts a server, exports
- * PAWL_TEST_REDIS (its URL) and PAWL_TEST_REDIS_PORT, runs CMD, ends the server, and returns CMD's
- * status. `with-server postgresql [SETTING VALUE...]` exports PAWL_TEST_POSTGRESQL and
- * PAWL_TEST_POSTGRESQL_PORT, `with-server etcd [OPTION...]` the same for etcd, `with-server
- * redlock` starts five of redis. For bats and for work by hand. */
+/* Starts a server, runs a command, stops the server and exits with the command's status.
+ *
+ * Usage: with-server redis|redlock|postgresql|etcd [OPTION VALUE...] -- CMD [ARG...]
+ *
+ * The options are passed to the server. The command finds the URL in PAWL_TEST_<SERVICE> and the
+ * port in PAWL_TEST_<SERVICE>_PORT. For redlock, five Redis servers are started. */
 #include "lab/harness/server.h"
 #include <ctype.h>
 #include <signal.h>
@@ -13,8 +14,9 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-enum { MANY = 5 };
-static struct server servers[MANY], *const server = servers;
+enum { REDLOCK_NODES = 5 };
+static struct server servers[REDLOCK_NODES];
+static struct server *const server = servers;
 
 static int usage(void) {
     fputs("usage: with-server redis|redlock|postgresql|etcd [OPTION VALUE...] -- CMD [ARG...]\n",
@@ -22,50 +24,64 @@ static int usage(void) {
     return 125;
 }
 
-static void start(const char *service, const char *const options[]) {
-    char lines[1024] = "", name[64], port[16], all[256] = "";
+static void start_service(const char *service, const char *const options[]) {
+    char settings[1024] = "";
+    char name[64];
+    char port[16];
+    char redlock_url[256] = "";
     bool postgresql = strcmp(service, "postgresql") == 0;
     bool redlock = strcmp(service, "redlock") == 0;
+
     if (strcmp(service, "redis") == 0) server_start_redis(server, options);
     if (strcmp(service, "etcd") == 0) server_start_etcd(server, options);
-    for (int i = 0; redlock && i < MANY; i++) {
+
+    for (int i = 0; redlock && i < REDLOCK_NODES; i++) {
         server_start_redis(&servers[i], options);
-        snprintf(all + strlen(all), sizeof all - strlen(all), "%s127.0.0.1:%d",
-                 i ? "," : "redlock://", servers[i].port);
+        snprintf(redlock_url + strlen(redlock_url), sizeof redlock_url - strlen(redlock_url),
+                 "%s127.0.0.1:%d", i ? "," : "redlock://", servers[i].port);
     }
+
     for (int i = 0; postgresql && options[i] && options[i + 1]; i += 2)
-        snprintf(lines + strlen(lines), sizeof lines - strlen(lines), "%s = %s\n", options[i],
-                 options[i + 1]);
-    if (postgresql) server_start_postgres(server, lines);
+        snprintf(settings + strlen(settings), sizeof settings - strlen(settings), "%s = %s\n",
+                 options[i], options[i + 1]);
+    if (postgresql) server_start_postgres(server, settings);
+
     snprintf(name, sizeof name, "PAWL_TEST_%.40s", service);
-    for (char *c = name; *c; c++)
-        *c = (char)toupper((unsigned char)*c);
-    setenv(name, redlock ? all : server->url, 1);
+    for (char *letter = name; *letter; letter++)
+        *letter = (char)toupper((unsigned char)*letter);
+    setenv(name, redlock ? redlock_url : server->url, 1);
     strcat(name, "_PORT");
     snprintf(port, sizeof port, "%d", server->port);
     setenv(name, port, 1);
 }
 
 int main(int argc, char **argv) {
-    int split = 2, status;
-    while (split < argc && strcmp(argv[split], "--") != 0)
-        split++;
-    if (split + 1 >= argc || (strcmp(argv[1], "redis") != 0 && strcmp(argv[1], "redlock") != 0 &&
-                              strcmp(argv[1], "postgresql") != 0 && strcmp(argv[1], "etcd") != 0))
+    int separator = 2;
+    int status;
+
+    while (separator < argc && strcmp(argv[separator], "--") != 0)
+        separator++;
+    if (separator + 1 >= argc ||
+        (strcmp(argv[1], "redis") != 0 && strcmp(argv[1], "redlock") != 0 &&
+         strcmp(argv[1], "postgresql") != 0 && strcmp(argv[1], "etcd") != 0))
         return usage();
-    argv[split] = NULL;
-    start(argv[1], (const char *const *)argv + 2);
-    signal(SIGINT, SIG_IGN); /* the command gets it too; the server is to be ended behind it */
+
+    argv[separator] = NULL;
+    start_service(argv[1], (const char *const *)argv + 2);
+
+    /* Let Ctrl-C end only the command, so that the servers are still stopped. */
+    signal(SIGINT, SIG_IGN);
     pid_t pid = fork();
     if (pid == 0) {
         signal(SIGINT, SIG_DFL);
         prctl(PR_SET_PDEATHSIG, SIGKILL);
-        execvp(argv[split + 1], argv + split + 1);
-        perror(argv[split + 1]);
+        execvp(argv[separator + 1], argv + separator + 1);
+        perror(argv[separator + 1]);
         _exit(127);
     }
+
     if (pid < 0 || waitpid(pid, &status, 0) < 0) status = 125 << 8;
-    for (int i = 0; i < MANY; i++)
+    for (int i = 0; i < REDLOCK_NODES; i++)
         server_stop(&servers[i]);
     return WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
 }

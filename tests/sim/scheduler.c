@@ -18,13 +18,13 @@
 
 #define ACTORS_MAX 32
 #define STACK_SIZE (256 * 1024)
-#define STEPS_AT_ONE_TIME 100000
+#define MAX_STEPS_PER_INSTANT 100000
 #define FIRST_FD (1 << 20)
 #define FDS_MAX 512
 
 struct actor {
     ucontext_t context;
-    char *stack; /* kept from seed to seed */
+    char *stack; /* The stack is reused for the next seed. */
     struct host *host;
     actor_fn *run;
     void *data;
@@ -32,7 +32,8 @@ struct actor {
     int64_t wake_ns;
     ready_fn *ready;
     void *ready_data;
-    void *fake_stack, *fiber; /* the sanitizers' */
+    void *fake_stack; /* For AddressSanitizer. */
+    void *fiber;      /* For ThreadSanitizer. */
 };
 
 static struct actor actors[ACTORS_MAX];
@@ -70,7 +71,7 @@ bool sched_chance(unsigned per_mille) {
     return sched_between(0, 999) < (int64_t)per_mille;
 }
 
-/* --- changing places --- */
+/* --- context switches --- */
 
 static void after_switch(void *fake_stack) {
     (void)fake_stack;
@@ -83,7 +84,7 @@ static void after_switch(void *fake_stack) {
 #endif
 }
 
-static void to_actor(struct actor *actor) {
+static void switch_to_actor(struct actor *actor) {
     current = actor;
 #if defined(__SANITIZE_ADDRESS__)
     __sanitizer_start_switch_fiber(&main_fake_stack, actor->stack, STACK_SIZE);
@@ -95,24 +96,24 @@ static void to_actor(struct actor *actor) {
     after_switch(main_fake_stack);
 }
 
-static void to_main(void) {
-    struct actor *me = current;
+static void switch_to_main(void) {
+    struct actor *self = current;
     current = NULL;
 #if defined(__SANITIZE_ADDRESS__)
-    __sanitizer_start_switch_fiber(me->ended ? NULL : &me->fake_stack, main_bottom, main_size);
+    __sanitizer_start_switch_fiber(self->ended ? NULL : &self->fake_stack, main_bottom, main_size);
 #endif
 #if defined(__SANITIZE_THREAD__)
     __tsan_switch_to_fiber(main_fiber, 0);
 #endif
-    swapcontext(&me->context, &main_context);
-    after_switch(me->fake_stack);
+    swapcontext(&self->context, &main_context);
+    after_switch(self->fake_stack);
 }
 
-static void begin(void) {
+static void actor_main(void) {
     after_switch(NULL);
     current->run(current->data);
     current->ended = true;
-    to_main();
+    switch_to_main();
 }
 
 void sched_start(uint64_t seed) {
@@ -141,7 +142,7 @@ void sched_spawn(struct host *host, actor_fn *run, void *data) {
     getcontext(&actor->context);
     actor->context.uc_stack.ss_sp = stack;
     actor->context.uc_stack.ss_size = STACK_SIZE;
-    makecontext(&actor->context, begin, 0);
+    makecontext(&actor->context, actor_main, 0);
 }
 
 void sched_wait(int64_t at_ns, ready_fn *ready, void *data) {
@@ -152,11 +153,11 @@ void sched_wait(int64_t at_ns, ready_fn *ready, void *data) {
     current->wake_ns = at_ns;
     current->ready = ready;
     current->ready_data = data;
-    to_main();
+    switch_to_main();
 }
 
-/* When the actor can go on; INT64_MAX: only if somebody else does something. */
-static int64_t can_go_ns(const struct actor *actor, int64_t now) {
+/* Returns when the actor can run next, or INT64_MAX if it must wait for another actor. */
+static int64_t runnable_at_ns(const struct actor *actor, int64_t now) {
     int64_t at = actor->wake_ns;
     if (at > now && actor->ready && actor->ready(actor->ready_data)) at = now;
     if (at != INT64_MAX && at < actor->host->paused_until_ns) at = actor->host->paused_until_ns;
@@ -164,62 +165,67 @@ static int64_t can_go_ns(const struct actor *actor, int64_t now) {
 }
 
 bool sched_run(int64_t end_ns, ready_fn *before, ready_fn *after, void *data) {
-    int standing = 0;
+    int steps_this_instant = 0;
+
     for (;;) {
-        struct actor *able[ACTORS_MAX];
-        int n = 0, alive = 0;
-        int64_t now = virtual_true_ns(), next = INT64_MAX;
+        struct actor *runnable[ACTORS_MAX];
+        int n = 0;
+        int alive = 0;
+        int64_t now = virtual_true_ns();
+        int64_t next = INT64_MAX;
         for (int i = 0; i < n_actors; i++) {
             if (actors[i].ended) continue;
             alive++;
-            int64_t at = can_go_ns(&actors[i], now);
+            int64_t at = runnable_at_ns(&actors[i], now);
             if (at <= now)
-                able[n++] = &actors[i];
+                runnable[n++] = &actors[i];
             else if (at < next)
                 next = at;
         }
         if (alive == 0) return true;
         if (n > 0) {
-            to_actor(able[sched_between(0, n - 1)]);
-            if (!after(data) || ++standing > STEPS_AT_ONE_TIME) return false;
+            switch_to_actor(runnable[sched_between(0, n - 1)]);
+            if (!after(data) || ++steps_this_instant > MAX_STEPS_PER_INSTANT) return false;
             continue;
         }
         if (next == INT64_MAX || next > end_ns) return false;
         virtual_set_ns(next);
-        standing = 0;
+        steps_this_instant = 0;
         if (!before(data)) return false;
     }
 }
 
-/* --- what the linker gives us instead of the kernel --- */
+/* --- replacements for system calls and random numbers --- */
 
 int __wrap_eventfd(unsigned count, int flags);
 int __wrap_eventfd_read(int fd, eventfd_t *ret);
-int __wrap_eventfd_write(int fd, eventfd_t more);
+int __wrap_eventfd_write(int fd, eventfd_t increment);
 int __wrap_close(int fd);
 int __real_close(int fd);
 int __wrap_poll(struct pollfd *polls, nfds_t n, int timeout_ms);
 void __wrap_random_bytes(void *ret, size_t size);
 int64_t __wrap_random_between(int64_t low, int64_t high);
 
-static bool is_ours(int fd) {
+static bool is_simulated_fd(int fd) {
     return fd >= FIRST_FD && fd < FIRST_FD + FDS_MAX && fds[fd - FIRST_FD].open;
 }
 
 int __wrap_eventfd(unsigned count, int flags) {
     (void)flags;
+
     for (int i = 0; i < FDS_MAX; i++) {
         if (fds[i].open) continue;
         fds[i].open = true;
         fds[i].count = count;
         return FIRST_FD + i;
     }
+
     errno = EMFILE;
     return -1;
 }
 
 int __wrap_eventfd_read(int fd, eventfd_t *ret) {
-    if (!is_ours(fd)) abort();
+    if (!is_simulated_fd(fd)) abort();
     if (fds[fd - FIRST_FD].count == 0) {
         errno = EAGAIN;
         return -1;
@@ -229,40 +235,42 @@ int __wrap_eventfd_read(int fd, eventfd_t *ret) {
     return 0;
 }
 
-int __wrap_eventfd_write(int fd, eventfd_t more) {
-    if (!is_ours(fd)) abort();
-    fds[fd - FIRST_FD].count += more;
+int __wrap_eventfd_write(int fd, eventfd_t increment) {
+    if (!is_simulated_fd(fd)) abort();
+    fds[fd - FIRST_FD].count += increment;
     return 0;
 }
 
 int __wrap_close(int fd) {
-    if (!is_ours(fd)) return __real_close(fd);
+    if (!is_simulated_fd(fd)) return __real_close(fd);
     fds[fd - FIRST_FD].open = false;
     return 0;
 }
 
 bool sched_fd_readable(int fd) {
-    return is_ours(fd) && fds[fd - FIRST_FD].count > 0;
+    return is_simulated_fd(fd) && fds[fd - FIRST_FD].count > 0;
 }
 
-struct polled {
+struct poll_set {
     struct pollfd *polls;
     nfds_t n;
 };
 
 static bool any_readable(void *data) {
-    const struct polled *p = data;
-    for (nfds_t i = 0; i < p->n; i++)
-        if (sched_fd_readable(p->polls[i].fd)) return true;
+    const struct poll_set *set = data;
+    for (nfds_t i = 0; i < set->n; i++)
+        if (sched_fd_readable(set->polls[i].fd)) return true;
     return false;
 }
 
 int __wrap_poll(struct pollfd *polls, nfds_t n, int timeout_ms) {
-    struct polled p = {polls, n};
+    struct poll_set set = {polls, n};
     int found = 0;
-    if (timeout_ms != 0 && !any_readable(&p))
+
+    if (timeout_ms != 0 && !any_readable(&set))
         sched_wait(timeout_ms < 0 ? INT64_MAX : clock_after_ms(virtual_true_ns(), timeout_ms),
-                   any_readable, &p);
+                   any_readable, &set);
+
     for (nfds_t i = 0; i < n; i++) {
         polls[i].revents = sched_fd_readable(polls[i].fd) ? POLLIN : 0;
         found += polls[i].revents != 0;

@@ -1,38 +1,38 @@
-/* scheduler.h: threads of several hosts as coroutines in virtual time, with every choice drawn from
- * one seed.
+/* Runs the threads of several hosts as coroutines (actors) in virtual time. One seed determines
+ * every choice.
  *
- * The core under test runs unchanged: the linker hands its poll, eventfds and random numbers to
- * this scheduler (--wrap, see meson.build). Coroutines change places only where a thread would
- * block: in a poll, or while a question travels. So no mutex is ever found taken, and none has to
- * be simulated. */
+ * The core runs unchanged. The linker redirects its polling, eventfds and random numbers to this
+ * scheduler (see meson.build). Actors switch only where a thread would block: in poll, or while a
+ * request is in flight. Mutexes are therefore never contended and need no simulation. */
 #ifndef PAWL_TESTS_SIM_SCHEDULER_H
 #define PAWL_TESTS_SIM_SCHEDULER_H
 #include "tests/lib/virtual_clock.h"
 #include <stdbool.h>
 #include <stdint.h>
 
-/* A machine with a clock of its own; while it is paused none of its threads runs. */
+/* A machine with its own clock. None of its actors run while it is paused. */
 struct host {
     struct virtual_clock clock;
-    int64_t paused_until_ns; /* true time */
+    int64_t paused_until_ns; /* In true time. */
 };
 
 typedef void actor_fn(void *data);
 typedef bool ready_fn(void *data);
 
-void sched_start(uint64_t seed); /* forgets all actors */
+void sched_start(uint64_t seed); /* Removes all actors of the previous run. */
 void sched_spawn(struct host *, actor_fn *, void *data);
-/* Runs until every actor has ended (true), or until the true time end_ns, or until nobody can ever
- * go on, or time stands still (false). `before` is called whenever time has gone on, `after`
- * whenever somebody has run; either stops the run by returning false. */
+
+/* Returns true when all actors have finished. Returns false on a deadlock, on a livelock, or at the
+ * true time end_ns. Calls `before` each time the clock advances and `after` each time an actor has
+ * run. Either callback can stop the run by returning false. */
 bool sched_run(int64_t end_ns, ready_fn *before, ready_fn *after, void *data);
 
-/* For actors: until the true time at_ns, or until ready says true (NULL: never). Outside of one:
- * time just goes on. */
+/* Blocks the current actor until the true time at_ns, or until the optional `ready` returns true.
+ * Outside an actor, it only advances the time. */
 void sched_wait(int64_t at_ns, ready_fn *ready, void *data);
 bool sched_fd_readable(int fd);
 
-/* Numbers that the seed decides. */
+/* Random numbers derived from the seed. */
 uint64_t sched_random(void);
 int64_t sched_between(int64_t low, int64_t high);
 bool sched_chance(unsigned per_mille);

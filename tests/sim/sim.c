@@ -1,6 +1,9 @@
-/* sim.c: many seeds of world.h. Says how many of them reached what is worth testing.
- * sim [SEED]: PAWL_TEST_SEED is the first seed; a SEED runs that one alone, and tells what happens
- * in it. */
+/* Runs the simulation for many seeds, starting at PAWL_TEST_SEED. It also checks that enough runs
+ * include a loss, a retry, a cancel and a handoff.
+ *
+ * Usage: sim [SEED]
+ *
+ * With SEED, it runs only that seed and prints a trace. */
 #include "tests/sim/world.h"
 #include <stdio.h>
 #include <stdlib.h>
@@ -8,57 +11,69 @@
 #define SEEDS 2000
 #define SEEDS_FULL 100000
 
-static int number, failed;
+static int test_number;
+static int failed;
 
-static void tap(bool ok, const char *what, const char *more) {
-    printf("%sok %d - %s%s%s\n", ok ? "" : "not ", ++number, what, *more ? ": " : "", more);
+static void report(bool ok, const char *name, const char *detail) {
+    printf("%sok %d - %s%s%s\n", ok ? "" : "not ", ++test_number, name, *detail ? ": " : "",
+           detail);
     failed += !ok;
 }
 
-static void reached(const char *what, int n, int seeds) {
+static void report_coverage(const char *name, int n, int seeds) {
     char text[64];
     snprintf(text, sizeof text, "%d of %d seeds, %.1f %%", n, seeds, 100.0 * n / seeds);
-    tap(100 * n > seeds, what, text);
+    report(100 * n > seeds, name, text);
 }
 
 int main(int argc, char **argv) {
     const char *first_text = getenv("PAWL_TEST_SEED");
     uint64_t first = first_text ? strtoull(first_text, NULL, 10) : 1;
-    int seeds = getenv("PAWL_TEST_FULL") ? SEEDS_FULL : SEEDS, wrong[INVARIANTS] = {0};
-    int loss = 0, repeat = 0, undo = 0, hand_over = 0;
-    int64_t grants = 0, steps = 0;
+    int seeds = getenv("PAWL_TEST_FULL") ? SEEDS_FULL : SEEDS;
+    int violations[INVARIANTS] = {0};
+    int losses = 0;
+    int retries = 0;
+    int cancels = 0;
+    int handoffs = 0;
+    int64_t grants = 0;
+    int64_t steps = 0;
     char example[INVARIANTS][320] = {{0}};
+
     if (argc > 1) {
         first = strtoull(argv[1], NULL, 10);
         seeds = 1;
         world_traced = true;
     }
+
     for (int i = 0; i < seeds; i++) {
-        struct outcome out;
-        world_run(first + (uint64_t)i, &out);
-        loss += out.loss;
-        repeat += out.repeat;
-        undo += out.undo;
-        hand_over += out.hand_over;
-        grants += out.grants;
-        steps += out.steps;
-        if (out.broken && !wrong[out.broken]++)
-            snprintf(example[out.broken], sizeof example[0], "seed %llu%s %s",
-                     (unsigned long long)(first + (uint64_t)i), out.quiet ? " (quiet)" : "",
-                     out.text);
+        struct outcome outcome;
+        world_run(first + (uint64_t)i, &outcome);
+        losses += outcome.had_loss;
+        retries += outcome.had_retry;
+        cancels += outcome.had_cancel;
+        handoffs += outcome.had_handoff;
+        grants += outcome.grants;
+        steps += outcome.steps;
+        if (outcome.violated && !violations[outcome.violated]++)
+            snprintf(example[outcome.violated], sizeof example[0], "seed %llu%s %s",
+                     (unsigned long long)(first + (uint64_t)i),
+                     outcome.fault_free ? " (no faults)" : "", outcome.text);
     }
+
     printf("1..%d\n# first seed %llu, %lld grants, %lld steps\n", INVARIANTS - 1 + 4,
            (unsigned long long)first, (long long)grants, (long long)steps);
+
     for (int invariant = 1; invariant < INVARIANTS; invariant++) {
         char text[360] = "";
-        if (wrong[invariant])
-            snprintf(text, sizeof text, "broken by %d of %d seeds; %s", wrong[invariant], seeds,
-                     example[invariant]);
-        tap(!wrong[invariant], invariant_names[invariant], text);
+        if (violations[invariant])
+            snprintf(text, sizeof text, "violated by %d of %d seeds; %s", violations[invariant],
+                     seeds, example[invariant]);
+        report(!violations[invariant], invariant_names[invariant], text);
     }
-    reached("seeds with a loss", loss, seeds);
-    reached("seeds with a repeat", repeat, seeds);
-    reached("seeds with an undo", undo, seeds);
-    reached("seeds with a hand-over", hand_over, seeds);
+
+    report_coverage("seeds with a loss", losses, seeds);
+    report_coverage("seeds with a retry", retries, seeds);
+    report_coverage("seeds with a cancel", cancels, seeds);
+    report_coverage("seeds with a handoff", handoffs, seeds);
     return failed != 0;
 }

@@ -1,12 +1,8 @@
-/* tokens.c: the rule of token.h against histories of one service: failovers that lose a tail,
- * siblings, restores, restarts, reverts that nobody sees, and old primaries that go on granting
- * (zombies). The shipped functions stand behind `admit` and `grant`. A history is drawn first and
- * then played; times are microseconds; a burst of n grants takes 10 us a grant.
+/* Checks the token rules of token.h against random histories of one service, and shows that several
+ * simpler rules fail. Each history is generated first and then replayed.
  *
- * Laws: RISES rightful grants strictly rise; ZOMBIE no zombie has a token as high as one that the
- * guard accepted from the side that replaced it; UNIQUE no token twice; BOUND no honest holder
- * looks like a runaway to a guard whose resource was idle (a day above its clock); HONEST the guard
- * never calls an honest new holder stale. */
+ * A zombie is a former primary that keeps granting locks. Times are in microseconds, and each grant
+ * takes 10 us. */
 #include "base/token.h"
 #include <math.h>
 #include <stddef.h>
@@ -14,27 +10,34 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define US INT64_C(1000000)
-#define HOUR (3600 * US)
+#define SECOND INT64_C(1000000)
+#define HOUR (3600 * SECOND)
 #define DAY (24 * HOUR)
-#define EPOCH (INT64_C(1790000000) * US)
+#define EPOCH (INT64_C(1790000000) * SECOND)
 
-enum invariant { RISES = 1, ZOMBIE = 2, UNIQUE = 4, BOUND = 8, HONEST = 16 };
+enum invariant {
+    INCREASING = 1,       /* The tokens of the current primary strictly increase. */
+    ZOMBIE_FENCED = 2,    /* A zombie stays below the highest token accepted from its successors. */
+    UNIQUE = 4,           /* No token is issued twice. */
+    BOUNDED = 8,          /* No token is so far ahead of the clock that a guard would reject it. */
+    HOLDER_ACCEPTED = 16, /* The guard never rejects the current holder as stale. */
+};
+
 enum kind {
     GRANT,
-    ZGRANT,
+    ZOMBIE_GRANT,
     WAIT,
-    FAILOVER,
-    SIBLING,
+    FAILOVER, /* A replica that missed the latest writes is promoted. */
+    SIBLING,  /* Another replica of the previous primary is promoted. */
     RESTART,
-    RESTORE,
-    WIPE,
-    REVERT,
-    STORM,
-    STEP,
-    WRONG_CLOCK, /* one grant while one of the two clocks is wrong */
+    RESTORE, /* The service is restored from a backup. */
+    WIPE,    /* The service loses all its data. */
+    REVERT,  /* The service returns to a snapshot and cannot detect it. */
+    STORM,   /* The service restarts several times in a row. */
+    CLOCK_STEP,
+    WRONG_CLOCK, /* One lock is granted while the client's or the service's clock is wrong. */
     ADVANCE,
-    ZRESTART,
+    ZOMBIE_RESTART,
     KINDS
 };
 
@@ -42,40 +45,44 @@ enum kind {
 
 struct rule {
     const char *name;
-    void (*admit)(struct token_state *, int64_t now_us);
+    void (*reseed)(struct token_state *, int64_t now_us);
     uint64_t (*grant)(struct token_state *, int64_t now_us);
     int64_t bound_us;
-    /* Chooses between two clocks, or refuses the grant. NULL: the client's clock is trusted. */
+    /* Chooses between two clocks, or refuses the grant. If NULL, the client's clock is used. */
     bool (*choose_time)(uint64_t last, int64_t service_us, int64_t client_us, int64_t *ret_us);
 };
 
-static uint64_t count_grant(struct token_state *s, int64_t now_us) {
+static uint64_t count_grant(struct token_state *state, int64_t now_us) {
     (void)now_us;
-    return ++s->last;
+    return ++state->last;
 }
-static uint64_t clock_grant(struct token_state *s, int64_t now_us) {
-    return s->last = s->last + 1 > (uint64_t)now_us ? s->last + 1 : (uint64_t)now_us;
+
+static uint64_t clock_grant(struct token_state *state, int64_t now_us) {
+    return state->last = state->last + 1 > (uint64_t)now_us ? state->last + 1 : (uint64_t)now_us;
 }
-static void clock_admit(struct token_state *s, int64_t now_us) {
-    if (s->last < (uint64_t)now_us) s->last = (uint64_t)now_us;
+
+static void clock_reseed(struct token_state *state, int64_t now_us) {
+    if (state->last < (uint64_t)now_us) state->last = (uint64_t)now_us;
 }
-static void ahead_admit(struct token_state *s, int64_t now_us) {
-    clock_admit(s, now_us);
-    s->last += UINT64_C(1) << 41;
+
+static void ahead_reseed(struct token_state *state, int64_t now_us) {
+    clock_reseed(state, now_us);
+    state->last += UINT64_C(1) << 41;
 }
 
 /* The rules of version 0.1. */
-static void leap_admit(struct token_state *s, int64_t now_us) {
-    s->last += TOKEN_RESEED_GAP;
-    clock_admit(s, now_us);
-    s->since = s->last;
-}
-static uint64_t eighth_grant(struct token_state *s, int64_t now_us) {
-    int64_t elapsed_us = now_us - (int64_t)s->since;
-    return clock_grant(s, (int64_t)s->since + elapsed_us / 8);
+static void leap_reseed(struct token_state *state, int64_t now_us) {
+    state->last += TOKEN_RESEED_GAP;
+    clock_reseed(state, now_us);
+    state->since = state->last;
 }
 
-/* For files, the boot clock takes the place of the service's clock. */
+static uint64_t eighth_grant(struct token_state *state, int64_t now_us) {
+    int64_t elapsed_us = now_us - (int64_t)state->since;
+    return clock_grant(state, (int64_t)state->since + elapsed_us / 8);
+}
+
+/* The file backend uses the boot clock as the service's clock. */
 static bool limit_time(uint64_t last, int64_t steady_us, int64_t wall_us, int64_t *ret_us) {
     (void)last;
     *ret_us = token_limit_time(wall_us, steady_us);
@@ -87,30 +94,44 @@ static const struct rule rules[] = {
     {"file: the clock, limited by uptime", token_reseed, token_grant, DAY, limit_time},
     {"etcd: the clock, cross-checked", token_reseed, token_grant, DAY, token_choose_time},
     {"redis, postgresql: count", token_reseed, count_grant, DAY, NULL},
-    {"wrong: the clock alone", clock_admit, clock_grant, DAY, NULL},
-    {"wrong: 2^41 ahead of the clock", ahead_admit, clock_grant, INT64_C(1) << 43, NULL},
-    {"wrong: an eighth of the clock", leap_admit, eighth_grant, DAY, NULL},
-    {"wrong: count, always adding 2^20", leap_admit, count_grant, DAY, NULL},
+    {"wrong: the clock alone", clock_reseed, clock_grant, DAY, NULL},
+    {"wrong: 2^41 ahead of the clock", ahead_reseed, clock_grant, INT64_C(1) << 43, NULL},
+    {"wrong: an eighth of the clock", leap_reseed, eighth_grant, DAY, NULL},
+    {"wrong: count, always adding 2^20", leap_reseed, count_grant, DAY, NULL},
 };
 
 /* --- histories --- */
 
+/* A family of histories, defined by the relative frequency of each kind of event. */
 struct family {
     const char *name;
     int weight[KINDS];
-    int64_t gap_low, gap_high, skew, step;
-    bool any_clock_error; /* either clock, in either direction; otherwise the client is ahead */
+    int64_t gap_low;
+    int64_t gap_high;
+    int64_t skew;
+    int64_t step;
+    bool any_clock_error; /* If false, the only clock error is a client that runs ahead. */
 };
-#define BASE [GRANT] = 6, [ZGRANT] = 3, [WAIT] = 3
+#define BASE [GRANT] = 6, [ZOMBIE_GRANT] = 3, [WAIT] = 3
 #define REVERTING [GRANT] = 6, [WAIT] = 4, [REVERT] = 2, [ADVANCE] = 2
 static const struct family families[] = {
-    {"lost tail", {BASE, [FAILOVER] = 2, [RESTART] = 1}, 5 * US, 30 * DAY, 50000, 0},
-    {"siblings", {BASE, [FAILOVER] = 2, [SIBLING] = 2, [RESTART] = 1}, 5 * US, 30 * DAY, 50000, 0},
-    {"restore", {BASE, [FAILOVER] = 1, [RESTORE] = 2, [WIPE] = 1}, 5 * US, 30 * DAY, 50000, 0},
-    {"unseen revert", {[GRANT] = 6, [WAIT] = 4, [REVERT] = 2}, 5 * US, 30 * DAY, 50000, 0},
-    {"unseen revert across a restart",
+    {"failover loses recent writes",
+     {BASE, [FAILOVER] = 2, [RESTART] = 1},
+     5 * SECOND,
+     30 * DAY,
+     50000,
+     0},
+    {"failover to a sibling replica",
+     {BASE, [FAILOVER] = 2, [SIBLING] = 2, [RESTART] = 1},
+     5 * SECOND,
+     30 * DAY,
+     50000,
+     0},
+    {"restore", {BASE, [FAILOVER] = 1, [RESTORE] = 2, [WIPE] = 1}, 5 * SECOND, 30 * DAY, 50000, 0},
+    {"undetected revert", {[GRANT] = 6, [WAIT] = 4, [REVERT] = 2}, 5 * SECOND, 30 * DAY, 50000, 0},
+    {"undetected revert across a restart",
      {[GRANT] = 6, [WAIT] = 4, [REVERT] = 2, [RESTART] = 1},
-     5 * US,
+     5 * SECOND,
      30 * DAY,
      50000,
      0},
@@ -120,20 +141,39 @@ static const struct family families[] = {
      60 * DAY,
      HOUR / 2,
      0},
-    {"restart storm", {BASE, [STORM] = 2, [FAILOVER] = 1, [WIPE] = 1}, 5 * US, 30 * DAY, 50000, 0},
-    {"clock steps back", {BASE, [FAILOVER] = 1, [STEP] = 2}, 3 * HOUR, 30 * DAY, 50000, -HOUR},
-    {"restarted zombie", {BASE, [FAILOVER] = 2, [ZRESTART] = 1}, 5 * US, 30 * DAY, 50000, 0},
-    {"unseen revert across an advance", {REVERTING}, 5 * US, 30 * DAY, 50000, 0},
-    {"losses within a second", {[GRANT] = 6, [ADVANCE] = 2, [RESTART] = 1, [WIPE] = 2}, 1000, US},
-    {"reverts, a client ahead", {REVERTING, [WRONG_CLOCK] = 3}, 5 * US, 30 * DAY, 50000, 0},
+    {"restart storm",
+     {BASE, [STORM] = 2, [FAILOVER] = 1, [WIPE] = 1},
+     5 * SECOND,
+     30 * DAY,
+     50000,
+     0},
+    {"clock steps back",
+     {BASE, [FAILOVER] = 1, [CLOCK_STEP] = 2},
+     3 * HOUR,
+     30 * DAY,
+     50000,
+     -HOUR},
+    {"restarted zombie",
+     {BASE, [FAILOVER] = 2, [ZOMBIE_RESTART] = 1},
+     5 * SECOND,
+     30 * DAY,
+     50000,
+     0},
+    {"undetected revert across an advance", {REVERTING}, 5 * SECOND, 30 * DAY, 50000, 0},
+    {"data losses within a second",
+     {[GRANT] = 6, [ADVANCE] = 2, [RESTART] = 1, [WIPE] = 2},
+     1000,
+     SECOND},
+    {"reverts, a client ahead", {REVERTING, [WRONG_CLOCK] = 3}, 5 * SECOND, 30 * DAY, 50000, 0},
     {"reverts and restores, either clock wrong",
      {REVERTING, [WRONG_CLOCK] = 3, [RESTORE] = 1, [WIPE] = 1},
-     5 * US,
+     5 * SECOND,
      30 * DAY,
      50000,
      0,
      true},
 };
+
 enum {
     TAIL,
     SIBLINGS,
@@ -152,24 +192,32 @@ enum {
 
 static uint64_t random_state;
 
-static uint64_t draw_bits(void) {
+static uint64_t random_bits(void) {
     random_state ^= random_state >> 12; /* xorshift64* */
     random_state ^= random_state << 25;
     random_state ^= random_state >> 27;
     return random_state * UINT64_C(2685821657736338717);
 }
-static int64_t between(int64_t low, int64_t high) {
-    return low + (int64_t)((draw_bits() >> 11) % (uint64_t)(high - low + 1));
+
+static int64_t uniform(int64_t low, int64_t high) {
+    return low + (int64_t)((random_bits() >> 11) % (uint64_t)(high - low + 1));
 }
-/* Evenly over the orders of magnitude. */
-static int64_t magnitude(int64_t low, int64_t high) {
-    double a = log((double)(low > 1 ? low : 1)), b = log((double)(high > 2 ? high : 2));
-    return (int64_t)exp(a + (b - a) * ((double)(draw_bits() >> 11) / (double)(UINT64_C(1) << 53)));
+
+/* Returns a value that is equally likely to fall in each order of magnitude. */
+static int64_t log_uniform(int64_t low, int64_t high) {
+    double log_low = log((double)(low > 1 ? low : 1));
+    double log_high = log((double)(high > 2 ? high : 2));
+    return (int64_t)exp(log_low + (log_high - log_low) * ((double)(random_bits() >> 11) /
+                                                          (double)(UINT64_C(1) << 53)));
 }
 
 struct event {
     enum kind kind;
-    int64_t a, lost, lease, skew;
+    int64_t amount;  /* The number of grants, or the length of a wait or clock step. */
+    int64_t lost_us; /* How far the stored state is rolled back. */
+    int64_t zombie_index;
+    int64_t zombie_lifetime;
+    int64_t skew;
     int64_t client_error_us;
     int64_t service_error_us;
 };
@@ -179,306 +227,336 @@ struct history {
     int n;
 };
 
-static void add(struct history *h, struct event e) {
-    if (h->n < EVENTS_MAX) h->event[h->n++] = e;
+static void add_event(struct history *history, struct event event) {
+    if (history->n < EVENTS_MAX) history->event[history->n++] = event;
 }
 
-static enum kind draw_kind(const struct family *f) {
+static enum kind random_kind(const struct family *family) {
     int sum = 0;
     for (int k = 0; k < KINDS; k++)
-        sum += f->weight[k];
-    int64_t point = between(0, sum - 1);
+        sum += family->weight[k];
+    int64_t point = uniform(0, sum - 1);
     for (int k = 0;; k++)
-        if ((point -= f->weight[k]) < 0) return (enum kind)k;
+        if ((point -= family->weight[k]) < 0) return (enum kind)k;
 }
 
-static void add_wrong_clock(struct history *h, const struct family *f) {
-    struct event e = {.kind = WRONG_CLOCK};
-    int64_t error_us = magnitude(13 * HOUR, 3650 * DAY);
+static void add_wrong_clock(struct history *history, const struct family *family) {
+    struct event event = {.kind = WRONG_CLOCK};
+    int64_t error_us = log_uniform(13 * HOUR, 3650 * DAY);
 
-    if (f->any_clock_error && between(0, 1)) error_us = -error_us;
-    if (f->any_clock_error && between(0, 1))
-        e.service_error_us = error_us;
+    if (family->any_clock_error && uniform(0, 1)) error_us = -error_us;
+    if (family->any_clock_error && uniform(0, 1))
+        event.service_error_us = error_us;
     else
-        e.client_error_us = error_us;
-    add(h, e);
+        event.client_error_us = error_us;
+    add_event(history, event);
 }
 
-static void draw_event(struct history *h, const struct family *f, enum kind k) {
-    static const int64_t few[] = {1, 1, 1, 2};
-    struct event e = {.kind = k, .skew = between(-f->skew, f->skew)};
-    if (k >= FAILOVER && k <= REVERT)
-        add(h, (struct event){.kind = WAIT, .a = magnitude(f->gap_low, f->gap_high)});
-    switch (k) {
+static void generate_event(struct history *history, const struct family *family, enum kind kind) {
+    static const int64_t small_counts[] = {1, 1, 1, 2};
+    struct event event = {.kind = kind, .skew = uniform(-family->skew, family->skew)};
+
+    if (kind >= FAILOVER && kind <= REVERT)
+        add_event(
+            history,
+            (struct event){.kind = WAIT, .amount = log_uniform(family->gap_low, family->gap_high)});
+    switch (kind) {
     case GRANT:
-        e.a = between(0, 4) < 4 ? few[between(0, 3)] : magnitude(1, 200000);
+        event.amount = uniform(0, 4) < 4 ? small_counts[uniform(0, 3)] : log_uniform(1, 200000);
         break;
-    case ZGRANT:
-        e.a = between(0, 2) < 2
-                  ? 1
-                  : magnitude(1, 200000); /* fewer in all than microseconds between two events */
-        e.lost = between(0, 3);
+    case ZOMBIE_GRANT:
+        /* The rules assume that a zombie issues less than one token per elapsed microsecond. */
+        event.amount = uniform(0, 2) < 2 ? 1 : log_uniform(1, 200000);
+        event.zombie_index = uniform(0, 3);
         break;
     case WAIT:
-        e.a = magnitude(1000, 400 * DAY);
+        event.amount = log_uniform(1000, 400 * DAY);
         break;
     case FAILOVER:
     case SIBLING:
-        e.lost = magnitude(1, 10 * US);
-        e.lease = between(0, 9) < 7 ? magnitude(US, 400 * DAY) : 0;
+        event.lost_us = log_uniform(1, 10 * SECOND);
+        event.zombie_lifetime = uniform(0, 9) < 7 ? log_uniform(SECOND, 400 * DAY) : 0;
         break;
     case RESTART:
-        e.lost = magnitude(1, 2 * US);
+        event.lost_us = log_uniform(1, 2 * SECOND);
         break;
     case RESTORE:
-        e.lost = magnitude(HOUR, 120 * DAY);
+        event.lost_us = log_uniform(HOUR, 120 * DAY);
         break;
     case REVERT:
-        e.lost = magnitude(US, 30 * DAY);
+        event.lost_us = log_uniform(SECOND, 30 * DAY);
         break;
-    case STEP:
-        e.a = between(f->step, 0);
+    case CLOCK_STEP:
+        event.amount = uniform(family->step, 0);
         break;
-    case ZRESTART:
-        e.lost = between(0, 3);
+    case ZOMBIE_RESTART:
+        event.zombie_index = uniform(0, 3);
         break;
     case WRONG_CLOCK:
-        add_wrong_clock(h, f);
+        add_wrong_clock(history, family);
         return;
     case STORM:
-        for (int64_t i = between(2, 12); i > 0; i--) {
-            add(h, (struct event){.kind = WAIT, .a = magnitude(2 * US, 15 * US)});
-            add(h, (struct event){.kind = RESTART});
-            add(h, (struct event){.kind = GRANT, .a = 1});
+        for (int64_t i = uniform(2, 12); i > 0; i--) {
+            add_event(history,
+                      (struct event){.kind = WAIT, .amount = log_uniform(2 * SECOND, 15 * SECOND)});
+            add_event(history, (struct event){.kind = RESTART});
+            add_event(history, (struct event){.kind = GRANT, .amount = 1});
         }
         return;
     default:
         break;
     }
-    add(h, e);
-    if (f->weight[WRONG_CLOCK] && between(0, 2) == 0) add_wrong_clock(h, f);
-    if (k != WAIT && k != STEP) add(h, (struct event){.kind = GRANT, .a = 1});
+
+    add_event(history, event);
+    if (family->weight[WRONG_CLOCK] && uniform(0, 2) == 0) add_wrong_clock(history, family);
+    if (kind != WAIT && kind != CLOCK_STEP)
+        add_event(history, (struct event){.kind = GRANT, .amount = 1});
 }
 
-static void draw(struct history *h, const struct family *f) {
-    h->n = 0;
-    add(h, (struct event){.kind = GRANT, .a = 1});
-    for (int64_t i = between(4, 22); i > 0; i--)
-        draw_event(h, f, draw_kind(f));
+static void generate_history(struct history *history, const struct family *family) {
+    history->n = 0;
+    add_event(history, (struct event){.kind = GRANT, .amount = 1});
+    for (int64_t i = uniform(4, 22); i > 0; i--)
+        generate_event(history, family, random_kind(family));
 }
 
-/* --- playing --- */
+/* --- replay --- */
 
 struct stored {
-    int id; /* of the incarnation that admitted; 0: nothing is stored */
+    int id; /* The incarnation that last reseeded the counter, or 0 if nothing is stored. */
     struct token_state tokens;
 };
+
 struct node {
-    struct stored now;
+    struct stored stored;
     int id;
-    int64_t offset, ended_us; /* ended 0: it is the primary */
+    int64_t offset;
+    int64_t ended_us; /* When the node was replaced, or 0 while it is the primary. */
     struct node *successor;
     struct {
         int64_t at_us;
         struct stored state;
-    } past[EVENTS_MAX];
-    int n_past;
+    } snapshots[EVENTS_MAX];
+    int n_snapshots;
     int64_t zombie_until_us;
-    uint64_t accepted; /* zombie: the highest that the guard took from the new side */
+    uint64_t accepted; /* The highest token that the guard accepted from this node's successors. */
 };
 #define NODES_MAX 64
 #define RANGES 4096
 static struct world {
     const struct rule *rule;
-    struct node *nodes[NODES_MAX], *primary, *zombies[NODES_MAX];
-    int n_nodes, n_zombies, ids, n_ranges;
+    struct node *nodes[NODES_MAX];
+    struct node *primary;
+    struct node *zombies[NODES_MAX];
+    int n_nodes;
+    int n_zombies;
+    int last_id;
+    int n_ranges;
     struct {
-        uint64_t low, high;
+        uint64_t low;
+        uint64_t high;
     } ranges[RANGES];
-    int64_t t;
-    uint64_t highest, guard;
-    unsigned broken;
-} w;
+    int64_t now_us;
+    uint64_t highest;
+    uint64_t guard;
+    unsigned violated;
+} world;
 
-static void remember(struct node *n) {
-    if (n->n_past == EVENTS_MAX) return;
-    n->past[n->n_past].at_us = w.t;
-    n->past[n->n_past++].state = n->now;
+static void save_snapshot(struct node *node) {
+    if (node->n_snapshots == EVENTS_MAX) return;
+    node->snapshots[node->n_snapshots].at_us = world.now_us;
+    node->snapshots[node->n_snapshots++].state = node->stored;
 }
 
-static struct stored state_at(const struct node *n, int64_t at_us) {
+static struct stored state_at(const struct node *node, int64_t at_us) {
     struct stored found = {0};
-    for (int i = 0; i < n->n_past; i++)
-        if (n->past[i].at_us <= at_us) found = n->past[i].state;
+    for (int i = 0; i < node->n_snapshots; i++)
+        if (node->snapshots[i].at_us <= at_us) found = node->snapshots[i].state;
     return found;
 }
 
 static struct node *new_node(int64_t offset) {
-    if (w.n_nodes == NODES_MAX) return w.primary;
-    if (!w.nodes[w.n_nodes] && !(w.nodes[w.n_nodes] = malloc(sizeof(struct node)))) abort();
-    struct node *n = w.nodes[w.n_nodes++];
-    memset(n, 0, offsetof(struct node, past));
-    n->n_past = 0;
-    n->zombie_until_us = 0;
-    n->accepted = 0;
-    n->id = ++w.ids;
-    n->offset = offset;
-    return n;
+    if (world.n_nodes == NODES_MAX) return world.primary;
+    if (!world.nodes[world.n_nodes] && !(world.nodes[world.n_nodes] = malloc(sizeof(struct node))))
+        abort();
+    struct node *node = world.nodes[world.n_nodes++];
+    memset(node, 0, offsetof(struct node, snapshots));
+    node->n_snapshots = 0;
+    node->zombie_until_us = 0;
+    node->accepted = 0;
+    node->id = ++world.last_id;
+    node->offset = offset;
+    return node;
 }
 
-static void grant(struct node *n, int64_t count, uint64_t *first, uint64_t *last) {
-    int64_t now = w.t + n->offset;
-    if (n->now.id != n->id) {
-        w.rule->admit(&n->now.tokens, now);
-        n->now.id = n->id;
+static void grant(struct node *node, int64_t count, uint64_t *first, uint64_t *last) {
+    int64_t clock_us = world.now_us + node->offset;
+    if (node->stored.id != node->id) {
+        world.rule->reseed(&node->stored.tokens, clock_us);
+        node->stored.id = node->id;
     }
-    *first = w.rule->grant(&n->now.tokens, now);
-    *last = n->now.tokens.last = *first + (uint64_t)count - 1;
-    for (int i = 0; i < w.n_ranges; i++)
-        if (*first <= w.ranges[i].high && w.ranges[i].low <= *last) w.broken |= UNIQUE;
-    if (w.n_ranges < RANGES) {
-        w.ranges[w.n_ranges].low = *first;
-        w.ranges[w.n_ranges++].high = *last;
+
+    *first = world.rule->grant(&node->stored.tokens, clock_us);
+    *last = node->stored.tokens.last = *first + (uint64_t)count - 1;
+    for (int i = 0; i < world.n_ranges; i++)
+        if (*first <= world.ranges[i].high && world.ranges[i].low <= *last)
+            world.violated |= UNIQUE;
+    if (world.n_ranges < RANGES) {
+        world.ranges[world.n_ranges].low = *first;
+        world.ranges[world.n_ranges++].high = *last;
     }
-    remember(n);
+
+    save_snapshot(node);
 }
 
-static void rightful_grant(int64_t count) {
-    uint64_t first, last;
-    grant(w.primary, count, &first, &last);
-    if (first <= w.highest) w.broken |= RISES;
-    if (last > w.highest) w.highest = last;
-    if (first > (uint64_t)(w.t + w.rule->bound_us)) w.broken |= BOUND;
-    if (first < w.guard) {
-        w.broken |= HONEST;
+static void primary_grant(int64_t count) {
+    uint64_t first;
+    uint64_t last;
+
+    grant(world.primary, count, &first, &last);
+    if (first <= world.highest) world.violated |= INCREASING;
+    if (last > world.highest) world.highest = last;
+    if (first > (uint64_t)(world.now_us + world.rule->bound_us)) world.violated |= BOUNDED;
+    if (first < world.guard) {
+        world.violated |= HOLDER_ACCEPTED;
     } else {
-        w.guard = last;
-        for (int i = 0; i < w.n_zombies; i++)
-            if (last > w.zombies[i]->accepted) w.zombies[i]->accepted = last;
+        world.guard = last;
+        for (int i = 0; i < world.n_zombies; i++)
+            if (last > world.zombies[i]->accepted) world.zombies[i]->accepted = last;
     }
-    w.t += 10 * count;
+
+    world.now_us += 10 * count;
 }
 
-static void wrong_clock_grant(const struct event *e) {
-    struct node *n = w.primary;
-    uint64_t last = n->now.tokens.last;
-    int64_t true_us = w.t + n->offset;
-    int64_t service_us = true_us + e->service_error_us;
-    int64_t client_us = true_us + e->client_error_us;
+static void wrong_clock_grant(const struct event *event) {
+    struct node *node = world.primary;
+    uint64_t last = node->stored.tokens.last;
+    int64_t true_us = world.now_us + node->offset;
+    int64_t service_us = true_us + event->service_error_us;
+    int64_t client_us = true_us + event->client_error_us;
     int64_t chosen_us = client_us;
 
-    if (w.rule->choose_time) {
-        if (n->now.id != n->id && !token_clocks_agree(service_us, client_us)) return;
-        if (!w.rule->choose_time(last, service_us, client_us, &chosen_us)) return;
+    if (world.rule->choose_time) {
+        if (node->stored.id != node->id && !token_clocks_agree(service_us, client_us)) return;
+        if (!world.rule->choose_time(last, service_us, client_us, &chosen_us)) return;
     }
 
-    /* The documented limit: an old snapshot and a clock that shows its time outvote the truth. */
-    int64_t wrong_us = true_us + e->client_error_us + e->service_error_us;
-    if (last < w.highest && wrong_us < true_us && token_clocks_agree(wrong_us, (int64_t)last) &&
+    /* Skip a documented limit: a wrong clock cannot be detected if it agrees with the time of an
+     * old snapshot. */
+    int64_t wrong_us = true_us + event->client_error_us + event->service_error_us;
+    if (last < world.highest && wrong_us < true_us && token_clocks_agree(wrong_us, (int64_t)last) &&
         !token_clocks_agree(true_us, (int64_t)last))
         return;
 
-    n->offset += chosen_us - true_us;
-    rightful_grant(1);
-    n->offset -= chosen_us - true_us;
+    node->offset += chosen_us - true_us;
+    primary_grant(1);
+    node->offset -= chosen_us - true_us;
 }
 
-static void zombie_grant(const struct event *e) {
-    uint64_t first, last;
-    if (w.n_zombies == 0) return;
-    struct node *z = w.zombies[e->lost % w.n_zombies];
-    if (w.t > z->zombie_until_us) return;
-    grant(z, e->a, &first, &last);
-    if (z->accepted && last >= z->accepted) w.broken |= ZOMBIE;
-    w.t += 10 * e->a;
+static void zombie_grant(const struct event *event) {
+    uint64_t first;
+    uint64_t last;
+    if (world.n_zombies == 0) return;
+    struct node *zombie = world.zombies[event->zombie_index % world.n_zombies];
+    if (world.now_us > zombie->zombie_until_us) return;
+    grant(zombie, event->amount, &first, &last);
+    if (zombie->accepted && last >= zombie->accepted) world.violated |= ZOMBIE_FENCED;
+    world.now_us += 10 * event->amount;
 }
 
-/* Another node takes over: a standby of the primary, or a sibling that saw nothing of the present
- * one. */
-static void take_over(const struct event *e) {
-    struct node *from = w.primary;
-    if (e->kind == SIBLING && w.n_zombies > 0 && w.zombies[w.n_zombies - 1]->successor == w.primary)
-        from = w.zombies[w.n_zombies - 1];
-    int64_t seen = (from->ended_us ? from->ended_us : w.t) - e->lost;
-    struct node *n = new_node(e->skew);
-    if (n == w.primary) return;
-    n->now = state_at(from, seen);
-    for (int i = 0; i < from->n_past && from->past[i].at_us <= seen; i++)
-        n->past[n->n_past++] = from->past[i];
-    remember(n);
-    w.primary->ended_us = w.t;
-    w.primary->successor = n;
-    w.primary->zombie_until_us = w.t + e->lease;
-    w.zombies[w.n_zombies++] = w.primary;
-    w.primary = n;
+/* Promotes a replica of the primary, or a sibling that has none of the current primary's writes. */
+static void fail_over(const struct event *event) {
+    struct node *from = world.primary;
+    if (event->kind == SIBLING && world.n_zombies > 0 &&
+        world.zombies[world.n_zombies - 1]->successor == world.primary)
+        from = world.zombies[world.n_zombies - 1];
+    int64_t replicated_us = (from->ended_us ? from->ended_us : world.now_us) - event->lost_us;
+    struct node *node = new_node(event->skew);
+    if (node == world.primary) return;
+    node->stored = state_at(from, replicated_us);
+    for (int i = 0; i < from->n_snapshots && from->snapshots[i].at_us <= replicated_us; i++)
+        node->snapshots[node->n_snapshots++] = from->snapshots[i];
+    save_snapshot(node);
+    world.primary->ended_us = world.now_us;
+    world.primary->successor = node;
+    world.primary->zombie_until_us = world.now_us + event->zombie_lifetime;
+    world.zombies[world.n_zombies++] = world.primary;
+    world.primary = node;
 }
 
-/* The same node with an older state, or with none. */
-static void put_back(const struct event *e) {
-    struct node *n = w.primary;
-    struct stored old = e->kind == WIPE ? (struct stored){0} : state_at(n, w.t - e->lost);
-    if (e->kind == REVERT) { /* it does not even know */
+/* Gives the primary an older state, or an empty one. */
+static void roll_back(const struct event *event) {
+    struct node *node = world.primary;
+    struct stored old =
+        event->kind == WIPE ? (struct stored){0} : state_at(node, world.now_us - event->lost_us);
+
+    if (event->kind == REVERT) { /* The incarnation reverts too, so no reseed follows. */
         if (!old.id) return;
-        n->now = old;
-        n->id = old.id;
+        node->stored = old;
+        node->id = old.id;
     } else {
-        n->now = old;
-        n->id = ++w.ids;
-        if (e->kind != RESTART) n->offset = e->skew;
+        node->stored = old;
+        node->id = ++world.last_id;
+        if (event->kind != RESTART) node->offset = event->skew;
     }
-    remember(n);
+
+    save_snapshot(node);
 }
 
-static unsigned play(const struct history *h, const struct rule *rule) {
-    w.rule = rule;
-    w.n_nodes = w.n_zombies = w.ids = w.n_ranges = 0;
-    w.t = EPOCH;
-    w.highest = w.guard = 0;
-    w.broken = 0;
-    w.primary = NULL;
-    w.primary = new_node(0);
-    remember(w.primary);
-    for (int i = 0; i < h->n; i++) {
-        const struct event *e = &h->event[i];
-        switch (e->kind) {
+static unsigned replay(const struct history *history, const struct rule *rule) {
+    world.rule = rule;
+    world.n_nodes = world.n_zombies = world.last_id = world.n_ranges = 0;
+    world.now_us = EPOCH;
+    world.highest = world.guard = 0;
+    world.violated = 0;
+    world.primary = NULL;
+    world.primary = new_node(0);
+    save_snapshot(world.primary);
+
+    for (int i = 0; i < history->n; i++) {
+        const struct event *event = &history->event[i];
+        switch (event->kind) {
         case WAIT:
-            w.t += e->a;
+            world.now_us += event->amount;
             break;
         case GRANT:
-            rightful_grant(e->a);
+            primary_grant(event->amount);
             break;
         case WRONG_CLOCK:
-            wrong_clock_grant(e);
+            wrong_clock_grant(event);
             break;
         case ADVANCE:
-            w.rule->admit(&w.primary->now.tokens, w.t + w.primary->offset);
+            world.rule->reseed(&world.primary->stored.tokens, world.now_us + world.primary->offset);
             break;
-        case ZGRANT:
-            zombie_grant(e);
+        case ZOMBIE_GRANT:
+            zombie_grant(event);
             break;
         case FAILOVER:
         case SIBLING:
-            take_over(e);
+            fail_over(event);
             break;
-        case STEP:
-            w.primary->offset += e->a;
+        case CLOCK_STEP:
+            world.primary->offset += event->amount;
             break;
-        case ZRESTART:
-            if (w.n_zombies > 0) w.zombies[e->lost % w.n_zombies]->id = ++w.ids;
+        case ZOMBIE_RESTART:
+            if (world.n_zombies > 0)
+                world.zombies[event->zombie_index % world.n_zombies]->id = ++world.last_id;
             break;
         default:
-            put_back(e);
+            roll_back(event);
         }
     }
-    return w.broken;
+    return world.violated;
 }
 
-/* --- what is expected --- */
+/* --- expected results --- */
 
-#define ALL (RISES | ZOMBIE | UNIQUE | BOUND | HONEST)
+#define ALL (INCREASING | ZOMBIE_FENCED | UNIQUE | BOUNDED | HOLDER_ACCEPTED)
 static const struct expectation {
-    int rule, family;
-    unsigned never, sometimes; /* laws */
+    int rule;
+    int family;
+    unsigned never;     /* No history may violate these invariants. */
+    unsigned sometimes; /* Each of these must be violated by at least one history. */
 } expectations[] = {
     {COUNT_RULE, TAIL, ALL, 0},
     {COUNT_RULE, SIBLINGS, ALL, 0},
@@ -486,14 +564,16 @@ static const struct expectation {
     {COUNT_RULE, STORMS, ALL, 0},
     {COUNT_RULE, SKEWED, ALL, 0},
     {COUNT_RULE, STEPS_BACK, ALL, 0},
-    {COUNT_RULE, REVERTS, BOUND, RISES | UNIQUE}, /* until `pawl token advance` */
-    {COUNT_RULE, ZOMBIE_RESTARTS, BOUND, ZOMBIE},
-    {FILE_RULE, TAIL, RISES | BOUND | HONEST, 0}, /* file has no zombies, etcd none by quorum */
-    {FILE_RULE, SIBLINGS, RISES | BOUND | HONEST, 0},
-    {FILE_RULE, RESTORES, RISES | BOUND | HONEST, 0},
-    {FILE_RULE, STORMS, RISES | BOUND | HONEST, 0},
+    /* An undetected revert requires `pawl token advance`. */
+    {COUNT_RULE, REVERTS, BOUNDED, INCREASING | UNIQUE},
+    {COUNT_RULE, ZOMBIE_RESTARTS, BOUNDED, ZOMBIE_FENCED},
+    /* Zombies are not checked here, because neither files nor an etcd quorum can have them. */
+    {FILE_RULE, TAIL, INCREASING | BOUNDED | HOLDER_ACCEPTED, 0},
+    {FILE_RULE, SIBLINGS, INCREASING | BOUNDED | HOLDER_ACCEPTED, 0},
+    {FILE_RULE, RESTORES, INCREASING | BOUNDED | HOLDER_ACCEPTED, 0},
+    {FILE_RULE, STORMS, INCREASING | BOUNDED | HOLDER_ACCEPTED, 0},
     {FILE_RULE, REVERTS, ALL, 0},
-    {FILE_RULE, STEPS_BACK, RISES | BOUND | HONEST, 0},
+    {FILE_RULE, STEPS_BACK, INCREASING | BOUNDED | HOLDER_ACCEPTED, 0},
     {FILE_RULE, REVERTS_ACROSS, ALL, 0},
     {FILE_RULE, ADVANCES, ALL, 0},
     {FILE_RULE, QUICK_LOSSES, ALL, 0},
@@ -502,45 +582,51 @@ static const struct expectation {
     {ETCD_RULE, CLIENT_AHEAD, ALL, 0},
     {ETCD_RULE, ANY_CLOCK_WRONG, ALL, 0},
     {COUNT_RULE, QUICK_LOSSES, ALL, 0},
-    {LEAP_RULE, QUICK_LOSSES, 0, RISES},
-    {EIGHTH_RULE, ADVANCES, 0, RISES},
-    {EIGHTH_RULE, CLIENT_AHEAD, 0, RISES | BOUND},
-    {CLOCK_RULE, CLIENT_AHEAD, 0, RISES | BOUND},
-    {CLOCK_RULE, TAIL, 0, ZOMBIE | UNIQUE},
-    {AHEAD_RULE, TAIL, 0, BOUND},
-    {AHEAD_RULE, SIBLINGS, 0, RISES | UNIQUE | HONEST},
-    {AHEAD_RULE, RESTORES, 0, RISES | HONEST},
+    {LEAP_RULE, QUICK_LOSSES, 0, INCREASING},
+    {EIGHTH_RULE, ADVANCES, 0, INCREASING},
+    {EIGHTH_RULE, CLIENT_AHEAD, 0, INCREASING | BOUNDED},
+    {CLOCK_RULE, CLIENT_AHEAD, 0, INCREASING | BOUNDED},
+    {CLOCK_RULE, TAIL, 0, ZOMBIE_FENCED | UNIQUE},
+    {AHEAD_RULE, TAIL, 0, BOUNDED},
+    {AHEAD_RULE, SIBLINGS, 0, INCREASING | UNIQUE | HOLDER_ACCEPTED},
+    {AHEAD_RULE, RESTORES, 0, INCREASING | HOLDER_ACCEPTED},
 };
 
 int main(void) {
-    static struct history h;
-    const char *names[] = {"rises", "zombie", "unique", "bound", "honest"};
-    int histories = getenv("PAWL_TEST_FULL") ? 100000 : 2000,
-        n = sizeof expectations / sizeof *expectations, failed = 0;
+    static struct history history;
+    const char *names[] = {"not-increasing", "zombie-accepted", "duplicate", "too-high",
+                           "holder-rejected"};
+    int histories = getenv("PAWL_TEST_FULL") ? 100000 : 2000;
+    int n = sizeof expectations / sizeof *expectations;
+    int failed = 0;
     const char *seed = getenv("PAWL_TEST_SEED");
     uint64_t first = seed ? strtoull(seed, NULL, 10) : 1;
+
     printf("1..%d\n", n);
+
     for (int i = 0; i < n; i++) {
-        const struct expectation *e = &expectations[i];
-        int broken[5] = {0};
-        unsigned all = 0;
-        random_state = first * UINT64_C(0x9E3779B97F4A7C15) + (uint64_t)e->family + 1;
+        const struct expectation *expected = &expectations[i];
+        int violated[5] = {0};
+        unsigned ever_violated = 0;
+        random_state = first * UINT64_C(0x9E3779B97F4A7C15) + (uint64_t)expected->family + 1;
         for (int j = 0; j < histories; j++) {
-            draw(&h, &families[e->family]);
-            unsigned invariants = play(&h, &rules[e->rule]);
-            all |= invariants;
+            generate_history(&history, &families[expected->family]);
+            unsigned invariants = replay(&history, &rules[expected->rule]);
+            ever_violated |= invariants;
             for (int k = 0; k < 5; k++)
-                broken[k] += (invariants & 1u << k) != 0;
+                violated[k] += (invariants & 1u << k) != 0;
         }
-        bool ok = !(all & e->never) && (all & e->sometimes) == e->sometimes;
+        bool ok = !(ever_violated & expected->never) &&
+                  (ever_violated & expected->sometimes) == expected->sometimes;
         failed += !ok;
-        printf("%sok %d - %s; %s:", ok ? "" : "not ", i + 1, rules[e->rule].name,
-               families[e->family].name);
+        printf("%sok %d - %s; %s:", ok ? "" : "not ", i + 1, rules[expected->rule].name,
+               families[expected->family].name);
         for (int k = 0; k < 5; k++)
-            if (broken[k]) printf(" %s %d", names[k], broken[k]);
-        printf("%s of %d\n", all ? "" : " nothing broken in any", histories);
+            if (violated[k]) printf(" %s %d", names[k], violated[k]);
+        printf("%s of %d\n", ever_violated ? "" : " no violation in any", histories);
     }
+
     for (int i = 0; i < NODES_MAX; i++)
-        free(w.nodes[i]);
+        free(world.nodes[i]);
     return failed != 0;
 }

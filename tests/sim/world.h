@@ -1,5 +1,5 @@
-/* world.h: one seed: some clients of one service in virtual time, with clocks that run apart, a
- * network that loses things, and pauses; and what must hold all the while. */
+/* One simulation run: several clients of one service, with drifting clocks, a lossy network and
+ * random pauses. */
 #ifndef PAWL_TESTS_SIM_WORLD_H
 #define PAWL_TESTS_SIM_WORLD_H
 #include <stdbool.h>
@@ -8,29 +8,35 @@
 
 enum invariant {
     INVARIANT_NONE,
-    INVARIANT_ONE_HOLDER,    /* two are told that they hold what excludes each other */
-    INVARIANT_HELD_IS_HELD,  /* told that it is held, and the service says no */
-    INVARIANT_LOST_FOR_GOOD, /* lost, and then held again */
-    INVARIANT_TRUE_LOSS,     /* lost in time, and the service says it is still ours */
-    INVARIANT_LOSS_TOLD,     /* lost, and no event, or two */
-    INVARIANT_TOKEN_RISES,
-    INVARIANT_LOCAL_ORDER,  /* served before one of the same client that came earlier */
-    INVARIANT_WOKEN,        /* free, and somebody waits */
-    INVARIANT_ENDS,         /* a call does not come back */
-    INVARIANT_NOTHING_LEFT, /* everything is over, and the service keeps something */
-    INVARIANT_CONTRACT,     /* the core asked what backend.h forbids */
+    INVARIANT_ONE_HOLDER,     /* No two conflicting locks pass pawl_check at once. */
+    INVARIANT_SERVICE_AGREES, /* A lock that passes pawl_check is held at the service. */
+    INVARIANT_LOSS_IS_FINAL,  /* A lost lock never becomes valid again. */
+    INVARIANT_NO_FALSE_LOSS,  /* A lock is lost early only if the service dropped it. */
+    INVARIANT_LOSS_REPORTED,  /* Each loss produces exactly one event. */
+    INVARIANT_TOKENS_INCREASE,
+    INVARIANT_LOCAL_ORDER, /* Conflicting attempts of one client are granted in order. */
+    INVARIANT_WOKEN,       /* Without faults, a waiter gets a free lock promptly. */
+    INVARIANT_CALLS_RETURN,
+    INVARIANT_NO_ORPHANS, /* The service has no holders or waiters after the run. */
+    INVARIANT_CONTRACT,   /* The core follows backend.h and returns only expected codes. */
     INVARIANTS
 };
+
 extern const char *const invariant_names[INVARIANTS];
 
 struct outcome {
-    enum invariant broken;
+    enum invariant violated;
     char text[256];
-    bool loss, repeat, undo, hand_over, quiet; /* quiet: nothing went wrong in this seed */
-    int grants, steps;
+    bool had_loss;
+    bool had_retry;
+    bool had_cancel;
+    bool had_handoff;
+    bool fault_free;
+    int grants;
+    int steps;
 };
 
-/* Print what happens. */
+/* If true, world_run prints a trace. */
 extern bool world_traced;
 
 void world_run(uint64_t seed, struct outcome *ret);

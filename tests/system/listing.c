@@ -1,5 +1,5 @@
-/* listing.c: 10,000 locks are listed in under 2 s, whatever keeps them, and looking at them fails
- * no lock. The best of three tries counts; the limit is exact in benchmark mode only. */
+/* Tests that every backend lists 10,000 held locks in under 2 s. The best of three tries counts.
+ * The limit is exact only in benchmark mode. */
 #include "lab/harness/measure.h"
 #include "lab/harness/server.h"
 #include "os/clock.h"
@@ -17,33 +17,38 @@
 
 #include <cmocka.h>
 
-enum { LOCKS = 10000, BAR_MS = 2000, TRIES = 3, AT_ONCE = 200 };
+enum { LOCKS = 10000, LIMIT_MS = 2000, TRIES = 3, MAX_PENDING = 200 };
 
 static pawl_client *open_client(const char *url) {
     pawl_client *client;
     pawl_options options = PAWL_OPTIONS_INIT;
     pawl_error error = PAWL_ERROR_INIT;
-    options.ttl_ms = 120000; /* no renewals meanwhile */
+    options.ttl_ms = 120000; /* Avoid renewals during the test. */
     options.label = "one of many";
     if (pawl_open(url, &options, &client, &error)) fail_msg("%s: %s", url, error.message);
     return client;
 }
 
-static void take_all(pawl_client *client) {
-    int fd = pawl_event_fd(client), started = 0, granted = 0, again = 0;
+static void acquire_all(pawl_client *client) {
+    int fd = pawl_event_fd(client);
+    int started = 0;
+    int granted = 0;
+    int retries = 0;
+
     while (granted < LOCKS) {
         pawl_event event = PAWL_EVENT_INIT;
         pawl_lock *lock;
         char name[32];
-        for (; started < LOCKS && started - granted < AT_ONCE; started++) {
+        for (; started < LOCKS && started - granted < MAX_PENDING; started++) {
             snprintf(name, sizeof name, "listing:%d", started);
             assert_int_equal(pawl_acquire_async(client, name, NULL, NULL, &lock, NULL), PAWL_OK);
         }
-        struct pollfd p = {.fd = fd, .events = POLLIN};
-        if (poll(&p, 1, 60000) != 1) fail_msg("%d of %d are granted", granted, LOCKS);
+        struct pollfd pollfd = {.fd = fd, .events = POLLIN};
+        if (poll(&pollfd, 1, 60000) != 1)
+            fail_msg("only %d of %d locks were granted", granted, LOCKS);
         while (pawl_next_event(client, &event)) {
             if (event.type == PAWL_EVENT_FAILED && event.code == PAWL_EUNREACHABLE &&
-                ++again < 100) { /* too much at once */
+                ++retries < 100) { /* The service is overloaded. */
                 snprintf(name, sizeof name, "%s", pawl_name(event.lock));
                 pawl_release(event.lock, 10000, NULL);
                 assert_int_equal(pawl_acquire_async(client, name, NULL, NULL, &lock, NULL),
@@ -57,117 +62,128 @@ static void take_all(pawl_client *client) {
     }
 }
 
-struct seen {
-    int holders, known;
+struct counts {
+    int holders;
+    int with_holder_info;
 };
 
-static int see(const pawl_entry *entry, void *data) {
-    struct seen *seen = data;
-    seen->holders += entry->held && strncmp(entry->name, "listing:", 8) == 0;
-    seen->known +=
+static int count_entry(const pawl_entry *entry, void *data) {
+    struct counts *counts = data;
+    counts->holders += entry->held && strncmp(entry->name, "listing:", 8) == 0;
+    counts->with_holder_info +=
         entry->pid == getpid() && entry->label && strcmp(entry->label, "one of many") == 0;
     return 0;
 }
 
-/* known: the service knows names, pids and labels. */
-static void list(const char *url, bool names) {
+/* Checks the pid and label of every entry, and optionally its name. */
+static void check_listing(const char *url, bool check_names) {
     pawl_client *client = open_client(url);
     pawl_error error = PAWL_ERROR_INIT;
-    int64_t best = INT64_MAX, cpu = cpu_ns();
-    for (int i = 0; i < TRIES && best / NS_PER_MS > latency_limit_ms(BAR_MS); i++) {
-        struct seen seen = {0};
-        int64_t from = clock_now_ns();
-        if (pawl_inspect(client, NULL, 60000, see, &seen, &error))
+    int64_t best = INT64_MAX;
+    int64_t cpu = cpu_ns();
+
+    for (int i = 0; i < TRIES && best / NS_PER_MS > latency_limit_ms(LIMIT_MS); i++) {
+        struct counts counts = {0};
+        int64_t start_ns = clock_now_ns();
+        if (pawl_inspect(client, NULL, 60000, count_entry, &counts, &error))
             fail_msg("%s: %s", url, error.message);
-        int64_t took = clock_now_ns() - from;
-        if (took < best) best = took;
-        if (names) assert_int_equal(seen.holders, LOCKS);
-        assert_int_equal(seen.known, LOCKS);
+        int64_t elapsed_ns = clock_now_ns() - start_ns;
+        if (elapsed_ns < best) best = elapsed_ns;
+        if (check_names) assert_int_equal(counts.holders, LOCKS);
+        assert_int_equal(counts.with_holder_info, LOCKS);
     }
+
     cpu = cpu_ns() - cpu;
     pawl_close(client);
     print_message("# %s: %d locks listed in %.0f ms, %.0f ms of processor time in all tries\n", url,
                   LOCKS, (double)best / 1e6, (double)cpu / 1e6);
-    assert_elapsed_ms(best / NS_PER_MS, 0, BAR_MS);
+    assert_elapsed_ms(best / NS_PER_MS, 0, LIMIT_MS);
 }
 
-static void held_and_listed(const char *url, bool names) {
+static void acquire_and_list(const char *url, bool check_names) {
     pawl_client *client = open_client(url);
-    take_all(client);
-    list(url, names);
+    acquire_all(client);
+    check_listing(url, check_names);
     pawl_close(client);
 }
 
-static void needs_module(const char *url) {
+static void skip_without_module(const char *url) {
     pawl_client *client = NULL;
     if (pawl_open(url, NULL, &client, NULL) == PAWL_EUNSUPPORTED) skip();
     pawl_close(client);
 }
 
-static void of_files(void **state) {
+static void test_file_lists_10000_locks(void **state) {
     (void)state;
-    struct rlimit many;
-    char dir[] = "/tmp/pawl-listing-XXXXXX", url[64], command[128];
-    if (getrlimit(RLIMIT_NOFILE, &many) || many.rlim_max < LOCKS + 100) skip();
-    many.rlim_cur = many.rlim_max;
-    assert_int_equal(setrlimit(RLIMIT_NOFILE, &many), 0);
+    struct rlimit limit;
+    char dir[] = "/tmp/pawl-listing-XXXXXX";
+    char url[64];
+    char command[128];
+
+    if (getrlimit(RLIMIT_NOFILE, &limit) || limit.rlim_max < LOCKS + 100) skip();
+    limit.rlim_cur = limit.rlim_max;
+    assert_int_equal(setrlimit(RLIMIT_NOFILE, &limit), 0);
     assert_non_null(mkdtemp(dir));
     snprintf(url, sizeof url, "file:%s", dir);
-    held_and_listed(url, true);
+    acquire_and_list(url, true);
     snprintf(command, sizeof command, "rm -rf %s", dir);
     assert_int_equal(system(command), 0);
 }
 
-static void of_redis(void **state) {
+static void test_redis_lists_10000_locks(void **state) {
     (void)state;
-    struct server s = {0};
-    server_start_redis(&s, NULL);
-    held_and_listed(s.url, true);
-    server_stop(&s);
+    struct server server = {0};
+    server_start_redis(&server, NULL);
+    acquire_and_list(server.url, true);
+    server_stop(&server);
 }
 
-static void of_redlock(void **state) {
+static void test_redlock_lists_10000_locks(void **state) {
     (void)state;
-    struct server s[3] = {0};
+    struct server servers[3] = {0};
     char url[128];
-    needs_module("redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3");
+
+    skip_without_module("redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3");
     for (int i = 0; i < 3; i++)
-        server_start_redis(&s[i], NULL);
-    snprintf(url, sizeof url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", s[0].port,
-             s[1].port, s[2].port);
-    held_and_listed(url, true);
+        server_start_redis(&servers[i], NULL);
+    snprintf(url, sizeof url, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d", servers[0].port,
+             servers[1].port, servers[2].port);
+    acquire_and_list(url, true);
     for (int i = 0; i < 3; i++)
-        server_stop(&s[i]);
+        server_stop(&servers[i]);
 }
 
-/* Sessions know numbers in place of names, and hold up to some hundreds each. */
-static void of_postgresql(void **state) {
+/* PostgreSQL identifies advisory locks by numeric keys, so the names are not checked. */
+static void test_postgresql_lists_10000_locks(void **state) {
     (void)state;
-    struct server s = {0};
-    needs_module("postgresql://127.0.0.1:1/none");
-    server_start_postgres(&s, "max_locks_per_transaction = 256\n");
-    pawl_client *client = open_client(s.url);
+    struct server server = {0};
+
+    skip_without_module("postgresql://127.0.0.1:1/none");
+    server_start_postgres(&server, "max_locks_per_transaction = 256\n");
+    pawl_client *client = open_client(server.url);
     pawl_error error = PAWL_ERROR_INIT;
     if (pawl_init(client, 20000, &error)) fail_msg("%s", error.message);
-    take_all(client);
-    list(s.url, false);
+    acquire_all(client);
+    check_listing(server.url, false);
     pawl_close(client);
-    server_stop(&s);
+    server_stop(&server);
 }
 
-static void of_etcd(void **state) {
+static void test_etcd_lists_10000_locks(void **state) {
     (void)state;
-    struct server s = {0};
-    needs_module("etcd://127.0.0.1:1");
-    server_start_etcd(&s, NULL);
-    held_and_listed(s.url, true);
-    server_stop(&s);
+    struct server server = {0};
+    skip_without_module("etcd://127.0.0.1:1");
+    server_start_etcd(&server, NULL);
+    acquire_and_list(server.url, true);
+    server_stop(&server);
 }
 
 int main(int argc, char **argv) {
-    const struct CMUnitTest tests[] = {cmocka_unit_test(of_files), cmocka_unit_test(of_redis),
-                                       cmocka_unit_test(of_redlock),
-                                       cmocka_unit_test(of_postgresql), cmocka_unit_test(of_etcd)};
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_file_lists_10000_locks),
+                                       cmocka_unit_test(test_redis_lists_10000_locks),
+                                       cmocka_unit_test(test_redlock_lists_10000_locks),
+                                       cmocka_unit_test(test_postgresql_lists_10000_locks),
+                                       cmocka_unit_test(test_etcd_lists_10000_locks)};
     if (argc > 1) cmocka_set_test_filter(argv[1]);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

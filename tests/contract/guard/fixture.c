@@ -13,25 +13,26 @@
 #include <unistd.h>
 #include <cmocka.h>
 
-const char *kind;
-char folder[64], url[192];
+const char *store;
+char temp_dir[64];
+char url[192];
 pawl_guard *guard;
 pawl_error error;
 static bool wal;
 static struct server server;
-static int number; /* of the test: its prefix */
+static int test_number; /* Gives each test its own key prefix or database. */
 
 bool is_service(void) {
-    return strcmp(kind, "dir") != 0 && strcmp(kind, "sqlite") != 0;
+    return strcmp(store, "dir") != 0 && strcmp(store, "sqlite") != 0;
 }
 
-void begin_kind(const char *name) {
-    kind = name;
-    if ((wal = strcmp(kind, "sqlite-wal") == 0)) kind = "sqlite";
+void start_store(const char *name) {
+    store = name;
+    if ((wal = strcmp(store, "sqlite-wal") == 0)) store = "sqlite";
     static const char *const durable[] = {"--appendonly", "yes", "--appendfsync", "always", NULL};
-    if (strcmp(kind, "redis") == 0) server_start_redis(&server, durable);
-    if (strcmp(kind, "etcd") == 0) server_start_etcd(&server, NULL);
-    if (strcmp(kind, "postgresql") == 0) {
+    if (strcmp(store, "redis") == 0) server_start_redis(&server, durable);
+    if (strcmp(store, "etcd") == 0) server_start_etcd(&server, NULL);
+    if (strcmp(store, "postgresql") == 0) {
         pawl_client *client = NULL;
         error = (pawl_error)PAWL_ERROR_INIT;
         server_start_postgres(&server, "");
@@ -42,40 +43,46 @@ void begin_kind(const char *name) {
     }
 }
 
-void end_kind(void) {
+void stop_store(void) {
     if (is_service()) server_stop(&server);
 }
 
 int service_port(void) {
     return server.port;
 }
+
 void service_signal(int signal) {
     server_kill(&server, signal);
 }
+
 void service_restart(void) {
     server_restart(&server);
 }
 
 int set_up(void **data) {
     (void)data;
-    number++;
-    snprintf(folder, sizeof folder, "/tmp/pawl-guard-XXXXXX");
-    if (!mkdtemp(folder)) return -1;
-    if (strcmp(kind, "postgresql") == 0) { /* a set is a database: a copy of the prepared one */
-        free(server_sql(server.port, "CREATE DATABASE t%d TEMPLATE postgres", number));
-        snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/t%d", server.port, number);
+    test_number++;
+    snprintf(temp_dir, sizeof temp_dir, "/tmp/pawl-guard-XXXXXX");
+    if (!mkdtemp(temp_dir)) return -1;
+
+    /* Each test gets a copy of the initialized database. */
+    if (strcmp(store, "postgresql") == 0) {
+        free(server_sql(server.port, "CREATE DATABASE t%d TEMPLATE postgres", test_number));
+        snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/t%d", server.port,
+                 test_number);
     } else if (is_service())
         snprintf(url, sizeof url, "%s%sprefix=t%d:", server.url,
-                 strchr(server.url, '?') ? "&" : "?", number);
+                 strchr(server.url, '?') ? "&" : "?", test_number);
     else
-        snprintf(url, sizeof url, strcmp(kind, "dir") == 0 ? "dir:%s/set" : "sqlite:%s/set.db",
-                 folder);
+        snprintf(url, sizeof url, strcmp(store, "dir") == 0 ? "dir:%s/set" : "sqlite:%s/set.db",
+                 temp_dir);
     if (wal) {
         char command[160];
         snprintf(command, sizeof command,
-                 "sqlite3 %s/set.db 'PRAGMA journal_mode = WAL' >/dev/null", folder);
+                 "sqlite3 %s/set.db 'PRAGMA journal_mode = WAL' >/dev/null", temp_dir);
         if (system(command) != 0) return -1;
     }
+
     error = (pawl_error)PAWL_ERROR_INIT;
     int code = pawl_guard_open(url, NULL, &guard, &error);
     if (code) fprintf(stderr, "%s\n", error.message);
@@ -86,6 +93,7 @@ static void remove_tree(const char *path) {
     DIR *dir = opendir(path);
     struct dirent *entry;
     char name[PATH_MAX];
+
     while (dir && (entry = readdir(dir))) {
         if (strcmp(entry->d_name, ".") == 0 || strcmp(entry->d_name, "..") == 0) continue;
         snprintf(name, sizeof name, "%s/%s", path, entry->d_name);
@@ -94,6 +102,7 @@ static void remove_tree(const char *path) {
         else
             unlink(name);
     }
+
     if (dir) closedir(dir);
     rmdir(path);
 }
@@ -101,65 +110,67 @@ static void remove_tree(const char *path) {
 int tear_down(void **data) {
     (void)data;
     pawl_guard_close(guard);
-    remove_tree(folder);
+    remove_tree(temp_dir);
     return 0;
 }
 
-int entries_of(const char *path) {
+int count_dir_entries(const char *path) {
     DIR *dir = opendir(path);
-    int entries = -2; /* . and .. */
+    int entries = -2; /* Do not count "." and "..". */
     while (readdir(dir))
         entries++;
     closedir(dir);
     return entries;
 }
 
-const char *foreign_place(void) {
-    static char place[192];
-    if (strcmp(kind, "redis") == 0)
-        snprintf(place, sizeof place, "127.0.0.1:%d", server.port);
-    else if (strcmp(kind, "etcd") == 0)
-        snprintf(place, sizeof place, "t%d:%%guard/r/", number);
-    else if (strcmp(kind, "postgresql") == 0)
-        snprintf(place, sizeof place, "127.0.0.1:%d", server.port);
+const char *foreign_location(void) {
+    static char location[192];
+    if (strcmp(store, "redis") == 0)
+        snprintf(location, sizeof location, "127.0.0.1:%d", server.port);
+    else if (strcmp(store, "etcd") == 0)
+        snprintf(location, sizeof location, "t%d:%%guard/r/", test_number);
+    else if (strcmp(store, "postgresql") == 0)
+        snprintf(location, sizeof location, "127.0.0.1:%d", server.port);
     else
-        snprintf(place, sizeof place, strcmp(kind, "dir") == 0 ? "%s/set/r.record" : "%s/set.db",
-                 folder);
-    return place;
+        snprintf(location, sizeof location,
+                 strcmp(store, "dir") == 0 ? "%s/set/r.record" : "%s/set.db", temp_dir);
+    return location;
 }
 
-/* A command with the text as "$1". */
-static void command_for(bool write, char *ret, size_t size) {
-    const char *place = foreign_place();
-    if (strcmp(kind, "redis") == 0)
+/* Formats a shell command that reads or writes the foreign content. "$1" is the text to write. */
+static void format_foreign_command(bool write, char *ret, size_t size) {
+    const char *location = foreign_location();
+    if (strcmp(store, "redis") == 0)
         snprintf(ret, size, "redis-cli -p %d %s t%d:%%g:r field %s", server.port,
-                 write ? "HSET" : "HGET", number, write ? "\"$1\" >/dev/null" : "");
-    else if (strcmp(kind, "postgresql") == 0)
+                 write ? "HSET" : "HGET", test_number, write ? "\"$1\" >/dev/null" : "");
+    else if (strcmp(store, "postgresql") == 0)
         snprintf(ret, size, "psql -qAtX -h 127.0.0.1 -p %d -U postgres t%d -c \"%s\"", server.port,
-                 number,
+                 test_number,
                  write ? "ALTER TABLE pawl.guarded RENAME TO old; CREATE TABLE pawl.guarded AS "
-                         "SELECT 'somebody''s "
-                         "own'::text AS note"
+                         "SELECT 'unrelated content'::text AS note"
                        : "SELECT note FROM pawl.guarded");
-    else if (strcmp(kind, "etcd") == 0)
+    else if (strcmp(store, "etcd") == 0)
         snprintf(ret, size, "ETCDCTL_API=3 etcdctl --endpoints 127.0.0.1:%d %s %s", server.port,
-                 write ? "put" : "get --print-value-only", place);
+                 write ? "put" : "get --print-value-only", location);
     else
-        snprintf(ret, size, write ? "printf %%s \"$1\" >%s" : "cat %s", place);
-    if (write && strcmp(kind, "etcd") == 0)
+        snprintf(ret, size, write ? "printf %%s \"$1\" >%s" : "cat %s", location);
+    if (write && strcmp(store, "etcd") == 0)
         strncat(ret, " \"$1\" >/dev/null", size - strlen(ret) - 1);
 }
 
 void foreign_write(const char *text) {
-    char inner[400], whole[700];
-    command_for(true, inner, sizeof inner);
+    char inner[400];
+    char whole[700];
+    format_foreign_command(true, inner, sizeof inner);
     snprintf(whole, sizeof whole, "set -- \"%s\"; %s", text, inner);
     assert_int_equal(system(whole), 0);
 }
 
 char *foreign_read(void) {
-    char command[400], text[256] = "";
-    command_for(false, command, sizeof command);
+    char command[400];
+    char text[256] = "";
+
+    format_foreign_command(false, command, sizeof command);
     FILE *pipe = popen(command, "re");
     assert_non_null(pipe);
     size_t n = fread(text, 1, sizeof text - 1, pipe);

@@ -1,39 +1,41 @@
-/* fixture.h: the set of resources that a test works on: a folder, or a prefix in a service of our
- * own. */
+/* Gives each guard test an empty store: a temporary directory, a key prefix or a database. */
 #ifndef PAWL_TESTS_CONTRACT_GUARD_FIXTURE_H
 #define PAWL_TESTS_CONTRACT_GUARD_FIXTURE_H
 #include "guard/store.h"
 #include <stdbool.h>
 
-extern const char *kind; /* dir, sqlite, redis, etcd */
-extern char folder[64], url[192];
+extern const char *store; /* "dir", "sqlite", "redis", "etcd" or "postgresql" */
+extern char temp_dir[64];
+extern char url[192];
 extern pawl_guard *guard;
 extern pawl_error error;
 
-void begin_kind(const char *name); /* "sqlite-wal": in a file with that journal mode */
-void end_kind(void);
+void start_store(const char *name); /* The name "sqlite-wal" selects SQLite in WAL mode. */
+void stop_store(void);
 int set_up(void **data);
 int tear_down(void **data);
 
 bool is_service(void);
 int service_port(void);
 void service_signal(int signal);
-void service_restart(void); /* with its data */
-int entries_of(const char *path);
+void service_restart(void); /* The service keeps its data. */
+int count_dir_entries(const char *path);
 
-/* Something that is no record where that of "r" would stand. */
+/* Writes another program's data to the location of the record of resource "r". */
 void foreign_write(const char *text);
-const char *foreign_place(void);
-char *foreign_read(void); /* to be freed */
+const char *foreign_location(void);
+char *foreign_read(void); /* The caller frees the result. */
 
-/* mirror.c: a resource and what it must have become. */
+/* The expected state of one resource. See mirror.c. */
 struct mirror {
     char resource[24];
-    struct guard_mark mark; /* rule 0: there is none */
+    struct guard_mark mark; /* The rule is 0 until the resource has a record. */
     char data[24];
     size_t resets;
 };
-/* One random step on the guard and on the mirror. NULL, or where they differ. */
+
+/* Applies one random operation to the guard and the mirror. Returns NULL if they agree, and a
+ * description of the difference otherwise. */
 const char *mirror_step(struct mirror *mirror, unsigned *seed);
 
 /* starvation.c */

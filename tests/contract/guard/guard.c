@@ -1,5 +1,4 @@
-/* What each kind of guard owes (docs/concepts.md), through the public header: every answer, and
- * that a refusal changes nothing. */
+/* Tests the behaviour that all guard stores share (see docs/concepts.md) through the public API. */
 #include "tests/contract/guard/fixture.h"
 #include <fcntl.h>
 #include <setjmp.h>
@@ -16,10 +15,10 @@
 #include <unistd.h>
 #include <cmocka.h>
 
-#define TOP INT64_C(9007199254740991) /* 2^53 - 1 */
-#define DAY INT64_C(86400000000)
+#define MAX_TOKEN INT64_C(9007199254740991) /* 2^53 - 1 */
+#define DAY_US INT64_C(86400000000)
 
-static pawl_guard_write of(const char *resource, int64_t token) {
+static pawl_guard_write make_write(const char *resource, int64_t token) {
     pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
     write.resource = resource;
     write.lock = "acct";
@@ -29,16 +28,16 @@ static pawl_guard_write of(const char *resource, int64_t token) {
 }
 
 static int put(const char *resource, int64_t token, const char *data) {
-    pawl_guard_write write = of(resource, token);
+    pawl_guard_write write = make_write(resource, token);
     return pawl_guard_put(guard, &write, data, strlen(data), &error);
 }
 
 static int seal(const char *resource, int64_t token) {
-    pawl_guard_write write = of(resource, token);
+    pawl_guard_write write = make_write(resource, token);
     return pawl_guard_seal(guard, &write, &error);
 }
 
-static void is(const char *resource, int64_t token, const char *data) {
+static void assert_record(const char *resource, int64_t token, const char *data) {
     pawl_guard_record *record = NULL;
     if (pawl_guard_get(guard, resource, &record, &error))
         fail_msg("get %s: %s", resource, error.message);
@@ -50,26 +49,30 @@ static void is(const char *resource, int64_t token, const char *data) {
     pawl_guard_free(record);
 }
 
-static void result(const char *part) {
-    if (!strstr(error.message, part)) fail_msg("'%s' does not say '%s'", error.message, part);
+static void assert_error_contains(const char *part) {
+    if (!strstr(error.message, part)) fail_msg("'%s' does not contain '%s'", error.message, part);
 }
 
-static void test_life_of_a_resource(void **data) {
+static void test_put_accepts_equal_or_higher_tokens(void **data) {
     (void)data;
     pawl_guard_record *record = NULL;
+
     assert_int_equal(pawl_guard_get(guard, "balance", &record, &error), PAWL_GNORECORD);
     assert_null(record);
     assert_int_equal(pawl_guard_reset(guard, "balance", 5, NULL, "why", &error), PAWL_GNORECORD);
+
     assert_int_equal(put("balance", 7, "1000"), PAWL_OK);
-    is("balance", 7, "1000");
+    assert_record("balance", 7, "1000");
     assert_int_equal(put("balance", 7, "1001"), PAWL_OK);
     assert_int_equal(put("balance", 8, ""), PAWL_OK);
-    is("balance", 8, "");
+    assert_record("balance", 8, "");
+
     assert_int_equal(put("balance", 7, "1500"), PAWL_GSTALE);
     assert_int_equal(error.code, PAWL_GSTALE);
-    result("stale token 7 from worker 1; current is 8, written by worker 1");
-    result("Nothing was changed.");
-    is("balance", 8, "");
+    assert_error_contains("stale token 7 from worker 1; current is 8, written by worker 1");
+    assert_error_contains("Nothing was changed.");
+    assert_record("balance", 8, "");
+
     assert_int_equal(pawl_guard_get(guard, "balance", &record, &error), PAWL_OK);
     assert_string_equal(record->lock, "acct");
     assert_string_equal(record->writer, "worker 1");
@@ -79,30 +82,32 @@ static void test_life_of_a_resource(void **data) {
     pawl_guard_free(record);
 }
 
-static void test_refusals_differ_and_change_nothing(void **data) {
+static void test_rejections_have_distinct_codes_and_change_nothing(void **data) {
     (void)data;
     assert_int_equal(put("r", 7, "data"), PAWL_OK);
-    pawl_guard_record *before, *after;
+    pawl_guard_record *before;
+    pawl_guard_record *after;
     assert_int_equal(pawl_guard_get(guard, "r", &before, &error), PAWL_OK);
 
-    pawl_guard_write write = of("r", 9);
+    pawl_guard_write write = make_write("r", 9);
     write.writer = "intruder";
     write.lock = "other";
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_GWRONGLOCK);
-    result("belongs to lock 'acct', not 'other'");
+    assert_error_contains("belongs to lock 'acct', not 'other'");
     assert_int_equal(pawl_guard_seal(guard, &write, &error), PAWL_GWRONGLOCK);
     assert_int_equal(put("r", 0, "x"), PAWL_GNOTOKEN);
     assert_int_equal(put("r", -1, "x"), PAWL_GBADTOKEN);
-    assert_int_equal(put("r", TOP, "x"), PAWL_GBADTOKEN);
-    result("9007199254740991");
-    assert_int_equal(put("r", (int64_t)time(NULL) * 1000000 + DAY + 60000000, "x"), PAWL_GBADTOKEN);
-    assert_int_equal(seal("r", TOP), PAWL_GBADTOKEN);
+    assert_int_equal(put("r", MAX_TOKEN, "x"), PAWL_GBADTOKEN);
+    assert_error_contains("9007199254740991");
+    assert_int_equal(put("r", (int64_t)time(NULL) * 1000000 + DAY_US + 60000000, "x"),
+                     PAWL_GBADTOKEN);
+    assert_int_equal(seal("r", MAX_TOKEN), PAWL_GBADTOKEN);
     assert_int_equal(put("r", 6, "x"), PAWL_GSTALE);
     assert_int_equal(seal("r", 6), PAWL_GSTALE);
     assert_int_equal(seal("r", 0), PAWL_GNOTOKEN);
     assert_int_equal(seal("r", -1), PAWL_GBADTOKEN);
 
-    is("r", 7, "data");
+    assert_record("r", 7, "data");
     assert_int_equal(pawl_guard_get(guard, "r", &after, &error), PAWL_OK);
     assert_string_equal(after->lock, before->lock);
     assert_string_equal(after->writer, before->writer);
@@ -112,56 +117,60 @@ static void test_refusals_differ_and_change_nothing(void **data) {
 
     /* A refused first write creates no record. */
     assert_int_equal(put("new", 0, "x"), PAWL_GNOTOKEN);
-    assert_int_equal(put("new", TOP, "x"), PAWL_GBADTOKEN);
+    assert_int_equal(put("new", MAX_TOKEN, "x"), PAWL_GBADTOKEN);
     assert_int_equal(pawl_guard_get(guard, "new", &after, &error), PAWL_GNORECORD);
 
-    assert_int_equal(put("r", (int64_t)time(NULL) * 1000000 + DAY - 60000000, "y"), PAWL_OK);
+    assert_int_equal(put("r", (int64_t)time(NULL) * 1000000 + DAY_US - 60000000, "y"), PAWL_OK);
 }
 
-static void test_last_digit(void **data) {
+static void test_largest_tokens_compare_exactly(void **data) {
     (void)data;
-    pawl_guard_write write = of("r", TOP - 1);
+    pawl_guard_write write = make_write("r", MAX_TOKEN - 1);
+
     write.flags = PAWL_GUARD_ACCEPT_JUMP;
     assert_int_equal(pawl_guard_put(guard, &write, "a", 1, &error), PAWL_OK);
-    is("r", TOP - 1, "a");
-    assert_int_equal(put("r", TOP - 2, "b"), PAWL_GSTALE);
-    result("current is 9007199254740990");
-    assert_int_equal(put("r", TOP, "c"), PAWL_OK);
-    assert_int_equal(put("r", TOP - 1, "d"), PAWL_GSTALE);
-    write.token = TOP + 1;
+    assert_record("r", MAX_TOKEN - 1, "a");
+    assert_int_equal(put("r", MAX_TOKEN - 2, "b"), PAWL_GSTALE);
+    assert_error_contains("current is 9007199254740990");
+    assert_int_equal(put("r", MAX_TOKEN, "c"), PAWL_OK);
+    assert_int_equal(put("r", MAX_TOKEN - 1, "d"), PAWL_GSTALE);
+    write.token = MAX_TOKEN + 1;
     assert_int_equal(pawl_guard_put(guard, &write, "e", 1, &error), PAWL_GBADTOKEN);
-    is("r", TOP, "c");
+    assert_record("r", MAX_TOKEN, "c");
 }
 
 static void test_seal_stops_the_old_holder_before_the_new_one_writes(void **data) {
     (void)data;
     assert_int_equal(put("acct", 7, "old"), PAWL_OK);
     assert_int_equal(seal("acct", 8), PAWL_OK);
-    is("acct", 8, "old");
+    assert_record("acct", 8, "old");
     assert_int_equal(put("acct", 7, "zombie"), PAWL_GSTALE);
-    result("current is 8, sealed by worker 1");
-    is("acct", 8, "old");
+    assert_error_contains("current is 8, sealed by worker 1");
+    assert_record("acct", 8, "old");
     assert_int_equal(put("acct", 8, "new"), PAWL_OK);
     assert_int_equal(seal("acct", 8), PAWL_OK);
-    is("acct", 8, "new");
+    assert_record("acct", 8, "new");
     assert_int_equal(seal("fresh", 10), PAWL_OK);
-    is("fresh", 10, NULL);
+    assert_record("fresh", 10, NULL);
     assert_int_equal(put("fresh", 9, "x"), PAWL_GSTALE);
 }
 
-static void test_reset_is_kept(void **data) {
+static void test_reset_sets_token_and_is_logged(void **data) {
     (void)data;
     assert_int_equal(put("r", 100, "data"), PAWL_OK);
     assert_int_equal(pawl_guard_reset(guard, "r", 50, "ana", "counter lost with db1", &error),
                      PAWL_OK);
-    is("r", 50, "data");
+    assert_record("r", 50, "data");
     assert_int_equal(put("r", 49, "x"), PAWL_GSTALE);
-    pawl_guard_write other = of("r", 60);
+
+    pawl_guard_write other = make_write("r", 60);
     other.lock = "other";
     assert_int_equal(pawl_guard_put(guard, &other, "x", 1, &error), PAWL_GWRONGLOCK);
     assert_int_equal(put("r", 51, "new"), PAWL_OK);
+
     assert_int_equal(pawl_guard_reset(guard, "r", 200, NULL, "and up again", &error), PAWL_OK);
     assert_int_equal(put("r", 199, "x"), PAWL_GSTALE);
+
     pawl_guard_record *record = NULL;
     assert_int_equal(pawl_guard_get(guard, "r", &record, &error), PAWL_OK);
     assert_int_equal(record->n_resets, 2);
@@ -173,72 +182,80 @@ static void test_reset_is_kept(void **data) {
     assert_int_equal(record->resets[1].to, 200);
     assert_true(record->resets[1].at_ms >= record->resets[0].at_ms);
     pawl_guard_free(record);
+
     assert_int_equal(pawl_guard_reset(guard, "r", 0, NULL, "x", &error), PAWL_EINVALID);
-    assert_int_equal(pawl_guard_reset(guard, "r", TOP + 1, NULL, "x", &error), PAWL_EINVALID);
+    assert_int_equal(pawl_guard_reset(guard, "r", MAX_TOKEN + 1, NULL, "x", &error), PAWL_EINVALID);
     assert_int_equal(pawl_guard_reset(guard, "r", 5, NULL, "", &error), PAWL_EINVALID);
 }
 
 static void test_rebind_moves_a_resource_to_another_lock(void **data) {
     (void)data;
-    pawl_guard_write wrong = of("r", 100);
+    pawl_guard_write wrong = make_write("r", 100);
+
     wrong.lock = "other";
     assert_int_equal(pawl_guard_put(guard, &wrong, "data", 4, &error), PAWL_OK);
     assert_int_equal(pawl_guard_rebind(guard, "r", "", 50, NULL, "typo", &error), PAWL_EINVALID);
     assert_int_equal(pawl_guard_rebind(guard, "r", "acct", 50, NULL, "typo", &error), PAWL_OK);
 
-    is("r", 50, "data");
+    assert_record("r", 50, "data");
     assert_int_equal(pawl_guard_put(guard, &wrong, "x", 1, &error), PAWL_GWRONGLOCK);
     assert_int_equal(put("r", 49, "x"), PAWL_GSTALE);
     assert_int_equal(put("r", 50, "new"), PAWL_OK);
 }
 
-static void test_rules(void **data) {
+static void test_gt_and_seq_rules_reject_repeated_writes(void **data) {
     (void)data;
-    pawl_guard_write write = of("once", 7);
+    pawl_guard_write write = make_write("once", 7);
+
     write.rule = PAWL_RULE_GT;
     assert_int_equal(seal("once-default", 7), PAWL_OK);
     assert_int_equal(pawl_guard_seal(guard, &write, &error), PAWL_OK);
     assert_int_equal(put("once", 7, "a"), PAWL_OK);
     assert_int_equal(put("once", 7, "b"), PAWL_GSTALE);
-    result("allows one write per token");
-    is("once", 7, "a");
+    assert_error_contains("allows one write per token");
+    assert_record("once", 7, "a");
+
     write.rule = PAWL_RULE_GE;
     write.token = 9;
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_EINVALID);
-    result("rule of this resource from gt to ge");
-    write = of("counted", 7);
+    assert_error_contains("rule of this resource from gt to ge");
+
+    write = make_write("counted", 7);
     write.rule = PAWL_RULE_SEQ;
     assert_int_equal(pawl_guard_put(guard, &write, "x", 1, &error), PAWL_EINVALID);
     write.seq = 1;
     assert_int_equal(pawl_guard_put(guard, &write, "1", 1, &error), PAWL_OK);
     write.rule = PAWL_RULE_DEFAULT;
     assert_int_equal(pawl_guard_put(guard, &write, "1", 1, &error), PAWL_GSTALE);
-    result("stale sequence 1 of token 7");
+    assert_error_contains("stale sequence 1 of token 7");
     write.seq = INT64_MAX;
     assert_int_equal(pawl_guard_put(guard, &write, "2", 1, &error), PAWL_OK);
     write.token = 8;
     write.seq = 1;
     assert_int_equal(pawl_guard_put(guard, &write, "3", 1, &error), PAWL_OK);
-    is("counted", 8, "3");
+    assert_record("counted", 8, "3");
 }
 
-static void test_install(void **data) {
+static void test_install_sets_default_rule(void **data) {
     (void)data;
     assert_int_equal(pawl_guard_install(guard, PAWL_RULE_GT, &error), PAWL_OK);
     assert_int_equal(pawl_guard_install(guard, PAWL_RULE_GT, &error), PAWL_OK);
     assert_int_equal(pawl_guard_install(guard, PAWL_RULE_SEQ, &error), PAWL_EINVALID);
     assert_int_equal(put("r", 7, "a"), PAWL_OK);
     assert_int_equal(put("r", 7, "b"), PAWL_GSTALE);
-    pawl_guard_write write = of("free", 7);
+
+    pawl_guard_write write = make_write("free", 7);
     write.rule = PAWL_RULE_GE;
     assert_int_equal(pawl_guard_put(guard, &write, "a", 1, &error), PAWL_OK);
     assert_int_equal(put("free", 7, "b"), PAWL_OK);
     assert_int_equal(pawl_guard_install(guard, 77, &error), PAWL_EINVALID);
 }
 
-static void test_names_and_data(void **data) {
+static void test_unusual_names_and_large_data_round_trip(void **data) {
     (void)data;
-    char longest[513], other[513];
+    char longest[513];
+    char other[513];
+
     memset(longest, '/', 512);
     longest[512] = 0;
     strcpy(other, longest);
@@ -266,25 +283,28 @@ static void test_names_and_data(void **data) {
         if (put(names[i], (int64_t)i + 1, names[i]))
             fail_msg("put %s: %s", names[i], error.message);
     for (size_t i = 0; i < n; i++)
-        is(names[i], (int64_t)i + 1, names[i]);
+        assert_record(names[i], (int64_t)i + 1, names[i]);
+
     static const char *const bad[] = {"", "\xC3", "\xED\xA0\x80", "\xF5\x80\x80\x80", "\xC0\x80"};
     for (size_t i = 0; i < sizeof bad / sizeof *bad; i++)
         assert_int_equal(put(bad[i], 1, "x"), PAWL_EINVALID);
-    char over[514];
-    memset(over, 'a', 513);
-    over[513] = 0;
-    assert_int_equal(put(over, 1, "x"), PAWL_EINVALID);
+
+    char too_long[514];
+    memset(too_long, 'a', 513);
+    too_long[513] = 0;
+    assert_int_equal(put(too_long, 1, "x"), PAWL_EINVALID);
     assert_int_equal(put("a", 0, "x"), PAWL_GNOTOKEN);
-    if (!is_service())
-        assert_in_range(entries_of(folder), 1,
-                        3); /* nothing was made outside the set; SQLite's journal */
+
+    /* No name escaped from the store. SQLite may add two journal files. */
+    if (!is_service()) assert_in_range(count_dir_entries(temp_dir), 1, 3);
+
     size_t length = 1 << 20;
     char *big = malloc(length);
     for (size_t i = 0; i < length; i++)
         big[i] = (char)(i * 7);
-    pawl_guard_write write = of("big", 1);
+    pawl_guard_write write = make_write("big", 1);
     assert_int_equal(pawl_guard_put(guard, &write, big, length, &error), PAWL_OK);
-    assert_int_equal(seal("big", 2), PAWL_OK); /* copies the data */
+    assert_int_equal(seal("big", 2), PAWL_OK); /* A seal may have to copy the data. */
     pawl_guard_record *record = NULL;
     assert_int_equal(pawl_guard_get(guard, "big", &record, &error), PAWL_OK);
     assert_int_equal(record->length, length);
@@ -293,30 +313,36 @@ static void test_names_and_data(void **data) {
     free(big);
 }
 
-/* While one is inside, another waits, and is then judged by the mark that the first one raised. */
-static void test_enter_keeps_others_out(void **data) {
+/* While one writer has entered the resource, others wait. Their tokens are then checked against the
+ * token of that writer. */
+static void test_enter_blocks_other_writers(void **data) {
     (void)data;
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
+
     options.wait_ms = 30;
     pawl_guard *second = NULL;
     assert_int_equal(pawl_guard_open(url, &options, &second, &error), PAWL_OK);
     assert_int_equal(put("r", 7, "a"), PAWL_OK);
-    pawl_guard_write write = of("r", 6), later = of("r", 9);
+    pawl_guard_write write = make_write("r", 6);
+    pawl_guard_write later = make_write("r", 9);
     if (is_service()) {
         assert_int_equal(pawl_guard_enter(guard, &write, &error), PAWL_EUNSUPPORTED);
-        result("cannot block other writers");
+        assert_error_contains("cannot block other writers");
         assert_int_equal(pawl_guard_fd(guard), -1);
         pawl_guard_leave(guard);
-        is("r", 7, "a");
+        assert_record("r", 7, "a");
         pawl_guard_close(second);
-        skip(); /* the rest needs a guard that can be entered */
+        skip(); /* The remaining checks need pawl_guard_enter. */
     }
+
     assert_int_equal(pawl_guard_enter(guard, &write, &error), PAWL_GSTALE);
+
     write.token = 8;
     if (pawl_guard_enter(guard, &write, &error)) fail_msg("enter: %s", error.message);
     assert_int_equal(put("r", 8, "x"), PAWL_EINVALID);
     assert_int_equal(pawl_guard_put(second, &later, "b", 1, &error), PAWL_ETIMEOUT);
-    assert_int_equal(pawl_guard_fd(guard) >= 0, strcmp(kind, "dir") == 0);
+    assert_int_equal(pawl_guard_fd(guard) >= 0, strcmp(store, "dir") == 0);
+
     pawl_guard_leave(guard);
     assert_int_equal(pawl_guard_fd(guard), -1);
     later.token = 7;
@@ -324,198 +350,222 @@ static void test_enter_keeps_others_out(void **data) {
     later.token = 9;
     assert_int_equal(pawl_guard_put(second, &later, "b", 1, &error), PAWL_OK);
     pawl_guard_close(second);
-    is("r", 9, "b");
+    assert_record("r", 9, "b");
 }
 
-static void test_foreign_content_is_left_alone(void **data) {
+static void test_foreign_content_is_not_overwritten(void **data) {
     (void)data;
-    static const char text[] = "somebody's own";
-    char *back;
-    /* a database that SQLite has open is not read again, least of all with a write-ahead log */
-    if (strncmp(kind, "sqlite", 6) != 0) assert_int_equal(put("other", 1, "x"), PAWL_OK);
+    static const char text[] = "unrelated content";
+    char *stored;
+
+    /* SQLite must not open the file yet, or it would use cached pages and miss the change. */
+    if (strncmp(store, "sqlite", 6) != 0) assert_int_equal(put("other", 1, "x"), PAWL_OK);
     foreign_write(text);
     assert_int_equal(put("r", 5, "x"), PAWL_EUNSAFE);
-    result(foreign_place());
+    assert_error_contains(foreign_location());
     pawl_guard_record *record = NULL;
     assert_int_equal(pawl_guard_get(guard, "r", &record, &error), PAWL_EUNSAFE);
-    assert_non_null(back = foreign_read());
-    assert_string_equal(back, text);
-    free(back);
+    assert_non_null(stored = foreign_read());
+    assert_string_equal(stored, text);
+    free(stored);
 }
 
-/* The service does not answer, or is gone: the error says where, and the handle is good again when
- * it is back. */
-static void test_service_away(void **data) {
+/* The error names the unresponsive server, and an open guard reconnects after a restart. */
+static void test_guard_recovers_after_service_outage(void **data) {
     (void)data;
     pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
-    pawl_guard_write write = of("r", 8);
-    pawl_guard *hasty = NULL;
+    pawl_guard_write write = make_write("r", 8);
+    pawl_guard *short_wait = NULL;
+
     options.wait_ms = 150;
     assert_int_equal(put("r", 7, "old"), PAWL_OK);
-    assert_int_equal(pawl_guard_open(url, &options, &hasty, &error), PAWL_OK);
+    assert_int_equal(pawl_guard_open(url, &options, &short_wait, &error), PAWL_OK);
+
     service_signal(SIGSTOP);
-    assert_int_equal(pawl_guard_put(hasty, &write, "new", 3, &error), PAWL_EUNREACHABLE);
-    result("127.0.0.1");
+    assert_int_equal(pawl_guard_put(short_wait, &write, "new", 3, &error), PAWL_EUNREACHABLE);
+    assert_error_contains("127.0.0.1");
     service_signal(SIGCONT);
-    pawl_guard_close(hasty);
-    is("r", 7, "old");
-    service_restart(); /* our connection is gone, the data are not */
+    pawl_guard_close(short_wait);
+    assert_record("r", 7, "old");
+
+    service_restart(); /* This closes the connection but keeps the data. */
     assert_int_equal(put("r", 9, "new"), PAWL_OK);
-    is("r", 9, "new");
+    assert_record("r", 9, "new");
     assert_int_equal(put("r", 8, "old"), PAWL_GSTALE);
 }
 
-static void test_moved_from_another_service(void **data) {
+static void test_stale_error_explains_change_of_service(void **data) {
     (void)data;
-    pawl_guard_write write = of("r", 9);
+    pawl_guard_write write = make_write("r", 9);
+
     write.service = "redis";
     assert_int_equal(pawl_guard_put(guard, &write, "a", 1, &error), PAWL_OK);
     write.token = 8;
     assert_int_equal(pawl_guard_put(guard, &write, "b", 1, &error), PAWL_GSTALE);
     if (strstr(error.message, "another service")) fail_msg("%s", error.message);
+
     write.service = "etcd";
     assert_int_equal(pawl_guard_put(guard, &write, "b", 1, &error), PAWL_GSTALE);
-    result("moved from another service (redis: to etcd:)");
-    result("pawl token advance URL --to 9");
+    assert_error_contains("moved from another service (redis: to etcd:)");
+    assert_error_contains("pawl token advance URL --to 9");
+
     pawl_guard_record *record = NULL;
     assert_int_equal(pawl_guard_get(guard, "r", &record, &error), PAWL_OK);
     assert_string_equal(record->service, "redis");
     pawl_guard_free(record);
-    assert_int_equal(put("r", 10, "c"), PAWL_OK); /* by one that does not tell */
+
+    assert_int_equal(put("r", 10, "c"), PAWL_OK); /* This write names no service. */
     assert_int_equal(pawl_guard_get(guard, "r", &record, &error), PAWL_OK);
     assert_string_equal(record->service, "");
     pawl_guard_free(record);
+
     write.service = "a name that is longer than a scheme";
     assert_int_equal(pawl_guard_put(guard, &write, "b", 1, &error), PAWL_EINVALID);
 }
 
-/* A disk that is full, by a limit on the size of files. */
+/* A file size limit simulates a full disk. */
 static void test_failed_write_leaves_the_old_record(void **data) {
     (void)data;
     size_t length = 1 << 20;
     char *big = calloc(1, length);
+
     assert_non_null(big);
     assert_int_equal(put("r", 7, "old"), PAWL_OK);
     pid_t pid = fork();
-    if (pid == 0) { /* the limit is a process' own */
+    if (pid == 0) { /* Only the child gets the limit. */
         struct rlimit limit = {100000, 100000};
-        pawl_guard_write write = of("r", 8);
+        pawl_guard_write write = make_write("r", 8);
         pawl_guard *full = NULL;
         signal(SIGXFSZ, SIG_IGN);
         if (setrlimit(RLIMIT_FSIZE, &limit) || pawl_guard_open(url, NULL, &full, NULL)) _exit(1);
         int code = pawl_guard_put(full, &write, big, length, &error);
-        bool says_where = strstr(error.message, folder) != NULL;
+        bool names_path = strstr(error.message, temp_dir) != NULL;
         write.token = 9;
-        int next = pawl_guard_put(full, &write, "small", 5, NULL); /* the handle is still good */
+        /* The guard must still be usable. */
+        int next = pawl_guard_put(full, &write, "small", 5, NULL);
         pawl_guard_close(full);
-        _exit(code == PAWL_EUNREACHABLE && says_where && next == PAWL_OK ? 0 : 2);
+        _exit(code == PAWL_EUNREACHABLE && names_path && next == PAWL_OK ? 0 : 2);
     }
+
     int status;
     waitpid(pid, &status, 0);
     free(big);
     assert_int_equal(status, 0);
-    is("r", 9, "small");
+    assert_record("r", 9, "small");
     assert_int_equal(put("r", 8, "x"), PAWL_GSTALE);
 }
 
-static void test_fork(void **data) {
+static void test_forked_child_can_use_only_an_unused_guard(void **data) {
     (void)data;
     assert_int_equal(put("r", 7, "a"), PAWL_OK);
     pid_t pid = fork();
     if (pid == 0) {
-        bool right = put("r", 8, "b") == PAWL_EINVALID && strstr(error.message, "fork");
+        bool refused = put("r", 8, "b") == PAWL_EINVALID && strstr(error.message, "fork");
         pawl_guard_close(guard);
-        _exit(right ? 0 : 1);
+        _exit(refused ? 0 : 1);
     }
+
     int status;
     waitpid(pid, &status, 0);
     assert_int_equal(status, 0);
     assert_int_equal(put("r", 8, "c"), PAWL_OK);
-    is("r", 8, "c");
-    pawl_guard *unused = NULL; /* opened before, first used in the child */
+    assert_record("r", 8, "c");
+
+    /* This guard is opened before the fork and first used in the child. */
+    pawl_guard *unused = NULL;
     assert_int_equal(pawl_guard_open(url, NULL, &unused, &error), PAWL_OK);
     if ((pid = fork()) == 0) {
-        pawl_guard_write write = of("r", 9);
+        pawl_guard_write write = make_write("r", 9);
         _exit(pawl_guard_put(unused, &write, "d", 1, NULL));
     }
+
     waitpid(pid, &status, 0);
     assert_int_equal(status, 0);
     pawl_guard_close(unused);
-    is("r", 9, "d");
+    assert_record("r", 9, "d");
 }
 
-static void test_arguments(void **data) {
+static void test_invalid_arguments_are_refused(void **data) {
     (void)data;
-    pawl_guard *none = NULL;
-    assert_int_equal(pawl_guard_open("nothing:x", NULL, &none, &error), PAWL_EINVALID);
-    result("dir: sqlite:");
-    result("redis+sentinel: postgresql: postgres: etcd: etcds:");
-    assert_int_equal(pawl_guard_open("dir:", NULL, &none, &error), PAWL_EINVALID);
+    pawl_guard *opened = NULL;
+
+    assert_int_equal(pawl_guard_open("nothing:x", NULL, &opened, &error), PAWL_EINVALID);
+    assert_error_contains("dir: sqlite:");
+    assert_error_contains("redis+sentinel: postgresql: postgres: etcd: etcds:");
+    assert_int_equal(pawl_guard_open("dir:", NULL, &opened, &error), PAWL_EINVALID);
+
     char unknown[256];
     snprintf(unknown, sizeof unknown, "%s%cmode=fast", url, strchr(url, '?') ? '&' : '?');
-    assert_int_equal(pawl_guard_open(unknown, NULL, &none, &error), PAWL_EINVALID);
-    result("mode");
-    assert_null(none);
-    pawl_guard_write write = of("r", 1);
+    assert_int_equal(pawl_guard_open(unknown, NULL, &opened, &error), PAWL_EINVALID);
+    assert_error_contains("mode");
+    assert_null(opened);
+
+    pawl_guard_write write = make_write("r", 1);
     write.lock = NULL;
     assert_int_equal(pawl_guard_put(guard, &write, "", 0, &error), PAWL_EINVALID);
-    write = of("r", 1);
+    write = make_write("r", 1);
     write.flags = 8;
     assert_int_equal(pawl_guard_put(guard, &write, "", 0, &error), PAWL_EINVALID);
     write.flags = 0;
     write.rule = 9;
     assert_int_equal(pawl_guard_put(guard, &write, "", 0, NULL), PAWL_EINVALID);
+
     char unreachable[128];
     snprintf(unreachable, sizeof unreachable,
-             is_service() ? "%s://127.0.0.1:1" : "%s:%s/no/such/place", kind, folder);
-    assert_int_equal(pawl_guard_open(unreachable, NULL, &none, &error), PAWL_OK);
-    write = of("r", 1);
-    int code = pawl_guard_put(none, &write, "", 0, &error);
+             is_service() ? "%s://127.0.0.1:1" : "%s:%s/no/such/place", store, temp_dir);
+    assert_int_equal(pawl_guard_open(unreachable, NULL, &opened, &error), PAWL_OK);
+    write = make_write("r", 1);
+    int code = pawl_guard_put(opened, &write, "", 0, &error);
     assert_true(code == PAWL_EUNREACHABLE || code == PAWL_EDENIED);
-    result(is_service() ? "127.0.0.1" : "/no/such/place");
-    pawl_guard_close(none);
+    assert_error_contains(is_service() ? "127.0.0.1" : "/no/such/place");
+    pawl_guard_close(opened);
     pawl_guard_close(NULL);
+
     assert_string_equal(pawl_guard_rule_name(PAWL_RULE_SEQ), "seq");
     assert_null(pawl_guard_rule_name(9));
 }
 
-/* Random steps on a few resources, beside a reference that has nothing but guard_check: the same
- * answers, the same records. */
-static void test_same_answers(void **data) {
+/* The store must produce the same results and records as a model built on guard_check. */
+static void test_random_operations_match_reference_model(void **data) {
     (void)data;
-    const char *given = getenv("PAWL_TEST_SEED");
-    unsigned seed = given ? (unsigned)strtoul(given, NULL, 10) : (unsigned)time(NULL);
+    const char *seed_text = getenv("PAWL_TEST_SEED");
+    unsigned seed = seed_text ? (unsigned)strtoul(seed_text, NULL, 10) : (unsigned)time(NULL);
     struct mirror mirror[3] = {0};
+
     print_message("# PAWL_TEST_SEED=%u\n", seed);
-    for (int i = 0; i < (is_service() ? 1000 : 400); i++) { /* files are flushed each time */
-        const char *why = mirror_step(&mirror[rand_r(&seed) % 3], &seed);
-        if (why) fail_msg("step %d: %s", i, why);
+
+    /* File stores run fewer steps because they flush every write. */
+    for (int i = 0; i < (is_service() ? 1000 : 400); i++) {
+        const char *difference = mirror_step(&mirror[rand_r(&seed) % 3], &seed);
+        if (difference) fail_msg("step %d: %s", i, difference);
     }
 }
 
 int main(int argc, char **argv) {
-    begin_kind(argc > 1 ? argv[1] : "dir");
-#define T(f) cmocka_unit_test_setup_teardown(f, set_up, tear_down)
-    struct CMUnitTest tests[] = {T(test_life_of_a_resource),
-                                 T(test_refusals_differ_and_change_nothing),
-                                 T(test_last_digit),
-                                 T(test_seal_stops_the_old_holder_before_the_new_one_writes),
-                                 T(test_reset_is_kept),
-                                 T(test_rebind_moves_a_resource_to_another_lock),
-                                 T(test_rules),
-                                 T(test_install),
-                                 T(test_names_and_data),
-                                 T(test_enter_keeps_others_out),
-                                 T(test_foreign_content_is_left_alone),
-                                 T(test_moved_from_another_service),
-                                 T(test_fork),
-                                 T(test_arguments),
-                                 T(test_same_answers),
-                                 T(test_busy_old_holder_cannot_starve_a_seal),
-                                 T(test_failed_write_leaves_the_old_record)};
+    start_store(argc > 1 ? argv[1] : "dir");
+#define GUARD_TEST(function) cmocka_unit_test_setup_teardown(function, set_up, tear_down)
+    struct CMUnitTest tests[] = {
+        GUARD_TEST(test_put_accepts_equal_or_higher_tokens),
+        GUARD_TEST(test_rejections_have_distinct_codes_and_change_nothing),
+        GUARD_TEST(test_largest_tokens_compare_exactly),
+        GUARD_TEST(test_seal_stops_the_old_holder_before_the_new_one_writes),
+        GUARD_TEST(test_reset_sets_token_and_is_logged),
+        GUARD_TEST(test_rebind_moves_a_resource_to_another_lock),
+        GUARD_TEST(test_gt_and_seq_rules_reject_repeated_writes),
+        GUARD_TEST(test_install_sets_default_rule),
+        GUARD_TEST(test_unusual_names_and_large_data_round_trip),
+        GUARD_TEST(test_enter_blocks_other_writers),
+        GUARD_TEST(test_foreign_content_is_not_overwritten),
+        GUARD_TEST(test_stale_error_explains_change_of_service),
+        GUARD_TEST(test_forked_child_can_use_only_an_unused_guard),
+        GUARD_TEST(test_invalid_arguments_are_refused),
+        GUARD_TEST(test_random_operations_match_reference_model),
+        GUARD_TEST(test_busy_old_holder_cannot_starve_a_seal),
+        GUARD_TEST(test_failed_write_leaves_the_old_record)};
     size_t last = sizeof tests / sizeof *tests - 1;
-    if (is_service()) tests[last] = (struct CMUnitTest)T(test_service_away);
-    int failures = cmocka_run_group_tests_name(kind, tests, NULL, NULL);
-    end_kind();
+    if (is_service())
+        tests[last] = (struct CMUnitTest)GUARD_TEST(test_guard_recovers_after_service_outage);
+    int failures = cmocka_run_group_tests_name(store, tests, NULL, NULL);
+    stop_store();
     return failures;
 }

@@ -1,4 +1,4 @@
-/* A seal completes however often the old holder writes. */
+/* Tests that a seal completes no matter how often the old holder writes. */
 #include "lab/harness/proxy.h"
 #include "tests/contract/guard/fixture.h"
 #include <poll.h>
@@ -34,16 +34,16 @@ static pawl_guard *open_with_long_wait(const char *address) {
  * resource locked almost all the time. Closes `started` after its first write. */
 static _Noreturn void write_until_refused(int started) {
     prctl(PR_SET_PDEATHSIG, SIGKILL);
-    pawl_guard *own = open_with_long_wait(url);
+    pawl_guard *handle = open_with_long_wait(url);
     pawl_guard_write request = with_token(OLD_TOKEN);
 
     for (;; started = -1) {
-        int code = is_service() ? pawl_guard_put(own, &request, "old", 3, NULL)
-                                : pawl_guard_enter(own, &request, NULL);
+        int code = is_service() ? pawl_guard_put(handle, &request, "old", 3, NULL)
+                                : pawl_guard_enter(handle, &request, NULL);
         if (code) _exit(code);
         if (started >= 0) close(started);
         if (!is_service()) poll(NULL, 0, 200);
-        pawl_guard_leave(own);
+        pawl_guard_leave(handle);
     }
 }
 
@@ -51,12 +51,15 @@ static _Noreturn void write_until_refused(int started) {
 static void start_writers(pid_t writers[], int count) {
     int started[2];
     char byte;
+
     assert_int_equal(pipe(started), 0);
+
     for (int i = 0; i < count; i++) {
         writers[i] = fork();
         assert_true(writers[i] >= 0);
         if (writers[i] == 0) write_until_refused(started[1]);
     }
+
     close(started[1]);
     assert_int_equal(read(started[0], &byte, 1), 0);
     close(started[0]);
@@ -70,9 +73,10 @@ static int exit_status(pid_t pid) {
 }
 
 /* A service is reached over a slow link, so that the old holder wins every race. */
-static int seal_from_a_distance(void) {
+static int seal_over_slow_link(void) {
     struct proxy *proxy = is_service() ? proxy_start(service_port()) : NULL;
     char address[sizeof url + 16];
+
     strcpy(address, url);
     if (proxy) {
         size_t port_at = (size_t)(strstr(url, "127.0.0.1:") - url) + strlen("127.0.0.1:");
@@ -81,10 +85,10 @@ static int seal_from_a_distance(void) {
         proxy_delay(proxy, PROXY_TO_SERVER, 100);
     }
 
-    pawl_guard *own = open_with_long_wait(address);
+    pawl_guard *handle = open_with_long_wait(address);
     pawl_guard_write request = with_token(NEW_TOKEN);
-    int code = pawl_guard_seal(own, &request, &error);
-    pawl_guard_close(own);
+    int code = pawl_guard_seal(handle, &request, &error);
+    pawl_guard_close(handle);
     if (proxy) proxy_stop(proxy);
     return code;
 }
@@ -92,10 +96,12 @@ static int seal_from_a_distance(void) {
 void test_busy_old_holder_cannot_starve_a_seal(void **state) {
     (void)state;
     pid_t writers[WRITERS];
-    int count = is_service() ? 1 : WRITERS; /* on etcd, writers with one token are not queued */
+
+    /* etcd does not queue writers that have the same token. */
+    int count = is_service() ? 1 : WRITERS;
     start_writers(writers, count);
 
-    if (seal_from_a_distance() != PAWL_OK) fail_msg("seal: %s", error.message);
+    if (seal_over_slow_link() != PAWL_OK) fail_msg("seal: %s", error.message);
     for (int i = 0; i < count; i++)
         assert_int_equal(exit_status(writers[i]), PAWL_GSTALE);
 
@@ -105,7 +111,7 @@ void test_busy_old_holder_cannot_starve_a_seal(void **state) {
     assert_string_equal(record->data, is_service() ? "old" : "");
     pawl_guard_free(record);
 
-    /* The contended seal leaves nothing behind that outlives a reset. */
+    /* After a reset, no state from the contended seal may block the old token. */
     pawl_guard_write request = with_token(OLD_TOKEN);
     assert_int_equal(pawl_guard_reset(guard, "balance", OLD_TOKEN, "ana", "test", &error), PAWL_OK);
     assert_int_equal(pawl_guard_put(guard, &request, "new", 3, &error), PAWL_OK);

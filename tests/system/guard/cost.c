@@ -1,6 +1,6 @@
-/* What a guard costs: a put, against the same durable write without a guard, interleaved in one
- * run. The bar is the median ratio of three tries: 1.3. Regime: one writer, 100 bytes, one
- * resource, the handle stays open. */
+/* Compares a guarded put with the same durable write without a guard. One writer alternates between
+ * the two, writing 100 bytes to one resource. The median ratio of three runs must not exceed
+ * 1.3. */
 #include "os/clock.h"
 #include "pawl_guard.h"
 #include <fcntl.h>
@@ -19,8 +19,9 @@
 #include <cmocka.h>
 
 enum { TRIES = 3, PAIRS = 100 };
-static const char *kind = "dir";
-static char base[] = "/tmp/pawl-cost-XXXXXX", data[100];
+static const char *store = "dir";
+static char temp_dir[] = "/tmp/pawl-cost-XXXXXX";
+static char data[100];
 
 /* --- the write without a guard --- */
 
@@ -32,15 +33,15 @@ static sqlite3_stmt *upsert;
 
 static void raw_open(void) {
     char path[64];
-    if (strcmp(kind, "dir") == 0) {
-        snprintf(path, sizeof path, "%s/raw", base);
+    if (strcmp(store, "dir") == 0) {
+        snprintf(path, sizeof path, "%s/raw", temp_dir);
         mkdir(path, 0777);
         dir_fd = open(path, O_RDONLY | O_DIRECTORY);
         assert_true(dir_fd >= 0);
         return;
     }
 #ifdef WITH_SQLITE
-    snprintf(path, sizeof path, "%s/raw.db", base);
+    snprintf(path, sizeof path, "%s/raw.db", temp_dir);
     assert_int_equal(sqlite3_open(path, &db), SQLITE_OK);
     assert_int_equal(
         sqlite3_exec(
@@ -58,7 +59,7 @@ static void raw_open(void) {
 }
 
 static void raw_write(void) {
-    if (strcmp(kind, "dir") == 0) {
+    if (strcmp(store, "dir") == 0) {
         int fd = openat(dir_fd, "balance.new", O_WRONLY | O_CREAT | O_TRUNC, 0666);
         assert_int_equal(write(fd, data, sizeof data), sizeof data);
         assert_int_equal(fsync(fd), 0);
@@ -77,72 +78,83 @@ static void raw_write(void) {
 #endif
 }
 
-/* --- */
+/* --- measurement --- */
 
-static int ascending(const void *a, const void *b) {
-    double x = *(const double *)a, y = *(const double *)b;
+static int compare_doubles(const void *a, const void *b) {
+    double x = *(const double *)a;
+    double y = *(const double *)b;
     return x < y ? -1 : x > y;
 }
 
 static double median(double *values, size_t n) {
-    qsort(values, n, sizeof *values, ascending);
+    qsort(values, n, sizeof *values, compare_doubles);
     return values[n / 2];
 }
 
-static double ratio_of(pawl_guard *guard) {
-    static double raw[PAIRS], guarded[PAIRS], ratios[PAIRS];
+static double measure_ratio(pawl_guard *guard) {
+    static double raw[PAIRS];
+    static double guarded[PAIRS];
+    static double ratios[PAIRS];
     static int64_t token = 1796043852633178;
-    pawl_guard_write w = PAWL_GUARD_WRITE_INIT;
-    w.resource = "balance";
-    w.lock = "acct";
-    w.writer = "worker 1";
+    pawl_guard_write request = PAWL_GUARD_WRITE_INIT;
+
+    request.resource = "balance";
+    request.lock = "acct";
+    request.writer = "worker 1";
+
     for (int i = 0; i < PAIRS; i++) {
-        w.token = ++token;
-        /* SQLite skips a write that changes nothing */
+        request.token = ++token;
+        /* The data must differ, because SQLite skips a write that changes nothing. */
         snprintf(data, sizeof data, "%099ld", (long)token);
-        for (int turn = 0; turn < 2;
-             turn++) { /* each comes first in every other pair: the disk is shared */
-            int64_t began = clock_now_ns();
+        /* Alternate which write goes first, because both use the same disk. */
+        for (int turn = 0; turn < 2; turn++) {
+            int64_t start_ns = clock_now_ns();
             bool guard_turn = turn == i % 2;
             if (guard_turn)
-                assert_int_equal(pawl_guard_put(guard, &w, data, sizeof data, NULL), PAWL_OK);
+                assert_int_equal(pawl_guard_put(guard, &request, data, sizeof data, NULL), PAWL_OK);
             else
                 raw_write();
-            (guard_turn ? guarded : raw)[i] = (double)(clock_now_ns() - began) / 1000;
+            (guard_turn ? guarded : raw)[i] = (double)(clock_now_ns() - start_ns) / 1000;
         }
         ratios[i] = guarded[i] / raw[i];
     }
-    double a = median(raw, PAIRS), b = median(guarded, PAIRS), ratio = median(ratios, PAIRS);
+
+    double raw_us = median(raw, PAIRS);
+    double guarded_us = median(guarded, PAIRS);
+    double ratio = median(ratios, PAIRS);
     print_message("%s: put %.0f us, the same write without a guard %.0f us (p50 of %d), ratio of "
                   "pairs %.2f\n",
-                  kind, b, a, PAIRS, ratio);
+                  store, guarded_us, raw_us, PAIRS, ratio);
     return ratio;
 }
 
-static void test_cost(void **unused) {
+static void test_put_overhead_meets_target(void **unused) {
     (void)unused;
-    char url[64], command[80];
+    char url[64];
+    char command[80];
     double ratios[TRIES];
     pawl_guard *guard;
-    assert_non_null(mkdtemp(base));
-    snprintf(url, sizeof url, strcmp(kind, "dir") == 0 ? "dir:%s/set" : "sqlite:%s/set.db", base);
+
+    assert_non_null(mkdtemp(temp_dir));
+    snprintf(url, sizeof url, strcmp(store, "dir") == 0 ? "dir:%s/set" : "sqlite:%s/set.db",
+             temp_dir);
     assert_int_equal(pawl_guard_open(url, NULL, &guard, NULL), PAWL_OK);
     raw_open();
     for (int i = 0; i < TRIES; i++)
-        ratios[i] = ratio_of(guard);
+        ratios[i] = measure_ratio(guard);
     pawl_guard_close(guard);
-    snprintf(command, sizeof command, "rm -rf '%s'", base);
+    snprintf(command, sizeof command, "rm -rf '%s'", temp_dir);
     assert_int_equal(system(command), 0);
-    double middle = median(ratios, TRIES);
-    if (middle > 1.3) fail_msg("a put costs %.2f times the write without a guard", middle);
+    double ratio = median(ratios, TRIES);
+    if (ratio > 1.3) fail_msg("a put costs %.2f times the write without a guard", ratio);
 }
 
 int main(int argc, char **argv) {
-    if (argc > 1) kind = argv[1];
-    if (!getenv("PAWL_TEST_BENCH")) { /* other tests run beside the short form */
+    if (argc > 1) store = argv[1];
+    if (!getenv("PAWL_TEST_BENCH")) { /* The measurement needs an idle machine. */
         puts("1..0 # SKIP PAWL_TEST_BENCH=1");
         return 0;
     }
-    const struct CMUnitTest tests[] = {cmocka_unit_test(test_cost)};
-    return cmocka_run_group_tests_name(kind, tests, NULL, NULL);
+    const struct CMUnitTest tests[] = {cmocka_unit_test(test_put_overhead_meets_target)};
+    return cmocka_run_group_tests_name(store, tests, NULL, NULL);
 }
