@@ -21,14 +21,14 @@ _pawl_words() {
 
 # Offers the words in $1 that start with $cur.
 _pawl_offer() {
-    COMPREPLY=($(compgen -W "$1" -- "$cur"))
+    mapfile -t COMPREPLY < <(compgen -W "$1" -- "$cur")
     COMPREPLY=("${COMPREPLY[@]#"$prefix"}")
 }
 
 # Completes the path $2. $1 is -d for directories or -f for files.
 _pawl_files() {
     local IFS=$'\n'
-    COMPREPLY=($(compgen "$1" -- "$2"))
+    mapfile -t COMPREPLY < <(compgen "$1" -- "$2")
     compopt -o filenames 2>/dev/null || :
 }
 
@@ -93,7 +93,7 @@ _pawl() {
             [ "$i" -lt "$cword" ] && [ "${words[i]}" = -- ] && i=$((i + 1))
             if declare -F _command_offset >/dev/null; then _command_offset "$i"
             elif [ "$cword" -gt "$i" ] || [[ $cur == */* ]]; then _pawl_files -f "$cur"
-            else COMPREPLY=($(compgen -c -- "$cur")); fi
+            else mapfile -t COMPREPLY < <(compgen -c -- "$cur"); fi
             return
         fi
     done

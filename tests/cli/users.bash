@@ -8,7 +8,7 @@ users_setup() {
     unset PAWL_URL
     export PAWL_CONFIG=/dev/null
     umask 022
-    cd -P "$BATS_TEST_TMPDIR"
+    cd -P "$BATS_TEST_TMPDIR" || return
     chmod a+x "$BATS_RUN_TMPDIR" .. .
     pids=()
 

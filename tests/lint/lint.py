@@ -1,8 +1,10 @@
 #!/usr/bin/python3
-"""lint.py [--root DIR]: rules of the house that no compiler knows. Speaks TAP, one line a rule.
-lint.py --self-test: plants a violation of each rule in a scratch tree and expects that very rule to fail.
+"""Checks project rules that the compiler cannot check, and prints one TAP line per rule.
 
-A rule is a function that yields "file:line: what is wrong". EXCEPTIONS names what may break a rule, and why.
+    lint.py [--root DIR]   checks a source tree
+    lint.py --self-test    checks that each rule detects a sample violation
+
+A rule is a generator of "file:line: problem" strings. Its docstring is the test name.
 """
 import os
 import re
@@ -12,25 +14,47 @@ import tempfile
 
 EXCEPTIONS = {
     # (rule, file): why
-    ("clocks", "src/os/clock.c"): "the one place that reads a clock",
-    ("clocks", "lab/harness/skew.c"): "it is a clock: what a server with a wrong one sees",
-    ("clocks", "lab/bench/peer_worker.c"): "the contract of the peer bench counts in CLOCK_MONOTONIC",
-    ("clocks", "src/core/pool.c"): "a condition variable knows no CLOCK_BOOTTIME: naps of a second, the deadline is looked at after each",
-    ("headers_stand_alone", "src/backends/etcd/etcd.h"): "includes what protoc-c makes in the build folder",
-    ("headers_stand_alone", "src/backends/etcd/txn.h"): "the same",
-    ("no_sleeps_in_tests", "tests/system/run/run_worker.c"): "the pace of a load; nothing is decided by it",
+    ("clocks", "src/os/clock.c"): "implements the clock functions",
+    ("clocks", "lab/harness/skew.c"): "emulates a wrong clock for servers",
+    ("clocks", "lab/bench/peer_worker.c"): "the external benchmark harness requires CLOCK_MONOTONIC",
+    ("clocks", "src/core/pool.c"): "condition variables do not support CLOCK_BOOTTIME",
+    ("headers_stand_alone", "src/backends/etcd/etcd.h"): "includes a generated header",
+    ("headers_stand_alone", "src/backends/etcd/txn.h"): "includes a generated header",
+    ("standard_terms", "tests/lint/lint.py"): "lists the terms",
+    ("standard_terms", "tests/cli/fixtures/schema-0.1.sql"): "a copy of the 0.1 schema",
+    ("no_sleeps_in_tests", "tests/system/run/run_worker.c"): "paces a workload; no assertion depends on it",
 }
 CODE = ("include", "src", "cli", "lab")
 ALL = CODE + ("tests",)
 FUNCTION_LINES = 120
 
+# The headers that each directory may include, in addition to its own, base/ and os/.
+LAYERS = {
+    "src/os": (),
+    "src/base": (),
+    "src/net": ("net/",),
+    "src/guard": (),
+    "src/core": (),
+    "src/api": ("core/", "guard/"),
+    "src/backends": ("guard/", "net/"),
+    "cli/common": (),
+    "cli/supervisor": ("cli/common/",),
+    "cli/cmd": ("cli/common/", "cli/supervisor/"),
+    "lab": ("lab/", "net/", "cli/common/secrets.h", "backends/etcd/etcd.pb-c.h"),
+}
 
-def files(root, folders, endings):
-    for folder in folders:
-        for at, folder_names, names in os.walk(os.path.join(root, folder)):
-            folder_names.sort()
+RETIRED_TERMS = ("questions?", "keepers?", "hubs?", "life", "pokes?", "nonsense",
+                 "greet(s|ing)?", "dial", "souls?", "rack", "folders?", "event[ _]form",
+                 "whoever", "somebody", "(?<!guard_row_)anew", "for[ _]ever", "give[sn]?[ _]back", "lets?[ _]go",
+                 "(stands?|stood)[ _]still", "in[ _]vain")
+
+
+def files(root, directories, suffixes):
+    for directory in directories:
+        for at, subdirectories, names in os.walk(os.path.join(root, directory)):
+            subdirectories.sort()
             for name in sorted(names):
-                if name.endswith(endings):
+                if name.endswith(suffixes):
                     yield os.path.relpath(os.path.join(at, name), root)
 
 
@@ -40,7 +64,7 @@ def read(root, path):
 
 
 def code_only(text):
-    """Comments and the insides of strings blanked, lines kept."""
+    """Blanks comments and string contents, and keeps the line numbers."""
     def blank(match):
         found = match.group(0)
         if found[0] in "\"'":
@@ -49,12 +73,12 @@ def code_only(text):
     return re.sub(r'/\*.*?\*/|//[^\n]*|"(?:\\.|[^"\\\n])*"|\'(?:\\.|[^\'\\\n])*\'', blank, text, flags=re.S)
 
 
-def grep(root, rule, folders, pattern, why, endings=(".c", ".h")):
-    for path in files(root, folders, endings):
+def grep(root, rule, directories, pattern, why, suffixes=(".c", ".h")):
+    for path in files(root, directories, suffixes):
         if (rule, path) in EXCEPTIONS:
             continue
         text = read(root, path)
-        text = code_only(text) if endings == (".c", ".h") else text
+        text = code_only(text) if suffixes == (".c", ".h") else text
         for number, line in enumerate(text.splitlines(), 1):
             match = re.search(pattern, line)
             if match:
@@ -62,20 +86,20 @@ def grep(root, rule, folders, pattern, why, endings=(".c", ".h")):
 
 
 def clocks(root):
-    """wall clocks stay out of deadlines: clocks are read in src/os/clock.c only"""
+    """only src/os/clock.c reads a clock"""
     yield from grep(root, "clocks", CODE,
                     r"\b(CLOCK_REALTIME\w*|gettimeofday|clock_gettime|pthread_cond_(timed|clock)wait|sem_timedwait|ftime"
                     r"|(?<![\w.>])time\s*\(\s*(NULL|0|&))",
-                    "take clock_now_ns, or clock_wall_us for people and tokens")
-    yield from grep(root, "clocks", ALL, r"\bCLOCK_MONOTONIC\w*", "does not count suspends: CLOCK_BOOTTIME")
+                    "use clock_now_ns, or clock_wall_us for timestamps and tokens")
+    yield from grep(root, "clocks", ALL, r"\bCLOCK_MONOTONIC\w*", "excludes suspended time; use CLOCK_BOOTTIME")
 
 
-def silent_library(root):
+def library_side_effects(root):
     """the library prints nothing, reads no environment, installs no handler, never exits or sleeps"""
-    yield from grep(root, "silent_library", ("src", "include"),
+    yield from grep(root, "library_side_effects", ("src", "include"),
                     r"(?<![\w.>])(printf|vprintf|fprintf(?!\(file,)|vfprintf|dprintf|puts|fputs(?!\([^;]*, file\))"
                     r"|putchar|perror|getenv|secure_getenv|setenv|exit|_exit|abort|system|popen|signal|sigaction|sleep|usleep|nanosleep|syslog)\s*\(",
-                    "not in src/, but to a FILE *file that is given")
+                    "not allowed in the library; write only to a caller's `FILE *file`")
 
 
 def short_functions(root):
@@ -84,13 +108,13 @@ def short_functions(root):
         start = 0
         for number, line in enumerate(code_only(read(root, path)).splitlines(), 1):
             if re.match(r"[A-Za-z_](?!\w*:)", line):
-                start = number  # the last line that begins at the margin and is no label
+                start = number  # the last unindented line that is not a label
             if line == "}" and number - start + 1 > FUNCTION_LINES and ("short_functions", path) not in EXCEPTIONS:
                 yield f"{path}:{start}: a function of {number - start + 1} lines, {FUNCTION_LINES} allowed"
 
 
 def no_sleeps_in_tests(root):
-    """tests wait for events, or ask for a condition until a deadline; they do not sleep"""
+    """tests wait for an event or poll a condition instead of sleeping"""
     yield from grep(root, "no_sleeps_in_tests", ("tests",), r"(?<![\w.>])(sleep|usleep|nanosleep|clock_nanosleep)\s*\(",
                     "wait for an event")
     yield from grep(root, "no_sleeps_in_tests", ("tests",), r"^\s*sleep\s+([1-9]|0?\.[1-9])", "wait for an event",
@@ -99,28 +123,28 @@ def no_sleeps_in_tests(root):
 
 def headers_stand_alone(root):
     """each header compiles by itself; pawl.h as C++ too"""
-    include = [f"-I{os.path.join(root, folder)}" for folder in ("include", "src", ".")]
+    include = [f"-I{os.path.join(root, directory)}" for directory in ("include", "src", ".")]
     libpq = subprocess.run(["pkg-config", "--cflags", "libpq"], capture_output=True, text=True)
     include += libpq.stdout.split()
     compilers = (("cc", "c", "-std=gnu11", ALL), ("g++", "c++", "-std=c++11", ("include",)))
-    for compiler, language, standard, folders in compilers:
-        for path in files(root, folders, (".h",)):
+    for compiler, language, standard, directories in compilers:
+        for path in files(root, directories, (".h",)):
             if ("headers_stand_alone", path) in EXCEPTIONS:
                 continue
             done = subprocess.run([compiler, "-x", language, standard, "-D_GNU_SOURCE", "-Wall", "-Wextra", "-Werror",
                                    "-Wno-unused-function", "-fsyntax-only", *include, "-include", os.path.join(root, path), "/dev/null"],
                                   capture_output=True, text=True)
             if done.returncode:
-                yield f"{path}: not by itself as {language}: {(done.stderr.strip() or '?').splitlines()[0]}"
+                yield f"{path}: does not compile alone as {language}: {(done.stderr.strip() or '?').splitlines()[0]}"
 
 
 def nothing_unfinished(root):
-    """no marks of unfinished work"""
+    """no file has a marker of unfinished work"""
     yield from grep(root, "nothing_unfinished", ALL + ("docs", "man", "tools", "examples"), r"\b(TODO|FIXME|XXX|HACK)\b", "finish it, or say so in the docs",
                     (".c", ".h", ".sh", ".md", ".bats", ".lua", ".sql", ".build", ".1", ".3", ".7"))
 
 
-def links_lead_somewhere(root):
+def links_resolve(root):
     """every relative link in the documents leads to a file, and every anchor to a heading"""
     documents = [name for name in sorted(os.listdir(root)) if name.endswith(".md")]
     documents += list(files(root, ("docs", "models", "examples"), (".md",)))
@@ -150,40 +174,40 @@ def named_tests_exist(root):
 
 
 def every_test_is_registered(root):
-    """every test file is named in the meson.build of its folder"""
+    """every test file is named in the meson.build of its directory"""
     for path in files(root, ("tests",), (".bats", ".c")):
-        folder, name = os.path.split(path)
-        if folder == "tests/lib":
+        directory, name = os.path.split(path)
+        if directory == "tests/lib":
             continue
-        build = read(root, f"{folder}/meson.build") if os.path.exists(os.path.join(root, folder, "meson.build")) else ""
+        build = read(root, f"{directory}/meson.build") if os.path.exists(os.path.join(root, directory, "meson.build")) else ""
         stem = name.rsplit(".", 1)[0]
         if not re.search(rf"'([^']*/)?({re.escape(name)}|{re.escape(stem)}|{re.escape(re.sub('^(test|fuzz)_', '', stem))})'", build):
-            other = os.path.dirname(folder)
+            other = os.path.dirname(directory)
             above = read(root, f"{other}/meson.build") if os.path.exists(os.path.join(root, other, "meson.build")) else ""
-            if f"{os.path.basename(folder)}/{name}" not in above:
-                yield f"{path}: not in {folder}/meson.build"
+            if f"{os.path.basename(directory)}/{name}" not in above:
+                yield f"{path}: not in {directory}/meson.build"
 
 
-def told(text, name):
-    """The statements of C that tell this finding: from one semicolon to the next."""
+def reporting_statements(text, name):
+    """Returns the C statements that report the finding with this ID."""
     return [text[text.rfind(";", 0, at.start()) + 1:text.find(";", at.start())] for at in re.finditer(f'"{name}"[,;]', text)]
 
 
-def findings_are_planted(root):
-    """each finding of pawl doctor that can be a warning or unsafe is planted by a test, and no test plants another"""
+def findings_are_tested(root):
+    """a test triggers every doctor finding that can be a warning or unsafe"""
     code = {path: read(root, path) for path in files(root, ("src", "cli"), ("doctor.c",))}
     tests = "".join(read(root, path) for path in files(root, ("tests/cli", "tests/system"), (".bats", ".c")) if "doctor" in path)
-    planted = set(re.findall(r"\b([A-Z]\d\d) (?:warning|unsafe)\b", tests))
+    tested = set(re.findall(r"\b([A-Z]\d\d) (?:warning|unsafe)\b", tests))
     known = set()
     for path, text in code.items():
         for name in sorted(set(re.findall(r'"([A-Z]\d\d)"', text))):
             known.add(name)
-            judged = told(text, name)
-            only_tells = judged and not any(re.search(r"WARNING|UNSAFE|level", one) for one in judged)
-            if name not in planted and not only_tells:
-                yield f"{path}: {name} is planted by no test"
-    for name in sorted(planted - known):
-        yield f"tests plant {name}, which doctor does not tell"
+            statements = reporting_statements(text, name)
+            informational = statements and not any(re.search(r"WARNING|UNSAFE|level", one) for one in statements)
+            if name not in tested and not informational:
+                yield f"{path}: no test triggers {name}"
+    for name in sorted(tested - known):
+        yield f"a test expects {name}, which doctor never reports"
 
 
 def c_tests_do_not_return(root):
@@ -231,18 +255,45 @@ def bats_checks_can_fail(root):
                     yield f"{path}:{number}: {advice}"
 
 
-RULES = (clocks, silent_library, short_functions, no_sleeps_in_tests, headers_stand_alone, nothing_unfinished,
-         links_lead_somewhere, named_tests_exist, every_test_is_registered, findings_are_planted,
+def layers(root):
+    """each directory includes only the layers below it, and no backend includes another"""
+    for path in files(root, CODE, (".c", ".h")):
+        directory = os.path.dirname(path)
+        layer = next((name for name in LAYERS if f"{directory}/".startswith(f"{name}/")), None)
+        if not layer or ("layers", path) in EXCEPTIONS:
+            continue
+
+        allowed = ("base/", "os/", directory.removeprefix("src/") + "/", *LAYERS[layer])
+        for header in re.findall(r'^#include "(.*/.*)"', read(root, path), flags=re.M):
+            if not header.startswith(allowed):
+                yield f"{path}: {layer} must not include {header}"
+
+
+def standard_terms(root):
+    """no file uses a term that was retired after version 0.1"""
+    suffixes = (".c", ".h", ".hpp", ".md", ".bats", ".bash", ".sh", ".py", ".lua", ".sql", ".pml",
+                ".build", ".yml", ".svg", ".1", ".3", ".5", ".7")
+    directories = ALL + ("completions", "docs", "examples", "man", "models", "ops", "tools")
+    pattern = rf"(?i)(?<![a-z])({'|'.join(RETIRED_TERMS)})(?![a-z])"
+    yield from grep(root, "standard_terms", directories, pattern,
+                    "use the standard term; see the glossary in docs/concepts.md", suffixes)
+
+
+RULES = (layers, standard_terms, clocks, library_side_effects, short_functions, no_sleeps_in_tests, headers_stand_alone, nothing_unfinished,
+         links_resolve, named_tests_exist, every_test_is_registered, findings_are_tested,
          c_tests_do_not_return, bats_checks_can_fail)
 
-PLANTED = (  # rule, file, text
+VIOLATIONS = (  # rule, file, text
+    (layers, "src/backends/redlock/a.c", '#include "backends/redis/redis.h"\n'),
+    (layers, "src/core/a.c", '#include "api/registry.h"\n'),
+    (standard_terms, "src/a.c", "void keeper_run(void);\n"),
     (clocks, "src/a.c", "int64_t f(void) { return time(NULL); }\n"),
     (clocks, "src/a.c", "    clock_gettime(CLOCK_REALTIME, &t);\n"),
     (clocks, "tests/a.c", "    clock_gettime(CLOCK_MONOTONIC_RAW, &t);\n"),
     (clocks, "cli/a.c", "    gettimeofday(&t, NULL);\n"),
-    (silent_library, "src/x/a.c", '    fprintf(stderr, "x");\n'),
-    (silent_library, "src/a.c", 'const char *f(void) { return getenv("HOME"); }\n'),
-    (silent_library, "src/a.c", "    signal(SIGPIPE, SIG_IGN);\n"),
+    (library_side_effects, "src/x/a.c", '    fprintf(stderr, "x");\n'),
+    (library_side_effects, "src/a.c", 'const char *f(void) { return getenv("HOME"); }\n'),
+    (library_side_effects, "src/a.c", "    signal(SIGPIPE, SIG_IGN);\n"),
     (short_functions, "lab/a.c", "int f(void) {\n" + "    g();\n" * (FUNCTION_LINES - 1) + "}\n"),
     (short_functions, "lab/a.c", "int f(void) {\nout:\n" + "    g();\n" * (FUNCTION_LINES - 2) + "}\n"),
     (short_functions, "lab/a.c", "int f(int a,\n      int b) {\n" + "    g();\n" * (FUNCTION_LINES - 1) + "}\n"),
@@ -258,26 +309,26 @@ PLANTED = (  # rule, file, text
     (headers_stand_alone, "src/a.h", "int64_t f(void);\n"),
     (headers_stand_alone, "include/a.h", "struct a { int class; };\nint f(struct a *new);\n"),
     (nothing_unfinished, "src/a.c", "/* TODO: the rest */\n"),
-    (links_lead_somewhere, "docs/a.md", "see [b](b.md)\n"),
-    (links_lead_somewhere, "docs/a.md", "# one\nsee [b](#two)\n"),
+    (links_resolve, "docs/a.md", "see [b](b.md)\n"),
+    (links_resolve, "docs/a.md", "# one\nsee [b](#two)\n"),
     (every_test_is_registered, "tests/cli/a.bats", "@test x {\n}\n"),
-    (findings_are_planted, "src/x/doctor.c", '    tell(l, "E99", bad(old, PAWL_CHECK_WARNING), "version", seen, "", "");\n'),
-    (findings_are_planted, "src/api/doctor.c", '    pawl_finding f = {sizeof f, PAWL_CHECK_UNSAFE, "C99", "a", seen, "", ""};\n'),
-    (findings_are_planted, "tests/cli/doctor.bats", '    planted "a fault" "E99 warning"\n'),
+    (findings_are_tested, "src/x/doctor.c", '    report(doctor, "E99", bad(old, PAWL_CHECK_WARNING), "version", seen, "", "");\n'),
+    (findings_are_tested, "src/api/doctor.c", '    pawl_finding f = {sizeof f, PAWL_CHECK_UNSAFE, "C99", "a", seen, "", ""};\n'),
+    (findings_are_tested, "tests/cli/doctor.bats", '    assert_doctor_finds "a fault" "E99 warning"\n'),
     (named_tests_exist, "docs/a.md", "[`nothing`](../tests/ok.bats)\n"),
 )
-HARMLESS = {
+CLEAN_TREE = {
     "src/ok.c": '/* time(NULL), getenv("x") */\nint f(void) {\n    log->printf("time(NULL)");\n    uptime(0);\n'
                 '    snprintf(a, b, "printf()");\n' + "    g();\n" * (FUNCTION_LINES - 5) + "}\n",
     "src/os/clock.c": "    clock_gettime(CLOCK_REALTIME, &t);\n",
-    "src/api/doctor.c": '    tell(l, "E01", PAWL_CHECK_OK, "version", seen, "", "");\n',
+    "src/api/doctor.c": '    report(doctor, "E01", PAWL_CHECK_OK, "version", seen, "", "");\n',
     "tests/meson.build": "files('cli/doctor.bats')\ntest('ok', bats, args: files('ok.bats'))\ntest('a', files('a.c', 'a.bats'))\n",
     "tests/ok.bats": '    pawl run n -- sleep 60 &\n',
     "docs/ok.md": "# A heading: with `code`\n[x](#a-heading-with-code) [y](ok.md) [z](https://example.org/#q) [`sleep`](../tests/ok.bats)\n",
 }
 
 
-def plant(root, tree):
+def write_tree(root, tree):
     for path, text in tree.items():
         full = os.path.join(root, path)
         os.makedirs(os.path.dirname(full), exist_ok=True)
@@ -286,11 +337,11 @@ def plant(root, tree):
 
 
 def self_test():
-    print(f"1..{len(PLANTED) + 1}")
+    print(f"1..{len(VIOLATIONS) + 1}")
     bad = 0
-    for number, (rule, path, text) in enumerate((*PLANTED, (None, "src/ok.h", "int f(void);\n")), 1):
+    for number, (rule, path, text) in enumerate((*VIOLATIONS, (None, "src/ok.h", "int f(void);\n")), 1):
         with tempfile.TemporaryDirectory() as root:
-            plant(root, {**HARMLESS, path: text})
+            write_tree(root, {**CLEAN_TREE, path: text})
             broken = {other.__name__ for other in RULES if list(other(root))}
         wanted = {rule.__name__} if rule else set()
         good = broken == wanted

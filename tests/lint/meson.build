@@ -1,4 +1,4 @@
-# Rules of the house that no compiler knows, and the proof that each rule catches what it is for.
+# Static checks, and a self-test of the project rules.
 python = find_program('python3')
 lint = files('lint.py')
 test('lint', python, args: [lint, '--root', meson.project_source_root()], suite: 'lint',
@@ -6,3 +6,6 @@ test('lint', python, args: [lint, '--root', meson.project_source_root()], suite:
 test('lint-catches', python, args: [lint, '--self-test'], suite: 'lint', protocol: 'tap',
     timeout: 60)
 test('luacheck', find_program('luacheck.sh'), suite: 'lint', protocol: 'tap', timeout: 300)
+foreach tool : ['clang-format', 'shellcheck']
+  test(tool, files('tools.sh'), args: tool, suite: 'lint', protocol: 'tap', timeout: 120)
+endforeach
