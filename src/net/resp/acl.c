@@ -63,7 +63,11 @@ static bool is_denied(const redisReply *reply) {
     return reply->type == REDIS_REPLY_ERROR && resp_error_has_code(reply->str, "NOPERM");
 }
 
-/* The error text shows whether the command or the key was denied. */
+/* Redis says "no permissions to access" for a key or channel, and "to run" for a command. */
+static bool lacks_pattern(const redisReply *reply) {
+    return strstr(reply->str, "permissions to access") != NULL;
+}
+
 static void record_probe_result(const struct resp_config *config, const redisReply *reply,
                                 const struct permission *permission,
                                 struct resp_acl_report *report) {
@@ -71,7 +75,7 @@ static void record_probe_result(const struct resp_config *config, const redisRep
     if (!is_denied(reply)) return;
 
     snprintf(keys, sizeof keys, "~%s*", config->prefix);
-    if (strstr(reply->str, "of the keys"))
+    if (lacks_pattern(reply))
         add_missing(report, keys, FOR_LOCKING);
     else
         add_missing(report, permission->name, permission->purpose);
@@ -119,8 +123,7 @@ void resp_acl_check_channel(const struct resp_config *config, struct resp_conn *
         AUTO_REPLY reply = NULL;
         result = resp_read_reply(conn, deadline, &reply, NULL);
         if (result == OP_OK && is_denied(reply))
-            add_missing(report, strstr(reply->str, "of the channels") ? pattern : names[i],
-                        FOR_WAITING);
+            add_missing(report, lacks_pattern(reply) ? pattern : names[i], FOR_WAITING);
     }
 }
 

@@ -7,6 +7,8 @@
 static const char is_replica[] = "the server is a replica; connect to the primary";
 static const char needs_password[] = "the server requires a password; use redis://:password@host, "
                                      "or redis://user:password@host for an ACL user";
+static const char script_denied[] =
+    "the user lacks a permission that the scripts need; pawl doctor --acl prints the required ACL";
 static const char is_cluster[] =
     "Redis Cluster is not supported; use a single primary or redlock://";
 
@@ -32,9 +34,8 @@ static const struct known_error {
     {"WRONGPASS", PAWL_EDENIED, "the user or password is wrong"},
     {"NOPERM", PAWL_EDENIED,
      "the user lacks a permission; pawl doctor --acl prints the required ACL"},
-    {"user executing the script can't", PAWL_EDENIED,
-     "the user lacks a permission that the scripts need; pawl doctor --acl prints the required "
-     "ACL"},
+    {"user executing the script can't", PAWL_EDENIED, script_denied}, /* up to Redis 7.0 */
+    {"ACL failure in script", PAWL_EDENIED, script_denied},
     {"DENIED", PAWL_EDENIED, "the server is in protected mode and accepts only local clients"},
     {"MOVED", PAWL_EUNSUPPORTED, is_cluster},
     {"CROSSSLOT", PAWL_EUNSUPPORTED, is_cluster},
@@ -90,10 +91,12 @@ static void expand_placeholders(const struct resp_conn *conn, const char *text, 
 int resp_error_safe_length(const char *reply) {
     /* The script's hash and line number are cut off too, because they do not help users. */
     static const char *const suffixes[] = {", with args", " script: "};
+    static const char acl_failure[] = "ERR ACL failure in script: ";
+    const char *details = starts_with(reply, acl_failure) ? reply + strlen(acl_failure) : reply;
     size_t length = strnlen(reply, MAX_QUOTED_BYTES);
 
     for (size_t i = 0; i < sizeof suffixes / sizeof *suffixes; i++) {
-        const char *end = strstr(reply, suffixes[i]);
+        const char *end = strstr(details, suffixes[i]);
         if (end && (size_t)(end - reply) < length) length = (size_t)(end - reply);
     }
     return (int)length;

@@ -113,7 +113,8 @@ end
 
 if type(position) == 'number' then
   redis.call('PEXPIRE', queue_key, QUEUE_TTL_MS)
-elseif position.err:find("can't run this command") or position.err:find('NOPERM') then
+elseif position.err:find("can't run this command") or position.err:find('NOPERM')
+    or position.err:find('ACL failure') then
   position = POSITION_DENIED
 else
   return position
