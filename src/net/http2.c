@@ -263,7 +263,8 @@ static enum op_result fail_connection(struct http2 *http, const char *reason, pa
     const char *alert = http->tls ? tls_alert(http->tls) : "";
     if (*alert)
         error_set(
-            error, strstr(alert, "certificate") ? PAWL_EDENIED : PAWL_EUNREACHABLE, http->node,
+            error, tls_certificate_rejected(http->tls) ? PAWL_EDENIED : PAWL_EUNREACHABLE,
+            http->node,
             "%s: the server refused the TLS connection: %s; check the cert and key parameters",
             http2_error_prefix(http), alert);
     else if (http->wrong_protocol)

@@ -15,7 +15,7 @@ struct tls {
     SSL_CTX *context;
     SSL *ssl;
     BIO_METHOD *method;
-    const char *alert;
+    int alert; /* the number of the alert that the server sent, or 0 */
     const char *alpn;
     const char *service;
     const char *plaintext_hint;
@@ -175,6 +175,13 @@ static int events_to_wait_for(struct tls *tls, int result) {
     }
 }
 
+static void record_alert(struct tls *tls) {
+    unsigned long ssl_error = ERR_peek_last_error();
+    int alert = ERR_GET_REASON(ssl_error) - SSL_AD_REASON_OFFSET;
+    if (ERR_GET_LIB(ssl_error) == ERR_LIB_SSL && alert > 0 && alert <= UINT8_MAX)
+        tls->alert = alert;
+}
+
 enum op_result tls_handshake(struct tls *tls, int *ret_events, pawl_error *error) {
     ERR_clear_error();
     int result = SSL_do_handshake(tls->ssl);
@@ -197,8 +204,11 @@ enum op_result tls_handshake(struct tls *tls, int *ret_events, pawl_error *error
         return OP_FAILED;
     }
 
-    if (verify_result == X509_V_OK)
-        return fail_with_ssl_error(tls->node, PAWL_EUNREACHABLE, "the TLS handshake failed", error);
+    if (verify_result == X509_V_OK) {
+        record_alert(tls);
+        int code = tls_certificate_rejected(tls) ? PAWL_EDENIED : PAWL_EUNREACHABLE;
+        return fail_with_ssl_error(tls->node, code, "the TLS handshake failed", error);
+    }
 
     error_set(error, PAWL_EDENIED, tls->node,
               "%s: the server's certificate was not accepted for '%s': %s; check the cacert and "
@@ -270,15 +280,31 @@ static ssize_t map_io_result(struct tls *tls, int result, int *events) {
     }
 
     /* With TLS 1.3, a rejection of the client certificate arrives after the handshake. */
-    unsigned long ssl_error = ERR_peek_last_error();
-    if (ERR_GET_LIB(ssl_error) == ERR_LIB_SSL && ERR_GET_REASON(ssl_error) >= SSL_AD_REASON_OFFSET)
-        tls->alert = SSL_alert_desc_string_long(ERR_GET_REASON(ssl_error) - SSL_AD_REASON_OFFSET);
+    record_alert(tls);
     ERR_clear_error();
     return errno ? -1 : 0;
 }
 
 const char *tls_alert(const struct tls *tls) {
-    return tls->alert ? tls->alert : "";
+    /* OpenSSL describes this alert as "unknown". */
+    if (tls->alert == SSL_AD_CERTIFICATE_REQUIRED) return "certificate required";
+    return tls->alert ? SSL_alert_desc_string_long(tls->alert) : "";
+}
+
+bool tls_certificate_rejected(const struct tls *tls) {
+    switch (tls->alert) {
+    case SSL_AD_BAD_CERTIFICATE:
+    case SSL_AD_UNSUPPORTED_CERTIFICATE:
+    case SSL_AD_CERTIFICATE_REVOKED:
+    case SSL_AD_CERTIFICATE_EXPIRED:
+    case SSL_AD_CERTIFICATE_UNKNOWN:
+    case SSL_AD_UNKNOWN_CA:
+    case SSL_AD_ACCESS_DENIED:
+    case SSL_AD_CERTIFICATE_REQUIRED:
+        return true;
+    default:
+        return false;
+    }
 }
 
 ssize_t tls_recv(struct tls *tls, void *buffer, size_t size, int *events) {

@@ -35,6 +35,9 @@ void tls_timeout_error(const struct tls_options *options, const char *node, pawl
 /* Returns the server's TLS alert, such as "certificate required", or an empty string. */
 const char *tls_alert(const struct tls *tls);
 
+/* Returns true if the server's alert says that the client certificate is missing or invalid. */
+bool tls_certificate_rejected(const struct tls *tls);
+
 /* Accepts NULL. With `quiet`, it does not send close_notify to the server. */
 void tls_close(struct tls *tls, bool quiet);
 /* Like recv(2) and send(2). On EAGAIN, *events receives the events to poll for. */

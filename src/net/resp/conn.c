@@ -151,6 +151,18 @@ static void report_wait_failure(const struct resp_conn *conn, int result, int64_
     }
 }
 
+/* Returns false, and reports nothing, unless the server rejected the client certificate. */
+static bool report_rejected_certificate(const struct resp_conn *conn, pawl_error *error) {
+    if (!conn->tls || !tls_certificate_rejected(conn->tls)) return false;
+
+    char reason[160];
+    snprintf(reason, sizeof reason,
+             "the server refused the TLS connection: %s; check the cert and key parameters",
+             tls_alert(conn->tls));
+    resp_set_error(conn, PAWL_EDENIED, reason, error);
+    return true;
+}
+
 static ssize_t send_some(struct resp_conn *conn, const char *data, size_t size) {
     conn->events = POLLOUT;
     return conn->tls ? tls_send(conn->tls, data, size, &conn->events)
@@ -174,7 +186,8 @@ enum op_result resp_flush(struct resp_conn *conn, struct deadline deadline, pawl
         }
         if (errno == EINTR) continue;
         if (errno != EAGAIN) {
-            report_errno(conn, PAWL_EUNREACHABLE, "the connection broke", error);
+            if (!report_rejected_certificate(conn, error))
+                report_errno(conn, PAWL_EUNREACHABLE, "the connection broke", error);
             return sent || conn->tls ? OP_INDETERMINATE : OP_FAILED;
         }
         if (!start_ns) start_ns = clock_now_ns();
@@ -239,7 +252,7 @@ static enum op_result receive(struct resp_conn *conn, int flags, pawl_error *err
     if (n < 0 && errno == EAGAIN) return OP_REJECTED;
     if (n <= 0) {
         if (n == 0) errno = 0;
-        report_disconnect(conn, error);
+        if (!report_rejected_certificate(conn, error)) report_disconnect(conn, error);
         return OP_FAILED;
     }
 

@@ -176,8 +176,8 @@ static void test_mutual_tls_requires_valid_client_certificate(void **state) {
     int port = members[0].port;
     assert_url_works("etcds://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/client.crt&key=%s/client.key",
                      port, dir, dir, dir);
-    assert_url_fails(PAWL_EDENIED, "bad certificate", "etcds://127.0.0.1:%d?cacert=%s/ca.crt", port,
-                     dir);
+    assert_url_fails(PAWL_EDENIED, "refused the TLS connection",
+                     "etcds://127.0.0.1:%d?cacert=%s/ca.crt", port, dir);
 
     shell("cd %s && openssl req -x509 -key client.key -out self.crt -subj /CN=client", dir);
     assert_url_fails(PAWL_EDENIED, "refused the TLS connection",

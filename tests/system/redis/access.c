@@ -187,12 +187,8 @@ static void test_tls_verifies_certificates(void **state) {
     assert_connect_fails(
         format_url("rediss://127.0.0.1:%d?cacert=%s/ca.crt&cert=%s/ca.key", tls_port, dir, dir),
         PAWL_EINVALID, "client certificate");
-    struct probe probe;
-
-    /* The server requires a client certificate. */
-    probe_open(&probe, "rediss://127.0.0.1:%d?cacert=%s/ca.crt", tls_port, dir);
-    assert_int_equal(probe_connect(&probe), OP_FAILED);
-    probe_close(&probe);
+    assert_connect_fails(format_url("rediss://127.0.0.1:%d?cacert=%s/ca.crt", tls_port, dir),
+                         PAWL_EDENIED, "certificate required");
     assert_connect_fails(format_url("redis://127.0.0.1:%d", tls_port), PAWL_EUNREACHABLE, "");
     assert_connect_fails(format_url("rediss://127.0.0.1:%d", other.port), PAWL_EUNREACHABLE,
                          "TLS handshake");
