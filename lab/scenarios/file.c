@@ -48,8 +48,9 @@ static void run_removed(struct fixture *fixture) {
     worker_release(fixture, a);
 }
 
-/* Starts a process with a dead process's pid, as can happen after a reboot or pid wraparound. */
-static void reuse_pid(struct fixture *fixture, pid_t pid) {
+/* Starts a process with a dead process's pid, as can happen after a reboot or pid wraparound.
+ * Returns false if an unrelated process already has the pid. */
+static bool reuse_pid(struct fixture *fixture, pid_t pid) {
     struct clone_args args = {
         .exit_signal = SIGCHLD, .set_tid = (uint64_t)(uintptr_t)&pid, .set_tid_size = 1};
     pid_t parent = getpid();
@@ -62,8 +63,9 @@ static void reuse_pid(struct fixture *fixture, pid_t pid) {
         _exit(0);
     }
 
-    if (child < 0 && errno != EEXIST) /* EEXIST: the pid has already been reused */
+    if (child < 0 && errno != EEXIST)
         fixture_skip(fixture, "choosing a pid needs CAP_SYS_ADMIN: %s", strerror(errno));
+    return child > 0;
 }
 
 static void run_pid(struct fixture *fixture) {
@@ -76,7 +78,7 @@ static void run_pid(struct fixture *fixture) {
     worker_write(fixture, a);
     pid_t pid = a->pid;
     worker_kill(fixture, a);
-    reuse_pid(fixture, pid);
+    bool is_our_child = reuse_pid(fixture, pid);
     fixture_log(fixture, "another program gets A's pid");
 
     if (worker_acquire(fixture, b, 4000))
@@ -84,8 +86,11 @@ static void run_pid(struct fixture *fixture) {
     else
         fixture_violation(fixture,
                           "the lock is never freed, because the dead holder's pid was reused");
-    kill(pid, SIGKILL);
-    waitpid(pid, NULL, 0);
+
+    if (is_our_child) {
+        kill(pid, SIGKILL);
+        waitpid(pid, NULL, 0);
+    }
 }
 
 static void write_line(const char *path, const char *format, unsigned id) {
