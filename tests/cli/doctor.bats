@@ -319,6 +319,8 @@ start_redis() {
     assert_output_contains "CONFIG GET timeout is not allowed for this user"
     redis ACL SETUSER limited -publish
     assert_doctor_finds "redis: no permission for PUBLISH" "R09 unseen R10 unseen R11 warning R12 warning" "$limited"
+    run --separate-stderr doctor --json "$limited?prefix=pawl:a:"
+    jq -es 'map(select(.id == "R11"))[0].fix | endswith(" &pawl:a:*")' <<<"$output"
     redis ACL SETUSER limited +publish -scan
     assert_doctor_finds "redis: no permission for SCAN" "R09 unseen R10 unseen R12 warning" "$limited"
     run --separate-stderr -1 doctor --json "$limited"

@@ -214,10 +214,13 @@ static enum op_result check_notifications(const struct doctor *doctor, struct de
                                         deadline, reply, &allowed, error);
     if (result != OP_OK) return result;
 
+    char fix[RESP_PREFIX_MAX + 64];
+    snprintf(fix, sizeof fix, "ACL SETUSER ... +publish +subscribe &%s*",
+             doctor->conn->backend->config.prefix);
     report(doctor, "R11", allowed ? PAWL_CHECK_OK : PAWL_CHECK_WARNING, "notifications",
            allowed ? "PUBLISH is allowed" : reply,
            "waiters are not notified of a release, so they can take several seconds to notice it",
-           "ACL SETUSER ... +publish +subscribe &pawl:*");
+           fix);
     return OP_OK;
 }
 
