@@ -409,7 +409,7 @@ int pawl_guarantees(pawl_client *client, char *json, size_t size, pawl_error *er
 const char *pawl_strerror(int code);
 
 /* Returns the library version and the available backends, as in "0.1.0 file mem redis; layout 1".
- * Not thread-safe, because each call rewrites the same static buffer. */
+ * The string is static. Thread-safe. */
 const char *pawl_version(void);
 
 /* Sets *options to PAWL_OPTIONS_INIT, for languages that cannot use C macros. `size` is the size of

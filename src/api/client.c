@@ -9,6 +9,7 @@
 #include "os/clock.h"
 #include "os/process.h"
 #include "pawl_guard.h"
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -279,12 +280,18 @@ PAWL_EXPORT size_t pawl_metrics(char *text, size_t size) {
 
 /* --- version, defaults and error strings --- */
 
-PAWL_EXPORT const char *pawl_version(void) {
-    static char text[160];
+static char version_text[160];
+
+static void format_version(void) {
     char list[128];
     registry_list_schemes(list, sizeof list);
-    snprintf(text, sizeof text, PAWL_VERSION_TEXT " %s; layout 1", list);
-    return text;
+    snprintf(version_text, sizeof version_text, PAWL_VERSION_TEXT " %s; layout 1", list);
+}
+
+PAWL_EXPORT const char *pawl_version(void) {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, format_version);
+    return version_text;
 }
 
 PAWL_EXPORT void pawl_options_init(pawl_options *options, size_t size) {
