@@ -52,9 +52,12 @@ bool lease_attach_locked(pawl_lock *lock) {
         while (lease && (lease->closed || lease->backend.ttl_ms != lock->request.ttl_ms))
             lease = list_next(lease, link);
         if (!lease) {
-            if (!heap_reserve(&client->leases, client->n_locks + ++client->n_shared_leases) ||
-                !(lease = malloc(sizeof *lease)))
+            if (!heap_reserve(&client->leases, client->n_locks + client->n_shared_leases + 1))
                 return false;
+            lease = malloc(sizeof *lease);
+            if (!lease) return false;
+
+            client->n_shared_leases++;
             init_lease(lease, client, lock->request.ttl_ms, NULL);
             list_prepend(&client->shared_leases, lease, link);
         }
