@@ -54,7 +54,7 @@ static int find_resource(const char *text, const char *name, const char **ret_se
     const char *separator = *ret_separator = strrchr(text, '#');
     if (!separator) return 0;
 
-    char *redacted = redact_url(text);
+    char *redacted = redact_url_with_resource(text);
     if (!redacted) return log_error(EXIT_FAILED, name, "out of memory");
 
     int code = 0;

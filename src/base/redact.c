@@ -15,6 +15,7 @@ struct scan {
     const char *text;
     bool *hidden; /* one flag per byte of text; NULL if only `found` is needed */
     bool found;
+    bool allow_resource; /* the text may be URL#RESOURCE, the argument of --seal */
 };
 
 static void hide(struct scan *scan, const char *from, const char *to) {
@@ -168,6 +169,18 @@ static bool is_local(const char *url) {
            strncmp(url, "sqlite:", 7) == 0 || strncmp(url, "redis+unix:", 11) == 0;
 }
 
+/* The value of these parameters is a number or a keyword, so an '@' there ends a password. */
+static bool parameter_allows_at_sign(const char *at) {
+    static const char *const names[] = {"connect_timeout", "db",  "pooler", "port",
+                                        "sslmode",         "tls", "token"};
+    char key[KEY_SIZE];
+    if (!read_key(at, key)) return false;
+
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++)
+        if (strcmp(key, names[i]) == 0) return false;
+    return starts_with_parameter(at);
+}
+
 const char *redact_userinfo_end(const char *scheme, const char *authority) {
     const char *last = NULL;
     bool in_query = false;
@@ -176,7 +189,7 @@ const char *redact_userinfo_end(const char *scheme, const char *authority) {
 
     for (const char *at = authority; *at; at++) {
         in_query |= *at == '?';
-        if (in_query && is_one_of(*at, "?&")) in_parameter = starts_with_parameter(at + 1);
+        if (in_query && is_one_of(*at, "?&")) in_parameter = parameter_allows_at_sign(at + 1);
         if (*at == '@' && !in_parameter) last = at;
     }
     return last;
@@ -220,9 +233,9 @@ static void hide_authority(struct scan *scan, const char *scheme, const char *au
     const char *invalid = redact_invalid_host(hosts);
     if (!invalid) return;
 
-    /* "host:port#resource" is the argument of --seal. */
     const char *after_port = invalid + strspn(invalid, ":0123456789");
-    if (*after_port != '#' || invalid == hosts) hide(scan, invalid + 1, strchr(invalid, 0));
+    bool is_resource = scan->allow_resource && *after_port == '#' && invalid != hosts;
+    if (!is_resource) hide(scan, invalid + 1, strchr(invalid, 0));
 }
 
 /* Another program's URL may be a lock name, so only a well-formed password counts. */
@@ -266,9 +279,9 @@ static void scan_text(struct scan *scan, bool is_url) {
     hide_parameters(scan, is_url || names_service);
 }
 
-static char *redact(const char *text, bool is_url) {
-    size_t length = strlen(text);
-    struct scan scan = {.text = text, .hidden = calloc(length + 1, sizeof(bool))};
+static char *redact(struct scan scan, bool is_url) {
+    size_t length = strlen(scan.text);
+    scan.hidden = calloc(length + 1, sizeof(bool));
     char *copy = scan.hidden ? malloc(3 * length + 1) : NULL;
 
     if (copy) {
@@ -276,7 +289,7 @@ static char *redact(const char *text, bool is_url) {
         scan_text(&scan, is_url);
         for (size_t i = 0; i < length; i++) {
             if (!scan.hidden[i])
-                *to++ = text[i];
+                *to++ = scan.text[i];
             else if (!scan.hidden[i + 1])
                 to = stpcpy(to, "***");
         }
@@ -287,15 +300,19 @@ static char *redact(const char *text, bool is_url) {
 }
 
 char *redact_url(const char *url) {
-    return redact(url, true);
+    return redact((struct scan){.text = url}, true);
+}
+
+char *redact_url_with_resource(const char *text) {
+    return redact((struct scan){.text = text, .allow_resource = true}, true);
 }
 
 char *redact_text(const char *text) {
-    return redact(text, false);
+    return redact((struct scan){.text = text, .allow_resource = true}, false);
 }
 
 bool redact_finds_secret(const char *text) {
-    struct scan scan = {.text = text};
+    struct scan scan = {.text = text, .allow_resource = true};
     scan_text(&scan, false);
     return scan.found;
 }

@@ -10,6 +10,9 @@
  * it. Returns NULL if memory is exhausted. */
 char *redact_url(const char *url);
 
+/* Like redact_url, but reads "a:1#b" as host, port and resource rather than user and password. */
+char *redact_url_with_resource(const char *text);
+
 /* Like redact_url, for arbitrary text. Only recognizable connection strings are changed, so a
  * name such as "user:ana@example.com" stays as it is. */
 char *redact_text(const char *text);

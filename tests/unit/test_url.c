@@ -223,6 +223,8 @@ static void test_leading_credentials_apply_to_all_hosts(void **data) {
 
 static const char *const with_secret[] = {
     "redis://ana:SECRET@h",
+    "redis://u:123#SECRET",
+    "redis://:a@SECRET?db=@h",
     "redis://:SECRET@h:1,h2:2/0?prefix=x",
     "redis://:SECRET@@h",    /* unescaped '@' in the password */
     "redis://:a/SECRET@h/0", /* unescaped '/' in the password */
