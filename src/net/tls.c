@@ -318,5 +318,13 @@ ssize_t tls_send(struct tls *tls, const void *buffer, size_t size, int *events) 
     errno = 0;
     ssize_t n = map_io_result(tls, SSL_write(tls->ssl, buffer, (int)size), events);
     if (n == 0) errno = EPIPE;
+
+    /* The server may have sent an alert before it closed the connection. */
+    if (n <= 0 && (errno == EPIPE || errno == ECONNRESET)) {
+        int send_errno = errno;
+        char byte;
+        map_io_result(tls, SSL_peek(tls->ssl, &byte, 1), events);
+        errno = send_errno;
+    }
     return n ? n : -1;
 }
