@@ -237,11 +237,11 @@ complete_bash() { # WORD...: prints the completions of the last word
     done
 }
 
-# Checks the "Tested on" version of a backend guide. Only CI requires it to equal VERSION.
+# Checks the "Tested on" versions of a backend guide. Only CI requires them to include VERSION.
 assert_tested_version() { # BACKEND VERSION
-    documented=$(sed -n 's/.*Tested on \([0-9.]*[0-9]\).*/\1/p' "$top/docs/backends/$1.md")
-    [[ $documented =~ ^[0-9]+(\.[0-9]+)?$ ]] || { echo "$1.md names no version" && return 1; }
-    [ "$documented" = "$2" ] || [ -z "${CI:-}" ] ||
+    documented=$(sed -En 's/.*Tested on (([0-9.]+ and )*[0-9.]*[0-9]).*/\1/p' "$top/docs/backends/$1.md")
+    [ -n "$documented" ] || { echo "$1.md names no version" && return 1; }
+    [[ " $documented " == *" $2 "* ]] || [ -z "${CI:-}" ] ||
         { echo "$1.md names version $documented, but $2 is installed" && return 1; }
 }
 
