@@ -27,7 +27,6 @@ _pawl_offer() {
 
 # Completes the path $2. $1 is -d for directories or -f for files.
 _pawl_files() {
-    local IFS=$'\n'
     mapfile -t COMPREPLY < <(compgen "$1" -- "$2")
     compopt -o filenames 2>/dev/null || :
 }

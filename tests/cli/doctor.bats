@@ -397,7 +397,7 @@ start_redis() {
     [ "$(wc -l <<<"$named")" -gt 15 ]
     for id in $named; do grep -rqF "\"$id\"" "$root"/src/api/doctor.c "$root"/src/backends/*/doctor.c "$root"/cli/cmd/doctor.c || { echo "$id is documented but not implemented" && return 1; }; done
     for letter in C F R L P E; do
-        last=$(cat "$root"/src/api/doctor.c "$root"/src/backends/*/doctor.c "$root"/cli/cmd/doctor.c | grep -oE "\"$letter[0-9]{2}\"" | sort -u | tail -1 | tr -d '"')
+        last=$(cat "$root"/src/api/doctor.c "$root"/src/backends/*/doctor.c "$root"/cli/cmd/doctor.c | grep -oE "\"${letter}[0-9]{2}\"" | sort -u | tail -1 | tr -d '"')
         grep -q "^.It Li ${letter}01-$last" "$root/man/pawl-doctor.1" || { echo "not in the man page: $last" && return 1; }
     done
 }
