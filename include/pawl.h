@@ -163,9 +163,9 @@ int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *error);
  * its locks. */
 void pawl_close(pawl_client *client);
 
-/* Frees a client that was inherited through fork, without releasing the parent's locks. This is the
- * only call that a child may make on such a client. In the process that owns the client it equals
- * pawl_close. NULL is ignored. No other thread may be using the client or its locks. */
+/* Frees a client that was inherited through fork, without releasing the parent's locks. Once the
+ * parent has used a client, a child can only close it. In the process that owns the client, this
+ * call equals pawl_close. NULL is ignored. No other thread may be using the client or its locks. */
 void pawl_close_after_fork(pawl_client *client);
 
 /* --- blocking API --- */
@@ -308,9 +308,10 @@ typedef struct {
 /* Revokes the lock `name` and describes its old holder in *ret (see pawl-break(1)). That holder can
  * no longer renew the lock, and the next token is higher. Thread-safe.
  *
- * If `flags` is 0, a leased lock stays unavailable for the rest of its ttl, so that the old holder
- * has time to stop. PAWL_BREAK_IMMEDIATE frees it at once, which is safe only with a guard. On
- * PostgreSQL, the holder's session is terminated.
+ * On Redis and mem:, the lock stays unavailable for the rest of its ttl, so that the old holder has
+ * time to stop. The flag PAWL_BREAK_IMMEDIATE skips this delay. There is never a delay on etcd, or
+ * on PostgreSQL, where the holder's session is terminated. Without the delay, only a guard can stop
+ * the old holder's writes.
  *
  * Errors:
  *   PAWL_EINVALID      The name or the flags are invalid.

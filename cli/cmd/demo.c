@@ -77,9 +77,9 @@ static int acquire_lock(struct worker *worker, const struct task *task, struct r
     options.label = worker->name;
     int code = pawl_open(worker->demo->url, &options, &worker->client, error);
 
-    /* Connect first, so that a wrong address fails immediately. The acquire can then wait, which
+    /* Connect first, so that a wrong address is noticed early. The acquire can then wait, which
      * lets it retry when a busy machine exceeds the short TTL. */
-    if (!code) code = pawl_connect(worker->client, WAIT_MS, error);
+    if (!code) code = pawl_connect(worker->client, DEFAULT_TIMEOUT_MS, error);
     if (code) return code;
 
     pawl_acquire_options acquire = PAWL_ACQUIRE_INIT;

@@ -437,6 +437,8 @@ int cmd_guard(int argc, char **argv) {
 
     int code = parse_options(&subcommand, argc, argv, &common, NULL);
     if (code != PARSE_CONTINUE) return code;
+    if (*suggestion.text == '-')
+        return log_error(EXIT_FAILED, NULL, "guard: put options after the subcommand");
     return log_error(EXIT_FAILED, NULL, "guard: unknown subcommand '%s'%s (try: pawl guard --help)",
                      argv[1], suggestion.hint);
 }

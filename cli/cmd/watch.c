@@ -44,9 +44,11 @@ static void describe_entry(FILE *out, const pawl_entry *entry) {
     }
 
     print_escaped(out, entry->command ? entry->command : "a program");
-    fputs(" (", out);
-    listing_print_process(out, entry);
-    fputc(')', out);
+    if (entry->pid || entry->user || entry->host || entry->label) {
+        fputs(" (", out);
+        listing_print_process(out, entry);
+        fputc(')', out);
+    }
     if (entry->token) fprintf(out, ", token %" PRId64, entry->token);
 }
 

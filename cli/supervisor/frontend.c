@@ -191,7 +191,7 @@ static void handle_signal(struct frontend *frontend, const struct signalfd_sigin
     int current = phase(frontend);
     if (current == PHASE_HELD) {
         if (fatal_by_default(sig)) atomic_store(&frontend->shared->signalled_ns, clock_now_ns());
-        /* see handle_continue */
+        /* On a terminal, handle_continue decides whether to forward SIGCONT. */
         if (sig == SIGCONT && from_process && frontend->run->terminal) return;
         if (!delivered) forward_signal(frontend, info);
     } else if (cancels_run(frontend, sig)) {

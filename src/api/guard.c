@@ -367,7 +367,7 @@ PAWL_EXPORT int pawl_guard_enter(pawl_guard *guard, const pawl_guard_write *give
     if (code) return code;
     if (guard->ops->execute)
         return error_set(error, PAWL_EUNSUPPORTED, guard->redacted_url,
-                         "a %s: guard cannot block other writers, because the server cannot detect "
+                         "%s guards cannot block other writers, because the server cannot detect "
                          "whether this client is still writing; use a dir: or sqlite: guard",
                          guard->ops->scheme);
 

@@ -91,7 +91,8 @@ static void verify_held_locked(pawl_lock *lock, int64_t request_timeout_ms) {
 
     pthread_mutex_lock(&client->mutex);
     pthread_cond_broadcast(&client->verify_done);
-    /* released during the request */
+
+    /* The application may have released the lock during the request. */
     if (lock->state == LOCK_ENDING) worker_schedule_locked(lock, client_now(client));
     if (lock->state != LOCK_HELD) return;
     if (result == OP_REJECTED)

@@ -48,6 +48,8 @@ setup() { pawl_setup; }
 }
 
 @test "an option before the subcommand is rejected with a hint" {
+    run --separate-stderr -125 pawl guard -v get dir:g r
+    assert_stderr_contains "put options after the subcommand"
     run --separate-stderr -125 pawl -u file: version
     assert_stderr_contains "unknown option '-u'; put options after the subcommand"
 }
