@@ -56,13 +56,20 @@ static void describe_failure(const struct backend_conn *conn, int i, struct fail
         return;
     }
 
+    /* Remove the host from a resolver error, so that instances with the same cause are grouped. */
+    const char *host = skip_prefix(node->error.message, "cannot resolve", " ");
+    if (host != node->error.message) {
+        snprintf(ret->reason[i], REASON_SIZE, "cannot resolve the host name: %.200s",
+                 skip_prefix(host, node->host->host, ": "));
+        return;
+    }
+
     /* Remove the instance name and the action, which the combined message already contains. */
     char action[REASON_SIZE];
     snprintf(action, sizeof action, *conn->lock_name ? "cannot %s '%.200s'" : "cannot %s",
              conn->action, conn->lock_name);
     const char *reason = skip_prefix(node->error.message, node->name, ": ");
     reason = skip_prefix(reason, node->name, " ");
-    reason = skip_prefix(reason, node->host->host, ": ");
     snprintf(ret->reason[i], REASON_SIZE, "%s", skip_prefix(reason, action, ": "));
 }
 

@@ -69,6 +69,17 @@ static void test_shared_reason_is_reported_once(void **state) {
     pawl_close(client);
 }
 
+/* A name with an empty label fails without a DNS query. */
+static void test_unresolved_hosts_share_one_reason(void **state) {
+    (void)state;
+    pawl_client *client = open_client("redlock://a..x:1,b..x:1,c..x:1", 10000);
+    pawl_lock *lock;
+
+    assert_int_equal(try_acquire(client, "job", 0, &lock), PAWL_EUNREACHABLE);
+    assert_error_contains("a..x:1, b..x:1, c..x:1: cannot resolve the host name: ");
+    pawl_close(client);
+}
+
 /* All instances reply, but two do not vote. The delay and the advice must fit in the message
  * even with the longest lock name. */
 static void test_nonvoting_instances_are_reported_with_advice(void **state) {
@@ -321,6 +332,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         CLUSTER_TEST(test_every_failed_instance_is_named_or_counted),
         CLUSTER_TEST(test_shared_reason_is_reported_once),
+        CLUSTER_TEST(test_unresolved_hosts_share_one_reason),
         CLUSTER_TEST(test_nonvoting_instances_are_reported_with_advice),
         CLUSTER_TEST(test_healthy_instance_is_not_named),
         CLUSTER_TEST(test_data_loss_is_not_reported_as_timeout),
