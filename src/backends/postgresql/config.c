@@ -32,6 +32,24 @@ static bool parse_switch(const struct url *url, const char *key, const char *val
     return false;
 }
 
+static bool parse_max_waiters(const struct url *url, int *ret, pawl_error *error) {
+    const char *text = url_param(url, "max_waiters");
+    *ret = DEFAULT_MAX_WAITERS;
+    if (!text) return true;
+
+    char *end;
+    long value = strtol(text, &end, 10);
+    if (*end || value < 1 || value > MAX_WAITERS_LIMIT) {
+        error_set(error, PAWL_EINVALID, NULL,
+                  "url %s: max_waiters must be an integer from 1 to %d, not '%s'", url->redacted,
+                  MAX_WAITERS_LIMIT, text);
+        return false;
+    }
+
+    *ret = (int)value;
+    return true;
+}
+
 static bool parse_parameters(const struct url *url, struct backend *backend, pawl_error *error) {
     const char *key = url_param(url, "key");
     if (key && !key_mode_parse(key, &backend->key_mode)) {
@@ -50,13 +68,7 @@ static bool parse_parameters(const struct url *url, struct backend *backend, paw
     }
     if (owner) strcpy(backend->owner, owner);
 
-    const char *waiters = url_param(url, "max_waiters");
-    backend->max_waiters = waiters ? atoi(waiters) : DEFAULT_MAX_WAITERS;
-    if (backend->max_waiters < 1 || backend->max_waiters > MAX_WAITERS_LIMIT) {
-        error_set(error, PAWL_EINVALID, NULL, "url %s: max_waiters must be 1 to %d, not '%s'",
-                  url->redacted, MAX_WAITERS_LIMIT, waiters);
-        return false;
-    }
+    if (!parse_max_waiters(url, &backend->max_waiters, error)) return false;
 
     bool no_token;
     bool no_flush;

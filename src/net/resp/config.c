@@ -115,9 +115,11 @@ static bool parse_mapping(const char **cursor, struct address_mapping *ret) {
     *arrow = *colon = 0;
     strcpy(ret->from, text);
     strcpy(ret->to_host, arrow + 1);
-    ret->to_port = (int)strtol(colon + 1, &end, 10);
-    return strchr(ret->from, ':') && isdigit((unsigned char)colon[1]) && !*end &&
-           ret->to_port > 0 && ret->to_port <= UINT16_MAX;
+    long port = strtol(colon + 1, &end, 10);
+    if (!isdigit((unsigned char)colon[1]) || *end || port < 1 || port > UINT16_MAX) return false;
+
+    ret->to_port = (int)port;
+    return strchr(ret->from, ':') != NULL;
 }
 
 void resp_config_map_address(const struct resp_config *config, char host[RESP_HOST_SIZE],

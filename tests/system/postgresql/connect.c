@@ -431,9 +431,22 @@ static void test_listings_and_errors_identify_the_holder(void **state) {
     pawl_close(contender);
 }
 
+static void test_malformed_max_waiters_is_refused(void **state) {
+    (void)state;
+    static const char *const values[] = {"5x", "1.5", "4294967301", "0", "1001", "-1"};
+
+    for (size_t i = 0; i < sizeof values / sizeof *values; i++) {
+        pawl_client *client;
+        const char *url = url_with(primary.url, "max_waiters=%s", values[i]);
+        assert_int_equal(pawl_open(url, NULL, &client, &last_error), PAWL_EINVALID);
+        assert_non_null(strstr(last_error.message, "max_waiters must be"));
+    }
+}
+
 int main(void) {
     sql_require_server();
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_malformed_max_waiters_is_refused),
         cmocka_unit_test(test_only_a_declared_session_pooler_is_accepted),
         cmocka_unit_test(test_selftest_detects_unenforced_locks),
         cmocka_unit_test(test_release_reports_a_loss_if_unlock_returns_false),

@@ -78,6 +78,7 @@ static void test_invalid_urls_are_rejected(void **state) {
     assert_url_rejected("redis+sentinel://h/m?sentinel-user=u", "sentinel-password");
     assert_url_rejected("redis+sentinel://h/m?map=a:1", "HOST:PORT>HOST:PORT");
     assert_url_rejected("redis+sentinel://h/m?map=a:1>b:2,c>d:3", "HOST:PORT>HOST:PORT");
+    assert_url_rejected("redis+sentinel://h/m?map=a:1>b:4294967298", "HOST:PORT>HOST:PORT");
     assert_url_rejected("redis://h?map=a:1>b:2", "'map'");
     assert_url_rejected("redis+unix://host/x", "expected a socket path");
     assert_url_rejected("redis+unix:", "expected a socket path");
