@@ -58,7 +58,10 @@ static enum op_result grant_lock(const struct acquisition *call, int64_t revisio
 
     struct queue_entry *entry = call->request->priv;
     if (!entry) entry = calloc(1, sizeof *entry);
-    if (!entry) return etcd_protocol_error(conn, call->error);
+    if (!entry) {
+        etcd_out_of_memory(call->error);
+        return OP_INDETERMINATE; /* The key exists, so the caller must cancel the request. */
+    }
     if (entry->watch_id) notify_cancel_watch(conn->backend, entry->watch_id);
 
     entry->revision = revision;

@@ -118,8 +118,8 @@ static enum op_result refuse_clocks(struct backend_conn *conn, int64_t skew_us, 
     return OP_FAILED;
 }
 
-/* Chooses the time to raise the counter to. With `restart`, `last` is no evidence of the time, so
- * the client and the member must agree. */
+/* Chooses the time to raise the counter to. If `restart` is set, the last token cannot confirm
+ * either clock, so the clocks of the client and the member must agree. */
 static enum op_result choose_time(struct backend_conn *conn, int64_t last, bool restart,
                                   struct deadline deadline, int64_t *ret_us, pawl_error *error) {
     int64_t member_us;

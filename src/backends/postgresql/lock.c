@@ -91,8 +91,8 @@ static enum op_result mark_broken(struct backend_conn *conn) {
 /* A statement can fail after it has acquired the lock, for example while issuing the token. This
  * function unlocks without checking first, because that works even if the lock table is full.
  *
- * Unlocking a shared lock could release another grant of this session. So unless `safe_to_unlock`
- * rules that out, the connection is closed if it holds the shared lock at all. */
+ * Unlocking a shared lock could release another grant of this session. `safe_to_unlock` means that
+ * no such grant exists. Otherwise, a connection that holds the shared lock is closed instead. */
 static enum op_result clean_up_after_error(struct backend_conn *conn, struct lock_request *request,
                                            bool safe_to_unlock, struct deadline deadline) {
     pawl_error error = PAWL_ERROR_INIT;

@@ -197,7 +197,7 @@ static bool parse_owner(const char *text, unsigned char ret[REQUEST_ID_BYTES]) {
         char pair[] = {digits[0], digits[1], '\0'};
         if (!isxdigit((unsigned char)pair[0]) || !isxdigit((unsigned char)pair[1])) return false;
 
-        ret[i] = (unsigned char)strtoul(pair, NULL, REQUEST_ID_BYTES);
+        ret[i] = (unsigned char)strtoul(pair, NULL, 16);
     }
     return true;
 }

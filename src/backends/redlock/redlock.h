@@ -12,9 +12,9 @@
 #include <stdatomic.h>
 
 #define NODES_MAX 15
-#define ALL_NODES_TIMEOUT_MS                                                                       \
-    3000 /* for steps that need every instance, such as the first start                            \
-          */
+
+/* The timeout for steps that need every instance, such as the first start. */
+#define ALL_NODES_TIMEOUT_MS 3000
 
 /* Bit i represents instance i. */
 typedef uint32_t node_set;

@@ -302,10 +302,3 @@ enum op_result resp_read_reply(struct resp_conn *conn, struct deadline deadline,
         return OP_INDETERMINATE;
     }
 }
-
-enum op_result resp_command(struct resp_conn *conn, const struct resp_args *args,
-                            struct deadline deadline, redisReply **ret, pawl_error *error) {
-    resp_append(conn, args);
-    enum op_result result = resp_flush(conn, deadline, error);
-    return result == OP_OK ? resp_read_reply(conn, deadline, ret, error) : result;
-}

@@ -74,10 +74,6 @@ enum op_result resp_poll_reply(struct resp_conn *conn, redisReply **ret, pawl_er
 /* Returns whether another reply may be available even though the socket is not readable. */
 bool resp_has_buffered(const struct resp_conn *conn);
 
-/* Appends a command, flushes the buffer and reads one reply. */
-enum op_result resp_command(struct resp_conn *conn, const struct resp_args *args,
-                            struct deadline deadline, redisReply **ret, pawl_error *error);
-
 static inline void resp_free_reply(redisReply **reply) {
     if (*reply) freeReplyObject(*reply);
 }
