@@ -17,6 +17,7 @@
 
 static char dir[] = "/tmp/pawl-redlocks-XXXXXX";
 static struct server tls_servers[INSTANCE_COUNT];
+static int tls_ports[INSTANCE_COUNT];
 static struct proxy *tls_proxies[INSTANCE_COUNT];
 
 static int setup(void **state) {
@@ -25,9 +26,9 @@ static int setup(void **state) {
     for (int i = 0; i < INSTANCE_COUNT; i++) {
         char port[16];
         char file[3][96];
-        int tls_port = server_free_port();
+        tls_ports[i] = server_free_port();
         const char *names[] = {"server.crt", "server.key", "ca.crt"};
-        snprintf(port, sizeof port, "%d", tls_port);
+        snprintf(port, sizeof port, "%d", tls_ports[i]);
         for (int k = 0; k < 3; k++)
             snprintf(file[k], sizeof file[k], "%s/%s", dir, names[k]);
         const char *options[] = {"--tls-port",
@@ -40,7 +41,7 @@ static int setup(void **state) {
                                  file[2],
                                  NULL};
         server_start_redis(&tls_servers[i], options);
-        tls_proxies[i] = proxy_start(tls_port);
+        tls_proxies[i] = proxy_start(tls_ports[i]);
     }
 
     return 0;
@@ -58,16 +59,13 @@ static int teardown(void **state) {
     return system(command);
 }
 
-static pawl_client *open_tls_client(const char *host, bool with_ca, bool with_cert,
-                                    const char *parameters) {
+static pawl_client *open_tls_client(const char *host, bool with_ca, const char *parameters) {
     char text[900];
     int n = snprintf(text, sizeof text, "redlocks://%s:%d,%s:%d,%s:%d?timeout=300%s", host,
                      proxy_port(tls_proxies[0]), host, proxy_port(tls_proxies[1]), host,
                      proxy_port(tls_proxies[2]), parameters);
     if (with_ca) n += snprintf(text + n, sizeof text - (size_t)n, "&cacert=%s/ca.crt", dir);
-    if (with_cert)
-        snprintf(text + n, sizeof text - (size_t)n, "&cert=%s/client.crt&key=%s/client.key", dir,
-                 dir);
+    snprintf(text + n, sizeof text - (size_t)n, "&cert=%s/client.crt&key=%s/client.key", dir, dir);
     return open_client(text, 10000);
 }
 
@@ -82,8 +80,8 @@ static void assert_connect_fails(pawl_client *client, int code, const char *expe
 
 static void test_certificates_are_verified(void **state) {
     (void)state;
-    pawl_client *client = open_tls_client("127.0.0.1", true, true, "");
-    pawl_client *other_client = open_tls_client("localhost", true, true, "&server-name=lock.test");
+    pawl_client *client = open_tls_client("127.0.0.1", true, "");
+    pawl_client *other_client = open_tls_client("localhost", true, "&server-name=lock.test");
     pawl_lock *lock = must_acquire(client, "tls");
     pawl_lock *other_lock = NULL;
     int64_t token = pawl_token(lock);
@@ -95,12 +93,16 @@ static void test_certificates_are_verified(void **state) {
     pawl_close(client);
     pawl_close(other_client);
 
-    assert_connect_fails(open_tls_client("localhost", true, true, ""), PAWL_EDENIED,
+    assert_connect_fails(open_tls_client("localhost", true, ""), PAWL_EDENIED,
                          "was not accepted for 'localhost'");
-    assert_connect_fails(open_tls_client("127.0.0.1", false, true, ""), PAWL_EDENIED,
-                         "was not accepted");
-    assert_connect_fails(open_tls_client("127.0.0.1", true, false, ""), PAWL_EUNREACHABLE,
-                         "no quorum: 0 of 3"); /* The servers require a client certificate. */
+    assert_connect_fails(open_tls_client("127.0.0.1", false, ""), PAWL_EDENIED, "was not accepted");
+
+    /* Connect directly, because a proxy can drop the alert when the server closes. */
+    char direct_url[256];
+    snprintf(direct_url, sizeof direct_url,
+             "redlocks://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?timeout=1000&cacert=%s/ca.crt",
+             tls_ports[0], tls_ports[1], tls_ports[2], dir);
+    assert_connect_fails(open_client(direct_url, 10000), PAWL_EDENIED, "certificate required");
 }
 
 /* One instance accepts the connection but never replies. The URL sets a timeout of 300 ms. */
@@ -108,7 +110,7 @@ static void test_stalled_handshake_costs_one_timeout(void **state) {
     (void)state;
     for (int stalled = 0; stalled < INSTANCE_COUNT; stalled++) {
         proxy_freeze(tls_proxies[stalled], true);
-        pawl_client *client = open_tls_client("127.0.0.1", true, true, "");
+        pawl_client *client = open_tls_client("127.0.0.1", true, "");
         int64_t start_ns = active_clock_ns();
         assert_ok(pawl_connect(client, 60000, &error));
         int64_t ms = (active_clock_ns() - start_ns) / NS_PER_MS;
@@ -136,7 +138,7 @@ static void test_stalled_majority_suggests_checking_tls(void **state) {
     (void)state;
     proxy_freeze(tls_proxies[0], true);
     proxy_freeze(tls_proxies[2], true);
-    pawl_client *client = open_tls_client("127.0.0.1", true, true, "");
+    pawl_client *client = open_tls_client("127.0.0.1", true, "");
     assert_int_equal(pawl_connect(client, 1500, &error), PAWL_EUNREACHABLE);
     assert_error_contains("no quorum: 1 of 3");
     assert_error_contains("check that the port uses TLS");
