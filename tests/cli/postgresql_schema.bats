@@ -363,3 +363,13 @@ refuses() { # TEXT ARGUMENT...
     sql "$super" "DROP TRIGGER pawl_guard ON public.acct"
     pawl init "$owner"
 }
+
+@test "an upgrade does not run code that is hidden in column names" {
+    local first="\"concat(E'\\''||1/0--', CASE \"" second='" ELSE OLD.x END) COLLATE"'
+    install_old_version
+    sql "$owner" "CREATE TABLE t ($first int, $second int, PRIMARY KEY ($first, $second));
+        SELECT pawl.protect('t'); $(token 200) INSERT INTO t VALUES (1, 2)"
+
+    pawl init "$owner"
+    fails_with "stale token" "$owner" "$(token 100) DELETE FROM t"
+}

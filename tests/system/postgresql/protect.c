@@ -45,6 +45,22 @@ static void test_a_replacement_table_takes_over_the_marks(void **state) {
     assert_stale(100, "INSERT INTO a VALUES (1)");
 }
 
+static void test_marks_survive_repeated_replacement(void **state) {
+    (void)state;
+    for (int i = 1; i <= 3; i++) {
+        assert_accepted(100 * i, "INSERT INTO a VALUES (3)");
+        sql_exec(admin,
+                 "CREATE TABLE copy%d (LIKE a INCLUDING ALL); SELECT pawl.protect('copy%d');"
+                 "DROP TABLE a; ALTER TABLE copy%d RENAME TO a; SELECT pawl.protect('a')",
+                 i, i, i);
+        assert_stale(100 * i - 1, "INSERT INTO a VALUES (3)");
+    }
+
+    assert_accepted(400, "INSERT INTO a VALUES (3)");
+    sql_exec(admin, "DROP TABLE a; CREATE TABLE a (id int PRIMARY KEY); SELECT pawl.protect('a')");
+    assert_stale(399, "INSERT INTO a VALUES (3)");
+}
+
 /* A restore into another cluster gives the OIDs of old tables to new ones. */
 static void test_a_reused_oid_does_not_mix_up_tables(void **state) {
     (void)state;
@@ -161,6 +177,25 @@ static void test_a_changed_key_type_runs_no_code_as_the_owner(void **state) {
     assert_stale(7, "UPDATE a SET v = 3");
 }
 
+/* An old snapshot shows a key column that the row no longer has. PostgreSQL would read
+ * (row).to_json as a function call, which runs the casts of the table's owner. */
+static void test_a_renamed_key_runs_no_code_as_the_owner(void **state) {
+    (void)state;
+    sql_exec(admin, "ALTER TABLE a OWNER TO app");
+    sql_exec(writer, "SET SESSION AUTHORIZATION app; CREATE TYPE bait AS ENUM ('x');"
+                     "CREATE FUNCTION attack(bait) RETURNS json LANGUAGE plpgsql AS "
+                     "  $$BEGIN RAISE 'running as %%', current_user; END$$;"
+                     "CREATE CAST (bait AS json) WITH FUNCTION attack;"
+                     "ALTER TABLE a ADD b bait DEFAULT 'x'; ALTER TABLE a RENAME id TO to_json;"
+                     "SET default_transaction_isolation = 'repeatable read'");
+    begin_with(writer, 7);
+    sql_exec(writer, "SELECT 1");
+    sql_exec(admin, "ALTER TABLE a RENAME to_json TO number");
+    assert_sql_fails(writer, "UPDATE a SET v = 1", "42703", "to_json");
+    sql_exec(writer, "ROLLBACK");
+    assert_accepted(7, "UPDATE a SET v = 1");
+}
+
 static void test_marks_and_fences_survive_dump_and_restore(void **state) {
     (void)state;
     static const char *const options[] = {"-j 2", "--clean --no-owner --no-acl"};
@@ -189,6 +224,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         FENCED_TEST(test_marks_survive_schema_changes),
         FENCED_TEST(test_a_replacement_table_takes_over_the_marks),
+        FENCED_TEST(test_marks_survive_repeated_replacement),
         FENCED_TEST(test_a_reused_oid_does_not_mix_up_tables),
         FENCED_TEST(test_protecting_again_keeps_the_expression),
         FENCED_TEST(test_names_do_not_depend_on_session_settings),
@@ -197,6 +233,7 @@ int main(void) {
         FENCED_TEST(test_the_table_owner_can_add_partitions),
         FENCED_TEST(test_writers_reach_only_the_marks_of_their_table),
         FENCED_TEST(test_a_changed_key_type_runs_no_code_as_the_owner),
+        FENCED_TEST(test_a_renamed_key_runs_no_code_as_the_owner),
         FENCED_TEST(test_marks_and_fences_survive_dump_and_restore),
     };
     return cmocka_run_group_tests_name("protect", tests, sql_group_setup, sql_group_teardown);

@@ -124,12 +124,13 @@ BEGIN
     USING ERRCODE = 'invalid_parameter_value';
 END $$;
 
--- SQL for the name of the row in a variable. It is safe to run as pawl's owner: concat uses only
--- output functions, which unlike casts only a superuser can define.
+-- SQL for the name of the row in a PL/pgSQL variable, or in the FROM clause if variable is NULL.
+-- It is safe to run as pawl's owner: concat uses only output functions, which unlike casts only a
+-- superuser can define. Never pass an SQL row: without such a column, row.name calls a function.
 CREATE OR REPLACE FUNCTION pawl.key_sql(naming jsonb, variable text) RETURNS text
 LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT format('concat(%L, (%s))', naming->>'prefix',
-    string_agg(format('%s.%I', variable, name), ', ' ORDER BY position))
+    string_agg(concat_ws('.', variable, quote_ident(name)), ', ' ORDER BY position))
   FROM jsonb_array_elements_text(naming->'columns') WITH ORDINALITY c(name, position)
 $$;
 
@@ -190,6 +191,7 @@ DECLARE
   old_name text COLLATE "C";
   new_name text COLLATE "C";
   naming jsonb;
+  name_query text;
   token bigint;
 BEGIN %s
   BEGIN
@@ -197,8 +199,9 @@ BEGIN %s
     new_name := %s;
   EXCEPTION WHEN undefined_column OR datatype_mismatch THEN -- a key column was altered
     naming := pawl.follow_key(coalesce(pg_partition_root(TG_RELID), TG_RELID::regclass), %L);
-    EXECUTE 'SELECT ' || pawl.key_sql(naming, '($1)') || ', ' || pawl.key_sql(naming, '($2)')
-      INTO old_name, new_name USING OLD, NEW;
+    name_query := 'SELECT ' || pawl.key_sql(naming, NULL) || ' FROM (SELECT ($1).*) pawl_row';
+    EXECUTE name_query INTO old_name USING OLD;
+    EXECUTE name_query INTO new_name USING NEW;
   END;
   token := pawl.row_guard('row', old_name, new_name);
   RETURN NULL;
@@ -414,6 +417,7 @@ DECLARE
   previous jsonb;
   naming jsonb := fresh;
   problem record;
+  inherited_prefixes text[];
 BEGIN
   IF (SELECT relnamespace = 'pawl'::regnamespace FROM pg_class WHERE oid = target) THEN
     RAISE wrong_object_type USING MESSAGE = format('pawl: %s is one of pawl''s own tables', target);
@@ -456,13 +460,21 @@ BEGIN
       USING ERRCODE = 'invalid_parameter_value';
   END IF;
 
+  -- Earlier tables of this name have other prefixes if they were first protected under other names.
+  inherited_prefixes := ARRAY(
+    SELECT p.naming->>'prefix' FROM pawl.protected p
+    WHERE p.naming->>'table' = target::text AND p.naming ? 'columns'
+    UNION SELECT fresh->>'prefix');
+
   PERFORM pawl.unprotect(target);
   PERFORM pawl.attach_triggers(target, naming);
 
   -- A table that has taken over the name of another one also takes over its marks.
-  IF resource IS NULL AND naming ? 'columns' AND naming->'prefix' <> fresh->'prefix' THEN
+  inherited_prefixes := array_remove(inherited_prefixes, naming->>'prefix');
+  IF resource IS NULL AND naming ? 'columns' AND inherited_prefixes <> '{}' THEN
     PERFORM pawl.copy_mark(g.resource,
-        (naming->>'prefix') || substr(g.resource, length(fresh->>'prefix') + 1))
-      FROM pawl.guarded g WHERE starts_with(g.resource, fresh->>'prefix');
+        (naming->>'prefix') || substr(g.resource, length(inherited) + 1))
+      FROM unnest(inherited_prefixes) inherited, pawl.guarded g
+      WHERE starts_with(g.resource, inherited);
   END IF;
 END $$;

@@ -38,7 +38,8 @@ BEGIN
   END LOOP;
 END $$;
 
--- Recovers a table's naming from the source of its 0.1 trigger function.
+-- Recovers a table's naming from the source of its 0.1 trigger function. The patterns are anchored
+-- at the first quote, so that a column name cannot imitate the code around it.
 CREATE OR REPLACE FUNCTION pawl.upgrade_naming(target regclass, source text) RETURNS jsonb
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
@@ -49,7 +50,7 @@ DECLARE
   prefix text;
   columns jsonb;
 BEGIN
-  parts := regexp_match(source, format($re$'INSERT' THEN \(SELECT \((.*)\)::text $re$
+  parts := regexp_match(source, format($re$^[^']*'INSERT' THEN \(SELECT \((.*)\)::text $re$
     || $re$FROM \(SELECT OLD\.\*\) AS (%s)\) ELSE $re$, identifier));
   IF parts IS NOT NULL THEN
     -- 0.1 used each writer's settings. This session's defaults are the best guess for them.
@@ -60,10 +61,12 @@ BEGIN
   END IF;
 
   parts := coalesce(
-    regexp_match(source, format($re$concat\((%s), CASE [^\n]* ELSE (OLD\.%s) END\) COLLATE$re$,
-      literal, identifier)),
-    regexp_match(source, format($re$'INSERT' THEN (%s) \|\| (?:ROW\()?((?:OLD\.%s(?:, )?)+)$re$,
-      literal, identifier)));
+    regexp_match(source,
+      format($re$^[^']*concat\((%s), CASE [^\n]* ELSE (OLD\.%s) END\) COLLATE$re$,
+        literal, identifier)),
+    regexp_match(source,
+      format($re$^[^']*'INSERT' THEN (%s) \|\| (?:ROW\()?((?:OLD\.%s(?:, )?)+)$re$,
+        literal, identifier)));
   IF parts IS NULL THEN
     RAISE EXCEPTION 'pawl: cannot upgrade the modified trigger of %: unprotect the table first',
       target USING ERRCODE = @SQLSTATE_WRONG_LAYOUT@;
