@@ -61,7 +61,7 @@ typedef struct {
     int code;          /* PAWL_E* */
     int sys_errno;     /* errno of the failed system call, or 0 */
     char node[128];    /* the file, host or instance that failed, or "" */
-    char message[512]; /* a description for people; never contains a secret */
+    char message[512]; /* human-readable text; never contains a secret */
 } pawl_error;
 #define PAWL_ERROR_INIT                                                                            \
     { sizeof(pawl_error), 0, 0, "", "" }
@@ -403,6 +403,9 @@ size_t pawl_metrics(char *text, size_t size);
 /* Writes the backend's guarantees to `json` as a NUL-terminated JSON object. Does no I/O.
  * Thread-safe.
  *
+ * The fields are scheme, freed_after_death ("at once" or "ttl"), and the booleans one_holder,
+ * one_holder_if_paused, shared and fifo.
+ *
  * Errors: PAWL_EINVALID if the text does not fit in `size` bytes. */
 int pawl_guarantees(pawl_client *client, char *json, size_t size, pawl_error *error);
 
@@ -417,7 +420,7 @@ const char *pawl_version(void);
  * the caller's struct. Thread-safe. */
 void pawl_options_init(pawl_options *options, size_t size);
 
-/* Like pawl_options_init, for PAWL_ACQUIRE_INIT. */
+/* Like pawl_options_init, for PAWL_ACQUIRE_INIT. Thread-safe. */
 void pawl_acquire_init(pawl_acquire_options *options, size_t size);
 
 #ifdef __cplusplus

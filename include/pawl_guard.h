@@ -7,6 +7,7 @@
  * These rules apply to every function, unless its comment states otherwise.
  *
  * Atomicity: Each change is atomic and durable. After a crash, a record is either old or new.
+ * Redis is only as durable as its configuration, and a failover can lose recent changes.
  *
  * Results: A function with an `error` parameter returns PAWL_OK, a refusal (PAWL_G...) or an error
  * (PAWL_E..., see pawl.h). On failure it fills *error, unless `error` is NULL. A failed call
@@ -213,7 +214,7 @@ const char *pawl_guard_rule_name(int rule);
  * size of the caller's struct. Thread-safe. */
 void pawl_guard_options_init(pawl_guard_options *options, size_t size);
 
-/* Like pawl_guard_options_init, for PAWL_GUARD_WRITE_INIT. */
+/* Like pawl_guard_options_init, for PAWL_GUARD_WRITE_INIT. Thread-safe. */
 void pawl_guard_write_init(pawl_guard_write *write, size_t size);
 
 #ifdef __cplusplus

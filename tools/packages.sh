@@ -1,4 +1,4 @@
-# Package lists for Debian 12, and the install and build functions of ./run and ./check.
+# Package lists for Debian 12 and 13, and the install and build functions of ./run and ./check.
 # This file is sourced.
 # shellcheck shell=bash disable=SC2034
 
