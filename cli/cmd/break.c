@@ -107,7 +107,7 @@ static int break_lock(pawl_client *client, const struct common_options *common, 
 
 int cmd_break(int argc, char **argv) {
     /* On Redis, `pawl who` shows this process and its label until the old lease expires. */
-    const char *label = "kept after a break";
+    const char *label = "reserved by pawl break";
     bool immediate = false;
     const struct option_spec options[] = {
         {"now", OPT_ON, &immediate}, {"label", OPT_TEXT, &label}, {NULL}};

@@ -217,7 +217,7 @@ static int show_record(const struct demo *demo, int *ret_balance) {
         if (!received)
             return log_error(EXIT_FAILED, "demo", "cannot read %s", demo->unguarded_path);
         *ret_balance = atoi(text);
-        printf("           in the end  balance %s, writer unknown\n", text);
+        printf("           result    balance %s, writer unknown\n", text);
         return 0;
     }
 
@@ -231,7 +231,7 @@ static int show_record(const struct demo *demo, int *ret_balance) {
     if (code) return log_pawl_error("demo", &error);
 
     *ret_balance = atoi(record->data);
-    printf("           in the end  balance %s, token %" PRId64 ", written by %s\n",
+    printf("           result    balance %s, token %" PRId64 ", written by %s\n",
            (const char *)record->data, record->token, record->writer);
     pawl_guard_free(record);
     return 0;
@@ -284,8 +284,8 @@ static int run_second_worker(const struct demo *demo, struct worker *second, str
     if (result.code) return report_failure(&result, second->name);
 
     ret->tokens[1] = result.token;
-    print_step(demo, second->name, "has the lock for %d ms, token %" PRId64, timing->lease_2_ms,
-               result.token);
+    print_step(demo, second->name, "acquires the lock for %d ms, token %" PRId64,
+               timing->lease_2_ms, result.token);
     result = worker_request(second, (struct task){.kind = TASK_WRITE, .balance = CURRENT_BALANCE});
     if (result.code) return report_failure(&result, second->name);
 
@@ -309,12 +309,12 @@ static int run_timeline(struct demo *demo, struct worker *first, struct worker *
 
     ret->tokens[0] = result.token;
     demo->start_ns = clock_now_ns();
-    print_step(demo, first->name, "has the lock for %d ms, token %" PRId64, timing->lease_1_ms,
+    print_step(demo, first->name, "acquires the lock for %d ms, token %" PRId64, timing->lease_1_ms,
                result.token);
     if (demo->use_processes) kill(first->pid, SIGSTOP);
     print_step(demo, first->name,
-               demo->use_processes ? "is stopped (SIGSTOP), before it has written"
-                                   : "stalls for %d ms, before it has written",
+               demo->use_processes ? "is stopped (SIGSTOP) before writing"
+                                   : "stalls for %d ms before writing",
                timing->stall_ms);
     wait_until(demo, timing->start_2_ms);
     int code = run_second_worker(demo, second, ret);
@@ -326,8 +326,7 @@ static int run_timeline(struct demo *demo, struct worker *first, struct worker *
     if (result.code && result.code != PAWL_GSTALE) return report_failure(&result, first->name);
 
     ret->refused = result.code == PAWL_GSTALE;
-    print_step(demo, first->name,
-               "wakes up, believes that it has the lock, writes balance 1500: %s%s%s",
+    print_step(demo, first->name, "resumes with an expired lock and writes balance 1500: %s%s%s",
                result_color(ret->refused), ret->refused ? "REFUSED" : "accepted",
                *result_color(true) ? "\033[0m" : "");
     if (ret->refused) print_wrapped("           ", result.text, " ");

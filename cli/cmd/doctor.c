@@ -33,7 +33,7 @@ static const char usage[] =
 static const char ID_COST[] = "C06";
 static const char ID_PERMISSIONS[] = "C07";
 
-static const char *const text_levels[] = {"ok", "warn", "UNSAFE", "unseen"};
+static const char *const text_levels[] = {"ok", "warn", "UNSAFE", "skipped"};
 static const char *const json_levels[] = {"ok", "warning", "unsafe", "unseen"};
 
 /* Returns false for findings whose only effect is an occasional double grant or a lower token. */
@@ -100,7 +100,7 @@ static void print_line(const char *prefix, const char *text) {
 
 static void print_finding(const struct finding *finding) {
     char prefix[160];
-    snprintf(prefix, sizeof prefix, "%-6s  %s  %s: ", text_levels[finding->level], finding->id,
+    snprintf(prefix, sizeof prefix, "%-7s %s  %s: ", text_levels[finding->level], finding->id,
              finding->subject);
     print_line(prefix, finding->observed);
     if (finding->reason && *finding->reason) print_line("             why: ", finding->reason);

@@ -64,7 +64,7 @@ static const struct row {
     {"redis", RESTART, "R05", "no", "a restart loses all locks (R05); use a guard"},
     {"redis", RESTART, "R10", "no", "a restart can lose recent grants (R10); use a guard"},
     {"redis", RESTART, NULL, "yes",
-     "grants are synced to disk; assumes that a restart takes less than the TTL"},
+     "if appendfsync is always and a restart takes less than the TTL"},
     {"redis", CLOCKS, NULL, "no", "leases expire by the server's clock; use a guard"},
     {"redis", TOKEN_RISES, NULL, "yes", ""},
     {"redis", TOKEN_SURVIVES, "C02", "if", "the clocks are corrected (C02)"},

@@ -37,7 +37,7 @@ struct write_command {
     "  --token N       its fencing token (default: PAWL_TOKEN, set by pawl run)\n"                 \
     "  --by WORKER     the writer to record (default: the program that runs pawl)\n"               \
     "  --rule R        ge (token >= last, default), gt (token > last) or seq (see --seq);\n"       \
-    "                  the first write sets the rule permanently\n"                                \
+    "                  the first write or seal sets the rule permanently\n"                        \
     "  --accept-jump   accept a token that is more than a day ahead of the clock\n"
 #define SEQ_HELP                                                                                   \
     "  --seq N         sequence number for the rule seq; must increase within a grant\n"

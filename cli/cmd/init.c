@@ -50,7 +50,7 @@ static int initialize(pawl_client *client, const struct common_options *common, 
 
     char *url = display_url(common->url);
     if (needed && *error.message) log_warning(NULL, "%s", error.message);
-    log_info(NULL, needed ? "%s is prepared" : "%s needs no initialization", url);
+    log_info(NULL, needed ? "%s is initialized" : "%s needs no initialization", url);
     free(url);
     return 0;
 }

@@ -30,7 +30,7 @@ static const char usage[] =
     "      --on-lost term|kill   the first signal to send when the lock is lost (default: term)\n"
     "      --repeat              start again whenever CMD has ended or the lock was lost\n"
     "      --seal GUARD#RESOURCE store the token in the guard before CMD starts; repeatable\n"
-    "      --for correctness     refuse a service that may grant a lock twice, and require a\n"
+    "      --for correctness     require --seal if the service may grant a lock twice, and a\n"
     "                            confirmed release\n"
     "      --receipt FILE        append each outcome as JSON, and require a confirmed release\n"
     "      --metrics-dir DIR     write counters for the Prometheus textfile collector\n"

@@ -74,9 +74,9 @@ static bool check_test_lock(pawl_client *client, int64_t deadline_ns, struct rep
         if (!code) continue;
         /* A busy test lock does not indicate a problem with the service. */
         if (code == PAWL_EBUSY || code == PAWL_ETIMEOUT)
-            report_status(report, "C01", PAWL_CHECK_SKIPPED, "a lock", error.message);
+            report_status(report, "C01", PAWL_CHECK_SKIPPED, "test lock", error.message);
         else
-            report_problem(report, "C01", PAWL_CHECK_UNSAFE, "a lock", error.message,
+            report_problem(report, "C01", PAWL_CHECK_UNSAFE, "test lock", error.message,
                            "a test lock could not be acquired and released",
                            "correct this error; other findings may show its cause");
         return false;
@@ -90,11 +90,11 @@ static bool check_test_lock(pawl_client *client, int64_t deadline_ns, struct rep
     bool slow = client->ops->caps.lease_scope != LEASE_SCOPE_NONE && median_us / 1000 > ttl_ms / 20;
     if (slow)
         report_problem(
-            report, "C01", PAWL_CHECK_WARNING, "a lock", observed,
+            report, "C01", PAWL_CHECK_WARNING, "test lock", observed,
             "this is more than 5% of the ttl, so a latency spike could cause a lock to be lost",
             "use a longer ttl, or a service with lower latency");
     else
-        report_status(report, "C01", PAWL_CHECK_OK, "a lock", observed);
+        report_status(report, "C01", PAWL_CHECK_OK, "test lock", observed);
     return true;
 }
 
@@ -152,7 +152,7 @@ static int check_backend(pawl_client *client, int64_t deadline_ns, struct report
     pawl_error op_error = PAWL_ERROR_INIT;
     const struct deadline deadline = {.at_ns = deadline_ns, .cancel_fd = -1};
     if (!client->ops->doctor) {
-        report_status(report, "C04", PAWL_CHECK_SKIPPED, "the service",
+        report_status(report, "C04", PAWL_CHECK_SKIPPED, "service",
                       "this backend has no checks of its own");
         return PAWL_OK;
     }

@@ -47,7 +47,7 @@ watch() {
     start -t 60s stuck sh -c 'touch up; exec sleep 60'
     run -0 pawl break stuck
     run -0 pawl who stuck
-    grep -q 'held by   pawl .*"kept after a break"' <<<"$output"
+    grep -q 'held by   pawl .*"reserved by pawl break"' <<<"$output"
 }
 
 @test "break --now passes the lock to the first waiter immediately" {

@@ -21,7 +21,7 @@ masked() {
     ended=$EPOCHREALTIME
     [ -z "$stderr" ]
     masked "$output" | diff "$BATS_TEST_DIRNAME/demo.golden" -
-    awk '/worker 2  has the lock/ && $1 < 350 { exit 1 } /wakes up/ && $1 < 500 { exit 1 }' <<<"$output"
+    awk '/worker 2  acquires the lock/ && $1 < 350 { exit 1 } /resumes/ && $1 < 500 { exit 1 }' <<<"$output"
     bench_assert $((${ended/./} - ${began/./})) -lt 5000000
     [ -z "$(ls -A scratch)" ]
 }
@@ -32,7 +32,7 @@ masked() {
         run --separate-stderr pawl demo zombie -u "$url"
         [ "$status" = 0 ] || { echo "$output$stderr" && return 1; }
         [ -z "$stderr" ]
-        masked "$output" | diff <(sed 's/stalls for 500 ms,/is stopped (SIGSTOP),/' "$BATS_TEST_DIRNAME/demo.golden") -
+        masked "$output" | diff <(sed 's/stalls for 500 ms/is stopped (SIGSTOP)/' "$BATS_TEST_DIRNAME/demo.golden") -
     done
 }
 
@@ -40,7 +40,7 @@ masked() {
     [ -n "${PAWL_TEST_ETCD:-}" ] || skip "needs etcd"
     run --separate-stderr -0 pawl demo -u "$PAWL_TEST_ETCD"
     [ -z "$stderr" ]
-    masked "$output" | diff <(sed -e 's/stalls for 500 ms,/is stopped (SIGSTOP),/' -e 's/for 300 ms/for 2000 ms/' \
+    masked "$output" | diff <(sed -e 's/stalls for 500 ms/is stopped (SIGSTOP)/' -e 's/for 300 ms/for 2000 ms/' \
         -e 's/for 1000 ms/for 4000 ms/' "$BATS_TEST_DIRNAME/demo.golden") -
 }
 

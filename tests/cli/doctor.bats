@@ -158,7 +158,7 @@ EOF
     run -0 doctor
     [[ ${lines[0]} == redis://* ]]
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: with a guard only"* ]]
-    [[ ${lines[2]} == "ok      C01 a lock  C02 clock"*"R12 permissions"* ]]
+    [[ ${lines[2]} == "ok      C01 test lock  C02 clock"*"R12 permissions"* ]]
     [[ ${lines[3]} == "cost    per lock: 1 key"* ]]
     [[ ${lines[4]} == "acl     ACL SETUSER app on >PASSWORD ~pawl:* &pawl:* +info"* ]]
     [ "${#lines[@]}" = 5 ]

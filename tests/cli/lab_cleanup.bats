@@ -185,7 +185,7 @@ assert_signal_cleans_up() {
     for signal in INT TERM QUIT; do
         env --default-signal=INT,QUIT "${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}" demo >out 2>err 3>&- &
         pid=$!
-        wait_until 20 grep -q "has the lock" out
+        wait_until 20 grep -q "acquires the lock" out
         kill -$signal $pid
         wait $pid && status=0 || status=$?
         [ "$status" -gt 128 ] || [ "$status" = 0 ] # the demo may finish before the signal

@@ -392,7 +392,7 @@ static void check_ttl(const struct doctor *doctor, struct deadline deadline) {
     if (result == OP_OK) lease_revoke(doctor->conn, &lease, deadline, NULL);
     lease_free(&lease);
     if (result != OP_OK) {
-        report_skipped(doctor, "E06", "ttl", &error);
+        report_skipped(doctor, "E06", "TTL", &error);
         return;
     }
 
@@ -400,7 +400,7 @@ static void check_ttl(const struct doctor *doctor, struct deadline deadline) {
     bool too_short = requested_ms && requested_ms < RECOMMENDED_TTL_MS;
     snprintf(observed, sizeof observed, "%" PRId64 " ms; the cluster's minimum is %" PRId64 " s",
              requested_ms, remaining_ms / 1000);
-    report(doctor, "E06", level_if(raised || too_short, PAWL_CHECK_WARNING), "ttl", observed,
+    report(doctor, "E06", level_if(raised || too_short, PAWL_CHECK_WARNING), "TTL", observed,
            raised ? "etcd raises the TTL to its minimum, so a crashed holder blocks the lock for "
                     "longer than configured"
                   : "a leader election blocks renewals for 2 to 3 s, so locks may expire",
