@@ -94,14 +94,14 @@ tests:
         exp_alerts: []
       - eval_time: 22m
         alertname: PawlServiceTrouble
-        exp_alerts: &trouble
+        exp_alerts: &firing_alerts
           - exp_labels: {class: c, severity: critical}
             exp_annotations:
               summary: 'Cannot acquire c: the service is unreachable, denies access or is unsafe'
               description: 'Run pawl doctor with the URL of the job.'
       - eval_time: 33m
         alertname: PawlServiceTrouble
-        exp_alerts: *trouble
+        exp_alerts: *firing_alerts
       - eval_time: 41m
         alertname: PawlServiceTrouble
         exp_alerts: []

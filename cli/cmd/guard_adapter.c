@@ -167,8 +167,10 @@ static enum adapter_result run_program(struct adapter *adapter, const char *cons
     close_fd(&pidfd);
     close_fd(&run.in);
     close_fd(&run.out);
+
+    const char *output = run.text ? run.text : "";
     enum adapter_result result =
-        done ? map_exit_status(adapter, status, run.text ? run.text : "")
+        done ? map_exit_status(adapter, status, output)
              : record_error(adapter, "the program did not finish within 30 s", arguments[0]);
     if (ret_text && result == ACCEPTED) {
         *ret_text = run.text;

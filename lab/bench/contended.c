@@ -235,7 +235,7 @@ static void measure_gaps(const struct contention *run, const struct worker_turn 
 static uint64_t check_turns(const struct contention *run, const struct worker_turn *turns, size_t n,
                             struct trial *ret, char *example, size_t size) {
     struct history *history = history_new();
-    struct history_verdict result;
+    struct history_result result;
     char name[16];
 
     for (size_t i = 0; i < n; i++) {

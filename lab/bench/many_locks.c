@@ -65,7 +65,8 @@ static int acquire_all(struct lock_set *set, pawl_error *error) {
     int64_t deadline = clock_now_ns() + 120 * NS_PER_S;
     while (code == PAWL_OK && set->granted < set->n) {
         code = start_batch(set, error);
-        int n = code ? 0 : epoll_wait(epoll_fd, &event, 1, set->started < set->n ? 0 : 1000);
+        int timeout_ms = set->started < set->n ? 0 : 1000;
+        int n = code ? 0 : epoll_wait(epoll_fd, &event, 1, timeout_ms);
         if (n > 0) code = read_events(set, error);
         if (code == PAWL_OK && clock_now_ns() > deadline)
             code = error_set(error, PAWL_ETIMEOUT, NULL, "%ld of %ld locks granted after 120 s",

@@ -17,7 +17,7 @@ static const char help[] =
     "FILE contains one JSON event per line, as described in pawl-lab(1). Use - for stdin.\n"
     "Exit status: 0 no violation, 1 violation, 125 usage error or invalid or empty history.\n";
 
-static json_t *result_to_json(const struct history_verdict *result) {
+static json_t *result_to_json(const struct history_result *result) {
     json_t *faults = json_object();
     json_t *examples = json_array();
 
@@ -44,7 +44,7 @@ static json_t *result_to_json(const struct history_verdict *result) {
     return object;
 }
 
-static void print_text(const struct history_verdict *result, const char *name) {
+static void print_text(const struct history_result *result, const char *name) {
     printf("%s: %" PRIu64 " holds (%" PRIu64 " lost), %" PRIu64 " failed waits, %" PRIu64
            " acts, %" PRIu64 " writes; %" PRIu64 " locks, %" PRIu64 " workers\n",
            name, result->holds, result->lost, result->waits, result->acts, result->writes,
@@ -125,7 +125,7 @@ int lab_check(int argc, char **argv) {
 
     struct history *history = history_new();
     pawl_error error = PAWL_ERROR_INIT;
-    struct history_verdict result;
+    struct history_result result;
     code = history_read(history, file, is_stdin ? "stdin" : options.file, &error);
     if (!is_stdin) fclose(file);
     if (code) {

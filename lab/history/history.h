@@ -72,7 +72,7 @@ struct history_limits {
     uint64_t min_grants; /* per lock, for each worker that requested it */
 };
 #define HISTORY_EXAMPLES 3
-struct history_verdict {
+struct history_result {
     uint64_t events;
     uint64_t holds;
     uint64_t waits;
@@ -103,7 +103,7 @@ void history_clear(struct history *history);
 
 /* Checks the history. `limits` may be NULL. More events can be added and checked afterwards. */
 void history_check(struct history *history, const struct history_limits *limits,
-                   struct history_verdict *ret);
+                   struct history_result *ret);
 
 const char *history_fault_name(enum history_fault fault); /* "overlap", "token_fell", ... */
 const char *history_type_name(enum history_type type);

@@ -10,7 +10,7 @@
 
 struct checker {
     const struct history *history;
-    struct history_verdict *result;
+    struct history_result *result;
     int64_t origin_ns; /* time of the first event; examples show times relative to it */
 };
 
@@ -383,7 +383,7 @@ static void check_waits(struct checker *checker, const struct records *records,
 
 static void count_events(struct checker *checker) {
     const struct records *by_type = checker->history->by_type;
-    struct history_verdict *result = checker->result;
+    struct history_result *result = checker->result;
 
     result->holds = by_type[HISTORY_HOLD].n;
     result->waits = by_type[HISTORY_WAIT].n;
@@ -418,7 +418,7 @@ static void count_events(struct checker *checker) {
 }
 
 void history_check(struct history *history, const struct history_limits *limits,
-                   struct history_verdict *ret) {
+                   struct history_result *ret) {
     static const struct history_limits none = {0};
     if (!limits) limits = &none;
     memset(ret, 0, sizeof *ret);

@@ -172,7 +172,7 @@ static void set_verdict(struct trace *trace) {
 }
 
 void trace_summarize(struct trace *trace) {
-    struct history_verdict result;
+    struct history_result result;
     struct history *history = history_new();
 
     for (int i = 0; i < trace->n_spans; i++)

@@ -19,7 +19,7 @@ int64_t torture_length_ms(const struct torture_options *options) {
 }
 
 struct torture_result {
-    struct history_verdict history;
+    struct history_result history;
     uint64_t overlaps;
     uint64_t permitted;
     uint64_t stuck;

@@ -8,12 +8,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     if (size == 0) return 0; /* fmemopen rejects an empty buffer. */
     FILE *file = fmemopen((void *)(uintptr_t)data, size, "r");
     struct history *history = history_new();
-    struct history_verdict verdict;
+    struct history_result result;
     pawl_error error = PAWL_ERROR_INIT;
     MUST(file && history);
     if (history_read(history, file, "input", &error) == PAWL_OK) {
-        history_check(history, NULL, &verdict);
-        MUST(verdict.holds + verdict.waits + verdict.acts + verdict.writes == verdict.events);
+        history_check(history, NULL, &result);
+        MUST(result.holds + result.waits + result.acts + result.writes == result.events);
     } else {
         MUST(strstr(error.message, "input"));
     }

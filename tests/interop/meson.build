@@ -1,4 +1,4 @@
-# Other people's Redis clients, by Debian's Python, on a server of its own.
+# Tests mutual exclusion with other Redis clients. Only the system Python finds their packages.
 if 'redis' in get_option('backends')
   test('redis-peers', with_server,
       args: ['redis', '--', '/usr/bin/python3', files('redis_peers.py'), pawl],

@@ -12,7 +12,7 @@
 #define MS INT64_C(1000000)
 
 static struct history *history;
-static struct history_verdict result;
+static struct history_result result;
 
 static int setup(void **state) {
     (void)state;

@@ -259,8 +259,9 @@ static void *inject_faults(void *data) {
 
 static void *enforce_time_limit(void *data) {
     (void)data;
-    int64_t end_ns = clock_after_ms(
-        clock_now_ns(), expect_violation ? 600000 : 900000 + (check_exclusion ? 400 : 40) * goal);
+    int ms_per_grant = check_exclusion ? 400 : 40;
+    int64_t end_ns =
+        clock_after_ms(clock_now_ns(), expect_violation ? 600000 : 900000 + ms_per_grant * goal);
 
     while (!atomic_load(&finished) && clock_now_ns() < end_ns)
         pause_us(20000);
