@@ -26,6 +26,7 @@ enum {
     LOST_RELEASE_TIMEOUT_MS = 200, /* shorter, because releasing a lost lock rarely succeeds */
     CLEAR_TIMEOUT_MS = 300,        /* time for the frontend to erase the status line */
     STOPPED_POLL_MS = 100,         /* interval between checks of a stopped frontend */
+    SPARE_FDS = 6,                 /* for the timer, loss notification and reading /proc */
     KILL_PER_PROCESS_NS = 100000   /* added to kill_ms for each process of the job */
 };
 
@@ -231,6 +232,23 @@ static bool check_time_remaining(struct supervisor *self) {
     return false;
 }
 
+/* Records a failure if too few descriptors remain to monitor the job and to find its processes. */
+static bool check_spare_fds(struct supervisor *self) {
+    int fds[SPARE_FDS];
+    int count = 0;
+    while (count < SPARE_FDS && (fds[count] = fcntl(self->sock, F_DUPFD_CLOEXEC, 0)) >= 0)
+        count++;
+    for (int i = 0; i < count; i++)
+        close(fds[i]);
+    if (count == SPARE_FDS) return true;
+
+    pawl_error error = PAWL_ERROR_INIT;
+    snprintf(error.message, sizeof error.message,
+             "too few file descriptors remain to supervise the command; raise ulimit -n");
+    set_not_acquired(self, PAWL_EINTERNAL, &error);
+    return false;
+}
+
 /* Notifies the frontend of the grant and starts the command. Returns whether it was started. */
 static bool start_command(struct supervisor *self) {
     int fds[MAX_LOCK_FDS];
@@ -244,7 +262,7 @@ static bool start_command(struct supervisor *self) {
         return false;
     }
 
-    if (!check_time_remaining(self)) return false;
+    if (!check_time_remaining(self) || !check_spare_fds(self)) return false;
 
     atomic_store(&self->shared->command_pid, self->child.pid);
     atomic_store(&self->shared->phase, PHASE_HELD);

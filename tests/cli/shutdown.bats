@@ -260,3 +260,14 @@ EOF
         exits_with 122
     done
 }
+
+@test "with few file descriptors, a job is either refused or can be ended" {
+    # The supervisor would reuse the descriptors that it inherits from bats.
+    local close_fds=(perl -MPOSIX -e 'POSIX::close($_) for 3 .. 64; exec @ARGV')
+    for limit in $(seq 10 24) 64; do
+        run "${close_fds[@]}" prlimit --nofile="$limit" "$PAWL" run -u "file:$PWD/locks" \
+            --max-hold 50ms n -- sh -c 'sleep 30 && touch survived'
+        [ ! -e survived ]
+    done
+    [ "$status" = 122 ]
+}
