@@ -62,13 +62,12 @@ assert_expected_results() {
 assert_interrupt_cleans_up() {
     "$PAWL_LAB" run "$1" >out 2>err 3>&- &
     pid=$!
-    server() { # prints the pid of the first server that a variant has started
-        for variant in $(pgrep -P "$(pgrep -P $pid)"); do pgrep -P "$variant" "$name"; done | grep -m1 .
+    # Sets $server and $dir in one step, because a scenario may restart its servers.
+    find_server() {
+        server=$(for variant in $(pgrep -P "$(pgrep -P $pid)"); do pgrep -P "$variant" "$1"; done | grep -m1 .) &&
+            dir=$(readlink "/proc/$server/cwd" | grep -oE '^/tmp/pawl-lab-[A-Za-z0-9]+')
     }
-    name=$2
-    wait_until 60 server
-    server=$(server) dir=$(readlink "/proc/$server/cwd")
-    dir=$(grep -oE '^/tmp/pawl-lab-[A-Za-z0-9]+' <<<"$dir")
+    wait_until 60 find_server "$2"
     kill -INT $pid
     wait $pid && status=0 || status=$?
     [ "$status" = 130 ]

@@ -146,6 +146,14 @@ static void test_tls_failover_verifies_each_member_name(void **state) {
                               (const char *const[]){"--heartbeat-interval=200",
                                                     "--election-timeout=2000", certificate, key,
                                                     NULL});
+
+    /* A member that is killed before it has joined the cluster may never rejoin it. */
+    for (int i = 0; i < 3; i++) {
+        snprintf(cluster_url, sizeof cluster_url, "etcds://127.0.0.1:%d?cacert=%s/ca.crt",
+                 members[i].port, dir);
+        if (!poll_until(cluster_grants_lock, &error, 120000)) fail_msg("%s", error.message);
+    }
+
     restart_with_certificate(&members[0], "address");
     restart_with_certificate(&members[1], "name");
     restart_with_certificate(&members[2], "name");
