@@ -400,14 +400,20 @@ const char *pawl_init_script(pawl_client *client);
  * Classes after the first 100 are counted as "other". */
 size_t pawl_metrics(char *text, size_t size);
 
-/* Writes the backend's guarantees to `json` as a NUL-terminated JSON object. Does no I/O.
- * Thread-safe.
- *
- * The fields are scheme, freed_after_death ("at once" or "ttl"), and the booleans one_holder,
- * one_holder_if_paused, shared and fifo.
- *
- * Errors: PAWL_EINVALID if the text does not fit in `size` bytes. */
-int pawl_guarantees(pawl_client *client, char *json, size_t size, pawl_error *error);
+typedef struct {
+    size_t size;
+    const char *scheme;     /* the backend's name; a static string */
+    int safe_without_guard; /* nonzero if a paused or partitioned holder keeps its lock */
+    int shared;             /* nonzero if the backend supports shared locks */
+    int fifo;               /* nonzero if waiters are served in order */
+    int uses_lease;         /* nonzero if a dead holder's lock stays held until its TTL expires */
+} pawl_backend_info;
+#define PAWL_BACKEND_INFO_INIT                                                                     \
+    { sizeof(pawl_backend_info), NULL, 0, 0, 0, 0 }
+
+/* Stores the guarantees of the client's backend in *ret, which the caller initializes with
+ * PAWL_BACKEND_INFO_INIT. Does no I/O and cannot fail. Thread-safe. */
+void pawl_guarantees(pawl_client *client, pawl_backend_info *ret);
 
 /* Returns a static description of a PAWL_E* or PAWL_G* code, or "unknown code". Thread-safe. */
 const char *pawl_strerror(int code);

@@ -251,9 +251,9 @@ static int print_permissions(const struct common_options *common) {
 
 /* Returns whether mutual exclusion holds even if the holder is paused or partitioned. */
 static bool safe_without_guard(pawl_client *client) {
-    char json[2048];
-    return pawl_guarantees(client, json, sizeof json, NULL) == PAWL_OK &&
-           strstr(json, "\"one_holder_if_paused\":true") != NULL;
+    pawl_backend_info info = PAWL_BACKEND_INFO_INIT;
+    pawl_guarantees(client, &info);
+    return info.safe_without_guard;
 }
 
 static void add_guard_finding(struct findings *findings, enum fence fence,

@@ -246,18 +246,17 @@ int client_check_name(const char *name, pawl_error *error) {
                      n == 0 ? "empty" : "longer");
 }
 
-PAWL_EXPORT int pawl_guarantees(pawl_client *client, char *json, size_t size, pawl_error *error) {
+PAWL_EXPORT void pawl_guarantees(pawl_client *client, pawl_backend_info *ret) {
     const struct backend_caps *caps = &client->ops->caps;
-    int n = snprintf(json, size,
-                     "{\"scheme\":\"%s\",\"one_holder\":true,\"one_holder_if_paused\":%s,"
-                     "\"shared\":%s,\"fifo\":%s,"
-                     "\"freed_after_death\":\"%s\"}",
-                     caps->scheme, caps->safe_without_guard ? "true" : "false",
-                     caps->shared ? "true" : "false", caps->fifo ? "true" : "false",
-                     caps->lease_scope == LEASE_SCOPE_NONE ? "at once" : "ttl");
-    return n >= 0 && (size_t)n < size
-               ? PAWL_OK
-               : error_set(error, PAWL_EINVALID, NULL, "a buffer of %zu bytes is too small", size);
+    const pawl_backend_info info = {
+        .size = sizeof info,
+        .scheme = caps->scheme,
+        .safe_without_guard = caps->safe_without_guard,
+        .shared = caps->shared,
+        .fifo = caps->fifo,
+        .uses_lease = caps->lease_scope != LEASE_SCOPE_NONE,
+    };
+    abi_struct_write(ret, &info);
 }
 
 PAWL_EXPORT size_t pawl_metrics(char *text, size_t size) {

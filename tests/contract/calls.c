@@ -446,14 +446,19 @@ static void test_close_releases_all_locks(void **state) {
     pawl_close(rival);
 }
 
-static void test_guarantees_are_reported_as_json(void **state) {
+static void test_guarantees_describe_the_backend(void **state) {
     struct suite *suite = *state;
     pawl_client *client = call_open(suite);
-    char json[2048];
-    char small[8];
-    assert_int_equal(pawl_guarantees(client, json, sizeof json, NULL), PAWL_OK);
-    assert_true(json[0] == '{' && strstr(json, suite->backend->caps.scheme));
-    assert_int_equal(pawl_guarantees(client, small, sizeof small, NULL), PAWL_EINVALID);
+    pawl_backend_info info = PAWL_BACKEND_INFO_INIT;
+    bool is_file = strcmp(suite->fixture->scheme, "file") == 0;
+    bool is_postgresql = strcmp(suite->fixture->scheme, "postgresql") == 0;
+
+    pawl_guarantees(client, &info);
+    assert_string_equal(info.scheme, suite->fixture->scheme);
+    assert_int_equal(info.safe_without_guard, is_file);
+    assert_int_equal(info.uses_lease, !is_file && !is_postgresql);
+    assert_int_equal(info.shared, suite->backend->caps.shared);
+    assert_int_equal(info.fifo, suite->backend->caps.fifo);
     pawl_close(client);
 }
 
@@ -569,7 +574,7 @@ const struct contract_case call_cases[] = {
     CASE(test_shared_holders_coexist, SHARED),
     CASE(test_unsupported_shared_mode_is_refused, NOT_SHARED),
     CASE(test_close_releases_all_locks, ALWAYS),
-    CASE(test_guarantees_are_reported_as_json, ALWAYS),
+    CASE(test_guarantees_describe_the_backend, ALWAYS),
     CASE(test_doctor_acquires_and_releases_probe_lock, ALWAYS),
     CASE(test_broken_lock_is_lost_and_next_token_is_higher, ALWAYS),
     {0},
