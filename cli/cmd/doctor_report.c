@@ -131,13 +131,16 @@ static const struct row {
     {"mem", NO_FAILURE, NULL, "yes", "within this process only (for tests and demos)"},
 };
 
-static bool has_problem(const struct findings *findings, const char *id) {
+static bool has_level(const struct findings *findings, const char *id, int level) {
     for (int i = 0; i < findings->count; i++)
-        if (strcmp(findings->items[i].id, id) == 0 &&
-            (findings->items[i].level == PAWL_CHECK_WARNING ||
-             findings->items[i].level == PAWL_CHECK_UNSAFE))
+        if (strcmp(findings->items[i].id, id) == 0 && findings->items[i].level == level)
             return true;
     return false;
+}
+
+static bool has_problem(const struct findings *findings, const char *id) {
+    return has_level(findings, id, PAWL_CHECK_WARNING) ||
+           has_level(findings, id, PAWL_CHECK_UNSAFE);
 }
 
 static void print_guarantee(const struct row *row, bool json) {
@@ -153,16 +156,35 @@ static void print_guarantee(const struct row *row, bool json) {
                               row->status, "text", jsonl_nonempty(row->text)));
 }
 
-void doctor_print_guarantees(const char *backend, const struct findings *findings, bool json) {
-    for (int guarantee = 0; guarantee < N_GUARANTEES; guarantee++)
-        for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
-            const struct row *row = &rows[i];
-            if (row->guarantee != (enum guarantee)guarantee || strcmp(row->backend, backend) != 0)
-                continue;
-            if (row->finding_id && !has_problem(findings, row->finding_id)) continue;
-            print_guarantee(row, json);
-            break;
+/* A guarantee is only conditional if a check that could refute it was skipped. */
+static void print_matching_row(const char *backend, enum guarantee guarantee,
+                               const struct findings *findings, bool json) {
+    char condition[64] = "";
+
+    for (size_t i = 0; i < sizeof rows / sizeof *rows; i++) {
+        struct row row = rows[i];
+        if (row.guarantee != guarantee || strcmp(row.backend, backend) != 0) continue;
+
+        if (row.finding_id && !has_problem(findings, row.finding_id)) {
+            if (strcmp(row.status, "no") == 0 &&
+                has_level(findings, row.finding_id, PAWL_CHECK_SKIPPED))
+                snprintf(condition, sizeof condition, "check %s passes; it was skipped",
+                         row.finding_id);
+            continue;
         }
+
+        if (*condition && strcmp(row.status, "yes") == 0) {
+            row.status = "if";
+            row.text = condition;
+        }
+        print_guarantee(&row, json);
+        return;
+    }
+}
+
+void doctor_print_guarantees(const char *backend, const struct findings *findings, bool json) {
+    for (enum guarantee guarantee = 0; guarantee < N_GUARANTEES; guarantee++)
+        print_matching_row(backend, guarantee, findings, json);
     if (!json) puts("\nSee docs/guarantees.md for the tests of these guarantees and limits.");
 }
 

@@ -391,6 +391,15 @@ start_redis() {
     wait_until 10 sh -c "[ \$(redis-cli -p $PAWL_TEST_REDIS_PORT CLIENT LIST | wc -l) = $((connections + 1)) ]"
 }
 
+@test "a guarantee is conditional if its check was skipped" {
+    need_redis
+    redis CONFIG SET appendonly yes appendfsync everysec
+    redis ACL SETUSER noconfig on '>secret' '~*' '&*' +@all -config
+    run --separate-stderr pawl doctor --guarantees --json "redis://noconfig:secret@127.0.0.1:$PAWL_TEST_REDIS_PORT"
+    redis ACL DELUSER noconfig
+    [ "$(jq -r 'select(.promise == "one holder, service restarts").kept' <<<"$output")" = if ]
+}
+
 @test "documented check IDs exist, and the man page covers every ID" {
     root=$BATS_TEST_DIRNAME/../..
     named=$(grep -ohE '\b[CFRLPE][0-9]{2}\b' "$root/docs/choosing.md" | sort -u)
