@@ -8,11 +8,16 @@
  * the lock also reads the base. */
 #include "backends/etcd/txn.h"
 #include "base/token.h"
+#include "os/clock.h"
 #include <stdlib.h>
 
 /* How often a waiter checks the queue with and without a watch. */
 #define WATCHED_POLL_MS 30000
 #define UNWATCHED_POLL_MS 200
+
+/* How often a queued waiter checks while its watch stream is down. The interval is long, because
+ * an overloaded server can lose the streams of all waiters at once. */
+#define STREAM_DOWN_POLL_MS 5000
 
 /* The arguments and keys of one call to etcd_acquire. */
 struct acquisition {
@@ -255,6 +260,10 @@ enum op_result etcd_acquire(struct backend_conn *conn, struct lock_request *requ
     if (request->priv) {
         bool deleted = false;
         enum op_result result = check_queue(&call, &deleted);
+
+        /* The core clears `queue` while the stream is down, so no watch can wake the waiter. */
+        if (result == OP_REJECTED && !queue)
+            ret_busy->retry_after_ms = min_i64(ret_busy->retry_after_ms, STREAM_DOWN_POLL_MS);
         if (!deleted) return result;
 
         /* The key was deleted, so the request starts again at the end of the queue. */

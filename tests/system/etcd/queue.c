@@ -1,10 +1,13 @@
 /* Tests for the queue of waiters, including queues shared with etcd's own lock clients. */
 #include "tests/lib/active_clock.h"
 #include "tests/system/etcd/common.h"
+#include <errno.h>
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>
+#include <sys/epoll.h>
 #include <sys/resource.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 
 /* Starts another program that acquires the lock, appends `label` to the file "order", and holds the
@@ -491,6 +494,40 @@ static void test_half_open_watch_stream_is_detected(void **state) {
     proxy_stop(proxy);
 }
 
+static atomic_bool epoll_fails;
+
+/* Replaces the libc function. The watch stream needs an epoll descriptor, but requests do not. */
+__attribute__((visibility("default"))) int epoll_create1(int flags) {
+    if (!epoll_fails) return (int)syscall(SYS_epoll_create1, flags);
+    errno = EMFILE;
+    return -1;
+}
+
+static void test_queued_waiter_polls_while_watch_stream_is_down(void **state) {
+    (void)state;
+    struct proxy *proxy = proxy_start(members[0].port);
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_client *other_client = open_client_via(proxy, LONG_TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 20000);
+    pawl_lock *next;
+
+    assert_int_equal(pawl_acquire_async(other_client, "n", NULL, NULL, &next, NULL), PAWL_OK);
+    wait_for_keys(2);
+
+    assert_true(pawl_event_fd(other_client) >= 0); /* This also uses epoll. */
+    epoll_fails = true;
+    proxy_cut(proxy, false);
+    assert_true(stays_held(lock, 1500)); /* The waiter reconnects and finds the lock busy. */
+    pawl_release(lock, 20000, NULL);
+    wait_for_grant(other_client, 25000); /* A waiter with a watch would check after 30 s. */
+    epoll_fails = false;
+
+    pawl_release(next, 20000, NULL);
+    pawl_close(client);
+    pawl_close(other_client);
+    proxy_stop(proxy);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         WITH_ONE_MEMBER(test_queue_is_shared_with_etcdctl_and_lock_service),
@@ -505,6 +542,7 @@ int main(void) {
         WITH_ONE_MEMBER(test_waiter_never_misses_a_release),
         WITH_ONE_MEMBER(test_waiter_requeues_after_its_lease_expires),
         WITH_ONE_MEMBER(test_half_open_watch_stream_is_detected),
+        WITH_ONE_MEMBER(test_queued_waiter_polls_while_watch_stream_is_down),
     };
 
     return RUN("etcd: queue", tests);
