@@ -373,3 +373,42 @@ refuses() { # TEXT ARGUMENT...
     pawl init "$owner"
     fails_with "stale token" "$owner" "$(token 100) DELETE FROM t"
 }
+
+@test "an upgrade keeps the marks of crafted table and column names" {
+    local table='")::text FROM (SELECT OLD.*) AS x) ELSE "' key=$'" ELSE OLD.x END) COLLATE\n"'
+    install_old_version
+    sql "$owner" "CREATE TABLE $table (id int); CREATE TABLE t ($key int PRIMARY KEY, x int);
+        SELECT pawl.protect('$table', 'id'), pawl.protect('t');
+        $(token 200) INSERT INTO $table VALUES (1); INSERT INTO t VALUES (1, 2)"
+
+    pawl init "$owner"
+    fails_with "stale token" "$owner" "$(token 100) DELETE FROM $table"
+    fails_with "stale token" "$owner" "$(token 100) DELETE FROM t"
+}
+
+@test "an upgrade does not adopt a crafted table that uses a dropped table's function" {
+    install_old_version
+    oid=$(sql "$owner" "CREATE TABLE t (id int PRIMARY KEY); SELECT 't'::regclass::oid")
+    sql "$owner" "SELECT pawl.protect('t'); DROP TABLE t; GRANT CREATE ON SCHEMA public TO stranger"
+    sql "$stranger" "CREATE FUNCTION trap() RETURNS int IMMUTABLE LANGUAGE plpgsql
+            AS 'BEGIN ASSERT user = ''stranger'', ''running as '' || user; RETURN 1; END';
+        CREATE TABLE t (id int) PARTITION BY LIST ((id + trap()));
+        CREATE TABLE part PARTITION OF t DEFAULT; GRANT TRIGGER ON t, part TO owner;
+        CREATE TRIGGER pawl_guard AFTER INSERT ON t EXECUTE FUNCTION pawl.protect_$oid()"
+    refuses "DROP TRIGGER pawl_guard ON public.t" init "$owner"
+}
+
+@test "a comment in an expression does not turn a crafted table name into code" {
+    local table=$'"\n); SELECT 1/0, $$--"'
+    pawl init "$owner"
+    sql "$owner" "CREATE TABLE $table (id int); SELECT pawl.protect('$table', '''all'' -- note');
+        $(token 200) INSERT INTO $table VALUES (1)"
+    fails_with "stale token" "$owner" "$(token 100) DELETE FROM $table"
+}
+
+@test "a crafted service or writer name is truncated in the mark" {
+    pawl init "$owner"
+    sql "$owner" "SELECT set_config('pawl.service', repeat('s', 999), true);
+        SELECT pawl.guard('r', 'l', 1, 0, repeat('w', 999))"
+    [ "$(sql "$owner" "SELECT length(service), length(writer) FROM pawl.guarded")" = "31|255" ]
+}

@@ -169,6 +169,8 @@ BEGIN
     RAISE invalid_parameter_value USING
       MESSAGE = 'pawl: resource and lock names must have 1 to @MAX_NAME_BYTES@ bytes';
   END IF;
+  claim.writer := left(claim.writer, 255);
+  claim.service := left(claim.service, 31);
 
   LOOP
     SELECT resource, lock, token, seq, rule, used, written, writer, at_us, service, NULL::bytea

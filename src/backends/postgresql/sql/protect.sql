@@ -176,7 +176,7 @@ BEGIN %1$s
     (SELECT (%2$s)::text FROM (SELECT OLD.*) AS %3$I),
     (SELECT (%2$s)::text FROM (SELECT NEW.*) AS %3$I))::text, true);
   RETURN NULL;
-END $body$, both_rows, naming->>'expression', naming->>'alias'));
+END $body$, both_rows, (naming->>'expression') || chr(10), naming->>'alias'));
 
     PERFORM pawl.create_trigger_function(name, 'DEFINER', '{}', format($body$
 BEGIN %s
@@ -249,13 +249,13 @@ BEGIN
 END $$;
 
 -- Returns why a naming's expression is invalid, or NULL. PREPARE only parses it; planning could
--- run functions of the table's owner.
+-- run functions of the table's owner. The newline ends a trailing comment in the expression.
 CREATE OR REPLACE FUNCTION pawl.expression_error(target regclass, naming jsonb,
   OUT code text, OUT message text)
 LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
   EXECUTE format('PREPARE pawl_expression AS SELECT (%s)::text FROM %s AS %I',
-    naming->>'expression', target, naming->>'alias');
+    (naming->>'expression') || chr(10), target, naming->>'alias');
   DEALLOCATE pawl_expression;
 EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name THEN
   code := SQLSTATE;

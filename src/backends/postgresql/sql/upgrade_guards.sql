@@ -50,8 +50,9 @@ DECLARE
   prefix text;
   columns jsonb;
 BEGIN
-  parts := regexp_match(source, format($re$^[^']*'INSERT' THEN \(SELECT \((.*)\)::text $re$
-    || $re$FROM \(SELECT OLD\.\*\) AS (%s)\) ELSE $re$, identifier));
+  -- The shortest expression is the one that ends before the table's name.
+  parts := regexp_match(source, format($re$^[^']*?'INSERT' THEN \(SELECT \((.*?)\)::text $re$
+    || $re$FROM \(SELECT OLD\.\*\) AS (%s)\) ELSE .*\Z$re$, identifier));
   IF parts IS NOT NULL THEN
     -- 0.1 used each writer's settings. This session's defaults are the best guess for them.
     naming := pawl.new_naming(target, parts[1]);
@@ -62,7 +63,7 @@ BEGIN
 
   parts := coalesce(
     regexp_match(source,
-      format($re$^[^']*concat\((%s), CASE [^\n]* ELSE (OLD\.%s) END\) COLLATE$re$,
+      format($re$^[^']*concat\((%s), CASE [^"\n]* NEW\.%2$s ELSE (OLD\.%2$s) END\) COLLATE$re$,
         literal, identifier)),
     regexp_match(source,
       format($re$^[^']*'INSERT' THEN (%s) \|\| (?:ROW\()?((?:OLD\.%s(?:, )?)+)$re$,
@@ -101,25 +102,31 @@ BEGIN
   END IF;
 
   -- Several unrelated tables can share a function: after a restore reused an OID, or because any
-  -- role could attach it. Only the table for which it was written keeps its names.
+  -- role could attach it. Only the table for which it was written keeps its names. That table may
+  -- have been dropped, so another role's table must match by OID or by name. A name is not enough
+  -- if there is a partition expression, because CREATE TRIGGER evaluates its constant parts.
   SELECT jsonb_agg(root) INTO tables FROM (
     SELECT g.tgrelid AS id, p.prosrc AS source,
       rank() OVER sharing = 1 AS is_original,
-      c.relowner IN (p.proowner, first_value(c.relowner) OVER sharing) AS is_trusted
-    FROM pg_trigger g JOIN pg_proc p ON p.oid = g.tgfoid JOIN pg_class c ON c.oid = g.tgrelid
+      c.relowner = p.proowner OR c.relowner = first_value(c.relowner) OVER sharing
+        AND first_value(same_oid OR same_name) OVER sharing
+        AND (same_oid OR NOT runs_code) AS is_trusted
+    FROM pg_trigger g JOIN pg_proc p ON p.oid = g.tgfoid JOIN pg_class c ON c.oid = g.tgrelid,
+      LATERAL (SELECT p.proname = 'protect_' || c.oid AS same_oid,
+        strpos(p.prosrc, quote_literal(pawl.new_naming(c.oid, NULL)->>'prefix')) > 0 AS same_name,
+        EXISTS (SELECT FROM pawl.family(c.oid) JOIN pg_partitioned_table ON partrelid = member
+          WHERE partexprs IS NOT NULL) AS runs_code) evidence
     WHERE g.tgname = 'pawl_guard' AND c.relpersistence <> 't'
       AND p.pronamespace = 'pawl'::regnamespace AND p.proname ~ '^protect_[0-9]+$'
       AND NOT EXISTS (SELECT FROM pg_inherits i JOIN pg_trigger up ON up.tgrelid = i.inhparent
         WHERE i.inhrelid = g.tgrelid AND up.tgfoid = g.tgfoid)
-    WINDOW sharing AS (PARTITION BY p.oid ORDER BY p.proname = 'protect_' || g.tgrelid DESC,
-      strpos(p.prosrc, quote_literal(pawl.new_naming(g.tgrelid, NULL)->>'prefix')) > 0 DESC,
-      g.oid)) root;
+    WINDOW sharing AS (PARTITION BY p.oid ORDER BY same_oid DESC, same_name DESC, g.oid)) root;
 
   -- Protecting such a table would let its owner keep access to marks of its choice.
   SELECT id INTO untrusted_table FROM jsonb_to_recordset(tables) AS root(id oid, is_trusted boolean)
     WHERE NOT is_trusted;
   IF FOUND THEN
-    RAISE EXCEPTION 'pawl: % uses the trigger function of another role''s table', untrusted_table
+    RAISE EXCEPTION 'pawl: % may be using the trigger function of another table', untrusted_table
       USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@,
         HINT = format('Run DROP TRIGGER pawl_guard ON %s and upgrade again. '
         'Then protect the table, if it should be protected.', untrusted_table);
