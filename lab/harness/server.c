@@ -179,10 +179,11 @@ static void exec_server(const struct server *server, pid_t parent) {
     _exit(127);
 }
 
-/* PostgreSQL refuses to start while processes of a killed postmaster are still running. */
+/* PostgreSQL refuses to start while processes of a killed postmaster are still running. Those
+ * processes also write to the log, so the message need not be the last one. */
 static bool restarted_too_early(const struct server *server) {
     char command[160];
-    snprintf(command, sizeof command, "tail -2 %s/log | grep -q 'pre-existing shared memory block'",
+    snprintf(command, sizeof command, "grep -q 'pre-existing shared memory block' %s/log",
              server->dir);
     return system(command) == 0;
 }

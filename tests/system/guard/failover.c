@@ -227,7 +227,8 @@ static int run_with_seal(const struct server *server, const char *guard_url, boo
 
     assert_non_null(bin);
     snprintf(command, sizeof command,
-             "env %s%s PAWL_TEST_SKEW=%s/skew %s run -q -u %s --seal '%s#r' acct -- true 2>%s/log",
+             "env ASAN_OPTIONS=$ASAN_OPTIONS:verify_asan_link_order=0 "
+             "%s%s PAWL_TEST_SKEW=%s/skew %s run -q -u %s --seal '%s#r' acct -- true 2>%s/log",
              shifted ? "LD_PRELOAD=" : "", shifted ? skew_library() : "", server->dir, bin,
              server->url, guard_url, temp_dir);
     int status = system(command);

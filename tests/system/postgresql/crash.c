@@ -34,8 +34,11 @@ static int64_t issue_token(const struct server *server, const char *parameters) 
 /* Leaves a transaction open that has written, but not flushed, the WAL record for the next 32
  * sequence values. Returns a token from that range, and the transaction's server process. */
 static int64_t issue_token_from_unflushed_wal(const char *parameters, pid_t *ret_pid) {
+    static PGconn *uncommitted;
+
+    PQfinish(uncommitted);
     issue_token(&primary, parameters); /* reseeds the counter */
-    PGconn *uncommitted = sql_connect(primary.port, "");
+    uncommitted = sql_connect(primary.port, "");
     while (sql_int(uncommitted, "SELECT log_cnt FROM pawl.token") > 0)
         sql_exec(uncommitted, "SELECT pawl.next_token()");
     sql_exec(uncommitted, "BEGIN; SELECT nextval('pawl.token')");
