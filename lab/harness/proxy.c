@@ -14,6 +14,7 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/eventfd.h>
+#include <sys/prctl.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
@@ -54,12 +55,14 @@ struct proxy {
     bool frozen;
     bool refuse;
     bool drop[2];
+    int64_t latency_ns[2];
     int64_t delay_ms[2];
     int64_t bytes[2];
     int connections;
     pid_t frozen_pid;
     char request[MAX_REQUEST];
     size_t request_size;
+    int used_pairs; /* all slots from this index on are free */
     struct pair pairs[MAX_PAIRS];
 };
 
@@ -128,6 +131,7 @@ static void accept_one(struct proxy *proxy) {
         pair->streams[PROXY_TO_SERVER] = (struct stream){.from = fd, .to = server};
         pair->streams[PROXY_TO_CLIENT] = (struct stream){.from = server, .to = fd};
         proxy->connections++;
+        if (i >= proxy->used_pairs) proxy->used_pairs = i + 1;
         return;
     }
     reset_socket(fd);
@@ -136,7 +140,7 @@ static void accept_one(struct proxy *proxy) {
 /* Reads available data into the stream's queue. Returns false if the connection failed. */
 static bool receive_data(struct proxy *proxy, struct stream *stream,
                          enum proxy_direction direction) {
-    char data[16384];
+    char data[65536];
     ssize_t n = recv(stream->from, data, sizeof data, 0);
     if (n < 0) return errno == EAGAIN || errno == EINTR;
     if (n == 0) {
@@ -154,21 +158,26 @@ static bool receive_data(struct proxy *proxy, struct stream *stream,
     struct chunk *chunk = malloc(sizeof *chunk + (size_t)n);
     if (!chunk) fail("out of memory");
 
-    *chunk = (struct chunk){.due_ns = clock_after_ms(clock_now_ns(), proxy->delay_ms[direction]),
-                            .size = (size_t)n};
+    int64_t due_ns =
+        clock_after_ms(clock_now_ns() + proxy->latency_ns[direction], proxy->delay_ms[direction]);
+    *chunk = (struct chunk){.due_ns = due_ns, .size = (size_t)n};
     memcpy(chunk->data, data, (size_t)n);
     list_append(&stream->chunks, chunk, link);
     return true;
 }
 
 /* Sends the queued data that is due. Returns false if the connection should be closed. */
-static bool send_due_data(struct stream *stream, int64_t now) {
+static bool send_due_data(struct stream *stream) {
+    int64_t now = clock_now_ns();
     for (struct chunk *chunk; (chunk = list_first(&stream->chunks)) && chunk->due_ns <= now;) {
         ssize_t n =
             send(stream->to, chunk->data + chunk->sent, chunk->size - chunk->sent, MSG_NOSIGNAL);
-        if (n < 0) return errno == EAGAIN || errno == EINTR;
-        chunk->sent += (size_t)n;
-        if (chunk->sent < chunk->size) return true;
+        if (n < 0 && errno != EAGAIN && errno != EINTR) return false;
+        if (n > 0) chunk->sent += (size_t)n;
+        if (chunk->sent < chunk->size) {
+            chunk->due_ns = now + NS_PER_MS; /* the receiver's buffer is full */
+            return true;
+        }
         list_remove(&stream->chunks, chunk, link);
         free(chunk);
     }
@@ -177,7 +186,6 @@ static bool send_due_data(struct stream *stream, int64_t now) {
 
 static void serve(struct proxy *proxy, struct pair *pair, short client_events,
                   short server_events) {
-    int64_t now = clock_now_ns();
     short events[2] = {client_events, server_events};
 
     /* On a half-open connection, discard the client's data until the client disconnects. */
@@ -191,7 +199,7 @@ static void serve(struct proxy *proxy, struct pair *pair, short client_events,
     for (enum proxy_direction direction = 0; direction < 2; direction++) {
         struct stream *stream = &pair->streams[direction];
         if ((events[direction] && !stream->ended && !receive_data(proxy, stream, direction)) ||
-            !send_due_data(stream, now)) {
+            !send_due_data(stream)) {
             close_pair(pair, false);
             return;
         }
@@ -204,7 +212,7 @@ static int64_t prepare_poll(struct proxy *proxy, struct pollfd *fds) {
     fds[0] = (struct pollfd){.fd = proxy->wake_fd, .events = POLLIN};
     fds[1] = (struct pollfd){.fd = proxy->listener, .events = POLLIN};
 
-    for (int i = 0; i < MAX_PAIRS; i++) {
+    for (int i = 0; i < proxy->used_pairs; i++) {
         struct pair *pair = &proxy->pairs[i];
         fds[2 + 2 * i] = fds[3 + 2 * i] = (struct pollfd){.fd = -1};
         if (pair->client < 0 || pair->frozen || proxy->frozen) continue;
@@ -221,19 +229,26 @@ static int64_t prepare_poll(struct proxy *proxy, struct pollfd *fds) {
     return due;
 }
 
+static void poll_precisely(struct pollfd *fds, int n, int64_t deadline_ns) {
+    int64_t remaining_ns = max_i64(deadline_ns - clock_now_ns(), 0);
+    struct timespec timeout = {remaining_ns / NS_PER_S, remaining_ns % NS_PER_S};
+    ppoll(fds, (nfds_t)n, deadline_ns == INT64_MAX ? NULL : &timeout, NULL);
+}
+
 static void *proxy_main(void *data) {
     struct proxy *proxy = data;
     static _Thread_local struct pollfd fds[2 + 2 * MAX_PAIRS];
+    prctl(PR_SET_TIMERSLACK, 1000UL); /* 1 us instead of 50 us */
     pthread_mutex_lock(&proxy->mutex);
 
     while (!proxy->stop) {
         eventfd_t drained;
         int64_t due = prepare_poll(proxy, fds);
         pthread_mutex_unlock(&proxy->mutex);
-        poll(fds, 2 + 2 * MAX_PAIRS, clock_poll_ms(clock_now_ns(), due));
+        poll_precisely(fds, 2 + 2 * proxy->used_pairs, due);
         pthread_mutex_lock(&proxy->mutex);
-        eventfd_read(proxy->wake_fd, &drained);
-        for (int i = 0; i < MAX_PAIRS && !proxy->frozen; i++)
+        if (fds[0].revents) eventfd_read(proxy->wake_fd, &drained);
+        for (int i = 0; i < proxy->used_pairs && !proxy->frozen; i++)
             if (proxy->pairs[i].client >= 0 && !proxy->pairs[i].frozen)
                 serve(proxy, &proxy->pairs[i], fds[2 + 2 * i].revents, fds[3 + 2 * i].revents);
         if (fds[1].revents) accept_one(proxy);
@@ -290,6 +305,10 @@ int proxy_port(const struct proxy *proxy) {
         wake_thread(proxy);                                                                        \
         pthread_mutex_unlock(&proxy->mutex);                                                       \
     } while (0)
+
+void proxy_set_latency(struct proxy *proxy, enum proxy_direction direction, int64_t ns) {
+    LOCKED(proxy->latency_ns[direction] = ns);
+}
 
 void proxy_delay(struct proxy *proxy, enum proxy_direction direction, int64_t ms) {
     LOCKED(proxy->delay_ms[direction] = ms);

@@ -14,7 +14,11 @@ struct proxy *proxy_start(int port);
 void proxy_stop(struct proxy *proxy);
 int proxy_port(const struct proxy *proxy);
 
-/* Delays all data in one direction by `ms`. */
+/* Emulates distance by delaying all data in one direction. Bandwidth is not limited, so pipelined
+ * requests overlap as they do on a real network. */
+void proxy_set_latency(struct proxy *proxy, enum proxy_direction direction, int64_t ns);
+
+/* Delays all data in one direction by `ms`, in addition to the latency. */
 void proxy_delay(struct proxy *proxy, enum proxy_direction direction, int64_t ms);
 
 /* Discards all data in one direction and keeps the connections open. */
