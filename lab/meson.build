@@ -51,6 +51,7 @@ lab_sources = files(
   'bench/bench.c',
   'bench/bench_print.c',
   'bench/bench_report.c',
+  'bench/callers.c',
   'bench/contended.c',
   'bench/driver.c',
   'bench/driver_file.c',
@@ -60,10 +61,13 @@ lab_sources = files(
   'bench/histogram.c',
   'bench/many_locks.c',
   'bench/redis_baseline.c',
+  'bench/results.c',
+  'bench/scenarios.c',
   'bench/uncontended.c',
   'harness/command.c',
   'harness/measure.c',
   'harness/sandbox.c',
+  'harness/service.c',
   'harness/up.c',
   'harness/worker.c',
   'history/check.c',
@@ -116,11 +120,4 @@ pawl_lab = executable(
   c_args: lab_args,
   dependencies: lab_deps,
   install: true,
-)
-peer_worker = executable(
-  'peer_worker',
-  'bench/peer_worker.c',
-  'harness/command.c',
-  'harness/measure.c',
-  dependencies: [libpawl_dep, base_dep, jansson, threads],
 )

@@ -1,73 +1,108 @@
 /* Benchmark parameters and results.
  *
- * A scenario runs several trials. Each trial measures both pawl and a baseline that uses the
- * service directly. The reported ratio is the median of the per-trial ratios. */
+ * A scenario runs several trials. Each trial measures pawl and, optionally, a baseline that uses
+ * the service directly. A reported value is the median over the trials. */
 #ifndef PAWL_LAB_BENCH_BENCH_H
 #define PAWL_LAB_BENCH_BENCH_H
 #include "lab/bench/driver.h"
 #include "lab/bench/histogram.h"
 #include "lab/harness/measure.h"
+#include "lab/harness/service.h"
 #include <stdint.h>
 
-enum { MAX_TRIALS = 15 };
+enum { MAX_TRIALS = 15, MAX_COLUMNS = 10 };
+
+enum bench_scenario { CYCLE, THOUSAND, HANDOFF, RELAY, MANY, THREADS, ASYNC, HOLD, SCENARIOS };
+
+/* pawl-lab(1) defines the metrics. An operation is a cycle, a turn or an acquisition. */
+enum metric {
+    METRIC_NONE,
+    OPS_S,
+    P50_US,
+    P99_US,
+    CPU_US,
+    SERVER_CPU_US,
+    SERVER_CPU_PERCENT,
+    REQUESTS,
+    ROUND_TRIPS,
+    CONNECTIONS,
+    SPEEDUP,
+    HANDOFFS_S,
+    WAIT_P99_US,
+    GRANTS_MAX,
+    GRANTS_MIN,
+    ACQUIRE_MS,
+    CLOSE_MS,
+    LONGEST_STEP_MS,
+    BYTES_PER_LOCK,
+    LOST,
+    RATIO,
+    METRICS
+};
 
 struct bench_plan {
-    const char *key;
-    bool raw;        /* also measure the baseline */
-    uint64_t random; /* generator state, which decides the order of pawl and baseline */
-    int clients;
+    enum bench_scenario scenario;
+    const struct service *service;
+    char version[32]; /* the server's name and version, or "" */
+    char key[64];     /* the lock name, or the prefix of the lock names */
+    bool raw;         /* also measure the baseline */
+    uint64_t random;  /* generator state, which decides the order of pawl and baseline */
+    int clients;      /* processes that compete for one lock */
+    int callers;      /* concurrent users of one client */
+    int locks;
     int trials;
-    double seconds; /* duration of a trial, for pawl and for the baseline */
+    int64_t duration_ns; /* of a trial, for pawl and for the baseline */
     int64_t hold_ns;
-    bool pauses; /* relay: pause for about clients * hold_ns after each release */
-    long locks;
-    uint64_t rounds; /* cycles per trial, or 0 to run for `seconds` */
+    int64_t rtt_ns;
 };
 
 /* The measurements of pawl or of the baseline in one trial. */
 struct trial {
-    uint64_t n;
-    double ops_s;
-    double p50_us; /* cycle time, or handoff gap in the contended scenarios */
-    double p99_us;
-    double cpu_us; /* client CPU time per uncontended cycle */
-    double handoffs_s;
-    double wait_p99_us;
-    double requests;
-    uint64_t grants_max;
-    uint64_t grants_min;
+    uint64_t n;                         /* operations */
+    double values[METRICS];             /* NAN if not measured */
     uint32_t histogram[HISTOGRAM_BARS]; /* distribution of the latency samples */
 };
 
 struct bench_row {
-    int trials;
-    bool raw;
+    struct bench_plan plan;
     struct trial pawl[MAX_TRIALS];
     struct trial baseline[MAX_TRIALS];
-    double ratio[MAX_TRIALS]; /* speed relative to the baseline; higher is better */
-    uint64_t faults;          /* violations found by the history checker */
-    long locks;
-    long bytes_per_lock;
-    int sockets;
-    double step_ms; /* longest time that one call blocked the event loop */
-    int code;       /* PAWL_OK, or the error that ended the measurement */
-    char text[600];
+    uint64_t faults;   /* violations found by the history checker */
+    char example[600]; /* describes one of them */
+    pawl_error error;  /* the error that ended the measurement, if any */
 };
 
-/* A scenario must run in a new process without threads. It reports failure in ret->code. */
-typedef void scenario_fn(struct bench_plan *plan, const char *url, struct bench_row *ret);
-scenario_fn bench_uncontended, bench_contended, bench_many_locks;
+/* Runs trial number `index` of row->plan. Must run in a new process without threads. Returns
+ * PAWL_OK, or fills row->error. */
+typedef int trial_fn(struct bench_row *row, int index);
+trial_fn bench_uncontended, bench_contended, bench_many_locks, bench_callers, bench_hold;
 
-/* Records an error in the row and returns its code. */
-int row_fail(struct bench_row *row, const pawl_error *error);
+struct scenario_info {
+    const char *name;
+    const char *description;
+    trial_fn *run;
+    bool has_baseline;
+    enum metric columns[MAX_COLUMNS]; /* of the text output; ends with METRIC_NONE */
+};
+extern const struct scenario_info bench_scenarios[SCENARIOS];
 
 uint64_t plan_random(struct bench_plan *plan);
 
-/* Returns the median ratio of the trials, or 0 if there is no baseline. */
-double row_ratio(const struct bench_row *row);
+/* Returns the number of requests that the servers have received, or NAN if it is unknown. */
+double plan_count_requests(const struct bench_plan *plan);
 
-/* The median over the trials of one field. `side` is `pawl` or `baseline`. */
-#define ROW_MEDIAN(row, side, field)                                                               \
-    trials_median((row)->side, (row)->trials, offsetof(struct trial, field))
-double trials_median(const struct trial *trials, int count, size_t field_offset);
+/* Stores the percentiles and the histogram of `samples`. */
+void trial_set_latency(struct trial *trial, struct samples *samples);
+
+/* Prepares a row in which nothing has been measured. */
+void row_init(struct bench_row *row, const struct bench_plan *plan);
+
+/* These return the median over the trials, or NAN if the metric was not measured. For LOST, the
+ * result is the total. */
+double row_value(const struct bench_row *row, enum metric metric);
+double row_baseline_value(const struct bench_row *row, enum metric metric);
+
+/* Returns the spread of the throughput across trials as a percentage. Uses the baseline if it was
+ * measured. */
+double row_spread(const struct bench_row *row);
 #endif

@@ -2,234 +2,146 @@
 #include "lab/harness/command.h"
 #include <inttypes.h>
 #include <jansson.h>
+#include <math.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/utsname.h>
 #include <unistd.h>
 
-const char *const scenario_names[SCENARIOS] = {"cycle", "1000", "handoff", "relay", "many"};
-
-double trials_median(const struct trial *trials, int count, size_t field_offset) {
-    double values[MAX_TRIALS];
-    for (int i = 0; i < count; i++)
-        memcpy(&values[i], (const char *)&trials[i] + field_offset, sizeof *values);
-    return median(values, count);
-}
-
-double row_ratio(const struct bench_row *row) {
-    return row->raw ? median(row->ratio, row->trials) : 0;
-}
-
-double row_spread(const struct bench_row *row) {
-    double values[MAX_TRIALS];
-    for (int i = 0; i < row->trials; i++)
-        values[i] = row->raw ? row->baseline[i].ops_s : row->pawl[i].ops_s;
-    return spread_percent(values, row->trials);
-}
-
-static uint64_t total_operations(const struct bench_row *row) {
-    uint64_t n = 0;
-    for (int i = 0; i < row->trials; i++)
-        n += row->pawl[i].n;
-    return n;
-}
-
-/* A number with thousands separators, such as 1,234,567. */
-struct grouped {
-    char text[32];
+static const struct {
+    const char *key; /* in JSON */
+    const char *heading;
+    int decimals;
+} metrics[METRICS] = {
+    [OPS_S] = {"ops_s", "ops/s", 0},
+    [P50_US] = {"p50_us", "p50 us", 1},
+    [P99_US] = {"p99_us", "p99 us", 1},
+    [CPU_US] = {"cpu_us", "cpu us", 1},
+    [SERVER_CPU_US] = {"server_cpu_us", "server us", 1},
+    [SERVER_CPU_PERCENT] = {"server_cpu_percent", "server %", 1},
+    [REQUESTS] = {"requests_per_op", "req/op", 2},
+    [ROUND_TRIPS] = {"round_trips", "RTTs/op", 2},
+    [CONNECTIONS] = {"connections", "conns", 0},
+    [SPEEDUP] = {"speedup", "speedup", 1},
+    [HANDOFFS_S] = {"handoffs_s", "handoff/s", 0},
+    [WAIT_P99_US] = {"wait_p99_us", "wait p99 us", 0},
+    [GRANTS_MAX] = {"grants_max", "max turns", 0},
+    [GRANTS_MIN] = {"grants_min", "min turns", 0},
+    [ACQUIRE_MS] = {"acquire_ms", "acquire ms", 1},
+    [CLOSE_MS] = {"close_ms", "close ms", 1},
+    [LONGEST_STEP_MS] = {"longest_step_ms", "longest ms", 2},
+    [BYTES_PER_LOCK] = {"bytes_per_lock", "bytes/lock", 0},
+    [LOST] = {"lost", "lost", 0},
+    [RATIO] = {"ratio", "ratio", 2},
 };
 
-static struct grouped group_digits(double value) {
-    struct grouped result;
-    char digits[24];
-    int n = snprintf(digits, sizeof digits, "%.0f", value);
-    int length = 0;
+/* --- text --- */
 
-    for (int i = 0; i < n; i++) {
-        if (i && (n - i) % 3 == 0) result.text[length++] = ',';
-        result.text[length++] = digits[i];
-    }
-    result.text[length] = 0;
-    return result;
+static int column_width(enum metric metric) {
+    int heading = (int)strlen(metrics[metric].heading);
+    return heading < 8 ? 8 : heading + 1;
 }
 
-/* Prints the ratio with a bar. A full bar means that pawl is as fast as the baseline. */
-static void print_ratio(const struct bench_row *row) {
-    double ratio = row_ratio(row);
-    if (!row->raw) {
-        printf("%8s\n", "-");
-        return;
-    }
+void bench_print_header(const struct bench_plan *plan) {
+    const struct scenario_info *scenario = &bench_scenarios[plan->scenario];
+    double hold_ms = (double)plan->hold_ns / 1e6;
 
-    int cells = (int)(ratio * 30 + 0.5);
-    if (cells > 30) cells = 30;
-    printf("%8.2f   |%.*s%*s|\n", ratio, cells, "##############################", 30 - cells, "");
-}
+    printf("%s: ", scenario->name);
+    if (scenario->run == bench_uncontended) printf("acquire + release, 1 client, ");
+    if (plan->clients) printf("%d clients, hold %g ms, ", plan->clients, hold_ms);
+    if (plan->scenario == RELAY) printf("pause %g ms, ", hold_ms * plan->clients);
+    if (plan->locks) printf("%d locks, ", plan->locks);
+    if (plan->callers) printf("%d caller%s, ", plan->callers, plan->callers == 1 ? "" : "s");
+    if (plan->rtt_ns) printf("RTT %g ms, ", (double)plan->rtt_ns / 1e6);
+    printf("%d trial%s", plan->trials, plan->trials == 1 ? "" : "s");
+    if (plan->duration_ns) printf(" of %g s", (double)plan->duration_ns / 1e9);
 
-static void print_cycle_head(void) {
-    printf("  %-12s %10s %8s %8s %8s %10s %8s %8s %7s\n", "service", "ops/s", "p50 us", "p99 us",
-           "cpu us", "raw ops/s", "raw p50", "raw cpu", "ratio");
-}
-
-void bench_print_header(enum bench_scenario scenario, const struct bench_plan *plan) {
-    const char *raw = plan->raw ? ", raw baseline in the same run" : "";
-    double hold = (double)plan->hold_ns / 1e6;
-
-    switch (scenario) {
-    case CYCLE:
-        printf("cycle: acquire + release, 1 client, %d trials of %g s%s\n", plan->trials,
-               plan->seconds, plan->raw ? ", raw baseline interleaved" : "");
-        print_cycle_head();
-        break;
-    case THOUSAND:
-        printf("1000: acquire + release 1,000 times, 1 client, %d trials%s\n", plan->trials,
-               plan->raw ? ", raw baseline interleaved" : "");
-        print_cycle_head();
-        break;
-    case HANDOFF:
-        printf("handoff: %d clients, hold %g ms, no pause, %d trials of %g s%s\n", plan->clients,
-               hold, plan->trials, plan->seconds, raw);
-        break;
-    case RELAY:
-        printf("relay: %d clients, hold %g ms, pause %g ms, %d trials of %g s%s\n", plan->clients,
-               hold, hold * plan->clients, plan->trials, plan->seconds, raw);
-        break;
-    case MANY:
-        printf("many: %s locks held by one client, async API, one epoll loop, %d trials%s\n",
-               group_digits((double)plan->locks).text, plan->trials, raw);
-        printf("  %-12s %10s %9s %11s %8s %10s %7s\n", "service", "locks/s", "longest",
-               "bytes/lock", "sockets", "raw", "ratio");
-        break;
-    case SCENARIOS:
-        break;
-    }
-
-    if (scenario == HANDOFF || scenario == RELAY)
-        printf("  %-12s %8s %9s %9s %9s %9s %8s %8s %9s %7s\n", "service", "turns/s", "handoff/s",
-               "gap p50", "gap p99", "wait p99", "max/min", "req/turn",
-               scenario == RELAY ? "raw turns" : "raw gap", "ratio");
+    printf("\n  %-12s", "service");
+    for (const enum metric *column = scenario->columns; *column; column++)
+        printf(" %*s", column_width(*column), metrics[*column].heading);
+    putchar('\n');
     fflush(stdout);
 }
 
-static void print_contended(enum bench_scenario scenario, const char *service,
-                            const struct bench_row *row) {
-    const struct trial *last = &row->pawl[row->trials - 1];
-    char fairness[32];
-    char requests[16] = "-";
-    char raw[32] = "-";
-
-    snprintf(fairness, sizeof fairness, "%" PRIu64 "/%" PRIu64, last->grants_max, last->grants_min);
-    if (last->requests > 0)
-        snprintf(requests, sizeof requests, "%.1f", ROW_MEDIAN(row, pawl, requests));
-    if (row->raw && scenario == RELAY)
-        snprintf(raw, sizeof raw, "%.0f", ROW_MEDIAN(row, baseline, ops_s));
-
-    if (row->raw && scenario == HANDOFF)
-        snprintf(raw, sizeof raw, "%.0f us", ROW_MEDIAN(row, baseline, p50_us));
-    printf("  %-12s %8.0f %9.0f %6.0f us %6.0f us %6.1f ms %8s %8s %9s", service,
-           ROW_MEDIAN(row, pawl, ops_s), ROW_MEDIAN(row, pawl, handoffs_s),
-           ROW_MEDIAN(row, pawl, p50_us), ROW_MEDIAN(row, pawl, p99_us),
-           ROW_MEDIAN(row, pawl, wait_p99_us) / 1e3, fairness, requests, raw);
-    print_ratio(row);
+static void print_line(const char *label, const struct bench_row *row,
+                       double (*value_of)(const struct bench_row *, enum metric)) {
+    printf("  %-12s", label);
+    for (const enum metric *column = bench_scenarios[row->plan.scenario].columns; *column;
+         column++) {
+        double value = value_of(row, *column);
+        if (isfinite(value))
+            printf(" %*.*f", column_width(*column), metrics[*column].decimals, value);
+        else
+            printf(" %*s", column_width(*column), "-");
+    }
+    putchar('\n');
 }
 
-void bench_print_row(enum bench_scenario scenario, const char *service,
-                     const struct bench_row *row) {
-    char raw_ops[32] = "-";
-    char raw_p50[16] = "-";
-    char raw_cpu[16] = "-";
-    if (row->code) {
-        printf("  %-12s failed: %s\n", service, row->text);
-        return;
-    }
-
-    if (row->raw) {
-        snprintf(raw_ops, sizeof raw_ops, "%s",
-                 group_digits(ROW_MEDIAN(row, baseline, ops_s)).text);
-        snprintf(raw_p50, sizeof raw_p50, "%.1f", ROW_MEDIAN(row, baseline, p50_us));
-        snprintf(raw_cpu, sizeof raw_cpu, "%.1f", ROW_MEDIAN(row, baseline, cpu_us));
-    }
-
-    if (scenario == CYCLE || scenario == THOUSAND) {
-        printf("  %-12s %10s %8.1f %8.1f %8.1f %10s %8s %8s", service,
-               group_digits(ROW_MEDIAN(row, pawl, ops_s)).text, ROW_MEDIAN(row, pawl, p50_us),
-               ROW_MEDIAN(row, pawl, p99_us), ROW_MEDIAN(row, pawl, cpu_us), raw_ops, raw_p50,
-               raw_cpu);
-        print_ratio(row);
-    } else if (scenario == MANY) {
-        printf("  %-12s %10s %6.2f ms %11s %8d %10s", service,
-               group_digits(ROW_MEDIAN(row, pawl, ops_s)).text, row->step_ms,
-               group_digits((double)row->bytes_per_lock).text, row->sockets, raw_ops);
-        print_ratio(row);
+void bench_print_row(const struct bench_row *row) {
+    const char *service = row->plan.service->name;
+    if (row->error.code) {
+        printf("  %-12s failed: %s\n", service, row->error.message);
     } else {
-        print_contended(scenario, service, row);
+        print_line(service, row, row_value);
+        if (row->plan.raw) print_line("  baseline", row, row_baseline_value);
     }
 
     if (row->faults)
         printf("  %-12s VIOLATED: %" PRIu64 " violations, such as %s\n", service, row->faults,
-               row->text);
+               row->example);
     fflush(stdout);
 }
 
-static json_t *trials_to_json(const struct bench_row *row) {
-    json_t *trials = json_array();
-    for (int i = 0; i < row->trials; i++) {
-        json_t *trial = json_pack("{s:f,s:f,s:f}", "ops_s", row->pawl[i].ops_s, "p50_us",
-                                  row->pawl[i].p50_us, "p99_us", row->pawl[i].p99_us);
-        if (row->raw)
-            json_object_update_new(
-                trial, json_pack("{s:f,s:f,s:f}", "raw_ops_s", row->baseline[i].ops_s, "raw_p50_us",
-                                 row->baseline[i].p50_us, "ratio", row->ratio[i]));
-        json_array_append_new(trials, trial);
-    }
-    return trials;
+/* --- JSON --- */
+
+static void set_metric(json_t *object, enum metric metric, double pawl, double baseline) {
+    char raw_key[32];
+    snprintf(raw_key, sizeof raw_key, "raw_%s", metrics[metric].key);
+    if (isfinite(pawl)) json_object_set_new(object, metrics[metric].key, json_real(pawl));
+    if (isfinite(baseline)) json_object_set_new(object, raw_key, json_real(baseline));
 }
 
-void bench_print_json(enum bench_scenario scenario, const char *service,
-                      const struct bench_plan *plan, const struct bench_row *row,
-                      const struct noise *noise) {
-    json_t *object = json_pack("{s:s,s:s,s:I}", "backend", service, "scenario",
-                               scenario_names[scenario], "n", (json_int_t)total_operations(row));
+static void set_results(json_t *object, const struct bench_row *row) {
+    for (enum metric metric = OPS_S; metric < METRICS; metric++)
+        set_metric(object, metric, row_value(row, metric), row_baseline_value(row, metric));
 
-    if (row->code) {
-        json_object_update_new(object,
-                               json_pack("{s:i,s:s}", "code", row->code, "error", row->text));
-    } else {
-        json_object_update_new(object,
-                               json_pack("{s:f,s:f,s:f}", "ops_s", ROW_MEDIAN(row, pawl, ops_s),
-                                         "p50_us", ROW_MEDIAN(row, pawl, p50_us), "p99_us",
-                                         ROW_MEDIAN(row, pawl, p99_us)));
-        if (row->raw)
-            json_object_update_new(object, json_pack("{s:f,s:f,s:f}", "raw_ops_s",
-                                                     ROW_MEDIAN(row, baseline, ops_s), "raw_p50_us",
-                                                     ROW_MEDIAN(row, baseline, p50_us), "ratio",
-                                                     row_ratio(row)));
-        if (scenario == CYCLE || scenario == THOUSAND) {
-            json_object_set_new(object, "cpu_us", json_real(ROW_MEDIAN(row, pawl, cpu_us)));
-            if (row->raw)
-                json_object_set_new(object, "raw_cpu_us",
-                                    json_real(ROW_MEDIAN(row, baseline, cpu_us)));
-        }
-        if (scenario == HANDOFF || scenario == RELAY)
-            json_object_update_new(
-                object, json_pack("{s:i,s:f,s:f,s:f,s:I,s:I,s:I}", "clients", plan->clients,
-                                  "handoffs_s", ROW_MEDIAN(row, pawl, handoffs_s), "wait_p99_us",
-                                  ROW_MEDIAN(row, pawl, wait_p99_us), "requests_per_turn",
-                                  ROW_MEDIAN(row, pawl, requests), "grants_max",
-                                  (json_int_t)row->pawl[row->trials - 1].grants_max, "grants_min",
-                                  (json_int_t)row->pawl[row->trials - 1].grants_min, "faults",
-                                  (json_int_t)row->faults));
-        if (scenario == MANY)
-            json_object_update_new(
-                object, json_pack("{s:I,s:I,s:i,s:f}", "locks", (json_int_t)row->locks,
-                                  "bytes_per_lock", (json_int_t)row->bytes_per_lock, "sockets",
-                                  row->sockets, "longest_step_ms", row->step_ms));
-        json_object_set_new(object, "tries", trials_to_json(row));
+    json_t *trials = json_array();
+    uint64_t operations = 0;
+    for (int i = 0; i < row->plan.trials; i++) {
+        json_t *trial = json_object();
+        for (enum metric metric = OPS_S; metric < METRICS; metric++)
+            set_metric(trial, metric, row->pawl[i].values[metric], row->baseline[i].values[metric]);
+        json_array_append_new(trials, trial);
+        operations += row->pawl[i].n;
     }
 
-    json_object_update_new(object, json_pack("{s:f,s:f,s:f,s:f}", "spread_percent", row_spread(row),
-                                             "ours_percent", noise->ours_percent, "stall_ms",
-                                             noise->stall_ms, "load", noise->load));
+    json_object_set_new(object, "n", json_integer((json_int_t)operations));
+    if (row->plan.clients)
+        json_object_set_new(object, "faults", json_integer((json_int_t)row->faults));
+    json_object_set_new(object, "tries", trials);
+    json_object_set_new(object, "spread_percent", json_real(row_spread(row)));
+}
+
+void bench_print_json(const struct bench_row *row, const struct noise *noise) {
+    const struct bench_plan *plan = &row->plan;
+    json_t *object =
+        json_pack("{s:s,s:s,s:f}", "backend", plan->service->name, "scenario",
+                  bench_scenarios[plan->scenario].name, "rtt_ms", (double)plan->rtt_ns / 1e6);
+    if (plan->clients) json_object_set_new(object, "clients", json_integer(plan->clients));
+    if (plan->callers) json_object_set_new(object, "callers", json_integer(plan->callers));
+    if (plan->locks) json_object_set_new(object, "locks", json_integer(plan->locks));
+    if (*plan->version) json_object_set_new(object, "server", json_string(plan->version));
+
+    if (row->error.code) {
+        json_object_set_new(object, "code", json_integer(row->error.code));
+        json_object_set_new(object, "error", json_string(row->error.message));
+    } else {
+        set_results(object, row);
+    }
+
+    json_object_set_new(object, "ours_percent", json_real(noise->ours_percent));
+    json_object_set_new(object, "stall_ms", json_real(noise->stall_ms));
+    json_object_set_new(object, "load", json_real(noise->load));
     lab_print_json(object, JSON_REAL_PRECISION(6));
     fflush(stdout);
 }
@@ -238,7 +150,7 @@ void bench_print_machine(const struct noise *before, const struct noise *after, 
                          const char *version) {
     struct utsname name;
     uname(&name);
-    printf("machine: %ld cores, Linux %s%s%s, loopback; spread between trials up to %.0f %%\n",
+    printf("machine: %ld cores, Linux %s%s%s; spread between trials up to %.0f %%\n",
            sysconf(_SC_NPROCESSORS_ONLN), name.release, *version ? ", " : "", version, spread);
     printf("noise: CPU %.0f %% available before the run and %.0f %% after; longest stall %.1f and "
            "%.1f ms; load %.1f and %.1f\n",

@@ -64,16 +64,6 @@ static const char head[] =
     "</style></head><body>\n"
     "<h1>pawl-lab bench</h1>\n";
 
-static const char *const descriptions[SCENARIOS] = {
-    [CYCLE] = "One client repeatedly acquires and releases an uncontended lock.",
-    [THOUSAND] = "One client acquires and releases an uncontended lock 1,000 times.",
-    [HANDOFF] = "Clients compete for one lock and request it again right after each release. The "
-                "latency is the gap between one client's release and the next client's grant.",
-    [RELAY] = "Like handoff, but each client pauses after a release for about as long as the other "
-              "clients need the lock.",
-    [MANY] = "One client acquires many locks from a single event loop.",
-};
-
 /* --- the histogram --- */
 
 /* Finds the range of buckets in use, so that all histograms of a scenario share an axis. */
@@ -82,10 +72,10 @@ static void find_axis_range(const struct bench_page *page, enum bench_scenario s
     *ret_from = HISTOGRAM_BARS;
     *ret_to = 0;
     for (int index = 0; index < page->n; index++) {
-        const struct bench_row *row = &page->entries[index].row;
-        if (page->entries[index].scenario != scenario || row->code) continue;
+        const struct bench_row *row = &page->rows[index];
+        if (page->rows[index].plan.scenario != scenario || row->error.code) continue;
         for (int bar = 0; bar < HISTOGRAM_BARS; bar++)
-            for (int i = 0; i < row->trials; i++)
+            for (int i = 0; i < row->plan.trials; i++)
                 if (row->pawl[i].histogram[bar] || row->baseline[i].histogram[bar]) {
                     if (bar < *ret_from) *ret_from = bar;
                     if (bar >= *ret_to) *ret_to = bar + 1;
@@ -99,7 +89,7 @@ static bool bar_heights(const struct bench_row *row, bool raw, double ret[HISTOG
     double highest = 0;
     for (int bar = 0; bar < HISTOGRAM_BARS; bar++) {
         ret[bar] = 0;
-        for (int i = 0; i < row->trials; i++)
+        for (int i = 0; i < row->plan.trials; i++)
             ret[bar] += raw ? row->baseline[i].histogram[bar] : row->pawl[i].histogram[bar];
         if (ret[bar] > highest) highest = ret[bar];
     }
@@ -137,13 +127,13 @@ static void draw_baseline(FILE *out, const double raw[HISTOGRAM_BARS], int from,
     fprintf(out, "V%d\"/></svg>", AXIS_Y);
 }
 
-static void draw_histogram(FILE *out, const struct bench_entry *entry, int from, int bars) {
+static void draw_histogram(FILE *out, const struct bench_row *row, int from, int bars) {
     double pawl[HISTOGRAM_BARS];
     double raw[HISTOGRAM_BARS];
-    if (!bar_heights(&entry->row, false, pawl)) return;
+    if (!bar_heights(row, false, pawl)) return;
 
     fputs("<figure><figcaption><b>", out);
-    html_write_escaped(out, entry->service);
+    html_write_escaped(out, row->plan.service->name);
     fprintf(
         out,
         "</b></figcaption>"
@@ -159,41 +149,39 @@ static void draw_histogram(FILE *out, const struct bench_entry *entry, int from,
                 "<rect class=\"pawl\" x=\"%.3f%%\" width=\"%.3f%%\" y=\"%.1f\" height=\"%.1f\"/>",
                 bar * 100. / bars, 92. / bars, AXIS_Y - height, height);
     }
-    if (entry->row.raw && bar_heights(&entry->row, true, raw)) draw_baseline(out, raw, from, bars);
+    if (row->plan.raw && bar_heights(row, true, raw)) draw_baseline(out, raw, from, bars);
     fputs("</svg></figure>\n", out);
 }
 
 /* --- the page --- */
 
-static void write_cell(FILE *out, double value, bool known) {
-    if (!known)
+static void write_cell(FILE *out, double value) {
+    if (!isfinite(value))
         fputs("<td>-</td>", out);
     else
         fprintf(out, value < 100 ? "<td>%.1f</td>" : "<td>%.0f</td>", value);
 }
 
-static void write_row(FILE *out, const struct bench_entry *entry) {
-    const struct bench_row *row = &entry->row;
+static void write_row(FILE *out, const struct bench_row *row) {
     fputs("<tr><td>", out);
-    html_write_escaped(out, entry->service);
-    if (row->code) {
+    html_write_escaped(out, row->plan.service->name);
+    if (row->error.code) {
         fputs("</td><td colspan=\"6\">failed: ", out);
-        html_write_escaped(out, row->text);
+        html_write_escaped(out, row->error.message);
         fputs("</td></tr>\n", out);
         return;
     }
 
-    if (row->raw)
-        fprintf(out, "</td><td><b>%.2f</b></td>", row_ratio(row));
+    if (row->plan.raw)
+        fprintf(out, "</td><td><b>%.2f</b></td>", row_value(row, RATIO));
     else
         fputs("</td><td>-</td>", out);
 
-    bool has_latency = entry->scenario != MANY;
-    write_cell(out, ROW_MEDIAN(row, pawl, ops_s), true);
-    write_cell(out, ROW_MEDIAN(row, pawl, p50_us), has_latency);
-    write_cell(out, ROW_MEDIAN(row, pawl, p99_us), has_latency);
-    write_cell(out, ROW_MEDIAN(row, baseline, ops_s), row->raw);
-    write_cell(out, ROW_MEDIAN(row, baseline, p50_us), row->raw && has_latency);
+    write_cell(out, row_value(row, OPS_S));
+    write_cell(out, row_value(row, P50_US));
+    write_cell(out, row_value(row, P99_US));
+    write_cell(out, row_baseline_value(row, OPS_S));
+    write_cell(out, row_baseline_value(row, P50_US));
     fputs("</tr>\n", out);
 }
 
@@ -203,22 +191,22 @@ static void write_section(FILE *out, const struct bench_page *page, enum bench_s
     int found = 0;
 
     for (int i = 0; i < page->n; i++)
-        found += page->entries[i].scenario == scenario;
+        found += page->rows[i].plan.scenario == scenario;
     if (!found) return;
 
     fprintf(out,
             "<h2>%s</h2><p>%s</p>\n"
             "<div class=\"scroll\"><table><tr><th>service</th><th>ratio</th><th>ops/s</th>"
             "<th>p50 us</th><th>p99 us</th><th>baseline ops/s</th><th>p50 us</th></tr>\n",
-            scenario_names[scenario], descriptions[scenario]);
+            bench_scenarios[scenario].name, bench_scenarios[scenario].description);
     for (int i = 0; i < page->n; i++)
-        if (page->entries[i].scenario == scenario) write_row(out, &page->entries[i]);
+        if (page->rows[i].plan.scenario == scenario) write_row(out, &page->rows[i]);
 
     fputs("</table></div>\n", out);
     find_axis_range(page, scenario, &from, &end);
     for (int i = 0; i < page->n; i++)
-        if (page->entries[i].scenario == scenario && !page->entries[i].row.code && end > from)
-            draw_histogram(out, &page->entries[i], from, end - from);
+        if (page->rows[i].plan.scenario == scenario && !page->rows[i].error.code && end > from)
+            draw_histogram(out, &page->rows[i], from, end - from);
 }
 
 static void write_machine(FILE *out, const struct bench_page *page) {
@@ -233,7 +221,7 @@ static void write_machine(FILE *out, const struct bench_page *page) {
     if (*page->version) fputs(", ", out);
     html_write_escaped(out, page->version);
     fprintf(out,
-            ", loopback. CPU %.0f %% available before the run and %.0f %% after; longest stall "
+            ". CPU %.0f %% available before the run and %.0f %% after; longest stall "
             "%.1f and %.1f ms; load %.1f and %.1f; spread between trials up to %.0f %%.</p>\n"
             "<p class=\"mute\"><code>",
             page->before.ours_percent, page->after.ours_percent, page->before.stall_ms,

@@ -3,15 +3,8 @@
 #define PAWL_LAB_BENCH_BENCH_REPORT_H
 #include "lab/bench/bench_print.h"
 
-struct bench_entry {
-    enum bench_scenario scenario;
-    char service[32];
-    struct bench_plan plan;
-    struct bench_row row;
-};
-
 struct bench_page {
-    const struct bench_entry *entries;
+    const struct bench_row *rows;
     int n;
     struct noise before;
     struct noise after;

@@ -45,6 +45,7 @@ struct contention {
     int go[2];    /* pipe that carries the start and stop times to the workers */
     int64_t start;
     int64_t stop;
+    double server_cpu_before_us; /* after the workers have connected */
 };
 
 static void sleep_until(int64_t at_ns) {
@@ -56,7 +57,7 @@ static void sleep_until(int64_t at_ns) {
 static int run_turns(struct contention *run, struct worker *worker, void *client, uint64_t random) {
     const struct driver *driver = run->driver;
     int64_t hold = run->plan->hold_ns;
-    int64_t pause_ns = run->plan->pauses ? hold * run->plan->clients : 0;
+    int64_t pause_ns = run->plan->scenario == RELAY ? hold * run->plan->clients : 0;
 
     while (worker->n < MAX_TURNS) {
         struct turn *turn = &worker->turns[worker->n];
@@ -111,9 +112,10 @@ static int start_workers(struct contention *run) {
             read(run->ready[0], &byte, 1) != 1)
             return -1;
 
+    run->server_cpu_before_us = service_cpu_us(run->plan->service);
     int64_t times[2] = {clock_now_ns() + 20 * NS_PER_MS, 0};
     run->start = times[0];
-    run->stop = times[1] = times[0] + (int64_t)(run->plan->seconds * 1e9);
+    run->stop = times[1] = times[0] + run->plan->duration_ns;
     for (int i = 0; i < run->plan->clients; i++)
         if (write(run->go[1], times, sizeof times) != sizeof times) return -1;
     return 0;
@@ -220,12 +222,10 @@ static void measure_gaps(const struct contention *run, const struct worker_turn 
         samples_add(&gaps, turns[i].turn.begin - free_from);
     }
 
-    ret->ops_s = (double)ret->n / run->plan->seconds;
-    ret->handoffs_s = (double)gaps.n / run->plan->seconds;
-    ret->p50_us = samples_us(&gaps, .5);
-    samples_histogram(&gaps, ret->histogram);
-    ret->p99_us = samples_us(&gaps, .99);
-    ret->wait_p99_us = samples_us(&waits, .99);
+    ret->values[OPS_S] = (double)ret->n * 1e9 / (double)run->plan->duration_ns;
+    ret->values[HANDOFFS_S] = (double)gaps.n * 1e9 / (double)run->plan->duration_ns;
+    trial_set_latency(ret, &gaps);
+    ret->values[WAIT_P99_US] = samples_us(&waits, .99);
     samples_free(&gaps);
     samples_free(&waits);
     free(first);
@@ -252,8 +252,9 @@ static uint64_t check_turns(const struct contention *run, const struct worker_tu
 
     history_check(history, NULL, &result);
     history_free(history);
-    ret->grants_max = result.grants_max;
-    ret->grants_min = result.workers == (uint64_t)run->plan->clients ? result.grants_min : 0;
+    ret->values[GRANTS_MAX] = (double)result.grants_max;
+    ret->values[GRANTS_MIN] =
+        result.workers == (uint64_t)run->plan->clients ? (double)result.grants_min : 0;
 
     for (int fault = 0; fault < HISTORY_FAULTS; fault++)
         if (result.faults[fault])
@@ -262,14 +263,12 @@ static uint64_t check_turns(const struct contention *run, const struct worker_tu
     return result.all_faults;
 }
 
-static int run_trial(struct bench_plan *plan, const char *url, const struct driver *driver,
-                     struct trial *ret, struct bench_row *row, pawl_error *error) {
+static int measure(struct bench_row *row, const struct driver *driver, struct trial *ret) {
+    struct bench_plan *plan = &row->plan;
+    const char *url = plan->service->url;
     struct contention run = {.plan = plan, .url = url, .driver = driver};
     size_t size = sizeof(struct worker) * (size_t)plan->clients;
     size_t n;
-    char version[32];
-    uint64_t before;
-    uint64_t after;
 
     run.workers =
         mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
@@ -278,16 +277,16 @@ static int run_trial(struct bench_plan *plan, const char *url, const struct driv
 
     for (int i = 0; i < plan->clients; i++)
         run.workers[i].error.size = sizeof(pawl_error);
-    driver_server_info(url, version, sizeof version, &before);
 
-    int code = run_workers(&run, error);
-    driver_server_info(url, version, sizeof version, &after);
+    double requests_before = plan_count_requests(plan);
+    int code = run_workers(&run, &row->error);
     if (code == PAWL_OK) {
         struct worker_turn *turns = merge_turns(&run, &n);
-        *ret = (struct trial){0};
+        double server_us = service_cpu_us(plan->service) - run.server_cpu_before_us;
+        ret->values[SERVER_CPU_US] = server_us / (double)n;
+        ret->values[REQUESTS] = (plan_count_requests(plan) - requests_before) / (double)n;
         measure_gaps(&run, turns, n, ret);
-        ret->requests = n ? (double)(after - before) / (double)n : 0;
-        row->faults += check_turns(&run, turns, n, ret, row->text, sizeof row->text);
+        row->faults += check_turns(&run, turns, n, ret, row->example, sizeof row->example);
         free(turns);
     }
 
@@ -299,24 +298,20 @@ static int run_trial(struct bench_plan *plan, const char *url, const struct driv
     return code;
 }
 
-void bench_contended(struct bench_plan *plan, const char *url, struct bench_row *ret) {
-    pawl_error error = PAWL_ERROR_INIT;
-    ret->raw = plan->raw;
-    for (; ret->trials < plan->trials; ret->trials++) {
-        struct trial *pawl = &ret->pawl[ret->trials];
-        struct trial *baseline = &ret->baseline[ret->trials];
-        int first = plan_random(plan) % 2;
-        for (int i = 0; i < 2; i++) {
-            bool raw = i ^ first;
-            if (raw && !plan->raw) continue;
-            if (run_trial(plan, url, raw ? driver_baseline(url) : &driver_pawl,
-                          raw ? baseline : pawl, ret, &error)) {
-                row_fail(ret, &error);
-                return;
-            }
-        }
-        if (!plan->raw) continue;
-        ret->ratio[ret->trials] =
-            plan->pauses ? pawl->ops_s / baseline->ops_s : baseline->p50_us / pawl->p50_us;
-    }
+int bench_contended(struct bench_row *row, int index) {
+    struct bench_plan *plan = &row->plan;
+    int first = plan_random(plan) % 2;
+    int code = PAWL_OK;
+
+    for (int i = 0; i < 2 && code == PAWL_OK; i++)
+        if (i == first)
+            code = measure(row, &driver_pawl, &row->pawl[index]);
+        else if (plan->raw)
+            code = measure(row, driver_baseline(plan->service->url), &row->baseline[index]);
+
+    double *pawl = row->pawl[index].values;
+    const double *baseline = row->baseline[index].values;
+    pawl[RATIO] =
+        plan->scenario == RELAY ? pawl[OPS_S] / baseline[OPS_S] : baseline[P50_US] / pawl[P50_US];
+    return code;
 }

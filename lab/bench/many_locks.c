@@ -1,151 +1,133 @@
-/* The "many" benchmark. One process acquires many locks through the async API and an epoll loop. It
- * measures throughput, memory, sockets and the longest time that a call blocks the loop. */
+/* The "many" and "hold" benchmarks. One client acquires many locks through the async API. In
+ * "hold", it then has to renew them while busy threads use the same client. */
 #include "base/error.h"
-#include "lab/bench/bench.h"
+#include "lab/bench/callers.h"
 #include "os/clock.h"
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
-#include <sys/epoll.h>
-#include <sys/resource.h>
-#include <unistd.h>
 
-#define BATCH 64 /* requests started per iteration of the event loop */
+enum {
+    MAX_PENDING = 2000, /* acquisitions in progress */
+    TIMEOUT_MS = 120000,
+};
 
 struct lock_set {
+    const struct bench_plan *plan;
     pawl_client *client;
     pawl_lock **locks;
-    const char *key;
-    long n;
-    long started;
-    long granted;
+    int started;
+    int granted;
     int64_t step_ns; /* duration of the longest library call */
 };
 
-static void record_call_time(struct lock_set *set, int64_t begin) {
-    int64_t elapsed = clock_now_ns() - begin;
-    if (elapsed > set->step_ns) set->step_ns = elapsed;
+static int start_next(struct lock_set *set, pawl_error *error) {
+    char name[96];
+    snprintf(name, sizeof name, "%s:%d", set->plan->key, set->started);
+    return pawl_acquire_async(set->client, name, NULL, NULL, &set->locks[set->started++], error);
 }
 
-static int start_batch(struct lock_set *set, pawl_error *error) {
-    for (int i = 0; i < BATCH && set->started < set->n; i++, set->started++) {
-        char name[220];
-        snprintf(name, sizeof name, "%s:%ld", set->key, set->started);
-        int64_t begin = clock_now_ns();
-        int code =
-            pawl_acquire_async(set->client, name, NULL, NULL, &set->locks[set->started], error);
-        record_call_time(set, begin);
-        if (code) return code;
+static int acquire_all(struct lock_set *set, pawl_error *error) {
+    int event_fd = pawl_event_fd(set->client);
+    int64_t deadline = clock_after_ms(clock_now_ns(), TIMEOUT_MS);
+    pawl_event event = PAWL_EVENT_INIT;
+
+    while (set->granted < set->plan->locks) {
+        int64_t began_ns = clock_now_ns();
+        if (began_ns >= deadline)
+            return error_set(error, PAWL_ETIMEOUT, NULL, "%d of %d locks granted after %d s",
+                             set->granted, set->plan->locks, TIMEOUT_MS / 1000);
+
+        if (set->started < set->plan->locks && set->started - set->granted < MAX_PENDING) {
+            int code = start_next(set, error);
+            if (code) return code;
+        } else if (pawl_next_event(set->client, &event)) {
+            if (event.type == PAWL_EVENT_FAILED)
+                return error_set(error, event.code, NULL, "%s", event.message);
+            set->granted += event.type == PAWL_EVENT_GRANTED;
+        } else {
+            clock_wait_fd(event_fd, POLLIN, deadline, -1);
+            continue;
+        }
+        set->step_ns = max_i64(set->step_ns, clock_now_ns() - began_ns);
     }
     return PAWL_OK;
 }
 
-static int read_events(struct lock_set *set, pawl_error *error) {
-    pawl_event event = PAWL_EVENT_INIT;
-    for (;;) {
-        int64_t begin = clock_now_ns();
-        int got = pawl_next_event(set->client, &event);
-        record_call_time(set, begin);
-        if (!got) return PAWL_OK;
-        if (event.type == PAWL_EVENT_GRANTED)
-            set->granted++;
-        else if (event.type == PAWL_EVENT_FAILED || event.type == PAWL_EVENT_LOST)
-            return error_set(error, event.code ? event.code : PAWL_ELOST, NULL, "%s",
-                             event.message);
-    }
+static double ms_since(int64_t began_ns) {
+    return (double)(clock_now_ns() - began_ns) / 1e6;
 }
 
-static int acquire_all(struct lock_set *set, pawl_error *error) {
-    int epoll_fd = epoll_create1(EPOLL_CLOEXEC);
-    int fd = pawl_event_fd(set->client);
-    struct epoll_event event = {.events = EPOLLIN};
-    int code = PAWL_OK;
-
-    if (epoll_fd < 0 || fd < 0 || epoll_ctl(epoll_fd, EPOLL_CTL_ADD, fd, &event))
-        code = error_errno(error, PAWL_EINTERNAL, NULL, "cannot set up epoll");
-    int64_t deadline = clock_now_ns() + 120 * NS_PER_S;
-    while (code == PAWL_OK && set->granted < set->n) {
-        code = start_batch(set, error);
-        int timeout_ms = set->started < set->n ? 0 : 1000;
-        int n = code ? 0 : epoll_wait(epoll_fd, &event, 1, timeout_ms);
-        if (n > 0) code = read_events(set, error);
-        if (code == PAWL_OK && clock_now_ns() > deadline)
-            code = error_set(error, PAWL_ETIMEOUT, NULL, "%ld of %ld locks granted after 120 s",
-                             set->granted, set->n);
-    }
-    if (epoll_fd >= 0) close(epoll_fd);
-    return code;
+static void record_acquisitions(struct trial *trial, int locks, int64_t began_ns) {
+    trial->n = (uint64_t)locks;
+    trial->values[ACQUIRE_MS] = ms_since(began_ns);
+    trial->values[OPS_S] = locks * 1e3 / trial->values[ACQUIRE_MS];
 }
 
-static int measure_pawl(struct bench_plan *plan, const char *url, struct bench_row *row,
-                        pawl_error *error) {
-    struct lock_set set = {.key = plan->key,
-                           .n = plan->locks,
-                           .locks = calloc((size_t)plan->locks, sizeof *set.locks)};
-    pawl_options options = PAWL_OPTIONS_INIT;
-    if (!set.locks) abort();
+static int open_set(struct lock_set *set, struct trial *trial, pawl_error *error) {
+    int n = set->plan->locks;
+    set->locks = calloc((size_t)n, sizeof *set->locks);
+    if (!set->locks) abort();
 
-    int sockets = count_sockets();
-    int code = pawl_open(url, &options, &set.client, error);
-    if (code == PAWL_OK) code = pawl_connect(set.client, 5000, error);
-
-    long before = anonymous_bytes();
-    int64_t begin = clock_now_ns();
-    if (code == PAWL_OK) code = acquire_all(&set, error);
-
-    double elapsed = (double)(clock_now_ns() - begin) / 1e9;
-    if (code == PAWL_OK) {
-        long bytes = (anonymous_bytes() - before) / plan->locks;
-        row->pawl[row->trials] =
-            (struct trial){.n = (uint64_t)plan->locks, .ops_s = (double)plan->locks / elapsed};
-        /* Only the first trial shows the memory cost, because later trials reuse its
-         * allocations. */
-        if (row->trials == 0) row->bytes_per_lock = bytes;
-        row->sockets = count_sockets() - sockets;
-        if ((double)set.step_ns / 1e6 > row->step_ms) row->step_ms = (double)set.step_ns / 1e6;
-    }
-
-    for (long i = 0; i < set.started; i++)
-        pawl_release(set.locks[i], 0, NULL);
-    pawl_close(set.client);
-    free(set.locks);
-    return code;
-}
-
-static int measure_baseline(struct bench_plan *plan, const char *url, struct bench_row *row,
-                            pawl_error *error) {
-    const struct driver *baseline = driver_baseline(url);
-    void *client;
-    int code = baseline->open(url, plan->key, false, &client, error);
+    int code = pawl_open(set->plan->service->url, NULL, &set->client, error);
+    if (code == PAWL_OK) code = pawl_connect(set->client, 0, error);
     if (code) return code;
 
-    int64_t begin = clock_now_ns();
-    code = baseline->acquire_many(client, plan->locks, error);
-    double elapsed = (double)(clock_now_ns() - begin) / 1e9;
-    baseline->close(client, row->trials + 1 == plan->trials);
-    row->baseline[row->trials] =
-        (struct trial){.n = (uint64_t)plan->locks, .ops_s = (double)plan->locks / elapsed};
-    row->ratio[row->trials] = row->pawl[row->trials].ops_s / row->baseline[row->trials].ops_s;
+    long bytes_before = anonymous_bytes();
+    int64_t began_ns = clock_now_ns();
+    code = acquire_all(set, error);
+
+    record_acquisitions(trial, n, began_ns);
+    trial->values[BYTES_PER_LOCK] = (double)((anonymous_bytes() - bytes_before) / n);
+    trial->values[CONNECTIONS] = count_connections_per_server();
+    trial->values[LONGEST_STEP_MS] = (double)set->step_ns / 1e6;
     return code;
 }
 
-void bench_many_locks(struct bench_plan *plan, const char *url, struct bench_row *ret) {
-    /* The file backend needs one descriptor per lock. */
-    struct rlimit limit;
+static void close_set(struct lock_set *set, struct trial *trial) {
+    trial->values[LOST] = 0;
+    for (int i = 0; i < set->granted; i++)
+        trial->values[LOST] += pawl_check(set->locks[i]) != PAWL_OK;
 
-    if (getrlimit(RLIMIT_NOFILE, &limit) == 0) {
-        limit.rlim_cur = limit.rlim_max;
-        setrlimit(RLIMIT_NOFILE, &limit);
-    }
+    int64_t began_ns = clock_now_ns();
+    pawl_close(set->client);
+    trial->values[CLOSE_MS] = ms_since(began_ns);
+    free(set->locks);
+}
 
-    pawl_error error = PAWL_ERROR_INIT;
-    int code = PAWL_OK;
-    ret->raw = plan->raw;
-    ret->locks = plan->locks;
+static int measure_baseline(const struct bench_plan *plan, struct trial *trial, pawl_error *error) {
+    const struct driver *baseline = driver_baseline(plan->service->url);
+    void *client;
+    int code = baseline->open(plan->service->url, plan->key, false, &client, error);
+    if (code) return code;
 
-    while (code == PAWL_OK && ret->trials < plan->trials) {
-        code = measure_pawl(plan, url, ret, &error);
-        if (code == PAWL_OK && plan->raw) code = measure_baseline(plan, url, ret, &error);
-        if (code == PAWL_OK) ret->trials++;
-    }
-    if (code) row_fail(ret, &error);
+    int64_t began_ns = clock_now_ns();
+    code = baseline->acquire_many(client, plan->locks, error);
+    record_acquisitions(trial, plan->locks, began_ns);
+    baseline->close(client, true);
+    return code;
+}
+
+int bench_many_locks(struct bench_row *row, int index) {
+    struct lock_set set = {.plan = &row->plan};
+    struct trial *pawl = &row->pawl[index];
+    struct trial *baseline = &row->baseline[index];
+
+    int code = open_set(&set, pawl, &row->error);
+    close_set(&set, pawl);
+    if (code || !row->plan.raw) return code;
+
+    code = measure_baseline(&row->plan, baseline, &row->error);
+    pawl->values[RATIO] = pawl->values[OPS_S] / baseline->values[OPS_S];
+    return code;
+}
+
+int bench_hold(struct bench_row *row, int index) {
+    struct lock_set set = {.plan = &row->plan};
+    struct trial *trial = &row->pawl[index];
+
+    int code = open_set(&set, trial, &row->error);
+    if (code == PAWL_OK) code = callers_run(set.client, &row->plan, trial, &row->error);
+    close_set(&set, trial);
+    return code;
 }

@@ -5,102 +5,95 @@
 #include "os/clock.h"
 
 #define SLICE_NS (25 * NS_PER_MS)
-#define SLICE_ROUNDS 50
+#define SLICE_CYCLES 50
 
 struct runner {
     const struct driver *driver;
     void *client;
     int64_t elapsed_ns;
-    int64_t cpu;
-    struct samples samples;
+    int64_t cpu_ns;
+    double server_cpu_us;
+    struct samples cycles;
 };
 
-/* Runs `rounds` cycles, or runs for `duration_ns` if `rounds` is 0. */
-static int run_slice(struct runner *runner, int64_t duration_ns, uint64_t rounds,
-                     pawl_error *error) {
-    int64_t cpu = cpu_ns();
-    int64_t begin = clock_now_ns();
-    int64_t now = begin;
-    int64_t next;
-
-    for (uint64_t i = 0; rounds ? i < rounds : now < begin + duration_ns; now = next, i++) {
-        int code = runner->driver->acquire(runner->client, error);
-        if (code == PAWL_OK) code = runner->driver->release(runner->client, error);
-        if (code) return code;
-        next = clock_now_ns();
-        samples_add(&runner->samples, next - now);
-    }
-
-    runner->elapsed_ns += now - begin;
-    runner->cpu += cpu_ns() - cpu;
-    return PAWL_OK;
-}
-
-static void summarize(struct runner *runner, struct trial *ret) {
-    *ret = (struct trial){.n = runner->samples.n,
-                          .ops_s = (double)runner->samples.n * 1e9 / (double)runner->elapsed_ns,
-                          .p50_us = samples_us(&runner->samples, .5),
-                          .p99_us = samples_us(&runner->samples, .99),
-                          .cpu_us = (double)runner->cpu / 1e3 / (double)runner->samples.n};
-    samples_histogram(&runner->samples, ret->histogram);
-    runner->samples.n = 0;
-    runner->elapsed_ns = runner->cpu = 0;
+static bool is_slice_over(const struct bench_plan *plan, int cycles, int64_t elapsed_ns) {
+    return plan->scenario == THOUSAND ? cycles == SLICE_CYCLES : elapsed_ns >= SLICE_NS;
 }
 
 static bool is_finished(const struct bench_plan *plan, const struct runner *runner) {
-    return plan->rounds ? runner->samples.n >= plan->rounds
-                        : runner->elapsed_ns >= (int64_t)(plan->seconds * 1e9);
+    if (!runner->client) return true;
+    return plan->scenario == THOUSAND ? runner->cycles.n >= 1000
+                                      : runner->elapsed_ns >= plan->duration_ns;
 }
 
-static int run_trial(struct bench_plan *plan, struct runner runners[2], struct bench_row *row,
-                     pawl_error *error) {
-    int64_t duration_ns = (int64_t)(plan->seconds * 1e9);
-    while (!is_finished(plan, &runners[0]) ||
-           (runners[1].client && !is_finished(plan, &runners[1]))) {
-        int first = plan_random(plan) % 2;
-        for (int i = 0; i < 2; i++) {
-            struct runner *runner = &runners[i ^ first];
-            if (!runner->client || is_finished(plan, runner)) continue;
-            int code = run_slice(runner, SLICE_NS < duration_ns ? SLICE_NS : duration_ns,
-                                 plan->rounds ? SLICE_ROUNDS : 0, error);
-            if (code) return code;
-        }
+static int run_slice(const struct bench_plan *plan, struct runner *runner, pawl_error *error) {
+    double server_before_us = service_cpu_us(plan->service);
+    int64_t cpu_before_ns = cpu_ns();
+    int64_t began_ns = clock_now_ns();
+    int64_t now = began_ns;
+
+    for (int cycles = 0; !is_slice_over(plan, cycles, now - began_ns); cycles++) {
+        int64_t cycle_began_ns = now;
+        int code = runner->driver->acquire(runner->client, error);
+        if (code == PAWL_OK) code = runner->driver->release(runner->client, error);
+        if (code) return code;
+
+        now = clock_now_ns();
+        samples_add(&runner->cycles, now - cycle_began_ns);
     }
 
-    summarize(&runners[0], &row->pawl[row->trials]);
-    if (plan->raw) {
-        summarize(&runners[1], &row->baseline[row->trials]);
-        const struct trial *pawl = &row->pawl[row->trials];
-        const struct trial *baseline = &row->baseline[row->trials];
-        /* Compare the medians of a short run, because a single stall would dominate its total
-         * time. */
-        row->ratio[row->trials] =
-            plan->rounds ? baseline->p50_us / pawl->p50_us : pawl->ops_s / baseline->ops_s;
-    }
-    row->trials++;
+    runner->elapsed_ns += now - began_ns;
+    runner->cpu_ns += cpu_ns() - cpu_before_ns;
+    runner->server_cpu_us += service_cpu_us(plan->service) - server_before_us;
     return PAWL_OK;
 }
 
-void bench_uncontended(struct bench_plan *plan, const char *url, struct bench_row *ret) {
-    struct runner runners[2] = {{.driver = &driver_pawl}, {.driver = driver_baseline(url)}};
-    pawl_error error = PAWL_ERROR_INIT;
-    int code = PAWL_OK;
+/* Connects, and warms up the script cache and the memory pages. */
+static int open_runner(const struct bench_plan *plan, struct runner *runner, pawl_error *error) {
+    int code = runner->driver->open(plan->service->url, plan->key, false, &runner->client, error);
+    if (code) return code;
 
-    ret->raw = plan->raw;
-    for (int i = 0; code == PAWL_OK && i < (plan->raw ? 2 : 1); i++) {
-        code = runners[i].driver->open(url, plan->key, false, &runners[i].client, &error);
-        /* Warm up the script cache, the memory pages and the branch predictor. */
-        if (code == PAWL_OK) code = run_slice(&runners[i], SLICE_NS, 0, &error);
-        runners[i].samples.n = 0;
-        runners[i].elapsed_ns = runners[i].cpu = 0;
+    struct runner warm_up = *runner;
+    code = run_slice(plan, &warm_up, error);
+    samples_free(&warm_up.cycles);
+    return code;
+}
+
+static void close_runner(const struct bench_plan *plan, struct runner *runner, struct trial *ret) {
+    if (!runner->client) return;
+    runner->driver->close(runner->client, true);
+
+    ret->n = runner->cycles.n;
+    trial_set_latency(ret, &runner->cycles);
+    ret->values[OPS_S] = (double)ret->n * 1e9 / (double)runner->elapsed_ns;
+    ret->values[CPU_US] = (double)runner->cpu_ns / 1e3 / (double)ret->n;
+    ret->values[SERVER_CPU_US] = runner->server_cpu_us / (double)ret->n;
+    if (plan->rtt_ns) ret->values[ROUND_TRIPS] = ret->values[P50_US] * 1e3 / (double)plan->rtt_ns;
+    samples_free(&runner->cycles);
+}
+
+int bench_uncontended(struct bench_row *row, int index) {
+    struct bench_plan *plan = &row->plan;
+    struct runner runners[2] = {{.driver = &driver_pawl},
+                                {.driver = driver_baseline(plan->service->url)}};
+
+    int code = open_runner(plan, &runners[0], &row->error);
+    if (code == PAWL_OK && plan->raw) code = open_runner(plan, &runners[1], &row->error);
+
+    while (code == PAWL_OK && !(is_finished(plan, &runners[0]) && is_finished(plan, &runners[1]))) {
+        int first = plan_random(plan) % 2;
+        for (int i = 0; i < 2 && code == PAWL_OK; i++)
+            if (!is_finished(plan, &runners[i ^ first]))
+                code = run_slice(plan, &runners[i ^ first], &row->error);
     }
 
-    while (code == PAWL_OK && ret->trials < plan->trials)
-        code = run_trial(plan, runners, ret, &error);
-    if (code) row_fail(ret, &error);
+    close_runner(plan, &runners[0], &row->pawl[index]);
+    close_runner(plan, &runners[1], &row->baseline[index]);
 
-    for (int i = 0; i < 2; i++) {
-        if (runners[i].client) runners[i].driver->close(runners[i].client, true);
-        samples_free(&runners[i].samples);
-    }
+    /* Compare the medians of a short run, because a single stall would dominate its total time. */
+    double *pawl = row->pawl[index].values;
+    const double *baseline = row->baseline[index].values;
+    pawl[RATIO] = plan->scenario == THOUSAND ? baseline[P50_US] / pawl[P50_US]
+                                             : pawl[OPS_S] / baseline[OPS_S];
+    return code;
 }

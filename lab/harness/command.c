@@ -63,6 +63,20 @@ bool lab_parse_int(const char *text, int64_t min, int64_t max, int64_t *ret) {
     return true;
 }
 
+int lab_option_int(const char *option, int min, int max, int *ret) {
+    int64_t value;
+    if (!lab_parse_int(optarg, min, max, &value))
+        return lab_error("%s must be a number from %d to %d, not %s", option, min, max, optarg);
+
+    *ret = (int)value;
+    return LAB_OK;
+}
+
+int lab_option_duration(const char *option, int64_t *ret_ns) {
+    if (lab_parse_duration(optarg, ret_ns)) return LAB_OK;
+    return lab_error("%s must be a duration such as 2ms, not %s", option, optarg);
+}
+
 void lab_print_json(json_t *json, size_t flags) {
     json_dumpf(json, stdout, JSON_COMPACT | flags);
     putchar('\n');

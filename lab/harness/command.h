@@ -27,6 +27,10 @@ bool lab_parse_duration(const char *text, int64_t *ret_ns);
 /* Parses a decimal integer between `min` and `max`, inclusive. */
 bool lab_parse_int(const char *text, int64_t min, int64_t max, int64_t *ret);
 
+/* These parse getopt's `optarg`. They return LAB_OK, or print an error and return LAB_FAILED. */
+int lab_option_int(const char *option, int min, int max, int *ret);
+int lab_option_duration(const char *option, int64_t *ret_ns);
+
 /* Prints `json` to stdout as one line and frees it. `flags` are passed to json_dumpf. */
 void lab_print_json(json_t *json, size_t flags);
 

@@ -7,13 +7,15 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/resource.h>
+#include <sys/socket.h>
+#include <time.h>
 #include <unistd.h>
 
 enum { MAX_VALUES = 64 };
 
 void samples_add(struct samples *samples, int64_t ns) {
     if (samples->n == samples->size) {
-        samples->size = samples->size ? samples->size * 2 : 1 << 16;
+        samples->size = samples->size ? samples->size * 2 : 1024;
         samples->ns = reallocarray(samples->ns, samples->size, sizeof *samples->ns);
         if (!samples->ns) abort();
     }
@@ -122,7 +124,7 @@ struct noise noise_probe(void) {
     return noise;
 }
 
-static long memory_bytes(bool with_files) {
+long anonymous_bytes(void) {
     long size;
     long pages;
     long file_pages;
@@ -131,15 +133,7 @@ static long memory_bytes(bool with_files) {
 
     if (fscanf(file, "%ld %ld %ld", &size, &pages, &file_pages) != 3) pages = file_pages = 0;
     fclose(file);
-    return (with_files ? pages : pages - file_pages) * sysconf(_SC_PAGESIZE);
-}
-
-long resident_bytes(void) {
-    return memory_bytes(true);
-}
-
-long anonymous_bytes(void) {
-    return memory_bytes(false);
+    return (pages - file_pages) * sysconf(_SC_PAGESIZE);
 }
 
 int count_sockets(void) {
@@ -153,4 +147,58 @@ int count_sockets(void) {
     }
     if (dir) closedir(dir);
     return n;
+}
+
+int count_connections_per_server(void) {
+    enum { MAX_CONNECTIONS = 1024 };
+    struct sockaddr_storage peers[MAX_CONNECTIONS];
+    DIR *dir = opendir("/proc/self/fd");
+    int n = 0;
+    int highest = 0;
+
+    for (struct dirent *entry; dir && n < MAX_CONNECTIONS && (entry = readdir(dir));) {
+        struct sockaddr_storage peer = {0};
+        socklen_t size = sizeof peer;
+        int fd = atoi(entry->d_name);
+        if (fd <= STDERR_FILENO || getpeername(fd, (struct sockaddr *)&peer, &size)) continue;
+        if (peer.ss_family == AF_UNIX) continue;
+
+        int same = 0;
+        peers[n++] = peer;
+        for (int i = 0; i < n; i++)
+            same += memcmp(&peers[i], &peer, size) == 0;
+        if (same > highest) highest = same;
+    }
+    if (dir) closedir(dir);
+    return highest;
+}
+
+/* Reads the fields cutime and cstime of proc_pid_stat(5). */
+static int64_t exited_children_cpu_ns(pid_t pid) {
+    char path[64];
+    long user_ticks;
+    long system_ticks;
+    snprintf(path, sizeof path, "/proc/%d/stat", (int)pid);
+    FILE *file = fopen(path, "re");
+    if (!file) return 0;
+
+    int fields = fscanf(file, "%*[^)]) %*s %*s %*s %*s %*s %*s %*s %*s %*s %*s %*s %*s %*s %ld %ld",
+                        &user_ticks, &system_ticks);
+    fclose(file);
+    return fields == 2 ? (user_ticks + system_ticks) * NS_PER_S / sysconf(_SC_CLK_TCK) : 0;
+}
+
+int64_t process_tree_cpu_ns(pid_t pid) {
+    clockid_t clock;
+    struct timespec used;
+    if (clock_getcpuclockid(pid, &clock) || clock_gettime(clock, &used)) return 0;
+    int64_t total = used.tv_sec * NS_PER_S + used.tv_nsec + exited_children_cpu_ns(pid);
+
+    char path[64];
+    snprintf(path, sizeof path, "/proc/%d/task/%d/children", (int)pid, (int)pid);
+    FILE *children = fopen(path, "re");
+    for (int child; children && fscanf(children, "%d", &child) == 1;)
+        total += process_tree_cpu_ns(child);
+    if (children) fclose(children);
+    return total;
 }

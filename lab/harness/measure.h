@@ -3,6 +3,7 @@
 #define PAWL_LAB_HARNESS_MEASURE_H
 #include <stddef.h>
 #include <stdint.h>
+#include <sys/types.h>
 
 struct samples {
     int64_t *ns;
@@ -33,7 +34,12 @@ struct noise {
 struct noise noise_probe(void);
 
 int64_t cpu_ns(void);       /* CPU time used by all threads of this process */
-long resident_bytes(void);  /* resident memory of this process */
 long anonymous_bytes(void); /* resident memory, excluding mapped files */
 int count_sockets(void);
+
+/* Returns the highest number of TCP connections that this process has to one address and port. */
+int count_connections_per_server(void);
+
+/* Returns the CPU time of a process and its descendants, including those that have exited. */
+int64_t process_tree_cpu_ns(pid_t pid);
 #endif

@@ -2,6 +2,7 @@
  * and servers. A single thread drives the workers and the faults, and check.c checks the
  * history. */
 #include "lab/harness/sandbox.h"
+#include "lab/harness/service.h"
 #include "lab/lab.h"
 #include "lab/scenarios/fixture.h"
 #include "lab/torture/bank.h"
@@ -391,21 +392,6 @@ static void configure_workers(struct torture_run *run) {
     }
 }
 
-static int init_service(const char *url) {
-    pawl_error error = PAWL_ERROR_INIT;
-    pawl_client *client;
-    int code = pawl_open(url, NULL, &client, &error);
-    if (code) return lab_error("%s", error.message);
-
-    int64_t end = clock_after_ms(clock_now_ns(), 60000);
-    do
-        code = pawl_init(client, 20000, &error);
-    while ((code == PAWL_EUNREACHABLE || code == PAWL_EUNSAFE) && clock_now_ns() < end &&
-           !lab_interrupted);
-    pawl_close(client);
-    return code && code != PAWL_EUNSUPPORTED ? lab_error("%s", error.message) : LAB_OK;
-}
-
 static int set_up(struct torture_run *run) {
     const struct torture_target *target = run->options->target;
     char guard[96];
@@ -422,7 +408,7 @@ static int set_up(struct torture_run *run) {
         run->proxies[i] = proxy_start(run->servers[i].port);
     configure_workers(run);
 
-    int code = init_service(run->workers[0].url);
+    int code = service_init(run->workers[0].url);
     if (code) return code;
 
     run->began_ns = clock_now_ns();

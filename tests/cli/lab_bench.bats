@@ -8,7 +8,7 @@ setup() { pawl_setup; }
 
 @test "bench prints ratios, machine load and a command to repeat the run" {
     run --separate-stderr -0 lab bench --raw --seconds 0.05 --tries 2 --seed 7 -u file:
-    [[ $output =~ cycle:\ acquire\ \+\ release.*file\ +[0-9,]+.*[01]\.[0-9][0-9]\ +\|#* ]]
+    [[ $output =~ cycle:\ acquire\ \+\ release.*file\ +[0-9,]+.*[01]\.[0-9][0-9].*baseline ]]
     [[ $output =~ handoff:\ 2\ clients,\ hold\ 1\ ms.*relay:\ 8\ clients ]]
     assert_output_contains "machine: $(getconf _NPROCESSORS_ONLN) cores, Linux $(uname -r)"
     assert_output_contains "noise: "
@@ -70,6 +70,27 @@ END
     ! ldd "$PAWL_LAB" | grep -q 'lib[at]san' || max_bytes=100000
     jq -e ".locks == 2000 and .bytes_per_lock < $max_bytes and .ops_s > 0" <<<"$output"
     assert_stderr_contains "many on file"
+}
+
+@test "--callers measures threads and async callers against one caller" {
+    run --separate-stderr -0 lab bench --json --callers 4 --seconds 0.02 --tries 1 -u mem:
+    jq -se 'map(.scenario) == ["threads", "async"] and all(.callers == 4 and .n >= 4 and .speedup > 0)' <<<"$output"
+}
+
+@test "--rtt delays every round trip, and a started server reports its cost" {
+    command -v redis-server >/dev/null || skip "redis-server is not installed"
+    run --separate-stderr -0 lab bench --json --backend redis --rtt 5ms --seconds 0.1 --tries 1 \
+        --scenario threads --scenario hold --callers 2 --locks 20
+    jq -se 'length == 2 and all(.p50_us >= 10000 and .round_trips >= 2 and .server_cpu_us > 0 and .connections >= 1)
+        and .[0].requests_per_op >= 2 and .[1].lost == 0' <<<"$output"
+}
+
+@test "an option that would have no effect is refused" {
+    for arguments in "--rtt 1ms" "--rtt 1ms -u redis://db.invalid" "--nodes 3" "--nodes 3 --backend redis" \
+        "--callers 2 --scenario cycle" "--clients 2 --scenario many" "--locks 2"; do
+        run --separate-stderr -125 lab bench $arguments
+        assert_stderr_contains "${arguments%% *}"
+    done
 }
 
 @test "bench removes its temporary files" {

@@ -16,7 +16,7 @@ EXCEPTIONS = {
     # (rule, file): why
     ("clocks", "src/os/clock.c"): "implements the clock functions",
     ("clocks", "lab/harness/skew.c"): "emulates a wrong clock for servers",
-    ("clocks", "lab/bench/peer_worker.c"): "the external benchmark harness requires CLOCK_MONOTONIC",
+    ("clocks", "lab/harness/measure.c"): "reads the CPU clocks of servers",
     ("clocks", "src/core/pool.c"): "condition variables do not support CLOCK_BOOTTIME",
     ("headers_stand_alone", "src/backends/etcd/etcd.h"): "includes a generated header",
     ("headers_stand_alone", "src/backends/etcd/txn.h"): "includes a generated header",

@@ -67,7 +67,7 @@ static void test_long_holds_do_not_starve_waiters(void **state) {
     print_message("# 4 clients holding for 3 s: grants max/min %.0f/%.0f, %.1f requests per grant, "
                   "median handoff %.0f us\n",
                   bench_number(row, "grants_max"), bench_number(row, "grants_min"),
-                  bench_number(row, "requests_per_turn"), bench_number(row, "p50_us"));
+                  bench_number(row, "requests_per_op"), bench_number(row, "p50_us"));
     assert_true(bench_number(row, "faults") == 0);
     assert_true(bench_number(row, "grants_min") >= 1 && bench_number(row, "grants_max") <= 4);
     json_decref(row);
