@@ -13,8 +13,17 @@ fuzz_packages=("${quick_packages[@]}" clang libclang-rt-dev)
 
 say() { printf '%s\n' "$*" >&2; }
 
+# FILE...: adds up lines of the form "N passed, N failed[, N skipped]". A missing file means that
+# its tests did not finish, and counts as one failure.
+add_summaries() {
+    local file
+    for file; do cat "$file" 2>/dev/null || echo "0 passed, 1 failed"; done | awk '
+        { passed += $1; failed += $3; skipped += $5 }
+        END { print passed " passed, " failed " failed" (skipped ? ", " skipped " skipped" : "") }'
+}
+
 # PACKAGE...: prints the packages that are not installed, one per line. On systems without dpkg it
-# prints nothing, and meson reports what is missing.
+# prints nothing; see check_build_dependencies.
 missing_packages() {
     command -v dpkg-query >/dev/null || return 0
 
@@ -70,11 +79,28 @@ need_packages() {
     apt_install "${missing[@]}"
 }
 
+# Names everything that the build lacks, independently of the package manager.
+check_build_dependencies() {
+    local program library missing=() compiler=${CC:-cc}
+    for program in "${compiler%% *}" meson ninja pkg-config python3 protoc-c flock; do
+        command -v "$program" >/dev/null || missing+=("the program $program")
+    done
+    for library in hiredis jansson libnghttp2 libpq libprotobuf-c openssl sqlite3; do
+        pkg-config --exists "$library" 2>/dev/null || missing+=("the development files of $library")
+    done
+    [ "${#missing[@]}" -gt 0 ] || return 0
+
+    say "pawl: cannot build; install the following with your package manager:"
+    printf '  %s\n' "${missing[@]}" >&2
+    return 1
+}
+
 # NAME SPEC...: installs conda-forge packages into build-conda/NAME once, and prints that directory.
-# Returns 77 if micromamba is not installed, and 1 if the installation fails.
+# $conda_root replaces build-conda. Returns 77 if micromamba is not installed, and 1 if the
+# installation fails.
 conda_packages() (
     root=$(cd "$(dirname "${BASH_SOURCE[0]}")/.." && pwd)/build-conda
-    prefix=$root/$1
+    prefix=${conda_root:-$root}/$1
     shift
     mkdir -p "$root" && exec 9>"$root/lock" && flock 9 || exit 1
 
@@ -86,6 +112,39 @@ conda_packages() (
         printf '%s' "$*" >"$prefix/specs"
     fi
     printf '%s\n' "$prefix"
+)
+
+# PREFIX DIR: links libpq and its dependencies from a conda prefix into DIR, for LD_LIBRARY_PATH. The
+# other libraries of the prefix would replace the shell's.
+link_libpq() {
+    ldd "$1/lib/libpq.so.5" | sed -n 's/.* => \(.*build-conda.*\) (0x.*/\1/p' |
+        xargs -d '\n' ln -sf -t "$2" "$1/lib/libpq.so.5"
+}
+
+# DIR SUITE PACKAGE...: unpacks packages of another Debian release into DIR once, without installing
+# them. Uses the system's mirror and keys, but its own package lists.
+debian_packages() (
+    dir=$1 suite=$2
+    shift 2
+    [ "$(cat "$dir/specs" 2>/dev/null)" != "$suite $*" ] || exit 0
+
+    # shellcheck disable=SC2016 # apt-get expands the fields
+    mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE)' |
+        awk '$2 == "bookworm" || $2 == "trixie" { print $1; exit }')
+    if [ -z "$mirror" ]; then
+        say "pawl: cannot download $*: apt has no source for Debian 12 or 13"
+        exit 1
+    fi
+
+    rm -rf "$dir" && mkdir -p "$dir/apt/lists/partial" && cd "$dir/apt" || exit 1
+    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $suite main" >list
+    options=(-qq -o "Dir::Etc::SourceList=$PWD/list" -o Dir::Etc::SourceParts=/dev/null
+        -o "Dir::State::Lists=$PWD/lists" -o Dir::State::Status=/dev/null -o "Dir::Cache=$PWD"
+        -o "APT::Sandbox::User=$(id -un)" -o Acquire::Languages=none -o Acquire::Retries=3)
+    { apt-get "${options[@]}" update && apt-get "${options[@]}" download "$@"; } >&2 || exit 1
+
+    for package in ./*.deb; do dpkg -x "$package" .. || exit 1; done
+    printf '%s' "$suite $*" >../specs
 )
 
 # BUILD_DIR MESON_OPTION...: configures and builds. Shows the build output only on failure.

@@ -21,7 +21,7 @@ libpq_programs = {
   'contract': [contract, 'postgresql', postgresql_module],
   'guard': [guard_contract, 'postgresql'],
 }
-foreach version : ['16', '17', '18']
+foreach version : ['16', '17']
   foreach name, command : libpq_programs
     test('libpq' + version + '-' + name, with_libpq, args: [version, command], kwargs: libpq_test)
   endforeach

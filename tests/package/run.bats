@@ -192,3 +192,16 @@ entry() { # NAME RESULT STDOUT
         grep -q 'did not pass' shown
     done
 }
+
+@test "without dpkg, ./run names every missing dependency" {
+    mkdir "$BATS_TEST_TMPDIR/bin"
+    cd "$BATS_TEST_TMPDIR/bin"
+    ln -s "$(command -v dirname)" "$(command -v meson)" .
+    printf '#!/bin/sh\n[ "$2" != libpq ] && [ "$2" != hiredis ]\n' >pkg-config
+    chmod +x pkg-config
+
+    run env PATH="$PWD" "$SOURCE/run" --version
+    [ "$status" = 125 ]
+    [[ $output == *"program ninja"*"files of hiredis"*"files of libpq"* ]]
+    [[ $output != *meson* && $output != *jansson* ]]
+}

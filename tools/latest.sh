@@ -1,0 +1,87 @@
+#!/bin/bash
+# latest.sh BUILD_DIR [SERVICE...]: implements ./check --latest.
+#
+# Runs the contract, guard, permission and doctor tests against the newest version of each service:
+# redis, valkey, postgresql and etcd. The system's own servers are not replaced.
+set -eu
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. tools/packages.sh
+
+build_dir=$1
+shift
+[ $# -gt 0 ] || set -- redis valkey postgresql etcd
+
+redis_tests=({contract,calls}-{redis,redlock} guard-redis redis-{access,errors} redlock-doctor
+    cli_doctor)
+postgresql_tests=({contract,calls,guard}-postgresql postgresql_{connect,fence,guard,install,protect}
+    libpq-connect cli_doctor_postgresql cli_postgresql_schema)
+etcd_tests=({contract,calls,guard}-etcd etcd-access cli_etcd_auth cli_doctor_etcd)
+
+# Each use_SERVICE function installs the service, links its programs into $bin and sets $tests.
+use_redis() {
+    prefix=$(conda_packages redis8 redis-server=8)
+    ln -s -t "$bin" "$prefix"/bin/redis-{server,cli}
+    ln -s redis-server "$bin/redis-sentinel"
+    redis-server --version | grep -F ' v=8.'
+    tests=("${redis_tests[@]}")
+}
+
+use_valkey() {
+    prefix=$(conda_packages valkey9 valkey-server=9)
+    ln -s "$prefix/bin/valkey-server" "$bin/redis-server"
+    ln -s redis-server "$bin/redis-sentinel"
+    redis-server --version | grep -F ' v=9.'
+    tests=("${redis_tests[@]}")
+}
+
+use_postgresql() {
+    # Under root the server runs as the user postgres, which may be unable to enter the source tree.
+    temporary=$(mktemp -d)
+    trap 'rm -rf "$temporary"' EXIT
+    prefix=$(conda_root=$temporary/build-conda conda_packages postgresql18 postgresql=18)
+    chmod -R a+rX "$temporary"
+
+    ln -s -t "$bin" "$prefix"/bin/{psql,pg_*}
+    link_libpq "$prefix" "$bin"
+    export PAWL_LAB_PG_BINDIR=$prefix/bin LD_LIBRARY_PATH=$bin
+    "$prefix/bin/postgres" --version | grep -F ' 18.'
+    ldd "$build_dir/src/backends/postgresql/pawl-postgresql.so" | grep -qF "$bin/libpq.so.5"
+    tests=("${postgresql_tests[@]}")
+}
+
+use_etcd() {
+    prefix=$PWD/build-latest/etcd-packages
+    debian_packages "$prefix" trixie etcd-server etcd-client
+    ln -s -t "$bin" "$prefix"/usr/bin/*
+    etcd --version | grep -F 'etcd Version: 3.5.'
+    tests=("${etcd_tests[@]}")
+}
+
+test_service() {
+    local service=$1 status=0 bin=$PWD/build-latest/$1
+    local log=$build_dir/meson-logs/latest-$1.json
+    rm -rf "$bin" "$log"
+    mkdir -p "$bin"
+    PATH=$bin:$PATH
+    "use_$service"
+
+    timeout --foreground -k 60 "${CHECK_LIMIT:-3600}" \
+        meson test -C "$build_dir" --no-rebuild --logbase "latest-$service" --timeout-multiplier 4 \
+        --num-processes 2 "${tests[@]}" </dev/null || status=$?
+    python3 tools/summary.py "$log" "$status" "$bin/summary" "$service"
+}
+
+if ! command -v micromamba >/dev/null; then
+    say "check: --latest needs micromamba to install servers from conda-forge; add it to PATH"
+    exit 1
+fi
+
+summaries=()
+for service; do
+    summaries+=("build-latest/$service/summary")
+    test_service "$service" 2>&1 | sed -u "s/^/[$service] /" &
+done
+wait
+
+add_summaries "${summaries[@]}" | tee build-latest/summary
+grep -q ' 0 failed' build-latest/summary
