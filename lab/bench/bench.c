@@ -16,7 +16,6 @@
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
-#include <sys/resource.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>
@@ -376,11 +375,7 @@ static int run_benchmarks(const void *data) {
     int code = LAB_OK;
 
     /* The file backend needs one descriptor per lock. */
-    struct rlimit limit;
-    if (getrlimit(RLIMIT_NOFILE, &limit) == 0) {
-        limit.rlim_cur = limit.rlim_max;
-        setrlimit(RLIMIT_NOFILE, &limit);
-    }
+    lab_raise_fd_limit();
 
     for (int i = 0; i < bench->n_targets && code == LAB_OK; i++) {
         const struct target *target = &bench->targets[i];

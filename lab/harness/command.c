@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/resource.h>
 #include <unistd.h>
 
 int lab_error(const char *format, ...) {
@@ -86,4 +87,12 @@ void lab_print_json(json_t *json, size_t flags) {
 int lab_finish_output(int status) {
     if (fflush(stdout) || ferror(stdout)) return lab_error("cannot write to standard output");
     return status;
+}
+
+void lab_raise_fd_limit(void) {
+    struct rlimit limit;
+    if (getrlimit(RLIMIT_NOFILE, &limit) == 0) {
+        limit.rlim_cur = limit.rlim_max;
+        setrlimit(RLIMIT_NOFILE, &limit);
+    }
 }

@@ -36,4 +36,7 @@ void lab_print_json(json_t *json, size_t flags);
 
 /* Flushes stdout. Returns `status`, or LAB_FAILED if any output was lost. */
 int lab_finish_output(int status);
+
+/* Raises the limit on open descriptors as far as permitted. */
+void lab_raise_fd_limit(void);
 #endif

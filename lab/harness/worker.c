@@ -1,4 +1,5 @@
 #include "lab/harness/worker.h"
+#include "base/error.h"
 #include "os/clock.h"
 #include "pawl_guard.h"
 #include <errno.h>
@@ -27,85 +28,142 @@ struct worker_shared {
 
 /* --- inside the worker --- */
 
-static struct {
-    const struct worker_config *config;
+/* The thread that executes the requests of one struct worker. */
+struct caller {
+    int sock;
     struct worker_shared *shared;
-    pthread_mutex_t mutex; /* protects `lock`, which watch_deadline reads */
-    pawl_client *client;
+    bool async;
+    int events[2]; /* pipe that carries the results of async calls to this thread */
     pawl_lock *lock;
     void *naive;
     int64_t token;
-} self = {.mutex = PTHREAD_MUTEX_INITIALIZER};
+};
 
-static void *watch_deadline(void *unused) {
+static struct {
+    const struct worker_config *config;
+    pthread_mutex_t mutex; /* protects each caller's `lock`, which watch_deadlines reads */
+    pawl_client *client;
+    pawl_error open_error; /* why `client` is NULL */
+    struct caller callers[WORKER_MAX_GROUP];
+    int n_callers;
+} self = {.mutex = PTHREAD_MUTEX_INITIALIZER, .open_error = PAWL_ERROR_INIT};
+
+static void publish_status(const struct caller *caller) {
+    struct worker_shared *shared = caller->shared;
+    if (!caller->lock || atomic_load(&shared->lost_ns)) return;
+
+    /* Read the clock first, so that a pause cannot extend the published deadline. */
+    int64_t now = clock_now_ns();
+    int64_t remaining_ms = pawl_remaining_ms(caller->lock);
+    int64_t deadline = atomic_load(&shared->deadline_ns);
+    if (pawl_check(caller->lock) != PAWL_OK)
+        atomic_store(&shared->lost_ns, deadline && deadline < now ? deadline : now);
+    else if (remaining_ms != PAWL_FOREVER)
+        atomic_store(&shared->deadline_ns, now + remaining_ms * NS_PER_MS);
+}
+
+static void *watch_deadlines(void *unused) {
     for (;; poll(NULL, 0, 4)) {
         pthread_mutex_lock(&self.mutex);
-        int64_t now = clock_now_ns();
-        int64_t remaining_ms = self.lock ? pawl_remaining_ms(self.lock) : 0;
-        int64_t deadline = atomic_load(&self.shared->deadline_ns);
-        if (self.lock && !atomic_load(&self.shared->lost_ns)) {
-            if (pawl_check(self.lock) != PAWL_OK)
-                atomic_store(&self.shared->lost_ns, deadline && deadline < now ? deadline : now);
-            else if (remaining_ms != PAWL_FOREVER && remaining_ms > 0)
-                atomic_store(&self.shared->deadline_ns, now + remaining_ms * NS_PER_MS);
-        }
+        for (int i = 0; i < self.n_callers; i++)
+            publish_status(&self.callers[i]);
         pthread_mutex_unlock(&self.mutex);
     }
     return unused;
 }
 
-static int release_lock(pawl_error *error) {
+static void set_lock(struct caller *caller, pawl_lock *lock) {
     pthread_mutex_lock(&self.mutex);
-    pawl_lock *lock = self.lock;
-    self.lock = NULL;
-    atomic_store(&self.shared->deadline_ns, 0);
-    atomic_store(&self.shared->lost_ns, 0);
+    caller->lock = lock;
+    atomic_store(&caller->shared->deadline_ns, 0);
+    atomic_store(&caller->shared->lost_ns, 0);
+    publish_status(caller);
     pthread_mutex_unlock(&self.mutex);
-    if (self.config->naive)
-        return self.naive ? self.config->naive->release(self.naive, error) : PAWL_OK;
-    return lock ? pawl_release(lock, 2000, error) : PAWL_OK;
+}
+
+static void *dispatch_events(void *unused) {
+    pawl_event event = PAWL_EVENT_INIT;
+    for (;; clock_wait_fd(pawl_event_fd(self.client), POLLIN, INT64_MAX, -1))
+        while (pawl_next_event(self.client, &event)) {
+            const struct caller *caller = event.user;
+            if (!caller || event.type == PAWL_EVENT_LOST) continue;
+            if (write(caller->events[1], &event, sizeof event) != sizeof event) abort();
+        }
+    return unused;
+}
+
+/* Waits for the caller's next event, which must belong to `lock`, and returns its result. */
+static int await_result(struct caller *caller, const pawl_lock *lock, pawl_error *error) {
+    pawl_event event;
+    if (read(caller->events[0], &event, sizeof event) != sizeof event) _exit(1);
+    if (event.lock != lock) abort();
+    return event.code ? error_set(error, event.code, NULL, "%s", event.message) : PAWL_OK;
+}
+
+static int acquire_async(struct caller *caller, const char *name,
+                         const pawl_acquire_options *options, pawl_lock **ret_lock,
+                         pawl_error *error) {
+    pawl_lock *lock;
+    int code = pawl_acquire_async(self.client, name, options, caller, &lock, error);
+    if (code) return code;
+
+    code = await_result(caller, lock, error);
+    if (code)
+        pawl_release(lock, 0, NULL);
+    else
+        *ret_lock = lock;
+    return code;
+}
+
+static int release_lock(struct caller *caller, pawl_error *error) {
+    if (caller->naive) return self.config->naive->release(caller->naive, error);
+
+    pawl_lock *lock = caller->lock;
+    if (!lock) return PAWL_OK;
+
+    set_lock(caller, NULL);
+    return pawl_release(lock, caller->async ? 0 : 2000, error);
 }
 
 static const char *lock_name(const struct worker_request *request) {
     return *request->lock ? request->lock : self.config->lock;
 }
 
-static int acquire_with_pawl(const struct worker_request *request, pawl_error *error) {
-    pawl_options options = PAWL_OPTIONS_INIT;
-    pawl_acquire_options acquire_options = PAWL_ACQUIRE_INIT;
-    pawl_lock *lock;
-    int code = PAWL_OK;
+static int acquire_with_pawl(struct caller *caller, const struct worker_request *request,
+                             pawl_error *error) {
+    if (!self.client) {
+        error_copy(error, &self.open_error);
+        return error->code;
+    }
+    release_lock(caller, NULL);
 
-    options.ttl_ms = self.config->ttl_ms;
-    options.label = self.config->name;
-    acquire_options.wait_ms = request->wait_ms;
-    if (self.lock) release_lock(NULL);
-    if (!self.client) code = pawl_open(self.config->url, &options, &self.client, error);
-    if (code == PAWL_OK)
-        code = pawl_acquire(self.client, lock_name(request), &acquire_options, &lock, error);
+    const char *name = lock_name(request);
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_lock *lock;
+    options.wait_ms = request->wait_ms;
+    int code = caller->async ? acquire_async(caller, name, &options, &lock, error)
+                             : pawl_acquire(self.client, name, &options, &lock, error);
     if (code) return code;
 
-    int64_t remaining_ms = pawl_remaining_ms(lock);
-    self.token = pawl_token(lock);
-    pthread_mutex_lock(&self.mutex);
-    self.lock = lock;
-    if (remaining_ms != PAWL_FOREVER)
-        atomic_store(&self.shared->deadline_ns, clock_now_ns() + remaining_ms * NS_PER_MS);
-    pthread_mutex_unlock(&self.mutex);
+    caller->token = pawl_token(lock);
+    set_lock(caller, lock);
     return PAWL_OK;
 }
 
-static int acquire_lock(const struct worker_request *request, pawl_error *error) {
+static int acquire_lock(struct caller *caller, const struct worker_request *request,
+                        pawl_error *error) {
     const struct naive *naive = self.config->naive;
     int code = PAWL_OK;
-    if (!naive) return acquire_with_pawl(request, error);
-    if (!self.naive) code = naive->open(self.config->url, self.config->ttl_ms, &self.naive, error);
+    if (!naive) return acquire_with_pawl(caller, request, error);
+    if (!caller->naive)
+        code = naive->open(self.config->url, self.config->ttl_ms, &caller->naive, error);
     return code ? code
-                : naive_acquire(naive, self.naive, lock_name(request), request->wait_ms,
-                                &self.token, error);
+                : naive_acquire(naive, caller->naive, lock_name(request), request->wait_ms,
+                                &caller->token, error);
 }
 
-static int write_resource(const struct worker_request *request, pawl_error *error) {
+static int write_resource(struct caller *caller, const struct worker_request *request,
+                          pawl_error *error) {
     const char *data = request->data;
     const struct worker_config *config = self.config;
     if (!config->guard) {
@@ -128,7 +186,7 @@ static int write_resource(const struct worker_request *request, pawl_error *erro
 
     write.resource = *request->lock ? request->lock : "resource";
     write.lock = lock_name(request);
-    write.token = self.token;
+    write.token = caller->token;
     write.writer = config->name;
 
     /* naive tokens use a different range */
@@ -156,50 +214,87 @@ static int vanish(pawl_error *error) {
     return PAWL_EINTERNAL;
 }
 
-static int execute(const struct worker_request *request, pawl_error *error) {
+static int execute(struct caller *caller, const struct worker_request *request, pawl_error *error) {
     switch (request->op) {
     case WORKER_ACQUIRE:
-        return acquire_lock(request, error);
+        return acquire_lock(caller, request, error);
     case WORKER_CHECK:
-        return self.lock ? pawl_check(self.lock) : PAWL_OK;
+        return caller->lock ? pawl_check(caller->lock) : PAWL_OK;
     case WORKER_WRITE:
-        return write_resource(request, error);
+        return write_resource(caller, request, error);
     case WORKER_RELEASE:
-        return release_lock(error);
+        return release_lock(caller, error);
     case WORKER_VANISH:
         return vanish(error);
     }
     return PAWL_EINVALID;
 }
 
-static _Noreturn void worker_main(const struct worker *worker, const struct worker_config *config,
-                                  pid_t parent) {
+static void *serve_requests(void *data) {
+    struct caller *caller = data;
     struct worker_request request;
-    pthread_t thread;
 
-    /* Inherited sockets would keep the connections of proxies and other workers open. */
-    unsigned sock = (unsigned)worker->sock;
-
-    if (sock > 3) close_range(3, sock - 1, 0);
-    close_range(sock + 1, ~0U, 0);
-    prctl(PR_SET_PDEATHSIG, SIGKILL);
-    if (getppid() != parent) _exit(1);
-
-    signal(SIGTERM, SIG_DFL);
-    self.config = config;
-    self.shared = worker->shared;
-    if (!config->naive && pthread_create(&thread, NULL, watch_deadline, NULL)) _exit(1);
-
-    while (recv(worker->sock, &request, sizeof request, 0) == (ssize_t)sizeof request) {
+    while (recv(caller->sock, &request, sizeof request, 0) == (ssize_t)sizeof request) {
         pawl_error error = PAWL_ERROR_INIT;
         struct worker_reply reply = {.began_ns = clock_now_ns()};
-        reply.code = execute(&request, &error);
+        reply.code = execute(caller, &request, &error);
         reply.done_ns = clock_now_ns();
-        reply.token = self.token;
+        reply.token = caller->token;
         snprintf(reply.text, sizeof reply.text, "%.399s", error.message);
-        if (send(worker->sock, &reply, sizeof reply, MSG_NOSIGNAL) < 0) break;
+        if (send(caller->sock, &reply, sizeof reply, MSG_NOSIGNAL) < 0) break;
     }
     _exit(0);
+}
+
+static void start_thread(void *(*function)(void *), void *data) {
+    pthread_t thread;
+    if (pthread_create(&thread, NULL, function, data)) _exit(1);
+}
+
+static void open_client(void) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.ttl_ms = self.config->ttl_ms;
+    options.label = self.config->name;
+    if (pawl_open(self.config->url, &options, &self.client, &self.open_error)) return;
+
+    start_thread(watch_deadlines, NULL);
+    if (self.n_callers > 1) start_thread(dispatch_events, NULL);
+}
+
+/* Inherited sockets would keep the connections of proxies and other workers open. */
+static void close_other_fds(const int kept[], int n) {
+    int highest = STDERR_FILENO;
+    for (int i = 0; i < n; i++)
+        if (kept[i] > highest) highest = kept[i];
+    close_range((unsigned)highest + 1, ~0U, 0);
+
+    for (int fd = STDERR_FILENO + 1; fd < highest; fd++) {
+        bool keep = false;
+        for (int i = 0; i < n; i++)
+            keep |= kept[i] == fd;
+        if (!keep) close(fd);
+    }
+}
+
+static void worker_main(const struct worker workers[], const int socks[], int n,
+                        const struct worker_config *config, pid_t parent) {
+    close_other_fds(socks, n);
+    prctl(PR_SET_PDEATHSIG, SIGKILL);
+    if (getppid() != parent) _exit(1);
+    signal(SIGTERM, SIG_DFL);
+
+    self.config = config;
+    self.n_callers = n;
+    for (int i = 0; i < n; i++) {
+        struct caller *caller = &self.callers[i];
+        *caller = (struct caller){.sock = socks[i], .shared = workers[i].shared, .async = i % 2};
+        if (caller->async && pipe(caller->events)) _exit(1);
+    }
+
+    if (!config->naive) open_client();
+    for (int i = 1; i < n; i++)
+        start_thread(serve_requests, &self.callers[i]);
+    serve_requests(&self.callers[0]);
 }
 
 /* --- in the parent --- */
@@ -209,7 +304,8 @@ static void fail(const char *step) {
     exit(1);
 }
 
-void worker_start(struct worker *worker, const struct worker_config *config) {
+/* Initializes a worker and returns the child's end of its socket. */
+static int prepare_worker(struct worker *worker, const struct worker_config *config) {
     int pair[2];
     *worker = (struct worker){.sock = -1};
     snprintf(worker->name, sizeof worker->name, "%s", config->name);
@@ -218,14 +314,29 @@ void worker_start(struct worker *worker, const struct worker_config *config) {
     if (worker->shared == MAP_FAILED) fail("mmap");
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, pair) < 0) fail("socketpair");
 
+    worker->sock = pair[0];
+    return pair[1];
+}
+
+void worker_start_group(struct worker workers[], int n, const struct worker_config *config) {
+    int socks[WORKER_MAX_GROUP] = {0};
+    for (int i = 0; i < n; i++)
+        socks[i] = prepare_worker(&workers[i], config);
+
     pid_t parent = getpid();
     fflush(NULL);
-    worker->pid = fork();
-    if (worker->pid < 0) fail("fork");
+    pid_t pid = fork();
+    if (pid < 0) fail("fork");
+    if (pid == 0) worker_main(workers, socks, n, config, parent);
 
-    worker->sock = pair[worker->pid == 0];
-    close(pair[worker->pid != 0]);
-    if (worker->pid == 0) worker_main(worker, config, parent);
+    for (int i = 0; i < n; i++) {
+        workers[i].pid = pid;
+        close(socks[i]);
+    }
+}
+
+void worker_start(struct worker *worker, const struct worker_config *config) {
+    worker_start_group(worker, 1, config);
 }
 
 void worker_send(struct worker *worker, const struct worker_request *request) {
@@ -258,4 +369,12 @@ void worker_destroy(struct worker *worker) {
     if (worker->sock > 0) close(worker->sock);
     if (worker->shared) munmap(worker->shared, sizeof *worker->shared);
     *worker = (struct worker){.sock = -1};
+}
+
+void worker_destroy_group(struct worker workers[], int n) {
+    worker_signal(&workers[0], SIGKILL);
+    for (int i = 0; i < n; i++) {
+        workers[i].pid = 0;
+        worker_destroy(&workers[i]);
+    }
 }

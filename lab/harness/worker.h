@@ -6,6 +6,8 @@
 #include <stdint.h>
 #include <sys/types.h>
 
+enum { WORKER_MAX_GROUP = 128 };
+
 enum worker_op {
     WORKER_ACQUIRE,
     WORKER_CHECK, /* checks that the lock is held; always succeeds for a naive lock */
@@ -50,6 +52,11 @@ struct worker {
 /* Forks the worker, which gets its own copy of `config`. Exits on failure. */
 void worker_start(struct worker *worker, const struct worker_config *config);
 
+/* Like worker_start, for n workers that are threads of one process and share one pawl client. Every
+ * second one uses the async API. A signal affects all of them. End them with worker_destroy_group.
+ */
+void worker_start_group(struct worker workers[], int n, const struct worker_config *config);
+
 void worker_send(struct worker *worker, const struct worker_request *request);
 
 /* Waits for a reply. Returns false after `ms` or if the worker has exited. */
@@ -64,4 +71,5 @@ void worker_signal(struct worker *worker, int signal);
 
 /* Kills the worker and frees its resources. */
 void worker_destroy(struct worker *worker);
+void worker_destroy_group(struct worker workers[], int n);
 #endif

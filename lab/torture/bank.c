@@ -106,7 +106,7 @@ static void send_signal(pid_t pid, int signal) {
 static void host_start(struct bank *bank, struct host *host) {
     const struct torture_target *service = bank->options->target;
     for (int i = 0; i < service->servers; i++)
-        host->proxies[i] = proxy_start(bank->lock_servers[i].port);
+        host->proxies[i] = torture_start_proxy(&bank->lock_servers[i], bank->options->rtt_ns);
 
     char url[256];
     char ttl[32];

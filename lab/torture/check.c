@@ -75,7 +75,7 @@ static bool is_stuck(const struct torture_run *run, const struct torture_worker 
 
 uint64_t torture_count_stuck(const struct torture_run *run) {
     uint64_t n = 0;
-    for (int i = 0; i < TORTURE_WORKERS; i++)
+    for (int i = 0; i < run->n_workers; i++)
         n += is_stuck(run, &run->workers[i]);
     return n;
 }
@@ -85,7 +85,7 @@ static struct torture_result check_run(struct torture_run *run) {
     history_check(run->history, NULL, &result.history);
     count_overlaps(run, &result);
 
-    for (int i = 0; i < TORTURE_WORKERS; i++)
+    for (int i = 0; i < run->n_workers; i++)
         if (is_stuck(run, &run->workers[i]))
             fprintf(stderr, "  stuck: %s, last acquired a lock at %.3f s\n", run->workers[i].name,
                     (double)(run->workers[i].last_grant_ns - run->began_ns) / 1e9);
@@ -108,6 +108,8 @@ static void print_json(const struct torture_run *run, const struct torture_resul
         json_pack("{s:s,s:f,s:I,s:s}", "backend", run->options->target->name, "minutes",
                   run->options->minutes, "seed", (json_int_t)run->options->seed, "guard",
                   run->options->guard_on_service ? "service" : "dir");
+    json_object_set_new(report, "rtt_ms", json_real((double)run->options->rtt_ns / 1e6));
+    set_count(report, "callers", (uint64_t)run->options->callers);
     set_count(report, "grants", run->grants);
     set_count(report, "lost", run->lost);
     set_count(report, "overlaps", result->overlaps);
@@ -118,6 +120,7 @@ static void print_json(const struct torture_run *run, const struct torture_resul
     set_count(report, "unclear", run->indeterminate);
     set_count(report, "token_regressions", regressions);
     set_count(report, "stuck", result->stuck);
+    set_count(report, "crashes", run->crashes);
     set_count(report, "unreachable", run->failed);
     set_count(report, "wrongs", (uint64_t)run->next_fault);
     json_object_set_new(report, "faults", faults);
@@ -141,8 +144,9 @@ static void print_text(const struct torture_run *run, const struct torture_resul
 
     printf("\n  overlaps %" PRIu64 " (and %" PRIu64
            " that the guarantees permit), token regressions %" PRIu64
-           ", stale writes accepted %" PRIu64 ", stuck workers %" PRIu64 "\n  %s\n",
-           result->overlaps, result->permitted, regressions, stale, result->stuck,
+           ", stale writes accepted %" PRIu64 ", stuck workers %" PRIu64 ", crashes %" PRIu64
+           "\n  %s\n",
+           result->overlaps, result->permitted, regressions, stale, result->stuck, run->crashes,
            violated ? "VIOLATED" : "ok");
     if (*run->last_failure) printf("  last failure: %s\n", run->last_failure);
 }
@@ -151,7 +155,7 @@ static int print_result(const struct torture_run *run, const struct torture_resu
     uint64_t regressions =
         result->history.faults[HISTORY_TOKEN_FELL] + result->history.faults[HISTORY_TOKEN_REPEATED];
     uint64_t stale = result->history.faults[HISTORY_STALE_WRITE];
-    bool violated = result->overlaps + regressions + stale + result->stuck > 0;
+    bool violated = result->overlaps + regressions + stale + result->stuck + run->crashes > 0;
 
     (run->options->json ? print_json : print_text)(run, result, regressions, stale, violated);
     FILE *out = run->options->json ? stderr : stdout;

@@ -39,7 +39,7 @@ static void start_redlock(struct server servers[]) {
 }
 
 static void start_postgres(struct server servers[]) {
-    server_start_postgres(&servers[0], "max_connections = 200\nfsync = off");
+    server_start_postgres(&servers[0], "max_connections = 1000\nfsync = off");
 }
 
 static void start_etcd(struct server servers[]) {
@@ -94,6 +94,13 @@ static const struct torture_target etcd = {.name = "etcd",
 const struct torture_target *const torture_targets[] = {&file,       &redis, &redlock,
                                                         &postgresql, &etcd,  NULL};
 
+struct proxy *torture_start_proxy(const struct server *server, int64_t rtt_ns) {
+    struct proxy *proxy = proxy_start(server->port);
+    proxy_set_latency(proxy, PROXY_TO_SERVER, rtt_ns / 2);
+    proxy_set_latency(proxy, PROXY_TO_CLIENT, rtt_ns / 2);
+    return proxy;
+}
+
 void target_lock_url(const struct torture_target *target, const struct server servers[],
                      struct proxy *const proxies[], const char *dir, char *ret, size_t size) {
     if (target->servers == 0) {
@@ -131,7 +138,7 @@ int64_t torture_random_between(uint64_t *state, int64_t low, int64_t high) {
 
 /* Returns the number of valid values of fault.index. */
 static int count_choices(const struct torture_target *target, enum fault_kind kind) {
-    if (WORKER_FAULTS & 1u << kind) return TORTURE_WORKERS;
+    if (WORKER_FAULTS & 1u << kind) return TORTURE_CLIENTS;
     if (NETWORK_FAULTS & 1u << kind) return target->servers + 1;
     return kind == FAULT_STOP ? target->servers : target->restartable;
 }

@@ -9,6 +9,8 @@ struct torture_options {
     const struct torture_target *target;
     double minutes;
     int64_t seed;
+    int64_t rtt_ns;
+    int callers; /* workers per client */
     bool schedule;
     bool json;
     bool guard_on_service;
@@ -18,20 +20,29 @@ struct torture_options {
 };
 
 enum worker_state { IDLE, ACQUIRING, HOLDING, WRITING, RELEASING };
+
+/* A caller that holds at most one lock at a time. */
 struct torture_worker {
-    struct worker process;
-    struct worker_config config;
-    char name[24];
-    char url[256];
-    char guard[256];
+    struct worker *thread;
+    char name[40];
     uint64_t random;
-    int incarnation;
     enum worker_state state;
     int64_t due_ns;
     int64_t requested_ns;
     int64_t last_grant_ns;
     struct history_event hold; /* its type is HISTORY_HOLD only while the lock is held */
     char lock[24];
+};
+
+/* A process with one pawl client. */
+struct torture_client {
+    struct worker threads[WORKER_MAX_GROUP];
+    struct torture_worker *workers; /* one for each thread */
+    struct worker_config config;
+    char name[24];
+    char url[256];
+    char guard[256];
+    int incarnation;
     int64_t stopped_until_ns; /* 0: not paused */
 };
 
@@ -41,8 +52,12 @@ struct torture_run {
     char file[96];
     struct server servers[TORTURE_SERVERS];
     struct proxy *proxies[TORTURE_SERVERS];
-    int64_t heal_ns[TORTURE_SERVERS][FAULT_KINDS]; /* end of each active fault, or 0 */
-    struct torture_worker workers[TORTURE_WORKERS];
+    struct proxy *reliable_proxies[TORTURE_SERVERS]; /* add only latency; NULL without --rtt */
+    int64_t heal_ns[TORTURE_SERVERS][FAULT_KINDS];   /* end of each active fault, or 0 */
+    struct torture_client clients[TORTURE_CLIENTS];
+    struct torture_worker workers[TORTURE_CLIENTS * WORKER_MAX_GROUP];
+    int n_workers;
+    uint64_t crashes; /* clients that exited without being killed */
     struct fault *faults;
     int n_faults;
     int next_fault;

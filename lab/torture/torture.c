@@ -25,6 +25,8 @@ static const char help[] =
     "  --backend NAME   file, redis, redlock, postgresql or etcd\n"
     "  --workload NAME  locks (library clients, default) or bank (jobs under pawl run --seal)\n"
     "  --minutes N      duration, from 0.3 to 10000 (default: 1)\n"
+    "  --rtt DUR        add this round-trip time for all clients, such as 5ms\n"
+    "  --callers N      concurrent callers per client, half of them async (default: 1)\n"
     "  --seed S         random seed for the fault schedule (default: chosen at random)\n"
     "  --schedule       print the fault schedule and exit\n"
     "  --guard WHERE    dir (a local directory, default) or service (the lock service)\n"
@@ -53,12 +55,14 @@ static void record_event(struct torture_run *run, const struct history_event *ev
 static void end_hold(struct torture_run *run, struct torture_worker *worker, int64_t at,
                      enum history_outcome outcome) {
     if (worker->hold.type != HISTORY_HOLD) return;
-    int64_t lost_ns = worker_hold_end(&worker->process, at);
+    int64_t lost_ns = worker_hold_end(worker->thread, at);
     worker->hold.end = lost_ns < at ? lost_ns : at;
     if (worker->hold.end < worker->hold.start) worker->hold.end = worker->hold.start;
     worker->hold.outcome = lost_ns < at ? HISTORY_LOST : outcome;
     run->lost += lost_ns < at;
-    record_event(run, &worker->hold);
+
+    /* A paused caller can receive a lock that pawl_check already reports as lost. */
+    if (lost_ns > worker->hold.start) record_event(run, &worker->hold);
     worker->hold.type = HISTORY_TYPES;
 }
 
@@ -68,17 +72,46 @@ static int64_t pick_random(struct torture_worker *worker, int64_t low, int64_t h
     return torture_random_between(&worker->random, low, high);
 }
 
-static void start_worker(struct torture_run *run, struct torture_worker *worker) {
-    int index = (int)(worker - run->workers);
-    snprintf(worker->name, sizeof worker->name, "w%d.%d", index, worker->incarnation);
-    worker->random =
-        (uint64_t)run->options->seed * 1000003 + (uint64_t)(index * 1009 + worker->incarnation++);
-    worker->config.name = worker->name;
-    worker->state = IDLE;
-    worker->hold.type = HISTORY_TYPES;
-    worker->due_ns = clock_now_ns();
-    worker->stopped_until_ns = 0;
-    worker_start(&worker->process, &worker->config);
+static void start_client(struct torture_run *run, struct torture_client *client) {
+    int index = (int)(client - run->clients);
+    uint64_t seed =
+        (uint64_t)run->options->seed * 1000003 + (uint64_t)(index * 1009 + client->incarnation);
+
+    snprintf(client->name, sizeof client->name, "w%d.%d", index, client->incarnation++);
+    client->config.name = client->name;
+    client->stopped_until_ns = 0;
+    worker_start_group(client->threads, run->options->callers, &client->config);
+
+    for (int i = 0; i < run->options->callers; i++) {
+        struct torture_worker *worker = &client->workers[i];
+        snprintf(worker->name, sizeof worker->name, "%s/%d", client->name, i);
+        worker->thread = &client->threads[i];
+        worker->random = seed + ((uint64_t)i << 32);
+        worker->state = IDLE;
+        worker->hold.type = HISTORY_TYPES;
+        worker->due_ns = clock_now_ns();
+    }
+}
+
+static void kill_client(struct torture_run *run, struct torture_client *client) {
+    /* End the holds first, because the kernel may release a lock as soon as the process dies. */
+    for (int i = 0; i < run->options->callers; i++)
+        end_hold(run, &client->workers[i], clock_now_ns(), HISTORY_KILLED);
+    worker_destroy_group(client->threads, run->options->callers);
+}
+
+static void replace_crashed_client(struct torture_run *run, struct torture_client *client) {
+    fprintf(stderr, "  crashed: %s\n", client->name);
+    run->crashes++;
+    kill_client(run, client);
+    start_client(run, client);
+}
+
+/* Concurrent callers act in bursts. That fills the pipelines while the average load stays low. */
+static int64_t next_request_ns(const struct torture_run *run, const struct torture_worker *worker) {
+    int64_t period_ns = 100 * NS_PER_MS;
+    if (run->options->callers == 1) return worker->due_ns;
+    return (worker->due_ns / period_ns + 1) * period_ns;
 }
 
 static void send_request(struct torture_worker *worker, enum worker_op op, int64_t wait_ms,
@@ -87,20 +120,21 @@ static void send_request(struct torture_worker *worker, enum worker_op op, int64
     snprintf(request.lock, sizeof request.lock, "%s", worker->lock);
     snprintf(request.data, sizeof request.data, "%s", worker->name);
     worker->state = state;
-    worker_send(&worker->process, &request);
+    worker_send(worker->thread, &request);
 }
 
 /* Sends the worker its next random request. */
 static void send_next_request(struct torture_run *run, struct torture_worker *worker, int64_t now) {
     if (worker->state == IDLE) {
+        int64_t locks = max_i64(TORTURE_MIN_LOCKS, 2 * run->options->callers);
         int64_t dice = pick_random(worker, 0, 9);
-        snprintf(worker->lock, sizeof worker->lock, "lock%d",
-                 (int)pick_random(worker, 1, TORTURE_LOCKS));
+        snprintf(worker->lock, sizeof worker->lock, "lock%d", (int)pick_random(worker, 1, locks));
         worker->requested_ns = now;
         send_request(worker, WORKER_ACQUIRE, dice == 0 ? 0 : pick_random(worker, 50, 6000),
                      ACQUIRING);
     } else if (worker->state == HOLDING) {
-        if (pick_random(worker, 0, 3) > 0)
+        int writes_in_four = run->options->callers == 1 ? 3 : 1;
+        if (pick_random(worker, 0, 3) >= 4 - writes_in_four)
             send_request(worker, WORKER_WRITE, 0, WRITING);
         else {
             end_hold(run, worker, now, HISTORY_RELEASED);
@@ -177,7 +211,7 @@ static void on_write_reply(struct torture_run *run, struct torture_worker *worke
 
 static void receive_reply(struct torture_run *run, struct torture_worker *worker) {
     struct worker_reply reply;
-    if (!worker_receive(&worker->process, 0, &reply)) return;
+    if (!worker_receive(worker->thread, 0, &reply)) return;
 
     switch (worker->state) {
     case ACQUIRING:
@@ -216,7 +250,7 @@ static void inject_network_fault(struct torture_run *run, struct fault *fault,
 }
 
 static void inject_fault(struct torture_run *run, struct fault *fault, int64_t now) {
-    struct torture_worker *worker = &run->workers[fault->index % TORTURE_WORKERS];
+    struct torture_client *client = &run->clients[fault->index % TORTURE_CLIENTS];
     struct server *server = &run->servers[fault->index % TORTURE_SERVERS];
     int64_t deadline = now + fault->duration_ms * NS_PER_MS;
     int64_t *heal_ns = &run->heal_ns[fault->index % TORTURE_SERVERS][fault->kind];
@@ -225,17 +259,13 @@ static void inject_fault(struct torture_run *run, struct fault *fault, int64_t n
     fault->began_ns = fault->ended_ns = now;
     switch (fault->kind) {
     case FAULT_PAUSE:
-        if (worker->stopped_until_ns) return;
-        worker_signal(&worker->process, SIGSTOP);
-        worker->stopped_until_ns = deadline;
+        if (client->stopped_until_ns) return;
+        worker_signal(client->threads, SIGSTOP);
+        client->stopped_until_ns = deadline;
         return;
     case FAULT_KILL:
-        /* End the hold first, because the kernel may release the lock as soon as the worker
-         * dies. */
-        end_hold(run, worker, clock_now_ns(), HISTORY_KILLED);
-        worker_signal(&worker->process, SIGKILL);
-        worker_destroy(&worker->process);
-        start_worker(run, worker);
+        kill_client(run, client);
+        start_client(run, client);
         return;
     case FAULT_STOP:
         if (server->pid) server_kill(server, SIGSTOP);
@@ -305,18 +335,22 @@ static int64_t run_due_events(struct torture_run *run, int64_t now) {
                 due = at;
         }
 
-    for (int i = 0; i < TORTURE_WORKERS; i++) {
+    for (int i = 0; i < TORTURE_CLIENTS; i++) {
+        struct torture_client *client = &run->clients[i];
+        if (client->stopped_until_ns && client->stopped_until_ns <= now) {
+            client->stopped_until_ns = 0;
+            worker_signal(client->threads, SIGCONT);
+        } else if (client->stopped_until_ns && client->stopped_until_ns < due)
+            due = client->stopped_until_ns;
+    }
+
+    for (int i = 0; i < run->n_workers; i++) {
         struct torture_worker *worker = &run->workers[i];
-        if (worker->stopped_until_ns && worker->stopped_until_ns <= now) {
-            worker->stopped_until_ns = 0;
-            worker_signal(&worker->process, SIGCONT);
-        } else if (worker->stopped_until_ns && worker->stopped_until_ns < due)
-            due = worker->stopped_until_ns;
         if (worker->state != IDLE && worker->state != HOLDING) continue;
-        if (worker->due_ns <= now)
+        if (next_request_ns(run, worker) <= now)
             send_next_request(run, worker, now);
-        else if (worker->due_ns < due)
-            due = worker->due_ns;
+        else
+            due = min_i64(due, next_request_ns(run, worker));
     }
     return due;
 }
@@ -336,13 +370,27 @@ static bool is_over(const struct torture_run *run, int64_t now, int64_t end) {
     return now >= end && (torture_count_stuck(run) == 0 || now >= end + 60 * NS_PER_S);
 }
 
+static void receive_replies(struct torture_run *run, int64_t deadline) {
+    struct pollfd fds[TORTURE_CLIENTS * WORKER_MAX_GROUP];
+    for (int i = 0; i < run->n_workers; i++)
+        fds[i] = (struct pollfd){.fd = run->workers[i].thread->sock, .events = POLLIN};
+    if (poll(fds, (nfds_t)run->n_workers, clock_poll_ms(clock_now_ns(), deadline)) <= 0) return;
+
+    for (int i = 0; i < run->n_workers && !lab_interrupted; i++) {
+        if (fds[i].revents & POLLHUP) {
+            replace_crashed_client(run, &run->clients[i / run->options->callers]);
+            return;
+        }
+        if (fds[i].revents) receive_reply(run, &run->workers[i]);
+    }
+}
+
 static void run_workload(struct torture_run *run) {
     int64_t end = run->began_ns + torture_length_ms(run->options) * NS_PER_MS;
     int64_t report = run->began_ns + 10 * NS_PER_S;
     int64_t check = 0;
 
     for (int64_t now; !is_over(run, now = clock_now_ns(), end) && !lab_interrupted;) {
-        struct pollfd fds[TORTURE_WORKERS];
         int64_t due = run_due_events(run, now);
         if (check < now) {
             restart_exited_servers(run);
@@ -355,38 +403,38 @@ static void run_workload(struct torture_run *run) {
         }
         if (report < due) due = report;
         if (now < end && end < due) due = end;
-        for (int i = 0; i < TORTURE_WORKERS; i++)
-            fds[i] = (struct pollfd){.fd = run->workers[i].process.sock, .events = POLLIN};
-        if (poll(fds, TORTURE_WORKERS, clock_poll_ms(clock_now_ns(), due)) <= 0) continue;
-        for (int i = 0; i < TORTURE_WORKERS; i++)
-            if (fds[i].revents) receive_reply(run, &run->workers[i]);
+        receive_replies(run, due);
     }
 }
 
 /* --- set up and tear down --- */
 
-/* Half of the workers connect directly, and the other half through the proxies. */
-static void configure_workers(struct torture_run *run) {
+/* Network faults affect half of the clients. */
+static void configure_clients(struct torture_run *run) {
     const struct torture_target *target = run->options->target;
     bool naive = fixture_bug_enabled("plain");
     bool open = naive || fixture_bug_enabled("open-guard");
+    struct proxy *const *reliable = run->options->rtt_ns ? run->reliable_proxies : NULL;
+
+    run->n_workers = TORTURE_CLIENTS * run->options->callers;
     snprintf(run->file, sizeof run->file, "%s/resource", run->dir);
-    for (int i = 0; i < TORTURE_WORKERS; i++) {
-        struct torture_worker *worker = &run->workers[i];
-        struct proxy *const *proxies = i >= TORTURE_WORKERS / 2 ? run->proxies : NULL;
-        target_lock_url(target, run->servers, proxies, run->dir, worker->url, sizeof worker->url);
+    for (int i = 0; i < TORTURE_CLIENTS; i++) {
+        struct torture_client *client = &run->clients[i];
+        struct proxy *const *proxies = i >= TORTURE_CLIENTS / 2 ? run->proxies : reliable;
+        client->workers = &run->workers[i * run->options->callers];
+        target_lock_url(target, run->servers, proxies, run->dir, client->url, sizeof client->url);
         if (run->options->guard_on_service)
-            target_guard_url(target, run->servers, proxies, run->dir, worker->guard,
-                             sizeof worker->guard);
+            target_guard_url(target, run->servers, proxies, run->dir, client->guard,
+                             sizeof client->guard);
         else
-            snprintf(worker->guard, sizeof worker->guard, "dir:%s/guard", run->dir);
+            snprintf(client->guard, sizeof client->guard, "dir:%s/guard", run->dir);
 
         /* The default guard timeout could outlast the final recovery period. */
-        worker->config = (struct worker_config){.url = worker->url,
+        client->config = (struct worker_config){.url = client->url,
                                                 .naive = naive ? target->naive : NULL,
                                                 .ttl_ms = target->ttl_ms,
                                                 .lock = "lock",
-                                                .guard = open ? NULL : worker->guard,
+                                                .guard = open ? NULL : client->guard,
                                                 .guard_wait_ms = 2 * target->ttl_ms,
                                                 .file = run->file};
     }
@@ -404,29 +452,29 @@ static int set_up(struct torture_run *run) {
         return lab_error("cannot create %s: %s", run->dir, strerror(errno));
 
     target->start(run->servers);
-    for (int i = 0; i < target->servers; i++)
-        run->proxies[i] = proxy_start(run->servers[i].port);
-    configure_workers(run);
+    for (int i = 0; i < target->servers; i++) {
+        int64_t rtt_ns = run->options->rtt_ns;
+        run->proxies[i] = torture_start_proxy(&run->servers[i], rtt_ns);
+        if (rtt_ns) run->reliable_proxies[i] = torture_start_proxy(&run->servers[i], rtt_ns);
+    }
+    configure_clients(run);
 
-    int code = service_init(run->workers[0].url);
+    int code = service_init(run->clients[0].url);
     if (code) return code;
 
     run->began_ns = clock_now_ns();
-    for (int i = 0; i < TORTURE_WORKERS; i++)
-        start_worker(run, &run->workers[i]);
+    for (int i = 0; i < TORTURE_CLIENTS; i++)
+        start_client(run, &run->clients[i]);
     return LAB_OK;
 }
 
 static void tear_down(struct torture_run *run) {
-    int64_t now = clock_now_ns();
-    for (int i = 0; i < TORTURE_WORKERS; i++) {
-        if (!run->workers[i].process.pid) continue;
-        end_hold(run, &run->workers[i], now, HISTORY_RELEASED);
-        worker_destroy(&run->workers[i].process);
-    }
+    for (int i = 0; i < TORTURE_CLIENTS; i++)
+        if (run->clients[i].threads[0].pid) kill_client(run, &run->clients[i]);
 
     for (int i = 0; i < TORTURE_SERVERS; i++) {
         proxy_stop(run->proxies[i]);
+        proxy_stop(run->reliable_proxies[i]);
         if (run->servers[i].dir[0]) server_stop(&run->servers[i]);
     }
 }
@@ -451,6 +499,7 @@ static int run_torture(const void *data) {
     static struct torture_run run;
     const struct torture_options *options = data;
 
+    lab_raise_fd_limit();
     run.options = options;
     run.history = history_new();
     run.n_faults =
@@ -476,17 +525,19 @@ static int check_bank_options(struct torture_options *options, const char *guard
     options->unguarded = strcmp(guard, "none") == 0;
     if (!options->unguarded && strcmp(guard, "table") != 0)
         return lab_error("--guard must be table or none for the bank workload, not %s", guard);
-    if (options->schedule || options->save)
-        return lab_error("the bank workload does not support --schedule or --save");
+    if (options->schedule || options->save || options->callers > 1)
+        return lab_error("the bank workload does not support --callers, --schedule or --save");
     if (options->target->servers == 0)
         return lab_error("the bank workload needs a network backend: a file lock cannot expire");
     return LAB_OK;
 }
 
 static int parse_options(int argc, char **argv, struct torture_options *options) {
-    enum { BACKEND = 256, WORKLOAD, MINUTES, SEED, SCHEDULE, GUARD, SAVE, JSON };
+    enum { BACKEND = 256, WORKLOAD, MINUTES, RTT, CALLERS, SEED, SCHEDULE, GUARD, SAVE, JSON };
     static const struct option long_options[] = {{"backend", required_argument, NULL, BACKEND},
                                                  {"minutes", required_argument, NULL, MINUTES},
+                                                 {"rtt", required_argument, NULL, RTT},
+                                                 {"callers", required_argument, NULL, CALLERS},
                                                  {"seed", required_argument, NULL, SEED},
                                                  {"schedule", no_argument, NULL, SCHEDULE},
                                                  {"guard", required_argument, NULL, GUARD},
@@ -513,6 +564,13 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
             options->minutes = strtod(optarg, &end);
             if (*end || !(options->minutes >= .3 && options->minutes <= 10000))
                 return lab_error("--minutes must be a number from 0.3 to 10000, not %s", optarg);
+            break;
+        case RTT:
+            if (lab_option_duration("--rtt", &options->rtt_ns)) return LAB_FAILED;
+            break;
+        case CALLERS:
+            if (lab_option_int("--callers", 1, WORKER_MAX_GROUP, &options->callers))
+                return LAB_FAILED;
             break;
         case SEED:
             if (!lab_parse_int(optarg, 0, INT64_MAX, &options->seed))
@@ -544,6 +602,8 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
         }
     if (optind != argc || !options->target)
         return lab_error("torture requires --backend\n%s", help);
+    if (options->rtt_ns && !options->target->servers)
+        return lab_error("--rtt needs a network backend");
     if (options->bank) return check_bank_options(options, guard ? guard : "table");
 
     options->guard_on_service = guard && strcmp(guard, "service") == 0;
@@ -553,7 +613,8 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
 }
 
 int lab_torture(int argc, char **argv) {
-    struct torture_options options = {.minutes = 1, .seed = clock_wall_us() % 1000000};
+    struct torture_options options = {
+        .minutes = 1, .callers = 1, .seed = clock_wall_us() % 1000000};
     int code = parse_options(argc, argv, &options);
     if (code || options.schedule) return code ? code : print_schedule(&options);
     return sandbox_run(options.bank ? bank_run : run_torture, &options, true);

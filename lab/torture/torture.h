@@ -8,11 +8,11 @@
 #include <stdint.h>
 #include <stdio.h>
 
-enum { TORTURE_WORKERS = 6, TORTURE_LOCKS = 3, TORTURE_SERVERS = 5 };
+enum { TORTURE_CLIENTS = 6, TORTURE_MIN_LOCKS = 3, TORTURE_SERVERS = 5 };
 
 enum fault_kind {
-    FAULT_PAUSE,     /* a worker is paused */
-    FAULT_KILL,      /* a worker is killed and replaced */
+    FAULT_PAUSE,     /* a client is paused */
+    FAULT_KILL,      /* a client is killed and replaced */
     FAULT_FREEZE,    /* a proxy stops forwarding */
     FAULT_CUT,       /* a proxy resets its connections and refuses new ones */
     FAULT_DELAY,     /* a proxy delays the server's replies */
@@ -26,7 +26,7 @@ struct fault {
     enum fault_kind kind;
     int64_t at_ms;
     int64_t duration_ms;
-    /* The index of a worker or server. For a network fault, the server count selects all
+    /* The index of a client or server. For a network fault, the server count selects all
      * servers. */
     int index;
     int64_t began_ns;
@@ -53,6 +53,9 @@ extern const struct torture_target *const torture_targets[]; /* ends with NULL *
 int torture_schedule(const struct torture_target *target, uint64_t seed, int64_t ms,
                      int64_t recovery_ms, struct fault **ret);
 const char *fault_name(enum fault_kind kind);
+
+/* Starts a proxy that delays each direction by half of `rtt_ns`. */
+struct proxy *torture_start_proxy(const struct server *server, int64_t rtt_ns);
 
 /* Formats the lock URL. It points to the proxies unless `proxies` is NULL. */
 void target_lock_url(const struct torture_target *target, const struct server servers[],

@@ -151,7 +151,8 @@ assert_interrupt_cleans_up() {
 @test "torture passes with pawl and detects injected token regressions" {
     command -v redis-server >/dev/null || skip "redis-server is not installed"
     PAWL_LAB_PLANT=old-token lab torture --backend file --minutes 0.3 --seed 1 --json >planted 2>log 3>&- &
-    run --separate-stderr -0 lab torture --backend redis --minutes 0.3 --seed 1 --guard service --save history --json
+    run --separate-stderr -0 lab torture --backend redis --minutes 0.3 --seed 1 --guard service --save history --json \
+        --rtt 2ms --callers 4
     [ "$(jq -r '.verdict, .overlaps, .stale_accepted, .token_regressions, .stuck' <<<"$output" | tr '\n' ' ')" = "ok 0 0 0 0 " ]
     jq -e '.grants > 20 and .accepted > 20 and .wrongs > 3' <<<"$output"
     # The saved history agrees. Overlaps are excluded, because the injected data loss permits them.

@@ -19,3 +19,9 @@ torture() {
 @test "torture finds no violation with a guard on the service" {
     torture --guard service
 }
+
+@test "torture finds no violation with latency and concurrent callers" {
+    rtt=5ms
+    [ "$TORTURE_BACKEND" != file ] || rtt=0
+    torture --rtt $rtt --callers 16
+}

@@ -129,7 +129,7 @@ endforeach
 
 foreach backend : ['file'] + cli_backends
   test('cli_lab_torture_' + backend, bats, args: ['--tap', files('lab_torture.bats')],
-       suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], timeout: 600,
+       suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], timeout: 900,
        env: cli_env + ['TORTURE_BACKEND=' + backend], priority: 2)
 endforeach
 
