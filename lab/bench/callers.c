@@ -186,7 +186,7 @@ int bench_callers(struct bench_row *row, int index) {
     struct bench_plan alone_plan = row->plan;
     struct trial alone;
     alone_plan.callers = 1;
-    alone_plan.duration_ns /= 4;
+    alone_plan.duration_ns = max_i64(row->plan.duration_ns / 4, 60 * row->plan.rtt_ns);
 
     int code = measure_client(&alone_plan, &alone, &row->error);
     if (code == PAWL_OK) code = measure_client(&row->plan, trial, &row->error);
