@@ -1,0 +1,54 @@
+"""The libraries to compare, and how to build and start their workers."""
+import shutil
+import subprocess
+import sys
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+BUILD = ROOT / "build-bench"
+
+
+@dataclass(frozen=True)
+class Language:
+    build: str  # a shell command that runs in a copy of the language's directory
+    start: list
+    warm_up_seconds: float
+
+
+@dataclass(frozen=True)
+class Library:
+    name: str
+    language: str
+    backend: str = "redis"
+    rival: str = ""  # for a pawl binding, the library that it replaces
+
+
+LANGUAGES = {
+    "python": Language("true", [sys.executable, "worker.py"], 0.2),
+    "node": Language("npm install --silent --no-audit --no-fund",
+                     ["node", "--expose-gc", "worker.js"], 1),
+    "go": Language("go build -buildvcs=false -o worker .", ["./worker"], 0.2),
+    # A small young generation keeps garbage out of the memory measurement.
+    "java": Language("rm -rf target && mvn -q -B dependency:copy-dependencies"
+                     " && javac -cp 'target/dependency/*' Worker.java",
+                     ["java", "-XX:+UseParallelGC", "-Xmn32m", "-Dslf4j.internal.verbosity=ERROR",
+                      "-cp", ".:target/dependency/*", "Worker"], 12),
+}
+
+LIBRARIES = [
+    Library("redis-py", "python"),
+    Library("redis-py-asyncio", "python"),
+    Library("redlock", "node"),
+    Library("redis-semaphore", "node"),
+    Library("redsync", "go"),
+    Library("redisson", "java"),
+    Library("etcd-mutex", "go", backend="etcd"),
+]
+
+
+def build_worker(language):
+    """Builds in build-bench/LANGUAGE, where relative paths to the source tree remain valid."""
+    shutil.copytree(ROOT / "bench" / language, BUILD / language, dirs_exist_ok=True)
+    if subprocess.run(LANGUAGES[language].build, shell=True, cwd=BUILD / language).returncode:
+        sys.exit(f"bench: cannot build the {language} worker; install its tools or use --only")

@@ -1,0 +1,152 @@
+"""The measurements. Each section yields rows in the JSON format of `pawl-lab bench`."""
+from concurrent.futures import ThreadPoolExecutor, wait
+from contextlib import ExitStack
+from statistics import median
+
+from libraries import LANGUAGES
+from processes import NODES, lab_bench, progress, start_worker
+
+# Pairs of callers and RTT in milliseconds. The table's points are measured repeatedly.
+TABLE_POINTS = [(1, 0), (100, 1)]
+PLOT_POINTS = [(1, 1), (10, 1), (256, 1), (100, 0), (100, 5), (100, 20)]
+
+
+class Session(ExitStack):
+    """The settings of a run, and its warm workers."""
+
+    def __init__(self, libraries, quick):
+        super().__init__()
+        self.libraries = libraries
+        self.quick = quick
+        self.seconds = 0.125 if quick else 0.5
+        self.tries = 1 if quick else 3
+        self.workers = {}
+
+    def backends(self):
+        return sorted({library.backend for library in self.libraries}, reverse=True)
+
+    def warm_worker(self, library):
+        if library not in self.workers:
+            progress(f"{library.name}: warming up")
+            seconds = self.seconds if self.quick else LANGUAGES[library.language].warm_up_seconds
+            worker = self.workers[library] = self.enter_context(start_worker(library))
+            with worker.connected(rtt_ms=0):
+                worker.run("cycle", 4, seconds)
+        return self.workers[library]
+
+
+def summarize(library, trials, **parameters):
+    medians = {key: median(trial[key] for trial in trials) for key in trials[0]}
+    labels = {"library": library.name, "backend": library.backend, "rival": library.rival}
+    return medians | labels | parameters
+
+
+def compare_libraries(session, callers, rtt_ms, tries):
+    """Lets the libraries take turns, so that a change in machine speed affects all of them."""
+    trials = {session.warm_worker(library): [] for library in session.libraries}
+    progress(f"all libraries: {callers} callers, RTT {rtt_ms} ms")
+
+    with ExitStack() as connections:
+        for worker in trials:
+            connections.enter_context(worker.connected(rtt_ms))
+            worker.run("cycle", callers, session.seconds / 2)
+        for _ in range(tries):
+            for worker, results in trials.items():
+                results.append(worker.run("cycle", callers, session.seconds))
+
+    for worker, results in trials.items():
+        yield summarize(worker.library, results, callers=callers, rtt_ms=rtt_ms)
+
+
+def peers(session):
+    # The tables come last, when the JIT compilers have had the most time.
+    for callers, rtt_ms in PLOT_POINTS + TABLE_POINTS:
+        tries = session.tries if (callers, rtt_ms) in TABLE_POINTS else 1
+        for backend in session.backends():
+            yield lab_bench(backend, "threads", callers=callers, rtt=f"{rtt_ms}ms", tries=tries,
+                            seconds=session.seconds)
+        yield from compare_libraries(session, callers, rtt_ms, tries)
+
+
+def scaling(session):
+    for backend in NODES:
+        for scenario in ("threads", "async"):
+            yield lab_bench(backend, scenario, callers=256, rtt="2ms", tries=session.tries,
+                            seconds=session.seconds)
+
+
+def latency(session):
+    for backend in NODES:
+        yield lab_bench(backend, "threads", callers=1, rtt="5ms", tries=1,
+                        seconds=3 * session.seconds)
+
+
+def loopback(session):
+    for backend in ("file", *NODES):
+        yield lab_bench(backend, "cycle", "--raw", tries=session.tries, seconds=session.seconds)
+
+
+def contention(session):
+    clients = 32
+    seconds = 3 * session.seconds
+    for backend in ("file", *NODES):
+        yield lab_bench(backend, "relay", "--raw", clients=clients, tries=1, seconds=seconds)
+
+    for library in session.libraries:
+        worker = session.warm_worker(library)
+        progress(f"{library.name}: {clients} contenders")
+        with worker.connected(rtt_ms=0, clients=clients):
+            worker.run("cycle", clients, 0.1)
+            trial = worker.run("contend", clients, seconds)
+
+        # A polling library needs long to serve its last waiters. Do not count that time.
+        yield summarize(library, [trial], ops_s=trial["n"] / seconds)
+
+
+def burst(session):
+    yield lab_bench("redis", "many", locks=1000, rtt="5ms", tries=session.tries)
+
+    # The libraries of the other languages need a connection for each request in flight.
+    for library in session.libraries:
+        if library.language == "node":
+            progress(f"{library.name}: burst")
+            with start_worker(library) as worker, worker.connected(rtt_ms=5):
+                worker.run("cycle", 1000, session.seconds)
+                trials = [worker.run("hold", 1000, 1) for _ in range(session.tries)]
+            yield summarize(library, trials)
+
+
+def memory(session):
+    callers = 10
+    locks = 1000 if session.quick else 10000
+    yield lab_bench("redis", "many", locks=locks, tries=1)
+
+    for library in session.libraries:
+        if library.backend != "redis":
+            continue
+
+        progress(f"{library.name}: memory")
+        with start_worker(library) as worker, worker.connected(rtt_ms=0):
+            worker.run("hold", callers, locks // callers // 2)
+            before = worker.usage.memory_info().rss
+            worker.run("hold", callers, locks // callers)
+            growth = worker.usage.memory_info().rss - before
+        yield summarize(library, [{"bytes_per_lock": growth / locks}])
+
+
+def hold(session):
+    def hold_on(backend):
+        locks = 100000 if backend == "redis" else 10000
+        return lab_bench(backend, "hold", rtt="100ms", callers=64, tries=1,
+                         locks=20 if session.quick else locks, seconds=1 if session.quick else 120)
+
+    with ThreadPoolExecutor(len(NODES)) as pool:
+        runs = [pool.submit(hold_on, backend) for backend in NODES]
+        while wait(runs, timeout=15).not_done:
+            progress("still holding")
+    yield from (run.result() for run in runs)
+
+
+SECTIONS = {section.__name__: section
+            for section in (loopback, latency, scaling, peers, contention, burst, memory, hold)}
+SECTIONS_WITH_WORKERS = {"peers", "contention", "burst", "memory"}

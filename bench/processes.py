@@ -1,0 +1,118 @@
+"""Runs pawl-lab, the servers and the workers."""
+import ctypes
+import json
+import os
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+
+import psutil
+
+from libraries import BUILD, LANGUAGES
+
+NODES = {"redis": 1, "redlock": 3, "postgresql": 1, "etcd": 1}
+STARTED = time.monotonic()
+
+
+def progress(text):
+    sys.stderr.write(f"[{time.monotonic() - STARTED:4.0f} s] {text}\n")
+
+
+def lab_bench(backend, scenario, *flags, **options):
+    """Returns the result of `pawl-lab bench`. If the measurement failed, it has the key "error"."""
+    if backend != "file":
+        options.update(backend=backend, nodes=NODES[backend])
+    arguments = ["bench", "--json", f"--scenario={scenario}", *flags]
+    arguments += [f"--{name}={value}" for name, value in options.items()]
+    progress(" ".join(["pawl-lab", *arguments]))
+
+    done = subprocess.run([os.environ["PAWL_LAB"], *arguments], capture_output=True, text=True)
+    if not done.stdout:
+        sys.exit(done.stderr)
+
+    row = json.loads(done.stdout)
+    if row.get("faults"):
+        row["error"] = "the history checker found a violation"
+    if "error" in row:
+        progress(f"{backend} failed: {row['error']}")
+    return row | {"library": "pawl"}
+
+
+@contextmanager
+def child(command, **options):
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True,
+                          **options) as process:
+        try:
+            yield process
+        finally:
+            process.terminate()
+
+
+def read_line(process):
+    return process.stdout.readline() or sys.exit(f"bench: {' '.join(process.args)} has exited")
+
+
+def cpu_seconds(pids):
+    """Reads the CPU clocks, because /proc and psutil count in steps of 10 ms."""
+    total = 0
+    for pid in pids:
+        clock = ctypes.c_int()
+        if ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+            sys.exit(f"bench: process {pid} has exited")
+        total += time.clock_gettime(clock.value)
+    return total
+
+
+class Worker:
+    """A process that runs one library. README.md describes the commands."""
+
+    def __init__(self, library, process):
+        self.library = library
+        self.process = process
+        self.usage = psutil.Process(process.pid)
+        self.servers = []
+
+    @contextmanager
+    def connected(self, rtt_ms, clients=1):
+        """Connects the worker to a new server."""
+        backend = self.library.backend
+        with child([os.environ["PAWL_LAB"], "up", backend, "--json", f"--rtt={rtt_ms}ms",
+                    f"--nodes={NODES[backend]}"]) as lab:
+            service = json.loads(read_line(lab))
+            self.servers = service["pids"]
+            self.run("open", clients, service["url"])
+            yield
+            self.run("open", 0, service["url"])
+
+    def run(self, command, count, argument):
+        """Executes a command and returns its metrics, named as in pawl-lab(1)."""
+        client_before = cpu_seconds([self.process.pid])
+        server_before = cpu_seconds(self.servers)
+        began = time.perf_counter()
+
+        print(command, count, argument, file=self.process.stdin, flush=True)
+        read_line(self.process)
+
+        seconds = time.perf_counter() - began
+        client_cpu = cpu_seconds([self.process.pid]) - client_before
+        server_cpu = cpu_seconds(self.servers) - server_before
+        waits_ms = sorted(json.loads(read_line(self.process)))
+        if not waits_ms:
+            return {}
+
+        return {
+            "n": len(waits_ms),
+            "acquire_ms": seconds * 1e3,
+            "ops_s": len(waits_ms) / seconds,
+            "wait_p99_us": waits_ms[int(0.99 * len(waits_ms))] * 1e3,
+            "cpu_us": client_cpu * 1e6 / len(waits_ms),
+            "server_cpu_us": server_cpu * 1e6 / len(waits_ms),
+        }
+
+
+@contextmanager
+def start_worker(library):
+    command = [*LANGUAGES[library.language].start, library.name]
+    with child(command, cwd=BUILD / library.language) as process:
+        yield Worker(library, process)
