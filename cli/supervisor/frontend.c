@@ -46,6 +46,7 @@ struct frontend {
     unsigned shown_version; /* version of the status text that was shown last */
     bool stop_requested;    /* a signal has ended --repeat */
     int64_t start_ns;
+    int64_t kill_duration_ns; /* grows with the job; 0 until the frontend has sent SIGTERM */
 
     /* These times are INT64_MAX while unset. */
     int64_t status_ns; /* when to update the status line */
@@ -275,7 +276,7 @@ static bool read_message(struct frontend *frontend) {
 /* The frontend's deadlines are slightly later than the supervisor's, so it acts only if the
  * supervisor has failed to. */
 static int64_t sigkill_time(const struct frontend *frontend, int64_t safe_ns) {
-    return safe_ns - frontend->run->kill_ms * NS_PER_MS / 2;
+    return safe_ns - frontend->run->kill_ms * NS_PER_MS / 2 - frontend->kill_duration_ns;
 }
 
 static int64_t sigterm_time(const struct frontend *frontend, int64_t safe_ns) {
@@ -350,7 +351,8 @@ static bool handle_timer(struct frontend *frontend) {
     if (needs_sigterm(frontend) && now >= sigterm_time(frontend, safe_ns) &&
         !atomic_exchange(&frontend->shared->terminated, 1)) {
         frontend->shared->result.sigterm_wall_ms = clock_wall_us() / 1000;
-        tree_terminate(frontend->supervisor);
+        frontend->kill_duration_ns =
+            tree_terminate(frontend->supervisor, sigkill_time(frontend, safe_ns));
     }
     return false;
 }
@@ -492,6 +494,7 @@ static int run_once(struct frontend *frontend, struct run_result *ret) {
                               : INT64_MAX;
     frontend->closed_ns = INT64_MAX;
     frontend->resume_ns = INT64_MAX;
+    frontend->kill_duration_ns = 0;
     frontend->n_lock_fds = 0;
     frontend->shown_version = 0;
     atomic_store(&frontend->shared->status_version, 0);

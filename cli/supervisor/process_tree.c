@@ -1,12 +1,14 @@
-/* A tree is killed in rounds. Each round kills and reaps the direct children, whose own children
- * are then reparented to the caller. That is slow for a deep tree, so the whole tree is also
- * signalled every few rounds. Stopping all processes first does not work, because it cannot keep up
- * with a process that repeatedly forks and exits. */
+/* A tree is killed in rounds. Each round signals every level of the tree, because a killed parent
+ * passes its children on only once it is scheduled. The round then kills the direct children again,
+ * which is fast enough to catch a process that repeatedly forks and exits. Stopping all processes
+ * first cannot keep up with such a process. */
 #include "cli/supervisor/process_tree.h"
+#include "os/clock.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
+#include <poll.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -16,7 +18,12 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { KILL_ROUNDS = 8, MAX_ENTRY_TEXT = 48 };
+enum {
+    KILL_ROUNDS = 8,
+    KILL_PER_PROCESS_NS = 100000,
+    MIN_SIGNALLED = 16, /* processes that get SIGTERM even if SIGKILL is already due */
+    MAX_ENTRY_TEXT = 48
+};
 
 static ssize_t read_file(const char *path, char *buffer, size_t size) {
     int fd = open(path, O_RDONLY | O_CLOEXEC);
@@ -55,6 +62,11 @@ char process_state(pid_t pid, pid_t *ret_parent, pid_t *ret_group, uint64_t *ret
 }
 
 /* --- listing --- */
+
+struct tree_entry {
+    pid_t pid;
+    pid_t parent;
+};
 
 struct process_list {
     struct tree_entry *entries;
@@ -107,9 +119,13 @@ static void scan_for_children(struct process_list *list, pid_t parent) {
     closedir(proc);
 }
 
+static bool kernel_lists_children(void) {
+    return access("/proc/thread-self/children", F_OK) == 0;
+}
+
 static void add_children(struct process_list *list, pid_t pid) {
     char path[40];
-    if (access("/proc/thread-self/children", F_OK)) {
+    if (!kernel_lists_children()) {
         scan_for_children(list, pid);
         return;
     }
@@ -129,13 +145,40 @@ bool tree_visible(void) {
            process_state(getpid(), NULL, NULL, NULL, NULL);
 }
 
-size_t tree_list(pid_t root, struct tree_entry **ret) {
+/* Returns a pidfd, or -1 if the process has exited. A stopped supervisor can collect thousands of
+ * zombies, and this skips them much faster than reading /proc. */
+static int open_if_alive(pid_t pid) {
+    int fd = pidfd_open(pid, 0);
+    if (fd < 0 || poll(&(struct pollfd){.fd = fd, .events = POLLIN}, 1, 0) != 1) return fd;
+
+    close(fd);
+    return -1;
+}
+
+static int64_t kill_duration_ns(const struct process_list *list) {
+    return (int64_t)list->count * KILL_PER_PROCESS_NS;
+}
+
+/* Whether to visit this entry. A walk ends early when the remaining time is needed for SIGKILL. */
+static bool should_visit(const struct process_list *list, size_t index, int64_t deadline_ns) {
+    if (index >= list->count) return false;
+    return index < MIN_SIGNALLED || clock_now_ns() + kill_duration_ns(list) < deadline_ns;
+}
+
+/* Lists the descendants of `root`, parents first. Processes that start during the call may be
+ * missing. The caller frees the entries. */
+static struct process_list list_tree(pid_t root, int64_t deadline_ns) {
     struct process_list list = {0};
     add_children(&list, root);
-    for (size_t i = 0; i < list.count; i++)
+
+    for (size_t i = 0; should_visit(&list, i, deadline_ns); i++) {
+        int fd = open_if_alive(list.entries[i].pid);
+        if (fd < 0) continue;
+
+        close(fd);
         add_children(&list, list.entries[i].pid);
-    *ret = list.entries;
-    return list.count;
+    }
+    return list;
 }
 
 /* --- signalling --- */
@@ -144,7 +187,7 @@ size_t tree_list(pid_t root, struct tree_entry **ret) {
  * the pid has been reused. */
 static int open_entry(const struct tree_entry *entry, pid_t root) {
     pid_t parent;
-    int fd = pidfd_open(entry->pid, 0);
+    int fd = open_if_alive(entry->pid);
     if (fd < 0) return -1;
     if (process_state(entry->pid, &parent, NULL, NULL, NULL) &&
         (parent == entry->parent || parent == root || parent == getpid()))
@@ -176,39 +219,50 @@ static int kill_signal_for(pid_t pid) {
     return children.count ? SIGCONT : SIGKILL;
 }
 
-static size_t signal_all(pid_t root, int sig, struct job_signal job) {
-    struct tree_entry *entries;
-    size_t n = tree_list(root, &entries);
+int64_t tree_pass_signal(pid_t root, struct job_signal job, int64_t deadline_ns) {
+    struct process_list list = list_tree(root, deadline_ns);
 
-    for (size_t i = 0; i < n; i++) {
-        pid_t pid = entries[i].pid;
-        int fd = open_entry(&entries[i], root);
+    for (size_t i = 0; should_visit(&list, i, deadline_ns); i++) {
+        pid_t pid = list.entries[i].pid;
+        int fd = open_entry(&list.entries[i], root);
         if (fd < 0) continue;
 
         bool in_job = job.number && getpgid(pid) == job.group && !ignores_signal(pid, job.number);
-        if (sig == SIGKILL)
-            pidfd_send_signal(fd, kill_signal_for(pid), NULL, 0);
-        else if (!in_job)
-            pidfd_send_signal(fd, sig, NULL, 0);
+        if (!in_job)
+            pidfd_send_signal(fd, SIGTERM, NULL, 0);
         else if (!job.delivered)
             pidfd_send_signal(fd, job.number, NULL, 0);
-        if (sig != SIGKILL) pidfd_send_signal(fd, SIGCONT, NULL, 0);
+        pidfd_send_signal(fd, SIGCONT, NULL, 0);
         close(fd);
     }
 
-    free(entries);
-    return n;
+    free(list.entries);
+    return kill_duration_ns(&list);
 }
 
-size_t tree_terminate(pid_t root) {
-    return signal_all(root, SIGTERM, (struct job_signal){0});
-}
-
-size_t tree_pass_signal(pid_t root, struct job_signal job) {
-    return signal_all(root, SIGTERM, job);
+int64_t tree_terminate(pid_t root, int64_t deadline_ns) {
+    return tree_pass_signal(root, (struct job_signal){0}, deadline_ns);
 }
 
 /* --- killing --- */
+
+/* Kills each process as soon as its children are known. */
+static void kill_descendants(void) {
+    pid_t self = getpid();
+    struct process_list list = {0};
+    add_children(&list, self);
+
+    for (size_t i = 0; i < list.count; i++) {
+        pid_t pid = list.entries[i].pid;
+        int fd = open_entry(&list.entries[i], self);
+        if (fd < 0) continue;
+
+        add_children(&list, pid);
+        pidfd_send_signal(fd, kill_signal_for(pid), NULL, 0);
+        close(fd);
+    }
+    free(list.entries);
+}
 
 /* Reaps exited children. Returns true if no children remain. */
 static bool reap_children(pid_t leader, struct tree_kill_result *ret) {
@@ -244,19 +298,25 @@ bool tree_kill(pid_t leader, struct tree_kill_result *ret) {
     pid_t survivor = 0;
     for (int round = 0; round < KILL_ROUNDS; round++) {
         if (round > 0) sigtimedwait(&chld, NULL, &(struct timespec){.tv_nsec = 1000000});
+
+        /* The walk is too slow if it has to scan /proc for every process. */
+        if (!survivor && kernel_lists_children()) kill_descendants();
+        if (reap_children(leader, ret)) return true;
+
         survivor = kill_children();
         if (reap_children(leader, ret)) return true;
     }
 
-    signal_all(getpid(), SIGKILL, (struct job_signal){0});
+    kill_descendants();
     ret->survivor_pid = survivor;
     return false;
 }
 
 void tree_describe(pid_t root, char *ret, size_t size) {
-    struct tree_entry *entries;
-    size_t n = tree_list(root, &entries), length = 0;
-    for (size_t i = 0; i < n && length < size - MAX_ENTRY_TEXT; i++) {
+    struct process_list list = list_tree(root, INT64_MAX);
+    struct tree_entry *entries = list.entries;
+    size_t length = 0;
+    for (size_t i = 0; i < list.count && length < size - MAX_ENTRY_TEXT; i++) {
         char name[PROCESS_NAME_SIZE], state = process_state(entries[i].pid, NULL, NULL, NULL, name);
         if (state && state != 'Z')
             length += (size_t)snprintf(ret + length, size - length, "%s%s (pid %d)",

@@ -14,25 +14,17 @@
 
 enum { PROCESS_NAME_SIZE = 16 };
 
-struct tree_entry {
-    pid_t pid;
-    pid_t parent;
-};
-
 /* Returns false if /proc is not mounted or belongs to another pid namespace. */
 bool tree_visible(void);
-
-/* Lists the descendants of `root`, parents first, and returns their number. Processes that start
- * during the call may be missing. The caller frees *ret. */
-size_t tree_list(pid_t root, struct tree_entry **ret);
 
 /* Formats as many descendants as fit, as in "sleep (pid 4711), sh (pid 4712)". Leaves `ret`
  * unchanged if there are none. */
 void tree_describe(pid_t root, char *ret, size_t size);
 
 /* Sends SIGTERM to everything below root, then SIGCONT so that a stopped process acts on it.
- * Returns the number of processes found. */
-size_t tree_terminate(pid_t root);
+ * Returns an estimate of how many nanoseconds it takes to kill these processes. Skips the rest of a
+ * large tree once only that much time remains until `deadline_ns`. */
+int64_t tree_terminate(pid_t root, int64_t deadline_ns);
 
 /* A termination signal that was addressed to a job. */
 struct job_signal {
@@ -43,7 +35,7 @@ struct job_signal {
 
 /* Like tree_terminate, but members of the job's group that do not ignore the job's signal get that
  * signal, once. An additional SIGTERM would interrupt their cleanup. */
-size_t tree_pass_signal(pid_t root, struct job_signal job);
+int64_t tree_pass_signal(pid_t root, struct job_signal job, int64_t deadline_ns);
 
 struct tree_kill_result {
     pid_t survivor_pid; /* a remaining child, if none of them may be signalled */

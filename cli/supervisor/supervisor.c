@@ -27,7 +27,6 @@ enum {
     CLEAR_TIMEOUT_MS = 300,        /* time for the frontend to erase the status line */
     STOPPED_POLL_MS = 100,         /* interval between checks of a stopped frontend */
     SPARE_FDS = 6,                 /* for the timer, loss notification and reading /proc */
-    KILL_PER_PROCESS_NS = 100000   /* added to kill_ms for each process of the job */
 };
 
 /* --- communication with the frontend --- */
@@ -295,12 +294,17 @@ static void kill_within(struct supervisor *self, int64_t ms) {
     self->kill_ns = min_i64(self->kill_ns, clock_after_ms(clock_now_ns(), ms));
 }
 
-/* Sends SIGTERM to the tree, at most once. Returns the number of processes signalled. */
-static size_t terminate_tree(struct supervisor *self) {
+/* The latest time for the SIGKILL of a small job. */
+static int64_t kill_deadline(const struct supervisor *self) {
+    return atomic_load(&self->shared->safe_ns) - self->run->kill_ms * NS_PER_MS;
+}
+
+/* Sends SIGTERM to the tree, at most once. Returns the result of tree_terminate, or 0. */
+static int64_t terminate_tree(struct supervisor *self) {
     if (atomic_exchange(&self->shared->terminated, 1)) return 0;
 
     self->shared->result.sigterm_wall_ms = clock_wall_us() / 1000;
-    return tree_terminate(getpid());
+    return tree_terminate(getpid(), kill_deadline(self));
 }
 
 /* Shuts the job down so that it is dead by the safe deadline. */
@@ -313,9 +317,8 @@ static void handle_loss(struct supervisor *self, int reason, const char *text) {
     }
 
     kill_within(self, self->run->grace_ms);
-    int64_t processes = (int64_t)terminate_tree(self);
-    int64_t needed_ns = self->run->kill_ms * NS_PER_MS + processes * KILL_PER_PROCESS_NS;
-    self->kill_ns = min_i64(self->kill_ns, atomic_load(&self->shared->safe_ns) - needed_ns);
+    int64_t kill_duration_ns = terminate_tree(self);
+    self->kill_ns = min_i64(self->kill_ns, kill_deadline(self) - kill_duration_ns);
 }
 
 /* Tries once to kill the job. The main loop retries, so that it can keep publishing the safe
@@ -392,7 +395,7 @@ static bool handle_descendants(struct supervisor *self) {
         .delivered = atomic_load(&self->shared->group_signalled),
     };
     kill_within(self, self->run->shutdown_ms);
-    tree_pass_signal(getpid(), job);
+    tree_pass_signal(getpid(), job, kill_deadline(self));
     return false;
 }
 

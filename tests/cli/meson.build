@@ -7,6 +7,10 @@ cli_unit_tests = {
     + cli_common,
     internal_dep,
   ],
+  'cli_process_tree': [
+    files('test_process_tree.c', '../../cli/supervisor/process_tree.c'),
+    internal_dep,
+  ],
   'cli_tokens': [files('test_tokens.c'), libpawl_dep],
 }
 foreach name, inputs : cli_unit_tests

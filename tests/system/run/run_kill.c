@@ -40,6 +40,9 @@ enum fault {
 
 enum { TIMEOUT_MS = 30000, REDLOCK_NODES = 3 };
 
+/* A delay that pawl must absorb. With a ttl of 3 s, its SIGKILL is due 82 ms before the expiry. */
+enum { ABSORBED_DELAY_MS = 30 };
+
 static char dir[] = "/tmp/pawl-run-kill.XXXXXX";
 static char url[256];
 static int rounds;
@@ -126,11 +129,11 @@ static char state_of(pid_t pid) {
 
 static bool all_writers_started(void *data) {
     const struct round *round = data;
-    struct log_record records[4096];
+    struct log_record record;
     bool seen[N_WRITERS] = {false};
-    ssize_t n = pread(round->log, records, sizeof records, 0);
-    for (ssize_t i = 0; i < n / (ssize_t)sizeof *records; i++)
-        seen[records[i].kind] = true;
+    lseek(round->log, 0, SEEK_SET);
+    while (read(round->log, &record, sizeof record) == sizeof record)
+        seen[record.kind] = true;
     return seen[WRITER_LEADER] && seen[WRITER_SESSION] && seen[WRITER_ORPHAN] &&
            seen[WRITER_FORKING];
 }
@@ -214,6 +217,19 @@ static int wait_for_exit(pid_t pid, int ms) {
     return status;
 }
 
+/* Returns how long a process or zombie has been running or waiting for a CPU, or 0 if unknown. */
+static int64_t runnable_ms(pid_t pid) {
+    char path[64];
+    long long running_ns, waiting_ns;
+    snprintf(path, sizeof path, "/proc/%d/schedstat", (int)pid);
+    FILE *file = fopen(path, "re");
+    if (!file) return 0;
+
+    int fields = fscanf(file, "%lld %lld", &running_ns, &waiting_ns);
+    fclose(file);
+    return fields == 2 ? (running_ns + waiting_ns) / NS_PER_MS : 0;
+}
+
 /* Fails if the old job wrote after the next holder. A stalled machine can delay the kill, so each
  * writer is allowed one late record per millisecond of `stalled_ms`. */
 static void check_log(const struct round *round, int64_t stalled_ms) {
@@ -263,7 +279,12 @@ static void run_round(enum fault fault) {
     pawl_close(client);
 
     int64_t start_ns = clock_now_ns(), active_start_ns = active_clock_ns();
+    int64_t runnable_before_ms = runnable_ms(round.frontend);
     inject_fault(&round, fault);
+    assert_true(poll_until(has_ended, &round.frontend, TIMEOUT_MS));
+
+    /* The scheduler can starve the frontend, which has its own session, while this process runs. */
+    int64_t frontend_delay_ms = runnable_ms(round.frontend) - runnable_before_ms;
     int status = wait_for_exit(round.frontend, TIMEOUT_MS);
     if (fault == KILL_FRONTEND || fault == KILL_STOPPED_FRONTEND)
         assert_true(WIFSIGNALED(status));
@@ -273,6 +294,7 @@ static void run_round(enum fault fault) {
 
     int64_t stalled_ms =
         (clock_now_ns() - start_ns) / NS_PER_MS - active_elapsed_ms(active_start_ns);
+    if (frontend_delay_ms > ABSORBED_DELAY_MS) stalled_ms += frontend_delay_ms - ABSORBED_DELAY_MS;
     check_log(&round, fault == STOP_SUPERVISOR || fault == PARTITION ? stalled_ms : 0);
     close(round.log);
 }
