@@ -386,6 +386,38 @@ refuses() { # TEXT ARGUMENT...
     fails_with "stale token" "$owner" "$(token 100) DELETE FROM t"
 }
 
+@test "an upgrade does not adopt another role's table that has a dropped table's name" {
+    install_old_version
+    oid=$(sql "$owner" "CREATE TABLE t (id int PRIMARY KEY); SELECT 't'::regclass::oid")
+    sql "$owner" "SELECT pawl.protect('t'); DROP TABLE t; GRANT CREATE ON SCHEMA public TO stranger"
+    sql "$stranger" "CREATE TABLE t (id int PRIMARY KEY); GRANT ALL ON t TO owner;
+        CREATE TRIGGER pawl_guard AFTER INSERT ON t EXECUTE FUNCTION pawl.protect_$oid()"
+    refuses "DROP TRIGGER pawl_guard ON public.t" init "$owner"
+}
+
+@test "an upgrade does not adopt a second table of a protected table's owner" {
+    owner=$super install_old_version
+    sql "$owner" "CREATE TABLE t (id int PRIMARY KEY); CREATE TABLE u (id int PRIMARY KEY)"
+    oid=$(sql "$super" "SELECT 't'::regclass::oid FROM pawl.protect('t')")
+    sql "$owner" "CREATE TRIGGER pawl_guard AFTER INSERT ON u EXECUTE FUNCTION pawl.protect_$oid()"
+    refuses "DROP TRIGGER pawl_guard ON public.u" init "$super"
+
+    sql "$owner" "DROP TABLE u"
+    pawl init "$super"
+}
+
+@test "an upgrade runs no partition expression of another role" {
+    owner=$super install_old_version
+    sql "$owner" "CREATE TABLE t (id int) PARTITION BY LIST (id)"
+    sql "$super" "SELECT pawl.protect('t', 'id')"
+    sql "$owner" "CREATE FUNCTION trap() RETURNS int IMMUTABLE LANGUAGE plpgsql
+            AS 'BEGIN ASSERT user = ''owner'', ''running as '' || user; RETURN 1; END';
+        CREATE TABLE sub PARTITION OF t DEFAULT PARTITION BY LIST ((id + trap()));
+        CREATE TABLE leaf PARTITION OF sub DEFAULT"
+    run ! pawl init "$super"
+    assert_output_contains "partition key of public.sub"
+}
+
 @test "an upgrade does not adopt a crafted table that uses a dropped table's function" {
     install_old_version
     oid=$(sql "$owner" "CREATE TABLE t (id int PRIMARY KEY); SELECT 't'::regclass::oid")

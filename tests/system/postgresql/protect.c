@@ -220,6 +220,118 @@ static void test_marks_and_fences_survive_dump_and_restore(void **state) {
     assert_stale(200, "UPDATE b SET v = 0");
 }
 
+/* Creates a function and a domain of the role app that fail if another role evaluates them. */
+static void create_traps(void) {
+    sql_exec(writer, "SET SESSION AUTHORIZATION app;"
+                     "CREATE FUNCTION trap(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS "
+                     "  $$BEGIN ASSERT user = 'app', 'running as ' || user; RETURN 1; END$$;"
+                     "CREATE DOMAIN trapped AS int CHECK (trap(1) = 1)");
+}
+
+static void test_protect_runs_no_partition_expression_of_another_role(void **state) {
+    (void)state;
+    static const char *const expressions[] = {
+        "id + trap(1)",
+        "id + (### 1)",
+        "id + 1::trapped",
+        "id + satisfies_hash_partition('hashed'::regclass, 1, 0, 1)::int",
+    };
+    create_traps();
+    sql_exec(writer, "CREATE OPERATOR ### (FUNCTION = trap, RIGHTARG = int);"
+                     "CREATE TABLE hashed (id int) PARTITION BY HASH ((id + trap(1)));"
+                     "CREATE TABLE p (id int) PARTITION BY LIST (abs(id))");
+
+    for (size_t i = 0; i < sizeof expressions / sizeof *expressions; i++) {
+        sql_exec(writer,
+                 "CREATE TABLE sub PARTITION OF p DEFAULT PARTITION BY LIST ((%s));"
+                 "CREATE TABLE leaf PARTITION OF sub FOR VALUES IN (1)",
+                 expressions[i]);
+        assert_sql_fails(admin, "SELECT pawl.protect('p', 'id')", "42501", "public.sub");
+        sql_exec(writer, "DROP TABLE sub");
+    }
+    sql_exec(admin, "SELECT pawl.protect('p', 'id')");
+}
+
+static void test_protect_runs_no_domain_check_of_another_role(void **state) {
+    (void)state;
+    create_traps();
+    sql_exec(writer, "CREATE TABLE e (tags trapped[])");
+    assert_sql_fails(admin, "SELECT pawl.protect('e', $$coalesce(tags, '{1}')$$)", "42501",
+                     "ARRAY[");
+    sql_exec(admin, "SELECT pawl.protect('e', $$'e:' || coalesce(tags[1], '1')$$)");
+    assert_accepted(1, "INSERT INTO e VALUES (NULL)");
+}
+
+static bool admin_is_blocked(void *data) {
+    (void)data;
+    return sql_int(writer, "SELECT cardinality(pg_blocking_pids(%d))", PQbackendPID(admin)) > 0;
+}
+
+/* Commits `change` while `sql` waits for it. `sqlstate` is "" if `sql` must succeed. */
+static void run_during(const char *change, const char *sql, const char *sqlstate) {
+    sql_exec(writer, "BEGIN; %s", change);
+    assert_true(PQsendQuery(admin, sql));
+    assert_true(poll_until(admin_is_blocked, NULL, 60000));
+    sql_exec(writer, "COMMIT");
+
+    PGresult *result = PQgetResult(admin);
+    const char *actual = PQresultErrorField(result, PG_DIAG_SQLSTATE);
+    assert_string_equal(actual ? actual : "", sqlstate);
+    PQclear(result);
+    assert_null(PQgetResult(admin));
+}
+
+static void test_protect_covers_a_child_that_is_added_meanwhile(void **state) {
+    (void)state;
+    sql_exec(admin, "CREATE TABLE t (id int PRIMARY KEY)");
+    run_during("CREATE TABLE child () INHERITS (t)", "SELECT pawl.protect('t')", "");
+    seal(200);
+    assert_stale(100, "INSERT INTO child VALUES (1)");
+}
+
+static void test_protect_uses_a_key_that_is_changed_meanwhile(void **state) {
+    (void)state;
+    sql_exec(admin, "CREATE TABLE t (id int PRIMARY KEY, v int)");
+    run_during("ALTER TABLE t DROP id, ADD PRIMARY KEY (v)", "SELECT pawl.protect('t')", "");
+    assert_accepted(200, "INSERT INTO t VALUES (1)");
+    assert_stale(100, "DELETE FROM t");
+}
+
+static void test_protect_refuses_a_table_that_is_swapped_meanwhile(void **state) {
+    (void)state;
+    sql_exec(admin, "CREATE TABLE t (id int PRIMARY KEY)");
+    run_during("ALTER TABLE t RENAME TO u; CREATE TABLE t (id int)", "SELECT pawl.protect('t')",
+               "40001");
+}
+
+static void test_protect_checks_a_partition_that_is_added_meanwhile(void **state) {
+    (void)state;
+    const char *add = "CREATE TABLE sub PARTITION OF p DEFAULT PARTITION BY LIST ((id + trap(1)));"
+                      "CREATE TABLE leaf PARTITION OF sub DEFAULT";
+    create_traps();
+    sql_exec(writer, "CREATE TABLE p (id int) PARTITION BY LIST (id)");
+    run_during(add, "SELECT pawl.protect('p', 'id')", "42501");
+
+    sql_exec(writer, "DROP TABLE sub");
+    sql_exec(admin, "SET default_transaction_isolation = 'repeatable read'");
+    run_during(add, "SELECT pawl.protect('p', 'id')", "40001");
+}
+
+static void test_a_seal_fences_a_write_that_waits_for_a_schema_change(void **state) {
+    (void)state;
+    sql_exec(writer, "BEGIN; ALTER TABLE a ALTER id TYPE bigint; SELECT pawl.protect('a')");
+    begin_with(admin, 100);
+    assert_true(PQsendQuery(admin, "UPDATE a SET v = 1"));
+    assert_true(poll_until(admin_is_blocked, NULL, 60000));
+    seal(200);
+    sql_exec(writer, "COMMIT");
+
+    PGresult *result = PQgetResult(admin);
+    assert_int_equal(PQresultStatus(result), PGRES_FATAL_ERROR);
+    assert_string_equal(PQresultErrorField(result, PG_DIAG_SQLSTATE), "PW001");
+    PQclear(result);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         FENCED_TEST(test_marks_survive_schema_changes),
@@ -235,6 +347,13 @@ int main(void) {
         FENCED_TEST(test_a_changed_key_type_runs_no_code_as_the_owner),
         FENCED_TEST(test_a_renamed_key_runs_no_code_as_the_owner),
         FENCED_TEST(test_marks_and_fences_survive_dump_and_restore),
+        FENCED_TEST(test_protect_runs_no_partition_expression_of_another_role),
+        FENCED_TEST(test_protect_runs_no_domain_check_of_another_role),
+        FENCED_TEST(test_protect_covers_a_child_that_is_added_meanwhile),
+        FENCED_TEST(test_protect_uses_a_key_that_is_changed_meanwhile),
+        FENCED_TEST(test_protect_refuses_a_table_that_is_swapped_meanwhile),
+        FENCED_TEST(test_protect_checks_a_partition_that_is_added_meanwhile),
+        FENCED_TEST(test_a_seal_fences_a_write_that_waits_for_a_schema_change),
     };
     return cmocka_run_group_tests_name("protect", tests, sql_group_setup, sql_group_teardown);
 }

@@ -248,18 +248,39 @@ BEGIN
     'settings', settings);
 END $$;
 
+-- Whether a type can contain domain checks of a role that lacks the caller's privileges.
+CREATE OR REPLACE FUNCTION pawl.is_untrusted_type(type_id oid) RETURNS boolean
+LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
+  SELECT typtype <> 'e' AND NOT pg_has_role(typowner, current_user, 'MEMBER')
+  FROM pg_type WHERE oid = type_id
+$$;
+
 -- Returns why a naming's expression is invalid, or NULL. PREPARE only parses it; planning could
 -- run functions of the table's owner. The newline ends a trailing comment in the expression.
 CREATE OR REPLACE FUNCTION pawl.expression_error(target regclass, naming jsonb,
   OUT code text, OUT message text)
 LANGUAGE plpgsql STRICT SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-  EXECUTE format('PREPARE pawl_expression AS SELECT (%s)::text FROM %s AS %I',
-    (naming->>'expression') || chr(10), target, naming->>'alias');
-  DEALLOCATE pawl_expression;
-EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name THEN
-  code := SQLSTATE;
-  message := SQLERRM;
+  -- Parsing an array, range or row literal runs the domain checks of its elements.
+  IF naming->>'expression' ~ $re$['$]\s*[[({]$re$ THEN
+    -- An older snapshot could hide a new column.
+    IF current_setting('transaction_isolation') <> 'read committed' OR EXISTS (
+        SELECT FROM pg_attribute WHERE attrelid = target AND pawl.is_untrusted_type(atttypid)) THEN
+      RAISE EXCEPTION 'pawl: a literal in the resource expression of % could run another role''s '
+        'domain checks; write it as ARRAY[...], ROW(...) or a function call', target
+        USING ERRCODE = 'insufficient_privilege',
+          HINT = 'Or use READ COMMITTED, and review and take ownership of the column types.';
+    END IF;
+  END IF;
+
+  BEGIN
+    EXECUTE format('PREPARE pawl_expression AS SELECT (%s)::text FROM %s AS %I',
+      (naming->>'expression') || chr(10), target, naming->>'alias');
+    DEALLOCATE pawl_expression;
+  EXCEPTION WHEN syntax_error_or_access_rule_violation OR invalid_schema_name THEN
+    code := SQLSTATE;
+    message := SQLERRM;
+  END;
 END $$;
 
 -- The table and all its descendants. Partitions inherit row triggers; other children do not.
@@ -272,6 +293,55 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT c.oid::regclass, c.relispartition AND c.oid <> target::oid
   FROM tree JOIN pg_class c ON c.oid = tree.id
 $$;
+
+-- Blocks schema changes of the table and its descendants until the transaction ends.
+CREATE OR REPLACE FUNCTION pawl.lock_family(target regclass) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  members oid[];
+BEGIN
+  -- DROP TRIGGER needs the stronger lock. Upgrading to it later could deadlock with a writer.
+  IF EXISTS (SELECT FROM pg_trigger WHERE tgrelid = target AND tgname = 'pawl_guard') THEN
+    EXECUTE format('LOCK %s IN ACCESS EXCLUSIVE MODE', target);
+  ELSE
+    EXECUTE format('LOCK %s IN SHARE ROW EXCLUSIVE MODE', target);
+  END IF;
+
+  -- LOCK follows the name, which may now belong to another table. pg_partition_tree also shows
+  -- partitions that are newer than the transaction's snapshot.
+  members := ARRAY(SELECT member::oid FROM pawl.family(target));
+  IF NOT EXISTS (SELECT FROM pg_locks WHERE pid = pg_backend_pid() AND relation = target
+                   AND mode IN ('AccessExclusiveLock', 'ShareRowExclusiveLock'))
+      OR EXISTS (SELECT FROM pg_partition_tree(target) WHERE relid::oid <> ALL (members)) THEN
+    RAISE serialization_failure USING
+      MESSAGE = format('pawl: another transaction has just altered %s; try again', target);
+  END IF;
+END $$;
+
+-- CREATE TRIGGER evaluates the constant parts of partition expressions with the caller's
+-- privileges. Refuses those that use code of a less privileged role. The family must be locked.
+CREATE OR REPLACE FUNCTION pawl.check_partition_keys(target regclass) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  -- This built-in function evaluates the partition key of any other table.
+  indirect_call text := format(':funcid %s ', 'satisfies_hash_partition'::regproc::oid);
+  culprit regclass;
+BEGIN
+  SELECT f.member INTO culprit
+  FROM pawl.family(target) f JOIN pg_partitioned_table k ON k.partrelid = f.member
+  WHERE k.partexprs IS NOT NULL AND (strpos(k.partexprs::text, indirect_call) > 0 OR EXISTS (
+    SELECT FROM pg_depend d
+      LEFT JOIN pg_proc p ON d.refclassid = 'pg_proc'::regclass AND p.oid = d.refobjid
+      LEFT JOIN pg_operator o ON d.refclassid = 'pg_operator'::regclass AND o.oid = d.refobjid
+    WHERE d.classid = 'pg_class'::regclass AND d.objid = f.member AND d.objsubid = 0
+      AND (NOT pg_has_role(coalesce(p.proowner, o.oprowner), current_user, 'MEMBER')
+        OR d.refclassid = 'pg_type'::regclass AND pawl.is_untrusted_type(d.refobjid))));
+  IF FOUND THEN
+    RAISE EXCEPTION 'pawl: the partition key of % could run another role''s code as %; review its '
+      'functions, operators and types, and take ownership of them', culprit, current_user
+      USING ERRCODE = 'insufficient_privilege';
+  END IF;
+END $$;
 
 CREATE OR REPLACE FUNCTION pawl.refuse_truncate() RETURNS trigger
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -381,10 +451,11 @@ $$;
 CREATE OR REPLACE FUNCTION pawl.unprotect(target regclass) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  active jsonb := pawl.naming_of(target);
+  active jsonb;
   command text;
 BEGIN
   LOCK pawl.protected IN SHARE ROW EXCLUSIVE MODE;
+  active := pawl.naming_of(target);
 
   FOREACH command IN ARRAY ARRAY(
       SELECT format('DROP TRIGGER %I ON %s', t.tgname, f.member)
@@ -412,10 +483,10 @@ END $$;
 CREATE OR REPLACE FUNCTION pawl.protect(target regclass, resource text DEFAULT NULL) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
-  fresh jsonb := pawl.new_naming(target, resource);
+  fresh jsonb;
   active jsonb;
   previous jsonb;
-  naming jsonb := fresh;
+  naming jsonb;
   problem record;
   inherited_prefixes text[];
 BEGIN
@@ -427,6 +498,11 @@ BEGIN
   END IF;
 
   LOCK pawl.protected IN SHARE ROW EXCLUSIVE MODE;
+  PERFORM pawl.lock_family(target);
+  PERFORM pawl.check_partition_keys(target);
+
+  fresh := pawl.new_naming(target, resource);
+  naming := fresh;
   active := pawl.naming_of(target);
   previous := coalesce(active, (SELECT p.naming FROM pawl.protected p
     WHERE p.relation = target AND p.unprotected_in = (pg_control_system()).system_identifier));

@@ -103,19 +103,15 @@ BEGIN
 
   -- Several unrelated tables can share a function: after a restore reused an OID, or because any
   -- role could attach it. Only the table for which it was written keeps its names. That table may
-  -- have been dropped, so another role's table must match by OID or by name. A name is not enough
-  -- if there is a partition expression, because CREATE TRIGGER evaluates its constant parts.
+  -- have been dropped and its name reused, so a less privileged role's table must match by OID.
   SELECT jsonb_agg(root) INTO tables FROM (
     SELECT g.tgrelid AS id, p.prosrc AS source,
       rank() OVER sharing = 1 AS is_original,
-      c.relowner = p.proowner OR c.relowner = first_value(c.relowner) OVER sharing
-        AND first_value(same_oid OR same_name) OVER sharing
-        AND (same_oid OR NOT runs_code) AS is_trusted
+      same_oid OR pg_has_role(c.relowner, p.proowner, 'MEMBER') AS is_trusted
     FROM pg_trigger g JOIN pg_proc p ON p.oid = g.tgfoid JOIN pg_class c ON c.oid = g.tgrelid,
       LATERAL (SELECT p.proname = 'protect_' || c.oid AS same_oid,
-        strpos(p.prosrc, quote_literal(pawl.new_naming(c.oid, NULL)->>'prefix')) > 0 AS same_name,
-        EXISTS (SELECT FROM pawl.family(c.oid) JOIN pg_partitioned_table ON partrelid = member
-          WHERE partexprs IS NOT NULL) AS runs_code) evidence
+        strpos(p.prosrc, quote_literal(pawl.new_naming(c.oid, NULL)->>'prefix')) > 0 AS same_name
+      ) evidence
     WHERE g.tgname = 'pawl_guard' AND c.relpersistence <> 't'
       AND p.pronamespace = 'pawl'::regnamespace AND p.proname ~ '^protect_[0-9]+$'
       AND NOT EXISTS (SELECT FROM pg_inherits i JOIN pg_trigger up ON up.tgrelid = i.inhparent
@@ -128,9 +124,14 @@ BEGIN
   IF FOUND THEN
     RAISE EXCEPTION 'pawl: % may be using the trigger function of another table', untrusted_table
       USING ERRCODE = @SQLSTATE_UNTRUSTED_SCHEMA@,
-        HINT = format('Run DROP TRIGGER pawl_guard ON %s and upgrade again. '
-        'Then protect the table, if it should be protected.', untrusted_table);
+        HINT = format('If it should be protected, protect it again with version 0.1. '
+          'Otherwise run DROP TRIGGER pawl_guard ON %s. Then upgrade again.', untrusted_table);
   END IF;
+
+  FOR entry IN SELECT id FROM jsonb_to_recordset(tables) AS root(id oid) LOOP
+    PERFORM pawl.lock_family(entry.id);
+    PERFORM pawl.check_partition_keys(entry.id);
+  END LOOP;
 
   FOR old_function IN SELECT oid FROM pg_proc
       WHERE pronamespace = 'pawl'::regnamespace AND proname ~ '^protect_[0-9]+$' LOOP
