@@ -28,16 +28,15 @@ int pidfd_send_signal(int fd, int sig, siginfo_t *info, unsigned flags) {
 }
 
 int sigtimedwait(const sigset_t *set, siginfo_t *info, const struct timespec *timeout) {
-    (void)set;
-    (void)info;
     struct pollfd deepest = {.fd = deepest_fd, .events = POLLIN};
     if (deepest_fd >= 0 && !slept_before_killing)
         slept_before_killing = poll(&deepest, 1, TIMEOUT_MS) != 1;
-    return nanosleep(timeout, NULL);
+    return (int)syscall(SYS_rt_sigtimedwait, set, info, timeout, NSIG / 8);
 }
 
 static _Noreturn void idle(void) {
-    sleep(300);
+    alarm(300); /* in case the test crashes */
+    pause();
     _exit(0);
 }
 
