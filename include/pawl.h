@@ -15,8 +15,13 @@
  * library copies the strings that it needs to keep. A `wait_ms` parameter is the timeout for the
  * reply, and 0 or less selects 5 seconds.
  *
- * Threads: Thread-safe functions may run concurrently on the same client or lock. A handle must not
- * be used once the call that frees it has started.
+ * Threads: Thread-safe functions may run concurrently on the same client or lock. Their requests
+ * share a few pipelined connections.
+ *
+ * Handles: Clients and locks are reference-counted, and start with one reference. Most C programs
+ * need only pawl_close and pawl_release, which also drop that reference. A program that shares
+ * handles with finalizers or other threads uses pawl_shutdown, pawl_release_begin and the ref and
+ * unref functions instead. Those are safe in any order while the caller owns a reference.
  *
  * Side effects: The library prints nothing, installs no signal handlers and reads no environment
  * variables. libpq, OpenSSL and the resolver do read their own variables. */
@@ -30,17 +35,20 @@ extern "C" {
 
 /* The version of this header, 0.1.0. pawl_version returns the version of the loaded library. */
 #define PAWL_VERSION 0x000100
+/* Changes when the binary interface changes incompatibly. See pawl_abi_version. */
+#define PAWL_ABI_VERSION 1
 #define PAWL_FOREVER INT64_MAX
 
 /* Owns the connections to one lock service and a background thread. One client per process and URL
  * is enough for any number of locks. */
 typedef struct pawl_client pawl_client;
 
-/* A lock that is pending, held, lost or failed. pawl_release frees it. */
+/* A lock that is pending, held, lost, failed or released. Every function accepts every lock,
+ * however it was acquired. */
 typedef struct pawl_lock pawl_lock;
 
 /* Result codes. Their values are stable across versions. */
-enum {
+enum pawl_code {
     PAWL_OK,
     PAWL_EBUSY,    /* the lock is already held, and wait_ms was 0 */
     PAWL_ETIMEOUT, /* the lock did not become free within wait_ms */
@@ -53,7 +61,10 @@ enum {
     PAWL_EUNSAFE,      /* the configuration cannot provide the required guarantee */
     PAWL_EINVALID,     /* invalid argument or URL, or a handle inherited through fork */
     PAWL_EUNSUPPORTED, /* the backend or this build lacks the feature */
-    PAWL_EINTERNAL     /* out of memory or descriptors, or a bug in pawl */
+    PAWL_EINTERNAL,    /* out of memory or descriptors, or a bug in pawl */
+    PAWL_EOVERLOAD,    /* the client already has max_pending acquisitions in progress */
+    PAWL_ECLOSED,      /* the client has been shut down */
+    PAWL_EPENDING      /* not an error: the operation continues in the background */
 };
 
 typedef struct {
@@ -66,33 +77,37 @@ typedef struct {
 #define PAWL_ERROR_INIT                                                                            \
     { sizeof(pawl_error), 0, 0, "", "" }
 
-/* Event types. The observer receives all of them, and pawl_next_event only the first three. */
-enum {
+/* Event types. See pawl_next_event and pawl_observer. */
+enum pawl_event_type {
     PAWL_EVENT_GRANTED = 1,  /* the lock was acquired */
     PAWL_EVENT_FAILED,       /* the lock could not be acquired */
     PAWL_EVENT_LOST,         /* a held lock was lost */
     PAWL_EVENT_DEGRADED,     /* a request failed and will be retried */
     PAWL_EVENT_RECOVERED,    /* the service replies again after DEGRADED */
-    PAWL_EVENT_RELEASED,     /* the application released the lock */
+    PAWL_EVENT_RELEASED,     /* a release has finished, with its result in `code` */
     PAWL_EVENT_WAITING,      /* the lock is busy, and the wait has started */
     PAWL_EVENT_RENEWED,      /* the lease was renewed */
     PAWL_EVENT_RENEWAL_LATE, /* a renewal started more than ttl/3 late */
-    PAWL_EVENT_WARNING       /* a non-fatal problem, such as a ttl that the service raised */
+    PAWL_EVENT_WARNING,      /* a non-fatal problem, such as a ttl that the service raised */
+    PAWL_EVENT_VERIFIED,     /* the result of pawl_verify_async */
+    PAWL_EVENT_CONNECTED,    /* the result of pawl_connect_async; `lock` is NULL */
+    PAWL_EVENT_CLOSED        /* the client has shut down; `lock` is NULL, and no event follows */
 };
 
 /* Reasons for losing a lock. */
-enum {
-    PAWL_LOST_EXPIRED, /* no renewal was confirmed in time */
-    PAWL_LOST_REVOKED, /* the service no longer lists this client as the holder */
-    PAWL_LOST_SESSION, /* the connection that held the lock was closed */
-    PAWL_LOST_MAX_HOLD /* max_hold_ms has passed */
+enum pawl_lost_reason {
+    PAWL_LOST_EXPIRED,  /* no renewal was confirmed in time */
+    PAWL_LOST_REVOKED,  /* the service no longer lists this client as the holder */
+    PAWL_LOST_SESSION,  /* the connection that held the lock was closed */
+    PAWL_LOST_MAX_HOLD, /* max_hold_ms has passed */
+    PAWL_LOST_CLOSED    /* pawl_shutdown released the lock */
 };
 typedef struct {
     size_t size;
     int type; /* PAWL_EVENT_* */
     int code; /* PAWL_OK or PAWL_E* */
     pawl_lock *lock;
-    void *user; /* as given to pawl_acquire_async */
+    void *user; /* as given when the acquisition or connection was started */
     int64_t token;
     char message[512];
     int reason; /* for PAWL_EVENT_LOST: PAWL_LOST_... */
@@ -100,10 +115,13 @@ typedef struct {
 #define PAWL_EVENT_INIT                                                                            \
     { sizeof(pawl_event), 0, 0, NULL, NULL, 0, "", 0 }
 
-/* Receives every event as it happens, for logging and metrics. `name` is the lock name, and `data`
- * is pawl_options.observe_data. The callback can run in any thread and must not block or call pawl.
- * `event` and `name` are valid only during the call. */
+/* Receives every lock event as it happens, for logging and metrics. `name` is the lock name, and
+ * `data` is pawl_options.observe_data. The callback can run in any thread and must not block or
+ * call pawl. `event` and `name` are valid only during the call. */
 typedef void pawl_observer(const pawl_event *event, const char *name, void *data);
+
+/* Makes pawl_next_event return informational events too, such as PAWL_EVENT_DEGRADED. */
+#define PAWL_ALL_EVENTS 1u
 
 typedef struct {
     size_t size;
@@ -115,19 +133,22 @@ typedef struct {
      * max(ttl/100 + 2, 20). */
     int64_t margin_ms;
     const char *label; /* optional text that `pawl who` shows */
-    unsigned flags;    /* reserved, must be 0 */
+    unsigned flags;    /* 0 or PAWL_ALL_EVENTS */
     pawl_observer *observe;
     void *observe_data;
     int64_t pid; /* the pid that `pawl who` shows, or 0 for this process */
+    /* Limits acquisitions in progress, including waiting ones. 0 selects 131072. */
+    int64_t max_pending;
 } pawl_options;
 #define PAWL_OPTIONS_INIT                                                                          \
-    { sizeof(pawl_options), 0, 15000, 0, NULL, 0, NULL, NULL, 0 }
+    { sizeof(pawl_options), 0, 15000, 0, NULL, 0, NULL, NULL, 0, 0 }
 
 typedef struct {
     size_t size;
-    int64_t wait_ms;     /* 0 tries once, and PAWL_FOREVER waits indefinitely */
-    int64_t ttl_ms;      /* 0 selects the client's ttl */
-    int64_t max_hold_ms; /* the lock counts as lost after this time; 0 for no limit */
+    int64_t wait_ms; /* 0 tries once, and PAWL_FOREVER waits indefinitely */
+    int64_t ttl_ms;  /* 0 selects the client's ttl */
+    /* After this time the lock is reported lost and then released. 0 means no limit. */
+    int64_t max_hold_ms;
     /* If nonzero, other shared holders can hold the lock at the same time. */
     int shared;
     /* A descriptor that cancels the wait when it becomes readable, or -1. pawl never reads from it.
@@ -141,7 +162,8 @@ typedef struct {
 /* --- client --- */
 
 /* Creates a client for `url`, such as "file:" or "redis://host" (see pawl-url(7)). Connections and
- * the background thread are created on first use. Free *ret_client with pawl_close. Thread-safe.
+ * the background thread are created on first use. Until then the process may fork, and each
+ * process gets an independent client. Free *ret_client with pawl_close. Thread-safe.
  *
  * Errors:
  *   PAWL_EINVALID      The URL is NULL or malformed, or an option is out of range.
@@ -158,10 +180,20 @@ int pawl_open(const char *url, const pawl_options *options, pawl_client **ret_cl
  *   PAWL_EDENIED       The service rejected the credentials. */
 int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *error);
 
-/* Releases and frees all locks of `client`, then frees the client. NULL is ignored. Blocks for
- * about 1 s at most, or 5 s if a request is in flight. No other thread may be using the client or
- * its locks. */
+/* Shuts `client` down, drops one reference to each lock that the application has not released, and
+ * drops one reference to the client. NULL is ignored. Blocks like pawl_shutdown. */
 void pawl_close(pawl_client *client);
+
+/* Releases all locks of `client`, closes its connections and stops its thread. Held locks are first
+ * reported lost. Pending acquisitions and later requests fail with PAWL_ECLOSED. All handles stay
+ * valid. Blocks for at most 5 s, and for about 1 s if the service does not reply. In a forked child
+ * it only closes the inherited descriptors. Idempotent and thread-safe. */
+void pawl_shutdown(pawl_client *client);
+
+/* Add and drop a reference. Each lock also keeps its client alive. Dropping the last reference
+ * shuts the client down and frees it. pawl_client_unref ignores NULL. Thread-safe. */
+pawl_client *pawl_client_ref(pawl_client *client);
+void pawl_client_unref(pawl_client *client);
 
 /* Frees a client that was inherited through fork, without releasing the parent's locks. Once the
  * parent has used a client, a child can only close it. In the process that owns the client, this
@@ -183,40 +215,86 @@ void pawl_close_after_fork(pawl_client *client);
  *   PAWL_EBUSY         The lock is held, and wait_ms is 0.
  *   PAWL_ETIMEOUT      The lock did not become free within wait_ms.
  *   PAWL_ECANCELLED    cancel_fd became readable.
+ *   PAWL_EOVERLOAD     The client has too many acquisitions in progress.
  *   PAWL_EINVALID      The name is NULL or invalid, or an option is out of range.
  *   PAWL_EUNSUPPORTED  A shared lock was requested from a backend that has none. */
 int pawl_acquire(pawl_client *client, const char *name, const pawl_acquire_options *options,
                  pawl_lock **ret_lock, pawl_error *error);
 
-/* Releases a held lock or cancels a pending one. Frees `lock` even if the release fails. NULL is
- * ignored. Waits up to `wait_ms` for confirmation. With 0, the release finishes in the background.
- * Any thread may release a lock, provided that no other thread is using it.
+/* Releases a held lock or cancels a pending one, and drops one reference even if that fails. NULL
+ * is ignored. Waits up to `wait_ms` for confirmation. With 0, the release finishes in the
+ * background. Thread-safe.
  *
  * Errors:
  *   PAWL_ELOST         The lock had already been lost.
  *   PAWL_EUNREACHABLE  The release was not confirmed. The lock expires within its ttl. */
 int pawl_release(pawl_lock *lock, int64_t wait_ms, pawl_error *error);
 
+/* Add and drop a reference. Dropping the last one equals pawl_release(lock, 0, NULL).
+ * pawl_lock_unref ignores NULL. Thread-safe. */
+pawl_lock *pawl_lock_ref(pawl_lock *lock);
+void pawl_lock_unref(pawl_lock *lock);
+
+/* --- interruptible API ---
+ *
+ * These functions block for at most `budget_ms`, and return earlier if a signal handler runs in the
+ * calling thread. They return PAWL_EPENDING if the operation has not finished. It then continues in
+ * the background, and its result is available both from pawl_wait and as an event. */
+
+/* Like pawl_acquire. Sets *ret_lock after PAWL_OK and PAWL_EPENDING. Events of the lock carry
+ * `user`. Thread-safe. */
+int pawl_acquire_begin(pawl_client *client, const char *name, const pawl_acquire_options *options,
+                       void *user, int64_t budget_ms, pawl_lock **ret_lock, pawl_error *error);
+
+/* Like pawl_release with a timeout of 5 s, but keeps the reference. A repeated call returns the
+ * result of the first release. Thread-safe. */
+int pawl_release_begin(pawl_lock *lock, int64_t budget_ms, pawl_error *error);
+
+/* Returns the result of the acquisition of `lock`. If a release started before this call, returns
+ * the result of the release instead. Thread-safe. */
+int pawl_wait(pawl_lock *lock, int64_t budget_ms, pawl_error *error);
+
 /* --- asynchronous API --- */
 
 /* Starts to acquire a lock and returns without blocking. `name` and `options` are as for
- * pawl_acquire, except that cancel_fd is not used. Thread-safe.
+ * pawl_acquire, except that cancel_fd must be -1. Thread-safe.
  *
  * One PAWL_EVENT_GRANTED or PAWL_EVENT_FAILED event follows and carries `user`. Free *ret_lock with
  * pawl_release in both cases. Releasing it earlier cancels the attempt.
  *
- * Errors: PAWL_EINVALID and PAWL_EUNSUPPORTED as for pawl_acquire, and PAWL_EINTERNAL. All other
- * failures are delivered as events. */
+ * Errors: PAWL_EINVALID, PAWL_EUNSUPPORTED, PAWL_EOVERLOAD, PAWL_ECLOSED and PAWL_EINTERNAL. All
+ * other failures are delivered as events. */
 int pawl_acquire_async(pawl_client *client, const char *name, const pawl_acquire_options *options,
                        void *user, pawl_lock **ret_lock, pawl_error *error);
+
+/* Starts to release or cancel `lock`, and keeps the reference. After PAWL_OK, one
+ * PAWL_EVENT_RELEASED follows within 5 s, with the result that pawl_release would return. A pending
+ * acquisition first fails with PAWL_ECANCELLED. Thread-safe.
+ *
+ * Errors: PAWL_EINVALID if a release has already started, and PAWL_ECLOSED. */
+int pawl_release_async(pawl_lock *lock, pawl_error *error);
+
+/* Start pawl_verify or pawl_connect. After PAWL_OK, one PAWL_EVENT_VERIFIED or PAWL_EVENT_CONNECTED
+ * follows for each call, with the result in `code`. Thread-safe.
+ *
+ * Errors: PAWL_ECLOSED, PAWL_EOVERLOAD and PAWL_EINTERNAL. */
+int pawl_verify_async(pawl_lock *lock, int64_t wait_ms, pawl_error *error);
+int pawl_connect_async(pawl_client *client, int64_t wait_ms, void *user, pawl_error *error);
+
+/* Starts pawl_shutdown. PAWL_EVENT_CLOSED follows either function once. Thread-safe. */
+void pawl_shutdown_async(pawl_client *client);
 
 /* Returns a descriptor that is readable while any lock of `client` has a pending event. The client
  * owns it, so poll it but do not read or close it. Returns -1 after fork or if no descriptor can be
  * created. Thread-safe. */
 int pawl_event_fd(pawl_client *client);
 
-/* Moves the next event into *ret_event and returns 1, or returns 0 if there is none. Only locks
- * from pawl_acquire_async produce events, and none after their release. Thread-safe.
+/* Moves the next event into *ret_event and returns 1, or returns 0 if there is none. Thread-safe.
+ *
+ * The queue receives the results of background operations, and PAWL_EVENT_LOST for every lock. With
+ * PAWL_ALL_EVENTS it also receives the other types, and merges unread repetitions. Dropping the
+ * last reference to a lock discards its events. ret_event->lock stays valid until the next call on
+ * this client, even if another thread drops that reference.
  *
  * A lock that is lost before its PAWL_EVENT_GRANTED is read still delivers that event, followed by
  * PAWL_EVENT_LOST. Call pawl_check before starting work. */
@@ -257,7 +335,7 @@ int pawl_lost_fd(pawl_lock *lock);
  *   PAWL_EUNREACHABLE  There was no reply. The lock may still be held. */
 int pawl_verify(pawl_lock *lock, int64_t wait_ms, pawl_error *error);
 
-/* Returns the name of `lock`. The string is valid until the lock is released. Thread-safe. */
+/* Returns the name of `lock`. The string is valid until the lock is freed. Thread-safe. */
 const char *pawl_name(const pawl_lock *lock);
 
 /* Stores up to `max` descriptors that keep `lock` held in `ret_fds`, and returns their number.
@@ -349,7 +427,7 @@ int pawl_tokens_advance(pawl_client *client, int64_t to, int64_t wait_ms, pawl_t
 
 /* Levels of a finding. SKIPPED means that the check could not run, for example without
  * permission. */
-enum { PAWL_CHECK_OK, PAWL_CHECK_WARNING, PAWL_CHECK_UNSAFE, PAWL_CHECK_SKIPPED };
+enum pawl_check_level { PAWL_CHECK_OK, PAWL_CHECK_WARNING, PAWL_CHECK_UNSAFE, PAWL_CHECK_SKIPPED };
 typedef struct {
     size_t size;
     int level;            /* PAWL_CHECK_* */
@@ -421,6 +499,9 @@ const char *pawl_strerror(int code);
 /* Returns the library version and the available backends, as in "0.1.0 file mem redis; layout 1".
  * The string is static. Thread-safe. */
 const char *pawl_version(void);
+
+/* Returns the PAWL_ABI_VERSION of the loaded library. Thread-safe. */
+int pawl_abi_version(void);
 
 /* Sets *options to PAWL_OPTIONS_INIT, for languages that cannot use C macros. `size` is the size of
  * the caller's struct. Thread-safe. */

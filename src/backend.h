@@ -1,16 +1,19 @@
 /* The interface between the core and a lock service. See docs/internals/backend.md.
  *
- * A backend performs each request in one round trip and reports the result. The core decides when
- * to wait and retry. The core also serializes access to each connection and to the notification
- * channel, so a backend needs no mutex for them.
+ * Lock and lease operations are pipelined. The core submits any number of calls on a connection,
+ * flushes it, and then repeats wait_set, poll(2) and process until the calls have completed. None
+ * of these operations waits for the network. The core decides about timeouts and retries.
  *
- * After OP_INDETERMINATE, or OP_FAILED with PAWL_EUNREACHABLE, the core closes the connection.
- * `ping` describes the one exception. */
+ * One thread at a time uses a connection, and the thread can change while calls are in flight.
+ * Different connections are used concurrently. */
 #ifndef PAWL_BACKEND_H
 #define PAWL_BACKEND_H
 #include "base/error.h"
+#include "base/list.h"
 #include "base/url.h"
+#include <poll.h>
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 enum op_result {
@@ -20,8 +23,8 @@ enum op_result {
     OP_FAILED         /* an error; the request certainly had no effect */
 };
 
-/* A request must return at `at_ns` (CLOCK_BOOTTIME), or when `cancel_fd` (-1 for none) is
- * readable. */
+/* A blocking operation must return at `at_ns` (CLOCK_BOOTTIME), or when `cancel_fd` (-1 for none)
+ * is readable. */
 struct deadline {
     int64_t at_ns;
     int cancel_fd;
@@ -44,9 +47,11 @@ struct lock_request {
     const char *holder_info;
     /* The lease to attach the grant to. NULL with LEASE_SCOPE_NONE. */
     struct backend_lease *lease;
-    /* The backend sets this while the request waits on a specific connection. */
+    /* The backend sets this while the request waits on a specific connection. The core then uses
+     * that connection only for this request, and between calls polls only busy.wake_fd. The core
+     * clears the field if the connection closes. */
     struct backend_conn *pinned_conn;
-    /* Backend state of a waiting request. A successful acquire or cancel frees it. */
+    /* Backend state that outlives a call. free_request frees whatever remains. */
     void *priv;
 };
 
@@ -63,8 +68,7 @@ struct lock_grant {
     /* Lease time remaining at the reply, or -1 if the grant lasts as long as its session or shared
      * lease. */
     int64_t remaining_ms;
-    struct backend_conn *pinned_conn; /* the connection of a session-scoped grant, or NULL */
-    void *priv;                       /* backend state, freed by free_grant */
+    void *priv; /* backend state, freed by free_grant */
 };
 
 struct lock_busy_info {
@@ -73,7 +77,6 @@ struct lock_busy_info {
     /* A descriptor that becomes readable when it is time to retry, or -1. The request owns it. */
     int wake_fd;
     bool queued;          /* the request is queued and will be notified */
-    bool foreign;         /* held by a program that is not pawl */
     bool holder_deferred; /* a later reply will identify the holder (see will_wait) */
     char holder[256];     /* holder info, or "" if unknown */
 };
@@ -119,6 +122,90 @@ struct doctor_finding {
 };
 typedef void doctor_report_fn(const struct doctor_finding *, void *data);
 
+/* --- calls --- */
+
+/* One entry of a renew call. */
+struct lease_renewal {
+    struct backend_lease *lease;
+    /* OP_OK, OP_REJECTED if the lease is gone, or OP_INDETERMINATE, which is the initial value. */
+    enum op_result result;
+    int64_t remaining_ms; /* after OP_OK, counted from the submission of the call */
+};
+
+struct call_list {
+    LIST_OF(call) calls;
+};
+
+/* One operation in flight, which may take several round trips. The backend owns the call from its
+ * submission until call_complete, and everything that it points to stays valid for that time.
+ *
+ * The core never withdraws a call. If the caller gives up, the core either handles the late result
+ * or closes the connection. Calls may complete in any order.
+ *
+ * A request has at most one acquire, cancel or release in flight. Renew and verify calls can
+ * overlap with a release and with each other, also in other threads. */
+struct call {
+    /* Arguments. Each operation names the ones that it uses. */
+    struct lock_request *request;
+    struct lock_grant *grant;
+    struct backend_lease *lease;
+    struct lease_renewal *renewals;
+    int n_renewals;
+    bool queue;
+    /* When the result stops being useful. A backend may plan with this time, but need not enforce
+     * it. cancel_fd is valid only during the submission, in which a local backend does its work. */
+    struct deadline deadline;
+
+    /* Results. */
+    enum op_result result;
+    int64_t remaining_ms;
+    struct lock_busy_info busy;
+    pawl_error error;  /* after OP_FAILED or OP_INDETERMINATE */
+    char warning[384]; /* a problem that did not fail the call, or "" */
+
+    struct call_list *completed; /* where call_complete puts the call */
+    LIST_LINK(call) link;        /* free for the backend's use while it owns the call */
+    void *state;                 /* backend_ops.call_state_size zeroed bytes for the backend */
+};
+
+/* Starts a call. The backend may buffer it until the next flush, or complete it at once. */
+typedef void call_submit_fn(struct backend_conn *, struct call *);
+
+/* Returns the call to the core. Use it only inside an operation on the call's connection. */
+static inline void call_complete(struct call *call, enum op_result result) {
+    call->result = result;
+    list_append(&call->completed->calls, call, link);
+}
+
+/* --- connections --- */
+
+#define WAIT_SET_MAX_FDS 16 /* a connection with more sockets needs an epoll descriptor */
+
+/* What a connection is waiting for. */
+struct wait_set {
+    struct pollfd fds[WAIT_SET_MAX_FDS];
+    int n_fds;
+    /* When to call process even if no descriptor is ready and no call is in flight. */
+    int64_t wake_at_ns;
+    /* Makes the worker poll the descriptors although no call is in flight. This costs a lone caller
+     * a thread switch, so prefer wake_at_ns in the common case. */
+    bool background;
+};
+#define WAIT_SET_INIT                                                                              \
+    { .wake_at_ns = INT64_MAX }
+
+enum conn_status {
+    CONN_OK,
+    CONN_DRAINING, /* accepts no new calls; the core closes it when those in flight are complete */
+    CONN_BROKEN    /* the core closes it now */
+};
+
+enum close_mode {
+    CLOSE_NORMAL,
+    CLOSE_ABORT, /* discard unsent data, which the kernel could otherwise deliver minutes later */
+    CLOSE_FORKED /* in a forked child: close descriptors, send nothing and complete no call */
+};
+
 enum lease_scope {
     LEASE_SCOPE_NONE,  /* the kernel or a session holds the lock */
     LEASE_SCOPE_LOCK,  /* each lock has its own lease */
@@ -128,16 +215,109 @@ enum lease_scope {
 struct backend_caps {
     const char *scheme;
     enum lease_scope lease_scope;
-    bool session_scoped; /* a grant ends when its connection closes */
-    bool shared;         /* supports shared locks */
-    bool fifo;           /* serves waiters in order */
-    bool notifications;  /* wakes waiters through notify_fd */
+    bool local;  /* there is no server, and every call completes during its submission */
+    bool shared; /* supports shared locks */
+    bool fifo;   /* serves waiters in order */
     /* A paused or partitioned holder never loses its lock to another client. */
     bool safe_without_guard;
     int renew_batch;         /* maximum number of leases per renew call */
-    int max_grants_per_conn; /* used only if session_scoped */
+    int max_calls_per_conn;  /* maximum number of calls in flight, or 0 for the core's default */
+    int max_grants_per_conn; /* with session operations; includes acquires in flight */
     int64_t ttl_min_ms;
     int64_t ttl_max_ms;
+};
+
+/* The properties of the client that uses a backend. */
+struct client_info {
+    int64_t ttl_ms;          /* limits how long a session outlives an unreachable client */
+    const char *holder_info; /* valid until close */
+};
+
+/* In all groups, `forked` is true in a forked child. Close descriptors, but send nothing. */
+struct conn_ops {
+    /* Parses the URL, which stays valid until close. Creates no descriptor and no random ID,
+     * because the process may still fork. `caps` is a copy of backend_ops.caps, which the URL may
+     * change. Returns OP_OK or OP_FAILED. */
+    enum op_result (*open)(const struct url *, struct backend_caps *caps, struct backend **ret,
+                           pawl_error *);
+    /* Optional. Called once, in the process that first uses the client, before any I/O. */
+    void (*start)(struct backend *, const struct client_info *);
+    void (*close)(struct backend *, bool forked);
+
+    /* Blocks until the connection is ready. The worker therefore calls it in another thread. */
+    enum op_result (*connect)(struct backend *, struct deadline, struct backend_conn **ret,
+                              pawl_error *);
+    /* Frees the connection. First completes each remaining call with OP_FAILED if it certainly had
+     * no effect, and otherwise with OP_INDETERMINATE. The core supplies any missing error. */
+    void (*disconnect)(struct backend_conn *, enum close_mode);
+
+    /* The remaining operations are NULL if every call completes during its submission. A failed
+     * call does not close its connection. Only flush and process can request that, and they then
+     * describe the cause in the error. */
+
+    /* Sends as much of the submitted calls as the socket accepts. */
+    enum conn_status (*flush)(struct backend_conn *, pawl_error *);
+    /* Fills a set that starts as WAIT_SET_INIT. An idle connection lists its sockets too, so that
+     * the core can detect a hang-up. */
+    void (*wait_set)(struct backend_conn *, struct wait_set *);
+    /* Reads replies, completes calls, runs timers and sends pending data. `ready` is the last
+     * result of wait_set with revents filled in. With NULL, any descriptor may be ready. */
+    enum conn_status (*process)(struct backend_conn *, const struct wait_set *ready, pawl_error *);
+    /* Sets a PAWL_EUNREACHABLE error that names the servers that have not replied to the call. */
+    void (*explain_timeout)(struct backend_conn *, const struct call *, pawl_error *);
+};
+
+struct lock_ops {
+    /* Uses `request`. OP_OK fills *grant. OP_REJECTED means that the lock is busy, and fills
+     * `busy`. With `queue`, a rejected request also joins the service's queue, if there is one. The
+     * call never waits for the lock.
+     *
+     * Repeating a granted request gives OP_OK with the current remaining time. OP_FAILED with
+     * PAWL_ELOST means that request->lease no longer exists. */
+    call_submit_fn *acquire;
+    /* Removes `request` from the queue and releases any grant that it has received. OP_REJECTED
+     * means that there was nothing to remove. */
+    call_submit_fn *cancel;
+    /* Releases `grant`. OP_REJECTED means that it was already lost. */
+    call_submit_fn *release;
+    /* Checks `grant` without changing it. OP_REJECTED means that it is gone. */
+    call_submit_fn *verify;
+
+    /* The remaining operations are optional. Any thread may call them, and they must not block. */
+
+    /* Returns false if the lock file is gone. The core polls this for each held lock. */
+    bool (*is_intact)(const struct lock_grant *);
+    /* Stores up to `max` descriptors that keep the grant alive, and returns their number. */
+    int (*grant_fds)(const struct lock_grant *, int *ret, int max);
+    /* Frees grant->priv, once per successful acquire. The grant's connection may be closed. */
+    void (*free_grant)(struct lock_grant *, bool forked);
+    /* Frees request->priv if it is still set when an attempt ends. */
+    void (*free_request)(struct lock_request *, bool forked);
+};
+
+struct lease_ops {
+    /* Renews `renewals`, but never recreates a lease. Their results count only after OP_OK. */
+    call_submit_fn *renew;
+
+    /* The remaining operations are for LEASE_SCOPE_SHARED only. */
+
+    /* Creates `lease` before its first acquire and sets `remaining_ms`. Must be idempotent. */
+    call_submit_fn *create;
+    /* Deletes `lease` and all keys attached to it. */
+    call_submit_fn *revoke;
+    /* Frees lease->priv without I/O. */
+    void (*free)(struct backend_lease *);
+};
+
+/* A backend with this group ties each grant to the connection that acquired it. The core releases
+ * and verifies the grant there, and reports it lost when the connection closes. An acquire with
+ * `queue` gets a connection that has no grants and no other calls.
+ *
+ * An acquire that does not complete with OP_OK must leave no lock in the session, unless the
+ * request is still pinned to it. If the backend cannot ensure that, it reports CONN_BROKEN. */
+struct session_ops {
+    /* Completes with OP_OK when the server has replied. Uses no arguments. */
+    call_submit_fn *ping;
 };
 
 /* Makes the waiter `owner` retry, or the holder `owner` verify its lock. Pass NULL to wake all
@@ -145,107 +325,53 @@ struct backend_caps {
  * holding. */
 typedef bool notify_wake_fn(const unsigned char owner[16], void *data);
 
-/* Conventions:
- * - `forked` is true in a forked child. Close descriptors, but send nothing.
- * - acquire, release, create_lease, init and init_above can return a warning without failing. They
- * store it in the pawl_error with the code PAWL_OK. */
-struct backend_ops {
-    struct backend_caps caps;
-    /* Parses the URL, which stays valid until close. Does no I/O. Returns OP_OK or OP_FAILED. */
-    enum op_result (*open)(const struct url *, struct backend **ret, pawl_error *);
+/* Each client has one notification channel, and the core serializes these operations. */
+struct notify_ops {
+    /* Blocks like connect. Requests that join a queue afterwards receive notifications. */
+    enum op_result (*open)(struct backend *, struct deadline, pawl_error *);
+    int (*fd)(struct backend *); /* -1 if the channel is closed */
+    /* Delivers pending notifications without blocking. After OP_FAILED the channel is closed. */
+    enum op_result (*read)(struct backend *, notify_wake_fn *, void *data, pawl_error *);
+    /* Optional. Requests a notification when the grant is deleted, or if it already has been. The
+     * worker calls this after each renewal and reconnect, so it must be cheap and do no I/O. */
+    void (*watch)(struct backend *, const struct lock_grant *);
     void (*close)(struct backend *, bool forked);
-    /* Optional. Called once after open. A session-scoped backend uses the ttl to limit how long a
-     * lock outlives an unreachable client. */
-    void (*configure)(struct backend *, int64_t ttl_ms, const char *holder_info);
-    enum op_result (*connect)(struct backend *, struct deadline, struct backend_conn **ret,
-                              pawl_error *);
-    void (*disconnect)(struct backend_conn *, bool forked);
-    /* Optional, for session-scoped backends. Sends a ping or checks for its reply, without
-     * blocking. Returns OP_OK if the reply has arrived, OP_REJECTED if it is pending, and
-     * OP_INDETERMINATE if the session has ended.
-     *
-     * A connection that holds grants survives a failed request if a later ping succeeds. By then,
-     * the backend must have released any lock that the failed request acquired. A repeated release
-     * must return the result of the first one. */
-    enum op_result (*ping)(struct backend_conn *, pawl_error *);
-    /* Stores the descriptors that keep the grant alive, and returns their number. With a NULL
-     * grant, stores the descriptors to watch for a hang-up. */
-    int (*fds)(struct backend_conn *, const struct lock_grant *, int *ret, int max);
+};
 
-    /* Returns OP_OK and fills *ret if the lock was granted. Returns OP_REJECTED and fills *ret_busy
-     * if it is busy. With `queue`, a rejected request also joins the service's queue, if there is
-     * one.
-     *
-     * Repeating a granted request returns OP_OK with the current remaining time. OP_FAILED with
-     * PAWL_ELOST means that request->lease no longer exists. */
-    enum op_result (*acquire)(struct backend_conn *, struct lock_request *, bool queue,
-                              struct deadline, struct lock_grant *ret,
-                              struct lock_busy_info *ret_busy, pawl_error *);
-    /* Removes the request from the queue and releases any grant that it has received. Returns
-     * OP_REJECTED if there was nothing to remove. */
-    enum op_result (*cancel)(struct backend_conn *, struct lock_request *, struct deadline,
-                             pawl_error *);
-    /* Releases n grants. ret[i] is OP_OK, or OP_REJECTED if the grant was already lost. The core
-     * calls free_grant later. */
-    enum op_result (*release)(struct backend_conn *, struct lock_grant *const[], int n,
-                              struct deadline, enum op_result ret[], pawl_error *);
-    /* Renews n leases, but never recreates one. ret[i] is OP_OK, or OP_REJECTED if the lease is
-     * gone. The arrays are valid only if the call returns OP_OK. */
-    enum op_result (*renew)(struct backend_conn *, struct backend_lease *const[], int n,
-                            struct deadline, enum op_result ret[], int64_t ret_remaining_ms[],
-                            pawl_error *);
-    /* Returns OP_OK if the grant still exists, and OP_REJECTED if it is gone. Changes nothing. */
-    enum op_result (*verify)(struct backend_conn *, const struct lock_grant *, struct deadline,
-                             pawl_error *);
-    /* Optional, for local backends: false if the lock file is gone. The core polls this for each
-     * held lock under the client's mutex, so it must not block. */
-    bool (*is_intact)(const struct lock_grant *);
-    /* Frees grant->priv, once per successful acquire. May close descriptors, but does no other
-     * I/O. */
-    void (*free_grant)(struct lock_grant *, bool forked);
-    /* The next three are for LEASE_SCOPE_SHARED only. create_lease runs before the first acquire on
-     * the lease and must be idempotent. */
-    enum op_result (*create_lease)(struct backend_conn *, struct backend_lease *, struct deadline,
-                                   int64_t *ret_remaining_ms, pawl_error *);
-    /* Deletes the lease and all keys attached to it. */
-    enum op_result (*revoke_lease)(struct backend_conn *, struct backend_lease *, struct deadline,
-                                   pawl_error *);
-    /* Frees lease->priv without I/O. */
-    void (*free_lease)(struct backend_lease *);
+/* Each operation is optional. It blocks the calling thread, on a connection without calls or
+ * grants. After OP_INDETERMINATE, or OP_FAILED with PAWL_EUNREACHABLE, the core closes the
+ * connection. */
+struct admin_ops {
     /* Lists the holders and waiters of `name`, or of all locks if it is NULL. */
     enum op_result (*list)(struct backend_conn *, const char *name, lock_record_fn *, void *data,
                            struct deadline, pawl_error *);
-    /* Optional. Revokes the current grant, so that its renewals fail and the next token is higher.
-     * Unless `immediate` is set, request->holder_info is listed as the holder until the old lease
-     * would have expired. Returns OP_REJECTED if the lock was free. */
+    /* Revokes the current grant, so that its renewals fail and the next token is higher. Unless
+     * `immediate` is set, request->holder_info is listed as the holder until the old lease would
+     * have expired. Returns OP_REJECTED if the lock was free. */
     enum op_result (*break_lock)(struct backend_conn *, const struct lock_request *, bool immediate,
                                  struct deadline, struct break_result *ret, pawl_error *);
-    /* Optional. Checks the configuration. A check that lacks permission reports
-     * PAWL_CHECK_SKIPPED. */
+    /* Checks the configuration. A check that lacks permission reports PAWL_CHECK_SKIPPED. */
     enum op_result (*doctor)(struct backend_conn *, doctor_report_fn *, void *data, struct deadline,
                              pawl_error *);
     /* Reads the token counter. With `advance`, first raises it to at least `to`, even if the
      * service has lost it. See base/token.h. */
     enum op_result (*tokens)(struct backend_conn *, bool advance, uint64_t to, struct deadline,
                              struct token_info *ret, pawl_error *);
-    /* Optional. Initializes the service over a separate connection. Must be idempotent. */
-    enum op_result (*init)(struct backend *, struct deadline, pawl_error *);
-    /* Optional. Returns the equivalent of init as a script for the service's own tools. */
-    const char *(*init_script)(void);
-    /* Optional. Like init, but restarts tokens above `floor` after a data loss. May assume that no
-     * older lock is held. */
-    enum op_result (*init_above)(struct backend *, uint64_t floor, struct deadline, pawl_error *);
+    /* Implements pawl_init, or pawl_init_above if `floor` is not 0, over a separate connection. */
+    enum op_result (*init)(struct backend *, uint64_t floor, struct deadline, pawl_error *);
+    /* The equivalent of init as a script for the service's own tools. */
+    const char *init_script;
+};
 
-    /* The notify operations are used only with caps.notifications. Each client has one channel.
-     * Requests that join a queue after notify_open has succeeded receive notifications. */
-    enum op_result (*notify_open)(struct backend *, struct deadline, pawl_error *);
-    int (*notify_fd)(struct backend *); /* -1 if the channel is closed */
-    /* Delivers pending notifications without blocking. OP_FAILED means that the channel has
-     * closed. */
-    enum op_result (*notify_read)(struct backend *, notify_wake_fn *, void *data, pawl_error *);
-    void (*notify_close)(struct backend *, bool forked);
-    /* Optional. Requests a notification when the grant is deleted, or if it already has been. The
-     * worker calls this after each renewal and reconnect, so it must be cheap and do no I/O. */
-    void (*notify_watch)(struct backend *, const struct lock_grant *);
+/* `conn` and `lock` are required. Any other group is NULL if the backend does not support it. */
+struct backend_ops {
+    struct backend_caps caps;
+    size_t call_state_size;
+    const struct conn_ops *conn;
+    const struct lock_ops *lock;
+    const struct lease_ops *lease;
+    const struct session_ops *session;
+    const struct notify_ops *notify;
+    const struct admin_ops *admin;
 };
 #endif
