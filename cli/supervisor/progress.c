@@ -25,7 +25,7 @@ struct progress {
     pthread_t thread;
     int64_t own_pid;
     int64_t position; /* position in the queue, or 0 if unknown */
-    char holder[200]; /* describes the first holder */
+    char holder[256]; /* describes the first holder */
     int holders;
     int64_t start_ns;
     int64_t outage_logged_ns; /* when the last outage was logged */
@@ -77,7 +77,7 @@ static void publish_status(struct run_shared *shared, const char *text) {
 /* Updates the status text and returns the delay until the next update. Without a terminal, an
  * unreachable service is reported by log_outage instead. */
 static int update_status(struct progress *progress) {
-    char text[256], position[32] = "", more[32] = "";
+    char text[320], position[32] = "", more[32] = "";
     pawl_error error = PAWL_ERROR_INIT;
     progress->position = progress->holders = 0;
     *progress->holder = 0;
