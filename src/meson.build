@@ -16,6 +16,7 @@ base = static_library(
   'base/token.c',
   'base/url.c',
   'base/utf8.c',
+  'net/dial.c',
   'net/resolve.c',
   'os/clock.c',
   'os/fs.c',

@@ -4,7 +4,6 @@
 #include <errno.h>
 #include <netdb.h>
 #include <netinet/in.h>
-#include <netinet/tcp.h>
 #include <poll.h>
 #include <pthread.h>
 #include <signal.h>
@@ -25,7 +24,7 @@ struct lookup {
     struct addrinfo *found;
 };
 
-static void lookup_unref(struct lookup *lookup) {
+void lookup_unref(struct lookup *lookup) {
     if (atomic_fetch_sub(&lookup->refcount, 1) > 1) return;
     if (lookup->found) freeaddrinfo(lookup->found);
     if (lookup->done_fd >= 0) close(lookup->done_fd);
@@ -69,8 +68,44 @@ static int start_resolver(struct lookup *lookup) {
     return error_code;
 }
 
-static enum op_result copy_addresses(const struct lookup *lookup, struct address_list *ret,
-                                     pawl_error *error) {
+struct lookup *lookup_start(const char *host, int port, pawl_error *error) {
+    struct lookup *lookup = calloc(1, sizeof *lookup);
+    if (lookup) *lookup = (struct lookup){.refcount = 1, .done_fd = -1, .host = strdup(host)};
+    if (!lookup || !lookup->host) {
+        free(lookup);
+        error_set(error, PAWL_EINTERNAL, host, "out of memory");
+        return NULL;
+    }
+
+    snprintf(lookup->port, sizeof lookup->port, "%d", port);
+    run_getaddrinfo(lookup, AI_NUMERICHOST);
+    if (lookup->status == 0) return lookup;
+
+    lookup->done_fd = eventfd(0, EFD_CLOEXEC);
+    if (lookup->done_fd >= 0 && (errno = start_resolver(lookup)) == 0) return lookup;
+
+    error_errno(error, PAWL_EINTERNAL, host, "cannot start resolving %s", host);
+    lookup_unref(lookup);
+    return NULL;
+}
+
+int lookup_fd(const struct lookup *lookup) {
+    return lookup->done_fd;
+}
+
+void lookup_explain_timeout(const struct lookup *lookup, pawl_error *error) {
+    error_set(error, PAWL_EUNREACHABLE, lookup->host,
+              "cannot resolve %s: no name server replied in time", lookup->host);
+}
+
+enum op_result lookup_result(struct lookup *lookup, struct address_list *ret, pawl_error *error) {
+    /* The read shows ThreadSanitizer that the resolver has finished writing. */
+    uint64_t one;
+    if (lookup->done_fd >= 0 && read(lookup->done_fd, &one, sizeof one) < 0) {
+        error_errno(error, PAWL_EINTERNAL, lookup->host, "cannot resolve %s", lookup->host);
+        return OP_FAILED;
+    }
+
     if (lookup->status) {
         error_set(error, PAWL_EUNREACHABLE, lookup->host, "cannot resolve %s: %s", lookup->host,
                   gai_strerror(lookup->status));
@@ -90,107 +125,23 @@ static enum op_result copy_addresses(const struct lookup *lookup, struct address
 
 enum op_result resolve(const char *host, int port, struct deadline deadline,
                        struct address_list *ret, pawl_error *error) {
-    struct lookup *lookup = calloc(1, sizeof *lookup);
-    if (lookup) *lookup = (struct lookup){.refcount = 1, .done_fd = -1, .host = strdup(host)};
-    if (!lookup || !lookup->host) {
-        free(lookup);
-        error_set(error, PAWL_EINTERNAL, host, "out of memory");
-        return OP_FAILED;
-    }
+    struct lookup *lookup = lookup_start(host, port, error);
+    if (!lookup) return OP_FAILED;
 
-    snprintf(lookup->port, sizeof lookup->port, "%d", port);
+    int ready = 1;
+    if (lookup->done_fd >= 0)
+        ready = clock_wait_fd(lookup->done_fd, POLLIN, deadline.at_ns, deadline.cancel_fd);
+
     enum op_result result = OP_FAILED;
-    run_getaddrinfo(lookup, AI_NUMERICHOST);
-    if (lookup->status == 0) {
-        result = copy_addresses(lookup, ret, error);
-    } else if ((lookup->done_fd = eventfd(0, EFD_CLOEXEC)) < 0 ||
-               (errno = start_resolver(lookup)) != 0) {
-        error_errno(error, PAWL_EINTERNAL, host, "cannot start resolving %s", host);
-    } else {
-        int ready = clock_wait_fd(lookup->done_fd, POLLIN, deadline.at_ns, deadline.cancel_fd);
-        /* The read shows ThreadSanitizer that the resolver has finished writing. */
-        uint64_t one;
-        if (ready == 1 && read(lookup->done_fd, &one, sizeof one) > 0)
-            result = copy_addresses(lookup, ret, error);
-        else if (ready == -1)
-            error_set(error, PAWL_ECANCELLED, host, "cancelled while resolving %s", host);
-        else
-            error_set(error, PAWL_EUNREACHABLE, host,
-                      "cannot resolve %s: no name server replied in time", host);
-    }
+    if (ready == 1)
+        result = lookup_result(lookup, ret, error);
+    else if (ready == -1)
+        error_set(error, PAWL_ECANCELLED, host, "cancelled while resolving %s", host);
+    else
+        lookup_explain_timeout(lookup, error);
 
     lookup_unref(lookup);
     return result;
-}
-
-/* CONNECTED and CONNECT_CANCELLED match the results of clock_wait_fd. CONNECT_FAILED sets errno. */
-enum { CONNECTED = 1, CONNECT_FAILED = 0, CONNECT_CANCELLED = -1, CONNECT_TIMED_OUT = -2 };
-
-static int try_address(const struct address_list *list, int i, struct deadline deadline,
-                       int *ret_fd) {
-    int fd = socket(list->address[i].ss_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
-    int on = 1;
-    int error_code = 0;
-
-    if (fd < 0) return CONNECT_FAILED;
-    socklen_t size = sizeof error_code;
-    int result = connect(fd, (const struct sockaddr *)&list->address[i], list->length[i]) == 0
-                     ? CONNECTED
-                     : CONNECT_FAILED;
-    if (result == CONNECT_FAILED && errno == EINPROGRESS) {
-        result = clock_wait_fd(fd, POLLOUT, deadline.at_ns, deadline.cancel_fd);
-        if (result == CONNECTED && getsockopt(fd, SOL_SOCKET, SO_ERROR, &error_code, &size) == 0 &&
-            error_code) {
-            errno = error_code;
-            result = CONNECT_FAILED;
-        } else if (result == 0) {
-            result = CONNECT_TIMED_OUT;
-        }
-    }
-
-    if (result != CONNECTED) {
-        error_code = errno;
-        close(fd);
-        errno = error_code;
-        return result;
-    }
-
-    setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &on, sizeof on);
-    setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &on, sizeof on);
-    *ret_fd = fd;
-    return CONNECTED;
-}
-
-enum op_result resolve_connect(const char *host, int port, struct deadline deadline, int *ret_fd,
-                               pawl_error *error) {
-    struct address_list found;
-    char node[128];
-
-    snprintf(node, sizeof node, strchr(host, ':') ? "[%.110s]:%d" : "%.110s:%d", host, port);
-    enum op_result status = resolve(host, port, deadline, &found, error);
-    if (status != OP_OK) return status;
-
-    error_set(error, PAWL_EUNREACHABLE, node, "%s has no address", node);
-    for (int i = 0; i < found.n; i++) {
-        /* Divide the time, so that one unresponsive address cannot use all of it. */
-        struct deadline address_deadline = deadline;
-        if (deadline.at_ns != INT64_MAX && i + 1 < found.n) {
-            int64_t now = clock_now_ns();
-            address_deadline.at_ns = now + (deadline.at_ns - now) / (found.n - i);
-        }
-        int result = try_address(&found, i, address_deadline, ret_fd);
-        if (result == CONNECTED) return OP_OK;
-        if (result == CONNECT_CANCELLED) {
-            error_set(error, PAWL_ECANCELLED, node, "cancelled while connecting to %s", node);
-            return OP_FAILED;
-        }
-        if (result == CONNECT_TIMED_OUT)
-            error_set(error, PAWL_EUNREACHABLE, node, "cannot connect to %s: timed out", node);
-        else
-            error_errno(error, PAWL_EUNREACHABLE, node, "cannot connect to %s", node);
-    }
-
-    return OP_FAILED;
 }
 
 bool resolve_is_loopback(const char *host) {
