@@ -19,6 +19,7 @@ if needs_resp
     'resp/conn.c',
     'resp/errors.c',
     'resp/handshake.c',
+    'resp/link.c',
     dependencies: [base_dep, hiredis, tls_dep],
     pic: true,
   )

@@ -1,7 +1,6 @@
 #include "net/resp/conn.h"
 #include "os/clock.h"
 #include <errno.h>
-#include <fcntl.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
 #include <poll.h>
@@ -9,30 +8,17 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
-#include <sys/time.h>
 #include <unistd.h>
 
 #define MAX_REPLY_BYTES (64u << 20)
 #define FRAMING_BYTES 32 /* An upper bound on the RESP overhead of one argument. */
 #define TLS_ALERT_RECORD 21
 
-/* A read blocks for this long before falling back to poll(). A prompt reply then costs one system
- * call instead of two. */
-#define BLOCKING_READ_MS 10
-
-static void enable_short_blocking(int fd) {
-    struct timeval limit = {.tv_usec = BLOCKING_READ_MS * 1000};
-    int flags = fcntl(fd, F_GETFL);
-    if (flags >= 0 && setsockopt(fd, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof limit) == 0)
-        fcntl(fd, F_SETFL, flags & ~O_NONBLOCK);
-}
-
 bool resp_open(struct resp_conn *conn, int fd, struct tls *tls, const char *node,
                const char *prefix) {
     memset(conn, 0, sizeof *conn);
     conn->fd = fd;
     conn->tls = tls;
-    if (!tls) enable_short_blocking(fd);
     conn->reader = redisReaderCreate();
     conn->prefix = prefix;
     conn->action = "connect";
@@ -49,7 +35,9 @@ void resp_close(struct resp_conn *conn, bool quiet) {
     if (conn->fd >= 0) close(conn->fd);
     if (conn->reader) redisReaderFree(conn->reader);
     free(conn->out);
-    memset(conn, 0, sizeof *conn);
+
+    /* Keep the context for error messages. */
+    memset(conn, 0, offsetof(struct resp_conn, node));
     conn->fd = -1;
 }
 
@@ -62,6 +50,23 @@ void resp_enable_keepalive(struct resp_conn *conn) {
 
 void resp_arg_string(struct resp_args *args, const char *value) {
     resp_arg(args, value, strlen(value));
+}
+
+void resp_args_from_argv(struct resp_args *ret, const char *const argv[]) {
+    for (ret->n = 0; *argv; argv++)
+        resp_arg_string(ret, *argv);
+}
+
+size_t resp_format_decimal(uint64_t value, int width, char *ret) {
+    char digits[UINT64_DIGITS];
+    size_t start = sizeof digits;
+    for (; value || width > 0; width--) {
+        digits[--start] = (char)('0' + value % 10);
+        value /= 10;
+    }
+
+    memcpy(ret, digits + start, sizeof digits - start);
+    return sizeof digits - start;
 }
 
 static bool reserve_output(struct resp_conn *conn, size_t extra) {
@@ -80,17 +85,10 @@ static bool reserve_output(struct resp_conn *conn, size_t extra) {
 }
 
 static void append_header(struct resp_conn *conn, char type, size_t count) {
-    char digits[24], *start = digits + sizeof digits;
-    *--start = '\n';
-    *--start = '\r';
-    do
-        *--start = (char)('0' + count % 10);
-
-    while (count /= 10);
-    *--start = type;
-    size_t length = (size_t)(digits + sizeof digits - start);
-    memcpy(conn->out + conn->out_used, start, length);
-    conn->out_used += length;
+    conn->out[conn->out_used++] = type;
+    conn->out_used += resp_format_decimal(count, 1, conn->out + conn->out_used);
+    conn->out[conn->out_used++] = '\r';
+    conn->out[conn->out_used++] = '\n';
 }
 
 void resp_append(struct resp_conn *conn, const struct resp_args *args) {
@@ -111,15 +109,14 @@ void resp_append(struct resp_conn *conn, const struct resp_args *args) {
 
 void resp_append_argv(struct resp_conn *conn, const char *const argv[]) {
     struct resp_args args;
-    args.n = 0;
-
-    for (; *argv; argv++)
-        resp_arg_string(&args, *argv);
+    resp_args_from_argv(&args, argv);
     resp_append(conn, &args);
 }
 
 void resp_set_error(const struct resp_conn *conn, int code, const char *reason, pawl_error *error) {
-    if (*conn->name)
+    if (!conn->action)
+        error_set(error, code, conn->node, "%s: %s", conn->node, reason);
+    else if (*conn->name)
         error_set(error, code, conn->node, "%s: cannot %s '%s': %s", conn->node, conn->action,
                   conn->name, reason);
     else
@@ -136,13 +133,12 @@ static void report_errno(const struct resp_conn *conn, int code, const char *rea
         error_copy(error, &context);
 }
 
-/* `result` is the return value of clock_wait_fd(). */
-static void report_wait_failure(const struct resp_conn *conn, int result, int64_t start_ns,
-                                pawl_error *error) {
+void resp_report_wait_failure(const struct resp_conn *conn, int result, int64_t waited_ns,
+                              pawl_error *error) {
     if (result == 0) {
         char reason[80];
         snprintf(reason, sizeof reason, "the server did not reply in time (%.1f s)",
-                 (double)(clock_now_ns() - start_ns) / NS_PER_S);
+                 (double)waited_ns / NS_PER_S);
         resp_set_error(conn, PAWL_EUNREACHABLE, reason, error);
     } else if (result == -1) {
         resp_set_error(conn, PAWL_ECANCELLED, "cancelled", error);
@@ -169,36 +165,54 @@ static ssize_t send_some(struct resp_conn *conn, const char *data, size_t size) 
                      : send(conn->fd, data, size, MSG_NOSIGNAL | MSG_DONTWAIT);
 }
 
+enum op_result resp_send(struct resp_conn *conn, size_t size, pawl_error *error) {
+    if (size == 0) return OP_OK;
+
+    size_t sent = 0;
+    while (sent < size) {
+        ssize_t n = send_some(conn, conn->out + sent, size - sent);
+        if (n >= 0)
+            sent += (size_t)n;
+        else if (errno != EINTR)
+            break;
+    }
+
+    conn->bytes_exposed = conn->bytes_sent + (conn->tls ? size : sent);
+    conn->bytes_sent += sent;
+    conn->out_used -= sent;
+    memmove(conn->out, conn->out + sent, conn->out_used);
+    if (sent == size) return OP_OK;
+    if (errno == EAGAIN) return OP_REJECTED;
+
+    if (!report_rejected_certificate(conn, error))
+        report_errno(conn, PAWL_EUNREACHABLE, "the connection broke", error);
+    return OP_FAILED;
+}
+
+/* Waits until the last send or receive can continue. */
+static bool wait_ready(const struct resp_conn *conn, int64_t start_ns, struct deadline deadline,
+                       pawl_error *error) {
+    int ready = clock_wait_fd(conn->fd, (short)conn->events, deadline.at_ns, deadline.cancel_fd);
+    if (ready != 1) resp_report_wait_failure(conn, ready, clock_now_ns() - start_ns, error);
+    return ready == 1;
+}
+
 enum op_result resp_flush(struct resp_conn *conn, struct deadline deadline, pawl_error *error) {
-    size_t sent = 0, total = conn->out_used;
-    int64_t start_ns = 0;
-    conn->out_used = 0;
     if (conn->out_of_memory) {
         resp_set_error(conn, PAWL_EINTERNAL, "out of memory", error);
         return OP_FAILED;
     }
 
-    while (sent < total) {
-        ssize_t n = send_some(conn, conn->out + sent, total - sent);
-        if (n >= 0) {
-            sent += (size_t)n;
-            continue;
-        }
-        if (errno == EINTR) continue;
-        if (errno != EAGAIN) {
-            if (!report_rejected_certificate(conn, error))
-                report_errno(conn, PAWL_EUNREACHABLE, "the connection broke", error);
-            return sent || conn->tls ? OP_INDETERMINATE : OP_FAILED;
-        }
-        if (!start_ns) start_ns = clock_now_ns();
-        int ready =
-            clock_wait_fd(conn->fd, (short)conn->events, deadline.at_ns, deadline.cancel_fd);
-        if (ready == 1) continue;
+    uint64_t start = conn->bytes_sent;
+    int64_t start_ns = clock_now_ns();
+    enum op_result result;
+    do {
+        result = resp_send(conn, conn->out_used, error);
+    } while (result == OP_REJECTED && wait_ready(conn, start_ns, deadline, error));
+    if (result == OP_OK) return OP_OK;
 
-        report_wait_failure(conn, ready, start_ns, error);
-        return sent || conn->tls ? OP_INDETERMINATE : OP_FAILED;
-    }
-    return OP_OK;
+    conn->out_used = 0;
+    return conn->bytes_exposed > start ? OP_INDETERMINATE : OP_FAILED;
 }
 
 /* Returns OP_REJECTED if the buffered input has no complete reply. */
@@ -240,13 +254,13 @@ static void report_disconnect(const struct resp_conn *conn, pawl_error *error) {
 }
 
 /* Feeds the parser from the socket. Returns OP_REJECTED if no data is available. */
-static enum op_result receive(struct resp_conn *conn, int flags, pawl_error *error) {
+static enum op_result receive(struct resp_conn *conn, pawl_error *error) {
     char buffer[16384];
     conn->events = POLLIN;
     ssize_t n;
     do
         n = conn->tls ? tls_recv(conn->tls, buffer, sizeof buffer, &conn->events)
-                      : recv(conn->fd, buffer, sizeof buffer, flags);
+                      : recv(conn->fd, buffer, sizeof buffer, MSG_DONTWAIT);
 
     while (n < 0 && errno == EINTR);
     if (n < 0 && errno == EAGAIN) return OP_REJECTED;
@@ -264,19 +278,14 @@ static enum op_result receive(struct resp_conn *conn, int flags, pawl_error *err
     return OP_FAILED;
 }
 
-static enum op_result try_read_reply(struct resp_conn *conn, int flags, redisReply **ret,
-                                     pawl_error *error) {
+enum op_result resp_poll_reply(struct resp_conn *conn, redisReply **ret, pawl_error *error) {
     for (;;) {
         enum op_result result = parse_reply(conn, ret, error);
         if (result != OP_REJECTED) return result;
 
-        result = receive(conn, flags, error);
+        result = receive(conn, error);
         if (result != OP_OK) return result;
     }
-}
-
-enum op_result resp_poll_reply(struct resp_conn *conn, redisReply **ret, pawl_error *error) {
-    return try_read_reply(conn, MSG_DONTWAIT, ret, error);
 }
 
 bool resp_has_buffered(const struct resp_conn *conn) {
@@ -285,20 +294,10 @@ bool resp_has_buffered(const struct resp_conn *conn) {
 
 enum op_result resp_read_reply(struct resp_conn *conn, struct deadline deadline, redisReply **ret,
                                pawl_error *error) {
-    bool may_block = deadline.at_ns == INT64_MAX ||
-                     deadline.at_ns - clock_now_ns() > BLOCKING_READ_MS * NS_PER_MS;
-    int64_t start_ns = 0;
-
-    for (int flags = may_block ? 0 : MSG_DONTWAIT;; flags = MSG_DONTWAIT) {
-        enum op_result result = try_read_reply(conn, flags, ret, error);
-        if (result == OP_OK) return OP_OK;
-        if (result == OP_FAILED) return OP_INDETERMINATE;
-        if (!start_ns) start_ns = clock_now_ns();
-        int ready =
-            clock_wait_fd(conn->fd, (short)conn->events, deadline.at_ns, deadline.cancel_fd);
-        if (ready == 1) continue;
-
-        report_wait_failure(conn, ready, start_ns, error);
-        return OP_INDETERMINATE;
-    }
+    int64_t start_ns = clock_now_ns();
+    enum op_result result;
+    do {
+        result = resp_poll_reply(conn, ret, error);
+    } while (result == OP_REJECTED && wait_ready(conn, start_ns, deadline, error));
+    return result == OP_OK ? OP_OK : OP_INDETERMINATE;
 }

@@ -7,6 +7,8 @@
 #include <hiredis/hiredis.h>
 
 #define RESP_MAX_ARGS 320
+#define RESP_NODE_SIZE 128
+#define UINT64_DIGITS 20
 
 struct resp_conn {
     int fd; /* -1 when closed. */
@@ -15,15 +17,17 @@ struct resp_conn {
     char *out;
     size_t out_used;
     size_t out_size;
-    int events;         /* The poll events that the last send or receive is waiting for. */
-    bool out_of_memory; /* An append failed. resp_flush() reports the error. */
+    uint64_t bytes_sent;
+    uint64_t bytes_exposed; /* Also counts a TLS record that may have been sent in part. */
+    int events;             /* The poll events that the last send or receive is waiting for. */
+    bool out_of_memory;     /* An append failed. resp_flush() reports the error. */
     bool received_data;
     const char *foreign_protocol; /* An error message if the first bytes were HTTP or TLS. */
 
     /* Context for error messages, which start with "NODE: cannot ACTION 'NAME'". */
-    char node[128];
-    const char *action;
-    const char *name; /* May be "". */
+    char node[RESP_NODE_SIZE];
+    const char *action; /* With NULL, they start with "NODE". */
+    const char *name;   /* May be "". */
     const char *prefix;
 };
 
@@ -49,15 +53,28 @@ void resp_enable_keepalive(struct resp_conn *conn);
 /* Sets an error that names the connection's node and current action. */
 void resp_set_error(const struct resp_conn *conn, int code, const char *reason, pawl_error *error);
 
+/* `result` is the return value of clock_wait_fd(). */
+void resp_report_wait_failure(const struct resp_conn *conn, int result, int64_t waited_ns,
+                              pawl_error *error);
+
 static inline void resp_arg(struct resp_args *args, const char *value, size_t length) {
     args->value[args->n] = value;
     args->length[args->n++] = length;
 }
 void resp_arg_string(struct resp_args *args, const char *value);
+void resp_args_from_argv(struct resp_args *ret, const char *const argv[]);
+
+/* Writes `value` padded with zeros to `width`, without a terminator, and returns the length. Using
+ * snprintf() instead would add about 10% to the client's cost of a lock. */
+size_t resp_format_decimal(uint64_t value, int width, char *ret);
 
 /* These functions buffer one command. `argv` ends with NULL. */
 void resp_append(struct resp_conn *conn, const struct resp_args *args);
 void resp_append_argv(struct resp_conn *conn, const char *const argv[]);
+
+/* Sends the first `size` bytes of the buffer without blocking. Returns OP_REJECTED if the socket is
+ * full, and OP_FAILED if the connection is broken. */
+enum op_result resp_send(struct resp_conn *conn, size_t size, pawl_error *error);
 
 /* Sends the buffer. On error, returns OP_FAILED if nothing was sent, or else OP_INDETERMINATE. */
 enum op_result resp_flush(struct resp_conn *conn, struct deadline deadline, pawl_error *error);

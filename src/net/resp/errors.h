@@ -11,6 +11,11 @@ enum op_result resp_map_error(const struct resp_conn *conn, const char *reply, p
  * contains a space matches anywhere in the reply. */
 bool resp_error_has_code(const char *reply, const char *code);
 
+/* `reply` may be NULL or of any type. */
+static inline bool resp_reply_has_code(const redisReply *reply, const char *code) {
+    return reply && reply->type == REDIS_REPLY_ERROR && resp_error_has_code(reply->str, code);
+}
+
 /* Returns how many bytes of the reply are safe to show. Redis echoes the arguments of an unknown
  * command, and they may include a password. */
 int resp_error_safe_length(const char *reply);

@@ -27,9 +27,8 @@ bool resp_info_field(const char *info, const char *key, char *ret, size_t size) 
     return false;
 }
 
-/* Reports an error reply. `code` and `message` apply if the reply has no specific mapping. */
-static enum op_result report_refusal(const struct resp_conn *conn, const redisReply *reply,
-                                     int code, const char *message, pawl_error *error) {
+enum op_result resp_report_refusal(const struct resp_conn *conn, const redisReply *reply, int code,
+                                   const char *message, pawl_error *error) {
     if (resp_error_has_code(reply->str, "unknown command") ||
         resp_map_error(conn, reply->str, error) == OP_INDETERMINATE)
         error_set(error, code, conn->node, "%s: %s (%.*s)", conn->node, message,
@@ -37,23 +36,14 @@ static enum op_result report_refusal(const struct resp_conn *conn, const redisRe
     return OP_FAILED;
 }
 
-enum op_result resp_handshake_read(struct resp_conn *conn, struct deadline deadline,
-                                   redisReply **ret, int code, const char *message,
-                                   pawl_error *error) {
-    if (resp_read_reply(conn, deadline, ret, error) != OP_OK) return OP_FAILED;
-    return (*ret)->type == REDIS_REPLY_ERROR ? report_refusal(conn, *ret, code, message, error)
-                                             : OP_OK;
-}
+enum op_result resp_check_sentinel_auth(const struct resp_config *config,
+                                        const struct resp_conn *conn, const redisReply *reply,
+                                        pawl_error *error) {
+    if (reply->type != REDIS_REPLY_ERROR) return OP_OK;
 
-enum op_result resp_read_sentinel_auth(const struct resp_config *config, struct resp_conn *conn,
-                                       struct deadline deadline, redisReply **ret,
-                                       pawl_error *error) {
-    if (resp_read_reply(conn, deadline, ret, error) != OP_OK) return OP_FAILED;
-    if ((*ret)->type != REDIS_REPLY_ERROR) return OP_OK;
-
-    redact_echo((*ret)->str, config->sentinel_password);
-    return report_refusal(conn, *ret, PAWL_EDENIED,
-                          "the sentinel does not accept sentinel-password", error);
+    redact_echo(reply->str, config->sentinel_password);
+    return resp_report_refusal(conn, reply, PAWL_EDENIED,
+                               "the sentinel does not accept sentinel-password", error);
 }
 
 static enum op_result check_server(const struct resp_conn *conn, const char *info,
@@ -128,7 +118,7 @@ enum op_result resp_handshake_step(const struct resp_config *config, const struc
 
     if (reply->type == REDIS_REPLY_ERROR) {
         redact_echo(reply->str, config->password);
-        return report_refusal(conn, reply, failures[step].code, failures[step].message, error);
+        return resp_report_refusal(conn, reply, failures[step].code, failures[step].message, error);
     }
 
     if (step == RESP_STEP_AUTH || step == RESP_STEP_SELECT) return OP_REJECTED;
@@ -141,23 +131,4 @@ enum op_result resp_handshake_step(const struct resp_config *config, const struc
 
     if (step == RESP_STEP_SERVER) return check_server(conn, reply->str, handshake, error);
     return check_role(conn, reply->str, handshake, error);
-}
-
-enum op_result resp_handshake(const struct resp_config *config, struct resp_conn *conn,
-                              const char *channel, struct deadline deadline,
-                              char ret_run_id[RESP_SERVER_ID_SIZE], pawl_error *error) {
-    struct resp_handshake handshake = {.next = RESP_STEP_AUTH};
-    resp_handshake_start(config, conn);
-    if (channel) resp_append_argv(conn, (const char *const[]){"SUBSCRIBE", channel, NULL});
-    enum op_result result = resp_flush(conn, deadline, error) == OP_OK ? OP_REJECTED : OP_FAILED;
-
-    while (result == OP_REJECTED) {
-        AUTO_REPLY reply = NULL;
-        if (resp_read_reply(conn, deadline, &reply, error) != OP_OK) return OP_FAILED;
-
-        result = resp_handshake_step(config, conn, reply, &handshake, error);
-    }
-
-    if (result == OP_OK) memcpy(ret_run_id, handshake.run_id, sizeof handshake.run_id);
-    return result;
 }

@@ -1,0 +1,325 @@
+#include "net/resp/link.h"
+#include "net/dial.h"
+#include "net/resp/errors.h"
+#include "os/clock.h"
+#include <assert.h>
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+#include <sys/un.h>
+
+#define INITIAL_CAPACITY 8
+
+struct resp_pending {
+    resp_handler_fn *handler;
+    void *data;
+    uint64_t end; /* the offset of the command's end in the output */
+};
+
+void resp_link_close(struct resp_link *link, enum close_mode mode) {
+    if (link->state == LINK_CLOSED) return;
+
+    if (mode == CLOSE_ABORT && link->resp.fd >= 0) {
+        struct linger discard = {.l_onoff = 1};
+        setsockopt(link->resp.fd, SOL_SOCKET, SO_LINGER, &discard, sizeof discard);
+    }
+
+    /* Detach the pending commands first, because a handler may reopen the link. */
+    const struct resp_link old = *link;
+    dial_free(link->dial);
+    resp_close(&link->resp, mode != CLOSE_NORMAL || link->state != LINK_READY);
+    link->state = LINK_CLOSED;
+    link->dial = NULL;
+    link->pending = NULL;
+    link->n_pending = 0;
+    link->first_pending = 0;
+    link->capacity = 0;
+
+    for (size_t i = 0; i < old.n_pending && mode != CLOSE_FORKED; i++) {
+        struct resp_pending command = old.pending[(old.first_pending + i) % old.capacity];
+        struct resp_outcome outcome = {.link = link, .sent = command.end <= old.resp.bytes_exposed};
+        if (command.handler) command.handler(&outcome, command.data);
+    }
+    free(old.pending);
+}
+
+/* The caller has set link->error. Always returns false. */
+static bool fail(struct resp_link *link) {
+    resp_link_close(link, CLOSE_ABORT);
+    return false;
+}
+
+static bool fail_out_of_memory(struct resp_link *link) {
+    error_set(&link->error, PAWL_EINTERNAL, link->name, "out of memory");
+    return fail(link);
+}
+
+/* --- connecting --- */
+
+static void start_handshake(struct resp_link *link) {
+    bool needed = link->role != RESP_SENTINEL || link->config->sentinel_password;
+    link->state = needed ? LINK_HANDSHAKE : LINK_READY;
+}
+
+static bool connect_unix(struct resp_link *link, const char *path) {
+    struct sockaddr_un address = {.sun_family = AF_UNIX};
+    if (strlen(path) >= sizeof address.sun_path) {
+        error_set(&link->error, PAWL_EINVALID, path,
+                  "cannot connect to %s: the socket path is too long (the limit is 107 bytes)",
+                  path);
+        return fail(link);
+    }
+
+    memcpy(address.sun_path, path, strlen(path) + 1);
+    int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    link->resp.fd = fd;
+    if (fd < 0 || connect(fd, (const struct sockaddr *)&address, sizeof address)) {
+        error_errno(&link->error, errno == EACCES ? PAWL_EDENIED : PAWL_EUNREACHABLE, path,
+                    "cannot connect to %s", path);
+        return fail(link);
+    }
+
+    start_handshake(link);
+    return true;
+}
+
+bool resp_link_open(struct resp_link *link, const struct resp_config *config,
+                    const struct url_host *host, enum resp_role role) {
+    assert(link->state == LINK_CLOSED);
+    *link = (struct resp_link){
+        .state = LINK_DIALING,
+        .error = PAWL_ERROR_INIT,
+        .on_message = link->on_message,
+        .message_data = link->message_data,
+        .config = config,
+        .role = role,
+    };
+    if (host)
+        snprintf(link->name, sizeof link->name,
+                 strchr(host->host, ':') ? "[%.110s]:%d" : "%.110s:%d", host->host, host->port);
+    else
+        snprintf(link->name, sizeof link->name, "%s", config->socket_path);
+
+    if (!resp_open(&link->resp, -1, NULL, link->name, config->prefix))
+        return fail_out_of_memory(link);
+    if (role != RESP_SENTINEL)
+        resp_handshake_start(config, &link->resp);
+    else if (config->sentinel_password)
+        resp_append_auth(&link->resp, config->sentinel_user, config->sentinel_password);
+    resp_link_join_handshake(link);
+    if (!host) return connect_unix(link, config->socket_path);
+
+    snprintf(link->host, sizeof link->host, "%s", host->host);
+    return dial_start(host->host, host->port, &link->dial, &link->error) == OP_OK || fail(link);
+}
+
+static void continue_dial(struct resp_link *link) {
+    enum op_result result = dial_continue(link->dial, &link->resp.fd, &link->error);
+    if (result == OP_FAILED) fail(link);
+    if (result != OP_OK) return;
+
+    dial_free(link->dial);
+    link->dial = NULL;
+    if (!link->config->tls)
+        start_handshake(link);
+    else if (tls_open(link->resp.fd, &link->config->tls_options, link->host, link->name,
+                      &link->resp.tls, &link->error) == OP_OK)
+        link->state = LINK_TLS_HANDSHAKE;
+    else
+        fail(link);
+}
+
+static void continue_tls(struct resp_link *link) {
+    enum op_result result = tls_handshake(link->resp.tls, &link->resp.events, &link->error);
+    if (result == OP_FAILED) fail(link);
+    if (result == OP_OK) start_handshake(link);
+}
+
+static void continue_handshake(struct resp_link *link, const redisReply *reply) {
+    enum op_result result =
+        link->role == RESP_SENTINEL
+            ? resp_check_sentinel_auth(link->config, &link->resp, reply, &link->error)
+            : resp_handshake_step(link->config, &link->resp, reply, &link->handshake, &link->error);
+    if (result == OP_FAILED) fail(link);
+    if (result != OP_OK) return;
+
+    link->state = LINK_READY;
+    link->resp.action = NULL;
+    link->error.code = PAWL_OK;
+}
+
+/* --- sending --- */
+
+static uint64_t output_end(const struct resp_link *link) {
+    return link->resp.bytes_sent + link->resp.out_used;
+}
+
+void resp_link_join_handshake(struct resp_link *link) {
+    link->handshake_end = output_end(link);
+}
+
+static bool reserve_pending(struct resp_link *link) {
+    if (link->n_pending < link->capacity) return true;
+
+    size_t capacity = link->capacity ? 2 * link->capacity : INITIAL_CAPACITY;
+    struct resp_pending *pending = realloc(link->pending, capacity * sizeof *pending);
+    if (!pending) return false;
+
+    /* Move the entries that had wrapped around. */
+    memcpy(pending + link->capacity, pending, link->first_pending * sizeof *pending);
+    link->pending = pending;
+    link->capacity = capacity;
+    return true;
+}
+
+bool resp_link_send(struct resp_link *link, const struct resp_args *args, resp_handler_fn *handler,
+                    void *data) {
+    if (link->state == LINK_CLOSED) return false;
+
+    if (reserve_pending(link))
+        resp_append(&link->resp, args);
+    else
+        link->resp.out_of_memory = true;
+    if (link->resp.out_of_memory) {
+        error_set(&link->error, PAWL_EINTERNAL, link->name, "out of memory");
+        return false; /* The next flush closes the link. */
+    }
+
+    size_t last = (link->first_pending + link->n_pending++) % link->capacity;
+    link->pending[last] = (struct resp_pending){handler, data, output_end(link)};
+    return true;
+}
+
+bool resp_link_send_argv(struct resp_link *link, const char *const argv[], resp_handler_fn *handler,
+                         void *data) {
+    struct resp_args args;
+    resp_args_from_argv(&args, argv);
+    return resp_link_send(link, &args, handler, data);
+}
+
+bool resp_link_send_script(struct resp_link *link, const struct resp_script *script,
+                           bool force_source, struct resp_args *args, int n_keys,
+                           resp_handler_fn *handler, void *data) {
+    bool send_source = force_source || !(link->loaded_scripts & script->bit);
+    link->loaded_scripts |= script->bit;
+
+    char key_count[UINT64_DIGITS];
+    int n_args = args->n;
+    args->n = 0;
+    resp_arg_string(args, send_source ? "EVAL" : "EVALSHA");
+    resp_arg_string(args, send_source ? script->text : script->sha);
+    resp_arg(args, key_count, resp_format_decimal((uint64_t)n_keys, 1, key_count));
+    args->n = n_args;
+
+    return resp_link_send(link, args, handler, data);
+}
+
+static size_t sendable_bytes(const struct resp_link *link) {
+    if (link->state == LINK_READY) return link->resp.out_used;
+    if (link->state == LINK_HANDSHAKE) return (size_t)(link->handshake_end - link->resp.bytes_sent);
+    return 0;
+}
+
+bool resp_link_flush(struct resp_link *link) {
+    if (link->state == LINK_CLOSED) return false;
+    if (link->resp.out_of_memory) return fail_out_of_memory(link);
+    return resp_send(&link->resp, sendable_bytes(link), &link->error) != OP_FAILED || fail(link);
+}
+
+/* --- receiving --- */
+
+static bool is_message(const redisReply *reply) {
+    return reply->type == REDIS_REPLY_ARRAY && reply->elements == 3 && reply->element[0]->str &&
+           reply->element[2]->str && strcmp(reply->element[0]->str, "message") == 0;
+}
+
+static void complete_first_command(struct resp_link *link, struct resp_outcome *outcome) {
+    struct resp_pending command = link->pending[link->first_pending];
+    link->first_pending = (link->first_pending + 1) % link->capacity;
+    link->n_pending--;
+
+    if (resp_reply_has_code(outcome->reply, "NOSCRIPT")) link->loaded_scripts = 0;
+    if (command.handler) command.handler(outcome, command.data);
+}
+
+static void dispatch_reply(struct resp_link *link, redisReply *reply) {
+    struct resp_outcome outcome = {.link = link, .reply = reply, .sent = true};
+
+    if (link->state == LINK_HANDSHAKE) {
+        continue_handshake(link, reply);
+    } else if (link->on_message && is_message(reply)) {
+        link->on_message(&outcome, link->message_data);
+    } else if (link->n_pending) {
+        complete_first_command(link, &outcome);
+    } else {
+        resp_set_error(&link->resp, PAWL_EUNREACHABLE, "the server sent an unexpected reply",
+                       &link->error);
+        fail(link);
+    }
+    resp_free_reply(&outcome.reply);
+}
+
+/* Stops without a final recv() once the input is used up. The next poll reports any more. */
+static void read_replies(struct resp_link *link) {
+    do {
+        redisReply *reply = NULL;
+        enum op_result result = resp_poll_reply(&link->resp, &reply, &link->error);
+        if (result == OP_FAILED) fail(link);
+        if (result != OP_OK) return;
+
+        dispatch_reply(link, reply);
+    } while (link->state >= LINK_HANDSHAKE && resp_has_buffered(&link->resp));
+}
+
+bool resp_link_process(struct resp_link *link) {
+    if (link->state >= LINK_HANDSHAKE) read_replies(link);
+    if (link->state == LINK_DIALING) continue_dial(link);
+    if (link->state == LINK_TLS_HANDSHAKE) continue_tls(link);
+    return resp_link_flush(link);
+}
+
+/* --- waiting --- */
+
+struct pollfd resp_link_pollfd(const struct resp_link *link) {
+    switch (link->state) {
+    case LINK_CLOSED:
+        return (struct pollfd){.fd = -1};
+    case LINK_DIALING:
+        return (struct pollfd){.fd = dial_fd(link->dial), .events = POLLIN};
+    case LINK_TLS_HANDSHAKE:
+        return (struct pollfd){.fd = link->resp.fd, .events = (short)link->resp.events};
+    default:
+        return (struct pollfd){.fd = link->resp.fd,
+                               .events = sendable_bytes(link) ? POLLIN | POLLOUT : POLLIN};
+    }
+}
+
+void resp_link_explain_timeout(const struct resp_link *link, int64_t waited_ns, pawl_error *error) {
+    if (link->state == LINK_DIALING)
+        dial_explain_timeout(link->dial, error);
+    else if (link->state == LINK_TLS_HANDSHAKE)
+        tls_timeout_error(&link->config->tls_options, link->name, error);
+    else
+        resp_report_wait_failure(&link->resp, 0, waited_ns, error);
+}
+
+bool resp_link_wait(struct resp_link *link, struct deadline deadline) {
+    int64_t start_ns = clock_now_ns();
+    bool open = link->state == LINK_DIALING ? resp_link_process(link) : resp_link_flush(link);
+
+    while (open && (link->state != LINK_READY || link->n_pending)) {
+        struct pollfd wanted = resp_link_pollfd(link);
+        int ready = clock_wait_fd(wanted.fd, wanted.events, deadline.at_ns, deadline.cancel_fd);
+        if (ready == 0) resp_link_explain_timeout(link, clock_now_ns() - start_ns, &link->error);
+        if (ready < 0) resp_report_wait_failure(&link->resp, ready, 0, &link->error);
+        open = ready == 1 ? resp_link_process(link) : fail(link);
+    }
+    return open;
+}
+
+void resp_store_reply(struct resp_outcome *outcome, void *data) {
+    *(redisReply **)data = outcome->reply;
+    outcome->reply = NULL;
+}
