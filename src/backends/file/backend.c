@@ -29,7 +29,9 @@ static int make_absolute(const char *path, bool authority, char ret[PATH_MAX], p
     return PAWL_OK;
 }
 
-static enum op_result file_open(const struct url *url, struct backend **ret, pawl_error *error) {
+static enum op_result file_open(const struct url *url, struct backend_caps *caps,
+                                struct backend **ret, pawl_error *error) {
+    (void)caps;
     char path[PATH_MAX];
     if (url_reject_unknown_params(url, error)) return OP_FAILED;
     if (url->n_hosts || url->user || url->password) {
@@ -88,8 +90,8 @@ static enum op_result file_connect(struct backend *backend, struct deadline dead
     return OP_OK;
 }
 
-static void file_disconnect(struct backend_conn *conn, bool forked) {
-    (void)forked;
+static void file_disconnect(struct backend_conn *conn, enum close_mode mode) {
+    (void)mode;
     if (conn->cached.fd >= 0) lockfile_close(&conn->cached);
     if (conn->dir) directory_close(conn->dir);
     free(conn);
@@ -118,26 +120,29 @@ static enum op_result file_tokens(struct backend_conn *conn, bool advance, uint6
     return counter_get_or_advance(conn->dir, advance, to, deadline, ret, error);
 }
 
+static const struct conn_ops conn_ops = {
+    .open = file_open,
+    .close = file_close,
+    .connect = file_connect,
+    .disconnect = file_disconnect,
+};
+
+static const struct admin_ops admin_ops = {
+    .list = file_list,
+    .doctor = file_doctor,
+    .tokens = file_tokens,
+};
+
 const struct backend_ops file_backend = {
     .caps = {.scheme = "file",
              .lease_scope = LEASE_SCOPE_NONE,
+             .local = true,
              .shared = true,
              .fifo = true,
              .safe_without_guard = true,
              .ttl_min_ms = 100,
              .ttl_max_ms = INT64_C(86400000)},
-    .open = file_open,
-    .close = file_close,
-    .connect = file_connect,
-    .disconnect = file_disconnect,
-    .fds = file_grant_fds,
-    .acquire = file_acquire,
-    .cancel = file_cancel,
-    .release = file_release,
-    .verify = file_verify,
-    .is_intact = file_is_intact,
-    .free_grant = file_free_grant,
-    .list = file_list,
-    .doctor = file_doctor,
-    .tokens = file_tokens,
+    .conn = &conn_ops,
+    .lock = &file_lock_ops,
+    .admin = &admin_ops,
 };

@@ -14,6 +14,11 @@ enum {
     POLL_INTERVAL_MS = 10,         /* used when there is no waiter thread */
 };
 
+struct file_grant {
+    pthread_mutex_t mutex; /* another thread can check the file while it is being released */
+    struct lockfile file;  /* not allocated in full; see lockfile_size */
+};
+
 /* A fork invalidates cached files. The child inherits their descriptors, and would keep a lock
  * that the parent later acquired through one of them. */
 static atomic_uint fork_count;
@@ -110,14 +115,15 @@ static bool issue_token(struct backend_conn *conn, const struct lockfile *file,
 }
 
 /* Turns a locked file into a grant. On failure, unlocks and closes it. */
-static enum op_result complete_grant(struct backend_conn *conn, struct lock_request *request,
-                                     struct lockfile *file, struct deadline deadline,
-                                     struct lock_grant *ret, pawl_error *error) {
+static enum op_result complete_grant(struct backend_conn *conn, struct call *call,
+                                     struct lockfile *file) {
+    const struct lock_request *request = call->request;
+    pawl_error *error = &call->error;
     uint64_t token;
-    struct lockfile *held = malloc(lockfile_size(file));
+    struct file_grant *held = malloc(offsetof(struct file_grant, file) + lockfile_size(file));
     if (!held) error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     if (!held || (!file->header_checked && lockfile_recheck(conn->dir, file, error)) ||
-        !issue_token(conn, file, deadline, &token, error)) {
+        !issue_token(conn, file, call->deadline, &token, error)) {
         unlock_and_close(file);
         free(held);
         return OP_FAILED;
@@ -125,18 +131,18 @@ static enum op_result complete_grant(struct backend_conn *conn, struct lock_requ
 
     if (request->shared) lockfile_leave_queue(file);
     write_record(file, request, token);
-    memcpy(held, file, lockfile_size(file));
-    ret->token = token;
-    ret->remaining_ms = -1;
-    ret->pinned_conn = NULL;
-    ret->priv = held;
+    pthread_mutex_init(&held->mutex, NULL);
+    memcpy(&held->file, file, lockfile_size(file));
+    call->grant->token = token;
+    call->grant->remaining_ms = -1;
+    call->grant->priv = held;
     return OP_OK;
 }
 
 static void describe_holder(int fd, struct lock_busy_info *busy) {
     struct slot slot;
-    busy->foreign = !lockfile_holder(fd, &slot);
-    if (!busy->foreign) snprintf(busy->holder, sizeof busy->holder, "%s", slot.holder_info);
+    if (lockfile_holder(fd, &slot))
+        snprintf(busy->holder, sizeof busy->holder, "%s", slot.holder_info);
 }
 
 static enum op_result fail_acquire(struct lockfile *file, int errnum, pawl_error *error) {
@@ -148,11 +154,12 @@ static enum op_result fail_acquire(struct lockfile *file, int errnum, pawl_error
 }
 
 /* Handles a busy lock. With `queue`, starts a waiter unless request->priv already has one. */
-static enum op_result handle_busy(const struct backend_conn *conn, struct lock_request *request,
-                                  struct lockfile *file, bool queue,
-                                  struct lock_busy_info *ret_busy, pawl_error *error) {
+static enum op_result handle_busy(const struct backend_conn *conn, struct call *call,
+                                  struct lockfile *file) {
+    struct lock_request *request = call->request;
+    pawl_error *error = &call->error;
     struct file_waiter *waiter = request->priv;
-    queue = queue && (waiter || waiter_is_supported());
+    bool queue = waiter || (call->queue && waiter_is_supported());
     struct lock_busy_info busy = {.retry_after_ms =
                                       queue ? PATH_CHECK_INTERVAL_MS : POLL_INTERVAL_MS,
                                   .wake_fd = -1,
@@ -168,14 +175,14 @@ static enum op_result handle_busy(const struct backend_conn *conn, struct lock_r
     } else if (!waiter)
         lockfile_close(file);
     if (waiter) busy.wake_fd = waiter_fd(waiter);
-    *ret_busy = busy;
+    call->busy = busy;
     return OP_REJECTED;
 }
 
 /* Opens the file and tries to lock it. Starts again if the file was replaced in the meantime. */
-static enum op_result try_acquire(struct backend_conn *conn, struct lock_request *request,
-                                  bool queue, struct deadline deadline, struct lock_grant *ret,
-                                  struct lock_busy_info *ret_busy, pawl_error *error) {
+static enum op_result try_acquire(struct backend_conn *conn, struct call *call) {
+    struct lock_request *request = call->request;
+    pawl_error *error = &call->error;
     struct lockfile file;
     for (int tries = 0; tries < MAX_REOPENS; tries++) {
         if (open_lock_file(conn, request, &file, error)) return OP_FAILED;
@@ -186,8 +193,7 @@ static enum op_result try_acquire(struct backend_conn *conn, struct lock_request
         /* Overwriting the file would change its size, so the header need not be read again. */
         if (file.has_header && file.size == size) file.header_checked = true;
         if (current)
-            return busy ? handle_busy(conn, request, &file, queue, ret_busy, error)
-                        : complete_grant(conn, request, &file, deadline, ret, error);
+            return busy ? handle_busy(conn, call, &file) : complete_grant(conn, call, &file);
         unlock_and_close(&file);
         if (!file.by_path && directory_refresh(conn->dir, error)) return OP_FAILED;
     }
@@ -197,91 +203,108 @@ static enum op_result try_acquire(struct backend_conn *conn, struct lock_request
     return OP_FAILED;
 }
 
-enum op_result file_acquire(struct backend_conn *conn, struct lock_request *request, bool queue,
-                            struct deadline deadline, struct lock_grant *ret,
-                            struct lock_busy_info *ret_busy, pawl_error *error) {
+static enum op_result acquire_or_resume(struct backend_conn *conn, struct call *call) {
+    struct lock_request *request = call->request;
+    pawl_error *error = &call->error;
     struct file_waiter *waiter = request->priv;
     struct lockfile file;
     int errnum;
     if (file_open_directory(conn, request->name, error)) return OP_FAILED;
-    if (!waiter) return try_acquire(conn, request, queue, deadline, ret, ret_busy, error);
+    if (!waiter) return try_acquire(conn, call);
     if (!waiter_collect(waiter, &file, &errnum)) {
         if (lockfile_is_current(waiter_file(waiter)))
-            return handle_busy(conn, request, waiter_file(waiter), true, ret_busy, error);
+            return handle_busy(conn, call, waiter_file(waiter));
         /* The file was removed or replaced, so other clients now lock a different one. */
         waiter_cancel(waiter);
         request->priv = NULL;
-        return try_acquire(conn, request, queue, deadline, ret, ret_busy, error);
+        return try_acquire(conn, call);
     }
 
     request->priv = NULL;
     if (errnum) return fail_acquire(&file, errnum, error);
-    if (lockfile_is_current(&file))
-        return complete_grant(conn, request, &file, deadline, ret, error);
+    if (lockfile_is_current(&file)) return complete_grant(conn, call, &file);
 
     unlock_and_close(&file);
-    return try_acquire(conn, request, queue, deadline, ret, ret_busy, error);
+    return try_acquire(conn, call);
 }
 
-enum op_result file_cancel(struct backend_conn *conn, struct lock_request *request,
-                           struct deadline deadline, pawl_error *error) {
-    (void)conn;
-    (void)deadline;
-    (void)error;
-    if (request->priv) waiter_cancel(request->priv);
+static void file_acquire(struct backend_conn *conn, struct call *call) {
+    call_complete(call, acquire_or_resume(conn, call));
+}
+
+/* In a forked child, the waiter has no thread, and closing the backend frees it. */
+static void file_free_request(struct lock_request *request, bool forked) {
+    if (request->priv && !forked) waiter_cancel(request->priv);
     request->priv = NULL;
-    return OP_OK;
+}
+
+static void file_cancel(struct backend_conn *conn, struct call *call) {
+    (void)conn;
+    file_free_request(call->request, false);
+    call_complete(call, OP_OK);
 }
 
 /* --- Holding and releasing --- */
 
-enum op_result file_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
-                            struct deadline deadline, enum op_result ret[], pawl_error *error) {
-    (void)deadline;
-    (void)error;
-    for (int i = 0; i < n; i++) {
-        struct lockfile *file = grants[i]->priv;
-        if (file->lock_fd < 0) { /* already released */
-            ret[i] = OP_REJECTED;
-            continue;
-        }
-        /* If the file was removed, renamed or replaced, another client may have held the lock
-         * too. */
-        ret[i] = lockfile_is_still_current(file) ? OP_OK : OP_REJECTED;
-        lockfile_unlock(file);
-        if (ret[i] == OP_OK && !file->fd_exported && !file->by_path) cache_file(conn, file);
-    }
-    return OP_OK;
+static enum op_result unlock_file(struct backend_conn *conn, struct lockfile *file) {
+    if (file->lock_fd < 0) return OP_REJECTED; /* already released */
+
+    /* If the file was removed, renamed or replaced, another client may have held the lock too. */
+    bool current = lockfile_is_still_current(file);
+    lockfile_unlock(file);
+    if (current && !file->fd_exported && !file->by_path) cache_file(conn, file);
+    return current ? OP_OK : OP_REJECTED;
 }
 
-bool file_is_intact(const struct lock_grant *held) {
-    const struct lockfile *file = held->priv;
-    return file->lock_fd >= 0 && lockfile_is_intact(file);
+static void file_release(struct backend_conn *conn, struct call *call) {
+    struct file_grant *held = call->grant->priv;
+    pthread_mutex_lock(&held->mutex);
+    enum op_result result = unlock_file(conn, &held->file);
+    pthread_mutex_unlock(&held->mutex);
+    call_complete(call, result);
 }
 
-enum op_result file_verify(struct backend_conn *conn, const struct lock_grant *held,
-                           struct deadline deadline, pawl_error *error) {
+static bool file_is_intact(const struct lock_grant *grant) {
+    struct file_grant *held = grant->priv;
+    pthread_mutex_lock(&held->mutex);
+    bool intact = held->file.lock_fd >= 0 && lockfile_is_intact(&held->file);
+    pthread_mutex_unlock(&held->mutex);
+    return intact;
+}
+
+static void file_verify(struct backend_conn *conn, struct call *call) {
     (void)conn;
-    (void)deadline;
-    (void)error;
-    return file_is_intact(held) ? OP_OK : OP_REJECTED;
+    call_complete(call, file_is_intact(call->grant) ? OP_OK : OP_REJECTED);
 }
 
 /* Closes the file without unlocking it, so that a forked child does not release its parent's
  * lock. */
-void file_free_grant(struct lock_grant *held, bool forked) {
-    (void)forked;
-    struct lockfile *file = held->priv;
-    if (file->lock_fd >= 0) lockfile_close(file);
-    free(file);
-    held->priv = NULL;
+static void file_free_grant(struct lock_grant *grant, bool forked) {
+    struct file_grant *held = grant->priv;
+    if (held->file.lock_fd >= 0) lockfile_close(&held->file);
+    if (!forked) pthread_mutex_destroy(&held->mutex);
+    free(held);
+    grant->priv = NULL;
 }
 
-int file_grant_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max) {
-    (void)conn;
-    if (!grant || max < 1) return 0;
-    struct lockfile *file = grant->priv;
-    file->fd_exported = true;
-    *ret = file->lock_fd;
-    return 1;
+static int file_grant_fds(const struct lock_grant *grant, int *ret, int max) {
+    if (max < 1) return 0;
+
+    struct file_grant *held = grant->priv;
+    pthread_mutex_lock(&held->mutex);
+    held->file.fd_exported = true;
+    *ret = held->file.lock_fd;
+    pthread_mutex_unlock(&held->mutex);
+    return *ret >= 0 ? 1 : 0;
 }
+
+const struct lock_ops file_lock_ops = {
+    .acquire = file_acquire,
+    .cancel = file_cancel,
+    .release = file_release,
+    .verify = file_verify,
+    .is_intact = file_is_intact,
+    .grant_fds = file_grant_fds,
+    .free_grant = file_free_grant,
+    .free_request = file_free_request,
+};

@@ -28,17 +28,5 @@ bool file_is_path_lock(const struct backend_conn *conn, const char *name);
  * `name` is NULL for requests that concern no single lock. */
 int file_open_directory(struct backend_conn *conn, const char *name, pawl_error *error);
 
-/* backend.h documents these operations. */
-enum op_result file_acquire(struct backend_conn *conn, struct lock_request *request, bool queue,
-                            struct deadline deadline, struct lock_grant *ret,
-                            struct lock_busy_info *ret_busy, pawl_error *error);
-enum op_result file_cancel(struct backend_conn *conn, struct lock_request *request,
-                           struct deadline deadline, pawl_error *error);
-enum op_result file_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
-                            struct deadline deadline, enum op_result ret[], pawl_error *error);
-bool file_is_intact(const struct lock_grant *held);
-enum op_result file_verify(struct backend_conn *conn, const struct lock_grant *held,
-                           struct deadline deadline, pawl_error *error);
-void file_free_grant(struct lock_grant *held, bool forked);
-int file_grant_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max);
+extern const struct lock_ops file_lock_ops;
 #endif

@@ -19,9 +19,10 @@ int64_t (*mem_clock)(void) = clock_now_ns;
 typedef unsigned char owner_id[16];
 
 struct backend {
-    struct store *store;
-    int wake_fd;     /* -1 while the notification channel is closed */
-    owner_id *woken; /* notifications that have not been read */
+    const char *name;
+    struct store *store; /* NULL until the first connection, because the process may still fork */
+    int wake_fd;         /* -1 while the notification channel is closed */
+    owner_id *woken;     /* notifications that have not been read */
     size_t n_woken;
     size_t woken_capacity;
     bool missed; /* a notification was dropped, so wake all waiters */
@@ -63,7 +64,9 @@ static struct store *find_or_create_store(const char *name) {
     return store;
 }
 
-static enum op_result mem_open(const struct url *url, struct backend **ret, pawl_error *error) {
+static enum op_result mem_open(const struct url *url, struct backend_caps *caps,
+                               struct backend **ret, pawl_error *error) {
+    (void)caps;
     static pthread_once_t once = PTHREAD_ONCE_INIT;
     if (url->authority) {
         error_set(error, PAWL_EINVALID, NULL, "url %s: write mem: or mem:NAME, without //",
@@ -74,15 +77,12 @@ static enum op_result mem_open(const struct url *url, struct backend **ret, pawl
     if (url_reject_unknown_params(url, error)) return OP_FAILED;
     pthread_once(&once, register_fork_handler);
     struct backend *backend = calloc(1, sizeof *backend);
-    LOCK_STORES;
-    struct store *store = backend ? find_or_create_store(url->path) : NULL;
-    if (!store) {
-        free(backend);
+    if (!backend) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return OP_FAILED;
     }
 
-    *backend = (struct backend){.store = store, .wake_fd = -1};
+    *backend = (struct backend){.name = url->path, .wake_fd = -1};
     *ret = backend;
     return OP_OK;
 }
@@ -101,7 +101,7 @@ static void mem_notify_close(struct backend *backend, bool forked) {
         return;
     }
     LOCK_STORES;
-    if (backend->wake_fd >= 0) store_remove_listener(backend->store, backend);
+    if (backend->store && backend->wake_fd >= 0) store_remove_listener(backend->store, backend);
     close_notifier(backend);
 }
 
@@ -113,7 +113,10 @@ static void mem_close(struct backend *backend, bool forked) {
 static enum op_result mem_connect(struct backend *backend, struct deadline deadline,
                                   struct backend_conn **ret, pawl_error *error) {
     (void)deadline;
-    struct backend_conn *conn = malloc(sizeof *conn);
+    LOCK_STORES;
+    if (!backend->store) backend->store = find_or_create_store(backend->name);
+
+    struct backend_conn *conn = backend->store ? malloc(sizeof *conn) : NULL;
     if (!conn) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return OP_FAILED;
@@ -123,17 +126,9 @@ static enum op_result mem_connect(struct backend *backend, struct deadline deadl
     return OP_OK;
 }
 
-static void mem_disconnect(struct backend_conn *conn, bool forked) {
-    (void)forked;
+static void mem_disconnect(struct backend_conn *conn, enum close_mode mode) {
+    (void)mode;
     free(conn);
-}
-
-static int mem_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max) {
-    (void)conn;
-    (void)grant;
-    (void)ret;
-    (void)max;
-    return 0;
 }
 
 /* --- notifications --- */
@@ -198,64 +193,48 @@ static enum op_result mem_notify_read(struct backend *backend, notify_wake_fn *w
 
 /* --- lock operations --- */
 
-static enum op_result mem_acquire(struct backend_conn *conn, struct lock_request *request,
-                                  bool queue, struct deadline deadline, struct lock_grant *ret,
-                                  struct lock_busy_info *ret_busy, pawl_error *error) {
-    (void)deadline;
+static void mem_acquire(struct backend_conn *conn, struct call *call) {
     struct backend *backend = conn->backend;
     LOCK_STORES;
-    return store_acquire(backend->store, request, queue, backend->wake_fd >= 0 ? backend : NULL,
-                         queue_notification, mem_clock(), ret, ret_busy, error);
+    void *listener = backend->wake_fd >= 0 ? backend : NULL;
+    enum op_result result =
+        store_acquire(backend->store, call->request, call->queue, listener, queue_notification,
+                      mem_clock(), call->grant, &call->busy, &call->error);
+    call_complete(call, result);
 }
 
-static enum op_result mem_cancel(struct backend_conn *conn, struct lock_request *request,
-                                 struct deadline deadline, pawl_error *error) {
-    (void)deadline;
-    (void)error;
+static void mem_cancel(struct backend_conn *conn, struct call *call) {
     LOCK_STORES;
-    return store_cancel(conn->backend->store, request, queue_notification, mem_clock())
-               ? OP_OK
-               : OP_REJECTED;
+    bool found = store_cancel(conn->backend->store, call->request, queue_notification, mem_clock());
+    call_complete(call, found ? OP_OK : OP_REJECTED);
 }
 
-static enum op_result mem_release(struct backend_conn *conn, struct lock_grant *const grants[],
-                                  int n, struct deadline deadline, enum op_result ret[],
-                                  pawl_error *error) {
-    (void)deadline;
-    (void)error;
+static void mem_release(struct backend_conn *conn, struct call *call) {
     LOCK_STORES;
-    for (int i = 0; i < n; i++)
-        ret[i] = store_release(conn->backend->store, grants[i], queue_notification, mem_clock())
-                     ? OP_OK
-                     : OP_REJECTED;
-    return OP_OK;
+    bool found = store_release(conn->backend->store, call->grant, queue_notification, mem_clock());
+    call_complete(call, found ? OP_OK : OP_REJECTED);
 }
 
-static enum op_result mem_renew(struct backend_conn *conn, struct backend_lease *const leases[],
-                                int n, struct deadline deadline, enum op_result ret[],
-                                int64_t ret_remaining_ms[], pawl_error *error) {
-    (void)deadline;
-    (void)error;
+static void mem_renew(struct backend_conn *conn, struct call *call) {
     LOCK_STORES;
-
-    for (int i = 0; i < n; i++) {
-        int64_t remaining_ms = store_renew(conn->backend->store, leases[i]->grant,
-                                           leases[i]->ttl_ms, queue_notification, mem_clock());
-        ret[i] = remaining_ms >= 0 ? OP_OK : OP_REJECTED;
-        if (remaining_ms >= 0) ret_remaining_ms[i] = remaining_ms;
+    for (int i = 0; i < call->n_renewals; i++) {
+        struct lease_renewal *renewal = &call->renewals[i];
+        const struct backend_lease *lease = renewal->lease;
+        renewal->remaining_ms = store_renew(conn->backend->store, lease->grant, lease->ttl_ms,
+                                            queue_notification, mem_clock());
+        renewal->result = renewal->remaining_ms >= 0 ? OP_OK : OP_REJECTED;
     }
-    return OP_OK;
+    call_complete(call, OP_OK);
 }
 
-static enum op_result mem_verify(struct backend_conn *conn, const struct lock_grant *grant,
-                                 struct deadline deadline, pawl_error *error) {
-    (void)deadline;
-    (void)error;
+static void mem_verify(struct backend_conn *conn, struct call *call) {
     LOCK_STORES;
-    return store_renew(conn->backend->store, grant, 0, queue_notification, mem_clock()) >= 0
-               ? OP_OK
-               : OP_REJECTED;
+    int64_t remaining_ms =
+        store_renew(conn->backend->store, call->grant, 0, queue_notification, mem_clock());
+    call_complete(call, remaining_ms >= 0 ? OP_OK : OP_REJECTED);
 }
+
+/* --- administration --- */
 
 static enum op_result mem_break(struct backend_conn *conn, const struct lock_request *request,
                                 bool immediate, struct deadline deadline, struct break_result *ret,
@@ -264,11 +243,6 @@ static enum op_result mem_break(struct backend_conn *conn, const struct lock_req
     LOCK_STORES;
     return store_break(conn->backend->store, request, immediate, queue_notification, mem_clock(),
                        ret, error);
-}
-
-static void mem_free_grant(struct lock_grant *grant, bool forked) {
-    (void)grant;
-    (void)forked;
 }
 
 static enum op_result mem_list(struct backend_conn *conn, const char *name,
@@ -308,32 +282,50 @@ static enum op_result mem_tokens(struct backend_conn *conn, bool advance, uint64
     return OP_OK;
 }
 
+static const struct conn_ops conn_ops = {
+    .open = mem_open,
+    .close = mem_close,
+    .connect = mem_connect,
+    .disconnect = mem_disconnect,
+};
+
+static const struct lock_ops lock_ops = {
+    .acquire = mem_acquire,
+    .cancel = mem_cancel,
+    .release = mem_release,
+    .verify = mem_verify,
+};
+
+static const struct lease_ops lease_ops = {
+    .renew = mem_renew,
+};
+
+static const struct notify_ops notify_ops = {
+    .open = mem_notify_open,
+    .fd = mem_notify_fd,
+    .read = mem_notify_read,
+    .close = mem_notify_close,
+};
+
+static const struct admin_ops admin_ops = {
+    .list = mem_list,
+    .break_lock = mem_break,
+    .tokens = mem_tokens,
+};
+
 extern const struct backend_ops mem_backend;
 const struct backend_ops mem_backend = {
     .caps = {.scheme = "mem",
              .lease_scope = LEASE_SCOPE_LOCK,
              .shared = true,
              .fifo = true,
-             .notifications = true,
+             .local = true,
              .renew_batch = 1000,
              .ttl_min_ms = 100,
              .ttl_max_ms = 86400000},
-    .open = mem_open,
-    .close = mem_close,
-    .connect = mem_connect,
-    .disconnect = mem_disconnect,
-    .fds = mem_fds,
-    .acquire = mem_acquire,
-    .cancel = mem_cancel,
-    .release = mem_release,
-    .renew = mem_renew,
-    .verify = mem_verify,
-    .free_grant = mem_free_grant,
-    .list = mem_list,
-    .break_lock = mem_break,
-    .tokens = mem_tokens,
-    .notify_open = mem_notify_open,
-    .notify_fd = mem_notify_fd,
-    .notify_read = mem_notify_read,
-    .notify_close = mem_notify_close,
+    .conn = &conn_ops,
+    .lock = &lock_ops,
+    .lease = &lease_ops,
+    .notify = &notify_ops,
+    .admin = &admin_ops,
 };

@@ -200,7 +200,8 @@ static enum op_result grant_lock(struct store *store, struct store_lock *lock,
     entry->expires_ns = now + request->ttl_ms * NS_PER_MS;
     entry->since_us = wall_us;
     entry->listener = NULL;
-    *ret = (struct lock_grant){.token = token, .remaining_ms = request->ttl_ms};
+    ret->token = token;
+    ret->remaining_ms = request->ttl_ms;
     return OP_OK;
 }
 
@@ -235,8 +236,8 @@ static enum op_result try_acquire(struct store *store, struct store_lock *lock,
     bool available = advance_queue(lock, request->owner, request->shared, wake, now);
     const struct store_entry *holder = find_by_owner(&lock->holders, request->owner);
     if (holder) {
-        *ret = (struct lock_grant){.token = holder->token,
-                                   .remaining_ms = (holder->expires_ns - now) / NS_PER_MS};
+        ret->token = holder->token;
+        ret->remaining_ms = (holder->expires_ns - now) / NS_PER_MS;
         return OP_OK;
     }
 

@@ -33,7 +33,7 @@ typedef void store_wake(void *listener, const unsigned char owner[16]);
 /* Returns NULL if memory is exhausted. */
 struct store *store_new(const char *name, int64_t wall_us);
 
-/* Implements backend_ops.acquire. A waiter without a listener has to poll. */
+/* Implements lock_ops.acquire. A waiter without a listener has to poll. */
 enum op_result store_acquire(struct store *, const struct lock_request *, bool queue,
                              void *listener, store_wake *, int64_t now_ns, struct lock_grant *ret,
                              struct lock_busy_info *ret_busy, pawl_error *);
@@ -47,7 +47,7 @@ bool store_release(struct store *, const struct lock_grant *, store_wake *, int6
 int64_t store_renew(struct store *, const struct lock_grant *, int64_t ttl_ms, store_wake *,
                     int64_t now_ns);
 
-/* Implements backend_ops.break_lock. */
+/* Implements admin_ops.break_lock. */
 enum op_result store_break(struct store *, const struct lock_request *, bool immediate,
                            store_wake *, int64_t now_ns, struct break_result *ret, pawl_error *);
 
