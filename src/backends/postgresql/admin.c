@@ -12,8 +12,6 @@
 #define BREAK_POLL_MS 20
 #define BREAK_GRACE_MS 2000 /* lets the last poll finish, so that the error can name the holder */
 
-/* Every query on pg_locks returns the holder's columns first. */
-enum { HOLDER_APPLICATION, HOLDER_PID, HOLDER_USER, HOLDER_ADDRESS, HOLDER_COLUMN_COUNT };
 enum {
     LIST_CLASSID = HOLDER_COLUMN_COUNT,
     LIST_OBJID,
@@ -41,7 +39,10 @@ static bool is_pawl_session(const PGresult *result, int row) {
     return strncmp(application, APPLICATION_PREFIX, strlen(APPLICATION_PREFIX)) == 0;
 }
 
-static void format_holder_info(const PGresult *result, int row, char ret[HOLDER_INFO_SIZE]) {
+void pg_admin_format_holder(const PGresult *result, int row, char ret[HOLDER_INFO_SIZE]) {
+    *ret = 0;
+    if (row >= PQntuples(result)) return;
+
     const char *application = PQgetvalue(result, row, HOLDER_APPLICATION);
     if (is_pawl_session(result, row)) {
         snprintf(ret, HOLDER_INFO_SIZE, "%s", application + strlen(APPLICATION_PREFIX));
@@ -51,24 +52,10 @@ static void format_holder_info(const PGresult *result, int row, char ret[HOLDER_
     const char *command = *application ? application : "a session";
     if (PQgetisnull(result, row, HOLDER_PID)) command = "a prepared transaction";
 
-    *ret = 0;
     append_field(ret, "host", PQgetvalue(result, row, HOLDER_ADDRESS));
     append_field(ret, "user", PQgetvalue(result, row, HOLDER_USER));
     append_field(ret, "command", command);
     append_field(ret, "pid", PQgetvalue(result, row, HOLDER_PID));
-}
-
-void pg_admin_find_holder(struct backend_conn *conn, const struct lock_request *request,
-                          struct deadline deadline, char ret[HOLDER_INFO_SIZE]) {
-    struct key key;
-    *ret = 0;
-    if (!key_from_name(conn->backend->key_mode, request->name, request->name_len, &key, NULL))
-        return;
-
-    AUTO_RESULT result = NULL;
-    enum op_result status =
-        query_prepared(conn, STATEMENT_HOLDER, key.count, key.values, deadline, &result, NULL);
-    if (status == OP_OK && PQntuples(result) > 0) format_holder_info(result, 0, ret);
 }
 
 /* --- listing --- */
@@ -83,7 +70,7 @@ static bool build_filter(enum key_mode mode, const char *name, struct key *ret_k
                          char ret_sql[FILTER_SIZE], pawl_error *error) {
     char by_raw_key[200] = "false";
     int64_t raw[2];
-    int raw_count = key_parse_raw(name, raw);
+    int raw_count = pg_key_parse_raw(name, raw);
     if (raw_count > 0) {
         bool is_pair = raw_count == 2;
         char literal[32];
@@ -94,8 +81,9 @@ static bool build_filter(enum key_mode mode, const char *name, struct key *ret_k
     }
 
     char by_name[400] = "false";
-    if (key_from_name(mode, name, strlen(name), ret_key, raw_count > 0 ? NULL : error))
-        snprintf(by_name, sizeof by_name, HAS_KEY_FORMAT, key_objsubid(mode), key_packed_sql(mode));
+    if (pg_key_from_name(mode, name, strlen(name), ret_key, raw_count > 0 ? NULL : error))
+        snprintf(by_name, sizeof by_name, HAS_KEY_FORMAT, pg_key_objsubid(mode),
+                 pg_key_packed_sql(mode));
     else if (raw_count > 0)
         ret_key->count = 0;
     else
@@ -139,9 +127,9 @@ static void report_rows(enum key_mode mode, const PGresult *result, const char *
         char key[48];
         char holder_info[HOLDER_INFO_SIZE];
         format_key(mode, result, row, key, sizeof key);
-        format_holder_info(result, row, holder_info);
+        pg_admin_format_holder(result, row, holder_info);
 
-        /* For pawl's waiters, the server knows only when the current slice began (lock.c). */
+        /* For pawl's waiters, the server knows only when the current slice began (wait.h). */
         bool start_is_known = position > 0 && !is_pawl_session(result, row);
         struct lock_record record = {
             .name = name ? name : key,
@@ -162,20 +150,21 @@ enum op_result pg_admin_list(struct backend_conn *conn, const char *name, lock_r
     char filter[FILTER_SIZE] = "true";
     if (name && !build_filter(mode, name, &key, filter, error)) return OP_FAILED;
 
-    /* The query hides the advisory locks that guarded writers register with (sql/fence.sql). */
+    /* The query hides gates (wait.h) and the locks of guarded writers (sql/fence.sql). */
     const char *wait_start = PQserverVersion(conn->pq) >= 140000 ? "l.waitstart" : "a.state_change";
     char sql[SQL_SIZE];
     snprintf(sql, sizeof sql,
              "SELECT " HOLDER_COLUMNS_SQL ", l.classid, l.objid, l.objsubid, l.granted, l.mode, "
              "coalesce((extract(epoch FROM %s) * 1000)::int8, 0) AS since_ms "
              "FROM pg_locks l " JOIN_ACTIVITY_SQL " "
-             "WHERE " IS_ADVISORY_SQL " AND %s AND (l.classid, l.objsubid) <> (%d, %d) "
+             "WHERE " IS_ADVISORY_SQL " AND %s "
+             "AND NOT (l.classid IN (%d, %d) AND l.objsubid = %d) "
              "ORDER BY l.classid, l.objid, l.objsubid, l.granted DESC, since_ms, a.pid",
-             wait_start, filter, FENCE_LOCK_CLASS, OBJSUBID_PAIR);
+             wait_start, filter, FENCE_LOCK_CLASS, GATE_LOCK_CLASS, OBJSUBID_PAIR);
 
     AUTO_RESULT result = NULL;
     enum op_result status =
-        query_unprepared(conn, sql, key.count, key.values, deadline, &result, error);
+        pg_query_unprepared(conn, sql, key.count, key.values, deadline, &result, error);
     if (status == OP_OK) report_rows(mode, result, name, callback, data);
     return status;
 }
@@ -199,7 +188,7 @@ static enum op_result query_holders(struct backend_conn *conn, const char *name,
              "ON l.pid IS NULL AND prepared.virtualtransaction = l.virtualtransaction "
              "WHERE " IS_ADVISORY_SQL " AND l.granted AND %s",
              terminate ? ", pg_terminate_backend(l.pid)" : "", filter);
-    return query_unprepared(conn, sql, key.count, key.values, deadline, ret, error);
+    return pg_query_unprepared(conn, sql, key.count, key.values, deadline, ret, error);
 }
 
 /* Returns the row in `current` of a terminated session that still holds the lock, or -1. */
@@ -250,7 +239,7 @@ enum op_result pg_admin_break_lock(struct backend_conn *conn, const struct lock_
     enum op_result status = query_holders(conn, request->name, true, deadline, &holders, error);
     if (status != OP_OK) return status;
     if (PQntuples(holders) == 0) return OP_REJECTED;
-    format_holder_info(holders, 0, ret->holder);
+    pg_admin_format_holder(holders, 0, ret->holder);
 
     /* A prepared transaction has no session to terminate. */
     for (int row = 0; row < PQntuples(holders); row++) {
@@ -282,7 +271,7 @@ static enum op_result advance_tokens(struct backend_conn *conn, uint64_t to,
     snprintf(clock_text, sizeof clock_text, "%" PRId64, clock_wall_us());
 
     AUTO_RESULT result = NULL;
-    enum op_result status = query_unprepared(conn, sql, 2, values, deadline, &result, error);
+    enum op_result status = pg_query_unprepared(conn, sql, 2, values, deadline, &result, error);
     if (status != OP_OK || PQntuples(result) == 1) return status;
 
     error_set(error, PAWL_EUNSAFE, conn->node,
@@ -302,12 +291,12 @@ enum op_result pg_admin_tokens(struct backend_conn *conn, bool advance, uint64_t
 
     /* With token=off, connecting did not check the schema. */
     enum op_result status =
-        conn->backend->tokens ? OP_OK : schema_check(conn, false, deadline, error);
+        conn->backend->tokens ? OP_OK : pg_schema_check(conn, false, deadline, error);
     if (status == OP_OK && advance) status = advance_tokens(conn, to, deadline, error);
     if (status != OP_OK) return status;
 
     AUTO_RESULT result = NULL;
-    status = query_unprepared(conn, sql, 0, NULL, deadline, &result, error);
+    status = pg_query_unprepared(conn, sql, 0, NULL, deadline, &result, error);
     if (status != OP_OK) return status;
 
     *ret = (struct token_info){

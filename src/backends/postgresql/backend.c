@@ -5,16 +5,21 @@
 #include <stdlib.h>
 #include <string.h>
 
-#define INITIAL_TTL_MS 15000 /* applies until configure() is called */
+#define INITIAL_TTL_MS 15000 /* applies until start() is called */
 
-static void close_backend(struct backend *backend, bool forked) {
+/* The end of every transaction takes time proportional to the number of locks in its session. */
+#define MAX_LOCKS_PER_SESSION 1500
+
+void pg_close(struct backend *backend, bool forked) {
     (void)forked;
-    statements_free(backend);
+    pg_statements_free(backend);
     PQconninfoFree(backend->dsn);
     free(backend);
 }
 
-static enum op_result open_backend(const struct url *url, struct backend **ret, pawl_error *error) {
+enum op_result pg_open(const struct url *url, struct backend_caps *caps, struct backend **ret,
+                       pawl_error *error) {
+    (void)caps;
     struct backend *backend = calloc(1, sizeof *backend);
     if (!backend) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -24,7 +29,7 @@ static enum op_result open_backend(const struct url *url, struct backend **ret, 
     strcpy(backend->application, "pawl");
 
     if (!pg_config_parse(url, backend, error)) goto fail;
-    if (!statements_build(backend)) {
+    if (!pg_statements_build(backend)) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         goto fail;
     }
@@ -32,7 +37,7 @@ static enum op_result open_backend(const struct url *url, struct backend **ret, 
     return OP_OK;
 
 fail:
-    close_backend(backend, false);
+    pg_close(backend, false);
     return OP_FAILED;
 }
 
@@ -53,9 +58,10 @@ static void append_field(char application[PG_NAME_SIZE], const char *holder_info
 }
 
 /* Other clients read the holder info from application_name, which is limited to 63 bytes. */
-static void configure(struct backend *backend, int64_t ttl_ms, const char *holder_info) {
+static void start(struct backend *backend, const struct client_info *client) {
     static const char *const by_priority[] = {"pid=", "label=", "host=", "command=", "user="};
-    backend->ttl_ms = ttl_ms;
+    const char *holder_info = client->holder_info;
+    backend->ttl_ms = client->ttl_ms;
 
     strcpy(backend->application, APPLICATION_PREFIX);
     if (strlen(APPLICATION_PREFIX) + strlen(holder_info) < sizeof backend->application) {
@@ -66,34 +72,55 @@ static void configure(struct backend *backend, int64_t ttl_ms, const char *holde
         append_field(backend->application, holder_info, by_priority[i]);
 }
 
-static const char *init_script(void) {
-    return pawl_sql;
+static enum conn_status process(struct backend_conn *conn, const struct wait_set *ready,
+                                pawl_error *error) {
+    (void)ready;
+    if (pg_wait_is_parked(conn)) return pg_pipeline_flush(conn, error);
+    return pg_pipeline_process(conn, error);
 }
 
-static const struct backend_ops postgresql_backend = {
-    .caps = {.scheme = "postgresql",
-             .lease_scope = LEASE_SCOPE_NONE,
-             .session_scoped = true,
-             .shared = true,
-             .fifo = true,
-             .max_grants_per_conn = 256},
-    .open = open_backend,
-    .close = close_backend,
-    .configure = configure,
+static const struct conn_ops conn_ops = {
+    .open = pg_open,
+    .start = start,
+    .close = pg_close,
     .connect = pg_connect,
     .disconnect = pg_disconnect,
-    .ping = query_ping,
-    .fds = pg_conn_fds,
+    .flush = pg_pipeline_flush,
+    .wait_set = pg_pipeline_wait_set,
+    .process = process,
+    .explain_timeout = pg_explain_timeout,
+};
+
+static const struct lock_ops lock_ops = {
     .acquire = pg_lock_acquire,
-    .cancel = pg_lock_cancel,
+    .cancel = pg_wait_cancel,
     .release = pg_lock_release,
     .verify = pg_lock_verify,
-    .free_grant = pg_lock_free_grant,
+    .grant_fds = pg_grant_fds,
+    .free_grant = pg_grant_free,
+};
+
+static const struct session_ops session_ops = {.ping = pg_lock_ping};
+
+static const struct admin_ops admin_ops = {
     .list = pg_admin_list,
     .break_lock = pg_admin_break_lock,
     .doctor = pg_doctor,
     .tokens = pg_admin_tokens,
     .init = pg_init,
-    .init_script = init_script,
+    .init_script = pawl_sql,
+};
+
+static const struct backend_ops postgresql_backend = {
+    .caps = {.scheme = "postgresql",
+             .lease_scope = LEASE_SCOPE_NONE,
+             .shared = true,
+             .fifo = true,
+             .max_grants_per_conn = MAX_LOCKS_PER_SESSION},
+    .call_state_size = sizeof(struct pg_call),
+    .conn = &conn_ops,
+    .lock = &lock_ops,
+    .session = &session_ops,
+    .admin = &admin_ops,
 };
 MODULE_EXPORT_BACKEND(postgresql_backend);

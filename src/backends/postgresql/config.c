@@ -52,7 +52,7 @@ static bool parse_max_waiters(const struct url *url, int *ret, pawl_error *error
 
 static bool parse_parameters(const struct url *url, struct backend *backend, pawl_error *error) {
     const char *key = url_param(url, "key");
-    if (key && !key_mode_parse(key, &backend->key_mode)) {
+    if (key && !pg_key_mode_parse(key, &backend->key_mode)) {
         error_set(error, PAWL_EINVALID, NULL,
                   "url %s: key must be hashtextextended, hashtext, fnv1a63, java31, int8 or "
                   "int4x2, not '%s'",

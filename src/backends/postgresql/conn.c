@@ -38,25 +38,29 @@ static enum op_result check_pool_mode(struct backend_conn *conn, int pid, struct
                                       pawl_error *error) {
     static const char query[] = "SELECT pg_catalog.pg_backend_pid()";
     struct backend_conn *other = NULL;
-    AUTO_RESULT other_result = NULL;
+    struct pg_query other_query = {.sql = query};
     int64_t half_ms = (deadline.at_ns - clock_now_ns()) / NS_PER_MS / 2;
     if (pg_connect_stateless(conn->backend, within_ms(deadline, MIN(half_ms, 5000)), &other,
-                             NULL) == OP_OK)
-        query_script(other, query, within_ms(deadline, MIN(half_ms / 2, POOLER_WAIT_MS)),
-                     &other_result, NULL);
+                             NULL) == OP_OK) {
+        pg_pipeline_submit(other, &other_query);
+        pg_query_wait(other, within_ms(deadline, MIN(half_ms / 2, POOLER_WAIT_MS)), NULL);
+    }
 
     /* Repeat, because a pooler that rotates its connections can return to the same one. */
     enum op_result status = OP_OK;
     bool shared = false;
     for (int i = 0; i < 4 && status == OP_OK && !shared; i++) {
         AUTO_RESULT result = NULL;
-        status = query_script(conn, query, deadline, &result, error);
+        status = pg_query_script(conn, query, deadline, &result, error);
         shared = status == OP_OK && backend_pid(result) != pid;
     }
 
-    if (other && other->pending && PQconsumeInput(other->pq))
-        query_read_reply(other, within_ms(deadline, 0), &other_result, NULL);
-    if (other) pg_disconnect(other, false);
+    if (other) {
+        pg_pipeline_process(other, NULL);
+        pg_disconnect(other, CLOSE_NORMAL);
+    }
+
+    AUTO_RESULT other_result = other_query.result;
     if (shared || backend_pid(other_result) == pid) {
         error_set(error, PAWL_EUNSAFE, conn->node, "%s: " SHARED_SESSION_MESSAGE, conn->node);
         return OP_FAILED;
@@ -72,7 +76,7 @@ static enum op_result check_server(struct backend_conn *conn, enum purpose purpo
         "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_is_in_recovery(), "
         "pg_catalog.current_setting('default_transaction_read_only')";
     AUTO_RESULT result = NULL;
-    enum op_result status = query_script(conn, query, deadline, &result, error);
+    enum op_result status = pg_query_script(conn, query, deadline, &result, error);
     if (status != OP_OK) return status;
 
     bool standby = result_bool(result, 0, 1);
@@ -133,7 +137,7 @@ static enum op_result run_generated(struct backend_conn *conn,
 
     enum op_result status = OP_FAILED;
     if (file && fclose(file) == 0 && sql)
-        status = query_script(conn, sql, deadline, ret, error);
+        status = pg_query_script(conn, sql, deadline, ret, error);
     else
         error_set(error, PAWL_EINTERNAL, conn->node, "out of memory");
     free(sql);
@@ -189,15 +193,25 @@ static enum op_result apply_settings(struct backend_conn *conn, struct deadline 
     return run_generated(conn, write_set_commands, settings, deadline, &result, error);
 }
 
-/* Cleans up for a session pooler that has no reset query. A pooler closes the server connection if
- * its client disconnects during a query or a transaction. That covers a late reply, and a session
- * whose state is unknown. */
+/* A pooler closes the server connection if its client disconnects during a query or a transaction.
+ */
+static void prevent_session_reuse(struct backend_conn *conn) {
+    if (PQpipelineStatus(conn->pq) != PQ_PIPELINE_OFF) {
+        PQsendQueryParams(conn->pq, "BEGIN", 0, NULL, NULL, NULL, NULL, 0);
+        PQpipelineSync(conn->pq);
+        return;
+    }
+
+    PQconsumeInput(conn->pq);
+    for (PGresult *unread; !PQisBusy(conn->pq) && (unread = PQgetResult(conn->pq));)
+        PQclear(unread);
+    PQsendQuery(conn->pq, "BEGIN");
+}
+
+/* Cleans up for a session pooler that has no reset query. */
 static void restore_session(struct backend_conn *conn) {
-    if (!list_is_empty(&conn->held) || conn->broken || conn->pending) {
-        PQconsumeInput(conn->pq);
-        for (PGresult *unread; !PQisBusy(conn->pq) && (unread = PQgetResult(conn->pq));)
-            PQclear(unread);
-        PQsendQuery(conn->pq, "BEGIN");
+    if (!pg_held_is_empty(&conn->held) || pg_is_broken(conn) || !pg_pipeline_is_idle(conn)) {
+        prevent_session_reuse(conn);
         return;
     }
 
@@ -206,14 +220,15 @@ static void restore_session(struct backend_conn *conn) {
     FILE *file = open_memstream(&sql, &length);
     if (!file) return;
 
-    fputs("RESET pawl.admitted; RESET pawl.wait;", file);
+    fputs("RESET pawl.admitted;", file);
     for (int i = 0; i < STATEMENT_COUNT; i++)
-        if (conn->prepared & 1u << i) fprintf(file, "DEALLOCATE " STATEMENT_NAME_FORMAT ";", i);
+        if (conn->pipeline.prepared & 1u << i)
+            fprintf(file, "DEALLOCATE " STATEMENT_NAME_FORMAT ";", i);
     fputs(conn->restore_sql, file);
 
     AUTO_RESULT result = NULL;
     struct deadline deadline = {clock_after_ms(clock_now_ns(), POOLER_WAIT_MS), -1};
-    if (fclose(file) == 0 && sql) query_script(conn, sql, deadline, &result, NULL);
+    if (fclose(file) == 0 && sql) pg_query_script(conn, sql, deadline, &result, NULL);
     free(sql);
 }
 
@@ -222,7 +237,7 @@ static enum op_result handshake(struct backend_conn *conn, enum purpose purpose,
     enum op_result result = check_server(conn, purpose, deadline, error);
     if (result == OP_OK) result = apply_settings(conn, deadline, error);
     if (result != OP_OK || purpose != FOR_TOKENS) return result;
-    return schema_check(conn, true, deadline, error);
+    return pg_schema_check(conn, true, deadline, error);
 }
 
 static enum op_result connect_and_handshake(struct backend *backend, enum purpose purpose,
@@ -239,7 +254,7 @@ static enum op_result connect_and_handshake(struct backend *backend, enum purpos
     if (status == OP_OK && purpose != FOR_STATELESS_USE)
         status = handshake(conn, purpose, deadline, error);
     if (status != OP_OK) {
-        pg_disconnect(conn, false);
+        pg_disconnect(conn, CLOSE_NORMAL);
         return OP_FAILED;
     }
     *ret = conn;
@@ -250,7 +265,7 @@ static enum op_result connect_and_handshake(struct backend *backend, enum purpos
 static bool call_lock_function(struct backend_conn *conn, const char *sql, const char *key,
                                struct deadline deadline, char *ret, pawl_error *error) {
     AUTO_RESULT result = NULL;
-    if (query_unprepared(conn, sql, 1, &key, deadline, &result, error) != OP_OK) return false;
+    if (pg_query_unprepared(conn, sql, 1, &key, deadline, &result, error) != OP_OK) return false;
     *ret = *PQgetvalue(result, 0, 0);
     return true;
 }
@@ -299,7 +314,7 @@ enum op_result pg_check_exclusion(struct backend_conn *conn, struct deadline dea
     if (result != OP_OK) return result;
 
     result = contend_for_key(conn, other, key, deadline, error);
-    pg_disconnect(other, false);
+    pg_disconnect(other, CLOSE_NORMAL);
     return result;
 }
 
@@ -316,7 +331,7 @@ enum op_result pg_connect(struct backend *backend, struct deadline deadline,
         atomic_store(&backend->selftest_passed, true);
         *ret = conn;
     } else {
-        pg_disconnect(conn, false);
+        pg_disconnect(conn, CLOSE_NORMAL);
     }
     return result;
 }
@@ -326,19 +341,28 @@ enum op_result pg_connect_stateless(struct backend *backend, struct deadline dea
     return connect_and_handshake(backend, FOR_STATELESS_USE, deadline, ret, error);
 }
 
-enum op_result pg_init(struct backend *backend, struct deadline deadline, pawl_error *error) {
+enum op_result pg_init(struct backend *backend, uint64_t floor, struct deadline deadline,
+                       pawl_error *error) {
+    if (floor > 0) {
+        error_set(
+            error, PAWL_EUNSUPPORTED, NULL,
+            "the postgresql backend has no floor setting; use pawl token advance --to instead");
+        return OP_FAILED;
+    }
+
     struct backend_conn *conn;
     PGresult *result = NULL;
     enum op_result status = connect_and_handshake(backend, FOR_INSTALL, deadline, &conn, error);
     if (status != OP_OK) return status;
 
-    status = query_script(conn, pawl_sql, deadline, &result, error);
+    status = pg_query_script(conn, pawl_sql, deadline, &result, error);
     PQclear(result);
-    pg_disconnect(conn, false);
+    pg_disconnect(conn, CLOSE_NORMAL);
     return status;
 }
 
-void pg_disconnect(struct backend_conn *conn, bool forked) {
+void pg_disconnect(struct backend_conn *conn, enum close_mode mode) {
+    bool forked = mode == CLOSE_FORKED;
     int null_fd = forked ? open("/dev/null", O_RDWR | O_CLOEXEC) : -1;
 
     /* PQfinish sends a Terminate message, which must not reach the parent's session. */
@@ -348,16 +372,13 @@ void pg_disconnect(struct backend_conn *conn, bool forked) {
     }
 
     if (!forked && conn->restore_sql && PQstatus(conn->pq) == CONNECTION_OK) restore_session(conn);
-    free(conn->restore_sql);
     PQfinish(conn->pq);
-    list_for_each_safe (held, &conn->held, link)
-        free(held);
-    free(conn);
-}
+    if (!forked) pg_call_abort_all(conn);
 
-int pg_conn_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max) {
-    (void)grant;
-    if (!conn || max < 1 || PQsocket(conn->pq) < 0) return 0;
-    *ret = PQsocket(conn->pq);
-    return 1;
+    pg_pipeline_detach_cancel(conn);
+    pg_wait_reset(conn);
+    pg_held_free(&conn->held);
+    PQclear(conn->blocking_query.result);
+    free(conn->restore_sql);
+    free(conn);
 }

@@ -36,8 +36,9 @@ static void list_item(const char *list, int index, char *ret, size_t size) {
     snprintf(ret, size, "%.*s", (int)strcspn(list, ","), list);
 }
 
-static unsigned first_index(const struct backend *backend, int count) {
-    unsigned index = 0;
+/* Starts with the last choice that worked, so that a dead server delays only one connection. */
+static unsigned first_index(const struct backend *backend, int last_success, int count) {
+    unsigned index = (unsigned)last_success;
     if (strcmp(pg_config_value(backend, "load_balance_hosts"), "random") == 0)
         random_bytes(&index, sizeof index);
     return index % (unsigned)count;
@@ -89,7 +90,7 @@ static enum attempt report_failure(const struct backend_conn *conn, pawl_error *
     const char *advice = "";
     if (starts_with(state, "53300"))
         advice = "; raise max_connections or the limit of the role or database, or lower "
-                 "max_waiters (a client uses one connection per waiter and one per 256 held locks)";
+                 "max_waiters (a client uses one connection per waiter, and a few for held locks)";
     if (!*state && (strstr(text, "closed the connection") || strstr(text, "invalid response") ||
                     strstr(text, "expected authentication")))
         advice = "; check that this is a PostgreSQL server";
@@ -130,11 +131,7 @@ static enum attempt wait_connected(struct backend_conn *conn, struct deadline de
 /* Keeps the reason why the server closes the connection. libpq would print every notice. */
 static void receive_notice(void *data, const PGresult *notice) {
     struct backend_conn *conn = data;
-    const char *severity = PQresultErrorField(notice, PG_DIAG_SEVERITY_NONLOCALIZED);
-    if (!severity || (strcmp(severity, "FATAL") != 0 && strcmp(severity, "PANIC") != 0)) return;
-
-    conn->broken = true;
-    pg_error_close_reason(notice, conn->close_reason, sizeof conn->close_reason);
+    pg_error_check_session(notice, conn->node, &conn->failure);
 }
 
 /* The client must detect a dead network before the server frees its locks. It probes from ttl/3 and
@@ -169,8 +166,8 @@ static enum attempt try_address(struct backend_conn *conn, const struct target *
     }
 
     PQfinish(conn->pq);
-    *conn = (struct backend_conn){.backend = conn->backend,
-                                  .pq = start_connection(conn->backend, target)};
+    conn->failure = (pawl_error)PAWL_ERROR_INIT;
+    conn->pq = start_connection(conn->backend, target);
     if (!conn->pq) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return GIVE_UP;
@@ -203,7 +200,7 @@ static enum attempt try_host(struct backend_conn *conn, int index, struct deadli
         return error->code == PAWL_ECANCELLED ? GIVE_UP : TRY_NEXT;
 
     enum attempt result = TRY_NEXT;
-    int first = (int)first_index(conn->backend, found.n);
+    int first = (int)first_index(conn->backend, atomic_load(&conn->backend->last_address), found.n);
     for (int i = 0; i < found.n && result == TRY_NEXT; i++) {
         int current = (first + i) % found.n;
         if (getnameinfo((struct sockaddr *)&found.address[current], found.length[current],
@@ -211,6 +208,7 @@ static enum attempt try_host(struct backend_conn *conn, int index, struct deadli
             result = try_address(conn, &target, time_share(deadline, found.n - i), error);
         else
             error_set(error, PAWL_EUNREACHABLE, target.host, "invalid address of %s", target.host);
+        if (result == CONNECTED) atomic_store(&conn->backend->last_address, current);
     }
     return result;
 }
@@ -219,14 +217,17 @@ enum op_result pg_connect_to_server(struct backend_conn *conn, struct deadline d
                                     pawl_error *error) {
     int count = MAX(list_length(pg_config_value(conn->backend, "host")),
                     list_length(pg_config_value(conn->backend, "hostaddr")));
-    int first = (int)first_index(conn->backend, count);
+    int first = (int)first_index(conn->backend, atomic_load(&conn->backend->last_host), count);
     pawl_error failures = PAWL_ERROR_INIT;
 
     enum attempt result = TRY_NEXT;
     for (int i = 0; i < count && result == TRY_NEXT; i++) {
         pawl_error latest = PAWL_ERROR_INIT;
         result = try_host(conn, (first + i) % count, time_share(deadline, count - i), &latest);
-        if (result == CONNECTED) return OP_OK;
+        if (result == CONNECTED) {
+            atomic_store(&conn->backend->last_host, (first + i) % count);
+            return OP_OK;
+        }
 
         pawl_error earlier = failures;
         error_set(&failures, latest.code, latest.node, "%s%s%s", latest.message,

@@ -11,6 +11,7 @@
 /* Classes of the advisory locks that pawl uses internally. */
 #define INSTALL_LOCK_CLASS 1885435756 /* "pawl" in ASCII */
 #define FENCE_LOCK_CLASS 1885435750   /* "pawf" in ASCII */
+#define GATE_LOCK_CLASS 1885435751    /* "pawg" in ASCII */
 
 /* pg_locks shows an advisory key as two unsigned 32-bit numbers, classid and objid. The column
  * objsubid shows whether the key was one bigint or a pair of integers. */

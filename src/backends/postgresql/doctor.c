@@ -201,7 +201,7 @@ enum op_result pg_doctor(struct backend_conn *conn, doctor_report_fn *callback, 
                          struct deadline deadline, pawl_error *error) {
     AUTO_RESULT facts = NULL;
     enum op_result status =
-        query_unprepared(conn, pawl_doctor_sql, 0, NULL, deadline, &facts, error);
+        pg_query_unprepared(conn, pawl_doctor_sql, 0, NULL, deadline, &facts, error);
     if (status != OP_OK) return status;
 
     const struct doctor doctor = {conn->backend, facts, callback, data};

@@ -67,6 +67,17 @@ const char *pg_error_field(const PGresult *result, int field, const char *fallba
     return value ? value : fallback;
 }
 
+bool pg_error_has_state(const PGresult *result, const char *state) {
+    return strcmp(pg_error_field(result, PG_DIAG_SQLSTATE, ""), state) == 0;
+}
+
+/* If one of pawl's prepared statements is duplicate or missing, a pooler switched sessions. */
+static bool session_was_switched(const PGresult *result) {
+    bool statement_error = pg_error_has_state(result, SQLSTATE_DUPLICATE_STATEMENT) ||
+                           pg_error_has_state(result, SQLSTATE_UNKNOWN_STATEMENT);
+    return statement_error && strstr(pg_error_field(result, PG_DIAG_MESSAGE_PRIMARY, ""), "\"pawl");
+}
+
 int pg_error_from_result(const PGresult *result, const char *node, pawl_error *error) {
     const char *state = pg_error_field(result, PG_DIAG_SQLSTATE, "?");
     const char *message = pg_error_field(result, PG_DIAG_MESSAGE_PRIMARY, "no message");
@@ -87,10 +98,7 @@ int pg_error_from_result(const PGresult *result, const char *node, pawl_error *e
     if (!advice && code == PAWL_EDENIED) advice = permission_advice(message);
     if (raised_by_pawl) message += strlen(MESSAGE_PREFIX);
 
-    /* If one of pawl's prepared statements is duplicate or missing, a pooler switched sessions. */
-    bool statement_error = strcmp(state, SQLSTATE_DUPLICATE_STATEMENT) == 0 ||
-                           strcmp(state, SQLSTATE_UNKNOWN_STATEMENT) == 0;
-    if (statement_error && strstr(message, "\"pawl")) {
+    if (session_was_switched(result)) {
         code = PAWL_EUNSAFE;
         advice = SHARED_SESSION_MESSAGE;
     }
@@ -104,11 +112,23 @@ void pg_error_last_message(const PGconn *conn, char *ret, size_t size) {
         if (*cursor == '\n' || *cursor == '\t') *cursor = cursor[1] ? ' ' : 0;
 }
 
-void pg_error_close_reason(const PGresult *notice, char *ret, size_t size) {
-    const char *state = pg_error_field(notice, PG_DIAG_SQLSTATE, "?");
-    const char *message = pg_error_field(notice, PG_DIAG_MESSAGE_PRIMARY, "no message");
+void pg_error_check_session(const PGresult *result, const char *node, pawl_error *failure) {
+    if (failure->code) return;
+    if (session_was_switched(result)) {
+        pg_error_from_result(result, node, failure);
+        return;
+    }
+
+    /* PgBouncer sends only the localized severity. */
+    const char *severity = pg_error_field(result, PG_DIAG_SEVERITY_NONLOCALIZED,
+                                          pg_error_field(result, PG_DIAG_SEVERITY, ""));
+    if (strcmp(severity, "FATAL") != 0 && strcmp(severity, "PANIC") != 0) return;
+
     const char *cause = "";
-    if (strcmp(state, SQLSTATE_ADMIN_SHUTDOWN) == 0)
+    if (pg_error_has_state(result, SQLSTATE_ADMIN_SHUTDOWN))
         cause = "; caused by pawl break, pg_terminate_backend or a server shutdown";
-    snprintf(ret, size, "%.160s (%.5s)%s", message, state, cause);
+    error_set(failure, PAWL_EUNREACHABLE, node,
+              "%s: the server closed the connection: %.160s (%.5s)%s", node,
+              pg_error_field(result, PG_DIAG_MESSAGE_PRIMARY, "no message"),
+              pg_error_field(result, PG_DIAG_SQLSTATE, "?"), cause);
 }

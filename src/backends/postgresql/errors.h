@@ -3,6 +3,7 @@
 #define PAWL_BACKENDS_POSTGRESQL_ERRORS_H
 #include "base/error.h"
 #include <libpq-fe.h>
+#include <stdbool.h>
 
 #define SQLSTATE_UNKNOWN_STATEMENT "26000"
 #define SQLSTATE_DUPLICATE_STATEMENT "42P05"
@@ -24,6 +25,9 @@ const char *pg_error_field(const PGresult *result, int field, const char *fallba
 /* Copies the connection's last error message as a single line. */
 void pg_error_last_message(const PGconn *conn, char *ret, size_t size);
 
-/* Formats the fatal error that the server sends before it closes a connection. */
-void pg_error_close_reason(const PGresult *notice, char *ret, size_t size);
+bool pg_error_has_state(const PGresult *result, const char *state);
+
+/* Sets `failure`, unless it is already set, if an error or notice shows that the session has ended
+ * or that a pooler has replaced it. */
+void pg_error_check_session(const PGresult *result, const char *node, pawl_error *failure);
 #endif

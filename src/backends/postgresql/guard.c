@@ -31,8 +31,6 @@ enum { STEP_STATUS, STEP_NOW_US, STEP_MARK, STEP_COLUMN_COUNT = STEP_MARK + MARK
 
 enum { RESET_AT_US, RESET_FROM, RESET_TO, RESET_WRITER, RESET_REASON };
 
-extern const struct backend_ops *const pawl_backend;
-
 struct guard_store {
     struct backend *backend;
     struct backend_conn *conn; /* may be NULL */
@@ -42,7 +40,7 @@ static int store_open(const struct url *url, struct guard_store **ret, pawl_erro
     struct guard_store *store = calloc(1, sizeof *store);
     pawl_error cause = PAWL_ERROR_INIT;
     if (!store) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    if (pawl_backend->open(url, &store->backend, &cause) != OP_OK) {
+    if (pg_open(url, NULL, &store->backend, &cause) != OP_OK) {
         error_copy(error, &cause);
         free(store);
         return cause.code;
@@ -56,14 +54,14 @@ static int store_open(const struct url *url, struct guard_store **ret, pawl_erro
 }
 
 static void disconnect(struct guard_store *store) {
-    if (store->conn) pawl_backend->disconnect(store->conn, false);
+    if (store->conn) pg_disconnect(store->conn, CLOSE_NORMAL);
     store->conn = NULL;
 }
 
 static bool connect_checked(struct guard_store *store, struct deadline deadline,
                             pawl_error *error) {
     if (pg_connect_stateless(store->backend, deadline, &store->conn, error) != OP_OK) return false;
-    if (schema_check(store->conn, false, deadline, error) == OP_OK) return true;
+    if (pg_schema_check(store->conn, false, deadline, error) == OP_OK) return true;
 
     disconnect(store);
     return false;
@@ -71,7 +69,7 @@ static bool connect_checked(struct guard_store *store, struct deadline deadline,
 
 static void store_close(struct guard_store *store) {
     disconnect(store);
-    pawl_backend->close(store->backend, false);
+    pg_close(store->backend, false);
     free(store);
 }
 
@@ -80,7 +78,7 @@ static void store_close(struct guard_store *store) {
 /* An idle connection becomes readable when the server closes it. */
 static bool is_closed_by_server(const struct guard_store *store) {
     struct pollfd pollfd = {.fd = PQsocket(store->conn->pq), .events = POLLIN};
-    return pollfd.fd < 0 || poll(&pollfd, 1, 0) != 0;
+    return pg_is_broken(store->conn) || poll(&pollfd, 1, 0) != 0;
 }
 
 static int handle_query_error(struct guard_store *store, enum op_result result,
@@ -108,7 +106,7 @@ static int run_query(struct guard_store *store, const char *sql, int n, const ch
         }
 
         enum op_result result =
-            query_unprepared(store->conn, sql, n, values, deadline, ret, &cause);
+            pg_query_unprepared(store->conn, sql, n, values, deadline, ret, &cause);
         if (result == OP_OK) return PAWL_OK;
 
         /* A serialization failure (40001) or a deadlock (40P01) rolls the statement back, so it
@@ -319,7 +317,7 @@ static int store_install(struct guard_store *store, int rule, int64_t deadline_n
     const char *values[] = {guard_rule_name(rule)};
 
     pawl_error cause = PAWL_ERROR_INIT;
-    if (pawl_backend->init(store->backend, deadline, &cause) != OP_OK) {
+    if (pg_init(store->backend, 0, deadline, &cause) != OP_OK) {
         error_copy(error, &cause);
         return cause.code;
     }
@@ -375,7 +373,7 @@ static int store_set_access(struct guard_store *store, const char *role, bool al
                             int64_t deadline_ns, pawl_error *error) {
     struct deadline deadline = {deadline_ns, -1};
     pawl_error init_error = PAWL_ERROR_INIT;
-    if (pawl_backend->init(store->backend, deadline, &init_error) != OP_OK) {
+    if (pg_init(store->backend, 0, deadline, &init_error) != OP_OK) {
         error_copy(error, &init_error);
         return init_error.code;
     }

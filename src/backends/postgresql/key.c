@@ -29,7 +29,7 @@ static const struct {
     [KEY_INT4X2] = {"int4x2", CLASS_SQL ", " ID_SQL},
 };
 
-bool key_mode_parse(const char *text, enum key_mode *ret) {
+bool pg_key_mode_parse(const char *text, enum key_mode *ret) {
     for (size_t i = 0; i < sizeof modes / sizeof *modes; i++) {
         if (strcmp(modes[i].name, text) == 0) {
             *ret = (enum key_mode)i;
@@ -39,19 +39,19 @@ bool key_mode_parse(const char *text, enum key_mode *ret) {
     return false;
 }
 
-int key_parameter_count(enum key_mode mode) {
+int pg_key_parameter_count(enum key_mode mode) {
     return mode == KEY_INT4X2 ? 2 : 1;
 }
 
-int key_objsubid(enum key_mode mode) {
+int pg_key_objsubid(enum key_mode mode) {
     return mode == KEY_INT4X2 ? OBJSUBID_PAIR : OBJSUBID_BIGINT;
 }
 
-const char *key_arguments_sql(enum key_mode mode) {
+const char *pg_key_arguments_sql(enum key_mode mode) {
     return modes[mode].arguments_sql;
 }
 
-const char *key_packed_sql(enum key_mode mode) {
+const char *pg_key_packed_sql(enum key_mode mode) {
     if (mode != KEY_INT4X2) return modes[mode].arguments_sql;
     return "((" CLASS_SQL ")::int8 << 32 | ((" ID_SQL ")::int8 & x'FFFFFFFF'::int8))";
 }
@@ -116,7 +116,7 @@ static bool split_pair(const char *name, size_t length, struct key *ret) {
            copy_pair_part(slash + 1, length - class_length - 1, ret->text[1]);
 }
 
-int key_parse_raw(const char *name, int64_t ret[2]) {
+int pg_key_parse_raw(const char *name, int64_t ret[2]) {
     if (strncmp(name, RAW_KEY_PREFIX, strlen(RAW_KEY_PREFIX)) != 0) return 0;
 
     const char *text = name + strlen(RAW_KEY_PREFIX);
@@ -127,9 +127,10 @@ int key_parse_raw(const char *name, int64_t ret[2]) {
     return parse_int32(slash + 1, strlen(slash + 1), &ret[1]) ? 2 : 0;
 }
 
-bool key_from_name(enum key_mode mode, const char *name, size_t length, struct key *ret,
-                   pawl_error *error) {
-    *ret = (struct key){.count = key_parameter_count(mode), .values = {ret->text[0], ret->text[1]}};
+bool pg_key_from_name(enum key_mode mode, const char *name, size_t length, struct key *ret,
+                      pawl_error *error) {
+    *ret =
+        (struct key){.count = pg_key_parameter_count(mode), .values = {ret->text[0], ret->text[1]}};
     int64_t number = 0;
 
     switch (mode) {

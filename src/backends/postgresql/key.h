@@ -30,22 +30,22 @@ struct key {
     char text[2][KEY_TEXT_SIZE];
 };
 
-bool key_mode_parse(const char *text, enum key_mode *ret);
-int key_parameter_count(enum key_mode mode);
+bool pg_key_mode_parse(const char *text, enum key_mode *ret);
+int pg_key_parameter_count(enum key_mode mode);
 
 /* Fails with PAWL_EINVALID if the name does not have the form that the mode requires. */
-bool key_from_name(enum key_mode mode, const char *name, size_t length, struct key *ret,
-                   pawl_error *error);
+bool pg_key_from_name(enum key_mode mode, const char *name, size_t length, struct key *ret,
+                      pawl_error *error);
 
 /* Parses a name with RAW_KEY_PREFIX. Returns how many numbers it has, or 0 for any other name. */
-int key_parse_raw(const char *name, int64_t ret[2]);
+int pg_key_parse_raw(const char *name, int64_t ret[2]);
 
 /* Returns SQL that computes the arguments of an advisory lock function from the parameters. */
-const char *key_arguments_sql(enum key_mode mode);
+const char *pg_key_arguments_sql(enum key_mode mode);
 
-/* Like key_arguments_sql, but packs a pair of integers into one bigint. */
-const char *key_packed_sql(enum key_mode mode);
+/* Like pg_key_arguments_sql, but packs a pair of integers into one bigint. */
+const char *pg_key_packed_sql(enum key_mode mode);
 
 /* The value of pg_locks.objsubid for keys of this mode. */
-int key_objsubid(enum key_mode mode);
+int pg_key_objsubid(enum key_mode mode);
 #endif

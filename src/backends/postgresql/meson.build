@@ -1,5 +1,5 @@
 # Advisory locks on one PostgreSQL primary.
-libpq = dependency('libpq')
+libpq = dependency('libpq', version: '>=14')
 
 embed_sql = [find_program('python3'), files('embed.py')]
 sql_includes = files(
@@ -45,17 +45,22 @@ postgresql_module = shared_module(
   'pawl-postgresql',
   'admin.c',
   'backend.c',
+  'call.c',
+  'cancel.c',
   'config.c',
   'conn.c',
   'connect.c',
   'doctor.c',
   'errors.c',
   'guard.c',
+  'held.c',
   'key.c',
   'lock.c',
+  'pipeline.c',
   'query.c',
   'schema.c',
   'statement.c',
+  'wait.c',
   client_sql,
   pawl_sql[1],
   guard_shared,

@@ -1,4 +1,4 @@
-/* Internal interface of the PostgreSQL backend. Start reading at lock.c and sql/.
+/* Internal interface of the PostgreSQL backend. Start reading at pipeline.h, lock.c and sql/.
  *
  * A lock is a session-level advisory lock. It ends with its connection, so each grant is pinned to
  * a connection and there is no lease to renew. A waiting request is a blocked statement on a
@@ -6,8 +6,10 @@
 #ifndef PAWL_BACKENDS_POSTGRESQL_POSTGRESQL_H
 #define PAWL_BACKENDS_POSTGRESQL_POSTGRESQL_H
 #include "backend.h"
+#include "backends/postgresql/held.h"
 #include "backends/postgresql/key.h"
-#include "backends/postgresql/statement.h"
+#include "backends/postgresql/pipeline.h"
+#include "backends/postgresql/wait.h"
 #include "base/holder_info.h"
 #include "base/list.h"
 #include <libpq-fe.h>
@@ -35,38 +37,37 @@ struct backend {
     bool selftest;
     int max_waiters;
 
+    atomic_int last_host; /* indexes of the last successful connection */
+    atomic_int last_address;
     atomic_bool selftest_passed;
     atomic_bool pool_mode_checked;
     atomic_int waiter_count; /* requests in the server's queue */
 };
 
-/* A lock that a connection holds. Advisory locks are reentrant within a session, so the client must
- * detect two names that map to the same key. */
-struct held_lock {
-    LIST_LINK(held_lock) link;
-    int64_t key;
-    bool shared;
-    bool unlock_sent; /* the reply is still pending */
-    char name[];
-};
-
-/* The kind of reply that a connection has not read yet. See query_drain. */
-enum pending_reply { PENDING_NONE, PENDING_QUERY, PENDING_PREPARE, PENDING_TRY, PENDING_UNLOCK };
-
 struct backend_conn {
     struct backend *backend;
     PGconn *pq;
-    LIST_OF(held_lock) held;
     char node[128];
-    char *restore_sql;      /* with a pooler, restores the settings that pawl changed */
-    bool broken;            /* the session's state is unknown, so it must be closed */
-    char close_reason[300]; /* the server's last error before it disconnected, or "" */
-    unsigned prepared;      /* one bit for each enum statement */
+    char *restore_sql;  /* with a pooler, restores the settings that pawl changed */
+    pawl_error failure; /* why the connection must be closed; the code is 0 until then */
 
-    enum pending_reply pending;
-    enum statement pending_statement;   /* for PENDING_PREPARE and PENDING_TRY */
-    char pending_key[2][KEY_TEXT_SIZE]; /* for PENDING_TRY */
+    struct pg_pipeline pipeline;
+    struct pg_query blocking_query;
+    LIST_OF(call) calls;
+    struct pg_held held;
+    struct pg_wait wait;
+    int holder_lookups; /* in flight */
 };
+
+static inline bool pg_is_broken(const struct backend_conn *conn) {
+    return conn->failure.code != PAWL_OK;
+}
+
+static inline bool pg_request_key(const struct backend_conn *conn,
+                                  const struct lock_request *request, struct key *ret,
+                                  pawl_error *error) {
+    return pg_key_from_name(conn->backend->key_mode, request->name, request->name_len, ret, error);
+}
 
 struct setting {
     const char *name; /* NULL ends a list */
@@ -76,6 +77,13 @@ struct setting {
 extern const char pawl_sql[]; /* the installation script */
 
 /* Functions without a comment implement the operation of the same name in backend.h. */
+
+/* --- backend.c --- */
+
+/* `caps` may be NULL. */
+enum op_result pg_open(const struct url *url, struct backend_caps *caps, struct backend **ret,
+                       pawl_error *error);
+void pg_close(struct backend *backend, bool forked);
 
 /* --- config.c --- */
 
@@ -98,9 +106,9 @@ enum op_result pg_connect_to_server(struct backend_conn *conn, struct deadline d
 
 enum op_result pg_connect(struct backend *backend, struct deadline deadline,
                           struct backend_conn **ret, pawl_error *error);
-void pg_disconnect(struct backend_conn *conn, bool forked);
-int pg_conn_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max);
-enum op_result pg_init(struct backend *backend, struct deadline deadline, pawl_error *error);
+void pg_disconnect(struct backend_conn *conn, enum close_mode mode);
+enum op_result pg_init(struct backend *backend, uint64_t floor, struct deadline deadline,
+                       pawl_error *error);
 
 /* Connects without changing any session setting, so the connection works through any pooler. */
 enum op_result pg_connect_stateless(struct backend *backend, struct deadline deadline,
@@ -116,53 +124,31 @@ enum op_result pg_check_exclusion(struct backend_conn *conn, struct deadline dea
 /* Must succeed on a connection before it uses anything in the schema. Fails with PAWL_EUNSAFE if
  * the schema is missing, has another layout, or is not trusted. With `for_tokens`, it also reseeds
  * the token counter if necessary. Otherwise it changes no session state. */
-enum op_result schema_check(struct backend_conn *conn, bool for_tokens, struct deadline deadline,
-                            pawl_error *error);
+enum op_result pg_schema_check(struct backend_conn *conn, bool for_tokens, struct deadline deadline,
+                               pawl_error *error);
 
-/* --- query.c ---
- *
- * OP_FAILED means that the statement was not sent or that the server returned an error. A failed
- * statement can still have acquired a session lock, because a rollback does not release those.
- * OP_INDETERMINATE means that no reply arrived. After OP_OK, the caller clears *ret. */
+/* --- query.c --- */
 
-/* These send a prepared statement, or a script without parameters, and do not wait for a reply. */
-enum op_result query_send(struct backend_conn *conn, enum statement statement, int n,
-                          const char *const values[], struct deadline deadline, pawl_error *error);
-enum op_result query_send_script(struct backend_conn *conn, const char *sql,
-                                 struct deadline deadline, pawl_error *error);
+/* These send a request and wait for its reply. OP_FAILED means that it was not sent or that the
+ * server returned an error. OP_INDETERMINATE means that no reply arrived, and breaks the
+ * connection. After OP_OK, the caller clears *ret, which is the result of the last statement. */
+enum op_result pg_query_unprepared(struct backend_conn *conn, const char *sql, int n,
+                                   const char *const values[], struct deadline deadline,
+                                   PGresult **ret, pawl_error *error);
+enum op_result pg_query_script(struct backend_conn *conn, const char *sql, struct deadline deadline,
+                               PGresult **ret, pawl_error *error);
 
-/* Waits for the pending reply. For a script, *ret is the result of its last statement. */
-enum op_result query_read_reply(struct backend_conn *conn, struct deadline deadline, PGresult **ret,
-                                pawl_error *error);
+/* Waits for the replies to all submitted queries. */
+bool pg_query_wait(struct backend_conn *conn, struct deadline deadline, pawl_error *error);
 
-/* These send a request and wait for its reply. */
-enum op_result query_prepared(struct backend_conn *conn, enum statement statement, int n,
-                              const char *const values[], struct deadline deadline, PGresult **ret,
-                              pawl_error *error);
-enum op_result query_unprepared(struct backend_conn *conn, const char *sql, int n,
-                                const char *const values[], struct deadline deadline,
-                                PGresult **ret, pawl_error *error);
-enum op_result query_script(struct backend_conn *conn, const char *sql, struct deadline deadline,
-                            PGresult **ret, pawl_error *error);
-
-/* Reads the reply to a request that timed out earlier, and releases any lock that it acquired.
- * Returns OP_FAILED if the reply is still pending or the connection is broken. */
-enum op_result query_drain(struct backend_conn *conn, struct deadline deadline, pawl_error *error);
-
-enum op_result query_ping(struct backend_conn *conn, pawl_error *error);
+void pg_explain_timeout(struct backend_conn *conn, const struct call *call, pawl_error *error);
 
 /* --- lock.c --- */
 
-enum op_result pg_lock_acquire(struct backend_conn *conn, struct lock_request *request, bool queue,
-                               struct deadline deadline, struct lock_grant *ret,
-                               struct lock_busy_info *ret_busy, pawl_error *error);
-enum op_result pg_lock_cancel(struct backend_conn *conn, struct lock_request *request,
-                              struct deadline deadline, pawl_error *error);
-enum op_result pg_lock_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
-                               struct deadline deadline, enum op_result ret[], pawl_error *error);
-enum op_result pg_lock_verify(struct backend_conn *conn, const struct lock_grant *grant,
-                              struct deadline deadline, pawl_error *error);
-void pg_lock_free_grant(struct lock_grant *grant, bool forked);
+call_submit_fn pg_lock_acquire;
+call_submit_fn pg_lock_release;
+call_submit_fn pg_lock_verify;
+call_submit_fn pg_lock_ping;
 
 /* --- admin.c and doctor.c --- */
 
@@ -176,9 +162,8 @@ enum op_result pg_admin_tokens(struct backend_conn *conn, bool advance, uint64_t
 enum op_result pg_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
                          struct deadline deadline, pawl_error *error);
 
-/* Stores the holder info of one of the lock's holders, or "" if it is free or the query fails. */
-void pg_admin_find_holder(struct backend_conn *conn, const struct lock_request *request,
-                          struct deadline deadline, char ret[HOLDER_INFO_SIZE]);
+/* Converts a row with HOLDER_COLUMNS_SQL to holder info. Stores "" if there is no such row. */
+void pg_admin_format_holder(const PGresult *result, int row, char ret[HOLDER_INFO_SIZE]);
 
 /* --- results --- */
 
@@ -188,6 +173,10 @@ static inline int64_t result_int(const PGresult *result, int row, int column) {
 
 static inline bool result_bool(const PGresult *result, int row, int column) {
     return *PQgetvalue(result, row, column) == 't';
+}
+
+static inline bool result_is_grant(const PGresult *result) {
+    return !PQgetisnull(result, 0, GRANT_TOKEN);
 }
 
 static inline void result_clear(PGresult **result) {

@@ -6,8 +6,8 @@
 
 extern const char pawl_connect_sql[]; /* sql/connect.sql */
 
-enum op_result schema_check(struct backend_conn *conn, bool for_tokens, struct deadline deadline,
-                            pawl_error *error) {
+enum op_result pg_schema_check(struct backend_conn *conn, bool for_tokens, struct deadline deadline,
+                               pawl_error *error) {
     /* DO takes no parameters. In hexadecimal the name needs no quoting. */
     const char *owner = conn->backend->owner;
     char owner_hex[2 * sizeof conn->backend->owner] = "";
@@ -31,7 +31,7 @@ enum op_result schema_check(struct backend_conn *conn, bool for_tokens, struct d
     }
 
     AUTO_RESULT result = NULL;
-    enum op_result status = query_script(conn, script, deadline, &result, error);
+    enum op_result status = pg_query_script(conn, script, deadline, &result, error);
     free(script);
     return status;
 }

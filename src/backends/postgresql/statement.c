@@ -3,6 +3,16 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
+
+#define FRAGMENT_SIZE 400
+
+/* A commit waits for the disk only if its transaction wrote WAL. */
+#define WRITE_WAL_SQL "pg_logical_emit_message(true, 'pawl', ''::text)"
+
+/* Tests whether a shared lock is available, without keeping it. Takes the key twice. */
+#define ADMITS_READER_FORMAT                                                                       \
+    "CASE WHEN pg_try_advisory_lock_shared(%s) THEN pg_advisory_unlock_shared(%s) ELSE false END"
 
 /* Returns an allocated string, or NULL if out of memory. */
 __attribute__((format(printf, 1, 2))) static char *format_sql(const char *format, ...) {
@@ -14,72 +24,115 @@ __attribute__((format(printf, 1, 2))) static char *format_sql(const char *format
     return sql;
 }
 
-/* The statement acquires the lock, then issues a token, then makes the token durable as
- * pawl.next_token does. A token issued before the lock could be lower than the previous holder's.
- * A single CASE enforces this order and is cheaper than nested subqueries. */
-static char *build_try(const struct backend *backend, const char *function) {
-    const char *arguments = key_arguments_sql(backend->key_mode);
-    const char *packed = key_packed_sql(backend->key_mode);
+/* SQL expressions for one lock. */
+struct fragments {
+    const char *arguments; /* of an advisory lock function */
+    const char *packed_key;
+    char gate[FRAGMENT_SIZE]; /* the arguments for the lock's gate */
+    char gate_is_open[3 * FRAGMENT_SIZE];
+    char is_granted[2 * FRAGMENT_SIZE]; /* a condition on pg_locks l */
+};
 
-    if (!backend->tokens || !backend->flush) {
-        const char *token = backend->tokens ? "nextval('pawl.token')" : "0";
-        return format_sql("SELECT CASE WHEN %s(%s) THEN %s END, %s", function, arguments, token,
-                          packed);
-    }
-    return format_sql(
-        "SELECT CASE WHEN NOT %s(%s) THEN NULL "
-        "WHEN nextval('pawl.token') IS NULL THEN NULL " /* evaluated only for its side effect */
-        "WHEN pg_current_wal_flush_lsn() >= pg_current_wal_insert_lsn() THEN lastval() "
-        "WHEN pg_logical_emit_message(true, 'pawl', ''::text) IS NOT NULL THEN lastval() END, %s",
-        function, arguments, packed);
+static void build_fragments(enum key_mode mode, struct fragments *ret) {
+    ret->arguments = pg_key_arguments_sql(mode);
+    ret->packed_key = pg_key_packed_sql(mode);
+
+    char gate[FRAGMENT_SIZE];
+    snprintf(gate, sizeof gate, "%d, " GATE_ID_FORMAT, GATE_LOCK_CLASS, ret->packed_key,
+             pg_key_objsubid(mode));
+    strcpy(ret->gate, gate);
+    snprintf(ret->gate_is_open, sizeof ret->gate_is_open, ADMITS_READER_FORMAT, gate, gate);
+    snprintf(ret->is_granted, sizeof ret->is_granted,
+             IS_ADVISORY_SQL " AND " HAS_KEY_FORMAT " AND l.granted", pg_key_objsubid(mode),
+             ret->packed_key);
 }
 
-static char *build_wait(const struct backend *backend) {
-    enum key_mode mode = backend->key_mode;
-    const char *arguments = key_arguments_sql(mode);
-    int shared_index = key_parameter_count(mode) + 1;
-    int timeout_index = shared_index + 1;
+/* Returns branches of a CASE that never match. They issue a token and make it durable, as
+ * pawl.next_token does. */
+static const char *token_steps(const struct backend *backend) {
+    if (!backend->tokens) return "";
+    if (!backend->flush) return "WHEN nextval('pawl.token') IS NULL THEN NULL";
 
-    /* With token=off, the statement only stores the inputs of pawl_wait_tokenless_sql. */
+    return "WHEN nextval('pawl.token') IS NULL THEN NULL "
+           "WHEN pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn() "
+           "AND " WRITE_WAL_SQL " IS NULL THEN NULL";
+}
+
+/* The statement acquires the lock before it issues the token, which could otherwise be lower than
+ * the previous holder's. The lock belongs to the transaction until the last step, so an error
+ * leaves nothing in the session. One CASE enforces this order and is cheaper than subqueries. */
+static char *build_try(const struct backend *backend, const struct fragments *lock, bool shared) {
+    const char *suffix = shared ? "_shared" : "";
+    return format_sql("SELECT CASE WHEN NOT %s THEN NULL "
+                      "WHEN NOT pg_try_advisory_xact_lock%s(%s) THEN NULL %s "
+                      "WHEN pg_try_advisory_lock%s(%s) THEN %s END, %s",
+                      shared ? lock->gate_is_open : "true", suffix, lock->arguments,
+                      token_steps(backend), suffix, lock->arguments,
+                      backend->tokens ? "lastval()" : "0", lock->packed_key);
+}
+
+static char *build_wait(const struct backend *backend, const struct fragments *lock, bool shared) {
+    int timeout_index = pg_key_parameter_count(backend->key_mode) + 1;
+
+    /* With token=off, the statement only stores the inputs of STATEMENT_WAIT_TOKENLESS. */
     if (!backend->tokens)
-        return format_sql(
-            "SELECT set_config('pawl.wait', concat_ws(',', $%d::bool::int4, $%d::int4, %s), false)",
-            shared_index, timeout_index, arguments);
+        return format_sql("SELECT set_config('pawl.wait', concat_ws(',', %d, $%d::int4, %s), true)",
+                          shared, timeout_index, lock->arguments);
 
-    return format_sql(mode == KEY_INT4X2
-                          ? "SELECT pawl.wait(NULL, %s, $%d, $%d, true, %s), %s"
-                          : "SELECT pawl.wait(%s, NULL, NULL, $%d, $%d, true, %s), %s",
-                      arguments, shared_index, timeout_index, backend->flush ? "true" : "false",
-                      key_packed_sql(mode));
+    return format_sql(backend->key_mode == KEY_INT4X2
+                          ? "SELECT pawl.wait(NULL, %s, %s, $%d, true, %s), %s"
+                          : "SELECT pawl.wait(%s, NULL, NULL, %s, $%d, true, %s), %s",
+                      lock->arguments, shared ? "true" : "false", timeout_index,
+                      backend->flush ? "true" : "false", lock->packed_key);
 }
 
-static char *build_holder_query(enum key_mode mode, const char *columns, const char *join,
-                                const char *suffix) {
-    return format_sql(
-        "SELECT %s FROM pg_locks l %s WHERE %s AND " HAS_KEY_FORMAT " AND l.granted %s", columns,
-        join, IS_ADVISORY_SQL, key_objsubid(mode), key_packed_sql(mode), suffix);
+static char *build_held(const struct fragments *lock, const char *mode) {
+    return format_sql("SELECT (SELECT 0 FROM pg_locks l "
+                      "WHERE %s AND l.pid = pg_backend_pid() AND l.mode = '%s'), %s",
+                      lock->is_granted, mode, lock->packed_key);
 }
 
-bool statements_build(struct backend *backend) {
-    enum key_mode mode = backend->key_mode;
-    const char *arguments = key_arguments_sql(mode);
+/* A busy lock that admits a reader is held by readers. That test is much cheaper than pg_locks. */
+static char *build_close_gate(const struct backend *backend, const struct fragments *lock) {
+    return format_sql("SELECT CASE WHEN $%d::bool OR " ADMITS_READER_FORMAT
+                      " THEN pg_try_advisory_lock(%s) END",
+                      pg_key_parameter_count(backend->key_mode) + 1, lock->arguments,
+                      lock->arguments, lock->gate);
+}
+
+bool pg_statements_build(struct backend *backend) {
+    struct fragments lock;
+    build_fragments(backend->key_mode, &lock);
+
     char **sql = backend->sql;
+    sql[STATEMENT_TRY] = build_try(backend, &lock, false);
+    sql[STATEMENT_TRY_SHARED] = build_try(backend, &lock, true);
+    sql[STATEMENT_UNLOCK] = format_sql("SELECT pg_advisory_unlock(%s)", lock.arguments);
+    sql[STATEMENT_UNLOCK_SHARED] =
+        format_sql("SELECT pg_advisory_unlock_shared(%s)", lock.arguments);
+    sql[STATEMENT_WAIT] = build_wait(backend, &lock, false);
+    sql[STATEMENT_WAIT_SHARED] = build_wait(backend, &lock, true);
+    sql[STATEMENT_HELD] = build_held(&lock, "ExclusiveLock");
+    sql[STATEMENT_HELD_SHARED] = build_held(&lock, "ShareLock");
+    sql[STATEMENT_HOLDER] = format_sql("SELECT " HOLDER_COLUMNS_SQL ", l.mode = 'ShareLock' "
+                                       "FROM pg_locks l " JOIN_ACTIVITY_SQL " WHERE %s LIMIT 1",
+                                       lock.is_granted);
+    sql[STATEMENT_CLOSE_GATE] = build_close_gate(backend, &lock);
+    sql[STATEMENT_OPEN_GATE] = format_sql("SELECT pg_advisory_unlock(%s)", lock.gate);
+    sql[STATEMENT_CHECK_GATE] = format_sql("SELECT %s", lock.gate_is_open);
 
-    sql[STATEMENT_TRY] = build_try(backend, "pg_try_advisory_lock");
-    sql[STATEMENT_TRY_SHARED] = build_try(backend, "pg_try_advisory_lock_shared");
-    sql[STATEMENT_UNLOCK] = format_sql("SELECT pg_advisory_unlock(%s)", arguments);
-    sql[STATEMENT_UNLOCK_SHARED] = format_sql("SELECT pg_advisory_unlock_shared(%s)", arguments);
-    sql[STATEMENT_WAIT] = build_wait(backend);
-    sql[STATEMENT_HELD] = build_holder_query(mode, "l.mode", "", "AND l.pid = pg_backend_pid()");
-    sql[STATEMENT_HOLDER] =
-        build_holder_query(mode, HOLDER_COLUMNS_SQL, JOIN_ACTIVITY_SQL, "LIMIT 1");
+    /* An empty statement needs no snapshot or lock. */
+    sql[STATEMENT_PING] = strdup("");
+    sql[STATEMENT_COMMIT_TOKEN] = strdup("SELECT " WRITE_WAL_SQL);
+    sql[STATEMENT_WAIT_TOKENLESS] = strdup(pawl_wait_tokenless_sql);
+    sql[STATEMENT_UNLOCK_ALL] = strdup("SELECT pg_advisory_unlock_all()");
 
     for (int i = 0; i < STATEMENT_COUNT; i++)
         if (!sql[i]) return false;
     return true;
 }
 
-void statements_free(struct backend *backend) {
+void pg_statements_free(struct backend *backend) {
     for (int i = 0; i < STATEMENT_COUNT; i++)
         free(backend->sql[i]);
 }

@@ -3,22 +3,42 @@
 #define PAWL_BACKENDS_POSTGRESQL_STATEMENT_H
 #include <stdbool.h>
 
-/* A connection prepares each statement on first use. The first parameters are a struct key. */
+/* A connection prepares each statement on first use. */
 enum statement {
+    /* The first parameters of these statements are a struct key. */
     STATEMENT_TRY,
     STATEMENT_TRY_SHARED,
     STATEMENT_UNLOCK,
     STATEMENT_UNLOCK_SHARED,
-    STATEMENT_WAIT,   /* two more parameters: shared, and a timeout in milliseconds */
-    STATEMENT_HELD,   /* lists the modes in which this session holds the lock */
-    STATEMENT_HOLDER, /* returns HOLDER_COLUMNS_SQL for one holder */
+    STATEMENT_WAIT, /* one more parameter: a timeout in milliseconds */
+    STATEMENT_WAIT_SHARED,
+    STATEMENT_HELD, /* returns a grant with token 0 if this session holds the lock */
+    STATEMENT_HELD_SHARED,
+    STATEMENT_HOLDER,     /* describes one holder */
+    STATEMENT_CLOSE_GATE, /* one more parameter: whether a reader is known to hold the lock */
+    STATEMENT_OPEN_GATE,
+    STATEMENT_CHECK_GATE, /* returns whether the gate is open (wait.h) */
+
+    STATEMENT_FIRST_WITHOUT_KEY,
+    STATEMENT_PING = STATEMENT_FIRST_WITHOUT_KEY,
+    STATEMENT_COMMIT_TOKEN, /* makes the tokens of a batch that was rolled back durable */
+    STATEMENT_WAIT_TOKENLESS,
+    STATEMENT_UNLOCK_ALL,
     STATEMENT_COUNT
 };
+
+static inline enum statement statement_for_mode(enum statement exclusive, bool shared) {
+    return shared ? exclusive + 1 : exclusive;
+}
 
 #define STATEMENT_NAME_FORMAT "pawl%d"
 
 /* The result of a try or a wait. The token is NULL if the lock is busy, and 0 with token=off. */
 enum { GRANT_TOKEN, GRANT_KEY };
+
+/* Every query for holders returns these columns first. STATEMENT_HOLDER adds one. */
+enum { HOLDER_APPLICATION, HOLDER_PID, HOLDER_USER, HOLDER_ADDRESS, HOLDER_COLUMN_COUNT };
+enum { HOLDER_IS_READER = HOLDER_COLUMN_COUNT };
 
 /* Fragments of queries on `pg_locks l` and `pg_stat_activity a`. */
 #define JOIN_ACTIVITY_SQL "LEFT JOIN pg_stat_activity a ON a.pid = l.pid"
@@ -30,11 +50,15 @@ enum { GRANT_TOKEN, GRANT_KEY };
 /* A printf format. Its arguments are an objsubid and the SQL of a packed key. */
 #define HAS_KEY_FORMAT "l.objsubid = %d AND (l.classid::int8 << 32 | l.objid::int8) = %s"
 
+/* A printf format for the second half of a gate's key. Its arguments are the SQL of the lock's
+ * packed key and its objsubid. hashint8 would map the pairs 1/2 and 2/1 to the same gate. */
+#define GATE_ID_FORMAT "hashtext((%s)::text || '/%d')"
+
 extern const char pawl_wait_tokenless_sql[]; /* sql/wait_tokenless.sql */
 
 struct backend;
 
 /* Fills backend->sql. Returns false if out of memory. */
-bool statements_build(struct backend *backend);
-void statements_free(struct backend *backend);
+bool pg_statements_build(struct backend *backend);
+void pg_statements_free(struct backend *backend);
 #endif

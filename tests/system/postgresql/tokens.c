@@ -74,7 +74,7 @@ static void test_every_plan_locks_before_issuing_the_token(void **state) {
     for (int flush = 0; flush < 2; flush++)
         for (enum key_mode key = KEY_HASHTEXTEXTENDED; key <= KEY_INT4X2; key++) {
             struct backend backend = {.key_mode = key, .tokens = true, .flush = flush};
-            assert_true(statements_build(&backend));
+            assert_true(pg_statements_build(&backend));
             for (int i = 0; i < PLANNER_COUNT; i++)
                 for (int shared = 0; shared < 2; shared++) {
                     sql_exec(conn, "%s", planner_settings[i]);
@@ -85,7 +85,7 @@ static void test_every_plan_locks_before_issuing_the_token(void **state) {
                         flush);
                     sql_exec(conn, "RESET ALL");
                 }
-            statements_free(&backend);
+            pg_statements_free(&backend);
         }
     PQfinish(conn);
 }
@@ -95,7 +95,7 @@ static void test_a_grant_issues_one_token_and_a_busy_lock_none(void **state) {
     PGconn *conn = sql_connect(primary.port, "");
     PGconn *holder = sql_connect(primary.port, "");
     struct backend backend = {.key_mode = KEY_HASHTEXTEXTENDED, .tokens = true, .flush = true};
-    assert_true(statements_build(&backend));
+    assert_true(pg_statements_build(&backend));
     sql_exec(conn, "SELECT pawl.admit()");
     sql_exec(holder, "SELECT pg_advisory_lock(hashtextextended('held', 0))");
 
@@ -115,7 +115,7 @@ static void test_a_grant_issues_one_token_and_a_busy_lock_none(void **state) {
         assert_int_equal(sql_int(conn, "SELECT pawl.try_lock('free')"), last + 2);
         sql_exec(conn, "COMMIT; RESET ALL");
     }
-    statements_free(&backend);
+    pg_statements_free(&backend);
 
     PQfinish(conn);
     PQfinish(holder);
@@ -202,7 +202,7 @@ static void test_a_grant_flushes_only_if_there_is_unflushed_wal(void **state) {
     PGconn *conn = sql_connect(primary.port, "");
     PGconn *other = sql_connect(primary.port, "");
     struct backend backend = {.key_mode = KEY_HASHTEXTEXTENDED, .tokens = true, .flush = true};
-    assert_true(statements_build(&backend));
+    assert_true(pg_statements_build(&backend));
     sql_exec(conn, "PREPARE t AS %s", backend.sql[STATEMENT_TRY]);
     const char *const statements[] = {"EXECUTE t('n')", "SELECT pawl.lock('n')"};
     for (int i = 0; i < 2; i++) {
@@ -234,7 +234,7 @@ static void test_a_grant_flushes_only_if_there_is_unflushed_wal(void **state) {
         }
         assert_true(wrote_wal);
     }
-    statements_free(&backend);
+    pg_statements_free(&backend);
 
     PQfinish(conn);
     PQfinish(other);

@@ -13,15 +13,4 @@ BEGIN
   -- include lock_session.sql
 EXCEPTION WHEN lock_not_available OR query_canceled THEN
   NULL;
-END $$;
-
-SELECT
-  CASE WHEN EXISTS (
-    -- include session_holds.sql
-  ) THEN 0 END AS token,
-  coalesce(key, class << 32 | (obj & @LOW_32_BITS@)) AS packed_key
-FROM (
-  SELECT inputs[1] = 1 AS shared, inputs[3] AS class, inputs[4] AS obj,
-    CASE WHEN inputs[4] IS NULL THEN inputs[3] END AS key
-  FROM (SELECT string_to_array(current_setting('pawl.wait'), ',')::bigint[] AS inputs) setting
-) request
+END $$

@@ -1,0 +1,94 @@
+#include "backends/postgresql/call.h"
+#include "backends/postgresql/errors.h"
+#include "backends/postgresql/postgresql.h"
+#include "base/token.h"
+
+struct pg_call *pg_call_begin(struct backend_conn *conn, struct call *call,
+                              const struct lock_request *request) {
+    struct pg_call *state = call->state;
+    state->call = call;
+    state->request = request;
+    call->error.code = PAWL_OK;
+    list_append(&conn->calls, call, link);
+    return state;
+}
+
+void pg_call_send(struct backend_conn *conn, struct pg_call *state, enum statement statement,
+                  pg_reply_fn *on_reply) {
+    state->query.statement = statement;
+    state->query.request = statement < STATEMENT_FIRST_WITHOUT_KEY ? state->request : NULL;
+    state->query.on_reply = on_reply;
+    pg_pipeline_submit(conn, &state->query);
+}
+
+void pg_call_finish(struct backend_conn *conn, struct pg_call *state, enum op_result result) {
+    PQclear(state->query.result);
+    list_remove(&conn->calls, state->call, link);
+    call_complete(state->call, result);
+}
+
+void pg_call_fail(struct backend_conn *conn, struct pg_call *state) {
+    pg_error_from_result(state->query.result, conn->node, &state->call->error);
+    pg_call_finish(conn, state, OP_FAILED);
+}
+
+bool pg_call_track_lock(struct backend_conn *conn, struct pg_call *state,
+                        const PGresult *grant_row) {
+    state->key = result_int(grant_row, 0, GRANT_KEY);
+    state->token = (uint64_t)result_int(grant_row, 0, GRANT_TOKEN);
+    if (!pg_held_add(&conn->held, state->key, state->request->shared))
+        pg_pipeline_fail(conn, "out of memory");
+    return !pg_is_broken(conn);
+}
+
+bool pg_call_check_token(const struct backend_conn *conn, struct pg_call *state,
+                         const PGresult *grant_row) {
+    uint64_t token = (uint64_t)result_int(grant_row, 0, GRANT_TOKEN);
+    if (!conn->backend->tokens || (token > 0 && token <= TOKEN_MAX)) return true;
+
+    error_set(&state->call->error, PAWL_EUNSAFE, conn->node,
+              "%s: cannot use token %s: the sequence pawl.token is exhausted or was altered",
+              conn->node, PQgetvalue(grant_row, 0, GRANT_TOKEN));
+    return false;
+}
+
+void pg_call_grant(struct backend_conn *conn, struct pg_call *state) {
+    if (pg_is_broken(conn)) return;
+
+    struct pg_grant *priv = malloc(sizeof *priv);
+    if (!priv) {
+        pg_pipeline_fail(conn, "out of memory");
+        return;
+    }
+    *priv = (struct pg_grant){.key = state->key, .socket = PQsocket(conn->pq)};
+
+    struct lock_grant *grant = state->call->grant;
+    grant->token = state->token;
+    grant->remaining_ms = -1;
+    grant->priv = priv;
+    pg_call_finish(conn, state, OP_OK);
+}
+
+void pg_call_abort_all(struct backend_conn *conn) {
+    list_for_each_safe (call, &conn->calls, link) {
+        if (!call->error.code && pg_is_broken(conn)) error_copy(&call->error, &conn->failure);
+
+        /* Repeating the call can help only if the connection was the problem. */
+        bool refused = call->error.code && call->error.code != PAWL_EUNREACHABLE;
+        pg_call_finish(conn, call->state, refused ? OP_FAILED : OP_INDETERMINATE);
+    }
+}
+
+int pg_grant_fds(const struct lock_grant *grant, int *ret, int max) {
+    const struct pg_grant *priv = grant->priv;
+    if (max < 1) return 0;
+
+    *ret = priv->socket;
+    return 1;
+}
+
+void pg_grant_free(struct lock_grant *grant, bool forked) {
+    (void)forked;
+    free(grant->priv);
+    grant->priv = NULL;
+}

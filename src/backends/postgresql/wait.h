@@ -1,0 +1,52 @@
+/* Waits in the server's queue, on a connection that has no locks and no other calls.
+ *
+ * The wait is split into slices: statements that time out on the server. One long statement would
+ * keep its snapshot open and block CREATE INDEX CONCURRENTLY. A slice stays in flight between two
+ * acquire calls, and its reply makes the socket readable.
+ *
+ * Between two slices, new readers could overtake a writer forever. So a writer that waits for
+ * readers closes the lock's gate, a second advisory lock, until its wait ends. Readers do not
+ * acquire the lock while its gate is closed. No gate closes while a writer holds the lock, so
+ * writers cannot starve readers either. Gates affect only the order, never mutual exclusion. */
+#ifndef PAWL_BACKENDS_POSTGRESQL_WAIT_H
+#define PAWL_BACKENDS_POSTGRESQL_WAIT_H
+#include "backends/postgresql/call.h"
+
+/* The statements of a slice, which is one batch. A slice uses only some of them. */
+enum {
+    SLICE_CLOSE_GATE,
+    SLICE_WAIT,
+    SLICE_WAIT_TOKENLESS,
+    SLICE_HELD,
+    SLICE_CHECK_GATE,
+    SLICE_STEP_COUNT
+};
+
+struct pg_wait {
+    bool active;
+    bool in_slice;
+    bool cancelling;
+    bool closed_gate;
+    struct pg_call *caller; /* the call in progress, or NULL */
+    enum op_result outcome; /* of a wait that is ending without a grant */
+    int slices_sent;
+    int64_t reply_deadline_ns;
+    char timeout_ms[16];
+    struct pg_query steps[SLICE_STEP_COUNT];
+};
+
+/* Returns false, without completing the call, if the client already has max_waiters. */
+bool pg_wait_start(struct backend_conn *conn, struct pg_call *state);
+
+/* Continues the wait when the socket is readable or the reply to the slice is overdue. */
+void pg_wait_resume(struct backend_conn *conn, struct pg_call *state);
+
+/* Implements lock_ops.cancel. */
+void pg_wait_cancel(struct backend_conn *conn, struct call *call);
+
+/* Returns whether the next reply must stay in the socket, in order to wake the waiter. */
+bool pg_wait_is_parked(const struct backend_conn *conn);
+
+/* Frees the connection's wait, if any, without I/O. */
+void pg_wait_reset(struct backend_conn *conn);
+#endif
