@@ -1,5 +1,5 @@
 /* Lists locks and manages the token counter, for `pawl who`, `pawl ls` and `pawl token`. */
-#include "backends/redis/call.h"
+#include "backends/redis/request.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
 #include <stdio.h>
@@ -14,10 +14,20 @@ enum { REPLY_LAST, REPLY_SINCE, REPLY_STORED_ID, REPLY_SERVER_ID, REPLY_CLOCK, R
 
 struct listing {
     struct backend_conn *conn;
+    const char *action;
     struct deadline deadline;
     lock_record_fn *callback;
     void *data;
-    bool stopped; /* The callback returned false. Pending replies must still be read. */
+    bool stopped; /* The callback returned false. */
+};
+
+/* The requests that read one lock. */
+struct lock_state {
+    char name[NAME_MAX_BYTES + 1];
+    struct redis_result value;
+    struct redis_result ttl;
+    struct redis_result queue;
+    pawl_error error;
 };
 
 static void emit(struct listing *listing, const struct lock_record *record) {
@@ -48,48 +58,49 @@ static void emit_waiters(struct listing *listing, const char *name, const redisR
     }
 }
 
-/* Always returns OP_FAILED, because listing has no side effects. */
-static enum op_result report_bad_reply(struct backend_conn *conn, const redisReply *reply,
-                                       pawl_error *error) {
-    if (reply->type == REDIS_REPLY_ERROR)
-        resp_map_error(&conn->resp, reply->str, error);
-    else
-        redis_protocol_error(conn, error);
-    return OP_FAILED;
+static void submit_read(struct listing *listing, struct lock_state *state, const char *const argv[],
+                        struct redis_result *ret) {
+    struct resp_args args;
+    resp_args_from_argv(&args, argv);
+    const struct redis_command command = {
+        .args = &args,
+        .n_keys = 1,
+        .deadline = listing->deadline,
+        .action = listing->action,
+        .name = state->name,
+        .error = &state->error,
+    };
+    redis_submit(listing->conn, &command, redis_store_result, ret);
 }
 
-static void request_lock_state(struct backend_conn *conn, const char *name) {
+static void request_lock_state(struct listing *listing, struct lock_state *state) {
     struct resp_keys keys;
-    resp_lock_keys(&conn->backend->config, name, strlen(name), &keys);
+    resp_lock_keys(&listing->conn->backend->config, state->name, strlen(state->name), &keys);
     keys.lock[keys.lock_length] = '\0';
     keys.queue[keys.queue_length] = '\0';
 
-    resp_append_argv(&conn->resp, (const char *const[]){"GET", keys.lock, NULL});
-    resp_append_argv(&conn->resp, (const char *const[]){"PTTL", keys.lock, NULL});
-    resp_append_argv(&conn->resp, (const char *const[]){"ZRANGE", keys.queue, "0", "-1", NULL});
+    state->error = (pawl_error)PAWL_ERROR_INIT;
+    submit_read(listing, state, (const char *const[]){"GET", keys.lock, NULL}, &state->value);
+    submit_read(listing, state, (const char *const[]){"PTTL", keys.lock, NULL}, &state->ttl);
+    submit_read(listing, state, (const char *const[]){"ZRANGE", keys.queue, "0", "-1", NULL},
+                &state->queue);
 }
 
-/* Reads the replies to request_lock_state() and emits the holder and the waiters. */
-static enum op_result read_lock_state(struct listing *listing, const char *name,
-                                      pawl_error *error) {
-    struct backend_conn *conn = listing->conn;
-    AUTO_REPLY value = NULL;
-    AUTO_REPLY ttl = NULL;
-    AUTO_REPLY queue = NULL;
+/* Emits the holder and the waiters, and frees the replies. Returns false if state->error is set. */
+static bool emit_lock_state(struct listing *listing, struct lock_state *state) {
+    AUTO_REPLY value = state->value.reply;
+    AUTO_REPLY ttl = state->ttl.reply;
+    AUTO_REPLY queue = state->queue.reply;
+    if (state->error.code) return false;
 
-    conn->resp.name = name;
-    enum op_result result = resp_read_reply(&conn->resp, listing->deadline, &value, error);
-    if (result == OP_OK) result = resp_read_reply(&conn->resp, listing->deadline, &ttl, error);
-    if (result == OP_OK) result = resp_read_reply(&conn->resp, listing->deadline, &queue, error);
-    if (result != OP_OK) return result;
+    if (ttl->type != REDIS_REPLY_INTEGER || queue->type != REDIS_REPLY_ARRAY) {
+        redis_protocol_error(listing->conn, &state->error);
+        return false;
+    }
 
-    if (value->type == REDIS_REPLY_ERROR) return report_bad_reply(conn, value, error);
-    if (ttl->type != REDIS_REPLY_INTEGER) return report_bad_reply(conn, ttl, error);
-    if (queue->type != REDIS_REPLY_ARRAY) return report_bad_reply(conn, queue, error);
-
-    if (value->type == REDIS_REPLY_STRING) emit_holder(listing, name, value, ttl->integer);
-    emit_waiters(listing, name, queue);
-    return OP_OK;
+    if (value->type == REDIS_REPLY_STRING) emit_holder(listing, state->name, value, ttl->integer);
+    emit_waiters(listing, state->name, queue);
+    return true;
 }
 
 /* Builds a glob pattern that matches every key with this prefix. */
@@ -109,44 +120,50 @@ static bool decode_lock_name(const struct backend_conn *conn, const redisReply *
 /* Lists the locks on one page of SCAN results in a single round trip. */
 static enum op_result list_page(struct listing *listing, const redisReply *keys,
                                 pawl_error *error) {
-    struct backend_conn *conn = listing->conn;
-    char name[NAME_MAX_BYTES + 1];
-
-    for (size_t i = 0; i < keys->elements; i++)
-        if (decode_lock_name(conn, keys->element[i], name)) request_lock_state(conn, name);
-    enum op_result result = resp_flush(&conn->resp, listing->deadline, error);
-    if (result != OP_OK) return result;
-
-    for (size_t i = 0; i < keys->elements; i++) {
-        if (!decode_lock_name(conn, keys->element[i], name)) continue;
-
-        pawl_error cause = PAWL_ERROR_INIT;
-        result = read_lock_state(listing, name, &cause);
-        bool wrong_key_type = result == OP_FAILED && cause.code == PAWL_EUNSAFE;
-        if (result != OP_OK && !wrong_key_type) {
-            error_copy(error, &cause);
-            return OP_INDETERMINATE; /* Unread replies make the connection unusable. */
-        }
+    struct lock_state *states = calloc(keys->elements + 1, sizeof *states);
+    if (!states) {
+        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+        return OP_FAILED;
     }
-    return OP_OK;
+
+    size_t n = 0;
+    for (size_t i = 0; i < keys->elements; i++)
+        if (decode_lock_name(listing->conn, keys->element[i], states[n].name))
+            request_lock_state(listing, &states[n++]);
+    redis_wait(listing->conn, listing->deadline);
+
+    enum op_result result = OP_OK;
+    for (size_t i = 0; i < n; i++) {
+        if (emit_lock_state(listing, &states[i])) continue;
+        if (states[i].error.code == PAWL_EUNSAFE) continue; /* The key is not a lock. */
+
+        error_copy(error, &states[i].error);
+        listing->stopped = true;
+        result = OP_FAILED;
+    }
+    free(states);
+    return result;
 }
 
 static enum op_result list_all(struct listing *listing, pawl_error *error) {
-    struct resp_conn *resp = &listing->conn->resp;
+    const struct redis_command command = {
+        .deadline = listing->deadline,
+        .action = listing->action,
+        .name = "",
+        .error = error,
+    };
     char cursor[UINT64_DIGITS + 1] = "0";
     char pattern[SCAN_PATTERN_SIZE];
     format_scan_pattern(listing->conn->backend->config.prefix, pattern);
 
     do {
         AUTO_REPLY reply = NULL;
-        resp->name = "";
-        resp_append_argv(resp, (const char *const[]){"SCAN", cursor, "MATCH", pattern, "COUNT",
-                                                     SCAN_PAGE_SIZE, NULL});
-        enum op_result result = resp_flush(resp, listing->deadline, error);
-        if (result == OP_OK) result = resp_read_reply(resp, listing->deadline, &reply, error);
+        const char *const argv[] = {"SCAN",  cursor,         "MATCH", pattern,
+                                    "COUNT", SCAN_PAGE_SIZE, NULL};
+        enum op_result result = redis_run_argv(listing->conn, command, argv, &reply);
         if (result != OP_OK) return result;
         if (reply->type != REDIS_REPLY_ARRAY || reply->elements != 2 || !reply->element[0]->str)
-            return report_bad_reply(listing->conn, reply, error);
+            return redis_protocol_error(listing->conn, error);
 
         snprintf(cursor, sizeof cursor, "%s", reply->element[0]->str);
         result = list_page(listing, reply->element[1], error);
@@ -159,30 +176,39 @@ enum op_result redis_list(struct backend_conn *conn, const char *name, lock_reco
                           void *data, struct deadline deadline, pawl_error *error) {
     struct listing listing = {
         .conn = conn, .deadline = deadline, .callback = callback, .data = data};
-    conn->resp.action = name ? "inspect" : "list locks";
+    listing.action = name ? "inspect" : "list locks";
     if (!name) return list_all(&listing, error);
 
-    conn->resp.name = name;
-    request_lock_state(conn, name);
-    enum op_result result = resp_flush(&conn->resp, deadline, error);
-    return result == OP_OK ? read_lock_state(&listing, name, error) : result;
+    struct lock_state state;
+    snprintf(state.name, sizeof state.name, "%s", name);
+    request_lock_state(&listing, &state);
+    redis_wait(conn, deadline);
+    if (emit_lock_state(&listing, &state)) return OP_OK;
+
+    error_copy(error, &state.error);
+    return OP_FAILED;
 }
 
 enum op_result redis_tokens(struct backend_conn *conn, bool advance, uint64_t target,
                             struct deadline deadline, struct token_info *ret, pawl_error *error) {
-    conn->resp.action = advance ? "advance the token counter" : "read the token counter";
-    conn->resp.name = "";
-
     char now_ms[UINT64_DIGITS + 1], target_text[UINT64_DIGITS];
     struct resp_args args = {.n = SCRIPT_HEADER_ARGS};
     snprintf(now_ms, sizeof now_ms, "%lld", (long long)(clock_wall_us() / 1000));
     resp_arg(&args, conn->counter_key, conn->counter_key_length);
     resp_arg_string(&args, now_ms);
-    if (advance) resp_arg(&args, target_text, redis_format_decimal(target, 1, target_text));
+    if (advance) resp_arg(&args, target_text, resp_format_decimal(target, 1, target_text));
 
+    const struct redis_command command = {
+        .script = &script_tokens,
+        .args = &args,
+        .n_keys = 1,
+        .deadline = deadline,
+        .action = advance ? "advance the token counter" : "read the token counter",
+        .name = "",
+        .error = error,
+    };
     AUTO_REPLY reply = NULL;
-    enum op_result result =
-        redis_call_script(conn, &script_tokens, &args, 1, deadline, &reply, error);
+    enum op_result result = redis_run(conn, &command, &reply);
     if (result != OP_OK) return result;
     if (reply->type != REDIS_REPLY_ARRAY || reply->elements != REPLY_LENGTH)
         return redis_protocol_error(conn, error);

@@ -1,41 +1,60 @@
-/* Finds the primary, directly (conn.c) or through sentinels (sentinel.c), and connects to it. */
+/* A connection of the Redis backend: a link to the primary, and optionally one to a sentinel. */
 #ifndef PAWL_BACKENDS_REDIS_CONN_H
 #define PAWL_BACKENDS_REDIS_CONN_H
 #include "backends/redis/redis.h"
-#include "net/resp/handshake.h"
+#include "backends/redis/sentinel.h"
 
-/* A connection to a sentinel, which is polled to detect a failover. */
-struct sentinel_watch {
-    struct resp_conn resp;
-    size_t host_index; /* The sentinel's position in the URL. */
-    char primary_host[RESP_HOST_SIZE];
-    int primary_port;
-    int64_t polled_ns;
+struct redis_node {
+    struct resp_link link;
+
+    /* See "The identity check" in lock.c. */
+    int64_t trusted_until_ns;
+    int64_t acquire_latency_ns;
 };
 
-/* Returns a deadline that allows 1/n of the remaining time. */
-struct deadline redis_split_deadline(struct deadline deadline, size_t n);
+struct backend_conn {
+    struct backend *backend;
+    struct redis_node *node;
+    struct sentinel_watch *watch;    /* NULL without sentinels */
+    LIST_OF(redis_request) requests; /* in flight, oldest first */
+    enum conn_status status;
+    pawl_error error; /* why the status is not CONN_OK */
+    char counter_key[RESP_PREFIX_MAX + sizeof IDENTITY_TAG ":" + RESP_SERVER_ID_LEN];
+    size_t counter_key_length;
 
-/* Opens a TCP or TLS connection without sending any command. */
-enum op_result redis_connect_host(const struct resp_config *config, const struct url_host *host,
-                                  struct deadline deadline, struct resp_conn *ret,
-                                  pawl_error *error);
+    /* The latest result's origin, for error messages. */
+    struct redis_node *last_node;
+    const char *last_action;
+    const char *last_name;
+};
 
-/* Connects to the primary and runs resp_handshake(). If the URL names sentinels, also opens
- * `watch`, which the caller must close. */
-enum op_result redis_connect_primary(struct backend *backend, const char *channel,
-                                     struct deadline deadline, struct resp_conn *ret,
-                                     char ret_run_id[RESP_SERVER_ID_SIZE],
-                                     struct sentinel_watch *watch, pawl_error *error);
+/* Returns a connection whose links are closed, or NULL if out of memory. */
+struct backend_conn *redis_conn_new(struct backend *backend);
 
-/* Queries the sentinels and keeps the connection to the one with the highest epoch. */
-enum op_result sentinel_find_primary(const struct resp_config *config, struct deadline deadline,
-                                     struct sentinel_watch *ret, pawl_error *error);
+/* If the URL names sentinels, also opens `watch`, which the caller must close. */
+enum op_result redis_connect_primary(struct backend *backend, struct deadline deadline,
+                                     struct resp_link *ret, struct sentinel_watch *watch,
+                                     pawl_error *error);
 
-/* Returns OP_FAILED if a sentinel reports that the primary has moved. Returns OP_OK otherwise, even
- * if no sentinel is configured or reachable. Polls at most twice per second. */
-enum op_result sentinel_check_primary(struct backend_conn *conn, struct deadline deadline,
-                                      pawl_error *error);
+/* Lowers the status of the connection. The first cause of each status is kept. */
+void redis_conn_degrade(struct backend_conn *conn, enum conn_status status,
+                        const pawl_error *cause);
 
-void sentinel_close(struct sentinel_watch *watch, bool quiet);
+/* Breaks the connection and fails the remaining requests. */
+void redis_conn_abort(struct backend_conn *conn, const pawl_error *cause);
+
+/* Polls and processes the connection once. Returns PAWL_OK, PAWL_ETIMEOUT or PAWL_ECANCELLED. */
+int redis_conn_step(struct backend_conn *conn, struct deadline deadline);
+
+/* Waits for a sentinel poll if one is due. A failover breaks the connection. */
+void redis_conn_confirm_primary(struct backend_conn *conn, struct deadline deadline);
+
+/* These functions implement struct conn_ops. */
+enum op_result redis_connect(struct backend *backend, struct deadline deadline,
+                             struct backend_conn **ret, pawl_error *error);
+void redis_disconnect(struct backend_conn *conn, enum close_mode mode);
+enum conn_status redis_flush(struct backend_conn *conn, pawl_error *error);
+void redis_wait_set(struct backend_conn *conn, struct wait_set *set);
+enum conn_status redis_process(struct backend_conn *conn, const struct wait_set *ready,
+                               pawl_error *error);
 #endif

@@ -1,10 +1,10 @@
 /* Checks whether a Redis server is configured safely for locks. Most checks use INFO, which every
  * lock user may run. Checks that need CONFIG GET are skipped if it is denied. */
-#include "backends/redis/call.h"
-#include "backends/redis/conn.h"
+#include "backends/redis/request.h"
 #include "net/resolve.h"
 #include "net/resp/acl.h"
 #include "net/resp/errors.h"
+#include "os/clock.h"
 #include "pawl.h"
 #include <stdio.h>
 #include <stdlib.h>
@@ -21,6 +21,7 @@ enum {
 
 struct doctor {
     struct backend_conn *conn;
+    struct redis_node *node;
     const char *info;
     doctor_report_fn *callback;
     void *data;
@@ -139,18 +140,30 @@ static void check_connections(const struct doctor *doctor) {
            "raise maxclients");
 }
 
+static enum op_result run_on_node(const struct doctor *doctor, const char *const argv[],
+                                  struct deadline deadline, redisReply **ret, pawl_error *error) {
+    const struct redis_command command = {
+        .node = doctor->node,
+        .deadline = deadline,
+        .action = "run",
+        .name = argv[0],
+        .error = error,
+    };
+    return redis_run_argv(doctor->conn, command, argv, ret);
+}
+
 /* Runs a command and copies its reply as text. For CONFIG GET, copies the setting's value. */
 static enum op_result run_command(const struct doctor *doctor, const char *const argv[],
                                   struct deadline deadline, char ret[VALUE_SIZE], bool *ret_allowed,
                                   pawl_error *error) {
     AUTO_REPLY reply = NULL;
     *ret = 0;
-    doctor->conn->resp.action = "run";
-    doctor->conn->resp.name = argv[0];
-    resp_append_argv(&doctor->conn->resp, argv);
-    enum op_result result = resp_flush(&doctor->conn->resp, deadline, error);
-    if (result == OP_OK) result = resp_read_reply(&doctor->conn->resp, deadline, &reply, error);
-    if (result != OP_OK) return result;
+    pawl_error cause = PAWL_ERROR_INIT;
+    enum op_result result = run_on_node(doctor, argv, deadline, &reply, &cause);
+    if (!reply) {
+        error_copy(error, &cause);
+        return result;
+    }
 
     *ret_allowed = reply->type != REDIS_REPLY_ERROR;
     const redisReply *value =
@@ -227,15 +240,11 @@ static enum op_result check_notifications(const struct doctor *doctor, struct de
 /* Uses a separate connection, because a subscribed connection cannot run other commands. */
 static void check_channel_permissions(const struct doctor *doctor, struct deadline deadline,
                                       struct resp_acl_report *missing) {
-    struct resp_conn resp;
-    struct sentinel_watch watch = {.resp.fd = -1};
-    char run_id[RESP_SERVER_ID_SIZE];
-    if (redis_connect_primary(doctor->conn->backend, NULL, deadline, &resp, run_id, &watch, NULL) !=
-        OP_OK)
-        return;
-    resp_acl_check_channel(&doctor->conn->backend->config, &resp, deadline, missing);
-    resp_close(&resp, false);
-    sentinel_close(&watch, false);
+    struct backend_conn *conn;
+    if (redis_connect(doctor->conn->backend, deadline, &conn, NULL) != OP_OK) return;
+
+    resp_acl_check_channel(&conn->backend->config, &conn->node->link.resp, deadline, missing);
+    redis_disconnect(conn, CLOSE_NORMAL);
 }
 
 /* Reports all missing permissions together, so that an administrator can grant them in one step. */
@@ -244,7 +253,7 @@ static enum op_result check_permissions(const struct doctor *doctor, struct dead
     struct resp_acl_report missing = {.affects_locking = false};
     char fix[440];
     enum op_result result = resp_acl_check(&doctor->conn->backend->config, RESP_ACL_REDIS,
-                                           &doctor->conn->resp, deadline, &missing, error);
+                                           &doctor->node->link.resp, deadline, &missing, error);
     if (result != OP_OK) return result;
 
     check_channel_permissions(doctor, deadline, &missing);
@@ -286,57 +295,50 @@ struct sentinel_survey {
     char unreachable[200]; /* The addresses, formatted for the finding. */
 };
 
-/* A sentinel that refuses the command still counts as reachable, with an empty ID. */
-static enum op_result read_sentinel_id(const struct resp_config *config, struct resp_conn *resp,
-                                       struct deadline deadline, char ret[SENTINEL_ID_SIZE]) {
-    AUTO_REPLY auth = NULL;
-    AUTO_REPLY id = NULL;
-    if (config->sentinel_password)
-        resp_append_auth(resp, config->sentinel_user, config->sentinel_password);
-    resp_append_argv(resp, (const char *const[]){"SENTINEL", "MYID", NULL});
-    enum op_result result = resp_flush(resp, deadline, NULL);
-    if (result == OP_OK && config->sentinel_password)
-        result = resp_read_reply(resp, deadline, &auth, NULL);
-    if (result == OP_OK) result = resp_read_reply(resp, deadline, &id, NULL);
-    *ret = 0;
-    if (result == OP_OK && id->type == REDIS_REPLY_STRING)
-        snprintf(ret, SENTINEL_ID_SIZE, "%.47s", id->str);
-    return result;
-}
-
 static void record_sentinel_id(struct sentinel_survey *survey, const char *id) {
-    if (!*id) return;
-
     for (size_t i = 0; i < survey->n_ids; i++)
         if (strcmp(survey->ids[i], id) == 0) {
             survey->n_duplicates++;
             return;
         }
-    if (survey->n_ids < MAX_SENTINELS) strcpy(survey->ids[survey->n_ids++], id);
+    if (survey->n_ids < MAX_SENTINELS)
+        snprintf(survey->ids[survey->n_ids++], SENTINEL_ID_SIZE, "%s", id);
+}
+
+/* Returns whether the sentinel is reachable, even if it refuses the command. */
+static bool survey_sentinel(const struct doctor *doctor, const struct url_host *host,
+                            struct deadline deadline, struct sentinel_survey *survey) {
+    AUTO_REPLY id = NULL;
+    struct resp_link link = {.state = LINK_CLOSED};
+    resp_link_open(&link, &doctor->conn->backend->config, host, RESP_SENTINEL);
+    resp_link_send_argv(&link, (const char *const[]){"SENTINEL", "MYID", NULL}, resp_store_reply,
+                        &id);
+    if (!resp_link_wait(&link, deadline)) return false;
+
+    char primary[64], address[64];
+    resolve_peer(doctor->node->link.resp.fd, primary);
+    resolve_peer(link.resp.fd, address);
+    survey->n_on_primary_host += *address && strcmp(address, primary) == 0;
+    if (id->type == REDIS_REPLY_STRING) record_sentinel_id(survey, id->str);
+    resp_link_close(&link, CLOSE_NORMAL);
+    return true;
+}
+
+/* Returns a deadline that allows 1/n of the remaining time. */
+static struct deadline split_deadline(struct deadline deadline, size_t n) {
+    int64_t now = clock_now_ns();
+    if (deadline.at_ns != INT64_MAX) deadline.at_ns = now + (deadline.at_ns - now) / (int64_t)n;
+    return deadline;
 }
 
 static void survey_sentinels(const struct doctor *doctor, struct deadline deadline,
                              struct sentinel_survey *survey) {
     const struct resp_config *config = &doctor->conn->backend->config;
-    char primary[64], address[64], id[SENTINEL_ID_SIZE];
-    resolve_peer(doctor->conn->resp.fd, primary);
 
     for (size_t i = 0; i < config->n_hosts; i++) {
-        struct resp_conn resp;
-        struct deadline attempt_deadline =
-            redis_split_deadline(deadline, 2 * (config->n_hosts - i));
-        enum op_result result =
-            redis_connect_host(config, &config->hosts[i], attempt_deadline, &resp, NULL);
-        if (result == OP_OK) {
-            resolve_peer(resp.fd, address);
-            survey->n_on_primary_host += *address && strcmp(address, primary) == 0;
-            result = read_sentinel_id(config, &resp, attempt_deadline, id);
-            resp_close(&resp, true);
-        }
-        if (result == OP_OK) {
-            record_sentinel_id(survey, id);
-            continue;
-        }
+        struct deadline share = split_deadline(deadline, 2 * (config->n_hosts - i));
+        if (survey_sentinel(doctor, &config->hosts[i], share, survey)) continue;
+
         size_t used = strlen(survey->unreachable);
         snprintf(survey->unreachable + used, sizeof survey->unreachable - used, "%s%.80s:%d",
                  survey->n_unreachable++ ? ", " : "; unreachable: ", config->hosts[i].host,
@@ -379,16 +381,13 @@ static void check_sentinels(const struct doctor *doctor, struct deadline deadlin
 enum op_result redis_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
                             struct deadline deadline, pawl_error *error) {
     AUTO_REPLY reply = NULL;
-    conn->resp.action = "run";
-    conn->resp.name = "INFO";
-    resp_append_argv(&conn->resp, (const char *const[]){"INFO", NULL});
-    enum op_result result = resp_flush(&conn->resp, deadline, error);
-    if (result == OP_OK) result = resp_read_reply(&conn->resp, deadline, &reply, error);
+    struct doctor doctor = {.conn = conn, .node = conn->node, .callback = callback, .data = data};
+    enum op_result result =
+        run_on_node(&doctor, (const char *const[]){"INFO", NULL}, deadline, &reply, error);
     if (result != OP_OK) return result;
     if (!reply->str) return redis_protocol_error(conn, error);
-    if (reply->type == REDIS_REPLY_ERROR) return resp_map_error(&conn->resp, reply->str, error);
 
-    const struct doctor doctor = {conn, reply->str, callback, data};
+    doctor.info = reply->str;
     check_version(&doctor);
     check_replicas(&doctor);
     check_eviction(&doctor);

@@ -4,13 +4,11 @@
  *   PREFIX "%g"             the default rule
  *
  * Records are only as durable as the server. A failover may lose the latest writes. */
-#include "backends/redis/call.h"
-#include "backends/redis/conn.h"
+#include "backends/redis/request.h"
 #include "guard/store.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
 #include <inttypes.h>
-#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -36,12 +34,12 @@ enum {
 /* The elements of a rejection from guard.lua. */
 enum { REPLY_REASON, REPLY_NOW, REPLY_FIELDS, REPLY_LENGTH = REPLY_FIELDS + N_FIELDS };
 
-extern const struct backend_ops *const pawl_backend;
-
 struct guard_store {
     struct backend *backend;
     struct backend_conn *conn; /* NULL when disconnected. */
     int64_t last_used_ns;
+    struct redis_command command; /* The context of the current operation. */
+    pawl_error error;
 };
 
 static int redis_guard_open(const struct url *url, struct guard_store **ret, pawl_error *error) {
@@ -49,7 +47,7 @@ static int redis_guard_open(const struct url *url, struct guard_store **ret, paw
     if (!store) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
     pawl_error cause = PAWL_ERROR_INIT;
-    if (pawl_backend->open(url, &store->backend, &cause) != OP_OK) {
+    if (redis_conn_ops.open(url, NULL, &store->backend, &cause) != OP_OK) {
         error_copy(error, &cause);
         free(store);
         return cause.code;
@@ -60,50 +58,46 @@ static int redis_guard_open(const struct url *url, struct guard_store **ret, paw
 }
 
 static void disconnect(struct guard_store *store) {
-    if (store->conn) pawl_backend->disconnect(store->conn, false);
+    if (store->conn) redis_disconnect(store->conn, CLOSE_NORMAL);
     store->conn = NULL;
 }
 
 static void redis_guard_close(struct guard_store *store) {
     disconnect(store);
-    pawl_backend->close(store->backend, false);
+    redis_conn_ops.close(store->backend, false);
     free(store);
 }
 
-/* An idle connection is readable only if the server closed it or sent unexpected data. */
-static bool broke_while_idle(struct guard_store *store) {
-    int64_t now = clock_now_ns(), idle = now - store->last_used_ns;
+/* A write cannot be repeated safely, so a hang-up or a failover must be detected before it. */
+static bool is_usable(struct guard_store *store, struct deadline deadline) {
+    int64_t now = clock_now_ns();
+    if (now - store->last_used_ns >= IDLE_NS) redis_process(store->conn, NULL, NULL);
     store->last_used_ns = now;
-    if (idle < IDLE_NS) return false;
 
-    struct pollfd socket = {.fd = store->conn->resp.fd, .events = POLLIN};
-    return poll(&socket, 1, 0) != 0;
+    redis_conn_confirm_primary(store->conn, deadline);
+    return store->conn->status == CONN_OK;
 }
 
-/* Reports a failed request, and closes the connection if it may be unusable. */
-static int fail_request(struct guard_store *store, enum op_result result, const pawl_error *cause,
-                        pawl_error *error) {
-    if (result == OP_INDETERMINATE || cause->code == PAWL_EUNREACHABLE) disconnect(store);
-    error_copy(error, cause);
-    return cause->code;
+static int report_failure(const struct guard_store *store, pawl_error *error) {
+    error_copy(error, &store->error);
+    return store->error.code;
 }
 
 static int prepare_connection(struct guard_store *store, const char *action, const char *resource,
                               struct deadline deadline, pawl_error *error) {
-    pawl_error cause = PAWL_ERROR_INIT;
-    if (store->conn &&
-        (broke_while_idle(store) || sentinel_check_primary(store->conn, deadline, NULL) != OP_OK))
-        disconnect(store);
-    if (!store->conn &&
-        pawl_backend->connect(store->backend, deadline, &store->conn, &cause) != OP_OK) {
-        store->conn = NULL;
-        error_copy(error, &cause);
-        return cause.code;
-    }
+    store->error = (pawl_error)PAWL_ERROR_INIT;
+    store->command = (struct redis_command){
+        .n_keys = 1,
+        .deadline = deadline,
+        .action = action,
+        .name = resource,
+        .error = &store->error,
+    };
+    if (store->conn && is_usable(store, deadline)) return PAWL_OK;
 
-    store->conn->resp.action = action;
-    store->conn->resp.name = resource;
-    return PAWL_OK;
+    disconnect(store);
+    enum op_result result = redis_connect(store->backend, deadline, &store->conn, &store->error);
+    return result == OP_OK ? PAWL_OK : report_failure(store, error);
 }
 
 struct record_keys {
@@ -176,7 +170,6 @@ static int redis_guard_execute(struct guard_store *store, const struct guard_tar
     struct record_keys keys;
     struct resp_args args = {.n = SCRIPT_HEADER_ARGS};
     char token[24], seq[24];
-    pawl_error cause = PAWL_ERROR_INIT;
     if (request->length > MAX_DATA_BYTES)
         return error_set(error, PAWL_EINVALID, NULL,
                          "cannot write '%s': a Redis guard record is limited to 32 MiB",
@@ -199,21 +192,19 @@ static int redis_guard_execute(struct guard_store *store, const struct guard_tar
     if (request->intent == GUARD_WRITE)
         resp_arg(&args, request->data ? request->data : "", request->length);
     if (request->intent == GUARD_RESET) resp_arg_string(&args, request->reason);
-    enum op_result result =
-        redis_call_script(store->conn, &script_guard, &args, 2, deadline, &reply, &cause);
-    return result == OP_OK ? parse_script_reply(store, reply, ret, error)
-                           : fail_request(store, result, &cause, error);
+
+    struct redis_command command = store->command;
+    command.script = &script_guard;
+    command.args = &args;
+    command.n_keys = 2;
+    if (redis_run(store->conn, &command, &reply) != OP_OK) return report_failure(store, error);
+    return parse_script_reply(store, reply, ret, error);
 }
 
-static int run_command(struct guard_store *store, const char *const argv[],
-                       struct deadline deadline, redisReply **ret, pawl_error *error) {
-    pawl_error cause = PAWL_ERROR_INIT;
-    resp_append_argv(&store->conn->resp, argv);
-    enum op_result result = resp_flush(&store->conn->resp, deadline, &cause);
-    if (result == OP_OK) result = resp_read_reply(&store->conn->resp, deadline, ret, &cause);
-    if (result == OP_OK && (*ret)->type != REDIS_REPLY_ERROR) return PAWL_OK;
-    if (result == OP_OK) result = resp_map_error(&store->conn->resp, (*ret)->str, &cause);
-    return fail_request(store, result, &cause, error);
+static int run_command(struct guard_store *store, const char *const argv[], redisReply **ret,
+                       pawl_error *error) {
+    enum op_result result = redis_run_argv(store->conn, store->command, argv, ret);
+    return result == OP_OK ? PAWL_OK : report_failure(store, error);
 }
 
 /* Parses "TIME FROM TO\nREASON\nWRITER" in place. */
@@ -292,17 +283,16 @@ static int redis_guard_read(struct guard_store *store, const struct guard_target
     if (code) return code;
 
     format_keys(store, target->resource, &keys);
-    code = run_command(store, (const char *const[]){"HGETALL", keys.record, NULL}, deadline, &hash,
-                       error);
+    code = run_command(store, (const char *const[]){"HGETALL", keys.record, NULL}, &hash, error);
     if (code) return code;
     if (hash->elements == 0) return PAWL_GNORECORD;
 
     *ret = parse_record(target->resource, hash);
     if (*ret) return PAWL_OK;
     return error_set(
-        error, PAWL_EUNSAFE, store->conn->resp.node,
+        error, PAWL_EUNSAFE, store->conn->last_node->link.name,
         "%s: the key %s is not a guard record and was left unchanged; inspect it with redis-cli",
-        store->conn->resp.node, keys.record);
+        store->conn->last_node->link.name, keys.record);
 }
 
 static int redis_guard_install(struct guard_store *store, int rule, int64_t deadline_ns,
@@ -317,16 +307,16 @@ static int redis_guard_install(struct guard_store *store, int rule, int64_t dead
     format_keys(store, "", &keys);
     code = run_command(
         store, (const char *const[]){"SETNX", keys.default_rule, guard_rule_name(rule), NULL},
-        deadline, &created, error);
+        &created, error);
     if (code == PAWL_OK)
-        code = run_command(store, (const char *const[]){"GET", keys.default_rule, NULL}, deadline,
+        code = run_command(store, (const char *const[]){"GET", keys.default_rule, NULL},
                            &stored_rule, error);
     if (code) return code;
     if (stored_rule->type == REDIS_REPLY_STRING &&
         strcmp(stored_rule->str, guard_rule_name(rule)) == 0)
         return PAWL_OK;
-    return error_set(error, PAWL_EINVALID, store->conn->resp.node,
-                     "%s was installed with rule %.20s, not %s", store->conn->resp.node,
+    return error_set(error, PAWL_EINVALID, store->conn->last_node->link.name,
+                     "%s was installed with rule %.20s, not %s", store->conn->last_node->link.name,
                      stored_rule->str ? stored_rule->str : "?", guard_rule_name(rule));
 }
 

@@ -1,16 +1,15 @@
 /* Lock operations. Each one formats the arguments of a script in lua/ and interprets its reply. */
-#include "backends/redis/call.h"
-#include "backends/redis/conn.h"
+#include "backends/redis/request.h"
 #include "base/holder_info.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
+#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/param.h>
 
 #define LOCK_KEYS 3    /* The lock, its queue and the token counter. */
-#define TRUST_MS 10    /* See call_acquire(). */
 #define POLL_MS 75     /* The retry interval of a waiter that cannot expect a notification. */
 #define STAGGER_MS 100 /* Each waiter retries this much later than the one before it. */
 #define MAX_STAGGERED_WAITERS 1000
@@ -21,6 +20,7 @@ _Static_assert(SCRIPT_HEADER_ARGS + 3 * MAX_BATCH <= RESP_MAX_ARGS,
 
 /* The arguments of one script call, and the buffers that they point into. */
 struct lock_call {
+    struct redis_command command;
     struct resp_args args;
     struct resp_keys keys;
     char request[RESP_OWNER_LEN + RESP_TIME_LEN + HOLDER_INFO_SIZE];
@@ -49,7 +49,7 @@ static void format_owner(const struct backend *backend, const struct lock_reques
 
 static void format_grant(const struct backend *backend, const struct lock_grant *grant,
                          char ret[RESP_GRANT_LEN + 1]) {
-    redis_format_decimal(grant->token, RESP_TOKEN_LEN, ret);
+    resp_format_decimal(grant->token, RESP_TOKEN_LEN, ret);
     ret[RESP_TOKEN_LEN] = ':';
     format_owner(backend, grant->request, ret + RESP_VALUE_OWNER_OFFSET);
 }
@@ -58,18 +58,24 @@ static void format_grant(const struct backend *backend, const struct lock_grant 
 static void format_wall_time(char ret[RESP_TIME_LEN]) {
     int64_t now_ms = clock_wall_us() / 1000;
     if (now_ms < 0 || now_ms > MAX_WALL_MS) now_ms = 0;
-    redis_format_decimal((uint64_t)now_ms, RESP_TIME_LEN, ret);
+    resp_format_decimal((uint64_t)now_ms, RESP_TIME_LEN, ret);
 }
 
 static const char *holder_info_of(const struct lock_request *request) {
     return request->holder_info ? request->holder_info : "";
 }
 
-/* Sets the context for error messages and adds the keys. */
-static void init_call(struct lock_call *call, struct backend_conn *conn, const char *action,
+/* Adds the keys. */
+static void init_call(struct lock_call *call, struct backend_conn *conn,
+                      const struct resp_script *script, const char *action,
                       const struct lock_request *request) {
-    conn->resp.action = action;
-    conn->resp.name = request->name;
+    call->command = (struct redis_command){
+        .script = script,
+        .args = &call->args,
+        .n_keys = LOCK_KEYS,
+        .action = action,
+        .name = request->name,
+    };
 
     resp_lock_keys(&conn->backend->config, request->name, request->name_len, &call->keys);
     call->args.n = SCRIPT_HEADER_ARGS;
@@ -95,12 +101,19 @@ static void add_request_arg(struct lock_call *call, const struct backend *backen
     resp_arg(&call->args, call->request, RESP_OWNER_LEN + RESP_TIME_LEN + info_length);
 }
 
+static void submit(struct backend_conn *conn, struct redis_command *command,
+                   redis_handler_fn *handler, struct call *call) {
+    command->deadline = call->deadline;
+    command->error = &call->error;
+    redis_submit(conn, command, handler, call);
+}
+
 /* Warns at most once per client. */
-static void warn_missing_permission(struct backend_conn *conn, const char *message,
-                                    pawl_error *error) {
-    if (atomic_exchange(&conn->backend->permission_warning_sent, true)) return;
-    error_set(error, PAWL_OK, conn->resp.node, "%s: %s; pawl doctor --acl prints the required ACL",
-              conn->resp.node, message);
+static void warn_missing_permission(const struct redis_result *result, const char *message,
+                                    struct call *call) {
+    if (atomic_exchange(&result->conn->backend->permission_warning_sent, true)) return;
+    snprintf(call->warning, sizeof call->warning,
+             "%s: %s; pawl doctor --acl prints the required ACL", result->node->link.name, message);
 }
 
 static int64_t retry_delay_ms(int64_t remaining_ms, int64_t position, bool foreign_holder) {
@@ -114,10 +127,11 @@ static int64_t retry_delay_ms(int64_t remaining_ms, int64_t position, bool forei
            MIN(position, MAX_STAGGERED_WAITERS) * STAGGER_MS;
 }
 
-static enum op_result parse_busy_reply(struct backend_conn *conn, const redisReply *reply,
-                                       struct lock_busy_info *ret, pawl_error *error) {
+static enum op_result parse_busy_reply(const struct redis_result *result, struct call *call) {
+    const redisReply *reply = result->reply;
+    struct lock_busy_info *ret = &call->busy;
     if (reply->type != REDIS_REPLY_ARRAY || reply->elements != 3)
-        return redis_protocol_error(conn, error);
+        return redis_protocol_error(result->conn, &call->error);
 
     int64_t remaining_ms = reply->element[0]->integer;
     int64_t position = reply->element[1]->integer;
@@ -126,87 +140,100 @@ static enum op_result parse_busy_reply(struct backend_conn *conn, const redisRep
 
     ret->wake_fd = -1;
     ret->queued = position >= 0;
-    ret->foreign = foreign;
     ret->retry_after_ms = retry_delay_ms(remaining_ms, position, foreign);
     snprintf(ret->holder, sizeof ret->holder, "%s",
              foreign ? "" : value->str + RESP_VALUE_INFO_OFFSET);
 
     if (position == POSITION_DENIED)
-        warn_missing_permission(conn,
+        warn_missing_permission(result,
                                 "cannot join the queue without sorted set permissions, so waiters "
                                 "poll and are served in any order",
-                                error);
+                                call);
     return OP_REJECTED;
 }
 
-/* acquire.lua checks the server's identity atomically with the grant. The check is expensive, so it
- * is skipped for TRUST_MS after a checked request was sent on this connection. This assumes that a
- * server is not demoted and promoted again within that time.
+/* The identity check
  *
- * If an unchecked grant arrives after that time, the request is repeated with the check, which
- * replaces the token if necessary. */
-static enum op_result call_acquire(struct backend_conn *conn, struct resp_args *args, bool queue,
-                                   struct deadline deadline, redisReply **ret, pawl_error *error) {
-    int n_args = args->n;
+ * acquire.lua checks the server's identity atomically with the grant. The check is expensive, so a
+ * grant without it is accepted for TRUST_NS after a checked request was sent to the node. This
+ * assumes that a server is not demoted and promoted again within that time.
+ *
+ * An unchecked grant that arrives later is requested again with the check, which replaces the token
+ * if necessary. To make that rare, the check is skipped only if the server is very close and most
+ * of the time is left. */
+#define TRUST_NS (10 * NS_PER_MS)
+#define MIN_TRUST_LEFT_NS (8 * NS_PER_MS)
+#define MAX_TRUSTED_LATENCY_NS (NS_PER_MS / 2)
 
-    for (bool already_granted = false;; already_granted = true) {
-        int64_t sent_ns = clock_now_ns();
-        bool trusted = sent_ns < conn->trusted_until_ns;
-        args->n = n_args;
-        if (queue)
-            resp_arg_string(args, trusted ? MODE_JOIN_TRUST : MODE_JOIN);
-        else if (trusted)
-            resp_arg_string(args, MODE_TRUST);
-
-        enum op_result result =
-            redis_call_script(conn, &script_acquire, args, LOCK_KEYS, deadline, ret, error);
-        if (result == OP_FAILED && already_granted) return OP_INDETERMINATE;
-        if (result != OP_OK || (*ret)->type != REDIS_REPLY_STRING) return result;
-
-        if (!trusted) conn->trusted_until_ns = clock_after_ms(sent_ns, TRUST_MS);
-        if (!trusted || clock_now_ns() < conn->trusted_until_ns) return OP_OK;
-
-        conn->trusted_until_ns = 0;
-        freeReplyObject(*ret);
-        *ret = NULL;
-    }
+static bool can_skip_check(const struct redis_node *node, int64_t now_ns) {
+    return node->acquire_latency_ns <= MAX_TRUSTED_LATENCY_NS &&
+           node->trusted_until_ns - now_ns >= MIN_TRUST_LEFT_NS;
 }
 
-enum op_result redis_acquire(struct backend_conn *conn, struct lock_request *request, bool queue,
-                             struct deadline deadline, struct lock_grant *ret,
-                             struct lock_busy_info *ret_busy, pawl_error *error) {
-    struct lock_call call;
-    init_call(&call, conn, "acquire", request);
-    add_request_arg(&call, conn->backend, request);
-    resp_arg(&call.args, call.ttl, redis_format_decimal((uint64_t)request->ttl_ms, 1, call.ttl));
+static void on_granted(const struct redis_result *result, struct call *call) {
+    struct acquire_state *state = call->state;
+    int64_t now_ns = clock_now_ns();
+    result->node->acquire_latency_ns = now_ns - state->sent_ns;
+    state->granted = true;
 
-    AUTO_REPLY reply = NULL;
-    enum op_result result = sentinel_check_primary(conn, deadline, error);
-    if (result == OP_OK) result = call_acquire(conn, &call.args, queue, deadline, &reply, error);
-    if (result != OP_OK) return result;
-    if (reply->type != REDIS_REPLY_STRING) return parse_busy_reply(conn, reply, ret_busy, error);
+    if (!state->trusted_until_ns) {
+        result->node->trusted_until_ns = state->sent_ns + TRUST_NS;
+    } else if (now_ns >= state->trusted_until_ns) {
+        redis_acquire(result->conn, call);
+        return;
+    }
 
-    uint64_t token = strtoull(reply->str, NULL, 10);
-    if (!token) return redis_protocol_error(conn, error);
+    uint64_t token = strtoull(result->reply->str, NULL, 10);
+    call->grant->token = token;
+    call->grant->remaining_ms = call->request->ttl_ms;
+    call->grant->priv = NULL;
+    call_complete(call, token ? OP_OK : redis_protocol_error(result->conn, &call->error));
+}
 
-    ret->token = token;
-    ret->remaining_ms = request->ttl_ms;
-    ret->pinned_conn = NULL;
-    ret->priv = NULL;
-    return OP_OK;
+static void on_acquire(struct redis_result *result, void *data) {
+    struct call *call = data;
+    const struct acquire_state *state = call->state;
+
+    if (result->status != OP_OK)
+        call_complete(call, state->granted ? OP_INDETERMINATE : result->status);
+    else if (result->reply->type == REDIS_REPLY_STRING)
+        on_granted(result, call);
+    else
+        call_complete(call, parse_busy_reply(result, call));
+}
+
+void redis_acquire(struct backend_conn *conn, struct call *call) {
+    const struct lock_request *request = call->request;
+    struct lock_call script;
+    init_call(&script, conn, &script_acquire, "acquire", request);
+    add_request_arg(&script, conn->backend, request);
+    resp_arg(&script.args, script.ttl,
+             resp_format_decimal((uint64_t)request->ttl_ms, 1, script.ttl));
+
+    struct acquire_state *state = call->state;
+    state->sent_ns = clock_now_ns();
+    bool trusted = !state->granted && can_skip_check(conn->node, state->sent_ns);
+    state->trusted_until_ns = trusted ? conn->node->trusted_until_ns : 0;
+    if (call->queue)
+        resp_arg_string(&script.args, trusted ? MODE_JOIN_TRUST : MODE_JOIN);
+    else if (trusted)
+        resp_arg_string(&script.args, MODE_TRUST);
+
+    submit(conn, &script.command, on_acquire, call);
 }
 
 enum op_result redis_break(struct backend_conn *conn, const struct lock_request *request,
                            bool immediate, struct deadline deadline, struct break_result *ret,
                            pawl_error *error) {
     struct lock_call call;
-    init_call(&call, conn, "break", request);
+    init_call(&call, conn, &script_break, "break", request);
+    call.command.deadline = deadline;
+    call.command.error = error;
     add_request_arg(&call, conn->backend, request);
     if (immediate) resp_arg_string(&call.args, "1");
 
     AUTO_REPLY reply = NULL;
-    enum op_result result =
-        redis_call_script(conn, &script_break, &call.args, LOCK_KEYS, deadline, &reply, error);
+    enum op_result result = redis_run(conn, &call.command, &reply);
     if (result != OP_OK) return result;
     if (reply->type == REDIS_REPLY_INTEGER) return OP_REJECTED;
     if (reply->type != REDIS_REPLY_ARRAY || reply->elements != 2 || !reply->element[1]->str)
@@ -221,183 +248,115 @@ enum op_result redis_break(struct backend_conn *conn, const struct lock_request 
     return OP_OK;
 }
 
-enum op_result redis_cancel(struct backend_conn *conn, struct lock_request *request,
-                            struct deadline deadline, pawl_error *error) {
-    struct lock_call call;
-    init_call(&call, conn, "cancel the request for", request);
-    format_owner(conn->backend, request, call.request);
-    resp_arg(&call.args, call.request, RESP_OWNER_LEN);
-    add_time_arg(&call);
-    resp_arg_string(&call.args, holder_info_of(request));
-
-    AUTO_REPLY reply = NULL;
-    enum op_result result =
-        redis_call_script(conn, &script_release, &call.args, LOCK_KEYS, deadline, &reply, error);
-    if (result != OP_OK) return result;
-
-    bool released = reply->type == REDIS_REPLY_INTEGER && reply->integer != RELEASE_NOT_HELD;
-    return released ? OP_OK : OP_REJECTED;
-}
-
-static void append_release(struct backend_conn *conn, const struct lock_grant *grant,
-                           bool send_source) {
-    struct lock_call call;
-    init_call(&call, conn, "release", grant->request);
-    format_grant(conn->backend, grant, call.grant);
-    resp_arg(&call.args, call.grant, RESP_GRANT_LEN);
-    add_time_arg(&call);
-    redis_append_script(conn, &script_release, send_source, &call.args, LOCK_KEYS);
-}
-
-static enum op_result parse_release_reply(struct backend_conn *conn, const redisReply *reply,
-                                          pawl_error *error) {
-    if (reply->type == REDIS_REPLY_ERROR) {
-        if (resp_error_has_code(reply->str, "WRONGTYPE")) return OP_REJECTED;
-        return resp_map_error(&conn->resp, reply->str, error);
-    }
-    if (reply->type != REDIS_REPLY_INTEGER) return redis_protocol_error(conn, error);
+static enum op_result parse_release_reply(const struct redis_result *result, struct call *call) {
+    const redisReply *reply = result->reply;
+    if (resp_reply_has_code(reply, "WRONGTYPE")) return OP_REJECTED;
+    if (result->status != OP_OK) return result->status;
+    if (reply->type != REDIS_REPLY_INTEGER) return redis_protocol_error(result->conn, &call->error);
 
     if (reply->integer == RELEASE_NOT_NOTIFIED)
-        warn_missing_permission(conn,
+        warn_missing_permission(result,
                                 "cannot notify the next waiter without the PUBLISH permission, so "
                                 "it may wait 5 seconds longer",
-                                error);
+                                call);
     return reply->integer == RELEASE_NOT_HELD ? OP_REJECTED : OP_OK;
 }
 
-/* Pipelines up to MAX_BATCH releases. A second pass resends those that failed with NOSCRIPT. */
-static enum op_result release_batch(struct backend_conn *conn, struct lock_grant *const grants[],
-                                    int n, struct deadline deadline, enum op_result ret[],
-                                    pawl_error *error) {
-    bool done[MAX_BATCH] = {false};
-    int n_pending = n;
+static void on_release(struct redis_result *result, void *call) {
+    call_complete(call, parse_release_reply(result, call));
+}
 
-    for (bool send_source = false; n_pending > 0; send_source = true) {
-        for (int i = 0; i < n; i++)
-            if (!done[i]) append_release(conn, grants[i], send_source);
-        enum op_result result = resp_flush(&conn->resp, deadline, error);
-        if (result != OP_OK) return result;
+void redis_cancel(struct backend_conn *conn, struct call *call) {
+    struct lock_call script;
+    init_call(&script, conn, &script_release, "cancel the request for", call->request);
+    format_owner(conn->backend, call->request, script.request);
+    resp_arg(&script.args, script.request, RESP_OWNER_LEN);
+    add_time_arg(&script);
+    resp_arg_string(&script.args, holder_info_of(call->request));
+    submit(conn, &script.command, on_release, call);
+}
 
-        for (int i = 0; i < n; i++) {
-            if (done[i]) continue;
+void redis_release(struct backend_conn *conn, struct call *call) {
+    struct lock_call script;
+    init_call(&script, conn, &script_release, "release", call->grant->request);
+    format_grant(conn->backend, call->grant, script.grant);
+    resp_arg(&script.args, script.grant, RESP_GRANT_LEN);
+    add_time_arg(&script);
+    submit(conn, &script.command, on_release, call);
+}
 
-            AUTO_REPLY reply = NULL;
-            conn->resp.name = grants[i]->request->name;
-            result = resp_read_reply(&conn->resp, deadline, &reply, error);
-            if (result != OP_OK) return result;
-            if (!send_source && reply->type == REDIS_REPLY_ERROR &&
-                resp_error_has_code(reply->str, "NOSCRIPT"))
-                continue;
+static enum op_result parse_renew_reply(const struct redis_result *result, struct call *call) {
+    const redisReply *reply = result->reply;
+    if (result->status != OP_OK) return result->status;
+    if (reply->type != REDIS_REPLY_STRING || reply->len != (size_t)call->n_renewals)
+        return redis_protocol_error(result->conn, &call->error);
 
-            ret[i] = parse_release_reply(conn, reply, error);
-            done[i] = true;
-            n_pending--;
-        }
+    for (int i = 0; i < call->n_renewals; i++) {
+        struct lease_renewal *renewal = &call->renewals[i];
+        bool renewed = reply->str[i] == '1';
+        renewal->result = renewed ? OP_OK : OP_REJECTED;
+        renewal->remaining_ms = renewed ? renewal->lease->ttl_ms : 0;
     }
     return OP_OK;
 }
 
-enum op_result redis_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
-                             struct deadline deadline, enum op_result ret[], pawl_error *error) {
-    for (int i = 0; i < n; i++)
-        ret[i] = OP_INDETERMINATE;
-
-    for (int first = 0; first < n; first += MAX_BATCH) {
-        enum op_result result = release_batch(conn, grants + first, MIN(n - first, MAX_BATCH),
-                                              deadline, ret + first, error);
-        if (result != OP_OK) return result;
-    }
-
-    for (int i = 0; i < n; i++)
-        if (ret[i] == OP_FAILED || ret[i] == OP_INDETERMINATE) return ret[i];
-    return OP_OK;
+static void on_renew(struct redis_result *result, void *call) {
+    call_complete(call, parse_renew_reply(result, call));
 }
 
-static enum op_result renew_batch(struct backend_conn *conn, struct backend_lease *const leases[],
-                                  int n, struct renewal buffers[], struct deadline deadline,
-                                  enum op_result ret[], int64_t ret_remaining_ms[],
-                                  pawl_error *error) {
+void redis_renew(struct backend_conn *conn, struct call *call) {
+    int n = call->n_renewals;
+    assert(n > 0 && n <= MAX_BATCH);
+    struct renewal *buffers = malloc((size_t)n * sizeof *buffers);
+    if (!buffers) {
+        error_set(&call->error, PAWL_EINTERNAL, NULL, "out of memory");
+        call_complete(call, OP_FAILED);
+        return;
+    }
+
     struct resp_args args;
     args.n = SCRIPT_HEADER_ARGS;
     for (int i = 0; i < n; i++) {
-        const struct lock_request *request = leases[i]->grant->request;
+        const struct lock_request *request = call->renewals[i].lease->grant->request;
         resp_lock_keys(&conn->backend->config, request->name, request->name_len, &buffers[i].keys);
         resp_arg(&args, buffers[i].keys.lock, buffers[i].keys.lock_length);
     }
     for (int i = 0; i < n; i++) {
-        size_t ttl_length = redis_format_decimal((uint64_t)leases[i]->ttl_ms, 1, buffers[i].ttl);
-        format_grant(conn->backend, leases[i]->grant, buffers[i].grant);
+        const struct backend_lease *lease = call->renewals[i].lease;
+        size_t ttl_length = resp_format_decimal((uint64_t)lease->ttl_ms, 1, buffers[i].ttl);
+        format_grant(conn->backend, lease->grant, buffers[i].grant);
         resp_arg(&args, buffers[i].grant, RESP_GRANT_LEN);
         resp_arg(&args, buffers[i].ttl, ttl_length);
     }
 
-    AUTO_REPLY reply = NULL;
-    enum op_result result =
-        redis_call_script(conn, &script_renew, &args, n, deadline, &reply, error);
-    if (result != OP_OK) return result;
-    if (reply->type != REDIS_REPLY_STRING || reply->len != (size_t)n)
-        return redis_protocol_error(conn, error);
-
-    for (int i = 0; i < n; i++) {
-        bool renewed = reply->str[i] == '1';
-        ret[i] = renewed ? OP_OK : OP_REJECTED;
-        ret_remaining_ms[i] = renewed ? leases[i]->ttl_ms : 0;
-    }
-    return OP_OK;
-}
-
-enum op_result redis_renew(struct backend_conn *conn, struct backend_lease *const leases[], int n,
-                           struct deadline deadline, enum op_result ret[],
-                           int64_t ret_remaining_ms[], pawl_error *error) {
-    struct renewal *buffers = malloc((size_t)MIN(n, MAX_BATCH) * sizeof *buffers);
-    if (!buffers) {
-        error_set(error, PAWL_EINTERNAL, conn->resp.node, "out of memory");
-        return OP_FAILED;
-    }
-
-    enum op_result result = sentinel_check_primary(conn, deadline, error);
-    conn->resp.action = n == 1 ? "renew" : "renew several locks, including";
-    for (int first = 0; first < n && result == OP_OK; first += MAX_BATCH) {
-        conn->resp.name = leases[first]->grant->request->name;
-        result = renew_batch(conn, leases + first, MIN(n - first, MAX_BATCH), buffers, deadline,
-                             ret + first, ret_remaining_ms + first, error);
-    }
-
+    struct redis_command command = {
+        .script = &script_renew,
+        .args = &args,
+        .n_keys = n,
+        .action = n == 1 ? "renew" : "renew several locks, including",
+        .name = call->renewals[0].lease->grant->request->name,
+    };
+    submit(conn, &command, on_renew, call);
     free(buffers);
-    return result;
 }
 
-enum op_result redis_verify(struct backend_conn *conn, const struct lock_grant *grant,
-                            struct deadline deadline, pawl_error *error) {
-    struct resp_conn *resp = &conn->resp;
-    struct lock_call call;
-    char last_offset[UINT64_DIGITS];
-    init_call(&call, conn, "verify", grant->request);
+static void on_verify(struct redis_result *result, void *data) {
+    struct call *call = data;
 
-    call.args.n = 0; /* This operation uses no script. */
-    resp_arg_string(&call.args, "GETRANGE");
-    resp_arg(&call.args, call.keys.lock, call.keys.lock_length);
-    resp_arg_string(&call.args, "0");
-    resp_arg(&call.args, last_offset, redis_format_decimal(RESP_GRANT_LEN - 1, 1, last_offset));
-    resp_append(resp, &call.args);
+    if (result->status != OP_OK)
+        call_complete(call, result->status);
+    else if (result->reply->type != REDIS_REPLY_INTEGER)
+        call_complete(call, redis_protocol_error(result->conn, &call->error));
+    else
+        call_complete(call, result->reply->integer == 1 ? OP_OK : OP_REJECTED);
+}
 
-    /* Check the role after the read, because a value from a replica may be stale. */
-    resp_append_argv(resp, (const char *const[]){"INFO", "replication", NULL});
-
-    AUTO_REPLY value = NULL;
-    AUTO_REPLY role = NULL;
-    enum op_result result = resp_flush(resp, deadline, error);
-    if (result == OP_OK) result = resp_read_reply(resp, deadline, &value, error);
-    if (result == OP_OK) result = resp_read_reply(resp, deadline, &role, error);
-    if (result != OP_OK) return result;
-
-    if (role->type == REDIS_REPLY_ERROR) return resp_map_error(resp, role->str, error);
-    if (role->type != REDIS_REPLY_STRING) return redis_protocol_error(conn, error);
-    if (!strstr(role->str, "role:master")) return resp_map_error(resp, "PAWLREPLICA", error);
-    if (value->type == REDIS_REPLY_ERROR && !resp_error_has_code(value->str, "WRONGTYPE"))
-        return resp_map_error(resp, value->str, error);
-
-    format_grant(conn->backend, grant, call.grant);
-    bool held = value->type == REDIS_REPLY_STRING && strcmp(value->str, call.grant) == 0;
-    return held ? OP_OK : OP_REJECTED;
+void redis_verify(struct backend_conn *conn, struct call *call) {
+    struct lock_call script;
+    init_call(&script, conn, &script_verify, "verify", call->grant->request);
+    script.command.n_keys = 1; /* Keep only the lock's key. */
+    script.args.n = SCRIPT_HEADER_ARGS + 1;
+    format_grant(conn->backend, call->grant, script.grant);
+    resp_arg(&script.args, script.grant, RESP_GRANT_LEN);
+    submit(conn, &script.command, on_verify, call);
 }

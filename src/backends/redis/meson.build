@@ -9,6 +9,7 @@ redis_scripts = custom_target(
     'lua/release.lua',
     'lua/renew.lua',
     'lua/tokens.lua',
+    'lua/verify.lua',
   ),
   depend_files: files(
     '../../base/token.h',
@@ -24,12 +25,13 @@ redis_scripts = custom_target(
 redis_files = files(
   'admin.c',
   'backend.c',
-  'call.c',
   'conn.c',
   'doctor.c',
   'guard.c',
   'lock.c',
   'notify.c',
+  'race.c',
+  'request.c',
   'sentinel.c',
 )
 redis_sources = [redis_files, guard_shared, redis_scripts]

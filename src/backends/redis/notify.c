@@ -24,7 +24,7 @@ struct scheduled_retry {
 };
 
 struct notifier {
-    struct resp_conn resp;
+    struct resp_link link;
     int epoll_fd;
     int timer_fd;
     uint64_t server;  /* A hash of the server's run ID. */
@@ -58,7 +58,7 @@ static bool watch_fd(struct notifier *notifier, int fd) {
 }
 
 static void free_notifier(struct notifier *notifier, bool quiet) {
-    resp_close(&notifier->resp, quiet);
+    resp_link_close(&notifier->link, quiet ? CLOSE_FORKED : CLOSE_NORMAL);
     if (notifier->epoll_fd >= 0) close(notifier->epoll_fd);
     if (notifier->timer_fd >= 0) close(notifier->timer_fd);
     free(notifier->retries);
@@ -66,14 +66,16 @@ static void free_notifier(struct notifier *notifier, bool quiet) {
 }
 
 /* The subscription must be active before a waiter joins a queue, or a message could be missed. */
-static enum op_result confirm_subscription(struct notifier *notifier, struct deadline deadline,
-                                           pawl_error *error) {
+static enum op_result subscribe(struct notifier *notifier, const char *channel,
+                                struct deadline deadline, pawl_error *error) {
     AUTO_REPLY reply = NULL;
-    notifier->resp.action = "subscribe to notifications";
-    notifier->resp.name = "";
-    if (resp_read_reply(&notifier->resp, deadline, &reply, error) != OP_OK) return OP_FAILED;
+    notifier->link.resp.action = "subscribe to notifications";
+    notifier->link.resp.name = "";
+    resp_append_argv(&notifier->link.resp, (const char *const[]){"SUBSCRIBE", channel, NULL});
+    if (resp_flush(&notifier->link.resp, deadline, error) != OP_OK) return OP_FAILED;
+    if (resp_read_reply(&notifier->link.resp, deadline, &reply, error) != OP_OK) return OP_FAILED;
     if (reply->type == REDIS_REPLY_ERROR) {
-        resp_map_error(&notifier->resp, reply->str, error);
+        resp_map_error(&notifier->link.resp, reply->str, error);
         return OP_FAILED;
     }
     return OP_OK;
@@ -82,9 +84,8 @@ static enum op_result confirm_subscription(struct notifier *notifier, struct dea
 enum op_result redis_notify_open(struct backend *backend, struct deadline deadline,
                                  pawl_error *error) {
     struct notifier *notifier = calloc(1, sizeof *notifier);
-    struct sentinel_watch watch = {.resp.fd = -1};
-    char run_id[RESP_SERVER_ID_SIZE],
-        channel[RESP_PREFIX_MAX + sizeof RESP_CHANNEL_TAG + RESP_CLIENT_ID_LEN];
+    struct sentinel_watch watch = {.link.state = LINK_CLOSED};
+    char channel[RESP_PREFIX_MAX + sizeof RESP_CHANNEL_TAG + RESP_CLIENT_ID_LEN];
     if (!notifier) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         return OP_FAILED;
@@ -92,7 +93,6 @@ enum op_result redis_notify_open(struct backend *backend, struct deadline deadli
 
     snprintf(channel, sizeof channel, "%s%s%s", backend->config.prefix, RESP_CHANNEL_TAG,
              backend->client_id);
-    notifier->resp.fd = -1;
     notifier->epoll_fd = epoll_create1(EPOLL_CLOEXEC);
     notifier->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
     enum op_result result = OP_FAILED;
@@ -102,12 +102,11 @@ enum op_result redis_notify_open(struct backend *backend, struct deadline deadli
         error_errno(error, PAWL_EINTERNAL, NULL,
                     "cannot create the file descriptors for notifications");
     else
-        result = redis_connect_primary(backend, channel, deadline, &notifier->resp, run_id, &watch,
-                                       error);
-    sentinel_close(&watch, false);
-    if (result == OP_OK) result = confirm_subscription(notifier, deadline, error);
+        result = redis_connect_primary(backend, deadline, &notifier->link, &watch, error);
+    resp_link_close(&watch.link, CLOSE_NORMAL);
+    if (result == OP_OK) result = subscribe(notifier, channel, deadline, error);
     if (result == OP_OK &&
-        (!watch_fd(notifier, notifier->resp.fd) || !watch_fd(notifier, notifier->timer_fd) ||
+        (!watch_fd(notifier, notifier->link.resp.fd) || !watch_fd(notifier, notifier->timer_fd) ||
          !watch_fd(notifier, backend->server_changed_fd))) {
         error_errno(error, PAWL_EINTERNAL, NULL,
                     "cannot add the notification descriptors to epoll");
@@ -120,8 +119,8 @@ enum op_result redis_notify_open(struct backend *backend, struct deadline deadli
     }
 
     redis_notify_close(backend, false);
-    resp_enable_keepalive(&notifier->resp);
-    notifier->server = hash_run_id(run_id);
+    resp_enable_keepalive(&notifier->link.resp);
+    notifier->server = hash_run_id(notifier->link.handshake.run_id);
     notifier->armed_ns = INT64_MAX;
     backend->notifier = notifier;
     return OP_OK;
@@ -225,8 +224,8 @@ enum op_result redis_notify_read(struct backend *backend, notify_wake_fn *wake, 
     if (atomic_exchange(&backend->server_changed, false) &&
         eventfd_read(backend->server_changed_fd, &n_changes) == 0 &&
         backend->latest_server != notifier->server) {
-        error_set(error, PAWL_EUNREACHABLE, notifier->resp.node, "%s is no longer the primary",
-                  notifier->resp.node);
+        error_set(error, PAWL_EUNREACHABLE, notifier->link.resp.node, "%s is no longer the primary",
+                  notifier->link.resp.node);
         redis_notify_close(backend, false);
         return OP_FAILED;
     }
@@ -234,7 +233,7 @@ enum op_result redis_notify_read(struct backend *backend, notify_wake_fn *wake, 
     run_due_retries(notifier, wake, data);
     do {
         AUTO_REPLY reply = NULL;
-        enum op_result result = resp_poll_reply(&notifier->resp, &reply, error);
+        enum op_result result = resp_poll_reply(&notifier->link.resp, &reply, error);
         if (result == OP_REJECTED) return OP_OK;
         if (result == OP_FAILED) {
             redis_notify_close(backend, false);
@@ -242,6 +241,6 @@ enum op_result redis_notify_read(struct backend *backend, notify_wake_fn *wake, 
         }
         if (reply->type == REDIS_REPLY_ARRAY && reply->elements == 3 && reply->element[2]->str)
             handle_message(notifier, reply->element[2]->str, wake, data);
-    } while (resp_has_buffered(&notifier->resp));
+    } while (resp_has_buffered(&notifier->link.resp));
     return OP_OK;
 }

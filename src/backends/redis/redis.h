@@ -14,7 +14,7 @@
 /* A waiter retries this long after the lock expires, so that the key is really gone. */
 #define EXPIRY_MARGIN_MS 2
 
-/* The number of locks per renewal or release. Larger batches would delay other clients. */
+/* The number of locks per renewal. Larger batches would delay other clients. */
 #define MAX_BATCH 100
 
 /* The size of lock_request.owner. */
@@ -30,31 +30,26 @@ struct backend {
     atomic_bool permission_warning_sent;
 };
 
-struct backend_conn {
-    struct backend *backend;
-    struct resp_conn resp;
-    char counter_key[RESP_PREFIX_MAX + sizeof IDENTITY_TAG ":" + RESP_SERVER_ID_LEN];
-    size_t counter_key_length;
-    int64_t trusted_until_ns; /* Until then, acquire skips the check of the server's identity. */
-    bool renew_script_loaded;
-    struct sentinel_watch *watch; /* NULL without sentinels. */
+/* The state of an acquire call. See "The identity check" in lock.c. */
+struct acquire_state {
+    int64_t sent_ns;
+    int64_t trusted_until_ns; /* 0 if the request includes the check */
+    bool granted;             /* an earlier request of this call was granted */
 };
+
+extern const struct resp_script script_verify;
 
 /* The functions below implement struct backend_ops. See backend.h for their contracts. */
 
+/* backend.c */
+extern const struct conn_ops redis_conn_ops;
+
 /* lock.c */
-enum op_result redis_acquire(struct backend_conn *conn, struct lock_request *request, bool queue,
-                             struct deadline deadline, struct lock_grant *ret,
-                             struct lock_busy_info *ret_busy, pawl_error *error);
-enum op_result redis_cancel(struct backend_conn *conn, struct lock_request *request,
-                            struct deadline deadline, pawl_error *error);
-enum op_result redis_release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
-                             struct deadline deadline, enum op_result ret[], pawl_error *error);
-enum op_result redis_renew(struct backend_conn *conn, struct backend_lease *const leases[], int n,
-                           struct deadline deadline, enum op_result ret[],
-                           int64_t ret_remaining_ms[], pawl_error *error);
-enum op_result redis_verify(struct backend_conn *conn, const struct lock_grant *grant,
-                            struct deadline deadline, pawl_error *error);
+call_submit_fn redis_acquire;
+call_submit_fn redis_cancel;
+call_submit_fn redis_release;
+call_submit_fn redis_renew;
+call_submit_fn redis_verify;
 enum op_result redis_break(struct backend_conn *conn, const struct lock_request *request,
                            bool immediate, struct deadline deadline, struct break_result *ret,
                            pawl_error *error);

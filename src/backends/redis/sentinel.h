@@ -1,0 +1,28 @@
+/* Finds the primary through Redis Sentinel. Tokens do not depend on the sentinels.
+ *
+ * An old primary stays writable for about ten seconds after a failover. A connection that is in use
+ * therefore keeps polling a sentinel. The poll is sent together with a request, and the primary's
+ * replies are not read until the sentinel has replied or is overdue. */
+#ifndef PAWL_BACKENDS_REDIS_SENTINEL_H
+#define PAWL_BACKENDS_REDIS_SENTINEL_H
+#include "net/resp/link.h"
+
+struct sentinel_watch {
+    const struct resp_config *config;
+    struct resp_link link;
+    size_t host_index; /* the sentinel's position in the URL */
+    char primary_host[RESP_HOST_SIZE];
+    int primary_port;
+    int64_t polled_ns;
+    int64_t hold_until_ns; /* until when the primary's replies wait for the poll, or 0 */
+    pawl_error failover;   /* set once a sentinel reports another primary */
+};
+
+/* Queries the sentinels and keeps the link to the one with the highest epoch. */
+enum op_result redis_sentinel_find_primary(const struct resp_config *config,
+                                           struct deadline deadline, struct sentinel_watch *ret,
+                                           pawl_error *error);
+
+/* Starts a poll, at most twice per second. */
+void redis_sentinel_poll(struct sentinel_watch *watch);
+#endif
