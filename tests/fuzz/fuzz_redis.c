@@ -3,6 +3,7 @@
 #include "backends/redis/notify.c" /* Included to build a notifier without a server. */
 #include "module.h"
 #include "tests/fuzz/fuzz.h"
+#include "tests/lib/blocking.h"
 #include <sys/socket.h>
 
 extern const struct backend_ops *const pawl_backend;
@@ -23,7 +24,7 @@ static struct backend *get_backend(void) {
     struct url *url = NULL;
     if (backend) return backend;
     MUST(url_parse("redis://localhost", &url, NULL) == PAWL_OK);
-    MUST(pawl_backend->open(url, &backend, NULL) == OP_OK);
+    MUST(blocking_open(pawl_backend, url, &backend, NULL) == OP_OK);
     url_free(url);
     return backend;
 }
@@ -34,7 +35,7 @@ static void feed_notifier(const uint8_t *data, size_t size) {
     struct notifier *notifier = calloc(1, sizeof *notifier);
 
     MUST(notifier);
-    notifier->resp.fd = notifier->epoll_fd = -1;
+    notifier->epoll_fd = -1;
     notifier->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
     for (size_t i = 0; i < size;) { /* Each line is one message. */
         size_t n = 0;
@@ -49,13 +50,12 @@ static void feed_notifier(const uint8_t *data, size_t size) {
     free_notifier(notifier, true);
 }
 
-static void run_operation(struct backend_conn *conn, uint8_t operation, const char *name) {
+static void run_operation(struct backend_conn **conn, uint8_t operation, const char *name) {
     const struct backend_ops *ops = pawl_backend;
     struct deadline deadline = {.at_ns = clock_after_ms(clock_now_ns(), 1000), .cancel_fd = -1};
     struct lock_request lock_request = {
         .name = name, .name_len = strlen(name), .ttl_ms = 1000, .holder_info = "pid=1"};
     struct lock_grant grant = {.request = &lock_request, .token = 77};
-    struct lock_grant *grants[2] = {&grant, &grant};
     struct backend_lease lease = {.ttl_ms = 1000, .grant = &grant};
     struct backend_lease *leases[2] = {&lease, &lease};
     struct lock_busy_info busy = {0};
@@ -68,30 +68,31 @@ static void run_operation(struct backend_conn *conn, uint8_t operation, const ch
     switch (operation % 9) {
     case 0:
     case 1:
-        result = ops->acquire(conn, &lock_request, operation % 9, deadline, &grant, &busy, &error);
+        result = blocking_acquire(ops, conn, &lock_request, operation % 9, deadline, &grant, &busy,
+                                  &error);
         if (result == OP_OK) MUST(grant.token > 0 && grant.remaining_ms > 0);
         if (result == OP_REJECTED) MUST(busy.retry_after_ms > 0 && busy.wake_fd == -1);
         break;
     case 2:
-        result = ops->cancel(conn, &lock_request, deadline, &error);
+        result = blocking_cancel(ops, conn, &lock_request, deadline, &error);
         break;
     case 3:
-        result = ops->release(conn, grants, 2, deadline, results, &error);
+        result = blocking_release(ops, conn, &grant, deadline, &error);
         break;
     case 4:
-        result = ops->renew(conn, leases, 2, deadline, results, remaining_ms, &error);
+        result = blocking_renew(ops, conn, leases, 2, deadline, results, remaining_ms, &error);
         break;
     case 5:
-        result = ops->verify(conn, &grant, deadline, &error);
+        result = blocking_verify(ops, conn, &grant, deadline, &error);
         break;
     case 6:
-        result = ops->list(conn, name, check_record, NULL, deadline, &error);
+        result = ops->admin->list(*conn, name, check_record, NULL, deadline, &error);
         break;
     case 7:
-        result = ops->list(conn, NULL, check_record, NULL, deadline, &error);
+        result = ops->admin->list(*conn, NULL, check_record, NULL, deadline, &error);
         break;
     default:
-        result = ops->tokens(conn, true, 5, deadline, &tokens, &error);
+        result = ops->admin->tokens(*conn, true, 5, deadline, &tokens, &error);
     }
 
     if (result == OP_FAILED || result == OP_INDETERMINATE) MUST(error.code && error.message[0]);
@@ -110,12 +111,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     MUST(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, sockets) == 0);
     MUST(write(sockets[1], data + 1, size - 1) == (ssize_t)size - 1 &&
          shutdown(sockets[1], SHUT_WR) == 0);
-    struct backend_conn conn = {.backend = backend,
-                                .counter_key = "pawl:%n:0123456789012345678901234567890123456789",
-                                .counter_key_length = 48};
-    MUST(resp_open(&conn.resp, sockets[0], NULL, "server", "pawl:"));
+    struct backend_conn *conn = redis_conn_new(backend);
+    MUST(conn);
+    conn->node->link = (struct resp_link){.state = LINK_READY, .error = PAWL_ERROR_INIT};
+    MUST(resp_open(&conn->node->link.resp, sockets[0], NULL, "server", "pawl:"));
     run_operation(&conn, data[0] % 10, "nightly");
-    resp_close(&conn.resp, true);
+    blocking_disconnect(pawl_backend, &conn);
     close(sockets[1]);
     return 0;
 }

@@ -47,7 +47,7 @@ static void assert_url_rejected(const char *text, const char *expected) {
     struct backend *backend;
     pawl_error error = PAWL_ERROR_INIT;
     assert_int_equal(url_parse(text, &url, &error), PAWL_OK);
-    assert_int_equal(probe_backend->open(url, &backend, &error), OP_FAILED);
+    assert_int_equal(blocking_open(probe_backend, url, &backend, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EINVALID);
     if (!strstr(error.message, expected)) fail_msg("%s: %s", text, error.message);
     url_free(url);
@@ -225,13 +225,13 @@ static enum op_result run_all_operations(bool queues, pawl_error *ret) {
 
     STEP(first, probe_connect(&first));
     STEP(second, probe_connect(&second));
-    STEP(second, probe_backend->notify_open(second.backend, probe_soon(10000), &second.error));
+    STEP(second, probe_backend->notify->open(second.backend, probe_soon(10000), &second.error));
     STEP(first, probe_acquire(&first, false));
     STEP(first, probe_acquire(&first, false)); /* A repeated request uses other commands. */
     STEP(second, probe_acquire(&second, true));
     STEP(first, probe_renew(&first));
-    STEP(first, probe_backend->list(first.conn, NULL, count_record, &records, probe_soon(10000),
-                                    &first.error));
+    STEP(first, probe_backend->admin->list(first.conn, NULL, count_record, &records,
+                                           probe_soon(10000), &first.error));
     STEP(first, probe_release(&first));
     STEP(second, probe_acquire(&second, true));
     STEP(first, probe_acquire(&first, true));
@@ -341,7 +341,7 @@ static void assert_waiting_works_without(const char *permission, const char *exp
             fail_msg("without %s: %s", permission, error.message);
         probe_ready(&waiter, "%s", server.url);
         assert_int_equal(
-            probe_backend->notify_open(waiter.backend, probe_soon(10000), &waiter.error), OP_OK);
+            probe_backend->notify->open(waiter.backend, probe_soon(10000), &waiter.error), OP_OK);
         assert_int_equal(probe_acquire(&waiter, true), OP_REJECTED);
         if (pawl_release(lock, 10000, &error))
             fail_msg("without %s: %s", permission, error.message);

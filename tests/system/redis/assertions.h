@@ -7,6 +7,7 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <string.h>
 
 #include <cmocka.h>
 
@@ -25,5 +26,17 @@ static inline void run_redis(const struct server *server, const char *command) {
     char *reply = server_redis(server->port, "%s", command);
     if (!reply || *reply == '-') fail_msg("%s failed: %s", command, reply ? reply : "no reply");
     free(reply);
+}
+
+/* Counts EVAL and EVALSHA since CONFIG RESETSTAT. */
+static inline int64_t count_script_calls(const struct server *server) {
+    char *stats = server_redis(server->port, "INFO commandstats");
+    assert_non_null(stats);
+
+    int64_t n = 0;
+    for (const char *line = stats; (line = strstr(line, "cmdstat_eval")); line++)
+        n += atoll(strchr(line, '=') + 1);
+    free(stats);
+    return n;
 }
 #endif

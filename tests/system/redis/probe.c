@@ -17,7 +17,6 @@ static void clear_error(struct probe *probe) {
 }
 
 static void open_url(struct probe *probe, const char *text) {
-    struct url *url;
     memset(probe, 0, sizeof *probe);
     clear_error(probe);
     if (!probe_backend) {
@@ -26,10 +25,9 @@ static void open_url(struct probe *probe, const char *text) {
         probe_backend = *(const struct backend_ops *const *)dlsym(module, MODULE_BACKEND_SYMBOL);
     }
 
-    if (url_parse(text, &url, &probe->error)) fail_msg("%s", probe->error.message);
-    if (probe_backend->open(url, &probe->backend, &probe->error) != OP_OK)
+    if (url_parse(text, &probe->url, &probe->error)) fail_msg("%s", probe->error.message);
+    if (blocking_open(probe_backend, probe->url, &probe->backend, &probe->error) != OP_OK)
         fail_msg("%s", probe->error.message);
-    url_free(url);
     snprintf(probe->holder_info, sizeof probe->holder_info, "host=h&pid=1&command=probe");
     probe->lease = (struct backend_lease){.ttl_ms = 10000, .grant = &probe->grant};
     probe->request = (struct lock_request){
@@ -52,7 +50,8 @@ void probe_open(struct probe *probe, const char *format, ...) {
 
 enum op_result probe_connect(struct probe *probe) {
     clear_error(probe);
-    return probe_backend->connect(probe->backend, probe_soon(10000), &probe->conn, &probe->error);
+    return probe_backend->conn->connect(probe->backend, probe_soon(10000), &probe->conn,
+                                        &probe->error);
 }
 
 void probe_ready(struct probe *probe, const char *format, ...) {
@@ -70,8 +69,8 @@ void probe_name(struct probe *probe, const char *name) {
 
 enum op_result probe_acquire(struct probe *probe, bool queue) {
     clear_error(probe);
-    return probe_backend->acquire(probe->conn, &probe->request, queue, probe_soon(10000),
-                                  &probe->grant, &probe->busy, &probe->error);
+    return blocking_acquire(probe_backend, &probe->conn, &probe->request, queue, probe_soon(10000),
+                            &probe->grant, &probe->busy, &probe->error);
 }
 
 enum op_result probe_renew(struct probe *probe) {
@@ -79,32 +78,31 @@ enum op_result probe_renew(struct probe *probe) {
     enum op_result lock_result = OP_INDETERMINATE;
     int64_t remaining_ms;
     clear_error(probe);
-    enum op_result result = probe_backend->renew(probe->conn, leases, 1, probe_soon(10000),
-                                                 &lock_result, &remaining_ms, &probe->error);
+    enum op_result result =
+        blocking_renew(probe_backend, &probe->conn, leases, 1, probe_soon(10000), &lock_result,
+                       &remaining_ms, &probe->error);
     return result == OP_OK ? lock_result : result;
 }
 
 enum op_result probe_release(struct probe *probe) {
-    struct lock_grant *grants[] = {&probe->grant};
-    enum op_result lock_result = OP_INDETERMINATE;
     clear_error(probe);
-    enum op_result result = probe_backend->release(probe->conn, grants, 1, probe_soon(10000),
-                                                   &lock_result, &probe->error);
-    return result == OP_OK ? lock_result : result;
+    return blocking_release(probe_backend, &probe->conn, &probe->grant, probe_soon(10000),
+                            &probe->error);
 }
 
 enum op_result probe_cancel(struct probe *probe) {
     clear_error(probe);
-    return probe_backend->cancel(probe->conn, &probe->request, probe_soon(10000), &probe->error);
+    return blocking_cancel(probe_backend, &probe->conn, &probe->request, probe_soon(10000),
+                           &probe->error);
 }
 
 void probe_drop(struct probe *probe) {
-    if (probe->conn) probe_backend->disconnect(probe->conn, false);
-    probe->conn = NULL;
+    blocking_disconnect(probe_backend, &probe->conn);
 }
 
 void probe_close(struct probe *probe) {
     probe_drop(probe);
-    probe_backend->close(probe->backend, false);
+    probe_backend->conn->close(probe->backend, false);
+    url_free(probe->url);
     probe->backend = NULL;
 }

@@ -1,8 +1,8 @@
 /* A test client that calls the backend's operations directly, without the core's retries. */
 #ifndef PAWL_TESTS_SYSTEM_REDIS_PROBE_H
 #define PAWL_TESTS_SYSTEM_REDIS_PROBE_H
-#include "backend.h"
 #include "lab/harness/server.h"
+#include "tests/lib/blocking.h"
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -11,6 +11,7 @@
 #include <cmocka.h>
 
 struct probe {
+    struct url *url;
     struct backend *backend;
     struct backend_conn *conn;
     char name[64];

@@ -77,8 +77,8 @@ static void issue_tokens(struct probe *probe, int n) {
 
 static struct token_info read_counter(struct probe *probe) {
     struct token_info counter = {0};
-    if (probe_backend->tokens(probe->conn, false, 0, probe_soon(10000), &counter, &probe->error) !=
-        OP_OK)
+    if (probe_backend->admin->tokens(probe->conn, false, 0, probe_soon(10000), &counter,
+                                     &probe->error) != OP_OK)
         fail_msg("%s", probe->error.message);
     return counter;
 }
@@ -192,43 +192,44 @@ static void demote_and_promote(void) {
     run_redis(&server_a, "REPLICAOF NO ONE");
 }
 
+static uint64_t promoted_us;
+
+/* The request is buffered before the promotion, and sent more than 10 ms later. */
+static void acquire_across_promotion(struct backend_conn *conn, struct call *call) {
+    probe_backend->lock->acquire(conn, call);
+    demote_and_promote();
+    run_redis(&server_a, "CONFIG RESETSTAT");
+    promoted_us = (uint64_t)clock_wall_us();
+    clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), 10), -1);
+}
+
 static void test_late_unchecked_grant_is_rechecked(void **state) {
     (void)state;
-    struct proxy *proxy = proxy_start(server_a.port);
-    struct probe probe;
+    struct probe *probe = &client_a;
     int64_t n_requests = 0;
-    probe_ready(&probe, "redis://127.0.0.1:%d", proxy_port(proxy));
 
-    /* Repeat until a request falls into the 10 ms in which the identity check is skipped. */
+    /* Repeat until the server replies so fast that the client skips the identity check. */
     for (int i = 0; i < 500 && n_requests != 2; i++) {
-        proxy_delay(proxy, PROXY_TO_SERVER, 0);
-        issue_tokens(&probe, 2);
-        demote_and_promote();
-        proxy_delay(proxy, PROXY_TO_SERVER, 50); /* Delay the reply beyond those 10 ms. */
-        run_redis(&server_a, "CONFIG RESETSTAT");
-        uint64_t promoted_us = (uint64_t)clock_wall_us();
-        probe_name(&probe, "n");
-        assert_int_equal(probe_acquire(&probe, false), OP_OK);
-        assert_true(probe.grant.token > promoted_us);
-        last_token = probe.grant.token;
-        char *info = server_redis(server_a.port, "INFO commandstats");
-        char *calls = strstr(info, "cmdstat_evalsha:calls=");
-        n_requests = calls ? atoll(calls + strlen("cmdstat_evalsha:calls=")) : 0;
-        free(info);
-        proxy_delay(proxy, PROXY_TO_SERVER, 0);
-        probe_release(&probe);
+        issue_tokens(probe, 2);
+        probe_name(probe, "n");
+        struct call call = {.request = &probe->request, .grant = &probe->grant};
+        assert_int_equal(blocking_call(probe_backend, &probe->conn, acquire_across_promotion, &call,
+                                       probe_soon(60000), &probe->error),
+                         OP_OK);
+        assert_true(probe->grant.token > promoted_us);
+        last_token = probe->grant.token;
+        n_requests = count_script_calls(&server_a);
+        probe_release(probe);
     }
 
     assert_int_equal(n_requests, 2); /* The client repeated the request with the check. */
-    probe_close(&probe);
-    proxy_stop(proxy);
 }
 
 static void test_handover_after_promotion_reseeds(void **state) {
     (void)state;
     struct probe waiter;
     probe_ready(&waiter, "%s", server_a.url);
-    assert_int_equal(probe_backend->notify_open(waiter.backend, probe_soon(10000), &waiter.error),
+    assert_int_equal(probe_backend->notify->open(waiter.backend, probe_soon(10000), &waiter.error),
                      OP_OK);
     probe_name(&client_a, "n");
     assert_int_equal(probe_acquire(&client_a, false), OP_OK);
@@ -417,20 +418,20 @@ static void test_advance_raises_the_counter(void **state) {
     struct token_info counter;
     issue_tokens(&client_a, 3);
     uint64_t to = last_token + UINT64_C(3600) * 1000000;
-    assert_int_equal(probe_backend->tokens(client_a.conn, true, to, probe_soon(10000), &counter,
-                                           &client_a.error),
+    assert_int_equal(probe_backend->admin->tokens(client_a.conn, true, to, probe_soon(10000),
+                                                  &counter, &client_a.error),
                      OP_OK);
     assert_int_equal(counter.last, to);
     assert_int_equal(counter.since, to);
     last_token = to;
     assert_consecutive(&client_a);
-    assert_int_equal(
-        probe_backend->tokens(client_a.conn, true, 0, probe_soon(10000), &counter, &client_a.error),
-        OP_OK);
+    assert_int_equal(probe_backend->admin->tokens(client_a.conn, true, 0, probe_soon(10000),
+                                                  &counter, &client_a.error),
+                     OP_OK);
     assert_int_equal(counter.last,
                      last_token + TOKEN_RESEED_GAP); /* The counter is ahead of the clock. */
-    assert_int_equal(probe_backend->tokens(client_a.conn, true, TOKEN_MAX, probe_soon(10000),
-                                           &counter, &client_a.error),
+    assert_int_equal(probe_backend->admin->tokens(client_a.conn, true, TOKEN_MAX, probe_soon(10000),
+                                                  &counter, &client_a.error),
                      OP_FAILED);
     assert_non_null(strstr(client_a.error.message, "used up"));
 }
