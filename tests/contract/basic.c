@@ -1,6 +1,7 @@
 /* Tests acquire, verify, renew, release, cancel and tokens at the backend interface. */
 #include "base/token.h"
 #include "tests/contract/contract.h"
+#include "tests/lib/blocking.h"
 #include <stdio.h>
 #include <string.h>
 
@@ -14,20 +15,25 @@ static void test_capabilities_match_operations(void **state) {
     const struct backend_ops *ops = suite->backend;
 
     assert_string_equal(caps->scheme, suite->fixture->scheme);
-    assert_true(ops->open && ops->close && ops->connect && ops->disconnect && ops->fds &&
-                ops->acquire && ops->cancel && ops->release);
-    assert_true(ops->verify && ops->free_grant && ops->list && ops->tokens);
-    assert_int_equal(caps->notifications,
-                     ops->notify_open && ops->notify_fd && ops->notify_read && ops->notify_close);
-    assert_int_equal(caps->lease_scope == LEASE_SCOPE_SHARED, ops->revoke_lease != NULL);
-    if (caps->lease_scope != LEASE_SCOPE_NONE) {
-        assert_non_null(ops->renew);
+    const struct conn_ops *conn = ops->conn;
+    assert_true(conn->open && conn->close && conn->connect && conn->disconnect);
+    if (conn->flush) assert_true(conn->wait_set && conn->process && conn->explain_timeout);
+    assert_true(ops->lock->acquire && ops->lock->cancel && ops->lock->release && ops->lock->verify);
+    if (ops->notify)
+        assert_true(ops->notify->open && ops->notify->fd && ops->notify->read &&
+                    ops->notify->close);
+
+    assert_int_equal(caps->lease_scope != LEASE_SCOPE_NONE, ops->lease != NULL);
+    if (ops->lease) {
+        assert_non_null(ops->lease->renew);
+        assert_int_equal(caps->lease_scope == LEASE_SCOPE_SHARED,
+                         ops->lease->create && ops->lease->revoke && ops->lease->free);
         assert_true(caps->renew_batch >= 1);
         assert_true(caps->ttl_min_ms >= 1 && caps->ttl_min_ms <= 2000);
         assert_true(caps->ttl_max_ms >= 3600000 && caps->ttl_max_ms <= 86400000);
     }
 
-    if (caps->session_scoped) assert_true(caps->max_grants_per_conn >= 1);
+    if (ops->session) assert_true(caps->max_grants_per_conn >= 1);
 }
 
 static void test_held_lock_excludes_other_clients(void **state) {
@@ -175,8 +181,8 @@ static void test_batch_renew_reports_each_result(void **state) {
     enum op_result result[3] = {OP_INDETERMINATE, OP_INDETERMINATE, OP_INDETERMINATE};
     int64_t remaining_ms[3] = {0, -7, 0};
     pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(suite->backend->renew(first->conn, leases, 3, test_deadline(), result,
-                                           remaining_ms, &error),
+    assert_int_equal(blocking_renew(suite->backend, &first->conn, leases, 3, test_deadline(),
+                                    result, remaining_ms, &error),
                      OP_OK);
     assert_true(result[0] == OP_OK && result[1] == OP_REJECTED && result[2] == OP_OK);
     assert_in_range(remaining_ms[0], 1, TTL_MS);
@@ -193,12 +199,13 @@ static void test_batch_release_reports_each_result(void **state) {
                 contender_acquire(suite, released, false) && contender_acquire(suite, last, false));
     assert_true(contender_release(suite, released));
 
-    struct lock_grant *grants[] = {&first->grant, &released->grant, &last->grant};
-    enum op_result result[3] = {OP_INDETERMINATE, OP_INDETERMINATE, OP_INDETERMINATE};
-    pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(
-        suite->backend->release(first->conn, grants, 3, test_deadline(), result, &error), OP_OK);
-    assert_true(result[0] == OP_OK && result[1] == OP_REJECTED && result[2] == OP_OK);
+    struct call calls[] = {
+        {.grant = &first->grant}, {.grant = &released->grant}, {.grant = &last->grant}};
+    blocking_pipeline(suite->backend, &first->conn, suite->backend->lock->release, calls, 3,
+                      test_deadline());
+    assert_int_equal(calls[0].result, OP_OK);
+    assert_int_equal(calls[1].result, OP_REJECTED);
+    assert_int_equal(calls[2].result, OP_OK);
     assert_int_equal(contender_count_records(suite, first, "many-a", NULL) +
                          contender_count_records(suite, first, "many-c", NULL),
                      0);
@@ -238,12 +245,12 @@ static void test_grant_survives_reconnect(void **state) {
 
     assert_true(contender_acquire(suite, holder, false));
 
-    suite->backend->disconnect(holder->conn, false);
-    holder->conn = NULL;
+    blocking_disconnect(suite->backend, &holder->conn);
     assert_false(contender_acquire(suite, rival, false));
 
     assert_int_equal(
-        suite->backend->connect(holder->backend, test_deadline(), &holder->conn, &error), OP_OK);
+        suite->backend->conn->connect(holder->backend, test_deadline(), &holder->conn, &error),
+        OP_OK);
     assert_true(contender_verify(suite, holder));
     assert_true(contender_release(suite, holder));
 }
@@ -276,15 +283,15 @@ static void test_advance_raises_later_tokens(void **state) {
     uint64_t token = holder->grant.token;
     assert_true(contender_release(suite, holder));
 
-    assert_int_equal(
-        suite->backend->tokens(holder->conn, false, 0, test_deadline(), &before, &error), OP_OK);
+    assert_int_equal(suite->admin->tokens(holder->conn, false, 0, test_deadline(), &before, &error),
+                     OP_OK);
     assert_true(before.last >= token);
     assert_true(before.clock_us > INT64_C(1700000000000000));
 
     /* This stays ahead of the clock until the test ends. */
     uint64_t target = before.last + 600000000;
     assert_int_equal(
-        suite->backend->tokens(holder->conn, true, target, test_deadline(), &after, &error), OP_OK);
+        suite->admin->tokens(holder->conn, true, target, test_deadline(), &after, &error), OP_OK);
     assert_true(after.last >= target);
 
     contender_new_owner(holder);
@@ -292,7 +299,7 @@ static void test_advance_raises_later_tokens(void **state) {
     assert_true(holder->grant.token > target);
     token = holder->grant.token;
 
-    assert_int_equal(suite->backend->tokens(holder->conn, true, 0, test_deadline(), &after, &error),
+    assert_int_equal(suite->admin->tokens(holder->conn, true, 0, test_deadline(), &after, &error),
                      OP_OK);
 
     /* Advancing must not change the token of the current holder. */

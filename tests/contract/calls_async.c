@@ -178,7 +178,7 @@ static void test_max_hold_expiry_is_reported_everywhere(void **state) {
     pawl_close(client);
 }
 
-static void test_blocking_lock_reports_loss_without_event(void **state) {
+static void test_blocking_lock_reports_loss_as_event(void **state) {
     struct suite *suite = *state;
     pawl_client *client = call_open(suite);
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
@@ -189,7 +189,7 @@ static void test_blocking_lock_reports_loss_without_event(void **state) {
     assert_in_range(pawl_remaining_ms(lock), 1, 1500);
     assert_true(call_readable(pawl_lost_fd(lock), AWAIT_MS));
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
-    assert_int_equal(next_event(client, 0).type, 0);
+    assert_int_equal(next_event(client, AWAIT_MS).type, PAWL_EVENT_LOST);
     pawl_release(lock, AWAIT_MS, NULL);
     assert_int_equal(call_try(client, "loss2"), PAWL_OK);
     pawl_close(client);
@@ -301,7 +301,7 @@ const struct contract_case async_cases[] = {
     CASE(test_concurrent_async_acquires_are_all_granted, ALWAYS),
     CASE(test_release_during_acquire_leaves_gauges_at_zero, ALWAYS),
     CASE(test_max_hold_expiry_is_reported_everywhere, ALWAYS),
-    CASE(test_blocking_lock_reports_loss_without_event, ALWAYS),
+    CASE(test_blocking_lock_reports_loss_as_event, ALWAYS),
     CASE(test_held_lock_is_renewed, TTL),
     CASE(test_close_leaks_no_descriptors, ALWAYS),
     {0},

@@ -54,7 +54,7 @@ static void revoke_lock(struct suite *suite) {
     static const char host[] = "127.0.0.1:";
     const char *url = suite->fixture->url();
 
-    if (suite->backend->break_lock) {
+    if (suite->admin->break_lock) {
         pawl_client *other = call_open(suite);
         break_lock(other);
         pawl_close(other);

@@ -1,6 +1,7 @@
 #include "os/clock.h"
 #include "os/random.h"
 #include "tests/contract/contract.h"
+#include "tests/lib/blocking.h"
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -10,15 +11,16 @@ struct deadline test_deadline(void) {
     return (struct deadline){clock_after_ms(clock_now_ns(), 10000), -1};
 }
 
-struct backend *open_url(struct suite *suite, const char *text) {
+static void open_backend(struct suite *suite, struct contender *contender) {
+    const struct conn_ops *ops = suite->backend->conn;
+    struct backend_caps caps = suite->backend->caps;
+    struct client_info client = {.ttl_ms = TTL_MS, .holder_info = contender->holder_info};
     pawl_error error = PAWL_ERROR_INIT;
-    struct url *url = NULL;
-    struct backend *backend = NULL;
-    if (url_parse(text, &url, &error)) fail_msg("%s", error.message);
-    if (suite->backend->open(url, &backend, &error) != OP_OK)
-        fail_msg("open %s: %s", text, error.message);
-    url_free(url);
-    return backend;
+
+    if (url_parse(suite->fixture->url(), &contender->url, &error)) fail_msg("%s", error.message);
+    if (ops->open(contender->url, &caps, &contender->backend, &error) != OP_OK)
+        fail_msg("open: %s", error.message);
+    if (ops->start) ops->start(contender->backend, &client);
 }
 
 static struct contender *create_contender(struct suite *suite, struct backend *backend,
@@ -33,9 +35,9 @@ static struct contender *create_contender(struct suite *suite, struct backend *b
     snprintf(contender->holder_info, sizeof contender->holder_info,
              "host=h&pid=%d&command=contract", ++last_pid);
 
-    if (suite->backend->configure)
-        suite->backend->configure(backend, TTL_MS, contender->holder_info);
-    if (suite->backend->connect(backend, test_deadline(), &contender->conn, &error) != OP_OK)
+    if (!backend) open_backend(suite, contender);
+    if (suite->backend->conn->connect(contender->backend, test_deadline(), &contender->conn,
+                                      &error) != OP_OK)
         fail_msg("connect: %s", error.message);
 
     contender->lease = (struct backend_lease){.ttl_ms = TTL_MS, .grant = &contender->grant};
@@ -52,10 +54,7 @@ static struct contender *create_contender(struct suite *suite, struct backend *b
 }
 
 struct contender *contender_new(struct suite *suite, const char *name) {
-    struct contender *contender =
-        create_contender(suite, open_url(suite, suite->fixture->url()), name);
-    contender->owns_backend = true;
-    return contender;
+    return create_contender(suite, NULL, name);
 }
 
 struct contender *contender_new_sibling(struct suite *suite, struct contender *other,
@@ -77,15 +76,6 @@ void contender_new_owner(struct contender *contender) {
     random_bytes(contender->request.owner, sizeof contender->request.owner);
 }
 
-/* Like the core, the tests use the pinned connection of a request or grant if there is one. */
-static struct backend_conn *request_conn(struct contender *contender) {
-    return contender->request.pinned_conn ? contender->request.pinned_conn : contender->conn;
-}
-
-static struct backend_conn *grant_conn(struct contender *contender) {
-    return contender->grant.pinned_conn ? contender->grant.pinned_conn : contender->conn;
-}
-
 static bool check_result(enum op_result result, const char *operation, const pawl_error *error) {
     if (result != OP_OK && result != OP_REJECTED)
         fail_msg("%s: %s: %s", operation, result == OP_INDETERMINATE ? "indeterminate" : "failed",
@@ -94,7 +84,8 @@ static bool check_result(enum op_result result, const char *operation, const paw
 }
 
 static void free_grant(struct suite *suite, struct contender *contender) {
-    if (contender->held) suite->backend->free_grant(&contender->grant, false);
+    if (contender->held && suite->backend->lock->free_grant)
+        suite->backend->lock->free_grant(&contender->grant, false);
     contender->held = false;
 }
 
@@ -102,32 +93,39 @@ static int count_waiters(const struct suite *suite) {
     int n = 0;
     for (const struct contender *contender = suite->contenders; contender;
          contender = contender->next)
-        n += contender->request.priv != NULL;
+        n += contender->request.pinned_conn != NULL;
     return n;
+}
+
+void contender_create_lease(struct suite *suite, struct contender *contender) {
+    pawl_error error = PAWL_ERROR_INIT;
+    int64_t remaining_ms;
+    if (suite->backend->caps.lease_scope != LEASE_SCOPE_SHARED || contender->lease.priv) return;
+
+    enum op_result result =
+        blocking_create_lease(suite->backend, &contender->conn, &contender->lease, test_deadline(),
+                              &remaining_ms, &error);
+    check_result(result, "create lease", &error);
 }
 
 bool contender_acquire(struct suite *suite, struct contender *contender, bool queue) {
     pawl_error error = PAWL_ERROR_INIT;
     const struct backend_ops *backend = suite->backend;
 
-    if (queue && backend->caps.notifications && !contender->notifier_open)
+    if (queue && backend->notify && !contender->notifier_open)
         contender->notifier_open =
-            backend->notify_fd(contender->backend) >= 0 || /* A sibling may have opened it. */
-            check_result(backend->notify_open(contender->backend, test_deadline(), &error),
+            backend->notify->fd(contender->backend) >= 0 || /* A sibling may have opened it. */
+            check_result(backend->notify->open(contender->backend, test_deadline(), &error),
                          "notify_open", &error);
 
     struct lock_grant grant = {0};
-    bool was_queued = contender->request.priv;
-    int64_t remaining_ms;
-    if (backend->caps.lease_scope == LEASE_SCOPE_SHARED && !contender->lease.priv)
-        check_result(backend->create_lease(contender->conn, &contender->lease, test_deadline(),
-                                           &remaining_ms, &error),
-                     "create_lease", &error);
+    bool was_queued = contender->request.pinned_conn;
+    contender_create_lease(suite, contender);
 
-    if (!check_result(backend->acquire(request_conn(contender), &contender->request, queue,
+    if (!check_result(blocking_acquire(backend, &contender->conn, &contender->request, queue,
                                        test_deadline(), &grant, &contender->busy, &error),
                       "acquire", &error)) {
-        if (!was_queued && contender->request.priv && suite->fixture->await_waiters)
+        if (!was_queued && contender->request.pinned_conn && suite->fixture->await_waiters)
             suite->fixture->await_waiters(count_waiters(suite));
         return false;
     }
@@ -156,13 +154,13 @@ static bool count_wakeup(const unsigned char owner[16], void *data) {
 
 void contender_poll(struct suite *suite, struct contender *contender, int64_t at_ns) {
     pawl_error error = PAWL_ERROR_INIT;
-    int fds[2] = {contender->notifier_open ? suite->backend->notify_fd(contender->backend) : -1,
+    int fds[2] = {contender->notifier_open ? suite->backend->notify->fd(contender->backend) : -1,
                   contender->busy.queued ? contender->busy.wake_fd : -1};
     struct pollfd polls[2] = {{.fd = fds[0], .events = POLLIN}, {.fd = fds[1], .events = POLLIN}};
 
     poll(polls, 2, clock_poll_ms(clock_now_ns(), at_ns));
     if (polls[0].revents &&
-        suite->backend->notify_read(contender->backend, count_wakeup, suite, &error) != OP_OK)
+        suite->backend->notify->read(contender->backend, count_wakeup, suite, &error) != OP_OK)
         fail_msg("notify_read: %s", error.message);
     if (polls[1].revents) contender->wakeups++;
 }
@@ -201,8 +199,8 @@ bool contender_await(struct suite *suite, struct contender *contender) {
 
 bool contender_cancel(struct suite *suite, struct contender *contender) {
     pawl_error error = PAWL_ERROR_INIT;
-    bool removed = check_result(suite->backend->cancel(request_conn(contender), &contender->request,
-                                                       test_deadline(), &error),
+    bool removed = check_result(blocking_cancel(suite->backend, &contender->conn,
+                                                &contender->request, test_deadline(), &error),
                                 "cancel", &error);
     free_grant(suite, contender);
     return removed;
@@ -210,11 +208,8 @@ bool contender_cancel(struct suite *suite, struct contender *contender) {
 
 bool contender_release(struct suite *suite, struct contender *contender) {
     pawl_error error = PAWL_ERROR_INIT;
-    struct lock_grant *grant = &contender->grant;
-    enum op_result result = OP_INDETERMINATE;
-    assert_true(check_result(
-        suite->backend->release(grant_conn(contender), &grant, 1, test_deadline(), &result, &error),
-        "release", &error));
+    enum op_result result = blocking_release(suite->backend, &contender->conn, &contender->grant,
+                                             test_deadline(), &error);
     return check_result(result, "release", &error);
 }
 
@@ -223,8 +218,8 @@ bool contender_renew(struct suite *suite, struct contender *contender) {
     struct backend_lease *lease = &contender->lease;
     enum op_result result = OP_INDETERMINATE;
     int64_t remaining_ms = 0;
-    assert_true(check_result(suite->backend->renew(contender->conn, &lease, 1, test_deadline(),
-                                                   &result, &remaining_ms, &error),
+    assert_true(check_result(blocking_renew(suite->backend, &contender->conn, &lease, 1,
+                                            test_deadline(), &result, &remaining_ms, &error),
                              "renew", &error));
     if (result == OP_OK) assert_in_range(remaining_ms, 1, contender->lease.ttl_ms);
     return check_result(result, "renew", &error);
@@ -232,9 +227,9 @@ bool contender_renew(struct suite *suite, struct contender *contender) {
 
 bool contender_verify(struct suite *suite, struct contender *contender) {
     pawl_error error = PAWL_ERROR_INIT;
-    return check_result(
-        suite->backend->verify(grant_conn(contender), &contender->grant, test_deadline(), &error),
-        "verify", &error);
+    return check_result(blocking_verify(suite->backend, &contender->conn, &contender->grant,
+                                        test_deadline(), &error),
+                        "verify", &error);
 }
 
 struct count {
@@ -262,19 +257,22 @@ int contender_count_records(struct suite *suite, struct contender *contender, co
     pawl_error error = PAWL_ERROR_INIT;
     struct count count = {0, ret_last};
     assert_true(check_result(
-        suite->backend->list(contender->conn, name, count_record, &count, test_deadline(), &error),
+        suite->admin->list(contender->conn, name, count_record, &count, test_deadline(), &error),
         "list", &error));
     return count.n;
 }
 
 void contender_free(struct suite *suite, struct contender *contender) {
+    blocking_disconnect(suite->backend, &contender->conn);
+    contender->request.pinned_conn = NULL;
     free_grant(suite, contender);
+    if (contender->request.priv) suite->backend->lock->free_request(&contender->request, false);
     if (suite->backend->caps.lease_scope == LEASE_SCOPE_SHARED)
-        suite->backend->free_lease(&contender->lease);
-    if (contender->conn) suite->backend->disconnect(contender->conn, false);
-    if (contender->owns_backend) {
-        if (contender->notifier_open) suite->backend->notify_close(contender->backend, false);
-        suite->backend->close(contender->backend, false);
+        suite->backend->lease->free(&contender->lease);
+    if (contender->url) {
+        if (contender->notifier_open) suite->backend->notify->close(contender->backend, false);
+        suite->backend->conn->close(contender->backend, false);
+        url_free(contender->url);
     }
 
     struct contender **link = &suite->contenders;
@@ -298,8 +296,9 @@ int case_teardown(void **state) {
     pawl_error error = PAWL_ERROR_INIT;
     while (suite->contenders) {
         struct contender *contender = suite->contenders;
-        suite->backend->cancel(request_conn(contender), &contender->request, test_deadline(),
-                               &error);
+        if (contender->conn)
+            blocking_cancel(suite->backend, &contender->conn, &contender->request, test_deadline(),
+                            &error);
         contender_free(suite, contender);
     }
     return 0;

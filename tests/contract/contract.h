@@ -35,7 +35,7 @@ extern const struct fixture fixtures[]; /* The last entry has no name. */
 struct contender {
     struct contender *next;
     struct backend *backend;
-    bool owns_backend;
+    struct url *url; /* NULL if another contender owns the backend. */
     bool notifier_open;
     struct backend_conn *conn;
     struct lock_request request;
@@ -51,6 +51,7 @@ struct contender {
 struct suite {
     const struct fixture *fixture;
     const struct backend_ops *backend;
+    const struct admin_ops *admin; /* Inspects the service, even if backend->admin is NULL. */
     struct contender *contenders;
 };
 
@@ -72,6 +73,8 @@ bool contender_release(struct suite *, struct contender *);
 bool contender_renew(struct suite *, struct contender *);
 bool contender_verify(struct suite *, struct contender *);
 
+void contender_create_lease(struct suite *, struct contender *); /* If the backend needs one. */
+
 /* Joins the queue and retries after each notification or retry delay, for at most 10 s. */
 bool contender_await(struct suite *, struct contender *);
 
@@ -89,7 +92,6 @@ void contender_drain_notifications(struct suite *);
 void contender_free(struct suite *, struct contender *);
 
 struct deadline test_deadline(void); /* Returns a deadline 10 s from now. */
-struct backend *open_url(struct suite *, const char *url);
 
 /* The backend features that a test can require. */
 enum {
@@ -103,7 +105,8 @@ enum {
     NOTIFIER = 64,
     DESCRIPTORS = 128, /* Open file descriptors keep a grant alive. */
     SERVERS = 256,     /* The service is reached over a network. */
-    BREAKABLE = 512    /* The backend supports pawl_break. */
+    BREAKABLE = 512,   /* The backend supports pawl_break. */
+    ADMIN = 1024       /* The backend can list locks and check its configuration. */
 };
 
 struct contract_case {
@@ -121,6 +124,7 @@ int case_teardown(void **state);
 extern const struct contract_case basic_cases[];
 extern const struct contract_case wait_cases[];
 extern const struct contract_case limit_cases[];
+extern const struct contract_case pipeline_cases[];
 extern const struct contract_case call_cases[];
 extern const struct contract_case argument_cases[];
 extern const struct contract_case async_cases[];

@@ -70,6 +70,16 @@ static const struct backend_ops *inject_faults(const struct backend_ops *inner) 
     return fault_backend(fault, inner);
 }
 
+/* --- mem, with only the required operations and renew --- */
+
+static const struct backend_ops *remove_optional_groups(const struct backend_ops *inner) {
+    static struct backend_ops ops;
+    ops = (struct backend_ops){
+        .caps = inner->caps, .conn = inner->conn, .lock = inner->lock, .lease = inner->lease};
+    ops.caps.local = false;
+    return &ops;
+}
+
 /* --- redis --- */
 
 static struct server redis;
@@ -217,6 +227,8 @@ const struct fixture fixtures[] = {
     {"mem", "mem", mem_start, mem_stop, mem_url, advance_virtual_time, NULL, NULL},
     {"fault", "mem", fault_start, fault_stop, mem_url, advance_virtual_time, inject_faults, NULL},
     {"leased", "mem", mem_start, mem_stop, mem_url, advance_virtual_time, use_shared_leases, NULL},
+    {"minimal", "mem", mem_start, mem_stop, mem_url, advance_virtual_time, remove_optional_groups,
+     NULL},
     {"postgresql", "postgresql", postgres_start, postgres_stop, postgres_url, wait_real_time, NULL,
      postgres_await_waiters},
     {"etcd", "etcd", etcd_start, etcd_stop, etcd_url, wait_real_time, NULL, NULL},

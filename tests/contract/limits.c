@@ -2,6 +2,7 @@
 #include "os/clock.h"
 #include "tests/contract/contract.h"
 #include "tests/lib/active_clock.h"
+#include "tests/lib/blocking.h"
 #include "tests/lib/timing.h"
 #include <dirent.h>
 #include <fcntl.h>
@@ -107,7 +108,7 @@ static void test_error_names_unknown_url_parameter(void **state) {
 
     snprintf(text, sizeof text, "%s%cbogus=1", valid_url, strchr(valid_url, '?') ? '&' : '?');
     assert_int_equal(url_parse(text, &url, &error), PAWL_OK);
-    assert_int_equal(suite->backend->open(url, &backend, &error), OP_FAILED);
+    assert_int_equal(blocking_open(suite->backend, url, &backend, &error), OP_FAILED);
     assert_int_equal(error.code, PAWL_EINVALID);
     assert_non_null(strstr(error.message, "bogus"));
     assert_null(backend);
@@ -124,16 +125,15 @@ static void test_expired_deadline_returns_immediately(void **state) {
     assert_true(contender_acquire(suite, holder, false));
     int64_t start = active_clock_ns();
     struct deadline past = {clock_now_ns() - NS_PER_S, -1};
-    enum op_result result = suite->backend->acquire(waiter->conn, &waiter->request, true, past,
-                                                    &grant, &waiter->busy, &error);
+    enum op_result result = blocking_acquire(suite->backend, &waiter->conn, &waiter->request, true,
+                                             past, &grant, &waiter->busy, &error);
     assert_int_not_equal(result, OP_OK);
     assert_elapsed_ms(active_elapsed_ms(start), 0, 1000);
     if (result == OP_FAILED || result == OP_INDETERMINATE) {
         assert_int_not_equal(error.code, PAWL_OK);
-        suite->backend->disconnect(waiter->conn, false);
-        waiter->conn = NULL;
+        blocking_disconnect(suite->backend, &waiter->conn);
         assert_int_equal(
-            suite->backend->connect(waiter->backend, test_deadline(), &waiter->conn, &error),
+            suite->backend->conn->connect(waiter->backend, test_deadline(), &waiter->conn, &error),
             OP_OK);
     }
 
@@ -168,6 +168,21 @@ static void test_backend_leaks_no_descriptors(void **state) {
     assert_int_equal(count_open_fds(), before);
 }
 
+/* The process may fork between open and the first use. */
+static void test_open_creates_no_descriptor(void **state) {
+    struct suite *suite = *state;
+    struct backend_caps caps = suite->backend->caps;
+    struct backend *backend;
+    struct url *url;
+
+    assert_int_equal(url_parse(suite->fixture->url(), &url, NULL), PAWL_OK);
+    int before = count_open_fds();
+    assert_int_equal(suite->backend->conn->open(url, &caps, &backend, NULL), OP_OK);
+    assert_true(count_open_fds() <= before);
+    suite->backend->conn->close(backend, false);
+    url_free(url);
+}
+
 static void test_descriptors_are_close_on_exec(void **state) {
     struct suite *suite = *state;
     struct contender *holder = contender_new(suite, "exec");
@@ -175,11 +190,15 @@ static void test_descriptors_are_close_on_exec(void **state) {
 
     assert_true(contender_acquire(suite, holder, false));
     assert_false(contender_acquire(suite, waiter, true));
-    int fds[8];
-    int n = suite->backend->fds(holder->conn, NULL, fds, 4);
-    n += suite->backend->fds(holder->grant.pinned_conn ? holder->grant.pinned_conn : holder->conn,
-                             &holder->grant, fds + n, 4);
-    if (waiter->notifier_open) fds[n++] = suite->backend->notify_fd(waiter->backend);
+
+    const struct backend_ops *ops = suite->backend;
+    int fds[WAIT_SET_MAX_FDS + 5];
+    int n = ops->lock->grant_fds ? ops->lock->grant_fds(&holder->grant, fds, 4) : 0;
+    struct wait_set set = WAIT_SET_INIT;
+    if (ops->conn->wait_set) ops->conn->wait_set(holder->conn, &set);
+    for (int i = 0; i < set.n_fds; i++)
+        if (set.fds[i].fd >= 0) fds[n++] = set.fds[i].fd;
+    if (waiter->notifier_open) fds[n++] = suite->backend->notify->fd(waiter->backend);
 
     for (int i = 0; i < n; i++) {
         char path[64];
@@ -200,6 +219,7 @@ const struct contract_case limit_cases[] = {
     CASE(test_error_names_unknown_url_parameter, ALWAYS),
     CASE(test_expired_deadline_returns_immediately, ALWAYS),
     CASE(test_backend_leaks_no_descriptors, ALWAYS),
+    CASE(test_open_creates_no_descriptor, ALWAYS),
     CASE(test_descriptors_are_close_on_exec, ALWAYS),
     {0},
 };

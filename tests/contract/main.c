@@ -35,12 +35,13 @@ static unsigned backend_features(const struct backend_ops *backend) {
     const struct backend_caps *caps = &backend->caps;
     unsigned features = caps->shared ? SHARED : NOT_SHARED;
 
-    if (caps->lease_scope != LEASE_SCOPE_NONE && !caps->session_scoped) features |= OWNERS | TTL;
+    if (caps->lease_scope != LEASE_SCOPE_NONE && !backend->session) features |= OWNERS | TTL;
     if (caps->lease_scope == LEASE_SCOPE_LOCK) features |= LEASE_PER_LOCK;
     if (caps->lease_scope == LEASE_SCOPE_NONE) features |= DESCRIPTORS;
     if (caps->fifo) features |= FIFO;
-    if (caps->notifications) features |= NOTIFIER;
-    if (backend->break_lock) features |= BREAKABLE;
+    if (backend->notify) features |= NOTIFIER;
+    if (backend->admin) features |= ADMIN;
+    if (backend->admin && backend->admin->break_lock) features |= BREAKABLE;
     if (strcmp(caps->scheme, "file") != 0 && strcmp(caps->scheme, "mem") != 0) features |= SERVERS;
     return features;
 }
@@ -67,7 +68,7 @@ static void add_tests(struct CMUnitTest *tests, size_t *count, const struct cont
 
 int main(int argc, char **argv) {
     struct suite suite = {0};
-    struct CMUnitTest tests[64];
+    struct CMUnitTest tests[128];
     size_t n = 0;
 
     if (argc < 2) return 2;
@@ -79,7 +80,9 @@ int main(int argc, char **argv) {
     if (!(suite.backend = load_backend(suite.fixture, argc > 2 ? argv[2] : NULL))) return 1;
     const char *skip_reason = suite.fixture->start();
     if (skip_reason) return skip_all(skip_reason);
+    suite.admin = suite.backend->admin;
     if (suite.fixture->wrap) suite.backend = suite.fixture->wrap(suite.backend);
+    if (suite.backend->admin) suite.admin = suite.backend->admin;
     contract_prepare(&suite, argc > 2 ? argv[2] : NULL);
 
     for (const struct contract_case *const *list = contract_lists; *list; list++)

@@ -4,14 +4,14 @@ contract_common = static_library('contractcommon', 'main.c', 'fixtures.c', 'cont
     c_args: '-DPAWL_SQL="' + meson.project_build_root() / 'src/backends/postgresql/pawl.sql' + '"',
     include_directories: test_inc, dependencies: [base_dep, server_dep, cmocka])
 contract_deps = [internal_dep, server_dep, test_support_dep, cmocka]
-contract = executable('contract', 'backend_suite.c', 'basic.c', 'wait.c', 'limits.c',
+contract = executable('contract', 'backend_suite.c', 'basic.c', 'wait.c', 'limits.c', 'pipeline.c',
     include_directories: test_inc, link_whole: contract_common, dependencies: contract_deps)
 calls = executable('calls', 'calls.c', 'calls_arguments.c', 'calls_async.c', 'calls_process.c',
     'calls_outage.c', 'calls_loss.c', include_directories: test_inc, link_whole: contract_common,
     dependencies: contract_deps)
 contract_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
 
-contract_modules = {'file': [], 'mem': [], 'fault': [], 'leased': []}
+contract_modules = {'file': [], 'mem': [], 'fault': [], 'leased': [], 'minimal': []}
 if 'redis' in server_backends
   contract_modules += {'redis': [redis_module]}
 endif
@@ -27,7 +27,7 @@ endif
 foreach name, module : contract_modules
   test('contract-' + name, contract, args: [name] + module, suite: 'contract', protocol: 'tap',
       env: contract_env, timeout: 300)
-  if name not in ['fault', 'leased'] # These wrappers have no URL scheme.
+  if name not in ['fault', 'leased', 'minimal'] # These wrappers have no URL scheme.
     test('calls-' + name, calls, args: [name] + module, suite: 'contract', protocol: 'tap',
         env: contract_env, timeout: 300)
   endif

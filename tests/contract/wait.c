@@ -2,6 +2,7 @@
 #include "os/clock.h"
 #include "tests/contract/contract.h"
 #include "tests/lib/active_clock.h"
+#include "tests/lib/blocking.h"
 #include "tests/lib/timing.h"
 #include <stdio.h>
 #include <string.h>
@@ -123,12 +124,12 @@ static void test_cancel_passes_lock_to_next_waiter(void **state) {
     contender_cancel(suite, second); /* This waiter leaves the middle of the queue. */
     assert_true(contender_release(suite, holder));
     contender_cancel(suite, first); /* The lock may already have been handed to this waiter. */
-    if (caps_of(suite)->notifications && caps_of(suite)->fifo) /* Only the third waiter remains. */
+    if (suite->backend->notify && caps_of(suite)->fifo) /* Only the third waiter remains. */
         assert_true(contender_count_records(suite, holder, "hands-on", NULL) <= 1);
 
     int64_t sent = active_clock_ns();
     assert_true(contender_await(suite, third));
-    if (caps_of(suite)->notifications) assert_elapsed_ms(active_elapsed_ms(sent), 0, 400);
+    if (suite->backend->notify) assert_elapsed_ms(active_elapsed_ms(sent), 0, 400);
     assert_true(contender_release(suite, third));
     assert_int_equal(contender_count_records(suite, third, "hands-on", NULL), 0);
 }
@@ -256,12 +257,12 @@ static void test_unsupported_shared_request_is_refused_or_exclusive(void **state
     pawl_error error = PAWL_ERROR_INIT;
 
     contender_set_shared(reader);
-    enum op_result result = suite->backend->acquire(reader->conn, &reader->request, false,
-                                                    test_deadline(), &grant, &reader->busy, &error);
+    enum op_result result = blocking_acquire(suite->backend, &reader->conn, &reader->request, false,
+                                             test_deadline(), &grant, &reader->busy, &error);
     if (result == OP_OK) {
         /* The core never sends such a request. A backend that grants it must exclude others. */
         assert_false(contender_acquire(suite, other, false));
-        suite->backend->free_grant(&grant, false);
+        if (suite->backend->lock->free_grant) suite->backend->lock->free_grant(&grant, false);
     } else {
         assert_int_equal(result, OP_FAILED);
         assert_int_equal(error.code, PAWL_EUNSUPPORTED);

@@ -8,6 +8,7 @@
 #include "backends/file/token.h"
 #include "os/clock.h"
 #include "tests/fuzz/fuzz.h"
+#include "tests/lib/blocking.h"
 #include <fcntl.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -56,19 +57,15 @@ static enum op_result acquire_and_release(void) {
                                    .ttl_ms = 1000,
                                    .holder_info = "pid=1&command=fuzz"};
     struct lock_grant grant = {0};
-    struct lock_grant *all[1] = {&grant};
     struct lock_busy_info busy = {.wake_fd = -1};
     pawl_error error = PAWL_ERROR_INIT;
-    enum op_result released;
-    enum op_result result =
-        file_backend.acquire(conn, &request, false, short_deadline(), &grant, &busy, &error);
+    enum op_result result = blocking_acquire(&file_backend, &conn, &request, false,
+                                             short_deadline(), &grant, &busy, &error);
 
-    grant.request = &request;
     if (result == OP_OK) {
         MUST(grant.token > 0);
-        MUST(file_backend.release(conn, all, 1, short_deadline(), &released, &error) == OP_OK &&
-             released == OP_OK);
-        file_backend.free_grant(&grant, false);
+        MUST(blocking_release(&file_backend, &conn, &grant, short_deadline(), &error) == OP_OK);
+        file_backend.lock->free_grant(&grant, false);
     } else if (result == OP_REJECTED) {
         MUST(strlen(busy.holder) < sizeof busy.holder);
     } else {
@@ -86,9 +83,10 @@ static void set_up(void) {
     snprintf(text, sizeof text, "file:%s", dir);
     snprintf(lock_path, sizeof lock_path, "%s/n", dir);
     snprintf(counter_path, sizeof counter_path, "%s/%s", dir, COUNTER_FILE);
-    MUST(url_parse(text, &url, NULL) == PAWL_OK && file_backend.open(url, &backend, NULL) == OP_OK);
+    MUST(url_parse(text, &url, NULL) == PAWL_OK &&
+         blocking_open(&file_backend, url, &backend, NULL) == OP_OK);
     url_free(url);
-    MUST(file_backend.connect(backend, short_deadline(), &conn, NULL) == OP_OK);
+    MUST(file_backend.conn->connect(backend, short_deadline(), &conn, NULL) == OP_OK);
     MUST(acquire_and_release() == OP_OK);
     MUST(read_file(lock_path, good_lock, sizeof good_lock) >= HEADER_BYTES);
     MUST(read_file(counter_path, good_counter, sizeof good_counter) == COUNTER_SIZE);
@@ -106,8 +104,8 @@ static void list_while_locked(void) {
     struct flock all = {.l_type = F_WRLCK, .l_whence = SEEK_SET};
     int fd = open(lock_path, O_RDWR | O_CLOEXEC);
     MUST(fd >= 0 && fcntl(fd, F_OFD_SETLK, &all) == 0 && flock(fd, LOCK_EX) == 0);
-    file_backend.list(conn, "n", check_record, NULL, short_deadline(), &error);
-    file_backend.list(conn, NULL, check_record, NULL, short_deadline(), &error);
+    file_backend.admin->list(conn, "n", check_record, NULL, short_deadline(), &error);
+    file_backend.admin->list(conn, NULL, check_record, NULL, short_deadline(), &error);
     MUST(acquire_and_release() != OP_OK);
     close(fd);
 }
@@ -137,7 +135,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         struct token_info tokens;
         pawl_error error = PAWL_ERROR_INIT;
         enum op_result result =
-            file_backend.tokens(conn, false, 0, short_deadline(), &tokens, &error);
+            file_backend.admin->tokens(conn, false, 0, short_deadline(), &tokens, &error);
         /* A damaged counter must be preserved for inspection. */
         if (acquire_and_release() == OP_FAILED)
             MUST(read_file(counter_path, after, sizeof after) == length &&

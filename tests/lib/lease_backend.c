@@ -1,6 +1,8 @@
 #include "tests/lib/lease_backend.h"
 #include "backends/mem/mem.h"
 #include "os/clock.h"
+#include "tests/lib/blocking.h"
+#include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -20,6 +22,7 @@ struct lease {
     struct attached_grant *grants;
 };
 
+static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static const struct deadline no_deadline = {INT64_MAX, -1};
 
 static void remove_grant(struct attached_grant **link) {
@@ -48,7 +51,7 @@ static void extend_grants(struct backend_conn *conn, struct lease *lease) {
         struct backend_lease *batch = &grant_lease;
         enum op_result result = OP_REJECTED;
         int64_t granted_ms;
-        mem_backend.renew(conn, &batch, 1, no_deadline, &result, &granted_ms, NULL);
+        blocking_renew(&mem_backend, &conn, &batch, 1, no_deadline, &result, &granted_ms, NULL);
         if (result == OP_OK)
             link = &(*link)->next;
         else
@@ -56,39 +59,27 @@ static void extend_grants(struct backend_conn *conn, struct lease *lease) {
     }
 }
 
-static enum op_result fail_expired(pawl_error *error) {
-    error_set(error, PAWL_EUNREACHABLE, "leased", "the lease no longer exists");
-    return OP_FAILED;
-}
-
-static enum op_result create_lease(struct backend_conn *conn, struct backend_lease *backend_lease,
-                                   struct deadline deadline, int64_t *ret_remaining_ms,
-                                   pawl_error *error) {
+static void create_lease(struct backend_conn *conn, struct call *call) {
     (void)conn;
-    (void)deadline;
-    struct lease *lease = backend_lease->priv;
+    pthread_mutex_lock(&mutex);
+    if (!call->lease->priv) call->lease->priv = calloc(1, sizeof(struct lease));
+    struct lease *lease = call->lease->priv;
+    if (!lease) abort();
 
-    if (!lease && !(backend_lease->priv = lease = calloc(1, sizeof *lease))) {
-        error_set(error, PAWL_EINTERNAL, "leased", "out of memory");
-        return OP_FAILED;
-    }
-
-    if (remaining_ms(lease) <= 0)
-        lease->expires_ns = mem_clock() + backend_lease->ttl_ms * NS_PER_MS;
-    *ret_remaining_ms = remaining_ms(lease);
-    return OP_OK;
+    if (remaining_ms(lease) <= 0) lease->expires_ns = mem_clock() + call->lease->ttl_ms * NS_PER_MS;
+    call->remaining_ms = remaining_ms(lease);
+    pthread_mutex_unlock(&mutex);
+    call_complete(call, OP_OK);
 }
 
-static enum op_result revoke_lease(struct backend_conn *conn, struct backend_lease *backend_lease,
-                                   struct deadline deadline, pawl_error *error) {
-    struct lease *lease = backend_lease->priv;
-    for (; lease && lease->grants; remove_grant(&lease->grants)) {
-        struct lock_grant *grant = &lease->grants->grant;
-        enum op_result result;
-        mem_backend.release(conn, &grant, 1, deadline, &result, error);
-    }
+static void revoke_lease(struct backend_conn *conn, struct call *call) {
+    pthread_mutex_lock(&mutex);
+    struct lease *lease = call->lease->priv;
+    for (; lease && lease->grants; remove_grant(&lease->grants))
+        blocking_release(&mem_backend, &conn, &lease->grants->grant, no_deadline, NULL);
     if (lease) lease->expires_ns = 0;
-    return OP_OK;
+    pthread_mutex_unlock(&mutex);
+    call_complete(call, OP_OK);
 }
 
 static void free_lease(struct backend_lease *backend_lease) {
@@ -99,78 +90,106 @@ static void free_lease(struct backend_lease *backend_lease) {
     backend_lease->priv = NULL;
 }
 
-static enum op_result acquire(struct backend_conn *conn, struct lock_request *request, bool queue,
-                              struct deadline deadline, struct lock_grant *ret,
-                              struct lock_busy_info *ret_busy, pawl_error *error) {
-    struct lease *lease = request->lease ? request->lease->priv : NULL;
-    if (!lease || remaining_ms(lease) <= 0) return fail_expired(error);
-
-    struct lock_request limited = *request;
-    limited.ttl_ms = remaining_ms(lease);
-    enum op_result result =
-        mem_backend.acquire(conn, &limited, queue, deadline, ret, ret_busy, error);
-    if (result != OP_OK || *find_by_owner(lease, request)) return result;
-
-    struct attached_grant *attached = calloc(1, sizeof *attached + request->name_len + 1);
-    if (!attached) abort();
-    memcpy(attached->name, request->name, request->name_len);
-    attached->request = *request;
-    attached->request.name = attached->name;
-    attached->grant = *ret;
-    attached->grant.request = &attached->request;
-    attached->next = lease->grants;
-    lease->grants = attached;
-    ret->remaining_ms = -1;
-    return OP_OK;
-}
-
 static void detach_grant(const struct lock_request *request) {
     struct lease *lease = request->lease ? request->lease->priv : NULL;
     struct attached_grant **link = lease ? find_by_owner(lease, request) : NULL;
     if (link && *link) remove_grant(link);
 }
 
-static enum op_result cancel(struct backend_conn *conn, struct lock_request *request,
-                             struct deadline deadline, pawl_error *error) {
-    detach_grant(request);
-    return mem_backend.cancel(conn, request, deadline, error);
+static void attach_grant(struct lease *lease, const struct lock_request *request, uint64_t token) {
+    struct attached_grant *attached = calloc(1, sizeof *attached + request->name_len + 1);
+    if (!attached) abort();
+    memcpy(attached->name, request->name, request->name_len);
+    attached->request = *request;
+    attached->request.name = attached->name;
+    attached->grant = (struct lock_grant){.request = &attached->request, .token = token};
+    attached->next = lease->grants;
+    lease->grants = attached;
 }
 
-static enum op_result release(struct backend_conn *conn, struct lock_grant *const grants[], int n,
-                              struct deadline deadline, enum op_result ret[], pawl_error *error) {
-    enum op_result result = mem_backend.release(conn, grants, n, deadline, ret, error);
-    for (int i = 0; i < n; i++)
-        if (ret[i] == OP_OK) detach_grant(grants[i]->request);
-    return result;
-}
-
-static enum op_result renew(struct backend_conn *conn, struct backend_lease *const leases[], int n,
-                            struct deadline deadline, enum op_result ret[],
-                            int64_t ret_remaining_ms[], pawl_error *error) {
-    (void)deadline;
-    (void)error;
-
-    for (int i = 0; i < n; i++) {
-        struct lease *lease = leases[i]->priv;
-        ret[i] = lease && remaining_ms(lease) > 0 ? OP_OK : OP_REJECTED;
-        if (ret[i] == OP_REJECTED) continue;
-        lease->expires_ns = mem_clock() + leases[i]->ttl_ms * NS_PER_MS;
-        extend_grants(conn, lease);
-        ret_remaining_ms[i] = remaining_ms(lease);
+static enum op_result acquire_locked(struct backend_conn *conn, struct call *call) {
+    struct lease *lease = call->request->lease->priv;
+    if (!lease || remaining_ms(lease) <= 0) {
+        error_set(&call->error, PAWL_ELOST, "leased", "the lease no longer exists");
+        return OP_FAILED;
     }
+
+    struct lock_grant grant = {0};
+    struct lock_request limited = *call->request;
+    limited.ttl_ms = remaining_ms(lease);
+    enum op_result result = blocking_acquire(&mem_backend, &conn, &limited, call->queue,
+                                             no_deadline, &grant, &call->busy, &call->error);
+    if (result != OP_OK) return result;
+
+    detach_grant(call->request);
+    attach_grant(lease, call->request, grant.token);
+    call->grant->token = grant.token;
+    call->grant->remaining_ms = -1;
     return OP_OK;
 }
 
+static void acquire(struct backend_conn *conn, struct call *call) {
+    pthread_mutex_lock(&mutex);
+    call_complete(call, acquire_locked(conn, call));
+    pthread_mutex_unlock(&mutex);
+}
+
+static void cancel(struct backend_conn *conn, struct call *call) {
+    pthread_mutex_lock(&mutex);
+    detach_grant(call->request);
+    mem_backend.lock->cancel(conn, call);
+    pthread_mutex_unlock(&mutex);
+}
+
+static void release(struct backend_conn *conn, struct call *call) {
+    pthread_mutex_lock(&mutex);
+    mem_backend.lock->release(conn, call);
+    if (call->result == OP_OK) detach_grant(call->grant->request);
+    pthread_mutex_unlock(&mutex);
+}
+
+static void verify(struct backend_conn *conn, struct call *call) {
+    mem_backend.lock->verify(conn, call);
+}
+
+static void renew(struct backend_conn *conn, struct call *call) {
+    pthread_mutex_lock(&mutex);
+    for (int i = 0; i < call->n_renewals; i++) {
+        struct lease_renewal *renewal = &call->renewals[i];
+        struct lease *lease = renewal->lease->priv;
+        renewal->result = lease && remaining_ms(lease) > 0 ? OP_OK : OP_REJECTED;
+        if (renewal->result == OP_REJECTED) continue;
+
+        lease->expires_ns = mem_clock() + renewal->lease->ttl_ms * NS_PER_MS;
+        extend_grants(conn, lease);
+        renewal->remaining_ms = remaining_ms(lease);
+    }
+    pthread_mutex_unlock(&mutex);
+    call_complete(call, OP_OK);
+}
+
+static const struct lock_ops lock_ops = {
+    .acquire = acquire,
+    .cancel = cancel,
+    .release = release,
+    .verify = verify,
+};
+
+static const struct lease_ops lease_ops = {
+    .renew = renew,
+    .create = create_lease,
+    .revoke = revoke_lease,
+    .free = free_lease,
+};
+
 const struct backend_ops *lease_backend(void) {
     static struct backend_ops ops;
+    if (ops.conn) return &ops;
+
     ops = mem_backend;
     ops.caps.lease_scope = LEASE_SCOPE_SHARED;
-    ops.acquire = acquire;
-    ops.cancel = cancel;
-    ops.release = release;
-    ops.renew = renew;
-    ops.create_lease = create_lease;
-    ops.revoke_lease = revoke_lease;
-    ops.free_lease = free_lease;
+    ops.caps.local = false;
+    ops.lock = &lock_ops;
+    ops.lease = &lease_ops;
     return &ops;
 }

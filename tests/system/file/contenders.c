@@ -1,6 +1,7 @@
 #include "tests/system/file/contenders.h"
 #include "os/clock.h"
 #include "os/random.h"
+#include "tests/lib/blocking.h"
 #include <dirent.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -86,17 +87,19 @@ void contender_open(struct contender *ret, const char *path, const char *name) {
     random_bytes(ret->request.owner, sizeof ret->request.owner);
     snprintf(text, sizeof text, "file:%s", path);
     if (url_parse(text, &url, &ret->error)) die(text, ret->error.message);
-    if (file_backend.open(url, &ret->backend, &ret->error) != OP_OK) die(text, ret->error.message);
+    if (blocking_open(&file_backend, url, &ret->backend, &ret->error) != OP_OK)
+        die(text, ret->error.message);
     url_free(url);
-    if (file_backend.connect(ret->backend, default_deadline(), &ret->conn, &ret->error) != OP_OK)
+    if (file_backend.conn->connect(ret->backend, default_deadline(), &ret->conn, &ret->error) !=
+        OP_OK)
         die(text, ret->error.message);
 }
 
 void contender_close(struct contender *contender) {
     contender_cancel(contender);
     if (contender->held) contender_release(contender);
-    file_backend.disconnect(contender->conn, false);
-    file_backend.close(contender->backend, false);
+    blocking_disconnect(&file_backend, &contender->conn);
+    file_backend.conn->close(contender->backend, false);
 }
 
 struct deadline default_deadline(void) {
@@ -106,8 +109,8 @@ struct deadline default_deadline(void) {
 enum op_result contender_acquire(struct contender *contender, bool queue) {
     struct lock_grant grant = {0};
     enum op_result result =
-        file_backend.acquire(contender->conn, &contender->request, queue, default_deadline(),
-                             &grant, &contender->busy, &contender->error);
+        blocking_acquire(&file_backend, &contender->conn, &contender->request, queue,
+                         default_deadline(), &grant, &contender->busy, &contender->error);
     if (result == OP_OK) {
         contender->grant = grant;
         contender->grant.request = &contender->request;
@@ -129,17 +132,15 @@ bool contender_wait(struct contender *contender) {
 }
 
 void contender_release(struct contender *contender) {
-    struct lock_grant *grant = &contender->grant;
-    enum op_result result;
-    file_backend.release(contender->conn, &grant, 1, default_deadline(), &result,
-                         &contender->error);
-    file_backend.free_grant(&contender->grant, false);
+    blocking_release(&file_backend, &contender->conn, &contender->grant, default_deadline(),
+                     &contender->error);
+    file_backend.lock->free_grant(&contender->grant, false);
     contender->held = false;
 }
 
 void contender_cancel(struct contender *contender) {
-    file_backend.cancel(contender->conn, &contender->request, default_deadline(),
-                        &contender->error);
+    blocking_cancel(&file_backend, &contender->conn, &contender->request, default_deadline(),
+                    &contender->error);
 }
 
 struct record_list {
@@ -164,8 +165,8 @@ static bool collect_record(const struct lock_record *record, void *data) {
 int contender_list(struct contender *contender, const char *name, struct listed_record *ret,
                    int capacity) {
     struct record_list list = {ret, 0, capacity};
-    if (file_backend.list(contender->conn, name, collect_record, &list, default_deadline(),
-                          &contender->error) != OP_OK)
+    if (file_backend.admin->list(contender->conn, name, collect_record, &list, default_deadline(),
+                                 &contender->error) != OP_OK)
         die("cannot list locks", contender->error.message);
     return list.n;
 }

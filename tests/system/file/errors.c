@@ -2,6 +2,7 @@
  * exhausted resources. */
 #include "backends/file/path.h"
 #include "os/clock.h"
+#include "tests/lib/blocking.h"
 #include "tests/system/file/contenders.h"
 #include <errno.h>
 #include <fcntl.h>
@@ -97,7 +98,7 @@ static void test_content_written_during_wait_is_preserved(void **state) {
 
     contender_open(&contender, dir, "pidfile");
     assert_int_equal(contender_acquire(&contender, true), OP_REJECTED);
-    assert_true(contender.busy.foreign);
+    assert_string_equal(contender.busy.holder, "");
     assert_int_equal(write(fd, "4711\n", 5), 5);
 
     close(fd);
@@ -485,7 +486,7 @@ static void test_url_with_host_or_parameters_is_invalid(void **state) {
         struct backend *backend;
         pawl_error error = PAWL_ERROR_INIT;
         assert_int_equal(url_parse(bad[i].text, &url, &error), PAWL_OK);
-        assert_int_equal(file_backend.open(url, &backend, &error), OP_FAILED);
+        assert_int_equal(blocking_open(&file_backend, url, &backend, &error), OP_FAILED);
         assert_int_equal(error.code, PAWL_EINVALID);
         if (!strstr(error.message, bad[i].fragment)) fail_msg("%s: %s", bad[i].text, error.message);
         url_free(url);

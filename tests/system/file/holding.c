@@ -3,6 +3,7 @@
 #include "backends/file/proc_locks.h"
 #include "backends/file/token.h"
 #include "os/clock.h"
+#include "tests/lib/blocking.h"
 #include "tests/system/file/contenders.h"
 #include <errno.h>
 #include <fcntl.h>
@@ -68,17 +69,17 @@ static void test_close_in_forked_child_keeps_parent_lock(void **state) {
     assert_int_equal(contender_acquire(&contender, false), OP_OK);
 
     if (fork() == 0) {
-        file_backend.free_grant(&contender.grant, true);
-        file_backend.disconnect(contender.conn, true);
-        file_backend.close(contender.backend, true);
+        file_backend.lock->free_grant(&contender.grant, true);
+        file_backend.conn->disconnect(contender.conn, CLOSE_FORKED);
+        file_backend.conn->close(contender.backend, true);
         _exit(0);
     }
 
     assert_child_status(0);
     assert_int_equal(contender_acquire(&other, false), OP_REJECTED);
-    assert_int_equal(
-        file_backend.verify(contender.conn, &contender.grant, default_deadline(), &contender.error),
-        OP_OK);
+    assert_int_equal(blocking_verify(&file_backend, &contender.conn, &contender.grant,
+                                     default_deadline(), &contender.error),
+                     OP_OK);
 
     contender_close(&contender);
     contender_close(&other);
@@ -138,11 +139,11 @@ static void test_exported_descriptor_affects_only_its_own_grant(void **state) {
     contender_open(&contender, dir, "x");
     contender_open(&other, dir, "x");
     assert_int_equal(contender_acquire(&contender, false), OP_OK);
-    assert_int_equal(file_backend.fds(contender.conn, &contender.grant, &fd, 1), 1);
+    assert_int_equal(file_backend.lock->grant_fds(&contender.grant, &fd, 1), 1);
 
     int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
     /* Simulate the holder's death. The duplicate keeps the lock. */
-    file_backend.free_grant(&contender.grant, false);
+    file_backend.lock->free_grant(&contender.grant, false);
     contender.held = false;
     assert_int_equal(contender_acquire(&other, false), OP_REJECTED);
 
@@ -151,7 +152,7 @@ static void test_exported_descriptor_affects_only_its_own_grant(void **state) {
     contender_release(&other);
 
     assert_int_equal(contender_acquire(&contender, false), OP_OK);
-    assert_int_equal(file_backend.fds(contender.conn, &contender.grant, &fd, 1), 1);
+    assert_int_equal(file_backend.lock->grant_fds(&contender.grant, &fd, 1), 1);
     copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
     contender_release(&contender);
     assert_int_equal(contender_acquire(&contender, false), OP_OK);
@@ -171,7 +172,6 @@ static void test_lock_is_lost_when_its_file_is_removed(void **state) {
     (void)state;
     struct contender contender, other;
     struct lock_grant *grant = &contender.grant;
-    enum op_result result;
 
     static const char *const commands[] = {"rm %s/x", "mv %s/x %s/y", "touch %s/z && mv %s/z %s/x"};
     for (size_t i = 0; i < 3; i++) {
@@ -181,14 +181,13 @@ static void test_lock_is_lost_when_its_file_is_removed(void **state) {
         char command[300];
         snprintf(command, sizeof command, commands[i], dir, dir, dir);
         assert_int_equal(shell("%s", command), 0);
-        assert_int_equal(file_backend.verify(contender.conn, &contender.grant, default_deadline(),
-                                             &contender.error),
+        assert_int_equal(blocking_verify(&file_backend, &contender.conn, &contender.grant,
+                                         default_deadline(), &contender.error),
                          OP_REJECTED);
         assert_int_equal(contender_acquire(&other, false), OP_OK);
-        assert_int_equal(file_backend.release(contender.conn, &grant, 1, default_deadline(),
-                                              &result, &contender.error),
-                         OP_OK);
-        assert_int_equal(result, OP_REJECTED);
+        assert_int_equal(blocking_release(&file_backend, &contender.conn, grant, default_deadline(),
+                                          &contender.error),
+                         OP_REJECTED);
         contender_close(&contender);
         contender_close(&other);
     }
@@ -372,7 +371,6 @@ static void test_list_omits_dead_holders(void **state) {
     assert_true(llabs(listed[0].record.since_ms - clock_wall_us() / 1000) < 60000);
     assert_int_equal(contender_acquire(&watcher, false), OP_REJECTED);
     assert_string_equal(watcher.busy.holder, "host=h&pid=4711&command=backup");
-    assert_false(watcher.busy.foreign);
 
     kill(holder, SIGKILL);
     assert_child_status(SIGKILL);

@@ -359,8 +359,8 @@ static void test_child_forked_during_wait_does_not_keep_lock(void **state) {
         contender_open(&waiter, dir, "x");
         if (contender_acquire(&waiter, true) != OP_REJECTED) _exit(1);
         if (fork() == 0) {
-            file_backend.disconnect(waiter.conn, true);
-            file_backend.close(waiter.backend, true);
+            file_backend.conn->disconnect(waiter.conn, CLOSE_FORKED);
+            file_backend.conn->close(waiter.backend, true);
             if (write(progress[1], "c", 1) != 1) _exit(1);
             _exit(read(keep_alive[0], &byte, 1) == 0 ? 0 : 1);
         }
