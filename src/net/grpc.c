@@ -1,16 +1,10 @@
 #include "net/grpc.h"
-#include "os/clock.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define MESSAGE_HEADER_SIZE 5 /* a compression flag and a 32-bit big-endian length */
 #define MESSAGE_MAX (32u << 20)
-#define DEFAULT_TIMEOUT_MS 60000
-#define MAX_TIMEOUT_MS 3600000
-
-/* The server times out this much earlier than the client, so that its error message arrives. */
-#define DEADLINE_LEAD_MS 20
 
 static bool send_message(struct http2 *http, struct http2_call *call, const void *message,
                          size_t size, bool end) {
@@ -42,10 +36,9 @@ static int pop_message(struct http2_call *call, unsigned char **ret, size_t *ret
 }
 
 static bool start_call(struct http2 *http, struct http2_call *call, const char *path,
-                       const char *token, const char *timeout, bool require_leader) {
-    struct http2_header headers[3];
+                       const char *token, bool require_leader) {
+    struct http2_header headers[2];
     int n = 0;
-    if (timeout) headers[n++] = (struct http2_header){"grpc-timeout", timeout};
     if (token) headers[n++] = (struct http2_header){"token", token};
     /* Without this header, a stream hangs when the cluster loses its quorum. */
     if (require_leader) headers[n++] = (struct http2_header){"hasleader", "true"};
@@ -59,14 +52,19 @@ static bool is_request_rejected(int http_status) {
     return http_status >= 400 && http_status <= 499 && http_status != 408 && http_status != 499;
 }
 
-static enum op_result read_reply(struct http2 *http, struct http2_call *call,
-                                 struct grpc_reply *ret, pawl_error *error) {
+enum op_result grpc_read_reply(struct http2 *http, struct http2_call *call, struct grpc_reply *ret,
+                               pawl_error *error) {
     struct grpc_reply reply = {.status = call->grpc_status};
     if (call->refused) {
         error_set(error, PAWL_EUNREACHABLE, http2_node(http),
                   "%s: the server refused the request and may be shutting down",
                   http2_error_prefix(http));
         return OP_FAILED;
+    }
+
+    if (call->grpc_status < 0 && call->interrupted) {
+        http2_explain_failure(http, error);
+        return call->out_used > 0 ? OP_FAILED : OP_INDETERMINATE;
     }
 
     if (call->grpc_status < 0) {
@@ -87,37 +85,28 @@ static enum op_result read_reply(struct http2 *http, struct http2_call *call,
     return OP_OK;
 }
 
+enum op_result grpc_start(struct http2 *http, struct http2_call *call, const char *path,
+                          const char *token, const void *message, size_t size, pawl_error *error) {
+    if (start_call(http, call, path, token, strstr(path, "KeepAlive") != NULL) &&
+        send_message(http, call, message, size, true))
+        return OP_OK;
+
+    http2_finish(http, call);
+    http2_explain_failure(http, error);
+    return OP_FAILED;
+}
+
 enum op_result grpc_call(struct http2 *http, const char *path, const char *token,
                          const void *message, size_t size, struct deadline deadline,
                          struct grpc_reply *ret, pawl_error *error) {
     struct http2_call call = {0};
-    char timeout[16];
-    int64_t remaining_ms = deadline.at_ns == INT64_MAX
-                               ? DEFAULT_TIMEOUT_MS
-                               : (deadline.at_ns - clock_now_ns()) / NS_PER_MS - DEADLINE_LEAD_MS;
+    if (grpc_start(http, &call, path, token, message, size, error) != OP_OK) return OP_FAILED;
 
-    snprintf(timeout, sizeof timeout, "%lldm",
-             (long long)max_i64(1, min_i64(remaining_ms, MAX_TIMEOUT_MS)));
-    if (!start_call(http, &call, path, token, timeout, strstr(path, "KeepAlive") != NULL) ||
-        !send_message(http, &call, message, size, true)) {
-        http2_finish(http, &call);
-        error_set(error, PAWL_EUNREACHABLE, http2_node(http), "%s: the connection is closed",
-                  http2_error_prefix(http));
-        return OP_FAILED;
-    }
+    while (!call.closed && http2_run_io(http, true, deadline, error) == OP_OK)
+        continue;
 
-    enum op_result result = OP_INDETERMINATE;
-    for (;;) {
-        if (call.closed) {
-            result = read_reply(http, &call, ret, error);
-            break;
-        }
-        enum op_result io_result = http2_run_io(http, true, deadline, error);
-        if (io_result == OP_OK || (io_result == OP_FAILED && call.grpc_status >= 0)) continue;
-        if (io_result == OP_FAILED && call.refused) result = OP_FAILED;
-        break;
-    }
-
+    enum op_result result =
+        call.closed ? grpc_read_reply(http, &call, ret, error) : OP_INDETERMINATE;
     http2_finish(http, &call);
     return result;
 }
@@ -125,7 +114,7 @@ enum op_result grpc_call(struct http2 *http, const char *path, const char *token
 bool grpc_stream_open(struct http2 *http, struct grpc_stream *stream, const char *path,
                       const char *token) {
     memset(stream, 0, sizeof *stream);
-    return start_call(http, &stream->call, path, token, NULL, true);
+    return start_call(http, &stream->call, path, token, true);
 }
 
 bool grpc_stream_send(struct http2 *http, struct grpc_stream *stream, const void *message,

@@ -1,4 +1,4 @@
-/* A gRPC client with unary calls and bidirectional streams. It handles framing, deadlines, metadata
+/* A gRPC client with unary calls and bidirectional streams. It handles framing, metadata
  * and status codes. The caller serializes the messages. */
 #ifndef PAWL_NET_GRPC_H
 #define PAWL_NET_GRPC_H
@@ -13,6 +13,7 @@ enum {
     GRPC_DENIED = 7,
     GRPC_EXHAUSTED = 8,
     GRPC_PRECONDITION = 9,
+    GRPC_OUT_OF_RANGE = 11,
     GRPC_UNIMPLEMENTED = 12,
     GRPC_UNAVAILABLE = 14,
     GRPC_UNAUTHENTICATED = 16
@@ -26,8 +27,17 @@ struct grpc_reply {
     size_t size;
 };
 
-/* Makes a unary call. Returns OP_OK if the server replied with any gRPC status, OP_FAILED if it did
- * not execute the request, and OP_INDETERMINATE otherwise. `token` may be NULL. */
+/* Queues a unary call. `token` may be NULL. After OP_OK, the caller waits until the call is closed,
+ * reads the reply and calls http2_finish. */
+enum op_result grpc_start(struct http2 *http, struct http2_call *call, const char *path,
+                          const char *token, const void *message, size_t size, pawl_error *error);
+
+/* Returns OP_OK if the server replied with any gRPC status, OP_FAILED if it did not execute the
+ * request, and OP_INDETERMINATE otherwise. */
+enum op_result grpc_read_reply(struct http2 *http, struct http2_call *call, struct grpc_reply *ret,
+                               pawl_error *error);
+
+/* Makes a unary call and waits for its reply. */
 enum op_result grpc_call(struct http2 *http, const char *path, const char *token,
                          const void *message, size_t size, struct deadline deadline,
                          struct grpc_reply *ret, pawl_error *error);

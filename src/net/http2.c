@@ -14,7 +14,7 @@
 #define BODY_MAX (64u << 20)      /* far larger than any expected reply */
 #define LAST_STREAM_ID 0x7ffffff0 /* Reconnect before the IDs run out at 2^31. */
 #define WINDOW (1 << 20)
-#define OUT_SIZE 4096
+#define OUT_SIZE 16384
 /* grpc-go estimates the bandwidth with a ping after each request, unless one is outstanding. That
  * adds two packets per request. To avoid them, the acknowledgement is delayed by at least this time
  * and sent together with a later request. */
@@ -24,7 +24,9 @@ struct http2 {
     int fd;
     struct tls *tls;
     nghttp2_session *session;
-    LIST_OF(http2_call) calls;
+    struct map calls_by_id;
+    LIST_OF(http2_call) open_calls;
+    LIST_OF(http2_call) closed_calls;
     char authority[160];
     char node[128];
     bool secure;
@@ -33,7 +35,8 @@ struct http2 {
     struct http2_context context;
     char error_prefix[512];
 
-    bool broken;
+    const char *failure; /* why the connection is broken, or NULL */
+    int failure_errno;
     bool received_goaway;
     bool received_data;
     const char *wrong_protocol; /* the error text if the server does not use HTTP/2 */
@@ -53,10 +56,17 @@ struct http2 {
 };
 
 static struct http2_call *find_call(const struct http2 *http, int32_t id) {
-    struct http2_call *call = list_first(&http->calls);
-    while (call && call->id != id)
-        call = list_next(call, link);
-    return call;
+    return (struct http2_call *)(void *)map_find(&http->calls_by_id, (uint64_t)id);
+}
+
+static void close_call(struct http2 *http, struct http2_call *call) {
+    call->closed = true;
+    list_remove(&http->open_calls, call, link);
+    list_append(&http->closed_calls, call, link);
+}
+
+struct http2_call *http2_first_closed(const struct http2 *http) {
+    return list_first(&http->closed_calls);
 }
 
 static bool reserve(unsigned char **bytes, size_t used, size_t *size, size_t more) {
@@ -135,8 +145,8 @@ static int on_data(nghttp2_session *session, uint8_t flags, int32_t id, const ui
 static int on_close(nghttp2_session *session, int32_t id, uint32_t code, void *data) {
     (void)session;
     struct http2_call *call = find_call(data, id);
-    if (!call) return 0;
-    call->closed = true;
+    if (!call || call->closed) return 0;
+    close_call(data, call);
     call->refused = code == NGHTTP2_REFUSED_STREAM;
     return 0;
 }
@@ -226,6 +236,7 @@ void http2_close(struct http2 *http, bool quiet) {
     if (http->session) nghttp2_session_del(http->session);
     tls_close(http->tls, quiet);
     close(http->fd);
+    map_free(&http->calls_by_id);
     free(http);
 }
 
@@ -255,12 +266,27 @@ bool http2_wants_write(const struct http2 *http) {
 }
 
 bool http2_is_unusable(const struct http2 *http) {
-    return http->broken || http->received_goaway ||
+    return http->failure || http->received_goaway ||
            nghttp2_session_get_next_stream_id(http->session) > LAST_STREAM_ID;
 }
 
-static enum op_result fail_connection(struct http2 *http, const char *reason, pawl_error *error) {
+short http2_poll_events(const struct http2 *http) {
+    return (short)(POLLIN | (http->out_used > 0 ? http->events : 0));
+}
+
+void http2_shut_down(struct http2 *http) {
+    if (!http->failure) http->failure = "the connection is closed";
+    list_for_each_safe (call, &http->open_calls, link) {
+        call->interrupted = true;
+        close_call(http, call);
+    }
+}
+
+void http2_explain_failure(struct http2 *http, pawl_error *error) {
+    const char *reason = http->failure ? http->failure : "the connection is closed";
     const char *alert = http->tls ? tls_alert(http->tls) : "";
+
+    errno = http->failure_errno;
     if (*alert)
         error_set(
             error, tls_certificate_rejected(http->tls) ? PAWL_EDENIED : PAWL_EUNREACHABLE,
@@ -280,9 +306,15 @@ static enum op_result fail_connection(struct http2 *http, const char *reason, pa
                     reason);
     else
         error_set(error, PAWL_EUNREACHABLE, http->node, "%s: %s", http2_error_prefix(http), reason);
-    http->broken = true;
-    list_for_each (call, &http->calls, link)
-        call->closed = true;
+}
+
+static enum op_result fail_connection(struct http2 *http, const char *reason, pawl_error *error) {
+    if (!http->failure) {
+        http->failure = reason;
+        http->failure_errno = errno;
+    }
+    http2_shut_down(http);
+    http2_explain_failure(http, error);
     return OP_FAILED;
 }
 
@@ -395,7 +427,7 @@ enum op_result http2_run_io(struct http2 *http, bool may_block, struct deadline 
                             pawl_error *error) {
     bool progressed = false;
     errno = 0;
-    if (http->broken) return fail_connection(http, "the connection is closed", error);
+    if (http->failure) return fail_connection(http, "the connection is closed", error);
 
     int sent = send_all(http, &progressed);
     int send_errno = errno;
@@ -419,6 +451,17 @@ enum op_result http2_run_io(struct http2 *http, bool may_block, struct deadline 
     return may_block && wait_for_socket(http, events, deadline, error) ? OP_OK : OP_REJECTED;
 }
 
+enum op_result http2_flush(struct http2 *http, pawl_error *error) {
+    bool progressed;
+    if (!http->failure && send_all(http, &progressed) >= 0) return OP_OK;
+
+    /* The server may have sent replies, or its reason for closing. */
+    int send_errno = errno;
+    if (!http->failure) receive_all(http, &progressed);
+    errno = send_errno;
+    return fail_connection(http, "the connection was lost", error);
+}
+
 bool http2_start(struct http2 *http, struct http2_call *call, const char *path,
                  const struct http2_header *headers, int n) {
     nghttp2_nv fields[16];
@@ -433,23 +476,26 @@ bool http2_start(struct http2 *http, struct http2_call *call, const char *path,
 
     for (int i = 0; i < n_fixed + n; i++) {
         const struct http2_header *from = i < n_fixed ? &fixed[i] : &headers[i - n_fixed];
-        bool varies = strcmp(from->name, "grpc-timeout") == 0 || strcmp(from->name, "token") == 0;
-        fields[i] = (nghttp2_nv){.name = (uint8_t *)(uintptr_t)from->name,
-                                 .value = (uint8_t *)(uintptr_t)from->value,
-                                 .namelen = strlen(from->name),
-                                 .valuelen = strlen(from->value),
-                                 .flags = varies ? NGHTTP2_NV_FLAG_NO_INDEX : NGHTTP2_NV_FLAG_NONE};
+        bool is_secret = strcmp(from->name, "token") == 0;
+        fields[i] =
+            (nghttp2_nv){.name = (uint8_t *)(uintptr_t)from->name,
+                         .value = (uint8_t *)(uintptr_t)from->value,
+                         .namelen = strlen(from->name),
+                         .valuelen = strlen(from->value),
+                         .flags = is_secret ? NGHTTP2_NV_FLAG_NO_INDEX : NGHTTP2_NV_FLAG_NONE};
     }
 
     nghttp2_data_provider provider = {.read_callback = read_request_body};
     call->grpc_status = -1;
-    if (http2_is_unusable(http)) return false;
+    if (http2_is_unusable(http) || !map_reserve(&http->calls_by_id)) return false;
 
-    call->id =
+    int32_t id =
         nghttp2_submit_request(http->session, NULL, fields, (size_t)(n_fixed + n), &provider, NULL);
-    if (call->id < 0) return false;
+    if (id < 0) return false;
 
-    list_prepend(&http->calls, call, link);
+    call->id = id;
+    map_add(&http->calls_by_id, &call->node, (uint64_t)id);
+    list_append(&http->open_calls, call, link);
     return true;
 }
 
@@ -465,17 +511,18 @@ bool http2_write(struct http2 *http, struct http2_call *call, const void *data, 
 }
 
 void http2_finish(struct http2 *http, struct http2_call *call) {
-    list_for_each (active, &http->calls, link)
-        if (active == call) {
-            list_remove(&http->calls, call, link);
-            if (!call->closed && !http->broken) {
-                nghttp2_submit_rst_stream(http->session, NGHTTP2_FLAG_NONE, call->id,
-                                          NGHTTP2_CANCEL);
-                bool progressed;
-                if (send_all(http, &progressed) < 0) http->broken = true;
-            }
-            break;
+    if (call->id) {
+        bool needs_reset = !call->closed;
+        if (needs_reset) close_call(http, call);
+        list_remove(&http->closed_calls, call, link);
+        map_remove(&http->calls_by_id, &call->node);
+
+        if (needs_reset) {
+            nghttp2_submit_rst_stream(http->session, NGHTTP2_FLAG_NONE, call->id, NGHTTP2_CANCEL);
+            http2_flush(http, NULL);
         }
+    }
+
     free(call->in);
     free(call->out);
     memset(call, 0, sizeof *call);

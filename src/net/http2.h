@@ -4,6 +4,7 @@
 #define PAWL_NET_HTTP2_H
 #include "backend.h"
 #include "base/list.h"
+#include "base/map.h"
 #include "net/tls.h"
 #include <stdint.h>
 
@@ -16,7 +17,8 @@ struct http2_header {
 
 /* One request and its response. Zero it before http2_start, and free it with http2_finish. */
 struct http2_call {
-    int32_t id;
+    struct map_node node; /* Must be first. */
+    int32_t id;           /* 0 unless the call is started */
     LIST_LINK(http2_call) link;
     unsigned char *in; /* received body bytes that have not been consumed */
     size_t in_used;
@@ -26,6 +28,7 @@ struct http2_call {
     size_t out_size;
     bool out_ended;         /* The request body is complete. */
     bool closed;            /* The stream has ended. */
+    bool interrupted;       /* The connection failed before the stream ended. */
     bool refused;           /* The server did not process the request (REFUSED_STREAM or GOAWAY). */
     int status;             /* the HTTP status, or 0 until it is received */
     int grpc_status;        /* -1 until it is received */
@@ -70,6 +73,21 @@ bool http2_write(struct http2 *http, struct http2_call *call, const void *data, 
  * fails, it closes all calls and returns OP_FAILED. */
 enum op_result http2_run_io(struct http2 *http, bool may_block, struct deadline deadline,
                             pawl_error *error);
+
+/* Sends queued data without blocking. Fails like http2_run_io. */
+enum op_result http2_flush(struct http2 *http, pawl_error *error);
+
+/* Returns the poll events to wait for after http2_flush. */
+short http2_poll_events(const struct http2 *http);
+
+/* Returns the oldest call that is closed but not finished, or NULL. */
+struct http2_call *http2_first_closed(const struct http2 *http);
+
+/* Describes why the connection failed, in the current context. */
+void http2_explain_failure(struct http2 *http, pawl_error *error);
+
+/* Closes all calls and stops all further output. */
+void http2_shut_down(struct http2 *http);
 
 /* Frees the call's buffers, and resets its stream if that is still open. */
 void http2_finish(struct http2 *http, struct http2_call *call);

@@ -1,13 +1,17 @@
 /* Fuzzes the etcd backend with arbitrary replies and watch messages. The first byte selects the
  * operation. Each reply then consists of a status byte, a two-byte length and a body. */
 #include "backends/etcd/notify.c" /* included to build a notifier without a server */
+#include "backends/etcd/server_clock.h"
 #include "module.h"
 #include "tests/fuzz/fuzz.h"
+#include "tests/lib/blocking.h"
+#include <stdio.h>
 
 extern const struct backend_ops *const pawl_backend;
 
 static const uint8_t *input;
 static size_t input_size;
+static LIST_OF(http2_call) started_calls;
 
 /* These stubs replace the transport and take their replies from the input. */
 
@@ -60,13 +64,61 @@ enum op_result http2_run_io(struct http2 *http, bool may_block, struct deadline 
     return OP_REJECTED;
 }
 
-enum op_result server_clock_read(struct backend_conn *conn, struct deadline deadline,
-                                 int64_t *ret_us, pawl_error *error) {
-    (void)conn;
-    (void)deadline;
+enum op_result http2_flush(struct http2 *http, pawl_error *error) {
+    (void)http;
     (void)error;
-    *ret_us = clock_wall_us();
-    return input_size % 2 ? OP_OK : OP_REJECTED;
+    return OP_OK;
+}
+
+short http2_poll_events(const struct http2 *http) {
+    (void)http;
+    return POLLIN;
+}
+
+void http2_shut_down(struct http2 *http) {
+    (void)http;
+}
+
+struct http2_call *http2_first_closed(const struct http2 *http) {
+    (void)http;
+    return list_first(&started_calls);
+}
+
+void http2_finish(struct http2 *http, struct http2_call *call) {
+    (void)http;
+    if (call->id) list_remove(&started_calls, call, link);
+    call->id = 0;
+}
+
+struct etcd_clock_probe {
+    int readable_fd;
+};
+
+struct etcd_clock_probe *etcd_clock_probe_start(const struct etcd_config *config, size_t endpoint,
+                                                const char *node, pawl_error *error) {
+    static struct etcd_clock_probe probe;
+    (void)config;
+    (void)endpoint;
+    (void)node;
+    (void)error;
+    probe.readable_fd = eventfd(1, EFD_CLOEXEC);
+    return &probe;
+}
+
+struct pollfd etcd_clock_probe_pollfd(const struct etcd_clock_probe *probe) {
+    return (struct pollfd){.fd = probe->readable_fd, .events = POLLIN};
+}
+
+enum op_result etcd_clock_probe_continue(struct etcd_clock_probe *probe, int64_t *ret_us,
+                                         pawl_error *error) {
+    (void)probe;
+    (void)error;
+    *ret_us = input_size % 2 ? clock_wall_us() : 0;
+    return OP_OK;
+}
+
+void etcd_clock_probe_free(struct etcd_clock_probe *probe) {
+    if (probe) close(probe->readable_fd);
 }
 
 static bool next_reply(int *ret_status, unsigned char **ret, size_t *ret_size) {
@@ -85,15 +137,24 @@ static bool next_reply(int *ret_status, unsigned char **ret, size_t *ret_size) {
     return true;
 }
 
-enum op_result grpc_call(struct http2 *http, const char *path, const char *token,
-                         const void *message, size_t size, struct deadline deadline,
-                         struct grpc_reply *ret, pawl_error *error) {
+enum op_result grpc_start(struct http2 *http, struct http2_call *call, const char *path,
+                          const char *token, const void *message, size_t size, pawl_error *error) {
     (void)http;
     (void)path;
     (void)token;
-    (void)deadline;
+    (void)error;
 
-    MUST(message && size < 100000);
+    MUST(message && size < 100000 && !call->id);
+    call->id = 1;
+    list_append(&started_calls, call, link);
+    return OP_OK;
+}
+
+enum op_result grpc_read_reply(struct http2 *http, struct http2_call *call, struct grpc_reply *ret,
+                               pawl_error *error) {
+    (void)http;
+    (void)call;
+
     struct grpc_reply reply = {0};
     if (!next_reply(&reply.status, &reply.body, &reply.size)) {
         error_set(error, PAWL_EUNREACHABLE, "server", "no reply");
@@ -155,21 +216,23 @@ static bool wake(const unsigned char owner[16], void *data) {
 
 static struct backend *shared_backend(void) {
     static struct backend *backend;
-    struct url *url = NULL;
+    static struct url *url;
     if (backend) return backend;
     MUST(url_parse("etcd://user:password@localhost/locks/", &url, NULL) == PAWL_OK);
-    MUST(pawl_backend->open(url, &backend, NULL) == OP_OK);
-    url_free(url);
+    MUST(etcd_open(url, NULL, &backend, NULL) == OP_OK);
     return backend;
 }
 
-static void fuzz_notifier(struct backend *backend) {
+static void fuzz_notifier(struct backend_conn *conn) {
+    struct backend *backend = conn->backend;
     int woken = 0;
     pawl_error error = PAWL_ERROR_INIT;
-    struct notifier *notifier = calloc(1, sizeof *notifier);
+    struct etcd_notifier *notifier = calloc(1, sizeof *notifier);
 
     MUST(notifier);
+    notifier->conn = conn;
     notifier->epoll = -1;
+    notifier->wake_fd = -1;
     notifier->probe_timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
     notifier->refill_timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
     notifier->budget = HOLDER_WATCHES_PER_S;
@@ -178,12 +241,11 @@ static void fuzz_notifier(struct backend *backend) {
     backend->revision = 0;
 
     for (int i = 1; i <= 3; i++) {
-        struct watch_request request = {.id = next_watch_id(backend),
-                                        .start_revision = i == 3 ? 40 : 0,
-                                        .seen_revision = 30,
-                                        .length = 9};
-        memcpy(request.key, "/locks/n/", 9);
-        MUST(add_watch(notifier, &request));
+        const unsigned char owner[16] = {0};
+        struct watch *watch = new_watch(owner, "/locks/n/", 9, 30);
+        MUST(watch);
+        watch->start_revision = i == 3 ? 40 : 0;
+        MUST(add_watch(notifier, watch, next_watch_id(backend)));
     }
 
     start_holder_watches(backend);
@@ -210,12 +272,12 @@ enum {
 
 static void fuzz_operation(struct backend_conn *conn, uint8_t operation) {
     const struct backend_ops *ops = pawl_backend;
-    struct deadline deadline = {.at_ns = clock_after_ms(clock_now_ns(), 1000), .cancel_fd = -1};
+    struct deadline deadline = {.at_ns = INT64_MAX, .cancel_fd = -1};
     int64_t lease = 77;
-    int64_t remaining_ms[2] = {0};
+    int64_t remaining_ms[1] = {0};
     struct backend_lease backend_lease = {.ttl_ms = 6000, .priv = &lease};
     struct backend_lease fresh = {.ttl_ms = 6000};
-    struct backend_lease *leases[2] = {&backend_lease, &backend_lease};
+    struct backend_lease *leases[] = {&backend_lease};
     struct lock_request lock_request = {.name = "n",
                                         .name_len = 1,
                                         .ttl_ms = 6000,
@@ -226,52 +288,54 @@ static void fuzz_operation(struct backend_conn *conn, uint8_t operation) {
     struct token_info tokens;
     pawl_error error = PAWL_ERROR_INIT;
     enum op_result result = OP_OK;
-    enum op_result results[2];
+    enum op_result results[1];
 
     switch (operation) {
     case TRY_LOCK:
     case JOIN_QUEUE:
     case RECHECK_QUEUE:
-        result = ops->acquire(conn, &lock_request, operation != TRY_LOCK, deadline, &grant, &busy,
-                              &error);
+        result = blocking_acquire(ops, &conn, &lock_request, operation != TRY_LOCK, deadline,
+                                  &grant, &busy, &error);
         if (result == OP_REJECTED && operation == RECHECK_QUEUE)
-            result = ops->acquire(conn, &lock_request, true, deadline, &grant, &busy, &error);
+            result =
+                blocking_acquire(ops, &conn, &lock_request, true, deadline, &grant, &busy, &error);
         if (result == OP_REJECTED) MUST(busy.retry_after_ms > 0 && busy.wake_fd == -1);
         if (result != OP_OK) {
             if (result != OP_REJECTED) MUST(error.code && error.message[0]);
-            result = ops->cancel(conn, &lock_request, deadline, &error);
+            result = blocking_cancel(ops, &conn, &lock_request, deadline, &error);
             break;
         }
         MUST(grant.token > 0 && grant.token < UINT64_C(1) << 53 && !lock_request.priv);
         grant.request = &lock_request;
-        ops->verify(conn, &grant, deadline, &error);
-        result =
-            ops->release(conn, (struct lock_grant *const[]){&grant}, 1, deadline, results, &error);
-        ops->free_grant(&grant, false);
+        blocking_verify(ops, &conn, &grant, deadline, &error);
+        result = blocking_release(ops, &conn, &grant, deadline, &error);
+        ops->lock->free_grant(&grant, false);
         break;
     case RENEW:
-        result = ops->renew(conn, leases, 2, deadline, results, remaining_ms, &error);
+        result = blocking_renew(ops, &conn, leases, 1, deadline, results, remaining_ms, &error);
         break;
     case CREATE_LEASE:
-        result = ops->create_lease(conn, &fresh, deadline, remaining_ms, &error);
+        result = blocking_create_lease(ops, &conn, &fresh, deadline, remaining_ms, &error);
         if (result == OP_OK) MUST(remaining_ms[0] > 0);
-        ops->free_lease(&fresh);
+        ops->lease->free(&fresh);
         break;
     case REVOKE_LEASE:
-        result = ops->revoke_lease(conn, &backend_lease, deadline, &error);
+        result = blocking_revoke_lease(ops, &conn, &backend_lease, deadline, &error);
         break;
     case INSPECT:
-        result = ops->list(conn, "n", check_record, NULL, deadline, &error);
+        result = ops->admin->list(conn, "n", check_record, NULL, deadline, &error);
         break;
     case LIST:
-        result = ops->list(conn, NULL, check_record, NULL, deadline, &error);
+        result = ops->admin->list(conn, NULL, check_record, NULL, deadline, &error);
         break;
     default:
-        result = ops->tokens(conn, operation == ADVANCE_TOKENS, 5, deadline, &tokens, &error);
+        result =
+            ops->admin->tokens(conn, operation == ADVANCE_TOKENS, 5, deadline, &tokens, &error);
     }
 
     if (result == OP_FAILED || result == OP_INDETERMINATE) MUST(error.code && error.message[0]);
-    free(lock_request.priv);
+    ops->lock->free_request(&lock_request, false);
+    blocking_disconnect(ops, &conn);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
@@ -280,12 +344,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
 
     input = data + 1;
     input_size = size - 1;
-    struct backend_conn conn = {.backend = backend, .ready_to_grant = data[0] & 16};
-    for (char drained[4096]; read(backend->watch_pipe_read, drained, sizeof drained) > 0;)
-        continue;
+    struct backend_conn *conn = calloc(1, sizeof *conn);
+    MUST(conn);
+    conn->backend = backend;
+    conn->ready_to_grant = data[0] & 16;
     if (data[0] % 16 >= N_OPERATIONS)
-        fuzz_notifier(backend);
+        fuzz_notifier(conn);
     else
-        fuzz_operation(&conn, data[0] % 16);
+        fuzz_operation(conn, data[0] % 16);
     return 0;
 }

@@ -1,5 +1,7 @@
 /* Listing and breaking locks. */
-#include "backends/etcd/etcd.h"
+#include "backends/etcd/admin.h"
+#include "backends/etcd/lease.h"
+#include "backends/etcd/token.h"
 #include "backends/etcd/txn.h"
 #include <stdlib.h>
 #include <string.h>
@@ -42,22 +44,15 @@ static enum op_result read_past_base(struct backend_conn *conn, const char *name
     txn_get_oldest(&txn, TXN_THEN, &keys)->revision = revision;
     txn_get(&txn, TXN_THEN, keys.token_base)->revision = revision;
 
-    struct grpc_reply reply;
-    pawl_error call_error = PAWL_ERROR_INIT;
-    int status = GRPC_OK;
-    enum op_result result = etcd_call(conn, "/etcdserverpb.KV/Txn", &txn.request.base, deadline,
-                                      &reply, &status, &call_error);
-    if (result != OP_OK) {
-        if (status != GRPC_OK) return OP_REJECTED;
-        error_copy(error, &call_error);
-        return result;
-    }
+    AUTO_TXN response = NULL;
+    pawl_error read_error = PAWL_ERROR_INIT;
+    enum op_result result = txn_execute(conn, &txn, deadline, &response, &read_error);
+    if (result == OP_INDETERMINATE) error_copy(error, &read_error);
+    if (result != OP_OK) return result == OP_FAILED ? OP_REJECTED : result;
 
-    AUTO_TXN response = pb__txn_response__unpack(NULL, reply.size, reply.body);
-    free(reply.body);
-    const Pb__KeyValue *holder = response ? range_first(txn_range_at(response, LOCK_KEYS)) : NULL;
+    const Pb__KeyValue *holder = range_first(txn_range_at(response, LOCK_KEYS));
     if (!holder || holder->create_revision != revision) return OP_REJECTED;
-    return token_base_parse(txn_range_at(response, TOKEN_BASE), ret) ? OP_OK : OP_REJECTED;
+    return etcd_token_parse_base(txn_range_at(response, TOKEN_BASE), ret) ? OP_OK : OP_REJECTED;
 }
 
 /* Stores the holder's token, or 0 if it is unknown or the holder is another program. */
@@ -131,8 +126,8 @@ static enum op_result read_holder_ttls(struct backend_conn *conn, const Pb__Rang
             continue;
         ttls->lease[ttls->n] = kv->lease;
         ttls->remaining_ms[ttls->n] = -1;
-        enum op_result result =
-            lease_read_ttl(conn, kv->lease, deadline, &ttls->remaining_ms[ttls->n], &lookup_error);
+        enum op_result result = etcd_lease_read_ttl(conn, kv->lease, deadline,
+                                                    &ttls->remaining_ms[ttls->n], &lookup_error);
         if (result == OP_INDETERMINATE) error_copy(error, &lookup_error);
         if (result == OP_INDETERMINATE) return result;
         if (result == OP_FAILED) break;
@@ -184,24 +179,24 @@ static enum op_result read_keys(struct backend_conn *conn, const struct lock_key
 
     enum op_result result = txn_execute(conn, &txn, deadline, ret, error);
     if (result == OP_OK && !conn->backend->config.revision_tokens)
-        token_base_parse(txn_range_at(*ret, TOKEN_BASE), ret_base);
+        etcd_token_parse_base(txn_range_at(*ret, TOKEN_BASE), ret_base);
     return result;
 }
 
-enum op_result admin_list(struct backend_conn *conn, const char *name, lock_record_fn *callback,
-                          void *data, struct deadline deadline, pawl_error *error) {
+enum op_result etcd_list(struct backend_conn *conn, const char *name, lock_record_fn *callback,
+                         void *data, struct deadline deadline, pawl_error *error) {
     if (etcd_check_name(&conn->backend->config, name, error)) return OP_FAILED;
 
     struct lock_keys keys;
     lock_keys_for_name(conn->backend, name, name ? strlen(name) : 0, &keys);
-    http2_set_context(conn->http, name ? "inspect" : "list locks", name);
+    etcd_set_context(conn, name ? "inspect" : "list locks", name);
 
     AUTO_TXN response = NULL;
     struct token_base base = {0};
     enum op_result result = read_keys(conn, &keys, 0, deadline, &response, &base, error);
     if (result != OP_OK) return result;
     const Pb__RangeResponse *all = txn_range_at(response, LOCK_KEYS);
-    if (!all || !response->succeeded) return etcd_protocol_error(conn, error);
+    if (!all || !response->succeeded) return etcd_protocol_error(conn->http, error);
 
     size_t prefix_length = strlen(conn->backend->config.prefix);
     if (all->n_kvs)
@@ -214,15 +209,15 @@ enum op_result admin_list(struct backend_conn *conn, const char *name, lock_reco
 }
 
 /* Deletes the holder's key. Watches then notify the holder and the next waiter. */
-enum op_result admin_break(struct backend_conn *conn, const struct lock_request *request,
-                           bool immediate, struct deadline deadline, struct break_result *ret,
-                           pawl_error *error) {
+enum op_result etcd_break(struct backend_conn *conn, const struct lock_request *request,
+                          bool immediate, struct deadline deadline, struct break_result *ret,
+                          pawl_error *error) {
     (void)immediate;
     if (etcd_check_name(&conn->backend->config, request->name, error)) return OP_FAILED;
 
     struct lock_keys keys;
     lock_keys_for_name(conn->backend, request->name, request->name_len, &keys);
-    http2_set_context(conn->http, "break", request->name);
+    etcd_set_context(conn, "break", request->name);
 
     struct token_base base = {0};
     int history_lookups = 0;

@@ -110,6 +110,10 @@ void etcd_lock_prefix(const struct etcd_config *config, const char *name, size_t
     strcpy(end, "/");
 }
 
+void etcd_token_key(const struct etcd_config *config, char ret[INTERNAL_KEY_SIZE]) {
+    sprintf(ret, "%s%%token", config->prefix);
+}
+
 int etcd_check_name(const struct etcd_config *config, const char *name, pawl_error *error) {
     char key[LOCK_PREFIX_SIZE];
     if (*config->prefix) return PAWL_OK;

@@ -39,6 +39,9 @@ int etcd_check_name(const struct etcd_config *config, const char *name, pawl_err
 void etcd_lock_prefix(const struct etcd_config *config, const char *name, size_t length,
                       char ret[LOCK_PREFIX_SIZE]);
 
+/* Writes the name of the key that stores the token base. */
+void etcd_token_key(const struct etcd_config *config, char ret[INTERNAL_KEY_SIZE]);
+
 /* Decodes the lock name in `key`. Returns false for other keys, such as %token and %guard. */
 bool etcd_name_from_key(const struct etcd_config *config, const unsigned char *key, size_t length,
                         char ret[NAME_BYTES + 1]);

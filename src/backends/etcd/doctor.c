@@ -1,5 +1,6 @@
 /* The etcd checks of `pawl doctor`. They need no more permissions than locking does. */
-#include "backends/etcd/etcd.h"
+#include "backends/etcd/doctor.h"
+#include "backends/etcd/lease.h"
 #include "backends/etcd/txn.h"
 #include "net/resolve.h"
 #include "os/clock.h"
@@ -122,25 +123,25 @@ static void record_status(struct health *health, const Pb__StatusResponse *statu
 static enum op_result query_status(struct backend_conn *conn, struct deadline deadline,
                                    struct health *health, uint64_t *ret_member_id,
                                    pawl_error *error) {
+    static const struct etcd_method method = {"/etcdserverpb.Maintenance/Status",
+                                              &pb__status_response__descriptor, GRPC_OK};
     Pb__StatusRequest request = PB__STATUS_REQUEST__INIT;
-    struct grpc_reply reply;
+    ProtobufCMessage *reply;
     int64_t started_ns = clock_now_ns();
 
-    http2_set_context(conn->http, "read the member's status", NULL);
-    enum op_result result = etcd_call(conn, "/etcdserverpb.Maintenance/Status", &request.base,
-                                      deadline, &reply, NULL, error);
+    etcd_set_context(conn, "read the member's status", NULL);
+    enum op_result result = etcd_call(conn, &method, &request.base, deadline, &reply, error);
     if (result != OP_OK) return result;
 
-    Pb__StatusResponse *status = pb__status_response__unpack(NULL, reply.size, reply.body);
-    free(reply.body);
-    bool is_valid = status && status->header;
+    Pb__StatusResponse *status = (Pb__StatusResponse *)reply;
+    bool is_valid = status->header;
     if (is_valid) {
         record_status(health, status, http2_node(conn->http), (clock_now_ns() - started_ns) / 1000);
         *ret_member_id = status->header->member_id;
     }
 
     pb__status_response__free_unpacked(status, NULL);
-    return is_valid ? OP_OK : etcd_protocol_error(conn, error);
+    return is_valid ? OP_OK : etcd_protocol_error(conn->http, error);
 }
 
 static void record_address(struct health *health, size_t i, const char *host,
@@ -155,7 +156,7 @@ static void query_endpoints(const struct doctor *doctor, struct deadline deadlin
                             struct health *health) {
     struct backend *backend = doctor->conn->backend;
     for (size_t i = 0; i < backend->config.n_hosts; i++) {
-        struct backend_conn conn = {.backend = backend};
+        struct backend_conn *conn = NULL;
         uint64_t ignored;
         pawl_error error = PAWL_ERROR_INIT;
         int64_t end = clock_after_ms(clock_now_ns(), ENDPOINT_TIMEOUT_MS);
@@ -165,9 +166,9 @@ static void query_endpoints(const struct doctor *doctor, struct deadline deadlin
             etcd_connect_member(backend, i, true, endpoint_deadline, &conn, &error);
         if (i < MEMBERS_MAX)
             record_address(health, i, backend->config.hosts[i].host,
-                           result == OP_OK ? conn.http : NULL);
+                           result == OP_OK ? conn->http : NULL);
         if (result == OP_OK)
-            result = query_status(&conn, endpoint_deadline, health,
+            result = query_status(conn, endpoint_deadline, health,
                                   i < MEMBERS_MAX ? &health->member_id[i] : &ignored, &error);
         if (result != OP_OK) {
             char node[160];
@@ -177,22 +178,21 @@ static void query_endpoints(const struct doctor *doctor, struct deadline deadlin
             health->n_unreachable++;
             health->last_error = error;
         }
-        http2_close(conn.http, true);
+        etcd_disconnect(conn, CLOSE_NORMAL);
     }
 }
 
 static void count_voters(const struct doctor *doctor, struct deadline deadline,
                          struct health *health, pawl_error *error) {
+    static const struct etcd_method method = {"/etcdserverpb.Cluster/MemberList",
+                                              &pb__member_list_response__descriptor, GRPC_OK};
     Pb__MemberListRequest request = PB__MEMBER_LIST_REQUEST__INIT;
-    struct grpc_reply reply;
+    ProtobufCMessage *reply;
 
-    if (etcd_call(doctor->conn, "/etcdserverpb.Cluster/MemberList", &request.base, deadline, &reply,
-                  NULL, error) != OP_OK)
-        return;
+    if (etcd_call(doctor->conn, &method, &request.base, deadline, &reply, error) != OP_OK) return;
 
-    Pb__MemberListResponse *list = pb__member_list_response__unpack(NULL, reply.size, reply.body);
-    free(reply.body);
-    for (size_t i = 0; list && i < list->n_members; i++)
+    Pb__MemberListResponse *list = (Pb__MemberListResponse *)reply;
+    for (size_t i = 0; i < list->n_members; i++)
         health->n_voters += !list->members[i]->is_learner;
     pb__member_list_response__free_unpacked(list, NULL);
 }
@@ -366,14 +366,11 @@ static void report_skipped(const struct doctor *doctor, const char *id, const ch
 /* A grpc-proxy can create leases, but it does not forward pawl's renewals. */
 static void check_renewal(const struct doctor *doctor, struct backend_lease *lease,
                           struct deadline deadline) {
-    struct backend_lease *const leases[] = {lease};
-    enum op_result lease_result = OP_INDETERMINATE;
-    int64_t remaining_ms;
-    pawl_error error = PAWL_ERROR_INIT;
-    bool renewed = lease_renew(doctor->conn, leases, 1, deadline, &lease_result, &remaining_ms,
-                               &error) == OP_OK &&
-                   lease_result == OP_OK;
-    const char *failure = *error.message ? error.message : "a new lease disappeared immediately";
+    struct lease_renewal renewal = {.lease = lease, .result = OP_INDETERMINATE};
+    struct call call = {.renewals = &renewal, .n_renewals = 1};
+    bool replied = etcd_run(doctor->conn, etcd_lease_ops.renew, &call, deadline) == OP_OK;
+    bool renewed = replied && renewal.result == OP_OK;
+    const char *failure = replied ? "a new lease disappeared immediately" : call.error.message;
     report(doctor, "E14", level_if(!renewed, PAWL_CHECK_UNSAFE), "renewal",
            renewed ? "a lease was renewed" : failure, "every lock will be lost after one TTL",
            "connect directly to the members, because a grpc-proxy cannot renew pawl's leases");
@@ -381,18 +378,18 @@ static void check_renewal(const struct doctor *doctor, struct backend_lease *lea
 
 static void check_ttl(const struct doctor *doctor, struct deadline deadline) {
     char observed[TEXT_SIZE];
-    int64_t remaining_ms = 0;
     int64_t requested_ms = doctor->conn->backend->ttl_ms;
     struct backend_lease lease = {.ttl_ms = 1000};
-    pawl_error error = PAWL_ERROR_INIT;
-    enum op_result result =
-        lease_ensure_created(doctor->conn, &lease, deadline, &remaining_ms, &error);
+    struct call creation = {.lease = &lease};
+    struct call revocation = {.lease = &lease};
+    enum op_result result = etcd_run(doctor->conn, etcd_lease_ops.create, &creation, deadline);
+    int64_t remaining_ms = creation.remaining_ms;
 
     if (result == OP_OK) check_renewal(doctor, &lease, deadline);
-    if (result == OP_OK) lease_revoke(doctor->conn, &lease, deadline, NULL);
-    lease_free(&lease);
+    if (result == OP_OK) etcd_run(doctor->conn, etcd_lease_ops.revoke, &revocation, deadline);
+    etcd_lease_ops.free(&lease);
     if (result != OP_OK) {
-        report_skipped(doctor, "E06", "TTL", &error);
+        report_skipped(doctor, "E06", "TTL", &creation.error);
         return;
     }
 
@@ -443,7 +440,7 @@ static bool lacks_required_login(const struct doctor *doctor, struct deadline de
     if (config->user || config->tls_options.cert) return false;
 
     char key[INTERNAL_KEY_SIZE];
-    token_base_key(config, key);
+    etcd_token_key(config, key);
 
     struct txn txn;
     txn_init(&txn);
@@ -487,7 +484,7 @@ static void check_login(const struct doctor *doctor, struct deadline deadline) {
     }
 
     const struct etcd_config *config = &doctor->conn->backend->config;
-    bool logged_in = *doctor->conn->auth_token;
+    bool logged_in = *doctor->conn->login.token;
     bool auth_disabled = config->user && !logged_in;
     bool exposed = !config->user && !config->tls_options.cert && find_remote_host(config);
 
@@ -520,12 +517,12 @@ static void check_tokens(const struct doctor *doctor) {
            "remove token=revision, or reset the guards after a restore");
 }
 
-enum op_result doctor_run(struct backend_conn *conn, doctor_report_fn *callback, void *data,
-                          struct deadline deadline, pawl_error *error) {
+enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
+                           struct deadline deadline, pawl_error *error) {
     const struct doctor doctor = {conn, callback, data};
     struct health health = {.last_error = PAWL_ERROR_INIT};
 
-    http2_set_context(conn->http, "check the cluster", NULL);
+    etcd_set_context(conn, "check the cluster", NULL);
     query_endpoints(&doctor, deadline, &health);
     if (health.n_members == 0) { /* The other checks need a reply from at least one member. */
         check_quorum(&doctor, &health);

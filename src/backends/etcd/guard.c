@@ -7,6 +7,8 @@
  * With ?while=KEY@REVISION, a write also requires KEY to have that create revision. If KEY is a
  * lock key, this rejects a holder that has lost its lock, even before another client acquires it.
  */
+#include "backends/etcd/cluster.h"
+#include "backends/etcd/identity.h"
 #include "backends/etcd/txn.h"
 #include "guard/record_codec.h"
 #include "guard/store.h"
@@ -19,8 +21,6 @@
 
 #define RETRY_DELAY_MS 50
 #define RECORD_MAX (1400 << 10) /* By default, etcd limits requests to 1.5 MiB. */
-
-extern const struct backend_ops *const pawl_backend;
 
 struct guard_store {
     struct backend *backend;
@@ -54,8 +54,8 @@ static int parse_while_parameter(struct guard_store *store, const struct url *ur
 }
 
 static void etcd_guard_close(struct guard_store *store) {
-    if (store->conn) pawl_backend->disconnect(store->conn, false);
-    if (store->backend) pawl_backend->close(store->backend, false);
+    if (store->conn) etcd_disconnect(store->conn, CLOSE_NORMAL);
+    if (store->backend) etcd_close(store->backend, false);
     free(store->lock_key);
     free(store);
 }
@@ -66,7 +66,7 @@ static int etcd_guard_open(const struct url *url, struct guard_store **ret, pawl
 
     if (!store) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     int code = parse_while_parameter(store, url, error);
-    if (code == PAWL_OK && pawl_backend->open(url, &store->backend, &local_error) != OP_OK) {
+    if (code == PAWL_OK && etcd_open(url, NULL, &store->backend, &local_error) != OP_OK) {
         store->backend = NULL;
         error_copy(error, &local_error);
         code = local_error.code;
@@ -81,8 +81,9 @@ static int etcd_guard_open(const struct url *url, struct guard_store **ret, pawl
 
 static int handle_failure(struct guard_store *store, enum op_result result,
                           const pawl_error *local_error, pawl_error *error) {
-    if (result == OP_INDETERMINATE || local_error->code == PAWL_EUNREACHABLE) {
-        pawl_backend->disconnect(store->conn, false);
+    if (result == OP_INDETERMINATE || store->conn->draining ||
+        local_error->code == PAWL_EUNREACHABLE) {
+        etcd_disconnect(store->conn, CLOSE_NORMAL);
         store->conn = NULL;
     }
     error_copy(error, local_error);
@@ -96,19 +97,19 @@ static int execute_with_retry(struct guard_store *store, const struct txn *txn,
         pawl_error local_error = PAWL_ERROR_INIT;
         bool is_new_conn = !store->conn;
         if (is_new_conn &&
-            pawl_backend->connect(store->backend, deadline, &store->conn, &local_error) != OP_OK) {
+            etcd_connect(store->backend, deadline, &store->conn, &local_error) != OP_OK) {
             store->conn = NULL;
             error_copy(error, &local_error);
             return local_error.code;
         }
-        http2_set_context(store->conn->http, store->action, store->resource);
+        etcd_set_context(store->conn, store->action, store->resource);
         enum op_result result =
-            is_new_conn ? token_check_cluster(store->conn, deadline, &local_error) : OP_OK;
+            is_new_conn ? etcd_check_cluster(store->conn, deadline, &local_error) : OP_OK;
         if (result == OP_OK) result = txn_execute(store->conn, txn, deadline, ret, &local_error);
         if (result == OP_OK) return PAWL_OK;
         int code = handle_failure(store, result, &local_error, error);
         /* Retry on a new connection only if the request certainly changed nothing. */
-        bool can_retry = !store->conn && (result == OP_FAILED || read_only);
+        bool can_retry = code == PAWL_EUNREACHABLE && (result == OP_FAILED || read_only);
         if (!can_retry || clock_now_ns() >= deadline.at_ns) return code;
         if (is_new_conn) poll(NULL, 0, RETRY_DELAY_MS);
     }
@@ -192,7 +193,7 @@ static int read_snapshot(struct guard_store *store, const struct guard_keys *key
     for (size_t i = 0; i < n_keys; i++) {
         const Pb__RangeResponse *range = txn_range_at(response, i);
         if (!range) {
-            etcd_protocol_error(store->conn, error);
+            etcd_protocol_error(store->conn->http, error);
             return PAWL_EUNREACHABLE;
         }
         if (range->n_kvs == 1) found[i] = range->kvs[0];

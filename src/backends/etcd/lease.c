@@ -1,7 +1,9 @@
-/* Leases. All keys of a client that have the same TTL share one lease. */
-#include "backends/etcd/etcd.h"
+#include "backends/etcd/lease.h"
+#include "os/clock.h"
 #include "os/random.h"
+#include <assert.h>
 #include <inttypes.h>
+#include <stdio.h>
 #include <stdlib.h>
 
 #define TTL_MAX_S INT64_C(1000000000) /* Prevents overflow in deadline arithmetic. */
@@ -10,160 +12,153 @@ static int64_t ttl_to_ms(int64_t ttl_s) {
     return 1000 * (ttl_s < TTL_MAX_S ? ttl_s : TTL_MAX_S);
 }
 
-static enum op_result keep_alive(struct backend_conn *conn, int64_t id, struct deadline deadline,
-                                 int64_t *ret_remaining_ms, pawl_error *error) {
+static int64_t lease_id(const struct backend_lease *lease) {
+    return *(const int64_t *)lease->priv;
+}
+
+/* The reply has the TTL 0 if the lease does not exist. */
+static void send_keep_alive(struct etcd_task *task, const struct backend_lease *lease,
+                            etcd_reply_fn *on_reply) {
+    static const struct etcd_method method = {"/etcdserverpb.Lease/LeaseKeepAlive",
+                                              &pb__lease_keep_alive_response__descriptor, GRPC_OK};
     Pb__LeaseKeepAliveRequest request = PB__LEASE_KEEP_ALIVE_REQUEST__INIT;
-    struct grpc_reply reply;
-
-    request.id = id;
-    enum op_result result = etcd_call(conn, "/etcdserverpb.Lease/LeaseKeepAlive", &request.base,
-                                      deadline, &reply, NULL, error);
-    if (result != OP_OK) return OP_INDETERMINATE;
-
-    Pb__LeaseKeepAliveResponse *response =
-        pb__lease_keep_alive_response__unpack(NULL, reply.size, reply.body);
-    free(reply.body);
-    if (!response) return etcd_protocol_error(conn, error);
-
-    int64_t ttl = response->ttl;
-    pb__lease_keep_alive_response__free_unpacked(response, NULL);
-    if (ttl <= 0) return OP_REJECTED; /* etcd reports a missing lease this way. */
-
-    *ret_remaining_ms = ttl_to_ms(ttl);
-    return OP_OK;
+    request.id = lease_id(lease);
+    etcd_task_send(task, &method, &request.base, on_reply);
 }
 
-enum op_result lease_read_ttl(struct backend_conn *conn, int64_t id, struct deadline deadline,
-                              int64_t *ret_remaining_ms, pawl_error *error) {
-    Pb__LeaseTimeToLiveRequest request = PB__LEASE_TIME_TO_LIVE_REQUEST__INIT;
-    struct grpc_reply reply;
-
-    request.id = id;
-    enum op_result result = etcd_call(conn, "/etcdserverpb.Lease/LeaseTimeToLive", &request.base,
-                                      deadline, &reply, NULL, error);
-    if (result != OP_OK) return result;
-
-    Pb__LeaseTimeToLiveResponse *response =
-        pb__lease_time_to_live_response__unpack(NULL, reply.size, reply.body);
-    free(reply.body);
-    if (!response) return etcd_protocol_error(conn, error);
-
-    *ret_remaining_ms = response->ttl < 0 ? -1 : ttl_to_ms(response->ttl);
-    pb__lease_time_to_live_response__free_unpacked(response, NULL);
-    return OP_OK;
+static void on_renewed(struct etcd_task *task, const void *reply) {
+    const Pb__LeaseKeepAliveResponse *response = reply;
+    struct lease_renewal *renewal = task->call->renewals;
+    renewal->result = response->ttl > 0 ? OP_OK : OP_REJECTED;
+    if (response->ttl > 0) renewal->remaining_ms = ttl_to_ms(response->ttl);
+    etcd_task_finish(task, OP_OK);
 }
 
-/* A warning is stored in `error` with the code PAWL_OK. */
-static void warn_about_ttl(const struct backend_conn *conn, int64_t requested_ms,
-                           int64_t granted_ms, pawl_error *error) {
-    const char *node = http2_node(conn->http);
-    /* A smaller difference comes from rounding up to whole seconds. */
-    if (granted_ms >= requested_ms + 1000)
-        error_set(error, PAWL_OK, node,
-                  "%s: the TTL was raised to the server's minimum of %" PRId64 " s", node,
-                  granted_ms / 1000);
+static void on_renewal_finished(struct etcd_task *task) {
+    atomic_store(&task->conn->backend->endpoints[task->conn->endpoint].renewal_sent_ns, 0);
+}
+
+static void renew_lease(struct backend_conn *conn, struct call *call) {
+    assert(call->n_renewals == 1);
+    struct etcd_task *task = etcd_task_for_call(conn, call, "renew the lease", NULL);
+
+    /* The core repeats a slow renewal on another connection, and uses the first reply. */
+    task->no_failover = true;
+    task->on_finish = on_renewal_finished;
+    atomic_store(&conn->backend->endpoints[conn->endpoint].renewal_sent_ns, clock_now_ns());
+    send_keep_alive(task, call->renewals->lease, on_renewed);
+}
+
+static void finish_creation(struct etcd_task *task, int64_t ttl_s) {
+    struct call *call = task->call;
+    const char *node = http2_node(task->conn->http);
+    int64_t requested_ms = call->lease->ttl_ms;
+    call->remaining_ms = ttl_to_ms(ttl_s);
+
+    /* etcd raises the TTL to at least 1.5 election timeouts. A difference below one second comes
+     * from rounding. */
+    if (call->remaining_ms >= requested_ms + 1000)
+        snprintf(call->warning, sizeof call->warning,
+                 "%s: the TTL was raised to the server's minimum of %" PRId64 " s", node, ttl_s);
     else if (requested_ms < RECOMMENDED_TTL_MS)
-        error_set(error, PAWL_OK, node,
-                  "%s: a TTL of %" PRId64
-                  " ms may expire during a leader election, which takes 2 to 3 s; use %d s or more",
-                  node, requested_ms, RECOMMENDED_TTL_MS / 1000);
+        snprintf(call->warning, sizeof call->warning,
+                 "%s: a TTL of %" PRId64
+                 " ms may expire during a leader election, which takes 2 to 3 s; use %d s or more",
+                 node, requested_ms, RECOMMENDED_TTL_MS / 1000);
+    etcd_task_finish(task, OP_OK);
 }
 
-enum op_result lease_ensure_created(struct backend_conn *conn, struct backend_lease *lease,
-                                    struct deadline deadline, int64_t *ret_remaining_ms,
-                                    pawl_error *error) {
+static void on_existing_lease_renewed(struct etcd_task *task, const void *reply) {
+    const Pb__LeaseKeepAliveResponse *response = reply;
+    if (response->ttl > 0)
+        finish_creation(task, response->ttl);
+    else
+        etcd_task_fail(task, OP_INDETERMINATE, PAWL_EUNREACHABLE,
+                       "it expired before the server confirmed it");
+}
+
+static void on_created(struct etcd_task *task, const void *reply) {
+    const Pb__LeaseGrantResponse *response = reply;
+    const struct backend_lease *lease = task->call->lease;
+    if (!response) /* An earlier attempt has created the lease. */
+        send_keep_alive(task, lease, on_existing_lease_renewed);
+    else if (response->id != lease_id(lease) || response->ttl <= 0)
+        etcd_task_protocol_error(task);
+    else
+        finish_creation(task, response->ttl);
+}
+
+/* The client chooses the ID, so that a retry does not create a second lease. */
+static int64_t *new_lease_id(void) {
+    int64_t *id = calloc(1, sizeof *id);
+    while (id && *id == 0) {
+        random_bytes(id, sizeof *id);
+        *id &= INT64_MAX;
+    }
+    return id;
+}
+
+static void create_lease(struct backend_conn *conn, struct call *call) {
+    static const struct etcd_method method = {
+        "/etcdserverpb.Lease/LeaseGrant", &pb__lease_grant_response__descriptor, GRPC_PRECONDITION};
+    struct etcd_task *task = etcd_task_for_call(conn, call, "create a lease", NULL);
+    if (!call->lease->priv) call->lease->priv = new_lease_id();
+    if (!call->lease->priv) {
+        etcd_task_finish(task, etcd_out_of_memory(task->error));
+        return;
+    }
+
     Pb__LeaseGrantRequest request = PB__LEASE_GRANT_REQUEST__INIT;
-    struct grpc_reply reply;
-    int status = GRPC_OK;
-    int64_t *id = lease->priv;
-
-    http2_set_context(conn->http, "create a lease", NULL);
-    if (!id) {
-        if (!(id = malloc(sizeof *id))) return etcd_out_of_memory(error);
-        /* The client chooses the ID, so that a retry does not create a second lease. */
-        do {
-            random_bytes(id, sizeof *id);
-            *id &= INT64_MAX;
-        } while (*id == 0);
-        lease->priv = id;
-    }
-
-    request.id = *id;
-    request.ttl = (lease->ttl_ms + 999) / 1000;
-    enum op_result result = etcd_call(conn, "/etcdserverpb.Lease/LeaseGrant", &request.base,
-                                      deadline, &reply, &status, error);
-
-    /* This status means that an earlier attempt already created the lease. */
-    if (result != OP_OK && status == GRPC_PRECONDITION)
-        return keep_alive(conn, *id, deadline, ret_remaining_ms, error);
-    if (result != OP_OK) return result;
-
-    Pb__LeaseGrantResponse *response =
-        pb__lease_grant_response__unpack(NULL, reply.size, reply.body);
-    free(reply.body);
-    if (!response || response->id != *id || response->ttl <= 0) {
-        pb__lease_grant_response__free_unpacked(response, NULL);
-        return etcd_protocol_error(conn, error);
-    }
-
-    /* etcd raises the TTL to at least 1.5 election timeouts. */
-    *ret_remaining_ms = ttl_to_ms(response->ttl);
-    warn_about_ttl(conn, lease->ttl_ms, *ret_remaining_ms, error);
-    pb__lease_grant_response__free_unpacked(response, NULL);
-    return OP_OK;
+    request.id = lease_id(call->lease);
+    request.ttl = (call->lease->ttl_ms + 999) / 1000;
+    etcd_task_send(task, &method, &request.base, on_created);
 }
 
-enum op_result lease_revoke(struct backend_conn *conn, struct backend_lease *lease,
-                            struct deadline deadline, pawl_error *error) {
+static void on_revoked(struct etcd_task *task, const void *reply) {
+    (void)reply;
+    etcd_task_finish(task, OP_OK);
+}
+
+static void revoke_lease(struct backend_conn *conn, struct call *call) {
+    static const struct etcd_method method = {
+        "/etcdserverpb.Lease/LeaseRevoke", &pb__lease_revoke_response__descriptor, GRPC_NOT_FOUND};
+    struct etcd_task *task = etcd_task_for_call(conn, call, "revoke the lease", NULL);
+    if (!call->lease->priv) {
+        etcd_task_finish(task, OP_OK);
+        return;
+    }
+
     Pb__LeaseRevokeRequest request = PB__LEASE_REVOKE_REQUEST__INIT;
-    struct grpc_reply reply;
-    int status = GRPC_OK;
-
-    if (!lease->priv) return OP_OK;
-    http2_set_context(conn->http, "revoke the lease", NULL);
-    request.id = *(int64_t *)lease->priv;
-    enum op_result result = etcd_call(conn, "/etcdserverpb.Lease/LeaseRevoke", &request.base,
-                                      deadline, &reply, &status, error);
-    if (result == OP_OK) free(reply.body);
-    return status == GRPC_NOT_FOUND ? OP_OK : result;
+    request.id = lease_id(call->lease);
+    etcd_task_send(task, &method, &request.base, on_revoked);
 }
 
-/* Bits 8 to 47 of a lease ID that etcd chooses hold the member's start time in milliseconds, plus
- * one for every 256 requests since. The lease has no keys and expires by itself. */
-enum op_result lease_read_member_start(struct backend_conn *conn, int64_t near_us,
-                                       struct deadline deadline, int64_t *ret_us,
-                                       pawl_error *error) {
-    const int64_t period_ms = INT64_C(1) << 40;
-    Pb__LeaseGrantRequest request = PB__LEASE_GRANT_REQUEST__INIT;
-    struct grpc_reply reply;
-
-    request.ttl = 1;
-    enum op_result result = etcd_call(conn, "/etcdserverpb.Lease/LeaseGrant", &request.base,
-                                      deadline, &reply, NULL, error);
-    if (result != OP_OK) return result;
-    Pb__LeaseGrantResponse *lease = pb__lease_grant_response__unpack(NULL, reply.size, reply.body);
-    free(reply.body);
-    if (!lease) return etcd_protocol_error(conn, error);
-
-    int64_t earliest_ms = near_us / 1000 - period_ms / 2;
-    *ret_us = (earliest_ms + (((lease->id >> 8) - earliest_ms) & (period_ms - 1))) * 1000;
-    pb__lease_grant_response__free_unpacked(lease, NULL);
-    return OP_OK;
-}
-
-void lease_free(struct backend_lease *lease) {
+static void free_lease(struct backend_lease *lease) {
     free(lease->priv);
     lease->priv = NULL;
 }
 
-enum op_result lease_renew(struct backend_conn *conn, struct backend_lease *const leases[], int n,
-                           struct deadline deadline, enum op_result ret[],
-                           int64_t ret_remaining_ms[], pawl_error *error) {
-    http2_set_context(conn->http, "renew the lease", NULL);
-    for (int i = 0; i < n; i++) {
-        ret[i] =
-            keep_alive(conn, *(int64_t *)leases[i]->priv, deadline, &ret_remaining_ms[i], error);
-        if (ret[i] == OP_INDETERMINATE) return OP_INDETERMINATE;
-    }
+const struct lease_ops etcd_lease_ops = {
+    .renew = renew_lease,
+    .create = create_lease,
+    .revoke = revoke_lease,
+    .free = free_lease,
+};
+
+enum op_result etcd_lease_read_ttl(struct backend_conn *conn, int64_t id, struct deadline deadline,
+                                   int64_t *ret_remaining_ms, pawl_error *error) {
+    static const struct etcd_method method = {"/etcdserverpb.Lease/LeaseTimeToLive",
+                                              &pb__lease_time_to_live_response__descriptor,
+                                              GRPC_OK};
+    Pb__LeaseTimeToLiveRequest request = PB__LEASE_TIME_TO_LIVE_REQUEST__INIT;
+    request.id = id;
+
+    ProtobufCMessage *reply;
+    enum op_result result = etcd_call(conn, &method, &request.base, deadline, &reply, error);
+    if (result != OP_OK) return result;
+
+    int64_t ttl_s = ((Pb__LeaseTimeToLiveResponse *)reply)->ttl;
+    *ret_remaining_ms = ttl_s < 0 ? -1 : ttl_to_ms(ttl_s);
+    protobuf_c_message_free_unpacked(reply, NULL);
     return OP_OK;
 }

@@ -20,11 +20,15 @@ etcd_codec_dep = declare_dependency(link_with: etcd_codec)
 etcd_lock_sources = files(
   'admin.c',
   'backend.c',
+  'cluster.c',
   'config.c',
   'conn.c',
   'doctor.c',
+  'errors.c',
+  'identity.c',
   'lease.c',
   'lock.c',
+  'task.c',
   'token.c',
   'txn.c',
 )

@@ -1,18 +1,28 @@
-/* Reads the wall clock of an etcd member.
- *
- * The gRPC API reports no time. The client port also serves HTTP, though, and every HTTP reply has
- * a Date header. /version needs no permission. The request needs a connection of its own, because
- * etcd treats all cleartext HTTP/2 connections as gRPC. */
-#include "backends/etcd/etcd.h"
-#include "net/resolve.h"
+#include "backends/etcd/server_clock.h"
+#include "net/dial.h"
 #include "os/clock.h"
 #include <errno.h>
-#include <poll.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <time.h>
 #include <unistd.h>
+
+struct etcd_clock_probe {
+    const char *host;
+    const char *node;
+    bool secure;
+    struct tls_options tls_options;
+
+    struct dial *dial; /* NULL once the socket is connected */
+    int fd;
+    int events;
+    struct tls *tls;
+    bool request_sent;
+    char reply[2048];
+    size_t reply_length;
+};
 
 /* Returns 0 without a valid Date header. strptime() would depend on the application's locale. */
 static int64_t parse_date_us(const char *headers) {
@@ -32,63 +42,89 @@ static int64_t parse_date_us(const char *headers) {
     return max_i64(0, (int64_t)timegm(&date) * 1000000);
 }
 
-/* Returns 0 if the server closes the connection, sends no date, or does not reply in time. */
-static int64_t request_date_us(int fd, struct tls *tls, const char *node,
-                               struct deadline deadline) {
-    char request[192];
-    char reply[2048] = "";
-    size_t length = (size_t)snprintf(request, sizeof request,
-                                     "GET /version HTTP/1.0\r\nHost: %s\r\n\r\n", node);
-    size_t used = 0;
-    int events = POLLIN;
-
-    /* The send buffer of a new connection can hold the whole request. */
-    ssize_t n = tls ? tls_send(tls, request, length, &events)
-                    : send(fd, request, length, MSG_NOSIGNAL | MSG_DONTWAIT);
-    if (n != (ssize_t)length) return 0;
-
-    while (!strstr(reply, "\r\n\r\n") && used < sizeof reply - 1) {
-        size_t available = sizeof reply - 1 - used;
-        n = tls ? tls_recv(tls, reply + used, available, &events)
-                : recv(fd, reply + used, available, MSG_DONTWAIT);
-        if (n > 0) {
-            if (reply[0] != 'H') return 0; /* a port that only speaks HTTP/2 */
-            used += (size_t)n;
-            continue;
-        }
-        if (n == 0 || (errno != EAGAIN && errno != EINTR)) return 0;
-        if (clock_wait_fd(fd, (short)events, deadline.at_ns, deadline.cancel_fd) != 1) return 0;
+struct etcd_clock_probe *etcd_clock_probe_start(const struct etcd_config *config, size_t endpoint,
+                                                const char *node, pawl_error *error) {
+    struct etcd_clock_probe *probe = calloc(1, sizeof *probe);
+    if (!probe) {
+        error_set(error, PAWL_EINTERNAL, node, "out of memory");
+        return NULL;
     }
-    return parse_date_us(reply);
+
+    probe->host = config->hosts[endpoint].host;
+    probe->node = node;
+    probe->secure = config->tls;
+    probe->tls_options = config->tls_options;
+    probe->tls_options.alpn = NULL;
+    probe->fd = -1;
+    if (dial_start(probe->host, config->hosts[endpoint].port, &probe->dial, error) == OP_OK)
+        return probe;
+
+    free(probe);
+    return NULL;
 }
 
-enum op_result server_clock_read(struct backend_conn *conn, struct deadline deadline,
-                                 int64_t *ret_us, pawl_error *error) {
-    const struct etcd_config *config = &conn->backend->config;
-    const struct url_host *host = &config->hosts[conn->endpoint];
-    const char *node = http2_node(conn->http);
-    struct tls_options options = config->tls_options;
-    struct tls *tls = NULL;
-    int fd;
+struct pollfd etcd_clock_probe_pollfd(const struct etcd_clock_probe *probe) {
+    if (probe->dial) return (struct pollfd){.fd = dial_fd(probe->dial), .events = POLLIN};
+    return (struct pollfd){.fd = probe->fd, .events = (short)probe->events};
+}
 
-    *ret_us = 0;
-    options.alpn = NULL;
-    if (resolve_connect(host->host, host->port, deadline, &fd, error) != OP_OK)
-        return OP_INDETERMINATE;
-    if (!config->tls || tls_connect(fd, &options, host->host, node, deadline, &tls, NULL) == OP_OK)
-        *ret_us = request_date_us(fd, tls, node, deadline);
-    tls_close(tls, false);
-    close(fd);
-    if (*ret_us) return OP_OK;
+static enum op_result finish_connecting(struct etcd_clock_probe *probe, pawl_error *error) {
+    enum op_result result = dial_continue(probe->dial, &probe->fd, error);
+    if (result != OP_OK) return result;
 
-    /* A slow member must not be mistaken for one that serves no HTTP. */
-    if (clock_wait_fd(-1, 0, 0, deadline.cancel_fd) == -1) {
-        error_set(error, PAWL_ECANCELLED, node, "%s: cancelled", http2_error_prefix(conn->http));
-        return OP_FAILED;
+    dial_free(probe->dial);
+    probe->dial = NULL;
+    if (!probe->secure) return OP_OK;
+    return tls_open(probe->fd, &probe->tls_options, probe->host, probe->node, &probe->tls, error);
+}
+
+static enum op_result send_request(struct etcd_clock_probe *probe) {
+    enum op_result result = probe->tls ? tls_handshake(probe->tls, &probe->events, NULL) : OP_OK;
+    if (result != OP_OK) return result;
+
+    char request[192];
+    size_t length = (size_t)snprintf(request, sizeof request,
+                                     "GET /version HTTP/1.0\r\nHost: %s\r\n\r\n", probe->node);
+
+    /* The send buffer of a new connection can hold the whole request. */
+    ssize_t n = probe->tls ? tls_send(probe->tls, request, length, &probe->events)
+                           : send(probe->fd, request, length, MSG_NOSIGNAL | MSG_DONTWAIT);
+    probe->request_sent = true;
+    return n == (ssize_t)length ? OP_OK : OP_FAILED;
+}
+
+static enum op_result read_headers(struct etcd_clock_probe *probe) {
+    while (!strstr(probe->reply, "\r\n\r\n") && probe->reply_length < sizeof probe->reply - 1) {
+        char *end = probe->reply + probe->reply_length;
+        size_t available = sizeof probe->reply - 1 - probe->reply_length;
+
+        probe->events = POLLIN;
+        ssize_t n = probe->tls ? tls_recv(probe->tls, end, available, &probe->events)
+                               : recv(probe->fd, end, available, MSG_DONTWAIT);
+        if (n < 0 && (errno == EAGAIN || errno == EINTR)) return OP_REJECTED;
+        if (n <= 0 || probe->reply[0] != 'H') return OP_FAILED; /* The port serves only HTTP/2. */
+        probe->reply_length += (size_t)n;
     }
-    if (clock_now_ns() < deadline.at_ns) return OP_REJECTED;
-    error_set(error, PAWL_EUNREACHABLE, node,
-              "%s: timed out reading the server's clock (GET /version)",
-              http2_error_prefix(conn->http));
-    return OP_INDETERMINATE;
+    return OP_OK;
+}
+
+enum op_result etcd_clock_probe_continue(struct etcd_clock_probe *probe, int64_t *ret_us,
+                                         pawl_error *error) {
+    enum op_result result = probe->dial ? finish_connecting(probe, error) : OP_OK;
+    if (result != OP_OK) return result;
+
+    if (!probe->request_sent) result = send_request(probe);
+    if (result == OP_OK) result = read_headers(probe);
+    if (result == OP_REJECTED) return result;
+
+    *ret_us = result == OP_OK ? parse_date_us(probe->reply) : 0;
+    return OP_OK;
+}
+
+void etcd_clock_probe_free(struct etcd_clock_probe *probe) {
+    if (!probe) return;
+    if (probe->dial) dial_free(probe->dial);
+    tls_close(probe->tls, true);
+    if (probe->fd >= 0) close(probe->fd);
+    free(probe);
 }

@@ -1,4 +1,5 @@
 #include "backends/etcd/txn.h"
+#include "backends/etcd/cluster.h"
 #include "os/random.h"
 #include <assert.h>
 #include <inttypes.h>
@@ -16,7 +17,7 @@ void lock_keys_for_name(const struct backend *backend, const char *name, size_t 
     strcpy(ret->end, ret->start);
     ret->end[strlen(ret->end) - 1]++;
 
-    token_base_key(&backend->config, ret->token_base);
+    etcd_token_key(&backend->config, ret->token_base);
 }
 
 /* Key slots let later requests reuse a key. This keeps range reads fast, because deleted keys stay
@@ -105,9 +106,9 @@ Pb__RangeRequest *txn_get_oldest(struct txn *txn, enum txn_branch branch,
     return range;
 }
 
-Pb__RangeRequest *txn_get_newest_before(struct txn *txn, const struct lock_keys *keys,
-                                        int64_t revision) {
-    Pb__RangeRequest *range = txn_get_oldest(txn, TXN_THEN, keys);
+Pb__RangeRequest *txn_get_blocker(struct txn *txn, enum txn_branch branch,
+                                  const struct lock_keys *keys, int64_t revision) {
+    Pb__RangeRequest *range = txn_get_oldest(txn, branch, keys);
     range->sort_order = PB__RANGE_REQUEST__ORDER__DESCEND;
     range->max_create_revision = revision > 0 ? revision - 1 : 0;
     return range;
@@ -133,19 +134,44 @@ void txn_delete(struct txn *txn, ProtobufCBinaryData key) {
     op->request_delete_range = &txn->deletion;
 }
 
+void txn_send(struct etcd_task *task, const struct txn *txn, etcd_reply_fn *on_reply) {
+    static const struct etcd_method method = {"/etcdserverpb.KV/Txn", &pb__txn_response__descriptor,
+                                              GRPC_OK};
+    etcd_task_send(task, &method, &txn->request.base, on_reply);
+}
+
+const Pb__TxnResponse *txn_check_reply(struct etcd_task *task, const void *reply) {
+    const Pb__TxnResponse *response = reply;
+    if (!response->header) {
+        etcd_task_protocol_error(task);
+        return NULL;
+    }
+
+    etcd_record_revision(task->conn->backend, response->header->revision);
+    return response;
+}
+
+static bool has_writes(const struct txn *txn) {
+    for (size_t i = 0; i < txn->request.n_success; i++)
+        if (txn->then_list[i]->request_case != PB__REQUEST_OP__REQUEST_REQUEST_RANGE) return true;
+    return false;
+}
+
+static void on_executed(struct etcd_task *task, const void *reply) {
+    if (txn_check_reply(task, reply)) etcd_task_finish(task, OP_OK);
+}
+
 enum op_result txn_execute(struct backend_conn *conn, const struct txn *txn,
                            struct deadline deadline, Pb__TxnResponse **ret, pawl_error *error) {
-    struct grpc_reply reply;
-    enum op_result result =
-        etcd_call(conn, "/etcdserverpb.KV/Txn", &txn->request.base, deadline, &reply, NULL, error);
-    if (result != OP_OK) return result;
+    ProtobufCMessage *reply = NULL;
+    struct etcd_task task = etcd_blocking_task(conn, error);
+    task.ret_reply = &reply;
+    task.no_failover = has_writes(txn); /* The caller could not repeat an abandoned write. */
 
-    *ret = pb__txn_response__unpack(NULL, reply.size, reply.body);
-    free(reply.body);
-    if (!*ret || !(*ret)->header) return etcd_protocol_error(conn, error);
-
-    etcd_record_revision(conn->backend, (*ret)->header->revision);
-    return OP_OK;
+    txn_send(&task, txn, on_executed);
+    enum op_result result = etcd_wait(&task, deadline);
+    *ret = (Pb__TxnResponse *)reply;
+    return result;
 }
 
 const Pb__RangeResponse *txn_range_at(const Pb__TxnResponse *response, size_t i) {

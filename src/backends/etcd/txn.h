@@ -2,11 +2,11 @@
  * TXN_THEN operations. Otherwise it runs the TXN_ELSE operations. */
 #ifndef PAWL_BACKENDS_ETCD_TXN_H
 #define PAWL_BACKENDS_ETCD_TXN_H
-#include "backends/etcd/etcd.h"
+#include "backends/etcd/conn.h"
 #include <string.h>
 
 #define TXN_MAX_CONDITIONS 3
-#define TXN_MAX_OPS 5
+#define TXN_MAX_OPS 6
 #define NO_LEASE 0
 
 struct lock_keys {
@@ -48,14 +48,23 @@ void txn_if_lock_is_free(struct txn *txn, const struct lock_keys *keys);
 Pb__RangeRequest *txn_get(struct txn *txn, enum txn_branch branch, const char *key);
 Pb__RangeRequest *txn_get_oldest(struct txn *txn, enum txn_branch branch,
                                  const struct lock_keys *keys);
-Pb__RangeRequest *txn_get_newest_before(struct txn *txn, const struct lock_keys *keys,
-                                        int64_t revision);
+
+/* Reads the newest key that blocks a request whose own key was created at `revision`. */
+Pb__RangeRequest *txn_get_blocker(struct txn *txn, enum txn_branch branch,
+                                  const struct lock_keys *keys, int64_t revision);
 
 /* These add a write to the TXN_THEN branch. Each may be called once per transaction. */
 void txn_put(struct txn *txn, const char *key, ProtobufCBinaryData value, int64_t lease);
 void txn_delete(struct txn *txn, ProtobufCBinaryData key);
 
-/* Declare the response with AUTO_TXN, because it must be freed even after a failure. */
+/* Sends the transaction as the next request of the task. */
+void txn_send(struct etcd_task *task, const struct txn *txn, etcd_reply_fn *on_reply);
+
+/* Validates the reply to txn_send. If it is malformed, this fails the task and returns NULL. */
+const Pb__TxnResponse *txn_check_reply(struct etcd_task *task, const void *reply);
+
+/* Runs the transaction and waits for the reply. Declare the response with AUTO_TXN, because it must
+ * be freed even after a failure. */
 enum op_result txn_execute(struct backend_conn *conn, const struct txn *txn,
                            struct deadline deadline, Pb__TxnResponse **ret, pawl_error *error);
 

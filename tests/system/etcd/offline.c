@@ -1,9 +1,10 @@
 /* Tests that link the backend's sources directly and need no etcd server. */
-#include "backends/etcd/etcd.h"
+#include "backends/etcd/cluster.h"
+#include "backends/etcd/conn.h"
+#include "backends/etcd/lock.h"
+#include "backends/etcd/notify.h"
 #include "base/url.h"
-#include "module.h"
 #include "os/clock.h"
-#include <fcntl.h>
 #include <netinet/in.h>
 #include <nghttp2/nghttp2.h>
 #include <poll.h>
@@ -12,80 +13,74 @@
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 #include <unistd.h>
 
 #include <cmocka.h>
 
-extern const struct backend_ops *const pawl_backend;
-
 static struct backend *open_backend(struct url **ret_url) {
     struct backend *backend = NULL;
     assert_int_equal(url_parse("etcd://localhost/locks/", ret_url, NULL), PAWL_OK);
-    assert_int_equal(pawl_backend->open(*ret_url, &backend, NULL), OP_OK);
+    assert_int_equal(etcd_open(*ret_url, NULL, &backend, NULL), OP_OK);
     return backend;
 }
 
-/* No notifier reads the pipe. It must grow, and then reject the requests that do not fit. */
-static void test_full_pipe_never_drops_accepted_watch_requests(void **state) {
+static void test_failover_timeout_follows_recent_latency(void **state) {
     (void)state;
     struct url *url;
     struct backend *backend = open_backend(&url);
-    const unsigned char owner[16] = {1};
-    const unsigned char key[] = "/locks/n/1";
-    char packet[4096];
-    int accepted = 0;
-    int read_back = 0;
-    int probe[2];
 
-    for (int i = 0; i < 1000; i++)
-        accepted += notify_add_watch(backend, owner, key, sizeof key - 1, 1) != 0;
-    while (read(backend->watch_pipe_read, packet, sizeof packet) > 0)
-        read_back++;
-    assert_int_equal(accepted, read_back);
-    assert_int_equal(pipe(probe), 0);
+    etcd_record_latency(backend, 0, NS_PER_MS);
+    assert_int_equal(etcd_failover_timeout_ns(backend, NS_PER_MS), NS_PER_S);
 
-    /* The pipe can grow only if this user is below the kernel's pipe memory limit. */
-    if (fcntl(probe[1], F_SETPIPE_SZ, 1 << 20) > 0) assert_in_range(accepted, 100, 1000);
-    close(probe[0]);
-    close(probe[1]);
+    /* Fast reads must not hide slow writes. */
+    etcd_record_latency(backend, 0, 3 * NS_PER_S);
+    etcd_record_latency(backend, 3 * NS_PER_S, 3 * NS_PER_S + NS_PER_MS);
+    assert_int_equal(etcd_failover_timeout_ns(backend, 4 * NS_PER_S), 6 * NS_PER_S);
+    assert_int_equal(etcd_failover_timeout_ns(backend, 60 * NS_PER_S), NS_PER_S);
 
-    /* The drained pipe accepts requests again. */
-    assert_true(notify_add_watch(backend, owner, key, sizeof key - 1, 1) != 0);
-    pawl_backend->close(backend, false);
+    etcd_close(backend, false);
     url_free(url);
 }
 
-static void test_failed_batch_release_marks_rest_indeterminate(void **state) {
+static void test_disconnect_reports_only_sent_calls_as_indeterminate(void **state) {
     (void)state;
     struct url *url;
     struct backend *backend = open_backend(&url);
-    struct deadline deadline = {.at_ns = INT64_MAX, .cancel_fd = -1};
+    int64_t lease_id = 77;
+    struct backend_lease lease = {.ttl_ms = 6000, .priv = &lease_id};
+    struct lock_request request = {.name = "n", .name_len = 1, .lease = &lease};
+
     int sockets[2];
-    int64_t lease = 77;
-    struct backend_lease backend_lease = {.ttl_ms = 6000, .priv = &lease};
-    struct lock_request request = {
-        .name = "n", .name_len = 1, .ttl_ms = 6000, .lease = &backend_lease};
-    struct queue_entry entry = {.revision = 5, .token = 5};
-    struct lock_grant first = {.request = &request, .token = 5, .priv = &entry};
-    struct lock_grant second = first;
-    enum op_result results[2] = {OP_OK, OP_OK};
-    pawl_error error = PAWL_ERROR_INIT;
-
     assert_int_equal(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, sockets), 0);
-    close(sockets[1]);
-    struct backend_conn conn = {
-        .backend = backend,
-        .http = http2_open(sockets[0], NULL, "server:2379", false, "server:2379")};
-    assert_non_null(conn.http);
-    assert_true(pawl_backend->release(&conn, (struct lock_grant *const[]){&first, &second}, 2,
-                                      deadline, results, &error) > OP_REJECTED);
-    assert_true(results[0] > OP_REJECTED);
-    assert_int_equal(results[1], OP_INDETERMINATE);
+    struct backend_conn *conn = calloc(1, sizeof *conn);
+    conn->backend = backend;
+    conn->http = http2_open(sockets[0], NULL, "server:2379", false, "server:2379");
 
-    http2_close(conn.http, true);
-    pawl_backend->close(backend, false);
+    enum { SENT, WAITS_FOR_TOKEN_BASE, UNSENT, N_CALLS };
+    struct call_list completed = {0};
+    struct etcd_task tasks[N_CALLS] = {0};
+    struct call calls[N_CALLS];
+    for (int i = 0; i < N_CALLS; i++)
+        calls[i] = (struct call){.request = &request,
+                                 .error = PAWL_ERROR_INIT,
+                                 .completed = &completed,
+                                 .state = &tasks[i]};
+
+    etcd_lock_ops.cancel(conn, &calls[SENT]);
+    etcd_lock_ops.acquire(conn, &calls[WAITS_FOR_TOKEN_BASE]);
+    assert_int_equal(etcd_flush(conn, NULL), CONN_OK);
+    etcd_lock_ops.cancel(conn, &calls[UNSENT]);
+    etcd_disconnect(conn, CLOSE_ABORT);
+
+    assert_int_equal(calls[SENT].result, OP_INDETERMINATE);
+    assert_int_equal(calls[WAITS_FOR_TOKEN_BASE].result, OP_FAILED);
+    assert_int_equal(calls[UNSENT].result, OP_FAILED);
+
+    close(sockets[1]);
+    etcd_close(backend, false);
     url_free(url);
 }
 
@@ -152,26 +147,28 @@ static void test_idle_watch_stream_stays_open(void **state) {
 
     snprintf(text, sizeof text, "etcd://127.0.0.1:%d", ntohs(address.sin_port));
     assert_int_equal(url_parse(text, &url, NULL), PAWL_OK);
-    assert_int_equal(pawl_backend->open(url, &backend, NULL), OP_OK);
+    assert_int_equal(etcd_open(url, NULL, &backend, NULL), OP_OK);
 
     int64_t now = clock_now_ns();
     int64_t end = clock_after_ms(now, 9500);
-    assert_int_equal(notify_open(backend, (struct deadline){.at_ns = end, .cancel_fd = -1}, &error),
-                     OP_OK);
+    assert_int_equal(
+        etcd_notify_ops.open(backend, (struct deadline){.at_ns = end, .cancel_fd = -1}, &error),
+        OP_OK);
 
-    while (clock_wait_fd(notify_fd(backend), POLLIN, end, -1) == 1)
-        if (notify_read(backend, NULL, NULL, &error) != OP_OK) fail_msg("%s", error.message);
-    notify_close(backend, false);
+    while (clock_wait_fd(etcd_notify_ops.fd(backend), POLLIN, end, -1) == 1)
+        if (etcd_notify_ops.read(backend, NULL, NULL, &error) != OP_OK)
+            fail_msg("%s", error.message);
+    etcd_notify_ops.close(backend, false);
     pthread_join(thread, NULL);
     close(listener);
-    pawl_backend->close(backend, false);
+    etcd_close(backend, false);
     url_free(url);
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_full_pipe_never_drops_accepted_watch_requests),
-        cmocka_unit_test(test_failed_batch_release_marks_rest_indeterminate),
+        cmocka_unit_test(test_failover_timeout_follows_recent_latency),
+        cmocka_unit_test(test_disconnect_reports_only_sent_calls_as_indeterminate),
         cmocka_unit_test(test_idle_watch_stream_stays_open),
     };
     return cmocka_run_group_tests_name("etcd: offline", tests, NULL, NULL);

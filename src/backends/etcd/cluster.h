@@ -1,0 +1,26 @@
+/* Tracks the health of the endpoints and the latency of the cluster. All functions except open and
+ * close are thread-safe. */
+#ifndef PAWL_BACKENDS_ETCD_CLUSTER_H
+#define PAWL_BACKENDS_ETCD_CLUSTER_H
+#include "backends/etcd/etcd.h"
+
+enum op_result etcd_open(const struct url *url, struct backend_caps *caps, struct backend **ret,
+                         pawl_error *error);
+void etcd_close(struct backend *backend, bool forked);
+
+/* Returns the endpoint that a new connection should try first. */
+size_t etcd_choose_endpoint(struct backend *backend);
+
+/* Makes new connections try another endpoint before this one. */
+void etcd_skip_endpoint(struct backend *backend, size_t endpoint);
+
+/* Records how long a request took, or how long it waited without a reply. */
+void etcd_record_latency(struct backend *backend, int64_t sent_ns, int64_t now_ns);
+
+/* Returns how long to wait for one endpoint before trying another: twice the recent peak latency.
+ * Each expiry therefore doubles the timeout, until the replies of a slow cluster arrive in time. */
+int64_t etcd_failover_timeout_ns(struct backend *backend, int64_t now_ns);
+
+/* Raises backend->revision to at least `revision`. */
+void etcd_record_revision(struct backend *backend, int64_t revision);
+#endif

@@ -1,0 +1,117 @@
+/* Runs many operations concurrently on one connection.
+ *
+ * A task is a sequence of requests. Each request uses its own HTTP/2 stream and names the function
+ * that handles its reply. That function either sends the next request or finishes the task. An
+ * error finishes the task without calling it. Logins are transparent to tasks. */
+#ifndef PAWL_BACKENDS_ETCD_TASK_H
+#define PAWL_BACKENDS_ETCD_TASK_H
+#include "backends/etcd/errors.h"
+
+/* A JWT that is signed with a 4096-bit key has about 900 bytes. */
+#define AUTH_TOKEN_SIZE 2048
+
+struct etcd_method {
+    const char *path;
+    const ProtobufCMessageDescriptor *reply_type;
+    int expected_status; /* This gRPC error reaches the handler, as a NULL reply. */
+};
+
+struct etcd_task;
+typedef void etcd_reply_fn(struct etcd_task *task, const void *reply);
+
+struct etcd_task {
+    struct http2_call stream; /* Must be first. */
+
+    /* The creator sets these fields and zeroes the others. */
+    struct backend_conn *conn;
+    struct http2_context context;
+    pawl_error *error;
+    struct call *call;                         /* the call to complete, or NULL */
+    void (*on_finish)(struct etcd_task *task); /* optional */
+    bool no_failover; /* Wait for a slow reply even if there are other endpoints. */
+
+    bool finished;
+    enum op_result result;
+
+    /* The current request. */
+    const struct etcd_method *method;
+    etcd_reply_fn *on_reply;
+    unsigned char *packed; /* kept so that it can be sent again after a login */
+    size_t packed_size;
+    int64_t sent_ns;
+    bool sent_token;
+    unsigned login_generation;
+    int login_retries;
+    ProtobufCMessage **ret_reply; /* If set, it receives the ownership of the reply. */
+    LIST_LINK(etcd_task) link;
+};
+
+struct etcd_login {
+    char token[AUTH_TOKEN_SIZE]; /* empty until the connection logs in */
+    unsigned generation;         /* the number of completed logins */
+    bool running;
+    struct etcd_task task;
+    pawl_error error;
+    LIST_OF(etcd_task) waiting;
+};
+
+struct backend_conn {
+    struct backend *backend;
+    struct http2 *http;
+    size_t endpoint;              /* an index into config.hosts */
+    bool draining;                /* The core should replace this connection. */
+    struct http2_context context; /* describes the current blocking operation */
+    struct etcd_login login;
+
+    LIST_OF(etcd_task) in_flight; /* oldest request first */
+    int64_t failover_timeout_ns;
+    int64_t connected_ns;
+    int64_t replied_ns; /* 0 until the first reply */
+
+    /* At most one task at a time reads the member's clock. */
+    struct etcd_clock_probe *clock_probe;
+    struct etcd_task *clock_task;
+
+    /* See token.h. */
+    bool ready_to_grant;
+    bool clusters_confirmed; /* Endpoints with different cluster IDs have just reported them again.
+                              */
+    struct token_update *token_update;
+};
+
+/* Initializes the task in call->state. `action` and `name` describe it in error messages. */
+struct etcd_task *etcd_task_for_call(struct backend_conn *conn, struct call *call,
+                                     const char *action, const char *name);
+
+/* The following functions can finish the task, so the caller must not use it afterwards. */
+
+void etcd_task_send(struct etcd_task *task, const struct etcd_method *method,
+                    const ProtobufCMessage *request, etcd_reply_fn *on_reply);
+
+/* Reads the member's wall clock, rounded down to a second. The reply points to an int64_t with
+ * microseconds since 1970, which is 0 if the endpoint serves only gRPC. */
+void etcd_task_read_clock(struct etcd_task *task, etcd_reply_fn *on_reply);
+
+void etcd_task_finish(struct etcd_task *task, enum op_result result);
+
+/* Finishes the task with the error "NODE: cannot ACTION 'NAME': REASON". */
+void etcd_task_fail(struct etcd_task *task, enum op_result result, int code, const char *format,
+                    ...) __attribute__((format(printf, 4, 5)));
+void etcd_task_protocol_error(struct etcd_task *task);
+
+/* Starts conn->login.task. */
+void etcd_start_login(struct backend_conn *conn);
+
+/* Fails all tasks with `cause`. If that is NULL, their errors stay empty. */
+void etcd_abandon_tasks(struct backend_conn *conn, const pawl_error *cause);
+
+/* These implement conn_ops. */
+enum conn_status etcd_flush(struct backend_conn *conn, pawl_error *error);
+void etcd_wait_set(struct backend_conn *conn, struct wait_set *set);
+enum conn_status etcd_process(struct backend_conn *conn, const struct wait_set *ready,
+                              pawl_error *error);
+void etcd_explain_timeout(struct backend_conn *conn, const struct call *call, pawl_error *error);
+
+/* Describes a task that has not received its reply. */
+void etcd_task_explain_timeout(const struct etcd_task *task, pawl_error *error);
+#endif
