@@ -211,7 +211,7 @@ void doctor_format_cost(const char *backend, int64_t ttl_ms, char ret[DOCTOR_TEX
                  interval);
     else if (strcmp(backend, "postgresql") == 0)
         snprintf(ret, DOCTOR_TEXT_SIZE,
-                 "per lock: 1 lock table entry, 2 statements; per client: 1 connection per 256 "
+                 "per lock: 1 lock table entry, 2 statements; per client: 1 connection per 1500 "
                  "held locks, 1 per waiter (at most 8), 1 ping every %s",
                  interval);
     else if (strcmp(backend, "etcd") == 0)

@@ -46,6 +46,11 @@ static void on_leftover_check(struct backend_conn *conn, struct pg_query *query)
         pg_pipeline_fail(conn, "the session's locks are unknown after a cancelled statement");
 }
 
+static void handle_missing_lock(struct backend_conn *conn, struct pg_call *state) {
+    pg_pipeline_fail(conn, "the session no longer holds a lock that it acquired");
+    pg_call_finish(conn, state, OP_REJECTED);
+}
+
 static void on_unlock(struct backend_conn *conn, struct pg_query *query) {
     struct pg_call *state = pg_call_of(query);
     if (pg_query_was_skipped(query)) {
@@ -59,7 +64,7 @@ static void on_unlock(struct backend_conn *conn, struct pg_query *query) {
     else if (!pg_query_succeeded(query))
         pg_error_from_result(query->result, conn->node, &conn->failure);
     else if (!result_bool(query->result, 0, 0))
-        pg_pipeline_fail(conn, "the session no longer holds a lock that it acquired");
+        handle_missing_lock(conn, state);
     else
         state->after_unlock(conn, state);
 }

@@ -91,6 +91,14 @@ int64_t count_waiters(void) {
     return sql_server_int(&primary, COUNT_ADVISORY_SQL " AND NOT granted");
 }
 
+static bool has_holders(void *count) {
+    return count_holders() == *(int *)count;
+}
+
+void wait_for_holders(int count) {
+    assert_true(poll_until(has_holders, &count, 30000));
+}
+
 static bool has_waiters(void *count) {
     return count_waiters() == *(int *)count;
 }

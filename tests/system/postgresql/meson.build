@@ -26,6 +26,7 @@ postgresql_tests = {
   'postgresql_install': 'install.c',
   'postgresql_loss': 'loss.c',
   'postgresql_names': 'names.c',
+  'postgresql_pipeline': 'pipeline.c',
   'postgresql_pooler': 'pooler.c',
   'postgresql_protect': 'protect.c',
   'postgresql_queue': 'queue.c',

@@ -99,6 +99,49 @@ static bool has_token(void *lock) {
     return pawl_token(lock) > 0;
 }
 
+static int acquire_shared(pawl_client *client, int64_t wait_ms, pawl_lock **ret) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.shared = true;
+    options.wait_ms = wait_ms;
+    return pawl_acquire(client, "report", &options, ret, &last_error);
+}
+
+static void assert_writer_keeps_priority(const char *url) {
+    pawl_client *reader = open_client(url, 0);
+    pawl_client *writer = open_client(url, 0);
+    pawl_client *late_reader = open_client(url, 0);
+    pawl_lock *reading;
+    pawl_lock *writing;
+    pawl_lock *lock;
+    assert_ok(acquire_shared(reader, 10000, &reading));
+    assert_ok(pawl_acquire_async(writer, "report", NULL, NULL, &writing, &last_error));
+    wait_for_waiters(1);
+
+    /* This wait outlasts the writer's first slice. The server would also let the first reader's
+     * session pass the queue. */
+    assert_int_equal(acquire_shared(late_reader, 1500, &lock), PAWL_ETIMEOUT);
+    assert_int_equal(acquire_shared(reader, 0, &lock), PAWL_EBUSY);
+
+    release(reading);
+    assert_int_equal(wait_for_event(writer).type, PAWL_EVENT_GRANTED);
+    release(writing);
+    assert_ok(acquire_shared(late_reader, 10000, &reading));
+
+    /* A writer that gives up admits readers again. */
+    assert_int_equal(acquire(writer, "report", 300, &lock), PAWL_ETIMEOUT);
+    assert_ok(acquire_shared(reader, 10000, &lock));
+
+    pawl_close(late_reader);
+    pawl_close(writer);
+    pawl_close(reader);
+}
+
+static void test_later_readers_do_not_overtake_a_waiting_writer(void **state) {
+    (void)state;
+    assert_writer_keeps_priority(primary.url);
+    assert_writer_keeps_priority(url_with(primary.url, "token=off"));
+}
+
 static void test_a_waiter_receives_its_token_after_the_lock(void **state) {
     (void)state;
     pawl_client *holder = open_client(primary.url, 0);
@@ -189,6 +232,7 @@ int main(void) {
         cmocka_unit_test(test_a_killed_waiter_leaves_the_queue),
         cmocka_unit_test(test_waiters_do_not_block_create_index_concurrently),
         cmocka_unit_test(test_a_held_lock_keeps_no_transaction_open),
+        cmocka_unit_test(test_later_readers_do_not_overtake_a_waiting_writer),
         cmocka_unit_test(test_a_waiter_receives_its_token_after_the_lock),
         cmocka_unit_test(test_a_lock_is_released_if_issuing_its_token_fails),
     };

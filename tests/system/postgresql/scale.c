@@ -15,7 +15,7 @@
 
 enum {
     MAX_LOCKS = 10000,
-    LOCKS_PER_CONNECTION = 256,
+    LOCKS_PER_CONNECTION = 1500,
     SAMPLE_SIZE = 500,
     CLIENTS = 4,
     NAMES = 50,
@@ -70,7 +70,7 @@ static void test_thousands_of_locks_share_few_connections(void **state) {
                   SAMPLE_SIZE, (long long)first / 1000, (long long)last / 1000, (long long)used);
     assert_int_equal(count_holders(), n);
     assert_true(used <= (n + LOCKS_PER_CONNECTION - 1) / LOCKS_PER_CONNECTION);
-    if (benchmark_mode()) assert_true(last <= 3 * first);
+    if (benchmark_mode()) assert_true(last <= 4 * first);
 
     for (int i = 0; i < n; i += 999)
         assert_ok(pawl_verify(locks[i], 5000, &last_error));

@@ -53,16 +53,17 @@ static const char *explain_plan(PGconn *conn, const char *sql, const char *argum
 
 /* Asserts that the plan is a single CASE expression that locks, issues a token and then flushes. */
 static void assert_evaluation_order(const char *text, bool flush) {
-    const char *const steps[] = {
-        "Output: CASE WHEN ", "pg_try_advisory_lock", "nextval('pawl.token'",
-        "WHEN (pg_current_wal_flush_lsn() >= pg_current_wal_insert_lsn()) THEN lastval()",
-        "WHEN (pg_logical_emit_message(true, 'pawl'"};
+    const char *const steps[] = {"Output: CASE WHEN ", "pg_try_advisory_xact_lock",
+                                 "nextval('pawl.token'",
+                                 "(pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn())",
+                                 "pg_logical_emit_message(true, 'pawl'"};
     const char *cursor = text;
     for (int i = 0; i < (flush ? 5 : 3); i++) {
         const char *found = strstr(cursor, steps[i]);
         if (!found || strstr(found + 1, steps[i])) fail_msg("step %d:\n%s", i, text);
         cursor = found;
     }
+    assert_non_null(strstr(cursor, "WHEN pg_try_advisory_lock")); /* the session lock is last */
     assert_int_equal(strncmp(text, "Result\n", 7), 0);
     assert_null(strstr(text, "->")); /* no other node */
     assert_ptr_equal(strchr(strstr(text, "Output:"), '\n'), strrchr(text, '\n'));
