@@ -7,441 +7,388 @@
  * 3. If the attempt fails, release the lock wherever it may have been granted.
  *
  * Safety does not depend on which proposals arrive in time. However, all votes must come from one
- * epoch, so a failed attempt that discovers a newer epoch is repeated in that epoch. */
+ * epoch, so a failed attempt that discovers a newer epoch is repeated in that epoch.
+ *
+ * After a success, the remaining replies show which instances need a repair. */
 #include "backends/redlock/acquire.h"
 #include "backends/redlock/conn.h"
 #include "backends/redlock/errors.h"
-#include "backends/redlock/fanout.h"
-#include "backends/redlock/keys.h"
-#include "backends/redlock/lock.h"
 #include "backends/redlock/recovery.h"
+#include "backends/redlock/release.h"
+#include "backends/redlock/repair.h"
+#include "backends/redlock/votes.h"
 #include "base/token.h"
 #include "os/clock.h"
-#include "os/random.h"
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#define EPOCH_ATTEMPTS_MAX 3
+#define ATTEMPTS_MAX 4 /* per call, while epochs change or instances are being recovered */
 
-/* These constants determine when a waiter retries if it receives no notification. */
-#define POLL_INTERVAL_MS 75
-#define QUEUED_RETRY_MAX_MS 5000
-#define NO_HOLDER_RETRY_MS 500
-#define EXPIRY_SLACK_MS 2
-#define STAGGER_MS 100 /* per queue position */
-#define STAGGER_POSITIONS_MAX 1000
-#define SPLIT_RETRY_MIN_MS 3
-#define SPLIT_RETRY_BASE_MS INT64_C(12)
-#define SPLIT_RETRY_DOUBLINGS_MAX 4
+/* Concurrent hints are this far apart, so that they overtake a floor that has moved ahead. */
+#define CONCURRENT_HINT_STEP 4
 
-/* The elements of the reply of acquire.lua for a busy lock. */
-enum { BUSY_COUNTER, BUSY_REMAINING_MS, BUSY_POSITION, BUSY_VALUE, BUSY_FIELDS };
+struct acquisition {
+    struct fanout fanout;
+    struct call *call; /* valid until it completes */
+    int attempts;
+    bool recovered; /* the call has waited for a recovery */
 
-enum vote_type { VOTE_NONE, VOTE_GRANTED, VOTE_BUSY, VOTE_ABSTAINED, VOTE_ERROR };
-
-struct vote {
-    enum vote_type type;
-    uint64_t token;
-    int64_t remaining_ms;
+    /* The current attempt. */
+    struct redlock_grant *grant;
+    char epoch[EPOCH_LEN + 1];
+    struct votes votes;
+    node_set unknown; /* these instances may have the lock, although they have not voted for it */
+    bool wrong_epoch;
+    bool commit_refused;
+    enum op_result failure;
 };
 
-struct attempt {
-    struct backend_conn *conn;
-    struct lock_request *request;
-    bool queue;
-    unsigned number;
-
-    struct redlock_keys keys;
-    char value[RESP_OWNER_LEN + RESP_TIME_LEN + HOLDER_INFO_SIZE];
+/* Storage for the optional arguments of acquire.lua and release.lua. */
+struct queue_args {
     char member[QUEUE_MEMBER_SIZE];
     char score[DECIMAL_SIZE];
-
-    node_set reached; /* acquire.lua was sent to these instances */
-    struct vote votes[NODES_MAX];
-    redisReply *busy_replies[NODES_MAX];
-    int granted_count;
-    int busy_count;
-    int queued_count;
-    bool epoch_changed; /* an immediate retry may succeed */
-    uint64_t token;     /* 0 until a quorum agrees */
 };
+
+static void start_attempt(struct acquisition *acquisition);
+
+static struct redlock_request *request_state(const struct acquisition *acquisition) {
+    return acquisition->call->request->priv;
+}
+
+static void free_acquisition(void *data) {
+    struct acquisition *acquisition = data;
+
+    fanout_destroy(&acquisition->fanout);
+    fanout_free_replies(acquisition->votes.busy_replies);
+    redlock_grant_unref(acquisition->grant);
+    free(acquisition);
+}
+
+static void finish(struct acquisition *acquisition, enum op_result result) {
+    call_complete(acquisition->call, result);
+    free_acquisition(acquisition);
+}
+
+static void add_queue_args(const struct acquisition *acquisition, struct fanout_request *request,
+                           struct queue_args *args) {
+    if (!acquisition->call->queue) return;
+
+    keys_format_member(acquisition->votes.backend, acquisition->call->request, args->member);
+    resp_arg_string(&request->args, args->member);
+    fanout_add_number(request, request_state(acquisition)->queued_at_ms, args->score);
+}
+
+/* --- hints --- */
 
 static void remember_token(struct backend *backend, uint64_t token) {
     /* As a hint, a value far ahead of the clock would waste the token range. */
-    if (token > (uint64_t)(clock_wall_us() + TOKEN_DAY_US)) return;
-
-    uint64_t highest = atomic_load_explicit(&backend->highest_token, memory_order_relaxed);
-    while (token > highest &&
-           !atomic_compare_exchange_weak(&backend->highest_token, &highest, token))
-        continue;
+    if (token > backend->highest_token && token <= (uint64_t)(clock_wall_us() + TOKEN_DAY_US))
+        redlock_raise(&backend->highest_token, token);
 }
 
-/* Returns a value above all known tokens, so that all instances propose the same one. An instance
- * that proposes a higher token than the final one cannot renew the lock, which reduces the number
- * of failures that the lock survives. */
-static uint64_t token_hint(const struct backend_conn *conn) {
-    uint64_t highest = atomic_load_explicit(&conn->backend->highest_token, memory_order_relaxed);
-
-    for (int i = 0; i < conn->backend->node_count; i++) {
-        const struct redlock_node *node = &conn->nodes[i];
-        if (!node->needs_recovery && node->floor > highest) highest = node->floor;
-    }
-    return highest ? highest + 1 : 0;
-}
-
-static bool is_busy_reply(const redisReply *reply) {
-    return reply->type == REDIS_REPLY_ARRAY && reply->elements == BUSY_FIELDS &&
-           reply->element[BUSY_COUNTER]->str && reply->element[BUSY_VALUE]->str;
-}
-
-/* Takes ownership of the reply. */
-static void record_vote(struct attempt *attempt, int i, redisReply *reply) {
-    struct backend_conn *conn = attempt->conn;
-    struct vote *vote = &attempt->votes[i];
-
-    if (fanout_check_abstention(conn, i, reply, &attempt->epoch_changed)) {
-        vote->type = VOTE_ABSTAINED;
-    } else if (reply->type == REDIS_REPLY_STRING && reply->str[0] == REPLY_GRANTED) {
-        char *end;
-        vote->type = VOTE_GRANTED;
-        vote->token = strtoull(reply->str + 1, &end, 10);
-        vote->remaining_ms = *end == ' ' ? strtoll(end, NULL, 10) : attempt->request->ttl_ms;
-        attempt->granted_count++;
-        remember_token(conn->backend, vote->token);
-    } else if (is_busy_reply(reply)) {
-        vote->type = VOTE_BUSY;
-        attempt->busy_count++;
-        attempt->queued_count += reply->element[BUSY_POSITION]->integer >= 0;
-        attempt->busy_replies[i] = reply;
-        remember_token(conn->backend, strtoull(reply->element[BUSY_COUNTER]->str, NULL, 10));
-        return;
-    } else {
-        vote->type = VOTE_ERROR;
-        redlock_record_bad_reply(conn, i, reply);
-    }
-    freeReplyObject(reply);
-}
-
-static node_set find_supporters(const struct attempt *attempt, uint64_t token) {
-    node_set supporters = 0;
-    for (int i = 0; i < attempt->conn->backend->node_count; i++)
-        if (attempt->votes[i].type == VOTE_GRANTED && attempt->votes[i].token == token)
-            supporters |= node_set_of(i);
-    return supporters;
-}
-
-static bool has_quorum(const struct attempt *attempt, uint64_t token) {
-    return node_set_count(find_supporters(attempt, token)) >= attempt->conn->backend->quorum;
-}
-
-static uint64_t highest_proposal(const struct attempt *attempt) {
-    uint64_t highest = 0;
-    for (int i = 0; i < attempt->conn->backend->node_count; i++)
-        if (attempt->votes[i].token > highest) highest = attempt->votes[i].token;
-    return highest;
-}
-
-/* Returns the instances that granted the lock or have not replied to the request. */
-static node_set find_possible_grants(const struct attempt *attempt) {
-    node_set nodes = 0;
-    for (int i = 0; i < attempt->conn->backend->node_count; i++) {
-        enum vote_type type = attempt->votes[i].type;
-        if (type == VOTE_GRANTED || (type == VOTE_NONE && node_set_has(attempt->reached, i)))
-            nodes |= node_set_of(i);
-    }
-    return nodes;
-}
-
-/* Returns the instances that abstained because they are in an older epoch. */
-static node_set find_outdated(const struct attempt *attempt) {
-    const struct backend_conn *conn = attempt->conn;
-    node_set nodes = 0;
+/* Returns a value above all known tokens and all hints in flight, so that every instance proposes
+ * it. The attempt then needs neither a commit nor a repair. */
+static uint64_t next_hint(const struct backend_conn *conn) {
+    uint64_t step = list_is_empty(&conn->active.fanouts) ? 1 : CONCURRENT_HINT_STEP;
 
     for (int i = 0; i < conn->backend->node_count; i++)
-        if (attempt->votes[i].type == VOTE_ABSTAINED && !conn->nodes[i].needs_recovery &&
-            epoch_compare(conn->nodes[i].epoch, conn->epoch) < 0)
-            nodes |= node_set_of(i);
-    return nodes;
+        if (!conn->nodes[i].needs_recovery) remember_token(conn->backend, conn->nodes[i].floor);
+    return atomic_fetch_add(&conn->backend->highest_token, step) + step;
 }
 
-static void add_queue_args(struct attempt *attempt, struct fanout_request *call) {
-    if (!attempt->queue) return;
-    resp_arg_string(&call->args, attempt->member);
-    fanout_add_number(call, redlock_queued_at_ms(attempt->request), attempt->score);
+/* --- success --- */
+
+/* Accepts a reply of acquire.lua or of commit.lua. */
+static bool confirms_token(const redisReply *reply, uint64_t token) {
+    if (redlock_is_status_reply(reply, 1)) return reply->str[1] == STATUS_HELD;
+    return redlock_reply_code(reply) == REPLY_GRANTED &&
+           strtoull(reply->str + 1, NULL, 10) <= token;
 }
 
-static void request_proposals(struct attempt *attempt, struct deadline deadline) {
-    struct backend_conn *conn = attempt->conn;
-    struct fanout_request call = FANOUT_SCRIPT(script_acquire, 5);
-    char meta_key[INTERNAL_KEY_SIZE];
-    char ttl[DECIMAL_SIZE];
-    char hint[DECIMAL_SIZE];
+static void on_late_reply(void *data, int node, redisReply **reply) {
+    struct acquisition *acquisition = data;
+    struct fanout *fanout = &acquisition->fanout;
+    struct redlock_grant *grant = acquisition->grant;
+    uint64_t released_on = grant->released_on;
 
-    keys_add_lock(&call.args, &attempt->keys);
-    keys_add_counter(&call.args, &attempt->keys);
-    resp_arg_string(&call.args, keys_metadata(&conn->backend->config, meta_key));
-    keys_add_queue_and_turn(&call.args, &attempt->keys);
-    resp_arg_string(&call.args, attempt->value);
-    fanout_add_number(&call, (uint64_t)attempt->request->ttl_ms, ttl);
-    fanout_add_number(&call, token_hint(conn), hint);
-    fanout_add_epoch(&call, conn);
-    add_queue_args(attempt, &call);
+    if (redlock_reply_code(*reply) == REPLY_GRANTED)
+        remember_token(fanout->conn->backend, strtoull((*reply)->str + 1, NULL, 10));
+    if (fanout_abstained(fanout, node)) recovery_start_in_background(fanout->conn);
 
-    fanout_start(conn, &call, redlock_all_nodes(conn), attempt->request->ttl_ms, deadline);
-    while (!attempt->token && !redlock_blocks_quorum(conn->backend, attempt->busy_count)) {
-        int i;
-        redisReply *reply = fanout_next(conn, &i);
-        if (!reply) break;
-
-        record_vote(attempt, i, reply);
-        if (has_quorum(attempt, attempt->votes[i].token)) attempt->token = attempt->votes[i].token;
+    if (!released_on) {
+        if (!confirms_token(*reply, grant->token))
+            redlock_repair(fanout->conn, &grant, 1, node_set_of(node));
+    } else if (released_on != fanout->conn->id || node_set_has(fanout->resent, node)) {
+        /* The release did not follow on the same link, so it may have arrived first. */
+        redlock_release_late_grant(fanout->conn, grant, node);
     }
-    attempt->reached = conn->fanout.ever_sent;
-
-    /* Commit a higher proposal instead, so that its instance can renew the lock too. */
-    if (highest_proposal(attempt) > attempt->token) attempt->token = 0;
 }
 
-static void commit_highest_proposal(struct attempt *attempt, struct deadline deadline) {
-    struct backend_conn *conn = attempt->conn;
-    uint64_t token = highest_proposal(attempt);
-    node_set supporters = find_supporters(attempt, token);
-    int64_t ttl_ms = attempt->request->ttl_ms;
-    struct fanout_request call = FANOUT_SCRIPT(script_commit, 3);
-    char meta_key[INTERNAL_KEY_SIZE];
-    char ttl_text[DECIMAL_SIZE];
-    char token_text[DECIMAL_SIZE];
+static void succeed(struct acquisition *acquisition) {
+    static const struct fanout_handlers late_handlers = {on_late_reply, free_acquisition};
+    struct fanout *fanout = &acquisition->fanout;
+    struct backend_conn *conn = fanout->conn;
+    struct redlock_request *state = request_state(acquisition);
+    struct redlock_grant *grant = acquisition->grant;
+    struct call *call = acquisition->call;
 
-    resp_arg_string(&call.args, keys_metadata(&conn->backend->config, meta_key));
-    keys_add_lock(&call.args, &attempt->keys);
-    keys_add_counter(&call.args, &attempt->keys);
-    fanout_add_epoch(&call, conn);
-    resp_arg(&call.args, attempt->value, RESP_OWNER_LEN);
-    fanout_add_number(&call, (uint64_t)ttl_ms, ttl_text);
-    fanout_add_number(&call, token, token_text);
+    call->grant->token = grant->token;
+    call->grant->remaining_ms = votes_remaining_ms(&acquisition->votes, grant->token);
+    call->grant->priv = redlock_grant_ref(grant);
+    grant->ceiling = grant->token;
+    grant->expires_at_ns = clock_after_ms(fanout->started_ns, call->grant->remaining_ms);
+    redlock_grant_unref(state->grant);
+    state->grant = redlock_grant_ref(grant);
 
-    fanout_start(conn, &call, find_possible_grants(attempt) & ~supporters, ttl_ms, deadline);
-    conn->fanout.required_replies = conn->backend->quorum - node_set_count(supporters);
-    while (!has_quorum(attempt, token)) {
-        int i;
-        AUTO_REPLY reply = fanout_next(conn, &i);
-        if (!reply) return;
-        if (fanout_check_abstention(conn, i, reply, &attempt->epoch_changed)) continue;
+    strcpy(call->warning, conn->warning);
+    *conn->warning = 0;
+    call_complete(call, OP_OK);
 
-        /* A commit restarts the lease, so the full TTL remains. */
-        if (redlock_is_status_reply(reply, 1) && reply->str[1] == STATUS_HELD)
-            attempt->votes[i] = (struct vote){VOTE_GRANTED, token, ttl_ms};
+    node_set lacking = redlock_all_nodes(conn) & ~acquisition->votes.granted;
+    lacking &= ~(fanout_pending(fanout) | fanout->failed);
+    if (lacking) recovery_start_in_background(conn);
+    redlock_repair(conn, &grant, 1, lacking);
+    fanout_continue_in_background(fanout, &late_handlers);
+}
+
+/* --- failure --- */
+
+static bool should_retry(const struct acquisition *acquisition) {
+    const struct backend_conn *conn = acquisition->fanout.conn;
+
+    if (acquisition->failure == OP_REJECTED || acquisition->attempts == ATTEMPTS_MAX) return false;
+    if (conn->closing || clock_now_ns() >= acquisition->fanout.deadline_ns) return false;
+    return acquisition->wrong_epoch || (!acquisition->recovered && recovery_may_help(conn));
+}
+
+static void on_rolled_back(void *data) {
+    struct acquisition *acquisition = data;
+
+    if (should_retry(acquisition))
+        start_attempt(acquisition);
+    else
+        finish(acquisition, acquisition->failure);
+}
+
+static void roll_back(struct acquisition *acquisition, node_set targets) {
+    static const struct fanout_handlers handlers = {.end = on_rolled_back};
+    struct release_request script;
+    struct queue_args queue_args;
+
+    redlock_prepare_release(acquisition->votes.backend, acquisition->grant, &script);
+    add_queue_args(acquisition, &script.request, &queue_args);
+    fanout_start(&acquisition->fanout, &script.request, targets, 0, &handlers);
+    fanout_narrow(&acquisition->fanout, acquisition->votes.granted);
+}
+
+/* If instances in another epoch could change the result, the lock is not known to be busy. */
+static bool is_busy(const struct acquisition *acquisition) {
+    const struct votes *votes = &acquisition->votes;
+
+    if (node_set_count(votes->granted | votes->busy) < votes->backend->quorum) return false;
+    if (redlock_blocks_quorum(votes->backend, node_set_count(votes->busy))) return true;
+    return !acquisition->wrong_epoch && (votes->busy || acquisition->commit_refused);
+}
+
+static void fail(void *data) {
+    struct acquisition *acquisition = data;
+    struct redlock_request *state = request_state(acquisition);
+    struct call *call = acquisition->call;
+    node_set possible_grants = acquisition->votes.granted | acquisition->unknown;
+
+    if (possible_grants) acquisition->failure = OP_INDETERMINATE;
+    if (acquisition->fanout.conn->closing) {
+        strcpy(state->interrupted_epoch, acquisition->epoch);
+        finish(acquisition, acquisition->failure);
+        return;
     }
-    attempt->token = token;
-}
 
-static void roll_back(struct attempt *attempt, struct deadline deadline) {
-    struct backend_conn *conn = attempt->conn;
-    struct lock_request *request = attempt->request;
-    node_set targets = find_possible_grants(attempt);
+    if (is_busy(acquisition)) {
+        acquisition->failure = OP_REJECTED;
+        votes_fill_busy_info(&acquisition->votes, state->attempt, &call->busy);
+    } else {
+        redlock_explain_failure(&acquisition->fanout, &call->error);
+    }
 
     /* The next attempt needs a new owner value. Otherwise a delayed release could delete its lock,
      * or a delayed grant of this attempt could be counted in another epoch. */
-    if (targets || attempt->epoch_changed)
-        redlock_set_request_state(request, attempt->number + 1, redlock_queued_at_ms(request));
-    if (!targets) return;
-
-    struct fanout_request call = FANOUT_SCRIPT(script_release, 3);
-    char channel[INTERNAL_KEY_SIZE];
-    keys_add_lock(&call.args, &attempt->keys);
-    keys_add_queue_and_turn(&call.args, &attempt->keys);
-    resp_arg(&call.args, attempt->value, RESP_OWNER_LEN);
-    resp_arg_string(&call.args, "");
-    resp_arg_string(&call.args, keys_channel(&conn->backend->config, "", channel));
-    add_queue_args(attempt, &call);
-
-    fanout_start(conn, &call, targets, request->ttl_ms, deadline);
-    conn->fanout.required_replies = 0;
-    redisReply *reply;
-    int i;
-    while ((reply = fanout_next(conn, &i)))
-        freeReplyObject(reply);
+    if (possible_grants || acquisition->wrong_epoch) state->attempt++;
+    if (possible_grants)
+        roll_back(acquisition, possible_grants);
+    else
+        on_rolled_back(acquisition);
 }
 
-/* Returns the longest time for which a quorum still has the lock. */
-static int64_t quorum_remaining_ms(const struct attempt *attempt) {
-    const struct backend *backend = attempt->conn->backend;
-    node_set supporters = find_supporters(attempt, attempt->token);
-    int64_t longest_ms = 0;
+/* --- commit --- */
 
-    for (int i = 0; i < backend->node_count; i++) {
-        if (!node_set_has(supporters, i)) continue;
+static void on_commit_reply(void *data, int node, redisReply **reply) {
+    struct acquisition *acquisition = data;
+    struct fanout *fanout = &acquisition->fanout;
+    const struct redlock_grant *grant = acquisition->grant;
 
-        int64_t candidate_ms = attempt->votes[i].remaining_ms;
-        int count = 0;
-        for (int j = 0; j < backend->node_count; j++)
-            count += node_set_has(supporters, j) && attempt->votes[j].remaining_ms >= candidate_ms;
-        if (count >= backend->quorum) longest_ms = max_i64(longest_ms, candidate_ms);
-    }
-    return longest_ms;
-}
+    if (fanout->wrong_epoch) acquisition->wrong_epoch = true;
+    if (fanout_abstained(fanout, node)) return;
 
-static enum op_result fill_grant(const struct attempt *attempt, struct lock_grant *ret,
-                                 pawl_error *error) {
-    struct redlock_grant *state = malloc(sizeof *state);
-    if (!state) return redlock_out_of_memory(error);
-
-    snprintf(state->owner, sizeof state->owner, "%.*s", RESP_OWNER_LEN, attempt->value);
-    ret->token = attempt->token;
-    ret->remaining_ms = quorum_remaining_ms(attempt);
-    ret->pinned_conn = NULL;
-    ret->priv = state;
-    return OP_OK;
-}
-
-/* Compares two lock values. All attempts of one request count as the same holder. */
-static bool is_same_holder(const redisReply *left, const redisReply *right) {
-    if (left->len < RESP_GRANT_LEN || right->len < RESP_GRANT_LEN)
-        return strcmp(left->str, right->str) == 0;
-    return memcmp(left->str + RESP_VALUE_OWNER_OFFSET, right->str + RESP_VALUE_OWNER_OFFSET,
-                  OWNER_PREFIX_LEN) == 0;
-}
-
-struct busy_summary {
-    const redisReply *holder; /* the most frequent lock value, or NULL */
-    int holder_votes;
-    int64_t max_remaining_ms;
-    int64_t max_position;
-};
-
-static struct busy_summary summarize_busy_replies(const struct attempt *attempt) {
-    redisReply *const *replies = attempt->busy_replies;
-    int node_count = attempt->conn->backend->node_count;
-    struct busy_summary summary = {.max_position = -1};
-
-    for (int i = 0; i < node_count; i++) {
-        if (!replies[i]) continue;
-
-        redisReply **fields = replies[i]->element;
-        int votes = 0;
-        for (int j = 0; j < node_count; j++)
-            votes +=
-                replies[j] && is_same_holder(fields[BUSY_VALUE], replies[j]->element[BUSY_VALUE]);
-        if (votes > summary.holder_votes) {
-            summary.holder = fields[BUSY_VALUE];
-            summary.holder_votes = votes;
-        }
-        summary.max_remaining_ms =
-            max_i64(summary.max_remaining_ms, fields[BUSY_REMAINING_MS]->integer);
-        summary.max_position = max_i64(summary.max_position, fields[BUSY_POSITION]->integer);
-    }
-    return summary;
-}
-
-static void fill_busy_info(const struct attempt *attempt, struct lock_busy_info *ret) {
-    const struct backend *backend = attempt->conn->backend;
-    struct busy_summary busy = summarize_busy_replies(attempt);
-    bool foreign = busy.holder && !resp_value_is_lock(busy.holder->str, busy.holder->len);
-
-    *ret =
-        (struct lock_busy_info){.wake_fd = -1, .queued = attempt->queued_count >= backend->quorum};
-    ret->foreign = foreign;
-    if (busy.holder && !foreign)
-        snprintf(ret->holder, sizeof ret->holder, "%s", busy.holder->str + RESP_VALUE_INFO_OFFSET);
-
-    int64_t stagger_ms = min_i64(busy.max_position, STAGGER_POSITIONS_MAX) * STAGGER_MS;
-    if (attempt->granted_count) {
-        /* Competing clients split the votes. A random delay lets one of them win next time. */
-        int64_t doublings = min_i64(attempt->number, SPLIT_RETRY_DOUBLINGS_MAX);
-        ret->retry_after_ms = random_between(SPLIT_RETRY_MIN_MS, SPLIT_RETRY_BASE_MS << doublings);
-    } else if (ret->queued && !redlock_blocks_quorum(backend, busy.holder_votes)) {
-        ret->retry_after_ms = NO_HOLDER_RETRY_MS + stagger_ms;
-    } else if (ret->queued && !foreign) {
-        ret->retry_after_ms =
-            min_i64(busy.max_remaining_ms, QUEUED_RETRY_MAX_MS) + EXPIRY_SLACK_MS + stagger_ms;
-    } else if (busy.max_remaining_ms < POLL_INTERVAL_MS) {
-        ret->retry_after_ms = busy.max_remaining_ms + EXPIRY_SLACK_MS;
+    if (!redlock_is_status_reply(*reply, 1)) {
+        fanout_record_bad_reply(fanout, node, *reply);
+    } else if ((*reply)->str[1] == STATUS_HELD) {
+        /* A commit restarts the lease, so the full TTL remains. */
+        votes_record_grant(&acquisition->votes, node, grant->token, grant->ttl_ms);
+        if (votes_have_quorum(&acquisition->votes, grant->token)) succeed(acquisition);
     } else {
-        ret->retry_after_ms = POLL_INTERVAL_MS;
+        acquisition->commit_refused = true;
     }
 }
 
-static enum op_result run_attempt(struct attempt *attempt, struct deadline deadline,
-                                  struct lock_grant *ret, struct lock_busy_info *ret_busy,
-                                  pawl_error *error) {
-    struct backend_conn *conn = attempt->conn;
-    const struct deadline no_wait = {.at_ns = 0, .cancel_fd = deadline.cancel_fd};
-    int quorum = conn->backend->quorum;
+static void commit(struct acquisition *acquisition) {
+    static const struct fanout_handlers handlers = {on_commit_reply, fail};
+    const struct backend *backend = acquisition->votes.backend;
+    const struct redlock_grant *grant = acquisition->grant;
+    struct fanout_request request;
+    struct redlock_keys keys;
+    char ttl[DECIMAL_SIZE];
+    char token[DECIMAL_SIZE];
 
-    request_proposals(attempt, deadline);
-    bool cancelled = redlock_check_cancelled(conn, error);
-    if (!attempt->token && !cancelled && attempt->granted_count >= quorum)
-        commit_highest_proposal(attempt, deadline);
+    fanout_request_init(&request, &script_commit, 3);
+    keys_for_lock(backend, grant->name, grant->name_len, &keys);
+    resp_arg_string(&request.args, backend->meta_key);
+    keys_add_lock(&request.args, &keys);
+    keys_add_counter(&request.args, &keys);
+    fanout_add_epoch(&request, acquisition->epoch);
+    resp_arg(&request.args, grant->value, RESP_OWNER_LEN);
+    fanout_add_number(&request, (uint64_t)grant->ttl_ms, ttl);
+    fanout_add_number(&request, grant->token, token);
 
-    if (attempt->token) {
-        if (fill_grant(attempt, ret, error) != OP_OK) {
-            roll_back(attempt, no_wait);
-            return OP_INDETERMINATE;
-        }
-        remember_token(conn->backend, attempt->token);
-        return OP_OK;
-    }
-
-    /* Build the error first, because the rollback overwrites the errors of the nodes. */
-    int votes = attempt->granted_count + attempt->busy_count;
-    if (!cancelled && (votes < quorum || attempt->epoch_changed))
-        redlock_report_no_quorum(conn, votes, error);
-
-    node_set outdated = find_outdated(attempt);
-    roll_back(attempt, cancelled ? no_wait : deadline);
-    if (outdated) recovery_update_epoch(conn, outdated);
-
-    if (attempt->epoch_changed || cancelled) return OP_INDETERMINATE;
-    if (votes >= quorum) {
-        fill_busy_info(attempt, ret_busy);
-        return OP_REJECTED;
-    }
-    attempt->epoch_changed = outdated != 0;
-    return find_possible_grants(attempt) ? OP_INDETERMINATE : OP_FAILED;
+    node_set supporters = votes_supporters(&acquisition->votes, grant->token);
+    node_set targets = (acquisition->votes.granted | acquisition->unknown) & ~supporters;
+    fanout_start(&acquisition->fanout, &request, targets,
+                 backend->quorum - node_set_count(supporters), &handlers);
 }
 
-static void prepare_attempt(struct attempt *attempt) {
-    const struct backend *backend = attempt->conn->backend;
-    struct lock_request *request = attempt->request;
-    int64_t now_ms = clock_wall_us() / 1000;
+/* --- proposals --- */
 
-    attempt->number = redlock_attempt_number(request);
-    if (attempt->queue && !redlock_queued_at_ms(request))
-        redlock_set_request_state(request, attempt->number, (uint64_t)now_ms);
+static void choose_token(void *data) {
+    struct acquisition *acquisition = data;
+    const struct fanout *fanout = &acquisition->fanout;
+    const struct votes *votes = &acquisition->votes;
 
-    keys_for_lock(backend, request, &attempt->keys);
-    keys_format_member(backend, request, attempt->member);
-    keys_format_owner(backend, request, attempt->number, attempt->value);
-    snprintf(attempt->value + RESP_OWNER_LEN, sizeof attempt->value - RESP_OWNER_LEN, "%0*lld%s",
-             RESP_TIME_LEN, (long long)now_ms, request->holder_info ? request->holder_info : "");
+    acquisition->unknown |= fanout_pending(fanout) | fanout->interrupted;
+    acquisition->wrong_epoch = fanout->wrong_epoch != 0;
+    acquisition->grant->token = votes_highest_proposal(votes);
+
+    if (votes_have_quorum(votes, acquisition->grant->token))
+        succeed(acquisition);
+    else if (node_set_count(votes->granted) >= votes->backend->quorum)
+        commit(acquisition);
+    else
+        fail(acquisition);
 }
 
-enum op_result redlock_acquire(struct backend_conn *conn, struct lock_request *request, bool queue,
-                               struct deadline deadline, struct lock_grant *ret,
-                               struct lock_busy_info *ret_busy, pawl_error *error) {
-    enum op_result result = OP_INDETERMINATE;
-    pawl_error last_error = PAWL_ERROR_INIT;
+static void on_proposal(void *data, int node, redisReply **reply) {
+    struct acquisition *acquisition = data;
+    struct fanout *fanout = &acquisition->fanout;
+    struct votes *votes = &acquisition->votes;
+    int quorum = votes->backend->quorum;
 
-    redlock_set_action(conn, "acquire", request->name);
-    recovery_run(conn, deadline);
-
-    for (int n = 0; n < EPOCH_ATTEMPTS_MAX; n++) {
-        struct attempt attempt = {.conn = conn, .request = request, .queue = queue};
-        prepare_attempt(&attempt);
-        result = run_attempt(&attempt, deadline, ret, ret_busy, &last_error);
-        fanout_free_replies(attempt.busy_replies);
-
-        if (result == OP_OK && *conn->warning) {
-            error_set(error, PAWL_OK, NULL, "%s", conn->warning);
-            *conn->warning = 0;
-        }
-        if (result == OP_OK || result == OP_REJECTED) return result;
-        if (!attempt.epoch_changed || clock_now_ns() >= deadline.at_ns) break;
-
-        for (int i = 0; i < conn->backend->node_count; i++)
-            epoch_adopt(conn, conn->nodes[i].epoch);
+    if (fanout_abstained(fanout, node)) return;
+    if (!votes_record(votes, node, reply, acquisition->grant->ttl_ms)) {
+        fanout_record_bad_reply(fanout, node, *reply);
+        return;
     }
-    error_copy(error, &last_error);
-    return result;
+    remember_token(fanout->conn->backend, votes->tokens[node]);
+
+    bool refused = redlock_blocks_quorum(votes->backend, node_set_count(votes->busy)) &&
+                   node_set_count(votes->granted | votes->busy) >= quorum;
+    if (refused || votes_have_quorum(votes, votes->tokens[node])) choose_token(acquisition);
+}
+
+/* Returns false if out of memory. */
+static bool reset_attempt(struct acquisition *acquisition) {
+    const struct backend_conn *conn = acquisition->fanout.conn;
+    struct redlock_request *state = request_state(acquisition);
+
+    redlock_grant_unref(acquisition->grant);
+    acquisition->grant = redlock_grant_new(conn->backend, acquisition->call->request);
+    if (!acquisition->grant) return false;
+
+    fanout_free_replies(acquisition->votes.busy_replies);
+    acquisition->votes = (struct votes){.backend = conn->backend};
+    acquisition->commit_refused = false;
+    acquisition->call->error.code = PAWL_OK;
+
+    bool resumed = *state->interrupted_epoch;
+    acquisition->unknown = resumed ? redlock_all_nodes(conn) : 0;
+    strcpy(acquisition->epoch, resumed ? state->interrupted_epoch : recovery_current_epoch(conn));
+    *state->interrupted_epoch = 0;
+    return true;
+}
+
+static void request_proposals(void *data) {
+    static const struct fanout_handlers handlers = {on_proposal, choose_token};
+    struct acquisition *acquisition = data;
+    struct backend_conn *conn = acquisition->fanout.conn;
+
+    acquisition->fanout.awaits_recovery = false;
+    if (!reset_attempt(acquisition)) {
+        redlock_out_of_memory(&acquisition->call->error);
+        finish(acquisition, acquisition->failure);
+        return;
+    }
+
+    const struct redlock_grant *grant = acquisition->grant;
+    struct fanout_request request;
+    struct redlock_keys keys;
+    struct queue_args queue_args;
+    char ttl[DECIMAL_SIZE];
+    char hint[DECIMAL_SIZE];
+
+    fanout_request_init(&request, &script_acquire, 5);
+    keys_for_lock(conn->backend, grant->name, grant->name_len, &keys);
+    keys_add_lock(&request.args, &keys);
+    keys_add_counter(&request.args, &keys);
+    resp_arg_string(&request.args, conn->backend->meta_key);
+    keys_add_queue_and_turn(&request.args, &keys);
+    resp_arg_string(&request.args, grant->value);
+    fanout_add_number(&request, (uint64_t)grant->ttl_ms, ttl);
+    fanout_add_number(&request, next_hint(conn), hint);
+    fanout_add_epoch(&request, acquisition->epoch);
+    add_queue_args(acquisition, &request, &queue_args);
+    fanout_start(&acquisition->fanout, &request, redlock_all_nodes(conn), conn->backend->quorum,
+                 &handlers);
+}
+
+static void start_attempt(struct acquisition *acquisition) {
+    static const struct fanout_handlers handlers = {.end = request_proposals};
+    struct fanout *fanout = &acquisition->fanout;
+    bool is_retry = acquisition->attempts++ > 0;
+
+    if (!recovery_start_for_acquire(fanout->conn, is_retry)) {
+        request_proposals(acquisition);
+        return;
+    }
+
+    /* Leave half of the time for the attempt itself. */
+    acquisition->recovered = true;
+    fanout->awaits_recovery = true;
+    fanout_sleep(fanout, redlock_split_deadline(acquisition->call->deadline, 2).at_ns, &handlers);
+}
+
+void redlock_acquire(struct backend_conn *conn, struct call *call) {
+    struct lock_request *request = call->request;
+    if (!request->priv) request->priv = calloc(1, sizeof(struct redlock_request));
+
+    struct redlock_request *state = request->priv;
+    struct acquisition *acquisition = state ? malloc(sizeof *acquisition) : NULL;
+    if (!acquisition) {
+        call_complete(call, redlock_out_of_memory(&call->error));
+        return;
+    }
+
+    if (call->queue && !state->queued_at_ms) state->queued_at_ms = (uint64_t)clock_wall_us() / 1000;
+    *acquisition = (struct acquisition){.call = call, .failure = OP_FAILED};
+    fanout_init_call(&acquisition->fanout, conn, call, "acquire", request, acquisition);
+
+    /* At the deadline, the attempt rolls back, so that its partial grants block no other client. */
+    acquisition->fanout.deadline_ns = call->deadline.at_ns;
+    start_attempt(acquisition);
 }

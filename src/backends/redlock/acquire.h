@@ -3,7 +3,5 @@
 #define PAWL_BACKENDS_REDLOCK_ACQUIRE_H
 #include "backends/redlock/redlock.h"
 
-enum op_result redlock_acquire(struct backend_conn *conn, struct lock_request *request, bool queue,
-                               struct deadline deadline, struct lock_grant *ret,
-                               struct lock_busy_info *ret_busy, pawl_error *error);
+call_submit_fn redlock_acquire;
 #endif

@@ -2,10 +2,10 @@
  * only if no owner could reach a quorum, even with all instances that did not vote. Any other state
  * is an error. Listing never changes a lock or initializes an instance. */
 #include "backends/redlock/admin.h"
+#include "backends/redlock/conn.h"
 #include "backends/redlock/errors.h"
-#include "backends/redlock/fanout.h"
 #include "backends/redlock/keys.h"
-#include "backends/redlock/recovery.h"
+#include "backends/redlock/tokens.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -67,6 +67,13 @@ static bool is_same_owner(const redisReply *left, const redisReply *right) {
                   RESP_OWNER_LEN) == 0;
 }
 
+/* A repaired lock starts with a higher proposal, and ends with a NUL byte and the token. */
+static uint64_t stored_token(const redisReply *value) {
+    size_t suffix_offset = strlen(value->str) + 1;
+    bool repaired = value->len == suffix_offset + RESP_TOKEN_LEN;
+    return resp_parse_digits(value->str + (repaired ? suffix_offset : 0), RESP_TOKEN_LEN);
+}
+
 static struct candidate find_leader(const struct backend *backend, redisReply *values[]) {
     struct candidate leader = {0};
 
@@ -77,7 +84,7 @@ static struct candidate find_leader(const struct backend *backend, redisReply *v
             candidate.votes++;
             if (!is_pawl_lock(values[j])) continue;
 
-            uint64_t token = resp_parse_digits(values[j]->str, RESP_TOKEN_LEN);
+            uint64_t token = stored_token(values[j]);
             if (token > candidate.token) candidate.token = token;
         }
         if (candidate.votes > leader.votes) leader = candidate;
@@ -94,12 +101,12 @@ static redisReply *detach_element(redisReply *array, size_t i) {
     return element;
 }
 
-static void collect_entries(struct backend_conn *conn, struct lock_view views[], int n) {
-    redisReply *reply;
-    int node;
-
-    while ((reply = fanout_next(conn, &node))) {
-        if (reply->type == REDIS_REPLY_ERROR) redlock_record_bad_reply(conn, node, reply);
+static void collect_entries(struct backend_conn *conn, redisReply *replies[NODES_MAX],
+                            struct lock_view views[], int n) {
+    for (int node = 0; node < conn->backend->node_count; node++) {
+        redisReply *reply = replies[node];
+        if (!reply) continue;
+        if (reply->type == REDIS_REPLY_ERROR) fanout_record_bad_reply(&conn->fanout, node, reply);
 
         for (int i = 0; i < n; i++) {
             AUTO_REPLY entry = detach_element(reply, (size_t)i);
@@ -122,7 +129,7 @@ static void count_votes(struct backend_conn *conn, node_set voters, struct lock_
                 view->voters++;
                 continue;
             }
-            redlock_record_bad_reply(conn, i, view->values[i]);
+            fanout_record_bad_reply(&conn->fanout, i, view->values[i]);
             view->wrong_type++;
         }
         freeReplyObject(view->values[i]);
@@ -138,21 +145,24 @@ static void read_locks(struct backend_conn *conn, const char *const names[], int
     memset(ret, 0, (size_t)n * sizeof *ret);
 
     if (keys) {
-        struct fanout_request call = FANOUT_SCRIPT(script_list, 2 * n);
+        redisReply *replies[NODES_MAX] = {0};
+        struct fanout_request call;
+
+        fanout_request_init(&call, &script_list, 2 * n);
         for (int i = 0; i < n; i++) {
-            struct lock_request request = {.name = names[i], .name_len = strlen(names[i])};
-            keys_for_lock(conn->backend, &request, &keys[i]);
+            keys_for_lock(conn->backend, names[i], strlen(names[i]), &keys[i]);
             keys_add_lock(&call.args, &keys[i]);
             resp_arg(&call.args, keys[i].base.queue, keys[i].base.queue_length);
         }
-        fanout_start(conn, &call, redlock_all_nodes(conn), 0, fanout_split_deadline(deadline, 2));
-        if (wait_for_all) conn->fanout.required_replies = conn->backend->node_count;
-        collect_entries(conn, ret, n);
+        redlock_run(conn, &call, redlock_all_nodes(conn),
+                    wait_for_all ? ALL_REPLIES : conn->backend->quorum,
+                    redlock_split_deadline(deadline, 2), replies);
+        collect_entries(conn, replies, ret, n);
         free(keys);
     }
 
     /* Check the voters last. An instance that still votes had not lost data when it was read. */
-    node_set voters = recovery_find_voters(conn, wait_for_all, deadline);
+    node_set voters = redlock_find_voters(conn, wait_for_all, deadline);
     for (int i = 0; i < n; i++)
         count_votes(conn, voters, &ret[i]);
 }
@@ -207,12 +217,12 @@ static enum op_result emit_lock(struct listing *listing, const char *name, struc
     if (!is_conclusive(backend, view)) {
         free_view(view);
         read_locks(conn, &name, 1, true, view,
-                   fanout_limit_deadline(listing->deadline, REREAD_TIMEOUT_MS));
+                   redlock_limit_deadline(conn, listing->deadline, REREAD_TIMEOUT_MS));
     }
 
     /* A listing of all locks skips keys of other types. */
     bool wrong_type = redlock_blocks_quorum(backend, view->wrong_type);
-    if (wrong_type && !*conn->lock_name) return OP_OK;
+    if (wrong_type && !*conn->fanout.lock_name) return OP_OK;
 
     if (is_conclusive(backend, view)) {
         if (view->leader.votes >= backend->quorum) emit_holder(listing, name, view);
@@ -283,15 +293,14 @@ static bool scan_node(struct backend_conn *conn, int node, struct name_list *lis
     format_pattern(config->prefix, pattern);
     do {
         struct fanout_request call = {0};
-        for (int i = 0; command[i]; i++)
-            resp_arg_string(&call.args, command[i]);
-        fanout_start(conn, &call, node_set_of(node), 0, deadline);
-        conn->fanout.required_replies = 1;
+        redisReply *replies[NODES_MAX] = {0};
+        resp_args_from_argv(&call.args, command);
+        redlock_run(conn, &call, node_set_of(node), 1, deadline, replies);
 
-        AUTO_REPLY reply = fanout_next(conn, &node);
+        AUTO_REPLY reply = replies[node];
         if (!reply) return false;
         if (reply->type != REDIS_REPLY_ARRAY || reply->elements != 2 || !reply->element[0]->str) {
-            redlock_record_bad_reply(conn, node, reply);
+            fanout_record_bad_reply(&conn->fanout, node, reply);
             return false;
         }
 
@@ -310,7 +319,7 @@ static bool scan_node(struct backend_conn *conn, int node, struct name_list *lis
 static enum op_result scan_quorum(struct backend_conn *conn, struct name_list *list,
                                   struct deadline deadline, pawl_error *error) {
     int quorum = conn->backend->quorum;
-    node_set voters = recovery_find_voters(conn, false, deadline);
+    node_set voters = redlock_find_voters(conn, false, deadline);
     if (node_set_count(voters) < quorum)
         return redlock_report_failure(conn, node_set_count(voters), error);
 
@@ -320,7 +329,7 @@ static enum op_result scan_quorum(struct backend_conn *conn, struct name_list *l
             scanned |= node_set_of(i);
 
     /* An instance that lost its data during the scan does not count. */
-    if (node_set_count(scanned) >= quorum) scanned &= recovery_find_voters(conn, false, deadline);
+    if (node_set_count(scanned) >= quorum) scanned &= redlock_find_voters(conn, false, deadline);
     if (node_set_count(scanned) < quorum)
         return redlock_report_failure(conn, node_set_count(scanned), error);
     return OP_OK;
@@ -366,7 +375,7 @@ enum op_result redlock_list(struct backend_conn *conn, const char *name, lock_re
     int64_t unused_clock_us;
 
     redlock_set_action(conn, name ? "inspect" : "list locks", name ? name : "");
-    recovery_trust_restarted(conn, deadline);
-    if (recovery_all_empty(conn, deadline, &unused_clock_us)) return OP_OK;
+    redlock_trust_restarted(conn, deadline);
+    if (redlock_all_empty(conn, deadline, &unused_clock_us)) return OP_OK;
     return name ? list_batch(&listing, &name, 1, error) : list_all(&listing, error);
 }

@@ -4,9 +4,10 @@
 #include "backends/redlock/conn.h"
 #include "backends/redlock/doctor.h"
 #include "backends/redlock/errors.h"
-#include "backends/redlock/lock.h"
 #include "backends/redlock/notify.h"
-#include "backends/redlock/recovery.h"
+#include "backends/redlock/release.h"
+#include "backends/redlock/renew.h"
+#include "backends/redlock/tokens.h"
 #include "module.h"
 #include "os/random.h"
 #include <stdlib.h>
@@ -84,48 +85,80 @@ static void redlock_close(struct backend *backend, bool forked) {
     free(backend);
 }
 
-static enum op_result redlock_open(const struct url *url, struct backend **ret, pawl_error *error) {
+static enum op_result redlock_open(const struct url *url, struct backend_caps *caps,
+                                   struct backend **ret, pawl_error *error) {
+    (void)caps;
     struct backend *backend = calloc(1, sizeof *backend);
     if (!backend) return redlock_out_of_memory(error);
-
-    unsigned char client_id[RESP_CLIENT_ID_LEN / 2];
-    random_bytes(client_id, sizeof client_id);
-    hex_encode(client_id, sizeof client_id, backend->client_id);
 
     if (parse_url(url, backend, error) != OP_OK) {
         redlock_close(backend, false);
         return OP_FAILED;
     }
+
+    keys_init(backend);
     *ret = backend;
     return OP_OK;
 }
 
-static const struct backend_ops redlock_backend = {
-    .caps = {.scheme = "redlock",
-             .lease_scope = LEASE_SCOPE_LOCK,
-             .notifications = true,
-             .renew_batch = RENEW_BATCH,
-             .ttl_min_ms = 100,
-             .ttl_max_ms = 24 * 3600 * 1000},
+static void redlock_start(struct backend *backend, const struct client_info *client) {
+    unsigned char client_id[RESP_CLIENT_ID_LEN / 2];
+    random_bytes(client_id, sizeof client_id);
+    hex_encode(client_id, sizeof client_id, backend->client_id);
+
+    backend->ttl_ms = client->ttl_ms;
+}
+
+static const struct conn_ops conn_ops = {
     .open = redlock_open,
+    .start = redlock_start,
     .close = redlock_close,
     .connect = redlock_connect,
     .disconnect = redlock_disconnect,
-    .fds = redlock_fds,
+    .flush = redlock_flush,
+    .wait_set = redlock_wait_set,
+    .process = redlock_process,
+    .explain_timeout = redlock_explain_timeout,
+};
+
+static const struct lock_ops lock_ops = {
     .acquire = redlock_acquire,
     .cancel = redlock_cancel,
     .release = redlock_release,
-    .renew = redlock_renew,
     .verify = redlock_verify,
     .free_grant = redlock_free_grant,
+    .free_request = redlock_free_request,
+};
+
+static const struct lease_ops lease_ops = {
+    .renew = redlock_renew,
+};
+
+static const struct notify_ops notify_ops = {
+    .open = redlock_notify_open,
+    .fd = redlock_notify_fd,
+    .read = redlock_notify_read,
+    .close = redlock_notify_close,
+};
+
+static const struct admin_ops admin_ops = {
     .list = redlock_list,
     .doctor = redlock_doctor,
     .tokens = redlock_tokens,
     .init = redlock_init,
-    .init_above = redlock_init_above,
-    .notify_open = redlock_notify_open,
-    .notify_fd = redlock_notify_fd,
-    .notify_read = redlock_notify_read,
-    .notify_close = redlock_notify_close,
+};
+
+static const struct backend_ops redlock_backend = {
+    .caps = {.scheme = "redlock",
+             .lease_scope = LEASE_SCOPE_LOCK,
+             .renew_batch = RENEW_BATCH,
+             .ttl_min_ms = 100,
+             .ttl_max_ms = 24 * 3600 * 1000},
+    .call_state_size = sizeof(struct redlock_call),
+    .conn = &conn_ops,
+    .lock = &lock_ops,
+    .lease = &lease_ops,
+    .notify = &notify_ops,
+    .admin = &admin_ops,
 };
 MODULE_EXPORT_BACKEND(redlock_backend);

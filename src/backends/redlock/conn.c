@@ -1,26 +1,159 @@
 #include "backends/redlock/conn.h"
 #include "backends/redlock/errors.h"
 #include "os/clock.h"
-#include <poll.h>
-#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 #define CONNECT_GRACE_MS 50
 
-int epoch_compare(const char *left, const char *right) {
-    return strncmp(left, right, EPOCH_NUMBER_LEN);
+/* A call completes before its last replies arrive. The next call usually reads them, so the worker
+ * takes over only after this time. */
+#define BACKGROUND_AFTER_MS 10
+
+_Static_assert(NODES_MAX < WAIT_SET_MAX_FDS, "a wait set must fit all instances and cancel_fd");
+
+/* --- I/O --- */
+
+/* Returns true if an operation has needed the instance since about the start of its stall. */
+static bool is_awaited(const struct backend_conn *conn, int i, int64_t now) {
+    int64_t midpoint_ns = now - (now - conn->nodes[i].waiting_since_ns) / 2;
+
+    list_for_each (fanout, &conn->active.fanouts, link)
+        if (fanout->command && node_set_has(fanout_pending(fanout), i) &&
+            fanout->started_ns <= midpoint_ns && now < fanout->useful_until_ns)
+            return true;
+    return false;
 }
 
-void epoch_reset(struct backend_conn *conn, uint64_t number) {
-    snprintf(conn->epoch, sizeof conn->epoch, "%0*llu.", EPOCH_NUMBER_LEN,
-             (unsigned long long)number);
-    memset(conn->epoch + EPOCH_ID_OFFSET, '0', EPOCH_LEN - EPOCH_ID_OFFSET);
+/* The core replaces a connection on which calls make no progress, but it cannot see a dead link to
+ * a minority. A link stays open while a slow reply on it could still decide an operation. */
+static void replace_stalled_link(struct backend_conn *conn, int i, int64_t now) {
+    struct redlock_node *node = &conn->nodes[i];
+    if (now < node_stalled_at_ns(node)) return;
+
+    /* Replies may have arrived while this process was paused. */
+    resp_link_process(&node->link);
+    if (now < node_stalled_at_ns(node)) return;
+
+    if (is_awaited(conn, i, now)) {
+        node->keep_until_ns = now + (now - node->waiting_since_ns) / 4;
+        return;
+    }
+
+    node->stalls++;
+    atomic_fetch_or(&conn->backend->slow, node_set_of(i));
+    redlock_explain_stall(node, &node->link.error);
+    resp_link_close(&node->link, CLOSE_ABORT);
 }
 
-void epoch_adopt(struct backend_conn *conn, const char *epoch) {
-    if (epoch_compare(epoch, conn->epoch) > 0) memcpy(conn->epoch, epoch, EPOCH_LEN);
+enum conn_status redlock_flush(struct backend_conn *conn, pawl_error *error) {
+    (void)error;
+
+    fanout_run_timers(conn, 0);
+    for (int i = 0; i < conn->backend->node_count; i++)
+        resp_link_flush(&conn->nodes[i].link);
+    return CONN_OK;
 }
+
+void redlock_wait_set(struct backend_conn *conn, struct wait_set *set) {
+    int64_t now = clock_now_ns();
+    if (!list_is_empty(&conn->active.fanouts)) set->wake_at_ns = conn->next_timer_ns;
+    set->background = conn->recovery != NULL;
+
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        const struct redlock_node *node = &conn->nodes[i];
+        set->fds[set->n_fds++] = resp_link_pollfd(&node->link);
+        if (node->link.n_pending == 0) continue;
+
+        int64_t wake_at_ns = clock_after_ms(node->waiting_since_ns, BACKGROUND_AFTER_MS);
+        if (now >= wake_at_ns || !node->ready) {
+            set->background = true;
+            wake_at_ns = node_stalled_at_ns(node);
+        }
+        set->wake_at_ns = min_i64(set->wake_at_ns, wake_at_ns);
+    }
+}
+
+enum conn_status redlock_process(struct backend_conn *conn, const struct wait_set *ready,
+                                 pawl_error *error) {
+    int64_t now = clock_now_ns();
+
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        if (!ready || ready->fds[i].revents) resp_link_process(&conn->nodes[i].link);
+        replace_stalled_link(conn, i, now);
+    }
+    fanout_run_timers(conn, now);
+    return redlock_flush(conn, error);
+}
+
+/* --- blocking operations --- */
+
+void redlock_set_action(struct backend_conn *conn, const char *action, const char *lock_name) {
+    fanout_destroy(&conn->fanout);
+    fanout_init(&conn->fanout, conn, action, lock_name, NULL);
+    conn->cancelled = false;
+}
+
+bool redlock_poll(struct backend_conn *conn, struct deadline deadline) {
+    struct wait_set set = WAIT_SET_INIT;
+
+    redlock_wait_set(conn, &set);
+    set.fds[set.n_fds] = (struct pollfd){.fd = deadline.cancel_fd, .events = POLLIN};
+    poll(set.fds, (nfds_t)set.n_fds + 1,
+         clock_poll_ms(clock_now_ns(), min_i64(set.wake_at_ns, deadline.at_ns)));
+    redlock_process(conn, &set, NULL);
+
+    conn->cancelled = set.fds[set.n_fds].revents != 0;
+    return !conn->cancelled && clock_now_ns() < deadline.at_ns;
+}
+
+void redlock_wait(struct backend_conn *conn, void *data, struct deadline deadline) {
+    struct fanout *fanout = &conn->fanout;
+
+    fanout->data = data;
+    fanout->useful_until_ns = deadline.at_ns;
+    redlock_flush(conn, NULL);
+    while (fanout->command && redlock_poll(conn, deadline))
+        continue;
+    fanout_stop(fanout);
+    fanout->data = NULL;
+
+    /* A later request of the operation may skip these instances, but its error must name them. */
+    for (int i = 0; i < conn->backend->node_count; i++)
+        if (node_set_has(fanout_pending(fanout), i))
+            redlock_explain_stall(&conn->nodes[i], fanout_error(fanout, i));
+}
+
+static void store_reply(void *data, int node, redisReply **reply) {
+    redisReply **replies = data;
+    replies[node] = *reply;
+    *reply = NULL;
+}
+
+void redlock_run(struct backend_conn *conn, const struct fanout_request *request, node_set targets,
+                 int required_replies, struct deadline deadline, redisReply *ret[NODES_MAX]) {
+    static const struct fanout_handlers handlers = {.reply = store_reply};
+
+    fanout_start(&conn->fanout, request, targets, required_replies, &handlers);
+    redlock_wait(conn, ret, deadline);
+}
+
+struct deadline redlock_split_deadline(struct deadline deadline, int parts) {
+    int64_t now = clock_now_ns();
+    if (deadline.at_ns > now) deadline.at_ns = now + (deadline.at_ns - now) / parts;
+    return deadline;
+}
+
+struct deadline redlock_limit_deadline(const struct backend_conn *conn, struct deadline deadline,
+                                       int64_t limit_ms) {
+    int64_t rtt_ns = 0;
+    for (int i = 0; i < conn->backend->node_count; i++)
+        rtt_ns = max_i64(rtt_ns, conn->nodes[i].rtt_ns);
+
+    deadline.at_ns = min_i64(deadline.at_ns, clock_after_ms(clock_now_ns() + 4 * rtt_ns, limit_ms));
+    return deadline;
+}
+
+/* --- connecting --- */
 
 /* Returns how long to wait for the remaining instances after a quorum has connected. */
 static int64_t grace_period_ms(const struct backend *backend, bool first_start) {
@@ -28,42 +161,29 @@ static int64_t grace_period_ms(const struct backend *backend, bool first_start) 
     return backend->timeout_ms ? backend->timeout_ms : CONNECT_GRACE_MS;
 }
 
+/* An instance that misses the grace period continues to connect, and receives every request. */
 static void wait_for_connections(struct backend_conn *conn, struct deadline deadline) {
     struct backend *backend = conn->backend;
-    int64_t grace_end_ns = INT64_MAX;
 
-    for (;;) {
-        struct pollfd fds[NODES_MAX + 1];
-        nfds_t pending = 0;
-        nfds_t slow = 0;
+    do {
+        node_set connecting = 0;
         int ready = 0;
         int empty = 0;
 
         for (int i = 0; i < backend->node_count; i++) {
-            struct redlock_node *node = &conn->nodes[i];
-            node_continue_connect(node, deadline);
-            ready += node->state == NODE_READY;
-            empty += node->state == NODE_READY && node->empty;
-            if (!node_is_connecting(node)) continue;
-
-            slow += atomic_load(&backend->slow[i]);
-            fds[pending].fd = node_fd(node, &fds[pending].events);
-            pending++;
+            const struct redlock_node *node = &conn->nodes[i];
+            ready += node_is_ready(node);
+            empty += node_is_ready(node) && node->empty;
+            if (node_is_connecting(node)) connecting |= node_set_of(i);
         }
+        if (!connecting) return;
+        if (ready < backend->quorum) continue;
 
-        int64_t now = clock_now_ns();
-        if (ready >= backend->quorum) {
-            bool first_start = empty == ready;
-            if (slow == pending && !first_start) return;
-            if (grace_end_ns == INT64_MAX)
-                grace_end_ns = clock_after_ms(now, grace_period_ms(backend, first_start));
-        }
-        int64_t end_ns = min_i64(grace_end_ns, deadline.at_ns);
-        if (pending == 0 || now >= end_ns) return;
-
-        fds[pending] = (struct pollfd){.fd = deadline.cancel_fd, .events = POLLIN};
-        if (poll(fds, pending + 1, clock_poll_ms(now, end_ns)) > 0 && fds[pending].revents) return;
-    }
+        bool first_start = empty == ready;
+        if (!first_start && !(connecting & ~atomic_load(&backend->slow))) return;
+        int64_t grace_ms = grace_period_ms(backend, first_start);
+        deadline.at_ns = min_i64(deadline.at_ns, clock_after_ms(clock_now_ns(), grace_ms));
+    } while (redlock_poll(conn, deadline));
 }
 
 /* Returns the number of connected instances. */
@@ -72,19 +192,23 @@ static int connect_nodes(struct backend_conn *conn, struct deadline deadline) {
     int ready = 0;
 
     for (int i = 0; i < backend->node_count; i++) {
-        node_init(&conn->nodes[i], &backend->config, &backend->config.hosts[i]);
-        node_connect(&conn->nodes[i], deadline);
+        node_connect(&conn->nodes[i]);
+        conn->nodes[i].keep_until_ns = INT64_MAX;
     }
     wait_for_connections(conn, deadline);
 
     for (int i = 0; i < backend->node_count; i++) {
         struct redlock_node *node = &conn->nodes[i];
-        ready += node->state == NODE_READY;
-        if (!node_is_connecting(node)) continue;
+        node->keep_until_ns = 0;
 
-        atomic_store(&backend->slow[i], true);
-        error_set(&node->error, PAWL_EUNREACHABLE, node->name, "%s: " TIMED_OUT "%s", node->name,
-                  node->state == NODE_TLS_HANDSHAKE ? " (check that the port uses TLS)" : "");
+        if (node_is_ready(node)) {
+            ready++;
+        } else if (node_is_connecting(node)) {
+            atomic_fetch_or(&backend->slow, node_set_of(i));
+            redlock_explain_stall(node, fanout_error(&conn->fanout, i));
+        } else {
+            error_copy(fanout_error(&conn->fanout, i), &node->link.error);
+        }
     }
     return ready;
 }
@@ -92,72 +216,63 @@ static int connect_nodes(struct backend_conn *conn, struct deadline deadline) {
 /* Rejects configurations that are invalid even if the other instances form a quorum. */
 static bool check_instances(const struct backend_conn *conn, pawl_error *error) {
     for (int i = 0; i < conn->backend->node_count; i++) {
-        const struct redlock_node *node = &conn->nodes[i];
+        const struct resp_link *link = &conn->nodes[i].link;
 
-        if (node->misconfigured && node->handshake.replica) {
-            error_set(error, PAWL_EUNSAFE, node->name,
+        if (link->handshake.replica) {
+            error_set(error, PAWL_EUNSAFE, link->name,
                       "%s is a replica and may lack locks that its primary has granted; use "
                       "independent instances for Redlock",
-                      node->name);
+                      link->name);
             return false;
         }
-        if (node->misconfigured && node->error.code == PAWL_EUNSUPPORTED) {
-            error_copy(error, &node->error);
+        if (conn->nodes[i].duplicate || link->error.code == PAWL_EUNSUPPORTED) {
+            error_copy(error, &link->error);
             return false;
-        }
-        if (node->state != NODE_READY) continue;
-
-        for (int j = 0; j < i; j++) {
-            const struct redlock_node *other = &conn->nodes[j];
-            if (other->state == NODE_READY &&
-                strcmp(other->handshake.run_id, node->handshake.run_id) == 0) {
-                error_set(error, PAWL_EUNSAFE, node->name,
-                          "%s and %s are the same Redis instance, which would vote twice; list "
-                          "each instance once",
-                          other->name, node->name);
-                return false;
-            }
         }
     }
     return true;
 }
 
-enum op_result redlock_connect(struct backend *backend, struct deadline deadline,
-                               struct backend_conn **ret, pawl_error *error) {
+struct backend_conn *redlock_new_conn(struct backend *backend) {
     struct backend_conn *conn =
         calloc(1, sizeof *conn + (size_t)backend->node_count * sizeof *conn->nodes);
-    if (!conn) return redlock_out_of_memory(error);
+    if (!conn) return NULL;
 
     conn->backend = backend;
-    conn->fanout.deadline.cancel_fd = deadline.cancel_fd;
+    conn->id = atomic_fetch_add(&backend->connections, 1) + 1;
     redlock_set_action(conn, "connect", "");
-    epoch_reset(conn, 0);
+    for (int i = 0; i < backend->node_count; i++) {
+        conn->nodes[i].conn = conn;
+        conn->nodes[i].host = &backend->config.hosts[i];
+    }
+    return conn;
+}
+
+enum op_result redlock_connect(struct backend *backend, struct deadline deadline,
+                               struct backend_conn **ret, pawl_error *error) {
+    struct backend_conn *conn = redlock_new_conn(backend);
+    if (!conn) return redlock_out_of_memory(error);
 
     int ready = connect_nodes(conn, deadline);
     bool valid = check_instances(conn, error);
     if (!valid || ready < backend->quorum) {
         if (valid) redlock_report_failure(conn, ready, error);
-        redlock_disconnect(conn, false);
+        redlock_disconnect(conn, CLOSE_NORMAL);
         return OP_FAILED;
     }
 
-    for (int i = 0; i < backend->node_count; i++)
-        if (!conn->nodes[i].needs_recovery) epoch_adopt(conn, conn->nodes[i].epoch);
     *ret = conn;
     return OP_OK;
 }
 
-void redlock_disconnect(struct backend_conn *conn, bool forked) {
+void redlock_disconnect(struct backend_conn *conn, enum close_mode mode) {
+    conn->closing = true;
     for (int i = 0; i < conn->backend->node_count; i++)
-        node_close(&conn->nodes[i], forked);
-    free(conn);
-}
+        resp_link_close(&conn->nodes[i].link, mode);
 
-/* There are no descriptors to watch, because a closed connection does not end a lock. */
-int redlock_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max) {
-    (void)conn;
-    (void)grant;
-    (void)ret;
-    (void)max;
-    return 0;
+    if (mode != CLOSE_FORKED) {
+        fanout_run_timers(conn, INT64_MAX);
+        fanout_destroy(&conn->fanout);
+    }
+    free(conn);
 }

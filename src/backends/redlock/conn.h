@@ -1,20 +1,41 @@
-/* Opens and closes a connection to each instance, and tracks the current epoch. */
+/* Opens, drives and closes the links to all instances. */
 #ifndef PAWL_BACKENDS_REDLOCK_CONN_H
 #define PAWL_BACKENDS_REDLOCK_CONN_H
-#include "backends/redlock/redlock.h"
+#include "backends/redlock/fanout.h"
+
+/* Returns a connection whose nodes are closed, or NULL if out of memory. */
+struct backend_conn *redlock_new_conn(struct backend *backend);
 
 /* Succeeds if a quorum is reachable and no instance is a replica or a duplicate. */
 enum op_result redlock_connect(struct backend *backend, struct deadline deadline,
                                struct backend_conn **ret, pawl_error *error);
-void redlock_disconnect(struct backend_conn *conn, bool forked);
-int redlock_fds(struct backend_conn *conn, const struct lock_grant *grant, int *ret, int max);
+void redlock_disconnect(struct backend_conn *conn, enum close_mode mode);
 
-/* Compares the sequence numbers of two epochs. The result has the same meaning as for strcmp. */
-int epoch_compare(const char *left, const char *right);
+/* A connection never breaks as a whole, because it replaces its links one by one. */
+enum conn_status redlock_flush(struct backend_conn *conn, pawl_error *error);
+void redlock_wait_set(struct backend_conn *conn, struct wait_set *set);
+enum conn_status redlock_process(struct backend_conn *conn, const struct wait_set *ready,
+                                 pawl_error *error);
 
-/* Sets the connection's epoch to this sequence number and an ID of zeros. */
-void epoch_reset(struct backend_conn *conn, uint64_t number);
+/* --- blocking operations, which use conn->fanout --- */
 
-/* Switches the connection to `epoch` if that is newer than its current one. */
-void epoch_adopt(struct backend_conn *conn, const char *epoch);
+/* Starts an operation. Its errors begin with "cannot ACTION 'LOCK_NAME'". */
+void redlock_set_action(struct backend_conn *conn, const char *action, const char *lock_name);
+
+/* Waits for one event and processes it. Returns false after the deadline or a cancellation. */
+bool redlock_poll(struct backend_conn *conn, struct deadline deadline);
+
+/* Waits until conn->fanout ends. Its handlers receive `data`. */
+void redlock_wait(struct backend_conn *conn, void *data, struct deadline deadline);
+
+/* Runs a fanout until it ends, and stores the replies in the zeroed array `ret`. */
+void redlock_run(struct backend_conn *conn, const struct fanout_request *request, node_set targets,
+                 int required_replies, struct deadline deadline, redisReply *ret[NODES_MAX]);
+
+/* Returns a deadline after 1/parts of the remaining time, which leaves time for later requests. */
+struct deadline redlock_split_deadline(struct deadline deadline, int parts);
+
+/* Returns the deadline, shortened to at most `limit_ms` plus a few round trips from now. */
+struct deadline redlock_limit_deadline(const struct backend_conn *conn, struct deadline deadline,
+                                       int64_t limit_ms);
 #endif

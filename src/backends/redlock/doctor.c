@@ -1,8 +1,7 @@
 #include "backends/redlock/doctor.h"
 #include "backends/redlock/conn.h"
 #include "backends/redlock/errors.h"
-#include "backends/redlock/fanout.h"
-#include "backends/redlock/recovery.h"
+#include "backends/redlock/tokens.h"
 #include "net/resp/acl.h"
 #include "os/clock.h"
 #include <stdio.h>
@@ -39,7 +38,7 @@ static void report_node(const struct doctor *doctor, int i, const char *id, int 
                         const char *topic, const char *observed, const char *reason,
                         const char *fix) {
     char subject[TEXT_SIZE];
-    snprintf(subject, sizeof subject, "%s %s", topic, doctor->conn->nodes[i].name);
+    snprintf(subject, sizeof subject, "%s %s", topic, doctor->conn->nodes[i].link.name);
     report(doctor, id, level, subject, observed, reason, fix);
 }
 
@@ -62,16 +61,10 @@ static long long info_number(const redisReply *info, const char *field) {
 static node_set run_command(struct backend_conn *conn, node_set targets, const char *const argv[],
                             struct deadline deadline, redisReply *ret[NODES_MAX]) {
     struct fanout_request call = {0};
-    for (; *argv; argv++)
-        resp_arg_string(&call.args, *argv);
 
-    fanout_start(conn, &call, targets, 0, fanout_limit_deadline(deadline, COMMAND_TIMEOUT_MS));
-    conn->fanout.required_replies = conn->backend->node_count;
-
-    redisReply *reply;
-    int i;
-    while ((reply = fanout_next(conn, &i)))
-        ret[i] = reply;
+    resp_args_from_argv(&call.args, argv);
+    redlock_run(conn, &call, targets, ALL_REPLIES,
+                redlock_limit_deadline(conn, deadline, COMMAND_TIMEOUT_MS), ret);
     return conn->fanout.replied;
 }
 
@@ -99,9 +92,11 @@ static void check_voting(const struct doctor *doctor, int i) {
     const struct redlock_node *node = &doctor->conn->nodes[i];
 
     if (!doctor->info[i] || !doctor->status[i].replied) {
-        const char *failure = node->error.code ? node->error.message : TIMED_OUT;
-        size_t length = strlen(node->name);
-        if (strncmp(failure, node->name, length) == 0 && strncmp(failure + length, ": ", 2) == 0)
+        const pawl_error *error = doctor->conn->fanout.errors[i];
+        const char *failure = error ? error->message : TIMED_OUT;
+        size_t length = strlen(node->link.name);
+        if (strncmp(failure, node->link.name, length) == 0 &&
+            strncmp(failure + length, ": ", 2) == 0)
             failure += length + 2;
         report_node(doctor, i, "L01", PAWL_CHECK_WARNING, "instance", failure,
                     "the other instances must form a quorum without it",
@@ -129,7 +124,8 @@ static void check_voting(const struct doctor *doctor, int i) {
     char version[INFO_VALUE_SIZE];
     char observed[TEXT_SIZE];
     snprintf(observed, sizeof observed, "Redis %.40s, run id %.8s, %s",
-             info_text(doctor->info[i], "redis_version", version), node->handshake.run_id, state);
+             info_text(doctor->info[i], "redis_version", version), node->link.handshake.run_id,
+             state);
     report_node(doctor, i, "L01", warn_if(reason != NULL), "instance", observed, reason, fix);
 }
 
@@ -219,26 +215,26 @@ static void check_permissions(const struct doctor *doctor, struct deadline deadl
     struct backend_conn *conn;
 
     /* Other checks report connection failures. */
-    if (redlock_connect(backend, fanout_split_deadline(deadline, 2), &conn, NULL) != OP_OK) return;
+    if (redlock_connect(backend, redlock_split_deadline(deadline, 2), &conn, NULL) != OP_OK) return;
 
     for (int i = 0; i < backend->node_count; i++) {
         struct redlock_node *node = &conn->nodes[i];
-        if (node->state != NODE_READY || !doctor->info[i]) continue;
+        if (!node_is_ready(node) || !doctor->info[i]) continue;
 
         struct resp_acl_report missing = {.affects_locking = false};
         struct deadline node_deadline =
-            fanout_split_deadline(deadline, backend->node_count - i + 1);
-        if (resp_acl_check(node->config, RESP_ACL_REDLOCK, &node->resp, node_deadline, &missing,
-                           NULL) != OP_OK)
+            redlock_split_deadline(deadline, backend->node_count - i + 1);
+        if (resp_acl_check(&backend->config, RESP_ACL_REDLOCK, &node->link.resp, node_deadline,
+                           &missing, NULL) != OP_OK)
             continue;
-        resp_acl_check_channel(node->config, &node->resp, node_deadline, &missing);
+        resp_acl_check_channel(&backend->config, &node->link.resp, node_deadline, &missing);
 
         char fix[sizeof missing.text + sizeof "ACL SETUSER ... "];
         snprintf(fix, sizeof fix, "ACL SETUSER ... %s", missing.text);
         report_node(doctor, i, "L11", resp_acl_level(&missing), "missing permissions at",
                     *missing.text ? missing.text : "none", resp_acl_reason(&missing), fix);
     }
-    redlock_disconnect(conn, false);
+    redlock_disconnect(conn, CLOSE_NORMAL);
 }
 
 static void check_quorum(const struct doctor *doctor) {
@@ -266,7 +262,7 @@ static void check_independence(const struct doctor *doctor) {
     char addresses[NODES_MAX][ADDRESS_SIZE] = {""};
     for (int i = 0; i < backend->node_count; i++) {
         const struct redlock_node *node = &doctor->conn->nodes[i];
-        if (node->resp.fd >= 0) resolve_peer(node->resp.fd, addresses[i]);
+        if (node_is_ready(node)) resolve_peer(node->link.resp.fd, addresses[i]);
         if (!*addresses[i]) snprintf(addresses[i], ADDRESS_SIZE, "%.60s", node->host->host);
     }
 
@@ -309,11 +305,11 @@ static void check_clocks(const struct doctor *doctor) {
 
         if (status->clock_us - status->received_us > fastest_offset_us) {
             fastest_offset_us = status->clock_us - status->received_us;
-            fastest = doctor->conn->nodes[i].name;
+            fastest = doctor->conn->nodes[i].link.name;
         }
         if (status->clock_us - status->sent_us < slowest_offset_us) {
             slowest_offset_us = status->clock_us - status->sent_us;
-            slowest = doctor->conn->nodes[i].name;
+            slowest = doctor->conn->nodes[i].link.name;
         }
     }
     if (slowest_offset_us == INT64_MAX) return;
@@ -356,15 +352,15 @@ enum op_result redlock_doctor(struct backend_conn *conn, doctor_report_fn *callb
     /* Later requests skip the instances that do not reply to INFO, to avoid repeated timeouts. */
     redlock_set_action(conn, "check the instances", "");
     node_set reachable = run_command(conn, redlock_all_nodes(conn), get_info,
-                                     fanout_split_deadline(deadline, 3), doctor.info);
-    run_command(conn, reachable, get_appendfsync, fanout_split_deadline(deadline, 2),
+                                     redlock_split_deadline(deadline, 3), doctor.info);
+    run_command(conn, reachable, get_appendfsync, redlock_split_deadline(deadline, 2),
                 doctor.appendfsync);
-    recovery_read_status(conn, reachable, deadline, doctor.status);
+    redlock_read_status(conn, reachable, deadline, doctor.status);
 
     for (int i = 0; i < conn->backend->node_count; i++) {
         redisReply *info = doctor.info[i];
         if (info && (info->type == REDIS_REPLY_ERROR || !info->str)) {
-            redlock_record_bad_reply(conn, i, info);
+            fanout_record_bad_reply(&conn->fanout, i, info);
             freeReplyObject(info);
             doctor.info[i] = NULL;
         }

@@ -1,15 +1,15 @@
 /* A "no quorum" error groups the instances that failed for the same reason. If the message is too
  * long, names and reasons are shortened first. Instances that still do not fit are only counted. */
 #include "backends/redlock/errors.h"
+#include "backends/redlock/fanout.h"
 #include "base/utf8.h"
-#include "net/resp/errors.h"
 #include "os/clock.h"
 #include <ctype.h>
-#include <poll.h>
 #include <stdio.h>
 #include <string.h>
 
-#define LONG_DELAY_MS 60000 /* the error explains how to end a voting delay longer than this */
+#define LONG_DELAY_MS 60000  /* the error explains how to end a voting delay longer than this */
+#define UNRESPONSIVE_MS 1000 /* after this time, errors no longer suggest a longer TTL */
 #define REASON_SIZE 240
 #define ADVICE_SIZE 120
 #define LOCK_NAME_WIDTH 120
@@ -42,23 +42,26 @@ static const char *skip_prefix(const char *text, const char *prefix, const char 
     return text + length + strlen(separator);
 }
 
-static void describe_failure(const struct backend_conn *conn, int i, struct failures *ret) {
-    const struct redlock_node *node = &conn->nodes[i];
-    const struct fanout *fanout = &conn->fanout;
-    bool pending = node_set_has(fanout->targets & ~(fanout->replied | fanout->failed), i);
+static void describe_failure(const struct fanout *fanout, int i, struct failures *ret) {
+    const struct redlock_node *node = &fanout->conn->nodes[i];
+    const pawl_error *error = fanout->errors[i];
+    bool pending = node_set_has(fanout_pending(fanout), i);
 
     ret->unreachable[i] =
-        pending || (node->state != NODE_READY && node->error.code == PAWL_EUNREACHABLE);
+        pending || (error && error->code == PAWL_EUNREACHABLE && !node_is_ready(node));
     *ret->reason[i] = 0;
-    if (!node->error.code) {
+    if (pending && !error) {
         long long elapsed_ms = (clock_now_ns() - fanout->started_ns) / NS_PER_MS;
-        if (pending) snprintf(ret->reason[i], REASON_SIZE, TIMED_OUT_AFTER " %lld ms", elapsed_ms);
-        return;
+        if (elapsed_ms < UNRESPONSIVE_MS)
+            snprintf(ret->reason[i], REASON_SIZE, TIMED_OUT_AFTER " %lld ms", elapsed_ms);
+        else
+            strcpy(ret->reason[i], TIMED_OUT);
     }
+    if (!error) return;
 
     /* Remove the host from a resolver error, so that instances with the same cause are grouped. */
-    const char *host = skip_prefix(node->error.message, "cannot resolve", " ");
-    if (host != node->error.message) {
+    const char *host = skip_prefix(error->message, "cannot resolve", " ");
+    if (host != error->message) {
         snprintf(ret->reason[i], REASON_SIZE, "cannot resolve the host name: %.200s",
                  skip_prefix(host, node->host->host, ": "));
         return;
@@ -66,10 +69,11 @@ static void describe_failure(const struct backend_conn *conn, int i, struct fail
 
     /* Remove the instance name and the action, which the combined message already contains. */
     char action[REASON_SIZE];
-    snprintf(action, sizeof action, *conn->lock_name ? "cannot %s '%.200s'" : "cannot %s",
-             conn->action, conn->lock_name);
-    const char *reason = skip_prefix(node->error.message, node->name, ": ");
-    reason = skip_prefix(reason, node->name, " ");
+    snprintf(action, sizeof action, *fanout->lock_name ? "cannot %s '%.200s'" : "cannot %s",
+             fanout->action, fanout->lock_name);
+    const char *reason = skip_prefix(error->message, "cannot connect to", " ");
+    reason = skip_prefix(reason, node->link.name, ": ");
+    reason = skip_prefix(reason, node->link.name, " ");
     snprintf(ret->reason[i], REASON_SIZE, "%s", skip_prefix(reason, action, ": "));
 }
 
@@ -112,8 +116,8 @@ static int format_group(const struct backend_conn *conn, const struct failures *
         total++;
         if (named == max_names) continue;
 
-        char name[NODE_NAME_SIZE];
-        elide_middle(conn->nodes[i].name, width, name);
+        char name[RESP_NODE_SIZE];
+        elide_middle(conn->nodes[i].link.name, width, name);
         used += (size_t)snprintf(ret + used, size - used, "%s%s", named ? ", " : "", name);
         named++;
     }
@@ -136,7 +140,7 @@ static bool starts_group(const struct failures *failures, int i) {
 /* Returns true if the names of all failed instances fit. */
 static bool format_failures(const struct backend_conn *conn, const struct failures *failures,
                             size_t width, char *ret, size_t size) {
-    char group[NODES_MAX * (NODE_NAME_SIZE + 2) + REASON_SIZE];
+    char group[NODES_MAX * (RESP_NODE_SIZE + 2) + REASON_SIZE];
     int remaining = 0;
     bool complete = true;
     size_t used = 0;
@@ -168,15 +172,16 @@ static bool format_failures(const struct backend_conn *conn, const struct failur
     return complete && !remaining;
 }
 
-static struct failure_counts count_failures(const struct backend_conn *conn,
+static struct failure_counts count_failures(const struct fanout *fanout,
                                             const struct failures *failures) {
+    const struct backend_conn *conn = fanout->conn;
     struct failure_counts counts = {0};
     int64_t long_delay_ns = clock_after_ms(clock_now_ns(), LONG_DELAY_MS);
 
     for (int i = 0; i < conn->backend->node_count; i++) {
         const struct redlock_node *node = &conn->nodes[i];
-        bool connected = node->state == NODE_READY;
-        int code = node->error.code;
+        bool connected = node_is_ready(node);
+        int code = fanout->errors[i] ? fanout->errors[i]->code : PAWL_OK;
 
         counts.connected += connected;
         counts.empty += connected && node->needs_recovery && node->empty;
@@ -184,7 +189,7 @@ static struct failure_counts count_failures(const struct backend_conn *conn,
         counts.reachable_but_failed += *failures->reason[i] && !failures->unreachable[i];
         if (code == PAWL_OK) continue;
 
-        counts.without_lock += node_set_has(conn->fanout.replied, i) && code == PAWL_ELOST;
+        counts.without_lock += node_set_has(fanout->replied, i) && code == PAWL_ELOST;
         counts.need_recovery += connected && node->needs_recovery;
         counts.long_delay +=
             connected && !node->needs_recovery && node->votes_at_ns > long_delay_ns;
@@ -205,9 +210,9 @@ static int choose_error_code(const struct backend *backend, const struct failure
     return redlock_blocks_quorum(backend, counts->denied) ? PAWL_EDENIED : PAWL_EUNREACHABLE;
 }
 
-static void format_advice(const struct backend_conn *conn, const struct failure_counts *counts,
+static void format_advice(const struct fanout *fanout, const struct failure_counts *counts,
                           char ret[ADVICE_SIZE]) {
-    const struct backend *backend = conn->backend;
+    const struct backend *backend = fanout->conn->backend;
 
     if (may_be_first_start(counts))
         strcpy(ret, ". The reachable instances are empty, but a first start needs all instances. "
@@ -216,10 +221,10 @@ static void format_advice(const struct backend_conn *conn, const struct failure_
         strcpy(ret, ". Restore the token counter with pawl init --floor");
     else if (redlock_blocks_quorum(backend, counts->long_delay))
         strcpy(ret, ". If no lock is held, you can end the delay with pawl init --floor");
-    else if (redlock_blocks_quorum(backend, counts->slow) && conn->fanout.ttl_ms > 0)
+    else if (redlock_blocks_quorum(backend, counts->slow) && fanout->ttl_ms > 0)
         snprintf(ret, ADVICE_SIZE,
                  ". If the instances are only slow, use a TTL longer than %lld ms",
-                 (long long)conn->fanout.ttl_ms);
+                 (long long)fanout->ttl_ms);
     else
         *ret = 0;
 }
@@ -229,56 +234,81 @@ static const char *describe_votes(const struct failure_counts *counts) {
     return counts->reachable_but_failed ? "vote" : "replied";
 }
 
-void redlock_report_no_quorum(const struct backend_conn *conn, int votes, pawl_error *error) {
-    static const size_t name_widths[] = {NODE_NAME_SIZE - 1, 60, 32, 24};
-    const struct backend *backend = conn->backend;
+static void report_no_quorum(const struct fanout *fanout, int votes, pawl_error *error) {
+    static const size_t name_widths[] = {RESP_NODE_SIZE - 1, 60, 32, 24};
+    const struct backend *backend = fanout->conn->backend;
 
     struct failures failures;
     for (int i = 0; i < backend->node_count; i++)
-        describe_failure(conn, i, &failures);
-    const struct failure_counts counts = count_failures(conn, &failures);
+        describe_failure(fanout, i, &failures);
+    const struct failure_counts counts = count_failures(fanout, &failures);
 
     char advice[ADVICE_SIZE];
-    format_advice(conn, &counts, advice);
+    format_advice(fanout, &counts, advice);
 
     char name[LOCK_NAME_WIDTH + 4];
     char summary[sizeof error->message];
-    elide_middle(conn->lock_name, LOCK_NAME_WIDTH, name);
-    snprintf(summary, sizeof summary, *name ? "cannot %s '%s'" : "cannot %s%s", conn->action, name);
+    elide_middle(fanout->lock_name, LOCK_NAME_WIDTH, name);
+    snprintf(summary, sizeof summary, *name ? "cannot %s '%s'" : "cannot %s%s", fanout->action,
+             name);
     size_t used = strlen(summary);
-    used += (size_t)snprintf(
-        summary + used, sizeof summary - used, ": no quorum: %d of %d instances %s, %d are needed",
-        votes - counts.without_lock, backend->node_count, describe_votes(&counts), backend->quorum);
+    used += (size_t)snprintf(summary + used, sizeof summary - used,
+                             ": no quorum: %d of %d instances %s, %d are needed", votes,
+                             backend->node_count, describe_votes(&counts), backend->quorum);
 
     char details[sizeof error->message];
     size_t available = sizeof error->message - used - strlen(": ") - strlen(advice);
     for (size_t i = 0; i < sizeof name_widths / sizeof *name_widths; i++)
-        if (format_failures(conn, &failures, name_widths[i], details, available)) break;
+        if (format_failures(fanout->conn, &failures, name_widths[i], details, available)) break;
 
     error_set(error, choose_error_code(backend, &counts), NULL, "%s%s%s%s", summary,
               *details ? ": " : "", details, advice);
 }
 
-bool redlock_check_cancelled(const struct backend_conn *conn, pawl_error *error) {
-    struct pollfd cancel = {.fd = conn->fanout.deadline.cancel_fd, .events = POLLIN};
-    if (cancel.fd < 0 || poll(&cancel, 1, 0) <= 0) return false;
+void redlock_explain_stall(const struct redlock_node *node, pawl_error *error) {
+    const struct resp_link *link = &node->link;
 
-    error_set(error, PAWL_ECANCELLED, NULL,
-              *conn->lock_name ? "cannot %s '%s': cancelled" : "cannot %s%s: cancelled",
-              conn->action, conn->lock_name);
-    return true;
+    if (link->state == LINK_DIALING)
+        resp_link_explain_timeout(link, 0, error);
+    else
+        error_set(error, PAWL_EUNREACHABLE, link->name, "%s: " TIMED_OUT "%s", link->name,
+                  link->state == LINK_TLS_HANDSHAKE ? " (check that the port uses TLS)" : "");
+}
+
+void redlock_explain_failure(const struct fanout *fanout, pawl_error *error) {
+    if (fanout->conn->closing) return;
+
+    /* An instance that is not a target of the current request has voted in an earlier one. */
+    int votes = 0;
+    for (int i = 0; i < fanout->conn->backend->node_count; i++)
+        votes += !fanout->errors[i] && !node_set_has(fanout_pending(fanout), i);
+    report_no_quorum(fanout, votes, error);
+}
+
+void redlock_explain_timeout(struct backend_conn *conn, const struct call *call,
+                             pawl_error *error) {
+    const struct redlock_call *state = call->state;
+    (void)conn;
+
+    if (state->fanout->awaits_recovery)
+        error_set(error, PAWL_EUNREACHABLE, NULL,
+                  "cannot acquire '%s': timed out while recovering instances that have no data",
+                  state->fanout->lock_name);
+    else if (call->error.code)
+        error_copy(error, &call->error); /* The attempt has failed and is being rolled back. */
+    else
+        redlock_explain_failure(state->fanout, error);
 }
 
 enum op_result redlock_report_failure(const struct backend_conn *conn, int votes,
                                       pawl_error *error) {
-    if (!redlock_check_cancelled(conn, error)) redlock_report_no_quorum(conn, votes, error);
+    const struct fanout *fanout = &conn->fanout;
+
+    if (conn->cancelled)
+        error_set(error, PAWL_ECANCELLED, NULL,
+                  *fanout->lock_name ? "cannot %s '%s': cancelled" : "cannot %s%s: cancelled",
+                  fanout->action, fanout->lock_name);
+    else
+        report_no_quorum(fanout, votes, error);
     return OP_INDETERMINATE;
-}
-
-void redlock_record_bad_reply(struct backend_conn *conn, int i, const redisReply *reply) {
-    struct redlock_node *node = &conn->nodes[i];
-
-    node->resp.action = conn->action;
-    node->resp.name = conn->lock_name;
-    resp_map_error(&node->resp, reply->str ? reply->str : "unexpected reply format", &node->error);
 }

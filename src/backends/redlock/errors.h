@@ -6,28 +6,16 @@
 #define TIMED_OUT "timed out"
 #define TIMED_OUT_AFTER TIMED_OUT " after"
 
-/* Names the current operation. Errors start with "cannot ACTION 'LOCK_NAME'". */
-static inline void redlock_set_action(struct backend_conn *conn, const char *action,
-                                      const char *lock_name) {
-    conn->action = action;
-    conn->lock_name = lock_name;
-}
+/* Sets the error of an instance that has not replied. */
+void redlock_explain_stall(const struct redlock_node *node, pawl_error *error);
 
-static inline enum op_result redlock_out_of_memory(pawl_error *error) {
-    error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    return OP_FAILED;
-}
+/* Reports that the fanout has no quorum, with the reason for each instance that failed. Sets no
+ * error if the connection is closing, because the core then knows the cause. */
+void redlock_explain_failure(const struct fanout *fanout, pawl_error *error);
+void redlock_explain_timeout(struct backend_conn *conn, const struct call *call, pawl_error *error);
 
-/* Stores an error reply or a malformed reply as the error of instance i. */
-void redlock_record_bad_reply(struct backend_conn *conn, int i, const redisReply *reply);
-
-/* Returns true and sets the error if the current request was cancelled. */
-bool redlock_check_cancelled(const struct backend_conn *conn, pawl_error *error);
-
-/* Reports that only `votes` instances voted, with the reason for each instance that failed. */
-void redlock_report_no_quorum(const struct backend_conn *conn, int votes, pawl_error *error);
-
-/* Reports a cancellation, or otherwise the missing quorum. Returns OP_INDETERMINATE. */
+/* Reports that a blocking operation was cancelled, or otherwise that only `votes` instances voted.
+ * Returns OP_INDETERMINATE. */
 enum op_result redlock_report_failure(const struct backend_conn *conn, int votes,
                                       pawl_error *error);
 #endif

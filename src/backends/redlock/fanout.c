@@ -1,262 +1,418 @@
 #include "backends/redlock/fanout.h"
-#include "backends/redlock/conn.h"
-#include "backends/redlock/errors.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
-#include <errno.h>
-#include <poll.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#define TIMEOUT_TTL_DIVISOR 20
-#define TIMEOUT_MIN_MS 5
-#define TIMEOUT_MAX_MS 50
+#define GRACE_TTL_DIVISOR 20
+#define GRACE_MIN_MS 5
+#define GRACE_MAX_MS 50
 #define MISSING_VOTE_GRACE_MS 1000 /* extra time if enough instances replied but too few vote */
-#define UNRESPONSIVE_MS 1000       /* after this time, errors no longer suggest a longer TTL */
-#define DRAIN_THRESHOLD 16         /* read stale replies before sending if this many are pending */
 
-enum wait_result { WAIT_READY, WAIT_TIMED_OUT, WAIT_CANCELLED };
+/* An instance with this much unanswered data receives only releases, up to twice the amount. */
+#define PENDING_BYTES_MAX ((size_t)4 << 20)
 
-void fanout_add_epoch(struct fanout_request *request, const struct backend_conn *conn) {
-    resp_arg(&request->args, conn->epoch, EPOCH_LEN);
-    request->has_epoch = true;
+/* A copy of a request. It outlives its fanout until every instance has replied or failed. */
+struct fanout_command {
+    struct backend_conn *conn;
+    struct fanout *fanout; /* NULL if the replies are no longer needed */
+    int refcount;
+    size_t size;
+    int64_t submitted_ns;
+    node_set reconnected;
+    node_set reloaded; /* the script was sent again after NOSCRIPT */
+
+    const struct resp_script *script;
+    int key_count;
+    bool checks_voter;
+    char epoch[EPOCH_LEN + 1];
+    int n_args;
+    size_t lengths[]; /* followed by the arguments */
+};
+
+static resp_handler_fn on_outcome;
+
+/* --- requests --- */
+
+void fanout_request_init(struct fanout_request *request, const struct resp_script *script,
+                         int key_count) {
+    request->script = script;
+    request->key_count = key_count;
+    request->epoch = NULL;
+    request->args.n = 0;
+    while (script && request->args.n < SCRIPT_HEADER_ARGS)
+        resp_arg(&request->args, "", 0);
+}
+
+void fanout_add_epoch(struct fanout_request *request, const char *epoch) {
+    resp_arg_string(&request->args, epoch);
+    request->epoch = epoch;
 }
 
 void fanout_add_number(struct fanout_request *request, uint64_t value, char buffer[DECIMAL_SIZE]) {
-    snprintf(buffer, DECIMAL_SIZE, "%llu", (unsigned long long)value);
-    resp_arg_string(&request->args, buffer);
+    resp_arg(&request->args, buffer, resp_format_decimal(value, 1, buffer));
 }
 
-struct deadline fanout_split_deadline(struct deadline deadline, int parts) {
-    int64_t now = clock_now_ns();
-    if (deadline.at_ns > now) deadline.at_ns = now + (deadline.at_ns - now) / parts;
-    return deadline;
-}
+static struct fanout_command *new_command(struct fanout *fanout,
+                                          const struct fanout_request *request) {
+    const struct resp_args *args = &request->args;
+    size_t size = sizeof(struct fanout_command);
+    for (int i = 0; i < args->n; i++)
+        size += sizeof(size_t) + args->length[i];
 
-struct deadline fanout_limit_deadline(struct deadline deadline, int64_t limit_ms) {
-    deadline.at_ns = min_i64(deadline.at_ns, clock_after_ms(clock_now_ns(), limit_ms));
-    return deadline;
-}
+    struct fanout_command *command = malloc(size);
+    if (!command) return NULL;
 
-static bool is_slow(const struct backend_conn *conn, int i) {
-    return atomic_load_explicit(&conn->backend->slow[i], memory_order_relaxed);
-}
-
-static void set_slow(struct backend_conn *conn, int i, bool slow) {
-    atomic_store_explicit(&conn->backend->slow[i], slow, memory_order_relaxed);
-}
-
-static bool are_all_slow(const struct backend_conn *conn, node_set nodes) {
-    for (int i = 0; i < conn->backend->node_count; i++)
-        if (node_set_has(nodes, i) && !is_slow(conn, i)) return false;
-    return true;
-}
-
-static int64_t node_timeout_ms(const struct backend *backend, int64_t ttl_ms) {
-    if (backend->timeout_ms) return backend->timeout_ms;
-    if (!ttl_ms) return TIMEOUT_MAX_MS;
-    return max_i64(TIMEOUT_MIN_MS, min_i64(ttl_ms / TIMEOUT_TTL_DIVISOR, TIMEOUT_MAX_MS));
-}
-
-static void send_request(struct backend_conn *conn, int i) {
-    struct redlock_node *node = &conn->nodes[i];
-    struct fanout *fanout = &conn->fanout;
-    struct fanout_request *request = fanout->request;
-
-    if (node_send(node, request->script, &request->args, request->key_count)) {
-        fanout->sent |= node_set_of(i);
-        fanout->ever_sent |= node_set_of(i);
-    } else if (node->state == NODE_READY) {
-        fanout->failed |= node_set_of(i); /* Too many replies are pending. */
-    }
-}
-
-void fanout_start(struct backend_conn *conn, struct fanout_request *request, node_set targets,
-                  int64_t ttl_ms, struct deadline deadline) {
-    int64_t now = clock_now_ns();
-    conn->fanout = (struct fanout){
-        .request = request,
-        .targets = targets,
-        .required_replies = conn->backend->quorum,
-        .ttl_ms = ttl_ms,
-        .started_ns = now,
-        .slow_at_ns = clock_after_ms(now, node_timeout_ms(conn->backend, ttl_ms)),
-        .deadline = deadline,
+    *command = (struct fanout_command){
+        .conn = fanout->conn,
+        .fanout = fanout,
+        .refcount = 1,
+        .size = size,
+        .submitted_ns = fanout->started_ns,
+        .script = request->script,
+        .key_count = request->key_count,
+        .checks_voter = request->epoch != NULL,
+        .n_args = args->n,
     };
+    if (request->epoch) strcpy(command->epoch, request->epoch);
 
-    for (int i = 0; i < conn->backend->node_count; i++) {
-        struct redlock_node *node = &conn->nodes[i];
-
-        node->stale_replies = node->pending_replies;
-        if (node->stale_replies >= DRAIN_THRESHOLD ||
-            (node->stale_replies > 0 && is_slow(conn, i))) {
-            redisReply *unused; /* All pending replies are stale, so none is returned. */
-            (void)node_receive(node, &unused);
-        }
-        if (node_set_has(targets, i) && node->state == NODE_READY) send_request(conn, i);
+    char *text = (char *)(command->lengths + args->n);
+    for (int i = 0; i < args->n; i++) {
+        command->lengths[i] = args->length[i];
+        text = mempcpy(text, args->value[i], args->length[i]);
     }
-    conn->fanout.runnable = targets & ~conn->fanout.sent;
+    return command;
 }
 
-/* Reconnects at most once per request. Returns false if the instance now counts as failed. */
-static bool reconnect(struct backend_conn *conn, int i) {
-    struct redlock_node *node = &conn->nodes[i];
-    struct fanout *fanout = &conn->fanout;
+static void unref_command(struct fanout_command *command) {
+    if (--command->refcount == 0) free(command);
+}
 
-    fanout->interrupted |= fanout->sent & node_set_of(i);
-    fanout->sent &= ~node_set_of(i);
-    if (node_set_has(fanout->reconnected, i) || clock_now_ns() < node->reconnect_at_ns) {
-        fanout->failed |= node_set_of(i);
+static bool append_command(struct resp_link *link, struct fanout_command *command) {
+    const char *text = (const char *)(command->lengths + command->n_args);
+    struct resp_args args;
+
+    args.n = 0;
+    for (int i = 0; i < command->n_args; text += command->lengths[i++])
+        resp_arg(&args, text, command->lengths[i]);
+
+    if (!command->script) return resp_link_send(link, &args, on_outcome, command);
+    return resp_link_send_script(link, command->script, false, &args, command->key_count,
+                                 on_outcome, command);
+}
+
+/* A release matters even if its reply does not. Without it, the lock would block the instance. */
+static bool is_release(const struct fanout_command *command) {
+    return command->script == &script_release;
+}
+
+/* Reconnects at most once per command. After a failure, the link's error has the reason. */
+static bool send_command(struct fanout_command *command, int i) {
+    struct redlock_node *node = &command->conn->nodes[i];
+    struct resp_link *link = &node->link;
+    if (command->conn->closing) return false;
+
+    if (link->state == LINK_CLOSED && !node_set_has(command->reconnected, i) &&
+        clock_now_ns() >= node->reconnect_at_ns) {
+        command->reconnected |= node_set_of(i);
+        node_connect(node);
+    }
+    if (link->state == LINK_CLOSED) return false;
+
+    if (node->pending_bytes > (is_release(command) ? 2 : 1) * PENDING_BYTES_MAX) {
+        error_set(&link->error, PAWL_EUNREACHABLE, link->name,
+                  "%s: has too many unanswered requests", link->name);
         return false;
     }
 
-    /* An unresponsive DNS server must not use up the whole deadline. */
-    struct deadline resolve_deadline = fanout->deadline;
-    resolve_deadline.at_ns = min_i64(resolve_deadline.at_ns, fanout->slow_at_ns);
-    fanout->reconnected |= node_set_of(i);
-    node_connect(node, resolve_deadline);
+    if (link->n_pending == 0) node->waiting_since_ns = clock_now_ns();
+    if (!append_command(link, command)) return false;
+    node->pending_bytes += command->size;
+    command->refcount++;
     return true;
 }
 
-/* Connects, sends and receives as far as possible. Returns the reply, or NULL if there is none. */
-static redisReply *advance_node(struct backend_conn *conn, int i) {
-    struct redlock_node *node = &conn->nodes[i];
-    struct fanout *fanout = &conn->fanout;
+/* --- errors --- */
 
-    for (;;) {
-        if (node->state == NODE_CLOSED && !reconnect(conn, i)) return NULL;
-        node_continue_connect(node, fanout->deadline);
-        if (node->state == NODE_READY && !node_set_has(fanout->sent, i)) send_request(conn, i);
-        if (node_set_has(fanout->failed, i)) return NULL;
+pawl_error *fanout_error(struct fanout *fanout, int i) {
+    if (!fanout->errors[i]) fanout->errors[i] = malloc(sizeof(pawl_error));
+    if (fanout->errors[i]) *fanout->errors[i] = (pawl_error)PAWL_ERROR_INIT;
+    return fanout->errors[i];
+}
 
-        redisReply *reply;
-        enum op_result result = node_receive(node, &reply);
-        if (result == OP_REJECTED && node->state != NODE_CLOSED) return NULL;
-        if (result != OP_OK) continue;
+static void clear_error(struct fanout *fanout, int i) {
+    free(fanout->errors[i]);
+    fanout->errors[i] = NULL;
+}
 
-        if (reply->type == REDIS_REPLY_ERROR && resp_error_has_code(reply->str, "NOSCRIPT")) {
-            freeReplyObject(reply);
-            node->loaded_scripts = 0;
-            fanout->sent &= ~node_set_of(i);
-            continue;
-        }
+void fanout_record_bad_reply(struct fanout *fanout, int i, const redisReply *reply) {
+    struct resp_conn context = fanout->conn->nodes[i].link.resp;
 
-        fanout->replied |= node_set_of(i);
-        node->error.code = PAWL_OK;
-        if (node->stale_replies == 0) set_slow(conn, i, false);
-        return reply;
+    context.action = fanout->action;
+    context.name = fanout->lock_name;
+    resp_map_error(&context, reply->str ? reply->str : "unexpected reply format",
+                   fanout_error(fanout, i));
+}
+
+static void record_failure(struct fanout *fanout, int i) {
+    fanout->failed |= node_set_of(i);
+    error_copy(fanout_error(fanout, i), &fanout->conn->nodes[i].link.error);
+}
+
+static void record_abstention(struct fanout *fanout, int i, const redisReply *reply) {
+    const struct redlock_node *node = &fanout->conn->nodes[i];
+
+    if (node->needs_recovery || node->votes_at_ns) {
+        fanout->nonvoters |= node_set_of(i);
+        node_explain_abstention(node, fanout_error(fanout, i));
+    } else if (redlock_reply_code(reply) == REPLY_WRONG_EPOCH) {
+        fanout->wrong_epoch |= node_set_of(i);
+        error_set(fanout_error(fanout, i), PAWL_EUNREACHABLE, node->link.name,
+                  "%s: is in a different recovery epoch", node->link.name);
     }
 }
 
-static void record_timeouts(struct backend_conn *conn, node_set pending) {
-    int64_t now = clock_now_ns();
-    long long elapsed_ms = (now - conn->fanout.started_ns) / NS_PER_MS;
-    char reason[48] = TIMED_OUT;
-    if (elapsed_ms < UNRESPONSIVE_MS)
-        snprintf(reason, sizeof reason, TIMED_OUT_AFTER " %lld ms", elapsed_ms);
+/* --- timing --- */
+
+static void move_to_list(struct fanout *fanout, struct fanout_list *list) {
+    if (fanout->list) list_remove(&fanout->list->fanouts, fanout, link);
+    fanout->list = list;
+    if (list) list_append(&list->fanouts, fanout, link);
+}
+
+static void set_timer(struct fanout *fanout, int64_t at_ns) {
+    struct backend_conn *conn = fanout->conn;
+
+    if (list_is_empty(&conn->active.fanouts)) conn->next_timer_ns = INT64_MAX;
+    if (fanout->list != &conn->active) move_to_list(fanout, &conn->active);
+    fanout->ends_at_ns = at_ns;
+    conn->next_timer_ns = min_i64(conn->next_timer_ns, at_ns);
+}
+
+static int64_t base_grace_ms(const struct fanout *fanout) {
+    if (!fanout->ttl_ms) return GRACE_MAX_MS;
+    return max_i64(GRACE_MIN_MS, min_i64(fanout->ttl_ms / GRACE_TTL_DIVISOR, GRACE_MAX_MS));
+}
+
+/* A pending instance may take twice its usual time, or twice as long as the others did. */
+static int64_t grace_end_ns(const struct fanout *fanout, int64_t now) {
+    const struct backend_conn *conn = fanout->conn;
+    if (conn->backend->timeout_ms) return clock_after_ms(now, conn->backend->timeout_ms);
+
+    int64_t expected_ns = now - fanout->started_ns;
+    for (int i = 0; i < conn->backend->node_count; i++)
+        if (node_set_has(fanout_pending(fanout), i))
+            expected_ns = max_i64(expected_ns, conn->nodes[i].rtt_ns);
+
+    int64_t end_ns = clock_after_ms(fanout->started_ns + 2 * expected_ns, base_grace_ms(fanout));
+    return fanout->ttl_ms ? min_i64(end_ns, clock_after_ms(now, fanout->ttl_ms / 4)) : end_ns;
+}
+
+static int64_t compute_end_ns(struct fanout *fanout) {
+    node_set pending = fanout_pending(fanout);
+    if (!pending) return 0;
+    if (node_set_count(fanout->replied) < fanout->required_replies) return INT64_MAX;
+
+    if (fanout->slow_at_ns == INT64_MAX) fanout->slow_at_ns = grace_end_ns(fanout, clock_now_ns());
+    if (node_set_count(fanout->replied & ~fanout->nonvoters) < fanout->required_replies)
+        return clock_after_ms(fanout->slow_at_ns,
+                              max_i64(MISSING_VOTE_GRACE_MS, fanout->ttl_ms / 3));
+    return pending & ~atomic_load(&fanout->conn->backend->slow) ? fanout->slow_at_ns : 0;
+}
+
+/* The reconnect backoff must not make a request fail, because the instance may be back. */
+static void retry_skipped_nodes(struct fanout *fanout) {
+    struct backend_conn *conn = fanout->conn;
+    node_set possible = fanout->targets & ~(fanout->failed | fanout->nonvoters);
+    if (node_set_count(possible) >= fanout->required_replies) return;
 
     for (int i = 0; i < conn->backend->node_count; i++) {
-        struct redlock_node *node = &conn->nodes[i];
-        if (!node_set_has(pending, i)) continue;
+        if (!node_set_has(fanout->skipped, i)) continue;
 
-        if (now >= conn->fanout.slow_at_ns) set_slow(conn, i, true);
-        error_set(&node->error, PAWL_EUNREACHABLE, node->name, "%s: %s", node->name, reason);
+        conn->nodes[i].reconnect_at_ns = 0;
+        fanout->failed &= ~node_set_of(i);
+        clear_error(fanout, i);
+        if (!send_command(fanout->command, i)) record_failure(fanout, i);
     }
+    fanout->skipped = 0;
 }
 
-static enum wait_result wait_for_nodes(struct backend_conn *conn, node_set pending,
-                                       int64_t end_ns) {
-    struct pollfd fds[NODES_MAX + 1];
-    int node_index[NODES_MAX];
-    nfds_t n = 0;
+void fanout_stop(struct fanout *fanout) {
+    move_to_list(fanout, NULL);
+    if (!fanout->command) return;
 
-    for (int i = 0; i < conn->backend->node_count; i++) {
-        if (!node_set_has(pending, i)) continue;
-        fds[n].fd = node_fd(&conn->nodes[i], &fds[n].events);
-        fds[n].revents = 0;
-        node_index[n++] = i;
-    }
-    fds[n] = (struct pollfd){.fd = conn->fanout.deadline.cancel_fd, .events = POLLIN};
-
-    /* Poll even after the deadline. Replies may have arrived while this process was paused. */
-    int ready = poll(fds, n + 1, clock_poll_ms(clock_now_ns(), end_ns));
-    if (ready < 0) return errno == EINTR ? WAIT_READY : WAIT_CANCELLED;
-    if (ready == 0 && clock_now_ns() >= end_ns) return WAIT_TIMED_OUT;
-
-    for (nfds_t i = 0; i < n; i++)
-        if (fds[i].revents) conn->fanout.runnable |= node_set_of(node_index[i]);
-    return fds[n].revents ? WAIT_CANCELLED : WAIT_READY;
+    fanout->command->fanout = NULL;
+    unref_command(fanout->command);
+    fanout->command = NULL;
 }
 
-redisReply *fanout_next(struct backend_conn *conn, int *ret_index) {
-    struct fanout *fanout = &conn->fanout;
+static void end(struct fanout *fanout, int64_t now) {
+    if (fanout->command && fanout_pending(fanout) && now >= fanout->slow_at_ns)
+        atomic_fetch_or(&fanout->conn->backend->slow, fanout_pending(fanout));
+    fanout_stop(fanout);
+    if (fanout->handlers->end) fanout->handlers->end(fanout->data);
+}
 
-    for (;;) {
-        for (int i = 0; i < conn->backend->node_count; i++) {
-            if (!node_set_has(fanout->runnable & ~(fanout->replied | fanout->failed), i)) continue;
-            fanout->runnable &= ~node_set_of(i);
+static void update_timer(struct fanout *fanout) {
+    if (fanout->background) {
+        if (!fanout_pending(fanout)) end(fanout, 0);
+        return;
+    }
 
-            redisReply *reply = advance_node(conn, i);
-            if (reply) {
-                *ret_index = i;
-                return reply;
-            }
+    if (fanout->skipped) retry_skipped_nodes(fanout);
+    set_timer(fanout, min_i64(compute_end_ns(fanout), fanout->deadline_ns));
+}
+
+void fanout_run_timers(struct backend_conn *conn, int64_t now) {
+    while (!list_is_empty(&conn->active.fanouts) && conn->next_timer_ns <= now) {
+        /* Collect the fanouts first, because their handlers change the list. */
+        conn->next_timer_ns = INT64_MAX;
+        list_for_each_safe (fanout, &conn->active.fanouts, link) {
+            if (fanout->ends_at_ns <= now)
+                move_to_list(fanout, &conn->due);
+            else
+                conn->next_timer_ns = min_i64(conn->next_timer_ns, fanout->ends_at_ns);
         }
-
-        node_set pending = fanout->targets & ~(fanout->replied | fanout->failed);
-        if (!pending) return NULL;
-
-        int64_t end_ns = fanout->deadline.at_ns;
-        if (node_set_count(fanout->replied & ~fanout->nonvoters) >= fanout->required_replies) {
-            if (are_all_slow(conn, pending)) return NULL;
-            end_ns = min_i64(end_ns, fanout->slow_at_ns);
-        } else if (node_set_count(fanout->replied) >= fanout->required_replies) {
-            end_ns = min_i64(end_ns, clock_after_ms(fanout->slow_at_ns, MISSING_VOTE_GRACE_MS));
-        }
-
-        enum wait_result result = wait_for_nodes(conn, pending, end_ns);
-        if (result == WAIT_TIMED_OUT) record_timeouts(conn, pending);
-        if (result != WAIT_READY) return NULL;
+        while (!list_is_empty(&conn->due.fanouts))
+            end(list_first(&conn->due.fanouts), now);
     }
 }
 
-bool fanout_check_abstention(struct backend_conn *conn, int i, const redisReply *reply,
-                             bool *ret_newer_epoch) {
-    struct redlock_node *node = &conn->nodes[i];
-    char code = reply->type == REDIS_REPLY_STRING && reply->len ? reply->str[0] : 0;
+/* --- replies --- */
 
-    node->needs_recovery = code == REPLY_EMPTY || code == REPLY_RESTARTED;
-    if (node->needs_recovery) {
-        node->empty = code == REPLY_EMPTY;
-        conn->fanout.nonvoters |= node_set_of(i);
-        node_record_abstention(node);
-        return true;
+static void resend(struct fanout_command *command, int i) {
+    struct fanout *fanout = command->fanout;
+
+    if (!fanout) {
+        if (is_release(command)) send_command(command, i);
+    } else if (send_command(command, i)) {
+        fanout->resent |= node_set_of(i);
+    } else {
+        record_failure(fanout, i);
+        update_timer(fanout);
     }
+}
 
-    /* An instance that did not reject the request's epoch is in that epoch. */
-    if (code != REPLY_WRONG_EPOCH && conn->fanout.request->has_epoch)
-        memcpy(node->epoch, conn->epoch, EPOCH_LEN);
+static void deliver_reply(struct fanout_command *command, int i, redisReply **reply) {
+    struct fanout *fanout = command->fanout;
 
-    if (code == REPLY_WAITING) {
-        node->votes_at_ns = clock_after_ms(clock_now_ns(), strtoll(reply->str + 1, NULL, 10));
-        conn->fanout.nonvoters |= node_set_of(i);
-        node_record_abstention(node);
-        return true;
+    /* Every reply of a distant instance may be late, so late replies must reveal data loss too. */
+    if (command->checks_voter)
+        node_update_voting_state(&command->conn->nodes[i], *reply, command->epoch);
+    if (!fanout) return;
+
+    fanout->replied |= node_set_of(i);
+    if (command->checks_voter) record_abstention(fanout, i, *reply);
+    if (fanout->handlers->reply) fanout->handlers->reply(fanout->data, i, reply);
+    if (command->fanout) update_timer(fanout);
+}
+
+static void on_outcome(struct resp_outcome *outcome, void *data) {
+    struct fanout_command *command = data;
+    int i = redlock_node_index(command->conn, outcome->link);
+    struct redlock_node *node = &command->conn->nodes[i];
+
+    node->pending_bytes -= command->size;
+    if (outcome->reply) node_record_progress(node, command->submitted_ns);
+
+    if (!outcome->reply) {
+        if (command->fanout && outcome->sent) command->fanout->interrupted |= node_set_of(i);
+        resend(command, i);
+    } else if (resp_reply_has_code(outcome->reply, "NOSCRIPT") &&
+               !node_set_has(command->reloaded, i)) {
+        command->reloaded |= node_set_of(i);
+        resend(command, i);
+    } else {
+        deliver_reply(command, i, &outcome->reply);
     }
-    node->votes_at_ns = 0;
+    unref_command(command);
+}
 
-    if (code == REPLY_WRONG_EPOCH && reply->len == 1 + EPOCH_LEN) {
-        memcpy(node->epoch, reply->str + 1, EPOCH_LEN);
-        if (ret_newer_epoch && epoch_compare(node->epoch, conn->epoch) > 0) *ret_newer_epoch = true;
-        error_set(&node->error, PAWL_EUNREACHABLE, node->name,
-                  "%s: is in a different recovery epoch", node->name);
-        return true;
+/* --- control --- */
+
+void fanout_init(struct fanout *fanout, struct backend_conn *conn, const char *action,
+                 const char *lock_name, void *data) {
+    *fanout = (struct fanout){
+        .conn = conn,
+        .action = action,
+        .lock_name = lock_name,
+        .deadline_ns = INT64_MAX,
+        .data = data,
+    };
+}
+
+void fanout_init_call(struct fanout *fanout, struct backend_conn *conn, struct call *call,
+                      const char *action, const struct lock_request *request, void *data) {
+    struct redlock_call *state = call->state;
+
+    fanout_init(fanout, conn, action, request->name, data);
+    fanout->ttl_ms = request->ttl_ms;
+    fanout->useful_until_ns = call->deadline.at_ns;
+    state->fanout = fanout;
+}
+
+void fanout_destroy(struct fanout *fanout) {
+    fanout_stop(fanout);
+    for (int i = 0; i < NODES_MAX; i++)
+        if (fanout->errors[i]) clear_error(fanout, i);
+}
+
+void fanout_start(struct fanout *fanout, const struct fanout_request *request, node_set targets,
+                  int required_replies, const struct fanout_handlers *handlers) {
+    fanout_stop(fanout);
+    fanout->handlers = handlers;
+    fanout->background = false;
+    fanout->required_replies = required_replies;
+    fanout->targets = targets;
+    fanout->replied = fanout->nonvoters = fanout->wrong_epoch = 0;
+    fanout->failed = fanout->skipped = fanout->interrupted = fanout->resent = 0;
+    fanout->started_ns = clock_now_ns();
+    fanout->slow_at_ns = INT64_MAX;
+    fanout->command = new_command(fanout, request);
+
+    for (int i = 0; i < fanout->conn->backend->node_count; i++) {
+        if (!node_set_has(targets, i)) continue;
+
+        clear_error(fanout, i);
+        if (!fanout->command) {
+            fanout->failed |= node_set_of(i);
+            redlock_out_of_memory(fanout_error(fanout, i));
+        } else if (!send_command(fanout->command, i)) {
+            record_failure(fanout, i);
+            fanout->skipped |= node_set_of(i) & ~fanout->command->reconnected;
+        }
     }
-    return false;
+    update_timer(fanout);
+}
+
+void fanout_narrow(struct fanout *fanout, node_set nodes) {
+    fanout->targets &= nodes;
+    update_timer(fanout);
+}
+
+void fanout_continue_in_background(struct fanout *fanout, const struct fanout_handlers *handlers) {
+    fanout->handlers = handlers;
+    fanout->lock_name = "";
+    fanout->background = true;
+    if (fanout->command && fanout_pending(fanout))
+        move_to_list(fanout, NULL);
+    else
+        end(fanout, 0);
+}
+
+void fanout_sleep(struct fanout *fanout, int64_t until_ns, const struct fanout_handlers *handlers) {
+    fanout_stop(fanout);
+    fanout->handlers = handlers;
+    set_timer(fanout, until_ns);
+}
+
+void fanout_wake(struct fanout *fanout) {
+    set_timer(fanout, 0);
 }
 
 void fanout_free_replies(redisReply *replies[NODES_MAX]) {
-    for (int i = 0; i < NODES_MAX; i++)
+    for (int i = 0; i < NODES_MAX; i++) {
         if (replies[i]) freeReplyObject(replies[i]);
+        replies[i] = NULL;
+    }
 }

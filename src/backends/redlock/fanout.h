@@ -1,49 +1,87 @@
-/* Sends one request to several instances in parallel.
+/* Sends one request to several instances in parallel. Many fanouts can share a connection.
  *
- * The caller reads replies until it knows the result. After a quorum has replied, the other
- * instances get a short timeout. An instance that exceeds it is marked as slow, and delays no
- * further requests until it has caught up. */
+ * A fanout ends when every target has replied or failed. After enough instances have replied, the
+ * others get a short grace period. An instance that exceeds it is marked as slow, and delays no
+ * further requests until it has caught up. It still receives them. */
 #ifndef PAWL_BACKENDS_REDLOCK_FANOUT_H
 #define PAWL_BACKENDS_REDLOCK_FANOUT_H
 #include "backends/redlock/redlock.h"
 
 #define DECIMAL_SIZE 24
+#define ALL_REPLIES NODES_MAX /* as `required_replies`, this disables the grace period */
 
-/* The request and its arguments must stay valid until the last call of fanout_next. */
+/* fanout_start copies the request and its arguments. */
 struct fanout_request {
     const struct resp_script *script; /* NULL for an ordinary command */
-    struct resp_args args;
     int key_count;
-    bool has_epoch;
+    /* For a script that returns the replies of check_voter.lua, its epoch. Otherwise NULL. */
+    const char *epoch;
+    struct resp_args args;
 };
 
-#define FANOUT_SCRIPT(name, keys)                                                                  \
-    { .script = &(name), .key_count = (keys), .args.n = SCRIPT_HEADER_ARGS }
+/* Each handler is optional. They run only in redlock_flush and redlock_process, and when the
+ * connection closes. They may restart or free their fanout. */
+struct fanout_handlers {
+    /* To keep the reply, the handler sets *reply to NULL. */
+    void (*reply)(void *data, int node, redisReply **reply);
+    void (*end)(void *data);
+};
 
-/* Appends the connection's epoch as an argument. */
-void fanout_add_epoch(struct fanout_request *request, const struct backend_conn *conn);
+void fanout_request_init(struct fanout_request *request, const struct resp_script *script,
+                         int key_count);
+
+/* Appends the epoch that check_voter.lua requires, or "" for any. */
+void fanout_add_epoch(struct fanout_request *request, const char *epoch);
 
 /* Formats `value` in `buffer` and appends it as an argument. */
 void fanout_add_number(struct fanout_request *request, uint64_t value, char buffer[DECIMAL_SIZE]);
 
-/* Returns a deadline after 1/parts of the remaining time, which leaves time for later requests. */
-struct deadline fanout_split_deadline(struct deadline deadline, int parts);
+/* Errors will start with "cannot ACTION 'LOCK_NAME'". The handlers receive `data`. */
+void fanout_init(struct fanout *fanout, struct backend_conn *conn, const char *action,
+                 const char *lock_name, void *data);
 
-/* Returns the deadline, shortened to at most `limit_ms` from now. */
-struct deadline fanout_limit_deadline(struct deadline deadline, int64_t limit_ms);
+/* Like fanout_init, for the fanout that serves a call of the core. */
+void fanout_init_call(struct fanout *fanout, struct backend_conn *conn, struct call *call,
+                      const char *action, const struct lock_request *request, void *data);
 
-/* Sends the request and marks all earlier replies as stale. `ttl_ms` is the lock's TTL, or 0. */
-void fanout_start(struct backend_conn *conn, struct fanout_request *request, node_set targets,
-                  int64_t ttl_ms, struct deadline deadline);
+/* Both stop the handlers, and fanout_destroy also frees the errors. The request is still sent. */
+void fanout_stop(struct fanout *fanout);
+void fanout_destroy(struct fanout *fanout);
 
-/* Returns the next reply, which the caller frees, and the index of its instance. Returns NULL when
- * all remaining instances have failed or timed out, or when the request is cancelled. */
-redisReply *fanout_next(struct backend_conn *conn, int *ret_index);
+/* Replaces the fanout's previous request. The grace period starts after `required_replies`. */
+void fanout_start(struct fanout *fanout, const struct fanout_request *request, node_set targets,
+                  int required_replies, const struct fanout_handlers *handlers);
 
-/* Updates the voting state of instance i. Returns true if check_voter.lua refused the request. If
- * the instance is in a newer epoch, sets the optional *ret_newer_epoch to true. */
-bool fanout_check_abstention(struct backend_conn *conn, int i, const redisReply *reply,
-                             bool *ret_newer_epoch);
+/* Stops waiting for the instances outside `nodes`. */
+void fanout_narrow(struct fanout *fanout, node_set nodes);
+
+/* Passes the remaining replies to other handlers, without a time limit. For use after the call that
+ * needed the fanout has completed. If no reply remains, the `end` handler runs at once. */
+void fanout_continue_in_background(struct fanout *fanout, const struct fanout_handlers *handlers);
+
+/* Runs the `end` handler at this time, without a request. */
+void fanout_sleep(struct fanout *fanout, int64_t until_ns, const struct fanout_handlers *handlers);
+
+/* Makes a sleeping fanout due. */
+void fanout_wake(struct fanout *fanout);
+
+/* Ends the fanouts that are due at `now`. With 0, ends those that wait for nothing. */
+void fanout_run_timers(struct backend_conn *conn, int64_t now);
+
+static inline node_set fanout_pending(const struct fanout *fanout) {
+    return fanout->targets & ~(fanout->replied | fanout->failed);
+}
+
+/* Returns the place for the error of instance i, or NULL if out of memory. */
+pawl_error *fanout_error(struct fanout *fanout, int i);
+
+/* Stores an error reply or a malformed reply as the error of instance i. */
+void fanout_record_bad_reply(struct fanout *fanout, int i, const redisReply *reply);
+
+/* Returns true if check_voter.lua refused the request on instance i. */
+static inline bool fanout_abstained(const struct fanout *fanout, int i) {
+    return node_set_has(fanout->nonvoters | fanout->wrong_epoch, i);
+}
 
 void fanout_free_replies(redisReply *replies[NODES_MAX]);
 #endif

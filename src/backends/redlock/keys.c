@@ -3,12 +3,12 @@
 #include <stdio.h>
 #include <string.h>
 
-void keys_for_lock(const struct backend *backend, const struct lock_request *request,
+void keys_for_lock(const struct backend *backend, const char *name, size_t name_len,
                    struct redlock_keys *ret) {
     /* The internal keys differ only in the letter after "PREFIX%". */
     size_t type_offset = backend->config.prefix_length + 1;
 
-    resp_lock_keys(&backend->config, request->name, request->name_len, &ret->base);
+    resp_lock_keys(&backend->config, name, name_len, &ret->base);
     memcpy(ret->counter, ret->base.queue, ret->base.queue_length);
     memcpy(ret->turn, ret->base.queue, ret->base.queue_length);
     ret->base.queue[type_offset] = 'l';
@@ -29,20 +29,12 @@ void keys_add_queue_and_turn(struct resp_args *args, const struct redlock_keys *
     resp_arg(args, keys->turn, keys->base.queue_length);
 }
 
-const char *keys_metadata(const struct resp_config *config, char ret[INTERNAL_KEY_SIZE]) {
-    snprintf(ret, INTERNAL_KEY_SIZE, "%s%%r", config->prefix);
-    return ret;
-}
+void keys_init(struct backend *backend) {
+    const char *prefix = backend->config.prefix;
 
-const char *keys_recovery_marker(const struct resp_config *config, char ret[INTERNAL_KEY_SIZE]) {
-    snprintf(ret, INTERNAL_KEY_SIZE, "%s%%r:mark", config->prefix);
-    return ret;
-}
-
-const char *keys_channel(const struct resp_config *config, const char *client_id,
-                         char ret[INTERNAL_KEY_SIZE]) {
-    snprintf(ret, INTERNAL_KEY_SIZE, "%s%s%s", config->prefix, RESP_CHANNEL_TAG, client_id);
-    return ret;
+    snprintf(backend->meta_key, INTERNAL_KEY_SIZE, "%s%%r", prefix);
+    snprintf(backend->marker_key, INTERNAL_KEY_SIZE, "%s%%r:mark", prefix);
+    snprintf(backend->channel_prefix, INTERNAL_KEY_SIZE, "%s%s", prefix, RESP_CHANNEL_TAG);
 }
 
 void keys_format_owner(const struct backend *backend, const struct lock_request *request,

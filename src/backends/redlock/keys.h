@@ -4,7 +4,6 @@
 #include "backends/redlock/redlock.h"
 #include "base/holder_info.h"
 
-#define INTERNAL_KEY_SIZE (RESP_PREFIX_MAX + 24)
 #define QUEUE_MEMBER_SIZE (RESP_OWNER_LEN + HOLDER_INFO_SIZE)
 #define OWNER_BYTES 16
 
@@ -15,7 +14,7 @@ struct redlock_keys {
     char turn[RESP_KEY_SIZE];
 };
 
-void keys_for_lock(const struct backend *backend, const struct lock_request *request,
+void keys_for_lock(const struct backend *backend, const char *name, size_t name_len,
                    struct redlock_keys *ret);
 
 /* These functions append keys to the arguments of a script. */
@@ -23,11 +22,8 @@ void keys_add_lock(struct resp_args *args, const struct redlock_keys *keys);
 void keys_add_counter(struct resp_args *args, const struct redlock_keys *keys);
 void keys_add_queue_and_turn(struct resp_args *args, const struct redlock_keys *keys);
 
-/* These functions return `ret`. An empty client ID gives the common prefix of all channels. */
-const char *keys_metadata(const struct resp_config *config, char ret[INTERNAL_KEY_SIZE]);
-const char *keys_recovery_marker(const struct resp_config *config, char ret[INTERNAL_KEY_SIZE]);
-const char *keys_channel(const struct resp_config *config, const char *client_id,
-                         char ret[INTERNAL_KEY_SIZE]);
+/* Sets the backend's metadata key, marker key and channel prefix. */
+void keys_init(struct backend *backend);
 
 /* Each attempt has its own owner value, so that a delayed release cannot affect a later attempt. */
 void keys_format_owner(const struct backend *backend, const struct lock_request *request,

@@ -1,5 +1,13 @@
 # Locks on a quorum of independent Redis instances.
-redlock_lua = ['acquire.lua', 'commit.lua', 'release.lua', 'verify.lua', 'recover.lua', 'list.lua']
+redlock_lua = [
+  'acquire.lua',
+  'commit.lua',
+  'list.lua',
+  'recover.lua',
+  'release.lua',
+  'repair.lua',
+  'verify.lua',
+]
 redlock_lua_files = []
 foreach script : redlock_lua
   redlock_lua_files += files('lua' / script)
@@ -23,15 +31,22 @@ redlock_files = files(
   'acquire.c',
   'admin.c',
   'backend.c',
+  'batch.c',
   'conn.c',
   'doctor.c',
   'errors.c',
   'fanout.c',
+  'grant.c',
   'keys.c',
-  'lock.c',
   'node.c',
   'notify.c',
   'recovery.c',
+  'release.c',
+  'renew.c',
+  'repair.c',
+  'step.c',
+  'tokens.c',
+  'votes.c',
 )
 redlock_sources = [redlock_files, redlock_scripts]
 redlock_module = shared_module(

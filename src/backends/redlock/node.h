@@ -1,43 +1,26 @@
-/* A non-blocking connection to one Redis instance.
- *
- * A request often completes before every instance has replied. The outstanding replies are then
- * marked as stale, and are discarded when they arrive. */
+/* The connection to one Redis instance, and what the client knows about that instance. */
 #ifndef PAWL_BACKENDS_REDLOCK_NODE_H
 #define PAWL_BACKENDS_REDLOCK_NODE_H
 #include "backends/redlock/layout.h"
-#include "net/resolve.h"
-#include "net/resp/handshake.h"
-#include "net/resp/script.h"
+#include "net/resp/link.h"
 
-#define NODE_NAME_SIZE 128
 #define NODE_DELAY_TEXT_SIZE 48
-#define SCRIPT_HEADER_ARGS 3 /* EVAL or EVALSHA, the script, and the number of keys */
-
-enum node_state { NODE_CLOSED, NODE_CONNECTING, NODE_TLS_HANDSHAKE, NODE_HANDSHAKE, NODE_READY };
 
 struct redlock_node {
-    const struct resp_config *config;
+    struct backend_conn *conn;
     const struct url_host *host;
-    char name[NODE_NAME_SIZE]; /* host:port */
-    enum node_state state;
-    pawl_error error; /* the most recent failure */
+    struct resp_link link;
+    bool ready;     /* the link is open, and the instance has reported its state */
+    bool duplicate; /* another node has reached the same Redis process */
+    char run_id[RESP_SERVER_ID_SIZE];
 
-    /* Used while connecting. From NODE_HANDSHAKE on, `resp` owns the socket and the TLS state. */
-    struct address_list addresses;
-    int address_index;
-    int fd;
-    struct tls *tls;
-    int tls_events;
-    int64_t tls_deadline_ns;
-    bool misconfigured; /* for example, the instance is a replica or the password is wrong */
     int64_t reconnect_at_ns;
     int64_t backoff_ms;
-
-    struct resp_conn resp;
-    struct resp_handshake handshake;
-    unsigned loaded_scripts; /* a mask of resp_script.bit */
-    int pending_replies;
-    int stale_replies; /* the pending replies that belong to finished requests */
+    int64_t waiting_since_ns; /* the last reply, or the first command after an idle period */
+    int64_t rtt_ns;           /* smoothed, or 0 if unknown */
+    int64_t keep_until_ns;    /* postpones the replacement of a stalled link */
+    int stalls;               /* links that were replaced since the last reply */
+    size_t pending_bytes;
 
     /* The state that the instance last reported. */
     char epoch[EPOCH_LEN + 1]; /* empty if unknown */
@@ -48,32 +31,27 @@ struct redlock_node {
     int64_t votes_at_ns;       /* the end of the voting delay after a recovery, or 0 */
 };
 
-void node_init(struct redlock_node *node, const struct resp_config *config,
-               const struct url_host *host);
-void node_close(struct redlock_node *node, bool quiet);
-
-/* Starts to connect if the node is closed and its backoff has passed. Name resolution may block
- * until the deadline. */
-void node_connect(struct redlock_node *node, struct deadline deadline);
-
-/* Advances the connection setup as far as possible without waiting for the instance. */
-void node_continue_connect(struct redlock_node *node, struct deadline deadline);
-
-static inline bool node_is_connecting(const struct redlock_node *node) {
-    return node->state != NODE_CLOSED && node->state != NODE_READY;
+static inline bool node_is_ready(const struct redlock_node *node) {
+    return node->ready && node->link.state == LINK_READY;
 }
 
-/* Returns the descriptor and the events to poll for. The descriptor is -1 if the node is closed. */
-int node_fd(const struct redlock_node *node, short *ret_events);
+static inline bool node_is_connecting(const struct redlock_node *node) {
+    return !node->ready && node->link.state != LINK_CLOSED;
+}
 
-/* Sends a script call, or an ordinary command if `script` is NULL. Returns false if the node is not
- * connected or has too many pending replies. */
-bool node_send(struct redlock_node *node, const struct resp_script *script, struct resp_args *args,
-               int key_count);
+/* Starts to connect a closed node. A failure sets link.error and reconnect_at_ns. */
+void node_connect(struct redlock_node *node);
 
-/* Returns OP_OK with the next reply that is not stale, OP_REJECTED if none has arrived, or
- * OP_FAILED after closing a broken connection. */
-enum op_result node_receive(struct redlock_node *node, redisReply **ret);
+/* Records the arrival of the reply to a command that was submitted at `sent_ns`. */
+void node_record_progress(struct redlock_node *node, int64_t sent_ns);
+
+/* Returns the time at which a link without progress counts as dead, or INT64_MAX if it is idle. */
+int64_t node_stalled_at_ns(const struct redlock_node *node);
+
+/* Updates the voting state from the reply of a script that includes check_voter.lua. `epoch` is the
+ * script's argument. */
+void node_update_voting_state(struct redlock_node *node, const redisReply *reply,
+                              const char *epoch);
 
 /* Updates `empty`, `floor` and `epoch`. `meta` has META_LEN bytes, or is NULL if there is none. */
 void node_update_metadata(struct redlock_node *node, const char *meta);
@@ -84,9 +62,19 @@ const char *node_describe_data_loss(const struct redlock_node *node);
 /* Formats the remaining voting delay, as in "votes again in 9 s". */
 const char *node_describe_delay(const struct redlock_node *node, char ret[NODE_DELAY_TEXT_SIZE]);
 
-/* Sets node->error to the reason why the instance does not vote. */
-void node_record_abstention(struct redlock_node *node);
+/* Sets the error to the reason why the instance does not vote. */
+void node_explain_abstention(const struct redlock_node *node, pawl_error *error);
+
+/* Returns the REPLY_ code of a script's reply, or 0. */
+static inline char redlock_reply_code(const redisReply *reply) {
+    return reply->type == REDIS_REPLY_STRING && reply->len ? reply->str[0] : 0;
+}
+
+/* Returns true if `reply` is the result of commit.lua or verify.lua for `lock_count` locks. */
+static inline bool redlock_is_status_reply(const redisReply *reply, int lock_count) {
+    return redlock_reply_code(reply) == REPLY_STATUS && reply->len == (size_t)lock_count + 1;
+}
 
 extern const struct resp_script script_acquire, script_commit, script_list, script_recover,
-    script_release, script_verify;
+    script_release, script_repair, script_verify;
 #endif

@@ -7,7 +7,6 @@
 #include "backends/redlock/notify.h"
 #include "backends/redlock/conn.h"
 #include "backends/redlock/errors.h"
-#include "backends/redlock/fanout.h"
 #include "backends/redlock/keys.h"
 #include "os/clock.h"
 #include <ctype.h>
@@ -45,10 +44,14 @@ struct redlock_notifier {
     struct wakeup *wakeups;
     size_t count;
     size_t capacity;
+    notify_wake_fn *wake; /* NULL until the first read */
+    void *wake_data;
 };
 
-static void free_notifier(struct redlock_notifier *notifier, bool quiet) {
-    if (notifier->conn) redlock_disconnect(notifier->conn, quiet);
+static resp_handler_fn on_message;
+
+static void free_notifier(struct redlock_notifier *notifier, bool forked) {
+    if (notifier->conn) redlock_disconnect(notifier->conn, forked ? CLOSE_FORKED : CLOSE_NORMAL);
     if (notifier->epoll_fd >= 0) close(notifier->epoll_fd);
     if (notifier->timer_fd >= 0) close(notifier->timer_fd);
     free(notifier->wakeups);
@@ -66,22 +69,30 @@ static enum op_result subscribe(struct redlock_notifier *notifier, struct deadli
     struct backend_conn *conn = notifier->conn;
     const struct backend *backend = conn->backend;
     struct fanout_request call = {0};
-    char channel[INTERNAL_KEY_SIZE];
+    redisReply *replies[NODES_MAX] = {0};
+    char channel[INTERNAL_KEY_SIZE + RESP_CLIENT_ID_LEN];
+
+    for (int i = 0; i < backend->node_count; i++) {
+        conn->nodes[i].link.on_message = on_message;
+        conn->nodes[i].link.message_data = notifier;
+    }
 
     redlock_set_action(conn, "subscribe to lock notifications", "");
     resp_arg_string(&call.args, "SUBSCRIBE");
-    resp_arg_string(&call.args, keys_channel(&backend->config, backend->client_id, channel));
-    fanout_start(conn, &call, redlock_all_nodes(conn), 0, deadline);
+    strcpy(stpcpy(channel, backend->channel_prefix), backend->client_id);
+    resp_arg_string(&call.args, channel);
+    redlock_run(conn, &call, redlock_all_nodes(conn), backend->quorum, deadline, replies);
 
     int subscribed = 0;
-    redisReply *reply;
-    int i;
-    while ((reply = fanout_next(conn, &i))) {
+    for (int i = 0; i < backend->node_count; i++) {
         struct redlock_node *node = &conn->nodes[i];
+        redisReply *reply = replies[i];
+        if (!reply) continue;
+
         if (reply->type == REDIS_REPLY_ERROR) {
-            redlock_record_bad_reply(conn, i, reply);
-        } else if (watch_fd(notifier, node->resp.fd, i)) {
-            resp_enable_keepalive(&node->resp);
+            fanout_record_bad_reply(&conn->fanout, i, reply);
+        } else if (watch_fd(notifier, node->link.resp.fd, i)) {
+            resp_enable_keepalive(&node->link.resp);
             subscribed++;
         }
         freeReplyObject(reply);
@@ -90,7 +101,7 @@ static enum op_result subscribe(struct redlock_notifier *notifier, struct deadli
     if (subscribed < backend->node_count)
         notifier->reopen_at_ns = clock_after_ms(clock_now_ns(), REOPEN_DELAY_MS);
     if (subscribed >= backend->quorum) return OP_OK;
-    redlock_report_no_quorum(conn, subscribed, error);
+    redlock_report_failure(conn, subscribed, error);
     return OP_FAILED;
 }
 
@@ -119,7 +130,7 @@ enum op_result redlock_notify_open(struct backend *backend, struct deadline dead
         result = redlock_connect(backend, deadline, &notifier->conn, error);
     if (result == OP_OK) result = subscribe(notifier, deadline, error);
     if (result != OP_OK) {
-        free_notifier(notifier, true);
+        free_notifier(notifier, false);
         return result;
     }
 
@@ -182,15 +193,14 @@ static struct wakeup *find_or_add_wakeup(struct redlock_notifier *notifier,
     return wakeup;
 }
 
-static void handle_message(struct redlock_notifier *notifier, int sender, const char *message,
-                           notify_wake_fn *wake, void *data) {
+static void handle_message(struct redlock_notifier *notifier, int sender, const char *message) {
     unsigned char waiter[OWNER_BYTES];
     if (!parse_waiter(message, waiter)) return;
 
     int64_t now = clock_now_ns();
     struct wakeup *wakeup = find_or_add_wakeup(notifier, waiter, now);
     if (!wakeup) {
-        wake(waiter, data);
+        notifier->wake(waiter, notifier->wake_data);
         return;
     }
 
@@ -206,12 +216,11 @@ static void handle_message(struct redlock_notifier *notifier, int sender, const 
     wakeup->senders |= node_set_of(sender);
     if (node_set_count(wakeup->senders) == notifier->conn->backend->quorum) {
         wakeup->delivered = true;
-        wake(waiter, data);
+        notifier->wake(waiter, notifier->wake_data);
     }
 }
 
-static void deliver_due_wakeups(struct redlock_notifier *notifier, notify_wake_fn *wake,
-                                void *data) {
+static void deliver_due_wakeups(struct redlock_notifier *notifier) {
     int64_t now = clock_now_ns();
     uint64_t ticks;
     if (read(notifier->timer_fd, &ticks, sizeof ticks) < 0) return;
@@ -220,27 +229,24 @@ static void deliver_due_wakeups(struct redlock_notifier *notifier, notify_wake_f
         struct wakeup *wakeup = &notifier->wakeups[i];
         if (wakeup->delivered || wakeup->due_ns > now) continue;
         wakeup->delivered = true;
-        wake(wakeup->waiter, data);
+        notifier->wake(wakeup->waiter, notifier->wake_data);
     }
 }
 
-static void read_messages(struct redlock_notifier *notifier, int i, notify_wake_fn *wake,
-                          void *data) {
-    struct redlock_node *node = &notifier->conn->nodes[i];
+static void on_message(struct resp_outcome *outcome, void *data) {
+    struct redlock_notifier *notifier = data;
 
-    while (node->resp.fd >= 0) {
-        AUTO_REPLY reply = NULL;
-        enum op_result result = resp_poll_reply(&node->resp, &reply, &node->error);
-        if (result == OP_REJECTED) return;
+    if (notifier->wake)
+        handle_message(notifier, redlock_node_index(notifier->conn, outcome->link),
+                       outcome->reply->element[2]->str);
+}
 
-        if (result == OP_FAILED) {
-            node_close(node, true);
-            notifier->reopen_at_ns = clock_after_ms(clock_now_ns(), REOPEN_DELAY_MS);
-        } else if (reply->type == REDIS_REPLY_ARRAY && reply->elements == 3 &&
-                   reply->element[2]->str) {
-            handle_message(notifier, i, reply->element[2]->str, wake, data);
-        }
-    }
+static void read_messages(struct redlock_notifier *notifier, int i) {
+    struct resp_link *link = &notifier->conn->nodes[i].link;
+    if (resp_link_process(link)) return;
+
+    error_copy(fanout_error(&notifier->conn->fanout, i), &link->error);
+    notifier->reopen_at_ns = clock_after_ms(clock_now_ns(), REOPEN_DELAY_MS);
 }
 
 enum op_result redlock_notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
@@ -248,21 +254,24 @@ enum op_result redlock_notify_read(struct backend *backend, notify_wake_fn *wake
     struct redlock_notifier *notifier = backend->notifier;
     if (!notifier) return OP_OK;
 
+    notifier->wake = wake;
+    notifier->wake_data = data;
+
     struct epoll_event events[NODES_MAX + 1];
     int n = epoll_wait(notifier->epoll_fd, events, NODES_MAX + 1, 0);
     for (int i = 0; i < n; i++) {
         if (events[i].data.u32 == TIMER_EVENT)
-            deliver_due_wakeups(notifier, wake, data);
+            deliver_due_wakeups(notifier);
         else
-            read_messages(notifier, (int)events[i].data.u32, wake, data);
+            read_messages(notifier, (int)events[i].data.u32);
     }
 
     int connected = 0;
     for (int i = 0; i < backend->node_count; i++)
-        connected += notifier->conn->nodes[i].resp.fd >= 0;
+        connected += node_is_ready(&notifier->conn->nodes[i]);
 
     if (connected < backend->quorum) {
-        redlock_report_no_quorum(notifier->conn, connected, error);
+        redlock_report_failure(notifier->conn, connected, error);
     } else if (clock_now_ns() >= notifier->reopen_at_ns) {
         error_set(error, PAWL_EUNREACHABLE, NULL, "an instance was unreachable; subscribing again");
     } else {

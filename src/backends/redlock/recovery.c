@@ -5,541 +5,333 @@
  *   attempts, and restores the other instances above the quorum's highest token. They vote after
  *   the longest TTL in use. By then, any lock that they lost has expired or was renewed elsewhere.
  * - No quorum has its data. An operator must supply a token floor with `pawl init --floor`. The
- *   operator also guarantees that no lock is held, so the instances vote immediately. */
+ *   operator also guarantees that no lock is held, so the instances vote immediately. See
+ *   tokens.c.
+ *
+ * The functions for the steps are in reverse order. Each one runs when the previous step ends. */
 #include "backends/redlock/recovery.h"
 #include "backends/redlock/conn.h"
-#include "backends/redlock/errors.h"
-#include "backends/redlock/fanout.h"
-#include "backends/redlock/keys.h"
+#include "backends/redlock/step.h"
 #include "base/token.h"
 #include "os/clock.h"
 #include "os/random.h"
-#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
-#define MARKER_SIZE 192
-#define FIRST_EPOCH 1
+/* All clients use the same first epoch, so several of them can initialize concurrently. */
+#define FIRST_EPOCH "0000000000000001.0000000000000000"
+#define UNKNOWN_EPOCH "0000000000000000.0000000000000000"
+
 #define FIRST_START_POLLS 40
 #define FIRST_START_POLL_MS 25
 #define RETRY_DURATION_FACTOR 3
 #define RETRY_JITTER_MIN_MS 20
 #define RETRY_JITTER_MAX_MS 500
 
-/* The elements of the reply of recover.lua. */
-enum { FIELD_APPLIED, FIELD_META, FIELD_STATE, FIELD_CLOCK, FIELD_MARKER, FIELD_COUNT };
-
-struct step_reply {
-    bool intact; /* the instance has valid metadata, although it may not vote yet */
-    uint64_t floor;
-    uint64_t base;
-    uint64_t longest_ttl_ms;
-    int64_t clock_us;
-    int64_t received_us;
-    char marker[MARKER_SIZE];
+struct recovery {
+    struct backend_conn *conn;
+    struct fanout fanout;
+    struct fanout_handlers handlers;
+    struct step step;
+    int64_t started_ns;
+    bool may_initialize;
+    node_set responsive;
+    struct survey survey;
+    node_set prepared;
+    int64_t time_us; /* the median clock when the instances were prepared */
+    node_set to_bump;
+    int bumped;
+    int polls;
 };
 
-/* The arguments and results of one call of recover.lua. */
-struct step {
-    const char *code; /* a STEP_ constant */
-    const char *marker;
-    uint64_t floor;
-    uint64_t delay_ms;
-    bool wait_for_all;
+/* --- surveys --- */
 
-    node_set replied;
-    node_set applied;
-    struct step_reply replies[NODES_MAX];
-};
-
-/* A summary of the last known state of the connected instances. */
-struct survey {
-    node_set intact;
-    node_set need_recovery;
-    node_set restarted; /* these instances need recovery but are not empty */
-    int empty_count;
-    bool epoch_conflict;   /* interrupted recoveries left two epochs with the same number */
-    uint64_t epoch_number; /* the highest number found */
-};
-
-/* The highest values among the instances that entered a new epoch. */
-struct epoch_bump {
-    int count;
-    uint64_t floor;
-    uint64_t longest_ttl_ms;
-};
-
-static uint64_t max_u64(uint64_t left, uint64_t right) {
-    return left > right ? left : right;
+static int compare_epoch_numbers(const char *left, const char *right) {
+    return strncmp(left, right, EPOCH_NUMBER_LEN);
 }
 
-static bool is_step_reply(const redisReply *reply) {
-    if (reply->type != REDIS_REPLY_ARRAY || reply->elements != FIELD_COUNT) return false;
-    for (int i = FIELD_META; i < FIELD_COUNT; i++)
-        if (!reply->element[i]->str) return false;
-    return true;
-}
+const char *recovery_current_epoch(const struct backend_conn *conn) {
+    const char *newest = UNKNOWN_EPOCH;
 
-static void parse_step_reply(struct redlock_node *node, redisReply *const fields[],
-                             struct step_reply *ret) {
-    const char *meta = fields[FIELD_META]->len == META_LEN ? fields[FIELD_META]->str : NULL;
-    const char *state = fields[FIELD_STATE]->str;
-
-    node_update_metadata(node, meta);
-    *ret = (struct step_reply){
-        .intact = *state == REPLY_VOTING || *state == REPLY_WAITING,
-        .floor = node->floor,
-        .clock_us = strtoll(fields[FIELD_CLOCK]->str, NULL, 10),
-        .received_us = clock_wall_us(),
-    };
-    snprintf(ret->marker, sizeof ret->marker, "%s", fields[FIELD_MARKER]->str);
-    if (meta) {
-        ret->base = resp_parse_digits(meta + META_BASE_OFFSET, RESP_TOKEN_LEN);
-        ret->longest_ttl_ms = max_u64(resp_parse_digits(meta + META_TTL_OFFSET, TTL_LEN),
-                                      resp_parse_digits(meta + META_PREVIOUS_TTL_OFFSET, TTL_LEN));
-    }
-
-    node->needs_recovery = !ret->intact;
-    node->clock_differs = llabs(ret->clock_us - ret->received_us) > TOKEN_DAY_US;
-    node->votes_at_ns = 0;
-    if (*state == REPLY_WAITING)
-        node->votes_at_ns = clock_after_ms(clock_now_ns(), strtoll(state + 1, NULL, 10));
-}
-
-static void run_step(struct backend_conn *conn, struct step *step, node_set targets,
-                     struct deadline deadline) {
-    struct fanout_request call = FANOUT_SCRIPT(script_recover, 2);
-    char meta_key[INTERNAL_KEY_SIZE];
-    char marker_key[INTERNAL_KEY_SIZE];
-    char now[DECIMAL_SIZE];
-    char floor[DECIMAL_SIZE];
-    char delay[DECIMAL_SIZE];
-
-    resp_arg_string(&call.args, keys_metadata(&conn->backend->config, meta_key));
-    resp_arg_string(&call.args, keys_recovery_marker(&conn->backend->config, marker_key));
-    resp_arg_string(&call.args, step->code);
-    fanout_add_epoch(&call, conn);
-    fanout_add_number(&call, (uint64_t)(clock_wall_us() / 1000), now);
-    resp_arg_string(&call.args, step->marker ? step->marker : "");
-    fanout_add_number(&call, step->floor, floor);
-    fanout_add_number(&call, step->delay_ms, delay);
-
-    step->replied = 0;
-    step->applied = 0;
-    fanout_start(conn, &call, targets, 0, deadline);
-    if (step->wait_for_all) conn->fanout.required_replies = conn->backend->node_count;
-
-    redisReply *reply;
-    int i;
-    while ((reply = fanout_next(conn, &i))) {
-        if (is_step_reply(reply)) {
-            parse_step_reply(&conn->nodes[i], reply->element, &step->replies[i]);
-            step->replied |= node_set_of(i);
-            if (reply->element[FIELD_APPLIED]->integer == 1) step->applied |= node_set_of(i);
-        } else {
-            redlock_record_bad_reply(conn, i, reply);
-        }
-        freeReplyObject(reply);
-    }
-}
-
-/* Returns the lower median of the local clock and the clocks of the instances that replied, so that
- * one wrong clock cannot push the tokens ahead. */
-static int64_t median_time_us(const struct step *step) {
-    int64_t sorted[NODES_MAX + 1] = {clock_wall_us()};
-    int n = 1;
-
-    for (int i = 0; i < NODES_MAX; i++) {
-        if (!node_set_has(step->replied, i)) continue;
-
-        int64_t clock_us = step->replies[i].clock_us;
-        int slot = n++;
-        for (; slot > 0 && sorted[slot - 1] > clock_us; slot--)
-            sorted[slot] = sorted[slot - 1];
-        sorted[slot] = clock_us;
-    }
-    return sorted[(n - 1) / 2];
-}
-
-static void generate_epoch(struct backend_conn *conn, uint64_t number) {
-    unsigned char id[(EPOCH_LEN - EPOCH_ID_OFFSET) / 2];
-
-    epoch_reset(conn, number);
-    random_bytes(id, sizeof id);
-    hex_encode(id, sizeof id, conn->epoch + EPOCH_ID_OFFSET);
-}
-
-static void adopt_newest_epoch(struct backend_conn *conn) {
-    epoch_reset(conn, 0);
     for (int i = 0; i < conn->backend->node_count; i++) {
         const struct redlock_node *node = &conn->nodes[i];
-        if (node->state == NODE_READY && !node->needs_recovery) epoch_adopt(conn, node->epoch);
+        if (node_is_ready(node) && !node->needs_recovery &&
+            compare_epoch_numbers(node->epoch, newest) > 0)
+            newest = node->epoch;
     }
+    return newest;
 }
 
-/* Updates the instances in order, so that the slower of two competing clients stops at the first
- * instance. The returned count is 0 if any instance refuses. */
-static struct epoch_bump bump_epoch(struct backend_conn *conn, node_set targets,
-                                    struct deadline deadline) {
-    struct step step = {.code = STEP_BUMP_EPOCH};
-    struct epoch_bump bump = {0};
-
-    for (int i = 0; i < conn->backend->node_count; i++) {
-        if (!node_set_has(targets, i)) continue;
-
-        run_step(conn, &step, node_set_of(i), deadline);
-        if (step.applied) {
-            bump.count++;
-            bump.floor = max_u64(bump.floor, step.replies[i].floor);
-            bump.longest_ttl_ms = max_u64(bump.longest_ttl_ms, step.replies[i].longest_ttl_ms);
-        } else if (step.replied) {
-            bump.count = 0;
-            break;
-        }
-    }
-    return bump;
-}
-
-/* Writes new metadata to each prepared instance. Returns true if at least one accepted it. */
-static bool restore_prepared(struct backend_conn *conn, const struct step *prepare, uint64_t floor,
-                             uint64_t delay_ms, struct deadline deadline) {
-    struct step restore = {.code = STEP_RESTORE, .floor = floor, .delay_ms = delay_ms};
-    bool restored = false;
-
-    for (int i = 0; i < conn->backend->node_count; i++) {
-        if (!node_set_has(prepare->applied, i)) continue;
-
-        restore.marker = prepare->replies[i].marker;
-        run_step(conn, &restore, node_set_of(i), deadline);
-        if (restore.applied) restored = true;
-    }
-    return restored;
-}
-
-/* All clients use the same first epoch, so several of them can initialize concurrently. */
-static void run_first_start(struct backend_conn *conn, struct deadline deadline) {
-    struct step prepare = {.code = STEP_PREPARE, .wait_for_all = true};
-
-    deadline = fanout_limit_deadline(deadline, ALL_NODES_TIMEOUT_MS);
-    epoch_reset(conn, FIRST_EPOCH);
-    run_step(conn, &prepare, redlock_all_nodes(conn), deadline);
-    if (prepare.applied != redlock_all_nodes(conn)) return;
-
-    uint64_t floor = token_advanced_value(0, median_time_us(&prepare), 0);
-    if (restore_prepared(conn, &prepare, floor, 0, deadline))
-        snprintf(conn->warning, sizeof conn->warning,
-                 "all instances are empty, so tokens start from the current time");
-}
-
-static void warn_about_recovery(struct backend_conn *conn, node_set prepared, uint64_t delay_ms) {
-    char names[160] = "";
-
-    for (int i = 0; i < conn->backend->node_count; i++) {
-        size_t used = strlen(names);
-        if (node_set_has(prepared, i) && !conn->nodes[i].needs_recovery)
-            snprintf(names + used, sizeof names - used, "%s%s", used ? ", " : "",
-                     conn->nodes[i].name);
-    }
-    snprintf(conn->warning, sizeof conn->warning,
-             "%s lost data and will vote again in %llu s, after any lost locks have expired", names,
-             (unsigned long long)(delay_ms + 999) / 1000);
-}
-
-static void recover_from_quorum(struct backend_conn *conn, const struct survey *survey,
-                                struct deadline deadline) {
-    struct step prepare = {.code = STEP_PREPARE};
-
-    generate_epoch(conn, survey->epoch_number + 1);
-    if (survey->need_recovery)
-        run_step(conn, &prepare, survey->need_recovery, fanout_split_deadline(deadline, 4));
-    if (!prepare.applied && !survey->epoch_conflict) return;
-
-    struct epoch_bump bump = bump_epoch(conn, survey->intact, deadline);
-    if (bump.count < conn->backend->quorum || !prepare.applied) return;
-
-    uint64_t floor = token_advanced_value(bump.floor, median_time_us(&prepare), 0);
-    if (restore_prepared(conn, &prepare, floor, bump.longest_ttl_ms, deadline))
-        warn_about_recovery(conn, prepare.applied, bump.longest_ttl_ms);
-}
-
-static struct survey survey_nodes(const struct backend_conn *conn, node_set nodes) {
+struct survey recovery_survey(const struct backend_conn *conn, node_set nodes) {
+    const char *epoch = recovery_current_epoch(conn);
     struct survey survey = {0};
 
     for (int i = 0; i < conn->backend->node_count; i++) {
         const struct redlock_node *node = &conn->nodes[i];
-        if (node->state != NODE_READY || !node_set_has(nodes, i)) continue;
+        if (!node_is_ready(node) || !node_set_has(nodes, i)) continue;
 
-        survey.empty_count += node->empty;
         survey.epoch_number =
             max_u64(survey.epoch_number, resp_parse_digits(node->epoch, EPOCH_NUMBER_LEN));
         if (node->needs_recovery) {
             survey.need_recovery |= node_set_of(i);
             if (!node->empty) survey.restarted |= node_set_of(i);
-        } else {
-            survey.intact |= node_set_of(i);
-            if (epoch_compare(node->epoch, conn->epoch) == 0 &&
-                strcmp(node->epoch, conn->epoch) != 0)
-                survey.epoch_conflict = true;
+            continue;
         }
+
+        survey.intact |= node_set_of(i);
+        if (compare_epoch_numbers(node->epoch, epoch) < 0)
+            survey.outdated |= node_set_of(i);
+        else if (strcmp(node->epoch, epoch) != 0)
+            survey.epoch_conflict = true;
     }
+
+    survey.all_empty = survey.need_recovery == redlock_all_nodes(conn) && !survey.restarted;
     return survey;
 }
 
 static struct survey survey_all(const struct backend_conn *conn) {
-    return survey_nodes(conn, redlock_all_nodes(conn));
+    return recovery_survey(conn, redlock_all_nodes(conn));
 }
 
-/* Leaves out unresponsive instances, so that later steps do not wait for them. Instances that need
- * recovery are always included, because a distant instance would otherwise never be recovered. */
-static struct survey refresh_survey(struct backend_conn *conn, struct deadline deadline) {
-    struct step step = {.code = STEP_READ};
-    node_set need_recovery = survey_all(conn).need_recovery;
-
-    run_step(conn, &step, redlock_all_nodes(conn), deadline);
-    return survey_nodes(conn, step.replied | need_recovery);
+static bool is_needed(const struct survey *survey) {
+    return survey->need_recovery || survey->outdated || survey->epoch_conflict;
 }
 
-static bool needs_repair(const struct survey *survey) {
-    return survey->need_recovery || survey->epoch_conflict;
+static bool has_intact_quorum(const struct backend_conn *conn, const struct survey *survey) {
+    return node_set_count(survey->intact) >= conn->backend->quorum;
 }
 
-/* Another client's unfinished first start is indistinguishable from data loss on a majority. Give
- * that client time to finish before an error is reported. */
-static void wait_for_first_start(struct backend_conn *conn, struct deadline deadline) {
-    struct pollfd cancel = {.fd = deadline.cancel_fd, .events = POLLIN};
-
-    for (int i = 0; i < FIRST_START_POLLS; i++) {
-        struct survey survey = survey_all(conn);
-        if (!survey.need_recovery || survey.epoch_number != FIRST_EPOCH) return;
-        if (!survey.intact || node_set_count(survey.intact) >= conn->backend->quorum) return;
-        if (clock_now_ns() >= deadline.at_ns || poll(&cancel, 1, FIRST_START_POLL_MS) > 0) return;
-
-        refresh_survey(conn, deadline);
-        adopt_newest_epoch(conn);
-    }
-}
-
-void recovery_trust_restarted(struct backend_conn *conn, struct deadline deadline) {
-    if (!conn->backend->durable || !survey_all(conn).restarted) return;
-
-    struct step step = {.code = STEP_TRUST};
-    run_step(conn, &step, refresh_survey(conn, deadline).restarted, deadline);
-    adopt_newest_epoch(conn);
-}
-
-bool recovery_all_empty(struct backend_conn *conn, struct deadline deadline,
-                        int64_t *ret_clock_us) {
-    if (survey_all(conn).empty_count < conn->backend->node_count) return false;
-
-    struct step step = {.code = STEP_READ, .wait_for_all = true};
-    run_step(conn, &step, redlock_all_nodes(conn), deadline);
-    *ret_clock_us = step.replies[0].clock_us;
-    return survey_nodes(conn, step.replied).empty_count == conn->backend->node_count;
-}
-
-void recovery_run(struct backend_conn *conn, struct deadline deadline) {
+bool recovery_may_help(const struct backend_conn *conn) {
     struct survey survey = survey_all(conn);
-    int64_t started_ns = clock_now_ns();
-    if (!needs_repair(&survey) || started_ns < conn->next_recovery_ns) return;
+    return survey.all_empty || (conn->backend->durable && survey.restarted);
+}
 
-    /* Leave half of the time for the caller's own operation. */
-    deadline = fanout_split_deadline(deadline, 2);
-    recovery_trust_restarted(conn, fanout_split_deadline(deadline, 4));
-    if (survey.empty_count == conn->backend->node_count) {
-        run_first_start(conn, deadline);
-    } else {
-        survey = refresh_survey(conn, deadline);
-        if (needs_repair(&survey) && node_set_count(survey.intact) >= conn->backend->quorum)
-            recover_from_quorum(conn, &survey, deadline);
-    }
-    adopt_newest_epoch(conn);
-    wait_for_first_start(conn, deadline);
+/* --- steps --- */
+
+static void on_reply(void *data, int node, redisReply **reply) {
+    struct recovery *recovery = data;
+    step_record_reply(&recovery->step, &recovery->fanout, node, *reply);
+}
+
+static void run_step(struct recovery *recovery, const char *code, node_set targets,
+                     int required_replies, void (*next)(void *)) {
+    const struct deadline never = {.at_ns = INT64_MAX, .cancel_fd = -1};
+    struct fanout *fanout = &recovery->fanout;
+    struct step_request script;
+
+    step_begin(&recovery->step, recovery->conn->backend, code, &script);
+    recovery->handlers = (struct fanout_handlers){on_reply, next};
+    fanout->deadline_ns = redlock_limit_deadline(recovery->conn, never, ALL_NODES_TIMEOUT_MS).at_ns;
+    fanout->useful_until_ns = fanout->deadline_ns;
+    fanout_start(fanout, &script.request, targets, required_replies, &recovery->handlers);
+}
+
+static void read_state(struct recovery *recovery, void (*next)(void *)) {
+    const struct backend_conn *conn = recovery->conn;
+    run_step(recovery, STEP_READ, redlock_all_nodes(conn), conn->backend->quorum, next);
+}
+
+static void wake_waiters(struct backend_conn *conn) {
+    list_for_each (fanout, &conn->active.fanouts, link)
+        if (fanout->awaits_recovery) fanout_wake(fanout);
+}
+
+static void finish(void *data) {
+    struct recovery *recovery = data;
+    struct backend_conn *conn = recovery->conn;
 
     /* A slow recovery is retried less often. The jitter separates competing clients. */
     int64_t now = clock_now_ns();
     int64_t jitter_ms = random_between(RETRY_JITTER_MIN_MS, RETRY_JITTER_MAX_MS);
     conn->next_recovery_ns =
-        clock_after_ms(now + RETRY_DURATION_FACTOR * (now - started_ns), jitter_ms);
+        clock_after_ms(now + RETRY_DURATION_FACTOR * (now - recovery->started_ns), jitter_ms);
+
+    fanout_destroy(&recovery->fanout);
+    free(recovery);
+    conn->recovery = NULL;
+    wake_waiters(conn);
 }
 
-void recovery_read_status(struct backend_conn *conn, node_set targets, struct deadline deadline,
-                          struct instance_status ret[NODES_MAX]) {
-    struct step step = {.code = STEP_READ, .wait_for_all = true};
-    int64_t sent_us = clock_wall_us();
-
-    run_step(conn, &step, targets, fanout_limit_deadline(deadline, ALL_NODES_TIMEOUT_MS));
-    for (int i = 0; i < conn->backend->node_count; i++) {
-        ret[i] = (struct instance_status){
-            .replied = node_set_has(step.replied, i),
-            .longest_ttl_ms = step.replies[i].longest_ttl_ms,
-            .clock_us = step.replies[i].clock_us,
-            .sent_us = sent_us,
-            .received_us = step.replies[i].received_us,
-        };
-    }
+/* Moves the instances that missed a recovery to the current epoch. */
+static void update_outdated(struct recovery *recovery) {
+    strcpy(recovery->step.epoch, recovery_current_epoch(recovery->conn));
+    run_step(recovery, STEP_BUMP_EPOCH, survey_all(recovery->conn).outdated, 0, finish);
 }
 
-node_set recovery_find_voters(struct backend_conn *conn, bool wait_for_all,
-                              struct deadline deadline) {
-    struct step step = {.code = STEP_READ, .wait_for_all = wait_for_all};
-    node_set voters = 0;
+static void poll_first_start(void *data);
 
-    run_step(conn, &step, redlock_all_nodes(conn), deadline);
-    for (int i = 0; i < conn->backend->node_count; i++) {
-        struct redlock_node *node = &conn->nodes[i];
-        if (!node_set_has(step.replied, i)) continue;
+/* Another client's unfinished first start is indistinguishable from data loss on a majority. Give
+ * that client time to finish before an error is reported. */
+static void wait_for_first_start(void *data) {
+    static const struct fanout_handlers handlers = {.end = poll_first_start};
+    struct recovery *recovery = data;
+    struct survey survey = survey_all(recovery->conn);
+    bool unfinished = survey.need_recovery && survey.intact && survey.epoch_number == 1 &&
+                      !has_intact_quorum(recovery->conn, &survey);
 
-        if (node->needs_recovery || node->votes_at_ns)
-            node_record_abstention(node);
-        else
-            voters |= node_set_of(i);
-    }
-    return voters;
+    if (unfinished && recovery->polls++ < FIRST_START_POLLS)
+        fanout_sleep(&recovery->fanout, clock_after_ms(clock_now_ns(), FIRST_START_POLL_MS),
+                     &handlers);
+    else
+        update_outdated(recovery);
 }
 
-void recovery_update_epoch(struct backend_conn *conn, node_set outdated) {
-    struct step step = {.code = STEP_BUMP_EPOCH};
-    run_step(conn, &step, outdated, conn->fanout.deadline);
+static void poll_first_start(void *data) {
+    read_state(data, wait_for_first_start);
 }
 
-/* Reports the instances that do not vote yet, or otherwise the connection's pending warning. */
-static void report_init_warning(const struct backend_conn *conn, pawl_error *error) {
-    char delays[320] = "";
+static void on_initialized(void *data) {
+    struct recovery *recovery = data;
 
-    for (int i = 0; i < conn->backend->node_count; i++) {
-        const struct redlock_node *node = &conn->nodes[i];
-        if (node->state != NODE_READY || node->needs_recovery || !node->votes_at_ns) continue;
-
-        char delay[NODE_DELAY_TEXT_SIZE];
-        size_t used = strlen(delays);
-        snprintf(delays + used, sizeof delays - used, "%s%s %s", used ? ", " : "", node->name,
-                 node_describe_delay(node, delay));
-    }
-
-    if (*delays)
-        error_set(error, PAWL_OK, NULL,
-                  "%s, because a client may still hold a lock from before the data loss. If no "
-                  "lock is held, you can end the delay with pawl init --floor",
-                  delays);
-    else if (*conn->warning)
-        error_set(error, PAWL_OK, NULL, "%s", conn->warning);
+    if (recovery->step.applied)
+        strcpy(recovery->conn->warning,
+               "all instances are empty, so tokens start from the current time");
+    wait_for_first_start(recovery);
 }
 
-enum op_result redlock_init(struct backend *backend, struct deadline deadline, pawl_error *error) {
-    struct backend_conn *conn;
-    enum op_result result = redlock_connect(backend, deadline, &conn, error);
-    if (result != OP_OK) return result;
+static void initialize(void *data) {
+    struct recovery *recovery = data;
+    struct step *step = &recovery->step;
 
-    struct token_info unused;
-    recovery_run(conn, deadline);
-    result = redlock_tokens(conn, false, 0, deadline, &unused, error);
-    if (result == OP_OK) {
-        int voters = node_set_count(recovery_find_voters(conn, false, deadline));
-        if (voters < backend->quorum)
-            result = redlock_report_failure(conn, voters, error);
-        else
-            report_init_warning(conn, error);
-    }
-    redlock_disconnect(conn, false);
-    return result;
-}
-
-/* Merges the token state of the intact instances among `nodes` into `info`, and counts them. */
-static int merge_token_info(struct backend_conn *conn, const struct step *step, node_set nodes,
-                            struct token_info *info) {
-    int count = 0;
-
-    for (int i = 0; i < conn->backend->node_count; i++) {
-        const struct step_reply *reply = &step->replies[i];
-        if (!node_set_has(step->replied, i)) continue;
-
-        if (!reply->intact) {
-            node_record_abstention(&conn->nodes[i]);
-        } else if (node_set_has(nodes, i)) {
-            count++;
-            info->last = max_u64(info->last, reply->floor);
-            info->since = max_u64(info->since, reply->base);
-            if (!info->clock_us) info->clock_us = reply->clock_us;
-        }
-    }
-    return count;
-}
-
-static enum op_result force_recovery(struct backend_conn *conn, uint64_t floor,
-                                     struct deadline deadline, pawl_error *error) {
-    const struct backend *backend = conn->backend;
-    struct step prepare = {.code = STEP_PREPARE, .wait_for_all = true};
-    struct step force = {.code = STEP_FORCE};
-    struct token_info unused = {0};
-
-    redlock_set_action(conn, "set the token floor", "");
-    recovery_run(conn, deadline);
-
-    /* The operator's guarantee covers only data that is already lost. One request therefore both
-     * finds and marks the affected instances (model f4-marks-later). */
-    generate_epoch(conn, 0);
-    run_step(conn, &prepare, redlock_all_nodes(conn), deadline);
-    int intact = merge_token_info(conn, &prepare, prepare.replied, &unused);
-    struct survey survey = survey_nodes(conn, prepare.replied);
-
-    /* Require an intact quorum unless so much data is lost that none can exist. */
-    bool quorum_lost = redlock_blocks_quorum(backend, node_set_count(survey.need_recovery));
-    int required = quorum_lost ? intact : backend->quorum;
-    if (intact < required) return redlock_report_failure(conn, intact, error);
-
-    generate_epoch(conn, survey.epoch_number + 1);
-    struct epoch_bump bump = bump_epoch(conn, survey.intact, deadline);
-    if (bump.count < required) return redlock_report_failure(conn, intact, error);
-
-    force.floor = token_advanced_value(bump.floor, median_time_us(&prepare), floor);
-    restore_prepared(conn, &prepare, force.floor, 0, deadline);
-    run_step(conn, &force, redlock_all_nodes(conn), deadline);
-
-    int voters = merge_token_info(conn, &force, force.applied, &unused);
-    return voters >= backend->quorum ? OP_OK : redlock_report_failure(conn, voters, error);
-}
-
-enum op_result redlock_init_above(struct backend *backend, uint64_t floor, struct deadline deadline,
-                                  pawl_error *error) {
-    struct backend_conn *conn;
-    enum op_result result = redlock_connect(backend, deadline, &conn, error);
-    if (result != OP_OK) return result;
-
-    result = force_recovery(conn, floor, deadline, error);
-    if (result == OP_OK) report_init_warning(conn, error);
-    redlock_disconnect(conn, false);
-    return result;
-}
-
-enum op_result redlock_tokens(struct backend_conn *conn, bool advance, uint64_t target,
-                              struct deadline deadline, struct token_info *ret, pawl_error *error) {
-    struct step step = {.code = STEP_READ};
-    struct token_info info = {0};
-
-    redlock_set_action(conn, advance ? "advance the token counter" : "read the token counter", "");
-    if (advance) {
-        recovery_run(conn, deadline);
+    if (step->applied == redlock_all_nodes(recovery->conn)) {
+        step->floor = token_advanced_value(0, step_median_time_us(step), 0);
+        run_step(recovery, STEP_RESTORE, step->applied, ALL_REPLIES, on_initialized);
     } else {
-        recovery_trust_restarted(conn, deadline);
-        if (recovery_all_empty(conn, deadline, &info.clock_us)) {
-            *ret = info;
-            return OP_OK;
-        }
+        wait_for_first_start(recovery);
     }
+}
 
-    run_step(conn, &step, redlock_all_nodes(conn), deadline);
-    int votes = merge_token_info(conn, &step, step.replied, &info);
-    if (advance && votes >= conn->backend->quorum) {
-        step.code = STEP_ADVANCE;
-        step.floor = token_advanced_value(info.last, median_time_us(&step), target);
-        run_step(conn, &step, redlock_all_nodes(conn), deadline);
-        votes = merge_token_info(conn, &step, step.applied, &info);
+static void on_restored(void *data) {
+    struct recovery *recovery = data;
+    struct backend_conn *conn = recovery->conn;
+    char names[160] = "";
+
+    for (int i = 0; i < conn->backend->node_count; i++) {
+        size_t used = strlen(names);
+        if (node_set_has(recovery->step.applied, i))
+            snprintf(names + used, sizeof names - used, "%s%s", used ? ", " : "",
+                     conn->nodes[i].link.name);
     }
-    if (votes < conn->backend->quorum) return redlock_report_failure(conn, votes, error);
+    if (*names)
+        snprintf(conn->warning, sizeof conn->warning,
+                 "%s lost data and will vote again in %llu s, after any lost locks have expired",
+                 names, (unsigned long long)(recovery->step.delay_ms + 999) / 1000);
+    update_outdated(recovery);
+}
 
-    snprintf(info.stored_id, sizeof info.stored_id, "epoch %.*s", EPOCH_LEN, conn->epoch);
-    memcpy(info.server_id, info.stored_id, sizeof info.server_id);
-    *ret = info;
-    return OP_OK;
+static void on_bumped(void *data);
+
+/* Updates the instances in order, so that the slower of two competing clients stops at the first
+ * instance. Then restores the prepared instances. */
+static void bump_next(struct recovery *recovery) {
+    struct step *step = &recovery->step;
+
+    if (recovery->to_bump) {
+        node_set next = node_set_of(node_set_first(recovery->to_bump));
+        recovery->to_bump &= ~next;
+        run_step(recovery, STEP_BUMP_EPOCH, next, ALL_REPLIES, on_bumped);
+    } else if (recovery->bumped >= recovery->conn->backend->quorum) {
+        step->floor = token_advanced_value(step->floor, recovery->time_us, 0);
+        run_step(recovery, STEP_RESTORE, recovery->prepared, ALL_REPLIES, on_restored);
+    } else {
+        finish(recovery);
+    }
+}
+
+static void on_bumped(void *data) {
+    struct recovery *recovery = data;
+    struct step *step = &recovery->step;
+
+    if (step->applied) {
+        const struct step_reply *reply = &step->replies[node_set_first(step->applied)];
+        recovery->bumped++;
+        step->floor = max_u64(step->floor, reply->floor);
+        step->delay_ms = max_u64(step->delay_ms, reply->longest_ttl_ms);
+    } else if (step->replied) {
+        finish(recovery);
+        return;
+    }
+    bump_next(recovery);
+}
+
+static void on_prepared(void *data) {
+    struct recovery *recovery = data;
+
+    recovery->prepared = recovery->step.applied;
+    recovery->time_us = step_median_time_us(&recovery->step);
+    recovery->to_bump = recovery->survey.intact;
+    if (recovery->prepared || recovery->survey.epoch_conflict)
+        bump_next(recovery);
+    else
+        update_outdated(recovery);
+}
+
+static void prepare(void *data) {
+    struct recovery *recovery = data;
+    struct backend_conn *conn = recovery->conn;
+    struct survey *survey = &recovery->survey;
+
+    /* Leave out unresponsive instances, so that later steps do not wait for them. Instances that
+     * need recovery stay in, because a distant instance would otherwise never be recovered. */
+    *survey = recovery_survey(conn, recovery->responsive | survey_all(conn).need_recovery);
+
+    if (survey->all_empty && recovery->may_initialize) {
+        strcpy(recovery->step.epoch, FIRST_EPOCH);
+        run_step(recovery, STEP_PREPARE, survey->need_recovery, ALL_REPLIES, initialize);
+    } else if (has_intact_quorum(conn, survey)) {
+        step_generate_epoch(&recovery->step, survey->epoch_number + 1);
+        run_step(recovery, STEP_PREPARE, survey->need_recovery, ALL_REPLIES, on_prepared);
+    } else {
+        wait_for_first_start(recovery);
+    }
+}
+
+static void trust_restarted(void *data) {
+    struct recovery *recovery = data;
+    struct backend_conn *conn = recovery->conn;
+    struct survey survey = survey_all(conn);
+
+    /* Calls that can succeed do not wait for a slow instance to be recovered. */
+    recovery->responsive = recovery->step.replied;
+    if (has_intact_quorum(conn, &survey) && (survey.need_recovery & ~recovery->responsive))
+        wake_waiters(conn);
+
+    run_step(recovery, STEP_TRUST, conn->backend->durable ? survey.restarted : 0, ALL_REPLIES,
+             prepare);
+}
+
+static bool start(struct backend_conn *conn, const struct survey *survey, bool may_initialize) {
+    struct recovery *recovery = conn->closing ? NULL : calloc(1, sizeof *recovery);
+    if (!recovery) return false;
+
+    conn->recovery = recovery;
+    recovery->conn = conn;
+    recovery->may_initialize = may_initialize;
+    recovery->started_ns = clock_now_ns();
+    fanout_init(&recovery->fanout, conn, "recover", "", recovery);
+    if (survey->all_empty)
+        prepare(recovery);
+    else
+        read_state(recovery, trust_restarted);
+    return true;
+}
+
+bool recovery_start_for_acquire(struct backend_conn *conn, bool urgent) {
+    struct survey survey = survey_all(conn);
+    if (!is_needed(&survey)) return false;
+
+    urgent = urgent || !has_intact_quorum(conn, &survey);
+    if (conn->recovery) return urgent;
+
+    /* The caller that starts a recovery waits, because its process may exit right after the call.
+     */
+    return (urgent || clock_now_ns() >= conn->next_recovery_ns) && start(conn, &survey, true);
+}
+
+void recovery_start_in_background(struct backend_conn *conn) {
+    if (conn->recovery || clock_now_ns() < conn->next_recovery_ns) return;
+
+    struct survey survey = survey_all(conn);
+    if (is_needed(&survey) && has_intact_quorum(conn, &survey)) start(conn, &survey, false);
 }

@@ -1,40 +1,32 @@
-/* Initializes new instances and recovers instances that lost their data. */
+/* Initializes new instances and recovers instances that lost their data. A recovery runs on its
+ * connection alongside the calls, and never blocks. */
 #ifndef PAWL_BACKENDS_REDLOCK_RECOVERY_H
 #define PAWL_BACKENDS_REDLOCK_RECOVERY_H
 #include "backends/redlock/redlock.h"
 
-struct instance_status {
-    bool replied;
-    uint64_t longest_ttl_ms;
-    int64_t clock_us;    /* the instance's wall clock */
-    int64_t sent_us;     /* the local wall clock before the request */
-    int64_t received_us; /* the local wall clock after the reply */
+/* A summary of the last known state of the connected instances. */
+struct survey {
+    node_set intact;
+    node_set outdated; /* these instances are intact, but in an older epoch */
+    node_set need_recovery;
+    node_set restarted; /* these instances need recovery but are not empty */
+    bool all_empty;
+    bool epoch_conflict;   /* interrupted recoveries left two epochs with the same number */
+    uint64_t epoch_number; /* the highest number found */
 };
 
-/* Performs a first start or a recovery if one is needed and possible. */
-void recovery_run(struct backend_conn *conn, struct deadline deadline);
+struct survey recovery_survey(const struct backend_conn *conn, node_set nodes);
 
-/* With durable=yes, lets instances vote that restarted with their data. This is the only recovery
- * step that read-only operations perform. */
-void recovery_trust_restarted(struct backend_conn *conn, struct deadline deadline);
+/* Returns the newest known epoch. The string changes when the next reply is processed. */
+const char *recovery_current_epoch(const struct backend_conn *conn);
 
-/* Returns true if every instance is reachable and has no metadata. */
-bool recovery_all_empty(struct backend_conn *conn, struct deadline deadline, int64_t *ret_clock_us);
+/* Returns true if a recovery would let instances vote without a delay. */
+bool recovery_may_help(const struct backend_conn *conn);
 
-/* Reads the metadata and clock of each target, and updates its node. */
-void recovery_read_status(struct backend_conn *conn, node_set targets, struct deadline deadline,
-                          struct instance_status ret[NODES_MAX]);
+/* Starts a first start or a recovery if one is needed. With `urgent`, ignores the pause after the
+ * previous one. Returns true if the caller should wait for the end. */
+bool recovery_start_for_acquire(struct backend_conn *conn, bool urgent);
 
-/* Returns the instances that currently vote, and sets the node error of the others. */
-node_set recovery_find_voters(struct backend_conn *conn, bool wait_for_all,
-                              struct deadline deadline);
-
-/* Moves instances that missed a recovery to the connection's epoch. */
-void recovery_update_epoch(struct backend_conn *conn, node_set outdated);
-
-enum op_result redlock_init(struct backend *backend, struct deadline deadline, pawl_error *error);
-enum op_result redlock_init_above(struct backend *backend, uint64_t floor, struct deadline deadline,
-                                  pawl_error *error);
-enum op_result redlock_tokens(struct backend_conn *conn, bool advance, uint64_t target,
-                              struct deadline deadline, struct token_info *ret, pawl_error *error);
+/* Starts a recovery if one is needed and a quorum is intact. */
+void recovery_start_in_background(struct backend_conn *conn);
 #endif

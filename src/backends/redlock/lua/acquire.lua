@@ -61,15 +61,12 @@ if hint > floor + HINT_TOLERANCE and hint > (now_ms + DAY_MS) * 1000 then hint =
 local token = math.max(counter + 1, hint)
 if token >= TOKEN_LIMIT then error('PAWLEXHAUSTED') end
 
-if token > floor then
-  floor = token + FLOOR_HEADROOM
-  redis.call('SETRANGE', meta_key, META_FLOOR_OFFSET, string.format(TOKEN_FORMAT, floor))
-end
+local token_text = string.format(TOKEN_FORMAT, token)
+if token > floor then redis.call('SETRANGE', meta_key, tostring(META_FLOOR_OFFSET), token_text) end
 if tonumber(ttl) > tonumber(string.sub(meta, META_TTL_OFFSET + 1, META_TTL_END)) then
   redis.call('SETRANGE', meta_key, META_TTL_OFFSET, string.format(TTL_FORMAT, ttl))
 end
 
-local token_text = string.format(TOKEN_FORMAT, token)
 redis.call('SET', counter_key, token_text, 'PX', tostring(COUNTER_TTL_MS))
 redis.call('SET', lock_key, token_text .. ':' .. value, 'PX', ttl)
 if turn then redis.call('DEL', turn_key) end

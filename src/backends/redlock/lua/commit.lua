@@ -1,13 +1,14 @@
 -- Raises the counters of one or more locks to their final tokens and restarts their leases. Clients
--- use this script both to finish an acquisition and to renew. It never creates a lock.
+-- use this script to finish an acquisition or a repair, and to renew. It never creates a lock.
 --
 -- KEYS[1]     metadata
 -- KEYS[2i]    lock i, counting from 1
 -- KEYS[2i+1]  its token counter
--- ARGV[1]     epoch for an acquisition, or '' for a renewal
+-- ARGV[1]     epoch for an acquisition or a repair, or '' for a renewal
 -- ARGV[3i-1]  owner of lock i
 -- ARGV[3i]    its TTL in milliseconds
--- ARGV[3i+1]  its token
+-- ARGV[3i+1]  its token, or its ceiling after a repair
+-- ARGV[3n+2]  for a repair, the new ceiling to raise all counters to; no lease is then restarted
 --
 -- Returns one of:
 --   REPLY_STATUS followed by STATUS_HELD or STATUS_NOT_HELD for each lock
@@ -19,9 +20,11 @@ local meta_key, epoch = KEYS[1], ARGV[1]
 
 local cutoff = tonumber(string.sub(meta, META_CUTOFF_OFFSET + 1, META_CUTOFF_END))
 local longest_ttl = tonumber(string.sub(meta, META_TTL_OFFSET + 1, META_TTL_END))
+local lock_count = (#KEYS - 1) / 2
+local new_ceiling = tonumber(ARGV[3 * lock_count + 2])
 local statuses = {}
 
-for i = 1, (#KEYS - 1) / 2 do
+for i = 1, lock_count do
   local lock_key, counter_key = KEYS[2 * i], KEYS[2 * i + 1]
   local owner, ttl, token = ARGV[3 * i - 1], ARGV[3 * i], tonumber(ARGV[3 * i + 1])
   --@include read_grant.lua
@@ -32,17 +35,18 @@ for i = 1, (#KEYS - 1) / 2 do
   -- that ran after another client's grant (models b3 and b4). A proposal up to the cutoff comes
   -- from an old snapshot (model h4).
   if proposal and proposal > cutoff and proposal <= token then
+    token = math.max(token, new_ceiling or 0)
     local counter = redis.call('GET', counter_key)
     counter = counter and math.max(tonumber(counter), base) or floor
     if counter < token then
       redis.call('SET', counter_key, string.format(TOKEN_FORMAT, token), 'PX', COUNTER_TTL_MS)
     end
     if token > floor then
-      floor = token + FLOOR_HEADROOM
+      floor = token
       redis.call('SETRANGE', meta_key, META_FLOOR_OFFSET, string.format(TOKEN_FORMAT, floor))
     end
 
-    redis.call('PEXPIRE', lock_key, ttl)
+    if not new_ceiling then redis.call('PEXPIRE', lock_key, ttl) end
     if tonumber(ttl) > longest_ttl then
       longest_ttl = tonumber(ttl)
       redis.call('SETRANGE', meta_key, META_TTL_OFFSET, string.format(TTL_FORMAT, longest_ttl))

@@ -14,10 +14,7 @@
 --@define OWNER_PREFIX_END RESP_VALUE_OWNER_OFFSET + OWNER_PREFIX_LEN
 --@define GRANT_LAST_OFFSET RESP_GRANT_LEN - 1
 
--- The floor is raised this far above a new token, so that most grants do not need to write it.
---@define FLOOR_HEADROOM 127
-
--- Lua numbers are exact up to 2^53. The limit leaves space for the headroom.
+-- Lua numbers are exact up to 2^53.
 --@define TOKEN_LIMIT 2**53 - 192
 
 --@define DAY_MS 24 * 60 * 60 * 1000

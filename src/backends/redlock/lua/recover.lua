@@ -17,7 +17,7 @@
 -- ARGV[1]  step
 -- ARGV[2]  epoch
 -- ARGV[3]  the client's wall clock in milliseconds
--- ARGV[4]  expected marker, for STEP_RESTORE
+-- ARGV[4]  the markers of all prepared instances, for STEP_RESTORE
 -- ARGV[5]  new floor, for STEP_RESTORE, STEP_ADVANCE and STEP_FORCE
 -- ARGV[6]  voting delay in milliseconds, for STEP_RESTORE
 --
@@ -32,7 +32,7 @@
 
 local meta_key, marker_key = KEYS[1], KEYS[2]
 local step, new_epoch, client_ms = ARGV[1], ARGV[2], ARGV[3]
-local expected_marker, requested_floor, delay_ms = ARGV[4], ARGV[5], ARGV[6]
+local expected_markers, requested_floor, delay_ms = ARGV[4], ARGV[5], ARGV[6]
 
 local function voting_state()
   local epoch = ''
@@ -110,7 +110,8 @@ local promoted = not replication:find(NOT_PROMOTED, 1, true)
 
 if step == STEP_TRUST and state == REPLY_RESTARTED and not promoted then
   redis.call('SETRANGE', meta_key, META_RUN_ID_OFFSET, identity)
-elseif step == STEP_RESTORE and not intact and marker == expected_marker then
+elseif step == STEP_RESTORE and not intact
+    and marker and expected_markers:find(marker, 1, true) then
   restore_metadata()
 elseif step == STEP_ADVANCE and intact then
   advance_floor_and_base()

@@ -7,11 +7,10 @@
 -- KEYS[1]  lock
 -- KEYS[2]  queue of waiters
 -- KEYS[3]  turn, which stores the reservation in the format of a lock value
--- ARGV[1]  owner, or its first OWNER_PREFIX_LEN characters to match any attempt
--- ARGV[2]  highest token to release, or '' for any token
--- ARGV[3]  prefix of the notification channels
--- ARGV[4]  optional queue member of the caller, which is removed unless ARGV[5] is given
--- ARGV[5]  optional score, with which the caller rejoins the queue after a failed attempt
+-- ARGV[1]  prefix of the notification channels
+-- ARGV[2]  owner, or its first OWNER_PREFIX_LEN characters to match any attempt
+-- ARGV[3]  optional queue member of the caller, which is removed unless ARGV[4] is given
+-- ARGV[4]  optional score, with which the caller rejoins the queue after a failed attempt
 --
 -- Returns 1 if the caller owned the lock, and 0 otherwise.
 --@include constants.lua
@@ -19,11 +18,10 @@
 --@define OWNER_PADDING '0' * (RESP_OWNER_LEN - OWNER_PREFIX_LEN)
 
 local lock_key, queue_key, turn_key = KEYS[1], KEYS[2], KEYS[3]
-local owner, token, channel_prefix, member, score = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5]
+local channel_prefix, owner, member, score = ARGV[1], ARGV[2], ARGV[3], ARGV[4]
 --@include read_grant.lua
 
 local owned = grant:sub(OWNER_START, RESP_VALUE_OWNER_OFFSET + #owner) == owner
-  and (token == '' or tonumber(grant:sub(1, RESP_TOKEN_LEN)) <= tonumber(token))
 if owned then redis.call('DEL', lock_key) end
 
 -- Rejoining with the original score gives all instances the same order of waiters.

@@ -3,7 +3,7 @@
 -- KEYS[1]  metadata
 -- KEYS[2]  lock
 -- ARGV[1]  owner
--- ARGV[2]  token
+-- ARGV[2]  token, or the ceiling after a repair
 --
 -- Returns one of:
 --   REPLY_STATUS followed by STATUS_HELD or STATUS_NOT_HELD

@@ -1,0 +1,50 @@
+/* The client's state for requests and grants. */
+#ifndef PAWL_BACKENDS_REDLOCK_GRANT_H
+#define PAWL_BACKENDS_REDLOCK_GRANT_H
+#include "backends/redlock/redlock.h"
+
+#define RENEW_BATCH 48 /* leases per call of commit.lua */
+
+/* Each attempt creates a grant, and a successful one stores it in lock_grant.priv. Late replies and
+ * repairs keep references, because they can outlast the core's lock. Threads share the grant, so
+ * only its atomic fields change after the attempt. */
+struct redlock_grant {
+    atomic_int refcount;
+    uint64_t token;
+    /* No other grant has a token from `token` up to this value. An instance confirms the lock only
+     * if its proposal is not above it. See repair.c. */
+    _Atomic uint64_t ceiling;
+    _Atomic int64_t expires_at_ns;
+    atomic_bool ended;            /* the lock was released, lost or freed */
+    _Atomic uint64_t released_on; /* the ID of the connection that sent the release, or 0 */
+    bool queued;                  /* the request has joined a queue */
+    int64_t ttl_ms;
+    const char *name;
+    size_t name_len;
+    char value[]; /* owner, time and holder info */
+};
+
+/* Stored in lock_request.priv. */
+struct redlock_request {
+    unsigned attempt;      /* selects the owner value */
+    uint64_t queued_at_ms; /* the Unix time at which the request first queued, or 0 */
+    /* The epoch of an attempt that could not be rolled back, which the retry resumes, or "". */
+    char interrupted_epoch[EPOCH_LEN + 1];
+    struct redlock_grant *grant; /* the latest successful attempt, or NULL */
+};
+
+/* Returns NULL unless this backend issued the grant. */
+static inline struct redlock_grant *redlock_grant_of(const struct lock_grant *grant) {
+    struct redlock_grant *state = grant->priv;
+    return state && state->token == grant->token ? state : NULL;
+}
+
+/* Returns NULL if out of memory. */
+struct redlock_grant *redlock_grant_new(const struct backend *backend,
+                                        const struct lock_request *request);
+struct redlock_grant *redlock_grant_ref(struct redlock_grant *grant);
+void redlock_grant_unref(struct redlock_grant *grant); /* accepts NULL */
+
+void redlock_free_grant(struct lock_grant *grant, bool forked);
+void redlock_free_request(struct lock_request *request, bool forked);
+#endif

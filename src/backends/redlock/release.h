@@ -1,0 +1,24 @@
+/* Releases grants and cancels requests. */
+#ifndef PAWL_BACKENDS_REDLOCK_RELEASE_H
+#define PAWL_BACKENDS_REDLOCK_RELEASE_H
+#include "backends/redlock/fanout.h"
+#include "backends/redlock/grant.h"
+#include "backends/redlock/keys.h"
+
+call_submit_fn redlock_release;
+call_submit_fn redlock_cancel;
+
+/* A call of release.lua, with the storage for its arguments. */
+struct release_request {
+    struct fanout_request request;
+    struct redlock_keys keys;
+};
+
+/* The caller may append the optional arguments. */
+void redlock_prepare_release(const struct backend *backend, const struct redlock_grant *grant,
+                             struct release_request *ret);
+
+/* Releases the grant again on one instance, where it may have arrived after its release. */
+void redlock_release_late_grant(struct backend_conn *conn, const struct redlock_grant *grant,
+                                int node);
+#endif

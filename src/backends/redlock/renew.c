@@ -1,0 +1,127 @@
+/* Both operations wait for a slow instance for as long as its reply could change the result. A
+ * renewal then reads the remaining replies, to find the instances that need a repair. */
+#include "backends/redlock/renew.h"
+#include "backends/redlock/batch.h"
+#include "backends/redlock/errors.h"
+#include "backends/redlock/keys.h"
+#include "backends/redlock/recovery.h"
+#include "backends/redlock/repair.h"
+#include "os/clock.h"
+#include <assert.h>
+
+static void repair_instances(struct batch *batch, node_set nodes) {
+    struct redlock_grant *grants[RENEW_BATCH];
+    node_set targets = 0;
+    int n = 0;
+
+    for (int i = 0; i < batch->n; i++) {
+        const struct batch_entry *entry = &batch->entries[i];
+        if (!(entry->not_held & nodes) || batch_result(batch, i) != OP_OK) continue;
+
+        grants[n++] = entry->grant;
+        targets |= entry->not_held & nodes;
+    }
+    if (n == 0) return;
+
+    recovery_start_in_background(batch->fanout.conn);
+    redlock_repair(batch->fanout.conn, grants, n, targets);
+}
+
+static void on_late_reply(void *data, int node, redisReply **reply) {
+    batch_record_statuses(data, node, *reply);
+    repair_instances(data, node_set_of(node));
+}
+
+static void finish_renewal(void *data) {
+    static const struct fanout_handlers late_handlers = {on_late_reply, batch_free};
+    struct batch *batch = data;
+    struct call *call = batch->call;
+    int undecided = 0;
+
+    for (int i = 0; i < batch->n; i++) {
+        struct lease_renewal *renewal = &call->renewals[i];
+        struct redlock_grant *grant = batch->entries[i].grant;
+
+        renewal->result = batch_result(batch, i);
+        if (renewal->result == OP_OK) {
+            renewal->remaining_ms = renewal->lease->ttl_ms;
+            grant->expires_at_ns = clock_after_ms(batch->fanout.started_ns, renewal->remaining_ms);
+        } else if (renewal->result == OP_REJECTED) {
+            grant->ended = true;
+        } else {
+            undecided++;
+        }
+    }
+
+    if (undecided) redlock_explain_failure(&batch->fanout, &call->error);
+    call_complete(call, undecided == batch->n ? OP_INDETERMINATE : OP_OK);
+    repair_instances(batch, batch->fanout.replied);
+    fanout_continue_in_background(&batch->fanout, &late_handlers);
+}
+
+static void on_renewal_reply(void *data, int node, redisReply **reply) {
+    batch_record_statuses(data, node, *reply);
+    if (batch_is_decided(data)) finish_renewal(data);
+}
+
+void redlock_renew(struct backend_conn *conn, struct call *call) {
+    static const struct fanout_handlers handlers = {on_renewal_reply, finish_renewal};
+    int n = call->n_renewals;
+    assert(n > 0 && n <= RENEW_BATCH);
+
+    struct batch *batch = batch_new(n);
+    if (!batch) {
+        call_complete(call, redlock_out_of_memory(&call->error));
+        return;
+    }
+
+    batch->call = call;
+    fanout_init_call(&batch->fanout, conn, call,
+                     n == 1 ? "renew" : "renew several locks, including",
+                     call->renewals[0].lease->grant->request, batch);
+    for (int i = 0; i < n; i++)
+        batch_add(batch, call->renewals[i].lease->grant->priv, call->renewals[i].lease->ttl_ms);
+
+    /* A renewal issues no token, so it is valid in any epoch. */
+    batch_commit(batch, "", 0, &handlers);
+}
+
+static void finish_verification(void *data) {
+    struct batch *batch = data;
+    enum op_result result = batch_result(batch, 0);
+
+    if (result == OP_INDETERMINATE) redlock_explain_failure(&batch->fanout, &batch->call->error);
+    call_complete(batch->call, result);
+    batch_free(batch);
+}
+
+static void on_verification_reply(void *data, int node, redisReply **reply) {
+    batch_record_statuses(data, node, *reply);
+    if (batch_is_decided(data)) finish_verification(data);
+}
+
+void redlock_verify(struct backend_conn *conn, struct call *call) {
+    static const struct fanout_handlers handlers = {on_verification_reply, finish_verification};
+    struct redlock_grant *grant = redlock_grant_of(call->grant);
+    struct batch *batch = grant ? batch_new(1) : NULL;
+    if (!batch) {
+        call_complete(call, grant ? redlock_out_of_memory(&call->error) : OP_REJECTED);
+        return;
+    }
+
+    batch->call = call;
+    batch_add(batch, grant, 0);
+    fanout_init_call(&batch->fanout, conn, call, "verify", call->grant->request, batch);
+
+    struct fanout_request request;
+    struct redlock_keys keys;
+    char ceiling[DECIMAL_SIZE];
+    fanout_request_init(&request, &script_verify, 2);
+    request.epoch = "";
+    keys_for_lock(conn->backend, grant->name, grant->name_len, &keys);
+    resp_arg_string(&request.args, conn->backend->meta_key);
+    keys_add_lock(&request.args, &keys);
+    resp_arg(&request.args, grant->value, RESP_OWNER_LEN);
+    fanout_add_number(&request, grant->ceiling, ceiling);
+    fanout_start(&batch->fanout, &request, redlock_all_nodes(conn), ALL_REPLIES, &handlers);
+}
