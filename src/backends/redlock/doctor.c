@@ -2,6 +2,7 @@
 #include "backends/redlock/conn.h"
 #include "backends/redlock/errors.h"
 #include "backends/redlock/tokens.h"
+#include "net/resolve.h"
 #include "net/resp/acl.h"
 #include "os/clock.h"
 #include <stdio.h>

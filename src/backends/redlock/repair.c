@@ -6,7 +6,7 @@
  *    old ceiling, all in one epoch. No other attempt can then receive a token up to the proposal,
  *    so it becomes the new ceiling.
  *
- * The holder's token does not change, and no lease is extended. See models/repair.pml. */
+ * The holder's token does not change, and no lease is extended. See REPAIR in models/reseed.pml. */
 #include "backends/redlock/repair.h"
 #include "backends/redlock/batch.h"
 #include "backends/redlock/recovery.h"

@@ -16,6 +16,7 @@
 #include "module.h"
 #include "os/clock.h"
 #include "os/random.h"
+#include "tests/lib/blocking.h"
 #include <dlfcn.h>
 #include <poll.h>
 #include <pthread.h>
@@ -120,8 +121,14 @@ struct worker {
 };
 
 static void disconnect_worker(struct worker *worker) {
-    if (worker->conn) backend->disconnect(worker->conn, false);
-    worker->conn = NULL;
+    blocking_disconnect(backend, &worker->conn);
+}
+
+/* Drives the connection while the lock is held, so that repairs run. */
+static void hold_us(struct worker *worker, int64_t us) {
+    struct deadline deadline = {clock_now_ns() + us * 1000, -1};
+    while (worker->conn && blocking_step(backend, worker->conn, deadline, NULL) == PAWL_OK)
+        continue;
 }
 
 /* Occasionally keeps the lock for several renewals. */
@@ -130,16 +137,16 @@ static void renew_repeatedly(struct worker *worker, struct backend_lease *lease)
     struct backend_lease *leases[] = {lease};
     pawl_error error = PAWL_ERROR_INIT;
 
-    for (int n = random_between(0, 7) ? 0 : (int)random_between(1, 8); n > 0; n--) {
+    for (int n = random_between(0, 7) ? 0 : (int)random_between(1, 8); n > 0 && worker->conn; n--) {
         int64_t remaining_ms;
         int64_t sent_ns = clock_now_ns();
-        if (backend->renew(worker->conn, leases, 1, request_deadline(), &result, &remaining_ms,
-                           &error) != OP_OK ||
+        if (blocking_renew(backend, &worker->conn, leases, 1, request_deadline(), &result,
+                           &remaining_ms, &error) != OP_OK ||
             result != OP_OK)
             return;
         update_holder(lease->grant->token, lease_deadline_ns(sent_ns, remaining_ms));
         atomic_fetch_add(&renewed, 1);
-        pause_us(random_between(0, 30000));
+        hold_us(worker, random_between(0, 30000));
     }
 }
 
@@ -147,18 +154,18 @@ static void hold_and_release(struct worker *worker, struct lock_grant *grant,
                              struct backend_lease *lease) {
     enum op_result result = OP_INDETERMINATE;
     struct backend_lease *leases[] = {lease};
-    struct lock_grant *grants[] = {grant};
     int64_t remaining_ms;
     pawl_error error = PAWL_ERROR_INIT;
     if (random_between(0, 3) == 0) pause_us(random_between(0, 1500));
     if (random_between(0, 3) == 0)
-        backend->renew(worker->conn, leases, 1, request_deadline(), &result, &remaining_ms, &error);
-    if (check_exclusion && random_between(0, 7) == 0) pause_us(random_between(0, 1000 * ttl_ms));
+        blocking_renew(backend, &worker->conn, leases, 1, request_deadline(), &result,
+                       &remaining_ms, &error);
+    if (check_exclusion && random_between(0, 7) == 0)
+        hold_us(worker, random_between(0, 1000 * ttl_ms));
     if (check_exclusion) renew_repeatedly(worker, lease);
     update_holder(grant->token, 0);
-    if (random_between(0, 5) && backend->release(worker->conn, grants, 1, request_deadline(),
-                                                 &result, &error) > OP_REJECTED)
-        disconnect_worker(worker);
+    if (random_between(0, 5) && worker->conn)
+        blocking_release(backend, &worker->conn, grant, request_deadline(), &error);
 }
 
 static void *run_worker(void *data) {
@@ -172,8 +179,8 @@ static void *run_worker(void *data) {
         struct backend_lease lease = {.ttl_ms = ttl_ms, .grant = &grant};
         request.lease = &lease;
         random_bytes(request.owner, sizeof request.owner);
-        if (!worker.conn &&
-            backend->connect(worker.backend, request_deadline(), &worker.conn, &error) != OP_OK) {
+        if (!worker.conn && backend->conn->connect(worker.backend, request_deadline(), &worker.conn,
+                                                   &error) != OP_OK) {
             worker.conn = NULL;
             atomic_fetch_add(&refused, 1);
             pause_us(2000);
@@ -183,8 +190,8 @@ static void *run_worker(void *data) {
         enum op_result result = OP_REJECTED;
         int64_t sent_ns = clock_now_ns();
         for (int i = 0; i < 3 && result != OP_OK; i++) { /* Retries reuse the same request. */
-            result = backend->acquire(worker.conn, &request, false, request_deadline(), &grant,
-                                      &busy, &error);
+            result = blocking_acquire(backend, &worker.conn, &request, false, request_deadline(),
+                                      &grant, &busy, &error);
             atomic_fetch_add(&attempts, 1);
             if (result > OP_REJECTED) break;
             if (result == OP_REJECTED) pause_us(random_between(0, 300));
@@ -194,10 +201,11 @@ static void *run_worker(void *data) {
             check_grant(grant.token, previous_highest,
                         lease_deadline_ns(sent_ns, grant.remaining_ms));
             hold_and_release(&worker, &grant, &lease);
-            backend->free_grant(&grant, false);
+            backend->lock->free_grant(&grant, false);
         } else if (result == OP_INDETERMINATE) {
             disconnect_worker(&worker);
         }
+        backend->lock->free_request(&request, false);
     }
 
     disconnect_worker(&worker);
@@ -280,7 +288,7 @@ static struct backend *open_client(int client) {
     snprintf(text, sizeof text, "redlock://127.0.0.1:%d,127.0.0.1:%d,127.0.0.1:%d?prefix=adv:",
              proxy_port(proxies[client][0]), proxy_port(proxies[client][1]),
              proxy_port(proxies[client][2]));
-    if (url_parse(text, &url, &error) || backend->open(url, &instance, &error) != OP_OK) {
+    if (url_parse(text, &url, &error) || blocking_open(backend, url, &instance, &error) != OP_OK) {
         fprintf(stderr, "%s\n", error.message);
         exit(1);
     }
@@ -310,7 +318,7 @@ static void run(void) {
     pthread_join(watcher, NULL);
 
     for (int client = 0; client < CLIENT_COUNT; client++) {
-        backend->close(clients[client], false);
+        backend->conn->close(clients[client], false);
         for (int i = 0; i < INSTANCE_COUNT; i++)
             proxy_stop(proxies[client][i]);
     }

@@ -100,7 +100,7 @@ bool renew_at(int i, char owner, int64_t token) {
 
 void release_at(int i, char owner) {
     char value[80];
-    const char *argv[] = {"3", "s:a", "s:%l:a", "s:%t:a", format_value(owner, value), "", "s:%w:"};
+    const char *argv[] = {"3", "s:a", "s:%l:a", "s:%t:a", "s:%w:", format_value(owner, value)};
     value[RESP_OWNER_LEN] = 0;
     freeReplyObject(eval(i, &script_release, sizeof argv / sizeof *argv, argv));
 }
