@@ -81,10 +81,9 @@ static int begin_async_cycle(struct caller *caller, pawl_error *error) {
 
 static int handle_event(const pawl_event *event, int *running, pawl_error *error) {
     if (event->code) return error_set(error, event->code, NULL, "%s", event->message);
+    if (event->type == PAWL_EVENT_GRANTED) return pawl_release_async(event->lock, error);
 
-    int code = pawl_release(event->lock, 0, error);
-    if (code) return code;
-
+    pawl_lock_unref(event->lock);
     if (end_cycle(event->user)) return begin_async_cycle(event->user, error);
     --*running;
     return PAWL_OK;

@@ -115,6 +115,13 @@ static int acquire_async(struct caller *caller, const char *name,
     return code;
 }
 
+static int release_async(struct caller *caller, pawl_lock *lock, pawl_error *error) {
+    int code = pawl_release_async(lock, error);
+    if (code == PAWL_OK) code = await_result(caller, lock, error);
+    pawl_lock_unref(lock);
+    return code;
+}
+
 static int release_lock(struct caller *caller, pawl_error *error) {
     if (caller->naive) return self.config->naive->release(caller->naive, error);
 
@@ -122,7 +129,7 @@ static int release_lock(struct caller *caller, pawl_error *error) {
     if (!lock) return PAWL_OK;
 
     set_lock(caller, NULL);
-    return pawl_release(lock, caller->async ? 0 : 2000, error);
+    return caller->async ? release_async(caller, lock, error) : pawl_release(lock, 2000, error);
 }
 
 static const char *lock_name(const struct worker_request *request) {
