@@ -16,6 +16,10 @@ base = static_library(
   'base/token.c',
   'base/url.c',
   'base/utf8.c',
+  'guard/record.c',
+  'guard/record_codec.c',
+  'guard/rule.c',
+  'guard/wait_queue.c',
   'net/dial.c',
   'net/resolve.c',
   'os/clock.c',
@@ -33,11 +37,31 @@ base_dep = declare_dependency(
 )
 
 subdir('net')
-subdir('guard')
 
 # These two backends are part of the library.
 subdir('backends/file')
 subdir('backends/mem')
+
+# Every other service is a module. It is loaded from pawl-NAME.so on first use, or linked in.
+sqlite = dependency('sqlite3', required: get_option('sqlite'))
+load_modules = get_option('modules') == 'loaded'
+module_options = {
+  'name_prefix': '',
+  'build_by_default': load_modules,
+  'install': load_modules,
+  'install_dir': modules_dir,
+}
+linked_objects = []
+linked_deps = []
+linked_names = ''
+foreach module_name : backends + (sqlite.found() ? ['sqlite'] : [])
+  subdir('backends' / module_name)
+  if not load_modules
+    linked_objects += get_variable(module_name + '_module').extract_all_objects(recursive: false)
+    linked_deps += get_variable(module_name + '_deps')
+    linked_names += 'LINKED(' + module_name + ')'
+  endif
+endforeach
 
 core = static_library(
   'core',
@@ -57,9 +81,10 @@ core = static_library(
   'core/pool.c',
   'core/validity.c',
   'core/worker.c',
-  guard_sources,
   file_sources,
   mem_sources,
+  load_modules ? 'api/loader_dlopen.c' : 'api/loader_linked.c',
+  c_args: load_modules ? [] : '-DLINKED_MODULES=' + linked_names,
   dependencies: [base_dep, dl],
   pic: true,
 )
@@ -68,7 +93,8 @@ libpawl = library(
   link_whole: [base, core],
   link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'libpawl.map',
   link_depends: 'libpawl.map',
-  dependencies: [threads, dl],
+  objects: linked_objects,
+  dependencies: [threads, dl, linked_deps],
   version: meson.project_version(),
   soversion: 0,
   install: true,
@@ -81,14 +107,3 @@ internal_dep = declare_dependency(
   include_directories: [include, source],
   dependencies: [threads, dl],
 )
-
-# Every other backend is a module, pawl-NAME.so, which is loaded on first use.
-module_options = {'name_prefix': '', 'install': true, 'install_dir': modules_dir}
-foreach name : backends
-  subdir('backends' / name)
-endforeach
-
-sqlite = dependency('sqlite3', required: get_option('sqlite'))
-if sqlite.found()
-  subdir('backends/sqlite')
-endif

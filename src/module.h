@@ -1,16 +1,21 @@
-/* module.h: the symbols that a loadable backend module exports. */
+/* The descriptor of a module, which provides the locks and the guard store of one service. */
 #ifndef PAWL_MODULE_H
 #define PAWL_MODULE_H
 #include "backend.h"
 
-/* A module exports one table under this name. */
-#define MODULE_BACKEND_SYMBOL "pawl_backend"
-/* Increment this when the types in backend.h change. The loader rejects modules with another
- * value. */
-#define MODULE_ABI 8
-#define MODULE_EXPORT_BACKEND(table)                                                               \
-    __attribute__((visibility("default"))) extern const struct backend_ops *const pawl_backend;    \
-    __attribute__((visibility("default"))) extern const int pawl_backend_abi;                      \
-    const struct backend_ops *const pawl_backend = &(table);                                       \
-    const int pawl_backend_abi = MODULE_ABI
+/* Increment this when the types in backend.h or guard/store.h change. */
+#define MODULE_ABI 9
+
+struct module {
+    int abi;                             /* MODULE_ABI */
+    const struct backend_ops *backend;   /* NULL if the service has no locks */
+    const struct guard_store_ops *guard; /* NULL if it has no guard store */
+};
+
+/* The symbol contains the module's name, so that several modules can be linked into one binary. */
+#define MODULE_SYMBOL_PREFIX "pawlmodule_"
+#define MODULE_SYMBOL(name) pawlmodule_##name
+#define MODULE_DEFINE(name, backend, guard)                                                        \
+    __attribute__((visibility("default"))) const struct module MODULE_SYMBOL(name) = {             \
+        MODULE_ABI, backend, guard}
 #endif

@@ -1,6 +1,9 @@
 if get_option('tests') == 'all' and not (get_option('cli') and get_option('lab'))
   error('-Dtests=all needs -Dcli=true and -Dlab=true')
 endif
+if not load_modules
+  error('-Dmodules=linked needs -Dtests=none')
+endif
 
 test_inc = source
 cmocka = declare_dependency(dependencies: dependency('cmocka'), include_directories: test_inc)

@@ -14,24 +14,6 @@
 #include <string.h>
 #include <unistd.h>
 
-extern const struct guard_store_ops guard_dir;
-
-/* Maps each URL scheme to a loadable module or a built-in store. */
-static const struct {
-    const char *scheme;
-    const char *module;
-    const struct guard_store_ops *builtin;
-} stores[] = {{"dir", NULL, &guard_dir},
-              {"sqlite", "guard-sqlite", NULL},
-              {"redis", "redis", NULL},
-              {"rediss", "redis", NULL},
-              {"redis+unix", "redis", NULL},
-              {"redis+sentinel", "redis", NULL},
-              {"postgresql", "postgresql", NULL},
-              {"postgres", "postgresql", NULL},
-              {"etcd", "etcd", NULL},
-              {"etcds", "etcd", NULL}};
-
 struct pawl_guard {
     const struct guard_store_ops *ops;
     struct guard_store *store;
@@ -43,26 +25,6 @@ struct pawl_guard {
      * locks. */
     pid_t owner_pid;
 };
-
-static int find_store(const char *scheme, const struct guard_store_ops **ret, pawl_error *error) {
-    char schemes[160] = "";
-    for (size_t i = 0; i < sizeof stores / sizeof *stores; i++) {
-        size_t used = strlen(schemes);
-        snprintf(schemes + used, sizeof schemes - used, "%s%s:", used ? " " : "", stores[i].scheme);
-        if (strcmp(stores[i].scheme, scheme) != 0) continue;
-        if (stores[i].builtin) {
-            *ret = stores[i].builtin;
-            return PAWL_OK;
-        }
-        void *symbol;
-        int code = registry_load_symbol(stores[i].module, GUARD_STORE_SYMBOL, &symbol, error);
-        if (code == PAWL_OK) *ret = *(const struct guard_store_ops *const *)symbol;
-        return code;
-    }
-
-    return error_set(error, PAWL_EINVALID, NULL, "unknown guard scheme '%s:'; use one of %s",
-                     scheme, schemes);
-}
 
 static void free_url(struct url **url) {
     url_free(*url);
@@ -82,7 +44,7 @@ PAWL_EXPORT int pawl_guard_open(const char *text, const pawl_guard_options *give
     if (code) return code;
 
     const struct guard_store_ops *ops = NULL;
-    code = find_store(url->scheme, &ops, error);
+    code = registry_find_guard(url->scheme, &ops, error);
     if (code) return code;
 
     pawl_guard *guard = calloc(1, sizeof *guard);

@@ -1,106 +1,103 @@
 #include "api/registry.h"
-#include <dlfcn.h>
-#include <libgen.h>
-#include <limits.h>
+#include "api/loader.h"
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
-extern const struct backend_ops file_backend, mem_backend;
+extern const struct backend_ops file_backend;
+extern const struct backend_ops mem_backend;
+extern const struct guard_store_ops guard_dir;
 
-/* Each scheme has either a module name or a built-in table. */
-static const struct scheme_entry {
-    const char *scheme;
+/* These modules are part of every build. */
+static const struct module file_module = {MODULE_ABI, &file_backend, &guard_dir};
+static const struct module mem_module = {MODULE_ABI, &mem_backend, NULL};
+
+enum use { LOCKS = 1, GUARDS = 2 };
+
+static const struct scheme {
+    const char *name;
+    unsigned uses;
     const char *module;
-    const struct backend_ops *builtin;
+    const struct module *builtin;
 } schemes[] = {
-    {"file", NULL, &file_backend},
-    {"mem", NULL, &mem_backend},
-    {"redis", "redis", NULL},
-    {"rediss", "redis", NULL},
-    {"redis+unix", "redis", NULL},
-    {"redis+sentinel", "redis", NULL},
-    {"redlock", "redlock", NULL},
-    {"redlocks", "redlock", NULL},
-    {"postgresql", "postgresql", NULL},
-    {"postgres", "postgresql", NULL},
-    {"etcd", "etcd", NULL},
-    {"etcds", "etcd", NULL},
+    {"file", LOCKS, "file", &file_module},
+    {"dir", GUARDS, "file", &file_module},
+    {"mem", LOCKS, "mem", &mem_module},
+    {"sqlite", GUARDS, "sqlite"},
+    {"redis", LOCKS | GUARDS, "redis"},
+    {"rediss", LOCKS | GUARDS, "redis"},
+    {"redis+unix", LOCKS | GUARDS, "redis"},
+    {"redis+sentinel", LOCKS | GUARDS, "redis"},
+    {"redlock", LOCKS, "redlock"},
+    {"redlocks", LOCKS, "redlock"},
+    {"postgresql", LOCKS | GUARDS, "postgresql"},
+    {"postgres", LOCKS | GUARDS, "postgresql"},
+    {"etcd", LOCKS | GUARDS, "etcd"},
+    {"etcds", LOCKS | GUARDS, "etcd"},
+    {NULL},
 };
 
-/* Finds a module relative to libpawl.so. Installed modules are in the subdirectory pawl/. */
-static bool module_path(const char *name, char *ret, size_t size) {
-    Dl_info info;
-    char library_path[PATH_MAX];
-    if (!dladdr((const void *)schemes, &info) || !info.dli_fname ||
-        !realpath(info.dli_fname, library_path))
-        return false;
-    const char *directory = dirname(library_path);
-    snprintf(ret, size, "%s/pawl/pawl-%s.so", directory, name);
-    if (access(ret, F_OK) == 0) return true;
-
-    /* In the build tree, the modules NAME and guard-NAME are in backends/NAME. */
-    const char *dash = strchr(name, '-');
-    snprintf(ret, size, "%s/backends/%s/pawl-%s.so", directory, dash ? dash + 1 : name, name);
-    return access(ret, F_OK) == 0;
+static const struct scheme *find_scheme(const char *name, enum use use) {
+    for (const struct scheme *scheme = schemes; scheme->name; scheme++)
+        if ((scheme->uses & use) && strcmp(scheme->name, name) == 0) return scheme;
+    return NULL;
 }
 
-int registry_load_symbol(const char *name, const char *symbol, void **ret, pawl_error *error) {
-    char path[PATH_MAX + 64];
-    if (!module_path(name, path, sizeof path))
-        return error_set(
-            error, PAWL_EUNSUPPORTED, NULL,
-            "this build of pawl has no module '%s' (install it, or build with -Dbackends=%s)", name,
-            name);
-    void *handle = dlopen(path, RTLD_NOW | RTLD_LOCAL | RTLD_NODELETE);
-    if (!handle)
-        return error_set(error, PAWL_EUNSUPPORTED, path, "cannot load %s: %s", path, dlerror());
+static int load_module(const struct scheme *scheme, const struct module **ret, pawl_error *error) {
+    *ret = scheme->builtin;
+    if (scheme->builtin) return PAWL_OK;
+    if (loader_has_module(scheme->module)) return loader_load_module(scheme->module, ret, error);
 
-    const int *abi = dlsym(handle, "pawl_backend_abi");
-    if (!abi || *abi != MODULE_ABI)
-        return error_set(error, PAWL_EUNSUPPORTED, path, "%s belongs to another version of pawl",
-                         path);
-    void *found = dlsym(handle, symbol);
-    if (!found) return error_set(error, PAWL_EUNSUPPORTED, path, "%s has no %s", path, symbol);
-
-    *ret = found;
-    return PAWL_OK;
+    bool is_backend = scheme->uses & LOCKS;
+    return error_set(error, PAWL_EUNSUPPORTED, NULL,
+                     "this build of pawl has no module '%s' (install it, or build with -D%s=%s)",
+                     scheme->module, is_backend ? "backends" : scheme->module,
+                     is_backend ? scheme->module : "enabled");
 }
 
-int registry_find_backend(const char *scheme, const struct backend_ops **ret, pawl_error *error) {
-    for (size_t i = 0; i < sizeof schemes / sizeof *schemes; i++) {
-        if (strcmp(schemes[i].scheme, scheme) != 0) continue;
-        if (schemes[i].builtin) {
-            *ret = schemes[i].builtin;
-            return PAWL_OK;
-        }
-        void *symbol;
-        int code = registry_load_symbol(schemes[i].module, MODULE_BACKEND_SYMBOL, &symbol, error);
-        if (code == PAWL_OK) *ret = *(const struct backend_ops *const *)symbol;
-        return code;
+/* Appends a word to a space-separated list, unless it does not fit. */
+static void append_word(char *list, size_t size, const char *word, const char *suffix) {
+    size_t used = strlen(list);
+    int length = snprintf(list + used, size - used, "%s%s%s", used ? " " : "", word, suffix);
+    if ((size_t)length >= size - used) list[used] = 0;
+}
+
+int registry_find_backend(const char *name, const struct backend_ops **ret, pawl_error *error) {
+    const struct scheme *scheme = find_scheme(name, LOCKS);
+    if (!scheme) {
+        char list[128];
+        registry_list_schemes(list, sizeof list);
+        return error_set(error, PAWL_EINVALID, NULL, "unknown scheme '%s:'; this build has %s",
+                         name, list);
     }
 
-    char list[128];
-    registry_list_schemes(list, sizeof list);
-    return error_set(error, PAWL_EINVALID, NULL, "unknown scheme '%s:'; this build has %s", scheme,
-                     list);
+    const struct module *module;
+    int code = load_module(scheme, &module, error);
+    if (code == PAWL_OK) *ret = module->backend;
+    return code;
+}
+
+int registry_find_guard(const char *name, const struct guard_store_ops **ret, pawl_error *error) {
+    const struct scheme *scheme = find_scheme(name, GUARDS);
+    if (!scheme) {
+        char list[160] = "";
+        for (scheme = schemes; scheme->name; scheme++)
+            if (scheme->uses & GUARDS) append_word(list, sizeof list, scheme->name, ":");
+        return error_set(error, PAWL_EINVALID, NULL, "unknown guard scheme '%s:'; use one of %s",
+                         name, list);
+    }
+
+    const struct module *module;
+    int code = load_module(scheme, &module, error);
+    if (code == PAWL_OK) *ret = module->guard;
+    return code;
 }
 
 void registry_list_schemes(char *ret, size_t size) {
-    char path[PATH_MAX + 64];
-    size_t used = 0;
-    const char *previous_module = NULL;
     *ret = 0;
-
-    for (size_t i = 0; i < sizeof schemes / sizeof *schemes; i++) {
-        if (schemes[i].module &&
-            ((previous_module && strcmp(previous_module, schemes[i].module) == 0) ||
-             !module_path(schemes[i].module, path, sizeof path)))
-            continue;
-        previous_module = schemes[i].module;
-        int n = snprintf(ret + used, size - used, "%s%s", used ? " " : "", schemes[i].scheme);
-        if (n > 0 && (size_t)n < size - used) used += (size_t)n;
-        ret[used] = 0; /* drop a truncated name */
+    for (const struct scheme *scheme = schemes; scheme->name; scheme++) {
+        bool is_variant = strcmp(scheme->name, scheme->module) != 0;
+        if (is_variant || !(scheme->uses & LOCKS)) continue;
+        if (scheme->builtin || loader_has_module(scheme->module))
+            append_word(ret, size, scheme->name, "");
     }
 }

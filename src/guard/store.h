@@ -109,9 +109,6 @@ struct guard_store_ops {
     const char *install_script;
 };
 
-/* A module exports one table under this name, and pawl_backend_abi (module.h). */
-#define GUARD_STORE_SYMBOL "pawl_guard_store"
-
 /* Copies the arguments into a record that a single free() releases. Returns NULL if out of
  * memory. */
 pawl_guard_record *guard_record_new(const char *resource, const struct guard_mark *mark,

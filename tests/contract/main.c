@@ -5,7 +5,7 @@
  * MODULE is the backend's shared library. CONTRACT_ONLY selects tests by a name pattern. */
 #include "api/registry.h"
 #include "tests/contract/contract.h"
-#include <dlfcn.h>
+#include "tests/lib/load_backend.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -25,10 +25,7 @@ static const struct backend_ops *load_backend(const struct fixture *fixture, con
         return backend;
     }
 
-    void *module = dlopen(path, RTLD_NOW | RTLD_LOCAL);
-    const struct backend_ops *const *table = module ? dlsym(module, MODULE_BACKEND_SYMBOL) : NULL;
-    if (!table) fprintf(stderr, "%s\n", dlerror());
-    return table ? *table : NULL;
+    return load_backend_file(path);
 }
 
 static unsigned backend_features(const struct backend_ops *backend) {

@@ -7,7 +7,7 @@
 #include "tests/lib/blocking.h"
 #include <stdio.h>
 
-extern const struct backend_ops *const pawl_backend;
+extern const struct backend_ops etcd_backend;
 
 static const uint8_t *input;
 static size_t input_size;
@@ -271,7 +271,7 @@ enum {
 };
 
 static void fuzz_operation(struct backend_conn *conn, uint8_t operation) {
-    const struct backend_ops *ops = pawl_backend;
+    const struct backend_ops *ops = &etcd_backend;
     struct deadline deadline = {.at_ns = INT64_MAX, .cancel_fd = -1};
     int64_t lease = 77;
     int64_t remaining_ms[1] = {0};

@@ -6,7 +6,7 @@
 #include "tests/lib/blocking.h"
 #include <sys/socket.h>
 
-extern const struct backend_ops *const pawl_backend;
+extern const struct backend_ops redis_backend;
 
 static bool check_record(const struct lock_record *record, void *data) {
     (void)data;
@@ -24,7 +24,7 @@ static struct backend *get_backend(void) {
     struct url *url = NULL;
     if (backend) return backend;
     MUST(url_parse("redis://localhost", &url, NULL) == PAWL_OK);
-    MUST(blocking_open(pawl_backend, url, &backend, NULL) == OP_OK);
+    MUST(blocking_open(&redis_backend, url, &backend, NULL) == OP_OK);
     url_free(url);
     return backend;
 }
@@ -51,7 +51,7 @@ static void feed_notifier(const uint8_t *data, size_t size) {
 }
 
 static void run_operation(struct backend_conn **conn, uint8_t operation, const char *name) {
-    const struct backend_ops *ops = pawl_backend;
+    const struct backend_ops *ops = &redis_backend;
     struct deadline deadline = {.at_ns = clock_after_ms(clock_now_ns(), 1000), .cancel_fd = -1};
     struct lock_request lock_request = {
         .name = name, .name_len = strlen(name), .ttl_ms = 1000, .holder_info = "pid=1"};
@@ -116,7 +116,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     conn->node->link = (struct resp_link){.state = LINK_READY, .error = PAWL_ERROR_INIT};
     MUST(resp_open(&conn->node->link.resp, sockets[0], NULL, "server", "pawl:"));
     run_operation(&conn, data[0] % 10, "nightly");
-    blocking_disconnect(pawl_backend, &conn);
+    blocking_disconnect(&redis_backend, &conn);
     close(sockets[1]);
     return 0;
 }

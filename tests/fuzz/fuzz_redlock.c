@@ -11,7 +11,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
-extern const struct backend_ops *const pawl_backend;
+extern const struct backend_ops redlock_backend;
 
 static bool check_record(const struct lock_record *record, void *data) {
     (void)data;
@@ -25,13 +25,13 @@ static struct backend *get_backend(void) {
     struct url *url = NULL;
     if (backend) return backend;
     MUST(url_parse("redlock://127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", &url, NULL) == PAWL_OK);
-    MUST(blocking_open(pawl_backend, url, &backend, NULL) == OP_OK);
+    MUST(blocking_open(&redlock_backend, url, &backend, NULL) == OP_OK);
     url_free(url);
     return backend;
 }
 
 static void run_operation(struct backend_conn **conn, int operation) {
-    const struct backend_ops *ops = pawl_backend;
+    const struct backend_ops *ops = &redlock_backend;
     struct deadline deadline = {clock_after_ms(clock_now_ns(), 100), -1};
     struct lock_request lock_request = {
         .name = "nightly", .name_len = 7, .ttl_ms = 15000, .holder_info = "host=h"};
@@ -115,6 +115,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     run_operation(&conn, data[0] % 16 % 9);
     for (int i = 0; i < backend->node_count; i++)
         close(sockets[i][1]);
-    blocking_disconnect(pawl_backend, &conn);
+    blocking_disconnect(&redlock_backend, &conn);
     return 0;
 }

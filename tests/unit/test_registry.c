@@ -1,4 +1,5 @@
 /* Tests of finding backends and loading modules. */
+#include "api/loader.h"
 #include "api/registry.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -47,37 +48,29 @@ static void test_list_names_each_backend_once(void **data) {
     assert_string_equal(small, "file");
 }
 
-static void test_symbols_are_loaded_from_a_valid_module(void **data) {
+static void test_valid_module_is_loaded(void **data) {
     (void)data;
-    void *symbol = NULL;
-    pawl_error error = PAWL_ERROR_INIT;
-    assert_int_equal(registry_load_symbol("fake", MODULE_BACKEND_SYMBOL, &symbol, &error), PAWL_OK);
-    assert_string_equal((*(const struct backend_ops *const *)symbol)->caps.scheme, "fake");
-
-    symbol = NULL;
-    assert_int_equal(registry_load_symbol("fake", "nothing_here", &symbol, &error),
-                     PAWL_EUNSUPPORTED);
-    assert_non_null(strstr(error.message, "nothing_here"));
-    assert_null(symbol);
+    const struct module *module = NULL;
+    assert_int_equal(loader_load_module("fake", &module, NULL), PAWL_OK);
+    assert_string_equal(module->backend->caps.scheme, "fake");
 }
 
 static void test_missing_or_incompatible_modules_are_rejected(void **data) {
     (void)data;
     static const char *const pairs[][2] = {
-        {"nosuch", "no module 'nosuch'"},
+        {"nosuch", "module 'nosuch'"},
         {"old", "another version"},
         {"bare", "another version"},
         {"broken", "cannot load"},
     };
 
     for (size_t i = 0; i < sizeof pairs / sizeof *pairs; i++) {
-        void *symbol = NULL;
+        const struct module *module = NULL;
         pawl_error error = PAWL_ERROR_INIT;
-        assert_int_equal(registry_load_symbol(pairs[i][0], MODULE_BACKEND_SYMBOL, &symbol, &error),
-                         PAWL_EUNSUPPORTED);
+        assert_int_equal(loader_load_module(pairs[i][0], &module, &error), PAWL_EUNSUPPORTED);
         if (!strstr(error.message, pairs[i][1]))
             fail_msg("'%s' does not contain '%s'", error.message, pairs[i][1]);
-        assert_null(symbol);
+        assert_null(module);
     }
 }
 
@@ -86,7 +79,7 @@ int main(void) {
         cmocka_unit_test(test_builtin_backends_are_found),
         cmocka_unit_test(test_unknown_scheme_error_lists_the_backends),
         cmocka_unit_test(test_list_names_each_backend_once),
-        cmocka_unit_test(test_symbols_are_loaded_from_a_valid_module),
+        cmocka_unit_test(test_valid_module_is_loaded),
         cmocka_unit_test(test_missing_or_incompatible_modules_are_rejected),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

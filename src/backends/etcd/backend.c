@@ -7,7 +7,6 @@
 #include "backends/etcd/lock.h"
 #include "backends/etcd/notify.h"
 #include "backends/etcd/token.h"
-#include "module.h"
 
 static void start(struct backend *backend, const struct client_info *client) {
     backend->ttl_ms = client->ttl_ms;
@@ -32,7 +31,7 @@ static const struct admin_ops admin_ops = {
     .tokens = etcd_token_get_or_advance,
 };
 
-static const struct backend_ops etcd_backend = {
+const struct backend_ops etcd_backend = {
     .caps = {.scheme = "etcd",
              .lease_scope = LEASE_SCOPE_SHARED,
              .fifo = true,
@@ -46,4 +45,3 @@ static const struct backend_ops etcd_backend = {
     .notify = &etcd_notify_ops,
     .admin = &admin_ops,
 };
-MODULE_EXPORT_BACKEND(etcd_backend);

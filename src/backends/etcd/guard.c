@@ -420,12 +420,9 @@ static int etcd_guard_install(struct guard_store *store, int rule, int64_t deadl
                      snapshot.default_rule ? guard_rule_name(snapshot.default_rule) : "?", name);
 }
 
-static const struct guard_store_ops guard_etcd = {.scheme = "etcd",
-                                                  .open = etcd_guard_open,
-                                                  .close = etcd_guard_close,
-                                                  .execute = etcd_guard_execute,
-                                                  .read = etcd_guard_read,
-                                                  .install = etcd_guard_install};
-
-__attribute__((visibility("default"))) extern const struct guard_store_ops *const pawl_guard_store;
-const struct guard_store_ops *const pawl_guard_store = &guard_etcd;
+const struct guard_store_ops guard_etcd = {.scheme = "etcd",
+                                           .open = etcd_guard_open,
+                                           .close = etcd_guard_close,
+                                           .execute = etcd_guard_execute,
+                                           .read = etcd_guard_read,
+                                           .install = etcd_guard_install};

@@ -32,15 +32,16 @@ etcd_lock_sources = files(
   'token.c',
   'txn.c',
 )
+etcd_deps = [base_dep, etcd_codec_dep, nghttp2, protobuf_c, tls_dep]
 etcd_module = shared_module(
   'pawl-etcd',
+  'module.c',
   'guard.c',
   'notify.c',
   'server_clock.c',
   etcd_lock_sources,
   etcd_messages[0],
   grpc_sources,
-  guard_shared,
-  dependencies: [base_dep, etcd_codec_dep, nghttp2, protobuf_c, tls_dep],
+  dependencies: etcd_deps,
   kwargs: module_options,
 )

@@ -1,6 +1,5 @@
 /* The PostgreSQL backend's operation table. postgresql.h has an overview. */
 #include "backends/postgresql/postgresql.h"
-#include "module.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -111,7 +110,7 @@ static const struct admin_ops admin_ops = {
     .init_script = pawl_sql,
 };
 
-static const struct backend_ops postgresql_backend = {
+const struct backend_ops postgresql_backend = {
     .caps = {.scheme = "postgresql",
              .lease_scope = LEASE_SCOPE_NONE,
              .shared = true,
@@ -123,4 +122,3 @@ static const struct backend_ops postgresql_backend = {
     .session = &session_ops,
     .admin = &admin_ops,
 };
-MODULE_EXPORT_BACKEND(postgresql_backend);

@@ -383,15 +383,12 @@ static int store_set_access(struct guard_store *store, const char *role, bool al
     return run_query(store, sql, 1, &role, "guards", deadline, &result, error);
 }
 
-static const struct guard_store_ops guard_postgresql = {.scheme = "postgresql",
-                                                        .open = store_open,
-                                                        .close = store_close,
-                                                        .execute = store_execute,
-                                                        .read = store_read,
-                                                        .install = store_install,
-                                                        .protect = store_protect,
-                                                        .set_access = store_set_access,
-                                                        .install_script = pawl_sql};
-
-__attribute__((visibility("default"))) extern const struct guard_store_ops *const pawl_guard_store;
-const struct guard_store_ops *const pawl_guard_store = &guard_postgresql;
+const struct guard_store_ops guard_postgresql = {.scheme = "postgresql",
+                                                 .open = store_open,
+                                                 .close = store_close,
+                                                 .execute = store_execute,
+                                                 .read = store_read,
+                                                 .install = store_install,
+                                                 .protect = store_protect,
+                                                 .set_access = store_set_access,
+                                                 .install_script = pawl_sql};

@@ -41,8 +41,10 @@ foreach name : ['connect', 'doctor', 'wait_tokenless']
   )[1]
 endforeach
 
+postgresql_deps = [base_dep, libpq]
 postgresql_module = shared_module(
   'pawl-postgresql',
+  'module.c',
   'admin.c',
   'backend.c',
   'call.c',
@@ -63,9 +65,8 @@ postgresql_module = shared_module(
   'wait.c',
   client_sql,
   pawl_sql[1],
-  guard_shared,
   pg_conninfo_sources,
-  dependencies: [base_dep, libpq],
+  dependencies: postgresql_deps,
   kwargs: module_options,
 )
 

@@ -1,6 +1,5 @@
 /* The operation table of the Redis backend, and the lifetime of a client. */
 #include "backends/redis/request.h"
-#include "module.h"
 #include "os/random.h"
 #include <stdlib.h>
 #include <unistd.h>
@@ -77,7 +76,7 @@ static const struct admin_ops admin_ops = {
     .tokens = redis_tokens,
 };
 
-static const struct backend_ops redis_backend = {
+const struct backend_ops redis_backend = {
     .caps = {.scheme = "redis",
              .lease_scope = LEASE_SCOPE_LOCK,
              .fifo = true,
@@ -91,5 +90,3 @@ static const struct backend_ops redis_backend = {
     .notify = &notify_ops,
     .admin = &admin_ops,
 };
-
-MODULE_EXPORT_BACKEND(redis_backend);

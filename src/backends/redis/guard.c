@@ -320,12 +320,9 @@ static int redis_guard_install(struct guard_store *store, int rule, int64_t dead
                      stored_rule->str ? stored_rule->str : "?", guard_rule_name(rule));
 }
 
-static const struct guard_store_ops guard_redis = {.scheme = "redis",
-                                                   .open = redis_guard_open,
-                                                   .close = redis_guard_close,
-                                                   .execute = redis_guard_execute,
-                                                   .read = redis_guard_read,
-                                                   .install = redis_guard_install};
-
-__attribute__((visibility("default"))) extern const struct guard_store_ops *const pawl_guard_store;
-const struct guard_store_ops *const pawl_guard_store = &guard_redis;
+const struct guard_store_ops guard_redis = {.scheme = "redis",
+                                            .open = redis_guard_open,
+                                            .close = redis_guard_close,
+                                            .execute = redis_guard_execute,
+                                            .read = redis_guard_read,
+                                            .install = redis_guard_install};

@@ -34,11 +34,13 @@ redis_files = files(
   'request.c',
   'sentinel.c',
 )
-redis_sources = [redis_files, guard_shared, redis_scripts]
+redis_sources = [redis_files, redis_scripts]
+redis_deps = [base_dep, resp_dep]
 redis_module = shared_module(
   'pawl-redis',
+  'module.c',
   redis_sources,
-  dependencies: [base_dep, resp_dep],
+  dependencies: redis_deps,
   kwargs: module_options,
 )
 

@@ -148,7 +148,7 @@ static const struct admin_ops admin_ops = {
     .init = redlock_init,
 };
 
-static const struct backend_ops redlock_backend = {
+const struct backend_ops redlock_backend = {
     .caps = {.scheme = "redlock",
              .lease_scope = LEASE_SCOPE_LOCK,
              .renew_batch = RENEW_BATCH,
@@ -161,4 +161,4 @@ static const struct backend_ops redlock_backend = {
     .notify = &notify_ops,
     .admin = &admin_ops,
 };
-MODULE_EXPORT_BACKEND(redlock_backend);
+MODULE_DEFINE(redlock, &redlock_backend, NULL);

@@ -49,9 +49,10 @@ redlock_files = files(
   'votes.c',
 )
 redlock_sources = [redlock_files, redlock_scripts]
+redlock_deps = [base_dep, resp_dep]
 redlock_module = shared_module(
   'pawl-redlock',
   redlock_sources,
-  dependencies: [base_dep, resp_dep],
+  dependencies: redlock_deps,
   kwargs: module_options,
 )

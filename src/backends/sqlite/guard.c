@@ -551,7 +551,4 @@ static const struct guard_store_ops guard_sqlite = {.scheme = "sqlite",
                                                     .read = sqlite_read,
                                                     .install = sqlite_install};
 
-__attribute__((visibility("default"))) extern const struct guard_store_ops *const pawl_guard_store;
-const struct guard_store_ops *const pawl_guard_store = &guard_sqlite;
-__attribute__((visibility("default"))) extern const int pawl_backend_abi;
-const int pawl_backend_abi = MODULE_ABI;
+MODULE_DEFINE(sqlite, NULL, &guard_sqlite);

@@ -1,8 +1,8 @@
 # A guard store in an SQLite file. This module has no locks.
-shared_module(
-  'pawl-guard-sqlite',
+sqlite_deps = [base_dep, sqlite]
+sqlite_module = shared_module(
+  'pawl-sqlite',
   'guard.c',
-  guard_sources,
-  dependencies: [base_dep, sqlite],
+  dependencies: sqlite_deps,
   kwargs: module_options,
 )

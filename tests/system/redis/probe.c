@@ -2,7 +2,7 @@
 #include "module.h"
 #include "os/clock.h"
 #include "os/random.h"
-#include <dlfcn.h>
+#include "tests/lib/load_backend.h"
 #include <stdio.h>
 #include <string.h>
 
@@ -19,11 +19,7 @@ static void clear_error(struct probe *probe) {
 static void open_url(struct probe *probe, const char *text) {
     memset(probe, 0, sizeof *probe);
     clear_error(probe);
-    if (!probe_backend) {
-        void *module = dlopen(REDIS_MODULE, RTLD_NOW | RTLD_LOCAL);
-        if (!module) fail_msg("%s", dlerror());
-        probe_backend = *(const struct backend_ops *const *)dlsym(module, MODULE_BACKEND_SYMBOL);
-    }
+    if (!probe_backend) probe_backend = load_backend_file(REDIS_MODULE);
 
     if (url_parse(text, &probe->url, &probe->error)) fail_msg("%s", probe->error.message);
     if (blocking_open(probe_backend, probe->url, &probe->backend, &probe->error) != OP_OK)

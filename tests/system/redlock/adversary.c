@@ -17,7 +17,7 @@
 #include "os/clock.h"
 #include "os/random.h"
 #include "tests/lib/blocking.h"
-#include <dlfcn.h>
+#include "tests/lib/load_backend.h"
 #include <poll.h>
 #include <pthread.h>
 #include <signal.h>
@@ -335,14 +335,12 @@ static int choose_goal(void) {
 }
 
 int main(int argc, char **argv) {
-    void *module = argc > 2 ? dlopen(argv[2], RTLD_NOW | RTLD_LOCAL) : NULL;
-    const struct backend_ops *const *table = module ? dlsym(module, MODULE_BACKEND_SYMBOL) : NULL;
-    if (!table) {
-        fprintf(stderr, "cannot load the backend module: %s\n", dlerror());
+    if (argc < 3) {
+        fputs("usage: redlock_adversary MODE MODULE\n", stderr);
         return 2;
     }
 
-    backend = *table;
+    backend = load_backend_file(argv[2]);
     check_exclusion =
         strcmp(argv[1], "mutual_exclusion") == 0 || strcmp(argv[1], "no_voting_delay") == 0;
     expect_violation = strcmp(argv[1], "no_commit") == 0 || strcmp(argv[1], "no_voting_delay") == 0;

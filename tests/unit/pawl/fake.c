@@ -1,14 +1,8 @@
-/* Fake modules for test_registry. KIND 1 is valid, 2 has the wrong ABI version, and 3 has none. */
+/* Fake modules for test_registry. "fake" is valid, "old" has another ABI, and "bare" has no
+ * descriptor. */
 #include "module.h"
 
-static const struct backend_ops fake = {.caps = {.scheme = "fake"}};
-#if KIND == 1
-MODULE_EXPORT_BACKEND(fake);
-#elif KIND == 2
-__attribute__((visibility("default"))) extern const int pawl_backend_abi;
-const int pawl_backend_abi = MODULE_ABI + 1;
-#endif
-#if KIND != 1
-__attribute__((visibility("default"))) extern const struct backend_ops *const pawl_backend;
-const struct backend_ops *const pawl_backend = &fake;
-#endif
+static const struct backend_ops backend = {.caps = {.scheme = "fake"}};
+
+MODULE_DEFINE(fake, &backend, NULL);
+__attribute__((visibility("default"))) const struct module MODULE_SYMBOL(old) = {MODULE_ABI - 1};
