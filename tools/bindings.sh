@@ -1,0 +1,40 @@
+#!/bin/bash
+# bindings.sh BUILD_DIR [NAME...]: implements ./check bindings.
+#
+# Runs each bindings/NAME/check in its directory, with its own servers and this environment:
+#   PAWL_TEST_REDIS, PAWL_TEST_REDLOCK, PAWL_TEST_POSTGRESQL, PAWL_TEST_ETCD   initialized services
+#   PAWL_BIN, PAWL_WITH_SERVER   the command, and tests/lib/with-server
+#   PAWL_TEST_OUT                build-bindings/NAME, for build products and JUnit reports (*.xml)
+set -eu
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+. tools/packages.sh
+
+export PAWL_BIN=$PWD/$1/cli/pawl PAWL_WITH_SERVER=$PWD/$1/tests/lib/with-server
+shift
+[ $# -gt 0 ] || set -- python node java go mixed
+
+with_servers=()
+for service in redis redlock postgresql etcd; do
+    with_servers+=("$PAWL_WITH_SERVER" "$service" --)
+done
+# shellcheck disable=SC2016 # with-server sets the variables
+initialize='"$PAWL_BIN" init "$PAWL_TEST_POSTGRESQL" && "$PAWL_BIN" init "$PAWL_TEST_REDLOCK"'
+
+bindings/build-libpawl >/dev/null
+summaries=()
+for name; do
+    export PAWL_TEST_OUT=$PWD/build-bindings/$name
+    summaries+=("$PAWL_TEST_OUT/summary")
+    mkdir -p "$PAWL_TEST_OUT"
+    rm -f "$PAWL_TEST_OUT"/{*.xml,summary}
+
+    say "check: testing bindings/$name"
+    status=0
+    env -C "bindings/$name" timeout --foreground -k 60 "${CHECK_LIMIT:-3600}" "${with_servers[@]}" \
+        sh -c "$initialize && ./check" </dev/null || status=$?
+    python3 tools/junit_summary.py "$PAWL_TEST_OUT" "$status" >"$PAWL_TEST_OUT/summary"
+    say "check: bindings/$name: $(cat "$PAWL_TEST_OUT/summary")"
+done
+
+add_summaries "${summaries[@]}" | tee build-bindings/summary
+grep -q ' 0 failed' build-bindings/summary
