@@ -507,8 +507,13 @@ int pawl_abi_version(void);
  * the caller's struct. Thread-safe. */
 void pawl_options_init(pawl_options *options, size_t size);
 
-/* Like pawl_options_init, for PAWL_ACQUIRE_INIT. Thread-safe. */
+/* Like pawl_options_init, for the other structs that the caller allocates. Thread-safe. */
 void pawl_acquire_init(pawl_acquire_options *options, size_t size);
+void pawl_error_init(pawl_error *ret, size_t size);
+void pawl_event_init(pawl_event *ret, size_t size);
+void pawl_break_result_init(pawl_break_result *ret, size_t size);
+void pawl_tokens_init(pawl_tokens *ret, size_t size);
+void pawl_backend_info_init(pawl_backend_info *ret, size_t size);
 
 #ifdef __cplusplus
 }

@@ -1,31 +1,38 @@
-/* The public functions that open, describe and close a client. */
-#include "core/client.h"
+/* The public functions that open and close a client. */
+#include "api/client.h"
 #include "api/registry.h"
 #include "base/abi_struct.h"
 #include "base/export.h"
-#include "base/metrics.h"
 #include "base/utf8.h"
-#include "core/lock.h"
+#include "core/lifecycle.h"
+#include "core/report.h"
+#include "core/shutdown.h"
+#include "core/wait.h"
+#include "core/worker.h"
 #include "os/clock.h"
-#include "os/process.h"
-#include "pawl_guard.h"
-#include <pthread.h>
-#include <stdio.h>
+#include <assert.h>
 #include <stdlib.h>
 #include <string.h>
-#include <unistd.h>
 
-#define CLOSE_TIMEOUT_MS 1000
 #define TTL_MIN_MS 100
 #define TTL_MAX_MS (INT64_C(24) * 3600 * 1000)
+#define DEFAULT_MAX_PENDING 131072
 
-static int64_t default_clock(void *data) {
-    (void)data;
-    return clock_now_ns();
+/* --- arguments --- */
+
+int client_check_name(const char *name, pawl_error *error) {
+    size_t n = name ? strnlen(name, NAME_MAX_BYTES + 1) : 0;
+    if (n > 0 && n <= NAME_MAX_BYTES)
+        return utf8_is_valid(name, n)
+                   ? PAWL_OK
+                   : error_set(error, PAWL_EINVALID, NULL, "the lock name is not UTF-8");
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "a lock name must have 1 to %d bytes, but this one is %s", NAME_MAX_BYTES,
+                     n == 0 ? "empty" : "longer");
 }
 
 int client_check_ttl(const pawl_client *client, int64_t ttl_ms, pawl_error *error) {
-    const struct backend_caps *caps = &client->ops->caps;
+    const struct backend_caps *caps = &client->service.caps;
     if (ttl_ms == 0) return PAWL_OK;
     if (ttl_ms < TTL_MIN_MS || ttl_ms > TTL_MAX_MS)
         return error_set(error, PAWL_EINVALID, NULL,
@@ -44,42 +51,12 @@ int client_check_ttl(const pawl_client *client, int64_t ttl_ms, pawl_error *erro
     return PAWL_OK;
 }
 
-int client_new(const struct backend_ops *ops, struct backend *backend, struct url *url,
-               const pawl_options *options, pawl_client **ret, pawl_error *error) {
-    pawl_client *client = calloc(1, sizeof *client);
-    if (!client || (options->label && !(client->label = strdup(options->label)))) {
-        free(client);
-        ops->close(backend, false);
-        url_free(url);
-        return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    }
-
-    client->pid = process_id();
-    client->ops = ops;
-    client->backend = backend;
-    client->url = url;
-    client->options = *options;
-    client->now = default_clock;
-    client->worker_wake_fd = -1;
-    client->hang_up_fd = -1;
-    client->event_fd = -1;
-    client->queue_fd = -1;
-    client->deadline_fd = -1;
-    client->spare_wake_fd = -1;
-    client->worker_sleeps_until_ns = client->earliest_ns = INT64_MAX;
-    pthread_mutex_init(&client->mutex, NULL);
-    pthread_cond_init(&client->conn_available, NULL);
-    pthread_cond_init(&client->verify_done, NULL);
-    holder_info_encode(client->label, client->options.pid, client->holder_info);
-    if (ops->configure) ops->configure(backend, client->options.ttl_ms, client->holder_info);
-    *ret = client;
-    return PAWL_OK;
-}
-
 static int check_options(pawl_client *client, pawl_error *error) {
-    const struct backend_caps *caps = &client->ops->caps;
+    const struct backend_caps *caps = &client->service.caps;
     const pawl_options *options = &client->options;
-    if (options->flags)
+    if (options->max_pending < 0)
+        return error_set(error, PAWL_EINVALID, NULL, "max_pending must not be negative");
+    if (options->flags & ~PAWL_ALL_EVENTS)
         return error_set(error, PAWL_EINVALID, NULL, "unknown flags %#x in pawl_options",
                          options->flags);
     if (options->ttl_ms <= 0 || options->margin_ms < 0)
@@ -95,226 +72,266 @@ static int check_options(pawl_client *client, pawl_error *error) {
     return client_check_ttl(client, options->ttl_ms, error);
 }
 
-PAWL_EXPORT int pawl_open(const char *text, const pawl_options *user_options,
-                          pawl_client **ret_client, pawl_error *error) {
-    pawl_options options = PAWL_OPTIONS_INIT;
-    const struct backend_ops *ops;
-    struct url *url;
-    struct backend *backend;
-    pawl_error op_error = PAWL_ERROR_INIT;
-    int code = abi_struct_read(&options, user_options, "options of pawl_open", error);
-    if (code) return code;
-
-    code = text ? url_parse(text, &url, error)
-                : error_set(error, PAWL_EINVALID, NULL, "cannot open a client: the url is NULL");
-    if (code) return code;
-    code = registry_find_backend(url->scheme, &ops, error);
-    if (code == PAWL_OK && ops->open(url, &backend, &op_error) != OP_OK) {
-        error_copy(error, &op_error);
-        code = op_error.code ? op_error.code : PAWL_EINVALID;
-    }
-
-    if (code) {
-        url_free(url);
-        return code;
-    }
-
-    pawl_client *client;
-    code = client_new(ops, backend, url, &options, &client, error);
-    if (code) return code;
-
-    code = check_options(client, error);
-    if (code == PAWL_OK)
-        *ret_client = client;
-    else
-        pawl_close(client);
-    return code;
+struct deadline client_deadline(int64_t wait_ms) {
+    int64_t at_ns = clock_after_ms(clock_now_ns(), wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS);
+    return (struct deadline){.at_ns = at_ns, .cancel_fd = -1};
 }
 
-int client_enter(pawl_client *client, pawl_error *error) {
-    if (client->pid != process_id()) {
-        if (client->started)
-            return error_set(error, PAWL_EINVALID, NULL,
-                             "cannot use the parent's client in a forked process; call "
-                             "pawl_close_after_fork and open a new client");
-        client->pid = process_id(); /* the client was unused before the fork, so adopt it */
-        holder_info_encode(client->label, client->options.pid, client->holder_info);
-    }
+/* --- fork ---
+ *
+ * The mutexes of all clients are held across fork, so that the child inherits consistent clients
+ * and can close their descriptors. */
 
-    if (__atomic_load_n(&client->started, __ATOMIC_ACQUIRE)) return PAWL_OK;
-    int code = PAWL_OK;
-    pthread_mutex_lock(&client->mutex);
-    if (!client->started) {
-        /* A local client starts its worker on demand. */
-        if (!client_is_local(client)) code = worker_start_locked(client, error);
-        if (code == PAWL_OK) __atomic_store_n(&client->started, true, __ATOMIC_RELEASE);
-    }
-    pthread_mutex_unlock(&client->mutex);
-    return code;
+static pthread_mutex_t clients_mutex = PTHREAD_MUTEX_INITIALIZER;
+static LIST_OF(pawl_client) clients;
+
+static void before_fork(void) {
+    pthread_mutex_lock(&clients_mutex);
+    list_for_each (client, &clients, link)
+        scheduler_lock(&client->scheduler);
 }
 
-/* --- closing --- */
-
-/* Releases or cancels the remaining locks until the timeout. The worker must have stopped. */
-static void release_all(pawl_client *client) {
-    int64_t deadline_ns = clock_after_ms(client_now(client), CLOSE_TIMEOUT_MS);
-    list_for_each_safe (lock, &client->locks, link) {
-        int64_t remaining_ms = (deadline_ns - client_now(client)) / NS_PER_MS;
-        if ((remaining_ms > 0 || client_is_local(client)) && (lock->granted || lock->needs_cleanup))
-            lock_cleanup_step(lock, remaining_ms, NULL);
-    }
+static void after_fork(void) {
+    list_for_each (client, &clients, link)
+        scheduler_unlock(&client->scheduler);
+    pthread_mutex_unlock(&clients_mutex);
 }
 
-static void free_client(pawl_client *client, bool forked) {
-    list_for_each_safe (lock, &client->locks, link) {
-        if (!forked) {
-            local_queue_leave_locked(lock);
-            lease_detach_locked(lock);
-        }
-        lock_free(lock, forked);
-    }
+/* Backends lock their own mutexes under a client's. Their handlers must therefore run after
+ * before_fork, which requires registering them earlier, in constructors. */
+static void register_fork_handlers(void) {
+    pthread_atfork(before_fork, after_fork, after_fork);
+}
 
-    lease_close(client, forked ? 0 : clock_after_ms(client_now(client), CLOSE_TIMEOUT_MS / 2),
-                forked);
-    pool_close_all(client, forked);
-    if (client->notifier_ready) client->ops->notify_close(client->backend, forked);
-    client->ops->close(client->backend, forked);
-    int fds[] = {client->worker_wake_fd, client->hang_up_fd,  client->event_fd,
-                 client->queue_fd,       client->deadline_fd, client->spare_wake_fd};
+static void add_client(pawl_client *client) {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, register_fork_handlers);
 
-    for (size_t i = 0; i < sizeof fds / sizeof *fds; i++)
-        if (fds[i] >= 0) close(fds[i]);
-    heap_free(&client->leases);
-    heap_free(&client->work);
-    local_queue_free(client);
-    map_free(&client->waiters);
-    if (!forked) {
-        pthread_mutex_destroy(&client->mutex);
-        pthread_cond_destroy(&client->conn_available);
-        pthread_cond_destroy(&client->verify_done);
-    }
+    pthread_mutex_lock(&clients_mutex);
+    list_append(&clients, client, link);
+    pthread_mutex_unlock(&clients_mutex);
+}
 
-    url_free(client->url);
+static void remove_client(pawl_client *client) {
+    pthread_mutex_lock(&clients_mutex);
+    list_remove(&clients, client, link);
+    pthread_mutex_unlock(&clients_mutex);
+}
+
+/* --- opening --- */
+
+/* Returns false if memory is exhausted. The client can be freed in both cases. */
+static bool init_client(pawl_client *client, const pawl_options *options) {
+    struct scheduler *scheduler = &client->scheduler;
+    client->refs = 1;
+    client->options = *options;
+    if (options->max_pending == 0) client->options.max_pending = DEFAULT_MAX_PENDING;
+
+    client->service = (struct service){.ttl_ms = options->ttl_ms, .margin_ms = options->margin_ms};
+    client->leases = (struct leases){.service = &client->service};
+    client->notifier = (struct notifier){.service = &client->service, .scheduler = scheduler};
+    scheduler_init(scheduler);
+    event_queue_init(&client->events);
+    event_queue_init(&client->observed);
+
+    if (options->label && !(client->label = strdup(options->label))) return false;
+    return pool_init(&client->pool, &client->service, scheduler) &&
+           scheduler_add(scheduler, &client->file_check.task, lifecycle_check_files) &&
+           scheduler_add(scheduler, &client->shutdown.task, shutdown_run);
+}
+
+static void free_client(pawl_client *client) {
+    struct service *service = &client->service;
+    lease_free_all(&client->leases);
+    if (service->backend) service->ops->conn->close(service->backend, false);
+    if (service->url) url_free(service->url);
+
+    local_queue_free(&client->local_queues);
+    notifier_free(&client->notifier);
+    event_queue_free(&client->events);
+    event_queue_free(&client->observed);
+    scheduler_free(&client->scheduler);
     free(client->label);
     free(client);
 }
 
-PAWL_EXPORT void pawl_close(pawl_client *client) {
-    if (!client) return;
-    if (client->pid != process_id() && client->started) {
-        pawl_close_after_fork(client);
-        return;
+static int open_service(struct service *service, const struct backend_ops *ops, const char *url,
+                        pawl_error *error) {
+    int code = url_parse(url, &service->url, error);
+    if (!code && !ops) code = registry_find_backend(service->url->scheme, &ops, error);
+    if (code) return code;
+
+    pawl_error cause = PAWL_ERROR_INIT;
+    struct backend *backend;
+    service->ops = ops;
+    service->caps = ops->caps;
+    if (ops->conn->open(service->url, &service->caps, &backend, &cause) != OP_OK) {
+        error_copy(error, &cause);
+        return cause.code ? cause.code : PAWL_EINVALID;
     }
-    worker_stop(client);
-    release_all(client);
-    free_client(client, false);
+
+    service->backend = backend;
+    return PAWL_OK;
 }
 
-PAWL_EXPORT void pawl_close_after_fork(pawl_client *client) {
-    /* Without a fork the worker may still be running, so close normally. */
-    if (client && client->pid == process_id())
-        pawl_close(client);
-    else if (client)
-        free_client(client, true);
+int client_open(const struct backend_ops *ops, const char *url, const pawl_options *given,
+                pawl_client **ret, pawl_error *error) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    int code = abi_struct_read(&options, given, "options of pawl_open", error);
+    if (code) return code;
+    if (!url) return error_set(error, PAWL_EINVALID, NULL, "cannot open a client: the url is NULL");
+
+    pawl_client *client = calloc(1, sizeof *client);
+    if (!client) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    if (!init_client(client, &options))
+        code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    if (!code) code = open_service(&client->service, ops, url, error);
+    if (!code) code = check_options(client, error);
+    if (code) {
+        free_client(client);
+        return code;
+    }
+
+    add_client(client);
+    *ret = client;
+    return PAWL_OK;
 }
 
-/* --- connecting and reporting --- */
-
-struct deadline client_deadline(const pawl_client *client, int64_t wait_ms) {
-    int64_t deadline_ns =
-        clock_after_ms(client_now(client), wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS);
-    return (struct deadline){.at_ns = deadline_ns, .cancel_fd = -1};
+PAWL_EXPORT int pawl_open(const char *url, const pawl_options *options, pawl_client **ret_client,
+                          pawl_error *error) {
+    return client_open(NULL, url, options, ret_client, error);
 }
 
-PAWL_EXPORT int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *error) {
-    struct pool_conn *conn;
-    int code = client_enter(client, error);
-    if (code == PAWL_OK)
-        code = pool_checkout(client, POOL_ANY, client_deadline(client, wait_ms), &conn, error);
-    if (code == PAWL_OK) pool_checkin(client, conn, false);
+/* --- entering and leaving --- */
+
+/* Creates everything that identifies the process or must not be shared with another. */
+static int bind_to_process(pawl_client *client, pawl_error *error) {
+    const struct conn_ops *ops = client->service.ops->conn;
+    struct client_info info = {.ttl_ms = client->options.ttl_ms,
+                               .holder_info = client->holder_info};
+    int code = client->state == CLIENT_OPEN ? worker_start(client, error) : PAWL_OK;
+    if (code) return code;
+
+    holder_info_encode(client->label, client->options.pid, client->holder_info);
+    if (ops->start) ops->start(client->service.backend, &info);
+    client->pid = process_id();
+    return PAWL_OK;
+}
+
+int client_start(pawl_client *client, pawl_error *error) {
+    if (client->pid == process_id()) return PAWL_OK;
+    if (context_is_inherited(client))
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "cannot use the parent's client in a forked process; call "
+                         "pawl_close_after_fork and open a new client");
+
+    scheduler_lock(&client->scheduler);
+    int code = client->pid ? PAWL_OK : bind_to_process(client, error);
+    scheduler_unlock(&client->scheduler);
     return code;
 }
 
-int client_check_name(const char *name, pawl_error *error) {
-    size_t n = name ? strnlen(name, NAME_MAX_BYTES + 1) : 0;
-    if (n > 0 && n <= NAME_MAX_BYTES)
-        return utf8_is_valid(name, n)
-                   ? PAWL_OK
-                   : error_set(error, PAWL_EINVALID, NULL, "the lock name is not UTF-8");
-    return error_set(error, PAWL_EINVALID, NULL,
-                     "a lock name must have 1 to %d bytes, but this one is %s", NAME_MAX_BYTES,
-                     n == 0 ? "empty" : "longer");
+int client_enter(pawl_client *client, pawl_error *error) {
+    int code = client_start(client, error);
+    if (code == PAWL_OK) scheduler_lock(&client->scheduler);
+    return code;
 }
 
-PAWL_EXPORT void pawl_guarantees(pawl_client *client, pawl_backend_info *ret) {
-    const struct backend_caps *caps = &client->ops->caps;
-    const pawl_backend_info info = {
-        .size = sizeof info,
-        .scheme = caps->scheme,
-        .safe_without_guard = caps->safe_without_guard,
-        .shared = caps->shared,
-        .fifo = caps->fifo,
-        .uses_lease = caps->lease_scope != LEASE_SCOPE_NONE,
-    };
-    abi_struct_write(ret, &info);
-}
-
-PAWL_EXPORT size_t pawl_metrics(char *text, size_t size) {
-    char *full_text = NULL;
-    size_t length = 0;
-    FILE *file = open_memstream(&full_text, &length);
-    if (!file) return 0;
-
-    metrics_write(&process_metrics, true, file);
-    if (fclose(file)) length = 0;
-    if (size) {
-        size_t n = length < size ? length : size - 1;
-        if (n) memcpy(text, full_text, n);
-        text[n] = 0;
+void client_leave(pawl_client *client) {
+    if (!context_is_inherited(client)) {
+        report_flush(client);
+        notifier_ensure_listener(&client->notifier);
     }
-
-    free(full_text);
-    return length;
+    scheduler_unlock(&client->scheduler);
 }
 
-/* --- version, defaults and error strings --- */
+bool client_drop_lock(pawl_lock *lock) {
+    assert(lock->refs > 0);
+    if (--lock->refs > 0) return false;
 
-static char version_text[160];
-
-static void format_version(void) {
-    char list[128];
-    registry_list_schemes(list, sizeof list);
-    snprintf(version_text, sizeof version_text, PAWL_VERSION_TEXT " %s; layout 1", list);
+    /* No task may run in a forked child. There the lock is freed with its client. */
+    if (!context_is_inherited(lock->client)) {
+        event_queue_discard(&lock->client->events, &lock->events);
+        lock_wake(lock);
+    }
+    return true;
 }
 
-PAWL_EXPORT const char *pawl_version(void) {
-    static pthread_once_t once = PTHREAD_ONCE_INIT;
-    pthread_once(&once, format_version);
-    return version_text;
+/* --- closing --- */
+
+PAWL_EXPORT void pawl_shutdown_async(pawl_client *client) {
+    scheduler_lock(&client->scheduler);
+    if (context_is_inherited(client))
+        shutdown_after_fork(client);
+    else
+        shutdown_start(client);
+    client_leave(client);
 }
 
-PAWL_EXPORT void pawl_options_init(pawl_options *options, size_t size) {
-    const pawl_options defaults = PAWL_OPTIONS_INIT;
-    abi_struct_init(options, size, &defaults);
-}
-
-PAWL_EXPORT void pawl_acquire_init(pawl_acquire_options *options, size_t size) {
-    const pawl_acquire_options defaults = PAWL_ACQUIRE_INIT;
-    abi_struct_init(options, size, &defaults);
-}
-
-PAWL_EXPORT const char *pawl_strerror(int code) {
-    static const char *const texts[] = {
-        "success",          "busy",
-        "timed out",        "cancelled",
-        "lock lost",        "service unreachable",
-        "denied",           "unsafe configuration",
-        "invalid argument", "not supported",
-        "internal error",
+PAWL_EXPORT void pawl_shutdown(pawl_client *client) {
+    const struct wait wait = {
+        .task = &client->shutdown.task,
+        .is_done = shutdown_is_finished,
+        .until_ns = INT64_MAX,
     };
-    static const char *const guard_texts[] = {
-        "stale token", "wrong lock", "damaged token", "no such record", "no token",
-    };
-    if (code >= PAWL_GSTALE && code <= PAWL_GNOTOKEN) return guard_texts[code - PAWL_GSTALE];
-    return code >= 0 && code <= PAWL_EINTERNAL ? texts[code] : "unknown code";
+    pawl_shutdown_async(client);
+    if (context_is_inherited(client)) return;
+
+    scheduler_lock(&client->scheduler);
+    wait_for_task(client, &wait);
+    worker_join(client);
+    client_leave(client);
+}
+
+/* Frees the locks and queries that only unread events keep alive. */
+static void drop_events(pawl_client *client) {
+    scheduler_lock(&client->scheduler);
+    if (client->event_lock) lock_unhold(client->event_lock);
+    list_for_each (query, &client->queries, link)
+        query_dispose(query);
+    client_leave(client);
+    assert(client->n_locks == 0 && client->n_queries == 0);
+}
+
+static void free_inherited(pawl_client *client) {
+    list_for_each_safe (lock, &client->locks, link)
+        lock_free_memory(lock);
+    list_for_each_safe (query, &client->queries, link)
+        free(query);
+}
+
+PAWL_EXPORT pawl_client *pawl_client_ref(pawl_client *client) {
+    client->refs++;
+    return client;
+}
+
+PAWL_EXPORT void pawl_client_unref(pawl_client *client) {
+    if (!client || --client->refs > 0) return;
+
+    pawl_shutdown(client);
+    remove_client(client);
+    if (context_is_inherited(client))
+        free_inherited(client);
+    else
+        drop_events(client);
+    free_client(client);
+}
+
+PAWL_EXPORT void pawl_close(pawl_client *client) {
+    if (!client) return;
+    pawl_shutdown(client);
+
+    scheduler_lock(&client->scheduler);
+    list_for_each (lock, &client->locks, link) {
+        bool unreleased = lock->returned && lock->refs > 0 && !lock_release_started(lock);
+        lock->returned = false;
+        if (unreleased && client_drop_lock(lock)) client->refs--;
+    }
+    client_leave(client);
+    pawl_client_unref(client);
+}
+
+PAWL_EXPORT void pawl_close_after_fork(pawl_client *client) {
+    pawl_close(client);
 }

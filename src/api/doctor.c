@@ -1,8 +1,8 @@
 /* The doctor checks that apply to every backend: a test lock, its latency, the clocks and the token
  * counter. Each backend adds its own checks. */
+#include "api/queries.h"
 #include "base/export.h"
 #include "base/token.h"
-#include "core/client.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include <inttypes.h>
@@ -52,7 +52,7 @@ static bool check_test_lock(pawl_client *client, int64_t deadline_ns, struct rep
     pawl_error error = PAWL_ERROR_INIT;
     random_bytes(suffix, sizeof suffix);
     /* Lock files are never removed, so only leased locks get a random name. */
-    if (client->ops->caps.lease_scope != LEASE_SCOPE_NONE) {
+    if (client->service.caps.lease_scope != LEASE_SCOPE_NONE) {
         size_t length = sizeof TEST_LOCK_NAME - 1;
         name[length] = '-';
         hex_encode(suffix, sizeof suffix, name + length + 1);
@@ -61,16 +61,16 @@ static bool check_test_lock(pawl_client *client, int64_t deadline_ns, struct rep
     for (int i = 0; i < ROUNDS; i++) {
         pawl_acquire_options options = PAWL_ACQUIRE_INIT;
         pawl_lock *lock;
-        int64_t started_ns = client_now(client);
+        int64_t started_ns = clock_now_ns();
         /* Keep the ttl short. A Redlock node that restarts empty cannot vote for the longest ttl
          * that has been used. */
-        if (client->ops->caps.lease_scope == LEASE_SCOPE_LOCK &&
+        if (client->service.caps.lease_scope == LEASE_SCOPE_LOCK &&
             client->options.ttl_ms > TEST_LOCK_TTL_MS)
             options.ttl_ms = TEST_LOCK_TTL_MS;
         options.wait_ms = started_ns < deadline_ns ? (deadline_ns - started_ns) / NS_PER_MS : 0;
         int code = pawl_acquire(client, name, &options, &lock, &error);
         if (!code) code = pawl_release(lock, REQUEST_TIMEOUT_MS, &error);
-        durations_ns[i] = client_now(client) - started_ns;
+        durations_ns[i] = clock_now_ns() - started_ns;
         if (!code) continue;
         /* A busy test lock does not indicate a problem with the service. */
         if (code == PAWL_EBUSY || code == PAWL_ETIMEOUT)
@@ -87,7 +87,8 @@ static bool check_test_lock(pawl_client *client, int64_t deadline_ns, struct rep
     int64_t ttl_ms = client->options.ttl_ms;
     snprintf(observed, sizeof observed, "acquired and released in %" PRId64 ".%03d ms",
              median_us / 1000, (int)(median_us % 1000));
-    bool slow = client->ops->caps.lease_scope != LEASE_SCOPE_NONE && median_us / 1000 > ttl_ms / 20;
+    bool slow =
+        client->service.caps.lease_scope != LEASE_SCOPE_NONE && median_us / 1000 > ttl_ms / 20;
     if (slow)
         report_problem(
             report, "C01", PAWL_CHECK_WARNING, "test lock", observed,
@@ -148,23 +149,22 @@ static void check_token_counter(pawl_client *client, int64_t wait_ms, struct rep
 
 static int check_backend(pawl_client *client, int64_t deadline_ns, struct report *report,
                          pawl_error *error) {
-    struct pool_conn *conn;
-    pawl_error op_error = PAWL_ERROR_INIT;
-    const struct deadline deadline = {.at_ns = deadline_ns, .cancel_fd = -1};
-    if (!client->ops->doctor) {
+    const struct admin_ops *ops = queries_admin_ops(client);
+    if (!ops->doctor) {
         report_status(report, "C04", PAWL_CHECK_SKIPPED, "service",
                       "this backend has no checks of its own");
         return PAWL_OK;
     }
 
-    int code = pool_checkout(client, POOL_ANY, deadline, &conn, error);
+    struct admin_call call = {.client = client,
+                              .deadline = {.at_ns = deadline_ns, .cancel_fd = -1}};
+    int code = queries_check_out(&call, error);
     if (code) return code;
-    enum op_result result =
-        client->ops->doctor(conn->handle, deliver_finding, report, deadline, &op_error);
-    pool_checkin(client, conn, request_broke_conn(result, &op_error));
-    if (result == OP_OK) return PAWL_OK;
 
-    return request_error(&op_error, error);
+    enum op_result result =
+        ops->doctor(call.conn, deliver_finding, report, call.deadline, &call.error);
+    queries_check_in(&call, result);
+    return result == OP_OK ? PAWL_OK : request_error(&call.error, error);
 }
 
 PAWL_EXPORT int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_fn *fn, void *data,
@@ -172,7 +172,7 @@ PAWL_EXPORT int pawl_doctor(pawl_client *client, int64_t wait_ms, pawl_finding_f
     struct report report = {.fn = fn, .data = data};
     int code = pawl_connect(client, wait_ms, error);
     if (code) return code;
-    int64_t now = client_now(client);
+    int64_t now = clock_now_ns();
     int64_t deadline_ns = clock_after_ms(now, wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS);
     /* Give the test lock half of the time. If it fails, the backend's checks may explain why. */
     if (check_test_lock(client, now + (deadline_ns - now) / 2, &report))

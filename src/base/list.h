@@ -7,6 +7,10 @@
 #include <stddef.h>
 #include <sys/queue.h>
 
+/* Returns the struct that contains `member`, given a pointer to that member. */
+#define container_of(pointer, type, member)                                                        \
+    ((type *)(void *)((char *)(pointer)-offsetof(type, member)))
+
 /* `tag` is the struct tag of the items. */
 #define LIST_OF(tag) TAILQ_HEAD(, tag)
 #define LIST_LINK(tag) TAILQ_ENTRY(tag)

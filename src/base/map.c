@@ -60,6 +60,15 @@ struct map_node *map_next(const struct map_node *node) {
     return skip_to_hash(node->next, node->hash);
 }
 
+struct map_node *map_iterate(const struct map *map, const struct map_node *previous) {
+    if (previous && previous->next) return previous->next;
+
+    size_t i = previous ? (size_t)(slot(map, previous->hash) - map->slots) + 1 : 0;
+    for (; i < map->n_slots; i++)
+        if (map->slots[i]) return map->slots[i];
+    return NULL;
+}
+
 void map_free(struct map *map) {
     free(map->slots);
     *map = (struct map){0};

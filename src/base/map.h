@@ -28,6 +28,9 @@ void map_remove(struct map *map, struct map_node *node);
 struct map_node *map_find(const struct map *map, uint64_t hash);
 struct map_node *map_next(const struct map_node *node);
 
+/* Iterates over all nodes. Pass NULL to get the first one. */
+struct map_node *map_iterate(const struct map *map, const struct map_node *previous);
+
 /* Frees the table, but not its nodes. */
 void map_free(struct map *map);
 #endif

@@ -9,8 +9,8 @@ static const int64_t limits_us[METRICS_BUCKETS] = {1000,      10000,      100000
                                                    1000000,   5000000,    10000000,   60000000,
                                                    300000000, 1800000000, 7200000000, 86400000000};
 static const char *const results[METRICS_RESULTS] = {
-    "granted", "busy",   "timeout", "cancelled",   "lost",    "unreachable",
-    "denied",  "unsafe", "invalid", "unsupported", "internal"};
+    "granted", "busy",   "timeout", "cancelled",   "lost",     "unreachable",
+    "denied",  "unsafe", "invalid", "unsupported", "internal", "overload"};
 static const char *const reasons[METRICS_REASONS] = {"unproven", "gone", "session", "max_hold",
                                                      "watcher"};
 
@@ -219,6 +219,13 @@ static void write_counters(struct metrics *metrics, FILE *file) {
         }
     }
 
+    write_header(file, "pawl_renewal_failures_total", "counter",
+                 "Times that the renewals of a held lock started to fail or were overdue.");
+    FOR_EACH_CLASS(metrics, class) {
+        metrics_label(file, "pawl_renewal_failures_total", "", "class", class->name);
+        fprintf(file, "} %" PRIu64 "\n", (uint64_t) class->renewal_failures);
+    }
+
     write_header(file, "pawl_stale_rejections_total", "counter",
                  "Writes that a guard rejected because of a stale token.");
     FOR_EACH_CLASS(metrics, class) {
@@ -361,9 +368,13 @@ bool metrics_read(struct metrics *metrics, const char *line) {
         return read_labeled_counter(class->acquire, METRICS_RESULTS, results, "result", cursor);
     if (is_sample_of(line, "pawl_lost_total"))
         return read_labeled_counter(class->lost, METRICS_REASONS, reasons, "reason", cursor);
-    if (!is_sample_of(line, "pawl_stale_rejections_total") || !read_number(cursor, &n))
-        return false;
+    if (!read_number(cursor, &n)) return false;
 
-    counter_add(&class->stale, (uint64_t)n);
+    if (is_sample_of(line, "pawl_stale_rejections_total"))
+        counter_add(&class->stale, (uint64_t)n);
+    else if (is_sample_of(line, "pawl_renewal_failures_total"))
+        counter_add(&class->renewal_failures, (uint64_t)n);
+    else
+        return false;
     return true;
 }

@@ -18,7 +18,7 @@
 #define METRICS_OTHER "other"
 
 enum {
-    METRICS_RESULTS = 11,
+    METRICS_RESULTS = PAWL_EOVERLOAD + 1,
     /* a supervising process of `pawl run` died or hung */
     METRICS_LOST_SUPERVISOR = PAWL_LOST_MAX_HOLD + 1,
     METRICS_REASONS,
@@ -41,6 +41,7 @@ struct metrics_class {
     _Atomic uint64_t acquire[METRICS_RESULTS];
     _Atomic uint64_t lost[METRICS_REASONS];
     _Atomic uint64_t stale;
+    _Atomic uint64_t renewal_failures;
     _Atomic int64_t waiters;
     _Atomic int64_t locks_held;
     _Atomic int64_t renewal_lag_us;
@@ -58,7 +59,7 @@ struct metrics {
     int n_nodes;
     struct metrics_node nodes[METRICS_NODES];
 };
-extern struct metrics process_metrics; /* defined in core/observer.c */
+extern struct metrics process_metrics; /* defined in core/stats.c */
 #define METRICS_INIT                                                                               \
     { .mutex = PTHREAD_MUTEX_INITIALIZER }
 

@@ -1,80 +1,125 @@
-/* The queue of events for pawl_next_event. An event is a flag on its lock, and the queue links the
- * locks themselves. Posting an event therefore needs no allocation and cannot fail. */
-#include "core/client.h"
+#include "core/event_queue.h"
 #include "os/clock.h"
-#include <poll.h>
-#include <sys/eventfd.h>
+#include "os/poller.h"
+#include <assert.h>
+#include <string.h>
 
-#define TIMER_INTERRUPT_MS 100 /* upper bound; the interrupt takes microseconds */
-
-void event_enqueue_locked(pawl_lock *lock) {
-    pawl_client *client = lock->client;
-    if (lock->in_events) return;
-    bool was_empty = list_is_empty(&client->events);
-    lock->in_events = true;
-    list_append(&client->events, lock, event_link);
-    if (was_empty && client->queue_fd >= 0) eventfd_write(client->queue_fd, 1);
+void event_queue_init(struct event_queue *queue) {
+    *queue =
+        (struct event_queue){.armed_ns = INT64_MAX, .fd = -1, .pending_fd = -1, .timer_fd = -1};
 }
 
-void event_dequeue_locked(pawl_client *client, pawl_lock *lock) {
-    list_remove(&client->events, lock, event_link);
-    lock->in_events = false;
-    eventfd_t drained;
-    if (list_is_empty(&client->events) && client->queue_fd >= 0)
-        eventfd_read(client->queue_fd, &drained);
+void event_queue_close_fds(struct event_queue *queue) {
+    poller_close(&queue->fd);
+    poller_close(&queue->pending_fd);
+    poller_close(&queue->timer_fd);
 }
 
-void event_post_result_locked(pawl_lock *lock) {
-    if (!lock->is_async) return;
-    lock->result_pending = true;
-    event_enqueue_locked(lock);
+void event_queue_free(struct event_queue *queue) {
+    event_queue_close_fds(queue);
+    heap_free(&queue->deadlines);
 }
 
-void event_post_loss_locked(pawl_lock *lock) {
-    event_arm_lost_fd_locked(lock);
-    if (!lock->is_async) return;
-    lock->loss_pending = true;
-    event_enqueue_locked(lock);
+static void arm_timer(struct event_queue *queue, int64_t at_ns) {
+    queue->armed_ns = at_ns;
+    if (queue->fd >= 0) clock_arm_timer(queue->timer_fd, at_ns);
 }
 
-void event_discard_locked(pawl_lock *lock) {
-    pawl_client *client = lock->client;
-    lock->result_pending = lock->loss_pending = false;
-    if (!lock->in_events) return;
-    event_dequeue_locked(client, lock);
-}
+int event_queue_fd(struct event_queue *queue) {
+    if (queue->fd >= 0) return queue->fd;
 
-void event_add_deadline_locked(pawl_client *client, int64_t valid_until_ns) {
-    if (valid_until_ns >= client->earliest_ns) return;
-    client->earliest_ns = valid_until_ns;
-    if (client->deadline_fd >= 0) clock_arm_timer(client->deadline_fd, valid_until_ns);
-}
-
-void event_update_deadlines_locked(pawl_client *client) {
-    int64_t earliest = VALIDITY_UNLIMITED;
-    /* Scan the locks, because the lease heap omits leases that are being renewed. */
-    list_for_each (lock, &client->locks, link)
-        if (lock->state == LOCK_HELD) earliest = min_i64(earliest, lock_valid_until(lock));
-    client->earliest_ns = earliest;
-    if (client->deadline_fd >= 0) clock_arm_timer(client->deadline_fd, earliest);
-}
-
-int64_t event_next_deadline_locked(pawl_client *client) {
-    if (client->earliest_ns <= client_now(client)) event_update_deadlines_locked(client);
-    return client->earliest_ns;
-}
-
-void event_arm_lost_fd_locked(pawl_lock *lock) {
-    if (lock->lost_fd < 0) return;
-    if (lock->state != LOCK_LOST) {
-        clock_arm_timer(lock->lost_fd,
-                        lock->state == LOCK_PENDING ? VALIDITY_UNLIMITED : lock_valid_until(lock));
-        return;
+    queue->fd = poller_open_set();
+    queue->pending_fd = poller_open_wakeup();
+    queue->timer_fd = poller_open_timer();
+    if (!poller_add_input(queue->fd, queue->pending_fd) ||
+        !poller_add_input(queue->fd, queue->timer_fd)) {
+        event_queue_close_fds(queue);
+        return -1;
     }
 
-    /* Arming a timer clears its readiness, and even a timer in the past fires asynchronously. */
-    struct pollfd timer = {.fd = lock->lost_fd, .events = POLLIN};
-    if (poll(&timer, 1, 0) == 1) return;
-    clock_arm_timer(lock->lost_fd, INT64_MIN);
-    poll(&timer, 1, TIMER_INTERRUPT_MS);
+    arm_timer(queue, event_queue_next_deadline(queue));
+    if (!event_queue_is_empty(queue)) poller_signal(queue->pending_fd);
+    return queue->fd;
+}
+
+/* --- events --- */
+
+static bool is_linked(const struct event_source *source) {
+    return source->n_types > 0 && !source->paused;
+}
+
+static void link_source(struct event_queue *queue, struct event_source *source) {
+    if (event_queue_is_empty(queue) && queue->fd >= 0) poller_signal(queue->pending_fd);
+    list_append(&queue->sources, source, link);
+}
+
+static void unlink_source(struct event_queue *queue, struct event_source *source) {
+    list_remove(&queue->sources, source, link);
+    if (event_queue_is_empty(queue) && queue->fd >= 0) poller_drain(queue->pending_fd);
+}
+
+static void remove_type(struct event_source *source, int type) {
+    uint8_t *found = memchr(source->types, type, source->n_types);
+    if (!found) return;
+
+    source->n_types--;
+    memmove(found, found + 1, (size_t)(source->types + source->n_types - found));
+}
+
+void event_queue_post(struct event_queue *queue, struct event_source *source, int type) {
+    if (source->n_types == 0 && !source->paused) link_source(queue, source);
+
+    remove_type(source, type);
+    assert(source->n_types < sizeof source->types);
+    source->types[source->n_types++] = (uint8_t)type;
+}
+
+struct event_source *event_queue_pop(struct event_queue *queue, int *ret_type) {
+    struct event_source *source = list_first(&queue->sources);
+    if (!source) return NULL;
+
+    *ret_type = source->types[0];
+    remove_type(source, *ret_type);
+    if (source->n_types == 0) unlink_source(queue, source);
+    return source;
+}
+
+void event_queue_discard(struct event_queue *queue, struct event_source *source) {
+    if (is_linked(source)) unlink_source(queue, source);
+    source->n_types = 0;
+}
+
+void event_queue_set_paused(struct event_queue *queue, struct event_source *source, bool paused) {
+    if (is_linked(source)) unlink_source(queue, source);
+    source->paused = paused;
+    if (is_linked(source)) link_source(queue, source);
+}
+
+/* --- deadlines --- */
+
+bool event_queue_reserve(struct event_queue *queue, size_t n) {
+    return heap_reserve(&queue->deadlines, n);
+}
+
+void event_queue_set_deadline(struct event_queue *queue, struct heap_node *node, int64_t at_ns) {
+    if (at_ns == INT64_MAX)
+        heap_remove(&queue->deadlines, node);
+    else
+        heap_set(&queue->deadlines, node, at_ns);
+
+    if (at_ns < queue->armed_ns) arm_timer(queue, at_ns);
+}
+
+int64_t event_queue_next_deadline(const struct event_queue *queue) {
+    const struct heap_node *first = heap_first(&queue->deadlines);
+    return first ? first->at_ns : INT64_MAX;
+}
+
+struct heap_node *event_queue_overdue(const struct event_queue *queue, int64_t now_ns) {
+    return event_queue_next_deadline(queue) <= now_ns ? heap_first(&queue->deadlines) : NULL;
+}
+
+void event_queue_rearm(struct event_queue *queue) {
+    int64_t at_ns = event_queue_next_deadline(queue);
+    if (at_ns != queue->armed_ns) arm_timer(queue, at_ns);
 }

@@ -1,54 +1,70 @@
-/* Leases and their renewal. On Redis each lock has its own lease. On etcd, a client's locks with
- * the same ttl share one. File and PostgreSQL locks have a lease that never expires. */
+/* Leases, their members and their schedule. On Redis each lock has its own lease. On etcd, a
+ * client's locks with the same ttl share one. File and PostgreSQL locks have none. */
 #ifndef PAWL_CORE_LEASE_H
 #define PAWL_CORE_LEASE_H
-#include "backend.h"
 #include "base/heap.h"
-#include "base/list.h"
+#include "core/service.h"
 #include "core/validity.h"
 
 enum lease_state {
     LEASE_NEW,
-    LEASE_CREATING, /* a thread is creating or checking this shared lease */
     LEASE_ALIVE,
     LEASE_INDETERMINATE, /* this shared lease passed its deadline with no lock held */
-    LEASE_ENDED          /* lost or revoked */
+    LEASE_ENDED
+};
+
+struct lease_member {
+    struct lease *lease; /* NULL while detached */
+    LIST_LINK(lease_member) link;
 };
 
 struct lease {
-    struct validity validity;
     struct backend_lease backend;
+    struct validity validity;
+    int64_t confirmed_ns;   /* the send time of the latest confirmed request */
+    struct heap_node timer; /* set while the lease is alive */
+    LIST_OF(lease_member) members;
+    LIST_LINK(lease) link;
     enum lease_state state;
-    int refs;               /* reference count of a shared lease */
-    bool closed;            /* accepts no new locks, so that it eventually ends */
-    struct heap_node timer; /* in client->leases while alive */
-    pawl_client *client;
-    pawl_lock *sole_lock;  /* NULL for a shared lease */
-    LIST_LINK(lease) link; /* in client->shared_leases */
+    int refs;       /* members, requests, and the list of shared leases */
+    bool preparing; /* a member is creating or checking this shared lease */
+    bool retired;   /* accepts no new members, so that it eventually ends */
 };
 
-/* Attaches the lock to its own lease or to a shared one. Returns false if memory is exhausted. */
-bool lease_attach_locked(pawl_lock *lock);
-void lease_detach_locked(pawl_lock *lock);
+struct leases {
+    const struct service *service;
+    struct heap schedule;
+    LIST_OF(lease) shared; /* those that have not ended */
+    size_t n;
+};
 
-/* Makes sure that a shared lease exists on the server before an acquire. PAWL_EBUSY means that the
- * lock must retry when it is woken. PAWL_EUNREACHABLE means that the request failed, as described
- * by *ret_result and *error. */
-int lease_ensure_created(pawl_lock *lock, struct backend_conn *conn, struct deadline deadline,
-                         enum op_result *ret_result, pawl_error *error);
+static inline bool lease_is_shared(const struct lease *lease) {
+    return !lease->backend.grant;
+}
 
-/* Ends a lease that the service has deleted. All locks held on it are lost. */
-void lease_mark_revoked(pawl_lock *lock);
+/* Attaches the member to a new lease for `grant`, or to a shared one. Returns false if memory is
+ * exhausted. */
+bool lease_attach(struct leases *leases, struct lease_member *member, int64_t ttl_ms,
+                  const struct lock_grant *grant);
 
-/* Schedules the renewal of a new grant, or marks the lock lost if its shared lease has expired. */
-void lease_on_grant_locked(pawl_lock *lock);
+/* An unused shared lease is kept until its renewal is due, so that the next lock can reuse it. */
+void lease_detach(struct leases *leases, struct lease_member *member);
+void lease_ref(struct lease *lease);
+void lease_unref(struct leases *leases, struct lease *lease);
 
-/* Marks the lease as alive and schedules its next renewal. */
-void lease_schedule_locked(struct lease *lease);
+/* Marks the lease as alive and schedules its renewal. See validity_confirm. */
+bool lease_confirm(struct leases *leases, struct lease *lease, int64_t sent_ns,
+                   int64_t remaining_ms);
+void lease_schedule(struct leases *leases, struct lease *lease, int64_t at_ns);
 
-/* Renews due leases in batches and ends expired ones. Unlocks the mutex during requests. */
-void lease_renew_due_locked(pawl_client *client);
+/* Returns the lease with the earliest timer, or NULL. */
+struct lease *lease_next(const struct leases *leases);
+bool lease_is_expired(const struct lease *lease, int64_t now_ns);
 
-/* Frees all shared leases. Also revokes them on the server until the deadline passes. */
-void lease_close(pawl_client *client, int64_t deadline_ns, bool forked);
+/* Stops the renewals and enters LEASE_INDETERMINATE. */
+void lease_suspend(struct leases *leases, struct lease *lease);
+
+/* Stops the renewals permanently. Frees a lease that has no members and no requests. */
+void lease_end(struct leases *leases, struct lease *lease);
+void lease_free_all(struct leases *leases);
 #endif

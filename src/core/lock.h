@@ -1,32 +1,182 @@
-/* The steps of acquiring and releasing a lock. api/lock.c and the worker drive them. */
+/* A lock and its state transitions. Only this module changes the state that the application sees.
+ *
+ *     PENDING ---> HELD ---> LOST
+ *        |           |         |
+ *        v           v         |
+ *     FAILED ---> RELEASING <--+
+ *                    |
+ *                    v
+ *                 RELEASED
+ *
+ * The cleanup removes a grant or queue entry from the service. It has its own state, because it can
+ * start before the application releases the lock, and can continue after the release times out. */
 #ifndef PAWL_CORE_LOCK_H
 #define PAWL_CORE_LOCK_H
-#include "core/client.h"
+#include "core/attempt.h"
+#include "core/context.h"
+#include "core/stats.h"
 
-/* Validates the arguments and allocates a pending lock. */
-int lock_new(pawl_client *client, const char *name, const pawl_acquire_options *options, void *user,
-             pawl_lock **ret, pawl_error *error);
+#define LOST_EXPIRED_MESSAGE "no renewal was confirmed before the deadline"
+#define LOST_REVOKED_MESSAGE "the service no longer lists this client as the holder"
 
-/* Adds the lock to its client. Returns PAWL_EBUSY if a try conflicts with another local lock. */
-int lock_register_locked(pawl_lock *lock, pawl_error *error);
+enum lock_state { LOCK_PENDING, LOCK_HELD, LOCK_LOST, LOCK_FAILED, LOCK_RELEASING, LOCK_RELEASED };
 
-/* lock_step sends at most one acquire request. It returns PAWL_OK if the lock was granted, an error
- * code, or STEP_WAIT. After STEP_WAIT, call it again at lock_next_step_ns, when the lock is woken,
- * or when backend_fd is readable. */
-enum { STEP_WAIT = -1 };
-int lock_step(pawl_lock *lock, int64_t request_timeout_ms, int cancel_fd, pawl_error *error);
-int64_t lock_next_step_ns(const pawl_lock *lock);
+enum cleanup_state {
+    CLEANUP_NOT_STARTED,
+    CLEANUP_STARTED,
+    CLEANUP_RETRYING,  /* a request has failed */
+    CLEANUP_CONFIRMED, /* continues only because a delayed acquire could still arrive */
+    CLEANUP_FINISHED
+};
 
-/* Publishes the grant and schedules its renewal. Call this after lock_step returns PAWL_OK. */
-void lock_mark_held_locked(pawl_lock *lock);
+enum grant_state {
+    GRANT_NONE,
+    GRANT_ACTIVE,
+    GRANT_RELEASED /* not yet freed, because a renewal or verification may still read it */
+};
 
-/* Sends one request that releases the grant, or cancels the attempt if there is no grant. */
-enum op_result lock_cleanup(pawl_lock *lock, struct deadline deadline, pawl_error *error);
+enum lock_text { TEXT_HOLDER, TEXT_DEGRADED, TEXT_WARNING, N_TEXTS };
 
-/* Like lock_cleanup, with backoff. Returns true when done, or false to be called at retry_at_ns. */
-bool lock_cleanup_step(pawl_lock *lock, int64_t request_timeout_ms, pawl_error *error);
+/* The parts that an uncontended lock does not need. A program may hold very many locks. */
+struct lock_extra {
+    struct watch watch;
+    struct subscriber subscriber;
+    char *texts[N_TEXTS];
+    pawl_error *error; /* the last error of the acquisition, or of the release after a grant */
+};
 
-/* Returns PAWL_EBUSY or PAWL_ETIMEOUT, with a message that names the holder. */
-int lock_busy_error(pawl_lock *lock, bool held_locally, pawl_error *error);
-void lock_set_error(pawl_lock *lock, int code, const char *text);
+struct pawl_lock {
+    pawl_client *client;
+    void *user;
+    LIST_LINK(pawl_lock) link;
+    enum lock_state state;
+    enum cleanup_state cleanup;
+    enum grant_state grant_state;
+    int refs;      /* the application's references */
+    int n_holds;   /* internal references */
+    int n_readers; /* holds that also keep `grant` valid */
+    int cancel_fd; /* owned by the application */
+    int lost_fd;
+
+    uint8_t acquire_code;
+    uint8_t release_code;
+    uint8_t lost_reason;
+    bool returned;          /* the application has received the handle */
+    bool acquire_is_async;  /* the result goes to the event queue */
+    bool release_is_async;  /* likewise */
+    bool waiting;           /* PAWL_EVENT_WAITING has been reported */
+    bool maybe_released;    /* a release request was indeterminate */
+    bool session_degraded;  /* PAWL_EVENT_DEGRADED has reported an overdue ping */
+    atomic_bool was_held;   /* any thread may read grant.token */
+    const char *lost_cause; /* static or part of pin.conn; NULL unless the lock was lost */
+
+    /* INT64_MIN unless the lock is held. A thread that sees the deadline pass also stores that. */
+    _Atomic int64_t valid_until_ns;
+    int64_t max_hold_ms;
+
+    struct lock_request request;
+    struct lock_grant grant;
+    struct attempt attempt;
+    struct task task;
+    struct request io; /* the acquire, cancel or release */
+    struct local_node local;
+    struct lease_member member;
+    struct pin pin;
+    struct heap_node deadline;
+    struct event_source events;
+    struct event_source observed;
+    struct stats stats;
+    struct lock_extra *extra;
+    char name[]; /* followed by the holder info if the lock has its own label */
+};
+
+/* --- lifetime --- */
+
+/* Allocates a pending lock, or returns NULL. Does not need the mutex. */
+pawl_lock *lock_new(pawl_client *client, const char *name, const pawl_acquire_options *options,
+                    void *user);
+
+/* Adds the lock to its client and wakes its task. On failure, frees it and returns the code. */
+int lock_register(pawl_lock *lock, void (*run)(struct task *), pawl_error *error);
+
+/* Frees the backend's state, and detaches the lock from its lease. */
+void lock_end_attempt(pawl_lock *lock);
+void lock_free(pawl_lock *lock);
+
+/* In a forked child: closes the descriptors, and later frees the memory. */
+void lock_close_after_fork(pawl_lock *lock);
+void lock_free_memory(pawl_lock *lock);
+
+void lock_wake(pawl_lock *lock);
+void lock_hold(pawl_lock *lock);
+void lock_unhold(pawl_lock *lock);
+void lock_add_reader(pawl_lock *lock);
+void lock_remove_reader(pawl_lock *lock);
+
+/* Returns lock->extra, after creating it if necessary. Returns NULL if memory is exhausted. */
+struct lock_extra *lock_extra(pawl_lock *lock);
+void lock_leave_local_queue(pawl_lock *lock);
+
+/* Submits lock->io, on the lock's session if it has one. */
+void lock_submit(pawl_lock *lock, const struct request_ops *ops, enum request_class class,
+                 int64_t deadline_ns);
+
+/* --- transitions --- */
+
+void lock_mark_held(pawl_lock *lock, int64_t now_ns);
+
+/* Also starts the cleanup. */
+void lock_mark_failed(pawl_lock *lock, const pawl_error *error);
+
+/* Does nothing unless the lock is held. Allocates no memory, and does not copy `cause`. */
+void lock_mark_lost(pawl_lock *lock, enum pawl_lost_reason reason, const char *cause);
+
+/* Cancels a pending lock first. Also starts the cleanup. */
+void lock_mark_releasing(pawl_lock *lock, int64_t timeout_ms);
+
+/* An earlier loss takes precedence over `code`. With PAWL_ELOST, the release has found the loss. */
+void lock_mark_released(pawl_lock *lock, int code);
+void lock_start_cleanup(pawl_lock *lock);
+
+static inline bool lock_release_started(const pawl_lock *lock) {
+    return lock->state == LOCK_RELEASING || lock->state == LOCK_RELEASED;
+}
+
+/* --- the deadline --- */
+
+static inline int64_t lock_valid_until(const pawl_lock *lock) {
+    return lock->valid_until_ns;
+}
+
+/* Returns the time until the deadline, VALIDITY_UNLIMITED, or 0 if the lock is not held. Once it
+ * has returned 0 for a granted lock, it always does. Lock-free. */
+int64_t lock_remaining_ns(pawl_lock *lock);
+
+/* Publishes the deadline of the renewed lease, or marks the lock lost if that comes too late. */
+void lock_extend(pawl_lock *lock);
+
+/* Marks a held lock as lost if its deadline has passed or its session has ended. */
+void lock_check_loss(pawl_lock *lock);
+
+/* Marks up to `limit` locks as lost whose deadlines have passed. */
+void lock_expire_overdue(pawl_client *client, int limit);
+
+/* Returns the descriptor for pawl_lost_fd, or -1. */
+int lock_lost_fd(pawl_lock *lock);
+
+/* --- events and messages --- */
+
+void lock_emit(pawl_lock *lock, enum pawl_event_type type);
+
+/* These copy the argument. Without memory, the lock later reports a generic message. */
+void lock_set_text(pawl_lock *lock, enum lock_text which, const char *text);
+void lock_set_error(pawl_lock *lock, const pawl_error *error);
+
+/* Emits PAWL_EVENT_WARNING unless `text` is empty. */
+void lock_warn(pawl_lock *lock, const char *text);
+void lock_report_waiting(pawl_lock *lock);
+
+/* Reports a failed or overdue renewal, if the lock is held. */
+void lock_report_degraded(pawl_lock *lock, const char *cause, int64_t lag_ns);
+const char *lock_text(const pawl_lock *lock, enum lock_text which);
 #endif

@@ -1,163 +1,203 @@
-/* Routes the service's notifications to waiting locks.
- *
- * The worker opens the channel, and reads it for asynchronous and held locks. One of the threads
- * blocked in pawl_acquire also reads it, which saves a thread switch per handoff. When that thread
- * stops waiting, another takes over. Reading the channel requires the client's mutex. */
+#include "core/notifier.h"
 #include "base/backoff.h"
-#include "core/client.h"
 #include "os/clock.h"
-#include <stdio.h>
 #include <string.h>
-#include <sys/eventfd.h>
 
 #define BACKOFF_INITIAL_MS 100
 #define BACKOFF_MAX_MS 30000
+#define OWNER_SIZE 16
 
-static bool wake_owner(const unsigned char owner[16], void *data) {
-    pawl_client *client = data;
-    bool found = false;
+static const struct notify_ops *ops_of(const struct notifier *notifier) {
+    return notifier->service->ops->notify;
+}
+
+/* --- subscribers --- */
+
+static bool is_expecting(const struct subscriber *subscriber) {
+    return subscriber->state == SUBSCRIBER_WAITING || subscriber->state == SUBSCRIBER_HOLDING;
+}
+
+static void set_state(struct notifier *notifier, struct subscriber *subscriber,
+                      enum subscriber_state state) {
+    notifier->n_expecting -= is_expecting(subscriber);
+    subscriber->state = state;
+    notifier->n_expecting += is_expecting(subscriber);
+}
+
+static void watch_grant(struct notifier *notifier, const struct subscriber *subscriber) {
+    if (subscriber->state != SUBSCRIBER_HOLDING || notifier->state != CHANNEL_OPEN) return;
+    ops_of(notifier)->watch(notifier->service->backend, subscriber->grant);
+    notifier->must_read = true;
+}
+
+bool notifier_subscribe(struct notifier *notifier, struct subscriber *subscriber,
+                        enum subscriber_state state) {
+    if (subscriber->state == SUBSCRIBER_NONE) {
+        if (!map_reserve(&notifier->subscribers)) return false;
+        map_add(&notifier->subscribers, &subscriber->node,
+                map_hash(subscriber->grant->request->owner, OWNER_SIZE));
+    }
+
+    set_state(notifier, subscriber, state);
+    watch_grant(notifier, subscriber);
+    scheduler_set_alarm(notifier->scheduler, notifier_next_ns(notifier));
+    return true;
+}
+
+void notifier_unsubscribe(struct notifier *notifier, struct subscriber *subscriber) {
+    if (subscriber->state == SUBSCRIBER_NONE) return;
+    map_remove(&notifier->subscribers, &subscriber->node);
+    set_state(notifier, subscriber, SUBSCRIBER_NONE);
+    subscriber->notified = false;
+}
+
+/* Returns the subscriber after `previous`, or the first one if that is NULL. */
+static struct subscriber *next_subscriber(struct notifier *notifier, struct subscriber *previous) {
+    struct map_node *node = map_iterate(&notifier->subscribers, previous ? &previous->node : NULL);
+    return node ? container_of(node, struct subscriber, node) : NULL;
+}
+
+static void notify(struct notifier *notifier, struct subscriber *subscriber) {
+    subscriber->notified = true;
+    scheduler_wake(notifier->scheduler, subscriber->task);
+}
+
+static void notify_waiters(struct notifier *notifier) {
+    for (struct subscriber *each = NULL; (each = next_subscriber(notifier, each));)
+        if (each->state != SUBSCRIBER_HOLDING) notify(notifier, each);
+}
+
+static bool notify_owner(const unsigned char owner[OWNER_SIZE], void *data) {
+    struct notifier *notifier = data;
     if (!owner) {
-        list_for_each (lock, &client->locks, link)
-            if (lock->in_waiters && lock->state == LOCK_PENDING) lock_wake_locked(lock);
+        notify_waiters(notifier);
         return true;
     }
 
-    for (struct map_node *node = map_find(&client->waiters, map_hash(owner, 16)); node;
-         node = map_next(node)) {
-        pawl_lock *lock = container_of(node, pawl_lock, by_owner);
-        if (memcmp(lock->request.owner, owner, 16) != 0) continue;
-        found |= lock->state == LOCK_HELD || lock->state == LOCK_PENDING;
-        if (lock->state == LOCK_HELD)
-            worker_schedule_locked(lock, client_now(client));
-        else
-            lock_wake_locked(lock);
+    struct map_node *node = map_find(&notifier->subscribers, map_hash(owner, OWNER_SIZE));
+    for (; node; node = map_next(node)) {
+        struct subscriber *subscriber = container_of(node, struct subscriber, node);
+        if (memcmp(subscriber->grant->request->owner, owner, OWNER_SIZE) != 0) continue;
+        notify(notifier, subscriber);
+        return true;
     }
-    return found;
+    return false;
 }
 
-void notifier_add_locked(pawl_lock *lock) {
-    if (lock->in_waiters) return;
-    map_add(&lock->client->waiters, &lock->by_owner,
-            map_hash(lock->request.owner, sizeof lock->request.owner));
-    lock->in_waiters = true;
-    lock->worker_listens = lock->is_async || lock->state == LOCK_HELD;
-    if (lock->worker_listens) lock->client->n_worker_subscriptions++;
+/* --- the channel --- */
+
+static void set_channel_state(struct notifier *notifier, enum channel_state state) {
+    notifier->state = state;
+
+    /* The descriptor has changed. */
+    if (notifier->listener) scheduler_wake_caller(notifier->scheduler, notifier->listener);
+    scheduler_wake_worker(notifier->scheduler);
 }
 
-void notifier_remove_locked(pawl_lock *lock) {
-    if (!lock->in_waiters) return;
-    map_remove(&lock->client->waiters, &lock->by_owner);
-    lock->in_waiters = false;
-    if (lock->worker_listens) lock->client->n_worker_subscriptions--;
-    lock->worker_listens = false;
+static void schedule_reconnect(struct notifier *notifier) {
+    notifier->backoff_ms = backoff_next(notifier->backoff_ms, BACKOFF_INITIAL_MS, BACKOFF_MAX_MS);
+    notifier->retry_at_ns = clock_after_ms(clock_now_ns(), backoff_jitter(notifier->backoff_ms));
+    set_channel_state(notifier, CHANNEL_CLOSED);
 }
 
-void notifier_watch_locked(pawl_lock *lock) {
-    pawl_client *client = lock->client;
-    if (!client->ops->notify_watch || lock->state != LOCK_HELD) return;
-    notifier_add_locked(lock);
-    client->notifier_requested = true;
-    if (client->notifier_ready) client->ops->notify_watch(client->backend, &lock->grant);
-}
-
-static void schedule_reconnect_locked(pawl_client *client) {
-    client->notifier_ready = false;
-    client->notifier_backoff_ms =
-        backoff_next(client->notifier_backoff_ms, BACKOFF_INITIAL_MS, BACKOFF_MAX_MS);
-    client->notifier_retry_ns =
-        clock_after_ms(client_now(client), backoff_jitter(client->notifier_backoff_ms));
-}
-
-static void read_locked(pawl_client *client) {
-    if (client->ops->notify_read(client->backend, wake_owner, client, NULL) != OP_FAILED) return;
-    schedule_reconnect_locked(client);
-    wake_owner(NULL, client);
-    worker_wake_by_locked(client, client->notifier_retry_ns);
-}
-
-/* Reports the warning once per client, on any waiting lock. */
-static void warn_denied_locked(pawl_client *client, const char *cause) {
-    pawl_lock *lock = list_first(&client->locks);
-    char text[sizeof((pawl_error *)0)->message];
-    while (lock && !(lock->in_waiters && lock->state == LOCK_PENDING))
-        lock = list_next(lock, link);
-    if (!lock || client->notifier_warned) return;
-    client->notifier_warned = true;
-    snprintf(text, sizeof text,
-             "cannot subscribe to lock notifications, falling back to polling: %.420s", cause);
-    observer_emit(lock, PAWL_EVENT_WARNING, PAWL_OK, text);
-}
-
-bool notifier_worker_listens_locked(const pawl_client *client) {
-    return client->notifier_ready && client->n_worker_subscriptions > 0;
-}
-
-int64_t notifier_run_locked(pawl_client *client) {
+void notifier_read(struct notifier *notifier) {
     pawl_error error = PAWL_ERROR_INIT;
-    if (notifier_worker_listens_locked(client)) read_locked(client);
-    if (client->notifier_ready || !client->notifier_requested || client->waiters.n == 0)
-        return VALIDITY_UNLIMITED;
-    if (client_now(client) < client->notifier_retry_ns) return client->notifier_retry_ns;
+    struct backend *backend = notifier->service->backend;
+    notifier->must_read = false;
+    if (notifier->state != CHANNEL_OPEN) return;
+    if (ops_of(notifier)->read(backend, notify_owner, notifier, &error) != OP_FAILED) return;
 
-    struct deadline deadline = {
-        .at_ns = clock_after_ms(client_now(client), worker_request_timeout_locked(client)),
-        .cancel_fd = -1};
-    pthread_mutex_unlock(&client->mutex);
-
-    enum op_result result = client->ops->notify_open(client->backend, deadline, &error);
-    pthread_mutex_lock(&client->mutex);
-    if (result != OP_OK) {
-        schedule_reconnect_locked(client);
-        if (error.code == PAWL_EDENIED) warn_denied_locked(client, error.message);
-        return client->notifier_retry_ns;
-    }
-
-    client->notifier_ready = true;
-    client->notifier_backoff_ms = 0;
-    wake_owner(NULL, client);
-
-    list_for_each (lock, &client->locks, link)
-        if (lock->in_waiters) notifier_watch_locked(lock);
-    if (notifier_worker_listens_locked(client)) read_locked(client);
-    return VALIDITY_UNLIMITED;
+    schedule_reconnect(notifier);
+    notify_waiters(notifier);
 }
 
-int notifier_listen(pawl_lock *lock, bool readable) {
-    pawl_client *client = lock->client;
-    pthread_mutex_lock(&client->mutex);
-    if (!lock->blocked) {
-        lock->blocked = true;
-        list_prepend(&client->blocked_locks, lock, blocked_link);
-    }
-
-    if (!client->listener) client->listener = lock;
-    lock->reading_notifications = true;
-    if (client->listener == lock && client->notifier_ready && readable) read_locked(client);
-    lock->reading_notifications = false;
-    int fd = client->listener == lock && client->notifier_ready
-                 ? client->ops->notify_fd(client->backend)
-                 : -1;
-    pthread_mutex_unlock(&client->mutex);
-    return fd;
+static enum op_result open_channel(struct connector *connector, struct deadline deadline,
+                                   pawl_error *error) {
+    const struct notifier *notifier = container_of(connector, struct notifier, connector);
+    return ops_of(notifier)->open(notifier->service->backend, deadline, error);
 }
 
-/* A thread that is not blocked, or is reading the channel itself, checks `woken` before it
- * sleeps. */
-bool notifier_needs_signal_locked(const pawl_lock *lock) {
-    return !lock->client->ops->caps.notifications ||
-           (lock->blocked && !lock->reading_notifications);
+static void handle_open(struct notifier *notifier) {
+    set_channel_state(notifier, CHANNEL_OPEN);
+    notifier->backoff_ms = 0;
+    notifier->must_read = true;
+
+    notify_waiters(notifier); /* they can now join the service's queue */
+    for (struct subscriber *each = NULL; (each = next_subscriber(notifier, each));)
+        watch_grant(notifier, each);
 }
 
-void notifier_stop_listening(pawl_lock *lock) {
-    pawl_client *client = lock->client;
-    if (!lock->blocked) return;
-    pthread_mutex_lock(&client->mutex);
-    lock->blocked = false;
-    list_remove(&client->blocked_locks, lock, blocked_link);
-    if (client->listener == lock) {
-        client->listener = list_first(&client->blocked_locks);
-        /* Interrupt the new listener's poll. `woken` stays clear, so it sends no request. */
-        if (client->listener) eventfd_write(client->listener->wake_fd, 1);
+static struct subscriber *handle_open_failure(struct notifier *notifier) {
+    schedule_reconnect(notifier);
+    if (notifier->connector.error.code != PAWL_EDENIED || notifier->denial_reported) return NULL;
+
+    struct subscriber *waiter = next_subscriber(notifier, NULL);
+    while (waiter && waiter->state != SUBSCRIBER_WAITING)
+        waiter = next_subscriber(notifier, waiter);
+    notifier->denial_reported = waiter != NULL;
+    return waiter;
+}
+
+struct subscriber *notifier_run(struct notifier *notifier, int64_t timeout_ns) {
+    if (notifier->state == CHANNEL_OPENING && notifier->connector.finished) {
+        if (!connector_join(&notifier->connector)) return handle_open_failure(notifier);
+        handle_open(notifier);
     }
-    pthread_mutex_unlock(&client->mutex);
+    if (notifier->must_read) notifier_read(notifier);
+
+    int64_t now = clock_now_ns();
+    if (now >= notifier_next_ns(notifier)) {
+        notifier->state = CHANNEL_OPENING;
+        connector_start(&notifier->connector, notifier->scheduler, open_channel, now + timeout_ns);
+    }
+    return NULL;
+}
+
+int64_t notifier_next_ns(const struct notifier *notifier) {
+    if (notifier->must_read) return 0;
+    bool must_open = notifier->state == CHANNEL_CLOSED && notifier->n_expecting > 0;
+    return must_open ? notifier->retry_at_ns : INT64_MAX;
+}
+
+void notifier_close(struct notifier *notifier, bool forked) {
+    bool is_open = notifier->state == CHANNEL_OPEN;
+    if (notifier->state == CHANNEL_OPENING && forked) {
+        connector_close_after_fork(&notifier->connector);
+    } else if (notifier->state == CHANNEL_OPENING) {
+        connector_cancel(&notifier->connector);
+        is_open = connector_join(&notifier->connector);
+    }
+
+    if (is_open) ops_of(notifier)->close(notifier->service->backend, forked);
+    notifier->state = CHANNEL_CLOSED;
+}
+
+void notifier_free(struct notifier *notifier) {
+    map_free(&notifier->subscribers);
+}
+
+/* --- the polling thread --- */
+
+static bool needs_worker(const struct notifier *notifier) {
+    return notifier->state == CHANNEL_OPEN && notifier->n_expecting > 0 && !notifier->listener;
+}
+
+int notifier_caller_fd(struct notifier *notifier, struct caller *caller) {
+    if (!notifier->listener) notifier->listener = caller;
+    if (notifier->listener != caller || notifier->state != CHANNEL_OPEN) return -1;
+    return ops_of(notifier)->fd(notifier->service->backend);
+}
+
+int notifier_worker_fd(struct notifier *notifier) {
+    notifier->worker_listens = needs_worker(notifier);
+    return notifier->worker_listens ? ops_of(notifier)->fd(notifier->service->backend) : -1;
+}
+
+void notifier_remove_caller(struct notifier *notifier, const struct caller *caller) {
+    if (notifier->listener == caller) notifier->listener = NULL;
+}
+
+void notifier_ensure_listener(struct notifier *notifier) {
+    if (needs_worker(notifier) && !notifier->worker_listens)
+        scheduler_wake_worker(notifier->scheduler);
 }

@@ -1,332 +1,523 @@
-/* The connection pool. One thread at a time checks out a connection.
- *
- * A connection is normally closed when a request on it times out. If it holds session-scoped
- * grants, closing it would lose unrelated locks. It is pinged instead, and declared dead only after
- * a third of the ttl without a reply. */
-#include "core/client.h"
+#include "core/pool.h"
+#include "core/session.h"
 #include "os/clock.h"
-#include <poll.h>
-#include <stdio.h>
+#include "os/poller.h"
+#include <assert.h>
 #include <stdlib.h>
-#include <sys/epoll.h>
-#include <sys/socket.h>
 
-#define MAX_CONN_FDS 8
-#define MAX_HANGUP_EVENTS 16
-#define MIN_RETRY_MS 50 /* a retry needs at least this much time */
-/* A connection that has been idle for this long is checked for a hang-up before reuse. */
-#define IDLE_CHECK_NS NS_PER_S
+#define SILENT_MS 1000         /* new requests avoid a connection that is silent for this long */
+#define ABANDONED_STALL_MS 250 /* the stall timeout if no caller is waiting */
+#define MAX_LATE_RENEWAL_MS 60000
+#define NO_GROWTH_MS 1000
+#define ERROR_GRACE_MS 250 /* time for a backend to report that it has reached its deadline */
 
-/* Only a server can hang up. Other backends skip the idle timestamps, which saves about 1% per
- * lock. */
-static bool has_server(const pawl_client *client) {
-    return client->ops->caps.session_scoped || client->ops->caps.lease_scope != LEASE_SCOPE_NONE;
+/* --- queues --- */
+
+static void wake_dispatcher(struct pool *pool) {
+    scheduler_wake(pool->scheduler, &pool->dispatcher);
 }
 
-static bool has_hung_up(pawl_client *client, const struct pool_conn *conn) {
-    int fds[MAX_CONN_FDS];
-    int n = client->ops->fds(conn->handle, NULL, fds, MAX_CONN_FDS);
-    struct pollfd poll_fds[MAX_CONN_FDS];
-    for (int i = 0; i < n; i++)
-        poll_fds[i] = (struct pollfd){.fd = fds[i], .events = POLLIN | POLLRDHUP};
-    return n > 0 && poll(poll_fds, (nfds_t)n, 0) > 0;
+static struct request_queue *queue_of(struct pool *pool, const struct request *request) {
+    return request->conn ? &request->conn->bound : &pool->queues[request->class];
 }
 
-/* Adds the connection to the worker's hang-up set. Events carry an ID instead of a pointer. They
- * can arrive after the connection is freed if another process has duplicates of its descriptors. */
-static bool watch_hangup_locked(pawl_client *client, struct pool_conn *conn) {
-    int fds[MAX_CONN_FDS];
-    int n = client->ops->caps.session_scoped
-                ? client->ops->fds(conn->handle, NULL, fds, MAX_CONN_FDS)
-                : 0;
-    if (n > 0 && client->hang_up_fd < 0) {
-        if ((client->hang_up_fd = epoll_create1(EPOLL_CLOEXEC)) < 0) return false;
-        worker_wake_by_locked(client, INT64_MIN + 1); /* the worker must poll the new set */
+void pool_submit(struct pool *pool, struct request *request) {
+    struct request_queue *queue = queue_of(pool, request);
+    assert(request->state == REQUEST_IDLE);
+    assert(!request->conn || request->conn->state != CONN_STATE_CLOSED);
+
+    request->state = REQUEST_QUEUED;
+    if (request->conn && request->class == CLASS_RENEW)
+        list_prepend(&queue->requests, request, link);
+    else
+        list_append(&queue->requests, request, link);
+
+    /* Only a new request moves this time, so a slow connect is not repeated for the same one. */
+    if (route_lane(request->class) == LANE_LOCKS && !pool->service->caps.local)
+        pool->routes.silent_before_ns[LANE_LOCKS] =
+            clock_now_ns() - rtt_timeout_ns(&pool->rtt, SILENT_MS);
+    wake_dispatcher(pool);
+}
+
+void pool_withdraw(struct pool *pool, struct request *request) {
+    if (request->state != REQUEST_QUEUED) return;
+    list_remove(&queue_of(pool, request)->requests, request, link);
+    request->state = REQUEST_IDLE;
+}
+
+static void complete(struct pool *pool, struct request *request, const struct flight *flight) {
+    request->state = REQUEST_IDLE;
+    request->ops->complete(request, flight);
+    scheduler_wake(pool->scheduler, request->task);
+}
+
+static void fail_request(struct pool *pool, struct request *request, const pawl_error *error) {
+    struct flight flight = {.call = {.result = OP_FAILED, .error = *error}};
+    if (!error->code) flight.call.error.code = PAWL_EUNREACHABLE;
+
+    pool_withdraw(pool, request);
+    complete(pool, request, &flight);
+}
+
+static void fail_out_of_memory(struct pool *pool, struct request *request) {
+    pawl_error error = PAWL_ERROR_INIT;
+    error_set(&error, PAWL_EINTERNAL, NULL, "out of memory");
+    fail_request(pool, request, &error);
+}
+
+/* Fails the requests whose deadline is `until_ns` or earlier. A completion changes no queue. */
+static void fail_queue(struct pool *pool, struct request_queue *queue, int64_t until_ns,
+                       const pawl_error *error) {
+    list_for_each_safe (request, &queue->requests, link)
+        if (request->deadline_ns <= until_ns) fail_request(pool, request, error);
+}
+
+/* --- drivers --- */
+
+static void set_driver(struct conn *conn, enum conn_driver driver, struct caller *caller) {
+    if (conn->caller) conn->caller->conn = NULL;
+    if (caller) caller->conn = conn;
+    conn->driver = driver;
+    conn->caller = caller;
+    conn->poll_slot = -1;
+}
+
+/* Wakes the driver. The worker takes a connection that has none. */
+static void wake_driver(struct pool *pool, struct conn *conn) {
+    if (conn->driver == DRIVER_NONE) set_driver(conn, DRIVER_WORKER, NULL);
+
+    if (conn->caller)
+        scheduler_wake_caller(pool->scheduler, conn->caller);
+    else
+        scheduler_wake_worker(pool->scheduler);
+}
+
+void pool_discard(struct pool *pool, struct conn *conn) {
+    if (conn->state == CONN_STATE_CLOSED || conn->must_close) return;
+    conn->must_close = true;
+
+    if (conn->state == CONN_STATE_CONNECTING)
+        connector_cancel(&conn->connector);
+    else if (!conn->reserved || conn->lane != LANE_ADMIN)
+        wake_driver(pool, conn);
+}
+
+static bool is_spare(const struct conn *conn) {
+    return !conn_is_in_use(conn) && conn->n_pins == 0 && !conn->must_close;
+}
+
+static bool has_too_many_spares(const struct pool *pool) {
+    int n = 0;
+    list_for_each (conn, &pool->routes.conns, link)
+        n += is_spare(conn);
+    return n > ROUTE_MAX_CONNS;
+}
+
+/* Dismisses the driver of a connection without calls. */
+static void check_in(struct pool *pool, struct conn *conn) {
+    set_driver(conn, DRIVER_NONE, NULL);
+    if (conn->reserved) return;
+
+    if (is_spare(conn) && has_too_many_spares(pool)) pool_discard(pool, conn);
+    if (conn->wait_set.background) wake_driver(pool, conn);
+    scheduler_set_alarm(pool->scheduler, conn->wait_set.wake_at_ns);
+}
+
+/* --- dispatching --- */
+
+/* Returns the caller that may drive a connection for the first request of a queue, or NULL. */
+static struct caller *direct_caller(const struct pool *pool, const struct request *request) {
+    struct caller *caller = request->task->callers;
+    bool can_batch = list_next(request, link) && !pool->service->caps.local;
+    return caller && !caller->conn && !can_batch ? caller : NULL;
+}
+
+static int64_t limit_deadline(const struct request *request, int64_t timeout_ns, int64_t now_ns) {
+    int64_t earliest_ns = clock_after_ms(now_ns, MIN_REQUEST_TIMEOUT_MS);
+    return min_i64(max_i64(request->deadline_ns, earliest_ns), now_ns + timeout_ns);
+}
+
+static void assign(struct pool *pool, struct request *request, struct conn *conn) {
+    int64_t now = clock_now_ns();
+    int64_t timeout_ns = rtt_timeout_ns(&pool->rtt, REQUEST_TIMEOUT_MS);
+    struct caller *caller = direct_caller(pool, request);
+
+    pool_withdraw(pool, request);
+    if (!conn_is_in_use(conn)) conn->lane = request->conn ? LANE_LOCKS : route_lane(request->class);
+    if (!conn_add_request(conn, request, limit_deadline(request, timeout_ns, now), now)) {
+        fail_out_of_memory(pool, request);
+        return;
     }
 
-    conn->id = ++client->last_conn_id;
-    struct epoll_event event = {.events = EPOLLRDHUP | EPOLLET, .data.u64 = conn->id};
-    for (int i = 0; i < n; i++)
-        if (epoll_ctl(client->hang_up_fd, EPOLL_CTL_ADD, fds[i], &event)) return false;
-    return true;
+    if (conn->driver == DRIVER_NONE && caller) set_driver(conn, DRIVER_CALLER, caller);
+    wake_driver(pool, conn);
 }
 
-static void close_conn_locked(pawl_client *client, struct pool_conn *conn) {
-    list_remove(&client->conns, conn, link);
-    client->n_conns--;
-    client->ops->disconnect(conn->handle, false);
-    free(conn);
-    pthread_cond_broadcast(&client->conn_available);
+static void open_conn(struct pool *pool, struct request *request, int64_t now_ns) {
+    struct conn *conn = conn_new(pool->service, pool->scheduler);
+    if (!conn) {
+        fail_out_of_memory(pool, request);
+        return;
+    }
+
+    conn->id = ++pool->last_conn_id;
+    conn->lane = route_lane(request->class);
+    list_append(&pool->routes.conns, conn, link);
+    if (pool->service->caps.local) return;
+
+    int64_t timeout_ns = rtt_connect_timeout_ns(&pool->rtt);
+    int64_t deadline_ns = limit_deadline(request, timeout_ns, now_ns);
+    conn->short_connect = deadline_ns < now_ns + timeout_ns;
+    conn_start_connect(conn, deadline_ns);
 }
 
-static struct pool_conn *find_idle_locked(pawl_client *client, enum pool_purpose purpose) {
-    int64_t now = has_server(client) ? client_now(client) : 0;
-    list_for_each_safe (conn, &client->conns, link) {
-        if (conn->busy || conn->dead || conn->needs_ping || conn->n_reservations ||
-            (purpose == POOL_DEDICATED && conn->n_grants > 0))
-            continue;
-        if (client->ops->caps.session_scoped &&
-            conn->n_grants >= client->ops->caps.max_grants_per_conn)
-            continue;
-        if (has_server(client) && conn->n_grants == 0 &&
-            now - conn->idle_since_ns > IDLE_CHECK_NS && has_hung_up(client, conn)) {
-            close_conn_locked(client, conn);
-            continue;
+static void dispatch_queue(struct pool *pool, struct request_queue *queue) {
+    for (struct request *request; (request = list_first(&queue->requests));) {
+        int64_t now = clock_now_ns();
+        bool direct = direct_caller(pool, request) != NULL;
+        struct route route = route_request(&pool->routes, pool->service, request, direct, now);
+
+        switch (route.action) {
+        case ROUTE_SEND:
+            assign(pool, request, route.conn);
+            break;
+        case ROUTE_CONNECT:
+            open_conn(pool, request, now);
+            break;
+        case ROUTE_REPLACE:
+            pool_discard(pool, route.conn);
+            return;
+        case ROUTE_WAIT:
+            return;
         }
-        return conn;
     }
+}
+
+static void reject_queued(struct pool *pool) {
+    pawl_error error = PAWL_ERROR_INIT;
+    error_set(&error, PAWL_ECLOSED, NULL, "the client has been shut down");
+
+    for (int class = 0; class < N_CLASSES; class ++)
+        fail_queue(pool, &pool->queues[class], INT64_MAX, &error);
+    list_for_each (conn, &pool->routes.conns, link)
+        fail_queue(pool, &conn->bound, INT64_MAX, &error);
+}
+
+static void dispatch(struct task *task) {
+    struct pool *pool = container_of(task, struct pool, dispatcher);
+    if (pool->closed) {
+        reject_queued(pool);
+        return;
+    }
+
+    list_for_each (conn, &pool->routes.conns, link)
+        while (!list_is_empty(&conn->bound.requests) && route_accepts_bound(conn))
+            assign(pool, list_first(&conn->bound.requests), conn);
+    for (int class = 0; class < N_CLASSES; class ++)
+        dispatch_queue(pool, &pool->queues[class]);
+}
+
+/* --- timeouts --- */
+
+void pool_abandon(struct pool *pool, struct request *request) {
+    if (request->state != REQUEST_IN_FLIGHT || request->flight->abandoned) return;
+
+    struct conn *conn = request->flight->conn;
+    request->flight->abandoned = true;
+    if (++conn->n_abandoned == conn->n_flights) wake_driver(pool, conn);
+}
+
+int64_t pool_give_up_ns(const struct pool *pool, const struct request *request, int64_t deadline_ns,
+                        int64_t now_ns) {
+    int64_t extended_ns = clock_after_ms(deadline_ns, ERROR_GRACE_MS);
+    if (now_ns < deadline_ns || request->state == REQUEST_IDLE) return deadline_ns;
+    if (request->state == REQUEST_IN_FLIGHT)
+        return pool->service->caps.local ? extended_ns : deadline_ns;
+
+    list_for_each (conn, &pool->routes.conns, link)
+        if (conn->state == CONN_STATE_CONNECTING &&
+            conn->connector.deadline.at_ns <= clock_after_ms(deadline_ns, MIN_REQUEST_TIMEOUT_MS))
+            return extended_ns;
+    return deadline_ns;
+}
+
+void pool_explain_timeout(const struct pool *pool, const struct request *request,
+                          pawl_error *error) {
+    bool in_flight = request->state == REQUEST_IN_FLIGHT;
+    conn_explain_timeout(pool->service, in_flight ? request->flight : NULL, error);
+}
+
+/* Whatever has silenced one connection, such as a NAT, has probably affected the idle ones too. */
+static void discard_spares(struct pool *pool, int64_t idle_since_ns) {
+    list_for_each (conn, &pool->routes.conns, link)
+        if (is_spare(conn) && conn->progress_ns <= idle_since_ns) pool_discard(pool, conn);
+}
+
+void pool_avoid_silent(struct pool *pool, int64_t since_ns) {
+    discard_spares(pool, since_ns);
+    list_for_each (conn, &pool->routes.conns, link)
+        if (conn_is_in_use(conn) && !conn->reserved && conn->progress_ns <= since_ns)
+            conn->overdue = true;
+}
+
+/* Returns when to close a connection whose oldest call gets no reply. */
+static int64_t stall_deadline_ns(const struct pool *pool, const struct conn *conn) {
+    const struct flight *oldest = list_first(&conn->flights);
+    if (!oldest) return INT64_MAX;
+    if (conn_has_grants(conn)) return session_deadline_ns(conn);
+    if (conn->n_abandoned == conn->n_flights)
+        return conn->progress_ns + rtt_timeout_ns(&pool->rtt, ABANDONED_STALL_MS);
+
+    int64_t at_ns = max_i64(conn->progress_ns, conn->input_ns) +
+                    rtt_stall_timeout_ns(&pool->rtt, pool->service->ttl_ms);
+    if (oldest->request->class != CLASS_RENEW || oldest->request->conn) return at_ns;
+
+    /* The renewal is repeated elsewhere, but a late reply still counts. */
+    int64_t limit_ns = clock_after_ms(conn->progress_ns, MAX_LATE_RENEWAL_MS);
+    return max_i64(at_ns, min_i64(oldest->request->deadline_ns, limit_ns));
+}
+
+static void handle_stall(struct pool *pool, struct conn *conn) {
+    conn_explain_timeout(pool->service, list_first(&conn->flights), &conn->error);
+    conn->state = CONN_STATE_CLOSED;
+
+    bool others_reply = pool->progress_ns > conn->progress_ns;
+    if (conn->n_abandoned < conn->n_flights && !others_reply) rtt_record_timeout(&pool->rtt);
+    discard_spares(pool, conn->progress_ns);
+}
+
+/* --- driving --- */
+
+static void record_reply(struct pool *pool, const struct flight *flight, int64_t now_ns) {
+    pool->progress_ns = now_ns;
+    pool->reply_ns[flight->request->class] = now_ns;
+
+    bool waited_for_network = flight->exchange != flight->conn->n_exchanges;
+    if (waited_for_network) rtt_record_reply(&pool->rtt, now_ns - flight->sent_ns);
+}
+
+static void run_completions(struct pool *pool, struct conn *conn) {
+    int64_t now = clock_now_ns();
+    for (struct flight *flight; (flight = conn_next_completed(conn, now));) {
+        if (request_completed(flight->call.result)) record_reply(pool, flight, now);
+        complete(pool, flight->request, flight);
+        free(flight);
+    }
+}
+
+static void free_if_unused(struct conn *conn) {
+    if (conn->state == CONN_STATE_CLOSED && conn->driver == DRIVER_NONE && conn->n_pins == 0)
+        free(conn);
+}
+
+static void close_conn(struct pool *pool, struct conn *conn) {
+    conn_disconnect(conn);
+    run_completions(pool, conn);
+    assert(conn->n_flights == 0);
+    fail_queue(pool, &conn->bound, INT64_MAX, &conn->error);
+
+    list_remove(&pool->routes.conns, conn, link);
+    set_driver(conn, DRIVER_NONE, NULL);
+    free_if_unused(conn);
+    wake_dispatcher(pool);
+}
+
+int64_t pool_drive_at_ns(const struct pool *pool, const struct conn *conn) {
+    return min_i64(conn_next_ns(conn), stall_deadline_ns(pool, conn));
+}
+
+void pool_drive(struct pool *pool, struct conn *conn) {
+    /* Read once more before giving up, because this process may have been paused. */
+    int64_t now = clock_now_ns();
+    bool last_chance = now >= stall_deadline_ns(pool, conn);
+    if (last_chance) conn->must_check = true;
+
+    conn_exchange(conn, now);
+    pool->progress_ns = max_i64(pool->progress_ns, conn->input_ns);
+    run_completions(pool, conn);
+    if (conn->state != CONN_STATE_CLOSED && last_chance && now >= stall_deadline_ns(pool, conn))
+        handle_stall(pool, conn);
+
+    bool unusable = conn->state == CONN_STATE_DRAINING || conn->must_close;
+    if (conn->state == CONN_STATE_CLOSED || (unusable && conn->n_flights == 0))
+        close_conn(pool, conn);
+    else if (conn->n_flights == 0)
+        check_in(pool, conn);
+    wake_dispatcher(pool);
+}
+
+void pool_hand_over(struct pool *pool, struct conn *conn) {
+    if (pool->closed) {
+        close_conn(pool, conn);
+        return;
+    }
+
+    set_driver(conn, DRIVER_WORKER, NULL);
+    wake_driver(pool, conn);
+    wake_dispatcher(pool);
+}
+
+/* --- pins --- */
+
+void pool_pin(struct pool *pool, struct pin *pin, struct conn *conn, bool exclusive) {
+    assert(!pin->conn && !conn->reserved);
+    pin->conn = conn;
+    list_append(&conn->pins, pin, link);
+    conn->n_pins++;
+    conn->reserved = exclusive;
+    scheduler_set_alarm(pool->scheduler, session_next_ping_ns(conn));
+}
+
+void pool_unpin(struct pool *pool, struct pin *pin) {
+    struct conn *conn = pin->conn;
+    if (!conn) return;
+
+    pin->conn = NULL;
+    list_remove(&conn->pins, pin, link);
+    conn->n_pins--;
+    conn->reserved = false;
+    if (conn->state == CONN_STATE_OPEN) wake_dispatcher(pool);
+    free_if_unused(conn);
+}
+
+void pool_return(struct pool *pool, struct pin *pin, bool broken) {
+    struct conn *conn = pin->conn;
+    set_driver(conn, DRIVER_CALLER, NULL);
+    pool_unpin(pool, pin);
+
+    if (broken)
+        close_conn(pool, conn);
+    else
+        pool_drive(pool, conn);
+}
+
+/* --- new connections --- */
+
+/* The worker does not poll an idle session, because a caller may take it at any time. The hang-up
+ * set uses IDs, since it can outlive a connection whose socket another process has duplicated. */
+static bool watch_hangup(struct pool *pool, struct conn *conn) {
+    if (!pool->service->ops->session || conn->wait_set.n_fds == 0) return true;
+
+    conn->session_fd = conn->wait_set.fds[0].fd;
+    if (pool->hangup_fd < 0) pool->hangup_fd = poller_open_set();
+    if (pool->hangup_fd >= 0 && poller_add_hangup(pool->hangup_fd, conn->session_fd, conn->id))
+        return true;
+
+    error_errno(&conn->connector.error, PAWL_EINTERNAL, NULL, "cannot watch a connection");
+    return false;
+}
+
+void pool_read_hangups(struct pool *pool) {
+    for (uint64_t id; (id = poller_next_hangup(pool->hangup_fd));)
+        list_for_each (conn, &pool->routes.conns, link)
+            if (conn->id == id) pool_discard(pool, conn);
+}
+
+static void handle_connect_failure(struct pool *pool, const struct conn *conn, int64_t now_ns) {
+    bool timed_out = now_ns >= conn->connector.deadline.at_ns;
+    if (timed_out && !conn->short_connect) rtt_record_timeout(&pool->rtt);
+    pool->routes.no_growth_until_ns = clock_after_ms(now_ns, NO_GROWTH_MS);
+
+    /* The short deadline of one request must not fail those that have more time. */
+    int64_t until_ns = timed_out && conn->short_connect ? now_ns : INT64_MAX;
+    for (enum request_class class = 0; class < N_CLASSES; class ++)
+        if (route_lane(class) == conn->lane && !route_has_alternative(&pool->routes, class))
+            fail_queue(pool, &pool->queues[class], until_ns, &conn->connector.error);
+}
+
+static void finish_connect(struct pool *pool, struct conn *conn) {
+    bool connected = connector_join(&conn->connector) && watch_hangup(pool, conn);
+    int64_t now = clock_now_ns();
+
+    if (!connected || conn->must_close) {
+        if (!conn->must_close) handle_connect_failure(pool, conn, now);
+        set_driver(conn, DRIVER_WORKER, NULL);
+        close_conn(pool, conn);
+        return;
+    }
+
+    rtt_record_connect(&pool->rtt, now - conn->progress_ns);
+    pool->progress_ns = now;
+    conn->progress_ns = now;
+    conn->overdue = false;
+    conn->state = CONN_STATE_OPEN;
+    check_in(pool, conn);
+    wake_dispatcher(pool);
+}
+
+/* --- the worker --- */
+
+static int64_t worker_due_ns(const struct pool *pool, const struct conn *conn) {
+    if (conn->state == CONN_STATE_CONNECTING)
+        return conn->connector.finished || pool->closed ? 0 : INT64_MAX;
+    if (conn->driver == DRIVER_WORKER) return pool_drive_at_ns(pool, conn);
+    return conn->driver == DRIVER_NONE && !conn->reserved ? conn->wait_set.wake_at_ns : INT64_MAX;
+}
+
+/* Searches from the start, because the list can change whenever the mutex is unlocked. */
+static struct conn *next_due(struct pool *pool, int64_t now_ns) {
+    scheduler_run_ready(pool->scheduler);
+    list_for_each (conn, &pool->routes.conns, link)
+        if (conn->worker_pass != pool->worker_pass && worker_due_ns(pool, conn) <= now_ns)
+            return conn;
     return NULL;
 }
 
-/* Condition variables do not support CLOCK_BOOTTIME. Short waits limit the error after a
- * suspend. */
-bool client_wait_locked(pawl_client *client, pthread_cond_t *condition, int64_t deadline_ns) {
-    int64_t now = client_now(client);
-    int64_t remaining_ns = deadline_ns - now;
-    if (remaining_ns <= 0) return false;
-    if (remaining_ns > NS_PER_S) remaining_ns = NS_PER_S;
-    struct timespec wake_time;
+static void run_heartbeat(struct pool *pool, struct conn *conn, int64_t now_ns) {
+    if (now_ns < session_next_ping_ns(conn)) return;
 
-    clock_gettime(CLOCK_MONOTONIC, &wake_time);
-    wake_time.tv_sec += remaining_ns / NS_PER_S;
-    wake_time.tv_nsec += remaining_ns % NS_PER_S;
-    if (wake_time.tv_nsec >= NS_PER_S) {
-        wake_time.tv_sec++;
-        wake_time.tv_nsec -= NS_PER_S;
-    }
-    pthread_cond_clockwait(condition, &client->mutex, CLOCK_MONOTONIC, &wake_time);
-    return true;
-}
-
-static int pool_timeout_error(pawl_error *error) {
-    return error_set(error, PAWL_EUNREACHABLE, NULL,
-                     "timed out waiting for a free connection; all are waiting for the service");
-}
-
-static int connect_new(pawl_client *client, struct deadline deadline, struct pool_conn **ret,
-                       pawl_error *error) {
-    struct pool_conn *conn = calloc(1, sizeof *conn);
-    enum op_result result = OP_FAILED;
-    /* The error code is needed even if `error` is NULL. */
-    pawl_error failure = PAWL_ERROR_INIT;
-    if (!conn)
-        error_set(&failure, PAWL_EINTERNAL, NULL, "out of memory");
+    if (conn->ping.state == REQUEST_IDLE)
+        pool_submit(pool, session_ping(conn, &pool->dispatcher));
     else
-        result = client->ops->connect(client->backend, deadline, &conn->handle, &failure);
-
-    pthread_mutex_lock(&client->mutex);
-    if (result == OP_OK && !watch_hangup_locked(client, conn)) {
-        error_errno(&failure, PAWL_EINTERNAL, NULL, "cannot watch a connection");
-        client->ops->disconnect(conn->handle, false);
-        result = OP_FAILED;
-    }
-
-    if (result == OP_OK) {
-        conn->busy = true;
-        conn->fresh = true;
-        list_prepend(&client->conns, conn, link);
-    } else {
-        client->n_conns--;
-        client->n_active--;
-        pthread_cond_signal(&client->conn_available);
-        free(conn);
-    }
-    pthread_mutex_unlock(&client->mutex);
-
-    if (result != OP_OK) return request_error(&failure, error);
-
-    *ret = conn;
-    return PAWL_OK;
+        session_set_late(conn, true);
 }
 
-int pool_checkout(pawl_client *client, enum pool_purpose purpose, struct deadline deadline,
-                  struct pool_conn **ret, pawl_error *error) {
-    pthread_mutex_lock(&client->mutex);
-    for (;;) {
-        struct pool_conn *conn = find_idle_locked(client, purpose);
-        if (conn) {
-            conn->busy = true;
-            conn->fresh = false;
-            client->n_active++;
-            pthread_mutex_unlock(&client->mutex);
-            *ret = conn;
-            return PAWL_OK;
-        }
-        if ((client->ops->caps.session_scoped ? client->n_active : client->n_conns) <
-            POOL_MAX_CONNS) {
-            client->n_conns++;
-            client->n_active++;
-            pthread_mutex_unlock(&client->mutex);
-            return connect_new(client, deadline, ret, error);
-        }
-        if (!client_wait_locked(client, &client->conn_available, deadline.at_ns)) {
-            pthread_mutex_unlock(&client->mutex);
-            return pool_timeout_error(error);
+void pool_run(struct pool *pool) {
+    int64_t now = clock_now_ns();
+    list_for_each (conn, &pool->routes.conns, link)
+        run_heartbeat(pool, conn, now);
+
+    pool->worker_pass++;
+    for (struct conn *conn; (conn = next_due(pool, now));) {
+        conn->worker_pass = pool->worker_pass;
+        if (conn->state == CONN_STATE_CONNECTING) {
+            finish_connect(pool, conn);
+        } else {
+            set_driver(conn, DRIVER_WORKER, NULL);
+            pool_drive(pool, conn);
         }
     }
 }
 
-int pool_checkout_conn(pawl_client *client, struct pool_conn *conn, struct deadline deadline,
-                       pawl_error *error) {
-    bool in_time = true;
-    pthread_mutex_lock(&client->mutex);
-    conn->n_reservations++;
+int64_t pool_next_ns(const struct pool *pool) {
+    int64_t next_ns = INT64_MAX;
+    list_for_each (conn, &pool->routes.conns, link)
+        next_ns = min_i64(next_ns, min_i64(worker_due_ns(pool, conn), session_next_ping_ns(conn)));
+    return next_ns;
+}
 
-    while (conn->busy && !conn->dead && in_time)
-        in_time = client_wait_locked(client, &client->conn_available, deadline.at_ns);
-    conn->n_reservations--;
-    bool dead = conn->dead;
-    if (!dead && in_time) {
-        conn->busy = true;
-        conn->fresh = false;
-        client->n_active++;
+/* --- lifetime --- */
+
+bool pool_init(struct pool *pool, const struct service *service, struct scheduler *scheduler) {
+    *pool = (struct pool){.service = service, .scheduler = scheduler, .hangup_fd = -1};
+    return scheduler_add(scheduler, &pool->dispatcher, dispatch);
+}
+
+void pool_close(struct pool *pool) {
+    pool->closed = true;
+    wake_dispatcher(pool);
+    list_for_each (conn, &pool->routes.conns, link)
+        pool_discard(pool, conn);
+
+    pool_run(pool);
+    poller_close(&pool->hangup_fd);
+}
+
+void pool_close_after_fork(struct pool *pool) {
+    list_for_each_safe (conn, &pool->routes.conns, link) {
+        conn_close_after_fork(conn);
+        free_if_unused(conn);
     }
-    pthread_mutex_unlock(&client->mutex);
-
-    if (!in_time) return pool_timeout_error(error);
-    return dead ? error_set(error, PAWL_ELOST, NULL, "the connection that held the lock is gone")
-                : PAWL_OK;
-}
-
-static void record_reply(const pawl_client *client, struct pool_conn *conn, int64_t now) {
-    conn->ping_sent_ns = 0;
-    conn->needs_ping = false;
-    conn->ping_ns = clock_after_ms(now, client->options.ttl_ms / 3);
-}
-
-void pool_mark_waiting_locked(pawl_client *client, struct pool_conn *conn) {
-    if (conn->has_waiter) return;
-    conn->has_waiter = true;
-    client->n_active--;
-    pthread_cond_signal(&client->conn_available);
-}
-
-void pool_discard_on_close(const pawl_client *client, const struct pool_conn *conn) {
-    const struct linger discard = {.l_onoff = 1};
-    int fds[MAX_CONN_FDS];
-    int n = client->ops->caps.session_scoped
-                ? 0
-                : client->ops->fds(conn->handle, NULL, fds, MAX_CONN_FDS);
-    for (int i = 0; i < n; i++)
-        setsockopt(fds[i], SOL_SOCKET, SO_LINGER, &discard, sizeof discard);
-}
-
-static void ping_locked(pawl_client *client, struct pool_conn *conn, int64_t now);
-
-void pool_checkin(pawl_client *client, struct pool_conn *conn, bool broken) {
-    pthread_mutex_lock(&client->mutex);
-    if (!conn->has_waiter) client->n_active--;
-    conn->busy = conn->has_waiter = false;
-    conn->idle_since_ns = has_server(client) ? client_now(client) : 0;
-    bool reserved = conn->n_reservations > 0;
-    conn->needs_ping = broken && conn->n_grants > 0 && client->ops->ping;
-    if (broken && !conn->needs_ping) conn->dead = true;
-    if (!conn->needs_ping)
-        record_reply(client, conn, conn->idle_since_ns);
-    else if (!conn->ping_sent_ns)
-        conn->ping_sent_ns = conn->ping_ns = conn->idle_since_ns;
-
-    /* If the request found the connection closed, its locks are lost before the call returns. */
-    if (conn->needs_ping && !conn->dead) ping_locked(client, conn, conn->idle_since_ns);
-    if (conn->n_grants > 0 && !conn->dead) {
-        client->recently_active = true;
-        worker_wake_by_locked(client, conn->ping_ns);
-    }
-
-    if (conn->dead) pool_mark_dead_locked(client, conn, "");
-    /* A single signal could miss the thread that needs this specific connection. */
-    if (reserved)
-        pthread_cond_broadcast(&client->conn_available);
-    else
-        pthread_cond_signal(&client->conn_available);
-    pthread_mutex_unlock(&client->mutex);
-}
-
-bool pool_checkin_should_retry(pawl_client *client, struct pool_conn *conn, enum op_result result,
-                               const pawl_error *error, struct deadline deadline, int *attempts) {
-    bool broken = request_broke_conn(result, error);
-    *attempts += conn->fresh; /* failures on possibly stale connections do not count */
-    pool_checkin(client, conn, broken);
-    return broken && *attempts < MAX_ATTEMPTS &&
-           clock_after_ms(client_now(client), MIN_RETRY_MS) < deadline.at_ns;
-}
-
-/* The ping reads any error message that the server sent before closing the connection. */
-static void handle_hangup_locked(pawl_client *client, struct pool_conn *conn) {
-    pawl_error error = PAWL_ERROR_INIT;
-    if (client->ops->ping && !conn->busy && !conn->dead) client->ops->ping(conn->handle, &error);
-    pool_mark_dead_locked(client, conn, error.message);
-}
-
-void pool_handle_hangups_locked(pawl_client *client) {
-    struct epoll_event events[MAX_HANGUP_EVENTS];
-    for (int n; client->hang_up_fd >= 0 &&
-                (n = epoll_wait(client->hang_up_fd, events, MAX_HANGUP_EVENTS, 0)) > 0;)
-        for (int i = 0; i < n; i++) {
-            struct pool_conn *conn = list_first(&client->conns);
-            while (conn && conn->id != events[i].data.u64)
-                conn = list_next(conn, link);
-            if (conn) handle_hangup_locked(client, conn);
-        }
-}
-
-/* Sends a ping, or checks for the reply to the outstanding one. */
-static void ping_locked(pawl_client *client, struct pool_conn *conn, int64_t now) {
-    pawl_error error = PAWL_ERROR_INIT;
-    int64_t timeout_ms = client->options.ttl_ms / 3;
-    enum op_result result = client->ops->ping(conn->handle, &error);
-    if (result == OP_OK) {
-        /* After a failure, the reply belongs to an earlier request whose send time is unknown. */
-        int64_t sent_ns = conn->ping_sent_ns ? conn->ping_sent_ns : now;
-        if (!conn->needs_ping) conn->confirmed_ns = sent_ns;
-        record_reply(client, conn, sent_ns);
-    } else if (result == OP_REJECTED &&
-               (!conn->ping_sent_ns || now < clock_after_ms(conn->ping_sent_ns, timeout_ms))) {
-        if (!conn->ping_sent_ns) conn->ping_sent_ns = now;
-        conn->ping_ns = clock_after_ms(now, timeout_ms / 16 + 1);
-    } else {
-        pool_mark_dead_locked(client, conn, error.message);
-    }
-}
-
-int64_t pool_ping_locked(pawl_client *client) {
-    int64_t now = client_now(client);
-    int64_t next = VALIDITY_UNLIMITED;
-    if (!client->ops->ping) return next;
-
-    list_for_each_safe (conn, &client->conns, link) {
-        if (conn->busy || conn->dead || conn->n_grants == 0) continue;
-        if (now >= conn->ping_ns) ping_locked(client, conn, now);
-        if (!conn->dead && conn->ping_ns < next) next = conn->ping_ns;
-    }
-    return next;
-}
-
-void pool_mark_dead_locked(pawl_client *client, struct pool_conn *conn, const char *cause) {
-    char text[600];
-    snprintf(text, sizeof text, "the connection that held the lock ended%s%s", *cause ? ": " : "",
-             cause);
-    conn->dead = true;
-
-    for (pawl_lock *lock = conn->n_grants > 0 ? list_first(&client->locks) : NULL, *next; lock;
-         lock = next) {
-        next = list_next(lock, link);
-        if (lock->conn == conn && lock->state == LOCK_HELD)
-            lock_mark_lost_locked(lock, PAWL_LOST_SESSION, text);
-    }
-    if (!conn->busy && conn->n_grants == 0) close_conn_locked(client, conn);
-}
-
-void pool_unpin_locked(pawl_client *client, struct pool_conn *conn) {
-    conn->n_grants--;
-    if (conn->dead && !conn->busy && conn->n_grants == 0) close_conn_locked(client, conn);
-}
-
-void pool_close_all(pawl_client *client, bool forked) {
-    list_for_each_safe (conn, &client->conns, link) {
-        client->ops->disconnect(conn->handle, forked);
-        free(conn);
-    }
-    list_reset(&client->conns);
-    client->n_conns = 0;
+    list_reset(&pool->routes.conns);
+    poller_close(&pool->hangup_fd);
 }

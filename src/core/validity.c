@@ -22,14 +22,18 @@ static int64_t valid_until(const struct validity *validity) {
     return atomic_load_explicit(&validity->valid_until_ns, memory_order_acquire);
 }
 
+int64_t validity_margin_ns(int64_t ttl_ms, int64_t margin_ms) {
+    if (margin_ms > 0) return margin_ms * NS_PER_MS;
+    return max_i64(ttl_ms * NS_PER_MS / 100 + 2 * NS_PER_MS, 20 * NS_PER_MS);
+}
+
 void validity_init(struct validity *validity, int64_t ttl_ms, int64_t margin_ms) {
-    int64_t ttl_ns = ttl_ms * NS_PER_MS;
-    int64_t margin_ns = margin_ms > 0 ? margin_ms * NS_PER_MS
-                                      : max_i64(ttl_ns / 100 + 2 * NS_PER_MS, 20 * NS_PER_MS);
-    *validity = (struct validity){.ttl_ns = ttl_ns,
-                                  .margin_ns = margin_ns,
-                                  .valid_until_ns = INT64_MIN,
-                                  .next_ns = INT64_MAX};
+    *validity = (struct validity){
+        .ttl_ns = ttl_ms * NS_PER_MS,
+        .margin_ns = validity_margin_ns(ttl_ms, margin_ms),
+        .valid_until_ns = INT64_MIN,
+        .next_ns = INT64_MAX,
+    };
 }
 
 bool validity_confirm(struct validity *validity, int64_t sent_ns, int64_t remaining_ms) {

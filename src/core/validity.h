@@ -20,6 +20,7 @@ struct validity {
 enum validity_action { VALIDITY_WAIT, VALIDITY_RENEW, VALIDITY_EXPIRED };
 
 /* A margin of 0 selects max(ttl/100 + 2 ms, 20 ms). */
+int64_t validity_margin_ns(int64_t ttl_ms, int64_t margin_ms);
 void validity_init(struct validity *validity, int64_t ttl_ms, int64_t margin_ms);
 
 /* Records a grant or renewal. `sent_ns` must have been read before the request was sent.

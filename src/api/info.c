@@ -1,0 +1,112 @@
+/* The public functions that describe the library and its backends. */
+#include "api/registry.h"
+#include "base/abi_struct.h"
+#include "base/export.h"
+#include "base/metrics.h"
+#include "core/context.h"
+#include "pawl_guard.h"
+#include <stdlib.h>
+#include <string.h>
+
+PAWL_EXPORT void pawl_guarantees(pawl_client *client, pawl_backend_info *ret) {
+    const struct backend_caps *caps = &client->service.caps;
+    const pawl_backend_info info = {
+        .size = sizeof info,
+        .scheme = caps->scheme,
+        .safe_without_guard = caps->safe_without_guard,
+        .shared = caps->shared,
+        .fifo = caps->fifo,
+        .uses_lease = caps->lease_scope != LEASE_SCOPE_NONE,
+    };
+    abi_struct_write(ret, &info);
+}
+
+PAWL_EXPORT size_t pawl_metrics(char *text, size_t size) {
+    char *full_text = NULL;
+    size_t length = 0;
+    FILE *file = open_memstream(&full_text, &length);
+    if (!file) return 0;
+
+    metrics_write(&process_metrics, true, file);
+    if (fclose(file)) length = 0;
+    if (size) {
+        size_t n = length < size ? length : size - 1;
+        if (n) memcpy(text, full_text, n);
+        text[n] = 0;
+    }
+
+    free(full_text);
+    return length;
+}
+
+/* --- version, defaults and error strings --- */
+
+static char version_text[160];
+
+static void format_version(void) {
+    char list[128];
+    registry_list_schemes(list, sizeof list);
+    snprintf(version_text, sizeof version_text, PAWL_VERSION_TEXT " %s; layout 1", list);
+}
+
+PAWL_EXPORT const char *pawl_version(void) {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, format_version);
+    return version_text;
+}
+
+PAWL_EXPORT int pawl_abi_version(void) {
+    return PAWL_ABI_VERSION;
+}
+
+PAWL_EXPORT void pawl_options_init(pawl_options *options, size_t size) {
+    const pawl_options defaults = PAWL_OPTIONS_INIT;
+    abi_struct_init(options, size, &defaults);
+}
+
+PAWL_EXPORT void pawl_acquire_init(pawl_acquire_options *options, size_t size) {
+    const pawl_acquire_options defaults = PAWL_ACQUIRE_INIT;
+    abi_struct_init(options, size, &defaults);
+}
+
+PAWL_EXPORT void pawl_error_init(pawl_error *ret, size_t size) {
+    const pawl_error defaults = PAWL_ERROR_INIT;
+    abi_struct_init(ret, size, &defaults);
+}
+
+PAWL_EXPORT void pawl_event_init(pawl_event *ret, size_t size) {
+    const pawl_event defaults = PAWL_EVENT_INIT;
+    abi_struct_init(ret, size, &defaults);
+}
+
+PAWL_EXPORT void pawl_break_result_init(pawl_break_result *ret, size_t size) {
+    const pawl_break_result defaults = PAWL_BREAK_RESULT_INIT;
+    abi_struct_init(ret, size, &defaults);
+}
+
+PAWL_EXPORT void pawl_tokens_init(pawl_tokens *ret, size_t size) {
+    const pawl_tokens defaults = PAWL_TOKENS_INIT;
+    abi_struct_init(ret, size, &defaults);
+}
+
+PAWL_EXPORT void pawl_backend_info_init(pawl_backend_info *ret, size_t size) {
+    const pawl_backend_info defaults = PAWL_BACKEND_INFO_INIT;
+    abi_struct_init(ret, size, &defaults);
+}
+
+PAWL_EXPORT const char *pawl_strerror(int code) {
+    static const char *const texts[] = {
+        "success",          "busy",
+        "timed out",        "cancelled",
+        "lock lost",        "service unreachable",
+        "denied",           "unsafe configuration",
+        "invalid argument", "not supported",
+        "internal error",   "overloaded",
+        "client closed",    "in progress",
+    };
+    static const char *const guard_texts[] = {
+        "stale token", "wrong lock", "damaged token", "no such record", "no token",
+    };
+    if (code >= PAWL_GSTALE && code <= PAWL_GNOTOKEN) return guard_texts[code - PAWL_GSTALE];
+    return code >= 0 && code <= PAWL_EPENDING ? texts[code] : "unknown code";
+}

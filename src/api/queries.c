@@ -1,0 +1,104 @@
+/* The public functions that connect and verify, and connections for admin operations. */
+#include "api/queries.h"
+#include "api/client.h"
+#include "base/export.h"
+#include "core/wait.h"
+#include "os/clock.h"
+
+/* Runs a query to its end. After PAWL_OK, the caller owns *ret unless `ret` is NULL. */
+static int run_query(pawl_client *client, enum query_type type, pawl_lock *lock,
+                     struct deadline deadline, struct query **ret, pawl_error *error) {
+    struct query *query;
+    int code = client_enter(client, error);
+    if (code) return code;
+
+    code = query_start(client, type, lock, deadline.at_ns, &query, error);
+    if (code == PAWL_OK) {
+        struct wait wait = {
+            .task = &query->task, .is_done = query_is_finished, .until_ns = INT64_MAX};
+        wait_for_task(client, &wait);
+        code = query_result(query, error);
+
+        if (code == PAWL_OK && ret)
+            *ret = query;
+        else
+            query_dispose(query);
+    }
+    client_leave(client);
+    return code;
+}
+
+static int check_capacity(const pawl_client *client, pawl_error *error) {
+    if (client->state != CLIENT_OPEN) return context_closed_error(error);
+    if ((int64_t)client->n_queries < client->options.max_pending) return PAWL_OK;
+
+    return error_set(error, PAWL_EOVERLOAD, NULL,
+                     "this client already has %zu verify or connect calls with unread results; "
+                     "read its events, or raise max_pending",
+                     client->n_queries);
+}
+
+static int start_async(pawl_client *client, enum query_type type, pawl_lock *lock, int64_t wait_ms,
+                       void *user, pawl_error *error) {
+    struct query *query = NULL;
+    int code = client_enter(client, error);
+    if (code) return code;
+
+    code = check_capacity(client, error);
+    if (!code)
+        code = query_start(client, type, lock, client_deadline(wait_ms).at_ns, &query, error);
+    if (!code) {
+        query->is_async = true;
+        query->user = user;
+    }
+    client_leave(client);
+    return code;
+}
+
+PAWL_EXPORT int pawl_connect(pawl_client *client, int64_t wait_ms, pawl_error *error) {
+    return run_query(client, QUERY_CONNECT, NULL, client_deadline(wait_ms), NULL, error);
+}
+
+PAWL_EXPORT int pawl_connect_async(pawl_client *client, int64_t wait_ms, void *user,
+                                   pawl_error *error) {
+    return start_async(client, QUERY_CONNECT, NULL, wait_ms, user, error);
+}
+
+PAWL_EXPORT int pawl_verify(pawl_lock *lock, int64_t wait_ms, pawl_error *error) {
+    return run_query(lock->client, QUERY_VERIFY, lock, client_deadline(wait_ms), NULL, error);
+}
+
+PAWL_EXPORT int pawl_verify_async(pawl_lock *lock, int64_t wait_ms, pawl_error *error) {
+    return start_async(lock->client, QUERY_VERIFY, lock, wait_ms, lock->user, error);
+}
+
+/* --- admin operations --- */
+
+const struct admin_ops *queries_admin_ops(const pawl_client *client) {
+    static const struct admin_ops none;
+    return client->service.ops->admin ? client->service.ops->admin : &none;
+}
+
+int queries_check_out(struct admin_call *call, pawl_error *error) {
+    int code = run_query(call->client, QUERY_CHECKOUT, NULL, call->deadline, &call->query, error);
+    if (code) return code;
+
+    call->conn = call->query->pin.conn->handle;
+    call->error = (pawl_error)PAWL_ERROR_INIT;
+    return PAWL_OK;
+}
+
+bool queries_check_in(struct admin_call *call, enum op_result result) {
+    pawl_client *client = call->client;
+    bool broken = result == OP_INDETERMINATE ||
+                  (result == OP_FAILED && call->error.code == PAWL_EUNREACHABLE);
+    call->failures += !call->query->reused_conn; /* a stale connection does not count */
+
+    scheduler_lock(&client->scheduler);
+    pool_return(&client->pool, &call->query->pin, broken);
+    query_dispose(call->query);
+    client_leave(client);
+
+    return broken && call->failures < MAX_ATTEMPTS &&
+           clock_after_ms(clock_now_ns(), MIN_REQUEST_TIMEOUT_MS) < call->deadline.at_ns;
+}

@@ -1,0 +1,24 @@
+/* Runs blocking admin operations on a connection from the pool. */
+#ifndef PAWL_API_QUERIES_H
+#define PAWL_API_QUERIES_H
+#include "core/query.h"
+
+/* Initialize the first two fields. The functions lock the mutex themselves. */
+struct admin_call {
+    pawl_client *client;
+    struct deadline deadline;
+    struct backend_conn *conn;
+    pawl_error error; /* for the backend to fill */
+    struct query *query;
+    int failures;
+};
+
+/* Sets call->conn to a connection without calls or grants. */
+int queries_check_out(struct admin_call *call, pawl_error *error);
+
+/* Returns true if the connection broke and there is time to retry on another. */
+bool queries_check_in(struct admin_call *call, enum op_result result);
+
+/* Returns the backend's admin operations, all of which are NULL if it has none. */
+const struct admin_ops *queries_admin_ops(const pawl_client *client);
+#endif

@@ -1,0 +1,489 @@
+#include "core/acquire.h"
+#include "core/release.h"
+#include "core/renew.h"
+#include "core/report.h"
+#include "core/session.h"
+#include "os/clock.h"
+#include "os/random.h"
+#include <stdio.h>
+
+/* If the wait ends during a request that is younger than this, the previous result still stands. */
+#define UNRESPONSIVE_MS 1000
+#define FALLBACK_POLL_MS 1000
+#define LONG_WAIT_MS 2000
+#define LEASE_GONE_MESSAGE "the lease no longer exists on the server"
+#define WORKER_BLOCK_MS 1000 /* limits how long a local backend may block the worker */
+
+static pawl_lock *lock_of(struct request *request) {
+    return container_of(request, pawl_lock, io);
+}
+
+/* --- failing --- */
+
+static void fail_with(pawl_lock *lock, int code, const char *message) {
+    pawl_error error = PAWL_ERROR_INIT;
+    error_set(&error, code, NULL, "%s", message);
+    lock_mark_failed(lock, &error);
+}
+
+static void fail_busy(pawl_lock *lock) {
+    const struct attempt *attempt = &lock->attempt;
+    long long waited_ms = (clock_now_ns() - attempt->started_ns) / NS_PER_MS;
+    pawl_error error = PAWL_ERROR_INIT;
+    char holder[400] = "this process";
+
+    if (attempt->saw_busy)
+        holder_info_describe(lock_text(lock, TEXT_HOLDER), holder, sizeof holder);
+    if (attempt->is_try)
+        error_set(&error, PAWL_EBUSY, NULL, "busy, held by %s", holder);
+    else
+        error_set(&error, PAWL_ETIMEOUT, NULL, "busy, held by %s (waited %lld.%03lld s)", holder,
+                  waited_ms / 1000, waited_ms % 1000);
+    lock_mark_failed(lock, &error);
+}
+
+/* Reports that the service is too slow for the ttl, because a grant had expired on arrival. */
+static void fail_late_grant(pawl_lock *lock) {
+    int64_t margin_ns = validity_margin_ns(lock->request.ttl_ms, lock->client->service.margin_ms);
+    pawl_error error = PAWL_ERROR_INIT;
+
+    error_set(&error, PAWL_EUNREACHABLE, NULL,
+              "granted too late: the reply took %d ms, and the ttl is %lld ms including a safety "
+              "margin of %lld ms; use a larger ttl",
+              lock->attempt.late_ms, (long long)lock->request.ttl_ms,
+              (long long)(margin_ns / NS_PER_MS));
+    lock_mark_failed(lock, &error);
+}
+
+static void fail_unreachable(pawl_lock *lock, const pawl_error *error) {
+    if (lock->attempt.late_grants)
+        fail_late_grant(lock);
+    else
+        lock_mark_failed(lock, error);
+}
+
+static bool is_unresponsive(const pawl_lock *lock, int64_t now_ns) {
+    return now_ns - lock->attempt.last_sent_ns >=
+           rtt_timeout_ns(&lock->client->pool.rtt, UNRESPONSIVE_MS);
+}
+
+/* Fails a lock whose deadline has passed, with the most informative error. */
+static void fail_at_deadline(pawl_lock *lock, int64_t now_ns) {
+    const struct attempt *attempt = &lock->attempt;
+    const struct pool *pool = &lock->client->pool;
+    bool silent = lock->io.state != REQUEST_IDLE && is_unresponsive(lock, now_ns);
+    bool waited = attempt->saw_busy || (attempt->was_blocked && !attempt->is_try);
+    pawl_error error = PAWL_ERROR_INIT;
+
+    if (attempt->last_failed && !silent) {
+        report_stored_error(lock, PAWL_EUNREACHABLE, &error);
+        fail_unreachable(lock, &error);
+    } else if (waited && !silent) {
+        fail_busy(lock);
+    } else if (attempt->wait_deadline_ns != INT64_MAX && !attempt->late_grants && !silent &&
+               pool->reply_ns[CLASS_ACQUIRE] > attempt->last_sent_ns) {
+        fail_with(lock, PAWL_ETIMEOUT,
+                  "timed out behind this client's other requests; use a longer wait, or start "
+                  "fewer acquisitions at once");
+    } else {
+        pool_explain_timeout(pool, &lock->io, &error);
+        fail_unreachable(lock, &error);
+    }
+}
+
+/* --- results --- */
+
+static enum attempt_failure classify_failure(const struct flight *flight) {
+    if (flight->stale_conn) return FAILURE_STALE_CONN;
+
+    /* A backend drains a connection in order to move to another server. */
+    bool failing_over = flight->conn && flight->conn->state == CONN_STATE_DRAINING;
+    return failing_over || flight->call.result == OP_INDETERMINATE ? FAILURE_TRANSIENT
+                                                                   : FAILURE_REFUSED;
+}
+
+static void handle_failure(pawl_lock *lock, const struct flight *flight) {
+    struct attempt *attempt = &lock->attempt;
+    const pawl_error *error = &flight->call.error;
+    int64_t now = clock_now_ns();
+    bool recently_busy = attempt->saw_busy && !attempt->last_failed && !is_unresponsive(lock, now);
+
+    if (error->code != PAWL_EUNREACHABLE) {
+        lock_mark_failed(lock, error);
+    } else if (attempt_retry_failure(attempt, classify_failure(flight), now)) {
+        lock_set_error(lock, error);
+        if (flight->stale_conn) return;
+        lock_set_text(lock, TEXT_DEGRADED, error->message);
+        lock_emit(lock, PAWL_EVENT_DEGRADED);
+    } else if (recently_busy) {
+        fail_busy(lock);
+    } else {
+        fail_unreachable(lock, error);
+    }
+}
+
+/* Returns false if memory is exhausted. */
+static bool subscribe(pawl_lock *lock) {
+    if (!lock_extra(lock)) return false;
+    if (!lock->client->service.ops->notify) return true;
+
+    return notifier_subscribe(&lock->client->notifier, &lock->extra->subscriber,
+                              lock->attempt.saw_busy ? SUBSCRIBER_WAITING : SUBSCRIBER_JOINING);
+}
+
+static bool should_queue(const pawl_lock *lock) {
+    const pawl_client *client = lock->client;
+    if (lock->attempt.is_try) return false;
+
+    /* Waiting occupies a whole session, so the first request only tries the lock. */
+    if (client->service.ops->session) return lock->attempt.saw_busy && !lock->attempt.must_poll;
+    return !client->service.ops->notify || client->notifier.state == CHANNEL_OPEN;
+}
+
+static void handle_busy(pawl_lock *lock, const struct call *call) {
+    struct attempt *attempt = &lock->attempt;
+    const struct lock_busy_info *busy = &call->busy;
+    int64_t delay_ms = attempt->must_poll ? FALLBACK_POLL_MS : max_i64(busy->retry_after_ms, 1);
+    int64_t now = clock_now_ns();
+
+    if (attempt->failures) lock_emit(lock, PAWL_EVENT_RECOVERED);
+    if (*busy->holder || !busy->queued) lock_set_text(lock, TEXT_HOLDER, busy->holder);
+    if (!attempt_retry_busy(attempt, delay_ms, now)) {
+        fail_busy(lock);
+        return;
+    }
+    if (!subscribe(lock)) {
+        fail_with(lock, PAWL_EINTERNAL, "out of memory");
+        return;
+    }
+
+    if (!call->queue && should_queue(lock)) attempt->retry_at_ns = now;
+    attempt->must_poll = false;
+    scheduler_set_watch(&lock->client->scheduler, &lock->extra->watch, WATCH_BACKEND,
+                        busy->wake_fd);
+    if (!busy->holder_deferred) lock_report_waiting(lock);
+}
+
+static void handle_grant(pawl_lock *lock, int64_t sent_ns) {
+    pawl_client *client = lock->client;
+    struct lease *lease = lock->member.lease;
+
+    /* An acquire does not extend a shared lease. */
+    if (lease && !lease_is_shared(lease))
+        lease_confirm(&client->leases, lease, sent_ns, lock->grant.remaining_ms);
+
+    int64_t now = clock_now_ns();
+    scheduler_set_alarm(&client->scheduler, renew_next_ns(client));
+    if (!lease || !lease_is_expired(lease, now))
+        lock_mark_held(lock, now);
+    else if (!attempt_retry_late_grant(&lock->attempt, now))
+        fail_late_grant(lock);
+}
+
+/* Pins a granted or waiting request to its session. */
+static void update_pin(pawl_lock *lock, const struct flight *flight) {
+    struct pool *pool = &lock->client->pool;
+    bool was_waiting = lock->pin.conn != NULL;
+    if (!flight->conn || !lock->client->service.ops->session) return;
+
+    pool_unpin(pool, &lock->pin);
+    if (flight->call.result != OP_OK) {
+        if (lock->request.pinned_conn) pool_pin(pool, &lock->pin, flight->conn, true);
+        return;
+    }
+
+    /* The reply to a waiting request may have been in transit or unread for any time. */
+    if (was_waiting)
+        session_schedule_ping(flight->conn, flight->sent_ns);
+    else
+        session_confirm(flight->conn, flight->sent_ns);
+    lock->request.pinned_conn = NULL;
+    pool_pin(pool, &lock->pin, flight->conn, false);
+}
+
+/* Records what the cleanup must undo. This also applies if the caller has given up. */
+static void record_effects(pawl_lock *lock, const struct flight *flight) {
+    struct attempt *attempt = &lock->attempt;
+    const struct call *call = &flight->call;
+    update_pin(lock, flight);
+
+    if (call->result == OP_OK) {
+        lock->grant.request = &lock->request;
+        lock->grant_state = GRANT_ACTIVE;
+        attempt->needs_cleanup = true;
+    } else if (call->result == OP_REJECTED) {
+        attempt->needs_cleanup |= call->busy.queued || lock->request.priv;
+    } else if (call->result == OP_INDETERMINATE) {
+        attempt->needs_cleanup = true;
+        attempt->indeterminate = true;
+        attempt->in_flight_until_ns = clock_after_ms(clock_now_ns(), lock->request.ttl_ms);
+    }
+}
+
+/* --- the acquire request --- */
+
+static call_submit_fn *prepare_acquire(struct request *request, struct flight *flight) {
+    pawl_lock *lock = lock_of(request);
+    struct attempt *attempt = &lock->attempt;
+    struct call *call = &flight->call;
+
+    attempt->last_sent_ns = flight->sent_ns;
+    lock->request.will_wait =
+        !attempt->is_try && !attempt->saw_busy &&
+        clock_after_ms(flight->sent_ns, LONG_WAIT_MS) < attempt->wait_deadline_ns;
+    call->request = &lock->request;
+    call->grant = &lock->grant;
+    call->queue = lock->state == LOCK_PENDING && should_queue(lock) && subscribe(lock);
+    if (lock->extra) lock->extra->subscriber.notified = false;
+
+    bool is_local = lock->client->service.caps.local;
+    if (is_local && lock->task.callers)
+        call->deadline.cancel_fd = lock->cancel_fd;
+    else if (is_local)
+        call->deadline.at_ns =
+            min_i64(call->deadline.at_ns, clock_after_ms(flight->sent_ns, WORKER_BLOCK_MS));
+    return lock->client->service.ops->lock->acquire;
+}
+
+static void complete_acquire(struct request *request, const struct flight *flight) {
+    pawl_lock *lock = lock_of(request);
+    const struct call *call = &flight->call;
+    struct lease *lease = lock->member.lease;
+
+    record_effects(lock, flight);
+    if (call->result == OP_FAILED && call->error.code == PAWL_ELOST && lease &&
+        lease_is_shared(lease)) {
+        if (lease->state != LEASE_ENDED)
+            renew_end_lease(lock->client, lease, PAWL_LOST_REVOKED, LEASE_GONE_MESSAGE);
+        return;
+    }
+    if (lock->state != LOCK_PENDING) return;
+
+    lock_warn(lock, call->warning);
+    if (call->result == OP_OK)
+        handle_grant(lock, flight->sent_ns);
+    else if (call->result == OP_REJECTED)
+        handle_busy(lock, call);
+    else if (request->class == CLASS_WAIT && !flight->conn && call->error.code == PAWL_EUNREACHABLE)
+        lock->attempt.must_poll = true; /* the server has no connection left for waiting */
+    else
+        handle_failure(lock, flight);
+}
+
+static const struct request_ops acquire_ops = {prepare_acquire, complete_acquire};
+
+/* --- shared leases ---
+ *
+ * One member creates a new lease, or renews an indeterminate one to check that it still exists. The
+ * other members wait for the result. */
+
+static call_submit_fn *prepare_lease(struct request *request, struct flight *flight) {
+    pawl_lock *lock = lock_of(request);
+    struct lease *lease = lock->member.lease;
+    const struct lease_ops *ops = lock->client->service.ops->lease;
+
+    flight->call.lease = &lease->backend;
+    if (lease->state == LEASE_NEW) return ops->create;
+
+    flight->renewal = (struct lease_renewal){.lease = &lease->backend, .result = OP_INDETERMINATE};
+    flight->call.renewals = &flight->renewal;
+    flight->call.n_renewals = 1;
+    return ops->renew;
+}
+
+static void confirm_lease(pawl_lock *lock, int64_t sent_ns, int64_t remaining_ms) {
+    pawl_client *client = lock->client;
+    struct lease *lease = lock->member.lease;
+
+    /* The service may raise the ttl to its minimum. Renew less often in that case. */
+    if (remaining_ms > lease->backend.ttl_ms) lease->validity.ttl_ns = remaining_ms * NS_PER_MS;
+    lease_confirm(&client->leases, lease, sent_ns, remaining_ms);
+    scheduler_set_alarm(&client->scheduler, renew_next_ns(client));
+}
+
+static void share_lease_failure(pawl_lock *sender, const struct flight *flight) {
+    struct flight failure = *flight;
+    if (!failure.call.error.code)
+        error_set(&failure.call.error, PAWL_EUNREACHABLE, NULL, "cannot renew the lease");
+
+    /* The short deadline of one member must not fail those that have more time. */
+    bool applies_to_all = clock_now_ns() < sender->attempt.wait_deadline_ns;
+    list_for_each (member, &sender->member.lease->members, link) {
+        pawl_lock *lock = container_of(member, pawl_lock, member);
+        if (lock->state != LOCK_PENDING || lock->io.state != REQUEST_IDLE) continue;
+        if (lock == sender || applies_to_all) handle_failure(lock, &failure);
+    }
+}
+
+static void complete_lease(struct request *request, const struct flight *flight) {
+    pawl_lock *lock = lock_of(request);
+    struct lease *lease = lock->member.lease;
+    bool renewed = flight->call.result == OP_OK && flight->call.renewals;
+    enum op_result result = renewed ? flight->renewal.result : flight->call.result;
+
+    lease->preparing = false;
+    renew_wake_members(lease);
+    if (lease->state == LEASE_ENDED) return;
+
+    lock_warn(lock, flight->call.warning);
+    if (result == OP_OK)
+        confirm_lease(lock, flight->sent_ns,
+                      renewed ? flight->renewal.remaining_ms : flight->call.remaining_ms);
+    else if (result == OP_REJECTED)
+        renew_end_lease(lock->client, lease, PAWL_LOST_REVOKED, LEASE_GONE_MESSAGE);
+    else
+        share_lease_failure(lock, flight);
+}
+
+static const struct request_ops lease_ops = {prepare_lease, complete_lease};
+
+/* --- restarting --- */
+
+static void complete_restart(struct request *request, const struct flight *flight) {
+    pawl_lock *lock = lock_of(request);
+    release_record(lock, flight);
+    if (lock->state != LOCK_PENDING) return;
+
+    if (request_completed(flight->call.result))
+        lock->attempt.needs_cleanup = false;
+    else
+        handle_failure(lock, flight);
+}
+
+static const struct request_ops restart_ops = {release_prepare, complete_restart};
+
+/* The new attempt gets no key slot, because requests of the old one may still arrive. */
+static void start_new_attempt(pawl_lock *lock) {
+    if (lock->extra) notifier_unsubscribe(&lock->client->notifier, &lock->extra->subscriber);
+    lock_end_attempt(lock);
+
+    random_bytes(lock->request.owner, sizeof lock->request.owner);
+    lock->attempt.phase = ATTEMPT_ACTIVE;
+    lock->attempt.in_flight_until_ns = 0;
+}
+
+/* --- steps --- */
+
+/* Returns false if memory is exhausted. */
+static bool attach_lease(pawl_lock *lock) {
+    pawl_client *client = lock->client;
+    if (lock->member.lease || client->service.caps.lease_scope == LEASE_SCOPE_NONE) return true;
+    if (!lease_attach(&client->leases, &lock->member, lock->request.ttl_ms, &lock->grant))
+        return false;
+
+    lock->request.lease = &lock->member.lease->backend;
+    return true;
+}
+
+static bool lease_is_ready(const struct lease *lease) {
+    return !lease || !lease_is_shared(lease) || lease->state == LEASE_ALIVE;
+}
+
+static void submit(pawl_lock *lock, const struct request_ops *ops, enum request_class class) {
+    const struct attempt *attempt = &lock->attempt;
+    if (lock->extra) {
+        lock->extra->subscriber.notified = false;
+        scheduler_set_watch(&lock->client->scheduler, &lock->extra->watch, WATCH_BACKEND, -1);
+    }
+    lock_submit(lock, ops, class, attempt->deadline_ns);
+}
+
+static void send_next_request(pawl_lock *lock, int64_t now_ns) {
+    struct attempt *attempt = &lock->attempt;
+    attempt->retry_at_ns = now_ns;
+    attempt->last_sent_ns = now_ns;
+
+    if (conn_pin_is_broken(&lock->pin)) {
+        lock->request.pinned_conn = NULL;
+        pool_unpin(&lock->client->pool, &lock->pin);
+    }
+
+    if (lock->member.lease && lock->member.lease->state == LEASE_ENDED)
+        attempt->phase = ATTEMPT_RESTARTING;
+    if (attempt->phase == ATTEMPT_RESTARTING && release_is_needed(lock)) {
+        submit(lock, &restart_ops, CLASS_RELEASE);
+        return;
+    }
+    if (attempt->phase == ATTEMPT_RESTARTING) start_new_attempt(lock);
+
+    if (!attach_lease(lock)) {
+        fail_with(lock, PAWL_EINTERNAL, "out of memory");
+    } else if (lease_is_ready(lock->member.lease)) {
+        bool blocks_session = lock->client->service.ops->session && should_queue(lock);
+        submit(lock, &acquire_ops, blocks_session ? CLASS_WAIT : CLASS_ACQUIRE);
+    } else if (!lock->member.lease->preparing) {
+        lock->member.lease->preparing = true;
+        submit(lock, &lease_ops, CLASS_RELEASE);
+    }
+}
+
+static bool is_request_due(const pawl_lock *lock, int64_t now_ns) {
+    const struct lock_extra *extra = lock->extra;
+    if (lock->io.state != REQUEST_IDLE || lock->attempt.phase == ATTEMPT_QUEUED) return false;
+    if (now_ns >= lock->attempt.retry_at_ns) return true;
+    if (extra && (extra->subscriber.notified || extra->watch.readable[WATCH_BACKEND])) return true;
+
+    /* The position in the service's queue may be gone. */
+    return !lock->attempt.last_failed &&
+           (conn_pin_is_broken(&lock->pin) || !lease_is_ready(lock->member.lease));
+}
+
+static void check_admission(pawl_lock *lock, int64_t now_ns) {
+    pawl_client *client = lock->client;
+    if (lock->attempt.phase != ATTEMPT_QUEUED) return;
+
+    if (lock->local.state == LOCAL_WAITING) {
+        lock->attempt.was_blocked |= local_queue_is_blocked(&lock->local);
+        return;
+    }
+
+    local_queue_assign_slot(&client->local_queues, &lock->request);
+    attempt_activate(&lock->attempt, rtt_timeout_ns(&client->pool.rtt, REQUEST_TIMEOUT_MS), now_ns);
+}
+
+static int64_t give_up_ns(pawl_lock *lock, int64_t now_ns) {
+    const struct pool *pool = &lock->client->pool;
+
+    /* Time in a backlog does not count while the service is replying to other requests. */
+    if (now_ns >= lock->attempt.deadline_ns) {
+        attempt_extend(&lock->attempt,
+                       pool->progress_ns + rtt_timeout_ns(&pool->rtt, REQUEST_TIMEOUT_MS));
+        lock->io.deadline_ns = lock->attempt.deadline_ns;
+    }
+    return pool_give_up_ns(pool, &lock->io, lock->attempt.deadline_ns, now_ns);
+}
+
+void acquire_step(pawl_lock *lock) {
+    struct scheduler *scheduler = &lock->client->scheduler;
+    const struct attempt *attempt = &lock->attempt;
+    int64_t now = clock_now_ns();
+
+    if (lock->cancel_fd >= 0)
+        scheduler_set_watch(scheduler, &lock->extra->watch, WATCH_CANCEL, lock->cancel_fd);
+    check_admission(lock, now);
+    int64_t next_ns = give_up_ns(lock, now);
+
+    if (lock->extra && lock->extra->watch.readable[WATCH_CANCEL])
+        fail_with(lock, PAWL_ECANCELLED, "cancelled while waiting");
+    else if (attempt->is_try && attempt->was_blocked)
+        fail_busy(lock);
+    else if (now >= next_ns)
+        fail_at_deadline(lock, now);
+    else if (is_request_due(lock, now))
+        send_next_request(lock, now);
+
+    if (attempt->retry_at_ns > now) next_ns = min_i64(next_ns, attempt->retry_at_ns);
+    if (lock->state == LOCK_PENDING) scheduler_set_timer(scheduler, &lock->task, next_ns);
+}
+
+void acquire_stop(pawl_lock *lock) {
+    struct request *request = &lock->io;
+    if (request->ops != &acquire_ops && request->ops != &lease_ops) return;
+
+    if (request->ops == &lease_ops && request->state == REQUEST_QUEUED) {
+        lock->member.lease->preparing = false;
+        renew_wake_members(lock->member.lease);
+    }
+    pool_withdraw(&lock->client->pool, request);
+    pool_abandon(&lock->client->pool, request);
+}

@@ -1,0 +1,108 @@
+#include "core/attempt.h"
+#include "base/backoff.h"
+#include "core/rtt.h"
+#include "os/clock.h"
+#include "os/random.h"
+#include <limits.h>
+
+#define ACQUIRE_BACKOFF_MS 50
+#define CLEANUP_BACKOFF_MS 10
+#define MAX_BACKOFF_MS 2000
+#define MIN_CLEANUP_ATTEMPTS 3
+#define MAX_LATE_GRANTS 3 /* after this many, the ttl is reported as too short */
+
+/* With a timeout, an attempt retries until it expires. Without one, it gives up if the service has
+ * never replied, so that a wrong address cannot hang the caller. */
+static bool needs_first_reply(const struct attempt *attempt) {
+    return !attempt->saw_busy && attempt->wait_deadline_ns == INT64_MAX;
+}
+
+static void back_off(struct attempt *attempt, int64_t initial_ms, int64_t now_ns) {
+    attempt->backoff_ms = (int)backoff_next(attempt->backoff_ms, initial_ms, MAX_BACKOFF_MS);
+    attempt->retry_at_ns = clock_after_ms(now_ns, backoff_jitter(attempt->backoff_ms));
+
+    /* The service may recover during a long delay, so retry once more before the deadline. */
+    int64_t last_chance_ns = attempt->deadline_ns - 2 * MIN_REQUEST_TIMEOUT_MS * NS_PER_MS;
+    if (last_chance_ns > now_ns)
+        attempt->retry_at_ns = min_i64(attempt->retry_at_ns, last_chance_ns);
+}
+
+static void reset_failures(struct attempt *attempt) {
+    attempt->last_failed = false;
+    attempt->failures = 0;
+    attempt->backoff_ms = 0;
+}
+
+void attempt_init(struct attempt *attempt, int64_t wait_ms, int64_t now_ns) {
+    bool is_try = wait_ms == 0;
+    *attempt = (struct attempt){
+        .started_ns = now_ns,
+        .wait_deadline_ns = is_try ? INT64_MAX : clock_after_ms(now_ns, wait_ms),
+        .deadline_ns = clock_after_ms(now_ns, is_try ? REQUEST_TIMEOUT_MS : wait_ms),
+        .retry_at_ns = now_ns,
+        .last_sent_ns = now_ns,
+        .is_try = is_try,
+    };
+}
+
+void attempt_activate(struct attempt *attempt, int64_t timeout_ns, int64_t now_ns) {
+    attempt->phase = ATTEMPT_ACTIVE;
+    attempt->last_sent_ns = now_ns;
+
+    if (needs_first_reply(attempt))
+        attempt->deadline_ns = now_ns + timeout_ns;
+    else if (!attempt->was_blocked)
+        attempt->deadline_ns =
+            max_i64(attempt->deadline_ns, clock_after_ms(now_ns, MIN_REQUEST_TIMEOUT_MS));
+}
+
+void attempt_extend(struct attempt *attempt, int64_t deadline_ns) {
+    if (needs_first_reply(attempt) && !attempt->last_failed)
+        attempt->deadline_ns = max_i64(attempt->deadline_ns, deadline_ns);
+}
+
+bool attempt_retry_busy(struct attempt *attempt, int64_t delay_ms, int64_t now_ns) {
+    reset_failures(attempt);
+    attempt->saw_busy = true;
+    attempt->deadline_ns = attempt->wait_deadline_ns;
+    attempt->retry_at_ns = clock_after_ms(now_ns, delay_ms + random_between(0, delay_ms / 8));
+    return !attempt->is_try && now_ns < attempt->deadline_ns;
+}
+
+bool attempt_retry_failure(struct attempt *attempt, enum attempt_failure failure, int64_t now_ns) {
+    attempt->last_failed = true;
+    attempt->retry_at_ns = now_ns;
+    if (now_ns >= attempt->deadline_ns) return false;
+    if (failure == FAILURE_STALE_CONN) return true;
+
+    if (attempt->failures < MAX_ATTEMPTS) attempt->failures++;
+    back_off(attempt, ACQUIRE_BACKOFF_MS, now_ns);
+    if (!needs_first_reply(attempt)) return true;
+    return failure == FAILURE_TRANSIENT && attempt->failures < MAX_ATTEMPTS;
+}
+
+bool attempt_retry_late_grant(struct attempt *attempt, int64_t now_ns) {
+    attempt->late_ms = (int)min_i64((now_ns - attempt->last_sent_ns) / NS_PER_MS, INT_MAX);
+    attempt->late_grants++;
+    attempt->last_failed = false;
+    attempt->phase = ATTEMPT_RESTARTING;
+    attempt->retry_at_ns = now_ns;
+    return attempt->late_grants < MAX_LATE_GRANTS && !attempt->is_try &&
+           now_ns < attempt->wait_deadline_ns;
+}
+
+void attempt_start_cleanup(struct attempt *attempt, int64_t now_ns) {
+    reset_failures(attempt);
+    attempt->retry_at_ns = now_ns;
+    attempt->last_sent_ns = now_ns; /* no acquire or renewal starts after this time */
+}
+
+bool attempt_retry_cleanup(struct attempt *attempt, bool completed, bool expired, int64_t now_ns) {
+    if (completed && now_ns >= attempt->in_flight_until_ns) return false;
+
+    if (!completed && attempt->failures < MAX_ATTEMPTS) attempt->failures++;
+    back_off(attempt, completed ? ACQUIRE_BACKOFF_MS : CLEANUP_BACKOFF_MS, now_ns);
+
+    /* A queue entry does not expire like a grant, so always make several attempts. */
+    return !expired || attempt->failures < MIN_CLEANUP_ATTEMPTS;
+}

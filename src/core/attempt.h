@@ -1,0 +1,62 @@
+/* Decides when to retry an acquisition or its cleanup, and when to give up. These functions do no
+ * I/O and read no clock. */
+#ifndef PAWL_CORE_ATTEMPT_H
+#define PAWL_CORE_ATTEMPT_H
+#include <stdbool.h>
+#include <stdint.h>
+
+/* Limits consecutive failed requests of an operation that has no timeout of its own. */
+#define MAX_ATTEMPTS 5
+
+enum attempt_phase {
+
+    ATTEMPT_QUEUED,    /* has not passed the local queue */
+    ATTEMPT_ACTIVE,    /* sends acquire requests */
+    ATTEMPT_RESTARTING /* cleans up, and then continues with a new owner ID */
+};
+
+struct attempt {
+    int64_t started_ns;
+    int64_t wait_deadline_ns; /* INT64_MAX for a try and for an unlimited wait */
+    int64_t deadline_ns;      /* when to give up the acquisition, or later the release */
+    int64_t retry_at_ns;
+    int64_t last_sent_ns;
+    int64_t in_flight_until_ns; /* an indeterminate acquire may arrive until this time */
+    enum attempt_phase phase;
+    int backoff_ms;
+    int late_ms;         /* latency of the last late grant */
+    uint8_t late_grants; /* grants that had expired when they arrived */
+    uint8_t failures;    /* consecutive failed requests, up to MAX_ATTEMPTS */
+    bool is_try;
+    bool was_blocked;   /* another lock of this client held the name */
+    bool saw_busy;      /* the service has replied "busy" at least once */
+    bool last_failed;   /* the most recent request failed */
+    bool must_poll;     /* no connection is available for waiting */
+    bool needs_cleanup; /* the service may have a grant or queue entry for this attempt */
+    bool indeterminate; /* the outcome of some request is unknown */
+};
+
+enum attempt_failure {
+    FAILURE_STALE_CONN, /* a reused connection was closed, which says nothing about the service */
+    FAILURE_REFUSED,    /* the request was not sent, or the service declined it */
+    FAILURE_TRANSIENT   /* the reply was lost, or another server may succeed */
+};
+
+void attempt_init(struct attempt *attempt, int64_t wait_ms, int64_t now_ns);
+
+/* Starts ATTEMPT_ACTIVE. Without a wait deadline, the service has `timeout_ns` to reply. */
+void attempt_activate(struct attempt *attempt, int64_t timeout_ns, int64_t now_ns);
+
+/* Postpones a deadline that only guards against an unresponsive service. */
+void attempt_extend(struct attempt *attempt, int64_t deadline_ns);
+
+/* The following functions record a result. They return true and set retry_at_ns to continue. */
+bool attempt_retry_busy(struct attempt *attempt, int64_t delay_ms, int64_t now_ns);
+bool attempt_retry_failure(struct attempt *attempt, enum attempt_failure failure, int64_t now_ns);
+bool attempt_retry_late_grant(struct attempt *attempt, int64_t now_ns);
+
+/* `completed` means that the service processed the release or cancellation. `expired` means that
+ * any remaining grant must have expired. */
+bool attempt_retry_cleanup(struct attempt *attempt, bool completed, bool expired, int64_t now_ns);
+void attempt_start_cleanup(struct attempt *attempt, int64_t now_ns);
+#endif

@@ -1,0 +1,285 @@
+#include "core/conn.h"
+#include "os/clock.h"
+#include "os/poller.h"
+#include <assert.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+/* A connection that has been idle for this long is checked for a hang-up before reuse. */
+#define IDLE_CHECK_NS NS_PER_S
+
+/* Limits how long partial replies count as progress, because they may belong to other calls. */
+#define MAX_CALL_NS (20 * NS_PER_S)
+
+struct flight_storage {
+    struct flight flight;
+    max_align_t call_state[];
+};
+
+struct conn *conn_new(const struct service *service, struct scheduler *scheduler) {
+    struct conn *conn = malloc(sizeof *conn);
+    if (!conn) return NULL;
+
+    *conn = (struct conn){
+        .service = service,
+        .scheduler = scheduler,
+        .state = CONN_STATE_OPEN,
+        .error = PAWL_ERROR_INIT,
+        .progress_ns = clock_now_ns(),
+        .wait_set = WAIT_SET_INIT,
+        .poll_slot = -1,
+        .session_fd = -1,
+    };
+    return conn;
+}
+
+static void refresh_wait_set(struct conn *conn) {
+    const struct conn_ops *ops = conn->service->ops->conn;
+    if (!ops->wait_set) return;
+
+    conn->wait_set = (struct wait_set)WAIT_SET_INIT;
+    ops->wait_set(conn->handle, &conn->wait_set);
+}
+
+static enum op_result connect_backend(struct connector *connector, struct deadline deadline,
+                                      pawl_error *error) {
+    struct conn *conn = container_of(connector, struct conn, connector);
+    const struct service *service = conn->service;
+    struct backend_conn *handle;
+
+    enum op_result result = service->ops->conn->connect(service->backend, deadline, &handle, error);
+    if (result != OP_OK) return result;
+
+    conn->handle = handle;
+    refresh_wait_set(conn);
+    return OP_OK;
+}
+
+void conn_start_connect(struct conn *conn, int64_t deadline_ns) {
+    conn->state = CONN_STATE_CONNECTING;
+    connector_start(&conn->connector, conn->scheduler, connect_backend, deadline_ns);
+}
+
+/* --- calls --- */
+
+bool conn_add_request(struct conn *conn, struct request *request, int64_t deadline_ns,
+                      int64_t now_ns) {
+    struct flight_storage *storage =
+        calloc(1, sizeof *storage + conn->service->ops->call_state_size);
+    if (!storage) return false;
+
+    if (!conn_is_in_use(conn) && now_ns - conn->progress_ns > IDLE_CHECK_NS) {
+        conn->must_check = true;
+        conn->used = true;
+    }
+    if (conn->n_flights == 0) conn->progress_ns = now_ns;
+
+    struct flight *flight = &storage->flight;
+    flight->request = request;
+    flight->conn = conn;
+    flight->sent_ns = now_ns;
+    flight->reused_conn = conn->used;
+    flight->call.deadline = (struct deadline){.at_ns = deadline_ns, .cancel_fd = -1};
+    flight->call.busy.wake_fd = -1;
+    flight->call.error.size = sizeof flight->call.error;
+    flight->call.completed = &conn->completed;
+    flight->call.state = storage->call_state;
+    flight->submit = request->ops->prepare(request, flight);
+
+    request->state = REQUEST_IN_FLIGHT;
+    request->flight = flight;
+    list_append(&conn->flights, flight, link);
+    list_append(&conn->outbox.calls, &flight->call, link);
+    conn->n_flights++;
+    conn->n_acquires += request->class == CLASS_ACQUIRE;
+    return true;
+}
+
+static void supply_error(const struct conn *conn, pawl_error *error) {
+    if (!error->code) *error = conn->error;
+    if (!error->code) error_set(error, PAWL_EUNREACHABLE, NULL, "the connection was closed");
+}
+
+struct flight *conn_next_completed(struct conn *conn, int64_t now_ns) {
+    struct call *call = list_first(&conn->completed.calls);
+    if (!call) return NULL;
+
+    /* Replies to later calls must not hide that the oldest one is stuck. */
+    struct flight *flight = container_of(call, struct flight, call);
+    if (flight == list_first(&conn->flights)) {
+        conn->progress_ns = now_ns;
+        conn->overdue = false;
+    }
+
+    list_remove(&conn->completed.calls, call, link);
+    list_remove(&conn->flights, flight, link);
+    conn->n_flights--;
+    conn->n_abandoned -= flight->abandoned;
+    conn->n_acquires -= flight->request->class == CLASS_ACQUIRE;
+    conn->used = true;
+
+    if (!request_completed(call->result)) {
+        supply_error(conn, &call->error);
+        flight->stale_conn = flight->reused_conn && conn->state != CONN_STATE_OPEN &&
+                             call->error.code == PAWL_EUNREACHABLE;
+    }
+    return flight;
+}
+
+static void fail_unsent(struct call_list *unsent) {
+    list_for_each_safe (call, &unsent->calls, link)
+        call_complete(call, OP_FAILED);
+    list_reset(&unsent->calls);
+}
+
+/* --- I/O --- */
+
+static bool has_ready_fd(const struct wait_set *set) {
+    for (int i = 0; i < set->n_fds; i++)
+        if (set->fds[i].revents) return true;
+    return false;
+}
+
+/* A call can take several round trips. With several servers, input from one proves nothing. */
+static bool has_partial_reply(const struct conn *conn, int64_t now_ns) {
+    return conn->n_flights > 0 && conn->wait_set.n_fds == 1 &&
+           conn->wait_set.fds[0].revents == POLLIN && now_ns - conn->progress_ns < MAX_CALL_NS;
+}
+
+int64_t conn_next_ns(const struct conn *conn) {
+    bool drained = conn->state == CONN_STATE_DRAINING && conn->n_flights == 0;
+    if (!list_is_empty(&conn->outbox.calls) || conn->must_close || drained) return 0;
+    return has_ready_fd(&conn->wait_set) ? 0 : conn->wait_set.wake_at_ns;
+}
+
+/* Runs without the mutex. */
+static enum conn_status receive(struct conn *conn, bool check, int64_t now_ns, pawl_error *error) {
+    const struct conn_ops *ops = conn->service->ops->conn;
+    if (!ops->process || !conn->handle) return CONN_OK;
+
+    if (check || now_ns >= conn->wait_set.wake_at_ns)
+        return ops->process(conn->handle, NULL, error);
+    if (has_ready_fd(&conn->wait_set)) return ops->process(conn->handle, &conn->wait_set, error);
+    return CONN_OK;
+}
+
+/* Runs without the mutex. */
+static enum conn_status send_calls(struct conn *conn, struct call_list *batch, pawl_error *error) {
+    const struct conn_ops *ops = conn->service->ops->conn;
+    const struct call *first = list_first(&batch->calls);
+    if (!first) return CONN_OK;
+    if (!conn->handle && connect_backend(&conn->connector, first->deadline, error) != OP_OK)
+        return CONN_BROKEN;
+
+    list_for_each_safe (call, &batch->calls, link) {
+        struct flight *flight = container_of(call, struct flight, call);
+        flight->exchange = conn->n_exchanges;
+        flight->submit(conn->handle, call);
+    }
+    list_reset(&batch->calls);
+    return ops->flush ? ops->flush(conn->handle, error) : CONN_OK;
+}
+
+static void begin_io(struct conn *conn) {
+    assert(conn->driver != DRIVER_NONE && !conn->in_io);
+    conn->in_io = true;
+    scheduler_unlock(conn->scheduler);
+}
+
+static void end_io(struct conn *conn) {
+    scheduler_lock(conn->scheduler);
+    conn->in_io = false;
+}
+
+void conn_exchange(struct conn *conn, int64_t now_ns) {
+    pawl_error error = PAWL_ERROR_INIT;
+    struct call_list batch = {0};
+    bool must_close = conn->must_close;
+    bool check = conn->must_check || must_close; /* the server may have sent a reason */
+    bool can_send = conn->state == CONN_STATE_OPEN && !must_close;
+    bool sends_oldest = conn->n_flights > 0 && !list_first(&conn->flights)->exchange;
+    bool had_input = has_partial_reply(conn, now_ns);
+
+    list_for_each_safe (call, &conn->outbox.calls, link)
+        list_append(&batch.calls, call, link);
+    list_reset(&conn->outbox.calls);
+    conn->must_check = false;
+    conn->n_exchanges++;
+
+    begin_io(conn);
+    enum conn_status status = receive(conn, check, now_ns, &error);
+    if (status == CONN_OK && can_send) status = send_calls(conn, &batch, &error);
+    if (status != CONN_BROKEN && conn->handle) refresh_wait_set(conn);
+    end_io(conn);
+
+    /* A pause of this process before the write is not the server's delay. */
+    if (sends_oldest && conn->wait_set.n_fds > 0) conn->progress_ns = clock_now_ns();
+    if (had_input && status == CONN_OK && list_is_empty(&conn->completed.calls))
+        conn->input_ns = now_ns;
+
+    fail_unsent(&batch);
+    if (status != CONN_OK && error.code) conn->error = error;
+    if (status == CONN_DRAINING) conn->state = CONN_STATE_DRAINING;
+    if (status == CONN_BROKEN || must_close) conn->state = CONN_STATE_CLOSED;
+}
+
+void conn_disconnect(struct conn *conn) {
+    enum close_mode mode = conn->n_flights > 0 ? CLOSE_ABORT : CLOSE_NORMAL;
+    const char *cause = conn->error.message;
+
+    conn->state = CONN_STATE_CLOSED;
+    snprintf(conn->loss_message, sizeof conn->loss_message,
+             "the connection that held the lock ended%s%.460s", *cause ? ": " : "", cause);
+    list_for_each (pin, &conn->pins, link)
+        scheduler_wake(conn->scheduler, pin->task);
+
+    begin_io(conn);
+    if (conn->handle) conn->service->ops->conn->disconnect(conn->handle, mode);
+    end_io(conn);
+
+    conn->handle = NULL;
+    fail_unsent(&conn->outbox);
+}
+
+void conn_close_after_fork(struct conn *conn) {
+    /* If a thread was inside the backend during the fork, that state is not safe to free. */
+    bool inconsistent = conn->in_io || (conn->reserved && conn->lane == LANE_ADMIN);
+
+    if (conn->state == CONN_STATE_CONNECTING)
+        connector_close_after_fork(&conn->connector);
+    else if (!inconsistent && conn->handle)
+        conn->service->ops->conn->disconnect(conn->handle, CLOSE_FORKED);
+    else if (conn->state != CONN_STATE_CLOSED)
+        poller_close(&conn->session_fd); /* it would keep the parent's locks alive */
+
+    conn->state = CONN_STATE_CLOSED;
+    conn->driver = DRIVER_NONE;
+}
+
+/* --- errors --- */
+
+static void list_hosts(const struct url *url, char *ret, size_t size) {
+    size_t length = 0;
+    for (size_t i = 0; i < (size_t)url->n_hosts && length < size; i++) {
+        char port[16] = "";
+        if (url->hosts[i].port) snprintf(port, sizeof port, ":%d", (int)url->hosts[i].port);
+        length += (size_t)snprintf(ret + length, size - length, "%s%s%s", i > 0 ? ", " : "",
+                                   url->hosts[i].host, port);
+    }
+}
+
+void conn_explain_timeout(const struct service *service, const struct flight *flight,
+                          pawl_error *error) {
+    /* The driver cannot enter the backend while this thread holds the mutex. */
+    const struct conn_ops *ops = service->ops->conn;
+    if (flight && !flight->conn->in_io && flight->exchange && ops->explain_timeout) {
+        ops->explain_timeout(flight->conn->handle, &flight->call, error);
+        return;
+    }
+
+    char hosts[400] = "";
+    list_hosts(service->url, hosts, sizeof hosts);
+    error_set(error, PAWL_EUNREACHABLE, hosts, "timed out waiting for a reply from %s",
+              *hosts ? hosts : "the service");
+}

@@ -1,0 +1,112 @@
+/* One connection and its calls in flight. Any thread can add a call under the mutex. Only the
+ * connection's driver does I/O, and it unlocks the mutex for that. */
+#ifndef PAWL_CORE_CONN_H
+#define PAWL_CORE_CONN_H
+#include "core/connector.h"
+#include "core/request.h"
+#include "core/service.h"
+
+enum conn_state {
+    CONN_STATE_CONNECTING,
+    CONN_STATE_OPEN,
+    CONN_STATE_DRAINING, /* closes when its calls are complete */
+    CONN_STATE_CLOSED    /* only pins keep the struct alive after the disconnect */
+};
+
+enum conn_driver { DRIVER_NONE, DRIVER_CALLER, DRIVER_WORKER };
+
+/* The kind of traffic on a connection that is in use. An unused connection can join any lane. */
+enum lane { LANE_RENEW, LANE_LOCKS, LANE_ADMIN, LANE_WAIT, N_LANES };
+
+/* Ties a session-scoped grant, or an exclusive user, to a connection. */
+struct pin {
+    struct conn *conn; /* NULL if not pinned */
+    struct task *task; /* is woken when the connection closes */
+    LIST_LINK(pin) link;
+};
+
+struct conn {
+    const struct service *service;
+    struct scheduler *scheduler;
+    struct backend_conn *handle;
+    uint64_t id;
+    LIST_LINK(conn) link;
+    enum conn_state state;
+    enum lane lane;
+    enum conn_driver driver;
+    struct caller *caller; /* for DRIVER_CALLER */
+    struct connector connector;
+    bool short_connect; /* a request's deadline has shortened the connect timeout */
+    pawl_error error;   /* why the connection is not open */
+
+    struct request_queue bound; /* queued requests that need this connection */
+    LIST_OF(flight) flights;    /* oldest first */
+    struct call_list outbox;    /* calls that have not been submitted */
+    int n_flights;
+    int n_abandoned;
+    int n_acquires;
+    int64_t progress_ns; /* when the oldest call became the oldest, or the last call completed */
+    int64_t input_ns;    /* when the server last sent part of the reply to a call */
+    bool used;           /* has completed a call or been idle */
+    bool overdue;        /* has delayed a renewal, and gets no requests until it replies */
+    bool must_check;     /* read before the next write, because the server may have hung up */
+    bool must_close;
+    bool in_io; /* the driver is inside the backend */
+
+    /* Only the driver uses these fields. */
+    struct wait_set wait_set;
+    struct call_list completed;
+    uint64_t n_exchanges;
+    uint64_t worker_pass;
+    int poll_slot; /* position in the worker's poll set, or -1 */
+
+    /* Sessions. */
+    LIST_OF(pin) pins;
+    int n_pins;
+    bool reserved;        /* its only pin has exclusive use */
+    int session_fd;       /* the socket, or -1 */
+    int64_t confirmed_ns; /* the send time of a request that got a reply, or 0 */
+    int64_t ping_at_ns;
+    bool ping_is_late;
+    struct request ping;
+    char loss_message[512];
+};
+
+/* Returns NULL if memory is exhausted. The driver connects a local backend on first use. */
+struct conn *conn_new(const struct service *service, struct scheduler *scheduler);
+void conn_start_connect(struct conn *conn, int64_t deadline_ns);
+
+/* Puts the request into the outbox. Returns false if memory is exhausted. */
+bool conn_add_request(struct conn *conn, struct request *request, int64_t deadline_ns,
+                      int64_t now_ns);
+
+/* Returns when conn_exchange has work, unless a descriptor becomes ready earlier. */
+int64_t conn_next_ns(const struct conn *conn);
+
+/* Reads replies and sends the outbox, without blocking. Unlocks the mutex. */
+void conn_exchange(struct conn *conn, int64_t now_ns);
+
+/* Removes and returns a completed flight, which the caller frees. Returns NULL if there is none. */
+struct flight *conn_next_completed(struct conn *conn, int64_t now_ns);
+
+/* Closes the connection, and completes all calls. Unlocks the mutex. The tasks of the pins run
+ * first, so their locks are reported lost before the server can free them. */
+void conn_disconnect(struct conn *conn);
+void conn_close_after_fork(struct conn *conn);
+
+/* Sets an error that names the servers that have not replied. `flight` may be NULL. */
+void conn_explain_timeout(const struct service *service, const struct flight *flight,
+                          pawl_error *error);
+
+static inline bool conn_is_in_use(const struct conn *conn) {
+    return conn->n_flights > 0 || conn->reserved || conn->state != CONN_STATE_OPEN;
+}
+
+static inline bool conn_has_grants(const struct conn *conn) {
+    return conn->n_pins > 0 && !conn->reserved;
+}
+
+static inline bool conn_pin_is_broken(const struct pin *pin) {
+    return pin->conn && pin->conn->state == CONN_STATE_CLOSED;
+}
+#endif

@@ -1,0 +1,84 @@
+#include "core/lifecycle.h"
+#include "core/acquire.h"
+#include "core/query.h"
+#include "core/release.h"
+#include "core/report.h"
+#include "os/clock.h"
+
+#define FILE_CHECK_INTERVAL_MS 50
+#define FILE_CHECK_BATCH 256 /* bounds the CPU time, and the time under the mutex */
+
+static void schedule_file_check(pawl_client *client) {
+    struct task *task = &client->file_check.task;
+    if (!client->service.ops->lock->is_intact || task->timer.at_ns != INT64_MAX) return;
+    scheduler_set_timer(&client->scheduler, task,
+                        clock_after_ms(clock_now_ns(), FILE_CHECK_INTERVAL_MS));
+}
+
+void lifecycle_check_files(struct task *task) {
+    pawl_client *client = container_of(task, pawl_client, file_check.task);
+    pawl_lock *lock = client->file_check.cursor;
+    if (!lock) lock = list_first(&client->locks);
+
+    for (int i = 0; i < FILE_CHECK_BATCH && lock; i++, lock = list_next(lock, link))
+        if (lock->state == LOCK_HELD && !client->service.ops->lock->is_intact(&lock->grant))
+            lock_mark_lost(lock, PAWL_LOST_REVOKED,
+                           "the lock file was removed, renamed or replaced");
+
+    client->file_check.cursor = lock;
+    if (client->n_active > client->n_pending) schedule_file_check(client);
+}
+
+/* Verifies a held lock after a notification that it may have been deleted. */
+static void recheck_if_notified(pawl_lock *lock) {
+    struct query *query;
+    if (!lock->extra || !lock->extra->subscriber.notified) return;
+    if (query_start(lock->client, QUERY_RECHECK, lock, INT64_MAX, &query, NULL)) return;
+
+    lock->extra->subscriber.notified = false;
+    query_dispose(query);
+}
+
+/* A ping is to a session what a renewal is to a lease. */
+static void report_session_health(pawl_lock *lock) {
+    const struct conn *conn = lock->pin.conn;
+    if (!conn || conn->ping_is_late == lock->session_degraded) return;
+
+    lock->session_degraded = conn->ping_is_late;
+    if (!conn->ping_is_late) {
+        lock_emit(lock, PAWL_EVENT_RECOVERED);
+        return;
+    }
+
+    pawl_error error = PAWL_ERROR_INIT;
+    pool_explain_timeout(&lock->client->pool, &conn->ping, &error);
+    lock_report_degraded(lock, error.message, clock_now_ns() - conn->ping_at_ns);
+}
+
+static void step_held(pawl_lock *lock) {
+    schedule_file_check(lock->client);
+    recheck_if_notified(lock);
+    report_session_health(lock);
+}
+
+static void step_cleanup(pawl_lock *lock) {
+    if (!lock->was_held) acquire_stop(lock);
+    release_step(lock);
+    if (lock->cleanup != CLEANUP_FINISHED || lock->io.state != REQUEST_IDLE || lock->n_readers > 0)
+        return;
+
+    lock_end_attempt(lock);
+    if (lock->refs == 0 && lock->n_holds == 0 && report_is_flushed(lock)) lock_free(lock);
+}
+
+void lifecycle_run_lock(struct task *task) {
+    pawl_lock *lock = container_of(task, pawl_lock, task);
+
+    if (lock->state == LOCK_PENDING) acquire_step(lock);
+    lock_check_loss(lock);
+
+    if (lock->state == LOCK_HELD)
+        step_held(lock);
+    else if (lock->cleanup != CLEANUP_NOT_STARTED)
+        step_cleanup(lock);
+}

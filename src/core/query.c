@@ -1,0 +1,185 @@
+#include "core/query.h"
+#include "core/report.h"
+#include "core/session.h"
+#include "os/clock.h"
+#include <stdlib.h>
+
+#define RETRY_MS 50
+#define RECHECK_RETRY_MS 500
+
+/* Publishes query->error as the result. */
+static void finish(struct query *query) {
+    pawl_client *client = query->client;
+    query->finished = true;
+    pool_withdraw(&client->pool, &query->request);
+    pool_abandon(&client->pool, &query->request);
+
+    if (query->is_async)
+        event_queue_post(&client->events, &query->events,
+                         query->lock ? PAWL_EVENT_VERIFIED : PAWL_EVENT_CONNECTED);
+}
+
+/* Finishes a verification if the lock is not held. That overrides any reply. */
+static void finish_unless_held(struct query *query) {
+    if (!query->lock || query->finished) return;
+
+    lock_check_loss(query->lock);
+    if (query->lock->state == LOCK_HELD) return;
+    report_not_held(query->lock, &query->error);
+    finish(query);
+}
+
+/* A call that sends nothing. Its completion shows that the pool has provided a connection. */
+static void submit_nothing(struct backend_conn *conn, struct call *call) {
+    (void)conn;
+    call_complete(call, OP_OK);
+}
+
+static call_submit_fn *prepare_query(struct request *request, struct flight *flight) {
+    struct query *query = container_of(request, struct query, request);
+    if (!query->lock || query->lock->state != LOCK_HELD) return submit_nothing;
+
+    flight->call.request = &query->lock->request;
+    flight->call.grant = &query->lock->grant;
+    return query->client->service.ops->lock->verify;
+}
+
+static void handle_failure(struct query *query, const struct flight *flight) {
+    bool transient = flight->exchange && flight->call.error.code == PAWL_EUNREACHABLE;
+    int64_t delay_ms = query->type == QUERY_RECHECK ? RECHECK_RETRY_MS : RETRY_MS;
+    query->error = flight->call.error;
+    if (flight->stale_conn) return;
+
+    query->retry_at_ns = clock_after_ms(clock_now_ns(), delay_ms);
+    if (query->type == QUERY_RECHECK) return;
+    if (!transient || ++query->failures >= MAX_ATTEMPTS ||
+        query->retry_at_ns >= query->request.deadline_ns)
+        finish(query);
+}
+
+static void handle_success(struct query *query, const struct flight *flight) {
+    struct conn *conn = flight->conn;
+    if (query->request.conn) session_confirm(conn, flight->sent_ns);
+
+    if (query->type == QUERY_CHECKOUT) {
+        if (conn->state != CONN_STATE_OPEN || conn->must_close) return;
+        pool_pin(&query->client->pool, &query->pin, conn, true);
+        query->reused_conn = flight->reused_conn;
+    }
+
+    query->error = (pawl_error)PAWL_ERROR_INIT;
+    finish(query);
+}
+
+static void complete_query(struct request *request, const struct flight *flight) {
+    struct query *query = container_of(request, struct query, request);
+
+    if (flight->call.result == OP_REJECTED)
+        lock_mark_lost(query->lock, PAWL_LOST_REVOKED,
+                       query->type == QUERY_RECHECK
+                           ? "the lock was removed from the service by another client"
+                           : LOST_REVOKED_MESSAGE);
+    finish_unless_held(query);
+    if (query->finished) return;
+
+    if (flight->call.result == OP_OK)
+        handle_success(query, flight);
+    else
+        handle_failure(query, flight);
+}
+
+static void submit(struct query *query) {
+    if (query->lock) {
+        if (!query->reads_grant) lock_add_reader(query->lock);
+        query->reads_grant = true;
+        query->request.conn = query->lock->pin.conn;
+    }
+    pool_submit(&query->client->pool, &query->request);
+}
+
+static void step(struct query *query) {
+    pawl_client *client = query->client;
+    struct request *request = &query->request;
+    int64_t now = clock_now_ns();
+    int64_t next_ns = pool_give_up_ns(&client->pool, request, request->deadline_ns, now);
+
+    if (client->state != CLIENT_OPEN) {
+        context_closed_error(&query->error);
+        finish(query);
+    } else if (now >= next_ns) {
+        pool_explain_timeout(&client->pool, request, &query->error);
+        finish(query);
+    } else if (now < query->retry_at_ns) {
+        scheduler_set_timer(&client->scheduler, &query->task, query->retry_at_ns);
+    } else {
+        if (request->state == REQUEST_IDLE) submit(query);
+        scheduler_set_timer(&client->scheduler, &query->task, next_ns);
+    }
+}
+
+static void free_query(struct query *query) {
+    pawl_client *client = query->client;
+    if (query->lock) lock_unhold(query->lock);
+
+    list_remove(&client->queries, query, link);
+    client->n_queries--;
+    event_queue_discard(&client->events, &query->events);
+    scheduler_remove(&client->scheduler, &query->task);
+    free(query);
+}
+
+static void run_query(struct task *task) {
+    struct query *query = container_of(task, struct query, task);
+    finish_unless_held(query);
+    if (!query->finished) step(query);
+    if (!query->finished || query->request.state != REQUEST_IDLE) return;
+
+    if (query->reads_grant) lock_remove_reader(query->lock);
+    query->reads_grant = false;
+    if (query->disposed) free_query(query);
+}
+
+int query_start(pawl_client *client, enum query_type type, pawl_lock *lock, int64_t deadline_ns,
+                struct query **ret, pawl_error *error) {
+    static const struct request_ops ops = {prepare_query, complete_query};
+    struct query *query = calloc(1, sizeof *query);
+    if (!query || !scheduler_add(&client->scheduler, &query->task, run_query)) {
+        free(query);
+        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+        return PAWL_EINTERNAL;
+    }
+
+    query->client = client;
+    query->lock = lock;
+    query->type = type;
+    query->error.size = sizeof query->error;
+    query->pin.task = &query->task;
+    query->request = (struct request){
+        .ops = &ops,
+        .task = &query->task,
+        .deadline_ns = deadline_ns,
+        .class = type == QUERY_CHECKOUT ? CLASS_ADMIN : CLASS_RELEASE,
+    };
+
+    if (lock) lock_hold(lock);
+    list_append(&client->queries, query, link);
+    client->n_queries++;
+    scheduler_wake(&client->scheduler, &query->task);
+    *ret = query;
+    return PAWL_OK;
+}
+
+void query_dispose(struct query *query) {
+    query->disposed = true;
+    scheduler_wake(&query->client->scheduler, &query->task);
+}
+
+bool query_is_finished(const struct task *task) {
+    return container_of(task, const struct query, task)->finished;
+}
+
+int query_result(const struct query *query, pawl_error *error) {
+    /* A loss is final, even if it happened after the reply. */
+    if (query->lock && query->lock->lost_cause) return report_not_held(query->lock, error);
+    return query->error.code ? request_error(&query->error, error) : PAWL_OK;
+}

@@ -1,0 +1,41 @@
+/* Requests that change nothing on the service, with their retries and timeouts. */
+#ifndef PAWL_CORE_QUERY_H
+#define PAWL_CORE_QUERY_H
+#include "core/lock.h"
+
+enum query_type {
+    QUERY_VERIFY,
+    QUERY_RECHECK, /* verifies a lock after a notification, and retries while the lock is held */
+    QUERY_CONNECT,
+    QUERY_CHECKOUT /* reserves pin.conn for an admin operation */
+};
+
+struct query {
+    pawl_client *client;
+    pawl_lock *lock; /* NULL unless a lock is verified */
+    void *user;
+    enum query_type type;
+    LIST_LINK(query) link;
+    struct task task;
+    struct request request;
+    struct event_source events;
+    struct pin pin;
+    int64_t retry_at_ns;
+    int failures;
+    bool is_async;    /* the result goes to the event queue */
+    bool reads_grant; /* counts in lock->n_readers */
+    bool reused_conn;
+    bool finished;
+    bool disposed;
+    pawl_error error; /* the result, once finished */
+};
+
+/* Starts a query. Dispose of *ret when its result has been read. */
+int query_start(pawl_client *client, enum query_type type, pawl_lock *lock, int64_t deadline_ns,
+                struct query **ret, pawl_error *error);
+
+/* Frees the query as soon as it has finished and its request has completed. */
+void query_dispose(struct query *query);
+bool query_is_finished(const struct task *task);
+int query_result(const struct query *query, pawl_error *error);
+#endif

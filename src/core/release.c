@@ -1,0 +1,159 @@
+#include "core/release.h"
+#include "core/report.h"
+#include "os/clock.h"
+
+/* --- one request --- */
+
+bool release_is_needed(const pawl_lock *lock) {
+    /* The end of a session removes everything that it held. */
+    if (lock->client->service.ops->session)
+        return lock->pin.conn && !conn_pin_is_broken(&lock->pin);
+    return lock->attempt.needs_cleanup;
+}
+
+call_submit_fn *release_prepare(struct request *request, struct flight *flight) {
+    pawl_lock *lock = container_of(request, pawl_lock, io);
+    const struct lock_ops *ops = lock->client->service.ops->lock;
+    flight->call.request = &lock->request;
+    flight->call.grant = &lock->grant;
+    return lock->grant_state == GRANT_ACTIVE ? ops->release : ops->cancel;
+}
+
+void release_record(pawl_lock *lock, const struct flight *flight) {
+    struct pool *pool = &lock->client->pool;
+    enum op_result result = flight->call.result;
+    lock->attempt.indeterminate |= result == OP_INDETERMINATE;
+
+    if (request_completed(result)) {
+        if (lock->grant_state == GRANT_ACTIVE) lock->grant_state = GRANT_RELEASED;
+        lock->request.pinned_conn = NULL;
+        pool_unpin(pool, &lock->pin);
+        lock_warn(lock, flight->call.warning);
+    } else if (lock->pin.conn && lock->pin.conn->reserved) {
+        pool_discard(pool, lock->pin.conn); /* closing the session ends its wait */
+    }
+}
+
+/* --- the result for the application --- */
+
+/* If a retry finds the lock gone, an earlier indeterminate request is assumed to have released
+ * it. */
+static void report_confirmed(pawl_lock *lock, bool found) {
+    if (lock->state == LOCK_RELEASING)
+        lock_mark_released(lock, found || lock->maybe_released ? PAWL_OK : PAWL_ELOST);
+}
+
+static void report_unconfirmed(pawl_lock *lock, const pawl_error *cause) {
+    pawl_error error = PAWL_ERROR_INIT;
+    if (lock->state != LOCK_RELEASING) return;
+
+    int code = report_unconfirmed_release(lock, cause, &error);
+    if (lock->was_held) lock_set_error(lock, &error);
+    lock_mark_released(lock, code);
+}
+
+static void report_timeout(pawl_lock *lock) {
+    pawl_error cause = PAWL_ERROR_INIT;
+    if (lock->state != LOCK_RELEASING) return;
+
+    pool_explain_timeout(&lock->client->pool, &lock->io, &cause);
+    pool_abandon(&lock->client->pool, &lock->io);
+    report_unconfirmed(lock, &cause);
+}
+
+/* --- retries --- */
+
+static void finish(pawl_lock *lock) {
+    pawl_client *client = lock->client;
+    lock->cleanup = CLEANUP_FINISHED;
+    lock_leave_local_queue(lock);
+    lock_wake(lock);
+
+    if (--client->n_active == 0 && client->state != CLIENT_OPEN)
+        scheduler_wake(&client->scheduler, &client->shutdown.task);
+}
+
+/* Returns whether a remaining grant must have expired by now. */
+static bool has_expired(const pawl_lock *lock, int64_t now_ns) {
+    const struct lease *lease = lock->member.lease;
+    if (lock->pin.conn) return false;
+    if (lease && lease_is_shared(lease)) return lease->state != LEASE_ALIVE;
+    return now_ns >= clock_after_ms(lock->attempt.last_sent_ns, lock->request.ttl_ms);
+}
+
+static void complete_cleanup(struct request *request, const struct flight *flight) {
+    pawl_lock *lock = container_of(request, pawl_lock, io);
+    const struct call *call = &flight->call;
+    bool completed = request_completed(call->result);
+    int64_t now = clock_now_ns();
+
+    release_record(lock, flight);
+    lock->maybe_released |= call->result == OP_INDETERMINATE;
+    if (lock->cleanup == CLEANUP_FINISHED) return;
+    if (!completed && (flight->stale_conn || !release_is_needed(lock))) return;
+
+    bool retry = attempt_retry_cleanup(&lock->attempt, completed, has_expired(lock, now), now) &&
+                 lock->client->state == CLIENT_OPEN;
+    bool retry_in_time = retry && lock->attempt.retry_at_ns < lock->attempt.deadline_ns;
+    if (completed)
+        report_confirmed(lock, call->result == OP_OK);
+    else if (!retry_in_time || call->error.code != PAWL_EUNREACHABLE)
+        report_unconfirmed(lock, &call->error);
+
+    lock->cleanup = completed ? CLEANUP_CONFIRMED : CLEANUP_RETRYING;
+    lock_leave_local_queue(lock);
+    if (retry) return;
+
+    lock->attempt.indeterminate |= !completed; /* a shared lease must not keep the grant alive */
+    finish(lock);
+}
+
+static const struct request_ops cleanup_ops = {release_prepare, complete_cleanup};
+
+/* Returns when to call it again, unless a request completes earlier. */
+static int64_t send_when_due(pawl_lock *lock, int64_t now_ns) {
+    if (lock->cleanup == CLEANUP_FINISHED || lock->io.state != REQUEST_IDLE) return INT64_MAX;
+
+    if (!release_is_needed(lock)) {
+        finish(lock);
+        return INT64_MAX;
+    }
+    if (now_ns < lock->attempt.retry_at_ns && lock->client->state == CLIENT_OPEN)
+        return lock->attempt.retry_at_ns;
+
+    lock_submit(lock, &cleanup_ops, CLASS_RELEASE,
+                lock->state == LOCK_RELEASING ? lock->attempt.deadline_ns : INT64_MAX);
+    return INT64_MAX;
+}
+
+/* Returns when the release times out, or INT64_MAX if it has a result. */
+static int64_t check_result(pawl_lock *lock, int64_t now_ns) {
+    bool confirmed = lock->cleanup == CLEANUP_CONFIRMED || lock->cleanup == CLEANUP_FINISHED;
+    bool cancel_failed = !lock->was_held && lock->cleanup == CLEANUP_RETRYING;
+    if (confirmed || cancel_failed) report_confirmed(lock, false);
+    if (lock->state != LOCK_RELEASING) return INT64_MAX;
+
+    int64_t at_ns =
+        pool_give_up_ns(&lock->client->pool, &lock->io, lock->attempt.deadline_ns, now_ns);
+    if (now_ns < at_ns) return at_ns;
+
+    report_timeout(lock);
+    return INT64_MAX;
+}
+
+void release_step(pawl_lock *lock) {
+    if (lock->cleanup == CLEANUP_FINISHED && lock->state != LOCK_RELEASING) return;
+
+    int64_t now = clock_now_ns();
+    int64_t retry_ns = send_when_due(lock, now);
+    int64_t timeout_ns = check_result(lock, now);
+    scheduler_set_timer(&lock->client->scheduler, &lock->task, min_i64(retry_ns, timeout_ns));
+}
+
+void release_abort(pawl_lock *lock) {
+    if (lock->cleanup == CLEANUP_FINISHED) return;
+
+    report_timeout(lock);
+    pool_withdraw(&lock->client->pool, &lock->io);
+    finish(lock);
+}

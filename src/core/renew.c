@@ -1,0 +1,329 @@
+#include "core/renew.h"
+#include "core/lock.h"
+#include "os/clock.h"
+#include <stdlib.h>
+
+#define BATCH_MAX 256
+#define LEASES_PER_RUN 2048 /* the worker then does its I/O, and lets other threads run */
+
+/* One renew or revoke call. */
+struct batch {
+    pawl_client *client;
+    struct task task;
+    struct request request;
+    int64_t started_ns;
+    int64_t hedge_delay_ns;
+    bool superseded; /* its leases have been scheduled again */
+    int n;
+    struct lease_renewal entries[];
+};
+
+static pawl_lock *lock_of(struct lease_member *member) {
+    return container_of(member, pawl_lock, member);
+}
+
+static struct lease *lease_of(const struct lease_renewal *entry) {
+    return container_of(entry->lease, struct lease, backend);
+}
+
+/* --- expiry --- */
+
+void renew_wake_members(struct lease *lease) {
+    list_for_each (member, &lease->members, link)
+        lock_wake(lock_of(member));
+}
+
+void renew_end_lease(pawl_client *client, struct lease *lease, enum pawl_lost_reason reason,
+                     const char *cause) {
+    list_for_each (member, &lease->members, link)
+        lock_mark_lost(lock_of(member), reason, cause);
+    renew_wake_members(lease);
+    lease_end(&client->leases, lease);
+}
+
+static bool has_only_waiters(struct lease *lease) {
+    bool has_waiters = false;
+    list_for_each (member, &lease->members, link) {
+        if (lock_of(member)->grant_state == GRANT_ACTIVE) return false;
+        has_waiters |= lock_of(member)->state == LOCK_PENDING;
+    }
+    return has_waiters;
+}
+
+/* A shared lease may still exist on the server, in which case its waiters keep their positions.
+ * They find out by renewing it. Recreating it would be unsafe, because a delayed reply could report
+ * a grant from before the expiry. */
+static void expire(pawl_client *client, struct lease *lease, const char *cause) {
+    if (!lease_is_shared(lease) || !has_only_waiters(lease)) {
+        renew_end_lease(client, lease, PAWL_LOST_EXPIRED, cause);
+        return;
+    }
+
+    lease_suspend(&client->leases, lease);
+    renew_wake_members(lease);
+}
+
+/* --- results --- */
+
+static int64_t lag_ns(const struct lease *lease, int64_t now_ns) {
+    return now_ns - lease->confirmed_ns - lease->validity.ttl_ns / 3;
+}
+
+/* Watching starts after the first renewal, so that short-lived locks avoid the cost. */
+static void watch_for_deletion(pawl_lock *lock) {
+    const struct notify_ops *notify = lock->client->service.ops->notify;
+    if (notify && notify->watch && lock_extra(lock))
+        notifier_subscribe(&lock->client->notifier, &lock->extra->subscriber, SUBSCRIBER_HOLDING);
+}
+
+static void extend(pawl_client *client, struct lease *lease, int64_t sent_ns,
+                   int64_t remaining_ms) {
+    int64_t lag = lag_ns(lease, clock_now_ns());
+    bool was_degraded = lease_confirm(&client->leases, lease, sent_ns, remaining_ms);
+
+    list_for_each (member, &lease->members, link) {
+        pawl_lock *lock = lock_of(member);
+        if (lock->state == LOCK_HELD) lock_extend(lock);
+        if (lock->state != LOCK_HELD) continue;
+
+        stats_count_renewal(&lock->stats, true, lag);
+        if (was_degraded) lock_emit(lock, PAWL_EVENT_RECOVERED);
+        lock_emit(lock, PAWL_EVENT_RENEWED);
+        watch_for_deletion(lock);
+    }
+}
+
+/* Reports a failed renewal and schedules a retry with backoff. */
+static void degrade(pawl_client *client, struct lease *lease, const char *cause) {
+    int64_t now = clock_now_ns();
+    bool first_failure = validity_mark_degraded(&lease->validity, now);
+    lease_schedule(&client->leases, lease, lease->validity.next_ns);
+    if (!first_failure) return;
+
+    list_for_each (member, &lease->members, link)
+        lock_report_degraded(lock_of(member), cause, lag_ns(lease, now));
+}
+
+/* Returns whether the batch must schedule the lease again if it fails. */
+static bool is_responsible(const struct batch *batch, const struct lease *lease) {
+    return !batch->superseded && lease->state == LEASE_ALIVE &&
+           lease->timer.at_ns == lease->validity.valid_until_ns;
+}
+
+static void handle_failure(struct batch *batch, struct lease *lease, const struct flight *flight) {
+    const char *cause = flight->call.error.message;
+    if (!is_responsible(batch, lease)) return;
+
+    /* A connection that the server closed while it was idle does not deserve a warning. */
+    if (!flight->stale_conn || flight->call.result != OP_FAILED)
+        degrade(batch->client, lease, *cause ? cause : "the service did not confirm the renewal");
+    if (flight->stale_conn) lease_schedule(&batch->client->leases, lease, clock_now_ns());
+}
+
+static void apply_result(struct batch *batch, const struct lease_renewal *entry,
+                         const struct flight *flight) {
+    pawl_client *client = batch->client;
+    struct lease *lease = lease_of(entry);
+    enum op_result result = flight->call.result == OP_OK ? entry->result : OP_INDETERMINATE;
+    if (lease->state != LEASE_ALIVE) return;
+
+    if (result == OP_REJECTED)
+        renew_end_lease(client, lease, PAWL_LOST_REVOKED, LOST_REVOKED_MESSAGE);
+    else if (result != OP_OK)
+        handle_failure(batch, lease, flight);
+    else if (lease_is_expired(lease, clock_now_ns()))
+        expire(client, lease, "the renewal was confirmed after the deadline");
+    else if (flight->sent_ns >= lease->confirmed_ns) /* replies can arrive out of order */
+        extend(client, lease, flight->sent_ns, entry->remaining_ms);
+}
+
+/* --- batches --- */
+
+static call_submit_fn *prepare_renewal(struct request *request, struct flight *flight) {
+    struct batch *batch = container_of(request, struct batch, request);
+    flight->call.renewals = batch->entries;
+    flight->call.n_renewals = batch->n;
+    flight->call.deadline.at_ns = request->deadline_ns;
+    return batch->client->service.ops->lease->renew;
+}
+
+static void complete_renewal(struct request *request, const struct flight *flight) {
+    struct batch *batch = container_of(request, struct batch, request);
+    for (int i = 0; i < batch->n; i++)
+        apply_result(batch, &batch->entries[i], flight);
+    event_queue_rearm(&batch->client->events);
+}
+
+static void free_batch(struct batch *batch) {
+    for (int i = 0; i < batch->n; i++) {
+        struct lease *lease = lease_of(&batch->entries[i]);
+        if (!lease_is_shared(lease)) lock_remove_reader(lock_of(list_first(&lease->members)));
+        lease_unref(&batch->client->leases, lease);
+    }
+
+    scheduler_remove(&batch->client->scheduler, &batch->task);
+    free(batch);
+}
+
+/* A batch is not overdue while the replies to earlier batches keep arriving. */
+static int64_t overdue_at_ns(const struct batch *batch) {
+    int64_t progress_ns = batch->request.state == REQUEST_IN_FLIGHT
+                              ? batch->request.flight->conn->progress_ns
+                              : batch->client->pool.reply_ns[CLASS_RENEW];
+    return max_i64(batch->started_ns, progress_ns) + batch->hedge_delay_ns;
+}
+
+static void hedge(struct batch *batch, int64_t now_ns) {
+    pawl_client *client = batch->client;
+    pawl_error error = PAWL_ERROR_INIT;
+    pool_explain_timeout(&client->pool, &batch->request, &error);
+    pool_withdraw(&client->pool, &batch->request);
+    pool_avoid_silent(&client->pool, now_ns - batch->hedge_delay_ns / 2);
+
+    for (int i = 0; i < batch->n; i++) {
+        struct lease *lease = lease_of(&batch->entries[i]);
+        if (!is_responsible(batch, lease)) continue;
+        degrade(client, lease, error.message);
+        lease_schedule(&client->leases, lease, now_ns);
+    }
+    batch->superseded = true;
+}
+
+static void run_batch(struct task *task) {
+    struct batch *batch = container_of(task, struct batch, task);
+    struct scheduler *scheduler = &batch->client->scheduler;
+    int64_t now = clock_now_ns();
+
+    if (batch->request.state != REQUEST_IDLE && !batch->superseded) {
+        if (now >= overdue_at_ns(batch))
+            hedge(batch, now);
+        else
+            scheduler_set_timer(scheduler, task, overdue_at_ns(batch));
+    }
+
+    scheduler_set_alarm(scheduler, renew_next_ns(batch->client));
+    if (batch->request.state == REQUEST_IDLE) free_batch(batch);
+}
+
+/* Returns NULL if memory is exhausted. */
+static struct batch *new_batch(pawl_client *client, struct lease *const leases[], int n) {
+    struct batch *batch = calloc(1, sizeof *batch + (size_t)n * sizeof *batch->entries);
+    if (!batch || !scheduler_add(&client->scheduler, &batch->task, run_batch)) {
+        free(batch);
+        return NULL;
+    }
+
+    batch->client = client;
+    batch->request.task = &batch->task;
+    batch->started_ns = clock_now_ns();
+    batch->n = n;
+    for (int i = 0; i < n; i++) {
+        batch->entries[i].lease = &leases[i]->backend;
+        batch->entries[i].result = OP_INDETERMINATE;
+        lease_ref(leases[i]);
+        if (!lease_is_shared(leases[i])) lock_add_reader(lock_of(list_first(&leases[i]->members)));
+    }
+    return batch;
+}
+
+static void send_renewals(pawl_client *client, struct lease *const leases[], int n) {
+    static const struct request_ops ops = {prepare_renewal, complete_renewal};
+    struct batch *batch = new_batch(client, leases, n);
+    if (!batch) {
+        for (int i = 0; i < n; i++)
+            degrade(client, leases[i], "out of memory");
+        return;
+    }
+
+    int64_t shortest_ttl_ns = INT64_MAX;
+    for (int i = 0; i < n; i++) {
+        const struct validity *validity = &leases[i]->validity;
+        shortest_ttl_ns = min_i64(shortest_ttl_ns, validity->ttl_ns);
+        batch->request.deadline_ns = max_i64(batch->request.deadline_ns, validity->valid_until_ns);
+    }
+
+    batch->hedge_delay_ns = rtt_hedge_delay_ns(&client->pool.rtt, shortest_ttl_ns);
+    batch->request.ops = &ops;
+    batch->request.class = CLASS_RENEW;
+    pool_submit(&client->pool, &batch->request);
+    scheduler_wake(&client->scheduler, &batch->task);
+}
+
+/* --- revocation --- */
+
+static call_submit_fn *prepare_revocation(struct request *request, struct flight *flight) {
+    struct batch *batch = container_of(request, struct batch, request);
+    flight->call.lease = batch->entries[0].lease;
+    return batch->client->service.ops->lease->revoke;
+}
+
+/* Errors are ignored, because the lease expires anyway. */
+static void complete_revocation(struct request *request, const struct flight *flight) {
+    (void)flight;
+    pawl_client *client = container_of(request, struct batch, request)->client;
+    client->n_revocations--;
+    scheduler_wake(&client->scheduler, &client->shutdown.task);
+}
+
+void renew_revoke(pawl_client *client, struct lease *lease) {
+    static const struct request_ops ops = {prepare_revocation, complete_revocation};
+
+    /* This includes a lease whose creation was never confirmed. */
+    bool may_exist = !lease->preparing && lease->backend.priv;
+    struct batch *batch = may_exist ? new_batch(client, &lease, 1) : NULL;
+    lease_end(&client->leases, lease);
+    if (!batch) return;
+
+    batch->request.ops = &ops;
+    batch->request.class = CLASS_RELEASE;
+    batch->request.deadline_ns = INT64_MAX;
+    client->n_revocations++;
+    pool_submit(&client->pool, &batch->request);
+}
+
+/* --- the schedule --- */
+
+static void report_late_start(struct lease *lease) {
+    list_for_each (member, &lease->members, link)
+        if (lock_of(member)->state == LOCK_HELD)
+            lock_emit(lock_of(member), PAWL_EVENT_RENEWAL_LATE);
+}
+
+/* Returns whether the lease is due soon enough to join a batch that is being sent anyway. */
+static bool can_renew_early(const struct lease *lease, int64_t now_ns) {
+    return lease->timer.at_ns <= now_ns + lease->validity.ttl_ns / 8 &&
+           lease->timer.at_ns < lease->validity.valid_until_ns && !list_is_empty(&lease->members);
+}
+
+void renew_run(pawl_client *client) {
+    struct lease *due[BATCH_MAX];
+    int limit = (int)min_i64(client->service.caps.renew_batch, BATCH_MAX);
+    int64_t now = clock_now_ns();
+    int n = 0;
+
+    for (int i = 0; i < LEASES_PER_RUN; i++) {
+        struct lease *lease = lease_next(&client->leases);
+        if (!lease || (lease->timer.at_ns > now && (n == 0 || !can_renew_early(lease, now)))) break;
+
+        if (lease_is_expired(lease, now)) {
+            expire(client, lease, LOST_EXPIRED_MESSAGE);
+        } else if (list_is_empty(&lease->members)) {
+            renew_revoke(client, lease);
+        } else {
+            if (now - lease->timer.at_ns > lease->validity.ttl_ns / 3) report_late_start(lease);
+            lease_schedule(&client->leases, lease, lease->validity.valid_until_ns);
+            due[n++] = lease;
+        }
+
+        if (n > 0 && n >= limit) {
+            send_renewals(client, due, n);
+            n = 0;
+        }
+    }
+    if (n > 0) send_renewals(client, due, n);
+}
+
+int64_t renew_next_ns(const pawl_client *client) {
+    const struct lease *lease = lease_next(&client->leases);
+    return lease ? lease->timer.at_ns : INT64_MAX;
+}

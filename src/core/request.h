@@ -1,0 +1,67 @@
+/* A request for the pool to make one backend call. A request is small and embedded in its owner.
+ * The larger struct call exists only while the request is in flight. */
+#ifndef PAWL_CORE_REQUEST_H
+#define PAWL_CORE_REQUEST_H
+#include "backend.h"
+
+/* The pool's queues, in order of priority. */
+enum request_class {
+    CLASS_RENEW,
+    CLASS_RELEASE, /* and other requests that must not wait behind acquires */
+    CLASS_ADMIN,
+    CLASS_ACQUIRE,
+    CLASS_WAIT, /* an acquire that blocks its session */
+    N_CLASSES
+};
+
+enum request_state { REQUEST_IDLE, REQUEST_QUEUED, REQUEST_IN_FLIGHT };
+
+struct flight {
+    struct request *request;
+    struct conn *conn; /* NULL if the request failed before it had a connection */
+    call_submit_fn *submit;
+    int64_t sent_ns;   /* read before the call is submitted */
+    uint64_t exchange; /* the number of the conn_exchange that submitted the call, or 0 */
+    bool reused_conn;
+    bool stale_conn; /* a reused connection was closed, so an immediate retry may succeed */
+    bool abandoned;  /* no caller is waiting for the result */
+    LIST_LINK(flight) link;
+    struct lease_renewal renewal; /* storage for the renewal of a single lease */
+    struct call call;
+};
+
+struct request_ops {
+    /* Fills the arguments of flight->call, and returns the operation. */
+    call_submit_fn *(*prepare)(struct request *, struct flight *);
+    /* Receives the result. The request is idle again, and its task runs afterwards. */
+    void (*complete)(struct request *, const struct flight *);
+};
+
+struct request {
+    const struct request_ops *ops;
+    struct task *task;
+    struct conn *conn;   /* the connection that the request must use, or NULL for any */
+    int64_t deadline_ns; /* limits a connect for this request; the owner enforces the deadline */
+    enum request_class class;
+    enum request_state state;
+    union {
+        LIST_LINK(request) link; /* while queued */
+        struct flight *flight;   /* while in flight */
+    };
+};
+
+struct request_queue {
+    LIST_OF(request) requests;
+};
+
+/* Returns whether the service processed the request, even if it declined. */
+static inline bool request_completed(enum op_result result) {
+    return result == OP_OK || result == OP_REJECTED;
+}
+
+/* Copies a backend's error to the caller and returns its code, which is never PAWL_OK. */
+static inline int request_error(const pawl_error *cause, pawl_error *error) {
+    error_copy(error, cause);
+    return cause->code ? cause->code : PAWL_EUNREACHABLE;
+}
+#endif

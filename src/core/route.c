@@ -1,0 +1,138 @@
+#include "core/route.h"
+#include <limits.h>
+
+/* Calls in flight per connection. Acquires get less, because time in the pipeline shortens their
+ * leases, and because releases must always find room. */
+#define WINDOW 2048
+#define ACQUIRE_WINDOW 512
+#define MAX_PARALLEL_CONNECTS 8
+
+static const int lane_limits[N_LANES] = {
+    [LANE_RENEW] = 3,
+    [LANE_LOCKS] = 4,
+    [LANE_ADMIN] = 2,
+    [LANE_WAIT] = INT_MAX,
+};
+
+/* The connections that matter to one request. */
+struct survey {
+    struct conn *unused;
+    struct conn *pipeline; /* is in the request's lane and has room */
+    struct conn *foreign;  /* is in another lane and has room */
+    struct conn *newest;   /* the last one in the lane */
+    int n_in_lane;
+    int n_silent;
+    int n_connecting;
+};
+
+enum lane route_lane(enum request_class class) {
+    static const enum lane lanes[N_CLASSES] = {
+        [CLASS_RENEW] = LANE_RENEW,   [CLASS_RELEASE] = LANE_LOCKS, [CLASS_ADMIN] = LANE_ADMIN,
+        [CLASS_ACQUIRE] = LANE_LOCKS, [CLASS_WAIT] = LANE_WAIT,
+    };
+    return lanes[class];
+}
+
+static bool is_exclusive(enum lane lane) {
+    return lane == LANE_ADMIN || lane == LANE_WAIT;
+}
+
+static bool is_silent(const struct routes *routes, const struct conn *conn) {
+    if (!conn_is_in_use(conn) || conn->service->caps.local) return false;
+    return conn->overdue || conn->progress_ns < routes->silent_before_ns[conn->lane];
+}
+
+static bool is_full_session(const struct conn *conn) {
+    int limit = conn->service->caps.max_grants_per_conn;
+    return conn->service->ops->session && limit > 0 && conn->n_pins + conn->n_acquires >= limit;
+}
+
+static bool can_serve(const struct routes *routes, const struct conn *conn,
+                      enum request_class class) {
+    if (conn->state != CONN_STATE_OPEN || conn->must_close || is_silent(routes, conn)) return false;
+    if (conn_is_in_use(conn) && is_exclusive(conn->lane)) return false;
+    if (is_exclusive(route_lane(class))) return conn->n_pins == 0;
+    return !conn->reserved && (class != CLASS_ACQUIRE || !is_full_session(conn));
+}
+
+bool route_accepts_bound(const struct conn *conn) {
+    return conn->state == CONN_STATE_OPEN && conn->driver != DRIVER_CALLER &&
+           conn->n_flights < WINDOW;
+}
+
+static bool has_window(const struct conn *conn, enum request_class class) {
+    int limit = conn->service->caps.max_calls_per_conn;
+    if (limit > 0 && conn->n_flights >= limit) return false;
+    if (class == CLASS_ACQUIRE && conn->n_acquires >= ACQUIRE_WINDOW) return false;
+    return route_accepts_bound(conn);
+}
+
+bool route_has_alternative(const struct routes *routes, enum request_class class) {
+    if (is_exclusive(route_lane(class))) return false;
+
+    list_for_each (conn, &routes->conns, link)
+        if (can_serve(routes, conn, class)) return true;
+    return false;
+}
+
+static struct survey survey_conns(const struct routes *routes, enum request_class class) {
+    struct survey survey = {0};
+
+    list_for_each (conn, &routes->conns, link) {
+        bool in_lane = conn_is_in_use(conn) && conn->lane == route_lane(class);
+        if (in_lane && !(conn_has_grants(conn) && is_full_session(conn))) {
+            bool silent = is_silent(routes, conn);
+            survey.newest = conn;
+            survey.n_in_lane++;
+            survey.n_silent += silent;
+            survey.n_connecting += conn->state == CONN_STATE_CONNECTING && !silent;
+        }
+        if (!can_serve(routes, conn, class) || !has_window(conn, class)) continue;
+
+        if (!conn_is_in_use(conn)) {
+            if (!survey.unused || survey.unused->driver != DRIVER_NONE) survey.unused = conn;
+        } else if (!in_lane) {
+            survey.foreign = conn;
+        } else if (!survey.pipeline) {
+            survey.pipeline = conn;
+        }
+    }
+    return survey;
+}
+
+/* One new connection serves a whole queue, unless each request needs its own. */
+static int connects_needed(const struct request *request) {
+    int n = 1;
+    if (!is_exclusive(route_lane(request->class))) return n;
+
+    while (n < MAX_PARALLEL_CONNECTS && (request = list_next(request, link)))
+        n++;
+    return n;
+}
+
+struct route route_request(const struct routes *routes, const struct service *service,
+                           const struct request *request, bool direct, int64_t now_ns) {
+    enum lane lane = route_lane(request->class);
+    struct survey survey = survey_conns(routes, request->class);
+    bool has_room = survey.n_in_lane < lane_limits[lane];
+
+    /* A local backend works in the calling thread, and its connections cost little. */
+    if (direct && service->caps.local)
+        return (struct route){survey.unused ? ROUTE_SEND : ROUTE_CONNECT, survey.unused};
+
+    if (survey.unused && has_room && (direct || !survey.pipeline))
+        return (struct route){ROUTE_SEND, survey.unused};
+    if (survey.pipeline) return (struct route){ROUTE_SEND, survey.pipeline};
+
+    /* The server may be at its connection limit. Sharing a connection is better than failing. */
+    if (now_ns < routes->no_growth_until_ns && route_has_alternative(routes, request->class))
+        return (struct route){survey.foreign ? ROUTE_SEND : ROUTE_WAIT, survey.foreign};
+
+    if (has_room && survey.n_connecting < connects_needed(request))
+        return (struct route){ROUTE_CONNECT, NULL};
+
+    /* Keep the older connections, because a slow service replies there first. */
+    if (lane == LANE_RENEW && survey.n_silent == survey.n_in_lane)
+        return (struct route){ROUTE_REPLACE, survey.newest};
+    return (struct route){ROUTE_WAIT, NULL};
+}

@@ -1,0 +1,44 @@
+/* Chooses the connection for a request, and decides when to open another. These functions change
+ * nothing.
+ *
+ * Each lane limits its connections. A connection is opened only if none is unused, so the limits
+ * and the notification channel add up to 10 connections per server. Sessions that wait for a lock
+ * or are full of grants do not count. */
+#ifndef PAWL_CORE_ROUTE_H
+#define PAWL_CORE_ROUTE_H
+#include "core/conn.h"
+
+#define ROUTE_MAX_CONNS 9
+
+struct routes {
+    LIST_OF(conn) conns; /* oldest first */
+    /* A connection in use gets no requests if its last progress is older than this time. */
+    int64_t silent_before_ns[N_LANES];
+    /* After a failed connect, the open connections must suffice until this time. */
+    int64_t no_growth_until_ns;
+};
+
+enum route_action {
+    ROUTE_WAIT,
+    ROUTE_SEND,
+    ROUTE_CONNECT,
+    ROUTE_REPLACE /* close `conn` to make room for a new connection */
+};
+
+struct route {
+    enum route_action action;
+    struct conn *conn;
+};
+
+enum lane route_lane(enum request_class class);
+
+/* Routes the first request of a queue. With `direct`, its caller can drive a connection. */
+struct route route_request(const struct routes *routes, const struct service *service,
+                           const struct request *request, bool direct, int64_t now_ns);
+
+/* Returns whether `conn` can take a request that has no other choice, such as a ping. */
+bool route_accepts_bound(const struct conn *conn);
+
+/* Returns whether a responsive connection can serve the class when its current calls are done. */
+bool route_has_alternative(const struct routes *routes, enum request_class class);
+#endif

@@ -1,0 +1,14 @@
+/* An opened backend. The fields do not change after pawl_open, so any thread may read them. */
+#ifndef PAWL_CORE_SERVICE_H
+#define PAWL_CORE_SERVICE_H
+#include "backend.h"
+
+struct service {
+    const struct backend_ops *ops;
+    struct backend_caps caps; /* as adjusted by the URL */
+    struct backend *backend;
+    struct url *url;
+    int64_t ttl_ms;    /* the client's ttl */
+    int64_t margin_ms; /* 0 selects the default */
+};
+#endif
