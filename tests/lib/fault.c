@@ -7,7 +7,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/eventfd.h>
+#include <sys/socket.h>
 #include <unistd.h>
 
 #define MAX_INJECTED 16
@@ -52,7 +52,8 @@ struct backend_conn {
     struct backend *backend;
     struct fault *fault;
     int number;
-    int fd; /* Readable after a reply or a reset. */
+    int fd; /* Readable after a reply, and hung up after a reset. */
+    int server_fd;
     LIST_OF(message) messages;
     int n_messages;
     int64_t last_request_ns; /* When the latest message in each direction arrives. */
@@ -261,7 +262,7 @@ static void reset_conn(struct backend_conn *conn) {
     conn->status = CONN_BROKEN;
     conn->drops_replies = true;
     end_session(conn);
-    eventfd_write(conn->fd, 1);
+    shutdown(conn->server_fd, SHUT_WR);
 }
 
 static void silence_conn(struct backend_conn *conn, bool both_directions) {
@@ -332,7 +333,7 @@ static void deliver_request(struct backend_conn *conn, struct message *message) 
 static void deliver_reply(struct backend_conn *conn, struct message *message) {
     message->stage = STAGE_RECEIVED;
     if (message->kind == FAULT_DRAIN && conn->status == CONN_OK) conn->status = CONN_DRAINING;
-    eventfd_write(conn->fd, 1);
+    send(conn->server_fd, "", 1, MSG_NOSIGNAL);
 }
 
 /* Delivers the messages that are due, and returns when the next one is. */
@@ -388,7 +389,8 @@ static const char *find_misuse(const struct backend_conn *conn, const struct mes
     const struct lock_request *request = request_of(message);
 
     if (conn->reported != CONN_OK) return "a call uses a broken or draining connection";
-    if (caps->max_calls_per_conn && conn->n_messages >= caps->max_calls_per_conn)
+    if (message->op == FAULT_ACQUIRE && caps->max_calls_per_conn &&
+        conn->n_messages >= caps->max_calls_per_conn)
         return "a connection has too many calls in flight";
     if (message->op == FAULT_RENEW && message->call->n_renewals > caps->renew_batch)
         return "a call renews too many leases";
@@ -537,14 +539,15 @@ static enum op_result fault_connect(struct backend *backend, struct deadline dea
     LOCK_FAULT(fault);
     if (fault->inner->conn->connect(backend->inner, deadline, &inner, error)) return OP_FAILED;
     struct backend_conn *conn = malloc(sizeof *conn);
-    if (!conn) abort();
+    int fds[2];
+    if (!conn || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, fds)) abort();
     *conn = (struct backend_conn){.inner = inner,
                                   .backend = backend,
                                   .fault = fault,
                                   .number = ++fault->last_conn_number,
-                                  .fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK),
+                                  .fd = fds[0],
+                                  .server_fd = fds[1],
                                   .session_ends_ns = INT64_MAX};
-    if (conn->fd < 0) abort();
 
     list_append(&fault->conns, conn, link);
     fault->stats.open_connections++;
@@ -571,6 +574,7 @@ static void fault_disconnect(struct backend_conn *conn, enum close_mode mode) {
     fault->stats.open_connections--;
     leave_conn(conn);
     close(conn->fd);
+    close(conn->server_fd);
     free(conn);
 }
 
@@ -609,8 +613,8 @@ static enum conn_status fault_process(struct backend_conn *conn, const struct wa
     enter_conn(conn);
     if (!conn->fault->options.now_ns) move_messages(conn);
 
-    eventfd_t count;
-    (void)!eventfd_read(conn->fd, &count);
+    char signals[512];
+    recv(conn->fd, signals, sizeof signals, 0);
     list_for_each_safe (message, &conn->messages, link)
         if (message->stage == STAGE_RECEIVED) read_reply(conn, message);
 
