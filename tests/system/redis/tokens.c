@@ -192,14 +192,14 @@ static void demote_and_promote(void) {
     run_redis(&server_a, "REPLICAOF NO ONE");
 }
 
-static uint64_t promoted_us;
+static uint64_t last_promotion_us;
 
 /* The request is buffered before the promotion, and sent more than 10 ms later. */
 static void acquire_across_promotion(struct backend_conn *conn, struct call *call) {
     probe_backend->lock->acquire(conn, call);
     demote_and_promote();
     run_redis(&server_a, "CONFIG RESETSTAT");
-    promoted_us = (uint64_t)clock_wall_us();
+    last_promotion_us = (uint64_t)clock_wall_us();
     clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), 10), -1);
 }
 
@@ -216,7 +216,7 @@ static void test_late_unchecked_grant_is_rechecked(void **state) {
         assert_int_equal(blocking_call(probe_backend, &probe->conn, acquire_across_promotion, &call,
                                        probe_soon(60000), &probe->error),
                          OP_OK);
-        assert_true(probe->grant.token > promoted_us);
+        assert_true(probe->grant.token > last_promotion_us);
         last_token = probe->grant.token;
         n_requests = count_script_calls(&server_a);
         probe_release(probe);
