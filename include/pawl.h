@@ -38,6 +38,8 @@ extern "C" {
 /* Changes when the binary interface changes incompatibly. See pawl_abi_version. */
 #define PAWL_ABI_VERSION 1
 #define PAWL_FOREVER INT64_MAX
+#define PAWL_MAX_SLOTS 64
+#define PAWL_MAX_NAMES 16
 
 /* Owns the connections to one lock service and a background thread. One client per process and URL
  * is enough for any number of locks. */
@@ -155,9 +157,17 @@ typedef struct {
      * A free lock may still be granted. */
     int cancel_fd;
     const char *label; /* NULL selects the client's label */
+    /* Makes the name a semaphore for this many holders, up to PAWL_MAX_SLOTS. 0 and 1 select a
+     * plain lock. See pawl_slot. */
+    int slots;
+    /* `n_also` further names to acquire together with the first. See pawl_acquire_all. */
+    const char *const *also;
+    size_t n_also;
+    /* If nonzero, the lease is not renewed automatically. See pawl_extend. */
+    int fixed;
 } pawl_acquire_options;
 #define PAWL_ACQUIRE_INIT                                                                          \
-    { sizeof(pawl_acquire_options), PAWL_FOREVER, 0, 0, 0, -1, NULL }
+    { sizeof(pawl_acquire_options), PAWL_FOREVER, 0, 0, 0, -1, NULL, 0, NULL, 0, 0 }
 
 /* --- client --- */
 
@@ -217,7 +227,7 @@ void pawl_close_after_fork(pawl_client *client);
  *   PAWL_ECANCELLED    cancel_fd became readable.
  *   PAWL_EOVERLOAD     The client has too many acquisitions in progress.
  *   PAWL_EINVALID      The name is NULL or invalid, or an option is out of range.
- *   PAWL_EUNSUPPORTED  A shared lock was requested from a backend that has none. */
+ *   PAWL_EUNSUPPORTED  The backend does not support `shared`, `slots` or `fixed`. */
 int pawl_acquire(pawl_client *client, const char *name, const pawl_acquire_options *options,
                  pawl_lock **ret_lock, pawl_error *error);
 
@@ -342,6 +352,65 @@ const char *pawl_name(const pawl_lock *lock);
  * Another process with duplicates of them keeps the lock held after this process dies. Returns 0 if
  * only a lease holds the lock. Do not close the descriptors. Thread-safe. */
 int pawl_holding_fds(pawl_lock *lock, int *ret_fds, int max);
+
+/* --- semaphores and sets ---
+ *
+ * A slot of a semaphore is one pawl_lock, and so is a set of names. All lock functions and events
+ * work on both. */
+
+/* Returns the slot that `lock` was granted, from 1 to options->slots. Returns 0 for a plain lock
+ * and before the grant. Thread-safe.
+ *
+ * The slots are the ordinary locks NAME, NAME#2, ... NAME#N, and pawl_name returns the slot's name
+ * after the grant. A token fences only its own slot, so guard one resource per slot. If callers
+ * disagree about N, the largest value is the limit. Waiters queue for the lock NAME#0. `slots`
+ * cannot be combined with `shared` or `also`. */
+int pawl_slot(const pawl_lock *lock);
+
+/* Acquires all `n` names, from 1 to PAWL_MAX_NAMES, or none of them. Equals pawl_acquire with the
+ * further names in options->also, which must be unset here. Thread-safe.
+ *
+ * All clients acquire names in the same order, so sets cannot deadlock with each other (Havender
+ * 1968). Earlier names stay held during the wait for a later one. wait_ms limits the whole
+ * acquisition. Each name has its own token. If one name is lost, the set is lost, and the other
+ * names stay held until the set is released.
+ *
+ * Errors: as for pawl_acquire, and PAWL_EINVALID if two names refer to the same lock. */
+int pawl_acquire_all(pawl_client *client, const char *const names[], size_t n,
+                     const pawl_acquire_options *options, pawl_lock **ret_lock, pawl_error *error);
+
+/* Returns the number of names of `lock`, which is 1 unless it is a set. Thread-safe. */
+size_t pawl_name_count(const pawl_lock *lock);
+
+/* Like pawl_name and pawl_token for the name at `index`, in the caller's order and starting at 0.
+ * They return NULL and 0 if `index` is out of range. Thread-safe. */
+const char *pawl_name_at(const pawl_lock *lock, size_t index);
+int64_t pawl_token_at(const pawl_lock *lock, size_t index);
+
+/* --- fixed leases ---
+ *
+ * A lock acquired with options->fixed is lost when its ttl has passed, unless it is extended. This
+ * needs a backend whose locks expire (pawl_backend_info.uses_lease). etcd rounds durations up to
+ * whole seconds and to its minimum TTL. */
+
+/* Makes the lease of `lock` end `ttl_ms` from now, which may also shorten it. The range is 100 ms
+ * to 24 h. The token does not change. Waits up to `wait_ms` for the reply. Thread-safe.
+ *
+ * Errors:
+ *   PAWL_ELOST         The lock is not held. An expired lease cannot be extended.
+ *   PAWL_EUNREACHABLE  There was no reply. The earlier of the old and new deadlines applies.
+ *   PAWL_EINVALID      The lease is not fixed, or ttl_ms is out of range. */
+int pawl_extend(pawl_lock *lock, int64_t ttl_ms, int64_t wait_ms, pawl_error *error);
+
+/* Gives up `lock` now, but keeps others from acquiring it for `delay_ms` (0 to 24 h), even if this
+ * process exits. Waits up to `wait_ms` for the reply. Keeps the reference, so call pawl_release or
+ * pawl_lock_unref afterwards. Thread-safe.
+ *
+ * Errors:
+ *   PAWL_ELOST         The lock is not held.
+ *   PAWL_EUNREACHABLE  There was no reply. The lock expires after its lease or after the delay.
+ *   PAWL_EINVALID      The lease is not fixed, or delay_ms is out of range. */
+int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wait_ms, pawl_error *error);
 
 /* --- inspection and administration --- */
 
