@@ -1,5 +1,6 @@
 /* Tests the blocking API, and implements the helpers of calls.h. */
 #include "tests/contract/calls.h"
+#include "api/client.h"
 #include "backends/mem/mem.h"
 #include "os/clock.h"
 #include "tests/lib/active_clock.h"
@@ -16,6 +17,8 @@
 
 /* --- helpers --- */
 
+static struct suite *current_suite;
+
 int64_t call_now_ms(void) {
     return clock_now_ns() / NS_PER_MS;
 }
@@ -24,15 +27,60 @@ int64_t call_active_ms(void) {
     return active_clock_ns() / NS_PER_MS;
 }
 
-pawl_client *call_open(struct suite *suite) {
-    pawl_options options = PAWL_OPTIONS_INIT;
+pawl_client *call_open_with(struct suite *suite, const pawl_options *options) {
+    const char *url = suite->fixture->url();
     pawl_error error = PAWL_ERROR_INIT;
     pawl_client *client = NULL;
+    int code = suite->fixture->wrap ? client_open(suite->backend, url, options, &client, &error)
+                                    : pawl_open(url, options, &client, &error);
+    if (code) fail_msg("pawl_open: %s", error.message);
+    return client;
+}
+
+pawl_client *call_open(struct suite *suite) {
+    pawl_options options = PAWL_OPTIONS_INIT;
     options.label = "contract";
     options.ttl_ms = 30000;
-    if (pawl_open(suite->fixture->url(), &options, &client, &error))
-        fail_msg("pawl_open: %s", error.message);
-    return client;
+    return call_open_with(suite, &options);
+}
+
+pawl_lock *call_acquire_async(pawl_client *client, const char *name, int64_t wait_ms) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_lock *lock = NULL;
+    options.wait_ms = wait_ms;
+    if (pawl_acquire_async(client, name, &options, NULL, &lock, &error))
+        fail_msg("pawl_acquire_async: %s", error.message);
+    return lock;
+}
+
+void call_acquire_many(pawl_client *client, const char *prefix, int64_t wait_ms, pawl_lock *ret[],
+                       int n) {
+    for (int i = 0; i < n; i++) {
+        char name[64];
+        snprintf(name, sizeof name, "%s/%d", prefix, i);
+        ret[i] = call_acquire_async(client, name, wait_ms);
+    }
+}
+
+pawl_event call_next_event(pawl_client *client, int64_t ms) {
+    pawl_event event = PAWL_EVENT_INIT;
+    int64_t deadline_ms = call_now_ms() + ms;
+    int64_t remaining_ms;
+    while (!pawl_next_event(client, &event) && (remaining_ms = deadline_ms - call_now_ms()) > 0)
+        call_readable(pawl_event_fd(client), remaining_ms);
+    return event;
+}
+
+pawl_event call_expect_events(pawl_client *client, int n, int type, int code) {
+    pawl_event event = PAWL_EVENT_INIT;
+    for (int i = 0; i < n; i++) {
+        event = call_next_event(client, 2 * AWAIT_MS);
+        if (event.type != type || event.code != code)
+            fail_msg("event %d of %d has type %d and code %d, not %d and %d: %s", i + 1, n,
+                     event.type, event.code, type, code, event.message);
+    }
+    return event;
 }
 
 pawl_lock *call_acquire(pawl_client *client, const char *name, int64_t wait_ms) {
@@ -68,8 +116,15 @@ static int count_entry(const pawl_entry *entry, void *data) {
 int call_count_entries(pawl_client *client, const char *name) {
     pawl_error error = PAWL_ERROR_INIT;
     int n = 0;
-    if (pawl_inspect(client, name, AWAIT_MS, count_entry, &n, &error))
+
+    /* If the fixture hides the admin group, use a client of the complete backend. */
+    pawl_client *complete = NULL;
+    if (!current_suite->backend->admin)
+        pawl_open(current_suite->fixture->url(), NULL, &complete, NULL);
+
+    if (pawl_inspect(complete ? complete : client, name, AWAIT_MS, count_entry, &n, &error))
         fail_msg("pawl_inspect: %s", error.message);
+    pawl_close(complete);
     return n;
 }
 
@@ -116,8 +171,8 @@ void contract_prepare(struct suite *suite, const char *module) {
     char self[PATH_MAX] = "";
     char path[2 * PATH_MAX];
     char target[PATH_MAX];
-    (void)suite;
 
+    current_suite = suite;
     mem_clock = clock_now_ns;
     if (!module || !realpath(module, target) ||
         readlink("/proc/self/exe", self, sizeof self - 1) < 0)
@@ -130,7 +185,8 @@ void contract_prepare(struct suite *suite, const char *module) {
 }
 
 const struct contract_case *const contract_lists[] = {
-    call_cases, argument_cases, async_cases, process_cases, outage_cases, loss_cases, NULL};
+    call_cases,   argument_cases,  async_cases, process_cases, outage_cases, loss_cases,
+    handle_cases, interrupt_cases, load_cases,  backlog_cases, NULL};
 
 /* --- blocking API --- */
 
@@ -564,7 +620,7 @@ static void test_doctor_acquires_and_releases_probe_lock(void **state) {
 
 const struct contract_case call_cases[] = {
     CASE(test_lock_is_held_from_acquire_to_release, ALWAYS),
-    CASE(test_null_arguments_are_handled, ALWAYS),
+    CASE(test_null_arguments_are_handled, ADMIN),
     CASE(test_try_on_held_lock_returns_busy, ALWAYS),
     CASE(test_wait_times_out_and_leaves_queue, ALWAYS),
     CASE(test_cancel_fd_interrupts_wait, ALWAYS),
@@ -575,7 +631,7 @@ const struct contract_case call_cases[] = {
     CASE(test_unsupported_shared_mode_is_refused, NOT_SHARED),
     CASE(test_close_releases_all_locks, ALWAYS),
     CASE(test_guarantees_describe_the_backend, ALWAYS),
-    CASE(test_doctor_acquires_and_releases_probe_lock, ALWAYS),
+    CASE(test_doctor_acquires_and_releases_probe_lock, ADMIN),
     CASE(test_broken_lock_is_lost_and_next_token_is_higher, ALWAYS),
     {0},
 };

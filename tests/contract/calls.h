@@ -11,6 +11,17 @@
 pawl_client *call_open(struct suite *);
 pawl_lock *call_acquire(pawl_client *, const char *name, int64_t wait_ms);
 void call_release(pawl_lock *);
+pawl_client *call_open_with(struct suite *, const pawl_options *);
+pawl_lock *call_acquire_async(pawl_client *, const char *name, int64_t wait_ms);
+
+/* Starts to acquire the locks PREFIX/0 to PREFIX/(n-1). */
+void call_acquire_many(pawl_client *, const char *prefix, int64_t wait_ms, pawl_lock *ret[], int n);
+
+/* Returns the next event, or an event of type 0 after the timeout. */
+pawl_event call_next_event(pawl_client *, int64_t ms);
+
+/* Waits for `n` events, which must have this type and code. Returns the last one. */
+pawl_event call_expect_events(pawl_client *, int n, int type, int code);
 
 /* Tries to acquire the lock without waiting, releases it, and returns the result of the attempt. */
 int call_try(pawl_client *, const char *name);

@@ -6,16 +6,6 @@
 #include <stdlib.h>
 #include <string.h>
 
-/* Returns the next event, or an event of type 0 after the timeout. */
-static pawl_event next_event(pawl_client *client, int64_t ms) {
-    pawl_event event = PAWL_EVENT_INIT;
-    int64_t deadline_ms = call_now_ms() + ms;
-    int64_t remaining_ms;
-    while (!pawl_next_event(client, &event) && (remaining_ms = deadline_ms - call_now_ms()) > 0)
-        call_readable(pawl_event_fd(client), remaining_ms);
-    return event;
-}
-
 static pawl_lock *acquire_async(pawl_client *client, const char *name, int64_t wait_ms,
                                 int64_t max_hold_ms, void *user) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
@@ -33,7 +23,7 @@ static void test_async_acquire_emits_granted_event(void **state) {
     pawl_client *client = call_open(suite);
     int user;
     pawl_lock *lock = acquire_async(client, "event", PAWL_FOREVER, 0, &user);
-    pawl_event event = next_event(client, AWAIT_MS);
+    pawl_event event = call_next_event(client, AWAIT_MS);
 
     assert_int_equal(event.type, PAWL_EVENT_GRANTED);
     assert_ptr_equal(event.lock, lock);
@@ -43,7 +33,7 @@ static void test_async_acquire_emits_granted_event(void **state) {
     assert_false(call_readable(pawl_event_fd(client), 0));
 
     call_release(lock);
-    assert_int_equal(next_event(client, 50).type, 0);
+    assert_int_equal(call_next_event(client, 50).type, 0);
     assert_int_equal(call_try(client, "event"), PAWL_OK);
     pawl_close(client);
 }
@@ -58,7 +48,7 @@ static void test_async_try_emits_busy_event(void **state) {
     for (int i = 0; i < 2; i++) {
         pawl_client *client = i ? rival : holder;
         pawl_lock *lock = acquire_async(client, "event-try", 0, 0, NULL);
-        pawl_event event = next_event(client, AWAIT_MS);
+        pawl_event event = call_next_event(client, AWAIT_MS);
         assert_int_equal(event.type, PAWL_EVENT_FAILED);
         assert_int_equal(event.code, PAWL_EBUSY);
         assert_ptr_equal(event.lock, lock);
@@ -79,12 +69,12 @@ static void test_async_waiter_is_granted_after_release(void **state) {
     pawl_lock *held = call_acquire(holder, "event-wait", 0);
     pawl_lock *lock = acquire_async(rival, "event-wait", PAWL_FOREVER, 0, NULL);
 
-    assert_int_equal(next_event(rival, 100).type, 0);
+    assert_int_equal(call_next_event(rival, 100).type, 0);
     assert_int_equal(pawl_token(lock), 0);
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
 
     call_release(held);
-    assert_int_equal(next_event(rival, AWAIT_MS).type, PAWL_EVENT_GRANTED);
+    assert_int_equal(call_next_event(rival, AWAIT_MS).type, PAWL_EVENT_GRANTED);
 
     call_release(lock);
     pawl_close(holder);
@@ -97,7 +87,7 @@ static void test_async_timeout_emits_failed_event(void **state) {
     pawl_client *rival = call_open(suite);
     pawl_lock *held = call_acquire(holder, "event-fail", 0);
     pawl_lock *lock = acquire_async(rival, "event-fail", 1500, 0, NULL);
-    pawl_event event = next_event(rival, AWAIT_MS);
+    pawl_event event = call_next_event(rival, AWAIT_MS);
 
     assert_int_equal(event.type, PAWL_EVENT_FAILED);
     assert_int_equal(event.code, PAWL_ETIMEOUT);
@@ -120,13 +110,13 @@ static void test_release_cancels_pending_acquire(void **state) {
     pawl_lock *held = call_acquire(holder, "event-cancel", 0);
     pawl_lock *lock = acquire_async(rival, "event-cancel", PAWL_FOREVER, 0, NULL);
 
-    assert_int_equal(next_event(rival, 100).type, 0);
+    assert_int_equal(call_next_event(rival, 100).type, 0);
 
     assert_int_equal(pawl_release(lock, 0, NULL), PAWL_OK);
     call_await_entries(holder, "event-cancel", 1);
     call_release(held);
     assert_int_equal(call_try(holder, "event-cancel"), PAWL_OK);
-    assert_int_equal(next_event(rival, 50).type, 0);
+    assert_int_equal(call_next_event(rival, 50).type, 0);
 
     pawl_close(holder);
     pawl_close(rival);
@@ -145,7 +135,7 @@ static void test_concurrent_async_acquires_are_all_granted(void **state) {
     }
 
     for (int i = 0; i < LOCKS; i++)
-        assert_int_equal(next_event(client, AWAIT_MS).type, PAWL_EVENT_GRANTED);
+        assert_int_equal(call_next_event(client, AWAIT_MS).type, PAWL_EVENT_GRANTED);
     for (int i = 0; i < LOCKS; i++)
         assert_int_equal(pawl_release(locks[i], 0, NULL), PAWL_OK);
     call_await_entries(client, NULL, 0);
@@ -157,7 +147,7 @@ static void test_max_hold_expiry_is_reported_everywhere(void **state) {
     pawl_client *client = call_open(suite);
     pawl_lock *lock = acquire_async(client, "loss", PAWL_FOREVER, 1500, NULL);
 
-    assert_int_equal(next_event(client, AWAIT_MS).type, PAWL_EVENT_GRANTED);
+    assert_int_equal(call_next_event(client, AWAIT_MS).type, PAWL_EVENT_GRANTED);
     int fd = pawl_lost_fd(lock);
     assert_true(fd >= 0);
     assert_int_equal(pawl_lost_fd(lock), fd);
@@ -167,10 +157,10 @@ static void test_max_hold_expiry_is_reported_everywhere(void **state) {
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     assert_true(pawl_remaining_ms(lock) <= 0);
 
-    pawl_event event = next_event(client, AWAIT_MS);
+    pawl_event event = call_next_event(client, AWAIT_MS);
     assert_int_equal(event.type, PAWL_EVENT_LOST);
     assert_int_equal(event.code, PAWL_ELOST);
-    assert_int_equal(next_event(client, 50).type, 0);
+    assert_int_equal(call_next_event(client, 50).type, 0);
     assert_true(call_readable(fd, 0)); /* The descriptor stays readable. */
 
     assert_int_equal(pawl_release(lock, AWAIT_MS, NULL), PAWL_ELOST);
@@ -189,7 +179,7 @@ static void test_blocking_lock_reports_loss_as_event(void **state) {
     assert_in_range(pawl_remaining_ms(lock), 1, 1500);
     assert_true(call_readable(pawl_lost_fd(lock), AWAIT_MS));
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
-    assert_int_equal(next_event(client, AWAIT_MS).type, PAWL_EVENT_LOST);
+    assert_int_equal(call_next_event(client, AWAIT_MS).type, PAWL_EVENT_LOST);
     pawl_release(lock, AWAIT_MS, NULL);
     assert_int_equal(call_try(client, "loss2"), PAWL_OK);
     pawl_close(client);
@@ -215,7 +205,7 @@ static void test_held_lock_is_renewed(void **state) {
     observed.ttl_ms =
         suite->backend->caps.ttl_min_ms > 3000 ? suite->backend->caps.ttl_min_ms : 3000;
     options.ttl_ms = observed.ttl_ms;
-    assert_int_equal(pawl_open(suite->fixture->url(), &observed, &holder, NULL), PAWL_OK);
+    holder = call_open_with(suite, &observed);
     assert_int_equal(pawl_acquire(holder, "renewed", &options, &lock, NULL), PAWL_OK);
 
     assert_false(call_readable(pawl_lost_fd(lock), 2 * options.ttl_ms));
@@ -249,7 +239,7 @@ static void test_close_leaks_no_descriptors(void **state) {
         pawl_lock *pending = acquire_async(rival, "descriptors", PAWL_FOREVER, 0, NULL);
         pawl_event_fd(rival);
         pawl_lost_fd(lock);
-        assert_int_equal(next_event(rival, 20).type, 0);
+        assert_int_equal(call_next_event(rival, 20).type, 0);
         if (i % 2) call_release(lock);
         if (i % 3) pawl_release(pending, 0, NULL);
         pawl_close(rival);
@@ -292,6 +282,75 @@ static void test_release_during_acquire_leaves_gauges_at_zero(void **state) {
     assert_int_equal(metric_value("pawl_locks_held{class=\"abandoned\"} "), 0);
 }
 
+/* The application never releases the locks, and their TTL is longer than the wait. */
+static void test_max_hold_reports_loss_and_then_frees_lock(void **state) {
+    pawl_client *holder = call_open(*state);
+    pawl_client *rival = call_open(*state);
+    pawl_lock *unlimited = call_acquire(holder, "unlimited", 0);
+
+    for (int i = 0; i < 2; i++) {
+        pawl_lock *lock = acquire_async(holder, "limited", AWAIT_MS, 200, NULL);
+        call_expect_events(holder, 1, PAWL_EVENT_GRANTED, PAWL_OK);
+        pawl_lock *next = call_acquire(i ? holder : rival, "limited", AWAIT_MS);
+        assert_int_equal(pawl_check(lock), PAWL_ELOST);
+        pawl_event event = call_expect_events(holder, 1, PAWL_EVENT_LOST, PAWL_ELOST);
+        assert_int_equal(event.reason, PAWL_LOST_MAX_HOLD);
+        call_release(next);
+    }
+
+    call_release(unlimited);
+    pawl_close(holder);
+    pawl_close(rival);
+}
+
+static void test_async_connect_verify_and_release_report_results(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_client *rival = call_open(*state);
+    int user;
+
+    for (int i = 0; i < 2; i++)
+        assert_int_equal(pawl_connect_async(client, AWAIT_MS, &user, NULL), PAWL_OK);
+    pawl_event event = call_expect_events(client, 2, PAWL_EVENT_CONNECTED, PAWL_OK);
+    assert_null(event.lock);
+    assert_ptr_equal(event.user, &user);
+
+    pawl_lock *lock = call_acquire(client, "results", 0);
+    for (int i = 0; i < 3; i++)
+        assert_int_equal(pawl_verify_async(lock, AWAIT_MS, NULL), PAWL_OK);
+    assert_ptr_equal(call_expect_events(client, 3, PAWL_EVENT_VERIFIED, PAWL_OK).lock, lock);
+
+    assert_int_equal(pawl_release_async(lock, NULL), PAWL_OK);
+    assert_int_equal(pawl_check(lock), PAWL_ELOST);
+    assert_int_equal(pawl_release_async(lock, NULL), PAWL_EINVALID);
+    assert_ptr_equal(call_expect_events(client, 1, PAWL_EVENT_RELEASED, PAWL_OK).lock, lock);
+    assert_int_equal(call_try(rival, "results"), PAWL_OK);
+
+    assert_int_equal(pawl_verify_async(lock, AWAIT_MS, NULL), PAWL_OK);
+    call_expect_events(client, 1, PAWL_EVENT_VERIFIED, PAWL_ELOST);
+    assert_int_equal(call_next_event(client, 0).type, 0);
+
+    pawl_lock_unref(lock);
+    pawl_close(client);
+    pawl_close(rival);
+}
+
+static void test_async_release_of_pending_lock_fails_it_first(void **state) {
+    pawl_client *holder = call_open(*state);
+    pawl_client *rival = call_open(*state);
+    call_acquire(holder, "pending", 0);
+    pawl_lock *lock = call_acquire_async(rival, "pending", PAWL_FOREVER);
+    assert_int_equal(pawl_wait(lock, 50, NULL), PAWL_EPENDING);
+
+    assert_int_equal(pawl_release_async(lock, NULL), PAWL_OK);
+    call_expect_events(rival, 1, PAWL_EVENT_FAILED, PAWL_ECANCELLED);
+    call_expect_events(rival, 1, PAWL_EVENT_RELEASED, PAWL_OK);
+    call_await_entries(holder, "pending", 1);
+
+    pawl_lock_unref(lock);
+    pawl_close(holder);
+    pawl_close(rival);
+}
+
 const struct contract_case async_cases[] = {
     CASE(test_async_acquire_emits_granted_event, ALWAYS),
     CASE(test_async_waiter_is_granted_after_release, ALWAYS),
@@ -304,5 +363,8 @@ const struct contract_case async_cases[] = {
     CASE(test_blocking_lock_reports_loss_as_event, ALWAYS),
     CASE(test_held_lock_is_renewed, TTL),
     CASE(test_close_leaks_no_descriptors, ALWAYS),
+    CASE(test_max_hold_reports_loss_and_then_frees_lock, ALWAYS),
+    CASE(test_async_connect_verify_and_release_report_results, ALWAYS),
+    CASE(test_async_release_of_pending_lock_fails_it_first, ALWAYS),
     {0},
 };

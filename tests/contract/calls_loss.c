@@ -55,7 +55,8 @@ static void revoke_lock(struct suite *suite) {
     const char *url = suite->fixture->url();
 
     if (suite->admin->break_lock) {
-        pawl_client *other = call_open(suite);
+        pawl_client *other;
+        assert_int_equal(pawl_open(url, NULL, &other, NULL), PAWL_OK);
         break_lock(other);
         pawl_close(other);
     } else if (strcmp(suite->fixture->scheme, "file") == 0) {
@@ -89,8 +90,24 @@ static void test_breaking_own_lock_is_reported_everywhere(void **state) {
     pawl_close(client);
 }
 
+static void test_async_release_reports_unnoticed_loss(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_lock *lock = acquire_async(client);
+
+    revoke_lock(*state);
+    assert_int_equal(pawl_release_async(lock, NULL), PAWL_OK);
+    pawl_event event = call_next_event(client, AWAIT_MS);
+    if (event.type == PAWL_EVENT_LOST) event = call_next_event(client, AWAIT_MS);
+    assert_int_equal(event.type, PAWL_EVENT_RELEASED);
+    assert_int_equal(event.code, PAWL_ELOST);
+
+    pawl_lock_unref(lock);
+    pawl_close(client);
+}
+
 const struct contract_case loss_cases[] = {
     CASE(test_loss_found_by_verify_is_reported_everywhere, ALWAYS),
     CASE(test_breaking_own_lock_is_reported_everywhere, BREAKABLE),
+    CASE(test_async_release_reports_unnoticed_loss, ALWAYS),
     {0},
 };

@@ -1,8 +1,7 @@
 /* Tests acquiring a lock while the service is down or unresponsive. The client retries until
  * wait_ms expires. It then reports a busy lock if its last request got a reply, and the connection
  * error otherwise. */
-#include "lab/harness/proxy.h"
-#include "tests/contract/calls.h"
+#include "tests/contract/network.h"
 #include "tests/lib/active_clock.h"
 #include "tests/lib/timing.h"
 #include <poll.h>
@@ -11,69 +10,28 @@
 #include <stdlib.h>
 #include <string.h>
 
-enum { MAX_PROXIES = 8 };
-
-/* One proxy stands between the client and each server of the URL. */
-static struct network {
-    struct proxy *proxies[MAX_PROXIES];
-    int n;
-    char url[512];
+static struct {
     atomic_int degraded_events;
     atomic_int waiting_events;
     bool freeze_on_wait; /* Freeze the proxies when the client finds the lock busy. */
-} network;
-
-static void cut_proxies(bool on) {
-    for (int i = 0; i < network.n; i++)
-        proxy_cut(network.proxies[i], on);
-}
-
-static void freeze_proxies(bool on) {
-    for (int i = 0; i < network.n; i++)
-        proxy_freeze(network.proxies[i], on);
-}
+} observer;
 
 static void observe_event(const pawl_event *event, const char *name, void *data) {
     (void)name;
     (void)data;
-    if (event->type == PAWL_EVENT_DEGRADED) atomic_fetch_add(&network.degraded_events, 1);
+    if (event->type == PAWL_EVENT_DEGRADED) atomic_fetch_add(&observer.degraded_events, 1);
     if (event->type != PAWL_EVENT_WAITING) return;
-    if (network.freeze_on_wait) freeze_proxies(true);
-    atomic_fetch_add(&network.waiting_events, 1);
+    if (observer.freeze_on_wait) network_freeze(true);
+    atomic_fetch_add(&observer.waiting_events, 1);
 }
 
 /* Opens a client that connects through the proxies. */
 static pawl_client *open_proxied(struct suite *suite) {
-    static const char host[] = "127.0.0.1:";
-    const char *from = suite->fixture->url();
-    const char *at;
     pawl_options options = PAWL_OPTIONS_INIT;
-    pawl_error error = PAWL_ERROR_INIT;
-    pawl_client *client = NULL;
-
-    memset(&network, 0, sizeof network);
-
-    for (; (at = strstr(from, host)) && network.n < MAX_PROXIES; from = at) {
-        at += strlen(host);
-        network.proxies[network.n] = proxy_start(atoi(at));
-        snprintf(network.url + strlen(network.url), sizeof network.url - strlen(network.url),
-                 "%.*s%d", (int)(at - from), from, proxy_port(network.proxies[network.n++]));
-        at += strspn(at, "0123456789");
-    }
-
-    snprintf(network.url + strlen(network.url), sizeof network.url - strlen(network.url), "%s",
-             from);
-
     options.ttl_ms = 5000;
     options.observe = observe_event;
-    if (pawl_open(network.url, &options, &client, &error)) fail_msg("pawl_open: %s", error.message);
-    return client;
-}
-
-static void close_proxied(pawl_client *client) {
-    pawl_close(client);
-    for (int i = 0; i < network.n; i++)
-        proxy_stop(network.proxies[i]);
+    memset(&observer, 0, sizeof observer);
+    return network_open(suite, &options);
 }
 
 static void initialize_service(struct suite *suite) {
@@ -97,18 +55,18 @@ static void test_acquire_waits_for_service_to_come_up(void **state) {
     pawl_client *proxied = open_proxied(suite);
     struct call_thread waiter = {.client = proxied, .name = "away", .wait_ms = 60000};
 
-    cut_proxies(true);
+    network_cut(true);
     call_thread_start(&waiter);
     int64_t deadline_ms = call_now_ms() + AWAIT_MS;
-    while (atomic_load(&network.degraded_events) < 2 && call_now_ms() < deadline_ms)
+    while (atomic_load(&observer.degraded_events) < 2 && call_now_ms() < deadline_ms)
         poll(NULL, 0, 5);
 
-    cut_proxies(false);
+    network_cut(false);
     call_thread_join(&waiter);
-    assert_true(network.degraded_events >= 2);
+    assert_true(observer.degraded_events >= 2);
     assert_int_equal(waiter.code, PAWL_OK);
     call_release(waiter.lock);
-    close_proxied(proxied);
+    network_close(proxied);
 }
 
 /* With a timeout, the call fails when it expires. Otherwise it fails immediately. */
@@ -118,12 +76,12 @@ static void test_unreachable_error_names_every_server(void **state) {
 
     initialize_service(suite);
     pawl_client *proxied = open_proxied(suite);
-    cut_proxies(true);
+    network_cut(true);
 
     for (int i = 0; i < 4; i++) {
         if (i == 3) {
-            cut_proxies(false);
-            freeze_proxies(true);
+            network_cut(false);
+            network_freeze(true);
         }
         pawl_error error = PAWL_ERROR_INIT;
         int64_t start = call_now_ms();
@@ -140,8 +98,8 @@ static void test_unreachable_error_names_every_server(void **state) {
         }
     }
 
-    freeze_proxies(false);
-    close_proxied(proxied);
+    network_freeze(false);
+    network_close(proxied);
 }
 
 /* The lock was busy a moment ago, so a request that is still in flight at the timeout does not mean
@@ -153,22 +111,22 @@ static void test_timeout_with_request_in_flight_reports_busy(void **state) {
     pawl_client *proxied = open_proxied(suite);
     pawl_lock *held = call_acquire(direct, "away", AWAIT_MS);
 
-    network.freeze_on_wait = true;
+    observer.freeze_on_wait = true;
     int64_t start = call_now_ms();
     int code = acquire_and_release(proxied, 500, &error);
 
     /* After a longer stall, the client is right to report the service as unreachable. */
     bool on_time = call_now_ms() - start < 950;
-    freeze_proxies(false);
+    network_freeze(false);
 
-    if (network.waiting_events && on_time && code != PAWL_ETIMEOUT)
+    if (observer.waiting_events && on_time && code != PAWL_ETIMEOUT)
         fail_msg("%d: %s", code, error.message);
     if (code == PAWL_ETIMEOUT) assert_non_null(strstr(error.message, "busy, held by"));
 
-    close_proxied(proxied);
+    network_close(proxied);
     call_release(held);
     pawl_close(direct);
-    skip_unless(network.waiting_events && on_time, "the machine was too slow to set up the case");
+    skip_unless(observer.waiting_events && on_time, "the machine was too slow to set up the case");
 }
 
 const struct contract_case outage_cases[] = {

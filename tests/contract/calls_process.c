@@ -107,6 +107,31 @@ static int use_early_in_child(void *data) {
     return code;
 }
 
+/* Each process waits for the other's lock, so they must not share an owner ID or a channel. */
+static int take_turns(void *data) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = AWAIT_MS;
+    int code = PAWL_OK;
+    for (int i = 0; i < 10 && code == PAWL_OK; i++) {
+        pawl_lock *lock;
+        code = pawl_acquire(data, "turns", &options, &lock, NULL);
+        poll(NULL, 0, 5);
+        if (code == PAWL_OK) code = pawl_release(lock, AWAIT_MS, NULL);
+    }
+    pawl_close(data);
+    return code;
+}
+
+static int fork_and_take_turns(void *data) {
+    pid_t pid = fork();
+    int code = take_turns(data);
+    if (pid == 0 || code) return code;
+
+    int status;
+    return waitpid(pid, &status, 0) == pid && WIFEXITED(status) ? WEXITSTATUS(status)
+                                                                : CHILD_KILLED;
+}
+
 static void test_forked_child_can_use_new_or_unused_client(void **state) {
     struct suite *suite = *state;
     pawl_client *client = call_open(suite);
@@ -117,6 +142,7 @@ static void test_forked_child_can_use_new_or_unused_client(void **state) {
 
     /* A client that was not used before the fork shares nothing with the parent. */
     assert_int_equal(run_in_child(use_early_in_child, unused), PAWL_OK);
+    assert_int_equal(run_in_child(fork_and_take_turns, unused), PAWL_OK);
 
     call_release(call_acquire(client, "before-fork", 0));
     pawl_close(unused);

@@ -131,6 +131,10 @@ extern const struct contract_case async_cases[];
 extern const struct contract_case process_cases[];
 extern const struct contract_case outage_cases[];
 extern const struct contract_case loss_cases[];
+extern const struct contract_case handle_cases[];
+extern const struct contract_case interrupt_cases[];
+extern const struct contract_case load_cases[];
+extern const struct contract_case backlog_cases[];
 
 /* The lists that this program runs. Both backend_suite.c and calls.c define them. */
 extern const struct contract_case *const contract_lists[];

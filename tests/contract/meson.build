@@ -7,7 +7,8 @@ contract_deps = [internal_dep, server_dep, test_support_dep, cmocka]
 contract = executable('contract', 'backend_suite.c', 'basic.c', 'wait.c', 'limits.c', 'pipeline.c',
     include_directories: test_inc, link_whole: contract_common, dependencies: contract_deps)
 calls = executable('calls', 'calls.c', 'calls_arguments.c', 'calls_async.c', 'calls_process.c',
-    'calls_outage.c', 'calls_loss.c', include_directories: test_inc, link_whole: contract_common,
+    'calls_outage.c', 'calls_loss.c', 'calls_handles.c', 'calls_interrupt.c', 'calls_load.c',
+    'calls_backlog.c', 'network.c', include_directories: test_inc, link_whole: contract_common,
     dependencies: contract_deps)
 contract_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
 
@@ -27,7 +28,7 @@ endif
 foreach name, module : contract_modules
   test('contract-' + name, contract, args: [name] + module, suite: 'contract', protocol: 'tap',
       env: contract_env, timeout: 300)
-  if name not in ['fault', 'leased', 'minimal'] # These wrappers have no URL scheme.
+  if name not in ['fault', 'leased'] # The simulation runs the core on these.
     test('calls-' + name, calls, args: [name] + module, suite: 'contract', protocol: 'tap',
         env: contract_env, timeout: 300)
   endif
