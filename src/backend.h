@@ -223,6 +223,7 @@ struct backend_caps {
     int renew_batch;         /* maximum number of leases per renew call */
     int max_calls_per_conn;  /* maximum number of calls in flight, or 0 for the core's default */
     int max_grants_per_conn; /* with session operations; includes acquires in flight */
+    int max_waiters;         /* with session operations; further waiters poll; 0 means no limit */
     int64_t ttl_min_ms;
     int64_t ttl_max_ms;
 };

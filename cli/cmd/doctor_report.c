@@ -2,6 +2,7 @@
  * guarantees summarize docs/guarantees.md. */
 #include "base/url.h"
 #include "cli/cmd/doctor.h"
+#include "os/clock.h"
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -192,7 +193,9 @@ void doctor_print_guarantees(const char *backend, const struct findings *finding
 
 void doctor_format_cost(const char *backend, int64_t ttl_ms, char ret[DOCTOR_TEXT_SIZE]) {
     char interval[FORMAT_SIZE];
-    format_duration_option(ttl_ms / 3, interval, sizeof interval);
+    bool pings = strcmp(backend, "postgresql") == 0;
+    format_duration_option(pings ? min_i64(ttl_ms / 6, 5000) : ttl_ms / 3, interval,
+                           sizeof interval);
 
     *ret = 0;
     if (strcmp(backend, "file") == 0)

@@ -388,6 +388,20 @@ static void submit(pawl_lock *lock, const struct request_ops *ops, enum request_
     lock_submit(lock, ops, class, attempt->deadline_ns);
 }
 
+/* Each request in the queue of a session backend occupies a connection. Further requests poll. */
+static void limit_waiting_sessions(pawl_lock *lock) {
+    pawl_client *client = lock->client;
+    int limit = client->service.caps.max_waiters;
+    if (limit == 0 || lock->has_wait_slot || !should_queue(lock)) return;
+
+    if (client->n_wait_slots < limit) {
+        client->n_wait_slots++;
+        lock->has_wait_slot = true;
+    } else {
+        lock->attempt.must_poll = true;
+    }
+}
+
 static void send_next_request(pawl_lock *lock, int64_t now_ns) {
     struct attempt *attempt = &lock->attempt;
     attempt->retry_at_ns = now_ns;
@@ -409,6 +423,7 @@ static void send_next_request(pawl_lock *lock, int64_t now_ns) {
     if (!attach_lease(lock)) {
         fail_with(lock, PAWL_EINTERNAL, "out of memory");
     } else if (lease_is_ready(lock->member.lease)) {
+        limit_waiting_sessions(lock);
         bool blocks_session = lock->client->service.ops->session && should_queue(lock);
         submit(lock, &acquire_ops, blocks_session ? CLASS_WAIT : CLASS_ACQUIRE);
     } else if (!lock->member.lease->preparing) {

@@ -101,11 +101,17 @@ static void free_request(pawl_lock *lock, bool forked) {
     lock->request.priv = NULL;
 }
 
+static void free_wait_slot(pawl_lock *lock) {
+    if (lock->has_wait_slot) lock->client->n_wait_slots--;
+    lock->has_wait_slot = false;
+}
+
 void lock_end_attempt(pawl_lock *lock) {
     pawl_client *client = lock->client;
     assert(lock->io.state == REQUEST_IDLE && lock->n_readers == 0);
     free_grant(lock, false);
     free_request(lock, false);
+    free_wait_slot(lock);
 
     /* An indeterminate request can still arrive at any time. It could create an orphaned grant, or
      * delete the next key in this slot. Neither matters once new locks use another lease. */
@@ -407,6 +413,7 @@ static void set_state(pawl_lock *lock, enum lock_state state) {
 void lock_mark_held(pawl_lock *lock, int64_t now_ns) {
     assert(lock->grant_state == GRANT_ACTIVE);
     stats_count_grant(&lock->stats, lock->attempt.started_ns, now_ns);
+    free_wait_slot(lock);
     lock->was_held = true;
     lock->valid_until_ns = compute_deadline(lock);
 

@@ -68,6 +68,7 @@ struct pawl_lock {
     bool maybe_released;    /* a release request was indeterminate */
     bool session_degraded;  /* PAWL_EVENT_DEGRADED has reported an overdue ping */
     atomic_bool was_held;   /* any thread may read grant.token */
+    bool has_wait_slot;     /* counts towards caps.max_waiters */
     const char *lost_cause; /* static or part of pin.conn; NULL unless the lock was lost */
 
     /* INT64_MIN unless the lock is held. A thread that sees the deadline pass also stores that. */

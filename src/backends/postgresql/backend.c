@@ -18,7 +18,6 @@ void pg_close(struct backend *backend, bool forked) {
 
 enum op_result pg_open(const struct url *url, struct backend_caps *caps, struct backend **ret,
                        pawl_error *error) {
-    (void)caps;
     struct backend *backend = calloc(1, sizeof *backend);
     if (!backend) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -32,6 +31,8 @@ enum op_result pg_open(const struct url *url, struct backend_caps *caps, struct 
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
         goto fail;
     }
+
+    if (caps) caps->max_waiters = backend->max_waiters;
     *ret = backend;
     return OP_OK;
 

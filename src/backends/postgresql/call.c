@@ -2,6 +2,8 @@
 #include "backends/postgresql/errors.h"
 #include "backends/postgresql/postgresql.h"
 #include "base/token.h"
+#include <fcntl.h>
+#include <unistd.h>
 
 struct pg_call *pg_call_begin(struct backend_conn *conn, struct call *call,
                               const struct lock_request *request) {
@@ -55,12 +57,17 @@ bool pg_call_check_token(const struct backend_conn *conn, struct pg_call *state,
 void pg_call_grant(struct backend_conn *conn, struct pg_call *state) {
     if (pg_is_broken(conn)) return;
 
-    struct pg_grant *priv = malloc(sizeof *priv);
+    if (!conn->session && (conn->session = malloc(sizeof *conn->session)))
+        *conn->session =
+            (struct pg_session){.refcount = 1, .socket = PQsocket(conn->pq), .kept_socket = -1};
+
+    struct pg_grant *priv = conn->session ? malloc(sizeof *priv) : NULL;
     if (!priv) {
         pg_pipeline_fail(conn, "out of memory");
         return;
     }
-    *priv = (struct pg_grant){.key = state->key, .socket = PQsocket(conn->pq)};
+    *priv = (struct pg_grant){.key = state->key, .session = conn->session};
+    atomic_fetch_add(&conn->session->refcount, 1);
 
     struct lock_grant *grant = state->call->grant;
     grant->token = state->token;
@@ -79,16 +86,32 @@ void pg_call_abort_all(struct backend_conn *conn) {
     }
 }
 
+bool pg_session_keep_open(struct backend_conn *conn) {
+    if (!conn->session || atomic_load(&conn->session->refcount) == 1) return false;
+
+    conn->session->kept_socket = fcntl(PQsocket(conn->pq), F_DUPFD_CLOEXEC, STDERR_FILENO + 1);
+    return true;
+}
+
+void pg_session_unref(struct pg_session *session) {
+    if (!session || atomic_fetch_sub(&session->refcount, 1) > 1) return;
+
+    if (session->kept_socket >= 0) close(session->kept_socket);
+    free(session);
+}
+
 int pg_grant_fds(const struct lock_grant *grant, int *ret, int max) {
     const struct pg_grant *priv = grant->priv;
     if (max < 1) return 0;
 
-    *ret = priv->socket;
+    *ret = priv->session->socket;
     return 1;
 }
 
 void pg_grant_free(struct lock_grant *grant, bool forked) {
     (void)forked;
-    free(grant->priv);
+    struct pg_grant *priv = grant->priv;
+    pg_session_unref(priv->session);
+    free(priv);
     grant->priv = NULL;
 }

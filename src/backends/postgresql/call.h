@@ -2,6 +2,7 @@
 #ifndef PAWL_BACKENDS_POSTGRESQL_CALL_H
 #define PAWL_BACKENDS_POSTGRESQL_CALL_H
 #include "backends/postgresql/pipeline.h"
+#include <stdatomic.h>
 
 #define BUSY_RETRY_MS 50
 
@@ -15,10 +16,17 @@ struct pg_call {
     void (*after_unlock)(struct backend_conn *, struct pg_call *);
 };
 
+/* The part of a connection that lives as long as its grants. */
+struct pg_session {
+    atomic_int refcount;
+    int socket;      /* owned by libpq */
+    int kept_socket; /* a duplicate that outlives the connection, or -1 */
+};
+
 /* Stored in grant->priv. */
 struct pg_grant {
     int64_t key;
-    int socket;
+    struct pg_session *session;
     bool released; /* a second unlock could release another grant of the session */
 };
 
@@ -53,6 +61,14 @@ void pg_call_grant(struct backend_conn *conn, struct pg_call *state);
 
 /* Completes the calls of a connection that is being closed. */
 void pg_call_abort_all(struct backend_conn *conn);
+
+/* Keeps the socket of a connection that is being closed open while it has grants, and returns
+ * whether it has any. Their holders may still be working, so the server should not free the locks.
+ */
+bool pg_session_keep_open(struct backend_conn *conn);
+
+/* `session` may be NULL. */
+void pg_session_unref(struct pg_session *session);
 
 int pg_grant_fds(const struct lock_grant *grant, int *ret, int max);
 void pg_grant_free(struct lock_grant *grant, bool forked);

@@ -361,18 +361,21 @@ enum op_result pg_init(struct backend *backend, uint64_t floor, struct deadline 
     return status;
 }
 
+/* PQfinish sends a Terminate message, which would end a session that is still in use. */
+static void detach_socket(struct backend_conn *conn) {
+    int null_fd = open("/dev/null", O_RDWR | O_CLOEXEC);
+    if (null_fd < 0) return;
+
+    if (PQsocket(conn->pq) >= 0) dup2(null_fd, PQsocket(conn->pq));
+    close(null_fd);
+}
+
 void pg_disconnect(struct backend_conn *conn, enum close_mode mode) {
     bool forked = mode == CLOSE_FORKED;
-    int null_fd = forked ? open("/dev/null", O_RDWR | O_CLOEXEC) : -1;
-
-    /* PQfinish sends a Terminate message, which must not reach the parent's session. */
-    if (null_fd >= 0) {
-        if (PQsocket(conn->pq) >= 0) dup2(null_fd, PQsocket(conn->pq));
-        close(null_fd);
-    }
-
     if (!forked && conn->restore_sql && PQstatus(conn->pq) == CONNECTION_OK) restore_session(conn);
+    if (forked || pg_session_keep_open(conn)) detach_socket(conn);
     PQfinish(conn->pq);
+    pg_session_unref(conn->session);
     if (!forked) pg_call_abort_all(conn);
 
     pg_pipeline_detach_cancel(conn);

@@ -7,8 +7,6 @@
 #include "backends/postgresql/postgresql.h"
 #include "os/clock.h"
 
-#define OVERFLOW_RETRY_MS 1000 /* polling interval of the waiters beyond max_waiters */
-
 /* Finding a holder scans the server's lock table. Too many scans would delay the pings. */
 #define MAX_HOLDER_LOOKUPS 16
 
@@ -103,7 +101,7 @@ static void on_holder(struct backend_conn *conn, struct pg_query *query) {
 
 static void report_busy(struct backend_conn *conn, struct pg_call *state) {
     struct call *call = state->call;
-    call->busy.retry_after_ms = call->queue ? OVERFLOW_RETRY_MS : BUSY_RETRY_MS;
+    call->busy.retry_after_ms = BUSY_RETRY_MS;
 
     /* Finding the holder costs several times as much as locking, so a waiter defers it until its
      * first slice ends. */
@@ -182,7 +180,9 @@ void pg_lock_acquire(struct backend_conn *conn, struct call *call) {
         finish_failed(conn, state);
     else if (call->request->pinned_conn == conn)
         pg_wait_resume(conn, state);
-    else if (!call->queue || !pg_wait_start(conn, state))
+    else if (call->queue && pg_held_is_empty(&conn->held) && pg_pipeline_is_idle(conn))
+        pg_wait_start(conn, state);
+    else
         send_in_mode(conn, state, STATEMENT_TRY, on_try);
 }
 

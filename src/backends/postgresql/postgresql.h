@@ -41,7 +41,6 @@ struct backend {
     atomic_int last_address;
     atomic_bool selftest_passed;
     atomic_bool pool_mode_checked;
-    atomic_int waiter_count; /* requests in the server's queue */
 };
 
 struct backend_conn {
@@ -55,6 +54,7 @@ struct backend_conn {
     struct pg_query blocking_query;
     LIST_OF(call) calls;
     struct pg_held held;
+    struct pg_session *session; /* NULL until the first grant */
     struct pg_wait wait;
     int holder_lookups; /* in flight */
 };

@@ -18,9 +18,6 @@ static void clear_steps(struct pg_wait *wait) {
 }
 
 void pg_wait_reset(struct backend_conn *conn) {
-    if (!conn->wait.active) return;
-
-    atomic_fetch_sub(&conn->backend->waiter_count, 1);
     clear_steps(&conn->wait);
     conn->wait = (struct pg_wait){0};
 }
@@ -177,15 +174,8 @@ static void on_slice(struct backend_conn *conn, struct pg_query *last) {
 
 /* --- operations --- */
 
-bool pg_wait_start(struct backend_conn *conn, struct pg_call *state) {
-    assert(!conn->wait.active);
-    if (!pg_held_is_empty(&conn->held) || !pg_pipeline_is_idle(conn)) return false;
-    if (atomic_fetch_add(&conn->backend->waiter_count, 1) >= conn->backend->max_waiters) {
-        atomic_fetch_sub(&conn->backend->waiter_count, 1);
-        return false;
-    }
-
-    conn->wait.active = true;
+void pg_wait_start(struct backend_conn *conn, struct pg_call *state) {
+    assert(pg_held_is_empty(&conn->held));
     conn->wait.caller = state;
     state->call->request->pinned_conn = conn;
 
@@ -193,7 +183,6 @@ bool pg_wait_start(struct backend_conn *conn, struct pg_call *state) {
     pg_pipeline_detach_cancel(conn);
     send_slice(conn, false);
     pg_pipeline_flush(conn, NULL);
-    return true;
 }
 
 void pg_wait_resume(struct backend_conn *conn, struct pg_call *state) {

@@ -23,7 +23,6 @@ enum {
 };
 
 struct pg_wait {
-    bool active;
     bool in_slice;
     bool cancelling;
     bool closed_gate;
@@ -35,8 +34,7 @@ struct pg_wait {
     struct pg_query steps[SLICE_STEP_COUNT];
 };
 
-/* Returns false, without completing the call, if the client already has max_waiters. */
-bool pg_wait_start(struct backend_conn *conn, struct pg_call *state);
+void pg_wait_start(struct backend_conn *conn, struct pg_call *state);
 
 /* Continues the wait when the socket is readable or the reply to the slice is overdue. */
 void pg_wait_resume(struct backend_conn *conn, struct pg_call *state);

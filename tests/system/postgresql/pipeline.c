@@ -12,7 +12,7 @@
 
 #include <cmocka.h>
 
-enum { BURST = 64, LONG_TTL_MS = 120000 };
+enum { BURST = 64, LONG_TTL_MS = 120000, LONG_WAIT_MS = 120000 };
 
 static struct proxy *proxy;
 static PGconn *admin;
@@ -55,7 +55,7 @@ static void start_burst(pawl_client *client, struct attempt attempts[BURST]) {
     for (int i = 0; i < BURST; i++) {
         char name[16];
         snprintf(name, sizeof name, "burst%d", i);
-        start(client, name, PAWL_FOREVER, &attempts[i]);
+        start(client, name, LONG_WAIT_MS, &attempts[i]);
     }
 }
 
@@ -93,7 +93,7 @@ static void test_a_failed_statement_does_not_affect_its_batch(void **state) {
     for (int i = 0; i < BURST; i++) {
         char name[32];
         snprintf(name, sizeof name, "%d%s", i, i % 8 == 7 ? "\xe2\x82\xac" : "");
-        start(client, name, PAWL_FOREVER, &attempts[i]);
+        start(client, name, LONG_WAIT_MS, &attempts[i]);
     }
     proxy_freeze(proxy, false);
 

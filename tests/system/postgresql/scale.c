@@ -222,8 +222,8 @@ static void *acquire_and_release(void *data) {
 static bool within_connection_limit(void *unused) {
     (void)unused;
 
-    /* Each client has up to 8 connections for other requests, and the blocker has one. */
-    return count_pawl_connections() <= CLIENTS * (WAITERS + 8) + 1;
+    /* Each client has up to 9 connections for other requests, and the blocker has one. */
+    return count_pawl_connections() <= CLIENTS * (WAITERS + 9) + 1;
 }
 
 static void test_waiting_threads_use_a_bounded_number_of_connections(void **state) {

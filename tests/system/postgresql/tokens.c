@@ -122,6 +122,21 @@ static void test_a_grant_issues_one_token_and_a_busy_lock_none(void **state) {
     PQfinish(holder);
 }
 
+/* Runs the statements of one slice. `key` is a number or a pair with a comma. */
+static char *wait_without_token(PGconn *conn, const char *key, bool shared) {
+    struct backend backend = {.key_mode = strchr(key, ',') ? KEY_INT4X2 : KEY_INT8};
+    assert_true(pg_statements_build(&backend));
+    sql_exec(conn, "DEALLOCATE ALL; PREPARE held AS %s",
+             backend.sql[statement_for_mode(STATEMENT_HELD, shared)]);
+    sql_exec(conn, "SET pawl.wait = '%d,50,%s'", shared, key);
+    free(sql_value(conn, backend.sql[STATEMENT_WAIT_TOKENLESS]));
+    pg_statements_free(&backend);
+
+    char sql[64];
+    snprintf(sql, sizeof sql, "EXECUTE held(%s)", key);
+    return sql_value(conn, sql);
+}
+
 /* The wait must not mistake another key, or the same key in the other mode, for its grant. */
 static void test_a_tokenless_wait_reports_only_the_requested_lock(void **state) {
     (void)state;
@@ -133,18 +148,16 @@ static void test_a_tokenless_wait_reports_only_the_requested_lock(void **state) 
             sql_exec(conn, "SELECT pg_advisory_lock_shared(4711), pg_advisory_lock(4712), "
                            "pg_advisory_lock(0, 7)");
             sql_exec(holder, "SELECT pg_advisory_lock(%s)", keys[i]);
-            sql_exec(conn, "SET pawl.wait = '%d,50,%s'", shared, keys[i]);
-            char *token = sql_value(conn, pawl_wait_tokenless_sql);
+            char *token = wait_without_token(conn, keys[i], shared);
             assert_string_equal(token, "");
             free(token);
 
             sql_exec(holder, "SELECT pg_advisory_unlock_all()");
-            token = sql_value(conn, pawl_wait_tokenless_sql);
+            token = wait_without_token(conn, keys[i], shared);
             assert_string_equal(token, "0");
             free(token);
-            sql_exec(conn, "SET pawl.wait = '%d,50,%s'", !shared, keys[i]);
             sql_exec(holder, "SELECT pg_try_advisory_lock_shared(%s)", keys[i]);
-            token = sql_value(conn, pawl_wait_tokenless_sql);
+            token = wait_without_token(conn, keys[i], !shared);
 
             /* Upgrading a shared lock blocks on the other reader. Adding a shared lock to an
              * exclusive one succeeds. */
