@@ -1,8 +1,8 @@
 /* pawl demo: shows a write by a stale lock holder, once with a guard and once without.
  *
  * With -u, each worker is a process, and worker 1 is paused with SIGSTOP while it holds the lock.
- * Otherwise both workers are mem: clients in this process. max_hold_ms then stops the renewals of
- * worker 1 to simulate the pause. */
+ * Otherwise both workers are mem: clients in this process. max_hold_ms then ends the lock of
+ * worker 1 to simulate its expiry. */
 #include "cli/cmd/commands.h"
 #include "cli/common/open.h"
 #include "os/clock.h"
@@ -303,7 +303,7 @@ static int run_timeline(struct demo *demo, struct worker *first, struct worker *
     const struct timing *timing = &demo->timing;
     demo->start_ns = clock_now_ns();
     struct task task = {.kind = TASK_ACQUIRE, .ttl_ms = timing->lease_1_ms};
-    if (!demo->use_processes) task.max_hold_ms = timing->lease_1_ms / 4;
+    if (!demo->use_processes) task.max_hold_ms = timing->lease_1_ms;
     struct result result = worker_request(first, task);
     if (result.code) return report_failure(&result, first->name);
 

@@ -59,7 +59,7 @@ struct hold {
     int64_t token;
     int64_t start_ns;
     int64_t held_since_ns;
-    int observer_fds[2]; /* a socket pair that carries events from the observer to the loop */
+    char last_error[512]; /* from the last PAWL_EVENT_DEGRADED */
     int signal_fd;
     int input_fd;
 
@@ -241,43 +241,38 @@ static void end_hold(struct hold *hold, int signal, const char *reason) {
 
 /* --- event loop --- */
 
-/* May run in any thread and must not block, so it drops the event if the socket is full. */
-static void observe(const pawl_event *event, const char *name, void *data) {
-    const struct hold *hold = data;
-    (void)name;
-    if (event->type == PAWL_EVENT_WAITING || event->type == PAWL_EVENT_DEGRADED ||
-        event->type == PAWL_EVENT_RECOVERED || event->type == PAWL_EVENT_WARNING)
-        send(hold->observer_fds[1], event, sizeof *event, MSG_DONTWAIT | MSG_NOSIGNAL);
+static void report_progress_event(struct hold *hold, const char *name, int code, const char *text) {
+    hold->input_from_ns = 0;
+    emit_event(hold, name, code, text);
+    log_verbose(hold->name, "%s: %s", name, text);
 }
 
-static const char *event_name(const pawl_event *event) {
+static void handle_progress(struct hold *hold, const pawl_event *event) {
+    char holder[HOLDER_INFO_SIZE];
+    char text[sizeof event->message];
+
     switch (event->type) {
     case PAWL_EVENT_WAITING:
-        return "waiting";
+        holder_info_describe(event->message, holder, sizeof holder);
+        snprintf(text, sizeof text, "held by %s", holder);
+        report_progress_event(hold, "waiting", PAWL_OK, text);
+        break;
     case PAWL_EVENT_DEGRADED:
-        return "doubt";
+        hold->run_result.renewal_failures += hold->token != 0;
+        snprintf(hold->last_error, sizeof hold->last_error, "%s", event->message);
+        report_progress_event(hold, "doubt", event->code, event->message);
+        break;
+    case PAWL_EVENT_RECOVERED:
+        if (hold->run_result.renewal_failures == 1)
+            log_warning(hold->name, RENEWAL_RECOVERED_FORMAT, hold->last_error);
+        report_progress_event(hold, "doubt_over", PAWL_OK, "");
+        break;
     case PAWL_EVENT_WARNING:
-        return "remark";
+        emit_event(hold, "remark", PAWL_OK, event->message);
+        log_warning(hold->name, "%s", event->message);
+        break;
     default:
-        return "doubt_over";
-    }
-}
-
-static void emit_observed_events(struct hold *hold) {
-    pawl_event event;
-    char holder[HOLDER_INFO_SIZE];
-    while (recv(hold->observer_fds[0], &event, sizeof event, MSG_DONTWAIT) == sizeof event) {
-        const char *name = event_name(&event);
-        hold->input_from_ns = 0;
-        if (event.type == PAWL_EVENT_WAITING) {
-            holder_info_describe(event.message, holder, sizeof holder);
-            snprintf(event.message, sizeof event.message, "held by %s", holder);
-        }
-        emit_event(hold, name, event.type == PAWL_EVENT_WAITING ? 0 : event.code, event.message);
-        if (event.type == PAWL_EVENT_WARNING)
-            log_warning(hold->name, "%s", event.message);
-        else
-            log_verbose(hold->name, "%s: %s", name, event.message);
+        break;
     }
 }
 
@@ -292,6 +287,8 @@ static void handle_events(struct hold *hold) {
                            *event.message ? event.message : pawl_strerror(event.code));
         } else if (event.type == PAWL_EVENT_LOST) {
             handle_loss(hold, event.reason, event.message);
+        } else {
+            handle_progress(hold, &event);
         }
     }
 }
@@ -317,7 +314,7 @@ static void handle_signal(struct hold *hold) {
 }
 
 static void run_event_loop(struct hold *hold) {
-    enum { EVENTS, OBSERVED, SIGNAL, INPUT, PARENT, LISTENER, N_FDS };
+    enum { EVENTS, SIGNAL, INPUT, PARENT, LISTENER, N_FDS };
     int event_fd = pawl_event_fd(hold->client);
     if (event_fd < 0) {
         handle_failure(hold, PAWL_EINTERNAL, "out of descriptors");
@@ -330,7 +327,6 @@ static void run_event_loop(struct hold *hold) {
         bool poll_input = now >= hold->input_from_ns;
         struct pollfd poll_fds[N_FDS] = {
             {.fd = event_fd, .events = POLLIN},
-            {.fd = hold->observer_fds[0], .events = POLLIN},
             {.fd = hold->signal_fd, .events = POLLIN},
             {.fd = poll_input ? hold->input_fd : -1, .events = POLLIN},
             {.fd = hold->parent_fd, .events = 0}, /* POLLERR if the parent exits */
@@ -339,7 +335,6 @@ static void run_event_loop(struct hold *hold) {
         int timeout_ms = clock_poll_ms(now, poll_input ? INT64_MAX : hold->input_from_ns);
         if (poll(poll_fds, N_FDS, timeout_ms) < 0) continue;
 
-        emit_observed_events(hold);
         if (poll_fds[EVENTS].revents) handle_events(hold);
         if (!hold->done && poll_fds[SIGNAL].revents) handle_signal(hold);
         if (!hold->done && poll_fds[INPUT].revents) read_input(hold);
@@ -377,17 +372,15 @@ static int set_up(struct hold *hold) {
     signal(SIGTTIN, SIG_IGN);
 
     hold->signal_fd = signalfd(-1, &set, SFD_CLOEXEC | SFD_NONBLOCK);
-    if (hold->signal_fd < 0 ||
-        socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, hold->observer_fds))
+    if (hold->signal_fd < 0)
         return log_error(EXIT_FAILED, hold->name, "out of descriptors: %s", strerror(errno));
     return 0;
 }
 
-static int open_observed_client(struct hold *hold) {
+static int open_hold_client(struct hold *hold) {
     pawl_options options;
     make_client_options(&hold->common, &options);
-    options.observe = observe;
-    options.observe_data = hold;
+    options.flags |= PAWL_ALL_EVENTS;
     return open_client_with(&hold->common, &options, hold->name, &hold->client);
 }
 
@@ -404,7 +397,7 @@ static int run_hold(struct hold *hold) {
     pawl_error error = PAWL_ERROR_INIT;
     hold->start_ns = clock_now_ns();
     int code = set_up(hold);
-    if (code == 0) code = open_observed_client(hold);
+    if (code == 0) code = open_hold_client(hold);
     if (code) return code;
     if (pawl_acquire_async(hold->client, hold->name, &hold->acquire, NULL, &hold->lock, &error))
         handle_failure(hold, error.code, error.message);

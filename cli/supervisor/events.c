@@ -10,28 +10,51 @@
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static char last_error[512];
 static char warning[512];
+static bool granted;
+static int renewal_failures;
 static atomic_bool lost;
 static atomic_int reason;
 
 void events_observe(const pawl_event *event, const char *name, void *data) {
     (void)name;
     (void)data;
-    if (event->type == PAWL_EVENT_WAITING || event->type == PAWL_EVENT_RENEWED) return;
-
     pthread_mutex_lock(&mutex);
-    if (event->type == PAWL_EVENT_RECOVERED || event->type == PAWL_EVENT_GRANTED)
-        *last_error = 0;
-    else if (event->type == PAWL_EVENT_WARNING)
-        snprintf(warning, sizeof warning, "%s", event->message);
-    else if ((event->type == PAWL_EVENT_DEGRADED || event->type == PAWL_EVENT_LOST) &&
-             *event->message)
-        snprintf(last_error, sizeof last_error, "%s", event->message);
-    if (event->type == PAWL_EVENT_LOST) {
-        atomic_store(&reason, event->reason);
-        lost = true;
-    }
 
+    switch (event->type) {
+    case PAWL_EVENT_GRANTED:
+        granted = true;
+        *last_error = 0;
+        break;
+    case PAWL_EVENT_RELEASED:
+        granted = false;
+        break;
+    case PAWL_EVENT_DEGRADED:
+        renewal_failures += granted;
+        if (!lost) snprintf(last_error, sizeof last_error, "%s", event->message);
+        break;
+    case PAWL_EVENT_RECOVERED:
+        if (granted && renewal_failures == 1)
+            snprintf(warning, sizeof warning, RENEWAL_RECOVERED_FORMAT, last_error);
+        if (!lost) *last_error = 0;
+        break;
+    case PAWL_EVENT_WARNING:
+        snprintf(warning, sizeof warning, "%s", event->message);
+        break;
+    case PAWL_EVENT_LOST:
+        snprintf(last_error, sizeof last_error, "%s", event->message);
+        reason = event->reason;
+        lost = true;
+        break;
+    default:
+        break;
+    }
     pthread_mutex_unlock(&mutex);
+}
+
+void events_fetch_loss(pawl_client *client) {
+    pawl_event event = PAWL_EVENT_INIT;
+    while (!lost && pawl_next_event(client, &event))
+        events_observe(&event, NULL, NULL);
 }
 
 int events_lost_reason(int fallback) {
@@ -49,6 +72,7 @@ void events_report_warning(const struct supervisor *self) {
     pthread_mutex_lock(&mutex);
     memcpy(text, warning, sizeof text);
     *warning = 0;
+    self->shared->result.renewal_failures = renewal_failures;
     pthread_mutex_unlock(&mutex);
 
     if (*text) report_warning(self->run, text);

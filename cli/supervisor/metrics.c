@@ -136,7 +136,7 @@ static void add_run(struct metrics_file *metrics, const struct run_result *resul
     struct metrics_class *class = metrics_class(&metrics->counters, metrics->class);
     bool granted = result->token != 0;
     if (result->outcome == OUTCOME_NOT_ACQUIRED &&
-        result->code > PAWL_EINTERNAL) { /* --seal was refused */
+        result->code >= PAWL_GSTALE) { /* --seal was refused */
         granted = true;
         class->stale += result->code == PAWL_GSTALE;
     }
@@ -148,6 +148,7 @@ static void add_run(struct metrics_file *metrics, const struct run_result *resul
     }
 
     metrics_acquired(class, PAWL_OK);
+    class->renewal_failures += (uint64_t)result->renewal_failures;
     metrics_observe(&class->acquisition, result->waited_ms * 1000);
     metrics_observe(&class->held, result->held_ms * 1000);
     if (result->outcome == OUTCOME_LOST ||

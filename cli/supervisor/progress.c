@@ -119,7 +119,7 @@ void progress_describe_holder(pawl_client *client, struct run *run, int code) {
 static int append_successor(const pawl_entry *entry, void *data) {
     struct run_result *result = data;
     size_t used = strlen(result->text);
-    if (!entry->held) return 0;
+    if (!entry->held || entry->token == result->token) return 0;
     if (!entry->command && !entry->pid) {
         snprintf(result->text + used, sizeof result->text - used, "; now held by another program");
         return 1;
@@ -135,8 +135,7 @@ static int append_successor(const pawl_entry *entry, void *data) {
 
 void progress_describe_successor(pawl_client *client, const struct run *run) {
     struct run_result *result = &run->shared->result;
-    const char *last = strstr(result->text, "this client as the holder");
-    if (last && !last[strlen("this client as the holder")])
+    if (result->lost_reason == PAWL_LOST_REVOKED)
         pawl_inspect(client, run->options.name, INSPECT_TIMEOUT_MS, append_successor, result, NULL);
 }
 

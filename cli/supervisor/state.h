@@ -78,10 +78,14 @@ struct run_result {
     pid_t survivor_pid;      /* a running process that could not be killed, or 0 */
     char left_behind[256];   /* names the descendants that were left running */
 
+    int renewal_failures;     /* how often renewals started to fail */
     int64_t min_remaining_ms; /* the lowest remaining lease time, or INT64_MAX without a lease */
     int64_t timer_delay_ms;   /* the longest timer delay while the supervisor was running */
     int64_t stopped_ms;       /* the longest timer delay while the supervisor was stopped */
 };
+
+/* Printed once per run. If the retries fail too, the message about the loss gives the cause. */
+#define RENEWAL_RECOVERED_FORMAT "a renewal failed, but a retry kept the lock: %.400s"
 
 /* The shared mapping. Times are CLOCK_BOOTTIME nanoseconds. */
 struct run_shared {

@@ -75,6 +75,7 @@ static bool publish_deadline(struct supervisor *self) {
     int64_t now = clock_now_ns();
     int64_t remaining_ms = self->lock ? pawl_assured_ms(self->lock) : PAWL_FOREVER;
     bool held = still_held(self);
+    if (!held) events_fetch_loss(self->client);
     if (held) atomic_store(&self->shared->safe_ns, clock_after_ms(now, remaining_ms));
     if (held && remaining_ms != PAWL_FOREVER)
         self->shared->result.min_remaining_ms =

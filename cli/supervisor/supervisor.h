@@ -34,6 +34,9 @@ struct supervisor {
 /* The library's event callback. It saves the state that the functions below read. */
 pawl_observer events_observe;
 
+/* Records the reason of a loss that pawl_check has reported. The observer may not have it yet. */
+void events_fetch_loss(pawl_client *client);
+
 /* Copies the latest reason for a failed request or a loss. It is empty after a recovery. */
 void events_last_error(char *ret, size_t size);
 
@@ -43,7 +46,7 @@ int events_lost_reason(int fallback);
 /* Prints a pending warning. With -v, also logs when renewals start to fail or recover. */
 void events_report(struct supervisor *self);
 
-/* Prints the library's pending warning, if there is one. */
+/* Prints the library's pending warning, if there is one, and records the failed renewals. */
 void events_report_warning(const struct supervisor *self);
 
 /* Records how late the timer fired. */
