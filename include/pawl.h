@@ -117,9 +117,10 @@ typedef struct {
 #define PAWL_EVENT_INIT                                                                            \
     { sizeof(pawl_event), 0, 0, NULL, NULL, 0, "", 0 }
 
-/* Receives every lock event as it happens, for logging and metrics. `name` is the lock name, and
- * `data` is pawl_options.observe_data. The callback can run in any thread and must not block or
- * call pawl. `event` and `name` are valid only during the call. */
+/* Receives the events of each lock in order, for logging and metrics. `name` is the lock name, and
+ * `data` is pawl_options.observe_data. The callback can run in several threads at once, and must
+ * not block or call pawl. It runs just after the change, without any mutex of the library, and does
+ * not receive VERIFIED, CONNECTED or CLOSED. `event` and `name` are valid only during the call. */
 typedef void pawl_observer(const pawl_event *event, const char *name, void *data);
 
 /* Makes pawl_next_event return informational events too, such as PAWL_EVENT_DEGRADED. */
@@ -303,8 +304,8 @@ int pawl_event_fd(pawl_client *client);
  *
  * The queue receives the results of background operations, and PAWL_EVENT_LOST for every lock. With
  * PAWL_ALL_EVENTS it also receives the other types, and merges unread repetitions. Dropping the
- * last reference to a lock discards its events. ret_event->lock stays valid until the next call on
- * this client, even if another thread drops that reference.
+ * last reference to a lock discards its events. ret_event->lock stays valid until the next
+ * pawl_next_event on this client, even if another thread drops that reference.
  *
  * A lock that is lost before its PAWL_EVENT_GRANTED is read still delivers that event, followed by
  * PAWL_EVENT_LOST. Call pawl_check before starting work. */

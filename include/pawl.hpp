@@ -1,6 +1,5 @@
 /* pawl.hpp: pawl.h and pawl_guard.h for C++11. Locks are released when they go out of scope, and
- * errors are thrown as pawl::error. Header only; link with -lpawl. A lock must not outlive its
- * client.
+ * errors are thrown as pawl::error. Header only; link with -lpawl.
  *
  *     pawl::client client("file:/srv/locks");
  *     pawl::lock lock(client, "acct");                       // waits; throws pawl::error
@@ -33,7 +32,8 @@ struct call_status : pawl_error {
 };
 } // namespace detail
 
-/* Owns a pawl_client. Threads may share it. The destructor calls pawl_close. */
+/* Owns a reference to a pawl_client. Threads may share it. The connections close when this object
+ * and all its locks are gone. */
 class client {
   public:
     /* Opens a client for `url`. Throws the errors of pawl_open. */
@@ -42,10 +42,14 @@ class client {
         status.throw_if_failed(pawl_open(url.c_str(), options, &handle, &status));
     }
     ~client() {
-        pawl_close(handle);
+        pawl_client_unref(handle);
     }
     client(const client &) = delete;
     client &operator=(const client &) = delete;
+    /* Reports all locks as lost and releases them. See pawl_shutdown. */
+    void shutdown() {
+        pawl_shutdown(handle);
+    }
     /* Returns the C handle, which this object still owns. */
     pawl_client *get() const {
         return handle;

@@ -34,6 +34,11 @@ struct conn *conn_new(const struct service *service, struct scheduler *scheduler
     return conn;
 }
 
+void conn_free(struct conn *conn) {
+    free(conn->spare_flight);
+    free(conn);
+}
+
 static void refresh_wait_set(struct conn *conn) {
     const struct conn_ops *ops = conn->service->ops->conn;
     if (!ops->wait_set) return;
@@ -63,10 +68,21 @@ void conn_start_connect(struct conn *conn, int64_t deadline_ns) {
 
 /* --- calls --- */
 
+static struct flight_storage *new_flight(struct conn *conn) {
+    size_t size = sizeof(struct flight_storage) + conn->service->ops->call_state_size;
+    void *storage = conn->spare_flight ? conn->spare_flight : malloc(size);
+    conn->spare_flight = NULL;
+    return storage ? memset(storage, 0, size) : NULL;
+}
+
+void conn_free_flight(struct conn *conn, struct flight *flight) {
+    free(conn->spare_flight);
+    conn->spare_flight = flight;
+}
+
 bool conn_add_request(struct conn *conn, struct request *request, int64_t deadline_ns,
                       int64_t now_ns) {
-    struct flight_storage *storage =
-        calloc(1, sizeof *storage + conn->service->ops->call_state_size);
+    struct flight_storage *storage = new_flight(conn);
     if (!storage) return false;
 
     if (!conn_is_in_use(conn) && now_ns - conn->progress_ns > IDLE_CHECK_NS) {
@@ -118,6 +134,7 @@ struct flight *conn_next_completed(struct conn *conn, int64_t now_ns) {
     conn->n_abandoned -= flight->abandoned;
     conn->n_acquires -= flight->request->class == CLASS_ACQUIRE;
     conn->used = true;
+    conn->had_indeterminate |= call->result == OP_INDETERMINATE;
 
     if (!request_completed(call->result)) {
         supply_error(conn, &call->error);
@@ -225,7 +242,8 @@ void conn_exchange(struct conn *conn, int64_t now_ns) {
 }
 
 void conn_disconnect(struct conn *conn) {
-    enum close_mode mode = conn->n_flights > 0 ? CLOSE_ABORT : CLOSE_NORMAL;
+    enum close_mode mode =
+        conn->n_flights > 0 || conn->had_indeterminate ? CLOSE_ABORT : CLOSE_NORMAL;
     const char *cause = conn->error.message;
 
     conn->state = CONN_STATE_CLOSED;

@@ -39,9 +39,10 @@ struct conn {
     bool short_connect; /* a request's deadline has shortened the connect timeout */
     pawl_error error;   /* why the connection is not open */
 
-    struct request_queue bound; /* queued requests that need this connection */
-    LIST_OF(flight) flights;    /* oldest first */
-    struct call_list outbox;    /* calls that have not been submitted */
+    struct request_queue bound;  /* queued requests that need this connection */
+    LIST_OF(flight) flights;     /* oldest first */
+    struct call_list outbox;     /* calls that have not been submitted */
+    struct flight *spare_flight; /* lets a release proceed when memory is exhausted */
     int n_flights;
     int n_abandoned;
     int n_acquires;
@@ -51,7 +52,8 @@ struct conn {
     bool overdue;        /* has delayed a renewal, and gets no requests until it replies */
     bool must_check;     /* read before the next write, because the server may have hung up */
     bool must_close;
-    bool in_io; /* the driver is inside the backend */
+    bool had_indeterminate; /* a request may still be in the send buffer */
+    bool in_io;             /* the driver is inside the backend */
 
     /* Only the driver uses these fields. */
     struct wait_set wait_set;
@@ -74,6 +76,7 @@ struct conn {
 
 /* Returns NULL if memory is exhausted. The driver connects a local backend on first use. */
 struct conn *conn_new(const struct service *service, struct scheduler *scheduler);
+void conn_free(struct conn *conn);
 void conn_start_connect(struct conn *conn, int64_t deadline_ns);
 
 /* Puts the request into the outbox. Returns false if memory is exhausted. */
@@ -88,6 +91,7 @@ void conn_exchange(struct conn *conn, int64_t now_ns);
 
 /* Removes and returns a completed flight, which the caller frees. Returns NULL if there is none. */
 struct flight *conn_next_completed(struct conn *conn, int64_t now_ns);
+void conn_free_flight(struct conn *conn, struct flight *flight);
 
 /* Closes the connection, and completes all calls. Unlocks the mutex. The tasks of the pins run
  * first, so their locks are reported lost before the server can free them. */

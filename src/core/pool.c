@@ -3,7 +3,6 @@
 #include "os/clock.h"
 #include "os/poller.h"
 #include <assert.h>
-#include <stdlib.h>
 
 #define SILENT_MS 1000         /* new requests avoid a connection that is silent for this long */
 #define ABANDONED_STALL_MS 250 /* the stall timeout if no caller is waiting */
@@ -301,13 +300,13 @@ static void run_completions(struct pool *pool, struct conn *conn) {
     for (struct flight *flight; (flight = conn_next_completed(conn, now));) {
         if (request_completed(flight->call.result)) record_reply(pool, flight, now);
         complete(pool, flight->request, flight);
-        free(flight);
+        conn_free_flight(conn, flight);
     }
 }
 
 static void free_if_unused(struct conn *conn) {
     if (conn->state == CONN_STATE_CLOSED && conn->driver == DRIVER_NONE && conn->n_pins == 0)
-        free(conn);
+        conn_free(conn);
 }
 
 static void close_conn(struct pool *pool, struct conn *conn) {

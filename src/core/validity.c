@@ -16,11 +16,6 @@
 #include "base/backoff.h"
 #include "os/clock.h"
 #include <assert.h>
-#include <stdatomic.h>
-
-static int64_t valid_until(const struct validity *validity) {
-    return atomic_load_explicit(&validity->valid_until_ns, memory_order_acquire);
-}
 
 int64_t validity_margin_ns(int64_t ttl_ms, int64_t margin_ms) {
     if (margin_ms > 0) return margin_ms * NS_PER_MS;
@@ -40,43 +35,42 @@ bool validity_confirm(struct validity *validity, int64_t sent_ns, int64_t remain
     bool was_degraded = validity->backoff_ns > 0;
     validity->backoff_ns = 0;
     if (remaining_ms == -1) {
-        atomic_store_explicit(&validity->valid_until_ns, VALIDITY_UNLIMITED, memory_order_release);
+        validity->valid_until_ns = VALIDITY_UNLIMITED;
         validity->next_ns = INT64_MAX;
         return was_degraded;
     }
 
     if (remaining_ms < 0) remaining_ms = 0; /* only -1 means unlimited */
     int64_t deadline_ns = clock_after_ms(sent_ns, remaining_ms) - validity->margin_ns;
-    /* This store must be ordered before the caller's next clock reading. */
-    atomic_store(&validity->valid_until_ns, deadline_ns);
+    validity->valid_until_ns = deadline_ns;
 
     /* Renew after a third of the ttl, which leaves two thirds for retries. */
     validity->next_ns =
         min_i64(max_i64(deadline_ns + validity->margin_ns - validity->ttl_ns / 3 * 2, sent_ns),
                 deadline_ns);
-    assert(validity->next_ns <= valid_until(validity));
+    assert(validity->next_ns <= validity->valid_until_ns);
     return was_degraded;
 }
 
 bool validity_mark_degraded(struct validity *validity, int64_t now_ns) {
-    int64_t deadline_ns = valid_until(validity);
+    int64_t deadline_ns = validity->valid_until_ns;
     bool first_failure = validity->backoff_ns == 0;
     if (deadline_ns == INT64_MIN) return false;
     validity->backoff_ns =
         backoff_next(validity->backoff_ns, max_i64(validity->ttl_ns / 60, 10 * NS_PER_MS),
                      max_i64(validity->ttl_ns / 12, 10 * NS_PER_MS));
     validity->next_ns = min_i64(now_ns + validity->backoff_ns, deadline_ns);
-    assert(valid_until(validity) == deadline_ns && validity->next_ns <= deadline_ns);
+    assert(validity->valid_until_ns == deadline_ns && validity->next_ns <= deadline_ns);
     return first_failure;
 }
 
 void validity_end(struct validity *validity) {
-    atomic_store_explicit(&validity->valid_until_ns, INT64_MIN, memory_order_release);
+    validity->valid_until_ns = INT64_MIN;
     validity->next_ns = INT64_MAX;
 }
 
 enum validity_action validity_next_action(const struct validity *validity, int64_t now_ns) {
-    int64_t deadline_ns = valid_until(validity);
+    int64_t deadline_ns = validity->valid_until_ns;
     if (deadline_ns == INT64_MIN || now_ns >= deadline_ns) return VALIDITY_EXPIRED;
     return now_ns >= validity->next_ns ? VALIDITY_RENEW : VALIDITY_WAIT;
 }

@@ -10,9 +10,8 @@
 struct validity {
     int64_t ttl_ns;
     int64_t margin_ns;
-    /* The deadline, VALIDITY_UNLIMITED, or INT64_MIN if the lease is lost. Any thread may read
-     * it. */
-    _Atomic int64_t valid_until_ns;
+    /* The deadline, VALIDITY_UNLIMITED, or INT64_MIN if the lease is lost. */
+    int64_t valid_until_ns;
     int64_t next_ns;    /* time of the next renewal, at the latest valid_until_ns */
     int64_t backoff_ns; /* retry delay while degraded, otherwise 0 */
 };

@@ -15,7 +15,7 @@ unit_tests = {
   'heap_map': {'dependencies': internal_dep},
   'validity': {'dependencies': internal_dep},
   'list': {},
-  'loss': {'dependencies': internal_dep},
+  'loss': {'dependencies': internal_dep, 'link_args': '-Wl,--wrap=clock_now_ns'},
   'metrics': {'dependencies': internal_dep},
   'registry': {'dependencies': internal_dep},
   'percent': {},

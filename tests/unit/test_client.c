@@ -1,12 +1,10 @@
 /* Tests of the core with backends that are patched to fail at a specific moment. */
-#include "core/client.h"
+#include "api/client.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include "tests/lib/fault.h"
 #include "tests/lib/lease_backend.h"
 #include "tests/lib/session_backend.h"
-#include <arpa/inet.h>
-#include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
 #include <setjmp.h>
@@ -24,18 +22,27 @@
 
 extern const struct backend_ops mem_backend;
 static struct backend_ops patched; /* a copy of a backend, with some operations replaced */
+static struct conn_ops patched_conn;
+static struct lock_ops patched_lock;
+static struct admin_ops patched_admin;
 static pawl_error error;
+
+static void copy_backend(const struct backend_ops *original) {
+    patched = *original;
+    patched_conn = *original->conn;
+    patched_lock = *original->lock;
+    patched_admin = *original->admin;
+    patched.conn = &patched_conn;
+    patched.lock = &patched_lock;
+    patched.admin = &patched_admin;
+}
 
 static pawl_client *open_client(const struct backend_ops *backend, int64_t ttl_ms) {
     pawl_options options = PAWL_OPTIONS_INIT;
     pawl_client *client = NULL;
-    struct url *url;
-    struct backend *instance;
     error = (pawl_error)PAWL_ERROR_INIT;
     options.ttl_ms = ttl_ms;
-    assert_int_equal(url_parse("mem:client", &url, &error), PAWL_OK);
-    assert_int_equal(backend->open(url, &instance, &error), OP_OK);
-    assert_int_equal(client_new(backend, instance, url, &options, &client, &error), PAWL_OK);
+    assert_int_equal(client_open(backend, "mem:client", &options, &client, &error), PAWL_OK);
     return client;
 }
 
@@ -54,45 +61,34 @@ static bool await(bool (*happened)(void *), void *data) {
 /* --- grants that arrive expired --- */
 
 static pawl_lock *pending;
-static int late_grants_left, releases_while_pending;
+static int late_grants_left;
+static int hidden_grants;
 
-static enum op_result acquire_too_late(struct backend_conn *conn, struct lock_request *request,
-                                       bool queue, struct deadline deadline, struct lock_grant *ret,
-                                       struct lock_busy_info *busy, pawl_error *ret_error) {
-    enum op_result result =
-        mem_backend.acquire(conn, request, queue, deadline, ret, busy, ret_error);
-    if (result == OP_OK && late_grants_left-- > 0) poll(NULL, 0, (int)request->ttl_ms + 1);
-    return result;
+static void acquire_too_late(struct backend_conn *conn, struct call *call) {
+    mem_backend.lock->acquire(conn, call);
+    if (late_grants_left-- > 0) call->grant->remaining_ms = 0;
 }
 
-static enum op_result check_pending_and_release(struct backend_conn *conn,
-                                                struct lock_grant *const grants[], int n,
-                                                struct deadline deadline, enum op_result ret[],
-                                                pawl_error *ret_error) {
-    if (pending) {
-        releases_while_pending++;
-        assert_int_equal(pawl_token(pending), 0);
-        assert_int_equal(pawl_check(pending), PAWL_ELOST);
-        assert_int_equal(pawl_remaining_ms(pending), 0);
-    }
-    return mem_backend.release(conn, grants, n, deadline, ret, ret_error);
+static void check_pending_and_release(struct backend_conn *conn, struct call *call) {
+    hidden_grants += pending && pawl_token(pending) == 0 && pawl_check(pending) == PAWL_ELOST &&
+                     pawl_remaining_ms(pending) == 0;
+    mem_backend.lock->release(conn, call);
 }
 
 static void test_expired_grant_is_never_exposed(void **state) {
     (void)state;
     pawl_event event = PAWL_EVENT_INIT;
-    patched = mem_backend;
-    patched.acquire = acquire_too_late;
-    patched.release = check_pending_and_release;
-    pawl_client *client = open_client(&patched, 1000);
-    client->manual = true; /* this thread runs the worker */
+    copy_backend(&mem_backend);
+    patched_lock.acquire = acquire_too_late;
+    patched_lock.release = check_pending_and_release;
+    pawl_client *client = open_client(&patched, 60000);
     late_grants_left = 2;
     assert_int_equal(pawl_acquire_async(client, "late", NULL, NULL, &pending, &error), PAWL_OK);
 
-    while (!pawl_next_event(client, &event))
-        worker_run(client);
+    assert_int_equal(pawl_wait(pending, PAWL_FOREVER, &error), PAWL_OK);
+    assert_true(pawl_next_event(client, &event));
     assert_int_equal(event.type, PAWL_EVENT_GRANTED);
-    assert_int_equal(releases_while_pending, 2);
+    assert_int_equal(hidden_grants, 2);
     assert_true(pawl_token(pending) > 0 && pawl_token(pending) == event.token);
 
     pawl_lock *lock = pending;
@@ -105,9 +101,9 @@ static void test_expired_grant_is_never_exposed(void **state) {
 
 static bool one_lock_is_left(void *data) {
     pawl_client *client = data;
-    pthread_mutex_lock(&client->mutex);
+    scheduler_lock(&client->scheduler);
     bool one = client->n_locks == 1;
-    pthread_mutex_unlock(&client->mutex);
+    scheduler_unlock(&client->scheduler);
     return one;
 }
 
@@ -117,13 +113,13 @@ static void test_lease_is_retired_after_a_lost_reply(void **state) {
     struct fault *fault = fault_new(1);
     pawl_client *client = open_client(fault_backend(fault, lease_backend()), 2000);
     pawl_lock *held = acquire(client, "held");
-    fault_inject_once(fault, FAULT_ACQUIRE, FAULT_REPLY_LOST);
+    fault_inject_once(fault, FAULT_ACQUIRE, FAULT_RESET);
     pawl_lock *retried = acquire(client, "retried");
-    assert_ptr_equal(retried->lease, held->lease);
+    assert_ptr_equal(retried->member.lease, held->member.lease);
     assert_int_equal(pawl_release(retried, 1000, &error), PAWL_OK);
     assert_true(await(one_lock_is_left, client)); /* cleanup continues for one ttl */
     pawl_lock *next = acquire(client, "next");
-    assert_ptr_not_equal(next->lease, held->lease);
+    assert_ptr_not_equal(next->member.lease, held->member.lease);
 
     pawl_release(next, 1000, &error);
     pawl_release(held, 1000, &error);
@@ -131,7 +127,7 @@ static void test_lease_is_retired_after_a_lost_reply(void **state) {
     fault_free(fault);
 }
 
-static int failures_left;
+static atomic_int failures_left;
 
 static bool inject_no_leader(pawl_error *ret_error) {
     if (failures_left-- <= 0) return false;
@@ -139,13 +135,11 @@ static bool inject_no_leader(pawl_error *ret_error) {
     return true;
 }
 
-static enum op_result acquire_during_election(struct backend_conn *conn,
-                                              struct lock_request *request, bool queue,
-                                              struct deadline deadline, struct lock_grant *ret,
-                                              struct lock_busy_info *busy, pawl_error *ret_error) {
-    return inject_no_leader(ret_error)
-               ? OP_INDETERMINATE
-               : mem_backend.acquire(conn, request, queue, deadline, ret, busy, ret_error);
+static void acquire_during_election(struct backend_conn *conn, struct call *call) {
+    if (inject_no_leader(&call->error))
+        call_complete(call, OP_INDETERMINATE);
+    else
+        mem_backend.lock->acquire(conn, call);
 }
 
 static enum op_result list_during_election(struct backend_conn *conn, const char *name,
@@ -153,7 +147,7 @@ static enum op_result list_during_election(struct backend_conn *conn, const char
                                            struct deadline deadline, pawl_error *ret_error) {
     return inject_no_leader(ret_error)
                ? OP_INDETERMINATE
-               : mem_backend.list(conn, name, callback, data, deadline, ret_error);
+               : mem_backend.admin->list(conn, name, callback, data, deadline, ret_error);
 }
 
 static int ignore_entry(const pawl_entry *entry, void *data) {
@@ -169,9 +163,9 @@ static void test_requests_are_retried_during_an_election(void **state) {
     pawl_acquire_options immediate = PAWL_ACQUIRE_INIT;
     pawl_lock *lock;
     immediate.wait_ms = 0;
-    patched = mem_backend;
-    patched.acquire = acquire_during_election;
-    patched.list = list_during_election;
+    copy_backend(&mem_backend);
+    patched_lock.acquire = acquire_during_election;
+    patched_admin.list = list_during_election;
     pawl_client *client = open_client(&patched, 10000);
 
     for (int i = 0; i < 2; i++) {
@@ -189,72 +183,79 @@ static void test_requests_are_retried_during_an_election(void **state) {
     pawl_close(client);
 }
 
-static int client_fd = -1, server_fd = -1;
+static const struct backend_ops *network;
+static atomic_int aborted_connections;
 
-static void connect_socket_pair(void) {
-    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
-    socklen_t size = sizeof address;
-    int listener = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    assert_int_equal(bind(listener, (struct sockaddr *)&address, size), 0);
-    assert_int_equal(listen(listener, 1), 0);
-    assert_int_equal(getsockname(listener, (struct sockaddr *)&address, &size), 0);
-
-    client_fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0);
-    assert_int_equal(connect(client_fd, (struct sockaddr *)&address, size), 0);
-    server_fd = accept4(listener, NULL, NULL, SOCK_CLOEXEC);
-    assert_true(server_fd >= 0);
-    close(listener);
-}
-
-static int get_client_fd(struct backend_conn *conn, const struct lock_grant *grant, int *ret,
-                         int max) {
-    (void)conn;
-    if (client_fd < 0 || grant || max < 1) return 0;
-    *ret = client_fd;
-    return 1;
-}
-
-static enum op_result acquire_times_out_once(struct backend_conn *conn,
-                                             struct lock_request *request, bool queue,
-                                             struct deadline deadline, struct lock_grant *ret,
-                                             struct lock_busy_info *busy, pawl_error *ret_error) {
-    if (client_fd < 0)
-        return mem_backend.acquire(conn, request, queue, deadline, ret, busy, ret_error);
-    error_set(ret_error, PAWL_EUNREACHABLE, "test", "timed out");
-    return OP_INDETERMINATE;
-}
-
-static void close_client_fd(struct backend_conn *conn, bool forked) {
-    if (client_fd >= 0) close(client_fd);
-    client_fd = -1;
-    mem_backend.disconnect(conn, forked);
+static void count_aborts(struct backend_conn *conn, enum close_mode mode) {
+    aborted_connections += mode == CLOSE_ABORT;
+    network->conn->disconnect(conn, mode);
 }
 
 /* After a normal close, the kernel would keep retransmitting the request. */
 static void test_acquire_timeout_resets_the_connection(void **state) {
     (void)state;
-    char byte;
-    patched = mem_backend;
-    patched.fds = get_client_fd;
-    patched.acquire = acquire_times_out_once;
-    patched.disconnect = close_client_fd;
-    connect_socket_pair();
-    pawl_client *client = open_client(&patched, 2000);
-    assert_int_equal(pawl_release(acquire(client, "unsent"), 1000, &error), PAWL_OK);
-    assert_int_equal(client_fd, -1);
-    assert_int_equal(recv(server_fd, &byte, 1, 0), -1); /* a normal close would give 0 */
-    assert_int_equal(errno, ECONNRESET);
+    struct fault *fault = fault_new(1);
+    network = fault_backend(fault, &mem_backend);
+    copy_backend(network);
+    patched_conn.disconnect = count_aborts;
+    pawl_client *client = open_client(&patched, 3000);
 
-    close(server_fd);
+    fault_inject_once(fault, FAULT_ACQUIRE, FAULT_REQUEST_LOST);
+    acquire(client, "unsent");
+    assert_true(aborted_connections > 0);
+
     pawl_close(client);
+    fault_free(fault);
+}
+
+/* --- renewals --- */
+
+static int next_event_type(pawl_client *client) {
+    pawl_event event = PAWL_EVENT_INIT;
+    struct pollfd events = {.fd = pawl_event_fd(client), .events = POLLIN};
+    while (!pawl_next_event(client, &event))
+        assert_int_equal(poll(&events, 1, AWAIT_NS / NS_PER_MS), 1);
+    return event.type;
+}
+
+static void test_renewal_is_repeated_on_a_new_connection(void **state) {
+    (void)state;
+    pawl_options options = PAWL_OPTIONS_INIT;
+    pawl_client *client;
+    struct fault *fault = fault_new(1);
+    options.ttl_ms = 6000;
+    options.flags = PAWL_ALL_EVENTS;
+    assert_int_equal(
+        client_open(fault_backend(fault, &mem_backend), "mem:client", &options, &client, NULL),
+        PAWL_OK);
+    pawl_lock *lock = acquire(client, "hedged");
+
+    fault_silence_connections(fault);
+    assert_int_equal(next_event_type(client), PAWL_EVENT_DEGRADED);
+    assert_int_equal(next_event_type(client), PAWL_EVENT_RECOVERED);
+    assert_int_equal(pawl_check(lock), PAWL_OK);
+    assert_int_equal(lock->stats.class->renewal_failures, 1);
+
+    /* The first renewal is still in flight. */
+    assert_true(fault_get_stats(fault).open_connections >= 2);
+    pawl_close(client);
+    fault_free(fault);
 }
 
 /* --- session-scoped locks --- */
 
+static bool has_no_connections(void *data) {
+    pawl_client *client = data;
+    scheduler_lock(&client->scheduler);
+    bool none = list_is_empty(&client->pool.routes.conns);
+    scheduler_unlock(&client->scheduler);
+    return none;
+}
+
 static void process_hangups(pawl_client *client) {
-    pthread_mutex_lock(&client->mutex);
-    pool_handle_hangups_locked(client);
-    pthread_mutex_unlock(&client->mutex);
+    scheduler_lock(&client->scheduler);
+    pool_read_hangups(&client->pool);
+    scheduler_unlock(&client->scheduler);
 }
 
 /* epoll keeps reporting events for a closed descriptor while a duplicate of it exists. */
@@ -262,21 +263,19 @@ static void test_hangup_of_a_closed_connection_is_ignored(void **state) {
     (void)state;
     int fd;
     pawl_client *client = open_client(session_backend(), 15000);
-    client->manual = true;
     pawl_lock *lock = acquire(client, "first");
     assert_int_equal(pawl_holding_fds(lock, &fd, 1), 1);
 
     int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
     session_backend_disconnect_all();
-    process_hangups(client);
+    assert_true(await(has_no_connections, client));
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
     assert_int_equal(pawl_release(lock, 1000, &error), PAWL_ELOST);
-    assert_int_equal(client->n_conns, 0);
 
     lock = acquire(client, "second");
     shutdown(copy, SHUT_RDWR);
     process_hangups(client);
-    assert_int_equal(pawl_check(lock), PAWL_OK);
+    assert_int_equal(pawl_verify(lock, 0, &error), PAWL_OK);
     assert_int_equal(pawl_release(lock, 1000, &error), PAWL_OK);
 
     close(copy);
@@ -356,6 +355,7 @@ int main(void) {
         cmocka_unit_test(test_requests_are_retried_during_an_election),
         cmocka_unit_test(test_lease_is_retired_after_a_lost_reply),
         cmocka_unit_test(test_acquire_timeout_resets_the_connection),
+        cmocka_unit_test(test_renewal_is_repeated_on_a_new_connection),
         cmocka_unit_test(test_hangup_of_a_closed_connection_is_ignored),
         cmocka_unit_test(test_late_replies_leak_no_locks),
         cmocka_unit_test(test_disconnects_leak_no_locks),

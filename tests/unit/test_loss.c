@@ -1,6 +1,6 @@
 /* Once one call has learned that a lock is lost, every call and descriptor reports the loss.
- * The tests run the worker by hand and control the client's clock. */
-#include "core/client.h"
+ * The tests control the clock. */
+#include "api/client.h"
 #include "os/clock.h"
 #include <poll.h>
 #include <setjmp.h>
@@ -13,38 +13,30 @@
 extern const struct backend_ops mem_backend;
 
 static struct backend_ops backend; /* mem_backend, with operations that a test replaces */
+static struct conn_ops conn_ops;
+static struct lock_ops lock_ops;
 static pawl_client *client;
 static pawl_lock *lock;
-static int64_t offset_ms;
-static int readings_until_pause;
+static _Atomic int64_t offset_ms;
 
-static int64_t read_clock(void *unused) {
-    (void)unused;
-    int64_t now = clock_after_ms(clock_now_ns(), offset_ms);
+int64_t __real_clock_now_ns(void);
+int64_t __wrap_clock_now_ns(void);
 
-    /* Emulates a thread that is paused past the deadline while another thread checks the lock. */
-    if (readings_until_pause > 0 && --readings_until_pause == 0) {
-        offset_ms = TTL_MS;
-        assert_int_equal(pawl_check(lock), PAWL_ELOST);
-    }
-    return now;
+int64_t __wrap_clock_now_ns(void) {
+    return clock_after_ms(__real_clock_now_ns(), offset_ms);
 }
 
 static int open_client(void **state) {
     (void)state;
     pawl_options options = PAWL_OPTIONS_INIT;
-    struct url *url;
-    struct backend *handle;
+    options.ttl_ms = TTL_MS;
 
     backend = mem_backend;
-    offset_ms = 0;
-    options.ttl_ms = TTL_MS;
-    assert_int_equal(url_parse("mem:loss", &url, NULL), PAWL_OK);
-    assert_int_equal(backend.open(url, &handle, NULL), OP_OK);
-    assert_int_equal(client_new(&backend, handle, url, &options, &client, NULL), PAWL_OK);
-    client->manual = true;
-    client->now = read_clock;
-    return 0;
+    conn_ops = *backend.conn;
+    lock_ops = *backend.lock;
+    backend.conn = &conn_ops;
+    backend.lock = &lock_ops;
+    return client_open(&backend, "mem:loss", &options, &client, NULL);
 }
 
 static int close_client(void **state) {
@@ -57,23 +49,20 @@ static void acquire(void) {
     assert_int_equal(pawl_acquire(client, "job", NULL, &lock, NULL), PAWL_OK);
 }
 
-static enum op_result verify_times_out(struct backend_conn *conn, const struct lock_grant *grant,
-                                       struct deadline deadline, pawl_error *error) {
+static void verify_times_out(struct backend_conn *conn, struct call *call) {
     (void)conn;
-    (void)grant;
-    (void)deadline;
-    error_set(error, PAWL_EUNREACHABLE, NULL, "timed out");
-    return OP_INDETERMINATE;
+    error_set(&call->error, PAWL_EUNREACHABLE, NULL, "timed out");
+    call_complete(call, OP_INDETERMINATE);
 }
 
 static void test_verify_reports_expiry_when_the_server_is_unreachable(void **state) {
     (void)state;
     acquire();
-    backend.verify = verify_times_out;
+    lock_ops.verify = verify_times_out;
     assert_int_equal(pawl_verify(lock, 0, NULL), PAWL_EUNREACHABLE);
     assert_int_equal(pawl_check(lock), PAWL_OK);
 
-    offset_ms = TTL_MS;
+    offset_ms += TTL_MS;
     assert_int_equal(pawl_verify(lock, 0, NULL), PAWL_ELOST);
 }
 
@@ -87,33 +76,29 @@ static void test_release_reports_expiry_before_the_worker_notices(void **state) 
     }
 }
 
-static enum op_result renew_then_pause(struct backend_conn *conn,
-                                       struct backend_lease *const leases[], int count,
-                                       struct deadline deadline, enum op_result results[],
-                                       int64_t remaining_ms[], pawl_error *error) {
-    readings_until_pause = 2; /* the connection is checked in, then the deadline is compared */
-    return mem_backend.renew(conn, leases, count, deadline, results, remaining_ms, error);
-}
+/* The renewing thread confirms the lease in time, but pauses before it publishes the deadline. */
+static void renew_with_pause(bool check_during_pause) {
+    acquire();
+    struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
 
-static void assert_still_lost(const pawl_event *event, const char *name, void *data) {
-    (void)name;
-    (void)data;
-    if (event->type == PAWL_EVENT_RENEWED) assert_int_equal(pawl_check(lock), PAWL_ELOST);
+    scheduler_lock(&client->scheduler);
+    offset_ms += TTL_MS / 2;
+    lease_confirm(&client->leases, lock->member.lease, clock_now_ns(), TTL_MS);
+    offset_ms += TTL_MS / 2;
+    bool was_held = check_during_pause && pawl_check(lock) == PAWL_OK;
+    lock_extend(lock);
+    scheduler_unlock(&client->scheduler);
+
+    assert_false(was_held);
+    assert_int_equal(pawl_check(lock), PAWL_ELOST);
+    assert_int_equal(poll(&lost, 1, 0), 1);
+    assert_int_equal(pawl_release(lock, 10000, NULL), PAWL_ELOST);
 }
 
 static void test_paused_renewal_does_not_revive_a_lost_lock(void **state) {
     (void)state;
-    acquire();
-    struct pollfd lost = {.fd = pawl_lost_fd(lock), .events = POLLIN};
-    backend.renew = renew_then_pause;
-    client->options.observe = assert_still_lost;
-
-    offset_ms = TTL_MS / 2;
-    worker_run(client);
-
-    assert_int_equal(offset_ms, TTL_MS);
-    assert_int_equal(pawl_check(lock), PAWL_ELOST);
-    assert_int_equal(poll(&lost, 1, 0), 1);
+    renew_with_pause(true);
+    renew_with_pause(false);
 }
 
 static enum op_result connect_is_denied(struct backend *handle, struct deadline deadline,
@@ -129,7 +114,7 @@ static void test_result_does_not_depend_on_the_error_argument(void **state) {
     (void)state;
     pawl_break_result broken = PAWL_BREAK_RESULT_INIT;
     pawl_tokens tokens = PAWL_TOKENS_INIT;
-    backend.connect = connect_is_denied;
+    conn_ops.connect = connect_is_denied;
 
     assert_int_equal(pawl_connect(client, 0, NULL), PAWL_EDENIED);
     assert_int_equal(pawl_acquire(client, "job", NULL, &lock, NULL), PAWL_EDENIED);

@@ -72,7 +72,6 @@ static void file_close(struct backend *backend, bool forked) {
 static enum op_result file_connect(struct backend *backend, struct deadline deadline,
                                    struct backend_conn **ret, pawl_error *error) {
     (void)deadline;
-    file_install_fork_handlers();
     struct backend_conn *conn = calloc(1, sizeof *conn);
     if (!conn) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");

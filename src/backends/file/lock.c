@@ -28,13 +28,9 @@ static void before_fork(void) {
     atomic_fetch_add(&fork_count, 1);
 }
 
-static void register_fork_handlers(void) {
+/* The order of the fork handlers matters. See api/client.c. */
+__attribute__((constructor)) static void register_fork_handlers(void) {
     pthread_atfork(before_fork, waiter_after_fork, waiter_after_fork);
-}
-
-void file_install_fork_handlers(void) {
-    static pthread_once_t once = PTHREAD_ONCE_INIT;
-    pthread_once(&once, register_fork_handlers);
 }
 
 bool file_is_path_lock(const struct backend_conn *conn, const char *name) {

@@ -19,9 +19,6 @@ struct backend_conn {
     unsigned cached_fork_count;
 };
 
-/* Must be called before the first acquire. Further calls have no effect. */
-void file_install_fork_handlers(void);
-
 bool file_is_path_lock(const struct backend_conn *conn, const char *name);
 
 /* Opens the default directory on first use. A path lock also works if that directory is unusable.
