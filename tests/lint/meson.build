@@ -9,3 +9,5 @@ test('luacheck', find_program('luacheck.sh'), suite: 'lint', protocol: 'tap', ti
 foreach tool : ['clang-format', 'shellcheck']
   test(tool, files('tools.sh'), args: tool, suite: 'lint', protocol: 'tap', timeout: 120)
 endforeach
+test('cycles', python, args: [files('cycles.py'), meson.project_build_root()], suite: 'lint',
+    protocol: 'tap', depends: libpawl, timeout: 60)

@@ -26,6 +26,10 @@ unit_tests = {
   'url': {},
   'utf8': {},
 }
+foreach component : ['attempt', 'event_queue', 'lease', 'local_queue', 'notifier', 'route', 'rtt',
+                     'scheduler', 'session']
+  unit_tests += {component: {'dependencies': internal_dep}}
+endforeach
 foreach name, needs : unit_tests
   exe = executable('test_' + name, 'test_' + name + '.c', needs.get('sources', []),
       include_directories: test_inc, link_args: needs.get('link_args', []),
