@@ -39,11 +39,18 @@ static void redis_close(struct backend *backend, bool forked) {
     free(backend);
 }
 
+static enum op_result connect_and_record(struct backend *backend, struct deadline deadline,
+                                         struct backend_conn **ret, pawl_error *error) {
+    enum op_result result = redis_connect(backend, deadline, ret, error);
+    if (result == OP_OK) redis_notify_set_server(backend, (*ret)->node->link.handshake.run_id);
+    return result;
+}
+
 const struct conn_ops redis_conn_ops = {
     .open = redis_open,
     .start = redis_start,
     .close = redis_close,
-    .connect = redis_connect,
+    .connect = connect_and_record,
     .disconnect = redis_disconnect,
     .flush = redis_flush,
     .wait_set = redis_wait_set,

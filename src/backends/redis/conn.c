@@ -95,7 +95,6 @@ enum op_result redis_connect(struct backend *backend, struct deadline deadline,
     conn->counter_key_length =
         (size_t)snprintf(conn->counter_key, sizeof conn->counter_key, "%s%s:%s",
                          backend->config.prefix, IDENTITY_TAG, run_id);
-    redis_notify_set_server(backend, run_id);
     *ret = conn;
     return OP_OK;
 }
