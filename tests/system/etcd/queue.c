@@ -322,8 +322,7 @@ static double lock_request_count(void) {
 
 static void test_release_wakes_one_waiter(void **state) {
     (void)state;
-    /* etcd reads the whole queue for every check, so 1000 waiters overload a busy machine. */
-    const int n = benchmark_mode() ? 1000 : 100;
+    const int n = benchmark_mode() || getenv("PAWL_TEST_FULL") ? 1000 : 100;
     struct rlimit limit;
 
     getrlimit(RLIMIT_NOFILE, &limit);
