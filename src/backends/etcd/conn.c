@@ -43,6 +43,7 @@ enum op_result etcd_connect_member(struct backend *backend, size_t i, bool log_i
 
     conn->backend = backend;
     conn->endpoint = i;
+    conn->pinned = true;
     conn->connected_ns = clock_now_ns();
     etcd_set_context(conn, "connect", NULL);
 
@@ -75,6 +76,7 @@ enum op_result etcd_connect_any(struct backend *backend, bool log_in, struct dea
 
         pawl_error member_error = PAWL_ERROR_INIT;
         if (etcd_connect_member(backend, endpoint, log_in, share, ret, &member_error) == OP_OK) {
+            (*ret)->pinned = false;
             atomic_store(&backend->preferred_endpoint, (unsigned)endpoint);
             return OP_OK;
         }

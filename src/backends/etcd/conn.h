@@ -9,7 +9,7 @@
 enum op_result etcd_connect_any(struct backend *backend, bool log_in, struct deadline deadline,
                                 struct backend_conn **ret, pawl_error *error);
 
-/* Like etcd_connect_any, but tries only endpoint `i`. */
+/* Like etcd_connect_any, but the connection is pinned to endpoint `i`. */
 enum op_result etcd_connect_member(struct backend *backend, size_t i, bool log_in,
                                    struct deadline deadline, struct backend_conn **ret,
                                    pawl_error *error);

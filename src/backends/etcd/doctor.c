@@ -1,7 +1,7 @@
 /* The etcd checks of `pawl doctor`. They need no more permissions than locking does. */
 #include "backends/etcd/doctor.h"
+#include "backends/etcd/identity.h"
 #include "backends/etcd/lease.h"
-#include "backends/etcd/txn.h"
 #include "net/resolve.h"
 #include "os/clock.h"
 #include <inttypes.h>
@@ -10,7 +10,7 @@
 #include <string.h>
 
 enum {
-    ENDPOINT_TIMEOUT_MS = 2000, /* A slower endpoint counts as unreachable. */
+    ENDPOINT_TIMEOUT_MAX_MS = 5000, /* A slower endpoint counts as unreachable. */
     DEFAULT_TTL_MS = 15000,
     MEMBERS_MAX = 32,
     TEXT_SIZE = 200
@@ -28,9 +28,12 @@ struct health {
     int n_members;
     int n_voters; /* 0 if the member list is unavailable */
     int n_with_leader;
+    int n_usable; /* voting members that have a leader */
     int n_unreachable;
     bool has_learner;
     pawl_error last_error;
+    struct backend_conn *conn; /* to the first voting member that has a leader, or NULL */
+    bool status_denied;        /* The version and the alarms are unknown. */
 
     uint64_t cluster; /* The cluster ID and the version come from the first reply. */
     char version[32];
@@ -108,16 +111,37 @@ static void record_status(struct health *health, const Pb__StatusResponse *statu
     if (i == health->n_members && i < MEMBERS_MAX)
         health->members[health->n_members++] = status->header->member_id;
     if (!*health->version) snprintf(health->version, sizeof health->version, "%s", status->version);
-    health->mixed_versions |=
-        strncmp(health->version, status->version, sizeof health->version - 1) != 0;
+    health->mixed_versions |= *status->version && strncmp(health->version, status->version,
+                                                          sizeof health->version - 1) != 0;
     health->has_learner |= status->is_learner;
     if (!health->first_term) health->first_term = status->header->raft_term;
     health->last_term = status->header->raft_term;
     if (latency_us > health->slowest_us) health->slowest_us = latency_us;
-    if (record_alarms(health, status) || status->leader == 0)
+    if (record_alarms(health, status) || status->leader == 0) {
         append_unique(health->leaderless, node);
-    else
+    } else {
         health->n_with_leader++;
+        health->n_usable += !status->is_learner;
+    }
+}
+
+/* Since 3.5.28, only root may read the status. A linearizable read still identifies the member, and
+ * shows that it has a leader. */
+static enum op_result infer_status(struct backend_conn *conn, struct deadline deadline,
+                                   struct health *health, uint64_t *ret_member_id,
+                                   pawl_error *error) {
+    health->status_denied = true;
+    int64_t started_ns = clock_now_ns();
+    Pb__Header header;
+    enum op_result result = etcd_read_header(conn, deadline, &header, error);
+    if (result != OP_OK) return result;
+
+    Pb__StatusResponse status = PB__STATUS_RESPONSE__INIT;
+    status.header = &header;
+    status.leader = UINT64_MAX; /* unknown, but not 0 */
+    record_status(health, &status, http2_node(conn->http), (clock_now_ns() - started_ns) / 1000);
+    *ret_member_id = header.member_id;
+    return OP_OK;
 }
 
 static enum op_result query_status(struct backend_conn *conn, struct deadline deadline,
@@ -131,6 +155,8 @@ static enum op_result query_status(struct backend_conn *conn, struct deadline de
 
     etcd_set_context(conn, "read the member's status", NULL);
     enum op_result result = etcd_call(conn, &method, &request.base, deadline, &reply, error);
+    if (result == OP_FAILED && error->code == PAWL_EDENIED && conn->replied_ns)
+        return infer_status(conn, deadline, health, ret_member_id, error);
     if (result != OP_OK) return result;
 
     Pb__StatusResponse *status = (Pb__StatusResponse *)reply;
@@ -155,13 +181,18 @@ static void record_address(struct health *health, size_t i, const char *host,
 static void query_endpoints(const struct doctor *doctor, struct deadline deadline,
                             struct health *health) {
     struct backend *backend = doctor->conn->backend;
+
+    /* The other checks get at least one share of the time. */
+    int64_t share_ns = (deadline.at_ns - clock_now_ns()) / (int64_t)(backend->config.n_hosts + 1);
+    share_ns = min_i64(share_ns, ENDPOINT_TIMEOUT_MAX_MS * NS_PER_MS);
+
     for (size_t i = 0; i < backend->config.n_hosts; i++) {
         struct backend_conn *conn = NULL;
         uint64_t ignored;
         pawl_error error = PAWL_ERROR_INIT;
-        int64_t end = clock_after_ms(clock_now_ns(), ENDPOINT_TIMEOUT_MS);
-        struct deadline endpoint_deadline = {.at_ns = end < deadline.at_ns ? end : deadline.at_ns,
-                                             .cancel_fd = deadline.cancel_fd};
+        struct deadline endpoint_deadline = {clock_now_ns() + share_ns, deadline.cancel_fd};
+        int n_usable = health->n_usable;
+
         enum op_result result =
             etcd_connect_member(backend, i, true, endpoint_deadline, &conn, &error);
         if (i < MEMBERS_MAX)
@@ -178,7 +209,11 @@ static void query_endpoints(const struct doctor *doctor, struct deadline deadlin
             health->n_unreachable++;
             health->last_error = error;
         }
-        etcd_disconnect(conn, CLOSE_NORMAL);
+
+        if (!health->conn && health->n_usable > n_usable)
+            health->conn = conn;
+        else
+            etcd_disconnect(conn, CLOSE_NORMAL);
     }
 }
 
@@ -197,7 +232,17 @@ static void count_voters(const struct doctor *doctor, struct deadline deadline,
     pb__member_list_response__free_unpacked(list, NULL);
 }
 
+static void report_status_denied(const struct doctor *doctor, const char *id, const char *subject) {
+    report(doctor, id, PAWL_CHECK_SKIPPED, subject,
+           "only a user with the root role may read the status of a member", "", "");
+}
+
 static void check_version(const struct doctor *doctor, const struct health *health) {
+    if (!*health->version) {
+        report_status_denied(doctor, "E01", "version");
+        return;
+    }
+
     char observed[TEXT_SIZE];
     int major = 0;
     int minor = 0;
@@ -349,6 +394,11 @@ static void check_independence(const struct doctor *doctor, const struct health 
 }
 
 static void check_alarms(const struct doctor *doctor, const struct health *health) {
+    if (!*health->version) {
+        report_status_denied(doctor, "E05", "alarms");
+        return;
+    }
+
     report(doctor, "E05", level_if(*health->alarms, PAWL_CHECK_UNSAFE), "alarms",
            *health->alarms ? health->alarms : "none",
            strstr(health->alarms, "CORRUPT") ? "a member's data differs from the others'"
@@ -439,17 +489,9 @@ static bool lacks_required_login(const struct doctor *doctor, struct deadline de
     const struct etcd_config *config = &doctor->conn->backend->config;
     if (config->user || config->tls_options.cert) return false;
 
-    char key[INTERNAL_KEY_SIZE];
-    etcd_token_key(config, key);
-
-    struct txn txn;
-    txn_init(&txn);
-    txn_if_created_at(&txn, text_bytes(key), 0);
-    txn_get(&txn, TXN_THEN, key);
-
-    AUTO_TXN response = NULL;
+    Pb__Header header;
     pawl_error error = PAWL_ERROR_INIT;
-    return txn_execute(doctor->conn, &txn, deadline, &response, &error) != OP_OK &&
+    return etcd_read_header(doctor->conn, deadline, &header, &error) != OP_OK &&
            error.code == PAWL_EDENIED;
 }
 
@@ -519,16 +561,28 @@ static void check_tokens(const struct doctor *doctor) {
 
 enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
                            struct deadline deadline, pawl_error *error) {
-    const struct doctor doctor = {conn, callback, data};
+    struct doctor doctor = {conn, callback, data};
     struct health health = {.last_error = PAWL_ERROR_INIT};
 
     etcd_set_context(conn, "check the cluster", NULL);
     query_endpoints(&doctor, deadline, &health);
+    if (health.n_members == 0 && health.status_denied && health.last_error.code == PAWL_EDENIED) {
+        report_skipped(&doctor, "E03", "quorum", &health.last_error);
+        check_encryption(&doctor);
+        if (!conn->backend->config.user) check_login(&doctor, deadline);
+        return OP_OK;
+    }
     if (health.n_members == 0) { /* The other checks need a reply from at least one member. */
         check_quorum(&doctor, &health);
         error_copy(error, &health.last_error);
         return OP_FAILED;
     }
+
+    if (health.conn) doctor.conn = health.conn;
+
+    /* Without a quorum, requests wait until their deadline. */
+    if (!health.conn || 2 * health.n_with_leader <= (int)conn->backend->config.n_hosts)
+        deadline.at_ns -= (deadline.at_ns - clock_now_ns()) / 2;
 
     check_version(&doctor, &health);
     check_members(&doctor, deadline, &health);
@@ -537,11 +591,15 @@ enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback
     check_endpoints(&doctor, &health);
     check_independence(&doctor, &health);
     check_alarms(&doctor, &health);
-    check_ttl(&doctor, deadline);
+    if (no_majority(&health))
+        report(&doctor, "E06", PAWL_CHECK_SKIPPED, "TTL", "the cluster has no quorum", "", "");
+    else
+        check_ttl(&doctor, deadline);
     check_leader(&doctor, deadline, &health);
     check_tokens(&doctor);
     check_encryption(&doctor);
     check_login(&doctor, deadline);
     check_latency(&doctor, &health);
+    etcd_disconnect(health.conn, CLOSE_NORMAL);
     return OP_OK;
 }

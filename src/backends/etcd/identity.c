@@ -4,8 +4,8 @@
 #include "os/clock.h"
 #include <inttypes.h>
 
-static enum op_result read_cluster_id(struct backend_conn *conn, struct deadline deadline,
-                                      uint64_t *ret, pawl_error *error) {
+enum op_result etcd_read_header(struct backend_conn *conn, struct deadline deadline,
+                                Pb__Header *ret, pawl_error *error) {
     char key[INTERNAL_KEY_SIZE];
     etcd_token_key(&conn->backend->config, key);
 
@@ -15,7 +15,7 @@ static enum op_result read_cluster_id(struct backend_conn *conn, struct deadline
 
     AUTO_TXN response = NULL;
     if (txn_execute(conn, &txn, deadline, &response, error) != OP_OK) return OP_FAILED;
-    *ret = response->header->cluster_id;
+    *ret = *response->header;
     return OP_OK;
 }
 
@@ -23,9 +23,9 @@ static bool refresh_cluster_id(struct backend *backend, size_t i, struct deadlin
     struct backend_conn *conn;
     if (etcd_connect_member(backend, i, false, deadline, &conn, NULL) != OP_OK) return false;
 
-    uint64_t cluster;
-    bool replied = read_cluster_id(conn, deadline, &cluster, NULL) == OP_OK;
-    if (replied) atomic_store(&backend->endpoints[i].cluster_id, cluster);
+    Pb__Header header;
+    bool replied = etcd_read_header(conn, deadline, &header, NULL) == OP_OK;
+    if (replied) atomic_store(&backend->endpoints[i].cluster_id, header.cluster_id);
     etcd_disconnect(conn, CLOSE_NORMAL);
     return replied;
 }
@@ -89,7 +89,7 @@ enum op_result etcd_check_cluster(struct backend_conn *conn, struct deadline dea
                                   pawl_error *error) {
     if (conn->backend->config.n_hosts < 2) return OP_OK;
 
-    uint64_t cluster;
-    enum op_result result = read_cluster_id(conn, deadline, &cluster, error);
-    return result == OP_OK ? etcd_check_cluster_id(conn, cluster, error) : result;
+    Pb__Header header;
+    enum op_result result = etcd_read_header(conn, deadline, &header, error);
+    return result == OP_OK ? etcd_check_cluster_id(conn, header.cluster_id, error) : result;
 }

@@ -14,6 +14,10 @@ enum op_result etcd_connect(struct backend *backend, struct deadline deadline,
 enum op_result etcd_check_cluster_id(struct backend_conn *conn, uint64_t cluster,
                                      pawl_error *error);
 
+/* Reads the header of a linearizable read, which needs only the permissions for locking. */
+enum op_result etcd_read_header(struct backend_conn *conn, struct deadline deadline,
+                                Pb__Header *ret, pawl_error *error);
+
 /* Reads the endpoint's cluster ID and checks it. */
 enum op_result etcd_check_cluster(struct backend_conn *conn, struct deadline deadline,
                                   pawl_error *error);

@@ -101,7 +101,7 @@ static void remove_in_flight(struct etcd_task *task) {
 static bool endpoint_failed_elsewhere(const struct backend_conn *conn) {
     struct backend *backend = conn->backend;
     int64_t failed_ns = atomic_load(&backend->endpoints[conn->endpoint].failed_ns);
-    return failed_ns > max_i64(conn->connected_ns, conn->replied_ns) &&
+    return !conn->pinned && failed_ns > max_i64(conn->connected_ns, conn->replied_ns) &&
            atomic_load(&backend->preferred_endpoint) != conn->endpoint;
 }
 
@@ -204,7 +204,7 @@ void etcd_start_login(struct backend_conn *conn) {
         .error = &login->error,
         .on_finish = on_login_finished,
         /* Password hashing is slow, and a retry would only add load to a live cluster. */
-        .no_failover = conn->replied_ns != 0,
+        .no_failover = true,
     };
 
     Pb__AuthenticateRequest request = PB__AUTHENTICATE_REQUEST__INIT;
@@ -344,7 +344,7 @@ void etcd_abandon_tasks(struct backend_conn *conn, const pawl_error *cause) {
 
 /* Returns the oldest request that could be retried on another endpoint, or NULL. */
 static struct etcd_task *next_to_fail_over(const struct backend_conn *conn) {
-    if (conn->backend->config.n_hosts < 2) return NULL;
+    if (conn->pinned || conn->backend->config.n_hosts < 2) return NULL;
     list_for_each (task, &conn->in_flight, link)
         if (!task->no_failover) return task;
     return NULL;

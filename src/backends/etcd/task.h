@@ -59,6 +59,7 @@ struct backend_conn {
     struct backend *backend;
     struct http2 *http;
     size_t endpoint;              /* an index into config.hosts */
+    bool pinned;                  /* Its user needs this endpoint, so no request fails over. */
     bool draining;                /* The core should replace this connection. */
     struct http2_context context; /* describes the current blocking operation */
     struct etcd_login login;
