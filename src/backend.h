@@ -87,6 +87,7 @@ struct lock_record {
     uint64_t token;          /* 0 if unknown */
     int64_t since_ms;        /* Unix time, or 0 if unknown */
     int64_t remaining_ms;    /* -1 if unknown or unlimited */
+    int64_t overdue_ms;      /* how long ago the lease should have expired, or 0 */
     bool shared;
     int position; /* queue position starting at 1, or 0 for a holder */
 };

@@ -204,8 +204,7 @@ void grpc_stream_close(struct http2 *http, struct grpc_stream *stream) {
 
 static bool check_record(const struct lock_record *record, void *data) {
     (void)data;
-    MUST(record->name && *record->name && record->holder_info &&
-         strlen(record->holder_info) <= 256);
+    MUST(record->name && *record->name && record->holder_info && record->overdue_ms >= 0);
     return true;
 }
 

@@ -1,93 +1,45 @@
-/* Listing and breaking locks. */
 #include "backends/etcd/admin.h"
 #include "backends/etcd/lease.h"
 #include "backends/etcd/token.h"
 #include "backends/etcd/txn.h"
+#include "base/holder_info.h"
 #include <stdlib.h>
 #include <string.h>
 
 /* Each lookup costs one request, so a listing limits their number. */
-#define MAX_LEASE_LOOKUPS 64
 #define MAX_HISTORY_LOOKUPS 64
 
 /* The positions of the two reads in this file's transactions. */
 enum { LOCK_KEYS, TOKEN_BASE };
 
-struct lease_ttls {
-    int64_t lease[MAX_LEASE_LOOKUPS];
-    int64_t remaining_ms[MAX_LEASE_LOOKUPS];
-    int n;
+struct listed_key {
+    const Pb__KeyValue *kv;
+    bool shared;
+    int position; /* 0 for a holder */
 };
 
-static int64_t find_remaining_ms(const struct lease_ttls *ttls, int64_t lease) {
-    for (int i = 0; i < ttls->n; i++)
-        if (ttls->lease[i] == lease) return ttls->remaining_ms[i];
-    return -1;
+/* The keys of one lock or of all locks, sorted by lock and age. */
+struct key_listing {
+    struct backend_conn *conn;
+    struct deadline deadline;
+    pawl_error *error;
+
+    Pb__TxnResponse *response;
+    struct listed_key *keys;
+    size_t n_keys;
+    struct token_base base;
+    int history_lookups;
+
+    struct etcd_lease_ttl *leases; /* the holders' leases, sorted by ID */
+    size_t n_leases;
+};
+
+static void free_listing(struct key_listing *listing) {
+    txn_free_response(&listing->response);
+    free(listing->keys);
+    free(listing->leases);
 }
-
-static bool contains_lease(const struct lease_ttls *ttls, int64_t lease) {
-    for (int i = 0; i < ttls->n; i++)
-        if (ttls->lease[i] == lease) return true;
-    return false;
-}
-
-/* Reads the base at the revision that created the holder's key. Returns OP_REJECTED if the lock was
- * granted later than that, or if etcd has compacted the revision. */
-static enum op_result read_past_base(struct backend_conn *conn, const char *name, int64_t revision,
-                                     struct deadline deadline, struct token_base *ret,
-                                     pawl_error *error) {
-    struct lock_keys keys;
-    lock_keys_for_name(conn->backend, name, strlen(name), &keys);
-
-    struct txn txn;
-    txn_init(&txn);
-    txn_get_oldest(&txn, TXN_THEN, &keys)->revision = revision;
-    txn_get(&txn, TXN_THEN, keys.token_base)->revision = revision;
-
-    AUTO_TXN response = NULL;
-    pawl_error read_error = PAWL_ERROR_INIT;
-    enum op_result result = txn_execute(conn, &txn, deadline, &response, &read_error);
-    if (result == OP_INDETERMINATE) error_copy(error, &read_error);
-    if (result != OP_OK) return result == OP_FAILED ? OP_REJECTED : result;
-
-    const Pb__KeyValue *holder = range_first(txn_range_at(response, LOCK_KEYS));
-    if (!holder || holder->create_revision != revision) return OP_REJECTED;
-    return etcd_token_parse_base(txn_range_at(response, TOKEN_BASE), ret) ? OP_OK : OP_REJECTED;
-}
-
-/* Stores the holder's token, or 0 if it is unknown or the holder is another program. */
-static enum op_result find_holder_token(struct backend_conn *conn, const Pb__KeyValue *holder,
-                                        const char *name, struct token_base base,
-                                        int *history_lookups, struct deadline deadline,
-                                        uint64_t *ret, pawl_error *error) {
-    bool uses_base = !conn->backend->config.revision_tokens;
-    *ret = 0;
-    if (uses_base && (base.mod_revision == 0 || holder->value.len == 0)) return OP_OK;
-
-    /* If the base is newer than the key, the token may come from an earlier base. */
-    if (uses_base && base.mod_revision > holder->create_revision) {
-        if ((*history_lookups)++ >= MAX_HISTORY_LOOKUPS) return OP_OK;
-        enum op_result result =
-            read_past_base(conn, name, holder->create_revision, deadline, &base, error);
-        if (result != OP_OK) return result == OP_REJECTED ? OP_OK : result;
-    }
-
-    *ret = (uint64_t)(base.base + holder->create_revision);
-    return OP_OK;
-}
-
-static bool emit_record(const Pb__KeyValue *kv, uint64_t token, const char *name, int position,
-                        int64_t remaining_ms, lock_record_fn *callback, void *data) {
-    char holder_info[257] = "";
-    if (kv->value.len > 0 && kv->value.len < sizeof holder_info)
-        memcpy(holder_info, kv->value.data, kv->value.len);
-    struct lock_record record = {.name = name,
-                                 .holder_info = holder_info,
-                                 .token = token,
-                                 .remaining_ms = remaining_ms,
-                                 .position = position};
-    return callback(&record, data);
-}
+#define AUTO_LISTING __attribute__((cleanup(free_listing))) struct key_listing
 
 /* Returns the length of the "PREFIX NAME /" part of a key, or 0 if it has no such part. */
 static size_t lock_prefix_length(const Pb__KeyValue *kv, size_t prefix_length) {
@@ -115,135 +67,247 @@ static int compare_lock_and_age(const void *a, const void *b, void *prefix_lengt
                        (left->create_revision < right->create_revision);
 }
 
-static enum op_result read_holder_ttls(struct backend_conn *conn, const Pb__RangeResponse *all,
-                                       size_t prefix_length, struct deadline deadline,
-                                       struct lease_ttls *ttls, pawl_error *error) {
-    pawl_error lookup_error = PAWL_ERROR_INIT;
-    for (size_t i = 0; i < all->n_kvs && ttls->n < MAX_LEASE_LOOKUPS; i++) {
-        const Pb__KeyValue *kv = all->kvs[i];
-        if (!kv->lease || (i && compare_lock(kv, all->kvs[i - 1], prefix_length) == 0) ||
-            contains_lease(ttls, kv->lease))
-            continue;
-        ttls->lease[ttls->n] = kv->lease;
-        ttls->remaining_ms[ttls->n] = -1;
-        enum op_result result = etcd_lease_read_ttl(conn, kv->lease, deadline,
-                                                    &ttls->remaining_ms[ttls->n], &lookup_error);
-        if (result == OP_INDETERMINATE) error_copy(error, &lookup_error);
-        if (result == OP_INDETERMINATE) return result;
-        if (result == OP_FAILED) break;
-        ttls->n++;
-    }
+/* The oldest key of a lock holds it, and so does every reader that has no writer before it. */
+static void assign_positions(struct key_listing *listing, const Pb__RangeResponse *range) {
+    size_t prefix_length = strlen(listing->conn->backend->config.prefix);
+    qsort_r(range->kvs, range->n_kvs, sizeof(Pb__KeyValue *), compare_lock_and_age, &prefix_length);
 
-    return OP_OK;
+    for (size_t i = 0; i < range->n_kvs; i++) {
+        struct listed_key *key = &listing->keys[listing->n_keys++];
+        key->kv = range->kvs[i];
+        size_t mark = lock_prefix_length(key->kv, prefix_length);
+        key->shared = mark < key->kv->key.len && key->kv->key.data[mark] >= READER_MARK[0];
+        if (i == 0 || compare_lock(key->kv, range->kvs[i - 1], prefix_length) != 0) continue;
+
+        const struct listed_key *previous = key - 1;
+        bool joins_readers = key->shared && previous->shared && previous->position == 0;
+        key->position = joins_readers ? 0 : previous->position + 1;
+    }
 }
 
-/* Reports the keys in `all`, which must be sorted by lock and age. */
-static enum op_result emit_records(struct backend_conn *conn, const Pb__RangeResponse *all,
-                                   struct token_base base, const struct lease_ttls *ttls,
-                                   lock_record_fn *callback, void *data, struct deadline deadline,
-                                   pawl_error *error) {
-    char previous_name[NAME_BYTES + 1] = "";
-    int history_lookups = 0;
-    int position = 0;
+/* Reads the token base and the keys of the lock, or of all locks if `name` is NULL. */
+static enum op_result read_keys(struct key_listing *listing, const char *name) {
+    struct backend_conn *conn = listing->conn;
+    if (etcd_check_name(&conn->backend->config, name, listing->error)) return OP_FAILED;
 
-    for (size_t i = 0; i < all->n_kvs; i++) {
-        const Pb__KeyValue *kv = all->kvs[i];
-        char name[NAME_BYTES + 1];
-        if (!etcd_name_from_key(&conn->backend->config, kv->key.data, kv->key.len, name)) continue;
-        position = strcmp(name, previous_name) == 0 ? position + 1 : 0;
-        strcpy(previous_name, name);
+    struct lock_keys keys;
+    lock_keys_for_name(conn->backend, name, name ? strlen(name) : 0, &keys);
 
-        uint64_t token = 0;
-        int64_t remaining_ms = -1;
-        if (position == 0) {
-            enum op_result result =
-                find_holder_token(conn, kv, name, base, &history_lookups, deadline, &token, error);
-            if (result != OP_OK) return result;
-            remaining_ms = find_remaining_ms(ttls, kv->lease);
-        }
-
-        if (!emit_record(kv, token, name, position, remaining_ms, callback, data)) break;
-    }
-
-    return OP_OK;
-}
-
-/* Reads the token base and the `limit` oldest keys of the range. The limit 0 reads all keys. */
-static enum op_result read_keys(struct backend_conn *conn, const struct lock_keys *keys, int limit,
-                                struct deadline deadline, Pb__TxnResponse **ret,
-                                struct token_base *ret_base, pawl_error *error) {
     struct txn txn;
     txn_init(&txn);
-    txn_get_oldest(&txn, TXN_THEN, keys)->limit = limit;
-    txn_get(&txn, TXN_THEN, keys->token_base);
+    txn_get(&txn, TXN_THEN, keys.start)->range_end = text_bytes(keys.end);
+    txn_get(&txn, TXN_THEN, keys.token_base);
+    enum op_result result =
+        txn_execute(conn, &txn, listing->deadline, &listing->response, listing->error);
+    if (result != OP_OK) return result;
 
-    enum op_result result = txn_execute(conn, &txn, deadline, ret, error);
-    if (result == OP_OK && !conn->backend->config.revision_tokens)
-        etcd_token_parse_base(txn_range_at(*ret, TOKEN_BASE), ret_base);
+    const Pb__RangeResponse *range = txn_range_at(listing->response, LOCK_KEYS);
+    if (!range) return etcd_protocol_error(conn->http, listing->error);
+    if (range->n_kvs == 0) return OP_OK;
+
+    if (!conn->backend->config.revision_tokens)
+        etcd_token_parse_base(txn_range_at(listing->response, TOKEN_BASE), &listing->base);
+    listing->keys = calloc(range->n_kvs, sizeof *listing->keys);
+    if (!listing->keys) return etcd_out_of_memory(listing->error);
+    assign_positions(listing, range);
+    return OP_OK;
+}
+
+/* --- tokens --- */
+
+/* pawl's holder info always has a pid field. */
+static bool is_foreign(const Pb__KeyValue *kv) {
+    if (kv->value.len < 4 || kv->value.len >= HOLDER_INFO_SIZE) return true;
+    return memcmp(kv->value.data, "pid=", 4) != 0 &&
+           !memmem(kv->value.data, kv->value.len, "&pid=", 5);
+}
+
+/* Reads the base at the revision that created the holder's key. Returns OP_REJECTED if the lock was
+ * granted later than that, or if etcd has compacted the revision. */
+static enum op_result read_past_base(const struct key_listing *listing,
+                                     const struct listed_key *holder, const char *name,
+                                     struct token_base *ret) {
+    int64_t revision = holder->kv->create_revision;
+    struct lock_keys keys;
+    lock_keys_for_name(listing->conn->backend, name, strlen(name), &keys);
+    if (holder->shared) lock_keys_ignore_readers(&keys);
+
+    struct txn txn;
+    txn_init(&txn);
+    txn_get_blocker(&txn, TXN_THEN, &keys, revision)->revision = revision;
+    txn_get(&txn, TXN_THEN, keys.token_base)->revision = revision;
+
+    AUTO_TXN response = NULL;
+    pawl_error error = PAWL_ERROR_INIT;
+    enum op_result result = txn_execute(listing->conn, &txn, listing->deadline, &response, &error);
+    if (result == OP_INDETERMINATE) {
+        error_copy(listing->error, &error);
+        return result;
+    }
+
+    if (result != OP_OK || range_first(txn_range_at(response, LOCK_KEYS))) return OP_REJECTED;
+    return etcd_token_parse_base(txn_range_at(response, TOKEN_BASE), ret) ? OP_OK : OP_REJECTED;
+}
+
+/* Stores the holder's token, or 0 if it is unknown or the holder is another program. */
+static enum op_result find_token(struct key_listing *listing, const struct listed_key *holder,
+                                 const char *name, uint64_t *ret) {
+    bool uses_base = !listing->conn->backend->config.revision_tokens;
+    struct token_base base = listing->base;
+    *ret = 0;
+    if (uses_base && (base.mod_revision == 0 || is_foreign(holder->kv))) return OP_OK;
+
+    /* If the base is newer than the key, the token may come from an earlier base. */
+    if (uses_base && base.mod_revision > holder->kv->create_revision) {
+        if (listing->history_lookups++ >= MAX_HISTORY_LOOKUPS) return OP_OK;
+        enum op_result result = read_past_base(listing, holder, name, &base);
+        if (result != OP_OK) return result == OP_REJECTED ? OP_OK : result;
+    }
+
+    *ret = (uint64_t)base.base + (uint64_t)holder->kv->create_revision;
+    return OP_OK;
+}
+
+/* --- listing --- */
+
+static int compare_leases(const void *a, const void *b) {
+    const struct etcd_lease_ttl *left = a;
+    const struct etcd_lease_ttl *right = b;
+    return (left->id > right->id) - (left->id < right->id);
+}
+
+static enum op_result read_leases(struct key_listing *listing) {
+    struct etcd_lease_ttl *leases = calloc(listing->n_keys + 1, sizeof *leases);
+    if (!leases) return etcd_out_of_memory(listing->error);
+    listing->leases = leases;
+
+    size_t n = 0;
+    for (size_t i = 0; i < listing->n_keys; i++) {
+        const struct listed_key *key = &listing->keys[i];
+        if (key->position == 0 && key->kv->lease)
+            leases[n++] = (struct etcd_lease_ttl){.id = key->kv->lease, .remaining_ms = -1};
+    }
+    if (n == 0) return OP_OK;
+
+    /* Remove duplicates, because the locks of a client share a lease. */
+    qsort(leases, n, sizeof *leases, compare_leases);
+    for (size_t i = 0; i < n; i++)
+        if (i == 0 || leases[i].id != leases[i - 1].id) leases[listing->n_leases++] = leases[i];
+
+    return etcd_for_each(listing->conn, leases, listing->n_leases, sizeof *leases,
+                         etcd_lease_read_ttl, listing->deadline, listing->error);
+}
+
+static enum op_result describe_holder(struct key_listing *listing, const struct listed_key *holder,
+                                      struct lock_record *record) {
+    const struct etcd_lease_ttl wanted = {.id = holder->kv->lease};
+    const struct etcd_lease_ttl *lease =
+        bsearch(&wanted, listing->leases, listing->n_leases, sizeof wanted, compare_leases);
+    if (lease) {
+        record->remaining_ms = lease->remaining_ms;
+        record->overdue_ms = lease->overdue_ms;
+    }
+    return find_token(listing, holder, record->name, &record->token);
+}
+
+/* The value of another program, such as `etcdctl elect`, becomes its label. The caller frees the
+ * result. */
+static char *copy_holder_info(const Pb__KeyValue *kv) {
+    const char *value = (const char *)kv->value.data;
+    if (kv->value.len == 0) return strdup("");
+    if (!is_foreign(kv)) return strndup(value, kv->value.len);
+
+    size_t size = sizeof "label=" + 3 * kv->value.len;
+    char *info = malloc(size);
+    if (info) url_escape(strcpy(info, "label="), size, value, kv->value.len, "");
+    return info;
+}
+
+/* Returns OP_REJECTED if the callback stops the listing. */
+static enum op_result emit_record(struct key_listing *listing, const struct listed_key *key,
+                                  lock_record_fn *callback, void *data) {
+    const struct etcd_config *config = &listing->conn->backend->config;
+    char name[NAME_BYTES + 1];
+    if (!etcd_name_from_key(config, key->kv->key.data, key->kv->key.len, name)) return OP_OK;
+
+    char *holder_info = copy_holder_info(key->kv);
+    if (!holder_info) return etcd_out_of_memory(listing->error);
+
+    struct lock_record record = {
+        .name = name,
+        .holder_info = holder_info,
+        .remaining_ms = -1,
+        .shared = key->shared,
+        .position = key->position,
+    };
+    enum op_result result = key->position == 0 ? describe_holder(listing, key, &record) : OP_OK;
+    if (result == OP_OK && !callback(&record, data)) result = OP_REJECTED;
+    free(holder_info);
     return result;
 }
 
 enum op_result etcd_list(struct backend_conn *conn, const char *name, lock_record_fn *callback,
                          void *data, struct deadline deadline, pawl_error *error) {
-    if (etcd_check_name(&conn->backend->config, name, error)) return OP_FAILED;
-
-    struct lock_keys keys;
-    lock_keys_for_name(conn->backend, name, name ? strlen(name) : 0, &keys);
     etcd_set_context(conn, name ? "inspect" : "list locks", name);
+    AUTO_LISTING listing = {.conn = conn, .deadline = deadline, .error = error};
+    enum op_result result = read_keys(&listing, name);
+    if (result == OP_OK) result = read_leases(&listing);
 
-    AUTO_TXN response = NULL;
-    struct token_base base = {0};
-    enum op_result result = read_keys(conn, &keys, 0, deadline, &response, &base, error);
-    if (result != OP_OK) return result;
-    const Pb__RangeResponse *all = txn_range_at(response, LOCK_KEYS);
-    if (!all || !response->succeeded) return etcd_protocol_error(conn->http, error);
-
-    size_t prefix_length = strlen(conn->backend->config.prefix);
-    if (all->n_kvs)
-        qsort_r(all->kvs, all->n_kvs, sizeof(Pb__KeyValue *), compare_lock_and_age, &prefix_length);
-
-    struct lease_ttls ttls = {.n = 0};
-    result = read_holder_ttls(conn, all, prefix_length, deadline, &ttls, error);
-    if (result != OP_OK) return result;
-    return emit_records(conn, all, base, &ttls, callback, data, deadline, error);
+    for (size_t i = 0; i < listing.n_keys && result == OP_OK; i++)
+        result = emit_record(&listing, &listing.keys[i], callback, data);
+    return result == OP_REJECTED ? OP_OK : result;
 }
 
-/* Deletes the holder's key. Watches then notify the holder and the next waiter. */
+/* --- breaking --- */
+
+static void on_holder_deleted(struct etcd_task *task, const void *reply) {
+    const Pb__TxnResponse *response = txn_check_reply(task, reply);
+    if (response) etcd_task_finish(task, response->succeeded ? OP_OK : OP_REJECTED);
+}
+
+static void delete_holder(struct etcd_task *task) {
+    const struct listed_key *holder = task->item;
+    task->no_failover = true; /* A repeated break could hit the next holder. */
+
+    struct txn txn;
+    txn_init(&txn);
+    txn_if_created_at(&txn, holder->kv->key, holder->kv->create_revision);
+    txn_delete(&txn, holder->kv->key);
+    txn_send(task, &txn, on_holder_deleted);
+}
+
+/* Returns OP_REJECTED if all holders have left since they were listed. */
+static enum op_result delete_holders(struct key_listing *listing) {
+    size_t n = 0;
+    while (n < listing->n_keys && listing->keys[n].position == 0)
+        n++;
+
+    enum op_result result = etcd_for_each(listing->conn, listing->keys, n, sizeof *listing->keys,
+                                          delete_holder, listing->deadline, listing->error);
+    return result == OP_FAILED && n > 1 ? OP_INDETERMINATE : result;
+}
+
+/* Deletes the holders' keys. Watches then notify the holders and the next waiter. */
 enum op_result etcd_break(struct backend_conn *conn, const struct lock_request *request,
                           bool immediate, struct deadline deadline, struct break_result *ret,
                           pawl_error *error) {
     (void)immediate;
-    if (etcd_check_name(&conn->backend->config, request->name, error)) return OP_FAILED;
-
-    struct lock_keys keys;
-    lock_keys_for_name(conn->backend, request->name, request->name_len, &keys);
     etcd_set_context(conn, "break", request->name);
 
-    struct token_base base = {0};
-    int history_lookups = 0;
     for (;;) {
         /* A failed read changes nothing, so its result is never indeterminate. */
-        AUTO_TXN found = NULL;
-        if (read_keys(conn, &keys, 1, deadline, &found, &base, error) != OP_OK) return OP_FAILED;
-        const Pb__KeyValue *holder = range_first(txn_range_at(found, LOCK_KEYS));
-        if (!holder) return OP_REJECTED;
+        AUTO_LISTING listing = {.conn = conn, .deadline = deadline, .error = error};
+        if (read_keys(&listing, request->name) != OP_OK) return OP_FAILED;
+        if (listing.n_keys == 0) return OP_REJECTED;
+        if (find_token(&listing, &listing.keys[0], request->name, &ret->token) != OP_OK)
+            return OP_FAILED;
 
-        enum op_result result = find_holder_token(conn, holder, request->name, base,
-                                                  &history_lookups, deadline, &ret->token, error);
-        if (result != OP_OK) return OP_FAILED;
+        enum op_result result = delete_holders(&listing);
+        if (result == OP_REJECTED) continue;
 
-        struct txn txn;
-        txn_init(&txn);
-        txn_if_created_at(&txn, holder->key, holder->create_revision);
-        txn_delete(&txn, holder->key);
-
-        AUTO_TXN deletion = NULL;
-        result = txn_execute(conn, &txn, deadline, &deletion, error);
-        if (result != OP_OK) return result;
-        if (!deletion->succeeded) continue; /* The holder changed after the read. */
-
-        if (holder->value.len < sizeof ret->holder)
-            memcpy(ret->holder, holder->value.data, holder->value.len);
-        return OP_OK;
+        const Pb__KeyValue *first = listing.keys[0].kv;
+        if (result == OP_OK && !is_foreign(first))
+            memcpy(ret->holder, first->value.data, first->value.len);
+        return result;
     }
 }

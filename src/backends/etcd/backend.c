@@ -34,6 +34,7 @@ static const struct admin_ops admin_ops = {
 const struct backend_ops etcd_backend = {
     .caps = {.scheme = "etcd",
              .lease_scope = LEASE_SCOPE_SHARED,
+             .shared = true,
              .fifo = true,
              .renew_batch = 1,
              .ttl_min_ms = 1000,

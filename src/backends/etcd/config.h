@@ -15,6 +15,10 @@
 #define KEY_SIZE (LOCK_PREFIX_SIZE + 64)
 #define INTERNAL_KEY_SIZE (PREFIX_MAX + 16) /* PREFIX + "%token" or "%guard" */
 
+/* A reader's key has this character after the lock's prefix. It sorts after the hexadecimal keys of
+ * writers and of etcd's own clients. */
+#define READER_MARK "~"
+
 struct etcd_config {
     struct url_host *hosts;
     size_t n_hosts;

@@ -166,6 +166,35 @@ enum op_result etcd_call(struct backend_conn *conn, const struct etcd_method *me
     return etcd_wait(&task, deadline);
 }
 
+static enum op_result combine_results(enum op_result a, enum op_result b) {
+    if (a == OP_INDETERMINATE || b == OP_INDETERMINATE) return OP_INDETERMINATE;
+    if (a == OP_FAILED || b == OP_FAILED) return OP_FAILED;
+    return a == OP_OK ? a : b;
+}
+
+enum op_result etcd_for_each(struct backend_conn *conn, void *items, size_t n, size_t item_size,
+                             void (*start)(struct etcd_task *), struct deadline deadline,
+                             pawl_error *error) {
+    enum { BATCH_SIZE = 256 };
+    struct etcd_task *tasks = calloc(BATCH_SIZE, sizeof *tasks);
+    if (!tasks) return etcd_out_of_memory(error);
+
+    enum op_result result = OP_REJECTED;
+    for (size_t next = 0; next < n && (result == OP_OK || result == OP_REJECTED);) {
+        size_t started = 0;
+        for (; started < BATCH_SIZE && next < n; started++, next++) {
+            tasks[started] = etcd_blocking_task(conn, error);
+            tasks[started].item = (char *)items + next * item_size;
+            start(&tasks[started]);
+        }
+        for (size_t i = 0; i < started; i++)
+            result = combine_results(result, etcd_wait(&tasks[i], deadline));
+    }
+
+    free(tasks);
+    return result;
+}
+
 enum op_result etcd_run(struct backend_conn *conn, call_submit_fn *submit, struct call *call,
                         struct deadline deadline) {
     struct etcd_task task = {0};

@@ -33,6 +33,12 @@ enum op_result etcd_call(struct backend_conn *conn, const struct etcd_method *me
                          const ProtobufCMessage *request, struct deadline deadline,
                          ProtobufCMessage **ret, pawl_error *error);
 
+/* Runs one task for each of the `n` items of an array, many at a time. `start` finds its item in
+ * task->item. Stops at an error. Otherwise it returns OP_OK, unless all tasks were rejected. */
+enum op_result etcd_for_each(struct backend_conn *conn, void *items, size_t n, size_t item_size,
+                             void (*start)(struct etcd_task *), struct deadline deadline,
+                             pawl_error *error);
+
 /* Runs an operation of backend.h and waits for its result. */
 enum op_result etcd_run(struct backend_conn *conn, call_submit_fn *submit, struct call *call,
                         struct deadline deadline);

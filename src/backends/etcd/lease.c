@@ -145,20 +145,24 @@ const struct lease_ops etcd_lease_ops = {
     .free = free_lease,
 };
 
-enum op_result etcd_lease_read_ttl(struct backend_conn *conn, int64_t id, struct deadline deadline,
-                                   int64_t *ret_remaining_ms, pawl_error *error) {
+static void on_ttl_read(struct etcd_task *task, const void *reply) {
+    const Pb__LeaseTimeToLiveResponse *response = reply;
+    struct etcd_lease_ttl *lease = task->item;
+
+    /* A lease that no longer exists has the TTL -1 too, but no granted TTL. */
+    if (response && response->ttl >= 0)
+        lease->remaining_ms = ttl_to_ms(response->ttl);
+    else if (response && response->granted_ttl > 0)
+        lease->overdue_ms = ttl_to_ms(-max_i64(response->ttl, -TTL_MAX_S));
+    etcd_task_finish(task, OP_OK);
+}
+
+void etcd_lease_read_ttl(struct etcd_task *task) {
     static const struct etcd_method method = {"/etcdserverpb.Lease/LeaseTimeToLive",
                                               &pb__lease_time_to_live_response__descriptor,
-                                              GRPC_OK};
+                                              GRPC_DENIED};
+    const struct etcd_lease_ttl *lease = task->item;
     Pb__LeaseTimeToLiveRequest request = PB__LEASE_TIME_TO_LIVE_REQUEST__INIT;
-    request.id = id;
-
-    ProtobufCMessage *reply;
-    enum op_result result = etcd_call(conn, &method, &request.base, deadline, &reply, error);
-    if (result != OP_OK) return result;
-
-    int64_t ttl_s = ((Pb__LeaseTimeToLiveResponse *)reply)->ttl;
-    *ret_remaining_ms = ttl_s < 0 ? -1 : ttl_to_ms(ttl_s);
-    protobuf_c_message_free_unpacked(reply, NULL);
-    return OP_OK;
+    request.id = lease->id;
+    etcd_task_send(task, &method, &request.base, on_ttl_read);
 }

@@ -8,7 +8,13 @@
 
 extern const struct lease_ops etcd_lease_ops;
 
-/* Reads the remaining time of any lease, or -1 if it has expired. The resolution is one second. */
-enum op_result etcd_lease_read_ttl(struct backend_conn *conn, int64_t id, struct deadline deadline,
-                                   int64_t *ret_remaining_ms, pawl_error *error);
+/* The state of any client's lease. The resolution is one second. */
+struct etcd_lease_ttl {
+    int64_t id;
+    int64_t remaining_ms; /* -1 if unknown */
+    int64_t overdue_ms;   /* how long ago the lease expired, if etcd has not revoked it */
+};
+
+/* Fills the etcd_lease_ttl in task->item. See etcd_for_each. */
+void etcd_lease_read_ttl(struct etcd_task *task);
 #endif

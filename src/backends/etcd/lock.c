@@ -4,6 +4,9 @@
  * key with the lowest create revision holds the lock. Each waiter watches only its predecessor, so
  * a release wakes one waiter.
  *
+ * Only writers' keys block a reader. It holds the lock if none of them is older than its own key,
+ * so it cannot overtake a waiting writer.
+ *
  * The token is the key's create revision plus a base (token.c). Every transaction that can grant
  * the lock also reads the base. */
 #include "backends/etcd/lock.h"
@@ -155,14 +158,19 @@ static void keep_waiting(struct etcd_task *task, const Pb__TxnResponse *response
     report_busy(task, holder, watch_predecessor(task));
 }
 
+static bool queue_is_short(const Pb__TxnResponse *response) {
+    const Pb__RangeResponse *all_keys = txn_range_at(response, HOLDER);
+    return all_keys && all_keys->count <= SHORT_QUEUE_MAX;
+}
+
 /* Returns NULL if the key cannot be watched. Keys of other programs can have any length. */
-static struct predecessor *new_predecessor(const Pb__KeyValue *kv, int64_t queue_length) {
+static struct predecessor *new_predecessor(const Pb__KeyValue *kv, bool is_short) {
     if (kv->key.len == 0 || kv->key.len > KEY_SIZE) return NULL;
     struct predecessor *predecessor = malloc(sizeof *predecessor + kv->key.len);
     if (!predecessor) return NULL;
 
     predecessor->revision = kv->create_revision;
-    predecessor->queue_is_short = queue_length <= SHORT_QUEUE_MAX;
+    predecessor->queue_is_short = is_short;
     predecessor->key_length = kv->key.len;
     memcpy(predecessor->key, kv->key.data, kv->key.len);
     return predecessor;
@@ -184,7 +192,7 @@ static void grant_or_wait(struct etcd_task *task, const Pb__TxnResponse *respons
     }
 
     stop_watching(task->conn->backend, entry);
-    entry->predecessor = new_predecessor(blocker, blockers->count);
+    entry->predecessor = new_predecessor(blocker, queue_is_short(response));
     keep_waiting(task, response, key_at(response, HOLDER));
 }
 
@@ -222,6 +230,7 @@ static void try_acquire(struct etcd_task *task, const struct lock_keys *keys) {
     struct txn txn;
     txn_init(&txn);
     txn_if_lock_is_free(&txn, keys);
+    if (task->call->request->shared) txn_if_created_at(&txn, text_bytes(keys->own), 0);
     put_own_key(&txn, task->call->request, keys);
     txn_get(&txn, TXN_THEN, keys->token_base);
 

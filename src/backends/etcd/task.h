@@ -28,6 +28,7 @@ struct etcd_task {
     pawl_error *error;
     struct call *call;                         /* the call to complete, or NULL */
     void (*on_finish)(struct etcd_task *task); /* optional */
+    void *item;                                /* see etcd_for_each */
     bool no_failover; /* Wait for a slow reply even if there are other endpoints. */
 
     bool finished;

@@ -16,8 +16,13 @@ void lock_keys_for_name(const struct backend *backend, const char *name, size_t 
     /* Incrementing the last byte gives the first key that no longer has the prefix. */
     strcpy(ret->end, ret->start);
     ret->end[strlen(ret->end) - 1]++;
+    strcpy(ret->blockers_end, ret->end);
 
     etcd_token_key(&backend->config, ret->token_base);
+}
+
+void lock_keys_ignore_readers(struct lock_keys *keys) {
+    strcpy(stpcpy(keys->blockers_end, keys->start), READER_MARK);
 }
 
 /* Key slots let later requests reuse a key. This keeps range reads fast, because deleted keys stay
@@ -31,8 +36,9 @@ void lock_keys_for_request(const struct backend *backend, const struct lock_requ
         hex_encode(request->owner, sizeof request->owner, suffix);
 
     lock_keys_for_name(backend, request->name, request->name_len, ret);
-    snprintf(ret->own, sizeof ret->own, "%s%" PRIx64 "-%s", ret->start,
-             *(uint64_t *)request->lease->priv, suffix);
+    if (request->shared) lock_keys_ignore_readers(ret);
+    snprintf(ret->own, sizeof ret->own, "%s%s%" PRIx64 "-%s", ret->start,
+             request->shared ? READER_MARK : "", *(uint64_t *)request->lease->priv, suffix);
 }
 
 void txn_init(struct txn *txn) {
@@ -69,7 +75,7 @@ void txn_if_modified_at(struct txn *txn, ProtobufCBinaryData key, int64_t revisi
 
 void txn_if_lock_is_free(struct txn *txn, const struct lock_keys *keys) {
     txn_if_created_at(txn, text_bytes(keys->start), 0);
-    txn->conditions[txn->request.n_compare - 1].range_end = text_bytes(keys->end);
+    txn->conditions[txn->request.n_compare - 1].range_end = text_bytes(keys->blockers_end);
 }
 
 static Pb__RequestOp *add_op(struct txn *txn, enum txn_branch branch) {
@@ -109,6 +115,7 @@ Pb__RangeRequest *txn_get_oldest(struct txn *txn, enum txn_branch branch,
 Pb__RangeRequest *txn_get_blocker(struct txn *txn, enum txn_branch branch,
                                   const struct lock_keys *keys, int64_t revision) {
     Pb__RangeRequest *range = txn_get_oldest(txn, branch, keys);
+    range->range_end = text_bytes(keys->blockers_end);
     range->sort_order = PB__RANGE_REQUEST__ORDER__DESCEND;
     range->max_create_revision = revision > 0 ? revision - 1 : 0;
     return range;

@@ -12,13 +12,17 @@
 struct lock_keys {
     char start[LOCK_PREFIX_SIZE]; /* The lock's keys are in the range [start, end). */
     char end[LOCK_PREFIX_SIZE];
-    char own[KEY_SIZE]; /* Only lock_keys_for_request sets this key. */
     char token_base[INTERNAL_KEY_SIZE];
+
+    /* The keys in [start, blockers_end) conflict with the request. */
+    char blockers_end[LOCK_PREFIX_SIZE + 1];
+    char own[KEY_SIZE]; /* Only lock_keys_for_request sets this key. */
 };
 
 /* If `name` is NULL, the range covers all locks. */
 void lock_keys_for_name(const struct backend *backend, const char *name, size_t length,
                         struct lock_keys *ret);
+void lock_keys_ignore_readers(struct lock_keys *keys);
 void lock_keys_for_request(const struct backend *backend, const struct lock_request *request,
                            struct lock_keys *ret);
 

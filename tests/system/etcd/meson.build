@@ -1,7 +1,7 @@
 # Most of these tests start their own etcd servers. The transport and offline tests need none.
 if 'etcd' in get_option('backends')
   foreach name, timeout : {'access': 600, 'cluster': 600, 'cleanup': 300, 'holding': 600,
-      'pipeline': 600, 'queue': 600, 'restore': 600, 'scale': 600}
+      'pipeline': 600, 'queue': 600, 'restore': 600, 'scale': 600, 'shared': 300}
     exe = executable('etcd_' + name, name + '.c', 'common.c',
         dependencies: [libpawl_dep, base_dep, server_dep, test_support_dep, cmocka])
     test('etcd-' + name, exe, depends: [etcd_module, pawl], suite: 'system', protocol: 'tap',
