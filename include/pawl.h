@@ -430,6 +430,8 @@ typedef struct {
     int held;
     int shared;
     int position; /* queue position starting at 1, or 0 for a holder */
+    /* How long ago the lease expired, if the service has failed to free the lock (etcd only). */
+    int64_t overdue_ms;
 } pawl_entry;
 
 /* Returns nonzero to stop the listing. `entry` and its strings are valid only during the call. */

@@ -125,6 +125,7 @@ static const struct row {
     {"etcd", TOKEN_SURVIVES, "C02", "if", "the clocks are corrected (C02)"},
     {"etcd", TOKEN_SURVIVES, NULL, "yes",
      "if the restore took longer than both one second and the clock error"},
+    {"etcd", FREED, "E15", "no", "the cluster does not revoke expired leases in time (E15)"},
     {"etcd", FREED, "E06", "yes",
      "after the TTL or the cluster's minimum TTL (E06); a leader change may add another TTL"},
     {"etcd", FREED, NULL, "yes", "after the TTL; a leader change may add another TTL"},

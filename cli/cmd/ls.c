@@ -94,6 +94,13 @@ static void format_row(const struct listing *lock, int64_t now_ms, struct table_
     if (first->command || first->pid) format_holders(first, holders, row->cells[COLUMN_HOLDER]);
     if (first->since_ms) format_seconds(now_ms - first->since_ms, row->cells[COLUMN_AGE]);
     if (first->remaining_ms > 0) format_seconds(first->remaining_ms, row->cells[COLUMN_REMAINING]);
+
+    int64_t overdue_ms = 0;
+    for (size_t i = 0; i < holders; i++)
+        overdue_ms = max_i64(overdue_ms, lock->entries[i].overdue_ms);
+    if (overdue_ms)
+        snprintf(row->cells[COLUMN_REMAINING], CELL_SIZE, "overdue-by-%" PRId64 "s",
+                 overdue_ms / 1000);
 }
 
 typedef void row_visitor(const struct table_row *row, int widths[N_COLUMNS]);

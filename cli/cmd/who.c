@@ -51,6 +51,8 @@ static void print_holder(const pawl_entry *entry, int64_t now_ms) {
     } else if (expires) {
         printf("  left      %.1f s unless renewed\n", (double)entry->remaining_ms / 1000);
     }
+    if (entry->overdue_ms)
+        printf("  lease     overdue by %" PRId64 " s; see pawl doctor\n", entry->overdue_ms / 1000);
     if (entry->token) printf("  token     %" PRId64 "\n", entry->token);
 }
 

@@ -124,6 +124,8 @@ static json_t *entry_to_json(const pawl_entry *entry) {
                         entry->since_ms ? jsonl_time(entry->since_ms) : json_null());
     json_object_set_new(object, "left_ms",
                         entry->remaining_ms > 0 ? json_integer(entry->remaining_ms) : json_null());
+    json_object_set_new(object, "overdue_ms",
+                        entry->overdue_ms ? json_integer(entry->overdue_ms) : json_null());
     return object;
 }
 

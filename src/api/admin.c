@@ -31,6 +31,7 @@ static bool deliver_entry(const struct lock_record *record, void *data) {
                         .token = (int64_t)record->token,
                         .since_ms = record->since_ms,
                         .remaining_ms = record->remaining_ms < 0 ? 0 : record->remaining_ms,
+                        .overdue_ms = record->overdue_ms,
                         .held = record->position == 0,
                         .shared = record->shared,
                         .position = record->position};

@@ -138,6 +138,26 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     assert_doctor_fails 120 "etcd: the only member is stopped" "not reply" -w 4s "$url"
 }
 
+@test "who, ls and doctor show an overdue lease" {
+    start_cluster 1
+    curl -sf "http://127.0.0.1:${port[0]}/v3/lease/grant" -d '{"ID": -42, "TTL": 600}'
+    ctl 0 put --lease=-2a /pawl/stuck/1 ''
+    pawl who --json -u "$url" stuck | jq -e '.holders[0] | .overdue_ms == null and .left_ms > 0'
+
+    # The proxy emulates the fault. It swaps the protobuf tags of the lease's ID and its TTL.
+    minus_42=$'\xd6\xff\xff\xff\xff\xff\xff\xff\xff\x01'
+    start_delay_proxy "${port[0]}" 0 $'\x10'"$minus_42"$'\x18' $'\x18'"$minus_42"$'\x10'
+    url=etcd://127.0.0.1:$slow
+
+    run -0 pawl who -w 60s -u "$url" stuck
+    assert_output_contains "overdue by 42 s"
+    pawl who --json -u "$url" stuck | jq -e '.holders[0] | .overdue_ms == 42000 and .left_ms == null'
+    run -0 pawl ls -w 60s -u "$url"
+    assert_output_contains "overdue-by-42s"
+    run -1 pawl doctor -w 60s "$url"
+    assert_output_contains "E15  expiry: the lease of 'stuck' is overdue by 42 s"
+}
+
 @test "doctor warns about a learner in the URL" {
     start_cluster 1
     learner=$(free_port) peer=$(free_port)

@@ -118,9 +118,9 @@ while True:
 start_delay_proxy() {
     slow=$(free_port)
     python3 -c '
-import asyncio, sys
+import asyncio, os, sys
 port, slow, ms = map(int, sys.argv[1:4])
-old, new = (word.encode() for word in sys.argv[4:]) if len(sys.argv) > 4 else (b"-", b"-")
+old, new = map(os.fsencode, sys.argv[4:]) if len(sys.argv) > 4 else (b"-", b"-")
 async def pump(reader, writer, ms):
     while data := await reader.read(65536):
         await asyncio.sleep(ms / 1000)

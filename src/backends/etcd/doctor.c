@@ -1,5 +1,6 @@
 /* The etcd checks of `pawl doctor`. They need no more permissions than locking does. */
 #include "backends/etcd/doctor.h"
+#include "backends/etcd/admin.h"
 #include "backends/etcd/identity.h"
 #include "backends/etcd/lease.h"
 #include "net/resolve.h"
@@ -559,6 +560,40 @@ static void check_tokens(const struct doctor *doctor) {
            "remove token=revision, or reset the guards after a restore");
 }
 
+struct overdue_holders {
+    int count;
+    int64_t worst_ms;
+    char worst_name[NAME_BYTES + 1];
+};
+
+static bool record_overdue(const struct lock_record *record, void *data) {
+    struct overdue_holders *overdue = data;
+    overdue->count += record->overdue_ms > 0;
+    if (record->overdue_ms > overdue->worst_ms) {
+        overdue->worst_ms = record->overdue_ms;
+        snprintf(overdue->worst_name, sizeof overdue->worst_name, "%s", record->name);
+    }
+    return true;
+}
+
+static void check_expiry(const struct doctor *doctor, struct deadline deadline) {
+    struct overdue_holders overdue = {0};
+    pawl_error error = PAWL_ERROR_INIT;
+    if (etcd_list(doctor->conn, NULL, record_overdue, &overdue, deadline, &error) != OP_OK) {
+        report_skipped(doctor, "E15", "expiry", &error);
+        return;
+    }
+
+    char observed[NAME_BYTES + TEXT_SIZE] = "no lease of a holder is overdue";
+    if (overdue.count)
+        snprintf(observed, sizeof observed,
+                 "the lease of '%s' is overdue by %" PRId64 " s (overdue holders: %d)",
+                 overdue.worst_name, overdue.worst_ms / 1000, overdue.count);
+    report(doctor, "E15", level_if(overdue.count > 0, PAWL_CHECK_WARNING), "expiry", observed,
+           "etcd has not revoked an expired lease, so its locks stay held",
+           "search the leader's log for 'failed to revoke'; 'pawl break NAME' frees one lock");
+}
+
 enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
                            struct deadline deadline, pawl_error *error) {
     struct doctor doctor = {conn, callback, data};
@@ -600,6 +635,7 @@ enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback
     check_encryption(&doctor);
     check_login(&doctor, deadline);
     check_latency(&doctor, &health);
+    if (!no_majority(&health)) check_expiry(&doctor, deadline);
     etcd_disconnect(health.conn, CLOSE_NORMAL);
     return OP_OK;
 }
