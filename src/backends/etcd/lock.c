@@ -346,9 +346,8 @@ static void on_deleted(struct etcd_task *task, const void *reply) {
     etcd_task_finish(task, response->deleted > 0 ? OP_OK : OP_REJECTED);
 }
 
-/* The deletion is unconditional, because a transaction costs the server about 14% more. It cannot
- * affect a later grant, because the core reuses a key only after its deletion has been confirmed.
- */
+/* The deletion is unconditional, because a transaction costs the server about 14% more. A delayed
+ * one cannot affect a later grant: the core never reuses a key slot after an indeterminate call. */
 static void delete_own_key(struct etcd_task *task, const struct lock_request *request) {
     static const struct etcd_method method = {"/etcdserverpb.KV/DeleteRange",
                                               &pb__delete_range_response__descriptor, GRPC_OK};

@@ -54,6 +54,28 @@ static void test_delayed_release_does_not_affect_next_grant(void **state) {
     proxy_stop(proxy);
 }
 
+/* Here the retry is confirmed, and the lock is freed, before the client acquires the name again. */
+static void test_key_is_not_reused_after_a_retried_release(void **state) {
+    (void)state;
+    struct proxy *proxy = proxy_start(members[0].port);
+    snprintf(url, sizeof url, "etcd://127.0.0.1:%d,localhost:%d/locks/", proxy_port(proxy),
+             proxy_port(proxy));
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    pawl_lock *lock = must_acquire(client, "n", 60000);
+    char key[512];
+    read_holder_key(key);
+
+    proxy_half_open(proxy); /* The client cannot know whether its first request will arrive. */
+    assert_int_equal(pawl_release(lock, 60000, NULL), PAWL_OK);
+    wait_for_keys(0);
+
+    lock = must_acquire(client, "n", 60000);
+    etcdctl("del '%s'", key); /* This has the same effect as the delayed request. */
+    assert_int_equal(pawl_verify(lock, 60000, NULL), PAWL_OK);
+    pawl_close(client);
+    proxy_stop(proxy);
+}
+
 struct waiter {
     pawl_client *client;
     int cancel_fd;
@@ -243,6 +265,7 @@ static void test_unconfirmed_lease_needs_no_key_cleanup(void **state) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         WITH_ONE_MEMBER(test_delayed_release_does_not_affect_next_grant),
+        WITH_ONE_MEMBER(test_key_is_not_reused_after_a_retried_release),
         WITH_ONE_MEMBER(test_cancel_racing_with_grant_reports_true_outcome),
         WITH_ONE_MEMBER(test_cancel_during_lease_creation_leaves_no_lease),
         cmocka_unit_test(test_unconfirmed_lease_needs_no_key_cleanup),
