@@ -38,12 +38,8 @@ struct watch {
 };
 
 static void describe_entry(FILE *out, const pawl_entry *entry) {
-    if (!entry->command && !entry->pid) {
-        fputs("another program", out);
-        return;
-    }
-
-    print_escaped(out, entry->command ? entry->command : "a program");
+    const char *unnamed = entry->pid ? "a program" : "another program";
+    print_escaped(out, entry->command ? entry->command : unnamed);
     if (entry->pid || entry->user || entry->host || entry->label) {
         fputs(" (", out);
         listing_print_process(out, entry);

@@ -1,4 +1,5 @@
 #include "base/holder_info.h"
+#include "base/error.h"
 #include "base/url.h"
 #include "base/utf8.h"
 #include <errno.h>
@@ -8,35 +9,60 @@
 #include <string.h>
 #include <unistd.h>
 
-/* Appends key=value. Truncates the value at a character boundary if it does not fit. */
-static void append_field(char *text, const char *key, const char *value, size_t max_length) {
+#define ENCODED_LABEL_MAX 200
+
+/* These characters are not percent-encoded, so that addresses stay short and readable. */
+#define LABEL_LITERALS "-_.:/@"
+
+static bool encode_label(const char *label, char ret[ENCODED_LABEL_MAX + 1]) {
+    *ret = 0;
+    return !label || url_escape(ret, ENCODED_LABEL_MAX + 1, label, strlen(label), LABEL_LITERALS);
+}
+
+int holder_info_check_label(const char *label, pawl_error *error) {
+    char encoded[ENCODED_LABEL_MAX + 1];
+    if (encode_label(label, encoded)) return PAWL_OK;
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "the label is too long: the limit is %d bytes, and each byte other than "
+                     "A-Z, a-z, 0-9 and " LABEL_LITERALS
+                     " counts as three; shorten it, or store the value with pawl guard put",
+                     ENCODED_LABEL_MAX);
+}
+
+/* Appends key=value if it fits. A value over max_length is cut at a character boundary. */
+static void append_field(char *text, size_t size, const char *key, const char *value,
+                         size_t max_length) {
+    size_t length = strnlen(value, max_length);
+    while (length > 0 && utf8_is_continuation(value[length]))
+        length--;
+
     size_t used = strlen(text);
-    size_t length = value ? strnlen(value, max_length) : 0;
-    if (snprintf(text + used, HOLDER_INFO_SIZE - used, "%s%s=", used ? "&" : "", key) <
-        (int)(HOLDER_INFO_SIZE - used)) {
-        for (; length > 0; length--) {
-            if (utf8_is_continuation(value[length])) continue;
-            if (url_escape(text, HOLDER_INFO_SIZE, value, length, "-_.")) return;
-        }
-    }
-    text[used] = 0;
+    snprintf(text + used, size - used, "%s%s=", used ? "&" : "", key);
+    if (length == 0 || !url_escape(text, size, value, length, "-_.")) text[used] = 0;
 }
 
 void holder_info_encode(const char *label, int64_t shown_pid, char ret[HOLDER_INFO_SIZE]) {
+    char encoded_label[ENCODED_LABEL_MAX + 1];
+    encode_label(label, encoded_label);
+    size_t size = HOLDER_INFO_SIZE - strlen("&label=") - strlen(encoded_label);
+
     char host[65] = "";
     char pid[16];
+    gethostname(host, sizeof host - 1);
+    snprintf(pid, sizeof pid, "%d", (int)(shown_pid ? shown_pid : getpid()));
+
+    *ret = 0;
+    append_field(ret, size - strlen("&pid=") - strlen(pid), "host", host, 64);
+    append_field(ret, size, "pid", pid, sizeof pid);
+
     char buffer[1024];
     struct passwd entry;
     struct passwd *found = NULL;
-    *ret = 0;
-    gethostname(host, sizeof host - 1);
-    snprintf(pid, sizeof pid, "%d", (int)(shown_pid ? shown_pid : getpid()));
-    append_field(ret, "host", host, 64);
-    append_field(ret, "pid", pid, 16);
     if (getpwuid_r(geteuid(), &entry, buffer, sizeof buffer, &found) == 0 && found)
-        append_field(ret, "user", found->pw_name, 32);
-    append_field(ret, "command", program_invocation_short_name, 32);
-    append_field(ret, "label", label, 64);
+        append_field(ret, size, "user", found->pw_name, 32);
+    append_field(ret, size, "command", program_invocation_short_name, 32);
+
+    if (*encoded_label) strcat(strcat(ret, "&label="), encoded_label);
 }
 
 void holder_info_parse(const char *text, struct holder_info *ret, pawl_entry *entry) {

@@ -7,8 +7,11 @@
 
 #define HOLDER_INFO_SIZE 256
 
-/* Describes this process. `label` may be NULL, and a `pid` of 0 selects getpid(). Truncates long
- * values. */
+/* Returns PAWL_EINVALID unless holder info can contain the whole label. Accepts NULL. */
+int holder_info_check_label(const char *label, pawl_error *error);
+
+/* Describes this process. `label` must pass holder_info_check_label, and a `pid` of 0 selects
+ * getpid(). A long label can displace the command, the user and the host. */
 void holder_info_encode(const char *label, int64_t pid, char ret[HOLDER_INFO_SIZE]);
 
 struct holder_info {

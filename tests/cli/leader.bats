@@ -28,6 +28,7 @@ setup() {
     pids=() handles=()
 }
 teardown() {
+    [ -z "${follower-}" ] || kill "$follower" || true
     for pid in "${pids[@]}"; do kill -KILL "$pid" && wait "$pid" || true; done 2>/dev/null
     for handle in "${handles[@]}"; do pawl release "$handle" 2>/dev/null || true; done
 }
@@ -181,4 +182,67 @@ LOOP='exec 8<>never; while :; do read -rt 0.02 <&8; done'
         case $url in redlock:*) continue ;; esac # Redlock's list of waiters is approximate
         [ "$queued" = "$waiting" ]
     done
+}
+
+@test "a label is shown in full or refused" {
+    for url in "${urls[@]}"; do
+        length=200
+        [[ $url != postgres* ]] || length=52
+        label=$(printf 'https://%0*d:8080' $((length - 13)) 0)
+        run -0 --separate-stderr pawl run -w 60s -u "$url" --label "$label" labelled \
+            "$PAWL" who --json -u "$url" labelled
+        [ "$(jq -r '.holders[0].label' <<<"$output")" = "$label" ]
+
+        run ! --separate-stderr pawl run -u "$url" --label "${label}0" labelled touch ran
+        assert_stderr_contains label
+        [ ! -e ran ]
+    done
+}
+
+follower_sees() { [ "$(tail -1 addresses)" = "$1" ]; }
+
+@test "a follower finds the leader's address across a failover" {
+    for url in "${urls[@]}"; do
+        # timeout passes a signal on to the whole pipeline.
+        PAWL=$PAWL timeout 300 "$BATS_TEST_DIRNAME/../../examples/follower.sh" "$url" service >addresses 3>&- &
+        follower=$!
+        wait_until 60 follower_sees none
+
+        start_candidate "$url" --repeat --label 10.0.0.1:8080 service sleep 300
+        first=$candidate
+        wait_until 60 follower_sees 10.0.0.1:8080
+        start_candidate "$url" --repeat --label 10.0.0.2:8080 service sleep 300
+        wait_for_waiter "$url" service
+        run -1 grep 10.0.0.2 addresses
+
+        kill -KILL "$first"
+        wait_until 60 follower_sees 10.0.0.2:8080
+        kill "$candidate" "$follower"
+        wait "$candidate" "$follower" || true
+        follower=
+    done
+}
+
+@test "pawl and etcdctl elect see each other's leader" {
+    [ -n "${PAWL_TEST_ETCD:-}" ] || skip "etcd is not installed"
+    export ETCDCTL_API=3 ETCDCTL_ENDPOINTS=127.0.0.1:$PAWL_TEST_ETCD_PORT
+    url=etcd://$ETCDCTL_ENDPOINTS
+    value="http://10.0.0.1:8080/?a=1&b=%$(printf '%0300d' 0)"
+    etcdctl elect /pawl/elected "$value" >elected 3>&- &
+    foreign=$!
+    pids+=($!)
+    wait_for_leader elected
+
+    start_candidate "$url" --label 10.0.0.2:8080 elected sleep 300
+    wait_for_waiter "$url" elected
+    pawl who --json -u "$url" elected |
+        jq -e --arg value "$value" '.holders[0] | .label == $value and .token == null'
+    "$PAWL" watch -u "$url" elected >watched 3>&- &
+    pids+=($!)
+    wait_until 60 grep -F "another program (\"$value\")" watched
+
+    etcdctl elect -l /pawl/elected >observed 3>&- &
+    pids+=($!)
+    kill "$foreign"
+    wait_until 90 grep -F '&label=10.0.0.2:8080' observed
 }

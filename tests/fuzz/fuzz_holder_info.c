@@ -2,6 +2,7 @@
  * characters. The input is also used as a label, which must survive encoding and parsing. */
 #include "base/holder_info.h"
 #include "tests/fuzz/fuzz.h"
+#include <stdbool.h>
 #include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
@@ -22,11 +23,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     for (const char *cursor = description; *cursor; cursor++)
         MUST((unsigned char)*cursor >= 32 && *cursor != 127);
 
-    holder_info_encode(text, 0, encoded);
+    bool is_label = *text && holder_info_check_label(text, NULL) == PAWL_OK;
+    holder_info_encode(is_label ? text : NULL, 0, encoded);
     MUST(strlen(encoded) < sizeof encoded);
     holder_info_parse(encoded, &holder_info, &entry);
     MUST(entry.pid == getpid());
-    if (entry.label) MUST(strncmp(entry.label, text, strlen(entry.label)) == 0);
+    if (is_label) MUST(entry.label && strcmp(entry.label, text) == 0);
     holder_info_free(&holder_info);
     free(text);
     return 0;

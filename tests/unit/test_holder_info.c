@@ -33,29 +33,26 @@ static void test_own_process_info_round_trips(void **data) {
     holder_info_free(&holder_info);
 }
 
-static void test_long_labels_are_truncated_between_characters(void **data) {
+static void test_labels_are_kept_whole_or_refused(void **data) {
     (void)data;
     char label[2001];
     static const char *const units[] = {"x", "%", "\xc3\xa4", "\xe2\x82\xac", "\xf0\x9f\x94\x92"};
 
     for (size_t i = 0; i < sizeof units / sizeof *units; i++) {
-        size_t unit = strlen(units[i]);
-        size_t n = 0;
-        for (; n + unit < sizeof label; n += unit)
-            memcpy(label + n, units[i], unit);
-        label[n] = 0;
-        char text[HOLDER_INFO_SIZE];
-        struct holder_info holder_info;
-        pawl_entry entry = {.size = sizeof entry};
-        holder_info_encode(label, 0, text);
-        assert_true(strlen(text) < HOLDER_INFO_SIZE);
-        holder_info_parse(text, &holder_info, &entry);
-        assert_int_equal(entry.pid, getpid());
-        assert_non_null(entry.label);
-        assert_true(strlen(entry.label) > 0 && strlen(entry.label) <= 64);
-        assert_int_equal(strlen(entry.label) % unit, 0);
-        assert_memory_equal(entry.label, label, strlen(entry.label));
-        holder_info_free(&holder_info);
+        for (strcpy(label, units[i]); holder_info_check_label(label, NULL) == PAWL_OK;
+             strcat(label, units[i])) {
+            char text[HOLDER_INFO_SIZE];
+            holder_info_encode(label, 0, text);
+            assert_true(strlen(text) < HOLDER_INFO_SIZE);
+
+            struct holder_info holder_info;
+            pawl_entry entry = {.size = sizeof entry};
+            holder_info_parse(text, &holder_info, &entry);
+            assert_int_equal(entry.pid, getpid());
+            assert_string_equal(entry.label, label);
+            holder_info_free(&holder_info);
+        }
+        assert_true(strlen(label) > (i == 0 ? 200 : 66));
     }
 }
 
@@ -119,7 +116,7 @@ static void test_description_replaces_control_characters(void **data) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_own_process_info_round_trips),
-        cmocka_unit_test(test_long_labels_are_truncated_between_characters),
+        cmocka_unit_test(test_labels_are_kept_whole_or_refused),
         cmocka_unit_test(test_malformed_info_is_shown_as_another_program),
         cmocka_unit_test(test_description_shows_the_known_fields),
         cmocka_unit_test(test_description_replaces_control_characters),
