@@ -187,6 +187,7 @@ int client_open(const struct backend_ops *ops, const char *url, const pawl_optio
     if (!init_client(client, &options))
         code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     if (!code) code = open_service(&client->service, ops, url, error);
+    if (!code) code = holder_info_check_label(options.label, error);
     if (!code) code = check_options(client, error);
     if (code) {
         free_client(client);

@@ -62,6 +62,7 @@ static int check_arguments(pawl_client *client, const char *name,
                            const pawl_acquire_options *options, bool is_async, pawl_error *error) {
     const struct backend_caps *caps = &client->service.caps;
     int code = client_check_name(name, error);
+    if (!code) code = holder_info_check_label(options->label, error);
     if (code) return code;
 
     if (options->wait_ms < 0 || options->max_hold_ms < 0)
