@@ -347,7 +347,8 @@ static void on_deleted(struct etcd_task *task, const void *reply) {
 }
 
 /* The deletion is unconditional, because a transaction costs the server about 14% more. A delayed
- * one cannot affect a later grant: the core never reuses a key slot after an indeterminate call. */
+ * one cannot affect a later grant: after an indeterminate call, the core reuses the key slot only
+ * with another lease. */
 static void delete_own_key(struct etcd_task *task, const struct lock_request *request) {
     static const struct etcd_method method = {"/etcdserverpb.KV/DeleteRange",
                                               &pb__delete_range_response__descriptor, GRPC_OK};

@@ -5,9 +5,9 @@
 #include <poll.h>
 #include <pthread.h>
 #include <stdatomic.h>
-#include <sys/epoll.h>
 #include <sys/resource.h>
 #include <sys/syscall.h>
+#include <sys/timerfd.h>
 #include <sys/wait.h>
 
 /* Starts another program that acquires the lock, appends `label` to the file "order", and holds the
@@ -494,12 +494,15 @@ static void test_half_open_watch_stream_is_detected(void **state) {
     proxy_stop(proxy);
 }
 
-static atomic_bool epoll_fails;
+static atomic_bool stream_fails;
 
-/* Replaces the libc function. The watch stream needs an epoll descriptor, but requests do not. */
-__attribute__((visibility("default"))) int epoll_create1(int flags) {
-    if (!epoll_fails) return (int)syscall(SYS_epoll_create1, flags);
-    errno = EMFILE;
+/* Replaces the libc function. Only the watch stream needs a periodic timer. */
+__attribute__((visibility("default"))) int timerfd_settime(int fd, int flags,
+                                                           const struct itimerspec *value,
+                                                           struct itimerspec *ret_old) {
+    if (!stream_fails || !value->it_interval.tv_sec)
+        return (int)syscall(SYS_timerfd_settime, fd, flags, value, ret_old);
+    errno = EINVAL;
     return -1;
 }
 
@@ -514,13 +517,12 @@ static void test_queued_waiter_polls_while_watch_stream_is_down(void **state) {
     assert_int_equal(pawl_acquire_async(other_client, "n", NULL, NULL, &next, NULL), PAWL_OK);
     wait_for_keys(2);
 
-    assert_true(pawl_event_fd(other_client) >= 0); /* This also uses epoll. */
-    epoll_fails = true;
+    stream_fails = true;
     proxy_cut(proxy, false);
     assert_true(stays_held(lock, 1500)); /* The waiter reconnects and finds the lock busy. */
     pawl_release(lock, 20000, NULL);
     wait_for_grant(other_client, 25000); /* A waiter with a watch would check after 30 s. */
-    epoll_fails = false;
+    stream_fails = false;
 
     pawl_release(next, 20000, NULL);
     pawl_close(client);
