@@ -243,7 +243,7 @@ static void fuzz_notifier(struct backend_conn *conn) {
         const unsigned char owner[16] = {0};
         struct watch *watch = new_watch(owner, "/locks/n/", 9, 30);
         MUST(watch);
-        watch->start_revision = i == 3 ? 40 : 0;
+        watch->replays = i == 3;
         MUST(add_watch(notifier, watch, next_watch_id(backend)));
     }
 

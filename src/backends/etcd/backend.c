@@ -37,6 +37,7 @@ const struct backend_ops etcd_backend = {
              .shared = true,
              .fifo = true,
              .renew_batch = 1,
+             .max_calls_per_conn = 64, /* A few hundred requests saturate a member. */
              .ttl_min_ms = 1000,
              .ttl_max_ms = INT64_C(86400000)},
     .call_state_size = sizeof(struct etcd_task),

@@ -33,8 +33,8 @@ struct backend {
 
     struct etcd_notifier *notifier; /* NULL while closed */
     struct etcd_watch_inbox inbox;
-    atomic_uint notifier_generation; /* Watches of earlier generations no longer exist. */
     atomic_llong last_watch_id;
+    atomic_llong last_closed_watch_id; /* The watches up to this ID have ended with their stream. */
 };
 
 /* The key of a waiter or holder. It is stored in request->priv, and moves to grant->priv. */
@@ -44,6 +44,5 @@ struct queue_entry {
     struct predecessor *predecessor; /* the key that a waiter watches, or NULL */
     uint64_t token;
     int64_t watch_id; /* 0 if there is no watch */
-    unsigned notifier_generation;
 };
 #endif

@@ -139,9 +139,7 @@ static int64_t watch_predecessor(struct etcd_task *task) {
     const struct predecessor *predecessor = entry->predecessor;
     if (!predecessor) return UNWATCHED_POLL_MS;
 
-    unsigned generation = atomic_load(&backend->notifier_generation);
-    if (!entry->watch_id || entry->notifier_generation != generation) {
-        entry->notifier_generation = generation;
+    if (!etcd_notify_is_watching(backend, entry->watch_id)) {
         entry->watch_id =
             etcd_notify_add_watch(backend, task->call->request->owner, predecessor->key,
                                   predecessor->key_length, entry->seen_revision);

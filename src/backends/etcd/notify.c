@@ -38,12 +38,12 @@ struct watch_request {
 };
 
 struct watch {
-    struct map_node node;   /* Must be first. Its hash is the watch ID. */
-    int64_t start_revision; /* 0 means the current revision. */
-    int64_t seen_revision;  /* The key existed at this revision. */
+    struct map_node node;  /* Must be first. Its hash is the watch ID. */
+    int64_t seen_revision; /* The key existed at this revision. */
     unsigned char owner[16];
     uint16_t length;
     bool sent;
+    bool replays; /* It starts after seen_revision instead of at the current revision. */
     unsigned char key[];
 };
 
@@ -133,6 +133,10 @@ int64_t etcd_notify_add_watch(struct backend *backend, const unsigned char owner
     return 0;
 }
 
+bool etcd_notify_is_watching(struct backend *backend, int64_t watch_id) {
+    return watch_id > atomic_load(&backend->last_closed_watch_id);
+}
+
 void etcd_notify_cancel_watch(struct backend *backend, int64_t watch_id) {
     enqueue_request(&backend->inbox, watch_id, NULL);
 }
@@ -169,7 +173,7 @@ static bool send_create(struct etcd_notifier *notifier, const struct watch *watc
     create.filters = only_deletes;
     create.n_filters = 1;
     create.watch_id = (int64_t)watch->node.hash;
-    create.start_revision = watch->start_revision;
+    create.start_revision = watch->replays ? watch->seen_revision + 1 : 0;
     request.request_union_case = PB__WATCH_REQUEST__REQUEST_UNION_CREATE_REQUEST;
     request.create_request = &create;
     return send_request(notifier, &request);
@@ -230,7 +234,7 @@ static void start_holder_watches(struct backend *backend) {
         if (notifier->budget-- == HOLDER_WATCHES_PER_S)
             timerfd_settime(notifier->refill_timer, 0, &once, NULL);
         /* Avoid a long replay. The holder is woken to verify its lock instead. */
-        if (revision - watch->seen_revision > MAX_REPLAYED_REVISIONS) watch->start_revision = 0;
+        if (revision - watch->seen_revision > MAX_REPLAYED_REVISIONS) watch->replays = false;
         start_watch(notifier, watch);
     }
 }
@@ -242,7 +246,8 @@ static void restart_watch(struct backend *backend, struct watch *watch) {
     if (!watch->sent) return; /* Ignore replies about watches that were never sent. */
     send_cancel(backend->notifier, (int64_t)watch->node.hash);
     map_remove(&backend->notifier->watches, &watch->node);
-    watch->start_revision = watch->seen_revision = 0;
+    watch->replays = false;
+    watch->seen_revision = 0;
     map_add(&backend->notifier->watches, &watch->node, (uint64_t)next_watch_id(backend));
     send_create(backend->notifier, watch);
 }
@@ -250,25 +255,21 @@ static void restart_watch(struct backend *backend, struct watch *watch) {
 static void notify_watch(struct backend *backend, const struct lock_grant *grant) {
     struct etcd_notifier *notifier = backend->notifier;
     struct queue_entry *entry = grant->priv;
-    unsigned generation = atomic_load(&backend->notifier_generation);
-    if (!notifier || (entry->notifier_generation == generation && entry->watch_id)) return;
+    if (!notifier || etcd_notify_is_watching(backend, entry->watch_id)) return;
 
     struct lock_keys keys;
     lock_keys_for_request(backend, grant->request, &keys);
     struct watch *watch =
         new_watch(grant->request->owner, keys.own, strlen(keys.own), entry->seen_revision);
     if (!watch) return;
-    watch->start_revision = entry->seen_revision + 1;
+    watch->replays = true;
 
     int64_t id = next_watch_id(backend);
     if (notifier->unsent == 0) {
         notifier->last_sent_id = id - 1;
         eventfd_write(notifier->wake_fd, 1);
     }
-    if (!add_watch(notifier, watch, id)) return;
-
-    entry->notifier_generation = generation;
-    entry->watch_id = id;
+    if (add_watch(notifier, watch, id)) entry->watch_id = id;
 }
 
 static void read_inbox(struct backend *backend) {
@@ -286,7 +287,7 @@ static void read_inbox(struct backend *backend) {
 static void update_watch(struct backend *backend, struct watch *watch,
                          const Pb__WatchResponse *response, notify_wake_fn *wake, void *data) {
     const Pb__Header *header = response->header;
-    bool store_rolled_back = header && header->revision + 1 < watch->start_revision;
+    bool store_rolled_back = header && watch->replays && header->revision < watch->seen_revision;
     bool store_unchanged = header && header->revision <= watch->seen_revision;
 
     if (response->canceled || (response->created && store_rolled_back)) {
@@ -295,7 +296,7 @@ static void update_watch(struct backend *backend, struct watch *watch,
         /* The watch reports only deletions, so the key no longer exists. */
         wake(watch->owner, data);
         remove_watch(backend->notifier, watch);
-    } else if (response->created && watch->start_revision == 0 && !store_unchanged) {
+    } else if (response->created && !watch->replays && !store_unchanged) {
         /* The key may have been deleted before the watch started. */
         if (!wake(watch->owner, data)) remove_watch(backend->notifier, watch);
     }
@@ -396,7 +397,7 @@ static void notify_close(struct backend *backend, bool forked) {
 
     /* In a forked child, a thread that no longer exists may hold the inbox's mutex. */
     if (!forked) close_inbox(&backend->inbox);
-    atomic_fetch_add(&backend->notifier_generation, 1);
+    atomic_store(&backend->last_closed_watch_id, atomic_load(&backend->last_watch_id));
 
     http2_shut_down(notifier->conn->http);
     grpc_stream_close(notifier->conn->http, &notifier->stream);

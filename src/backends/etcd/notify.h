@@ -10,6 +10,9 @@ extern const struct notify_ops etcd_notify_ops;
 int64_t etcd_notify_add_watch(struct backend *backend, const unsigned char owner[16],
                               const unsigned char *key, size_t length, int64_t seen_revision);
 
+/* Returns false for the ID 0, and if the watch's stream has been closed. Thread-safe. */
+bool etcd_notify_is_watching(struct backend *backend, int64_t watch_id);
+
 /* Cancels a watch from etcd_notify_add_watch. Thread-safe. */
 void etcd_notify_cancel_watch(struct backend *backend, int64_t watch_id);
 #endif
