@@ -157,3 +157,21 @@ void delay_all_replies(int delay_ms) {
     for (int i = 0; i < INSTANCE_COUNT; i++)
         proxy_delay(proxies[i], PROXY_TO_CLIENT, delay_ms);
 }
+
+int64_t read_statistic(int i, const char *section, const char *field) {
+    char *stats = server_redis(servers[i].port, "INFO %s", section);
+    char *match = stats ? strstr(stats, field) : NULL;
+    int64_t n = match ? atoll(match + strlen(field)) : 0;
+    free(stats);
+    return n;
+}
+
+int64_t count_script_calls(void) {
+    int64_t calls = 0;
+    for (int i = 0; i < INSTANCE_COUNT; i++) {
+        calls += read_statistic(i, "commandstats", "cmdstat_eval:calls=");
+        calls += read_statistic(i, "commandstats", "cmdstat_evalsha:calls=");
+    }
+
+    return calls;
+}

@@ -47,6 +47,10 @@ void await_key(int i, const char *key, bool exists);
 void await_key_everywhere(const char *key);
 void await_info(int port, const char *expected);
 
+/* Reads the number after `field` in a section of INFO. */
+int64_t read_statistic(int i, const char *section, const char *field);
+int64_t count_script_calls(void);
+
 /* Returns true if instance i is initialized, even if it does not vote yet. */
 bool has_metadata(int i);
 

@@ -39,6 +39,32 @@ static void test_commit_raises_counter_to_token(void **state) {
     assert_false(commit_at(I1, 'A', 3));
 }
 
+/* This scenario is p1 in models/results.txt. */
+static void test_repair_excludes_tokens_up_to_the_ceiling(void **state) {
+    (void)state;
+    assert_int_equal(acquire_at(I1, 'A', 0), 1);
+    assert_int_equal(acquire_at(I2, 'A', 0), 1);
+    assert_int_equal(acquire_at(I3, 'B', 2), 2);
+    assert_int_equal(repair_at(I3, 'A', 1), BUSY);
+
+    expire_at(I3);
+    assert_int_equal(repair_at(I3, 'A', 1), 3);
+    assert_false(renew_at(I3, 'A', 1));
+    assert_false(raise_ceiling_at(I3, 'A', 1, 3)); /* I3 cannot vouch for its own repair. */
+    assert_true(raise_ceiling_at(I1, 'A', 1, 3));
+    assert_true(raise_ceiling_at(I2, 'A', 1, 3));
+    assert_true(renew_at(I3, 'A', 3));
+
+    /* With token 2, B would complete its quorum while A can still renew on I1 and I3. */
+    expire_at(I2);
+    assert_int_equal(acquire_at(I2, 'B', 2), 4);
+    assert_false(commit_at(I2, 'B', 2));
+
+    /* A ceiling cannot rise across a recovery (p3). */
+    assert_true(recover_at(I1, STEP_BUMP_EPOCH, EPOCH2, NULL, 0));
+    assert_false(raise_ceiling_at(I1, 'A', 3, 5));
+}
+
 /* This scenario is b2 in models/results.txt. */
 static void test_commit_requires_ownership(void **state) {
     (void)state;
@@ -512,6 +538,7 @@ int main(void) {
 #define TEST(name) cmocka_unit_test_setup(name, setup)
     const struct CMUnitTest tests[] = {
         TEST(test_commit_raises_counter_to_token),
+        TEST(test_repair_excludes_tokens_up_to_the_ceiling),
         TEST(test_commit_requires_ownership),
         TEST(test_commit_rejects_grant_from_delayed_request),
         TEST(test_commit_rejects_grant_from_duplicated_request),

@@ -367,24 +367,6 @@ static void test_requests_keep_reaching_all_instances(void **state) {
     pawl_close(client);
 }
 
-static int64_t read_statistic(int i, const char *section, const char *field) {
-    char *stats = server_redis(servers[i].port, "INFO %s", section);
-    char *match = stats ? strstr(stats, field) : NULL;
-    int64_t n = match ? atoll(match + strlen(field)) : 0;
-    free(stats);
-    return n;
-}
-
-static int64_t count_script_calls(void) {
-    int64_t calls = 0;
-    for (int i = 0; i < INSTANCE_COUNT; i++) {
-        calls += read_statistic(i, "commandstats", "cmdstat_eval:calls=");
-        calls += read_statistic(i, "commandstats", "cmdstat_evalsha:calls=");
-    }
-
-    return calls;
-}
-
 /* A cycle runs two scripts per instance. commit.lua must be rare, even if two clients with
  * different hints alternate. */
 static void test_uncontended_acquisition_needs_one_round_trip(void **state) {

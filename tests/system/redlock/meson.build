@@ -19,7 +19,12 @@ redlock_tests = {
     'dependencies': [libpawl_dep, dl],
     'c_args': '-DREDIS_MODULE="@0@"'.format(redlock_module.full_path()),
   },
+  'pipeline': {
+    'dependencies': [libpawl_dep, test_support_dep, resp_dep, dl],
+    'c_args': '-DREDLOCK_MODULE="@0@"'.format(redlock_module.full_path()),
+  },
   'recovery': {},
+  'repair': {},
   'tls': {},
 }
 foreach name, settings : redlock_tests

@@ -12,7 +12,8 @@
 
 #include <cmocka.h>
 
-extern const struct resp_script script_acquire, script_commit, script_recover, script_release;
+extern const struct resp_script script_acquire, script_commit, script_recover, script_release,
+    script_repair;
 
 #define FLOOR INT64_C(1000000000000000)
 #define KEYS "s:a", "s:%c:a", "s:%r", "s:%l:a", "s:%t:a"
@@ -71,7 +72,9 @@ int64_t acquire_at(int i, char owner, int64_t hint) {
     return result;
 }
 
-static bool commit_in_epoch(int i, char owner, int64_t token, const char *epoch) {
+static bool commit_in_epoch(int i, char owner, int64_t token, const char *epoch,
+                            int64_t new_ceiling) {
+    char ceiling_text[24];
     char value[80];
     char ttl[24];
     char token_text[24];
@@ -82,7 +85,8 @@ static bool commit_in_epoch(int i, char owner, int64_t token, const char *epoch)
                           epoch,
                           format_value(owner, value),
                           format_number(steps_ttl_ms, ttl),
-                          format_number(FLOOR + token, token_text)};
+                          format_number(FLOOR + token, token_text),
+                          new_ceiling ? format_number(FLOOR + new_ceiling, ceiling_text) : ""};
     value[RESP_OWNER_LEN] = 0;
     redisReply *reply = eval(i, &script_commit, sizeof argv / sizeof *argv, argv);
     bool committed = steps_reply_code == REPLY_STATUS && strcmp(reply->str, "S1") == 0;
@@ -91,11 +95,31 @@ static bool commit_in_epoch(int i, char owner, int64_t token, const char *epoch)
 }
 
 bool commit_at(int i, char owner, int64_t token) {
-    return commit_in_epoch(i, owner, token, steps_epoch);
+    return commit_in_epoch(i, owner, token, steps_epoch, 0);
 }
 
 bool renew_at(int i, char owner, int64_t token) {
-    return commit_in_epoch(i, owner, token, "");
+    return commit_in_epoch(i, owner, token, "", 0);
+}
+
+bool raise_ceiling_at(int i, char owner, int64_t ceiling, int64_t new_ceiling) {
+    return commit_in_epoch(i, owner, ceiling, steps_epoch, new_ceiling);
+}
+
+int64_t repair_at(int i, char owner, int64_t token) {
+    char value[80];
+    char token_text[24];
+    const char *argv[] = {"3",
+                          "s:%r",
+                          "s:a",
+                          "s:%c:a",
+                          format_value(owner, value),
+                          "60000",
+                          format_number(FLOOR + token, token_text)};
+    redisReply *reply = eval(i, &script_repair, sizeof argv / sizeof *argv, argv);
+    int64_t result = reply->type == REDIS_REPLY_ARRAY ? reply->element[0]->integer : ABSTAINS;
+    freeReplyObject(reply);
+    return result > 0 ? result - FLOOR : result;
 }
 
 void release_at(int i, char owner) {

@@ -37,6 +37,10 @@ bool commit_at(int i, char owner, int64_t token);
 bool renew_at(int i, char owner, int64_t token);
 void release_at(int i, char owner);
 
+/* The two steps of a repair. repair_at has the same results as acquire_at. */
+int64_t repair_at(int i, char owner, int64_t token);
+bool raise_ceiling_at(int i, char owner, int64_t ceiling, int64_t new_ceiling);
+
 /* Runs a step of recover.lua and returns true if the instance applied it. */
 bool recover_at(int i, const char *step, const char *epoch, const char *marker, int64_t floor);
 

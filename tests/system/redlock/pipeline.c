@@ -1,0 +1,192 @@
+/* Drives the backend directly, with many calls in flight on one connection. */
+#include "backends/redlock/redlock.h"
+#include "module.h"
+#include "os/random.h"
+#include "tests/lib/blocking.h"
+#include "tests/system/redlock/cluster.h"
+#include <dlfcn.h>
+#include <poll.h>
+#include <setjmp.h>
+#include <signal.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include <cmocka.h>
+
+#define CALLS 200
+#define PIPELINE_TEST(name) cmocka_unit_test_setup_teardown(name, setup, teardown)
+
+static const struct backend_ops *ops;
+static struct url *url;
+static struct backend *backend;
+static struct backend_conn *conn;
+
+static char names[CALLS][NAME_MAX_BYTES + 1];
+static struct lock_request requests[CALLS];
+static struct lock_grant grants[CALLS];
+static struct call calls[CALLS];
+
+static struct deadline within_ms(int64_t ms) {
+    return (struct deadline){clock_after_ms(clock_now_ns(), ms), -1};
+}
+
+static void read_remaining_replies(void) {
+    struct deadline deadline = within_ms(60000);
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        while (conn->nodes[i].link.n_pending)
+            assert_int_equal(blocking_step(ops, conn, deadline, &error), PAWL_OK);
+}
+
+static void connect_all(void) {
+    assert_int_equal(ops->conn->connect(backend, within_ms(60000), &conn, &error), OP_OK);
+    read_remaining_replies();
+}
+
+static int setup(void **state) {
+    cluster_start(state);
+    assert_ok(url_parse(cluster_url, &url, &error));
+    assert_int_equal(blocking_open(ops, url, &backend, &error), OP_OK);
+    backend->ttl_ms = 600000; /* A busy machine must not look like a dead link. */
+    assert_int_equal(ops->admin->init(backend, 0, within_ms(60000), &error), OP_OK);
+    connect_all();
+
+    for (int i = 0; i < CALLS; i++) {
+        sprintf(names[i], "%0*d", NAME_MAX_BYTES, i);
+        requests[i] =
+            (struct lock_request){.name = names[i], .name_len = NAME_MAX_BYTES, .ttl_ms = 600000};
+        random_bytes(requests[i].owner, sizeof requests[i].owner);
+        grants[i] = (struct lock_grant){.request = &requests[i]};
+        calls[i] = (struct call){.request = &requests[i], .grant = &grants[i]};
+    }
+    return 0;
+}
+
+static int teardown(void **state) {
+    blocking_disconnect(ops, &conn);
+    for (int i = 0; i < CALLS; i++) {
+        ops->lock->free_grant(&grants[i], false);
+        ops->lock->free_request(&requests[i], false);
+    }
+    ops->conn->close(backend, false);
+    url_free(url);
+    return cluster_stop(state);
+}
+
+static void run_all(call_submit_fn *submit) {
+    blocking_pipeline(ops, &conn, submit, calls, CALLS, within_ms(60000));
+    for (int i = 0; i < CALLS; i++)
+        if (calls[i].result != OP_OK) fail_msg("call %d failed: %s", i, calls[i].error.message);
+}
+
+static int64_t count_locks(int i) {
+    return server_redis_int(servers[i].port, "EVAL return#redis.call('KEYS','pawl:0*') 0");
+}
+
+static void test_concurrent_cycles_take_two_requests_each(void **state) {
+    (void)state;
+    int64_t before = count_script_calls();
+
+    run_all(ops->lock->acquire);
+    run_all(ops->lock->release);
+    read_remaining_replies();
+    assert_int_equal(count_script_calls() - before, 2 * CALLS * INSTANCE_COUNT);
+}
+
+/* Submits the call. In the middle of the pipeline, resets the links after their replies are lost.
+ */
+static void acquire_and_reset_links(struct backend_conn *connection, struct call *call) {
+    ops->lock->acquire(connection, call);
+    if (call != &calls[CALLS / 2]) return;
+
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        proxy_drop(proxies[i], PROXY_TO_CLIENT, true);
+    ops->conn->flush(connection, &error);
+    for (int i = 0; i < INSTANCE_COUNT; i++) {
+        while (count_locks(i) == 0)
+            assert_true(clock_now_ns() < call->deadline.at_ns);
+        proxy_cut(proxies[i], false);
+        proxy_drop(proxies[i], PROXY_TO_CLIENT, false);
+    }
+}
+
+static void test_calls_survive_reset_in_the_middle_of_a_pipeline(void **state) {
+    (void)state;
+    run_all(acquire_and_reset_links);
+    run_all(ops->lock->verify);
+    run_all(ops->lock->release);
+
+    read_remaining_replies();
+    for (int i = 0; i < INSTANCE_COUNT; i++)
+        assert_int_equal(count_locks(i), 0);
+}
+
+/* Every call completes although the instance never replies. */
+static void test_stalled_instance_has_a_bounded_backlog(void **state) {
+    (void)state;
+    const size_t limit = 8 << 20;
+    server_kill(&servers[2], SIGSTOP);
+
+    /* A cycle has seven keys that contain the name. */
+    for (size_t sent = 0; sent < limit * 3 / 2; sent += CALLS * 7 * NAME_MAX_BYTES) {
+        run_all(ops->lock->acquire);
+        run_all(ops->lock->release);
+        for (int i = 0; i < CALLS; i++)
+            ops->lock->free_grant(&grants[i], false);
+        assert_true(conn->nodes[2].pending_bytes < limit + RESP_KEY_SIZE * 3);
+    }
+    server_kill(&servers[2], SIGCONT);
+}
+
+static void test_grant_that_arrives_after_its_release_is_removed(void **state) {
+    (void)state;
+    struct backend_conn *first = conn;
+    proxy_freeze(proxies[2], true);
+    run_all(ops->lock->acquire);
+
+    /* This connection never gets as far as sending to the third instance. */
+    assert_int_equal(ops->conn->connect(backend, within_ms(60000), &conn, &error), OP_OK);
+    run_all(ops->lock->release);
+    blocking_disconnect(ops, &conn);
+
+    conn = first;
+    proxy_freeze(proxies[2], false);
+    read_remaining_replies();
+    assert_int_equal(server_redis_int(servers[2].port, "DBSIZE"), CALLS + 1); /* no locks */
+}
+
+/* The replies take longer than a silent link is normally kept. */
+static void test_slow_renewal_counts(void **state) {
+    (void)state;
+    struct backend_lease lease = {.ttl_ms = 600000, .grant = &grants[0]};
+    struct backend_lease *leases[] = {&lease};
+    enum op_result result = OP_FAILED;
+    int64_t remaining_ms;
+    run_all(ops->lock->acquire);
+    read_remaining_replies();
+
+    backend->ttl_ms = 1000;
+    server_kill(&servers[2], SIGKILL);
+    proxy_delay(proxies[1], PROXY_TO_CLIENT, 1300);
+    int connections = proxy_connections(proxies[1]);
+    blocking_renew(ops, &conn, leases, 1, within_ms(60000), &result, &remaining_ms, &error);
+    assert_int_equal(result, OP_OK);
+    assert_int_equal(proxy_connections(proxies[1]), connections);
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        PIPELINE_TEST(test_concurrent_cycles_take_two_requests_each),
+        PIPELINE_TEST(test_calls_survive_reset_in_the_middle_of_a_pipeline),
+        PIPELINE_TEST(test_stalled_instance_has_a_bounded_backlog),
+        PIPELINE_TEST(test_grant_that_arrives_after_its_release_is_removed),
+        PIPELINE_TEST(test_slow_renewal_counts),
+    };
+    void *module = dlopen(REDLOCK_MODULE, RTLD_NOW | RTLD_LOCAL);
+    if (!module) return 1;
+
+    ops = *(const struct backend_ops *const *)dlsym(module, MODULE_BACKEND_SYMBOL);
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
