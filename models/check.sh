@@ -58,6 +58,11 @@ expect_model broken t3-an-hour-later reseed.pml "-DMODE=2 -DHOLD=1 -DKEPT=1 -DHO
 expect_model broken f0-reach2 reseed.pml "-DMODE=2 -DHOLD=1 -DOP=1 -DCMAX=2 -DREACH=2" "-DHC4"
 expect_model broken f2-lock-held reseed.pml "-DMODE=2 -DHOLD=1 -DOP=1 -DVOUCH=0 -DCMAX=2" "-DHC4"
 expect_model sound f3-floor reseed.pml "-DMODE=2 -DHOLD=1 -DOP=1 -DCMAX=2" "-DHC4"
+expect_model broken p1-keeps-counters reseed.pml "-DMODE=2 -DHOLD=1 -DREPAIR=2 -DCLOCK=0 -DWAIT=0 -DLMAX=0" "-DHC4"
+expect_model sound p2-repair reseed.pml "-DMODE=2 -DHOLD=1 -DREPAIR=1 -DCLOCK=0 -DWAIT=0 -DLMAX=0 -DCMAX=4" "-DHC4"
+expect_model broken p3-any-epoch reseed.pml "-DMODE=2 -DHOLD=1 -DREPAIR=3 -DCLOCK=0 -DWAIT=0" "-DHC4"
+expect_model sound p4-repair-loss reseed.pml "-DMODE=2 -DHOLD=1 -DREPAIR=1 -DCLOCK=0 -DWAIT=0" "-DHC4"
+expect_model sound p5-repair-hold reseed.pml "-DMODE=2 -DHOLD=1 -DREPAIR=1 -DROLL=1" "-DHC4"
 expect_model broken s0-mode0 reseed.pml "-DMODE=0" "-DCOLLAPSE -DBFS"
 expect_model sound s5c-member-5to3-c1 reseed.pml "-DMODE=5 -DN=5 -DOLDM=31 -DOLDQ=3 -DNEWM=7 -DNEWQ=2 -DCMAX=1" "-DHC4"
 if [ -n "$large" ]; then

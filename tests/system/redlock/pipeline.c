@@ -1,10 +1,9 @@
 /* Drives the backend directly, with many calls in flight on one connection. */
 #include "backends/redlock/redlock.h"
-#include "module.h"
 #include "os/random.h"
 #include "tests/lib/blocking.h"
+#include "tests/lib/load_backend.h"
 #include "tests/system/redlock/cluster.h"
-#include <dlfcn.h>
 #include <poll.h>
 #include <setjmp.h>
 #include <signal.h>
@@ -184,9 +183,6 @@ int main(void) {
         PIPELINE_TEST(test_grant_that_arrives_after_its_release_is_removed),
         PIPELINE_TEST(test_slow_renewal_counts),
     };
-    void *module = dlopen(REDLOCK_MODULE, RTLD_NOW | RTLD_LOCAL);
-    if (!module) return 1;
-
-    ops = *(const struct backend_ops *const *)dlsym(module, MODULE_BACKEND_SYMBOL);
+    ops = load_backend_file(REDLOCK_MODULE);
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
