@@ -65,7 +65,7 @@ static void free_acquisition(void *data) {
 }
 
 static void finish(struct acquisition *acquisition, enum op_result result) {
-    call_complete(acquisition->call, result);
+    fanout_complete_call(acquisition->call, result);
     free_acquisition(acquisition);
 }
 
@@ -142,7 +142,7 @@ static void succeed(struct acquisition *acquisition) {
 
     strcpy(call->warning, conn->warning);
     *conn->warning = 0;
-    call_complete(call, OP_OK);
+    fanout_complete_call(call, OP_OK);
 
     node_set lacking = redlock_all_nodes(conn) & ~acquisition->votes.granted;
     lacking &= ~(fanout_pending(fanout) | fanout->failed);
@@ -197,14 +197,9 @@ static void fail(void *data) {
     node_set possible_grants = acquisition->votes.granted | acquisition->unknown;
 
     if (possible_grants) acquisition->failure = OP_INDETERMINATE;
-    if (acquisition->fanout.conn->closing) {
-        strcpy(state->interrupted_epoch, acquisition->epoch);
-        finish(acquisition, acquisition->failure);
-        return;
-    }
-
     if (is_busy(acquisition)) {
         acquisition->failure = OP_REJECTED;
+        state->unsettled = 0;
         votes_fill_busy_info(&acquisition->votes, state->attempt, &call->busy);
     } else {
         redlock_explain_failure(&acquisition->fanout, &call->error);
@@ -212,7 +207,11 @@ static void fail(void *data) {
 
     /* The next attempt needs a new owner value. Otherwise a delayed release could delete its lock,
      * or a delayed grant of this attempt could be counted in another epoch. */
-    if (possible_grants || acquisition->wrong_epoch) state->attempt++;
+    if (possible_grants || acquisition->wrong_epoch) {
+        state->attempt++;
+        if (acquisition->failure != OP_REJECTED) state->unsettled++;
+    }
+
     if (possible_grants)
         roll_back(acquisition, possible_grants);
     else
@@ -272,7 +271,7 @@ static void choose_token(void *data) {
     const struct fanout *fanout = &acquisition->fanout;
     const struct votes *votes = &acquisition->votes;
 
-    acquisition->unknown |= fanout_pending(fanout) | fanout->interrupted;
+    acquisition->unknown = fanout_pending(fanout) | fanout->interrupted;
     acquisition->wrong_epoch = fanout->wrong_epoch != 0;
     acquisition->grant->token = votes_highest_proposal(votes);
 
@@ -305,7 +304,6 @@ static void on_proposal(void *data, int node, redisReply **reply) {
 /* Returns false if out of memory. */
 static bool reset_attempt(struct acquisition *acquisition) {
     const struct backend_conn *conn = acquisition->fanout.conn;
-    struct redlock_request *state = request_state(acquisition);
 
     redlock_grant_unref(acquisition->grant);
     acquisition->grant = redlock_grant_new(conn->backend, acquisition->call->request);
@@ -315,11 +313,7 @@ static bool reset_attempt(struct acquisition *acquisition) {
     acquisition->votes = (struct votes){.backend = conn->backend};
     acquisition->commit_refused = false;
     acquisition->call->error.code = PAWL_OK;
-
-    bool resumed = *state->interrupted_epoch;
-    acquisition->unknown = resumed ? redlock_all_nodes(conn) : 0;
-    strcpy(acquisition->epoch, resumed ? state->interrupted_epoch : recovery_current_epoch(conn));
-    *state->interrupted_epoch = 0;
+    strcpy(acquisition->epoch, recovery_current_epoch(conn));
     return true;
 }
 
@@ -342,6 +336,7 @@ static void request_proposals(void *data) {
     char ttl[DECIMAL_SIZE];
     char hint[DECIMAL_SIZE];
 
+    redlock_release_unsettled(conn, acquisition->call->request);
     fanout_request_init(&request, &script_acquire, 5);
     keys_for_lock(conn->backend, grant->name, grant->name_len, &keys);
     keys_add_lock(&request.args, &keys);

@@ -265,14 +265,22 @@ enum op_result redlock_connect(struct backend *backend, struct deadline deadline
     return OP_OK;
 }
 
-void redlock_disconnect(struct backend_conn *conn, enum close_mode mode) {
+/* Ends all operations. Unfinished attempts still roll back on the instances that have replied. */
+static void shut_down(struct backend_conn *conn, enum close_mode mode) {
     conn->closing = true;
     for (int i = 0; i < conn->backend->node_count; i++)
-        resp_link_close(&conn->nodes[i].link, mode);
+        if (mode == CLOSE_ABORT && conn->nodes[i].link.n_pending)
+            resp_link_close(&conn->nodes[i].link, CLOSE_ABORT);
 
-    if (mode != CLOSE_FORKED) {
-        fanout_run_timers(conn, INT64_MAX);
-        fanout_destroy(&conn->fanout);
-    }
+    fanout_run_timers(conn, INT64_MAX);
+    redlock_flush(conn, NULL);
+    fanout_destroy(&conn->fanout);
+}
+
+void redlock_disconnect(struct backend_conn *conn, enum close_mode mode) {
+    if (mode != CLOSE_FORKED) shut_down(conn, mode);
+
+    for (int i = 0; i < conn->backend->node_count; i++)
+        resp_link_close(&conn->nodes[i].link, mode == CLOSE_FORKED ? mode : CLOSE_NORMAL);
     free(conn);
 }

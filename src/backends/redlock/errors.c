@@ -290,7 +290,9 @@ void redlock_explain_timeout(struct backend_conn *conn, const struct call *call,
     const struct redlock_call *state = call->state;
     (void)conn;
 
-    if (state->fanout->awaits_recovery)
+    if (!state->fanout)
+        error_set(error, PAWL_EUNREACHABLE, NULL, "the instances replied too late");
+    else if (state->fanout->awaits_recovery)
         error_set(error, PAWL_EUNREACHABLE, NULL,
                   "cannot acquire '%s': timed out while recovering instances that have no data",
                   state->fanout->lock_name);

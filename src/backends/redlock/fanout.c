@@ -110,7 +110,7 @@ static bool is_release(const struct fanout_command *command) {
 static bool send_command(struct fanout_command *command, int i) {
     struct redlock_node *node = &command->conn->nodes[i];
     struct resp_link *link = &node->link;
-    if (command->conn->closing) return false;
+    if (command->conn->closing && !(is_release(command) && node_is_ready(node))) return false;
 
     if (link->state == LINK_CLOSED && !node_set_has(command->reconnected, i) &&
         clock_now_ns() >= node->reconnect_at_ns) {
@@ -349,6 +349,13 @@ void fanout_init_call(struct fanout *fanout, struct backend_conn *conn, struct c
     fanout->ttl_ms = request->ttl_ms;
     fanout->useful_until_ns = call->deadline.at_ns;
     state->fanout = fanout;
+}
+
+void fanout_complete_call(struct call *call, enum op_result result) {
+    struct redlock_call *state = call->state;
+
+    state->fanout = NULL;
+    call_complete(call, result);
 }
 
 void fanout_destroy(struct fanout *fanout) {

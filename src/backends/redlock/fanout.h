@@ -43,6 +43,7 @@ void fanout_init(struct fanout *fanout, struct backend_conn *conn, const char *a
 /* Like fanout_init, for the fanout that serves a call of the core. */
 void fanout_init_call(struct fanout *fanout, struct backend_conn *conn, struct call *call,
                       const char *action, const struct lock_request *request, void *data);
+void fanout_complete_call(struct call *call, enum op_result result);
 
 /* Both stop the handlers, and fanout_destroy also frees the errors. The request is still sent. */
 void fanout_stop(struct fanout *fanout);

@@ -28,8 +28,7 @@ struct redlock_grant {
 struct redlock_request {
     unsigned attempt;      /* selects the owner value */
     uint64_t queued_at_ms; /* the Unix time at which the request first queued, or 0 */
-    /* The epoch of an attempt that could not be rolled back, which the retry resumes, or "". */
-    char interrupted_epoch[EPOCH_LEN + 1];
+    unsigned unsettled;    /* this many of the latest attempts may not have been rolled back */
     struct redlock_grant *grant; /* the latest successful attempt, or NULL */
 };
 

@@ -93,7 +93,7 @@ struct fanout {
 
 /* Stored in call.state. The operation itself is allocated, because it can outlast the call. */
 struct redlock_call {
-    const struct fanout *fanout;
+    const struct fanout *fanout; /* NULL after the completion */
 };
 
 /* One link to each instance. */

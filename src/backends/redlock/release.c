@@ -2,6 +2,8 @@
 #include "backends/redlock/errors.h"
 #include <stdlib.h>
 
+#define UNSETTLED_MAX 8 /* the grants of older attempts are left to expire */
+
 struct release {
     struct fanout fanout;
     struct call *call;
@@ -26,15 +28,35 @@ void redlock_prepare_release(const struct backend *backend, const struct redlock
     resp_arg(&ret->request.args, grant->value, RESP_OWNER_LEN);
 }
 
+static void send_without_waiting(struct backend_conn *conn, const struct release_request *script,
+                                 node_set targets) {
+    struct fanout fanout;
+
+    fanout_init(&fanout, conn, "release", "", NULL);
+    fanout_start(&fanout, &script->request, targets, ALL_REPLIES, NULL);
+    fanout_destroy(&fanout);
+}
+
 void redlock_release_late_grant(struct backend_conn *conn, const struct redlock_grant *grant,
                                 int node) {
     struct release_request script;
-    struct fanout fanout;
 
     redlock_prepare_release(conn->backend, grant, &script);
-    fanout_init(&fanout, conn, "release", "", NULL);
-    fanout_start(&fanout, &script.request, node_set_of(node), 1, NULL);
-    fanout_destroy(&fanout);
+    send_without_waiting(conn, &script, node_set_of(node));
+}
+
+void redlock_release_unsettled(struct backend_conn *conn, const struct lock_request *request) {
+    const struct redlock_request *state = request->priv;
+
+    for (unsigned age = 1; age <= state->unsettled && age <= UNSETTLED_MAX; age++) {
+        struct release_request script;
+        char owner[RESP_OWNER_LEN + 1];
+
+        keys_format_owner(conn->backend, request, state->attempt - age, owner);
+        prepare_request(conn->backend, request->name, request->name_len, &script);
+        resp_arg_string(&script.request.args, owner);
+        send_without_waiting(conn, &script, redlock_all_nodes(conn));
+    }
 }
 
 static enum op_result current_result(const struct release *release) {
@@ -51,7 +73,7 @@ static void finish(void *data) {
 
     if (result == OP_INDETERMINATE)
         redlock_explain_failure(&release->fanout, &release->call->error);
-    call_complete(release->call, result);
+    fanout_complete_call(release->call, result);
     fanout_destroy(&release->fanout);
     free(release);
 }

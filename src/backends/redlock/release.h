@@ -21,4 +21,7 @@ void redlock_prepare_release(const struct backend *backend, const struct redlock
 /* Releases the grant again on one instance, where it may have arrived after its release. */
 void redlock_release_late_grant(struct backend_conn *conn, const struct redlock_grant *grant,
                                 int node);
+
+/* Repeats the rollback of earlier attempts, whose grants would otherwise block the next one. */
+void redlock_release_unsettled(struct backend_conn *conn, const struct lock_request *request);
 #endif

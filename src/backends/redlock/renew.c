@@ -54,7 +54,7 @@ static void finish_renewal(void *data) {
     }
 
     if (undecided) redlock_explain_failure(&batch->fanout, &call->error);
-    call_complete(call, undecided == batch->n ? OP_INDETERMINATE : OP_OK);
+    fanout_complete_call(call, undecided == batch->n ? OP_INDETERMINATE : OP_OK);
     repair_instances(batch, batch->fanout.replied);
     fanout_continue_in_background(&batch->fanout, &late_handlers);
 }
@@ -91,7 +91,7 @@ static void finish_verification(void *data) {
     enum op_result result = batch_result(batch, 0);
 
     if (result == OP_INDETERMINATE) redlock_explain_failure(&batch->fanout, &batch->call->error);
-    call_complete(batch->call, result);
+    fanout_complete_call(batch->call, result);
     batch_free(batch);
 }
 

@@ -122,6 +122,35 @@ static void test_calls_survive_reset_in_the_middle_of_a_pipeline(void **state) {
         assert_int_equal(count_locks(i), 0);
 }
 
+/* The first instance grants the lock, and the grants of the others are never reported. */
+static void test_closed_connection_leaves_no_grant_in_the_way(void **state) {
+    (void)state;
+    struct deadline deadline = within_ms(60000);
+    struct call_list completed = {0};
+    struct redlock_call call_state = {0};
+    for (int i = 1; i < INSTANCE_COUNT; i++)
+        proxy_drop(proxies[i], PROXY_TO_CLIENT, true);
+
+    calls[0].deadline = deadline;
+    calls[0].completed = &completed;
+    calls[0].state = &call_state;
+    ops->lock->acquire(conn, &calls[0]);
+    while (conn->nodes[0].link.n_pending)
+        assert_int_equal(blocking_step(ops, conn, deadline, &error), PAWL_OK);
+    while (count_locks(1) + count_locks(2) < 2)
+        assert_true(clock_now_ns() < deadline.at_ns);
+
+    ops->conn->disconnect(conn, CLOSE_ABORT);
+    assert_int_equal(calls[0].result, OP_INDETERMINATE);
+    while (count_locks(0))
+        assert_true(clock_now_ns() < deadline.at_ns);
+
+    for (int i = 1; i < INSTANCE_COUNT; i++)
+        proxy_drop(proxies[i], PROXY_TO_CLIENT, false);
+    connect_all();
+    run_all(ops->lock->acquire);
+}
+
 /* Every call completes although the instance never replies. */
 static void test_stalled_instance_has_a_bounded_backlog(void **state) {
     (void)state;
@@ -179,6 +208,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         PIPELINE_TEST(test_concurrent_cycles_take_two_requests_each),
         PIPELINE_TEST(test_calls_survive_reset_in_the_middle_of_a_pipeline),
+        PIPELINE_TEST(test_closed_connection_leaves_no_grant_in_the_way),
         PIPELINE_TEST(test_stalled_instance_has_a_bounded_backlog),
         PIPELINE_TEST(test_grant_that_arrives_after_its_release_is_removed),
         PIPELINE_TEST(test_slow_renewal_counts),

@@ -428,13 +428,13 @@ static void assert_state_unknown(pawl_client *client, const char *name) {
 static void test_held_lock_is_never_listed_as_free(void **state) {
     (void)state;
     int entries = 0;
-    pawl_client *client = open_client(cluster_url, 60000);
+    pawl_client *client = open_client(cluster_url, 600000);
     pawl_client *other_client = open_client(cluster_url, 60000);
     acquire_and_release(client, "first-start");
 
-    proxy_cut(proxies[2], true);
     pawl_lock *held = must_acquire(client, "held");
-    proxy_cut(proxies[2], false);
+    await_key_everywhere("pawl:held");
+    free(server_redis(servers[2].port, "SET pawl:held foreign")); /* This prevents a repair. */
     assert_ok(pawl_inspect(other_client, "held", 5000, count_entry, &entries, &error));
     assert_int_equal(entries, 1);
     entries = 0;
