@@ -20,7 +20,7 @@ base = static_library(
   'guard/record_codec.c',
   'guard/rule.c',
   'guard/wait_queue.c',
-  'net/dial.c',
+  'net/tcp_race.c',
   'net/resolve.c',
   'os/clock.c',
   'os/fs.c',

@@ -1,5 +1,5 @@
 #include "backends/etcd/server_clock.h"
-#include "net/dial.h"
+#include "net/tcp_race.h"
 #include "os/clock.h"
 #include <errno.h>
 #include <stdio.h>
@@ -15,7 +15,7 @@ struct etcd_clock_probe {
     bool secure;
     struct tls_options tls_options;
 
-    struct dial *dial; /* NULL once the socket is connected */
+    struct tcp_race *race; /* NULL once the socket is connected */
     int fd;
     int events;
     struct tls *tls;
@@ -56,7 +56,7 @@ struct etcd_clock_probe *etcd_clock_probe_start(const struct etcd_config *config
     probe->tls_options = config->tls_options;
     probe->tls_options.alpn = NULL;
     probe->fd = -1;
-    if (dial_start(probe->host, config->hosts[endpoint].port, &probe->dial, error) == OP_OK)
+    if (tcp_race_start(probe->host, config->hosts[endpoint].port, &probe->race, error) == OP_OK)
         return probe;
 
     free(probe);
@@ -64,16 +64,16 @@ struct etcd_clock_probe *etcd_clock_probe_start(const struct etcd_config *config
 }
 
 struct pollfd etcd_clock_probe_pollfd(const struct etcd_clock_probe *probe) {
-    if (probe->dial) return (struct pollfd){.fd = dial_fd(probe->dial), .events = POLLIN};
+    if (probe->race) return (struct pollfd){.fd = tcp_race_fd(probe->race), .events = POLLIN};
     return (struct pollfd){.fd = probe->fd, .events = (short)probe->events};
 }
 
 static enum op_result finish_connecting(struct etcd_clock_probe *probe, pawl_error *error) {
-    enum op_result result = dial_continue(probe->dial, &probe->fd, error);
+    enum op_result result = tcp_race_continue(probe->race, &probe->fd, error);
     if (result != OP_OK) return result;
 
-    dial_free(probe->dial);
-    probe->dial = NULL;
+    tcp_race_free(probe->race);
+    probe->race = NULL;
     if (!probe->secure) return OP_OK;
     return tls_open(probe->fd, &probe->tls_options, probe->host, probe->node, &probe->tls, error);
 }
@@ -110,7 +110,7 @@ static enum op_result read_headers(struct etcd_clock_probe *probe) {
 
 enum op_result etcd_clock_probe_continue(struct etcd_clock_probe *probe, int64_t *ret_us,
                                          pawl_error *error) {
-    enum op_result result = probe->dial ? finish_connecting(probe, error) : OP_OK;
+    enum op_result result = probe->race ? finish_connecting(probe, error) : OP_OK;
     if (result != OP_OK) return result;
 
     if (!probe->request_sent) result = send_request(probe);
@@ -123,7 +123,7 @@ enum op_result etcd_clock_probe_continue(struct etcd_clock_probe *probe, int64_t
 
 void etcd_clock_probe_free(struct etcd_clock_probe *probe) {
     if (!probe) return;
-    if (probe->dial) dial_free(probe->dial);
+    if (probe->race) tcp_race_free(probe->race);
     tls_close(probe->tls, true);
     if (probe->fd >= 0) close(probe->fd);
     free(probe);

@@ -268,7 +268,7 @@ static void report_no_quorum(const struct fanout *fanout, int votes, pawl_error 
 void redlock_explain_stall(const struct redlock_node *node, pawl_error *error) {
     const struct resp_link *link = &node->link;
 
-    if (link->state == LINK_DIALING)
+    if (link->state == LINK_CONNECTING)
         resp_link_explain_timeout(link, 0, error);
     else
         error_set(error, PAWL_EUNREACHABLE, link->name, "%s: " TIMED_OUT "%s", link->name,

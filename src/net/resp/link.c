@@ -1,6 +1,6 @@
 #include "net/resp/link.h"
-#include "net/dial.h"
 #include "net/resp/errors.h"
+#include "net/tcp_race.h"
 #include "os/clock.h"
 #include <assert.h>
 #include <errno.h>
@@ -28,10 +28,10 @@ void resp_link_close(struct resp_link *link, enum close_mode mode) {
 
     /* Detach the pending commands first, because a handler may reopen the link. */
     const struct resp_link old = *link;
-    dial_free(link->dial);
+    tcp_race_free(link->race);
     resp_close(&link->resp, mode != CLOSE_NORMAL || link->state != LINK_READY);
     link->state = LINK_CLOSED;
-    link->dial = NULL;
+    link->race = NULL;
     link->pending = NULL;
     link->n_pending = 0;
     link->first_pending = 0;
@@ -89,7 +89,7 @@ bool resp_link_open(struct resp_link *link, const struct resp_config *config,
                     const struct url_host *host, enum resp_role role) {
     assert(link->state == LINK_CLOSED);
     *link = (struct resp_link){
-        .state = LINK_DIALING,
+        .state = LINK_CONNECTING,
         .error = PAWL_ERROR_INIT,
         .on_message = link->on_message,
         .message_data = link->message_data,
@@ -112,16 +112,16 @@ bool resp_link_open(struct resp_link *link, const struct resp_config *config,
     if (!host) return connect_unix(link, config->socket_path);
 
     snprintf(link->host, sizeof link->host, "%s", host->host);
-    return dial_start(host->host, host->port, &link->dial, &link->error) == OP_OK || fail(link);
+    return tcp_race_start(host->host, host->port, &link->race, &link->error) == OP_OK || fail(link);
 }
 
-static void continue_dial(struct resp_link *link) {
-    enum op_result result = dial_continue(link->dial, &link->resp.fd, &link->error);
+static void continue_race(struct resp_link *link) {
+    enum op_result result = tcp_race_continue(link->race, &link->resp.fd, &link->error);
     if (result == OP_FAILED) fail(link);
     if (result != OP_OK) return;
 
-    dial_free(link->dial);
-    link->dial = NULL;
+    tcp_race_free(link->race);
+    link->race = NULL;
     if (!link->config->tls)
         start_handshake(link);
     else if (tls_open(link->resp.fd, &link->config->tls_options, link->host, link->name,
@@ -275,7 +275,7 @@ static void read_replies(struct resp_link *link) {
 
 bool resp_link_process(struct resp_link *link) {
     if (link->state >= LINK_HANDSHAKE) read_replies(link);
-    if (link->state == LINK_DIALING) continue_dial(link);
+    if (link->state == LINK_CONNECTING) continue_race(link);
     if (link->state == LINK_TLS_HANDSHAKE) continue_tls(link);
     return resp_link_flush(link);
 }
@@ -286,8 +286,8 @@ struct pollfd resp_link_pollfd(const struct resp_link *link) {
     switch (link->state) {
     case LINK_CLOSED:
         return (struct pollfd){.fd = -1};
-    case LINK_DIALING:
-        return (struct pollfd){.fd = dial_fd(link->dial), .events = POLLIN};
+    case LINK_CONNECTING:
+        return (struct pollfd){.fd = tcp_race_fd(link->race), .events = POLLIN};
     case LINK_TLS_HANDSHAKE:
         return (struct pollfd){.fd = link->resp.fd, .events = (short)link->resp.events};
     default:
@@ -297,8 +297,8 @@ struct pollfd resp_link_pollfd(const struct resp_link *link) {
 }
 
 void resp_link_explain_timeout(const struct resp_link *link, int64_t waited_ns, pawl_error *error) {
-    if (link->state == LINK_DIALING)
-        dial_explain_timeout(link->dial, error);
+    if (link->state == LINK_CONNECTING)
+        tcp_race_explain_timeout(link->race, error);
     else if (link->state == LINK_TLS_HANDSHAKE)
         tls_timeout_error(&link->config->tls_options, link->name, error);
     else
@@ -307,7 +307,7 @@ void resp_link_explain_timeout(const struct resp_link *link, int64_t waited_ns, 
 
 bool resp_link_wait(struct resp_link *link, struct deadline deadline) {
     int64_t start_ns = clock_now_ns();
-    bool open = link->state == LINK_DIALING ? resp_link_process(link) : resp_link_flush(link);
+    bool open = link->state == LINK_CONNECTING ? resp_link_process(link) : resp_link_flush(link);
 
     while (open && (link->state != LINK_READY || link->n_pending)) {
         struct pollfd wanted = resp_link_pollfd(link);

@@ -13,7 +13,13 @@
 /* Callers of resp_link_send_script reserve this many arguments for "EVALSHA HASH NUMKEYS". */
 #define SCRIPT_HEADER_ARGS 3
 
-enum resp_link_state { LINK_CLOSED, LINK_DIALING, LINK_TLS_HANDSHAKE, LINK_HANDSHAKE, LINK_READY };
+enum resp_link_state {
+    LINK_CLOSED,
+    LINK_CONNECTING,
+    LINK_TLS_HANDSHAKE,
+    LINK_HANDSHAKE,
+    LINK_READY
+};
 
 /* The kind of server that the handshake expects. */
 enum resp_role { RESP_PRIMARY, RESP_SENTINEL };
@@ -48,7 +54,7 @@ struct resp_link {
     const struct resp_config *config;
     enum resp_role role;
     char host[RESP_HOST_SIZE];
-    struct dial *dial;
+    struct tcp_race *race;
     struct resp_pending *pending; /* a ring buffer */
     size_t first_pending;
     size_t capacity;
