@@ -60,8 +60,13 @@ static void finish_renewal(void *data) {
 }
 
 static void on_renewal_reply(void *data, int node, redisReply **reply) {
-    batch_record_statuses(data, node, *reply);
-    if (batch_is_decided(data)) finish_renewal(data);
+    struct batch *batch = data;
+    batch_record_statuses(batch, node, *reply);
+
+    /* A confirmed lease must not expire while another one waits for a stalled instance. */
+    for (int i = 0; i < batch->n; i++)
+        if (batch_result(batch, i) == OP_OK) batch->fanout.required_replies = 0;
+    if (batch_is_decided(batch)) finish_renewal(batch);
 }
 
 void redlock_renew(struct backend_conn *conn, struct call *call) {

@@ -204,6 +204,25 @@ static void test_slow_renewal_counts(void **state) {
     assert_int_equal(proxy_connections(proxies[1]), connections);
 }
 
+static void test_undecided_lease_does_not_hold_up_its_batch(void **state) {
+    (void)state;
+    struct backend_lease healthy = {.ttl_ms = 600000, .grant = &grants[0]};
+    struct backend_lease undecided = {.ttl_ms = 600000, .grant = &grants[1]};
+    struct backend_lease *leases[] = {&healthy, &undecided};
+    enum op_result results[2] = {OP_FAILED, OP_FAILED};
+    int64_t remaining_ms[2];
+    strcpy(names[1], "undecided");
+    requests[1].name_len = strlen(names[1]);
+    run_all(ops->lock->acquire);
+    read_remaining_replies();
+
+    free(server_redis(servers[1].port, "DEL pawl:undecided"));
+    proxy_freeze(proxies[2], true);
+    blocking_renew(ops, &conn, leases, 2, within_ms(60000), results, remaining_ms, &error);
+    assert_int_equal(results[0], OP_OK);
+    assert_int_equal(results[1], OP_INDETERMINATE);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         PIPELINE_TEST(test_concurrent_cycles_take_two_requests_each),
@@ -212,6 +231,7 @@ int main(void) {
         PIPELINE_TEST(test_stalled_instance_has_a_bounded_backlog),
         PIPELINE_TEST(test_grant_that_arrives_after_its_release_is_removed),
         PIPELINE_TEST(test_slow_renewal_counts),
+        PIPELINE_TEST(test_undecided_lease_does_not_hold_up_its_batch),
     };
     ops = load_backend_file(REDLOCK_MODULE);
     return cmocka_run_group_tests(tests, NULL, NULL);
