@@ -4,16 +4,10 @@
 
 #define MAX_STRUCT_SIZE 4096 /* a larger size indicates an uninitialized struct */
 
-static size_t declared_size(const void *object) {
-    size_t size;
-    memcpy(&size, object, sizeof size);
-    return size;
-}
-
 int abi_struct_read(void *ret, const void *given, const char *what, pawl_error *error) {
     if (!given) return PAWL_OK;
-    size_t library_size = declared_size(ret);
-    size_t size = declared_size(given);
+    size_t library_size = abi_struct_size(ret);
+    size_t size = abi_struct_size(given);
     const char *bytes = given;
     if (size < library_size || size > MAX_STRUCT_SIZE)
         return error_set(
@@ -29,14 +23,6 @@ int abi_struct_read(void *ret, const void *given, const char *what, pawl_error *
     memcpy(ret, given, library_size);
     memcpy(ret, &library_size, sizeof library_size);
     return PAWL_OK;
-}
-
-void abi_struct_write(void *ret, const void *from) {
-    size_t library_size = declared_size(from);
-    size_t size = declared_size(ret);
-    /* A zeroed struct is assumed to have the current size. */
-    memcpy(ret, from, size && size < library_size ? size : library_size);
-    memcpy(ret, &size, sizeof size);
 }
 
 void abi_struct_init(void *ret, size_t size, const void *init) {

@@ -4,13 +4,26 @@
 #define PAWL_BASE_ABI_STRUCT_H
 #include <pawl.h>
 #include <stddef.h>
+#include <string.h>
+
+static inline size_t abi_struct_size(const void *object) {
+    size_t size;
+    memcpy(&size, object, sizeof size);
+    return size;
+}
 
 /* Copies the caller's struct over the defaults in *ret, unless `given` is NULL. Returns
  * PAWL_EINVALID if its size is invalid or it sets unknown fields. `what` names it in the error. */
 int abi_struct_read(void *ret, const void *given, const char *what, pawl_error *error);
 
 /* Copies as much of *from as fits in the caller's struct. */
-void abi_struct_write(void *ret, const void *from);
+static inline void abi_struct_write(void *ret, const void *from) {
+    size_t library_size = abi_struct_size(from);
+    size_t size = abi_struct_size(ret);
+    /* A zeroed struct is assumed to have the current size. */
+    memcpy(ret, from, size && size < library_size ? size : library_size);
+    memcpy(ret, &size, sizeof size);
+}
 
 /* Initializes a struct of `size` bytes with the defaults in *init. */
 void abi_struct_init(void *ret, size_t size, const void *init);

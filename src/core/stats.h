@@ -1,4 +1,4 @@
-/* Counts the life of one lock for pawl_metrics. */
+/* Counts the events of one lock for pawl_metrics. */
 #ifndef PAWL_CORE_STATS_H
 #define PAWL_CORE_STATS_H
 #include "base/metrics.h"

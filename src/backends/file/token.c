@@ -14,9 +14,6 @@
 #include <sys/file.h>
 #include <unistd.h>
 
-struct counter_io counter_io = {pwrite, fdatasync, clock_wall_us, clock_now_ns,
-                                counter_corrected_us};
-
 #define FILE_PREFIX "pawl tokens 1\nlast "
 #define BOOT_PREFIX "\nboot "
 

@@ -44,6 +44,9 @@ int64_t counter_corrected_us(void) {
     return kernel_stamp_us();
 }
 
+struct counter_io counter_io = {pwrite, fdatasync, clock_wall_us, clock_now_ns,
+                                counter_corrected_us};
+
 /* Returns 0 if no time was recorded in this boot. */
 static int64_t read_boot_time(const struct file_directory *dir) {
     char line[80] = "";
