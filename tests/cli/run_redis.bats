@@ -83,6 +83,21 @@ LOOP='while :; do read -rt 0.02 <> <(:); done'
     bench_assert $((ended - stopped)) -le 17000
 }
 
+renewal_is_retried() { grep -q 'renewals are failing' stderr; }
+
+@test "a renewal that fails and later succeeds gives one warning and is counted" {
+    start -v -t 9s --on-lost kill --metrics-dir . n sh -c 'touch up; until [ -e go ]; do sleep 0.05; done'
+    redis ACL SETUSER default -@scripting
+    wait_until 10 renewal_is_retried || true
+    redis ACL SETUSER default +@all
+    wait_until 10 grep -q 'renewals have recovered' stderr || true
+    touch go
+
+    exits_with 0
+    [ "$(grep -c 'a retry kept the lock' stderr)" = 1 ]
+    grep -qx 'pawl_renewal_failures_total{class="n"} 1' ./*.prom
+}
+
 @test "--on-lost kill sends no SIGTERM" {
     start -t 3s --on-lost kill n bash -c "trap 'touch terminated' TERM; touch up; $LOOP"
     redis DEL pawl:n

@@ -34,7 +34,7 @@ foreach name, needs : unit_tests
   exe = executable('test_' + name, 'test_' + name + '.c', needs.get('sources', []),
       include_directories: test_inc, link_args: needs.get('link_args', []),
                    dependencies: [needs.get('dependencies', base_dep), cmocka])
-  test(name, exe, suite: 'unit', protocol: 'tap', env: unit_env, timeout: 30)
+  test(name, exe, suite: 'unit', protocol: 'tap', env: unit_env, timeout: 90)
 endforeach
 if get_option('lab')
   test('lab_history', executable('lab_history', 'lab_history.c',

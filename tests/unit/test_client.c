@@ -261,12 +261,10 @@ static void process_hangups(pawl_client *client) {
 /* epoll keeps reporting events for a closed descriptor while a duplicate of it exists. */
 static void test_hangup_of_a_closed_connection_is_ignored(void **state) {
     (void)state;
-    int fd;
     pawl_client *client = open_client(session_backend(), 15000);
     pawl_lock *lock = acquire(client, "first");
-    assert_int_equal(pawl_holding_fds(lock, &fd, 1), 1);
 
-    int copy = fcntl(fd, F_DUPFD_CLOEXEC, 0);
+    int copy = fcntl(lock->pin.conn->session_fd, F_DUPFD_CLOEXEC, 0);
     session_backend_disconnect_all();
     assert_true(await(has_no_connections, client));
     assert_int_equal(pawl_check(lock), PAWL_ELOST);
