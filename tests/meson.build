@@ -30,7 +30,7 @@ if get_option('tests') == 'unit'
 endif
 subdir('lib')
 subdir('contract')
-# subdir('sim')
+subdir('sim')
 subdir('fuzz')
 subdir('lint')
 if get_option('tests') == 'quick'

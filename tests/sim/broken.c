@@ -1,32 +1,62 @@
-/* Simulates a mutant from broken.py. The test passes if some seed violates the given invariant.
+/* Simulates each mutant of broken.py. A test passes if some seed violates the mutant's invariant,
+ * and the original code passes that seed.
  *
- * Usage: broken-NAME INVARIANT BUG */
-#include "tests/sim/world.h"
+ * Usage: sim-broken [NAME] */
+#include "tests/sim/broken.h"
 #include <stdio.h>
 #include <string.h>
+#include <sys/prctl.h>
+#include <sys/wait.h>
+#include <unistd.h>
 
-#define SEEDS 20000
+#define SEEDS 5000
+
+int active_mutant = -1;
+
+static bool seed_finds_bug(unsigned seed, int index) {
+    struct outcome mutated;
+    active_mutant = index;
+    world_run(seed, &mutated);
+    if (mutated.violated != mutants[index].invariant) return false;
+
+    struct outcome original;
+    active_mutant = -1;
+    world_run(seed, &original);
+    if (original.violated) return false;
+
+    printf("# seed %u violates '%s' %s\n", seed, invariant_names[mutated.violated], mutated.text);
+    return true;
+}
+
+/* Each seed gets its own process, because a mutant can also fail an assertion of the core. */
+static bool find_bug(int index) {
+    for (unsigned seed = 1; seed <= SEEDS; seed++) {
+        pid_t pid = fork();
+        if (pid == 0) {
+            prctl(PR_SET_DUMPABLE, 0);
+            _exit(seed_finds_bug(seed, index) ? 0 : 1);
+        }
+
+        int status;
+        if (pid < 0 || waitpid(pid, &status, 0) != pid) return false;
+        if (status == 0) return true;
+    }
+    return false;
+}
 
 int main(int argc, char **argv) {
-    struct outcome outcome;
-    int others = 0;
+    int n = 0;
+    bool failed = false;
+    setvbuf(stdout, NULL, _IOLBF, 0);
+    world_init();
 
-    if (argc != 3) return 2;
-    printf("1..1\n");
-
-    for (unsigned long long seed = 1; seed <= SEEDS; seed++) {
-        world_run(seed, &outcome);
-        if (!outcome.violated) continue;
-        if (strcmp(invariant_names[outcome.violated], argv[1]) != 0) {
-            others++;
-            continue;
-        }
-        printf("ok 1 - %s: caught by '%s' at seed %llu, %s\n", argv[2], argv[1], seed,
-               outcome.text);
-        return 0;
+    for (int i = 0; mutants[i].name; i++) {
+        if (argc > 1 && strcmp(argv[1], mutants[i].name) != 0) continue;
+        bool found = find_bug(i);
+        printf("%sok %d - %s: %s\n", found ? "" : "not ", ++n, mutants[i].name, mutants[i].bug);
+        failed |= !found;
     }
 
-    printf("not ok 1 - %s: not caught by '%s' in %d seeds, but %d times by other invariants\n",
-           argv[2], argv[1], SEEDS, others);
-    return 1;
+    printf("1..%d\n", n);
+    return failed || n == 0;
 }

@@ -1,155 +1,280 @@
 #!/usr/bin/python3
-"""Generates mutants: copies of a source file with one deliberate bug that the simulation must find.
+"""Generates mutants: deliberate bugs that the simulation must find. broken.c enables one at a time.
 
-Usage: broken.py NAME SOURCE OUTPUT   writes the mutant NAME of SOURCE to OUTPUT
-       broken.py --list               prints "name;source;invariant;bug" for each mutant
+Usage: broken.py SOURCE      prints SOURCE with all its mutations
+       broken.py --sources   lists the files that have mutations
+       broken.py --table     prints the table of broken.h
 
+A mutation replaces the expression between backquotes. The text around it only selects the place.
 A pattern matches regardless of whitespace. The build fails unless it matches exactly once."""
 import re
 import sys
 from collections import namedtuple
 
-# `invariant` names the check in world.c that must detect the bug.
-Mutant = namedtuple("Mutant", "source invariant bug original replacement")
-
-EACH_FAILED_RENEWAL = "if (result != OP_OK) for (int i = 0; i < batch->n; i++) "
+# `invariant` names the check in world.h that must detect the bug. If the core has several defenses
+# against it, `also` lists further mutations as (source, original, replacement).
+Mutant = namedtuple("Mutant", "invariant bug source original replacement also", defaults=[()])
 
 MUTANTS = {
     "grant_timed_from_reply": Mutant(
-        source="core/lock.c",
-        invariant="the service confirms every held lock",
+        invariant="SERVICE_AGREES",
         bug="a grant's deadline counts from the reply instead of the request",
-        original="lock->last_sent_ns, lock->grant.remaining_ms)",
-        replacement="client_now(lock->client), lock->grant.remaining_ms)",
+        source="core/acquire.c",
+        original="handle_grant(lock, `flight->sent_ns`)",
+        replacement="clock_now_ns()",
     ),
     "renewal_timed_from_reply": Mutant(
-        source="core/lease.c",
-        invariant="the service confirms every held lock",
+        invariant="SERVICE_AGREES",
         bug="a renewal's deadline counts from the reply instead of the request",
-        original="batch.result[i], batch.sent_ns,",
-        replacement="batch.result[i], client_now(client),",
+        source="core/renew.c",
+        original="extend(client, lease, `flight->sent_ns`,",
+        replacement="clock_now_ns()",
     ),
     "failed_renewal_rejected": Mutant(
-        source="core/lease.c",
-        invariant="a valid lock is not reported lost",
+        invariant="NO_FALSE_LOSS",
         bug="a renewal without a reply counts as rejected",
-        original=EACH_FAILED_RENEWAL + "batch->result[i] = OP_INDETERMINATE;",
-        replacement=EACH_FAILED_RENEWAL + "batch->result[i] = OP_REJECTED;",
+        source="core/renew.c",
+        original="entry->result : `OP_INDETERMINATE`",
+        replacement="OP_REJECTED",
     ),
     "failed_renewal_confirmed": Mutant(
-        source="core/lease.c",
-        invariant="the service confirms every held lock",
+        invariant="SERVICE_AGREES",
         bug="a renewal without a reply counts as confirmed",
-        original=EACH_FAILED_RENEWAL + "batch->result[i] = OP_INDETERMINATE;",
-        replacement=EACH_FAILED_RENEWAL + "{ batch->result[i] = OP_OK;\n"
-        "batch->remaining_ms[i] = batch->backend_leases[i]->ttl_ms; }",
+        source="core/renew.c",
+        original="`handle_failure(batch, lease, flight)`",
+        replacement="extend(client, lease, clock_now_ns(), lease->backend.ttl_ms)",
     ),
     "indeterminate_acquire_ignored": Mutant(
-        source="core/lock.c",
-        invariant="no orphaned holder or waiter remains",
+        invariant="NO_ORPHANS",
         bug="an acquire without a reply is assumed to have had no effect",
-        original="if (result == OP_INDETERMINATE && code == PAWL_OK) {",
-        replacement="if (0) {",
+        source="core/acquire.c",
+        original="else if (`call->result == OP_INDETERMINATE`)",
+        replacement="false",
     ),
     "no_margin": Mutant(
-        source="core/validity.c",
-        invariant="the service confirms every held lock",
+        invariant="SERVICE_AGREES",
         bug="the deadline has no safety margin",
-        original="clock_after_ms(sent_ns, remaining_ms) - validity->margin_ns",
-        replacement="clock_after_ms(sent_ns, remaining_ms)",
+        source="core/validity.c",
+        original="remaining_ms) - `validity->margin_ns`",
+        replacement="0",
     ),
     "renewal_after_deadline": Mutant(
-        source="core/validity.c",
-        invariant="a lost lock stays lost",
-        bug="renewals continue after the deadline",
-        original="if (deadline_ns == INT64_MIN || now_ns >= deadline_ns)",
-        replacement="if (deadline_ns == INT64_MIN)",
+        invariant="LOSS_IS_FINAL",
+        bug="a renewal confirmed after the deadline extends the lock",
+        source="core/lock.c",
+        original="`clock_now_ns() >= previous`",
+        replacement="false",
+        also=[
+            ("core/renew.c", "`lease_is_expired(lease, clock_now_ns())`", "false"),
+            (
+                "core/worker.c",
+                "`lock_expire_overdue(client, LOSSES_PER_RUN)`",
+                "pool_run(&client->pool), lock_expire_overdue(client, LOSSES_PER_RUN)",
+            ),
+        ],
     ),
     "renewal_recreates_grant": Mutant(
-        source="backends/mem/store.c",
-        invariant="holders exclude each other",
+        invariant="ONE_HOLDER",
         bug="a renewal recreates an expired grant",
-        original="int64_t remaining_ms = -1;",
-        replacement="int64_t remaining_ms = -1; struct store_entry *entry = NULL;\n"
-        "if (ttl_ms && !find_by_grant(lock, grant)) entry = new_entry(grant->request, 0);\n"
-        "if (entry) { entry->token = grant->token; list_append(&lock->holders, entry, link); }",
+        source="backends/mem/store.c",
+        original="int64_t remaining_ms = -1; struct store_entry *held = `find_by_grant(lock, "
+        "grant)`",
+        replacement="({ struct store_entry *entry = find_by_grant(lock, grant); if (ttl_ms && "
+        "!entry && (entry = new_entry(grant->request, 0))) { entry->token = "
+        "grant->token; list_append(&lock->holders, entry, link); } entry; })",
     ),
     "owner_reused": Mutant(
-        source="core/lock.c",
-        invariant="the service confirms every held lock",
+        invariant="SERVICE_AGREES",
         bug="all attempts of a client use the same owner ID",
-        original="random_bytes(lock->request.owner, sizeof lock->request.owner); *ret = lock;",
-        replacement="memcpy(lock->request.owner, &lock->client, sizeof lock->client); *ret = lock;",
+        source="core/lock.c",
+        original="`random_bytes(lock->request.owner, sizeof lock->request.owner)`",
+        replacement="(void)memcpy(lock->request.owner, &client->scheduler.worker_fd, sizeof(int))",
     ),
     "no_cancel": Mutant(
-        source="core/lock.c",
-        invariant="a free lock wakes its waiter",
+        invariant="WOKEN",
         bug="an abandoned attempt is not cancelled",
-        original="if (!lock->granted && !lock->needs_cleanup) return true;",
-        replacement="if (!lock->granted) return true;",
+        source="core/release.c",
+        original="return `lock->attempt.needs_cleanup`;",
+        replacement="lock->grant_state == GRANT_ACTIVE",
     ),
     "no_loss_event": Mutant(
-        source="core/event_queue.c",
-        invariant="each loss is reported once",
+        invariant="LOSS_REPORTED",
         bug="a lost lock produces no event",
-        original="lock->loss_pending = true; event_enqueue_locked(lock);",
-        replacement="",
+        source="core/lock.c",
+        original="`lock_emit(lock, PAWL_EVENT_LOST)`",
+        replacement="(void)0",
     ),
     "no_deadline_timer": Mutant(
-        source="core/lock.c",
-        invariant="each loss is reported once",
-        bug="a lock that joins a shared lease does not arm the deadline timer",
-        original="event_add_deadline_locked(client, lock_valid_until(lock));",
-        replacement="",
+        invariant="LOSS_REPORTED",
+        bug="the event descriptor misses an expiry while the worker hangs",
+        source="core/event_queue.c",
+        original="`clock_arm_timer(queue->timer_fd, at_ns)`",
+        replacement="(void)0",
     ),
     "late_renewal_revives": Mutant(
-        source="core/lease.c",
-        invariant="a lost lock stays lost",
+        invariant="LOSS_IS_FINAL",
         bug="a renewal confirmed after the deadline revives a lost lock",
-        original="return validity_next_action(validity, client_now(client)) == VALIDITY_EXPIRED;",
-        replacement="return !client && !validity;",
+        source="core/renew.c",
+        original="OP_INDETERMINATE; if (`lease->state != LEASE_ALIVE`)",
+        replacement="({ list_for_each (member, &lease->members, link)"
+        " if (result == OP_OK && lock_of(member)->state == LOCK_LOST)"
+        " lock_of(member)->valid_until_ns = clock_after_ms(flight->sent_ns, entry->remaining_ms);"
+        " lease->state != LEASE_ALIVE; })",
     ),
     "no_local_queue": Mutant(
-        source="core/local_queue.c",
-        invariant="threads of one client acquire in order",
+        invariant="LOCAL_ORDER",
         bug="threads of one client bypass the local queue",
-        original="return queue->n_admitted == 0 || (lock->request.shared && !queue->exclusive);",
-        replacement="return queue && lock;",
+        source="core/local_queue.c",
+        original="return `queue->n_admitted == 0` ||",
+        replacement="true",
     ),
     "no_local_wake": Mutant(
-        source="core/local_queue.c",
-        invariant="every call returns",
+        invariant="CALLS_RETURN",
         bug="the next lock in the local queue is not woken",
-        original="lock_wake_locked(next);",
-        replacement="(void)next;",
+        source="core/local_queue.c",
+        original="`admitted(next)`",
+        replacement="(void)0",
     ),
     "notification_dropped": Mutant(
-        source="core/notifier.c",
-        invariant="a free lock wakes its waiter",
+        invariant="WOKEN",
         bug="a notification does not wake its waiter",
-        original="else lock_wake_locked(lock);",
-        replacement="else (void)lock;",
+        source="core/notifier.c",
+        original="`notify(notifier, subscriber)`",
+        replacement="(void)0",
     ),
     "no_listener_handoff": Mutant(
-        source="core/notifier.c",
-        invariant="a free lock wakes its waiter",
+        invariant="WOKEN",
         bug="no thread takes over the notification channel when the listener leaves",
-        original="if (client->listener) eventfd_write(client->listener->wake_fd, 1);",
-        replacement=";",
+        source="core/notifier.c",
+        original="`notifier->listener = NULL`",
+        replacement="({ static struct caller absent = {.awake = 1};"
+        " notifier->listener = &absent; })",
+    ),
+    "one_call_per_connection": Mutant(
+        invariant="PIPELINED",
+        bug="a connection carries one acquire at a time",
+        source="core/route.c",
+        original=">= `ACQUIRE_WINDOW`",
+        replacement="1",
+    ),
+    "pipeline_tail_assumed_unsent": Mutant(
+        invariant="NO_ORPHANS",
+        bug="when a pipeline fails, only its last call counts as sent",
+        source="core/conn.c",
+        original="`supply_error(conn, &call->error)`",
+        replacement="({ supply_error(conn, &call->error); if (conn->n_flights > 0) call->result ="
+        " OP_FAILED; })",
+    ),
+    "pipeline_not_repeated": Mutant(
+        invariant="CONTRACT",
+        bug="the acquires of a broken pipeline fail before their timeout",
+        source="core/attempt.c",
+        original="== FAILURE_STALE_CONN) return `true`",
+        replacement="false",
+    ),
+    "repeated_release_reports_loss": Mutant(
+        invariant="NO_FALSE_LOSS",
+        bug="a release that is repeated after a broken pipeline reports a loss",
+        source="core/release.c",
+        original="found || `lock->maybe_released`",
+        replacement="false",
+    ),
+    "abandoned_grant_kept": Mutant(
+        invariant="NO_ORPHANS",
+        bug="a grant that arrives after its caller gave up is not released",
+        source="core/acquire.c",
+        original="`record_effects(lock, flight)`",
+        replacement="lock->state == LOCK_PENDING || call->result != OP_OK || lock->pin.conn ? "
+        "record_effects(lock, flight) : (void)0",
+    ),
+    "deadline_waits_for_reply": Mutant(
+        invariant="DEADLINES",
+        bug="an acquire cannot time out while its request is in flight",
+        source="core/acquire.c",
+        original="`now >= next_ns`",
+        replacement="lock->io.state == REQUEST_IN_FLIGHT ? (next_ns = INT64_MAX, false) : now >= "
+        "next_ns",
+    ),
+    "slow_renewal_discarded": Mutant(
+        invariant="LOCK_SURVIVES",
+        bug="the reply to an overdue renewal is ignored",
+        source="core/renew.c",
+        original="`apply_result(batch, &batch->entries[i], flight)`",
+        replacement="batch->superseded ? (void)0 : apply_result(batch, &batch->entries[i], "
+        "flight)",
+    ),
+    "dead_connection_reused": Mutant(
+        invariant="LOCK_SURVIVES",
+        bug="an overdue renewal is repeated on the same connection",
+        source="core/pool.c",
+        original="conn->overdue = `true`",
+        replacement="false",
+    ),
+    "draining_connection_used": Mutant(
+        invariant="CONTRACT",
+        bug="new calls use a connection that is draining",
+        source="core/conn.c",
+        original="if (`status == CONN_DRAINING`)",
+        replacement="false",
+    ),
+    "session_end_ignored": Mutant(
+        invariant="SERVICE_AGREES",
+        bug="a lock outlives the connection that held it",
+        source="core/lock.c",
+        original="if (`conn_pin_is_broken(&lock->pin)`)",
+        replacement="false",
+    ),
+    "max_hold_keeps_lock": Mutant(
+        invariant="WOKEN",
+        bug="a lock is not freed after its maximum hold time",
+        source="core/lock.c",
+        original="`reason == PAWL_LOST_MAX_HOLD`",
+        replacement="false",
     ),
 }
 
-if sys.argv[1] == "--list":
-    for name, mutant in MUTANTS.items():
-        print(f"{name};{mutant.source};{mutant.invariant};{mutant.bug}")
-    sys.exit(0)
 
-name, source, output = sys.argv[1:]
-mutant = MUTANTS[name]
-pattern = r"\s*".join(map(re.escape, re.findall(r"\w+|\S", mutant.original)))
-with open(source) as file:
-    text, matches = re.subn(pattern, lambda _: mutant.replacement, file.read())
-if matches != 1:
-    sys.exit(f"broken.py: {name}: expected 1 match in {source}, found {matches}: {mutant.original}")
-with open(output, "w") as file:
-    file.write(text)
+def mutations():
+    for index, mutant in enumerate(MUTANTS.values()):
+        for mutation in [(mutant.source, mutant.original, mutant.replacement), *mutant.also]:
+            yield index, *mutation
+
+
+def find_expression(path, text, original):
+    before, expression, after = (
+        r"\s*".join(map(re.escape, re.findall(r"\w+|\S", part))) for part in original.split("`")
+    )
+    matches = list(re.finditer(rf"{before}\s*({expression})\s*{after}", text))
+    if len(matches) != 1:
+        sys.exit(f"broken.py: expected 1 match in {path}, found {len(matches)}: {original}")
+    return matches[0].span(1)
+
+
+def print_mutated(path):
+    with open(path) as file:
+        text = file.read()
+
+    edits = [
+        (find_expression(path, text, original), index, replacement)
+        for index, source, original, replacement in mutations()
+        if path.endswith("/" + source)
+    ]
+    for (start, end), index, replacement in sorted(edits, reverse=True):
+        choice = f"(active_mutant == {index} ? __extension__({replacement}) : ({text[start:end]}))"
+        text = text[:start] + choice + text[end:]
+    print("extern int active_mutant;\n#line 1\n" + text)
+
+
+def print_table():
+    print('#include "tests/sim/broken.h"\nconst struct mutant mutants[] = {')
+    for name, mutant in MUTANTS.items():
+        print(f'    {{"{name}", "{mutant.bug}", INVARIANT_{mutant.invariant}}},')
+    print("    {0},\n};")
+
+
+if sys.argv[1] == "--sources":
+    print(*sorted({source for _, source, _, _ in mutations()}))
+elif sys.argv[1] == "--table":
+    print_table()
+else:
+    print_mutated(sys.argv[1])

@@ -1,13 +1,7 @@
 #include "tests/sim/scheduler.h"
 #include "os/clock.h"
-#include <errno.h>
-#include <poll.h>
 #include <stdlib.h>
-#include <string.h>
-#include <sys/eventfd.h>
-#include <sys/types.h>
 #include <ucontext.h>
-#include <unistd.h>
 
 #if defined(__SANITIZE_ADDRESS__)
 #include <sanitizer/common_interface_defs.h>
@@ -16,11 +10,9 @@
 #include <sanitizer/tsan_interface.h>
 #endif
 
-#define ACTORS_MAX 32
+#define ACTORS_MAX 128
 #define STACK_SIZE (256 * 1024)
 #define MAX_STEPS_PER_INSTANT 100000
-#define FIRST_FD (1 << 20)
-#define FDS_MAX 512
 
 struct actor {
     ucontext_t context;
@@ -28,7 +20,9 @@ struct actor {
     struct host *host;
     actor_fn *run;
     void *data;
+    bool in_library;
     bool ended;
+    bool joined;
     int64_t wake_ns;
     ready_fn *ready;
     void *ready_data;
@@ -49,10 +43,7 @@ static void *main_fiber;
 #endif
 static void *main_fake_stack;
 static uint64_t random_state;
-static struct {
-    bool open;
-    uint64_t count;
-} fds[FDS_MAX];
+struct host *sched_host;
 
 /* --- random numbers --- */
 
@@ -86,6 +77,7 @@ static void after_switch(void *fake_stack) {
 
 static void switch_to_actor(struct actor *actor) {
     current = actor;
+    sched_host = actor->host;
 #if defined(__SANITIZE_ADDRESS__)
     __sanitizer_start_switch_fiber(&main_fake_stack, actor->stack, STACK_SIZE);
 #endif
@@ -118,7 +110,6 @@ static void actor_main(void) {
 
 void sched_start(uint64_t seed) {
     n_actors = 0;
-    memset(fds, 0, sizeof fds);
     random_state = (seed + 1) * UINT64_C(0x9E3779B97F4A7C15);
     for (int i = 0; i < 8; i++)
         sched_random();
@@ -127,15 +118,20 @@ void sched_start(uint64_t seed) {
 #endif
 }
 
-void sched_spawn(struct host *host, actor_fn *run, void *data) {
-    if (n_actors == ACTORS_MAX) abort();
-    struct actor *actor = &actors[n_actors++];
+int sched_spawn(struct host *host, actor_fn *run, void *data, bool in_library) {
+    struct actor *actor = actors;
+    while (actor < actors + n_actors && !actor->joined)
+        actor++;
+    if (actor == actors + ACTORS_MAX) abort();
+    if (actor == actors + n_actors) n_actors++;
+
     char *stack = actor->stack ? actor->stack : malloc(STACK_SIZE);
     if (!stack) abort();
 #if defined(__SANITIZE_THREAD__)
     if (actor->fiber) __tsan_destroy_fiber(actor->fiber);
 #endif
-    *actor = (struct actor){.stack = stack, .host = host, .run = run, .data = data};
+    *actor = (struct actor){
+        .stack = stack, .host = host, .run = run, .data = data, .in_library = in_library};
 #if defined(__SANITIZE_THREAD__)
     actor->fiber = __tsan_create_fiber(0);
 #endif
@@ -143,13 +139,24 @@ void sched_spawn(struct host *host, actor_fn *run, void *data) {
     actor->context.uc_stack.ss_sp = stack;
     actor->context.uc_stack.ss_size = STACK_SIZE;
     makecontext(&actor->context, actor_main, 0);
+    return (int)(actor - actors);
+}
+
+static bool has_ended(void *actor) {
+    return ((struct actor *)actor)->ended;
+}
+
+void sched_join(int actor) {
+    if (actors[actor].joined) abort();
+    if (!actors[actor].ended) sched_wait(INT64_MAX, has_ended, &actors[actor]);
+    actors[actor].joined = true;
+}
+
+bool sched_in_actor(void) {
+    return current != NULL;
 }
 
 void sched_wait(int64_t at_ns, ready_fn *ready, void *data) {
-    if (!current) {
-        if (at_ns != INT64_MAX && at_ns > virtual_true_ns()) virtual_set_ns(at_ns);
-        return;
-    }
     current->wake_ns = at_ns;
     current->ready = ready;
     current->ready_data = data;
@@ -160,8 +167,8 @@ void sched_wait(int64_t at_ns, ready_fn *ready, void *data) {
 static int64_t runnable_at_ns(const struct actor *actor, int64_t now) {
     int64_t at = actor->wake_ns;
     if (at > now && actor->ready && actor->ready(actor->ready_data)) at = now;
-    if (at != INT64_MAX && at < actor->host->paused_until_ns) at = actor->host->paused_until_ns;
-    return at;
+    if (actor->in_library) at = max_i64(at, actor->host->hung_until_ns);
+    return max_i64(at, actor->host->paused_until_ns);
 }
 
 bool sched_run(int64_t end_ns, ready_fn *before, ready_fn *after, void *data) {
@@ -193,97 +200,4 @@ bool sched_run(int64_t end_ns, ready_fn *before, ready_fn *after, void *data) {
         steps_this_instant = 0;
         if (!before(data)) return false;
     }
-}
-
-/* --- replacements for system calls and random numbers --- */
-
-int __wrap_eventfd(unsigned count, int flags);
-int __wrap_eventfd_read(int fd, eventfd_t *ret);
-int __wrap_eventfd_write(int fd, eventfd_t increment);
-int __wrap_close(int fd);
-int __real_close(int fd);
-int __wrap_poll(struct pollfd *polls, nfds_t n, int timeout_ms);
-void __wrap_random_bytes(void *ret, size_t size);
-int64_t __wrap_random_between(int64_t low, int64_t high);
-
-static bool is_simulated_fd(int fd) {
-    return fd >= FIRST_FD && fd < FIRST_FD + FDS_MAX && fds[fd - FIRST_FD].open;
-}
-
-int __wrap_eventfd(unsigned count, int flags) {
-    (void)flags;
-
-    for (int i = 0; i < FDS_MAX; i++) {
-        if (fds[i].open) continue;
-        fds[i].open = true;
-        fds[i].count = count;
-        return FIRST_FD + i;
-    }
-
-    errno = EMFILE;
-    return -1;
-}
-
-int __wrap_eventfd_read(int fd, eventfd_t *ret) {
-    if (!is_simulated_fd(fd)) abort();
-    if (fds[fd - FIRST_FD].count == 0) {
-        errno = EAGAIN;
-        return -1;
-    }
-    *ret = fds[fd - FIRST_FD].count;
-    fds[fd - FIRST_FD].count = 0;
-    return 0;
-}
-
-int __wrap_eventfd_write(int fd, eventfd_t increment) {
-    if (!is_simulated_fd(fd)) abort();
-    fds[fd - FIRST_FD].count += increment;
-    return 0;
-}
-
-int __wrap_close(int fd) {
-    if (!is_simulated_fd(fd)) return __real_close(fd);
-    fds[fd - FIRST_FD].open = false;
-    return 0;
-}
-
-bool sched_fd_readable(int fd) {
-    return is_simulated_fd(fd) && fds[fd - FIRST_FD].count > 0;
-}
-
-struct poll_set {
-    struct pollfd *polls;
-    nfds_t n;
-};
-
-static bool any_readable(void *data) {
-    const struct poll_set *set = data;
-    for (nfds_t i = 0; i < set->n; i++)
-        if (sched_fd_readable(set->polls[i].fd)) return true;
-    return false;
-}
-
-int __wrap_poll(struct pollfd *polls, nfds_t n, int timeout_ms) {
-    struct poll_set set = {polls, n};
-    int found = 0;
-
-    if (timeout_ms != 0 && !any_readable(&set))
-        sched_wait(timeout_ms < 0 ? INT64_MAX : clock_after_ms(virtual_true_ns(), timeout_ms),
-                   any_readable, &set);
-
-    for (nfds_t i = 0; i < n; i++) {
-        polls[i].revents = sched_fd_readable(polls[i].fd) ? POLLIN : 0;
-        found += polls[i].revents != 0;
-    }
-    return found;
-}
-
-void __wrap_random_bytes(void *ret, size_t size) {
-    unsigned char *at = ret;
-    for (size_t i = 0; i < size; i++)
-        at[i] = (unsigned char)(sched_random() >> 40);
-}
-
-int64_t __wrap_random_between(int64_t low, int64_t high) {
-    return sched_between(low, high);
 }

@@ -1,9 +1,8 @@
 /* Runs the threads of several hosts as coroutines (actors) in virtual time. One seed determines
  * every choice.
  *
- * The core runs unchanged. The linker redirects its polling, eventfds and random numbers to this
- * scheduler (see meson.build). Actors switch only where a thread would block: in poll, or while a
- * request is in flight. Mutexes are therefore never contended and need no simulation. */
+ * The core runs unchanged. The linker redirects its threads, clocks, descriptors and random numbers
+ * to system.c. */
 #ifndef PAWL_TESTS_SIM_SCHEDULER_H
 #define PAWL_TESTS_SIM_SCHEDULER_H
 #include "tests/lib/virtual_clock.h"
@@ -14,13 +13,21 @@
 struct host {
     struct virtual_clock clock;
     int64_t paused_until_ns; /* In true time. */
+    int64_t hung_until_ns;   /* Pauses only the threads that the library has started. */
 };
 
-typedef void actor_fn(void *data);
+typedef void *actor_fn(void *data);
 typedef bool ready_fn(void *data);
 
 void sched_start(uint64_t seed); /* Removes all actors of the previous run. */
-void sched_spawn(struct host *, actor_fn *, void *data);
+
+/* Returns an ID for sched_join. Joining an actor frees its slot. */
+int sched_spawn(struct host *, actor_fn *, void *data, bool in_library);
+void sched_join(int actor);
+bool sched_in_actor(void);
+
+/* The host whose clock the library reads. Set it before calling the library outside an actor. */
+extern struct host *sched_host;
 
 /* Returns true when all actors have finished. Returns false on a deadlock, on a livelock, or at the
  * true time end_ns. Calls `before` each time the clock advances and `after` each time an actor has
@@ -28,9 +35,8 @@ void sched_spawn(struct host *, actor_fn *, void *data);
 bool sched_run(int64_t end_ns, ready_fn *before, ready_fn *after, void *data);
 
 /* Blocks the current actor until the true time at_ns, or until the optional `ready` returns true.
- * Outside an actor, it only advances the time. */
+ */
 void sched_wait(int64_t at_ns, ready_fn *ready, void *data);
-bool sched_fd_readable(int fd);
 
 /* Random numbers derived from the seed. */
 uint64_t sched_random(void);

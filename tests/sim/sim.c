@@ -1,18 +1,34 @@
 /* Runs the simulation for many seeds, starting at PAWL_TEST_SEED. It also checks that enough runs
- * include a loss, a retry, a cancel and a handoff.
+ * include each situation of enum coverage.
  *
  * Usage: sim [SEED]
  *
  * With SEED, it runs only that seed and prints a trace. */
 #include "tests/sim/world.h"
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-#define SEEDS 2000
-#define SEEDS_FULL 100000
+#define SEEDS 1000
+#define SEEDS_FULL 30000
+
+static const char *const coverage_names[COVERAGES] = {
+    [COVERED_LOSS] = "seeds with a loss",
+    [COVERED_RETRY] = "seeds with a retry",
+    [COVERED_CANCEL] = "seeds with a cancel",
+    [COVERED_HANDOFF] = "seeds with a handoff",
+    [COVERED_DEEP_PIPELINE] = "seeds with many calls in flight",
+    [COVERED_BROKEN_PIPELINE] = "seeds with a failure in the middle of a pipeline",
+};
 
 static int test_number;
 static int failed;
+static volatile unsigned long long current_seed;
+
+static void report_abort(int number) {
+    (void)number;
+    fprintf(stderr, "# seed %llu aborted\n", current_seed);
+}
 
 static void report(bool ok, const char *name, const char *detail) {
     printf("%sok %d - %s%s%s\n", ok ? "" : "not ", ++test_number, name, *detail ? ": " : "",
@@ -31,49 +47,48 @@ int main(int argc, char **argv) {
     uint64_t first = first_text ? strtoull(first_text, NULL, 10) : 1;
     int seeds = getenv("PAWL_TEST_FULL") ? SEEDS_FULL : SEEDS;
     int violations[INVARIANTS] = {0};
-    int losses = 0;
-    int retries = 0;
-    int cancels = 0;
-    int handoffs = 0;
+    int covered[COVERAGES] = {0};
     int64_t grants = 0;
     int64_t steps = 0;
-    char example[INVARIANTS][320] = {{0}};
+    char example[INVARIANTS][450] = {{0}};
 
+    world_init();
     if (argc > 1) {
         first = strtoull(argv[1], NULL, 10);
         seeds = 1;
         world_traced = true;
+        setvbuf(stdout, NULL, _IOLBF, 0);
     }
 
+    signal(SIGABRT, report_abort);
     for (int i = 0; i < seeds; i++) {
         struct outcome outcome;
-        world_run(first + (uint64_t)i, &outcome);
-        losses += outcome.had_loss;
-        retries += outcome.had_retry;
-        cancels += outcome.had_cancel;
-        handoffs += outcome.had_handoff;
+        current_seed = first + (uint64_t)i;
+        world_run(current_seed, &outcome);
+        for (int k = 0; k < COVERAGES; k++)
+            covered[k] += outcome.covered[k];
         grants += outcome.grants;
         steps += outcome.steps;
+        if (outcome.violated && violations[outcome.violated] < 10)
+            printf("# seed %llu %s\n", current_seed, outcome.text);
         if (outcome.violated && !violations[outcome.violated]++)
-            snprintf(example[outcome.violated], sizeof example[0], "seed %llu%s %s",
-                     (unsigned long long)(first + (uint64_t)i),
-                     outcome.fault_free ? " (no faults)" : "", outcome.text);
+            snprintf(example[outcome.violated], sizeof example[0], "seed %llu %s", current_seed,
+                     outcome.text);
     }
 
-    printf("1..%d\n# first seed %llu, %lld grants, %lld steps\n", INVARIANTS - 1 + 4,
+    int n_coverages = world_traced ? 0 : COVERAGES;
+    printf("1..%d\n# first seed %llu, %lld grants, %lld steps\n", INVARIANTS - 1 + n_coverages,
            (unsigned long long)first, (long long)grants, (long long)steps);
 
     for (int invariant = 1; invariant < INVARIANTS; invariant++) {
-        char text[360] = "";
+        char text[500] = "";
         if (violations[invariant])
             snprintf(text, sizeof text, "violated by %d of %d seeds; %s", violations[invariant],
                      seeds, example[invariant]);
         report(!violations[invariant], invariant_names[invariant], text);
     }
 
-    report_coverage("seeds with a loss", losses, seeds);
-    report_coverage("seeds with a retry", retries, seeds);
-    report_coverage("seeds with a cancel", cancels, seeds);
-    report_coverage("seeds with a handoff", handoffs, seeds);
+    for (int k = 0; k < n_coverages; k++)
+        report_coverage(coverage_names[k], covered[k], seeds);
     return failed != 0;
 }

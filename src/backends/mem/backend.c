@@ -1,7 +1,7 @@
 /* The mem backend, an in-process lock service for tests and demos. Clients that open the same
  * "mem:NAME" share a store, and one mutex protects all stores.
  *
- * Stores are never freed, so their tokens never decrease. A forked child starts with no stores. */
+ * Only tests free a store, so its tokens never decrease. A forked child starts with no stores. */
 #include "backends/mem/mem.h"
 #include "backends/mem/store.h"
 #include "base/list.h"
@@ -62,6 +62,13 @@ static struct store *find_or_create_store(const char *name) {
     if (store || !(store = store_new(name, clock_wall_us()))) return store;
     list_prepend(&stores, store, link);
     return store;
+}
+
+void mem_free_stores(void) {
+    LOCK_STORES;
+    list_for_each_safe (store, &stores, link)
+        store_free(store);
+    list_reset(&stores);
 }
 
 static enum op_result mem_open(const struct url *url, struct backend_caps *caps,

@@ -44,6 +44,20 @@ struct store *store_new(const char *name, int64_t wall_us) {
     return store;
 }
 
+void store_free(struct store *store) {
+    for (size_t i = 0; i < STORE_BUCKETS; i++) {
+        list_for_each_safe (lock, &store->buckets[i], link) {
+            list_for_each_safe (holder, &lock->holders, link)
+                free(holder);
+            list_for_each_safe (waiter, &lock->waiters, link)
+                free(waiter);
+            free(lock);
+        }
+    }
+    free(store->name);
+    free(store);
+}
+
 /* --- names --- */
 
 static store_lock_list *bucket(struct store *store, const char *name, size_t length) {

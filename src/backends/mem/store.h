@@ -32,6 +32,7 @@ typedef void store_wake(void *listener, const unsigned char owner[16]);
 
 /* Returns NULL if memory is exhausted. */
 struct store *store_new(const char *name, int64_t wall_us);
+void store_free(struct store *);
 
 /* Implements lock_ops.acquire. A waiter without a listener has to poll. */
 enum op_result store_acquire(struct store *, const struct lock_request *, bool queue,
