@@ -17,6 +17,10 @@ static int64_t upper_estimate_ns(const struct rtt *rtt) {
 }
 
 void rtt_record_reply(struct rtt *rtt, int64_t elapsed_ns) {
+    /* The time includes any pause of this process. One such sample must not stretch all timeouts,
+     * but the estimate still follows a service that stays slow. */
+    elapsed_ns = min_i64(elapsed_ns, rtt_timeout_ns(rtt, MIN_STALL_MS));
+
     if (rtt->measured) {
         rtt->variation_ns += (llabs(elapsed_ns - rtt->smoothed_ns) - rtt->variation_ns) / 4;
         rtt->smoothed_ns += (elapsed_ns - rtt->smoothed_ns) / 8;
@@ -30,7 +34,7 @@ void rtt_record_reply(struct rtt *rtt, int64_t elapsed_ns) {
 }
 
 void rtt_record_connect(struct rtt *rtt, int64_t elapsed_ns) {
-    if (!rtt->measured) rtt->smoothed_ns = elapsed_ns;
+    if (!rtt->measured) rtt->smoothed_ns = min_i64(elapsed_ns, MAX_STALL_MS * NS_PER_MS);
 }
 
 void rtt_record_timeout(struct rtt *rtt) {

@@ -47,9 +47,18 @@ static void test_first_reply_replaces_the_connect_time(void **state) {
     assert_int_equal(rtt_timeout_ns(&rtt, 1000), NS_PER_S);
 }
 
+static void test_pause_during_a_request_does_not_stretch_timeouts(void **state) {
+    (void)state;
+    struct rtt rtt = {0};
+    rtt_record_reply(&rtt, NS_PER_MS);
+    rtt_record_reply(&rtt, 20 * NS_PER_S);
+    assert_true(rtt_stall_timeout_ns(&rtt, 15000) < REQUEST_TIMEOUT_MS * NS_PER_MS);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_timeouts_exceed_a_slow_round_trip),
+        cmocka_unit_test(test_pause_during_a_request_does_not_stretch_timeouts),
         cmocka_unit_test(test_hedge_leaves_time_before_the_deadline),
         cmocka_unit_test(test_stall_timeout_doubles_until_a_reply_arrives),
         cmocka_unit_test(test_first_reply_replaces_the_connect_time),
