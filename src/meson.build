@@ -16,11 +16,18 @@ base = static_library(
   'base/token.c',
   'base/url.c',
   'base/utf8.c',
+  'guard/record.c',
+  'guard/record_codec.c',
+  'guard/rule.c',
+  'guard/wait_queue.c',
+  'net/tcp_race.c',
   'net/resolve.c',
   'os/clock.c',
   'os/fs.c',
+  'os/poller.c',
   'os/process.c',
   'os/random.c',
+  'os/thread.c',
   include_directories: [include, source],
   dependencies: threads,
   pic: true,
@@ -32,11 +39,31 @@ base_dep = declare_dependency(
 )
 
 subdir('net')
-subdir('guard')
 
 # These two backends are part of the library.
 subdir('backends/file')
 subdir('backends/mem')
+
+# Every other service is a module. It is loaded from pawl-NAME.so on first use, or linked in.
+sqlite = dependency('sqlite3', required: get_option('sqlite'))
+load_modules = get_option('modules') == 'loaded'
+module_options = {
+  'name_prefix': '',
+  'build_by_default': load_modules,
+  'install': load_modules,
+  'install_dir': modules_dir,
+}
+linked_objects = []
+linked_deps = []
+linked_names = ''
+foreach module_name : backends + (sqlite.found() ? ['sqlite'] : [])
+  subdir('backends' / module_name)
+  if not load_modules
+    linked_objects += get_variable(module_name + '_module').extract_all_objects(recursive: false)
+    linked_deps += get_variable(module_name + '_deps')
+    linked_names += 'LINKED(' + module_name + ')'
+  endif
+endforeach
 
 core = static_library(
   'core',
@@ -45,20 +72,38 @@ core = static_library(
   'api/doctor.c',
   'api/events.c',
   'api/guard.c',
+  'api/info.c',
   'api/lock.c',
+  'api/queries.c',
   'api/registry.c',
+  'core/acquire.c',
+  'core/attempt.c',
+  'core/conn.c',
+  'core/connector.c',
   'core/event_queue.c',
   'core/lease.c',
+  'core/lifecycle.c',
   'core/local_queue.c',
   'core/lock.c',
   'core/notifier.c',
-  'core/observer.c',
   'core/pool.c',
+  'core/query.c',
+  'core/release.c',
+  'core/renew.c',
+  'core/report.c',
+  'core/route.c',
+  'core/rtt.c',
+  'core/scheduler.c',
+  'core/session.c',
+  'core/shutdown.c',
+  'core/stats.c',
   'core/validity.c',
+  'core/wait.c',
   'core/worker.c',
-  guard_sources,
   file_sources,
   mem_sources,
+  load_modules ? 'api/loader_dlopen.c' : 'api/loader_linked.c',
+  c_args: load_modules ? [] : '-DLINKED_MODULES=' + linked_names,
   dependencies: [base_dep, dl],
   pic: true,
 )
@@ -67,7 +112,8 @@ libpawl = library(
   link_whole: [base, core],
   link_args: '-Wl,--version-script=' + meson.current_source_dir() / 'libpawl.map',
   link_depends: 'libpawl.map',
-  dependencies: [threads, dl],
+  objects: linked_objects,
+  dependencies: [threads, dl, linked_deps],
   version: meson.project_version(),
   soversion: 0,
   install: true,
@@ -80,14 +126,3 @@ internal_dep = declare_dependency(
   include_directories: [include, source],
   dependencies: [threads, dl],
 )
-
-# Every other backend is a module, pawl-NAME.so, which is loaded on first use.
-module_options = {'name_prefix': '', 'install': true, 'install_dir': modules_dir}
-foreach name : backends
-  subdir('backends' / name)
-endforeach
-
-sqlite = dependency('sqlite3', required: get_option('sqlite'))
-if sqlite.found()
-  subdir('backends/sqlite')
-endif

@@ -2,6 +2,7 @@
  * guarantees summarize docs/guarantees.md. */
 #include "base/url.h"
 #include "cli/cmd/doctor.h"
+#include "os/clock.h"
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -124,6 +125,7 @@ static const struct row {
     {"etcd", TOKEN_SURVIVES, "C02", "if", "the clocks are corrected (C02)"},
     {"etcd", TOKEN_SURVIVES, NULL, "yes",
      "if the restore took longer than both one second and the clock error"},
+    {"etcd", FREED, "E15", "no", "the cluster does not revoke expired leases in time (E15)"},
     {"etcd", FREED, "E06", "yes",
      "after the TTL or the cluster's minimum TTL (E06); a leader change may add another TTL"},
     {"etcd", FREED, NULL, "yes", "after the TTL; a leader change may add another TTL"},
@@ -192,7 +194,9 @@ void doctor_print_guarantees(const char *backend, const struct findings *finding
 
 void doctor_format_cost(const char *backend, int64_t ttl_ms, char ret[DOCTOR_TEXT_SIZE]) {
     char interval[FORMAT_SIZE];
-    format_duration_option(ttl_ms / 3, interval, sizeof interval);
+    bool pings = strcmp(backend, "postgresql") == 0;
+    format_duration_option(pings ? min_i64(ttl_ms / 6, 5000) : ttl_ms / 3, interval,
+                           sizeof interval);
 
     *ret = 0;
     if (strcmp(backend, "file") == 0)
@@ -211,7 +215,7 @@ void doctor_format_cost(const char *backend, int64_t ttl_ms, char ret[DOCTOR_TEX
                  interval);
     else if (strcmp(backend, "postgresql") == 0)
         snprintf(ret, DOCTOR_TEXT_SIZE,
-                 "per lock: 1 lock table entry, 2 statements; per client: 1 connection per 256 "
+                 "per lock: 1 lock table entry, 2 statements; per client: 1 connection per 1500 "
                  "held locks, 1 per waiter (at most 8), 1 ping every %s",
                  interval);
     else if (strcmp(backend, "etcd") == 0)

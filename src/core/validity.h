@@ -10,9 +10,8 @@
 struct validity {
     int64_t ttl_ns;
     int64_t margin_ns;
-    /* The deadline, VALIDITY_UNLIMITED, or INT64_MIN if the lease is lost. Any thread may read
-     * it. */
-    _Atomic int64_t valid_until_ns;
+    /* The deadline, VALIDITY_UNLIMITED, or INT64_MIN if the lease is lost. */
+    int64_t valid_until_ns;
     int64_t next_ns;    /* time of the next renewal, at the latest valid_until_ns */
     int64_t backoff_ns; /* retry delay while degraded, otherwise 0 */
 };
@@ -20,6 +19,7 @@ struct validity {
 enum validity_action { VALIDITY_WAIT, VALIDITY_RENEW, VALIDITY_EXPIRED };
 
 /* A margin of 0 selects max(ttl/100 + 2 ms, 20 ms). */
+int64_t validity_margin_ns(int64_t ttl_ms, int64_t margin_ms);
 void validity_init(struct validity *validity, int64_t ttl_ms, int64_t margin_ms);
 
 /* Records a grant or renewal. `sent_ns` must have been read before the request was sent.

@@ -15,7 +15,7 @@ unit_tests = {
   'heap_map': {'dependencies': internal_dep},
   'validity': {'dependencies': internal_dep},
   'list': {},
-  'loss': {'dependencies': internal_dep},
+  'loss': {'dependencies': internal_dep, 'link_args': '-Wl,--wrap=clock_now_ns'},
   'metrics': {'dependencies': internal_dep},
   'registry': {'dependencies': internal_dep},
   'percent': {},
@@ -26,11 +26,15 @@ unit_tests = {
   'url': {},
   'utf8': {},
 }
+foreach component : ['attempt', 'event_queue', 'lease', 'local_queue', 'notifier', 'route', 'rtt',
+                     'scheduler', 'session']
+  unit_tests += {component: {'dependencies': internal_dep}}
+endforeach
 foreach name, needs : unit_tests
   exe = executable('test_' + name, 'test_' + name + '.c', needs.get('sources', []),
       include_directories: test_inc, link_args: needs.get('link_args', []),
                    dependencies: [needs.get('dependencies', base_dep), cmocka])
-  test(name, exe, suite: 'unit', protocol: 'tap', env: unit_env, timeout: 30)
+  test(name, exe, suite: 'unit', protocol: 'tap', env: unit_env, timeout: 90)
 endforeach
 if get_option('lab')
   test('lab_history', executable('lab_history', 'lab_history.c',

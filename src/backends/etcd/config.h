@@ -15,6 +15,10 @@
 #define KEY_SIZE (LOCK_PREFIX_SIZE + 64)
 #define INTERNAL_KEY_SIZE (PREFIX_MAX + 16) /* PREFIX + "%token" or "%guard" */
 
+/* A reader's key has this character after the lock's prefix. It sorts after the hexadecimal keys of
+ * writers and of etcd's own clients. */
+#define READER_MARK "~"
+
 struct etcd_config {
     struct url_host *hosts;
     size_t n_hosts;
@@ -38,6 +42,9 @@ int etcd_check_name(const struct etcd_config *config, const char *name, pawl_err
 /* Writes the prefix that all keys of the lock share. */
 void etcd_lock_prefix(const struct etcd_config *config, const char *name, size_t length,
                       char ret[LOCK_PREFIX_SIZE]);
+
+/* Writes the name of the key that stores the token base. */
+void etcd_token_key(const struct etcd_config *config, char ret[INTERNAL_KEY_SIZE]);
 
 /* Decodes the lock name in `key`. Returns false for other keys, such as %token and %guard. */
 bool etcd_name_from_key(const struct etcd_config *config, const unsigned char *key, size_t length,

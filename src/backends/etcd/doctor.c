@@ -1,6 +1,8 @@
 /* The etcd checks of `pawl doctor`. They need no more permissions than locking does. */
-#include "backends/etcd/etcd.h"
-#include "backends/etcd/txn.h"
+#include "backends/etcd/doctor.h"
+#include "backends/etcd/admin.h"
+#include "backends/etcd/identity.h"
+#include "backends/etcd/lease.h"
 #include "net/resolve.h"
 #include "os/clock.h"
 #include <inttypes.h>
@@ -9,7 +11,7 @@
 #include <string.h>
 
 enum {
-    ENDPOINT_TIMEOUT_MS = 2000, /* A slower endpoint counts as unreachable. */
+    ENDPOINT_TIMEOUT_MAX_MS = 5000, /* A slower endpoint counts as unreachable. */
     DEFAULT_TTL_MS = 15000,
     MEMBERS_MAX = 32,
     TEXT_SIZE = 200
@@ -27,9 +29,12 @@ struct health {
     int n_members;
     int n_voters; /* 0 if the member list is unavailable */
     int n_with_leader;
+    int n_usable; /* voting members that have a leader */
     int n_unreachable;
     bool has_learner;
     pawl_error last_error;
+    struct backend_conn *conn; /* to the first voting member that has a leader, or NULL */
+    bool status_denied;        /* The version and the alarms are unknown. */
 
     uint64_t cluster; /* The cluster ID and the version come from the first reply. */
     char version[32];
@@ -107,40 +112,63 @@ static void record_status(struct health *health, const Pb__StatusResponse *statu
     if (i == health->n_members && i < MEMBERS_MAX)
         health->members[health->n_members++] = status->header->member_id;
     if (!*health->version) snprintf(health->version, sizeof health->version, "%s", status->version);
-    health->mixed_versions |=
-        strncmp(health->version, status->version, sizeof health->version - 1) != 0;
+    health->mixed_versions |= *status->version && strncmp(health->version, status->version,
+                                                          sizeof health->version - 1) != 0;
     health->has_learner |= status->is_learner;
     if (!health->first_term) health->first_term = status->header->raft_term;
     health->last_term = status->header->raft_term;
     if (latency_us > health->slowest_us) health->slowest_us = latency_us;
-    if (record_alarms(health, status) || status->leader == 0)
+    if (record_alarms(health, status) || status->leader == 0) {
         append_unique(health->leaderless, node);
-    else
+    } else {
         health->n_with_leader++;
+        health->n_usable += !status->is_learner;
+    }
+}
+
+/* Since 3.5.28, only root may read the status. A linearizable read still identifies the member, and
+ * shows that it has a leader. */
+static enum op_result infer_status(struct backend_conn *conn, struct deadline deadline,
+                                   struct health *health, uint64_t *ret_member_id,
+                                   pawl_error *error) {
+    health->status_denied = true;
+    int64_t started_ns = clock_now_ns();
+    Pb__Header header;
+    enum op_result result = etcd_read_header(conn, deadline, &header, error);
+    if (result != OP_OK) return result;
+
+    Pb__StatusResponse status = PB__STATUS_RESPONSE__INIT;
+    status.header = &header;
+    status.leader = UINT64_MAX; /* unknown, but not 0 */
+    record_status(health, &status, http2_node(conn->http), (clock_now_ns() - started_ns) / 1000);
+    *ret_member_id = header.member_id;
+    return OP_OK;
 }
 
 static enum op_result query_status(struct backend_conn *conn, struct deadline deadline,
                                    struct health *health, uint64_t *ret_member_id,
                                    pawl_error *error) {
+    static const struct etcd_method method = {"/etcdserverpb.Maintenance/Status",
+                                              &pb__status_response__descriptor, GRPC_OK};
     Pb__StatusRequest request = PB__STATUS_REQUEST__INIT;
-    struct grpc_reply reply;
+    ProtobufCMessage *reply;
     int64_t started_ns = clock_now_ns();
 
-    http2_set_context(conn->http, "read the member's status", NULL);
-    enum op_result result = etcd_call(conn, "/etcdserverpb.Maintenance/Status", &request.base,
-                                      deadline, &reply, NULL, error);
+    etcd_set_context(conn, "read the member's status", NULL);
+    enum op_result result = etcd_call(conn, &method, &request.base, deadline, &reply, error);
+    if (result == OP_FAILED && error->code == PAWL_EDENIED && conn->replied_ns)
+        return infer_status(conn, deadline, health, ret_member_id, error);
     if (result != OP_OK) return result;
 
-    Pb__StatusResponse *status = pb__status_response__unpack(NULL, reply.size, reply.body);
-    free(reply.body);
-    bool is_valid = status && status->header;
+    Pb__StatusResponse *status = (Pb__StatusResponse *)reply;
+    bool is_valid = status->header;
     if (is_valid) {
         record_status(health, status, http2_node(conn->http), (clock_now_ns() - started_ns) / 1000);
         *ret_member_id = status->header->member_id;
     }
 
     pb__status_response__free_unpacked(status, NULL);
-    return is_valid ? OP_OK : etcd_protocol_error(conn, error);
+    return is_valid ? OP_OK : etcd_protocol_error(conn->http, error);
 }
 
 static void record_address(struct health *health, size_t i, const char *host,
@@ -154,20 +182,25 @@ static void record_address(struct health *health, size_t i, const char *host,
 static void query_endpoints(const struct doctor *doctor, struct deadline deadline,
                             struct health *health) {
     struct backend *backend = doctor->conn->backend;
+
+    /* The other checks get at least one share of the time. */
+    int64_t share_ns = (deadline.at_ns - clock_now_ns()) / (int64_t)(backend->config.n_hosts + 1);
+    share_ns = min_i64(share_ns, ENDPOINT_TIMEOUT_MAX_MS * NS_PER_MS);
+
     for (size_t i = 0; i < backend->config.n_hosts; i++) {
-        struct backend_conn conn = {.backend = backend};
+        struct backend_conn *conn = NULL;
         uint64_t ignored;
         pawl_error error = PAWL_ERROR_INIT;
-        int64_t end = clock_after_ms(clock_now_ns(), ENDPOINT_TIMEOUT_MS);
-        struct deadline endpoint_deadline = {.at_ns = end < deadline.at_ns ? end : deadline.at_ns,
-                                             .cancel_fd = deadline.cancel_fd};
+        struct deadline endpoint_deadline = {clock_now_ns() + share_ns, deadline.cancel_fd};
+        int n_usable = health->n_usable;
+
         enum op_result result =
             etcd_connect_member(backend, i, true, endpoint_deadline, &conn, &error);
         if (i < MEMBERS_MAX)
             record_address(health, i, backend->config.hosts[i].host,
-                           result == OP_OK ? conn.http : NULL);
+                           result == OP_OK ? conn->http : NULL);
         if (result == OP_OK)
-            result = query_status(&conn, endpoint_deadline, health,
+            result = query_status(conn, endpoint_deadline, health,
                                   i < MEMBERS_MAX ? &health->member_id[i] : &ignored, &error);
         if (result != OP_OK) {
             char node[160];
@@ -177,27 +210,40 @@ static void query_endpoints(const struct doctor *doctor, struct deadline deadlin
             health->n_unreachable++;
             health->last_error = error;
         }
-        http2_close(conn.http, true);
+
+        if (!health->conn && health->n_usable > n_usable)
+            health->conn = conn;
+        else
+            etcd_disconnect(conn, CLOSE_NORMAL);
     }
 }
 
 static void count_voters(const struct doctor *doctor, struct deadline deadline,
                          struct health *health, pawl_error *error) {
+    static const struct etcd_method method = {"/etcdserverpb.Cluster/MemberList",
+                                              &pb__member_list_response__descriptor, GRPC_OK};
     Pb__MemberListRequest request = PB__MEMBER_LIST_REQUEST__INIT;
-    struct grpc_reply reply;
+    ProtobufCMessage *reply;
 
-    if (etcd_call(doctor->conn, "/etcdserverpb.Cluster/MemberList", &request.base, deadline, &reply,
-                  NULL, error) != OP_OK)
-        return;
+    if (etcd_call(doctor->conn, &method, &request.base, deadline, &reply, error) != OP_OK) return;
 
-    Pb__MemberListResponse *list = pb__member_list_response__unpack(NULL, reply.size, reply.body);
-    free(reply.body);
-    for (size_t i = 0; list && i < list->n_members; i++)
+    Pb__MemberListResponse *list = (Pb__MemberListResponse *)reply;
+    for (size_t i = 0; i < list->n_members; i++)
         health->n_voters += !list->members[i]->is_learner;
     pb__member_list_response__free_unpacked(list, NULL);
 }
 
+static void report_status_denied(const struct doctor *doctor, const char *id, const char *subject) {
+    report(doctor, id, PAWL_CHECK_SKIPPED, subject,
+           "only a user with the root role may read the status of a member", "", "");
+}
+
 static void check_version(const struct doctor *doctor, const struct health *health) {
+    if (!*health->version) {
+        report_status_denied(doctor, "E01", "version");
+        return;
+    }
+
     char observed[TEXT_SIZE];
     int major = 0;
     int minor = 0;
@@ -349,6 +395,11 @@ static void check_independence(const struct doctor *doctor, const struct health 
 }
 
 static void check_alarms(const struct doctor *doctor, const struct health *health) {
+    if (!*health->version) {
+        report_status_denied(doctor, "E05", "alarms");
+        return;
+    }
+
     report(doctor, "E05", level_if(*health->alarms, PAWL_CHECK_UNSAFE), "alarms",
            *health->alarms ? health->alarms : "none",
            strstr(health->alarms, "CORRUPT") ? "a member's data differs from the others'"
@@ -366,14 +417,11 @@ static void report_skipped(const struct doctor *doctor, const char *id, const ch
 /* A grpc-proxy can create leases, but it does not forward pawl's renewals. */
 static void check_renewal(const struct doctor *doctor, struct backend_lease *lease,
                           struct deadline deadline) {
-    struct backend_lease *const leases[] = {lease};
-    enum op_result lease_result = OP_INDETERMINATE;
-    int64_t remaining_ms;
-    pawl_error error = PAWL_ERROR_INIT;
-    bool renewed = lease_renew(doctor->conn, leases, 1, deadline, &lease_result, &remaining_ms,
-                               &error) == OP_OK &&
-                   lease_result == OP_OK;
-    const char *failure = *error.message ? error.message : "a new lease disappeared immediately";
+    struct lease_renewal renewal = {.lease = lease, .result = OP_INDETERMINATE};
+    struct call call = {.renewals = &renewal, .n_renewals = 1};
+    bool replied = etcd_run(doctor->conn, etcd_lease_ops.renew, &call, deadline) == OP_OK;
+    bool renewed = replied && renewal.result == OP_OK;
+    const char *failure = replied ? "a new lease disappeared immediately" : call.error.message;
     report(doctor, "E14", level_if(!renewed, PAWL_CHECK_UNSAFE), "renewal",
            renewed ? "a lease was renewed" : failure, "every lock will be lost after one TTL",
            "connect directly to the members, because a grpc-proxy cannot renew pawl's leases");
@@ -381,18 +429,18 @@ static void check_renewal(const struct doctor *doctor, struct backend_lease *lea
 
 static void check_ttl(const struct doctor *doctor, struct deadline deadline) {
     char observed[TEXT_SIZE];
-    int64_t remaining_ms = 0;
     int64_t requested_ms = doctor->conn->backend->ttl_ms;
     struct backend_lease lease = {.ttl_ms = 1000};
-    pawl_error error = PAWL_ERROR_INIT;
-    enum op_result result =
-        lease_ensure_created(doctor->conn, &lease, deadline, &remaining_ms, &error);
+    struct call creation = {.lease = &lease};
+    struct call revocation = {.lease = &lease};
+    enum op_result result = etcd_run(doctor->conn, etcd_lease_ops.create, &creation, deadline);
+    int64_t remaining_ms = creation.remaining_ms;
 
     if (result == OP_OK) check_renewal(doctor, &lease, deadline);
-    if (result == OP_OK) lease_revoke(doctor->conn, &lease, deadline, NULL);
-    lease_free(&lease);
+    if (result == OP_OK) etcd_run(doctor->conn, etcd_lease_ops.revoke, &revocation, deadline);
+    etcd_lease_ops.free(&lease);
     if (result != OP_OK) {
-        report_skipped(doctor, "E06", "TTL", &error);
+        report_skipped(doctor, "E06", "TTL", &creation.error);
         return;
     }
 
@@ -442,17 +490,9 @@ static bool lacks_required_login(const struct doctor *doctor, struct deadline de
     const struct etcd_config *config = &doctor->conn->backend->config;
     if (config->user || config->tls_options.cert) return false;
 
-    char key[INTERNAL_KEY_SIZE];
-    token_base_key(config, key);
-
-    struct txn txn;
-    txn_init(&txn);
-    txn_if_created_at(&txn, text_bytes(key), 0);
-    txn_get(&txn, TXN_THEN, key);
-
-    AUTO_TXN response = NULL;
+    Pb__Header header;
     pawl_error error = PAWL_ERROR_INIT;
-    return txn_execute(doctor->conn, &txn, deadline, &response, &error) != OP_OK &&
+    return etcd_read_header(doctor->conn, deadline, &header, &error) != OP_OK &&
            error.code == PAWL_EDENIED;
 }
 
@@ -487,7 +527,7 @@ static void check_login(const struct doctor *doctor, struct deadline deadline) {
     }
 
     const struct etcd_config *config = &doctor->conn->backend->config;
-    bool logged_in = *doctor->conn->auth_token;
+    bool logged_in = *doctor->conn->login.token;
     bool auth_disabled = config->user && !logged_in;
     bool exposed = !config->user && !config->tls_options.cert && find_remote_host(config);
 
@@ -520,18 +560,64 @@ static void check_tokens(const struct doctor *doctor) {
            "remove token=revision, or reset the guards after a restore");
 }
 
-enum op_result doctor_run(struct backend_conn *conn, doctor_report_fn *callback, void *data,
-                          struct deadline deadline, pawl_error *error) {
-    const struct doctor doctor = {conn, callback, data};
+struct overdue_holders {
+    int count;
+    int64_t worst_ms;
+    char worst_name[NAME_BYTES + 1];
+};
+
+static bool record_overdue(const struct lock_record *record, void *data) {
+    struct overdue_holders *overdue = data;
+    overdue->count += record->overdue_ms > 0;
+    if (record->overdue_ms > overdue->worst_ms) {
+        overdue->worst_ms = record->overdue_ms;
+        snprintf(overdue->worst_name, sizeof overdue->worst_name, "%s", record->name);
+    }
+    return true;
+}
+
+static void check_expiry(const struct doctor *doctor, struct deadline deadline) {
+    struct overdue_holders overdue = {0};
+    pawl_error error = PAWL_ERROR_INIT;
+    if (etcd_list(doctor->conn, NULL, record_overdue, &overdue, deadline, &error) != OP_OK) {
+        report_skipped(doctor, "E15", "expiry", &error);
+        return;
+    }
+
+    char observed[NAME_BYTES + TEXT_SIZE] = "no lease of a holder is overdue";
+    if (overdue.count)
+        snprintf(observed, sizeof observed,
+                 "the lease of '%s' is overdue by %" PRId64 " s (overdue holders: %d)",
+                 overdue.worst_name, overdue.worst_ms / 1000, overdue.count);
+    report(doctor, "E15", level_if(overdue.count > 0, PAWL_CHECK_WARNING), "expiry", observed,
+           "etcd has not revoked an expired lease, so its locks stay held",
+           "search the leader's log for 'failed to revoke'; 'pawl break NAME' frees one lock");
+}
+
+enum op_result etcd_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
+                           struct deadline deadline, pawl_error *error) {
+    struct doctor doctor = {conn, callback, data};
     struct health health = {.last_error = PAWL_ERROR_INIT};
 
-    http2_set_context(conn->http, "check the cluster", NULL);
+    etcd_set_context(conn, "check the cluster", NULL);
     query_endpoints(&doctor, deadline, &health);
+    if (health.n_members == 0 && health.status_denied && health.last_error.code == PAWL_EDENIED) {
+        report_skipped(&doctor, "E03", "quorum", &health.last_error);
+        check_encryption(&doctor);
+        if (!conn->backend->config.user) check_login(&doctor, deadline);
+        return OP_OK;
+    }
     if (health.n_members == 0) { /* The other checks need a reply from at least one member. */
         check_quorum(&doctor, &health);
         error_copy(error, &health.last_error);
         return OP_FAILED;
     }
+
+    if (health.conn) doctor.conn = health.conn;
+
+    /* Without a quorum, requests wait until their deadline. */
+    if (!health.conn || 2 * health.n_with_leader <= (int)conn->backend->config.n_hosts)
+        deadline.at_ns -= (deadline.at_ns - clock_now_ns()) / 2;
 
     check_version(&doctor, &health);
     check_members(&doctor, deadline, &health);
@@ -540,11 +626,16 @@ enum op_result doctor_run(struct backend_conn *conn, doctor_report_fn *callback,
     check_endpoints(&doctor, &health);
     check_independence(&doctor, &health);
     check_alarms(&doctor, &health);
-    check_ttl(&doctor, deadline);
+    if (no_majority(&health))
+        report(&doctor, "E06", PAWL_CHECK_SKIPPED, "TTL", "the cluster has no quorum", "", "");
+    else
+        check_ttl(&doctor, deadline);
     check_leader(&doctor, deadline, &health);
     check_tokens(&doctor);
     check_encryption(&doctor);
     check_login(&doctor, deadline);
     check_latency(&doctor, &health);
+    if (!no_majority(&health)) check_expiry(&doctor, deadline);
+    etcd_disconnect(health.conn, CLOSE_NORMAL);
     return OP_OK;
 }

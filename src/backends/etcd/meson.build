@@ -20,23 +20,28 @@ etcd_codec_dep = declare_dependency(link_with: etcd_codec)
 etcd_lock_sources = files(
   'admin.c',
   'backend.c',
+  'cluster.c',
   'config.c',
   'conn.c',
   'doctor.c',
+  'errors.c',
+  'identity.c',
   'lease.c',
   'lock.c',
+  'task.c',
   'token.c',
   'txn.c',
 )
+etcd_deps = [base_dep, etcd_codec_dep, nghttp2, protobuf_c, tls_dep]
 etcd_module = shared_module(
   'pawl-etcd',
+  'module.c',
   'guard.c',
   'notify.c',
   'server_clock.c',
   etcd_lock_sources,
   etcd_messages[0],
   grpc_sources,
-  guard_shared,
-  dependencies: [base_dep, etcd_codec_dep, nghttp2, protobuf_c, tls_dep],
+  dependencies: etcd_deps,
   kwargs: module_options,
 )

@@ -44,6 +44,20 @@ struct store *store_new(const char *name, int64_t wall_us) {
     return store;
 }
 
+void store_free(struct store *store) {
+    for (size_t i = 0; i < STORE_BUCKETS; i++) {
+        list_for_each_safe (lock, &store->buckets[i], link) {
+            list_for_each_safe (holder, &lock->holders, link)
+                free(holder);
+            list_for_each_safe (waiter, &lock->waiters, link)
+                free(waiter);
+            free(lock);
+        }
+    }
+    free(store->name);
+    free(store);
+}
+
 /* --- names --- */
 
 static store_lock_list *bucket(struct store *store, const char *name, size_t length) {
@@ -200,7 +214,8 @@ static enum op_result grant_lock(struct store *store, struct store_lock *lock,
     entry->expires_ns = now + request->ttl_ms * NS_PER_MS;
     entry->since_us = wall_us;
     entry->listener = NULL;
-    *ret = (struct lock_grant){.token = token, .remaining_ms = request->ttl_ms};
+    ret->token = token;
+    ret->remaining_ms = request->ttl_ms;
     return OP_OK;
 }
 
@@ -235,8 +250,8 @@ static enum op_result try_acquire(struct store *store, struct store_lock *lock,
     bool available = advance_queue(lock, request->owner, request->shared, wake, now);
     const struct store_entry *holder = find_by_owner(&lock->holders, request->owner);
     if (holder) {
-        *ret = (struct lock_grant){.token = holder->token,
-                                   .remaining_ms = (holder->expires_ns - now) / NS_PER_MS};
+        ret->token = holder->token;
+        ret->remaining_ms = (holder->expires_ns - now) / NS_PER_MS;
         return OP_OK;
     }
 

@@ -1,5 +1,5 @@
 # Advisory locks on one PostgreSQL primary.
-libpq = dependency('libpq')
+libpq = dependency('libpq', version: '>=14')
 
 embed_sql = [find_program('python3'), files('embed.py')]
 sql_includes = files(
@@ -41,26 +41,32 @@ foreach name : ['connect', 'doctor', 'wait_tokenless']
   )[1]
 endforeach
 
+postgresql_deps = [base_dep, libpq]
 postgresql_module = shared_module(
   'pawl-postgresql',
+  'module.c',
   'admin.c',
   'backend.c',
+  'call.c',
+  'cancel.c',
   'config.c',
   'conn.c',
   'connect.c',
   'doctor.c',
   'errors.c',
   'guard.c',
+  'held.c',
   'key.c',
   'lock.c',
+  'pipeline.c',
   'query.c',
   'schema.c',
   'statement.c',
+  'wait.c',
   client_sql,
   pawl_sql[1],
-  guard_shared,
   pg_conninfo_sources,
-  dependencies: [base_dep, libpq],
+  dependencies: postgresql_deps,
   kwargs: module_options,
 )
 

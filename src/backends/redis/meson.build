@@ -9,6 +9,7 @@ redis_scripts = custom_target(
     'lua/release.lua',
     'lua/renew.lua',
     'lua/tokens.lua',
+    'lua/verify.lua',
   ),
   depend_files: files(
     '../../base/token.h',
@@ -24,19 +25,22 @@ redis_scripts = custom_target(
 redis_files = files(
   'admin.c',
   'backend.c',
-  'call.c',
   'conn.c',
   'doctor.c',
   'guard.c',
   'lock.c',
   'notify.c',
+  'race.c',
+  'request.c',
   'sentinel.c',
 )
-redis_sources = [redis_files, guard_shared, redis_scripts]
+redis_sources = [redis_files, redis_scripts]
+redis_deps = [base_dep, resp_dep]
 redis_module = shared_module(
   'pawl-redis',
+  'module.c',
   redis_sources,
-  dependencies: [base_dep, resp_dep],
+  dependencies: redis_deps,
   kwargs: module_options,
 )
 

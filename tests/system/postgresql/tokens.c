@@ -53,16 +53,17 @@ static const char *explain_plan(PGconn *conn, const char *sql, const char *argum
 
 /* Asserts that the plan is a single CASE expression that locks, issues a token and then flushes. */
 static void assert_evaluation_order(const char *text, bool flush) {
-    const char *const steps[] = {
-        "Output: CASE WHEN ", "pg_try_advisory_lock", "nextval('pawl.token'",
-        "WHEN (pg_current_wal_flush_lsn() >= pg_current_wal_insert_lsn()) THEN lastval()",
-        "WHEN (pg_logical_emit_message(true, 'pawl'"};
+    const char *const steps[] = {"Output: CASE WHEN ", "pg_try_advisory_xact_lock",
+                                 "nextval('pawl.token'",
+                                 "(pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn())",
+                                 "pg_logical_emit_message(true, 'pawl'"};
     const char *cursor = text;
     for (int i = 0; i < (flush ? 5 : 3); i++) {
         const char *found = strstr(cursor, steps[i]);
         if (!found || strstr(found + 1, steps[i])) fail_msg("step %d:\n%s", i, text);
         cursor = found;
     }
+    assert_non_null(strstr(cursor, "WHEN pg_try_advisory_lock")); /* the session lock is last */
     assert_int_equal(strncmp(text, "Result\n", 7), 0);
     assert_null(strstr(text, "->")); /* no other node */
     assert_ptr_equal(strchr(strstr(text, "Output:"), '\n'), strrchr(text, '\n'));
@@ -74,7 +75,7 @@ static void test_every_plan_locks_before_issuing_the_token(void **state) {
     for (int flush = 0; flush < 2; flush++)
         for (enum key_mode key = KEY_HASHTEXTEXTENDED; key <= KEY_INT4X2; key++) {
             struct backend backend = {.key_mode = key, .tokens = true, .flush = flush};
-            assert_true(statements_build(&backend));
+            assert_true(pg_statements_build(&backend));
             for (int i = 0; i < PLANNER_COUNT; i++)
                 for (int shared = 0; shared < 2; shared++) {
                     sql_exec(conn, "%s", planner_settings[i]);
@@ -85,7 +86,7 @@ static void test_every_plan_locks_before_issuing_the_token(void **state) {
                         flush);
                     sql_exec(conn, "RESET ALL");
                 }
-            statements_free(&backend);
+            pg_statements_free(&backend);
         }
     PQfinish(conn);
 }
@@ -95,7 +96,7 @@ static void test_a_grant_issues_one_token_and_a_busy_lock_none(void **state) {
     PGconn *conn = sql_connect(primary.port, "");
     PGconn *holder = sql_connect(primary.port, "");
     struct backend backend = {.key_mode = KEY_HASHTEXTEXTENDED, .tokens = true, .flush = true};
-    assert_true(statements_build(&backend));
+    assert_true(pg_statements_build(&backend));
     sql_exec(conn, "SELECT pawl.admit()");
     sql_exec(holder, "SELECT pg_advisory_lock(hashtextextended('held', 0))");
 
@@ -115,10 +116,25 @@ static void test_a_grant_issues_one_token_and_a_busy_lock_none(void **state) {
         assert_int_equal(sql_int(conn, "SELECT pawl.try_lock('free')"), last + 2);
         sql_exec(conn, "COMMIT; RESET ALL");
     }
-    statements_free(&backend);
+    pg_statements_free(&backend);
 
     PQfinish(conn);
     PQfinish(holder);
+}
+
+/* Runs the statements of one slice. `key` is a number or a pair with a comma. */
+static char *wait_without_token(PGconn *conn, const char *key, bool shared) {
+    struct backend backend = {.key_mode = strchr(key, ',') ? KEY_INT4X2 : KEY_INT8};
+    assert_true(pg_statements_build(&backend));
+    sql_exec(conn, "DEALLOCATE ALL; PREPARE held AS %s",
+             backend.sql[statement_for_mode(STATEMENT_HELD, shared)]);
+    sql_exec(conn, "SET pawl.wait = '%d,50,%s'", shared, key);
+    free(sql_value(conn, backend.sql[STATEMENT_WAIT_TOKENLESS]));
+    pg_statements_free(&backend);
+
+    char sql[64];
+    snprintf(sql, sizeof sql, "EXECUTE held(%s)", key);
+    return sql_value(conn, sql);
 }
 
 /* The wait must not mistake another key, or the same key in the other mode, for its grant. */
@@ -132,18 +148,16 @@ static void test_a_tokenless_wait_reports_only_the_requested_lock(void **state) 
             sql_exec(conn, "SELECT pg_advisory_lock_shared(4711), pg_advisory_lock(4712), "
                            "pg_advisory_lock(0, 7)");
             sql_exec(holder, "SELECT pg_advisory_lock(%s)", keys[i]);
-            sql_exec(conn, "SET pawl.wait = '%d,50,%s'", shared, keys[i]);
-            char *token = sql_value(conn, pawl_wait_tokenless_sql);
+            char *token = wait_without_token(conn, keys[i], shared);
             assert_string_equal(token, "");
             free(token);
 
             sql_exec(holder, "SELECT pg_advisory_unlock_all()");
-            token = sql_value(conn, pawl_wait_tokenless_sql);
+            token = wait_without_token(conn, keys[i], shared);
             assert_string_equal(token, "0");
             free(token);
-            sql_exec(conn, "SET pawl.wait = '%d,50,%s'", !shared, keys[i]);
             sql_exec(holder, "SELECT pg_try_advisory_lock_shared(%s)", keys[i]);
-            token = sql_value(conn, pawl_wait_tokenless_sql);
+            token = wait_without_token(conn, keys[i], !shared);
 
             /* Upgrading a shared lock blocks on the other reader. Adding a shared lock to an
              * exclusive one succeeds. */
@@ -202,7 +216,7 @@ static void test_a_grant_flushes_only_if_there_is_unflushed_wal(void **state) {
     PGconn *conn = sql_connect(primary.port, "");
     PGconn *other = sql_connect(primary.port, "");
     struct backend backend = {.key_mode = KEY_HASHTEXTEXTENDED, .tokens = true, .flush = true};
-    assert_true(statements_build(&backend));
+    assert_true(pg_statements_build(&backend));
     sql_exec(conn, "PREPARE t AS %s", backend.sql[STATEMENT_TRY]);
     const char *const statements[] = {"EXECUTE t('n')", "SELECT pawl.lock('n')"};
     for (int i = 0; i < 2; i++) {
@@ -234,7 +248,7 @@ static void test_a_grant_flushes_only_if_there_is_unflushed_wal(void **state) {
         }
         assert_true(wrote_wal);
     }
-    statements_free(&backend);
+    pg_statements_free(&backend);
 
     PQfinish(conn);
     PQfinish(other);

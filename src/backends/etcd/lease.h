@@ -1,0 +1,20 @@
+/* Leases. All keys of a client that have the same TTL share one lease. */
+#ifndef PAWL_BACKENDS_ETCD_LEASE_H
+#define PAWL_BACKENDS_ETCD_LEASE_H
+#include "backends/etcd/conn.h"
+
+/* A lease with a shorter TTL may expire during a leader election. */
+#define RECOMMENDED_TTL_MS 5000
+
+extern const struct lease_ops etcd_lease_ops;
+
+/* The state of any client's lease. The resolution is one second. */
+struct etcd_lease_ttl {
+    int64_t id;
+    int64_t remaining_ms; /* -1 if unknown */
+    int64_t overdue_ms;   /* how long ago the lease expired, if etcd has not revoked it */
+};
+
+/* Fills the etcd_lease_ttl in task->item. See etcd_for_each. */
+void etcd_lease_read_ttl(struct etcd_task *task);
+#endif
