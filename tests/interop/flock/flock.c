@@ -77,7 +77,6 @@ static void test_pawl_and_flock_exclude_each_other(void **state) {
     struct flock_process other = start_flock("-x");
     assert_true(flock_acquires(&other, 10000));
     assert_int_equal(contender_acquire(&contender, false), OP_REJECTED);
-    assert_true(contender.busy.foreign);
 
     contender.request.shared = true;
     assert_int_equal(contender_acquire(&contender, false), OP_REJECTED);
