@@ -59,6 +59,8 @@ struct pawl_client {
 
     struct {
         struct task task;
+        bool revocation_frees_locks;
+        int64_t spare_ms; /* time that the releases have left for the revocations */
         int64_t phase_started_ns;
         struct event_source events;
     } shutdown;

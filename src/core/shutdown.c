@@ -10,6 +10,10 @@
 #define SILENCE_LIMIT_MS 1000
 #define REVOKE_LIMIT_MS 400
 
+/* Revoking a shared lease frees all its locks at once. The first locks are still released one by
+ * one, because those requests are retried until they find a working connection. */
+#define MAX_SINGLE_RELEASES 256
+
 static void enter_state(pawl_client *client, enum client_state state) {
     client->state = state;
     client->shutdown.phase_started_ns = clock_now_ns();
@@ -26,13 +30,18 @@ void shutdown_start(pawl_client *client) {
     }
 
     context_closed_error(&error);
+    int n_on_shared_leases = 0;
     list_for_each (lock, &client->locks, link) {
+        bool is_revocable =
+            lock->state == LOCK_HELD && client->service.caps.lease_scope == LEASE_SCOPE_SHARED;
         if (lock->state == LOCK_PENDING) lock_mark_failed(lock, &error);
         lock_check_loss(lock);
         lock_mark_lost(lock, PAWL_LOST_CLOSED, "the client has been shut down");
         lock_start_cleanup(lock);
+        if (is_revocable && ++n_on_shared_leases > MAX_SINGLE_RELEASES) release_abort(lock);
         lock_wake(lock);
     }
+    client->shutdown.revocation_frees_locks = n_on_shared_leases > MAX_SINGLE_RELEASES;
 
     list_for_each (query, &client->queries, link)
         scheduler_wake(&client->scheduler, &query->task);
@@ -60,9 +69,14 @@ void shutdown_run(struct task *task) {
             release_abort(lock);
         list_for_each_safe (lease, &client->leases.shared, link)
             renew_revoke(client, lease);
+
+        int64_t elapsed_ms = (clock_now_ns() - client->shutdown.phase_started_ns) / NS_PER_MS;
+        if (client->shutdown.revocation_frees_locks)
+            client->shutdown.spare_ms = max_i64(0, RELEASE_LIMIT_MS - elapsed_ms);
         enter_state(client, CLIENT_REVOKING);
     } else if (client->state == CLIENT_REVOKING) {
-        if (keep_waiting(client, client->n_revocations, REVOKE_LIMIT_MS)) return;
+        int64_t limit_ms = REVOKE_LIMIT_MS + client->shutdown.spare_ms;
+        if (keep_waiting(client, client->n_revocations, limit_ms)) return;
         enter_state(client, CLIENT_STOPPING);
         scheduler_wake_worker(&client->scheduler);
     }

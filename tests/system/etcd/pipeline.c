@@ -54,6 +54,22 @@ static void test_concurrent_cycles_take_two_requests_each(void **state) {
     pawl_close(client);
 }
 
+static bool has_no_keys(void *data) {
+    (void)data;
+    return count_lock_keys("/locks/") == 0;
+}
+
+static void test_close_frees_many_locks_by_revoking_their_lease(void **state) {
+    (void)state;
+    pawl_client *client = open_client(url, LONG_TTL_MS);
+    start_acquiring(client, locks);
+    wait_for_all_grants(client);
+    pawl_close(client);
+
+    assert_true(poll_until(has_no_keys, NULL, 30000));
+    assert_true(count_requests("DeleteRange") < N_LOCKS);
+}
+
 static bool has_more_keys_than_connections(void *data) {
     (void)data;
     return count_lock_keys("/locks/") > MAX_CONNECTIONS;
@@ -173,6 +189,7 @@ static void test_children_of_an_unused_client_get_their_own_notifications(void *
 int main(void) {
     const struct CMUnitTest tests[] = {
         WITH_ONE_MEMBER(test_concurrent_cycles_take_two_requests_each),
+        WITH_ONE_MEMBER(test_close_frees_many_locks_by_revoking_their_lease),
         WITH_ONE_MEMBER(test_failure_in_mid_pipeline_grants_each_lock_once),
         WITH_ONE_MEMBER(test_concurrent_requests_share_a_login),
         WITH_ONE_MEMBER(test_one_client_waits_for_hundreds_of_locks),
