@@ -124,10 +124,9 @@ static void handle_failure(pawl_lock *lock, const struct flight *flight) {
 
 /* Returns false if memory is exhausted. */
 static bool subscribe(pawl_lock *lock) {
-    if (!lock_extra(lock)) return false;
     if (!lock->client->service.ops->notify) return true;
 
-    return notifier_subscribe(&lock->client->notifier, &lock->extra->subscriber,
+    return notifier_subscribe(&lock->client->notifier, &lock->subscriber,
                               lock->attempt.saw_busy ? SUBSCRIBER_WAITING : SUBSCRIBER_JOINING);
 }
 
@@ -152,7 +151,7 @@ static void handle_busy(pawl_lock *lock, const struct call *call) {
         fail_busy(lock);
         return;
     }
-    if (!subscribe(lock)) {
+    if (!lock_extra(lock) || !subscribe(lock)) {
         fail_with(lock, PAWL_EINTERNAL, "out of memory");
         return;
     }
@@ -234,7 +233,7 @@ static call_submit_fn *prepare_acquire(struct request *request, struct flight *f
     call->request = &lock->request;
     call->grant = &lock->grant;
     call->queue = lock->state == LOCK_PENDING && should_queue(lock) && subscribe(lock);
-    if (lock->extra) lock->extra->subscriber.notified = false;
+    lock->subscriber.notified = false;
 
     bool is_local = lock->client->service.caps.local;
     if (is_local && lock->task.callers)
@@ -354,7 +353,7 @@ static const struct request_ops restart_ops = {release_prepare, complete_restart
 
 /* The new attempt gets no key slot, because requests of the old one may still arrive. */
 static void start_new_attempt(pawl_lock *lock) {
-    if (lock->extra) notifier_unsubscribe(&lock->client->notifier, &lock->extra->subscriber);
+    notifier_unsubscribe(&lock->client->notifier, &lock->subscriber);
     lock_end_attempt(lock);
 
     random_bytes(lock->request.owner, sizeof lock->request.owner);
@@ -381,10 +380,9 @@ static bool lease_is_ready(const struct lease *lease) {
 
 static void submit(pawl_lock *lock, const struct request_ops *ops, enum request_class class) {
     const struct attempt *attempt = &lock->attempt;
-    if (lock->extra) {
-        lock->extra->subscriber.notified = false;
+    lock->subscriber.notified = false;
+    if (lock->extra)
         scheduler_set_watch(&lock->client->scheduler, &lock->extra->watch, WATCH_BACKEND, -1);
-    }
     lock_submit(lock, ops, class, attempt->deadline_ns);
 }
 
@@ -436,7 +434,7 @@ static bool is_request_due(const pawl_lock *lock, int64_t now_ns) {
     const struct lock_extra *extra = lock->extra;
     if (lock->io.state != REQUEST_IDLE || lock->attempt.phase == ATTEMPT_QUEUED) return false;
     if (now_ns >= lock->attempt.retry_at_ns) return true;
-    if (extra && (extra->subscriber.notified || extra->watch.readable[WATCH_BACKEND])) return true;
+    if (lock->subscriber.notified || (extra && extra->watch.readable[WATCH_BACKEND])) return true;
 
     /* The position in the service's queue may be gone. */
     return !lock->attempt.last_failed &&

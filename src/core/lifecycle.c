@@ -32,10 +32,10 @@ void lifecycle_check_files(struct task *task) {
 /* Verifies a held lock after a notification that it may have been deleted. */
 static void recheck_if_notified(pawl_lock *lock) {
     struct query *query;
-    if (!lock->extra || !lock->extra->subscriber.notified) return;
+    if (!lock->subscriber.notified) return;
     if (query_start(lock->client, QUERY_RECHECK, lock, INT64_MAX, &query, NULL)) return;
 
-    lock->extra->subscriber.notified = false;
+    lock->subscriber.notified = false;
     query_dispose(query);
 }
 

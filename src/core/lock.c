@@ -21,6 +21,7 @@ pawl_lock *lock_new(pawl_client *client, const char *name, const pawl_acquire_op
     *lock = (pawl_lock){
         .client = client,
         .user = user,
+        .subscriber = {.task = &lock->task, .grant = &lock->grant},
         .refs = 1,
         .cancel_fd = options->cancel_fd,
         .lost_fd = -1,
@@ -193,7 +194,7 @@ struct lock_extra *lock_extra(pawl_lock *lock) {
     struct lock_extra *extra = malloc(sizeof *extra);
     if (!extra) return NULL;
 
-    *extra = (struct lock_extra){.subscriber = {.task = &lock->task, .grant = &lock->grant}};
+    *extra = (struct lock_extra){0};
     scheduler_init_watch(&extra->watch, &lock->task);
     lock->extra = extra;
     return extra;
@@ -403,7 +404,7 @@ static void set_state(pawl_lock *lock, enum lock_state state) {
     assert(is_transition(lock->state, state));
     if (lock->state == LOCK_PENDING) leave_pending(lock);
     if (lock->state == LOCK_HELD) leave_held(lock);
-    if (lock->extra) notifier_unsubscribe(&lock->client->notifier, &lock->extra->subscriber);
+    notifier_unsubscribe(&lock->client->notifier, &lock->subscriber);
 
     lock->state = state;
     arm_timers(lock);

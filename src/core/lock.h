@@ -40,7 +40,6 @@ enum lock_text { TEXT_HOLDER, TEXT_DEGRADED, TEXT_WARNING, N_TEXTS };
 /* The parts that an uncontended lock does not need. A program may hold very many locks. */
 struct lock_extra {
     struct watch watch;
-    struct subscriber subscriber;
     char *texts[N_TEXTS];
     pawl_error *error; /* the last error of the acquisition, or of the release after a grant */
 };
@@ -82,6 +81,7 @@ struct pawl_lock {
     struct request io; /* the acquire, cancel or release */
     struct local_node local;
     struct lease_member member;
+    struct subscriber subscriber;
     struct pin pin;
     struct heap_node deadline;
     struct event_source events;

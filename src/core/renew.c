@@ -72,8 +72,8 @@ static int64_t lag_ns(const struct lease *lease, int64_t now_ns) {
 /* Watching starts after the first renewal, so that short-lived locks avoid the cost. */
 static void watch_for_deletion(pawl_lock *lock) {
     const struct notify_ops *notify = lock->client->service.ops->notify;
-    if (notify && notify->watch && lock_extra(lock))
-        notifier_subscribe(&lock->client->notifier, &lock->extra->subscriber, SUBSCRIBER_HOLDING);
+    if (notify && notify->watch)
+        notifier_subscribe(&lock->client->notifier, &lock->subscriber, SUBSCRIBER_HOLDING);
 }
 
 static void extend(pawl_client *client, struct lease *lease, int64_t sent_ns,

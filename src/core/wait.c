@@ -12,8 +12,9 @@ enum {
 };
 
 /* Returns the size of the set, which is 1 if the thread has nothing to poll. */
-static size_t fill_poll_set(pawl_client *client, struct caller *caller, struct lock_extra *extra,
+static size_t fill_poll_set(pawl_client *client, struct caller *caller, pawl_lock *lock,
                             struct pollfd fds[N_SLOTS]) {
+    struct lock_extra *extra = lock ? lock->extra : NULL;
     size_t n = SLOT_CONN;
     for (size_t i = 0; i < n; i++)
         fds[i] = (struct pollfd){.fd = -1, .events = POLLIN};
@@ -21,7 +22,7 @@ static size_t fill_poll_set(pawl_client *client, struct caller *caller, struct l
     for (int i = 0; caller->conn && i < caller->conn->wait_set.n_fds; i++)
         fds[n++] = caller->conn->wait_set.fds[i];
 
-    if (extra && extra->subscriber.state == SUBSCRIBER_WAITING)
+    if (lock && lock->subscriber.state == SUBSCRIBER_WAITING)
         fds[SLOT_NOTIFIER].fd = notifier_caller_fd(&client->notifier, caller);
     else
         notifier_remove_caller(&client->notifier, caller);
@@ -45,7 +46,7 @@ static bool sleep_once(pawl_client *client, const struct wait *wait, struct call
     struct lock_extra *extra = wait->lock ? wait->lock->extra : NULL;
     struct conn *conn = caller->conn;
     struct pollfd fds[N_SLOTS];
-    size_t n = fill_poll_set(client, caller, extra, fds);
+    size_t n = fill_poll_set(client, caller, wait->lock, fds);
     int64_t until_ns = wait->until_ns;
     if (conn) until_ns = min_i64(until_ns, pool_drive_at_ns(&client->pool, conn));
 

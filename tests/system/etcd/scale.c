@@ -2,18 +2,16 @@
  * and are all watched. */
 #include "os/clock.h"
 #include "tests/system/etcd/common.h"
+#include <malloc.h>
 #include <poll.h>
 #include <sys/stat.h>
 
 #define RECEIVED_METRIC "grpc_server_msg_received_total"
 
-static long resident_bytes(void) {
-    long pages = 0;
-    FILE *file = fopen("/proc/self/statm", "r");
-    assert_non_null(file);
-    assert_int_equal(fscanf(file, "%*d %ld", &pages), 1);
-    fclose(file);
-    return pages * sysconf(_SC_PAGESIZE);
+/* The resident size would also count code, and the freed buffers of requests. */
+static long allocated_bytes(void) {
+    struct mallinfo2 heap = mallinfo2();
+    return (long)(heap.uordblks + heap.hblkhd);
 }
 
 static int count_sockets(void) {
@@ -99,14 +97,12 @@ static void hold_many(int n, int64_t ttl_ms, int64_t held_ms) {
     int before = count_sockets();
 
     if (pawl_connect(client, 20000, &error)) fail_msg("%s", error.message);
-    /* Touch the array now, so that the measurement excludes it. */
-    memset(locks, 0, (size_t)n * sizeof *locks);
-    long bytes_before = resident_bytes();
+    long bytes_before = allocated_bytes();
     double watches = metric(RECEIVED_METRIC, "Watch");
     int64_t acquire_started_ns = clock_now_ns();
     acquire_all(client, locks, n);
     wait_until_watched(client, n, watches, acquire_started_ns);
-    long bytes_per_lock = (resident_bytes() - bytes_before) / n;
+    long bytes_per_lock = (allocated_bytes() - bytes_before) / n;
     int connections = count_sockets() - before;
     double renewals = metric(RECEIVED_METRIC, "LeaseKeepAlive");
     int64_t started_ns = clock_now_ns();
