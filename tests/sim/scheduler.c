@@ -118,6 +118,13 @@ void sched_start(uint64_t seed) {
 #endif
 }
 
+static void init_context(struct actor *actor) {
+    getcontext(&actor->context);
+    actor->context.uc_stack.ss_sp = actor->stack;
+    actor->context.uc_stack.ss_size = STACK_SIZE;
+    makecontext(&actor->context, actor_main, 0);
+}
+
 int sched_spawn(struct host *host, actor_fn *run, void *data, bool in_library) {
     struct actor *actor = actors;
     while (actor < actors + n_actors && !actor->joined)
@@ -135,10 +142,7 @@ int sched_spawn(struct host *host, actor_fn *run, void *data, bool in_library) {
 #if defined(__SANITIZE_THREAD__)
     actor->fiber = __tsan_create_fiber(0);
 #endif
-    getcontext(&actor->context);
-    actor->context.uc_stack.ss_sp = stack;
-    actor->context.uc_stack.ss_size = STACK_SIZE;
-    makecontext(&actor->context, actor_main, 0);
+    init_context(actor);
     return (int)(actor - actors);
 }
 
