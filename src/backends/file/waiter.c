@@ -27,7 +27,7 @@ struct file_waiter {
     int error;            /* an errno value; valid once `finished` is set */
     atomic_bool finished; /* set before the eventfd is written */
     sem_t wakeup;         /* posted to start each wait, and to stop the thread */
-    bool quit;
+    atomic_bool quit;
     pthread_t thread;
     struct waiter_pool *pool;
     LIST_LINK(file_waiter) link;
