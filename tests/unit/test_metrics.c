@@ -245,6 +245,7 @@ static void test_fork_does_not_deadlock_on_the_metrics_mutex(void **state) {
     int status;
     sem_init(&locked, 0, 0);
     assert_int_equal(pthread_create(&thread, NULL, hold_mutex, &locked), 0);
+    pthread_detach(thread); /* ThreadSanitizer would report an unjoined thread in the child */
 
     sem_wait(&locked);
     pid_t child = fork();
@@ -256,7 +257,6 @@ static void test_fork_does_not_deadlock_on_the_metrics_mutex(void **state) {
 
     assert_int_equal(waitpid(child, &status, 0), child);
     assert_int_equal(status, 0);
-    pthread_join(thread, NULL);
     sem_destroy(&locked);
 }
 
