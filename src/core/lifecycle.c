@@ -81,4 +81,6 @@ void lifecycle_run_lock(struct task *task) {
         step_held(lock);
     else if (lock->cleanup != CLEANUP_NOT_STARTED)
         step_cleanup(lock);
+    else if (lock->state == LOCK_LOST)
+        lock_leave_local_queue(lock);
 }

@@ -205,6 +205,10 @@ static void wake_admitted(struct local_node *node) {
 }
 
 void lock_leave_local_queue(pawl_lock *lock) {
+    /* A session cannot tell two grants of one name apart, so this release could end the next. */
+    bool in_session = lock->pin.conn && !conn_pin_is_broken(&lock->pin);
+    if (in_session && lock->cleanup != CLEANUP_FINISHED) return;
+
     local_queue_leave(&lock->client->local_queues, &lock->local, wake_admitted);
 }
 
@@ -446,10 +450,7 @@ void lock_mark_lost(pawl_lock *lock, enum pawl_lost_reason reason, const char *c
     lock_emit(lock, PAWL_EVENT_LOST);
 
     /* After any other loss, whatever remains of the grant protects the holder while it stops. */
-    if (reason == PAWL_LOST_MAX_HOLD || reason == PAWL_LOST_CLOSED)
-        lock_start_cleanup(lock);
-    else
-        lock_leave_local_queue(lock);
+    if (reason == PAWL_LOST_MAX_HOLD || reason == PAWL_LOST_CLOSED) lock_start_cleanup(lock);
 }
 
 void lock_mark_releasing(pawl_lock *lock, int64_t timeout_ms) {

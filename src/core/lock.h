@@ -116,6 +116,8 @@ void lock_remove_reader(pawl_lock *lock);
 
 /* Returns lock->extra, after creating it if necessary. Returns NULL if memory is exhausted. */
 struct lock_extra *lock_extra(pawl_lock *lock);
+
+/* Admits the next lock on this name, unless this one is still in an open session. */
 void lock_leave_local_queue(pawl_lock *lock);
 
 /* Submits lock->io, on the lock's session if it has one. */

@@ -280,6 +280,24 @@ static void test_hangup_of_a_closed_connection_is_ignored(void **state) {
     pawl_close(client);
 }
 
+static void test_session_does_not_acquire_a_name_that_it_failed_to_release(void **state) {
+    (void)state;
+    struct fault *fault = fault_new(1);
+    fault_configure(fault, &(struct fault_options){.end_session = session_server_end});
+    pawl_client *client = open_client(fault_backend(fault, session_server()), 60000);
+    pawl_lock *first = acquire(client, "again");
+    pawl_lock *second;
+    assert_int_equal(pawl_acquire_async(client, "again", NULL, NULL, &second, &error), PAWL_OK);
+
+    fault_inject_once(fault, FAULT_RELEASE, FAULT_REFUSED);
+    assert_int_equal(pawl_release(first, 20000, &error), PAWL_OK);
+    assert_int_equal(pawl_wait(second, PAWL_FOREVER, &error), PAWL_OK);
+    assert_null(session_server_take_misuse());
+
+    pawl_close(client);
+    fault_free(fault);
+}
+
 enum { THREADS = 6, ROUNDS = 40, NAMES = 4 };
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 static pawl_lock *holding[NAMES];
@@ -355,6 +373,7 @@ int main(void) {
         cmocka_unit_test(test_acquire_timeout_resets_the_connection),
         cmocka_unit_test(test_renewal_is_repeated_on_a_new_connection),
         cmocka_unit_test(test_hangup_of_a_closed_connection_is_ignored),
+        cmocka_unit_test(test_session_does_not_acquire_a_name_that_it_failed_to_release),
         cmocka_unit_test(test_late_replies_leak_no_locks),
         cmocka_unit_test(test_disconnects_leak_no_locks),
     };
