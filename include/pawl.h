@@ -374,9 +374,11 @@ int pawl_slot(const pawl_lock *lock);
  * All clients acquire names in the same order, so sets cannot deadlock with each other (Havender
  * 1968). Earlier names stay held during the wait for a later one. wait_ms limits the whole
  * acquisition. Each name has its own token. If one name is lost, the set is lost, and the other
- * names stay held until the set is released.
+ * names stay held until the set is released. Names that refer to one lock, such as two paths of a
+ * file, share a grant and a token.
  *
- * Errors: as for pawl_acquire, and PAWL_EINVALID if two names refer to the same lock. */
+ * Errors: as for pawl_acquire, and PAWL_EINVALID if a name is given twice, or if two names collide
+ * in one of the PostgreSQL server's hash functions. */
 int pawl_acquire_all(pawl_client *client, const char *const names[], size_t n,
                      const pawl_acquire_options *options, pawl_lock **ret_lock, pawl_error *error);
 
@@ -391,15 +393,15 @@ int64_t pawl_token_at(const pawl_lock *lock, size_t index);
 /* --- fixed leases ---
  *
  * A lock acquired with options->fixed is lost when its ttl has passed, unless it is extended. This
- * needs a backend whose locks expire (pawl_backend_info.uses_lease). etcd rounds durations up to
- * whole seconds and to its minimum TTL. */
+ * needs a backend whose locks expire (pawl_backend_info.uses_lease). etcd frees the lock later,
+ * because it rounds durations up to whole seconds and to its minimum TTL. */
 
-/* Makes the lease of `lock` end `ttl_ms` from now, which may also shorten it. The range is 100 ms
- * to 24 h. The token does not change. Waits up to `wait_ms` for the reply. Thread-safe.
+/* Makes the lease of `lock` end `ttl_ms` from now, unless it already ends later. The range is
+ * that of any ttl. The token is unchanged. Waits up to `wait_ms` for the reply. Thread-safe.
  *
  * Errors:
  *   PAWL_ELOST         The lock is not held. An expired lease cannot be extended.
- *   PAWL_EUNREACHABLE  There was no reply. The earlier of the old and new deadlines applies.
+ *   PAWL_EUNREACHABLE  There was no reply. The old deadline still applies.
  *   PAWL_EINVALID      The lease is not fixed, or ttl_ms is out of range. */
 int pawl_extend(pawl_lock *lock, int64_t ttl_ms, int64_t wait_ms, pawl_error *error);
 

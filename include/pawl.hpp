@@ -11,6 +11,7 @@
 #include <stdexcept>
 #include <string>
 #include <utility>
+#include <vector>
 
 namespace pawl {
 
@@ -59,17 +60,61 @@ class client {
     pawl_client *handle = nullptr;
 };
 
+/* Builds pawl_acquire_options, as in pawl::options().slots(4).wait_ms(500). */
+class options {
+  public:
+    options &wait_ms(int64_t value) {
+        values.wait_ms = value;
+        return *this;
+    }
+    options &ttl_ms(int64_t value) {
+        values.ttl_ms = value;
+        return *this;
+    }
+    options &max_hold_ms(int64_t value) {
+        values.max_hold_ms = value;
+        return *this;
+    }
+    options &shared(bool value = true) {
+        values.shared = value;
+        return *this;
+    }
+    options &slots(int value) {
+        values.slots = value;
+        return *this;
+    }
+    options &fixed(bool value = true) {
+        values.fixed = value;
+        return *this;
+    }
+    /* Adds a name to acquire together with the first one. See pawl_acquire_all. */
+    options &also(const std::string &name) {
+        names.push_back(name);
+        return *this;
+    }
+
+  private:
+    friend class lock;
+    pawl_acquire_options values = PAWL_ACQUIRE_INIT;
+    std::vector<std::string> names;
+};
+
 /* Holds a lock from construction until release() or destruction. The const methods are
  * thread-safe. */
 class lock {
   public:
     /* Acquires `name`, waiting up to `wait_ms`. Throws the errors of pawl_acquire. */
-    lock(const client &client, const std::string &name, int64_t wait_ms = PAWL_FOREVER) {
+    lock(const client &client, const std::string &name, int64_t wait_ms = PAWL_FOREVER)
+        : lock(client, name, options().wait_ms(wait_ms)) {
+    }
+    lock(const client &client, const std::string &name, const options &settings) {
+        std::vector<const char *> names(1, name.c_str());
+        for (const std::string &further : settings.names)
+            names.push_back(further.c_str());
+
         detail::call_status status;
-        pawl_acquire_options options = PAWL_ACQUIRE_INIT;
-        options.wait_ms = wait_ms;
-        status.throw_if_failed(
-            pawl_acquire(client.get(), name.c_str(), &options, &handle, &status));
+        status.throw_if_failed(pawl_acquire_all(client.get(), names.data(), names.size(),
+                                                &settings.values, &handle, &status));
     }
     lock(lock &&other) noexcept : handle(other.handle) {
         other.handle = nullptr;
@@ -80,13 +125,20 @@ class lock {
         /* Errors are ignored, because an unreleased lock expires after its ttl. */
         if (handle) pawl_release(handle, 2000, nullptr);
     }
-    /* Returns the fencing token, or 0 after release() or a move. */
-    int64_t token() const {
-        return handle ? pawl_token(handle) : 0;
+    /* Returns the fencing token of the name at `index`, or 0 after release() or a move. */
+    int64_t token(size_t index = 0) const {
+        return handle ? pawl_token_at(handle, index) : 0;
     }
-    /* Returns the lock name, or "" after release() or a move. */
-    std::string name() const {
-        return handle ? pawl_name(handle) : "";
+    /* Returns the name at `index`, or "" after release() or a move. */
+    std::string name(size_t index = 0) const {
+        return index < name_count() ? pawl_name_at(handle, index) : "";
+    }
+    size_t name_count() const {
+        return handle ? pawl_name_count(handle) : 0;
+    }
+    /* Returns the slot of a semaphore, starting at 1, or 0. */
+    int slot() const {
+        return handle ? pawl_slot(handle) : 0;
     }
     /* Returns whether the lock is still held. Does no I/O. */
     bool held() const {
@@ -96,6 +148,19 @@ class lock {
     void check() const {
         if (!held())
             throw error(PAWL_ELOST, handle ? "the lock was lost" : "the lock was released");
+    }
+    /* Extends a fixed lease. Throws the errors of pawl_extend. */
+    void extend(int64_t ttl_ms, int64_t wait_ms = 2000) const {
+        detail::call_status status;
+        check();
+        status.throw_if_failed(pawl_extend(handle, ttl_ms, wait_ms, &status));
+    }
+    /* Releases a fixed lease with a delay. Throws the errors of pawl_release_after. */
+    void release_after(int64_t delay_ms, int64_t wait_ms = 2000) {
+        detail::call_status status;
+        check();
+        status.throw_if_failed(pawl_release_after(handle, delay_ms, wait_ms, &status));
+        release();
     }
     /* Releases the lock, waiting up to `wait_ms`. Throws the errors of pawl_release. Further calls
      * do nothing. */

@@ -39,6 +39,7 @@ struct lock_request {
     size_t name_len;
     unsigned char owner[16]; /* random ID of the attempt, reused by its retries */
     bool shared;
+    bool fixed;     /* renewals can have different ttls; see lease_ops.renew */
     bool will_wait; /* the caller will wait, so holder info may be deferred */
     /* A small positive number that is unique among attempts with this name and lease, or 0. */
     int key_slot;
@@ -79,6 +80,13 @@ struct lock_busy_info {
     bool queued;          /* the request is queued and will be notified */
     bool holder_deferred; /* a later reply will identify the holder (see will_wait) */
     char holder[256];     /* holder info, or "" if unknown */
+};
+
+/* The lock to which a name refers. */
+struct lock_identity {
+    bool has_key;     /* otherwise no other name refers to the lock */
+    bool is_estimate; /* names with equal keys may still be different locks */
+    uint64_t key[2];
 };
 
 struct lock_record {
@@ -128,6 +136,7 @@ typedef void doctor_report_fn(const struct doctor_finding *, void *data);
 /* One entry of a renew call. */
 struct lease_renewal {
     struct backend_lease *lease;
+    bool may_shorten; /* the hold has ended, and the lease should end exactly after its ttl */
     /* OP_OK, OP_REJECTED if the lease is gone, or OP_INDETERMINATE, which is the initial value. */
     enum op_result result;
     int64_t remaining_ms; /* after OP_OK, counted from the submission of the call */
@@ -295,10 +304,18 @@ struct lock_ops {
     void (*free_grant)(struct lock_grant *, bool forked);
     /* Frees request->priv if it is still set when an attempt ends. */
     void (*free_request)(struct lock_request *, bool forked);
+    /* Fills a zeroed identity, by which the core orders a set. Returns a PAWL_E* code. */
+    int (*identify)(struct backend *, const char *name, struct lock_identity *ret, pawl_error *);
+    /* Returns PAWL_EUNSUPPORTED if NAME#2 and so on cannot serve as the slots of `name`. */
+    int (*check_slots)(struct backend *, const char *name, pawl_error *);
 };
 
 struct lease_ops {
-    /* Renews `renewals`, but never recreates a lease. Their results count only after OP_OK. */
+    /* Renews `renewals`, but never recreates a lease. Their results count only after OP_OK.
+     *
+     * For a `fixed` request, a renewal without `may_shorten` must not undo a longer one, even if it
+     * is delayed. With LEASE_SCOPE_SHARED, an entry whose lease has a `grant` moves that grant to a
+     * new lease of its own. The core sends one such extension at a time. */
     call_submit_fn *renew;
 
     /* The remaining operations are for LEASE_SCOPE_SHARED only. */

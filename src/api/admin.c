@@ -75,7 +75,7 @@ static void mark_own_locks_lost(pawl_client *client, const char *name, int64_t s
     scheduler_lock(&client->scheduler);
     list_for_each (lock, &client->locks, link) {
         if (lock->state != LOCK_HELD || lock->stats.granted_ns >= sent_ns) continue;
-        if (strcmp(lock->name, name) != 0) continue;
+        if (lock->role == ROLE_GROUP || strcmp(lock->name, name) != 0) continue;
 
         if (lock->pin.conn)
             mark_session_lost(client, lock->pin.conn);

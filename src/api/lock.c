@@ -1,8 +1,10 @@
 /* The public functions that acquire, check and release a lock. Each blocking function starts an
  * operation and then waits for it. */
 #include "api/client.h"
+#include "api/group.h"
 #include "base/abi_struct.h"
 #include "base/export.h"
+#include "core/group_lifecycle.h"
 #include "core/lifecycle.h"
 #include "core/report.h"
 #include "core/session.h"
@@ -93,8 +95,11 @@ static int start_acquire(pawl_client *client, const char *name, const pawl_acqui
     pawl_lock *lock = lock_new(client, name, &options, user);
     if (!lock) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
 
+    if (group_is_requested(&options)) code = group_create(lock, &options, error);
+    if (code) return code;
+
     scheduler_lock(&client->scheduler);
-    code = lock_register(lock, lifecycle_run_lock, error);
+    code = lock_register(lock, group_of(lock) ? group_lifecycle_run : lifecycle_run_lock, error);
     if (code)
         client_leave(client);
     else
@@ -125,10 +130,25 @@ PAWL_EXPORT int pawl_acquire(pawl_client *client, const char *name,
     }
 
     /* The process may exit next, so leave the queue now if the service has been replying. */
-    if (lock->attempt.saw_busy || lock->attempt.late_grants)
+    if (lock->attempt.saw_busy || lock->attempt.late_grants || code == PAWL_EBUSY)
         wait_for_lock(lock, is_first_cleanup_done, INLINE_CLEANUP_MS, false);
     drop_and_leave(lock);
     return code;
+}
+
+PAWL_EXPORT int pawl_acquire_all(pawl_client *client, const char *const names[], size_t n,
+                                 const pawl_acquire_options *given, pawl_lock **ret_lock,
+                                 pawl_error *error) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    int code = abi_struct_read(&options, given, "acquire options", error);
+    if (code) return code;
+    if (!names || n == 0 || options.n_also > 0)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "pawl_acquire_all needs at least one name, and none in options->also");
+
+    options.also = names + 1;
+    options.n_also = n - 1;
+    return pawl_acquire(client, names[0], &options, ret_lock, error);
 }
 
 PAWL_EXPORT int pawl_acquire_begin(pawl_client *client, const char *name,
@@ -198,6 +218,31 @@ PAWL_EXPORT int pawl_release(pawl_lock *lock, int64_t wait_ms, pawl_error *error
     return code;
 }
 
+PAWL_EXPORT int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wait_ms,
+                                   pawl_error *error) {
+    pawl_client *client = lock->client;
+    if (!lock->request.fixed)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "cannot delay the release of a lock that is renewed automatically; "
+                         "acquire it with a fixed lease");
+    if (delay_ms < 0 || delay_ms > client->service.caps.ttl_max_ms)
+        return error_set(error, PAWL_EINVALID, NULL, "the delay must be from 0 to %lld ms",
+                         (long long)client->service.caps.ttl_max_ms);
+
+    int code = client_enter(client, error);
+    if (code) return code;
+
+    lock_check_loss(lock);
+    if (lock->state == LOCK_HELD) {
+        if (delay_ms > 0) lock->extra->release_at_ns = clock_after_ms(clock_now_ns(), delay_ms);
+        code = release(lock, wait_ms > 0 ? wait_ms : REQUEST_TIMEOUT_MS, error);
+    } else {
+        code = report_not_held(lock, error);
+    }
+    client_leave(client);
+    return code;
+}
+
 PAWL_EXPORT int pawl_release_begin(pawl_lock *lock, int64_t budget_ms, pawl_error *error) {
     pawl_client *client = lock->client;
     int code = client_enter(client, error);
@@ -252,7 +297,7 @@ PAWL_EXPORT int64_t pawl_token(const pawl_lock *lock) {
 }
 
 PAWL_EXPORT const char *pawl_name(const pawl_lock *lock) {
-    return lock->name;
+    return group_first_name(lock);
 }
 
 static int64_t remaining_ns(const pawl_lock *lock) {
@@ -275,7 +320,11 @@ PAWL_EXPORT int64_t pawl_assured_ms(const pawl_lock *lock) {
     if (remaining_ms <= 0 || !client->service.ops->session) return remaining_ms;
 
     scheduler_lock(&client->scheduler);
-    int64_t until_ns = lock->state == LOCK_HELD ? session_assured_until_ns(lock->pin.conn) : 0;
+    int64_t until_ns = lock->state == LOCK_HELD ? INT64_MAX : 0;
+    for (int i = 0; until_ns && i < group_count_parts(lock); i++) {
+        const pawl_lock *part = group_part((pawl_lock *)lock, i);
+        until_ns = min_i64(until_ns, session_assured_until_ns(part->pin.conn));
+    }
     scheduler_unlock(&client->scheduler);
 
     return until_ns ? min_i64(remaining_ms, (until_ns - clock_now_ns()) / NS_PER_MS) : 0;
@@ -286,9 +335,13 @@ PAWL_EXPORT int pawl_holding_fds(pawl_lock *lock, int *ret_fds, int max) {
     const struct lock_ops *ops = client->service.ops->lock;
     if (!ops->grant_fds || client_enter(client, NULL)) return 0;
 
-    bool has_fds =
-        lock->was_held && lock->cleanup == CLEANUP_NOT_STARTED && !conn_pin_is_broken(&lock->pin);
-    int n = has_fds ? ops->grant_fds(&lock->grant, ret_fds, max) : 0;
+    bool has_grant = lock->was_held && lock->cleanup == CLEANUP_NOT_STARTED;
+    int n = 0;
+    for (int i = 0; has_grant && i < group_count_parts(lock) && n < max; i++) {
+        const pawl_lock *part = group_part(lock, i);
+        if (!conn_pin_is_broken(&part->pin))
+            n += ops->grant_fds(&part->grant, ret_fds + n, max - n);
+    }
     client_leave(client);
     return n;
 }

@@ -1,9 +1,15 @@
-/* The public functions that connect and verify, and connections for admin operations. */
+/* The public functions that connect, verify and extend, and connections for admin operations. */
 #include "api/queries.h"
 #include "api/client.h"
 #include "base/export.h"
 #include "core/wait.h"
 #include "os/clock.h"
+
+static int await_result(struct query *query, pawl_error *error) {
+    struct wait wait = {.task = &query->task, .is_done = query_is_finished, .until_ns = INT64_MAX};
+    wait_for_task(query->client, &wait);
+    return query_result(query, error);
+}
 
 /* Runs a query to its end. After PAWL_OK, the caller owns *ret unless `ret` is NULL. */
 static int run_query(pawl_client *client, enum query_type type, pawl_lock *lock,
@@ -14,11 +20,7 @@ static int run_query(pawl_client *client, enum query_type type, pawl_lock *lock,
 
     code = query_start(client, type, lock, deadline.at_ns, &query, error);
     if (code == PAWL_OK) {
-        struct wait wait = {
-            .task = &query->task, .is_done = query_is_finished, .until_ns = INT64_MAX};
-        wait_for_task(client, &wait);
-        code = query_result(query, error);
-
+        code = await_result(query, error);
         if (code == PAWL_OK && ret)
             *ret = query;
         else
@@ -70,6 +72,29 @@ PAWL_EXPORT int pawl_verify(pawl_lock *lock, int64_t wait_ms, pawl_error *error)
 
 PAWL_EXPORT int pawl_verify_async(pawl_lock *lock, int64_t wait_ms, pawl_error *error) {
     return start_async(lock->client, QUERY_VERIFY, lock, wait_ms, lock->user, error);
+}
+
+PAWL_EXPORT int pawl_extend(pawl_lock *lock, int64_t ttl_ms, int64_t wait_ms, pawl_error *error) {
+    pawl_client *client = lock->client;
+    if (!lock->request.fixed)
+        return error_set(
+            error, PAWL_EINVALID, NULL,
+            "cannot extend a lock that is renewed automatically; acquire it with a fixed lease");
+    if (ttl_ms <= 0) return error_set(error, PAWL_EINVALID, NULL, "the ttl must be positive");
+
+    int code = client_check_ttl(client, ttl_ms, error);
+    if (!code) code = client_enter(client, error);
+    if (code) return code;
+
+    struct query *query;
+    code = query_start(client, QUERY_EXTEND, lock, client_deadline(wait_ms).at_ns, &query, error);
+    if (code == PAWL_OK) {
+        query->ttl_ms = ttl_ms;
+        code = await_result(query, error);
+        query_dispose(query);
+    }
+    client_leave(client);
+    return code;
 }
 
 /* --- admin operations --- */

@@ -18,7 +18,7 @@ static const char *const reasons[METRICS_REASONS] = {"unproven", "gone", "sessio
 
 void metrics_class_name(const char *lock, char ret[METRICS_CLASS_NAME]) {
     if (fs_is_path(lock)) lock = strrchr(lock, '/') + 1;
-    size_t n = strcspn(lock, ":/");
+    size_t n = strcspn(lock, ":/#");
     if (n == 0) {
         lock = METRICS_OTHER;
         n = strlen(lock);

@@ -230,6 +230,7 @@ static call_submit_fn *prepare_acquire(struct request *request, struct flight *f
     lock->request.will_wait =
         !attempt->is_try && !attempt->saw_busy &&
         clock_after_ms(flight->sent_ns, LONG_WAIT_MS) < attempt->wait_deadline_ns;
+    lock->request.will_wait |= attempt->ignores_holder;
     call->request = &lock->request;
     call->grant = &lock->grant;
     call->queue = lock->state == LOCK_PENDING && should_queue(lock) && subscribe(lock);
@@ -317,8 +318,8 @@ static void share_lease_failure(pawl_lock *sender, const struct flight *flight) 
 static void complete_lease(struct request *request, const struct flight *flight) {
     pawl_lock *lock = lock_of(request);
     struct lease *lease = lock->member.lease;
-    bool renewed = flight->call.result == OP_OK && flight->call.renewals;
-    enum op_result result = renewed ? flight->renewal.result : flight->call.result;
+    bool renewed = flight->call.renewals != NULL;
+    enum op_result result = request_result(flight);
 
     lease->preparing = false;
     renew_wake_members(lease);
@@ -450,7 +451,8 @@ static void check_admission(pawl_lock *lock, int64_t now_ns) {
         return;
     }
 
-    local_queue_assign_slot(&client->local_queues, &lock->request);
+    /* The key of a fixed lease can outlive its lock, so it must not be reused. */
+    if (!lock->request.fixed) local_queue_assign_slot(&client->local_queues, &lock->request);
     attempt_activate(&lock->attempt, rtt_timeout_ns(&client->pool.rtt, REQUEST_TIMEOUT_MS), now_ns);
 }
 

@@ -9,7 +9,6 @@
 #define CLEANUP_BACKOFF_MS 10
 #define MAX_BACKOFF_MS 2000
 #define MIN_CLEANUP_ATTEMPTS 3
-#define MAX_LATE_GRANTS 3 /* after this many, the ttl is reported as too short */
 
 /* With a timeout, an attempt retries until it expires. Without one, it gives up if the service has
  * never replied, so that a wrong address cannot hang the caller. */

@@ -7,6 +7,7 @@
 
 /* Limits consecutive failed requests of an operation that has no timeout of its own. */
 #define MAX_ATTEMPTS 5
+#define MAX_LATE_GRANTS 3 /* after this many, the ttl is reported as too short */
 
 enum attempt_phase {
 
@@ -34,6 +35,8 @@ struct attempt {
     bool must_poll;     /* no connection is available for waiting */
     bool needs_cleanup; /* the service may have a grant or queue entry for this attempt */
     bool indeterminate; /* the outcome of some request is unknown */
+    /* The caller does not need to know who holds a busy lock. */
+    bool ignores_holder;
 };
 
 enum attempt_failure {

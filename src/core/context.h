@@ -39,7 +39,7 @@ struct pawl_client {
 
     LIST_OF(pawl_lock) locks;
     size_t n_locks;
-    size_t n_pending; /* locks in LOCK_PENDING */
+    size_t n_pending; /* locks in LOCK_PENDING, except for parts */
     int n_wait_slots;
     size_t n_active; /* locks whose cleanup has not finished */
     LIST_OF(query) queries;

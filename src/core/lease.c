@@ -26,18 +26,26 @@ static struct lease *find_or_create_shared(struct leases *leases, int64_t ttl_ms
     return lease;
 }
 
+static bool add_member(struct lease *lease, struct lease_member *member) {
+    assert(!member->lease);
+    if (!lease) return false;
+
+    member->lease = lease;
+    list_append(&lease->members, member, link);
+    lease_ref(lease);
+    return true;
+}
+
+bool lease_attach_own(struct leases *leases, struct lease_member *member, int64_t ttl_ms,
+                      const struct lock_grant *grant) {
+    return add_member(new_lease(leases, ttl_ms, grant), member);
+}
+
 bool lease_attach(struct leases *leases, struct lease_member *member, int64_t ttl_ms,
                   const struct lock_grant *grant) {
-    assert(!member->lease);
     if (leases->service->caps.lease_scope == LEASE_SCOPE_SHARED)
-        member->lease = find_or_create_shared(leases, ttl_ms);
-    else
-        member->lease = new_lease(leases, ttl_ms, grant);
-    if (!member->lease) return false;
-
-    list_append(&member->lease->members, member, link);
-    lease_ref(member->lease);
-    return true;
+        return add_member(find_or_create_shared(leases, ttl_ms), member);
+    return lease_attach_own(leases, member, ttl_ms, grant);
 }
 
 void lease_detach(struct leases *leases, struct lease_member *member) {

@@ -28,6 +28,7 @@ struct lease {
     enum lease_state state;
     int refs;       /* members, requests, and the list of shared leases */
     bool preparing; /* a member is creating or checking this shared lease */
+    bool fixed;     /* is no longer renewed automatically */
     bool retired;   /* accepts no new members, so that it eventually ends */
 };
 
@@ -46,6 +47,8 @@ static inline bool lease_is_shared(const struct lease *lease) {
  * exhausted. */
 bool lease_attach(struct leases *leases, struct lease_member *member, int64_t ttl_ms,
                   const struct lock_grant *grant);
+bool lease_attach_own(struct leases *leases, struct lease_member *member, int64_t ttl_ms,
+                      const struct lock_grant *grant);
 
 /* An unused shared lease is kept until its renewal is due, so that the next lock can reuse it. */
 void lease_detach(struct leases *leases, struct lease_member *member);

@@ -21,7 +21,8 @@ void lifecycle_check_files(struct task *task) {
     if (!lock) lock = list_first(&client->locks);
 
     for (int i = 0; i < FILE_CHECK_BATCH && lock; i++, lock = list_next(lock, link))
-        if (lock->state == LOCK_HELD && !client->service.ops->lock->is_intact(&lock->grant))
+        if (lock->state == LOCK_HELD && lock->role != ROLE_GROUP &&
+            !client->service.ops->lock->is_intact(&lock->grant))
             lock_mark_lost(lock, PAWL_LOST_REVOKED,
                            "the lock file was removed, renamed or replaced");
 

@@ -8,11 +8,10 @@
 
 /* --- lifetime --- */
 
-pawl_lock *lock_new(pawl_client *client, const char *name, const pawl_acquire_options *options,
-                    void *user) {
-    char holder_info[HOLDER_INFO_SIZE];
-    if (options->label) holder_info_encode(options->label, client->options.pid, holder_info);
-    size_t info_size = options->label ? strlen(holder_info) + 1 : 0;
+static pawl_lock *allocate(pawl_client *client, const char *name, const char *holder_info,
+                           const pawl_acquire_options *options) {
+    bool has_label = holder_info != client->holder_info;
+    size_t info_size = has_label ? strlen(holder_info) + 1 : 0;
     size_t name_size = strlen(name) + 1;
 
     pawl_lock *lock = malloc(sizeof *lock + name_size + info_size);
@@ -20,9 +19,7 @@ pawl_lock *lock_new(pawl_client *client, const char *name, const pawl_acquire_op
 
     *lock = (pawl_lock){
         .client = client,
-        .user = user,
         .subscriber = {.task = &lock->task, .grant = &lock->grant},
-        .refs = 1,
         .cancel_fd = options->cancel_fd,
         .lost_fd = -1,
         .valid_until_ns = INT64_MIN,
@@ -32,19 +29,50 @@ pawl_lock *lock_new(pawl_client *client, const char *name, const pawl_acquire_op
         .pin.task = &lock->task,
     };
     memcpy(lock->name, name, name_size);
-    if (options->label) memcpy(lock->name + name_size, holder_info, info_size);
+    if (has_label) memcpy(lock->name + name_size, holder_info, info_size);
 
     lock->request = (struct lock_request){
         .name = lock->name,
         .name_len = name_size - 1,
         .shared = options->shared != 0,
         .ttl_ms = options->ttl_ms > 0 ? options->ttl_ms : client->options.ttl_ms,
-        .holder_info = options->label ? lock->name + name_size : client->holder_info,
+        .holder_info = has_label ? lock->name + name_size : client->holder_info,
     };
     random_bytes(lock->request.owner, sizeof lock->request.owner);
+    return lock;
+}
+
+pawl_lock *lock_new(pawl_client *client, const char *name, const pawl_acquire_options *options,
+                    void *user) {
+    char info[HOLDER_INFO_SIZE];
+    if (options->label) holder_info_encode(options->label, client->options.pid, info);
+
+    pawl_lock *lock = allocate(client, name, options->label ? info : client->holder_info, options);
+    if (!lock) return NULL;
+
+    lock->user = user;
+    lock->refs = 1;
     attempt_init(&lock->attempt, options->wait_ms, clock_now_ns());
     stats_init(&lock->stats, name);
     return lock;
+}
+
+pawl_lock *lock_new_part(pawl_lock *group, const char *name) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.shared = group->request.shared;
+    options.ttl_ms = group->request.ttl_ms;
+
+    pawl_lock *part = allocate(group->client, name, group->request.holder_info, &options);
+    if (!part || !lock_extra(part)) {
+        free(part);
+        return NULL;
+    }
+
+    part->role = ROLE_PART;
+    part->request.fixed = group->request.fixed;
+    part->extra->parent = group;
+    stats_init_unreported(&part->stats);
+    return part;
 }
 
 /* Reserves everything that later transitions need, so that they cannot fail. */
@@ -53,6 +81,7 @@ static bool reserve(pawl_lock *lock, void (*run)(struct task *)) {
     if (lock->cancel_fd >= 0 && !lock_extra(lock)) return false;
     if (!event_queue_reserve(&client->events, client->n_locks)) return false;
     if (!scheduler_add(&client->scheduler, &lock->task, run)) return false;
+    if (lock->role == ROLE_GROUP) return true;
     if (local_queue_enter(&client->local_queues, &lock->local, &lock->request)) return true;
 
     scheduler_remove(&client->scheduler, &lock->task);
@@ -71,7 +100,7 @@ static int check_capacity(const pawl_client *client, pawl_error *error) {
 
 int lock_register(pawl_lock *lock, void (*run)(struct task *), pawl_error *error) {
     pawl_client *client = lock->client;
-    int code = check_capacity(client, error);
+    int code = lock->role == ROLE_PART ? PAWL_OK : check_capacity(client, error);
     if (!code && !reserve(lock, run))
         code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     if (code) {
@@ -81,9 +110,11 @@ int lock_register(pawl_lock *lock, void (*run)(struct task *), pawl_error *error
     }
 
     list_append(&client->locks, lock, link);
-    client->refs++;
+    if (lock->role != ROLE_PART) {
+        client->refs++;
+        client->n_pending++;
+    }
     client->n_locks++;
-    client->n_pending++;
     client->n_active++;
     lock_wake(lock);
     return PAWL_OK;
@@ -100,6 +131,10 @@ static void free_request(pawl_lock *lock, bool forked) {
     const struct lock_ops *ops = lock->client->service.ops->lock;
     if (lock->request.priv && ops->free_request) ops->free_request(&lock->request, forked);
     lock->request.priv = NULL;
+
+    if (!lock->extra || !lock->extra->first_lease) return;
+    lease_unref(&lock->client->leases, lock->extra->first_lease);
+    lock->extra->first_lease = NULL;
 }
 
 static void free_wait_slot(pawl_lock *lock) {
@@ -128,6 +163,7 @@ void lock_free_memory(pawl_lock *lock) {
         for (int i = 0; i < N_TEXTS; i++)
             free(lock->extra->texts[i]);
         free(lock->extra->error);
+        free(lock->extra->group);
         free(lock->extra);
     }
     free(lock);
@@ -165,6 +201,10 @@ void lock_close_after_fork(pawl_lock *lock) {
 
 void lock_wake(pawl_lock *lock) {
     scheduler_wake(&lock->client->scheduler, &lock->task);
+}
+
+pawl_lock *lock_handle(pawl_lock *lock) {
+    return lock->role == ROLE_PART && lock->extra->parent ? lock->extra->parent : lock;
 }
 
 void lock_hold(pawl_lock *lock) {
@@ -241,6 +281,12 @@ static bool is_queued_event(const pawl_lock *lock, enum pawl_event_type type) {
 
 void lock_emit(pawl_lock *lock, enum pawl_event_type type) {
     pawl_client *client = lock->client;
+    if (lock->role == ROLE_PART) {
+        lock->extra->unforwarded_events |= 1u << type;
+        lock_wake(lock_handle(lock));
+        return;
+    }
+
     if (client->options.observe) event_queue_post(&client->observed, &lock->observed, (int)type);
     if (is_queued_event(lock, type)) event_queue_post(&client->events, &lock->events, (int)type);
 }
@@ -278,7 +324,7 @@ void lock_report_waiting(pawl_lock *lock) {
 
 void lock_report_degraded(pawl_lock *lock, const char *cause, int64_t lag_ns) {
     if (lock->state != LOCK_HELD) return;
-    stats_count_renewal(&lock->stats, false, lag_ns);
+    stats_count_renewal(&lock_handle(lock)->stats, false, lag_ns);
     lock_set_text(lock, TEXT_DEGRADED, cause);
     lock_emit(lock, PAWL_EVENT_DEGRADED);
 }
@@ -293,6 +339,7 @@ static int64_t max_hold_deadline(const pawl_lock *lock) {
 static int64_t compute_deadline(const pawl_lock *lock) {
     const struct lease *lease = lock->member.lease;
     int64_t lease_deadline = lease ? lease->validity.valid_until_ns : VALIDITY_UNLIMITED;
+    if (lock->role == ROLE_GROUP) lease_deadline = lock->extra->parts_deadline_ns;
     return min_i64(lease_deadline, max_hold_deadline(lock));
 }
 
@@ -335,6 +382,8 @@ int64_t lock_remaining_ns(pawl_lock *lock) {
 static void mark_expired(pawl_lock *lock) {
     if (max_hold_deadline(lock) <= clock_now_ns())
         lock_mark_lost(lock, PAWL_LOST_MAX_HOLD, "the maximum hold time was reached");
+    else if (lock->request.fixed && lock_handle(lock)->was_held)
+        lock_mark_lost(lock, PAWL_LOST_EXPIRED, LOST_FIXED_MESSAGE);
     else
         lock_mark_lost(lock, PAWL_LOST_EXPIRED, LOST_EXPIRED_MESSAGE);
 }
@@ -389,7 +438,7 @@ static inline bool is_transition(enum lock_state from, enum lock_state to) {
 
 static void leave_pending(pawl_lock *lock) {
     pawl_client *client = lock->client;
-    client->n_pending--;
+    if (lock->role != ROLE_PART) client->n_pending--;
     if (lock->waiting) stats_add_waiter(&lock->stats, -1);
     if (!lock->extra) return;
 
@@ -416,7 +465,7 @@ static void set_state(pawl_lock *lock, enum lock_state state) {
 }
 
 void lock_mark_held(pawl_lock *lock, int64_t now_ns) {
-    assert(lock->grant_state == GRANT_ACTIVE);
+    assert(lock->grant_state == GRANT_ACTIVE || lock->role == ROLE_GROUP);
     stats_count_grant(&lock->stats, lock->attempt.started_ns, now_ns);
     free_wait_slot(lock);
     lock->was_held = true;

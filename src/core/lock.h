@@ -15,13 +15,22 @@
 #include "core/attempt.h"
 #include "core/context.h"
 #include "core/stats.h"
+#include "os/clock.h"
 
 #define LOST_EXPIRED_MESSAGE "no renewal was confirmed before the deadline"
+#define LOST_FIXED_MESSAGE "the fixed lease has expired"
 #define LOST_REVOKED_MESSAGE "the service no longer lists this client as the holder"
 
-enum lock_state { LOCK_PENDING, LOCK_HELD, LOCK_LOST, LOCK_FAILED, LOCK_RELEASING, LOCK_RELEASED };
+enum __attribute__((packed)) lock_state {
+    LOCK_PENDING,
+    LOCK_HELD,
+    LOCK_LOST,
+    LOCK_FAILED,
+    LOCK_RELEASING,
+    LOCK_RELEASED
+};
 
-enum cleanup_state {
+enum __attribute__((packed)) cleanup_state {
     CLEANUP_NOT_STARTED,
     CLEANUP_STARTED,
     CLEANUP_RETRYING,  /* a request has failed */
@@ -29,19 +38,33 @@ enum cleanup_state {
     CLEANUP_FINISHED
 };
 
-enum grant_state {
+enum __attribute__((packed)) grant_state {
     GRANT_NONE,
     GRANT_ACTIVE,
     GRANT_RELEASED /* not yet freed, because a renewal or verification may still read it */
 };
 
-enum lock_text { TEXT_HOLDER, TEXT_DEGRADED, TEXT_WARNING, N_TEXTS };
+enum lock_text { TEXT_HOLDER, TEXT_DEGRADED, TEXT_WARNING, TEXT_LOSS, N_TEXTS };
 
-/* The parts that an uncontended lock does not need. A program may hold very many locks. */
+/* See group.h. Groups and parts always have `extra`. */
+enum __attribute__((packed)) lock_role { ROLE_PLAIN, ROLE_GROUP, ROLE_PART };
+
+/* The fields that an uncontended lock does not need. A program may hold very many locks. */
 struct lock_extra {
     struct watch watch;
     char *texts[N_TEXTS];
-    pawl_error *error; /* the last error of the acquisition, or of the release after a grant */
+    pawl_error *error;     /* the last error of the acquisition, or of the release after a grant */
+    int64_t release_at_ns; /* when the service should free the released lock, or 0 for at once */
+
+    /* For a group. */
+    struct group *group;
+    int64_t parts_deadline_ns;
+
+    /* For a part. */
+    pawl_lock *parent;           /* the group, until it drops the part */
+    struct lease *first_lease;   /* keeps request.lease valid after the part has left that lease */
+    unsigned unforwarded_events; /* one bit per type */
+    bool replacing_lease;
 };
 
 struct pawl_lock {
@@ -51,6 +74,7 @@ struct pawl_lock {
     enum lock_state state;
     enum cleanup_state cleanup;
     enum grant_state grant_state;
+    enum lock_role role;
     int refs;      /* the application's references */
     int n_holds;   /* internal references */
     int n_readers; /* holds that also keep `grant` valid */
@@ -97,6 +121,9 @@ struct pawl_lock {
 pawl_lock *lock_new(pawl_client *client, const char *name, const pawl_acquire_options *options,
                     void *user);
 
+/* Like lock_new, for a part of `group`. The part has no references. */
+pawl_lock *lock_new_part(pawl_lock *group, const char *name);
+
 /* Adds the lock to its client and wakes its task. On failure, frees it and returns the code. */
 int lock_register(pawl_lock *lock, void (*run)(struct task *), pawl_error *error);
 
@@ -109,6 +136,9 @@ void lock_close_after_fork(pawl_lock *lock);
 void lock_free_memory(pawl_lock *lock);
 
 void lock_wake(pawl_lock *lock);
+
+/* Returns the group of a part, or else the lock itself. */
+pawl_lock *lock_handle(pawl_lock *lock);
 void lock_hold(pawl_lock *lock);
 void lock_unhold(pawl_lock *lock);
 void lock_add_reader(pawl_lock *lock);
@@ -149,6 +179,12 @@ static inline bool lock_release_started(const pawl_lock *lock) {
 
 static inline int64_t lock_valid_until(const pawl_lock *lock) {
     return lock->valid_until_ns;
+}
+
+/* Returns how long a grant can outlive its last request. */
+static inline int64_t lock_ttl_ms(const pawl_lock *lock) {
+    const struct lease *lease = lock->member.lease;
+    return lease && lease->fixed ? lease->validity.ttl_ns / NS_PER_MS : lock->request.ttl_ms;
 }
 
 /* Returns the time until the deadline, VALIDITY_UNLIMITED, or 0 if the lock is not held. Once it

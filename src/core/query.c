@@ -1,4 +1,6 @@
 #include "core/query.h"
+#include "core/fixed.h"
+#include "core/group.h"
 #include "core/report.h"
 #include "core/session.h"
 #include "os/clock.h"
@@ -13,6 +15,7 @@ static void finish(struct query *query) {
     query->finished = true;
     pool_withdraw(&client->pool, &query->request);
     pool_abandon(&client->pool, &query->request);
+    if (query->lock) lock_wake(lock_handle(query->lock));
 
     if (query->is_async)
         event_queue_post(&client->events, &query->events,
@@ -37,10 +40,12 @@ static void submit_nothing(struct backend_conn *conn, struct call *call) {
 
 static call_submit_fn *prepare_query(struct request *request, struct flight *flight) {
     struct query *query = container_of(request, struct query, request);
-    if (!query->lock || query->lock->state != LOCK_HELD) return submit_nothing;
+    if (!query->lock || query->part->state != LOCK_HELD) return submit_nothing;
+    if (query->type == QUERY_EXTEND)
+        return fixed_prepare_extension(query->part, flight, query->ttl_ms);
 
-    flight->call.request = &query->lock->request;
-    flight->call.grant = &query->lock->grant;
+    flight->call.request = &query->part->request;
+    flight->call.grant = &query->part->grant;
     return query->client->service.ops->lock->verify;
 }
 
@@ -48,6 +53,10 @@ static void handle_failure(struct query *query, const struct flight *flight) {
     bool transient = flight->exchange && flight->call.error.code == PAWL_EUNREACHABLE;
     int64_t delay_ms = query->type == QUERY_RECHECK ? RECHECK_RETRY_MS : RETRY_MS;
     query->error = flight->call.error;
+    if (!query->error.code)
+        error_set(&query->error, PAWL_EUNREACHABLE, NULL,
+                  "the service did not confirm the request");
+    if (query->error.code == PAWL_ELOST) query->error.code = PAWL_EUNREACHABLE; /* a new lease */
     if (flight->stale_conn) return;
 
     query->retry_at_ns = clock_after_ms(clock_now_ns(), delay_ms);
@@ -68,33 +77,58 @@ static void handle_success(struct query *query, const struct flight *flight) {
     }
 
     query->error = (pawl_error)PAWL_ERROR_INIT;
-    finish(query);
+    if (!query->lock || ++query->n_parts_done == group_count_parts(query->lock)) finish(query);
 }
 
 static void complete_query(struct request *request, const struct flight *flight) {
     struct query *query = container_of(request, struct query, request);
+    enum op_result result = request_result(flight);
 
-    if (flight->call.result == OP_REJECTED)
-        lock_mark_lost(query->lock, PAWL_LOST_REVOKED,
+    if (result == OP_OK && query->type == QUERY_EXTEND)
+        fixed_confirm_extension(query->part, flight);
+    if (result == OP_REJECTED)
+        lock_mark_lost(query->part, PAWL_LOST_REVOKED,
                        query->type == QUERY_RECHECK
                            ? "the lock was removed from the service by another client"
                            : LOST_REVOKED_MESSAGE);
     finish_unless_held(query);
-    if (query->finished) return;
+    if (query->finished || (query->part && query->part->state != LOCK_HELD)) return;
 
-    if (flight->call.result == OP_OK)
+    if (result == OP_OK)
         handle_success(query, flight);
     else
         handle_failure(query, flight);
 }
 
-static void submit(struct query *query) {
+static bool replaces_lease(const struct query *query) {
+    return query->type == QUERY_EXTEND &&
+           query->client->service.caps.lease_scope == LEASE_SCOPE_SHARED;
+}
+
+/* Returns false if the request must wait for another one, or for the group to notice a loss. */
+static bool submit(struct query *query) {
     if (query->lock) {
-        if (!query->reads_grant) lock_add_reader(query->lock);
-        query->reads_grant = true;
-        query->request.conn = query->lock->pin.conn;
+        pawl_lock *part = group_part(query->lock, query->n_parts_done);
+        if (part->state != LOCK_HELD) return false;
+
+        if (replaces_lease(query)) {
+            if (part->extra->replacing_lease) return false;
+            part->extra->replacing_lease = true;
+        }
+        lock_add_reader(part);
+        query->part = part;
+        query->request.conn = part->pin.conn;
     }
     pool_submit(&query->client->pool, &query->request);
+    return true;
+}
+
+static void leave_part(struct query *query) {
+    if (!query->part || query->request.state != REQUEST_IDLE) return;
+
+    if (replaces_lease(query)) query->part->extra->replacing_lease = false;
+    lock_remove_reader(query->part);
+    query->part = NULL;
 }
 
 static void step(struct query *query) {
@@ -112,7 +146,8 @@ static void step(struct query *query) {
     } else if (now < query->retry_at_ns) {
         scheduler_set_timer(&client->scheduler, &query->task, query->retry_at_ns);
     } else {
-        if (request->state == REQUEST_IDLE) submit(query);
+        if (request->state == REQUEST_IDLE && !submit(query))
+            next_ns = min_i64(next_ns, clock_after_ms(now, RETRY_MS));
         scheduler_set_timer(&client->scheduler, &query->task, next_ns);
     }
 }
@@ -130,12 +165,12 @@ static void free_query(struct query *query) {
 
 static void run_query(struct task *task) {
     struct query *query = container_of(task, struct query, task);
+    leave_part(query);
     finish_unless_held(query);
     if (!query->finished) step(query);
     if (!query->finished || query->request.state != REQUEST_IDLE) return;
 
-    if (query->reads_grant) lock_remove_reader(query->lock);
-    query->reads_grant = false;
+    leave_part(query);
     if (query->disposed) free_query(query);
 }
 

@@ -1,4 +1,4 @@
-/* Requests that change nothing on the service, with their retries and timeouts. */
+/* Requests that neither acquire nor release a lock, with their retries and timeouts. */
 #ifndef PAWL_CORE_QUERY_H
 #define PAWL_CORE_QUERY_H
 #include "core/lock.h"
@@ -6,13 +6,17 @@
 enum query_type {
     QUERY_VERIFY,
     QUERY_RECHECK, /* verifies a lock after a notification, and retries while the lock is held */
+    QUERY_EXTEND,  /* extends a fixed lease to ttl_ms */
     QUERY_CONNECT,
     QUERY_CHECKOUT /* reserves pin.conn for an admin operation */
 };
 
 struct query {
     pawl_client *client;
-    pawl_lock *lock; /* NULL unless a lock is verified */
+    pawl_lock *lock; /* NULL unless a lock is verified or extended */
+    pawl_lock *part; /* the part of `lock` whose grant the request reads, or NULL */
+    int n_parts_done;
+    int64_t ttl_ms;
     void *user;
     enum query_type type;
     LIST_LINK(query) link;
@@ -22,8 +26,7 @@ struct query {
     struct pin pin;
     int64_t retry_at_ns;
     int failures;
-    bool is_async;    /* the result goes to the event queue */
-    bool reads_grant; /* counts in lock->n_readers */
+    bool is_async; /* the result goes to the event queue */
     bool reused_conn;
     bool finished;
     bool disposed;

@@ -1,4 +1,5 @@
 #include "core/release.h"
+#include "core/fixed.h"
 #include "core/report.h"
 #include "os/clock.h"
 
@@ -14,6 +15,8 @@ bool release_is_needed(const pawl_lock *lock) {
 call_submit_fn *release_prepare(struct request *request, struct flight *flight) {
     pawl_lock *lock = container_of(request, pawl_lock, io);
     const struct lock_ops *ops = lock->client->service.ops->lock;
+    if (lock->extra && lock->extra->release_at_ns) return fixed_prepare_release(lock, flight);
+
     flight->call.request = &lock->request;
     flight->call.grant = &lock->grant;
     return lock->grant_state == GRANT_ACTIVE ? ops->release : ops->cancel;
@@ -21,7 +24,7 @@ call_submit_fn *release_prepare(struct request *request, struct flight *flight) 
 
 void release_record(pawl_lock *lock, const struct flight *flight) {
     struct pool *pool = &lock->client->pool;
-    enum op_result result = flight->call.result;
+    enum op_result result = request_result(flight);
     lock->attempt.indeterminate |= result == OP_INDETERMINATE;
 
     if (request_completed(result)) {
@@ -78,17 +81,18 @@ static bool has_expired(const pawl_lock *lock, int64_t now_ns) {
     const struct lease *lease = lock->member.lease;
     if (lock->pin.conn) return false;
     if (lease && lease_is_shared(lease)) return lease->state != LEASE_ALIVE;
-    return now_ns >= clock_after_ms(lock->attempt.last_sent_ns, lock->request.ttl_ms);
+    return now_ns >= clock_after_ms(lock->attempt.last_sent_ns, lock_ttl_ms(lock));
 }
 
 static void complete_cleanup(struct request *request, const struct flight *flight) {
     pawl_lock *lock = container_of(request, pawl_lock, io);
     const struct call *call = &flight->call;
-    bool completed = request_completed(call->result);
+    enum op_result result = request_result(flight);
+    bool completed = request_completed(result);
     int64_t now = clock_now_ns();
 
     release_record(lock, flight);
-    lock->maybe_released |= call->result == OP_INDETERMINATE;
+    lock->maybe_released |= result == OP_INDETERMINATE;
     if (lock->cleanup == CLEANUP_FINISHED) return;
     if (!completed && (flight->stale_conn || !release_is_needed(lock))) return;
 
@@ -96,7 +100,7 @@ static void complete_cleanup(struct request *request, const struct flight *fligh
                  lock->client->state == CLIENT_OPEN;
     bool retry_in_time = retry && lock->attempt.retry_at_ns < lock->attempt.deadline_ns;
     if (completed)
-        report_confirmed(lock, call->result == OP_OK);
+        report_confirmed(lock, result == OP_OK);
     else if (!retry_in_time || call->error.code != PAWL_EUNREACHABLE)
         report_unconfirmed(lock, &call->error);
 

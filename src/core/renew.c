@@ -86,7 +86,7 @@ static void extend(pawl_client *client, struct lease *lease, int64_t sent_ns,
         if (lock->state == LOCK_HELD) lock_extend(lock);
         if (lock->state != LOCK_HELD) continue;
 
-        stats_count_renewal(&lock->stats, true, lag);
+        stats_count_renewal(&lock_handle(lock)->stats, true, lag);
         if (was_degraded) lock_emit(lock, PAWL_EVENT_RECOVERED);
         lock_emit(lock, PAWL_EVENT_RENEWED);
         watch_for_deletion(lock);
@@ -106,7 +106,7 @@ static void degrade(pawl_client *client, struct lease *lease, const char *cause)
 
 /* Returns whether the batch must schedule the lease again if it fails. */
 static bool is_responsible(const struct batch *batch, const struct lease *lease) {
-    return !batch->superseded && lease->state == LEASE_ALIVE &&
+    return !batch->superseded && lease->state == LEASE_ALIVE && !lease->fixed &&
            lease->timer.at_ns == lease->validity.valid_until_ns;
 }
 
@@ -125,7 +125,7 @@ static void apply_result(struct batch *batch, const struct lease_renewal *entry,
     pawl_client *client = batch->client;
     struct lease *lease = lease_of(entry);
     enum op_result result = flight->call.result == OP_OK ? entry->result : OP_INDETERMINATE;
-    if (lease->state != LEASE_ALIVE) return;
+    if (lease->state != LEASE_ALIVE || lease->fixed) return;
 
     if (result == OP_REJECTED)
         renew_end_lease(client, lease, PAWL_LOST_REVOKED, LOST_REVOKED_MESSAGE);
@@ -306,7 +306,7 @@ void renew_run(pawl_client *client) {
         if (!lease || (lease->timer.at_ns > now && (n == 0 || !can_renew_early(lease, now)))) break;
 
         if (lease_is_expired(lease, now)) {
-            expire(client, lease, LOST_EXPIRED_MESSAGE);
+            expire(client, lease, lease->fixed ? LOST_FIXED_MESSAGE : LOST_EXPIRED_MESSAGE);
         } else if (list_is_empty(&lease->members)) {
             renew_revoke(client, lease);
         } else {

@@ -1,4 +1,5 @@
 #include "core/report.h"
+#include "core/group.h"
 #include <stdio.h>
 
 int report_stored_error(const pawl_lock *lock, int code, pawl_error *error) {
@@ -28,7 +29,7 @@ int report_not_held(const pawl_lock *lock, pawl_error *error) {
 int report_unconfirmed_release(const pawl_lock *lock, const pawl_error *cause, pawl_error *error) {
     return error_set(error, cause->code, cause->node,
                      "cannot confirm the release: %.300s; the lock expires within %lld ms",
-                     cause->message, (long long)lock->request.ttl_ms);
+                     cause->message, (long long)lock_ttl_ms(lock));
 }
 
 int report_release_result(const pawl_lock *lock, pawl_error *error) {
@@ -87,7 +88,7 @@ static void call_observer(pawl_lock *lock, int type) {
 
     event_queue_set_paused(&client->observed, &lock->observed, true);
     scheduler_unlock(&client->scheduler);
-    client->options.observe(&event, lock->name, client->options.observe_data);
+    client->options.observe(&event, group_first_name(lock), client->options.observe_data);
     scheduler_lock(&client->scheduler);
     event_queue_set_paused(&client->observed, &lock->observed, false);
     lock_wake(lock);

@@ -27,6 +27,7 @@ struct flight {
     bool abandoned;  /* no caller is waiting for the result */
     LIST_LINK(flight) link;
     struct lease_renewal renewal; /* storage for the renewal of a single lease */
+    struct backend_lease lease;   /* likewise, for a fixed lease */
     struct call call;
 };
 
@@ -53,6 +54,12 @@ struct request {
 struct request_queue {
     LIST_OF(request) requests;
 };
+
+/* Returns the result of the call, or of its single renewal. */
+static inline enum op_result request_result(const struct flight *flight) {
+    bool renewed = flight->call.result == OP_OK && flight->call.renewals == &flight->renewal;
+    return renewed ? flight->renewal.result : flight->call.result;
+}
 
 /* Returns whether the service processed the request, even if it declined. */
 static inline bool request_completed(enum op_result result) {

@@ -20,6 +20,11 @@ void stats_init(struct stats *stats, const char *name) {
     *stats = (struct stats){.class = metrics_class(&process_metrics, name)};
 }
 
+void stats_init_unreported(struct stats *stats) {
+    static struct metrics_class unreported;
+    *stats = (struct stats){.class = &unreported};
+}
+
 void stats_add_waiter(struct stats *stats, int delta) {
     stats->class->waiters += delta;
 }

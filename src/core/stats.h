@@ -9,6 +9,9 @@ struct stats {
 };
 
 void stats_init(struct stats *stats, const char *name);
+
+/* For a part, because its group is counted instead. */
+void stats_init_unreported(struct stats *stats);
 void stats_add_waiter(struct stats *stats, int delta);
 void stats_count_grant(struct stats *stats, int64_t started_ns, int64_t now_ns);
 void stats_count_failure(struct stats *stats, int code);

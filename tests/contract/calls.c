@@ -93,6 +93,35 @@ pawl_lock *call_acquire(pawl_client *client, const char *name, int64_t wait_ms) 
     return lock;
 }
 
+pawl_lock *call_expect_acquire(pawl_client *client, const char *name, pawl_acquire_options options,
+                               int code) {
+    pawl_error error = PAWL_ERROR_INIT;
+    pawl_lock *lock = NULL;
+    int actual = pawl_acquire(client, name, &options, &lock, &error);
+    if (actual != code) fail_msg("pawl_acquire: %d instead of %d: %s", actual, code, error.message);
+    return lock;
+}
+
+void call_run_threads(struct suite *suite, int n, void *(*run)(void *client)) {
+    enum { MAX_THREADS = 16 };
+    pawl_client *clients[MAX_THREADS];
+    pthread_t threads[MAX_THREADS];
+    const char *failure = NULL;
+    assert_true(n <= MAX_THREADS);
+
+    for (int i = 0; i < n; i++) {
+        clients[i] = i % 2 ? pawl_client_ref(clients[i - 1]) : call_open(suite);
+        assert_int_equal(pthread_create(&threads[i], NULL, run, clients[i]), 0);
+    }
+    for (int i = 0; i < n; i++) {
+        void *result;
+        pthread_join(threads[i], &result);
+        pawl_client_unref(clients[i]);
+        if (result) failure = result;
+    }
+    if (failure) fail_msg("%s", failure);
+}
+
 int call_try(pawl_client *client, const char *name) {
     pawl_acquire_options options = PAWL_ACQUIRE_INIT;
     pawl_lock *lock = NULL;
@@ -185,8 +214,9 @@ void contract_prepare(struct suite *suite, const char *module) {
 }
 
 const struct contract_case *const contract_lists[] = {
-    call_cases,   argument_cases,  async_cases, process_cases, outage_cases, loss_cases,
-    handle_cases, interrupt_cases, load_cases,  backlog_cases, NULL};
+    call_cases, argument_cases, async_cases,     process_cases, outage_cases,
+    loss_cases, handle_cases,   interrupt_cases, load_cases,    backlog_cases,
+    slot_cases, set_cases,      fixed_cases,     NULL};
 
 /* --- blocking API --- */
 

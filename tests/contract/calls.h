@@ -14,6 +14,15 @@ void call_release(pawl_lock *);
 pawl_client *call_open_with(struct suite *, const pawl_options *);
 pawl_lock *call_acquire_async(pawl_client *, const char *name, int64_t wait_ms);
 
+/* Calls pawl_acquire, which must return `code`. Returns the lock or NULL. */
+pawl_lock *call_expect_acquire(pawl_client *, const char *name, pawl_acquire_options, int code);
+
+/* Removes a lock without involving its holder's client. On Redlock, removes all locks. */
+void call_revoke(struct suite *, const char *name);
+
+/* Runs `n` threads, with one client for every two. A thread returns NULL or a failure message. */
+void call_run_threads(struct suite *, int n, void *(*run)(void *client));
+
 /* Starts to acquire the locks PREFIX/0 to PREFIX/(n-1). */
 void call_acquire_many(pawl_client *, const char *prefix, int64_t wait_ms, pawl_lock *ret[], int n);
 

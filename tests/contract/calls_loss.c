@@ -42,26 +42,25 @@ static void assert_loss_is_reported(pawl_client *client, pawl_lock *lock) {
     assert_int_equal(pawl_release(lock, 0, NULL), PAWL_ELOST);
 }
 
-static void break_lock(pawl_client *client) {
+static void break_lock(pawl_client *client, const char *name) {
     pawl_break_result result = PAWL_BREAK_RESULT_INIT;
 
-    assert_int_equal(pawl_break(client, NAME, PAWL_BREAK_IMMEDIATE, AWAIT_MS, &result, NULL), 0);
+    assert_int_equal(pawl_break(client, name, PAWL_BREAK_IMMEDIATE, AWAIT_MS, &result, NULL), 0);
     assert_true(result.was_held);
 }
 
-/* Removes the lock without involving its holder's client. */
-static void revoke_lock(struct suite *suite) {
+void call_revoke(struct suite *suite, const char *name) {
     static const char host[] = "127.0.0.1:";
     const char *url = suite->fixture->url();
 
     if (suite->admin->break_lock) {
         pawl_client *other;
         assert_int_equal(pawl_open(url, NULL, &other, NULL), PAWL_OK);
-        break_lock(other);
+        break_lock(other, name);
         pawl_close(other);
     } else if (strcmp(suite->fixture->scheme, "file") == 0) {
         char path[256];
-        snprintf(path, sizeof path, "%s/" NAME, url + strlen("file:"));
+        snprintf(path, sizeof path, "%s/%s", url + strlen("file:"), name);
         assert_int_equal(unlink(path), 0);
     } else {
         for (const char *at = strstr(url, host); at; at = strstr(at + 1, host))
@@ -73,7 +72,7 @@ static void test_loss_found_by_verify_is_reported_everywhere(void **state) {
     pawl_client *client = call_open(*state);
     pawl_lock *lock = acquire_async(client);
 
-    revoke_lock(*state);
+    call_revoke(*state, NAME);
     assert_int_equal(pawl_verify(lock, AWAIT_MS, NULL), PAWL_ELOST);
 
     assert_loss_is_reported(client, lock);
@@ -84,7 +83,7 @@ static void test_breaking_own_lock_is_reported_everywhere(void **state) {
     pawl_client *client = call_open(*state);
     pawl_lock *lock = acquire_async(client);
 
-    break_lock(client);
+    break_lock(client, NAME);
 
     assert_loss_is_reported(client, lock);
     pawl_close(client);
@@ -94,7 +93,7 @@ static void test_async_release_reports_unnoticed_loss(void **state) {
     pawl_client *client = call_open(*state);
     pawl_lock *lock = acquire_async(client);
 
-    revoke_lock(*state);
+    call_revoke(*state, NAME);
     assert_int_equal(pawl_release_async(lock, NULL), PAWL_OK);
     pawl_event event = call_next_event(client, AWAIT_MS);
     if (event.type == PAWL_EVENT_LOST) event = call_next_event(client, AWAIT_MS);

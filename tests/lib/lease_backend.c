@@ -152,7 +152,20 @@ static void verify(struct backend_conn *conn, struct call *call) {
     mem_backend.lock->verify(conn, call);
 }
 
+/* The grant leaves its shared lease, and from then on expires on its own. */
+static void renew_own_lease(struct backend_conn *conn, struct call *call) {
+    pthread_mutex_lock(&mutex);
+    detach_grant(call->renewals->lease->grant->request);
+    mem_backend.lease->renew(conn, call);
+    pthread_mutex_unlock(&mutex);
+}
+
 static void renew(struct backend_conn *conn, struct call *call) {
+    if (call->renewals->lease->grant) {
+        renew_own_lease(conn, call);
+        return;
+    }
+
     pthread_mutex_lock(&mutex);
     for (int i = 0; i < call->n_renewals; i++) {
         struct lease_renewal *renewal = &call->renewals[i];

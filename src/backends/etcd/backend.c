@@ -2,6 +2,7 @@
 #include "backends/etcd/admin.h"
 #include "backends/etcd/cluster.h"
 #include "backends/etcd/doctor.h"
+#include "backends/etcd/fixed.h"
 #include "backends/etcd/identity.h"
 #include "backends/etcd/lease.h"
 #include "backends/etcd/lock.h"
@@ -40,7 +41,7 @@ const struct backend_ops etcd_backend = {
              .max_calls_per_conn = 64, /* A few hundred requests saturate a member. */
              .ttl_min_ms = 1000,
              .ttl_max_ms = INT64_C(86400000)},
-    .call_state_size = sizeof(struct etcd_task),
+    .call_state_size = sizeof(struct etcd_fixed_task),
     .conn = &conn_ops,
     .lock = &etcd_lock_ops,
     .lease = &etcd_lease_ops,

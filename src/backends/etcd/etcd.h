@@ -44,5 +44,9 @@ struct queue_entry {
     struct predecessor *predecessor; /* the key that a waiter watches, or NULL */
     uint64_t token;
     int64_t watch_id; /* 0 if there is no watch */
+
+    /* These are 0 until the key moves to a lease of its own. See fixed.h. */
+    atomic_llong own_lease;
+    atomic_llong moved_revision;
 };
 #endif

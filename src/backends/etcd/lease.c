@@ -1,4 +1,5 @@
 #include "backends/etcd/lease.h"
+#include "backends/etcd/fixed.h"
 #include "os/clock.h"
 #include "os/random.h"
 #include <assert.h>
@@ -40,6 +41,11 @@ static void on_renewal_finished(struct etcd_task *task) {
 
 static void renew_lease(struct backend_conn *conn, struct call *call) {
     assert(call->n_renewals == 1);
+    if (call->renewals->lease->grant) {
+        etcd_fixed_replace_lease(conn, call);
+        return;
+    }
+
     struct etcd_task *task = etcd_task_for_call(conn, call, "renew the lease", NULL);
 
     /* The core repeats a slow renewal on another connection, and uses the first reply. */
@@ -99,8 +105,6 @@ static int64_t *new_lease_id(void) {
 }
 
 static void create_lease(struct backend_conn *conn, struct call *call) {
-    static const struct etcd_method method = {
-        "/etcdserverpb.Lease/LeaseGrant", &pb__lease_grant_response__descriptor, GRPC_PRECONDITION};
     struct etcd_task *task = etcd_task_for_call(conn, call, "create a lease", NULL);
     if (!call->lease->priv) call->lease->priv = new_lease_id();
     if (!call->lease->priv) {
@@ -111,7 +115,7 @@ static void create_lease(struct backend_conn *conn, struct call *call) {
     Pb__LeaseGrantRequest request = PB__LEASE_GRANT_REQUEST__INIT;
     request.id = lease_id(call->lease);
     request.ttl = (call->lease->ttl_ms + 999) / 1000;
-    etcd_task_send(task, &method, &request.base, on_created);
+    etcd_task_send(task, &etcd_lease_grant, &request.base, on_created);
 }
 
 static void on_revoked(struct etcd_task *task, const void *reply) {
@@ -120,8 +124,6 @@ static void on_revoked(struct etcd_task *task, const void *reply) {
 }
 
 static void revoke_lease(struct backend_conn *conn, struct call *call) {
-    static const struct etcd_method method = {
-        "/etcdserverpb.Lease/LeaseRevoke", &pb__lease_revoke_response__descriptor, GRPC_NOT_FOUND};
     struct etcd_task *task = etcd_task_for_call(conn, call, "revoke the lease", NULL);
     if (!call->lease->priv) {
         etcd_task_finish(task, OP_OK);
@@ -130,7 +132,7 @@ static void revoke_lease(struct backend_conn *conn, struct call *call) {
 
     Pb__LeaseRevokeRequest request = PB__LEASE_REVOKE_REQUEST__INIT;
     request.id = lease_id(call->lease);
-    etcd_task_send(task, &method, &request.base, on_revoked);
+    etcd_task_send(task, &etcd_lease_revoke, &request.base, on_revoked);
 }
 
 static void free_lease(struct backend_lease *lease) {

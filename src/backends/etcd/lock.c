@@ -10,6 +10,7 @@
  * The token is the key's create revision plus a base (token.c). Every transaction that can grant
  * the lock also reads the base. */
 #include "backends/etcd/lock.h"
+#include "backends/etcd/fixed.h"
 #include "backends/etcd/notify.h"
 #include "backends/etcd/token.h"
 #include "backends/etcd/txn.h"
@@ -341,7 +342,13 @@ static void acquire(struct backend_conn *conn, struct call *call) {
 
 static void on_deleted(struct etcd_task *task, const void *reply) {
     const Pb__DeleteRangeResponse *response = reply;
-    etcd_task_finish(task, response->deleted > 0 ? OP_OK : OP_REJECTED);
+    const struct lock_grant *grant = task->call->grant;
+    const struct queue_entry *entry = grant ? grant->priv : NULL;
+
+    if (response->deleted > 0)
+        etcd_fixed_revoke_and_finish(task, entry ? entry->own_lease : NO_LEASE);
+    else
+        etcd_task_finish(task, OP_REJECTED);
 }
 
 /* The deletion is unconditional, because a transaction costs the server about 14% more. A delayed

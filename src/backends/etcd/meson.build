@@ -36,6 +36,7 @@ etcd_deps = [base_dep, etcd_codec_dep, nghttp2, protobuf_c, tls_dep]
 etcd_module = shared_module(
   'pawl-etcd',
   'module.c',
+  'fixed.c',
   'guard.c',
   'notify.c',
   'server_clock.c',

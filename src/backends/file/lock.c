@@ -294,6 +294,28 @@ static int file_grant_fds(const struct lock_grant *grant, int *ret, int max) {
     return *ret >= 0 ? 1 : 0;
 }
 
+/* The inode comes first, because the hosts of a network file system have different device IDs. */
+static int file_identify(struct backend *backend, const char *name, struct lock_identity *ret,
+                         pawl_error *error) {
+    if (backend->path || !fs_is_path(name)) return PAWL_OK;
+
+    struct lockfile file;
+    int code = path_open(NULL, name, &file, error);
+    if (code) return code;
+
+    *ret = (struct lock_identity){.has_key = true, .key = {file.ino, file.dev}};
+    lockfile_close(&file);
+    return PAWL_OK;
+}
+
+/* Each alias of a path would have its own slots. */
+static int file_check_slots(struct backend *backend, const char *name, pawl_error *error) {
+    if (backend->path || !fs_is_path(name)) return PAWL_OK;
+
+    return error_set(error, PAWL_EUNSUPPORTED, name,
+                     "a path has no slots; use the URL file:DIR and a lock name");
+}
+
 const struct lock_ops file_lock_ops = {
     .acquire = file_acquire,
     .cancel = file_cancel,
@@ -303,4 +325,6 @@ const struct lock_ops file_lock_ops = {
     .grant_fds = file_grant_fds,
     .free_grant = file_free_grant,
     .free_request = file_free_request,
+    .identify = file_identify,
+    .check_slots = file_check_slots,
 };

@@ -228,7 +228,7 @@ static void mem_renew(struct backend_conn *conn, struct call *call) {
         struct lease_renewal *renewal = &call->renewals[i];
         const struct backend_lease *lease = renewal->lease;
         renewal->remaining_ms = store_renew(conn->backend->store, lease->grant, lease->ttl_ms,
-                                            queue_notification, mem_clock());
+                                            renewal->may_shorten, queue_notification, mem_clock());
         renewal->result = renewal->remaining_ms >= 0 ? OP_OK : OP_REJECTED;
     }
     call_complete(call, OP_OK);
@@ -237,7 +237,7 @@ static void mem_renew(struct backend_conn *conn, struct call *call) {
 static void mem_verify(struct backend_conn *conn, struct call *call) {
     LOCK_STORES;
     int64_t remaining_ms =
-        store_renew(conn->backend->store, call->grant, 0, queue_notification, mem_clock());
+        store_renew(conn->backend->store, call->grant, 0, false, queue_notification, mem_clock());
     call_complete(call, remaining_ms >= 0 ? OP_OK : OP_REJECTED);
 }
 

@@ -307,14 +307,15 @@ bool store_release(struct store *store, const struct lock_grant *grant, store_wa
 }
 
 int64_t store_renew(struct store *store, const struct lock_grant *grant, int64_t ttl_ms,
-                    store_wake *wake, int64_t now_ns) {
+                    bool may_shorten, store_wake *wake, int64_t now_ns) {
     struct store_lock *lock = find_lock(store, grant->request->name, grant->request->name_len);
     if (!lock) return -1;
     advance_queue(lock, NULL, false, wake, now_ns);
     int64_t remaining_ms = -1;
     struct store_entry *held = find_by_grant(lock, grant);
     if (held) {
-        if (ttl_ms) held->expires_ns = now_ns + ttl_ms * NS_PER_MS;
+        int64_t expires_ns = now_ns + ttl_ms * NS_PER_MS;
+        if (may_shorten || expires_ns > held->expires_ns) held->expires_ns = expires_ns;
         remaining_ms = (held->expires_ns - now_ns) / NS_PER_MS;
     }
 

@@ -45,8 +45,8 @@ bool store_release(struct store *, const struct lock_grant *, store_wake *, int6
 
 /* Returns the grant's remaining time in milliseconds, or -1 if it is gone. A ttl of 0 only reads
  * it. */
-int64_t store_renew(struct store *, const struct lock_grant *, int64_t ttl_ms, store_wake *,
-                    int64_t now_ns);
+int64_t store_renew(struct store *, const struct lock_grant *, int64_t ttl_ms, bool may_shorten,
+                    store_wake *, int64_t now_ns);
 
 /* Implements admin_ops.break_lock. */
 enum op_result store_break(struct store *, const struct lock_request *, bool immediate,

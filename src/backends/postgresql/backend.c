@@ -1,4 +1,5 @@
 /* The PostgreSQL backend's operation table. postgresql.h has an overview. */
+#include "backends/postgresql/hash.h"
 #include "backends/postgresql/postgresql.h"
 #include <stdio.h>
 #include <stdlib.h>
@@ -91,6 +92,39 @@ static const struct conn_ops conn_ops = {
     .explain_timeout = pg_explain_timeout,
 };
 
+static uint64_t key_part(enum key_mode mode, const char *text) {
+    if (mode == KEY_HASHTEXTEXTENDED) return pg_hash_text(text);
+    if (mode == KEY_HASHTEXT) return (uint32_t)pg_hash_text(text);
+
+    uint64_t number = (uint64_t)strtoll(text, NULL, 10);
+    if (mode != KEY_INT4X2) return number;
+
+    const char *digits = text + (*text == '-');
+    bool is_number = *digits && strspn(digits, "0123456789") == strlen(digits);
+    return (uint32_t)(is_number ? number : pg_hash_text(text));
+}
+
+static int identify(struct backend *backend, const char *name, struct lock_identity *ret,
+                    pawl_error *error) {
+    struct key key;
+    if (!pg_key_from_name(backend->key_mode, name, strlen(name), &key, error)) return PAWL_EINVALID;
+
+    ret->has_key = true;
+    ret->is_estimate = backend->key_mode == KEY_HASHTEXTEXTENDED ||
+                       backend->key_mode == KEY_HASHTEXT || backend->key_mode == KEY_INT4X2;
+    for (int i = 0; i < key.count; i++)
+        ret->key[i] = key_part(backend->key_mode, key.values[i]);
+    return PAWL_OK;
+}
+
+static int check_slots(struct backend *backend, const char *name, pawl_error *error) {
+    (void)name;
+    if (backend->key_mode != KEY_INT8 && backend->key_mode != KEY_INT4X2) return PAWL_OK;
+
+    return error_set(error, PAWL_EUNSUPPORTED, NULL,
+                     "key=int8 and key=int4x2 have no slots; use a URL without the key parameter");
+}
+
 static const struct lock_ops lock_ops = {
     .acquire = pg_lock_acquire,
     .cancel = pg_wait_cancel,
@@ -98,6 +132,8 @@ static const struct lock_ops lock_ops = {
     .verify = pg_lock_verify,
     .grant_fds = pg_grant_fds,
     .free_grant = pg_grant_free,
+    .identify = identify,
+    .check_slots = check_slots,
 };
 
 static const struct session_ops session_ops = {.ping = pg_lock_ping};

@@ -55,6 +55,7 @@ postgresql_module = shared_module(
   'doctor.c',
   'errors.c',
   'guard.c',
+  'hash.c',
   'held.c',
   'key.c',
   'lock.c',

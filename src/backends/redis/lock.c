@@ -33,7 +33,7 @@ struct lock_call {
 struct renewal {
     struct resp_keys keys;
     char grant[RESP_GRANT_LEN + 1];
-    char ttl[UINT64_DIGITS];
+    char ttl[1 + UINT64_DIGITS];
 };
 
 static void format_owner(const struct backend *backend, const struct lock_request *request,
@@ -323,7 +323,10 @@ void redis_renew(struct backend_conn *conn, struct call *call) {
     }
     for (int i = 0; i < n; i++) {
         const struct backend_lease *lease = call->renewals[i].lease;
-        size_t ttl_length = resp_format_decimal((uint64_t)lease->ttl_ms, 1, buffers[i].ttl);
+        size_t ttl_length = 0;
+        if (lease->grant->request->fixed && !call->renewals[i].may_shorten)
+            buffers[i].ttl[ttl_length++] = '>';
+        ttl_length += resp_format_decimal((uint64_t)lease->ttl_ms, 1, buffers[i].ttl + ttl_length);
         format_grant(conn->backend, lease->grant, buffers[i].grant);
         resp_arg(&args, buffers[i].grant, RESP_GRANT_LEN);
         resp_arg(&args, buffers[i].ttl, ttl_length);

@@ -72,6 +72,7 @@ void batch_commit(struct batch *batch, const char *epoch, uint64_t new_ceiling,
         fanout_add_number(&request, entry->grant->ceiling, args[i].token);
     }
     if (new_ceiling) fanout_add_number(&request, new_ceiling, ceiling);
+    if (batch->may_shorten) resp_arg_string(&request.args, "shorten");
 
     fanout_start(&batch->fanout, &request, redlock_all_nodes(batch->fanout.conn), ALL_REPLIES,
                  handlers);

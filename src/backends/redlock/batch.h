@@ -14,6 +14,7 @@ struct batch_entry {
 struct batch {
     struct fanout fanout;
     struct call *call; /* valid until it completes; NULL for a repair */
+    bool may_shorten;  /* see lease_renewal */
     int n;
     struct batch_entry entries[];
 };

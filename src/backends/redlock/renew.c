@@ -81,6 +81,7 @@ void redlock_renew(struct backend_conn *conn, struct call *call) {
     }
 
     batch->call = call;
+    batch->may_shorten = n == 1 && call->renewals[0].may_shorten;
     fanout_init_call(&batch->fanout, conn, call,
                      n == 1 ? "renew" : "renew several locks, including",
                      call->renewals[0].lease->grant->request, batch);

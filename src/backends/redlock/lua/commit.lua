@@ -8,7 +8,8 @@
 -- ARGV[3i-1]  owner of lock i
 -- ARGV[3i]    its TTL in milliseconds
 -- ARGV[3i+1]  its token, or its ceiling after a repair
--- ARGV[3n+2]  for a repair, the new ceiling to raise all counters to; no lease is then restarted
+-- ARGV[3n+2]  for a repair, the new ceiling to raise all counters to; no lease is then restarted.
+--             For a delayed release, 'shorten'. Nothing else shortens a lease.
 --
 -- Returns one of:
 --   REPLY_STATUS followed by STATUS_HELD or STATUS_NOT_HELD for each lock
@@ -22,6 +23,7 @@ local cutoff = tonumber(string.sub(meta, META_CUTOFF_OFFSET + 1, META_CUTOFF_END
 local longest_ttl = tonumber(string.sub(meta, META_TTL_OFFSET + 1, META_TTL_END))
 local lock_count = (#KEYS - 1) / 2
 local new_ceiling = tonumber(ARGV[3 * lock_count + 2])
+local may_shorten = ARGV[3 * lock_count + 2] == 'shorten'
 local statuses = {}
 
 for i = 1, lock_count do
@@ -46,7 +48,9 @@ for i = 1, lock_count do
       redis.call('SETRANGE', meta_key, META_FLOOR_OFFSET, string.format(TOKEN_FORMAT, floor))
     end
 
-    if not new_ceiling then redis.call('PEXPIRE', lock_key, ttl) end
+    if may_shorten or (not new_ceiling and redis.call('PTTL', lock_key) < tonumber(ttl)) then
+      redis.call('PEXPIRE', lock_key, ttl)
+    end
     if tonumber(ttl) > longest_ttl then
       longest_ttl = tonumber(ttl)
       redis.call('SETRANGE', meta_key, META_TTL_OFFSET, string.format(TTL_FORMAT, longest_ttl))

@@ -1,0 +1,95 @@
+#include "api/group.h"
+#include "api/client.h"
+#include "base/export.h"
+#include "core/set.h"
+#include <string.h>
+
+static int check_slots(const pawl_lock *lock, const pawl_acquire_options *options,
+                       pawl_error *error) {
+    const struct service *service = &lock->client->service;
+    const struct lock_ops *ops = service->ops->lock;
+    size_t max_length = NAME_MAX_BYTES - (SLOT_SUFFIX_SIZE - 1);
+
+    if (options->slots < 0 || options->slots > PAWL_MAX_SLOTS)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "a semaphore has 1 to %d slots, not %d; for more, divide the work among "
+                         "several names",
+                         PAWL_MAX_SLOTS, options->slots);
+    if (options->slots <= 1) return PAWL_OK;
+
+    if (options->shared)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "slots cannot be shared; to limit readers, acquire a slot of another name "
+                         "before the shared lock");
+    if (options->n_also > 0)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "slots cannot be combined with several names; acquire the slot first, and "
+                         "then the names");
+    if (lock->request.name_len > max_length)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "the name of a semaphore has at most %zu bytes; use a shorter name",
+                         max_length);
+    return ops->check_slots ? ops->check_slots(service->backend, lock->name, error) : PAWL_OK;
+}
+
+static int check_names(const char *first, const pawl_acquire_options *options, pawl_error *error) {
+    if (options->n_also >= PAWL_MAX_NAMES)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "a set has at most %d names; use one lock that covers several resources",
+                         PAWL_MAX_NAMES);
+
+    for (size_t i = 0; i < options->n_also; i++) {
+        const char *name = options->also ? options->also[i] : NULL;
+        if (!name) return error_set(error, PAWL_EINVALID, NULL, "a name of the set is NULL");
+
+        int code = client_check_name(name, error);
+        if (code) return code;
+
+        bool repeated = strcmp(name, first) == 0;
+        for (size_t j = 0; j < i; j++)
+            repeated |= strcmp(name, options->also[j]) == 0;
+        if (repeated)
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "the name '%.200s' is given twice; give each name once", name);
+    }
+    return PAWL_OK;
+}
+
+static int check_fixed(const struct backend_caps *caps, pawl_error *error) {
+    if (caps->lease_scope != LEASE_SCOPE_NONE) return PAWL_OK;
+
+    return error_set(error, PAWL_EUNSUPPORTED, NULL,
+                     "the %s backend has no fixed leases, because its locks do not expire; set a "
+                     "maximum hold time, or use redis:, redlock: or etcd:",
+                     caps->scheme);
+}
+
+int group_create(pawl_lock *lock, const pawl_acquire_options *options, pawl_error *error) {
+    int code = check_slots(lock, options, error);
+    if (!code) code = check_names(lock->name, options, error);
+    if (!code && options->fixed) code = check_fixed(&lock->client->service.caps, error);
+    if (!code && !group_init(lock, options))
+        code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    if (!code) code = set_order_parts(lock, error);
+
+    if (code) lock_free_memory(lock);
+    return code;
+}
+
+PAWL_EXPORT int pawl_slot(const pawl_lock *lock) {
+    return group_of(lock) && lock->was_held ? group_of(lock)->search.slot : 0;
+}
+
+PAWL_EXPORT size_t pawl_name_count(const pawl_lock *lock) {
+    return group_of(lock) ? (size_t)group_of(lock)->n_names : 1;
+}
+
+PAWL_EXPORT const char *pawl_name_at(const pawl_lock *lock, size_t index) {
+    if (index >= pawl_name_count(lock)) return NULL;
+    return index == 0 ? group_first_name(lock) : lock->extra->group->names[index].text;
+}
+
+PAWL_EXPORT int64_t pawl_token_at(const pawl_lock *lock, size_t index) {
+    if (index >= pawl_name_count(lock) || !lock->was_held) return 0;
+    return index == 0 ? (int64_t)lock->grant.token : lock->extra->group->names[index].token;
+}

@@ -1,0 +1,89 @@
+#include "backends/etcd/fixed.h"
+#include "backends/etcd/txn.h"
+#include "os/clock.h"
+
+const struct etcd_method etcd_lease_grant = {
+    "/etcdserverpb.Lease/LeaseGrant", &pb__lease_grant_response__descriptor, GRPC_PRECONDITION};
+const struct etcd_method etcd_lease_revoke = {
+    "/etcdserverpb.Lease/LeaseRevoke", &pb__lease_revoke_response__descriptor, GRPC_NOT_FOUND};
+
+static void on_revoked(struct etcd_task *task, const void *reply) {
+    (void)reply;
+    etcd_task_finish(task, OP_OK);
+}
+
+void etcd_fixed_revoke_and_finish(struct etcd_task *task, int64_t lease) {
+    Pb__LeaseRevokeRequest request = PB__LEASE_REVOKE_REQUEST__INIT;
+    request.id = lease;
+
+    if (lease == NO_LEASE)
+        etcd_task_finish(task, OP_OK);
+    else
+        etcd_task_send(task, &etcd_lease_revoke, &request.base, on_revoked);
+}
+
+static void on_moved(struct etcd_task *task, const void *reply) {
+    const Pb__TxnResponse *response = txn_check_reply(task, reply);
+    if (!response) return;
+
+    struct etcd_fixed_task *state = task->call->state;
+    struct lease_renewal *renewal = task->call->renewals;
+    struct queue_entry *entry = renewal->lease->grant->priv;
+    const Pb__KeyValue *own = range_first(txn_range_at(response, 0));
+
+    if (response->succeeded) {
+        renewal->result = OP_OK;
+        entry->moved_revision = response->header->revision;
+        etcd_fixed_revoke_and_finish(task, atomic_exchange(&entry->own_lease, state->new_lease));
+    } else if (own && own->create_revision == entry->revision) {
+        /* Another request has moved the key. The core decides whether this one still applies. */
+        entry->moved_revision = own->mod_revision;
+        etcd_task_fail(task, OP_FAILED, PAWL_EUNREACHABLE, "an earlier extension arrived late");
+    } else {
+        renewal->result = OP_REJECTED;
+        etcd_fixed_revoke_and_finish(task, state->new_lease);
+    }
+}
+
+/* The condition keeps a delayed request from undoing a later one, and from recreating the key. */
+static void move_key(struct etcd_task *task) {
+    const struct etcd_fixed_task *state = task->call->state;
+    const struct lock_request *request = task->call->renewals->lease->grant->request;
+    struct lock_keys keys;
+    lock_keys_for_request(task->conn->backend, request, &keys);
+
+    struct txn txn;
+    txn_init(&txn);
+    txn_if_modified_at(&txn, text_bytes(keys.own), state->expected_revision);
+    txn_put(&txn, keys.own, text_bytes(request->holder_info), state->new_lease);
+    txn_get(&txn, TXN_ELSE, keys.own);
+    txn_send(task, &txn, on_moved);
+}
+
+static void on_created(struct etcd_task *task, const void *reply) {
+    const Pb__LeaseGrantResponse *response = reply;
+    struct etcd_fixed_task *state = task->call->state;
+    struct lease_renewal *renewal = task->call->renewals;
+    if (!response || response->id == NO_LEASE ||
+        response->ttl < (renewal->lease->ttl_ms + 999) / 1000) {
+        etcd_task_protocol_error(task);
+        return;
+    }
+
+    state->new_lease = response->id;
+    renewal->remaining_ms = renewal->lease->ttl_ms;
+    move_key(task);
+}
+
+void etcd_fixed_replace_lease(struct backend_conn *conn, struct call *call) {
+    const struct backend_lease *lease = call->renewals->lease;
+    const struct queue_entry *entry = lease->grant->priv;
+    struct etcd_fixed_task *state = call->state;
+
+    etcd_task_for_call(conn, call, "set the lease of", lease->grant->request->name);
+    state->expected_revision = max_i64(entry->revision, entry->moved_revision);
+
+    Pb__LeaseGrantRequest request = PB__LEASE_GRANT_REQUEST__INIT;
+    request.ttl = (lease->ttl_ms + 999) / 1000;
+    etcd_task_send(&state->task, &etcd_lease_grant, &request.base, on_created);
+}

@@ -1,0 +1,22 @@
+/* Fixed leases. etcd cannot change the TTL of a lease, so each extension moves the key to a new
+ * one. That keeps the key's create revision, and with it the token and the queue position. */
+#ifndef PAWL_BACKENDS_ETCD_FIXED_H
+#define PAWL_BACKENDS_ETCD_FIXED_H
+#include "backends/etcd/conn.h"
+
+/* The largest state of any call. */
+struct etcd_fixed_task {
+    struct etcd_task task; /* Must be first. */
+    int64_t new_lease;
+    int64_t expected_revision;
+};
+
+extern const struct etcd_method etcd_lease_grant;
+extern const struct etcd_method etcd_lease_revoke;
+
+/* Implements lease_ops.renew for the lease of one grant. */
+void etcd_fixed_replace_lease(struct backend_conn *conn, struct call *call);
+
+/* Revokes an empty lease, unless it is NO_LEASE, and then finishes the task with OP_OK. */
+void etcd_fixed_revoke_and_finish(struct etcd_task *task, int64_t lease);
+#endif

@@ -1,0 +1,72 @@
+#include "core/fixed.h"
+#include "os/clock.h"
+#include <assert.h>
+
+void fixed_stop_renewal(pawl_lock *part) {
+    struct lease *lease = part->member.lease;
+    assert(part->state == LOCK_HELD && !lease_is_shared(lease));
+
+    lease->fixed = true;
+    lease_schedule(&part->client->leases, lease, lease->validity.valid_until_ns);
+}
+
+static call_submit_fn *prepare_renewal(pawl_lock *part, struct flight *flight, int64_t ttl_ms,
+                                       bool may_shorten) {
+    flight->lease = (struct backend_lease){.ttl_ms = ttl_ms, .grant = &part->grant};
+    flight->renewal = (struct lease_renewal){
+        .lease = &flight->lease,
+        .may_shorten = may_shorten,
+        .result = OP_INDETERMINATE,
+    };
+    flight->call.renewals = &flight->renewal;
+    flight->call.n_renewals = 1;
+    return part->client->service.ops->lease->renew;
+}
+
+static int64_t ms_until(int64_t at_ns, const struct flight *flight) {
+    return max_i64((at_ns - flight->sent_ns + NS_PER_MS - 1) / NS_PER_MS, 1);
+}
+
+call_submit_fn *fixed_prepare_extension(pawl_lock *part, struct flight *flight, int64_t ttl_ms) {
+    const struct validity *validity = &part->member.lease->validity;
+    if (!part->member.lease->fixed) return prepare_renewal(part, flight, ttl_ms, false);
+
+    /* A backend with shared leases replaces the lease, and cannot compare the durations. */
+    int64_t remaining_ms = ms_until(validity->valid_until_ns + validity->margin_ns, flight);
+    return prepare_renewal(part, flight, max_i64(ttl_ms, remaining_ms), false);
+}
+
+call_submit_fn *fixed_prepare_release(pawl_lock *part, struct flight *flight) {
+    return prepare_renewal(part, flight, ms_until(part->extra->release_at_ns, flight), true);
+}
+
+/* Returns false if memory is exhausted. */
+static bool leave_shared_lease(pawl_lock *part) {
+    struct leases *leases = &part->client->leases;
+
+    part->extra->first_lease = part->member.lease;
+    lease_ref(part->extra->first_lease);
+    lease_detach(leases, &part->member);
+    return lease_attach_own(leases, &part->member, part->request.ttl_ms, &part->grant);
+}
+
+void fixed_confirm_extension(pawl_lock *part, const struct flight *flight) {
+    pawl_client *client = part->client;
+    int64_t ttl_ms = flight->renewal.remaining_ms;
+
+    lock_check_loss(part);
+    if (part->state == LOCK_HELD && lease_is_shared(part->member.lease) &&
+        !leave_shared_lease(part))
+        lock_mark_lost(part, PAWL_LOST_EXPIRED, "out of memory");
+    if (part->state != LOCK_HELD) return;
+
+    struct lease *lease = part->member.lease;
+    struct validity previous = lease->validity;
+    validity_init(&lease->validity, ttl_ms, client->service.margin_ms);
+    lease_confirm(&client->leases, lease, flight->sent_ns, ttl_ms);
+    if (lease->validity.valid_until_ns < previous.valid_until_ns) lease->validity = previous;
+
+    fixed_stop_renewal(part);
+    lock_extend(part);
+    lock_emit(part, PAWL_EVENT_RENEWED);
+}

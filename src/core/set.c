@@ -1,0 +1,69 @@
+#include "core/set.h"
+#include <stdlib.h>
+#include <string.h>
+
+struct sort_entry {
+    struct lock_identity identity;
+    struct group_name *name;
+};
+
+static int compare_entries(const void *left, const void *right) {
+    const struct sort_entry *a = left;
+    const struct sort_entry *b = right;
+
+    if (a->identity.has_key != b->identity.has_key) return a->identity.has_key ? 1 : -1;
+    if (!a->identity.has_key) return strcmp(a->name->text, b->name->text);
+
+    for (int i = 0; i < 2; i++)
+        if (a->identity.key[i] != b->identity.key[i])
+            return a->identity.key[i] < b->identity.key[i] ? -1 : 1;
+    return 0;
+}
+
+int set_order_parts(pawl_lock *lock, pawl_error *error) {
+    const struct service *service = &lock->client->service;
+    const struct lock_ops *ops = service->ops->lock;
+    struct group *group = group_of(lock);
+    struct sort_entry entries[PAWL_MAX_NAMES];
+
+    for (int i = 0; i < group->n_names; i++) {
+        entries[i] = (struct sort_entry){.name = &group->names[i]};
+        if (!ops->identify || group->n_names == 1) continue;
+
+        int code =
+            ops->identify(service->backend, group->names[i].text, &entries[i].identity, error);
+        if (code) return code;
+    }
+    qsort(entries, (size_t)group->n_names, sizeof *entries, compare_entries);
+
+    for (int i = 0; i < group->n_names; i++) {
+        if (i == 0 || compare_entries(&entries[i - 1], &entries[i]) != 0)
+            group->parts[group->n_parts++].name = entries[i].name->text;
+        else if (entries[i].identity.is_estimate)
+            return error_set(error, PAWL_EINVALID, NULL,
+                             "the names '%.100s' and '%.100s' hash to the same key; rename one, or "
+                             "use a 64-bit key",
+                             entries[i - 1].name->text, entries[i].name->text);
+        entries[i].name->part = group->n_parts - 1;
+    }
+    return PAWL_OK;
+}
+
+bool set_step(pawl_lock *lock) {
+    struct group *group = group_of(lock);
+
+    for (int i = 0; i < group->n_parts; i++) {
+        struct group_part *part = &group->parts[i];
+        if (!part->lock) part->lock = group_start_part(lock, part->name, lock->attempt.is_try);
+        if (!part->lock) return false;
+
+        const struct attempt *attempt = &part->lock->attempt;
+        lock->attempt.saw_busy |= attempt->saw_busy && !attempt->is_try;
+        lock->attempt.was_blocked |= attempt->was_blocked;
+        if (part->lock->was_held) continue;
+
+        if (part->lock->state == LOCK_FAILED) group_handle_failed_part(lock, &part->lock);
+        return false;
+    }
+    return true;
+}

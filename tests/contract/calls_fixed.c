@@ -1,0 +1,120 @@
+/* Fixed leases. */
+#include "tests/contract/calls.h"
+#include <string.h>
+
+#define SHORT_TTL_MS 3000
+#define LONG_TTL_MS 600000
+
+static pawl_acquire_options fixed_options(int64_t ttl_ms) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.fixed = 1;
+    options.ttl_ms = ttl_ms;
+    options.wait_ms = 3 * AWAIT_MS;
+    return options;
+}
+
+static pawl_lock *acquire_fixed(pawl_client *client, const char *name, int64_t ttl_ms) {
+    return call_expect_acquire(client, name, fixed_options(ttl_ms), PAWL_OK);
+}
+
+/* All locks have the same ttl, so on etcd they start on the same lease. */
+static void test_fixed_lease_expires_unless_extended(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_client *other = call_open(*state);
+    pawl_acquire_options options = fixed_options(SHORT_TTL_MS);
+    options.also = (const char *[]){"extended too"};
+    options.n_also = 1;
+
+    pawl_lock *extended = call_expect_acquire(client, "extended", options, PAWL_OK);
+    assert_int_equal(pawl_extend(extended, LONG_TTL_MS, AWAIT_MS, NULL), PAWL_OK);
+    assert_int_equal(pawl_extend(extended, 1000, AWAIT_MS, NULL), PAWL_OK);
+    options.n_also = 0;
+    options.fixed = 0;
+    pawl_lock *renewed = call_expect_acquire(client, "renewed", options, PAWL_OK);
+    pawl_lock *expiring = acquire_fixed(client, "expiring", SHORT_TTL_MS);
+
+    pawl_lock *next = acquire_fixed(other, "expiring", LONG_TTL_MS);
+    assert_int_equal(pawl_check(expiring), PAWL_ELOST);
+    assert_true(pawl_token(next) > pawl_token(expiring));
+    pawl_event event = call_expect_events(client, 1, PAWL_EVENT_LOST, PAWL_ELOST);
+    assert_ptr_equal(event.lock, expiring);
+    assert_int_equal(event.reason, PAWL_LOST_EXPIRED);
+    assert_non_null(strstr(event.message, "fixed lease"));
+
+    assert_int_equal(pawl_extend(expiring, LONG_TTL_MS, AWAIT_MS, NULL), PAWL_ELOST);
+    assert_int_equal(pawl_release_after(expiring, 1, AWAIT_MS, NULL), PAWL_ELOST);
+    assert_int_equal(pawl_verify(renewed, AWAIT_MS, NULL), PAWL_OK);
+    assert_int_equal(pawl_verify(extended, AWAIT_MS, NULL), PAWL_OK);
+    assert_true(pawl_remaining_ms(extended) > LONG_TTL_MS / 2);
+
+    call_release(extended);
+    call_acquire(other, "extended too", AWAIT_MS);
+    pawl_close(client);
+    pawl_close(other);
+}
+
+static void test_fixed_lease_with_delayed_release_outlives_its_client(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_client *other = call_open(*state);
+    pawl_lock *kept = acquire_fixed(client, "kept", 0);
+    pawl_lock *shortened = acquire_fixed(client, "shortened", LONG_TTL_MS);
+
+    assert_int_equal(pawl_release_after(kept, LONG_TTL_MS, AWAIT_MS, NULL), PAWL_OK);
+    assert_int_equal(pawl_check(kept), PAWL_ELOST);
+    call_release(kept);
+    assert_int_equal(call_try(client, "kept"), PAWL_EBUSY);
+
+    int64_t released_ms = call_now_ms();
+    assert_int_equal(pawl_release_after(shortened, 500, AWAIT_MS, NULL), PAWL_OK);
+    pawl_lock_unref(shortened);
+    pawl_close(client);
+
+    call_acquire(other, "shortened", 3 * AWAIT_MS);
+    assert_true(call_now_ms() - released_ms >= 490);
+    assert_int_equal(call_try(other, "kept"), PAWL_EBUSY);
+    pawl_close(other);
+}
+
+static void test_fixed_lease_is_not_recreated_by_an_extension(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_acquire_options options = fixed_options(TTL_MS);
+    options.slots = 2;
+    pawl_lock *lock = call_expect_acquire(client, "slot", options, PAWL_OK);
+
+    call_revoke(*state, pawl_name(lock));
+    assert_int_equal(pawl_extend(lock, LONG_TTL_MS, AWAIT_MS, NULL), PAWL_ELOST);
+    assert_int_equal(pawl_check(lock), PAWL_ELOST);
+    assert_int_equal(call_count_entries(client, pawl_name(lock)), 0);
+    pawl_close(client);
+}
+
+static void test_fixed_lease_functions_check_their_arguments(void **state) {
+    pawl_client *client = call_open(*state);
+    pawl_lock *plain = call_acquire(client, "plain", 0);
+    pawl_lock *fixed = acquire_fixed(client, "fixed", TTL_MS);
+
+    assert_int_equal(pawl_extend(plain, TTL_MS, 0, NULL), PAWL_EINVALID);
+    assert_int_equal(pawl_release_after(plain, 1, 0, NULL), PAWL_EINVALID);
+    assert_int_equal(pawl_extend(fixed, 0, 0, NULL), PAWL_EINVALID);
+    assert_int_equal(pawl_extend(fixed, PAWL_FOREVER, 0, NULL), PAWL_EINVALID);
+    assert_int_equal(pawl_release_after(fixed, -1, 0, NULL), PAWL_EINVALID);
+
+    assert_int_equal(pawl_check(plain), PAWL_OK);
+    assert_int_equal(pawl_check(fixed), PAWL_OK);
+    pawl_close(client);
+}
+
+static void test_fixed_lease_is_refused_where_locks_do_not_expire(void **state) {
+    pawl_client *client = call_open(*state);
+    call_expect_acquire(client, "fixed", fixed_options(0), PAWL_EUNSUPPORTED);
+    pawl_close(client);
+}
+
+const struct contract_case fixed_cases[] = {
+    CASE(test_fixed_lease_expires_unless_extended, TTL),
+    CASE(test_fixed_lease_with_delayed_release_outlives_its_client, TTL),
+    CASE(test_fixed_lease_is_not_recreated_by_an_extension, TTL),
+    CASE(test_fixed_lease_functions_check_their_arguments, TTL),
+    CASE(test_fixed_lease_is_refused_where_locks_do_not_expire, DESCRIPTORS),
+    {0},
+};
