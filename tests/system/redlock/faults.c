@@ -252,9 +252,10 @@ static void test_late_grant_is_released_before_it_expires(void **state) {
     options.ttl_ms = 4000;
     options.margin_ms = 2000;
     assert_ok(pawl_open(cluster_url, &options, &client, &error));
-    assert_ok(pawl_connect(client, 10000, &error));
 
+    /* The client measures the delay while it connects, and then waits for the grant. */
     delay_all_replies(2050);
+    assert_ok(pawl_connect(client, 30000, &error));
     int64_t start_ns = active_clock_ns();
     assert_int_equal(try_acquire(client, "late", 0, &lock), PAWL_EUNREACHABLE);
     assert_error_contains("granted too late");
