@@ -22,6 +22,14 @@ if (get_option('optimization') not in ['0', 'plain'] and get_option('b_sanitize'
   add_project_arguments('-D_FORTIFY_SOURCE=2', language: 'c')
 endif
 
+# See src/os/compat.h.
+foreach function, header : {'statx': 'sys/stat.h', 'renameat2': 'stdio.h',
+                            'close_range': 'unistd.h', 'pidfd_open': 'sys/pidfd.h'}
+  if not cc.has_header_symbol(header, function, args: '-D_GNU_SOURCE')
+    add_project_arguments('-DMISSING_' + function.to_upper(), language: 'c')
+  endif
+endforeach
+
 threads = dependency('threads')
 dl = cc.find_library('dl', required: false)
 include = include_directories('include')

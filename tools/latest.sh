@@ -51,7 +51,11 @@ use_postgresql() {
 
 use_etcd() {
     prefix=$PWD/build-latest/etcd-packages
-    debian_packages "$prefix" trixie etcd-server etcd-client
+    if [ ! -x "$prefix/usr/bin/etcd" ]; then
+        mkdir -p "$prefix"
+        (cd "$prefix" && apt_get_debian13 deb download etcd-client etcd-server)
+        for package in "$prefix"/*.deb; do dpkg -x "$package" "$prefix"; done
+    fi
     ln -s -t "$bin" "$prefix"/usr/bin/*
     etcd --version | grep -F 'etcd Version: 3.5.'
     tests=("${etcd_tests[@]}")

@@ -8,7 +8,8 @@ quick_packages=("${build_packages[@]}" clang-format shellcheck g++ libcmocka-dev
 test_packages=("${quick_packages[@]}" bats curl iproute2 jq mandoc openssl procps python3-psycopg
     python3-redis sqlite3 strace util-linux
     etcd-client etcd-server pgbouncer postgresql redis-sentinel redis-server redis-tools)
-full_packages=("${test_packages[@]}" fish prometheus prometheus-node-exporter spin zsh)
+full_packages=("${test_packages[@]}" clang cmake fish musl-tools prometheus
+    prometheus-node-exporter spin xz-utils zsh)
 fuzz_packages=("${quick_packages[@]}" clang libclang-rt-dev)
 
 say() { printf '%s\n' "$*" >&2; }
@@ -121,31 +122,27 @@ link_libpq() {
         xargs -d '\n' ln -sf -t "$2" "$1/lib/libpq.so.5"
 }
 
-# DIR SUITE PACKAGE...: unpacks packages of another Debian release into DIR once, without installing
-# them. Uses the system's mirror and keys, but its own package lists.
-debian_packages() (
-    dir=$1 suite=$2
-    shift 2
-    [ "$(cat "$dir/specs" 2>/dev/null)" != "$suite $*" ] || exit 0
+# deb|deb-src COMMAND...: runs an apt-get command that downloads from Debian 13 into the current
+# directory. Uses the system's mirror and keys, but its own package lists.
+apt_get_debian13() {
+    local type=$1 mirror keyring=/usr/share/keyrings/debian-archive-keyring.gpg
+    local options=(-qq -o "Dir::Etc::SourceList=$PWD/apt/list" -o Dir::Etc::SourceParts=/dev/null
+        -o "Dir::State::Lists=$PWD/apt/lists" -o "Dir::Cache=$PWD/apt" -o Acquire::Retries=3
+        -o Dir::State::Status=/dev/null -o "APT::Sandbox::User=$(id -un)" -o Acquire::Languages=none)
+    shift
 
     # shellcheck disable=SC2016 # apt-get expands the fields
     mirror=$(apt-get indextargets --no-release-info --format '$(REPO_URI) $(RELEASE)' |
         awk '$2 == "bookworm" || $2 == "trixie" { print $1; exit }')
     if [ -z "$mirror" ]; then
-        say "pawl: cannot download $*: apt has no source for Debian 12 or 13"
-        exit 1
+        say "pawl: cannot run apt-get $*: apt has no source for Debian 12 or 13"
+        return 1
     fi
 
-    rm -rf "$dir" && mkdir -p "$dir/apt/lists/partial" && cd "$dir/apt" || exit 1
-    echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] $mirror $suite main" >list
-    options=(-qq -o "Dir::Etc::SourceList=$PWD/list" -o Dir::Etc::SourceParts=/dev/null
-        -o "Dir::State::Lists=$PWD/lists" -o Dir::State::Status=/dev/null -o "Dir::Cache=$PWD"
-        -o "APT::Sandbox::User=$(id -un)" -o Acquire::Languages=none -o Acquire::Retries=3)
-    { apt-get "${options[@]}" update && apt-get "${options[@]}" download "$@"; } >&2 || exit 1
-
-    for package in ./*.deb; do dpkg -x "$package" .. || exit 1; done
-    printf '%s' "$suite $*" >../specs
-)
+    mkdir -p apt/lists/partial
+    echo "$type [signed-by=$keyring] $mirror trixie main" >apt/list
+    { apt-get "${options[@]}" update && apt-get "${options[@]}" "$@"; } >&2
+}
 
 # BUILD_DIR MESON_OPTION...: configures and builds. Shows the build output only on failure.
 build() (

@@ -3,6 +3,7 @@
 #include "cli/common/output.h"
 #include "cli/common/secrets.h"
 #include "os/clock.h"
+#include "os/compat.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -13,7 +14,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/pidfd.h>
 #include <sys/stat.h>
 #include <sys/wait.h>
 #include <unistd.h>

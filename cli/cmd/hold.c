@@ -8,6 +8,7 @@
 #include "cli/common/options.h"
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
+#include "os/compat.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -305,12 +306,12 @@ static void read_input(struct hold *hold) {
 }
 
 static void handle_signal(struct hold *hold) {
+    static const char *const names[] = {
+        [SIGHUP] = "SIGHUP", [SIGINT] = "SIGINT", [SIGQUIT] = "SIGQUIT", [SIGTERM] = "SIGTERM"};
     struct signalfd_siginfo info;
-    char reason[64];
     if (read(hold->signal_fd, &info, sizeof info) != sizeof info) return;
 
-    snprintf(reason, sizeof reason, "SIG%s", sigabbrev_np((int)info.ssi_signo));
-    end_hold(hold, (int)info.ssi_signo, reason);
+    end_hold(hold, (int)info.ssi_signo, names[info.ssi_signo]);
 }
 
 static void run_event_loop(struct hold *hold) {

@@ -4,13 +4,13 @@
 #include "cli/common/lock_name.h"
 #include "cli/common/secrets.h"
 #include "cli/supervisor/state.h"
+#include "os/compat.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/pidfd.h>
 #include <sys/prctl.h>
 #include <sys/stat.h>
 #include <unistd.h>

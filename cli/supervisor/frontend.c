@@ -7,6 +7,7 @@
 #include "cli/supervisor/process_tree.h"
 #include "cli/supervisor/state.h"
 #include "os/clock.h"
+#include "os/compat.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -15,7 +16,6 @@
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
-#include <sys/pidfd.h>
 #include <sys/prctl.h>
 #include <sys/signalfd.h>
 #include <sys/socket.h>
@@ -227,11 +227,11 @@ static void read_signals(struct frontend *frontend) {
 /* --- messages from the supervisor --- */
 
 static void receive_lock_fds(struct frontend *frontend, struct msghdr *msg) {
-    for (struct cmsghdr *header = CMSG_FIRSTHDR(msg); header; header = CMSG_NXTHDR(msg, header)) {
-        if (header->cmsg_level != SOL_SOCKET || header->cmsg_type != SCM_RIGHTS) continue;
-        frontend->n_lock_fds = (header->cmsg_len - CMSG_LEN(0)) / sizeof(int);
-        memcpy(frontend->lock_fds, CMSG_DATA(header), frontend->n_lock_fds * sizeof(int));
-    }
+    struct cmsghdr *header = CMSG_FIRSTHDR(msg);
+    if (!header || header->cmsg_level != SOL_SOCKET || header->cmsg_type != SCM_RIGHTS) return;
+
+    frontend->n_lock_fds = (header->cmsg_len - CMSG_LEN(0)) / sizeof(int);
+    memcpy(frontend->lock_fds, CMSG_DATA(header), frontend->n_lock_fds * sizeof(int));
 }
 
 static void clear_status(struct frontend *frontend) {

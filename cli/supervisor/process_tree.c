@@ -4,6 +4,7 @@
  * first cannot keep up with such a process. */
 #include "cli/supervisor/process_tree.h"
 #include "os/clock.h"
+#include "os/compat.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -13,7 +14,6 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/pidfd.h>
 #include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>

@@ -107,7 +107,7 @@ struct run_shared {
 
     _Atomic int status_shown;        /* the status line is visible on the terminal */
     _Atomic unsigned status_version; /* odd while status_text is being written */
-    char status_text[256];           /* the queue position and the current holder */
+    char status_text[320];           /* the queue position and the current holder */
 
     struct run_result result; /* complete in PHASE_DONE */
 };

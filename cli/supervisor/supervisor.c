@@ -7,13 +7,13 @@
 #include "cli/common/open.h"
 #include "cli/supervisor/process_tree.h"
 #include "os/clock.h"
+#include "os/compat.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/pidfd.h>
 #include <sys/prctl.h>
 #include <sys/signalfd.h>
 #include <sys/socket.h>
@@ -40,11 +40,11 @@ static void send_message(int sock, char message, int *fds, size_t n) {
     struct msghdr msg = {.msg_iov = &iov, .msg_iovlen = 1};
     if (n) {
         msg.msg_control = &control;
-        msg.msg_controllen = CMSG_SPACE(n * sizeof(int));
+        msg.msg_controllen = (socklen_t)CMSG_SPACE(n * sizeof(int));
         struct cmsghdr *header = CMSG_FIRSTHDR(&msg);
         header->cmsg_level = SOL_SOCKET;
         header->cmsg_type = SCM_RIGHTS;
-        header->cmsg_len = CMSG_LEN(n * sizeof(int));
+        header->cmsg_len = (socklen_t)CMSG_LEN(n * sizeof(int));
         memcpy(CMSG_DATA(header), fds, n * sizeof(int));
     }
 

@@ -219,8 +219,8 @@ static void draw_overlaps(struct canvas *canvas) {
 static void draw_points(struct canvas *canvas) {
     static const char *const drawings[POINT_KINDS] = {
         [POINT_ACCEPTED] = "<circle class=\"dot\" r=\"5\"/>",
-        [POINT_STALE] = "<circle class=\"bad\" r=\"7\"/>"
-                        "<text class=\"in\" y=\"4\" text-anchor=\"middle\">!</text>",
+        [POINT_STALE] = ("<circle class=\"bad\" r=\"7\"/>"
+                         "<text class=\"in\" y=\"4\" text-anchor=\"middle\">!</text>"),
         [POINT_REFUSED] =
             "<circle class=\"ring\" r=\"7\"/><path class=\"badline\" d=\"M-4.5 4.5 4.5-4.5\"/>",
         [POINT_KILLED] = "<path class=\"stroke\" d=\"M-6-6 6 6M-6 6 6-6\"/>",

@@ -1,5 +1,6 @@
 #include "base/error.h"
 #include "base/abi_struct.h"
+#include "os/compat.h"
 #include <errno.h>
 #include <stdarg.h>
 #include <stdbool.h>
@@ -16,7 +17,7 @@ static void format_error(pawl_error *ret, int code, const char *node, const char
     int n = vsnprintf(error.message, sizeof error.message, format, arguments);
     if (saved_errno && n >= 0 && (size_t)n < sizeof error.message)
         snprintf(error.message + n, sizeof error.message - (size_t)n, ": %s",
-                 strerror_r(saved_errno, buffer, sizeof buffer));
+                 compat_strerror(saved_errno, buffer, sizeof buffer));
     abi_struct_write(ret, &error);
 }
 

@@ -11,6 +11,8 @@ test('package', bats, args: ['--tap', files('package.bats')], suite: 'cli', prot
 test('run', bats, args: ['--tap', files('run.bats')], suite: 'cli', protocol: 'tap', timeout: 900,
     env: package_env,
     priority: 3) # Starts early, because it builds the whole project.
+test('toolchains', bats, args: ['--tap', files('toolchains.bats')], suite: 'cli', protocol: 'tap',
+    timeout: 900, env: package_env, priority: 3)
 
 package_env.prepend('PATH', meson.project_build_root() / 'cli')
 if with_redis and with_sqlite

@@ -2,6 +2,7 @@
  * an unresponsive mount can hang a process so that even SIGKILL does not end it. */
 #include "backends/file/directory.h"
 #include "backends/file/token.h"
+#include "os/compat.h"
 #include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -216,7 +217,7 @@ int directory_errno(const struct file_directory *dir, const char *file, const ch
     else
         snprintf(path, sizeof path, "%s%s%s", dir->path, file ? "/" : "", file ? file : "");
     return error_set(error, code, path, "cannot %s %s: %s%s", action, path,
-                     strerror_r(errno, reason, sizeof reason), advice);
+                     compat_strerror(errno, reason, sizeof reason), advice);
 }
 
 static int create_with_parents(const char *path, pawl_error *error) {

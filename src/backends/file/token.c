@@ -4,6 +4,7 @@
 #include "backends/file/digits.h"
 #include "base/token.h"
 #include "os/clock.h"
+#include "os/compat.h"
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>

@@ -73,7 +73,11 @@ static void *thread_main(void *data) {
 
 static bool cancellable;
 static void load_unwinder(void) {
+#ifdef __GLIBC__
     cancellable = dlopen("libgcc_s.so.1", RTLD_NOW | RTLD_LOCAL | RTLD_NODELETE) != NULL;
+#else
+    cancellable = true; /* musl needs no unwinder */
+#endif
 }
 
 /* glibc aborts if pthread_cancel cannot load the unwinder, for example after a chroot. Load it

@@ -92,8 +92,9 @@ static const char *const statement_sql[N_STATEMENTS] = {
     [ADD_RESET] = "INSERT INTO pawl_guard_reset VALUES (?1, ?2, ?3, ?4, ?5, ?6)",
     [SET_RULE] = "INSERT INTO pawl_guard_set VALUES (1, ?1)",
     [SELECT_DATA] = "SELECT " MARK_COLUMNS ", data FROM pawl_guard WHERE resource = ?1",
-    [SELECT_RESETS] = "SELECT at_us, from_token, to_token, writer, why FROM pawl_guard_reset WHERE "
-                      "resource = ?1 ORDER BY rowid"};
+    [SELECT_RESETS] =
+        ("SELECT at_us, from_token, to_token, writer, why FROM pawl_guard_reset WHERE "
+         "resource = ?1 ORDER BY rowid")};
 
 struct guard_store {
     char *path;
