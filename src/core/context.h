@@ -45,7 +45,8 @@ struct pawl_client {
     LIST_OF(query) queries;
     size_t n_queries;
     size_t n_revocations;
-    pawl_lock *event_lock; /* the lock of the last event that the application has read */
+    char renewal_error[512]; /* stored once, because one failure can affect all locks */
+    pawl_lock *event_lock;   /* the lock of the last event that the application has read */
 
     struct {
         pthread_t thread;

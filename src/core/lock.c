@@ -3,6 +3,7 @@
 #include "os/poller.h"
 #include "os/random.h"
 #include <assert.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -325,7 +326,8 @@ void lock_report_waiting(pawl_lock *lock) {
 void lock_report_degraded(pawl_lock *lock, const char *cause, int64_t lag_ns) {
     if (lock->state != LOCK_HELD) return;
     stats_count_renewal(&lock_handle(lock)->stats, false, lag_ns);
-    lock_set_text(lock, TEXT_DEGRADED, cause);
+    lock_set_text(lock, TEXT_DEGRADED, "");
+    snprintf(lock->client->renewal_error, sizeof lock->client->renewal_error, "%s", cause);
     lock_emit(lock, PAWL_EVENT_DEGRADED);
 }
 

@@ -68,6 +68,7 @@ void report_event(pawl_lock *lock, int type, pawl_event *ret) {
     case PAWL_EVENT_DEGRADED:
         ret->code = PAWL_EUNREACHABLE;
         message = lock_text(lock, TEXT_DEGRADED);
+        if (!*message) message = lock->client->renewal_error;
         break;
     case PAWL_EVENT_WARNING:
         message = lock_text(lock, TEXT_WARNING);

@@ -4,7 +4,7 @@
 /* Calls in flight per connection. Acquires get less, because time in the pipeline shortens their
  * leases, and because releases must always find room. */
 #define WINDOW 2048
-#define ACQUIRE_WINDOW 512
+#define ACQUIRE_WINDOW 256
 #define MAX_PARALLEL_CONNECTS 8
 
 static const int lane_limits[N_LANES] = {

@@ -6,7 +6,7 @@
 #include "os/clock.h"
 
 /* pawl.h promises 5 s in total, and about 1 s if the service does not reply. */
-#define RELEASE_LIMIT_MS 4300
+#define RELEASE_LIMIT_MS 4000
 #define SILENCE_LIMIT_MS 1000
 #define REVOKE_LIMIT_MS 400
 
