@@ -47,7 +47,7 @@ static void feed_notifier(const uint8_t *data, size_t size) {
     }
 
     MUST(notifier->n_retries <= notifier->capacity);
-    free_notifier(notifier, true);
+    free_notifier(notifier, CLOSE_NORMAL);
 }
 
 static void run_operation(struct backend_conn **conn, uint8_t operation, const char *name) {

@@ -1,5 +1,5 @@
 /* Lists locks and manages the token counter, for `pawl who`, `pawl ls` and `pawl token`. */
-#include "backends/redis/request.h"
+#include "backends/redis/conn.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
 #include <stdio.h>
@@ -75,7 +75,7 @@ static void submit_read(struct listing *listing, struct lock_state *state, const
 
 static void request_lock_state(struct listing *listing, struct lock_state *state) {
     struct resp_keys keys;
-    resp_lock_keys(&listing->conn->backend->config, state->name, strlen(state->name), &keys);
+    resp_lock_keys(listing->conn->config, state->name, strlen(state->name), &keys);
     keys.lock[keys.lock_length] = '\0';
     keys.queue[keys.queue_length] = '\0';
 
@@ -114,7 +114,7 @@ static void format_scan_pattern(const char *prefix, char ret[SCAN_PATTERN_SIZE])
 
 static bool decode_lock_name(const struct backend_conn *conn, const redisReply *key,
                              char ret[NAME_MAX_BYTES + 1]) {
-    return key->str && resp_lock_name(&conn->backend->config, key->str, (size_t)key->len, ret);
+    return key->str && resp_lock_name(conn->config, key->str, (size_t)key->len, ret);
 }
 
 /* Lists the locks on one page of SCAN results in a single round trip. */
@@ -145,8 +145,10 @@ static enum op_result list_page(struct listing *listing, const redisReply *keys,
     return result;
 }
 
-static enum op_result list_all(struct listing *listing, pawl_error *error) {
+static enum op_result list_node(struct listing *listing, struct redis_node *node,
+                                pawl_error *error) {
     const struct redis_command command = {
+        .node = node,
         .deadline = listing->deadline,
         .action = listing->action,
         .name = "",
@@ -154,7 +156,7 @@ static enum op_result list_all(struct listing *listing, pawl_error *error) {
     };
     char cursor[UINT64_DIGITS + 1] = "0";
     char pattern[SCAN_PATTERN_SIZE];
-    format_scan_pattern(listing->conn->backend->config.prefix, pattern);
+    format_scan_pattern(listing->conn->config->prefix, pattern);
 
     do {
         AUTO_REPLY reply = NULL;
@@ -172,12 +174,45 @@ static enum op_result list_all(struct listing *listing, pawl_error *error) {
     return OP_OK;
 }
 
+/* If the slot of all locks is migrating, a read of a missing key is redirected to its target. */
+static enum op_result include_migration_target(struct listing *listing, pawl_error *error) {
+    const struct redis_command command = {
+        .n_keys = 1,
+        .deadline = listing->deadline,
+        .action = listing->action,
+        .name = "",
+        .error = error,
+    };
+    const char *const argv[] = {"PTTL", listing->conn->config->prefix, NULL};
+    AUTO_REPLY reply = NULL;
+    enum op_result result = redis_run_argv(listing->conn, command, argv, &reply);
+    if (result == OP_OK) listing->conn->last_node->serves_locks = true;
+    return result;
+}
+
+/* Uses a new connection, because SCAN is not redirected and therefore needs a current view. */
+static enum op_result list_cluster(struct listing *listing, pawl_error *error) {
+    enum op_result result =
+        redis_connect(listing->conn->backend, listing->deadline, &listing->conn, error);
+    if (result != OP_OK) return result;
+    if (!listing->conn->spread) result = include_migration_target(listing, error);
+
+    struct redis_node **nodes;
+    int n_nodes = redis_conn_nodes(listing->conn, &nodes);
+    for (int i = 0; i < n_nodes && result == OP_OK && !listing->stopped; i++)
+        if (nodes[i]->serves_locks) result = list_node(listing, nodes[i], error);
+
+    redis_disconnect(listing->conn, CLOSE_NORMAL);
+    return result;
+}
+
 enum op_result redis_list(struct backend_conn *conn, const char *name, lock_record_fn *callback,
                           void *data, struct deadline deadline, pawl_error *error) {
     struct listing listing = {
         .conn = conn, .deadline = deadline, .callback = callback, .data = data};
     listing.action = name ? "inspect" : "list locks";
-    if (!name) return list_all(&listing, error);
+    if (!name && conn->cluster) return list_cluster(&listing, error);
+    if (!name) return list_node(&listing, conn->node, error);
 
     struct lock_state state;
     snprintf(state.name, sizeof state.name, "%s", name);

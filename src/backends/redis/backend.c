@@ -1,5 +1,5 @@
 /* The operation table of the Redis backend, and the lifetime of a client. */
-#include "backends/redis/request.h"
+#include "backends/redis/conn.h"
 #include "os/random.h"
 #include <stdlib.h>
 #include <unistd.h>
@@ -13,7 +13,7 @@ static enum op_result redis_open(const struct url *url, struct backend_caps *cap
         return OP_FAILED;
     }
 
-    atomic_init(&backend->server_changed_fd, -1);
+    atomic_init(&backend->topology.changed_fd, -1);
     enum op_result result = resp_config_parse(url, &backend->config, error);
     if (result != OP_OK) {
         resp_config_free(&backend->config);
@@ -21,6 +21,15 @@ static enum op_result redis_open(const struct url *url, struct backend_caps *cap
         return result;
     }
 
+    /* By default all locks of a cluster share one slot, and therefore one token counter. */
+    static char cluster_prefix[] = "{pawl}:";
+    backend->cluster_config = backend->config;
+    if (!backend->config.has_prefix) {
+        backend->cluster_config.prefix = cluster_prefix;
+        backend->cluster_config.prefix_length = sizeof cluster_prefix - 1;
+    }
+
+    pthread_mutex_init(&backend->topology.mutex, NULL);
     *ret = backend;
     return OP_OK;
 }
@@ -34,23 +43,16 @@ static void redis_start(struct backend *backend, const struct client_info *clien
 
 static void redis_close(struct backend *backend, bool forked) {
     redis_notify_close(backend, forked);
-    if (backend->server_changed_fd >= 0) close(backend->server_changed_fd);
+    if (backend->topology.changed_fd >= 0) close(backend->topology.changed_fd);
     resp_config_free(&backend->config);
     free(backend);
-}
-
-static enum op_result connect_and_record(struct backend *backend, struct deadline deadline,
-                                         struct backend_conn **ret, pawl_error *error) {
-    enum op_result result = redis_connect(backend, deadline, ret, error);
-    if (result == OP_OK) redis_notify_set_server(backend, (*ret)->node->link.handshake.run_id);
-    return result;
 }
 
 const struct conn_ops redis_conn_ops = {
     .open = redis_open,
     .start = redis_start,
     .close = redis_close,
-    .connect = connect_and_record,
+    .connect = redis_connect,
     .disconnect = redis_disconnect,
     .flush = redis_flush,
     .wait_set = redis_wait_set,

@@ -1,63 +1,11 @@
 #include "backends/redis/conn.h"
-#include "backends/redis/race.h"
+#include "backends/redis/cluster.h"
+#include "backends/redis/sentinel.h"
 #include "os/clock.h"
-#include <assert.h>
-#include <stdio.h>
 #include <stdlib.h>
-#include <string.h>
 
 /* Positions in the wait set. */
 enum { PRIMARY_FD, SENTINEL_FD };
-
-static enum op_result connect_first_primary(const struct resp_config *config,
-                                            const struct url_host *hosts, size_t n_hosts,
-                                            struct deadline deadline, struct resp_link *ret,
-                                            pawl_error *error) {
-    const struct redis_race race = {
-        .config = config,
-        .hosts = hosts,
-        .n_hosts = n_hosts,
-        .role = RESP_PRIMARY,
-        .n_wanted = 1,
-    };
-    struct resp_link *links = redis_race_run(&race, deadline, error);
-    if (!links) return OP_FAILED;
-
-    for (size_t i = 0; i < n_hosts; i++)
-        if (links[i].state == LINK_READY) *ret = links[i];
-    free(links);
-    return OP_OK;
-}
-
-/* The sentinels may be out of date, so the handshake confirms that the server is a primary. */
-static enum op_result connect_via_sentinel(const struct resp_config *config,
-                                           struct deadline deadline, struct resp_link *ret,
-                                           struct sentinel_watch *watch, pawl_error *error) {
-    if (redis_sentinel_find_primary(config, deadline, watch, error) != OP_OK) return OP_FAILED;
-
-    char address[RESP_HOST_SIZE];
-    struct url_host primary = {.host = address, .port = watch->primary_port};
-    strcpy(address, watch->primary_host);
-    resp_config_map_address(config, address, &primary.port);
-
-    pawl_error cause = PAWL_ERROR_INIT;
-    if (connect_first_primary(config, &primary, 1, deadline, ret, &cause) == OP_OK) return OP_OK;
-
-    error_set(error, cause.code, cause.node, "sentinel %s reports that '%s' is at %s:%d: %.330s",
-              watch->link.name, config->master, watch->primary_host, watch->primary_port,
-              cause.message);
-    resp_link_close(&watch->link, CLOSE_NORMAL);
-    return OP_FAILED;
-}
-
-enum op_result redis_connect_primary(struct backend *backend, struct deadline deadline,
-                                     struct resp_link *ret, struct sentinel_watch *watch,
-                                     pawl_error *error) {
-    const struct resp_config *config = &backend->config;
-    if (config->master) return connect_via_sentinel(config, deadline, ret, watch, error);
-    if (config->socket_path) return connect_first_primary(config, NULL, 1, deadline, ret, error);
-    return connect_first_primary(config, config->hosts, config->n_hosts, deadline, ret, error);
-}
 
 static void free_conn(struct backend_conn *conn) {
     free(conn->node);
@@ -70,6 +18,8 @@ struct backend_conn *redis_conn_new(struct backend *backend) {
     if (!conn) return NULL;
 
     conn->backend = backend;
+    conn->config = &backend->config;
+    conn->timer_ns = INT64_MAX;
     conn->node = calloc(1, sizeof *conn->node);
     if (backend->config.master) conn->watch = calloc(1, sizeof *conn->watch);
     if (conn->node && (conn->watch || !backend->config.master)) return conn;
@@ -78,51 +28,41 @@ struct backend_conn *redis_conn_new(struct backend *backend) {
     return NULL;
 }
 
-enum op_result redis_connect(struct backend *backend, struct deadline deadline,
-                             struct backend_conn **ret, pawl_error *error) {
-    struct backend_conn *conn = redis_conn_new(backend);
-    if (!conn) {
-        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-        return OP_FAILED;
-    }
+/* Fails the remaining requests, with `cause` unless that is NULL. */
+static void close_links(struct backend_conn *conn, enum close_mode mode, const pawl_error *cause) {
+    struct redis_node **nodes;
+    int n_nodes = redis_conn_nodes(conn, &nodes);
 
-    if (redis_connect_primary(backend, deadline, &conn->node->link, conn->watch, error) != OP_OK) {
-        free_conn(conn);
-        return OP_FAILED;
+    conn->status = CONN_BROKEN;
+    for (int i = 0; i < n_nodes; i++) {
+        if (cause && nodes[i]->link.state != LINK_CLOSED) nodes[i]->link.error = *cause;
+        resp_link_close(&nodes[i]->link, mode);
     }
+    if (mode != CLOSE_FORKED) redis_fail_postponed(conn);
+}
 
-    const char *run_id = conn->node->link.handshake.run_id;
-    conn->counter_key_length =
-        (size_t)snprintf(conn->counter_key, sizeof conn->counter_key, "%s%s:%s",
-                         backend->config.prefix, IDENTITY_TAG, run_id);
-    *ret = conn;
-    return OP_OK;
+static void abort_conn(struct backend_conn *conn, const pawl_error *cause) {
+    redis_conn_degrade(conn, CONN_BROKEN, cause);
+    close_links(conn, CLOSE_ABORT, cause);
 }
 
 void redis_disconnect(struct backend_conn *conn, enum close_mode mode) {
-    resp_link_close(&conn->node->link, mode);
+    close_links(conn, mode, NULL);
     if (conn->watch) resp_link_close(&conn->watch->link, mode);
-    assert(mode == CLOSE_FORKED || list_is_empty(&conn->requests));
+    if (conn->cluster) redis_cluster_free(conn->cluster);
     free_conn(conn);
 }
 
-void redis_conn_degrade(struct backend_conn *conn, enum conn_status status,
-                        const pawl_error *cause) {
-    if (conn->status == CONN_BROKEN || conn->status == status) return;
-
-    conn->status = status;
-    conn->error = *cause;
-}
-
-void redis_conn_abort(struct backend_conn *conn, const pawl_error *cause) {
-    redis_conn_degrade(conn, CONN_BROKEN, cause);
-    conn->node->link.error = *cause;
-    resp_link_close(&conn->node->link, CLOSE_ABORT);
+int redis_conn_nodes(struct backend_conn *conn, struct redis_node ***ret) {
+    *ret = conn->cluster ? conn->cluster->nodes : &conn->node;
+    return conn->cluster ? conn->cluster->n_nodes : 1;
 }
 
 enum conn_status redis_flush(struct backend_conn *conn, pawl_error *error) {
     if (conn->watch) resp_link_flush(&conn->watch->link);
-    if (!resp_link_flush(&conn->node->link))
+    if (conn->cluster)
+        redis_cluster_flush(conn->cluster);
+    else if (!resp_link_flush(&conn->node->link))
         redis_conn_degrade(conn, CONN_BROKEN, &conn->node->link.error);
 
     if (conn->status != CONN_OK) error_copy(error, &conn->error);
@@ -134,6 +74,12 @@ static bool awaits_sentinel(const struct backend_conn *conn) {
 }
 
 void redis_wait_set(struct backend_conn *conn, struct wait_set *set) {
+    if (conn->cluster) {
+        if (!list_is_empty(&conn->requests)) set->wake_at_ns = conn->timer_ns;
+        redis_cluster_wait_set(conn->cluster, set);
+        return;
+    }
+
     set->fds[PRIMARY_FD] = resp_link_pollfd(&conn->node->link);
     set->n_fds = PRIMARY_FD + 1;
     if (!conn->watch) return;
@@ -150,18 +96,25 @@ static void process_sentinel(struct backend_conn *conn, bool ready) {
     struct sentinel_watch *watch = conn->watch;
     if (ready) resp_link_process(&watch->link);
     if (clock_now_ns() >= watch->hold_until_ns) watch->hold_until_ns = 0;
-    if (watch->failover.code) redis_conn_abort(conn, &watch->failover);
+    if (watch->failover.code) abort_conn(conn, &watch->failover);
 }
 
 enum conn_status redis_process(struct backend_conn *conn, const struct wait_set *ready,
                                pawl_error *error) {
+    if (conn->cluster) {
+        redis_cluster_process(conn->cluster, ready);
+        redis_run_timers(conn);
+        return redis_flush(conn, error);
+    }
+
     if (conn->watch) process_sentinel(conn, !ready || ready->fds[SENTINEL_FD].revents);
     if (!awaits_sentinel(conn) && (!ready || ready->fds[PRIMARY_FD].revents))
         resp_link_process(&conn->node->link);
     return redis_flush(conn, error);
 }
 
-int redis_conn_step(struct backend_conn *conn, struct deadline deadline) {
+/* Returns PAWL_OK, PAWL_ETIMEOUT or PAWL_ECANCELLED. */
+static int poll_once(struct backend_conn *conn, struct deadline deadline) {
     struct wait_set set = WAIT_SET_INIT;
     redis_wait_set(conn, &set);
 
@@ -181,5 +134,45 @@ void redis_conn_confirm_primary(struct backend_conn *conn, struct deadline deadl
     int code = PAWL_OK;
     redis_sentinel_poll(conn->watch);
     while (awaits_sentinel(conn) && code == PAWL_OK)
-        code = redis_conn_step(conn, deadline);
+        code = poll_once(conn, deadline);
+}
+
+static bool has_awaited_request(const struct backend_conn *conn) {
+    list_for_each (request, &conn->requests, link)
+        if (request->handler) return true;
+    return false;
+}
+
+void redis_wait(struct backend_conn *conn, struct deadline deadline) {
+    int code = PAWL_OK;
+    redis_flush(conn, NULL);
+    while (has_awaited_request(conn) && code == PAWL_OK)
+        code = poll_once(conn, deadline);
+    if (!has_awaited_request(conn)) return;
+
+    const struct redis_request *oldest = list_first(&conn->requests);
+    pawl_error cause = PAWL_ERROR_INIT;
+    if (code == PAWL_ECANCELLED)
+        error_set(&cause, code, NULL, "cancelled");
+    else
+        resp_link_explain_timeout(&oldest->node->link, clock_now_ns() - oldest->submitted_ns,
+                                  &cause);
+    abort_conn(conn, &cause);
+}
+
+enum op_result redis_run(struct backend_conn *conn, const struct redis_command *command,
+                         redisReply **ret) {
+    struct redis_result result = {.status = OP_INDETERMINATE};
+    redis_submit(conn, command, redis_store_result, &result);
+    redis_wait(conn, command->deadline);
+    *ret = result.reply;
+    return result.status;
+}
+
+enum op_result redis_run_argv(struct backend_conn *conn, struct redis_command command,
+                              const char *const argv[], redisReply **ret) {
+    struct resp_args args;
+    resp_args_from_argv(&args, argv);
+    command.args = &args;
+    return redis_run(conn, &command, ret);
 }

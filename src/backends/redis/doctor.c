@@ -1,6 +1,6 @@
 /* Checks whether a Redis server is configured safely for locks. Most checks use INFO, which every
  * lock user may run. Checks that need CONFIG GET are skipped if it is denied. */
-#include "backends/redis/request.h"
+#include "backends/redis/conn.h"
 #include "net/resolve.h"
 #include "net/resp/acl.h"
 #include "net/resp/errors.h"
@@ -56,7 +56,7 @@ static void check_version(const struct doctor *doctor) {
 static void check_replicas(const struct doctor *doctor) {
     char observed[VALUE_SIZE];
     long long n = info_number(doctor, "connected_slaves");
-    bool monitored = doctor->conn->backend->config.master != NULL;
+    bool monitored = doctor->conn->config->master != NULL;
     snprintf(observed, sizeof observed, "%lld replicas%s", n,
              monitored ? ", monitored by sentinels" : "");
     report(doctor, "R02", n && !monitored ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK, "replicas", observed,
@@ -221,15 +221,14 @@ static enum op_result check_notifications(const struct doctor *doctor, struct de
                                           pawl_error *error) {
     char channel[RESP_PREFIX_MAX + 32], reply[VALUE_SIZE];
     bool allowed;
-    snprintf(channel, sizeof channel, "%s%%w:0000000000000000",
-             doctor->conn->backend->config.prefix);
+    snprintf(channel, sizeof channel, "%s%%w:0000000000000000", doctor->conn->config->prefix);
     enum op_result result = run_command(doctor, (const char *const[]){"PUBLISH", channel, "", NULL},
                                         deadline, reply, &allowed, error);
     if (result != OP_OK) return result;
 
     char fix[RESP_PREFIX_MAX + 64];
     snprintf(fix, sizeof fix, "ACL SETUSER ... +publish +subscribe &%s*",
-             doctor->conn->backend->config.prefix);
+             doctor->conn->config->prefix);
     report(doctor, "R11", allowed ? PAWL_CHECK_OK : PAWL_CHECK_WARNING, "notifications",
            allowed ? "PUBLISH is allowed" : reply,
            "waiters are not notified of a release, so they can take several seconds to notice it",
@@ -243,7 +242,7 @@ static void check_channel_permissions(const struct doctor *doctor, struct deadli
     struct backend_conn *conn;
     if (redis_connect(doctor->conn->backend, deadline, &conn, NULL) != OP_OK) return;
 
-    resp_acl_check_channel(&conn->backend->config, &conn->node->link.resp, deadline, missing);
+    resp_acl_check_channel(conn->config, &conn->node->link.resp, deadline, missing);
     redis_disconnect(conn, CLOSE_NORMAL);
 }
 
@@ -252,7 +251,7 @@ static enum op_result check_permissions(const struct doctor *doctor, struct dead
                                         pawl_error *error) {
     struct resp_acl_report missing = {.affects_locking = false};
     char fix[440];
-    enum op_result result = resp_acl_check(&doctor->conn->backend->config, RESP_ACL_REDIS,
+    enum op_result result = resp_acl_check(doctor->conn->config, RESP_ACL_REDIS,
                                            &doctor->node->link.resp, deadline, &missing, error);
     if (result != OP_OK) return result;
 
@@ -265,7 +264,7 @@ static enum op_result check_permissions(const struct doctor *doctor, struct dead
 }
 
 static void check_security(const struct doctor *doctor) {
-    const struct resp_config *config = &doctor->conn->backend->config;
+    const struct resp_config *config = doctor->conn->config;
     bool remote = false;
 
     for (size_t i = 0; i < config->n_hosts; i++)
@@ -310,7 +309,7 @@ static bool survey_sentinel(const struct doctor *doctor, const struct url_host *
                             struct deadline deadline, struct sentinel_survey *survey) {
     AUTO_REPLY id = NULL;
     struct resp_link link = {.state = LINK_CLOSED};
-    resp_link_open(&link, &doctor->conn->backend->config, host, RESP_SENTINEL);
+    resp_link_open(&link, doctor->conn->config, host, RESP_SENTINEL);
     resp_link_send_argv(&link, (const char *const[]){"SENTINEL", "MYID", NULL}, resp_store_reply,
                         &id);
     if (!resp_link_wait(&link, deadline)) return false;
@@ -333,7 +332,7 @@ static struct deadline split_deadline(struct deadline deadline, size_t n) {
 
 static void survey_sentinels(const struct doctor *doctor, struct deadline deadline,
                              struct sentinel_survey *survey) {
-    const struct resp_config *config = &doctor->conn->backend->config;
+    const struct resp_config *config = doctor->conn->config;
 
     for (size_t i = 0; i < config->n_hosts; i++) {
         struct deadline share = split_deadline(deadline, 2 * (config->n_hosts - i));
@@ -349,8 +348,8 @@ static void survey_sentinels(const struct doctor *doctor, struct deadline deadli
 static void check_sentinels(const struct doctor *doctor, struct deadline deadline) {
     char observed[400], duplicates[64] = "";
     struct sentinel_survey survey = {.n_ids = 0};
-    size_t n = doctor->conn->backend->config.n_hosts;
-    if (!doctor->conn->backend->config.master) return;
+    size_t n = doctor->conn->config->n_hosts;
+    if (!doctor->conn->config->master) return;
 
     survey_sentinels(doctor, deadline, &survey);
     bool too_few = n - survey.n_duplicates < MIN_SENTINELS;

@@ -4,7 +4,7 @@
  *   PREFIX "%g"             the default rule
  *
  * Records are only as durable as the server. A failover may lose the latest writes. */
-#include "backends/redis/request.h"
+#include "backends/redis/conn.h"
 #include "guard/store.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
@@ -107,7 +107,7 @@ struct record_keys {
 
 static void format_keys(const struct guard_store *store, const char *resource,
                         struct record_keys *ret) {
-    const struct resp_config *config = &store->backend->config;
+    const struct resp_config *config = store->conn->config;
     struct resp_keys keys;
     resp_lock_keys(config, resource, strlen(resource), &keys);
     snprintf(ret->record, sizeof ret->record, "%s%%g:%.*s", config->prefix,

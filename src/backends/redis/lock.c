@@ -1,9 +1,8 @@
 /* Lock operations. Each one formats the arguments of a script in lua/ and interprets its reply. */
-#include "backends/redis/request.h"
+#include "backends/redis/conn.h"
 #include "base/holder_info.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
-#include <assert.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -13,10 +12,8 @@
 #define POLL_MS 75     /* The retry interval of a waiter that cannot expect a notification. */
 #define STAGGER_MS 100 /* Each waiter retries this much later than the one before it. */
 #define MAX_STAGGERED_WAITERS 1000
+#define RELEASE_RETRY_MS 250
 #define MAX_WALL_MS INT64_C(9999999999999)
-
-_Static_assert(SCRIPT_HEADER_ARGS + 3 * MAX_BATCH <= RESP_MAX_ARGS,
-               "a renewal needs a key, a grant and a TTL for each lock");
 
 /* The arguments of one script call, and the buffers that they point into. */
 struct lock_call {
@@ -27,13 +24,6 @@ struct lock_call {
     char grant[RESP_GRANT_LEN + 1];
     char ttl[UINT64_DIGITS];
     char time[RESP_TIME_LEN];
-};
-
-/* The buffers for one lock in a renewal batch. */
-struct renewal {
-    struct resp_keys keys;
-    char grant[RESP_GRANT_LEN + 1];
-    char ttl[1 + UINT64_DIGITS];
 };
 
 static void format_owner(const struct backend *backend, const struct lock_request *request,
@@ -47,8 +37,8 @@ static void format_owner(const struct backend *backend, const struct lock_reques
     *out = '\0';
 }
 
-static void format_grant(const struct backend *backend, const struct lock_grant *grant,
-                         char ret[RESP_GRANT_LEN + 1]) {
+void redis_format_grant(const struct backend *backend, const struct lock_grant *grant,
+                        char ret[RESP_GRANT_LEN + 1]) {
     resp_format_decimal(grant->token, RESP_TOKEN_LEN, ret);
     ret[RESP_TOKEN_LEN] = ':';
     format_owner(backend, grant->request, ret + RESP_VALUE_OWNER_OFFSET);
@@ -77,7 +67,7 @@ static void init_call(struct lock_call *call, struct backend_conn *conn,
         .name = request->name,
     };
 
-    resp_lock_keys(&conn->backend->config, request->name, request->name_len, &call->keys);
+    resp_lock_keys(conn->config, request->name, request->name_len, &call->keys);
     call->args.n = SCRIPT_HEADER_ARGS;
     resp_arg(&call->args, call->keys.lock, call->keys.lock_length);
     resp_arg(&call->args, call->keys.queue, call->keys.queue_length);
@@ -178,7 +168,7 @@ static void on_granted(const struct redis_result *result, struct call *call) {
 
     if (!state->trusted_until_ns) {
         result->node->trusted_until_ns = state->sent_ns + TRUST_NS;
-    } else if (now_ns >= state->trusted_until_ns) {
+    } else if (now_ns >= state->trusted_until_ns || result->node != state->node) {
         redis_acquire(result->conn, call);
         return;
     }
@@ -211,14 +201,17 @@ void redis_acquire(struct backend_conn *conn, struct call *call) {
              resp_format_decimal((uint64_t)request->ttl_ms, 1, script.ttl));
 
     struct acquire_state *state = call->state;
+    state->node = redis_route(conn, script.keys.lock, script.keys.lock_length);
     state->sent_ns = clock_now_ns();
-    bool trusted = !state->granted && can_skip_check(conn->node, state->sent_ns);
-    state->trusted_until_ns = trusted ? conn->node->trusted_until_ns : 0;
+    bool trusted = !state->granted && can_skip_check(state->node, state->sent_ns);
+    state->trusted_until_ns = trusted ? state->node->trusted_until_ns : 0;
     if (call->queue)
         resp_arg_string(&script.args, trusted ? MODE_JOIN_TRUST : MODE_JOIN);
     else if (trusted)
         resp_arg_string(&script.args, MODE_TRUST);
 
+    /* The lease counts from the submission, so the core must do any later retries. */
+    script.command.retry_ms = request->ttl_ms / 4;
     submit(conn, &script.command, on_acquire, call);
 }
 
@@ -276,71 +269,34 @@ void redis_cancel(struct backend_conn *conn, struct call *call) {
     submit(conn, &script.command, on_release, call);
 }
 
+/* Submits a script that takes only the lock key and the grant. */
+static void submit_on_lock_key(struct backend_conn *conn, const struct resp_script *source,
+                               const char *action, redis_handler_fn *handler, struct call *call) {
+    struct lock_call script;
+    init_call(&script, conn, source, action, call->grant->request);
+    script.command.n_keys = 1;
+    script.args.n = SCRIPT_HEADER_ARGS + 1;
+    redis_format_grant(conn->backend, call->grant, script.grant);
+    resp_arg(&script.args, script.grant, RESP_GRANT_LEN);
+    submit(conn, &script.command, handler, call);
+}
+
+/* A migrating slot refuses scripts with several keys, so the lock is freed without a handover. */
+static void on_first_release(struct redis_result *result, void *call) {
+    if (resp_reply_has_code(result->reply, "TRYAGAIN"))
+        submit_on_lock_key(result->conn, &script_delete, "release", on_release, call);
+    else
+        on_release(result, call);
+}
+
 void redis_release(struct backend_conn *conn, struct call *call) {
     struct lock_call script;
     init_call(&script, conn, &script_release, "release", call->grant->request);
-    format_grant(conn->backend, call->grant, script.grant);
+    redis_format_grant(conn->backend, call->grant, script.grant);
     resp_arg(&script.args, script.grant, RESP_GRANT_LEN);
     add_time_arg(&script);
-    submit(conn, &script.command, on_release, call);
-}
-
-static enum op_result parse_renew_reply(const struct redis_result *result, struct call *call) {
-    const redisReply *reply = result->reply;
-    if (result->status != OP_OK) return result->status;
-    if (reply->type != REDIS_REPLY_STRING || reply->len != (size_t)call->n_renewals)
-        return redis_protocol_error(result->conn, &call->error);
-
-    for (int i = 0; i < call->n_renewals; i++) {
-        struct lease_renewal *renewal = &call->renewals[i];
-        bool renewed = reply->str[i] == '1';
-        renewal->result = renewed ? OP_OK : OP_REJECTED;
-        renewal->remaining_ms = renewed ? renewal->lease->ttl_ms : 0;
-    }
-    return OP_OK;
-}
-
-static void on_renew(struct redis_result *result, void *call) {
-    call_complete(call, parse_renew_reply(result, call));
-}
-
-void redis_renew(struct backend_conn *conn, struct call *call) {
-    int n = call->n_renewals;
-    assert(n > 0 && n <= MAX_BATCH);
-    struct renewal *buffers = malloc((size_t)n * sizeof *buffers);
-    if (!buffers) {
-        error_set(&call->error, PAWL_EINTERNAL, NULL, "out of memory");
-        call_complete(call, OP_FAILED);
-        return;
-    }
-
-    struct resp_args args;
-    args.n = SCRIPT_HEADER_ARGS;
-    for (int i = 0; i < n; i++) {
-        const struct lock_request *request = call->renewals[i].lease->grant->request;
-        resp_lock_keys(&conn->backend->config, request->name, request->name_len, &buffers[i].keys);
-        resp_arg(&args, buffers[i].keys.lock, buffers[i].keys.lock_length);
-    }
-    for (int i = 0; i < n; i++) {
-        const struct backend_lease *lease = call->renewals[i].lease;
-        size_t ttl_length = 0;
-        if (lease->grant->request->fixed && !call->renewals[i].may_shorten)
-            buffers[i].ttl[ttl_length++] = '>';
-        ttl_length += resp_format_decimal((uint64_t)lease->ttl_ms, 1, buffers[i].ttl + ttl_length);
-        format_grant(conn->backend, lease->grant, buffers[i].grant);
-        resp_arg(&args, buffers[i].grant, RESP_GRANT_LEN);
-        resp_arg(&args, buffers[i].ttl, ttl_length);
-    }
-
-    struct redis_command command = {
-        .script = &script_renew,
-        .args = &args,
-        .n_keys = n,
-        .action = n == 1 ? "renew" : "renew several locks, including",
-        .name = call->renewals[0].lease->grant->request->name,
-    };
-    submit(conn, &command, on_renew, call);
-    free(buffers);
+    script.command.retry_ms = RELEASE_RETRY_MS;
+    submit(conn, &script.command, on_first_release, call);
 }
 
 static void on_verify(struct redis_result *result, void *data) {
@@ -355,11 +311,5 @@ static void on_verify(struct redis_result *result, void *data) {
 }
 
 void redis_verify(struct backend_conn *conn, struct call *call) {
-    struct lock_call script;
-    init_call(&script, conn, &script_verify, "verify", call->grant->request);
-    script.command.n_keys = 1; /* Keep only the lock's key. */
-    script.args.n = SCRIPT_HEADER_ARGS + 1;
-    format_grant(conn->backend, call->grant, script.grant);
-    resp_arg(&script.args, script.grant, RESP_GRANT_LEN);
-    submit(conn, &script.command, on_verify, call);
+    submit_on_lock_key(conn, &script_verify, "verify", on_verify, call);
 }

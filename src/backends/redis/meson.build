@@ -1,10 +1,11 @@
-# Locks on one Redis primary, reached directly or through Sentinel.
+# Locks on one Redis primary, reached directly or through Sentinel, or on a Redis Cluster.
 redis_scripts = custom_target(
   'redis-scripts',
   command: embed_lua,
   input: files(
     'lua/acquire.lua',
     'lua/break.lua',
+    'lua/delete.lua',
     'lua/guard.lua',
     'lua/release.lua',
     'lua/renew.lua',
@@ -25,14 +26,19 @@ redis_scripts = custom_target(
 redis_files = files(
   'admin.c',
   'backend.c',
+  'cluster.c',
   'conn.c',
+  'connect.c',
   'doctor.c',
   'guard.c',
   'lock.c',
   'notify.c',
   'race.c',
+  'renew.c',
   'request.c',
   'sentinel.c',
+  'slot.c',
+  'topology.c',
 )
 redis_sources = [redis_files, redis_scripts]
 redis_deps = [base_dep, resp_dep]

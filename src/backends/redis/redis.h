@@ -1,8 +1,9 @@
-/* Locks on one Redis primary. A lock is a key with a TTL, and each change to it is one Lua script.
- * Start reading at lua/acquire.lua and lua/release.lua, then lock.c and notify.c. */
+/* Locks on a Redis primary or cluster. A lock is a key with a TTL, and each change to it is one Lua
+ * script. Start reading at lua/acquire.lua and lua/release.lua, then lock.c and notify.c. */
 #ifndef PAWL_BACKENDS_REDIS_REDIS_H
 #define PAWL_BACKENDS_REDIS_REDIS_H
 #include "backends/redis/layout.h"
+#include "backends/redis/topology.h"
 #include "net/resp/config.h"
 #include "net/resp/conn.h"
 #include "net/resp/script.h"
@@ -22,33 +23,64 @@
 
 struct backend {
     struct resp_config config;
+    struct resp_config cluster_config; /* A shallow copy with the prefix for a cluster. */
     char client_id[RESP_CLIENT_ID_LEN + 1];
-    struct notifier *notifier;      /* NULL when closed. */
-    _Atomic uint64_t latest_server; /* A hash of the run ID seen by the newest connection. */
-    atomic_int server_changed_fd; /* An eventfd that wakes the notifier, or -1 before first use. */
-    atomic_bool server_changed;   /* Set while server_changed_fd is readable. */
+    struct notifier *notifier; /* NULL when closed. */
+    struct redis_topology topology;
     atomic_bool permission_warning_sent;
+};
+
+struct backend_conn {
+    struct backend *backend;
+    const struct resp_config *config; /* has the prefix that applies to this server */
+    struct redis_node *node;          /* the primary, or the first node of a cluster */
+    struct redis_cluster *cluster;    /* NULL outside a cluster */
+    bool spread;                      /* the locks are in different slots of a cluster */
+    struct sentinel_watch *watch;     /* NULL without sentinels */
+    LIST_OF(redis_request) requests;  /* in flight, oldest first */
+    int64_t timer_ns;                 /* when to call redis_run_timers(), or INT64_MAX */
+    enum conn_status status;
+    pawl_error error; /* why the status is not CONN_OK */
+    char counter_key[RESP_PREFIX_MAX + sizeof IDENTITY_TAG ":" + RESP_SERVER_ID_LEN];
+    size_t counter_key_length;
+
+    /* The latest result's origin, for error messages. */
+    struct redis_node *last_node;
+    const char *last_action;
+    const char *last_name;
 };
 
 /* The state of an acquire call. See "The identity check" in lock.c. */
 struct acquire_state {
+    const struct redis_node *node;
     int64_t sent_ns;
     int64_t trusted_until_ns; /* 0 if the request includes the check */
     bool granted;             /* an earlier request of this call was granted */
 };
 
+extern const struct resp_script script_delete;
 extern const struct resp_script script_verify;
+
+/* Formats TOKEN ':' OWNER, the start of a lock's value. */
+void redis_format_grant(const struct backend *backend, const struct lock_grant *grant,
+                        char ret[RESP_GRANT_LEN + 1]);
 
 /* The functions below implement struct backend_ops. See backend.h for their contracts. */
 
 /* backend.c */
 extern const struct conn_ops redis_conn_ops;
 
+/* connect.c */
+enum op_result redis_connect(struct backend *backend, struct deadline deadline,
+                             struct backend_conn **ret, pawl_error *error);
+
+/* renew.c */
+call_submit_fn redis_renew;
+
 /* lock.c */
 call_submit_fn redis_acquire;
 call_submit_fn redis_cancel;
 call_submit_fn redis_release;
-call_submit_fn redis_renew;
 call_submit_fn redis_verify;
 enum op_result redis_break(struct backend_conn *conn, const struct lock_request *request,
                            bool immediate, struct deadline deadline, struct break_result *ret,
@@ -71,7 +103,4 @@ int redis_notify_fd(struct backend *backend);
 enum op_result redis_notify_read(struct backend *backend, notify_wake_fn *wake, void *data,
                                  pawl_error *error);
 void redis_notify_close(struct backend *backend, bool forked);
-
-/* Records the server of a new connection. A notifier that is subscribed elsewhere closes itself. */
-void redis_notify_set_server(struct backend *backend, const char *run_id);
 #endif

@@ -1,8 +1,30 @@
 #include "backends/redis/request.h"
+#include "backends/redis/cluster.h"
+#include "backends/redis/sentinel.h"
+#include "base/backoff.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
+#include <assert.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+
+#define MAX_REDIRECTS 5 /* After that, the nodes disagree and need time to converge. */
+#define DEFAULT_RETRY_MS 10000
+#define INITIAL_BACKOFF_MS 5
+#define MAX_BACKOFF_MS 100
+#define TIMER_INTERVAL_NS (100 * NS_PER_MS)
+#define DEAD_LINK_NS (3 * NS_PER_S)
+
+void redis_conn_degrade(struct backend_conn *conn, enum conn_status status,
+                        const pawl_error *cause) {
+    if (conn->status == CONN_BROKEN || conn->status == status) return;
+
+    conn->status = status;
+    conn->error = *cause;
+}
+
+/* --- results --- */
 
 /* Makes errors that are reported through the returned connection name the command. */
 static struct resp_conn *set_error_context(struct redis_node *node,
@@ -33,8 +55,9 @@ static void finish(struct redis_request *request, enum op_result status, redisRe
     conn->last_node = request->node;
     conn->last_action = request->command.action;
     conn->last_name = request->command.name;
-    request->handler(&result, request->data);
+    if (request->handler) request->handler(&result, request->data);
     *reply = result.reply;
+    resp_free_reply(&request->refusal);
     free(request);
 }
 
@@ -53,35 +76,130 @@ static void fail_with_reply(struct redis_request *request, redisReply **reply) {
     error_copy(request->command.error, &cause);
 
     /* The server may have become a replica. A new connection looks for the primary again. */
-    if (status == OP_FAILED && cause.code == PAWL_EUNREACHABLE)
+    if (status == OP_FAILED && cause.code == PAWL_EUNREACHABLE && !request->conn->cluster)
         redis_conn_degrade(request->conn, CONN_DRAINING, &cause);
     finish(request, status, reply);
 }
 
+static void explain_delay(const struct redis_request *request, pawl_error *error) {
+    struct resp_link *link = &request->node->link;
+    if (request->refusal) {
+        resp_map_error(set_error_context(request->node, &request->command), request->refusal->str,
+                       error);
+        link->resp.action = NULL;
+        return;
+    }
+
+    pawl_error cause = link->error;
+    if (link->state != LINK_CLOSED || !cause.code)
+        resp_link_explain_timeout(link, clock_now_ns() - request->submitted_ns, &cause);
+    report_link_error(request, &cause, error);
+}
+
+void redis_fail_postponed(struct backend_conn *conn) {
+    while (!list_is_empty(&conn->requests)) {
+        struct redis_request *request = list_first(&conn->requests);
+        redisReply *no_reply = NULL;
+        assert(request->retry_at_ns);
+        explain_delay(request, request->command.error);
+        finish(request, OP_FAILED, &no_reply);
+    }
+}
+
+/* --- retries --- */
+
 static void send_request(struct redis_request *request);
+
+static bool can_reroute(const struct redis_request *request) {
+    return request->conn->cluster && request->conn->status != CONN_BROKEN && request->handler &&
+           !request->command.node;
+}
+
+/* Schedules another attempt. Returns false if there is no time for one. */
+static bool postpone(struct redis_request *request) {
+    const struct redis_command *command = &request->command;
+    int64_t retry_ms = command->retry_ms ? command->retry_ms : DEFAULT_RETRY_MS;
+    int64_t limit_ns =
+        min_i64(command->deadline.at_ns, request->submitted_ns + retry_ms * NS_PER_MS);
+
+    request->backoff_ms = backoff_next(request->backoff_ms, INITIAL_BACKOFF_MS, MAX_BACKOFF_MS);
+    int64_t at_ns = clock_after_ms(clock_now_ns(), backoff_jitter(request->backoff_ms));
+    if (at_ns >= limit_ns) return false;
+
+    request->retry_at_ns = at_ns;
+    request->conn->timer_ns = min_i64(request->conn->timer_ns, at_ns);
+    return true;
+}
+
+static void on_link_failure(struct redis_request *request, bool sent) {
+    if (can_reroute(request)) {
+        request->conn->cluster->stale = true;
+        if (!sent && request->node->link.error.code == PAWL_EUNREACHABLE && postpone(request))
+            return;
+    }
+    fail_with_link(request, sent);
+}
+
+static bool follow_redirect(struct redis_request *request, const char *error) {
+    struct redis_node *node = redis_cluster_redirect(request->conn->cluster, request->node, error);
+    if (!node || ++request->n_redirects > MAX_REDIRECTS) return false;
+
+    request->node = node;
+    request->asking = resp_error_has_code(error, "ASK");
+    request->send_source = false;
+    send_request(request);
+    return true;
+}
+
+/* Returns false if the error is final. Only a code at the start of the reply shows that a script
+ * has not begun to run. */
+static bool retry_in_cluster(struct redis_request *request, redisReply **reply) {
+    char code[16] = "";
+    sscanf((*reply)->str, "%15s", code);
+    bool redirected = strcmp(code, "MOVED") == 0 || strcmp(code, "ASK") == 0;
+    bool down = strcmp(code, "CLUSTERDOWN") == 0 || strcmp(code, "LOADING") == 0;
+    if (!redirected && !down && strcmp(code, "TRYAGAIN") != 0) return false;
+
+    if (down) request->conn->cluster->stale = true;
+    if (redirected && follow_redirect(request, (*reply)->str)) return true;
+    if (!postpone(request)) return false;
+
+    request->refusal = *reply;
+    *reply = NULL;
+    return true;
+}
 
 static void on_reply(struct resp_outcome *outcome, void *data) {
     struct redis_request *request = data;
+    if (request->conn->cluster) request->node->progress_ns = clock_now_ns();
 
     if (!outcome->reply) {
-        fail_with_link(request, outcome->sent);
-    } else if (outcome->reply->type != REDIS_REPLY_ERROR) {
+        on_link_failure(request, outcome->sent);
+    } else if (outcome->reply->type != REDIS_REPLY_ERROR || !request->handler) {
         finish(request, OP_OK, &outcome->reply);
     } else if (resp_reply_has_code(outcome->reply, "NOSCRIPT") && !request->send_source) {
         request->send_source = true;
         send_request(request);
-    } else {
+    } else if (!can_reroute(request) || !retry_in_cluster(request, &outcome->reply)) {
         fail_with_reply(request, &outcome->reply);
     }
 }
+
+/* --- sending --- */
 
 static int first_stored_arg(const struct redis_command *command) {
     return command->script ? SCRIPT_HEADER_ARGS : 0;
 }
 
+struct redis_node *redis_route(const struct backend_conn *conn, const char *key, size_t length) {
+    const struct redis_cluster *cluster = conn->cluster;
+    return cluster ? cluster->nodes[cluster->owner[redis_key_slot(key, length)]] : conn->node;
+}
+
+/* Selects a node if the request has none. */
 static void send_request(struct redis_request *request) {
+    struct backend_conn *conn = request->conn;
     const struct redis_command *command = &request->command;
-    struct resp_link *link = &request->node->link;
 
     struct resp_args args;
     args.n = first_stored_arg(command);
@@ -91,11 +209,19 @@ static void send_request(struct redis_request *request) {
         bytes += request->lengths[i];
     }
 
+    int key = command->script ? SCRIPT_HEADER_ARGS : 1;
+    if (!request->node) request->node = redis_route(conn, args.value[key], args.length[key]);
+    if (conn->cluster && conn->status != CONN_BROKEN)
+        redis_cluster_use_node(conn->cluster, request->node);
+
+    struct resp_link *link = &request->node->link;
+    if (request->asking)
+        resp_link_send_argv(link, (const char *const[]){"ASKING", NULL}, NULL, NULL);
     bool buffered = command->script
                         ? resp_link_send_script(link, command->script, request->send_source, &args,
                                                 command->n_keys, on_reply, request)
                         : resp_link_send(link, &args, on_reply, request);
-    if (!buffered) fail_with_link(request, false);
+    if (!buffered) on_link_failure(request, false);
 }
 
 static struct redis_request *copy_command(const struct redis_command *command) {
@@ -120,6 +246,7 @@ static struct redis_request *copy_command(const struct redis_command *command) {
 
 void redis_submit(struct backend_conn *conn, const struct redis_command *command,
                   redis_handler_fn *handler, void *data) {
+    assert(command->node || command->n_keys > 0);
     struct redis_request *request = copy_command(command);
     if (!request) {
         error_set(command->error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -128,10 +255,11 @@ void redis_submit(struct backend_conn *conn, const struct redis_command *command
     }
 
     request->conn = conn;
-    request->node = command->node ? command->node : conn->node;
+    request->node = command->node;
     request->handler = handler;
     request->data = data;
     request->submitted_ns = clock_now_ns();
+    if (list_is_empty(&conn->requests)) conn->timer_ns = request->submitted_ns + TIMER_INTERVAL_NS;
     list_append(&conn->requests, request, link);
 
     if (conn->watch) redis_sentinel_poll(conn->watch);
@@ -141,42 +269,6 @@ void redis_submit(struct backend_conn *conn, const struct redis_command *command
 void redis_store_result(struct redis_result *result, void *data) {
     *(struct redis_result *)data = *result;
     result->reply = NULL;
-}
-
-static void explain_delay(const struct redis_request *request, pawl_error *error) {
-    resp_link_explain_timeout(&request->node->link, clock_now_ns() - request->submitted_ns, error);
-}
-
-void redis_wait(struct backend_conn *conn, struct deadline deadline) {
-    int code = PAWL_OK;
-    redis_flush(conn, NULL);
-    while (!list_is_empty(&conn->requests) && code == PAWL_OK)
-        code = redis_conn_step(conn, deadline);
-    if (list_is_empty(&conn->requests)) return;
-
-    pawl_error cause = PAWL_ERROR_INIT;
-    if (code == PAWL_ECANCELLED)
-        error_set(&cause, code, NULL, "cancelled");
-    else
-        explain_delay(list_first(&conn->requests), &cause);
-    redis_conn_abort(conn, &cause);
-}
-
-enum op_result redis_run(struct backend_conn *conn, const struct redis_command *command,
-                         redisReply **ret) {
-    struct redis_result result = {.status = OP_INDETERMINATE};
-    redis_submit(conn, command, redis_store_result, &result);
-    redis_wait(conn, command->deadline);
-    *ret = result.reply;
-    return result.status;
-}
-
-enum op_result redis_run_argv(struct backend_conn *conn, struct redis_command command,
-                              const char *const argv[], redisReply **ret) {
-    struct resp_args args;
-    resp_args_from_argv(&args, argv);
-    command.args = &args;
-    return redis_run(conn, &command, ret);
 }
 
 enum op_result redis_protocol_error(struct backend_conn *conn, pawl_error *error) {
@@ -195,12 +287,65 @@ void redis_explain_timeout(struct backend_conn *conn, const struct call *call, p
     list_for_each (request, &conn->requests, link) {
         if (request->command.error != &call->error) continue;
 
-        pawl_error cause = PAWL_ERROR_INIT;
-        explain_delay(request, &cause);
-        report_link_error(request, &cause, error);
+        explain_delay(request, error);
         return;
     }
 
     const char *node = conn->node->link.name;
     error_set(error, PAWL_EUNREACHABLE, node, "%s: the server did not reply in time", node);
+}
+
+/* --- timers --- */
+
+static void retry(struct redis_request *request) {
+    resp_free_reply(&request->refusal);
+    request->refusal = NULL;
+    request->retry_at_ns = 0;
+    request->node = NULL;
+    request->asking = false;
+    request->send_source = false;
+    request->n_redirects = 0;
+    send_request(request);
+}
+
+/* The request stays on its link, but no longer refers to the caller. */
+static void give_up(struct redis_request *request) {
+    struct redis_result result = {request->conn, request->node, OP_INDETERMINATE, NULL};
+    explain_delay(request, request->command.error);
+    request->handler(&result, request->data);
+    request->handler = NULL;
+    request->command = (struct redis_command){.deadline = request->command.deadline};
+}
+
+/* The core cannot detect a dead link while other links of the connection make progress. */
+static bool is_link_dead(const struct redis_request *request, int64_t now_ns) {
+    const struct redis_node *node = request->node;
+    if (!node->owns_slots && !request->command.node) return true;
+    return now_ns >= request->command.deadline.at_ns && now_ns - node->progress_ns >= DEAD_LINK_NS;
+}
+
+void redis_run_timers(struct backend_conn *conn) {
+    int64_t now = clock_now_ns();
+    if (now < conn->timer_ns) return;
+    conn->timer_ns = now + TIMER_INTERVAL_NS;
+
+    struct redis_node *dead = NULL;
+    list_for_each_safe (request, &conn->requests, link) {
+        const int64_t *give_up_ns = request->command.give_up_ns;
+        if (request->retry_at_ns > now) {
+            conn->timer_ns = min_i64(conn->timer_ns, request->retry_at_ns);
+        } else if (request->retry_at_ns) {
+            retry(request);
+        } else if (give_up_ns && now >= *give_up_ns) {
+            give_up(request);
+        } else if (redis_cluster_is_silent(request->node, now)) {
+            conn->cluster->stale = true;
+            if (is_link_dead(request, now)) dead = request->node;
+        }
+    }
+
+    if (dead) {
+        resp_link_explain_timeout(&dead->link, now - dead->progress_ns, &dead->link.error);
+        resp_link_close(&dead->link, CLOSE_ABORT);
+    }
 }

@@ -1,9 +1,12 @@
-/* Sends a command to the node that serves it, and delivers its result. Requests are pipelined. A
- * request that the server did not run, as after NOSCRIPT, is sent again without involving the
- * caller. Blocking operations use the same requests and wait for them. */
+/* Sends a command to the node that serves it, and delivers its result. Requests are pipelined.
+ *
+ * A request is sent again only if it certainly has not run: at once after NOSCRIPT, MOVED or ASK,
+ * and with a delay while its slot is migrating or its cluster node is down. */
 #ifndef PAWL_BACKENDS_REDIS_REQUEST_H
 #define PAWL_BACKENDS_REDIS_REQUEST_H
-#include "backends/redis/conn.h"
+#include "backends/redis/redis.h"
+
+#define NO_RETRY (-1)
 
 /* The arguments are copied on submission. `name` and `error` must outlive the request. */
 struct redis_command {
@@ -14,6 +17,10 @@ struct redis_command {
     int n_keys;
     struct redis_node *node; /* overrides the selection */
     struct deadline deadline;
+
+    /* These optional limits apply only in a cluster. */
+    int64_t retry_ms;          /* how long to retry with delays, or NO_RETRY */
+    const int64_t *give_up_ns; /* when to report OP_INDETERMINATE and ignore the reply */
 
     /* An error message starts with "NODE: cannot ACTION 'NAME'". `name` may be "". */
     const char *action;
@@ -38,10 +45,15 @@ struct redis_request {
     struct backend_conn *conn;
     struct redis_node *node;
     struct redis_command command; /* without `args` */
-    redis_handler_fn *handler;
+    redis_handler_fn *handler;    /* NULL after giving up */
     void *data;
     int64_t submitted_ns;
     bool send_source;
+    bool asking; /* the request follows an ASK redirection */
+    int n_redirects;
+    int64_t retry_at_ns; /* 0 unless the request is postponed */
+    int64_t backoff_ms;
+    redisReply *refusal; /* why it is postponed, or NULL if the link failed */
     int n_args;
     size_t lengths[]; /* followed by the bytes of the arguments */
 };
@@ -52,16 +64,18 @@ void redis_submit(struct backend_conn *conn, const struct redis_command *command
 /* A handler that copies the result to `data`, a struct redis_result. The caller frees the reply. */
 redis_handler_fn redis_store_result;
 
-/* Blocks until all requests are complete. At the deadline, it aborts the connection. */
-void redis_wait(struct backend_conn *conn, struct deadline deadline);
+/* Returns the node that probably serves the key. */
+struct redis_node *redis_route(const struct backend_conn *conn, const char *key, size_t length);
 
-/* Submits a command and waits for it. The caller frees *ret, which may be an error reply. */
-enum op_result redis_run(struct backend_conn *conn, const struct redis_command *command,
-                         redisReply **ret);
+/* Retries requests and deals with silent cluster nodes. Call it at conn->timer_ns. */
+void redis_run_timers(struct backend_conn *conn);
 
-/* Like redis_run, with the arguments in `argv`, which ends with NULL. */
-enum op_result redis_run_argv(struct backend_conn *conn, struct redis_command command,
-                              const char *const argv[], redisReply **ret);
+/* Fails the requests that remain after the links have closed. */
+void redis_fail_postponed(struct backend_conn *conn);
+
+/* Lowers the status of the connection. The first cause of each status is kept. */
+void redis_conn_degrade(struct backend_conn *conn, enum conn_status status,
+                        const pawl_error *cause);
 
 /* Reports that the latest reply has the wrong shape, and returns OP_INDETERMINATE. */
 enum op_result redis_protocol_error(struct backend_conn *conn, pawl_error *error);

@@ -83,9 +83,10 @@ static bool copy_settings(const struct url *url, struct resp_config *config, boo
     if (ok && sentinel)
         ok = copy_text(url->path, &config->master) &&
              copy_param(url, "sentinel-user", &config->sentinel_user) &&
-             copy_param(url, "sentinel-password", &config->sentinel_password) &&
-             copy_param(url, "map", &config->map);
+             copy_param(url, "sentinel-password", &config->sentinel_password);
+    if (ok && !strstr(url->scheme, "redlock")) ok = copy_param(url, "map", &config->map);
     const char *prefix = url_param(url, "prefix");
+    config->has_prefix = prefix != NULL;
     return ok && copy_text(prefix ? prefix : "pawl:", &config->prefix);
 }
 

@@ -25,6 +25,7 @@ struct resp_config {
     char *map; /* "HOST:PORT>HOST:PORT,..." */
     char *prefix;
     size_t prefix_length;
+    bool has_prefix; /* The URL sets the prefix. */
 };
 
 /* Call resp_config_free() afterwards, even on failure. */
@@ -32,7 +33,7 @@ enum op_result resp_config_parse(const struct url *url, struct resp_config *conf
                                  pawl_error *error);
 void resp_config_free(struct resp_config *config);
 
-/* Translates an address from a sentinel in place, if the map has an entry for it. */
+/* Translates an address from a sentinel or cluster in place, if the map has an entry for it. */
 void resp_config_map_address(const struct resp_config *config, char host[RESP_HOST_SIZE],
                              int *port);
 

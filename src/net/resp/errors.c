@@ -9,8 +9,7 @@ static const char needs_password[] = "the server requires a password; use redis:
                                      "or redis://user:password@host for an ACL user";
 static const char script_denied[] =
     "the user lacks a permission that the scripts need; pawl doctor --acl prints the required ACL";
-static const char is_cluster[] =
-    "Redis Cluster is not supported; use a single primary or redlock://";
+static const char slot_moved[] = "the key has moved to another cluster node; try again";
 
 static const struct known_error {
     const char *reply_code;
@@ -37,9 +36,14 @@ static const struct known_error {
     {"user executing the script can't", PAWL_EDENIED, script_denied}, /* up to Redis 7.0 */
     {"ACL failure in script", PAWL_EDENIED, script_denied},
     {"DENIED", PAWL_EDENIED, "the server is in protected mode and accepts only local clients"},
-    {"MOVED", PAWL_EUNSUPPORTED, is_cluster},
-    {"CROSSSLOT", PAWL_EUNSUPPORTED, is_cluster},
-    {"CLUSTERDOWN", PAWL_EUNSUPPORTED, is_cluster},
+    {"MOVED", PAWL_EUNREACHABLE, slot_moved},
+    {"ASK", PAWL_EUNREACHABLE, slot_moved},
+    {"TRYAGAIN", PAWL_EUNREACHABLE,
+     "the key's slot is being migrated; if the migration is stuck, run redis-cli --cluster fix"},
+    {"CLUSTERDOWN", PAWL_EUNREACHABLE,
+     "the cluster is down; check it with redis-cli --cluster check"},
+    {"CROSSSLOT", PAWL_EUNSUPPORTED,
+     "the server is sharded; use a prefix with a hash tag, such as ?prefix={pawl}:"},
     {"WRONGTYPE", PAWL_EUNSAFE,
      "the key 'PREFIXNAME' or an internal key ('PREFIX%...') holds another application's data; "
      "choose another name or prefix"},

@@ -50,11 +50,15 @@ static enum op_result check_server(const struct resp_conn *conn, const char *inf
                                    struct resp_handshake *handshake, pawl_error *error) {
     char mode[16] = "", version[24] = "";
     resp_info_field(info, "redis_mode", mode, sizeof mode);
+    resp_info_field(info, "server_mode", mode, sizeof mode); /* Valkey */
     resp_info_field(info, "redis_version", version, sizeof version);
-    if (strcmp(mode, "cluster") == 0)
+    handshake->cluster = strcmp(mode, "cluster") == 0;
+
+    if (handshake->cluster && handshake->role == RESP_PRIMARY)
         error_set(error, PAWL_EUNSUPPORTED, conn->node,
-                  "%s belongs to a Redis Cluster, which is not supported because it can grant a "
-                  "lock twice; use a single primary or redlock://",
+                  "%s belongs to a Redis Cluster; use redis://%s", conn->node, conn->node);
+    else if (!handshake->cluster && handshake->role == RESP_CLUSTER_NODE)
+        error_set(error, PAWL_EUNREACHABLE, conn->node, "%s is not part of the Redis Cluster",
                   conn->node);
     else if (strcmp(mode, "sentinel") == 0)
         error_set(error, PAWL_EINVALID, conn->node,
@@ -79,7 +83,7 @@ static enum op_result check_role(const struct resp_conn *conn, const char *info,
                     sizeof handshake->replication_id);
     resp_info_field(info, "master_replid2", replid2, sizeof replid2);
     handshake->promoted = replid2[strspn(replid2, "0")];
-    if (strcmp(role, "master") == 0) return OP_OK;
+    if (strcmp(role, "master") == 0 || handshake->cluster) return OP_OK;
 
     resp_info_field(info, "master_host", host, sizeof host);
     resp_info_field(info, "master_port", port, sizeof port);

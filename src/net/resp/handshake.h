@@ -9,7 +9,12 @@
 
 enum { RESP_STEP_AUTH, RESP_STEP_SELECT, RESP_STEP_SERVER, RESP_STEP_ROLE, RESP_STEP_DONE };
 
+/* The kind of server that the handshake accepts. A cluster node may be a replica. */
+enum resp_role { RESP_PRIMARY, RESP_SENTINEL, RESP_CLUSTER_NODE, RESP_PRIMARY_OR_CLUSTER_NODE };
+
 struct resp_handshake {
+    enum resp_role role;
+    bool cluster;
     char run_id[RESP_SERVER_ID_SIZE];         /* Changes on restart. */
     char replication_id[RESP_SERVER_ID_SIZE]; /* Changes on restart and on promotion. */
     bool promoted; /* The server still has the replication ID of its former primary. */

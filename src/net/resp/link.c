@@ -59,7 +59,7 @@ static bool fail_out_of_memory(struct resp_link *link) {
 /* --- connecting --- */
 
 static void start_handshake(struct resp_link *link) {
-    bool needed = link->role != RESP_SENTINEL || link->config->sentinel_password;
+    bool needed = link->handshake.role != RESP_SENTINEL || link->config->sentinel_password;
     link->state = needed ? LINK_HANDSHAKE : LINK_READY;
 }
 
@@ -94,7 +94,7 @@ bool resp_link_open(struct resp_link *link, const struct resp_config *config,
         .on_message = link->on_message,
         .message_data = link->message_data,
         .config = config,
-        .role = role,
+        .handshake.role = role,
     };
     if (host)
         snprintf(link->name, sizeof link->name,
@@ -139,7 +139,7 @@ static void continue_tls(struct resp_link *link) {
 
 static void continue_handshake(struct resp_link *link, const redisReply *reply) {
     enum op_result result =
-        link->role == RESP_SENTINEL
+        link->handshake.role == RESP_SENTINEL
             ? resp_check_sentinel_auth(link->config, &link->resp, reply, &link->error)
             : resp_handshake_step(link->config, &link->resp, reply, &link->handshake, &link->error);
     if (result == OP_FAILED) fail(link);

@@ -21,9 +21,6 @@ enum resp_link_state {
     LINK_READY
 };
 
-/* The kind of server that the handshake expects. */
-enum resp_role { RESP_PRIMARY, RESP_SENTINEL };
-
 struct resp_outcome {
     struct resp_link *link;
     /* NULL if the link has closed. A handler takes ownership of the reply by clearing the field. */
@@ -52,7 +49,6 @@ struct resp_link {
 
     /* The remaining fields are private. */
     const struct resp_config *config;
-    enum resp_role role;
     char host[RESP_HOST_SIZE];
     struct tcp_race *race;
     struct resp_pending *pending; /* a ring buffer */

@@ -1,0 +1,172 @@
+/* Finds the primary or the cluster, directly or through sentinels, and connects to it. */
+#include "backends/redis/cluster.h"
+#include "backends/redis/conn.h"
+#include "backends/redis/race.h"
+#include "backends/redis/sentinel.h"
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+static enum op_result out_of_memory(pawl_error *error) {
+    error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    return OP_FAILED;
+}
+
+/* Connects conn->node to the first usable host, or to the Unix socket if `hosts` is NULL. */
+static enum op_result connect_first(struct backend_conn *conn, const struct url_host *hosts,
+                                    size_t n_hosts, enum resp_role role, struct deadline deadline,
+                                    pawl_error *error) {
+    const struct redis_race race = {
+        .config = conn->config,
+        .hosts = hosts,
+        .n_hosts = n_hosts,
+        .role = role,
+        .n_wanted = 1,
+    };
+    struct resp_link *links = redis_race_run(&race, deadline, error);
+    if (!links) return OP_FAILED;
+
+    size_t winner = 0;
+    while (links[winner].state != LINK_READY)
+        winner++;
+
+    struct redis_address *address = &conn->node->address;
+    snprintf(address->host, sizeof address->host, "%s", hosts ? hosts[winner].host : "localhost");
+    address->port = hosts ? hosts[winner].port : 0;
+    conn->node->link = links[winner];
+    free(links);
+    return OP_OK;
+}
+
+/* The sentinels may be out of date, so the handshake confirms that the server is a primary. */
+static enum op_result connect_via_sentinel(struct backend_conn *conn, struct deadline deadline,
+                                           pawl_error *error) {
+    const struct resp_config *config = conn->config;
+    struct sentinel_watch *watch = conn->watch;
+    if (redis_sentinel_find_primary(config, deadline, watch, error) != OP_OK) return OP_FAILED;
+
+    char address[RESP_HOST_SIZE];
+    struct url_host primary = {.host = address, .port = watch->primary_port};
+    strcpy(address, watch->primary_host);
+    resp_config_map_address(config, address, &primary.port);
+
+    pawl_error cause = PAWL_ERROR_INIT;
+    if (connect_first(conn, &primary, 1, RESP_PRIMARY, deadline, &cause) == OP_OK) return OP_OK;
+
+    error_set(error, cause.code, cause.node, "sentinel %s reports that '%s' is at %s:%d: %.330s",
+              watch->link.name, config->master, watch->primary_host, watch->primary_port,
+              cause.message);
+    return OP_FAILED;
+}
+
+static bool is_in_url(const struct resp_config *config, const struct url_host *host) {
+    for (size_t i = 0; i < config->n_hosts; i++)
+        if (config->hosts[i].port == host->port && strcmp(config->hosts[i].host, host->host) == 0)
+            return true;
+    return false;
+}
+
+/* Tries the hosts of the URL, and then the cluster nodes that earlier connections have found. */
+static enum op_result connect_to_hosts(struct backend_conn *conn, struct deadline deadline,
+                                       pawl_error *error) {
+    const struct resp_config *config = conn->config;
+    struct known_nodes known;
+    redis_topology_get_known(&conn->backend->topology, &known);
+
+    size_t n = config->n_hosts;
+    struct url_host *hosts = calloc(n + known.n, sizeof *hosts);
+    if (!hosts) return out_of_memory(error);
+
+    memcpy(hosts, config->hosts, n * sizeof *hosts);
+    for (size_t i = 0; i < known.n; i++) {
+        struct url_host host = {.host = known.address[i].host, .port = known.address[i].port};
+        if (!is_in_url(config, &host)) hosts[n++] = host;
+    }
+
+    enum resp_role role = known.n ? RESP_CLUSTER_NODE : RESP_PRIMARY_OR_CLUSTER_NODE;
+    enum op_result result = connect_first(conn, hosts, n, role, deadline, error);
+    free(hosts);
+    return result;
+}
+
+static enum op_result connect_node(struct backend_conn *conn, struct deadline deadline,
+                                   pawl_error *error) {
+    if (conn->config->master) return connect_via_sentinel(conn, deadline, error);
+    if (conn->config->socket_path)
+        return connect_first(conn, NULL, 1, RESP_PRIMARY_OR_CLUSTER_NODE, deadline, error);
+    return connect_to_hosts(conn, deadline, error);
+}
+
+static enum op_result load_slots(struct backend_conn *conn, struct deadline deadline,
+                                 pawl_error *error) {
+    const struct redis_command command = {
+        .node = conn->node,
+        .deadline = deadline,
+        .action = "read the slots of the cluster",
+        .name = "",
+        .error = error,
+    };
+    const char *const argv[] = {"CLUSTER", "SLOTS", NULL};
+    AUTO_REPLY reply = NULL;
+    if (redis_run_argv(conn, command, argv, &reply) != OP_OK) return OP_FAILED;
+    if (redis_cluster_update(conn->cluster, command.node, reply)) return OP_OK;
+
+    const char *node = command.node->link.name;
+    error_set(error, PAWL_EUNREACHABLE, node,
+              "%s: the Redis Cluster has no slots; assign them with redis-cli --cluster create",
+              node);
+    return OP_FAILED;
+}
+
+static enum op_result use_cluster(struct backend_conn *conn, struct deadline deadline,
+                                  pawl_error *error) {
+    const struct resp_config *config = &conn->backend->cluster_config;
+    conn->config = config;
+    conn->spread = !redis_has_hash_tag(config->prefix, config->prefix_length);
+    if (conn->spread && strchr(config->prefix, '{')) {
+        error_set(error, PAWL_EINVALID, conn->node->link.name,
+                  "the prefix '%s' has an empty or unclosed hash tag; on a Redis Cluster, use a "
+                  "prefix such as {pawl}: or one without braces",
+                  config->prefix);
+        return OP_FAILED;
+    }
+
+    conn->node->link.resp.prefix = config->prefix;
+    conn->node->owns_slots = true; /* Keep the link open until the slots are known. */
+    conn->cluster = redis_cluster_new(conn->backend, config, conn->node);
+    return conn->cluster ? load_slots(conn, deadline, error) : out_of_memory(error);
+}
+
+static enum op_result use_primary(struct backend_conn *conn, pawl_error *error) {
+    const char *node = conn->node->link.name;
+    if (conn->config->map && !conn->config->master) {
+        error_set(error, PAWL_EINVALID, node,
+                  "%s is not part of a Redis Cluster; remove the map parameter", node);
+        return OP_FAILED;
+    }
+
+    conn->node->serves_locks = true;
+    redis_topology_set_primary(&conn->backend->topology, conn->node);
+    return OP_OK;
+}
+
+enum op_result redis_connect(struct backend *backend, struct deadline deadline,
+                             struct backend_conn **ret, pawl_error *error) {
+    struct backend_conn *conn = redis_conn_new(backend);
+    if (!conn) return out_of_memory(error);
+
+    const struct resp_handshake *server = &conn->node->link.handshake;
+    enum op_result result = connect_node(conn, deadline, error);
+    if (result == OP_OK)
+        result = server->cluster ? use_cluster(conn, deadline, error) : use_primary(conn, error);
+    if (result != OP_OK) {
+        redis_disconnect(conn, CLOSE_NORMAL);
+        return OP_FAILED;
+    }
+
+    conn->counter_key_length =
+        (size_t)snprintf(conn->counter_key, sizeof conn->counter_key, "%s%s:%s",
+                         conn->config->prefix, IDENTITY_TAG, server->run_id);
+    *ret = conn;
+    return OP_OK;
+}

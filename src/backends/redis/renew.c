@@ -1,0 +1,165 @@
+/* Renews a batch of locks with one script. A script cannot span cluster slots, or keys that a
+ * migration has separated. In those cases, each lock gets its own request. */
+#include "backends/redis/request.h"
+#include "net/resp/errors.h"
+#include "os/clock.h"
+#include <assert.h>
+#include <stdlib.h>
+
+_Static_assert(SCRIPT_HEADER_ARGS + 3 * MAX_BATCH <= RESP_MAX_ARGS,
+               "a renewal needs a key, a grant and a TTL for each lock");
+
+/* The buffers for one lock in a renewal batch. */
+struct buffers {
+    struct resp_keys keys;
+    char grant[RESP_GRANT_LEN + 1];
+    char ttl[1 + UINT64_DIGITS];
+};
+
+struct single_renewal {
+    struct split_batch *batch;
+    struct lease_renewal *renewal;
+};
+
+/* A call with one request per lock. It succeeds if any of them does. */
+struct split_batch {
+    struct call *call;
+    int n_pending;
+    enum op_result result;
+
+    /* A dead node must not hold back the results of the others. After the first success, requests
+     * are given up at `overdue_ns`, and the core repeats them. */
+    int64_t overdue_ns;
+    int64_t give_up_ns;
+    struct single_renewal singles[];
+};
+
+static struct redis_command build_command(const struct backend_conn *conn, struct call *call,
+                                          const struct lease_renewal renewals[], int n,
+                                          struct buffers buffers[], struct resp_args *args) {
+    args->n = SCRIPT_HEADER_ARGS;
+    for (int i = 0; i < n; i++) {
+        const struct lock_request *request = renewals[i].lease->grant->request;
+        resp_lock_keys(conn->config, request->name, request->name_len, &buffers[i].keys);
+        resp_arg(args, buffers[i].keys.lock, buffers[i].keys.lock_length);
+    }
+    for (int i = 0; i < n; i++) {
+        const struct backend_lease *lease = renewals[i].lease;
+        size_t ttl_length = 0;
+        if (lease->grant->request->fixed && !renewals[i].may_shorten)
+            buffers[i].ttl[ttl_length++] = '>';
+        ttl_length += resp_format_decimal((uint64_t)lease->ttl_ms, 1, buffers[i].ttl + ttl_length);
+        redis_format_grant(conn->backend, lease->grant, buffers[i].grant);
+        resp_arg(args, buffers[i].grant, RESP_GRANT_LEN);
+        resp_arg(args, buffers[i].ttl, ttl_length);
+    }
+
+    return (struct redis_command){
+        .script = &script_renew,
+        .args = args,
+        .n_keys = n,
+        .deadline = call->deadline,
+        .retry_ms = NO_RETRY,
+        .action = n == 1 ? "renew" : "renew several locks, including",
+        .name = renewals[0].lease->grant->request->name,
+        .error = &call->error,
+    };
+}
+
+static enum op_result parse_reply(const struct redis_result *result,
+                                  struct lease_renewal renewals[], int n, pawl_error *error) {
+    const redisReply *reply = result->reply;
+    if (result->status != OP_OK) return result->status;
+    if (reply->type != REDIS_REPLY_STRING || reply->len != (size_t)n)
+        return redis_protocol_error(result->conn, error);
+
+    for (int i = 0; i < n; i++) {
+        bool renewed = reply->str[i] == '1';
+        renewals[i].result = renewed ? OP_OK : OP_REJECTED;
+        renewals[i].remaining_ms = renewed ? renewals[i].lease->ttl_ms : 0;
+    }
+    return OP_OK;
+}
+
+static void fail_out_of_memory(struct call *call) {
+    error_set(&call->error, PAWL_EINTERNAL, NULL, "out of memory");
+    call_complete(call, OP_FAILED);
+}
+
+static void on_single_renewal(struct redis_result *result, void *data) {
+    struct single_renewal *single = data;
+    struct split_batch *batch = single->batch;
+
+    if (parse_reply(result, single->renewal, 1, &batch->call->error) == OP_OK) {
+        batch->result = OP_OK;
+        batch->give_up_ns = batch->overdue_ns;
+    }
+    if (--batch->n_pending > 0) return;
+
+    call_complete(batch->call, batch->result);
+    free(batch);
+}
+
+static int64_t shortest_ttl_ms(const struct call *call) {
+    int64_t ttl_ms = INT64_MAX;
+    for (int i = 0; i < call->n_renewals; i++)
+        ttl_ms = min_i64(ttl_ms, call->renewals[i].lease->ttl_ms);
+    return ttl_ms;
+}
+
+static void renew_separately(struct backend_conn *conn, struct call *call) {
+    int n = call->n_renewals;
+    struct split_batch *batch = malloc(sizeof *batch + (size_t)n * sizeof *batch->singles);
+    if (!batch) {
+        fail_out_of_memory(call);
+        return;
+    }
+
+    *batch = (struct split_batch){
+        .call = call,
+        .n_pending = n,
+        .result = OP_INDETERMINATE,
+        .overdue_ns = clock_after_ms(clock_now_ns(), shortest_ttl_ms(call) / 8),
+        .give_up_ns = INT64_MAX,
+    };
+    for (int i = 0; i < n; i++) {
+        struct buffers buffers;
+        struct resp_args args;
+        struct redis_command command =
+            build_command(conn, call, &call->renewals[i], 1, &buffers, &args);
+        command.give_up_ns = &batch->give_up_ns;
+        batch->singles[i] = (struct single_renewal){batch, &call->renewals[i]};
+        redis_submit(conn, &command, on_single_renewal, &batch->singles[i]);
+    }
+}
+
+static void on_batch(struct redis_result *result, void *data) {
+    struct call *call = data;
+
+    if (resp_reply_has_code(result->reply, "TRYAGAIN"))
+        renew_separately(result->conn, call);
+    else
+        call_complete(call, parse_reply(result, call->renewals, call->n_renewals, &call->error));
+}
+
+static void renew_together(struct backend_conn *conn, struct call *call) {
+    struct buffers *buffers = malloc((size_t)call->n_renewals * sizeof *buffers);
+    if (!buffers) {
+        fail_out_of_memory(call);
+        return;
+    }
+
+    struct resp_args args;
+    struct redis_command command =
+        build_command(conn, call, call->renewals, call->n_renewals, buffers, &args);
+    redis_submit(conn, &command, on_batch, call);
+    free(buffers);
+}
+
+void redis_renew(struct backend_conn *conn, struct call *call) {
+    assert(call->n_renewals > 0 && call->n_renewals <= MAX_BATCH);
+    if (conn->spread)
+        renew_separately(conn, call);
+    else
+        renew_together(conn, call);
+}
