@@ -1,5 +1,7 @@
 /* Checks whether a Redis server is configured safely for locks. Most checks use INFO, which every
  * lock user may run. Checks that need CONFIG GET are skipped if it is denied. */
+#include "backends/redis/doctor.h"
+#include "backends/redis/cluster.h"
 #include "backends/redis/conn.h"
 #include "net/resolve.h"
 #include "net/resp/acl.h"
@@ -48,8 +50,10 @@ static long long info_number(const struct doctor *doctor, const char *key) {
 
 static void check_version(const struct doctor *doctor) {
     char version[VALUE_SIZE], observed[160];
-    snprintf(observed, sizeof observed, "Redis %.60s, primary",
-             info_text(doctor, "redis_version", version));
+    bool valkey = *info_text(doctor, "valkey_version", version);
+    if (!valkey) info_text(doctor, "redis_version", version);
+    snprintf(observed, sizeof observed, "%s %.60s, %s", valkey ? "Valkey" : "Redis", version,
+             doctor->conn->cluster ? "cluster" : "primary");
     report(doctor, "R01", PAWL_CHECK_OK, "server", observed, "", "");
 }
 
@@ -59,7 +63,9 @@ static void check_replicas(const struct doctor *doctor) {
     bool monitored = doctor->conn->config->master != NULL;
     snprintf(observed, sizeof observed, "%lld replicas%s", n,
              monitored ? ", monitored by sentinels" : "");
-    report(doctor, "R02", n && !monitored ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK, "replicas", observed,
+    bool follows_failover = monitored || doctor->conn->cluster;
+    report(doctor, "R02", n && !follows_failover ? PAWL_CHECK_UNSAFE : PAWL_CHECK_OK, "replicas",
+           observed,
            "replication is asynchronous, so a promoted replica may grant a lock that is still held",
            "use redis+sentinel:// so that pawl follows a failover, and protect the resource with a "
            "guard or --seal");
@@ -242,7 +248,11 @@ static void check_channel_permissions(const struct doctor *doctor, struct deadli
     struct backend_conn *conn;
     if (redis_connect(doctor->conn->backend, deadline, &conn, NULL) != OP_OK) return;
 
-    resp_acl_check_channel(conn->config, &conn->node->link.resp, deadline, missing);
+    /* In a cluster, the link to the first node may have been closed as unneeded. */
+    struct redis_node *node = conn->node;
+    if (conn->cluster) redis_cluster_use_node(conn->cluster, node);
+    if (resp_link_wait(&node->link, deadline))
+        resp_acl_check_channel(conn->config, &node->link.resp, deadline, missing);
     redis_disconnect(conn, CLOSE_NORMAL);
 }
 
@@ -251,8 +261,9 @@ static enum op_result check_permissions(const struct doctor *doctor, struct dead
                                         pawl_error *error) {
     struct resp_acl_report missing = {.affects_locking = false};
     char fix[440];
-    enum op_result result = resp_acl_check(doctor->conn->config, RESP_ACL_REDIS,
-                                           &doctor->node->link.resp, deadline, &missing, error);
+    int services = RESP_ACL_REDIS | (doctor->conn->cluster ? RESP_ACL_CLUSTER : 0);
+    enum op_result result = resp_acl_check(doctor->conn->config, services, &doctor->node->link.resp,
+                                           deadline, &missing, error);
     if (result != OP_OK) return result;
 
     check_channel_permissions(doctor, deadline, &missing);
@@ -377,10 +388,11 @@ static void check_sentinels(const struct doctor *doctor, struct deadline deadlin
            reason, fix);
 }
 
-enum op_result redis_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
-                            struct deadline deadline, pawl_error *error) {
+enum op_result redis_check_node(struct backend_conn *conn, struct redis_node *node,
+                                doctor_report_fn *callback, void *data, struct deadline deadline,
+                                pawl_error *error) {
     AUTO_REPLY reply = NULL;
-    struct doctor doctor = {.conn = conn, .node = conn->node, .callback = callback, .data = data};
+    struct doctor doctor = {.conn = conn, .node = node, .callback = callback, .data = data};
     enum op_result result =
         run_on_node(&doctor, (const char *const[]){"INFO", NULL}, deadline, &reply, error);
     if (result != OP_OK) return result;

@@ -30,6 +30,7 @@ redis_files = files(
   'conn.c',
   'connect.c',
   'doctor.c',
+  'doctor_cluster.c',
   'guard.c',
   'lock.c',
   'notify.c',

@@ -92,7 +92,7 @@ enum op_result redis_list(struct backend_conn *conn, const char *name, lock_reco
 enum op_result redis_tokens(struct backend_conn *conn, bool advance, uint64_t target,
                             struct deadline deadline, struct token_info *ret, pawl_error *error);
 
-/* doctor.c */
+/* doctor_cluster.c */
 enum op_result redis_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
                             struct deadline deadline, pawl_error *error);
 

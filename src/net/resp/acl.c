@@ -32,6 +32,7 @@ static const struct permission {
     {"+incr", {"INCR", "="}, RESP_ACL_REDIS, FOR_LOCKING},
     {"+pexpire", {"PEXPIRE", "=", "1"}, BOTH_BACKENDS, FOR_LOCKING},
     {"+del", {"DEL", "="}, BOTH_BACKENDS, FOR_LOCKING},
+    {"+asking", {"ASKING"}, RESP_ACL_CLUSTER, FOR_LOCKING},
     {"+zadd", {"ZADD", "=", "XX", "1", "x"}, BOTH_BACKENDS, FOR_WAITING},
     {"+zrem", {"ZREM", "=", "x"}, BOTH_BACKENDS, FOR_WAITING},
     {"+zrange", {"ZRANGE", "=", "0", "0"}, BOTH_BACKENDS, FOR_WAITING},

@@ -4,7 +4,7 @@
 #include "net/resp/config.h"
 #include "net/resp/conn.h"
 
-enum { RESP_ACL_REDIS = 1, RESP_ACL_REDLOCK = 2 };
+enum { RESP_ACL_REDIS = 1, RESP_ACL_REDLOCK = 2, RESP_ACL_CLUSTER = 4 };
 
 /* If neither flag is set, the missing permissions affect only `pawl ls`. */
 struct resp_acl_report {
