@@ -31,6 +31,7 @@ skew_module = shared_module(
 servers = static_library(
   'servers',
   'harness/proxy.c',
+  'harness/redis_cluster.c',
   'harness/server.c',
   'harness/server_etcd.c',
   'harness/server_postgres.c',

@@ -1,4 +1,5 @@
 #include "lab/harness/server.h"
+#include "lab/harness/proxy.h"
 #include "lab/harness/skew.h"
 #include "os/clock.h"
 #include "os/random.h"
@@ -271,6 +272,7 @@ void server_restart(struct server *server) {
 }
 
 void server_stop(struct server *server) {
+    proxy_stop(server->bus_proxy);
     struct registration *entry = server->dir[0] ? find_registration(server->dir) : NULL;
     if (server->pid) kill(server->pid, SIGCONT);
     server_kill(server, server->stop_signal ? server->stop_signal : SIGKILL);

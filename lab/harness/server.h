@@ -20,7 +20,8 @@ struct server {
     char url[128]; /* the pawl URL of this server */
     uid_t user;    /* 0: run as the current user */
     gid_t group;
-    const char *preload; /* library for LD_PRELOAD (see skew.h), or NULL */
+    const char *preload;     /* library for LD_PRELOAD (see skew.h), or NULL */
+    struct proxy *bus_proxy; /* see redis_cluster.h; stopped by server_stop */
     char *argv[SERVER_ARGS];
     bool (*ready)(const struct server *);
 };

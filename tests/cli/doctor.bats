@@ -205,7 +205,7 @@ start_redis() {
     wait_until 30 redis-cli -p "$port" PING
 }
 
-@test "redis: unmonitored replicas, failed saves and cluster mode are reported" {
+@test "redis: unmonitored replicas, failed saves and an empty cluster are reported" {
     need_redis
     redis CONFIG SET appendonly yes appendfsync always
     start_redis --replicaof 127.0.0.1 "$PAWL_TEST_REDIS_PORT"
@@ -224,7 +224,7 @@ start_redis() {
     wait_until 30 sh -c "redis-cli -p $port INFO persistence | grep -q rdb_last_bgsave_status:err"
     assert_doctor_finds "redis: saving fails because the directory was deleted" "R06 unsafe" "redis://127.0.0.1:$port"
     start_redis --cluster-enabled yes --cluster-port "$(free_port)" # The default, port + 10000, may be unavailable.
-    assert_doctor_fails 119 "redis: cluster mode" "luster" "redis://127.0.0.1:$port"
+    assert_doctor_fails 120 "redis: a cluster without slots" "has no slots" "redis://127.0.0.1:$port"
 }
 
 @test "redis: a server that is still loading its data is reported" {
@@ -404,9 +404,9 @@ start_redis() {
     root=$BATS_TEST_DIRNAME/../..
     named=$(grep -ohE '\b[CFRLPE][0-9]{2}\b' "$root/docs/choosing.md" | sort -u)
     [ "$(wc -l <<<"$named")" -gt 15 ]
-    for id in $named; do grep -rqF "\"$id\"" "$root"/src/api/doctor.c "$root"/src/backends/*/doctor.c "$root"/cli/cmd/doctor.c || { echo "$id is documented but not implemented" && return 1; }; done
+    for id in $named; do grep -rqF "\"$id\"" "$root"/src/api/doctor.c "$root"/src/backends/*/doctor*.c "$root"/cli/cmd/doctor.c || { echo "$id is documented but not implemented" && return 1; }; done
     for letter in C F R L P E; do
-        last=$(cat "$root"/src/api/doctor.c "$root"/src/backends/*/doctor.c "$root"/cli/cmd/doctor.c | grep -oE "\"${letter}[0-9]{2}\"" | sort -u | tail -1 | tr -d '"')
+        last=$(cat "$root"/src/api/doctor.c "$root"/src/backends/*/doctor*.c "$root"/cli/cmd/doctor.c | grep -oE "\"${letter}[0-9]{2}\"" | sort -u | tail -1 | tr -d '"')
         grep -q "^.It Li ${letter}01-$last" "$root/man/pawl-doctor.1" || { echo "not in the man page: $last" && return 1; }
     done
 }

@@ -79,7 +79,6 @@ static void test_invalid_urls_are_rejected(void **state) {
     assert_url_rejected("redis+sentinel://h/m?map=a:1", "HOST:PORT>HOST:PORT");
     assert_url_rejected("redis+sentinel://h/m?map=a:1>b:2,c>d:3", "HOST:PORT>HOST:PORT");
     assert_url_rejected("redis+sentinel://h/m?map=a:1>b:4294967298", "HOST:PORT>HOST:PORT");
-    assert_url_rejected("redis://h?map=a:1>b:2", "'map'");
     assert_url_rejected("redis+unix://host/x", "expected a socket path");
     assert_url_rejected("redis+unix:", "expected a socket path");
     char prefix[200] = "";
@@ -100,6 +99,7 @@ static void test_keys_use_the_database_and_prefix(void **state) {
     if (!strstr(keys, "app:*:a%7Bb%7D%25c%0Ad e") || !strstr(keys, "app:*:%n"))
         fail_msg("%s", keys);
     free(keys);
+    assert_connect_fails(format_url("%s?map=a:1>b:2", server.url), PAWL_EINVALID, "remove the map");
     probe_close(&probe);
     assert_connect_fails(format_url("redis://127.0.0.1:%d/99", server.port), PAWL_EINVALID,
                          "no such database");

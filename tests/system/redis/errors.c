@@ -358,7 +358,7 @@ static void test_rejected_auth_does_not_leak_password(void **state) {
     server_stop(&other);
 }
 
-static void test_cluster_is_refused(void **state) {
+static void test_cluster_without_slots_is_reported(void **state) {
     (void)state;
     struct probe probe;
     char bus_port[8];
@@ -367,8 +367,8 @@ static void test_cluster_is_refused(void **state) {
     server_start_redis(&other, options);
     probe_open(&probe, "%s", other.url);
     assert_int_equal(probe_connect(&probe), OP_FAILED);
-    assert_int_equal(probe.error.code, PAWL_EUNSUPPORTED);
-    assert_non_null(strstr(probe.error.message, "Redis Cluster"));
+    assert_int_equal(probe.error.code, PAWL_EUNREACHABLE);
+    assert_non_null(strstr(probe.error.message, "Redis Cluster has no slots"));
     probe_close(&probe);
     server_stop(&other);
 }
@@ -394,7 +394,7 @@ int main(void) {
         CASE(key_of_wrong_type_is_preserved),        CASE(foreign_identity_key_is_refused),
         CASE(connection_limit_is_reported),          CASE(protected_mode_is_reported),
         CASE(other_protocols_are_recognized),        CASE(only_the_correct_password_connects),
-        CASE(rejected_auth_does_not_leak_password),  CASE(cluster_is_refused),
+        CASE(rejected_auth_does_not_leak_password),  CASE(cluster_without_slots_is_reported),
         CASE(sentinel_is_refused_as_a_server),
     };
     return cmocka_run_group_tests_name("redis errors", tests, NULL, NULL);

@@ -8,4 +8,12 @@ if 'redis' in get_option('backends')
     test('redis-' + name, exe, depends: redis_module, suite: 'system', protocol: 'tap',
          env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: timeout, priority: 1)
   endforeach
+
+  exe = executable('redis_cluster', 'cluster.c', 'probe.c', '../../../src/backends/redis/slot.c',
+      dependencies: [libpawl_dep, server_dep, test_support_dep, cmocka, dl],
+      c_args: '-DREDIS_MODULE="' + redis_module.full_path() + '"')
+  foreach layout : ['slot', 'spread']
+    test('redis-cluster-' + layout, exe, args: layout, depends: redis_module, suite: 'system',
+         protocol: 'tap', env: ['CMOCKA_MESSAGE_OUTPUT=TAP'], timeout: 600, priority: 1)
+  endforeach
 endif

@@ -1,0 +1,495 @@
+/* Tests locks and guards on a Redis Cluster with three primaries and three replicas.
+ *
+ * The argument selects the layout: "slot" for the default prefix, or "spread". All tests share one
+ * cluster, and each leaves it healthy. */
+#include "backends/redis/slot.h"
+#include "lab/harness/redis_cluster.h"
+#include "pawl_guard.h"
+#include "tests/lib/timing.h"
+#include "tests/system/redis/assertions.h"
+#include "tests/system/redis/probe.h"
+#include <pthread.h>
+#include <signal.h>
+#include <stdatomic.h>
+#include <stdio.h>
+
+enum { WAIT_MS = 60000, LONG_TTL_MS = 600000, N_LOCKS = 30, N_THREADS = 4 };
+
+static struct server nodes[REDIS_CLUSTER_NODES];
+static bool spread;
+static char url[512];
+static const char *lock_key;     /* of the lock "n" */
+static struct redis_shard shard; /* of that key */
+static pawl_client *client;
+static pawl_client *other;
+static pawl_error error = PAWL_ERROR_INIT;
+
+static pawl_client *open_client(const char *text, int64_t ttl_ms) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    options.ttl_ms = ttl_ms;
+    pawl_client *ret;
+    assert_ok(pawl_open(text, &options, &ret, &error));
+    return ret;
+}
+
+static pawl_client *open_at(const struct server *node, const char *login) {
+    char text[256];
+    snprintf(text, sizeof text, "redis://%s127.0.0.1:%d%s", login, node->port,
+             spread ? "?prefix=pawl:" : "");
+    return open_client(text, LONG_TTL_MS);
+}
+
+static void settle(void) {
+    redis_cluster_settle(nodes);
+    shard = redis_cluster_locate(nodes, &nodes[0], lock_key);
+    assert_true(shard.primary && shard.replica && shard.other_primary);
+}
+
+static void run_everywhere(const char *command) {
+    for (int i = 0; i < REDIS_CLUSTER_NODES; i++)
+        free(server_redis(nodes[i].port, "%s", command));
+}
+
+static int setup(void **state) {
+    (void)state;
+    settle();
+    run_everywhere("FLUSHALL");
+    run_everywhere("CONFIG RESETSTAT");
+    client = open_client(url, LONG_TTL_MS);
+    other = open_client(url, LONG_TTL_MS);
+    return 0;
+}
+
+static int teardown(void **state) {
+    (void)state;
+    for (int i = 0; i < REDIS_CLUSTER_NODES; i++) {
+        if (nodes[i].pid)
+            server_kill(&nodes[i], SIGCONT);
+        else
+            server_restart(&nodes[i]);
+    }
+    pawl_close(client);
+    pawl_close(other);
+    return 0;
+}
+
+static int try_acquire(pawl_client *owner, const char *name, int64_t wait_ms, pawl_lock **ret,
+                       pawl_error *ret_error) {
+    pawl_acquire_options options = PAWL_ACQUIRE_INIT;
+    options.wait_ms = wait_ms;
+    return pawl_acquire(owner, name, &options, ret, ret_error);
+}
+
+static pawl_lock *acquire(pawl_client *owner, const char *name) {
+    pawl_lock *lock;
+    assert_ok(try_acquire(owner, name, WAIT_MS, &lock, &error));
+    return lock;
+}
+
+/* Returns the token. */
+static int64_t cycle(pawl_client *owner, const char *name) {
+    pawl_lock *lock = acquire(owner, name);
+    int64_t token = pawl_token(lock);
+    assert_ok(pawl_release(lock, WAIT_MS, &error));
+    return token;
+}
+
+/* The first name is "n". The result is valid until the next call. */
+static const char *nth_name(int i) {
+    static char name[16];
+    snprintf(name, sizeof name, "n%.0d", i);
+    return name;
+}
+
+static void migrate(void) {
+    assert_true(redis_cluster_begin_migration(&shard));
+    assert_true(redis_cluster_finish_migration(nodes, &shard));
+    settle();
+}
+
+static bool replica_is_promoted(void *unused) {
+    (void)unused;
+    return redis_cluster_locate(nodes, shard.other_primary, lock_key).primary == shard.replica;
+}
+
+static void promote_replica(void) {
+    run_redis(shard.replica, "CLUSTER FAILOVER TAKEOVER");
+    assert_true(poll_until(replica_is_promoted, NULL, WAIT_MS));
+}
+
+/* A planned failover loses no writes. Redis abandons it after five seconds. */
+static void fail_over_as_planned(void) {
+    do
+        free(server_redis(shard.replica->port, "CLUSTER FAILOVER"));
+    while (!poll_until(replica_is_promoted, NULL, 10000));
+    settle();
+}
+
+static bool replica_has_caught_up(void *unused) {
+    (void)unused;
+    return server_redis_int(shard.replica->port, "DBSIZE") ==
+           server_redis_int(shard.primary->port, "DBSIZE");
+}
+
+/* --- routing --- */
+
+static void test_slots_match_the_server(void **state) {
+    (void)state;
+    static const char *const keys[] = {"a",     "123456789", "{a}b", "b{a}{c}",     "{}a",
+                                       "{}{a}", "{{a}}",     "}{a",  "\xc3\xa9\xff"};
+    for (size_t i = 0; i < sizeof keys / sizeof *keys; i++)
+        assert_int_equal(redis_key_slot(keys[i], strlen(keys[i])),
+                         server_redis_int(nodes[0].port, "CLUSTER KEYSLOT %s", keys[i]));
+
+    for (int slot = 0; slot < CLUSTER_SLOTS; slot++) {
+        char tag[16];
+        snprintf(tag, sizeof tag, "{%u}", redis_slot_tag(slot));
+        assert_int_equal(redis_key_slot(tag, strlen(tag)), slot);
+    }
+}
+
+static void test_every_node_leads_to_the_same_lock(void **state) {
+    (void)state;
+    pawl_lock *lock = acquire(client, "n");
+    assert_int_equal(server_redis_int(shard.primary->port, "SETNX %s foreign", lock_key), 0);
+
+    for (int i = 0; i < REDIS_CLUSTER_NODES; i++) {
+        pawl_client *through_node = open_at(&nodes[i], "");
+        assert_ok(pawl_connect(through_node, WAIT_MS, &error));
+        assert_int_equal(try_acquire(through_node, "n", 0, &lock, &error), PAWL_EBUSY);
+        pawl_close(through_node);
+    }
+}
+
+/* The latency makes the client check the server's identity each time, so no acquire is repeated. */
+static void test_load_follows_the_layout_with_two_requests_per_cycle(void **state) {
+    (void)state;
+    enum { N_CYCLES = 300 };
+    struct proxy *proxies[REDIS_CLUSTER_NODES];
+    for (int i = 0; i < REDIS_CLUSTER_NODES; i++) {
+        proxies[i] = proxy_start(nodes[i].port);
+        proxy_delay(proxies[i], PROXY_TO_CLIENT, 1);
+    }
+
+    char mapped[512];
+    redis_cluster_url(nodes, proxies, spread ? "pawl:" : NULL, mapped, sizeof mapped);
+    pawl_client *distant = open_client(mapped, LONG_TTL_MS);
+    cycle(distant, "n");
+    run_everywhere("CONFIG RESETSTAT");
+    for (int i = 0; i < N_CYCLES; i++)
+        cycle(distant, nth_name(i));
+    pawl_close(distant);
+
+    int64_t total = 0;
+    int n_loaded = 0;
+    for (int i = 0; i < REDIS_CLUSTER_NODES; i++) {
+        int64_t calls = count_script_calls(&nodes[i]);
+        char *errors = server_redis(nodes[i].port, "INFO errorstats");
+        assert_null(strstr(errors, "MOVED"));
+        free(errors);
+        if (calls) print_message("# node %d ran %lld scripts\n", i, (long long)calls);
+        if (calls) assert_true(proxy_bytes(proxies[i], PROXY_TO_SERVER) > calls);
+        total += calls;
+        n_loaded += calls > 2 * N_CYCLES * 3 / 10;
+        proxy_stop(proxies[i]);
+    }
+    assert_int_equal(total, 2 * N_CYCLES);
+    assert_int_equal(n_loaded, spread ? REDIS_CLUSTER_PRIMARIES : 1);
+}
+
+static void test_settings_that_cannot_apply_are_refused(void **state) {
+    (void)state;
+    static const char *const cases[][2] = {
+        {"?prefix={}a", "hash tag"}, {"?prefix={a", "hash tag"}, {"/1", "no such database"}};
+
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        struct probe probe;
+        probe_open(&probe, "%s%s", nodes[0].url, cases[i][0]);
+        assert_int_equal(probe_connect(&probe), OP_FAILED);
+        assert_int_equal(probe.error.code, PAWL_EINVALID);
+        assert_non_null(strstr(probe.error.message, cases[i][1]));
+        probe_close(&probe);
+    }
+}
+
+/* --- a batch of locks, without the core's retries --- */
+
+static struct probe holder;
+static struct held_lock {
+    char name[16];
+    struct lock_request request;
+    struct lock_grant grant;
+    struct backend_lease lease;
+} held[N_LOCKS];
+
+static void hold_batch(void) {
+    probe_ready(&holder, "%s", url);
+    holder.request.ttl_ms = LONG_TTL_MS;
+
+    for (int i = N_LOCKS - 1; i >= 0; i--) {
+        struct held_lock *lock = &held[i];
+        probe_name(&holder, strcpy(lock->name, nth_name(i)));
+        assert_int_equal(probe_acquire(&holder, false), OP_OK);
+        lock->request = holder.request;
+        lock->request.name = lock->name;
+        lock->grant = (struct lock_grant){.request = &lock->request, .token = holder.grant.token};
+        lock->lease = (struct backend_lease){.ttl_ms = LONG_TTL_MS, .grant = &lock->grant};
+    }
+}
+
+/* Returns the number of renewed locks. None may be reported as lost. */
+static int renew_batch(void) {
+    struct backend_lease *leases[N_LOCKS];
+    enum op_result results[N_LOCKS];
+    int64_t remaining_ms[N_LOCKS];
+    for (int i = 0; i < N_LOCKS; i++)
+        leases[i] = &held[i].lease;
+    if (blocking_renew(probe_backend, &holder.conn, leases, N_LOCKS, probe_soon(WAIT_MS), results,
+                       remaining_ms, &error) != OP_OK)
+        return 0;
+
+    int n_renewed = 0;
+    for (int i = 0; i < N_LOCKS; i++) {
+        assert_int_not_equal(results[i], OP_REJECTED);
+        n_renewed += results[i] == OP_OK;
+    }
+    return n_renewed;
+}
+
+static bool whole_batch_renews(void *unused) {
+    (void)unused;
+    return renew_batch() == N_LOCKS;
+}
+
+static bool count_record(const struct lock_record *record, void *count) {
+    (void)record;
+    return ++*(int *)count > 0;
+}
+
+static int count_listed(const char *name) {
+    int n = 0;
+    assert_int_equal(probe_backend->admin->list(holder.conn, name, count_record, &n,
+                                                probe_soon(WAIT_MS), &error),
+                     OP_OK);
+    return n;
+}
+
+/* --- resharding --- */
+
+static void assert_batch_is_held(void) {
+    pawl_lock *lock;
+    run_everywhere("SCRIPT FLUSH");
+    assert_int_equal(renew_batch(), N_LOCKS);
+    assert_int_equal(count_listed(NULL), N_LOCKS);
+    assert_int_equal(count_listed("n"), 1);
+    assert_int_not_equal(try_acquire(other, "n", 100, &lock, &error), PAWL_OK);
+}
+
+static void test_locks_stay_held_in_every_phase_of_a_migration(void **state) {
+    (void)state;
+    hold_batch();
+    assert_true(redis_cluster_begin_migration(&shard));
+    assert_batch_is_held();
+    assert_true(redis_cluster_move_key(&shard, lock_key));
+    assert_batch_is_held();
+    assert_true(redis_cluster_finish_migration(nodes, &shard));
+    settle();
+    assert_batch_is_held();
+
+    assert_int_equal(probe_release(&holder), OP_OK);
+    assert_true((uint64_t)cycle(other, "n") > holder.grant.token);
+    probe_close(&holder);
+}
+
+static void test_stalled_migration_allows_release_but_not_acquire(void **state) {
+    (void)state;
+    pawl_lock *lock = acquire(client, "n");
+    int64_t token = pawl_token(lock);
+    assert_true(redis_cluster_begin_migration(&shard));
+    assert_true(redis_cluster_move_key(&shard, lock_key));
+    assert_ok(pawl_verify(lock, WAIT_MS, &error));
+    assert_ok(pawl_release(lock, WAIT_MS, &error));
+
+    struct probe probe;
+    probe_ready(&probe, "%s", url);
+    probe_name(&probe, "n");
+    probe.request.ttl_ms = 400;
+    assert_int_equal(probe_acquire(&probe, false), OP_FAILED);
+    assert_non_null(strstr(probe.error.message, "is being migrated"));
+    probe_close(&probe);
+
+    assert_true(redis_cluster_finish_migration(nodes, &shard));
+    assert_true(cycle(other, "n") > token);
+}
+
+static bool count_wakeup(const unsigned char owner[16], void *count) {
+    (void)owner;
+    return ++*(int *)count > 0;
+}
+
+static bool is_woken(void *data) {
+    struct probe *waiter = data;
+    int n = 0;
+    probe_backend->notify->read(waiter->backend, count_wakeup, &n, &error);
+    return n > 0;
+}
+
+static bool is_unsubscribed(void *data) {
+    struct probe *waiter = data;
+    probe_acquire(waiter, false);
+    is_woken(waiter);
+    return probe_backend->notify->fd(waiter->backend) < 0;
+}
+
+static void test_notifications_follow_the_lock(void **state) {
+    (void)state;
+    struct probe waiter;
+    pawl_lock *lock = acquire(client, "n");
+    probe_ready(&waiter, "%s", url);
+    probe_name(&waiter, "n");
+    assert_int_equal(probe_backend->notify->open(waiter.backend, probe_soon(WAIT_MS), &error),
+                     OP_OK);
+    assert_int_equal(probe_acquire(&waiter, true), OP_REJECTED);
+
+    migrate();
+    assert_ok(pawl_release(lock, WAIT_MS, &error));
+    assert_true(poll_until(is_woken, &waiter, WAIT_MS));
+
+    fail_over_as_planned();
+    assert_true(poll_until(is_unsubscribed, &waiter, WAIT_MS));
+    probe_close(&waiter);
+}
+
+static struct {
+    atomic_bool stop;
+    atomic_int grants;
+    atomic_int holders;
+    atomic_int violations;
+    atomic_llong last_token;
+} load;
+
+static void *contend(void *owner) {
+    while (!load.stop) {
+        pawl_lock *lock;
+        pawl_error failure = PAWL_ERROR_INIT;
+        int code = try_acquire(owner, "n", WAIT_MS, &lock, &failure);
+        if (code == PAWL_OK) {
+            load.violations += ++load.holders > 1;
+            load.violations +=
+                atomic_exchange(&load.last_token, pawl_token(lock)) >= pawl_token(lock);
+            code = pawl_verify(lock, WAIT_MS, &failure);
+            clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), 2), -1);
+            load.holders--;
+            load.grants++;
+            pawl_release(lock, WAIT_MS, NULL);
+        }
+        if (code) fprintf(stderr, "%s\n", failure.message);
+        load.violations += code != PAWL_OK;
+    }
+    return NULL;
+}
+
+static bool has_more_grants(void *before) {
+    return load.grants > *(int *)before + 10;
+}
+
+static void test_planned_changes_under_load_keep_mutual_exclusion(void **state) {
+    (void)state;
+    pthread_t threads[N_THREADS];
+    for (int i = 0; i < N_THREADS; i++)
+        assert_int_equal(pthread_create(&threads[i], NULL, contend, i % 2 ? client : other), 0);
+
+    int n_changes = getenv("PAWL_TEST_FULL") ? 40 : 4;
+    for (int i = 0; i < n_changes; i++) {
+        if (i % 4 == 2)
+            fail_over_as_planned();
+        else
+            migrate();
+        assert_true(poll_until(has_more_grants, &(int){load.grants}, WAIT_MS));
+    }
+
+    load.stop = true;
+    for (int i = 0; i < N_THREADS; i++)
+        pthread_join(threads[i], NULL);
+    assert_int_equal(load.violations, 0);
+}
+
+/* --- failures --- */
+
+static void test_renewals_leave_a_hung_primary(void **state) {
+    (void)state;
+    hold_batch();
+    assert_true(poll_until(replica_has_caught_up, NULL, WAIT_MS));
+    server_kill(shard.primary, SIGSTOP);
+
+    if (spread) {
+        /* The other nodes' results are reported after an eighth of the shortest TTL. */
+        held[0].lease.ttl_ms = 2000;
+        assert_in_range(renew_batch(), 1, N_LOCKS - 1);
+        held[0].lease.ttl_ms = LONG_TTL_MS;
+    }
+
+    promote_replica();
+    assert_true(poll_until(whole_batch_renews, NULL, WAIT_MS));
+    probe_close(&holder);
+}
+
+static void test_client_outlives_the_node_in_its_url(void **state) {
+    (void)state;
+    pawl_close(client);
+    client = open_at(shard.primary, "");
+    pawl_lock *lock = acquire(client, "n");
+    int64_t token = pawl_token(lock);
+    assert_true(poll_until(replica_has_caught_up, NULL, WAIT_MS));
+
+    server_kill(shard.primary, SIGKILL);
+    promote_replica();
+    assert_ok(pawl_verify(lock, WAIT_MS, &error));
+    assert_ok(pawl_release(lock, WAIT_MS, &error));
+    assert_true(cycle(client, "n") > token);
+}
+
+static bool is_revoked(void *lock) {
+    return pawl_verify(lock, WAIT_MS, NULL) == PAWL_ELOST;
+}
+
+static void test_tokens_rise_after_a_partition_loses_grants(void **state) {
+    (void)state;
+    cycle(other, "n");
+    redis_cluster_isolate(nodes, shard.primary, true);
+    for (int i = 0; i < 50; i++)
+        cycle(client, "n");
+    pawl_lock *lost = acquire(client, "n");
+
+    redis_cluster_enable_failover(nodes, 1000);
+    assert_true(poll_until(replica_is_promoted, NULL, WAIT_MS));
+    assert_true(pawl_token(acquire(other, "n")) > pawl_token(lost));
+    assert_true(poll_until(is_revoked, lost, WAIT_MS));
+    redis_cluster_isolate(nodes, shard.primary, false);
+}
+
+int main(int argc, char **argv) {
+    const struct CMUnitTest tests[] = {
+        CASE(slots_match_the_server),
+        CASE(every_node_leads_to_the_same_lock),
+        CASE(load_follows_the_layout_with_two_requests_per_cycle),
+        CASE(settings_that_cannot_apply_are_refused),
+        CASE(locks_stay_held_in_every_phase_of_a_migration),
+        CASE(stalled_migration_allows_release_but_not_acquire),
+        CASE(notifications_follow_the_lock),
+        CASE(planned_changes_under_load_keep_mutual_exclusion),
+        CASE(renewals_leave_a_hung_primary),
+        CASE(client_outlives_the_node_in_its_url),
+        CASE(tokens_rise_after_a_partition_loses_grants),
+    };
+    if (getenv("ONLY")) cmocka_set_test_filter(getenv("ONLY"));
+    spread = argc > 1 && strcmp(argv[1], "spread") == 0;
+    lock_key = spread ? "pawl:n" : "{pawl}:n";
+
+    redis_cluster_start(nodes, NULL, true);
+    redis_cluster_url(nodes, NULL, spread ? "pawl:" : NULL, url, sizeof url);
+    int n_failed = cmocka_run_group_tests_name("redis cluster", tests, NULL, NULL);
+    for (int i = 0; i < REDIS_CLUSTER_NODES; i++)
+        server_stop(&nodes[i]);
+    return n_failed;
+}
