@@ -88,6 +88,7 @@ lab_sources = files(
   'scenarios/pooler_starve.c',
   'scenarios/postgresql.c',
   'scenarios/redis_clock.c',
+  'scenarios/redis_cluster.c',
   'scenarios/redis_failover.c',
   'scenarios/redlock.c',
   'scenarios/report.c',
@@ -102,6 +103,7 @@ lab_sources = files(
   'torture/bank.c',
   'torture/bank_job.c',
   'torture/check.c',
+  'torture/cluster.c',
   'torture/nemesis.c',
   'torture/torture.c',
 )

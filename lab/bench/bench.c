@@ -25,7 +25,8 @@ static const char help[] =
     "  --scenario S      cycle, 1000, handoff, relay, many, threads, async or hold; repeatable\n"
     "                    (default: cycle, handoff and relay; with --callers, threads and async)\n"
     "  -u, --url URL     lock service; repeatable (default: file: in a temporary directory)\n"
-    "  --backend NAME    start a temporary redis, redlock, postgresql or etcd; repeatable\n"
+    "  --backend NAME    start a temporary redis, redis-cluster, redis-spread, redlock,\n"
+    "                    postgresql or etcd; repeatable\n"
     "  --nodes N         number of servers to start (default: 5 for redlock, 3 for etcd)\n"
     "  --rtt DUR         add this round-trip time, such as 2ms\n"
     "  --raw             also measure the service without pawl, and print the ratio\n"
@@ -78,7 +79,8 @@ static int add_target(struct bench *bench, struct target target) {
     if (bench->n_targets == MAX_TARGETS)
         return lab_error("too many services; the maximum is %d", MAX_TARGETS);
     if (target.backend && !service_is_known(target.backend))
-        return lab_error("--backend must be redis, redlock, postgresql or etcd, not %s",
+        return lab_error("--backend must be redis, redis-cluster, redis-spread, redlock, "
+                         "postgresql or etcd, not %s",
                          target.backend);
 
     bench->starts_servers |= target.backend != NULL;
@@ -267,7 +269,7 @@ static bool measure(const struct bench *bench, struct bench_plan plan,
     }
 
     plan.service = service;
-    plan.raw = plan.raw && driver_baseline(service->url);
+    plan.raw = plan.raw && !service->redis_cluster && driver_baseline(service->url);
     driver_server_info(service->direct_url, plan.version, sizeof plan.version, &(uint64_t){0});
     print_progress(bench, &plan);
 

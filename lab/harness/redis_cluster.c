@@ -39,15 +39,11 @@ static void require(bool condition, const char *action) {
 
 /* --- health --- */
 
-static void configure_failover(struct server nodes[], int timeout_ms, bool automatic) {
+void redis_cluster_configure_failover(struct server nodes[], int timeout_ms, bool automatic) {
     for (int i = 0; i < REDIS_CLUSTER_NODES; i++)
         free(server_redis(nodes[i].port,
                           "CONFIG SET cluster-node-timeout %d cluster-replica-no-failover %s",
                           timeout_ms, automatic ? "no" : "yes"));
-}
-
-void redis_cluster_enable_failover(struct server nodes[], int timeout_ms) {
-    configure_failover(nodes, timeout_ms, true);
 }
 
 static bool agrees(const struct server *node, const char *slots) {
@@ -72,17 +68,17 @@ bool redis_cluster_is_healthy(struct server nodes[]) {
 static bool try_to_settle(void *nodes) {
     if (!redis_cluster_is_healthy(nodes)) return false;
 
-    configure_failover(nodes, LONG_TIMEOUT_MS, false);
+    redis_cluster_configure_failover(nodes, LONG_TIMEOUT_MS, false);
     if (redis_cluster_is_healthy(nodes)) return true;
 
-    configure_failover(nodes, SHORT_TIMEOUT_MS, false);
+    redis_cluster_configure_failover(nodes, SHORT_TIMEOUT_MS, false);
     return false;
 }
 
 void redis_cluster_settle(struct server nodes[]) {
     if (try_to_settle(nodes)) return;
 
-    configure_failover(nodes, SHORT_TIMEOUT_MS, false);
+    redis_cluster_configure_failover(nodes, SHORT_TIMEOUT_MS, false);
     require(poll_until(try_to_settle, nodes, SETTLE_MS), "become healthy");
 }
 
@@ -128,7 +124,7 @@ void redis_cluster_start(struct server nodes[], const char *const options[], boo
         free(server_redis(nodes[i].port, "CLUSTER SET-CONFIG-EPOCH %d", i + 1));
     }
 
-    configure_failover(nodes, LONG_TIMEOUT_MS, false);
+    redis_cluster_configure_failover(nodes, LONG_TIMEOUT_MS, false);
     for (int i = 0; i < REDIS_CLUSTER_PRIMARIES; i++)
         free(server_redis(nodes[i].port, "CLUSTER ADDSLOTSRANGE %d %d",
                           i * SLOTS / REDIS_CLUSTER_PRIMARIES,

@@ -13,8 +13,8 @@ enum { REDIS_CLUSTER_PRIMARIES = 3, REDIS_CLUSTER_NODES = 6 };
  * that a slow machine cannot cause one. */
 void redis_cluster_start(struct server nodes[], const char *const options[], bool partitionable);
 
-/* Turns automatic failover on, with the given node timeout. */
-void redis_cluster_enable_failover(struct server nodes[], int timeout_ms);
+/* Sets the node timeout, and turns automatic failover on or off. */
+void redis_cluster_configure_failover(struct server nodes[], int timeout_ms, bool automatic);
 
 /* Returns whether all nodes agree on the topology and all replicas are connected. */
 bool redis_cluster_is_healthy(struct server nodes[]);

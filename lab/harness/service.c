@@ -1,6 +1,7 @@
 #include "lab/harness/service.h"
 #include "lab/harness/command.h"
 #include "lab/harness/measure.h"
+#include "lab/harness/redis_cluster.h"
 #include "lab/harness/sandbox.h"
 #include "os/clock.h"
 #include "pawl.h"
@@ -40,8 +41,34 @@ static const struct service_type *find_type(const char *name) {
     return NULL;
 }
 
+/* Both names start the same cluster. They differ in the prefix of the URL. */
+static bool is_redis_cluster(const char *backend) {
+    return strcmp(backend, "redis-cluster") == 0 || strcmp(backend, "redis-spread") == 0;
+}
+
+static char *cluster_url(const struct service *service) {
+    char url[512];
+    const char *prefix = strcmp(service->name, "redis-spread") == 0 ? "pawl:" : NULL;
+    redis_cluster_url(service->servers, service->n_proxies ? service->proxies : NULL, prefix, url,
+                      sizeof url);
+
+    char *copy = strdup(url);
+    if (!copy) abort();
+    return copy;
+}
+
+static int start_redis_cluster(struct service *service, const char *backend) {
+    snprintf(service->name, sizeof service->name, "%s", backend);
+    service->redis_cluster = true;
+    service->n_servers = REDIS_CLUSTER_NODES;
+    redis_cluster_start(service->servers, NULL, false);
+    service->url = cluster_url(service);
+    service->direct_url = cluster_url(service);
+    return LAB_OK;
+}
+
 bool service_is_known(const char *backend) {
-    return find_type(backend) != NULL;
+    return find_type(backend) != NULL || is_redis_cluster(backend);
 }
 
 int service_init(const char *url) {
@@ -73,9 +100,10 @@ static void append_host(char *hosts, size_t size, int index, int port) {
 
 int service_start(struct service *service, const char *backend, int nodes) {
     const struct service_type *type = find_type(backend);
-    bool is_cluster = type->default_nodes > 1;
+    bool is_cluster = type && type->default_nodes > 1;
     if (nodes > 1 && !is_cluster)
         return lab_error("--nodes applies to redlock and etcd, not to %s", backend);
+    if (is_redis_cluster(backend)) return start_redis_cluster(service, backend);
 
     service->n_servers = nodes ? nodes : type->default_nodes;
     type->start(service->servers, service->n_servers);
@@ -96,7 +124,24 @@ static int loopback_port(const char *text, int default_port) {
     return strcmp(host, "127.0.0.1") == 0 || strcmp(host, "localhost") == 0 ? port : 0;
 }
 
+/* Returns the proxy's port. Delaying only the requests needs one timer per round trip, which halves
+ * the error. */
+static int add_proxy(struct service *service, int port, int64_t rtt_ns) {
+    struct proxy *proxy = proxy_start(port);
+    proxy_set_latency(proxy, PROXY_TO_SERVER, rtt_ns);
+    service->proxies[service->n_proxies++] = proxy;
+    return proxy_port(proxy);
+}
+
 int service_add_rtt(struct service *service, int64_t rtt_ns) {
+    if (service->redis_cluster) {
+        for (int i = 0; i < service->n_servers; i++)
+            add_proxy(service, service->servers[i].port, rtt_ns);
+        free(service->url);
+        service->url = cluster_url(service);
+        return LAB_OK;
+    }
+
     const struct service_type *type = find_type(service->name);
     const char *url = service->direct_url;
     const char *begin = strstr(url, "://");
@@ -116,11 +161,8 @@ int service_add_rtt(struct service *service, int64_t rtt_ns) {
                              "start them",
                              SERVICE_MAX_NODES);
 
-        /* Delaying only the requests needs one timer per round trip, which halves the error. */
-        struct proxy *proxy = proxy_start(port);
-        proxy_set_latency(proxy, PROXY_TO_SERVER, rtt_ns);
-        append_host(hosts, sizeof hosts, service->n_proxies, proxy_port(proxy));
-        service->proxies[service->n_proxies++] = proxy;
+        int index = service->n_proxies;
+        append_host(hosts, sizeof hosts, index, add_proxy(service, port, rtt_ns));
     }
 
     free(service->url);

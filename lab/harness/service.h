@@ -7,10 +7,11 @@
 enum { SERVICE_MAX_NODES = 7 };
 
 struct service {
-    char name[32];    /* the URL scheme */
+    char name[32];    /* the backend or the URL scheme */
     char *url;        /* for clients; leads through the proxies, if there are any */
     char *direct_url; /* bypasses the proxies */
-    int n_servers;    /* 0 unless service_start created the service */
+    bool redis_cluster;
+    int n_servers; /* 0 unless service_start created the service */
     struct server servers[SERVICE_MAX_NODES];
     int n_proxies;
     struct proxy *proxies[SERVICE_MAX_NODES];

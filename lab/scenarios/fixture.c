@@ -222,7 +222,7 @@ struct worker *fixture_worker(struct fixture *fixture, const char *name, const c
                                    .url = url,
                                    .naive = naive ? fixture->scenario->naive : NULL,
                                    .ttl_ms = fixture->ttl_ms,
-                                   .lock = "lock",
+                                   .lock = FIXTURE_LOCK,
                                    .guard = guard ? fixture->guard : NULL,
                                    .file = fixture->file};
     if (fixture_bug_enabled("open-guard")) config.guard = NULL;

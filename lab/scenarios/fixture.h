@@ -12,6 +12,8 @@
 #include "lab/naive/naive.h"
 #include "lab/scenarios/trace.h"
 
+#define FIXTURE_LOCK "lock" /* the name of the workers' lock */
+
 struct fixture;
 
 struct scenario {
@@ -53,7 +55,8 @@ bool fixture_has_pawl(const struct fixture *fixture);
 /* Sets the TTL for workers that are created afterwards. The default is 2000 ms. */
 void fixture_set_ttl(struct fixture *fixture, int64_t ms);
 
-/* Returns a zeroed server to pass to a server_start_* function. */
+/* Returns a zeroed server to pass to a server_start_* function. Successive results form an array.
+ */
 struct server *fixture_server(struct fixture *fixture);
 
 struct proxy *fixture_proxy(struct fixture *fixture, int port);

@@ -14,6 +14,8 @@
     X(redis_clock)                                                                                 \
     X(redis_failover)                                                                              \
     X(redis_failover_wait)                                                                         \
+    X(cluster_partition)                                                                           \
+    X(cluster_reshard)                                                                             \
     X(redlock_clock)                                                                               \
     X(redlock_partition)                                                                           \
     X(redlock_restart)                                                                             \

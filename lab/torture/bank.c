@@ -108,7 +108,7 @@ static void host_start(struct bank *bank, struct host *host) {
     for (int i = 0; i < service->servers; i++)
         host->proxies[i] = torture_start_proxy(&bank->lock_servers[i], bank->options->rtt_ns);
 
-    char url[256];
+    char url[512];
     char ttl[32];
     char index[16];
     char self[PATH_MAX];

@@ -37,6 +37,8 @@ static bool is_overlap_permitted(const struct torture_run *run, const struct his
                                  const struct history_event *second) {
     for (int i = 0; i < run->next_fault; i++) {
         const struct fault *fault = &run->faults[i];
+        if (!fault->began_ns) continue; /* skipped */
+
         bool is_over = fault->ended_ns && fault->ended_ns + 500 * NS_PER_MS < first->start;
         if (run->options->target->permitted & 1u << fault->kind && !is_over &&
             fault->began_ns < second->start)
@@ -123,6 +125,10 @@ static void print_json(const struct torture_run *run, const struct torture_resul
     set_count(report, "crashes", run->crashes);
     set_count(report, "unreachable", run->failed);
     set_count(report, "wrongs", (uint64_t)run->next_fault);
+    if (run->cluster.prefix) {
+        set_count(report, "migrations", (uint64_t)run->cluster.migrations);
+        set_count(report, "failovers", (uint64_t)run->cluster.failovers);
+    }
     json_object_set_new(report, "faults", faults);
     json_object_set_new(report, "last_failure", json_string(run->last_failure));
     json_object_set_new(report, "verdict", json_string(violated ? "violated" : "ok"));
@@ -141,6 +147,8 @@ static void print_text(const struct torture_run *run, const struct torture_resul
     for (int kind = 0; kind < FAULT_KINDS; kind++)
         if (run->fault_counts[kind])
             printf(" %s %d", fault_name((enum fault_kind)kind), run->fault_counts[kind]);
+    if (run->cluster.prefix)
+        printf("\n  migrations %d, failovers %d", run->cluster.migrations, run->cluster.failovers);
 
     printf("\n  overlaps %" PRIu64 " (and %" PRIu64
            " that the guarantees permit), token regressions %" PRIu64

@@ -1,3 +1,4 @@
+#include "lab/harness/redis_cluster.h"
 #include "lab/torture/torture.h"
 #include <signal.h>
 #include <stdlib.h>
@@ -5,10 +6,12 @@
 
 #define BIT(kind) (1u << FAULT_##kind)
 #define NETWORK_FAULTS (BIT(FREEZE) | BIT(CUT) | BIT(DELAY))
+#define PRIMARY_FAILURES (BIT(CRASH) | BIT(HANG) | BIT(ISOLATE))
 #define WORKER_FAULTS (BIT(PAUSE) | BIT(KILL))
 
-static const char *const names[FAULT_KINDS] = {"pause", "kill", "silence", "cut",
-                                               "delay", "stop", "restart", "forget"};
+static const char *const names[FAULT_KINDS] = {"pause", "kill",    "silence", "cut",     "delay",
+                                               "stop",  "restart", "forget",  "migrate", "switch",
+                                               "crash", "hang",    "isolate"};
 const char *fault_name(enum fault_kind kind) {
     return names[kind];
 }
@@ -38,6 +41,11 @@ static void start_redlock(struct server servers[]) {
         start_redis(&servers[i]);
 }
 
+static void start_redis_cluster(struct server servers[]) {
+    redis_cluster_start(servers,
+                        (const char *[]){"--appendonly", "yes", "--appendfsync", "no", NULL}, true);
+}
+
 static void start_postgres(struct server servers[]) {
     server_start_postgres(&servers[0], "max_connections = 1000\nfsync = off");
 }
@@ -62,6 +70,24 @@ static const struct torture_target redis = {.name = "redis",
                                             .start = start_redis,
                                             .erase_data = flush_redis,
                                             .naive = &naive_redis};
+static const struct torture_target redis_cluster = {
+    .name = "redis-cluster",
+    .servers = REDIS_CLUSTER_NODES,
+    .ttl_ms = 2500,
+    .faults = WORKER_FAULTS | NETWORK_FAULTS | BIT(MIGRATE) | BIT(SWITCH) | PRIMARY_FAILURES,
+    .permitted = PRIMARY_FAILURES,
+    .cluster_prefix = "{pawl}:",
+    .start = start_redis_cluster,
+};
+static const struct torture_target redis_spread = {
+    .name = "redis-spread",
+    .servers = REDIS_CLUSTER_NODES,
+    .ttl_ms = 2500,
+    .faults = WORKER_FAULTS | NETWORK_FAULTS | BIT(MIGRATE) | BIT(SWITCH) | PRIMARY_FAILURES,
+    .permitted = PRIMARY_FAILURES,
+    .cluster_prefix = "pawl:",
+    .start = start_redis_cluster,
+};
 static const struct torture_target redlock = {
     .name = "redlock",
     .servers = 5,
@@ -91,8 +117,8 @@ static const struct torture_target etcd = {.name = "etcd",
                                                      BIT(RESTART),
                                            .start = start_etcd,
                                            .naive = &naive_etcd};
-const struct torture_target *const torture_targets[] = {&file,       &redis, &redlock,
-                                                        &postgresql, &etcd,  NULL};
+const struct torture_target *const torture_targets[] = {
+    &file, &redis, &redis_cluster, &redis_spread, &redlock, &postgresql, &etcd, NULL};
 
 struct proxy *torture_start_proxy(const struct server *server, int64_t rtt_ns) {
     struct proxy *proxy = proxy_start(server->port);
@@ -105,6 +131,11 @@ void target_lock_url(const struct torture_target *target, const struct server se
                      struct proxy *const proxies[], const char *dir, char *ret, size_t size) {
     if (target->servers == 0) {
         snprintf(ret, size, "file:%s/locks", dir);
+        return;
+    }
+
+    if (target->cluster_prefix) {
+        redis_cluster_url(servers, proxies, target->cluster_prefix, ret, size);
         return;
     }
 
@@ -140,12 +171,19 @@ int64_t torture_random_between(uint64_t *state, int64_t low, int64_t high) {
 static int count_choices(const struct torture_target *target, enum fault_kind kind) {
     if (WORKER_FAULTS & 1u << kind) return TORTURE_CLIENTS;
     if (NETWORK_FAULTS & 1u << kind) return target->servers + 1;
+    if (kind >= FIRST_CLUSTER_FAULT) return TORTURE_MIN_LOCKS;
     return kind == FAULT_STOP ? target->servers : target->restartable;
+}
+
+static int64_t max_duration_ms(const struct torture_target *target, enum fault_kind kind) {
+    bool is_brief = kind == FAULT_DELAY || kind == FAULT_MIGRATE || kind == FAULT_SWITCH;
+    return is_brief ? 400 : target->ttl_ms * 2;
 }
 
 int torture_schedule(const struct torture_target *target, uint64_t seed, int64_t ms,
                      int64_t recovery_ms, struct fault **ret) {
     uint64_t state = seed;
+    uint64_t n_kinds = target->cluster_prefix ? FAULT_KINDS : FIRST_CLUSTER_FAULT;
     int n = 0;
     struct fault *schedule = NULL;
 
@@ -153,10 +191,9 @@ int torture_schedule(const struct torture_target *target, uint64_t seed, int64_t
         at += torture_random_between(&state, 100, 1800);
         struct fault fault = {.at_ms = at};
         do
-            fault.kind = (enum fault_kind)(torture_random(&state) % FAULT_KINDS);
+            fault.kind = (enum fault_kind)(torture_random(&state) % n_kinds);
         while (!(target->faults & 1u << fault.kind));
-        fault.duration_ms = torture_random_between(
-            &state, 20, fault.kind == FAULT_DELAY ? 400 : target->ttl_ms * 2);
+        fault.duration_ms = torture_random_between(&state, 20, max_duration_ms(target, fault.kind));
         int choices = count_choices(target, fault.kind);
         fault.index = (int)(torture_random(&state) % (uint64_t)choices);
         if (at + fault.duration_ms > ms - recovery_ms) break;

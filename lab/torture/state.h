@@ -3,6 +3,7 @@
 #define PAWL_LAB_TORTURE_STATE_H
 #include "lab/harness/worker.h"
 #include "lab/history/history.h"
+#include "lab/torture/cluster.h"
 #include "lab/torture/torture.h"
 
 struct torture_options {
@@ -40,7 +41,7 @@ struct torture_client {
     struct torture_worker *workers; /* one for each thread */
     struct worker_config config;
     char name[24];
-    char url[256];
+    char url[512];
     char guard[256];
     int incarnation;
     int64_t stopped_until_ns; /* 0: not paused */
@@ -58,6 +59,7 @@ struct torture_run {
     struct torture_worker workers[TORTURE_CLIENTS * WORKER_MAX_GROUP];
     int n_workers;
     uint64_t crashes; /* clients that exited without being killed */
+    struct cluster_faults cluster;
     struct fault *faults;
     int n_faults;
     int next_fault;

@@ -22,7 +22,7 @@
 
 static const char help[] =
     "usage: pawl-lab torture --backend NAME [options]\n"
-    "  --backend NAME   file, redis, redlock, postgresql or etcd\n"
+    "  --backend NAME   file, redis, redis-cluster, redis-spread, redlock, postgresql or etcd\n"
     "  --workload NAME  locks (library clients, default) or bank (jobs under pawl run --seal)\n"
     "  --minutes N      duration, from 0.3 to 10000 (default: 1)\n"
     "  --rtt DUR        add this round-trip time for all clients, such as 5ms\n"
@@ -255,6 +255,14 @@ static void inject_fault(struct torture_run *run, struct fault *fault, int64_t n
     int64_t deadline = now + fault->duration_ms * NS_PER_MS;
     int64_t *heal_ns = &run->heal_ns[fault->index % TORTURE_SERVERS][fault->kind];
 
+    if (fault->kind >= FIRST_CLUSTER_FAULT) {
+        if (!cluster_fault_begin(&run->cluster, fault)) return;
+        run->fault_counts[fault->kind]++;
+        fault->began_ns = now;
+        *heal_ns = deadline;
+        return;
+    }
+
     run->fault_counts[fault->kind]++;
     fault->began_ns = fault->ended_ns = now;
     switch (fault->kind) {
@@ -297,7 +305,9 @@ static void heal_fault(struct torture_run *run, int i, enum fault_kind kind) {
             fault->ended_ns = clock_now_ns();
     }
 
-    if (kind == FAULT_STOP)
+    if (kind >= FIRST_CLUSTER_FAULT)
+        cluster_fault_end(&run->cluster, kind);
+    else if (kind == FAULT_STOP)
         server_kill(&run->servers[i], SIGCONT);
     else if (kind == FAULT_RESTART && !run->servers[i].pid)
         server_spawn(&run->servers[i]);
@@ -452,6 +462,7 @@ static int set_up(struct torture_run *run) {
         return lab_error("cannot create %s: %s", run->dir, strerror(errno));
 
     target->start(run->servers);
+    run->cluster = (struct cluster_faults){.nodes = run->servers, .prefix = target->cluster_prefix};
     for (int i = 0; i < target->servers; i++) {
         int64_t rtt_ns = run->options->rtt_ns;
         run->proxies[i] = torture_start_proxy(&run->servers[i], rtt_ns);
@@ -510,6 +521,7 @@ static int run_torture(const void *data) {
 
     int code = set_up(&run);
     if (code == LAB_OK) run_workload(&run);
+    if (run.cluster.prefix) cluster_count_failovers(&run.cluster);
     tear_down(&run);
     if (run.save && fclose(run.save))
         code = lab_error("cannot write %s: %s", options->save, strerror(errno));
@@ -557,8 +569,9 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
                 if (strcmp(torture_targets[i]->name, optarg) == 0)
                     options->target = torture_targets[i];
             if (!options->target)
-                return lab_error(
-                    "--backend must be file, redis, redlock, postgresql or etcd, not %s", optarg);
+                return lab_error("--backend must be file, redis, redis-cluster, redis-spread, "
+                                 "redlock, postgresql or etcd, not %s",
+                                 optarg);
             break;
         case MINUTES:
             options->minutes = strtod(optarg, &end);
@@ -607,6 +620,8 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
     if (options->bank) return check_bank_options(options, guard ? guard : "table");
 
     options->guard_on_service = guard && strcmp(guard, "service") == 0;
+    if (options->guard_on_service && options->target->cluster_prefix)
+        return lab_error("a Redis Cluster can lose guard records in a failover; use --guard dir");
     if (guard && !options->guard_on_service && strcmp(guard, "dir") != 0)
         return lab_error("--guard must be dir or service, not %s", guard);
     return LAB_OK;

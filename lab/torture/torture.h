@@ -8,7 +8,7 @@
 #include <stdint.h>
 #include <stdio.h>
 
-enum { TORTURE_CLIENTS = 6, TORTURE_MIN_LOCKS = 3, TORTURE_SERVERS = 5 };
+enum { TORTURE_CLIENTS = 6, TORTURE_MIN_LOCKS = 3, TORTURE_SERVERS = 6 };
 
 enum fault_kind {
     FAULT_PAUSE,     /* a client is paused */
@@ -19,8 +19,16 @@ enum fault_kind {
     FAULT_STOP,      /* a server is paused */
     FAULT_RESTART,   /* a server is killed, and started again with its data */
     FAULT_DATA_LOSS, /* a server loses its data */
+
+    /* Redis Cluster only. The index selects a lock. */
+    FAULT_MIGRATE, /* its slot moves to another primary */
+    FAULT_SWITCH,  /* its primary hands over to the replica */
+    FAULT_CRASH,   /* its primary is killed and restarted */
+    FAULT_HANG,    /* its primary is paused */
+    FAULT_ISOLATE, /* its primary is cut off from the other nodes */
     FAULT_KINDS
 };
+#define FIRST_CLUSTER_FAULT FAULT_MIGRATE
 
 struct fault {
     enum fault_kind kind;
@@ -39,8 +47,9 @@ struct torture_target {
     int servers;
     int restartable; /* restarts and data loss affect only the first `restartable` servers */
     int64_t ttl_ms;
-    unsigned faults;    /* bit mask of the faults to inject */
-    unsigned permitted; /* faults that may cause overlaps (docs/guarantees.md) */
+    unsigned faults;            /* bit mask of the faults to inject */
+    unsigned permitted;         /* faults that may cause overlaps (docs/guarantees.md) */
+    const char *cluster_prefix; /* set for a Redis Cluster */
     void (*start)(struct server servers[]);
     void (*erase_data)(struct server *server);
     const struct naive *naive; /* replaces pawl in the lab's self-test */

@@ -17,6 +17,7 @@ torture() {
 }
 
 @test "torture finds no violation with a guard on the service" {
+    [[ $TORTURE_BACKEND != redis-* ]] || skip "a cluster failover can lose guard records"
     torture --guard service
 }
 

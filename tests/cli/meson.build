@@ -88,6 +88,9 @@ if have_redis
     'secrets': {'servers': cli_redis, 'depends': pawl_lab},
   }
 endif
+if have_redis
+  cli_tests += {'redis_cluster': {'servers': [['redis_cluster']], 'depends': redis_module}}
+endif
 if cli_redlock.length() > 0
   cli_tests += {'doctor_redlock': {'servers': cli_redlock, 'depends': redlock_module}}
 endif

@@ -209,7 +209,8 @@ void contract_prepare(struct suite *suite, const char *module) {
 
     snprintf(path, sizeof path, "%s/pawl", dirname(self));
     mkdir(path, 0755);
-    snprintf(path + strlen(path), sizeof path - strlen(path), "/pawl-%s.so", suite->fixture->name);
+    snprintf(path + strlen(path), sizeof path - strlen(path), "/pawl-%s.so",
+             suite->fixture->scheme);
     (void)!symlink(target, path);
 }
 

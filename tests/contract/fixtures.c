@@ -1,5 +1,6 @@
 /* The fixtures of the contract suite. To add a backend, add it to `fixtures` and to meson.build. */
 #include "backends/mem/mem.h"
+#include "lab/harness/redis_cluster.h"
 #include "lab/harness/server.h"
 #include "lab/harness/skew.h"
 #include "os/clock.h"
@@ -12,6 +13,7 @@
 #include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -97,6 +99,41 @@ static void redis_stop(void) {
 static const char *redis_url(void) {
     snprintf(url, sizeof url, "%s?prefix=case%d:", redis.url, contract_case_number);
     return url;
+}
+
+/* --- Redis Cluster, with all locks in one slot or spread over all slots --- */
+
+static struct server cluster[REDIS_CLUSTER_NODES];
+
+static const char *cluster_start(void) {
+    if (access("/usr/bin/redis-server", X_OK)) return "redis-server is not installed";
+    redis_cluster_start(cluster, NULL, false);
+    return NULL;
+}
+
+static void cluster_stop(void) {
+    for (int i = 0; i < REDIS_CLUSTER_NODES; i++)
+        server_stop(&cluster[i]);
+}
+
+static const char *cluster_url(bool tagged) {
+    char prefix[32];
+    snprintf(prefix, sizeof prefix, tagged ? "{case%d}:" : "case%d:", contract_case_number);
+    redis_cluster_url(cluster, NULL, prefix, url, sizeof url);
+
+    /* This map changes nothing, but lets a test put a proxy in front of each primary. */
+    for (int i = 0; i < REDIS_CLUSTER_PRIMARIES; i++)
+        snprintf(url + strlen(url), sizeof url - strlen(url), "%s127.0.0.1%%3A%d>127.0.0.1:%d",
+                 i ? "," : "&map=", cluster[i].port, cluster[i].port);
+    return url;
+}
+
+static const char *one_slot_url(void) {
+    return cluster_url(true);
+}
+
+static const char *spread_url(void) {
+    return cluster_url(false);
 }
 
 /* --- redlock: three instances --- */
@@ -234,5 +271,8 @@ const struct fixture fixtures[] = {
     {"etcd", "etcd", etcd_start, etcd_stop, etcd_url, wait_real_time, NULL, NULL},
     {"redlock", "redlock", redlock_start, redlock_stop, redlock_url, wait_real_time, NULL, NULL},
     {"redis", "redis", redis_start, redis_stop, redis_url, wait_real_time, NULL, NULL},
+    {"redis-cluster", "redis", cluster_start, cluster_stop, one_slot_url, wait_real_time, NULL,
+     NULL},
+    {"redis-spread", "redis", cluster_start, cluster_stop, spread_url, wait_real_time, NULL, NULL},
     {0},
 };

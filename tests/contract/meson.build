@@ -15,7 +15,9 @@ contract_env = ['CMOCKA_MESSAGE_OUTPUT=TAP']
 
 contract_modules = {'file': [], 'mem': [], 'fault': [], 'leased': [], 'minimal': []}
 if 'redis' in server_backends
-  contract_modules += {'redis': [redis_module]}
+  foreach name : ['redis', 'redis-cluster', 'redis-spread']
+    contract_modules += {name: [redis_module]}
+  endforeach
 endif
 if 'redlock' in server_backends
   contract_modules += {'redlock': [redlock_module]}

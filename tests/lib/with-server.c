@@ -1,10 +1,10 @@
 /* Starts a server, runs a command, stops the server and exits with the command's status.
  *
- * Usage: with-server redis|redlock|postgresql|etcd [OPTION VALUE...] -- CMD [ARG...]
+ * Usage: with-server redis|redis_cluster|redlock|postgresql|etcd [OPTION VALUE...] -- CMD [ARG...]
  *
  * The options are passed to the server. The command finds the URL in PAWL_TEST_<SERVICE> and the
  * port in PAWL_TEST_<SERVICE>_PORT. For redlock, five Redis servers are started. */
-#include "lab/harness/server.h"
+#include "lab/harness/redis_cluster.h"
 #include <ctype.h>
 #include <signal.h>
 #include <stdio.h>
@@ -14,12 +14,13 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-enum { REDLOCK_NODES = 5 };
-static struct server servers[REDLOCK_NODES];
+enum { REDLOCK_NODES = 5, MAX_SERVERS = REDIS_CLUSTER_NODES };
+static struct server servers[MAX_SERVERS];
 static struct server *const server = servers;
 
 static int usage(void) {
-    fputs("usage: with-server redis|redlock|postgresql|etcd [OPTION VALUE...] -- CMD [ARG...]\n",
+    fputs("usage: with-server redis|redis_cluster|redlock|postgresql|etcd [OPTION VALUE...] -- CMD "
+          "[ARG...]\n",
           stderr);
     return 125;
 }
@@ -33,6 +34,7 @@ static void start_service(const char *service, const char *const options[]) {
     bool redlock = strcmp(service, "redlock") == 0;
 
     if (strcmp(service, "redis") == 0) server_start_redis(server, options);
+    if (strcmp(service, "redis_cluster") == 0) redis_cluster_start(servers, options, false);
     if (strcmp(service, "etcd") == 0) server_start_etcd(server, options);
 
     for (int i = 0; redlock && i < REDLOCK_NODES; i++) {
@@ -62,8 +64,9 @@ int main(int argc, char **argv) {
     while (separator < argc && strcmp(argv[separator], "--") != 0)
         separator++;
     if (separator + 1 >= argc ||
-        (strcmp(argv[1], "redis") != 0 && strcmp(argv[1], "redlock") != 0 &&
-         strcmp(argv[1], "postgresql") != 0 && strcmp(argv[1], "etcd") != 0))
+        (strcmp(argv[1], "redis") != 0 && strcmp(argv[1], "redis_cluster") != 0 &&
+         strcmp(argv[1], "redlock") != 0 && strcmp(argv[1], "postgresql") != 0 &&
+         strcmp(argv[1], "etcd") != 0))
         return usage();
 
     argv[separator] = NULL;
@@ -81,7 +84,7 @@ int main(int argc, char **argv) {
     }
 
     if (pid < 0 || waitpid(pid, &status, 0) < 0) status = 125 << 8;
-    for (int i = 0; i < REDLOCK_NODES; i++)
+    for (int i = 0; i < MAX_SERVERS; i++)
         server_stop(&servers[i]);
     return WIFEXITED(status) ? WEXITSTATUS(status) : 128 + WTERMSIG(status);
 }

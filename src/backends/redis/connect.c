@@ -3,6 +3,7 @@
 #include "backends/redis/conn.h"
 #include "backends/redis/race.h"
 #include "backends/redis/sentinel.h"
+#include "net/resp/errors.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -108,10 +109,16 @@ static enum op_result load_slots(struct backend_conn *conn, struct deadline dead
     };
     const char *const argv[] = {"CLUSTER", "SLOTS", NULL};
     AUTO_REPLY reply = NULL;
-    if (redis_run_argv(conn, command, argv, &reply) != OP_OK) return OP_FAILED;
+    const char *node = conn->node->link.name;
+    enum op_result result = redis_run_argv(conn, command, argv, &reply);
+    if (resp_reply_has_code(reply, "NOPERM"))
+        error_set(error, PAWL_EDENIED, node,
+                  "%s: cannot read the slots of the Redis Cluster; the user also needs "
+                  "+cluster|slots +asking ~%s* &%s* on every node",
+                  node, conn->config->prefix, conn->config->prefix);
+    if (result != OP_OK) return OP_FAILED;
     if (redis_cluster_update(conn->cluster, command.node, reply)) return OP_OK;
 
-    const char *node = command.node->link.name;
     error_set(error, PAWL_EUNREACHABLE, node,
               "%s: the Redis Cluster has no slots; assign them with redis-cli --cluster create",
               node);

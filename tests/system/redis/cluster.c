@@ -1,11 +1,10 @@
-/* Tests locks and guards on a Redis Cluster with three primaries and three replicas.
+/* Tests locks on a Redis Cluster with three primaries and three replicas.
  *
  * The argument selects the layout: "slot" for the default prefix, or "spread". All tests share one
  * cluster, and each leaves it healthy. */
 #include "backends/redis/slot.h"
 #include "lab/harness/redis_cluster.h"
-#include "pawl_guard.h"
-#include "tests/lib/timing.h"
+#include "pawl.h"
 #include "tests/system/redis/assertions.h"
 #include "tests/system/redis/probe.h"
 #include <pthread.h>
@@ -461,7 +460,7 @@ static void test_tokens_rise_after_a_partition_loses_grants(void **state) {
         cycle(client, "n");
     pawl_lock *lost = acquire(client, "n");
 
-    redis_cluster_enable_failover(nodes, 1000);
+    redis_cluster_configure_failover(nodes, 1000, true);
     assert_true(poll_until(replica_is_promoted, NULL, WAIT_MS));
     assert_true(pawl_token(acquire(other, "n")) > pawl_token(lost));
     assert_true(poll_until(is_revoked, lost, WAIT_MS));
