@@ -387,6 +387,9 @@ static int run_benchmarks(const void *data) {
             code = service_add_rtt(&services[i], bench->plan.rtt_ns);
     }
     if (code == LAB_OK) code = run_scenarios(bench, services);
+    for (int i = 0; i < bench->n_targets && code == LAB_OK; i++)
+        if (services[i].redis_cluster)
+            print_cluster_load(&services[i], bench->json ? stderr : stdout);
 
     for (int i = 0; i < bench->n_targets; i++)
         service_stop(&services[i]);

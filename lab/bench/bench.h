@@ -8,6 +8,7 @@
 #include "lab/bench/histogram.h"
 #include "lab/harness/measure.h"
 #include "lab/harness/service.h"
+#include <stdio.h>
 #include <stdint.h>
 
 enum { MAX_TRIALS = 15, MAX_COLUMNS = 10 };
@@ -90,6 +91,9 @@ uint64_t plan_random(struct bench_plan *plan);
 
 /* Returns the number of requests that the servers have received, or NAN if it is unknown. */
 double plan_count_requests(const struct bench_plan *plan);
+
+/* Prints how many requests each primary of a Redis Cluster has received. */
+void print_cluster_load(const struct service *service, FILE *out);
 
 /* Stores the percentiles and the histogram of `samples`. */
 void trial_set_latency(struct trial *trial, struct samples *samples);

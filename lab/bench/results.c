@@ -1,5 +1,6 @@
 /* Helpers for the plans, trials and rows of bench.h. */
 #include "lab/bench/bench.h"
+#include "lab/harness/redis_cluster.h"
 #include <math.h>
 
 uint64_t plan_random(struct bench_plan *plan) {
@@ -7,11 +8,28 @@ uint64_t plan_random(struct bench_plan *plan) {
     return plan->random >> 33;
 }
 
-double plan_count_requests(const struct bench_plan *plan) {
+static double count_requests(const char *url) {
     char version[32];
     uint64_t requests;
-    driver_server_info(plan->service->direct_url, version, sizeof version, &requests);
+    driver_server_info(url, version, sizeof version, &requests);
     return *version ? (double)requests : (double)NAN;
+}
+
+double plan_count_requests(const struct bench_plan *plan) {
+    const struct service *service = plan->service;
+    if (!service->redis_cluster) return count_requests(service->direct_url);
+
+    double total = 0;
+    for (int i = 0; i < REDIS_CLUSTER_PRIMARIES; i++)
+        total += count_requests(service->servers[i].url);
+    return total;
+}
+
+void print_cluster_load(const struct service *service, FILE *out) {
+    fprintf(out, "\n%s: requests per primary:", service->name);
+    for (int i = 0; i < REDIS_CLUSTER_PRIMARIES; i++)
+        fprintf(out, " %.0f", count_requests(service->servers[i].url));
+    fputc('\n', out);
 }
 
 void trial_set_latency(struct trial *trial, struct samples *samples) {

@@ -134,7 +134,7 @@ foreach name, settings : cli_tests
        kwargs: settings.get('options', {}))
 endforeach
 
-foreach backend : ['file'] + cli_backends
+foreach backend : ['file'] + cli_backends + (have_redis ? ['redis-cluster', 'redis-spread'] : [])
   test('cli_lab_torture_' + backend, bats, args: ['--tap', files('lab_torture.bats')],
        suite: 'cli', protocol: 'tap', depends: [pawl, pawl_lab], timeout: 900,
        env: cli_env + ['TORTURE_BACKEND=' + backend], priority: 2)

@@ -1,5 +1,6 @@
 /* Fuzzes the Redis backend with arbitrary replies and notifications. The first byte selects the
  * operation. */
+#include "backends/redis/cluster.h"
 #include "backends/redis/notify.c" /* Included to build a notifier without a server. */
 #include "module.h"
 #include "tests/fuzz/fuzz.h"
@@ -48,6 +49,27 @@ static void feed_notifier(const uint8_t *data, size_t size) {
 
     MUST(notifier->n_retries <= notifier->capacity);
     free_notifier(notifier, CLOSE_NORMAL);
+}
+
+/* Only updates the view. A request would connect to the addresses in the input. */
+static void feed_cluster(struct backend *backend, const uint8_t *data, size_t size) {
+    struct redis_node seed = {.address = {"seed", 1}};
+    struct redis_cluster *cluster = redis_cluster_new(backend, &backend->config, &seed);
+    redisReader *reader = redisReaderCreate();
+    MUST(cluster && reader && redisReaderFeed(reader, (const char *)data, size) == REDIS_OK);
+
+    for (void *next; redisReaderGetReply(reader, &next) == REDIS_OK && next;) {
+        AUTO_REPLY reply = next;
+        if (reply->type == REDIS_REPLY_ERROR)
+            redis_cluster_redirect(cluster, &seed, reply->str);
+        else
+            redis_cluster_update(cluster, &seed, reply);
+    }
+
+    for (int slot = 0; slot < CLUSTER_SLOTS; slot++)
+        MUST(cluster->owner[slot] < cluster->n_nodes);
+    redisReaderFree(reader);
+    redis_cluster_free(cluster);
 }
 
 static void run_operation(struct backend_conn **conn, uint8_t operation, const char *name) {
@@ -103,6 +125,10 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     int sockets[2];
 
     if (size < 1 || size > 60000) return 0;
+    if (data[0] == 'c') {
+        feed_cluster(backend, data + 1, size - 1);
+        return 0;
+    }
     if (data[0] % 10 == 9) {
         feed_notifier(data + 1, size - 1);
         return 0;

@@ -317,7 +317,8 @@ static void give_up(struct redis_request *request) {
     request->command = (struct redis_command){.deadline = request->command.deadline};
 }
 
-/* The core cannot detect a dead link while other links of the connection make progress. */
+/* A silent node that has lost its slots was replaced. Any other link is closed only after the
+ * deadline, because the core does not know about requests that were given up. */
 static bool is_link_dead(const struct redis_request *request, int64_t now_ns) {
     const struct redis_node *node = request->node;
     if (!node->owns_slots && !request->command.node) return true;
