@@ -40,6 +40,7 @@ struct lock_request {
     unsigned char owner[16]; /* random ID of the attempt, reused by its retries */
     bool shared;
     bool fixed;     /* renewals can have different ttls; see lease_ops.renew */
+    bool is_trial;  /* doctor's test lock, which must not change how tokens are issued */
     bool will_wait; /* the caller will wait, so holder info may be deferred */
     /* A small positive number that is unique among attempts with this name and lease, or 0. */
     int key_slot;
@@ -242,6 +243,7 @@ struct backend_caps {
 struct client_info {
     int64_t ttl_ms;          /* limits how long a session outlives an unreachable client */
     const char *holder_info; /* valid until close */
+    bool for_correctness;    /* refuse a weaker token rule unless the URL selects it */
 };
 
 /* In all groups, `forked` is true in a forked child. Close descriptors, but send nothing. */

@@ -1,16 +1,13 @@
-/* Lists locks and manages the token counter, for `pawl who`, `pawl ls` and `pawl token`. */
+/* Lists locks, for `pawl who` and `pawl ls`. */
 #include "backends/redis/conn.h"
+#include "backends/redis/keys.h"
 #include "net/resp/errors.h"
-#include "os/clock.h"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #define SCAN_PATTERN_SIZE (2 * RESP_PREFIX_MAX + sizeof "*")
 #define SCAN_PAGE_SIZE "500"
-
-/* The elements of the reply of tokens.lua. */
-enum { REPLY_LAST, REPLY_SINCE, REPLY_STORED_ID, REPLY_SERVER_ID, REPLY_CLOCK, REPLY_LENGTH };
 
 struct listing {
     struct backend_conn *conn;
@@ -34,8 +31,22 @@ static void emit(struct listing *listing, const struct lock_record *record) {
     if (!listing->stopped) listing->stopped = !listing->callback(record, listing->data);
 }
 
+/* Removes READER_MARK from the end of the text. Returns whether it was there. */
+static bool strip_reader_mark(char *text) {
+    char *last_field = strrchr(text, '&');
+    if (!last_field || strcmp(last_field, READER_MARK) != 0) return false;
+
+    *last_field = '\0';
+    return true;
+}
+
+static bool is_group(const redisReply *value) {
+    return resp_value_is_lock(value->str, (size_t)value->len) &&
+           memcmp(value->str + RESP_VALUE_OWNER_OFFSET, GROUP_MARK, strlen(GROUP_MARK)) == 0;
+}
+
 static void emit_holder(struct listing *listing, const char *name, const redisReply *value,
-                        int64_t remaining_ms) {
+                        int64_t remaining_ms, bool shared) {
     struct lock_record record = {
         .name = name, .holder_info = "", .remaining_ms = remaining_ms < 0 ? -1 : remaining_ms};
     if (resp_value_is_lock(value->str, (size_t)value->len)) {
@@ -43,6 +54,7 @@ static void emit_holder(struct listing *listing, const char *name, const redisRe
         record.since_ms =
             (int64_t)resp_parse_digits(value->str + RESP_VALUE_TIME_OFFSET, RESP_TIME_LEN);
         record.holder_info = value->str + RESP_VALUE_INFO_OFFSET;
+        record.shared = strip_reader_mark(value->str) || shared;
     }
     emit(listing, &record);
 }
@@ -52,8 +64,10 @@ static void emit_waiters(struct listing *listing, const char *name, const redisR
         const redisReply *member = queue->element[i];
         struct lock_record record = {
             .name = name, .holder_info = "", .remaining_ms = -1, .position = (int)i + 1};
-        if (member->str && member->len >= RESP_OWNER_LEN)
+        if (member->str && member->len >= RESP_OWNER_LEN) {
             record.holder_info = member->str + RESP_OWNER_LEN;
+            record.shared = strip_reader_mark(member->str);
+        }
         emit(listing, &record);
     }
 }
@@ -74,10 +88,8 @@ static void submit_read(struct listing *listing, struct lock_state *state, const
 }
 
 static void request_lock_state(struct listing *listing, struct lock_state *state) {
-    struct resp_keys keys;
-    resp_lock_keys(listing->conn->config, state->name, strlen(state->name), &keys);
-    keys.lock[keys.lock_length] = '\0';
-    keys.queue[keys.queue_length] = '\0';
+    struct redis_keys keys;
+    redis_format_keys(listing->conn, state->name, strlen(state->name), &keys);
 
     state->error = (pawl_error)PAWL_ERROR_INIT;
     submit_read(listing, state, (const char *const[]){"GET", keys.lock, NULL}, &state->value);
@@ -86,7 +98,29 @@ static void request_lock_state(struct listing *listing, struct lock_state *state
                 &state->queue);
 }
 
-/* Emits the holder and the waiters, and frees the replies. Returns false if state->error is set. */
+/* Sets state->error on failure. */
+static void emit_readers(struct listing *listing, struct lock_state *state) {
+    struct redis_keys keys;
+    struct resp_args args;
+    redis_format_keys(listing->conn, state->name, strlen(state->name), &keys);
+    const struct redis_command command = {
+        .script = &script_list_readers,
+        .args = &args,
+        .n_keys = redis_declare_keys(&keys, KEYS_HOLDER, true, &args),
+        .deadline = listing->deadline,
+        .action = "list the readers of",
+        .name = state->name,
+        .error = &state->error,
+    };
+
+    AUTO_REPLY reply = NULL;
+    if (redis_run(listing->conn, &command, &reply) != OP_OK) return;
+    for (size_t i = 0; i + 1 < reply->elements; i += 2)
+        emit_holder(listing, state->name, reply->element[i], reply->element[i + 1]->integer, true);
+}
+
+/* Emits the holders and the waiters, and frees the replies. Returns false if state->error is set.
+ */
 static bool emit_lock_state(struct listing *listing, struct lock_state *state) {
     AUTO_REPLY value = state->value.reply;
     AUTO_REPLY ttl = state->ttl.reply;
@@ -98,7 +132,17 @@ static bool emit_lock_state(struct listing *listing, struct lock_state *state) {
         return false;
     }
 
-    if (value->type == REDIS_REPLY_STRING) emit_holder(listing, state->name, value, ttl->integer);
+    if (is_group(value))
+        emit_readers(listing, state);
+    else if (value->type == REDIS_REPLY_STRING)
+        emit_holder(listing, state->name, value, ttl->integer, false);
+
+    /* A user without the permissions for shared mode sees only the reader that the key names. */
+    if (state->error.code == PAWL_EDENIED)
+        emit_holder(listing, state->name, value, ttl->integer, true);
+    else if (state->error.code)
+        return false;
+
     emit_waiters(listing, state->name, queue);
     return true;
 }
@@ -222,38 +266,4 @@ enum op_result redis_list(struct backend_conn *conn, const char *name, lock_reco
 
     error_copy(error, &state.error);
     return OP_FAILED;
-}
-
-enum op_result redis_tokens(struct backend_conn *conn, bool advance, uint64_t target,
-                            struct deadline deadline, struct token_info *ret, pawl_error *error) {
-    char now_ms[UINT64_DIGITS + 1], target_text[UINT64_DIGITS];
-    struct resp_args args = {.n = SCRIPT_HEADER_ARGS};
-    snprintf(now_ms, sizeof now_ms, "%lld", (long long)(clock_wall_us() / 1000));
-    resp_arg(&args, conn->counter_key, conn->counter_key_length);
-    resp_arg_string(&args, now_ms);
-    if (advance) resp_arg(&args, target_text, resp_format_decimal(target, 1, target_text));
-
-    const struct redis_command command = {
-        .script = &script_tokens,
-        .args = &args,
-        .n_keys = 1,
-        .deadline = deadline,
-        .action = advance ? "advance the token counter" : "read the token counter",
-        .name = "",
-        .error = error,
-    };
-    AUTO_REPLY reply = NULL;
-    enum op_result result = redis_run(conn, &command, &reply);
-    if (result != OP_OK) return result;
-    if (reply->type != REDIS_REPLY_ARRAY || reply->elements != REPLY_LENGTH)
-        return redis_protocol_error(conn, error);
-    for (size_t i = 0; i < REPLY_LENGTH; i++)
-        if (!reply->element[i]->str) return redis_protocol_error(conn, error);
-
-    ret->last = strtoull(reply->element[REPLY_LAST]->str, NULL, 10);
-    ret->since = strtoull(reply->element[REPLY_SINCE]->str, NULL, 10);
-    snprintf(ret->stored_id, sizeof ret->stored_id, "%s", reply->element[REPLY_STORED_ID]->str);
-    snprintf(ret->server_id, sizeof ret->server_id, "%s", reply->element[REPLY_SERVER_ID]->str);
-    ret->clock_us = strtoll(reply->element[REPLY_CLOCK]->str, NULL, 10);
-    return OP_OK;
 }

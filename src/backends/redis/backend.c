@@ -2,7 +2,25 @@
 #include "backends/redis/conn.h"
 #include "os/random.h"
 #include <stdlib.h>
+#include <string.h>
 #include <unistd.h>
+
+static enum op_result parse_token_rule(const struct url *url, enum token_rule *ret,
+                                       pawl_error *error) {
+    const char *rule = url_param(url, "token");
+    if (!rule) {
+        *ret = TOKEN_RULE_AUTO;
+    } else if (strcmp(rule, RULE_COUNT) == 0) {
+        *ret = TOKEN_RULE_COUNT;
+    } else if (strcmp(rule, RULE_CLOCK) == 0) {
+        *ret = TOKEN_RULE_CLOCK;
+    } else {
+        error_set(error, PAWL_EINVALID, NULL, "url %s: token must be count or clock",
+                  url->redacted);
+        return OP_FAILED;
+    }
+    return OP_OK;
+}
 
 static enum op_result redis_open(const struct url *url, struct backend_caps *caps,
                                  struct backend **ret, pawl_error *error) {
@@ -14,7 +32,8 @@ static enum op_result redis_open(const struct url *url, struct backend_caps *cap
     }
 
     atomic_init(&backend->topology.changed_fd, -1);
-    enum op_result result = resp_config_parse(url, &backend->config, error);
+    enum op_result result = parse_token_rule(url, &backend->token_rule, error);
+    if (result == OP_OK) result = resp_config_parse(url, &backend->config, error);
     if (result != OP_OK) {
         resp_config_free(&backend->config);
         free(backend);
@@ -35,7 +54,8 @@ static enum op_result redis_open(const struct url *url, struct backend_caps *cap
 }
 
 static void redis_start(struct backend *backend, const struct client_info *client) {
-    (void)client;
+    backend->for_correctness = client->for_correctness;
+
     unsigned char id[RESP_CLIENT_ID_LEN / 2];
     random_bytes(id, sizeof id);
     hex_encode(id, sizeof id, backend->client_id);
@@ -88,6 +108,7 @@ static const struct admin_ops admin_ops = {
 const struct backend_ops redis_backend = {
     .caps = {.scheme = "redis",
              .lease_scope = LEASE_SCOPE_LOCK,
+             .shared = true,
              .fifo = true,
              .renew_batch = MAX_BATCH,
              .ttl_min_ms = 100,

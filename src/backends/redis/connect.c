@@ -171,9 +171,6 @@ enum op_result redis_connect(struct backend *backend, struct deadline deadline,
         return OP_FAILED;
     }
 
-    conn->counter_key_length =
-        (size_t)snprintf(conn->counter_key, sizeof conn->counter_key, "%s%s:%s",
-                         conn->config->prefix, IDENTITY_TAG, server->run_id);
     *ret = conn;
     return OP_OK;
 }

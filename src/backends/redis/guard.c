@@ -159,17 +159,68 @@ static int parse_script_reply(struct guard_store *store, const redisReply *reply
     return PAWL_EUNREACHABLE;
 }
 
+static int run_command(struct guard_store *store, const char *const argv[], redisReply **ret,
+                       pawl_error *error) {
+    enum op_result result = redis_run_argv(store->conn, store->command, argv, ret);
+    return result == OP_OK ? PAWL_OK : report_failure(store, error);
+}
+
+/* In a cluster, the record is the only key, because the default rule may be on another node.
+ * `default_rule` is NULL until the script has asked for it. */
+static int run_script(struct guard_store *store, const struct record_keys *keys,
+                      const struct guard_request *request, const char *default_rule,
+                      redisReply **ret, pawl_error *error) {
+    static const char *const operations[] = {"seal", "put", "reset"};
+    char token[24], seq[24], options[64];
+    snprintf(options, sizeof options, "%d now=%" PRId64 "%s%.8s", request->fence.accept_jump != 0,
+             clock_wall_us(), default_rule ? " default=" : "", default_rule ? default_rule : "");
+
+    struct resp_args args = {.n = SCRIPT_HEADER_ARGS};
+    struct redis_command command = store->command;
+    command.script = &script_guard;
+    command.args = &args;
+    resp_arg_string(&args, keys->record);
+    if (!store->conn->cluster) resp_arg_string(&args, keys->default_rule);
+    command.n_keys = args.n - SCRIPT_HEADER_ARGS;
+
+    resp_arg_string(&args, operations[request->intent]);
+    resp_arg_string(&args, request->fence.lock);
+    resp_arg(&args, token, (size_t)snprintf(token, sizeof token, "%" PRId64, request->fence.token));
+    resp_arg(&args, seq, (size_t)snprintf(seq, sizeof seq, "%" PRId64, request->fence.seq));
+    resp_arg_string(&args, request->fence.rule ? guard_rule_name(request->fence.rule) : "");
+    resp_arg_string(&args, request->writer);
+    resp_arg_string(&args, request->fence.service ? request->fence.service : "");
+    resp_arg_string(&args, options);
+    if (request->intent == GUARD_WRITE)
+        resp_arg(&args, request->data ? request->data : "", request->length);
+    if (request->intent == GUARD_RESET) resp_arg_string(&args, request->reason);
+
+    return redis_run(store->conn, &command, ret) == OP_OK ? PAWL_OK : report_failure(store, error);
+}
+
+static bool needs_default_rule(const redisReply *reply) {
+    const char *reason = reply->elements ? reply->element[REPLY_REASON]->str : NULL;
+    return reason && strcmp(reason, "no-default") == 0;
+}
+
+static int run_with_default_rule(struct guard_store *store, const struct record_keys *keys,
+                                 const struct guard_request *request, struct guard_state *ret,
+                                 pawl_error *error) {
+    AUTO_REPLY rule = NULL;
+    int code =
+        run_command(store, (const char *const[]){"GET", keys->default_rule, NULL}, &rule, error);
+    if (code) return code;
+
+    AUTO_REPLY reply = NULL;
+    code = run_script(store, keys, request, rule->str ? rule->str : "ge", &reply, error);
+    return code ? code : parse_script_reply(store, reply, ret, error);
+}
+
 static int redis_guard_execute(struct guard_store *store, const struct guard_target *target,
                                const struct guard_request *request, struct guard_state *ret,
                                pawl_error *error) {
-    static const char *const operations[] = {"seal", "put", "reset"};
     static const char *const actions[] = {"seal", "write", "reset"};
-
-    AUTO_REPLY reply = NULL;
     struct deadline deadline = {target->deadline_ns, -1};
-    struct record_keys keys;
-    struct resp_args args = {.n = SCRIPT_HEADER_ARGS};
-    char token[24], seq[24];
     if (request->length > MAX_DATA_BYTES)
         return error_set(error, PAWL_EINVALID, NULL,
                          "cannot write '%s': a Redis guard record is limited to 32 MiB",
@@ -178,33 +229,14 @@ static int redis_guard_execute(struct guard_store *store, const struct guard_tar
         prepare_connection(store, actions[request->intent], target->resource, deadline, error);
     if (code) return code;
 
+    AUTO_REPLY reply = NULL;
+    struct record_keys keys;
     format_keys(store, target->resource, &keys);
-    resp_arg_string(&args, keys.record);
-    resp_arg_string(&args, keys.default_rule);
-    resp_arg_string(&args, operations[request->intent]);
-    resp_arg_string(&args, request->fence.lock);
-    resp_arg(&args, token, (size_t)snprintf(token, sizeof token, "%" PRId64, request->fence.token));
-    resp_arg(&args, seq, (size_t)snprintf(seq, sizeof seq, "%" PRId64, request->fence.seq));
-    resp_arg_string(&args, request->fence.rule ? guard_rule_name(request->fence.rule) : "");
-    resp_arg_string(&args, request->writer);
-    resp_arg_string(&args, request->fence.service ? request->fence.service : "");
-    resp_arg_string(&args, request->fence.accept_jump ? "1" : "0");
-    if (request->intent == GUARD_WRITE)
-        resp_arg(&args, request->data ? request->data : "", request->length);
-    if (request->intent == GUARD_RESET) resp_arg_string(&args, request->reason);
+    code = run_script(store, &keys, request, NULL, &reply, error);
+    if (code) return code;
 
-    struct redis_command command = store->command;
-    command.script = &script_guard;
-    command.args = &args;
-    command.n_keys = 2;
-    if (redis_run(store->conn, &command, &reply) != OP_OK) return report_failure(store, error);
+    if (needs_default_rule(reply)) return run_with_default_rule(store, &keys, request, ret, error);
     return parse_script_reply(store, reply, ret, error);
-}
-
-static int run_command(struct guard_store *store, const char *const argv[], redisReply **ret,
-                       pawl_error *error) {
-    enum op_result result = redis_run_argv(store->conn, store->command, argv, ret);
-    return result == OP_OK ? PAWL_OK : report_failure(store, error);
 }
 
 /* Parses "TIME FROM TO\nREASON\nWRITER" in place. */

@@ -1,5 +1,6 @@
 /* Lock operations. Each one formats the arguments of a script in lua/ and interprets its reply. */
 #include "backends/redis/conn.h"
+#include "backends/redis/keys.h"
 #include "base/holder_info.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
@@ -8,7 +9,6 @@
 #include <string.h>
 #include <sys/param.h>
 
-#define LOCK_KEYS 3    /* The lock, its queue and the token counter. */
 #define POLL_MS 75     /* The retry interval of a waiter that cannot expect a notification. */
 #define STAGGER_MS 100 /* Each waiter retries this much later than the one before it. */
 #define MAX_STAGGERED_WAITERS 1000
@@ -19,11 +19,12 @@
 struct lock_call {
     struct redis_command command;
     struct resp_args args;
-    struct resp_keys keys;
+    struct redis_keys keys;
     char request[RESP_OWNER_LEN + RESP_TIME_LEN + HOLDER_INFO_SIZE];
     char grant[RESP_GRANT_LEN + 1];
     char ttl[UINT64_DIGITS];
     char time[RESP_TIME_LEN];
+    char options[sizeof OPTION_JOIN OPTION_KEEP_RULE OPTION_CLOCK];
 };
 
 static void format_owner(const struct backend *backend, const struct lock_request *request,
@@ -55,23 +56,39 @@ static const char *holder_info_of(const struct lock_request *request) {
     return request->holder_info ? request->holder_info : "";
 }
 
-/* Adds the keys. */
-static void init_call(struct lock_call *call, struct backend_conn *conn,
-                      const struct resp_script *script, const char *action,
+/* The scripts that implement an operation, and the keys that they declare. */
+struct operation {
+    const char *action;
+    const struct resp_script *exclusive;
+    const struct resp_script *shared;
+    enum key_scope scope;
+};
+
+enum operation_id { ACQUIRE, BREAK, CANCEL, RELEASE, DELETE, VERIFY };
+
+static const struct operation operations[] = {
+    [ACQUIRE] = {"acquire", &script_acquire, &script_acquire_shared, KEYS_GRANT},
+    [BREAK] = {"break", &script_break, NULL, KEYS_GRANT},
+    [CANCEL] = {"cancel the request for", &script_release, &script_release_shared, KEYS_HANDOVER},
+    [RELEASE] = {"release", &script_release, &script_release_shared, KEYS_HANDOVER},
+    [DELETE] = {"release", &script_delete, &script_release_shared, KEYS_HOLDER},
+    [VERIFY] = {"verify", &script_verify, &script_verify_shared, KEYS_HOLDER},
+};
+
+/* Selects the script and adds its keys. */
+static void init_call(struct lock_call *call, struct backend_conn *conn, enum operation_id id,
                       const struct lock_request *request) {
+    const struct operation *operation = &operations[id];
+    bool shared = request->shared && operation->shared;
+
+    redis_format_keys(conn, request->name, request->name_len, &call->keys);
     call->command = (struct redis_command){
-        .script = script,
+        .script = shared ? operation->shared : operation->exclusive,
         .args = &call->args,
-        .n_keys = LOCK_KEYS,
-        .action = action,
+        .n_keys = redis_declare_keys(&call->keys, operation->scope, shared, &call->args),
+        .action = operation->action,
         .name = request->name,
     };
-
-    resp_lock_keys(conn->config, request->name, request->name_len, &call->keys);
-    call->args.n = SCRIPT_HEADER_ARGS;
-    resp_arg(&call->args, call->keys.lock, call->keys.lock_length);
-    resp_arg(&call->args, call->keys.queue, call->keys.queue_length);
-    resp_arg(&call->args, conn->counter_key, conn->counter_key_length);
 }
 
 static void add_time_arg(struct lock_call *call) {
@@ -160,11 +177,50 @@ static bool can_skip_check(const struct redis_node *node, int64_t now_ns) {
            node->trusted_until_ns - now_ns >= MIN_TRUST_LEFT_NS;
 }
 
+static bool needs_full_check(const struct backend_conn *conn) {
+    return conn->saw_clock_rule || conn->backend->token_rule == TOKEN_RULE_CLOCK;
+}
+
+static const char *identity_check(const struct backend_conn *conn, bool trusted) {
+    if (trusted) return CHECK_NONE;
+    return conn->cluster || needs_full_check(conn) ? CHECK_FULL : CHECK_PROMOTION;
+}
+
+static void add_options_arg(struct lock_call *script, const struct backend *backend,
+                            const struct call *call) {
+    char *end = script->options;
+    if (call->queue) end = stpcpy(end, OPTION_JOIN);
+    if (call->request->is_trial) end = stpcpy(end, OPTION_KEEP_RULE);
+
+    if (backend->token_rule == TOKEN_RULE_CLOCK)
+        end = stpcpy(end, OPTION_CLOCK);
+    else if (backend->token_rule == TOKEN_RULE_COUNT || backend->for_correctness)
+        end = stpcpy(end, OPTION_COUNT);
+
+    if (end > script->options) resp_arg_string(&script->args, script->options);
+}
+
+/* Returns the token, or 0 if the reply has none. */
+static uint64_t parse_grant_reply(const struct redis_result *result, struct call *call) {
+    struct backend_conn *conn = result->conn;
+    char *note;
+    uint64_t token = strtoull(result->reply->str, &note, 10);
+
+    conn->saw_clock_rule = *note != '\0';
+    if (strcmp(note, NOTE_SWITCHED) == 0 && conn->backend->token_rule == TOKEN_RULE_AUTO)
+        snprintf(call->warning, sizeof call->warning,
+                 "%s: cannot read the server's identity with INFO, so all locks with this prefix "
+                 "now use the weaker clock rule for tokens; see pawl doctor",
+                 result->node->link.name);
+    return token;
+}
+
 static void on_granted(const struct redis_result *result, struct call *call) {
     struct acquire_state *state = call->state;
     int64_t now_ns = clock_now_ns();
     result->node->acquire_latency_ns = now_ns - state->sent_ns;
     state->granted = true;
+    uint64_t token = parse_grant_reply(result, call);
 
     if (!state->trusted_until_ns) {
         result->node->trusted_until_ns = state->sent_ns + TRUST_NS;
@@ -173,7 +229,6 @@ static void on_granted(const struct redis_result *result, struct call *call) {
         return;
     }
 
-    uint64_t token = strtoull(result->reply->str, NULL, 10);
     call->grant->token = token;
     call->grant->remaining_ms = call->request->ttl_ms;
     call->grant->priv = NULL;
@@ -195,20 +250,19 @@ static void on_acquire(struct redis_result *result, void *data) {
 void redis_acquire(struct backend_conn *conn, struct call *call) {
     const struct lock_request *request = call->request;
     struct lock_call script;
-    init_call(&script, conn, &script_acquire, "acquire", request);
+    init_call(&script, conn, ACQUIRE, request);
     add_request_arg(&script, conn->backend, request);
     resp_arg(&script.args, script.ttl,
              resp_format_decimal((uint64_t)request->ttl_ms, 1, script.ttl));
 
     struct acquire_state *state = call->state;
-    state->node = redis_route(conn, script.keys.lock, script.keys.lock_length);
+    state->node = redis_route(conn, script.keys.lock, strlen(script.keys.lock));
     state->sent_ns = clock_now_ns();
-    bool trusted = !state->granted && can_skip_check(state->node, state->sent_ns);
+    bool trusted = !state->granted && !request->shared && !needs_full_check(conn) &&
+                   can_skip_check(state->node, state->sent_ns);
     state->trusted_until_ns = trusted ? state->node->trusted_until_ns : 0;
-    if (call->queue)
-        resp_arg_string(&script.args, trusted ? MODE_JOIN_TRUST : MODE_JOIN);
-    else if (trusted)
-        resp_arg_string(&script.args, MODE_TRUST);
+    resp_arg_string(&script.args, identity_check(conn, trusted));
+    add_options_arg(&script, conn->backend, call);
 
     /* The lease counts from the submission, so the core must do any later retries. */
     script.command.retry_ms = request->ttl_ms / 4;
@@ -219,7 +273,7 @@ enum op_result redis_break(struct backend_conn *conn, const struct lock_request 
                            bool immediate, struct deadline deadline, struct break_result *ret,
                            pawl_error *error) {
     struct lock_call call;
-    init_call(&call, conn, &script_break, "break", request);
+    init_call(&call, conn, BREAK, request);
     call.command.deadline = deadline;
     call.command.error = error;
     add_request_arg(&call, conn->backend, request);
@@ -261,7 +315,7 @@ static void on_release(struct redis_result *result, void *call) {
 
 void redis_cancel(struct backend_conn *conn, struct call *call) {
     struct lock_call script;
-    init_call(&script, conn, &script_release, "cancel the request for", call->request);
+    init_call(&script, conn, CANCEL, call->request);
     format_owner(conn->backend, call->request, script.request);
     resp_arg(&script.args, script.request, RESP_OWNER_LEN);
     add_time_arg(&script);
@@ -269,13 +323,11 @@ void redis_cancel(struct backend_conn *conn, struct call *call) {
     submit(conn, &script.command, on_release, call);
 }
 
-/* Submits a script that takes only the lock key and the grant. */
-static void submit_on_lock_key(struct backend_conn *conn, const struct resp_script *source,
-                               const char *action, redis_handler_fn *handler, struct call *call) {
+/* Submits a script whose only argument is the grant. */
+static void submit_with_grant(struct backend_conn *conn, enum operation_id id,
+                              redis_handler_fn *handler, struct call *call) {
     struct lock_call script;
-    init_call(&script, conn, source, action, call->grant->request);
-    script.command.n_keys = 1;
-    script.args.n = SCRIPT_HEADER_ARGS + 1;
+    init_call(&script, conn, id, call->grant->request);
     redis_format_grant(conn->backend, call->grant, script.grant);
     resp_arg(&script.args, script.grant, RESP_GRANT_LEN);
     submit(conn, &script.command, handler, call);
@@ -284,14 +336,14 @@ static void submit_on_lock_key(struct backend_conn *conn, const struct resp_scri
 /* A migrating slot refuses scripts with several keys, so the lock is freed without a handover. */
 static void on_first_release(struct redis_result *result, void *call) {
     if (resp_reply_has_code(result->reply, "TRYAGAIN"))
-        submit_on_lock_key(result->conn, &script_delete, "release", on_release, call);
+        submit_with_grant(result->conn, DELETE, on_release, call);
     else
         on_release(result, call);
 }
 
 void redis_release(struct backend_conn *conn, struct call *call) {
     struct lock_call script;
-    init_call(&script, conn, &script_release, "release", call->grant->request);
+    init_call(&script, conn, RELEASE, call->grant->request);
     redis_format_grant(conn->backend, call->grant, script.grant);
     resp_arg(&script.args, script.grant, RESP_GRANT_LEN);
     add_time_arg(&script);
@@ -311,5 +363,5 @@ static void on_verify(struct redis_result *result, void *data) {
 }
 
 void redis_verify(struct backend_conn *conn, struct call *call) {
-    submit_on_lock_key(conn, &script_verify, "verify", on_verify, call);
+    submit_with_grant(conn, VERIFY, on_verify, call);
 }

@@ -21,9 +21,14 @@
 /* The size of lock_request.owner. */
 #define REQUEST_ID_BYTES 16
 
+/* The URL parameter `token`. */
+enum token_rule { TOKEN_RULE_AUTO, TOKEN_RULE_COUNT, TOKEN_RULE_CLOCK };
+
 struct backend {
     struct resp_config config;
     struct resp_config cluster_config; /* A shallow copy with the prefix for a cluster. */
+    enum token_rule token_rule;
+    bool for_correctness;
     char client_id[RESP_CLIENT_ID_LEN + 1];
     struct notifier *notifier; /* NULL when closed. */
     struct redis_topology topology;
@@ -40,9 +45,8 @@ struct backend_conn {
     LIST_OF(redis_request) requests;  /* in flight, oldest first */
     int64_t timer_ns;                 /* when to call redis_run_timers(), or INT64_MAX */
     enum conn_status status;
-    pawl_error error; /* why the status is not CONN_OK */
-    char counter_key[RESP_PREFIX_MAX + sizeof IDENTITY_TAG ":" + RESP_SERVER_ID_LEN];
-    size_t counter_key_length;
+    pawl_error error;    /* why the status is not CONN_OK */
+    bool saw_clock_rule; /* the latest token did not come from the count rule */
 
     /* The latest result's origin, for error messages. */
     struct redis_node *last_node;
@@ -58,7 +62,12 @@ struct acquire_state {
     bool granted;             /* an earlier request of this call was granted */
 };
 
+extern const struct resp_script script_acquire_shared;
 extern const struct resp_script script_delete;
+extern const struct resp_script script_list_readers;
+extern const struct resp_script script_release_shared;
+extern const struct resp_script script_renew_shared;
+extern const struct resp_script script_verify_shared;
 extern const struct resp_script script_verify;
 
 /* Formats TOKEN ':' OWNER, the start of a lock's value. */
@@ -89,6 +98,8 @@ enum op_result redis_break(struct backend_conn *conn, const struct lock_request 
 /* admin.c */
 enum op_result redis_list(struct backend_conn *conn, const char *name, lock_record_fn *callback,
                           void *data, struct deadline deadline, pawl_error *error);
+
+/* tokens.c */
 enum op_result redis_tokens(struct backend_conn *conn, bool advance, uint64_t target,
                             struct deadline deadline, struct token_info *ret, pawl_error *error);
 

@@ -1,5 +1,7 @@
 /* Renews a batch of locks with one script. A script cannot span cluster slots, or keys that a
- * migration has separated. In those cases, each lock gets its own request. */
+ * migration has separated. In those cases, and with shared locks, each lock gets its own request.
+ */
+#include "backends/redis/keys.h"
 #include "backends/redis/request.h"
 #include "net/resp/errors.h"
 #include "os/clock.h"
@@ -11,7 +13,7 @@ _Static_assert(SCRIPT_HEADER_ARGS + 3 * MAX_BATCH <= RESP_MAX_ARGS,
 
 /* The buffers for one lock in a renewal batch. */
 struct buffers {
-    struct resp_keys keys;
+    char key[RESP_KEY_SIZE];
     char grant[RESP_GRANT_LEN + 1];
     char ttl[1 + UINT64_DIGITS];
 };
@@ -34,15 +36,15 @@ struct split_batch {
     struct single_renewal singles[];
 };
 
+static const struct lock_request *request_of(const struct lease_renewal *renewal) {
+    return renewal->lease->grant->request;
+}
+
+/* `args` already contains the keys. */
 static struct redis_command build_command(const struct backend_conn *conn, struct call *call,
                                           const struct lease_renewal renewals[], int n,
                                           struct buffers buffers[], struct resp_args *args) {
-    args->n = SCRIPT_HEADER_ARGS;
-    for (int i = 0; i < n; i++) {
-        const struct lock_request *request = renewals[i].lease->grant->request;
-        resp_lock_keys(conn->config, request->name, request->name_len, &buffers[i].keys);
-        resp_arg(args, buffers[i].keys.lock, buffers[i].keys.lock_length);
-    }
+    int n_keys = args->n - SCRIPT_HEADER_ARGS;
     for (int i = 0; i < n; i++) {
         const struct backend_lease *lease = renewals[i].lease;
         size_t ttl_length = 0;
@@ -55,13 +57,13 @@ static struct redis_command build_command(const struct backend_conn *conn, struc
     }
 
     return (struct redis_command){
-        .script = &script_renew,
+        .script = request_of(renewals)->shared ? &script_renew_shared : &script_renew,
         .args = args,
-        .n_keys = n,
+        .n_keys = n_keys,
         .deadline = call->deadline,
         .retry_ms = NO_RETRY,
         .action = n == 1 ? "renew" : "renew several locks, including",
-        .name = renewals[0].lease->grant->request->name,
+        .name = request_of(renewals)->name,
         .error = &call->error,
     };
 }
@@ -123,8 +125,13 @@ static void renew_separately(struct backend_conn *conn, struct call *call) {
         .give_up_ns = INT64_MAX,
     };
     for (int i = 0; i < n; i++) {
-        struct buffers buffers;
+        const struct lock_request *request = request_of(&call->renewals[i]);
+        struct redis_keys keys;
         struct resp_args args;
+        redis_format_keys(conn, request->name, request->name_len, &keys);
+        redis_declare_keys(&keys, KEYS_HOLDER, request->shared, &args);
+
+        struct buffers buffers;
         struct redis_command command =
             build_command(conn, call, &call->renewals[i], 1, &buffers, &args);
         command.give_up_ns = &batch->give_up_ns;
@@ -149,16 +156,28 @@ static void renew_together(struct backend_conn *conn, struct call *call) {
         return;
     }
 
-    struct resp_args args;
+    struct resp_args args = {.n = SCRIPT_HEADER_ARGS};
+    for (int i = 0; i < call->n_renewals; i++) {
+        const struct lock_request *request = request_of(&call->renewals[i]);
+        char *key = buffers[i].key;
+        resp_arg(&args, key, resp_lock_key(conn->config, request->name, request->name_len, key));
+    }
+
     struct redis_command command =
         build_command(conn, call, call->renewals, call->n_renewals, buffers, &args);
     redis_submit(conn, &command, on_batch, call);
     free(buffers);
 }
 
+static bool has_shared_lock(const struct call *call) {
+    for (int i = 0; i < call->n_renewals; i++)
+        if (request_of(&call->renewals[i])->shared) return true;
+    return false;
+}
+
 void redis_renew(struct backend_conn *conn, struct call *call) {
     assert(call->n_renewals > 0 && call->n_renewals <= MAX_BATCH);
-    if (conn->spread)
+    if (conn->spread || has_shared_lock(call))
         renew_separately(conn, call);
     else
         renew_together(conn, call);

@@ -1,5 +1,6 @@
 #include "backends/redis/request.h"
 #include "backends/redis/cluster.h"
+#include "backends/redis/keys.h"
 #include "backends/redis/sentinel.h"
 #include "base/backoff.h"
 #include "net/resp/errors.h"
@@ -169,6 +170,18 @@ static bool retry_in_cluster(struct redis_request *request, redisReply **reply) 
     return true;
 }
 
+/* Returns whether the script needs a counter key that the request has not declared yet. */
+static bool learn_counter(struct redis_request *request, const char *error) {
+    const char *code = strstr(error, UNDECLARED_COUNTER " ");
+    char run_id[sizeof request->counter_run_id];
+    if (!code || !request->command.script) return false;
+    if (sscanf(code, "%*s %40[0-9a-fA-F]", run_id) != 1) return false;
+    if (strcmp(run_id, request->counter_run_id) == 0) return false;
+
+    strcpy(request->counter_run_id, run_id);
+    return true;
+}
+
 static void on_reply(struct resp_outcome *outcome, void *data) {
     struct redis_request *request = data;
     if (request->conn->cluster) request->node->progress_ns = clock_now_ns();
@@ -179,6 +192,8 @@ static void on_reply(struct resp_outcome *outcome, void *data) {
         finish(request, OP_OK, &outcome->reply);
     } else if (resp_reply_has_code(outcome->reply, "NOSCRIPT") && !request->send_source) {
         request->send_source = true;
+        send_request(request);
+    } else if (learn_counter(request, outcome->reply->str)) {
         send_request(request);
     } else if (!can_reroute(request) || !retry_in_cluster(request, &outcome->reply)) {
         fail_with_reply(request, &outcome->reply);
@@ -196,18 +211,34 @@ struct redis_node *redis_route(const struct backend_conn *conn, const char *key,
     return cluster ? cluster->nodes[cluster->owner[redis_key_slot(key, length)]] : conn->node;
 }
 
+/* Returns the number of keys. The arguments may point into `counter_key`. */
+static int restore_args(const struct redis_request *request, char counter_key[COUNTER_KEY_SIZE],
+                        struct resp_args *ret) {
+    int n_keys = request->command.n_keys;
+    const char *bytes = (const char *)&request->lengths[request->n_args];
+
+    ret->n = first_stored_arg(&request->command);
+    for (int i = 0; i < request->n_args; i++) {
+        if (i == request->command.n_keys && *request->counter_run_id) {
+            snprintf(counter_key, COUNTER_KEY_SIZE, "%s%s:%s", request->conn->config->prefix,
+                     IDENTITY_TAG, request->counter_run_id);
+            resp_arg_string(ret, counter_key);
+            n_keys++;
+        }
+        resp_arg(ret, bytes, request->lengths[i]);
+        bytes += request->lengths[i];
+    }
+    return n_keys;
+}
+
 /* Selects a node if the request has none. */
 static void send_request(struct redis_request *request) {
     struct backend_conn *conn = request->conn;
     const struct redis_command *command = &request->command;
 
     struct resp_args args;
-    args.n = first_stored_arg(command);
-    const char *bytes = (const char *)&request->lengths[request->n_args];
-    for (int i = 0; i < request->n_args; i++) {
-        resp_arg(&args, bytes, request->lengths[i]);
-        bytes += request->lengths[i];
-    }
+    char counter_key[COUNTER_KEY_SIZE];
+    int n_keys = restore_args(request, counter_key, &args);
 
     int key = command->script ? SCRIPT_HEADER_ARGS : 1;
     if (!request->node) request->node = redis_route(conn, args.value[key], args.length[key]);
@@ -219,7 +250,7 @@ static void send_request(struct redis_request *request) {
         resp_link_send_argv(link, (const char *const[]){"ASKING", NULL}, NULL, NULL);
     bool buffered = command->script
                         ? resp_link_send_script(link, command->script, request->send_source, &args,
-                                                command->n_keys, on_reply, request)
+                                                n_keys, on_reply, request)
                         : resp_link_send(link, &args, on_reply, request);
     if (!buffered) on_link_failure(request, false);
 }

@@ -1,7 +1,8 @@
 /* Sends a command to the node that serves it, and delivers its result. Requests are pipelined.
  *
  * A request is sent again only if it certainly has not run: at once after NOSCRIPT, MOVED or ASK,
- * and with a delay while its slot is migrating or its cluster node is down. */
+ * and with a delay while its slot is migrating or its cluster node is down. A script can also
+ * ask to be repeated with another key. */
 #ifndef PAWL_BACKENDS_REDIS_REQUEST_H
 #define PAWL_BACKENDS_REDIS_REQUEST_H
 #include "backends/redis/redis.h"
@@ -54,6 +55,7 @@ struct redis_request {
     int64_t retry_at_ns; /* 0 unless the request is postponed */
     int64_t backoff_ms;
     redisReply *refusal; /* why it is postponed, or NULL if the link failed */
+    char counter_run_id[RESP_SERVER_ID_LEN + 1]; /* see UNDECLARED_COUNTER; or "" */
     int n_args;
     size_t lengths[]; /* followed by the bytes of the arguments */
 };

@@ -9,7 +9,6 @@
 #define SENTINEL_PORT 26379
 #define MAX_DATABASE 1000000
 #define ADDRESS_SIZE 300
-#define QUEUE_TAG "%q:"
 
 static enum op_result invalid_url(const struct url *url, const char *reason, pawl_error *error) {
     error_set(error, PAWL_EINVALID, NULL, "url %s: %s", url->redacted, reason);
@@ -194,6 +193,7 @@ enum op_result resp_config_parse(const struct url *url, struct resp_config *conf
     bool unix_socket = strcmp(url->scheme, "redis+unix") == 0;
     bool redlock = strncmp(url->scheme, "redlock", strlen("redlock")) == 0;
     memset(config, 0, sizeof *config);
+    config->requires_identity = redlock;
 
     if (!url->authority && !unix_socket)
         return invalid_url(
@@ -241,16 +241,24 @@ void resp_config_free(struct resp_config *config) {
     memset(config, 0, sizeof *config);
 }
 
-void resp_lock_keys(const struct resp_config *config, const char *name, size_t length,
-                    struct resp_keys *ret) {
+size_t resp_lock_key(const struct resp_config *config, const char *name, size_t length,
+                     char ret[RESP_KEY_SIZE]) {
     if (length > NAME_MAX_BYTES) length = NAME_MAX_BYTES;
 
-    char *encoded = mempcpy(ret->lock, config->prefix, config->prefix_length);
-    size_t encoded_length = percent_encode(encoded, name, length, "{}");
-    ret->lock_length = config->prefix_length + encoded_length;
+    char *end = mempcpy(ret, config->prefix, config->prefix_length);
+    end += percent_encode(end, name, length, "{}");
+    *end = '\0';
+    return (size_t)(end - ret);
+}
+
+void resp_lock_keys(const struct resp_config *config, const char *name, size_t length,
+                    struct resp_keys *ret) {
+    ret->lock_length = resp_lock_key(config, name, length, ret->lock);
+    const char *encoded = ret->lock + config->prefix_length;
+    size_t encoded_length = ret->lock_length - config->prefix_length;
 
     char *end = mempcpy(ret->queue, config->prefix, config->prefix_length);
-    end = mempcpy(end, QUEUE_TAG, strlen(QUEUE_TAG));
+    end = mempcpy(end, RESP_QUEUE_TAG, strlen(RESP_QUEUE_TAG));
     end = mempcpy(end, encoded, encoded_length);
     ret->queue_length = (size_t)(end - ret->queue);
 }

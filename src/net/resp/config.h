@@ -21,6 +21,7 @@ struct resp_config {
     char *password;
     char *sentinel_user;
     char *sentinel_password;
+    bool requires_identity; /* The handshake fails unless INFO reports a run ID. */
     int db;
     char *map; /* "HOST:PORT>HOST:PORT,..." */
     char *prefix;
@@ -49,6 +50,10 @@ struct resp_keys {
  * an internal key or add a hash tag. */
 void resp_lock_keys(const struct resp_config *config, const char *name, size_t length,
                     struct resp_keys *ret);
+
+/* Builds only the lock key, with a terminator, and returns its length. */
+size_t resp_lock_key(const struct resp_config *config, const char *name, size_t length,
+                     char ret[RESP_KEY_SIZE]);
 
 /* Extracts the name from a lock key. Returns false for any other key. */
 bool resp_lock_name(const struct resp_config *config, const char *key, size_t length,

@@ -56,6 +56,9 @@ static const struct known_error {
     {"PAWLCLOCK", PAWL_EUNSAFE,
      "the server and client clocks are over a day apart, and tokens are seeded from the time; "
      "correct the wrong clock"},
+    {"PAWLRULE", PAWL_EUNSAFE,
+     "tokens would follow the weaker clock rule, which can lower them after a failover; add "
+     "token=clock to the URL to accept that, or see pawl doctor"},
     {"PAWLEXHAUSTED", PAWL_EUNSAFE, "the token range is used up"},
     {"unknown command", PAWL_EUNSUPPORTED, "a required command is missing; use Redis 5 or newer"},
 };
@@ -74,6 +77,11 @@ bool resp_error_has_code(const char *reply, const char *code) {
 
     /* A script reports a Redis error as "... -CODE", and its own as "ERR user_script:9: CODE". */
     return match[-1] == '-' || (match[-1] == ' ' && starts_with(code, "PAWL"));
+}
+
+bool resp_reply_is_restriction(const redisReply *reply) {
+    return resp_reply_has_code(reply, "NOPERM") || resp_reply_has_code(reply, "unknown command") ||
+           resp_reply_has_code(reply, "not allowed");
 }
 
 static void expand_placeholders(const struct resp_conn *conn, const char *text, char *ret,

@@ -19,4 +19,7 @@ static inline bool resp_reply_has_code(const redisReply *reply, const char *code
 /* Returns how many bytes of the reply are safe to show. Redis echoes the arguments of an unknown
  * command, and they may include a password. */
 int resp_error_safe_length(const char *reply);
+
+/* Returns whether the ACL denies the command, or the server does not offer it. */
+bool resp_reply_is_restriction(const redisReply *reply);
 #endif

@@ -46,12 +46,10 @@ enum op_result resp_check_sentinel_auth(const struct resp_config *config,
                                "the sentinel does not accept sentinel-password", error);
 }
 
-static enum op_result check_server(const struct resp_conn *conn, const char *info,
-                                   struct resp_handshake *handshake, pawl_error *error) {
-    char mode[16] = "", version[24] = "";
-    resp_info_field(info, "redis_mode", mode, sizeof mode);
-    resp_info_field(info, "server_mode", mode, sizeof mode); /* Valkey */
-    resp_info_field(info, "redis_version", version, sizeof version);
+/* Like the other checks, returns OP_REJECTED if the handshake can continue. */
+static enum op_result check_mode(const struct resp_conn *conn, const char *mode,
+                                 struct resp_handshake *handshake, pawl_error *error) {
+    handshake->knows_mode = true;
     handshake->cluster = strcmp(mode, "cluster") == 0;
 
     if (handshake->cluster && handshake->role == RESP_PRIMARY)
@@ -63,12 +61,29 @@ static enum op_result check_server(const struct resp_conn *conn, const char *inf
     else if (strcmp(mode, "sentinel") == 0)
         error_set(error, PAWL_EINVALID, conn->node,
                   "%s is a sentinel; use redis+sentinel://%s/mymaster", conn->node, conn->node);
-    else if (atoi(version) < MIN_REDIS_VERSION)
+    else
+        return OP_REJECTED;
+    return OP_FAILED;
+}
+
+static enum op_result check_server(const struct resp_config *config, const struct resp_conn *conn,
+                                   const char *info, struct resp_handshake *handshake,
+                                   pawl_error *error) {
+    char mode[16] = "", version[24] = "";
+    resp_info_field(info, "redis_mode", mode, sizeof mode);
+    resp_info_field(info, "server_mode", mode, sizeof mode); /* Valkey */
+    if (*mode && check_mode(conn, mode, handshake, error) == OP_FAILED) return OP_FAILED;
+
+    resp_info_field(info, "redis_version", version, sizeof version);
+    resp_info_field(info, "run_id", handshake->run_id, sizeof handshake->run_id);
+    if (strspn(handshake->run_id, "0123456789abcdef") != RESP_SERVER_ID_LEN) *handshake->run_id = 0;
+
+    if (*version && atoi(version) < MIN_REDIS_VERSION)
         error_set(error, PAWL_EUNSUPPORTED, conn->node,
                   "%s runs Redis '%s'; pawl requires version 5 or newer", conn->node, version);
-    else if (!resp_info_field(info, "run_id", handshake->run_id, sizeof handshake->run_id) ||
-             strlen(handshake->run_id) != RESP_SERVER_ID_LEN)
-        error_set(error, PAWL_EUNSUPPORTED, conn->node, "%s does not report run_id in INFO server",
+    else if (config->requires_identity && !*handshake->run_id)
+        error_set(error, PAWL_EUNSUPPORTED, conn->node,
+                  "%s does not report run_id in INFO server, which Redlock needs; use redis://",
                   conn->node);
     else
         return OP_REJECTED;
@@ -83,7 +98,7 @@ static enum op_result check_role(const struct resp_conn *conn, const char *info,
                     sizeof handshake->replication_id);
     resp_info_field(info, "master_replid2", replid2, sizeof replid2);
     handshake->promoted = replid2[strspn(replid2, "0")];
-    if (strcmp(role, "master") == 0 || handshake->cluster) return OP_OK;
+    if (!*role || strcmp(role, "master") == 0 || handshake->cluster) return OP_REJECTED;
 
     resp_info_field(info, "master_host", host, sizeof host);
     resp_info_field(info, "master_port", port, sizeof port);
@@ -94,6 +109,29 @@ static enum op_result check_role(const struct resp_conn *conn, const char *info,
     return OP_FAILED;
 }
 
+/* Returns "" if the reply has no such field, as on a server without HELLO. */
+static const char *hello_field(const redisReply *reply, const char *key) {
+    for (size_t i = 0; i + 1 < reply->elements; i += 2) {
+        const char *name = reply->element[i]->str;
+        const char *value = reply->element[i + 1]->str;
+        if (name && value && strcmp(name, key) == 0) return value;
+    }
+    return "";
+}
+
+static enum op_result check_hello(const struct resp_conn *conn, const redisReply *reply,
+                                  struct resp_handshake *handshake, pawl_error *error) {
+    if (!handshake->knows_mode &&
+        check_mode(conn, hello_field(reply, "mode"), handshake, error) == OP_FAILED)
+        return OP_FAILED;
+    if (handshake->cluster || strcmp(hello_field(reply, "role"), "replica") != 0) return OP_OK;
+
+    handshake->replica = true;
+    error_set(error, PAWL_EUNREACHABLE, conn->node,
+              "%s is a replica; connect to the primary or use redis+sentinel://", conn->node);
+    return OP_FAILED;
+}
+
 void resp_handshake_start(const struct resp_config *config, struct resp_conn *conn) {
     char db[16];
     snprintf(db, sizeof db, "%d", config->db);
@@ -101,6 +139,8 @@ void resp_handshake_start(const struct resp_config *config, struct resp_conn *co
     if (config->db) resp_append_argv(conn, (const char *const[]){"SELECT", db, NULL});
     resp_append_argv(conn, (const char *const[]){"INFO", "server", NULL});
     resp_append_argv(conn, (const char *const[]){"INFO", "replication", NULL});
+    if (!config->requires_identity)
+        resp_append_argv(conn, (const char *const[]){"HELLO", "2", NULL});
 }
 
 enum op_result resp_handshake_step(const struct resp_config *config, const struct resp_conn *conn,
@@ -119,6 +159,10 @@ enum op_result resp_handshake_step(const struct resp_config *config, const struc
     if (handshake->next == RESP_STEP_AUTH && !config->password) handshake->next++;
     if (handshake->next == RESP_STEP_SELECT && !config->db) handshake->next++;
     int step = handshake->next++;
+    if (step == RESP_STEP_HELLO) return check_hello(conn, reply, handshake, error);
+
+    bool optional = step >= RESP_STEP_SERVER && !config->requires_identity;
+    if (optional && resp_reply_is_restriction(reply)) return OP_REJECTED;
 
     if (reply->type == REDIS_REPLY_ERROR) {
         redact_echo(reply->str, config->password);
@@ -133,6 +177,7 @@ enum op_result resp_handshake_step(const struct resp_config *config, const struc
         return OP_FAILED;
     }
 
-    if (step == RESP_STEP_SERVER) return check_server(conn, reply->str, handshake, error);
-    return check_role(conn, reply->str, handshake, error);
+    if (step == RESP_STEP_SERVER) return check_server(config, conn, reply->str, handshake, error);
+    if (check_role(conn, reply->str, handshake, error) == OP_FAILED) return OP_FAILED;
+    return config->requires_identity ? OP_OK : OP_REJECTED;
 }

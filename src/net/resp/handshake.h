@@ -1,5 +1,5 @@
 /* The handshake authenticates, selects the database and checks that the server is a supported
- * primary. */
+ * primary. Where INFO is restricted, HELLO provides the mode and the role. */
 #ifndef PAWL_NET_RESP_HANDSHAKE_H
 #define PAWL_NET_RESP_HANDSHAKE_H
 #include "net/resp/config.h"
@@ -7,7 +7,7 @@
 
 #define RESP_SERVER_ID_SIZE (RESP_SERVER_ID_LEN + 1)
 
-enum { RESP_STEP_AUTH, RESP_STEP_SELECT, RESP_STEP_SERVER, RESP_STEP_ROLE, RESP_STEP_DONE };
+enum { RESP_STEP_AUTH, RESP_STEP_SELECT, RESP_STEP_SERVER, RESP_STEP_ROLE, RESP_STEP_HELLO };
 
 /* The kind of server that the handshake accepts. A cluster node may be a replica. */
 enum resp_role { RESP_PRIMARY, RESP_SENTINEL, RESP_CLUSTER_NODE, RESP_PRIMARY_OR_CLUSTER_NODE };
@@ -15,7 +15,8 @@ enum resp_role { RESP_PRIMARY, RESP_SENTINEL, RESP_CLUSTER_NODE, RESP_PRIMARY_OR
 struct resp_handshake {
     enum resp_role role;
     bool cluster;
-    char run_id[RESP_SERVER_ID_SIZE];         /* Changes on restart. */
+    bool knows_mode;
+    char run_id[RESP_SERVER_ID_SIZE];         /* Changes on restart. Empty if it is hidden. */
     char replication_id[RESP_SERVER_ID_SIZE]; /* Changes on restart and on promotion. */
     bool promoted; /* The server still has the replication ID of its former primary. */
     bool replica;  /* The handshake failed because the server is a replica. */

@@ -21,6 +21,8 @@
 /* The length of a run ID or replication ID in INFO. */
 #define RESP_SERVER_ID_LEN 40
 
+#define RESP_QUEUE_TAG "%q:"
+
 /* A client receives notifications on the channel PREFIX RESP_CHANNEL_TAG CLIENT_ID. */
 #define RESP_CHANNEL_TAG "%w:"
 #endif

@@ -14,21 +14,30 @@
 --@define REQUEST_INFO_FIRST REQUEST_TIME_LAST + 1
 --@define MEMBER_INFO_FIRST RESP_OWNER_LEN + 1
 
--- Positions in the name of the counter key, counted from its end.
---@define RUN_ID_FIRST -RESP_SERVER_ID_LEN
---@define IDENTITY_KEY_LAST RUN_ID_FIRST - 2
---@define PREFIX_LAST IDENTITY_KEY_LAST - IDENTITY_TAG_LEN
+-- Extracts the prefix from the name of the counter key.
+--@define PREFIX_PATTERN '^(.*)%' + IDENTITY_TAG
 
--- The value of the identity key: RUN_ID REPLID2 SINCE OFFSET.
+-- The grant of a group of readers. See group.lua.
+--@define GROUP_FORMAT '%s:' + GROUP_MARK + '%016d'
+--@define GROUP_PATTERN '^%d+:' + GROUP_MARK + '(' + '%d' * 16 + ')'
+
+-- The value of the identity key. See counter.lua.
+--@define CLOCK_STATE_FORMAT 'clock %016d %016d'
+--@define CLOCK_STATE_PATTERN '^clock (%d+) (%d+)$'
+--@define EMPTY_CLOCK_STATE 'clock 0 0'
 --@define IDENTITY_FORMAT '%s %s %016d %s'
 --@define IDENTITY_PATTERN '^(%x+) (%x+) (%d+) (%-?%d+)$'
 
--- Text in INFO replication.
+-- Text in INFO.
+--@define INFO_RUN_ID_PATTERN 'run_id:(%x+)'
+--@define INFO_ROLE 'role:'
 --@define INFO_PRIMARY 'role:master'
 --@define INFO_NOT_PROMOTED 'master_replid2:' + '0' * RESP_SERVER_ID_LEN
 --@define INFO_PROMOTION_PATTERN 'master_replid2:(%x+).-second_repl_offset:(%-?%d+)'
 
 --@define TOKEN_FORMAT '%016d'
+--@define NO_TOKEN '0' * RESP_TOKEN_LEN
+--@define FAR_FUTURE_MS 10 ** RESP_TIME_LEN
 --@define US_PER_S 1000000
 --@define US_PER_MS 1000
 --@define MAX_CLOCK_SKEW_MS TOKEN_DAY_US // US_PER_MS

@@ -3,7 +3,7 @@
 -- Any Redis client can run this file as it is, so it must not use embed.py's directives.
 --
 -- KEYS[1]  the record, a hash
--- KEYS[2]  the key that stores the default rule
+-- KEYS[2]  optional: the key that stores the default rule
 -- KEYS[3]  optional: a data key of any type
 -- ARGV[1]  operation: put, seal or reset
 -- ARGV[2]  lock name. For reset, '' keeps the current name.
@@ -12,7 +12,9 @@
 -- ARGV[5]  rule: ge, gt, seq, or '' for the resource's rule
 -- ARGV[6]  writer
 -- ARGV[7]  lock service, or '' if unknown
--- ARGV[8]  '1' accepts a token that is more than a day ahead
+-- ARGV[8]  '1' accepts a token that is more than a day ahead, and '0' does not. These may follow:
+--            ' now=MICROSECONDS'  the caller's clock, for a server that refuses TIME in scripts
+--            ' default=RULE'      the default rule, instead of KEYS[2]
 -- ARGV[9]  for put, the data. With KEYS[3], a command, followed by its arguments without the key.
 --          For reset, the reason.
 --
@@ -20,13 +22,18 @@
 --   OK, or the command's reply, if the operation is accepted
 --   {reason, now, lock, token, seq, rule, used, written, by, at, service} if it is rejected.
 --     The reason is stale, wrong-lock, damaged, no-token, rule, seq or no-record.
+--     It is no-default if a new record needs the default rule and the call does not supply it.
 local MAX_TOKEN = '9007199254740991' -- 2^53 - 1
 local MAX_JUMP_US = 86400000000 -- One day.
 local MICROSECONDS_FORMAT = '%s%06d'
 
 local record_key, data_key = KEYS[1], KEYS[3]
 local operation, lock, token, seq, rule = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[5]
-local writer, service, payload = ARGV[6], ARGV[7], ARGV[9]
+local writer, service, options, payload = ARGV[6], ARGV[7], ARGV[8] or '0', ARGV[9]
+
+local has_time, time = pcall(redis.call, 'TIME')
+local now = has_time and MICROSECONDS_FORMAT:format(time[1], time[2]) or options:match(' now=(%d+)')
+if not now then return redis.error_reply("ERR TIME is refused; add ' now=...' to ARGV[8]") end
 
 -- Fast path: an ordinary put to an existing record with the rule ge. It avoids creating closures.
 if operation == 'put' and seq == '0' and rule == '' and not data_key
@@ -36,15 +43,12 @@ if operation == 'put' and seq == '0' and rule == '' and not data_key
   if stored_lock == lock and stored_rule == 'ge' and stored_used == '1'
       and stored_service == service and #stored_token == #token and stored_token <= token
       and token - stored_token <= MAX_JUMP_US and token <= MAX_TOKEN then
-    local time = redis.call('TIME')
     redis.call('HSET', record_key, 'data', payload, 'token', token, 'by', writer,
-      'at', MICROSECONDS_FORMAT:format(time[1], time[2]), 'written', '1')
+      'at', now, 'written', '1')
     return redis.status_reply('OK')
   end
 end
 
-local time = redis.call('TIME')
-local now = MICROSECONDS_FORMAT:format(time[1], time[2])
 local fields = redis.call('HMGET', record_key,
   'lock', 'token', 'seq', 'rule', 'used', 'written', 'by', 'at', 'service')
 local stored_lock, stored_token, stored_seq, stored_rule, stored_used, stored_written,
@@ -81,7 +85,9 @@ if stored_token then
   if rule ~= '' and rule ~= stored_rule then return reject('rule') end
   rule = stored_rule
 else
-  if rule == '' then rule = redis.call('GET', KEYS[2]) or 'ge' end
+  if rule == '' and KEYS[2] then rule = redis.call('GET', KEYS[2]) or 'ge' end
+  if rule == '' then rule = options:match(' default=(%S*)') end
+  if not rule then return reject('no-default') end
   if rule ~= 'ge' and rule ~= 'gt' and rule ~= 'seq' then return reject('rule') end
 end
 
@@ -90,7 +96,7 @@ local needs_seq, has_seq = is_put and rule == 'seq', seq ~= '0'
 if needs_seq ~= has_seq or not seq:find('^%d+$') then return reject('seq') end
 
 if not token:find('^[1-9]%d*$') or is_greater(token, MAX_TOKEN) then return reject('damaged') end
-local accept_jump = ARGV[8] == '1'
+local accept_jump = options:match('^%S*') == '1'
 if not accept_jump and tonumber(token) > math.max(stored_token or 0, now) + MAX_JUMP_US then
   return reject('damaged')
 end

@@ -34,7 +34,7 @@ if not cancelled_info then
     if token == 1 then try('DEL', counter_key) end -- INCR created the key.
 
     if first and type(token) == 'number' and token > MIN_SEEDED_TOKEN and token <= TOKEN_MAX then
-      local channel_prefix = counter_key:sub(1, PREFIX_LAST) .. RESP_CHANNEL_TAG
+      local channel_prefix = counter_key:match(PREFIX_PATTERN) .. RESP_CHANNEL_TAG
       local owner = first:sub(1, RESP_OWNER_LEN)
 
       -- Redis writes to clients in reverse order, so publish the urgent message last.
@@ -59,52 +59,15 @@ if not cancelled_info then
   end
 end
 
---@include next_token.lua
---@include queue.lua
+--@include primary.lua
+--@include grant.lua
+--@include leave.lua
 
-local grant = redis.pcall('GETRANGE', lock_key, '0', tostring(GRANT_LAST_OFFSET))
-if type(grant) == 'table' then
-  if not grant.err:find('WRONGTYPE', 1, true) then return grant end
-  grant = '' -- A key of another type is not the caller's lock.
-end
+local grant = read_grant(lock_key)
+if cancelled_info then leave_queue(caller .. cancelled_info, grant) end
 
-local held, was_first
-if cancelled_info then
-  held = grant:sub(VALUE_OWNER_FIRST) == caller
-  was_first = redis.pcall('ZRANK', queue_key, caller .. cancelled_info) == 0
-  dequeue(caller .. cancelled_info)
-else
-  held = grant == caller
-end
+local holder = cancelled_info and grant:sub(VALUE_OWNER_FIRST) or grant
+if holder == caller then return release_lock() end
 
-if not held then
-  if not redis.call('INFO', 'replication'):find(INFO_PRIMARY, 1, true) then
-    return redis.error_reply('PAWLREPLICA')
-  end
-  if was_first then schedule_retry(grant ~= '' and redis.call('PTTL', lock_key) or 0) end
-  return RELEASE_NOT_HELD
-end
-
-local first, second = peek_queue()
-while first do
-  local receivers = notify(first, MESSAGE_RETRY_NOW)
-  if not receivers or not dequeue(first) then
-    redis.call('DEL', lock_key)
-    return RELEASE_NOT_NOTIFIED
-  end
-
-  if receivers > 0 then
-    local issued, token = pcall(function() return increment_counter() or next_token() end)
-    if not issued then break end
-    if redis.pcall('SET', lock_key, lock_value(token, first), 'PX', HANDOVER_MS).err then break end
-
-    if second and notify(second, MESSAGE_RETRY_AFTER .. ' ' .. tostring(HANDOVER_MS)) == 0 then
-      schedule_retry(HANDOVER_MS)
-    end
-    return RELEASE_DONE
-  end
-  first, second = peek_queue()
-end
-
-redis.call('DEL', lock_key)
-return RELEASE_DONE
+require_primary()
+return RELEASE_NOT_HELD

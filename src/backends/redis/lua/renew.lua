@@ -8,12 +8,12 @@
 --   '1'  renewed
 --   '0'  lost
 --@include constants.lua
+--@include primary.lua
+--@include grant.lua
 local results, any_lost = {}, false
 
 for i, lock_key in ipairs(KEYS) do
-  -- A key of another type counts as lost, and must not fail the rest of the batch.
-  local grant = redis.pcall('GETRANGE', lock_key, '0', tostring(GRANT_LAST_OFFSET))
-  if grant == ARGV[2 * i - 1] then
+  if read_grant(lock_key) == ARGV[2 * i - 1] then
     local ttl_ms = ARGV[2 * i]
     if ttl_ms:sub(1, 1) == '>' then
       ttl_ms = math.max(tonumber(ttl_ms:sub(2)), redis.call('PTTL', lock_key))
@@ -21,8 +21,6 @@ for i, lock_key in ipairs(KEYS) do
     local reply = redis.pcall('PEXPIRE', lock_key, ttl_ms)
     if type(reply) == 'table' then return reply end
     results[i] = '1'
-  elseif type(grant) == 'table' and not grant.err:find('WRONGTYPE', 1, true) then
-    return grant
   else
     results[i] = '0'
     any_lost = true
@@ -30,7 +28,5 @@ for i, lock_key in ipairs(KEYS) do
 end
 
 -- A replica may lag, so only the primary can report a lock as lost.
-if any_lost and not redis.call('INFO', 'replication'):find(INFO_PRIMARY, 1, true) then
-  return redis.error_reply('PAWLREPLICA')
-end
+if any_lost then require_primary() end
 return table.concat(results)

@@ -1,55 +1,47 @@
--- Reports the token counter, after optionally advancing it. next_token.lua describes the keys.
+-- Reports the token counter, after optionally advancing it. counter.lua describes the keys.
 --
--- KEYS[1]  token counter
+-- KEYS[1]  identity
+-- KEYS[2]  token counter; omitted if the locks are spread over a cluster
 -- ARGV[1]  the client's wall clock in milliseconds
--- ARGV[2]  optional: advance the counter to at least this value
+-- ARGV[2]  the rule that the URL selects, or ''
+-- ARGV[3]  optional: advance the counter to at least this value, and apply ARGV[2]
 --
 -- Returns {last token, seed, stored identity, current identity, server clock in microseconds}.
+-- The stored identity is RULE_CLOCK under the clock rule. The current identity is RULE_CLOCK if the
+-- caller's next token would follow that rule.
 --@include constants.lua
 --@define SHORT_ID_LEN 16
-local counter_key, client_ms, target = KEYS[1], ARGV[1], ARGV[2]
-local identity_key = counter_key:sub(1, IDENTITY_KEY_LAST)
+local identity_key, counter_key = KEYS[1], KEYS[2]
+local client_ms, wanted_rule, target = ARGV[1], ARGV[2], ARGV[3]
 
-local function describe(run_id, replid2, offset)
-  return run_id:sub(1, SHORT_ID_LEN) .. ' ' .. replid2:sub(1, SHORT_ID_LEN) .. ' ' .. offset
+--@include primary.lua
+--@include counter.lua
+
+local function describe(identity)
+  if not identity or not identity.run_id then return RULE_CLOCK end
+  return string.format('%s %s %s',
+    identity.run_id:sub(1, SHORT_ID_LEN), identity.replid2:sub(1, SHORT_ID_LEN), identity.offset)
 end
 
-local identity = redis.call('GET', identity_key)
-local info = redis.call('INFO', 'replication')
-local time = redis.call('TIME')
-if not info:find(INFO_PRIMARY, 1, true) then return redis.error_reply('PAWLREPLICA') end
+local identity = read_identity()
+local counter = read_counter()
 
-local now_us = time[1] * US_PER_S + time[2]
-local run_id = counter_key:sub(RUN_ID_FIRST)
-local replid2, offset = info:match(INFO_PROMOTION_PATTERN)
-local server_id = describe(run_id, replid2, offset)
-
-local last, since, stored_id = '0', '0', ''
-local stored_run_id, stored_replid2, stored_offset
-if identity then
-  stored_run_id, stored_replid2, since, stored_offset = identity:match(IDENTITY_PATTERN)
-  if not stored_run_id then return redis.error_reply('PAWLNUMBERS') end
-  stored_id = describe(stored_run_id, stored_replid2, stored_offset)
-  last = redis.call('GET', identity_key .. ':' .. stored_run_id) or since
+if target and wanted_rule == RULE_COUNT then
+  if not identity then error('PAWLRULE') end
+elseif wanted_rule == RULE_CLOCK or counter.rule == RULE_CLOCK then
+  identity = nil
 end
 
 if target then
-  if math.abs(now_us / US_PER_MS - client_ms) > MAX_CLOCK_SKEW_MS then
-    return redis.error_reply('PAWLCLOCK')
-  end
-
-  local seed = math.max(last, since)
-  if seed > now_us then seed = seed + TOKEN_RESEED_GAP end
-  seed = math.max(seed, now_us, tonumber(target))
-  if seed >= TOKEN_MAX then return redis.error_reply('PAWLEXHAUSTED') end
-
-  if stored_run_id and stored_run_id ~= run_id then
-    redis.call('DEL', identity_key .. ':' .. stored_run_id)
-  end
-  last = string.format(TOKEN_FORMAT, seed)
-  since, stored_id = last, server_id
-  redis.call('SET', identity_key, string.format(IDENTITY_FORMAT, run_id, replid2, seed, offset))
-  redis.call('SET', counter_key, last)
+  reseed(counter, identity, tonumber(target))
+  counter = read_counter()
 end
 
-return {last, since, stored_id, server_id, string.format('%d', now_us)}
+local now_us = read_clock()
+return {
+  string.format('%d', math.max(counter.last, counter.since)),
+  string.format('%d', counter.since),
+  counter.rule and describe(counter) or '',
+  describe(identity),
+  string.format('%d', now_us),
+}

@@ -1,0 +1,30 @@
+-- Reads a shared lock. The including script defines lock_key, leases_key and readers_key.
+--
+-- The readers hold the lock key as a group, so every other client sees an ordinary holder.
+--
+--   lock key      its owner is GROUP_MARK and the end of the longest lease, at which it expires
+--   leases key    a sorted set of owners, scored by the end of their lease
+--   readers key   a hash from each owner to its own lock value
+--
+-- Leases are in milliseconds since the group was formed. The TTL of the lock key is the clock, so
+-- the scripts need no TIME. The other two keys mean nothing unless the lock key holds a group.
+
+-- Returns the group's current time, or nil if the grant or lock value is not that of a group.
+local function group_time(grant)
+  local ends_at = grant:match(GROUP_PATTERN)
+  if ends_at and redis.call('EXISTS', leases_key, readers_key) == 2 then
+    return ends_at - redis.call('PTTL', lock_key)
+  end
+end
+
+-- Returns the reader's lock value and the remaining time of its lease, or nil if it has no lease.
+local function find_reader(owner, now)
+  local ends_at = tonumber(redis.call('ZSCORE', leases_key, owner))
+  if ends_at and ends_at > now then return redis.call('HGET', readers_key, owner), ends_at - now end
+end
+
+-- Returns whether a reader holds the grant. `now` is the result of group_time().
+local function has_reader(grant, now)
+  local value = now and find_reader(grant:sub(VALUE_OWNER_FIRST), now)
+  return value and value:sub(1, RESP_GRANT_LEN) == grant
+end
