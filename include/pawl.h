@@ -125,6 +125,9 @@ typedef void pawl_observer(const pawl_event *event, const char *name, void *data
 
 /* Makes pawl_next_event return informational events too, such as PAWL_EVENT_DEGRADED. */
 #define PAWL_ALL_EVENTS 1u
+/* States that a guard checks the tokens. for_correctness then accepts every backend, but a Redis
+ * acquire fails with PAWL_EUNSAFE if it needs the clock rule and the URL lacks token=clock. */
+#define PAWL_GUARDED 2u
 
 typedef struct {
     size_t size;
@@ -136,7 +139,7 @@ typedef struct {
      * max(ttl/100 + 2, 20). */
     int64_t margin_ms;
     const char *label; /* optional text that `pawl who` shows */
-    unsigned flags;    /* 0 or PAWL_ALL_EVENTS */
+    unsigned flags;    /* any of PAWL_ALL_EVENTS and PAWL_GUARDED */
     pawl_observer *observe;
     void *observe_data;
     int64_t pid; /* the pid that `pawl who` shows, or 0 for this process */

@@ -33,6 +33,9 @@ struct deadline {
 struct backend;      /* per-client state, defined by each backend */
 struct backend_conn; /* one connection, defined by each backend */
 
+/* The start of the name of doctor's test lock, which must not change how tokens are issued. */
+#define DOCTOR_LOCK_NAME "pawl-doctor"
+
 /* One attempt to acquire a lock, including its retries, its wait and its cancellation. */
 struct lock_request {
     const char *name;
@@ -40,7 +43,6 @@ struct lock_request {
     unsigned char owner[16]; /* random ID of the attempt, reused by its retries */
     bool shared;
     bool fixed;     /* renewals can have different ttls; see lease_ops.renew */
-    bool is_trial;  /* doctor's test lock, which must not change how tokens are issued */
     bool will_wait; /* the caller will wait, so holder info may be deferred */
     /* A small positive number that is unique among attempts with this name and lease, or 0. */
     int key_slot;

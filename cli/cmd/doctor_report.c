@@ -229,7 +229,7 @@ void doctor_format_cost(const char *backend, int64_t ttl_ms, char ret[DOCTOR_TEX
 
 static const char redis_commands[] =
     "+info +evalsha +eval +time +exists +get +getrange +set +incr +del +pexpire +pttl "
-    "+zadd +zrem +zrange +zrank +publish +subscribe +scan";
+    "+zadd +zrem +zrange +zrank +zscore +hget +hset +hdel +publish +subscribe +scan";
 static const char redlock_commands[] =
     "+info +evalsha +eval +time +get +mget +getrange +set +setrange +del +pexpire "
     "+pttl +zadd +zrem +zrange +zrank +publish +subscribe +scan";
@@ -297,8 +297,8 @@ static void redis_permissions(const struct url *url, const char *commands,
     if (strpbrk(user_of(url), " \t\r\n\"'\\")) return;
 
     redis_pattern(prefix ? prefix : "pawl:", pattern);
-    snprintf(ret, DOCTOR_TEXT_SIZE, "ACL SETUSER %s on >PASSWORD ~%s* &%s* %s%s", user_of(url),
-             pattern, pattern, commands, needs_select(url) ? " +select" : "");
+    snprintf(ret, DOCTOR_TEXT_SIZE, "ACL SETUSER %s on >PASSWORD ~%s* resetchannels &%s* %s%s",
+             user_of(url), pattern, pattern, commands, needs_select(url) ? " +select" : "");
 }
 
 static void etcd_permissions(const struct url *url, char ret[DOCTOR_TEXT_SIZE]) {

@@ -153,7 +153,7 @@ static bool open_and_acquire(struct supervisor *self) {
     make_client_options(&self->run->options.common, &options);
 
     /* A guard provides the safety that the service cannot guarantee. */
-    if (self->run->options.seals.count) options.for_correctness = 0;
+    if (self->run->options.seals.count) options.flags |= PAWL_GUARDED;
     options.observe = events_observe;
 
     /* Listings show the frontend's pid, because only the frontend forwards signals. */

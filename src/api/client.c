@@ -56,14 +56,14 @@ static int check_options(pawl_client *client, pawl_error *error) {
     const pawl_options *options = &client->options;
     if (options->max_pending < 0)
         return error_set(error, PAWL_EINVALID, NULL, "max_pending must not be negative");
-    if (options->flags & ~PAWL_ALL_EVENTS)
+    if (options->flags & ~(PAWL_ALL_EVENTS | PAWL_GUARDED))
         return error_set(error, PAWL_EINVALID, NULL, "unknown flags %#x in pawl_options",
                          options->flags);
     if (options->ttl_ms <= 0 || options->margin_ms < 0)
         return error_set(
             error, PAWL_EINVALID, NULL,
             "the ttl must be from 100 ms to 24 h, and the margin must not be negative");
-    if (options->for_correctness && !caps->safe_without_guard)
+    if (options->for_correctness && !caps->safe_without_guard && !(options->flags & PAWL_GUARDED))
         return error_set(
             error, PAWL_EUNSAFE, NULL,
             "the %s backend can reassign a lock while its holder is paused or disconnected; for "
@@ -210,6 +210,7 @@ PAWL_EXPORT int pawl_open(const char *url, const pawl_options *options, pawl_cli
 static int bind_to_process(pawl_client *client, pawl_error *error) {
     const struct conn_ops *ops = client->service.ops->conn;
     struct client_info info = {.ttl_ms = client->options.ttl_ms,
+                               .for_correctness = client->options.for_correctness,
                                .holder_info = client->holder_info};
     int code = client->state == CLIENT_OPEN ? worker_start(client, error) : PAWL_OK;
     if (code) return code;

@@ -11,8 +11,6 @@
 
 enum { ROUNDS = 5, MAX_SKEW_MS = 1000, TEST_LOCK_TTL_MS = 5000 };
 
-#define TEST_LOCK_NAME "pawl-doctor"
-
 struct report {
     pawl_finding_fn *fn;
     void *data;
@@ -46,14 +44,14 @@ static int compare_durations(const void *a, const void *b) {
 /* Measures the median time to acquire and release a test lock. Returns false if that fails. */
 static bool check_test_lock(pawl_client *client, int64_t deadline_ns, struct report *report) {
     char observed[96];
-    char name[32] = TEST_LOCK_NAME;
+    char name[32] = DOCTOR_LOCK_NAME;
     unsigned char suffix[8];
     int64_t durations_ns[ROUNDS];
     pawl_error error = PAWL_ERROR_INIT;
     random_bytes(suffix, sizeof suffix);
     /* Lock files are never removed, so only leased locks get a random name. */
     if (client->service.caps.lease_scope != LEASE_SCOPE_NONE) {
-        size_t length = sizeof TEST_LOCK_NAME - 1;
+        size_t length = sizeof DOCTOR_LOCK_NAME - 1;
         name[length] = '-';
         hex_encode(suffix, sizeof suffix, name + length + 1);
     }

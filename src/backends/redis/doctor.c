@@ -1,5 +1,5 @@
-/* Checks whether a Redis server is configured safely for locks. Most checks use INFO, which every
- * lock user may run. Checks that need CONFIG GET are skipped if it is denied. */
+/* Checks whether a Redis server is configured safely for locks. Checks that need INFO or CONFIG GET
+ * are skipped if the server refuses the command or omits the field. */
 #include "backends/redis/doctor.h"
 #include "backends/redis/cluster.h"
 #include "backends/redis/conn.h"
@@ -48,7 +48,21 @@ static long long info_number(const struct doctor *doctor, const char *key) {
     return atoll(info_text(doctor, key, text));
 }
 
+/* Reports the check as skipped unless INFO has the field. */
+static bool require_field(const struct doctor *doctor, const char *key, const char *id,
+                          const char *subject) {
+    char text[VALUE_SIZE];
+    if (*info_text(doctor, key, text)) return true;
+
+    snprintf(text, sizeof text, "INFO does not report %s", key);
+    report(doctor, id, PAWL_CHECK_SKIPPED, subject,
+           *doctor->info ? text : "INFO is not allowed for this user", "", "");
+    return false;
+}
+
 static void check_version(const struct doctor *doctor) {
+    if (!require_field(doctor, "redis_version", "R01", "server")) return;
+
     char version[VALUE_SIZE], observed[160];
     bool valkey = *info_text(doctor, "valkey_version", version);
     if (!valkey) info_text(doctor, "redis_version", version);
@@ -58,6 +72,8 @@ static void check_version(const struct doctor *doctor) {
 }
 
 static void check_replicas(const struct doctor *doctor) {
+    if (!require_field(doctor, "connected_slaves", "R02", "replicas")) return;
+
     char observed[VALUE_SIZE];
     long long n = info_number(doctor, "connected_slaves");
     bool monitored = doctor->conn->config->master != NULL;
@@ -71,18 +87,25 @@ static void check_replicas(const struct doctor *doctor) {
            "guard or --seal");
 }
 
+/* INFO has min_slaves_good_slaves only if min-replicas-to-write is set. */
+static void check_min_replicas(const struct doctor *doctor) {
+    char text[VALUE_SIZE];
+    if (!*info_text(doctor, "min_slaves_good_slaves", text)) return;
+
+    bool applies = info_number(doctor, "redis_version") >= 7;
+    report(doctor, "R18", applies ? PAWL_CHECK_OK : PAWL_CHECK_WARNING, "minimum replicas",
+           "min-replicas-to-write is set",
+           "Redis ignores it in scripts before 7.0, so an isolated primary still grants locks",
+           "upgrade to Redis 7.0 or newer");
+}
+
 static void check_eviction(const struct doctor *doctor) {
+    if (!require_field(doctor, "maxmemory_policy", "R03", "eviction")) return;
+
     char policy[VALUE_SIZE], observed[160];
     long long limit = info_number(doctor, "maxmemory");
-    bool evicts =
-        *info_text(doctor, "maxmemory_policy", policy) && strcmp(policy, "noeviction") != 0;
-    snprintf(observed, sizeof observed, "maxmemory %lld, policy %.60s", limit,
-             *policy ? policy : "unknown");
-
-    if (!*policy) {
-        report(doctor, "R03", PAWL_CHECK_SKIPPED, "eviction", observed, "", "");
-        return;
-    }
+    bool evicts = strcmp(info_text(doctor, "maxmemory_policy", policy), "noeviction") != 0;
+    snprintf(observed, sizeof observed, "maxmemory %lld, policy %.60s", limit, policy);
 
     int level = PAWL_CHECK_OK;
     if (evicts) level = limit ? PAWL_CHECK_UNSAFE : PAWL_CHECK_WARNING;
@@ -93,6 +116,8 @@ static void check_eviction(const struct doctor *doctor) {
 }
 
 static void check_memory(const struct doctor *doctor) {
+    if (!require_field(doctor, "maxmemory", "R04", "memory")) return;
+
     char observed[VALUE_SIZE];
     long long limit = info_number(doctor, "maxmemory");
     long long used = info_number(doctor, "used_memory");
@@ -107,6 +132,8 @@ static void check_memory(const struct doctor *doctor) {
 }
 
 static void check_persistence(const struct doctor *doctor) {
+    if (!require_field(doctor, "aof_enabled", "R05", "persistence")) return;
+
     char status[VALUE_SIZE];
     bool aof = info_number(doctor, "aof_enabled") != 0;
     report(doctor, "R05", aof ? PAWL_CHECK_OK : PAWL_CHECK_WARNING, "persistence",
@@ -129,19 +156,16 @@ static void check_persistence(const struct doctor *doctor) {
 }
 
 static void check_connections(const struct doctor *doctor) {
+    if (!require_field(doctor, "maxclients", "R08", "connections")) return;
+
     char observed[VALUE_SIZE];
     long long connected = info_number(doctor, "connected_clients"),
               limit = info_number(doctor, "maxclients");
-    if (!limit) {
-        report(doctor, "R08", PAWL_CHECK_SKIPPED, "connections",
-               "this Redis version does not report maxclients", "", "");
-        return;
-    }
 
     snprintf(observed, sizeof observed, "%lld of %lld", connected, limit);
     report(doctor, "R08",
-           connected * 100 / limit >= CONNECTIONS_WARNING_PERCENT ? PAWL_CHECK_WARNING
-                                                                  : PAWL_CHECK_OK,
+           limit && connected * 100 / limit >= CONNECTIONS_WARNING_PERCENT ? PAWL_CHECK_WARNING
+                                                                           : PAWL_CHECK_OK,
            "connections", observed, "a client that cannot connect cannot acquire or renew locks",
            "raise maxclients");
 }
@@ -393,14 +417,19 @@ enum op_result redis_check_node(struct backend_conn *conn, struct redis_node *no
                                 pawl_error *error) {
     AUTO_REPLY reply = NULL;
     struct doctor doctor = {.conn = conn, .node = node, .callback = callback, .data = data};
+    pawl_error cause = PAWL_ERROR_INIT;
     enum op_result result =
-        run_on_node(&doctor, (const char *const[]){"INFO", NULL}, deadline, &reply, error);
-    if (result != OP_OK) return result;
+        run_on_node(&doctor, (const char *const[]){"INFO", NULL}, deadline, &reply, &cause);
+    if (result != OP_OK && !resp_reply_is_restriction(reply)) {
+        error_copy(error, &cause);
+        return result;
+    }
     if (!reply->str) return redis_protocol_error(conn, error);
 
-    doctor.info = reply->str;
+    doctor.info = result == OP_OK ? reply->str : "";
     check_version(&doctor);
     check_replicas(&doctor);
+    check_min_replicas(&doctor);
     check_eviction(&doctor);
     check_memory(&doctor);
     check_persistence(&doctor);
@@ -410,4 +439,42 @@ enum op_result redis_check_node(struct backend_conn *conn, struct redis_node *no
     result = check_settings(&doctor, deadline, error);
     if (result == OP_OK) result = check_notifications(&doctor, deadline, error);
     return result == OP_OK ? check_permissions(&doctor, deadline, error) : result;
+}
+
+static void report_clock_rule(const struct doctor *doctor, const struct token_info *counter) {
+    const char *observed =
+        "clock rule, because scripts cannot read the server's identity with INFO; "
+        "this user's first lock selects it for all clients of the prefix";
+    const char *fix = "allow INFO for this user, or accept the rule with token=clock in the URL";
+    bool accepted = doctor->conn->backend->token_rule == TOKEN_RULE_CLOCK;
+
+    if (accepted) {
+        observed = "clock rule, as the URL requests";
+    } else if (doctor->conn->spread) {
+        observed = "clock rule, because the locks are spread over the cluster";
+        fix = "use a prefix with a hash tag, or accept the rule with token=clock in the URL";
+    } else if (strcmp(counter->stored_id, RULE_CLOCK) == 0) {
+        observed = "clock rule, selected by a client without INFO in scripts or with token=clock";
+        fix = "accept the rule with token=clock in the URL; or allow INFO for all users and run "
+              "pawl token advance with token=count in the URL";
+    }
+
+    report(doctor, "R16", accepted ? PAWL_CHECK_OK : PAWL_CHECK_WARNING, "clock rule", observed,
+           "tokens can decrease after a failover to a server whose clock is behind, and a former "
+           "primary can issue higher tokens than its successor",
+           fix);
+}
+
+void redis_check_token_rule(struct backend_conn *conn, doctor_report_fn *callback, void *data,
+                            struct deadline deadline) {
+    const struct doctor doctor = {.conn = conn, .callback = callback, .data = data};
+    struct token_info counter = {.server_id = RULE_CLOCK};
+    pawl_error error = PAWL_ERROR_INIT;
+
+    if (!conn->spread && redis_tokens(conn, false, 0, deadline, &counter, &error) != OP_OK)
+        report(&doctor, "R16", PAWL_CHECK_SKIPPED, "token rule", error.message, "", "");
+    else if (strcmp(counter.server_id, RULE_CLOCK) == 0)
+        report_clock_rule(&doctor, &counter);
+    else
+        report(&doctor, "R16", PAWL_CHECK_OK, "token rule", "count rule", "", "");
 }

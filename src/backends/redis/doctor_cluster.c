@@ -117,6 +117,7 @@ static enum op_result check_primaries(struct survey *survey, struct deadline dea
 
 enum op_result redis_doctor(struct backend_conn *conn, doctor_report_fn *callback, void *data,
                             struct deadline deadline, pawl_error *error) {
+    redis_check_token_rule(conn, callback, data, deadline);
     if (!conn->cluster) return redis_check_node(conn, conn->node, callback, data, deadline, error);
 
     struct survey *survey = calloc(1, sizeof *survey);

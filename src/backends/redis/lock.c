@@ -186,11 +186,15 @@ static const char *identity_check(const struct backend_conn *conn, bool trusted)
     return conn->cluster || needs_full_check(conn) ? CHECK_FULL : CHECK_PROMOTION;
 }
 
+static bool is_doctor_lock(const struct lock_request *request) {
+    return strncmp(request->name, DOCTOR_LOCK_NAME "-", strlen(DOCTOR_LOCK_NAME "-")) == 0;
+}
+
 static void add_options_arg(struct lock_call *script, const struct backend *backend,
                             const struct call *call) {
     char *end = script->options;
     if (call->queue) end = stpcpy(end, OPTION_JOIN);
-    if (call->request->is_trial) end = stpcpy(end, OPTION_KEEP_RULE);
+    if (is_doctor_lock(call->request)) end = stpcpy(end, OPTION_KEEP_RULE);
 
     if (backend->token_rule == TOKEN_RULE_CLOCK)
         end = stpcpy(end, OPTION_CLOCK);

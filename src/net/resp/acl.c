@@ -7,7 +7,7 @@
 #define MAX_PROBE_ARGS 5
 #define BOTH_BACKENDS (RESP_ACL_REDIS | RESP_ACL_REDLOCK)
 
-enum purpose { FOR_LOCKING, FOR_WAITING, FOR_LISTING };
+enum purpose { FOR_LOCKING, FOR_WAITING, FOR_SHARING, FOR_LISTING };
 
 /* In a probe command, "=" stands for the scratch key. */
 static const struct permission {
@@ -21,7 +21,7 @@ static const struct permission {
      {"EVALSHA", "0000000000000000000000000000000000000000", "1", "="},
      BOTH_BACKENDS,
      FOR_LOCKING},
-    {"+time", {"TIME"}, BOTH_BACKENDS, FOR_LOCKING},
+    {"+time", {"TIME"}, RESP_ACL_REDLOCK, FOR_LOCKING},
     {"+exists", {"EXISTS", "="}, RESP_ACL_REDIS, FOR_LOCKING},
     {"+get", {"GET", "="}, BOTH_BACKENDS, FOR_LOCKING},
     {"+mget", {"MGET", "="}, RESP_ACL_REDLOCK, FOR_LOCKING},
@@ -37,6 +37,11 @@ static const struct permission {
     {"+zrem", {"ZREM", "=", "x"}, BOTH_BACKENDS, FOR_WAITING},
     {"+zrange", {"ZRANGE", "=", "0", "0"}, BOTH_BACKENDS, FOR_WAITING},
     {"+zrank", {"ZRANK", "=", "x"}, BOTH_BACKENDS, FOR_WAITING},
+    {"+zscore", {"ZSCORE", "=", "x"}, RESP_ACL_REDIS, FOR_SHARING},
+    {"+hget", {"HGET", "=", "x"}, RESP_ACL_REDIS, FOR_SHARING},
+    /* The last field has no value, so this writes nothing. */
+    {"+hset", {"HSET", "=", "x", "", "y"}, RESP_ACL_REDIS, FOR_SHARING},
+    {"+hdel", {"HDEL", "=", "x"}, RESP_ACL_REDIS, FOR_SHARING},
     {"+scan", {"SCAN", "0", "COUNT", "1"}, BOTH_BACKENDS, FOR_LISTING},
 };
 
@@ -55,6 +60,7 @@ static void add_missing(struct resp_acl_report *report, const char *permission,
     size_t used = strlen(report->text);
     report->affects_locking |= purpose == FOR_LOCKING;
     report->affects_waiting |= purpose == FOR_WAITING;
+    report->affects_sharing |= purpose == FOR_SHARING;
     if (list_contains(report->text, permission)) return;
 
     snprintf(report->text + used, sizeof report->text - used, "%s%s", used ? " " : "", permission);
@@ -137,5 +143,6 @@ const char *resp_acl_reason(const struct resp_acl_report *report) {
     if (report->affects_locking)
         return "without these permissions, locks cannot be acquired, renewed or released";
     if (report->affects_waiting) return "without these permissions, waiters fall back to polling";
+    if (report->affects_sharing) return "without these permissions, shared mode does not work";
     return "only pawl ls needs this permission";
 }

@@ -6,11 +6,12 @@
 
 enum { RESP_ACL_REDIS = 1, RESP_ACL_REDLOCK = 2, RESP_ACL_CLUSTER = 4 };
 
-/* If neither flag is set, the missing permissions affect only `pawl ls`. */
+/* If no flag is set, the missing permissions affect only `pawl ls`. */
 struct resp_acl_report {
     char text[400]; /* The missing permissions in ACL SETUSER syntax, or "". */
     bool affects_locking;
     bool affects_waiting;
+    bool affects_sharing;
 };
 
 /* Adds missing command and key permissions to the report. Fails only on a connection error. */
