@@ -38,8 +38,8 @@ static const char *const json_levels[] = {"ok", "warning", "unsafe", "unseen"};
 
 /* Returns false for findings whose only effect is an occasional double grant or a lower token. */
 static bool affects_efficiency(const char *id, int level) {
-    static const char *const correctness_only[] = {ID_GUARD, "R02", "R10", "L02", "L05",
-                                                   "E08",    "P05", "P11", "P12"};
+    static const char *const correctness_only[] = {ID_GUARD, "R02", "R10", "R16", "L02",
+                                                   "L05",    "E08", "P05", "P11", "P12"};
     for (size_t i = 0; i < sizeof correctness_only / sizeof *correctness_only; i++)
         if (strcmp(id, correctness_only[i]) == 0) return false;
 
@@ -52,17 +52,23 @@ static int add_finding(const pawl_finding *finding, void *data) {
     struct findings *findings = data;
     if (findings->count == DOCTOR_FINDINGS_MAX) return 1;
 
-    findings->items[findings->count++] =
-        (struct finding){finding->level,           strdup(finding->id),
-                         strdup(finding->subject), strdup(finding->observed),
-                         strdup(finding->reason),  strdup(finding->fix)};
-    if (finding->level == PAWL_CHECK_SKIPPED) return 0;
-    if (finding->level > findings->worst) findings->worst = finding->level;
-    if (finding->level > findings->worst_of_service && strcmp(finding->id, ID_GUARD) != 0)
-        findings->worst_of_service = finding->level;
-    if (finding->level > findings->worst_efficiency &&
-        affects_efficiency(finding->id, finding->level))
-        findings->worst_efficiency = finding->level;
+    /* With --for correctness, pawl run refuses a clock rule that the URL has not accepted. */
+    int level = finding->level;
+    if (findings->for_correctness && level == PAWL_CHECK_WARNING && strcmp(finding->id, "R16") == 0)
+        level = PAWL_CHECK_UNSAFE;
+
+    findings->items[findings->count++] = (struct finding){level,
+                                                          strdup(finding->id),
+                                                          strdup(finding->subject),
+                                                          strdup(finding->observed),
+                                                          strdup(finding->reason),
+                                                          strdup(finding->fix)};
+    if (level == PAWL_CHECK_SKIPPED) return 0;
+    if (level > findings->worst) findings->worst = level;
+    if (level > findings->worst_of_service && strcmp(finding->id, ID_GUARD) != 0)
+        findings->worst_of_service = level;
+    if (level > findings->worst_efficiency && affects_efficiency(finding->id, level))
+        findings->worst_efficiency = level;
     return 0;
 }
 
@@ -342,7 +348,7 @@ static int run_checks(const struct common_options *common, struct seal *seal, bo
     int code = open_client_with(common, &options, NULL, &client);
     if (code) return code;
 
-    struct findings findings = {.count = 0};
+    struct findings findings = {.for_correctness = common->for_correctness};
     pawl_error error = PAWL_ERROR_INIT;
     if (pawl_doctor(client, common->timeout_ms, add_finding, &findings, &error)) {
         code = log_pawl_error(NULL, &error);

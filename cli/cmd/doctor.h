@@ -21,6 +21,7 @@ struct finding {
 struct findings {
     struct finding items[DOCTOR_FINDINGS_MAX];
     int count;
+    bool for_correctness;
     int worst;            /* the highest level, ignoring skipped checks */
     int worst_of_service; /* like `worst`, but ignores the guard check */
     int worst_efficiency; /* like `worst`, but ignores findings that affect only correctness */

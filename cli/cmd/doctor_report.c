@@ -68,6 +68,8 @@ static const struct row {
      "if appendfsync is always and a restart takes less than the TTL"},
     {"redis", CLOCKS, NULL, "no", "leases expire by the server's clock; use a guard"},
     {"redis", TOKEN_RISES, NULL, "yes", ""},
+    {"redis", TOKEN_SURVIVES, "R16", "if",
+     "the new server's clock is behind by less than the outage lasted (clock rule, R16)"},
     {"redis", TOKEN_SURVIVES, "C02", "if", "the clocks are corrected (C02)"},
     {"redis", TOKEN_SURVIVES, NULL, "yes",
      "if the clock error is less than the time since the last such event"},
@@ -140,7 +142,15 @@ static bool has_level(const struct findings *findings, const char *id, int level
     return false;
 }
 
+/* The clock rule limits a guarantee even if the URL accepts it, so that its check passes. */
+static bool uses_clock_rule(const struct findings *findings) {
+    for (int i = 0; i < findings->count; i++)
+        if (strcmp(findings->items[i].subject, "clock rule") == 0) return true;
+    return false;
+}
+
 static bool has_problem(const struct findings *findings, const char *id) {
+    if (strcmp(id, "R16") == 0) return uses_clock_rule(findings);
     return has_level(findings, id, PAWL_CHECK_WARNING) ||
            has_level(findings, id, PAWL_CHECK_UNSAFE);
 }

@@ -9,6 +9,7 @@
  *   ADVANCE  like RESEED, but at least to a given number
  *   GRANT    redis, postgresql:  last + 1
  *            file, mem:          max(last + 1, now)
+ *            redis, clock rule:  the same; used if the server's identity cannot be checked
  *            etcd:               the same, but the clock is read once per connection
  *
  * A counter cannot be lowered, so backends check `now` against a second clock. */

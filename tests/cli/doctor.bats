@@ -160,7 +160,7 @@ EOF
     [[ ${lines[1]} == "good for   efficiency: yes        correctness: with a guard only"* ]]
     [[ ${lines[2]} == "ok      C01 test lock  C02 clock"*"R12 permissions"* ]]
     [[ ${lines[3]} == "cost    per lock: 1 key"* ]]
-    [[ ${lines[4]} == "acl     ACL SETUSER app on >PASSWORD ~pawl:* &pawl:* +info"* ]]
+    [[ ${lines[4]} == "acl     ACL SETUSER app on >PASSWORD ~pawl:* resetchannels &pawl:* +info"* ]]
     [ "${#lines[@]}" = 5 ]
     run pawl doctor # The renewal interval depends on the TTL, so use the default here.
     assert_output_contains "1 renewal every 5s"
@@ -299,7 +299,7 @@ start_redis() {
     grep -qxF '<-d><-m><2770><-g><GROUP></srv/my & locks>' stdout
     [ "$(pawl doctor --acl etcd://h/app/locks/ | sed -n 2p)" = 'etcdctl role grant-permission locks readwrite --prefix=true /app/locks/' ]
     run -0 pawl doctor --acl 'redis://h?prefix=a%20b%5B%2A%5C:'
-    [[ $output == 'ACL SETUSER app on >PASSWORD ~a?b\[\*\\:* &a?b\[\*\\:* +info '* ]]
+    [[ $output == 'ACL SETUSER app on >PASSWORD ~a?b\[\*\\:* resetchannels &a?b\[\*\\:* +info '* ]]
     run -125 pawl doctor --acl 'redis://a%20b@h'
 }
 

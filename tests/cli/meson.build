@@ -84,6 +84,7 @@ if have_redis
     'break': {'servers': cli_all_servers},
     'doctor': {'servers': cli_redis, 'options': {'priority': 1}},
     'known_pitfalls': {'servers': cli_redis, 'depends': skew_module},
+    'redis_restricted': {'servers': cli_redis, 'depends': [redis_module, skew_module]},
     'run_redis': {'servers': cli_redis, 'options': {'priority': 2}},
     'secrets': {'servers': cli_redis, 'depends': pawl_lab},
   }

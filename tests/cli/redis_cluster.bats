@@ -103,3 +103,13 @@ finish_migration() {
         assert_output_contains "all required permissions are granted"
     done
 }
+
+@test "a user without dangerous commands finds the cluster and gets rising tokens" {
+    everywhere ACL SETUSER app reset on '>secret' '~*' '&*' +@all -@dangerous
+    for url in "${urls[@]}"; do
+        first=$(pawl run -u "$url" a printenv PAWL_TOKEN)
+        second=$(pawl run -u "${url/\/\////app:secret@}" a printenv PAWL_TOKEN)
+        [ "$second" -gt "$first" ]
+        [ "$(pawl run -u "$url" a printenv PAWL_TOKEN)" -gt "$second" ]
+    done
+}

@@ -152,13 +152,11 @@ renewal_is_retried() { grep -q 'renewals are failing' stderr; }
     [ "$(redis GET pawl:n)" = other-owner ]
 }
 
-@test "run on Redis refuses an overlong grace, --shared, and correctness without a guard" {
+@test "run on Redis refuses an overlong grace and correctness without a guard" {
     run --separate-stderr -119 pawl run -t 3s --grace 2s n touch ran
     assert_stderr_contains "a grace of 2s does not fit into a ttl of 3s"
     run --separate-stderr -119 pawl run --for correctness n touch ran
     run -0 pawl run --for efficiency n true
-    run pawl run -s n touch ran
-    [ "$status" = 119 ] || [ "$status" = 125 ]
     [ ! -e ran ]
     run -0 pawl run -t 3s n true
     run pawl run -t 100ms n true

@@ -89,11 +89,33 @@ static bool limit_time(uint64_t last, int64_t steady_us, int64_t wall_us, int64_
     return true;
 }
 
-enum { FILE_RULE, ETCD_RULE, COUNT_RULE, CLOCK_RULE, AHEAD_RULE, EIGHTH_RULE, LEAP_RULE };
+/* Redis with the clock rule cannot see a change of identity, so it seeds only an empty counter. */
+static void seed_if_empty(struct token_state *state, int64_t now_us) {
+    if (state->last == 0) token_reseed(state, now_us);
+}
+
+static bool checked_server_time(uint64_t last, int64_t service_us, int64_t client_us,
+                                int64_t *ret_us) {
+    (void)last;
+    *ret_us = service_us;
+    return llabs(service_us - client_us) <= DAY;
+}
+
+enum {
+    FILE_RULE,
+    ETCD_RULE,
+    COUNT_RULE,
+    REDIS_CLOCK_RULE,
+    CLOCK_RULE,
+    AHEAD_RULE,
+    EIGHTH_RULE,
+    LEAP_RULE
+};
 static const struct rule rules[] = {
     {"file: the clock, limited by uptime", token_reseed, token_grant, DAY, limit_time},
     {"etcd: the clock, cross-checked", token_reseed, token_grant, DAY, token_choose_time},
     {"redis, postgresql: count", token_reseed, count_grant, DAY, NULL},
+    {"redis: the clock rule", seed_if_empty, token_grant, DAY, checked_server_time},
     {"wrong: the clock alone", clock_reseed, clock_grant, DAY, NULL},
     {"wrong: 2^41 ahead of the clock", ahead_reseed, clock_grant, INT64_C(1) << 43, NULL},
     {"wrong: an eighth of the clock", leap_reseed, eighth_grant, DAY, NULL},
@@ -172,6 +194,12 @@ static const struct family families[] = {
      50000,
      0,
      true},
+    {"failover under load, clocks 50 ms apart", {BASE, [FAILOVER] = 2}, SECOND, 2 * SECOND, 50000},
+    {"failover under load, clocks minutes apart",
+     {BASE, [FAILOVER] = 2},
+     SECOND,
+     2 * SECOND,
+     60 * SECOND},
 };
 
 enum {
@@ -187,7 +215,9 @@ enum {
     ADVANCES,
     QUICK_LOSSES,
     CLIENT_AHEAD,
-    ANY_CLOCK_WRONG
+    ANY_CLOCK_WRONG,
+    QUICK_FAILOVERS,
+    SKEWED_FAILOVERS
 };
 
 static uint64_t random_state;
@@ -582,6 +612,14 @@ static const struct expectation {
     {ETCD_RULE, CLIENT_AHEAD, ALL, 0},
     {ETCD_RULE, ANY_CLOCK_WRONG, ALL, 0},
     {COUNT_RULE, QUICK_LOSSES, ALL, 0},
+    /* The clock rule does not fence zombies, and the skew must be shorter than the outage. */
+    {REDIS_CLOCK_RULE, QUICK_FAILOVERS, INCREASING | BOUNDED | HOLDER_ACCEPTED, ZOMBIE_FENCED},
+    {REDIS_CLOCK_RULE, SKEWED_FAILOVERS, BOUNDED, INCREASING},
+    {REDIS_CLOCK_RULE, SIBLINGS, INCREASING | BOUNDED | HOLDER_ACCEPTED, UNIQUE},
+    {REDIS_CLOCK_RULE, RESTORES, INCREASING | BOUNDED | HOLDER_ACCEPTED, 0},
+    {REDIS_CLOCK_RULE, STORMS, INCREASING | BOUNDED | HOLDER_ACCEPTED, 0},
+    {REDIS_CLOCK_RULE, REVERTS_ACROSS, ALL, 0},
+    {REDIS_CLOCK_RULE, CLIENT_AHEAD, ALL, 0},
     {LEAP_RULE, QUICK_LOSSES, 0, INCREASING},
     {EIGHTH_RULE, ADVANCES, 0, INCREASING},
     {EIGHTH_RULE, CLIENT_AHEAD, 0, INCREASING | BOUNDED},

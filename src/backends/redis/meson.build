@@ -27,6 +27,7 @@ redis_scripts = custom_target(
     'lua/grant.lua',
     'lua/group.lua',
     'lua/group_update.lua',
+    'lua/handover.lua',
     'lua/leave.lua',
     'lua/next_token.lua',
     'lua/primary.lua',

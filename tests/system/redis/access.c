@@ -67,6 +67,7 @@ static void test_invalid_urls_are_rejected(void **state) {
     (void)state;
     assert_lock_works(server.url);
     assert_url_rejected("redis://h?frobnicate=1", "'frobnicate'");
+    assert_url_rejected("redis://h?token=x", "token must be count or clock");
     assert_url_rejected("redis://h/x", "the database must be a number");
     assert_url_rejected("redis://h/1?db=2", "twice");
     assert_url_rejected("redis://h?cacert=/x", "need TLS");
@@ -200,7 +201,7 @@ static void test_tls_verifies_certificates(void **state) {
 
 #define PERMISSIONS                                                                                \
     "+info +evalsha +eval +time +exists +get +getrange +set +incr +del +pexpire +pttl +zadd "      \
-    "+zrem +zrange +zrank "                                                                        \
+    "+zrem +zrange +zrank +zscore +hget +hset +hdel "                                              \
     "+publish +subscribe +scan"
 
 static bool count_record(const struct lock_record *record, void *data) {
@@ -240,6 +241,10 @@ static enum op_result run_all_operations(bool queues, pawl_error *ret) {
     probe_name(&second, "probe");
     STEP(second, probe_acquire(&second, false));
     STEP(second, probe_release(&second));
+    second.request.shared = true;
+    STEP(second, probe_acquire(&second, false));
+    STEP(second, probe_renew(&second));
+    STEP(second, probe_release(&second));
     if (result == OP_OK && queues) assert_int_equal(records, 2);
     probe_close(&first);
     probe_close(&second);
@@ -271,8 +276,8 @@ static void test_documented_acl_is_sufficient_and_minimal(void **state) {
         error = (pawl_error)PAWL_ERROR_INIT;
         enum op_result result = run_all_operations(strncmp(permission, "+z", 2) != 0, &error);
         if (result == OP_OK) {
-            /* Missing queue or notification permissions only make waiting slower. */
-            if (!strstr("+publish +zadd +zrem +zrange +zrank", permission))
+            /* These permissions only make waiting faster or tokens more robust. */
+            if (!strstr("+info +time +publish +zrank", permission))
                 fail_msg("%s is documented as required, but every operation succeeded without it",
                          permission);
         } else if (error.code != PAWL_EDENIED || !strstr(error.message, "the user lacks")) {

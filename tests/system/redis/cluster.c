@@ -321,6 +321,34 @@ static void test_stalled_migration_allows_release_but_not_acquire(void **state) 
     assert_true(cycle(other, "n") > token);
 }
 
+static void test_readers_keep_their_lock_across_a_migration(void **state) {
+    (void)state;
+    struct probe readers[2];
+    for (int i = 0; i < 2; i++) {
+        probe_ready(&readers[i], "%s", url);
+        probe_name(&readers[i], "n");
+        readers[i].request.shared = true;
+        readers[i].request.ttl_ms = readers[i].lease.ttl_ms = 10 * WAIT_MS;
+        assert_int_equal(probe_acquire(&readers[i], false), OP_OK);
+    }
+
+    assert_true(redis_cluster_begin_migration(&shard));
+    assert_int_equal(probe_release(&readers[0]), OP_OK);
+    assert_int_equal(probe_renew(&readers[1]), OP_OK);
+
+    /* While the keys are on different nodes, a renewal must not report the lease as lost. */
+    assert_true(redis_cluster_move_key(&shard, lock_key));
+    assert_int_equal(probe_renew(&readers[1]), OP_INDETERMINATE);
+    assert_true(redis_cluster_finish_migration(nodes, &shard));
+    settle();
+
+    assert_int_equal(probe_renew(&readers[1]), OP_OK);
+    assert_int_equal(probe_release(&readers[1]), OP_OK);
+    assert_true((uint64_t)cycle(other, "n") > readers[1].grant.token);
+    for (int i = 0; i < 2; i++)
+        probe_close(&readers[i]);
+}
+
 static bool count_wakeup(const unsigned char owner[16], void *count) {
     (void)owner;
     return ++*(int *)count > 0;
@@ -475,6 +503,7 @@ int main(int argc, char **argv) {
         CASE(settings_that_cannot_apply_are_refused),
         CASE(locks_stay_held_in_every_phase_of_a_migration),
         CASE(stalled_migration_allows_release_but_not_acquire),
+        CASE(readers_keep_their_lock_across_a_migration),
         CASE(notifications_follow_the_lock),
         CASE(planned_changes_under_load_keep_mutual_exclusion),
         CASE(renewals_leave_a_hung_primary),

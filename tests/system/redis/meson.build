@@ -1,7 +1,7 @@
 # Each test starts its own Redis server.
 if 'redis' in get_option('backends')
   foreach name, timeout : {'access': 180, 'errors': 180, 'network': 300, 'queue': 300,
-      'pipeline': 180, 'sentinel': 360, 'tokens': 180}
+      'pipeline': 180, 'sentinel': 360, 'shared': 180, 'tokens': 180}
     exe = executable('redis_' + name, name + '.c', 'probe.c', 'contenders.c',
         dependencies: [libpawl_dep, server_dep, test_support_dep, cmocka, dl],
         c_args: '-DREDIS_MODULE="' + redis_module.full_path() + '"')

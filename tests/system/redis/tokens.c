@@ -436,6 +436,73 @@ static void test_advance_raises_the_counter(void **state) {
     assert_non_null(strstr(client_a.error.message, "used up"));
 }
 
+static void connect_without_info(struct probe *probe, const struct server *server) {
+    run_redis(server, "ACL SETUSER app on >pw ~* &* +@all -@dangerous");
+    probe_ready(probe, "redis://app:pw@127.0.0.1:%d", server->port);
+}
+
+static void test_all_clients_follow_a_switch_to_the_clock_rule(void **state) {
+    (void)state;
+    struct probe restricted;
+    connect_without_info(&restricted, &server_a);
+    issue_tokens(&client_a, 3);
+
+    for (int i = 0; i < 3; i++) {
+        assert_reseeded(&restricted);
+        assert_reseeded(&client_a);
+        assert_reseeded(&client_a);
+    }
+    assert_string_equal(read_counter(&client_a).stored_id, "clock");
+    probe_close(&restricted);
+}
+
+static void test_clock_rule_survives_a_restore_without_reconnecting(void **state) {
+    (void)state;
+    struct probe restricted;
+    connect_without_info(&restricted, &server_a);
+    next_token(&restricted);
+    run_redis(&server_a, "COPY pawl:%n backup");
+    issue_tokens(&restricted, 50);
+
+    run_redis(&server_a, "RENAME backup pawl:%n");
+    next_token(&restricted);
+    probe_close(&restricted);
+}
+
+static void test_clock_rule_survives_data_loss_without_time(void **state) {
+    (void)state;
+    struct probe restricted;
+    connect_without_info(&restricted, &server_a);
+    run_redis(&server_a, "ACL SETUSER app -time");
+
+    for (int i = 0; i < 20; i++) {
+        next_token(&restricted);
+        clock_wait_fd(-1, 0, clock_after_ms(clock_now_ns(), 2), -1); /* The clock has 1 ms ticks. */
+        issue_tokens(&restricted, 3);
+        assert_true(last_token < (uint64_t)clock_wall_us() + 2000);
+        run_redis(&server_a, "FLUSHALL");
+    }
+    probe_close(&restricted);
+}
+
+static void test_replica_is_detected_without_info(void **state) {
+    (void)state;
+    struct probe restricted;
+    connect_without_info(&restricted, &server_a);
+    assert_int_equal(probe_acquire(&restricted, false), OP_OK);
+
+    run_redis(&server_a, "REPLICAOF 127.0.0.1 1");
+    assert_int_equal(blocking_verify(probe_backend, &restricted.conn, &restricted.grant,
+                                     probe_soon(60000), &restricted.error),
+                     OP_FAILED);
+    assert_non_null(strstr(restricted.error.message, "the server is a replica"));
+
+    probe_drop(&restricted);
+    assert_int_equal(probe_connect(&restricted), OP_FAILED);
+    assert_non_null(strstr(restricted.error.message, "is a replica; connect to the primary or"));
+    probe_close(&restricted);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         CASE(counter_starts_at_current_time),
@@ -453,6 +520,10 @@ int main(void) {
         CASE(failover_can_grant_a_held_lock),
         CASE(clock_steps_matter_only_when_reseeding),
         CASE(advance_raises_the_counter),
+        CASE(all_clients_follow_a_switch_to_the_clock_rule),
+        CASE(clock_rule_survives_a_restore_without_reconnecting),
+        CASE(clock_rule_survives_data_loss_without_time),
+        CASE(replica_is_detected_without_info),
     };
     return cmocka_run_group_tests_name("redis tokens", tests, NULL, NULL);
 }

@@ -66,7 +66,7 @@ if not value or already_owned then
     return token .. note
   end
 
-  --@include queue.lua
+  --@include handover.lua
 
   -- If a handover is not permitted, the caller bypasses the queue.
   value = hand_over(token, caller)

@@ -15,7 +15,7 @@ local caller = owner .. request:sub(REQUEST_INFO_FIRST) .. READER_MARK
 
 --@include primary.lua
 --@include next_token.lua
---@include queue.lua
+--@include handover.lua
 --@include group_update.lua
 
 local function add_reader(value, ends_at)

@@ -17,14 +17,13 @@ local function group_time(grant)
   end
 end
 
--- Returns the reader's lock value and the remaining time of its lease, or nil if it has no lease.
-local function find_reader(owner, now)
-  local ends_at = tonumber(redis.call('ZSCORE', leases_key, owner))
-  if ends_at and ends_at > now then return redis.call('HGET', readers_key, owner), ends_at - now end
-end
-
--- Returns whether a reader holds the grant. `now` is the result of group_time().
-local function has_reader(grant, now)
-  local value = now and find_reader(grant:sub(VALUE_OWNER_FIRST), now)
-  return value and value:sub(1, RESP_GRANT_LEN) == grant
+-- Returns a reader's lock value and the remaining time of its lease, or nil if it has no lease.
+-- `reader` is an owner or a whole grant, and `now` is the result of group_time().
+local function find_reader(reader, now)
+  local member = reader:sub(-RESP_OWNER_LEN)
+  local ends_at = now and tonumber(redis.call('ZSCORE', leases_key, member))
+  local value = ends_at and ends_at > now and redis.call('HGET', readers_key, member)
+  if value and (reader == member or reader == value:sub(1, RESP_GRANT_LEN)) then
+    return value, ends_at - now
+  end
 end

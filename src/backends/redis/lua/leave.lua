@@ -1,5 +1,5 @@
 -- Functions for releasing a lock and for leaving its queue.
---@include queue.lua
+--@include handover.lua
 
 -- Returns the next token of the count rule, or nil. The waiter that accepts it checks the identity.
 local function unchecked_token()

@@ -33,10 +33,10 @@ local function next_by_clock(counter, candidate)
   return token
 end
 
--- Returns a token, and '' or the NOTE_ constant for the reply. `value` is the caller's current lock
--- value, if any. Its token is kept unless the counter has been reseeded since.
-local function next_token(value)
-  local candidate = value and tonumber(value:sub(1, RESP_TOKEN_LEN)) or 0
+-- Returns a token, and '' or the NOTE_ constant for the reply. `own_value` is the caller's current
+-- lock value, if any. Its token is kept unless the counter has been reseeded since.
+local function next_token(own_value)
+  local candidate = own_value and tonumber(own_value:sub(1, RESP_TOKEN_LEN)) or 0
   local counter = read_counter()
 
   local identity = counter.rule ~= RULE_CLOCK and not options:find(OPTION_CLOCK) and read_identity()

@@ -1,4 +1,4 @@
--- Queue operations. The including script defines lock_key, queue_key, counter_key and client_ms.
+-- Queue operations. The including script defines queue_key and counter_key.
 --
 -- They use pcall, so that locks work for a user without permissions for sorted sets. A migrating
 -- cluster slot also refuses commands on a queue that the script has just emptied.
@@ -24,38 +24,15 @@ local function dequeue(waiter)
 end
 
 -- Notifies the first connected waiter at or after `position`, and returns it. Removes disconnected
--- waiters on the way. Returns nil at the end of the queue or at the optional member `caller`, and
+-- waiters on the way. Returns nil at the end of the queue or at the optional member `stop_at`, and
 -- false if a permission is missing.
-local function notify_next(position, message, caller)
+local function notify_next(position, message, stop_at)
   while true do
     local waiter = waiter_at(position)
-    if not waiter or waiter == caller then return nil end
+    if not waiter or waiter == stop_at then return nil end
 
     local receivers = notify(waiter, message)
     if receivers and receivers > 0 then return waiter end
     if not receivers or not dequeue(waiter) then return false end
   end
-end
-
--- Makes the first waiter retry after delay_ms, in case the lock expires without a release.
-local function schedule_retry(delay_ms, caller)
-  notify_next(0, MESSAGE_RETRY_AFTER .. ' ' .. delay_ms, caller)
-end
-
-local function lock_value(token, waiter)
-  return token .. ':' .. waiter:sub(1, RESP_OWNER_LEN) .. client_ms .. waiter:sub(MEMBER_INFO_FIRST)
-end
-
--- Reserves the lock for the first connected waiter ahead of `caller`, and returns the new lock
--- value. Returns nil if there is no such waiter, and false if a permission is missing.
-local function hand_over(token, caller)
-  local waiter = notify_next(0, MESSAGE_RETRY_NOW, caller)
-  if not waiter then return waiter end
-
-  local value = lock_value(token, waiter)
-  if not dequeue(waiter) or redis.pcall('SET', lock_key, value, 'PX', HANDOVER_MS).err then
-    return false
-  end
-  schedule_retry(HANDOVER_MS, caller)
-  return value
 end

@@ -24,16 +24,12 @@ end
 local grant = read_grant(lock_key)
 local now = group_time(grant)
 
-local held
 if cancelled_info then
   leave_queue(owner .. cancelled_info .. READER_MARK, grant)
   if grant:sub(VALUE_OWNER_FIRST) == owner then return release_lock() end -- An unused handover.
-  held = now and find_reader(owner, now)
-else
-  held = has_reader(caller, now)
 end
 
-if not held then
+if not find_reader(caller, now) then
   require_primary()
   return RELEASE_NOT_HELD
 end

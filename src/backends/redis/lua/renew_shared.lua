@@ -7,20 +7,20 @@
 -- Returns '1' if the lease was renewed, and '0' if it is lost.
 --@include constants.lua
 local lock_key, leases_key, readers_key = KEYS[1], KEYS[2], KEYS[3]
-local grant, ttl_ms = ARGV[1], ARGV[2]
+local caller, ttl_ms = ARGV[1], ARGV[2]
 
 --@include primary.lua
 --@include grant.lua
 --@include group_update.lua
 
 local now = group_time(read_grant(lock_key))
-if not has_reader(grant, now) then
+if not find_reader(caller, now) then
   require_primary()
   return '0'
 end
 
 -- A server that is out of memory refuses ZADD only as the first write of a script.
 redis.call('ZREM', leases_key, '')
-redis.call('ZADD', leases_key, now + ttl_ms, grant:sub(VALUE_OWNER_FIRST))
+redis.call('ZADD', leases_key, now + ttl_ms, caller:sub(VALUE_OWNER_FIRST))
 save_group(now)
 return '1'

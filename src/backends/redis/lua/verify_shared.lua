@@ -12,4 +12,4 @@ local lock_key, leases_key, readers_key = KEYS[1], KEYS[2], KEYS[3]
 --@include group.lua
 
 require_primary()
-return has_reader(ARGV[1], group_time(read_grant(lock_key))) and 1 or 0
+return find_reader(ARGV[1], group_time(read_grant(lock_key))) and 1 or 0
