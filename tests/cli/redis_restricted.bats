@@ -6,6 +6,7 @@ HOUR_US=3600000000
 setup() {
     pawl_setup
     cd "$BATS_TEST_TMPDIR"
+    PATH=${PAWL_BIN%/*}:$PATH
     pids=()
     last=0
     admin=$PAWL_TEST_REDIS

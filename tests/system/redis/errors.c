@@ -298,7 +298,7 @@ static void test_other_protocols_are_recognized(void **state) {
                                "server is Redis and does not require TLS)");
     assert_reply_fails_connect("+OK\r\n+OK\r\n", PAWL_EUNREACHABLE,
                                "check that this is a Redis server");
-    assert_reply_fails_connect("$14\r\nredis_mode:x\r\n\r\n$0\r\n\r\n", PAWL_EUNSUPPORTED,
+    assert_reply_fails_connect("$17\r\nredis_version:4\r\n\r\n$0\r\n\r\n", PAWL_EUNSUPPORTED,
                                "5 or newer");
     assert_reply_fails_connect("*99999999999\r\n", PAWL_EUNREACHABLE, "does not speak");
 }

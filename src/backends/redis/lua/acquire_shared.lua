@@ -18,6 +18,11 @@ local caller = owner .. request:sub(REQUEST_INFO_FIRST) .. READER_MARK
 --@include handover.lua
 --@include group_update.lua
 
+-- Takes a queue member, or the value of a lock that was handed over to one.
+local function is_reader(text)
+  return text:sub(-#READER_MARK) == READER_MARK
+end
+
 local function add_reader(value, ends_at)
   local reader = value:sub(VALUE_OWNER_FIRST, VALUE_OWNER_LAST)
   redis.call('HSET', readers_key, reader, value)
@@ -31,7 +36,7 @@ local function admit_waiting_readers(now)
     local waiter = waiter_at(0)
     if not waiter then return false end
 
-    if waiter:sub(-#READER_MARK) ~= READER_MARK then
+    if not is_reader(waiter) then
       local remaining_ms = math.max(redis.call('PTTL', lock_key), 0)
       if notify(waiter, MESSAGE_RETRY_AFTER .. ' ' .. remaining_ms) ~= 0 then return true end
     elseif waiter == caller or notify(waiter, MESSAGE_RETRY_NOW) ~= 0 then
@@ -41,40 +46,42 @@ local function admit_waiting_readers(now)
   end
 end
 
-local function join_group(now, token, note)
-  add_reader(token .. ':' .. request, now + ttl_ms)
-  save_group(now)
-  return token .. note
-end
-
-local function form_group(token, note)
+-- Starts a group with one reader, and returns the group's time.
+local function form_group(value, lease_ms)
   -- A user who could not renew or release the lock fails here, before it is granted.
   find_reader(owner, 0)
   remove_reader(owner)
 
   redis.call('DEL', leases_key, readers_key) -- A broken group leaves these behind.
-  dequeue(caller)
-  local reply = join_group(0, token, note)
-  if waiter_at(0) then
-    admit_waiting_readers(0)
-    save_group(0)
-  end
-  return reply
+  add_reader(value, lease_ms)
+  save_group(0)
+  return 0
 end
 
 local value = redis.call('GET', lock_key)
-local now = value and group_time(value)
+
+if not value then
+  local token, note = next_token()
+  value = hand_over(token, caller)
+  if not value then
+    dequeue(caller)
+    admit_waiting_readers(form_group(token .. ':' .. request, ttl_ms))
+    return token .. note
+  end
+end
+
+local now = group_time(value)
+if is_reader(value) and not value:find(GROUP_PATTERN) then now = form_group(value, HANDOVER_MS) end
 
 if now then
   local writer_waits = admit_waiting_readers(now)
   local own_value = find_reader(owner, now)
-  if own_value or not writer_waits then return join_group(now, next_token(own_value)) end
-elseif not value then
-  local token, note = next_token()
-  value = hand_over(token, caller)
-  if not value then return form_group(token, note) end
-elseif value:sub(VALUE_OWNER_FIRST, VALUE_OWNER_LAST) == owner then
-  return form_group(next_token(value))
+  if own_value or not writer_waits then
+    local token, note = next_token(own_value)
+    add_reader(token .. ':' .. request, now + ttl_ms)
+    save_group(now)
+    return token .. note
+  end
 end
 
 if not options:find(OPTION_JOIN) then require_primary() end
