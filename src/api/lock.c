@@ -79,7 +79,8 @@ static int check_arguments(pawl_client *client, const char *name,
     if (options->shared && !caps->shared)
         return error_set(
             error, PAWL_EUNSUPPORTED, NULL,
-            "the %s backend has no shared mode; use file: or postgresql:", caps->scheme);
+            "the %s backend has no shared mode; use file:, redis:, postgresql: or etcd:",
+            caps->scheme);
     return client_check_ttl(client, options->ttl_ms, error);
 }
 
