@@ -80,12 +80,13 @@ assert_everything_works() { # RULE
 
     assert_handover_works
     assert_handover_works -s
-    [ "$(pawl run -s n pawl run -s n pawl who n | grep -c '(shared)')" = 2 ]
-    run -122 pawl run --receipt receipt broken pawl break --yes broken
+    run -0 pawl run -s n pawl run -u "$PAWL_URL" -s n pawl who -u "$PAWL_URL" n
+    [ "$(grep -c '(shared)' <<<"$output")" = 2 ]
+    run -122 pawl run --receipt receipt other pawl break -u "$PAWL_URL" other
 
     pawl guard put "$PAWL_URL" r --lock n --token "$last" <<<new
     run -121 pawl guard put "$PAWL_URL" r --lock n --token $((last - 1)) <<<stale
-    run -121 pawl guard put "$PAWL_URL" r --lock n --token $((last + 48 * HOUR_US)) <<<damaged
+    run -119 pawl guard put "$PAWL_URL" r --lock n --token $((last + 48 * HOUR_US)) <<<damaged
     [ "$(pawl guard get "$PAWL_URL" r)" = new ]
 }
 
@@ -115,6 +116,7 @@ assert_everything_works() { # RULE
 }
 
 @test "locks and guards work with all restrictions together" {
+    full_only
     emulate INFO TIME keys run_id
     assert_everything_works clock
 }

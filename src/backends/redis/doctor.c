@@ -469,11 +469,11 @@ void redis_check_token_rule(struct backend_conn *conn, doctor_report_fn *callbac
                             struct deadline deadline) {
     const struct doctor doctor = {.conn = conn, .callback = callback, .data = data};
     struct token_info counter = {.server_id = RULE_CLOCK};
-    pawl_error error = PAWL_ERROR_INIT;
 
-    if (!conn->spread && redis_tokens(conn, false, 0, deadline, &counter, &error) != OP_OK)
-        report(&doctor, "R16", PAWL_CHECK_SKIPPED, "token rule", error.message, "", "");
-    else if (strcmp(counter.server_id, RULE_CLOCK) == 0)
+    /* The common checks report a counter that cannot be read. */
+    if (!conn->spread && redis_tokens(conn, false, 0, deadline, &counter, NULL) != OP_OK) return;
+
+    if (strcmp(counter.server_id, RULE_CLOCK) == 0)
         report_clock_rule(&doctor, &counter);
     else
         report(&doctor, "R16", PAWL_CHECK_OK, "token rule", "count rule", "", "");
