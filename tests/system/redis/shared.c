@@ -104,6 +104,16 @@ static void test_released_reader_does_not_prolong_a_dead_one(void **state) {
     assert_true(is_lost(&readers[1]));
 }
 
+static void test_extending_a_fixed_lease_never_shortens_it(void **state) {
+    (void)state;
+    readers[0].request.fixed = true;
+    acquire(&readers[0]);
+
+    readers[0].request.ttl_ms = readers[0].lease.ttl_ms = 100;
+    assert_int_equal(probe_renew(&readers[0]), OP_OK);
+    assert_true(server_redis_int(server.port, "PTTL pawl:n") > LONG_TTL_MS / 2);
+}
+
 static void test_readers_do_not_overtake_a_waiting_writer(void **state) {
     (void)state;
     acquire(&readers[0]);
@@ -269,6 +279,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         CASE(each_reader_has_its_own_lease),
         CASE(released_reader_does_not_prolong_a_dead_one),
+        CASE(extending_a_fixed_lease_never_shortens_it),
         CASE(readers_do_not_overtake_a_waiting_writer),
         CASE(cancelled_writer_lets_all_waiting_readers_in),
         CASE(dead_writer_does_not_block_readers),

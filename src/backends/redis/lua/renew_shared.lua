@@ -2,7 +2,7 @@
 --
 -- KEYS[1..3]  lock, leases and readers; see group.lua
 -- ARGV[1]     grant
--- ARGV[2]     TTL in milliseconds
+-- ARGV[2]     TTL in milliseconds. With the prefix '>', a longer lease is kept.
 --
 -- Returns '1' if the lease was renewed, and '0' if it is lost.
 --@include constants.lua
@@ -14,10 +14,13 @@ local caller, ttl_ms = ARGV[1], ARGV[2]
 --@include group_update.lua
 
 local now = group_time(read_grant(lock_key))
-if not find_reader(caller, now) then
+local value, remaining_ms = find_reader(caller, now)
+if not value then
   require_primary()
   return '0'
 end
+
+if ttl_ms:sub(1, 1) == '>' then ttl_ms = math.max(tonumber(ttl_ms:sub(2)), remaining_ms) end
 
 -- A server that is out of memory refuses ZADD only as the first write of a script.
 redis.call('ZREM', leases_key, '')
