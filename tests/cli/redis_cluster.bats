@@ -4,6 +4,7 @@ load helper
 setup() {
     pawl_setup
     cd "$BATS_TEST_TMPDIR"
+    PATH=$(dirname "$PAWL_BIN"):$PATH
     port=$PAWL_TEST_REDIS_CLUSTER_PORT
     urls=("redis://127.0.0.1:$port" "redis://127.0.0.1:$port?prefix=spread:")
     everywhere FLUSHALL
@@ -64,20 +65,20 @@ finish_migration() {
 
 @test "a cluster guard rejects stale tokens in every phase of a migration" {
     records=('{pawl}:%g:r' 'spread:%g:r')
-    for i in 0 1; do
+    for layout in 0 1; do
         token=100
-        pawl guard put "${urls[i]}" r --lock a --token $token <<<first
-        for step in "begin_migration ${records[i]}" move_keys finish_migration; do
+        pawl guard put "${urls[layout]}" r --lock a --token $token <<<first
+        for step in "begin_migration ${records[layout]}" move_keys finish_migration; do
             $step
-            run -121 pawl guard put "${urls[i]}" r --lock a --token $((token - 1)) <<<stale
-            pawl guard put "${urls[i]}" r --lock a --token $((token += 1)) <<<"$step"
-            [ "$(pawl guard get "${urls[i]}" r)" = "$step" ]
+            run -121 pawl guard put "${urls[layout]}" r --lock a --token $((token - 1)) <<<stale
+            pawl guard put "${urls[layout]}" r --lock a --token $((token += 1)) <<<"$step"
+            [ "$(pawl guard get "${urls[layout]}" r)" = "$step" ]
         done
     done
 }
 
 @test "doctor checks every primary and reports a migrating slot" {
-    run pawl doctor -v "${urls[0]}"
+    run pawl doctor --json "${urls[0]}"
     assert_output_contains "all locks are in slot"
 
     begin_migration spread:a
@@ -99,7 +100,7 @@ finish_migration() {
         read -ra acl < <(sed -n 's/.*also needs \(.*\) on every node.*/\1/p' <<<"$output")
         everywhere ACL SETUSER app "${acl[@]}"
         pawl run a pawl ls
-        run pawl doctor -v
+        run pawl doctor --json
         assert_output_contains "all required permissions are granted"
     done
 }

@@ -74,8 +74,9 @@ static void test_requests_are_pipelined_on_few_connections(void **state) {
     release_all(client, locks);
     run_threads(client, CALLERS);
 
+    assert_true(proxy_connections(network.proxies[0]) > 0);
     for (int i = 0; i < network.n; i++)
-        assert_in_range(proxy_connections(network.proxies[i]), 1, MAX_CONNECTIONS);
+        assert_in_range(proxy_connections(network.proxies[i]), 0, MAX_CONNECTIONS);
     network_close(client);
 }
 

@@ -5,6 +5,16 @@
 
 struct network network;
 
+/* A URL may name a server twice. */
+static struct proxy *proxy_for(int port) {
+    static int ports[MAX_PROXIES];
+    for (int i = 0; i < network.n; i++)
+        if (ports[i] == port) return network.proxies[i];
+
+    ports[network.n] = port;
+    return network.proxies[network.n++] = proxy_start(port);
+}
+
 pawl_client *network_open(struct suite *suite, const pawl_options *options) {
     static const char host[] = "127.0.0.1:";
     const char *from = suite->fixture->url();
@@ -13,9 +23,8 @@ pawl_client *network_open(struct suite *suite, const pawl_options *options) {
     network.n = 0;
     for (const char *at; (at = strstr(from, host)) && network.n < MAX_PROXIES; from = at) {
         at += strlen(host);
-        network.proxies[network.n] = proxy_start(atoi(at));
         snprintf(url + strlen(url), sizeof url - strlen(url), "%.*s%d", (int)(at - from), from,
-                 proxy_port(network.proxies[network.n++]));
+                 proxy_port(proxy_for(atoi(at))));
         at += strspn(at, "0123456789");
     }
     snprintf(url + strlen(url), sizeof url - strlen(url), "%s", from);

@@ -1,6 +1,8 @@
 #include "backends/redis/race.h"
 #include "os/clock.h"
+#include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 
 #define STAGGER_NS (500 * NS_PER_MS)
 
@@ -90,6 +92,20 @@ static void close_losers(struct progress *progress, int64_t waited_ns) {
     }
 }
 
+/* Gives the last server's error, and names the others. */
+static void report_failures(const struct progress *progress, pawl_error *error) {
+    size_t last = progress->n_started - 1;
+    pawl_error cause = progress->links[last].error;
+    for (size_t i = 0; i < last; i++) {
+        size_t used = strlen(cause.message);
+        snprintf(cause.message + used, sizeof cause.message - used, "%s%s",
+                 i ? ", " : "; also tried ", progress->links[i].name);
+    }
+
+    const char *servers = progress->race->role == RESP_SENTINEL ? "sentinels" : "servers";
+    error_all_failed(error, &cause, progress->n_started, servers);
+}
+
 struct resp_link *redis_race_run(const struct redis_race *race, struct deadline deadline,
                                  pawl_error *error) {
     struct progress progress = {
@@ -109,8 +125,7 @@ struct resp_link *redis_race_run(const struct redis_race *race, struct deadline 
         error_set(error, PAWL_ECANCELLED, progress.links->name, "cancelled while connecting to %s",
                   progress.links->name);
     else
-        error_all_failed(error, &progress.links[progress.n_started - 1].error, progress.n_started,
-                         race->role == RESP_SENTINEL ? "sentinels" : "servers");
+        report_failures(&progress, error);
     free(progress.links);
     return NULL;
 }
