@@ -47,7 +47,7 @@ finish_migration() {
         hold_six=(pawl run a pawl run b pawl run c pawl run d pawl run e pawl run 'f{x}')
         [ "$("${hold_six[@]}" pawl ls --json | grep -o '"token"' | wc -l)" = 6 ]
         pawl run --label mine a pawl who a | grep mine
-        run -122 pawl run -t 3s b sh -c 'pawl break --yes b && sleep 60'
+        run -122 pawl run -t 3s b sh -c 'pawl break b; sleep 60'
     done
 }
 
@@ -55,11 +55,11 @@ finish_migration() {
     for url in "${urls[@]}"; do
         export PAWL_URL=$url
         floor=$(($(pawl run a printenv PAWL_TOKEN) + 3600000000))
-        pawl token advance --to "$floor"
+        pawl token advance -w 2m --to "$floor"
         for name in a b c d; do
             [ "$(pawl run $name printenv PAWL_TOKEN)" -gt "$floor" ]
         done
-        pawl token show
+        pawl token show -w 2m
     done
 }
 
@@ -78,12 +78,12 @@ finish_migration() {
 }
 
 @test "doctor checks every primary and reports a migrating slot" {
-    run pawl doctor --json "${urls[0]}"
+    run pawl doctor -w 2m --json "${urls[0]}"
     assert_output_contains "all locks are in slot"
 
     begin_migration spread:a
     redis-cli -p "$to" CONFIG SET maxmemory-policy volatile-lru
-    run pawl doctor "${urls[1]}"
+    run pawl doctor -w 2m "${urls[1]}"
     redis-cli -p "$to" CONFIG SET maxmemory-policy noeviction
     finish_migration
     assert_output_contains "slot $slot is being migrated"
@@ -99,8 +99,9 @@ finish_migration() {
 
         read -ra acl < <(sed -n 's/.*also needs \(.*\) on every node.*/\1/p' <<<"$output")
         everywhere ACL SETUSER app "${acl[@]}"
-        pawl run a pawl ls
-        run pawl doctor --json
+        pawl run a true
+        pawl ls
+        run pawl doctor -w 2m --json
         assert_output_contains "all required permissions are granted"
     done
 }

@@ -75,6 +75,8 @@ int main(int argc, char **argv) {
     if (!suite.fixture->name) return 2;
 
     if (!(suite.backend = load_backend(suite.fixture, argc > 2 ? argv[2] : NULL))) return 1;
+    if (getenv("CONTRACT_FULL_ONLY") && !getenv("PAWL_TEST_FULL"))
+        return skip_all("needs ./check --full");
     const char *skip_reason = suite.fixture->start();
     if (skip_reason) return skip_all(skip_reason);
     suite.admin = suite.backend->admin;

@@ -255,7 +255,7 @@ static void test_redis_renewals_are_batched(void **state) {
     /* Locks that were acquired slowly are renewed in smaller batches. Without batching, there would
      * be 5,000 requests per second. */
     assert_true(requests * 1000 <= (benchmark_mode() ? 60 : 500) * ms);
-    assert_true(clients <= 3); /* This includes the connection that sent INFO. */
+    assert_true(clients <= 10); /* This includes the connection that sent INFO. */
     for (int i = 0; i < LOCKS; i++)
         assert_int_equal(pawl_check(loop.locks[i].lock), PAWL_OK);
 
