@@ -418,6 +418,54 @@ int pawl_extend(pawl_lock *lock, int64_t ttl_ms, int64_t wait_ms, pawl_error *er
  *   PAWL_EINVALID      The lease is not fixed, or delay_ms is out of range. */
 int pawl_release_after(pawl_lock *lock, int64_t delay_ms, int64_t wait_ms, pawl_error *error);
 
+/* --- once per period ---
+ *
+ * Call pawl_once_period, acquire an exclusive lock, and call pawl_once_check. Unless the period is
+ * done, run the job, and call pawl_once_commit if it succeeds. Then release the lock. A crash
+ * before the commit repeats the job, so use the period's `id` as an idempotency key.
+ *
+ * The record is the guarded resource "pawl-once:NAME" on the lock's service, or in the lock file's
+ * directory. A set uses its first name. A check or commit opens its own connection, and retries for
+ * `wait_ms` if the service is unreachable. `wait_ms` also limits each of up to four requests. */
+
+/* The times are milliseconds since 1970, and start_ms <= now_ms < end_ms. */
+typedef struct {
+    size_t size;
+    int64_t now_ms;
+    int64_t start_ms;
+    int64_t end_ms;
+    char id[40]; /* the start in RFC 3339 format */
+} pawl_period;
+#define PAWL_PERIOD_INIT                                                                           \
+    { sizeof(pawl_period), 0, 0, 0, "" }
+
+/* Gets the current period by this host's clock. Call it before acquiring the lock, so that a wait
+ * cannot move the job into the next period. 24 hours mean the local calendar day (see tzset(3)).
+ * Shorter periods are aligned to UTC. Does not contact the service. Thread-safe.
+ *
+ * Errors:
+ *   PAWL_EINVALID      `period_ms` is not a whole number of seconds that divides 24 hours.
+ *   PAWL_EUNSUPPORTED  The backend is Redlock or mem:, or the URL has token=off. */
+int pawl_once_period(pawl_client *client, int64_t period_ms, pawl_period *ret, pawl_error *error);
+
+/* Sets *ret_done to 1 if `period` or a later one has been committed. Otherwise sets it to 0, and
+ * earlier holders can no longer commit. Do not run the job after an error. Thread-safe.
+ *
+ * Errors:
+ *   PAWL_ELOST         The lock is not held.
+ *   PAWL_EUNREACHABLE  The record could not be read.
+ *   PAWL_EDENIED       Access is denied. A PostgreSQL role needs pawl_guard_set_access.
+ *   PAWL_EUNSAFE       The record is damaged, or is more than a period in the future.
+ *   PAWL_EINVALID      The lock is shared or a slot, or `period` is invalid. */
+int pawl_once_check(pawl_lock *lock, const pawl_period *period, int64_t wait_ms, int *ret_done,
+                    pawl_error *error);
+
+/* Records that `period` is done. The record never moves back. Idempotent and thread-safe.
+ *
+ * Errors: as for pawl_once_check. The period may have been recorded if a reply was lost. */
+int pawl_once_commit(pawl_lock *lock, const pawl_period *period, int64_t wait_ms,
+                     pawl_error *error);
+
 /* --- inspection and administration --- */
 
 /* A holder or waiter. Unknown values are NULL or 0. */
@@ -589,6 +637,7 @@ void pawl_acquire_init(pawl_acquire_options *options, size_t size);
 void pawl_error_init(pawl_error *ret, size_t size);
 void pawl_event_init(pawl_event *ret, size_t size);
 void pawl_break_result_init(pawl_break_result *ret, size_t size);
+void pawl_period_init(pawl_period *ret, size_t size);
 void pawl_tokens_init(pawl_tokens *ret, size_t size);
 void pawl_backend_info_init(pawl_backend_info *ret, size_t size);
 

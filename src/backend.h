@@ -11,6 +11,7 @@
 #include "base/error.h"
 #include "base/list.h"
 #include "base/url.h"
+#include <limits.h>
 #include <poll.h>
 #include <stdbool.h>
 #include <stddef.h>
@@ -90,6 +91,12 @@ struct lock_identity {
     bool has_key;     /* otherwise no other name refers to the lock */
     bool is_estimate; /* names with equal keys may still be different locks */
     uint64_t key[2];
+};
+
+/* Where a backend without a server keeps the guard records that belong to a lock. */
+struct record_location {
+    char directory[PATH_MAX];
+    char name[513]; /* identifies the lock within the directory; initially the lock's name */
 };
 
 struct lock_record {
@@ -233,6 +240,7 @@ struct backend_caps {
     bool fifo;   /* serves waiters in order */
     /* A paused or partitioned holder never loses its lock to another client. */
     bool safe_without_guard;
+    bool no_tokens;          /* the URL has turned tokens off */
     int renew_batch;         /* maximum number of leases per renew call */
     int max_calls_per_conn;  /* maximum number of calls in flight, or 0 for the core's default */
     int max_grants_per_conn; /* with session operations; includes acquires in flight */
@@ -312,6 +320,8 @@ struct lock_ops {
     int (*identify)(struct backend *, const char *name, struct lock_identity *ret, pawl_error *);
     /* Returns PAWL_EUNSUPPORTED if NAME#2 and so on cannot serve as the slots of `name`. */
     int (*check_slots)(struct backend *, const char *name, pawl_error *);
+    /* Without this operation, records are in the guard store that has the client's URL. */
+    int (*locate_record)(const struct lock_grant *, struct record_location *, pawl_error *);
 };
 
 struct lease_ops {

@@ -138,6 +138,7 @@ extern const struct contract_case backlog_cases[];
 extern const struct contract_case slot_cases[];
 extern const struct contract_case set_cases[];
 extern const struct contract_case fixed_cases[];
+extern const struct contract_case once_cases[];
 
 /* The lists that this program runs. Both backend_suite.c and calls.c define them. */
 extern const struct contract_case *const contract_lists[];

@@ -316,6 +316,24 @@ static int file_check_slots(struct backend *backend, const char *name, pawl_erro
                      "a path has no slots; use the URL file:DIR and a lock name");
 }
 
+/* The record of a path is beside the file, where all users and all symbolic links find it. */
+static int file_locate_record(const struct lock_grant *grant, struct record_location *location,
+                              pawl_error *error) {
+    const struct file_grant *held = grant->priv;
+    if (!held->file.by_path) {
+        snprintf(location->directory, sizeof location->directory, "%s", held->file.parent->path);
+        return PAWL_OK;
+    }
+
+    if (!fs_resolve(held->file.path, location->directory))
+        return directory_errno(NULL, held->file.path, "resolve", error);
+
+    char *slash = strrchr(location->directory, '/');
+    snprintf(location->name, sizeof location->name, ".%s", slash);
+    slash[slash == location->directory ? 1 : 0] = 0;
+    return PAWL_OK;
+}
+
 const struct lock_ops file_lock_ops = {
     .acquire = file_acquire,
     .cancel = file_cancel,
@@ -327,4 +345,5 @@ const struct lock_ops file_lock_ops = {
     .free_request = file_free_request,
     .identify = file_identify,
     .check_slots = file_check_slots,
+    .locate_record = file_locate_record,
 };

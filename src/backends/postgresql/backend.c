@@ -34,6 +34,7 @@ enum op_result pg_open(const struct url *url, struct backend_caps *caps, struct 
     }
 
     if (caps) caps->max_waiters = backend->max_waiters;
+    if (caps) caps->no_tokens = !backend->tokens;
     *ret = backend;
     return OP_OK;
 

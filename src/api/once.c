@@ -1,0 +1,271 @@
+/* Once per period. A guard record on the lock's own service stores the last completed period as
+ * "START END\n", in milliseconds since 1970. An empty record means that there is none.
+ *
+ * Periods follow the caller's clock. Cron starts a job just after a boundary by that clock, which
+ * can be just before the boundary by the service's clock. */
+#include "api/client.h"
+#include "api/registry.h"
+#include "base/abi_struct.h"
+#include "base/export.h"
+#include "base/period.h"
+#include "base/sha256.h"
+#include "core/group.h"
+#include "core/report.h"
+#include "guard/store.h"
+#include "os/clock.h"
+#include "os/random.h"
+#include <inttypes.h>
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+
+#define RESOURCE_PREFIX "pawl-once:"
+#define RETRY_INTERVAL_MS 100
+#define RECORD_TEXT_SIZE 48
+
+/* One check or commit. */
+struct once {
+    pawl_lock *lock;
+    pawl_period period;
+    bool commit;
+    struct record_location location; /* the directory is "" if a server stores the record */
+    char resource[GUARD_NAME_MAX + 1];
+    bool done;
+};
+
+static int check_service(const struct service *service, pawl_error *error) {
+    const struct guard_store_ops *ops;
+    if (service->caps.no_tokens)
+        return error_set(error, PAWL_EUNSUPPORTED, NULL,
+                         "running once per period needs tokens; remove token=off from the URL");
+    if (service->ops->lock->locate_record) return PAWL_OK;
+    if (registry_find_guard(service->url->scheme, &ops, NULL) == PAWL_OK) return PAWL_OK;
+
+    return error_set(error, PAWL_EUNSUPPORTED, NULL,
+                     "the %s backend cannot record completed periods; use file:, redis:, "
+                     "postgresql: or etcd:",
+                     service->caps.scheme);
+}
+
+static int check_arguments(const struct once *once, pawl_error *error) {
+    const pawl_period *period = &once->period;
+    if (period->start_ms < 0 || period->now_ms < period->start_ms ||
+        period->now_ms >= period->end_ms)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "the period is invalid; get it from pawl_once_period");
+    if (once->lock->request.shared || pawl_slot(once->lock))
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "running once per period needs a single holder; acquire an exclusive lock "
+                         "without slots");
+    return check_service(&once->lock->client->service, error);
+}
+
+/* --- finding the record --- */
+
+static void name_resource(struct once *once) {
+    const char *name = once->location.name;
+    size_t size = sizeof once->resource;
+    if ((size_t)snprintf(once->resource, size, RESOURCE_PREFIX "%s", name) < size) return;
+
+    unsigned char digest[32];
+    sha256(name, strlen(name), digest);
+    hex_encode(digest, sizeof digest, once->resource + strlen(RESOURCE_PREFIX));
+}
+
+/* Fails unless the lock is held. */
+static int locate_record(struct once *once, pawl_error *error) {
+    pawl_lock *lock = once->lock;
+    const struct service *service = &lock->client->service;
+    const struct lock_ops *ops = service->ops->lock;
+    int code = client_enter(lock->client, error);
+    if (code) return code;
+
+    snprintf(once->location.name, sizeof once->location.name, "%s", pawl_name(lock));
+    lock_check_loss(lock);
+    if (lock->state != LOCK_HELD) {
+        code = report_not_held(lock, error);
+    } else if (ops->locate_record) {
+        pawl_lock *first = group_part(lock, group_of(lock) ? group_of(lock)->names[0].part : 0);
+        code = ops->locate_record(&first->grant, &once->location, error);
+    }
+    client_leave(lock->client);
+
+    name_resource(once);
+    return code;
+}
+
+static int open_guard(const struct once *once, int64_t deadline_ns, pawl_guard **ret,
+                      pawl_error *error) {
+    const pawl_client *client = once->lock->client;
+    const struct url *url = client->service.url;
+    const char *directory = once->location.directory;
+    size_t size = sizeof "dir:" + 3 * strlen(directory) + strlen(url->scheme) + strlen(url->rest);
+    char *text = malloc(size);
+    if (!text) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    if (*directory) {
+        /* Two leading slashes would introduce a host. */
+        directory += strspn(directory, "/");
+        snprintf(text, size, "dir:/");
+        url_escape(text, size, directory, strlen(directory), "/._-");
+    } else {
+        snprintf(text, size, "%s:%s", url->scheme, url->rest);
+    }
+
+    pawl_guard_options options = PAWL_GUARD_OPTIONS_INIT;
+    options.wait_ms = max_i64((deadline_ns - clock_now_ns()) / NS_PER_MS, 1);
+    int code = pawl_guard_open(text, &options, ret, error);
+
+    explicit_bzero(text, size);
+    free(text);
+    return code;
+}
+
+/* --- reading and writing it --- */
+
+static bool parse_record(const pawl_guard_record *record, pawl_period *ret) {
+    char text[RECORD_TEXT_SIZE] = "";
+    int used = 0;
+    if (record->length >= sizeof text) return false;
+
+    memcpy(text, record->data, record->length);
+    return sscanf(text, "%18" SCNd64 " %18" SCNd64 " %n", &ret->start_ms, &ret->end_ms, &used) ==
+               2 &&
+           (size_t)used == record->length && ret->start_ms < ret->end_ms;
+}
+
+static int refuse_record(const struct once *once, const char *problem, pawl_error *error) {
+    const char *directory = once->location.directory;
+    return error_set(error, PAWL_EUNSAFE, NULL,
+                     "%s; to clear the record, run this under the lock: pawl guard put --lock '%s' "
+                     "%s%s '%s' </dev/null",
+                     problem, once->location.name, *directory ? "dir:" : "URL", directory,
+                     once->resource);
+}
+
+static int evaluate_record(struct once *once, const pawl_guard_record *record, pawl_error *error) {
+    const pawl_period *period = &once->period;
+    pawl_period last = PAWL_PERIOD_INIT;
+    if (record->length > 0 && !parse_record(record, &last))
+        return refuse_record(once, "the record is damaged", error);
+
+    /* Later periods may have been completed during a long wait, so read the clock again. */
+    int64_t ahead_ms = last.start_ms - max_i64(period->now_ms, clock_wall_us() / 1000);
+    if (ahead_ms > period->end_ms - period->start_ms) {
+        char problem[256];
+        snprintf(problem, sizeof problem,
+                 "%.100s recorded a period that starts %" PRId64
+                 " s in the future; correct that clock or this one",
+                 record->writer, ahead_ms / 1000);
+        return refuse_record(once, problem, error);
+    }
+
+    once->done = period->now_ms < last.end_ms;
+    return PAWL_OK;
+}
+
+static int read_record(struct once *once, pawl_guard *guard, pawl_error *error) {
+    pawl_guard_record *record;
+    int code = pawl_guard_get(guard, once->resource, &record, error);
+    if (code) return code;
+
+    code = evaluate_record(once, record, error);
+    pawl_guard_free(record);
+    return code;
+}
+
+/* Every step is idempotent, so a failed attempt can be repeated. */
+static int update_record(struct once *once, pawl_guard *guard, pawl_error *error) {
+    pawl_guard_write write = PAWL_GUARD_WRITE_INIT;
+    write.resource = once->resource;
+    write.lock = once->location.name;
+    write.token = pawl_token(once->lock);
+    write.rule = PAWL_RULE_GE;
+
+    /* The record only advances, so "done" is final and needs no seal. The record then keeps the
+     * name of the writer that completed the period. */
+    int code = read_record(once, guard, error);
+    if (once->done || (code && code != PAWL_GNORECORD)) return code;
+
+    /* An earlier holder can still commit until the seal. */
+    code = pawl_guard_seal(guard, &write, error);
+    if (!code) code = read_record(once, guard, error);
+    if (code || once->done || !once->commit) return code;
+
+    char text[RECORD_TEXT_SIZE];
+    int length = snprintf(text, sizeof text, "%" PRId64 " %" PRId64 "\n", once->period.start_ms,
+                          once->period.end_ms);
+    return pawl_guard_put(guard, &write, text, (size_t)length, error);
+}
+
+static int update_with_retries(struct once *once, int64_t deadline_ns, pawl_error *error) {
+    for (;;) {
+        pawl_guard *guard = NULL;
+        int code = locate_record(once, error);
+        if (!code) code = open_guard(once, deadline_ns, &guard, error);
+        if (!code) code = update_record(once, guard, error);
+        pawl_guard_close(guard);
+
+        bool has_time = clock_after_ms(clock_now_ns(), 2 * RETRY_INTERVAL_MS) < deadline_ns;
+        if (code != PAWL_EUNREACHABLE || !has_time) return code;
+        poll(NULL, 0, RETRY_INTERVAL_MS);
+    }
+}
+
+/* Translates the guard's results into those of a lock. */
+static int translate_code(pawl_lock *lock, int code, int64_t wait_ms) {
+    if (code == PAWL_ETIMEOUT || code == PAWL_GNORECORD) return PAWL_EUNREACHABLE;
+    if (code == PAWL_GSTALE && pawl_verify(lock, wait_ms, NULL) != PAWL_OK) return PAWL_ELOST;
+    return code >= PAWL_GSTALE ? PAWL_EUNSAFE : code;
+}
+
+static int run_once(struct once *once, const pawl_period *period, int64_t wait_ms,
+                    pawl_error *error) {
+    int code = abi_struct_read(&once->period, period, "period", error);
+    if (!code) code = check_arguments(once, error);
+    if (code) return code;
+
+    pawl_error cause = PAWL_ERROR_INIT;
+    code = update_with_retries(once, client_deadline(wait_ms).at_ns, &cause);
+    if (code == PAWL_OK) return PAWL_OK;
+
+    return error_set(error, translate_code(once->lock, code, wait_ms), cause.node,
+                     "cannot %s the period %.39s: %s", once->commit ? "record" : "check",
+                     once->period.id, cause.message);
+}
+
+/* --- public functions --- */
+
+PAWL_EXPORT int pawl_once_period(pawl_client *client, int64_t period_ms, pawl_period *ret,
+                                 pawl_error *error) {
+    if (!period_is_valid_length(period_ms))
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "a period must be whole seconds and divide 24h, such as 15m, 6h or 24h; "
+                         "for a weekly job, use 24h and start it on one day of the week");
+
+    int code = check_service(&client->service, error);
+    if (code) return code;
+
+    pawl_period period = period_containing(clock_wall_us() / 1000, period_ms);
+    abi_struct_write(ret, &period);
+    return PAWL_OK;
+}
+
+PAWL_EXPORT int pawl_once_check(pawl_lock *lock, const pawl_period *period, int64_t wait_ms,
+                                int *ret_done, pawl_error *error) {
+    struct once once = {.lock = lock, .period = PAWL_PERIOD_INIT};
+    int code = run_once(&once, period, wait_ms, error);
+    if (code == PAWL_OK) *ret_done = once.done;
+    return code;
+}
+
+PAWL_EXPORT int pawl_once_commit(pawl_lock *lock, const pawl_period *period, int64_t wait_ms,
+                                 pawl_error *error) {
+    struct once once = {.lock = lock, .period = PAWL_PERIOD_INIT, .commit = true};
+    return run_once(&once, period, wait_ms, error);
+}
+
+PAWL_EXPORT void pawl_period_init(pawl_period *ret, size_t size) {
+    pawl_period defaults = PAWL_PERIOD_INIT;
+    abi_struct_init(ret, size, &defaults);
+}
