@@ -172,7 +172,9 @@ static void release_lock(struct app_attempt *attempt, enum style style, int64_t 
 
     attempt->dropped = true;
     attempt->due_ns = INT64_MAX;
-    if (attempt->lost_ns && code != PAWL_ELOST)
+
+    bool confirmed = code == PAWL_OK && (style != STYLE_BLOCKING || wait_ms > 0);
+    if ((attempt->lost_ns && code != PAWL_ELOST) || (attempt->revoked_ns && confirmed))
         report_violation(INVARIANT_LOSS_REPORTED, "releasing the lost attempt %d returned %d",
                          attempt->number, code);
 }

@@ -6,9 +6,6 @@
 #if defined(__SANITIZE_ADDRESS__)
 #include <sanitizer/common_interface_defs.h>
 #endif
-#if defined(__SANITIZE_THREAD__)
-#include <sanitizer/tsan_interface.h>
-#endif
 
 #define ACTORS_MAX 128
 #define STACK_SIZE (256 * 1024)
@@ -27,7 +24,6 @@ struct actor {
     ready_fn *ready;
     void *ready_data;
     void *fake_stack; /* For AddressSanitizer. */
-    void *fiber;      /* For ThreadSanitizer. */
 };
 
 static struct actor actors[ACTORS_MAX];
@@ -37,9 +33,6 @@ static ucontext_t main_context;
 #if defined(__SANITIZE_ADDRESS__)
 static const void *main_bottom;
 static size_t main_size;
-#endif
-#if defined(__SANITIZE_THREAD__)
-static void *main_fiber;
 #endif
 static void *main_fake_stack;
 static uint64_t random_state;
@@ -81,9 +74,6 @@ static void switch_to_actor(struct actor *actor) {
 #if defined(__SANITIZE_ADDRESS__)
     __sanitizer_start_switch_fiber(&main_fake_stack, actor->stack, STACK_SIZE);
 #endif
-#if defined(__SANITIZE_THREAD__)
-    __tsan_switch_to_fiber(actor->fiber, 0);
-#endif
     swapcontext(&main_context, &actor->context);
     after_switch(main_fake_stack);
 }
@@ -93,9 +83,6 @@ static void switch_to_main(void) {
     current = NULL;
 #if defined(__SANITIZE_ADDRESS__)
     __sanitizer_start_switch_fiber(self->ended ? NULL : &self->fake_stack, main_bottom, main_size);
-#endif
-#if defined(__SANITIZE_THREAD__)
-    __tsan_switch_to_fiber(main_fiber, 0);
 #endif
     swapcontext(&self->context, &main_context);
     after_switch(self->fake_stack);
@@ -113,9 +100,6 @@ void sched_start(uint64_t seed) {
     random_state = (seed + 1) * UINT64_C(0x9E3779B97F4A7C15);
     for (int i = 0; i < 8; i++)
         sched_random();
-#if defined(__SANITIZE_THREAD__)
-    main_fiber = __tsan_get_current_fiber();
-#endif
 }
 
 static void init_context(struct actor *actor) {
@@ -134,14 +118,8 @@ int sched_spawn(struct host *host, actor_fn *run, void *data, bool in_library) {
 
     char *stack = actor->stack ? actor->stack : malloc(STACK_SIZE);
     if (!stack) abort();
-#if defined(__SANITIZE_THREAD__)
-    if (actor->fiber) __tsan_destroy_fiber(actor->fiber);
-#endif
     *actor = (struct actor){
         .stack = stack, .host = host, .run = run, .data = data, .in_library = in_library};
-#if defined(__SANITIZE_THREAD__)
-    actor->fiber = __tsan_create_fiber(0);
-#endif
     init_context(actor);
     return (int)(actor - actors);
 }

@@ -294,6 +294,10 @@ void world_run(uint64_t seed, struct outcome *ret) {
 }
 
 void world_init(void) {
+#if defined(__SANITIZE_THREAD__)
+    puts("1..0 # SKIP the simulation has one real thread, so ThreadSanitizer cannot find a race");
+    exit(0);
+#endif
     struct outcome ignored;
     world_run(0, &ignored);
 }
