@@ -92,7 +92,9 @@ static void complete_cleanup(struct request *request, const struct flight *fligh
     int64_t now = clock_now_ns();
 
     release_record(lock, flight);
-    lock->maybe_released |= result == OP_INDETERMINATE;
+
+    /* A session that has ended may have lost the lock long before this request. */
+    lock->maybe_released |= result == OP_INDETERMINATE && !conn_pin_is_broken(&lock->pin);
     if (lock->cleanup == CLEANUP_FINISHED) return;
     if (!completed && (flight->stale_conn || !release_is_needed(lock))) return;
 
