@@ -115,7 +115,7 @@ MUTANTS = {
         invariant="LOSS_IS_FINAL",
         bug="a renewal confirmed after the deadline revives a lost lock",
         source="core/renew.c",
-        original="OP_INDETERMINATE; if (`lease->state != LEASE_ALIVE`)",
+        original="OP_INDETERMINATE; if (`lease->state != LEASE_ALIVE`",
         replacement="({ list_for_each (member, &lease->members, link)"
         " if (result == OP_OK && lock_of(member)->state == LOCK_LOST)"
         " lock_of(member)->valid_until_ns = clock_after_ms(flight->sent_ns, entry->remaining_ms);"
