@@ -38,7 +38,9 @@ static int initialize(pawl_client *client, const struct common_options *common, 
     int result = floor ? pawl_init_above(client, floor, common->timeout_ms, &error)
                        : pawl_init(client, common->timeout_ms, &error);
 
-    bool needed = result != PAWL_EUNSUPPORTED;
+    /* Redlock always needs it, so there the code means that an instance is unsupported. */
+    bool needed =
+        result != PAWL_EUNSUPPORTED || strcmp(backend_of_url(common->url), "redlock") == 0;
     if (!needed && floor) {
         error.code = PAWL_EINVALID;
     } else if (!needed) {

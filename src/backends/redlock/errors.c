@@ -29,6 +29,7 @@ struct failure_counts {
     int long_delay;
     int denied;
     int unsafe;
+    int unsupported;
     int slow;
     int without_lock;
     int reachable_but_failed;
@@ -190,10 +191,11 @@ static struct failure_counts count_failures(const struct fanout *fanout,
         if (code == PAWL_OK) continue;
 
         counts.without_lock += node_set_has(fanout->replied, i) && code == PAWL_ELOST;
-        counts.need_recovery += connected && node->needs_recovery;
+        counts.need_recovery += connected && node->needs_recovery && code != PAWL_EUNSUPPORTED;
         counts.long_delay +=
             connected && !node->needs_recovery && node->votes_at_ns > long_delay_ns;
         counts.denied += code == PAWL_EDENIED;
+        counts.unsupported += code == PAWL_EUNSUPPORTED;
         counts.unsafe += code == PAWL_EUNSAFE && !node->needs_recovery;
     }
     return counts;
@@ -207,6 +209,7 @@ static int choose_error_code(const struct backend *backend, const struct failure
     if (redlock_blocks_quorum(backend, counts->need_recovery + counts->unsafe) &&
         !may_be_first_start(counts))
         return PAWL_EUNSAFE;
+    if (redlock_blocks_quorum(backend, counts->unsupported)) return PAWL_EUNSUPPORTED;
     return redlock_blocks_quorum(backend, counts->denied) ? PAWL_EDENIED : PAWL_EUNREACHABLE;
 }
 
@@ -214,7 +217,7 @@ static void format_advice(const struct fanout *fanout, const struct failure_coun
                           char ret[ADVICE_SIZE]) {
     const struct backend *backend = fanout->conn->backend;
 
-    if (may_be_first_start(counts))
+    if (may_be_first_start(counts) && !counts->unsupported)
         strcpy(ret, ". The reachable instances are empty, but a first start needs all instances. "
                     "After data loss, run pawl init --floor");
     else if (redlock_blocks_quorum(backend, counts->need_recovery))

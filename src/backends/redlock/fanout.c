@@ -148,6 +148,15 @@ static void clear_error(struct fanout *fanout, int i) {
 void fanout_record_bad_reply(struct fanout *fanout, int i, const redisReply *reply) {
     struct resp_conn context = fanout->conn->nodes[i].link.resp;
 
+    if (resp_reply_has_code(reply, "not allowed from") ||
+        resp_reply_has_code(reply, "command called from")) {
+        error_set(fanout_error(fanout, i), PAWL_EUNSUPPORTED, context.node,
+                  "%s: restricts scripts, but Redlock needs INFO and TIME in them to detect data "
+                  "loss; use redis:// with such a service",
+                  context.node);
+        return;
+    }
+
     context.action = fanout->action;
     context.name = fanout->lock_name;
     resp_map_error(&context, reply->str ? reply->str : "unexpected reply format",

@@ -28,9 +28,16 @@ static bool owns_metadata(const struct resp_handshake *server, const char *meta)
            !server->promoted;
 }
 
-static bool check_unique(struct redlock_node *node) {
+static bool check_identity(struct redlock_node *node) {
     const struct backend_conn *conn = node->conn;
     struct resp_link *link = &node->link;
+
+    if (strlen(link->handshake.replication_id) != RESP_SERVER_ID_LEN) {
+        error_set(&link->error, PAWL_EUNSUPPORTED, link->name,
+                  "%s does not report master_replid in INFO, which Redlock needs; use redis://",
+                  link->name);
+        return false;
+    }
 
     for (int i = 0; i < conn->backend->node_count; i++) {
         const struct redlock_node *other = &conn->nodes[i];
@@ -75,7 +82,7 @@ static void back_off(struct redlock_node *node) {
 static void on_metadata(struct resp_outcome *outcome, void *data) {
     struct redlock_node *node = data;
 
-    if (outcome->reply && check_unique(node) && read_metadata(node, outcome->reply)) {
+    if (outcome->reply && check_identity(node) && read_metadata(node, outcome->reply)) {
         node->ready = true;
         node->backoff_ms = 0;
         node_record_progress(node, node->waiting_since_ns);

@@ -14,6 +14,7 @@
 
 local meta = redis.call('GET', meta_key)
 local replication = redis.call('INFO', 'replication')
+local time = redis.call('TIME')
 if not string.find(replication, 'role:master', 1, true) then error('PAWLREPLICA') end
 if not meta then return REPLY_EMPTY end
 
@@ -40,7 +41,6 @@ if epoch ~= '' then
   if stored_epoch ~= epoch then return REPLY_WRONG_EPOCH .. stored_epoch end
 end
 
-local time = redis.call('TIME')
 local now_ms = time[1] * 1000 + math.floor(time[2] / 1000)
 
 local votes_at = string.sub(meta, META_VOTES_AT_OFFSET + 1)
