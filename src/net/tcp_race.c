@@ -12,9 +12,10 @@
 #include <unistd.h>
 
 #define STAGGER_MS 100
+#define HANDSHAKE_PATIENCE_MS 1000
 
 /* The epoll events of the sockets carry the index of their address. */
-enum { EVENT_LOOKUP = RESOLVE_MAX, EVENT_TIMER };
+enum { EVENT_LOOKUP = RESOLVE_MAX, EVENT_TIMER, EVENT_CALLER, EVENT_COUNT };
 
 struct tcp_race {
     char node[128];
@@ -55,7 +56,7 @@ static bool start_attempt(struct tcp_race *race, int i) {
 }
 
 /* If no timer can be created, the next attempt starts when the current one fails. */
-static void schedule_next_attempt(struct tcp_race *race) {
+static void schedule_next_attempt(struct tcp_race *race, int64_t delay_ms) {
     bool more = race->n_started < race->addresses.n;
 
     if (more && race->timer_fd < 0) {
@@ -64,13 +65,13 @@ static void schedule_next_attempt(struct tcp_race *race) {
     }
     if (race->timer_fd >= 0)
         clock_arm_timer(race->timer_fd,
-                        more ? clock_after_ms(clock_now_ns(), STAGGER_MS) : INT64_MAX);
+                        more ? clock_after_ms(clock_now_ns(), delay_ms) : INT64_MAX);
 }
 
 static enum op_result start_next_attempt(struct tcp_race *race, pawl_error *error) {
     while (race->n_started < race->addresses.n && !start_attempt(race, race->n_started++))
         continue;
-    schedule_next_attempt(race);
+    schedule_next_attempt(race, STAGGER_MS);
     if (race->n_connecting > 0) return OP_REJECTED;
 
     errno = race->last_errno;
@@ -85,6 +86,23 @@ static enum op_result finish_lookup(struct tcp_race *race, pawl_error *error) {
     lookup_unref(race->lookup);
     race->lookup = NULL;
     return result == OP_OK ? start_next_attempt(race, error) : OP_FAILED;
+}
+
+/* Stops the attempts that lost the race, and returns their addresses to the untried ones. */
+static void postpone_other_attempts(struct tcp_race *race) {
+    for (int i = race->n_started - 1; i >= 0; i--) {
+        if (race->sockets[i] < 0) continue;
+
+        unwatch(race, race->sockets[i]);
+        close(race->sockets[i]);
+        race->sockets[i] = -1;
+        race->n_started--;
+        race->addresses.address[race->n_started] = race->addresses.address[i];
+        race->addresses.length[race->n_started] = race->addresses.length[i];
+    }
+
+    race->n_connecting = 0;
+    schedule_next_attempt(race, HANDSHAKE_PATIENCE_MS);
 }
 
 static enum op_result finish_attempt(struct tcp_race *race, int i, int *ret_fd, pawl_error *error) {
@@ -106,6 +124,7 @@ static enum op_result finish_attempt(struct tcp_race *race, int i, int *ret_fd, 
 
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &enable, sizeof enable);
     setsockopt(fd, SOL_SOCKET, SO_KEEPALIVE, &enable, sizeof enable);
+    postpone_other_attempts(race);
     *ret_fd = fd;
     return OP_OK;
 }
@@ -151,17 +170,32 @@ int tcp_race_fd(const struct tcp_race *race) {
 
 enum op_result tcp_race_continue(struct tcp_race *race, int *ret_fd, pawl_error *error) {
     enum op_result result = OP_REJECTED;
-    struct epoll_event event;
+    struct epoll_event events[EVENT_COUNT];
+    int n = epoll_wait(race->epoll_fd, events, EVENT_COUNT, 0);
 
-    while (result == OP_REJECTED && epoll_wait(race->epoll_fd, &event, 1, 0) == 1) {
-        if (event.data.u32 == EVENT_LOOKUP)
+    for (int i = 0; i < n && result == OP_REJECTED; i++) {
+        int id = (int)events[i].data.u32;
+        if (id == EVENT_LOOKUP)
             result = finish_lookup(race, error);
-        else if (event.data.u32 == EVENT_TIMER)
+        else if (id == EVENT_TIMER)
             result = start_next_attempt(race, error);
-        else
-            result = finish_attempt(race, (int)event.data.u32, ret_fd, error);
+        else if (id != EVENT_CALLER)
+            result = finish_attempt(race, id, ret_fd, error);
     }
     return result;
+}
+
+bool tcp_race_has_more_addresses(const struct tcp_race *race) {
+    return race->n_connecting > 0 || (race->n_started < race->addresses.n && race->timer_fd >= 0);
+}
+
+void tcp_race_watch(struct tcp_race *race, int fd, short events) {
+    unwatch(race, fd);
+    if (events) watch(race, fd, (uint32_t)events, EVENT_CALLER);
+}
+
+void tcp_race_skip_delay(struct tcp_race *race) {
+    schedule_next_attempt(race, 0);
 }
 
 void tcp_race_free(struct tcp_race *race) {

@@ -18,6 +18,15 @@ int tcp_race_fd(const struct tcp_race *race);
  * caller owns the socket. It is non-blocking and close-on-exec, and has TCP_NODELAY set. */
 enum op_result tcp_race_continue(struct tcp_race *race, int *ret_fd, pawl_error *error);
 
+/* A server can accept connections and still be frozen or unusable. The caller may therefore keep
+ * the race during its handshake. tcp_race_continue then connects to another address after a second,
+ * or at once after tcp_race_skip_delay. tcp_race_watch makes tcp_race_fd report the poll events of
+ * a socket too.
+ */
+bool tcp_race_has_more_addresses(const struct tcp_race *race);
+void tcp_race_watch(struct tcp_race *race, int fd, short events);
+void tcp_race_skip_delay(struct tcp_race *race);
+
 /* Sets an error that names the step that has not finished. */
 void tcp_race_explain_timeout(const struct tcp_race *race, pawl_error *error);
 

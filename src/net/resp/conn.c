@@ -84,6 +84,19 @@ static bool reserve_output(struct resp_conn *conn, size_t extra) {
     return true;
 }
 
+bool resp_rewind(struct resp_conn *conn, const char *sent) {
+    struct resp_conn old = *conn;
+    size_t size = (size_t)old.bytes_sent + old.out_used;
+    bool ok = resp_open(conn, -1, NULL, old.node, old.prefix) && reserve_output(conn, size);
+
+    if (ok) {
+        memcpy(mempcpy(conn->out, sent, (size_t)old.bytes_sent), old.out, old.out_used);
+        conn->out_used = size;
+    }
+    resp_close(&old, true);
+    return ok;
+}
+
 static void append_header(struct resp_conn *conn, char type, size_t count) {
     conn->out[conn->out_used++] = type;
     conn->out_used += resp_format_decimal(count, 1, conn->out + conn->out_used);

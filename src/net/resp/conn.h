@@ -46,6 +46,10 @@ bool resp_open(struct resp_conn *conn, int fd, struct tls *tls, const char *node
 /* `quiet` skips the TLS shutdown, which after a fork would end the parent's session. */
 void resp_close(struct resp_conn *conn, bool quiet);
 
+/* Closes the socket, so that the output can go to another one. `sent` is a copy of the bytes that
+ * were sent so far. Returns false if out of memory. */
+bool resp_rewind(struct resp_conn *conn, const char *sent);
+
 /* Shortens the TCP keepalive timers, so that a connection that only receives detects a dead host.
  */
 void resp_enable_keepalive(struct resp_conn *conn);

@@ -18,6 +18,18 @@ struct resp_pending {
     uint64_t end; /* the offset of the command's end in the output */
 };
 
+static void erase_handshake_copy(struct resp_link *link) {
+    if (link->handshake_copy) explicit_bzero(link->handshake_copy, link->handshake_end);
+    free(link->handshake_copy);
+    link->handshake_copy = NULL;
+}
+
+static void stop_race(struct resp_link *link) {
+    erase_handshake_copy(link);
+    tcp_race_free(link->race);
+    link->race = NULL;
+}
+
 void resp_link_close(struct resp_link *link, enum close_mode mode) {
     if (link->state == LINK_CLOSED) return;
 
@@ -28,10 +40,9 @@ void resp_link_close(struct resp_link *link, enum close_mode mode) {
 
     /* Detach the pending commands first, because a handler may reopen the link. */
     const struct resp_link old = *link;
-    tcp_race_free(link->race);
+    stop_race(link);
     resp_close(&link->resp, mode != CLOSE_NORMAL || link->state != LINK_READY);
     link->state = LINK_CLOSED;
-    link->race = NULL;
     link->pending = NULL;
     link->n_pending = 0;
     link->first_pending = 0;
@@ -45,8 +56,23 @@ void resp_link_close(struct resp_link *link, enum close_mode mode) {
     free(old.pending);
 }
 
-/* The caller has set link->error. Always returns false. */
+/* Leaves the current address during the handshake. No other command has been sent yet. */
+static bool rewind_handshake(struct resp_link *link) {
+    tcp_race_watch(link->race, link->resp.fd, 0);
+    bool rewound = resp_rewind(&link->resp, link->handshake_copy);
+
+    erase_handshake_copy(link);
+    link->state = LINK_CONNECTING;
+    return rewound;
+}
+
+/* The caller has set link->error. Returns true if the link continues with another address. */
 static bool fail(struct resp_link *link) {
+    if (link->handshake_copy && link->error.code == PAWL_EUNREACHABLE && rewind_handshake(link)) {
+        tcp_race_skip_delay(link->race);
+        return true;
+    }
+
     resp_link_close(link, CLOSE_ABORT);
     return false;
 }
@@ -61,6 +87,7 @@ static bool fail_out_of_memory(struct resp_link *link) {
 static void start_handshake(struct resp_link *link) {
     bool needed = link->handshake.role != RESP_SENTINEL || link->config->sentinel_password;
     link->state = needed ? LINK_HANDSHAKE : LINK_READY;
+    if (!needed) stop_race(link);
 }
 
 static bool connect_unix(struct resp_link *link, const char *path) {
@@ -115,13 +142,37 @@ bool resp_link_open(struct resp_link *link, const struct resp_config *config,
     return tcp_race_start(host->host, host->port, &link->race, &link->error) == OP_OK || fail(link);
 }
 
+/* If an earlier address got as far as the handshake, its error is the more useful one. */
+static void handle_race_failure(struct resp_link *link, const pawl_error *cause) {
+    stop_race(link);
+    if (link->state != LINK_CONNECTING) return;
+
+    if (!link->error.code) link->error = *cause;
+    fail(link);
+}
+
 static void continue_race(struct resp_link *link) {
-    enum op_result result = tcp_race_continue(link->race, &link->resp.fd, &link->error);
-    if (result == OP_FAILED) fail(link);
+    pawl_error cause = PAWL_ERROR_INIT;
+    int fd;
+    enum op_result result = tcp_race_continue(link->race, &fd, &cause);
+    if (result == OP_FAILED) handle_race_failure(link, &cause);
     if (result != OP_OK) return;
 
-    tcp_race_free(link->race);
-    link->race = NULL;
+    bool rewound = !link->handshake_copy || rewind_handshake(link);
+    link->resp.fd = fd;
+    link->handshake = (struct resp_handshake){.role = link->handshake.role};
+    if (!rewound) {
+        fail_out_of_memory(link);
+        return;
+    }
+
+    if (link->handshake_end && tcp_race_has_more_addresses(link->race))
+        link->handshake_copy = malloc(link->handshake_end);
+    if (link->handshake_copy)
+        memcpy(link->handshake_copy, link->resp.out, link->handshake_end);
+    else
+        stop_race(link);
+
     if (!link->config->tls)
         start_handshake(link);
     else if (tls_open(link->resp.fd, &link->config->tls_options, link->host, link->name,
@@ -145,6 +196,7 @@ static void continue_handshake(struct resp_link *link, const redisReply *reply) 
     if (result == OP_FAILED) fail(link);
     if (result != OP_OK) return;
 
+    stop_race(link);
     link->state = LINK_READY;
     link->resp.action = NULL;
     link->error.code = PAWL_OK;
@@ -275,7 +327,7 @@ static void read_replies(struct resp_link *link) {
 
 bool resp_link_process(struct resp_link *link) {
     if (link->state >= LINK_HANDSHAKE) read_replies(link);
-    if (link->state == LINK_CONNECTING) continue_race(link);
+    if (link->race) continue_race(link);
     if (link->state == LINK_TLS_HANDSHAKE) continue_tls(link);
     return resp_link_flush(link);
 }
@@ -283,17 +335,14 @@ bool resp_link_process(struct resp_link *link) {
 /* --- waiting --- */
 
 struct pollfd resp_link_pollfd(const struct resp_link *link) {
-    switch (link->state) {
-    case LINK_CLOSED:
-        return (struct pollfd){.fd = -1};
-    case LINK_CONNECTING:
-        return (struct pollfd){.fd = tcp_race_fd(link->race), .events = POLLIN};
-    case LINK_TLS_HANDSHAKE:
-        return (struct pollfd){.fd = link->resp.fd, .events = (short)link->resp.events};
-    default:
-        return (struct pollfd){.fd = link->resp.fd,
-                               .events = sendable_bytes(link) ? POLLIN | POLLOUT : POLLIN};
-    }
+    if (link->state == LINK_CLOSED) return (struct pollfd){.fd = -1};
+
+    short events = sendable_bytes(link) ? POLLIN | POLLOUT : POLLIN;
+    if (link->state == LINK_TLS_HANDSHAKE) events = (short)link->resp.events;
+    if (!link->race) return (struct pollfd){.fd = link->resp.fd, .events = events};
+
+    if (link->state != LINK_CONNECTING) tcp_race_watch(link->race, link->resp.fd, events);
+    return (struct pollfd){.fd = tcp_race_fd(link->race), .events = POLLIN};
 }
 
 void resp_link_explain_timeout(const struct resp_link *link, int64_t waited_ns, pawl_error *error) {

@@ -50,7 +50,8 @@ struct resp_link {
     /* The remaining fields are private. */
     const struct resp_config *config;
     char host[RESP_HOST_SIZE];
-    struct tcp_race *race;
+    struct tcp_race *race; /* kept during the handshake while the host has further addresses */
+    char *handshake_copy;  /* the output up to handshake_end, for those addresses */
     struct resp_pending *pending; /* a ring buffer */
     size_t first_pending;
     size_t capacity;
