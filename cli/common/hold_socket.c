@@ -22,7 +22,7 @@
 
 enum { REQUEST_LENGTH = sizeof REQUEST - 1, RETRIES_MAX = 3, KEEP_RESULTS_S = 86400 };
 
-static bool directory_path(char ret[PATH_MAX]) {
+static bool usual_directory(char ret[PATH_MAX]) {
     if (geteuid() == 0) return snprintf(ret, PATH_MAX, "/run/pawl-hold") > 0;
 
     const struct passwd *entry = getpwuid(geteuid());
@@ -41,18 +41,24 @@ static void make_directories(char *path) {
     mkdir(path, 0700);
 }
 
+/* A service account or a container may have no writable home or /run. */
+static void choose_directory(bool create, char ret[PATH_MAX]) {
+    if (usual_directory(ret)) {
+        if (create) make_directories(ret);
+        if (access(ret, W_OK) == 0) return;
+    }
+
+    const char *temporary = getenv("TMPDIR");
+    if (!temporary || *temporary != '/') temporary = "/tmp";
+    snprintf(ret, PATH_MAX, "%s/pawl-hold-%u", temporary, (unsigned)geteuid());
+    if (create) mkdir(ret, 0700);
+}
+
 /* Returns a descriptor, or -1 with errno set. ret_path is filled in both cases. */
 static int open_directory(bool create, char ret_path[PATH_MAX]) {
     struct stat status;
-    if (!directory_path(ret_path)) {
-        snprintf(ret_path, PATH_MAX,
-                 "~/.local/state/pawl-hold (passwd lists no home directory for user %d)",
-                 (int)geteuid());
-        errno = ENOENT;
-        return -1;
-    }
 
-    if (create) make_directories(ret_path);
+    choose_directory(create, ret_path);
     int fd = open(ret_path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (fd < 0) return -1;
     if (fstat(fd, &status) || status.st_uid != geteuid() ||
@@ -104,7 +110,8 @@ int hold_socket_listen(char ret[HOLD_HANDLE_SIZE]) {
     int directory = open_directory(true, path);
     if (directory < 0) {
         log_error(EXIT_FAILED, NULL,
-                  "cannot use the directory %s: %s; it must belong to this user and have mode 0700",
+                  "cannot use the directory %s: %s; it must belong to this user and have mode 0700 "
+                  "(without a writable home, TMPDIR selects its place)",
                   path, strerror(errno));
         return -1;
     }

@@ -1,7 +1,8 @@
 /* The Unix socket through which `pawl release` reaches a `pawl hold -d`.
  *
  * Sockets are in /run/pawl-hold for root and in ~/.local/state/pawl-hold for other users. The home
- * directory comes from passwd, so the environment cannot change it.
+ * directory comes from passwd, so the environment cannot change it. If that place is not writable,
+ * they are in $TMPDIR/pawl-hold-UID.
  *
  * A handle is "<pid>-<16 hex digits>", and the hold listens on HANDLE.sock. A hold that ends on its
  * own saves its result in HANDLE.end for a later release. A result has three lines: the exit code,

@@ -5,6 +5,7 @@
 #include "cli/common/secrets.h"
 #include "cli/supervisor/state.h"
 #include "os/compat.h"
+#include <dirent.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <inttypes.h>
@@ -19,15 +20,29 @@ static int compare_fds(const void *a, const void *b) {
     return *(const int *)a - *(const int *)b;
 }
 
+/* close_range needs Linux 5.9, and older seccomp profiles deny it. */
+static void close_fd_range(unsigned first, unsigned last) {
+    if (close_range(first, last, 0) == 0) return;
+
+    DIR *listing = opendir("/proc/self/fd");
+    if (!listing) return;
+
+    for (const struct dirent *entry; (entry = readdir(listing));) {
+        int fd = atoi(entry->d_name);
+        if ((unsigned)fd >= first && (unsigned)fd <= last && fd != dirfd(listing)) close(fd);
+    }
+    closedir(listing);
+}
+
 void close_fds_except(int *keep, size_t n) {
     int next = 3;
     qsort(keep, n, sizeof *keep, compare_fds);
     for (size_t i = 0; i < n; i++) {
         if (keep[i] < next) continue;
-        if (keep[i] > next) close_range((unsigned)next, (unsigned)keep[i] - 1, 0);
+        if (keep[i] > next) close_fd_range((unsigned)next, (unsigned)keep[i] - 1);
         next = keep[i] + 1;
     }
-    close_range((unsigned)next, ~0U, 0);
+    close_fd_range((unsigned)next, ~0U);
 }
 
 void detach_stdio(void) {

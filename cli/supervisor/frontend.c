@@ -610,10 +610,26 @@ int frontend_check_proc(const struct run_options *options) {
                      "namespace; run: mount -t proc proc /proc");
 }
 
+/* Without these calls, pawl could start a job that it cannot stop. */
+static int check_system_calls(const struct run_options *options) {
+    int fd = pidfd_open(getpid(), 0);
+    bool usable = fd >= 0 && pidfd_send_signal(fd, 0, NULL, 0) == 0;
+    int error = errno;
+    if (fd >= 0) close(fd);
+
+    /* A lack of resources is reported where it matters. */
+    if (usable || error == EMFILE || error == ENFILE || error == ENOMEM) return 0;
+    return log_error(EXIT_FAILED, options->name,
+                     "cannot start the supervisor: the system call %s failed: %s; allow it in the "
+                     "seccomp profile, and use Linux 5.3 or newer",
+                     fd < 0 ? "pidfd_open" : "pidfd_send_signal", strerror(error));
+}
+
 int frontend_run(struct run *run) {
     struct frontend frontend = {.run = run};
     struct run_result result = {0};
-    int code = set_up(&frontend);
+    int code = check_system_calls(&run->options);
+    if (!code) code = set_up(&frontend);
     if (code) return code;
 
     for (;;) {

@@ -152,6 +152,14 @@ bool fs_share_with_group(int fd, const struct stat *dir) {
     return shared == file.st_mode || fchmod(fd, shared & 07777) == 0;
 }
 
+void fs_give_to_directory_owner(int fd, const struct stat *dir) {
+    if (dir->st_uid == 0 || fs_is_public(dir) || geteuid() != 0) return;
+
+    if (fchown(fd, dir->st_uid, (gid_t)-1) != 0) {
+        /* Root in a container may lack CAP_CHOWN. The file is still usable for root itself. */
+    }
+}
+
 /* With an ACL the group bits are only a mask, so the mode alone could grant more access. */
 static bool copy_acl(int from_fd, int to_fd) {
     char acl[4096];

@@ -41,6 +41,9 @@ int fs_check_symlink(const char *path, pawl_error *error);
 
 /* In a group directory, gives the group the owner's access to `fd`, whatever the umask was. */
 bool fs_share_with_group(int fd, const struct stat *dir);
+/* Gives a file that root has just created in another user's directory to that user, who could
+ * otherwise no longer use the directory. */
+void fs_give_to_directory_owner(int fd, const struct stat *dir);
 /* Copies the mode, ACL, group and, if permitted, the owner to a file that replaces `from_fd`. */
 bool fs_copy_access(int from_fd, int to_fd);
 

@@ -1,4 +1,6 @@
 #include "os/process.h"
+#include <errno.h>
+#include <fcntl.h>
 #include <stdatomic.h>
 #include <sys/mman.h>
 #include <sys/random.h>
@@ -33,10 +35,32 @@ pid_t process_id(void) {
     return pid;
 }
 
+/* For a seccomp profile that denies getrandom. */
+static ssize_t read_urandom(void *ret, size_t size) {
+    int fd = open("/dev/urandom", O_RDONLY | O_CLOEXEC);
+    if (fd < 0) return -1;
+
+    ssize_t n = read(fd, ret, size);
+    close(fd);
+    return n;
+}
+
+void process_read_entropy(void *ret, size_t size) {
+    unsigned char *cursor = ret;
+    while (size > 0) {
+        ssize_t n = getrandom(cursor, size, 0);
+        if (n < 0 && errno != EINTR) n = read_urandom(cursor, size);
+        if (n <= 0) continue;
+
+        cursor += n;
+        size -= (size_t)n;
+    }
+}
+
 static uint64_t generate_nonce(void) {
     uint64_t nonce = 0;
     while (nonce == 0)
-        if (getrandom(&nonce, sizeof nonce, 0) != sizeof nonce) nonce = 0;
+        process_read_entropy(&nonce, sizeof nonce);
     return nonce;
 }
 

@@ -1,17 +1,6 @@
 #include "os/random.h"
 #include "os/process.h"
 #include <string.h>
-#include <sys/random.h>
-
-static void read_kernel_random(void *ret, size_t size) {
-    unsigned char *cursor = ret;
-    while (size > 0) {
-        ssize_t n = getrandom(cursor, size, 0);
-        if (n <= 0) continue; /* interrupted by a signal */
-        cursor += n;
-        size -= (size_t)n;
-    }
-}
 
 /* Buffers the kernel's output, to avoid a system call for each owner ID. */
 void random_bytes(void *ret, size_t size) {
@@ -20,12 +9,12 @@ void random_bytes(void *ret, size_t size) {
     /* A forked child must not reuse its parent's buffer. */
     static _Thread_local uint64_t buffer_nonce;
     if (size > sizeof buffer) {
-        read_kernel_random(ret, size);
+        process_read_entropy(ret, size);
         return;
     }
 
     if (available < size || buffer_nonce != process_nonce()) {
-        read_kernel_random(buffer, sizeof buffer);
+        process_read_entropy(buffer, sizeof buffer);
         available = sizeof buffer;
         buffer_nonce = process_nonce();
     }

@@ -207,11 +207,3 @@ has_exited() { ! kill -0 "$1" 2>/dev/null; }
         done
     done
 }
-
-@test "hold -d reports an error for a user without a passwd entry" {
-    bin=$(realpath "${PAWL_BIN:-$BATS_TEST_DIRNAME/../../build/cli/pawl}")
-    as_unknown_user=(setpriv --reuid=64999 --clear-groups env -u PAWL_CONFIG HOME=/)
-    "${as_unknown_user[@]}" test -x "$bin" || skip "needs root, and a build that others may run"
-    run --separate-stderr -125 "${as_unknown_user[@]}" "$bin" hold -d n
-    assert_stderr_contains "passwd lists no home directory for user 64999"
-}

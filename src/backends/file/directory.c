@@ -459,6 +459,8 @@ static int write_new_file(const struct file_directory *dir, int fd, const void *
                           size_t size, bool sync) {
     /* Set the mode explicitly, because the umask may have removed the group's permissions. */
     if (fchmod(fd, fs_is_group(&dir->status) ? 0660 : 0600) != 0) return -1;
+    fs_give_to_directory_owner(fd, &dir->status);
+
     ssize_t n = pwrite(fd, content, size, 0);
     if (n >= 0 && (size_t)n < size) errno = ENOSPC;
     if (n < 0 || (size_t)n < size) return -1;

@@ -180,6 +180,7 @@ static bool write_content(const struct guard_store *store, int fd,
                           const struct file_content *content) {
     bool is_new = content->old_fd < 0;
     if (is_new && !fs_share_with_group(fd, &store->dir_status)) return false;
+    if (is_new) fs_give_to_directory_owner(fd, &store->dir_status);
     if (!is_new && !fs_copy_access(content->old_fd, fd)) return false;
 
     if (!write_all(fd, content->header, content->header_length)) return false;
@@ -249,6 +250,7 @@ static int open_lock_file(struct guard_store *store, const char *name, int *ret_
         if (fd < 0 && errno == EEXIST) continue;
         if (fd < 0 || !fs_share_with_group(fd, &store->dir_status))
             return system_error(store, error, "create", name);
+        fs_give_to_directory_owner(fd, &store->dir_status);
     }
 }
 

@@ -1,0 +1,82 @@
+# Tests service accounts without a home, volumes of other users, and seccomp profiles.
+load helper
+load users
+
+setup() {
+    users_setup
+    install -d -o 4003 -m 755 locks
+    install -d -m 1777 tmp
+    export PAWL_URL=file:$PWD/locks
+}
+
+teardown() { users_teardown; }
+
+needs_seccomp() { "$DENY_SYSCALL" close_range true || skip "needs seccomp filters"; }
+
+@test "an explicit URL needs no accessible home directory" {
+    [ ! -e /etc/pawl/config ] || skip "this machine has an /etc/pawl/config"
+    unset PAWL_CONFIG
+    chmod 700 "$HOME"
+    as-user 4003 pawl run n true
+    as-user 4003 env -u PAWL_URL pawl run -u "$PAWL_URL" n true
+
+    # The inaccessible file might select another default URL.
+    run -125 as-user 4001 env -u PAWL_URL pawl run n true
+    assert_output_contains "cannot read the configuration"
+}
+
+@test "a detached hold needs no writable home directory" {
+    export TMPDIR=$PWD/tmp PAWL_URL=file:$PWD/tmp
+    chown 0 home-4001
+    for uid in 4001 4003; do
+        handle=$(as-user $uid pawl hold -d "n$uid" 3>&-)
+        pids=("${handle%-*}")
+        run -123 as-user $uid pawl run -n "n$uid" true
+        as-user $uid pawl release "$handle"
+        pids=()
+        as-user $uid pawl run -n "n$uid" true
+    done
+}
+
+@test "a detached hold refuses a socket directory of another user" {
+    install -d -o 4001 -m 777 tmp/pawl-hold-4003
+    TMPDIR=$PWD/tmp run -125 as-user 4003 pawl hold -d n
+    assert_output_contains "must belong to this user"
+}
+
+@test "the owner of a directory can still use it after root has" {
+    install -d -o 4003 -m 755 guard
+    pawl run --seal dir:guard n true
+    as-user 4003 pawl run --seal dir:guard n true
+    as-user 4003 pawl run other true
+    pawl run --seal dir:guard n true
+}
+
+@test "a user can follow the advice for a world-writable volume" {
+    for mode in 0777 2777; do
+        install -d -m $mode "volume$mode"
+        run -119 as-user 4003 pawl run -u "file:volume$mode" n true
+        assert_output_contains "use a subdirectory of your own"
+        as-user 4003 mkdir "volume$mode/locks"
+        as-user 4003 pawl run -u "file:volume$mode/locks" n true
+    done
+}
+
+@test "a denied system call for signals is named before the job starts" {
+    needs_seccomp
+    for call in pidfd_open pidfd_send_signal; do
+        run -125 "$DENY_SYSCALL" $call "$PAWL_BIN" run n touch started
+        assert_output_contains "the system call $call failed"
+        [ ! -e started ]
+    done
+}
+
+@test "getrandom and close_range are optional" {
+    needs_seccomp
+    timeout -s KILL 60 "$DENY_SYSCALL" getrandom "$PAWL_BIN" run n true 3>&-
+
+    # pawl must not keep the descriptors that it passes to the job.
+    start_holder "$DENY_SYSCALL" close_range "$PAWL_BIN" run n 77>inherited
+    wait_until 30 test ! -e "/proc/$holder/fd/77"
+    finish_holder
+}
