@@ -123,6 +123,13 @@ typedef struct {
  * not receive VERIFIED, CONNECTED or CLOSED. `event` and `name` are valid only during the call. */
 typedef void pawl_observer(const pawl_event *event, const char *name, void *data);
 
+/* Supplies a password that can change, such as an access token. pawl calls it when it opens a
+ * client or guard for a server, and for each login. Write a string of at most `size` bytes,
+ * including the terminator, and return PAWL_OK. After any other result, pawl uses the password that
+ * it had when it was opened. The callback can run in several threads at once, including the one
+ * that renews locks, so it must not wait for the network or call pawl. */
+typedef int pawl_password_fn(char *buffer, size_t size, void *data);
+
 /* Makes pawl_next_event return informational events too, such as PAWL_EVENT_DEGRADED. */
 #define PAWL_ALL_EVENTS 1u
 /* States that a guard checks the tokens. for_correctness then accepts every backend, but a Redis
@@ -145,9 +152,12 @@ typedef struct {
     int64_t pid; /* the pid that `pawl who` shows, or 0 for this process */
     /* Limits acquisitions in progress, including waiting ones. 0 selects 131072. */
     int64_t max_pending;
+    /* Optional. Replaces the password of the URL, unless that has the parameter password-file. */
+    pawl_password_fn *password;
+    void *password_data;
 } pawl_options;
 #define PAWL_OPTIONS_INIT                                                                          \
-    { sizeof(pawl_options), 0, 15000, 0, NULL, 0, NULL, NULL, 0, 0 }
+    { sizeof(pawl_options), 0, 15000, 0, NULL, 0, NULL, NULL, 0, 0, NULL, NULL }
 
 typedef struct {
     size_t size;

@@ -65,9 +65,13 @@ typedef struct {
     /* The default writer name, 1 to 255 bytes. NULL describes this process, as in
      * "command (pid 4711, ana@web1)". */
     const char *writer;
+
+    /* Optional, as in pawl_options. */
+    pawl_password_fn *password;
+    void *password_data;
 } pawl_guard_options;
 #define PAWL_GUARD_OPTIONS_INIT                                                                    \
-    { sizeof(pawl_guard_options), 10000, NULL }
+    { sizeof(pawl_guard_options), 10000, NULL, NULL, NULL }
 
 /* Describes a write or seal. Initialize with PAWL_GUARD_WRITE_INIT. */
 typedef struct {

@@ -5,8 +5,10 @@
 #include "base/url.h"
 #include "cli/common/output.h"
 #include "cli/common/suggestion.h"
+#include "os/fs.h"
 #include <errno.h>
 #include <limits.h>
+#include <pthread.h>
 #include <pwd.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -318,11 +320,13 @@ static void user_config_path(char ret[PATH_MAX]) {
     snprintf(ret, PATH_MAX, "%s/.config/pawl/config", home);
 }
 
-/* Reads the first file, then the second unless it is NULL. A single file must exist. */
+/* Reads the first file, then the second unless it is NULL or empty. With NULL, the first must
+ * exist. */
 static int read_files(const char *const files[2], const char *profile, struct config *config,
                       bool *ret_found) {
     int code = read_file(files[0], profile, files[1] == NULL, config, ret_found);
-    if (!code && files[1]) code = read_file(files[1], profile, false, config, ret_found);
+    if (!code && files[1] && *files[1])
+        code = read_file(files[1], profile, false, config, ret_found);
     return code;
 }
 
@@ -335,13 +339,95 @@ static int apply_profile(const char *const files[2], const char *profile, struct
     int code = read_files(files, profile, config, &found);
     if (code || config->url) return code;
 
-    return log_error(EXIT_FAILED, NULL,
-                     found ? "the profile '%s' has no url (%s%s%s)"
-                           : "there is no profile '%s' in %s%s%s",
-                     profile, files[1] ? files[1] : "", files[1] ? " or " : "", files[0]);
+    return log_error(
+        EXIT_FAILED, NULL,
+        found ? "the profile '%s' has no url (%s%s%s)" : "there is no profile '%s' in %s%s%s",
+        profile, files[1] ? files[1] : "", files[1] && *files[1] ? " or " : "", files[0]);
 }
 
-int config_read(const char *profile, struct config *ret) {
+/* --- Changed passwords --- */
+
+/* The section that supplied a URL with a password. Clients use it until the process exits. */
+struct config_origin {
+    struct config_origin *next;
+    char file[PATH_MAX];
+    struct stat status;
+    struct url *url;
+    char profile[]; /* "" for the defaults */
+};
+
+static struct config_origin *origins;
+static pthread_mutex_t origins_mutex = PTHREAD_MUTEX_INITIALIZER;
+
+static const char *password_of(const struct url *url) {
+    const char *parameter = url_param(url, "password");
+    return parameter ? parameter : url->password;
+}
+
+static struct config_origin *remember_origin(const struct config *config, const char *profile) {
+    struct url *url;
+    if (!config->url || !config->file || url_parse(config->url, &url, NULL)) return NULL;
+
+    struct config_origin *origin = calloc(1, sizeof *origin + strlen(profile) + 1);
+    if (!origin || !password_of(url) || !fs_absolute(config->file, origin->file)) {
+        url_free(url);
+        free(origin);
+        return NULL;
+    }
+
+    strcpy(origin->profile, profile);
+    origin->url = url;
+    origin->next = origins;
+    origins = origin;
+    return origin;
+}
+
+/* A file with an error is reported once per change, and not for every connection. */
+static bool has_changed(struct config_origin *origin) {
+    struct stat old = origin->status;
+    struct stat *now = &origin->status;
+
+    if (stat(origin->file, now) != 0 || !S_ISREG(now->st_mode)) return false;
+    return now->st_ino != old.st_ino || now->st_size != old.st_size ||
+           now->st_ctim.tv_sec != old.st_ctim.tv_sec || now->st_ctim.tv_nsec != old.st_ctim.tv_nsec;
+}
+
+static void reload(struct config_origin *origin) {
+    const char *profile = *origin->profile ? origin->profile : NULL;
+    struct config config = CONFIG_INIT;
+    struct url *url = NULL;
+    bool found = false;
+
+    if (read_file(origin->file, profile, true, &config, &found) == 0 && config.url)
+        url_parse(config.url, &url, NULL);
+    config_free(&config);
+    if (!url) return;
+
+    /* The password for another server or user must not be sent to this one. */
+    if (password_of(url) && strcmp(url->redacted, origin->url->redacted) == 0) {
+        url_free(origin->url);
+        origin->url = url;
+    } else {
+        log_warning(NULL, "the url in %s has changed; restart pawl to use it", origin->file);
+        url_free(url);
+    }
+}
+
+int config_current_password(char *buffer, size_t size, void *data) {
+    struct config_origin *origin = data;
+
+    pthread_mutex_lock(&origins_mutex);
+    if (has_changed(origin)) reload(origin);
+    size_t length = (size_t)snprintf(buffer, size, "%s", password_of(origin->url));
+    pthread_mutex_unlock(&origins_mutex);
+    return length < size ? PAWL_OK : PAWL_EINVALID;
+}
+
+/* --- Entry points --- */
+
+/* A service account often inherits a HOME that it cannot enter. That is an error only if the file
+ * there could select the default URL, because pawl would otherwise take a lock somewhere else. */
+static int read_config(const char *profile, bool needs_default_url, struct config *ret) {
     const char *files[2] = {getenv("PAWL_CONFIG"), NULL};
     if (files[0] && !*files[0])
         return log_error(
@@ -353,16 +439,26 @@ int config_read(const char *profile, struct config *ret) {
         user_config_path(user_path);
         files[0] = "/etc/pawl/config";
         files[1] = user_path;
+        if (!needs_default_url && access(user_path, F_OK) != 0 && errno == EACCES) files[1] = "";
     }
 
     struct config config = CONFIG_INIT;
     bool found = false;
     int code = read_files(files, NULL, &config, &found);
     if (!code && profile) code = apply_profile(files, profile, &config);
+    if (!code) config.origin = remember_origin(&config, profile ? profile : "");
 
     if (code)
         config_free(&config);
     else
         *ret = config;
     return code;
+}
+
+int config_read(const char *profile, struct config *ret) {
+    return read_config(profile, profile == NULL, ret);
+}
+
+int config_read_defaults(struct config *ret) {
+    return read_config(NULL, false, ret);
 }

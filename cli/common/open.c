@@ -1,4 +1,5 @@
 #include "cli/common/open.h"
+#include "base/url_alias.h"
 #include "cli/common/lock_name.h"
 #include <pwd.h>
 #include <stdlib.h>
@@ -6,26 +7,20 @@
 #include <unistd.h>
 
 const char *backend_of_url(const char *url) {
-    static const struct {
-        const char *prefix;
-        const char *backend;
-    } schemes[] = {
-        {"file:", "file"},
-        {"mem:", "mem"},
-        {"redis:", "redis"},
-        {"rediss:", "redis"},
-        {"redis+", "redis"},
-        {"rediss+", "redis"},
-        {"redlock:", "redlock"},
-        {"redlocks:", "redlock"},
-        {"etcd:", "etcd"},
-        {"etcds:", "etcd"},
-        {"postgresql:", "postgresql"},
-        {"postgres:", "postgresql"},
-    };
-    for (size_t i = 0; i < sizeof schemes / sizeof *schemes; i++)
-        if (strncmp(url, schemes[i].prefix, strlen(schemes[i].prefix)) == 0)
-            return schemes[i].backend;
+    static const char *const backends[] = {"file", "mem", "redis", "redlock", "etcd", "postgresql"};
+    const char *alias = url_scheme_alias(url);
+    char scheme[32];
+
+    if (strncmp(url, "postgres:", strlen("postgres:")) == 0) return "postgresql";
+    snprintf(scheme, sizeof scheme, "%s", alias ? alias : url);
+    scheme[strcspn(scheme, "+:")] = 0;
+
+    /* A final 's' selects TLS. */
+    for (size_t i = 0; i < sizeof backends / sizeof *backends; i++) {
+        size_t length = strlen(backends[i]);
+        if (strncmp(scheme, backends[i], length) != 0) continue;
+        if (!scheme[length] || strcmp(scheme + length, "s") == 0) return backends[i];
+    }
     return "";
 }
 
@@ -33,6 +28,8 @@ void make_client_options(const struct common_options *common, pawl_options *ret)
     *ret = (pawl_options)PAWL_OPTIONS_INIT;
     ret->ttl_ms = common->ttl_ms;
     ret->label = common->label;
+    ret->password = common->origin ? config_current_password : NULL;
+    ret->password_data = common->origin;
     ret->for_correctness = common->for_correctness;
 }
 
@@ -104,6 +101,8 @@ int open_guard(const char *url, const char *name, pawl_guard **ret) {
 
     describe_process(getppid(), NULL, writer, sizeof writer);
     options.writer = writer;
+    options.password = config.origin ? config_current_password : NULL;
+    options.password_data = config.origin;
     code = pawl_guard_open(url, &options, ret, &error) ? log_pawl_error(name, &error) : 0;
     config_free(&config);
     return code;

@@ -294,7 +294,7 @@ static int select_url(const struct subcommand *subcommand, struct common_options
     if (url && *url != '@') {
         common->url_source = option ? "-u" : "PAWL_URL";
         int code = reveal_url(url, &common->url);
-        return code ? code : config_read(NULL, config);
+        return code ? code : config_read_defaults(config);
     }
 
     const char *profile = url ? url + 1 : NULL;
@@ -304,6 +304,7 @@ static int select_url(const struct subcommand *subcommand, struct common_options
 
     common->url = config->url ? config->url : "file:";
     common->url_source = config->url ? config->file : "default";
+    common->origin = config->origin;
     return 0;
 }
 

@@ -9,6 +9,7 @@
  * exited are ignored, because a daemon can outlive the run that started it. */
 #include "base/url.h"
 #include "cli/common/lock_name.h"
+#include "cli/common/open.h"
 #include "cli/supervisor/process_tree.h"
 #include "cli/supervisor/state.h"
 #include <ctype.h>
@@ -135,7 +136,7 @@ static char *canonical_url(const char *url) {
 /* Appends the variables with which libpq completes a PostgreSQL URL: they select the database. */
 static bool append_libpq_variables(const char *text, char *ret, size_t size) {
     struct url *url;
-    if (strncmp(text, "postgres", 8) != 0 || url_parse(text, &url, NULL)) return true;
+    if (strcmp(backend_of_url(text), "postgresql") != 0 || url_parse(text, &url, NULL)) return true;
 
     bool has_host = url->n_hosts > 0;
     bool has_port = has_host && url->hosts[0].port;

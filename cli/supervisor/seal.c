@@ -1,6 +1,6 @@
 #include "cli/supervisor/seal.h"
 #include "base/redact.h"
-#include "base/url.h"
+#include "base/url_alias.h"
 #include "cli/common/open.h"
 #include "cli/common/options.h"
 #include "os/clock.h"
@@ -83,6 +83,8 @@ int seal_open(const char *text, const char *name, const char *lock_url, struct s
     char *url = separator ? strndup(text, (size_t)(separator - text)) : strdup(text);
     int code = 0;
     if (seal) {
+        const char *alias = url_scheme_alias(lock_url);
+        if (alias) lock_url = alias;
         snprintf(seal->service, sizeof seal->service, "%.*s", (int)strcspn(lock_url, ":"),
                  lock_url);
         seal->secret_resource = secret_resource;

@@ -156,8 +156,10 @@ static void free_client(pawl_client *client) {
 }
 
 static int open_service(struct service *service, const struct backend_ops *ops, const char *url,
-                        pawl_error *error) {
+                        const pawl_options *options, pawl_error *error) {
     int code = url_parse(url, &service->url, error);
+    if (!code)
+        code = password_attach(service->url, options->password, options->password_data, error);
     if (!code && !ops) code = registry_find_backend(service->url->scheme, &ops, error);
     if (code) return code;
 
@@ -186,7 +188,7 @@ int client_open(const struct backend_ops *ops, const char *url, const pawl_optio
 
     if (!init_client(client, &options))
         code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
-    if (!code) code = open_service(&client->service, ops, url, error);
+    if (!code) code = open_service(&client->service, ops, url, &options, error);
     if (!code) code = holder_info_check_label(options.label, error);
     if (!code) code = check_options(client, error);
     if (code) {

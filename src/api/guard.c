@@ -41,6 +41,7 @@ PAWL_EXPORT int pawl_guard_open(const char *text, const pawl_guard_options *give
 
     __attribute__((cleanup(free_url))) struct url *url = NULL;
     code = url_parse(text, &url, error);
+    if (!code) code = password_attach(url, options.password, options.password_data, error);
     if (code) return code;
 
     const struct guard_store_ops *ops = NULL;

@@ -80,6 +80,8 @@ static bool is_password_key(const char *key) {
 bool redact_is_secret_key(const char *key) {
     static const char *const parts[] = {"passw",       "secret", "passphrase",
                                         "requirepass", "scram_", "_token"};
+    if (strcmp(key, "password-file") == 0) return false;
+
     for (size_t i = 0; i < sizeof parts / sizeof *parts; i++)
         if (strcasestr(key, parts[i])) return true;
     return is_password_key(key) || strcasecmp(key, "pass") == 0 || strcasecmp(key, "auth") == 0;
@@ -100,6 +102,7 @@ static bool starts_with_parameter(const char *at) {
         "options",
         "owner",
         "passfile",
+        "password-file",
         "pooler",
         "port",
         "prefix",
@@ -158,7 +161,8 @@ static void hide_parameters(struct scan *scan, bool is_url) {
 /* --- user:password@host --- */
 
 static bool is_service(const char *scheme) {
-    static const char *const names[] = {"redis", "redlock", "valkey", "postgres", "etcd"};
+    static const char *const names[] = {"redis", "redlock", "valkey", "postg",
+                                        "pgsql", "psql",    "pgx",    "etcd"};
     for (size_t i = 0; i < sizeof names / sizeof *names; i++)
         if (word_contains(scheme, names[i])) return true;
     return false;
@@ -166,7 +170,8 @@ static bool is_service(const char *scheme) {
 
 static bool is_local(const char *url) {
     return strncmp(url, "file:", 5) == 0 || strncmp(url, "dir:", 4) == 0 ||
-           strncmp(url, "sqlite:", 7) == 0 || strncmp(url, "redis+unix:", 11) == 0;
+           strncmp(url, "sqlite:", 7) == 0 || strncmp(url, "redis+unix:", 11) == 0 ||
+           strncmp(url, "unix:", 5) == 0;
 }
 
 /* The value of these parameters is a number or a keyword, so an '@' there ends a password. */

@@ -1,6 +1,7 @@
 #include "base/url.h"
 #include "base/percent.h"
 #include "base/redact.h"
+#include "base/url_alias.h"
 #include <ctype.h>
 #include <errno.h>
 #include <stdio.h>
@@ -253,7 +254,7 @@ static int parse_components(struct url *url, const char *text, pawl_error *error
     return has_misplaced_secret(url) ? refuse_misplaced_secret(url, error) : PAWL_OK;
 }
 
-int url_parse(const char *text, struct url **ret, pawl_error *error) {
+static int parse_literally(const char *text, struct url **ret, pawl_error *error) {
     struct url *url = calloc(1, sizeof *url);
     if (url) url->redacted = redact_url(text);
     if (!url || !url->redacted) {
@@ -261,7 +262,8 @@ int url_parse(const char *text, struct url **ret, pawl_error *error) {
         return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
     }
 
-    int code = parse_components(url, text, error);
+    int code = url_reject_foreign_form(url->redacted, error);
+    if (code == PAWL_OK) code = parse_components(url, text, error);
     if (code) {
         url_free(url);
         return code;
@@ -274,6 +276,24 @@ int url_parse(const char *text, struct url **ret, pawl_error *error) {
 static void free_secret(char *secret) {
     if (secret) explicit_bzero(secret, strlen(secret));
     free(secret);
+}
+
+int url_parse(const char *text, struct url **ret, pawl_error *error) {
+    struct url *url = NULL;
+    char *translated = NULL;
+    int code = parse_literally(url_skip_api_prefix(text), &url, error);
+    if (code == PAWL_OK) code = url_translate(url, &translated, error);
+    if (code == PAWL_OK && !translated) {
+        *ret = url;
+        return PAWL_OK;
+    }
+
+    url_free(url);
+    if (code) return code;
+
+    code = parse_literally(translated, ret, error);
+    free_secret(translated);
+    return code;
 }
 
 void url_free(struct url *url) {

@@ -3,10 +3,12 @@
  *     scheme:path[?key=value&...]
  *     scheme://[user[:password]@]host[:port][,host...][/path][?key=value&...]
  *
- * All components are percent-decoded, except `rest` and `redacted`. */
+ * All components are percent-decoded, except `rest` and `redacted`. The spellings of other clients
+ * are translated first (url_alias.h), so backends see only pawl's own. */
 #ifndef PAWL_BASE_URL_H
 #define PAWL_BASE_URL_H
 #include "base/error.h"
+#include "base/password.h"
 #include <stdbool.h>
 
 struct url_host {
@@ -21,9 +23,10 @@ struct url_param {
 struct url {
     char *redacted; /* the URL with secrets replaced by ***, for messages */
     char *scheme;
-    char *rest;     /* the raw text after "scheme:", including secrets */
-    char *user;     /* NULL if absent */
-    char *password; /* NULL if absent */
+    char *rest;                             /* the raw text after "scheme:", including secrets */
+    char *user;                             /* NULL if absent */
+    char *password;                         /* NULL if absent */
+    struct password_source password_source; /* set by password_attach */
     struct url_host *hosts;
     size_t n_hosts;
     char *path;     /* excludes the '/' that ends the host list; "" if absent */

@@ -21,7 +21,9 @@ endforeach
 
 bats = find_program('bats')
 faulty_guard = executable('faulty_guard', 'faulty_guard.c', dependencies: base_dep)
+deny_syscall = executable('deny_syscall', 'deny_syscall.c')
 cli_env = [
+  'DENY_SYSCALL=' + deny_syscall.full_path(),
   'PAWL_BIN=' + pawl.full_path(),
   'PAWL_LAB=' + pawl_lab.full_path(),
   'FAULTY_GUARD=' + faulty_guard.full_path(),
@@ -44,6 +46,7 @@ cli_all_servers = cli_guard_servers + cli_redlock
 #   options  further arguments of test()
 cli_tests = {
   'commands_redis': {},
+  'containers': {'depends': deny_syscall},
   'demo': {'servers': cli_all_servers, 'depends': pawl_lab},
   'detach': {},
   'docs': {},
@@ -81,6 +84,7 @@ if with_redis
 endif
 if have_redis
   cli_tests += {
+    'addresses': {},
     'break': {'servers': cli_all_servers},
     'doctor': {'servers': cli_redis, 'options': {'priority': 1}},
     'known_pitfalls': {'servers': cli_redis, 'depends': skew_module},
@@ -93,6 +97,7 @@ if have_redis
   cli_tests += {'redis_cluster': {'servers': [['redis_cluster']], 'depends': redis_module}}
 endif
 if cli_redlock.length() > 0
+  cli_tests += {'redlock_restricted': {'servers': cli_redlock, 'depends': redlock_module}}
   cli_tests += {'doctor_redlock': {'servers': cli_redlock, 'depends': redlock_module}}
 endif
 
@@ -120,6 +125,9 @@ if cli_has_etcd
 endif
 
 if cli_has_etcd and cli_redlock.length() > 0 and cli_postgresql.length() > 0
+  cli_tests += {'url_forms': {'servers': cli_guard_servers}}
+  cli_login_servers = cli_redis + cli_redlock + cli_postgresql + [['etcd', '--bcrypt-cost=4']]
+  cli_tests += {'credentials': {'servers': cli_login_servers}}
   cli_tests += {'token_clocks': {'servers': cli_all_servers, 'depends': skew_module}}
 endif
 

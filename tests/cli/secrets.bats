@@ -93,10 +93,16 @@ teardown() {
 @test "TLS settings that cannot be applied are refused" {
     local host=127.0.0.1
     for unencrypted in redis://$host:1 redis+unix:///s redis+sentinel://$host:1/m redlock://$host:1,$host:2,$host:3 etcd://$host:1; do
-        for setting in cacert=f cert=f key=f server-name=n ssl=true sslmode=require tls=true; do
+        for setting in cacert=f cert=f key=f server-name=n sslmode=require; do
             run -125 pawl who -u "$unencrypted?$setting" n
             assert_output_contains "url $unencrypted?$setting: "
         done
+    done
+
+    # The other Redis schemes apply these two settings.
+    for setting in ssl=true tls=true; do
+        run -125 pawl who -u "redis+unix:///s?$setting" n
+        run -125 pawl who -u "etcd://$host:1?$setting" n
     done
 
     for secure in rediss://$host:1? "redis+sentinel://$host:1/m?tls=yes&" redlocks://$host:1,$host:2,$host:3? etcds://$host:1?; do

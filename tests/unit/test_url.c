@@ -358,8 +358,26 @@ static void test_mistyped_urls_do_not_leak_passwords(void **data) {
     }
 }
 
+static void test_tls_parameters_select_tls_for_every_redis_scheme(void **state) {
+    (void)state;
+    static const char *const cases[][2] = {
+        {"redis://h?ssl=true", "rediss://h"},
+        {"valkey://h?ssl_cert_reqs=required&ssl_ca_certs=a%26b", "rediss://h?cacert=a%26b"},
+        {"redlock://a,b,c?tls=true&timeout=9", "redlocks://a,b,c?timeout=9"},
+        {"redis+sentinel://h/m?ssl=1", "redis+sentinel://h/m?tls=yes"},
+    };
+
+    for (size_t i = 0; i < sizeof cases / sizeof *cases; i++) {
+        struct url *url;
+        assert_int_equal(url_parse(cases[i][0], &url, NULL), PAWL_OK);
+        assert_string_equal(url->redacted, cases[i][1]);
+        url_free(url);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_tls_parameters_select_tls_for_every_redis_scheme),
         cmocka_unit_test(test_file_urls_have_a_path_and_no_host),
         cmocka_unit_test(test_credentials_hosts_and_ports_are_parsed),
         cmocka_unit_test(test_parameters_are_decoded),

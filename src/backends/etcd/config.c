@@ -63,6 +63,7 @@ enum op_result etcd_config_parse(const struct url *url, struct etcd_config *conf
     if (token && strcmp(token, "revision") != 0)
         return reject_url(url, error, "token can only be 'revision'");
 
+    config->password_source = url->password_source;
     config->revision_tokens = token != NULL;
     if (!copy_hosts(url, config) || !copy_optional(url->user, &config->user) ||
         !copy_optional(url->password, &config->password) ||

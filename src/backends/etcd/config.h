@@ -27,6 +27,7 @@ struct etcd_config {
     struct tls_options tls_options;
     char *user;
     char *password;
+    struct password_source password_source;
     char prefix[PREFIX_MAX + 1];
 };
 

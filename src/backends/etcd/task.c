@@ -207,9 +207,10 @@ void etcd_start_login(struct backend_conn *conn) {
         .no_failover = true,
     };
 
+    AUTO_PASSWORD buffer;
     Pb__AuthenticateRequest request = PB__AUTHENTICATE_REQUEST__INIT;
     request.name = config->user;
-    request.password = config->password;
+    request.password = (char *)password_read(&config->password_source, config->password, &buffer);
     etcd_task_send(&login->task, &authenticate, &request.base, on_login_reply);
 }
 
@@ -236,7 +237,11 @@ static void resend_after_login(struct etcd_task *task) {
 
 static void handle_error_status(struct etcd_task *task, struct grpc_reply *reply) {
     const struct etcd_config *config = &task->conn->backend->config;
-    if (task->method == &authenticate) redact_echo(reply->message, config->password);
+    if (task->method == &authenticate) {
+        AUTO_PASSWORD buffer;
+        redact_echo(reply->message,
+                    password_read(&config->password_source, config->password, &buffer));
+    }
 
     enum op_result result = etcd_map_error(config, http_for(task), reply, task->error);
     if (result == OP_INDETERMINATE || reply->status == GRPC_UNAVAILABLE) leave_endpoint(task->conn);

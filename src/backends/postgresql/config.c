@@ -111,6 +111,10 @@ PGconn *pg_config_start_connection(const struct backend *backend,
     for (; overrides->name; overrides++)
         write_option(file, overrides->name, overrides->value);
 
+    AUTO_PASSWORD buffer;
+    const char *password = password_read(&backend->password_source, NULL, &buffer);
+    if (password) write_option(file, "password", password);
+
     PGconn *conn = fclose(file) == 0 && text ? PQconnectStart(text) : NULL;
     if (text) explicit_bzero(text, length);
     free(text);
@@ -193,6 +197,15 @@ static bool check_misplaced_secrets(const struct url *url, const struct backend 
     return true;
 }
 
+/* A password from a file or a callback is not part of the URL's text. */
+static void adopt_password(const struct url *url, struct backend *backend) {
+    backend->password_source = url->password_source;
+    for (PQconninfoOption *option = backend->dsn; option->keyword; option++)
+        if (url->password && *url->password && !option->val &&
+            strcmp(option->keyword, "password") == 0)
+            option->val = strdup(url->password);
+}
+
 bool pg_config_parse(const struct url *url, struct backend *backend, pawl_error *error) {
     char *conninfo = conninfo_from_url(url->rest);
     if (!conninfo) {
@@ -207,6 +220,8 @@ bool pg_config_parse(const struct url *url, struct backend *backend, pawl_error 
         report_syntax_error(url, error);
         return false;
     }
+
+    adopt_password(url, backend);
 
     /* apply_defaults both quotes values in errors and adds new values, so check for misplaced
      * passwords before and after it. */

@@ -22,7 +22,8 @@
 #define APPLICATION_PREFIX "pawl "
 
 struct backend {
-    PQconninfoOption *dsn;      /* libpq's options from the URL, service file and environment */
+    PQconninfoOption *dsn; /* libpq's options from the URL, service file and environment */
+    struct password_source password_source;
     int64_t connect_timeout_ms; /* for each address; no limit unless positive */
     int64_t ttl_ms;
     char application[PG_NAME_SIZE];

@@ -72,9 +72,25 @@ static enum op_result parse_path(const struct url *url, struct resp_config *conf
     return OP_OK;
 }
 
+static const char *first_nonempty(const char *first, const char *second) {
+    if (first && *first) return first;
+    return second && *second ? second : NULL;
+}
+
+static bool contradicts(const struct url *url, const char *key, const char *value) {
+    const char *parameter = url_param(url, key);
+    return parameter && value && strcmp(parameter, value) != 0;
+}
+
 static bool copy_settings(const struct url *url, struct resp_config *config, bool sentinel) {
-    bool ok = copy_text(url->user && *url->user ? url->user : NULL, &config->user) &&
-              copy_text(url->password, &config->password) &&
+    const char *user = first_nonempty(url->user, url_param(url, "username"));
+    const char *password = first_nonempty(url->password, url_param(url, "password"));
+
+    /* Templates produce "redis://:@host" if no password is set. An ACL user may have none. */
+    if (user && !password) password = url->password;
+    config->password_source = url->password_source;
+
+    bool ok = copy_text(user, &config->user) && copy_text(password, &config->password) &&
               copy_param(url, "cacert", &config->tls_options.cacert) &&
               copy_param(url, "cert", &config->tls_options.cert) &&
               copy_param(url, "key", &config->tls_options.key) &&
@@ -157,6 +173,9 @@ static enum op_result validate(const struct url *url, const struct resp_config *
             "cacert, cert, key and server-name need TLS; use rediss://, or tls=yes for sentinels",
             error);
     if (tls->key && !tls->cert) return invalid_url(url, "key= requires cert=", error);
+    if (contradicts(url, "username", config->user) ||
+        contradicts(url, "password", config->password))
+        return invalid_url(url, "the user or the password is given twice", error);
     if (config->user && !config->password)
         return invalid_url(
             url, "a user is given without a password; use user:password@ or :password@", error);

@@ -19,6 +19,7 @@ struct resp_config {
     struct tls_options tls_options;
     char *user;
     char *password;
+    struct password_source password_source;
     char *sentinel_user;
     char *sentinel_password;
     bool requires_identity; /* The handshake fails unless INFO reports a run ID. */

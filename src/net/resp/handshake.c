@@ -7,6 +7,11 @@
 
 #define MIN_REDIS_VERSION 5
 
+static const char *current_password(const struct resp_config *config,
+                                    struct password_buffer *buffer) {
+    return password_read(&config->password_source, config->password, buffer);
+}
+
 void resp_append_auth(struct resp_conn *conn, const char *user, const char *password) {
     struct resp_args args = {.n = 0};
     resp_arg_string(&args, "AUTH");
@@ -135,7 +140,9 @@ static enum op_result check_hello(const struct resp_conn *conn, const redisReply
 void resp_handshake_start(const struct resp_config *config, struct resp_conn *conn) {
     char db[16];
     snprintf(db, sizeof db, "%d", config->db);
-    if (config->password) resp_append_auth(conn, config->user, config->password);
+
+    AUTO_PASSWORD buffer;
+    if (config->password) resp_append_auth(conn, config->user, current_password(config, &buffer));
     if (config->db) resp_append_argv(conn, (const char *const[]){"SELECT", db, NULL});
     resp_append_argv(conn, (const char *const[]){"INFO", "server", NULL});
     resp_append_argv(conn, (const char *const[]){"INFO", "replication", NULL});
@@ -165,7 +172,8 @@ enum op_result resp_handshake_step(const struct resp_config *config, const struc
     if (optional && resp_reply_is_restriction(reply)) return OP_REJECTED;
 
     if (reply->type == REDIS_REPLY_ERROR) {
-        redact_echo(reply->str, config->password);
+        AUTO_PASSWORD buffer;
+        redact_echo(reply->str, current_password(config, &buffer));
         return resp_report_refusal(conn, reply, failures[step].code, failures[step].message, error);
     }
 

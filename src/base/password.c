@@ -1,0 +1,83 @@
+#include "base/password.h"
+#include "base/url.h"
+#include "os/fs.h"
+#include <errno.h>
+#include <fcntl.h>
+#include <stdlib.h>
+#include <unistd.h>
+
+/* Reads the first line. Sets errno on failure. */
+static bool read_file(const char *path, struct password_buffer *buffer) {
+    int fd = open(path, O_RDONLY | O_NOCTTY | O_CLOEXEC);
+    if (fd < 0) return false;
+
+    size_t used = 0;
+    ssize_t n;
+    while ((n = TEMP_FAILURE_RETRY(read(fd, buffer->text + used, PASSWORD_SIZE - used))) > 0)
+        used += (size_t)n;
+    int read_errno = errno;
+    close(fd);
+
+    errno = n < 0 ? read_errno : EFBIG;
+    if (n < 0 || used == PASSWORD_SIZE) return false;
+
+    buffer->text[used] = 0;
+    buffer->text[strcspn(buffer->text, "\r\n")] = 0;
+    errno = ENODATA;
+    return *buffer->text;
+}
+
+const char *password_read(const struct password_source *source, const char *fallback,
+                          struct password_buffer *buffer) {
+    if (*source->file) return read_file(source->file, buffer) ? buffer->text : fallback;
+    if (!source->callback) return fallback;
+
+    *buffer->text = 0;
+    if (source->callback(buffer->text, PASSWORD_SIZE, source->data) != PAWL_OK) return fallback;
+    buffer->text[PASSWORD_SIZE - 1] = 0;
+    return buffer->text;
+}
+
+static int attach_file(struct url *url, const char *file, struct password_buffer *buffer,
+                       pawl_error *error) {
+    char path[PATH_MAX];
+    struct stat status;
+
+    if (url->password || url_param(url, "password"))
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "url %s: give either a password or password-file", url->redacted);
+    if (!fs_absolute(file, path) || stat(path, &status) != 0 || !read_file(path, buffer))
+        return error_errno(error, PAWL_EINVALID, NULL, "cannot read the password file %s", file);
+    if (strlen(path) >= PASSWORD_PATH_SIZE)
+        return error_set(error, PAWL_EINVALID, NULL, "the path of the password file is too long");
+
+    /* A pipe can be read only once. */
+    if (S_ISREG(status.st_mode)) strcpy(url->password_source.file, path);
+    return PAWL_OK;
+}
+
+static bool has_login(const char *scheme) {
+    return strcmp(scheme, "file") != 0 && strcmp(scheme, "mem") != 0 &&
+           strcmp(scheme, "dir") != 0 && strcmp(scheme, "sqlite") != 0;
+}
+
+int password_attach(struct url *url, pawl_password_fn *callback, void *data, pawl_error *error) {
+    AUTO_PASSWORD buffer;
+    const char *password = buffer.text;
+    if (!has_login(url->scheme)) return PAWL_OK;
+
+    const char *file = url_param(url, "password-file");
+    if (file) {
+        int code = attach_file(url, file, &buffer, error);
+        if (code) return code;
+    } else {
+        url->password_source = (struct password_source){.callback = callback, .data = data};
+        password = password_read(&url->password_source, NULL, &buffer);
+        if (!password) return PAWL_OK;
+    }
+
+    if (url->password) explicit_bzero(url->password, strlen(url->password));
+    free(url->password);
+    url->password = strdup(password);
+    return url->password ? PAWL_OK : error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+}

@@ -1,0 +1,275 @@
+/* A parameter that decides where or how safely to connect is translated or refused. A parameter is
+ * dropped only if it is listed here. All others reach the backend, which rejects unknown ones. */
+#include "base/url_alias.h"
+#include <fnmatch.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define COUNT(array) (sizeof(array) / sizeof *(array))
+#define PATTERN_SIZE 64
+#define REPLACEMENT_MAX 32 /* a parameter grows by at most this many bytes */
+
+#define TRUE_VALUES "true yes on 1"
+#define FALSE_VALUES "false no off 0"
+
+/* `patterns` is a list of shell patterns, separated by spaces. Case is ignored. */
+static bool matches(const char *patterns, const char *text) {
+    while (*patterns) {
+        char pattern[PATTERN_SIZE];
+        int length = (int)strcspn(patterns, " ");
+
+        snprintf(pattern, sizeof pattern, "%.*s", length, patterns);
+        if (fnmatch(pattern, text, FNM_CASEFOLD) == 0) return true;
+        patterns += length + (patterns[length] == ' ');
+    }
+    return false;
+}
+
+/* --- schemes --- */
+
+const char *url_skip_api_prefix(const char *text) {
+    return matches("jdbc:postgresql://* r2dbc:postgres://* r2dbc:postgresql://*", text)
+               ? strchr(text, ':') + 1
+               : text;
+}
+
+const char *url_scheme_alias(const char *text) {
+    static const struct {
+        const char *scheme;
+        const char *aliases;
+    } schemes[] = {
+        {"redis", "redis:* valkey:* redis[+-]cluster:*"},
+        {"rediss", "rediss:* valkeys:* rediss[+-]cluster:* redis+ssl:* redis+tls:*"},
+        {"redis+unix", "unix:* redis[+-]socket:* valkey+unix:*"},
+        {"redis+sentinel", "valkey+sentinel:*"},
+        {"postgresql", "postgresql:* postgresql+*://* postgres+*://* postgis://* pgsql://* "
+                       "psql://* pgx://* pgx5://*"},
+        {"etcd", "etcd:* etcd3:* etcd3+http:*"},
+        {"etcds", "etcds:* etcd3+https:*"},
+    };
+
+    for (size_t i = 0; i < COUNT(schemes); i++)
+        if (matches(schemes[i].aliases, url_skip_api_prefix(text))) return schemes[i].scheme;
+    return NULL;
+}
+
+/* --- forms that pawl refuses --- */
+
+/* Shows the pawl form of a list such as "http://a:2379,http://b:2379". */
+static int reject_endpoint_list(const char *redacted, const char *advice, pawl_error *error) {
+    char hosts[200] = "";
+
+    for (const char *item = redacted; (item = strstr(item, "://"));) {
+        size_t used = strlen(hosts);
+        item += strlen("://");
+        snprintf(hosts + used, sizeof hosts - used, "%s%.*s", used ? "," : "",
+                 (int)strcspn(item, ",;/?"), item);
+    }
+    return error_set(error, PAWL_EINVALID, NULL, "cannot use url %.200s: %s%s", redacted, advice,
+                     hosts);
+}
+
+int url_reject_foreign_form(const char *redacted, pawl_error *error) {
+    static const struct {
+        const char *patterns;
+        const char *advice;
+        bool append_hosts;
+    } forms[] = {
+        {"http://*", "for etcd, write etcd://", true},
+        {"https://*", "for etcd, write etcds://", true},
+        {"redis://*[,;]redis://*", "name the scheme once, as in redis://", true},
+        {"rediss://*[,;]rediss://*", "name the scheme once, as in rediss://", true},
+        {"tcp://*", "for Redis, write redis://", true},
+        {"tls://*", "for Redis, write rediss://", true},
+        {"sentinel://* redis-sentinel://*", "write redis+sentinel://HOST,HOST/MASTER/DB", false},
+        {"rediss[+-]sentinel://*", "write redis+sentinel://HOST,HOST/MASTER/DB?tls=yes", false},
+        {"ecto://* pgsql:[!/]* host=*;* server=*;* user?id=*;* jdbc:postgresql:[!/]*",
+         "for PostgreSQL, write postgresql://USER:PASSWORD@HOST:PORT/DATABASE", false},
+    };
+
+    for (size_t i = 0; i < COUNT(forms); i++) {
+        if (!matches(forms[i].patterns, redacted)) continue;
+        if (forms[i].append_hosts) return reject_endpoint_list(redacted, forms[i].advice, error);
+        return error_set(error, PAWL_EINVALID, NULL, "cannot use url %.300s: %s", redacted,
+                         forms[i].advice);
+    }
+
+    /* "HOST:PORT" or, in .NET, "HOST:PORT,password=...". */
+    if (matches("*://* file:* mem:* dir:* sqlite:* postgres:*=* postgresql:*", redacted) ||
+        !matches("*:[0-9]* *,*=*", redacted))
+        return PAWL_OK;
+    return error_set(error, PAWL_EINVALID, NULL,
+                     "url '%.200s' has no scheme: write redis://:PASSWORD@HOST:PORT (rediss:// for "
+                     "TLS), postgresql://HOST:PORT/DATABASE or etcd://HOST:PORT",
+                     redacted);
+}
+
+/* --- parameters --- */
+
+enum action {
+    DROP,
+    RENAME,       /* `text` is the new key */
+    IMPLY,        /* `text` is "key=value", which applies unless the URL has that key */
+    REFUSE,       /* `text` is the advice */
+    REQUIRE_TLS,  /* the parameter is dropped, and the connection uses TLS */
+    REQUIRE_PLAIN /* the parameter is dropped, unless the URL asks for TLS */
+};
+
+/* The first rule that matches the key and the value applies. */
+struct rule {
+    const char *keys;
+    const char *values;
+    enum action action;
+    const char *text;
+};
+
+static const struct rule redis_rules[] = {
+    {"ssl tls", TRUE_VALUES, REQUIRE_TLS, NULL},
+    {"ssl tls", FALSE_VALUES, REQUIRE_PLAIN, NULL},
+    {"ssl_ca_certs", "*", RENAME, "cacert"},
+    {"ssl_certfile", "*", RENAME, "cert"},
+    {"ssl_keyfile", "*", RENAME, "key"},
+    {"ssl_cert_reqs", "required cert_required optional cert_optional", REQUIRE_TLS, NULL},
+    {"ssl_check_hostname verifyPeer", "full " TRUE_VALUES, REQUIRE_TLS, NULL},
+    {"skip_verify", FALSE_VALUES, DROP, NULL},
+    {"ssl_cert_reqs ssl_check_hostname verifyPeer skip_verify", "*", REFUSE,
+     "pawl always verifies the server; write cacert=FILE to trust its certificate, and "
+     "server-name=NAME if that has another name"},
+    {"database virtual_host dbindex", "*", RENAME, "db"},
+    {"addr", "*", REFUSE, "list the servers as in redis://HOST:PORT,HOST:PORT"},
+    {"master_name sentinelMasterId redis_sentinel", "*", REFUSE,
+     "write redis+sentinel://HOST,HOST/MASTER/DB"},
+
+    /* pawl tries the addresses of both families. The others tune a client or its pool. */
+    {"family protocol client_name clientName client_class encoding decode_responses "
+     "health_check_interval socket_timeout socket_connect_timeout socket_keepalive dial_timeout "
+     "read_timeout write_timeout retry_on_timeout max_retries max_connections pool_size "
+     "pool_timeout min_idle_conns max_idle_conns",
+     "*", DROP, NULL},
+    {0},
+};
+
+static const struct rule postgresql_rules[] = {
+    /* libpq itself would read ssl=true as "require", but JDBC and node-postgres verify. */
+    {"ssl", TRUE_VALUES, IMPLY, "sslmode=verify-full"},
+    {"ssl", FALSE_VALUES, IMPLY, "sslmode=disable"},
+    {"ssl sslMode", "disable allow prefer require verify-ca verify-full", RENAME, "sslmode"},
+    {"sslmode", "no-verify", IMPLY, "sslmode=require"},
+    {"sslaccept sslfactory", "*", REFUSE,
+     "write sslmode=verify-full&sslrootcert=FILE, or sslmode=require to skip the verification"},
+    {"channelBinding", "*", RENAME, "channel_binding"},
+    {"pgbouncer", TRUE_VALUES, IMPLY, "pooler=transaction"},
+    {"pgbouncer", FALSE_VALUES, DROP, NULL},
+    {"targetServerType", "primary master", IMPLY, "target_session_attrs=primary"},
+    {"ApplicationName", "*", RENAME, "application_name"},
+    {"connectTimeout", "*", RENAME, "connect_timeout"},
+
+    /* pawl has its own schema. The others tune a client or its pool. */
+    {"schema currentSchema search_path connection_limit pool pool_size pool_timeout "
+     "pool_max_conns pool_min_conns conn_max_age socket_timeout socketTimeout tcpKeepAlive "
+     "reconnect statement_cache_size prepared_statement_cache_size prepared_statements "
+     "prepareThreshold reWriteBatchedInserts default_query_exec_mode serverVersion charset "
+     "encoding TimeZone uselibpqcompat supa",
+     "*", DROP, NULL},
+    {0},
+};
+
+struct translation {
+    const struct url *url;
+    char *query;
+    char *end;
+    bool changed;
+    bool tls;
+    bool plain;
+};
+
+static const struct rule *find_rule(const struct rule *rule, const struct url_param *param) {
+    for (; rule && rule->keys; rule++)
+        if (matches(rule->keys, param->key) && matches(rule->values, param->value)) return rule;
+    return NULL;
+}
+
+static bool is_overridden(const struct url *url, const struct url_param *param, const char *pair) {
+    for (const struct url_param *other = url->params; other < url->params + url->n_params;
+         other++) {
+        size_t length = strlen(other->key);
+        if (other != param && strncmp(pair, other->key, length) == 0 && pair[length] == '=')
+            return true;
+    }
+    return false;
+}
+
+/* Appends `head` and the start of `raw`, up to the next parameter. */
+static void append(struct translation *translation, const char *head, const char *raw) {
+    char separator = translation->end == translation->query ? '?' : '&';
+    translation->end +=
+        sprintf(translation->end, "%c%s%.*s", separator, head, (int)strcspn(raw, "&"), raw);
+}
+
+static int translate_query(struct translation *translation, const struct rule *rules,
+                           pawl_error *error) {
+    const struct url *url = translation->url;
+    const char *raw = strchr(url->rest, '?');
+
+    for (size_t i = 0; i < url->n_params; i++, raw = strchr(raw, '&')) {
+        const struct url_param *param = &url->params[i];
+        const struct rule *rule = find_rule(rules, param);
+        raw++;
+        if (!rule) {
+            append(translation, "", raw);
+            continue;
+        }
+
+        translation->changed = true;
+        translation->tls |= rule->action == REQUIRE_TLS;
+        translation->plain |= rule->action == REQUIRE_PLAIN;
+        if (rule->action == RENAME) append(translation, rule->text, raw + strcspn(raw, "=&"));
+        if (rule->action == IMPLY && !is_overridden(url, param, rule->text))
+            append(translation, rule->text, "");
+        if (rule->action == REFUSE)
+            return error_set(error, PAWL_EINVALID, NULL, "url %.250s: cannot apply %s: %s",
+                             url->redacted, param->key, rule->text);
+    }
+    return PAWL_OK;
+}
+
+static int apply_tls(struct translation *translation, const char **scheme, pawl_error *error) {
+    bool tls = translation->tls || matches("rediss redlocks", *scheme);
+    if (!tls) return PAWL_OK;
+    if (translation->plain || strcmp(*scheme, "redis+unix") == 0)
+        return error_set(error, PAWL_EINVALID, NULL,
+                         "url %s: one setting requires TLS and another excludes it; remove one",
+                         translation->url->redacted);
+
+    if (strcmp(*scheme, "redis") == 0) *scheme = "rediss";
+    if (strcmp(*scheme, "redlock") == 0) *scheme = "redlocks";
+    if (strcmp(*scheme, "redis+sentinel") == 0) append(translation, "tls=yes", "");
+    return PAWL_OK;
+}
+
+int url_translate(const struct url *url, char **ret, pawl_error *error) {
+    const char *scheme = url_scheme_alias(url->redacted);
+    const struct rule *rules = NULL;
+
+    if (!scheme) scheme = url->scheme;
+    if (matches("redis* redlock*", scheme)) rules = redis_rules;
+    if (matches("postgres*", scheme)) rules = postgresql_rules;
+
+    size_t size = strlen(url->rest) + (url->n_params + 1) * REPLACEMENT_MAX;
+    char *query = calloc(1, size);
+    if (!query) return error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    struct translation translation = {.url = url, .query = query, .end = query};
+    int code = translate_query(&translation, rules, error);
+    if (code == PAWL_OK) code = apply_tls(&translation, &scheme, error);
+
+    *ret = NULL;
+    if (code == PAWL_OK && (translation.changed || strcmp(scheme, url->scheme) != 0) &&
+        asprintf(ret, "%s:%.*s%s", scheme, (int)strcspn(url->rest, "?"), url->rest, query) < 0)
+        code = error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+
+    explicit_bzero(query, size);
+    free(query);
+    return code;
+}
