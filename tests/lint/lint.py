@@ -44,7 +44,7 @@ LAYERS = {
 }
 
 RETIRED_TERMS = ("questions?", "keepers?", "hubs?", "life", "pokes?", "nonsense",
-                 "greet(s|ing)?", "dial", "souls?", "rack", "folders?", "event[ _]form",
+                 "greet(s|ing)?", "dial(?!_timeout)", "souls?", "rack", "folders?", "event[ _]form",
                  "whoever", "somebody", "(?<!guard_row_)anew", "for[ _]ever", "give[sn]?[ _]back", "lets?[ _]go",
                  "(stands?|stood)[ _]still", "in[ _]vain")
 
