@@ -60,11 +60,21 @@ struct proxy {
     int64_t bytes[2];
     int connections;
     pid_t frozen_pid;
+    uint32_t frozen_source;
     char request[MAX_REQUEST];
     size_t request_size;
     int used_pairs; /* all slots from this index on are free */
     struct pair pairs[MAX_PAIRS];
 };
+
+static bool is_frozen_client(const struct proxy *proxy, int fd) {
+    if (proxy->frozen_pid) return socket_peer_is_process(fd, proxy->frozen_pid);
+
+    struct sockaddr_in peer = {0};
+    socklen_t size = sizeof peer;
+    return proxy->frozen_source && getpeername(fd, (struct sockaddr *)&peer, &size) == 0 &&
+           ntohl(peer.sin_addr.s_addr) == proxy->frozen_source;
+}
 
 static void fail(const char *message) {
     fprintf(stderr, "proxy: %s: %s\n", message, strerror(errno));
@@ -127,7 +137,7 @@ static void accept_one(struct proxy *proxy) {
         if (server < 0) break;
         pair->client = fd;
         pair->server = server;
-        pair->frozen = proxy->frozen_pid && socket_peer_is_process(fd, proxy->frozen_pid);
+        pair->frozen = is_frozen_client(proxy, fd);
         pair->streams[PROXY_TO_SERVER] = (struct stream){.from = fd, .to = server};
         pair->streams[PROXY_TO_CLIENT] = (struct stream){.from = server, .to = fd};
         proxy->connections++;
@@ -322,11 +332,11 @@ void proxy_freeze(struct proxy *proxy, bool on) {
     LOCKED(proxy->frozen = on);
 }
 
-static void freeze_process(struct proxy *proxy, pid_t pid) {
+static void freeze_clients(struct proxy *proxy, pid_t pid, uint32_t source) {
     proxy->frozen_pid = pid;
-    for (int i = 0; i < MAX_PAIRS; i++)
-        proxy->pairs[i].frozen = pid && proxy->pairs[i].client >= 0 &&
-                                 socket_peer_is_process(proxy->pairs[i].client, pid);
+    proxy->frozen_source = source;
+    for (struct pair *pair = proxy->pairs; pair < proxy->pairs + MAX_PAIRS; pair++)
+        pair->frozen = pair->client >= 0 && is_frozen_client(proxy, pair->client);
 }
 
 static void half_open(struct proxy *proxy) {
@@ -347,7 +357,11 @@ static void cut(struct proxy *proxy, bool refuse) {
 }
 
 void proxy_freeze_process(struct proxy *proxy, pid_t pid) {
-    LOCKED(freeze_process(proxy, pid));
+    LOCKED(freeze_clients(proxy, pid, 0));
+}
+
+void proxy_freeze_source(struct proxy *proxy, uint32_t address) {
+    LOCKED(freeze_clients(proxy, 0, address));
 }
 
 void proxy_half_open(struct proxy *proxy) {

@@ -31,6 +31,9 @@ void proxy_freeze(struct proxy *proxy, bool on);
 /* Like proxy_freeze, but only for the connections of one process. A pid of 0 unfreezes them. */
 void proxy_freeze_process(struct proxy *proxy, pid_t pid);
 
+/* The same for the connections from one IPv4 address, in host byte order. This is much cheaper. */
+void proxy_freeze_source(struct proxy *proxy, uint32_t address);
+
 /* Emulates a host that lost power. Closes the server side of every connection without notifying the
  * client. */
 void proxy_half_open(struct proxy *proxy);

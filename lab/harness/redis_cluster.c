@@ -9,6 +9,9 @@ enum { SLOTS = 16384, SETTLE_MS = 120000 };
 /* Nodes ping each other twice per node timeout, so a short one spreads changes faster. */
 enum { SHORT_TIMEOUT_MS = 1000, LONG_TIMEOUT_MS = 600000 };
 
+/* Each node connects from its own loopback address, so that a proxy can recognize it. */
+enum { LOOPBACK_NETWORK = 127 << 24, FIRST_SOURCE = 10 };
+
 /* These two functions free the reply. */
 static bool succeeded(char *reply) {
     bool ok = reply && *reply != '-';
@@ -85,16 +88,21 @@ void redis_cluster_settle(struct server nodes[]) {
 /* --- starting --- */
 
 /* Returns the bus port that the node announces. */
-static int start_node(struct server *node, const char *const options[], bool partitionable) {
+static int start_node(struct server *node, int index, const char *const options[],
+                      bool partitionable) {
     int bus_port = server_free_port();
     if (partitionable) node->bus_proxy = proxy_start(bus_port);
     int announced_port = partitionable ? proxy_port(node->bus_proxy) : bus_port;
 
     char bus[16];
     char announced[16];
+    char source[24];
+    snprintf(source, sizeof source, "127.0.0.%d", FIRST_SOURCE + index);
     snprintf(bus, sizeof bus, "%d", bus_port);
     snprintf(announced, sizeof announced, "%d", announced_port);
     const char *const settings[][2] = {
+        {"--bind-source-addr", source},
+        {"--protected-mode", "no"}, /* It would refuse those addresses. */
         {"--cluster-enabled", "yes"},
         {"--cluster-port", bus},
         {"--cluster-announce-bus-port", announced},
@@ -120,7 +128,7 @@ static bool follow_primary(void *data) {
 void redis_cluster_start(struct server nodes[], const char *const options[], bool partitionable) {
     int bus_ports[REDIS_CLUSTER_NODES];
     for (int i = 0; i < REDIS_CLUSTER_NODES; i++) {
-        bus_ports[i] = start_node(&nodes[i], options, partitionable);
+        bus_ports[i] = start_node(&nodes[i], i, options, partitionable);
         free(server_redis(nodes[i].port, "CLUSTER SET-CONFIG-EPOCH %d", i + 1));
     }
 
@@ -225,14 +233,15 @@ bool redis_cluster_finish_migration(struct server nodes[], const struct redis_sh
     return true;
 }
 
-void redis_cluster_block_replication(const struct server *primary, bool on) {
+static void block_replication(const struct server *primary, bool on) {
     free(server_redis(primary->port, "ACL SETUSER default %s", on ? "-psync -sync" : "+@all"));
     if (on) free(server_redis(primary->port, "CLIENT KILL TYPE replica"));
 }
 
 void redis_cluster_isolate(struct server nodes[], const struct server *node, bool on) {
-    redis_cluster_block_replication(node, on);
+    uint32_t source = LOOPBACK_NETWORK + FIRST_SOURCE + (uint32_t)(node - nodes);
+    block_replication(node, on);
     proxy_freeze(node->bus_proxy, on);
     for (int i = 0; i < REDIS_CLUSTER_NODES; i++)
-        proxy_freeze_process(nodes[i].bus_proxy, on ? node->pid : 0);
+        proxy_freeze_source(nodes[i].bus_proxy, on ? source : 0);
 }

@@ -45,9 +45,6 @@ bool redis_cluster_begin_migration(const struct redis_shard *shard);
 bool redis_cluster_move_key(const struct redis_shard *shard, const char *key);
 bool redis_cluster_finish_migration(struct server nodes[], const struct redis_shard *shard);
 
-/* Stops or resumes replication from a primary. */
-void redis_cluster_block_replication(const struct server *primary, bool on);
-
 /* Cuts one node of a partitionable cluster off from the others. Clients can still reach it. */
 void redis_cluster_isolate(struct server nodes[], const struct server *node, bool on);
 #endif

@@ -124,10 +124,18 @@ static void fail_over_as_planned(void) {
     settle();
 }
 
+static int64_t replication_offset(const struct server *node) {
+    static const char field[] = "master_repl_offset:";
+    char *info = server_redis(node->port, "INFO replication");
+    int64_t offset = info ? atoll(strstr(info, field) + strlen(field)) : -1;
+    free(info);
+    return offset;
+}
+
 static bool replica_has_caught_up(void *unused) {
     (void)unused;
-    return server_redis_int(shard.replica->port, "DBSIZE") ==
-           server_redis_int(shard.primary->port, "DBSIZE");
+    int64_t written = replication_offset(shard.primary);
+    return written > 0 && replication_offset(shard.replica) >= written;
 }
 
 /* --- routing --- */
@@ -172,12 +180,14 @@ static void test_load_follows_the_layout_with_two_requests_per_cycle(void **stat
 
     char mapped[512];
     redis_cluster_url(nodes, proxies, spread ? "pawl:" : NULL, mapped, sizeof mapped);
-    pawl_client *distant = open_client(mapped, LONG_TTL_MS);
-    cycle(distant, "n");
-    run_everywhere("CONFIG RESETSTAT");
-    for (int i = 0; i < N_CYCLES; i++)
-        cycle(distant, nth_name(i));
-    pawl_close(distant);
+    struct probe distant;
+    probe_ready(&distant, "%s", mapped);
+    for (int i = 0; i < N_CYCLES; i++) {
+        probe_name(&distant, nth_name(i));
+        assert_int_equal(probe_acquire(&distant, false), OP_OK);
+        assert_int_equal(probe_release(&distant), OP_OK);
+    }
+    probe_close(&distant);
 
     int64_t total = 0;
     int n_loaded = 0;
@@ -488,10 +498,10 @@ static void test_tokens_rise_after_a_partition_loses_grants(void **state) {
         cycle(client, "n");
     pawl_lock *lost = acquire(client, "n");
 
-    redis_cluster_configure_failover(nodes, 1000, true);
-    assert_true(poll_until(replica_is_promoted, NULL, WAIT_MS));
-    assert_true(pawl_token(acquire(other, "n")) > pawl_token(lost));
+    promote_replica();
+    run_redis(shard.primary, "CONFIG SET cluster-node-timeout 500");
     assert_true(poll_until(is_revoked, lost, WAIT_MS));
+    assert_true(pawl_token(acquire(other, "n")) > pawl_token(lost));
     redis_cluster_isolate(nodes, shard.primary, false);
 }
 
