@@ -228,6 +228,17 @@ static void print_findings(const struct findings *findings, enum fence fence) {
         if (is_note(&findings->items[i])) print_note(&findings->items[i]);
 }
 
+/* Only a connection shows that a Redis URL leads to a cluster. */
+static void add_cluster_permissions(const struct findings *findings, char text[DOCTOR_TEXT_SIZE]) {
+    for (int i = 0; i < findings->count; i++) {
+        if (strcmp(findings->items[i].id, "R17") != 0) continue;
+
+        size_t used = strlen(text);
+        const char *default_prefix = strstr(text, " ~pawl:* ") ? " ~{pawl}:* &{pawl}:*" : "";
+        snprintf(text + used, DOCTOR_TEXT_SIZE - used, " +cluster|slots +asking%s", default_prefix);
+    }
+}
+
 static void add_notes(struct findings *findings, const struct common_options *common) {
     char text[DOCTOR_TEXT_SIZE];
     pawl_finding note = {sizeof note, PAWL_CHECK_OK, ID_COST, "cost", text, "", ""};
@@ -235,7 +246,10 @@ static void add_notes(struct findings *findings, const struct common_options *co
     if (*text) add_finding(&note, findings);
     note.id = ID_PERMISSIONS;
     note.subject = "acl";
-    if (doctor_format_permissions(common->url, text)) add_finding(&note, findings);
+    if (!doctor_format_permissions(common->url, text)) return;
+
+    add_cluster_permissions(findings, text);
+    add_finding(&note, findings);
 }
 
 /* This does not connect, because the missing permissions may prevent that. */

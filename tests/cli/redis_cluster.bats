@@ -80,6 +80,7 @@ finish_migration() {
 @test "doctor checks every primary and reports a migrating slot" {
     run pawl doctor -w 2m --json "${urls[0]}"
     assert_output_contains "all locks are in slot"
+    assert_output_contains "+cluster|slots +asking ~{pawl}:*"
 
     begin_migration spread:a
     redis-cli -p "$to" CONFIG SET maxmemory-policy volatile-lru

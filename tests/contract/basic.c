@@ -283,15 +283,17 @@ static void test_advance_raises_later_tokens(void **state) {
     uint64_t token = holder->grant.token;
     assert_true(contender_release(suite, holder));
 
-    assert_int_equal(suite->admin->tokens(holder->conn, false, 0, test_deadline(), &before, &error),
+    /* A Redis Cluster can have 16,384 counters. */
+    struct deadline deadline = {.at_ns = INT64_MAX, .cancel_fd = -1};
+    assert_int_equal(suite->admin->tokens(holder->conn, false, 0, deadline, &before, &error),
                      OP_OK);
     assert_true(before.last >= token);
     assert_true(before.clock_us > INT64_C(1700000000000000));
 
     /* This stays ahead of the clock until the test ends. */
     uint64_t target = before.last + 600000000;
-    assert_int_equal(
-        suite->admin->tokens(holder->conn, true, target, test_deadline(), &after, &error), OP_OK);
+    assert_int_equal(suite->admin->tokens(holder->conn, true, target, deadline, &after, &error),
+                     OP_OK);
     assert_true(after.last >= target);
 
     contender_new_owner(holder);
@@ -299,8 +301,7 @@ static void test_advance_raises_later_tokens(void **state) {
     assert_true(holder->grant.token > target);
     token = holder->grant.token;
 
-    assert_int_equal(suite->admin->tokens(holder->conn, true, 0, test_deadline(), &after, &error),
-                     OP_OK);
+    assert_int_equal(suite->admin->tokens(holder->conn, true, 0, deadline, &after, &error), OP_OK);
 
     /* Advancing must not change the token of the current holder. */
     struct lock_record record = {0};
