@@ -50,6 +50,13 @@ static void start_postgres(struct server servers[]) {
     server_start_postgres(&servers[0], "max_connections = 1000\nfsync = off");
 }
 
+static void start_pgbouncer(struct server servers[]) {
+    start_postgres(&servers[1]);
+    server_start_pgbouncer(
+        &servers[0], &servers[1], "transaction",
+        "default_pool_size = 150\nmax_client_conn = 800\nserver_login_retry = 1");
+}
+
 static void start_etcd(struct server servers[]) {
     server_start_etcd_cluster(servers, 3, NULL);
 }
@@ -109,6 +116,15 @@ static const struct torture_target postgresql = {
     .permitted = BIT(CUT) | BIT(FREEZE) | BIT(RESTART) | BIT(STOP),
     .start = start_postgres,
     .naive = &naive_postgresql};
+static const struct torture_target pgbouncer = {.name = "pgbouncer",
+                                                .servers = 2, /* the pooler and its server */
+                                                .restartable = 2,
+                                                .ttl_ms = 2000,
+                                                .faults = WORKER_FAULTS | NETWORK_FAULTS |
+                                                          BIT(STOP) | BIT(RESTART),
+                                                .permitted = BIT(CUT) | BIT(RESTART),
+                                                .start = start_pgbouncer,
+                                                .naive = &naive_postgresql};
 static const struct torture_target etcd = {.name = "etcd",
                                            .servers = 3,
                                            .restartable = 3,
@@ -118,7 +134,7 @@ static const struct torture_target etcd = {.name = "etcd",
                                            .start = start_etcd,
                                            .naive = &naive_etcd};
 const struct torture_target *const torture_targets[] = {
-    &file, &redis, &redis_cluster, &redis_spread, &redlock, &postgresql, &etcd, NULL};
+    &file, &redis, &redis_cluster, &redis_spread, &redlock, &postgresql, &pgbouncer, &etcd, NULL};
 
 struct proxy *torture_start_proxy(const struct server *server, int64_t rtt_ns) {
     struct proxy *proxy = proxy_start(server->port);
@@ -136,6 +152,12 @@ void target_lock_url(const struct torture_target *target, const struct server se
 
     if (target->cluster_prefix) {
         redis_cluster_url(servers, proxies, target->cluster_prefix, ret, size);
+        return;
+    }
+
+    if (target == &pgbouncer) {
+        snprintf(ret, size, "postgresql://postgres@127.0.0.1:%d/postgres?pooler=transaction",
+                 proxies ? proxy_port(proxies[0]) : servers[0].port);
         return;
     }
 

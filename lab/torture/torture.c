@@ -22,7 +22,8 @@
 
 static const char help[] =
     "usage: pawl-lab torture --backend NAME [options]\n"
-    "  --backend NAME   file, redis, redis-cluster, redis-spread, redlock, postgresql or etcd\n"
+    "  --backend NAME   file, redis, redis-cluster, redis-spread, redlock, postgresql,\n"
+    "                   pgbouncer or etcd\n"
     "  --workload NAME  locks (library clients, default) or bank (jobs under pawl run --seal)\n"
     "  --minutes N      duration, from 0.3 to 10000 (default: 1)\n"
     "  --rtt DUR        add this round-trip time for all clients, such as 5ms\n"
@@ -570,7 +571,7 @@ static int parse_options(int argc, char **argv, struct torture_options *options)
                     options->target = torture_targets[i];
             if (!options->target)
                 return lab_error("--backend must be file, redis, redis-cluster, redis-spread, "
-                                 "redlock, postgresql or etcd, not %s",
+                                 "redlock, postgresql, pgbouncer or etcd, not %s",
                                  optarg);
             break;
         case MINUTES:

@@ -239,6 +239,47 @@ static void postgres_await_waiters(int waiting) {
     skew_set(&postgres, offset_ms);
 }
 
+/* --- postgresql behind PgBouncer in transaction mode --- */
+
+static struct server pgbouncer;
+
+static const char *pgbouncer_start(void) {
+    if (!server_has_pgbouncer()) return "PgBouncer is not installed";
+    const char *skip_reason = postgres_start();
+    if (skip_reason) return skip_reason;
+
+    server_start_pgbouncer(
+        &pgbouncer, &postgres, "transaction",
+        "default_pool_size = 90\nmax_user_connections = 90\nmax_client_conn = 500");
+    return NULL;
+}
+
+static void pgbouncer_stop(void) {
+    server_stop(&pgbouncer);
+    postgres_stop();
+}
+
+static const char *pgbouncer_url(void) {
+    postgres_url();
+    snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/case%d?pooler=transaction",
+             pgbouncer.port, contract_case_number);
+    return url;
+}
+
+/* The tests read the capabilities from the table, but this URL changes them. */
+static const struct backend_ops *apply_pooler_caps(const struct backend_ops *original) {
+    static struct backend_ops ops;
+    struct url *parsed;
+    struct backend *backend;
+    ops = *original;
+    assert_int_equal(url_parse("postgresql:///?pooler=transaction", &parsed, NULL), PAWL_OK);
+    assert_int_equal(ops.conn->open(parsed, &ops.caps, &backend, NULL), OP_OK);
+
+    ops.conn->close(backend, false);
+    url_free(parsed);
+    return &ops;
+}
+
 /* --- etcd --- */
 
 static struct server etcd;
@@ -268,6 +309,8 @@ const struct fixture fixtures[] = {
      NULL},
     {"postgresql", "postgresql", postgres_start, postgres_stop, postgres_url, wait_real_time, NULL,
      postgres_await_waiters},
+    {"pgbouncer", "postgresql", pgbouncer_start, pgbouncer_stop, pgbouncer_url, wait_real_time,
+     apply_pooler_caps, NULL},
     {"etcd", "etcd", etcd_start, etcd_stop, etcd_url, wait_real_time, NULL, NULL},
     {"redlock", "redlock", redlock_start, redlock_stop, redlock_url, wait_real_time, NULL, NULL},
     {"redis", "redis", redis_start, redis_stop, redis_url, wait_real_time, NULL, NULL},

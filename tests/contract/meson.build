@@ -23,7 +23,7 @@ if 'redlock' in server_backends
   contract_modules += {'redlock': [redlock_module]}
 endif
 if 'postgresql' in server_backends
-  contract_modules += {'postgresql': [postgresql_module]}
+  contract_modules += {'postgresql': [postgresql_module], 'pgbouncer': [postgresql_module]}
 endif
 if 'etcd' in server_backends
   contract_modules += {'etcd': [etcd_module]}

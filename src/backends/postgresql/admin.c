@@ -6,8 +6,10 @@
 #include <stdio.h>
 #include <string.h>
 
-#define SQL_SIZE 2048
-#define FILTER_SIZE 640
+#define SQL_SIZE 3072
+#define FILTER_SIZE 2048
+#define KEY_FILTER_SIZE 1000
+#define IS_PAUSED_SQL "(a.state = 'idle' AND a.state_change < now() - interval '5s') IS TRUE"
 #define MAX_FIELD_BYTES 32 /* of a value in the holder info */
 #define BREAK_POLL_MS 20
 #define BREAK_GRACE_MS 2000 /* lets the last poll finish, so that the error can name the holder */
@@ -64,11 +66,19 @@ static int64_t pack_key(int64_t high, int64_t low) {
     return (int64_t)((uint64_t)high << 32 | (uint32_t)low);
 }
 
+/* A paused writer blocks readers through the lock's gate (wait.h), so it counts as a holder. */
+static void format_key_filter(int objsubid, const char *packed_key, char ret[KEY_FILTER_SIZE]) {
+    snprintf(ret, KEY_FILTER_SIZE,
+             HAS_KEY_FORMAT " OR (l.classid, l.objsubid) = (%d, %d) "
+                            "AND l.objid::int4 = " GATE_ID_FORMAT " AND " IS_PAUSED_SQL,
+             objsubid, packed_key, GATE_LOCK_CLASS, OBJSUBID_PAIR, packed_key, objsubid);
+}
+
 /* Builds the SQL condition that selects a lock, and its parameters. A name such as "key:7" selects
  * both the lock with that name and the lock with that raw key. */
 static bool build_filter(enum key_mode mode, const char *name, struct key *ret_key,
                          char ret_sql[FILTER_SIZE], pawl_error *error) {
-    char by_raw_key[200] = "false";
+    char by_raw_key[KEY_FILTER_SIZE] = "false";
     int64_t raw[2];
     int raw_count = pg_key_parse_raw(name, raw);
     if (raw_count > 0) {
@@ -76,14 +86,12 @@ static bool build_filter(enum key_mode mode, const char *name, struct key *ret_k
         char literal[32];
         snprintf(literal, sizeof literal, "'%" PRId64 "'::int8",
                  is_pair ? pack_key(raw[0], raw[1]) : raw[0]);
-        snprintf(by_raw_key, sizeof by_raw_key, HAS_KEY_FORMAT,
-                 is_pair ? OBJSUBID_PAIR : OBJSUBID_BIGINT, literal);
+        format_key_filter(is_pair ? OBJSUBID_PAIR : OBJSUBID_BIGINT, literal, by_raw_key);
     }
 
-    char by_name[400] = "false";
+    char by_name[KEY_FILTER_SIZE] = "false";
     if (pg_key_from_name(mode, name, strlen(name), ret_key, raw_count > 0 ? NULL : error))
-        snprintf(by_name, sizeof by_name, HAS_KEY_FORMAT, pg_key_objsubid(mode),
-                 pg_key_packed_sql(mode));
+        format_key_filter(pg_key_objsubid(mode), pg_key_packed_sql(mode), by_name);
     else if (raw_count > 0)
         ret_key->count = 0;
     else
@@ -147,10 +155,13 @@ enum op_result pg_admin_list(struct backend_conn *conn, const char *name, lock_r
                              void *data, struct deadline deadline, pawl_error *error) {
     enum key_mode mode = conn->backend->key_mode;
     struct key key = {.count = 0};
-    char filter[FILTER_SIZE] = "true";
+
+    /* By default, hide gates (wait.h) and the locks of guarded writers (sql/fence.sql). */
+    char filter[FILTER_SIZE];
+    snprintf(filter, sizeof filter, "NOT (l.classid IN (%d, %d) AND l.objsubid = %d)",
+             FENCE_LOCK_CLASS, GATE_LOCK_CLASS, OBJSUBID_PAIR);
     if (name && !build_filter(mode, name, &key, filter, error)) return OP_FAILED;
 
-    /* The query hides gates (wait.h) and the locks of guarded writers (sql/fence.sql). */
     const char *wait_start = PQserverVersion(conn->pq) >= 140000 ? "l.waitstart" : "a.state_change";
     char sql[SQL_SIZE];
     snprintf(sql, sizeof sql,
@@ -158,9 +169,8 @@ enum op_result pg_admin_list(struct backend_conn *conn, const char *name, lock_r
              "coalesce((extract(epoch FROM %s) * 1000)::int8, 0) AS since_ms "
              "FROM pg_locks l " JOIN_ACTIVITY_SQL " "
              "WHERE " IS_ADVISORY_SQL " AND %s "
-             "AND NOT (l.classid IN (%d, %d) AND l.objsubid = %d) "
              "ORDER BY l.classid, l.objid, l.objsubid, l.granted DESC, since_ms, a.pid",
-             wait_start, filter, FENCE_LOCK_CLASS, GATE_LOCK_CLASS, OBJSUBID_PAIR);
+             wait_start, filter);
 
     AUTO_RESULT result = NULL;
     enum op_result status =

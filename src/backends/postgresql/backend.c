@@ -35,6 +35,11 @@ enum op_result pg_open(const struct url *url, struct backend_caps *caps, struct 
 
     if (caps) caps->max_waiters = backend->max_waiters;
     if (caps) caps->no_tokens = !backend->tokens;
+    if (caps && backend->pooler == POOLER_TRANSACTION) {
+        caps->fifo = false;
+        caps->max_grants_per_conn = 1;
+        caps->session_expires = true;
+    }
     *ret = backend;
     return OP_OK;
 
@@ -43,35 +48,12 @@ fail:
     return OP_FAILED;
 }
 
-/* Appends the field of `holder_info` that starts with `prefix`, if it fits. */
-static void append_field(char application[PG_NAME_SIZE], const char *holder_info,
-                         const char *prefix) {
-    for (const char *field = holder_info; *field;) {
-        size_t length = strcspn(field, "&");
-        size_t used = strlen(application);
-        const char *separator = used > strlen(APPLICATION_PREFIX) ? "&" : "";
-        if (strncmp(field, prefix, strlen(prefix)) == 0 && used + 1 + length < PG_NAME_SIZE)
-            snprintf(application + used, PG_NAME_SIZE - used, "%s%.*s", separator, (int)length,
-                     field);
-
-        field += length;
-        if (*field == '&') field++;
-    }
-}
-
-/* Other clients read the holder info from application_name, which is limited to 63 bytes. */
 static void start(struct backend *backend, const struct client_info *client) {
-    static const char *const by_priority[] = {"pid=", "label=", "host=", "command=", "user="};
-    const char *holder_info = client->holder_info;
     backend->ttl_ms = client->ttl_ms;
+    backend->holder_info = client->holder_info;
 
-    strcpy(backend->application, APPLICATION_PREFIX);
-    if (strlen(APPLICATION_PREFIX) + strlen(holder_info) < sizeof backend->application) {
-        strcat(backend->application, holder_info);
-        return;
-    }
-    for (size_t i = 0; i < sizeof by_priority / sizeof *by_priority; i++)
-        append_field(backend->application, holder_info, by_priority[i]);
+    /* A label that does not fit is refused by acquire. Other operations do not need it. */
+    pg_application_format(client->holder_info, backend->application, NULL);
 }
 
 static enum conn_status process(struct backend_conn *conn, const struct wait_set *ready,

@@ -25,12 +25,13 @@ void pg_call_send(struct backend_conn *conn, struct pg_call *state, enum stateme
 
 void pg_call_finish(struct backend_conn *conn, struct pg_call *state, enum op_result result) {
     PQclear(state->query.result);
+    free(state->script);
     list_remove(&conn->calls, state->call, link);
     call_complete(state->call, result);
 }
 
 void pg_call_fail(struct backend_conn *conn, struct pg_call *state) {
-    pg_error_from_result(state->query.result, conn->node, &state->call->error);
+    pg_error_from_lock_result(state->query.result, conn->node, &state->call->error);
     pg_call_finish(conn, state, OP_FAILED);
 }
 

@@ -2,7 +2,7 @@
  *
  *   key=MODE        selects how names map to advisory lock keys (key.h)
  *   owner=ROLE      requires that this role owns the schema, and trusts its functions
- *   pooler=session  accepts a pooler in session mode
+ *   pooler=MODE     accepts a pooler in session mode, or in transaction mode (pooled.h)
  *   token=off       issues no tokens, writes nothing and needs no schema
  *   flush=off       issues tokens before they are on disk, so a crash may repeat one
  *   selftest=on     checks before the first use that the server enforces advisory locks
@@ -30,6 +30,28 @@ static bool parse_switch(const struct url *url, const char *key, const char *val
     error_set(error, PAWL_EINVALID, NULL, "url %s: %s can only be '%s', not '%s'", url->redacted,
               key, valid_value, value);
     return false;
+}
+
+static bool parse_pooler(const struct url *url, enum pooler_mode *ret, pawl_error *error) {
+    const char *mode = url_param(url, "pooler");
+    if (!mode) {
+        *ret = POOLER_NONE;
+    } else if (strcmp(mode, "session") == 0) {
+        *ret = POOLER_SESSION;
+    } else if (strcmp(mode, "transaction") != 0) {
+        error_set(error, PAWL_EINVALID, NULL,
+                  "url %s: pooler must be 'session' or 'transaction', not '%s'", url->redacted,
+                  mode);
+        return false;
+    } else if (url_param(url, "max_waiters")) {
+        error_set(error, PAWL_EINVALID, NULL,
+                  "url %s: remove max_waiters; with pooler=transaction, all waiters poll",
+                  url->redacted);
+        return false;
+    } else {
+        *ret = POOLER_TRANSACTION;
+    }
+    return true;
 }
 
 static bool parse_max_waiters(const struct url *url, int *ret, pawl_error *error) {
@@ -72,7 +94,7 @@ static bool parse_parameters(const struct url *url, struct backend *backend, paw
 
     bool no_token;
     bool no_flush;
-    if (!parse_switch(url, "pooler", "session", &backend->pooler, error) ||
+    if (!parse_pooler(url, &backend->pooler, error) ||
         !parse_switch(url, "token", "off", &no_token, error) ||
         !parse_switch(url, "flush", "off", &no_flush, error) ||
         !parse_switch(url, "selftest", "on", &backend->selftest, error))
@@ -145,6 +167,12 @@ static bool apply_defaults(struct backend *backend, pawl_error *error) {
 
     for (size_t i = 0; merged[i].keyword; i++) { /* both arrays list the same keywords */
         if (backend->dsn[i].val || strcmp(merged[i].keyword, invalid->name) == 0) continue;
+
+        /* libpq reads the service file for each connection, and so finds a changed password. Its
+         * list of options starts with the service. */
+        if (*pg_config_value(backend, "service") && redact_is_secret_key(merged[i].keyword))
+            continue;
+
         backend->dsn[i].val = merged[i].val;
         merged[i].val = NULL;
     }

@@ -13,14 +13,8 @@
 #include <sys/param.h>
 #include <unistd.h>
 
-#define POOLER_WAIT_MS 200 /* for replies that pawl can do without */
-
-enum purpose {
-    FOR_STATELESS_USE, /* no checks and no settings */
-    FOR_LOCKS,         /* checks the server and applies the settings */
-    FOR_INSTALL,       /* like FOR_LOCKS, with different advice in errors */
-    FOR_TOKENS,        /* like FOR_LOCKS, and also checks the schema */
-};
+#define POOLER_WAIT_MS 200      /* for replies that pawl can do without */
+#define POOLED_SELFTEST_MS 5000 /* a pool of one connection cannot run the test */
 
 static struct deadline within_ms(struct deadline deadline, int64_t ms) {
     int64_t limit_ns = clock_after_ms(clock_now_ns(), ms);
@@ -40,7 +34,7 @@ static enum op_result check_pool_mode(struct backend_conn *conn, int pid, struct
     struct backend_conn *other = NULL;
     struct pg_query other_query = {.sql = query};
     int64_t half_ms = (deadline.at_ns - clock_now_ns()) / NS_PER_MS / 2;
-    if (pg_connect_stateless(conn->backend, within_ms(deadline, MIN(half_ms, 5000)), &other,
+    if (pg_connect_to_server(conn->backend, NULL, within_ms(deadline, MIN(half_ms, 5000)), &other,
                              NULL) == OP_OK) {
         pg_pipeline_submit(other, &other_query);
         pg_query_wait(other, within_ms(deadline, MIN(half_ms / 2, POOLER_WAIT_MS)), NULL);
@@ -70,8 +64,8 @@ static enum op_result check_pool_mode(struct backend_conn *conn, int pid, struct
     return status;
 }
 
-static enum op_result check_server(struct backend_conn *conn, enum purpose purpose,
-                                   struct deadline deadline, pawl_error *error) {
+static enum op_result check_primary(struct backend_conn *conn, struct deadline deadline,
+                                    int *ret_pid, pawl_error *error) {
     static const char query[] =
         "SELECT pg_catalog.pg_backend_pid(), pg_catalog.pg_is_in_recovery(), "
         "pg_catalog.current_setting('default_transaction_read_only')";
@@ -82,26 +76,30 @@ static enum op_result check_server(struct backend_conn *conn, enum purpose purpo
     bool standby = result_bool(result, 0, 1);
     if (standby || strcmp(PQgetvalue(result, 0, 2), "on") == 0) {
         error_set(error, PAWL_EUNREACHABLE, conn->node,
-                  "%s is %s; connect to the primary, or list several hosts with "
-                  "target_session_attrs=read-write",
-                  conn->node,
+                  "%s is %s; connect to the primary, or list all hosts in the URL", conn->node,
                   standby ? "a standby, which does not share locks with the primary"
                           : "read-only (default_transaction_read_only is on)");
         return OP_FAILED;
     }
 
-    /* A pooler invents the process ID that it reports at login. */
-    int pid = backend_pid(result);
-    if (pid == PQbackendPID(conn->pq) || atomic_load(&conn->backend->pool_mode_checked))
+    *ret_pid = backend_pid(result);
+    return OP_OK;
+}
+
+/* `pid` is the server process of the session. A pooler invents the one that it reports at login. */
+static enum op_result check_pooler(struct backend_conn *conn, int pid, struct deadline deadline,
+                                   pawl_error *error) {
+    enum pooler_mode mode = conn->backend->pooler;
+    if (pid == PQbackendPID(conn->pq) || mode == POOLER_TRANSACTION ||
+        atomic_load(&conn->backend->pool_mode_checked))
         return OP_OK;
-    if (conn->backend->pooler) return check_pool_mode(conn, pid, deadline, error);
+    if (mode == POOLER_SESSION) return check_pool_mode(conn, pid, deadline, error);
 
     error_set(error, PAWL_EUNSAFE, conn->node,
-              "%s is a pooler, which may pass the session and its locks to another client. Connect "
-              "to the server itself, or %s. If the pooler is in session mode, add ?pooler=session",
-              conn->node,
-              purpose == FOR_INSTALL ? "run pawl init --print URL | psql -1 URL"
-                                     : "lock inside a transaction with pawl.lock(name)");
+              "%s is a pooler, which may pass the session and its locks to another client. Use the "
+              "server's direct endpoint (often port 5432, or the host name without -pooler), or "
+              "name the pool mode: ?pooler=transaction or ?pooler=session",
+              conn->node);
     return OP_FAILED;
 }
 
@@ -119,42 +117,77 @@ static void write_restore_query(FILE *file, const struct setting settings[]) {
     fputs("}')", file);
 }
 
-static void write_set_commands(FILE *file, const struct setting settings[]) {
+static void write_settings(FILE *file, const struct setting settings[], bool local) {
     for (; settings->name; settings++)
-        if (settings->value) fprintf(file, "SET %s = %s;", settings->name, settings->value);
-    fprintf(file, "SELECT set_config('synchronous_commit', 'on', false) "
-                  "WHERE current_setting('synchronous_commit') = 'off'");
+        if (settings->value)
+            fprintf(file, "SET %s%s = %s;", local ? "LOCAL " : "", settings->name, settings->value);
+    fprintf(file,
+            "SELECT set_config('synchronous_commit', 'on', %s) "
+            "WHERE current_setting('synchronous_commit') = 'off';",
+            local ? "true" : "false");
 }
 
-static enum op_result run_generated(struct backend_conn *conn,
-                                    void (*write_sql)(FILE *, const struct setting[]),
-                                    const struct setting settings[], struct deadline deadline,
-                                    PGresult **ret, pawl_error *error) {
+static void write_set_commands(FILE *file, const struct setting settings[]) {
+    write_settings(file, settings, false);
+}
+
+static void write_local_commands(FILE *file, const struct setting settings[]) {
+    fputs("SET TRANSACTION ISOLATION LEVEL READ COMMITTED;", file);
+    write_settings(file, settings, true);
+}
+
+typedef void write_sql_fn(FILE *, const struct setting[]);
+
+/* Returns an allocated string, or NULL after an error. */
+static char *generate_sql(write_sql_fn *write_sql, const struct setting settings[],
+                          pawl_error *error) {
     char *sql = NULL;
     size_t length;
     FILE *file = open_memstream(&sql, &length);
     if (file) write_sql(file, settings);
+    if (file && fclose(file) == 0 && sql) return sql;
 
-    enum op_result status = OP_FAILED;
-    if (file && fclose(file) == 0 && sql)
-        status = pg_query_script(conn, sql, deadline, ret, error);
-    else
-        error_set(error, PAWL_EINTERNAL, conn->node, "out of memory");
+    free(sql);
+    error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+    return NULL;
+}
+
+static enum op_result run_generated(struct backend_conn *conn, write_sql_fn *write_sql,
+                                    const struct setting settings[], struct deadline deadline,
+                                    PGresult **ret, pawl_error *error) {
+    char *sql = generate_sql(write_sql, settings, error);
+    enum op_result status = sql ? pg_query_script(conn, sql, deadline, ret, error) : OP_FAILED;
     free(sql);
     return status;
+}
+
+/* Replaces apply_settings with a transaction pooler. Keepalives would only reach the pooler. */
+static enum op_result build_local_settings(struct backend_conn *conn, pawl_error *error) {
+    char ttl_ms[24];
+    snprintf(ttl_ms, sizeof ttl_ms, "%lld", (long long)conn->backend->ttl_ms);
+
+    int version = PQserverVersion(conn->pq);
+    const struct setting settings[] = {
+        {"statement_timeout", "0"},
+        {"lock_timeout", "0"},
+        {"idle_in_transaction_session_timeout", ttl_ms},
+        {"search_path", "pg_catalog, pg_temp"},
+        {"client_connection_check_interval", version >= 140000 ? "'1s'" : NULL},
+        {"transaction_timeout", version >= 170000 ? "0" : NULL},
+        {NULL, NULL},
+    };
+    conn->local_settings = generate_sql(write_local_commands, settings, error);
+    return conn->local_settings ? OP_OK : OP_FAILED;
 }
 
 /* Overrides the defaults that would end a lock early or change the meaning of a statement. The
  * keepalive times are longer than the client's (connect.c). */
 static enum op_result apply_settings(struct backend_conn *conn, struct deadline deadline,
                                      pawl_error *error) {
-    char escaped[2 * sizeof conn->backend->application];
-    char application[sizeof escaped + 2];
+    char application[PG_NAME_SIZE + 2];
     char idle_s[24];
     char timeout_ms[24];
-    PQescapeStringConn(conn->pq, escaped, conn->backend->application,
-                       strlen(conn->backend->application), NULL);
-    snprintf(application, sizeof application, "'%s'", escaped);
+    snprintf(application, sizeof application, "'%s'", conn->backend->application);
     snprintf(idle_s, sizeof idle_s, "%lld", (long long)MAX(conn->backend->ttl_ms / 2000, 2));
     snprintf(timeout_ms, sizeof timeout_ms, "%lld", (long long)MAX(conn->backend->ttl_ms, 2000));
 
@@ -178,7 +211,7 @@ static enum op_result apply_settings(struct backend_conn *conn, struct deadline 
         {NULL, NULL},
     };
 
-    if (conn->backend->pooler) {
+    if (conn->backend->pooler == POOLER_SESSION) {
         AUTO_RESULT saved = NULL;
         enum op_result status =
             run_generated(conn, write_restore_query, settings, deadline, &saved, error);
@@ -232,33 +265,31 @@ static void restore_session(struct backend_conn *conn) {
     free(sql);
 }
 
-static enum op_result handshake(struct backend_conn *conn, enum purpose purpose,
-                                struct deadline deadline, pawl_error *error) {
-    enum op_result result = check_server(conn, purpose, deadline, error);
-    if (result == OP_OK) result = apply_settings(conn, deadline, error);
-    if (result != OP_OK || purpose != FOR_TOKENS) return result;
+static enum op_result handshake_without_schema(struct backend_conn *conn, struct deadline deadline,
+                                               pawl_error *error) {
+    int pid = 0;
+    enum op_result result = check_primary(conn, deadline, &pid, error);
+    if (result == OP_OK) result = check_pooler(conn, pid, deadline, error);
+    if (result != OP_OK) return result;
+
+    if (conn->backend->pooler == POOLER_TRANSACTION) return build_local_settings(conn, error);
+    return apply_settings(conn, deadline, error);
+}
+
+static enum op_result handshake_for_locks(struct backend_conn *conn, struct deadline deadline,
+                                          pawl_error *error) {
+    enum op_result result = handshake_without_schema(conn, deadline, error);
+    if (result != OP_OK || !conn->backend->tokens) return result;
     return pg_schema_check(conn, true, deadline, error);
 }
 
-static enum op_result connect_and_handshake(struct backend *backend, enum purpose purpose,
-                                            struct deadline deadline, struct backend_conn **ret,
-                                            pawl_error *error) {
-    struct backend_conn *conn = calloc(1, sizeof *conn);
-    if (!conn) {
-        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+/* With a single host, records can also be read from a read-only server. */
+static enum op_result handshake_for_guards(struct backend_conn *conn, struct deadline deadline,
+                                           pawl_error *error) {
+    int pid;
+    if (pg_host_count(conn->backend) > 1 && check_primary(conn, deadline, &pid, error) != OP_OK)
         return OP_FAILED;
-    }
-    conn->backend = backend;
-
-    enum op_result status = pg_connect_to_server(conn, deadline, error);
-    if (status == OP_OK && purpose != FOR_STATELESS_USE)
-        status = handshake(conn, purpose, deadline, error);
-    if (status != OP_OK) {
-        pg_disconnect(conn, CLOSE_NORMAL);
-        return OP_FAILED;
-    }
-    *ret = conn;
-    return OP_OK;
+    return pg_schema_check(conn, false, deadline, error);
 }
 
 /* Runs a boolean lock function and stores its result as 't' or 'f'. */
@@ -273,13 +304,21 @@ static bool call_lock_function(struct backend_conn *conn, const char *sql, const
 static enum op_result contend_for_key(struct backend_conn *first, struct backend_conn *second,
                                       const char *key, struct deadline deadline,
                                       pawl_error *error) {
-    static const char lock[] = "SELECT pg_try_advisory_lock($1::int8)";
-    static const char unlock[] = "SELECT pg_advisory_unlock($1::int8)";
+    const char *lock = "SELECT pg_try_advisory_lock($1::int8)";
+    const char *unlock = "SELECT pg_advisory_unlock($1::int8)";
+    const char *probe = lock;
+    if (first->backend->pooler == POOLER_TRANSACTION) {
+        lock = "BEGIN; SELECT pg_try_advisory_xact_lock($1::int8)";
+        unlock = "SELECT true; COMMIT";
+        probe = "SELECT pg_try_advisory_xact_lock($1::int8)";
+        deadline = within_ms(deadline, POOLED_SELFTEST_MS);
+    }
+
     static const char expected[] = "tfttt";
     const struct {
         struct backend_conn *conn;
         const char *sql;
-    } steps[] = {{first, lock}, {second, lock}, {first, unlock}, {second, lock}, {second, unlock}};
+    } steps[] = {{first, lock}, {second, probe}, {first, unlock}, {second, lock}, {second, unlock}};
 
     char results[sizeof expected] = "";
     for (size_t i = 0; i < sizeof steps / sizeof *steps; i++)
@@ -287,12 +326,6 @@ static enum op_result contend_for_key(struct backend_conn *first, struct backend
             return OP_FAILED;
     if (strcmp(results, expected) == 0) return OP_OK;
 
-    /* Either connection may still hold the lock, up to twice. */
-    for (int i = 0; i < 2; i++) {
-        char ignored;
-        call_lock_function(first, unlock, key, deadline, &ignored, NULL);
-        call_lock_function(second, unlock, key, deadline, &ignored, NULL);
-    }
     error_set(error, PAWL_EUNSAFE, first->node,
               "%s does not enforce advisory locks: a test with two connections returned %s instead "
               "of %s; use a real PostgreSQL server",
@@ -310,10 +343,14 @@ enum op_result pg_check_exclusion(struct backend_conn *conn, struct deadline dea
     snprintf(key, sizeof key, "%lld", (long long)number);
 
     enum op_result result =
-        connect_and_handshake(conn->backend, FOR_LOCKS, deadline, &other, error);
+        pg_connect_to_server(conn->backend, handshake_without_schema, deadline, &other, error);
     if (result != OP_OK) return result;
 
     result = contend_for_key(conn, other, key, deadline, error);
+    if (result != OP_OK) {
+        pg_pipeline_fail(conn, "the session may still hold a test lock");
+        pg_pipeline_fail(other, "the session may still hold a test lock");
+    }
     pg_disconnect(other, CLOSE_NORMAL);
     return result;
 }
@@ -321,8 +358,8 @@ enum op_result pg_check_exclusion(struct backend_conn *conn, struct deadline dea
 enum op_result pg_connect(struct backend *backend, struct deadline deadline,
                           struct backend_conn **ret, pawl_error *error) {
     struct backend_conn *conn;
-    enum op_result result = connect_and_handshake(backend, backend->tokens ? FOR_TOKENS : FOR_LOCKS,
-                                                  deadline, &conn, error);
+    enum op_result result =
+        pg_connect_to_server(backend, handshake_for_locks, deadline, &conn, error);
     if (result != OP_OK) return result;
 
     if (backend->selftest && !atomic_load(&backend->selftest_passed))
@@ -336,9 +373,9 @@ enum op_result pg_connect(struct backend *backend, struct deadline deadline,
     return result;
 }
 
-enum op_result pg_connect_stateless(struct backend *backend, struct deadline deadline,
-                                    struct backend_conn **ret, pawl_error *error) {
-    return connect_and_handshake(backend, FOR_STATELESS_USE, deadline, ret, error);
+enum op_result pg_connect_for_guards(struct backend *backend, struct deadline deadline,
+                                     struct backend_conn **ret, pawl_error *error) {
+    return pg_connect_to_server(backend, handshake_for_guards, deadline, ret, error);
 }
 
 enum op_result pg_init(struct backend *backend, uint64_t floor, struct deadline deadline,
@@ -352,7 +389,8 @@ enum op_result pg_init(struct backend *backend, uint64_t floor, struct deadline 
 
     struct backend_conn *conn;
     PGresult *result = NULL;
-    enum op_result status = connect_and_handshake(backend, FOR_INSTALL, deadline, &conn, error);
+    enum op_result status =
+        pg_connect_to_server(backend, handshake_without_schema, deadline, &conn, error);
     if (status != OP_OK) return status;
 
     status = pg_query_script(conn, pawl_sql, deadline, &result, error);
@@ -382,6 +420,7 @@ void pg_disconnect(struct backend_conn *conn, enum close_mode mode) {
     pg_wait_reset(conn);
     pg_held_free(&conn->held);
     PQclear(conn->blocking_query.result);
+    free(conn->local_settings);
     free(conn->restore_sql);
     free(conn);
 }

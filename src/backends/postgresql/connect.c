@@ -22,6 +22,12 @@ struct target { /* an empty field selects libpq's default */
 
 enum attempt { CONNECTED, TRY_NEXT, GIVE_UP };
 
+struct search {
+    struct backend *backend;
+    pg_handshake_fn *handshake;
+    struct backend_conn *conn; /* set after CONNECTED */
+};
+
 static int list_length(const char *list) {
     int length = 1;
     for (; *list; list++)
@@ -99,8 +105,10 @@ static enum attempt report_failure(const struct backend_conn *conn, pawl_error *
     error_set(error, denied ? PAWL_EDENIED : PAWL_EUNREACHABLE, conn->node,
               "cannot connect to PostgreSQL: %s%s", text, advice);
 
-    /* As in libpq, a server's rejection is final, except for cannot_connect_now. */
-    return denied || (*state && !starts_with(state, "57P03")) ? GIVE_UP : TRY_NEXT;
+    /* As in libpq, a server's rejection is final, unless it is starting or stopping (57). A pooler
+     * reports an unreachable server with class 08. */
+    bool is_down = !*state || starts_with(state, "57") || starts_with(state, "08");
+    return is_down && !denied ? TRY_NEXT : GIVE_UP;
 }
 
 static enum attempt wait_connected(struct backend_conn *conn, struct deadline deadline,
@@ -158,15 +166,13 @@ static PGconn *start_connection(const struct backend *backend, const struct targ
     return pg_config_start_connection(backend, overrides);
 }
 
-static enum attempt try_address(struct backend_conn *conn, const struct target *target,
-                                struct deadline deadline, pawl_error *error) {
+static enum attempt log_in(struct backend_conn *conn, const struct target *target,
+                           struct deadline deadline, pawl_error *error) {
     if (conn->backend->connect_timeout_ms > 0) {
         int64_t limit_ns = clock_after_ms(clock_now_ns(), conn->backend->connect_timeout_ms);
         deadline.at_ns = MIN(deadline.at_ns, limit_ns);
     }
 
-    PQfinish(conn->pq);
-    conn->failure = (pawl_error)PAWL_ERROR_INIT;
     conn->pq = start_connection(conn->backend, target);
     if (!conn->pq) {
         error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
@@ -184,48 +190,79 @@ static enum attempt try_address(struct backend_conn *conn, const struct target *
     return result;
 }
 
-static enum attempt try_host(struct backend_conn *conn, int index, struct deadline deadline,
+static enum attempt try_address(struct search *search, const struct target *target,
+                                struct deadline deadline, pawl_error *error) {
+    struct backend_conn *conn = calloc(1, sizeof *conn);
+    if (!conn) {
+        error_set(error, PAWL_EINTERNAL, NULL, "out of memory");
+        return GIVE_UP;
+    }
+    conn->backend = search->backend;
+    conn->sql = search->backend->sql;
+    conn->failure = (pawl_error)PAWL_ERROR_INIT;
+
+    /* A pooler accepts the login even if its server is down. */
+    enum attempt result = log_in(conn, target, deadline, error);
+    if (result == CONNECTED && search->handshake &&
+        search->handshake(conn, deadline, error) != OP_OK)
+        result = error->code == PAWL_EUNREACHABLE ? TRY_NEXT : GIVE_UP;
+
+    if (result == CONNECTED)
+        search->conn = conn;
+    else
+        pg_disconnect(conn, CLOSE_NORMAL);
+    return result;
+}
+
+static enum attempt try_host(struct search *search, int index, struct deadline deadline,
                              pawl_error *error) {
+    struct backend *backend = search->backend;
     struct target target;
-    list_item(pg_config_value(conn->backend, "host"), index, target.host, sizeof target.host);
-    list_item(pg_config_value(conn->backend, "hostaddr"), index, target.address,
-              sizeof target.address);
-    list_item(pg_config_value(conn->backend, "port"), index, target.port, sizeof target.port);
+    list_item(pg_config_value(backend, "host"), index, target.host, sizeof target.host);
+    list_item(pg_config_value(backend, "hostaddr"), index, target.address, sizeof target.address);
+    list_item(pg_config_value(backend, "port"), index, target.port, sizeof target.port);
 
     bool unix_socket = !*target.host || *target.host == '/' || *target.host == '@';
-    if (unix_socket || *target.address) return try_address(conn, &target, deadline, error);
+    if (unix_socket || *target.address) return try_address(search, &target, deadline, error);
 
     struct address_list found;
     if (resolve(target.host, atoi(target.port), deadline, &found, error) != OP_OK)
         return error->code == PAWL_ECANCELLED ? GIVE_UP : TRY_NEXT;
 
     enum attempt result = TRY_NEXT;
-    int first = (int)first_index(conn->backend, atomic_load(&conn->backend->last_address), found.n);
+    int first = (int)first_index(backend, atomic_load(&backend->last_address), found.n);
     for (int i = 0; i < found.n && result == TRY_NEXT; i++) {
         int current = (first + i) % found.n;
         if (getnameinfo((struct sockaddr *)&found.address[current], found.length[current],
                         target.address, sizeof target.address, NULL, 0, NI_NUMERICHOST) == 0)
-            result = try_address(conn, &target, time_share(deadline, found.n - i), error);
+            result = try_address(search, &target, time_share(deadline, found.n - i), error);
         else
             error_set(error, PAWL_EUNREACHABLE, target.host, "invalid address of %s", target.host);
-        if (result == CONNECTED) atomic_store(&conn->backend->last_address, current);
+        if (result == CONNECTED) atomic_store(&backend->last_address, current);
     }
     return result;
 }
 
-enum op_result pg_connect_to_server(struct backend_conn *conn, struct deadline deadline,
+int pg_host_count(const struct backend *backend) {
+    return MAX(list_length(pg_config_value(backend, "host")),
+               list_length(pg_config_value(backend, "hostaddr")));
+}
+
+enum op_result pg_connect_to_server(struct backend *backend, pg_handshake_fn *handshake,
+                                    struct deadline deadline, struct backend_conn **ret,
                                     pawl_error *error) {
-    int count = MAX(list_length(pg_config_value(conn->backend, "host")),
-                    list_length(pg_config_value(conn->backend, "hostaddr")));
-    int first = (int)first_index(conn->backend, atomic_load(&conn->backend->last_host), count);
+    struct search search = {.backend = backend, .handshake = handshake};
+    int count = pg_host_count(backend);
+    int first = (int)first_index(backend, atomic_load(&backend->last_host), count);
     pawl_error failures = PAWL_ERROR_INIT;
 
     enum attempt result = TRY_NEXT;
     for (int i = 0; i < count && result == TRY_NEXT; i++) {
         pawl_error latest = PAWL_ERROR_INIT;
-        result = try_host(conn, (first + i) % count, time_share(deadline, count - i), &latest);
+        result = try_host(&search, (first + i) % count, time_share(deadline, count - i), &latest);
         if (result == CONNECTED) {
-            atomic_store(&conn->backend->last_host, (first + i) % count);
+            atomic_store(&backend->last_host, (first + i) % count);
+            *ret = search.conn;
             return OP_OK;
         }
 

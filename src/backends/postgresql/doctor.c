@@ -142,7 +142,8 @@ static void check_url_parameters(const struct doctor *doctor) {
     const struct backend *backend = doctor->backend;
     char observed[OBSERVED_SIZE];
     snprintf(observed, sizeof observed, "%s%s%s", backend->tokens ? "" : "token=off ",
-             backend->flush ? "" : "flush=off ", backend->pooler ? "pooler=session" : "");
+             backend->flush ? "" : "flush=off ",
+             backend->pooler == POOLER_SESSION ? "pooler=session" : "");
 
     const char *reason =
         "locks are unsafe if the pooler is not in session mode, and pawl cannot always detect that";
@@ -156,6 +157,16 @@ static void check_url_parameters(const struct doctor *doctor) {
     }
     report(doctor, "P08", level_if(*observed, PAWL_CHECK_WARNING), "parameters",
            *observed ? observed : "none that weaken the guarantees", reason, fix);
+}
+
+static void check_transaction_pooler(const struct doctor *doctor) {
+    if (doctor->backend->pooler != POOLER_TRANSACTION) return;
+
+    report(
+        doctor, "P15", PAWL_CHECK_WARNING, "pooler", "pooler=transaction",
+        "each held lock occupies one of the pool's connections, and a holder that pauses for the "
+        "TTL loses its lock",
+        "use the server's direct endpoint; or use a guard, and give pawl a role with its own pool");
 }
 
 static void check_subscriptions(const struct doctor *doctor) {
@@ -214,6 +225,7 @@ enum op_result pg_doctor(struct backend_conn *conn, doctor_report_fn *callback, 
     check_encryption(&doctor);
     check_role(&doctor);
     check_url_parameters(&doctor);
+    check_transaction_pooler(&doctor);
     check_subscriptions(&doctor);
     check_privileges(&doctor);
     check_exclusion(&doctor, conn, deadline);

@@ -106,6 +106,25 @@ int pg_error_from_result(const PGresult *result, const char *node, pawl_error *e
                      advice ? "; " : "", advice ? advice : "");
 }
 
+void pg_error_add_token_advice(pawl_error *error) {
+    bool is_unexpected = error->code == PAWL_EINTERNAL;
+    if (!is_unexpected &&
+        !mentions(error->message, " pg_current_wal_flush_lsn pg_current_wal_insert_lsn "
+                                  "pg_logical_emit_message pg_postmaster_start_time "))
+        return;
+
+    pawl_error cause = *error;
+    error_set(error, cause.code, cause.node,
+              "%.360s; if the server restricts a function that tokens need, run pawl init URL "
+              "again, or add ?token=off",
+              cause.message);
+}
+
+void pg_error_from_lock_result(const PGresult *result, const char *node, pawl_error *error) {
+    pg_error_from_result(result, node, error);
+    pg_error_add_token_advice(error);
+}
+
 void pg_error_last_message(const PGconn *conn, char *ret, size_t size) {
     snprintf(ret, size, "%s", PQerrorMessage(conn));
     for (char *cursor = ret; *cursor; cursor++)
@@ -116,6 +135,14 @@ void pg_error_check_session(const PGresult *result, const char *node, pawl_error
     if (failure->code) return;
     if (session_was_switched(result)) {
         pg_error_from_result(result, node, failure);
+        return;
+    }
+
+    if (strstr(pg_error_field(result, PG_DIAG_MESSAGE_PRIMARY, ""), "statement pooling mode")) {
+        error_set(failure, PAWL_EUNSAFE, node,
+                  "%s is a pooler in statement mode, which cannot hold a lock; use the server's "
+                  "direct endpoint, or set pool_mode = transaction",
+                  node);
         return;
     }
 

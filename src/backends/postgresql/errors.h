@@ -13,11 +13,17 @@
 
 #define NOT_INSTALLED_ADVICE "schema pawl is missing or outdated, so run pawl init URL"
 #define SHARED_SESSION_MESSAGE                                                                     \
-    "the pooler shares sessions, and their locks, between clients; connect to the server itself, " \
-    "use session mode, or lock inside a transaction with pawl.lock(name)"
+    "the pooler shares sessions, and their locks, between clients; use the server's direct "       \
+    "endpoint, or ?pooler=transaction"
 
 /* Returns the PAWL_E* code for a failed result. Also fills `error` unless it is NULL. */
 int pg_error_from_result(const PGresult *result, const char *node, pawl_error *error);
+
+/* Like pg_error_from_result, for a statement that may issue a token. */
+void pg_error_from_lock_result(const PGresult *result, const char *node, pawl_error *error);
+
+/* Adds the ways out if the error may mean that the server restricts a built-in function. */
+void pg_error_add_token_advice(pawl_error *error);
 
 /* Like PQresultErrorField, but returns `fallback` if the field is missing. */
 const char *pg_error_field(const PGresult *result, int field, const char *fallback);

@@ -58,15 +58,6 @@ static void disconnect(struct guard_store *store) {
     store->conn = NULL;
 }
 
-static bool connect_checked(struct guard_store *store, struct deadline deadline,
-                            pawl_error *error) {
-    if (pg_connect_stateless(store->backend, deadline, &store->conn, error) != OP_OK) return false;
-    if (pg_schema_check(store->conn, false, deadline, error) == OP_OK) return true;
-
-    disconnect(store);
-    return false;
-}
-
 static void store_close(struct guard_store *store) {
     disconnect(store);
     pg_close(store->backend, false);
@@ -100,7 +91,8 @@ static int run_query(struct guard_store *store, const char *sql, int n, const ch
     for (;;) {
         pawl_error cause = PAWL_ERROR_INIT;
         if (store->conn && is_closed_by_server(store)) disconnect(store);
-        if (!store->conn && !connect_checked(store, deadline, &cause)) {
+        if (!store->conn &&
+            pg_connect_for_guards(store->backend, deadline, &store->conn, &cause) != OP_OK) {
             error_copy(error, &cause);
             return cause.code;
         }

@@ -1,9 +1,11 @@
 /* Tries, verifies and releases session-level advisory locks. Many calls share one session.
+ * With a transaction pooler, pooled.c runs the calls instead.
  *
  * Each on_* function handles one reply. A handler that breaks the connection leaves its call to
  * pg_disconnect. */
 #include "backends/postgresql/call.h"
 #include "backends/postgresql/errors.h"
+#include "backends/postgresql/pooled.h"
 #include "backends/postgresql/postgresql.h"
 #include "os/clock.h"
 
@@ -85,7 +87,10 @@ void pg_lock_release(struct backend_conn *conn, struct call *call) {
     struct pg_call *state = pg_call_begin(conn, call, call->grant->request);
     state->key = grant->key;
     grant->released = true;
-    unlock_then(conn, state, finish_ok);
+    if (conn->backend->pooler == POOLER_TRANSACTION)
+        pg_pooled_release(conn, state);
+    else
+        unlock_then(conn, state, finish_ok);
 }
 
 /* --- acquiring --- */
@@ -178,6 +183,11 @@ void pg_lock_acquire(struct backend_conn *conn, struct call *call) {
 
     if (!pg_request_key(conn, call->request, &key, &call->error))
         finish_failed(conn, state);
+    else if (conn->backend->pooler == POOLER_TRANSACTION)
+        pg_pooled_acquire(conn, state);
+    else if (!pg_application_check_label(conn->backend->holder_info, call->request->holder_info,
+                                         &call->error))
+        finish_failed(conn, state);
     else if (call->request->pinned_conn == conn)
         pg_wait_resume(conn, state);
     else if (call->queue && pg_held_is_empty(&conn->held) && pg_pipeline_is_idle(conn))
@@ -193,8 +203,15 @@ static void on_ping(struct backend_conn *conn, struct pg_query *query) {
     if (!pg_is_broken(conn)) finish_ok(conn, pg_call_of(query));
 }
 
+static void send_ping(struct backend_conn *conn, struct pg_call *state) {
+    if (conn->backend->pooler == POOLER_TRANSACTION)
+        pg_pooled_ping(conn, state);
+    else
+        pg_call_send(conn, state, STATEMENT_PING, on_ping);
+}
+
 void pg_lock_ping(struct backend_conn *conn, struct call *call) {
-    pg_call_send(conn, pg_call_begin(conn, call, NULL), STATEMENT_PING, on_ping);
+    send_ping(conn, pg_call_begin(conn, call, NULL));
 }
 
 static void on_verify(struct backend_conn *conn, struct pg_query *query) {
@@ -207,15 +224,15 @@ static void on_verify(struct backend_conn *conn, struct pg_query *query) {
         pg_call_fail(conn, state);
 }
 
-/* A live session keeps its locks. Only a pooler could have replaced the session unnoticed. */
+/* A live session keeps its locks. A session pooler in the wrong mode could have replaced it. */
 void pg_lock_verify(struct backend_conn *conn, struct call *call) {
     const struct pg_grant *grant = call->grant->priv;
     struct pg_call *state = pg_call_begin(conn, call, call->grant->request);
 
     if (grant->released)
         pg_call_finish(conn, state, OP_REJECTED);
-    else if (conn->backend->pooler)
+    else if (conn->backend->pooler == POOLER_SESSION)
         send_in_mode(conn, state, STATEMENT_HELD, on_verify);
     else
-        pg_call_send(conn, state, STATEMENT_PING, on_ping);
+        send_ping(conn, state);
 }

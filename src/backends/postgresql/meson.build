@@ -7,6 +7,7 @@ sql_includes = files(
   'constants.h',
   'sql/lock_session.sql',
   'sql/ownership.sql',
+  'sql/restricted.sql',
   'sql/session_holds.sql',
 )
 pawl_sql = custom_target(
@@ -46,6 +47,7 @@ postgresql_module = shared_module(
   'pawl-postgresql',
   'module.c',
   'admin.c',
+  'application.c',
   'backend.c',
   'call.c',
   'cancel.c',
@@ -60,6 +62,7 @@ postgresql_module = shared_module(
   'key.c',
   'lock.c',
   'pipeline.c',
+  'pooled.c',
   'query.c',
   'schema.c',
   'statement.c',

@@ -132,7 +132,7 @@ static bool send_sql(struct backend_conn *conn, const struct pg_query *query) {
 static bool send_prepared(struct backend_conn *conn, struct pg_query *query, int n,
                           const char *const values[]) {
     struct pg_pipeline *pipeline = &conn->pipeline;
-    const char *sql = conn->backend->sql[query->statement];
+    const char *sql = conn->sql[query->statement];
     unsigned bit = 1u << query->statement;
 
     /* A preparation in flight can still fail. */
@@ -232,6 +232,11 @@ static void end_command(struct pg_pipeline *pipeline, struct pg_query *query) {
     }
 }
 
+static bool supersedes(const PGresult *result, const struct pg_query *query) {
+    if (!query->result) return true;
+    return pg_query_succeeded(query) && PQresultStatus(result) != PGRES_COMMAND_OK;
+}
+
 /* `query` is NULL for an error during the commit. */
 static void store_result(struct backend_conn *conn, struct pg_query *query, PGresult *result) {
     if (PQresultStatus(result) == PGRES_FATAL_ERROR) {
@@ -240,7 +245,7 @@ static void store_result(struct backend_conn *conn, struct pg_query *query, PGre
         pg_error_check_session(result, conn->node, &conn->failure);
     }
 
-    if (!query || (query->result && !pg_query_succeeded(query))) {
+    if (!query || !supersedes(result, query)) {
         PQclear(result);
     } else {
         PQclear(query->result);

@@ -33,7 +33,7 @@ struct pg_query {
     pg_reply_fn *on_reply; /* may be NULL, and may submit or free the query */
 
     /* The reply. */
-    PGresult *result; /* the first error, or else the last result; the submitter clears it */
+    PGresult *result; /* the first error, or else the last rows; the submitter clears it */
     bool rolled_back; /* the batch did not commit */
     bool interrupted; /* a cancellation caused that */
 

@@ -6,6 +6,7 @@
 #ifndef PAWL_BACKENDS_POSTGRESQL_POSTGRESQL_H
 #define PAWL_BACKENDS_POSTGRESQL_POSTGRESQL_H
 #include "backend.h"
+#include "backends/postgresql/application.h"
 #include "backends/postgresql/held.h"
 #include "backends/postgresql/key.h"
 #include "backends/postgresql/pipeline.h"
@@ -16,23 +17,22 @@
 #include <stdatomic.h>
 #include <stdlib.h>
 
-#define PG_NAME_SIZE 64 /* the server's NAMEDATALEN */
-
-/* The application_name of a lock session is this prefix followed by the holder info. */
-#define APPLICATION_PREFIX "pawl "
+enum pooler_mode { POOLER_NONE, POOLER_SESSION, POOLER_TRANSACTION };
 
 struct backend {
     PQconninfoOption *dsn; /* libpq's options from the URL, service file and environment */
     struct password_source password_source;
     int64_t connect_timeout_ms; /* for each address; no limit unless positive */
     int64_t ttl_ms;
+    const char *holder_info;
     char application[PG_NAME_SIZE];
     char *sql[STATEMENT_COUNT];
+    char *restricted_sql[STATEMENT_COUNT]; /* for a server without WAL functions */
 
     /* URL parameters, described in config.c. */
     enum key_mode key_mode;
     char owner[PG_NAME_SIZE];
-    bool pooler;
+    enum pooler_mode pooler;
     bool tokens;
     bool flush;
     bool selftest;
@@ -48,8 +48,10 @@ struct backend_conn {
     struct backend *backend;
     PGconn *pq;
     char node[128];
-    char *restore_sql;  /* with a pooler, restores the settings that pawl changed */
-    pawl_error failure; /* why the connection must be closed; the code is 0 until then */
+    char *const *sql;     /* one of the backend's two sets of statements */
+    char *local_settings; /* with a transaction pooler, starts every transaction */
+    char *restore_sql;    /* with a session pooler, restores the settings that pawl changed */
+    pawl_error failure;   /* why the connection must be closed; the code is 0 until then */
 
     struct pg_pipeline pipeline;
     struct pg_query blocking_query;
@@ -99,9 +101,16 @@ PGconn *pg_config_start_connection(const struct backend *backend, const struct s
 
 /* --- connect.c --- */
 
-/* Sets conn->pq and conn->node. Sends no SQL. The caller closes `conn` after a failure. */
-enum op_result pg_connect_to_server(struct backend_conn *conn, struct deadline deadline,
+/* Checks and prepares a new connection. */
+typedef enum op_result pg_handshake_fn(struct backend_conn *, struct deadline, pawl_error *);
+
+/* Tries the servers in turn. It also skips a server whose handshake fails with PAWL_EUNREACHABLE.
+ * `handshake` may be NULL. */
+enum op_result pg_connect_to_server(struct backend *backend, pg_handshake_fn *handshake,
+                                    struct deadline deadline, struct backend_conn **ret,
                                     pawl_error *error);
+
+int pg_host_count(const struct backend *backend);
 
 /* --- conn.c --- */
 
@@ -111,9 +120,9 @@ void pg_disconnect(struct backend_conn *conn, enum close_mode mode);
 enum op_result pg_init(struct backend *backend, uint64_t floor, struct deadline deadline,
                        pawl_error *error);
 
-/* Connects without changing any session setting, so the connection works through any pooler. */
-enum op_result pg_connect_stateless(struct backend *backend, struct deadline deadline,
-                                    struct backend_conn **ret, pawl_error *error);
+/* Connects and checks the schema. It changes no setting, so it works through any pooler. */
+enum op_result pg_connect_for_guards(struct backend *backend, struct deadline deadline,
+                                     struct backend_conn **ret, pawl_error *error);
 
 /* Opens a second connection and checks that the two cannot hold the same advisory lock. Fails with
  * PAWL_EUNSAFE if they can, and with another code if the check could not run. */
@@ -132,7 +141,7 @@ enum op_result pg_schema_check(struct backend_conn *conn, bool for_tokens, struc
 
 /* These send a request and wait for its reply. OP_FAILED means that it was not sent or that the
  * server returned an error. OP_INDETERMINATE means that no reply arrived, and breaks the
- * connection. After OP_OK, the caller clears *ret, which is the result of the last statement. */
+ * connection. After OP_OK, the caller clears *ret, which is the last result that has columns. */
 enum op_result pg_query_unprepared(struct backend_conn *conn, const char *sql, int n,
                                    const char *const values[], struct deadline deadline,
                                    PGresult **ret, pawl_error *error);

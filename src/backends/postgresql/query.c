@@ -1,12 +1,17 @@
 /* Blocking queries, for the handshake, administration and guards. */
 #include "backends/postgresql/errors.h"
+#include "backends/postgresql/pooled.h"
 #include "backends/postgresql/postgresql.h"
 #include "os/clock.h"
 
 void pg_explain_timeout(struct backend_conn *conn, const struct call *call, pawl_error *error) {
     (void)call;
-    error_set(error, PAWL_EUNREACHABLE, conn->node, "timed out waiting for a reply from %s",
-              conn->node);
+    const char *advice = "";
+    if (conn->backend->pooler == POOLER_TRANSACTION && pg_held_is_empty(&conn->held))
+        advice = "; the pool may be full, because each held lock occupies one of its connections";
+
+    error_set(error, PAWL_EUNREACHABLE, conn->node, "timed out waiting for a reply from %s%s",
+              conn->node, advice);
 }
 
 bool pg_query_wait(struct backend_conn *conn, struct deadline deadline, pawl_error *error) {
@@ -36,9 +41,9 @@ bool pg_query_wait(struct backend_conn *conn, struct deadline deadline, pawl_err
     return true;
 }
 
-enum op_result pg_query_unprepared(struct backend_conn *conn, const char *sql, int n,
-                                   const char *const values[], struct deadline deadline,
-                                   PGresult **ret, pawl_error *error) {
+static enum op_result run_query(struct backend_conn *conn, const char *sql, int n,
+                                const char *const values[], struct deadline deadline,
+                                PGresult **ret, pawl_error *error) {
     if (pg_is_broken(conn)) {
         error_copy(error, &conn->failure);
         return OP_FAILED;
@@ -61,6 +66,22 @@ enum op_result pg_query_unprepared(struct backend_conn *conn, const char *sql, i
     *ret = query->result;
     query->result = NULL;
     return OP_OK;
+}
+
+enum op_result pg_query_unprepared(struct backend_conn *conn, const char *sql, int n,
+                                   const char *const values[], struct deadline deadline,
+                                   PGresult **ret, pawl_error *error) {
+    if (!conn->local_settings) return run_query(conn, sql, n, values, deadline, ret, error);
+
+    char *script = pg_pooled_wrap(conn, sql, n, values);
+    if (!script) {
+        error_set(error, PAWL_EINTERNAL, conn->node, "out of memory");
+        return OP_FAILED;
+    }
+
+    enum op_result status = run_query(conn, script, 0, NULL, deadline, ret, error);
+    free(script);
+    return status;
 }
 
 enum op_result pg_query_script(struct backend_conn *conn, const char *sql, struct deadline deadline,

@@ -1,4 +1,5 @@
 /* Checks the owner and the layout of the schema before a connection uses it. */
+#include "backends/postgresql/errors.h"
 #include "backends/postgresql/postgresql.h"
 #include "os/clock.h"
 #include <stdio.h>
@@ -14,9 +15,10 @@ enum op_result pg_schema_check(struct backend_conn *conn, bool for_tokens, struc
     for (size_t i = 0; owner[i]; i++)
         snprintf(owner_hex + 2 * i, 3, "%02x", (unsigned char)owner[i]);
 
-    char reseed_sql[64] = "";
+    char reseed_sql[128] = "";
     if (for_tokens)
-        snprintf(reseed_sql, sizeof reseed_sql, "SELECT pawl.admit(%lld)",
+        snprintf(reseed_sql, sizeof reseed_sql,
+                 "SELECT to_regclass('pawl.wal_marker') IS NOT NULL, pawl.admit(%lld)",
                  (long long)clock_wall_us());
 
     /* One implicit transaction: it stops at the first error, and the search path ends with it. */
@@ -33,5 +35,11 @@ enum op_result pg_schema_check(struct backend_conn *conn, bool for_tokens, struc
     AUTO_RESULT result = NULL;
     enum op_result status = pg_query_script(conn, script, deadline, &result, error);
     free(script);
+    if (!for_tokens) return status;
+
+    if (status != OP_OK)
+        pg_error_add_token_advice(error);
+    else if (result_bool(result, 0, 0))
+        conn->sql = conn->backend->restricted_sql;
     return status;
 }

@@ -28,6 +28,7 @@ __attribute__((format(printf, 1, 2))) static char *format_sql(const char *format
 struct fragments {
     const char *arguments; /* of an advisory lock function */
     const char *packed_key;
+    const char *token_steps;
     char gate[FRAGMENT_SIZE]; /* the arguments for the lock's gate */
     char gate_is_open[3 * FRAGMENT_SIZE];
     char is_granted[2 * FRAGMENT_SIZE]; /* a condition on pg_locks l */
@@ -49,9 +50,12 @@ static void build_fragments(enum key_mode mode, struct fragments *ret) {
 
 /* Returns branches of a CASE that never match. They issue a token and make it durable, as
  * pawl.next_token does. */
-static const char *token_steps(const struct backend *backend) {
+static const char *token_steps(const struct backend *backend, bool restricted) {
     if (!backend->tokens) return "";
     if (!backend->flush) return "WHEN nextval('pawl.token') IS NULL THEN NULL";
+    if (restricted)
+        return "WHEN nextval('pawl.token') IS NULL THEN NULL "
+               "WHEN pawl.write_wal() IS NULL THEN NULL";
 
     return "WHEN nextval('pawl.token') IS NULL THEN NULL "
            "WHEN pg_current_wal_flush_lsn() < pg_current_wal_insert_lsn() "
@@ -67,7 +71,7 @@ static char *build_try(const struct backend *backend, const struct fragments *lo
                       "WHEN NOT pg_try_advisory_xact_lock%s(%s) THEN NULL %s "
                       "WHEN pg_try_advisory_lock%s(%s) THEN %s END, %s",
                       shared ? lock->gate_is_open : "true", suffix, lock->arguments,
-                      token_steps(backend), suffix, lock->arguments,
+                      lock->token_steps, suffix, lock->arguments,
                       backend->tokens ? "lastval()" : "0", lock->packed_key);
 }
 
@@ -100,11 +104,11 @@ static char *build_close_gate(const struct backend *backend, const struct fragme
                       lock->arguments, lock->gate);
 }
 
-bool pg_statements_build(struct backend *backend) {
+static bool build_set(const struct backend *backend, bool restricted, char *sql[STATEMENT_COUNT]) {
     struct fragments lock;
     build_fragments(backend->key_mode, &lock);
+    lock.token_steps = token_steps(backend, restricted);
 
-    char **sql = backend->sql;
     sql[STATEMENT_TRY] = build_try(backend, &lock, false);
     sql[STATEMENT_TRY_SHARED] = build_try(backend, &lock, true);
     sql[STATEMENT_UNLOCK] = format_sql("SELECT pg_advisory_unlock(%s)", lock.arguments);
@@ -123,7 +127,8 @@ bool pg_statements_build(struct backend *backend) {
 
     /* An empty statement needs no snapshot or lock. */
     sql[STATEMENT_PING] = strdup("");
-    sql[STATEMENT_COMMIT_TOKEN] = strdup("SELECT " WRITE_WAL_SQL);
+    sql[STATEMENT_COMMIT_TOKEN] =
+        strdup(restricted ? "SELECT pawl.write_wal()" : "SELECT " WRITE_WAL_SQL);
     sql[STATEMENT_WAIT_TOKENLESS] = strdup(pawl_wait_tokenless_sql);
     sql[STATEMENT_UNLOCK_ALL] = strdup("SELECT pg_advisory_unlock_all()");
 
@@ -132,7 +137,14 @@ bool pg_statements_build(struct backend *backend) {
     return true;
 }
 
+bool pg_statements_build(struct backend *backend) {
+    return build_set(backend, false, backend->sql) &&
+           build_set(backend, true, backend->restricted_sql);
+}
+
 void pg_statements_free(struct backend *backend) {
-    for (int i = 0; i < STATEMENT_COUNT; i++)
+    for (int i = 0; i < STATEMENT_COUNT; i++) {
         free(backend->sql[i]);
+        free(backend->restricted_sql[i]);
+    }
 }

@@ -58,7 +58,7 @@ extern const char pawl_wait_tokenless_sql[]; /* sql/wait_tokenless.sql */
 
 struct backend;
 
-/* Fills backend->sql. Returns false if out of memory. */
+/* Fills both sets of statements. Returns false if out of memory. */
 bool pg_statements_build(struct backend *backend);
 void pg_statements_free(struct backend *backend);
 #endif

@@ -136,7 +136,7 @@ static void handle_failed_slice(struct backend_conn *conn) {
         const struct pg_query *step = &conn->wait.steps[i];
         if (!step->result || step->interrupted || pg_query_succeeded(step)) continue;
 
-        pg_error_from_result(step->result, conn->node, &conn->wait.caller->call->error);
+        pg_error_from_lock_result(step->result, conn->node, &conn->wait.caller->call->error);
         leave_queue(conn, OP_FAILED);
         return;
     }

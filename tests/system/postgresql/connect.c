@@ -1,4 +1,5 @@
 /* Tests connection options, refused servers, and how locks appear to other clients. */
+#include "lab/harness/proxy.h"
 #include "tests/system/postgresql/locking.h"
 #include <setjmp.h>
 #include <stdarg.h>
@@ -79,20 +80,20 @@ static void assert_can_lock(const char *url) {
     pawl_close(client);
 }
 
-static void test_only_a_declared_session_pooler_is_accepted(void **state) {
+static void test_only_a_declared_pooler_is_accepted(void **state) {
     (void)state;
     static const char *const modes[] = {"session", "transaction", "statement"};
     if (!server_has_pgbouncer()) skip();
     for (size_t i = 0; i < sizeof modes / sizeof *modes; i++) {
         server_start_pgbouncer(&pooler, &primary, modes[i], "default_pool_size = 1\n");
         assert_connect_fails(pooler.url, PAWL_EUNSAFE, "is a pooler");
-        assert_non_null(strstr(last_error.message, "the server itself"));
-        assert_non_null(strstr(last_error.message, "pawl.lock("));
+        assert_non_null(strstr(last_error.message, "direct endpoint"));
+        assert_non_null(strstr(last_error.message, "?pooler=transaction"));
         assert_non_null(strstr(last_error.message, "?pooler=session"));
 
         pawl_client *installer = open_client(pooler.url, 0);
         assert_int_equal(pawl_init(installer, 5000, &last_error), PAWL_EUNSAFE);
-        assert_non_null(strstr(last_error.message, "pawl init --print URL | psql -1 URL"));
+        assert_non_null(strstr(last_error.message, "?pooler=transaction"));
         pawl_close(installer);
 
         if (i == 0) { /* session mode */
@@ -105,9 +106,14 @@ static void test_only_a_declared_session_pooler_is_accepted(void **state) {
             assert_connect_fails(url_with(pooler.url, "pooler=session"), PAWL_EUNSAFE,
                                  "the pooler shares sessions");
         }
+
+        pawl_client *client = open_client(url_with(pooler.url, "pooler=transaction"), 0);
+        pawl_lock *lock;
+        assert_int_equal(acquire(client, "pooled", 30000, &lock), i == 2 ? PAWL_EUNSAFE : PAWL_OK);
+        pawl_close(client);
+        wait_for_holders(0);
         server_stop(&pooler);
     }
-    assert_int_equal(count_holders(), 0);
 }
 
 static void test_selftest_detects_unenforced_locks(void **state) {
@@ -223,7 +229,7 @@ static bool standby_is_ready(void *data) {
     return ready;
 }
 
-static void test_target_session_attrs_selects_the_primary(void **state) {
+static void test_a_host_list_selects_the_primary(void **state) {
     (void)state;
     char url[256];
     server_start_standby(&standby, &primary, "ssl = off\n");
@@ -231,8 +237,8 @@ static void test_target_session_attrs_selects_the_primary(void **state) {
 
     snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:1,127.0.0.1:%d,%s/postgres",
              standby.port, address);
-    assert_connect_fails(url, PAWL_EUNREACHABLE, "is a standby");
-    assert_non_null(strstr(last_error.message, "target_session_attrs=read-write"));
+    assert_connect_fails(standby.url, PAWL_EUNREACHABLE, "is a standby");
+    assert_can_lock(url);
     assert_can_lock(url_with(url, "target_session_attrs=read-write"));
 
     pawl_client *holder = open_client(url_with(url, "target_session_attrs=primary"), 0);
@@ -443,22 +449,152 @@ static void test_malformed_max_waiters_is_refused(void **state) {
     }
 }
 
+/* PgBouncer accepts logins without its server, once it has been connected to it. */
+static void test_unresponsive_hosts_do_not_hide_a_healthy_one(void **state) {
+    (void)state;
+    if (!server_has_pgbouncer()) skip();
+    struct proxy *proxy = proxy_start(primary.port);
+    struct server behind_proxy = {.port = proxy_port(proxy)};
+    server_start_pgbouncer(&pooler, &behind_proxy, "session", "");
+    assert_int_equal(sql_server_int(&pooler, "SELECT 1"), 1);
+    proxy_freeze(proxy, true);
+
+    char url[256];
+    snprintf(url, sizeof url,
+             "postgresql://postgres@127.0.0.1:%d,127.0.0.1:%d,%s/postgres?pooler=session",
+             proxy_port(proxy), pooler.port, address);
+    pawl_client *client = open_client(url, 0);
+    release(acquire_within(client, "failover", 60000));
+
+    pawl_close(client);
+    server_stop(&pooler);
+    proxy_stop(proxy);
+}
+
+static void set_password(const char *path, const char *file_prefix, const char *password) {
+    free(server_sql(primary.port, "ALTER ROLE locked PASSWORD '%s'", password));
+    shell("umask 077; printf '%s%s\\n' >%s", file_prefix, password, path);
+}
+
+static void assert_password_is_read_again(const char *path, const char *file_prefix,
+                                          const char *url) {
+    set_password(path, file_prefix, "first");
+    pawl_client *client = open_client(url, 0);
+    pawl_lock *lock = acquire_within(client, "rotated", 30000);
+
+    set_password(path, file_prefix, "second");
+    run_sql("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'locked'");
+    assert_true(lost_within(lock, 30000));
+    pawl_release(lock, 0, NULL);
+    release(acquire_within(client, "rotated", 30000));
+    pawl_close(client);
+}
+
+static void test_password_and_service_files_are_read_for_each_connection(void **state) {
+    (void)state;
+    char path[96];
+    free(server_sql(primary.port, "CREATE ROLE locked LOGIN"));
+    snprintf(path, sizeof path, "%s/rotated", primary.dir);
+    assert_password_is_read_again(
+        path, "*:*:*:*:", url_with(primary.url, "user=locked&passfile=%s", path));
+
+    setenv("PGSERVICEFILE", path, 1);
+    assert_password_is_read_again(
+        path, "[app]\npassword=", url_with(primary.url, "user=locked&service=app"));
+    unsetenv("PGSERVICEFILE");
+}
+
+static int copy_label(const pawl_entry *entry, void *data) {
+    snprintf(data, 256, "%s", entry->label ? entry->label : "");
+    return 0;
+}
+
+/* Returns the result of the acquisition. After a grant, asserts that the whole label is listed. */
+static int acquire_with_label(const char *url, const char *client_label, const char *lock_label) {
+    pawl_options options = PAWL_OPTIONS_INIT;
+    pawl_acquire_options acquire_options = PAWL_ACQUIRE_INIT;
+    pawl_client *client;
+    pawl_lock *lock;
+    options.label = client_label;
+    acquire_options.label = lock_label;
+    assert_ok(pawl_open(url, &options, &client, &last_error));
+
+    int code = pawl_acquire(client, "leader", &acquire_options, &lock, &last_error);
+    if (code == PAWL_OK) {
+        char listed[256] = "";
+        assert_ok(pawl_inspect(client, "leader", 30000, copy_label, listed, &last_error));
+        assert_string_equal(listed, lock_label ? lock_label : client_label);
+    }
+    pawl_close(client);
+    return code;
+}
+
+static void test_a_label_is_listed_whole_or_refused(void **state) {
+    (void)state;
+    const char *too_long = "https://web-0.web.production.svc.cluster.local:8443/x";
+    assert_int_equal(strlen(too_long), 53);
+    assert_int_equal(acquire_with_label(primary.url, too_long, NULL), PAWL_EUNSUPPORTED);
+    assert_ok(acquire_with_label(primary.url, too_long + 1, NULL));
+    assert_ok(acquire_with_label(primary.url, "a&pid=1 %41+'\\\xc3\xa9", NULL));
+
+    assert_int_equal(acquire_with_label(primary.url, "client", "lock"), PAWL_EUNSUPPORTED);
+    assert_ok(acquire_with_label(url_with(primary.url, "pooler=transaction"), "client", "lock"));
+}
+
+static void test_tokens_are_flushed_without_wal_functions(void **state) {
+    (void)state;
+    run_sql("CREATE ROLE tenant LOGIN");
+    run_sql("CREATE DATABASE restricted OWNER tenant");
+    char url[128];
+    snprintf(url, sizeof url, "postgresql://tenant@%s/restricted", address);
+    sql_install(url);
+    int64_t before = next_token(url);
+
+    PGconn *conn = sql_connect(primary.port, "dbname=restricted");
+    sql_exec(conn, "ALTER FUNCTION pg_current_wal_lsn RENAME TO original;"
+                   "CREATE FUNCTION pg_catalog.pg_current_wal_lsn() RETURNS pg_lsn "
+                   "LANGUAGE plpgsql AS 'BEGIN RAISE SQLSTATE ''55000''; END'");
+    assert_true(next_token(url) > before);
+
+    sql_exec(conn, "ALTER FUNCTION pg_current_wal_flush_lsn RENAME TO flushed;"
+                   "REVOKE EXECUTE ON FUNCTION pg_control_system FROM PUBLIC");
+    pawl_client *client = open_client(url, 0);
+    pawl_lock *lock;
+    assert_int_not_equal(acquire(client, "n", 30000, &lock), PAWL_OK);
+    assert_non_null(strstr(last_error.message, "pawl init URL again, or add ?token=off"));
+    pawl_close(client);
+
+    sql_install(url);
+    for (int i = 0; i < 4; i++) {
+        int64_t position = sql_int(conn, "SELECT pg_current_wal_insert_lsn() - '0/0'");
+        int64_t token = i % 2 ? sql_int(conn, "SELECT pawl.next_token()") : next_token(url);
+        assert_true(token > before);
+        assert_true(sql_int(conn, "SELECT flushed() - '0/0'") > position);
+        before = token;
+    }
+    PQfinish(conn);
+}
+
 int main(void) {
     sql_require_server();
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_malformed_max_waiters_is_refused),
-        cmocka_unit_test(test_only_a_declared_session_pooler_is_accepted),
+        cmocka_unit_test(test_only_a_declared_pooler_is_accepted),
         cmocka_unit_test(test_selftest_detects_unenforced_locks),
         cmocka_unit_test(test_release_reports_a_loss_if_unlock_returns_false),
         cmocka_unit_test(test_password_comes_from_the_url_or_a_password_file),
         cmocka_unit_test(test_service_file_supplies_connection_options),
         cmocka_unit_test(test_server_certificate_is_verified),
-        cmocka_unit_test(test_target_session_attrs_selects_the_primary),
+        cmocka_unit_test(test_a_host_list_selects_the_primary),
         cmocka_unit_test(test_role_defaults_do_not_affect_locks),
         cmocka_unit_test(test_database_defaults_do_not_affect_locks),
         cmocka_unit_test(test_token_off_needs_no_schema_and_writes_nothing),
         cmocka_unit_test(test_listed_keys_can_be_inspected_and_broken),
         cmocka_unit_test(test_listings_and_errors_identify_the_holder),
+        cmocka_unit_test(test_unresponsive_hosts_do_not_hide_a_healthy_one),
+        cmocka_unit_test(test_password_and_service_files_are_read_for_each_connection),
+        cmocka_unit_test(test_a_label_is_listed_whole_or_refused),
+        cmocka_unit_test(test_tokens_are_flushed_without_wal_functions),
     };
     return cmocka_run_group_tests_name("postgresql connect", tests, group_setup, group_teardown);
 }

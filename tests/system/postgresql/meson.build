@@ -27,6 +27,7 @@ postgresql_tests = {
   'postgresql_loss': 'loss.c',
   'postgresql_names': 'names.c',
   'postgresql_pipeline': 'pipeline.c',
+  'postgresql_pooled': 'pooled.c',
   'postgresql_pooler': 'pooler.c',
   'postgresql_protect': 'protect.c',
   'postgresql_queue': 'queue.c',

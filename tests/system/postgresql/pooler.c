@@ -11,25 +11,25 @@
 
 #include <cmocka.h>
 
-enum { SESSION_POOL_SIZE = 4, ANY_STATUS = -1, REFUSED = 119 };
+enum { MAX_POOL_SIZE = 4, ANY_STATUS = -1, REFUSED = 119 };
 
 static struct server pooler;
 
-static const char state_query[] =
-    "SELECT concat_ws(' | ', current_user, "
-    "(SELECT string_agg(name || '=' || setting, ' ' ORDER BY name) FROM pg_settings "
-    " WHERE source IN ('session', 'database') AND name <> 'application_name'), "
-    "current_setting('application_name'), "
-    "(SELECT string_agg(nullif(current_setting('pawl.' || name, true), ''), ' ') "
-    " FROM unnest('{lock,token,writer,service,wait,path,session}'::text[]) name), "
-    "(SELECT count(*) FROM pg_prepared_statements), "
-    "(SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()), "
-    "(SELECT count(*) FROM pg_listening_channels()), "
-    "pg_my_temp_schema(), now() = statement_timestamp())";
+#define STATE_QUERY                                                                                \
+    "SELECT concat_ws(' | ', current_user, "                                                       \
+    "(SELECT string_agg(name || '=' || setting, ' ' ORDER BY name) FROM pg_settings "              \
+    " WHERE source IN ('session', 'database') AND name <> 'application_name'), "                   \
+    "current_setting('application_name'), "                                                        \
+    "(SELECT string_agg(nullif(current_setting('pawl.' || name, true), ''), ' ') "                 \
+    " FROM unnest('{lock,token,writer,service,wait,path,session,issued}'::text[]) name), "         \
+    "(SELECT count(*) FROM pg_prepared_statements), "                                              \
+    "(SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()), "     \
+    "(SELECT count(*) FROM pg_listening_channels()), "                                             \
+    "pg_my_temp_schema(), now() = statement_timestamp())"
 
 static const struct command {
     const char *arguments;
-    int in_session; /* exit status with a session of its own */
+    int if_declared; /* exit status if the URL names the right pool mode */
     int otherwise;
 } commands[] = {
     {"init", 0, REFUSED},
@@ -55,21 +55,22 @@ static const struct command {
 
 /* Occupies the whole pool, so that no server connection escapes the comparison. */
 static void assert_unchanged(int pool_size, const char *before, const char *action) {
-    PGconn *clients[SESSION_POOL_SIZE];
+    PGconn *clients[MAX_POOL_SIZE];
     for (int i = 0; i < pool_size; i++) {
         clients[i] = sql_connect(pooler.port, "");
-        char *after = sql_value(clients[i], state_query);
+        char *after = sql_value(clients[i], pool_size > 1 ? "BEGIN;" STATE_QUERY : STATE_QUERY);
         if (strcmp(before, after) != 0) fail_msg("%s changed\n%s\nto\n%s", action, before, after);
         free(after);
     }
-    for (int i = 0; i < pool_size; i++)
+    for (int i = 0; i < pool_size; i++) {
+        if (pool_size > 1) sql_exec(clients[i], "COMMIT");
         PQfinish(clients[i]);
+    }
 }
 
-static void run_commands(const char *parameters, bool own_session, int pool_size,
-                         const char *before) {
+static void run_commands(const char *parameters, bool declared, int pool_size, const char *before) {
     for (size_t i = 0; i < sizeof commands / sizeof *commands; i++) {
-        int expected = own_session ? commands[i].in_session : commands[i].otherwise;
+        int expected = declared ? commands[i].if_declared : commands[i].otherwise;
         shell("export PAWL_CONFIG=/dev/null PAWL_URL='%s%s' DIRECT='%s'; "
               "output=$(echo | \"$PAWL_BIN\" %s 2>&1); status=$?; "
               "case %d in -1 | $status) ;; *) echo \"$status: $output\" >&2; exit 1 ;; esac",
@@ -96,7 +97,8 @@ static void run_transaction(void) {
 
 static void check_mode(const char *mode) {
     bool session_mode = strcmp(mode, "session") == 0;
-    int pool_size = session_mode ? SESSION_POOL_SIZE : 1;
+    bool transaction_mode = strcmp(mode, "transaction") == 0;
+    int pool_size = session_mode || transaction_mode ? MAX_POOL_SIZE : 1;
     PGconn *direct = sql_connect(primary.port, "");
     sql_exec(direct, "ALTER DATABASE postgres SET statement_timeout = '70s';"
                      "ALTER DATABASE postgres SET default_transaction_isolation = serializable;"
@@ -110,12 +112,13 @@ static void check_mode(const char *mode) {
              pool_size, primary.port);
     server_start_pgbouncer(&pooler, &primary, mode, settings);
     PGconn *client = sql_connect(pooler.port, "");
-    char *before = sql_value(client, state_query);
+    char *before = sql_value(client, STATE_QUERY);
     PQfinish(client);
     assert_non_null(strstr(before, "lock_timeout=60000"));
 
     run_commands("", false, pool_size, before);
     run_commands("?pooler=session", session_mode, pool_size, before);
+    if (transaction_mode) run_commands("?pooler=transaction", true, pool_size, before);
     if (strcmp(mode, "statement") != 0) run_transaction();
     assert_unchanged(pool_size, before, "libpawl-postgres");
 

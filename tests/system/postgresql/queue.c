@@ -142,6 +142,61 @@ static void test_later_readers_do_not_overtake_a_waiting_writer(void **state) {
     assert_writer_keeps_priority(url_with(primary.url, "token=off"));
 }
 
+static int note_other_holder(const pawl_entry *entry, void *data) {
+    if (entry->held && entry->pid != getpid()) *(bool *)data = true;
+    return 0;
+}
+
+static bool writer_is_listed_as_holder(void *client) {
+    bool found = false;
+    assert_ok(pawl_inspect(client, "report", 30000, note_other_holder, &found, &last_error));
+    return found;
+}
+
+static void test_a_paused_writer_blocks_readers_until_it_is_broken(void **state) {
+    (void)state;
+    pawl_client *reader = open_client(primary.url, 0);
+    pawl_lock *lock;
+    pid_t writer;
+    assert_ok(acquire_shared(reader, 10000, &lock));
+    start_waiters(&writer, 1, "report");
+    kill(writer, SIGSTOP);
+
+    assert_true(poll_until(writer_is_listed_as_holder, reader, 60000));
+    release(lock);
+    assert_int_equal(acquire_shared(reader, 0, &lock), PAWL_EBUSY);
+
+    pawl_break_result result = PAWL_BREAK_RESULT_INIT;
+    assert_ok(pawl_break(reader, "report", 0, 30000, &result, &last_error));
+    assert_ok(acquire_shared(reader, 10000, &lock));
+    kill_all(&writer, 1);
+    pawl_close(reader);
+}
+
+/* The reader tries again if it arrived in the moment between two of the writer's slices. */
+static bool sql_reader_times_out(void *conn) {
+    sql_exec(conn, "BEGIN");
+    int64_t token = sql_int(conn, "SELECT pawl.try_lock_shared('report', '5100ms')");
+    sql_exec(conn, "ROLLBACK");
+    return token == 0;
+}
+
+static void test_a_reader_in_sql_waits_behind_a_writer(void **state) {
+    (void)state;
+    pawl_client *reader = open_client(primary.url, 0);
+    PGconn *conn = sql_connect(primary.port, "");
+    pawl_lock *lock;
+    pid_t writer;
+    assert_ok(acquire_shared(reader, 10000, &lock));
+    start_waiters(&writer, 1, "report");
+
+    assert_true(poll_until(sql_reader_times_out, conn, 30000));
+    kill_all(&writer, 1);
+    wait_for_waiters(0);
+    PQfinish(conn);
+    pawl_close(reader);
+}
+
 static void test_a_waiter_receives_its_token_after_the_lock(void **state) {
     (void)state;
     pawl_client *holder = open_client(primary.url, 0);
@@ -233,6 +288,8 @@ int main(void) {
         cmocka_unit_test(test_waiters_do_not_block_create_index_concurrently),
         cmocka_unit_test(test_a_held_lock_keeps_no_transaction_open),
         cmocka_unit_test(test_later_readers_do_not_overtake_a_waiting_writer),
+        cmocka_unit_test(test_a_paused_writer_blocks_readers_until_it_is_broken),
+        cmocka_unit_test(test_a_reader_in_sql_waits_behind_a_writer),
         cmocka_unit_test(test_a_waiter_receives_its_token_after_the_lock),
         cmocka_unit_test(test_a_lock_is_released_if_issuing_its_token_fails),
     };

@@ -119,6 +119,29 @@ BEGIN
   END IF;
 END $$;
 
+-- Makes a reader wait behind a writer that has closed the lock's gate (wait.h).
+CREATE OR REPLACE FUNCTION pawl.pass_gate(id bigint, class integer, obj integer) RETURNS void
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  packed_key bigint := coalesce(id, class::bigint << 32 | (obj & @LOW_32_BITS@));
+  objsubid integer := CASE WHEN id IS NULL THEN @OBJSUBID_PAIR@ ELSE @OBJSUBID_BIGINT@ END;
+BEGIN
+  PERFORM pg_advisory_xact_lock_shared(@GATE_LOCK_CLASS@, hashtext(packed_key || '/' || objsubid));
+  RAISE SQLSTATE @SQLSTATE_UNDO_BLOCK@; -- releases the gate
+EXCEPTION WHEN SQLSTATE @SQLSTATE_UNDO_BLOCK@ THEN
+  NULL;
+END $$;
+
+-- Sets lock_timeout, for this transaction, to the part of wait_ms that remains since `started`.
+CREATE OR REPLACE FUNCTION pawl.limit_wait(wait_ms double precision, started timestamptz)
+RETURNS void LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+  remaining_ms double precision := wait_ms - extract(epoch FROM clock_timestamp() - started) * 1000;
+BEGIN
+  PERFORM set_config('lock_timeout',
+    greatest(1, least(ceil(remaining_ms), @MAX_LOCK_TIMEOUT_MS@))::integer::text, true);
+END $$;
+
 CREATE OR REPLACE FUNCTION pawl.try_xact_lock(id bigint, class integer, obj integer, shared boolean)
 RETURNS boolean LANGUAGE sql VOLATILE AS $$
   SELECT CASE
@@ -221,6 +244,7 @@ DECLARE
   class integer;
   obj integer;
   wait_ms double precision;
+  started pg_catalog.timestamptz;
   caller_timeout pg_catalog.text;
   token bigint;
 BEGIN
@@ -234,6 +258,9 @@ BEGIN
   IF NOT pawl.try_xact_lock(id, class, obj, shared) THEN
     wait_ms := extract(epoch FROM wait) OPERATOR(pg_catalog.*) 1000;
     IF wait_ms IS NULL THEN
+      IF shared THEN
+        PERFORM pawl.pass_gate(id, class, obj);
+      END IF;
       PERFORM pawl.xact_lock(id, class, obj, shared);
     ELSIF wait_ms OPERATOR(pg_catalog.<=) 0 THEN
       RETURN NULL;
@@ -241,8 +268,12 @@ BEGIN
       -- A timeout rolls back this block, which also releases a lock granted at the last moment.
       BEGIN
         caller_timeout := pg_catalog.current_setting('lock_timeout');
-        PERFORM pg_catalog.set_config('lock_timeout',
-          greatest(1, least(wait_ms, @MAX_LOCK_TIMEOUT_MS@))::integer::pg_catalog.text, true);
+        started := pg_catalog.clock_timestamp();
+        IF shared THEN
+          PERFORM pawl.limit_wait(wait_ms, started);
+          PERFORM pawl.pass_gate(id, class, obj);
+        END IF;
+        PERFORM pawl.limit_wait(wait_ms, started);
         PERFORM pawl.xact_lock(id, class, obj, shared);
         PERFORM pg_catalog.set_config('lock_timeout', caller_timeout, true);
       EXCEPTION WHEN lock_not_available THEN

@@ -10,8 +10,9 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
   SELECT oid, 'FUNCTION ' || oid::regprocedure, 'f', proowner, proacl,
     CASE
       WHEN proname IN ('admit', 'busy', 'check_at_commit', 'check_transaction', 'clock_us',
-                       'holders', 'identity', 'is_direct_call', 'key', 'lock', 'lock_shared',
-                       'next_token', 'take', 'try_lock', 'try_lock_shared', 'try_xact_lock', 'wait',
+                       'holders', 'identity', 'is_direct_call', 'key', 'limit_wait', 'lock',
+                       'lock_shared', 'next_token', 'pass_gate', 'system_id', 'take', 'timeline',
+                       'try_lock', 'try_lock_shared', 'try_xact_lock', 'wait', 'write_wal',
                        'xact_lock')
         THEN 'lock'
       WHEN proname IN ('guard', 'guard_step')
@@ -80,7 +81,7 @@ END $$;
 DECLARE
   -- A restored dump carries the value of the database that it was made from.
   this_installation text := concat_ws(' ', current_layout,
-    (SELECT system_identifier FROM pg_control_system()), 'pawl.meta'::regclass::oid);
+    pawl.system_id(), 'pawl.meta'::regclass::oid);
   is_configured boolean := EXISTS (SELECT FROM pawl.meta WHERE installation = this_installation);
   item record;
   unwanted record;

@@ -11,12 +11,31 @@ CREATE OR REPLACE FUNCTION pawl.clock_us() RETURNS bigint LANGUAGE sql VOLATILE 
   SELECT (extract(epoch FROM pg_catalog.clock_timestamp()) OPERATOR(pg_catalog.*) 1000000)::bigint
 $$;
 
+CREATE OR REPLACE FUNCTION pawl.timeline() RETURNS text
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RETURN substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8);
+EXCEPTION
+  -- include restricted.sql
+    RETURN 'unknown';
+END $$;
+
+CREATE OR REPLACE FUNCTION pawl.system_id() RETURNS bigint
+LANGUAGE plpgsql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+  RETURN (SELECT system_identifier FROM pg_control_system());
+EXCEPTION
+  -- include restricted.sql
+    RETURN 0;
+END $$;
+
 -- Returns a value that changes after a promotion, restart or restore. It contains the timeline, the
 -- system identifier and the start time. The two OIDs detect a dump restored into a running server.
+-- If the server withholds the first two parts, the start time still distinguishes it from others.
 CREATE OR REPLACE FUNCTION pawl.identity() RETURNS text
 LANGUAGE sql VOLATILE SET search_path = pg_catalog, pg_temp AS $$
-  SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)
-    || ' ' || (SELECT system_identifier FROM pg_control_system())
+  SELECT pawl.timeline()
+    || ' ' || pawl.system_id()
     || ' ' || (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint
     || ' ' || (SELECT oid FROM pg_database WHERE datname = current_database())
     || '.' || 'pawl.server'::regclass::oid
@@ -79,6 +98,29 @@ BEGIN
   PERFORM set_config('pawl.admitted', 'pawl.server'::regclass::oid::text, false);
 END $$;
 
+-- Installs a slower way to flush tokens, unless every role can use the WAL functions.
+BEGIN
+  PERFORM pg_current_wal_flush_lsn(), pg_current_wal_insert_lsn(),
+    pg_logical_emit_message(true, 'pawl', ''::text);
+
+  IF EXISTS (SELECT FROM pg_proc
+             WHERE proname IN ('pg_current_wal_flush_lsn', 'pg_current_wal_insert_lsn',
+                               'pg_logical_emit_message')
+               AND pronamespace = 'pg_catalog'::regnamespace
+               AND NOT has_function_privilege('public', oid, 'EXECUTE')) THEN
+    RAISE insufficient_privilege;
+  END IF;
+EXCEPTION
+  -- include restricted.sql
+    CREATE SEQUENCE IF NOT EXISTS pawl.wal_marker;
+
+    -- Unlike nextval, setval always writes WAL. Unlike UPDATE, it blocks no other session.
+    CREATE OR REPLACE FUNCTION pawl.write_wal() RETURNS bigint
+    LANGUAGE sql VOLATILE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+      SELECT setval('pawl.wal_marker', 1)
+    $$;
+END;
+
 -- Returns the next token. The caller must already hold the lock.
 CREATE OR REPLACE FUNCTION pawl.next_token(flush boolean DEFAULT true) RETURNS bigint
 LANGUAGE plpgsql VOLATILE AS $$
@@ -93,7 +135,11 @@ BEGIN
 
   -- One WAL record covers 32 sequence values, and another session may not have flushed it yet.
   -- A commit waits for the disk only if its transaction wrote WAL, so write an empty message.
-  IF flush AND pg_catalog.pg_current_wal_flush_lsn()
+  IF NOT flush THEN
+    NULL;
+  ELSIF pg_catalog.to_regclass('pawl.wal_marker') IS NOT NULL THEN
+    PERFORM pawl.write_wal();
+  ELSIF pg_catalog.pg_current_wal_flush_lsn()
       OPERATOR(pg_catalog.<) pg_catalog.pg_current_wal_insert_lsn() THEN
     PERFORM pg_catalog.pg_logical_emit_message(true, 'pawl', ''::pg_catalog.text);
   END IF;

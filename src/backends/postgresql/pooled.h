@@ -1,0 +1,22 @@
+/* Locks through a pooler in transaction mode (?pooler=transaction).
+ *
+ * The pooler assigns a server session only for one transaction. So each lock has a connection of
+ * its own, with an open transaction that holds the advisory lock. The server ends that transaction
+ * if it receives no ping for a ttl. All settings are local to it, and nothing is prepared.
+ *
+ * The transaction must not delay VACUUM, so it has no transaction ID and no snapshot. The token
+ * therefore comes from an earlier transaction, and every request is a simple query. */
+#ifndef PAWL_BACKENDS_POSTGRESQL_POOLED_H
+#define PAWL_BACKENDS_POSTGRESQL_POOLED_H
+#include "backends/postgresql/call.h"
+
+/* These run a call that lock.c has begun. */
+void pg_pooled_acquire(struct backend_conn *conn, struct pg_call *state);
+void pg_pooled_release(struct backend_conn *conn, struct pg_call *state);
+void pg_pooled_ping(struct backend_conn *conn, struct pg_call *state);
+
+/* Returns a script that runs a statement with conn->local_settings, or NULL if out of memory. The
+ * caller frees it. */
+char *pg_pooled_wrap(const struct backend_conn *conn, const char *sql, int n,
+                     const char *const values[]);
+#endif
