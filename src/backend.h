@@ -241,7 +241,7 @@ struct backend_caps {
     /* A paused or partitioned holder never loses its lock to another client. */
     bool safe_without_guard;
     bool no_tokens;          /* the URL has turned tokens off */
-    /* The server ends a session that sends no request for the client's ttl. */
+    /* The server ends a session that sends no request for the client's ttl. Waiters poll. */
     bool session_expires;
     int renew_batch;         /* maximum number of leases per renew call */
     int max_calls_per_conn;  /* maximum number of calls in flight, or 0 for the core's default */

@@ -132,7 +132,7 @@ static bool subscribe(pawl_lock *lock) {
 
 static bool should_queue(const pawl_lock *lock) {
     const pawl_client *client = lock->client;
-    if (lock->attempt.is_try) return false;
+    if (lock->attempt.is_try || client->service.caps.session_expires) return false;
 
     /* Waiting occupies a whole session, so the first request only tries the lock. */
     if (client->service.ops->session) return lock->attempt.saw_busy && !lock->attempt.must_poll;
@@ -173,7 +173,9 @@ static void handle_grant(pawl_lock *lock, int64_t sent_ns) {
 
     int64_t now = clock_now_ns();
     scheduler_set_alarm(&client->scheduler, renew_next_ns(client));
-    if (!lease || !lease_is_expired(lease, now))
+    bool expired =
+        lease ? lease_is_expired(lease, now) : now >= session_valid_until_ns(lock->pin.conn);
+    if (!expired)
         lock_mark_held(lock, now);
     else if (!attempt_retry_late_grant(&lock->attempt, now))
         fail_late_grant(lock);

@@ -1,4 +1,5 @@
 #include "core/lock.h"
+#include "core/session.h"
 #include "os/clock.h"
 #include "os/poller.h"
 #include "os/random.h"
@@ -340,7 +341,8 @@ static int64_t max_hold_deadline(const pawl_lock *lock) {
 
 static int64_t compute_deadline(const pawl_lock *lock) {
     const struct lease *lease = lock->member.lease;
-    int64_t lease_deadline = lease ? lease->validity.valid_until_ns : VALIDITY_UNLIMITED;
+    int64_t lease_deadline =
+        lease ? lease->validity.valid_until_ns : session_valid_until_ns(lock->pin.conn);
     if (lock->role == ROLE_GROUP) lease_deadline = lock->extra->parts_deadline_ns;
     return min_i64(lease_deadline, max_hold_deadline(lock));
 }

@@ -10,9 +10,15 @@ void session_schedule_ping(struct conn *conn, int64_t from_ns) {
     conn->ping_at_ns = max_i64(conn->ping_at_ns, clock_after_ms(from_ns, interval_ms));
 }
 
+static void wake_pins(struct conn *conn) {
+    list_for_each (pin, &conn->pins, link)
+        scheduler_wake(conn->scheduler, pin->task);
+}
+
 void session_confirm(struct conn *conn, int64_t sent_ns) {
     conn->confirmed_ns = max_i64(conn->confirmed_ns, sent_ns);
     session_schedule_ping(conn, sent_ns);
+    if (conn->service->caps.session_expires) wake_pins(conn);
 }
 
 int64_t session_assured_until_ns(const struct conn *conn) {
@@ -21,6 +27,11 @@ int64_t session_assured_until_ns(const struct conn *conn) {
 
     return clock_after_ms(conn->confirmed_ns, service->ttl_ms) -
            validity_margin_ns(service->ttl_ms, service->margin_ms);
+}
+
+int64_t session_valid_until_ns(const struct conn *conn) {
+    bool expires = conn && conn->service->caps.session_expires;
+    return expires ? session_assured_until_ns(conn) : VALIDITY_UNLIMITED;
 }
 
 int64_t session_deadline_ns(const struct conn *conn) {
@@ -37,8 +48,7 @@ void session_set_late(struct conn *conn, bool late) {
     if (conn->ping_is_late == late) return;
 
     conn->ping_is_late = late;
-    list_for_each (pin, &conn->pins, link)
-        scheduler_wake(conn->scheduler, pin->task);
+    wake_pins(conn);
 }
 
 int64_t session_next_ping_ns(const struct conn *conn) {

@@ -466,7 +466,7 @@ BEGIN
     EXECUTE command;
   END LOOP;
 
-  UPDATE pawl.protected p SET unprotected_in = (pg_control_system()).system_identifier
+  UPDATE pawl.protected p SET unprotected_in = pawl.system_id()
     WHERE p.relation = target AND p.naming = active;
 
   -- This also cleans up after tables that were dropped.
@@ -505,7 +505,7 @@ BEGIN
   naming := fresh;
   active := pawl.naming_of(target);
   previous := coalesce(active, (SELECT p.naming FROM pawl.protected p
-    WHERE p.relation = target AND p.unprotected_in = (pg_control_system()).system_identifier));
+    WHERE p.relation = target AND p.unprotected_in = pawl.system_id()));
 
   IF resource = previous->>'expression' THEN
     naming := previous;
