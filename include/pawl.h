@@ -170,7 +170,8 @@ typedef struct {
     /* A descriptor that cancels the wait when it becomes readable, or -1. pawl never reads from it.
      * A free lock may still be granted. */
     int cancel_fd;
-    const char *label; /* NULL selects the client's label */
+    /* NULL selects the client's label. PostgreSQL accepts another only with pooler=transaction. */
+    const char *label;
     /* Makes the name a semaphore for this many holders, up to PAWL_MAX_SLOTS. 0 and 1 select a
      * plain lock. See pawl_slot. */
     int slots;

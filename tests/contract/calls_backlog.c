@@ -130,10 +130,10 @@ static void test_pipeline_is_repeated_after_connection_reset(void **state) {
 }
 
 const struct contract_case backlog_cases[] = {
-    CASE(test_deadlines_hold_under_backlog, SERVERS),
+    CASE(test_deadlines_hold_under_backlog, SERVERS | MANY_LOCKS),
     CASE(test_cancellation_does_not_wait_for_stalled_server, SERVERS),
     CASE(test_connecting_to_stalled_server_can_be_abandoned, SERVERS),
-    CASE(test_close_does_not_wait_for_stalled_server, SERVERS),
-    CASE(test_pipeline_is_repeated_after_connection_reset, SERVERS),
+    CASE(test_close_does_not_wait_for_stalled_server, SERVERS | MANY_LOCKS),
+    CASE(test_pipeline_is_repeated_after_connection_reset, SERVERS | MANY_LOCKS),
     {0},
 };

@@ -106,6 +106,7 @@ enum {
     DESCRIPTORS = 128, /* Open file descriptors keep a grant alive. */
     SERVERS = 256,     /* The service is reached over a network. */
     BREAKABLE = 512,   /* The backend supports pawl_break. */
+    MANY_LOCKS = 2048, /* One connection can hold many locks. */
     ADMIN = 1024       /* The backend can list locks and check its configuration. */
 };
 

@@ -248,9 +248,8 @@ static const char *pgbouncer_start(void) {
     const char *skip_reason = postgres_start();
     if (skip_reason) return skip_reason;
 
-    server_start_pgbouncer(
-        &pgbouncer, &postgres, "transaction",
-        "default_pool_size = 90\nmax_user_connections = 90\nmax_client_conn = 500");
+    server_start_pgbouncer(&pgbouncer, &postgres, "transaction",
+                           "default_pool_size = 60\nmax_client_conn = 500");
     return NULL;
 }
 
@@ -260,6 +259,15 @@ static void pgbouncer_stop(void) {
 }
 
 static const char *pgbouncer_url(void) {
+    static int current_case;
+
+    /* The pooler keeps its idle connections to the databases of earlier cases. */
+    if (current_case != contract_case_number)
+        free(server_sql(
+            postgres.port,
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname ~ '^case'"));
+    current_case = contract_case_number;
+
     postgres_url();
     snprintf(url, sizeof url, "postgresql://postgres@127.0.0.1:%d/case%d?pooler=transaction",
              pgbouncer.port, contract_case_number);

@@ -6,13 +6,16 @@
 #define LABEL_KEY "label="
 #define MAX_LABEL_BYTES (PG_NAME_SIZE - sizeof APPLICATION_PREFIX LABEL_KEY)
 
+static const char *next_field(const char *field) {
+    field += strcspn(field, "&");
+    return *field ? field + 1 : field;
+}
+
 /* Returns the field that starts with `key`, or "". The field ends at '&'. */
 static const char *find_field(const char *holder_info, const char *key) {
     const char *field = holder_info ? holder_info : "";
-    while (*field && strncmp(field, key, strlen(key)) != 0) {
-        field += strcspn(field, "&");
-        if (*field) field++;
-    }
+    while (*field && strncmp(field, key, strlen(key)) != 0)
+        field = next_field(field);
     return field;
 }
 
@@ -45,8 +48,17 @@ static bool append_field(char application[PG_NAME_SIZE], const char *field) {
     return true;
 }
 
+static bool append_all_fields(char application[PG_NAME_SIZE], const char *holder_info) {
+    for (const char *field = holder_info; field && *field; field = next_field(field))
+        if (!append_field(application, field)) return false;
+    return true;
+}
+
 bool pg_application_format(const char *holder_info, char ret[PG_NAME_SIZE], pawl_error *error) {
     static const char *const by_priority[] = {"pid=", "host=", "command=", "user="};
+    strcpy(ret, APPLICATION_PREFIX);
+    if (append_all_fields(ret, holder_info)) return true;
+
     strcpy(ret, APPLICATION_PREFIX);
     bool label_fits = append_field(ret, find_field(holder_info, LABEL_KEY));
     for (size_t i = 0; i < sizeof by_priority / sizeof *by_priority; i++)

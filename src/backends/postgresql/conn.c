@@ -132,7 +132,7 @@ static void write_set_commands(FILE *file, const struct setting settings[]) {
 }
 
 static void write_local_commands(FILE *file, const struct setting settings[]) {
-    fputs("SET TRANSACTION ISOLATION LEVEL READ COMMITTED;", file);
+    fputs("SET LOCAL TRANSACTION ISOLATION LEVEL READ COMMITTED;", file);
     write_settings(file, settings, true);
 }
 
