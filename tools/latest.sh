@@ -15,7 +15,7 @@ redis_tests=({contract,calls}-{redis,redlock} guard-redis redis-{access,errors,s
     redlock-doctor cli_doctor cli_redis_restricted contract-redis-{cluster,spread}
     redis-cluster-{slot,spread} cli_redis_cluster)
 postgresql_tests=({contract,calls,guard}-postgresql postgresql_{connect,fence,guard,install,protect}
-    libpq-connect cli_doctor_postgresql cli_postgresql_schema)
+    postgresql_{pipeline,pooled} libpq-connect cli_doctor_postgresql cli_postgresql_schema)
 etcd_tests=({contract,calls,guard}-etcd etcd-access cli_etcd_auth cli_doctor_etcd)
 
 # Each use_SERVICE function installs the service, links its programs into $bin and sets $tests.
