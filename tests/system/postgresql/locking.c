@@ -107,15 +107,19 @@ void wait_for_waiters(int count) {
     assert_true(poll_until(has_waiters, &count, 30000));
 }
 
-int count_logged_errors(const struct server *server) {
+int count_log_lines(const struct server *server, const char *fragment) {
     char path[128];
     char line[1024];
-    int errors = 0;
+    int count = 0;
     snprintf(path, sizeof path, "%s/log", server->dir);
     FILE *file = fopen(path, "r");
     assert_non_null(file);
     while (fgets(line, sizeof line, file))
-        errors += strstr(line, "ERROR:") != NULL;
+        count += strstr(line, fragment) != NULL;
     fclose(file);
-    return errors;
+    return count;
+}
+
+int count_logged_errors(const struct server *server) {
+    return count_log_lines(server, "ERROR:");
 }

@@ -44,5 +44,6 @@ int64_t count_waiters(void);
 void wait_for_holders(int count);
 void wait_for_waiters(int count);
 
+int count_log_lines(const struct server *server, const char *fragment);
 int count_logged_errors(const struct server *server);
 #endif

@@ -186,21 +186,28 @@ static void test_blocked_statements_do_not_cost_held_locks(void **state) {
     pawl_close(client);
 }
 
+/* The setting takes effect asynchronously. The first token after a checkpoint writes WAL. */
+static bool a_commit_was_cancelled(void *client) {
+    pawl_lock *lock;
+    sql_exec(admin, "CHECKPOINT");
+    if (acquire(client, "blocked", 0, &lock) == PAWL_OK) release(lock);
+    return count_log_lines(&primary, "canceling wait for synchronous replication") > 0;
+}
+
 static void test_a_missing_synchronous_standby_does_not_cost_held_locks(void **state) {
     (void)state;
     pawl_client *client = connect_through_proxy("postgres", 0);
     pawl_lock *kept = acquire_now(client, "kept");
     sql_exec(admin, "ALTER SYSTEM SET synchronous_standby_names = missing");
     sql_exec(admin, "SELECT pg_reload_conf()");
-    sql_exec(admin, "CHECKPOINT"); /* applies the setting, and makes the next token write WAL */
 
-    pawl_lock *blocked;
-    acquire(client, "blocked", 0, &blocked);
+    bool cancelled = poll_until(a_commit_was_cancelled, client, 30000);
     int code = pawl_verify(kept, 30000, &last_error);
     sql_exec(admin, "ALTER SYSTEM RESET synchronous_standby_names");
     sql_exec(admin, "SELECT pg_reload_conf()");
 
     assert_ok(code);
+    assert_true(cancelled);
     release(kept);
     pawl_close(client);
 }
