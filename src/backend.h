@@ -240,7 +240,7 @@ struct backend_caps {
     bool fifo;   /* serves waiters in order */
     /* A paused or partitioned holder never loses its lock to another client. */
     bool safe_without_guard;
-    bool no_tokens;          /* the URL has turned tokens off */
+    bool no_tokens; /* the URL has turned tokens off */
     /* The server ends a session that sends no request for the client's ttl. Waiters poll. */
     bool session_expires;
     int renew_batch;         /* maximum number of leases per renew call */

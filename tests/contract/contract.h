@@ -106,8 +106,8 @@ enum {
     DESCRIPTORS = 128, /* Open file descriptors keep a grant alive. */
     SERVERS = 256,     /* The service is reached over a network. */
     BREAKABLE = 512,   /* The backend supports pawl_break. */
-    MANY_LOCKS = 2048, /* One connection can hold many locks. */
-    ADMIN = 1024       /* The backend can list locks and check its configuration. */
+    ADMIN = 1024,      /* The backend can list locks and check its configuration. */
+    MANY_LOCKS = 2048  /* One connection can hold many locks. */
 };
 
 struct contract_case {

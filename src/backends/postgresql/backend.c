@@ -17,6 +17,17 @@ void pg_close(struct backend *backend, bool forked) {
     free(backend);
 }
 
+static void adjust_caps(const struct backend *backend, struct backend_caps *caps) {
+    caps->max_waiters = backend->max_waiters;
+    caps->no_tokens = !backend->tokens;
+
+    if (backend->pooler == POOLER_TRANSACTION) {
+        caps->fifo = false;
+        caps->max_grants_per_conn = 1;
+        caps->session_expires = true;
+    }
+}
+
 enum op_result pg_open(const struct url *url, struct backend_caps *caps, struct backend **ret,
                        pawl_error *error) {
     struct backend *backend = calloc(1, sizeof *backend);
@@ -33,13 +44,7 @@ enum op_result pg_open(const struct url *url, struct backend_caps *caps, struct 
         goto fail;
     }
 
-    if (caps) caps->max_waiters = backend->max_waiters;
-    if (caps) caps->no_tokens = !backend->tokens;
-    if (caps && backend->pooler == POOLER_TRANSACTION) {
-        caps->fifo = false;
-        caps->max_grants_per_conn = 1;
-        caps->session_expires = true;
-    }
+    if (caps) adjust_caps(backend, caps);
     *ret = backend;
     return OP_OK;
 
