@@ -130,7 +130,8 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     run -2 pawl doctor -w 60s "$first_url,${url#etcd://}"
     assert_output_contains "E13  cluster: found a different cluster at ${url#etcd://}"
     proxy_port=$(free_port)
-    etcd grpc-proxy start --endpoints="${url#etcd://}" --listen-addr="127.0.0.1:$proxy_port" >/dev/null 2>&1 3>&- &
+    etcd grpc-proxy start --endpoints="${url#etcd://}" --listen-addr="127.0.0.1:$proxy_port" \
+        --advertise-client-url="127.0.0.1:$proxy_port" >/dev/null 2>&1 3>&- &
     pids+=($!)
     wait_until 60 etcdctl --endpoints "127.0.0.1:$proxy_port" get x
     assert_doctor_finds "etcd: a grpc-proxy" "+E14 unsafe" -w 60s "etcd://127.0.0.1:$proxy_port"
@@ -154,6 +155,7 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     pawl who --json -u "$url" stuck | jq -e '.holders[0] | .overdue_ms == 42000 and .left_ms == null'
     run -0 pawl ls -w 60s -u "$url"
     assert_output_contains "overdue-by-42s"
+    assert_doctor_finds "etcd: an overdue lease" "+E15 warning" -w 60s "$url"
     run -1 pawl doctor -w 60s "$url"
     assert_output_contains "E15  expiry: the lease of 'stuck' is overdue by 42 s"
 }
@@ -195,7 +197,9 @@ ctl() { etcdctl --endpoints "${address[$1]}:${port[$1]}" --command-timeout 30s "
     [ "$(wc -l <acl.sh)" = 3 ]
     sh -e acl.sh
     ctl 0 auth enable
-    assert_doctor_finds "etcd: only the permissions from --acl" "" -w 60s "${url/etcd:\/\//etcd://app:secret@}"
+    hidden= # Since 3.5.28, only root may read a member's status.
+    ctl 0 --user app:secret endpoint status || hidden="E01 unseen E05 unseen"
+    assert_doctor_finds "etcd: only the permissions from --acl" "$hidden" -w 60s "${url/etcd:\/\//etcd://app:secret@}"
     assert_doctor_fails 120 "etcd: a wrong password" "authentication failed" "${url/etcd:\/\//etcd://app:wrong@}"
     assert_doctor_finds "etcd: a login is needed, and none is given" "+C01 unsafe" -w 20s "$url"
     assert_doctor_finds "etcd: the login check finds missing credentials" "+E10 unsafe" -w 20s "$url"

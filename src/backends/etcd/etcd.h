@@ -2,7 +2,6 @@
 #ifndef PAWL_BACKENDS_ETCD_ETCD_H
 #define PAWL_BACKENDS_ETCD_ETCD_H
 #include "backends/etcd/config.h"
-#include "backends/etcd/etcd.pb-c.h"
 #include "net/grpc.h"
 #include <pthread.h>
 #include <stdatomic.h>

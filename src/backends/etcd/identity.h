@@ -5,6 +5,7 @@
 #ifndef PAWL_BACKENDS_ETCD_IDENTITY_H
 #define PAWL_BACKENDS_ETCD_IDENTITY_H
 #include "backends/etcd/conn.h"
+#include "backends/etcd/etcd.pb-c.h"
 
 /* Implements conn_ops.connect. */
 enum op_result etcd_connect(struct backend *backend, struct deadline deadline,

@@ -1,4 +1,5 @@
 #include "backends/etcd/lease.h"
+#include "backends/etcd/etcd.pb-c.h"
 #include "backends/etcd/fixed.h"
 #include "os/clock.h"
 #include "os/random.h"

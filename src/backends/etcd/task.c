@@ -1,5 +1,6 @@
 #include "backends/etcd/task.h"
 #include "backends/etcd/cluster.h"
+#include "backends/etcd/etcd.pb-c.h"
 #include "backends/etcd/server_clock.h"
 #include "base/redact.h"
 #include "os/clock.h"

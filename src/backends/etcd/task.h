@@ -6,6 +6,7 @@
 #ifndef PAWL_BACKENDS_ETCD_TASK_H
 #define PAWL_BACKENDS_ETCD_TASK_H
 #include "backends/etcd/errors.h"
+#include <protobuf-c/protobuf-c.h>
 
 /* A JWT that is signed with a 4096-bit key has about 900 bytes. */
 #define AUTH_TOKEN_SIZE 2048

@@ -9,6 +9,7 @@
 #ifndef PAWL_BACKENDS_ETCD_TOKEN_H
 #define PAWL_BACKENDS_ETCD_TOKEN_H
 #include "backends/etcd/conn.h"
+#include "backends/etcd/etcd.pb-c.h"
 
 /* The key PREFIX%token stores the first four fields in decimal, separated by spaces. */
 struct token_base {

@@ -3,6 +3,7 @@
 #ifndef PAWL_BACKENDS_ETCD_TXN_H
 #define PAWL_BACKENDS_ETCD_TXN_H
 #include "backends/etcd/conn.h"
+#include "backends/etcd/etcd.pb-c.h"
 #include <string.h>
 
 #define TXN_MAX_CONDITIONS 3
